@@ -8,6 +8,7 @@ import (
 
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
 // Outcomes of a repair, as in the label of a metric.
@@ -62,7 +63,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Blocks beyond the tenant's retention that left a manifest before limits.expiry_grace was over. Any rise means "+
 				"that the disk of the bucket is nearly full, and that a wrong retention can not be taken back."),
 	}
-	c.registerGauges(f)
+	c.registerGauges(reg)
 	for _, kind := range append(plan.Kinds(), kindRepair) { // so that a first failure is an increase
 		m.jobSeconds.WithLabelValues(string(kind))
 		for _, o := range outcomes {
@@ -85,8 +86,8 @@ func (m *metrics) count(r *merge.Result) {
 }
 
 // registerGauges registers what is computed when it is read, so that a lag goes on to grow when nothing else happens.
-func (c *Compactor) registerGauges(f promauto.Factory) {
-	f.NewGaugeFunc(prometheus.GaugeOpts{
+func (c *Compactor) registerGauges(reg prometheus.Registerer) {
+	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
 		Help: "Time since the oldest two-hour range of any tenant should have been merged and was not, or since a tenant cannot be " +
 			"scanned; 0 when there is none. A rise above some hours means that compaction does not keep up, or that something keeps " +
@@ -94,7 +95,7 @@ func (c *Compactor) registerGauges(f promauto.Factory) {
 	}, func() float64 { return c.lag().Seconds() })
 	// sum adds a value up over the tenants of this process.
 	sum := func(name, help string, labels prometheus.Labels, value func(t *tenantState) int) {
-		f.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}, func() float64 {
+		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}, func() float64 {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			total := 0

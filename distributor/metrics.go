@@ -3,6 +3,8 @@ package distributor
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
 // metrics of the distributor. Those with a tenant live as long as the tenant's state here.
@@ -30,7 +32,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: "duramen_distributor_" + name, Help: help}, by)
 	}
 	gauge := func(name, help string, value func() float64) {
-		f.NewGaugeFunc(prometheus.GaugeOpts{Name: "duramen_distributor_" + name, Help: help}, value)
+		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_distributor_" + name, Help: help}, value)
 	}
 	gauge("inflight_bytes", "Memory held by requests in flight. Near the limit, writes are answered with 503.",
 		func() float64 { return float64(d.inflight.Load()) })

@@ -3,6 +3,8 @@ package cache
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
 type memoryMetrics struct {
@@ -68,7 +70,7 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 
 type diskMetrics struct {
 	used, limit         prometheus.Gauge
-	off                 prometheus.GaugeFunc
+	off                 prometheus.Collector
 	hitBytes, missBytes prometheus.Counter
 	written, dropped    prometheus.Counter
 	evicted, damaged    prometheus.Counter
@@ -86,7 +88,7 @@ func newDiskMetrics(reg prometheus.Registerer, off func() bool) *diskMetrics {
 			Name: "duramen_cache_disk_limit_bytes",
 			Help: "Most bytes that the disk cache takes. It changes at start only.",
 		}),
-		off: f.NewGaugeFunc(prometheus.GaugeOpts{
+		off: gaugefunc.Register(reg, prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_disabled",
 			Help: "Whether the disk cache is not used for a while, 1 or 0. 1 means that the disk failed several times in a row, or hangs.",
 		}, func() float64 {

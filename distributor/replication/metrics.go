@@ -5,6 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
 // Values of the label of late answers, and why subrequests are sent again.
@@ -39,7 +40,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: "duramen_replication_" + name, Help: help}, by)
 	}
 	gauge := func(name, help string, value func() float64) {
-		f.NewGaugeFunc(prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
+		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
 	gauge("inflight_bytes", "Memory of what is on its way to ingesters. Near the limit, writes are answered with 503.",
 		func() float64 { return float64(r.inflight.Load()) })

@@ -4,7 +4,6 @@
 package tenantcache
 
 import (
-	"maps"
 	"sync"
 	"sync/atomic"
 )
@@ -30,16 +29,24 @@ type Cache interface {
 type Caches[C Cache] struct {
 	budget int64
 	create func(tenantID string, bytes *atomic.Int64) C
-	bytes  atomic.Int64 // of all caches
+	bytes  atomic.Int64  // of all caches
+	swept  atomic.Uint32 // minute of the last search for idle tenants
 
 	mu       sync.Mutex
 	byTenant map[string]*cached[C]
-	swept    uint32 // minute of the last look for idle tenants
 }
 
+// cached is the slot of one tenant. Caches.mu guards seen and closing.
+//
+// Creating and closing a cache run the owner's code, which takes other locks, such as those of metric
+// vectors. Caches.mu is therefore never held during either.
 type cached[C Cache] struct {
-	cache C
-	seen  uint32 // minute of the last Get
+	create sync.Once
+	ready  atomic.Bool // true once cache is set
+	cache  C
+
+	seen    uint32        // minute of the last Get
+	closing chan struct{} // nil while the cache is in use; closed once the slot is removed
 }
 
 // New returns caches that take budget bytes together.
@@ -47,27 +54,60 @@ func New[C Cache](budget int64, create func(tenantID string, bytes *atomic.Int64
 	return &Caches[C]{budget: budget, create: create, byTenant: map[string]*cached[C]{}}
 }
 
-// Get returns the cache of a tenant, created when there is none, and closes those of idle tenants once a minute.
+// Get returns the cache of a tenant, and creates it if necessary. Once a minute, Get also closes the
+// caches of idle tenants.
 func (c *Caches[C]) Get(tenantID string, minute uint32) C {
+	if c.swept.Load() != minute && c.swept.Swap(minute) != minute {
+		c.closeIdle(minute)
+	}
+	for {
+		t, closing := c.slot(tenantID, minute)
+		if closing == nil {
+			return c.open(tenantID, t)
+		}
+		// Close deletes the tenant's metrics, so it must finish before the next cache creates them.
+		<-closing
+	}
+}
+
+// slot returns the slot of a tenant. If the channel is not nil, the slot is being removed.
+func (c *Caches[C]) slot(tenantID string, minute uint32) (t *cached[C], closing <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.swept != minute {
-		c.swept = minute
-		maps.DeleteFunc(c.byTenant, func(_ string, t *cached[C]) bool {
-			idle := int32(minute-t.seen) > UnseenMinutes
-			if idle {
-				t.cache.Close()
-			}
-			return idle
-		})
+	if t = c.byTenant[tenantID]; t == nil {
+		t = &cached[C]{}
+		c.byTenant[tenantID] = t
 	}
-	found := c.byTenant[tenantID]
-	if found == nil {
-		found = &cached[C]{cache: c.create(tenantID, &c.bytes)}
-		c.byTenant[tenantID] = found
+	t.seen = minute
+	return t, t.closing
+}
+
+func (c *Caches[C]) open(tenantID string, t *cached[C]) C {
+	t.create.Do(func() {
+		t.cache = c.create(tenantID, &c.bytes)
+		t.ready.Store(true)
+	})
+	return t.cache
+}
+
+func (c *Caches[C]) closeIdle(minute uint32) {
+	idle := map[string]*cached[C]{}
+	c.mu.Lock()
+	for id, t := range c.byTenant {
+		if t.closing == nil && t.ready.Load() && int32(minute-t.seen) > UnseenMinutes {
+			t.closing = make(chan struct{})
+			idle[id] = t
+		}
 	}
-	found.seen = minute
-	return found.cache
+	c.mu.Unlock()
+
+	for id, t := range idle {
+		t.cache.Close()
+		c.mu.Lock()
+		delete(c.byTenant, id)
+		c.mu.Unlock()
+		close(t.closing)
+	}
 }
 
 // All returns the cache of each tenant, in no order.
@@ -75,7 +115,9 @@ func (c *Caches[C]) All() (caches []C) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, t := range c.byTenant {
-		caches = append(caches, t.cache)
+		if t.closing == nil && t.ready.Load() {
+			caches = append(caches, t.cache)
+		}
 	}
 	return caches
 }

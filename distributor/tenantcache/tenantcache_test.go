@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 )
@@ -14,6 +15,7 @@ type fake struct {
 	bytes   *atomic.Int64
 	entries int
 	closed  bool
+	onClose func()
 }
 
 func (f *fake) add(n int) {
@@ -30,6 +32,9 @@ func (f *fake) Shrink(uint32) int {
 }
 
 func (f *fake) Close() {
+	if f.onClose != nil {
+		f.onClose()
+	}
 	f.add(-f.entries)
 	f.closed = true
 }
@@ -64,6 +69,44 @@ func TestIdleTenantsAreClosed(t *testing.T) {
 	require.NotSame(t, idle, c.Get("idle", 131))
 	busy := c.Get("busy", 131)
 	require.Same(t, busy, c.Get("busy", 90), "the clock was set back")
+}
+
+func TestCallbacksRunWithoutTheMutex(t *testing.T) {
+	var c *Caches[*fake]
+	calls := 0
+	check := func() {
+		require.True(t, c.mu.TryLock())
+		c.mu.Unlock()
+		calls++
+	}
+	c = New(1000, func(_ string, bytes *atomic.Int64) *fake {
+		check()
+		return &fake{bytes: bytes, onClose: check}
+	})
+	c.Get("idle", 100)
+	c.Get("busy", 200)
+	require.Equal(t, 3, calls)
+}
+
+func TestReturningTenantWaitsForClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, release := newCaches(1000), make(chan struct{})
+		old := c.Get("idle", 100)
+		old.onClose = func() { <-release }
+		go c.Get("sweeper", 200)
+		synctest.Wait()
+
+		var next atomic.Pointer[fake]
+		go func() { next.Store(c.Get("idle", 200)) }()
+		c.Get("other", 200)
+		synctest.Wait()
+		require.Nil(t, next.Load())
+
+		close(release)
+		synctest.Wait()
+		require.NotSame(t, old, next.Load())
+		require.Same(t, next.Load(), c.Get("idle", 200))
+	})
 }
 
 // The youngest entries stay, as many as were asked for, and none that are gone.

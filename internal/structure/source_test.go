@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -135,6 +136,17 @@ func TestNothingRegistersItself(t *testing.T) {
 			}
 			return true
 		})
+	})
+}
+
+// TestNoLazyMetrics forbids the metrics whose function runs in the goroutine that drains a scrape.
+// Package internal/gaugefunc describes the deadlock that they cause.
+func TestNoLazyMetrics(t *testing.T) {
+	lazy := regexp.MustCompile(`\.New(Gauge|Counter|Untyped)Func\(`)
+	files(t, func(path string, data []byte) {
+		if strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") && lazy.Match(data) {
+			t.Errorf("%s: replace %s with gaugefunc.Register", path, lazy.Find(data))
+		}
 	})
 }
 

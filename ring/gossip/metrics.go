@@ -6,6 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/duramendb/duramen/internal/gaugefunc"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -54,7 +55,7 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 			Help: "1 while something is wrong that only a person can put right. The page /ring and the log say what it is.",
 		}, []string{"kind"}),
 	}
-	factory.NewGaugeFunc(prometheus.GaugeOpts{
+	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_ring_gossip_members",
 		Help: "Members that gossip reaches, this one included. A fall without a stop means that the network is parted.",
 	}, func() float64 { return float64(n.size()) })

@@ -3,6 +3,8 @@ package notify
 import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
 type metrics struct {
@@ -22,7 +24,7 @@ const (
 
 func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 	f := promauto.With(reg)
-	f.NewGaugeFunc(prometheus.GaugeOpts{
+	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_ruler_notifications_queued",
 		Help: "Alerts that wait to be sent, counted for each Alertmanager. A rise means that one does not take them.",
 	}, queued)
