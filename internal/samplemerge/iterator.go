@@ -72,7 +72,7 @@ func (it *iterator) Next() chunkenc.ValueType {
 		return chunkenc.ValNone
 	}
 	if !it.started {
-		return it.start(chunkenc.Iterator.Next)
+		return it.start()
 	}
 	if it.typ == chunkenc.ValNone {
 		return chunkenc.ValNone
@@ -101,12 +101,20 @@ func (it *iterator) Seek(t milliseconds) chunkenc.ValueType {
 		return chunkenc.ValNone
 	}
 	if !it.started {
-		return it.start(func(src chunkenc.Iterator) chunkenc.ValueType { return src.Seek(t) })
+		it.start()
+	}
+
+	// A histogram keeps its counter reset hint only if the merge has seen its predecessor. A plain
+	// chunk returns the same hint after Seek and after Next, and the merge must do the same.
+	// Otherwise the result of a query would depend on whether replicas cut their chunks alike.
+	for it.typ != chunkenc.ValNone && it.typ != chunkenc.ValFloat && it.t < t {
+		it.Next()
 	}
 	if it.typ == chunkenc.ValNone || it.t >= t {
 		return it.typ
 	}
-	it.output++ // What was returned before is not the direct predecessor of what comes.
+
+	it.output++ // The current sample is not the direct predecessor of the next one.
 	for src := it.earliest(); src != nil && src.t < t; src = it.earliest() {
 		it.group, it.ahead = append(it.group, src), it.ahead[:len(it.ahead)-1]
 	}
@@ -118,9 +126,9 @@ func (it *iterator) Seek(t milliseconds) chunkenc.ValueType {
 }
 
 // start moves each source to its first sample, and sorts them once: there may be hundreds.
-func (it *iterator) start(first func(chunkenc.Iterator) chunkenc.ValueType) chunkenc.ValueType {
+func (it *iterator) start() chunkenc.ValueType {
 	for i := range it.sources {
-		it.push(&it.sources[i], first(it.sources[i].it))
+		it.push(&it.sources[i], it.sources[i].it.Next())
 	}
 	it.started = true
 	slices.SortFunc(it.ahead, func(a, b *source) int { return cmp.Compare(b.t, a.t) })

@@ -378,7 +378,7 @@ func TestSeek(t *testing.T) {
 	}
 }
 
-func TestHintBehindASeekIsUnknown(t *testing.T) {
+func TestSeekKeepsCounterResetHint(t *testing.T) {
 	var a []sample
 	for i := range int64(5) {
 		h := tsdbutil.GenerateTestHistogramWithHint(int(i), histogram.NotCounterReset)
@@ -390,8 +390,8 @@ func TestHintBehindASeekIsUnknown(t *testing.T) {
 	require.Equal(t, chunkenc.ValHistogram, it.Next())
 	require.Equal(t, histogram.NotCounterReset, at(it, chunkenc.ValHistogram).hint())
 	require.Equal(t, chunkenc.ValHistogram, it.Seek(3))
-	require.Equal(t, histogram.UnknownCounterReset, at(it, chunkenc.ValHistogram).hint())
-	require.Equal(t, histogram.NotCounterReset, a[3].h.CounterResetHint, "the source's own histogram is not changed")
+	require.Equal(t, histogram.NotCounterReset, at(it, chunkenc.ValHistogram).hint())
+	require.Equal(t, histogram.NotCounterReset, a[0].h.CounterResetHint, "the source's own histogram is not changed")
 	require.Equal(t, chunkenc.ValHistogram, it.Seek(3))
 	require.Equal(t, chunkenc.ValHistogram, it.Next())
 	require.Equal(t, histogram.NotCounterReset, at(it, chunkenc.ValHistogram).hint())
