@@ -7,6 +7,7 @@ SHELL      := /bin/bash
 GO         ?= go
 BIN        := $(CURDIR)/bin
 FUZZTIME   ?= 60s
+# Only the long forms of the tests use SEED. `make test` uses fixed seeds: see test/testseed.
 SEED       ?= $(shell od -An -N4 -tu4 /dev/urandom | tr -d ' ')
 SEED       := $(SEED)
 DURATION   ?= 10m
@@ -83,11 +84,11 @@ generate: ## write generated files again
 
 test: tools unit promql e2e ## all tests
 
-unit: $(TOOLS) ## unit and component tests, with the race detector where a package has goroutines; SEED=n repeats a run
-	@echo "== unit tests: make unit SEED=$(SEED)"
-	TEST_SEED=$(SEED) $(GO) test -vet=off -timeout 20m $$($(GO) list ./... | grep -E '$(SERIAL)')
+unit: $(TOOLS) ## unit and component tests, with the race detector where a package has goroutines; seeds are fixed unless TEST_SEED is set
+	@echo "== unit tests"
+	$(GO) test -vet=off -timeout 20m $$($(GO) list ./... | grep -E '$(SERIAL)')
 	$(GO) test -vet=off -run Allocate ./distributor # which the race detector does
-	TEST_SEED=$(SEED) $(GO) test -vet=off -timeout 20m -race $$($(GO) list $(SLOWEST) ./... | grep -v -E '$(SERIAL)|/duramen/test/e2e(/|$$)')
+	$(GO) test -vet=off -timeout 20m -race $$($(GO) list $(SLOWEST) ./... | grep -v -E '$(SERIAL)|/duramen/test/e2e(/|$$)')
 
 thorough: $(TOOLS) ## unit tests in their long forms: ten times as many seeds, and what measures memory
 	@echo "== unit tests in their long forms: make thorough SEED=$(SEED)"
@@ -161,7 +162,7 @@ fuzz: ## fuzz each decoder for FUZZTIME; then thousands of seeds from SEED on: t
 	@echo "== random worlds: make fuzz SEED=$(SEED)"
 	TEST_SEED=$(SEED) TEST_ROUNDS=250 $(GO) test -timeout 0 -p 1 ./chunkstore/oracle ./compactor/oracle ./compactor/plan \
 		./compactor/merge ./distributor/replication
-	$(GO) test -timeout 0 -run TestAnswersArePrometheus ./querier/leaf -leaf.queries=100000
+	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestAnswersArePrometheus ./querier/leaf
 
 bench: $(TOOLS) ## benchmarks of the hot paths, of the whole process beside Prometheus, of long-term storage (BENCHARGS, STOREARGS: docs/benchmarks.md)
 	$(GO) test -run '^$$' -bench . -benchmem $$($(GO) list ./... | grep -v -E '/duramen/test/e2e(/|$$)') | grep -E '^(Benchmark|pkg:|ok|FAIL)'

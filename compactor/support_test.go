@@ -2,10 +2,10 @@ package compactor
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -91,14 +91,7 @@ func (w *world) addAtOnce(tenantID string, copies int, mint, maxt time.Time) {
 }
 
 func newULID(at int64) ulid.ULID {
-	id := ulid.ULID{}
-	if err := id.SetTime(uint64(at)); err != nil {
-		panic(err)
-	}
-	for i := 6; i < len(id); i++ {
-		id[i] = byte(rand.Uint32())
-	}
-	return id
+	return ulid.MustNew(uint64(at), rand.Reader)
 }
 
 func (w *world) manifest(tenantID string) *manifest.Manifest {

@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // ledger remembers what was sent and what became of it, and compares that with what is read. Safe for concurrent use.
@@ -220,8 +221,7 @@ func (g *generator) learn(names []string, r *ingesterpb.PushResult) {
 // TestLedger sends random batches from several goroutines while blocks are cut, and compares all that was acknowledged or
 // refused with what is read, also after restarts. It fails when any rule about Commit's silent drops is left out.
 func TestLedger(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.New(t)
 	rounds, batches := 3, 100
 	if testing.Short() {
 		rounds, batches = 2, 60

@@ -148,11 +148,12 @@ func TestRequestsShareWhatIsCached(t *testing.T) {
 }
 
 func BenchmarkEncode(b *testing.B) {
+	rnd := rand.New(rand.NewPCG(testseed.Value(), 0))
 	matrix := make(promql.Matrix, 200)
 	for i := range matrix {
 		matrix[i].Metric = labels.FromStrings("node", fmt.Sprintf("node-%03d", i))
 		for t := range int64(1440) {
-			matrix[i].Floats = append(matrix[i].Floats, promql.FPoint{T: 1798008540000 + t*60_000, F: rand.Float64() * 1e4})
+			matrix[i].Floats = append(matrix[i].Floats, promql.FPoint{T: 1798008540000 + t*60_000, F: rnd.Float64() * 1e4})
 		}
 	}
 	data := &v1.QueryData{ResultType: parser.ValueTypeMatrix, Result: matrix}

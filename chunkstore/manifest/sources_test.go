@@ -10,16 +10,18 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // TestSourcesAreWrittenOnce in many versions, and every reader finds them, whatever it has in memory.
 func TestSourcesAreWrittenOnce(t *testing.T) {
 	old := testBlock(0)
 	old.Level, old.Sources = 3, nil
+	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
 	for range fewSources {
 		var id ulid.ULID
 		for i := range id {
-			id[i] = byte(rand.Uint32())
+			id[i] = byte(rnd.Uint32())
 		}
 		id[0] &= 7
 		old.Sources = append(old.Sources, id)

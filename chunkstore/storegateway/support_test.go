@@ -29,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -569,8 +570,7 @@ func nameMatcher() *labels.Matcher {
 }
 
 func seeded(t *testing.T) *rand.Rand {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.New(t)
 	return rand.New(rand.NewPCG(seed, 1))
 }
 

@@ -29,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/samples"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // wire is a server of an ingester on a port of loopback, and a client of it.
@@ -110,8 +111,7 @@ func dialWire(t testing.TB, address string, silence time.Duration, reg prometheu
 }
 
 func seeded(t testing.TB) *rand.Rand {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.New(t)
 	return rand.New(rand.NewPCG(seed, 1))
 }
 

@@ -187,3 +187,17 @@ func TestNoPathsOfOneMachine(t *testing.T) {
 		}
 	})
 }
+
+// TestRandomTestsAreSeeded rejects the top-level functions of math/rand/v2 in tests. They ignore
+// TEST_SEED, so a failure could not be repeated.
+func TestRandomTestsAreSeeded(t *testing.T) {
+	unseeded := regexp.MustCompile(`[^.\w]rand\.((Uint|Int)(32|64)?N?|N|(Exp|Norm)?Float(32|64)|Perm|Shuffle)\(`)
+	files(t, func(path string, data []byte) {
+		if !strings.HasSuffix(path, "_test.go") || !bytes.Contains(data, []byte(`"math/rand/v2"`)) {
+			return
+		}
+		if call := unseeded.Find(data); call != nil {
+			t.Errorf("%s calls %s): use a generator with a seed from test/testseed", path, call[1:])
+		}
+	})
+}

@@ -3,7 +3,6 @@ package activity
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"runtime"
 	"strings"
 	"testing"
@@ -51,11 +50,11 @@ func TestLongRequestsAreNotKept(t *testing.T) {
 		return int64(m.HeapAlloc)
 	}
 	q, before := New(time.Now), held()
-	for range 30 {
+	for i := range 30 {
 		line := strings.Repeat("x", 1<<20)
 		part := line[:16]
 		_, end := q.Begin(t.Context(), Request{
-			ID: part, Tenant: part, Kind: part, Query: fmt.Sprint(rand.Uint64()) + line, From: From{part, part, part, part},
+			ID: part, Tenant: part, Kind: part, Query: fmt.Sprint(i) + line, From: From{part, part, part, part},
 		})
 		end()
 	}

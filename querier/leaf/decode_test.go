@@ -8,6 +8,8 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // randomChunk returns a chunk of floats: counters, gauges and constants, at regular times or not.
@@ -57,8 +59,7 @@ func requireSameSamples(t *testing.T, c chunkenc.Chunk, got []promql.FPoint) {
 }
 
 func TestChunksAreDecodedAsPrometheusDoes(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.New(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	var d decoder
 	for range 20_000 {

@@ -22,6 +22,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/test/samples"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 var queriesFlag = flag.Int("leaf.queries", 2000, "random queries that are compared with Prometheus' engine")
@@ -214,9 +215,12 @@ func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labe
 
 // TestAnswersArePrometheus asks random queries of Prometheus' engine alone and of the two together.
 func TestAnswersArePrometheus(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	r := rand.New(rand.NewPCG(seed, 0))
+	for seed := range testseed.Each(t, 1, 15948527881811109318) {
+		compareRandomQueries(t, rand.New(rand.NewPCG(seed, 0)))
+	}
+}
+
+func compareRandomQueries(t *testing.T, r *rand.Rand) {
 	one, stock := db{randomDB(t, r)}, newStock()
 	reasons, native, leaves := map[string]int{}, map[string]int{}, 0
 	for range *queriesFlag {

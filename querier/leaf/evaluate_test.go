@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // sameSet is many series with the same chunks.
@@ -72,10 +73,11 @@ func chunkOf(t *testing.T, from int64, scrapes int, h *histogram.Histogram) chun
 	}
 	app, err := c.Appender()
 	require.NoError(t, err)
+	rnd := rand.New(rand.NewPCG(testseed.Value(), uint64(from)))
 	to := from
 	for i := range int64(scrapes) {
 		if to = from + i*scrape; h == nil {
-			app.Append(0, to, rand.Float64())
+			app.Append(0, to, rnd.Float64())
 			continue
 		}
 		_, _, _, err := app.AppendHistogram(nil, 0, to, h, true)

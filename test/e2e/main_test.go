@@ -15,10 +15,11 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", 0, "seed of all that is random; 0 draws one and prints it")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of all that is random")
 	duration = flag.Duration("e2e.duration", 8*time.Second, "how long each story with killing goes on")
 	race     = flag.Bool("e2e.race", false, "run a server that was built with the race detector")
 )
@@ -31,9 +32,6 @@ func TestMain(m *testing.M) {
 	if testing.Short() {
 		fmt.Println("e2e: skipped, for these stories are not short")
 		return
-	}
-	if *seedFlag == 0 {
-		*seedFlag = rand.Uint64N(1 << 32)
 	}
 	if *duration < time.Minute {
 		// The short stories wait most of the time.

@@ -1,28 +1,47 @@
-// Package testseed owns the seeds of random tests: each run draws new ones, and a run that fails logs how to repeat it.
-// It refuses to be used outside tests. Read package faultbucket for a bucket whose faults follow a seed.
+// Package testseed provides the seeds of random tests.
+//
+// By default the seeds are fixed, so that the tests pass or fail alike for every user. The
+// environment variable TEST_SEED selects another seed. `make thorough`, `make fuzz` and
+// `make chaos` set it to a new value in each run. The package must be used only by tests.
 package testseed
 
 import (
 	"iter"
-	"math/rand/v2"
 	"os"
 	"strconv"
 	"testing"
 )
 
-// New returns a random seed below 2^32, or that of the environment variable TEST_SEED, and logs how to repeat the test.
+// defaultSeed is the seed if TEST_SEED is not set.
+const defaultSeed = 1
+
+// Value returns the value of TEST_SEED, or the default seed if the variable is unset or empty. It
+// is for TestMain and benchmarks. Tests use New, which also logs the seed.
+//
+// Value panics if TEST_SEED is not an unsigned 64-bit integer. Running with the default seed
+// instead would make a failure look as if it could not be reproduced.
+func Value() uint64 {
+	text := os.Getenv("TEST_SEED")
+	if text == "" {
+		return defaultSeed
+	}
+	seed, err := strconv.ParseUint(text, 10, 64)
+	if err != nil {
+		panic("invalid TEST_SEED: " + err.Error())
+	}
+	return seed
+}
+
+// New returns Value and logs how to repeat the test.
 func New(t testing.TB) uint64 {
 	t.Helper()
-	seed, err := strconv.ParseUint(os.Getenv("TEST_SEED"), 10, 64)
-	if err != nil {
-		seed = uint64(rand.Uint32())
-	}
+	seed := Value()
 	t.Logf("repeat with TEST_SEED=%d", seed)
 	return seed
 }
 
-// Rounds returns how often a test repeats what takes n rounds in its short form: n times the environment variable
-// TEST_ROUNDS, which is 1 unless set. `make thorough` and `make fuzz` set it.
+// Rounds multiplies n, the number of rounds in the short form of a test, by the environment
+// variable TEST_ROUNDS. The variable defaults to 1. `make thorough` and `make fuzz` set it.
 func Rounds(n int) int {
 	times, err := strconv.Atoi(os.Getenv("TEST_ROUNDS"))
 	if err != nil {
@@ -31,10 +50,11 @@ func Rounds(n int) int {
 	return n * times
 }
 
-// Long reports that tests run in a longer form than `make test` has.
+// Long reports whether the tests run in a longer form than under `make test`.
 func Long() bool { return Rounds(1) > 1 }
 
-// Every yields each stride-th number below n, the first of them by the seed, and in the long forms all.
+// Every yields every stride-th number below n. The seed selects the first number. In the long
+// forms it yields all numbers.
 func Every(stride int, seed uint64, n int) iter.Seq[int] {
 	if Long() {
 		stride = 1
@@ -45,17 +65,32 @@ func Every(stride int, seed uint64, n int) iter.Seq[int] {
 	}
 }
 
-// Each yields Rounds(n) seeds that follow one another, the first from New, until the test fails. Then it logs the last
-// seed: a repetition begins with it.
-func Each(t testing.TB, n int) iter.Seq[uint64] {
+// Each yields Rounds(n) consecutive seeds, starting at Value. It stops when the test fails, and
+// logs the seed that failed.
+//
+// regressions are the seeds that have exposed a fault in this test. If TEST_SEED is not set, Each
+// yields them first.
+func Each(t testing.TB, n int, regressions ...uint64) iter.Seq[uint64] {
+	var seeds []uint64
+	if os.Getenv("TEST_SEED") == "" {
+		seeds = append(seeds, regressions...)
+	}
+	first := Value()
+	for i := range Rounds(n) {
+		seeds = append(seeds, first+uint64(i))
+	}
+
 	return func(yield func(uint64) bool) {
-		seed := New(t)
-		defer func() {
+		var seed uint64
+		defer func() { // It also runs after t.FailNow.
 			if t.Failed() {
 				t.Logf("failed: repeat with TEST_SEED=%d", seed)
 			}
 		}()
-		for end := seed + uint64(Rounds(n)); seed < end && yield(seed) && !t.Failed(); seed++ {
+		for _, seed = range seeds {
+			if !yield(seed) || t.Failed() {
+				return
+			}
 		}
 	}
 }

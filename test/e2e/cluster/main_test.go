@@ -12,10 +12,11 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", 0, "seed of all that is random; 0 draws one and prints it")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of all that is random")
 	duration = flag.Duration("e2e.duration", 0, "how long the stories of chaos go on; 0 leaves them out")
 	race     = flag.Bool("e2e.race", false, "run servers that were built with the race detector")
 )
@@ -28,9 +29,6 @@ func TestMain(m *testing.M) {
 	if testing.Short() {
 		fmt.Println("e2e/cluster: skipped, for these stories are not short")
 		return
-	}
-	if *seedFlag == 0 {
-		*seedFlag = rand.Uint64N(1 << 32)
 	}
 	fmt.Printf("e2e/cluster: go test ./test/e2e/cluster -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n", *seedFlag, *duration, *race)
 	var err error

@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"strings"
 	"testing"
@@ -15,10 +14,11 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/process"
 	"github.com/duramendb/duramen/test/e2e/processtest"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", 0, "seed of all that is random; 0 draws one and prints it")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of all that is random")
 	duration = flag.Duration("e2e.duration", 0, "how long the chaos goes on; 0 leaves it out")
 )
 
@@ -32,9 +32,6 @@ func TestMain(m *testing.M) {
 	if testing.Short() {
 		fmt.Println("e2e/compaction: skipped, for these stories are not short")
 		return
-	}
-	if *seedFlag == 0 {
-		*seedFlag = rand.Uint64N(1 << 32)
 	}
 	fmt.Printf("e2e/compaction: go test ./test/e2e/compaction -args -e2e.seed=%d -e2e.duration=%s\n", *seedFlag, *duration)
 	var err error

@@ -16,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/s3test"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // TestBucketCopy moves a node from a disk to an S3 server and back, with the tool killed and stopped in the middle, while
@@ -97,7 +98,8 @@ func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 	cmd.Env = append([]string{"HOME=" + t.TempDir()}, awsEnv()...)
 	var errs bytes.Buffer
 	cmd.Stderr = &errs
-	enough := len(objectsIn(t, dst)) + 2 + rand.IntN(4) // a block and its manifest are five
+	copied := len(objectsIn(t, dst))
+	enough := copied + 2 + rand.New(rand.NewPCG(testseed.New(t), uint64(copied))).IntN(4) // a block and its manifest are five
 	require.NoError(t, cmd.Start())
 	require.Eventually(t, func() bool { return len(objectsIn(t, dst)) >= enough }, time.Minute, time.Millisecond)
 	require.NoError(t, cmd.Process.Signal(sig))

@@ -22,6 +22,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/test/samples"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 const (
@@ -164,8 +165,7 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 }
 
 func seeded(t *testing.T) *rand.Rand {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testseed.New(t)
 	return rand.New(rand.NewPCG(seed, 1))
 }
 

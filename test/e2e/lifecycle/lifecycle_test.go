@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 // step is something that may happen to a world, as often as its weight says.
@@ -169,7 +171,7 @@ func TestEveryMomentUnderQueries(t *testing.T) {
 
 // Named as those of package e2e, for make chaos.
 var (
-	seedFlag = flag.Uint64("e2e.seed", 0, "seed of the first life on an S3 server; the others follow it")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of the first life on an S3 server; the others follow it")
 	duration = flag.Duration("e2e.duration", 0, "how long lives on an S3 server go on, one after the other; 0 means a few")
 )
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"strconv"
 	"testing"
@@ -13,10 +12,11 @@ import (
 
 	"github.com/duramendb/duramen/test/e2e/cluster"
 	"github.com/duramendb/duramen/test/e2e/process"
+	"github.com/duramendb/duramen/test/testseed"
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", 0, "seed of the first random story; the next ones have the next seeds. 0 draws one")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of the first random story; the next ones have the next seeds")
 	stories  = flag.Int("e2e.stories", 0, "how many random stories are told")
 	keep     = flag.String("e2e.keep", "", "directory that keeps logs and data of all members")
 )
@@ -29,9 +29,6 @@ func TestMain(m *testing.M) {
 	if testing.Short() {
 		fmt.Println("e2e/stalering: skipped, for these stories are not short")
 		return
-	}
-	if *seedFlag == 0 {
-		*seedFlag = rand.Uint64N(1 << 32)
 	}
 	if *stories == 0 {
 		// The short stories wait most of the time.
