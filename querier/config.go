@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/grafana/regexp"
+	"github.com/prometheus/prometheus/promql/parser"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
 	"github.com/duramendb/duramen/internal/duration"
@@ -56,6 +57,19 @@ type Config struct {
 // BuildInfo is the answer of status/buildinfo. Clients such as Grafana decide by Version which parts of the Prometheus
 // API they use, so it should be the version of Prometheus whose API is spoken; ours belongs into Revision or Branch.
 type BuildInfo = v1.PrometheusVersion
+
+// newParser returns a PromQL parser with the features that the settings enable.
+func (c *Config) newParser() parser.Parser {
+	return parser.NewParser(parser.Options{
+		EnableExperimentalFunctions:  c.EnablePromQLExperimentalFunctions,
+		EnableExtendedRangeSelectors: c.EnablePromQLExtendedRangeSelectors,
+		EnableBinopFillModifiers:     c.EnablePromQLFillModifiers,
+		ExperimentalDurationExpr:     true, // Prometheus enables these by default, despite the name.
+	})
+}
+
+// RuleParser returns the parser that Querier.Parser returns with these settings.
+func (c *Config) RuleParser() parser.Parser { return boundedParser{c.newParser()} }
 
 // RegisterFlags adds the settings to f with their defaults, which are those of Prometheus.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {

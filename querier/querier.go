@@ -132,15 +132,9 @@ func New(
 	q := &Querier{
 		cfg: cfg, recent: recent, extras: extras, store: store, limits: limits, now: now, log: log, metrics: m, started: now().UTC(),
 		manifests: newManifestTracker(manifests, now, m),
-		// Duration expressions are on in Prometheus too, whatever it calls them.
-		parser: parser.NewParser(parser.Options{
-			EnableExperimentalFunctions:  cfg.EnablePromQLExperimentalFunctions,
-			EnableExtendedRangeSelectors: cfg.EnablePromQLExtendedRangeSelectors,
-			EnableBinopFillModifiers:     cfg.EnablePromQLFillModifiers,
-			ExperimentalDurationExpr:     true,
-		}),
-		cores:    admission.New(admission.Config{Capacity: int64(runtime.GOMAXPROCS(0))}),
-		activity: activity.New(now),
+		parser:    cfg.newParser(),
+		cores:     admission.New(admission.Config{Capacity: int64(runtime.GOMAXPROCS(0))}),
+		activity:  activity.New(now),
 	}
 	if cfg.RemoteReadConcurrentLimit > 0 {
 		q.reads = newPermits("remote reads", cfg.RemoteReadConcurrentLimit, limits, m, m.reads)

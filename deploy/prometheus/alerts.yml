@@ -151,6 +151,16 @@ groups:
             Alerts are late. After ten minutes evaluations are given up, and recorded series have gaps. The page of the alerts
             and the log name the groups and the reason.
 
+      - alert: DuramenRuleFileNotLoaded
+        expr: duramen_ruler_failed_rule_files > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} rule files on {{ $labels.instance }} failed to load."
+          description: >-
+            The previous rules of such a file are evaluated until the next restart, and none after it. The log shows the file
+            and the error. Correct the file, and verify it with -config.check.
+
       - alert: DuramenAlertsNotSent
         expr: >-
           (sum by (instance) (increase(duramen_ruler_notification_failures_total[10m])) > 0

@@ -149,6 +149,17 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="DuramenRulesBehind", alertstate="firing", instance="a:9009", severity="critical"}', value: 1}
 
+  - name: a rule file that stays invalid, and a rule file that is corrected at once
+    interval: 1m
+    input_series:
+      - {series: 'duramen_ruler_failed_rule_files{instance="a:9009"}', values: 0x3 1x10}
+      - {series: 'duramen_ruler_failed_rule_files{instance="b:9009"}', values: 0x3 1 0x10}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DuramenRuleFileNotLoaded", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{instance="a:9009"}', value: 1}
+
   - name: alerts that no Alertmanager takes, that one of two takes, and that end with the process
     interval: 1m
     input_series:

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/prometheus/common/config"
+
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/secret"
 )
@@ -63,6 +65,27 @@ func (c *Config) Validate() error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// CheckFiles loads the client file and the files that it refers to, and returns the first error.
+func (c *Config) CheckFiles() error {
+	_, err := c.loadClient()
+	return err
+}
+
+// loadClient returns the HTTP client settings for Alertmanagers.
+func (c *Config) loadClient() (config.HTTPClientConfig, error) {
+	if c.ClientFile == "" {
+		return config.DefaultHTTPClientConfig, nil
+	}
+	client, _, err := config.LoadHTTPConfigFile(c.ClientFile)
+	if err == nil {
+		_, err = config.NewClientFromConfig(*client, "alertmanager") // Reads certificates.
+	}
+	if err != nil {
+		return config.HTTPClientConfig{}, fmt.Errorf("alertmanager_client_file %s: %w", c.ClientFile, err)
+	}
+	return *client, nil
 }
 
 // ownPage is the generator URL of who sets none, below the external URL.

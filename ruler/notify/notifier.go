@@ -6,7 +6,6 @@ package notify
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"net/url"
@@ -16,7 +15,6 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/common/config"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/rules"
 
@@ -73,16 +71,9 @@ func New(cfg Config, ownURL func() string, limits Limits, log *slog.Logger, reg 
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	client := config.DefaultHTTPClientConfig
-	if cfg.ClientFile != "" {
-		read, _, err := config.LoadHTTPConfigFile(cfg.ClientFile)
-		if err == nil {
-			client = *read
-			_, err = config.NewClientFromConfig(client, "alertmanager") // reads the files that it names
-		}
-		if err != nil {
-			return nil, fmt.Errorf("alertmanager_client_file %s: %w", cfg.ClientFile, err)
-		}
+	client, err := cfg.loadClient()
+	if err != nil {
+		return nil, err
 	}
 	n := &Notifier{
 		cfg: cfg, ownURL: ownURL, limits: limits, log: log, proxied: client.Proxy() != nil, connect: connector(client), lookup: lookupHost,

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 	"github.com/prometheus/prometheus/promql/parser"
 
 	"github.com/duramendb/duramen/internal/service"
@@ -29,11 +31,14 @@ type Files struct {
 	patterns    []string
 	expressions parser.Parser
 	log         *slog.Logger
+	failed      prometheus.Gauge
 	onChange    []func()
 
 	// Used by the one goroutine that reloads: the files that there are or were, and whether it has done so once.
 	files   map[string]*ruleFile
 	started bool
+	// patternErr is the last error about the patterns. It is logged only when it changes.
+	patternErr error
 
 	mu  sync.Mutex
 	set *Set
@@ -52,11 +57,22 @@ type ruleFile struct {
 const gone = 0
 
 // NewFiles returns the rules in all files that a pattern matches, as filepath.Glob has it. It reads nothing yet.
-func NewFiles(tenantID string, patterns []string, expressions parser.Parser, log *slog.Logger) *Files {
+func NewFiles(tenantID string, patterns []string, expressions parser.Parser, log *slog.Logger, reg prometheus.Registerer) *Files {
 	return &Files{
+		failed: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+			Name: "duramen_ruler_failed_rule_files",
+			Help: "Rule files that are missing, unreadable or invalid. Above 0, the rules on disk are not the rules that are evaluated.",
+		}),
 		tenant: tenantID, patterns: patterns, expressions: expressions, log: log,
 		files: map[string]*ruleFile{}, set: &Set{Tenant: tenantID},
 	}
+}
+
+// CheckFiles loads the rule files that match the patterns once, and returns all errors.
+func CheckFiles(patterns []string, expressions parser.Parser) error {
+	f := NewFiles("", patterns, expressions, slog.New(slog.DiscardHandler), nil)
+	f.reload()
+	return f.Check()
 }
 
 // OnChange has fn called after the rules have changed. Call it before anything else.
@@ -102,8 +118,8 @@ func (f *Files) current() *Set {
 
 // reload looks at all files.
 func (f *Files) reload() {
-	names, err := f.names()
-	errs, changed := []error{err}, false
+	names, errs := f.names()
+	changed := false
 	var groups []Group
 	for _, name := range names {
 		changed = f.look(name) || changed
@@ -112,6 +128,8 @@ func (f *Files) reload() {
 		}
 	}
 	f.started = true
+	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	f.failed.Set(float64(len(errs)))
 	set := f.current()
 	if changed {
 		set = &Set{Tenant: f.tenant, Version: set.Version + 1, Groups: groups}
@@ -127,9 +145,9 @@ func (f *Files) reload() {
 	}
 }
 
-// names returns all files that match and those that did, sorted.
-func (f *Files) names() (names []string, _ error) {
-	var errs []error
+// names returns the sorted names of all files that match a pattern now or did before, and one error
+// for each pattern that is invalid or names a missing file.
+func (f *Files) names() (names []string, errs []error) {
 	for _, pattern := range f.patterns {
 		found, err := filepath.Glob(pattern)
 		if err != nil {
@@ -144,7 +162,13 @@ func (f *Files) names() (names []string, _ error) {
 		names = append(names, name)
 	}
 	slices.Sort(names)
-	return slices.Compact(names), errors.Join(errs...)
+
+	err := errors.Join(errs...)
+	if err != nil && fmt.Sprint(err) != fmt.Sprint(f.patternErr) {
+		f.log.Error("rule file not found", "err", err)
+	}
+	f.patternErr = err
+	return slices.Compact(names), errs
 }
 
 // look reads a file when it is another one than before, and reports whether its groups may have changed. But for the start a change

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 )
 
@@ -17,7 +18,7 @@ func TestFiles(t *testing.T) {
 	write("a.yml", "groups: [{name: one, rules: []}, {name: two, rules: []}]")
 	write("b.yml", "groups: [{name: one, rules: []}]")
 	write("c.txt", "")
-	f := NewFiles("t", []string{file("*.yml"), file("a.yml")}, expressions(), quiet())
+	f := NewFiles("t", []string{file("*.yml"), file("a.yml")}, expressions(), quiet(), nil)
 	changes := 0
 	f.OnChange(func() { changes++ })
 	look := func() *Set { // twice: a change counts when it stays
@@ -57,6 +58,7 @@ func TestFiles(t *testing.T) {
 	require.Same(t, second, look())
 	require.ErrorContains(t, f.Check(), "rule file "+file("a.yml"))
 	require.ErrorContains(t, f.Check(), "could not parse expression")
+	require.EqualValues(t, 1, testutil.ToFloat64(f.failed))
 	require.NoError(t, os.Remove(file("b.yml")))
 	require.Len(t, look().Groups, 2)
 	require.Error(t, f.Check())
@@ -66,16 +68,18 @@ func TestFiles(t *testing.T) {
 	require.NoError(t, os.Remove(file("a.yml")))
 	require.Empty(t, look().Groups)
 	require.ErrorContains(t, f.Check(), "there is no file "+file("a.yml"))
+	require.EqualValues(t, 1, testutil.ToFloat64(f.failed))
 	write("a.yml", "groups: [{name: one, rules: []}]")
 	require.Len(t, look().Groups, 1)
 	require.NoError(t, f.Check())
-	require.ErrorContains(t, func() error { f := NewFiles("t", []string{"["}, expressions(), quiet()); f.reload(); return f.Check() }(), "syntax")
+	require.Zero(t, testutil.ToFloat64(f.failed))
+	require.ErrorContains(t, CheckFiles([]string{"["}, expressions()), "syntax")
 }
 
 func TestFilesAreFollowed(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "a.yml")
 	synctest.Test(t, func(t *testing.T) {
-		f := NewFiles("t", []string{name}, expressions(), quiet())
+		f := NewFiles("t", []string{name}, expressions(), quiet(), nil)
 		s := f.Service()
 		require.NoError(t, s.Start(t.Context()), "without a file")
 		require.NoError(t, os.WriteFile(name, []byte("groups: [{name: one, rules: []}]"), 0o600))

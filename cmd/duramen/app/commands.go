@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -37,7 +38,9 @@ func Execute(cmd *Command, stdout io.Writer) error {
 
 // check goes one step further than Validate, which reads no disk: the files that the settings name are read.
 func check(cfg Config, stdout io.Writer) error {
-	if err := cfg.checkFiles(); err != nil {
+	// A server starts despite an invalid rule file, so checkFiles does not cover rule files.
+	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser())
+	if err := errors.Join(cfg.checkFiles(), ruleFiles, inSection("ruler", cfg.Ruler.Notify.CheckFiles())); err != nil {
 		return err
 	}
 	limits, err := tenant.NewLimits(cfg.Limits, slog.New(slog.DiscardHandler), nil)

@@ -39,8 +39,8 @@ func buildRules(a *App) (*service.Service, error) {
 	}
 	sources := []rulestore.Source{a.ruleStore}
 	var life *service.Service
-	if patterns := a.cfg.Ruler.RuleFiles; len(patterns) > 0 {
-		a.ruleFiles = rulestore.NewFiles(a.cfg.defaultTenant(), patterns, expressions, log)
+	a.ruleFiles = rulestore.NewFiles(a.cfg.defaultTenant(), a.cfg.Ruler.RuleFiles, expressions, log, a.reg)
+	if len(a.cfg.Ruler.RuleFiles) > 0 {
 		a.ruleFiles.OnChange(func() {
 			if a.ruler != nil {
 				a.ruler.RulesChanged()
@@ -61,9 +61,6 @@ func buildRules(a *App) (*service.Service, error) {
 }
 
 func (a *App) checkRules(context.Context) error {
-	if a.ruleFiles == nil {
-		return nil
-	}
 	return a.ruleFiles.Check()
 }
 

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"io"
 	"net/http"
 	"strings"
 	"testing"
@@ -59,4 +60,23 @@ func TestRulesOfASingleNode(t *testing.T) {
 
 	_, err := Parse([]string{"-ruler.rule-files=" + file, "-memberlist.join=a:7946", "-bucket.filesystem.directory=b"}, nil)
 	require.ErrorContains(t, err, "ruler.rule_files")
+}
+
+func TestConfigCheckReadsRulerFiles(t *testing.T) {
+	check := func(args ...string) error {
+		cmd, err := Parse(append([]string{"-config.check"}, args...), nil)
+		require.NoError(t, err)
+		return Execute(cmd, io.Discard)
+	}
+	ruleFile := func(expr string) string {
+		return "-ruler.rule-files=" + writeFile(t, "groups: [{name: g, rules: [{alert: A, expr: '"+expr+"'}]}]")
+	}
+	require.NoError(t, check(ruleFile("up == 0")))
+	require.ErrorContains(t, check(ruleFile("latency >")), "could not parse expression")
+	require.ErrorContains(t, check("-ruler.rule-files=missing.yml"), "missing.yml")
+	require.ErrorContains(t, check("-ruler.alertmanager-client-file=missing.yml"), "ruler.alertmanager_client_file")
+
+	experimental := ruleFile("limitk(1, up)")
+	require.Error(t, check(experimental))
+	require.NoError(t, check(experimental, "-querier.enable-promql-experimental-functions"))
 }
