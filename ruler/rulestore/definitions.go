@@ -9,12 +9,13 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/prometheus/prometheus/model/rulefmt"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/yamltext"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -119,6 +120,9 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 	if namespace == "" {
 		return errkind.New(errkind.Invalid, "no namespace: send the group to <this URL>/<namespace>")
 	}
+	if !utf8.ValidString(namespace) {
+		return errkind.New(errkind.Invalid, "namespace %q is not valid UTF-8", namespace)
+	}
 	group, err := s.readGroup(w, r, tenantID)
 	if err != nil {
 		return err
@@ -222,7 +226,7 @@ func (s *Store) serveAll(ctx context.Context, w http.ResponseWriter) error {
 
 // writeYAML answers with v. Fields that are not set are left out: Grafana refuses those that it does not know.
 func writeYAML(w http.ResponseWriter, v any) error {
-	data, err := yaml.Marshal(v)
+	data, err := yamltext.Marshal(v)
 	if err != nil {
 		return err
 	}

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/prometheus/common/model"
 	"github.com/prometheus/prometheus/model/rulefmt"
@@ -82,6 +84,12 @@ func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions p
 	if g.Interval > 0 && time.Duration(g.Interval) < time.Second {
 		errs = append(errs, fmt.Errorf("group %q: the interval is %s; 1s is the shortest", g.Name, g.Interval))
 	}
+	for s := range groupStrings(g) {
+		// The YAML tag !!binary can produce such a string. JSON, the stored format, would alter it.
+		if !utf8.ValidString(s) {
+			errs = append(errs, fmt.Errorf("group %q: %.100q is not valid UTF-8", g.Name, s))
+		}
+	}
 	for name, value := range g.Labels {
 		if !model.UTF8Validation.IsValidLabelName(name) || name == model.MetricNameLabel || !model.LabelValue(value).IsValid() {
 			errs = append(errs, errkind.New(errkind.Invalid, "group %q: invalid label %q: %q", g.Name, name, value))
@@ -106,22 +114,31 @@ func validateInterval(g *rulefmt.RuleGroup) error {
 	return nil
 }
 
-// textBytes returns about how much a group says.
+// textBytes returns the total length of the strings of a group.
 func textBytes(g *rulefmt.RuleGroup) (n int) {
-	add := func(m map[string]string) {
-		for name, value := range m {
-			n += len(name) + len(value)
-		}
-	}
-	n = len(g.Name)
-	add(g.Labels)
-	for i := range g.Rules {
-		r := &g.Rules[i]
-		n += len(r.Record) + len(r.Alert) + len(r.Expr)
-		add(r.Labels)
-		add(r.Annotations)
+	for s := range groupStrings(g) {
+		n += len(s)
 	}
 	return n
+}
+
+// groupStrings yields every string of a group, including map keys.
+func groupStrings(g *rulefmt.RuleGroup) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		pairs := func(m map[string]string) bool {
+			for name, value := range m {
+				if !yield(name) || !yield(value) {
+					return false
+				}
+			}
+			return true
+		}
+		more := yield(g.Name) && pairs(g.Labels)
+		for i := 0; more && i < len(g.Rules); i++ {
+			r := &g.Rules[i]
+			more = yield(r.Record) && yield(r.Alert) && yield(r.Expr) && pairs(r.Labels) && pairs(r.Annotations)
+		}
+	}
 }
 
 // ParseFile reads a rule file of Prometheus. Errors are of kind Invalid, name all faults, and where they are.

@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/yamltext"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
@@ -71,11 +72,11 @@ func writeHelp(w io.Writer) error {
 
 // writeConfig writes cfg as a configuration file. Secrets are of a type that does not show itself.
 func writeConfig(w io.Writer, cfg Config) error {
-	var doc yaml.Node
-	if err := doc.Encode(cfg); err != nil {
+	doc, err := yamltext.Node(cfg)
+	if err != nil {
 		return fmt.Errorf("write the configuration: %w", err)
 	}
-	eachSetting(newLayers().flags, &doc, "", func(_ string, f *flag.Flag, value *yaml.Node) {
+	eachSetting(newLayers().flags, doc, "", func(_ string, f *flag.Flag, value *yaml.Node) {
 		if _, ok := f.Value.(*duration.Value); ok {
 			d, _ := time.ParseDuration(value.Value) // as the encoder writes it
 			value.SetString(duration.Text(d))
@@ -83,7 +84,7 @@ func writeConfig(w io.Writer, cfg Config) error {
 	})
 	e := yaml.NewEncoder(w)
 	e.SetIndent(2)
-	return errors.Join(e.Encode(&doc), e.Close())
+	return errors.Join(e.Encode(doc), e.Close())
 }
 
 // eachSetting calls fn for each setting below a section of a complete configuration file, with its path, flag and value.

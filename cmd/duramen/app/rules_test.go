@@ -1,13 +1,16 @@
 package app
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/stretchr/testify/require"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/tenant"
 )
@@ -79,4 +82,17 @@ func TestConfigCheckReadsRulerFiles(t *testing.T) {
 	experimental := ruleFile("limitk(1, up)")
 	require.Error(t, check(experimental))
 	require.NoError(t, check(experimental, "-querier.enable-promql-experimental-functions"))
+}
+
+func TestRuleAPIReturnsLeadingWhiteSpaceUnchanged(t *testing.T) {
+	const path = "/prometheus/config/v1/rules/ns"
+	n := startNode(t, testConfig(t.TempDir()))
+	post := func(group string) int { return n.do("POST", path, strings.NewReader(group)).status }
+	for _, expr := range []string{"  up\n/\n  up\n", "\nup == 0\n"} {
+		require.Equal(t, http.StatusAccepted, post(fmt.Sprintf("{name: g, rules: [{alert: A, expr: %q}]}", expr)))
+		var got rulefmt.RuleGroup
+		require.NoError(t, yaml.Unmarshal([]byte(n.do("GET", path+"/g", nil).body), &got))
+		require.Equal(t, expr, got.Rules[0].Expr)
+	}
+	require.Equal(t, http.StatusBadRequest, post("{name: !!binary /w==, rules: []}"), "invalid UTF-8 cannot be stored")
 }

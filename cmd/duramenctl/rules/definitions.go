@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/yamltext"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -77,7 +78,7 @@ func find(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
 
 // text returns a group as YAML, as the API and files have it.
 func text(g *rulestore.Group) string {
-	data, err := yaml.Marshal(g.RuleGroup)
+	data, err := yamltext.Marshal(g.RuleGroup)
 	if err != nil {
 		return err.Error() // nothing that was read from YAML has one
 	}

@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/yamltext"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -89,7 +90,11 @@ duramenctl rules get node up`,
 			}
 			out := yaml.NewEncoder(env.Stdout)
 			for _, d := range found {
-				if err := out.Encode(d); err != nil {
+				node, err := yamltext.Node(d)
+				if err != nil {
+					return err
+				}
+				if err := out.Encode(node); err != nil {
 					return err
 				}
 			}
