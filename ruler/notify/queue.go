@@ -43,6 +43,10 @@ func say(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time)
 	since, ends, until := a.FiredAt, a.ValidUntil, a.ValidUntil
 	if !a.ResolvedAt.IsZero() {
 		since, ends, until = a.ResolvedAt, a.ResolvedAt, a.ResolvedAt.Add(resolvedFor)
+		// The last resend is due exactly at resolvedFor, and a replayed evaluation can be later still.
+		if earliest := now.Add(repeatDelay); until.Before(earliest) {
+			until = earliest
+		}
 	}
 	name, err := json.Marshal(lset)
 	if err != nil {
@@ -67,9 +71,11 @@ type queue struct {
 	// news go before what is repeated, each in the order in which its alert came.
 	news, repeated list.List
 	bytes          int
+	// batchSize is the maximum number of alerts in a request. It shrinks after a 413 response.
+	batchSize int
 }
 
-func newQueue() *queue { return &queue{words: map[string]*list.Element{}} }
+func newQueue() *queue { return &queue{words: map[string]*list.Element{}, batchSize: maxBatch} }
 
 // put takes a word in place of what was to be said of the alert. It returns how many alerts there was no room for: what is only
 // repeated makes room for news.
@@ -101,7 +107,7 @@ func (q *queue) next(now time.Time) (batch []*word, expired int) {
 	bytes := 0
 	for _, l := range []*list.List{&q.news, &q.repeated} {
 		var after *list.Element
-		for e := l.Front(); e != nil && len(batch) < maxBatch && bytes < maxBatchBytes; e = after {
+		for e := l.Front(); e != nil && len(batch) < q.batchSize && bytes < maxBatchBytes; e = after {
 			after = e.Next()
 			w := e.Value.(*word)
 			if !w.until.After(now) {

@@ -26,6 +26,9 @@ const (
 // errRefused means that an Alertmanager found fault with an alert. It has taken the others of the request.
 var errRefused = errors.New("refused")
 
+// errTooLarge means that a proxy rejected the size of the request. No alert of the request arrived.
+var errTooLarge = errors.New("request too large")
+
 // drain sends what is in a queue until there is nothing left.
 func (n *Notifier) drain(ctx context.Context, k queueKey, q *queue) {
 	pause := firstPause
@@ -73,7 +76,10 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 	switch {
 	case err == nil:
 		n.metrics.sent.Add(float64(len(batch)))
-	case errors.Is(err, errRefused):
+	case errors.Is(err, errTooLarge) && len(batch) > 1:
+		q.batchSize = len(batch) / 2
+		return len(batch), nil // The alerts stay queued, and are retried without a pause.
+	case errors.Is(err, errRefused), errors.Is(err, errTooLarge):
 		n.metrics.drop(droppedRefused, 1) // at least
 		n.warn(k, err)
 	default:
@@ -141,14 +147,29 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*word) error {
 		return err
 	}
 	defer resp.Body.Close()
-	said, err := io.ReadAll(io.LimitReader(resp.Body, 500))
+	return checkResponse(resp)
+}
+
+// checkResponse returns nil if an Alertmanager accepted the request. Alertmanager never responds
+// with HTML, so an HTML page comes from a proxy. It may be a login page with status 200.
+func checkResponse(resp *http.Response) error {
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 500))
+	body = bytes.TrimSpace(body)
+	fromProxy := len(body) > 0 && strings.HasPrefix(resp.Header.Get("Content-Type"), "text/html")
 	switch {
+	case resp.StatusCode == http.StatusRequestEntityTooLarge:
+		return fmt.Errorf("%w: status %s", errTooLarge, resp.Status)
+	case resp.StatusCode/100 == 3:
+		location, _, _ := strings.Cut(resp.Header.Get("Location"), "?") // The query may hold a token.
+		return fmt.Errorf("status %s: redirects are not followed; configure the final URL instead: %q", resp.Status, location)
+	case fromProxy:
+		return fmt.Errorf("status %s with an HTML page, probably from a proxy: %s", resp.Status, body)
 	case resp.StatusCode/100 == 2:
 		return nil
 	case resp.StatusCode == http.StatusBadRequest:
-		return fmt.Errorf("%w: %s", errRefused, bytes.TrimSpace(said))
+		return fmt.Errorf("%w: %s", errRefused, body)
 	default:
-		return errors.Join(fmt.Errorf("status %s: %s", resp.Status, bytes.TrimSpace(said)), err)
+		return errors.Join(fmt.Errorf("status %s: %s", resp.Status, body), err)
 	}
 }
 

@@ -135,6 +135,10 @@ func connector(cfg config.HTTPClientConfig) func(u *url.URL, address string) (*h
 			}
 			return new(net.Dialer).DialContext(ctx, network, to)
 		}
+		// A client follows a redirect with GET, to which Alertmanager responds with 200 and its list
+		// of alerts. The notification would be lost and counted as sent.
+		cfg := cfg
+		cfg.FollowRedirects = false
 		return config.NewClientFromConfig(cfg, "alertmanager", config.WithDialContextFunc(connect))
 	}
 }

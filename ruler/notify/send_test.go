@@ -1,0 +1,82 @@
+package notify
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/rules"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/secret"
+)
+
+// notifyThrough sends alerts to an HTTP server and stops the notifier, which flushes its queues.
+func notifyThrough(t *testing.T, proxy http.HandlerFunc, alerts ...*rules.Alert) *metrics {
+	server := httptest.NewServer(proxy)
+	defer server.Close()
+	cfg := Config{URLs: secret.URLs(server.URL), Timeout: time.Minute}
+	n, err := New(cfg, func() string { return "" }, tenantURLs{}, slog.New(slog.DiscardHandler), nil)
+	require.NoError(t, err)
+	s := n.Service()
+	require.NoError(t, s.Start(t.Context()))
+	n.Notify("a", "up", alerts...)
+	require.Eventually(t, func() bool { return n.queued() == 0 || testutil.ToFloat64(n.metrics.failures) > 0 }, time.Minute, time.Millisecond)
+	require.NoError(t, s.Stop())
+	return n.metrics
+}
+
+func TestProxyResponseIsAFailedAttempt(t *testing.T) {
+	for _, status := range []int{301, 302, 307, 200, 400} {
+		m := notifyThrough(t, func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case r.URL.Path == "/moved":
+			case status/100 == 3:
+				http.Redirect(w, r, "/moved", status)
+			default:
+				w.WriteHeader(status)
+				fmt.Fprint(w, "<html>Please log in.</html>")
+			}
+		}, firing("Down"))
+		require.Zero(t, testutil.ToFloat64(m.sent), status)
+		require.Positive(t, testutil.ToFloat64(m.failures), status)
+	}
+}
+
+func TestRequestTooLargeSplitsTheBatch(t *testing.T) {
+	const limit = 4000
+	alerts := make([]*rules.Alert, 300)
+	for i := range alerts {
+		alerts[i] = firing(fmt.Sprint("Down", i))
+	}
+	alerts[100].Annotations = labels.FromStrings("description", strings.Repeat("x", limit))
+
+	var received atomic.Int64
+	m := notifyThrough(t, func(w http.ResponseWriter, r *http.Request) {
+		var batch []json.RawMessage
+		if json.NewDecoder(r.Body).Decode(&batch) != nil || r.ContentLength > limit {
+			w.WriteHeader(http.StatusRequestEntityTooLarge)
+			return
+		}
+		received.Add(int64(len(batch)))
+	}, alerts...)
+	require.EqualValues(t, len(alerts)-1, received.Load())
+	require.EqualValues(t, 1, testutil.ToFloat64(m.dropped.WithLabelValues(droppedRefused)), "one alert exceeds the limit by itself")
+}
+
+func TestLastResendOfResolvedAlertIsSent(t *testing.T) {
+	inWorld(t, "http://10.0.0.1", func(t *testing.T, w *world) {
+		alert := resolved("Over")
+		alert.ResolvedAt = alert.ResolvedAt.Add(-resolvedFor)
+		w.Notify("a", "up", alert)
+		require.Len(t, w.settled(), 1)
+	})
+}
