@@ -223,11 +223,11 @@ func (q *Querier) runtimeInfo(_ *http.Request, tenantID string) (any, error) {
 	}, nil
 }
 
-// assumedConfig is what status/config answers: the intervals of a Prometheus without a configuration. Subqueries without a
-// step take this one for evaluations; how often senders scrape is not known here.
-func assumedConfig() config.Config {
+// assumedConfig returns the response to status/config. The scrape interval of clients is unknown, so
+// it is Prometheus' default.
+func (q *Querier) assumedConfig() config.Config {
 	return config.Config{GlobalConfig: config.GlobalConfig{
-		ScrapeInterval: config.DefaultGlobalConfig.ScrapeInterval, EvaluationInterval: model.Duration(defaultSubqueryStep),
+		ScrapeInterval: config.DefaultGlobalConfig.ScrapeInterval, EvaluationInterval: model.Duration(q.cfg.subqueryStep()),
 	}}
 }
 

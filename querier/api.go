@@ -137,7 +137,7 @@ func (q *Querier) api() *v1.API {
 		nil, nil, // appenders
 		exemplarQueryable{q},
 		nil, nil, nil, // scrape pools, targets, alertmanagers
-		assumedConfig,
+		q.assumedConfig,
 		nil, // flags
 		v1.GlobalURLOptions{},
 		func(f http.HandlerFunc) http.HandlerFunc { return f }, // readiness is the server's

@@ -45,7 +45,7 @@ func BenchmarkQuery(b *testing.B) {
 		q := newQuerier(b, nil, brokenStore{}, nil)
 		statement := stated(b, panel, 61)
 		for b.Loop() {
-			c := costOf(statement)
+			c := costOf(statement, time.Minute)
 			require.NoError(b, c.check(1e6))
 			require.NoError(b, c.fits(1<<30))
 			_, leave := q.guard.enter(b.Context(), c, nil)

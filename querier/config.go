@@ -1,6 +1,7 @@
 package querier
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"net/http"
@@ -34,6 +35,9 @@ type Config struct {
 	RemoteReadConcurrentLimit int `yaml:"-"`
 	RemoteReadMaxBytesInFrame int `yaml:"-"`
 
+	// EvaluationInterval is the step of subqueries that have none, as in Prometheus. 0 means one minute.
+	// It is a copy of the ruler's setting.
+	EvaluationInterval time.Duration `yaml:"-"`
 	// MemoryBytes is what MemoryShare comes to. It is wiring; 0 does not bound.
 	MemoryBytes int64 `yaml:"-"`
 	// ResultCacheBytes is what ResultCacheShare comes to. It is wiring; 0 is no cache.
@@ -57,6 +61,8 @@ type Config struct {
 // BuildInfo is the answer of status/buildinfo. Clients such as Grafana decide by Version which parts of the Prometheus
 // API they use, so it should be the version of Prometheus whose API is spoken; ours belongs into Revision or Branch.
 type BuildInfo = v1.PrometheusVersion
+
+func (c *Config) subqueryStep() time.Duration { return cmp.Or(c.EvaluationInterval, time.Minute) }
 
 // newParser returns a PromQL parser with the features that the settings enable.
 func (c *Config) newParser() parser.Parser {

@@ -50,6 +50,8 @@ type cost struct {
 	groups int
 	// tops are what keeps a list for each group: aggregations, and info.
 	tops []top
+
+	subqueryStep time.Duration // of subqueries that have no step of their own
 }
 
 // grid is the time over which an expression is evaluated, in milliseconds.
@@ -58,8 +60,8 @@ type grid struct{ span, interval int64 }
 func (g grid) steps() int64 { return max(0, g.span)/max(1, g.interval) + 1 }
 
 // costOf estimates the cost of a statement that the engine has prepared.
-func costOf(s *parser.EvalStmt) *cost {
-	c := &cost{}
+func costOf(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
+	c := &cost{subqueryStep: subqueryStep}
 	// The engine computes times like this, also where nanoseconds overflow.
 	ms := int64(time.Millisecond)
 	g := grid{s.End.UnixNano()/ms - s.Start.UnixNano()/ms, s.Interval.Milliseconds()}
@@ -77,7 +79,7 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
 	case *parser.StepInvariantExpr:
 		g.span = 0
 	case *parser.SubqueryExpr:
-		g = subqueryGrid(g, n)
+		g = c.subqueryGrid(g, n)
 		if held += g.steps(); held > c.steps {
 			c.steps, c.stepsOf = held, n
 		}
@@ -103,10 +105,10 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
 }
 
 // subqueryGrid returns the grid of a subquery that is evaluated over g. An offset or a time of its own moves it as a whole.
-func subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
+func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	interval := n.Step.Milliseconds()
 	if n.Step == 0 {
-		interval = defaultSubqueryStep.Milliseconds()
+		interval = c.subqueryStep.Milliseconds()
 	}
 	return grid{max(0, g.span) + n.Range.Milliseconds(), interval}
 }
@@ -120,7 +122,7 @@ func (c *cost) windows(call *parser.Call, g grid) {
 	for _, arg := range call.Args {
 		switch n := arg.(type) {
 		case *parser.SubqueryExpr:
-			window := subqueryGrid(grid{}, n)
+			window := c.subqueryGrid(grid{}, n)
 			if visits := factor * float64(g.steps()) * float64(window.steps()); visits > c.visits {
 				c.visits, c.visitsOf = visits, call
 			}

@@ -20,7 +20,9 @@ import (
 )
 
 // estimated returns the cost of an expression at so many steps of a minute.
-func estimated(t testing.TB, text string, steps int) *cost { return costOf(stated(t, text, steps)) }
+func estimated(t testing.TB, text string, steps int) *cost {
+	return costOf(stated(t, text, steps), time.Minute)
+}
 
 // stated returns an expression as the engine prepares it for so many steps of a minute.
 func stated(t testing.TB, text string, steps int) *parser.EvalStmt {
@@ -203,7 +205,7 @@ func TestUpstreamScriptsAreNotTooCostly(t *testing.T) {
 				continue
 			}
 			n++
-			c := costOf(&parser.EvalStmt{Expr: expr, Start: start, End: end, Interval: times[2]})
+			c := costOf(&parser.EvalStmt{Expr: expr, Start: start, End: end, Interval: times[2]}, time.Minute)
 			require.NoError(t, c.check(100_000), m[0])
 			require.NoError(t, c.fits(4<<20), m[0]) // a small query of half a gigabyte
 		}

@@ -15,9 +15,6 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// defaultSubqueryStep is the step of subqueries that name none: Prometheus' default evaluation interval.
-const defaultSubqueryStep = time.Minute
-
 // newEngine returns an engine whose queries hold so many bytes of samples at most; 0 leaves it to the settings.
 func (q *Querier) newEngine(bytes int64) *promql.Engine {
 	return promql.NewEngine(promql.EngineOpts{
@@ -25,7 +22,7 @@ func (q *Querier) newEngine(bytes int64) *promql.Engine {
 		MaxSamples:               samplesIn(bytes, q.cfg.MaxSamples),
 		Timeout:                  q.cfg.Timeout,
 		LookbackDelta:            q.cfg.LookbackDelta,
-		NoStepSubqueryIntervalFn: func(int64) int64 { return defaultSubqueryStep.Milliseconds() },
+		NoStepSubqueryIntervalFn: func(int64) int64 { return q.cfg.subqueryStep().Milliseconds() },
 		EnableAtModifier:         true,
 		EnableNegativeOffset:     true,
 		EnableDelayedNameRemoval: q.cfg.EnablePromQLDelayedNameRemoval,
@@ -97,7 +94,7 @@ type query struct {
 func (r *query) Exec(ctx context.Context) *promql.Result {
 	estimate, mint := &cost{}, int64(math.MaxInt64)
 	if s, ok := r.Statement().(*parser.EvalStmt); ok {
-		estimate = costOf(s)
+		estimate = costOf(s, r.q.cfg.subqueryStep())
 		if first, last := promql.FindMinMaxTime(s); last != 0 { // both are 0 without a selector
 			mint = first
 		}
@@ -162,7 +159,7 @@ func (r *query) evaluate(ctx context.Context, estimate *cost) *promql.Result {
 	defer span.End()
 	var l *leaves
 	if r.leaves {
-		l = takeLeaves(r.Query)
+		l = takeLeaves(r.Query, r.q.cfg.subqueryStep())
 		r.leaves = l != nil
 	}
 	ctx, leave := r.q.guard.enter(ctx, estimate, l)

@@ -3,6 +3,7 @@ package querier
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
@@ -22,13 +23,13 @@ type leaves struct {
 }
 
 // takeLeaves takes the leaves out of a query that has not been executed; nil when there are none.
-func takeLeaves(q promql.Query) *leaves {
+func takeLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 	s, ok := q.Statement().(*parser.EvalStmt)
 	if !ok {
 		return nil
 	}
 	mint, maxt := promql.FindMinMaxTime(s)
-	plan := leaf.NewPlan(s, defaultSubqueryStep.Milliseconds())
+	plan := leaf.NewPlan(s, subqueryStep.Milliseconds())
 	if plan == nil {
 		return nil
 	}

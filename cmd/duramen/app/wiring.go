@@ -214,6 +214,7 @@ func buildStore(a *App) (_ *service.Service, err error) {
 
 func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Querier.Config
+	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
 	cfg.UseStartTimestamps = a.cfg.Ingester.StartTimestamps
 	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Server.adminEnabled(a.cfg.Server.HTTPListenAddress)
 	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleAnswers()
