@@ -38,6 +38,9 @@ type Member struct {
 	State       State  `json:"state"`
 	// Fresh says that this storage has never been ACTIVE: a Joining member that is Fresh holds nothing.
 	Fresh bool `json:"fresh,omitempty"`
+	// Unintroduced is set while a Joining ingester has not yet introduced itself to a read quorum.
+	// Queriers may not know it, so it cannot vouch for another new ingester.
+	Unintroduced bool `json:"unintroduced,omitempty"`
 	// Epoch counts its starts, Counter its announcements within one. Together they order its entries.
 	Epoch   uint64 `json:"epoch"`
 	Counter uint64 `json:"counter"`

@@ -235,33 +235,48 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum says why readers could miss this ingester although the members in told know of it; "" when each quorum
-// includes one of them.
+// unreachedQuorum returns why a query could miss this ingester although the members in told know of
+// it. It returns "" if every read quorum includes one of those members.
+//
+// The condition must hold twice: among all ingesters, and among the established ones alone. Without
+// the second check, new ingesters on one side of a partition would vouch for each other, while
+// queriers on the other side still reach a quorum of old ingesters that have heard of none of them.
 func (n *Node) unreachedQuorum(told map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	n.publish()
+
+	toldIDs := slices.Collect(maps.Values(told))
+	for _, establishedOnly := range []bool{true, false} {
+		if met, need := n.countWitnessZones(toldIDs, establishedOnly); met < need {
+			return fmt.Sprintf("ingesters of %d zones have heard of this one, and %d are needed so that every "+
+				"query meets one of them", met, need)
+		}
+	}
+	return ""
+}
+
+// countWitnessZones returns the number of zones with an ingester in told, and the number that is
+// required. The caller holds the mutex.
+func (n *Node) countWitnessZones(told []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
-	zones, met := map[string]bool{}, map[string]bool{}
+	zones, witnessed := map[string]bool{}, map[string]bool{}
 	if n.id.LostEpoch > n.id.ClearedEpoch {
-		zones[r.ZoneOf(n.member)] = true // readers may still find the one that this one replaces
+		zones[r.ZoneOf(n.member)] = true // Queriers may still find the ingester that this one replaces.
 	}
 	for _, m := range r.Ingesters() {
-		if m.ID == n.instance.ID || !m.HoldsData() {
+		// An ingester that replaces a lost disk counts as established. Otherwise a cluster that has
+		// lost all of its disks could not start.
+		established := !m.Unintroduced || m.LostBefore > 0
+		if m.ID == n.instance.ID || !m.HoldsData() || establishedOnly && !established {
 			continue
 		}
 		zones[r.ZoneOf(m)] = true
-	}
-	for _, id := range told {
-		if m, ok := r.Get(id); ok && id != n.instance.ID && m.Has(ring.RoleIngester) && m.HoldsData() {
-			met[r.ZoneOf(m)] = true
+		if slices.Contains(told, m.ID) {
+			witnessed[r.ZoneOf(m)] = true
 		}
 	}
-	// Readers that do not know this one may miss one zone fewer than a quorum, and none that they have never heard of.
-	need := r.Quorum() - max(0, r.RF()-len(zones))
-	if len(met) >= need {
-		return ""
-	}
-	return fmt.Sprintf("ingesters of %d zones have heard of this one, and %d are needed so that every query meets one of them",
-		len(met), need)
+
+	// A query may skip one zone fewer than a quorum. Zones that its querier does not know count as skipped.
+	return len(witnessed), r.Quorum() - max(0, r.RF()-len(zones))
 }

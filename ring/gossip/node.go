@@ -360,6 +360,7 @@ func (n *Node) announce() {
 		return
 	}
 	n.member.Counter++
+	n.member.Unintroduced = n.ingests && !n.id.Served && n.member.State == ring.Joining
 	n.member.SavedCounter = n.savedCounter
 	n.member.Heartbeat = n.last.beat.UnixMilli()
 	n.member.Seen = n.member.Heartbeat

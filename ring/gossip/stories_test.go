@@ -17,7 +17,7 @@ const stories = 8
 // TestStories: whatever happens to addresses, names, disks, clocks, gossip and zones, of one cluster or of two beside one
 // another, no answer lacks an acknowledged sample or has a foreign one without a word.
 func TestStories(t *testing.T) {
-	for seed := range testseed.Each(t, stories) {
+	for seed := range testseed.Each(t, stories, 3908879822) {
 		t.Run(fmt.Sprint("TEST_SEED=", seed), func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) { tell(newStory(t, seed)) })
