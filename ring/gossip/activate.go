@@ -127,10 +127,13 @@ func (n *Node) NotActive() string {
 	reason := cmp.Or(n.problems[problemInactive].text, n.obstacle())
 	select {
 	case <-n.later:
-		return reason // the first member: it is ready for others to come
+		// The first member reports ready while it is alone, so that an orchestrator starts the next one.
+		if len(n.nodes.all()) < 2 {
+			return reason
+		}
 	default:
-		return cmp.Or(reason, "it has not joined the cluster yet")
 	}
+	return cmp.Or(reason, "it has not joined the cluster yet")
 }
 
 // obstacle is what keeps the member from being ACTIVE, or "". The caller holds the mutex.
@@ -183,9 +186,6 @@ func (n *Node) activate() error {
 }
 
 const (
-	// introduceTimeout is how long a new ingester tries to reach all members that gossip takes for alive, when it has told
-	// enough of them. Who is silent for that long was taken for dead long before.
-	introduceTimeout = time.Minute
 	// introduceSettles is how many intervals of gossip the last one whom it told has to take notice: a member answers
 	// before it merges what it was told.
 	introduceSettles = 2
@@ -193,17 +193,17 @@ const (
 	introduceSaves = time.Second
 )
 
-// introduce connects to every member and tells it of this one. It returns when all members that gossip considers alive know of
-// it, and ingesters of enough zones that each quorum of readers includes one of them.
+// introduce sends this member's entry to every member that gossip considers alive. It returns when
+// every read quorum includes an ingester that has received the entry.
 //
 // A new ingester may receive writes as soon as one distributor sees it ACTIVE. A querier that does not know it would take the
-// rest of its zone for complete and miss acknowledged samples. So it becomes ACTIVE only when every member knows that it may
-// hold samples; a querier that was partitioned meanwhile learns it from the ingesters that it asks, whose replies carry the
-// digest of their ring.
+// rest of its zone for complete and miss acknowledged samples. A querier that was unreachable during the introduction
+// learns of the new ingester from the ring digest in the responses of the others. So introduce does not wait for
+// unreachable members: while it waited for a crashed ingester, writes would lack two replicas.
 func (n *Node) introduce(ctx context.Context) error {
-	deadline := n.now().Add(introduceTimeout)
 	told := map[string]string{n.address: n.instance.ID} // instances by address
-	for tries := 0; ; tries++ {
+	progress := true
+	for {
 		missing := map[string]string{}
 		for _, node := range n.nodes.all() {
 			if address := node.Address(); told[address] == "" {
@@ -212,24 +212,25 @@ func (n *Node) introduce(ctx context.Context) error {
 		}
 		few := n.unreachedQuorum(told)
 		switch {
-		case few == "" && len(missing) == 0 && tries == 0:
-			return nil // nobody is there
-		case few == "" && len(missing) == 0:
+		case few == "" && len(missing) == 0 && len(told) == 1:
+			return nil // There is no other member.
+		case few == "" && (len(missing) == 0 || !progress):
+			if len(missing) > 0 {
+				n.log.Warn("this member was not announced to all others before it becomes ACTIVE", "members", missing)
+			}
 			return service.Wait(ctx, max(introduceSettles*n.cfg.GossipInterval, introduceSaves))
-		case few == "" && !n.now().Before(deadline):
-			n.log.Warn("this member was not announced to all others before it becomes ACTIVE", "members", missing)
-			return nil
 		}
+
 		before := len(told)
 		n.joinAll(ctx, slices.Collect(maps.Keys(missing)), func(address string, err error) {
 			if err == nil {
 				told[address] = missing[address]
 			}
 		})
-		if before < len(told) {
+		if progress = before < len(told); progress || few == "" {
 			continue
 		}
-		if err := n.postpone(ctx, cmp.Or(few, fmt.Sprintf("members do not answer: %v", missing))); err != nil {
+		if err := n.postpone(ctx, few); err != nil {
 			return err
 		}
 	}

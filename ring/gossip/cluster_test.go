@@ -250,3 +250,34 @@ func TestStop(t *testing.T) {
 		require.Equal(t, 2, w.at("a-0").size())
 	})
 }
+
+// TestIntroductionDoesNotWaitForCrashedMember checks that a new ingester does not wait until gossip
+// has declared a crashed member dead. During that wait, writes would lack two of three replicas.
+func TestIntroductionDoesNotWaitForCrashedMember(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "a-0", "b-0", "c-0")
+		w.at("a-0").activate()
+		w.at("b-0").activate()
+		w.eventually("two ingesters are ACTIVE", func() bool { return w.agree(2) })
+
+		w.at("b-0").kill()
+		began := time.Now()
+		w.at("c-0").activate()
+		require.Less(t, time.Since(began), 2*time.Second)
+	})
+}
+
+func TestFirstMemberIsNotReadyBetweenMeetingOthersAndActive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "a-0", "b-0", "c-0")
+		first := w.at("a-0").activate()
+		require.Empty(t, first.NotActive(), "alone, it is ready so that the next member is started")
+
+		w.at("b-0").start()
+		w.eventually("the members meet", func() bool { return first.size() == 2 })
+		require.Equal(t, ring.Joining, first.Self().State)
+		require.NotEmpty(t, first.NotActive())
+		w.eventually("the first member is ready again", func() bool { return first.NotActive() == "" })
+		require.Equal(t, ring.Active, first.Self().State)
+	})
+}

@@ -163,19 +163,29 @@ func (c *Cluster) With(role string) []*Node {
 
 // Start starts nodes all at once and waits until each is ready.
 func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
-	group, ctx := errgroup.WithContext(ctx)
+	group, groupCtx := errgroup.WithContext(ctx)
 	for _, n := range nodes {
 		group.Go(func() error {
 			if err := c.Launch(n); err != nil {
 				return err
 			}
-			if err := n.WaitReady(ctx); err != nil {
+			if err := n.WaitReady(groupCtx); err != nil {
 				return fmt.Errorf("%w; the end of its log:\n%s", err, n.LogTail(3000))
 			}
 			return nil
 		})
 	}
-	return group.Wait()
+	if err := group.Wait(); err != nil {
+		return err
+	}
+
+	// The first ingester of a cluster is ready while it is alone, and then unready until it is ACTIVE.
+	for _, n := range nodes {
+		if err := n.WaitReady(ctx); err != nil {
+			return fmt.Errorf("%w; the end of its log:\n%s", err, n.LogTail(3000))
+		}
+	}
+	return nil
 }
 
 // Spec says how to start a node.
