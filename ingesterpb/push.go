@@ -139,6 +139,9 @@ type PushResult struct {
 	Refused []Refusal
 	// Floats, Histograms and Exemplars count what is stored now, equal samples that were already held included.
 	Floats, Histograms, Exemplars int
+	// Forgotten lists the IDs of the members that are forgotten in the replica's ring. Package
+	// ingester/client sets it for replicas in other processes. The slice must not be modified.
+	Forgotten []string
 }
 
 // Reset empties r and keeps its memory.

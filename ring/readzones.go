@@ -60,6 +60,15 @@ func (r *Ring) ReadZones() []Zone {
 	return zones
 }
 
+// RecentlyForgot reports whether an ingester of the zone was forgotten within the last 13 hours.
+// Samples that the ingester acknowledged shortly before may exist in only one other zone.
+func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
+	since := now.Add(-floorRetention).UnixMilli()
+	return len(r.forgotten) > 0 && slices.ContainsFunc(r.entries, func(e Entry) bool {
+		return e.Forgotten != nil && e.Forgotten.Zone == zone && e.Forgotten.At >= since
+	})
+}
+
 // MaxUnavailableZones is the number of ReadZones that need not answer. Below 0 the ring knows of too few zones for any answer:
 // others may exist that hold what these have not.
 //

@@ -22,8 +22,10 @@ type Ring struct {
 	now     time.Time
 	entries []Entry
 	members []Member // of all entries that are members, by ID
-	layout  *layout
-	digest  uint64
+	// forgotten holds the IDs of the tombstones, in order.
+	forgotten []string
+	layout    *layout
+	digest    uint64
 }
 
 // New computes the ring of a table's entries. It costs no more than sorting them: replica sets are computed when they
@@ -45,6 +47,8 @@ func build(cfg Config, entries []Entry, now time.Time, last *layout) *Ring {
 	for i := range entries {
 		if entries[i].Forgotten == nil {
 			r.members = append(r.members, entries[i].Member)
+		} else {
+			r.forgotten = append(r.forgotten, entries[i].ID())
 		}
 	}
 	r.layout = newLayout(cfg, r.members)
@@ -73,6 +77,9 @@ func (r *Ring) Config() Config { return r.cfg }
 
 // Entries returns every entry, by ID. It must not be changed.
 func (r *Ring) Entries() []Entry { return r.entries }
+
+// Forgotten returns the IDs of the forgotten members, in order. The slice must not be modified.
+func (r *Ring) Forgotten() []string { return r.forgotten }
 
 // Get returns the member of an ID.
 func (r *Ring) Get(id string) (Member, bool) {

@@ -25,6 +25,7 @@ type metrics struct {
 	late        *prometheus.CounterVec
 	retries     *prometheus.CounterVec
 	unaccounted prometheus.Counter
+	staleRing   prometheus.Counter
 
 	sends     *prometheus.CounterVec
 	fails     *prometheus.CounterVec
@@ -60,6 +61,8 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			"were routed anew by a newer ring (moved). A rise means that ingesters do not answer.", "why"),
 		unaccounted: counter("unaccounted_replies_total", "Verdicts of ingesters that did not account for every sample once. "+
 			"Any rise is a bug; the sections count as failed."),
+		staleRing: counter("stale_ring_responses_total", "Ingester responses that were not counted because this process still "+
+			"routed writes to a forgotten ingester. A steady rise means that gossip does not reach this process."),
 		sends: vec("subrequests_total", "Sections sent to each ingester. A fall of one means that it gets fewer series.", "member"),
 		fails: vec("subrequest_failures_total",
 			"Sections that an ingester did not answer for. A rise means that it is down, slow or unreachable.", "member"),

@@ -82,6 +82,7 @@ const ringPoll = 20 * time.Millisecond
 // waitForRing returns true when there is another ring, and false when there is no time left. When one ingester stops as soon
 // as another is back, not everybody has heard of both in that order, and the ring may have too few zones for a moment.
 func (p *push) waitForRing(ctx context.Context) bool {
+	p.r.signalStaleRing()
 	tick := time.NewTicker(ringPoll)
 	defer tick.Stop()
 	for p.placement.snapshot == p.r.snapshot() {

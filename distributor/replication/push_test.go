@@ -245,6 +245,7 @@ func TestNoQuorumIsUnavailableAndSaysWho(t *testing.T) {
 		require.EqualError(t, err, "no quorum for 10 of 10 samples: 1 of 3 replicas answered where 2 are needed; "+
 			"ing-b-0 in zone b: connection refused; ing-c-0 in zone c: no answer within 2s")
 		require.Greater(t, c.peers["ing-b-0"].sent.Load(), int64(15), "it is to be asked again and again")
+		require.Len(t, r.StaleRing(), 1, "another ingester may be ACTIVE by now")
 		require.NoError(t, r.Close())
 
 		ctx, cancel := context.WithCancelCause(t.Context())

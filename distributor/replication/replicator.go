@@ -68,6 +68,8 @@ type Replicator struct {
 	metrics     *metrics
 	inflight    atomic.Int64 // bytes of subrequests without an answer
 
+	staleRing chan struct{} // see StaleRing
+
 	current    atomic.Pointer[snapshot]
 	snapshotMu sync.Mutex // serialises changes of current and lastRun
 	lastRun    uint32     // of a member
@@ -79,7 +81,7 @@ type Replicator struct {
 
 // New allocates; it starts nothing. A nil reg works.
 func New(cfg Config, rings Rings, peers Peers, limits Limits, now func() time.Time, reg prometheus.Registerer) *Replicator {
-	r := &Replicator{cfg: cfg, rings: rings, peers: peers, limits: limits, now: now}
+	r := &Replicator{cfg: cfg, rings: rings, peers: peers, limits: limits, now: now, staleRing: make(chan struct{}, 1)}
 	r.caches = tenantcache.New(cfg.SeriesCacheBytes, func(tenantID string, bytes *atomic.Int64) *seriesCache {
 		return newSeriesCache(tenantID, rings.Ring().RF(), bytes)
 	})

@@ -100,6 +100,9 @@ func (s *subrequest) answer(res *ingesterpb.PushResult, err error) {
 		}
 	}
 	if err == nil {
+		err = r.checkForgotten(p.placement.snapshot.ring, res.Forgotten)
+	}
+	if err == nil {
 		p.cache.learn(s, res)
 	} else {
 		s.to.fails.Inc()

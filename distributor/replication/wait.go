@@ -47,6 +47,7 @@ func (p *push) wait(ctx context.Context) error {
 			return errAgain
 		case len(due) > 0:
 			p.r.metrics.retries.WithLabelValues(retryFailed).Add(float64(len(due)))
+			p.r.signalStaleRing() // Another ingester may have become ACTIVE unnoticed.
 			p.send(due)
 			continue
 		}

@@ -12,6 +12,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -322,6 +323,7 @@ func (s *clientStream) nextFrame() (rpcframe.Frame, bool) {
 // receive gives each section its answer until the stream ends, and returns why.
 func (s *clientStream) receive(stream grpc.ClientStream) error {
 	var r ingesterpb.PushResult
+	var forgotten []string
 	for {
 		var f rpcframe.Frame
 		err := stream.RecvMsg(&f)
@@ -336,13 +338,16 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 		}
 		d := rpcframe.NewDecoder(f)
 		number, kind := d.Uvarint(), d.Text()
-		if kind != "" {
+		if kind == forgottenKind {
+			forgotten = strings.FieldsFunc(string(d.Rest()), func(c rune) bool { return c == forgottenSeparator })
+		} else if kind != "" {
 			e := &errkind.Error{Kind: errkind.Named(kind), RetryAfter: time.Duration(d.Number(math.MaxInt32)) * time.Millisecond}
 			e.Err = errors.New(string(d.Rest()))
 			s.answer(number, nil, e)
 		} else if err := ingesterpb.DecodeResult(d.Rest(), &r); err != nil {
 			return err
 		} else {
+			r.Forgotten = forgotten
 			s.answer(number, &r, nil)
 		}
 	}

@@ -2,7 +2,10 @@ package client
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"math"
+	"strings"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -10,6 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
 // Self is this process as a member of its cluster; *gossip.Node is one. Safe for concurrent use.
@@ -18,6 +22,8 @@ type Self interface {
 	Identity() string
 	// CheckWritable says why no samples are taken, nil when they are.
 	CheckWritable() error
+	// Forgotten returns the IDs of the forgotten members of the ring, as ring.Ring.Forgotten does.
+	Forgotten() []string
 	// Digest is that of the ring, and LocalState all that is known of the members. MergeRemoteState takes the LocalState of
 	// another member.
 	Digest() uint64
@@ -47,6 +53,20 @@ func checkTarget(ctx context.Context, self Self) error {
 		return status.Errorf(codes.FailedPrecondition, "here is storage %s, not %s", self.Identity(), meant[0])
 	}
 	return nil
+}
+
+const (
+	// forgottenKind marks a frame of a push stream that lists the forgotten members. The list
+	// applies to all following responses. See ../docs/push-protocol.md.
+	forgottenKind = "forgotten"
+	// forgottenSeparator separates the IDs. An instance ID contains no control characters.
+	forgottenSeparator = '\n'
+)
+
+// forgottenFrame encodes a list of forgotten members. Its section number belongs to no section.
+func forgottenFrame(ids []string) rpcframe.Frame {
+	frame := rpcframe.AppendText(binary.AppendUvarint(nil, math.MaxUint64), forgottenKind)
+	return append(frame, strings.Join(ids, string(forgottenSeparator))...)
 }
 
 const membersService, exchangeName = "duramen.Members", "Exchange"

@@ -14,6 +14,7 @@ type member string
 
 func (m member) Identity() string        { return string(m) }
 func (m member) CheckWritable() error    { return nil }
+func (m member) Forgotten() []string     { return nil }
 func (m member) Digest() uint64          { return 0 }
 func (m member) LocalState() []byte      { return []byte("all that " + m + " knows") }
 func (m member) MergeRemoteState([]byte) {}

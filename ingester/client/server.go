@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -112,12 +113,28 @@ type serverStream struct {
 	sent    *sync.Cond // an answer was; its lock guards these
 	answers []rpcframe.Frame
 	unread  int // bytes of answers
+	// forgotten is the list of forgotten members that was last sent to the client.
+	forgotten []string
 }
 
 // send never waits: a client that does not read its answers must not hold up the pushes of others.
 func (p *serverStream) send(f rpcframe.Frame) {
+	var forgotten []string
+	if p.server.self != nil {
+		forgotten = p.server.self.Forgotten()
+	}
+
 	p.sent.L.Lock()
 	defer p.sent.L.Unlock()
+	if !slices.Equal(forgotten, p.forgotten) {
+		p.forgotten = forgotten
+		p.enqueue(forgottenFrame(forgotten))
+	}
+	p.enqueue(f)
+}
+
+// enqueue appends a frame to the send queue. The caller holds the lock.
+func (p *serverStream) enqueue(f rpcframe.Frame) {
 	p.unread += len(f)
 	if p.answers = append(p.answers, f); len(p.answers) == 1 {
 		p.pending.Go(p.sendAnswers)

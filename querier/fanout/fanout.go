@@ -231,7 +231,7 @@ func (f *Fanout) doubt(r *ring.Ring, m ring.Member) int {
 	case broke || f.members.Failing(m):
 		return 1000
 	case !r.Alive(m, f.now()):
-		return 1
+		return 2
 	}
 	return 0
 }

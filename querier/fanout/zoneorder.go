@@ -67,6 +67,9 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 			doubts[z.Name] = math.MaxInt
 			continue
 		}
+		if r.RecentlyForgot(z.Name, f.now()) {
+			doubts[z.Name] = 1 // The other zones together hold every acknowledged sample.
+		}
 		for _, m := range z.Members {
 			doubts[z.Name] += f.doubt(r, m)
 		}

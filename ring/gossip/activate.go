@@ -73,6 +73,35 @@ func (n *Node) activateLater(ctx context.Context) {
 	}
 }
 
+// leaveActiveState returns an ACTIVE ingester to JOINING after the cluster has forgotten it.
+// Queriers no longer read from it, so it must introduce itself again before it accepts writes. The
+// caller holds the mutex and announces the change.
+func (n *Node) leaveActiveState() {
+	if !n.ingests || n.member.State != ring.Active {
+		return
+	}
+	n.member.State, n.id.Served = ring.Joining, false
+	n.writable.Store(false)
+	select {
+	case n.rejoined <- struct{}{}:
+	default:
+	}
+}
+
+// reactivate makes the member ACTIVE again after each leaveActiveState, until ctx ends.
+func (n *Node) reactivate(ctx context.Context) {
+	for {
+		select {
+		case <-n.rejoined:
+		case <-ctx.Done():
+			return
+		}
+		if err := n.becomeActive(ctx); err != nil && ctx.Err() == nil {
+			n.log.Error("member stays JOINING", "err", err)
+		}
+	}
+}
+
 func (n *Node) becomeActive(ctx context.Context) error {
 	for introduced := false; ; {
 		reason := n.bootstrapObstacle()

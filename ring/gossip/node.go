@@ -96,6 +96,7 @@ type Node struct {
 	joined    chan struct{}
 	later     chan struct{} // closed when activateLater is to go on
 	taskReady chan struct{} // wakes runTasks
+	rejoined  chan struct{} // wakes reactivate
 
 	manifestMtx sync.Mutex
 	manifests   map[string]uint64 // the newest version of each tenant that others were told of
@@ -141,7 +142,8 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 		cfg: cfg, instance: self, dir: dir, now: now, log: log,
 		name:   self.ID + runSeparator + rand.Text()[:10],
 		joined: make(chan struct{}), later: make(chan struct{}), taskReady: make(chan struct{}, 1),
-		table: ring.NewTable(), peers: map[string]string{}, callers: map[string]int{}, manifests: map[string]uint64{},
+		rejoined: make(chan struct{}, 1),
+		table:    ring.NewTable(), peers: map[string]string{}, callers: map[string]int{}, manifests: map[string]uint64{},
 		replaced: map[string]ring.Entry{}, problems: map[string]problem{}, changed: make(chan struct{}),
 	}
 	n.ring.Store(ring.New(rings, nil, now()))
@@ -208,6 +210,9 @@ func (n *Node) CheckWritable() error {
 	return errkind.New(errkind.Unavailable, "ingester %s takes no samples: %s", n.instance.ID, n.NotActive())
 }
 
+// Forgotten returns the IDs of the forgotten members, as ring.Ring.Forgotten does.
+func (n *Node) Forgotten() []string { return n.Ring().Forgotten() }
+
 // Digest is that of the ring.
 func (n *Node) Digest() uint64 { return n.Ring().Digest() }
 
@@ -238,6 +243,25 @@ func (n *Node) Isolated() bool {
 	return others
 }
 
+// longSilence is the age of the last heartbeat above which LongSilent returns an ingester. It must
+// be well below the 30 minutes of silence that the proof for forgetting an ingester takes at least.
+const longSilence = 5 * time.Minute
+
+// LongSilent returns the writable ingesters whose last heartbeat arrived more than 5 minutes ago.
+//
+// The caller must try to exchange the ring with them. An ingester that is cut off from gossip alone
+// still accepts writes. The cluster would otherwise forget it, on the assumption that it has accepted
+// nothing since its last heartbeat.
+func (n *Node) LongSilent() (silent []ring.Member) {
+	since := n.now().Add(-longSilence).UnixMilli()
+	for _, m := range n.Ring().Ingesters() {
+		if m.ID != n.instance.ID && m.Writable() && m.Seen < since {
+			silent = append(silent, m)
+		}
+	}
+	return silent
+}
+
 // starting reads the node's files, opens its listeners, and begins to gossip as JOINING. It does not wait for others.
 func (n *Node) starting(ctx context.Context) error {
 	if err := n.load(); err != nil {
@@ -261,7 +285,7 @@ func (n *Node) starting(ctx context.Context) error {
 	n.mtx.Unlock()
 	n.log.Info("gossiping", "address", n.address, "instance", n.instance.ID, "epoch", n.Self().Epoch)
 
-	for _, work := range []func(context.Context){n.tick, n.join, n.runTasks, n.activateLater} {
+	for _, work := range []func(context.Context){n.tick, n.join, n.runTasks, n.activateLater, n.reactivate} {
 		n.running.Go(func() { work(runCtx) })
 	}
 	return nil

@@ -41,6 +41,7 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 		n.learnFromOwnEntry(e)
 		if beaten {
 			n.log.Warn("this instance was forgotten by the cluster, rejoining", "epoch", e.Epoch())
+			n.leaveActiveState()
 			n.raiseEpoch(e.Epoch())
 		}
 		return

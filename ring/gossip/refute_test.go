@@ -362,3 +362,22 @@ func TestTheReplacedComesBack(t *testing.T) {
 		w.eventually("the replacement takes nothing more", func() bool { return replacement.CheckWritable() != nil })
 	})
 }
+
+// TestLongSilent checks that an ingester is contacted over gRPC long before it could be forgotten.
+func TestLongSilent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "a-0", "b-0", "c-0")
+		three(w)
+		a, b := w.at("a-0"), w.at("b-0")
+		w.part(1, "a-0")
+		w.pass(longSilence - time.Minute)
+		require.Empty(t, b.LongSilent())
+
+		w.pass(2 * time.Minute)
+		require.Len(t, b.LongSilent(), 1)
+		require.Equal(t, "a-0", b.LongSilent()[0].ID)
+
+		b.MergeRemoteState(a.LocalState())
+		require.Empty(t, b.LongSilent())
+	})
+}

@@ -297,7 +297,9 @@ func (c call) Send(_ context.Context, _ string, b *ingesterpb.Batch, done func(*
 		return
 	}
 	other.m.store(b.Series)
-	done(&ingesterpb.PushResult{TSDBEpoch: 1, Floats: len(b.Floats), Refs: make([]uint64, len(b.Series))}, nil)
+	done(&ingesterpb.PushResult{
+		TSDBEpoch: 1, Floats: len(b.Floats), Refs: make([]uint64, len(b.Series)), Forgotten: other.Forgotten(),
+	}, nil)
 }
 
 func (m *member) store(series []ingesterpb.Series) {

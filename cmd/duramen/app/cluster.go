@@ -183,10 +183,11 @@ func (c memberExchange) Exchange(ctx context.Context, m ring.Member) error {
 	return err
 }
 
-// exchangeAll asks ingesters until some have answered.
-func (c memberExchange) exchangeAll(ctx context.Context) {
+// exchangeWith exchanges the ring with reachable ingesters, in random order, until as many as a
+// quorum have responded.
+func (c memberExchange) exchangeWith(ctx context.Context, ingesters []ring.Member) {
 	answers := 0
-	ingesters := slices.Clone(c.Ring().Ingesters())
+	ingesters = slices.DeleteFunc(slices.Clone(ingesters), func(m ring.Member) bool { return c.conns.Failing(m.Address) })
 	rand.Shuffle(len(ingesters), func(i, j int) { ingesters[i], ingesters[j] = ingesters[j], ingesters[i] })
 	for _, m := range ingesters {
 		if m.Identity() != c.Identity() && c.Exchange(ctx, m) == nil {
@@ -234,27 +235,35 @@ func (a *App) syncConnections(ctx context.Context) error {
 // silenceInterval is how often it is asked whether gossip is silent.
 const silenceInterval = 30 * time.Second
 
-// refreshMembers asks ingesters for the members when this process finds out that its ring is old: another one than it meant has
-// answered a write, or gossip has been silent for long.
+// refreshMembers exchanges the ring with ingesters over gRPC when there are signs that gossip does
+// not deliver it: the wrong ingester responded to a write, the replicator reports a stale ring, or
+// ingesters have been silent.
 func (a *App) refreshMembers(ctx context.Context) {
-	var misdirected <-chan struct{}
+	var misdirected, stale <-chan struct{}
 	if a.pushClient != nil {
-		misdirected = a.pushClient.WrongIngester()
+		misdirected, stale = a.pushClient.WrongIngester(), a.replicator.StaleRing()
 	}
-	for ctx.Err() == nil {
+	exchange := memberExchange{a.ring, a.peers}
+	silence := time.NewTicker(silenceInterval)
+	defer silence.Stop()
+
+	for {
 		select {
 		case <-misdirected:
-		case <-time.After(silenceInterval):
+		case <-stale:
+		case <-silence.C:
+			exchange.exchangeWith(ctx, a.ring.LongSilent())
 			if !a.ring.Isolated() {
 				continue
 			}
 		case <-ctx.Done():
 			return
 		}
-		memberExchange{a.ring, a.peers}.exchangeAll(ctx)
-		select {
-		case <-time.After(syncInterval): // for what is underway
-		case <-ctx.Done():
+		exchange.exchangeWith(ctx, a.ring.Ring().Ingesters())
+
+		// Writes that were routed by the old ring would trigger another exchange.
+		if service.Wait(ctx, syncInterval) != nil {
+			return
 		}
 	}
 }

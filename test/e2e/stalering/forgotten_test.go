@@ -1,0 +1,53 @@
+package stalering
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/duramendb/duramen/test/e2e/cluster"
+)
+
+// TestDistributorCutOffWithForgottenIngester cuts a distributor and an ingester off from gossip, and
+// then makes the cluster forget the ingester. The distributor must not count that ingester towards
+// a quorum, because queries no longer read from it.
+func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
+	if !alone(t) {
+		return
+	}
+	s := newStory(t, 5, *seedFlag)
+	f := s.fleet("first", "-server.enable-admin-api=true")
+	three := f.three(0, 0)
+	a, b, c := three[0], three[1], three[2]
+	forgotten, distributor := f.member("c", 1, 3), f.member("", 0, 4, "distributor")
+	f.start(append(slices.Clone(three), forgotten, distributor)...)
+	f.whole()
+
+	// Writes pause until the ingester is forgotten. data-loss=accept gives up its earlier samples.
+	f.targets(nil, three)
+	s.say("gossip does not reach %s and %s", forgotten.Name, distributor.Name)
+	s.each(hosts(three...), func(h *cluster.Host) error { return h.LoseGossip(forgotten.Host, distributor.Host) })
+	s.each(hosts(forgotten, distributor), func(h *cluster.Host) error { return h.LoseGossip(hosts(three...)...) })
+	for _, n := range three {
+		s.until(n.Name+" has forgotten the ingester", startTime, func() bool {
+			response, err := f.client(n).Post(t.Context(), "/ring/forget?data-loss=accept&instance="+forgotten.Name)
+			return err == nil && (response.OK() || strings.Contains(string(response.Body), "there is no member"))
+		})
+	}
+
+	// Without zone b, each write needs zone c for its quorum.
+	f.kill(b)
+	f.targets([]*cluster.Node{distributor}, []*cluster.Node{c})
+	s.pass(2 * time.Second)
+
+	// Without zone a, queries depend on the copies in zone c.
+	f.targets(nil, []*cluster.Node{c})
+	f.start(b)
+	f.targets(nil, []*cluster.Node{b, c})
+	f.kill(a)
+	s.until("zones b and c return all samples", healTime, func() bool { return f.complete(c) == "" })
+
+	// The forgotten ingester cannot introduce itself again, so it must not accept writes.
+	s.until("the forgotten ingester is JOINING", healTime, func() bool { return !f.isReady(forgotten) })
+}
