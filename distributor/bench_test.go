@@ -107,9 +107,7 @@ func pushOnce(d *Distributor, f format, compressed []byte) error {
 func pushContext(ctx context.Context, d *Distributor, f format, compressed []byte) error {
 	r := d.newRequest(f)
 	defer r.done()
-	if err := r.begin("t", d.now()); err != nil {
-		return err
-	}
+	r.begin("t", d.now())
 	r.compressed = append(r.compressed[:0], compressed...)
 	v, err := r.write(ctx, r.decode)
 	if err == nil && v.Stored != v.Sent {

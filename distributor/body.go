@@ -41,8 +41,10 @@ func (r *request) reserve(n int64) error {
 	}
 	if now := r.d.inflight.Add(n); now > limit {
 		r.d.inflight.Add(-n)
-		return overloaded("%d bytes of requests are in flight, the limit -distributor.max-inflight-bytes is %d",
+		err := overloaded("%d bytes of requests are in flight, the limit -distributor.max-inflight-bytes is %d",
 			now-n, limit)
+		r.d.writes.RecordFailure(r.tenant.id, err)
+		return err
 	}
 	r.reserved += n
 	return nil

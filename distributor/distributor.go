@@ -16,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/health"
 )
 
 // Config holds what an operator may set.
@@ -89,6 +90,7 @@ type Distributor struct {
 	inflight atomic.Int64 // bytes reserved by requests
 	requests sync.Pool    // of *request
 	metrics  *metrics
+	writes   health.WriteTracker
 }
 
 // New checks cfg and allocates; it starts nothing. A nil reg works.
@@ -124,6 +126,8 @@ type tenantState struct {
 	received prometheus.Counter
 	refusals refusalLog
 	metrics  *metrics
+
+	rateLimit, seriesLimit limitHits
 }
 
 // Close implements tenantcache.Cache.
@@ -136,14 +140,14 @@ func (t *tenantState) Close() {
 // limits are asked for and never copied.
 //
 // It goes into debt: a request passes while anything is left, whatever its size, and those after it wait. So no
-// request is too large to pass at all, and one that has to wait is told before its body is read.
+// request is too large to pass at all.
 type rateBucket struct {
 	mu     sync.Mutex
 	tokens float64
 	at     time.Time // when tokens was right; zero before the first request
 }
 
-// take takes n samples and returns zero, or takes nothing and returns how long to wait. n may be 0, to ask.
+// take takes n samples and returns zero, or takes nothing and returns how long to wait.
 func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.Duration) {
 	if rate <= 0 {
 		return 0

@@ -58,21 +58,21 @@ func (r *request) receive(req *http.Request, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	if err := r.begin(id, now); err != nil {
-		return err
-	}
+	r.begin(id, now)
 	return r.read(req.Context(), req.Body, req.ContentLength)
 }
 
-// begin prepares r for a tenant's request, unless the tenant is over its rate.
-func (r *request) begin(id string, now time.Time) error {
+// begin prepares r for a tenant's request. The rate limit applies only after decoding, so that the
+// samples of a rejected request can be counted.
+func (r *request) begin(id string, now time.Time) {
+	// Finding the tenant takes locks and can stall. Reading the body is not tracked: a slow client is no fault.
+	defer r.d.writes.Begin().Pause()
 	r.minute = uint32(now.Unix() / 60)
 	r.tenant = r.d.tenants.Get(id, r.minute)
 	r.limit = hardMaxRequestBytes
 	if n := r.d.limits.MaxRequestBytes(id); n > 0 {
 		r.limit = min(n, hardMaxRequestBytes)
 	}
-	return r.takeRate(now, 0)
 }
 
 // negotiate finds the format by Content-Type and Content-Encoding, as the specifications of 1.0 and 2.0 and

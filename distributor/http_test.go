@@ -206,7 +206,7 @@ func TestWhatWaitsForABodyIsCounted(t *testing.T) {
 	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
 	r := d.newRequest(format1)
 	defer r.done()
-	require.NoError(t, r.begin("t", d.now()))
+	r.begin("t", d.now())
 	body := readerFunc(func([]byte) (int, error) {
 		require.GreaterOrEqual(t, d.inflight.Load(), int64(trustedLength))
 		return 0, io.EOF
@@ -325,8 +325,7 @@ func TestRateLimit(t *testing.T) {
 	require.NoError(t, err)
 	require.InDelta(t, 12, after, 5, "800 samples over at 100 a second, jittered")
 
-	req := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", neverRead{})
-	require.Equal(t, http.StatusTooManyRequests, serve(d, req).Code, "refused before the body is read")
+	require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(7, 0)).Code)
 	require.Equal(t, []TenantRefusals{{Tenant: "t", LimitedPerMinute: 2}}, d.Refusals())
 	at = at.Add(9 * time.Second)
 	require.Equal(t, http.StatusOK, post(t, d, scrape(10, 0)).Code)

@@ -16,6 +16,8 @@ type metrics struct {
 	refused  *prometheus.CounterVec
 	dropped  *prometheus.CounterVec
 
+	rateLimited *prometheus.CounterVec
+
 	hits        prometheus.Counter
 	misses      prometheus.Counter
 	stale       prometheus.Counter
@@ -61,6 +63,8 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		refused: vec("refused_samples_total", "Samples refused for good by reason. A rise means that they are "+
 			"lost to the sender.",
 			"tenant", "reason"),
+		rateLimited: vec("rate_limited_samples_total", "Samples rejected with 429 by the limit ingestion_rate. "+
+			"They are lost unless the client retries them.", "tenant"),
 		dropped: vec("dropped_total", "Exemplars and metadata that could not be used. A rise means that a sender writes wrong "+
 			"ones; requests do not fail for them.",
 			"what"),
@@ -78,5 +82,6 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 
 func (m *metrics) forget(id string) {
 	m.received.DeleteLabelValues(id)
+	m.rateLimited.DeleteLabelValues(id)
 	m.refused.DeletePartialMatch(prometheus.Labels{"tenant": id})
 }

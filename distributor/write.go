@@ -58,8 +58,8 @@ func (v *Verdict) Explain() string {
 // Write stores a request for a tenant, whose ID must be valid. It is the way in for everything but remote write: all limits hold,
 // and metrics count the request under the name of its format.
 //
-// fill puts series, samples, exemplars and metadata into an empty request, as remotewrite.Request.EndSeries says. It is not
-// called when the tenant is over its rate, and pays for what it allocates by Charge, the body of a request included. The request is
+// fill puts series, samples, exemplars and metadata into an empty request, as remotewrite.Request.EndSeries says. It
+// pays for what it allocates by Charge, the body of a request included. The request is
 // valid until fill returns, and so are views of it.
 //
 // An error means that the request, or what the verdict does not count as stored or refused, is not known to be stored; it has a
@@ -84,14 +84,13 @@ func (d *Distributor) writeAs(
 	r := d.newRequest(format1)
 	defer r.done()
 	r.ofRules = ofRules
-	if err = r.begin(tenantID, d.now()); err == nil {
-		v, err = r.write(ctx, func() error {
-			r.Request.Reset(r.body[:0], 0, r)
-			err := fill(&r.Request)
-			r.body = r.Buf
-			return err
-		})
-	}
+	r.begin(tenantID, d.now())
+	v, err = r.write(ctx, func() error {
+		r.Request.Reset(r.body[:0], 0, r)
+		err := fill(&r.Request)
+		r.body = r.Buf
+		return err
+	})
 	r.count(format, &v, err)
 	return v, err
 }
@@ -103,14 +102,11 @@ func (r *request) count(format string, v *Verdict, err error) {
 	case err != nil:
 		result = errkind.Of(err).String()
 		if r.tenant != nil && errkind.Of(err) == errkind.Limited && !r.ofRules {
-			r.tenant.refusals.limited.Add(1, r.d.now())
+			r.d.recordRateLimited(r.tenant, v.Sent.Samples())
 		}
 	case len(v.Refused) > 0:
 		result = "refused"
-		for _, f := range v.Refused {
-			r.d.metrics.refused.WithLabelValues(r.tenant.id, string(f.Reason)).Add(float64(f.Samples))
-		}
-		r.tenant.refusals.note(v.Refused, r.d.now())
+		r.d.recordDiscarded(r.tenant, v.Refused)
 	}
 	r.d.metrics.requests.WithLabelValues(format, result).Inc()
 }
@@ -123,7 +119,9 @@ func (r *request) write(ctx context.Context, decode func() error) (Verdict, erro
 	now := r.d.now()
 	err := decode()
 	if err == nil {
+		write := r.d.writes.Begin()
 		err = r.push(ctx, now)
+		write.End(r.tenant.id, err)
 	}
 	r.d.metrics.seconds.Observe(r.d.now().Sub(now).Seconds())
 	r.endSpan(span, err)

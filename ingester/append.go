@@ -36,7 +36,7 @@ func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterpb.Batc
 	return err
 }
 
-func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) (err error) {
 	r.Reset()
 	begin := time.Now()
 	if err := i.serving(); err != nil {
@@ -47,6 +47,8 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterpb.Batc
 	if i.readOnly.Load() {
 		return unavailable(errReadOnly, time.Second)
 	}
+	write := i.writes.Begin() // Only now: starting, stopping and draining are not faults.
+	defer func() { write.End(tenantID, err) }()
 	if err := i.free.check(); err != nil {
 		return err
 	}

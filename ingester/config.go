@@ -46,6 +46,8 @@ type Config struct {
 	Tracing *tracing.Provider `yaml:"-"`
 	// ClockCheck is asked before a local block is deleted for its age. The app sets it.
 	ClockCheck wallclock.Check `yaml:"-"`
+	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
+	VolumeSpace func(dir string) (free, size int64, err error) `yaml:"-"`
 
 	WALSync         SyncMode      `yaml:"wal_sync"`
 	WALCompression  string        `yaml:"wal_compression"`

@@ -61,7 +61,11 @@ func (i *Ingester) tidy(ctx context.Context) {
 func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 	now := i.now()
 	idle := i.idle(l, now) && l.oldestInMemory() != everythingShipped
-	if now.UnixMilli() < l.compactionRetryAt.Load() || !idle && !l.needsCompaction() {
+	if !idle && !l.needsCompaction() {
+		l.compactionRetryAt.Store(0) // A flush may have done the work of a failed compaction.
+		return
+	}
+	if now.UnixMilli() < l.compactionRetryAt.Load() {
 		return
 	}
 	l.compactionWanted.Store(false) // before, for a push may fill the head anew
@@ -73,6 +77,7 @@ func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 		_, err = l.compactHead(ctx, rangeEnd(l.db.Head().MinTime()))
 	}
 	if err == nil {
+		l.compactionRetryAt.Store(0)
 		wake(i.shipWake)
 		return
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
 )
 
@@ -53,6 +54,7 @@ type Ingester struct {
 
 	readOnly atomic.Bool
 	pushing  atomic.Int64 // pushes under way
+	writes   health.WriteTracker
 
 	// These wake the loops early.
 	compactionWake, shipWake, deletionWake chan struct{}
@@ -74,6 +76,9 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		shipper:         newShipper(bkt, catalog, cfg.Writer, now, log, reg),
 		tenantDeletions: newTenantDeletions(bkt),
 		compactionWake:  make(chan struct{}, 1), shipWake: make(chan struct{}, 1), deletionWake: make(chan struct{}, 1),
+	}
+	if cfg.VolumeSpace != nil {
+		i.free.space = cfg.VolumeSpace
 	}
 	i.refuse(errStarting)
 	i.tenants = newTenants(i)
@@ -181,9 +186,6 @@ func (i *Ingester) Check(context.Context) error {
 	}
 	return nil
 }
-
-// CheckSpace says that writes are refused for want of room on the disk, nil when there is enough.
-func (i *Ingester) CheckSpace() error { return i.free.check() }
 
 var (
 	// errStarting means that logs are still being replayed: ask again.

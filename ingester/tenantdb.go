@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/perminute"
 	"github.com/duramendb/duramen/internal/tracing"
 )
@@ -198,7 +199,12 @@ func (t *tenantDB) endTransition(s tenantState, l *tsdbInstance, err error) {
 
 // open is the work behind tenantOpening.
 func (t *tenantDB) open(ctx context.Context) {
-	l, err := t.openTSDB(ctx)
+	// An open TSDB holds its descriptors for hours, so it must not take the last ones.
+	var l *tsdbInstance
+	err := fsutil.RequireDescriptors()
+	if err == nil {
+		l, err = t.openTSDB(ctx)
+	}
 	if err != nil {
 		t.ing.log.Error("tenant not opened", "tenant", t.id, "err", err)
 		t.endTransition(tenantClosed, nil, err)

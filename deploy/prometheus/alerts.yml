@@ -11,15 +11,122 @@ groups:
           summary: Duramen on {{ $labels.instance }} does not answer.
           description: Senders keep about two hours of samples; after that they are lost. Look at the process and its log.
 
-      - alert: DuramenDiskNearlyFull
-        expr: duramen_ingester_volume_free_bytes < 2 * duramen_ingester_volume_min_free_bytes
-        for: 10m
+      # duramen_health_check_status has the checks of /healthz: 0 is ok, 1 is warning, 2 is failing.
+      - alert: DuramenWritesFailing
+        expr: max without (check) (duramen_health_check_status{check=~"writes|ingester writes"}) > 0
+        for: 3m
         labels: {severity: critical}
         annotations:
-          summary: The data volume of {{ $labels.instance }} has {{ $value | humanize1024 }}B left.
+          summary: Writes on {{ $labels.instance }} are failing or stalled.
           description: >-
-            Below the reserve, duramen_ingester_volume_min_free_bytes, writes get 503 until there is room. Give the volume
-            more space, or find out why blocks are not shipped.
+            Prometheus retries for about two hours and then drops samples. /healthz reports the last error.
+
+      - alert: DuramenDiskNearlyFull
+        expr: >-
+          duramen_ingester_volume_free_bytes / duramen_ingester_volume_size_bytes
+          and ignoring (check) duramen_health_check_status{check="disk space"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The data volume of {{ $labels.instance }} has only {{ $value | humanizePercentage }} free.
+          description: >-
+            Free space is less than 5% of the volume above ingester.min_free_bytes. Below that setting, writes get 503.
+            Enlarge the volume, or find out why blocks are not uploaded.
+
+      - alert: DuramenFileDescriptorsLow
+        expr: duramen_health_check_status{check="file descriptors"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} is running out of file descriptors.
+          description: Near the limit, writes of new tenants get 503. Raise the open file limit (ulimit -n).
+
+      - alert: DuramenBucketUnavailable
+        expr: >-
+          duramen_health_check_status{check="bucket"} > 0
+          unless ignoring (check) duramen_bucket_identity_mismatch == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} cannot access the bucket.
+          description: >-
+            Queries of older samples fail, and blocks stay on the local disk. /healthz reports the error. Check the
+            endpoint and the credentials.
+
+      - alert: DuramenBucketNotWritable
+        expr: >-
+          duramen_health_check_status{check="bucket writes"} > 0
+          unless ignoring (check) duramen_health_check_status{check="bucket"} > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} cannot write to the bucket.
+          description: >-
+            Blocks stay on the local disk until it is full. /healthz reports the error. Check the permissions and the
+            quota of the bucket.
+
+      - alert: DuramenZoneDown
+        expr: count by (cluster, namespace, job) (duramen_health_check_status{check="zones"} > 0)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: A zone of ingesters is unavailable to {{ $value }} Duramen instances.
+          description: >-
+            Writes and queries fail if too many zones are down. Do not restart another zone. The Cluster page lists the
+            unreachable ingesters.
+
+      - alert: DuramenMembersUnreachable
+        expr: >-
+          count by (cluster, namespace, job) (
+            duramen_health_check_status{check="peers"} > 0
+            unless ignoring (check) duramen_health_check_status{check="zones"} > 0
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} Duramen instances cannot reach another member of the cluster."
+          description: The Cluster page lists the unreachable members.
+
+      - alert: DuramenOverridesNotLoaded
+        expr: duramen_health_check_status{check="limits"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} cannot load the overrides file.
+          description: >-
+            The previous limits still apply, but the process will not start with this file. /healthz reports the error.
+
+      # Covers every check that has no alert of its own.
+      - alert: DuramenHealthCheckFailing
+        expr: >-
+          duramen_health_check_status{
+            check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
+            check!~"zones|peers|limits|tenant limits|rules"
+          } > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The health check "{{ $labels.check }}" on {{ $labels.instance }} does not pass.
+          description: /healthz and the log report the cause.
+
+      - alert: DuramenTenantRateLimited
+        expr: >-
+          sum by (tenant) (rate(duramen_distributor_rate_limited_samples_total[3m]))
+          / sum by (tenant) (rate(duramen_distributor_received_samples_total[3m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The rate limit rejects {{ $value | humanizePercentage }} of the samples of tenant {{ $labels.tenant }}.
+          description: >-
+            The samples are lost unless the client retries on 429. Raise ingestion_rate for the tenant, or send less.
+
+      - alert: DuramenTenantSeriesLimit
+        expr: sum by (tenant) (rate(duramen_distributor_refused_samples_total{reason="series_limit"}[3m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Tenant {{ $labels.tenant }} has reached its series limit.
+          description: Samples of new series are discarded. Raise max_series for the tenant, or send fewer series.
 
       - alert: DuramenBucketRefused
         expr: duramen_bucket_identity_mismatch == 1
@@ -65,7 +172,7 @@ groups:
           description: Writes of the tenant get 503 and its log is opened anew. A disk that fails to sync should be replaced.
 
       - alert: DuramenRefusesSamples
-        expr: sum by (tenant, reason) (rate(duramen_distributor_refused_samples_total[5m])) > 0
+        expr: sum by (tenant, reason) (rate(duramen_distributor_refused_samples_total{reason!="series_limit"}[5m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:

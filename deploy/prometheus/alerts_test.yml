@@ -18,19 +18,41 @@ tests:
               summary: Duramen on a:9009 does not answer.
               description: Senders keep about two hours of samples; after that they are lost. Look at the process and its log.
 
-  - name: a disk that fills, and one that does not
+  - name: the disk alert follows the health check and reports the free fraction
     interval: 1m
     input_series:
-      - {series: 'duramen_ingester_volume_free_bytes{instance="a:9009"}', values: "100x5 30x20"}
-      - {series: 'duramen_ingester_volume_min_free_bytes{instance="a:9009"}', values: 16x25}
-      - {series: 'duramen_ingester_volume_free_bytes{instance="b:9009"}', values: 33x25}
-      - {series: 'duramen_ingester_volume_min_free_bytes{instance="b:9009"}', values: 16x25}
+      - {series: 'duramen_ingester_volume_free_bytes{instance="a:9009"}', values: "500x5 80x20"}
+      - {series: 'duramen_ingester_volume_size_bytes{instance="a:9009"}', values: 1000x25}
+      - {series: 'duramen_health_check_status{check="disk space", instance="a:9009"}', values: "0x5 1x3 2x16"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: DuramenDiskNearlyFull}
+      - eval_time: 11m
+        alertname: DuramenDiskNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: "a:9009"}
+            exp_annotations:
+              summary: The data volume of a:9009 has only 8% free.
+              description: >-
+                Free space is less than 5% of the volume above ingester.min_free_bytes. Below that setting, writes get 503.
+                Enlarge the volume, or find out why blocks are not uploaded.
+
+  - name: one cause raises one alert, and a check without its own alert is covered
+    interval: 1m
+    input_series:
+      - {series: 'duramen_health_check_status{check="bucket", instance="a:9009"}', values: 2x10}
+      - {series: 'duramen_health_check_status{check="bucket writes", instance="a:9009"}', values: 2x10}
+      - {series: 'duramen_health_check_status{check="zones", instance="a:9009"}', values: 1x10}
+      - {series: 'duramen_health_check_status{check="peers", instance="a:9009"}', values: 1x10}
+      - {series: 'duramen_health_check_status{check="zones", instance="b:9009"}', values: 1x10}
+      - {series: 'duramen_health_check_status{check="clock", instance="b:9009"}', values: 2x10}
+      - {series: 'duramen_health_check_status{check="writes", instance="b:9009"}', values: 0x6 2x1 0x2}
     promql_expr_test:
-      - expr: count(ALERTS{alertname="DuramenDiskNearlyFull", alertstate="firing"})
-        eval_time: 20m
-        exp_samples: [{value: 1}]
-      - expr: ALERTS{alertname="DuramenDiskNearlyFull", alertstate="firing", instance="b:9009"}
-        eval_time: 20m
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="DuramenBucketUnavailable"}', value: 1}
+          - {labels: '{alertname="DuramenZoneDown"}', value: 1}
+          - {labels: '{alertname="DuramenHealthCheckFailing"}', value: 1}
 
   - name: a bucket that takes no blocks
     interval: 5m

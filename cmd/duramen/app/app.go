@@ -35,6 +35,7 @@ import (
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/wallclock"
@@ -100,6 +101,7 @@ type App struct {
 	telling    sync.WaitGroup // others of new rules
 	closers    []func() error
 	routeTable []route
+	monitor    *health.Monitor
 	started    atomic.Bool // all parts run, or ran
 	draining   atomic.Bool
 }
@@ -108,7 +110,6 @@ type App struct {
 type builtPart struct {
 	part
 	service *service.Service
-	health  *checker
 }
 
 // registry takes metrics in and gives them out.
@@ -139,8 +140,10 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 		if s == nil {
 			s = service.NewService(p.name, service.Phases{})
 		}
-		a.parts = append(a.parts, builtPart{p, s, &checker{name: p.name, fn: a.partCheck(p, s)}})
+		a.parts = append(a.parts, builtPart{p, s})
 	}
+	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))
+	a.reg.MustRegister(a.monitor.Collector())
 	a.http.handler = a.serve()
 	return a, nil
 }
@@ -218,26 +221,13 @@ func (a *App) stop(cause error) error {
 }
 
 func (a *App) close() error {
+	if a.monitor != nil {
+		a.monitor.Close()
+	}
 	var errs []error
 	for _, c := range slices.Backward(a.closers) {
 		errs = append(errs, c())
 	}
 	a.closers = nil
-	for _, p := range a.parts {
-		p.health.wait()
-	}
 	return errors.Join(errs...)
-}
-
-// partCheck is what /healthz asks: the part's state, then its own check.
-func (a *App) partCheck(p part, s *service.Service) func(context.Context) error {
-	return func(ctx context.Context) error {
-		if s.State() != service.Running {
-			return cmp.Or(s.Err(), fmt.Errorf("%s is %s", p.name, s.State()))
-		}
-		if p.check == nil {
-			return nil
-		}
-		return p.check(a, ctx)
-	}
 }

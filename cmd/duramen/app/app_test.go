@@ -56,6 +56,7 @@ func (l *logBuffer) String() string {
 func testConfig(dir string, args ...string) Config {
 	common := []string{
 		"-data-dir=" + dir, "-server.http-listen-address=127.0.0.1:0", "-log.level=debug", "-own-metrics.enabled=false",
+		"-ingester.min-free-bytes=1", // The disk space check must not warn on a well-filled developer disk.
 	}
 	if strings.Contains(strings.Join(args, " "), "-target=") || strings.Contains(strings.Join(args, " "), "-memberlist.join=") {
 		common = append(common, "-bucket.filesystem.directory="+filepath.Join(dir, "bucket")) // a cluster has one in common

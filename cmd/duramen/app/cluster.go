@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -266,26 +265,6 @@ func (a *App) refreshMembers(ctx context.Context) {
 			return
 		}
 	}
-}
-
-// checkPeers names the members that cannot be reached from here.
-func (a *App) checkPeers(context.Context) error {
-	var errs []error
-	now := time.Now()
-	snapshot := a.ring.Ring()
-	for _, m := range a.membersWith(nil) {
-		if m.ID == a.instanceID {
-			continue
-		}
-		switch {
-		case !snapshot.Alive(m, now):
-			errs = append(errs, fmt.Errorf("%s (%s, %s) has not been heard of for %s", m.ID, m.Address, m.State,
-				now.Sub(time.UnixMilli(m.Seen)).Round(time.Second)))
-		case a.peers.Failing(m.Address):
-			errs = append(errs, fmt.Errorf("%s (%s, %s) cannot be reached", m.ID, m.Address, m.State))
-		}
-	}
-	return errors.Join(errs...)
 }
 
 // ringGateways are the store-gateways of the ring.

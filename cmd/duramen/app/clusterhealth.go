@@ -3,6 +3,7 @@ package app
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"net/url"
 	"slices"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 )
@@ -22,7 +24,7 @@ const memberHealth question = "health"
 
 // processHealth is what a process says about itself. Times are milliseconds since the Unix epoch, sizes are bytes.
 type processHealth struct {
-	Checks []checkResult `json:"checks"`
+	Checks []health.Result `json:"checks"`
 	// Started is when the process began.
 	Started int64 `json:"started"`
 	// ClockAhead is how far its clock is ahead of that of who asked, in milliseconds, with the time that the question took.
@@ -39,8 +41,8 @@ type processHealth struct {
 // askedAt is the parameter that has the time of who asks.
 const askedAt = "now"
 
-// health answers memberHealth.
-func (a *App) health(ctx context.Context, params url.Values) (any, error) {
+// reportHealth handles the memberHealth request.
+func (a *App) reportHealth(ctx context.Context, params url.Values) (any, error) {
 	h := processHealth{Started: a.began.UnixMilli()}
 	if theirs, err := strconv.ParseInt(params.Get(askedAt), 10, 64); err == nil {
 		h.ClockAhead = time.Now().UnixMilli() - theirs
@@ -48,22 +50,33 @@ func (a *App) health(ctx context.Context, params url.Values) (any, error) {
 	if a.ring != nil {
 		h.RingDigest = digestText(a.ring)
 	}
-	h.Checks = a.lastChecks.get(ctx, a.runChecks)
-	if i := slices.IndexFunc(h.Checks, func(c checkResult) bool { return c.Name == "ingester" && c.Error != "" }); i >= 0 {
-		h.RefusesWrites = h.Checks[i].Error
-		return h, nil // its disk may be one that hangs whoever asks
+	h.Checks = a.lastChecks.get(ctx, a.monitor.CheckAll)
+
+	// On a single node, the writes check covers the ingester.
+	localWrites := checkWrites
+	if a.ring != nil {
+		localWrites = checkIngesterWrites
 	}
-	h.DiskFree, h.DiskSize, _ = fsutil.Space(a.dataDir.path) // a check says what is wrong with a disk
-	if a.ingester != nil {
-		err := a.ingester.CheckSpace()
-		if err == nil && a.ring != nil {
-			err = a.ring.CheckWritable()
-		}
-		if err != nil {
+	h.RefusesWrites = h.failure(checkIngester, checkDiskSpace, localWrites)
+	if h.RefusesWrites == "" && a.ingester != nil && a.ring != nil {
+		if err := a.ring.CheckWritable(); err != nil {
 			h.RefusesWrites = err.Error()
 		}
 	}
+	if h.failure(checkIngester) == "" { // Otherwise the disk may hang.
+		h.DiskFree, h.DiskSize, _ = fsutil.Space(a.dataDir.path) // The checks report a broken disk.
+	}
 	return h, nil
+}
+
+// failure returns the error of the first of the named checks that is not healthy, or "".
+func (h *processHealth) failure(names ...string) string {
+	for _, c := range h.Checks {
+		if !c.Healthy() && slices.Contains(names, c.Name) {
+			return c.Error
+		}
+	}
+	return ""
 }
 
 // checksAge is for how long checks are shown again, and failureAge when one has failed: each open page has all members asked, and a
@@ -74,16 +87,16 @@ const checksAge, failureAge = 5 * time.Second, time.Second
 type lastChecks struct {
 	mu      sync.Mutex // held while they run: who asks meanwhile gets the same
 	until   time.Time
-	results []checkResult
+	results []health.Result
 }
 
-func (l *lastChecks) get(ctx context.Context, run func(context.Context) []checkResult) []checkResult {
+func (l *lastChecks) get(ctx context.Context, run func(context.Context) []health.Result) []health.Result {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Now().After(l.until) {
 		l.results = run(context.WithoutCancel(ctx)) // not of a question: each check has a timeout of its own
 		age := checksAge
-		if slices.ContainsFunc(l.results, func(c checkResult) bool { return c.Error != "" }) {
+		if slices.ContainsFunc(l.results, func(c health.Result) bool { return !c.Healthy() }) {
 			age = failureAge
 		}
 		l.until = time.Now().Add(age)
@@ -211,7 +224,7 @@ func aloneHealth(m clusterMember) ring.Health {
 	}
 	if m.Health.RefusesWrites != "" {
 		return ring.Health{
-			Level: ring.LevelBad, Sentence: "Writes are refused, and senders send them again: " + m.Health.RefusesWrites + ".",
+			Level: ring.LevelBad, Sentence: "Writes are failing. Clients retry them. Cause: " + m.Health.RefusesWrites + ".",
 			Reasons: []string{m.Health.RefusesWrites},
 		}
 	}
@@ -246,32 +259,45 @@ func conditionOf(members []clusterMember) func(ring.Member) ring.Condition {
 	}
 }
 
-// addFailingChecks makes checks that fail reasons why all is not well, though reads and writes may go on. Many members may have the same
-// one. Whom others do not reach is news only when all answer here.
+// addFailingChecks lists every check that is not OK as a reason, and raises the level to match.
 func (c *clusterHealth) addFailingChecks() {
-	var faults []string
-	who := map[string][]string{}
+	var faults, names []string
+	members := map[string][]string{} // by fault
+	writesFail := false
 	for _, m := range c.Members {
 		if m.Health == nil {
 			continue
 		}
 		for _, check := range m.Health.Checks {
-			if fault := check.Name + ": " + check.Error; check.Error != "" && (check.Name != "peers" || len(c.Missing) == 0) {
-				if who[fault] == nil {
-					faults = append(faults, fault)
-				}
-				who[fault] = append(who[fault], m.Member)
+			// The ring's sentence already covers members that are starting or did not respond.
+			covered := len(c.Missing) > 0 && (check.Name == checkPeers || check.Name == checkZones)
+			if check.State == health.OK || check.State == health.Pending || covered {
+				continue
+			}
+			writesFail = writesFail || check.Name == checkWrites
+			fault := check.Name + ": " + check.Error
+			if members[fault] == nil {
+				faults = append(faults, fault)
+			}
+			members[fault] = append(members[fault], m.Member)
+			if !slices.Contains(names, check.Name) {
+				names = append(names, check.Name)
 			}
 		}
 	}
-	for i, fault := range faults {
-		if names := strings.Join(who[fault], ", "); names != "" {
-			faults[i] = names + ": " + fault
+
+	for _, fault := range faults {
+		if ids := strings.Join(members[fault], ", "); ids != "" {
+			fault = ids + ": " + fault
 		}
+		c.Reasons = append(c.Reasons, fault)
 	}
-	if len(faults) > 0 && c.Level == ring.LevelOK {
+	switch {
+	case writesFail && c.Level != ring.LevelBad:
+		c.Level, c.Spare = ring.LevelBad, 0
+		c.Sentence = "Writes are failing. Clients retry them. Do not restart a zone."
+	case len(names) > 0 && c.Level == ring.LevelOK:
 		c.Level = ring.LevelWarn
-		c.Sentence += " But a check fails: " + faults[0] + "."
+		c.Sentence = fmt.Sprintf("Needs attention: %s. %s", strings.Join(names, ", "), c.Sentence)
 	}
-	c.Reasons = append(c.Reasons, faults...)
 }

@@ -27,7 +27,7 @@ type answerer func(ctx context.Context, params url.Values) (any, error)
 
 // answerers are the questions that this process answers, by its roles.
 func (a *App) answerers() map[question]answerer {
-	answerers := map[question]answerer{memberHealth: a.health, tenantUse: a.answerTenantUse}
+	answerers := map[question]answerer{memberHealth: a.reportHealth, tenantUse: a.answerTenantUse}
 	if a.ingester != nil {
 		answerers[unshippedQuestion] = a.answerUnshipped
 	}

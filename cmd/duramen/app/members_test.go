@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/certtest"
 )
@@ -185,10 +186,10 @@ func TestManyPagesAreOneCheck(t *testing.T) {
 		get := func() {
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel()
-			results := last.get(ctx, func(ctx context.Context) []checkResult {
+			results := last.get(ctx, func(ctx context.Context) []health.Result {
 				runs++
 				require.NoError(t, ctx.Err())
-				return []checkResult{{Name: "bucket"}}
+				return []health.Result{{Name: "bucket"}}
 			})
 			require.Len(t, results, 1)
 		}
@@ -204,13 +205,14 @@ func TestManyPagesAreOneCheck(t *testing.T) {
 
 // TestWhomOthersDoNotReach is a reason to wait, though all answer here: a write that one of them takes may find no quorum.
 func TestWhomOthersDoNotReach(t *testing.T) {
-	peers := []checkResult{{Name: "peers", State: "failing", Error: "c cannot be reached"}}
+	peers := []health.Result{{Name: "peers", State: health.Warning, Error: "c cannot be reached"}}
 	page := clusterHealth{Health: ring.Health{Level: ring.LevelOK}, Members: []clusterMember{
 		{Member: "a", Health: &processHealth{}}, {Member: "b", Health: &processHealth{Checks: peers}},
 	}}
 	page.addFailingChecks()
 	require.Equal(t, ring.LevelWarn, page.Level)
-	require.Equal(t, " But a check fails: b: peers: c cannot be reached.", page.Sentence)
+	require.Contains(t, page.Sentence, "Needs attention: peers.")
+	require.Equal(t, []string{"b: peers: c cannot be reached"}, page.Reasons)
 	page = clusterHealth{Missing: []silent{{Member: "c"}}, Members: page.Members}
 	page.addFailingChecks()
 	require.Empty(t, page.Reasons, "the ring's sentence is about c")
@@ -230,7 +232,7 @@ func TestOneProcessSaysHowItIs(t *testing.T) {
 	require.NotEmpty(t, page.Members[0].Health.Checks)
 	ask("-ingester.min-free-bytes=1000000000000000000")
 	require.Equal(t, ring.LevelBad, page.Level)
-	require.Contains(t, page.Sentence, "Writes are refused, and senders send them again: volume of")
+	require.Contains(t, page.Sentence, "Writes are failing. Clients retry them. Cause: volume of")
 	require.Equal(t, ring.LevelBad, aloneHealth(clusterMember{Silent: "its disk hangs"}).Level)
 }
 

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"io"
@@ -13,15 +12,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -352,19 +350,19 @@ func TestADegradedNodeIsReadyAndSaysWhatIsWrong(t *testing.T) {
 	require.Error(t, n.limits.Reload())
 	res := n.do("GET", "/healthz", nil)
 	require.Equal(t, http.StatusServiceUnavailable, res.status)
-	var health struct {
+	var report struct {
 		Status string
-		Checks []checkResult
+		Checks []health.Result
 	}
-	require.NoError(t, json.Unmarshal([]byte(res.body), &health))
-	require.Equal(t, "degraded", health.Status)
-	require.Len(t, health.Checks, len(wiring(n.cfg)))
-	for _, c := range health.Checks {
+	require.NoError(t, json.Unmarshal([]byte(res.body), &report))
+	require.Equal(t, "degraded", report.Status)
+	require.Len(t, report.Checks, len(n.healthChecks()))
+	for _, c := range report.Checks {
 		if c.Name == "limits" {
 			require.Contains(t, c.Error, "max_series is -1")
 			continue
 		}
-		require.Equal(t, "ok", c.State, c.Name)
+		require.Equal(t, health.OK, c.State, c.Name)
 	}
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status)
 }
@@ -380,23 +378,6 @@ func TestReadinessIsOfTheOwnDiskOnly(t *testing.T) {
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status)
 	n.draining.Store(true)
 	require.Contains(t, n.do("GET", "/ready", nil).body, "stopping")
-}
-
-func TestACheckThatHangsIsReportedAndNotRepeated(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		release, calls := make(chan struct{}), atomic.Int32{}
-		c := &checker{name: "disk", fn: func(context.Context) error { calls.Add(1); <-release; return errors.New("slow") }}
-		r := c.check(t.Context())
-		require.Equal(t, "failing", r.State)
-		require.Contains(t, r.Error, "no answer for 3s")
-		r = c.check(t.Context())
-		require.Contains(t, r.Error, "no answer for 6s")
-		require.EqualValues(t, 1, calls.Load())
-		close(release)
-		c.wait()
-		r = c.check(t.Context())
-		require.Equal(t, "slow", r.Error)
-	})
 }
 
 func TestRouterCountsAndSurvivesPanics(t *testing.T) {

@@ -32,7 +32,7 @@ type part struct {
 	wanted bool
 	// build makes the part and puts it into the App. It starts nothing; a part without a life of its own has no service.
 	build func(a *App) (*service.Service, error)
-	// check says whether the running part can do its work; nil when its state says everything.
+	// check is the health check with the name of the part, or nil. See healthChecks for further checks.
 	check func(a *App, ctx context.Context) error
 }
 
@@ -51,6 +51,7 @@ func wiring(cfg Config) []part {
 		{"data directory", true, buildDataDir, nil},
 		{"clock", true, buildClock, func(a *App, _ context.Context) error { return a.clock.Check(time.Now()) }},
 		{"http server", true, buildHTTP, nil},
+		{"health", true, buildHealth, nil},
 		{"tracing", true, buildTracing, nil},
 		{"bucket", cfg.usesBucket(), buildBucket, (*App).checkBucket},
 		{"manifests", cfg.usesBucket(), buildManifests, func(a *App, _ context.Context) error { return a.manifests.Check() }},

@@ -48,12 +48,13 @@ const gone = (m: Member) => !m.alive && !m.health;
 
 /** condition says in a few words what is wrong with a process; "" when nothing is. */
 export function condition(m: Member): { level: string; says: string } {
-  const failing = m.health?.checks.filter(c => c.error && c.name !== "peers") ?? [];
+  // The checks "peers" and "zones" are about other members.
+  const problems = m.health?.checks.filter(c => c.error && c.name !== "peers" && c.name !== "zones") ?? [];
   if (gone(m)) return { level: "bad", says: `silent for ${about((Date.now() - m.last_heard) / 1000)}` };
   if (m.state === "JOINING") return { level: "warn", says: "starting" };
   if (!m.health) return { level: "bad", says: "does not answer" };
-  if (m.state === "ACTIVE" && m.health.refuses_writes) return { level: "bad", says: "refuses writes" };
-  if (failing.length) return { level: "warn", says: `${failing.map(c => c.name).join(", ")}: failing` };
+  if (m.state === "ACTIVE" && m.health.refuses_writes) return { level: "bad", says: "writes are failing" };
+  if (problems.length) return { level: "warn", says: problems.map(c => `${c.name}: ${c.state}`).join(", ") };
   if (m.state === "READ_ONLY") return { level: "warn", says: "read-only, may be taken away" };
   if (m.state !== "ACTIVE") return { level: "warn", says: m.state.toLowerCase() };
   return { level: "ok", says: "" };
@@ -75,12 +76,23 @@ function Checks({ checks }: { checks: Check[] }) {
   return (
     <>
       <h2>Checks</h2>
-      {failing.map(c => <p key={c.name} class="fault"><b>{c.name}</b> <Text>{c.error!}</Text></p>)}
+      {failing.map(c => (
+        <p key={c.name} class={c.state === "failing" ? "fault" : "warning"}><b>{c.name}: {c.state}</b> <Text>{c.error!}</Text></p>
+      ))}
       <ul class="checks">
         {fine.map(c => <li key={c.name} title={`took ${about(c.duration_seconds)}`}><span class="good">✓</span> {c.name}</li>)}
       </ul>
     </>
   );
+}
+
+/** CheckSummary counts the checks that do not pass, by state. */
+function CheckSummary({ checks }: { checks: Check[] }) {
+  const counts = ["failing", "warning", "pending"]
+    .map(state => ({ state, n: checks.filter(c => c.state === state).length }))
+    .filter(({ n }) => n > 0);
+  if (!counts.length) return <>all passing</>;
+  return <span class={counts[0]!.state === "failing" ? "bad" : "warn"}>{counts.map(({ state, n }) => `${n} ${state}`).join(", ")}</span>;
 }
 
 function Step({ name, children }: { name: string; children: ComponentChildren }) {
@@ -135,7 +147,7 @@ function Figure({ name, children, below }: { name: string; children: ComponentCh
 export function Alone({ member: m, again }: { member: Member; again: () => void }) {
   const h = m.health;
   if (!h) return <p class="fault"><Text>{m.silent ?? "It does not say how it is."}</Text></p>;
-  const failing = h.checks.filter(c => c.error).length;
+  const passing = h.checks.filter(c => !c.error).length;
   return (
     <>
       <div class="figures">
@@ -143,7 +155,7 @@ export function Alone({ member: m, again }: { member: Member; again: () => void 
         <Figure name="free on the disk" below={h.disk_size_bytes > 0 && <Bar share={1 - h.disk_free_bytes / h.disk_size_bytes}>of {bytes(h.disk_size_bytes)}</Bar>}>
           {bytes(h.disk_free_bytes)}
         </Figure>
-        <Figure name="checks" below={failing ? <span class="bad">{failing} failing</span> : "all is well"}>{h.checks.length - failing} of {h.checks.length}</Figure>
+        <Figure name="checks" below={<CheckSummary checks={h.checks} />}>{passing} of {h.checks.length}</Figure>
         <Figure name="version" below={m.roles.join(", ")}><Text most={14}>{m.version}</Text></Figure>
       </div>
       <section class="panel details halves">

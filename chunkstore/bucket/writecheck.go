@@ -1,0 +1,44 @@
+package bucket
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// CheckInterval is the time between health checks of a working bucket. Each check is a billed request.
+// The interval leaves enough time for an alert to fire within 10 minutes of a fault.
+const CheckInterval = 4 * time.Minute
+
+// WriteCheck tests whether a bucket accepts writes. Blocks are uploaded only every two hours, so
+// without the check a read-only or full bucket would go unnoticed for that long.
+// It is not safe for concurrent use.
+type WriteCheck struct {
+	bucket Bucket
+	key    string // constant, so that failing deletes leave at most one object behind
+	passed time.Time
+}
+
+// NewWriteCheck returns a check of b. Its first write is due after CheckInterval, because Probe has
+// tested the bucket at startup.
+func NewWriteCheck(b Bucket) *WriteCheck {
+	return &WriteCheck{bucket: b, key: probePrefix + rand.Text(), passed: time.Now()}
+}
+
+// Run writes and deletes a small object, unless that succeeded within CheckInterval.
+func (c *WriteCheck) Run(ctx context.Context) error {
+	if time.Since(c.passed) < CheckInterval {
+		return nil
+	}
+	const content = "health check\n"
+	if err := c.bucket.Put(ctx, c.key, strings.NewReader(content), int64(len(content))); err != nil {
+		return fmt.Errorf("write a test object to %s: %w", c.bucket.Name(), err)
+	}
+	if err := c.bucket.Delete(ctx, c.key); err != nil {
+		return fmt.Errorf("delete a test object from %s: %w", c.bucket.Name(), err)
+	}
+	c.passed = time.Now()
+	return nil
+}

@@ -1,0 +1,99 @@
+package distributor
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/health"
+)
+
+const (
+	// limitWindow is how long CheckLimits warns after a tenant has exceeded a limit. It spans two
+	// writes of a client that writes once a minute.
+	limitWindow = 2 * time.Minute
+	// limitLogInterval is the minimum time between log lines for one tenant and limit.
+	limitLogInterval = time.Minute
+)
+
+// CheckWrites is the health check that fails if writes keep failing or make no progress.
+func (d *Distributor) CheckWrites() error { return d.writes.Check() }
+
+// CheckLimits is the health check that warns while tenants exceed their rate limit or series limit.
+// It does not name the tenants, because every tenant can see the result.
+func (d *Distributor) CheckLimits() error {
+	now := d.now()
+	var rateLimited, seriesLimited int
+	for _, t := range d.tenants.All() {
+		if t.rateLimit.recent(now) {
+			rateLimited++
+		}
+		if t.seriesLimit.recent(now) {
+			seriesLimited++
+		}
+	}
+
+	describe := func(limit string, tenants int) error {
+		if tenants == 0 {
+			return nil
+		}
+		return fmt.Errorf("samples are rejected by the limit %s (tenants: %d); see the Tenants page", limit, tenants)
+	}
+	return health.AsWarning(errors.Join(describe("ingestion_rate", rateLimited), describe("max_series", seriesLimited)))
+}
+
+// recordRateLimited counts and logs a request that was rejected with 429.
+func (d *Distributor) recordRateLimited(t *tenantState, samples int) {
+	now := d.now()
+	t.refusals.limited.Add(1, now)
+	d.metrics.rateLimited.WithLabelValues(t.id).Add(float64(samples))
+	if unlogged, due := t.rateLimit.add(samples, now); due {
+		d.log.Warn("samples rejected by the rate limit", "tenant", t.id, "samples", unlogged,
+			"ingestion_rate", d.limits.IngestionRate(t.id))
+	}
+}
+
+// recordDiscarded counts samples that were discarded, and logs those over the series limit.
+func (d *Distributor) recordDiscarded(t *tenantState, discarded []Refusal) {
+	now := d.now()
+	t.refusals.note(discarded, now)
+	for _, f := range discarded {
+		d.metrics.refused.WithLabelValues(t.id, string(f.Reason)).Add(float64(f.Samples))
+		if f.Reason != ingesterpb.ReasonSeriesLimit {
+			continue
+		}
+		if unlogged, due := t.seriesLimit.add(f.Samples, now); due {
+			d.log.Warn("samples discarded by the series limit", "tenant", t.id, "samples", unlogged,
+				"example", shorten(f.Example, maxKeptExample))
+		}
+	}
+}
+
+// limitHits records when a tenant last exceeded one limit, and throttles the log. It is safe for concurrent use.
+type limitHits struct {
+	mu           sync.Mutex
+	last, logged time.Time
+	unlogged     int // samples rejected since the last log line
+}
+
+// add records rejected samples. If a log line is due, it returns the samples since the previous line.
+func (h *limitHits) add(samples int, now time.Time) (unlogged int, due bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.last = now
+	h.unlogged += samples
+	if now.Sub(h.logged) < limitLogInterval {
+		return 0, false
+	}
+	unlogged = h.unlogged
+	h.logged, h.unlogged = now, 0
+	return unlogged, true
+}
+
+func (h *limitHits) recent(now time.Time) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return now.Sub(h.last) < limitWindow
+}

@@ -1,0 +1,81 @@
+package distributor
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/health"
+)
+
+func TestStalledPushFailsTheWritesCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		release := make(chan struct{})
+		d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+			<-release
+			return acceptAll(ctx, id, b, r)
+		}), openLimits())
+		go post(t, d, scrape(1, 0))
+		synctest.Wait()
+		require.NoError(t, d.CheckWrites())
+
+		time.Sleep(30 * time.Second)
+		require.ErrorContains(t, d.CheckWrites(), "stalled")
+		close(release)
+		synctest.Wait()
+		require.NoError(t, d.CheckWrites())
+	})
+}
+
+func TestLastingUnavailabilityFailsTheWritesCheck(t *testing.T) {
+	for cause, inflight := range map[string]int64{"no quorum": 0, "max-inflight-bytes": 1 << 30} {
+		synctest.Test(t, func(t *testing.T) {
+			d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterpb.Batch, *ingesterpb.PushResult) error {
+				return errkind.New(errkind.Unavailable, "no quorum")
+			}), openLimits())
+			d.inflight.Store(inflight)
+			for range 5 {
+				require.NoError(t, d.CheckWrites())
+				time.Sleep(5 * time.Second)
+				require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(1, 0)).Code)
+			}
+			require.ErrorContains(t, d.CheckWrites(), cause)
+		})
+	}
+}
+
+func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limits := openLimits()
+		limits.rate, limits.burst = 0.001, 1
+		d, _ := newTest(t, pusherFunc(acceptAll), limits)
+		var log bytes.Buffer
+		d.log = slog.New(slog.NewTextHandler(&log, nil))
+		require.Equal(t, http.StatusOK, post(t, d, scrape(10, 0)).Code)
+		require.NoError(t, d.CheckLimits())
+
+		for range 5 {
+			time.Sleep(15 * time.Second)
+			require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(7, 0)).Code)
+		}
+		require.Equal(t, 35.0, testutil.ToFloat64(d.metrics.rateLimited.WithLabelValues("t")))
+		require.Equal(t, 45.0, testutil.ToFloat64(d.metrics.received.WithLabelValues("t")))
+		require.Equal(t, 2, strings.Count(log.String(), "samples rejected by the rate limit"), "one line per minute")
+		require.Contains(t, log.String(), "tenant=t samples=28")
+		require.Equal(t, health.Warning, health.StateOf(d.CheckLimits()))
+		require.NoError(t, d.CheckWrites(), "the process is not at fault")
+
+		time.Sleep(limitWindow)
+		require.NoError(t, d.CheckLimits())
+	})
+}

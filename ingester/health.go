@@ -1,0 +1,66 @@
+package ingester
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/duramendb/duramen/internal/health"
+)
+
+// lowSpaceFraction is the headroom above the reserve, as a fraction of the volume, below which
+// CheckSpace warns. With the default reserve, a large volume warns at 90% and rejects writes at 95%.
+const lowSpaceFraction = 0.05
+
+// CheckSpace is the health check of the data volume. It fails while writes are rejected for lack of
+// space, and warns shortly before.
+func (i *Ingester) CheckSpace() error {
+	if err := i.free.check(); err != nil {
+		return err
+	}
+	free, size, err := i.free.space(i.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	if reserve := i.free.least(size); float64(free-reserve) < lowSpaceFraction*float64(size) {
+		return health.AsWarning(fmt.Errorf(
+			"volume of %s has %d of %d bytes free; writes are rejected below %d (-ingester.min-free-bytes)",
+			i.cfg.Dir, free, size, reserve))
+	}
+	return nil
+}
+
+// CheckWrites is the health check that fails if pushes keep failing or make no progress.
+func (i *Ingester) CheckWrites() error { return i.writes.Check() }
+
+// CheckBlocks is the health check of local blocks. It fails if a head compaction has failed. It warns
+// of failed uploads, because the bucket checks report their usual cause, and of quarantined data.
+func (i *Ingester) CheckBlocks() error {
+	var uncompacted, unshipped, corrupt int
+	for l := range i.tenants.open() {
+		if l.compactionRetryAt.Load() != 0 {
+			uncompacted++
+		}
+		if !l.blocks.nextShip().IsZero() {
+			unshipped++
+		}
+		if l.report.damaged() {
+			corrupt++
+		}
+	}
+
+	describe := func(problem string, tenants int) error {
+		if tenants == 0 {
+			return nil
+		}
+		return fmt.Errorf("%s (tenants: %d); see the log", problem, tenants)
+	}
+	err := errors.Join(
+		describe("head compaction failed", uncompacted),
+		describe("block upload failed", unshipped),
+		describe("a corrupt WAL or block was quarantined", corrupt),
+	)
+	if uncompacted > 0 {
+		return err
+	}
+	return health.AsWarning(err)
+}

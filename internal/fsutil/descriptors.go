@@ -1,0 +1,50 @@
+package fsutil
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// descriptorDir lists the open file descriptors of this process.
+const descriptorDir = "/proc/self/fd"
+
+// Descriptors returns the number of open file descriptors of this process, and their limit.
+func Descriptors() (open, limit int, err error) {
+	var rlimit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &rlimit); err != nil {
+		return 0, 0, fmt.Errorf("get the open file limit: %w", err)
+	}
+	limit = int(min(rlimit.Cur, math.MaxInt32))
+
+	// Since Linux 6.2 the size of the directory is the count, and reading it needs no descriptor.
+	if info, err := os.Stat(descriptorDir); err == nil && info.Size() > 0 {
+		return int(info.Size()), limit, nil
+	}
+
+	entries, err := os.ReadDir(descriptorDir)
+	if errors.Is(err, unix.EMFILE) {
+		return limit, limit, nil
+	}
+	if err != nil {
+		return 0, 0, fmt.Errorf("count open files: %w", err)
+	}
+	return len(entries), limit, nil
+}
+
+// descriptorReserve is the number of descriptors that work which can wait must leave free. The process
+// needs them to accept connections, write blocks and send alerts.
+const descriptorReserve = 32
+
+// RequireDescriptors returns an error if this process has used all descriptors except a small reserve.
+// It returns nil if the system does not report the count.
+func RequireDescriptors() error {
+	if open, limit, err := Descriptors(); err == nil && limit-open < descriptorReserve {
+		return fmt.Errorf("too many open files: %d of %d are in use and %d are reserved; raise the limit (ulimit -n)",
+			open, limit, descriptorReserve)
+	}
+	return nil
+}

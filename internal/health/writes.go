@@ -1,0 +1,139 @@
+package health
+
+import (
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+const (
+	// stallTime is how long a write may run. It is the default timeout of Prometheus' remote write.
+	stallTime = 30 * time.Second
+	// abandonTime separates a client that timed out from a client that merely disconnected.
+	abandonTime = 5 * time.Second
+
+	// A streak of failures fails the check once it has minFailures failures and has lasted for
+	// minStreakTime. Shorter streaks are normal during restarts, and clients retry them.
+	minFailures   = 3
+	minStreakTime = 20 * time.Second
+	// maxFailureGap ends a streak. It is longer than the backoff of common clients.
+	maxFailureGap = time.Minute
+	// recoveryTime ends a streak earlier, if the tenant that failed last can write again.
+	recoveryTime = 10 * time.Second
+)
+
+// WriteTracker detects a write path that fails persistently or makes no progress, whatever the cause.
+// The zero value is ready to use, and it is safe for concurrent use.
+//
+// Successful writes of other tenants do not hide a fault: one tenant that cannot write fails the check.
+// While no write fails, tracking takes no lock and does not allocate.
+type WriteTracker struct {
+	// Writes in flight are counted in two generations. New writes join the current one. Check switches
+	// generations once the other one is empty, so a generation that does not empty holds a stalled write.
+	inFlight   [2]atomic.Int64
+	generation atomic.Uint32
+
+	inStreak atomic.Bool // false if streak is empty
+
+	mu       sync.Mutex
+	switched time.Time // every write of the other generation began before this time
+	streak   streak
+}
+
+// streak is a sequence of failed writes without a long gap.
+type streak struct {
+	failures    int
+	first, last time.Time
+	lastTenant  string
+	lastErr     error
+}
+
+// Write is a write in flight.
+type Write struct {
+	tracker    *WriteTracker
+	generation uint32
+	began      time.Time
+}
+
+// Begin records the start of a write. The caller must call either End or Pause on the result.
+func (t *WriteTracker) Begin() Write {
+	generation := t.generation.Load()
+	t.inFlight[generation].Add(1)
+	return Write{t, generation, time.Now()}
+}
+
+// Pause stops tracking a write that has no outcome yet, for example before it waits for the client.
+func (w Write) Pause() { w.tracker.inFlight[w.generation].Add(-1) }
+
+// End records the outcome of the write. Errors that the client caused do not count as failures.
+func (w Write) End(tenant string, err error) {
+	t := w.tracker
+	w.Pause()
+	if err == nil {
+		if t.inStreak.Load() {
+			t.recordSuccess(tenant)
+		}
+		return
+	}
+
+	kind := errkind.Of(err)
+	timedOut := kind == errkind.Canceled && time.Since(w.began) >= abandonTime
+	if timedOut || kind.HTTPStatus() >= 500 {
+		t.RecordFailure(tenant, err)
+	}
+}
+
+// RecordFailure records a write that failed through a fault of the server before it reached Begin.
+func (t *WriteTracker) RecordFailure(tenant string, err error) {
+	now := time.Now()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := &t.streak
+	if now.Sub(s.last) > maxFailureGap {
+		*s = streak{first: now}
+	}
+	s.failures++
+	s.last = now
+	s.lastTenant, s.lastErr = tenant, err
+	t.inStreak.Store(true)
+}
+
+func (t *WriteTracker) recordSuccess(tenant string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	gap := time.Since(t.streak.last)
+	if gap > maxFailureGap || gap >= recoveryTime && tenant == t.streak.lastTenant {
+		t.streak = streak{}
+		t.inStreak.Store(false)
+	}
+}
+
+// Check returns an error if a write has stalled or if writes keep failing. It must be called
+// periodically: a stall is reported at most two calls plus 30 seconds after the write began.
+func (t *WriteTracker) Check() error {
+	now := time.Now()
+	t.mu.Lock()
+	other := 1 - t.generation.Load()
+	stalled := t.inFlight[other].Load()
+	if stalled == 0 {
+		t.generation.Store(other)
+		t.switched = now
+	}
+	age := now.Sub(t.switched)
+	s := t.streak
+	t.mu.Unlock()
+
+	if age >= stallTime {
+		return fmt.Errorf("the write path is stalled: %d writes have not finished for at least %s",
+			stalled, age.Round(time.Second))
+	}
+	lasting := s.failures >= minFailures && s.last.Sub(s.first) >= minStreakTime
+	if lasting && now.Sub(s.last) <= maxFailureGap {
+		return fmt.Errorf("%d writes failed in the last %s, most recently with: %w",
+			s.failures, now.Sub(s.first).Round(time.Second), s.lastErr)
+	}
+	return nil
+}
