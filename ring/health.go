@@ -21,6 +21,8 @@ const (
 	RefusesWrites
 	// Silent is one that does not answer.
 	Silent
+	// Starting is a JOINING member that does not serve queries yet, for example while it replays its WAL.
+	Starting
 )
 
 // Level says how bad something is.
@@ -94,7 +96,11 @@ func (v *view) readZones() {
 		v.zones = append(v.zones, z.Name)
 		var away []string
 		for _, m := range z.Members {
-			if why := v.away(m); why != "" {
+			// A new ingester serves queries while it is still JOINING: it must introduce itself to all
+			// members before it accepts writes. During a scale-up, every zone has such an ingester.
+			if m.State == Joining && v.condition(m) != Silent && v.condition(m) != Starting {
+				v.beside = append(v.beside, m.ID+" "+v.away(m))
+			} else if why := v.away(m); why != "" {
 				away = append(away, m.ID+" "+why)
 			}
 		}

@@ -27,13 +27,14 @@ func TestHealth(t *testing.T) {
 	}
 	three := cluster(2, "a", "b", "c")
 	for name, c := range map[string]struct {
-		rf      int
-		members []Member
-		silent  []string
-		full    []string // refuse writes
-		level   Level
-		spare   int
-		want    string
+		rf       int
+		members  []Member
+		silent   []string
+		full     []string // refuse writes
+		starting []string
+		level    Level
+		spare    int
+		want     string
 	}{
 		"all is well": {
 			members: three, level: LevelOK, spare: 1, want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
@@ -47,8 +48,15 @@ func TestHealth(t *testing.T) {
 			want: "Zones a and b answer. No further one may fail or be restarted: ingester-c-1 is silent.",
 		},
 		"one replays its log": {
-			members: with(three, "ingester-b-0", set(Joining)), level: LevelWarn,
+			members: with(three, "ingester-b-0", set(Joining)), starting: []string{"ingester-b-0"}, level: LevelWarn,
 			want: "Zones a and c answer. No further one may fail or be restarted: ingester-b-0 is starting.",
+		},
+		"a scale-up adds an ingester to every zone": {
+			members: with(cluster(2, "a", "b", "c"),
+				"ingester-a-1", set(Joining), "ingester-b-1", set(Joining), "ingester-c-1", set(Joining)),
+			level: LevelWarn, spare: 1,
+			want: "Zones a, b and c answer. Any one of them may fail or be restarted. " +
+				"ingester-a-1 is starting, ingester-b-1 is starting, and 1 more.",
 		},
 		"one begins, and holds nothing": {
 			members: with(three, "ingester-b-0", fresh), level: LevelOK, spare: 1,
@@ -190,6 +198,9 @@ func TestHealth(t *testing.T) {
 			for _, id := range c.silent {
 				conditions[id] = Silent
 			}
+			for _, id := range c.starting {
+				conditions[id] = Starting
+			}
 			for _, id := range c.full {
 				conditions[id] = RefusesWrites
 			}
@@ -220,7 +231,7 @@ func TestAZoneToSpare(t *testing.T) {
 		}
 		for range rnd.IntN(4) {
 			m := &members[rnd.IntN(len(members))]
-			m.State, conditions[m.ID] = State(rnd.IntN(6)), Condition(rnd.IntN(3))
+			m.State, conditions[m.ID] = State(rnd.IntN(6)), Condition(rnd.IntN(4))
 		}
 		r := New(Config{ReplicationFactor: 1 + rnd.IntN(5)}, entriesOf(members), start)
 		before := r.Health(func(m Member) Condition { return conditions[m.ID] })

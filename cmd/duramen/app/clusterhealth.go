@@ -251,7 +251,9 @@ func conditionOf(members []clusterMember) func(ring.Member) ring.Condition {
 		switch {
 		case i < 0, members[i].away():
 			return ring.Silent
-		case members[i].Health != nil && members[i].Health.RefusesWrites != "":
+		case members[i].Health == nil, m.State == ring.Joining && members[i].Health.failure(checkIngester) != "":
+			return ring.Starting
+		case members[i].Health.RefusesWrites != "":
 			return ring.RefusesWrites
 		default:
 			return ring.Answers

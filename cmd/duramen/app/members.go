@@ -50,6 +50,9 @@ const (
 	// askTimeout is how long a page waits for the slowest member. Where nobody can be reached is known earlier, and without a call
 	// from the second time on.
 	askTimeout = 5 * time.Second
+	// newMemberGrace is how long a new member that is still JOINING gets no requests. A member that takes
+	// longer is stuck, and its health checks report why.
+	newMemberGrace = time.Minute
 	// maxAnswer is far above what 10,000 tenants take, in bytes.
 	maxAnswer = 16 << 20
 	// askMethod is the call by which members ask one another: an asked and its answer.
@@ -167,6 +170,11 @@ func (a *App) answerPeer(ctx context.Context, question []byte) ([]byte, error) {
 func (a *App) askPeer(ctx context.Context, m ring.Member, q question, params url.Values) ([]byte, error) {
 	if m.Address == "" {
 		return nil, errors.New("it is of an older version, which cannot be asked")
+	}
+	// A new member does not listen yet. A failed call would put the shared connection into backoff, and
+	// queries would then fail fast on a member that has become ready.
+	if m.State == ring.Joining && m.Fresh && time.Since(time.UnixMilli(m.Registered)).Abs() < newMemberGrace {
+		return nil, errors.New("the member is starting")
 	}
 	text, err := json.Marshal(asked{Member: m.ID, Question: q, Params: params})
 	if err != nil {

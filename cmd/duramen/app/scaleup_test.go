@@ -1,0 +1,56 @@
+package app
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ring"
+)
+
+// clusterPage returns the response of /api/v1/cluster.
+func (n *node) clusterPage() (page clusterHealth) {
+	n.t.Helper()
+	res := n.do(http.MethodGet, "/api/v1/cluster", nil)
+	require.Equal(n.t, http.StatusOK, res.status, res.body)
+	require.NoError(n.t, json.Unmarshal([]byte(res.body), &page))
+	return page
+}
+
+// TestClusterPageReportsNoFailureDuringScaleUp adds an ingester to every zone at once, and polls the
+// page until all of them are ACTIVE.
+func TestClusterPageReportsNoFailureDuringScaleUp(t *testing.T) {
+	c := newCluster(t)
+	zones := []string{"a", "b", "c"}
+	for _, zone := range zones {
+		c.start(zone+"-0", zone, roleAll)
+	}
+	c.meet()
+	observer := c.nodes["a-0"]
+	require.Eventually(t, func() bool { return observer.clusterPage().Level == ring.LevelOK }, time.Minute, 5*time.Millisecond)
+
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	for _, zone := range zones {
+		a, err := New(c.config(zone+"-1", zone, roleIngester), io.Discard)
+		require.NoError(t, err)
+		running.Go(func() { assert.NoError(t, a.Run(t.Context())) })
+	}
+
+	poll := time.NewTicker(10 * time.Millisecond)
+	defer poll.Stop()
+	for deadline := time.Now().Add(time.Minute); ; <-poll.C {
+		page := observer.clusterPage()
+		require.NotEqual(t, ring.LevelBad, page.Level, page.Sentence)
+		if page.Level == ring.LevelOK && len(observer.ring.Ring().Members(ring.RoleIngester)) == 2*len(zones) {
+			return
+		}
+		require.True(t, time.Now().Before(deadline), "the scale-up did not finish: %s", page.Reasons)
+	}
+}
