@@ -15,6 +15,9 @@ const (
 	minEntries = 16
 	// entryBytes is the size of an entry; a test holds it.
 	entryBytes = 32
+	// noteStale marks an entry whose reference is no longer valid. Open addressing cannot remove one
+	// entry, so lookups treat it as a miss until it is overwritten or expires.
+	noteStale = ^uint32(0)
 )
 
 // key is a keyed 128-bit hash of how a series was written in a body: of its raw label bytes in format 1.0, of its
@@ -26,7 +29,7 @@ func (k key) shard() int { return int(k.hi >> 60) }
 // entry is what a cache knows of a series. All but seen changes only under the shard's write lock.
 type entry struct {
 	key key
-	ref uint64 // 0 when the labels are refused
+	ref uint64 // 0 if the labels are rejected, or if note is noteStale
 	// note is a hash of the metadata last passed on, 0 for none; of a refused series it is the reason's index in labelReasons.
 	note uint32
 	seen atomic.Uint32 // minute of the last lookup
@@ -35,11 +38,11 @@ type entry struct {
 // cache knows the series of one tenant: a hit needs no labels, no validation and no lookup in the ingester. It holds for one
 // epoch of the tenant's limits and one of its TSDB.
 //
-// It is a hash table by open addressing with linear probing, in shards. Entries leave only when a shard is rebuilt:
-// while growing, those unseen for half an hour; over budget, those unseen for longest.
+// It is a sharded hash table with linear probing. Entries are removed only when a shard is rebuilt,
+// which happens when it grows and when the budget is reclaimed.
 type cache struct {
 	limitsEpoch, tsdbEpoch uint64
-	bytes                  *atomic.Int64 // of all tenants
+	bytes                  *tenantcache.Account
 	shards                 [cacheShards]shard
 }
 
@@ -84,7 +87,7 @@ func (c *cache) find(k key) *entry {
 	return nil
 }
 
-// put stores what is known of a series.
+// put adds or updates the entry of a series. A new series is skipped if there is no room for it.
 func (c *cache) put(k key, ref uint64, note, minute uint32) {
 	s := &c.shards[k.shard()]
 	s.mu.Lock()
@@ -92,11 +95,19 @@ func (c *cache) put(k key, ref uint64, note, minute uint32) {
 	if s.closed {
 		return
 	}
-	if (s.used+1)*4 > len(s.entries)*3 {
-		c.resize(s, minute, 0)
+	if (s.used+1)*4 > len(s.entries)*3 && !c.bytes.Full() {
+		c.rebuild(s, minute, tenantcache.UnseenMinutes, s.unexpired(minute, tenantcache.UnseenMinutes)*2)
+	}
+	if len(s.entries) == 0 {
+		return
 	}
 	e := s.probe(k)
 	if e.key != k {
+		// A shard that cannot grow is filled beyond three quarters. The extra room takes the series
+		// that the replicator admitted just before the budget became full.
+		if (s.used+1)*16 > len(s.entries)*13 {
+			return
+		}
 		e.key = k
 		s.used++
 	}
@@ -104,7 +115,7 @@ func (c *cache) put(k key, ref uint64, note, minute uint32) {
 	e.seen.Store(minute)
 }
 
-// probe returns the entry of k or the empty slot for it; there is one, since no more than three quarters are used.
+// probe returns the entry of k, or the empty slot for it. A shard always has empty slots.
 func (s *shard) probe(k key) *entry {
 	mask := uint64(len(s.entries) - 1)
 	for i := k.lo & mask; ; i = (i + 1) & mask {
@@ -114,25 +125,24 @@ func (s *shard) probe(k key) *entry {
 	}
 }
 
-// resize rebuilds s with n entries, or twice as many as stay when n is 0. Entries unseen for half an hour stay behind; if the
-// others fill more than half of n, those unseen for longest do too. The caller holds the write lock.
-func (c *cache) resize(s *shard, minute uint32, n int) (dropped int) {
-	var ages tenantcache.Ages
+// unexpired counts the entries that were seen within maxAge minutes. The caller holds the lock.
+func (s *shard) unexpired(minute uint32, maxAge int32) (n int) {
 	for i := range s.entries {
-		if e := &s.entries[i]; e.key != (key{}) {
-			ages[tenantcache.Age(e.seen.Load(), minute)]++
+		if e := &s.entries[i]; e.key != (key{}) && !tenantcache.Expired(e.seen.Load(), minute, maxAge) {
+			n++
 		}
 	}
-	if n == 0 {
-		seen := s.used - ages[tenantcache.UnseenMinutes]
-		n = 1 << bits.Len(uint(max(minEntries, 2*seen)-1))
-	}
-	stays := ages.Youngest(n / 2)
-	old, before := s.entries, s.used
-	s.entries, s.used = make([]entry, n), 0
+	return n
+}
+
+// rebuild moves the unexpired entries of s to a new table with at least the given number of slots.
+// The caller holds the write lock.
+func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
+	old := s.entries
+	s.entries, s.used = make([]entry, 1<<bits.Len(uint(max(minEntries, slots)-1))), 0
 	for i := range old {
 		e := &old[i]
-		if e.key == (key{}) || !stays(tenantcache.Age(e.seen.Load(), minute)) {
+		if e.key == (key{}) || tenantcache.Expired(e.seen.Load(), minute, maxAge) {
 			continue
 		}
 		to := s.probe(e.key)
@@ -140,47 +150,42 @@ func (c *cache) resize(s *shard, minute uint32, n int) (dropped int) {
 		to.seen.Store(e.seen.Load())
 		s.used++
 	}
-	c.bytes.Add(int64(n-len(old)) * entryBytes)
-	return before - s.used
+	c.bytes.Add(int64(len(s.entries)-len(old)) * entryBytes)
 }
 
-// shrink halves the largest shard.
-func (c *cache) shrink(minute uint32) (dropped int) {
-	largest, most := &c.shards[0], -1
+// evict drops the entries that were unseen for tenantcache.EvictMinutes and returns their number.
+// A shard keeps its size unless the remaining entries fit into a smaller table.
+func (c *cache) evict(minute uint32) (dropped int) {
 	for i := range c.shards {
 		s := &c.shards[i]
-		s.mu.RLock()
-		if len(s.entries) > most {
-			largest, most = s, len(s.entries)
+		s.mu.Lock()
+		kept := s.unexpired(minute, tenantcache.EvictMinutes)
+		dropped += s.used - kept
+		if kept == 0 {
+			c.empty(s)
+		} else if kept < s.used {
+			c.rebuild(s, minute, tenantcache.EvictMinutes, min(len(s.entries), 2*kept))
 		}
-		s.mu.RUnlock()
+		s.mu.Unlock()
 	}
-	largest.mu.Lock()
-	defer largest.mu.Unlock()
-	if n := len(largest.entries); n > minEntries {
-		return c.resize(largest, minute, n/2)
-	}
-	return c.empty(largest)
-}
-
-// empty drops all entries of a shard. The caller holds the write lock.
-func (c *cache) empty(s *shard) (dropped int) {
-	c.bytes.Add(-int64(len(s.entries)) * entryBytes)
-	dropped = s.used
-	s.entries, s.used = nil, 0
 	return dropped
 }
 
-// size returns the number of entries, and the bytes of all of them and of empty slots.
-func (c *cache) size() (entries int, bytes int64) {
+// empty drops all entries of a shard. The caller holds the write lock.
+func (c *cache) empty(s *shard) {
+	c.bytes.Add(-int64(len(s.entries)) * entryBytes)
+	s.entries, s.used = nil, 0
+}
+
+// len returns the number of entries.
+func (c *cache) len() (entries int) {
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.RLock()
 		entries += s.used
-		bytes += int64(len(s.entries)) * entryBytes
 		s.mu.RUnlock()
 	}
-	return entries, bytes
+	return entries
 }
 
 // close frees the cache. Requests that still hold it find and store nothing.
@@ -196,7 +201,7 @@ func (c *cache) close() {
 
 // tenantCache is the cache that holds for a tenant now. An epoch that begins brings an empty one.
 type tenantCache struct {
-	bytes *atomic.Int64 // of all tenants
+	bytes *tenantcache.Account
 	// restarts is the newest PushResult.Restarts. It goes into what is kept of metadata, so that it is passed on again
 	// after one.
 	restarts atomic.Uint64
@@ -206,7 +211,7 @@ type tenantCache struct {
 	closed bool
 }
 
-func newTenantCache(bytes *atomic.Int64) *tenantCache {
+func newTenantCache(bytes *tenantcache.Account) *tenantCache {
 	t := &tenantCache{bytes: bytes}
 	t.current.Store(&cache{bytes: bytes})
 	return t
@@ -247,11 +252,11 @@ func (t *tenantCache) replace(old *cache, limitsEpoch, tsdbEpoch uint64) bool {
 	return !t.closed
 }
 
-// Size implements tenantcache.Cache.
-func (t *tenantCache) Size() (entries int, bytes int64) { return t.current.Load().size() }
+// Len implements tenantcache.Cache.
+func (t *tenantCache) Len() int { return t.current.Load().len() }
 
-// Shrink implements tenantcache.Cache.
-func (t *tenantCache) Shrink(minute uint32) (dropped int) { return t.current.Load().shrink(minute) }
+// Evict implements tenantcache.Cache.
+func (t *tenantCache) Evict(minute uint32) int { return t.current.Load().evict(minute) }
 
 // Close implements tenantcache.Cache.
 func (t *tenantCache) Close() {

@@ -1,15 +1,25 @@
 package distributor
 
 import (
+	"bytes"
+	"context"
 	"log/slog"
 	"math/rand/v2"
+	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
+	"time"
 	"unsafe"
 
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/distributor/tenantcache"
+	"github.com/duramendb/duramen/ingesterpb"
 )
+
+func ampleAccount() *tenantcache.Account { return tenantcache.NewBudget(1 << 30).NewAccount() }
 
 func randomKey(rnd *rand.Rand) key { return key{rnd.Uint64(), rnd.Uint64()} }
 
@@ -28,8 +38,8 @@ func TestEntryTakes32Bytes(t *testing.T) {
 
 func TestCacheAgreesWithAMap(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 1))
-	var bytes atomic.Int64
-	c := &cache{bytes: &bytes}
+	used := ampleAccount()
+	c := &cache{bytes: used}
 	model := map[key]uint64{}
 	var keys []key
 	for i := range 15_000 {
@@ -51,31 +61,29 @@ func TestCacheAgreesWithAMap(t *testing.T) {
 		_, ok := findRef(c, randomKey(rnd))
 		require.False(t, ok)
 	}
-	n, size := c.size()
-	require.Equal(t, len(model), n)
-	require.Equal(t, bytes.Load(), size)
+	require.Equal(t, len(model), c.len())
 	c.close()
-	require.Zero(t, bytes.Load())
+	require.Zero(t, used.Used())
 	c.put(keys[0], 1, 0, 0)
-	require.Zero(t, bytes.Load(), "a closed cache takes nothing")
+	require.Zero(t, used.Used(), "a closed cache takes nothing")
 }
 
 func TestCacheTakesAHundredBytesASeriesAtMost(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(2, 2))
-	var bytes atomic.Int64
-	c := &cache{bytes: &bytes}
+	used := ampleAccount()
+	c := &cache{bytes: used}
 	for i := 1; i <= 100_000; i++ {
 		c.put(randomKey(rnd), 1, 0, 0)
 		if i > 10_000 && i%10_000 == 0 {
-			require.LessOrEqual(t, bytes.Load()/int64(i), int64(86), "%d series", i)
+			require.LessOrEqual(t, used.Used()/int64(i), int64(86), "%d series", i)
 		}
 	}
 }
 
 func TestCacheForgetsTheUnseenFirst(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(3, 3))
-	var bytes atomic.Int64
-	c := &cache{bytes: &bytes}
+	used := ampleAccount()
+	c := &cache{bytes: used}
 	put := func(n int, minute uint32) (keys []key) {
 		for range n {
 			keys = append(keys, randomKey(rnd))
@@ -93,42 +101,74 @@ func TestCacheForgetsTheUnseenFirst(t *testing.T) {
 	}
 	old := put(10_000, 100)
 	young := put(10_000, 120)
-	before := bytes.Load()
+	before := used.Used()
 	fresh := put(10_000, 131) // More than half an hour after old.
 	require.Equal(t, 10_000, count(young))
 	require.Equal(t, 10_000, count(fresh))
 	require.Less(t, count(old), 5_000, "growing shards leave the unseen behind")
-	require.LessOrEqual(t, bytes.Load(), before)
+	require.LessOrEqual(t, used.Used(), before)
 
-	for range 3 * cacheShards {
-		c.shrink(131)
-	}
-	require.Less(t, bytes.Load(), before/2)
-	require.Greater(t, count(fresh), count(young)*2, "the older of the seen leave first")
+	c.evict(131)
+	require.Zero(t, count(old)+count(young))
+	require.Equal(t, 10_000, count(fresh))
+
+	put(1000, 140)
+	c.evict(140)
+	require.Less(t, used.Used(), before/4)
 }
 
-func TestTheLargestCacheGivesWay(t *testing.T) {
-	d, err := New(Config{SeriesCacheBytes: 1 << 20, MaxInflightBytes: 1 << 30}, pusherFunc(acceptAll), openLimits(),
-		slog.New(slog.DiscardHandler), nil)
+func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
+	const budget, series = 256 << 10, 20_000
+	var logged bytes.Buffer
+	d, err := New(Config{SeriesCacheBytes: budget, MaxInflightBytes: 1 << 30}, pusherFunc(acceptAll), openLimits(),
+		slog.New(slog.NewTextHandler(&logged, nil)), nil)
 	require.NoError(t, err)
-	rnd := rand.New(rand.NewPCG(4, 4))
-	small, large := d.tenants.Get("small", 5), d.tenants.Get("large", 5)
-	var kept []key
-	for range 2000 {
-		kept = append(kept, randomKey(rnd))
-		small.cache(1).put(kept[len(kept)-1], 1, 0, 5)
+	now := time.Now()
+	d.now = func() time.Time { return now }
+	hits := func(w *prompb.WriteRequest) float64 {
+		now = now.Add(time.Minute)
+		before := testutil.ToFloat64(d.metrics.hits)
+		require.Less(t, post(t, d, w).Code, 300)
+		require.LessOrEqual(t, d.budget.Used(), int64(budget+budget/8))
+		return testutil.ToFloat64(d.metrics.hits) - before
 	}
-	for range 60_000 {
-		large.cache(1).put(randomKey(rnd), 1, 0, 5)
-		d.tenants.KeepBudget(5)
-		require.LessOrEqual(t, d.tenants.Bytes(), int64(1<<20))
+
+	first, second := scrape(series, 0), scrape(2000, series)
+	hits(first)
+	_, cached := d.tenants.Count()
+	require.Greater(t, cached, budget/86)
+	require.Less(t, cached, series)
+	require.EqualValues(t, cached, hits(first), "a cyclic scrape does not displace cached series")
+	require.Equal(t, 1, strings.Count(logged.String(), "series cache is full"))
+
+	for range tenantcache.EvictMinutes {
+		hits(second)
 	}
-	for _, k := range kept {
-		_, ok := findRef(small.cache(1), k)
-		require.True(t, ok)
+	require.Zero(t, testutil.ToFloat64(d.metrics.evictions))
+	hits(second)
+	require.EqualValues(t, cached, testutil.ToFloat64(d.metrics.evictions))
+	require.EqualValues(t, 2000, hits(second))
+}
+
+func TestStaleSeriesWithoutNewReferenceIsPushedOnce(t *testing.T) {
+	var pushes int
+	var previous []uint64
+	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		err := acceptAll(ctx, id, b, r)
+		previous = append(previous, b.Previous.Refs...)
+		if pushes++; pushes > 1 {
+			r.Refs[0] = 0
+		}
+		if b.Series[0].Ref != 0 {
+			r.Stale, r.Floats = []int{0}, 0
+		}
+		return err
+	}), openLimits())
+	for _, want := range []int{1, 3, 4, 5} {
+		require.Less(t, post(t, d, one("__name__", "up")).Code, 300)
+		require.Equal(t, want, pushes)
 	}
-	n, _ := large.Size()
-	require.Greater(t, n, 5000, "the large tenant uses the rest")
+	require.Equal(t, []uint64{1}, previous)
 }
 
 func TestIdleTenantsAreForgotten(t *testing.T) {
@@ -153,8 +193,8 @@ func TestIdleTenantsAreForgotten(t *testing.T) {
 }
 
 func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
-	var bytes atomic.Int64
-	tenant := newTenantCache(&bytes)
+	used := ampleAccount()
+	tenant := newTenantCache(used)
 	first := tenant.cache(1)
 	require.Same(t, first, tenant.cache(1))
 	second := tenant.cache(2)
@@ -169,12 +209,12 @@ func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
 	require.Same(t, learnt, tenant.cacheOf(c, 10), "two requests learn of the same life")
 	require.Nil(t, tenant.cacheOf(learnt, 0))
 	learnt.put(key{1, 1}, 1, 0, 0)
-	require.Positive(t, bytes.Load())
+	require.Positive(t, used.Used())
 
 	require.EqualValues(t, 11, tenant.cacheOf(learnt, 11).tsdbEpoch)
-	require.Zero(t, bytes.Load())
+	require.Zero(t, used.Used())
 	learnt.put(key{1, 1}, 1, 0, 0)
-	require.Zero(t, bytes.Load(), "what is over takes nothing")
+	require.Zero(t, used.Used(), "what is over takes nothing")
 	back := tenant.cacheOf(tenant.cache(1), 10)
 	require.NotSame(t, learnt, back, "references of a life that ended and came back are not used")
 
@@ -184,11 +224,11 @@ func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
 	tenant.Close()
 	require.Same(t, limited, tenant.cache(3), "a dropped tenant keeps what it has, which is closed")
 	limited.put(key{1, 1}, 1, 0, 0)
-	require.Zero(t, bytes.Load())
+	require.Zero(t, used.Used())
 }
 
 func TestCacheUnderConcurrency(t *testing.T) {
-	c := &cache{bytes: new(atomic.Int64)}
+	c := &cache{bytes: ampleAccount()}
 	var wg sync.WaitGroup
 	for g := range 4 {
 		wg.Go(func() {
@@ -205,7 +245,7 @@ func TestCacheUnderConcurrency(t *testing.T) {
 				}
 				c.runlock()
 				if i%500 == 0 {
-					c.shrink(uint32(i / 100))
+					c.evict(uint32(i / 100))
 				}
 			}
 		})

@@ -4,6 +4,7 @@
 package distributor
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
@@ -21,18 +22,26 @@ import (
 
 // Config holds what an operator may set.
 type Config struct {
-	// SeriesCacheBytes bounds the series caches of all tenants together.
+	// SeriesCacheBytes limits all series caches together. 0 selects a share of the memory limit.
 	SeriesCacheBytes int64 `yaml:"series_cache_bytes"`
 	// MaxInflightBytes bounds the memory of all requests that are being received, decoded or pushed.
 	MaxInflightBytes int64 `yaml:"max_inflight_bytes"`
 }
 
-const minInflightBytes = 1 << 20
+const (
+	minInflightBytes = 1 << 20
+	// assumedMemoryLimit sizes the series caches if the caller of New has not resolved SeriesCacheBytes.
+	assumedMemoryLimit = 1 << 30
+	// fullCacheLogMinutes is the minimum interval between warnings about a full series cache.
+	fullCacheLogMinutes = 10
+)
 
 // RegisterFlags adds the flags of the distributor to f, with their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
-	f.Int64Var(&c.SeriesCacheBytes, "distributor.series-cache-bytes", 256<<20,
-		"Memory in bytes for the caches of known series, all tenants together; 43 to 86 bytes a series.")
+	f.Int64Var(&c.SeriesCacheBytes, "distributor.series-cache-bytes", 0,
+		"Memory limit in bytes for the series caches of all tenants. 0 means a quarter of the memory limit of the "+
+			"process. An active series takes up to 86 bytes on a single node, and up to 160 bytes in a cluster with "+
+			"3 replicas.")
 	f.Int64Var(&c.MaxInflightBytes, "distributor.max-inflight-bytes", 1<<30,
 		"Memory in bytes for the bodies of all requests in flight, compressed and decoded. Above it writes are "+
 			"answered with 503.")
@@ -49,10 +58,22 @@ func (c *Config) Validate() error {
 	return nil
 }
 
+// SeriesCacheLimit returns the budget of the series caches in a process with the given memory limit.
+func (c *Config) SeriesCacheLimit(memoryLimit int64) int64 {
+	return cmp.Or(c.SeriesCacheBytes, memoryLimit/4)
+}
+
 // Pusher stores batches. An error means that nothing is known of the batch and the sender has to send it again; r is
 // complete otherwise. The Pusher may keep label sets and histograms of the batch, and nothing else, beyond its return.
 type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error
+}
+
+// CachingPusher is a Pusher with a series cache of its own. A series is only fast if both caches
+// have it, so the distributor shares the Pusher's budget and ignores Config.SeriesCacheBytes.
+type CachingPusher interface {
+	Pusher
+	SeriesCacheBudget() *tenantcache.Budget
 }
 
 // Limits answers with a tenant's limits. They are asked for, never copied; a number of 0 means no limit.
@@ -85,6 +106,9 @@ type Distributor struct {
 	clustered       bool
 	clockObservedAt atomic.Int64 // when the clock was told of a sample last, in seconds since the Unix epoch
 
+	budget          *tenantcache.Budget
+	fullCacheLogged atomic.Uint32 // minute of the last warning about a full cache
+
 	hasher   *hasher
 	tenants  *tenantcache.Caches[*tenantState]
 	inflight atomic.Int64 // bytes reserved by requests
@@ -108,12 +132,26 @@ func New(
 		now:    time.Now,
 		hasher: newHasher(),
 	}
+	d.budget = tenantcache.NewBudget(cfg.SeriesCacheLimit(assumedMemoryLimit))
+	if p, ok := push.(CachingPusher); ok {
+		d.budget = p.SeriesCacheBudget()
+	}
 	d.metrics = newMetrics(reg, d)
-	d.tenants = tenantcache.New(cfg.SeriesCacheBytes, func(id string, bytes *atomic.Int64) *tenantState {
+	d.tenants = tenantcache.New(d.budget, func(id string, bytes *tenantcache.Account) *tenantState {
 		received := d.metrics.received.WithLabelValues(id)
 		return &tenantState{tenantCache: newTenantCache(bytes), id: id, received: received, metrics: d.metrics}
-	})
+	}, d.metrics.evictions.Add)
 	return d, nil
+}
+
+// reclaimCaches makes room for new series if the caches are full, and warns if they stay full.
+func (d *Distributor) reclaimCaches(minute uint32) {
+	stillFull := d.budget.Reclaim(minute) && d.budget.Full()
+	if stillFull && tenantcache.Expired(d.fullCacheLogged.Load(), minute, fullCacheLogMinutes) {
+		d.fullCacheLogged.Store(minute)
+		d.log.Warn("series cache is full, uncached series cost more CPU", "limit_bytes", d.budget.Limit(),
+			"setting", "distributor.series_cache_bytes")
+	}
 }
 
 // tenantState is one tenant's series cache, rate and counters. A request that holds it when it is dropped finishes on it.

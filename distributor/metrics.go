@@ -38,7 +38,13 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	}
 	gauge("inflight_bytes", "Memory held by requests in flight. Near the limit, writes are answered with 503.",
 		func() float64 { return float64(d.inflight.Load()) })
-	gauge("series_cache_bytes", "Memory of the series caches. At the limit, series are evicted and writes cost more.",
+	gauge("series_cache_budget_bytes", "Memory limit of the series caches of the distributor and the replicator. It "+
+		"changes only at a restart.",
+		func() float64 { return float64(d.budget.Limit()) })
+	gauge("series_cache_budget_used_bytes", "Memory of the series caches of the distributor and the replicator. At the "+
+		"limit, new series are not cached and cost more CPU.",
+		func() float64 { return float64(d.budget.Used()) })
+	gauge("series_cache_bytes", "Memory of the distributor's series caches. It rises with the number of active series.",
 		func() float64 { return float64(d.tenants.Bytes()) })
 	gauge("series_cache_entries", "Series in the caches of all tenants. A rise is a rise in active series, and takes memory.",
 		func() float64 {
@@ -74,7 +80,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		stale: counter("stale_series_total",
 			"Series sent again with labels since the ingester did not know the reference. It rises when TSDBs reopen."),
 		evictions: counter("series_cache_evictions_total",
-			"Series evicted to keep within the budget. A rise means that the cache is too small."),
+			"Inactive series evicted from the distributor's caches. A rise means that the budget was full."),
 		unaccounted: counter("unaccounted_pushes_total",
 			"Pushes whose verdict did not account for every sample. Any rise is a bug; the sender retries."),
 	}

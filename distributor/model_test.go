@@ -196,7 +196,7 @@ func runModel(t *testing.T, rnd *rand.Rand, requests int) {
 		case 2:
 			l.epoch, l.valueLength = l.epoch+1, 25-l.valueLength
 		case 3:
-			d.tenants.Get("t", uint32(at.Unix()/60)).Shrink(uint32(at.Unix() / 60))
+			d.tenants.Get("t", uint32(at.Unix()/60)).Evict(uint32(at.Unix() / 60))
 		case 4:
 			at = at.Add(time.Duration(rnd.IntN(50)) * time.Minute)
 		}

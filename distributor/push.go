@@ -124,7 +124,7 @@ func (r *request) lookup() {
 
 func (r *request) lookupOne(i int) fate {
 	e := r.cache.find(r.keys[i])
-	if e == nil || r.keys[i] == (key{}) {
+	if e == nil || r.keys[i] == (key{}) || e.ref == 0 && e.note == noteStale {
 		r.uncached = append(r.uncached, int32(i))
 		return byLabels
 	}
@@ -154,6 +154,7 @@ func (r *request) buildMissing() error {
 		return nil
 	}
 	r.d.metrics.misses.Add(float64(len(r.uncached)))
+	r.d.reclaimCaches(r.minute)
 	limits := r.labelLimits()
 	for _, i := range r.uncached {
 		lset, p, err := r.buildLabels(int(i), limits)
@@ -255,12 +256,15 @@ func (r *request) cacheRefs(b *ingesterpb.Batch, res *ingesterpb.PushResult, ser
 		if r.format == format2 {
 			metadata = r.metadataHashes[i]
 		}
-		if ref != 0 && r.keys[i] != (key{}) {
+		switch {
+		case r.keys[i] == (key{}):
+		case ref != 0:
 			c.put(r.keys[i], ref, metadata, r.minute)
+		case b == &r.retryBatch && c == r.cache:
+			// The old reference is stale and there is no new one. Without the mark, every later
+			// request would push the series twice.
+			c.put(r.keys[i], 0, noteStale, r.minute)
 		}
-	}
-	if evicted := r.d.tenants.KeepBudget(r.minute); evicted > 0 {
-		r.d.metrics.evictions.Add(float64(evicted))
 	}
 }
 
@@ -269,6 +273,7 @@ func (r *request) buildRetryBatch() error {
 	limits := r.labelLimits()
 	b, retry := &r.Batch, &r.retryBatch
 	r.retryOrigin = r.retryOrigin[:0]
+	retry.Previous.TSDBEpoch = b.TSDBEpoch
 	for _, j := range r.result.Stale {
 		i := r.originOf(j)
 		s := b.Series[j]
@@ -282,6 +287,7 @@ func (r *request) buildRetryBatch() error {
 			continue
 		}
 		retry.Add(0, lset, b.Floats[f:s.FloatsEnd], b.Histograms[h:s.HistogramsEnd], b.Exemplars[e:s.ExemplarsEnd])
+		retry.Previous.Refs = append(retry.Previous.Refs, s.Ref)
 		r.retryOrigin = append(r.retryOrigin, int32(j))
 		if r.format == format2 {
 			if err := r.addSeriesMetadata(retry, i); err != nil {

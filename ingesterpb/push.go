@@ -27,6 +27,15 @@ type Batch struct {
 	Metadata []Metadata
 	// InOrderOnly has of each series only that stored which is newer than all that it has. The rest is left out and counts as stored.
 	InOrderOnly bool
+	// Previous is set if the batch resends stale series with their labels. It is not encoded.
+	Previous PreviousRefs
+}
+
+// PreviousRefs lists the references that were reported as stale. The replicator keeps no labels, so
+// it needs these references to find its cache entries again. Ingesters ignore them.
+type PreviousRefs struct {
+	TSDBEpoch uint64
+	Refs      []uint64 // one per series of the batch, or none
 }
 
 // Reset empties b and keeps its memory.
@@ -37,7 +46,7 @@ func (b *Batch) Reset() {
 	clear(b.Metadata)
 	*b = Batch{
 		Series: b.Series[:0], Floats: b.Floats[:0], Histograms: b.Histograms[:0], Exemplars: b.Exemplars[:0],
-		Metadata: b.Metadata[:0],
+		Metadata: b.Metadata[:0], Previous: PreviousRefs{Refs: b.Previous.Refs[:0]},
 	}
 }
 

@@ -239,6 +239,20 @@ groups:
           description: >-
             Blocks whose announcement was lost stay invisible, and objects that nobody needs stay. The log names the error.
 
+      - alert: DuramenSeriesCacheFull
+        expr: >-
+          rate(duramen_distributor_series_cache_misses_total[10m])
+          / (rate(duramen_distributor_series_cache_misses_total[10m]) + rate(duramen_distributor_series_cache_hits_total[10m])) > 0.1
+          and max_over_time(duramen_distributor_series_cache_budget_used_bytes[10m])
+          >= 0.95 * duramen_distributor_series_cache_budget_bytes
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The series cache of {{ $labels.instance }} is full, and {{ $value | humanizePercentage }} of the lookups miss.
+          description: >-
+            No samples are lost, but uncached series cost several times the CPU. Raise distributor.series_cache_bytes, or
+            configure the load balancer to send each remote-write client to one distributor.
+
       - alert: DuramenNotCompacted
         expr: duramen_compactor_oldest_uncompacted_range_age_seconds > 12 * 3600
         for: 30m

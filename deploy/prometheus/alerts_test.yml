@@ -158,6 +158,29 @@ tests:
           - labels: 'ALERTS{alertname="DuramenNotCompacted", alertstate="firing", instance="a:9009", severity="warning"}'
             value: 1
 
+  - name: a full series cache with misses, a full one without, and churn in a cache with room
+    interval: 1m
+    input_series:
+      - {series: 'duramen_distributor_series_cache_hits_total{instance="full:9009"}', values: 0+700x50}
+      - {series: 'duramen_distributor_series_cache_misses_total{instance="full:9009"}', values: 0+300x50}
+      - {series: 'duramen_distributor_series_cache_budget_used_bytes{instance="full:9009"}', values: 100x50}
+      - {series: 'duramen_distributor_series_cache_budget_bytes{instance="full:9009"}', values: 100x50}
+      - {series: 'duramen_distributor_series_cache_hits_total{instance="fits:9009"}', values: 0+990x50}
+      - {series: 'duramen_distributor_series_cache_misses_total{instance="fits:9009"}', values: 0+10x50}
+      - {series: 'duramen_distributor_series_cache_budget_used_bytes{instance="fits:9009"}', values: 100x50}
+      - {series: 'duramen_distributor_series_cache_budget_bytes{instance="fits:9009"}', values: 100x50}
+      - {series: 'duramen_distributor_series_cache_hits_total{instance="churn:9009"}', values: 0+700x50}
+      - {series: 'duramen_distributor_series_cache_misses_total{instance="churn:9009"}', values: 0+300x50}
+      - {series: 'duramen_distributor_series_cache_budget_used_bytes{instance="churn:9009"}', values: 50x50}
+      - {series: 'duramen_distributor_series_cache_budget_bytes{instance="churn:9009"}', values: 100x50}
+    promql_expr_test:
+      - expr: ALERTS{alertname="DuramenSeriesCacheFull", alertstate="firing"}
+        eval_time: 20m
+      - expr: count by (instance) (ALERTS{alertname="DuramenSeriesCacheFull", alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{instance="full:9009"}', value: 1}
+
   - name: rules that are late, and a takeover that soon catches up
     interval: 1m
     input_series:

@@ -22,8 +22,8 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var (
-	_ distributor.Pusher = (*Replicator)(nil)
-	_ Limits             = (*tenant.Limits)(nil)
+	_ distributor.CachingPusher = (*Replicator)(nil)
+	_ Limits                    = (*tenant.Limits)(nil)
 )
 
 // store is an ingester without a TSDB: it believes nothing, and remembers what it was sent under which labels.
@@ -261,9 +261,11 @@ func (c *cluster) store(r *Replicator, b *ingesterpb.Batch, res *ingesterpb.Push
 		return 0
 	}
 	again, second := &ingesterpb.Batch{}, ingesterpb.PushResult{}
+	again.Previous.TSDBEpoch = b.TSDBEpoch
 	for _, i := range res.Stale {
 		f, h, x := b.Start(i)
 		s := &b.Series[i]
+		again.Previous.Refs = append(again.Previous.Refs, s.Ref)
 		again.Add(0, series(i), b.Floats[f:s.FloatsEnd], b.Histograms[h:s.HistogramsEnd], b.Exemplars[x:s.ExemplarsEnd])
 	}
 	require.NoError(c.t, r.Push(c.t.Context(), "t", again, &second))

@@ -45,7 +45,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	}
 	gauge("inflight_bytes", "Memory of what is on its way to ingesters. Near the limit, writes are answered with 503.",
 		func() float64 { return float64(r.inflight.Load()) })
-	gauge("series_cache_bytes", "Memory of the tables of known series. At the limit, series are evicted and writes cost more.",
+	gauge("series_cache_bytes", "Memory of the replicator's series caches. It rises with the number of active series.",
 		func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries", "Series in the tables of all tenants. A rise is a rise in active series, and takes memory.",
 		func() float64 {
@@ -67,7 +67,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		fails: vec("subrequest_failures_total",
 			"Sections that an ingester did not answer for. A rise means that it is down, slow or unreachable.", "member"),
 		evictions: counter("series_cache_evictions_total",
-			"Series evicted to keep within the budget. A rise means that the table is too small."),
+			"Inactive series evicted from the replicator's caches. A rise means that the budget was full."),
 	}
 }
 

@@ -29,8 +29,11 @@ type push struct {
 	cache      *seriesCache
 	cacheEpoch uint64
 	placement  *placement
-	handles    []handle      // of the batch's series
-	unplaced   []int32       // series that are new to the cache, or follow an older placement
+	handles    []handle // of the batch's series
+	created    []handle // entries that this push has added to the cache
+	labelled   []labelledSeries
+	unplaced   []int32       // series whose entries follow an older placement
+	tsdbs      []tsdbEpoch   // by member number, as they were when routing began
 	writing    []*subrequest // by member number, those that take more
 	prefetched uint32
 
@@ -44,7 +47,7 @@ type push struct {
 // attempt takes the batch the whole way. errAgain asks for another attempt.
 func (r *Replicator) attempt(
 	ctx context.Context, tenantID string, b *ingesterpb.Batch, deadline time.Time, res *ingesterpb.PushResult,
-) error {
+) (err error) {
 	if !r.begin() {
 		return unavailable(errClosed)
 	}
@@ -55,7 +58,14 @@ func (r *Replicator) attempt(
 	p.r, p.id, p.b, p.deadline, p.open = r, tenantID, b, deadline, 1
 	p.minute = uint32(r.now().Unix() / 60)
 	p.ctx, p.cancel = context.WithTimeout(context.WithoutCancel(ctx), lateTimeout)
-	defer p.end()
+	defer func() {
+		if err == nil {
+			p.dropRejected(res)
+		} else {
+			p.dropCreated()
+		}
+		p.end()
+	}()
 	if r.inflight.Load() >= r.cfg.MaxInflightBytes {
 		return unavailable(errInflight)
 	}
@@ -183,5 +193,6 @@ func (p *push) leave() {
 	p.tracker.reset()
 	p.r, p.ctx, p.cancel, p.cache, p.placement, p.over = nil, nil, nil, nil, nil, false
 	p.handles, p.unplaced = p.handles[:0], p.unplaced[:0]
+	p.created, p.labelled = p.created[:0], p.labelled[:0]
 	r.pushes.Put(p)
 }

@@ -374,7 +374,7 @@ func TestMoreZonesThanCopies(t *testing.T) {
 	for i := range b.Floats {
 		b.Floats[i].T = 2
 	}
-	require.NoError(t, r.Push(t.Context(), "t", b, &res))
+	stale := c.store(r, b, &res)
 	waitIdle(t, r)
 	moved := 0
 	for i := range 300 {
@@ -384,6 +384,7 @@ func TestMoreZonesThanCopies(t *testing.T) {
 		}
 	}
 	require.InDelta(t, 150, moved, 60)
+	require.Equal(t, moved, stale, "only series with a new replica are resent")
 	c.nothingWrong()
 }
 
@@ -408,8 +409,7 @@ func TestOccurrencesOfOneSeries(t *testing.T) {
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	require.Equal(t, 4, res.Floats)
 	require.Equal(t, 2, res.Exemplars)
-	require.Equal(t, res.Refs[0], res.Refs[2])
-	require.Equal(t, res.Refs[0], res.Refs[3])
+	require.NotContains(t, res.Refs, uint64(0))
 	waitIdle(t, r)
 	for _, p := range c.peers {
 		require.Equal(t, 3, p.held[series(7).String()][1])

@@ -39,7 +39,7 @@ var (
 
 // Config holds bounds that fit one another and are no settings: tests change them.
 type Config struct {
-	// SeriesCacheBytes bounds what is kept of known series, all tenants together: about 100 bytes a series and its labels.
+	// SeriesCacheBytes limits the series caches of the replicator and of its distributor together.
 	SeriesCacheBytes int64
 	// MaxInflightBytes bounds the subrequests that wait for an answer, those of answered requests included. From half of it
 	// on the slowest ingesters get nothing until they have caught up, and quorums are made by the others.
@@ -62,6 +62,7 @@ type Replicator struct {
 	limits Limits
 	now    func() time.Time
 
+	budget      *tenantcache.Budget
 	caches      *tenantcache.Caches[*seriesCache]
 	pushes      sync.Pool // of *push
 	subrequests sync.Pool // of *subrequest
@@ -82,16 +83,23 @@ type Replicator struct {
 // New allocates; it starts nothing. A nil reg works.
 func New(cfg Config, rings Rings, peers Peers, limits Limits, now func() time.Time, reg prometheus.Registerer) *Replicator {
 	r := &Replicator{cfg: cfg, rings: rings, peers: peers, limits: limits, now: now, staleRing: make(chan struct{}, 1)}
-	r.caches = tenantcache.New(cfg.SeriesCacheBytes, func(tenantID string, bytes *atomic.Int64) *seriesCache {
-		return newSeriesCache(tenantID, rings.Ring().RF(), bytes)
-	})
+	r.budget = tenantcache.NewBudget(cfg.SeriesCacheBytes)
 	r.metrics = newMetrics(reg, r)
+	r.caches = tenantcache.New(r.budget, func(tenantID string, account *tenantcache.Account) *seriesCache {
+		return newSeriesCache(tenantID, rings.Ring().RF(), account)
+	}, r.metrics.evictions.Add)
 	return r
 }
 
+// SeriesCacheBudget returns the budget that the distributor shares with the replicator. The
+// distributor reclaims it.
+func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
+
 // Push stores b on a quorum of each series' replicas and fills res, which is complete when the error is nil: each sample
-// is on a quorum of its replicas, or refused by name by so many that it never can be, or belongs to a series that a replica
-// or the cache does not know any more. With an error nothing is known of the batch; sending it again is safe. Label sets and
+// is on a quorum of its replicas, or refused by name by so many that it never can be, or belongs to a stale series, which
+// the caller must send again with labels. A series has no reference in res if the cache has no room for it.
+//
+// With an error nothing is known of the batch; sending it again is safe. Label sets and
 // histograms are kept, nothing else of the batch is used once Push returned.
 //
 // It returns as soon as all samples are decided. Members that are slower get theirs all the same, within lateTimeout.

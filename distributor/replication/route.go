@@ -27,6 +27,7 @@ type subrequest struct {
 	items     []int32   // of the tracker: first those of the batch's series in order, then those of metadata
 	tsdbEpoch tsdbEpoch // the member's TSDB to which the references belong
 	labelled  bool      // a series goes with labels
+	learns    bool      // such a series has a cache entry, which needs the member's reference
 	bytes     int64
 
 	inflight bool // sent, and not answered
@@ -37,7 +38,7 @@ type subrequest struct {
 	done func(*ingesterpb.PushResult, error) // answer, bound once
 }
 
-// subrequestFor returns the subrequest that is being written for a member. The caller holds the cache's lock.
+// subrequestFor returns the subrequest that is being written for a member.
 func (p *push) subrequestFor(number uint32) *subrequest {
 	if s := p.writing[number]; s != nil && s.bytes < fullSubrequest {
 		return s
@@ -48,22 +49,23 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 		s.done = s.answer
 	}
 	s.push, s.to = p, p.placement.snapshot.members[number]
-	s.tsdbEpoch = p.cache.tsdbEpochOf(s.to)
+	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
 	p.writing[number] = s
 	p.subrequests = append(p.subrequests, s)
 	return s
 }
 
-// add adds the samples of item i of the batch b, by ref or, when that is 0, with lset. Hot.
-func (s *subrequest) add(i int32, it *item, b *ingesterpb.Batch, ref uint64, lset labels.Labels) {
+// add adds the samples of item i of the batch b, by ref or, if that is 0, with labels. Hot.
+func (s *subrequest) add(i int32, it *item, b *ingesterpb.Batch, ref uint64) {
+	lset := labels.EmptyLabels()
 	s.items = append(s.items, i)
 	s.bytes += seriesBytes + floatBytes*int64(it.floatsEnd-it.floats)
 	if ref == 0 {
+		lset = b.Series[it.series].Labels
 		s.labelled = true
+		s.learns = s.learns || s.push.handles[it.series] != 0
 		s.bytes += int64(lset.ByteSize())
-	} else {
-		lset = labels.EmptyLabels()
 	}
 	for n := it.histograms; n < it.histogramsEnd; n++ {
 		s.bytes += int64(b.Histograms[n].Bytes())
@@ -104,8 +106,12 @@ func (s *subrequest) answer(res *ingesterpb.PushResult, err error) {
 	}
 	if err == nil {
 		p.cache.learn(s, res)
+		p.cache.setFailedIn(s, 0)
 	} else {
 		s.to.fails.Inc()
+		if !permanent(err) {
+			p.cache.setFailedIn(s, p.placement.epoch)
+		}
 	}
 	p.mu.Lock()
 	s.inflight = false
@@ -142,7 +148,14 @@ const (
 	maxItemExemplars  = 4 << 10
 )
 
-// route writes the subrequest of each member, or several when it gets much. Series whose handles are not known are stale.
+// labelledSeries is a series of the batch that came with labels.
+type labelledSeries struct {
+	series    int32
+	partition uint16
+}
+
+// route writes the subrequests of each member. A series that came by handle is stale if the handle is
+// unknown or a replica needs its labels. No replica receives any part of such a series.
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()
@@ -152,12 +165,16 @@ func (p *push) route() error {
 		p.writing = append(p.writing, make([]*subrequest, n-len(p.writing))...)
 	}
 	p.routeKnown()
-	if len(p.unplaced) > 0 {
-		if err := p.routeUnplaced(); err != nil {
+	if len(p.unplaced)+len(p.labelled) > 0 {
+		for i := range p.labelled {
+			l := &p.labelled[i]
+			l.partition = p.placement.ring.Partition(labels.StableHash(p.b.Series[l.series].Labels))
+		}
+		if err := p.updateCache(); err != nil {
 			return err
 		}
-		if evicted := r.caches.KeepBudget(p.minute); evicted > 0 {
-			r.metrics.evictions.Add(float64(evicted))
+		if err := p.routeLabelled(); err != nil {
+			return err
 		}
 	}
 	return p.routeMetadata()
@@ -169,6 +186,11 @@ func (p *push) routeKnown() {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	p.cacheEpoch = t.epoch
+	p.tsdbs = p.tsdbs[:0]
+	for _, m := range p.placement.snapshot.members {
+		p.tsdbs = append(p.tsdbs, t.tsdbEpochOf(m))
+	}
+
 	known := p.b.TSDBEpoch == t.epoch
 	series := p.b.Series
 	for from := 0; from < len(series); from += prefetchBlock {
@@ -180,7 +202,7 @@ func (p *push) routeKnown() {
 		}
 		for i := int32(from); i < int32(to); i++ {
 			if series[i].Ref == 0 {
-				p.unplaced = append(p.unplaced, i)
+				p.labelled = append(p.labelled, labelledSeries{series: i})
 				continue
 			}
 			var e *entry
@@ -197,43 +219,132 @@ func (p *push) routeKnown() {
 				if e.seen.Load() != p.minute {
 					e.seen.Store(p.minute)
 				}
-				p.add(i, replicas[:e.replicas], e.labels)
+				p.addByRef(i, replicas[:e.replicas])
 			}
 		}
 	}
 }
 
-// routeUnplaced writes the other series, after it has placed them.
-func (p *push) routeUnplaced() error {
+// updateCache places and writes the series of an older placement. It also finds or creates the
+// entries of labelled series, as far as there is room.
+func (p *push) updateCache() error {
 	t := p.cache
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if t.epoch != p.cacheEpoch {
+		return errAgain // The cache was reset, so the handles may belong to other series by now.
+	}
 	for _, i := range p.unplaced {
-		s := &p.b.Series[i]
-		if s.Ref == 0 {
-			p.handles[i] = t.add(s.Labels, p.minute, p.placement)
-		}
 		e, replicas := t.find(p.handles[i])
-		switch {
-		case t.epoch != p.cacheEpoch || e == nil && s.Ref == 0:
-			return errAgain // The cache was emptied or closed: handles that were found before may name other series by now.
-		case e == nil: // evicted meanwhile
+		if e == nil { // Evicted since routeKnown.
 			p.tracker.stale = append(p.tracker.stale, i)
 			continue
 		}
 		if err := t.placeEntry(e, replicas, p.placement); err != nil {
 			return err
 		}
-		p.add(i, replicas[:e.replicas], e.labels)
+		e.seen.Store(p.minute)
+		p.addByRef(i, replicas[:e.replicas])
+	}
+	for _, l := range p.labelled {
+		h := p.entryFor(l)
+		if t.epoch != p.cacheEpoch {
+			return errAgain
+		}
+		p.handles[l.series] = h
+		if e, replicas := t.find(h); e != nil {
+			if err := t.placeEntry(e, replicas, p.placement); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }
 
-// add adds series i to the subrequests of its replicas, in items of a bounded size. The caller holds the cache's lock.
-func (p *push) add(i int32, replicas []replica, lset labels.Labels) {
+// entryFor returns the handle of a labelled series, or 0 if the cache has no room. A resent series
+// keeps its entry. The caller holds the cache's write lock.
+func (p *push) entryFor(l labelledSeries) handle {
+	t := p.cache
+	if previous := &p.b.Previous; previous.TSDBEpoch == t.epoch && len(previous.Refs) == len(p.b.Series) {
+		h := handle(previous.Refs[l.series])
+		if e, _ := t.find(h); e != nil {
+			e.seen.Store(p.minute)
+			return h
+		}
+	}
+	h := t.add(l.partition, p.minute)
+	if h != 0 {
+		p.created = append(p.created, h)
+	}
+	return h
+}
+
+// routeLabelled writes the labelled series. All replicas get the labels, even those with a cached
+// reference: that reference may be stale too, and the distributor resends a series only once.
+func (p *push) routeLabelled() error {
+	var numbers [maxReplicas]uint32
+	var replicas [maxReplicas]replica
+	for _, l := range p.labelled {
+		found, err := p.placement.replicas(numbers[:0], l.partition)
+		if err != nil {
+			return err
+		}
+		for k, number := range found {
+			replicas[k].member = number
+		}
+		p.add(l.series, replicas[:len(found)], 0)
+	}
+	return nil
+}
+
+// addByRef adds series i if all of its replicas have a reference for it. Hot.
+func (p *push) addByRef(i int32, replicas []replica) {
+	for k := range replicas {
+		if at := &replicas[k]; !p.tsdbs[at.member].accepts(at) {
+			p.addWithMissingRefs(i, replicas)
+			return
+		}
+	}
+	p.add(i, replicas, 0)
+}
+
+// addWithMissingRefs handles a series for which a replica has no reference. Normally the series is stale.
+//
+// A replica that is down never returns a reference, and would make its series stale in every request.
+// Such a replica is skipped if the others form a quorum. It still gets a subrequest, which may be
+// empty, and the first success ends the skipping.
+func (p *push) addWithMissingRefs(i int32, replicas []replica) {
+	var usable [maxReplicas]replica
+	n := 0
+	for k := range replicas {
+		at := &replicas[k]
+		switch tsdb := &p.tsdbs[at.member]; {
+		case tsdb.accepts(at):
+			usable[n] = *at
+			n++
+		case tsdb.failedIn == p.placement.epoch:
+			p.subrequestFor(at.member)
+		default:
+			p.tracker.stale = append(p.tracker.stale, i)
+			return
+		}
+	}
+	if n < p.placement.snapshot.ring.Quorum() {
+		p.tracker.stale = append(p.tracker.stale, i)
+		return
+	}
+	p.add(i, usable[:n], uint8(len(replicas)-n))
+}
+
+// add adds series i to the subrequests of the given replicas, in items of a bounded size. A replica
+// without a reference gets the labels. skipped is the number of further replicas that get nothing.
+func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	s := &p.b.Series[i]
 	f, h, x := p.b.Start(int(i))
-	it := item{series: i, replicas: uint8(len(replicas)), floatsEnd: int32(f), histogramsEnd: int32(h), exemplarsEnd: int32(x)}
+	it := item{
+		series: i, replicas: uint8(len(replicas)) + skipped, failed: skipped, skipsReplica: skipped > 0,
+		floatsEnd: int32(f), histogramsEnd: int32(h), exemplarsEnd: int32(x),
+	}
 	for first := true; first || int(it.floatsEnd) < s.FloatsEnd || int(it.histogramsEnd) < s.HistogramsEnd ||
 		int(it.exemplarsEnd) < s.ExemplarsEnd; first = false {
 		it.floats, it.histograms, it.exemplars = it.floatsEnd, it.histogramsEnd, it.exemplarsEnd
@@ -243,14 +354,7 @@ func (p *push) add(i int32, replicas []replica, lset labels.Labels) {
 		n := int32(len(p.tracker.items))
 		p.tracker.items = append(p.tracker.items, it)
 		for k := range replicas {
-			at := &replicas[k]
-			to := p.subrequestFor(at.member)
-			ref := at.ref
-			// A series that came with labels goes on with them: one of its replicas may just have said that it does not know it.
-			if s.Ref == 0 || at.shortTSDBEpoch != to.tsdbEpoch.short || to.tsdbEpoch.epoch == 0 {
-				ref = 0
-			}
-			to.add(n, &it, p.b, ref, lset)
+			p.subrequestFor(replicas[k].member).add(n, &it, p.b, replicas[k].ref)
 		}
 	}
 }
@@ -261,8 +365,6 @@ func (p *push) routeMetadata() error {
 	if len(p.b.Metadata) == 0 {
 		return nil
 	}
-	p.cache.mu.RLock()
-	defer p.cache.mu.RUnlock()
 	var numbers [maxReplicas]uint32
 	for m := range p.b.Metadata {
 		meta := p.b.Metadata[m]

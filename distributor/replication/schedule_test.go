@@ -40,11 +40,12 @@ func TestSchedules(t *testing.T) {
 		require.Greater(t, sum.moved, 10)
 		require.Greater(t, sum.byReference, 3_000)
 		require.Greater(t, sum.stale, 300)
+		require.Greater(t, sum.resent, 10)
 	}
 }
 
 // summary is what happened in all worlds.
-type summary struct{ stored, refused, unavailable, retried, moved, byReference, stale int }
+type summary struct{ stored, refused, unavailable, retried, moved, byReference, stale, resent int }
 
 // world is a cluster with a fate, and the naive model of it.
 type world struct {
@@ -231,6 +232,9 @@ func (w *world) zoneOf(id string) string { return strings.Split(id, "-")[1] }
 
 // attempt returns the model of the attempt to which a subrequest belongs: each has a context of its own. The caller holds mu.
 func (w *world) attempt(ctx context.Context, series []occurrence) *naive {
+	if len(series) == 0 {
+		return newNaive() // A probe of a failing member decides nothing.
+	}
 	p := w.begun[ctx]
 	if p == nil {
 		p = newNaive()
@@ -478,7 +482,16 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 		}
 		return
 	}
-	if len(res.Stale) < len(b.Series) {
+	// A series that skipped a failing replica is also stale if the other replicas do not decide it.
+	resent := false
+	for _, j := range res.Stale {
+		if zones := len(model.samples[names[j]]); zones > 0 && !model.stale[names[j]] {
+			resent = resent || zones < w.rf
+		}
+	}
+	if resent {
+		w.sum.resent++
+	} else if len(res.Stale) < len(b.Series) {
 		require.Equal(t, now, model.decided, "the answer is to come when the last sample is decided\n%s", model)
 	}
 	w.judge(b, names, model, &res)

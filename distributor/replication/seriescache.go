@@ -1,29 +1,30 @@
 package replication
 
 import (
+	"math/bits"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/prometheus/prometheus/model/labels"
-
 	"github.com/duramendb/duramen/distributor/tenantcache"
-	"github.com/duramendb/duramen/ingesterpb"
 )
 
 const (
-	// slabSize is how many entries a cache grows by: a tenant of a few series costs 6 kB, and entries never move.
+	// slabSize is the number of entries by which a cache grows. It equals the bits of slab.used.
 	slabSize = 64
-	// minSweep is how many series a cache has before those unseen for long are looked for.
+	// fullSlab is slab.used if no slot is free.
+	fullSlab = ^uint64(0)
+	// minSweep is how many series a cache must have before growth triggers a search for unseen ones.
 	minSweep = 1024
-	// tsdbEpochBytes is the size of what is known of a member's TSDB.
-	tsdbEpochBytes = 16
-	// entryBytes and replicaBytes are the sizes of an entry and of each of its replicas; a test holds them.
-	entryBytes   = 40
-	replicaBytes = 16
-	// indexBytes is about what a series takes in the index by labels.
-	indexBytes = 28
+	// slabsPerEviction is how many slabs Evict visits before it lets waiting pushes take the lock.
+	slabsPerEviction = 256
+
+	// Sizes for the budget. A test compares them with the types.
+	entryBytes     = 16
+	replicaBytes   = 16
+	tsdbEpochBytes = 24
+	// slabOverheadBytes covers the other fields of a slab, its pointer and the allocator's rounding.
+	slabOverheadBytes = 144
 )
 
 // handle is the reference under which the distributor knows a series: the entry's slot, and in the lower half the
@@ -39,8 +40,6 @@ func (h handle) entryEpoch() uint32 { return uint32(h) }
 
 // entry is what a cache knows of a series. All but seen changes only under the cache's write lock.
 type entry struct {
-	hash           uint64 // labels.StableHash
-	labels         labels.Labels
 	epoch          uint32 // 0 when the slot is free
 	placementEpoch uint32 // number of the placement that its replicas follow; 0 for none
 	seen           atomic.Uint32
@@ -59,26 +58,22 @@ type replica struct {
 type slab struct {
 	entries  [slabSize]entry
 	replicas []replica
-	used     int
+	used     uint64 // bit i is set if entries[i] holds a series
 }
 
-// tsdbEpoch is what is known of the TSDB that the member of one number has of the tenant: its present epoch, how often that
-// changed, all members counted that had the number, and which run of a member told it.
-type tsdbEpoch struct {
-	epoch uint64
-	short uint32
-	run   uint32
-}
-
-// seriesCache knows the series of one tenant by handles: their labels, where they belong, and under which reference each of
-// their replicas knows them. A hit allocates nothing.
+// seriesCache maps the handles of one tenant to their partitions, replicas and the replicas' references.
+// A hit allocates nothing.
 //
-// Slots of evicted series are used again, with another epoch. A change of the ring places each series anew when it is
-// seen next.
+// The cache keeps no labels, and has no index by labels. If a replica needs labels, the series is
+// reported as stale and the distributor resends it. A series that is added twice has two entries,
+// and the unused entry expires.
+//
+// Free slots are reused with another epoch. After a ring change, each series is placed again when it
+// is next seen.
 type seriesCache struct {
 	id          string
 	rf          int
-	total       *atomic.Int64 // bytes of all caches
+	account     *tenantcache.Account
 	placement   atomic.Pointer[placement]
 	placementMu sync.Mutex    // serialises changes of placement
 	restarts    atomic.Uint64 // changes of epochs, as PushResult.Restarts
@@ -87,8 +82,9 @@ type seriesCache struct {
 	epoch          uint64
 	lastEntryEpoch uint32
 	slabs          []*slab // nil when nothing of it is used
-	free           []uint32
-	index          map[uint64]uint32 // slots by hash; of series that share one the last
+	// The index of each slab that is not full is in exactly one of these lists. A slab that was freed
+	// stays in partial until allocate moves it to holes.
+	partial, holes []uint32
 	used           int
 	bytes          int64
 	sweepAt        int // number of series above which those unseen for long are looked for
@@ -96,8 +92,8 @@ type seriesCache struct {
 	closed         bool
 }
 
-func newSeriesCache(id string, rf int, total *atomic.Int64) *seriesCache {
-	return &seriesCache{id: id, rf: rf, total: total, sweepAt: minSweep, epoch: rand.Uint64() | 1, index: map[uint64]uint32{}}
+func newSeriesCache(id string, rf int, account *tenantcache.Account) *seriesCache {
+	return &seriesCache{id: id, rf: rf, account: account, sweepAt: minSweep, epoch: rand.Uint64() | 1}
 }
 
 // find returns the entry of h and its replicas, or nil. The caller holds the lock, and what is returned is valid until it
@@ -130,96 +126,107 @@ func (s *slab) of(entryIndex uint32, rf int) []replica {
 	return s.replicas[from : from+rf : from+rf]
 }
 
-// add returns the handle of a labelled series, which is new or known already. It keeps lset. 0 means that the cache
-// takes nothing any more. The caller holds the write lock.
-func (t *seriesCache) add(lset labels.Labels, minute uint32, p *placement) handle {
-	hash := labels.StableHash(lset)
-	if at, ok := t.index[hash]; ok {
-		if e := &t.slabs[at/slabSize].entries[at%slabSize]; labels.Equal(e.labels, lset) {
-			e.seen.Store(minute)
-			return makeHandle(at, e.epoch)
-		}
-	}
-	if t.closed {
-		return 0
-	}
+// add creates an entry and returns its handle, or 0 if there is no room. The caller holds the write lock.
+func (t *seriesCache) add(partition uint16, minute uint32) handle {
 	if t.lastEntryEpoch == ^uint32(0) {
 		t.reset()
 	}
-	entryIndex := t.allocate(minute)
-	s := t.slabs[entryIndex/slabSize]
-	t.lastEntryEpoch++
-	e := &s.entries[entryIndex%slabSize]
-	e.hash, e.labels, e.epoch, e.placementEpoch = hash, lset, t.lastEntryEpoch, 0
-	e.partition, e.replicas = p.ring.Partition(hash), 0
-	e.seen.Store(minute)
-	clear(s.of(entryIndex, t.rf))
-	s.used++
-	t.used++
-	t.account(int64(lset.ByteSize()) + indexBytes)
-	t.index[hash] = entryIndex
-	return makeHandle(entryIndex, e.epoch)
-}
-
-func (t *seriesCache) account(n int64) {
-	t.bytes += n
-	t.total.Add(n)
-}
-
-func (t *seriesCache) each(f func(entryIndex uint32, e *entry)) {
-	for n, s := range t.slabs {
-		if s == nil || s.used == 0 {
-			continue
-		}
-		for i := range s.entries {
-			if e := &s.entries[i]; e.epoch != 0 {
-				f(uint32(n*slabSize+i), e)
-			}
-		}
+	if t.closed || !t.makeRoom(minute) {
+		return 0
 	}
+	at := t.partial[len(t.partial)-1]
+	s := t.slabs[at]
+	slot := uint32(bits.TrailingZeros64(^s.used))
+	if s.used |= 1 << slot; s.used == fullSlab {
+		t.partial = t.partial[:len(t.partial)-1]
+	}
+	t.used++
+	t.lastEntryEpoch++
+
+	e := &s.entries[slot]
+	e.epoch, e.partition = t.lastEntryEpoch, partition
+	e.seen.Store(minute)
+	return makeHandle(at*slabSize+slot, e.epoch)
 }
 
-// allocate returns a free slot; its entry is empty.
-func (t *seriesCache) allocate(minute uint32) uint32 {
-	if len(t.free) == 0 && t.used >= t.sweepAt {
-		t.evict(minute, t.used)
+// makeRoom ensures that the last slab of t.partial has a free slot. It returns false if that needs
+// memory and the budget is full.
+func (t *seriesCache) makeRoom(minute uint32) bool {
+	if t.used >= t.sweepAt {
+		t.dropExpired(0, len(t.slabs), minute, tenantcache.UnseenMinutes)
 		t.sweepAt = max(minSweep, 2*t.used)
 	}
-	if len(t.free) == 0 {
-		t.grow()
+	for n := len(t.partial); n > 0; n-- {
+		at := t.partial[n-1]
+		if t.slabs[at] != nil {
+			return true
+		}
+		t.partial, t.holes = t.partial[:n-1], append(t.holes, at)
 	}
-	entryIndex := t.free[len(t.free)-1]
-	t.free = t.free[:len(t.free)-1]
-	return entryIndex
-}
+	if t.account.Full() {
+		return false
+	}
 
-// grow adds a slab, in the place of one that was given back if there is one.
-func (t *seriesCache) grow() {
-	at := slices.Index(t.slabs, nil)
-	if at < 0 {
-		at = len(t.slabs)
+	at := uint32(len(t.slabs))
+	if n := len(t.holes); n > 0 {
+		at, t.holes = t.holes[n-1], t.holes[:n-1]
+	} else {
 		t.slabs = append(t.slabs, nil)
 	}
 	t.slabs[at] = &slab{replicas: make([]replica, slabSize*t.rf)}
-	t.account(t.slabBytes())
-	t.addFree(at)
+	t.partial = append(t.partial, at)
+	t.charge(t.slabBytes())
+	return true
 }
 
-// addFree adds the free slots of a slab to the list of them.
-func (t *seriesCache) addFree(at int) {
-	for i := slabSize - 1; i >= 0; i-- {
-		if t.slabs[at].entries[i].epoch == 0 {
-			t.free = append(t.free, uint32(at*slabSize+i))
-		}
+// drop frees a slot that is in use, and its slab if that becomes empty. The caller holds the write lock.
+func (t *seriesCache) drop(entryIndex uint32) {
+	at, slot := entryIndex/slabSize, entryIndex%slabSize
+	s := t.slabs[at]
+	if s.used == fullSlab {
+		t.partial = append(t.partial, at)
+	}
+	clear(s.of(entryIndex, t.rf))
+	s.entries[slot] = entry{}
+	t.used--
+	if s.used &^= 1 << slot; s.used == 0 {
+		t.slabs[at] = nil
+		t.charge(-t.slabBytes())
 	}
 }
 
-func (t *seriesCache) slabBytes() int64 { return slabSize * int64(entryBytes+replicaBytes*t.rf) }
+// dropExpired drops the entries in slabs [from, to) that were unseen for more than maxAge minutes,
+// and returns their number. The caller holds the write lock.
+func (t *seriesCache) dropExpired(from, to int, minute uint32, maxAge int32) (dropped int) {
+	for at := from; at < min(to, len(t.slabs)); at++ {
+		s := t.slabs[at]
+		if s == nil {
+			continue
+		}
+		for slot := range s.entries {
+			if e := &s.entries[slot]; e.epoch != 0 && tenantcache.Expired(e.seen.Load(), minute, maxAge) {
+				t.drop(uint32(at*slabSize + slot))
+				dropped++
+			}
+		}
+	}
+	return dropped
+}
+
+func (t *seriesCache) charge(n int64) {
+	t.bytes += n
+	t.account.Add(n)
+}
+
+func (t *seriesCache) slabBytes() int64 {
+	return slabOverheadBytes + slabSize*int64(entryBytes+replicaBytes*t.rf)
+}
 
 // reset forgets all series and begins another epoch. The caller holds the write lock.
 func (t *seriesCache) reset() {
-	t.account(int64(len(t.tsdbEpochs))*tsdbEpochBytes - t.bytes)
-	t.slabs, t.free, t.index, t.used, t.lastEntryEpoch = nil, nil, map[uint64]uint32{}, 0, 0
+	t.charge(int64(len(t.tsdbEpochs))*tsdbEpochBytes - t.bytes)
+	t.slabs, t.partial, t.holes = nil, nil, nil
+	t.used, t.lastEntryEpoch = 0, 0
 	t.epoch = rand.Uint64() | 1
 }
 
@@ -228,118 +235,24 @@ func (t *seriesCache) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
-	t.account(-int64(len(t.tsdbEpochs)) * tsdbEpochBytes)
 	t.tsdbEpochs = nil
 	t.reset()
 }
 
-// Size implements tenantcache.Cache.
-func (t *seriesCache) Size() (series int, bytes int64) {
+// Len implements tenantcache.Cache.
+func (t *seriesCache) Len() int {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.used, t.bytes
+	return t.used
 }
 
-// Shrink implements tenantcache.Cache. It drops a quarter of all series, and half a slab at least.
-func (t *seriesCache) Shrink(minute uint32) (dropped int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.evict(minute, t.used-max(slabSize/2, t.used/4))
-}
-
-// evict keeps the n series that were seen last, but for those unseen for half an hour, and returns how many it dropped. Slabs
-// without series are given back. The caller holds the write lock.
-func (t *seriesCache) evict(minute uint32, n int) (dropped int) {
-	var ages tenantcache.Ages
-	t.each(func(_ uint32, e *entry) { ages[tenantcache.Age(e.seen.Load(), minute)]++ })
-	stays, before := ages.Youngest(n), t.used
-	t.each(func(entryIndex uint32, e *entry) {
-		if !stays(tenantcache.Age(e.seen.Load(), minute)) {
-			t.drop(entryIndex, e)
-		}
-	})
-	if t.used == before {
-		return 0
+// Evict implements tenantcache.Cache.
+func (t *seriesCache) Evict(minute uint32) (dropped int) {
+	for from, more := 0, true; more; from += slabsPerEviction {
+		t.mu.Lock()
+		dropped += t.dropExpired(from, from+slabsPerEviction, minute, tenantcache.EvictMinutes)
+		more = from+slabsPerEviction < len(t.slabs)
+		t.mu.Unlock()
 	}
-	t.free = t.free[:0]
-	for n, s := range t.slabs {
-		if s != nil && s.used > 0 {
-			t.addFree(n)
-		} else if s != nil {
-			t.slabs[n] = nil
-			t.account(-t.slabBytes())
-		}
-	}
-	t.index = make(map[uint64]uint32, t.used) // the old one would keep its size
-	t.each(func(entryIndex uint32, e *entry) { t.index[e.hash] = entryIndex })
-	return before - t.used
-}
-
-func (t *seriesCache) drop(entryIndex uint32, e *entry) {
-	t.account(-int64(e.labels.ByteSize()) - indexBytes)
-	s := t.slabs[entryIndex/slabSize]
-	clear(s.of(entryIndex, t.rf))
-	s.entries[entryIndex%slabSize] = entry{}
-	s.used--
-	t.used--
-}
-
-// learn notes what a member's verdict on a subrequest says of its TSDB: its epoch, references of series that went with labels,
-// and which references it does not know any more.
-func (t *seriesCache) learn(s *subrequest, res *ingesterpb.PushResult) {
-	if res.TSDBEpoch == 0 || !s.labelled && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch {
-		return
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.closed {
-		return
-	}
-	for int(s.to.number) >= len(t.tsdbEpochs) {
-		t.tsdbEpochs = append(t.tsdbEpochs, tsdbEpoch{})
-		t.account(tsdbEpochBytes)
-	}
-	known := &t.tsdbEpochs[s.to.number]
-	sameRun := known.run == s.to.run
-	switch {
-	case known.run > s.to.run:
-		return // The member has gone or restarted meanwhile.
-	case sameRun && known.epoch == res.TSDBEpoch:
-	case sameRun && known.short != s.tsdbEpoch.short:
-		return // Another answer has told of a newer epoch meanwhile.
-	default:
-		*known = tsdbEpoch{epoch: res.TSDBEpoch, short: known.short + 1, run: s.to.run}
-		t.restarts.Add(1)
-	}
-	stale := res.Stale
-	for j := range s.batch.Series {
-		sent, ref := s.batch.Series[j].Ref, uint64(0)
-		switch {
-		case len(stale) > 0 && stale[0] == j:
-			stale = stale[1:]
-		case sent == 0 && len(res.Refs) == len(s.batch.Series):
-			ref = res.Refs[j]
-		default:
-			continue
-		}
-		_, replicas := t.find(s.push.handles[s.push.tracker.items[s.items[j]].series])
-		for k := range replicas {
-			if at := &replicas[k]; at.member == s.to.number && (sent == 0 || at.ref == sent) {
-				at.ref, at.shortTSDBEpoch = ref, known.short
-			}
-		}
-	}
-}
-
-// tsdbEpochOf returns what is known of a member's TSDB; without an epoch when that was told by an earlier run, or by another
-// member that had the number. The caller holds the lock.
-func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
-	if int(m.number) >= len(t.tsdbEpochs) {
-		return tsdbEpoch{}
-	}
-	known := t.tsdbEpochs[m.number]
-	if known.run != m.run {
-		known.epoch = 0
-	}
-	return known
+	return dropped
 }

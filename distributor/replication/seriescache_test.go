@@ -2,20 +2,20 @@ package replication
 
 import (
 	"context"
-	"fmt"
+	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 	"unsafe"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/testseed"
@@ -27,147 +27,177 @@ func TestSizes(t *testing.T) {
 	require.EqualValues(t, tsdbEpochBytes, unsafe.Sizeof(tsdbEpoch{}))
 }
 
-// placementOf returns a placement in a cluster of three.
-func placementOf(t testing.TB, tab *seriesCache) *placement {
-	c := newCluster(t, 3, 1, "a", "b", "c")
-	return tab.placementFor(newTest(t, c, testConfig()).snapshot(), 1000)
-}
-
-// The cache against a map: what is evicted is gone for good, and no handle ever names another series.
+// The cache is compared with a map. An evicted handle must never match another series.
 func TestSeriesCacheModel(t *testing.T) {
+	type added struct {
+		partition uint16
+		minute    uint32
+	}
 	for seed := range testseed.Each(t, 6) {
 		rnd := rand.New(rand.NewPCG(seed, 3))
-		var total atomic.Int64
-		tab := newSeriesCache("t", 3, &total)
-		p := placementOf(t, tab)
-		given := map[handle]string{}
-		present := map[string]handle{}
+		account := tenantcache.NewBudget(int64(rnd.IntN(200 << 10))).NewAccount()
+		tab := newSeriesCache("t", 3, account)
+		tab.sweepAt = math.MaxInt
+		present, gone := map[handle]added{}, map[handle]bool{}
 		minute := uint32(1000)
-		for round := range 40 {
-			switch rnd.IntN(6) {
-			case 0:
-				minute += uint32(rnd.IntN(20))
-			case 1:
-				tab.Shrink(minute)
-			case 2:
-				tab.mu.Lock()
-				tab.evict(minute, rnd.IntN(tab.used+1))
-				tab.mu.Unlock()
+		for range 60 {
+			minute += uint32(rnd.IntN(3))
+			evict, dropOneIn := rnd.IntN(4) == 0, 1+rnd.IntN(20)
+			if evict {
+				tab.Evict(minute)
 			}
-			tab.mu.Lock()
+			for _, h := range slices.Sorted(maps.Keys(present)) {
+				if !evict || minute-present[h].minute <= tenantcache.EvictMinutes {
+					if rnd.IntN(dropOneIn) > 0 {
+						continue
+					}
+					tab.drop(h.entryIndex())
+				}
+				delete(present, h)
+				gone[h] = true
+			}
 			for range rnd.IntN(400) {
-				l := labels.FromStrings("i", fmt.Sprint(rnd.IntN(2000)), "pad", strings.Repeat("x", rnd.IntN(2)*50))
-				h := tab.add(l, minute, p)
-				if name := given[h]; name != "" {
-					require.Equal(t, name, l.String())
-				}
-				given[h] = l.String()
-				present[l.String()] = h
-			}
-			if round%8 != 7 {
-				tab.mu.Unlock()
-				continue
-			}
-			bytes, used := int64(0), 0
-			for _, s := range tab.slabs {
-				if s != nil {
-					bytes += tab.slabBytes()
-				}
-			}
-			for h, name := range given {
-				e, replicas := tab.find(h)
-				if e == nil {
+				a := added{uint16(rnd.Uint32()), minute}
+				if h := tab.add(a.partition, minute); h != 0 {
+					require.False(t, gone[h])
+					present[h] = a
 					continue
 				}
-				used++
-				require.Equal(t, name, e.labels.String())
-				require.Equal(t, present[name], h)
-				require.Len(t, replicas, 3)
-				require.Equal(t, h, makeHandle(tab.index[e.hash], e.epoch))
-				bytes += int64(e.labels.ByteSize()) + indexBytes
+				require.True(t, account.Full())
+				require.EqualValues(t, tab.used, account.Used()/tab.slabBytes()*slabSize, "all slots are used")
 			}
-			require.Equal(t, tab.used, used)
-			require.Equal(t, tab.bytes, bytes)
-			require.Equal(t, total.Load(), bytes)
-			tab.mu.Unlock()
+			require.Equal(t, len(present), tab.Len())
+		}
+		for h, a := range present {
+			e, _ := tab.find(h)
+			require.Equal(t, a.partition, e.partition)
+		}
+		for h := range gone {
+			e, _ := tab.find(h)
+			require.Nil(t, e)
 		}
 		tab.Close()
-		require.Zero(t, total.Load())
-		require.Zero(t, tab.add(series(1), minute, p))
+		require.Zero(t, account.Used())
+		require.Zero(t, tab.add(1, minute))
 	}
 }
 
-func TestLongUnseenLeavesFirst(t *testing.T) {
-	var total atomic.Int64
-	tab := newSeriesCache("t", 3, &total)
-	p := placementOf(t, tab)
-	add := func(from, n int, minute uint32) (out []handle) {
-		tab.mu.Lock()
-		defer tab.mu.Unlock()
-		for i := from; i < from+n; i++ {
-			out = append(out, tab.add(series(i), minute, p))
-		}
-		return out
-	}
-	old := add(0, 1000, 10)
-	young := add(1000, 1000, 30)
-	tab.Shrink(31)
-	tab.Shrink(31)
-	gone := 0
-	for _, h := range old {
-		if e, _ := tab.find(h); e == nil {
-			gone++
+func TestGrowthDropsLongUnseenSeries(t *testing.T) {
+	tab := newSeriesCache("t", 3, tenantcache.NewBudget(1<<30).NewAccount())
+	for _, minute := range []uint32{10, 30, 50, 50, 50} {
+		for range 1000 {
+			tab.add(0, minute)
 		}
 	}
-	require.Greater(t, gone, 800)
-	for _, h := range young {
-		e, _ := tab.find(h)
-		require.NotNil(t, e)
+	require.Equal(t, 4000, tab.Len())
+}
+
+func TestBothCachesTakeAtMost160BytesPerSeries(t *testing.T) {
+	w, bodies := newWritePath(t, 1<<30), scrapeBodies(t, 30*perBatch)
+	for i := range bodies {
+		w.scrape(bodies[i : i+1])
+		require.LessOrEqual(t, w.replicator.budget.Used(), int64(160*(i+1)*perBatch))
 	}
-	// What was not seen for half an hour makes room by itself.
-	add(2000, 3000, 70)
-	for _, h := range young {
-		e, _ := tab.find(h)
-		require.Nil(t, e)
+	require.Greater(t, w.replicator.budget.Used(), w.replicator.caches.Bytes(), "the distributor shares the budget")
+}
+
+func TestCacheWithRoomForHalfOfTheSeriesKeepsThem(t *testing.T) {
+	half, bodies := newWritePath(t, 1<<30), scrapeBodies(t, 20*perBatch)
+	half.scrape(bodies[:10])
+	budget := half.replicator.budget.Used()
+	w := newWritePath(t, budget)
+	w.scrape(bodies)
+	for range 2 {
+		w.scrape(bodies)
+		require.Equal(t, 3*20*perBatch, w.samples)
+		require.InDelta(t, 0.5, w.hitRatio(), 0.05)
+		require.LessOrEqual(t, w.replicator.budget.Used(), budget+budget/16)
 	}
 }
 
-// All caches together keep to the budget; the largest gives way.
-func TestSeriesCachesKeepTheBudget(t *testing.T) {
+func TestPushWorksWithoutCache(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	cfg := testConfig()
-	cfg.SeriesCacheBytes = 400 << 10
-	r := newTest(t, c, cfg)
-	var res ingesterpb.PushResult
-	small := batch(0, 20, 1)
-	require.NoError(t, r.Push(t.Context(), "small", small, &res))
-	byRefs(small, &res)
-	for i := range 40 {
-		require.NoError(t, r.Push(t.Context(), "large", batch(i*100, 100, 1), &res))
-		require.Equal(t, 100, res.Floats)
-		require.LessOrEqual(t, r.caches.Bytes(), cfg.SeriesCacheBytes)
-	}
-	require.NoError(t, r.Push(t.Context(), "small", small, &res))
-	require.Empty(t, res.Stale)
-
-	// Without any room everything still works, by labels.
 	cfg.SeriesCacheBytes = 0
-	r = newTest(t, c, cfg)
-	b := batch(0, 50, 2)
-	require.NoError(t, r.Push(t.Context(), "t", b, &res))
+	var res ingesterpb.PushResult
+	require.NoError(t, newTest(t, c, cfg).Push(t.Context(), "t", batch(0, 50, 2), &res))
 	require.Equal(t, 50, res.Floats)
-	byRefs(b, &res)
-	require.NoError(t, r.Push(t.Context(), "t", b, &res))
-	require.Len(t, res.Stale, 50)
-	require.EqualValues(t, 3*tsdbEpochBytes, r.caches.Bytes())
-	c.nothingWrong()
+	require.Equal(t, make([]uint64, 50), res.Refs)
+	require.Equal(t, 3, c.holders(series(7), 2))
+}
+
+func TestDeadReplicaDoesNotMakeSeriesStale(t *testing.T) {
+	w, bodies := newWritePath(t, 1<<30), scrapeBodies(t, 2*perBatch)
+	dead := w.cluster.peers["ing-c-0"]
+	w.kill(dead)
+	w.scrape(bodies)
+	w.scrape(bodies)
+	require.Equal(t, 2*2*perBatch, w.samples)
+	require.Equal(t, w.samples, w.byRef)
+
+	// The first request detects the recovery, although the ring has not changed.
+	w.start(dead)
+	w.scrape(bodies)
+	require.Equal(t, (2+3)*perBatch, w.samples)
+	w.scrape(bodies)
+	w.scrape(bodies)
+	require.Equal(t, 3*2*perBatch, w.samples)
+	require.Equal(t, w.samples, w.byRef)
+	_, entries := w.replicator.caches.Count()
+	require.Equal(t, 2*perBatch, entries, "resent series keep their entries")
+}
+
+// One replica recovers and another fails between two requests, as in a rolling restart.
+func TestSkippedReplicaCompletesTheQuorum(t *testing.T) {
+	for _, hangs := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			w, bodies := newWritePath(t, 1<<30), scrapeBodies(t, perBatch)
+			b, c := w.cluster.peers["ing-b-0"], w.cluster.peers["ing-c-0"]
+			w.kill(c)
+			w.scrape(bodies)
+			w.start(c)
+			w.kill(b)
+			if hangs {
+				b.serve = func(ctx context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+					context.AfterFunc(ctx, func() { done(nil, unavailable(ctx.Err())) })
+				}
+			}
+			begin := time.Now()
+			w.scrape(bodies)
+			require.Equal(t, hangs, time.Since(begin) > 0)
+			require.NoError(t, w.replicator.Close())
+		})
+	}
+}
+
+func TestFailedAndRejectedSeriesLeaveNoEntries(t *testing.T) {
+	w := newWritePath(t, 1<<30)
+	r := w.replicator
+	for _, p := range w.cluster.peers {
+		p.serve = func(_ context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+			done(&ingesterpb.PushResult{
+				TSDBEpoch: 1, Refs: []uint64{1, 0}, Floats: 1,
+				Refused: []ingesterpb.Refusal{{Series: 1, Reason: ingesterpb.ReasonTooOld, Floats: 1, Samples: []int32{1}}},
+			}, nil)
+		}
+	}
+	var res ingesterpb.PushResult
+	require.NoError(t, r.Push(t.Context(), "t", batch(0, 2, 1), &res))
+	require.NotZero(t, res.Refs[0])
+	require.Zero(t, res.Refs[1])
+
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	require.Error(t, r.Push(canceled, "t", batch(10, 100, 1), &res))
+	_, entries := r.caches.Count()
+	require.Equal(t, 1, entries)
 }
 
 // Handles are given out, used, and evicted by many at a time. Run with the race detector.
 func TestSeriesCacheConcurrently(t *testing.T) {
 	c := newCluster(t, 3, 2, "a", "b", "c")
 	cfg := testConfig()
-	cfg.SeriesCacheBytes = 200 << 10
+	cfg.SeriesCacheBytes = 50 << 10
 	r := newTest(t, c, cfg)
 	var wg sync.WaitGroup
 	for g := range 4 {
@@ -195,6 +225,9 @@ func TestSeriesCacheConcurrently(t *testing.T) {
 					sent = nil
 				} else {
 					last = res
+				}
+				if g == 1 && n%10 == 0 {
+					r.caches.Get("t", uint32(time.Now().Unix()/60)).Evict(0)
 				}
 				if g == 0 && n%10 == 5 {
 					for _, p := range c.peers {
@@ -225,7 +258,7 @@ func TestLateAnswerOfAnEarlierEpoch(t *testing.T) {
 	b.reopen(99)
 	b.serve = nil
 	byRefs(in, &res)
-	require.NoError(t, r.Push(t.Context(), "t", in, &res))
+	require.Equal(t, 10, c.store(r, in, &res))
 	late[0]()
 	waitIdle(t, r)
 	require.Zero(t, b.byReference)
@@ -257,9 +290,8 @@ func TestMembersThatComeAndGo(t *testing.T) {
 			c.peers[m.ID].reopen(uint64(1000 + n))
 		}
 		c.turn()
-		for range 2 {
-			require.NoError(t, r.Push(t.Context(), "t", in, &res))
-			require.Empty(t, res.Stale, "who is new is sent labels")
+		for _, stale := range []int{10, 0} {
+			require.Equal(t, stale, c.store(r, in, &res), "a new member needs the labels once")
 			require.Equal(t, 10, res.Floats)
 			waitIdle(t, r)
 		}

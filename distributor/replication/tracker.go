@@ -25,6 +25,7 @@ type item struct {
 	exemplarReplicas          uint8 // replicas that hold all of its exemplars
 
 	decided       bool
+	skipsReplica  bool // a failing replica got nothing, and counts as failed
 	partlyRefused bool // a sample of it is refused somewhere
 }
 
@@ -76,8 +77,7 @@ func (l *tracker) answered(items []int32, b *ingesterpb.Batch, res *ingesterpb.P
 		it.answers++
 		if len(stale) > 0 && stale[0] == j {
 			stale = stale[1:]
-			l.stale = append(l.stale, it.series)
-			l.settle(it)
+			l.markStale(it)
 			continue
 		}
 		if hasExemplars {
@@ -97,6 +97,21 @@ func (l *tracker) settle(it *item) {
 	if !it.decided {
 		it.decided = true
 		l.undecided--
+	}
+}
+
+func (l *tracker) markStale(it *item) {
+	l.stale = append(l.stale, it.series)
+	l.settle(it)
+}
+
+// resendSkipping marks the undecided items that skip a replica as stale. The skipped replica may
+// have recovered, and could complete the quorum if it gets the labels.
+func (l *tracker) resendSkipping() {
+	for i := range l.items {
+		if it := &l.items[i]; it.skipsReplica && !it.decided {
+			l.markStale(it)
+		}
 	}
 }
 
@@ -127,6 +142,9 @@ func (l *tracker) failed(items []int32) {
 	for _, i := range items {
 		it := &l.items[i]
 		it.failed++
+		if it.skipsReplica && !it.decided {
+			l.markStale(it) // As in resendSkipping, but without waiting for the deadline.
+		}
 		if !it.decided && (it.partlyRefused || it.samples() == 0) {
 			l.decide(it)
 		}

@@ -116,6 +116,9 @@ func (p *push) anyAnswer() bool {
 func (p *push) outcome() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.tracker.undecided > 0 {
+		p.tracker.resendSkipping()
+	}
 	if p.tracker.undecided == 0 && p.anyAnswer() {
 		return nil
 	}

@@ -1,6 +1,6 @@
-// Package tenantcache owns the caches of known series of all tenants: it creates them, bounds them together and drops those
-// of idle tenants. Over the budget the largest cache gives up the series unseen for longest, so that no tenant can evict a
-// smaller one's. What a cache holds is its owner's business: read packages distributor and distributor/replication next.
+// Package tenantcache manages the lifetime of per-tenant series caches. It creates them, closes those
+// of idle tenants, and keeps them within one memory budget. Packages distributor and
+// distributor/replication define what the caches hold.
 package tenantcache
 
 import (
@@ -8,29 +8,25 @@ import (
 	"sync/atomic"
 )
 
-const (
-	// UnseenMinutes is after how long a series or a tenant counts as gone: a scrape interval is a minute or less, and a
-	// target that comes back after half an hour costs one slow pass.
-	UnseenMinutes = 30
-	// maxShrinks bounds the work that one request does for the budget; the next one goes on.
-	maxShrinks = 8
-)
+// UnseenMinutes is how long an unseen series or tenant is kept while there is room. A target that
+// returns after half an hour costs one pass with labels.
+const UnseenMinutes = 30
 
-// Cache is what is kept of one tenant. It adds its bytes to the counter that it was created with.
+// Cache is the cache of one tenant. It records its memory in the Account that it was created with.
 type Cache interface {
-	Size() (entries int, bytes int64)
-	// Shrink drops the entries unseen for longest and returns how many.
-	Shrink(minute uint32) (dropped int)
-	// Close frees the cache. A request that still holds it may use it, and adds nothing.
+	// Len returns the number of entries.
+	Len() int
+	// Evict drops the entries that were unseen for more than EvictMinutes and returns their number.
+	Evict(minute uint32) int
+	// Close frees the cache. A request that still holds the cache may use it, but adds nothing.
 	Close()
 }
 
 // Caches holds the cache of each tenant. Safe for concurrent use.
 type Caches[C Cache] struct {
-	budget int64
-	create func(tenantID string, bytes *atomic.Int64) C
-	bytes  atomic.Int64  // of all caches
-	swept  atomic.Uint32 // minute of the last search for idle tenants
+	account *Account
+	create  func(tenantID string, account *Account) C
+	swept   atomic.Uint32 // minute of the last search for idle tenants
 
 	mu       sync.Mutex
 	byTenant map[string]*cached[C]
@@ -49,15 +45,22 @@ type cached[C Cache] struct {
 	closing chan struct{} // nil while the cache is in use; closed once the slot is removed
 }
 
-// New returns caches that take budget bytes together.
-func New[C Cache](budget int64, create func(tenantID string, bytes *atomic.Int64) C) *Caches[C] {
-	return &Caches[C]{budget: budget, create: create, byTenant: map[string]*cached[C]{}}
+// New returns an empty set of caches that use budget. evicted receives the number of entries that
+// each call of Budget.Reclaim has dropped.
+func New[C Cache](budget *Budget, create func(tenantID string, account *Account) C, evicted func(n float64)) *Caches[C] {
+	c := &Caches[C]{account: budget.NewAccount(), create: create, byTenant: map[string]*cached[C]{}}
+	budget.register(func(minute uint32) {
+		for _, cache := range c.All() {
+			evicted(float64(cache.Evict(minute)))
+		}
+	})
+	return c
 }
 
 // Get returns the cache of a tenant, and creates it if necessary. Once a minute, Get also closes the
 // caches of idle tenants.
 func (c *Caches[C]) Get(tenantID string, minute uint32) C {
-	if c.swept.Load() != minute && c.swept.Swap(minute) != minute {
+	if firstInMinute(&c.swept, minute) {
 		c.closeIdle(minute)
 	}
 	for {
@@ -84,7 +87,7 @@ func (c *Caches[C]) slot(tenantID string, minute uint32) (t *cached[C], closing 
 
 func (c *Caches[C]) open(tenantID string, t *cached[C]) C {
 	t.create.Do(func() {
-		t.cache = c.create(tenantID, &c.bytes)
+		t.cache = c.create(tenantID, c.account)
 		t.ready.Store(true)
 	})
 	return t.cache
@@ -122,55 +125,21 @@ func (c *Caches[C]) All() (caches []C) {
 	return caches
 }
 
-// KeepBudget shrinks the largest caches until all fit, and returns how many series left.
-func (c *Caches[C]) KeepBudget(minute uint32) (evicted int) {
-	for n := 0; n < maxShrinks && c.bytes.Load() > c.budget; n++ {
-		var largest C
-		most := int64(0)
-		for _, cache := range c.All() {
-			if _, size := cache.Size(); size > most {
-				largest, most = cache, size
-			}
-		}
-		if most == 0 {
-			break
-		}
-		evicted += largest.Shrink(minute)
-	}
-	return evicted
-}
-
 // Bytes is the size of all caches.
-func (c *Caches[C]) Bytes() int64 { return c.bytes.Load() }
+func (c *Caches[C]) Bytes() int64 { return c.account.Used() }
 
 // Count returns the number of tenants and of all entries.
 func (c *Caches[C]) Count() (tenants, entries int) {
 	caches := c.All()
 	for _, cache := range caches {
-		n, _ := cache.Size()
-		entries += n
+		entries += cache.Len()
 	}
 	return len(caches), entries
 }
 
-// Age is for how many minutes an entry was not seen, UnseenMinutes at most.
-func Age(seen, minute uint32) int { return min(UnseenMinutes, max(0, int(int32(minute-seen)))) }
-
-// Ages counts the entries of a cache by their age.
-type Ages [UnseenMinutes + 1]int
-
-// Youngest returns a function that is called with the age of each counted entry and reports whether it stays: the n youngest
-// do, but for those that are gone.
-func (a *Ages) Youngest(n int) (stays func(age int) bool) {
-	border := 0 // entries of this age stay, as many as there is room for; younger ones all stay
-	for ; border < UnseenMinutes && a[border] <= n; border++ {
-		n -= a[border]
-	}
-	return func(age int) bool {
-		if age == border && age < UnseenMinutes && n > 0 {
-			n--
-			return true
-		}
-		return age < border
-	}
+// Expired reports whether an entry that was last used in minute seen is older than maxAge minutes.
+// An entry that far in the future is expired too, because the clock was set back since its last use.
+func Expired(seen, minute uint32, maxAge int32) bool {
+	age := int32(minute - seen)
+	return age > maxAge || age < -maxAge
 }

@@ -1,8 +1,6 @@
 package tenantcache
 
 import (
-	"math/rand/v2"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,10 +10,11 @@ import (
 
 // fake is a cache whose entries take a byte each.
 type fake struct {
-	bytes   *atomic.Int64
-	entries int
-	closed  bool
-	onClose func()
+	bytes    *Account
+	inactive int // entries that Evict drops
+	entries  int
+	closed   bool
+	onClose  func()
 }
 
 func (f *fake) add(n int) {
@@ -23,10 +22,11 @@ func (f *fake) add(n int) {
 	f.bytes.Add(int64(n))
 }
 
-func (f *fake) Size() (int, int64) { return f.entries, int64(f.entries) }
+func (f *fake) Len() int { return f.entries }
 
-func (f *fake) Shrink(uint32) int {
-	n := (f.entries + 1) / 2
+func (f *fake) Evict(uint32) int {
+	n := f.inactive
+	f.inactive = 0
 	f.add(-n)
 	return n
 }
@@ -39,22 +39,30 @@ func (f *fake) Close() {
 	f.closed = true
 }
 
-func newCaches(budget int64) *Caches[*fake] {
-	return New(budget, func(_ string, bytes *atomic.Int64) *fake { return &fake{bytes: bytes} })
-}
+func newFake(_ string, bytes *Account) *fake { return &fake{bytes: bytes} }
 
-func TestTheLargestGivesWay(t *testing.T) {
-	c := newCaches(100)
-	small, large := c.Get("small", 1), c.Get("large", 1)
-	small.add(40)
-	large.add(1000)
-	evicted := c.KeepBudget(1)
-	require.Equal(t, 1040, evicted+small.entries+large.entries)
-	require.Equal(t, 40, small.entries)
-	require.LessOrEqual(t, c.Bytes(), int64(100))
-	tenants, entries := c.Count()
-	require.Equal(t, 2, tenants)
-	require.Equal(t, small.entries+large.entries, entries)
+func newCaches(budget int64) *Caches[*fake] { return New(NewBudget(budget), newFake, nil) }
+
+func TestReclaimEvictsFromAllCachesOfAFullBudget(t *testing.T) {
+	budget, evicted := NewBudget(100), 0.0
+	count := func(n float64) { evicted += n }
+	first, second := New(budget, newFake, count).Get("t", 10), New(budget, newFake, count).Get("t", 10)
+	first.add(60)
+	first.inactive = 20
+	require.False(t, budget.Reclaim(10), "there is room")
+
+	second.add(40)
+	second.inactive = 5
+	require.True(t, first.bytes.Full())
+	require.True(t, budget.Reclaim(10))
+	require.Equal(t, 25.0, evicted)
+	require.EqualValues(t, 75, budget.Used())
+
+	second.add(40)
+	require.False(t, budget.Reclaim(10), "one pass per minute")
+	require.True(t, budget.Reclaim(11))
+	require.False(t, budget.Reclaim(10), "a request of the previous minute")
+	require.True(t, budget.Reclaim(2), "the clock was set back")
 }
 
 func TestIdleTenantsAreClosed(t *testing.T) {
@@ -79,10 +87,10 @@ func TestCallbacksRunWithoutTheMutex(t *testing.T) {
 		c.mu.Unlock()
 		calls++
 	}
-	c = New(1000, func(_ string, bytes *atomic.Int64) *fake {
+	c = New(NewBudget(1000), func(_ string, bytes *Account) *fake {
 		check()
 		return &fake{bytes: bytes, onClose: check}
-	})
+	}, nil)
 	c.Get("idle", 100)
 	c.Get("busy", 200)
 	require.Equal(t, 3, calls)
@@ -109,29 +117,9 @@ func TestReturningTenantWaitsForClose(t *testing.T) {
 	})
 }
 
-// The youngest entries stay, as many as were asked for, and none that are gone.
-func TestYoungest(t *testing.T) {
-	rnd := rand.New(rand.NewPCG(1, 2))
-	for range 500 {
-		var ages Ages
-		all := make([]int, rnd.IntN(60))
-		for i := range all {
-			all[i] = Age(uint32(100-rnd.IntN(40)), 100)
-			ages[all[i]]++
-		}
-		n := rnd.IntN(70)
-		stays := ages.Youngest(n)
-		var kept []int
-		for _, age := range all {
-			if stays(age) {
-				kept = append(kept, age)
-			}
-		}
-		slices.Sort(all)
-		slices.Sort(kept)
-		want := slices.DeleteFunc(all, func(age int) bool { return age == UnseenMinutes })
-		require.Equal(t, append([]int(nil), want[:min(n, len(want))]...), kept)
-	}
-	require.Equal(t, 0, Age(7, 5))
-	require.Equal(t, UnseenMinutes, Age(5, 500))
+func TestExpired(t *testing.T) {
+	require.False(t, Expired(100, 105, 5))
+	require.True(t, Expired(100, 106, 5))
+	require.False(t, Expired(101, 100, 5))
+	require.True(t, Expired(200, 100, 5), "the clock was set back")
 }

@@ -28,7 +28,9 @@ func buildReplicator(a *App) (*service.Service, error) {
 		peers.local = client.NewLocal(a.ingester, a.logger("push"))
 		a.onClose(peers.local.Close)
 	}
-	a.replicator = replication.New(replication.DefaultConfig(), a.ring, peers, a.limits, time.Now, a.reg)
+	cfg := replication.DefaultConfig()
+	cfg.SeriesCacheBytes = a.seriesCacheLimit()
+	a.replicator = replication.New(cfg, a.ring, peers, a.limits, time.Now, a.reg)
 	return service.NewService("replicator", service.Phases{
 		Stopping: func(error) error { return a.replicator.Close() },
 	}), nil

@@ -240,6 +240,11 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	return a.querier.Service(), nil
 }
 
+// seriesCacheLimit returns the budget that the distributor and the replicator share.
+func (a *App) seriesCacheLimit() int64 {
+	return a.cfg.Distributor.SeriesCacheLimit(a.cfg.Chunkstore.Memory.Budgets().Limit)
+}
+
 func buildDistributor(a *App) (_ *service.Service, err error) {
 	var push distributor.Pusher = a.ingester
 	var limits distributor.Limits = a.limits
@@ -250,7 +255,9 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		}
 		push, limits = a.replicator, distributorLimits{a.limits, a.ring, role}
 	}
-	a.distributor, err = distributor.New(a.cfg.Distributor, push, limits, a.logger("distributor"), a.reg)
+	cfg := a.cfg.Distributor
+	cfg.SeriesCacheBytes = a.seriesCacheLimit()
+	a.distributor, err = distributor.New(cfg, push, limits, a.logger("distributor"), a.reg)
 	if err == nil {
 		a.distributor.SetClock(a.clock, a.ring != nil)
 	}

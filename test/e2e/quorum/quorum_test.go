@@ -179,7 +179,7 @@ func TestTwoAtATime(t *testing.T) {
 	})
 	require.NotEmpty(t, l.failed)
 	for _, text := range l.failed {
-		require.Regexp(t, `^503 no quorum for 100 of 100 samples: [01] of 3 replicas answered where 2 are needed; ingester-`, text)
+		require.Regexp(t, `^503 no quorum for \d+ of 100 samples: [01] of 3 replicas answered where 2 are needed; ingester-`, text)
 	}
 }
 

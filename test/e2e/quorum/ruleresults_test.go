@@ -57,9 +57,13 @@ func read(t testing.TB, series string, nodes ...*node) (out []string) {
 // restart starts an ingester that was away, and waits until results reach it.
 func (c *cluster) restart(n *node) {
 	n.start()
-	at := time.Now()
-	require.Eventually(c.t, func() bool { return c.result("reached", at, 1) == nil && len(read(c.t, "reached", n)) == 1 },
-		10*time.Second, 10*time.Millisecond)
+	// The second sample reaches n only after the replicator has processed a response of n.
+	begin := time.Now()
+	for i := range 2 {
+		at := begin.Add(time.Duration(i) * time.Second)
+		require.Eventually(c.t, func() bool { return c.result("reached", at, 1) == nil && len(read(c.t, "reached", n)) == i+1 },
+			10*time.Second, 10*time.Millisecond)
+	}
 }
 
 // TestTakeoverChangesNothing: one ruler has written a series, also while an ingester was away. Another one takes over: it writes old

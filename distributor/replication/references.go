@@ -1,0 +1,138 @@
+package replication
+
+import (
+	"slices"
+
+	"github.com/duramendb/duramen/ingesterpb"
+)
+
+// tsdbEpoch is the state of a tenant's TSDB on the member with a given number.
+type tsdbEpoch struct {
+	epoch uint64 // as the member reported it; 0 if unknown
+	short uint32 // counts the changes of epoch, over all members that had the number
+	run   uint32 // the run of the member that reported epoch
+	// failedIn is the epoch of the placement in which the last subrequest failed, or 0 if it succeeded.
+	// A failure is recorded per tenant, so that one tenant's errors cannot cost another a replica.
+	failedIn uint32
+}
+
+// accepts reports whether the replica's reference belongs to this epoch of the TSDB.
+func (e *tsdbEpoch) accepts(r *replica) bool {
+	return r.ref != 0 && r.shortTSDBEpoch == e.short && e.epoch != 0
+}
+
+// tsdbEpochOf returns the state of a member's TSDB. The epoch is 0 if an earlier run reported it, or
+// another member that had the number. The caller holds the lock.
+func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
+	if m == nil || int(m.number) >= len(t.tsdbEpochs) {
+		return tsdbEpoch{}
+	}
+	known := t.tsdbEpochs[m.number]
+	if known.run != m.run {
+		known.epoch = 0
+	}
+	return known
+}
+
+// stateOf returns the mutable state of a member's TSDB. The caller holds the write lock.
+func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
+	for int(m.number) >= len(t.tsdbEpochs) {
+		t.tsdbEpochs = append(t.tsdbEpochs, tsdbEpoch{})
+		t.charge(tsdbEpochBytes)
+	}
+	return &t.tsdbEpochs[m.number]
+}
+
+// setFailedIn records whether the member of a subrequest is failing. See tsdbEpoch.failedIn.
+func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
+	if s.tsdbEpoch.failedIn == placementEpoch {
+		return
+	}
+	s.tsdbEpoch.failedIn = placementEpoch
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.closed {
+		t.stateOf(s.to).failedIn = placementEpoch
+	}
+}
+
+// learn records what a member's response reports about its TSDB: the epoch, the references of series
+// that were sent with labels, and the references that are stale.
+func (t *seriesCache) learn(s *subrequest, res *ingesterpb.PushResult) {
+	if res.TSDBEpoch == 0 || !s.learns && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.closed || t.epoch != s.push.cacheEpoch {
+		return
+	}
+	known := t.stateOf(s.to)
+	sameRun := known.run == s.to.run
+	switch {
+	case known.run > s.to.run:
+		return // The member has left or restarted since.
+	case sameRun && known.epoch == res.TSDBEpoch:
+	case sameRun && known.short != s.tsdbEpoch.short:
+		return // Another response has reported a newer epoch since.
+	default:
+		*known = tsdbEpoch{epoch: res.TSDBEpoch, short: known.short + 1, run: s.to.run}
+		t.restarts.Add(1)
+	}
+
+	stale := res.Stale
+	for j := range s.batch.Series {
+		sent, ref := s.batch.Series[j].Ref, uint64(0)
+		switch {
+		case len(stale) > 0 && stale[0] == j:
+			stale = stale[1:]
+		case sent == 0 && len(res.Refs) == len(s.batch.Series):
+			ref = res.Refs[j]
+		default:
+			continue
+		}
+		_, replicas := t.find(s.push.handles[s.push.tracker.items[s.items[j]].series])
+		for k := range replicas {
+			if at := &replicas[k]; at.member == s.to.number && (sent == 0 || at.ref == sent) {
+				at.ref, at.shortTSDBEpoch = ref, known.short
+			}
+		}
+	}
+}
+
+// dropCreated drops the entries that a failed push has created. The caller of Push never receives
+// their handles, so each retry would otherwise add another entry per series.
+func (p *push) dropCreated() {
+	if len(p.created) == 0 {
+		return
+	}
+	t := p.cache
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, h := range p.created {
+		if e, _ := t.find(h); e != nil && t.epoch == p.cacheEpoch {
+			t.drop(h.entryIndex())
+		}
+	}
+}
+
+// dropRejected drops the entries of rejected series that no replica holds, and removes their handles
+// from res. Series above the series limit thus take no room, and are not stale in every request.
+func (p *push) dropRejected(res *ingesterpb.PushResult) {
+	if len(res.Refused) == 0 || len(p.labelled) == 0 {
+		return
+	}
+	t := p.cache
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i := range res.Refused {
+		series := res.Refused[i].Series
+		h := p.handles[series]
+		e, replicas := t.find(h)
+		held := slices.ContainsFunc(replicas, func(r replica) bool { return r.ref != 0 })
+		if e != nil && !held && t.epoch == p.cacheEpoch {
+			t.drop(h.entryIndex())
+			res.Refs[series] = 0
+		}
+	}
+}

@@ -1,0 +1,87 @@
+package tenantcache
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+// EvictMinutes is how long a series must be unseen before a full budget evicts it.
+//
+// Scrapes are cyclic, so the least recently used series is the next one to be needed. Evicting it to
+// admit another series would turn every lookup into a miss. A full cache therefore keeps its active
+// series, and new series are sent with labels until there is room.
+const EvictMinutes = 5
+
+// Budget is the memory limit that all series caches of a process share. It is safe for concurrent use.
+//
+// A cache may grow while the budget is not full, so the usage can exceed the limit by one growth step.
+type Budget struct {
+	limit     int64
+	used      atomic.Int64
+	reclaimed atomic.Uint32 // minute of the last eviction pass
+
+	mu       sync.Mutex
+	evictors []func(minute uint32) // append-only
+}
+
+// NewBudget returns a budget of limit bytes.
+func NewBudget(limit int64) *Budget { return &Budget{limit: limit} }
+
+// Limit returns the size of the budget in bytes.
+func (b *Budget) Limit() int64 { return b.limit }
+
+// Used returns the bytes that all caches occupy.
+func (b *Budget) Used() int64 { return b.used.Load() }
+
+// Full reports whether caches must stop growing.
+func (b *Budget) Full() bool { return b.used.Load() >= b.limit }
+
+// Reclaim evicts the series that were unseen for EvictMinutes from all caches, if the budget is full.
+// A pass reads every entry, so at most one runs per minute. Reclaim reports whether it ran a pass.
+// The caller must not hold the lock of a cache.
+func (b *Budget) Reclaim(minute uint32) bool {
+	if !b.Full() || !firstInMinute(&b.reclaimed, minute) {
+		return false
+	}
+	b.mu.Lock()
+	evictors := b.evictors
+	b.mu.Unlock()
+	for _, evict := range evictors {
+		evict(minute)
+	}
+	return true
+}
+
+func (b *Budget) register(evict func(minute uint32)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.evictors = append(b.evictors, evict)
+}
+
+// firstInMinute stores minute in last and reports whether the caller is the first in that minute.
+// A request that started in the previous minute does not count. A larger step back is a clock change.
+func firstInMinute(last *atomic.Uint32, minute uint32) bool {
+	seen := last.Load()
+	return seen != minute && seen != minute+1 && last.CompareAndSwap(seen, minute)
+}
+
+// Account tracks the part of a Budget that one kind of cache uses. It is safe for concurrent use.
+type Account struct {
+	budget *Budget
+	used   atomic.Int64
+}
+
+// NewAccount returns an empty account of b.
+func (b *Budget) NewAccount() *Account { return &Account{budget: b} }
+
+// Add records that n bytes were allocated, or freed if n is negative.
+func (a *Account) Add(n int64) {
+	a.used.Add(n)
+	a.budget.used.Add(n)
+}
+
+// Used returns the bytes that the account holds.
+func (a *Account) Used() int64 { return a.used.Load() }
+
+// Full reports whether the whole budget is full.
+func (a *Account) Full() bool { return a.budget.Full() }
