@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -40,6 +41,13 @@ const (
 	maxTimeout = time.Hour
 	// idleTimeout is after how long without a section a stream ends.
 	idleTimeout = time.Minute
+
+	// With more than collectAbove ingesters, a stream collects the sections that arrive within
+	// collectDelay of its last write. In such a cluster a section has few samples, and its cost is
+	// mostly system calls and commits. Sections that are written together share both.
+	// BenchmarkSmallSections measures the gain.
+	collectAbove = 30
+	collectDelay = 5 * time.Millisecond
 )
 
 var (
@@ -59,6 +67,8 @@ var (
 type Client struct {
 	conns         *grpcpool.Pool
 	idleTimeout   time.Duration
+	collectAbove  int64
+	ingesters     atomic.Int64  // open streams of PushMethod, one per ingester in use
 	wrongIngester chan struct{} // holds one when a stranger has answered
 
 	ctx     context.Context //nolint:containedctx // of all streams
@@ -69,7 +79,7 @@ type Client struct {
 
 // NewClient returns a client over the connections of conns, which it does not close. It starts nothing.
 func NewClient(conns *grpcpool.Pool) *Client {
-	c := &Client{conns: conns, idleTimeout: idleTimeout, wrongIngester: make(chan struct{}, 1)}
+	c := &Client{conns: conns, idleTimeout: idleTimeout, collectAbove: collectAbove, wrongIngester: make(chan struct{}, 1)}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -214,6 +224,8 @@ type clientStream struct {
 	conn *grpcpool.Conn
 	wake chan struct{} // holds one when there is something to do
 
+	lastWrite time.Time // when collect last returned
+
 	// The peer's lock guards these.
 	next    uint64                  // number of the next section
 	pending map[uint64]*sentSection // without an answer
@@ -251,6 +263,10 @@ func (s *clientStream) end() {
 func (s *clientStream) run() {
 	defer s.conn.Release()
 	c := s.peer.client
+	if s.peer.method == PushMethod {
+		c.ingesters.Add(1)
+		defer c.ingesters.Add(-1)
+	}
 	err := s.exchange()
 	s.end()
 	if errors.Is(err, errWrongIngester) {
@@ -295,11 +311,34 @@ func (s *clientStream) exchange() error {
 		}
 		select {
 		case <-s.wake:
+			s.collect(ctx)
 		case err := <-received:
 			return err
 		case <-time.After(s.peer.client.idleTimeout):
 			s.end()
 		}
+	}
+}
+
+// collect waits for more sections if the cluster is large. See collectAbove.
+func (s *clientStream) collect(ctx context.Context) {
+	c := s.peer.client
+	if c.ingesters.Load() <= c.collectAbove {
+		return
+	}
+	defer func() { s.lastWrite = time.Now() }()
+	wait := collectDelay - time.Since(s.lastWrite)
+	if wait <= 0 {
+		return
+	}
+	select {
+	case <-time.After(wait):
+	case <-ctx.Done():
+	}
+	// The caller now sends the sections that arrived during the wait. Their signal must not start another wait.
+	select {
+	case <-s.wake:
+	default:
 	}
 }
 

@@ -113,3 +113,50 @@ func benchmarkPush(bench *testing.B, senders, samples int) {
 	bench.ReportMetric(float64((cpuTime()-cpu).Microseconds())/total*1000, "cpu-µs/1000samples")
 	bench.ReportMetric((bytes()-wire)/total, "wire-B/sample")
 }
+
+// BenchmarkSmallSections sends sections of 20 samples at a fixed rate to each of 8 ingesters, as a
+// distributor does with 100 ingesters per zone. One operation is one request. It reports the CPU time
+// of both ends, with and without the delay that collects sections.
+func BenchmarkSmallSections(bench *testing.B) {
+	for _, perSecond := range []int{100, 500, 2000} {
+		for _, delay := range []time.Duration{0, collectDelay} {
+			bench.Run(fmt.Sprintf("requests=%d/delay=%s", perSecond, delay), func(bench *testing.B) {
+				benchmarkSmallSections(bench, time.Second/time.Duration(perSecond), delay)
+			})
+		}
+	}
+}
+
+func benchmarkSmallSections(bench *testing.B, interval, delay time.Duration) {
+	const ingesters, samples = 8, 20
+	c := pushClient(bench)
+	if delay > 0 {
+		c.collectAbove = 0
+	}
+	peers, loads := make([]*Peer, ingesters), make([]*scrapes, ingesters)
+	for i := range peers {
+		peers[i] = c.Peer(servePushes(bench, newIngester(bench, false), 0, "127.0.0.1:0").address, "")
+		first, err := sendBatch(bench.Context(), peers[i], "a", labelled("m", samples, testStartMillis())).wait(bench)
+		require.NoError(bench, err)
+		loads[i] = newScrapes(first)
+	}
+
+	var open sync.WaitGroup
+	done := func(r *ingesterpb.PushResult, err error) {
+		if err != nil || r.Floats != samples {
+			bench.Error(r, err)
+		}
+		open.Done()
+	}
+	cpu, next := cpuTime(), time.Now()
+	for bench.Loop() {
+		next = next.Add(interval)
+		<-time.After(time.Until(next))
+		open.Add(ingesters)
+		for i, p := range peers {
+			p.Send(bench.Context(), "a", loads[i].next(), done)
+		}
+	}
+	open.Wait()
+	bench.ReportMetric(float64((cpuTime()-cpu).Nanoseconds())/float64(bench.N*ingesters*samples), "cpu-ns/sample")
+}
