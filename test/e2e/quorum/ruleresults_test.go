@@ -124,6 +124,8 @@ func TestTakeoverWhileOneLagsBehind(t *testing.T) {
 	var want []string
 	for i := range 10 {
 		if i == 3 {
+			// A quorum does not include the slowest replica, which could still lack the last result.
+			require.Eventually(t, func() bool { return len(read(t, "r", away)) == 3 }, 10*time.Second, 10*time.Millisecond)
 			away.stop(true)
 		}
 		require.NoError(t, c.result("r", slot(i), float64(i)))
