@@ -96,12 +96,20 @@ groups:
           description: >-
             The previous limits still apply, but the process will not start with this file. /healthz reports the error.
 
+      - alert: DuramenAlertmanagerUnreachable
+        expr: duramen_health_check_status{check="alertmanager"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} cannot deliver notifications to an Alertmanager.
+          description: The log reports the Alertmanager and the error. The Alerts page shows the firing alerts.
+
       # Covers every check that has no alert of its own.
       - alert: DuramenHealthCheckFailing
         expr: >-
           duramen_health_check_status{
             check!~"writes|ingester writes|disk space|file descriptors|bucket|bucket writes",
-            check!~"zones|peers|limits|tenant limits|rules"
+            check!~"zones|peers|limits|tenant limits|rules|alertmanager"
           } > 0
         for: 5m
         labels: {severity: warning}

@@ -67,6 +67,8 @@ func say(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time)
 
 // queue holds the newest word about each alert of a tenant that an Alertmanager has not heard.
 type queue struct {
+	failing bool // true if the last request failed
+
 	words map[string]*list.Element // of *word, by name; each is in one of the lists
 	// news go before what is repeated, each in the order in which its alert came.
 	news, repeated list.List

@@ -29,6 +29,9 @@ var errRefused = errors.New("refused")
 // errTooLarge means that a proxy rejected the size of the request. No alert of the request arrived.
 var errTooLarge = errors.New("request too large")
 
+// errUnreachable means that there was no response, or that a proxy could not reach the Alertmanager.
+var errUnreachable = errors.New("unreachable")
+
 // drain sends what is in a queue until there is nothing left.
 func (n *Notifier) drain(ctx context.Context, k queueKey, q *queue) {
 	pause := firstPause
@@ -84,9 +87,11 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 		n.warn(k, err)
 	default:
 		n.metrics.failures.Inc()
+		q.failing = true
 		q.unheard(batch)
 		return 0, err
 	}
+	q.failing = false
 	q.heard(batch)
 	return len(batch), nil
 }
@@ -142,7 +147,7 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*word) error {
 	}
 	resp, err := client.Do(req)
 	if wrong := (*url.Error)(nil); errors.As(err, &wrong) {
-		return wrong.Err // the log names the Alertmanager
+		return fmt.Errorf("%w: %w", errUnreachable, wrong.Err) // the log names the Alertmanager
 	} else if err != nil {
 		return err
 	}
@@ -162,6 +167,8 @@ func checkResponse(resp *http.Response) error {
 	case resp.StatusCode/100 == 3:
 		location, _, _ := strings.Cut(resp.Header.Get("Location"), "?") // The query may hold a token.
 		return fmt.Errorf("status %s: redirects are not followed; configure the final URL instead: %q", resp.Status, location)
+	case resp.StatusCode >= http.StatusBadGateway && resp.StatusCode <= http.StatusGatewayTimeout:
+		return fmt.Errorf("%w: status %s: %s", errUnreachable, resp.Status, body)
 	case fromProxy:
 		return fmt.Errorf("status %s with an HTML page, probably from a proxy: %s", resp.Status, body)
 	case resp.StatusCode/100 == 2:

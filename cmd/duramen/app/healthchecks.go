@@ -70,6 +70,8 @@ func (a *App) healthChecks() []health.Check {
 		case "distributor":
 			add(checkWrites, a.distributor.CheckWrites)
 			add("tenant limits", a.distributor.CheckLimits)
+		case "ruler":
+			checks = append(checks, health.Check{Name: "alertmanager", Run: p.whileRunning(a.notifier.HealthCheck())})
 		}
 	}
 	return checks

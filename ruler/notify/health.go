@@ -1,0 +1,68 @@
+package notify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// probeInterval is the time between probes of the default Alertmanagers while they are reachable.
+const probeInterval = time.Minute
+
+// HealthCheck returns a check that warns while notifications fail, or while a default Alertmanager is
+// unreachable. The check must not run concurrently with itself.
+//
+// The result is visible to all tenants, so it omits the URLs and responses of per-tenant Alertmanagers.
+func (n *Notifier) HealthCheck() func(context.Context) error {
+	reachable := time.Now()
+	return func(ctx context.Context) error {
+		if failing := n.failingPeers(); failing > 0 {
+			return health.AsWarning(fmt.Errorf("notifications are failing (Alertmanagers: %d); see the log", failing))
+		}
+		if time.Since(reachable) < probeInterval {
+			return nil
+		}
+		if err := n.probe(ctx); err != nil {
+			return health.AsWarning(err)
+		}
+		reachable = time.Now()
+		return nil
+	}
+}
+
+// failingPeers returns the number of Alertmanagers that have queued notifications whose last attempt failed.
+func (n *Notifier) failingPeers() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	failing := map[*peer]bool{}
+	for k, q := range n.queues {
+		if q.failing {
+			failing[k.to] = true
+		}
+	}
+	return len(failing)
+}
+
+// probe sends an empty list of alerts to each default Alertmanager. Without it, an outage would be
+// noticed only when an alert fires. A rejection counts as reachable, because a multi-tenant
+// Alertmanager may not know the tenant of the probe.
+func (n *Notifier) probe(ctx context.Context) error {
+	urls, err := n.cfg.URLs.Parse()
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, u := range urls {
+		p := newPeer(u, "")
+		if err := n.post(ctx, queueKey{tenant.Anonymous, p}, nil); errors.Is(err, errUnreachable) {
+			errs = append(errs, fmt.Errorf("%s: %w", secret.Bare(u), err))
+		}
+		p.close()
+	}
+	return errors.Join(errs...)
+}

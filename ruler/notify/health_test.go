@@ -1,0 +1,41 @@
+package notify
+
+import (
+	"testing"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/rules"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/health"
+)
+
+func TestHealthCheckProbesIdleAlertmanagers(t *testing.T) {
+	inWorld(t, "http://user:secret@2.2.2.2", func(t *testing.T, w *world) {
+		check := w.HealthCheck()
+		w.answers(502)
+		require.NoError(t, check(t.Context()), "no probe is due")
+		time.Sleep(probeInterval)
+		err := check(t.Context())
+		require.Equal(t, health.Warning, health.StateOf(err))
+		require.NotContains(t, err.Error(), "secret")
+
+		w.answers(404)
+		require.NoError(t, check(t.Context()), "an Alertmanager may reject the tenant of the probe")
+	})
+}
+
+func TestHealthCheckReportsFailingNotifications(t *testing.T) {
+	inWorld(t, "", func(t *testing.T, w *world) {
+		check := w.HealthCheck()
+		w.answers(401)
+		w.Notify("own", "", &rules.Alert{Labels: labels.FromStrings("alertname", "A"), ValidUntil: time.Now().Add(time.Hour)})
+		time.Sleep(time.Second)
+		require.ErrorContains(t, check(t.Context()), "notifications are failing (Alertmanagers: 1)")
+
+		w.answers(200)
+		time.Sleep(2 * lastPause)
+		require.NoError(t, check(t.Context()))
+	})
+}
