@@ -29,6 +29,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/client"
@@ -83,10 +84,14 @@ type App struct {
 	rulesAPI           *rulesapi.API
 	notifier           *notify.Notifier
 	ruler              *ruler.Ruler
+	recentMetrics      *ownmetrics.Recent
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client
 	storeGatewayServer *storegateway.Server
 	grpc               *grpcServer
+
+	monitor       *health.Monitor
+	healthMetrics *prometheus.Registry // only the metric of monitor, so gathering it cannot block
 
 	// Of a member of a cluster.
 	ring       *gossip.Node
@@ -101,7 +106,6 @@ type App struct {
 	telling    sync.WaitGroup // others of new rules
 	closers    []func() error
 	routeTable []route
-	monitor    *health.Monitor
 	started    atomic.Bool // all parts run, or ran
 	draining   atomic.Bool
 }
@@ -132,6 +136,7 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	a := &App{cfg: cfg, log: log, level: level, reg: reg, build: buildinfo.Read(), began: time.Now()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
+	a.healthMetrics = prometheus.NewRegistry()
 	for _, p := range wiring(cfg) {
 		s, err := p.build(a)
 		if err != nil {
@@ -144,6 +149,7 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	}
 	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))
 	a.reg.MustRegister(a.monitor.Collector())
+	a.healthMetrics.MustRegister(a.monitor.Collector())
 	a.http.handler = a.serve()
 	return a, nil
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
@@ -161,6 +162,7 @@ func (a *App) serveCluster(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	page.addFailingChecks()
+	page.addFiringAlerts(a.firingOwnAlerts())
 	errkind.WriteJSON(w, http.StatusOK, page)
 }
 
@@ -301,5 +303,18 @@ func (c *clusterHealth) addFailingChecks() {
 	case len(names) > 0 && c.Level == ring.LevelOK:
 		c.Level = ring.LevelWarn
 		c.Sentence = fmt.Sprintf("Needs attention: %s. %s", strings.Join(names, ", "), c.Sentence)
+	}
+}
+
+// addFiringAlerts keeps the page from reporting OK while a built-in alert fires. Some alerts are about
+// stored data or queries, and have no health check.
+func (c *clusterHealth) addFiringAlerts(names []string) {
+	if len(names) == 0 {
+		return
+	}
+	c.Reasons = append(c.Reasons, "firing alerts of the tenant "+ownmetrics.Tenant+": "+strings.Join(names, ", "))
+	if c.Level == ring.LevelOK {
+		c.Level = ring.LevelWarn
+		c.Sentence = "Needs attention: self-monitoring alerts are firing. " + c.Sentence
 	}
 }

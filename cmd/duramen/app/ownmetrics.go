@@ -4,7 +4,11 @@ import (
 	"flag"
 	"net"
 	"os"
+	"time"
 
+	"github.com/prometheus/prometheus/rules"
+
+	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/internal/service"
 )
@@ -29,6 +33,36 @@ func (c *Config) ownMetrics() bool {
 
 func buildOwnMetrics(a *App) (*service.Service, error) {
 	return ownmetrics.New(a.reg, a.distributor, a.ownInstance, a.logger("own metrics"), a.reg), nil
+}
+
+// buildRecentMetrics keeps the inputs of the built-in alerts in memory.
+func buildRecentMetrics(a *App) (*service.Service, error) {
+	groups, err := alerts.OwnAlerts()
+	if err != nil {
+		return nil, err
+	}
+	if a.recentMetrics, err = ownmetrics.NewRecent(groups); err != nil {
+		return nil, err
+	}
+	return a.recentMetrics.Service(a.reg, a.healthMetrics, a.ownInstance, a.logger("own metrics")), nil
+}
+
+// firingOwnAlerts returns the names of the built-in alerts that fire. It omits labels, which may name tenants.
+func (a *App) firingOwnAlerts() (names []string) {
+	if a.ruler == nil || !a.cfg.ownMetrics() {
+		return nil
+	}
+	for _, group := range a.ruler.Groups(ownmetrics.Tenant) {
+		for _, rule := range group.Rules {
+			for _, alert := range rule.Alerts {
+				if a.recentMetrics.Covers(rule.Query, time.Now()) && alert.State == rules.StateFiring.String() {
+					names = append(names, rule.Name)
+					break
+				}
+			}
+		}
+	}
+	return names
 }
 
 // ownInstance names this process in its own metrics as a Prometheus that scrapes it would: host and port of the HTTP server. When it

@@ -1,11 +1,14 @@
 package app
 
 import (
+	"context"
 	"path/filepath"
 	"time"
 
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 
+	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
@@ -18,7 +21,7 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Ruler.Evaluation
 	cfg.Dir, cfg.Parser = filepath.Join(a.dataDir.path, "ruler"), a.querier.Parser()
 	cfg.ExternalURL = a.notifier.ExternalURL
-	store := rulerStore{a.querier, ruleresults.New(a.distributor)}
+	store := rulerStore{a.querier, ruleresults.New(a.distributor), a.recentMetrics}
 	a.ruler, err = ruler.New(cfg, a.rules, rulerCluster{a}, store, a.notifier, a.limits, time.Now, a.logger("ruler"), a.reg)
 	if err != nil {
 		return nil, err
@@ -30,6 +33,17 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 type rulerStore struct {
 	*querier.Querier
 	*ruleresults.Results
+
+	recent *ownmetrics.Recent // nil without self-monitoring
+}
+
+// QueryRule implements ruler.Store. The built-in alerts read from memory, because their inputs cannot be
+// stored while the disk is full or writes fail.
+func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error) {
+	if s.recent != nil && tenantID == ownmetrics.Tenant && s.recent.Covers(expr, at) {
+		return s.recent.Query(ctx, expr, at)
+	}
+	return s.Querier.QueryRule(ctx, tenantID, expr, at)
 }
 
 // Queryable implements ruler.Store.

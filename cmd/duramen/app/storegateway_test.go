@@ -86,7 +86,7 @@ func TestThePartsOfARole(t *testing.T) {
 		return strings.Join(list, ", ")
 	}
 	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, compactor, store, "+
-		"querier, distributor, rules, notifier, ruler, own metrics", names("-own-metrics.enabled"))
+		"querier, distributor, rules, notifier, recent metrics, ruler, own metrics", names("-own-metrics.enabled"))
 	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, limits, store, store gateway, grpc server",
 		names("-target=store-gateway"))
 	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, "+

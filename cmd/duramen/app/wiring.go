@@ -69,6 +69,7 @@ func wiring(cfg Config) []part {
 		{"distributor", distributes, buildDistributor, nil},
 		{"rules", queries, buildRules, (*App).checkRules},
 		{"notifier", queries, buildNotifier, nil},
+		{"recent metrics", rules && cfg.ownMetrics(), buildRecentMetrics, nil},
 		{"ruler", rules, buildRuler, nil},
 		{"store gateway", gateway, buildStoreGatewayServer, nil},
 		{"grpc server", cfg.servesOthers(), buildGRPC, nil},

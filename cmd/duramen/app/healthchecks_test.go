@@ -1,0 +1,75 @@
+package app
+
+import (
+	"io"
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/stretchr/testify/require"
+
+	alerts "github.com/duramendb/duramen/deploy/prometheus"
+	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/ring"
+)
+
+// TestEveryHealthCheckHasAnAlertAndIsDocumented also fails if an alert selects a check that does not exist.
+func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
+	a, err := New(testConfig(t.TempDir(), "-memberlist.join=a:1"), io.Discard)
+	require.NoError(t, err)
+	checks := a.healthChecks()
+	require.NoError(t, a.close())
+	groups, err := alerts.OwnAlerts()
+	require.NoError(t, err)
+
+	// The alerts of these checks use metrics with more detail.
+	covered := map[string]bool{"tenant limits": true, "rules": true}
+	for _, group := range groups {
+		for _, rule := range group.Rules {
+			expr, err := parser.NewParser(parser.Options{}).ParseExpr(rule.Expr)
+			require.NoError(t, err)
+			for _, selector := range parser.ExtractSelectors(expr) {
+				if !slices.ContainsFunc(selector, func(m *labels.Matcher) bool { return m.Name == "check" }) {
+					continue
+				}
+				selected := 0
+				for _, c := range checks {
+					series := labels.FromStrings(labels.MetricName, "duramen_health_check_status", "check", c.Name)
+					if labels.Selector(selector).Matches(series) {
+						covered[c.Name] = true
+						selected++
+					}
+				}
+				require.Positive(t, selected, "%s selects no check", rule.Alert)
+			}
+		}
+	}
+
+	docs, err := os.ReadFile("../../../docs/operations.md")
+	require.NoError(t, err)
+	for _, c := range checks {
+		require.True(t, covered[c.Name], "no alert covers the check %q", c.Name)
+		require.Regexp(t, "(?m)^\\| [^|]*`"+c.Name+"`", string(docs), "docs/operations.md lacks the check")
+	}
+}
+
+func TestFailingWritesOfADistributorMakeTheClusterBad(t *testing.T) {
+	checks := []health.Result{{Name: checkWrites, State: health.Failing, Error: "the write path is stalled"}}
+	page := clusterHealth{
+		Health:  ring.Health{Level: ring.LevelOK, Spare: 1},
+		Members: []clusterMember{{Member: "d", Health: &processHealth{Checks: checks}}},
+	}
+	page.addFailingChecks()
+	require.Equal(t, ring.LevelBad, page.Level)
+	require.Zero(t, page.Spare)
+	require.Equal(t, []string{"d: writes: the write path is stalled"}, page.Reasons)
+}
+
+func TestFiringBuiltInAlertRaisesTheLevel(t *testing.T) {
+	page := clusterHealth{Health: ring.Health{Level: ring.LevelOK}}
+	page.addFiringAlerts([]string{"DuramenBlockMissing"})
+	require.Equal(t, ring.LevelWarn, page.Level)
+	require.Contains(t, page.Reasons[0], "DuramenBlockMissing")
+}

@@ -1,0 +1,239 @@
+package ownmetrics
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/model/value"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/internal/service"
+)
+
+const (
+	// maxRange is the longest range that an expression may select, and maxLag is how far an evaluation
+	// may lie in the past. Samples are kept for the sum of both.
+	maxRange = 15 * time.Minute
+	maxLag   = 15 * time.Minute
+	// gatherTimeout is how long a scrape waits for all collectors before it uses the fallback.
+	gatherTimeout = interval / 2
+	// maxQuerySamples is Prometheus' default.
+	maxQuerySamples = 50_000_000
+)
+
+// Recent keeps the metrics that the built-in alerts select in memory, and evaluates those alerts.
+// It uses neither the disk, the bucket nor the write path, because the alerts must fire when these
+// fail. It supports counters and gauges. Recent is safe for concurrent use.
+type Recent struct {
+	engine      *promql.Engine
+	expressions map[string]bool // as printed by the parser
+	names       map[string]bool // of the metrics that the expressions select
+
+	mu     sync.Mutex
+	series map[string]*promql.Series // by labels; points are only appended, so readers can share them
+}
+
+// NewRecent returns an empty store for the rules of the groups. Every selector must name its metric.
+func NewRecent(groups []rulefmt.RuleGroup) (*Recent, error) {
+	p := parser.NewParser(parser.Options{})
+	r := &Recent{
+		engine:      promql.NewEngine(promql.EngineOpts{MaxSamples: maxQuerySamples, Timeout: time.Minute, Parser: p}),
+		expressions: map[string]bool{},
+		names:       map[string]bool{},
+		series:      map[string]*promql.Series{},
+	}
+	for _, group := range groups {
+		for _, rule := range group.Rules {
+			expr, err := p.ParseExpr(rule.Expr)
+			if err == nil {
+				err = parser.Walk(selectorCollector(r.names), expr, nil)
+			}
+			if err != nil {
+				return nil, fmt.Errorf("built-in alert %s: %w", rule.Alert, err)
+			}
+			r.expressions[expr.String()] = true
+		}
+	}
+	return r, nil
+}
+
+// selectorCollector records the metric names in an expression. It rejects what Recent cannot evaluate.
+type selectorCollector map[string]bool
+
+func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.Visitor, error) {
+	switch n := node.(type) {
+	case *parser.VectorSelector:
+		if n.Name == "" || n.OriginalOffset != 0 {
+			return nil, fmt.Errorf("selector %s must have a metric name and no offset", n)
+		}
+		names[n.Name] = true
+	case *parser.MatrixSelector:
+		if n.Range > maxRange {
+			return nil, fmt.Errorf("the range of %s is longer than %s", n, maxRange)
+		}
+	case *parser.SubqueryExpr:
+		return nil, fmt.Errorf("subquery %s is not supported", n)
+	}
+	return names, nil
+}
+
+// Service returns the service that scrapes all every 15 seconds. If a collector hangs, as in a deadlock,
+// it scrapes fallback instead, which must never block. instance returns the value of the instance label.
+func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() string, log *slog.Logger) *service.Service {
+	return service.NewService("recent metrics", service.Phases{Running: func(ctx context.Context) error {
+		target := labels.FromStrings(model.JobLabel, Tenant, model.InstanceLabel, instance())
+		tick := time.NewTicker(interval)
+		defer tick.Stop()
+		var gathering sync.WaitGroup
+		defer gathering.Wait()
+
+		// At most one Gather runs at a time. Its partial results are valid, and the writer logs its errors.
+		gathered := make(chan []*dto.MetricFamily, 1)
+		for hanging := false; ; {
+			if !hanging {
+				gathering.Go(func() {
+					families, _ := all.Gather()
+					gathered <- families
+				})
+			}
+
+			var families []*dto.MetricFamily
+			select {
+			case families = <-gathered:
+				hanging = false
+			case <-time.After(gatherTimeout):
+				if !hanging {
+					log.Warn("metrics collection hangs; built-in alerts use only the health checks")
+				}
+				hanging = true
+				families, _ = fallback.Gather()
+			}
+			r.Record(time.Now(), target, families)
+
+			select {
+			case <-ctx.Done():
+				return ctx.Err()
+			case <-tick.C:
+			}
+		}
+	}})
+}
+
+// Record stores one scrape, with the labels of target added. Series that the scrape lacks become stale.
+func (r *Recent) Record(at time.Time, target labels.Labels, families []*dto.MetricFamily) {
+	t := at.UnixMilli()
+	builder := labels.NewBuilder(target)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for _, f := range families {
+		if !r.names[f.GetName()] {
+			continue
+		}
+		for _, m := range f.GetMetric() {
+			builder.Reset(target)
+			builder.Set(model.MetricNameLabel, f.GetName())
+			for _, l := range m.GetLabel() {
+				builder.Set(l.GetName(), l.GetValue())
+			}
+			r.append(builder.Labels(), promql.FPoint{T: t, F: m.GetCounter().GetValue() + m.GetGauge().GetValue()})
+		}
+	}
+
+	oldest := at.Add(-maxLag - maxRange).UnixMilli()
+	for key, s := range r.series {
+		if last := s.Floats[len(s.Floats)-1]; last.T < t && !value.IsStaleNaN(last.F) {
+			s.Floats = append(s.Floats, promql.FPoint{T: t, F: math.Float64frombits(value.StaleNaN)})
+		}
+		if keep := slices.IndexFunc(s.Floats, func(p promql.FPoint) bool { return p.T >= oldest }); keep >= 0 {
+			s.Floats = s.Floats[keep:]
+		} else {
+			delete(r.series, key)
+		}
+	}
+}
+
+// append adds a point to a series. The caller holds r.mu.
+func (r *Recent) append(lset labels.Labels, p promql.FPoint) {
+	key := lset.String()
+	s := r.series[key]
+	if s == nil {
+		s = &promql.Series{Metric: lset}
+		r.series[key] = s
+	}
+	// If the clock was set back, drop the points from the future. Clip makes append copy the rest.
+	if future := slices.IndexFunc(s.Floats, func(old promql.FPoint) bool { return old.T >= p.T }); future >= 0 {
+		s.Floats = slices.Clip(s.Floats[:future])
+	}
+	s.Floats = append(s.Floats, p)
+}
+
+// Covers reports whether expr is a built-in alert expression, and at is recent enough for Query.
+func (r *Recent) Covers(expr string, at time.Time) bool {
+	return r.expressions[expr] && time.Since(at) <= maxLag
+}
+
+// Query evaluates an instant query over the samples in memory.
+func (r *Recent) Query(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
+	queryable := storage.QueryableFunc(func(int64, int64) (storage.Querier, error) {
+		return recentQuerier{storage.NoopQuerier(), r}, nil
+	})
+	query, err := r.engine.NewInstantQuery(ctx, queryable, nil, expr, at)
+	if err != nil {
+		return nil, err
+	}
+	defer query.Close()
+	return query.Exec(ctx).Vector()
+}
+
+// recentQuerier implements Select, which is the only method that the engine needs.
+type recentQuerier struct {
+	storage.Querier
+
+	recent *Recent
+}
+
+func (q recentQuerier) Select(_ context.Context, _ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
+	q.recent.mu.Lock()
+	defer q.recent.mu.Unlock()
+	set := &seriesList{}
+	for _, s := range q.recent.series {
+		rejects := func(m *labels.Matcher) bool { return !m.Matches(s.Metric.Get(m.Name)) }
+		if !slices.ContainsFunc(matchers, rejects) {
+			set.rest = append(set.rest, *s)
+		}
+	}
+	slices.SortFunc(set.rest, func(a, b promql.Series) int { return labels.Compare(a.Metric, b.Metric) })
+	return set
+}
+
+// seriesList is a storage.SeriesSet over a slice.
+type seriesList struct {
+	current promql.Series
+	rest    []promql.Series
+}
+
+func (l *seriesList) Next() bool {
+	if len(l.rest) == 0 {
+		return false
+	}
+	l.current, l.rest = l.rest[0], l.rest[1:]
+	return true
+}
+
+func (l *seriesList) At() storage.Series              { return promql.NewStorageSeries(l.current) }
+func (*seriesList) Err() error                        { return nil }
+func (*seriesList) Warnings() annotations.Annotations { return nil }
