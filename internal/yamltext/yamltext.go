@@ -7,6 +7,7 @@ package yamltext
 
 import (
 	"cmp"
+	"encoding"
 	"fmt"
 	"reflect"
 	"regexp"
@@ -32,8 +33,8 @@ func Marshal(v any) ([]byte, error) {
 	return yaml.Marshal(node)
 }
 
-// Node returns the YAML tree of v. It honours yaml.Marshaler and the struct tag options "omitempty",
-// "inline" and "-". Map keys must be strings, and are sorted.
+// Node returns the YAML tree of v. It honours yaml.Marshaler, encoding.TextMarshaler and the struct tag
+// options "omitempty", "inline" and "-". Map keys must be strings, and are sorted.
 func Node(v any) (*yaml.Node, error) {
 	value := reflect.ValueOf(v)
 	if v == nil || value.Kind() == reflect.Pointer && value.IsNil() {
@@ -46,6 +47,9 @@ func Node(v any) (*yaml.Node, error) {
 			return nil, err
 		}
 		return Node(replacement)
+	case encoding.TextMarshaler: // Secrets mask themselves through this interface.
+		text, err := v.MarshalText()
+		return stringNode(string(text)), err
 	case time.Duration:
 		return stringNode(v.String()), nil
 	}
