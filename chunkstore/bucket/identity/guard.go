@@ -34,8 +34,8 @@ type Config struct {
 	Known string
 	// Remember stores an identity durably; "" removes it. nil: this process stores none, and follows its cluster.
 	Remember func(id string) error
-	// Used says that the data directory has been used before. When no identity is stored there, this process gives none to a
-	// bucket that it finds empty, for a volume that is not mounted looks the same.
+	// Used means that the data directory may have been used with a bucket whose identity was not recorded. The
+	// process then writes no identity to an empty bucket, because a volume that is not mounted looks the same.
 	Used bool
 	// Create says that this process gives a bucket that has none an identity. The others take it for a bucket of a release
 	// before this one.

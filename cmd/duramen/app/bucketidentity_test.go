@@ -1,6 +1,7 @@
 package app
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"os"
@@ -109,7 +110,9 @@ func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
 	require.Contains(t, reader.do(http.MethodGet, "/healthz", nil).body, "it has no identity, and that of the bucket of ingester")
 	require.Equal(t, http.StatusOK, reader.do(http.MethodGet, "/ready", nil).status)
 	require.Equal(t, "7", all.query("team-a", "m", old))
-	require.NoFileExists(t, filepath.Join(c.dir, "reader-0", bucketFileName))
+	stored, _, err := reader.dataDir.bucketID(reader.logger("bucket"))
+	require.NoError(t, err)
+	require.Empty(t, stored)
 }
 
 // TestTheClusterBucketIsOfWhoWasFirst, of the living.
@@ -129,4 +132,20 @@ func TestTheClusterBucketIsOfWhoWasFirst(t *testing.T) {
 		id, _ := firstIngesterBucket(view, self)
 		require.Equal(t, want, id, self)
 	}
+}
+
+// TestClusterFormsAfterFirstStartWithoutBucket restarts a new cluster with corrected bucket settings.
+func TestClusterFormsAfterFirstStartWithoutBucket(t *testing.T) {
+	c := newCluster(t)
+	a, err := New(c.config("node-a-0", "a", roleAll, "-ring.replication-factor=1", "-bucket.backend=s3",
+		"-bucket.filesystem.directory=", "-bucket.s3.endpoint="+freePort(t), "-bucket.s3.bucket-name=metrics",
+		"-bucket.s3.region=test"), &logBuffer{})
+	require.NoError(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_ = a.Run(ctx) // The data directory exists now, and the process has never reached a bucket.
+
+	n := c.start("node-a-0", "a", roleAll, "-ring.replication-factor=1")
+	require.Equal(t, ring.Active, n.ring.Self().State)
+	require.FileExists(t, filepath.Join(c.dir, "bucket", identity.Key))
 }

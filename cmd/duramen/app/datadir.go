@@ -34,7 +34,6 @@ type dataDir struct {
 	path     string
 	lock     *os.File
 	instance instance
-	existed  bool // it was there before this start
 }
 
 // instance identifies the data directory. It is created once with the directory, so that a replaced disk differs from one that
@@ -95,13 +94,16 @@ func (d *dataDir) close() error { return d.lock.Close() }
 func (d *dataDir) openInstance(log *slog.Logger) error {
 	name, i := filepath.Join(d.path, instanceName), &d.instance
 	err := fsutil.ReadJSON(name, i)
-	d.existed = !errors.Is(err, os.ErrNotExist)
 	switch {
 	case err == nil && i.StorageID != "":
 		return nil
-	case d.existed && err != nil && !errors.Is(err, fsutil.ErrDamaged):
+	case errors.Is(err, os.ErrNotExist):
+		if err := d.initBucketFile(); err != nil {
+			return err
+		}
+	case err != nil && !errors.Is(err, fsutil.ErrDamaged):
 		return fmt.Errorf("who this node is: %w", err)
-	case d.existed:
+	default:
 		*i = instance{}
 		_ = fsutil.ReadJSON(filepath.Join(d.path, "ring", "member.json"), i) // may be damaged as well, or not there
 		log.Warn("file with this node's identity was damaged, rewriting it", "file", name, "err", err, "storage", i.StorageID)
@@ -185,17 +187,27 @@ type bucketFile struct {
 	ID string `json:"id"`
 }
 
-// bucketID returns the identity of the bucket that this directory was used with, "" when none is known. Where the file is
-// damaged the bucket itself says who it is, as long as it is not empty.
-func (d *dataDir) bucketID(log *slog.Logger) (string, error) {
+// initBucketFile records that a new data directory has not been used with any bucket. If the first
+// start cannot reach its bucket, the record lets the next start initialize an empty one.
+func (d *dataDir) initBucketFile() error {
+	if _, err := os.Stat(filepath.Join(d.path, bucketFileName)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return d.write(bucketFileName, bucketFile{})
+}
+
+// bucketID returns the identity of the bucket that this directory was used with, or "" if there is
+// none. lost reports that the record is missing or corrupt, so the directory may have been used with
+// a bucket of unknown identity.
+func (d *dataDir) bucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)
 	if errors.Is(err, fsutil.ErrDamaged) {
 		log.Warn("record of the bucket's identity damaged, reading it from the bucket", "err", err)
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", fmt.Errorf("what bucket this node uses: %w", err)
+		return "", false, fmt.Errorf("what bucket this node uses: %w", err)
 	}
-	return b.ID, nil
+	return b.ID, err != nil, nil
 }
 
 // bucketIdentity configures the check of the bucket ID. A process that keeps samples on its disk, or is alone, remembers the ID
@@ -212,11 +224,10 @@ func (a *App) bucketIdentity() (identity.Config, error) {
 		return cfg, nil
 	}
 	var err error
-	if cfg.Known, err = a.dataDir.bucketID(a.logger("bucket")); err != nil {
+	if cfg.Known, cfg.Used, err = a.dataDir.bucketID(a.logger("bucket")); err != nil {
 		return cfg, err
 	}
 	cfg.Remember = func(id string) error { return a.dataDir.write(bucketFileName, bucketFile{id}) }
-	cfg.Used = a.dataDir.existed
 	return cfg, nil
 }
 

@@ -23,13 +23,3 @@ func TestAnInstanceWhoseFileIsEmpty(t *testing.T) {
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, "ring")))
 	}
 }
-
-func TestADataDirectoryKnowsWhetherItWasUsed(t *testing.T) {
-	dir := t.TempDir()
-	for _, used := range []bool{false, true} {
-		d, err := openDataDir(dir, slog.New(slog.DiscardHandler))
-		require.NoError(t, err)
-		require.Equal(t, used, d.existed)
-		require.NoError(t, d.close())
-	}
-}
