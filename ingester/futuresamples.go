@@ -40,6 +40,7 @@ func (p *pusher) checkFuture(t int64) error {
 	now := ing.now()
 	if !ing.cfg.ClockCheck.Trusts(now) {
 		p.futureLimit = math.MaxInt64
+		p.instance.acceptedFarFuture = true
 		return nil
 	}
 	return unavailable(fmt.Errorf("a sample of %s is far ahead of this ingester's clock, which says %s: is the distributor's right?",
@@ -57,11 +58,14 @@ func (l *tsdbInstance) blockedByFutureSamples(t int64, refusal error) bool {
 	return isFarFuture(max(l.maxTime.Load(), l.minValidTime), now) && t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 
-// emptyHead has the tenant go on with an empty head, for the newest time of a head never falls. What is held goes into blocks
-// before. It waits for a trusted clock. From then on checkFuture lets nothing far ahead in, so that each jump of the clock
-// leads here once.
+// emptyHead compacts the head into blocks and reopens the tenant with an empty head, because the
+// maximum time of a head never decreases. The caller holds appendMu.
+//
+// It deletes no sample, so it does not need a trusted clock. After a correction, a single node may
+// distrust its clock for hours. There is one exception: if samples far ahead of an untrusted clock
+// are still arriving, the clock may be behind, and the next such sample would block the head again.
 func (t *tenantDB) emptyHead(l *tsdbInstance) {
-	if !t.ing.cfg.ClockCheck.Trusts(t.ing.now()) {
+	if l.acceptedFarFuture && !t.ing.cfg.ClockCheck.Trusts(t.ing.now()) {
 		return
 	}
 	t.mu.Lock()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math"
 	"path/filepath"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -160,4 +162,27 @@ func TestClockInDoubt(t *testing.T) {
 	f.push(new(batch).floats(x, 2, now))
 	require.Equal(t, append(floatsOf(2, now), floatsOf(1, now+day)...), f.read()[x.String()])
 	require.Less(t, f.LeaveFloor(), now+day)
+}
+
+// TestWritesResumeAfterClockCorrection uses the real clock check, which trusts a clock that is less
+// than a day ahead at the first start, and distrusts it for hours after the correction.
+func TestWritesResumeAfterClockCorrection(t *testing.T) {
+	for _, skew := range []time.Duration{4 * time.Hour, 23 * time.Hour} {
+		t.Run(skew.String(), func(t *testing.T) {
+			f := idleFixture(t)
+			x, now := named("x"), ms(testStart)
+			f.start()
+			f.aheadFor(skew, func() { f.push(new(batch).floats(x, 1, now+skew.Milliseconds())) })
+			f.stop()
+
+			ahead := wallclock.Reading{Wall: testStart.Add(skew)}
+			history := wallclock.History{Trusted: ahead, Latest: ahead}
+			f.doubt = wallclock.New(history, testStart, time.Time{}, slog.New(slog.DiscardHandler), nil).Check
+			require.Error(t, f.doubt(testStart))
+			f.start()
+
+			f.push(new(batch).floats(x, 2, now))
+			require.Equal(t, append(floatsOf(2, now), floatsOf(1, now+skew.Milliseconds())...), f.read()[x.String()])
+		})
+	}
 }

@@ -104,6 +104,8 @@ type tsdbInstance struct {
 	hasExemplarRing bool  // the exemplar ring is allocated
 	minValidTime    int64 // below this everything is out of order; the head's own value can fall
 	lowestSinceCut  int64 // the smallest timestamp stored in order since a cut last held appendMu
+	// acceptedFarFuture is set once a sample far ahead of the clock was accepted because the clock is untrusted.
+	acceptedFarFuture bool
 }
 
 // acquire returns the tenant's present instance and takes a handle on it; release gives it back. It opens the TSDB when it

@@ -149,6 +149,29 @@ type History struct {
 	Latest  Reading `json:"latest"`  // the newest reading
 	// Steady is for how long processes have run since the clock has jumped, in nanoseconds.
 	Steady time.Duration `json:"steady"`
+	// Jump is the size of the last forward jump that was trusted, in nanoseconds, and JumpedAt is the
+	// time after it. The jump may have been downtime, or an error of less than a day.
+	Jump     time.Duration `json:"jump,omitempty"`
+	JumpedAt time.Time     `json:"jumped_at,omitzero"`
+}
+
+// undoesJump reports whether a clock that has moved by off has undone a forward jump of the last day.
+// Such a clock agrees with its earlier history again, so it was corrected.
+func (h History) undoesJump(off time.Duration) bool {
+	return h.Jump > 0 && (off+h.Jump).Abs() <= maxSkew && h.Trusted.Wall.Sub(h.JumpedAt) <= day
+}
+
+// trust returns the history with now as its newest trusted reading.
+func (h History) trust(now Reading) History {
+	switch off := now.ahead(h.Trusted); {
+	case h.Trusted.Wall.IsZero():
+	case off > maxSkew:
+		h.Jump, h.JumpedAt = off, now.Wall
+	case off < -maxSkew:
+		h.Jump, h.JumpedAt = 0, time.Time{}
+	}
+	h.Trusted = now
+	return h
 }
 
 // Observation is another clock: a reading of it, with the time of this process at which it came.
@@ -201,8 +224,7 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 	case reason == "",
 		agree > 0 && agree >= against && h.Steady >= maxSkew,
 		contradict == 0 && h.Steady >= max(maxSkew, min(suspected.Abs(), day)):
-		h.Trusted = now
-		return h, ""
+		return h.trust(now), ""
 	}
 	if len(said) == 0 {
 		said = []string{"no other clock is known"}
@@ -218,7 +240,7 @@ func suspicion(h History, now Reading, built time.Time) (reason string, off time
 	if h.Trusted.Wall.IsZero() {
 		return "", 0
 	}
-	if off = now.ahead(h.Trusted); off > day || off < -maxSkew {
+	if off = now.ahead(h.Trusted); off > day || off < -maxSkew && !h.undoesJump(off) {
 		return "by its history it is " + apart(off), off
 	}
 	return "", 0

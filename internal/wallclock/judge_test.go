@@ -78,8 +78,23 @@ func TestSituations(t *testing.T) {
 		}},
 		{"an hour ahead until NTP corrects it", false, []moment{
 			{off: time.Hour, trust: true},
+			{up: time.Minute, trust: true},
+			{up: 2 * time.Minute, off: -time.Hour},
+		}},
+		{"jumps 20 hours ahead and is corrected", false, []moment{
+			{trust: true},
+			{up: time.Hour, off: 20 * time.Hour, trust: true},
+			{up: 3 * time.Hour, trust: true},
+		}},
+		{"the first start is an hour ahead, so no history confirms the correction", true, []moment{
+			{off: time.Hour, trust: true},
 			{up: time.Minute},
 			{up: 2 * time.Hour, trust: true},
+		}},
+		{"falls behind by the length of a downtime of long ago", false, []moment{
+			{away: time.Hour, trust: true},
+			{up: 2 * day, trust: true},
+			{up: 2*day + time.Minute, off: -time.Hour},
 		}},
 		{"a laptop that was off for a night", false, []moment{{away: 16 * time.Hour, trust: true}}},
 		{"a laptop that was off for a month, its bucket a folder", false, []moment{
