@@ -148,6 +148,11 @@ func (l *tsdbInstance) append(ctx context.Context, b *ingesterpb.Batch, r *inges
 	if err := l.applyLimits(len(b.Exemplars) > 0); err != nil {
 		return errkind.Wrap(errkind.Unavailable, err)
 	}
+	if !l.logsRecorded {
+		if err := l.recordLogs(); err != nil {
+			return l.fail(fmt.Errorf("update inventory: %w", err))
+		}
+	}
 	p := &l.push
 	p.begin(b, r)
 	defer p.end()

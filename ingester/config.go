@@ -40,6 +40,14 @@ const (
 type Config struct {
 	// Dir is where the tenants' folders lie. The app derives it from the data directory.
 	Dir string `yaml:"-"`
+	// InventoryDir holds the records with which lost data in Dir is detected. It must be outside of Dir.
+	InventoryDir string `yaml:"-"`
+	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples have
+	// timestamps below before, in milliseconds since the Unix epoch. It is nil outside of a cluster.
+	ReportLoss func(before int64) error `yaml:"-"`
+	// Replicated means that other ingesters hold copies of all acknowledged samples. Otherwise a loss
+	// is also recorded in the manifest, so that queries carry a warning.
+	Replicated bool `yaml:"-"`
 	// Writer names this ingester in the meta.json of its blocks. The app sets it.
 	Writer string `yaml:"-"`
 	// Tracing begins the traces of cuts and uploads; nil means none. The app sets it.

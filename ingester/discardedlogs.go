@@ -15,6 +15,19 @@ import (
 // discardedDir is where logs lie until they are deleted.
 func discardedDir(dir string) string { return filepath.Join(dir, "discarded") }
 
+// discardLogs removes the logs from the tenant's inventory record, and then discards them.
+func (t *tenantDB) discardLogs() error {
+	r, err := t.inventory.read()
+	if err == nil && len(r.Logs) > 0 { // closeClean has usually removed them.
+		r.Logs = nil
+		err = fsutil.WriteJSON(t.inventory.path, r)
+	}
+	if err != nil {
+		return fmt.Errorf("discard logs: %w", err)
+	}
+	return discardLogs(t.dir)
+}
+
 // discardLogs moves the write logs and head chunks of a closed tenant away that has everything in blocks. Left in place they
 // would be replayed once the blocks are deleted, for Prometheus knows from them alone what the logs repeat, and be cut and
 // shipped again. A crash leaves each of them whole or gone.

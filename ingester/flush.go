@@ -44,6 +44,7 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 		return res, err
 	}
 	defer l.release()
+	defer l.recordFlush()
 	upTo := l.flushEnd(i.now())
 	cut, err := l.compactHead(ctx, upTo)
 	res.Blocks = append(res.Blocks, cut...) // none is [] in JSON
@@ -129,15 +130,10 @@ func (i *Ingester) ship(ctx context.Context, l *tsdbInstance) error {
 	case <-ctx.Done():
 		return fmt.Errorf("wait for an earlier ship: %w", ctx.Err())
 	}
-	head := l.db.Head()
 	if len(l.blocks.unshipped(l.db.Blocks())) > 0 {
 		defer l.tenant.ing.gc.begin()()
 	}
-	return errors.Join(
-		i.shipper.ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()),
-		recordLoss(ctx, i.catalog, l.tenant.id, l.report.LostWAL, i.limits.OutOfOrderWindow(l.tenant.id),
-			head.MinTime(), head.MaxTime()),
-	)
+	return errors.Join(i.shipper.ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()), i.recordLossOf(ctx, l))
 }
 
 // needsCompaction reports whether the head spans three hours: the oldest two are then cut. The hour between is for samples that

@@ -87,7 +87,7 @@ func (l *tsdbInstance) flushAndClose(ctx context.Context) error {
 	if err := markOutOfOrder(l.tenant.dir, l.tenant.ing.now().Add(-blockRange/2).UnixMilli()); err != nil {
 		return err
 	}
-	return discardLogs(l.tenant.dir)
+	return l.tenant.discardLogs()
 }
 
 // markOutOfOrder has Prometheus take samples in order from a time on, whatever blocks reach beyond: it begins at the end of

@@ -67,8 +67,8 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if cfg.Dir == "" {
-		return nil, errors.New("ingester: no folder for the tenants")
+	if cfg.Dir == "" || cfg.InventoryDir == "" {
+		return nil, errors.New("ingester: no directory for the tenants or the inventory")
 	}
 	i := &Ingester{
 		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
@@ -83,6 +83,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	i.refuse(errStarting)
 	i.tenants = newTenants(i)
 	i.wal = newWALSync(cfg.WALSync, cfg.Dir, i.syncFailed, log, reg)
+	i.wal.observe = i.tenants.observeTenants
 	i.shipper.tracing = cfg.Tracing
 	if reg != nil {
 		if err := reg.Register(newCollector(i)); err != nil {

@@ -125,6 +125,16 @@ func (l *localBlocks) write(next localState) error {
 	return fsutil.WriteJSON(l.path, next)
 }
 
+// raiseFloor durably raises the floor, for blocks that are missing from this disk.
+func (l *localBlocks) raiseFloor(floor int64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if floor <= l.state.Floor {
+		return nil
+	}
+	return l.write(localState{Floor: floor, DeletedVersion: l.state.DeletedVersion})
+}
+
 // err returns why the last attempt to delete blocks could not begin, nil when it could.
 func (l *localBlocks) err() error {
 	l.mu.Lock()

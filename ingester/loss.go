@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/wlog"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -22,6 +23,79 @@ const headSpan = 3 * time.Hour
 
 // lossRecorded is a file beside the report: the manifest knows of the loss.
 const lossRecorded = "recorded"
+
+// recordLossTimeout bounds how long the start waits for the bucket to record one tenant's loss.
+const recordLossTimeout = 5 * time.Second
+
+// reportLoss handles the losses that the open has found, before the tenant serves queries. In a
+// cluster, the ingester then counts as one that has lost its disk.
+func (l *tsdbInstance) reportLoss() error {
+	cfg := &l.tenant.ing.cfg
+	var before int64
+	for i := range l.report.LostWAL {
+		d := &l.report.LostWAL[i]
+		lost, err := d.lostRange(0, 1, 0)
+		if err != nil {
+			return err
+		}
+		before = max(before, lost.MaxTime)
+		if !cfg.Replicated && !exists(filepath.Join(d.Backup, lossRecorded)) {
+			l.lossUnrecorded.Store(true)
+		}
+	}
+
+	if before == 0 || cfg.ReportLoss == nil {
+		return nil
+	}
+	if err := cfg.ReportLoss(before); err != nil {
+		return fmt.Errorf("report lost samples to the ring: %w", err)
+	}
+	return nil
+}
+
+// recordLossAtStart records a tenant's loss in the manifest before the ingester serves queries. After
+// a failure, each attempt to ship retries it.
+func (i *Ingester) recordLossAtStart(ctx context.Context, l *tsdbInstance) {
+	if !l.lossUnrecorded.Load() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, recordLossTimeout)
+	defer cancel()
+	err := i.mayShip(ctx, l.tenant)
+	if err == nil {
+		err = i.recordLossOf(ctx, l)
+	}
+	if err != nil {
+		i.log.Error("lost samples not recorded in the manifest, retrying", "tenant", l.tenant.id, "err", err)
+	}
+}
+
+// recordLossOf records the tenant's losses in the manifest, unless other replicas have the samples.
+func (i *Ingester) recordLossOf(ctx context.Context, l *tsdbInstance) error {
+	if !l.lossUnrecorded.Load() {
+		return nil
+	}
+	id, head := l.tenant.id, l.db.Head()
+	err := recordLoss(ctx, i.catalog, id, l.report.LostWAL, i.limits.OutOfOrderWindow(id), head.MinTime(), head.MaxTime())
+	l.lossUnrecorded.Store(err != nil)
+	return err
+}
+
+// checkUnrecordedLoss rejects a query over lost samples until the manifest can supply the warning.
+func (l *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
+	if !l.lossUnrecorded.Load() {
+		return nil
+	}
+	head, window := l.db.Head(), l.tenant.ing.limits.OutOfOrderWindow(l.tenant.id)
+	for i := range l.report.LostWAL {
+		lost, err := l.report.LostWAL[i].lostRange(window, head.MinTime(), head.MaxTime())
+		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
+			return errkind.New(errkind.Unavailable, "samples of tenant %s were lost, and the loss is not recorded in the "+
+				"bucket yet: %s", l.tenant.id, lost.Reason)
+		}
+	}
+	return nil
+}
 
 // recordLoss has the manifest say which times the damaged stretches of a tenant's logs can have held, once for each folder
 // that was set aside. mint and maxt, both inclusive, are what the head holds now; above one another when that is nothing.
@@ -57,6 +131,9 @@ func recordLoss(
 // while the segment was written, and those around what else the log held. When it was written, the
 // times of the files that were set aside tell.
 func (d *logDamage) lostRange(window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
+	if d.MaxTime != 0 {
+		return manifest.LostRange{MinTime: d.MinTime, MaxTime: d.MaxTime, Reason: d.Reason}, nil
+	}
 	begin, end, err := d.written()
 	if err != nil {
 		return manifest.LostRange{}, fmt.Errorf("damage of %s segment %d: %w", d.Log, d.Segment, err)
@@ -71,22 +148,6 @@ func (d *logDamage) lostRange(window time.Duration, mint, maxt int64) (manifest.
 		l.MinTime, l.MaxTime = min(l.MinTime, mint-window.Milliseconds()), max(l.MaxTime, maxt+1)
 	}
 	return l, nil
-}
-
-// LostBefore returns a time in milliseconds since the Unix epoch above that of every sample that damage of a write log can
-// have cost, 0 when there was none: this ingester is then like one that lost its disk. It is that of the damages that
-// opens found and an operator has not removed.
-func (i *Ingester) LostBefore() (before int64) {
-	for l := range i.tenants.open() {
-		for d := range l.report.LostWAL {
-			lost, err := l.report.LostWAL[d].lostRange(0, 1, 0)
-			if err != nil {
-				continue // the folder was removed meanwhile
-			}
-			before = max(before, lost.MaxTime)
-		}
-	}
-	return before
 }
 
 // written returns from when to when the segment was written. One that is not there, or the only one, was so at some time

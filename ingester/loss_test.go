@@ -106,9 +106,9 @@ func TestLostBefore(t *testing.T) {
 		require.NoError(t, os.Chtimes(path, written, written))
 	}
 	f.start()
-	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.LostBefore())
+	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load())
 	f.restart()
-	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.LostBefore(), "it does not grow with time")
+	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load(), "it does not grow with time")
 	f.stop()
 	asides, err := filepath.Glob(filepath.Join(dir, "*aside*"))
 	require.NoError(t, err)
@@ -117,5 +117,5 @@ func TestLostBefore(t *testing.T) {
 		require.NoError(t, os.RemoveAll(aside))
 	}
 	f.start()
-	require.Zero(t, f.LostBefore())
+	require.Zero(t, f.lostBefore.Load())
 }

@@ -74,6 +74,10 @@ type logDamage struct {
 	Bytes   int64 `json:"bytes"`
 	// Reason is what the reader said.
 	Reason string `json:"reason"`
+	// MinTime and MaxTime bound the lost samples if the inventory has detected the loss, and are 0
+	// otherwise. They are in milliseconds since the Unix epoch, and MaxTime is exclusive.
+	MinTime int64 `json:"min_time,omitempty"`
+	MaxTime int64 `json:"max_time,omitempty"`
 	// Backup is the folder that keeps the log as it was found; empty for a torn tail.
 	Backup string `json:"aside,omitempty"`
 }

@@ -1,6 +1,7 @@
 package ingester
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -88,7 +89,7 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	if l, err = i.find(ctx, tenantID); err != nil || l == nil {
 		return nil, 0, held, err
 	}
-	if err := l.checkQuarantine(mint, maxt); err != nil {
+	if err := cmp.Or(l.checkQuarantine(mint, maxt), l.checkUnrecordedLoss(mint, maxt)); err != nil {
 		l.release()
 		return nil, 0, held, err
 	}

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -140,8 +141,11 @@ type fixture struct {
 	// starts says whether start timestamps are stored, from the next start on.
 	starts bool
 	doubt  wallclock.Check // from the next start on
-	log    slog.Handler
-	stop   func()
+	// replicated is Config.Replicated from the next start on. lostBefore is the last loss that was reported.
+	replicated bool
+	lostBefore atomic.Int64
+	log        slog.Handler
+	stop       func()
 }
 
 // testStart is a full block range, so that tests can tell where borders lie.
@@ -172,7 +176,7 @@ func idleFixture(t testing.TB) *fixture {
 
 func testConfig(dir string) Config {
 	return Config{
-		Dir: dir, Writer: "test", WALSync: SyncInterval, WALCompression: "none", MinFreeBytes: 1,
+		Dir: dir, InventoryDir: dir + "-inventory", Writer: "test", WALSync: SyncInterval, WALCompression: "none", MinFreeBytes: 1,
 		IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
 	}
 }
@@ -181,6 +185,12 @@ func (f *fixture) start() {
 	f.t.Helper()
 	cfg := testConfig(f.dir)
 	cfg.StartTimestamps, cfg.ClockCheck = f.starts, f.doubt
+	f.lostBefore.Store(0)
+	cfg.Replicated = f.replicated
+	cfg.ReportLoss = func(before int64) error {
+		f.lostBefore.Store(before)
+		return nil
+	}
 	i, err := New(cfg, f.bkt, f.catalog, f.limits, f.clock.now,
 		slog.New(f.log), prometheus.NewRegistry())
 	require.NoError(f.t, err)

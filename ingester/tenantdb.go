@@ -52,6 +52,7 @@ type tenantDB struct {
 	// from a failed write until the next open.
 	shippedUpTo atomic.Int64
 	blocks      *localBlocks // what is known of its blocks; only opens, of which there is one at a time, set it
+	inventory   inventoryFile
 	// unsynced is set when a sync of the logs failed, until an open wrote their newest segments anew.
 	unsynced atomic.Bool
 
@@ -73,6 +74,9 @@ type tsdbInstance struct {
 	queriers  *queriers
 	blocks    *localBlocks
 	report    openReport
+	// blocksAtOpen are the blocks in the inventory record that the open has found. It knows which of them
+	// were shipped before the manifest has been read.
+	blocksAtOpen []inventoryBlock
 
 	// ending is cancelled by end when the TSDB has to close, so that uploads release their handles and writes can go on.
 	ending context.Context //nolint:containedctx // it is the instance's own
@@ -84,6 +88,8 @@ type tsdbInstance struct {
 	storedCounts
 	// maxTime is the largest timestamp stored in order. The head's own maximum moves by truncation, too.
 	maxTime atomic.Int64
+	// lossUnrecorded is set while a loss is known neither to the manifest nor to other replicas.
+	lossUnrecorded atomic.Bool
 	// oooPending is set when something was stored out of order since the last out-of-order cut.
 	oooPending        atomic.Bool
 	compactionWanted  atomic.Bool
@@ -104,6 +110,8 @@ type tsdbInstance struct {
 	hasExemplarRing bool  // the exemplar ring is allocated
 	minValidTime    int64 // below this everything is out of order; the head's own value can fall
 	lowestSinceCut  int64 // the smallest timestamp stored in order since a cut last held appendMu
+	// logsRecorded is set while the inventory record demands the logs.
+	logsRecorded bool
 	// acceptedFarFuture is set once a sample far ahead of the clock was accepted because the clock is untrusted.
 	acceptedFarFuture bool
 }
@@ -236,6 +244,10 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		blocks.clock = ing.cfg.ClockCheck
 		t.blocks = blocks
 	}
+	recordedBlocks, err := t.checkInventory()
+	if err != nil {
+		return nil, fmt.Errorf("check inventory of tenant %s: %w", t.id, err)
+	}
 	gate, unsynced := &seriesGate{tenant: t.id, limits: limits}, t.unsynced.Swap(false)
 	if unsynced {
 		ing.wal.forget(t.dir) // before the open, for a sync that fails meanwhile counts
@@ -263,7 +275,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	t.blocks.setQuarantined(opened.Report.Quarantined)
 	l := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
-		queriers: queriers,
+		queriers: queriers, blocksAtOpen: recordedBlocks,
 		counters: counters, limitsEpoch: epoch, hasExemplarRing: opened.Exemplars && exemplars > 0,
 		minValidTime: math.MinInt64, lowestSinceCut: math.MaxInt64,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
@@ -278,6 +290,11 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 	}
 	l.push.instance = l
+	if err := errors.Join(l.reportLoss(), l.recordOpen()); err != nil {
+		t.inventory.unfollow()
+		l.end()
+		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
+	}
 	ing.metrics.openTenants.Inc()
 	if l.report.damaged() {
 		ing.metrics.damagedTenants.Inc()
@@ -355,7 +372,7 @@ func (t *tenantDB) closeIdle(l *tsdbInstance, idle func() bool) error {
 	t.metadata.forget()
 	err := l.closeClean()
 	if err == nil {
-		err = discardLogs(t.dir)
+		err = t.discardLogs()
 	}
 	if err == nil {
 		err = os.RemoveAll(discardedDir(t.dir))
@@ -383,6 +400,7 @@ func (t *tenantDB) stop() error {
 }
 
 func (l *tsdbInstance) close() error {
+	l.tenant.inventory.unfollow()
 	l.end()
 	l.tenant.ing.metrics.openTenants.Dec()
 	if l.report.damaged() {
@@ -393,10 +411,15 @@ func (l *tsdbInstance) close() error {
 
 // closeClean closes the TSDB and records that nothing is to be repaired, if so.
 func (l *tsdbInstance) closeClean() error {
+	record, recordErr := l.finalRecord()
 	err := l.close()
 	if err == nil && l.broken == nil && !l.tenant.unsynced.Load() {
 		err = markClean(l.tenant.dir)
+		if recordErr == nil {
+			recordErr = fsutil.WriteJSON(l.tenant.inventory.path, record)
+		}
 	}
+	l.tenant.logRefreshFailure(recordErr)
 	if err != nil {
 		return fmt.Errorf("close tenant %s: %w", l.tenant.id, err)
 	}

@@ -231,7 +231,7 @@ func (s *tenants) remove(t *tenantDB) error {
 		s.ing.log.Warn("deleted tenant closed with errors", "tenant", t.id, "err", err)
 	}
 	to := filepath.Join(s.ing.cfg.Dir, deletedPrefix+t.id)
-	err := os.RemoveAll(to)
+	err := errors.Join(fsutil.Remove(t.inventory.path), os.RemoveAll(to)) // A deletion is no loss.
 	if err == nil {
 		err = os.Rename(t.dir, to)
 	}

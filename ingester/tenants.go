@@ -32,6 +32,10 @@ type tenants struct {
 
 	firstUse int64 // when the folder was first used, ms; set by start
 
+	// toObserve and refreshFailing belong to observeTenants.
+	toObserve      []*tenantDB
+	refreshFailing bool
+
 	mu      sync.Mutex
 	byID    map[string]*tenantDB
 	stopped bool
@@ -70,6 +74,7 @@ func (s *tenants) getOrCreate(id string) (*tenantDB, error) {
 
 func (s *tenants) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.cfg.Dir, id), ing: s.ing}
+	t.inventory.path = filepath.Join(s.ing.cfg.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
 	s.byID[id] = t
 	return t
@@ -116,7 +121,11 @@ func (s *tenants) start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("delete folders of deleted tenants: %w", err)
 	}
-	ids := tenantFolders(entries)
+	recorded, err := inventoryTenants(s.ing.cfg.InventoryDir)
+	if err != nil {
+		return err
+	}
+	ids := slices.Compact(slices.Sorted(slices.Values(append(tenantFolders(entries), recorded...))))
 	if s.firstUse, err = s.readFirstUse(); err != nil {
 		return err
 	}
@@ -126,7 +135,7 @@ func (s *tenants) start(ctx context.Context) error {
 		s.mu.Lock()
 		t := s.addLocked(id)
 		s.mu.Unlock()
-		if isIdle(t.dir) {
+		if isIdle(t.dir) && t.matchesInventory() {
 			t.retentionAt.Store(s.ing.now().Add(firstRetentionCheck).UnixMilli())
 			continue
 		}
@@ -134,6 +143,7 @@ func (s *tenants) start(ctx context.Context) error {
 		g.Go(func() error {
 			l, err := t.acquire(ctx)
 			if err == nil {
+				s.ing.recordLossAtStart(ctx, l)
 				l.release()
 			}
 			return ctx.Err()

@@ -46,6 +46,10 @@ type walSync struct {
 	seconds  prometheus.Histogram
 	failures prometheus.Counter
 
+	// observe, if set, is called before each periodic sync. It returns further tenant directories to
+	// sync, and a function to call once they are durable.
+	observe func() (tenantDirs []string, synced func())
+
 	// running is held through a sync, and guards volume. It is a channel because waiting for it ends with the context.
 	running chan struct{}
 	volume  *os.File // root, from open until close
@@ -142,10 +146,10 @@ func (w *walSync) close() error {
 	return w.volume.Close()
 }
 
-// run syncs once a second until ctx ends, in mode commit not before, and once more then.
+// run syncs once a second until ctx ends, and once more then. In mode commit these syncs serve only observe.
 func (w *walSync) run(ctx context.Context) error {
 	ticks := w.ticks
-	if w.mode == SyncInterval && ticks == nil {
+	if ticks == nil {
 		ticker := time.NewTicker(syncPeriod)
 		defer ticker.Stop()
 		ticks = ticker.C
@@ -156,28 +160,48 @@ func (w *walSync) run(ctx context.Context) error {
 			ended = true
 		case <-ticks:
 		}
-		w.running <- struct{}{}
-		w.sync()
-		<-w.running
+		w.periodicSync()
 	}
 	return nil
 }
 
-// sync makes everything committed before it durable, or names the tenants that may have lost something. The caller holds running.
-func (w *walSync) sync() {
+func (w *walSync) periodicSync() {
+	var dirs []string
+	synced := func() {}
+	if w.observe != nil {
+		dirs, synced = w.observe()
+	}
+
+	w.running <- struct{}{}
+	w.mu.Lock()
+	for _, dir := range dirs {
+		w.next.tenants[dir] = struct{}{}
+	}
+	w.mu.Unlock()
+	ok := w.sync()
+	<-w.running
+
+	if ok {
+		synced()
+	}
+}
+
+// sync makes everything committed before it durable. If that fails, it reports the tenants that may
+// have lost samples to onError and returns false. The caller holds running.
+func (w *walSync) sync() (ok bool) {
 	w.mu.Lock()
 	round := w.next
 	w.next = newSyncRound()
 	w.mu.Unlock()
 	round.over = true
 	if len(round.tenants) == 0 {
-		return
+		return true
 	}
 	begin := time.Now()
 	err := w.syncfs(w.volume)
 	w.seconds.Observe(time.Since(begin).Seconds())
 	if err == nil {
-		return
+		return true
 	}
 	err = fmt.Errorf("sync volume of %s: %w", w.root, err)
 	w.mu.Lock()
@@ -190,6 +214,7 @@ func (w *walSync) sync() {
 	w.failures.Inc()
 	w.log.Error("WALs not synced", "tenants", len(tenants), "err", err)
 	w.onError(tenants, err)
+	return false
 }
 
 // syncfs makes the whole volume of f durable, names included. It waits for data of others on the volume, too.

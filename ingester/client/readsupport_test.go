@@ -71,7 +71,8 @@ var testStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 	t.Helper()
 	i, err := ingester.New(ingester.Config{
-		Dir: filepath.Join(t.TempDir(), "ingester"), Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
+		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
+		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
 		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
 		StartTimestamps: startTimestamps,
 	}, bucket.NewInMemory(), &listing{m: map[string]*manifest.Manifest{}}, noLimits{},

@@ -40,14 +40,12 @@ type Ingester interface {
 	Unshipped() (tenants []string, pushes int)
 	FlushAll(ctx context.Context) error
 	LeaveFloor() int64
-	LostBefore() int64
 }
 
 // Member is this process in the ring, as gossip.Node has it.
 type Member interface {
 	Self() ring.Member
 	Update(fn func(m *ring.Member))
-	ReportLoss(before int64) error
 }
 
 // Membership keeps the entry of an ingester true. Its life begins when the member has become ACTIVE and ends before
@@ -62,11 +60,10 @@ type Membership struct {
 
 	wake chan struct{} // wakes the tick; one waiting poke is enough
 
-	mtx           sync.Mutex
-	prepared      int64     // since when, in ms; 0: not
-	lastErr       error     // of the last flushAll
-	announcedAt   time.Time // when ShippedUpTo was last announced
-	announcedLost int64     // the highest LostBefore that was announced
+	mtx         sync.Mutex
+	prepared    int64     // since when, in ms; 0: not
+	lastErr     error     // of the last flushAll
+	announcedAt time.Time // when ShippedUpTo was last announced
 }
 
 // New prepares the membership of an ingester. Nothing is read or said before LoadPrepared and Service. dir is for a file that
@@ -98,21 +95,6 @@ func (m *Membership) starting(context.Context) error {
 		}
 	})
 	m.announcedAt = m.now()
-	return m.announceLost()
-}
-
-// announceLost announces once what damage of write logs has cost. The caller holds the mutex.
-func (m *Membership) announceLost() error {
-	lost := m.ingester.LostBefore()
-	if lost <= m.announcedLost {
-		return nil
-	}
-	if err := m.member.ReportLoss(lost); err != nil {
-		return fmt.Errorf("announce lost samples: %w", err)
-	}
-	m.announcedLost = lost
-	m.log.Warn("a damaged WAL may have lost samples; queries of that time rely on the other zones until these have "+
-		"shipped them", "before", time.UnixMilli(lost).UTC())
 	return nil
 }
 
@@ -141,9 +123,6 @@ func (m *Membership) tick(ctx context.Context) {
 	shipped := m.ingester.ShippedUpTo()
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
-	if err := m.announceLost(); err != nil {
-		m.log.Error("lost range not announced, retrying", "err", err)
-	}
 	if now := m.now(); m.prepared != 0 || now.Sub(m.announcedAt) >= announceInterval {
 		m.announcedAt = now
 		if m.member.Self().ShippedUpTo != shipped {

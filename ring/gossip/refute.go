@@ -289,11 +289,12 @@ func (n *Node) clearLoss() {
 // ReportLoss announces that samples below a time, in milliseconds, were accepted here and may be gone from this disk, as
 // after damage of a write log. It is kept over restarts, and taken back when the other zones have brought those samples
 // to the bucket. An earlier time than the one that is announced changes nothing, unless that
-// was about a moment only.
+// was about a moment only. A loss at or below the floor is ignored, because it was settled before.
 func (n *Node) ReportLoss(before int64) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
-	if n.member.ID == "" || n.stopped || before <= n.member.LostBefore && !n.member.LostTailOnly {
+	known := before <= n.member.Floor || before <= n.member.LostBefore && !n.member.LostTailOnly
+	if n.member.ID == "" || n.stopped || known {
 		return nil
 	}
 	if err := n.saveIdentity(func(id *identity) { id.addLoss(before, false) }); err != nil {

@@ -56,7 +56,8 @@ func replicaIngester(t testing.TB) *ingester.Ingester {
 	objects, log := bucket.NewInMemory(), slog.New(slog.DiscardHandler)
 	clock := func() time.Time { return replicaStart }
 	i, err := ingester.New(ingester.Config{
-		Dir: filepath.Join(t.TempDir(), "ingester"), Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
+		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
+		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
 		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
 	}, objects, manifest.NewOwner(objects, clock, log, nil), fewLimits{}, clock, log, prometheus.NewRegistry())
 	require.NoError(t, err)

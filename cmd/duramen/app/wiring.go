@@ -185,12 +185,13 @@ func buildLimits(a *App) (_ *service.Service, err error) {
 
 func buildIngester(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Ingester
-	cfg.Dir = a.dataDir.ingester()
+	cfg.Dir, cfg.InventoryDir = a.dataDir.ingester(), filepath.Join(a.dataDir.path, "inventory")
 	cfg.Writer = "ingester/" + a.dataDir.instance.StorageID
 	cfg.Tracing, cfg.ClockCheck = a.tracing, a.clock.Check
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
 		limits = ingesterLimits{a.limits, a.ring, a.instanceID}
+		cfg.ReportLoss, cfg.Replicated = a.ring.ReportLoss, a.ring.Ring().Quorum() > 1
 	}
 	a.ingester, err = ingester.New(cfg, a.guardedBucket, a.manifests, limits, time.Now, a.logger("ingester"), a.reg)
 	if err != nil {

@@ -22,7 +22,9 @@ func TestMoveTheBucket(t *testing.T) {
 	s.write(5)
 	s.stop()
 	s.step()
-	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester"))) // the bucket alone answers
+	for _, name := range []string{"ingester", "inventory"} { // The bucket alone must hold the samples.
+		require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", name)))
+	}
 	s.node(s.config())
 	s.requireAll(20)
 	s.write(1)

@@ -92,7 +92,8 @@ func newIngester(t *testing.T) *ingester.Ingester {
 		return now.Add(-24 * time.Hour)
 	}
 	i, err := ingester.New(ingester.Config{
-		Dir: filepath.Join(t.TempDir(), "ingester"), Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
+		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
+		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
 		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
 	}, bucket.NewInMemory(), &listing{m: &manifest.Manifest{Tenant: tenantID}}, noLimits{},
 		clock, quiet, prometheus.NewRegistry())

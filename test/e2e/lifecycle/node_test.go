@@ -111,6 +111,7 @@ func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) 
 	limits := tenant.StaticLimits(tenant.DefaultValues())
 	var icfg ingester.Config
 	setDefaults(&icfg)
+	icfg.InventoryDir = dir + "-inventory"
 	icfg.Dir, icfg.Writer, icfg.MinFreeBytes = dir, "lifecycle", 1
 	icfg.ShipInterval = time.Hour // ships when the test says so, and when a cut pokes
 	var err error

@@ -63,7 +63,7 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 
 	var icfg ingester.Config
 	setDefaults(t, &icfg)
-	icfg.Dir, icfg.StartTimestamps = t.TempDir(), startTimestamps
+	icfg.Dir, icfg.InventoryDir, icfg.StartTimestamps = t.TempDir(), t.TempDir(), startTimestamps
 	var err error
 	s.ingester, err = ingester.New(icfg, bkt, owner, limits, time.Now, log, nil)
 	require.NoError(t, err)

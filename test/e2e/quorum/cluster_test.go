@@ -72,7 +72,7 @@ func (n *node) start() {
 	bkt := bucket.NewInMemory()
 	var cfg ingester.Config
 	defaults(n.t, &cfg)
-	cfg.Dir, cfg.MinFreeBytes = n.dir, 1
+	cfg.Dir, cfg.InventoryDir, cfg.MinFreeBytes = n.dir, n.dir+"-inventory", 1
 	values := tenant.DefaultValues()
 	var err error
 	n.ingester, err = ingester.New(cfg, bkt, manifest.NewOwner(bkt, time.Now, log, nil), tenant.StaticLimits(values), time.Now,

@@ -1,0 +1,313 @@
+package ingester
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/prometheus/tsdb/wlog"
+
+	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// The inventory records what each tenant's directory must contain. It is stored outside of the
+// ingester's directory, so it survives when an operator removes a WAL or a tenant, or restores the
+// directory from a backup. A directory that holds less than its record has lost samples: see
+// inventorycheck.go.
+//
+// A record may lag behind the directory, which only delays the detection. It must never be ahead:
+// data is synced before it is recorded, and the record is lowered before data is removed on purpose.
+
+const (
+	inventorySuffix = ".json"
+	// maxRefreshes is the number of tenants whose record is refreshed with each sync of the WAL. It
+	// bounds the cost on an ingester with thousands of tenants.
+	maxRefreshes = 32
+)
+
+// inventoryRecord is the content of a tenant's file in the inventory. Times are in milliseconds since
+// the Unix epoch.
+type inventoryRecord struct {
+	// Logs holds the ends of the WAL and the out-of-order WAL, by directory name. It is empty
+	// while all samples are in blocks.
+	Logs map[string]logPosition `json:"logs,omitempty"`
+	// OldestInMemory is the lowest timestamp that may be in no block.
+	OldestInMemory int64            `json:"oldest_in_memory"`
+	Blocks         []inventoryBlock `json:"blocks,omitempty"`
+	// Floor is localState.Floor.
+	Floor int64 `json:"floor"`
+	// RecordedAt is the time of the last change.
+	RecordedAt int64 `json:"recorded_at"`
+}
+
+// logPosition is the end of a log: the number of its last segment and the size of that segment.
+type logPosition struct {
+	Segment int   `json:"segment"`
+	Bytes   int64 `json:"bytes"`
+}
+
+// inventoryBlock is a local block. MaxTime is exclusive.
+type inventoryBlock struct {
+	ULID    ulid.ULID `json:"ulid"`
+	MinTime int64     `json:"min_time"`
+	MaxTime int64     `json:"max_time"`
+	Shipped bool      `json:"shipped"`
+}
+
+// sameContent reports whether two records differ at most in RecordedAt.
+func (r *inventoryRecord) sameContent(other *inventoryRecord) bool {
+	return maps.Equal(r.Logs, other.Logs) && slices.Equal(r.Blocks, other.Blocks) &&
+		r.OldestInMemory == other.OldestInMemory && r.Floor == other.Floor
+}
+
+func (p logPosition) before(other logPosition) bool {
+	return p.Segment < other.Segment || p.Segment == other.Segment && p.Bytes < other.Bytes
+}
+
+// logEnd returns the end of the log in dir. The segment is -1 if the log has no segment.
+func logEnd(dir string) (logPosition, error) {
+	numbers, err := segmentNumbers(dir)
+	if err != nil || len(numbers) == 0 {
+		return logPosition{Segment: -1}, err
+	}
+	last := numbers[len(numbers)-1]
+	info, err := os.Stat(wlog.SegmentName(dir, last))
+	if err != nil {
+		return logPosition{}, err
+	}
+	return logPosition{Segment: last, Bytes: info.Size()}, nil
+}
+
+// inventoryTenants returns the tenants that have a record in dir, and creates dir if necessary.
+func inventoryTenants(dir string) (ids []string, err error) {
+	if err := os.MkdirAll(dir, 0o777); err != nil {
+		return nil, fmt.Errorf("create inventory: %w", err)
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, fmt.Errorf("list inventory: %w", err)
+	}
+	for _, e := range entries {
+		if id, ok := strings.CutSuffix(e.Name(), inventorySuffix); ok && tenant.ValidateID(id) == nil {
+			ids = append(ids, id)
+		}
+	}
+	return ids, nil
+}
+
+// inventoryFile is the record of one tenant. It is safe for concurrent use.
+type inventoryFile struct {
+	path string
+
+	mu sync.Mutex
+	// instance is the open TSDB that the record follows, or nil.
+	instance *tsdbInstance
+	// written is the content of the file while instance is set. It is replaced, never modified.
+	written *inventoryRecord
+}
+
+// read returns the record. A tenant without a record gets the zero record, which demands nothing.
+func (f *inventoryFile) read() (r inventoryRecord, err error) {
+	if err := fsutil.ReadJSON(f.path, &r); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return inventoryRecord{}, err
+	}
+	return r, nil
+}
+
+// store durably writes the record of an open TSDB, and enables its refreshes.
+func (f *inventoryFile) store(l *tsdbInstance, r *inventoryRecord) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := fsutil.WriteJSON(f.path, r); err != nil {
+		return err
+	}
+	f.instance, f.written = l, r
+	return nil
+}
+
+// unfollow ends the refreshes, and returns the logs of the last record.
+func (f *inventoryFile) unfollow() (logs map[string]logPosition) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.written != nil {
+		logs = f.written.Logs
+	}
+	f.instance, f.written = nil, nil
+	return logs
+}
+
+// observe looks at the open TSDB. If the record is out of date, it returns a function that writes the
+// new record. The caller must sync the tenant's logs before it calls that function.
+func (f *inventoryFile) observe() (write func() error, err error) {
+	f.mu.Lock()
+	l, written := f.instance, f.written
+	f.mu.Unlock()
+	if l == nil {
+		return nil, nil
+	}
+	r := l.inventoryRecord()
+	if len(written.Logs) > 0 {
+		r.Logs, err = l.logEnds(written.Logs)
+	}
+	if err != nil || r.sameContent(written) {
+		return nil, err
+	}
+
+	return func() error {
+		data, err := json.Marshal(r)
+		if err != nil {
+			return err
+		}
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if f.written != written {
+			return nil // A newer record was stored, or the TSDB was closed.
+		}
+		// The file is not synced. If a power cut undoes the write, the previous record is still valid.
+		temp := f.path + ".tmp"
+		if err := os.WriteFile(temp, data, 0o666); err != nil {
+			return err
+		}
+		f.written = r
+		return os.Rename(temp, f.path)
+	}, nil
+}
+
+// inventoryRecord describes the tenant's directory, without its logs.
+func (l *tsdbInstance) inventoryRecord() *inventoryRecord {
+	r := &inventoryRecord{
+		OldestInMemory: l.oldestInMemory(), // It must be read before the blocks: see oldestUnshipped.
+		Floor:          l.blocks.deleted().Floor,
+		RecordedAt:     l.tenant.ing.now().UnixMilli(),
+	}
+	if l.db.Head().NumSeries() == 0 {
+		r.OldestInMemory = everythingShipped // An empty head reports the end of the last block.
+	}
+	for _, b := range l.db.Blocks() {
+		meta := b.Meta()
+		_, listed := l.blocks.listedVersion(meta.ULID)
+		shipped := listed || slices.Contains(l.blocksAtOpen, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, true})
+		r.Blocks = append(r.Blocks, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, shipped})
+	}
+	return r
+}
+
+// logEnds returns the ends of the tenant's logs. No end lies before the recorded one: if a log is
+// removed under a running TSDB, the next open must detect the loss.
+func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
+	ends := map[string]logPosition{}
+	maps.Copy(ends, recorded)
+	for _, name := range []string{walDirName, wlog.WblDirName} {
+		end, err := logEnd(filepath.Join(l.tenant.dir, name))
+		if err != nil {
+			return nil, fmt.Errorf("find the end of %s: %w", name, err)
+		}
+		if end.Segment >= 0 && !end.before(ends[name]) {
+			ends[name] = end
+		}
+	}
+	return ends, nil
+}
+
+// recordOpen stores the record of a TSDB that was just opened and synced.
+func (l *tsdbInstance) recordOpen() (err error) {
+	r := l.inventoryRecord()
+	if l.logsRecorded = r.OldestInMemory != everythingShipped; l.logsRecorded {
+		if r.Logs, err = l.logEnds(nil); err != nil {
+			return err
+		}
+	}
+	return l.tenant.inventory.store(l, r)
+}
+
+// recordLogs adds the logs to the record before the first sample enters an empty head. The caller
+// holds appendMu.
+func (l *tsdbInstance) recordLogs() (err error) {
+	r := l.inventoryRecord()
+	if r.Logs, err = l.logEnds(map[string]logPosition{walDirName: {}}); err != nil {
+		return err
+	}
+	for name, end := range r.Logs {
+		// Only the name of the segment is made durable here, so its size must not be recorded.
+		r.Logs[name] = logPosition{Segment: end.Segment}
+		if err := fsutil.SyncDir(filepath.Join(l.tenant.dir, name)); err != nil {
+			return err
+		}
+	}
+	err = l.tenant.inventory.store(l, r)
+	l.logsRecorded = err == nil
+	return err
+}
+
+// recordFlush removes the logs from the record if a flush has moved all samples into blocks. An
+// operator may then remove the WAL, even after a crash, without causing a loss.
+func (l *tsdbInstance) recordFlush() {
+	l.appendMu.Lock()
+	defer l.appendMu.Unlock()
+	r := l.inventoryRecord()
+	if r.OldestInMemory != everythingShipped || l.broken != nil {
+		return
+	}
+	l.logsRecorded = false
+	l.tenant.logRefreshFailure(l.tenant.inventory.store(l, r))
+}
+
+// finalRecord returns the record for a TSDB that is about to be closed in order. If all samples are
+// in blocks, the record demands no logs, so that they can be discarded.
+func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
+	recorded := l.tenant.inventory.unfollow()
+	if r = l.inventoryRecord(); r.OldestInMemory != everythingShipped {
+		r.Logs, err = l.logEnds(recorded)
+	}
+	return r, err
+}
+
+// logRefreshFailure logs an error that leaves the previous record in place. That record stays valid,
+// so the operation does not fail.
+func (t *tenantDB) logRefreshFailure(err error) {
+	if err != nil {
+		t.ing.log.Warn("inventory not refreshed", "tenant", t.id, "err", err)
+	}
+}
+
+// observeTenants is the first half of a refresh of the inventory. It looks at the next tenants in
+// turn, and returns the directories that must be synced and a function that then writes their
+// records. Only the goroutine that syncs the WAL may call it.
+func (s *tenants) observeTenants() (dirs []string, write func()) {
+	if len(s.toObserve) == 0 {
+		s.toObserve = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })
+	}
+	batch := s.toObserve[:min(len(s.toObserve), maxRefreshes)]
+	s.toObserve = s.toObserve[len(batch):]
+
+	var writes []func() error
+	var errs []error
+	for _, t := range batch {
+		write, err := t.inventory.observe()
+		errs = append(errs, err)
+		if write != nil {
+			dirs, writes = append(dirs, t.dir), append(writes, write)
+		}
+	}
+
+	return dirs, func() {
+		for _, write := range writes {
+			errs = append(errs, write())
+		}
+		// A full disk fails every refresh, so only the first failure of a series is logged.
+		err := errors.Join(errs...)
+		if err != nil && !s.refreshFailing {
+			s.ing.log.Warn("inventory not refreshed", "err", err)
+		}
+		s.refreshFailing = err != nil
+	}
+}

@@ -1,0 +1,246 @@
+package ingester
+
+import (
+	"errors"
+	"math"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// backUp copies the ingester's directory, and returns a function that restores the copy.
+func (f *fixture) backUp() (restore func()) {
+	backup := crashImage(f.t, f.dir)
+	return func() {
+		require.NoError(f.t, os.RemoveAll(f.dir))
+		require.NoError(f.t, os.CopyFS(f.dir, os.DirFS(backup)))
+	}
+}
+
+// crash stops the ingester and leaves its directory and its inventory as a SIGKILL would.
+func (f *fixture) crash() {
+	inventory := testConfig(f.dir).InventoryDir
+	f.tenants.get("a").inventory.unfollow() // No refresh changes the inventory while it is copied.
+	records := crashImage(f.t, inventory)
+	restore := f.backUp()
+
+	f.stop()
+	restore()
+	require.NoError(f.t, os.RemoveAll(inventory))
+	require.NoError(f.t, os.CopyFS(inventory, os.DirFS(records)))
+}
+
+// awaitRefresh waits until the record of tenant "a" is up to date.
+func (f *fixture) awaitRefresh() {
+	require.Eventually(f.t, func() bool {
+		write, err := f.tenants.get("a").inventory.observe()
+		return err == nil && write == nil
+	}, time.Minute, 5*time.Millisecond)
+}
+
+func (f *fixture) flush(wait bool) FlushResult {
+	result, err := f.Flush(f.t.Context(), "a", wait)
+	require.NoError(f.t, err)
+	return result
+}
+
+func (f *fixture) remove(names ...string) {
+	require.NoError(f.t, os.RemoveAll(filepath.Join(append([]string{f.dir}, names...)...)))
+}
+
+func (f *fixture) plan(mint, maxt int64) (ingesterpb.Held, error) {
+	return f.Plan(f.t.Context(), "a", all, mint, maxt)
+}
+
+func TestInventoryDetectsLostSamples(t *testing.T) {
+	x, now := named("x"), ms(testStart)
+	for name, lose := range map[string]func(f *fixture){
+		"WAL removed after a stop":  func(f *fixture) { f.stop(); f.remove("a", walDirName) },
+		"WAL removed after a crash": func(f *fixture) { f.crash(); f.remove("a", walDirName) },
+		"WAL removed while running": func(f *fixture) { f.remove("a", walDirName); f.awaitRefresh(); f.stop() },
+		"out-of-order WAL removed": func(f *fixture) {
+			f.push(new(batch).floats(x, 1, now-5000))
+			f.stop()
+			f.remove("a", "wbl")
+		},
+		"last WAL segment removed": func(f *fixture) {
+			f.restart()
+			f.push(new(batch).floats(x, 1, now))
+			f.crash()
+			f.remove("a", walDirName, "00000001")
+		},
+		"WAL removed after a flush and a write": func(f *fixture) {
+			f.flush(true)
+			f.push(new(batch).floats(x, 1, now))
+			f.crash()
+			f.remove("a", walDirName)
+		},
+		"tenant directory removed":   func(f *fixture) { f.crash(); f.remove("a") },
+		"ingester directory removed": func(f *fixture) { f.stop(); f.remove() },
+		"backup of an earlier run restored": func(f *fixture) {
+			f.stop()
+			restore := f.backUp()
+			f.start()
+			f.push(new(batch).floats(x, 1, now))
+			f.crash()
+			restore()
+		},
+		"backup of the same run restored": func(f *fixture) {
+			restore := f.backUp()
+			f.push(new(batch).floats(x, 1, now))
+			f.awaitRefresh()
+			f.crash()
+			restore()
+		},
+		"block removed before its upload": func(f *fixture) {
+			f.catalog.mu.Lock()
+			f.catalog.err = errors.New("bucket unavailable")
+			f.catalog.mu.Unlock()
+			block := f.flush(false).Blocks[0]
+			f.stop()
+			f.catalog.err = nil
+			f.remove("a", block.String())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			f.push(new(batch).floats(x, 1, now-1000))
+			lose(f)
+			f.clock.advance(24 * time.Hour)
+
+			f.start()
+			reported := f.lostBefore.Load()
+			require.Greater(t, reported, now-1000)
+			require.NotEmpty(t, f.catalog.lost, "the manifest knows of the loss before the first query")
+			require.LessOrEqual(t, f.catalog.lost[0].MinTime, now-1000)
+			held, err := f.plan(math.MinInt64, math.MaxInt64)
+			require.NoError(t, err)
+			require.Equal(t, ms(f.clock.now()), held.Floor, "shipped blocks may be missing too")
+
+			f.clock.advance(time.Hour)
+			f.restart()
+			require.Equal(t, reported, f.lostBefore.Load(), "the loss is detected once")
+		})
+	}
+}
+
+func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
+	x, now := named("x"), ms(testStart)
+	for name, act := range map[string]func(f *fixture){
+		"stop":  func(f *fixture) { f.stop() },
+		"crash": func(f *fixture) { f.awaitRefresh(); f.crash() },
+		"idle flush": func(f *fixture) {
+			f.clock.advance(time.Hour)
+			require.Eventually(f.t, func() bool {
+				f.tidy(f.t.Context())
+				f.shipAll(f.t.Context())
+				return f.tenants.get("a").currentState() == tenantClosed
+			}, time.Minute, time.Millisecond)
+			f.crash()
+		},
+		"tenant deletion": func(f *fixture) {
+			finished := requested
+			finished.FinishedAt = now + 1
+			f.mark(finished, func() bool { return missing(f.folder()) })
+			f.stop()
+		},
+		"WAL removed after a flush":                   func(f *fixture) { f.flush(true); f.stop(); f.remove("a", walDirName) },
+		"directory removed after a flush and a crash": func(f *fixture) { f.flush(true); f.crash(); f.remove() },
+		"directory removed after a flush and a restart": func(f *fixture) {
+			f.flush(true)
+			f.restart()
+			f.crash()
+			f.remove()
+		},
+		"torn record truncated by an open that fails": func(f *fixture) {
+			segment := filepath.Join(f.folder(), walDirName, "00000000")
+			f.awaitRefresh()
+			f.crash()
+			_, err := f.tenants.get("a").checkInventory()
+			require.NoError(f.t, err)
+			info, err := os.Stat(segment)
+			require.NoError(f.t, err)
+			require.NoError(f.t, os.Truncate(segment, info.Size()-1))
+		},
+		"corrupt record": func(f *fixture) {
+			f.stop()
+			require.NoError(f.t, os.WriteFile(f.tenants.get("a").inventory.path, nil, 0o666))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			f.push(new(batch).floats(x, 1, now-1000))
+			act(f)
+
+			f.start()
+			_, err := f.plan(math.MinInt64, math.MaxInt64)
+			require.NoError(t, err)
+			require.Zero(t, f.lostBefore.Load())
+			require.Empty(t, f.catalog.lost)
+		})
+	}
+}
+
+// TestMissingShippedBlockRaisesFloor checks that queries are sent to the bucket for a block that the
+// ingester no longer has. They read the last 11 hours from ingesters alone otherwise.
+func TestMissingShippedBlockRaisesFloor(t *testing.T) {
+	f := newFixture(t)
+	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
+	f.clock.advance(time.Hour)
+	f.push(new(batch).floats(named("x"), 1, ms(f.clock.now())))
+	block := f.flush(true).Blocks[0]
+	f.stop()
+	f.remove("a", block.String())
+	f.remove("a", walDirName)
+
+	f.start()
+	held, err := f.plan(math.MinInt64, math.MaxInt64)
+	require.NoError(t, err)
+	require.Equal(t, ms(f.clock.now())+1, held.Floor)
+	require.Zero(t, f.lostBefore.Load())
+}
+
+func TestLossOfReplicatedSamplesIsLeftToTheRing(t *testing.T) {
+	f := idleFixture(t)
+	f.replicated = true
+	f.start()
+	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
+	f.stop()
+	f.remove("a")
+
+	f.start()
+	f.flush(true)
+	require.Equal(t, ms(testStart.Add(tenant.MaxFutureTolerance))+1, f.lostBefore.Load())
+	require.Empty(t, f.catalog.lost, "other zones have the samples, so queries need no permanent warning")
+}
+
+func TestQueriesFailUntilLossIsRecorded(t *testing.T) {
+	f := newFixture(t)
+	now := ms(testStart)
+	f.push(new(batch).floats(named("x"), 1, now))
+	f.stop()
+	f.remove("a")
+	f.catalog.err = errors.New("bucket unavailable")
+
+	f.start()
+	_, err := f.plan(now, now)
+	require.Equal(t, errkind.Unavailable, errkind.Of(err), err)
+	_, err = f.plan(now+time.Hour.Milliseconds(), math.MaxInt64)
+	require.NoError(t, err, "later samples are not affected")
+
+	f.catalog.mu.Lock()
+	f.catalog.err = nil
+	f.catalog.mu.Unlock()
+	f.flush(true)
+	_, err = f.plan(now, now)
+	require.NoError(t, err)
+}

@@ -1,0 +1,114 @@
+package ingester
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+
+	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// matchesInventory reports whether the directory of a tenant without a WAL holds all that its record
+// demands. Such a tenant need not be opened at the start.
+func (t *tenantDB) matchesInventory() bool {
+	r, err := t.inventory.read()
+	return err == nil && len(r.Logs) == 0 && exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)
+}
+
+func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
+	name := b.ULID.String()
+	return !exists(filepath.Join(t.dir, name)) && !exists(filepath.Join(t.dir, quarantineDirName, name))
+}
+
+// checkInventory compares the tenant's directory with its record, before the TSDB is opened.
+//
+// Missing blocks that were shipped only raise the floor, so that queries read them from the bucket.
+// Any other missing data gets a report like that of a corrupt WAL, which the open then picks up.
+// checkInventory returns the blocks of the record.
+func (t *tenantDB) checkInventory() ([]inventoryBlock, error) {
+	r, err := t.inventory.read()
+	if errors.Is(err, fsutil.ErrDamaged) {
+		t.ing.log.Warn("inventory record corrupt, directory not checked for lost samples", "tenant", t.id, "err", err)
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	losses, err := t.findLosses(&r)
+	if err != nil {
+		return nil, err
+	}
+
+	floor := r.Floor
+	for _, b := range r.Blocks {
+		if t.lacksBlock(b) {
+			floor = max(floor, b.MaxTime)
+		}
+	}
+	if len(losses) > 0 {
+		floor = max(floor, t.ing.now().UnixMilli()) // Blocks may have been shipped after the record was written.
+	}
+	if err := t.blocks.raiseFloor(floor); err != nil {
+		return nil, err
+	}
+
+	switch {
+	case len(losses) > 0:
+		if err = t.writeLossReport(losses); err == nil {
+			err = fsutil.Remove(t.inventory.path) // A failed open must not report the same loss again.
+		}
+	case len(r.Logs) > 0 && exists(filepath.Join(t.dir, openMarkName)):
+		// After an unclean stop, the open may truncate a torn record that the sizes include.
+		for name, end := range r.Logs {
+			r.Logs[name] = logPosition{Segment: end.Segment}
+		}
+		err = fsutil.WriteJSON(t.inventory.path, r)
+	}
+	return r.Blocks, err
+}
+
+// findLosses returns the logs that end before their recorded position, and the missing blocks that
+// were not shipped.
+func (t *tenantDB) findLosses(r *inventoryRecord) (losses []logDamage, err error) {
+	// The record lags, so a lost log may also have held any sample that was accepted later.
+	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderWindow(t.id)).Milliseconds())
+	newest := t.ing.now().Add(tenant.MaxFutureTolerance).UnixMilli()
+
+	for _, name := range slices.Sorted(maps.Keys(r.Logs)) {
+		end, err := logEnd(filepath.Join(t.dir, name))
+		if err != nil {
+			return nil, err
+		}
+		if recorded := r.Logs[name]; end.before(recorded) {
+			losses = append(losses, logDamage{
+				Log: name, Segment: recorded.Segment, MinTime: oldest, MaxTime: newest + 1,
+				Reason: fmt.Sprintf("directory %s was removed or replaced by an older copy", name),
+			})
+		}
+	}
+	for _, b := range r.Blocks {
+		if !b.Shipped && t.lacksBlock(b) {
+			losses = append(losses, logDamage{
+				MinTime: b.MinTime, MaxTime: b.MaxTime,
+				Reason: fmt.Sprintf("block %s was removed before it was uploaded", b.ULID),
+			})
+		}
+	}
+	return losses, nil
+}
+
+// writeLossReport keeps the logs as they were found, together with a report of the losses.
+func (t *tenantDB) writeLossReport(losses []logDamage) error {
+	backup, err := backUpLogs(t.dir)
+	if err != nil {
+		return err
+	}
+	for _, loss := range losses {
+		t.ing.log.Error("ingester data missing: acknowledged samples may be lost", "tenant", t.id,
+			"reason", loss.Reason, "report", backup)
+	}
+	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, walBackupReport), losses), syncVolume(backup))
+}

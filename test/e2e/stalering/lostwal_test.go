@@ -1,0 +1,35 @@
+package stalering
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// TestWALRemoved removes the WAL of one ingester after another zone has missed samples. Queries must
+// read those samples from the third zone.
+func TestWALRemoved(t *testing.T) {
+	if !alone(t) {
+		return
+	}
+	s := newStory(t, 3, *seedFlag)
+	f := s.fleet("first")
+	three := f.three(0, 0)
+	b, c := three[1], three[2]
+	f.start(three...)
+	f.whole()
+
+	f.kill(b)
+	s.pass(time.Second)
+	f.start(b)
+	f.kill(c)
+	require.NoError(t, os.RemoveAll(filepath.Join(c.Data(), "ingester", "team", "wal")))
+	f.start(c)
+
+	s.pass(2 * time.Second)
+	f.whole()
+	require.Contains(t, c.LogTail(1<<20), "ingester data missing")
+}
