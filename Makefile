@@ -39,7 +39,7 @@ SERIAL := /duramen/(test/bench|deploy|ingesterpb|distributor/remotewrite|interna
 SLOWEST := ./querier ./ingester ./ring/gossip
 
 .PHONY: help run demo build tools peers generate test unit thorough promql e2e migration lint size web fmt fuzz chaos tenmillion \
-	manyblocks hostile alerts soak bench benchcluster benchqueries benchcompact victoriametrics
+	largecluster manyblocks hostile alerts soak bench benchcluster benchqueries benchcompact victoriametrics
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 12
@@ -94,6 +94,9 @@ thorough: $(TOOLS) ## unit tests in their long forms: ten times as many seeds, a
 	@echo "== unit tests in their long forms: make thorough SEED=$(SEED)"
 	TEST_SEED=$(SEED) TEST_ROUNDS=10 $(GO) test -timeout 60m $$($(GO) list ./... | grep -v -E '/duramen/test/e2e(/|$$)')
 	TEST_SEED=$(SEED) $(GO) test -timeout 60m -race ./chunkstore/oracle ./compactor/oracle ./compactor/merge
+
+largecluster: ## gossip among 300 members in simulated time; takes minutes
+	$(GO) test -timeout 60m ./ring/gossip -run TestLargeClusterLiveness -v -members 300 | grep -v support_test.go
 
 promql: ## the upstream PromQL scripts through our own write and read path
 	@echo "== PromQL scripts"

@@ -22,7 +22,7 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	}
 	t = Tombstone{
 		ID: m.ID, Epoch: m.Epoch, Counter: m.Counter, At: now.UnixMilli(), Zone: zoneOf(r.cfg, &m),
-		Floor: m.Heartbeat + (r.cfg.HeartbeatTimeout + tenant.MaxFutureTolerance).Milliseconds(),
+		Floor: m.Heartbeat + m.heartbeatLag() + (r.cfg.HeartbeatTimeout + tenant.MaxFutureTolerance).Milliseconds(),
 	}
 	switch {
 	case m.State == Left:
@@ -54,7 +54,7 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 		return reasons
 	}
 	zone, others := zoneOf(r.cfg, m), map[string]bool{}
-	need := m.Heartbeat + (r.cfg.HeartbeatTimeout + r.margin()).Milliseconds()
+	need := m.Heartbeat + m.heartbeatLag() + (r.cfg.HeartbeatTimeout + r.margin()).Milliseconds()
 	for i := range r.layout.ingesters {
 		other := &r.layout.ingesters[i]
 		name := zoneOf(r.cfg, other)

@@ -114,3 +114,20 @@ func TestForgetNeedsNoWordOfOthers(t *testing.T) {
 		require.Empty(t, reasons, name)
 	}
 }
+
+// A member of a large cluster may have accepted samples long after its last known heartbeat.
+func TestForgetAllowsForStretchedInterval(t *testing.T) {
+	members, now := crashedAt(t)
+	plain, _ := New(Config{}, entriesOf(members), now).Forget("ingester-a-0", now)
+	members = change(t, members, "ingester-a-0", func(m *Member) { m.Interval = 30_000 })
+	for _, further := range []int64{89_999, 1} {
+		_, reasons := New(Config{}, entriesOf(members), now).Forget("ingester-a-0", now)
+		require.NotEmpty(t, reasons)
+		for i := range members {
+			members[i].ShippedUpTo += further
+		}
+	}
+	tomb, reasons := New(Config{}, entriesOf(members), now).Forget("ingester-a-0", now)
+	require.Empty(t, reasons)
+	require.Equal(t, plain.Floor+90_000, tomb.Floor)
+}

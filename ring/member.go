@@ -47,6 +47,9 @@ type Member struct {
 	// Heartbeat is when it announced this, by its own clock. It is shown and compared with other clocks, and never
 	// decides which of two entries is newer.
 	Heartbeat int64 `json:"heartbeat"`
+	// Interval is the time until the member's next heartbeat in milliseconds, if the size of the cluster
+	// has stretched it. It is 0 if the member uses the configured interval.
+	Interval int64 `json:"interval,omitempty"`
 	// RunID names the process that announced this, other than any before or after it.
 	RunID string `json:"life,omitempty"`
 	// SavedCounter is the newest Counter that was on this member's own disk when it announced this. A disk that knows only older
@@ -77,7 +80,15 @@ type Member struct {
 	// Seen is when this process saw the member's entry advance, by its own clock. It is not gossiped. Of an entry
 	// seen for the first time it is the heartbeat, when that is not in the future.
 	Seen int64 `json:"-"`
+	// Reachable is true if the cluster is large and this process' failure detector reports the member
+	// as alive. It is not gossiped.
+	Reachable bool `json:"-"`
 }
+
+// heartbeatLag bounds, in milliseconds, how long the member may have run after its last known
+// heartbeat in addition to the heartbeat timeout. Gossip can lose heartbeats in a large cluster,
+// so it allows for three intervals.
+func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
 // Has reports whether the member plays a role.
 func (m *Member) Has(role Role) bool { return slices.Contains(m.Roles, role) }

@@ -90,7 +90,7 @@ func (r *Ring) Get(id string) (Member, bool) {
 	return r.members[i], true
 }
 
-// Members returns the members of a role that can be asked now: ACTIVE or READ_ONLY, and heard of within the heartbeat timeout.
+// Members returns the members of a role that can take requests now: ACTIVE or READ_ONLY, and alive.
 func (r *Ring) Members(role Role) []Member {
 	var usable []Member
 	for i := range r.members {
@@ -105,8 +105,14 @@ func (r *Ring) usable(m *Member, role Role) bool {
 	return m.Has(role) && (m.State == Active || m.State == ReadOnly) && r.Alive(*m, r.now)
 }
 
-// Alive reports whether the member was heard of within the heartbeat timeout, by the clock of this process.
+// Alive reports whether the member has a fresh heartbeat or is reachable.
 func (r *Ring) Alive(m Member, now time.Time) bool {
+	return m.State != Left && m.Reachable || r.HeartbeatFresh(m, now)
+}
+
+// HeartbeatFresh reports whether the member has not left and its entry advanced within the heartbeat
+// timeout, by the clock of this process.
+func (r *Ring) HeartbeatFresh(m Member, now time.Time) bool {
 	return m.State != Left && m.Seen >= now.Add(-r.cfg.HeartbeatTimeout).UnixMilli()
 }
 
@@ -205,7 +211,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"process alone.")
 	duration.Var(f, &c.HeartbeatTimeout, "ring.heartbeat-timeout", defaultHeartbeatTimeout,
 		"Silence after which a member counts as dead: it gets no work that another one can do. An ingester keeps its "+
-			"place, because it may hold samples that are nowhere else.")
+			"place, because it may hold samples that are nowhere else. With more than 50 members, a member is also alive "+
+			"while it responds to gossip probes.")
 }
 
 // Validate reports what is wrong with the settings.

@@ -16,7 +16,7 @@ func (r *Ring) EvaluatedUpTo(self string) time.Time {
 	}
 	for i := range r.members {
 		m := &r.members[i]
-		succeeded := !r.Alive(*m, r.now) && latest > m.Heartbeat+succeededAfter.Milliseconds()
+		succeeded := !r.Alive(*m, r.now) && latest > m.Heartbeat+m.heartbeatLag()+succeededAfter.Milliseconds()
 		if m.ID != self && m.EvaluatedUpTo > 0 && !succeeded && (least == 0 || m.EvaluatedUpTo < least) {
 			least = m.EvaluatedUpTo
 		}

@@ -20,6 +20,8 @@ func TestHowFarTheOtherRulersCame(t *testing.T) {
 		m.State = Left
 		return m
 	}
+	stretched := ruler("b", 6*time.Minute, 7*time.Minute)
+	stretched.Interval = 30_000
 	self := ruler("self", 0, 10*time.Second)
 	for _, tc := range []struct {
 		name   string
@@ -33,6 +35,7 @@ func TestHowFarTheOtherRulersCame(t *testing.T) {
 		{"one that left", []Member{ruler("a", 0, 20*time.Second), left(ruler("b", time.Minute, 2*time.Minute))}, 2 * time.Minute},
 		{"one whose groups others have long had", []Member{ruler("a", 0, 20*time.Second), ruler("b", 20*time.Minute, 21*time.Minute)}, 20 * time.Second},
 		{"one whose groups only this one can have had", []Member{ruler("b", 20*time.Minute, 21*time.Minute)}, 0},
+		{"a stretched heartbeat interval delays the takeover", []Member{ruler("a", 0, 20*time.Second), stretched}, 7 * time.Minute},
 		{"one that is behind and alive", []Member{ruler("a", 0, 20*time.Second), ruler("b", 0, 9*time.Minute)}, 9 * time.Minute},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

@@ -68,8 +68,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"The first one encrypts, each one decrypts. To change the key append the new one everywhere, then put it first "+
 			"everywhere, then drop the old one. Empty means no encryption.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
-		"How often a member says that it is alive. With more than 50 members it is stretched to a tenth of a second for "+
-			"each, and at most to a third of ring.heartbeat_timeout.")
+		"Interval between the heartbeats of a member. With more than 50 members it is at least 100 ms per member.")
 	duration.Var(f, &c.RejoinInterval, "memberlist.rejoin-interval", 30*time.Second,
 		"How often members of memberlist.join that are not seen are tried again, for ever. While nobody at all has been "+
 			"reached it is a second.")

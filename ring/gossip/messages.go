@@ -82,7 +82,7 @@ func (d *delegate) NotifyMsg(msg []byte) { d.n.receive(msg) }
 
 // GetBroadcasts implements memberlist.Delegate: it returns news that fit into a packet.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
-	return d.n.queue.GetBroadcasts(overhead, limit)
+	return d.n.queue.fill(overhead, limit)
 }
 
 // LocalState implements memberlist.Delegate: it returns the whole table.
@@ -130,15 +130,19 @@ func (n *Node) receive(msg []byte) {
 	}
 }
 
-// broadcast queues an entry to be passed on, in place of an older one of the instance.
-func (n *Node) broadcast(e ring.Entry) {
+// broadcast queues an entry to be passed on, in place of an older one of the instance. isChange is true if
+// the entry is more than a heartbeat. In a large cluster such an entry has priority.
+func (n *Node) broadcast(e ring.Entry, isChange bool) {
 	msg := n.encode(message{Entries: []received{{Entry: e}}})
 	if len(msg) > maxPacketBytes-len(n.cfg.ClusterLabel)-packetOverhead {
 		// It still travels with full exchanges.
 		n.metrics.dropped.WithLabelValues(reasonTooLarge).Inc()
 		return
 	}
-	n.queue.QueueBroadcast(&broadcast{name: e.ID(), msg: msg})
+	n.queue.entries.QueueBroadcast(&broadcast{name: e.ID(), msg: msg})
+	if isChange && n.table.Len() > maxSmallCluster {
+		n.queue.changes.QueueBroadcast(&broadcast{name: e.ID(), msg: msg})
+	}
 }
 
 // broadcast is one message in the queue. A newer one of the same name replaces it.
@@ -178,6 +182,6 @@ func (n *Node) passOnManifest(tenantID string, version uint64) bool {
 	}
 	n.manifests[tenantID] = version
 	msg := n.encode(message{Tenant: tenantID, Version: version})
-	n.queue.QueueBroadcast(&broadcast{name: "\x02" + tenantID, msg: msg}) // unlike any instance ID
+	n.queue.manifests.QueueBroadcast(&broadcast{name: tenantID, msg: msg})
 	return true
 }

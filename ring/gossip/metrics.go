@@ -33,8 +33,8 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	m := &metrics{
 		members: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_members",
-			Help: "Members of the cluster by role and state, as this one sees them; DEAD are those whose heartbeat is " +
-				"older than the timeout. Members that differ in this for long do not see one another.",
+			Help: "Members of the cluster by role and state, as this one sees them; a DEAD member has no fresh heartbeat " +
+				"and, above 50 members, fails gossip probes too. Members that differ in this for long do not see one another.",
 		}, []string{"role", "state"}),
 		oldest: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_oldest_heartbeat_seconds",

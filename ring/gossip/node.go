@@ -35,8 +35,6 @@ const (
 	beatSaveInterval = 15 * time.Second
 	// forgetInterval is how often members that do not answer are looked at.
 	forgetInterval = time.Minute
-	// beatPerMember stretches the interval between heartbeats in large clusters, so that news keeps fitting into packets.
-	beatPerMember = 100 * time.Millisecond
 	// streamTimeout is how long a member may take to answer a connection.
 	streamTimeout = 5 * time.Second
 	leaveTimeout  = time.Second
@@ -77,7 +75,7 @@ type Node struct {
 
 	ring  atomic.Pointer[ring.Ring]
 	list  atomic.Pointer[memberlist.Memberlist] // nil before Starting
-	queue *memberlist.TransmitLimitedQueue
+	queue *queues
 	name  string // of this life in memberlist
 	nodes nodes
 	// clusterID is the identity of the cluster, "" while none is known; never nil.
@@ -150,7 +148,7 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	n.clusterID.Store(new(string))
 	n.ingests = slices.Contains(self.Roles, ring.RoleIngester)
 	n.claims = n.ingests && OrdinalFromID(self.ID) == ring.NoOrdinal
-	n.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: n.size}
+	n.queue = newQueues(n.size)
 	n.metrics = newMetrics(reg, n)
 	n.service = service.NewService("ring", service.Phases{
 		Starting: n.starting, Running: nil, Stopping: n.stopping,
@@ -236,7 +234,7 @@ func (n *Node) Isolated() bool {
 		if m.ID == n.instance.ID {
 			continue
 		}
-		if others = true; r.Alive(m, now) {
+		if others = true; r.HeartbeatFresh(m, now) {
 			return false
 		}
 	}
@@ -341,7 +339,8 @@ func (n *Node) due() {
 		n.heartbeat()
 	}
 	n.mtx.Lock()
-	if n.unpublished || now.Sub(n.last.publish) >= time.Second {
+	// A large cluster has new heartbeats at every tick, and publishing costs time for each member.
+	if n.unpublished && n.table.Len() <= maxSmallCluster || now.Sub(n.last.publish) >= time.Second {
 		n.publish()
 	}
 	n.checkProblems(now)
@@ -367,15 +366,6 @@ func (n *Node) due() {
 	}
 }
 
-// beatInterval is longer in large clusters.
-func (n *Node) beatInterval() time.Duration {
-	members := time.Duration(n.table.Len())
-	if members <= 50 {
-		return n.cfg.HeartbeatInterval
-	}
-	return max(n.cfg.HeartbeatInterval, min(members*beatPerMember, n.Ring().Config().HeartbeatTimeout/3))
-}
-
 // announce makes the own entry news. The caller holds the mutex.
 func (n *Node) announce() {
 	n.last.beat = n.now()
@@ -388,6 +378,7 @@ func (n *Node) announce() {
 	n.member.SavedCounter = n.savedCounter
 	n.member.Heartbeat = n.last.beat.UnixMilli()
 	n.member.Seen = n.member.Heartbeat
+	n.member.Interval = n.stretchedInterval().Milliseconds()
 	n.merge(ring.MemberEntry(n.member))
 }
 
@@ -399,12 +390,13 @@ func (n *Node) merge(entries ...ring.Entry) {
 		if len(ring.Merge(n.table, now, e)) == 0 {
 			continue
 		}
-		n.broadcast(e)
+		n.broadcast(e, !known || movesPlacement(&old, &e))
 		if known {
 			n.noteReplaced(&old, &e)
 		}
-		// The heartbeat of a living one that was heard a moment ago has not been underway for long.
-		if n.cfg.Clock != nil && e.ID() != n.instance.ID && n.nodes.live(&e.Member) && n.Ring().Alive(old.Member, now) {
+		// If the previous heartbeat of a running member arrived in time, this one was not delayed for long.
+		due := now.Add(-time.Duration(old.Member.Interval) * time.Millisecond)
+		if n.cfg.Clock != nil && e.ID() != n.instance.ID && n.nodes.live(&e.Member) && n.Ring().HeartbeatFresh(old.Member, due) {
 			n.cfg.Clock.Observe("member "+e.ID(), time.UnixMilli(e.Member.Heartbeat), now, false)
 		}
 		n.unsavedHeartbeats, n.unpublished = true, true
@@ -427,7 +419,7 @@ func movesPlacement(old, e *ring.Entry) bool {
 func (n *Node) publish() {
 	n.unpublished, n.last.publish = false, n.now()
 	old := n.Ring()
-	next := old.Next(n.table.Entries(), n.last.publish)
+	next := old.Next(n.markReachable(n.table.Entries()), n.last.publish)
 	n.ring.Store(next)
 	if old.Version() != next.Version() {
 		close(n.changed)

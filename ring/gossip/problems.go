@@ -189,7 +189,9 @@ const maxSkew = time.Minute
 // skew is how far a member's clock is ahead of this one, behind when negative; 0 when it is close. That of a process which is
 // away is not known: its last heartbeat may have come late, by way of others.
 func (n *Node) skew(m *ring.Member) time.Duration {
-	if ahead := time.Duration(m.Heartbeat-m.Seen) * time.Millisecond; ahead.Abs() > maxSkew && n.nodes.live(m) {
+	ahead := time.Duration(m.Heartbeat-m.Seen) * time.Millisecond
+	late := 3 * time.Duration(m.Interval) * time.Millisecond // A full exchange can deliver a lost heartbeat this late.
+	if (ahead > maxSkew || ahead < -maxSkew-late) && n.nodes.live(m) {
 		return ahead
 	}
 	return 0

@@ -128,7 +128,8 @@ type clusterMember struct {
 	Version     string      `json:"version"`
 	Address     string      `json:"address"`
 	HTTPAddress string      `json:"http_address"`
-	// Alive says that gossip has heard of it within the heartbeat timeout. LastHeard is when that was, in milliseconds since the Unix epoch.
+	// Alive is the result of ring.Ring.Alive. LastHeard is when the last heartbeat arrived, in milliseconds
+	// since the Unix epoch.
 	Alive     bool  `json:"alive"`
 	LastHeard int64 `json:"last_heard"`
 	// Share is the part of all series of which an ingester has a copy, from 0 to 1.

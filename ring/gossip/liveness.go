@@ -1,0 +1,51 @@
+package gossip
+
+import (
+	"time"
+
+	"github.com/duramendb/duramen/ring"
+)
+
+// Gossip delivers about 50 entries per second to a member, regardless of the size of the cluster.
+// In a large cluster, heartbeats are therefore too rare and too unreliable to decide liveness alone.
+// memberlist's failure detector decides as well: it sends one probe per member and second.
+const (
+	// maxSmallCluster is the largest cluster in which heartbeats alone decide liveness.
+	maxSmallCluster = 50
+	// beatPerMember limits a large cluster to 10 heartbeats per second in total.
+	beatPerMember = 100 * time.Millisecond
+)
+
+// stretchedInterval returns the heartbeat interval of a large cluster, or 0 if the configured
+// interval applies. The caller holds the mutex.
+func (n *Node) stretchedInterval() time.Duration {
+	members := n.table.Len()
+	if interval := time.Duration(members) * beatPerMember; members > maxSmallCluster && interval > n.cfg.HeartbeatInterval {
+		return interval
+	}
+	return 0
+}
+
+// beatInterval returns the time between the last announcement and the next heartbeat. It keeps to
+// the announced interval, on which other members rely. The caller holds the mutex.
+func (n *Node) beatInterval() time.Duration {
+	return max(n.cfg.HeartbeatInterval, time.Duration(n.member.Interval)*time.Millisecond)
+}
+
+// markReachable sets ring.Member.Reachable in entries and returns them. A member with a stretched
+// interval needs the failure detector even if this process knows only a small cluster.
+func (n *Node) markReachable(entries []ring.Entry) []ring.Entry {
+	large := len(entries) > maxSmallCluster
+	for i := range entries {
+		m := &entries[i].Member
+		if entries[i].Forgotten != nil || !large && m.Interval == 0 {
+			continue
+		}
+		if m.Reachable = n.nodes.live(m); !m.Reachable {
+			// The last heartbeat of a dead member can arrive a minute late. Its arrival must not
+			// keep the member alive, so the timeout starts when the heartbeat was sent.
+			m.Seen = min(m.Seen, m.Heartbeat)
+		}
+	}
+	return entries
+}

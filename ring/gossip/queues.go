@@ -1,0 +1,45 @@
+package gossip
+
+import (
+	"sync/atomic"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// queues holds the messages that wait to be gossiped. It is safe for concurrent use.
+//
+// In a large cluster there are more messages than fit into packets. Separate queues keep heartbeats
+// from delaying changes of state, and manifest announcements from delaying either.
+type queues struct {
+	entries   *memberlist.TransmitLimitedQueue // the newest entry of each member
+	changes   *memberlist.TransmitLimitedQueue // copies of the entries that change the placement
+	manifests *memberlist.TransmitLimitedQueue
+	packets   atomic.Uint32
+}
+
+func newQueues(members func() int) *queues {
+	queue := func() *memberlist.TransmitLimitedQueue {
+		return &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: members}
+	}
+	return &queues{entries: queue(), changes: queue(), manifests: queue()}
+}
+
+// fill returns the messages for one packet of limit bytes. Each message costs overhead extra bytes.
+//
+// Changes go first in half of the packets and manifests in one of eight, so that no queue starves.
+func (q *queues) fill(overhead, limit int) (messages [][]byte) {
+	order := []*memberlist.TransmitLimitedQueue{q.entries, q.manifests}
+	switch packet := q.packets.Add(1); {
+	case packet%2 == 0:
+		order = []*memberlist.TransmitLimitedQueue{q.changes, q.entries, q.manifests}
+	case packet%8 == 1:
+		order = []*memberlist.TransmitLimitedQueue{q.manifests, q.entries}
+	}
+	for _, queue := range order {
+		for _, msg := range queue.GetBroadcasts(overhead, limit) {
+			messages = append(messages, msg)
+			limit -= overhead + len(msg)
+		}
+	}
+	return messages
+}
