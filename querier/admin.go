@@ -109,6 +109,8 @@ type listedDeletion struct {
 	MaxTime   int64    `json:"max_time"`
 	CreatedAt int64    `json:"created_at"`
 	Urgent    bool     `json:"urgent"`
+	// RemainderOf is the ID of the cancelled deletion that had already erased these samples, or 0.
+	RemainderOf uint64 `json:"remainder_of,omitempty"`
 	// PendingBlocks are those that may still hold what was deleted.
 	PendingBlocks int `json:"pending_blocks"`
 }
@@ -122,7 +124,7 @@ func (q *Querier) listDeletions(r *http.Request, tenantID string) (any, error) {
 	for i, d := range m.Deletions {
 		out[i] = listedDeletion{
 			ID: d.ID, Match: d.Selectors, MinTime: d.MinTime, MaxTime: d.MaxTime, CreatedAt: d.CreatedAt, Urgent: d.Urgent,
-			PendingBlocks: len(m.PendingBlocks(d.ID)),
+			RemainderOf: d.RemainderOf, PendingBlocks: len(m.PendingBlocks(d.ID)),
 		}
 	}
 	return out, nil

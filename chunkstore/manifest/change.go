@@ -225,6 +225,7 @@ func checkOutput(b *Block, inputs []Block) error {
 
 // write does what has been checked; gone is taken out.
 func (e *changeEdit) write(d *draft, gone []Block) {
+	d.recordErased(e.Applied, gone)
 	d.next.Blocks = slices.DeleteFunc(d.next.Blocks, func(b Block) bool { return e.fates[b.ULID].leaves() })
 	for _, b := range e.Add {
 		b.DeletedThrough = d.next.deletedThrough(&b, gone)

@@ -19,7 +19,7 @@ import (
 // formatVersion is that of the bytes that are written; see docs/manifest.md. It rises with any new field, for a program
 // that does not know a field would drop it from the next version. Formats from oldestFormat on are read.
 const (
-	formatVersion = 4
+	formatVersion = 5
 	oldestFormat  = 1
 )
 
@@ -87,6 +87,9 @@ func decode(data []byte) (*Manifest, error) {
 		return nil, errors.New("bytes follow the JSON")
 	}
 	m.normalise()
+	if format < 5 && slices.ContainsFunc(m.Deletions, func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
+		return nil, fmt.Errorf("format %d has no erased intervals", format)
+	}
 	return m.withoutSources(), m.validate()
 }
 
@@ -119,6 +122,11 @@ func (m *Manifest) normalise() {
 	}
 	if len(m.Deletions) == 0 {
 		m.Deletions = nil
+	}
+	for i := range m.Deletions {
+		if d := &m.Deletions[i]; d.Erased != nil && len(d.Erased) == 0 {
+			d.Erased = nil
+		}
 	}
 	for i := range m.Blocks {
 		if len(m.Blocks[i].Labels) == 0 {

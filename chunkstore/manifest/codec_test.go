@@ -31,6 +31,14 @@ func format2Manifest() *Manifest {
 
 // fullManifest has every field.
 func fullManifest() *Manifest {
+	m := format4Manifest()
+	m.Deletions[0].Erased = []Interval{{MinTime: -5, MaxTime: 10}}
+	m.Deletions[1].RemainderOf = 1
+	return m
+}
+
+// format4Manifest has every field of format 4.
+func format4Manifest() *Manifest {
 	m := format3Manifest()
 	m.Blocks[1].ExpiredFor = 7
 	return m
@@ -77,7 +85,13 @@ func TestFormat(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, format3Manifest(), m)
 
-	want, err := os.ReadFile("testdata/format4")
+	old, err = os.ReadFile("testdata/format4")
+	require.NoError(t, err)
+	m, err = Decode(old)
+	require.NoError(t, err)
+	require.Equal(t, format4Manifest(), m)
+
+	want, err := os.ReadFile("testdata/format5")
 	require.NoError(t, err)
 	require.Equal(t, string(want), string(encode(t, fullManifest())))
 	m, err = Decode(want)
@@ -137,8 +151,8 @@ func TestDecodeSaysWhatIsWrong(t *testing.T) {
 	with := func(payload string) string { return string(header(formatVersion, []byte(payload))) + payload }
 	for want, object := range map[string]string{
 		"no valid header":               "",
-		"format is 5; 1 to 4 are known": strings.Replace(data, "manifest 4 ", "manifest 5 ", 1),
-		"format is 0;":                  strings.Replace(data, "manifest 4 ", "manifest 0 ", 1),
+		"format is 6; 1 to 5 are known": strings.Replace(data, "manifest 5 ", "manifest 6 ", 1),
+		"format is 0;":                  strings.Replace(data, "manifest 5 ", "manifest 0 ", 1),
 		"payload has":                   data[:len(data)-1],
 		"checksum does not match":       strings.Replace(data, "acme", "acne", 1),
 		"unknown field":                 with(strings.Replace(data[strings.IndexByte(data, '\n')+1:], `"swap_id"`, `"tombstones":[],"swap_id"`, 1)),

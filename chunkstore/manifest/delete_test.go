@@ -213,7 +213,8 @@ func TestCancelAndSwapRace(t *testing.T) {
 		done.Wait()
 		require.NoError(t, cancelled)
 		m := current(t, b)
-		require.Empty(t, m.Deletions)
+		require.Nil(t, m.findDeletion(d.ID))
+		require.Empty(t, m.PendingDeletions())
 		if swapped != nil {
 			require.ErrorIs(t, swapped, ErrConflict)
 			_, there := m.Find(one.ULID)

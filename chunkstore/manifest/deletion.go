@@ -30,6 +30,10 @@ type Deletion struct {
 	CreatedAt int64 `json:"created_at"`
 	// Urgent asks for it to be applied to the blocks without the usual delay.
 	Urgent bool `json:"urgent,omitempty"`
+	// Erased are the intervals in which a compactor has removed the samples from blocks, in order.
+	Erased []Interval `json:"erased,omitempty"`
+	// RemainderOf is the ID of a cancelled deletion if this deletion is one of its erased intervals.
+	RemainderOf uint64 `json:"remainder_of,omitempty"`
 }
 
 // Concerns reports whether the block can hold samples that d deletes, by what the manifest knows; series are not compared. It
@@ -54,6 +58,11 @@ func (d *Deletion) validate() error {
 		return errkind.New(errkind.Invalid, "deletion %d: min time %d is above max time %d", d.ID, d.MinTime, d.MaxTime)
 	case d.MaxTime > d.CreatedAt:
 		return errkind.New(errkind.Invalid, "deletion %d: max time %d is above the time of creation %d", d.ID, d.MaxTime, d.CreatedAt)
+	}
+	for _, erased := range d.Erased {
+		if erased.MinTime < d.MinTime || erased.MinTime > erased.MaxTime || erased.MaxTime > d.MaxTime {
+			return errkind.New(errkind.Invalid, "deletion %d: invalid erased interval from %d to %d", d.ID, erased.MinTime, erased.MaxTime)
+		}
 	}
 	return nil
 }
@@ -139,18 +148,6 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 		return Deletion{}, err
 	}
 	return recorded, nil
-}
-
-// CancelDeletion takes a deletion back: what it means and is still in a block shows again. One that was cancelled or
-// forgotten is cancelled already; one that there never was is an error of kind NotFound. Other errors are as for Add.
-func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
-	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
-		if id == 0 || id >= d.next.NextDeletion {
-			return errkind.New(errkind.NotFound, "there is no deletion %d", id)
-		}
-		d.withoutDeletions(id)
-		return nil
-	})
 }
 
 // ForgetDeletions takes deletions out of the manifest that are done: each concerns no listed block and is older than

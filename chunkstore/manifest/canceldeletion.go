@@ -1,0 +1,107 @@
+package manifest
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// maxErasedGap is the widest gap that is closed when erased intervals are merged. Consecutive blocks
+// are a scrape interval apart, and would otherwise get one interval each.
+const maxErasedGap = 5 * time.Minute
+
+// Interval is a range of timestamps in milliseconds since the Unix epoch. Both ends are inclusive.
+type Interval struct {
+	MinTime int64 `json:"min_time"`
+	MaxTime int64 `json:"max_time"`
+}
+
+// CancelDeletion makes the samples of a deletion visible again, except in the intervals in which a
+// compactor has already erased them. Each of those intervals stays deleted under a new ID, with
+// RemainderOf set. Ingesters keep their own copies of uploaded blocks for hours, and queries would
+// otherwise return the erased samples from those copies.
+//
+// Cancelling a deletion that was already cancelled or forgotten succeeds. The error is of kind NotFound
+// if the deletion never existed, and of kind Unprocessable for a remainder. Other errors are as for Add.
+func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
+	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
+		found := d.next.findDeletion(id)
+		switch {
+		case id == 0 || id >= d.next.NextDeletion:
+			return errkind.New(errkind.NotFound, "there is no deletion %d", id)
+		case found == nil:
+			return nil
+		case found.RemainderOf != 0:
+			return errkind.New(errkind.Unprocessable, "the samples of deletion %d are already erased", id)
+		}
+
+		cancelled := *found
+		d.withoutDeletions(id)
+		d.addRemainders(&cancelled)
+		return nil
+	})
+}
+
+// addRemainders adds a deletion for each erased interval of a cancelled deletion.
+func (d *draft) addRemainders(cancelled *Deletion) {
+	if len(cancelled.Erased) == 0 {
+		return
+	}
+
+	// The cancelled deletion was applied to these blocks, so its remainders need not rewrite them again.
+	var clean []*Block
+	for i := range d.next.Blocks {
+		if b := &d.next.Blocks[i]; b.DeletedThrough >= cancelled.ID && len(d.next.DeletionsOf(b)) == 0 {
+			clean = append(clean, b)
+		}
+	}
+
+	for _, erased := range cancelled.Erased {
+		d.next.Deletions = append(d.next.Deletions, Deletion{
+			ID: d.next.NextDeletion, Selectors: cancelled.Selectors, MinTime: erased.MinTime, MaxTime: erased.MaxTime,
+			CreatedAt: cancelled.CreatedAt, RemainderOf: cancelled.ID,
+		})
+		d.next.NextDeletion++
+	}
+	for _, b := range clean {
+		b.DeletedThrough = d.next.NextDeletion - 1
+	}
+}
+
+// recordErased notes that the deletions with the given IDs were applied to the input blocks of a job.
+func (d *draft) recordErased(ids []uint64, inputs []Block) {
+	if len(ids) == 0 {
+		return
+	}
+	d.next.Deletions = slices.Clone(d.next.Deletions)
+	for _, id := range ids {
+		deletion := d.next.findDeletion(id)
+		if deletion.RemainderOf != 0 {
+			continue
+		}
+		erased := slices.Clone(deletion.Erased)
+		for i := range inputs {
+			if b := &inputs[i]; deletion.Concerns(b) {
+				erased = append(erased, Interval{max(b.MinTime, deletion.MinTime), min(b.MaxTime-1, deletion.MaxTime)})
+			}
+		}
+		deletion.Erased = mergeIntervals(erased)
+	}
+}
+
+// mergeIntervals sorts intervals in place, and merges those that overlap or are at most maxErasedGap apart.
+func mergeIntervals(intervals []Interval) (merged []Interval) {
+	slices.SortFunc(intervals, func(a, b Interval) int { return cmp.Compare(a.MinTime, b.MinTime) })
+	for _, next := range intervals {
+		if n := len(merged); n > 0 && next.MinTime <= merged[n-1].MaxTime+maxErasedGap.Milliseconds() {
+			merged[n-1].MaxTime = max(merged[n-1].MaxTime, next.MaxTime)
+		} else {
+			merged = append(merged, next)
+		}
+	}
+	return merged
+}
