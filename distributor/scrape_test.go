@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
@@ -30,8 +29,9 @@ func TestTenantsComeAndExpireDuringScrapes(t *testing.T) {
 	for range 2 {
 		running.Go(func() {
 			for ctx.Err() == nil {
-				_, err := reg.Gather()
-				assert.NoError(t, err)
+				if _, err := reg.Gather(); err != nil {
+					t.Error(err)
+				}
 				select {
 				case scraped <- struct{}{}:
 				default:
@@ -45,7 +45,9 @@ func TestTenantsComeAndExpireDuringScrapes(t *testing.T) {
 		defer close(done)
 		for i := range tenants {
 			_, err := d.Write(ctx, "team-"+strconv.Itoa(i), "test", func(*remotewrite.Request) error { return nil })
-			assert.NoError(t, err)
+			if err != nil {
+				t.Error(err)
+			}
 			if written.Add(1)%perMinute == 0 {
 				<-scraped // Spread the writes over many scrapes.
 			}

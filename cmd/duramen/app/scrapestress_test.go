@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/tenant"
@@ -40,7 +39,11 @@ func TestScrapesDoNotBlockOtherWork(t *testing.T) {
 	defer stop()
 	for range 2 {
 		scrapers.Go(func() {
-			for ctx.Err() == nil && assert.NoError(t, scrapeOnce(n)) {
+			for ctx.Err() == nil {
+				if err := scrapeOnce(n); err != nil {
+					t.Error(err)
+					return
+				}
 				scrapes.Add(1)
 			}
 		})
