@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// Bounds of one text, of an expansion, and of all expansions for one evaluation of a rule.
+// Limits of one template, of one expansion, and of one evaluation of a rule. The labels and the
+// annotations of a rule each have the whole rule budget, so annotations cannot change alert identities.
 const (
 	maxText    = 64 << 10 // bytes of a definition, of a result, and of each value on the way
 	maxNesting = 1000     // of branches and brackets
@@ -13,11 +14,19 @@ const (
 
 	expansionTime    = time.Second
 	expansionBytes   = 16 << 20
-	expansionQueries = 10
+	expansionQueries = 1000
 
 	ruleTime    = 10 * time.Second
 	ruleBytes   = 64 << 20
-	ruleQueries = 1000
+	ruleQueries = 100_000
+	// ruleQueryTime is real time. It bounds how long slow template queries delay the alerts.
+	ruleQueryTime = 30 * time.Second
+
+	// maxTexts limits the labels and the annotations of a rule. Prometheus parses each of them again
+	// for every alert, and that cannot be interrupted.
+	maxTexts = 64
+	// harmlessLabelBytes limits the estimated size of all labels of a rule that Prometheus expands.
+	harmlessLabelBytes = 2 << 10
 )
 
 // What things cost at most on a usual core, rounded up.

@@ -6,10 +6,13 @@ package templates
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/url"
 	"slices"
+	"strings"
 	texttemplate "text/template"
 	"time"
 
@@ -22,23 +25,29 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Options are what a Guard needs to know of where its group is evaluated. The functions are asked at each evaluation.
+// ErrWatchAll means that the unwatched annotations of a rule would exceed the memory limit for this
+// many alerts. The caller must load the group again with Options.WatchAll and repeat the evaluation.
+var ErrWatchAll = errors.New("annotations must be expanded within limits")
+
+// Options describe where a group is evaluated. The functions are called at each evaluation.
 type Options struct {
-	// ExternalURL is that of rules.ManagerOptions, never nil. There are no external labels.
-	ExternalURL *url.URL
+	// ExternalURL and ExternalLabels are available to templates. ExternalURL must not be nil.
+	ExternalURL    *url.URL
+	ExternalLabels labels.Labels
 	// QueryOffset is rules.ManagerOptions.DefaultRuleQueryOffset.
 	QueryOffset func() time.Duration
 	// MaxAlerts is how many alerts one rule may have now; 0 means no limit.
 	MaxAlerts func() int
+	// WatchAll makes the Guard expand harmless annotations too. See ErrWatchAll.
+	WatchAll bool
 }
 
-// Guard bounds what the texts of one rule group may do. The rules of the group must be evaluated one after another.
+// Guard limits the cost of the templates of one rule group. A template that exceeds a limit expands
+// to an error message, and its alert still fires. A Guard is safe for concurrent use.
 type Guard struct {
 	options Options
 	offset  *model.Duration // the group's own
 	rules   map[ruleKey]*ruleTexts
-	// results are texts of the rule that is being evaluated, by what the text that was handed over asks for.
-	results map[string]string
 }
 
 // ruleKey is what a query says of the rule that asks it. Rules that share it share their texts: some are expanded in vain.
@@ -47,17 +56,17 @@ type ruleKey struct {
 	labels uint64 // their hash
 }
 
-// ruleTexts are the texts of a rule.
+// ruleTexts are the templates of a rule.
 type ruleTexts struct {
-	programs []*program
-	// texts and bytes count those that were left to Prometheus; size is how much text they make of usualInput at most.
-	texts, bytes, size int
+	labels, annotations []*program
+	// harmlessBytes is the maximum size of the annotations that Prometheus expands, for usualInput.
+	harmlessBytes int
 }
 
 // New reads the texts of a group and returns it as Prometheus is to load it: equal definitions give equal results, on every process. Some
 // labels and annotations may be other texts then; users are to be shown the definition, which is left as it is.
 func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGroup) {
-	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTexts{}, results: map[string]string{}}
+	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTexts{}}
 	known := functions(context.Background(), time.Time{}, nil, options.ExternalURL)
 	group := definition
 	group.Rules = slices.Clone(definition.Rules)
@@ -72,8 +81,12 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 			maps.Copy(rule.Labels, own)
 		}
 		texts := &ruleTexts{}
-		rule.Labels = texts.add(rule.Alert, "label", rule.Labels, known)
-		rule.Annotations = texts.add(rule.Alert, "annotation", rule.Annotations, known)
+		budget := math.MaxInt
+		if options.WatchAll {
+			budget = 0
+		}
+		rule.Labels, texts.labels, _ = handOver(rule.Alert, "label", rule.Labels, harmlessLabelBytes, known)
+		rule.Annotations, texts.annotations, texts.harmlessBytes = handOver(rule.Alert, "annotation", rule.Annotations, budget, known)
 		key := ruleKey{rule.Alert, labels.FromMap(rule.Labels).Hash()}
 		if same := g.rules[key]; same != nil {
 			texts.join(same)
@@ -83,58 +96,77 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// add returns the texts as they are handed over.
-func (r *ruleTexts) add(alert, place string, texts map[string]string, known texttemplate.FuncMap) map[string]string {
-	handed := maps.Clone(texts)
-	for name, text := range texts {
-		p, size := read(alert, text, known)
-		switch {
-		case len(text) > maxText:
-			text = fmt.Sprintf("<error expanding template: it has %d bytes, and %d are allowed>", len(text), maxText)
-		case p == nil:
-			r.texts, r.bytes, r.size = r.texts+1, r.bytes+len(text), r.size+size
+// handOver returns the templates that Prometheus gets in place of texts. Harmless templates stay
+// unchanged until their estimated output, which is returned as size, reaches budget. Every other
+// template becomes a program, and its replacement fetches the program's output with a query.
+func handOver(
+	alert, place string, texts map[string]string, budget int, known texttemplate.FuncMap,
+) (handed map[string]string, programs []*program, size int) {
+	handed = maps.Clone(texts)
+	for i, name := range slices.Sorted(maps.Keys(texts)) {
+		if i >= maxTexts {
+			delete(handed, name)
 			continue
-		default:
-			// The place is a part of the key, so that each text is asked for once.
-			p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(place+"\x00"+name+"\x00"+text)))[:32]
-			r.programs = append(r.programs, p)
-			text = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
 		}
-		handed[name] = text
+		text := texts[name]
+		if len(text) > maxText {
+			handed[name] = errorText(fmt.Errorf("it has %d bytes, and %d are allowed", len(text), maxText))
+			continue
+		}
+		p, estimate := read(alert, text, known)
+		if p == nil && (estimate <= shortResult || size+estimate <= budget) {
+			if estimate > shortResult {
+				size += estimate
+			}
+			continue
+		}
+		if p == nil {
+			var err error
+			if p, err = compile(alert, text, known); err != nil {
+				handed[name] = errorText(errors.New("it cannot be parsed"))
+				continue
+			}
+		}
+		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(place+"\x00"+name+"\x00"+text)))[:32]
+		programs = append(programs, p)
+		handed[name] = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
 	}
-	return handed
+	return handed, programs, size
 }
 
 func (r *ruleTexts) join(other *ruleTexts) {
-	known := map[string]bool{}
-	for _, p := range r.programs {
-		known[p.key] = true
-	}
-	for _, p := range other.programs {
-		if !known[p.key] {
-			r.programs = append(r.programs, p)
+	// Rules with the same key have the same labels.
+	for _, p := range other.annotations {
+		if !slices.ContainsFunc(r.annotations, func(own *program) bool { return own.key == p.key }) {
+			r.annotations = append(r.annotations, p)
 		}
 	}
-	r.texts, r.bytes, r.size = max(r.texts, other.texts), max(r.bytes, other.bytes), max(r.size, other.size)
+	r.harmlessBytes = max(r.harmlessBytes, other.harmlessBytes)
 }
 
-// Query wraps the function that answers the group's queries; it has to be rules.ManagerOptions.QueryFunc of the group.
+// outputs holds the expanded templates of one evaluation, by program key and index of the alert.
+type outputs struct {
+	alerts map[string]int // by the quoted labels of the alert's series
+	texts  map[string][]string
+}
+
+// Query wraps the query function for evaluating rules of the group. The returned function is not
+// safe for concurrent use, so concurrent evaluations must each call Query.
 //
-// When the expression of an alerting rule is answered, the texts that need watching are expanded at once, for all its alerts. So a
-// query in a text that fails for a reason that can pass fails the evaluation, which is tried again; in Prometheus it would change
-// labels, and with them what the alert is. Too many alerts, or too much text, is an errkind.Unprocessable that says so.
+// As soon as the expression of an alerting rule has its result, the function expands all programs
+// for all alerts. If a query in a label fails with a retryable error, it returns that error, because
+// an error message in a label would create another alert. Too many alerts are errkind.Unprocessable.
 func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
+	var out outputs
 	return func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {
-		if text, ok := g.results[query]; ok {
-			delete(g.results, query)
-			return promql.Vector{{Metric: labels.FromStrings("text", text)}}, nil
+		if key, alert, _ := strings.Cut(query, " "); out.texts[key] != nil {
+			return promql.Vector{{Metric: labels.FromStrings("text", out.texts[key][out.alerts[alert]])}}, nil
 		}
 		vector, err := next(ctx, query, at)
 		rule := rules.FromOriginContext(ctx)
 		if err != nil || rule.Kind != rules.KindAlerting {
 			return vector, err
 		}
-		clear(g.results)
 		texts := g.rules[ruleKey{rule.Name, rule.Labels.Hash()}]
 		if texts == nil {
 			return nil, fmt.Errorf("BUG: alert %s is of another group", rule.Name)
@@ -143,49 +175,42 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 		if g.offset != nil {
 			offset = time.Duration(*g.offset)
 		}
-		if err := g.expand(ctx, texts, vector, at.Add(offset), next); err != nil {
-			clear(g.results)
+		if out, err = g.expand(ctx, texts, vector, at.Add(offset), next); err != nil {
 			return nil, err
 		}
 		return vector, nil
 	}
 }
 
-// expand checks what the texts of a rule cost for the alerts of vector, and keeps the results of those that need watching.
-func (g *Guard) expand(ctx context.Context, texts *ruleTexts, vector promql.Vector, at time.Time, next rules.QueryFunc) error {
+// expand runs the programs of a rule for each alert in vector.
+func (g *Guard) expand(ctx context.Context, texts *ruleTexts, vector promql.Vector, at time.Time, next rules.QueryFunc) (outputs, error) {
 	if limit := g.options.MaxAlerts(); limit > 0 && len(vector) > limit {
-		return errkind.New(errkind.Unprocessable,
+		return outputs{}, errkind.New(errkind.Unprocessable,
 			"the expression gives %d alerts, and %d are allowed (max_alerts_per_rule): aggregate it, or select fewer series", len(vector), limit)
 	}
-	total := account{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
+	harmless := 0
 	for _, sample := range vector {
-		made := texts.size * max(1, (inputSize(sample)+usualInput-1)/usualInput)
-		if err := total.spend(time.Duration(texts.texts)*textTime+time.Duration(texts.bytes+made)*byteTime, made); err != nil {
-			break
+		harmless += texts.harmlessBytes * max(1, (inputSize(sample)+usualInput-1)/usualInput)
+	}
+	if harmless > ruleBytes {
+		return outputs{}, ErrWatchAll
+	}
+	if len(vector) == 0 || len(texts.labels)+len(texts.annotations) == 0 {
+		return outputs{}, nil
+	}
+
+	out := outputs{alerts: make(map[string]int, len(vector)), texts: map[string][]string{}}
+	for i, sample := range vector {
+		out.alerts[fmt.Sprintf("%q", sample.Metric.Map())] = i
+	}
+	if len(out.alerts) < len(vector) {
+		return outputs{}, rules.ErrDuplicateAlertLabelSet
+	}
+	for _, e := range []expansion{{programs: texts.labels, ofLabels: true}, {programs: texts.annotations}} {
+		e.options, e.at, e.next = &g.options, at, next
+		if err := e.run(ctx, vector, out.texts); err != nil {
+			return outputs{}, err
 		}
 	}
-	for _, sample := range vector {
-		if len(texts.programs) == 0 || total.err != nil {
-			break
-		}
-		input := sample.Metric.Map()
-		alert := fmt.Sprintf(" %q", input)
-		for _, p := range texts.programs {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			text, err := p.expand(ctx, input, sample, at, next, g.options.ExternalURL, &total)
-			if err != nil {
-				return err
-			}
-			if _, ok := g.results[p.key+alert]; ok {
-				return rules.ErrDuplicateAlertLabelSet
-			}
-			g.results[p.key+alert] = text
-		}
-	}
-	if total.err != nil {
-		return errkind.New(errkind.Unprocessable, "expand the labels and annotations of %d alerts: %w", len(vector), total.err)
-	}
-	return nil
+	return out, nil
 }

@@ -2,12 +2,14 @@ package templates
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/url"
 	"regexp"
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/common/promslog"
@@ -23,6 +25,8 @@ import (
 )
 
 var externalURL = &url.URL{Scheme: "https", Host: "metrics.example", Path: "/graphs"}
+
+var externalLabels = labels.FromStrings("region", "north")
 
 const offset = time.Minute
 
@@ -56,16 +60,27 @@ var someAlerts = promql.Vector{
 // evaluate returns the alerts of one rule with these texts, as Prometheus' own rule makes them, with or without a guard.
 func evaluate(tb testing.TB, guarded bool, group rulefmt.RuleGroup, alerts promql.Vector, maxAlerts int) ([]*rules.Alert, error) {
 	tb.Helper()
-	query := answer(alerts)
-	if guarded {
-		guard, handed := New(group, Options{
-			ExternalURL: externalURL,
-			QueryOffset: func() time.Duration { return offset },
-			MaxAlerts:   func() int { return maxAlerts },
-		})
-		group, query = handed, guard.Query(query)
+	if !guarded {
+		return evaluateLoaded(tb, group, answer(alerts))
 	}
-	return evaluateLoaded(tb, group, query)
+	return evaluateGuarded(tb, group, answer(alerts), maxAlerts)
+}
+
+func evaluateGuarded(tb testing.TB, group rulefmt.RuleGroup, query rules.QueryFunc, maxAlerts int) ([]*rules.Alert, error) {
+	tb.Helper()
+	options := Options{
+		ExternalURL: externalURL, ExternalLabels: externalLabels,
+		QueryOffset: func() time.Duration { return offset },
+		MaxAlerts:   func() int { return maxAlerts },
+	}
+	guard, handed := New(group, options)
+	alerts, err := evaluateLoaded(tb, handed, guard.Query(query))
+	if errors.Is(err, ErrWatchAll) {
+		options.WatchAll = true
+		guard, handed = New(group, options)
+		return evaluateLoaded(tb, handed, guard.Query(query))
+	}
+	return alerts, err
 }
 
 func evaluateLoaded(tb testing.TB, group rulefmt.RuleGroup, query rules.QueryFunc) ([]*rules.Alert, error) {
@@ -80,7 +95,7 @@ func load(tb testing.TB, group rulefmt.RuleGroup) *rules.AlertingRule {
 	expr, err := parser.NewParser(parser.Options{}).ParseExpr(group.Rules[0].Expr)
 	require.NoError(tb, err)
 	return rules.NewAlertingRule(group.Rules[0].Alert, expr, 0, 0, rules.FromMaps(group.Labels, group.Rules[0].Labels),
-		labels.FromMap(group.Rules[0].Annotations), labels.EmptyLabels(), externalURL.String(), true, promslog.NewNopLogger())
+		labels.FromMap(group.Rules[0].Annotations), externalLabels, externalURL.String(), true, promslog.NewNopLogger())
 }
 
 func groupOf(text string) rulefmt.RuleGroup {
@@ -94,6 +109,7 @@ func groupOf(text string) rulefmt.RuleGroup {
 var texts = []string{
 	"",
 	"plain {text}",
+	"{{ range $externalLabels }}{{ . }}{{ end }}",
 	"{{ $labels.instance }} is down since {{ $value | humanizeDuration }}",
 	"{{ .Labels.instance }} {{ .Value }} {{ .ExternalURL }} {{ $externalLabels }} {{ $externalURL }} {{ . }}",
 	"{{ $labels }} {{ $labels.missing }} {{ $value }}",
@@ -210,7 +226,8 @@ func FuzzText(f *testing.F) {
 }
 
 func TestMostTextsAreLeftToPrometheus(t *testing.T) {
-	group := groupOf(`{{ $labels.instance }}: {{ printf "%.2f" $value }}{{ if gt $value 5.0 }}!{{ end }} {{ $value | humanize1024 }}B`)
+	group := groupOf(`{{ $labels.instance }}{{ if gt $value 5.0 }}!{{ end }} {{ $value | humanize1024 }}B`)
+	group.Rules[0].Annotations["value"] = `{{ printf "%.2f" $value }}`
 	_, handed := New(group, Options{ExternalURL: externalURL})
 	require.Equal(t, group, handed)
 
@@ -286,36 +303,81 @@ func TestHostileTextsEnd(t *testing.T) {
 	}
 }
 
-func TestARuleHasBounds(t *testing.T) {
-	many := make(promql.Vector, 5000)
-	for i := range many {
-		many[i] = promql.Sample{F: 1, Metric: labels.FromStrings("instance", fmt.Sprint(i))}
+func manyAlerts(n int) promql.Vector {
+	alerts := make(promql.Vector, n)
+	for i := range alerts {
+		alerts[i] = promql.Sample{F: 1, Metric: labels.FromStrings("instance", fmt.Sprint(i))}
 	}
+	return alerts
+}
+
+func groupWithAnnotation(text string) rulefmt.RuleGroup {
+	return rulefmt.RuleGroup{Rules: []rulefmt.Rule{{Alert: "Test", Expr: "firing", Annotations: map[string]string{"text": text}}}}
+}
+
+// failedAnnotations returns the number of alerts whose annotation is an error message.
+func failedAnnotations(alerts []*rules.Alert) (n int) {
+	for _, alert := range alerts {
+		if strings.HasPrefix(alert.Annotations.Get("text"), "<error") {
+			n++
+		}
+	}
+	return n
+}
+
+func TestTemplateLimitsDoNotSuppressAlerts(t *testing.T) {
+	const query = `{{ query "some" | len }}`
 	for _, test := range []struct {
-		name, text, err string
-		maxAlerts       int
+		name, text string
+		alerts     int
+		limited    bool
 	}{
-		{"as many as allowed", "{{ $value }}", "", 5000},
-		{"too many", "{{ $value }}", "5000 alerts, and 4999 are allowed (max_alerts_per_rule)", 4999},
-		{"much text", strings.Repeat("{{ $value }} and a text that is long", 300), "it needs too much memory", 0},
-		{"loops", "{{ range 10000 }}{{ end }}", "5000 alerts: it takes too long", 0},
-		{"queries", `{{ query "some" | len }}`, "it asks too many queries", 0},
-		{"a query that could not be answered", `{{ query "away" | len }}`, "no quorum", 0},
+		{"one query for each of many alerts", query, 1100, false},
+		{"many queries for one alert", strings.Repeat(query, 12), 1, false},
+		{"too many queries", `{{ range 2000 }}` + query + `{{ end }}`, 2, true},
+		{"too much text", strings.Repeat("x", 60_000), 1200, true},
+		{"too much time", "{{ range 10000 }}{{ end }}", 300, true},
+		{"storage unavailable", `{{ query "away" | len }}`, 10, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			alerts, err := evaluate(t, true, groupOf(test.text), many, test.maxAlerts)
-			if test.err == "" {
-				require.NoError(t, err)
-				require.Len(t, alerts, len(many))
-				return
-			}
-			require.ErrorContains(t, err, test.err)
-			var kinded *errkind.Error
-			require.ErrorAs(t, err, &kinded)
-			require.Equal(t, strings.Contains(test.err, "quorum"), kinded.Kind.Retry(), "only what can pass is tried again")
-			require.Empty(t, alerts)
+			alerts, err := evaluate(t, true, groupWithAnnotation(test.text), manyAlerts(test.alerts), 0)
+			require.NoError(t, err)
+			require.Len(t, alerts, test.alerts)
+			require.Equal(t, test.limited, failedAnnotations(alerts) > 0)
 		})
 	}
+}
+
+func TestLimitedLabelKeepsAlertsDistinct(t *testing.T) {
+	group := groupWithAnnotation("")
+	group.Rules[0].Labels = map[string]string{"instance": "{{ range 9999999 }}{{ end }}{{ $labels.instance }}"}
+	alerts, err := evaluate(t, true, group, manyAlerts(3), 0)
+	require.NoError(t, err)
+	require.Len(t, alerts, 3)
+}
+
+func TestSlowTemplateQueriesDelayAlertsOnlyBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		slow := func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {
+			time.Sleep(time.Second)
+			return answer(manyAlerts(500))(ctx, query, at)
+		}
+		alerts, err := evaluateGuarded(t, groupWithAnnotation(`{{ query "some" | len }}`), slow, 0)
+		require.NoError(t, err)
+		require.Len(t, alerts, 500)
+		require.InDelta(t, 470, failedAnnotations(alerts), 1)
+		require.Less(t, time.Since(start), ruleQueryTime+3*time.Second)
+	})
+}
+
+func TestErrorsThatFailTheRule(t *testing.T) {
+	_, err := evaluate(t, true, groupOf("{{ $value }}"), manyAlerts(5), 4)
+	require.ErrorContains(t, err, "5 alerts, and 4 are allowed (max_alerts_per_rule)")
+	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
+
+	_, err = evaluate(t, true, groupOf(`{{ query "away" | len }}`), manyAlerts(5), 5)
+	require.Equal(t, errkind.Unavailable, errkind.Of(err), "the label is unknown, so the evaluation must be retried")
 }
 
 func BenchmarkHarmless(b *testing.B) {

@@ -1,9 +1,7 @@
 package templates
 
 import (
-	"context"
 	"fmt"
-	"net/url"
 	"reflect"
 	"slices"
 	"strings"
@@ -12,11 +10,6 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/histogram"
-	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/rules"
-	"github.com/prometheus/prometheus/template"
-
-	"github.com/duramendb/duramen/internal/errkind"
 )
 
 // declarations are what Prometheus puts before each text; errors count columns from their beginning.
@@ -56,16 +49,25 @@ func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
 			return nil, size
 		}
 	}
-	parsed, err := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(known).Parse(declarations + text)
+	p, err := compile(alert, text, known)
 	if err != nil {
 		return nil, len(text) + len(err.Error())
+	}
+	return p, 0
+}
+
+// compile parses a template and inserts the calls that charge its cost to an account.
+func compile(alert, text string, known texttemplate.FuncMap) (*program, error) {
+	parsed, err := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(known).Parse(declarations + text)
+	if err != nil {
+		return nil, err
 	}
 	p := &program{template: parsed, step: turnTime + time.Duration(len(text))*byteTime, used: map[string]bool{}}
 	for _, t := range parsed.Templates() {
 		p.list(t.Root, 0)
 		t.Root.Nodes = append(slices.Insert(t.Root.Nodes, 0, parse.Node(action(enterFunction))), action(leaveFunction))
 	}
-	return p, 0
+	return p, nil
 }
 
 // list notes what a part of the program uses, and puts calls of our functions into it.
@@ -163,45 +165,6 @@ func action(function string) *parse.ActionNode {
 		NodeType: parse.NodeAction,
 		Pipe:     &parse.PipeNode{NodeType: parse.NodePipe, Cmds: []*parse.CommandNode{call(function)}},
 	}
-}
-
-// expand returns what Prometheus would make of the text, errors included; the rule's account pays. An error is one that has nothing to
-// do with the text: a query could not be answered now.
-func (p *program) expand(
-	ctx context.Context, input map[string]string, sample promql.Sample, at time.Time, next rules.QueryFunc, externalURL *url.URL, rule *account,
-) (string, error) {
-	own := &account{parent: rule, time: textTime + expansionTime, bytes: expansionBytes, queries: expansionQueries}
-	var interrupted error
-	query := func(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
-		if err := own.query(); err != nil {
-			return nil, err
-		}
-		vector, err := next(ctx, expr, at)
-		if err != nil {
-			if errkind.Of(err).Retry() {
-				interrupted = err
-			}
-			return nil, err
-		}
-		size := 0
-		for _, sample := range vector {
-			size += inputSize(sample) + sampleSize
-		}
-		return vector, own.spend(time.Duration(size)*byteTime, size)
-	}
-	data := template.AlertTemplateData(input, map[string]string{}, externalURL.String(), sample)
-	text, err := p.run(data, functions(ctx, at, query, externalURL), own)
-	if own.err != nil {
-		err = fmt.Errorf("error executing template %v: %w", p.template.Name(), own.err)
-	}
-	if err != nil {
-		text = fmt.Sprintf("<error expanding template: %s>", err)
-		text = strings.NewReplacer("{{"+turnFunction+"}}", "", " | "+checkFunction, "").Replace(text)
-		if len(text) > maxText {
-			text = strings.ToValidUTF8(text[:maxText], "")
-		}
-	}
-	return text, interrupted
 }
 
 // run executes the program as Prometheus does, errors included.

@@ -1,0 +1,117 @@
+package templates
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/rules"
+	"github.com/prometheus/prometheus/template"
+
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// expansion expands either the labels or the annotations of one rule evaluation, on one budget.
+type expansion struct {
+	programs []*program
+	ofLabels bool
+	options  *Options
+	at       time.Time
+	next     rules.QueryFunc
+
+	budget account
+	// unavailable holds the retryable query error of each program that had one. Further queries of
+	// that program fail at once, because each could take seconds to fail.
+	unavailable map[*program]error
+}
+
+// run stores the output of each program for each alert in texts, by program key. It returns an error
+// if ctx ends, or if a query in a label fails with a retryable error.
+func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[string][]string) error {
+	e.budget = account{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
+	e.unavailable = map[*program]error{}
+	queryCtx, cancel := context.WithTimeout(ctx, ruleQueryTime)
+	defer cancel()
+
+	for _, p := range e.programs {
+		texts[p.key] = make([]string, len(alerts))
+	}
+	for i, alert := range alerts {
+		for _, p := range e.programs {
+			texts[p.key][i] = e.expand(queryCtx, p, alert)
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			if err := e.unavailable[p]; err != nil && e.ofLabels {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// expand returns the same text as Prometheus, including error messages, unless a limit is exceeded.
+func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample) string {
+	own := &account{parent: &e.budget, time: textTime + expansionTime, bytes: expansionBytes, queries: expansionQueries}
+	var text string
+	err := own.spend(textTime, 0)
+	if err == nil {
+		data := template.AlertTemplateData(alert.Metric.Map(), e.options.ExternalLabels.Map(), e.options.ExternalURL.String(), alert)
+		query := func(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
+			return e.query(ctx, p, own, expr, at)
+		}
+		text, err = p.run(data, functions(ctx, e.at, query, e.options.ExternalURL), own)
+	}
+
+	switch {
+	case own.err != nil && e.ofLabels:
+		// The label may be all that distinguishes two alerts, and duplicates would fail the rule.
+		return errorText(fmt.Errorf("series %x: %w", alert.Metric.Hash(), own.err))
+	case own.err != nil:
+		return errorText(fmt.Errorf("error executing template %.100s: %w", p.template.Name(), own.err))
+	case err != nil:
+		text = strings.NewReplacer("{{"+turnFunction+"}}", "", " | "+checkFunction, "").Replace(errorText(err))
+		if len(text) > maxText {
+			text = strings.ToValidUTF8(text[:maxText], "")
+		}
+		_ = e.budget.spend(0, len(text)) // The next expansion reports an exhausted budget.
+	}
+	return text
+}
+
+// query runs a query of the program p and charges it to the account own.
+func (e *expansion) query(ctx context.Context, p *program, own *account, expr string, at time.Time) (promql.Vector, error) {
+	if err := own.query(); err != nil {
+		return nil, err
+	}
+	if err := e.unavailable[p]; err != nil {
+		return nil, err
+	}
+	var vector promql.Vector
+	err := ctx.Err()
+	if err == nil {
+		vector, err = e.next(ctx, expr, at)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return nil, own.refuse("its queries take longer than %s", ruleQueryTime)
+	case err != nil:
+		if errkind.Of(err).Retry() {
+			e.unavailable[p] = err
+		}
+		return nil, err
+	}
+
+	size := 0
+	for _, sample := range vector {
+		size += inputSize(sample) + sampleSize
+	}
+	// The result is garbage after this expansion, so its memory does not count for the whole rule.
+	own.bytes -= size
+	return vector, own.spend(time.Duration(size)*byteTime, 0)
+}
+
+// errorText returns the text that Prometheus puts in place of a template that failed.
+func errorText(err error) string { return fmt.Sprintf("<error expanding template: %s>", err) }
