@@ -13,6 +13,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/relabel"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/duramendb/duramen/internal/duration"
@@ -69,6 +71,18 @@ type limitsState struct {
 type tenantLimits struct {
 	Values
 	epoch uint64
+
+	// Parsed from Values.
+	externalLabels  labels.Labels
+	alertRelabeling []*relabel.Config
+}
+
+// newTenantLimits requires values that have passed Validate.
+func newTenantLimits(v Values, epoch uint64) *tenantLimits {
+	t := &tenantLimits{Values: v, epoch: epoch}
+	t.externalLabels, _ = v.ExternalLabels.parse()
+	t.alertRelabeling, _ = v.AlertRelabelConfigs.parse()
+	return t
 }
 
 // NewLimits returns limits that answer with the defaults until the overrides file is loaded, by the start of Service
@@ -87,7 +101,7 @@ func StaticLimits(v Values) *Limits {
 
 func newLimits(cfg LimitsConfig, log *slog.Logger, reg prometheus.Registerer) *Limits {
 	l := &Limits{cfg: cfg, log: log, metrics: newLimitsMetrics(reg)}
-	l.state.Store(&limitsState{defaults: &tenantLimits{cfg.Values, 1}, epoch: 1})
+	l.state.Store(&limitsState{defaults: newTenantLimits(cfg.Values, 1), epoch: 1})
 	return l
 }
 
@@ -210,7 +224,7 @@ func (s *limitsState) with(overrides map[string]Values) *limitsState {
 		now := s.of(id)
 		if now.Values != v {
 			next.epoch++
-			now = &tenantLimits{v, next.epoch}
+			now = newTenantLimits(v, next.epoch)
 		}
 		next.tenants[id] = now
 	}

@@ -162,10 +162,11 @@ func TestValidateNamesFieldValueAndWhatIsRight(t *testing.T) {
 		MaxFetchedSeriesPerQuery: -1, MaxFetchedChunkBytesPerQuery: -1, MaxQueryLength: -1, MaxQueuedQueries: -1,
 		RetentionPeriod: -1, ExpiryGrace: -1, MaxDeletions: -1, AlertmanagerURLs: "alertmanager:9093",
 		MaxRuleGroups: -1, MaxRulesPerGroup: -1, MaxAlertsPerRule: -1, RuleQueryOffset: -1,
+		ExternalLabels: "north", AlertRelabelConfigs: "[null]",
 	}
 	err := bad.Validate()
 	var fields map[string]any
-	text, e := yaml.Marshal(bad)
+	text, e := yaml.Marshal(defaults)
 	require.NoError(t, e)
 	require.NoError(t, yaml.Unmarshal(text, &fields))
 	for field := range fields {

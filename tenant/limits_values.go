@@ -47,6 +47,9 @@ type Values struct {
 	MaxAlertsPerRule int           `yaml:"max_alerts_per_rule"`
 	RuleQueryOffset  time.Duration `yaml:"rule_query_offset"`
 	AlertmanagerURLs secret.URLs   `yaml:"alertmanager_urls"`
+
+	ExternalLabels      LabelSet       `yaml:"external_labels"`
+	AlertRelabelConfigs RelabelConfigs `yaml:"alert_relabel_configs"`
 }
 
 // RegisterFlags registers one flag for each value and sets v to the defaults.
@@ -103,6 +106,12 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.RuleQueryOffset, "limits.rule-query-offset", time.Minute,
 		"How far in the past rules are evaluated, so that samples that arrive late are there: alerts come later by as much. A group's "+
 			"query_offset comes first.")
+	f.Var(&v.ExternalLabels, "limits.external-labels",
+		"Labels that are added to alerts that lack them when they are sent to Alertmanager, like Prometheus' external_labels. Templates "+
+			"read them as $externalLabels. They are not added to stored series. As a flag: region=north,env=prod.")
+	f.Var(&v.AlertRelabelConfigs, "limits.alert-relabel-configs",
+		"Relabeling rules that are applied to alerts before they are sent to Alertmanager, after the external labels are added, like "+
+			"Prometheus' alert_relabel_configs. As a flag: [{action: labeldrop, regex: replica}].")
 }
 
 func (v *Values) registerQueryFlags(f *flag.FlagSet) {
@@ -176,6 +185,12 @@ func (v *Values) Validate() error {
 	refuse(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "use a duration such as 1m, or 0s for none")
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", v.AlertmanagerURLs, err))
+	}
+	if _, err := v.ExternalLabels.parse(); err != nil {
+		errs = append(errs, fmt.Errorf("external_labels is %q; %w", v.ExternalLabels, err))
+	}
+	if _, err := v.AlertRelabelConfigs.parse(); err != nil {
+		errs = append(errs, fmt.Errorf("alert_relabel_configs is invalid: %w", err))
 	}
 	return errors.Join(errs...)
 }

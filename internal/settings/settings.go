@@ -136,10 +136,16 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 		node = node.Alias
 	}
 	_, isList := f.Value.(*List)
+	_, isStructured := f.Value.(Structured)
 	value := node.Value
 	switch {
 	case node.Tag == "!!null":
 		return nil
+	case node.Kind != yaml.ScalarNode && isStructured:
+		var err error
+		if value, err = flowText(node); err != nil {
+			return fmt.Errorf("line %d: %s: %w", node.Line, path, err)
+		}
 	case node.Kind == yaml.SequenceNode && isList:
 		parts := make([]string, len(node.Content))
 		for i, part := range node.Content {
@@ -159,6 +165,40 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 		return fmt.Errorf("line %d: %s is %q; use %s", node.Line, path, value, Expected(f))
 	}
 	return nil
+}
+
+// Structured is a flag.Value that also accepts a mapping or a list in a YAML file. Set receives it as
+// YAML in flow style, which is how a command line would spell it.
+type Structured interface {
+	flag.Value
+	AcceptsYAML()
+}
+
+// flowText returns a node as a YAML document in flow style, or "" for an empty mapping or list.
+func flowText(node *yaml.Node) (string, error) {
+	if len(node.Content) == 0 {
+		return "", nil
+	}
+	// Decoding first rejects cyclic and excessive aliases.
+	if err := node.Decode(new(any)); err != nil {
+		return "", err
+	}
+	var resolve func(n *yaml.Node) *yaml.Node
+	resolve = func(n *yaml.Node) *yaml.Node {
+		if n.Kind == yaml.AliasNode {
+			return resolve(n.Alias)
+		}
+		plain := &yaml.Node{Kind: n.Kind, Tag: n.Tag, Value: n.Value, Style: yaml.FlowStyle}
+		if n.Tag == "!!str" {
+			plain.Style = yaml.DoubleQuotedStyle
+		}
+		for _, child := range n.Content {
+			plain.Content = append(plain.Content, resolve(child))
+		}
+		return plain
+	}
+	text, err := yaml.Marshal(resolve(node))
+	return strings.TrimSpace(string(text)), err
 }
 
 // minLikeness is how near a name has to be, by Jaro and Winkler, for the writer to have meant it.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/rules"
 
 	"github.com/duramendb/duramen/internal/secret"
@@ -32,6 +33,9 @@ const stopTimeout = 5 * time.Second
 type Limits interface {
 	// AlertmanagerURLs is empty for a tenant that has none of its own.
 	AlertmanagerURLs(tenantID string) secret.URLs
+	// ExternalLabels are added to alerts that lack them. AlertRelabelConfigs are applied afterwards.
+	ExternalLabels(tenantID string) labels.Labels
+	AlertRelabelConfigs(tenantID string) []*relabel.Config
 }
 
 // Notifier sends alerts. It is safe for concurrent use.
@@ -145,9 +149,9 @@ func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 	for part := range slices.Chunk(alerts, maxBatch) {
 		words := make([]word, 0, len(part))
 		for _, a := range part {
-			lset := a.Labels
-			if n.cfg.TenantLabel != "" {
-				lset = labels.NewBuilder(lset).Set(n.cfg.TenantLabel, tenantID).Labels()
+			lset, keep := n.outgoingLabels(tenantID, a.Labels)
+			if !keep {
+				continue
 			}
 			w, err := say(a, lset, generatorURL, time.Now())
 			if err != nil {
@@ -158,6 +162,22 @@ func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 		}
 		n.put(tenantID, urls, words)
 	}
+}
+
+// outgoingLabels returns the labels with which an alert is sent, or false if relabeling drops the alert.
+// The tenant label is set last, so that relabeling cannot change it.
+func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels.Labels, keep bool) {
+	b := labels.NewBuilder(lset)
+	n.limits.ExternalLabels(tenantID).Range(func(l labels.Label) {
+		if b.Get(l.Name) == "" {
+			b.Set(l.Name, l.Value)
+		}
+	})
+	keep = relabel.ProcessBuilder(b, n.limits.AlertRelabelConfigs(tenantID)...)
+	if n.cfg.TenantLabel != "" {
+		b.Set(n.cfg.TenantLabel, tenantID)
+	}
+	return b.Labels(), keep
 }
 
 func (n *Notifier) put(tenantID string, urls []*url.URL, words []word) {

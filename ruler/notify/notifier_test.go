@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/relabel"
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
@@ -57,7 +58,9 @@ type received struct {
 
 type tenantURLs map[string]secret.URLs
 
-func (l tenantURLs) AlertmanagerURLs(id string) secret.URLs { return l[id] }
+func (l tenantURLs) AlertmanagerURLs(id string) secret.URLs     { return l[id] }
+func (tenantURLs) ExternalLabels(string) labels.Labels          { return labels.EmptyLabels() }
+func (tenantURLs) AlertRelabelConfigs(string) []*relabel.Config { return nil }
 
 // inWorld runs a test in a time of its own. The notifier is stopped at its end.
 func inWorld(t *testing.T, urls string, test func(t *testing.T, w *world)) {

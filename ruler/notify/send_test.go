@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // notifyThrough sends alerts to an HTTP server and stops the notifier, which flushes its queues.
@@ -79,4 +80,19 @@ func TestLastResendOfResolvedAlertIsSent(t *testing.T) {
 		w.Notify("a", "up", alert)
 		require.Len(t, w.settled(), 1)
 	})
+}
+
+func TestExternalLabelsAndRelabeling(t *testing.T) {
+	values := tenant.DefaultValues()
+	values.ExternalLabels = "region=north,replica=1"
+	values.AlertRelabelConfigs = `[{action: labeldrop, regex: replica|tenant}, {action: drop, source_labels: [region], regex: test}]`
+	n := &Notifier{cfg: Config{TenantLabel: "tenant"}, limits: tenant.StaticLimits(values)}
+
+	got, keep := n.outgoingLabels("a", labels.FromStrings("alertname", "Down"))
+	require.True(t, keep)
+	require.Equal(t, `{alertname="Down", region="north", tenant="a"}`, got.String())
+	got, _ = n.outgoingLabels("a", labels.FromStrings("region", "south"))
+	require.Equal(t, "south", got.Get("region"), "the alert's own label wins")
+	_, keep = n.outgoingLabels("a", labels.FromStrings("region", "test"))
+	require.False(t, keep)
 }

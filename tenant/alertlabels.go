@@ -1,0 +1,115 @@
+package tenant
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/relabel"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/internal/settings"
+)
+
+// The settings in this file are stored as YAML text, so that Values stays comparable.
+
+// LabelSet is a setting that holds labels. It accepts a YAML mapping, or name=value pairs that are
+// separated by commas.
+type LabelSet string
+
+// Set implements flag.Value.
+func (s *LabelSet) Set(text string) error {
+	*s = LabelSet(text)
+	return nil
+}
+
+// String implements flag.Value.
+func (s *LabelSet) String() string { return string(*s) }
+
+// Expected describes the syntax in error messages and in the reference.
+func (*LabelSet) Expected() string { return "a mapping" }
+
+// AcceptsYAML implements settings.Structured.
+func (*LabelSet) AcceptsYAML() {}
+
+// MarshalYAML implements yaml.Marshaler.
+func (s LabelSet) MarshalYAML() (any, error) {
+	lset, err := s.parse()
+	return lset.Map(), err
+}
+
+func (s LabelSet) parse() (labels.Labels, error) {
+	pairs := map[string]string{}
+	if text := strings.TrimSpace(string(s)); strings.HasPrefix(text, "{") {
+		if err := settings.Decode([]byte(text), &pairs); err != nil {
+			return labels.EmptyLabels(), err
+		}
+	} else if text != "" {
+		for pair := range strings.SplitSeq(text, ",") {
+			name, value, ok := strings.Cut(pair, "=")
+			if !ok {
+				return labels.EmptyLabels(), errors.New("use name=value pairs such as region=north,env=prod, or a YAML mapping")
+			}
+			pairs[strings.TrimSpace(name)] = value
+		}
+	}
+
+	for name, value := range pairs {
+		if !model.UTF8Validation.IsValidLabelName(name) || !model.LabelValue(value).IsValid() {
+			return labels.EmptyLabels(), fmt.Errorf("invalid label %q=%q", name, value)
+		}
+	}
+	return labels.FromMap(pairs), nil
+}
+
+// RelabelConfigs is a setting that holds a YAML list of Prometheus relabeling rules.
+type RelabelConfigs string
+
+// Set implements flag.Value.
+func (c *RelabelConfigs) Set(text string) error {
+	*c = RelabelConfigs(text)
+	return nil
+}
+
+// String implements flag.Value.
+func (c *RelabelConfigs) String() string { return string(*c) }
+
+// Expected describes the syntax in error messages and in the reference.
+func (*RelabelConfigs) Expected() string { return "a YAML list" }
+
+// AcceptsYAML implements settings.Structured.
+func (*RelabelConfigs) AcceptsYAML() {}
+
+// MarshalYAML implements yaml.Marshaler.
+func (c RelabelConfigs) MarshalYAML() (any, error) {
+	list := []any{}
+	err := yaml.Unmarshal([]byte(c), &list)
+	return list, err
+}
+
+func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
+	var configs []*relabel.Config
+	if err := settings.Decode([]byte(c), &configs); err != nil {
+		return nil, err
+	}
+	for i, config := range configs {
+		if config == nil {
+			return nil, fmt.Errorf("rule %d is empty", i+1)
+		}
+		if err := config.Validate(model.UTF8Validation); err != nil {
+			return nil, fmt.Errorf("rule %d: %w", i+1, err)
+		}
+	}
+	return configs, nil
+}
+
+// ExternalLabels returns the labels that are added to the tenant's alert notifications.
+func (l *limitsByTenant) ExternalLabels(id string) labels.Labels { return l.of(id).externalLabels }
+
+// AlertRelabelConfigs returns the relabeling rules for the tenant's alert notifications. The caller
+// must not modify them.
+func (l *limitsByTenant) AlertRelabelConfigs(id string) []*relabel.Config {
+	return l.of(id).alertRelabeling
+}
