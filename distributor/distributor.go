@@ -18,6 +18,7 @@ import (
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/writestatus"
 )
 
 // Config holds what an operator may set.
@@ -115,6 +116,7 @@ type Distributor struct {
 	requests sync.Pool    // of *request
 	metrics  *metrics
 	writes   health.WriteTracker
+	uptime   writestatus.Uptime
 }
 
 // New checks cfg and allocates; it starts nothing. A nil reg works.
@@ -158,12 +160,13 @@ func (d *Distributor) reclaimCaches(minute uint32) {
 type tenantState struct {
 	*tenantCache
 
-	id       string
-	rate     rateBucket
-	ruleRate rateBucket // of results of rules
-	received prometheus.Counter
-	refusals refusalLog
-	metrics  *metrics
+	id          string
+	rate        rateBucket
+	ruleRate    rateBucket // of results of rules
+	received    prometheus.Counter
+	refusals    refusalLog
+	writeStatus writestatus.Tracker // of client requests
+	metrics     *metrics
 
 	rateLimit, seriesLimit limitHits
 }

@@ -49,6 +49,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		d.observeSenderClock(r, req, begin)
 	}
 	r.count(f.String(), &v, err)
+	r.recordWriteStatus(begin, err)
 	d.answer(ctx, w, f, &v, err)
 }
 

@@ -37,6 +37,12 @@ type Refusal struct {
 	Series int
 }
 
+// Superseded reports whether the samples were rejected because their series has another sample at the
+// same time or later.
+func (f Refusal) Superseded() bool {
+	return f.Reason == ingesterpb.ReasonDuplicate || f.Reason == ingesterpb.ReasonOutOfOrder
+}
+
 // Explain says how many samples are refused, with one example for each reason, and what became of the rest; empty when none is.
 func (v *Verdict) Explain() string {
 	refused := refusals(v.Refused).samples()
@@ -71,7 +77,7 @@ func (d *Distributor) Write(
 }
 
 // WriteRuleResults is Write for what a rule results in. It is stored in order only: of each series, what is not newer than its newest
-// sample is left out and counts as stored. So a result may be written again, by whomever, and changes nothing.
+// sample is not stored (see ingesterpb.Batch.InOrderOnly). So a result may be written again, by whomever, and changes nothing.
 //
 // A tenant's results have a rate of their own, as large as that for all else: who sends too much does not lose alerts.
 func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (Verdict, error) {
@@ -106,7 +112,11 @@ func (r *request) count(format string, v *Verdict, err error) {
 		}
 	case len(v.Refused) > 0:
 		result = "refused"
-		r.d.recordDiscarded(r.tenant, v.Refused)
+		refused := v.Refused
+		if r.ofRules { // Repeated evaluations are no loss. Only the ruler can recognize them, and counts the others.
+			refused = slices.DeleteFunc(slices.Clone(refused), Refusal.Superseded)
+		}
+		r.d.recordDiscarded(r.tenant, refused)
 	}
 	r.d.metrics.requests.WithLabelValues(format, result).Inc()
 }

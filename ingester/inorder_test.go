@@ -20,7 +20,7 @@ func (b *batch) inOrder() *batch {
 	return b
 }
 
-// TestInOrderOnlyChangesNothingThatIsThere: what is not newer than its series is left out and counts as stored, whatever it is and
+// TestInOrderOnlyChangesNothingThatIsThere: what is not newer than its series is not stored,
 // wherever the series is held. The window for late samples is 3 hours.
 func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 	f := newFixture(t)
@@ -38,8 +38,12 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 	want := f.read()
 	again := func(when string) {
 		r := f.push(late.inOrder())
-		require.Equal(t, []int{10, 5}, []int{r.Floats, r.Histograms}, when)
-		require.Empty(t, r.Refused, when)
+		require.Equal(t, []int{5, 0}, []int{r.Floats, r.Histograms}, "only the stale markers count as stored %s", when)
+		rejected := map[ingesterpb.Reason]int{}
+		for _, x := range r.Refused {
+			rejected[x.Reason] += x.Floats + x.Histograms
+		}
+		require.Equal(t, map[ingesterpb.Reason]int{ingesterpb.ReasonDuplicate: 6, ingesterpb.ReasonOutOfOrder: 4}, rejected, when)
 		require.Equal(t, want, f.read(), when)
 	}
 	again("in the head")
@@ -89,13 +93,10 @@ func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 				b, names = g.results(now)
 			}
 			r := f.push(b)
-			refused := map[int32]bool{}
+			refused := map[int32]ingesterpb.Reason{}
 			for _, x := range r.Refused {
 				for _, n := range x.Samples {
-					refused[n] = true
-				}
-				if inOrder {
-					require.Equal(t, ingesterpb.ReasonTooOld, x.Reason)
+					refused[n] = x.Reason
 				}
 			}
 			for i, entries := range entriesOf(&b.Batch, names) {
@@ -107,8 +108,8 @@ func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 					newest = max(newest, at)
 				}
 				for _, e := range entries {
-					if refused[e.index] {
-						require.True(t, !inOrder || e.s.t > newest, "what is left out is not refused")
+					if reason, ok := refused[e.index]; ok {
+						require.True(t, !inOrder || (e.s.t > newest) == (reason == ingesterpb.ReasonTooOld), reason)
 					} else if (!inOrder || e.s.t > newest) && !slices.Contains(r.Stale, i) {
 						held[e.series][e.s.t] = e.s
 					}

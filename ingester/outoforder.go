@@ -35,8 +35,9 @@ const maxOOORounds = 3
 // settleOOO decides on the late samples once all others are committed: one that is held already is a success, one at
 // whose timestamp another value is held is refused, and the rest is appended out of order.
 //
-// In a batch that is InOrderOnly each one is a success, and left out, whose series holds anything at its time or later. What remains
-// is newer than its series and older than the head takes in order, such as the result of a rule that is hours behind.
+// In a batch that is InOrderOnly a sample is not stored if its series holds anything at its time or later. It is a
+// success if it equals the held sample or is a stale marker, and is rejected otherwise. What remains is newer than its series
+// and older than the head takes in order, such as the result of a rule that is hours behind.
 func (p *pusher) settleOOO() error {
 	var retry []oooSample
 	for round := 0; len(p.ooo) > 0 || len(retry) > 0; round++ {
@@ -160,6 +161,8 @@ func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 			p.stored(s.sampleIndex)
 		case heldOther:
 			p.refuse(s.sampleIndex, ingesterpb.ReasonDuplicate, detailDuplicate)
+		case heldNewer:
+			p.refuse(s.sampleIndex, ingesterpb.ReasonOutOfOrder, "the series has a newer sample")
 		default:
 			if s.appended {
 				p.instance.tenant.ing.metrics.silentDrops.Inc()
@@ -245,6 +248,7 @@ const (
 	heldNot verdict = iota
 	heldEqual
 	heldOther
+	heldNewer // only with lookup.orNewer
 )
 
 type sample struct {
@@ -264,7 +268,7 @@ type sample struct {
 type lookup struct {
 	tracked storage.Querier
 	direct  bool // no cut was under way: the head may be read by reference
-	orNewer bool // what is newer than a sample counts as its equal
+	orNewer bool // newer samples of the series are found too
 	index   tsdb.IndexReader
 	chunks  tsdb.ChunkReader
 	blocks  []*tsdb.Block
@@ -368,8 +372,11 @@ func (k *lookup) compareAt(it chunkenc.Iterator, s sample) (verdict, error) {
 	if kind == chunkenc.ValNone {
 		return heldNot, it.Err()
 	}
-	if k.orNewer {
-		return heldEqual, nil
+	if k.orNewer && s.stale() {
+		return heldEqual, nil // Another rule continues the series.
+	}
+	if k.orNewer && it.AtT() != s.t {
+		return heldNewer, nil
 	}
 	if it.AtT() != s.t {
 		return heldNot, nil

@@ -25,7 +25,8 @@ type Batch struct {
 	Exemplars  []Exemplar
 	// Metadata is per metric family and belongs to no series. It is kept in bounded memory only.
 	Metadata []Metadata
-	// InOrderOnly has of each series only that stored which is newer than all that it has. The rest is left out and counts as stored.
+	// InOrderOnly has of each series only that stored which is newer than all that it has. Of the rest, equal samples and
+	// stale markers count as stored. Others are rejected with ReasonDuplicate or ReasonOutOfOrder.
 	InOrderOnly bool
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs

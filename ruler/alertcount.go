@@ -10,18 +10,22 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxAlerts is how many alerts a tenant may have in one process, over all its rules: some 200 MB of them.
-const maxAlerts = 100_000
+const (
+	// maxAlerts is how many alerts a tenant may have in one process, over all its rules: some 200 MB of them.
+	maxAlerts = 100_000
+	// maxUnwritten is how many samples of a tenant's alerting rules are kept for another write attempt.
+	maxUnwritten = 2 * maxAlerts
+)
 
-// alertCounts are how many alerts each tenant has in this process, those included that were resolved a moment ago.
-type alertCounts struct {
-	most int // of a tenant
+// tenantCounts holds a count for each tenant. It is safe for concurrent use.
+type tenantCounts struct {
+	most int // the limit for one tenant, which callers enforce
 
 	mu sync.Mutex
 	of map[string]int
 }
 
-func (c *alertCounts) add(tenantID string, n int) (sum int) {
+func (c *tenantCounts) add(tenantID string, n int) (sum int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sum = c.of[tenantID] + n
@@ -32,39 +36,34 @@ func (c *alertCounts) add(tenantID string, n int) (sum int) {
 	return sum
 }
 
-// admit counts n results of a query when they become alerts. It refuses those beyond what the tenant may have.
-func (a *attempt) admit(ctx context.Context, expr string, n int) error {
+// admitAlerts counts the n results of the rule's own expression if they become alerts. It returns an
+// error if the tenant would have too many.
+func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error {
 	if rule := rules.FromOriginContext(ctx); rule.Kind != rules.KindAlerting || rule.Query != expr {
 		return nil
 	}
-	more := max(0, a.results+n-a.counted)
-	if more > 0 && a.alerts.add(a.tenant, more) > a.alerts.most {
-		a.alerts.add(a.tenant, -more)
-		return errkind.New(errkind.Unprocessable, "the tenant's rules would have more than %d alerts; this one has %d", a.alerts.most, n)
+	more := max(0, n-e.task.results.alerts)
+	if more > 0 && e.alerts.add(e.tenant, more) > e.alerts.most {
+		e.alerts.add(e.tenant, -more)
+		return errkind.New(errkind.Unprocessable, "the tenant's rules would have more than %d alerts; this one has %d", e.alerts.most, n)
 	}
-	a.results, a.counted = a.results+n, a.counted+more
+	e.task.results.alerts += more
 	return nil
 }
 
-// count counts the alerts of a group that was evaluated. Prometheus keeps those that are resolved for 15 minutes, to say so again and
-// again. With {{ $value }} in a label that is a new one for each evaluation: when they are too many, they are said once.
-func (a *attempt) count(group *rules.Group) {
-	n := 0
-	for _, rule := range group.Rules() {
-		if alerting, ok := rule.(*rules.AlertingRule); ok {
-			n += alerting.ActiveAlertsCount()
-		}
-	}
-	sum := a.alerts.add(a.tenant, n-a.counted)
-	a.counted, a.results = n, 0
-	if sum <= a.alerts.most/2 || n == 0 {
+// countAlerts updates the tenant's count after an evaluation. Prometheus keeps resolved alerts for 15
+// minutes to resend them. With {{ $value }} in a label, every evaluation resolves an alert, so resolved
+// alerts are sent only once if the tenant is close to its limit.
+func (e *evaluation) countAlerts(rule *rules.AlertingRule) {
+	n := rule.ActiveAlertsCount()
+	sum := e.alerts.add(e.tenant, n-e.task.results.alerts)
+	e.task.results.alerts = n
+	if sum <= e.alerts.most/2 {
 		return
 	}
-	for _, rule := range group.AlertingRules() {
-		rule.ForEachActiveAlert(func(alert *rules.Alert) {
-			if !alert.ResolvedAt.IsZero() && !alert.LastSentAt.Before(alert.ResolvedAt) {
-				alert.ResolvedAt = time.Unix(0, 0) // the next evaluation removes it
-			}
-		})
-	}
+	rule.ForEachActiveAlert(func(alert *rules.Alert) {
+		if !alert.ResolvedAt.IsZero() && (e.quiet || !alert.LastSentAt.Before(alert.ResolvedAt)) {
+			alert.ResolvedAt = time.Unix(0, 0) // the next evaluation removes it
+		}
+	})
 }

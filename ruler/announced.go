@@ -100,23 +100,14 @@ func (a *announced) save(dir string) error {
 func (r *Ruler) announce() {
 	now, a := r.now(), &r.announced
 	r.remind(now)
-	tenants := map[string]time.Time{}
+	upTo := now
+	if len(r.groups) == 0 {
+		upTo = r.outages.confirmedUpTo(now) // Other rulers infer from this that there was no outage.
+	}
 	for _, g := range r.groups {
-		upTo := g.upTo(now)
-		if known, ok := tenants[g.tenant]; ok {
-			upTo = earlier(upTo, known)
-		}
-		tenants[g.tenant] = upTo
+		upTo = earlier(upTo, g.upTo(now))
 	}
-	upTo, others := now, now // of all tenants, and without the one that is furthest behind
-	for _, t := range tenants {
-		upTo, others = earlier(upTo, t), earlier(others, later(upTo, t))
-	}
-	if len(tenants) == 1 {
-		others = upTo
-	}
-	r.metrics.groups.Set(float64(len(r.groups)))
-	r.metrics.behind.Set(now.Sub(others).Seconds())
+	r.updateGauges(now)
 	if a.complete {
 		if len(r.groups) > 0 {
 			a.former.Until = earlier(a.former.Until, now.Add(holdTime))
@@ -135,12 +126,51 @@ func (r *Ruler) announce() {
 	}
 }
 
-// upTo returns the time before which all slots of the group are evaluated or given up.
-func (g *group) upTo(now time.Time) time.Time {
+// updateGauges exports how late the groups are. Waiting after an outage does not count as late.
+func (r *Ruler) updateGauges(now time.Time) {
+	waiting, tenants := 0, map[string]time.Duration{}
+	for _, g := range r.groups {
+		behind, held := g.behind(now)
+		if held {
+			waiting++
+			behind = 0
+		}
+		tenants[g.tenant] = max(tenants[g.tenant], behind)
+	}
+	var worst, second time.Duration
+	for _, behind := range tenants {
+		worst, second = max(worst, behind), max(second, min(worst, behind))
+	}
+	if len(tenants) == 1 {
+		second = worst
+	}
+	r.metrics.groups.Set(float64(len(r.groups)))
+	r.metrics.waiting.Set(float64(waiting))
+	r.metrics.behind.Set(second.Seconds())
+}
+
+// behind returns how long the group's oldest evaluation has been due, and whether an outage holds it.
+func (g *group) behind(now time.Time) (_ time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.definition.deleted {
-		return now
+		return 0, false
 	}
-	return earlier(now, g.slots.first(g.done))
+	return max(0, now.Sub(g.slots.first(g.done))), g.hold.reason != ""
+}
+
+// upTo returns the time, at most limit, before which the results of all slots are stored or given up.
+func (g *group) upTo(limit time.Time) time.Time {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.definition.deleted {
+		return limit
+	}
+	upTo := g.done
+	for _, t := range g.tasks {
+		if !t.broken() {
+			upTo = earlier(upTo, t.written())
+		}
+	}
+	return earlier(limit, g.slots.first(upTo))
 }

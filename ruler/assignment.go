@@ -3,6 +3,7 @@ package ruler
 import (
 	"context"
 	"maps"
+	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -25,11 +26,16 @@ const (
 // Service evaluates until it is stopped; then it ends what runs, and announces how far it came.
 func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
-		Starting: func(context.Context) error { return r.announced.load(r.cfg.Dir, r.now(), r.log) },
+		Starting: func(context.Context) error {
+			err := r.announced.load(r.cfg.Dir, r.now(), r.log)
+			r.savedProgress = r.announced.own
+			return err
+		},
 		Running: func(ctx context.Context) error {
 			sets := make(chan sourceAnswer)
 			group, ctx := errgroup.WithContext(ctx)
 			group.Go(func() error { return r.poll(ctx, sets) })
+			group.Go(func() error { return r.watchWrites(ctx) })
 			group.Go(func() error { return r.assign(ctx, sets) })
 			return group.Wait()
 		},
@@ -95,28 +101,56 @@ func (r *Ruler) assign(ctx context.Context, answers <-chan sourceAnswer) error {
 type tenantRules struct {
 	set  *rulestore.Set
 	keys []string
+	// producers returns the index of all the tenant's rules. It is built on first use, after an outage.
+	producers func() producers
+}
+
+func newTenantRules(tenantID string, set *rulestore.Set) *tenantRules {
+	keys := make([]string, len(set.Groups))
+	for i := range set.Groups {
+		keys[i] = groupKey(tenantID, &set.Groups[i])
+	}
+	return &tenantRules{set, keys, sync.OnceValue(func() producers {
+		all := producers{}
+		for i := range set.Groups {
+			all.add(&set.Groups[i].RuleGroup, keys[i])
+		}
+		return all
+	})}
+}
+
+// groupKey identifies a group in the cluster.
+func groupKey(tenantID string, group *rulestore.Group) string {
+	return tenantID + "\x00" + group.Namespace + "\x00" + group.Name
 }
 
 // learn takes up what the source has said.
 func (r *Ruler) learn(a sourceAnswer) {
 	for tenantID, set := range a.sets {
-		if known := r.rules[tenantID]; known.set == set {
-			continue
+		if known := r.rules[tenantID]; known == nil || known.set != set {
+			r.rules[tenantID] = newTenantRules(tenantID, set)
 		}
-		keys := make([]string, len(set.Groups))
-		for i, group := range set.Groups {
-			keys[i] = tenantID + "\x00" + group.Namespace + "\x00" + group.Name
-		}
-		r.rules[tenantID] = tenantRules{set, keys}
 	}
 	if a.whole {
 		r.announced.complete = true
-		maps.DeleteFunc(r.rules, func(tenantID string, _ tenantRules) bool { return a.sets[tenantID] == nil })
+		maps.DeleteFunc(r.rules, func(tenantID string, _ *tenantRules) bool { return a.sets[tenantID] == nil })
 	}
+
+	idle := r.announced.complete
+	for tenantID, known := range r.rules {
+		idle = idle && (len(known.keys) == 0 || tenantID == r.cfg.SelfMonitoringTenant)
+	}
+	r.outages.setIdle(idle)
 }
 
 // look starts the groups that have become our own, tells others that they have changed, and stops those that belong elsewhere now.
 func (r *Ruler) look(ctx context.Context) {
+	r.outages.assumeConfirmed(r.progressBeforeStart())
+	created := r.cluster.CreatedAt()
+	if created.After(r.now()) {
+		created = time.Time{} // The clock was ahead.
+	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	others := r.cluster.EvaluatedUpTo()
@@ -132,8 +166,8 @@ func (r *Ruler) look(ctx context.Context) {
 			if g != nil && g.set == known.set {
 				continue
 			}
-			if def := define(known.set, i, r.now()); g == nil || !g.change(def) {
-				g = newGroup(r.deps, tenantID, def, done, others.IsZero())
+			if def := define(known, i, r.now()); g == nil || !g.change(def) {
+				g = newGroup(r.deps, tenantID, def, done, created, others.IsZero())
 				r.groups[key] = g
 				r.wg.Add(1)
 				g.start(ctx, r.wg.Done)

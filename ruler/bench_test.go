@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"math"
 	"runtime"
 	"strings"
 	"syscall"
@@ -19,6 +20,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -53,6 +55,15 @@ func (w *emptyWorld) Notify(string, string, ...*rules.Alert) {}
 func (w *emptyWorld) RuleQueryOffset(string) time.Duration   { return time.Minute }
 func (w *emptyWorld) MaxAlertsPerRule(string) int            { return 1000 }
 func (w *emptyWorld) Appendable(string) storage.Appendable   { return w }
+
+func (w *emptyWorld) CreatedAt() time.Time                               { return time.Time{} }
+func (w *emptyWorld) ExternalLabels(string) labels.Labels                { return labels.EmptyLabels() }
+func (w *emptyWorld) GroupProgress(context.Context) map[string]time.Time { return nil }
+
+// WriteStatus implements Cluster: there never was an outage.
+func (w *emptyWorld) WriteStatus(context.Context, bool) []writestatus.Report {
+	return []writestatus.Report{{Uptime: math.MaxInt64}}
+}
 
 // QueryRule implements Store. A tenth of the alerts is active, and each other rule has a result.
 func (w *emptyWorld) QueryRule(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {

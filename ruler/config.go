@@ -17,6 +17,9 @@ type Config struct {
 
 	// Dir keeps how far this process came, over restarts. It is wiring; without it the last slots are evaluated anew.
 	Dir string `yaml:"-"`
+	// SelfMonitoringTenant is the tenant whose rules never wait during or after a write outage, because
+	// they report the outage.
+	SelfMonitoringTenant string `yaml:"-"`
 	// Parser reads expressions as the querier does. It is wiring; nil is Prometheus' own.
 	Parser parser.Parser `yaml:"-"`
 	// ExternalURL is where people find the pages, which templates have as $externalURL. It is wiring, and asked once the service has

@@ -3,105 +3,178 @@ package ruler
 import (
 	"cmp"
 	"context"
-	"math/rand/v2"
 	"reflect"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/rulefmt"
 	"github.com/prometheus/prometheus/rules"
 
-	"github.com/duramendb/duramen/internal/admission"
-	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/ruler/templates"
 )
 
 const (
-	// An evaluation may take twice its interval, or twice minEvaluationTime when that is more. A query has half of what is left of it.
-	minEvaluationTime = time.Minute
-	// maxTimeouts is how often a slot is tried in which a rule takes too long, before that rule is left out; maxSilence is how long one
-	// is that has no answer for another reason, such as a bucket that is away, while others of the group may have. Slots are not too old
-	// by then.
-	maxTimeouts = 2
-	maxSilence  = catchUpTime * 8 / 10
-	// Who takes a group over keeps its alerts back until it has caught up, or for maxQuiet: what fires in old slots may be over.
+	// maxQuiet bounds how long a new owner holds back notifications while it catches up. An alert that
+	// fired in a repeated evaluation may have resolved since.
 	maxQuiet = time.Minute
-	// longestPause is the longest time between two tries of a slot.
-	longestPause = 30 * time.Second
 	// keptMissed bounds GroupState.Missed.
 	keptMissed = 10
 	// notRun is the reason when no evaluation has failed.
 	notRun = "the process was stopped, or had no time for it"
 )
 
-// group evaluates the slots of a rule group in order: each until it is evaluated, as far as the rules themselves allow, or too old. It has
-// one goroutine at a time, until it is stopped, and then writes nothing more; or until it is deleted and its series have ended.
+// group evaluates a rule group. Each rule evaluates every slot in order, until the slot succeeds or
+// is too old. Rules normally run one after another, but a rule that fails or is slow only holds up the
+// rules that read its results. See docs/decisions/0031-each-rule-has-its-own-progress.md.
 type group struct {
-	attempt
+	*deps
 
-	set *rulestore.Set // where the newest definition is from; the ruler's
+	tenant  string
+	created time.Time      // when this process took over the group
+	set     *rulestore.Set // the source of the newest definition; guarded by the ruler's mutex
 
-	// Of the goroutine alone.
-	restored   bool          // the alerts know since when they are active
-	quietUntil time.Time     // the zero time when the group has caught up
-	pace       time.Duration // how long evaluations take, the last eight or so
-	timeouts   int           // evaluations in a row in which a rule took too long
-	silentFrom time.Time     // the first of those in a row in which a rule had no answer
+	mu         sync.Mutex
+	definition definition
+	changes    []definition // take the place of definition, each at its time
+
+	// Derived from definition.
+	rules          *rules.Group
+	guard          *templates.Guard
+	slots          slots
+	tasks          []*task
+	externalLabels labels.Labels
+	watchAll       bool // see templates.Options.WatchAll
+	reload         bool // definition must be loaded again
+
+	// See workers.go and plan.go.
+	timer      *time.Timer
+	cancel     context.CancelFunc
+	workers    int
+	busy       int  // tasks that are being evaluated
+	throttling bool // one of them is throttled
+	cursor     int  // index of the task that is considered next
+	quietUntil time.Time
+	stopped    bool // the group was stopped, or was deleted and has ended its series
+	exited     bool // the last worker has returned
 
 	progress
 }
 
-// progress is what others see of a group, and how they reach it.
+// progress summarizes the tasks of a group.
 type progress struct {
-	mu         sync.Mutex
-	timer      *time.Timer        // starts the next goroutine
-	cancel     context.CancelFunc // ends the one that runs; nil when none does
-	changes    []definition       // what takes the place of definition, each at its time
-	definition definition
-	rules      *rules.Group
-	slots      slots
-	done       time.Time // all slots before it are evaluated or given up
-	evaluated  time.Time // the last slot that was evaluated
-	at         time.Time // when it was; at first, when the group came here
-	reason     string    // why the next one could not be at the last try
-	failing    time.Time // since when one rule or another fails; the zero time when none does
-	missed     []Missed
-	unlogged   bool // the last of them
-	reminders  reminders
-	ended      bool // it was deleted, or stopped
+	done      time.Time     // all earlier slots are evaluated or skipped
+	evaluated time.Time     // the last slot that all rules have evaluated
+	at        time.Time     // when that happened; initially, when the group was created
+	pace      time.Duration // how long a slot takes
+	reason    string        // the last error that caused a retry
+	hold      hold          // why a rule is waiting after an outage
+
+	// Start and duration of the evaluation of the current slot, and of the last complete one.
+	started, lastStarted time.Time
+	took, lastTook       time.Duration
+
+	missed      []Missed
+	skippedUpTo time.Time // the end of the last entry of missed
+	unlogged    bool      // that entry is not logged yet
+	loggedAt    time.Time
+	remindedAt  time.Time
 }
 
-// newGroup loads a group, all slots of which before done have been evaluated; see takeOver. alone says that nobody else can have evaluated
-// what is too old by now.
-func newGroup(d *deps, tenantID string, def definition, done time.Time, alone bool) *group {
+// newGroup loads a group whose slots before done have been evaluated; see slots.takeOver. alone is
+// true if no other ruler can have evaluated the slots that are too old by now. Slots before notBefore
+// are ignored.
+func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
-	g := &group{
-		attempt: attempt{deps: d, tenant: tenantID}, quietUntil: now.Add(maxQuiet), progress: progress{at: now},
+	g := &group{deps: d, tenant: tenantID, created: now, quietUntil: now.Add(maxQuiet), progress: progress{at: now}}
+	g.load(def)
+	oldest := g.slots.oldest(d.outages.horizon(tenantID, now), false)
+	first, givenUp := g.slots.takeOver(done, later(def.changed(), notBefore), now, oldest)
+	if givenUp > 0 && alone {
+		g.recordSkipped(first.Add(-time.Duration(givenUp)*g.slots.interval), first, notRun)
 	}
-	g.takeUp(def)
-	g.restored = !g.rules.HasAlertingRules()
-	first, givenUp := g.slots.takeOver(done, def.changed(), now)
-	if g.done = first; givenUp > 0 && alone {
-		g.giveUp(first, givenUp, notRun)
+	g.done = first
+	for _, t := range g.tasks {
+		t.done, t.outdatedAt = first, now
+		if alerting, ok := t.rule.(*rules.AlertingRule); ok {
+			alerting.SetRestored(false)
+		}
 	}
 	return g
 }
 
-// takeUp replaces the definition. What the group knows of its series and alerts goes over to the new one, whose next evaluation ends the
-// series that are gone.
-func (g *group) takeUp(def definition) {
-	old := g.rules
-	g.definition = def
-	g.rules = g.load(g.tenant, def, g.restored, &rules.ManagerOptions{
-		QueryFunc: g.query, NotifyFunc: g.notify, Appendable: &g.attempt, Logger: g.libraryLog, Metrics: g.libraryMetrics,
-		ExternalURL: g.externalURL(), ResendDelay: resendDelay,
-		DefaultRuleQueryOffset: func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) },
-	})
-	g.slots = slotsOf(g.rules)
-	if old != nil {
-		g.rules.CopyState(old)
-		g.done = later(g.done, def.changed())
+// apply replaces the definition. A rule inherits the alerts and series of the old rule with the same
+// name and labels. The series of other old rules get stale markers at the next slot. The caller must
+// hold the lock, and no task may be busy.
+func (g *group) apply(def definition) {
+	oldRules, oldTasks, oldSlots := g.rules, g.tasks, g.slots
+	g.load(def)
+	g.rules.CopyState(oldRules)
+	g.cursor, g.reload = 0, false
+
+	start, unmatched := def.changed(), map[string][]*task{}
+	for _, old := range oldTasks {
+		start = later(start, old.done)
+		unmatched[ruleIdentity(old.rule)] = append(unmatched[ruleIdentity(old.rule)], old)
+	}
+	for _, t := range g.tasks {
+		t.done, t.outdatedAt = start, g.now()
+		if id := ruleIdentity(t.rule); t.rule != nil && len(unmatched[id]) > 0 {
+			t.inherit(unmatched[id][0], oldSlots, def.changed())
+			unmatched[id] = unmatched[id][1:]
+		}
+	}
+
+	var orphans []labels.Labels
+	for _, tasks := range unmatched {
+		for _, old := range tasks {
+			orphans = append(orphans, old.results.series...)
+			g.release(old)
+		}
+	}
+	if len(orphans) > 0 {
+		if len(def.Rules) > 0 {
+			g.tasks = append(g.tasks, &task{readsAll: true, taskState: taskState{done: start}})
+		}
+		g.tasks[len(g.tasks)-1].results.series = orphans
+	}
+	g.summarize()
+}
+
+// ruleIdentity returns the key by which rules.Group.CopyState matches rules.
+func ruleIdentity(rule rules.Rule) string {
+	if rule == nil {
+		return ""
+	}
+	return rule.Name() + rule.Labels().String()
+}
+
+// inherit takes over the state of old, whose definition was replaced at the time changed. If the
+// expression is the same, the task also takes over the slots that old has failed to evaluate.
+func (t *task) inherit(old *task, oldSlots slots, changed time.Time) {
+	t.taskState = old.taskState
+	overdue := oldSlots.first(old.done).Before(changed)
+	if t.rule.Query() != old.rule.Query() {
+		overdue = false
+		t.retry, t.timeouts, t.throttled, t.pace = backoff{}, 0, false, 0
+	}
+	if !overdue {
+		t.done = later(t.done, changed)
+	}
+
+	alerting, ok := t.rule.(*rules.AlertingRule)
+	if oldAlerting, wasAlerting := old.rule.(*rules.AlertingRule); ok && wasAlerting {
+		alerting.SetRestored(oldAlerting.Restored())
+	}
+}
+
+// release removes a task that is no longer evaluated from the tenant's counts.
+func (g *group) release(t *task) {
+	g.alerts.add(g.tenant, -t.results.alerts)
+	for _, b := range t.results.unwritten {
+		g.unwritten.add(g.tenant, -len(b.samples))
 	}
 }
 
@@ -114,14 +187,14 @@ func (g *group) change(def definition) bool {
 		newest = &g.changes[n-1]
 	}
 	switch {
-	case g.ended:
+	case g.stopped:
 		return false
 	case newest.deleted && def.deleted:
 	case !newest.deleted && !def.deleted && reflect.DeepEqual(newest.RuleGroup, def.RuleGroup):
-		newest.Group, newest.version = def.Group, def.version // another group of the tenant has changed
+		*newest = def // another group of the tenant has changed
 	default:
 		g.changes = append(g.changes, def)
-		g.wake()
+		g.timer.Reset(0)
 	}
 	return true
 }
@@ -136,156 +209,68 @@ func (g *group) end() definition {
 	}}
 }
 
-// run evaluates what is due. It reports false when the group waits for its next slot, and true when it has ended, or ctx.
-func (g *group) run(ctx context.Context) (ended bool) {
-	for try := 0; ctx.Err() == nil; {
-		slot, group := g.plan()
-		if group == nil {
-			return false
-		}
-		took, err := g.evaluate(ctx, group, slot)
-		if ctx.Err() != nil {
-			break
-		}
-		if err != nil {
-			g.metrics.retries.Inc()
-			g.setReason(err.Error())
-			_ = service.Wait(ctx, pause(try)) // the loop asks ctx
-			try++
+// summarize updates the group's progress from its tasks. Broken rules are left out unless all rules are
+// broken: their health shows the fault, and they must not make the whole group count as late. The
+// caller must hold the lock.
+func (g *group) summarize() {
+	allBroken := !slices.ContainsFunc(g.tasks, func(t *task) bool { return !t.broken() })
+	var evaluated time.Time
+	first, failing := true, false
+	g.pace = 0
+	for _, t := range g.tasks {
+		g.pace += min(t.pace, handOffDelay)
+		failing = failing || t.retry.failures > 0
+		if t.broken() && !allBroken {
 			continue
 		}
-		try = 0
-		if !g.restored {
-			active := g.restore(ctx, group, slot)
-			g.restored = ctx.Err() == nil
-			if active || !g.restored {
-				continue // the same slot again: now it writes and sends its alerts
-			}
+		if first {
+			g.done, evaluated, first = t.done, t.evaluated, false
 		}
-		if g.finish(slot, took) {
-			break
-		}
+		g.done, evaluated = earlier(g.done, t.done), earlier(evaluated, t.evaluated)
 	}
-	g.alerts.add(g.tenant, -g.counted)
-	return true
-}
+	if !failing {
+		g.reason = ""
+	}
 
-// plan returns which slot is due, with the rules for it. When none is, the group waits from now on, and there are no rules.
-func (g *group) plan() (slot time.Time, _ *rules.Group) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for {
-		var due time.Time
-		if g.definition.deleted {
-			// Two intervals later: a group with another name may go on with the series, and then they do not end.
-			slot = g.definition.changed()
-			due = slot.Add(2 * g.slots.interval)
-		} else {
-			var givenUp int
-			if slot, givenUp = g.slots.next(g.done, g.now(), g.slow()); givenUp > 0 {
-				g.giveUp(slot, givenUp, g.reason)
-				g.done = slot
-			}
-			due = slot
-		}
-		if len(g.changes) == 0 || !g.definition.deleted && slot.Before(g.changes[0].changed()) {
-			if wait := due.Sub(g.now()); wait > 0 {
-				g.wait(wait)
-				return slot, nil
-			}
-			return slot, g.rules
-		}
-		g.takeUp(g.changes[0])
-		g.changes = g.changes[1:]
+	if g.started.IsZero() || evaluated.IsZero() || evaluated.Equal(g.evaluated) {
+		return
 	}
-}
-
-// slow reports whether the group would need hours to catch up on ten minutes, if it ever did.
-func (g *group) slow() bool { return g.pace > g.slots.interval*9/10 }
-
-// evaluate evaluates a slot when the process has room for it. An error says that it has to be tried again.
-func (g *group) evaluate(ctx context.Context, group *rules.Group, slot time.Time) (took time.Duration, _ error) {
-	release, err := g.permits.Acquire(ctx, admission.Request{Tenant: g.tenant})
-	if err != nil {
-		return 0, err
-	}
-	defer release()
-	start := g.now()
-	if slot.Add(group.Interval()).After(start) || start.After(g.quietUntil) {
-		g.quietUntil = time.Time{}
-	}
-	g.quiet = !g.restored || !g.quietUntil.IsZero()
-	g.patient = g.timeouts >= maxTimeouts || !g.silentFrom.IsZero() && start.Sub(g.silentFrom) >= maxSilence
-	ctx, cancel := context.WithTimeout(ctx, 2*max(group.Interval(), minEvaluationTime))
-	defer cancel()
-	err = g.attempt.run(ctx, group, slot)
-	switch {
-	case g.silence == nil:
-		g.timeouts, g.silentFrom = 0, time.Time{}
-	case g.silentFrom.IsZero():
-		g.silentFrom = start
-	}
-	if g.tooLong {
-		g.timeouts++
-	}
-	if err == nil && g.silence != nil {
-		g.metrics.givenUp.Inc() // for one rule at least
-	}
-	took = g.now().Sub(start)
-	g.metrics.seconds.Observe(took.Seconds())
-	return took, err
-}
-
-// giveUp notes that slots before one were not evaluated. The caller holds the lock.
-func (g *group) giveUp(before time.Time, n int, reason string) {
-	g.metrics.givenUp.Add(float64(n))
-	from, to := before.Add(-time.Duration(n)*g.slots.interval), before.Add(-g.slots.interval)
-	if g.slow() {
-		reason = "evaluations take as long as the interval"
-	}
-	reason = cmp.Or(reason, notRun)
-	if last := len(g.missed) - 1; last >= 0 && g.missed[last].To.Add(g.slots.interval).Equal(from) {
-		m := &g.missed[last]
-		m.To, m.Slots, m.Reason = to, m.Slots+n, reason
-	} else {
-		g.missed = append(g.missed[max(0, len(g.missed)-keptMissed+1):], Missed{From: from, To: to, Slots: n, Reason: reason})
-	}
-	g.unlogged = true
-}
-
-// finish notes that a slot is evaluated, and reports whether it was the last one of all.
-func (g *group) finish(slot time.Time, took time.Duration) (ended bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.definition.deleted {
-		g.ended = g.ended || len(g.changes) == 0
-		return g.ended
-	}
+	g.evaluated, g.at, g.hold = evaluated, g.now(), hold{}
 	g.metrics.evaluated.Inc()
-	if bad := func(r rules.Rule) bool { return r.Health() == rules.HealthBad }; !slices.ContainsFunc(g.rules.Rules(), bad) {
-		g.failing = time.Time{}
-	} else if g.failing.IsZero() {
-		g.failing = g.now()
-	}
-	g.pace += (min(took, 2*g.slots.interval) - g.pace) / 8
-	g.done, g.evaluated, g.at, g.reason = slot.Add(1), slot, g.now(), ""
-	if g.unlogged && !g.slow() {
-		m := g.missed[len(g.missed)-1]
-		g.log.Warn("slots of a rule group were given up", "tenant", g.tenant, "namespace", g.definition.Namespace,
-			"group", g.definition.Name, "from", m.From, "to", m.To, "slots", m.Slots, "reason", m.Reason)
-	}
-	g.unlogged = false
-	return false
+	g.metrics.seconds.Observe(g.took.Seconds())
+	g.lastStarted, g.lastTook = g.started, g.took
+	g.started, g.took = time.Time{}, 0
 }
 
-func (g *group) setReason(reason string) {
+// recordSkipped records that at least one rule did not evaluate the slots in [from, to). The caller
+// must hold the lock.
+func (g *group) recordSkipped(from, to time.Time, reason string) {
+	from = later(from, g.skippedUpTo)
+	n := int(to.Sub(from) / g.slots.interval)
+	if n <= 0 {
+		return
+	}
+	g.metrics.givenUp.Add(float64(n))
+	entry := Missed{From: from, To: to.Add(-g.slots.interval), Slots: n, Reason: cmp.Or(reason, notRun)}
+	if last := len(g.missed) - 1; last >= 0 && g.skippedUpTo.Equal(from) {
+		entry.From, entry.Slots = g.missed[last].From, g.missed[last].Slots+n
+		g.missed[last] = entry
+	} else {
+		g.missed = append(g.missed[max(0, len(g.missed)-keptMissed+1):], entry)
+	}
+	g.skippedUpTo, g.unlogged = to, true
+}
+
+// logSkipped logs newly skipped slots, at most once in catchUpTime.
+func (g *group) logSkipped(now time.Time) {
 	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.reason = reason
-}
-
-// pause returns how long to wait after a failed try; there were so many before it.
-func pause(try int) time.Duration {
-	longest := min(time.Second<<min(try, 5), longestPause)
-	return longest/2 + rand.N(longest/2)
+	if !g.unlogged || now.Sub(g.loggedAt) < catchUpTime {
+		g.mu.Unlock()
+		return
+	}
+	g.unlogged, g.loggedAt = false, now
+	m, def := g.missed[len(g.missed)-1], g.definition
+	g.mu.Unlock()
+	g.log.Warn("slots of a rule group were given up", "tenant", g.tenant, "namespace", def.Namespace,
+		"group", def.Name, "from", m.From, "to", m.To, "slots", m.Slots, "reason", m.Reason)
 }

@@ -16,7 +16,7 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	state := GroupState{
 		Tenant: g.tenant, Namespace: g.definition.Namespace, Name: g.definition.Name, Version: g.definition.version,
 		EvaluatedUpTo: g.evaluated, BehindSeconds: max(0, now.Sub(g.slots.first(g.done)).Seconds()), Missed: slices.Clone(g.missed),
-		LastEvaluation: g.rules.GetLastEvaluation(), EvaluationTime: g.rules.GetEvaluationTime().Seconds(),
+		LastEvaluation: g.lastStarted, EvaluationTime: g.lastTook.Seconds(), Waiting: g.hold.reason,
 	}
 	for _, rule := range g.rules.Rules() {
 		state.Rules = append(state.Rules, ruleState(rule))

@@ -19,50 +19,68 @@ type definition struct {
 	*rulestore.Group
 
 	version uint64
-	deleted bool
+	// tenantRules are all groups of the tenant at that version.
+	tenantRules *tenantRules
+	deleted     bool
 }
 
 // changed is when the definition begins to hold.
 func (d definition) changed() time.Time { return time.UnixMilli(d.ChangedAt) }
 
 // define returns the definition of a group that the source has. One that is of the future, by the clock of who stored it, holds now.
-func define(set *rulestore.Set, i int, now time.Time) definition {
-	group := &set.Groups[i]
+func define(all *tenantRules, i int, now time.Time) definition {
+	group := &all.set.Groups[i]
 	if time.UnixMilli(group.ChangedAt).After(now.Add(time.Minute)) {
 		group = new(*group)
 		group.ChangedAt = 0
 	}
-	return definition{Group: group, version: set.Version}
+	return definition{Group: group, version: all.set.Version, tenantRules: all}
 }
 
-// load makes the group that Prometheus' library evaluates. An expression that does not parse is left to the querier, which says why:
-// the rule is unhealthy then, and the others of the group go on. Texts of alerts are programs of the tenant, and bounded.
-func (d *deps) load(tenantID string, def definition, restored bool, options *rules.ManagerOptions) *rules.Group {
+// load sets the group's definition and builds its rules and tasks, without any state. An expression
+// that does not parse is left to the querier, so that only this rule fails.
+func (g *group) load(def definition) {
+	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
+	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
 	guard, group := templates.New(def.RuleGroup, templates.Options{
-		ExternalURL: options.ExternalURL, QueryOffset: options.DefaultRuleQueryOffset,
-		MaxAlerts: func() int { return d.limits.MaxAlertsPerRule(tenantID) },
+		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset, WatchAll: g.watchAll,
+		MaxAlerts: func() int { return g.limits.MaxAlertsPerRule(g.tenant) },
 	})
-	options.QueryFunc = guard.Query(options.QueryFunc)
+	outputs := producers{}
+	outputs.add(&def.RuleGroup, "")
+
 	loaded := make([]rules.Rule, len(group.Rules))
+	g.tasks = make([]*task, len(group.Rules))
 	for i, rule := range group.Rules {
-		expr := text(rule.Expr)
-		if parsed, err := d.cfg.Parser.ParseExpr(rule.Expr); err == nil && parsed.String() != rule.Expr {
-			expr = text(parsed.String())
+		t, expr := &task{}, text(rule.Expr)
+		if parsed, err := g.cfg.Parser.ParseExpr(rule.Expr); err == nil {
+			t.inputs, t.readsAll = outputs.inputRules(parsed)
+			if formatted := parsed.String(); formatted != rule.Expr {
+				expr = text(formatted)
+			}
 		}
 		lset := rules.FromMaps(group.Labels, rule.Labels)
 		if rule.Alert == "" {
-			loaded[i] = rules.NewRecordingRule(rule.Record, expr, lset)
-			continue
+			t.rule = rules.NewRecordingRule(rule.Record, expr, lset)
+		} else {
+			t.rule = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor), lset,
+				labels.FromMap(rule.Annotations), g.externalLabels, g.externalURL().String(), true, g.libraryLog)
 		}
-		loaded[i] = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor), lset,
-			labels.FromMap(rule.Annotations), labels.EmptyLabels(), "", restored, options.Logger)
+		loaded[i], g.tasks[i] = t.rule, t
 	}
-	return rules.NewGroup(rules.GroupOptions{
-		Name: group.Name, File: File(tenantID, def.Namespace),
-		Interval: max(minInterval, cmp.Or(time.Duration(group.Interval), d.cfg.EvaluationInterval)),
+	if len(g.tasks) == 0 {
+		g.tasks = []*task{{}} // It carries the group's progress.
+	}
+
+	g.guard = guard
+	g.rules = rules.NewGroup(rules.GroupOptions{
+		Name: group.Name, File: File(g.tenant, def.Namespace),
+		Interval: max(minInterval, cmp.Or(time.Duration(group.Interval), g.cfg.EvaluationInterval)),
 		Limit:    group.Limit, QueryOffset: (*time.Duration)(group.QueryOffset),
-		Rules: loaded, Opts: options,
+		Rules: loaded,
+		Opts:  &rules.ManagerOptions{Logger: g.libraryLog, Metrics: g.libraryMetrics, DefaultRuleQueryOffset: queryOffset},
 	})
+	g.slots = slotsOf(g.rules)
 }
 
 // File is what Prometheus' library takes for a group's file; when a group is evaluated follows from it and the group's name. It has the

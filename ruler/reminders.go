@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -20,9 +21,6 @@ const (
 	alarmName = "DuramenRulesNotEvaluated"
 )
 
-// reminders are what Alertmanagers hear of groups that are not evaluated.
-type reminders struct{ last time.Time }
-
 // lateGroups are those of a tenant that are not evaluated for longer than alarmAfter.
 type lateGroups struct {
 	n      int
@@ -36,8 +34,10 @@ type lateGroups struct {
 func (r *Ruler) remind(now time.Time) {
 	late := map[string]*lateGroups{}
 	for _, g := range r.groups {
-		since, reason := g.remind(now)
-		if since.IsZero() || now.Sub(since) < alarmAfter {
+		g.logSkipped(now)
+		g.remind(now)
+		since, reason := g.lateSince(now)
+		if since.IsZero() {
 			continue
 		}
 		l := late[g.tenant]
@@ -49,10 +49,10 @@ func (r *Ruler) remind(now time.Time) {
 			l.since, l.reason = since, reason
 		}
 	}
-	if now.Sub(r.reminders.last) < resendDelay || len(late) == 0 {
+	if now.Sub(r.alarmedAt) < resendDelay || len(late) == 0 {
 		return
 	}
-	r.reminders.last = now
+	r.alarmedAt = now
 	for tenantID, l := range late {
 		r.notifier.Notify(tenantID, "", &rules.Alert{
 			State: rules.StateFiring, ActiveAt: l.since, FiredAt: now, ValidUntil: now.Add(3 * resendDelay),
@@ -63,45 +63,60 @@ func (r *Ruler) remind(now time.Time) {
 	}
 }
 
-// remind sends firing alerts again while their group cannot be evaluated, or only their rule: else Alertmanagers would take them for
-// resolved after some minutes, in the middle of an outage. It returns since when the group is late, the zero time when it is not, and why.
-func (g *group) remind(now time.Time) (since time.Time, reason string) {
+// lateSince returns since when and why the group has not been evaluated, if that is at least alarmAfter.
+// Otherwise it returns the zero time. The bounded wait after an outage does not count.
+func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.definition.deleted {
+	since = g.at
+	if !g.evaluated.IsZero() {
+		since = later(since, g.slots.first(g.evaluated.Add(1))) // when the slot after it was due
+	}
+	if g.hold.reason != "" {
+		now = g.hold.outageEnd
+	}
+	if g.definition.deleted || now.Sub(g.slots.first(g.done)) < resendDelay || now.Sub(since) < alarmAfter {
 		return time.Time{}, ""
 	}
-	due, stuck := g.slots.first(g.done), g.at
-	if !g.evaluated.IsZero() {
-		stuck = later(stuck, g.slots.first(g.evaluated.Add(1))) // when the slot after it was due
-	}
-	late := now.Sub(due) >= resendDelay && now.Sub(stuck) >= resendDelay
-	if late {
-		since, reason = stuck, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace, cmp.Or(g.reason, notRun))
-	} else {
-		stuck = g.failing
-	}
-	if now.Sub(g.reminders.last) < resendDelay || now.Sub(stuck) > maxReminders {
-		return since, reason
-	}
-	g.reminders.last = now
-	until := now.Add(4 * max(resendDelay, g.slots.interval))
-	for _, rule := range g.rules.AlertingRules() {
-		// Of a rule whose alerts cannot be told apart nothing is sent, as the specification of alert generators has it.
-		if !late && (rule.Health() != rules.HealthBad || errors.Is(rule.LastError(), rules.ErrDuplicateAlertLabelSet)) {
-			continue
-		}
-		var firing []*rules.Alert
-		for _, alert := range rule.ActiveAlerts() {
-			if alert.State == rules.StateFiring && rule.Restored() {
-				alert.Labels, alert.ValidUntil = alert.Labels.Copy(), until
-				firing = append(firing, alert)
-			}
+	return since, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace, cmp.Or(g.reason, g.hold.reason, notRun))
+}
+
+// remind resends the firing alerts of rules that fail or wait. Alertmanager would otherwise consider
+// them resolved after a few minutes.
+func (g *group) remind(now time.Time) {
+	outdated, until := g.outdatedRules(now)
+	for _, rule := range outdated {
+		firing := slices.DeleteFunc(rule.ActiveAlerts(), func(alert *rules.Alert) bool { return alert.State != rules.StateFiring })
+		for _, alert := range firing {
+			alert.ValidUntil = until
 		}
 		if len(firing) > 0 {
 			g.metrics.reminds.Add(float64(len(firing)))
 			g.notifier.Notify(g.tenant, rule.Query().String(), firing...)
 		}
 	}
-	return since, reason
+}
+
+// outdatedRules returns the rules whose alerts are due for a reminder, and how long reminders are valid.
+func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, until time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if now.Sub(g.remindedAt) < resendDelay {
+		return nil, until
+	}
+	for _, t := range g.tasks {
+		rule, ok := t.rule.(*rules.AlertingRule)
+		age := now.Sub(t.outdatedAt)
+		if !ok || !rule.Restored() || age < 0 || age > maxReminders {
+			continue
+		}
+		late := now.Sub(g.slots.first(t.done)) >= resendDelay && (age >= resendDelay || g.hold.reason != "")
+		// The alert generator specification forbids sending the alerts of a rule with duplicate label sets.
+		failing := rule.Health() == rules.HealthBad && !errors.Is(rule.LastError(), rules.ErrDuplicateAlertLabelSet)
+		if late || failing {
+			outdated = append(outdated, rule)
+			g.remindedAt = now
+		}
+	}
+	return outdated, now.Add(4 * max(resendDelay, g.slots.interval))
 }

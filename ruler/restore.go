@@ -2,48 +2,122 @@ package ruler
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/model/value"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/rules"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/ruler/templates"
 )
 
 // outageTolerance is how old the last sample of an alert may be that is taken up, as in Prometheus.
 const outageTolerance = time.Hour
 
-// restore gives the alerts of a group that was just evaluated for a slot the time since which they are active, as ALERTS_FOR_STATE has it
-// there. Each alert then fires when it would have, had the group not moved. It reports whether there are any.
+// restore finishes the first evaluation of an alerting rule after a restart or takeover. It gives the
+// alerts the state that ALERTS_FOR_STATE records, so that they fire and resolve when they would have
+// without the interruption. It then evaluates the slot again, and returns the samples.
 //
-// It is rules.Group.RestoreForState but for three things: that takes an error of the store for the end of the matter, where this one asks
-// until there is an answer or ctx ends; it asks for rules without alerts, too; and it compares whole seconds.
-func (a *attempt) restore(ctx context.Context, group *rules.Group, slot time.Time) (active bool) {
-	at, slots := slot.Add(-group.QueryOffset()).UnixMilli(), slotsOf(group)
-	for _, rule := range group.AlertingRules() {
-		if rule.ActiveAlertsCount() > 0 {
-			active = true
-			states := a.readStates(ctx, rule, at)
-			rule.ForEachActiveAlert(func(alert *rules.Alert) {
-				if s, ok := states[alert.Labels.String()]; ok {
-					alert.ActiveAt = s.activeAt(slots, at, rule.HoldDuration())
-				}
-			})
-		}
+// Unlike rules.Group.RestoreForState, it returns retryable storage errors, keeps subsecond precision,
+// and restores alerts that only keep_firing_for keeps active.
+func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (promql.Vector, error) {
+	if rule.ActiveAlertsCount() == 0 && rule.KeepFiringFor() == 0 {
 		rule.SetRestored(true)
+		return nil, nil
 	}
-	return active
+	states, err := e.readStates(ctx, rule)
+	if errkind.Of(err).Retry() {
+		return nil, err
+	} else if err != nil {
+		e.log.Warn("alerts begin anew: their state cannot be read", "tenant", e.tenant, "alert", rule.Name(), "err", err)
+	}
+
+	slots, hold := slotsOf(e.group), rule.HoldDuration()
+	activeAt, firing := map[string]time.Time{}, map[string]bool{}
+	for key, s := range states {
+		s.t += e.offset.Milliseconds() // The slot of the sample.
+		activeAt[key] = s.activeAt(slots, e.slot.UnixMilli(), hold)
+		if s.wasFiring(hold) {
+			firing[key] = true
+		}
+	}
+	kept, err := e.findKeptAlerts(ctx, rule, firing)
+
+	// Pending alerts that the expression does not return are removed by the next evaluation.
+	rule.ForEachActiveAlert(func(alert *rules.Alert) {
+		key := alert.Labels.String()
+		if found, ok := kept[key]; ok {
+			*alert = found
+		} else {
+			alert.KeepFiringSince = time.Time{}
+		}
+		alert.State, alert.ActiveAt = rules.StatePending, e.slot
+		alert.FiredAt, alert.ResolvedAt = time.Time{}, time.Time{}
+		if since, ok := activeAt[key]; ok {
+			alert.ActiveAt = since
+		}
+		if _, ok := kept[key]; ok && err == nil {
+			alert.State, alert.FiredAt = rules.StateFiring, earlier(e.slot, slots.first(alert.ActiveAt.Add(hold)))
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	rule.SetRestored(true)
+	return e.evaluate(ctx, e.slot)
+}
+
+// findKeptAlerts returns the alerts among wanted that are still firing, by their labels. The rule must
+// have been evaluated for e.slot.
+//
+// No sample records when the condition of an alert ended, nor its annotations. So earlier slots are
+// evaluated, newest first, until all alerts are found or keep_firing_for is exceeded. Evaluating is
+// also the only way to add an alert to a rules.AlertingRule. The caller must repair the alerts' state.
+func (e *evaluation) findKeptAlerts(ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool) (map[string]rules.Alert, error) {
+	found, deadline := map[string]rules.Alert{}, e.now().Add(e.queryTimeout())
+	for slot := e.slot; ; {
+		rule.ForEachActiveAlert(func(alert *rules.Alert) {
+			key := alert.Labels.String()
+			if !wanted[key] {
+				alert.State = rules.StatePending
+				return
+			}
+			if _, ok := found[key]; !ok {
+				alert.KeepFiringSince = slot.Add(e.group.Interval()) // Reset if e.slot returns the alert.
+				found[key] = *alert
+			}
+			alert.State, alert.ActiveAt = rules.StateFiring, time.Time{} // Survives earlier slots.
+		})
+
+		if len(found) == len(wanted) || e.slot.Sub(slot) >= rule.KeepFiringFor() {
+			return found, nil
+		}
+		slot = slot.Add(-e.group.Interval())
+		_, err := e.evaluate(ctx, slot)
+		switch {
+		case errkind.Of(err).Retry(), errors.Is(err, templates.ErrWatchAll):
+			return found, err
+		case e.now().After(deadline):
+			e.log.Warn("keep_firing_for not restored in time", "tenant", e.tenant, "alert", rule.Name(), "alerts", len(wanted)-len(found))
+			return found, nil
+		}
+	}
 }
 
 // alertState is the last sample of an alert in ALERTS_FOR_STATE: its time in milliseconds, and since when the alert was active, in seconds.
 type alertState struct {
 	t     int64
 	since float64
+}
+
+// wasFiring reports whether the alert had been active for the duration hold at the last sample.
+func (s alertState) wasFiring(hold time.Duration) bool {
+	return time.UnixMilli(s.t).Sub(time.Unix(int64(s.since), 0)) >= hold
 }
 
 // activeAt returns since when an alert is active that takes up the state at a time in milliseconds.
@@ -53,38 +127,16 @@ func (s alertState) activeAt(slots slots, at int64, hold time.Duration) time.Tim
 		since = slot // as it was before it became a sample
 	}
 	missed := time.Duration(at-s.t) * time.Millisecond
-	if missed <= 2*slots.interval || time.UnixMilli(s.t).Sub(since) >= hold {
+	if missed <= 2*slots.interval || s.wasFiring(hold) {
 		return since // no slot is missing but for a change of the interval; or it fired already
 	}
 	return since.Add(missed) // nobody knows of the time between
 }
 
-// readStates returns the state of a rule's alerts by their labels. It asks until the store answers.
-func (a *attempt) readStates(ctx context.Context, rule *rules.AlertingRule, at int64) map[string]alertState {
-	for try := 0; ; try++ {
-		states, err := a.tryReadStates(ctx, rule, at)
-		if err == nil {
-			return states
-		}
-		if !errkind.Of(err).Retry() {
-			a.log.Warn("alerts begin anew: their state cannot be read", "tenant", a.tenant, "alert", rule.Name(), "err", err)
-			return nil
-		}
-		if service.Wait(ctx, pause(try)) != nil {
-			return nil
-		}
-	}
-}
-
-func (a *attempt) tryReadStates(ctx context.Context, rule *rules.AlertingRule, at int64) (map[string]alertState, error) {
-	release, err := a.permits.Acquire(ctx, admission.Request{Tenant: a.tenant})
-	if err != nil {
-		return nil, err
-	}
-	defer release()
-	ctx, cancel := context.WithTimeout(ctx, minEvaluationTime)
-	defer cancel()
-	q, err := a.store.Queryable(a.tenant).Querier(at-outageTolerance.Milliseconds(), at)
+// readStates returns the last state of a rule's alerts, by their labels.
+func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (map[string]alertState, error) {
+	at := e.slot.Add(-e.offset).UnixMilli()
+	q, err := e.store.Queryable(e.tenant).Querier(at-outageTolerance.Milliseconds(), at)
 	if err != nil {
 		return nil, err
 	}

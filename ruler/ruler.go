@@ -13,12 +13,14 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/rules"
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -29,7 +31,7 @@ type Source interface {
 	Sets(ctx context.Context) (map[string]*rulestore.Set, error)
 }
 
-// Cluster are the rulers of all processes.
+// Cluster gives access to the rulers and distributors of all processes.
 type Cluster interface {
 	// Owns reports whether this process evaluates the group that the key names.
 	Owns(key string) bool
@@ -38,6 +40,13 @@ type Cluster interface {
 	EvaluatedUpTo() time.Time
 	// Announce tells the others up to when this process has evaluated all slots of its groups.
 	Announce(evaluatedUpTo time.Time)
+	// CreatedAt returns when the server or cluster first started, or the zero time if that is unknown.
+	// Earlier slots are not evaluated.
+	CreatedAt() time.Time
+	// WriteStatus returns the reports of all distributors that respond. Calls are never concurrent.
+	WriteStatus(ctx context.Context, withTenants bool) []writestatus.Report
+	// GroupProgress returns the union of Ruler.Progress of all rulers that respond, including this one.
+	GroupProgress(ctx context.Context) map[string]time.Time
 }
 
 // Store is where rules read and write the samples of a tenant.
@@ -46,7 +55,8 @@ type Store interface {
 	QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error)
 	// Queryable reads samples, such as the state of alerts.
 	Queryable(tenantID string) storage.Queryable
-	// Appendable writes results. Its Commit returns when they are stored, or an error that another try may heal.
+	// Appendable writes results. An error of Commit that is not retryable means that results were discarded.
+	// It wraps storage.ErrOutOfOrderSample if the only reason is that the series have later or other samples.
 	Appendable(tenantID string) storage.Appendable
 }
 
@@ -62,6 +72,8 @@ type Limits interface {
 	RuleQueryOffset(tenantID string) time.Duration
 	// MaxAlertsPerRule bounds the alerts that one rule has at a time; 0 does not.
 	MaxAlertsPerRule(tenantID string) int
+	// ExternalLabels returns the value of $externalLabels in templates.
+	ExternalLabels(tenantID string) labels.Labels
 }
 
 // Ruler evaluates the groups of all tenants that belong to this process. It is safe for concurrent use.
@@ -72,10 +84,13 @@ type Ruler struct {
 	cluster Cluster
 	changed chan struct{} // has room for one: there are new rules
 
+	// savedProgress is the progress of the previous process. It is constant after the start.
+	savedProgress time.Time
+
 	// Of the service's goroutine alone.
-	rules     map[string]tenantRules // by tenant
+	rules     map[string]*tenantRules // by tenant
 	announced announced
-	reminders reminders
+	alarmedAt time.Time // when alarmName was last sent
 
 	mu     sync.Mutex
 	groups map[string]*group // by key
@@ -91,8 +106,13 @@ type deps struct {
 	now      func() time.Time
 	log      *slog.Logger
 	metrics  *metrics
-	permits  *admission.Semaphore // to evaluate a group; tenants take turns
-	alerts   *alertCounts
+	outages  *outages
+
+	// Permits to evaluate a rule. Tenants take turns.
+	permits, throttledPermits *admission.Semaphore
+
+	alerts    *tenantCounts // including recently resolved ones
+	unwritten *tenantCounts // samples in results.unwritten
 
 	externalURL func() *url.URL // one for all groups
 
@@ -106,6 +126,9 @@ const (
 	// queries, which have permits of their own.
 	maxEvaluations      = 64
 	reservedEvaluations = 16
+	// maxThrottled bounds the retries of rules that keep failing slowly, as during a bucket outage. They
+	// would otherwise occupy all query permits, of which there may be only four.
+	maxThrottled = 2
 )
 
 // New checks cfg. It starts nothing.
@@ -122,12 +145,15 @@ func New(
 	return &Ruler{
 		deps: &deps{
 			cfg: cfg, store: store, notifier: notifier, limits: limits, now: now, log: log, metrics: newMetrics(reg),
-			permits:     admission.New(admission.Config{Capacity: maxEvaluations, Reserve: reservedEvaluations, LeastHeldFirst: true}),
-			alerts:      &alertCounts{most: maxAlerts, of: map[string]int{}},
-			externalURL: sync.OnceValue(cfg.externalURL),
-			libraryLog:  slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
+			permits:          admission.New(admission.Config{Capacity: maxEvaluations, Reserve: reservedEvaluations, LeastHeldFirst: true}),
+			throttledPermits: admission.New(admission.Config{Capacity: maxThrottled, Reserve: 1, LeastHeldFirst: true}),
+			outages:          &outages{exemptTenant: cfg.SelfMonitoringTenant, log: log, byTenant: map[string][]outage{}},
+			alerts:           &tenantCounts{most: maxAlerts, of: map[string]int{}},
+			unwritten:        &tenantCounts{most: maxUnwritten, of: map[string]int{}},
+			externalURL:      sync.OnceValue(cfg.externalURL),
+			libraryLog:       slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
 		},
-		source: source, cluster: cluster, changed: make(chan struct{}, 1), rules: map[string]tenantRules{}, groups: map[string]*group{},
+		source: source, cluster: cluster, changed: make(chan struct{}, 1), rules: map[string]*tenantRules{}, groups: map[string]*group{},
 	}, nil
 }
 
@@ -137,6 +163,19 @@ func (r *Ruler) RulesChanged() {
 	case r.changed <- struct{}{}:
 	default:
 	}
+}
+
+// Progress returns, for each group of this process, the time before which its results are stored.
+// The keys are only meaningful to rulers.
+func (r *Ruler) Progress() map[string]time.Time {
+	r.mu.Lock()
+	groups := maps.Clone(r.groups)
+	r.mu.Unlock()
+	progress, limit := make(map[string]time.Time, len(groups)), r.now().Add(writestatus.MaxWait)
+	for key, g := range groups {
+		progress[key] = g.upTo(limit)
+	}
+	return progress
 }
 
 // Groups returns the state of the groups that this process evaluates: those of one tenant or, when it is empty, of all. They are ordered

@@ -3,8 +3,8 @@ package ruler
 import "time"
 
 const (
-	// A group may be behind by catchUpTime or catchUpSlots, whichever is more; older slots are given up. Ten minutes are the longest
-	// outage that is worth catching up on: alerts of a longer one are no news, and ingesters take samples that old.
+	// A group may be behind by catchUpTime or catchUpSlots, whichever is more; older slots are skipped.
+	// A write outage extends this window; see outages.horizon.
 	catchUpTime  = 10 * time.Minute
 	catchUpSlots = 10
 	// One that needs more than its interval for a slot can never catch up: its alerts would be late for ever.
@@ -36,14 +36,14 @@ func (s slots) oldest(now time.Time, slow bool) time.Time {
 	return s.first(now.Add(-max(catchUpTime, catchUpSlots*s.interval)))
 }
 
-// next returns the slot to evaluate when all slots before a time are done, and how many slots before it are given up. It is due when
-// it is not after now.
-func (s slots) next(done, now time.Time, slow bool) (slot time.Time, givenUp int) {
+// next returns the slot to evaluate if all slots before done are evaluated, and how many slots are
+// skipped because they lie before oldest.
+func (s slots) next(done, now, oldest time.Time) (slot time.Time, givenUp int) {
 	slot = s.first(done)
 	if slot.After(now.Add(s.interval)) {
 		slot = s.first(now) // the clock was ahead
 	}
-	if oldest := s.oldest(now, slow); slot.Before(oldest) {
+	if slot.Before(oldest) {
 		return oldest, int(oldest.Sub(slot) / s.interval)
 	}
 	return slot, 0
@@ -55,8 +55,7 @@ func (s slots) next(done, now time.Time, slow bool) (slot time.Time, givenUp int
 //
 // It begins with a slot that is done: the samples of the second evaluation are dropped, and the group knows from it which series it had
 // and which alerts.
-func (s slots) takeOver(done, changed, now time.Time) (first time.Time, givenUp int) {
-	oldest := s.oldest(now, false)
+func (s slots) takeOver(done, changed, now, oldest time.Time) (first time.Time, givenUp int) {
 	if done.After(now) {
 		done = now // by a clock that was ahead
 	}

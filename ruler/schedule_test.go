@@ -34,7 +34,7 @@ func TestNextSlot(t *testing.T) {
 		{name: "cannot keep pace", done: 1, now: 10*time.Minute + 1, slow: true, slot: 9 * time.Minute, givenUp: 8},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			slot, givenUp := everyMinute().next(noon.Add(c.done), noon.Add(c.now), c.slow)
+			slot, givenUp := everyMinute().next(noon.Add(c.done), noon.Add(c.now), everyMinute().oldest(noon.Add(c.now), c.slow))
 			require.Equal(t, noon.Add(c.slot), slot)
 			require.Equal(t, c.givenUp, givenUp)
 		})
@@ -65,7 +65,8 @@ func TestTakeOver(t *testing.T) {
 			if c.unknown {
 				done = time.Time{}
 			}
-			first, givenUp := everyMinute().takeOver(done, noon.Add(c.changed), noon.Add(time.Hour))
+			now := noon.Add(time.Hour)
+			first, givenUp := everyMinute().takeOver(done, noon.Add(c.changed), now, everyMinute().oldest(now, false))
 			require.Equal(t, noon.Add(c.first), first)
 			require.Equal(t, c.givenUp, givenUp)
 		})
@@ -85,7 +86,7 @@ func TestSlotsAreThoseOfTheLibrary(t *testing.T) {
 
 		done := now
 		for range 20 {
-			slot, givenUp := s.next(done, now, false)
+			slot, givenUp := s.next(done, now, s.oldest(now, false))
 			require.False(t, slot.Before(done))
 			require.Equal(t, slot, group.EvalTimestamp(slot.UnixNano()))
 			require.Equal(t, slot, s.first(done).Add(time.Duration(givenUp)*interval))

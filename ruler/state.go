@@ -19,6 +19,8 @@ type GroupState struct {
 	EvaluatedUpTo time.Time `json:"evaluated_up_to,omitzero"`
 	// BehindSeconds is how long the oldest slot has been due that is not evaluated; 0 when none is.
 	BehindSeconds float64 `json:"behind_seconds,omitempty"`
+	// Waiting is the reason why evaluations are held back during or after a write outage, if they are.
+	Waiting string `json:"waiting,omitempty"`
 	// Missed are slots that were given up, oldest first, the last ones only.
 	Missed         []Missed    `json:"missed,omitempty"`
 	LastEvaluation time.Time   `json:"last_evaluation,omitzero"`

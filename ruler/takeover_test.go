@@ -66,3 +66,33 @@ func TestTakeoverAtAnyMoment(t *testing.T) {
 		require.Empty(t, differences(want, inWorld(t, story(kill))))
 	}
 }
+
+func TestKeepFiringForSurvivesTakeover(t *testing.T) {
+	story := func(kill time.Duration) (results, notifications string) {
+		results = inWorld(t, func(w *world) {
+			w.define(groupOf(rulefmt.Rule{
+				Alert: "Flaps", Expr: "load > 80", For: model.Duration(30 * time.Second), KeepFiringFor: model.Duration(5 * time.Minute),
+				Labels: map[string]string{"job": "of {{ $labels.job }}"}, Annotations: map[string]string{"job": "{{ $labels.job }}"},
+			}))
+			w.startMember("a", w.dir())
+			w.startMember("b", w.dir())
+			w.sleep(kill)
+			if kill > 0 {
+				w.owner("g").kill()
+			}
+			w.sleep(20*time.Minute - kill)
+			notifications = episodes(w)
+			for _, s := range w.sent {
+				require.Equal(t, s.Labels.Get("job"), "of "+s.Annotations.Get("job"))
+			}
+		})
+		return results, notifications
+	}
+	wantResults, wantNotifications := story(0)
+	require.Contains(t, wantNotifications, "resolved")
+	for kill := 3 * time.Minute; kill < 18*time.Minute; kill += 3 * time.Minute {
+		results, notifications := story(kill)
+		require.Empty(t, differences(wantResults, results), kill)
+		require.Equal(t, wantNotifications, notifications, kill)
+	}
+}

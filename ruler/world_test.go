@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/rules"
@@ -27,6 +28,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
@@ -37,6 +39,7 @@ const (
 	deathNoticed = 30 * time.Second
 	joinNoticed  = 3 * time.Second
 	testTenant   = "acme"
+	testURL      = "http://duramen.example"
 	queryOffset  = 10 * time.Second
 	// hangs is an expression that takes longer than there is time.
 	hangs = "vector(-1)"
@@ -52,13 +55,19 @@ type world struct {
 	start  time.Time
 	disks  string
 
-	maxAlerts int // of a tenant; 0 is the usual bound
+	maxAlerts      int // of a tenant; 0 is the usual bound
+	selfMonitoring string
+	created        time.Time
 
-	mu      sync.Mutex
-	away    bool // the store
-	set     *rulestore.Set
-	members []*member
-	sent    []sentAlert
+	mu              sync.Mutex
+	away            bool // the store
+	writesFail      bool // only the writes of rule results
+	unavailableExpr string
+	distributor     testDistributor
+	externalLabels  labels.Labels
+	set             *rulestore.Set
+	members         []*member
+	sent            []sentAlert
 }
 
 type sentAlert struct {
@@ -69,6 +78,8 @@ type sentAlert struct {
 // newWorld stores samples of an hour and a half, of which half an hour is past. Queries see nothing of the future.
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, db: teststorage.New(t), start: time.Now(), disks: t.TempDir(), set: &rulestore.Set{Tenant: testTenant, Version: 1}}
+	w.created = w.start.Add(-time.Hour)
+	w.distributor = testDistributor{upSince: w.created, tracker: &writestatus.Tracker{}}
 	w.engine = promql.NewEngine(promql.EngineOpts{
 		MaxSamples: 1e6, Timeout: time.Minute, Parser: parser.NewParser(parser.Options{}),
 	})
@@ -134,6 +145,19 @@ func (w *world) setAway(away bool) {
 	w.away = away
 }
 
+func (w *world) setWritesFail(fail bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.writesFail = fail
+}
+
+// setUnavailableExpr makes the queries of one expression fail with a retryable error.
+func (w *world) setUnavailableExpr(expr string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.unavailableExpr = expr
+}
+
 // member is a ruler in a process, and its view of the world.
 type member struct {
 	*world
@@ -149,7 +173,8 @@ type member struct {
 func (w *world) startMember(name, dir string) *member {
 	m := &member{world: w, name: name, dir: dir, joined: time.Now()}
 	var err error
-	m.ruler, err = New(Config{EvaluationInterval: time.Minute, Dir: dir}, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
+	cfg := Config{EvaluationInterval: time.Minute, Dir: dir, SelfMonitoringTenant: w.selfMonitoring, ExternalURL: func() string { return testURL }}
+	m.ruler, err = New(cfg, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(w.t, err)
 	m.ruler.alerts.most = cmp.Or(w.maxAlerts, maxAlerts)
 	m.service = m.ruler.Service()
@@ -267,7 +292,10 @@ func (m *member) QueryRule(ctx context.Context, _, expr string, at time.Time) (p
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	if expr == silent {
+	m.mu.Lock()
+	unavailable := expr == silent || expr == m.unavailableExpr
+	m.mu.Unlock()
+	if unavailable {
 		return nil, errkind.New(errkind.Unavailable, "no bucket")
 	}
 	result, err := rules.EngineQueryFunc(m.engine, m.db)(ctx, expr, at)
@@ -296,13 +324,15 @@ func (m *member) Appender(ctx context.Context) storage.Appender {
 type inOrder struct {
 	storage.Appender
 
-	member *member
-	ctx    context.Context //nolint:containedctx // Commit takes none
+	member  *member
+	dropped bool
+	ctx     context.Context //nolint:containedctx // Commit takes none
 }
 
 func (a *inOrder) Append(ref storage.SeriesRef, lset labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
 	ref, err := a.Appender.Append(ref, lset, t, v)
 	if errors.Is(err, storage.ErrOutOfOrderSample) || errors.Is(err, storage.ErrDuplicateSampleForTimestamp) {
+		a.dropped = a.dropped || !value.IsStaleNaN(v)
 		return 0, nil
 	}
 	return ref, err
@@ -312,7 +342,16 @@ func (a *inOrder) Commit() error {
 	if err := a.member.answers(a.ctx); err != nil {
 		return errors.Join(err, a.Rollback())
 	}
-	return a.Appender.Commit()
+	a.member.mu.Lock()
+	fail := a.member.writesFail
+	a.member.mu.Unlock()
+	if fail {
+		return errors.Join(errkind.New(errkind.Unavailable, "disk full"), a.Rollback())
+	}
+	if err := a.Appender.Commit(); err != nil || !a.dropped {
+		return err
+	}
+	return errkind.Wrap(errkind.Unprocessable, storage.ErrOutOfOrderSample)
 }
 
 // Notify implements Notifier.
@@ -384,3 +423,13 @@ func differences(want, got string) string {
 
 // MaxAlertsPerRule implements Limits.
 func (m *member) MaxAlertsPerRule(string) int { return 100 }
+
+// ExternalLabels implements Limits.
+func (m *member) ExternalLabels(string) labels.Labels {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.externalLabels
+}
+
+// CreatedAt implements Cluster.
+func (m *member) CreatedAt() time.Time { return m.created }

@@ -280,6 +280,16 @@ groups:
             Alerts are late. After ten minutes evaluations are given up, and recorded series have gaps. The page of the alerts
             and the log name the groups and the reason.
 
+      - alert: DuramenRulesWaiting
+        expr: duramen_ruler_waiting_groups > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} rule groups on {{ $labels.instance }} are waiting for the end of a write outage."
+          description: >-
+            Their alerts are delayed. Check that a distributor is ready and that writes succeed. /api/v1/rule_groups shows the
+            reason for each group.
+
       - alert: DuramenRuleFileNotLoaded
         expr: duramen_ruler_failed_rule_files > 0
         for: 2m

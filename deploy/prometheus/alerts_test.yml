@@ -194,6 +194,17 @@ tests:
         exp_samples:
           - {labels: 'ALERTS{alertname="DuramenRulesBehind", alertstate="firing", instance="a:9009", severity="critical"}', value: 1}
 
+  - name: rules that keep waiting, and rules that wait only for the backlog
+    interval: 1m
+    input_series:
+      - {series: 'duramen_ruler_waiting_groups{instance="a:9009"}', values: 3x20}
+      - {series: 'duramen_ruler_waiting_groups{instance="b:9009"}', values: 0x12 3x5 0x5}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DuramenRulesWaiting", alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{instance="a:9009"}', value: 1}
+
   - name: a rule file that stays invalid, and a rule file that is corrected at once
     interval: 1m
     input_series:

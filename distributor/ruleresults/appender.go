@@ -3,7 +3,6 @@ package ruleresults
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/histogram"
@@ -24,7 +23,6 @@ type appender struct {
 
 	ctx     context.Context //nolint:containedctx // Commit takes none.
 	results []result
-	told    []uint64 // hashes of series of which Append returned an error
 }
 
 // result is a histogram when it has one, else a float.
@@ -35,19 +33,11 @@ type result struct {
 }
 
 func (a *appender) add(r result) (storage.SeriesRef, error) {
-	hash := r.labels.Hash()
-	if slices.Contains(a.told, hash) {
-		return 0, nil // the group takes the series for ended
-	}
 	a.results = append(a.results, r)
-	err := a.refusal(hash)
-	if err != nil {
-		a.told = append(a.told, hash)
-	}
-	return 0, err
+	return 0, nil
 }
 
-// Append implements storage.Appender. An error is about the series' last result: this one will be written.
+// Append implements storage.Appender. Errors are only known at Commit.
 func (a *appender) Append(_ storage.SeriesRef, l labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
 	return a.add(result{labels: l, float: ingesterpb.Float{T: t, V: v}})
 }

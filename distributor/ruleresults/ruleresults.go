@@ -1,49 +1,30 @@
-// Package ruleresults owns how results of rules get into the store: it is what Prometheus' rules.Group appends to, and writes through
+// Package ruleresults owns how results of rules get into the store: it is what the ruler appends to, and writes through
 // the distributor. It evaluates nothing and keeps no samples. Read package ruler next for who evaluates, and package distributor for
 // the way that the samples take.
 package ruleresults
 
 import (
 	"context"
-	"sync"
 
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Results writes results of rules. Make one for a process: it remembers what was refused. Safe for concurrent use.
-type Results struct {
-	distributor *distributor.Distributor
-
-	mu sync.Mutex
-	// refused says of series why their last result can never be stored, until their rule is told.
-	refused map[refusedSeries]error
-}
-
-// maxRefused bounds Results.refused: beyond it all is forgotten, and rules are told at their next refusal.
-const maxRefused = 10_000
-
-type refusedSeries struct {
-	tenant string
-	hash   uint64 // of its labels
-}
+// Results writes the results of rules. It is safe for concurrent use.
+type Results struct{ distributor *distributor.Distributor }
 
 // New returns Results that are written through d.
-func New(d *distributor.Distributor) *Results {
-	return &Results{distributor: d, refused: map[refusedSeries]error{}}
-}
+func New(d *distributor.Distributor) *Results { return &Results{d} }
 
-// Appendable returns where rules.Group appends a tenant's results. Each Appender takes the results of one rule and writes them at
-// once, in order only, whether that is asked for or not: equal and older timestamps change nothing.
+// Appendable returns the storage for a tenant's results. Each Appender collects samples and writes them
+// in one request at Commit. A sample never replaces or precedes a stored sample of its series.
 //
-// Commit returns when a quorum has the results, which can be read from then on, or an error that another try may heal. What can never be
-// stored, such as a series over a limit, is no error of Commit, for which a rule would forget all its series: the Append of that
-// series' next result tells it, and that one is tried all the same.
+// Commit returns nil once a quorum has the results. A retryable error means that they may not be
+// stored. Any other error means that some were discarded and the rest is stored. That error wraps
+// storage.ErrOutOfOrderSample if the only reason is that the series have later or other samples.
 func (r *Results) Appendable(tenantID string) storage.Appendable { return appendable{r, tenantID} }
 
 type appendable struct {
@@ -54,25 +35,6 @@ type appendable struct {
 // Appender implements storage.Appendable.
 func (a appendable) Appender(ctx context.Context) storage.Appender {
 	return &appender{appendable: a, ctx: ctx}
-}
-
-// refusal returns why the last result of a series was refused, by the hash of its labels, and once only.
-func (a appendable) refusal(hash uint64) error {
-	a.results.mu.Lock()
-	defer a.results.mu.Unlock()
-	key := refusedSeries{a.tenant, hash}
-	err := a.results.refused[key]
-	delete(a.results.refused, key)
-	return err
-}
-
-func (a appendable) refuse(lset labels.Labels, err error) {
-	a.results.mu.Lock()
-	defer a.results.mu.Unlock()
-	if len(a.results.refused) >= maxRefused {
-		clear(a.results.refused)
-	}
-	a.results.refused[refusedSeries{a.tenant, lset.Hash()}] = err
 }
 
 // write writes the results of a rule.
@@ -93,15 +55,18 @@ func (a appendable) write(ctx context.Context, results []result) error {
 	case kind == errkind.Internal: // nobody knows whether they are stored
 		return errkind.Wrap(errkind.Unavailable, err)
 	default:
-		a.refuse(results[0].labels, errkind.New(errkind.Unprocessable, "the last results are not stored: %w", err))
-		return nil
+		return errkind.New(errkind.Unprocessable, "results were discarded: %w", err)
 	}
+
 	for _, f := range v.Refused {
-		if f.Reason == ingesterpb.ReasonTooOld || f.Reason == ingesterpb.ReasonTooFarInFuture {
-			continue // the rule is not to blame, and the next result has another time
+		if !f.Superseded() {
+			return errkind.New(errkind.Unprocessable, "%d of %d results were discarded, %s: %s", f.Samples, len(results), f.Reason, f.Example)
 		}
-		a.refuse(results[f.Series].labels, errkind.New(errkind.Unprocessable, "%d of the last %d results are refused for good, %s: %s",
-			f.Samples, v.Sent.Samples(), f.Reason, f.Example))
+	}
+	if len(v.Refused) > 0 {
+		f := v.Refused[0]
+		return errkind.New(errkind.Unprocessable, "%d of %d results were discarded: %w: %s",
+			f.Samples, len(results), storage.ErrOutOfOrderSample, f.Example)
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/rules"
+	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
@@ -35,6 +36,7 @@ type store struct {
 	floats     map[string][]ingesterpb.Float
 	histograms map[string][]ingesterpb.Histogram
 	full       string
+	reason     ingesterpb.Reason
 	err        error
 }
 
@@ -48,7 +50,7 @@ func (s *store) Push(_ context.Context, id string, b *ingesterpb.Batch, r *inges
 		f, h, _ := b.Start(i)
 		if s.full != "" && strings.Contains(name, s.full) {
 			r.Refused = append(r.Refused, ingesterpb.Refusal{
-				Series: i, Reason: ingesterpb.ReasonSeriesLimit, Floats: 1, Samples: []int32{int32(f)}, Detail: "series limit is 2",
+				Series: i, Reason: s.reason, Floats: 1, Samples: []int32{int32(f)}, Detail: "series limit is 2",
 			})
 			continue
 		}
@@ -119,37 +121,22 @@ duramen_distributor_requests_total{format="rules",result="ok"} 2
 `), "duramen_distributor_requests_total"))
 }
 
-// TestRuleLearnsOfARefusal by its next result, and does not forget its other series for it.
-func TestRuleLearnsOfARefusal(t *testing.T) {
-	s, r, _ := newTest(t, tenant.DefaultValues())
-	results := promql.Vector{of("a", 1), of("b", 2)}
-	g, rule := newGroup(t, r, func() promql.Vector { return results })
-	at := time.Now()
-	eval := func() (rules.RuleHealth, error) {
-		g.Eval(t.Context(), at)
-		at = at.Add(time.Minute)
-		return rule.Health(), rule.LastError()
-	}
-	s.full = `of="b"`
-	health, err := eval()
-	require.Equal(t, rules.HealthGood, health, err)
-	for range 2 {
-		health, err = eval()
-		require.Equal(t, rules.HealthBad, health)
-		require.ErrorContains(t, err, `1 of the last 2 results are refused for good, series_limit: {__name__="r", of="b"}`)
+func TestCommitReportsDiscardedResults(t *testing.T) {
+	for reason, superseded := range map[ingesterpb.Reason]bool{
+		ingesterpb.ReasonSeriesLimit: false, ingesterpb.ReasonTooOld: false, ingesterpb.ReasonDuplicate: true, ingesterpb.ReasonOutOfOrder: true,
+	} {
+		s, r, _ := newTest(t, tenant.DefaultValues())
+		s.full, s.reason = `of="b"`, reason
+		g, rule := newGroup(t, r, func() promql.Vector { return promql.Vector{of("a", 1), of("b", 2)} })
+		g.Eval(t.Context(), time.Now())
+
+		err := rule.LastError()
+		require.ErrorContains(t, err, "1 of 2 results were discarded", reason)
+		require.ErrorContains(t, err, `{__name__="r", of="b"}`)
 		require.False(t, errkind.Of(err).Retry())
-	}
-	s.full = ""
-	_, err = eval()
-	require.Error(t, err, "the one before was refused")
-	require.Len(t, s.floats[`{__name__="r", of="b"}`], 1, "but this one is stored")
-	health, err = eval()
-	require.Equal(t, rules.HealthGood, health, err)
-	results = nil
-	_, err = eval()
-	require.NoError(t, err)
-	for _, series := range s.floats {
-		require.True(t, value.IsStaleNaN(series[len(series)-1].V))
+		require.Equal(t, superseded, errors.Is(err, storage.ErrOutOfOrderSample), reason)
+		require.Equal(t, superseded, len(r.distributor.Refusals()) == 0, "repeated evaluations are not the tenant's discarded samples")
+		require.Len(t, s.floats[`{__name__="r", of="a"}`], 1)
 	}
 }
 
@@ -162,17 +149,14 @@ func TestRefusedLabels(t *testing.T) {
 		results := promql.Vector{of("a", 1), of(strings.Repeat("b", length), 1)}
 		g, rule := newGroup(t, r, func() promql.Vector { return results })
 		g.Eval(t.Context(), time.Now())
-		require.NoError(t, rule.LastError())
-		g.Eval(t.Context(), time.Now())
 		require.ErrorContains(t, rule.LastError(), want)
 	}
 }
 
-// TestCommitReturnsWhatPasses and nothing else.
-func TestCommitReturnsWhatPasses(t *testing.T) {
+func TestCommitErrorKinds(t *testing.T) {
 	for kind, returned := range map[errkind.Kind]errkind.Kind{
 		errkind.Unavailable: errkind.Unavailable, errkind.Internal: errkind.Unavailable, errkind.Limited: errkind.Limited,
-		errkind.Gone: errkind.Internal, errkind.TooLarge: errkind.Internal, errkind.Invalid: errkind.Internal,
+		errkind.Gone: errkind.Unprocessable, errkind.TooLarge: errkind.Unprocessable, errkind.Invalid: errkind.Unprocessable,
 	} {
 		s, r, _ := newTest(t, tenant.DefaultValues())
 		s.err = errkind.Wrap(kind, errors.New("of a test"))
@@ -180,7 +164,6 @@ func TestCommitReturnsWhatPasses(t *testing.T) {
 		_, err := app.Append(0, labels.FromStrings("__name__", "x"), time.Now().UnixMilli(), 1)
 		require.NoError(t, err)
 		err = app.Commit()
-		require.Equal(t, returned != errkind.Internal, err != nil, kind)
 		require.Equal(t, returned, errkind.Of(err), kind)
 	}
 }

@@ -94,6 +94,7 @@ type groupProgress struct {
 	Ruler           string         `json:"ruler,omitempty"`
 	EvaluatedUpTo   *time.Time     `json:"evaluated_up_to,omitempty"`
 	BehindSeconds   float64        `json:"behind_seconds"`
+	Waiting         string         `json:"waiting,omitempty"`
 	Missed          []ruler.Missed `json:"missed,omitempty"`
 	// EvaluationSeconds is how long the last evaluation took.
 	EvaluationSeconds float64 `json:"evaluation_seconds"`

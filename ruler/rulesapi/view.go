@@ -181,6 +181,7 @@ func (g *group) progress(interval time.Duration) groupProgress {
 	}
 	if s := g.state; s != nil {
 		p.Ruler, p.BehindSeconds, p.Missed, p.EvaluationSeconds = s.Ruler, s.BehindSeconds, s.Missed, s.EvaluationTime
+		p.Waiting = s.Waiting
 		if !s.EvaluatedUpTo.IsZero() {
 			p.EvaluatedUpTo = &s.EvaluatedUpTo
 		}

@@ -206,8 +206,10 @@ func (f *Files) look(name string) (changed bool) {
 		file.fail(name, err, f.log)
 		return false
 	}
+	// At the start, the modification time is no evidence of a change: deployments rewrite unchanged files.
+	// Using it would skip the evaluations that were missed during the restart.
 	var changedAt int64
-	if info, err := os.Stat(name); err == nil {
+	if info, err := os.Stat(name); err == nil && f.started {
 		changedAt = info.ModTime().UnixMilli()
 	}
 	next := make([]Group, 0, len(groups))

@@ -33,6 +33,7 @@ func TestFiles(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{file("a.yml") + "/one", file("a.yml") + "/two", file("b.yml") + "/one"}, names(first))
 	require.Equal(t, 1, changes)
+	require.Zero(t, first.Groups[0].ChangedAt, "evaluations that were missed before the start are replayed")
 	require.Same(t, first, look())
 	require.NoError(t, f.Check())
 	sets, err := f.Sets(t.Context())

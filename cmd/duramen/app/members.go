@@ -42,6 +42,10 @@ func (a *App) answerers() map[question]answerer {
 	}
 	if a.ruler != nil {
 		answerers[ruleGroups] = a.answerRuleGroups
+		answerers[ruleProgressRequest] = a.serveRuleProgress
+	}
+	if a.distributor != nil {
+		answerers[writeStatusRequest] = a.serveWriteStatus
 	}
 	return answerers
 }

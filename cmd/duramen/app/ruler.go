@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 
@@ -20,9 +21,9 @@ import (
 func buildRuler(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Ruler.Evaluation
 	cfg.Dir, cfg.Parser = filepath.Join(a.dataDir.path, "ruler"), a.querier.Parser()
-	cfg.ExternalURL = a.notifier.ExternalURL
+	cfg.ExternalURL, cfg.SelfMonitoringTenant = a.notifier.ExternalURL, ownmetrics.Tenant
 	store := rulerStore{a.querier, ruleresults.New(a.distributor), a.recentMetrics}
-	a.ruler, err = ruler.New(cfg, a.rules, rulerCluster{a}, store, a.notifier, a.limits, time.Now, a.logger("ruler"), a.reg)
+	a.ruler, err = ruler.New(cfg, a.rules, &rulerCluster{a: a}, store, a.notifier, a.limits, time.Now, a.logger("ruler"), a.reg)
 	if err != nil {
 		return nil, err
 	}
@@ -50,10 +51,30 @@ func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at tim
 func (s rulerStore) Queryable(tenantID string) storage.Queryable { return s.QueryableOf(tenantID) }
 
 // rulerCluster are the other rulers, as each of them has to know them.
-type rulerCluster struct{ a *App }
+type rulerCluster struct {
+	a *App
+	// unreachableSince is when all live distributors stopped responding to WriteStatus, or zero.
+	unreachableSince time.Time
+}
+
+// CreatedAt implements ruler.Cluster. It returns the creation time of the oldest ingester disk.
+func (c *rulerCluster) CreatedAt() (created time.Time) {
+	if c.a.ring == nil {
+		if id, err := ulid.Parse(c.a.dataDir.instance.StorageID); err == nil {
+			created = id.Timestamp()
+		}
+		return created
+	}
+	for _, m := range c.a.ring.Ring().Ingesters() {
+		if t := time.UnixMilli(m.Registered); m.Registered > 0 && (created.IsZero() || t.Before(created)) {
+			created = t
+		}
+	}
+	return created
+}
 
 // Owns implements ruler.Cluster. A member that has not joined yet has nothing, and a process alone has everything.
-func (c rulerCluster) Owns(key string) bool {
+func (c *rulerCluster) Owns(key string) bool {
 	if c.a.ring == nil {
 		return true
 	}
@@ -62,7 +83,7 @@ func (c rulerCluster) Owns(key string) bool {
 }
 
 // EvaluatedUpTo implements ruler.Cluster.
-func (c rulerCluster) EvaluatedUpTo() time.Time {
+func (c *rulerCluster) EvaluatedUpTo() time.Time {
 	if c.a.ring == nil {
 		return time.Time{}
 	}
@@ -70,7 +91,7 @@ func (c rulerCluster) EvaluatedUpTo() time.Time {
 }
 
 // Announce implements ruler.Cluster.
-func (c rulerCluster) Announce(evaluatedUpTo time.Time) {
+func (c *rulerCluster) Announce(evaluatedUpTo time.Time) {
 	if c.a.ring != nil {
 		c.a.ring.Update(func(m *ring.Member) { m.EvaluatedUpTo = evaluatedUpTo.UnixMilli() })
 	}

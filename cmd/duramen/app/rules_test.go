@@ -104,3 +104,29 @@ func TestSubqueryStepDefaultsToEvaluationInterval(t *testing.T) {
 	require.Equal(t, "40", n.query("", "count_over_time(sum(last_over_time(steps[1h]))[10m:])", time.Now().Add(20*time.Minute)))
 	require.Contains(t, n.do("GET", "/prometheus/api/v1/status/config", nil).body, "evaluation_interval: 15s")
 }
+
+func TestTooOldResultsMakeTheRuleUnhealthy(t *testing.T) {
+	n := startNode(t, testConfig(t.TempDir()))
+	require.Equal(t, http.StatusOK, n.push("/api/v1/push", "", "up", 1, time.Now()).status)
+	group := "{name: g, interval: 1s, query_offset: 6h, rules: [{record: cost, expr: vector(1)}]}"
+	require.Equal(t, http.StatusAccepted, n.do("POST", "/api/v1/rules/ns", strings.NewReader(group)).status)
+	require.Eventually(t, func() bool {
+		body := n.do("GET", "/prometheus/api/v1/rules", nil).body
+		return strings.Contains(body, `"health":"err"`) && strings.Contains(body, "too_old")
+	}, time.Minute, 10*time.Millisecond)
+}
+
+func TestAlertLabelSettingsSurviveConfigPrint(t *testing.T) {
+	parse := func(args ...string) Config {
+		cmd, err := Parse(args, nil)
+		require.NoError(t, err)
+		return cmd.Config
+	}
+	var printed strings.Builder
+	cfg := parse("-limits.external-labels=region=north,n=01", "-limits.alert-relabel-configs=[{action: labeldrop, regex: replica}]")
+	require.NoError(t, writeConfig(&printed, cfg))
+
+	limits := tenant.StaticLimits(parse("-config.file=" + writeFile(t, printed.String())).Limits.Values)
+	require.Equal(t, `{n="01", region="north"}`, limits.ExternalLabels("a").String())
+	require.Equal(t, "replica", limits.AlertRelabelConfigs("a")[0].Regex.String())
+}

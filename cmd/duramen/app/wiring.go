@@ -260,8 +260,9 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Distributor
 	cfg.SeriesCacheBytes = a.seriesCacheLimit()
 	a.distributor, err = distributor.New(cfg, push, limits, a.logger("distributor"), a.reg)
-	if err == nil {
-		a.distributor.SetClock(a.clock, a.ring != nil)
+	if err != nil {
+		return nil, err
 	}
-	return nil, err
+	a.distributor.SetClock(a.clock, a.ring != nil)
+	return service.NewService("distributor", service.Phases{Running: a.watchReadiness}), nil
 }

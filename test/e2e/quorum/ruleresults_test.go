@@ -101,7 +101,7 @@ func TestTakeoverChangesNothing(t *testing.T) {
 			want = append(want, fmt.Sprint(slot(9).Add(10*time.Second).UnixMilli(), " stale"))
 		}
 		require.NoError(t, c.result("r", slot(i), float64(i)))
-		require.NoError(t, c.result("r", slot(i), float64(i+100)))
+		require.ErrorIs(t, c.result("r", slot(i), float64(i+100)), storage.ErrOutOfOrderSample)
 	}
 	same("after")
 

@@ -53,7 +53,7 @@ func TestTurns(t *testing.T) {
 		var all sync.WaitGroup
 		for number := range 200 {
 			all.Go(func() {
-				g := newGroup(r.deps, fmt.Sprint(number), define(0), begin, false)
+				g := newGroup(r.deps, fmt.Sprint(number), define(0), begin, begin, false)
 				ended := make(chan struct{})
 				g.start(t.Context(), func() { close(ended) })
 				due := func() time.Duration { return time.Until(g.upTo(time.Now().Add(time.Hour))) }

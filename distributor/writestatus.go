@@ -1,0 +1,55 @@
+package distributor
+
+import (
+	"net/http"
+	"time"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/writestatus"
+)
+
+// recordWriteStatus records the outcome of a client's request. Rejections that are the client's fault,
+// such as invalid data or an exceeded rate limit, are no outage. A canceled request counts as a
+// failure, because clients cancel requests that time out.
+func (r *request) recordWriteStatus(began time.Time, err error) {
+	if r.tenant == nil {
+		return
+	}
+	now := r.d.now()
+	if err == nil {
+		r.tenant.writeStatus.Accepted(now, r.newestTimestamp())
+		r.d.uptime.Observe(now)
+	} else if kind := errkind.Of(err); kind == errkind.Canceled || kind.HTTPStatus() >= http.StatusInternalServerError {
+		r.tenant.writeStatus.Failed(began, now)
+	}
+}
+
+// newestTimestamp returns the newest sample timestamp of the request, or 0 if it has no samples.
+func (r *request) newestTimestamp() (newest int64) {
+	for i := range r.Batch.Floats {
+		newest = max(newest, r.Batch.Floats[i].T)
+	}
+	for i := range r.Batch.Histograms {
+		newest = max(newest, r.Batch.Histograms[i].T)
+	}
+	return newest
+}
+
+// ObserveReady records that clients can reach this distributor. The caller must call it every
+// writestatus.ObserveInterval while the process is ready.
+func (d *Distributor) ObserveReady() { d.uptime.Observe(d.now()) }
+
+// WriteStatus reports whether this distributor accepts writes. Report.Tenants is only set if
+// withTenants is true.
+func (d *Distributor) WriteStatus(withTenants bool) writestatus.Report {
+	now := d.now()
+	report := writestatus.Report{Uptime: d.uptime.At(now), Tenants: map[string]writestatus.Tenant{}}
+	for _, t := range d.tenants.All() {
+		status := t.writeStatus.Status(now)
+		report.HasOutage = report.HasOutage || status.OutageEnd != 0
+		if withTenants && status != (writestatus.Tenant{}) {
+			report.Tenants[t.id] = status
+		}
+	}
+	return report
+}

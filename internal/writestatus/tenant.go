@@ -1,0 +1,135 @@
+package writestatus
+
+import (
+	"sync"
+	"time"
+)
+
+// Durations in milliseconds.
+const (
+	// minOutage is how long all writes of a tenant must fail to count as an outage. Clients recover
+	// from shorter failures well within the query offset of rules.
+	minOutage = 5_000
+	// window is the period over which Tenant.DeliveredUpTo is measured; the value covers one to two
+	// windows. Each shard of a Prometheus sends at least every 5 seconds while it has samples.
+	window = 10_000
+)
+
+// Tenant is the write status of one tenant. Times are milliseconds since the Unix epoch, and 0 means
+// that the event has not happened.
+type Tenant struct {
+	// OutageStart and OutageEnd are the first and the last failure of the latest period in which all
+	// writes failed. OutageEnd advances while the outage lasts.
+	OutageStart int64 `json:"outage_start,omitempty"`
+	OutageEnd   int64 `json:"outage_end,omitempty"`
+	// AcceptingSince is the first accepted write after the latest outage, and LastAccepted the last.
+	AcceptingSince int64 `json:"accepting_since,omitempty"`
+	LastAccepted   int64 `json:"last_accepted,omitempty"`
+	// DeliveredUpTo is the sample time that the slowest active client has reached. Clients send in
+	// time order, so it is the minimum, over recent requests, of the newest timestamp in the request.
+	// It is 0 if there was no recent request.
+	DeliveredUpTo int64 `json:"delivered_up_to,omitempty"`
+}
+
+// Tracker follows the client writes of one tenant on one distributor. The zero value is ready to use,
+// and is safe for concurrent use.
+type Tracker struct {
+	mu                        sync.Mutex
+	status                    Tenant
+	failingSince, lastFailure int64
+
+	window            int64 // number of the current window
+	current, previous int64 // DeliveredUpTo of each window
+}
+
+// Accepted records a successful write. newest is its newest sample timestamp, or 0 if it has none.
+func (t *Tracker) Accepted(now time.Time, newest int64) {
+	ms := now.UnixMilli()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.failingSince = 0
+	t.status.LastAccepted = ms
+	if t.status.AcceptingSince == 0 {
+		t.status.AcceptingSince = ms
+	}
+	t.rotate(ms)
+	t.current = earliest(t.current, newest)
+}
+
+// Failed records a write that started at began and failed through no fault of the client.
+func (t *Tracker) Failed(began, now time.Time) {
+	ms := now.UnixMilli()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.failingSince == 0 || ms-t.lastFailure > MaxWait.Milliseconds() {
+		t.failingSince = max(began.UnixMilli(), t.status.LastAccepted)
+	}
+	t.lastFailure = ms
+	if ms-t.failingSince >= minOutage {
+		t.status.OutageStart, t.status.OutageEnd = t.failingSince, ms
+		t.status.AcceptingSince = 0
+	}
+}
+
+// Status returns the status at the time now. It omits an outage that ended more than MaxWait ago.
+func (t *Tracker) Status(now time.Time) Tenant {
+	ms := now.UnixMilli()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if age := ms - t.status.OutageEnd; max(age, -age) > MaxWait.Milliseconds() {
+		t.status.OutageStart, t.status.OutageEnd = 0, 0
+	}
+	t.rotate(ms)
+	t.status.DeliveredUpTo = earliest(t.current, t.previous)
+	return t.status
+}
+
+func (t *Tracker) rotate(ms int64) {
+	switch n := ms / window; n - t.window {
+	case 0, -1: // Concurrent requests can finish slightly out of order.
+	case 1:
+		t.window, t.previous, t.current = n, t.current, 0
+	default:
+		t.window, t.previous, t.current = n, 0, 0
+	}
+}
+
+// Merge combines the reports of all distributors by tenant. The result has an outage only for the
+// time in which no distributor accepted the tenant's writes: one broken distributor or one failing
+// client must not stop a tenant's rules. AcceptingSince and LastAccepted are not set.
+func Merge(reports []Report) map[string]Tenant {
+	merged := map[string]Tenant{}
+	for _, report := range reports {
+		for id, t := range report.Tenants {
+			m := merged[id]
+			m.OutageStart = earliest(m.OutageStart, t.OutageStart)
+			m.OutageEnd = max(m.OutageEnd, t.OutageEnd)
+			m.DeliveredUpTo = earliest(m.DeliveredUpTo, t.DeliveredUpTo)
+			merged[id] = m
+		}
+	}
+
+	for id, m := range merged {
+		end := m.OutageEnd
+		for _, report := range reports {
+			t := report.Tenants[id]
+			if stillAccepting := t.LastAccepted > max(m.OutageStart, m.OutageEnd-window); stillAccepting {
+				end = earliest(end, t.AcceptingSince)
+			}
+		}
+		m.OutageEnd = end
+		if m.OutageStart == 0 || m.OutageEnd-m.OutageStart < minOutage {
+			m.OutageStart, m.OutageEnd = 0, 0
+		}
+		merged[id] = m
+	}
+	return merged
+}
+
+// earliest returns the smaller of two times, ignoring 0.
+func earliest(a, b int64) int64 {
+	if a == 0 || b != 0 && b < a {
+		return b
+	}
+	return a
+}

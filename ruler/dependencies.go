@@ -1,0 +1,107 @@
+package ruler
+
+import (
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql/parser"
+)
+
+// maxInputs bounds the dependencies that are stored for one rule, which would otherwise need memory
+// that is quadratic in the number of rules.
+const maxInputs = 256
+
+// producers indexes rules by the metric names that they write.
+type producers map[string][]producer
+
+// producer is a rule that writes a metric.
+type producer struct {
+	group     *rulefmt.RuleGroup
+	groupKey  string
+	ruleIndex int
+}
+
+func (p producers) add(group *rulefmt.RuleGroup, key string) {
+	for i := range group.Rules {
+		names := []string{group.Rules[i].Record}
+		if group.Rules[i].Alert != "" {
+			names = []string{"ALERTS", "ALERTS_FOR_STATE"}
+		}
+		for _, name := range names {
+			p[name] = append(p[name], producer{group, key, i})
+		}
+	}
+}
+
+// readBy yields the rules whose results expr may select, possibly more than once.
+func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
+	return func(yield func(producer) bool) {
+		for _, selector := range parser.ExtractSelectors(expr) {
+			names := maps.Keys(p)
+			isName := func(m *labels.Matcher) bool { return m.Name == labels.MetricName && m.Type == labels.MatchEqual }
+			if i := slices.IndexFunc(selector, isName); i >= 0 {
+				names = slices.Values([]string{selector[i].Value})
+			}
+			for name := range names {
+				for _, rule := range p[name] {
+					if rule.mayMatch(name, selector) && !yield(rule) {
+						return
+					}
+				}
+			}
+		}
+	}
+}
+
+// mayMatch reports whether the rule's results with the given metric name can match the selector. Only
+// the labels that the rule sets to a constant are known.
+func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
+	rule := &p.group.Rules[p.ruleIndex]
+	for _, m := range selector {
+		value, known := rule.Labels[m.Name]
+		switch {
+		case m.Name == labels.MetricName:
+			value, known = name, true
+		case rule.Alert != "" && m.Name == labels.AlertName:
+			value, known = rule.Alert, true
+		case rule.Alert != "" && m.Name == "alertstate":
+			known = false
+		case !known:
+			value, known = p.group.Labels[m.Name]
+		}
+		if known && !strings.Contains(value, "{{") && !m.Matches(value) {
+			return false
+		}
+	}
+	return true
+}
+
+// inputRules returns the indexes of the rules that expr reads, from an index of a single group. If
+// there are more than maxInputs, it returns all as true instead.
+func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
+	for rule := range p.readBy(expr) {
+		if i := int32(rule.ruleIndex); !slices.Contains(indexes, i) {
+			if len(indexes) == maxInputs {
+				return nil, true
+			}
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes, false
+}
+
+// inputGroups returns the keys of at most maxInputs groups that expr reads, except for ownKey.
+func (p producers) inputGroups(expr parser.Expr, ownKey string) (keys []string) {
+	for rule := range p.readBy(expr) {
+		if rule.groupKey != ownKey && !slices.Contains(keys, rule.groupKey) {
+			if keys = append(keys, rule.groupKey); len(keys) == maxInputs {
+				break
+			}
+		}
+	}
+	return keys
+}

@@ -1,0 +1,255 @@
+package ruler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/rules"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/ruler/templates"
+)
+
+const (
+	// A query may take one interval of its group, but at least minQueryTimeout. The whole evaluation,
+	// with templates and the write, may take three times as long.
+	minQueryTimeout = time.Minute
+	// alertWriteTimeout bounds how long a stalled write delays the next evaluation of an alerting rule.
+	alertWriteTimeout = 10 * time.Second
+)
+
+var errTimeout = errors.New("rule evaluation timed out")
+
+// evaluation is one attempt to evaluate one rule for one slot. It runs without the group's lock.
+type evaluation struct {
+	*deps
+
+	tenant string
+	group  *rules.Group
+	guard  *templates.Guard
+	task   *task // only its rule and its results may be used
+	slot   time.Time
+	offset time.Duration
+
+	// writeOnly retries the unwritten results, and evaluates nothing.
+	writeOnly bool
+	// deferWrite only queues the results of an alerting rule, because writes are backing off.
+	deferWrite bool
+	// oldest is the first slot whose unwritten results are kept.
+	oldest time.Time
+	// quiet holds notifications back.
+	quiet bool
+	// repeated is true if the results may be stored already, by a previous owner or attempt.
+	repeated  bool
+	throttled bool
+}
+
+// outcome is the result of an evaluation.
+type outcome struct {
+	// retry is set if the slot must be evaluated again.
+	retry error
+	// succeeded is true if the rule produced a result.
+	succeeded bool
+	// writeFailed is true if results.unwritten could not be written.
+	writeFailed bool
+	// dropped is the number of evaluations whose unwritten results were given up.
+	dropped int
+	took    time.Duration
+}
+
+// run evaluates the rule, sends its alerts, writes its results and sets its health.
+func (e *evaluation) run(ctx context.Context) (out outcome) {
+	start := e.now()
+	ctx, cancel := context.WithTimeout(ctx, 3*e.queryTimeout())
+	defer cancel()
+	if e.writeOnly {
+		_ = e.writeAlertState(ctx, &out) // The next evaluation updates the health.
+		return out
+	}
+
+	err := e.evaluateAndWrite(ctx, &out)
+	out.took = e.now().Sub(start)
+	if rule := e.task.rule; rule != nil && !errors.Is(err, templates.ErrWatchAll) {
+		health := rules.HealthGood
+		if err != nil {
+			health = rules.HealthBad
+		}
+		rule.SetHealth(health)
+		rule.SetLastError(err)
+		rule.SetEvaluationTimestamp(start)
+		rule.SetEvaluationDuration(out.took)
+	}
+	return out
+}
+
+// evaluateAndWrite fills in out, and returns the error that the rule's health shows.
+func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
+	alerting, _ := e.task.rule.(*rules.AlertingRule)
+	if alerting != nil {
+		defer e.countAlerts(alerting)
+	}
+	samples, err := e.evaluate(ctx, e.slot)
+	if err == nil && alerting != nil && !alerting.Restored() {
+		samples, err = e.restore(ctx, alerting)
+	}
+	if err != nil {
+		if errkind.Of(err).Retry() || ctx.Err() != nil || errors.Is(err, templates.ErrWatchAll) {
+			out.retry = err
+		}
+		return err
+	}
+	out.succeeded = true
+
+	state := &e.task.results
+	samples, series := withStaleMarkers(samples, state.series, e.slot.Add(-e.offset))
+	if alerting == nil {
+		if err = e.write(ctx, samples); errkind.Of(err).Retry() {
+			out.retry = err
+		} else {
+			state.series = series
+		}
+		return err
+	}
+
+	if !e.quiet {
+		e.notify(alerting)
+	}
+	state.series = series
+	if len(samples) > 0 {
+		state.unwritten = append(state.unwritten, batch{e.slot, samples})
+		e.unwritten.add(e.tenant, len(samples))
+	}
+	return e.writeAlertState(ctx, out)
+}
+
+// evaluate runs the rule for a slot. For an alerting rule, that updates the state of its alerts.
+func (e *evaluation) evaluate(ctx context.Context, slot time.Time) (promql.Vector, error) {
+	if e.task.rule == nil {
+		return nil, nil
+	}
+	origin := map[string]any{"ruleGroup": map[string]string{"file": e.group.File(), "name": e.group.Name()}}
+	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, slot, e.guard.Query(e.query), e.externalURL(), e.group.Limit())
+}
+
+func (e *evaluation) queryTimeout() time.Duration { return max(e.group.Interval(), minQueryTimeout) }
+
+// query implements rules.QueryFunc.
+func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
+	ctx, cancel := context.WithTimeout(ctx, e.queryTimeout())
+	defer cancel()
+	result, err := e.store.QueryRule(ctx, e.tenant, expr, at)
+	switch {
+	case err == nil:
+		return result, e.admitAlerts(ctx, expr, len(result))
+	case errors.Is(ctx.Err(), context.DeadlineExceeded), errors.As(err, new(promql.ErrQueryTimeout)):
+		return nil, errkind.New(errkind.Unavailable, "%w: %w", errTimeout, err)
+	default:
+		return nil, err
+	}
+}
+
+// notify sends the alerts that have fired or resolved since they were last sent, and repeats the
+// others after resendDelay. A firing alert is valid for four resend periods. In a late evaluation that
+// time counts from now, or Alertmanager would consider the alert resolved.
+func (e *evaluation) notify(rule *rules.AlertingRule) {
+	period, validFrom := max(e.group.Interval(), resendDelay), e.slot
+	if now := e.now(); now.Sub(e.slot) > period {
+		validFrom = now
+	}
+	var due []*rules.Alert
+	rule.ForEachActiveAlert(func(alert *rules.Alert) {
+		changed := alert.ResolvedAt.After(alert.LastSentAt)
+		if alert.State != rules.StatePending && (changed || e.slot.Sub(alert.LastSentAt) > resendDelay) {
+			alert.LastSentAt, alert.ValidUntil = e.slot, validFrom.Add(4*period)
+			due = append(due, new(*alert))
+		}
+	})
+	if len(due) > 0 {
+		e.notifier.Notify(e.tenant, rule.Query().String(), due...)
+	}
+}
+
+// writeAlertState writes the unwritten results of an alerting rule. After a retryable error it keeps
+// them, unless they are too old or the tenant has too many.
+func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err error) {
+	state := &e.task.results
+	switch {
+	case len(state.unwritten) == 0:
+		return nil
+	case e.deferWrite:
+		err = errkind.New(errkind.Unavailable, "the state of the alerts is not stored yet, because an earlier write failed")
+	default:
+		var samples promql.Vector
+		for _, b := range state.unwritten {
+			samples = append(samples, b.samples...)
+		}
+		ctx, cancel := context.WithTimeout(ctx, alertWriteTimeout)
+		defer cancel()
+		err = e.write(ctx, samples)
+		out.writeFailed = errkind.Of(err).Retry()
+	}
+
+	keep := errkind.Of(err).Retry()
+	for len(state.unwritten) > 0 {
+		first := state.unwritten[0]
+		if keep && !first.slot.Before(e.oldest) && e.unwritten.add(e.tenant, 0) <= e.unwritten.most {
+			break
+		}
+		if keep {
+			out.dropped++
+		}
+		e.unwritten.add(e.tenant, -len(first.samples))
+		state.unwritten = slices.Delete(state.unwritten, 0, 1)
+	}
+	return err
+}
+
+// write stores samples. An error that is not retryable means that samples were discarded.
+func (e *evaluation) write(ctx context.Context, samples promql.Vector) (err error) {
+	if len(samples) == 0 {
+		return nil
+	}
+	app := e.store.Appendable(e.tenant).Appender(ctx)
+	for _, s := range samples {
+		if s.H != nil {
+			_, err = app.AppendHistogram(0, s.Metric, s.T, nil, s.H)
+		} else {
+			_, err = app.Append(0, s.Metric, s.T, s.F)
+		}
+		if err != nil {
+			return errors.Join(fmt.Errorf("append result: %w", err), app.Rollback())
+		}
+	}
+
+	err = app.Commit()
+	if e.repeated && errors.Is(err, storage.ErrOutOfOrderSample) {
+		return nil // The first result stands.
+	}
+	if err != nil && !errkind.Of(err).Retry() {
+		e.metrics.discarded.Inc()
+	}
+	return err
+}
+
+// withStaleMarkers appends a stale marker at the time at for each previous series that is missing from
+// samples. It also returns the series of the original samples.
+func withStaleMarkers(samples promql.Vector, previous []labels.Labels, at time.Time) (promql.Vector, []labels.Labels) {
+	series, present := make([]labels.Labels, len(samples)), make(map[uint64]bool, len(samples))
+	for i, s := range samples {
+		series[i], present[s.Metric.Hash()] = s.Metric, true
+	}
+	for _, lset := range previous {
+		if !present[lset.Hash()] {
+			samples = append(samples, promql.Sample{Metric: lset, T: at.UnixMilli(), F: math.Float64frombits(value.StaleNaN)})
+		}
+	}
+	return samples, series
+}

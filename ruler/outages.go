@@ -1,0 +1,280 @@
+package ruler
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/writestatus"
+)
+
+const (
+	// maxIngestionWait bounds the wait for clients after an outage. The rest of writestatus.MaxWait is
+	// for rules that wait for the results of other groups.
+	maxIngestionWait = writestatus.MaxWait - 30*time.Second
+
+	// A client that has not retried yet is invisible, so the wait lasts at least until every client
+	// must have retried. With exponential backoff, that takes about as long as the outage did. The
+	// longest default backoff of common clients is one minute.
+	minRetryWait = 15 * time.Second
+	maxRetryWait = time.Minute
+
+	// maxOutageReplay bounds how much of a long outage is evaluated afterwards, because the replay
+	// delays current alerts.
+	maxOutageReplay = time.Hour
+
+	// Each ruler polls every distributor, so the interval grows with their number.
+	minStatusInterval            = time.Second
+	maxStatusInterval            = 10 * time.Second
+	statusIntervalPerDistributor = 100 * time.Millisecond
+	// maxStatusAge is the age at which the last poll no longer counts. After a process was frozen, its
+	// groups wake up before the next poll.
+	maxStatusAge = 30 * time.Second
+
+	// formingTime is how long a new cluster may take to accept its first write.
+	formingTime = 30 * time.Second
+)
+
+// outage is a period in which writes were not accepted.
+type outage struct{ start, end time.Time }
+
+// outages knows the recent write outages, and decides which evaluations must wait because their
+// samples may not have arrived. It is safe for concurrent use.
+// See docs/decisions/0030-rules-wait-for-ingestion.md.
+type outages struct {
+	exemptTenant string
+	log          *slog.Logger
+
+	mu sync.RWMutex
+	// confirmed is the last time at which a distributor is known to have accepted writes. While it is
+	// zero, no outage is detected.
+	confirmed time.Time
+	// polled is true once confirmed comes from a poll and not from the progress before the start.
+	polled bool
+	down   bool // no distributor accepted writes at the last poll
+	idle   bool // no tenant has rules that could wait
+
+	all      []outage // of all tenants, oldest first
+	byTenant map[string][]outage
+	tenants  map[string]writestatus.Tenant
+	progress map[string]time.Time // by group key, see Ruler.Progress
+}
+
+// hold describes why an evaluation must wait. The zero value lets it run.
+type hold struct {
+	reason string
+	// outageEnd is the end of the outage, or the current time while it lasts.
+	outageEnd time.Time
+}
+
+// check decides whether a rule must wait before it evaluates slot, with a query at queryTime. inputs
+// returns the keys of the other groups whose results the rule reads. It is called without the lock.
+func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs func() []string) hold {
+	if tenantID == o.exemptTenant {
+		return hold{}
+	}
+	o.mu.RLock()
+	unconfirmed := o.unconfirmed(now) && slot.After(o.confirmed)
+	recent := slices.Concat(o.all, o.byTenant[tenantID])
+	delivered, progress := time.UnixMilli(o.tenants[tenantID].DeliveredUpTo), o.progress
+	o.mu.RUnlock()
+	if unconfirmed {
+		return hold{"no distributor accepts writes", now}
+	}
+
+	for _, out := range recent {
+		elapsed := now.Sub(out.end)
+		if !slot.After(out.start) || elapsed >= writestatus.MaxWait {
+			continue
+		}
+		retried := elapsed >= min(max(out.end.Sub(out.start), minRetryWait), maxRetryWait)
+		if caughtUp := retried && !delivered.Before(queryTime); !caughtUp && elapsed < maxIngestionWait {
+			return hold{"writes were not accepted, and clients have not resent their samples yet", out.end}
+		}
+		for _, key := range inputs() {
+			if progress[key].Before(slot) {
+				return hold{"another rule group has not caught up after a write outage", out.end}
+			}
+		}
+	}
+	return hold{}
+}
+
+// unconfirmed reports whether an outage may be in progress. The caller must hold the lock.
+func (o *outages) unconfirmed(now time.Time) bool {
+	return !o.confirmed.IsZero() && (o.down || !o.polled || now.Sub(o.confirmed) > maxStatusAge)
+}
+
+// confirmedUpTo returns now, or the start of the outage that may be in progress.
+func (o *outages) confirmedUpTo(now time.Time) time.Time {
+	o.mu.RLock()
+	defer o.mu.RUnlock()
+	if o.unconfirmed(now) {
+		return earlier(now, o.confirmed)
+	}
+	return now
+}
+
+// horizon returns the time from which the age of a tenant's overdue evaluations is measured. It is
+// normally now. It stands still from the start of an outage until the groups have had time to catch
+// up, so that waiting does not make evaluations too old.
+func (o *outages) horizon(tenantID string, now time.Time) time.Time {
+	if tenantID == o.exemptTenant {
+		return now
+	}
+	o.mu.RLock()
+	defer o.mu.RUnlock()
+	recent := slices.Concat(o.all, o.byTenant[tenantID])
+	if o.unconfirmed(now) {
+		recent = append(recent, outage{o.confirmed, now})
+	}
+	horizon := now
+	for _, out := range recent {
+		horizon = earlier(horizon, later(out.start, out.end.Add(catchUpTime-maxOutageReplay)))
+	}
+	return horizon
+}
+
+// assumeConfirmed sets the time up to which writes were accepted before this process started. It has
+// no effect after the first successful poll.
+func (o *outages) assumeConfirmed(t time.Time) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if !o.polled {
+		o.confirmed = t
+	}
+}
+
+// setIdle suspends polling while there are no rules that could wait.
+func (o *outages) setIdle(idle bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.idle = idle
+}
+
+// skipPoll reports whether polling is suspended. Outages are not detected across a suspension.
+func (o *outages) skipPoll() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.idle {
+		o.confirmed, o.polled = time.Time{}, true
+	}
+	return o.idle
+}
+
+// update applies the reports of a poll that started at now. It reports whether rules may be waiting.
+func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting bool) {
+	var uptime time.Duration
+	for _, report := range reports {
+		uptime = max(uptime, report.Uptime)
+		waiting = waiting || report.HasOutage
+	}
+	tenants := writestatus.Merge(reports)
+	var logs []func()
+	defer func() {
+		for _, log := range logs {
+			log()
+		}
+	}()
+
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if uptime == 0 && !o.down && o.polled && !o.confirmed.IsZero() {
+		logs = append(logs, func() { o.log.Warn("no distributor accepts writes, rules are waiting") })
+	}
+	if o.down = uptime == 0; !o.down {
+		// There was an outage unless one distributor has been up since the last confirmation.
+		if out := (outage{o.confirmed, now.Add(-uptime)}); !out.start.IsZero() && out.end.After(out.start) {
+			o.all = append(o.all, out)
+			logs = append(logs, func() { o.log.Info("rules wait for ingestion to catch up", "from", out.start, "to", out.end) })
+		}
+		o.confirmed, o.polled = now, true
+	}
+
+	o.tenants = tenants
+	for id, t := range tenants {
+		if t.OutageEnd == 0 {
+			continue
+		}
+		out, known := outage{time.UnixMilli(t.OutageStart), time.UnixMilli(t.OutageEnd)}, o.byTenant[id]
+		if last := len(known) - 1; last >= 0 && !out.start.After(known[last].end) {
+			known[last].end = later(known[last].end, out.end)
+			continue
+		}
+		o.byTenant[id] = append(known, out)
+		logs = append(logs, func() { o.log.Info("rules wait for ingestion to catch up", "tenant", id, "from", out.start) })
+	}
+
+	o.all = dropExpired(o.all, now)
+	for id, known := range o.byTenant {
+		if o.byTenant[id] = dropExpired(known, now); len(o.byTenant[id]) == 0 {
+			delete(o.byTenant, id)
+		}
+	}
+	return waiting || len(o.all) > 0 && now.Sub(o.all[len(o.all)-1].end) < writestatus.MaxWait
+}
+
+// dropExpired removes the outages that no longer affect check or horizon. An end in the future, which
+// a clock that was set back leaves behind, becomes now, so that the wait stays bounded.
+func dropExpired(known []outage, now time.Time) []outage {
+	for i := range known {
+		known[i].end = earlier(known[i].end, now)
+	}
+	return slices.DeleteFunc(known, func(out outage) bool { return now.Sub(out.end) > writestatus.MaxWait+catchUpTime })
+}
+
+func (o *outages) setProgress(progress map[string]time.Time) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.progress = progress
+}
+
+// watchWrites polls the distributors until ctx ends. While rules may be waiting, it also requests the
+// status of each tenant and the progress of all groups.
+func (r *Ruler) watchWrites(ctx context.Context) error {
+	for waiting := false; ; {
+		var reports []writestatus.Report
+		if !r.outages.skipPoll() {
+			r.outages.assumeConfirmed(r.progressBeforeStart())
+			now := r.now().Round(0) // The monotonic clock stops while the machine is suspended.
+			reports = r.cluster.WriteStatus(ctx, waiting)
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			wasWaiting := waiting
+			if waiting = r.outages.update(now, reports); waiting && !wasWaiting {
+				continue // These reports lack the tenants.
+			}
+			var progress map[string]time.Time
+			if waiting {
+				progress = r.cluster.GroupProgress(ctx)
+			}
+			r.outages.setProgress(progress)
+		}
+
+		interval := time.Duration(len(reports)) * statusIntervalPerDistributor
+		if err := service.Wait(ctx, min(max(interval, minStatusInterval), maxStatusInterval)); err != nil {
+			return err
+		}
+	}
+}
+
+// progressBeforeStart returns the time up to which rules were evaluated before this process started.
+// Rules do not advance during an outage, so an outage can only have begun later. The result is zero
+// for a new installation, whose first start is not the end of an outage.
+func (r *Ruler) progressBeforeStart() time.Time {
+	others := r.cluster.EvaluatedUpTo()
+	if !r.savedProgress.IsZero() {
+		return later(r.savedProgress, others)
+	}
+	if others.IsZero() {
+		others = r.now().Add(-catchUpTime) // Groups start here if no progress is known.
+	}
+	if created := r.cluster.CreatedAt(); created.IsZero() || others.Sub(created) < formingTime {
+		return time.Time{}
+	}
+	return others
+}

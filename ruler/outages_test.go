@@ -1,0 +1,381 @@
+package ruler
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/rulefmt"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/rules"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/ruler/rulestore"
+)
+
+const (
+	scrapeInterval = 5 * time.Second
+	// outageStart is when the outages of these tests begin.
+	outageStart = 6 * time.Minute
+)
+
+// testDistributor is the write path of a world. The world's mutex guards it.
+type testDistributor struct {
+	upSince time.Time // zero while the process is down
+	failing bool      // it responds with 503
+	tracker *writestatus.Tracker
+}
+
+func (w *world) setDistributor(up, failing bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	d := &w.distributor
+	if !up {
+		d.upSince = time.Time{}
+	} else if d.upSince.IsZero() {
+		d.upSince, d.tracker = time.Now(), &writestatus.Tracker{}
+	}
+	d.failing = failing
+}
+
+// WriteStatus implements Cluster.
+func (m *member) WriteStatus(_ context.Context, withTenants bool) []writestatus.Report {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	d := &m.distributor
+	if d.upSince.IsZero() {
+		return nil
+	}
+	status := d.tracker.Status(time.Now())
+	report := writestatus.Report{Uptime: max(1, time.Since(d.upSince)), HasOutage: status.OutageEnd != 0}
+	if withTenants {
+		report.Tenants = map[string]writestatus.Tenant{testTenant: status}
+	}
+	return []writestatus.Report{report}
+}
+
+// GroupProgress implements Cluster.
+func (m *member) GroupProgress(context.Context) map[string]time.Time {
+	m.mu.Lock()
+	alive := slices.DeleteFunc(slices.Clone(m.members), func(other *member) bool { return !other.died.IsZero() })
+	m.mu.Unlock()
+	progress := map[string]time.Time{}
+	for _, other := range alive {
+		maps.Copy(progress, other.ruler.Progress())
+	}
+	return progress
+}
+
+// scrape appends the sample of one client at a time. The level is high before and into the outage, twice
+// within it, and from its end on.
+func (w *world) scrape(client string, at time.Time) {
+	level := 0.
+	if minute := int(at.Sub(w.start).Minutes()); slices.Contains([]int{3, 4, 5, 6, 8, 9, 11, 12}, minute) || minute >= 14 {
+		level = float64(minute)
+	}
+	app := w.db.Appender(context.Background())
+	_, err := app.Append(0, labels.FromStrings("__name__", "level", "client", client), at.UnixMilli(), level)
+	require.NoError(w.t, err)
+	require.NoError(w.t, app.Commit())
+}
+
+// startClient starts a remote-write client that runs until the time end of the world. It retries after
+// backoff, and sends its backlog at five times the real speed.
+func (w *world) startClient(name string, backoff, end time.Duration) {
+	ctx, cancel := context.WithDeadline(w.t.Context(), w.start.Add(end))
+	go func() {
+		defer cancel()
+		for next := w.start; service.Wait(ctx, max(time.Second, time.Until(next))) == nil; {
+			w.mu.Lock()
+			d := w.distributor
+			w.mu.Unlock()
+			if d.upSince.IsZero() || d.failing {
+				d.tracker.Failed(time.Now(), time.Now())
+				_ = service.Wait(ctx, backoff)
+				continue
+			}
+			w.scrape(name, next)
+			d.tracker.Accepted(time.Now(), next.UnixMilli())
+			next = next.Add(scrapeInterval)
+		}
+	}()
+}
+
+// outageGroups has alerts that missing samples would fire or resolve, and a chain of groups. The first
+// group is the slowest, so the others would overtake it in a replay.
+func outageGroups(w *world) []rulestore.Group {
+	group := func(name string, rules ...rulefmt.Rule) rulestore.Group {
+		return rulestore.Group{Namespace: "ns", ChangedAt: time.Now().UnixMilli(), RuleGroup: rulefmt.RuleGroup{
+			Name: name, Interval: model.Duration(15 * time.Second), Rules: rules,
+		}}
+	}
+	return []rulestore.Group{
+		group("base",
+			rulefmt.Rule{Record: "client:samples", Expr: "sum(count_over_time(level[30s])) or vector(0)"},
+			rulefmt.Rule{Alert: "Silent", Expr: `absent_over_time(level{client="slow"}[30s])`, For: model.Duration(time.Minute)},
+			rulefmt.Rule{Alert: "High", Expr: "last_over_time(level[30s]) > 0", For: model.Duration(30 * time.Second)},
+			rulefmt.Rule{Record: "client:level", Expr: "last_over_time(level[30s])"},
+		),
+		group("derived", rulefmt.Rule{Record: "total:level", Expr: "sum(client:level)"}),
+		group("top", rulefmt.Rule{Alert: "Total", Expr: "total:level > 20", KeepFiringFor: model.Duration(30 * time.Second)}),
+	}
+}
+
+// episodes returns one line for each distinct notification, without the time at which it was sent.
+func episodes(w *world) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	lines := map[string]bool{}
+	for _, s := range w.sent {
+		switch {
+		case s.Labels.Get(labels.AlertName) == alarmName:
+		case s.ResolvedAt.IsZero():
+			lines[fmt.Sprintln(s.Labels, "fired", s.FiredAt.Sub(w.start))] = true
+		default:
+			lines[fmt.Sprintln(s.Labels, "fired", s.FiredAt.Sub(w.start), "resolved", s.ResolvedAt.Sub(w.start))] = true
+		}
+	}
+	return strings.Join(slices.Sorted(maps.Keys(lines)), "")
+}
+
+// samplesBefore returns the lines of world.results that are older than end.
+func samplesBefore(w *world, end time.Duration) string {
+	var kept strings.Builder
+	for line := range strings.Lines(w.results()) {
+		fields := strings.Fields(line)
+		at, err := time.ParseDuration(fields[len(fields)-2])
+		require.NoError(w.t, err)
+		if at < end {
+			kept.WriteString(line)
+		}
+	}
+	return kept.String()
+}
+
+// withoutOutage returns the samples and notifications of Prometheus' own rule groups up to the time end.
+func withoutOutage(t *testing.T, end time.Duration) (samples, notifications string) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		for at := w.start; at.Sub(w.start) < end; at = at.Add(scrapeInterval) {
+			w.scrape("fast", at)
+			w.scrape("slow", at)
+		}
+		w.sleep(time.Minute)
+		options := &rules.ManagerOptions{
+			QueryFunc: rules.EngineQueryFunc(w.engine, w.db), Appendable: w.db, ResendDelay: resendDelay,
+			NotifyFunc: func(_ context.Context, _ string, alerts ...*rules.Alert) {
+				(&member{world: w}).Notify("", "", alerts...)
+			},
+		}
+		for _, def := range outageGroups(w) {
+			var loaded []rules.Rule
+			for _, r := range def.Rules {
+				expr, err := parser.NewParser(parser.Options{}).ParseExpr(r.Expr)
+				require.NoError(t, err)
+				none := labels.EmptyLabels()
+				if r.Alert == "" {
+					loaded = append(loaded, rules.NewRecordingRule(r.Record, expr, none))
+					continue
+				}
+				loaded = append(loaded, rules.NewAlertingRule(r.Alert, expr, time.Duration(r.For), time.Duration(r.KeepFiringFor),
+					none, none, none, "", true, slog.New(slog.DiscardHandler)))
+			}
+			g := rules.NewGroup(rules.GroupOptions{
+				Name: def.Name, File: File(testTenant, def.Namespace), Interval: time.Duration(def.Interval),
+				QueryOffset: new(queryOffset), Rules: loaded, Opts: options,
+			})
+			for slot := slotsOf(g).first(time.UnixMilli(def.ChangedAt)); slot.Sub(w.start) < end+queryOffset; slot = slot.Add(g.Interval()) {
+				g.Eval(t.Context(), slot)
+			}
+		}
+		samples, notifications = samplesBefore(w, end), episodes(w)
+	})
+	return samples, notifications
+}
+
+// outageKinds start an outage, and return the function that ends it.
+func outageKinds() map[string]func(w *world) (restore func()) {
+	return map[string]func(w *world) func(){
+		"all processes are killed": func(w *world) func() {
+			members := slices.Clone(w.members)
+			for _, m := range members {
+				m.kill()
+			}
+			w.setDistributor(false, false)
+			return func() {
+				for _, m := range members {
+					w.startMember(m.name, m.dir)
+				}
+				w.sleep(5 * time.Second)
+				w.setDistributor(true, false)
+			}
+		},
+		"only the distributors are down": func(w *world) func() {
+			w.setDistributor(false, false)
+			return func() { w.setDistributor(true, false) }
+		},
+		"all writes fail": func(w *world) func() {
+			w.setDistributor(true, true)
+			w.setWritesFail(true)
+			return func() {
+				w.setDistributor(true, false)
+				w.setWritesFail(false)
+			}
+		},
+		"the quorum is lost and a ruler returns without its disk": func(w *world) func() {
+			w.setDistributor(true, true)
+			w.setAway(true)
+			w.member("a").kill()
+			return func() {
+				w.setDistributor(true, false)
+				w.setAway(false)
+				w.startMember("a", w.dir())
+			}
+		},
+	}
+}
+
+func TestOutageOnlyDelaysResults(t *testing.T) {
+	const end = 22 * time.Minute
+	wantSamples, wantNotifications := withoutOutage(t, end)
+	require.Contains(t, wantNotifications, "resolved")
+	require.NotContains(t, wantNotifications, "Silent")
+
+	for name, begin := range outageKinds() {
+		for _, rulers := range [][]string{{"a"}, {"a", "b", "c"}} {
+			if len(rulers) == 1 && strings.Contains(name, "without its disk") {
+				continue
+			}
+			t.Run(fmt.Sprintf("%s/%d rulers", name, len(rulers)), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					w := newWorld(t)
+					w.startClient("fast", time.Second, time.Hour)
+					w.startClient("slow", 50*time.Second, time.Hour)
+					w.sleep(time.Minute)
+					w.define(outageGroups(w)...)
+					for _, name := range rulers {
+						w.startMember(name, w.dir())
+					}
+					w.sleep(outageStart - time.Minute)
+					restore := begin(w)
+					w.sleep(8 * time.Minute)
+					restore()
+					w.sleep(time.Until(w.start.Add(end + time.Minute)))
+
+					require.Empty(t, differences(wantSamples, samplesBefore(w, end)))
+					require.Equal(t, wantNotifications, episodes(w))
+					for _, m := range w.members {
+						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.givenUp))
+						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.waiting))
+					}
+					killed := strings.Contains(name, "killed")
+					require.Equal(t, killed, len(w.heard(alarmName)) == 0, "only an ongoing outage raises the alarm")
+				})
+			})
+		}
+	}
+}
+
+func TestAbsentFiresWithinTheBoundIfTheClientStaysDown(t *testing.T) {
+	for name, begin := range outageKinds() {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const recovery = outageStart + 8*time.Minute
+				w := newWorld(t)
+				w.define(append(outageGroups(w), alwaysGroup(w))...)
+				w.startClient("slow", time.Second, recovery)
+				w.startMember("a", w.dir())
+				w.startMember("b", w.dir())
+				w.sleep(outageStart)
+				restore := begin(w)
+				w.sleep(8 * time.Minute)
+				restore()
+				w.sleep(writestatus.MaxWait)
+
+				silent := w.heard("Silent")
+				require.Len(t, silent, 1)
+				require.Greater(t, silent[0][0], recovery+maxIngestionWait-time.Minute)
+				for _, m := range w.members {
+					require.Zero(t, testutil.ToFloat64(m.ruler.metrics.givenUp))
+				}
+				always := w.heard("Always")
+				require.Less(t, always[len(always)-1][0], recovery+time.Minute, "firing alerts are resent during the wait")
+			})
+		})
+	}
+}
+
+func TestNoWaitWithoutAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.define(outageGroups(w)...)
+		w.startClient("slow", time.Second, outageStart)
+		m := w.startMember("a", w.dir())
+		w.sleep(outageStart)
+
+		// The client dies and the ruler restarts, but writes are possible all the time.
+		m.stop()
+		w.sleep(time.Minute)
+		w.startMember("a", m.dir)
+		w.sleep(time.Minute + 5*time.Second)
+		require.Len(t, w.heard("Silent"), 1)
+	})
+}
+
+func TestShortOutageEndsTheWaitEarly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.define(outageGroups(w)[0])
+		w.startClient("slow", time.Second, time.Hour)
+		m := w.startMember("a", w.dir())
+		w.sleep(outageStart)
+		w.setDistributor(false, false)
+		w.sleep(20 * time.Second)
+		require.NotEmpty(t, m.ruler.Groups("")[0].Waiting)
+		w.setDistributor(true, false)
+		w.sleep(time.Minute)
+		require.Less(t, m.ruler.Groups("")[0].BehindSeconds, 20.)
+	})
+}
+
+func TestSelfMonitoringNeverWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.selfMonitoring = testTenant
+		w.define(outageGroups(w)...)
+		w.startClient("slow", time.Second, time.Hour)
+		m := w.startMember("a", w.dir())
+		w.sleep(outageStart)
+		m.ruler.outages.setIdle(false) // as if other tenants had rules
+		w.setDistributor(true, true)
+		w.setWritesFail(true)
+		w.sleep(2*time.Minute + 5*time.Second)
+		require.Len(t, w.heard("Silent"), 1)
+	})
+}
+
+func TestNewServerDoesNotEvaluateThePast(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.created = w.start
+		w.define(testGroup("g", 15*time.Second, time.UnixMilli(0)))
+		w.setDistributor(false, false)
+		w.startMember("a", w.dir())
+		w.sleep(5 * time.Second)
+		w.setDistributor(true, false)
+		w.sleep(25 * time.Second)
+		require.NotEmpty(t, w.results(), "the first start is no outage")
+		require.Empty(t, samplesBefore(w, -queryOffset))
+	})
+}

@@ -1,0 +1,275 @@
+package ruler
+
+import (
+	"cmp"
+	"errors"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/ruler/templates"
+)
+
+// All methods in this file require the group's lock.
+
+// scan collects why the tasks of a group cannot run now.
+type scan struct {
+	now, horizon time.Time
+	// changeAt is when the next definition takes effect, or zero if there is none.
+	changeAt time.Time
+
+	// wake is the earliest time at which a task may be able to run.
+	wake time.Time
+	// unfinished is true if a task still has to evaluate a slot before changeAt.
+	unfinished bool
+	hold       hold
+}
+
+func (s *scan) wakeAt(t time.Time) {
+	if s.wake.IsZero() || t.Before(s.wake) {
+		s.wake = t
+	}
+}
+
+// plan returns the next evaluation, and applies pending definitions on the way. If no task can run, it
+// returns nil and the time for the next call. That time is zero if only the end of a running
+// evaluation can make a task runnable.
+func (g *group) plan() (*evaluation, time.Time) {
+	for {
+		now := g.now()
+		s := scan{now: now, horizon: g.outages.horizon(g.tenant, now)}
+		if len(g.changes) > 0 {
+			s.changeAt = later(g.changes[0].changed(), time.Unix(0, 1))
+		}
+		g.reload = g.reload || !labels.Equal(g.externalLabels, g.limits.ExternalLabels(g.tenant))
+
+		for n := 0; n < len(g.tasks) && !g.reload; n++ {
+			if g.cursor >= len(g.tasks) {
+				g.cursor = 0
+				g.summarize()
+			}
+			g.cursor++
+			if e := g.planTask(g.cursor-1, &s); e != nil {
+				return e, time.Time{}
+			}
+		}
+		g.cursor = 0
+		g.summarize()
+		if g.hold = s.hold; s.hold.reason != "" {
+			g.quietUntil = time.Time{} // No other ruler has evaluated a slot that must wait.
+		}
+
+		switch {
+		case !g.reload && (len(g.changes) == 0 || s.unfinished):
+			return nil, s.wake
+		case g.busy > 0:
+			g.cancelRetries()
+			return nil, time.Time{}
+		case g.reload:
+			g.apply(g.definition)
+		default:
+			next := g.changes[0]
+			g.changes = g.changes[1:]
+			g.apply(next)
+		}
+	}
+}
+
+// planTask returns the evaluation that the task at index i can start now, or nil.
+func (g *group) planTask(i int, s *scan) *evaluation {
+	t := g.tasks[i]
+	if t.busy {
+		return nil
+	}
+	if slot, ok := g.runnableSlot(i, s); ok {
+		return g.begin(t, slot, s)
+	}
+	if t.unwrittenFrom.IsZero() || !s.changeAt.IsZero() {
+		return nil
+	}
+	if t.writeRetry.next.After(s.now) {
+		s.wakeAt(t.writeRetry.next)
+		return nil
+	}
+	e := g.begin(t, t.unwrittenFrom, s)
+	e.writeOnly = true
+	return e
+}
+
+// runnableSlot returns the next slot of the task at index i, and whether it can be evaluated now.
+func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
+	t := g.tasks[i]
+	slot, due := g.nextSlot(t, s)
+	if !s.changeAt.IsZero() {
+		// A failing rule must not hold up the next definition, which may be the one that fixes it.
+		failing := t.retry.failures > 0 && !s.changeAt.After(s.now)
+		if g.definition.deleted || failing || !slot.Before(s.changeAt) {
+			return slot, false
+		}
+	}
+	blocked, retryNow := g.checkInputs(i, slot)
+	if blocked {
+		return slot, false
+	}
+	s.unfinished = true
+
+	if !retryNow {
+		due = later(due, t.retry.next)
+	}
+	if due.After(s.now) {
+		s.wakeAt(due)
+		return slot, false
+	}
+	if t.rule != nil {
+		inputs := func() []string { return g.inputGroups(t) }
+		if h := g.outages.check(g.tenant, slot, slot.Add(-g.rules.QueryOffset()), s.now, inputs); h.reason != "" {
+			s.hold = h
+			s.wakeAt(s.now.Add(minStatusInterval))
+			return slot, false
+		}
+	}
+	return slot, !t.throttled || !g.throttling
+}
+
+// nextSlot skips the slots of a task that are too old. It returns the next slot and when that is due.
+func (g *group) nextSlot(t *task, s *scan) (slot, due time.Time) {
+	if g.definition.deleted {
+		// A renamed group may continue the series within two intervals. The stale markers are then dropped.
+		return g.definition.changed(), g.definition.changed().Add(2 * g.slots.interval)
+	}
+	oldest, reason := g.slots.oldest(s.horizon, false), cmp.Or(g.reason, g.hold.reason)
+	if slow := max(t.pace, g.pace) > g.slots.interval*9/10; slow {
+		oldest, reason = g.slots.oldest(s.now, true), "evaluations take as long as the interval"
+	}
+	slot, skipped := g.slots.next(t.done, s.now, oldest)
+	if skipped > 0 {
+		g.recordSkipped(slot.Add(-time.Duration(skipped)*g.slots.interval), slot, reason)
+	}
+	if skipped > 0 || slot.Before(t.done) {
+		t.done = slot
+	}
+	return slot, slot
+}
+
+// checkInputs reports whether the task at index i must wait for another task before it evaluates slot.
+// It needs this slot's results of the rules above it, and the previous slot's of the rules below it.
+//
+// A task does not wait for a broken input. If the task is failing too, the cause is probably shared, so
+// it is retried only right after the input has failed again, and retryNow is true then. Otherwise it
+// could be the first to succeed after the recovery, and would store results without its input.
+func (g *group) checkInputs(i int, slot time.Time) (blocked, retryNow bool) {
+	t := g.tasks[i]
+	n := len(t.inputs)
+	if t.readsAll {
+		n = len(g.tasks)
+	}
+	for k := range n {
+		j := k
+		if !t.readsAll {
+			j = int(t.inputs[k])
+		}
+		input := g.tasks[j]
+		next := g.slots.first(input.written())
+		switch {
+		case j == i, next.After(slot), j > i && next.Equal(slot):
+		case !input.broken():
+			return true, false
+		case t.retry.failures == 0:
+		case j > i: // Waiting for a rule below could deadlock, because that rule may wait for this one.
+		case input.retry.last.After(t.retry.last):
+			retryNow = true
+		default:
+			return true, false
+		}
+	}
+	return false, retryNow
+}
+
+// inputGroups returns the keys of the tenant's other groups whose results the task reads.
+func (g *group) inputGroups(t *task) []string {
+	if all := g.definition.tenantRules; all != t.inputGroupsOf && all != nil {
+		t.inputGroups, t.inputGroupsOf = nil, all
+		if expr, err := g.cfg.Parser.ParseExpr(t.rule.Query().String()); err == nil {
+			t.inputGroups = all.producers().inputGroups(expr, groupKey(g.tenant, g.definition.Group))
+		}
+	}
+	return t.inputGroups
+}
+
+// begin marks a task as busy and returns its evaluation. The caller must pass the outcome to finish.
+func (g *group) begin(t *task, slot time.Time, s *scan) *evaluation {
+	t.busy = true
+	g.busy++
+	g.throttling = g.throttling || t.throttled
+	if g.started.IsZero() {
+		g.started = s.now
+	}
+	return &evaluation{
+		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, slot: slot, offset: g.rules.QueryOffset(),
+		deferWrite: t.writeRetry.next.After(s.now),
+		oldest:     g.slots.oldest(s.horizon, false),
+		quiet:      s.now.Before(g.quietUntil) && slot.Before(g.created) && !slot.Add(g.slots.interval).After(s.now),
+		repeated:   slot.Before(g.created) || t.retry.failures > 0 || t.writeRetry.failures > 0,
+		throttled:  t.throttled,
+	}
+}
+
+// finish records the outcome of an evaluation.
+func (g *group) finish(e *evaluation, out outcome) {
+	t, now := e.task, g.now()
+	t.busy, t.cancel = false, nil
+	g.busy--
+	g.throttling = g.throttling && !e.throttled
+	g.finishWrite(t, out, now)
+
+	switch {
+	case e.writeOnly:
+	case errors.Is(out.retry, templates.ErrWatchAll):
+		g.watchAll, g.reload = true, true
+	case out.retry != nil:
+		g.metrics.retries.Inc()
+		g.reason = out.retry.Error()
+		t.retry.fail(now)
+		t.throttled = t.retry.failures >= throttleAfter && out.took > handOffDelay
+		if errors.Is(out.retry, errTimeout) {
+			t.timeouts++
+		}
+	case g.definition.deleted:
+		t.results.series = nil
+		g.stopped = g.stopped || len(g.changes) == 0
+	default:
+		t.retry, t.timeouts, t.throttled = backoff{}, 0, false
+		t.done, t.evaluated = e.slot.Add(1), e.slot
+		t.pace += (min(out.took, 2*g.slots.interval) - t.pace) / 8
+		if out.succeeded {
+			t.outdatedAt = later(now, e.slot.Add(g.slots.interval))
+		}
+		g.took += out.took
+		if t.rule == nil && len(g.tasks) > 1 {
+			g.tasks = g.tasks[:len(g.tasks)-1]
+		}
+	}
+}
+
+func (g *group) finishWrite(t *task, out outcome, now time.Time) {
+	g.metrics.givenUp.Add(float64(out.dropped))
+	t.unwrittenFrom = time.Time{}
+	if len(t.results.unwritten) == 0 {
+		t.writeRetry = backoff{}
+		return
+	}
+	t.unwrittenFrom = t.results.unwritten[0].slot
+	if out.writeFailed {
+		g.metrics.retries.Inc()
+		t.writeRetry.fail(now)
+	}
+}
+
+// cancelRetries cancels the running evaluations of failing rules, which may hang until their timeout.
+func (g *group) cancelRetries() {
+	for _, t := range g.tasks {
+		if t.busy && t.retry.failures > 0 {
+			t.cancel()
+		}
+	}
+}

@@ -1,0 +1,100 @@
+package ruler
+
+import (
+	"context"
+	"time"
+
+	"github.com/duramendb/duramen/internal/admission"
+)
+
+// A group has goroutines only while it evaluates, because the stacks of 10,000 idle goroutines would
+// take 40 MB. Its timer starts a worker when a slot is due. The timer also starts another worker if one
+// rule takes longer than handOffDelay, so that the group's other rules can continue.
+const (
+	handOffDelay = time.Second
+	maxWorkers   = 4
+)
+
+// start runs the group until it is stopped or has been deleted, and then calls done once. The end of
+// ctx does not stop an idle group.
+func (g *group) start(ctx context.Context, done func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	ctx, g.cancel = context.WithCancel(ctx)
+	g.timer = time.AfterFunc(0, func() {
+		if g.work(ctx) {
+			done()
+		}
+	})
+}
+
+// stop cancels the running evaluations. It does not wait for them.
+func (g *group) stop() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.stopped = true
+	g.cancel()
+	g.timer.Reset(0)
+}
+
+// work runs evaluations until no task is runnable. It reports whether it was the group's last worker.
+func (g *group) work(ctx context.Context) (last bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.exited || g.workers == maxWorkers {
+		return false
+	}
+
+	g.workers++
+	for !g.stopped && ctx.Err() == nil {
+		e, wake := g.plan()
+		if e == nil {
+			if !wake.IsZero() {
+				g.timer.Reset(wake.Sub(g.now()))
+			}
+			break
+		}
+		evalCtx, cancel := context.WithCancel(ctx)
+		e.task.cancel = cancel
+		g.mu.Unlock()
+		out := g.runWithPermit(evalCtx, e)
+		cancel()
+		g.mu.Lock()
+		g.finish(e, out)
+	}
+	g.workers--
+
+	if g.stopped = g.stopped || ctx.Err() != nil; !g.stopped || g.workers > 0 {
+		return false
+	}
+	g.exited = true
+	g.timer.Stop()
+	g.cancel()
+	g.summarize()
+	for _, t := range g.tasks {
+		g.release(t)
+	}
+	return true
+}
+
+// runWithPermit runs an evaluation as soon as the process has capacity for it.
+func (g *group) runWithPermit(ctx context.Context, e *evaluation) outcome {
+	permits := g.permits
+	if e.throttled {
+		permits = g.throttledPermits
+		g.armHandOff() // The wait for this permit is long, and concerns no other rule.
+	}
+	release, err := permits.Acquire(ctx, admission.Request{Tenant: g.tenant})
+	if err != nil {
+		return outcome{retry: err}
+	}
+	defer release()
+	g.armHandOff()
+	return e.run(ctx)
+}
+
+func (g *group) armHandOff() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.timer.Reset(handOffDelay)
+}
