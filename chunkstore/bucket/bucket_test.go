@@ -17,6 +17,10 @@ func TestInMemory(t *testing.T) {
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return bucket.NewInMemory() })
 }
 
+func TestWithPrefix(t *testing.T) {
+	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return bucket.WithPrefix(bucket.NewInMemory(), "teams/metrics") })
+}
+
 func TestFilesystem(t *testing.T) {
 	buckettest.RunAcceptance(t, func(t *testing.T) bucket.Bucket { return openFilesystem(t, t.TempDir()) })
 }

@@ -62,8 +62,11 @@ func New(cfg Config, defaultDir string, log *slog.Logger, reg prometheus.Registe
 		}
 		b, s.Check, s.close = files, files.Check, files.Close
 	}
+	if prefix := cfg.KeyPrefix(); prefix != "" {
+		b = bucket.WithPrefix(b, prefix)
+	}
 	if cfg.RootTenant != "" {
-		b = thanoslayout.New(b, cfg.RootTenant) // innermost: everything else knows keys of tenants
+		b = thanoslayout.New(b, cfg.RootTenant) // The layers above use the keys of tenants.
 	}
 	gate := bucket.NewGate(b, cfg.SingleWriter, log)
 	s.Bucket, s.Probe = bucket.Observe(gate, reg), gate.Probe
@@ -83,6 +86,7 @@ const (
 type Config struct {
 	Backend      string `yaml:"backend"`
 	SingleWriter bool   `yaml:"single_writer"`
+	Prefix       string `yaml:"prefix"`
 	RootTenant   string `yaml:"root_tenant"`
 	// AcceptNewIdentity is the identity of the bucket in whose place another one is accepted.
 	AcceptNewIdentity string `yaml:"accept_new_identity"`
@@ -100,6 +104,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.SingleWriter, "bucket.single-writer", false,
 		"Vouch that never more than one process writes to the bucket. Only then is a store accepted that does not honour "+
 			"put-if-absent; with two writers it would lose blocks from the lists of what there is.")
+	f.StringVar(&c.Prefix, "bucket.prefix", "",
+		"Key prefix for all objects, such as teams/metrics. Use it to share a bucket with other applications. It corresponds to "+
+			"storage_prefix in Mimir and prefix in Thanos. Set it before the first start.")
 	f.StringVar(&c.RootTenant, "bucket.root-tenant", "",
 		"Tenant to whom the blocks at the top of the bucket belong, where Thanos keeps them; new blocks of that tenant go there, "+
 			"too. Empty: blocks lie in the folders of tenants, as those of Cortex and Mimir do. Choose before the first start.")
@@ -112,9 +119,17 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.S3.RegisterFlags(f)
 }
 
+// KeyPrefix returns Prefix without leading and trailing slashes.
+func (c *Config) KeyPrefix() string { return strings.Trim(c.Prefix, "/") }
+
 // Validate returns all faults, joined. Settings of a store that is not chosen are ignored.
 func (c *Config) Validate() error {
 	var errs []error
+	if prefix := c.KeyPrefix(); prefix != "" {
+		if err := bucket.ValidateKey(prefix); err != nil {
+			errs = append(errs, fmt.Errorf("prefix: %w", err))
+		}
+	}
 	if c.RootTenant != "" {
 		if err := tenant.ValidateID(c.RootTenant); err != nil {
 			errs = append(errs, fmt.Errorf("root_tenant: %w", err))
@@ -140,9 +155,9 @@ func (c *Config) Validate() error {
 
 // ParseURL reads where a bucket is from one word, for tools: the path of a directory, or file:///path, or
 //
-//	s3://bucket/?endpoint=minio:9000&region=us-east-1&insecure=true&lookup=path
+//	s3://bucket/prefix?endpoint=minio:9000&region=us-east-1&insecure=true&lookup=path
 //
-// The parameters are the names of the settings of S3 in the configuration file, single_writer, and root_tenant, which
+// The prefix is optional. The parameters are the names of the settings of S3 in the configuration file, single_writer, and root_tenant, which
 // file:// has, too. Secrets are refused, and no error repeats them, because others can see what a command line says: they come
 // from the environment (AWS_ACCESS_KEY_ID and so on) or from a credentials_file. What is not given is at its default. The
 // result is valid.
@@ -174,10 +189,10 @@ func ParseURL(text string) (Config, error) {
 		return cfg, fmt.Errorf("bucket %q: write file:///path or file:///path?root_tenant=name", target)
 	case scheme == "file":
 		cfg.Filesystem.Directory = u.Path
-	case u.Port() != "" || strings.Trim(u.Path, "/") != "":
-		return cfg, fmt.Errorf("bucket %q: write s3://name/?endpoint=host:port; a path below the bucket is not supported", target)
+	case u.Port() != "":
+		return cfg, fmt.Errorf("bucket %q: write s3://name/?endpoint=host:port", target)
 	default:
-		cfg.Backend, cfg.S3.BucketName = S3, u.Host
+		cfg.Backend, cfg.S3.BucketName, cfg.Prefix = S3, u.Host, strings.Trim(u.Path, "/")
 	}
 	if err = applyQuery(flags, scheme, u.RawQuery); err == nil {
 		err = cfg.Validate()
@@ -199,6 +214,8 @@ func applyQuery(flags *flag.FlagSet, scheme, query string) error {
 		switch name {
 		case "single_writer", "root_tenant":
 			section = "bucket."
+		case "prefix":
+			return fmt.Errorf("prefix: write the prefix as the path, as in s3://name/prefix")
 		case "bucket_name":
 			return fmt.Errorf("bucket_name: the bucket is what stands behind s3://")
 		case "access_key_id", "secret_access_key", "session_token":

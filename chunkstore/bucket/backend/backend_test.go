@@ -98,3 +98,26 @@ func TestAServerThatIsAway(t *testing.T) {
 	require.ErrorContains(t, s.Probe(t.Context()), "probe S3 bucket metrics at http://127.0.0.1:1")
 	require.Empty(t, log.String())
 }
+
+func TestPrefix(t *testing.T) {
+	var log bytes.Buffer
+	cfg, dir := defaults(), t.TempDir()
+	whole := open(t, cfg, dir, &log)
+	buckettest.Put(t, whole, "other/object", "x")
+	buckettest.Put(t, whole, "teams/metrics-old/object", "x")
+
+	cfg.Prefix, cfg.RootTenant = "/teams/metrics/", "acme"
+	s := open(t, cfg, dir, &log)
+	buckettest.Put(t, s, "acme/01JB2X0000000000000000000A/index", "x")
+	buckettest.Put(t, s, "beta/object", "x")
+	require.Equal(t, []string{"acme/", "beta/"}, buckettest.Keys(t, s, "", false))
+	require.Equal(t, []string{"teams/metrics/01JB2X0000000000000000000A/index", "teams/metrics/beta/object"},
+		buckettest.Keys(t, whole, "teams/metrics/", true))
+
+	cfg.Prefix = "teams/../other"
+	require.ErrorContains(t, cfg.Validate(), "prefix: invalid object key")
+
+	parsed, err := ParseURL("s3://shared/teams/metrics/?endpoint=s3.example.net")
+	require.NoError(t, err)
+	require.Equal(t, "teams/metrics", parsed.Prefix)
+}

@@ -48,7 +48,7 @@ func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 
 // RegisterBucket registers -bucket and -config alone.
 func (s *Flags) RegisterBucket(f *flag.FlagSet) {
-	f.StringVar(&s.Bucket, "bucket", "", "The bucket: a `directory`, or s3://NAME/?endpoint=HOST:PORT with the names of the S3 settings as further\n"+
+	f.StringVar(&s.Bucket, "bucket", "", "The bucket: a `directory`, or s3://NAME/[PREFIX]?endpoint=HOST:PORT with the names of the S3 settings as further\n"+
 		"parameters, such as region=us-east-1, insecure=true or lookup=path. Keys come from the environment\n"+
 		"(AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY), from the shared credentials file, or from credentials_file=PATH.")
 	f.StringVar(&s.Config, "config", "", "A server's configuration `file`: the bucket is the one that it names.")
