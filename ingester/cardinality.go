@@ -1,8 +1,10 @@
 package ingester
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
@@ -19,11 +21,11 @@ import (
 // checkEvery is after how many series or values a count looks whether it is still wanted.
 const checkEvery = 4096
 
-// Cardinality says how many series in memory that match have each value of the named labels, or which values all labels have when none is
-// named. A tenant without data here has none.
+// Cardinality describes the labels of the series in the head that match. If names is empty, it counts
+// the values of all labels. Otherwise it counts the series of each value of the named labels. The lists
+// of a label are truncated to most elements, unless most is 0. Its totals are always exact.
 //
-// Kinds of errors: Unprocessable when there are more values, or with matchers more series, than most, which 0 leaves open; Unavailable
-// while starting, stopping or reopening.
+// The error is of kind Unavailable while the ingester is starting, stopping or reopening the tenant.
 func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
 	out ingesterpb.Cardinality, err error,
 ) {
@@ -55,14 +57,9 @@ type cardinality struct {
 	counted int
 }
 
-// count notes one more series or value. An error ends the count.
-func (c *cardinality) count() error {
-	c.counted++
-	if c.most > 0 && c.counted > c.most {
-		return errkind.New(errkind.Unprocessable, "more than %d series or values of labels would have to be counted, the tenant's "+
-			"limit max_fetched_series_per_query; ask for fewer by a selector", c.most)
-	}
-	if c.counted%checkEvery == 0 {
+// checkCancelled is called for each series or value, and now and then returns the context's error.
+func (c *cardinality) checkCancelled() error {
+	if c.counted++; c.counted%checkEvery == 0 {
 		return c.ctx.Err()
 	}
 	return nil
@@ -70,8 +67,8 @@ func (c *cardinality) count() error {
 
 // ofAll counts the series of each value by the length of its postings.
 func (c *cardinality) ofAll(names []string) (out []ingesterpb.LabelCardinality, err error) {
-	hashed := len(names) == 0
-	if hashed {
+	named := len(names) > 0
+	if !named {
 		if names, err = c.head.LabelNames(c.ctx); err != nil {
 			return nil, err
 		}
@@ -83,24 +80,45 @@ func (c *cardinality) ofAll(names []string) (out []ingesterpb.LabelCardinality, 
 		}
 		label := ingesterpb.LabelCardinality{Name: name}
 		for _, value := range values {
-			if err := c.count(); err != nil {
+			if err := c.checkCancelled(); err != nil {
 				return nil, err
 			}
-			if hashed {
-				label.Hashes = append(label.Hashes, xxhash.Sum64String(value))
-				continue
-			}
-			p, err := c.head.Postings(c.ctx, name, value)
-			if err != nil {
-				return nil, err
-			}
-			if n := postingsLength(p); n > 0 {
+			if named {
+				p, err := c.head.Postings(c.ctx, name, value)
+				if err != nil {
+					return nil, err
+				}
+				n := postingsLength(p)
+				if n == 0 {
+					continue
+				}
 				label.Values = append(label.Values, ingesterpb.Count{Name: value, Value: n})
 			}
+			label.Hashes = append(label.Hashes, xxhash.Sum64String(value))
 		}
-		out = append(out, label)
+		out = append(out, c.summarize(label))
 	}
 	return out, nil
+}
+
+// summarize computes the totals of a label from its complete lists, and then truncates the lists.
+func (c *cardinality) summarize(label ingesterpb.LabelCardinality) ingesterpb.LabelCardinality {
+	label.ValueCount = uint64(len(label.Hashes))
+	for _, v := range label.Values {
+		label.Series += v.Value
+	}
+	if c.most == 0 || len(label.Hashes) <= c.most {
+		return label
+	}
+
+	// The copies release the complete lists.
+	slices.Sort(label.Hashes)
+	label.Hashes = slices.Clone(label.Hashes[:c.most])
+	slices.SortFunc(label.Values, func(a, b ingesterpb.Count) int {
+		return cmp.Or(cmp.Compare(b.Value, a.Value), strings.Compare(a.Name, b.Name))
+	})
+	label.Values = slices.Clone(label.Values[:min(len(label.Values), c.most)])
+	return label
 }
 
 // postingsLength is known for the list of one value, as the head has it.
@@ -120,38 +138,50 @@ func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (ou
 	if err != nil {
 		return out, err
 	}
-	found := map[string]map[string]uint64{}
+	// Values are counted by their hash. Only those of named labels are kept as strings.
+	type tally struct {
+		label   ingesterpb.LabelCardinality
+		indexOf map[uint64]int // into label.Values
+	}
+	found := map[string]*tally{}
+	add := func(l labels.Label) {
+		named := slices.Contains(names, l.Name)
+		if len(names) > 0 && !named {
+			return
+		}
+		t := found[l.Name]
+		if t == nil {
+			t = &tally{label: ingesterpb.LabelCardinality{Name: strings.Clone(l.Name)}, indexOf: map[uint64]int{}}
+			found[t.label.Name] = t
+		}
+		hash := xxhash.Sum64String(l.Value)
+		index, seen := t.indexOf[hash]
+		if !seen {
+			index = len(t.label.Hashes)
+			t.indexOf[hash], t.label.Hashes = index, append(t.label.Hashes, hash)
+			if named {
+				t.label.Values = append(t.label.Values, ingesterpb.Count{Name: strings.Clone(l.Value)})
+			}
+		}
+		if named {
+			t.label.Values[index].Value++
+		}
+	}
+
 	var builder labels.ScratchBuilder
 	for p.Next() {
-		if err := c.count(); err != nil {
+		if err := c.checkCancelled(); err != nil {
 			return out, err
 		}
 		if err := c.head.Series(p.At(), &builder, nil); errors.Is(err, storage.ErrNotFound) {
-			continue // it was dropped from memory meanwhile
+			continue // The series was removed from the head in the meantime.
 		} else if err != nil {
 			return out, err
 		}
-		builder.Labels().Range(func(l labels.Label) {
-			if len(names) > 0 && !slices.Contains(names, l.Name) {
-				return
-			}
-			if found[l.Name] == nil {
-				found[strings.Clone(l.Name)] = map[string]uint64{}
-			}
-			found[l.Name][l.Value]++
-		})
+		builder.Labels().Range(add)
 	}
-	for name, values := range found {
-		label := ingesterpb.LabelCardinality{Name: name}
-		for value, n := range values {
-			if len(names) == 0 {
-				label.Hashes = append(label.Hashes, xxhash.Sum64String(value))
-			} else {
-				label.Values = append(label.Values, ingesterpb.Count{Name: value, Value: n})
-			}
-		}
-		out = append(out, label)
+	for _, name := range slices.Sorted(maps.Keys(found)) {
+		out = append(out, c.summarize(found[name].label))
 	}
-	slices.SortFunc(out, func(a, b ingesterpb.LabelCardinality) int { return strings.Compare(a.Name, b.Name) })
 	return out, p.Err()
 }

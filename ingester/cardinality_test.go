@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingesterpb"
-	"github.com/duramendb/duramen/internal/errkind"
 )
 
 // TestCardinality: with a selector that all series match the numbers are those without one, which are counted in another way.
@@ -40,10 +39,16 @@ func TestCardinality(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, found.Labels, 3)
 		require.Len(t, found.Labels[0].Hashes, 3, "names")
-		require.Equal(t, ingesterpb.LabelCardinality{Name: "half", Hashes: []uint64{xxhash.Sum64String("x")}}, found.Labels[1])
+		require.Equal(t, ingesterpb.LabelCardinality{Name: "half", ValueCount: 1, Hashes: []uint64{xxhash.Sum64String("x")}}, found.Labels[1])
 		require.Len(t, found.Labels[2].Hashes, 30)
-		_, err = ask(nil, 29, matchers...)
-		require.Equal(t, errkind.Unprocessable, errkind.Of(err))
+
+		truncated, err := ask([]string{"i"}, 5, matchers...)
+		require.NoError(t, err)
+		label := truncated.Labels[0]
+		require.Equal(t, found.Labels[2].Hashes[:5], label.Hashes, "the smallest hashes")
+		require.Len(t, label.Values, 5)
+		require.EqualValues(t, 30, label.ValueCount)
+		require.EqualValues(t, 30, label.Series)
 	}
 	found, err := ask([]string{"i"}, 0, labels.MustNewMatcher(labels.MatchEqual, "__name__", "m1"))
 	require.NoError(t, err)

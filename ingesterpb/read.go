@@ -111,13 +111,21 @@ type Cardinality struct {
 	Labels []LabelCardinality
 }
 
-// LabelCardinality has all values of a label, in one of two forms, in no order.
+// LabelCardinality describes the values of one label. The lists are in no order, and each has at most
+// as many elements as the request allows.
 type LabelCardinality struct {
 	Name string
-	// Values have the number of series of each, when the label was asked for by name.
-	Values []Count
-	// Hashes are XXH64 of the values, when all labels were asked for: who asks several ingesters has to know which are equal.
+	// ValueCount is the number of distinct values.
+	ValueCount uint64
+	// Hashes are the smallest XXH64 hashes of the values. The querier uses them to count a value once
+	// that several ingesters have.
 	Hashes []uint64
+	// Series is the number of series with the label, and Values are the values with the most series.
+	// Both are set only if the request names the label.
+	Series uint64
+	Values []Count
+	// Approximate means that the numbers were estimated from the truncated lists of several ingesters.
+	Approximate bool
 }
 
 // Count is a number of what Name names.

@@ -14,6 +14,10 @@ import (
 // defaultCardinalityLimit and maxCardinalityLimit are Mimir's: how long the lists are, and may be.
 const defaultCardinalityLimit, maxCardinalityLimit = 20, 500
 
+// maxValuesPerLabel bounds the values of one label that an ingester returns. Beyond it, a cluster
+// estimates the number of distinct values with a standard error of 0.3%.
+const maxValuesPerLabel = 100_000
+
 // cardinality asks the ingesters for what a request of Mimir's cardinality API names, when it is its turn. A count of series that still
 // get samples would take a look at each; it is refused, and not answered with another number.
 func (q *Querier) cardinality(r *http.Request, tenantID string, names []string) (found ingesterpb.Cardinality, limit int, err error) {
@@ -41,13 +45,19 @@ func (q *Querier) cardinality(r *http.Request, tenantID string, names []string) 
 		return found, 0, err
 	}
 	defer release()
-	found, err = q.extras.Cardinality(ctx, tenantID, names, q.limits.MaxFetchedSeriesPerQuery(tenantID), matchers...)
+	found, err = q.extras.Cardinality(ctx, tenantID, names, maxValuesPerLabel, matchers...)
 	return found, limit, orStopped(ctx, err)
 }
 
 type labelCount struct {
 	Name   string `json:"label_name"`
-	Values int    `json:"label_values_count"`
+	Values uint64 `json:"label_values_count"`
+	// Approximate is not part of Mimir's API.
+	Approximate bool `json:"approximate,omitempty"`
+}
+
+func labelCountOf(l *ingesterpb.LabelCardinality) labelCount {
+	return labelCount{Name: l.Name, Values: l.ValueCount, Approximate: l.Approximate}
 }
 
 // labelNamesCardinality answers how many values each label has.
@@ -57,13 +67,13 @@ func (q *Querier) labelNamesCardinality(r *http.Request, tenantID string) (any, 
 		return nil, err
 	}
 	answer := struct {
-		Total int          `json:"label_values_count_total"`
+		Total uint64       `json:"label_values_count_total"`
 		Names int          `json:"label_names_count"`
 		List  []labelCount `json:"cardinality"`
 	}{Names: len(found.Labels), List: []labelCount{}}
 	for _, l := range found.Labels {
-		answer.Total += len(l.Hashes)
-		answer.List = append(answer.List, labelCount{l.Name, len(l.Hashes)})
+		answer.Total += l.ValueCount
+		answer.List = append(answer.List, labelCountOf(&l))
 	}
 	slices.SortStableFunc(answer.List, func(a, b labelCount) int { return cmp.Compare(b.Values, a.Values) }) // they are by name
 	answer.List = answer.List[:min(limit, len(answer.List))]
@@ -100,14 +110,12 @@ func (q *Querier) labelValuesCardinality(r *http.Request, tenantID string) (any,
 		if len(l.Values) == 0 {
 			continue
 		}
-		label := labelSeries{labelCount: labelCount{l.Name, len(l.Values)}, List: []valueCount{}}
+		label := labelSeries{labelCount: labelCountOf(&l), Series: l.Series, List: []valueCount{}}
 		slices.SortFunc(l.Values, func(a, b ingesterpb.Count) int {
 			return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
 		})
-		for i, v := range l.Values {
-			if label.Series += v.Value; i < limit {
-				label.List = append(label.List, valueCount{v.Name, v.Value})
-			}
+		for _, v := range l.Values[:min(limit, len(l.Values))] {
+			label.List = append(label.List, valueCount{v.Name, v.Value})
 		}
 		answer.Labels = append(answer.Labels, label)
 	}

@@ -16,14 +16,14 @@ func TestCardinality(t *testing.T) {
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	extras.cardinality = ingesterpb.Cardinality{Series: 9, Labels: []ingesterpb.LabelCardinality{
-		{Name: "a", Hashes: []uint64{1}}, {Name: "b", Hashes: []uint64{1, 2}}, {Name: "c", Hashes: []uint64{1, 2}},
+		{Name: "a", ValueCount: 1}, {Name: "b", ValueCount: 2, Approximate: true}, {Name: "c", ValueCount: 2},
 	}}
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
 		w := do(t, h, method, "cardinality/label_names", form("limit=2", `selector={job="x"}`))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 		require.JSONEq(t, `{"label_values_count_total":5,"label_names_count":3,"cardinality":[
-			{"label_name":"b","label_values_count":2},{"label_name":"c","label_values_count":2}]}`, w.Body.String())
-		require.Equal(t, `[] 0 [job="x"]`, extras.asked)
+			{"label_name":"b","label_values_count":2,"approximate":true},{"label_name":"c","label_values_count":2}]}`, w.Body.String())
+		require.Equal(t, `[] 100000 [job="x"]`, extras.asked)
 	}
 	heavy := q.Activity().Heavy(tenantID)
 	require.Len(t, heavy, 1, "a count takes the turn of a query, and shows among them")
@@ -31,9 +31,9 @@ func TestCardinality(t *testing.T) {
 	require.Equal(t, int64(2), heavy[0].Times)
 
 	extras.cardinality = ingesterpb.Cardinality{Series: 9, Labels: []ingesterpb.LabelCardinality{
-		{Name: "a", Values: []ingesterpb.Count{{Name: "y", Value: 1}, {Name: "x", Value: 1}, {Name: "z", Value: 5}}},
+		{Name: "a", ValueCount: 3, Series: 7, Values: []ingesterpb.Count{{Name: "y", Value: 1}, {Name: "x", Value: 1}, {Name: "z", Value: 5}}},
 		{Name: "b"},
-		{Name: "c", Values: []ingesterpb.Count{{Name: "v", Value: 9}}},
+		{Name: "c", ValueCount: 1, Series: 9, Values: []ingesterpb.Count{{Name: "v", Value: 9}}},
 	}}
 	w := do(t, h, http.MethodGet, "cardinality/label_values", form("label_names[]=a", "label_names[]=c", "limit=2"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)

@@ -75,8 +75,8 @@ type Extras interface {
 	Metadata(ctx context.Context, tenantID, family string) ([]ingesterpb.Metadata, error)
 	// HeadStats says what the series in memory consist of, with the limit largest of each list.
 	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterpb.HeadStats, error)
-	// Cardinality says how many series in memory that match have each value of the named labels, or which values all labels have when
-	// none is named. More than most are an error of kind Unprocessable; 0 is no limit.
+	// Cardinality describes the named labels of the active series that match, or all labels if none is named. Each
+	// ingester lists at most most values of a label; 0 is no limit.
 	Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
 		ingesterpb.Cardinality, error)
 }

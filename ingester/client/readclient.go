@@ -162,8 +162,7 @@ func (r *Reader) UserStats(ctx context.Context, tenantID string) (ingesterpb.Use
 	return stats, err
 }
 
-// Cardinality says how many series have each value of the named labels, or which values all labels have when none is named. An error of
-// kind Unprocessable says that these are more than most.
+// Cardinality describes the named labels, or all labels if none is named. It lists at most most values of a label.
 func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
 	ingesterpb.Cardinality, error,
 ) {

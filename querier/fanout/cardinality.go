@@ -2,9 +2,9 @@ package fanout
 
 import (
 	"context"
+	"maps"
 	"math"
 	"slices"
-	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
 
@@ -21,32 +21,66 @@ func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []strin
 	if err != nil {
 		return out, err
 	}
+
 	series := 0.0
-	byName := map[string]*ingesterpb.LabelCardinality{}
-	counts := map[string]map[string]float64{}
-	for _, answer := range got.answers {
-		series += float64(answer.Series)
-		for _, l := range answer.Labels {
-			all := byName[l.Name]
-			if all == nil {
-				all, counts[l.Name] = &ingesterpb.LabelCardinality{Name: l.Name}, map[string]float64{}
-				byName[l.Name] = all
-			}
-			all.Hashes = append(all.Hashes, l.Hashes...)
-			for _, v := range l.Values {
-				counts[l.Name][v.Name] += float64(v.Value)
-			}
+	byName := map[string][]ingesterpb.LabelCardinality{}
+	for _, response := range got.answers {
+		series += float64(response.Series)
+		for _, l := range response.Labels {
+			byName[l.Name] = append(byName[l.Name], l)
 		}
 	}
-	out.Series = uint64(math.Round(series * got.share()))
-	for name, l := range byName {
-		slices.Sort(l.Hashes)
-		l.Hashes = slices.Compact(l.Hashes)
-		for value, n := range counts[name] {
-			l.Values = append(l.Values, ingesterpb.Count{Name: value, Value: uint64(max(1, math.Round(n*got.share())))})
-		}
-		out.Labels = append(out.Labels, *l)
+	share := got.share()
+	out.Series = uint64(math.Round(series * share))
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		out.Labels = append(out.Labels, mergeLabel(byName[name], share))
 	}
-	slices.SortFunc(out.Labels, func(a, b ingesterpb.LabelCardinality) int { return strings.Compare(a.Name, b.Name) })
 	return out, nil
+}
+
+// mergeLabel merges the ingesters' counts of one label. Numbers of series are multiplied by share.
+func mergeLabel(parts []ingesterpb.LabelCardinality, share float64) ingesterpb.LabelCardinality {
+	merged := ingesterpb.LabelCardinality{Name: parts[0].Name}
+	merged.ValueCount, merged.Approximate = countDistinct(parts)
+
+	series, byValue := 0.0, map[string]float64{}
+	for _, part := range parts {
+		series += float64(part.Series)
+		for _, v := range part.Values {
+			byValue[v.Name] += float64(v.Value)
+		}
+	}
+	listed := uint64(0)
+	for value, n := range byValue {
+		count := uint64(max(1, math.Round(n*share)))
+		merged.Values = append(merged.Values, ingesterpb.Count{Name: value, Value: count})
+		listed += count
+	}
+	if merged.Series = listed; merged.Approximate {
+		merged.Series = uint64(math.Round(series * share))
+	}
+	return merged
+}
+
+// countDistinct returns the number of distinct values among the ingesters.
+//
+// If a list of hashes is truncated, the result is an estimate. All lists are complete up to the
+// smallest of their cut-off points, and hashes are uniform. So the distinct hashes up to that point
+// are a known fraction of all values. With lists of k hashes, the standard error is 1/sqrt(k).
+func countDistinct(parts []ingesterpb.LabelCardinality) (count uint64, approximate bool) {
+	var hashes []uint64
+	cutoff, atLeast := uint64(math.MaxUint64), uint64(0)
+	for _, part := range parts {
+		hashes, atLeast = append(hashes, part.Hashes...), max(atLeast, part.ValueCount)
+		if n := uint64(len(part.Hashes)); n > 0 && n < part.ValueCount {
+			cutoff, approximate = min(cutoff, slices.Max(part.Hashes)), true
+		}
+	}
+	hashes = slices.DeleteFunc(hashes, func(hash uint64) bool { return hash > cutoff })
+	slices.Sort(hashes)
+	count = uint64(len(slices.Compact(hashes)))
+	if approximate {
+		count = max(atLeast, uint64(float64(count)*math.MaxUint64/float64(cutoff)))
+	}
+	return count, approximate
 }

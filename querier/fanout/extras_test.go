@@ -59,12 +59,12 @@ func TestExtrasCountReplicasOnce(t *testing.T) {
 		all, err := w.fanout.Cardinality(withTenant(t), tenantID, nil, 0)
 		require.NoError(t, err)
 		require.Equal(t, ingesterpb.Cardinality{Series: 6, Labels: []ingesterpb.LabelCardinality{
-			{Name: "__name__", Hashes: []uint64{7}},
+			{Name: "__name__", ValueCount: 1},
 		}}, all)
 		named, err := w.fanout.Cardinality(withTenant(t), tenantID, []string{"__name__"}, 0)
 		require.NoError(t, err)
 		require.Equal(t, []ingesterpb.LabelCardinality{
-			{Name: "__name__", Values: []ingesterpb.Count{{Name: "m", Value: 6}}},
+			{Name: "__name__", ValueCount: 1, Series: 6, Values: []ingesterpb.Count{{Name: "m", Value: 6}}},
 		}, named.Labels)
 
 		w.trouble("c0", refuses)

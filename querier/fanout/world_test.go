@@ -587,9 +587,9 @@ func (n *node) Cardinality(ctx context.Context, _ string, names []string, _ int,
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	all := n.data.series()
-	metric := ingesterpb.LabelCardinality{Name: "__name__", Hashes: []uint64{7}}
+	metric := ingesterpb.LabelCardinality{Name: "__name__", ValueCount: 1, Hashes: []uint64{7}}
 	if len(names) > 0 {
-		metric = ingesterpb.LabelCardinality{Name: "__name__", Values: []ingesterpb.Count{{Name: "m", Value: uint64(len(all))}}}
+		metric.Series, metric.Values = uint64(len(all)), []ingesterpb.Count{{Name: "m", Value: uint64(len(all))}}
 	}
 	return ingesterpb.Cardinality{Series: uint64(len(all)), Labels: []ingesterpb.LabelCardinality{metric}}, nil
 }
