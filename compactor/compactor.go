@@ -24,6 +24,7 @@ import (
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/compactor/repair"
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/service"
@@ -238,7 +239,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"How often each tenant's blocks are looked through for what is to be merged, rewritten or has expired; at once after "+
 			"this process changed them. 0 means never, but for POST /compactor/run: use it while a compactor of Cortex, Mimir "+
 			"or Thanos works on the bucket.")
-	f.Int64Var(&c.MaxIndexBytes, "compactor.max-index-bytes", plan.DefaultMaxIndexBytes,
+	bytesize.Var(f, &c.MaxIndexBytes, "compactor.max-index-bytes", plan.DefaultMaxIndexBytes,
 		"The largest index of a block that is made, in bytes, by prediction and while it is written. Blocks that would give "+
 			"a larger one are left as they are. The format ends at 64 GiB.")
 	c.MaxSymbolBytes, c.RewriteDelay = merge.DefaultSymbolBytes, plan.DefaultRewriteDelay

@@ -17,6 +17,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
 	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/writestatus"
 )
@@ -39,11 +40,11 @@ const (
 
 // RegisterFlags adds the flags of the distributor to f, with their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
-	f.Int64Var(&c.SeriesCacheBytes, "distributor.series-cache-bytes", 0,
+	bytesize.Var(f, &c.SeriesCacheBytes, "distributor.series-cache-bytes", 0,
 		"Memory limit in bytes for the series caches of all tenants. 0 means a quarter of the memory limit of the "+
 			"process. An active series takes up to 86 bytes on a single node, and up to 160 bytes in a cluster with "+
 			"3 replicas.")
-	f.Int64Var(&c.MaxInflightBytes, "distributor.max-inflight-bytes", 1<<30,
+	bytesize.Var(f, &c.MaxInflightBytes, "distributor.max-inflight-bytes", 1<<30,
 		"Memory in bytes for the bodies of all requests in flight, compressed and decoded. Above it writes are "+
 			"answered with 503.")
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/util/compression"
 
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/wallclock"
@@ -74,7 +75,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		func(s string) error { c.WALSync = SyncMode(s); return nil })
 	f.StringVar(&c.WALCompression, "ingester.wal-compression", c.WALCompression,
 		"Compression of the write log: none, snappy or zstd. Saves disk writes, costs about 30 % more CPU per sample.")
-	f.Uint64Var(&c.MinFreeBytes, "ingester.min-free-bytes", 64<<20,
+	bytesize.Var(f, &c.MinFreeBytes, "ingester.min-free-bytes", 64<<20,
 		"Writes are refused with 503 while the volume has fewer free bytes; reads and shipping go on. 0: the larger of 2 GiB "+
 			"and 5 % of the volume, right for a cluster.")
 	duration.Var(f, &c.IdleTimeout, "ingester.idle-timeout", time.Hour,

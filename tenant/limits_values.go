@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/secret"
 )
@@ -61,7 +62,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&v.IngestionBurst, "limits.ingestion-burst", 0,
 		"Samples that a tenant may send at once after a pause; 0 means ten seconds' worth of the rate. No request is too "+
 			"large by itself: one that takes more than is left passes, and those after it wait.")
-	f.IntVar(&v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
+	bytesize.Var(f, &v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
 		"Bytes of a write request after decompression. A larger one is answered with 413 before memory is spent on it.")
 	f.IntVar(&v.MaxSeries, "limits.max-series", 0,
 		"Series that a tenant may have in memory, copies not counted; 0 means no limit. Samples of further series are "+
@@ -118,7 +119,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxFetchedSeriesPerQuery, "limits.max-fetched-series-per-query", 1_000_000,
 		"Series that one query may select, all its selectors together; 0 means no limit. A query over it is refused with "+
 			"422, over blocks in the bucket before their samples are read.")
-	f.Int64Var(&v.MaxFetchedChunkBytesPerQuery, "limits.max-fetched-chunk-bytes-per-query", 16<<30,
+	bytesize.Var(f, &v.MaxFetchedChunkBytesPerQuery, "limits.max-fetched-chunk-bytes-per-query", 16<<30,
 		"Bytes of chunks in the bucket that one query may need; 0 means no limit. A query over it is refused with 422 "+
 			"before they are read.")
 	duration.Var(f, &v.MaxQueryLength, "limits.max-query-length", 0,

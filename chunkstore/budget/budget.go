@@ -17,6 +17,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 )
@@ -44,7 +45,7 @@ type Config struct {
 // RegisterFlags adds the settings to f with their defaults. They leave more than half of the memory to the rest of the process:
 // heads of the ingester, the PromQL engine, garbage that waits for the collector.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
-	f.Int64Var(&c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
+	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
 		"Memory limit in bytes from which the budgets of the chunkstore follow. 0 means the smallest of the container's "+
 			"limit (cgroup v1 or v2), GOMEMLIMIT and the physical memory. It bounds the budgets, not the process.")
 	f.Float64Var(&c.DirectoriesShare, "chunkstore.memory.directories-share", 0.05,

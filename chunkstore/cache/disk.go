@@ -21,6 +21,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
@@ -64,7 +65,7 @@ func (c *DiskConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Dir, "chunkstore.disk-cache.dir", "",
 		"Directory on a local disk for ranges of objects that were read from the bucket. Empty means chunkstore/cache in "+
 			"-data-dir. One process at a time uses it; it may be deleted while none does.")
-	f.Int64Var(&c.MaxBytes, "chunkstore.disk-cache.max-bytes", AutoDiskBytes,
+	bytesize.Var(f, &c.MaxBytes, "chunkstore.disk-cache.max-bytes", AutoDiskBytes,
 		"Most bytes that the disk cache takes. 0 means no disk cache. -1 means 10 GiB or a fifth of what is free on the "+
 			"volume at start, whichever is less, and none when the bucket is on the filesystem itself. It gives way when "+
 			"the volume runs full.")

@@ -12,6 +12,7 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/secret"
 )
@@ -116,10 +117,10 @@ func (c *Config) registerCredentials(f *flag.FlagSet) {
 }
 
 func (c *Config) registerTransfer(f *flag.FlagSet) {
-	f.Int64Var(&c.PartSizeBytes, "bucket.s3.part-size-bytes", 16<<20,
+	bytesize.Var(f, &c.PartSizeBytes, "bucket.s3.part-size-bytes", 16<<20,
 		"Objects up to this size are sent in one request, larger ones in parts of it, at least 5 MiB. A part that is "+
 			"lost is sent again, so smaller parts suit bad networks.")
-	f.Int64Var(&c.UploadBufferBytes, "bucket.s3.upload-buffer-bytes", 64<<20,
+	bytesize.Var(f, &c.UploadBufferBytes, "bucket.s3.upload-buffer-bytes", 64<<20,
 		"Memory for parts that are on their way, of all uploads together; divided by the part size it is the number of "+
 			"parts that are sent at the same time.")
 	duration.Var(f, &c.StallTimeout, "bucket.s3.stall-timeout", time.Minute,

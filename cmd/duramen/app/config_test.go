@@ -82,6 +82,7 @@ func TestEverySettingHasThreeNames(t *testing.T) {
 	}
 	values := map[string]string{
 		"true, false or auto": "true", "duration": "77s", "number": "7.5", "true or false": "true", "text": "x", "secret text": "x",
+		"size":         "2049",
 		"whole number": "2049", // small enough for a port, large enough for a size
 	}
 	for _, s := range allSettings(t) {

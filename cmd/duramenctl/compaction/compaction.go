@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -43,7 +44,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	duration.Var(f, &s.limits.Retention, "retention", 0, "The tenant's retention; 0 is for ever.")
 	duration.Var(f, &s.limits.ExpiryGrace, "expiry-grace", tenant.DefaultValues().ExpiryGrace, "The tenant's limits.expiry_grace.")
 	f.IntVar(&s.limits.Replicas, "replicas", 1, "How many ingesters hold each series, for the prediction of sizes.")
-	f.Int64Var(&s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "The largest index that the compactor builds.")
+	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "The largest index that the compactor builds.")
 }
 
 // withPlan plans for the tenant of the bucket that the arguments name.

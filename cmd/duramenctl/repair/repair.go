@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/repair"
+	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/internal/duration"
 )
@@ -50,7 +51,7 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			f.StringVar(&s.cfg.Merge.Scratch, "scratch", os.TempDir(), "Directory for the files of a repair.")
 			f.BoolVar(&s.apply, "apply", false, "Write the new blocks and put them in the place of the damaged ones.")
 			f.BoolVar(&s.accept, "accept-loss", false, "Give up the named blocks of which nothing is in the bucket.")
-			f.Int64Var(&s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
+			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
 				"The most memory that a repair takes for names and values of labels: about 200 bytes for each, and twice its text.\n"+
 					"A block that needs more is left as it is.")
 			duration.Var(f, &s.cfg.Keep, "keep", repair.DefaultKeep, "How long the objects of a damaged block are kept.")
