@@ -92,6 +92,8 @@ type Limits interface {
 	// MaxRequestBytes bounds a decoded body.
 	MaxRequestBytes(tenantID string) int
 	MaxHistogramBuckets(tenantID string) int
+	// MaxExemplars is 0 if exemplar storage is disabled.
+	MaxExemplars(tenantID string) int
 	// FutureTolerance is how far ahead of the clock a sample may be.
 	FutureTolerance(tenantID string) time.Duration
 }

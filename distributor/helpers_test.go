@@ -31,6 +31,7 @@ type testLimits struct {
 	burst                          int
 	names, nameLength, valueLength int
 	requestBytes, buckets          int
+	exemplars                      int
 	future                         time.Duration
 }
 
@@ -42,10 +43,11 @@ func (l *testLimits) MaxLabelNameLength(string) int        { return l.nameLength
 func (l *testLimits) MaxLabelValueLength(string) int       { return l.valueLength }
 func (l *testLimits) MaxRequestBytes(string) int           { return l.requestBytes }
 func (l *testLimits) MaxHistogramBuckets(string) int       { return l.buckets }
+func (l *testLimits) MaxExemplars(string) int              { return l.exemplars }
 func (l *testLimits) FutureTolerance(string) time.Duration { return l.future }
 
 func openLimits() *testLimits {
-	return &testLimits{epoch: 1, requestBytes: 64 << 20, future: 5 * time.Minute}
+	return &testLimits{epoch: 1, exemplars: 100, requestBytes: 64 << 20, future: 5 * time.Minute}
 }
 
 // The limits of package tenant are the ones in production.

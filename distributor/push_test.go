@@ -252,3 +252,27 @@ func TestRequestsWithFullCacheAllocateNothing(t *testing.T) {
 		require.Zero(t, testing.AllocsPerRun(50, push), "format %s", f)
 	}
 }
+
+func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
+	request := &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
+		Labels:    lset("__name__", "unknown"),
+		Exemplars: []prompb.Exemplar{{Labels: lset("trace_id", "1"), Timestamp: time.Now().UnixMilli()}},
+	}}}
+	dropExemplars := pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		err := acceptAll(ctx, id, b, r)
+		r.Exemplars = 0
+		return err
+	})
+	limits := openLimits()
+	d, _ := newTest(t, dropExemplars, limits)
+
+	response := post(t, d, toFormat2(request))
+	require.Equal(t, http.StatusBadRequest, response.Code)
+	require.Contains(t, response.Body.String(), "1 of 1 exemplars were not stored")
+	require.Equal(t, "0", response.Header().Get(headerExemplars))
+
+	require.Equal(t, http.StatusOK, post(t, d, request).Code, "a 1.0 client would count all samples as failed")
+
+	limits.exemplars = 0
+	require.Equal(t, http.StatusNoContent, post(t, d, toFormat2(request)).Code, "exemplar storage is disabled")
+}

@@ -57,6 +57,9 @@ type request struct {
 	newMetadata int
 	filtered    bool // something may have been taken out of the batch
 
+	// bareExemplars is set if a series of the batch has exemplars and no samples.
+	bareExemplars bool
+
 	sent   Counts
 	stored Counts
 

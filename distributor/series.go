@@ -175,6 +175,7 @@ func (r *request) filter() error {
 			continue
 		}
 		before := nf + nh + len(b.Exemplars)
+		hasSamples := f < s.FloatsEnd || h < s.HistogramsEnd
 		for ; f < s.FloatsEnd; f++ {
 			if !r.refuseTime(i, b.Floats[f].T) {
 				b.Floats[nf] = b.Floats[f]
@@ -196,6 +197,7 @@ func (r *request) filter() error {
 			r.fates[i] = gone
 			continue
 		}
+		r.bareExemplars = r.bareExemplars || !hasSamples
 		s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd = nf, nh, len(b.Exemplars)
 		b.Series[ns] = s
 		ns++

@@ -25,6 +25,9 @@ type Verdict struct {
 	Sent, Stored Counts
 	// Refused has the samples that can never be stored, by reason.
 	Refused []Refusal
+	// DroppedExemplars is the number of valid exemplars that the ingesters did not store. It is set only
+	// if the request has exemplars without samples and exemplar storage is enabled.
+	DroppedExemplars int
 }
 
 // Refusal counts the samples that are refused for one reason.
@@ -135,7 +138,12 @@ func (r *request) write(ctx context.Context, decode func() error) (Verdict, erro
 	}
 	r.d.metrics.seconds.Observe(r.d.now().Sub(now).Seconds())
 	r.endSpan(span, err)
-	return Verdict{r.sent, r.stored, slices.Clone(r.refused)}, err
+
+	v := Verdict{Sent: r.sent, Stored: r.stored, Refused: slices.Clone(r.refused)}
+	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
+		v.DroppedExemplars = len(r.Batch.Exemplars) - r.stored.Exemplars
+	}
+	return v, err
 }
 
 // push takes a decoded request through limits, cache and checks to the ingester. Afterwards stored and refused say what became

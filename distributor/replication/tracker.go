@@ -70,7 +70,12 @@ func (l *tracker) answered(items []int32, b *ingesterpb.Batch, res *ingesterpb.P
 	for n := range res.Refused {
 		l.refuse(items[res.Refused[n].Series], b, &res.Refused[n])
 	}
-	hasExemplars := len(b.Exemplars) > 0 && res.Exemplars >= len(b.Exemplars)
+	exemplars := len(b.Exemplars)
+	for _, j := range res.Stale { // The replica has skipped these series, and will get them again.
+		it := &l.items[items[j]]
+		exemplars -= int(it.exemplarsEnd - it.exemplars)
+	}
+	hasExemplars := exemplars > 0 && res.Exemplars >= exemplars
 	stale := res.Stale
 	for j, i := range items {
 		it := &l.items[i]
