@@ -95,8 +95,7 @@ func TestLargeClusterLiveness(t *testing.T) {
 		hosts = slices.Delete(hosts, 5, 6)
 		secondsUntil(45, "a killed member is dead everywhere", func() bool {
 			return count(func(r *ring.Ring) bool {
-				m, _ := r.Get(killed.name)
-				return !r.Alive(m, time.Now())
+				return !slices.ContainsFunc(r.Members(ring.RoleQuerier), func(m ring.Member) bool { return m.ID == killed.name })
 			}) == len(hosts)
 		})
 		require.Equal(t, len(hosts), count(seesAll))
