@@ -244,10 +244,12 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
-			wasWaiting := waiting
-			if waiting = r.outages.update(now, reports); waiting && !wasWaiting {
-				continue // These reports lack the tenants.
+			if !waiting && slices.ContainsFunc(reports, func(r writestatus.Report) bool { return r.HasOutage }) {
+				// These reports lack the tenants. Applying them would release the rules of a starting ruler.
+				waiting = true
+				continue
 			}
+			waiting = r.outages.update(now, reports)
 			var progress map[string]time.Time
 			if waiting {
 				progress = r.cluster.GroupProgress(ctx)

@@ -26,6 +26,8 @@ import (
 
 const (
 	scrapeInterval = 5 * time.Second
+	// statusLatency is the duration of a poll, which waits for the slowest distributor.
+	statusLatency = 3 * time.Second
 	// outageStart is when the outages of these tests begin.
 	outageStart = 6 * time.Minute
 )
@@ -50,7 +52,8 @@ func (w *world) setDistributor(up, failing bool) {
 }
 
 // WriteStatus implements Cluster.
-func (m *member) WriteStatus(_ context.Context, withTenants bool) []writestatus.Report {
+func (m *member) WriteStatus(ctx context.Context, withTenants bool) []writestatus.Report {
+	defer func() { _ = service.Wait(ctx, statusLatency) }()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d := &m.distributor
@@ -233,16 +236,28 @@ func outageKinds() map[string]func(w *world) (restore func()) {
 				w.setWritesFail(false)
 			}
 		},
-		"the quorum is lost and a ruler returns without its disk": func(w *world) func() {
-			w.setDistributor(true, true)
-			w.setAway(true)
-			w.member("a").kill()
-			return func() {
-				w.setDistributor(true, false)
-				w.setAway(false)
-				w.startMember("a", w.dir())
+		"the quorum is lost with a ruler":              loseQuorum(false),
+		"the quorum is lost with a ruler and its disk": loseQuorum(true),
+	}
+}
+
+// loseQuorum returns an outage in which a distributor stays up, so the returning ruler must learn of
+// the outage from the status of the tenant.
+func loseQuorum(loseDisk bool) func(w *world) func() {
+	return func(w *world) func() {
+		w.setDistributor(true, true)
+		w.setAway(true)
+		m := w.owner("base")
+		m.kill()
+		return func() {
+			w.setDistributor(true, false)
+			w.setAway(false)
+			dir := m.dir
+			if loseDisk {
+				dir = w.dir()
 			}
-		},
+			w.startMember(m.name, dir)
+		}
 	}
 }
 
@@ -254,7 +269,7 @@ func TestOutageOnlyDelaysResults(t *testing.T) {
 
 	for name, begin := range outageKinds() {
 		for _, rulers := range [][]string{{"a"}, {"a", "b", "c"}} {
-			if len(rulers) == 1 && strings.Contains(name, "without its disk") {
+			if len(rulers) == 1 && strings.Contains(name, "quorum") {
 				continue
 			}
 			t.Run(fmt.Sprintf("%s/%d rulers", name, len(rulers)), func(t *testing.T) {

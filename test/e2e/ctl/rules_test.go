@@ -29,7 +29,7 @@ func TestRulesOfFiles(t *testing.T) {
 	for _, namespace := range []string{"a/b", "a%2Fb", "ä ö?#", "1", "- x: &y", "…/"} {
 		fmt.Fprintf(&odd, "---\nnamespace: %q\ngroups:\n", namespace)
 		for _, group := range []string{"/", "g/h", "%", "null", "a+b;c,d", "'\"", " x "} {
-			fmt.Fprintf(&odd, "- name: %q\n  query_offset: 0s\n  labels: {}\n  rules: [{record: r, expr: \"sum(\\n  up )\", labels: {a: ' b'}}]\n", group)
+			fmt.Fprintf(&odd, "- name: %q\n  query_offset: 0s\n  labels: {}\n  rules: [{record: r, expr: \" sum(\\n  up )\", labels: {a: ' b'}}]\n", group)
 		}
 	}
 	tools := file("tools.yml", odd.String())
