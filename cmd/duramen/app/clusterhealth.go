@@ -225,11 +225,8 @@ func aloneHealth(m clusterMember) ring.Health {
 	if m.Health == nil {
 		return ring.Health{Level: ring.LevelBad, Sentence: "This process does not say how it is: " + m.Silent + ".", Reasons: []string{m.Silent}}
 	}
-	if m.Health.RefusesWrites != "" {
-		return ring.Health{
-			Level: ring.LevelBad, Sentence: "Writes are failing. Clients retry them. Cause: " + m.Health.RefusesWrites + ".",
-			Reasons: []string{m.Health.RefusesWrites},
-		}
+	if m.Health.RefusesWrites != "" { // addFailingChecks adds the cause.
+		return ring.Health{Level: ring.LevelBad, Sentence: "Writes are failing. Clients retry them.", Reasons: []string{}}
 	}
 	return ring.Health{Level: ring.LevelOK, Sentence: "One process. While it restarts, senders wait and send again.", Reasons: []string{}}
 }

@@ -232,7 +232,8 @@ func TestOneProcessSaysHowItIs(t *testing.T) {
 	require.NotEmpty(t, page.Members[0].Health.Checks)
 	ask("-ingester.min-free-bytes=1000000000000000000")
 	require.Equal(t, ring.LevelBad, page.Level)
-	require.Contains(t, page.Sentence, "Writes are failing. Clients retry them. Cause: volume of")
+	require.Contains(t, page.Sentence, "Writes are failing.")
+	require.Contains(t, page.Reasons[0], "disk space: volume of")
 	require.Equal(t, ring.LevelBad, aloneHealth(clusterMember{Silent: "its disk hangs"}).Level)
 }
 
