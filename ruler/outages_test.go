@@ -380,6 +380,17 @@ func TestSelfMonitoringNeverWaits(t *testing.T) {
 	})
 }
 
+func TestSelfMonitoringDoesNotWaitForStoredAlertState(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.selfMonitoring, w.statesFail = testTenant, true
+		w.define(outageGroups(w)...)
+		w.startMember("a", w.dir())
+		w.sleep(3 * time.Minute)
+		require.Len(t, w.heard("Silent"), 1)
+	})
+}
+
 func TestNewServerDoesNotEvaluateThePast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)

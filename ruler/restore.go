@@ -31,7 +31,8 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 		return nil, nil
 	}
 	states, err := e.readStates(ctx, rule)
-	if errkind.Of(err).Retry() {
+	// Self-monitoring alerts must fire while storage is unavailable, so they do not wait for their state.
+	if errkind.Of(err).Retry() && e.tenant != e.cfg.SelfMonitoringTenant {
 		return nil, err
 	} else if err != nil {
 		e.log.Warn("alerts begin anew: their state cannot be read", "tenant", e.tenant, "alert", rule.Name(), "err", err)

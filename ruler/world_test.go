@@ -58,6 +58,7 @@ type world struct {
 	maxAlerts      int // of a tenant; 0 is the usual bound
 	selfMonitoring string
 	created        time.Time
+	statesFail     bool // Queryable fails, but QueryRule works
 
 	mu              sync.Mutex
 	away            bool // the store
@@ -307,6 +308,9 @@ func (m *member) Queryable(string) storage.Queryable {
 	return storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
 		if err := m.answers(m.t.Context()); err != nil {
 			return nil, err
+		}
+		if m.statesFail {
+			return nil, errkind.New(errkind.Unavailable, "no bucket")
 		}
 		return m.db.Querier(mint, maxt)
 	})

@@ -22,7 +22,8 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Ruler.Evaluation
 	cfg.Dir, cfg.Parser = filepath.Join(a.dataDir.path, "ruler"), a.querier.Parser()
 	cfg.ExternalURL, cfg.SelfMonitoringTenant = a.notifier.ExternalURL, ownmetrics.Tenant
-	store := rulerStore{a.querier, ruleresults.New(a.distributor), a.recentMetrics}
+	store := rulerStore{a.querier, ruleresults.New(a.distributor), a.recentMetrics, ownmetrics.NewCommitGate()}
+	a.onClose(func() error { store.ownCommits.Wait(); return nil })
 	a.ruler, err = ruler.New(cfg, a.rules, &rulerCluster{a: a}, store, a.notifier, a.limits, time.Now, a.logger("ruler"), a.reg)
 	if err != nil {
 		return nil, err
@@ -35,7 +36,8 @@ type rulerStore struct {
 	*querier.Querier
 	*ruleresults.Results
 
-	recent *ownmetrics.Recent // nil without self-monitoring
+	recent     *ownmetrics.Recent // nil without self-monitoring
+	ownCommits *ownmetrics.CommitGate
 }
 
 // QueryRule implements ruler.Store. The built-in alerts read from memory, because their inputs cannot be
@@ -45,6 +47,14 @@ func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at tim
 		return s.recent.Query(ctx, expr, at)
 	}
 	return s.Querier.QueryRule(ctx, tenantID, expr, at)
+}
+
+// Appendable implements ruler.Store. A stalled write path must not block the built-in alerts.
+func (s rulerStore) Appendable(tenantID string) storage.Appendable {
+	if s.recent != nil && tenantID == ownmetrics.Tenant {
+		return s.ownCommits.Wrap(s.Results.Appendable(tenantID))
+	}
+	return s.Results.Appendable(tenantID)
 }
 
 // Queryable implements ruler.Store.
