@@ -65,6 +65,11 @@ func TestFaultDrill(t *testing.T) {
 			return func() { d.replaceFile("overrides.yaml", validOverrides) }
 		}
 	}
+	fullDisk := fault{
+		name: "full disk", inject: (*drill).fillDisk,
+		check: "disk space", logged: "has 0 bytes free", alerts: []string{"DuramenDiskNearlyFull", "DuramenWritesFailing"},
+		healthz: http.StatusServiceUnavailable, level: ring.LevelBad,
+	}
 	wrongCredentials := fault{
 		name: "wrong bucket credentials", inject: (*drill).invalidateCredentials,
 		check: "bucket", logged: "access denied", alerts: []string{"DuramenBucketUnavailable"},
@@ -78,7 +83,7 @@ func TestFaultDrill(t *testing.T) {
 
 	s3 := s3test.Start(t, s3test.Options{})
 	for _, f := range []fault{
-		wrongCredentials, atStart(wrongCredentials),
+		fullDisk, atStart(fullDisk), wrongCredentials, atStart(wrongCredentials),
 		{
 			name: "unwritable bucket", inject: (*drill).makeBucketReadOnly,
 			check: "bucket writes", logged: "write a test object", alerts: []string{"DuramenBucketNotWritable"},
@@ -126,7 +131,7 @@ func TestFaultDrill(t *testing.T) {
 			realNow := time.Now()
 			synctest.Test(t, func(t *testing.T) {
 				// S3 rejects signatures that are more than 15 minutes off, so the drill straddles the real time.
-				time.Sleep(time.Until(realNow.Add(-12 * time.Minute).Truncate(time.Minute)))
+				time.Sleep(time.Until(realNow.Add(-7 * time.Minute).Truncate(time.Minute)))
 				d.t = t
 				d.run(f)
 			})
