@@ -5,27 +5,34 @@ import (
 	"context"
 	"log/slog"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/golang/snappy"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/tenant"
 )
 
 func TestStalledPushFailsTheWritesCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
-		d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		stall := func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
 			<-release
 			return acceptAll(ctx, id, b, r)
-		}), openLimits())
-		go post(t, d, scrape(1, 0))
+		}
+		d, _ := newTest(t, pusherFunc(stall), openLimits())
+		body, err := scrape(1, 0).Marshal()
+		require.NoError(t, err)
+		req := httptest.NewRequest(http.MethodPost, "/", bytes.NewReader(snappy.Encode(nil, body)))
+		go serve(d, req.WithContext(tenant.WithID(t.Context(), "t")))
 		synctest.Wait()
 		require.NoError(t, d.CheckWrites())
 
@@ -40,9 +47,10 @@ func TestStalledPushFailsTheWritesCheck(t *testing.T) {
 func TestLastingUnavailabilityFailsTheWritesCheck(t *testing.T) {
 	for cause, inflight := range map[string]int64{"no quorum": 0, "max-inflight-bytes": 1 << 30} {
 		synctest.Test(t, func(t *testing.T) {
-			d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterpb.Batch, *ingesterpb.PushResult) error {
+			reject := func(context.Context, string, *ingesterpb.Batch, *ingesterpb.PushResult) error {
 				return errkind.New(errkind.Unavailable, "no quorum")
-			}), openLimits())
+			}
+			d, _ := newTest(t, pusherFunc(reject), openLimits())
 			d.inflight.Store(inflight)
 			for range 5 {
 				require.NoError(t, d.CheckWrites())

@@ -39,6 +39,7 @@ func TestWriteCheckThrottlesOnlySuccessfulWrites(t *testing.T) {
 			require.NoError(t, check.Run(t.Context()))
 		}
 		require.Equal(t, 2, b.puts)
-		require.NoError(t, b.List(t.Context(), "", true, func(o Object) error { return errors.New("left behind: " + o.Key) }))
+		leftBehind := func(o Object) error { return errors.New("left behind: " + o.Key) }
+		require.NoError(t, b.List(t.Context(), "", true, leftBehind))
 	})
 }

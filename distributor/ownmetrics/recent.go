@@ -206,7 +206,9 @@ type recentQuerier struct {
 	recent *Recent
 }
 
-func (q recentQuerier) Select(_ context.Context, _ bool, _ *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
+func (q recentQuerier) Select(
+	_ context.Context, _ bool, _ *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.SeriesSet {
 	q.recent.mu.Lock()
 	defer q.recent.mu.Unlock()
 	set := &seriesList{}

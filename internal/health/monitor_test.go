@@ -65,14 +65,16 @@ func TestCheckIntervalAppliesOnlyWhileTheCheckPasses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var runs atomic.Int32
 		var broken atomic.Bool
-		runMonitor(t, slog.New(slog.DiscardHandler), Check{Name: "bucket", Interval: 8 * Period,
+		runMonitor(t, slog.New(slog.DiscardHandler), Check{
+			Name: "bucket", Interval: 8 * Period,
 			Run: func(context.Context) error {
 				runs.Add(1)
 				if broken.Load() {
 					return errors.New("access denied")
 				}
 				return nil
-			}})
+			},
+		})
 		advance(8 * Period)
 		require.EqualValues(t, 1, runs.Load())
 		broken.Store(true)

@@ -30,7 +30,9 @@ func TestHealthCheckReportsFailingNotifications(t *testing.T) {
 	inWorld(t, "", func(t *testing.T, w *world) {
 		check := w.HealthCheck()
 		w.answers(401)
-		w.Notify("own", "", &rules.Alert{Labels: labels.FromStrings("alertname", "A"), ValidUntil: time.Now().Add(time.Hour)})
+		w.Notify("own", "", &rules.Alert{
+			Labels: labels.FromStrings("alertname", "A"), ValidUntil: time.Now().Add(time.Hour),
+		})
 		time.Sleep(time.Second)
 		require.ErrorContains(t, check(t.Context()), "notifications are failing (Alertmanagers: 1)")
 

@@ -16,7 +16,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
 
@@ -67,7 +66,8 @@ func TestFaultDrill(t *testing.T) {
 	}
 	fullDisk := fault{
 		name: "full disk", inject: (*drill).fillDisk,
-		check: "disk space", logged: "has 0 bytes free", alerts: []string{"DuramenDiskNearlyFull", "DuramenWritesFailing"},
+		check: "disk space", logged: "has 0 bytes free",
+		alerts:  []string{"DuramenDiskNearlyFull", "DuramenWritesFailing"},
 		healthz: http.StatusServiceUnavailable, level: ring.LevelBad,
 	}
 	wrongCredentials := fault{
@@ -245,7 +245,7 @@ func (d *drill) start() {
 	t, ended := d.t, make(chan error)
 	go func() { ended <- d.Run(t.Context()) }()
 	t.Cleanup(func() {
-		assert.NoError(t, <-ended)
+		require.NoError(t, <-ended)
 		if t.Failed() {
 			t.Log(d.log.String())
 		}
@@ -324,7 +324,7 @@ func (d *drill) fillDisk() func() {
 func (d *drill) exhaustDescriptors() func() {
 	var original unix.Rlimit
 	require.NoError(d.t, unix.Getrlimit(unix.RLIMIT_NOFILE, &original))
-	repair := func() { assert.NoError(d.t, unix.Setrlimit(unix.RLIMIT_NOFILE, &original)) }
+	repair := func() { require.NoError(d.t, unix.Setrlimit(unix.RLIMIT_NOFILE, &original)) }
 	d.t.Cleanup(repair)
 
 	open, _, err := fsutil.Descriptors()
@@ -355,14 +355,15 @@ func (d *drill) makeBucketReadOnly() func() {
 
 // interceptBucket passes all bucket requests to serve, or to the S3 server if serve is nil.
 func (d *drill) interceptBucket(serve func(http.ResponseWriter, *http.Request, http.Handler)) (repair func()) {
-	d.bucket.SetPlan(faultproxy.Always(faultproxy.Func("drill", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
+	intercept := func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		w.Header().Set("Connection", "close")
 		if serve == nil {
 			forward.ServeHTTP(w, r)
 			return
 		}
 		serve(w, r, forward)
-	})))
+	}
+	d.bucket.SetPlan(faultproxy.Always(faultproxy.Func("drill", intercept)))
 	return func() { d.interceptBucket(nil) }
 }
 

@@ -48,7 +48,9 @@ func TestFaultDrillLostZone(t *testing.T) {
 	c.nodes["c-0"].stop()
 	awaitHealth("warning")
 	awaitPage(ring.LevelWarn, "unreachable in zone c")
-	n.requireSymptoms(fault{check: checkZones, logged: "unreachable in zone c", healthz: http.StatusOK, level: ring.LevelWarn})
+	n.requireSymptoms(fault{
+		check: checkZones, logged: "unreachable in zone c", healthz: http.StatusOK, level: ring.LevelWarn,
+	})
 	require.Equal(t, []string{"DuramenZoneDown"}, monitor.advance(drillLimit))
 
 	c.start("c-0", "c", roleAll)

@@ -46,7 +46,8 @@ func (a *App) healthChecks() []health.Check {
 			checks = append(checks, health.Check{Name: name, Run: p.whileRunning(run)})
 		}
 		if p.check != nil {
-			check := health.Check{Name: p.name, Run: p.whileRunning(func(ctx context.Context) error { return p.check(a, ctx) })}
+			run := func(ctx context.Context) error { return p.check(a, ctx) }
+			check := health.Check{Name: p.name, Run: p.whileRunning(run)}
 			if p.name == "bucket" {
 				check.Interval = bucket.CheckInterval
 			}
@@ -103,7 +104,8 @@ func checkDescriptors(context.Context) error {
 	}
 	open, limit, err := fsutil.Descriptors()
 	if err == nil && float64(open) >= highDescriptorFraction*float64(limit) {
-		return health.AsWarning(fmt.Errorf("%d of %d file descriptors are in use; raise the limit (ulimit -n)", open, limit))
+		return health.AsWarning(fmt.Errorf("%d of %d file descriptors are in use; raise the limit (ulimit -n)",
+			open, limit))
 	}
 	return nil
 }

@@ -4,11 +4,9 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
-	"sync"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ring"
@@ -33,14 +31,15 @@ func TestClusterPageReportsNoFailureDuringScaleUp(t *testing.T) {
 	}
 	c.meet()
 	observer := c.nodes["a-0"]
-	require.Eventually(t, func() bool { return observer.clusterPage().Level == ring.LevelOK }, time.Minute, 5*time.Millisecond)
+	require.Eventually(t, func() bool { return observer.clusterPage().Level == ring.LevelOK },
+		time.Minute, 5*time.Millisecond)
 
-	var running sync.WaitGroup
-	t.Cleanup(running.Wait)
 	for _, zone := range zones {
 		a, err := New(c.config(zone+"-1", zone, roleIngester), io.Discard)
 		require.NoError(t, err)
-		running.Go(func() { assert.NoError(t, a.Run(t.Context())) })
+		ended := make(chan error)
+		go func() { ended <- a.Run(t.Context()) }()
+		t.Cleanup(func() { require.NoError(t, <-ended) })
 	}
 
 	poll := time.NewTicker(10 * time.Millisecond)
