@@ -8,7 +8,7 @@ import (
 )
 
 // lowSpaceFraction is the headroom above the reserve, as a fraction of the volume, below which
-// CheckSpace warns. With the default reserve, a large volume warns at 90% and rejects writes at 95%.
+// CheckSpace warns. With the default reserve of 64 MiB, a large volume warns when it is 95% full.
 const lowSpaceFraction = 0.05
 
 // CheckSpace is the health check of the data volume. It fails while writes are rejected for lack of
