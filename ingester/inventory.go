@@ -1,6 +1,8 @@
 package ingester
 
 import (
+	"cmp"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -32,7 +34,11 @@ const (
 	// maxRefreshes is the number of tenants whose record is refreshed with each sync of the WAL. It
 	// bounds the cost on an ingester with thousands of tenants.
 	maxRefreshes = 32
+	// logIDName is the file in the WAL directory that holds inventoryRecord.LogID.
+	logIDName = "duramen-id"
 )
+
+var errBlockVanished = errors.New("a local block was removed by another program")
 
 // inventoryRecord is the content of a tenant's file in the inventory. Times are in milliseconds since
 // the Unix epoch.
@@ -40,6 +46,9 @@ type inventoryRecord struct {
 	// Logs holds the ends of the WAL and the out-of-order WAL, by directory name. It is empty
 	// while all samples are in blocks.
 	Logs map[string]logPosition `json:"logs,omitempty"`
+	// LogID identifies the WAL directory. Segment numbers start at 0 again after the logs were discarded,
+	// so positions are comparable only within one directory.
+	LogID string `json:"log_id,omitempty"`
 	// OldestInMemory is the lowest timestamp that may be in no block.
 	OldestInMemory int64            `json:"oldest_in_memory"`
 	Blocks         []inventoryBlock `json:"blocks,omitempty"`
@@ -85,6 +94,18 @@ func logEnd(dir string) (logPosition, error) {
 		return logPosition{}, err
 	}
 	return logPosition{Segment: last, Bytes: info.Size()}, nil
+}
+
+// logID returns the ID of a tenant's WAL directory. If the directory has none, it writes a new one,
+// which the open then syncs. The ID is empty if a power cut has emptied the file.
+func logID(tenantDir string) (string, error) {
+	path := filepath.Join(tenantDir, walDirName, logIDName)
+	id, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		id = []byte(rand.Text())
+		err = os.WriteFile(path, id, 0o666)
+	}
+	return string(id), err
 }
 
 // inventoryTenants returns the tenants that have a record in dir, and creates dir if necessary.
@@ -134,27 +155,38 @@ func (f *inventoryFile) store(l *tsdbInstance, r *inventoryRecord) error {
 	return nil
 }
 
-// unfollow ends the refreshes, and returns the logs of the last record.
-func (f *inventoryFile) unfollow() (logs map[string]logPosition) {
+// current returns the record of the open TSDB, or an empty record.
+func (f *inventoryFile) current() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.written != nil {
-		logs = f.written.Logs
-	}
-	f.instance, f.written = nil, nil
-	return logs
+	return cmp.Or(f.written, &inventoryRecord{})
 }
 
-// observe looks at the open TSDB. If the record is out of date, it returns a function that writes the
-// new record. The caller must sync the tenant's logs before it calls that function.
-func (f *inventoryFile) observe() (write func() error, err error) {
+// unfollow ends the refreshes, and returns the last record.
+func (f *inventoryFile) unfollow() *inventoryRecord {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	last := cmp.Or(f.written, &inventoryRecord{})
+	f.instance, f.written = nil, nil
+	return last
+}
+
+// observe looks at the open TSDB. If the record is out of date, it writes the new record to a temporary
+// file and returns a function that puts it in place. The caller must sync the volume before it calls
+// that function, so that a power cut leaves a complete record that is not ahead of the logs.
+func (f *inventoryFile) observe() (replace func() error, err error) {
 	f.mu.Lock()
 	l, written := f.instance, f.written
 	f.mu.Unlock()
 	if l == nil {
 		return nil, nil
 	}
-	r := l.inventoryRecord()
+
+	r, vanished := l.inventoryRecord(written)
+	if vanished {
+		l.tenant.fail(l, errBlockVanished) // The next open raises the floor or reports the loss.
+		return nil, nil
+	}
 	if len(written.Logs) > 0 {
 		r.Logs, err = l.logEnds(written.Logs)
 	}
@@ -162,29 +194,35 @@ func (f *inventoryFile) observe() (write func() error, err error) {
 		return nil, err
 	}
 
+	temp := f.path + ".tmp"
+	data, err := json.Marshal(r)
+	if err == nil {
+		err = os.WriteFile(temp, data, 0o666)
+	}
+	if err != nil {
+		return nil, err
+	}
 	return func() error {
-		data, err := json.Marshal(r)
-		if err != nil {
-			return err
-		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if f.written != written {
-			return nil // A newer record was stored, or the TSDB was closed.
+			return os.Remove(temp) // A newer record was stored, or the TSDB was closed.
 		}
-		// The file is not synced. If a power cut undoes the write, the previous record is still valid.
-		temp := f.path + ".tmp"
-		if err := os.WriteFile(temp, data, 0o666); err != nil {
+		if err := os.Rename(temp, f.path); err != nil {
 			return err
 		}
 		f.written = r
-		return os.Rename(temp, f.path)
+		return nil
 	}, nil
 }
 
-// inventoryRecord describes the tenant's directory, without its logs.
-func (l *tsdbInstance) inventoryRecord() *inventoryRecord {
-	r := &inventoryRecord{
+// inventoryRecord describes the tenant's directory, without the positions of its logs.
+//
+// A block of the previous record stays in the result if it has vanished without being deleted by
+// retention, so that the next open detects it. vanished reports whether there is such a block.
+func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
+	r = &inventoryRecord{
+		LogID:          l.logID,
 		OldestInMemory: l.oldestInMemory(), // It must be read before the blocks: see oldestUnshipped.
 		Floor:          l.blocks.deleted().Floor,
 		RecordedAt:     l.tenant.ing.now().UnixMilli(),
@@ -198,7 +236,14 @@ func (l *tsdbInstance) inventoryRecord() *inventoryRecord {
 		shipped := listed || slices.Contains(l.blocksAtOpen, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, true})
 		r.Blocks = append(r.Blocks, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, shipped})
 	}
-	return r
+
+	for _, old := range previous.Blocks {
+		present := slices.ContainsFunc(r.Blocks, func(b inventoryBlock) bool { return b.ULID == old.ULID })
+		if !present && !l.blocks.wasReleased(old.ULID) {
+			r.Blocks, vanished = append(r.Blocks, old), true
+		}
+	}
+	return r, vanished
 }
 
 // logEnds returns the ends of the tenant's logs. No end lies before the recorded one: if a log is
@@ -220,7 +265,7 @@ func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logP
 
 // recordOpen stores the record of a TSDB that was just opened and synced.
 func (l *tsdbInstance) recordOpen() (err error) {
-	r := l.inventoryRecord()
+	r, _ := l.inventoryRecord(&inventoryRecord{})
 	if l.logsRecorded = r.OldestInMemory != everythingShipped; l.logsRecorded {
 		if r.Logs, err = l.logEnds(nil); err != nil {
 			return err
@@ -232,7 +277,7 @@ func (l *tsdbInstance) recordOpen() (err error) {
 // recordLogs adds the logs to the record before the first sample enters an empty head. The caller
 // holds appendMu.
 func (l *tsdbInstance) recordLogs() (err error) {
-	r := l.inventoryRecord()
+	r, _ := l.inventoryRecord(l.tenant.inventory.current())
 	if r.Logs, err = l.logEnds(map[string]logPosition{walDirName: {}}); err != nil {
 		return err
 	}
@@ -253,7 +298,7 @@ func (l *tsdbInstance) recordLogs() (err error) {
 func (l *tsdbInstance) recordFlush() {
 	l.appendMu.Lock()
 	defer l.appendMu.Unlock()
-	r := l.inventoryRecord()
+	r, _ := l.inventoryRecord(l.tenant.inventory.current())
 	if r.OldestInMemory != everythingShipped || l.broken != nil {
 		return
 	}
@@ -264,9 +309,9 @@ func (l *tsdbInstance) recordFlush() {
 // finalRecord returns the record for a TSDB that is about to be closed in order. If all samples are
 // in blocks, the record demands no logs, so that they can be discarded.
 func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
-	recorded := l.tenant.inventory.unfollow()
-	if r = l.inventoryRecord(); r.OldestInMemory != everythingShipped {
-		r.Logs, err = l.logEnds(recorded)
+	last := l.tenant.inventory.unfollow()
+	if r, _ = l.inventoryRecord(last); r.OldestInMemory != everythingShipped {
+		r.Logs, err = l.logEnds(last.Logs)
 	}
 	return r, err
 }

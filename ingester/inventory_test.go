@@ -2,6 +2,7 @@ package ingester
 
 import (
 	"errors"
+	"maps"
 	"math"
 	"os"
 	"path/filepath"
@@ -40,8 +41,10 @@ func (f *fixture) crash() {
 // awaitRefresh waits until the record of tenant "a" is up to date.
 func (f *fixture) awaitRefresh() {
 	require.Eventually(f.t, func() bool {
-		write, err := f.tenants.get("a").inventory.observe()
-		return err == nil && write == nil
+		inventory := &f.tenants.get("a").inventory
+		written := inventory.current()
+		ends, err := f.life().logEnds(written.Logs)
+		return err == nil && maps.Equal(ends, written.Logs)
 	}, time.Minute, 5*time.Millisecond)
 }
 
@@ -97,6 +100,17 @@ func TestInventoryDetectsLostSamples(t *testing.T) {
 			f.push(new(batch).floats(x, 1, now))
 			f.awaitRefresh()
 			f.crash()
+			restore()
+		},
+		"backup from before an idle flush restored": func(f *fixture) {
+			f.restart() // The backup has a higher segment number than the WAL after the flush.
+			f.stop()
+			restore := f.backUp()
+			f.start()
+			f.flush(true)
+			f.closeTenant()
+			f.push(new(batch).floats(x, 1, now))
+			f.stop()
 			restore()
 		},
 		"block removed before its upload": func(f *fixture) {
@@ -164,7 +178,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 			segment := filepath.Join(f.folder(), walDirName, "00000000")
 			f.awaitRefresh()
 			f.crash()
-			_, err := f.tenants.get("a").checkInventory()
+			_, err := f.tenants.get("a").checkInventory("")
 			require.NoError(f.t, err)
 			info, err := os.Stat(segment)
 			require.NoError(f.t, err)
@@ -206,6 +220,24 @@ func TestMissingShippedBlockRaisesFloor(t *testing.T) {
 	held, err := f.plan(math.MinInt64, math.MaxInt64)
 	require.NoError(t, err)
 	require.Equal(t, ms(f.clock.now())+1, held.Floor)
+	require.Zero(t, f.lostBefore.Load())
+}
+
+func TestBlockRemovedWhileRunningRaisesFloor(t *testing.T) {
+	f := newFixture(t)
+	f.clock.advance(time.Hour)
+	end := ms(f.clock.now())
+	f.push(new(batch).floats(named("x"), 1, end))
+	f.remove("a", f.flush(true).Blocks[0].String())
+
+	// The TSDB notices the removal when it next reloads its blocks, as it does after each compaction.
+	f.clock.advance(time.Minute)
+	f.push(new(batch).floats(named("x"), 1, end+1000))
+	f.flush(true)
+	require.Eventually(t, func() bool {
+		held, err := f.plan(math.MinInt64, math.MaxInt64)
+		return err == nil && held.Floor == end+1
+	}, time.Minute, 10*time.Millisecond)
 	require.Zero(t, f.lostBefore.Load())
 }
 

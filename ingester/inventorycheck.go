@@ -28,7 +28,7 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 // Missing blocks that were shipped only raise the floor, so that queries read them from the bucket.
 // Any other missing data gets a report like that of a corrupt WAL, which the open then picks up.
 // checkInventory returns the blocks of the record.
-func (t *tenantDB) checkInventory() ([]inventoryBlock, error) {
+func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrDamaged) {
 		t.ing.log.Warn("inventory record corrupt, directory not checked for lost samples", "tenant", t.id, "err", err)
@@ -37,7 +37,7 @@ func (t *tenantDB) checkInventory() ([]inventoryBlock, error) {
 	if err != nil {
 		return nil, err
 	}
-	losses, err := t.findLosses(&r)
+	losses, err := t.findLosses(&r, logID)
 	if err != nil {
 		return nil, err
 	}
@@ -72,17 +72,18 @@ func (t *tenantDB) checkInventory() ([]inventoryBlock, error) {
 
 // findLosses returns the logs that end before their recorded position, and the missing blocks that
 // were not shipped.
-func (t *tenantDB) findLosses(r *inventoryRecord) (losses []logDamage, err error) {
+func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []logDamage, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
 	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderWindow(t.id)).Milliseconds())
 	newest := t.ing.now().Add(tenant.MaxFutureTolerance).UnixMilli()
 
+	otherWAL := r.LogID != "" && logID != "" && r.LogID != logID
 	for _, name := range slices.Sorted(maps.Keys(r.Logs)) {
 		end, err := logEnd(filepath.Join(t.dir, name))
 		if err != nil {
 			return nil, err
 		}
-		if recorded := r.Logs[name]; end.before(recorded) {
+		if recorded := r.Logs[name]; end.before(recorded) || name == walDirName && otherWAL {
 			losses = append(losses, logDamage{
 				Log: name, Segment: recorded.Segment, MinTime: oldest, MaxTime: newest + 1,
 				Reason: fmt.Sprintf("directory %s was removed or replaced by an older copy", name),

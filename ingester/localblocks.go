@@ -3,6 +3,7 @@ package ingester
 import (
 	"errors"
 	"io/fs"
+	"maps"
 	"math"
 	"path/filepath"
 	"slices"
@@ -24,6 +25,9 @@ const (
 	// listedBeforeDelete is how long the manifest must have listed a block before the local copy may go: queries that
 	// pinned an older manifest, and queriers that learn of versions late, are over by then.
 	listedBeforeDelete = time.Hour
+
+	// maxReleased is how many released blocks are remembered besides those of the last deletion.
+	maxReleased = 64
 )
 
 // localBlocks knows which of a tenant's local blocks the manifest lists, decides which may be deleted, and remembers
@@ -45,6 +49,8 @@ type localBlocks struct {
 	nextAttempt time.Time
 	// quarantined blocks that are listed are to queries like blocks that were deleted here.
 	quarantined []quarantinedBlock
+	// released are the blocks that deletable has recently allowed to be deleted.
+	released []ulid.ULID
 }
 
 type localState struct {
@@ -111,7 +117,15 @@ func (l *localBlocks) deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 			return nil
 		}
 	}
+	l.released = slices.AppendSeq(l.released[max(0, len(l.released)-maxReleased):], maps.Keys(out))
 	return out
+}
+
+// wasReleased reports whether deletable has recently allowed the deletion of a block.
+func (l *localBlocks) wasReleased(id ulid.ULID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Contains(l.released, id)
 }
 
 // longEnough asks both clocks. The owner's may be ahead or behind ours; ours began when we first saw the listing.

@@ -77,6 +77,7 @@ type tsdbInstance struct {
 	// blocksAtOpen are the blocks in the inventory record that the open has found. It knows which of them
 	// were shipped before the manifest has been read.
 	blocksAtOpen []inventoryBlock
+	logID        string // see inventoryRecord.LogID
 
 	// ending is cancelled by end when the TSDB has to close, so that uploads release their handles and writes can go on.
 	ending context.Context //nolint:containedctx // it is the instance's own
@@ -244,7 +245,11 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		blocks.clock = ing.cfg.ClockCheck
 		t.blocks = blocks
 	}
-	recordedBlocks, err := t.checkInventory()
+	walID, err := logID(t.dir)
+	if err != nil {
+		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
+	}
+	recordedBlocks, err := t.checkInventory(walID)
 	if err != nil {
 		return nil, fmt.Errorf("check inventory of tenant %s: %w", t.id, err)
 	}
@@ -275,7 +280,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	t.blocks.setQuarantined(opened.Report.Quarantined)
 	l := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
-		queriers: queriers, blocksAtOpen: recordedBlocks,
+		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID,
 		counters: counters, limitsEpoch: epoch, hasExemplarRing: opened.Exemplars && exemplars > 0,
 		minValidTime: math.MinInt64, lowestSinceCut: math.MaxInt64,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
