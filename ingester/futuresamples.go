@@ -19,6 +19,9 @@ import (
 // allows, and ten minutes between the clocks of two machines.
 const maxClockSkew = tenant.MaxFutureTolerance + 10*time.Minute
 
+// farFutureQuiet is the time without samples far ahead of the clock after which they count as stopped.
+const farFutureQuiet = 2 * time.Minute
+
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
 
 // flushEnd returns up to where a flush cuts. What is a little ahead of the clock stays in memory, for others of its time are
@@ -40,7 +43,7 @@ func (p *pusher) checkFuture(t int64) error {
 	now := ing.now()
 	if !ing.cfg.ClockCheck.Trusts(now) {
 		p.futureLimit = math.MaxInt64
-		p.instance.acceptedFarFuture = true
+		p.instance.lastFarFuture = now
 		return nil
 	}
 	return unavailable(fmt.Errorf("a sample of %s is far ahead of this ingester's clock, which says %s: is the distributor's right?",
@@ -65,7 +68,8 @@ func (l *tsdbInstance) blockedByFutureSamples(t int64, refusal error) bool {
 // distrust its clock for hours. There is one exception: if samples far ahead of an untrusted clock
 // are still arriving, the clock may be behind, and the next such sample would block the head again.
 func (t *tenantDB) emptyHead(l *tsdbInstance) {
-	if l.acceptedFarFuture && !t.ing.cfg.ClockCheck.Trusts(t.ing.now()) {
+	now := t.ing.now()
+	if now.Sub(l.lastFarFuture).Abs() < farFutureQuiet && !t.ing.cfg.ClockCheck.Trusts(now) {
 		return
 	}
 	t.mu.Lock()

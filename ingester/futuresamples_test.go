@@ -158,8 +158,9 @@ func TestClockInDoubt(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState())
 
-	doubted.Store(false)
+	f.clock.advance(farFutureQuiet)
 	f.push(new(batch).floats(x, 2, now))
+	doubted.Store(false)
 	require.Equal(t, append(floatsOf(2, now), floatsOf(1, now+day)...), f.read()[x.String()])
 	require.Less(t, f.LeaveFloor(), now+day)
 }

@@ -113,8 +113,8 @@ type tsdbInstance struct {
 	lowestSinceCut  int64 // the smallest timestamp stored in order since a cut last held appendMu
 	// logsRecorded is set while the inventory record demands the logs.
 	logsRecorded bool
-	// acceptedFarFuture is set once a sample far ahead of the clock was accepted because the clock is untrusted.
-	acceptedFarFuture bool
+	// lastFarFuture is when a sample far ahead of the clock was last accepted because the clock is untrusted.
+	lastFarFuture time.Time
 }
 
 // acquire returns the tenant's present instance and takes a handle on it; release gives it back. It opens the TSDB when it
