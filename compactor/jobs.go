@@ -261,7 +261,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	if err != nil {
 		return err
 	}
-	var change manifest.Change
+	change := manifest.Change{NothingErased: res.Deleted == 0 && !res.Empty}
 	for _, d := range job.Deletions {
 		change.Applied = append(change.Applied, d.ID)
 	}

@@ -21,9 +21,9 @@ type Interval struct {
 }
 
 // CancelDeletion makes the samples of a deletion visible again, except in the intervals in which a
-// compactor has already erased them. Each of those intervals stays deleted under a new ID, with
-// RemainderOf set. Ingesters keep their own copies of uploaded blocks for hours, and queries would
-// otherwise return the erased samples from those copies.
+// compactor has already erased them. Ingesters keep their own copies of uploaded blocks for hours,
+// and queries would return the erased samples from those copies. So each erased interval becomes a
+// remainder: a deletion that hides the samples in ingesters, and never affects a block in the bucket.
 //
 // Cancelling a deletion that was already cancelled or forgotten succeeds. The error is of kind NotFound
 // if the deletion never existed, and of kind Unprocessable for a remainder. Other errors are as for Add.
@@ -48,27 +48,12 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 
 // addRemainders adds a deletion for each erased interval of a cancelled deletion.
 func (d *draft) addRemainders(cancelled *Deletion) {
-	if len(cancelled.Erased) == 0 {
-		return
-	}
-
-	// The cancelled deletion was applied to these blocks, so its remainders need not rewrite them again.
-	var clean []*Block
-	for i := range d.next.Blocks {
-		if b := &d.next.Blocks[i]; b.DeletedThrough >= cancelled.ID && len(d.next.DeletionsOf(b)) == 0 {
-			clean = append(clean, b)
-		}
-	}
-
 	for _, erased := range cancelled.Erased {
 		d.next.Deletions = append(d.next.Deletions, Deletion{
 			ID: d.next.NextDeletion, Selectors: cancelled.Selectors, MinTime: erased.MinTime, MaxTime: erased.MaxTime,
 			CreatedAt: cancelled.CreatedAt, RemainderOf: cancelled.ID,
 		})
 		d.next.NextDeletion++
-	}
-	for _, b := range clean {
-		b.DeletedThrough = d.next.NextDeletion - 1
 	}
 }
 
@@ -80,9 +65,6 @@ func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	d.next.Deletions = slices.Clone(d.next.Deletions)
 	for _, id := range ids {
 		deletion := d.next.findDeletion(id)
-		if deletion.RemainderOf != 0 {
-			continue
-		}
 		erased := slices.Clone(deletion.Erased)
 		for i := range inputs {
 			if b := &inputs[i]; deletion.Concerns(b) {

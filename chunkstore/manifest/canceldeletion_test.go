@@ -25,10 +25,19 @@ func TestCancelKeepsErasedIntervalsDeleted(t *testing.T) {
 		return err
 	}
 
-	// Blocks 0 and 1 are rewritten, and nothing remains of block 3. Blocks 2 and 4 are untouched.
+	// Blocks 0 and 1 are rewritten, and nothing remains of block 3. Block 2 is untouched, and block 4
+	// has no matching sample.
 	require.NoError(t, rewrite(1))
 	require.NoError(t, rewrite(0))
 	_, err = o.Swap(t.Context(), "acme", Change{Drop: ids(3), Applied: []uint64{d.ID}})
+	require.NoError(t, err)
+	unmatched := testOutput(14, 4)
+	unmatched.DeletedThrough = d.ID
+	_, err = o.Swap(t.Context(), "acme", Change{Add: []Block{unmatched}, Replace: ids(4), Applied: []uint64{d.ID}, NothingErased: true})
+	require.NoError(t, err)
+	replica := testBlock(20) // It overlaps an erased interval, and still has the samples.
+	replica.MinTime, replica.MaxTime, replica.Writer = 0, 2*hour, IngesterWriter+"1"
+	_, err = o.Add(t.Context(), "acme", replica)
 	require.NoError(t, err)
 	require.NoError(t, o.CancelDeletion(t.Context(), "acme", d.ID))
 
@@ -37,7 +46,7 @@ func TestCancelKeepsErasedIntervalsDeleted(t *testing.T) {
 		{ID: 2, Selectors: d.Selectors, MinTime: hour, MaxTime: 4*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID},
 		{ID: 3, Selectors: d.Selectors, MinTime: 6 * hour, MaxTime: 8*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID},
 	}, m.Deletions)
-	require.Empty(t, m.PendingDeletions(), "no block is hidden or rewritten again")
+	require.Empty(t, m.PendingDeletions(), "nothing more is erased")
 	require.ErrorIs(t, rewrite(2), ErrConflict, "a job that was running must not erase more")
 
 	require.NoError(t, o.CancelDeletion(t.Context(), "acme", d.ID), "the request can be retried")

@@ -35,6 +35,8 @@ type Change struct {
 	// meant is gone for good. DeletedThrough of those blocks is set by the caller. With blocks in Drop instead of one in Add it
 	// says that nothing was left of them.
 	Applied []uint64
+	// NothingErased means that the deletions in Applied matched no sample.
+	NothingErased bool
 	// KeepUntil is until when the objects of blocks that it takes out stay in the bucket, in milliseconds since the Unix epoch.
 	KeepUntil map[ulid.ULID]int64
 }
@@ -225,7 +227,9 @@ func checkOutput(b *Block, inputs []Block) error {
 
 // write does what has been checked; gone is taken out.
 func (e *changeEdit) write(d *draft, gone []Block) {
-	d.recordErased(e.Applied, gone)
+	if !e.NothingErased {
+		d.recordErased(e.Applied, gone)
+	}
 	d.next.Blocks = slices.DeleteFunc(d.next.Blocks, func(b Block) bool { return e.fates[b.ULID].leaves() })
 	for _, b := range e.Add {
 		b.DeletedThrough = d.next.deletedThrough(&b, gone)

@@ -38,8 +38,9 @@ type Deletion struct {
 
 // Concerns reports whether the block can hold samples that d deletes, by what the manifest knows; series are not compared. It
 // is true for our blocks unless d is applied to them, and for blocks of others when a part of them is as old as d.
+// It is false for the remainder of a cancelled deletion, because nothing may be erased after a cancellation.
 func (d *Deletion) Concerns(b *Block) bool {
-	return d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) &&
+	return d.RemainderOf == 0 && d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) &&
 		(b.FromIngester() || b.FromCompactor() || b.madeBy(d.CreatedAt))
 }
 
