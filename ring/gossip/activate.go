@@ -17,6 +17,8 @@ const (
 	logAfter = 3 * time.Second
 	// repeatAfter is when a member says again that it is ACTIVE, for those whom the news did not reach.
 	repeatAfter = time.Second
+	// reactivateRetry is the pause after a disk error has kept a forgotten ingester from becoming ACTIVE.
+	reactivateRetry = 5 * time.Second
 )
 
 // Activate makes a JOINING member ACTIVE, when it has met the others and its ordinal is settled. Until then it waits;
@@ -96,8 +98,15 @@ func (n *Node) reactivate(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		if err := n.becomeActive(ctx); err != nil && ctx.Err() == nil {
-			n.log.Error("member stays JOINING", "err", err)
+		for {
+			err := n.becomeActive(ctx)
+			if err == nil || ctx.Err() != nil {
+				break
+			}
+			n.log.Error("member stays JOINING, retrying", "err", err)
+			if service.Wait(ctx, reactivateRetry) != nil {
+				return
+			}
 		}
 	}
 }
@@ -231,19 +240,20 @@ const (
 // unreachable members: while it waited for a crashed ingester, writes would lack two replicas.
 func (n *Node) introduce(ctx context.Context) error {
 	told := map[string]string{n.address: n.instance.ID} // instances by address
-	progress := true
+	tried := map[string]bool{}
 	for {
-		missing := map[string]string{}
+		missing, untried := map[string]string{}, false
 		for _, node := range n.nodes.all() {
 			if address := node.Address(); told[address] == "" {
 				missing[address] = instanceOf(node.Name)
+				untried = untried || !tried[address]
 			}
 		}
 		few := n.unreachedQuorum(told)
 		switch {
 		case few == "" && len(missing) == 0 && len(told) == 1:
 			return nil // There is no other member.
-		case few == "" && (len(missing) == 0 || !progress):
+		case few == "" && !untried:
 			if len(missing) > 0 {
 				n.log.Warn("this member was not announced to all others before it becomes ACTIVE", "members", missing)
 			}
@@ -252,11 +262,12 @@ func (n *Node) introduce(ctx context.Context) error {
 
 		before := len(told)
 		n.joinAll(ctx, slices.Collect(maps.Keys(missing)), func(address string, err error) {
+			tried[address] = true
 			if err == nil {
 				told[address] = missing[address]
 			}
 		})
-		if progress = before < len(told); progress || few == "" {
+		if ctx.Err() == nil && (before < len(told) || few == "") {
 			continue
 		}
 		if err := n.postpone(ctx, few); err != nil {
@@ -279,8 +290,8 @@ func (n *Node) unreachedQuorum(told map[string]string) string {
 	toldIDs := slices.Collect(maps.Values(told))
 	for _, establishedOnly := range []bool{true, false} {
 		if met, need := n.countWitnessZones(toldIDs, establishedOnly); met < need {
-			return fmt.Sprintf("ingesters of %d zones have heard of this one, and %d are needed so that every "+
-				"query meets one of them", met, need)
+			return fmt.Sprintf("ingesters in %d zones know this ingester; %d zones are required so that every "+
+				"query finds it", met, need)
 		}
 	}
 	return ""

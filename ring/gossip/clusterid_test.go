@@ -177,7 +177,7 @@ func TestANewIngesterIsKnownToAQuorum(t *testing.T) {
 		done := w.after(w.at("a-1").start().Activate)
 		w.pass(10 * time.Minute)
 		require.False(t, done())
-		require.Contains(t, w.at("a-1").NotActive(), "2 are needed")
+		require.Contains(t, w.at("a-1").NotActive(), "2 zones are required")
 		require.Error(t, w.at("a-1").CheckWritable())
 		w.part(0, "b-0", "c-0")
 		w.eventually("it is ACTIVE", done)

@@ -189,7 +189,11 @@ func (n *Node) Update(fn func(m *ring.Member)) {
 	m.ID, m.StorageID, m.Registered = n.member.ID, n.member.StorageID, n.member.Registered
 	m.Epoch, m.Counter, m.Fresh, m.LostBefore = n.member.Epoch, n.member.Counter, n.member.Fresh, n.member.LostBefore
 	m.Address, m.HTTPAddress = withHost(m.Address, n.host), withHost(m.HTTPAddress, n.host)
+	resumes := m.State == ring.Active && n.member.State == ring.ReadOnly
 	n.member = m
+	if resumes && !n.id.Served { // The cluster forgot this ingester while it was READ_ONLY.
+		n.leaveActiveState()
+	}
 	n.announce()
 }
 

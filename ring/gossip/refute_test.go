@@ -381,3 +381,28 @@ func TestLongSilent(t *testing.T) {
 		require.Empty(t, b.LongSilent())
 	})
 }
+
+// TestForgottenIngesterIsActivatedAgain covers an ingester that was forgotten while it was READ_ONLY,
+// and whose disk fails during the first attempt to become ACTIVE.
+func TestForgottenIngesterIsActivatedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "a-0", "b-0", "c-0")
+		three(w)
+		a := w.at("a-0")
+		a.Update(func(m *ring.Member) { m.State = ring.ReadOnly })
+		w.part(1, "a-0")
+		w.pass(time.Minute)
+		require.NoError(t, w.at("b-0").Forget(t.Context(), "a-0", true))
+		w.part(0, "a-0")
+		w.eventually("it has rejoined", func() bool { return a.Self().Epoch == 2 })
+
+		blocker := filepath.Join(a.dir, "."+identityName+".tmp")
+		require.NoError(t, os.Mkdir(blocker, 0o755))
+		a.Update(func(m *ring.Member) { m.State = ring.Active })
+		w.pass(time.Minute)
+		require.Equal(t, ring.Joining, a.Self().State)
+
+		require.NoError(t, os.Remove(blocker))
+		w.eventually("it is ACTIVE", func() bool { return w.state("a-0", ring.Active) })
+	})
+}
