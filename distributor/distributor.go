@@ -172,6 +172,7 @@ type tenantState struct {
 	metrics     *metrics
 
 	rateLimit, seriesLimit limitHits
+	flood                  floodGuard
 }
 
 // Close implements tenantcache.Cache.

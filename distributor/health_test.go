@@ -87,3 +87,26 @@ func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 		require.NoError(t, d.CheckLimits())
 	})
 }
+
+func TestFloodIsRejectedUnread(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limits := openLimits()
+		limits.rate, limits.burst = 1, 1
+		d, _ := newTest(t, pusherFunc(acceptAll), limits)
+		raw, err := scrape(2000, 0).Marshal()
+		require.NoError(t, err)
+		body := snappy.Encode(nil, raw)
+		require.Equal(t, http.StatusOK, postRaw(t, d, "", body).Code)
+
+		decoded := countedBytesPerSecond/len(body) + 1
+		for range decoded {
+			require.Equal(t, http.StatusTooManyRequests, postRaw(t, d, "", body).Code)
+		}
+		garbage := bytes.Repeat([]byte{0xff}, len(body))
+		require.Equal(t, http.StatusTooManyRequests, postRaw(t, d, "", garbage).Code)
+		require.InDelta(t, 2000*(decoded+1), testutil.ToFloat64(d.metrics.rateLimited), 0)
+
+		time.Sleep(time.Second)
+		require.Equal(t, http.StatusBadRequest, postRaw(t, d, "", garbage).Code, "requests are decoded again")
+	})
+}

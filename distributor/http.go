@@ -47,6 +47,11 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 	if err = r.receive(req, begin); err == nil {
 		v, err = r.write(ctx, r.decode)
 		d.observeSenderClock(r, req, begin)
+		if errkind.Of(err) == errkind.Limited {
+			r.tenant.flood.add(len(r.compressed), v.Sent.Samples(), begin)
+		}
+	} else {
+		v.Sent = r.sent
 	}
 	r.count(f.String(), &v, err)
 	r.recordWriteStatus(begin, err)
@@ -60,11 +65,17 @@ func (r *request) receive(req *http.Request, now time.Time) error {
 		return err
 	}
 	r.begin(id, now)
+	if samples, exceeded := r.tenant.flood.estimate(req.ContentLength, now); exceeded {
+		if err := r.takeRate(now, 0); err != nil {
+			r.sent.Floats = samples
+			return err
+		}
+	}
 	return r.read(req.Context(), req.Body, req.ContentLength)
 }
 
-// begin prepares r for a tenant's request. The rate limit applies only after decoding, so that the
-// samples of a rejected request can be counted.
+// begin prepares r for a tenant's request. The rate limit normally applies after decoding, so that the
+// samples of a rejected request can be counted: see floodGuard.
 func (r *request) begin(id string, now time.Time) {
 	// Finding the tenant takes locks and can stall. Reading the body is not tracked: a slow client is no fault.
 	defer r.d.writes.Begin().Pause()
