@@ -127,10 +127,9 @@ func (d *Distributor) answer(ctx context.Context, w http.ResponseWriter, f forma
 		d.answerError(ctx, w, f.String(), err)
 	case len(v.Refused) > 0:
 		http.Error(w, v.Explain(), errkind.Invalid.HTTPStatus())
-	case f == format2 && v.DroppedExemplars > 0: // Remote write 2.0 forbids a 2xx if data was not written.
-		text := fmt.Sprintf("%d of %d exemplars were not stored: their series has no recent sample, or they are out of "+
-			"order. All samples were stored.", v.DroppedExemplars, v.Sent.Exemplars)
-		http.Error(w, text, errkind.Invalid.HTTPStatus())
+	case f == format2 && v.DroppedExemplars: // Remote write 2.0 forbids a 2xx if data was not written.
+		http.Error(w, "some exemplars were not stored: their series has no recent sample, or they are out of order; "+
+			"all samples were stored", errkind.Invalid.HTTPStatus())
 	case f == format2:
 		w.WriteHeader(http.StatusNoContent)
 	default:

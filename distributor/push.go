@@ -225,6 +225,7 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterpb.Batch, res *inges
 	r.stored.Floats += res.Floats
 	r.stored.Histograms += res.Histograms
 	r.stored.Exemplars += res.Exemplars
+	r.unconfirmedExemplars += res.UnconfirmedExemplars
 	for i := range res.Refused {
 		f := &res.Refused[i]
 		r.refused.add(f.Reason, f.Floats+f.Histograms, series(f.Series), func() string {

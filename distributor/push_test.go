@@ -268,10 +268,16 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 
 	response := post(t, d, toFormat2(request))
 	require.Equal(t, http.StatusBadRequest, response.Code)
-	require.Contains(t, response.Body.String(), "1 of 1 exemplars were not stored")
+	require.Contains(t, response.Body.String(), "some exemplars were not stored")
 	require.Equal(t, "0", response.Header().Get(headerExemplars))
 
 	require.Equal(t, http.StatusOK, post(t, d, request).Code, "a 1.0 client would count all samples as failed")
+
+	noQuorum, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		defer func() { r.UnconfirmedExemplars = 1 }()
+		return dropExemplars(ctx, id, b, r)
+	}), limits)
+	require.Equal(t, http.StatusNoContent, post(t, noQuorum, toFormat2(request)).Code, "the client is not at fault")
 
 	limits.exemplars = 0
 	require.Equal(t, http.StatusNoContent, post(t, d, toFormat2(request)).Code, "exemplar storage is disabled")

@@ -58,7 +58,8 @@ type request struct {
 	filtered    bool // something may have been taken out of the batch
 
 	// bareExemplars is set if a series of the batch has exemplars and no samples.
-	bareExemplars bool
+	bareExemplars        bool
+	unconfirmedExemplars int
 
 	sent   Counts
 	stored Counts

@@ -25,9 +25,9 @@ type Verdict struct {
 	Sent, Stored Counts
 	// Refused has the samples that can never be stored, by reason.
 	Refused []Refusal
-	// DroppedExemplars is the number of valid exemplars that the ingesters did not store. It is set only
-	// if the request has exemplars without samples and exemplar storage is enabled.
-	DroppedExemplars int
+	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
+	// request has exemplars without samples and exemplar storage is enabled.
+	DroppedExemplars bool
 }
 
 // Refusal counts the samples that are refused for one reason.
@@ -80,7 +80,7 @@ func (d *Distributor) Write(
 }
 
 // WriteRuleResults is Write for what a rule results in. It is stored in order only: of each series, what is not newer than its newest
-// sample is not stored (see ingesterpb.Batch.InOrderOnly). So a result may be written again, by whomever, and changes nothing.
+// sample is not stored (see ingesterpb.Batch.InOrderOnly). So a result may be written again, by any ruler, and changes nothing.
 //
 // A tenant's results have a rate of their own, as large as that for all else: who sends too much does not lose alerts.
 func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (Verdict, error) {
@@ -141,7 +141,7 @@ func (r *request) write(ctx context.Context, decode func() error) (Verdict, erro
 
 	v := Verdict{Sent: r.sent, Stored: r.stored, Refused: slices.Clone(r.refused)}
 	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
-		v.DroppedExemplars = len(r.Batch.Exemplars) - r.stored.Exemplars
+		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)
 	}
 	return v, err
 }

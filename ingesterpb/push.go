@@ -25,8 +25,8 @@ type Batch struct {
 	Exemplars  []Exemplar
 	// Metadata is per metric family and belongs to no series. It is kept in bounded memory only.
 	Metadata []Metadata
-	// InOrderOnly has of each series only that stored which is newer than all that it has. Of the rest, equal samples and
-	// stale markers count as stored. Others are rejected with ReasonDuplicate or ReasonOutOfOrder.
+	// InOrderOnly stores a sample only if it is newer than every sample of its series. Older samples count as
+	// stored if they are equal to a stored sample or are stale markers. Others are rejected with ReasonDuplicate or ReasonOutOfOrder.
 	InOrderOnly bool
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs
@@ -149,6 +149,9 @@ type PushResult struct {
 	Refused []Refusal
 	// Floats, Histograms and Exemplars count what is stored now, equal samples that were already held included.
 	Floats, Histograms, Exemplars int
+	// UnconfirmedExemplars counts the exemplars for which too few replicas responded. They may or may not
+	// be stored. Only a replicator sets it.
+	UnconfirmedExemplars int
 	// Forgotten lists the IDs of the members that are forgotten in the replica's ring. Package
 	// ingester/client sets it for replicas in other processes. The slice must not be modified.
 	Forgotten []string

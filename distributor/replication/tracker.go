@@ -242,8 +242,10 @@ func (l *tracker) verdict(b *ingesterpb.Batch, res *ingesterpb.PushResult) error
 		if _, ok := slices.BinarySearch(l.stale, it.series); ok {
 			continue
 		}
-		if it.exemplarsEnd > it.exemplars && int(it.exemplarReplicas) >= l.quorum {
-			res.Exemplars += int(it.exemplarsEnd - it.exemplars)
+		if exemplars := int(it.exemplarsEnd - it.exemplars); int(it.exemplarReplicas) >= l.quorum {
+			res.Exemplars += exemplars
+		} else if it.exemplarReplicas > 0 || int(it.answers) < l.quorum {
+			res.UnconfirmedExemplars += exemplars
 		}
 		if !it.partlyRefused {
 			res.Floats += int(it.floatsEnd - it.floats)
