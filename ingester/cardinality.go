@@ -23,10 +23,10 @@ const checkEvery = 4096
 
 // Cardinality describes the labels of the series in the head that match. If names is empty, it counts
 // the values of all labels. Otherwise it counts the series of each value of the named labels. The lists
-// of a label are truncated to most elements, unless most is 0. Its totals are always exact.
+// of a label are truncated to limit elements, unless limit is 0. Its totals are always exact.
 //
 // The error is of kind Unavailable while the ingester is starting, stopping or reopening the tenant.
-func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
+func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterpb.Cardinality, err error,
 ) {
 	l, err := i.find(ctx, tenantID)
@@ -39,7 +39,7 @@ func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []str
 		return out, errkind.Wrap(errkind.Unavailable, err)
 	}
 	defer func() { err = errors.Join(err, head.Close()) }()
-	c := &cardinality{ctx: ctx, head: head, most: most}
+	c := &cardinality{ctx: ctx, head: head, limit: limit}
 	out.Series = l.db.Head().NumSeries()
 	if len(matchers) > 0 {
 		out.Labels, err = c.ofMatching(names, matchers)
@@ -53,7 +53,7 @@ func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []str
 type cardinality struct {
 	ctx     context.Context //nolint:containedctx // of the one call
 	head    tsdb.IndexReader
-	most    int
+	limit   int
 	counted int
 }
 
@@ -107,17 +107,17 @@ func (c *cardinality) summarize(label ingesterpb.LabelCardinality) ingesterpb.La
 	for _, v := range label.Values {
 		label.Series += v.Value
 	}
-	if c.most == 0 || len(label.Hashes) <= c.most {
+	if c.limit == 0 || len(label.Hashes) <= c.limit {
 		return label
 	}
 
 	// The copies release the complete lists.
 	slices.Sort(label.Hashes)
-	label.Hashes = slices.Clone(label.Hashes[:c.most])
+	label.Hashes = slices.Clone(label.Hashes[:c.limit])
 	slices.SortFunc(label.Values, func(a, b ingesterpb.Count) int {
 		return cmp.Or(cmp.Compare(b.Value, a.Value), strings.Compare(a.Name, b.Name))
 	})
-	label.Values = slices.Clone(label.Values[:min(len(label.Values), c.most)])
+	label.Values = slices.Clone(label.Values[:min(len(label.Values), c.limit)])
 	return label
 }
 

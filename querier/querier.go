@@ -76,8 +76,8 @@ type Extras interface {
 	// HeadStats says what the series in memory consist of, with the limit largest of each list.
 	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterpb.HeadStats, error)
 	// Cardinality describes the named labels of the active series that match, or all labels if none is named. Each
-	// ingester lists at most most values of a label; 0 is no limit.
-	Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
+	// ingester lists at most limit values of a label; 0 is no limit.
+	Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 		ingesterpb.Cardinality, error)
 }
 

@@ -162,12 +162,12 @@ func (r *Reader) UserStats(ctx context.Context, tenantID string) (ingesterpb.Use
 	return stats, err
 }
 
-// Cardinality describes the named labels, or all labels if none is named. It lists at most most values of a label.
-func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
+// Cardinality describes the named labels, or all labels if none is named. It lists at most limit values of a label.
+func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	ingesterpb.Cardinality, error,
 ) {
 	request := newReadRequest(ingesterpb.PinnedManifest{}, 0, 0, matchers)
-	request.Names, request.Limit = names, most
+	request.Names, request.Limit = names, limit
 	found, _, err := fetch[ingesterpb.Cardinality](ctx, r, methodCardinality, tenantID, request)
 	return found, err
 }
@@ -182,7 +182,7 @@ type Readable interface {
 	Metadata(ctx context.Context, tenantID, family string) ([]ingesterpb.Metadata, error)
 	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterpb.HeadStats, error)
 	UserStats(ctx context.Context, tenantID string) (ingesterpb.UserStats, error)
-	Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
+	Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 		ingesterpb.Cardinality, error)
 }
 

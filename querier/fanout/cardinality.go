@@ -12,11 +12,11 @@ import (
 )
 
 // Cardinality implements querier.Extras. A series counts once, and so does a value that several ingesters have.
-func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
+func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterpb.Cardinality, err error,
 ) {
 	got, err := extra(ctx, f, tenantID, "cardinality", false, func(ctx context.Context, m member) (ingesterpb.Cardinality, error) {
-		return m.Cardinality(ctx, tenantID, names, most, matchers...)
+		return m.Cardinality(ctx, tenantID, names, limit, matchers...)
 	})
 	if err != nil {
 		return out, err

@@ -71,7 +71,7 @@ type Member interface {
 	Metadata(ctx context.Context, tenantID, family string) ([]ingesterpb.Metadata, error)
 	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterpb.HeadStats, error)
 	UserStats(ctx context.Context, tenantID string) (ingesterpb.UserStats, error)
-	Cardinality(ctx context.Context, tenantID string, names []string, most int, matchers ...*labels.Matcher) (
+	Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 		ingesterpb.Cardinality, error)
 }
 
