@@ -7,6 +7,7 @@ import (
 	"compress/gzip"
 	"crypto/sha256"
 	"embed"
+	"encoding/base64"
 	"encoding/hex"
 	"mime"
 	"net/http"
@@ -25,16 +26,33 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; style-s
 	"img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
 	"require-trusted-types-for 'script'; trusted-types 'none'"
 
-// Page serves the document that every page begins with; the script in it looks at the URL. It has to stand at the root and directly
-// below it, for its links are relative.
-func Page() http.Handler { return newFile("index.html") }
+// addSlash is a script that reloads the page with a slash at the end of its path. The referrer check
+// prevents an endless loop behind a proxy that redirects to remove the slash again.
+const addSlash = `{const l=location;if(!l.pathname.endsWith("/")&&document.referrer!==l.href.split("#")[0])` +
+	`l.replace(l.origin+l.pathname+"/"+l.search+l.hash)}`
+
+// Page serves the HTML document of every page except the start page. Its links are relative, so it
+// must be served directly below the root.
+func Page() http.Handler { return newFile("index.html", read("index.html"), policy) }
+
+// StartPage serves the HTML document at the root.
+//
+// A proxy that strips the prefix /duramen forwards both /duramen and /duramen/ as /, but relative
+// links work only from the second URL. Only the browser can tell the two apart, so the document has
+// a script that adds the slash. The script is inline because the assets cannot be loaded yet.
+func StartPage() http.Handler {
+	document := bytes.Replace(read("index.html"), []byte("<title>"), []byte("<script>"+addSlash+"</script>\n<title>"), 1)
+	sum := sha256.Sum256([]byte(addSlash))
+	allowed := "script-src 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
+	return newFile("index.html", document, strings.Replace(policy, "script-src", allowed, 1))
+}
 
 // Assets serves what the document loads, by the last part of the URL's path.
 func Assets() http.Handler {
 	files := map[string]http.Handler{}
 	entries, _ := dist.ReadDir("dist") // it is embedded: this cannot fail
 	for _, e := range entries {
-		files[e.Name()] = newFile(e.Name())
+		files[e.Name()] = newFile(e.Name(), read(e.Name()), policy)
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if f, ok := files[path.Base(r.URL.Path)]; ok {
@@ -47,16 +65,23 @@ func Assets() http.Handler {
 
 // file is one file of dist, compressed at the first request.
 type file struct {
-	name  string
-	plain []byte
-	etag  string
-	small func() []byte
+	name   string
+	plain  []byte
+	etag   string
+	policy string // Content-Security-Policy
+	small  func() []byte
 }
 
-func newFile(name string) *file {
-	plain, _ := dist.ReadFile("dist/" + name) // a test asks for each
+// read returns the content of an embedded file.
+func read(name string) []byte {
+	content, _ := dist.ReadFile("dist/" + name) // The tests request every file.
+	return content
+}
+
+func newFile(name string, plain []byte, policy string) *file {
 	sum := sha256.Sum256(plain)
-	return &file{name: name, plain: plain, etag: `"` + hex.EncodeToString(sum[:8]) + `"`, small: sync.OnceValue(func() []byte {
+	etag := `"` + hex.EncodeToString(sum[:8]) + `"`
+	return &file{name: name, plain: plain, etag: etag, policy: policy, small: sync.OnceValue(func() []byte {
 		var b bytes.Buffer
 		z, _ := gzip.NewWriterLevel(&b, gzip.BestCompression) // the level exists
 		_, _ = z.Write(plain)                                 // into memory
@@ -69,7 +94,7 @@ func newFile(name string) *file {
 func (f *file) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Type", mime.TypeByExtension(path.Ext(f.name)))
-	h.Set("Content-Security-Policy", policy)
+	h.Set("Content-Security-Policy", f.policy)
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("Cache-Control", "no-cache")

@@ -86,6 +86,9 @@ export async function prometheus<T>(path: string, params: Params = {}, how: Ask 
   return ask("prometheus/api/v1/" + path, params, { method: "POST", ...how });
 }
 
+/** parseValue parses a sample value or bucket bound of the Prometheus API. Number() alone returns NaN for "+Inf". */
+export const parseValue = (text = "NaN") => Number(text.replace(/^([+-]?)Inf$/, "$1Infinity"));
+
 export type Labels = Record<string, string>;
 
 export interface Histogram {

@@ -1,8 +1,11 @@
 // Asking the server while a component is shown.
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { Failure } from "./api";
 
-/** Asked is how far a question is. What was answered before stays until there is something newer. */
+/**
+ * Asked is the state of a request. The previous data stays while a new request runs. If that request fails, the
+ * data stays only if it belongs to the same inputs, so an error never appears above the result of another request.
+ */
 export interface Asked<T> {
   data?: T;
   failure?: Failure;
@@ -19,6 +22,7 @@ export function useAsk<T>(question: (signal: AbortSignal) => Promise<T>, inputs:
   const [state, setState] = useState<{ data?: T; failure?: Failure; busy: boolean }>({ busy: true });
   const [turn, setTurn] = useState(0), asked = useRef({ question, every });
   asked.current = { question, every };
+  const loaded = useMemo(() => ({ forInputs: false }), inputs);
   useEffect(() => {
     const stop = new AbortController();
     let timer = 0;
@@ -30,13 +34,14 @@ export function useAsk<T>(question: (signal: AbortSignal) => Promise<T>, inputs:
       try {
         const data = await asked.current.question(stop.signal);
         if (stop.signal.aborted) return;
+        loaded.forInputs = true;
         setState({ data, busy: false });
         const { every } = asked.current;
         next(typeof every === "number" ? every : every(data));
       } catch (err) {
         if (stop.signal.aborted) return;
         const failure = err instanceof Failure ? err : new Failure(String(err), 0);
-        setState(s => ({ ...s, failure, busy: false }));
+        setState(s => ({ ...(loaded.forInputs && s), failure, busy: false }));
         next(failure.retryAfter || (typeof every === "number" ? every : 10));
       }
     };

@@ -1,6 +1,6 @@
 // Where the values of a histogram lie, whether its buckets are native or series by le.
-import type { Series } from "./api";
-import type { Cell } from "./graph";
+import { parseValue, type Series } from "./api";
+import { bucketsOf, type Cell } from "./graph";
 
 /**
  * bucketCells takes the series of one classic histogram, which count all values up to le. The first bucket and the one without
@@ -8,7 +8,7 @@ import type { Cell } from "./graph";
  */
 export function bucketCells(rows: Series[]): Cell[] {
   const steps = rows
-    .map(row => ({ le: Number(row.metric.le?.replace("Inf", "Infinity")), values: row.values ?? [] }))
+    .map(row => ({ le: parseValue(row.metric.le), values: row.values ?? [] }))
     .filter(s => s.le > 0)
     .sort((a, b) => a.le - b.le);
   const edges = steps.map(s => s.le);
@@ -17,7 +17,7 @@ export function bucketCells(rows: Series[]): Cell[] {
     const low = edges[i - 1] ?? (edges[1]! < Infinity ? (le * le) / edges[1]! : le / 2);
     const high = le < Infinity ? le : low * (i > 1 ? low / edges[i - 2]! : 2);
     return values.flatMap(([time, text]) => {
-      const upTo = Number(text);
+      const upTo = parseValue(text);
       const count = upTo - (below.get(time) ?? 0);
       below.set(time, upTo);
       return count > 0 && high < Infinity ? { time, low, high, count } : [];
@@ -33,10 +33,7 @@ export function quantiles(rows: Series[], q: number, times: ArrayLike<number>): 
   const at = new Map<number, Omit<Cell, "time">[]>();
   const native = rows[0]?.histograms;
   for (const [time, h] of native ?? []) {
-    at.set(
-      time,
-      (h.buckets ?? []).map(([, low, high, count]) => ({ low: Number(low), high: Number(high), count: Number(count) })),
-    );
+    at.set(time, bucketsOf(h));
   }
   for (const cell of native ? [] : bucketCells(rows)) {
     if (!at.has(cell.time)) at.set(cell.time, []);
@@ -49,6 +46,9 @@ export function quantiles(rows: Series[], q: number, times: ArrayLike<number>): 
     if (!found) return null;
     const share = 1 + rest / found.count;
     const { low, high } = found;
+    // An unbounded bucket cannot be interpolated. Like histogram_quantile, use its finite bound, or start it at 0.
+    if (high === Infinity) return low;
+    if (low === -Infinity) return high > 0 ? high * share : high;
     return low > 0 ? low * (high / low) ** share : low + (high - low) * share;
   });
 }

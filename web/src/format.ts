@@ -37,6 +37,10 @@ export function visible(text: string): string {
   return text.replace(hidden, c => `\\u{${c.charCodeAt(0).toString(16)}}`);
 }
 
+/** visibleJSON escapes the same characters as visible in indented JSON. The result is valid JSON. */
+export const visibleJSON = (json: string) =>
+  json.replace(hidden, c => (c === "\n" ? c : `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`));
+
 /** middle shortens a long name in its middle: its ends say most. */
 export function middle(text: string, most = 40): string {
   if (text.length <= most) return text;

@@ -1,6 +1,6 @@
 // Graphs on a canvas: lines and heat maps with the colours of the style sheet.
 import uPlot from "uplot";
-import type { Histogram, Series } from "./api";
+import { parseValue, type Histogram, type Series } from "./api";
 import { short } from "./format";
 import { at } from "./time";
 
@@ -27,17 +27,26 @@ export interface Span {
   step: number;
 }
 
-/** columns turns series into the arrays that uPlot draws: times first, null where there is no sample. */
-export function columns(rows: Series[], { start, end, step }: Span): uPlot.AlignedData {
+/** Columns holds the times of a span, then one array of values per series, with null for a missing sample. */
+export type Columns = [number[], ...(number | null)[][]];
+
+/** columns aligns series to the steps of a span. The values may be infinite or NaN. */
+export function columns(rows: Series[], { start, end, step }: Span): Columns {
   const points = Math.floor((end - start) / step + 1e-6) + 1;
   const times = Array.from({ length: points }, (_, i) => start + i * step);
   const lines = rows.map(row => {
     const line = new Array<number | null>(points).fill(null);
-    for (const [t, v] of row.values ?? []) line[Math.round((t - start) / step)] = Number.isFinite(Number(v)) ? Number(v) : null;
+    for (const [t, v] of row.values ?? []) line[Math.round((t - start) / step)] = parseValue(v);
     return line;
   });
   return [times, ...lines];
 }
+
+/** drawable replaces infinite and NaN values with gaps, because uPlot cannot scale an axis to them. */
+export const drawable = ([times, ...lines]: Columns): uPlot.AlignedData => [
+  times,
+  ...lines.map(line => line.map(v => (Number.isFinite(v) ? v : null))),
+];
 
 /** decades keeps the powers of ten of a logarithmic axis, and 2 and 5 times those when there are few. */
 function decades(_: uPlot, splits: number[]): (number | null)[] {
@@ -98,12 +107,14 @@ export interface Cell {
   count: number;
 }
 
+/** bucketsOf parses the buckets of a native histogram. The outer bounds of custom buckets are infinite. */
+export const bucketsOf = ({ buckets = [] }: Histogram) =>
+  buckets.map(([, low, high, count]) => ({ low: parseValue(low), high: parseValue(high), count: parseValue(count) }));
+
 /** cells returns the buckets of native histograms that have a logarithm and something in them. */
 export const cells = (histograms: [number, Histogram][]): Cell[] =>
   histograms
-    .flatMap(([time, h]) =>
-      (h.buckets ?? []).map(([, low, high, count]) => ({ time, low: Number(low), high: Number(high), count: Number(count) })),
-    )
+    .flatMap(([time, h]) => bucketsOf(h).map(bucket => ({ time, ...bucket })))
     .filter(c => c.low > 0 && c.count > 0 && Number.isFinite(c.high));
 
 /** heat returns a hook that draws cells, the stronger the more are in them. */

@@ -71,9 +71,10 @@ export function Missing({ members }: { members?: { member: string; zone?: string
   );
 }
 
-/** Copy is a line to copy, with its button. */
-export function Copy({ text }: { text: string }) {
+/** Copy shows a text with a button that copies it. If shown is set, it is displayed instead of the whole text. */
+export function Copy({ text, shown = text }: { text: string; shown?: string }) {
   const [copied, setCopied] = useState(false), line = useRef<HTMLElement>(null);
+  useEffect(() => setCopied(false), [text]);
   const copy = async () => {
     try {
       await navigator.clipboard.writeText(text);
@@ -85,7 +86,7 @@ export function Copy({ text }: { text: string }) {
   };
   return (
     <div class="copy">
-      <pre><code ref={line}>{text}</code></pre>
+      <pre><code ref={line}>{shown}</code></pre>
       <button onClick={copy}>{copied ? "Copied" : "Copy"}</button>
     </div>
   );

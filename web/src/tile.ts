@@ -89,6 +89,22 @@ export function expression(metric: Metric, where: Where = {}, step = 0): string 
   }
 }
 
+/**
+ * tileExpression returns the query that a tile draws. It differs from expression only for counters.
+ *
+ * rate() divides by the whole window even if the samples cover only a part of it, so a new counter with a
+ * constant rate appears to ramp up. Until the metric is one window old, the tile draws irate() instead.
+ * The choice applies to the whole metric. If it applied to each series, a replaced series and its
+ * successor would both be counted for one window.
+ */
+export function tileExpression(metric: Metric, where: Where = {}, step = 0): string {
+  const query = expression(metric, where, step);
+  if (metric.kind !== "counter") return query;
+  const { of } = part(metric, where, step);
+  const window = duration(windowOf(step));
+  return `${query} and count(${of()} offset ${window}) or sum(irate(${of()}[${window}]))`;
+}
+
 /** share is of how many of a histogram's values a tile says the bound: few slow ones hurt, and 9 of 10 hide them. */
 export const share = 0.99;
 

@@ -1,4 +1,5 @@
 // Times and durations, as people type and read them. Times are seconds since the epoch unless a name says ms.
+import { count } from "./format";
 
 const units: Record<string, number> = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86400, w: 604800, y: 31536000 };
 
@@ -28,6 +29,21 @@ export function about(s: number): string {
   if (s < 90) return `${s < 10 ? Number(s.toPrecision(2)) : Math.round(s)} s`;
   if (s < 5400) return `${Math.round(s / 60)} min`;
   return s < 2 * 86400 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} d`;
+}
+
+const unitNames: [string, number][] = [["day", 86400], ["hour", 3600], ["minute", 60], ["second", 1]];
+
+/** inWords formats a duration in seconds, rounded to its two largest units: "1 minute", "1 hour 30 minutes". */
+export function inWords(s: number): string {
+  if (s < 1) return about(s);
+  const precision = s >= 86400 ? 3600 : s >= 3600 ? 60 : 1;
+  let rest = Math.round(s / precision) * precision;
+  const parts = [];
+  for (const [name, size] of unitNames) {
+    if (rest >= size) parts.push(count(Math.floor(rest / size), name));
+    rest %= size;
+  }
+  return parts.join(" ");
 }
 
 /** now is the time in seconds. */

@@ -22,8 +22,9 @@ func (a *App) pageRoutes() (table []route) {
 	if !a.cfg.hasRole(roleQuerier) {
 		return []route{{path: "/{$}", methods: get, handler: page(a.serveAbout)}}
 	}
+	table = append(table, route{path: "/{$}", methods: get, handler: web.StartPage()})
 	document := web.Page()
-	for _, path := range []string{"/{$}", "/graph", "/alerts", "/tenants", "/activity", "/storage", "/cluster"} {
+	for _, path := range []string{"/graph", "/alerts", "/tenants", "/activity", "/storage", "/cluster"} {
 		table = append(table, route{path: path, methods: get, handler: document})
 	}
 	return append(table,

@@ -42,6 +42,8 @@ func TestPureParts(t *testing.T) {
 			{`m.about(89)`, `"89 s"`},
 			{`m.about(3000)`, `"50 min"`},
 			{`m.about(200000)`, `"2 d"`},
+			{`[0.001, 45, 59.9, 90].map(m.inWords)`, `["1 ms", "45 seconds", "1 minute", "1 minute 30 seconds"]`},
+			{`[5400, 7185, 86399, 129600].map(m.inWords)`, `["1 hour 30 minutes", "2 hours", "1 day", "1 day 12 hours"]`},
 			{`m.ago(0)`, `"never"`},
 			{`m.ago(Date.now() - 7200_000)`, `"2 h ago"`},
 		},
@@ -78,6 +80,7 @@ func TestPureParts(t *testing.T) {
 			{`m.short(null)`, `"–"`},
 			{`m.short(NaN)`, `"NaN"`},
 			{`m.short(-Infinity)`, `"-Inf"`},
+			{`["+Inf", "-Inf", "NaN", "1e+03"].map(v => m.short(m.parseValue(v)))`, `["+Inf", "-Inf", "NaN", "1K"]`},
 			{`m.exact(1234567)`, `"1,234,567"`},
 			{`m.bytes(999)`, `"999 B"`},
 			{`m.bytes(1500)`, `"1.5 kB"`},
@@ -125,6 +128,8 @@ func TestPureParts(t *testing.T) {
 			{`m.measured(0.5, m.unitOf("x_ratio"))`, `"50 %"`},
 			{`m.unitOf("process_start_time_seconds")`, `"time"`},
 			{`m.unitOf("up")`, `""`},
+			{`[0.25, 0.99].flatMap(q => m.quantiles([{ histograms: [[60, { buckets: [
+				[0, "-Inf", "2", "1"], [0, "2", "+Inf", "1"]] }]] }], q, [60]))`, `[1, 2]`},
 			{`m.quantiles([["1", "1"], ["2", "3"], ["+Inf", "4"]].map(([le, v]) => ({ metric: { le }, values: [[60, v]] })), 0.5, [60, 120])`, `[1.4142135623730951, null]`},
 		},
 		"queries narrowed to a label": {

@@ -8,6 +8,7 @@ import type { Metric } from "../tile";
 import { now, seconds } from "../time";
 import { param, setParams, useURL } from "../url";
 import { changed, Changes } from "./parts/metrics/changes";
+import { groupByPrefix } from "./parts/metrics/groups";
 import { known, many, type Known } from "./parts/metrics/known";
 import { Own } from "./parts/metrics/own";
 import { Tiles, usual } from "./parts/metrics/tiles";
@@ -16,7 +17,7 @@ import { Where, where } from "./parts/metrics/where";
 import { times } from "./parts/query/state";
 
 const ranges = ["5m", "15m", "1h", "6h", "1d", "7d"];
-const orders = { name: "by name", series: "by series", changed: "most changed" };
+const orders = { prefix: "by prefix", name: "by name", series: "by series", changed: "most changed" };
 
 export default function Metrics() {
   useURL();
@@ -41,7 +42,7 @@ function Browse() {
   const fixed = times().end;
   const asked = param("g0.range_input") ? times().range : 0;
   const different = changed(param("changed"));
-  const order = different ? "changed" : param("order") || "name";
+  const order = different ? "changed" : param("order") || "prefix";
   const [most, setMost] = useState(many);
   const [large, setLarge] = useState(false);
   const find = large ? text.split(/\s+/).reduce((a, b) => (b.length > a.length ? b : a), "") : "";
@@ -58,7 +59,10 @@ function Browse() {
     [JSON.stringify(labels), fixed, asked, find, most, order === "series", param("changed")],
     often,
   );
-  const metrics = useMemo(() => chosen(all.data?.metrics ?? [], text, order), [all.data, text, order]);
+  const { metrics, sections } = useMemo(() => {
+    const found = chosen(all.data?.metrics ?? [], text, order);
+    return order === "prefix" ? groupByPrefix(found) : { metrics: found, sections: undefined };
+  }, [all.data, text, order]);
   if (all.data?.nothing) {
     return (
       <>
@@ -71,7 +75,7 @@ function Browse() {
   const sort = (order: string) => {
     const end = Math.floor(fixed ?? now());
     const last = order === "changed" ? `${end - Math.ceil(range / 4)}-${end}` : "";
-    setParams({ order: order === "series" ? order : "", changed: last });
+    setParams({ order: order === "series" || order === "name" ? order : "", changed: last });
   };
   return (
     <>
@@ -107,7 +111,7 @@ function Browse() {
         (different ? (
           <Changes metrics={metrics} range={different} where={labels} />
         ) : (
-          <Tiles metrics={metrics} range={range} end={fixed} labels={labels} />
+          <Tiles metrics={metrics} sections={sections} range={range} end={fixed} labels={labels} />
         ))}
       {all.data?.more && (
         <button class="more" onClick={() => setMost(most * 4)}>

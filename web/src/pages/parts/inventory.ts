@@ -1,6 +1,5 @@
 // What api/v1/blocks answers, and how it is said to people. Times are in ms.
-import { count } from "../../format";
-import { at, moment } from "../../time";
+import { at, inWords, moment } from "../../time";
 
 export interface Range {
   min_time: number;
@@ -94,18 +93,16 @@ export const fates: Record<Fate, string> = {
 
 const [hour, day] = [3600_000, 86400_000];
 
-/** length writes how long a block is, in hours or days. */
-export function length({ min_time, max_time }: Range): string {
-  const h = Math.max(1, Math.round((max_time - min_time) / hour));
-  return h % 24 ? count(h, "hour") : count(h / 24, "day");
-}
+/** length formats the duration of a block. */
+export const length = ({ min_time, max_time }: Range) => inWords((max_time - min_time) / 1000);
 
 /** times writes a range with its day once, where it has one only; the end of a day counts to it. */
 export function times({ min_time, max_time }: Range): string {
   const date = (t: number) => at(t / 1000, { day: "numeric", month: "short", year: "numeric" });
   const clock = (t: number) => at(t / 1000, { hour: "2-digit", minute: "2-digit" });
   const [from, to] = [date(min_time), date(max_time - 1)];
-  if (clock(min_time) === "00:00" && clock(max_time) === "00:00") return from === to ? from : `${from} – ${to}`;
+  const wholeDays = clock(min_time) === "00:00" && clock(max_time) === "00:00" && max_time - min_time > hour;
+  if (wholeDays) return from === to ? from : `${from} – ${to}`;
   return from === to
     ? `${from}, ${clock(min_time)} – ${clock(max_time)}`
     : `${from}, ${clock(min_time)} – ${to}, ${clock(max_time)}`;
@@ -144,7 +141,7 @@ export interface Row<T extends Range> {
 /** rowsOf sorts blocks into rows by their length. */
 export function rowsOf(blocks: Block[]): Row<Block>[] {
   const lengths: [string, string, number][] = [
-    ["2 hours", "2 h", 2 * hour],
+    ["≤ 2 hours", "≤ 2 h", 2 * hour],
     ["part of a day", "< 1 d", day - 1],
     ["1 day", "1 d", day],
     ["longer", "> 1 d", Infinity],

@@ -50,8 +50,10 @@ function Used({ of, use, limit, unit }: { of: string; use: number; limit: number
   return (
     <div class="used">
       <span class="dim">{of}</span>
-      {limit > 0 ? <Bar share={use / limit}>{percent(use / limit)}</Bar> : <span class="dim">no limit</span>}
-      <span>{short(use)}{limit > 0 && ` of ${short(limit)}`} {unit}</span>
+      <div>
+        {limit > 0 ? <Bar share={use / limit}>{percent(use / limit)}</Bar> : <span class="dim">no limit</span>}
+        <span>{short(use)}{limit > 0 && ` of ${short(limit)}`}{unit}</span>
+      </div>
     </div>
   );
 }
@@ -85,7 +87,7 @@ export function Tenant({ of: t }: { of: Use }) {
       <section>
         <h2>Limits</h2>
         <Used of="series" use={t.series} limit={t.max_series} unit="" />
-        <Used of="samples" use={t.samples_per_second} limit={t.ingestion_rate} unit="per second" />
+        <Used of="samples" use={t.samples_per_second} limit={t.ingestion_rate} unit="/s" />
         <Used of="deletions" use={deleted.length} limit={l.max_deletions ?? 0} unit="" />
         <Facts of={{
           "kept for": l.compactor_blocks_retention_period_seconds ? duration(l.compactor_blocks_retention_period_seconds) : "ever",
@@ -105,9 +107,9 @@ export function Tenant({ of: t }: { of: Use }) {
         </p>
       </section>
       <Largest title="Largest metrics" of={head?.seriesCountByMetricName} whole={t.series}
-        show={c => <a href={query(`count(${selector(c.name)})`)}><Text most={44}>{c.name}</Text></a>} />
+        show={c => <a href={query(`count(${selector(c.name)})`)}><Text most={200}>{c.name}</Text></a>} />
       <Largest title="Labels with most values" of={head?.labelValueCountByLabelName} whole={0}
-        show={c => <a href={query(`topk(20, count by (${/^\w+$/.test(c.name) ? c.name : JSON.stringify(c.name)}) ({__name__!=""}))`)}><Text most={44}>{c.name}</Text></a>} />
+        show={c => <a href={query(`topk(20, count by (${/^\w+$/.test(c.name) ? c.name : JSON.stringify(c.name)}) ({__name__!=""}))`)}><Text most={200}>{c.name}</Text></a>} />
       <Refusals of={t} />
       <Fault failure={limits.failure ?? status.failure ?? deletions.failure} />
     </div>

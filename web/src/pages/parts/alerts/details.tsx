@@ -1,4 +1,5 @@
 // One rule: what it looks at, for whom it holds, and what its author wrote for whoever is called.
+import { parseValue } from "../../../api";
 import type { Labels } from "../../../api";
 import { exact, short, visible } from "../../../format";
 import { colour } from "../../../graph";
@@ -50,7 +51,7 @@ export function Details({ rule }: { rule: Watch }) {
       {alerts.slice(0, shown).map((a, i) => (
         <section key={JSON.stringify(a.labels)} class={a.state}>
           <p>
-            <i class="swatch" style={{ "--tone": colour(i) }} /> <b>{short(Number(a.value))}</b> <Labelled of={a.labels} without={own} />{" "}
+            <i class="swatch" style={{ "--tone": colour(i) }} /> <b>{short(parseValue(a.value))}</b> <Labelled of={a.labels} without={own} />{" "}
             <span class="dim">{a.state}{a.activeAt && `, active since ${when(a.activeAt)}`}</span>
           </p>
           <Notes of={a.annotations} />

@@ -1,7 +1,7 @@
 // The answers to the tiles' queries.
 import { prometheus, type Result } from "../../../api";
 import type { Span } from "../../../graph";
-import { expression, type Kind, type Metric } from "../../../tile";
+import { tileExpression, type Kind, type Metric } from "../../../tile";
 import type { Paints } from "./paints";
 import { draw, type Drawing } from "./spark";
 import type { Turns } from "./turns";
@@ -39,7 +39,7 @@ export async function ask(metric: Metric, setting: Setting, signal: AbortSignal)
         prometheus<Result>(
           "query_range",
           {
-            query: expression(m, where, span.step),
+            query: tileExpression(m, where, span.step),
             start: span.start,
             end: span.end,
             step: span.step,

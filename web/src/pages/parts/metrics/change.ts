@@ -24,7 +24,7 @@ function median(of: number[]): number | null {
  */
 export function changeOf(times: ArrayLike<number>, level: Line, [from, to]: [number, number], lag = 0): Change {
   const points = Array.from(times, (time, i) => ({ time, v: level[i] })).filter(
-    (p): p is { time: number; v: number } => p.v != null,
+    (p): p is { time: number; v: number } => Number.isFinite(p.v),
   );
   const old = points.filter(p => p.time < from).map(p => p.v);
   const before = median(old);

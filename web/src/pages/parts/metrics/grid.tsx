@@ -1,19 +1,56 @@
 // Tiles in rows, of which only those near the window exist: a tenant may have 50,000.
 import type { ComponentChildren } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { count, visible } from "../../../format";
 import { useKeys } from "../../../parts";
 
 const height = 168;
 const narrowest = 272;
 const gap = 12;
+const headingHeight = 28;
+
+/** Section is a run of consecutive tiles below a heading. An empty title omits the heading. */
+export interface Section {
+  title: string;
+  size: number;
+}
+
+/** Row holds the tiles with indexes in [from, to), or a heading and no tiles. Positions are in pixels. */
+interface Row {
+  top: number;
+  bottom: number;
+  from: number;
+  to: number;
+  heading?: Section;
+}
+
+/** layOut divides sections into rows of at most `across` tiles. */
+function layOut(sections: Section[], across: number): Row[] {
+  const rows: Row[] = [];
+  const add = (pixels: number, row: Omit<Row, "top" | "bottom">) => {
+    const top = (rows.at(-1)?.bottom ?? -gap) + gap;
+    rows.push({ ...row, top, bottom: top + pixels });
+  };
+  let start = 0;
+  for (const section of sections) {
+    const end = start + section.size;
+    if (section.title) add(headingHeight, { from: start, to: start, heading: section });
+    for (let from = start; from < end; from += across) add(height, { from, to: Math.min(end, from + across) });
+    start = end;
+  }
+  return rows;
+}
 
 /** Grid draws the nth thing when it comes near, and says whether it is in view. Arrows go from one to the next. */
 export function Grid({
   of,
+  sections,
   name,
   children,
 }: {
   of: number;
+  /** sections divide the tiles. Their sizes must add up to `of`. */
+  sections?: Section[] | undefined;
   name: (n: number) => string;
   children: (n: number, seen: boolean) => ComponentChildren;
 }) {
@@ -21,14 +58,14 @@ export function Grid({
   const wanted = useRef(-1);
   const [view, setView] = useState({ across: 1, first: 0, last: 0 });
   const { across } = view;
-  const rows = Math.ceil(of / across);
+  const rows = useMemo(() => layOut(sections ?? [{ title: "", size: of }], across), [sections, of, across]);
   const look = () => {
     const box = host.current?.getBoundingClientRect();
     if (!box) return;
     const next = {
       across: Math.max(1, Math.floor((box.width + gap) / (narrowest + gap))),
-      first: Math.max(0, Math.floor(-box.top / (height + gap))),
-      last: Math.max(0, Math.floor((innerHeight - box.top) / (height + gap))),
+      first: Math.max(0, rows.findLastIndex(row => row.top <= -box.top)),
+      last: Math.max(0, rows.findLastIndex(row => row.top <= innerHeight - box.top)),
     };
     setView(v => (v.across === next.across && v.first === next.first && v.last === next.last ? v : next));
   };
@@ -43,7 +80,7 @@ export function Grid({
       removeEventListener("scroll", look);
       removeEventListener("resize", look);
     };
-  }, []);
+  }, [rows]);
 
   const focus = () => {
     const tile = host.current?.querySelector<HTMLElement>(`[data-n="${wanted.current}"] a`);
@@ -55,31 +92,48 @@ export function Grid({
   useEffect(() => {
     if (wanted.current >= 0) focus();
   });
-  const move = (by: number) => () => {
+  const move = (next: (n: number) => number) => () => {
     const here = document.activeElement?.closest<HTMLElement>("[data-n]")?.dataset.n;
-    wanted.current = here === undefined ? view.first * across : Math.max(0, Math.min(of - 1, Number(here) + by));
+    const n = here === undefined ? (rows[view.first]?.from ?? 0) : next(Number(here));
+    wanted.current = Math.max(0, Math.min(of - 1, n));
     focus();
   };
-  useKeys({ ArrowLeft: move(-1), ArrowRight: move(1), ArrowUp: move(-across), ArrowDown: move(across) });
+  const vertical = (by: number) => (n: number) => {
+    const tileRows = rows.filter(row => !row.heading);
+    const i = tileRows.findIndex(row => n < row.to);
+    const target = tileRows[i + by];
+    return target ? Math.min(target.to - 1, target.from + n - tileRows[i]!.from) : n;
+  };
+  useKeys({
+    ArrowLeft: move(n => n - 1),
+    ArrowRight: move(n => n + 1),
+    ArrowUp: move(vertical(-1)),
+    ArrowDown: move(vertical(1)),
+  });
 
-  const from = Math.max(0, view.first - 2);
-  const to = Math.min(rows, view.last + 3);
+  const first = Math.max(0, view.first - 2);
   const shown = [];
-  for (let n = from * across; n < Math.min(of, to * across); n++) {
-    const row = Math.floor(n / across);
-    shown.push(
-      <div key={name(n)} data-n={n}>
-        {children(n, row >= view.first && row <= view.last)}
-      </div>,
-    );
+  for (let i = first; i < Math.min(rows.length, view.last + 3); i++) {
+    const { from, to, heading } = rows[i]!;
+    if (heading) {
+      shown.push(
+        <h2 key={"\n" + heading.title}>
+          <bdi>{visible(heading.title)}</bdi> <span class="dim">{count(heading.size, "metric")}</span>
+        </h2>,
+      );
+    }
+    for (let n = from; n < to; n++) {
+      shown.push(
+        <div key={name(n)} data-n={n}>
+          {children(n, i >= view.first && i <= view.last)}
+        </div>,
+      );
+    }
   }
+  const gridTemplateColumns = `repeat(${across}, minmax(0, 1fr))`;
   return (
-    <div class="tiles" ref={host} style={{ height: `${Math.max(0, rows * (height + gap) - gap)}px` }}>
-      <div
-        style={{ gridTemplateColumns: `repeat(${across}, minmax(0, 1fr))`, transform: `translateY(${from * (height + gap)}px)` }}
-      >
-        {shown}
-      </div>
+    <div class="tiles" ref={host} style={{ height: `${rows.at(-1)?.bottom ?? 0}px` }}>
+      <div style={{ gridTemplateColumns, transform: `translateY(${rows[first]?.top ?? 0}px)` }}>{shown}</div>
     </div>
   );
 }

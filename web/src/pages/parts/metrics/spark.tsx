@@ -3,7 +3,7 @@ import uPlot from "uplot";
 import { useEffect, useRef } from "preact/hooks";
 import type { Result, Series } from "../../../api";
 import { bucketCells, quantiles } from "../../../buckets";
-import { cells, columns, heat, type Cell, type Span } from "../../../graph";
+import { cells, columns, drawable, heat, type Cell, type Span } from "../../../graph";
 import { share, type Kind } from "../../../tile";
 import type { Paints } from "./paints";
 
@@ -33,7 +33,10 @@ export function draw(kind: Kind, { result }: Result, span: Span): Drawing {
     [...result].sort((a, b) => order(a) - order(b)),
     span,
   );
-  return { span, data, level: data[1] ?? [] };
+  // Averages and quantiles are NaN while there are no observations. Show NaN only if there is no other value.
+  const line = data[1] ?? [];
+  const numbers = line.map(v => (Number.isNaN(v) ? null : v));
+  return { span, data: drawable(data), level: numbers.some(v => v !== null) ? numbers : line };
 }
 
 function options({ span, data, cells: of }: Drawing, kind: Kind, paint: Paints, width: number, height: number): uPlot.Options {

@@ -37,7 +37,11 @@ export function Tile({ metric, setting, seen, note, children }: TileProps) {
         setShown(answer);
         setFailure("");
       })
-      .catch((err: unknown) => stop.signal.aborted || setFailure(err instanceof Failure ? err.message : String(err)));
+      .catch((err: unknown) => {
+        if (stop.signal.aborted) return;
+        setShown(drawn.get(key)); // Drop the result of another range or filter.
+        setFailure(err instanceof Failure ? err.message : String(err));
+      });
     return () => stop.abort();
   }, [seen, paid, key, span.end]);
 
@@ -102,16 +106,13 @@ function describe({ series }: Metric, kind: Metric["kind"]): string {
   return series ? `${what} · ${count(series, "series", "series")}` : what;
 }
 
-/** Name is cut in its middle where it is too long for its tile: its ends say most. */
+/** Name wraps a metric name between its words. Related metrics may differ in any word, so no word is cut off. */
 function Name({ of }: { of: string }) {
   const text = middle(visible(of), 200);
-  const words = /(_[^_]{1,9}){1,2}$/.exec(text)?.[0].length ?? 10; // such as _bytes_total
-  const tail = text.length > 24 ? words : 0;
   return (
-    <span class="name">
-      <bdi>{text.slice(0, text.length - tail)}</bdi>
-      {tail > 0 && <bdi>{text.slice(-tail)}</bdi>}
-    </span>
+    <bdi class={text.length > 56 ? "name long" : "name"}>
+      {text.split(/(?<=[_:.])/).flatMap(word => [word, <wbr />])}
+    </bdi>
   );
 }
 

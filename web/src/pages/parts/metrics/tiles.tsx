@@ -3,7 +3,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import type { Metric } from "../../../tile";
 import { now, stepFor } from "../../../time";
 import type { Setting } from "./answers";
-import { Grid } from "./grid";
+import { Grid, type Section } from "./grid";
 import type { Known } from "./known";
 import { usePaints } from "./paints";
 import { Tile } from "./tile";
@@ -25,12 +25,14 @@ function useClock(every: number): number {
 /** Tiles are the graphs of some metrics. */
 export function Tiles({
   metrics,
+  sections,
   range,
   end: fixed,
   labels,
   tenant,
 }: {
   metrics: Metric[];
+  sections?: Section[] | undefined;
   range: number;
   end?: number | undefined;
   labels: Record<string, string>;
@@ -51,7 +53,7 @@ export function Tiles({
     drawn: drawn.current,
   };
   return (
-    <Grid of={metrics.length} name={n => metrics[n]!.name}>
+    <Grid of={metrics.length} sections={sections} name={n => metrics[n]!.name}>
       {(n, seen) => <Tile metric={metrics[n]!} setting={setting} seen={seen} />}
     </Grid>
   );

@@ -1,10 +1,12 @@
-// How a query is shown: as a graph or a table, split by a label, compared with an earlier time.
+// How a query is shown: as a graph, a table or JSON, split by a label, compared with an earlier time.
 import type { Names } from "../../../editor";
 import { useAsk } from "../../../ask";
 import { visible } from "../../../format";
 import { Choice } from "../../../parts";
 import { editor } from "./field";
 import { change, type One } from "./state";
+
+const views = { graph: "Graph", table: "Table", json: "JSON" };
 
 const offsets: Record<string, string> = {
   "": "compare with",
@@ -27,7 +29,7 @@ export function How({ one, n, expr, names, onSplit }: HowProps) {
   const choices = one.before in offsets ? offsets : { ...offsets, [one.before]: `${one.before} before` };
   return (
     <>
-      <Choice of={{ graph: "Graph", table: "Table" }} value={one.view} label="View" onChoose={view => change(n, { view })} />
+      <Choice of={views} value={one.view} label="View" onChoose={view => change(n, { view })} />
       <SplitBy expr={expr} names={names} onSplit={onSplit} />
       {one.view === "graph" && (
         <>

@@ -72,7 +72,7 @@ export function Legend({ entries, columns, write, name, hidden, onRow, onLabel }
     },
     ...columns.map((column, i): Column<Entry> => ({
       name: column,
-      value: e => e.values[i] ?? -Infinity,
+      value: e => (Number.isNaN(e.values[i]) ? null : e.values[i]) ?? -Infinity, // NaN would break the sort order.
       show: e =>
         i === 0 && e.text !== undefined ? (
           <span class={e.text.length > 40 ? "long" : ""}>{visible(e.text)}</span>

@@ -1,5 +1,5 @@
 // What is drawn besides a result: when the newest sample came, and exemplars.
-import { prometheus, type Labels } from "../../../api";
+import { parseValue, prometheus, type Labels } from "../../../api";
 import { editor } from "./field";
 import type { Dot } from "./plot";
 import type { Sample, Shown } from "./run";
@@ -23,7 +23,7 @@ export async function newest({ expr, span, rows }: Shown, signal: AbortSignal): 
   ].slice(0, mostSelectors);
   const ask = async (query: string, time: number): Promise<number | undefined> => {
     const value = (await prometheus<{ result: Sample[] }>("query", { query, time }, { signal })).data.result[0]?.value;
-    return value && Number(value[1]);
+    return value && parseValue(value[1]);
   };
   const last = await Promise.all(
     texts.map(
@@ -56,9 +56,10 @@ export async function exemplars({ expr, span }: Shown, signal: AbortSignal): Pro
     .flatMap(s => s.exemplars)
     .map((e): Dot => ({
       time: e.timestamp,
-      value: Number(e.value),
+      value: parseValue(e.value),
       trace: e.labels.trace_id ?? e.labels.traceID ?? e.labels.traceId ?? "",
       labels: e.labels,
-    }));
+    }))
+    .filter(dot => Number.isFinite(dot.value));
   return all.filter((_, i) => i % Math.ceil(all.length / mostDots) === 0);
 }

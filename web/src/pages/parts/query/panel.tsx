@@ -10,6 +10,7 @@ import { Hints, Nothing } from "./hints";
 import type { Change } from "./legend";
 import { recent, remember } from "./names";
 import { How } from "./how";
+import { ResponseJSON } from "./json";
 import { Progress } from "./progress";
 import { show } from "./range";
 import { ResultOf } from "./result";
@@ -89,7 +90,7 @@ export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
         <How one={one} n={n} expr={shown?.expr ?? ""} names={names} onSplit={label => void onLabel("by", label, "")} />
         <span class="grow" />
         {busy && <Progress key={run.id} id={run.id} since={run.since} />}
-        {!busy && shown && <Cost of={shown} />}
+        {!busy && !failure && shown && <Cost of={shown} />}
       </div>
       {part && (
         <p class="dim">
@@ -107,7 +108,9 @@ export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
       <div ref={place} class={busy || failure ? "result old" : "result"}>
         {!one.expr && n === 0 && <Begin onAsk={again} />}
         {shown && <Hints of={shown} names={names} onAsk={again} />}
+        {shown?.response && <ResponseJSON of={shown.response} />}
         {shown &&
+          !shown.response &&
           (shown.found ? (
             <ResultOf shown={shown} one={one} n={n} hidden={hidden} setHidden={setHidden} onSpan={onSpan} onLabel={onLabel} />
           ) : (

@@ -4,7 +4,7 @@ import uPlot from "uplot";
 import type { Labels, Series } from "../../../api";
 import { seriesName, short, visible } from "../../../format";
 import { whoami } from "../../../header";
-import { axes, colour, colours, columns, resolve, type Span } from "../../../graph";
+import { axes, colour, colours, columns, drawable, resolve, type Span } from "../../../graph";
 import { at } from "../../../time";
 
 /** Line is one that is drawn: a series, or the same series some time before. */
@@ -239,7 +239,7 @@ export function Plot({ lines, span, stacked, newest, dots = none, came, onSpan, 
             ],
           },
         },
-        stacked ? stack(data, lines) : data,
+        stacked ? stack(drawable(data), lines) : drawable(data),
         where,
       );
       performance.measure("graph", { start: came });

@@ -1,5 +1,6 @@
 // A result as people want to see it: a number, lines, heat maps, and the table of its series.
 import { useMemo } from "preact/hooks";
+import { parseValue } from "../../../api";
 import { useAsk } from "../../../ask";
 import { short, visible } from "../../../format";
 import { at } from "../../../time";
@@ -108,13 +109,14 @@ function summary(n: number, { metric, values = [] }: Shown["rows"][number], end:
   let min = Infinity;
   let max = -Infinity;
   for (const [, text] of values) {
-    const v = Number(text);
+    const v = parseValue(text);
     if (v < min) min = v;
     if (v > max) max = v;
   }
   const last = values.at(-1);
   const some = min <= max;
-  return { n, metric, values: [last && last[0] >= end - 0.001 ? Number(last[1]) : null, some ? min : null, some ? max : null] };
+  const current = last && last[0] >= end - 0.001 ? parseValue(last[1]) : null;
+  return { n, metric, values: [current, some ? min : null, some ? max : null] };
 }
 
 /** listing has the samples of a window as they are: the last 20. */
@@ -130,12 +132,12 @@ function listing(n: number, { metric, values = [] }: Shown["rows"][number]): Ent
 
 /** single is a row of an instant query. */
 function single(n: number, { metric, value, histogram }: NonNullable<Shown["samples"]>[number]): Entry {
-  if (value) return { n, metric, values: [Number(value[1])], text: value[1] };
+  if (value) return { n, metric, values: [parseValue(value[1])], text: value[1] };
   const { count = "0", sum = "0" } = histogram?.[1] ?? {};
   return {
     n,
     metric,
-    values: [Number(count)],
-    text: `${short(Number(count))} values, ${short(Number(sum) / Number(count))} on average`,
+    values: [parseValue(count)],
+    text: `${short(parseValue(count))} values, ${short(parseValue(sum) / parseValue(count))} on average`,
   };
 }

@@ -51,6 +51,8 @@ export interface Shown {
   found: boolean;
   /** text is a scalar or a string. */
   text?: string;
+  /** response is the whole API response. It is set only for the JSON tab. */
+  response?: object | undefined;
   said: string[];
   use?: Use | undefined;
   /** took is in ms, with the way there and back. */
@@ -79,18 +81,22 @@ interface Instant {
   stats?: { storage?: Use };
 }
 
-async function instant(expr: string, times: Times, how: object): Promise<Omit<Shown, "took" | "came" | "found">> {
+async function instant(
+  expr: string,
+  times: Times,
+  how: object,
+  keepResponse: boolean,
+): Promise<Omit<Shown, "took" | "came" | "found">> {
   const time = times.end ?? now();
-  const {
-    data,
-    warnings = [],
-    infos = [],
-  } = await prometheus<Instant>("query", { query: expr, time: time.toFixed(3), limit: most, stats: "storage" }, how);
+  const params = { query: expr, time: time.toFixed(3), limit: most, stats: "storage" };
+  const response = await prometheus<Instant>("query", params, how);
+  const { data, warnings = [], infos = [] } = response;
   const shown = {
     expr,
     span: { start: time, end: time, step: 1 },
     type: data.resultType,
     rows: [],
+    response: keepResponse ? response : undefined,
     said: [...warnings, ...infos],
     use: data.stats?.storage,
   };
@@ -183,8 +189,8 @@ export function useRun(one: One, expr: string, times: Times, width: () => number
       const how = { signal: AbortSignal.any([signal, mine.stop.signal]), headers: { "X-Duramen-Query": mine.id } };
       try {
         const shown =
-          one.view === "table"
-            ? await instant(expr, times, how)
+          one.view !== "graph"
+            ? await instant(expr, times, how, one.view === "json")
             : await range(expr, times, one.before, width(), how, agreed.current === expr);
         const came = performance.now();
         return {

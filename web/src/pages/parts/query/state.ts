@@ -14,7 +14,7 @@ export interface Times {
 /** One is a query and how it is shown. */
 export interface One {
   expr: string;
-  view: "graph" | "table";
+  view: "graph" | "table" | "json";
   stacked: boolean;
   /** before is how far back the dashed lines are from, such as 1w; "" for none. */
   before: string;
@@ -48,7 +48,7 @@ export function queries(): One[] {
     const get = (name: string) => param(`g${i}.${name}`);
     all.push({
       expr: get("expr").trim(),
-      view: ["1", "table"].includes(get("tab")) ? "table" : "graph",
+      view: ["1", "table"].includes(get("tab")) ? "table" : get("tab") === "json" ? "json" : "graph",
       before: seconds(get("before")) > 0 ? get("before") : "",
       stacked: get("stacked") === "1" || get("display_mode") === "stacked",
       exemplars: get("show_exemplars") === "1",
@@ -64,7 +64,7 @@ export function save(all: One[], { range, end, step }: Times = times(), entry: "
   all.forEach((one, i) => {
     const set = (name: string, value: string | false | undefined) => (params[`g${i}.${name}`] = value || undefined);
     set("expr", one.expr || (i > 0 && " "));
-    set("tab", one.view === "table" ? "1" : "0");
+    set("tab", { graph: "0", table: "1", json: "json" }[one.view]);
     set("range_input", duration(range));
     set("end_input", end !== undefined && stamp(end));
     set("step_input", step !== undefined && String(step));

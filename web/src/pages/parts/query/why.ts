@@ -1,6 +1,6 @@
 // Why a query finds nothing, in a sentence, with what could be done. It asks only then, and only for counts, times and names.
 import type { Names, Selector } from "../../../editor";
-import { prometheus, type Series } from "../../../api";
+import { parseValue, prometheus, type Series } from "../../../api";
 import { count, matcher, visible } from "../../../format";
 import type { Span } from "../../../graph";
 import { at, duration, now, seconds } from "../../../time";
@@ -32,7 +32,7 @@ const points = 30;
 /** value returns the first value that a query has at a time. */
 async function value(query: string, time: number, { signal }: Asking): Promise<number | undefined> {
   const { data } = await prometheus<{ result: Sample[] }>("query", { query, time }, { signal });
-  return data.result[0]?.value && Number(data.result[0].value[1]);
+  return data.result[0]?.value && parseValue(data.result[0].value[1]);
 }
 
 /** most returns how many series a query has at most, at some points of the range. */
@@ -46,7 +46,7 @@ async function most(query: string, asking: Asking): Promise<number> {
     { query: counted, start, end, step },
     { signal: asking.signal },
   );
-  return Math.max(0, ...(data.result[0]?.values ?? []).map(([, v]) => Number(v)));
+  return Math.max(0, ...(data.result[0]?.values ?? []).map(([, v]) => parseValue(v)));
 }
 
 /** why asks until it knows. */
