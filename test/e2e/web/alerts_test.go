@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -25,7 +26,9 @@ func watch(t *testing.T, url, tenant, group string) {
 
 // TestWhoIsOnFire: the rule that fires stands first; a click shows what it looks at, its threshold, and when it fired.
 func TestWhoIsOnFire(t *testing.T) {
-	watch(t, server.URL, shop.Shop, shop.Rules)
+	// A new server evaluates no time before its first start, so the default offset would delay the alert by a minute.
+	// The offset must still cover one step of the graph, or the graph may end before the first ALERTS sample.
+	watch(t, server.URL, shop.Shop, strings.Replace(shop.Rules, "interval: 15s", "interval: 5s\nquery_offset: 10s", 1))
 	p := open(t, server.URL, "/alerts?tenant="+shop.Shop, desk)
 	p.reads("Nobody is told of these alerts")
 	p.await("the alert", `all("button.alert", "SlowHandler")[0]?.matches(".firing")`)
