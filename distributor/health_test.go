@@ -105,6 +105,7 @@ func TestFloodIsRejectedUnread(t *testing.T) {
 		garbage := bytes.Repeat([]byte{0xff}, len(body))
 		require.Equal(t, http.StatusTooManyRequests, postRaw(t, d, "", garbage).Code)
 		require.InDelta(t, 2000*(decoded+1), testutil.ToFloat64(d.metrics.rateLimited), 0)
+		require.InDelta(t, 2000*(decoded+2), testutil.ToFloat64(d.metrics.received), 0)
 
 		time.Sleep(time.Second)
 		require.Equal(t, http.StatusBadRequest, postRaw(t, d, "", garbage).Code, "requests are decoded again")

@@ -68,6 +68,7 @@ func (r *request) receive(req *http.Request, now time.Time) error {
 	if samples, exceeded := r.tenant.flood.estimate(req.ContentLength, now); exceeded {
 		if err := r.takeRate(now, 0); err != nil {
 			r.sent.Floats = samples
+			r.tenant.received.Add(float64(samples))
 			return err
 		}
 	}
