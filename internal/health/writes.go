@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/grafana/regexp"
+
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
@@ -132,8 +134,15 @@ func (t *WriteTracker) Check() error {
 	}
 	lasting := s.failures >= minFailures && s.last.Sub(s.first) >= minStreakTime
 	if lasting && now.Sub(s.last) <= maxFailureGap {
-		return fmt.Errorf("%d writes failed in the last %s, most recently with: %w",
-			s.failures, now.Sub(s.first).Round(time.Second), s.lastErr)
+		return fmt.Errorf("%d writes failed in the last %s, most recently with: %s",
+			s.failures, now.Sub(s.first).Round(time.Second), redactTenant(s.lastErr.Error(), s.lastTenant))
 	}
 	return nil
+}
+
+// redactTenant removes a tenant ID from the paths and phrases of an error message. Every tenant can
+// read the results of health checks.
+func redactTenant(message, tenant string) string {
+	mention := regexp.MustCompile(`(/|tenant |tenant ")` + regexp.QuoteMeta(tenant) + `($|[/:;," ])`)
+	return mention.ReplaceAllString(message, "${1}<tenant>${2}")
 }

@@ -88,3 +88,8 @@ func TestSuccessOfTheFailingTenantEndsTheStreak(t *testing.T) {
 		require.NoError(t, tracker.Check())
 	})
 }
+
+func TestRedactTenant(t *testing.T) {
+	require.Equal(t, "open tenant <tenant>: open /data/<tenant>/wal: too many open files",
+		redactTenant("open tenant o: open /data/o/wal: too many open files", "o"))
+}
