@@ -49,6 +49,7 @@ export interface Progress {
   name: string;
   evaluated_up_to?: string;
   behind_seconds?: number;
+  waiting?: string;
   missed?: { from: string; to: string; slots: number; reason: string }[];
 }
 
@@ -100,7 +101,8 @@ export async function known(signal: AbortSignal): Promise<Known> {
     const group = data.groups.find(g => g.name === p.name && g.file === p.namespace);
     const behind = (p.behind_seconds ?? 0) > (group?.interval ?? 60);
     const missed = p.missed?.filter(m => Date.parse(m.to) > Date.now() - 86400_000) ?? [];
-    return behind || missed.length ? { ...p, missed, behind, error: group?.rules.find(r => r.lastError)?.lastError ?? "" } : [];
+    const error = p.waiting ?? group?.rules.find(r => r.lastError)?.lastError ?? "";
+    return behind || missed.length ? { ...p, missed, behind, error } : [];
   });
   return {
     alerts: alerts.sort((a, b) => rank(a) - rank(b) || b.since - a.since || a.name.localeCompare(b.name, "en")),
