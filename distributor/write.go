@@ -79,8 +79,8 @@ func (d *Distributor) Write(
 	return d.writeAs(ctx, tenantID, format, false, fill)
 }
 
-// WriteRuleResults is Write for what a rule results in. It is stored in order only: of each series, what is not newer than its newest
-// sample is not stored (see ingesterpb.Batch.InOrderOnly). So a result may be written again, by any ruler, and changes nothing.
+// WriteRuleResults is Write for the results of a rule. They are stored in order only (see
+// ingesterpb.Batch.InOrderOnly), so writing a result again changes nothing.
 //
 // A tenant's results have a rate of their own, as large as that for all else: who sends too much does not lose alerts.
 func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (Verdict, error) {

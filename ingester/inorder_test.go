@@ -43,7 +43,8 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 		for _, x := range r.Refused {
 			rejected[x.Reason] += x.Floats + x.Histograms
 		}
-		require.Equal(t, map[ingesterpb.Reason]int{ingesterpb.ReasonDuplicate: 6, ingesterpb.ReasonOutOfOrder: 4}, rejected, when)
+		require.Equal(t, map[ingesterpb.Reason]int{ingesterpb.ReasonDuplicate: 6, ingesterpb.ReasonOutOfOrder: 4},
+			rejected, when)
 		require.Equal(t, want, f.read(), when)
 	}
 	again("in the head")

@@ -35,9 +35,10 @@ const maxOOORounds = 3
 // settleOOO decides on the late samples once all others are committed: one that is held already is a success, one at
 // whose timestamp another value is held is refused, and the rest is appended out of order.
 //
-// In a batch that is InOrderOnly a sample is not stored if its series holds anything at its time or later. It is a
-// success if it equals the held sample or is a stale marker, and is rejected otherwise. What remains is newer than its series
-// and older than the head takes in order, such as the result of a rule that is hours behind.
+// In a batch that is InOrderOnly, a sample is not stored if its series holds a sample at its time or
+// later. It is a success if it equals the held sample or is a stale marker, and is rejected otherwise.
+// The remaining samples are newer than their series but too old for the head's in-order window, such as
+// the results of a rule that is hours behind.
 func (p *pusher) settleOOO() error {
 	var retry []oooSample
 	for round := 0; len(p.ooo) > 0 || len(retry) > 0; round++ {

@@ -25,8 +25,8 @@ type Batch struct {
 	Exemplars  []Exemplar
 	// Metadata is per metric family and belongs to no series. It is kept in bounded memory only.
 	Metadata []Metadata
-	// InOrderOnly stores a sample only if it is newer than every sample of its series. Older samples count as
-	// stored if they are equal to a stored sample or are stale markers. Others are rejected with ReasonDuplicate or ReasonOutOfOrder.
+	// InOrderOnly stores only samples that are newer than all samples of their series. Of the rest, equal
+	// samples and stale markers count as stored. Others are rejected with ReasonDuplicate or ReasonOutOfOrder.
 	InOrderOnly bool
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs

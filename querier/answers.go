@@ -227,7 +227,8 @@ func (q *Querier) runtimeInfo(_ *http.Request, tenantID string) (any, error) {
 // it is Prometheus' default.
 func (q *Querier) assumedConfig() config.Config {
 	return config.Config{GlobalConfig: config.GlobalConfig{
-		ScrapeInterval: config.DefaultGlobalConfig.ScrapeInterval, EvaluationInterval: model.Duration(q.cfg.subqueryStep()),
+		ScrapeInterval:     config.DefaultGlobalConfig.ScrapeInterval,
+		EvaluationInterval: model.Duration(q.cfg.subqueryStep()),
 	}}
 }
 

@@ -39,7 +39,8 @@ func (q *Querier) withCache(whole promql.Query, part func(start, end time.Time) 
 		!evaluatedByStep(whole.String(), s.Expr) {
 		return whole
 	}
-	if c := costOf(s, q.cfg.subqueryStep()); c.check(int64(q.mostSamples(&q.lane))) != nil || c.fits(q.memoryClasses.large) != nil {
+	if c := costOf(s, q.cfg.subqueryStep()); c.check(int64(q.mostSamples(&q.lane))) != nil ||
+		c.fits(q.memoryClasses.large) != nil {
 		return whole // which is refused, and a part may not be
 	}
 	r := &rangeQuery{Query: whole, q: q, part: part, steps: resultcache.Steps{

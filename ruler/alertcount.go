@@ -45,7 +45,8 @@ func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error 
 	more := max(0, n-e.task.results.alerts)
 	if more > 0 && e.alerts.add(e.tenant, more) > e.alerts.most {
 		e.alerts.add(e.tenant, -more)
-		return errkind.New(errkind.Unprocessable, "the tenant's rules would have more than %d alerts; this one has %d", e.alerts.most, n)
+		return errkind.New(errkind.Unprocessable,
+			"the tenant's rules would have more than %d alerts; this one has %d", e.alerts.most, n)
 	}
 	e.task.results.alerts += more
 	return nil

@@ -40,8 +40,8 @@ func (c *Config) externalURL() *url.URL {
 // RegisterFlags adds the settings to f with their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.EvaluationInterval, "ruler.evaluation-interval", time.Minute,
-		"Default interval of rule groups, and default step of subqueries in rules and in other queries, like Prometheus' "+
-			"evaluation_interval. It must be the same on all rulers and queriers.")
+		"Default interval of rule groups, and default step of subqueries in rules and in other queries, like "+
+			"Prometheus' evaluation_interval. It must be the same on all rulers and queriers.")
 }
 
 // Validate says which setting is wrong and what would be right.

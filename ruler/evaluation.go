@@ -136,7 +136,8 @@ func (e *evaluation) evaluate(ctx context.Context, slot time.Time) (promql.Vecto
 		return nil, nil
 	}
 	origin := map[string]any{"ruleGroup": map[string]string{"file": e.group.File(), "name": e.group.Name()}}
-	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, slot, e.guard.Query(e.query), e.externalURL(), e.group.Limit())
+	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, slot, e.guard.Query(e.query),
+		e.externalURL(), e.group.Limit())
 }
 
 func (e *evaluation) queryTimeout() time.Duration { return max(e.group.Interval(), minQueryTimeout) }
@@ -185,7 +186,7 @@ func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err err
 	case len(state.unwritten) == 0:
 		return nil
 	case e.deferWrite:
-		err = errkind.New(errkind.Unavailable, "the state of the alerts is not stored yet, because an earlier write failed")
+		err = errkind.New(errkind.Unavailable, "alert state is not stored yet, because an earlier write failed")
 	default:
 		var samples promql.Vector
 		for _, b := range state.unwritten {
@@ -248,7 +249,8 @@ func withStaleMarkers(samples promql.Vector, previous []labels.Labels, at time.T
 	}
 	for _, lset := range previous {
 		if !present[lset.Hash()] {
-			samples = append(samples, promql.Sample{Metric: lset, T: at.UnixMilli(), F: math.Float64frombits(value.StaleNaN)})
+			marker := promql.Sample{Metric: lset, T: at.UnixMilli(), F: math.Float64frombits(value.StaleNaN)}
+			samples = append(samples, marker)
 		}
 	}
 	return samples, series

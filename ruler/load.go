@@ -63,8 +63,8 @@ func (g *group) load(def definition) {
 		if rule.Alert == "" {
 			t.rule = rules.NewRecordingRule(rule.Record, expr, lset)
 		} else {
-			t.rule = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor), lset,
-				labels.FromMap(rule.Annotations), g.externalLabels, g.externalURL().String(), true, g.libraryLog)
+			t.rule = rules.NewAlertingRule(rule.Alert, expr, time.Duration(rule.For), time.Duration(rule.KeepFiringFor),
+				lset, labels.FromMap(rule.Annotations), g.externalLabels, g.externalURL().String(), true, g.libraryLog)
 		}
 		loaded[i], g.tasks[i] = t.rule, t
 	}
@@ -78,7 +78,10 @@ func (g *group) load(def definition) {
 		Interval: max(minInterval, cmp.Or(time.Duration(group.Interval), g.cfg.EvaluationInterval)),
 		Limit:    group.Limit, QueryOffset: (*time.Duration)(group.QueryOffset),
 		Rules: loaded,
-		Opts:  &rules.ManagerOptions{Logger: g.libraryLog, Metrics: g.libraryMetrics, DefaultRuleQueryOffset: queryOffset},
+		Opts: &rules.ManagerOptions{
+			Logger: g.libraryLog, Metrics: g.libraryMetrics,
+			DefaultRuleQueryOffset: queryOffset,
+		},
 	})
 	g.slots = slotsOf(g.rules)
 }

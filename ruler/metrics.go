@@ -24,10 +24,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		groups: gauge("duramen_ruler_groups",
 			"Rule groups that this process evaluates. When it falls to 0 on all rulers, nobody is told of alerts."),
 		waiting: gauge("duramen_ruler_waiting_groups",
-			"Rule groups that wait because writes are not accepted, or because clients are still resending samples after an outage. "+
-				"While it is above 0, their alerts are delayed."),
+			"Rule groups that wait because writes are not accepted, or because clients are still resending "+
+				"samples after an outage. While it is above 0, their alerts are delayed."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
-			"Writes of rule results in which samples were discarded. A rise means gaps in recorded series; the rule's last error has the reason."),
+			"Writes of rule results in which samples were discarded. A rise means gaps in recorded series; the "+
+				"rule's last error has the reason."),
 		behind: gauge("duramen_ruler_behind_seconds",
 			"How long the oldest evaluation of a rule group has been due, leaving out the tenant that is furthest behind unless it is the only "+
 				"one: that is told itself. When it rises, alerts are late; after ten minutes evaluations are given up."),

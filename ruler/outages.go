@@ -173,28 +173,47 @@ func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting b
 		waiting = waiting || report.HasOutage
 	}
 	tenants := writestatus.Merge(reports)
-	var logs []func()
-	defer func() {
-		for _, log := range logs {
-			log()
-		}
-	}()
 
+	// Both updates share one critical section: an outage must be on record before rules are released.
 	o.mu.Lock()
-	defer o.mu.Unlock()
-	if uptime == 0 && !o.down && o.polled && !o.confirmed.IsZero() {
-		logs = append(logs, func() { o.log.Warn("no distributor accepts writes, rules are waiting") })
-	}
-	if o.down = uptime == 0; !o.down {
-		// There was an outage unless one distributor has been up since the last confirmation.
-		if out := (outage{o.confirmed, now.Add(-uptime)}); !out.start.IsZero() && out.end.After(out.start) {
-			o.all = append(o.all, out)
-			logs = append(logs, func() { o.log.Info("rules wait for ingestion to catch up", "from", out.start, "to", out.end) })
-		}
-		o.confirmed, o.polled = now, true
-	}
+	wentDown := uptime == 0 && !o.down && o.polled && !o.confirmed.IsZero()
+	ended, detected := o.updateUptime(now, uptime)
+	newOutages := o.updateTenants(now, tenants)
+	waiting = waiting || len(o.all) > 0 && now.Sub(o.all[len(o.all)-1].end) < writestatus.MaxWait
+	o.mu.Unlock()
 
+	if wentDown {
+		o.log.Warn("no distributor accepts writes, rules are waiting")
+	}
+	if detected {
+		o.log.Info("rules wait for ingestion to catch up", "from", ended.start, "to", ended.end)
+	}
+	for id, out := range newOutages {
+		o.log.Warn("writes of a tenant failed, its rules are waiting", "tenant", id, "from", out.start)
+	}
+	return waiting
+}
+
+// updateUptime records an outage of all tenants, unless a distributor has been up since the last
+// confirmation. uptime is the longest of all distributors. The caller must hold the lock.
+func (o *outages) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
+	o.all = dropExpired(o.all, now)
+	if o.down = uptime == 0; o.down {
+		return outage{}, false
+	}
+	out = outage{o.confirmed, now.Add(-uptime)}
+	o.confirmed, o.polled = now, true
+	if detected = !out.start.IsZero() && out.end.After(out.start); detected {
+		o.all = append(o.all, out)
+	}
+	return out, detected
+}
+
+// updateTenants records the outages of single tenants, and returns the new ones. The caller must hold
+// the lock.
+func (o *outages) updateTenants(now time.Time, tenants map[string]writestatus.Tenant) map[string]outage {
 	o.tenants = tenants
+	added := map[string]outage{}
 	for id, t := range tenants {
 		if t.OutageEnd == 0 {
 			continue
@@ -204,17 +223,15 @@ func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting b
 			known[last].end = later(known[last].end, out.end)
 			continue
 		}
-		o.byTenant[id] = append(known, out)
-		logs = append(logs, func() { o.log.Info("rules wait for ingestion to catch up", "tenant", id, "from", out.start) })
+		o.byTenant[id], added[id] = append(known, out), out
 	}
 
-	o.all = dropExpired(o.all, now)
 	for id, known := range o.byTenant {
 		if o.byTenant[id] = dropExpired(known, now); len(o.byTenant[id]) == 0 {
 			delete(o.byTenant, id)
 		}
 	}
-	return waiting || len(o.all) > 0 && now.Sub(o.all[len(o.all)-1].end) < writestatus.MaxWait
+	return added
 }
 
 // dropExpired removes the outages that no longer affect check or horizon. An end in the future, which

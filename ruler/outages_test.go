@@ -84,7 +84,8 @@ func (m *member) GroupProgress(context.Context) map[string]time.Time {
 // within it, and from its end on.
 func (w *world) scrape(client string, at time.Time) {
 	level := 0.
-	if minute := int(at.Sub(w.start).Minutes()); slices.Contains([]int{3, 4, 5, 6, 8, 9, 11, 12}, minute) || minute >= 14 {
+	if minute := int(at.Sub(w.start).Minutes()); slices.Contains([]int{3, 4, 5, 6, 8, 9, 11, 12}, minute) ||
+		minute >= 14 {
 		level = float64(minute)
 	}
 	app := w.db.Appender(context.Background())
@@ -126,12 +127,18 @@ func outageGroups(w *world) []rulestore.Group {
 	return []rulestore.Group{
 		group("base",
 			rulefmt.Rule{Record: "client:samples", Expr: "sum(count_over_time(level[30s])) or vector(0)"},
-			rulefmt.Rule{Alert: "Silent", Expr: `absent_over_time(level{client="slow"}[30s])`, For: model.Duration(time.Minute)},
+			rulefmt.Rule{
+				Alert: "Silent", Expr: `absent_over_time(level{client="slow"}[30s])`,
+				For: model.Duration(time.Minute),
+			},
 			rulefmt.Rule{Alert: "High", Expr: "last_over_time(level[30s]) > 0", For: model.Duration(30 * time.Second)},
 			rulefmt.Rule{Record: "client:level", Expr: "last_over_time(level[30s])"},
 		),
 		group("derived", rulefmt.Rule{Record: "total:level", Expr: "sum(client:level)"}),
-		group("top", rulefmt.Rule{Alert: "Total", Expr: "total:level > 20", KeepFiringFor: model.Duration(30 * time.Second)}),
+		group("top", rulefmt.Rule{
+			Alert: "Total", Expr: "total:level > 20",
+			KeepFiringFor: model.Duration(30 * time.Second),
+		}),
 	}
 }
 
@@ -191,14 +198,16 @@ func withoutOutage(t *testing.T, end time.Duration) (samples, notifications stri
 					loaded = append(loaded, rules.NewRecordingRule(r.Record, expr, none))
 					continue
 				}
-				loaded = append(loaded, rules.NewAlertingRule(r.Alert, expr, time.Duration(r.For), time.Duration(r.KeepFiringFor),
+				loaded = append(loaded, rules.NewAlertingRule(r.Alert, expr, time.Duration(r.For),
+					time.Duration(r.KeepFiringFor),
 					none, none, none, "", true, slog.New(slog.DiscardHandler)))
 			}
 			g := rules.NewGroup(rules.GroupOptions{
 				Name: def.Name, File: File(testTenant, def.Namespace), Interval: time.Duration(def.Interval),
 				QueryOffset: new(queryOffset), Rules: loaded, Opts: options,
 			})
-			for slot := slotsOf(g).first(time.UnixMilli(def.ChangedAt)); slot.Sub(w.start) < end+queryOffset; slot = slot.Add(g.Interval()) {
+			first := slotsOf(g).first(time.UnixMilli(def.ChangedAt))
+			for slot := first; slot.Sub(w.start) < end+queryOffset; slot = slot.Add(g.Interval()) {
 				g.Eval(t.Context(), slot)
 			}
 		}
@@ -325,7 +334,8 @@ func TestAbsentFiresWithinTheBoundIfTheClientStaysDown(t *testing.T) {
 					require.Zero(t, testutil.ToFloat64(m.ruler.metrics.givenUp))
 				}
 				always := w.heard("Always")
-				require.Less(t, always[len(always)-1][0], recovery+time.Minute, "firing alerts are resent during the wait")
+				require.Less(t, always[len(always)-1][0], recovery+time.Minute,
+					"firing alerts are resent during the wait")
 			})
 		})
 	}

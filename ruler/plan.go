@@ -205,7 +205,9 @@ func (g *group) begin(t *task, slot time.Time, s *scan) *evaluation {
 		g.started = s.now
 	}
 	return &evaluation{
-		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, slot: slot, offset: g.rules.QueryOffset(),
+		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, slot: slot,
+
+		offset:     g.rules.QueryOffset(),
 		deferWrite: t.writeRetry.next.After(s.now),
 		oldest:     g.slots.oldest(s.horizon, false),
 		quiet:      s.now.Before(g.quietUntil) && slot.Before(g.created) && !slot.Add(g.slots.interval).After(s.now),

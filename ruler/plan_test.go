@@ -34,8 +34,12 @@ func TestFailingRuleDoesNotDelayIndependentRules(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t)
 			w.define(groupOf(
-				rulefmt.Rule{Record: "month", Expr: expr}, rulefmt.Rule{Record: "year", Expr: expr}, rulefmt.Rule{Record: "wrong", Expr: "sum(("},
-				firesAfter(w, 20*time.Second), rulefmt.Rule{Record: "evaluated:time", Expr: "vector(1)", Labels: map[string]string{"group": "g"}},
+				rulefmt.Rule{Record: "month", Expr: expr}, rulefmt.Rule{Record: "year", Expr: expr},
+				rulefmt.Rule{Record: "wrong", Expr: "sum(("},
+				firesAfter(w, 20*time.Second), rulefmt.Rule{
+					Record: "evaluated:time", Expr: "vector(1)",
+					Labels: map[string]string{"group": "g"},
+				},
 				rulefmt.Rule{Alert: "NoMonth", Expr: "absent(month)"},
 			))
 			m := w.startMember("a", w.dir())
@@ -91,7 +95,8 @@ func TestFailedWriteDoesNotDelayAlerts(t *testing.T) {
 		return func(w *world) {
 			alert := firesAfter(w, time.Minute)
 			alert.For = model.Duration(time.Minute)
-			w.define(groupOf(rulefmt.Rule{Record: "one", Expr: "vector(1)"}, alert, rulefmt.Rule{Record: "alerts", Expr: "count(ALERTS)"}))
+			w.define(groupOf(rulefmt.Rule{Record: "one", Expr: "vector(1)"}, alert,
+				rulefmt.Rule{Record: "alerts", Expr: "count(ALERTS)"}))
 			m := w.startMember("a", w.dir())
 			w.sleep(30 * time.Second)
 			w.setWritesFail(fail)
@@ -124,7 +129,8 @@ func TestUnwrittenAlertStateIsBounded(t *testing.T) {
 func TestDiscardedResultsMakeTheRuleUnhealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
-		w.define(groupOf(rulefmt.Rule{Record: "same", Expr: "vector(1)"}, rulefmt.Rule{Record: "same", Expr: "vector(2)"}))
+		w.define(groupOf(rulefmt.Rule{Record: "same", Expr: "vector(1)"},
+			rulefmt.Rule{Record: "same", Expr: "vector(2)"}))
 		m := w.startMember("a", w.dir())
 		w.sleep(2 * time.Minute)
 		state := m.ruler.Groups("")[0]
@@ -159,7 +165,10 @@ func TestTemplatesFollowExternalLabels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		alert := firesAfter(w, 0)
-		alert.Annotations = map[string]string{"plain": "{{ $externalLabels.region }} {{ $externalURL }}", "loop": "{{ range $externalLabels }}{{ . }}{{ end }}"}
+		alert.Annotations = map[string]string{
+			"plain": "{{ $externalLabels.region }} {{ $externalURL }}",
+			"loop":  "{{ range $externalLabels }}{{ . }}{{ end }}",
+		}
 		w.define(groupOf(alert))
 		m := w.startMember("a", w.dir())
 		for _, region := range []string{"north", "south"} {

@@ -78,7 +78,8 @@ func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	if g.definition.deleted || now.Sub(g.slots.first(g.done)) < resendDelay || now.Sub(since) < alarmAfter {
 		return time.Time{}, ""
 	}
-	return since, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace, cmp.Or(g.reason, g.hold.reason, notRun))
+	return since, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace,
+		cmp.Or(g.reason, g.hold.reason, notRun))
 }
 
 // remind resends the firing alerts of rules that fail or wait. Alertmanager would otherwise consider
@@ -86,7 +87,9 @@ func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 func (g *group) remind(now time.Time) {
 	outdated, until := g.outdatedRules(now)
 	for _, rule := range outdated {
-		firing := slices.DeleteFunc(rule.ActiveAlerts(), func(alert *rules.Alert) bool { return alert.State != rules.StateFiring })
+		firing := slices.DeleteFunc(rule.ActiveAlerts(), func(alert *rules.Alert) bool {
+			return alert.State != rules.StateFiring
+		})
 		for _, alert := range firing {
 			alert.ValidUntil = until
 		}

@@ -35,7 +35,7 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	if errkind.Of(err).Retry() && e.tenant != e.cfg.SelfMonitoringTenant {
 		return nil, err
 	} else if err != nil {
-		e.log.Warn("alerts begin anew: their state cannot be read", "tenant", e.tenant, "alert", rule.Name(), "err", err)
+		e.log.Warn("alert state not restored", "tenant", e.tenant, "alert", rule.Name(), "err", err)
 	}
 
 	slots, hold := slotsOf(e.group), rule.HoldDuration()
@@ -79,7 +79,9 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 // No sample records when the condition of an alert ended, nor its annotations. So earlier slots are
 // evaluated, newest first, until all alerts are found or keep_firing_for is exceeded. Evaluating is
 // also the only way to add an alert to a rules.AlertingRule. The caller must repair the alerts' state.
-func (e *evaluation) findKeptAlerts(ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool) (map[string]rules.Alert, error) {
+func (e *evaluation) findKeptAlerts(
+	ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool,
+) (map[string]rules.Alert, error) {
 	found, deadline := map[string]rules.Alert{}, e.now().Add(e.queryTimeout())
 	for slot := e.slot; ; {
 		rule.ForEachActiveAlert(func(alert *rules.Alert) {
@@ -104,7 +106,8 @@ func (e *evaluation) findKeptAlerts(ctx context.Context, rule *rules.AlertingRul
 		case errkind.Of(err).Retry(), errors.Is(err, templates.ErrWatchAll):
 			return found, err
 		case e.now().After(deadline):
-			e.log.Warn("keep_firing_for not restored in time", "tenant", e.tenant, "alert", rule.Name(), "alerts", len(wanted)-len(found))
+			e.log.Warn("keep_firing_for not restored in time", "tenant", e.tenant, "alert", rule.Name(),
+				"alerts", len(wanted)-len(found))
 			return found, nil
 		}
 	}

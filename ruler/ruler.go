@@ -145,15 +145,22 @@ func New(
 	return &Ruler{
 		deps: &deps{
 			cfg: cfg, store: store, notifier: notifier, limits: limits, now: now, log: log, metrics: newMetrics(reg),
-			permits:          admission.New(admission.Config{Capacity: maxEvaluations, Reserve: reservedEvaluations, LeastHeldFirst: true}),
+			permits: admission.New(admission.Config{
+				Capacity: maxEvaluations, Reserve: reservedEvaluations,
+				LeastHeldFirst: true,
+			}),
 			throttledPermits: admission.New(admission.Config{Capacity: maxThrottled, Reserve: 1, LeastHeldFirst: true}),
-			outages:          &outages{exemptTenant: cfg.SelfMonitoringTenant, log: log, byTenant: map[string][]outage{}},
-			alerts:           &tenantCounts{most: maxAlerts, of: map[string]int{}},
-			unwritten:        &tenantCounts{most: maxUnwritten, of: map[string]int{}},
-			externalURL:      sync.OnceValue(cfg.externalURL),
-			libraryLog:       slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
+			outages: &outages{
+				exemptTenant: cfg.SelfMonitoringTenant, log: log,
+				byTenant: map[string][]outage{},
+			},
+			alerts:      &tenantCounts{most: maxAlerts, of: map[string]int{}},
+			unwritten:   &tenantCounts{most: maxUnwritten, of: map[string]int{}},
+			externalURL: sync.OnceValue(cfg.externalURL),
+			libraryLog:  slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
 		},
-		source: source, cluster: cluster, changed: make(chan struct{}, 1), rules: map[string]*tenantRules{}, groups: map[string]*group{},
+		source: source, cluster: cluster, changed: make(chan struct{}, 1), rules: map[string]*tenantRules{},
+		groups: map[string]*group{},
 	}, nil
 }
 

@@ -34,7 +34,8 @@ func TestNextSlot(t *testing.T) {
 		{name: "cannot keep pace", done: 1, now: 10*time.Minute + 1, slow: true, slot: 9 * time.Minute, givenUp: 8},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			slot, givenUp := everyMinute().next(noon.Add(c.done), noon.Add(c.now), everyMinute().oldest(noon.Add(c.now), c.slow))
+			slot, givenUp := everyMinute().next(noon.Add(c.done), noon.Add(c.now),
+				everyMinute().oldest(noon.Add(c.now), c.slow))
 			require.Equal(t, noon.Add(c.slot), slot)
 			require.Equal(t, c.givenUp, givenUp)
 		})

@@ -71,8 +71,10 @@ func TestKeepFiringForSurvivesTakeover(t *testing.T) {
 	story := func(kill time.Duration) (results, notifications string) {
 		results = inWorld(t, func(w *world) {
 			w.define(groupOf(rulefmt.Rule{
-				Alert: "Flaps", Expr: "load > 80", For: model.Duration(30 * time.Second), KeepFiringFor: model.Duration(5 * time.Minute),
-				Labels: map[string]string{"job": "of {{ $labels.job }}"}, Annotations: map[string]string{"job": "{{ $labels.job }}"},
+				Alert: "Flaps", Expr: "load > 80", For: model.Duration(30 * time.Second),
+				KeepFiringFor: model.Duration(5 * time.Minute),
+				Labels:        map[string]string{"job": "of {{ $labels.job }}"},
+				Annotations:   map[string]string{"job": "{{ $labels.job }}"},
 			}))
 			w.startMember("a", w.dir())
 			w.startMember("b", w.dir())

@@ -174,7 +174,9 @@ type member struct {
 func (w *world) startMember(name, dir string) *member {
 	m := &member{world: w, name: name, dir: dir, joined: time.Now()}
 	var err error
-	cfg := Config{EvaluationInterval: time.Minute, Dir: dir, SelfMonitoringTenant: w.selfMonitoring, ExternalURL: func() string { return testURL }}
+	cfg := Config{EvaluationInterval: time.Minute, Dir: dir, SelfMonitoringTenant: w.selfMonitoring, ExternalURL: func() string {
+		return testURL
+	}}
 	m.ruler, err = New(cfg, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(w.t, err)
 	m.ruler.alerts.most = cmp.Or(w.maxAlerts, maxAlerts)

@@ -108,11 +108,13 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 		"How far in the past rules are evaluated, so that samples that arrive late are there: alerts come later by as much. A group's "+
 			"query_offset comes first.")
 	f.Var(&v.ExternalLabels, "limits.external-labels",
-		"Labels that are added to alerts that lack them when they are sent to Alertmanager, like Prometheus' external_labels. Templates "+
-			"read them as $externalLabels. They are not added to stored series. As a flag: region=north,env=prod.")
+		"Labels that are added to alerts that lack them when they are sent to Alertmanager, like Prometheus' "+
+			"external_labels. Templates read them as $externalLabels. They are not added to stored series. "+
+			"As a flag: region=north,env=prod.")
 	f.Var(&v.AlertRelabelConfigs, "limits.alert-relabel-configs",
-		"Relabeling rules that are applied to alerts before they are sent to Alertmanager, after the external labels are added, like "+
-			"Prometheus' alert_relabel_configs. As a flag: [{action: labeldrop, regex: replica}].")
+		"Relabeling rules that are applied to alerts before they are sent to Alertmanager, after the "+
+			"external labels are added, like Prometheus' alert_relabel_configs. "+
+			"As a flag: [{action: labeldrop, regex: replica}].")
 }
 
 func (v *Values) registerQueryFlags(f *flag.FlagSet) {

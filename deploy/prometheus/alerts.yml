@@ -287,8 +287,8 @@ groups:
         annotations:
           summary: "{{ $value }} rule groups on {{ $labels.instance }} are waiting for the end of a write outage."
           description: >-
-            Their alerts are delayed. Check that a distributor is ready and that writes succeed. /api/v1/rule_groups shows the
-            reason for each group.
+            Their alerts are delayed. Check that a distributor is ready and that writes succeed. /api/v1/rule_groups
+            shows the reason for each group.
 
       - alert: DuramenRuleFileNotLoaded
         expr: duramen_ruler_failed_rule_files > 0
@@ -297,8 +297,8 @@ groups:
         annotations:
           summary: "{{ $value }} rule files on {{ $labels.instance }} failed to load."
           description: >-
-            The previous rules of such a file are evaluated until the next restart, and none after it. The log shows the file
-            and the error. Correct the file, and verify it with -config.check.
+            The previous rules of such a file are evaluated until the next restart, and none after it. The log
+            shows the file and the error. Correct the file, and verify it with -config.check.
 
       - alert: DuramenAlertsNotSent
         expr: >-

@@ -60,7 +60,8 @@ func (a appendable) write(ctx context.Context, results []result) error {
 
 	for _, f := range v.Refused {
 		if !f.Superseded() {
-			return errkind.New(errkind.Unprocessable, "%d of %d results were discarded, %s: %s", f.Samples, len(results), f.Reason, f.Example)
+			return errkind.New(errkind.Unprocessable, "%d of %d results were discarded, %s: %s", f.Samples,
+				len(results), f.Reason, f.Example)
 		}
 	}
 	if len(v.Refused) > 0 {

@@ -123,7 +123,8 @@ duramen_distributor_requests_total{format="rules",result="ok"} 2
 
 func TestCommitReportsDiscardedResults(t *testing.T) {
 	for reason, superseded := range map[ingesterpb.Reason]bool{
-		ingesterpb.ReasonSeriesLimit: false, ingesterpb.ReasonTooOld: false, ingesterpb.ReasonDuplicate: true, ingesterpb.ReasonOutOfOrder: true,
+		ingesterpb.ReasonSeriesLimit: false, ingesterpb.ReasonTooOld: false, ingesterpb.ReasonDuplicate: true,
+		ingesterpb.ReasonOutOfOrder: true,
 	} {
 		s, r, _ := newTest(t, tenant.DefaultValues())
 		s.full, s.reason = `of="b"`, reason
@@ -135,7 +136,8 @@ func TestCommitReportsDiscardedResults(t *testing.T) {
 		require.ErrorContains(t, err, `{__name__="r", of="b"}`)
 		require.False(t, errkind.Of(err).Retry())
 		require.Equal(t, superseded, errors.Is(err, storage.ErrOutOfOrderSample), reason)
-		require.Equal(t, superseded, len(r.distributor.Refusals()) == 0, "repeated evaluations are not the tenant's discarded samples")
+		require.Equal(t, superseded, len(r.distributor.Refusals()) == 0,
+			"repeated evaluations are not the tenant's discarded samples")
 		require.Len(t, s.floats[`{__name__="r", of="a"}`], 1)
 	}
 }
@@ -156,7 +158,8 @@ func TestRefusedLabels(t *testing.T) {
 func TestCommitErrorKinds(t *testing.T) {
 	for kind, returned := range map[errkind.Kind]errkind.Kind{
 		errkind.Unavailable: errkind.Unavailable, errkind.Internal: errkind.Unavailable, errkind.Limited: errkind.Limited,
-		errkind.Gone: errkind.Unprocessable, errkind.TooLarge: errkind.Unprocessable, errkind.Invalid: errkind.Unprocessable,
+		errkind.Gone: errkind.Unprocessable, errkind.TooLarge: errkind.Unprocessable,
+		errkind.Invalid: errkind.Unprocessable,
 	} {
 		s, r, _ := newTest(t, tenant.DefaultValues())
 		s.err = errkind.Wrap(kind, errors.New("of a test"))

@@ -21,8 +21,10 @@ func groupsWith(s string) map[string][]rulefmt.RuleGroup {
 
 func FuzzRuleGroupRoundTrip(f *testing.F) {
 	for _, s := range []string{
-		"", "up", "  a\n/\n  b\n", "\nup == 0\n", "\ta\nb", "\n", "a\n\n", "a \nb ", "a\r\nb", "a\u2028b\n", "\u0085", "\ufeffa\n",
-		"<<", "null", "~", "1", "0x1", "2026-01-01", "yes", "1:30", "# a\nb", "- a", "a: b", "a\n---\n", "a\n...", "\xff", "\x00",
+		"", "up", "  a\n/\n  b\n", "\nup == 0\n", "\ta\nb", "\n", "a\n\n", "a \nb ", "a\r\nb", "a\u2028b\n", "\u0085",
+		"\ufeffa\n",
+		"<<", "null", "~", "1", "0x1", "2026-01-01", "yes", "1:30", "# a\nb", "- a", "a: b", "a\n---\n", "a\n...",
+		"\xff", "\x00",
 	} {
 		f.Add(s)
 	}

@@ -30,7 +30,9 @@ func notifyThrough(t *testing.T, proxy http.HandlerFunc, alerts ...*rules.Alert)
 	s := n.Service()
 	require.NoError(t, s.Start(t.Context()))
 	n.Notify("a", "up", alerts...)
-	require.Eventually(t, func() bool { return n.queued() == 0 || testutil.ToFloat64(n.metrics.failures) > 0 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		return n.queued() == 0 || testutil.ToFloat64(n.metrics.failures) > 0
+	}, time.Minute, time.Millisecond)
 	require.NoError(t, s.Stop())
 	return n.metrics
 }
@@ -70,7 +72,8 @@ func TestRequestTooLargeSplitsTheBatch(t *testing.T) {
 		received.Add(int64(len(batch)))
 	}, alerts...)
 	require.EqualValues(t, len(alerts)-1, received.Load())
-	require.EqualValues(t, 1, testutil.ToFloat64(m.dropped.WithLabelValues(droppedRefused)), "one alert exceeds the limit by itself")
+	require.EqualValues(t, 1, testutil.ToFloat64(m.dropped.WithLabelValues(droppedRefused)),
+		"one alert exceeds the limit by itself")
 }
 
 func TestLastResendOfResolvedAlertIsSent(t *testing.T) {
@@ -85,7 +88,8 @@ func TestLastResendOfResolvedAlertIsSent(t *testing.T) {
 func TestExternalLabelsAndRelabeling(t *testing.T) {
 	values := tenant.DefaultValues()
 	values.ExternalLabels = "region=north,replica=1"
-	values.AlertRelabelConfigs = `[{action: labeldrop, regex: replica|tenant}, {action: drop, source_labels: [region], regex: test}]`
+	values.AlertRelabelConfigs = `[{action: labeldrop, regex: replica|tenant},
+		{action: drop, source_labels: [region], regex: test}]`
 	n := &Notifier{cfg: Config{TenantLabel: "tenant"}, limits: tenant.StaticLimits(values)}
 
 	got, keep := n.outgoingLabels("a", labels.FromStrings("alertname", "Down"))

@@ -57,11 +57,14 @@ type ruleFile struct {
 const gone = 0
 
 // NewFiles returns the rules in all files that a pattern matches, as filepath.Glob has it. It reads nothing yet.
-func NewFiles(tenantID string, patterns []string, expressions parser.Parser, log *slog.Logger, reg prometheus.Registerer) *Files {
+func NewFiles(
+	tenantID string, patterns []string, expressions parser.Parser, log *slog.Logger, reg prometheus.Registerer,
+) *Files {
 	return &Files{
 		failed: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ruler_failed_rule_files",
-			Help: "Rule files that are missing, unreadable or invalid. Above 0, the rules on disk are not the rules that are evaluated.",
+			Help: "Rule files that are missing, unreadable or invalid. Above 0, the rules on disk are not the rules " +
+				"that are evaluated.",
 		}),
 		tenant: tenantID, patterns: patterns, expressions: expressions, log: log,
 		files: map[string]*ruleFile{}, set: &Set{Tenant: tenantID},

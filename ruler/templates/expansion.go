@@ -58,7 +58,8 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 	var text string
 	err := own.spend(textTime, 0)
 	if err == nil {
-		data := template.AlertTemplateData(alert.Metric.Map(), e.options.ExternalLabels.Map(), e.options.ExternalURL.String(), alert)
+		data := template.AlertTemplateData(alert.Metric.Map(), e.options.ExternalLabels.Map(),
+			e.options.ExternalURL.String(), alert)
 		query := func(ctx context.Context, expr string, at time.Time) (promql.Vector, error) {
 			return e.query(ctx, p, own, expr, at)
 		}
@@ -82,7 +83,9 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 }
 
 // query runs a query of the program p and charges it to the account own.
-func (e *expansion) query(ctx context.Context, p *program, own *account, expr string, at time.Time) (promql.Vector, error) {
+func (e *expansion) query(
+	ctx context.Context, p *program, own *account, expr string, at time.Time,
+) (promql.Vector, error) {
 	if err := own.query(); err != nil {
 		return nil, err
 	}

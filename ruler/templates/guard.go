@@ -86,7 +86,8 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 			budget = 0
 		}
 		rule.Labels, texts.labels, _ = handOver(rule.Alert, "label", rule.Labels, harmlessLabelBytes, known)
-		rule.Annotations, texts.annotations, texts.harmlessBytes = handOver(rule.Alert, "annotation", rule.Annotations, budget, known)
+		rule.Annotations, texts.annotations, texts.harmlessBytes = handOver(rule.Alert, "annotation",
+			rule.Annotations, budget, known)
 		key := ruleKey{rule.Alert, labels.FromMap(rule.Labels).Hash()}
 		if same := g.rules[key]; same != nil {
 			texts.join(same)
@@ -183,7 +184,9 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 }
 
 // expand runs the programs of a rule for each alert in vector.
-func (g *Guard) expand(ctx context.Context, texts *ruleTexts, vector promql.Vector, at time.Time, next rules.QueryFunc) (outputs, error) {
+func (g *Guard) expand(
+	ctx context.Context, texts *ruleTexts, vector promql.Vector, at time.Time, next rules.QueryFunc,
+) (outputs, error) {
 	if limit := g.options.MaxAlerts(); limit > 0 && len(vector) > limit {
 		return outputs{}, errkind.New(errkind.Unprocessable,
 			"the expression gives %d alerts, and %d are allowed (max_alerts_per_rule): aggregate it, or select fewer series", len(vector), limit)

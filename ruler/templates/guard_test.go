@@ -66,7 +66,9 @@ func evaluate(tb testing.TB, guarded bool, group rulefmt.RuleGroup, alerts promq
 	return evaluateGuarded(tb, group, answer(alerts), maxAlerts)
 }
 
-func evaluateGuarded(tb testing.TB, group rulefmt.RuleGroup, query rules.QueryFunc, maxAlerts int) ([]*rules.Alert, error) {
+func evaluateGuarded(
+	tb testing.TB, group rulefmt.RuleGroup, query rules.QueryFunc, maxAlerts int,
+) ([]*rules.Alert, error) {
 	tb.Helper()
 	options := Options{
 		ExternalURL: externalURL, ExternalLabels: externalLabels,
@@ -312,7 +314,10 @@ func manyAlerts(n int) promql.Vector {
 }
 
 func groupWithAnnotation(text string) rulefmt.RuleGroup {
-	return rulefmt.RuleGroup{Rules: []rulefmt.Rule{{Alert: "Test", Expr: "firing", Annotations: map[string]string{"text": text}}}}
+	return rulefmt.RuleGroup{Rules: []rulefmt.Rule{{
+		Alert: "Test", Expr: "firing",
+		Annotations: map[string]string{"text": text},
+	}}}
 }
 
 // failedAnnotations returns the number of alerts whose annotation is an error message.

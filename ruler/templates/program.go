@@ -58,7 +58,8 @@ func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
 
 // compile parses a template and inserts the calls that charge its cost to an account.
 func compile(alert, text string, known texttemplate.FuncMap) (*program, error) {
-	parsed, err := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(known).Parse(declarations + text)
+	empty := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(known)
+	parsed, err := empty.Parse(declarations + text)
 	if err != nil {
 		return nil, err
 	}

@@ -24,7 +24,8 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 	cfg.ExternalURL, cfg.SelfMonitoringTenant = a.notifier.ExternalURL, ownmetrics.Tenant
 	store := rulerStore{a.querier, ruleresults.New(a.distributor), a.recentMetrics, ownmetrics.NewCommitGate()}
 	a.onClose(func() error { store.ownCommits.Wait(); return nil })
-	a.ruler, err = ruler.New(cfg, a.rules, &rulerCluster{a: a}, store, a.notifier, a.limits, time.Now, a.logger("ruler"), a.reg)
+	a.ruler, err = ruler.New(cfg, a.rules, &rulerCluster{a: a}, store, a.notifier, a.limits, time.Now,
+		a.logger("ruler"), a.reg)
 	if err != nil {
 		return nil, err
 	}

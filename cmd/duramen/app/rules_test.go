@@ -98,10 +98,14 @@ func TestRuleAPIReturnsLeadingWhiteSpaceUnchanged(t *testing.T) {
 }
 
 func TestSubqueryStepDefaultsToEvaluationInterval(t *testing.T) {
-	file := writeFile(t, "groups: [{name: g, interval: 1s, query_offset: 0s, rules: [{record: steps, expr: 'count_over_time(vector(1)[10m:])'}]}]")
+	file := writeFile(t, `groups: [{name: g, interval: 1s, query_offset: 0s, rules: [
+		{record: steps, expr: 'count_over_time(vector(1)[10m:])'}]}]`)
 	n := startNode(t, testConfig(t.TempDir(), "-ruler.evaluation-interval=15s", "-ruler.rule-files="+file))
-	require.Eventually(t, func() bool { return n.query("", "steps", time.Now()) == "40" }, time.Minute, 10*time.Millisecond)
-	require.Equal(t, "40", n.query("", "count_over_time(sum(last_over_time(steps[1h]))[10m:])", time.Now().Add(20*time.Minute)))
+	require.Eventually(t, func() bool {
+		return n.query("", "steps", time.Now()) == "40"
+	}, time.Minute, 10*time.Millisecond)
+	require.Equal(t, "40", n.query("", "count_over_time(sum(last_over_time(steps[1h]))[10m:])",
+		time.Now().Add(20*time.Minute)))
 	require.Contains(t, n.do("GET", "/prometheus/api/v1/status/config", nil).body, "evaluation_interval: 15s")
 }
 
@@ -123,7 +127,8 @@ func TestAlertLabelSettingsSurviveConfigPrint(t *testing.T) {
 		return cmd.Config
 	}
 	var printed strings.Builder
-	cfg := parse("-limits.external-labels=region=north,n=01", "-limits.alert-relabel-configs=[{action: labeldrop, regex: replica}]")
+	cfg := parse("-limits.external-labels=region=north,n=01",
+		"-limits.alert-relabel-configs=[{action: labeldrop, regex: replica}]")
 	require.NoError(t, writeConfig(&printed, cfg))
 
 	limits := tenant.StaticLimits(parse("-config.file=" + writeFile(t, printed.String())).Limits.Values)

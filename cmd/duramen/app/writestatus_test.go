@@ -60,7 +60,8 @@ func TestRulesWaitForTheBacklog(t *testing.T) {
 				// send retries for the duration d, and sends its backlog at three times the real speed.
 				send := func(d time.Duration) {
 					for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(scrapeInterval / 3) {
-						if !next.After(time.Now()) && n.push("/api/v1/push", "", "heartbeat", 1, next).status == http.StatusOK {
+						if !next.After(time.Now()) &&
+							n.push("/api/v1/push", "", "heartbeat", 1, next).status == http.StatusOK {
 							next = next.Add(scrapeInterval)
 						}
 					}
@@ -117,6 +118,7 @@ func TestRulerWaitsWhileNoDistributorRuns(t *testing.T) {
 
 	c.nodes["distributor-0"].stop()
 	require.Eventually(t, func() bool {
-		return strings.Contains(ruler.do("GET", "/api/v1/rule_groups", nil, tenant.HeaderName, "team-a").body, "no distributor accepts writes")
+		return strings.Contains(ruler.do("GET", "/api/v1/rule_groups", nil, tenant.HeaderName, "team-a").body,
+			"no distributor accepts writes")
 	}, time.Minute, 10*time.Millisecond)
 }

@@ -25,7 +25,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-var outageDuration = flag.Duration("outage.duration", 0, "run TestOutageEqualsPrometheus with an outage of this length, such as 8m")
+var outageDuration = flag.Duration("outage.duration", 0,
+	"run TestOutageEqualsPrometheus with an outage of this length, such as 8m")
 
 // outageGroups use Duramen's default interval and query offset.
 var outageGroups = []string{`name: base
@@ -135,7 +136,8 @@ func TestOutageEqualsPrometheus(t *testing.T) {
 		"single node":   {[]cluster.Member{{Name: "node-0", Target: "all"}}, 0, []int{0}},
 		"whole cluster": {zones("all"), 0, []int{0, 1, 2}},
 		"two zones":     {zones("all"), 0, []int{1, 2}},
-		"distributor":   {append(zones("ingester,querier,backend"), cluster.Member{Name: "writes", Target: "distributor"}), 3, []int{3}},
+		"distributor": {append(zones("ingester,querier,backend"),
+			cluster.Member{Name: "writes", Target: "distributor"}), 3, []int{3}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -149,7 +151,8 @@ func runOutage(t *testing.T, members []cluster.Member, writeTo int, killed []int
 	require.NoError(t, err)
 	want, got, served := startAlertRecorder(t), startAlertRecorder(t), startTarget(t)
 	all, err := cluster.New(cluster.Config{
-		Binary: binary, Dir: t.TempDir(), Members: members, Args: []string{"-ruler.alertmanager-urls=" + got.URL, "-own-metrics.enabled=false"},
+		Binary: binary, Dir: t.TempDir(), Members: members,
+		Args: []string{"-ruler.alertmanager-urls=" + got.URL, "-own-metrics.enabled=false"},
 	})
 	require.NoError(t, err)
 	t.Cleanup(func() {
