@@ -16,10 +16,13 @@ func (r *request) recordWriteStatus(began time.Time, err error) {
 		return
 	}
 	now := r.d.now()
-	if err == nil {
+	switch kind := errkind.Of(err); {
+	case err == nil && r.stored.Samples() == 0:
+		// Such a request proves nothing. Prometheus sends metadata every minute, which needs no quorum.
+	case err == nil:
 		r.tenant.writeStatus.Accepted(now, r.newestTimestamp())
 		r.d.uptime.Observe(now)
-	} else if kind := errkind.Of(err); kind == errkind.Canceled || kind.HTTPStatus() >= http.StatusInternalServerError {
+	case kind == errkind.Canceled || kind.HTTPStatus() >= http.StatusInternalServerError:
 		r.tenant.writeStatus.Failed(began, now)
 	}
 }
