@@ -68,6 +68,8 @@ type hold struct {
 	reason string
 	// outageEnd is the end of the outage, or the current time while it lasts.
 	outageEnd time.Time
+	// suspected is true if the outage is only assumed, because no poll has confirmed writes yet.
+	suspected bool
 }
 
 // check decides whether a rule must wait before it evaluates slot, with a query at queryTime. inputs
@@ -82,7 +84,7 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 	delivered, progress := time.UnixMilli(o.tenants[tenantID].DeliveredUpTo), o.progress
 	o.mu.RUnlock()
 	if unconfirmed {
-		return hold{"no distributor accepts writes", now}
+		return hold{"no distributor accepts writes", now, true}
 	}
 
 	for _, out := range recent {
@@ -92,11 +94,11 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 		}
 		retried := elapsed >= min(max(out.end.Sub(out.start), minRetryWait), maxRetryWait)
 		if caughtUp := retried && !delivered.Before(queryTime); !caughtUp && elapsed < maxIngestionWait {
-			return hold{"writes were not accepted, and clients have not resent their samples yet", out.end}
+			return hold{"writes were not accepted, and clients have not resent their samples yet", out.end, false}
 		}
 		for _, key := range inputs() {
 			if progress[key].Before(slot) {
-				return hold{"another rule group has not caught up after a write outage", out.end}
+				return hold{"another rule group has not caught up after a write outage", out.end, false}
 			}
 		}
 	}

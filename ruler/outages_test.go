@@ -366,7 +366,7 @@ func TestShortOutageEndsTheWaitEarly(t *testing.T) {
 		m := w.startMember("a", w.dir())
 		w.sleep(outageStart)
 		w.setDistributor(false, false)
-		w.sleep(20 * time.Second)
+		w.sleep(25 * time.Second)
 		require.NotEmpty(t, m.ruler.Groups("")[0].Waiting)
 		w.setDistributor(true, false)
 		w.sleep(time.Minute)
@@ -413,5 +413,29 @@ func TestNewServerDoesNotEvaluateThePast(t *testing.T) {
 		w.sleep(25 * time.Second)
 		require.NotEmpty(t, w.results(), "the first start is no outage")
 		require.Empty(t, samplesBefore(w, -queryOffset))
+	})
+}
+
+// A ruler without a disk cannot tell a recent restart of the distributor from the end of an outage.
+func TestRepeatedEvaluationsStayQuietAfterAWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		group := alwaysGroup(w)
+		group.Rules[0].Expr = fmt.Sprintf("vector(time()) < %d", w.start.Add(5*time.Minute).Unix())
+		w.define(group)
+		m := w.startMember("a", w.dir())
+		w.sleep(6 * time.Minute)
+		w.setDistributor(false, false)
+		w.setDistributor(true, false)
+		w.sleep(2 * time.Minute)
+		m.kill()
+
+		before := len(w.sent)
+		w.startMember("a", w.dir())
+		w.sleep(5 * time.Minute)
+		require.Greater(t, len(w.sent), before)
+		for _, s := range w.sent[before:] {
+			require.False(t, s.ResolvedAt.IsZero(), "the alert had resolved, and fired again at %s", s.at.Sub(w.start))
+		}
 	})
 }

@@ -55,8 +55,11 @@ func (g *group) plan() (*evaluation, time.Time) {
 		}
 		g.cursor = 0
 		g.summarize()
-		if g.hold = s.hold; s.hold.reason != "" {
-			g.quietUntil = time.Time{} // No other ruler has evaluated a slot that must wait.
+		g.hold = s.hold
+		if g.waitsForBacklog() {
+			g.quietUntil = time.Time{}
+		} else if g.hold.reason != "" && now.Before(g.quietUntil) {
+			g.quietUntil = now.Add(maxQuiet)
 		}
 
 		switch {
@@ -73,6 +76,13 @@ func (g *group) plan() (*evaluation, time.Time) {
 			g.apply(next)
 		}
 	}
+}
+
+// waitsForBacklog reports whether the group waits because of an outage that lasted until this process
+// took the group over, or longer. No other ruler can have evaluated its overdue slots, so their
+// notifications are new. After an older outage, the slots may be repetitions.
+func (g *group) waitsForBacklog() bool {
+	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }
 
 // planTask returns the evaluation that the task at index i can start now, or nil.

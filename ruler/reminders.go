@@ -113,7 +113,7 @@ func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, un
 		if !ok || !rule.Restored() || age < 0 || age > maxReminders {
 			continue
 		}
-		late := now.Sub(g.slots.first(t.done)) >= resendDelay && (age >= resendDelay || g.hold.reason != "")
+		late := now.Sub(g.slots.first(t.done)) >= resendDelay && (age >= resendDelay || g.waitsForBacklog())
 		// The alert generator specification forbids sending the alerts of a rule with duplicate label sets.
 		failing := rule.Health() == rules.HealthBad && !errors.Is(rule.LastError(), rules.ErrDuplicateAlertLabelSet)
 		if late || failing {
