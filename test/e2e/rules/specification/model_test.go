@@ -172,7 +172,7 @@ func (r *rule) episodes(interval time.Duration, history []state) (all []*episode
 			if e.resolvedAt == 0 {
 				e.resolvedAt = s.slot
 			}
-			if s.slot-e.resolvedAt < resolvedFor.Milliseconds() {
+			if s.slot-e.resolvedAt <= resolvedFor.Milliseconds() {
 				send(&e.resolved, s.slot)
 			}
 		}
