@@ -19,7 +19,7 @@ func discardedDir(dir string) string { return filepath.Join(dir, "discarded") }
 func (t *tenantDB) discardLogs() error {
 	r, err := t.inventory.read()
 	if err == nil && len(r.Logs) > 0 { // closeClean has usually removed them.
-		r.Logs = nil
+		r.Logs, r.Segments = nil, nil
 		err = fsutil.WriteJSON(t.inventory.path, r)
 	}
 	if err != nil {

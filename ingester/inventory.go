@@ -46,6 +46,9 @@ type inventoryRecord struct {
 	// Logs holds the ends of the WAL and the out-of-order WAL, by directory name. It is empty
 	// while all samples are in blocks.
 	Logs map[string]logPosition `json:"logs,omitempty"`
+	// Segments holds the sizes of the log segments, by their path in the tenant's directory. A backup that
+	// is unpacked over the directory replaces earlier segments, and leaves the last one in place.
+	Segments map[string]int64 `json:"segments,omitempty"`
 	// LogID identifies the WAL directory. Segment numbers start at 0 again after the logs were discarded,
 	// so positions are comparable only within one directory.
 	LogID string `json:"log_id,omitempty"`
@@ -74,7 +77,8 @@ type inventoryBlock struct {
 
 // sameContent reports whether two records differ at most in RecordedAt.
 func (r *inventoryRecord) sameContent(other *inventoryRecord) bool {
-	return maps.Equal(r.Logs, other.Logs) && slices.Equal(r.Blocks, other.Blocks) &&
+	return maps.Equal(r.Logs, other.Logs) && maps.Equal(r.Segments, other.Segments) &&
+		slices.Equal(r.Blocks, other.Blocks) &&
 		r.OldestInMemory == other.OldestInMemory && r.Floor == other.Floor
 }
 
@@ -148,6 +152,9 @@ func (f *inventoryFile) read() (r inventoryRecord, err error) {
 func (f *inventoryFile) store(l *tsdbInstance, r *inventoryRecord) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if err := os.MkdirAll(filepath.Dir(f.path), 0o777); err != nil {
+		return err
+	}
 	if err := fsutil.WriteJSON(f.path, r); err != nil {
 		return err
 	}
@@ -187,8 +194,12 @@ func (f *inventoryFile) observe() (replace func() error, err error) {
 		l.tenant.fail(l, errBlockVanished) // The next open raises the floor or reports the loss.
 		return nil, nil
 	}
+	if !exists(filepath.Join(l.tenant.dir, walDirName, logIDName)) {
+		l.tenant.rescueHead(l)
+		return nil, nil
+	}
 	if len(written.Logs) > 0 {
-		r.Logs, err = l.logEnds(written.Logs)
+		err = l.addLogs(r, written)
 	}
 	if err != nil || r.sameContent(written) {
 		return nil, err
@@ -246,6 +257,27 @@ func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryR
 	return r, vanished
 }
 
+// addLogs adds the ends of the logs and the sizes of their segments to r. No size is below the previous one.
+func (l *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
+	if r.Logs, err = l.logEnds(previous.Logs); err != nil {
+		return err
+	}
+	r.Segments = map[string]int64{}
+	for name := range r.Logs {
+		numbers, err := segmentNumbers(filepath.Join(l.tenant.dir, name))
+		if err != nil {
+			return err
+		}
+		for _, number := range numbers {
+			path := wlog.SegmentName(name, number)
+			if info, err := os.Stat(filepath.Join(l.tenant.dir, path)); err == nil { // A checkpoint may have removed it.
+				r.Segments[path] = max(info.Size(), previous.Segments[path])
+			}
+		}
+	}
+	return nil
+}
+
 // logEnds returns the ends of the tenant's logs. No end lies before the recorded one: if a log is
 // removed under a running TSDB, the next open must detect the loss.
 func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
@@ -267,7 +299,7 @@ func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logP
 func (l *tsdbInstance) recordOpen() (err error) {
 	r, _ := l.inventoryRecord(&inventoryRecord{})
 	if l.logsRecorded = r.OldestInMemory != everythingShipped; l.logsRecorded {
-		if r.Logs, err = l.logEnds(nil); err != nil {
+		if err = l.addLogs(r, &inventoryRecord{}); err != nil {
 			return err
 		}
 	}
@@ -311,7 +343,7 @@ func (l *tsdbInstance) recordFlush() {
 func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 	last := l.tenant.inventory.unfollow()
 	if r, _ = l.inventoryRecord(last); r.OldestInMemory != everythingShipped {
-		r.Logs, err = l.logEnds(last.Logs)
+		err = l.addLogs(r, last)
 	}
 	return r, err
 }

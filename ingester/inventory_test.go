@@ -67,7 +67,15 @@ func TestInventoryDetectsLostSamples(t *testing.T) {
 	for name, lose := range map[string]func(f *fixture){
 		"WAL removed after a stop":  func(f *fixture) { f.stop(); f.remove("a", walDirName) },
 		"WAL removed after a crash": func(f *fixture) { f.crash(); f.remove("a", walDirName) },
-		"WAL removed while running": func(f *fixture) { f.remove("a", walDirName); f.awaitRefresh(); f.stop() },
+		"backup unpacked over a newer WAL": func(f *fixture) {
+			segment := filepath.Join(f.folder(), walDirName, "00000000")
+			backup, err := os.ReadFile(segment)
+			require.NoError(f.t, err)
+			f.push(new(batch).floats(x, 1, now))
+			f.restart()
+			f.stop()
+			require.NoError(f.t, os.WriteFile(segment, backup, 0o666))
+		},
 		"out-of-order WAL removed": func(f *fixture) {
 			f.push(new(batch).floats(x, 1, now-5000))
 			f.stop()
@@ -238,6 +246,22 @@ func TestBlockRemovedWhileRunningRaisesFloor(t *testing.T) {
 		held, err := f.plan(math.MinInt64, math.MaxInt64)
 		return err == nil && held.Floor == end+1
 	}, time.Minute, 10*time.Millisecond)
+	require.Zero(t, f.lostBefore.Load())
+}
+
+func TestHeadIsRescuedWhenWALIsRemovedWhileRunning(t *testing.T) {
+	f := newFixture(t)
+	x, now := named("x"), ms(testStart)
+	epoch := f.push(new(batch).floats(x, 1, now-1000)).TSDBEpoch
+	f.remove("a", walDirName)
+	require.Eventually(t, func() bool {
+		var result ingesterpb.PushResult
+		return f.send(new(batch).floats(x, 1, now), &result) == nil && result.TSDBEpoch != epoch
+	}, time.Minute, 10*time.Millisecond)
+
+	f.crash()
+	f.start()
+	require.Equal(t, floatsOf(1, now-1000, now), f.read()[x.String()])
 	require.Zero(t, f.lostBefore.Load())
 }
 

@@ -1,9 +1,11 @@
 package ingester
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 
@@ -65,6 +67,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 		for name, end := range r.Logs {
 			r.Logs[name] = logPosition{Segment: end.Segment}
 		}
+		r.Segments = nil
 		err = fsutil.WriteJSON(t.inventory.path, r)
 	}
 	return r.Blocks, err
@@ -83,7 +86,7 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []logDam
 		if err != nil {
 			return nil, err
 		}
-		if recorded := r.Logs[name]; end.before(recorded) || name == walDirName && otherWAL {
+		if recorded := r.Logs[name]; end.before(recorded) || name == walDirName && otherWAL || t.hasShrunkSegment(r, name) {
 			losses = append(losses, logDamage{
 				Log: name, Segment: recorded.Segment, MinTime: oldest, MaxTime: newest + 1,
 				Reason: fmt.Sprintf("directory %s was removed or replaced by an older copy", name),
@@ -99,6 +102,35 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []logDam
 		}
 	}
 	return losses, nil
+}
+
+// hasShrunkSegment reports whether a segment of a log is shorter than recorded. Missing segments are
+// left to the open, which knows whether a checkpoint has replaced them.
+func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
+	for path, size := range r.Segments {
+		if filepath.Dir(path) != log {
+			continue
+		}
+		if info, err := os.Stat(filepath.Join(t.dir, path)); err == nil && info.Size() < size {
+			return true
+		}
+	}
+	return false
+}
+
+// rescueHead handles a WAL that was removed under a running TSDB, which would go on writing to the
+// removed files. It moves the head into blocks and reopens the tenant with a new WAL. If that fails, the
+// open reports the loss.
+func (t *tenantDB) rescueHead(l *tsdbInstance) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	closeOld := func(ctx context.Context) error {
+		return errors.Join(os.MkdirAll(filepath.Join(t.dir, walDirName), 0o777), l.flushAndClose(ctx))
+	}
+	if t.restart(l, closeOld) {
+		t.ing.log.Error("WAL removed while in use, flushing the head and reopening the tenant", "tenant", t.id)
+		t.ing.metrics.reopens.Inc()
+	}
 }
 
 // writeLossReport keeps the logs as they were found, together with a report of the losses.
