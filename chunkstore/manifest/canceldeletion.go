@@ -23,7 +23,8 @@ type Interval struct {
 // CancelDeletion makes the samples of a deletion visible again, except in the intervals in which a
 // compactor has already erased them. Ingesters keep their own copies of uploaded blocks for hours,
 // and queries would return the erased samples from those copies. So each erased interval becomes a
-// remainder: a deletion that hides the samples in ingesters, and never affects a block in the bucket.
+// remainder: a deletion of the ingesters' copies, including those that they upload later. A remainder
+// does not affect the blocks that are already in the bucket.
 //
 // Cancelling a deletion that was already cancelled or forgotten succeeds. The error is of kind NotFound
 // if the deletion never existed, and of kind Unprocessable for a remainder. Other errors are as for Add.
@@ -51,7 +52,7 @@ func (d *draft) addRemainders(cancelled *Deletion) {
 	for _, erased := range cancelled.Erased {
 		d.next.Deletions = append(d.next.Deletions, Deletion{
 			ID: d.next.NextDeletion, Selectors: cancelled.Selectors, MinTime: erased.MinTime, MaxTime: erased.MaxTime,
-			CreatedAt: cancelled.CreatedAt, RemainderOf: cancelled.ID,
+			CreatedAt: cancelled.CreatedAt, RemainderOf: cancelled.ID, CancelledIn: d.next.Version,
 		})
 		d.next.NextDeletion++
 	}
@@ -65,6 +66,9 @@ func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	d.next.Deletions = slices.Clone(d.next.Deletions)
 	for _, id := range ids {
 		deletion := d.next.findDeletion(id)
+		if deletion.RemainderOf != 0 {
+			continue
+		}
 		erased := slices.Clone(deletion.Erased)
 		for i := range inputs {
 			if b := &inputs[i]; deletion.Concerns(b) {

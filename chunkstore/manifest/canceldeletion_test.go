@@ -43,8 +43,8 @@ func TestCancelKeepsErasedIntervalsDeleted(t *testing.T) {
 
 	m := current(t, newTestOwner(o.bkt, o.now))
 	require.Equal(t, []Deletion{
-		{ID: 2, Selectors: d.Selectors, MinTime: hour, MaxTime: 4*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID},
-		{ID: 3, Selectors: d.Selectors, MinTime: 6 * hour, MaxTime: 8*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID},
+		{ID: 2, Selectors: d.Selectors, MinTime: hour, MaxTime: 4*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID, CancelledIn: m.Version},
+		{ID: 3, Selectors: d.Selectors, MinTime: 6 * hour, MaxTime: 8*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID, CancelledIn: m.Version},
 	}, m.Deletions)
 	require.Empty(t, m.PendingDeletions(), "nothing more is erased")
 	require.ErrorIs(t, rewrite(2), ErrConflict, "a job that was running must not erase more")
@@ -52,4 +52,10 @@ func TestCancelKeepsErasedIntervalsDeleted(t *testing.T) {
 	require.NoError(t, o.CancelDeletion(t.Context(), "acme", d.ID), "the request can be retried")
 	require.Equal(t, errkind.Unprocessable, errkind.Of(o.CancelDeletion(t.Context(), "acme", 2)))
 	require.Equal(t, m.Deletions, current(t, o).Deletions)
+
+	late := testBlock(21) // Another replica uploads its copy of the erased samples.
+	late.MinTime, late.MaxTime, late.Writer = 0, 2*hour, IngesterWriter+"2"
+	_, err = o.Add(t.Context(), "acme", late)
+	require.NoError(t, err)
+	require.Equal(t, ids(21), current(t, o).PendingBlocks(2))
 }

@@ -33,7 +33,7 @@ func format2Manifest() *Manifest {
 func fullManifest() *Manifest {
 	m := format4Manifest()
 	m.Deletions[0].Erased = []Interval{{MinTime: -5, MaxTime: 10}}
-	m.Deletions[1].RemainderOf = 1
+	m.Deletions[1].RemainderOf, m.Deletions[1].CancelledIn = 1, 1
 	return m
 }
 

@@ -34,13 +34,18 @@ type Deletion struct {
 	Erased []Interval `json:"erased,omitempty"`
 	// RemainderOf is the ID of a cancelled deletion if this deletion is one of its erased intervals.
 	RemainderOf uint64 `json:"remainder_of,omitempty"`
+	// CancelledIn is the manifest version that cancelled that deletion.
+	CancelledIn uint64 `json:"cancelled_in,omitempty"`
 }
 
 // Concerns reports whether the block can hold samples that d deletes, by what the manifest knows; series are not compared. It
 // is true for our blocks unless d is applied to them, and for blocks of others when a part of them is as old as d.
-// It is false for the remainder of a cancelled deletion, because nothing may be erased after a cancellation.
+// The remainder of a cancelled deletion concerns only the copies that ingesters upload after the cancellation.
 func (d *Deletion) Concerns(b *Block) bool {
-	return d.RemainderOf == 0 && d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) &&
+	if d.RemainderOf != 0 && !(b.FromIngester() && b.AddedVersion >= d.CancelledIn) {
+		return false
+	}
+	return d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) &&
 		(b.FromIngester() || b.FromCompactor() || b.madeBy(d.CreatedAt))
 }
 
