@@ -52,15 +52,20 @@ func (n *Node) claimOrdinal(ctx context.Context) error {
 			return err
 		}
 	}
+
+	// A storage that has been ACTIVE keeps its ordinal. It has none if it was moved to another zone,
+	// which is allowed only when all of its samples are in the bucket.
+	n.mtx.Lock()
+	used := n.id.Activated && n.member.Ordinal >= 0
+	n.mtx.Unlock()
 	for {
 		n.mtx.Lock()
-		if !n.ownsOrdinal() && !n.id.Activated {
+		if !n.ownsOrdinal() && !used {
 			n.member.Ordinal = lowestFree(n.Ring(), n.member.Zone, n.member.ID)
 			n.log.Info("ordinal claimed", "ordinal", n.member.Ordinal)
 			n.announce()
 			n.publish()
 		}
-		used := n.id.Activated
 		n.mtx.Unlock()
 		if used || n.size() < 2 && !n.awaitsOthers(ctx) {
 			return nil // it is what it was, and a conflict is for Activate to tell of; or nobody is there to object

@@ -188,3 +188,18 @@ func TestZonesThatDoNotFit(t *testing.T) {
 }
 
 func problemsOnLog(h *host) bool { return h.log.has("kind=zones") }
+
+// TestOrdinalIsClaimedAgainInAnotherZone corrects the zone of an ingester after its first start.
+func TestOrdinalIsClaimedAgainInAnotherZone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "a-0", "b-0", "c-0", "another")
+		three(w)
+		h := w.at("another").activate()
+		require.Equal(t, "zone-a", h.Self().Zone)
+		h.stop()
+
+		h.start(func(_ *Config, self *Instance) { self.Zone = "zone-b" })
+		w.eventually("it is ACTIVE", w.after(h.Activate))
+		require.Equal(t, 1, h.Self().Ordinal)
+	})
+}
