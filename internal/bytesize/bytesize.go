@@ -19,7 +19,7 @@ const expected = "a size such as 1048576, 512MiB or 10GiB"
 // are powers of 1024. Decimal units (kB, MB, GB) are powers of 1000. A whole number without a unit may
 // be negative, because some settings use -1 for an automatic value.
 func Parse(s string) (int64, error) {
-	if n, err := strconv.ParseInt(s, 0, 64); err == nil {
+	if n, err := strconv.ParseInt(strings.ReplaceAll(s, "_", ""), 10, 64); err == nil {
 		return n, nil
 	}
 
