@@ -87,6 +87,7 @@ func (r *request) read(ctx context.Context, body io.Reader, length int64) error 
 		case errors.Is(err, io.EOF):
 			return nil
 		case err != nil:
+			r.uploadFailed = true
 			return readError(ctx, err)
 		}
 	}

@@ -46,6 +46,7 @@ type request struct {
 	maxT          int64 // of samples, in milliseconds since the Unix epoch
 	lastTimestamp int64 // time of the last float that was sent, 0 for none
 	ahead         bool  // a sample was beyond maxT
+	uploadFailed  bool  // the body could not be read from the client
 	cache         *cache
 	reserved      int64 // bytes reserved
 	grants        int   // bytes granted to the decoder

@@ -9,10 +9,10 @@ import (
 )
 
 // recordWriteStatus records the outcome of a client's request. Rejections that are the client's fault,
-// such as invalid data or an exceeded rate limit, are no outage. A canceled request counts as a
-// failure, because clients cancel requests that time out.
+// such as invalid data or an exceeded rate limit, are no outage. Neither is a broken or stalled upload.
+// A request that is canceled later counts as a failure, because clients cancel requests that time out.
 func (r *request) recordWriteStatus(began time.Time, err error) {
-	if r.tenant == nil {
+	if r.tenant == nil || r.uploadFailed {
 		return
 	}
 	now := r.d.now()

@@ -2,8 +2,12 @@ package distributor
 
 import (
 	"context"
+	"io"
 	"net/http"
+	"net/http/httptest"
+	"os"
 	"testing"
+	"testing/iotest"
 	"testing/synctest"
 	"time"
 
@@ -12,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
 )
 
 func TestMetadataDoesNotEndAnOutage(t *testing.T) {
@@ -37,4 +42,27 @@ func TestMetadataDoesNotEndAnOutage(t *testing.T) {
 		require.Equal(t, start.UnixMilli(), status.OutageStart)
 		require.Equal(t, start.Add(40*time.Second).UnixMilli(), status.OutageEnd)
 	})
+}
+
+func TestFailedUploadIsNoOutage(t *testing.T) {
+	for _, readErr := range []error{io.ErrUnexpectedEOF, os.ErrDeadlineExceeded, context.Canceled} {
+		synctest.Test(t, func(t *testing.T) {
+			d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+			ctx, cancel := context.WithCancel(tenant.WithID(t.Context(), "t"))
+			defer cancel()
+			want := errkind.Unavailable
+			if errkind.Of(readErr) == errkind.Canceled {
+				want = errkind.Canceled
+				cancel()
+			}
+			for range 5 {
+				req := httptest.NewRequestWithContext(ctx, http.MethodPost, "/api/v1/push", iotest.ErrReader(readErr))
+				response := httptest.NewRecorder()
+				d.Handler().ServeHTTP(response, req)
+				require.Equal(t, want.HTTPStatus(), response.Code)
+				time.Sleep(10 * time.Second)
+			}
+			require.False(t, d.WriteStatus(false).HasOutage, readErr)
+		})
+	}
 }
