@@ -439,3 +439,27 @@ func TestRepeatedEvaluationsStayQuietAfterAWait(t *testing.T) {
 		}
 	})
 }
+
+func TestWaitingDoesNotCountAsFailing(t *testing.T) {
+	const input = "vector(time())"
+	story := func(fail bool) func(*world) {
+		return func(w *world) {
+			w.define(groupOf(rulefmt.Rule{Record: "input", Expr: input}, rulefmt.Rule{Record: "copy", Expr: "input"}))
+			m := w.startMember("a", w.dir())
+			w.sleep(2 * time.Minute)
+
+			// The rule fails before the outage is detected, and again for a short time after the wait.
+			w.sleep(time.Until(m.ruler.Groups("")[0].EvaluatedUpTo.Add(29 * time.Second)))
+			w.setDistributor(false, false)
+			if fail {
+				w.setUnavailableExpr(input)
+			}
+			w.sleep(maxFailingTime)
+			w.setDistributor(true, false)
+			w.sleep(writestatus.MaxWait + time.Minute)
+			w.setUnavailableExpr("")
+			w.sleep(2 * time.Minute)
+		}
+	}
+	require.Empty(t, differences(inWorld(t, story(false)), inWorld(t, story(true))))
+}

@@ -134,6 +134,7 @@ func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
 		inputs := func() []string { return g.inputGroups(t) }
 		if h := g.outages.check(g.tenant, slot, slot.Add(-g.rules.QueryOffset()), s.now, inputs); h.reason != "" {
 			s.hold = h
+			t.retry.paused = true // Waiting for ingestion must not make the rule count as broken.
 			s.wakeAt(s.now.Add(minStatusInterval))
 			return slot, false
 		}

@@ -92,12 +92,17 @@ func (t *task) written() time.Time {
 type backoff struct {
 	failures          int
 	first, last, next time.Time
+	// paused excludes the time between the last failure and the next one from duration.
+	paused bool
 }
 
 func (b *backoff) fail(now time.Time) {
 	if b.failures == 0 {
 		b.first = now
+	} else if b.paused {
+		b.first = b.first.Add(now.Sub(b.last))
 	}
+	b.paused = false
 	longest := min(time.Second<<min(b.failures, 5), longestPause)
 	b.failures++
 	b.last, b.next = now, now.Add(longest/2+rand.N(longest/2))
