@@ -26,6 +26,8 @@ type announced struct {
 	upTo  time.Time // the zero time when nothing is known
 	own   time.Time // as far as our own groups go
 	saved time.Time
+	// ingested is the last result of outages.ingestedUpTo. It is saved, but not announced.
+	ingested time.Time
 	// complete says that all rules have been known once. Before that, groups that are our own may not run yet.
 	complete bool
 	// former is what an earlier process has announced. It holds until this one has groups, which takes as long as it takes to join.
@@ -42,6 +44,7 @@ type held struct {
 // progressFile is what is kept over restarts.
 type progressFile struct {
 	EvaluatedUpTo time.Time `json:"evaluated_up_to"` // by the process' own groups
+	IngestedUpTo  time.Time `json:"ingested_up_to,omitzero"`
 	Held          []held    `json:"held,omitempty"`
 }
 
@@ -68,7 +71,7 @@ func (a *announced) load(dir string, now time.Time, log *slog.Logger) error {
 		var file progressFile
 		err := fsutil.ReadJSON(filepath.Join(dir, "progress.json"), &file)
 		if err == nil {
-			a.own, a.moved = file.EvaluatedUpTo, file.Held
+			a.own, a.ingested, a.moved = file.EvaluatedUpTo, file.IngestedUpTo, file.Held
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			log.Warn("the progress of rules is not known: the last slots are evaluated again", "err", err)
 		}
@@ -93,7 +96,8 @@ func (a *announced) save(dir string) error {
 	if dir == "" || a.own.IsZero() {
 		return nil
 	}
-	return fsutil.WriteJSON(filepath.Join(dir, "progress.json"), progressFile{a.own, append(slices.Clone(a.moved), a.former)})
+	file := progressFile{a.own, a.ingested, append(slices.Clone(a.moved), a.former)}
+	return fsutil.WriteJSON(filepath.Join(dir, "progress.json"), file)
 }
 
 // announce tells the other processes how far our groups are, and has each group look after its alerts.
@@ -113,6 +117,7 @@ func (r *Ruler) announce() {
 			a.former.Until = earlier(a.former.Until, now.Add(holdTime))
 		}
 		a.own, a.upTo = upTo, a.withHeld(upTo, now)
+		a.ingested = r.outages.ingestedUpTo(now)
 	}
 	if a.upTo.IsZero() {
 		return

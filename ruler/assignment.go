@@ -28,7 +28,7 @@ func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
 		Starting: func(context.Context) error {
 			err := r.announced.load(r.cfg.Dir, r.now(), r.log)
-			r.savedProgress = r.announced.own
+			r.savedProgress = later(r.announced.own, r.announced.ingested)
 			return err
 		},
 		Running: func(ctx context.Context) error {

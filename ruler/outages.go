@@ -120,6 +120,24 @@ func (o *outages) confirmedUpTo(now time.Time) time.Time {
 	return now
 }
 
+// ingestedUpTo returns the time before which no rule of any tenant has to wait, or zero if that is
+// unknown. Unlike the progress of the groups, it does not depend on rules that fail.
+func (o *outages) ingestedUpTo(now time.Time) time.Time {
+	o.mu.RLock()
+	defer o.mu.RUnlock()
+	recent := slices.Clone(o.all)
+	for _, known := range o.byTenant {
+		recent = append(recent, known...)
+	}
+	upTo := o.confirmed
+	for _, out := range recent {
+		if now.Sub(out.end) < writestatus.MaxWait {
+			upTo = earlier(upTo, out.start)
+		}
+	}
+	return upTo
+}
+
 // horizon returns the time from which the age of a tenant's overdue evaluations is measured. It is
 // normally now. It stands still from the start of an outage until the groups have had time to catch
 // up, so that waiting does not make evaluations too old.
@@ -283,7 +301,7 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 	}
 }
 
-// progressBeforeStart returns the time up to which rules were evaluated before this process started.
+// progressBeforeStart returns the time up to which no rule had to wait before this process started.
 // Rules do not advance during an outage, so an outage can only have begun later. The result is zero
 // for a new installation, whose first start is not the end of an outage.
 func (r *Ruler) progressBeforeStart() time.Time {

@@ -463,3 +463,52 @@ func TestWaitingDoesNotCountAsFailing(t *testing.T) {
 	}
 	require.Empty(t, differences(inWorld(t, story(false)), inWorld(t, story(true))))
 }
+
+// restart restarts a single node, whose distributor is down for three seconds.
+func (w *world) restart(m *member) *member {
+	m.stop()
+	w.setDistributor(false, false)
+	w.sleep(3 * time.Second)
+	w.setDistributor(true, false)
+	return w.startMember(m.name, m.dir)
+}
+
+func TestLateGroupDoesNotLengthenARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		resolved := alwaysGroup(w)
+		resolved.Rules[0].Expr = fmt.Sprintf("vector(time()) < %d", w.start.Add(8*time.Minute).Unix())
+		w.define(resolved, groupOf(rulefmt.Rule{Record: "month", Expr: hangs}))
+		w.startClient("fast", time.Second, time.Hour)
+		m := w.startMember("a", w.dir())
+		w.sleep(12 * time.Minute)
+
+		m = w.restart(m)
+		restarted := time.Now()
+		w.sleep(45 * time.Second)
+		require.Zero(t, testutil.ToFloat64(m.ruler.metrics.waiting))
+		w.sleep(2 * time.Minute)
+		m.stop()
+		for _, s := range w.sent {
+			if s.at.After(restarted) && s.Labels.Get(labels.AlertName) != alarmName {
+				require.False(t, s.ResolvedAt.IsZero(), "%s fired again", s.Labels)
+			}
+		}
+	})
+}
+
+// The restart erases the distributor's record of the outage, so only the ruler can remember its start.
+func TestRestartKeepsTheStartOfAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		w.define(outageGroups(w)...)
+		w.startClient("slow", 20*time.Second, time.Hour)
+		m := w.startMember("a", w.dir())
+		w.sleep(outageStart)
+		w.setDistributor(true, true)
+		w.sleep(5 * time.Minute)
+		w.restart(m)
+		w.sleep(writestatus.MaxWait)
+		require.Empty(t, w.heard("Silent"))
+	})
+}

@@ -84,7 +84,8 @@ type Ruler struct {
 	cluster Cluster
 	changed chan struct{} // has room for one: there are new rules
 
-	// savedProgress is the progress of the previous process. It is constant after the start.
+	// savedProgress is the time before which the previous process had no reason to wait for ingestion.
+	// It is constant after the start.
 	savedProgress time.Time
 
 	// Of the service's goroutine alone.
