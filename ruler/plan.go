@@ -139,6 +139,9 @@ func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
 			return slot, false
 		}
 	}
+	if t.timeouts > 0 && g.busy >= maxWorkers-1 {
+		return slot, false // The rule may hang again, so it must leave a worker for the others.
+	}
 	return slot, !t.throttled || !g.throttling
 }
 
@@ -243,10 +246,10 @@ func (g *group) finish(e *evaluation, out outcome) {
 		g.metrics.retries.Inc()
 		g.reason = out.retry.Error()
 		t.retry.fail(now)
-		t.throttled = t.retry.failures >= throttleAfter && out.took > handOffDelay
 		if errors.Is(out.retry, errTimeout) {
 			t.timeouts++
 		}
+		t.throttled = (t.retry.failures >= throttleAfter || t.timeouts >= maxTimeouts) && out.took > handOffDelay
 	case g.definition.deleted:
 		t.results.series = nil
 		g.stopped = g.stopped || len(g.changes) == 0

@@ -207,3 +207,24 @@ func TestInputRules(t *testing.T) {
 		require.ElementsMatch(t, want, got, expr)
 	}
 }
+
+func TestManyHangingRulesLeaveAWorkerFree(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		var all []rulefmt.Rule
+		for i := range 3 * maxWorkers {
+			all = append(all, rulefmt.Rule{Record: fmt.Sprint("month", i), Expr: hangs})
+		}
+		reader := rulefmt.Rule{Record: "reader", Expr: fmt.Sprintf("absent(%s)", all[len(all)-1].Record)}
+		w.define(groupOf(append(all, firesAfter(w, 3*time.Minute), reader)...))
+		w.startMember("a", w.dir())
+
+		// The first attempts occupy all workers for three timeouts.
+		w.sleep(3*minQueryTimeout + 30*time.Second)
+		require.Len(t, w.heard("Late"), 1)
+
+		// The last rule must count as broken before the evaluations of its reader are too old.
+		w.sleep(time.Until(w.start.Add(catchUpTime)))
+		require.Contains(t, w.results(), `__name__="reader"`)
+	})
+}

@@ -16,7 +16,9 @@ const (
 	// evaluations become too old.
 	maxTimeouts    = 2
 	maxFailingTime = catchUpTime * 8 / 10
-	// A rule is throttled after this many failures in a row, if the last one took longer than handOffDelay.
+	// A rule is throttled after this many failures in a row or after maxTimeouts timeouts, if the last
+	// attempt took longer than handOffDelay. Throttling after one timeout would postpone the second
+	// one without bound, and the rule's readers wait for that.
 	throttleAfter = 3
 	// longestPause is the longest backoff between two attempts.
 	longestPause = 30 * time.Second
