@@ -77,8 +77,6 @@ type fakeMember struct {
 	mtx    sync.Mutex
 	self   ring.Member
 	states []ring.State
-
-	diskFull bool
 }
 
 func (f *fakeMember) Self() ring.Member {
