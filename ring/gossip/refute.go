@@ -38,11 +38,17 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 		if e.Epoch() == n.member.Epoch && !beaten {
 			return // by somebody who had not heard of this member for a while
 		}
+		floor, cleared := n.member.Floor, n.id.ClearedEpoch
 		n.learnFromOwnEntry(e)
 		if beaten {
 			n.log.Warn("this instance was forgotten by the cluster, rejoining", "epoch", e.Epoch())
 			n.leaveActiveState()
 			n.raiseEpoch(e.Epoch())
+		} else if n.member.Floor != floor || n.id.ClearedEpoch != cleared {
+			// The member has restarted since. If it did not announce the change, an echo of its last
+			// announcement would look like another process, and would bring back a cleared loss.
+			n.noteDisk(n.saveIdentity(func(*identity) {}))
+			n.announce()
 		}
 		return
 	}

@@ -406,3 +406,28 @@ func TestForgottenIngesterIsActivatedAgain(t *testing.T) {
 		w.eventually("it is ACTIVE", func() bool { return w.state("a-0", ring.Active) })
 	})
 }
+
+// TestAcceptedLossStaysCleared delivers a tombstone after the restart, followed by an echo of the
+// member's own announcement, which still carries the loss.
+func TestAcceptedLossStaysCleared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, "a-0", "b-0", "c-0")
+		three(w)
+		a, b := w.at("a-0"), w.at("b-0")
+		require.NoError(t, a.ReportLoss(time.Now().Add(time.Minute).UnixMilli()))
+		a.stop()
+		w.pass(time.Minute)
+		require.NoError(t, b.Forget(t.Context(), "a-0", true))
+
+		w.part(1, "a-0")
+		a.start()
+		w.pass(time.Second)
+		echo := a.LocalState()
+		a.MergeRemoteState(b.LocalState())
+		a.MergeRemoteState(echo)
+		w.part(0, "a-0")
+		w.eventually("it is ACTIVE", w.after(a.Activate))
+		w.pass(time.Minute)
+		require.Zero(t, a.Self().LostBefore)
+	})
+}
