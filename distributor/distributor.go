@@ -155,7 +155,7 @@ func (d *Distributor) reclaimCaches(minute uint32) {
 	if stillFull && tenantcache.Expired(d.fullCacheLogged.Load(), minute, fullCacheLogMinutes) {
 		d.fullCacheLogged.Store(minute)
 		d.log.Warn("series cache is full, uncached series cost more CPU", "limit_bytes", d.budget.Limit(),
-			"setting", "distributor.series_cache_bytes")
+			"flag", "-distributor.series-cache-bytes")
 	}
 }
 
