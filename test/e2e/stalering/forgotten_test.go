@@ -21,11 +21,17 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 	three := f.three(0, 0)
 	a, b, c := three[0], three[1], three[2]
 	forgotten, distributor := f.member("c", 1, 3), f.member("", 0, 4, "distributor")
-	f.start(append(slices.Clone(three), forgotten, distributor)...)
-	f.whole()
+	all := append(slices.Clone(three), forgotten, distributor)
+	f.launch(all...)
 
-	// Writes pause until the ingester is forgotten. data-loss=accept gives up its earlier samples.
+	// Nothing is written until the ingester is forgotten, because data-loss=accept gives up its copies.
 	f.targets(nil, three)
+	for _, n := range all {
+		s.until(n.Name+" sees all members as ACTIVE", startTime, func() bool {
+			response, err := f.client(n).Get(t.Context(), "/ring")
+			return err == nil && strings.Count(response.Body, `"ACTIVE"`) >= len(all)
+		})
+	}
 	s.say("gossip does not reach %s and %s", forgotten.Name, distributor.Name)
 	s.each(hosts(three...), func(h *cluster.Host) error { return h.LoseGossip(forgotten.Host, distributor.Host) })
 	s.each(hosts(forgotten, distributor), func(h *cluster.Host) error { return h.LoseGossip(hosts(three...)...) })
