@@ -204,7 +204,7 @@ func (f *Files) look(name string) (changed bool) {
 		return false
 	}
 	file.loaded = hash
-	groups, err := ParseFile(data, f.expressions)
+	groups, err := ParseFile(data, f.expressions, f.log.With("file", name))
 	if err != nil {
 		file.fail(name, err, f.log)
 		return false

@@ -1,6 +1,8 @@
 package rulestore
 
 import (
+	"bytes"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
@@ -91,4 +93,18 @@ func TestFilesAreFollowed(t *testing.T) {
 		require.Len(t, set.Groups, 1)
 		require.NoError(t, s.Stop())
 	})
+}
+
+func TestSecondYAMLDocumentLogsWarning(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "rules.yml")
+	content := "groups: [{name: one, rules: []}]\n---\ngroups: [{name: two, rules: []}]\n"
+	require.NoError(t, os.WriteFile(name, []byte(content), 0o600))
+	var log bytes.Buffer
+	warnings := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	f := NewFiles("t", []string{name}, expressions(), warnings, nil)
+	f.reload()
+	require.NoError(t, f.Check())
+	require.Equal(t, []string{name + "/one"}, names(f.current()))
+	require.Contains(t, log.String(), "only the first document")
+	require.Contains(t, log.String(), name)
 }

@@ -141,9 +141,10 @@ func groupStrings(g *rulefmt.RuleGroup) iter.Seq[string] {
 	}
 }
 
-// ParseFile reads a rule file of Prometheus. Errors are of kind Invalid, name all faults, and where they are.
-func ParseFile(content []byte, expressions parser.Parser) ([]rulefmt.RuleGroup, error) {
-	groups, errs := rulefmt.Parse(content, false, model.UTF8Validation, expressions, slog.New(slog.DiscardHandler))
+// ParseFile parses a Prometheus rule file. Like Prometheus, it reads only the first YAML document and logs a warning if there are more.
+// Errors are of kind Invalid and report every problem with its position.
+func ParseFile(content []byte, expressions parser.Parser, log *slog.Logger) ([]rulefmt.RuleGroup, error) {
+	groups, errs := rulefmt.Parse(content, false, model.UTF8Validation, expressions, log)
 	if len(errs) == 2 && errs[0].Error() == errs[1].Error() { // what is no YAML is read twice
 		errs = errs[:1]
 	}

@@ -46,10 +46,10 @@ func FuzzParseGroup(f *testing.F) {
 }
 
 func TestParseFile(t *testing.T) {
-	groups, err := ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up}]"), expressions())
+	groups, err := ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up}]"), expressions(), quiet())
 	require.NoError(t, err)
 	require.Len(t, groups, 1)
-	_, err = ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up +}, {record: r}]"), expressions())
+	_, err = ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up +}, {record: r}]"), expressions(), quiet())
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	require.ErrorContains(t, err, "could not parse expression")
 	require.ErrorContains(t, err, "'expr' must be set")
@@ -57,10 +57,10 @@ func TestParseFile(t *testing.T) {
 
 // Faults that are neither of a rule's nor of its fields.
 func TestFileAndGroupFaults(t *testing.T) {
-	_, err := ParseFile([]byte("groups: [ {name: x"), expressions())
+	_, err := ParseFile([]byte("groups: [ {name: x"), expressions(), quiet())
 	require.Equal(t, 1, strings.Count(err.Error(), "did not find"), err)
 	long := "{name: g, interval: 290y, rules: [{record: r, expr: up}]}"
-	_, err = ParseFile([]byte("groups: ["+long+"]"), expressions())
+	_, err = ParseFile([]byte("groups: ["+long+"]"), expressions(), quiet())
 	require.ErrorContains(t, err, "a year is the longest")
 	_, err = parseGroup([]byte(long), expressions())
 	require.ErrorContains(t, err, "a year is the longest")
