@@ -72,8 +72,9 @@ func NewFiles(
 }
 
 // CheckFiles loads the rule files that match the patterns once, and returns all errors.
-func CheckFiles(patterns []string, expressions parser.Parser) error {
-	f := NewFiles("", patterns, expressions, slog.New(slog.DiscardHandler), nil)
+// It logs the same messages as a ruler that loads the files.
+func CheckFiles(patterns []string, expressions parser.Parser, log *slog.Logger) error {
+	f := NewFiles("", patterns, expressions, log, nil)
 	f.reload()
 	return f.Check()
 }

@@ -76,7 +76,7 @@ func TestFiles(t *testing.T) {
 	require.Len(t, look().Groups, 1)
 	require.NoError(t, f.Check())
 	require.Zero(t, testutil.ToFloat64(f.failed))
-	require.ErrorContains(t, CheckFiles([]string{"["}, expressions()), "syntax")
+	require.ErrorContains(t, CheckFiles([]string{"["}, expressions(), quiet()), "syntax")
 }
 
 func TestFilesAreFollowed(t *testing.T) {

@@ -39,8 +39,12 @@ func Execute(cmd *Command, stdout io.Writer) error {
 
 // check goes one step further than Validate, which reads no disk: the files that the settings name are read.
 func check(cfg Config, stdout io.Writer) error {
+	// Warnings are printed only if the check passes. Otherwise the log would repeat the returned errors.
+	var warnings strings.Builder
+	log := slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
+
 	// A server starts despite an invalid rule file, so checkFiles does not cover rule files.
-	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser())
+	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser(), log)
 	if err := errors.Join(cfg.checkFiles(), ruleFiles, inSection("ruler", cfg.Ruler.Notify.CheckFiles())); err != nil {
 		return err
 	}
@@ -51,7 +55,7 @@ func check(cfg Config, stdout io.Writer) error {
 	if err := limits.Reload(); err != nil {
 		return err
 	}
-	_, err = fmt.Fprintln(stdout, "the settings are right")
+	_, err = fmt.Fprintln(stdout, warnings.String()+"the settings are right")
 	return err
 }
 

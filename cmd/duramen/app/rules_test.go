@@ -84,6 +84,17 @@ func TestConfigCheckReadsRulerFiles(t *testing.T) {
 	require.NoError(t, check(experimental, "-querier.enable-promql-experimental-functions"))
 }
 
+func TestConfigCheckPrintsRuleFileWarnings(t *testing.T) {
+	name := writeFile(t, "groups: [{name: one, rules: []}]\n---\ngroups: [{name: two, rules: []}]\n")
+	cmd, err := Parse([]string{"-config.check", "-ruler.rule-files=" + name}, nil)
+	require.NoError(t, err)
+
+	var stdout strings.Builder
+	require.NoError(t, Execute(cmd, &stdout))
+	require.Contains(t, stdout.String(), "only the first document")
+	require.Contains(t, stdout.String(), name)
+}
+
 func TestRuleAPIReturnsLeadingWhiteSpaceUnchanged(t *testing.T) {
 	const path = "/prometheus/config/v1/rules/ns"
 	n := startNode(t, testConfig(t.TempDir()))
