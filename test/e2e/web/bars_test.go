@@ -4,10 +4,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp/kb"
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
@@ -57,10 +59,18 @@ func TestProposalsFollowTheKeys(t *testing.T) {
 		return true;
 	})()`
 	p.press("_")
-	eval[bool](p, listed)
-	p.press("4")
-	p.await("the list of what begins so", `window.listed`)
-	within(t, "key to list", time.Duration(eval[float64](p, `window.listed`)*1e6), 50*time.Millisecond)
+
+	// Other processes can only add to the latency, so the fastest attempt is closest to its true value.
+	var latencies []time.Duration
+	for range 10 {
+		p.await("the unfiltered list", `all(".cm-tooltip-autocomplete li")[0]?.textContent.startsWith("shop_0")`)
+		eval[bool](p, listed)
+		p.press("4")
+		p.await("the filtered list", `window.listed`)
+		latencies = append(latencies, time.Duration(eval[float64](p, `window.listed`)*1e6))
+		p.press(kb.Backspace)
+	}
+	within(t, "key to list", slices.Min(latencies), 50*time.Millisecond)
 }
 
 // hostile is what somebody writes who wants to be more than text.
