@@ -39,7 +39,7 @@ SERIAL := /duramen/(test/bench|deploy|ingesterpb|distributor/remotewrite|interna
 SLOWEST := ./querier ./ingester ./ring/gossip
 
 .PHONY: help run demo build tools peers generate test unit thorough promql e2e migration lint size web fmt fuzz chaos tenmillion \
-	largecluster manyblocks hostile alerts outage soak bench benchcluster benchqueries benchcompact victoriametrics
+	largecluster manyblocks hostile alerts compliance outage soak bench benchcluster benchqueries benchcompact victoriametrics
 
 help: ## list the targets
 	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 12
@@ -138,6 +138,13 @@ hostile: ## one tenant asks for everything of a year, 64 times at once, on 1 GiB
 alerts: ## the public specification of alert generators at its own pace: one process, and three of which one dies each minute
 	@echo "== make alerts"
 	$(GO) test -count=1 -v -timeout 40m ./test/e2e/rules/specification -args -specification.tick=15s
+
+compliance: ## the alert generator suite of github.com/prometheus/compliance against one node; needs Linux
+	@echo "== make compliance"
+	$(GO) build -o $(BIN)/e2e/ ./cmd/duramen
+	cd tools/compliance && $(GO) build -ldflags '-s -w' -o $(BIN)/ tool
+	tools/compliance/run $(BIN)/e2e/duramen $(BIN)/alert_generator_compliance_tester \
+		"$$(cd tools/compliance && $(GO) list -m -f '{{.Dir}}' github.com/prometheus/compliance)/alert_generator/rules.yaml"
 
 outage: $(TOOLS) ## alerts and recorded series after 8-minute outages of a node and of clusters, compared with a real Prometheus
 	@echo "== make outage"
