@@ -61,6 +61,9 @@ func decodePage(raw []byte, mint int64, series int, segments []int64) (*Page, er
 	}
 	p.hashes = s.hashes(n)
 	s.chunkStarts(p, n)
+	if s.err != nil {
+		return nil, s.err // p.starts may point beyond p.chunks.
+	}
 	s.chunks(p, mint, segments)
 	p.bytes += int64(8*len(p.hashes) + 4*len(p.starts) + int(unsafe.Sizeof(Chunk{}))*len(p.chunks))
 	if err := s.end(); err != nil {
@@ -131,7 +134,7 @@ func (s *scanner) chunkStarts(p *Page, n int) {
 	p.starts = make([]uint32, n+1)
 	total := uint64(0)
 	for i := range n {
-		total += s.uvarint()
+		total += uint64(s.count(1)) // The count is bounded, so the sum cannot overflow.
 		if s.err != nil || total > uint64(len(s.b)) {
 			s.fail("a count of chunks is larger than what follows")
 			return
