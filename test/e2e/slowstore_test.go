@@ -57,7 +57,9 @@ func TestBadStoreTakesNoMemory(t *testing.T) {
 		require.NoError(t, err)
 		t.Logf("a store that %s: %d of %d queries answered, %d requests, %d MiB at most so far", name, answered, crowd,
 			store.proxy.Total(), used.Peak>>20)
-		require.Less(t, used.Peak, int64(mostRSS))
+		if !*race { // The race detector multiplies memory use. `make test` checks the bound without it.
+			require.Less(t, used.Peak, int64(mostRSS))
+		}
 	}
 	store.proxy.SetPlan(nil)
 	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryEvery, "requests are given up")
