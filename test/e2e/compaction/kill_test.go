@@ -125,7 +125,13 @@ func TestChaos(t *testing.T) {
 			return w.proxy.Total() >= limit || time.Now().After(deadline)
 		}, waitTimeout, time.Millisecond)
 		node.Kill()
-		w.shipDuplicate()
+		w.shipDuplicate(w.rnd.IntN(len(w.shipped.Blocks)))
+	}
+
+	// The planner waits for a day before it compacts a small amount of late data. A duplicate of
+	// every block is enough late data for an immediate compaction.
+	for i := range w.shipped.Blocks {
+		w.shipDuplicate(i)
 	}
 	w.proxy.ClearFaults()
 	w.compactor()

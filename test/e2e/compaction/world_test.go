@@ -96,10 +96,9 @@ func (w *world) ship() {
 	w.shipped = s
 }
 
-// shipDuplicate ships a copy of one of the first blocks under a name of its own, as a replica does that comes late.
-func (w *world) shipDuplicate() {
+// shipDuplicate uploads a copy of the initial block i under a new ULID, like a replica that uploads late.
+func (w *world) shipDuplicate(i int) {
 	w.t.Helper()
-	i := w.rnd.IntN(len(w.shipped.Blocks))
 	first := w.shipped.Blocks[i].Entry
 	b, err := blockgen.Build(blockgen.Options{
 		ULID: blockgen.ULID(time.Now().UnixMilli(), w.rnd.Uint64()), MinTime: first.MinTime, MaxTime: first.MaxTime, SeriesIndex: true,
