@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -50,11 +51,10 @@ func (fewLimits) MaxMetadata(string) int                { return 100 }
 func (fewLimits) MaxExemplars(string) int               { return 100 }
 func (fewLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
 
-// replicaIngester returns one that was born at replicaStart.
-func replicaIngester(t testing.TB) *ingester.Ingester {
+// replicaIngester starts an ingester with an empty data directory.
+func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 	t.Helper()
 	objects, log := bucket.NewInMemory(), slog.New(slog.DiscardHandler)
-	clock := func() time.Time { return replicaStart }
 	i, err := ingester.New(ingester.Config{
 		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
@@ -87,13 +87,13 @@ func (r *replicas) Member(m ring.Member) fanout.Member {
 
 func (r *replicas) Failing(ring.Member) bool { return false }
 
-func newReplicas(t testing.TB) *replicas {
+func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 	t.Helper()
-	r := &replicas{all: replicaIngester(t)}
+	r := &replicas{all: replicaIngester(t, clock)}
 	log := slog.New(slog.DiscardHandler)
 	var entries []ring.Entry
 	for n := range 3 {
-		i := replicaIngester(t)
+		i := replicaIngester(t, clock)
 		reads := client.NewReadServer(i, nil, log, nil)
 		g := grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
 			grpc.WaitForHandlers(true))
@@ -192,7 +192,7 @@ func floatAt(it chunkenc.Iterator) float64 {
 
 // TestThreeReplicasAnswerAsOneIngester: of each sample any one replica may be without it.
 func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
-	r := newReplicas(t)
+	r := newReplicas(t, func() time.Time { return replicaStart })
 	rnd := rand.New(rand.NewPCG(5, 5))
 	from := replicaStart.Add(time.Minute).UnixMilli()
 	var times []int64
@@ -237,9 +237,11 @@ func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 // BenchmarkReplicas compares queries over an hour of recent samples of 1000 series: of an ingester of this process, of
 // one behind gRPC, and of three replicas. CPU is that of all of them.
 func BenchmarkReplicas(b *testing.B) {
-	r := newReplicas(b)
+	var elapsed atomic.Int64
+	r := newReplicas(b, func() time.Time { return replicaStart.Add(time.Duration(elapsed.Load())) })
 	from := replicaStart.Add(time.Minute).UnixMilli()
 	for n := range int64(240) {
+		elapsed.Store(n * int64(15*time.Second)) // Ingesters reject samples that are far ahead of their clock.
 		r.push(b, from+n*15_000, 1000, func(int, int) bool { return false })
 	}
 	view := ingesterpb.PinnedManifest{Cut: from - 1000}
