@@ -44,6 +44,7 @@ func build(cfg Config, entries []Entry, now time.Time, last *layout) *Ring {
 	entries = slices.Clone(entries)
 	slices.SortFunc(entries, func(a, b Entry) int { return cmp.Compare(a.ID(), b.ID()) })
 	r := &Ring{cfg: cfg, now: now, entries: entries, digest: digestOf(entries)}
+	r.members = make([]Member, 0, len(entries))
 	for i := range entries {
 		if entries[i].Forgotten == nil {
 			r.members = append(r.members, entries[i].Member)
