@@ -33,7 +33,7 @@ PEERS      := $(BIN)/.peers-$(PEERS_HASH)
 
 # Packages of one goroutine, where the race detector finds nothing and takes ten times as long, and those whose goroutines
 # the tests of their callers drive under it.
-SERIAL := /duramen/(test/bench|deploy|ingesterpb|distributor/remotewrite|internal/samplemerge|chunkstore/(block|blockcheck|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/leaf|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|manifest|query|repair|target|tenants)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
+SERIAL := /duramen/(test/bench|deploy|internal/ingesterapi|distributor/remotewrite|internal/samplemerge|chunkstore/(block|blockcheck|seriesindex|oracle|tombstone)|compactor/(merge|oracle|plan|repair)|querier/leaf|ruler/templates|cmd/duramenctl/(backfill|blocks|compaction|manifest|query|repair|target|tenants)|loadtest/(loadledger|loadplan|procstat|seriesgen|writeclient))(/|$$)
 
 # What takes longest begins first, so that no processor waits for it at the end.
 SLOWEST := ./querier ./ingester ./ring/gossip

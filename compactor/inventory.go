@@ -10,7 +10,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -52,12 +52,12 @@ type Inventory struct {
 	Unshipped []Holding    `json:"unshipped"`
 	// Gaps are times between two samples of the tenant for which there is nothing: as far as is known, nobody has sent any, or all
 	// were deleted.
-	Gaps []ingesterpb.TimeRange `json:"gaps"`
+	Gaps []ingesterapi.TimeRange `json:"gaps"`
 }
 
 // Totals are sums over blocks, and the range in which these lie.
 type Totals struct {
-	ingesterpb.TimeRange
+	ingesterapi.TimeRange
 
 	Blocks  int    `json:"blocks"`
 	Samples uint64 `json:"samples"`
@@ -78,7 +78,7 @@ const FateDamaged plan.FateState = "damaged"
 // ListedBlock is a block of the manifest, and what becomes of it.
 type ListedBlock struct {
 	plan.Fate
-	ingesterpb.TimeRange
+	ingesterapi.TimeRange
 
 	ULID    ulid.ULID `json:"ulid"`
 	Level   int       `json:"level"`
@@ -105,7 +105,7 @@ type Removal struct {
 	ObjectsUntil int64 `json:"objects_until"`
 	// ReplacedBy has their samples, and TimeRange is that block's; both are empty when no listed block has.
 	ReplacedBy *ulid.ULID `json:"replaced_by,omitempty"`
-	ingesterpb.TimeRange
+	ingesterapi.TimeRange
 	// Dropped is set when their samples went with them: by retention, or because nothing was left of them.
 	Dropped bool `json:"dropped,omitempty"`
 	// Blocks are the first of them, Total counts all. Among those that are dropped are the blocks that they were made of.
@@ -117,7 +117,7 @@ type Removal struct {
 type Holding struct {
 	Member string `json:"member,omitempty"`
 
-	ingesterpb.Unshipped
+	ingesterapi.Unshipped
 }
 
 // Known is what an inventory is made of.
@@ -148,7 +148,7 @@ func NewInventory(k Known, from, to int64) *Inventory {
 		Lost: append([]manifest.LostRange{}, m.Lost...), Blocks: []ListedBlock{}, Running: []RunningJob{}, Jobs: []JobStatus{},
 		Unshipped: []Holding{},
 	}
-	in := func(r ingesterpb.TimeRange) bool { return r.MinTime < to && from < r.MaxTime }
+	in := func(r ingesterapi.TimeRange) bool { return r.MinTime < to && from < r.MaxTime }
 	p := plan.Make(m, k.Now, k.Limits)
 	for i, fate := range p.Fates(m, k.Limits) {
 		b := &m.Blocks[i]
@@ -158,20 +158,20 @@ func NewInventory(k Known, from, to int64) *Inventory {
 		}
 	}
 	for _, h := range k.Unshipped {
-		h.Blocks = slices.DeleteFunc(h.Blocks, func(b ingesterpb.LocalBlock) bool { return m.Knows(b.ULID) })
-		h.Damaged = slices.DeleteFunc(h.Damaged, func(b ingesterpb.LocalBlock) bool { return m.Knows(b.ULID) })
+		h.Blocks = slices.DeleteFunc(h.Blocks, func(b ingesterapi.LocalBlock) bool { return m.Knows(b.ULID) })
+		h.Damaged = slices.DeleteFunc(h.Damaged, func(b ingesterapi.LocalBlock) bool { return m.Knows(b.ULID) })
 		v.Unshipped = append(v.Unshipped, h)
 	}
 	v.Doubts, v.Compared = k.doubts(v.Unshipped), k.View.Damaged != nil || len(m.Blocks) == 0
-	v.Gaps = slices.DeleteFunc(gaps(m, v.Unshipped), func(g ingesterpb.TimeRange) bool { return !in(g) })
+	v.Gaps = slices.DeleteFunc(gaps(m, v.Unshipped), func(g ingesterapi.TimeRange) bool { return !in(g) })
 	v.Removed = slices.DeleteFunc(k.removed(), func(r Removal) bool { return r.ReplacedBy != nil && !in(r.TimeRange) })
 	v.addJobs(p, k.View, in)
 	v.omit(len(v.Blocks) - maxListed)
 	return v
 }
 
-func rangeOf(b *manifest.Block) ingesterpb.TimeRange {
-	return ingesterpb.TimeRange{MinTime: b.MinTime, MaxTime: b.MaxTime}
+func rangeOf(b *manifest.Block) ingesterapi.TimeRange {
+	return ingesterapi.TimeRange{MinTime: b.MinTime, MaxTime: b.MaxTime}
 }
 
 // listed describes a block. What a compactor has found out about it counts more than the plan.
@@ -261,24 +261,24 @@ func (k *Known) removed() []Removal {
 }
 
 // gaps returns the times between two samples for which neither the bucket nor an ingester has any.
-func gaps(m *manifest.Manifest, held []Holding) []ingesterpb.TimeRange {
-	var there []ingesterpb.TimeRange
+func gaps(m *manifest.Manifest, held []Holding) []ingesterapi.TimeRange {
+	var there []ingesterapi.TimeRange
 	for i := range m.Blocks {
 		there = append(there, rangeOf(&m.Blocks[i]))
 	}
 	for _, h := range held {
-		if h.Memory != (ingesterpb.TimeRange{}) {
+		if h.Memory != (ingesterapi.TimeRange{}) {
 			there = append(there, h.Memory)
 		}
 		for _, b := range h.Blocks {
 			there = append(there, b.TimeRange)
 		}
 	}
-	slices.SortFunc(there, func(a, b ingesterpb.TimeRange) int { return cmp.Compare(a.MinTime, b.MinTime) })
-	found := []ingesterpb.TimeRange{}
+	slices.SortFunc(there, func(a, b ingesterapi.TimeRange) int { return cmp.Compare(a.MinTime, b.MinTime) })
+	found := []ingesterapi.TimeRange{}
 	for i, end := 0, int64(0); i < len(there); i++ {
 		if i > 0 && there[i].MinTime-end >= shortestGap.Milliseconds() {
-			found = append(found, ingesterpb.TimeRange{MinTime: end, MaxTime: there[i].MinTime})
+			found = append(found, ingesterapi.TimeRange{MinTime: end, MaxTime: there[i].MinTime})
 		}
 		end = max(there[i].MaxTime, end)
 	}
@@ -286,16 +286,16 @@ func gaps(m *manifest.Manifest, held []Holding) []ingesterpb.TimeRange {
 }
 
 // addJobs adds what runs, and the jobs of a plan that do not.
-func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterpb.TimeRange) bool) {
+func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterapi.TimeRange) bool) {
 	runs := map[string]bool{}
 	for _, r := range view.Running {
-		if runs[r.ID] = true; in(ingesterpb.TimeRange{MinTime: r.MinTime, MaxTime: r.MaxTime}) {
+		if runs[r.ID] = true; in(ingesterapi.TimeRange{MinTime: r.MinTime, MaxTime: r.MaxTime}) {
 			v.Running = append(v.Running, r)
 		}
 	}
 	for i := range p.Jobs {
 		j := &p.Jobs[i]
-		if runs[j.ID] || !in(ingesterpb.TimeRange{MinTime: j.MinTime, MaxTime: j.MaxTime}) {
+		if runs[j.ID] || !in(ingesterapi.TimeRange{MinTime: j.MinTime, MaxTime: j.MaxTime}) {
 			continue
 		}
 		if v.JobsTotal++; v.JobsTotal <= maxJobs {

@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor/merge"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestInventoryOfACompactor: another process makes the plan of the compactor that owns the tenant, of what that one says, and
@@ -58,8 +58,8 @@ func listedBlock(n byte, from, to int64) manifest.Block {
 	}
 }
 
-func slots(from, to int64) ingesterpb.TimeRange {
-	return ingesterpb.TimeRange{MinTime: from * slotMillis, MaxTime: to * slotMillis}
+func slots(from, to int64) ingesterapi.TimeRange {
+	return ingesterapi.TimeRange{MinTime: from * slotMillis, MaxTime: to * slotMillis}
 }
 
 func TestInventory(t *testing.T) {
@@ -75,15 +75,15 @@ func TestInventory(t *testing.T) {
 	}
 	k := Known{
 		Manifest: m, Now: time.UnixMilli(31 * slotMillis), DeleteDelay: 2 * time.Hour, View: &View{Damaged: map[ulid.ULID]string{}},
-		Unshipped: []Holding{{Member: "a-0", Unshipped: ingesterpb.Unshipped{
+		Unshipped: []Holding{{Member: "a-0", Unshipped: ingesterapi.Unshipped{
 			Memory: slots(30, 31),
-			Blocks: []ingesterpb.LocalBlock{{ULID: ulid.ULID{15: 4}}, {ULID: ulid.ULID{15: 5}, TimeRange: slots(25, 30)}},
+			Blocks: []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 4}}, {ULID: ulid.ULID{15: 5}, TimeRange: slots(25, 30)}},
 		}}},
 	}
 	v := NewInventory(k, math.MinInt64, math.MaxInt64)
 	require.Equal(t, Totals{TimeRange: slots(0, 25), Blocks: 3, Samples: 30, Bytes: 300}, v.All)
 	require.Len(t, v.Unshipped[0].Blocks, 1, "what was shipped meanwhile is listed")
-	require.Equal(t, []ingesterpb.TimeRange{slots(6, 12)}, v.Gaps)
+	require.Equal(t, []ingesterapi.TimeRange{slots(6, 12)}, v.Gaps)
 	require.Equal(t, []Removal{
 		{
 			RemovedAt: merged.AddedAt, ObjectsUntil: 31 * slotMillis, ReplacedBy: &merged.ULID, TimeRange: slots(12, 24), Total: 2,
@@ -106,7 +106,7 @@ func TestInventory(t *testing.T) {
 	require.Equal(t, []string{"damaged blocks in the bucket: 1"}, v.Doubts)
 
 	k.View = nil
-	k.Unshipped[0].Damaged = []ingesterpb.LocalBlock{{ULID: ulid.ULID{15: 6}, Reason: "bad index"}}
+	k.Unshipped[0].Damaged = []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 6}, Reason: "bad index"}}
 	v = NewInventory(k, 0, 1)
 	require.Equal(t, []string{"block 00000000000000000000000006 could not be read on the disk of a-0 and is not in the bucket: bad index"}, v.Doubts)
 	require.False(t, v.Compared, "nobody has looked yet, which is no doubt")

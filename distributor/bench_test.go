@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const perRequest = 2000
@@ -119,7 +119,7 @@ func pushContext(ctx context.Context, d *Distributor, f format, compressed []byt
 var errNotStored = errors.New("not stored")
 
 // numbering accepts all and gives references without allocating.
-func numbering(_ context.Context, _ string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func numbering(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	r.TSDBEpoch = 7
 	for i := range b.Series {
 		r.Refs = append(r.Refs, max(b.Series[i].Ref, uint64(i+1)))

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func ampleAccount() *tenantcache.Account { return tenantcache.NewBudget(1 << 30).NewAccount() }
@@ -153,7 +153,7 @@ func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 func TestStaleSeriesWithoutNewReferenceIsPushedOnce(t *testing.T) {
 	var pushes int
 	var previous []uint64
-	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		err := acceptAll(ctx, id, b, r)
 		previous = append(previous, b.Previous.Refs...)
 		if pushes++; pushes > 1 {

@@ -16,9 +16,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/bytesize"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/writestatus"
 )
 
@@ -68,7 +68,7 @@ func (c *Config) SeriesCacheLimit(memoryLimit int64) int64 {
 // Pusher stores batches. An error means that nothing is known of the batch and the sender has to send it again; r is
 // complete otherwise. The Pusher may keep label sets and histograms of the batch, and nothing else, beyond its return.
 type Pusher interface {
-	Push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error
+	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
 // CachingPusher is a Pusher with a series cache of its own. A series is only fast if both caches

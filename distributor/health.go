@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -61,7 +61,7 @@ func (d *Distributor) recordDiscarded(t *tenantState, discarded []Refusal) {
 	t.refusals.note(discarded, now)
 	for _, f := range discarded {
 		d.metrics.refused.WithLabelValues(t.id, string(f.Reason)).Add(float64(f.Samples))
-		if f.Reason != ingesterpb.ReasonSeriesLimit {
+		if f.Reason != ingesterapi.ReasonSeriesLimit {
 			continue
 		}
 		if unlogged, due := t.seriesLimit.add(f.Samples, now); due {

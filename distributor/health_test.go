@@ -15,16 +15,16 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
 func TestStalledPushFailsTheWritesCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		release := make(chan struct{})
-		stall := func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		stall := func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			<-release
 			return acceptAll(ctx, id, b, r)
 		}
@@ -47,7 +47,7 @@ func TestStalledPushFailsTheWritesCheck(t *testing.T) {
 func TestLastingUnavailabilityFailsTheWritesCheck(t *testing.T) {
 	for cause, inflight := range map[string]int64{"no quorum": 0, "max-inflight-bytes": 1 << 30} {
 		synctest.Test(t, func(t *testing.T) {
-			reject := func(context.Context, string, *ingesterpb.Batch, *ingesterpb.PushResult) error {
+			reject := func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
 				return errkind.New(errkind.Unavailable, "no quorum")
 			}
 			d, _ := newTest(t, pusherFunc(reject), openLimits())

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -54,14 +54,14 @@ func openLimits() *testLimits {
 var _ Limits = (*tenant.Limits)(nil)
 
 // pusherFunc is a Pusher made of a function.
-type pusherFunc func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error
+type pusherFunc func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 
-func (f pusherFunc) Push(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (f pusherFunc) Push(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	return f(ctx, id, b, r)
 }
 
 // acceptAll stores everything and names series by their place.
-func acceptAll(_ context.Context, _ string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func acceptAll(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	r.TSDBEpoch = 7
 	for i := range b.Series {
 		r.Refs = append(r.Refs, uint64(i)+1)

@@ -23,8 +23,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -220,7 +220,7 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 func TestInflightLimit(t *testing.T) {
 	entered, leave := make(chan struct{}, 10), make(chan struct{})
-	slow := pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+	slow := pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		entered <- struct{}{}
 		<-leave
 		return acceptAll(ctx, id, b, r)
@@ -248,7 +248,7 @@ func TestInflightLimit(t *testing.T) {
 
 func TestErrorsOfThePusher(t *testing.T) {
 	var fail error
-	d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterpb.Batch, *ingesterpb.PushResult) error {
+	d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
 		return fail
 	}), openLimits())
 	for _, tc := range []struct {
@@ -270,7 +270,7 @@ func TestErrorsOfThePusher(t *testing.T) {
 }
 
 func TestSenderThatWentAway(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterpb.Batch, *ingesterpb.PushResult) error {
+	d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
 		return errors.New("pushed for nobody")
 	}), openLimits())
 	ctx, cancel := context.WithCancel(tenant.WithID(t.Context(), "t"))
@@ -300,8 +300,8 @@ func TestRateLimit(t *testing.T) {
 	l := openLimits()
 	l.rate, l.burst = 100, 1000
 	stored := true
-	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch,
-		r *ingesterpb.PushResult,
+	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch,
+		r *ingesterapi.PushResult,
 	) error {
 		if !stored {
 			return errkind.New(errkind.Unavailable, "not now")

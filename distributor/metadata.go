@@ -6,8 +6,8 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // Types of metric families; both formats number them alike.
@@ -47,7 +47,7 @@ func (r *request) addMetadata() error {
 }
 
 // addSeriesMetadata adds the metadata of series i of a request of format 2.0 to b, if it has any.
-func (r *request) addSeriesMetadata(b *ingesterpb.Batch, i int) error {
+func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int) error {
 	if r.metadataHashes[i] == 0 {
 		return nil
 	}
@@ -67,13 +67,13 @@ func (r *request) addSeriesMetadata(b *ingesterpb.Batch, i int) error {
 
 // appendMetadata copies metadata into b, because receivers keep the strings. Long texts are cut. What repeats the entry
 // before it is left out: the series of a family come together.
-func (r *request) appendMetadata(b *ingesterpb.Batch, typ int32, family, help, unit string) error {
+func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, unit string) error {
 	if family == "" || len(family) > maxHelp {
 		r.d.metrics.dropped.WithLabelValues("metadata").Inc()
 		return nil
 	}
 	help, unit = cut(help, maxHelp), cut(unit, maxUnit)
-	m := ingesterpb.Metadata{Family: family, Type: typeNames[0], Help: help, Unit: unit}
+	m := ingesterapi.Metadata{Family: family, Type: typeNames[0], Help: help, Unit: unit}
 	if typ >= 0 && int(typ) < len(typeNames) {
 		m.Type = typeNames[typ]
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -55,7 +55,7 @@ func (m *modelIngester) forget() {
 	}
 }
 
-func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	m.pushes++
 	if m.rnd.IntN(30) == 0 {
 		return errkind.New(errkind.Unavailable, "passing trouble")
@@ -91,7 +91,7 @@ func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterpb.Batch, r
 		}
 		if m.rnd.IntN(40) == 0 && len(floats) > 0 {
 			n := m.rnd.IntN(len(floats)) + 1
-			refusal := ingesterpb.Refusal{Series: i, Reason: ingesterpb.ReasonTooOld, Floats: n, Detail: "by chance"}
+			refusal := ingesterapi.Refusal{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "by chance"}
 			for at := range n {
 				refusal.Samples = append(refusal.Samples, int32(f-len(floats)+at))
 			}
@@ -280,17 +280,17 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 }
 
 func TestVerdictsThatDoNotAddUpAreNoSuccess(t *testing.T) {
-	for name, verdict := range map[string]func(b *ingesterpb.Batch, r *ingesterpb.PushResult){
-		"nothing said":         func(*ingesterpb.Batch, *ingesterpb.PushResult) {},
-		"one too many":         func(b *ingesterpb.Batch, r *ingesterpb.PushResult) { r.Floats = len(b.Floats) + 1 },
-		"stale without a ref":  func(_ *ingesterpb.Batch, r *ingesterpb.PushResult) { r.Stale = []int{0} },
-		"stale beyond the end": func(_ *ingesterpb.Batch, r *ingesterpb.PushResult) { r.Stale = []int{9} },
-		"refused beyond the end": func(_ *ingesterpb.Batch, r *ingesterpb.PushResult) {
-			r.Refused = []ingesterpb.Refusal{{Series: 5, Floats: 1}}
+	for name, verdict := range map[string]func(b *ingesterapi.Batch, r *ingesterapi.PushResult){
+		"nothing said":         func(*ingesterapi.Batch, *ingesterapi.PushResult) {},
+		"one too many":         func(b *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Floats = len(b.Floats) + 1 },
+		"stale without a ref":  func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Stale = []int{0} },
+		"stale beyond the end": func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Stale = []int{9} },
+		"refused beyond the end": func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) {
+			r.Refused = []ingesterapi.Refusal{{Series: 5, Floats: 1}}
 		},
 	} {
-		d, _ := newTest(t, pusherFunc(func(_ context.Context, _ string, b *ingesterpb.Batch,
-			r *ingesterpb.PushResult,
+		d, _ := newTest(t, pusherFunc(func(_ context.Context, _ string, b *ingesterapi.Batch,
+			r *ingesterapi.PushResult,
 		) error {
 			r.Refs = make([]uint64, len(b.Series))
 			verdict(b, r)
@@ -302,8 +302,8 @@ func TestVerdictsThatDoNotAddUpAreNoSuccess(t *testing.T) {
 
 func TestStaleTwiceIsUnavailable(t *testing.T) {
 	pushes := 0
-	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch,
-		r *ingesterpb.PushResult,
+	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch,
+		r *ingesterapi.PushResult,
 	) error {
 		if pushes++; pushes == 1 {
 			return acceptAll(ctx, id, b, r)

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -201,7 +201,7 @@ func (r *request) store(ctx context.Context) error {
 }
 
 // pushBatch pushes b and takes over the verdict. of maps its series to those of r.Batch; nil when it is r.Batch.
-func (r *request) pushBatch(ctx context.Context, b *ingesterpb.Batch, res *ingesterpb.PushResult, of []int32) error {
+func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, of []int32) error {
 	res.Reset()
 	b.InOrderOnly = r.ofRules
 	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
@@ -237,7 +237,7 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterpb.Batch, res *inges
 }
 
 // cacheRefs puts the references of series that were sent with labels into the cache, and notes which metadata was passed on.
-func (r *request) cacheRefs(b *ingesterpb.Batch, res *ingesterpb.PushResult, series func(int) int) {
+func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, series func(int) int) {
 	r.tenant.restarts.Store(res.Restarts)
 	if len(r.uncached)+r.newMetadata == 0 && b == &r.Batch {
 		return

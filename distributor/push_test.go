@@ -14,23 +14,23 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // recorder keeps what it was pushed, as far as a Pusher may, and copies the rest.
 type recorder struct {
-	batches  []ingesterpb.Batch
+	batches  []ingesterapi.Batch
 	life     uint64
 	restarts uint64
 }
 
-func (p *recorder) Push(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (p *recorder) Push(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	c := *b
-	c.Series = append([]ingesterpb.Series(nil), b.Series...)
-	c.Floats = append([]ingesterpb.Float(nil), b.Floats...)
-	c.Histograms = append([]ingesterpb.Histogram(nil), b.Histograms...)
-	c.Exemplars = append([]ingesterpb.Exemplar(nil), b.Exemplars...)
-	c.Metadata = append([]ingesterpb.Metadata(nil), b.Metadata...)
+	c.Series = append([]ingesterapi.Series(nil), b.Series...)
+	c.Floats = append([]ingesterapi.Float(nil), b.Floats...)
+	c.Histograms = append([]ingesterapi.Histogram(nil), b.Histograms...)
+	c.Exemplars = append([]ingesterapi.Exemplar(nil), b.Exemplars...)
+	c.Metadata = append([]ingesterapi.Metadata(nil), b.Metadata...)
 	p.batches = append(p.batches, c)
 	err := acceptAll(ctx, id, b, r)
 	r.TSDBEpoch += p.life
@@ -38,7 +38,7 @@ func (p *recorder) Push(ctx context.Context, id string, b *ingesterpb.Batch, r *
 	return err
 }
 
-func (p *recorder) last() *ingesterpb.Batch { return &p.batches[len(p.batches)-1] }
+func (p *recorder) last() *ingesterapi.Batch { return &p.batches[len(p.batches)-1] }
 
 func TestKnownSeriesGoByReference(t *testing.T) {
 	p := &recorder{}
@@ -88,7 +88,7 @@ func TestMetadataOf1(t *testing.T) {
 		{Help: "of nothing"},
 	}}
 	require.Equal(t, http.StatusOK, post(t, d, w).Code)
-	require.Equal(t, []ingesterpb.Metadata{
+	require.Equal(t, []ingesterapi.Metadata{
 		{Family: "a_total", Type: "counter", Help: "A.", Unit: "seconds"}, {Family: "b", Type: "unknown"},
 	}, p.last().Metadata)
 }
@@ -101,7 +101,7 @@ func TestMetadataIsBounded(t *testing.T) {
 		{MetricFamilyName: "a", Help: "x" + strings.Repeat("é", maxHelp), Unit: strings.Repeat("s", maxUnit+1)},
 		{MetricFamilyName: strings.Repeat("b", maxHelp+1)},
 	}})
-	require.Equal(t, []ingesterpb.Metadata{{
+	require.Equal(t, []ingesterapi.Metadata{{
 		Family: "a", Type: "unknown", Help: "x" + strings.Repeat("é", maxHelp/2-1), Unit: strings.Repeat("s", maxUnit),
 	}}, p.last().Metadata)
 }
@@ -126,8 +126,8 @@ func TestMetadataOf2IsPassedOnOnce(t *testing.T) {
 		w.Symbols = table.Symbols()
 		return &w
 	}
-	want := func(help string) []ingesterpb.Metadata {
-		return []ingesterpb.Metadata{{Family: "h", Type: "histogram", Help: help}}
+	want := func(help string) []ingesterapi.Metadata {
+		return []ingesterapi.Metadata{{Family: "h", Type: "histogram", Help: help}}
 	}
 	post(t, d, request("one"))
 	require.Equal(t, want("one"), p.last().Metadata)
@@ -165,7 +165,7 @@ func TestExemplars(t *testing.T) {
 		{Labels: lset("__name__", "b")}, // Nothing of it goes on.
 		{Labels: lset("__name__", "c"), Exemplars: []prompb.Exemplar{{Labels: lset("span", "9"), Timestamp: now}}},
 	}}
-	want := []ingesterpb.Exemplar{
+	want := []ingesterapi.Exemplar{
 		{T: now, V: 2, Labels: labels.FromStrings("trace_id", "1")},
 		{T: now, V: 3},
 		{T: now, Labels: labels.FromStrings("span", "9")},
@@ -217,7 +217,7 @@ func TestMetadataDoesNotAliasTheBody(t *testing.T) {
 	for i := range 20 { // The buffers of the first request are used again.
 		post(t, d, request(fmt.Sprintf("b%03d", i)))
 	}
-	require.Equal(t, ingesterpb.Metadata{Family: "metric_of_aaaa", Type: "counter", Help: "aaaa", Unit: "aaaa"},
+	require.Equal(t, ingesterapi.Metadata{Family: "metric_of_aaaa", Type: "counter", Help: "aaaa", Unit: "aaaa"},
 		p.batches[0].Metadata[0])
 }
 
@@ -258,7 +258,7 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 		Labels:    lset("__name__", "unknown"),
 		Exemplars: []prompb.Exemplar{{Labels: lset("trace_id", "1"), Timestamp: time.Now().UnixMilli()}},
 	}}}
-	dropExemplars := pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+	dropExemplars := pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		err := acceptAll(ctx, id, b, r)
 		r.Exemplars = 0
 		return err
@@ -273,7 +273,7 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 
 	require.Equal(t, http.StatusOK, post(t, d, request).Code, "a 1.0 client would count all samples as failed")
 
-	noQuorum, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+	noQuorum, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		defer func() { r.UnconfirmedExemplars = 1 }()
 		return dropExemplars(ctx, id, b, r)
 	}), limits)

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/perminute"
 )
 
@@ -22,7 +22,7 @@ type TenantRefusals struct {
 
 // RefusedReason are the samples that were refused for one reason.
 type RefusedReason struct {
-	Reason ingesterpb.Reason `json:"reason"`
+	Reason ingesterapi.Reason `json:"reason"`
 	// PerMinute is over the last whole minute.
 	PerMinute int `json:"per_minute"`
 	// Last is when some were last refused, in milliseconds since the Unix epoch, and Example names one of them.
@@ -36,7 +36,7 @@ type refusalLog struct {
 	limited perminute.Counter
 
 	mu      sync.Mutex
-	reasons map[ingesterpb.Reason]*refusedReason
+	reasons map[ingesterapi.Reason]*refusedReason
 }
 
 type refusedReason struct {
@@ -49,7 +49,7 @@ func (l *refusalLog) note(refused []Refusal, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.reasons == nil {
-		l.reasons = map[ingesterpb.Reason]*refusedReason{}
+		l.reasons = map[ingesterapi.Reason]*refusedReason{}
 	}
 	for _, r := range refused {
 		known := l.reasons[r.Reason]

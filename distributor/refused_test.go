@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestRefusalsAreKeptByReason: with how many a minute, and the latest example.
@@ -30,5 +30,5 @@ func TestRefusalsAreKeptByReason(t *testing.T) {
 	got := all[0].Reasons[0]
 	require.Contains(t, got.Example, `{a="z"}`)
 	got.Example = ""
-	require.Equal(t, RefusedReason{Reason: ingesterpb.ReasonMissingName, PerMinute: 3, Last: last}, got)
+	require.Equal(t, RefusedReason{Reason: ingesterapi.ReasonMissingName, PerMinute: 3, Last: last}, got)
 }

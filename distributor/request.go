@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // format is a version of remote write.
@@ -82,10 +82,10 @@ type memory struct {
 	labels         []labels.Label
 	builder        labels.ScratchBuilder
 
-	result      ingesterpb.PushResult
-	retryBatch  ingesterpb.Batch // the stale series of the batch, with labels
-	retryOrigin []int32          // which series of the batch each of them was
-	retryResult ingesterpb.PushResult
+	result      ingesterapi.PushResult
+	retryBatch  ingesterapi.Batch // the stale series of the batch, with labels
+	retryOrigin []int32           // which series of the batch each of them was
+	retryResult ingesterapi.PushResult
 	refused     refusals
 }
 

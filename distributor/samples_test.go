@@ -10,7 +10,7 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // A sample at the lower end of the integers must not reach a TSDB: there maxt minus a window wraps around, and a
@@ -18,7 +18,7 @@ import (
 func TestTimesThatNoQueryCanNameAreRefused(t *testing.T) {
 	require.Equal(t, v1.MinTime.UnixMilli(), int64(oldestTimestamp))
 	var got []int64
-	keep := func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+	keep := func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		for _, f := range b.Floats {
 			got = append(got, f.T)
 		}

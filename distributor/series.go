@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // parseLabels returns labels as they were sent, as views of the body; they are valid until the next call.
@@ -91,7 +91,7 @@ func (r *request) describe(i int) string {
 }
 
 // refuseSeries counts the samples of series i, whose labels are refused.
-func (r *request) refuseSeries(i int, reason ingesterpb.Reason) {
+func (r *request) refuseSeries(i int, reason ingesterapi.Reason) {
 	floats, histograms, _ := r.Batch.Start(i)
 	s := &r.Batch.Series[i]
 	r.refused.add(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
@@ -138,12 +138,12 @@ func (r *request) refuseTime(i int, t int64) bool {
 	switch {
 	case t > r.maxT:
 		r.ahead = true
-		r.refused.add(ingesterpb.ReasonTooFarInFuture, 1, i, func() string {
+		r.refused.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
 			return fmt.Sprintf("%s: %s is ahead of the newest time accepted now, %s (limit future_tolerance)",
 				r.describe(i), timeText(t), timeText(r.maxT))
 		})
 	case t < oldestTimestamp:
-		r.refused.add(ingesterpb.ReasonTooOld, 1, i, func() string {
+		r.refused.add(ingesterapi.ReasonTooOld, 1, i, func() string {
 			return fmt.Sprintf("%s: %d ms is before the oldest time that a query can name, %d ms", r.describe(i), t,
 				int64(oldestTimestamp))
 		})
@@ -218,7 +218,7 @@ func (r *request) originOf(j int) int {
 }
 
 // refuseHistogram reports whether a histogram of series i cannot be stored, and counts it if so.
-func (r *request) refuseHistogram(i int, h *ingesterpb.Histogram, maxBuckets int) bool {
+func (r *request) refuseHistogram(i int, h *ingesterapi.Histogram, maxBuckets int) bool {
 	p := checkHistogram(h, maxBuckets)
 	if p != nil {
 		r.refused.add(p.reason, 1, i, func() string { return r.describe(i) + " at " + timeText(h.T) + ": " + p.text })
@@ -234,7 +234,7 @@ func (r *request) addExemplar(e *remotewrite.Exemplar, limits labelLimits) error
 		return err
 	}
 	if usable && e.T <= r.maxT && e.T >= oldestTimestamp {
-		r.Batch.Exemplars = append(r.Batch.Exemplars, ingesterpb.Exemplar{T: e.T, V: e.V, Labels: lset})
+		r.Batch.Exemplars = append(r.Batch.Exemplars, ingesterapi.Exemplar{T: e.T, V: e.V, Labels: lset})
 	} else {
 		r.d.metrics.dropped.WithLabelValues("exemplar").Inc()
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // maxStringBytes is the longest label name or value that labels.Labels can hold, limits or not.
@@ -25,11 +25,11 @@ type labelLimits struct{ names, nameLength, valueLength int }
 
 // problem says why something is refused.
 type problem struct {
-	reason ingesterpb.Reason
+	reason ingesterapi.Reason
 	text   string
 }
 
-func newProblem(reason ingesterpb.Reason, format string, args ...any) *problem {
+func newProblem(reason ingesterapi.Reason, format string, args ...any) *problem {
 	return &problem{reason, fmt.Sprintf(format, args...)}
 }
 
@@ -42,10 +42,10 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *proble
 		return nil, p
 	}
 	if !slices.ContainsFunc(ls, func(l labels.Label) bool { return l.Name == model.MetricNameLabel }) {
-		return nil, newProblem(ingesterpb.ReasonMissingName, "no label %s", model.MetricNameLabel)
+		return nil, newProblem(ingesterapi.ReasonMissingName, "no label %s", model.MetricNameLabel)
 	}
 	if limits.names > 0 && len(ls) > limits.names {
-		return nil, newProblem(ingesterpb.ReasonTooManyLabels, "%d labels, the limit max_label_names is %d", len(ls), limits.names)
+		return nil, newProblem(ingesterapi.ReasonTooManyLabels, "%d labels, the limit max_label_names is %d", len(ls), limits.names)
 	}
 	return ls, nil
 }
@@ -58,7 +58,7 @@ func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *problem
 	}
 	for i, l := range ls {
 		if i > 0 && l.Name == ls[i-1].Name {
-			return nil, newProblem(ingesterpb.ReasonDuplicateLabel, "the label %s occurs more than once", show(l.Name))
+			return nil, newProblem(ingesterapi.ReasonDuplicateLabel, "the label %s occurs more than once", show(l.Name))
 		}
 		if p := checkLabel(l, limits); p != nil {
 			return nil, p
@@ -71,18 +71,18 @@ func checkLabel(l labels.Label, limits labelLimits) *problem {
 	nameLimit, valueLimit := effective(limits.nameLength), effective(limits.valueLength)
 	switch {
 	case l.Name == "":
-		return newProblem(ingesterpb.ReasonInvalidLabelName, "a label with the value %s has no name", show(l.Value))
+		return newProblem(ingesterapi.ReasonInvalidLabelName, "a label with the value %s has no name", show(l.Value))
 	case !utf8.ValidString(l.Name):
-		return newProblem(ingesterpb.ReasonInvalidLabelName, "the label name %s is not valid UTF-8", show(l.Name))
+		return newProblem(ingesterapi.ReasonInvalidLabelName, "the label name %s is not valid UTF-8", show(l.Name))
 	case len(l.Name) > nameLimit:
-		return newProblem(ingesterpb.ReasonLabelNameTooLong, "the label name %s has %d bytes, the limit max_label_name_length is %d",
+		return newProblem(ingesterapi.ReasonLabelNameTooLong, "the label name %s has %d bytes, the limit max_label_name_length is %d",
 			show(l.Name), len(l.Name), nameLimit)
 	case len(l.Value) > valueLimit:
-		return newProblem(ingesterpb.ReasonLabelValueTooLong,
+		return newProblem(ingesterapi.ReasonLabelValueTooLong,
 			"the value %s of label %s has %d bytes, the limit max_label_value_length is %d",
 			show(l.Value), show(l.Name), len(l.Value), valueLimit)
 	case !utf8.ValidString(l.Value):
-		return newProblem(ingesterpb.ReasonInvalidLabelValue, "the value %s of label %s is not valid UTF-8",
+		return newProblem(ingesterapi.ReasonInvalidLabelValue, "the value %s of label %s is not valid UTF-8",
 			show(l.Value), show(l.Name))
 	}
 	return nil
@@ -104,7 +104,7 @@ func show(s string) string {
 
 // checkHistogram judges a histogram as Prometheus' remote write receiver does: a resolution above the highest stored
 // schema is reduced, everything inconsistent is refused. maxBuckets 0 means no limit.
-func checkHistogram(h *ingesterpb.Histogram, maxBuckets int) *problem {
+func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *problem {
 	var err error
 	buckets := 0
 	if h.H != nil {
@@ -121,10 +121,10 @@ func checkHistogram(h *ingesterpb.Histogram, maxBuckets int) *problem {
 		buckets = len(h.FH.PositiveBuckets) + len(h.FH.NegativeBuckets)
 	}
 	if err != nil {
-		return &problem{ingesterpb.ReasonInvalidHistogram, err.Error()}
+		return &problem{ingesterapi.ReasonInvalidHistogram, err.Error()}
 	}
 	if maxBuckets > 0 && buckets > maxBuckets {
-		return newProblem(ingesterpb.ReasonHistogramTooLarge, "%d buckets, the limit max_histogram_buckets is %d", buckets, maxBuckets)
+		return newProblem(ingesterapi.ReasonHistogramTooLarge, "%d buckets, the limit max_histogram_buckets is %d", buckets, maxBuckets)
 	}
 	return nil
 }
@@ -134,13 +134,13 @@ func tooFine(schema int32) bool {
 }
 
 // reasonBadReference is a series of format 2.0 whose label references name no symbols.
-const reasonBadReference ingesterpb.Reason = "invalid_label_reference"
+const reasonBadReference ingesterapi.Reason = "invalid_label_reference"
 
 // labelReasons are the reasons that a series' labels alone decide, so that the cache may keep the verdict.
-var labelReasons = []ingesterpb.Reason{
-	ingesterpb.ReasonMissingName, ingesterpb.ReasonInvalidLabelName, ingesterpb.ReasonInvalidLabelValue,
-	ingesterpb.ReasonDuplicateLabel, ingesterpb.ReasonTooManyLabels, ingesterpb.ReasonLabelNameTooLong,
-	ingesterpb.ReasonLabelValueTooLong,
+var labelReasons = []ingesterapi.Reason{
+	ingesterapi.ReasonMissingName, ingesterapi.ReasonInvalidLabelName, ingesterapi.ReasonInvalidLabelValue,
+	ingesterapi.ReasonDuplicateLabel, ingesterapi.ReasonTooManyLabels, ingesterapi.ReasonLabelNameTooLong,
+	ingesterapi.ReasonLabelValueTooLong,
 }
 
 // maxExample bounds the text of one example in an answer, in bytes: Prometheus logs 512 bytes of it.
@@ -150,7 +150,7 @@ const maxExample = 1024
 type refusals []Refusal
 
 // add counts samples of a series that are refused for a reason; example is asked for the first time that the reason occurs.
-func (r *refusals) add(reason ingesterpb.Reason, samples, series int, example func() string) {
+func (r *refusals) add(reason ingesterapi.Reason, samples, series int, example func() string) {
 	if samples == 0 {
 		return
 	}

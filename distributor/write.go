@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
@@ -32,7 +32,7 @@ type Verdict struct {
 
 // Refusal counts the samples that are refused for one reason.
 type Refusal struct {
-	Reason  ingesterpb.Reason
+	Reason  ingesterapi.Reason
 	Samples int
 	// Example names one of the series, and what is wrong with it.
 	Example string
@@ -43,7 +43,7 @@ type Refusal struct {
 // Superseded reports whether the samples were rejected because their series has another sample at the
 // same time or later.
 func (f Refusal) Superseded() bool {
-	return f.Reason == ingesterpb.ReasonDuplicate || f.Reason == ingesterpb.ReasonOutOfOrder
+	return f.Reason == ingesterapi.ReasonDuplicate || f.Reason == ingesterapi.ReasonOutOfOrder
 }
 
 // Explain says how many samples are refused, with one example for each reason, and what became of the rest; empty when none is.
@@ -80,7 +80,7 @@ func (d *Distributor) Write(
 }
 
 // WriteRuleResults is Write for the results of a rule. They are stored in order only (see
-// ingesterpb.Batch.InOrderOnly), so writing a result again changes nothing.
+// ingesterapi.Batch.InOrderOnly), so writing a result again changes nothing.
 //
 // A tenant's results have a rate of their own, as large as that for all else: who sends too much does not lose alerts.
 func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (Verdict, error) {

@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // filler writes what a decoder of another protocol would, and fails a test when it cannot.
@@ -40,19 +40,19 @@ func (f filler) labels(kv ...string) remotewrite.Span {
 // TestWrite has everything that a decoder may fill a request with, twice: the second time the series are known.
 func TestWrite(t *testing.T) {
 	at, many := time.Now().UnixMilli(), 10_000
-	var got ingesterpb.Batch
-	pusher := pusherFunc(func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+	var got ingesterapi.Batch
+	pusher := pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		require.Equal(t, "team-a", id)
 		got = *b
-		got.Series, got.Metadata, got.Exemplars = append([]ingesterpb.Series(nil), b.Series...),
-			append([]ingesterpb.Metadata(nil), b.Metadata...), append([]ingesterpb.Exemplar(nil), b.Exemplars...)
+		got.Series, got.Metadata, got.Exemplars = append([]ingesterapi.Series(nil), b.Series...),
+			append([]ingesterapi.Metadata(nil), b.Metadata...), append([]ingesterapi.Exemplar(nil), b.Exemplars...)
 		return acceptAll(ctx, id, b, r)
 	})
 	d, _ := newTest(t, pusher, openLimits())
 	fill := func(r *remotewrite.Request) error {
 		f := filler{t, r}
 		add := func(t int64, lset remotewrite.Span) {
-			require.NoError(f.t, r.AddFloat(ingesterpb.Float{T: t, V: 1}))
+			require.NoError(f.t, r.AddFloat(ingesterapi.Float{T: t, V: 1}))
 			require.NoError(f.t, r.EndSeries(lset))
 		}
 		for i := range many {
@@ -61,7 +61,7 @@ func TestWrite(t *testing.T) {
 		add(at, f.labels("no", "name"))
 		add(at+time.Hour.Milliseconds(), f.labels("__name__", "ahead"))
 		require.NoError(t, r.AddExemplar(remotewrite.Exemplar{T: at, V: 3, Labels: f.labels("trace_id", "abc")}))
-		require.NoError(t, r.AddHistogram(ingesterpb.Histogram{T: at, H: &histogram.Histogram{Schema: 1, Count: 0}}))
+		require.NoError(t, r.AddHistogram(ingesterapi.Histogram{T: at, H: &histogram.Histogram{Schema: 1, Count: 0}}))
 		require.NoError(t, r.EndSeries(f.labels("__name__", "h")))
 		return r.AddMetadata(remotewrite.Metadata{Type: typeHistogram, Family: f.text("h"), Help: f.text("Sizes."), Unit: f.text("bytes")})
 	}
@@ -71,11 +71,11 @@ func TestWrite(t *testing.T) {
 		require.Equal(t, Counts{many + 2, 1, 1}, v.Sent)
 		require.Equal(t, Counts{many, 1, 1}, v.Stored)
 		require.Len(t, v.Refused, 2)
-		require.Equal(t, []any{ingesterpb.ReasonMissingName, 1}, []any{v.Refused[0].Reason, v.Refused[0].Samples})
+		require.Equal(t, []any{ingesterapi.ReasonMissingName, 1}, []any{v.Refused[0].Reason, v.Refused[0].Samples})
 		require.Contains(t, v.Refused[0].Example, `{no="name"}`)
-		require.Equal(t, []any{ingesterpb.ReasonTooFarInFuture, 1}, []any{v.Refused[1].Reason, v.Refused[1].Samples})
+		require.Equal(t, []any{ingesterapi.ReasonTooFarInFuture, 1}, []any{v.Refused[1].Reason, v.Refused[1].Samples})
 		require.Contains(t, v.Explain(), fmt.Sprintf("2 of %d samples are refused for good", many+3))
-		require.Equal(t, []ingesterpb.Metadata{{Family: "h", Type: "histogram", Help: "Sizes.", Unit: "bytes"}}, got.Metadata)
+		require.Equal(t, []ingesterapi.Metadata{{Family: "h", Type: "histogram", Help: "Sizes.", Unit: "bytes"}}, got.Metadata)
 		require.Equal(t, labels.FromStrings("trace_id", "abc"), got.Exemplars[0].Labels)
 		require.Len(t, got.Series, many+1)
 		require.Equal(t, known, got.Series[0].Ref != 0)
@@ -96,7 +96,7 @@ func TestWriteNotNow(t *testing.T) {
 	write := func() (Verdict, error) {
 		return d.Write(t.Context(), "team-a", "other", func(r *remotewrite.Request) error {
 			for range 10 {
-				require.NoError(t, r.AddFloat(ingesterpb.Float{T: time.Now().UnixMilli()}))
+				require.NoError(t, r.AddFloat(ingesterapi.Float{T: time.Now().UnixMilli()}))
 				require.NoError(t, r.EndSeries(filler{t, r}.labels("__name__", "up")))
 			}
 			return nil

@@ -14,15 +14,15 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
 func TestMetadataDoesNotEndAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		// Like a cluster without a quorum, where metadata is best effort.
-		noQuorum := func(ctx context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		noQuorum := func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			if len(b.Floats) > 0 {
 				return errkind.New(errkind.Unavailable, "no quorum")
 			}

@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
@@ -29,14 +29,14 @@ const truncationWait = time.Second
 // Kinds of errors: Unavailable while starting, stopping, out of disk space or after a failed write of the tenant; Invalid for
 // an ID that cannot name a tenant; Gone for a tenant that is to be deleted. Safe for concurrent use; pushes of one tenant
 // follow one another.
-func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	ctx, span := tracing.Start(ctx, "ingester.push")
 	err := i.push(ctx, tenantID, b, r)
 	endPushSpan(span, tenantID, r, err)
 	return err
 }
 
-func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) (err error) {
+func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) (err error) {
 	r.Reset()
 	begin := time.Now()
 	if err := i.serving(); err != nil {
@@ -77,7 +77,7 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterpb.Batc
 	return nil
 }
 
-func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	l, err := t.acquire(ctx)
 	if err != nil {
 		return err
@@ -112,7 +112,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterpb.Batch,
 	return nil
 }
 
-func (m *metrics) count(b *ingesterpb.Batch, r *ingesterpb.PushResult, storesST bool) {
+func (m *metrics) count(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesST bool) {
 	m.samples.WithLabelValues("float").Add(float64(r.Floats))
 	m.samples.WithLabelValues("histogram").Add(float64(r.Histograms))
 	m.exemplars.Add(float64(r.Exemplars))
@@ -137,7 +137,7 @@ func (m *metrics) count(b *ingesterpb.Batch, r *ingesterpb.PushResult, storesST 
 }
 
 // append runs the batch under the tenant's append lock, from the first AppenderV2 to the last Commit.
-func (l *tsdbInstance) append(ctx context.Context, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (l *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	l.lockAppend(ctx)
 	defer l.appendMu.Unlock()
 	_, span := tracing.Start(ctx, "ingester.append")
@@ -186,8 +186,8 @@ type sampleIndex struct {
 // nothing per sample (BenchmarkPush).
 type pusher struct {
 	instance *tsdbInstance
-	b        *ingesterpb.Batch
-	r        *ingesterpb.PushResult
+	b        *ingesterapi.Batch
+	r        *ingesterapi.PushResult
 
 	app    storage.AppenderV2 // open between the first sample and a commit, else nil
 	seen   seenTable          // what the open appender holds, by series
@@ -204,10 +204,10 @@ type pusher struct {
 
 type refusalKey struct {
 	series int32
-	reason ingesterpb.Reason
+	reason ingesterapi.Reason
 }
 
-func (p *pusher) begin(b *ingesterpb.Batch, r *ingesterpb.PushResult) {
+func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	p.b, p.r = b, r
 	p.futureLimit = p.instance.tenant.ing.now().Add(maxClockSkew).UnixMilli()
 	p.seen.reserve(len(b.Series))
@@ -424,7 +424,7 @@ func (p *pusher) stored(at sampleIndex) {
 	}
 }
 
-func (p *pusher) refuse(at sampleIndex, reason ingesterpb.Reason, detail string) {
+func (p *pusher) refuse(at sampleIndex, reason ingesterapi.Reason, detail string) {
 	key := refusalKey{at.series, reason}
 	i, ok := p.refusals[key]
 	t, _, _, _, _ := p.at(at)
@@ -434,7 +434,7 @@ func (p *pusher) refuse(at sampleIndex, reason ingesterpb.Reason, detail string)
 		}
 		i = len(p.r.Refused)
 		p.refusals[key] = i
-		p.r.Refused = append(p.r.Refused, ingesterpb.Refusal{
+		p.r.Refused = append(p.r.Refused, ingesterapi.Refusal{
 			Series: int(at.series), Reason: reason, Timestamp: t, Detail: detail,
 		})
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func floatsOf(v float64, ts ...int64) []sample {
@@ -59,8 +59,8 @@ func TestRepeatedSeriesInOneBatch(t *testing.T) {
 	r := f.push(new(batch).floats(named("x"), 1, t0+1000).floats(named("x"), 1, t0).floats(named("x"), 5, t0+1000).
 		floats(named("x"), 1, t0+1000, t0+2000, t0+1500))
 	require.Equal(t, 5, r.Floats)
-	require.Equal(t, []ingesterpb.Refusal{{
-		Series: 2, Reason: ingesterpb.ReasonDuplicate, Floats: 1, Timestamp: t0 + 1000, Detail: detailDuplicate,
+	require.Equal(t, []ingesterapi.Refusal{{
+		Series: 2, Reason: ingesterapi.ReasonDuplicate, Floats: 1, Timestamp: t0 + 1000, Detail: detailDuplicate,
 		Samples: []int32{2},
 	}}, r.Refused)
 	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0, t0+1000, t0+1500, t0+2000)}, f.read())
@@ -86,7 +86,7 @@ func TestEqualSamplesHeldAreASuccess(t *testing.T) {
 	require.NoError(t, err)
 	again("in a block")
 	other := new(batch).floats(named("x"), 77, t0+60_000)
-	require.Equal(t, ingesterpb.ReasonDuplicate, f.push(other).Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonDuplicate, f.push(other).Refused[0].Reason)
 	f.restart()
 	again("after a restart")
 }
@@ -99,7 +99,7 @@ func TestTooOldNamesWindowAndNewest(t *testing.T) {
 	r := f.push(new(batch).floats(named("x"), 1, old, old+1).floats(named("new"), 1, old))
 	require.Zero(t, r.Floats)
 	require.Len(t, r.Refused, 2)
-	require.Equal(t, ingesterpb.ReasonTooOld, r.Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonTooOld, r.Refused[0].Reason)
 	require.Equal(t, 2, r.Refused[0].Floats)
 	require.Equal(t, old, r.Refused[0].Timestamp)
 	require.Contains(t, r.Refused[0].Detail, "4h older")
@@ -112,13 +112,13 @@ func TestInvalidHistogramIsRefusedAlone(t *testing.T) {
 	bad := testHistogram(1, 0)
 	bad.Count = 1
 	b := &batch{}
-	b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t0, H: testHistogram(1, 0)},
-		ingesterpb.Histogram{T: t0 + 1, H: bad}, ingesterpb.Histogram{T: t0 + 2, FH: testHistogram(1, 0).ToFloat(nil)})
-	b.end(ingesterpb.Series{Labels: named("x")})
+	b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t0, H: testHistogram(1, 0)},
+		ingesterapi.Histogram{T: t0 + 1, H: bad}, ingesterapi.Histogram{T: t0 + 2, FH: testHistogram(1, 0).ToFloat(nil)})
+	b.end(ingesterapi.Series{Labels: named("x")})
 	r := f.push(b)
 	require.Equal(t, 2, r.Histograms)
 	require.Len(t, r.Refused, 1)
-	require.Equal(t, ingesterpb.ReasonInvalidHistogram, r.Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonInvalidHistogram, r.Refused[0].Reason)
 	require.Equal(t, 1, r.Refused[0].Histograms)
 	require.Equal(t, t0+1, r.Refused[0].Timestamp)
 	require.Equal(t, []int32{^1}, r.Refused[0].Samples)
@@ -129,9 +129,9 @@ func TestEqualHistogramsAreFoundInAChunkThatGrew(t *testing.T) {
 	t0 := ms(testStart)
 	b := &batch{}
 	for i := range 3 { // each has other buckets, so Prometheus adds empty ones to the first
-		b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t0 + int64(i), H: testHistogram(1, i)})
+		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t0 + int64(i), H: testHistogram(1, i)})
 	}
-	b.end(ingesterpb.Series{Labels: named("x")})
+	b.end(ingesterapi.Series{Labels: named("x")})
 	require.Equal(t, 3, f.push(b).Histograms)
 	r := f.push(b)
 	require.Equal(t, 3, r.Histograms)
@@ -145,8 +145,8 @@ func TestSeriesLimit(t *testing.T) {
 	f.limits.change(func(l *testLimits) { l.series = 2 })
 	r := f.push(new(batch).floats(named("c"), 1, t0, t0+1).floats(named("a"), 1, t0+1))
 	require.Equal(t, 1, r.Floats)
-	require.Equal(t, []ingesterpb.Refusal{{
-		Series: 0, Reason: ingesterpb.ReasonSeriesLimit, Floats: 2, Timestamp: t0, Samples: []int32{0, 1},
+	require.Equal(t, []ingesterapi.Refusal{{
+		Series: 0, Reason: ingesterapi.ReasonSeriesLimit, Floats: 2, Timestamp: t0, Samples: []int32{0, 1},
 		Detail: "series limit is 2, tenant has 2 series in memory",
 	}}, r.Refused)
 	require.Zero(t, r.Refs[0])

@@ -13,7 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func benchIngester(b *testing.B) *Ingester {
@@ -60,7 +60,7 @@ func BenchmarkPush(b *testing.B) {
 		b.Run(mode, func(b *testing.B) {
 			i := benchIngester(b)
 			batches := benchBatches(series, size)
-			r := &ingesterpb.PushResult{}
+			r := &ingesterapi.PushResult{}
 			begin := time.Now().Add(-2 * time.Hour).UnixMilli()
 			for _, x := range batches {
 				stamp(x, begin)
@@ -95,7 +95,7 @@ func BenchmarkPushRetried(b *testing.B) {
 		b.Run(fmt.Sprintf("newer=%d", newer), func(b *testing.B) {
 			i := benchIngester(b)
 			x := benchBatches(2000, 2000)[0]
-			r := &ingesterpb.PushResult{}
+			r := &ingesterapi.PushResult{}
 			begin := time.Now().Add(-2 * time.Hour).UnixMilli()
 			for n := newer; n >= 0; n-- {
 				stamp(x, begin+int64(newer-n)*15_000)

@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/index"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // checkEvery is after how many series or values a count looks whether it is still wanted.
@@ -27,7 +27,7 @@ const checkEvery = 4096
 //
 // The error is of kind Unavailable while the ingester is starting, stopping or reopening the tenant.
 func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
-	out ingesterpb.Cardinality, err error,
+	out ingesterapi.Cardinality, err error,
 ) {
 	l, err := i.find(ctx, tenantID)
 	if err != nil || l == nil {
@@ -66,7 +66,7 @@ func (c *cardinality) checkCancelled() error {
 }
 
 // ofAll counts the series of each value by the length of its postings.
-func (c *cardinality) ofAll(names []string) (out []ingesterpb.LabelCardinality, err error) {
+func (c *cardinality) ofAll(names []string) (out []ingesterapi.LabelCardinality, err error) {
 	named := len(names) > 0
 	if !named {
 		if names, err = c.head.LabelNames(c.ctx); err != nil {
@@ -78,7 +78,7 @@ func (c *cardinality) ofAll(names []string) (out []ingesterpb.LabelCardinality, 
 		if err != nil {
 			return nil, err
 		}
-		label := ingesterpb.LabelCardinality{Name: name}
+		label := ingesterapi.LabelCardinality{Name: name}
 		for _, value := range values {
 			if err := c.checkCancelled(); err != nil {
 				return nil, err
@@ -92,7 +92,7 @@ func (c *cardinality) ofAll(names []string) (out []ingesterpb.LabelCardinality, 
 				if n == 0 {
 					continue
 				}
-				label.Values = append(label.Values, ingesterpb.Count{Name: value, Value: n})
+				label.Values = append(label.Values, ingesterapi.Count{Name: value, Value: n})
 			}
 			label.Hashes = append(label.Hashes, xxhash.Sum64String(value))
 		}
@@ -102,7 +102,7 @@ func (c *cardinality) ofAll(names []string) (out []ingesterpb.LabelCardinality, 
 }
 
 // summarize computes the totals of a label from its complete lists, and then truncates the lists.
-func (c *cardinality) summarize(label ingesterpb.LabelCardinality) ingesterpb.LabelCardinality {
+func (c *cardinality) summarize(label ingesterapi.LabelCardinality) ingesterapi.LabelCardinality {
 	label.ValueCount = uint64(len(label.Hashes))
 	for _, v := range label.Values {
 		label.Series += v.Value
@@ -114,7 +114,7 @@ func (c *cardinality) summarize(label ingesterpb.LabelCardinality) ingesterpb.La
 	// The copies release the complete lists.
 	slices.Sort(label.Hashes)
 	label.Hashes = slices.Clone(label.Hashes[:c.limit])
-	slices.SortFunc(label.Values, func(a, b ingesterpb.Count) int {
+	slices.SortFunc(label.Values, func(a, b ingesterapi.Count) int {
 		return cmp.Or(cmp.Compare(b.Value, a.Value), strings.Compare(a.Name, b.Name))
 	})
 	label.Values = slices.Clone(label.Values[:min(len(label.Values), c.limit)])
@@ -133,14 +133,14 @@ func postingsLength(p index.Postings) (n uint64) {
 }
 
 // ofMatching looks at the labels of each series that matches.
-func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (out []ingesterpb.LabelCardinality, err error) {
+func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (out []ingesterapi.LabelCardinality, err error) {
 	p, err := tsdb.PostingsForMatchers(c.ctx, c.head, slices.Clone(matchers)...)
 	if err != nil {
 		return out, err
 	}
 	// Values are counted by their hash. Only those of named labels are kept as strings.
 	type tally struct {
-		label   ingesterpb.LabelCardinality
+		label   ingesterapi.LabelCardinality
 		indexOf map[uint64]int // into label.Values
 	}
 	found := map[string]*tally{}
@@ -151,7 +151,7 @@ func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (ou
 		}
 		t := found[l.Name]
 		if t == nil {
-			t = &tally{label: ingesterpb.LabelCardinality{Name: strings.Clone(l.Name)}, indexOf: map[uint64]int{}}
+			t = &tally{label: ingesterapi.LabelCardinality{Name: strings.Clone(l.Name)}, indexOf: map[uint64]int{}}
 			found[t.label.Name] = t
 		}
 		hash := xxhash.Sum64String(l.Value)
@@ -160,7 +160,7 @@ func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (ou
 			index = len(t.label.Hashes)
 			t.indexOf[hash], t.label.Hashes = index, append(t.label.Hashes, hash)
 			if named {
-				t.label.Values = append(t.label.Values, ingesterpb.Count{Name: strings.Clone(l.Value)})
+				t.label.Values = append(t.label.Values, ingesterapi.Count{Name: strings.Clone(l.Value)})
 			}
 		}
 		if named {

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestCardinality: with a selector that all series match the numbers are those without one, which are counted in another way.
@@ -20,10 +20,10 @@ func TestCardinality(t *testing.T) {
 		b.floats(labels.FromStrings("__name__", fmt.Sprint("m", i%3), "i", fmt.Sprint(i), "half", []string{"", "x"}[i%2]), 1, testStart.UnixMilli())
 	}
 	f.push(b)
-	ask := func(names []string, most int, matchers ...*labels.Matcher) (ingesterpb.Cardinality, error) {
+	ask := func(names []string, most int, matchers ...*labels.Matcher) (ingesterapi.Cardinality, error) {
 		found, err := f.Cardinality(t.Context(), "a", names, most, matchers...)
 		for _, l := range found.Labels {
-			slices.SortFunc(l.Values, func(a, b ingesterpb.Count) int { return int(b.Value) - int(a.Value) })
+			slices.SortFunc(l.Values, func(a, b ingesterapi.Count) int { return int(b.Value) - int(a.Value) })
 			slices.Sort(l.Hashes)
 		}
 		return found, err
@@ -33,13 +33,13 @@ func TestCardinality(t *testing.T) {
 		found, err := ask([]string{"half", "none"}, 0, matchers...)
 		require.NoError(t, err)
 		require.EqualValues(t, 30, found.Series)
-		require.Equal(t, []ingesterpb.Count{{Name: "x", Value: 15}}, found.Labels[0].Values)
+		require.Equal(t, []ingesterapi.Count{{Name: "x", Value: 15}}, found.Labels[0].Values)
 
 		found, err = ask(nil, 34, matchers...)
 		require.NoError(t, err)
 		require.Len(t, found.Labels, 3)
 		require.Len(t, found.Labels[0].Hashes, 3, "names")
-		require.Equal(t, ingesterpb.LabelCardinality{Name: "half", ValueCount: 1, Hashes: []uint64{xxhash.Sum64String("x")}}, found.Labels[1])
+		require.Equal(t, ingesterapi.LabelCardinality{Name: "half", ValueCount: 1, Hashes: []uint64{xxhash.Sum64String("x")}}, found.Labels[1])
 		require.Len(t, found.Labels[2].Hashes, 30)
 
 		truncated, err := ask([]string{"i"}, 5, matchers...)

@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // Why an exemplar is dropped: label values of a metric. A push never fails for it.
@@ -65,7 +65,7 @@ func (p *pusher) storeExemplars() error {
 
 // seriesExemplars appends the exemplars of series i and returns how many are held then. bare says that the entry has no
 // sample, so that it may still be asked for again by name.
-func (p *pusher) seriesExemplars(app storage.ExemplarAppender, i int, es []ingesterpb.Exemplar, bare bool) (taken int) {
+func (p *pusher) seriesExemplars(app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, bare bool) (taken int) {
 	s := &p.b.Series[i]
 	for n := range es {
 		_, err := app.AppendExemplar(storage.SeriesRef(p.r.Refs[i]), s.Labels, exemplar.Exemplar{

@@ -14,24 +14,24 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // exemplars adds an entry that has exemplars at the given milliseconds and no sample, as senders' queues make them. The
 // label tells them apart.
-func (b *batch) exemplars(s ingesterpb.Series, ts ...int64) *batch {
+func (b *batch) exemplars(s ingesterapi.Series, ts ...int64) *batch {
 	for _, t := range ts {
 		b.Exemplars = append(b.Exemplars, exemplarAt(t))
 	}
 	return b.end(s)
 }
 
-func exemplarAt(t int64) ingesterpb.Exemplar {
-	return ingesterpb.Exemplar{T: t, V: float64(t), Labels: labels.FromStrings("trace_id", time.UnixMilli(t).UTC().String())}
+func exemplarAt(t int64) ingesterapi.Exemplar {
+	return ingesterapi.Exemplar{T: t, V: float64(t), Labels: labels.FromStrings("trace_id", time.UnixMilli(t).UTC().String())}
 }
 
-func labelled(lset labels.Labels) ingesterpb.Series { return ingesterpb.Series{Labels: lset} }
+func labelled(lset labels.Labels) ingesterapi.Series { return ingesterapi.Series{Labels: lset} }
 
 // readExemplars returns the times of all exemplars of the tenant "a" by series.
 func (f *fixture) readExemplars() map[string][]int64 {
@@ -61,7 +61,7 @@ func TestExemplarsWithoutSamples(t *testing.T) {
 	require.Zero(t, r.Refs[2], "an exemplar makes no series")
 	require.Len(t, f.read(), 1)
 
-	b := new(batch).exemplars(ingesterpb.Series{Ref: r.Refs[0]}, t0+1)
+	b := new(batch).exemplars(ingesterapi.Series{Ref: r.Refs[0]}, t0+1)
 	b.TSDBEpoch = r.TSDBEpoch
 	r = f.push(b)
 	require.Equal(t, 1, r.Exemplars, "by reference, in a batch without any sample")
@@ -128,7 +128,7 @@ func TestExemplarsBesideSamples(t *testing.T) {
 	require.Equal(t, 1.0, f.dropped(dropUnknownSeries))
 
 	b = &batch{}
-	b.Exemplars = append(b.Exemplars, ingesterpb.Exemplar{T: t0, Labels: labels.FromStrings("trace_id", strings.Repeat("x", 300))})
+	b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{T: t0, Labels: labels.FromStrings("trace_id", strings.Repeat("x", 300))})
 	r = f.push(b.floats(named("x"), 1, t0+1))
 	require.Equal(t, 1, r.Floats, "a bad exemplar refuses no sample")
 	require.Zero(t, r.Exemplars)
@@ -141,8 +141,8 @@ func TestExemplarsByLostReference(t *testing.T) {
 	t0 := ms(testStart)
 	r := f.push(new(batch).floats(named("x"), 1, t0).exemplars(labelled(named("x")), t0))
 	for name, b := range map[string]*batch{
-		"of an earlier life": new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterpb.Series{Ref: r.Refs[0]}, t0+1),
-		"of no series":       new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterpb.Series{Ref: 12345}, t0+1),
+		"of an earlier life": new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: r.Refs[0]}, t0+1),
+		"of no series":       new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: 12345}, t0+1),
 	} {
 		b.TSDBEpoch = r.TSDBEpoch + 1
 		if name == "of no series" {

@@ -19,7 +19,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestFlushUnderLoad cuts blocks at the newest sample as fast as it can while several senders write ascending samples to
@@ -36,7 +36,7 @@ func TestFlushUnderLoad(t *testing.T) {
 	var work sync.WaitGroup
 	for sender := range senders {
 		work.Go(func() {
-			r := &ingesterpb.PushResult{}
+			r := &ingesterapi.PushResult{}
 			for n := int64(0); ctx.Err() == nil; n++ {
 				b := &batch{}
 				for i := range series {
@@ -225,13 +225,13 @@ func TestStaleMarkerBeforeHistogramInOneBatch(t *testing.T) {
 	f.restart()
 	t0 := ms(testStart)
 	b := &batch{}
-	b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t0, H: testHistogram(1, 0)})
-	b.end(ingesterpb.Series{Labels: named("x")})
+	b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t0, H: testHistogram(1, 0)})
+	b.end(ingesterapi.Series{Labels: named("x")})
 	require.Equal(t, 1, f.push(b).Histograms)
 	b = &batch{}
 	b.floats(named("x"), math.Float64frombits(value.StaleNaN), t0+1)
-	b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t0 + 2, H: testHistogram(2, 0)})
-	b.end(ingesterpb.Series{Labels: named("x")})
+	b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t0 + 2, H: testHistogram(2, 0)})
+	b.end(ingesterapi.Series{Labels: named("x")})
 	r := f.push(b)
 	require.Empty(t, r.Refused)
 	require.Equal(t, 2, r.Floats+r.Histograms)

@@ -13,8 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -107,7 +107,7 @@ func TestQueryWhileSamplesAheadArePutAside(t *testing.T) {
 	require.NoError(t, err)
 	pushed := make(chan int)
 	go func() {
-		r := &ingesterpb.PushResult{}
+		r := &ingesterapi.PushResult{}
 		_ = f.Push(context.Background(), "a", &new(batch).floats(x, 2, now+1).Batch, r)
 		pushed <- r.Floats
 	}()
@@ -131,7 +131,7 @@ func (f *fixture) aheadFor(d time.Duration, act func()) {
 func TestSamplesFarAheadOfARightClock(t *testing.T) {
 	f := newFixture(t)
 	x, now := named("x"), ms(testStart)
-	err := f.Push(t.Context(), "a", &new(batch).floats(x, 1, now, now+24*3600_000).Batch, &ingesterpb.PushResult{})
+	err := f.Push(t.Context(), "a", &new(batch).floats(x, 1, now, now+24*3600_000).Batch, &ingesterapi.PushResult{})
 	require.ErrorContains(t, err, "is far ahead of this ingester's clock")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	f.push(new(batch).floats(x, 1, now))
@@ -153,7 +153,7 @@ func TestClockInDoubt(t *testing.T) {
 	doubted.Store(true)
 	f.push(new(batch).floats(x, 1, now+day))
 	require.Greater(t, f.LeaveFloor(), now+day, "who reads would miss it otherwise")
-	r := &ingesterpb.PushResult{}
+	r := &ingesterapi.PushResult{}
 	err := f.Push(t.Context(), "a", &new(batch).floats(x, 2, now).Batch, r)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState())

@@ -13,8 +13,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func TestCheckSpaceIsRelativeToTheVolumeSize(t *testing.T) {
@@ -76,7 +76,7 @@ func TestCheckWritesCountsRejectionsButNotDraining(t *testing.T) {
 		i.free.space = func(string) (int64, int64, error) { return 0, 1 << 30, nil }
 		pushForAMinute := func() {
 			for range 12 {
-				require.Error(t, i.Push(t.Context(), "a", &ingesterpb.Batch{}, &ingesterpb.PushResult{}))
+				require.Error(t, i.Push(t.Context(), "a", &ingesterapi.Batch{}, &ingesterapi.PushResult{}))
 				time.Sleep(5 * time.Second)
 			}
 		}

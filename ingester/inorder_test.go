@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -32,18 +32,18 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 	f.push(b)
 	for _, at := range []int64{t0 - minute, t0, t0 + minute/2, t0 + minute, t0 + 2*minute} {
 		late.floats(named("x"), stale, at).floats(named("y"), 2, at)
-		late.Histograms = append(late.Histograms, ingesterpb.Histogram{T: at, H: testHistogram(1, 0)})
-		late.end(ingesterpb.Series{Labels: named("y")})
+		late.Histograms = append(late.Histograms, ingesterapi.Histogram{T: at, H: testHistogram(1, 0)})
+		late.end(ingesterapi.Series{Labels: named("y")})
 	}
 	want := f.read()
 	again := func(when string) {
 		r := f.push(late.inOrder())
 		require.Equal(t, []int{5, 0}, []int{r.Floats, r.Histograms}, "only the stale markers count as stored %s", when)
-		rejected := map[ingesterpb.Reason]int{}
+		rejected := map[ingesterapi.Reason]int{}
 		for _, x := range r.Refused {
 			rejected[x.Reason] += x.Floats + x.Histograms
 		}
-		require.Equal(t, map[ingesterpb.Reason]int{ingesterpb.ReasonDuplicate: 6, ingesterpb.ReasonOutOfOrder: 4},
+		require.Equal(t, map[ingesterapi.Reason]int{ingesterapi.ReasonDuplicate: 6, ingesterapi.ReasonOutOfOrder: 4},
 			rejected, when)
 		require.Equal(t, want, f.read(), when)
 	}
@@ -76,7 +76,7 @@ func TestInOrderOnlyFillsWhatIsMissing(t *testing.T) {
 	}
 	require.Equal(t, []int64{-6, -5, -4, -3}, got)
 	r := f.push(new(batch).floats(named("new"), 1, now-4*hour).inOrder())
-	require.Equal(t, ingesterpb.ReasonTooOld, r.Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonTooOld, r.Refused[0].Reason)
 }
 
 // TestInOrderOnlyEqualsTheModel mixes batches of both kinds with cuts and restarts.
@@ -94,7 +94,7 @@ func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 				b, names = g.results(now)
 			}
 			r := f.push(b)
-			refused := map[int32]ingesterpb.Reason{}
+			refused := map[int32]ingesterapi.Reason{}
 			for _, x := range r.Refused {
 				for _, n := range x.Samples {
 					refused[n] = x.Reason
@@ -110,7 +110,7 @@ func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 				}
 				for _, e := range entries {
 					if reason, ok := refused[e.index]; ok {
-						require.True(t, !inOrder || (e.s.t > newest) == (reason == ingesterpb.ReasonTooOld), reason)
+						require.True(t, !inOrder || (e.s.t > newest) == (reason == ingesterapi.ReasonTooOld), reason)
 					} else if (!inOrder || e.s.t > newest) && !slices.Contains(r.Stale, i) {
 						held[e.series][e.s.t] = e.s
 					}
@@ -147,10 +147,10 @@ func (g *generator) results(now int64) (*batch, []string) {
 	}
 	for _, i := range g.rnd.Perm(g.series)[:1+g.rnd.IntN(g.series)] {
 		g.sample(b, at)
-		s := ingesterpb.Series{Labels: g.name(i)}
+		s := ingesterapi.Series{Labels: g.name(i)}
 		names = append(names, s.Labels.String())
 		if ref := g.refs[names[len(names)-1]]; ref != 0 && g.rnd.IntN(3) > 0 {
-			s = ingesterpb.Series{Ref: ref}
+			s = ingesterapi.Series{Ref: ref}
 		}
 		b.end(s)
 	}

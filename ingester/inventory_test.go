@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -58,7 +58,7 @@ func (f *fixture) remove(names ...string) {
 	require.NoError(f.t, os.RemoveAll(filepath.Join(append([]string{f.dir}, names...)...)))
 }
 
-func (f *fixture) plan(mint, maxt int64) (ingesterpb.Held, error) {
+func (f *fixture) plan(mint, maxt int64) (ingesterapi.Held, error) {
 	return f.Plan(f.t.Context(), "a", all, mint, maxt)
 }
 
@@ -255,7 +255,7 @@ func TestHeadIsRescuedWhenWALIsRemovedWhileRunning(t *testing.T) {
 	epoch := f.push(new(batch).floats(x, 1, now-1000)).TSDBEpoch
 	f.remove("a", walDirName)
 	require.Eventually(t, func() bool {
-		var result ingesterpb.PushResult
+		var result ingesterapi.PushResult
 		return f.send(new(batch).floats(x, 1, now), &result) == nil && result.TSDBEpoch != epoch
 	}, time.Minute, 10*time.Millisecond)
 

@@ -13,7 +13,7 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -37,7 +37,7 @@ type ledgerEntry struct {
 func newLedger() *ledger { return &ledger{taken: map[string]map[int64][]sample{}} }
 
 // entriesOf lists the samples of each series of a batch. names tells by-reference series' label sets.
-func entriesOf(b *ingesterpb.Batch, names []string) [][]ledgerEntry {
+func entriesOf(b *ingesterapi.Batch, names []string) [][]ledgerEntry {
 	out := make([][]ledgerEntry, len(b.Series))
 	floats, histograms := 0, 0
 	for i, s := range b.Series {
@@ -55,11 +55,11 @@ func entriesOf(b *ingesterpb.Batch, names []string) [][]ledgerEntry {
 }
 
 // acknowledged enters an answered batch and checks that each sample is accounted for.
-func (l *ledger) acknowledged(t *testing.T, b *ingesterpb.Batch, names []string, r *ingesterpb.PushResult) {
+func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string, r *ingesterapi.PushResult) {
 	t.Helper()
 	entries := entriesOf(b, names)
 	sum := r.Floats + r.Histograms
-	refused := map[int32]*ingesterpb.Refusal{}
+	refused := map[int32]*ingesterapi.Refusal{}
 	for i := range r.Refused {
 		x := &r.Refused[i]
 		require.Positive(t, x.Floats+x.Histograms)
@@ -94,7 +94,7 @@ func (l *ledger) acknowledged(t *testing.T, b *ingesterpb.Batch, names []string,
 				l.take(e)
 			case x.Series != i:
 				t.Errorf("refusal of series %d names sample %d of series %d", x.Series, e.index, i)
-			case x.Reason == ingesterpb.ReasonDuplicate:
+			case x.Reason == ingesterapi.ReasonDuplicate:
 				l.other = append(l.other, e)
 			}
 		}
@@ -157,13 +157,13 @@ func (g *generator) sample(b *batch, t int64) {
 	v := float64(g.rnd.IntN(3))
 	switch g.rnd.IntN(12) {
 	case 0, 1:
-		b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t, H: testHistogram(int(v), g.rnd.IntN(3))})
+		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, H: testHistogram(int(v), g.rnd.IntN(3))})
 	case 2:
-		b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t, FH: testHistogram(int(v), g.rnd.IntN(3)).ToFloat(nil)})
+		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, FH: testHistogram(int(v), g.rnd.IntN(3)).ToFloat(nil)})
 	case 3:
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t, V: math.Float64frombits(value.StaleNaN)})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: math.Float64frombits(value.StaleNaN)})
 	default:
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t, V: v})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: v})
 	}
 }
 
@@ -195,16 +195,16 @@ func (g *generator) next(at int64) (*batch, []string) {
 		}
 		name := lset.String()
 		if ref := g.refs[name]; ref != 0 && g.rnd.IntN(3) > 0 {
-			b.end(ingesterpb.Series{Ref: ref})
+			b.end(ingesterapi.Series{Ref: ref})
 		} else {
-			b.end(ingesterpb.Series{Labels: lset})
+			b.end(ingesterapi.Series{Labels: lset})
 		}
 		names = append(names, name)
 	}
 	return b, names
 }
 
-func (g *generator) learn(names []string, r *ingesterpb.PushResult) {
+func (g *generator) learn(names []string, r *ingesterapi.PushResult) {
 	if g.life != r.TSDBEpoch {
 		g.life, g.refs = r.TSDBEpoch, map[string]uint64{}
 	}
@@ -228,7 +228,7 @@ func TestLedger(t *testing.T) {
 	}
 	f := newFixture(t)
 	l := newLedger()
-	l.acknowledged(t, &ingesterpb.Batch{}, nil, f.push(new(batch)))
+	l.acknowledged(t, &ingesterapi.Batch{}, nil, f.push(new(batch)))
 	for round := range rounds {
 		var senders sync.WaitGroup
 		for sender := range 3 {
@@ -236,7 +236,7 @@ func TestLedger(t *testing.T) {
 				rnd: rand.New(rand.NewPCG(seed, uint64(round*10+sender))), series: 8, refs: map[string]uint64{},
 			}
 			senders.Go(func() {
-				r := &ingesterpb.PushResult{}
+				r := &ingesterapi.PushResult{}
 				for range batches {
 					b, names := g.next(ms(f.clock.now()) - 10_000)
 					if err := f.send(b, r); err != nil {

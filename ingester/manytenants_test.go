@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -49,7 +49,7 @@ func thousandTenants(t *testing.T) {
 		ts = append(ts, ms(testStart)+n*15_000)
 	}
 	b.floats(named("x"), 1, ts...)
-	r := &ingesterpb.PushResult{}
+	r := &ingesterapi.PushResult{}
 	for n := range 1000 {
 		id := fmt.Sprintf("tenant-%04d", n)
 		require.NoError(t, f.Push(context.Background(), id, &b.Batch, r))

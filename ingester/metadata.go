@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -28,13 +28,13 @@ type metadataStore struct {
 }
 
 type description struct {
-	ingesterpb.Metadata
+	ingesterapi.Metadata
 	seenAt int64 // when it was told last, in milliseconds since the Unix epoch
 }
 
 // put remembers ms and returns how many found no room because limit families are known. Strings are kept, so they must
 // not view a request's buffer.
-func (s *metadataStore) put(ms []ingesterpb.Metadata, limit int, now time.Time) (dropped int) {
+func (s *metadataStore) put(ms []ingesterapi.Metadata, limit int, now time.Time) (dropped int) {
 	if len(ms) == 0 {
 		return 0
 	}
@@ -68,7 +68,7 @@ func addDescription(known []description, d description) []description {
 }
 
 // list returns what is known of one family or, when it is empty, of all of them by name; of each the latest first.
-func (s *metadataStore) list(family string) []ingesterpb.Metadata {
+func (s *metadataStore) list(family string) []ingesterapi.Metadata {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	names := []string{family}
@@ -79,7 +79,7 @@ func (s *metadataStore) list(family string) []ingesterpb.Metadata {
 		}
 		slices.SortFunc(names, cmp.Compare)
 	}
-	out := make([]ingesterpb.Metadata, 0, len(names))
+	out := make([]ingesterapi.Metadata, 0, len(names))
 	for _, name := range names {
 		for _, d := range s.families[name] {
 			out = append(out, d.Metadata)
@@ -98,7 +98,7 @@ func (s *metadataStore) forget() {
 // the one that was told last comes first. It is what senders told since the tenant was opened, and opens no tenant.
 //
 // Kinds of errors: Unavailable while starting or stopping.
-func (i *Ingester) Metadata(_ context.Context, tenantID, family string) ([]ingesterpb.Metadata, error) {
+func (i *Ingester) Metadata(_ context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
 	t, err := i.tenantToRead(tenantID)
 	if err != nil || t == nil {
 		return nil, err

@@ -9,8 +9,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // tell pushes metadata, given as family, help, family, help and so on.
@@ -18,7 +18,7 @@ func (f *fixture) tell(familyHelp ...string) {
 	f.t.Helper()
 	b := &batch{}
 	for i := 0; i < len(familyHelp); i += 2 {
-		b.Metadata = append(b.Metadata, ingesterpb.Metadata{Family: familyHelp[i], Type: "counter", Help: familyHelp[i+1]})
+		b.Metadata = append(b.Metadata, ingesterapi.Metadata{Family: familyHelp[i], Type: "counter", Help: familyHelp[i+1]})
 	}
 	f.push(b)
 }
@@ -96,7 +96,7 @@ func TestUserStats(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)).floats(named("y"), 1, ms(testStart)))
 	f.clock.advance(time.Minute)
-	for id, want := range map[string]ingesterpb.UserStats{"a": {Series: 2, SamplesPerSecond: 2. / 60}, "nobody": {}} {
+	for id, want := range map[string]ingesterapi.UserStats{"a": {Series: 2, SamplesPerSecond: 2. / 60}, "nobody": {}} {
 		got, err := f.UserStats(t.Context(), id)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
@@ -119,10 +119,10 @@ func TestHeadStats(t *testing.T) {
 	require.Equal(t, int64(6), got.Chunks)
 	require.Equal(t, want.IndexPostingStats.NumLabelPairs, got.LabelPairs)
 	require.Equal(t, []int64{t0, t0 + 7}, []int64{got.MinTime, got.MaxTime})
-	for _, list := range [][]ingesterpb.Count{got.SeriesByMetric, got.SeriesByPair, got.ValuesByLabel, got.BytesByLabel} {
+	for _, list := range [][]ingesterapi.Count{got.SeriesByMetric, got.SeriesByPair, got.ValuesByLabel, got.BytesByLabel} {
 		require.Len(t, list, 2)
 	}
-	require.Equal(t, ingesterpb.Count{Name: "__name__", Value: 6}, got.ValuesByLabel[0])
+	require.Equal(t, ingesterapi.Count{Name: "__name__", Value: 6}, got.ValuesByLabel[0])
 	require.Equal(t, uint64(5), got.SeriesByPair[0].Value)
 
 	got, err = f.HeadStats(t.Context(), "nobody", 10)

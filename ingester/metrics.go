@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 	dto "github.com/prometheus/client_model/go"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
@@ -71,9 +71,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Tenants whose write log or blocks were found damaged and set aside. Anything above 0 needs an operator.",
 		}),
 	}
-	for _, r := range []ingesterpb.Reason{
-		ingesterpb.ReasonTooOld, ingesterpb.ReasonOutOfOrder, ingesterpb.ReasonDuplicate, ingesterpb.ReasonSeriesLimit,
-		ingesterpb.ReasonInvalidHistogram, ingesterpb.ReasonDuplicateLabel,
+	for _, r := range []ingesterapi.Reason{
+		ingesterapi.ReasonTooOld, ingesterapi.ReasonOutOfOrder, ingesterapi.ReasonDuplicate, ingesterapi.ReasonSeriesLimit,
+		ingesterapi.ReasonInvalidHistogram, ingesterapi.ReasonDuplicateLabel,
 	} {
 		m.refused.WithLabelValues(string(r))
 	}
@@ -83,7 +83,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return m
 }
 
-func endPushSpan(span tracing.Span, tenantID string, r *ingesterpb.PushResult, err error) {
+func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, err error) {
 	if !span.Recording() {
 		return
 	}

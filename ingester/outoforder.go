@@ -17,9 +17,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 type oooSample struct {
@@ -52,7 +52,7 @@ func (p *pusher) settleOOO() error {
 		}
 		if round == maxOOORounds {
 			for _, s := range late {
-				p.refuse(s.sampleIndex, ingesterpb.ReasonOutOfOrder, "the TSDB took the sample and did not keep it")
+				p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the TSDB took the sample and did not keep it")
 			}
 			return nil
 		}
@@ -161,9 +161,9 @@ func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 		case heldEqual:
 			p.stored(s.sampleIndex)
 		case heldOther:
-			p.refuse(s.sampleIndex, ingesterpb.ReasonDuplicate, detailDuplicate)
+			p.refuse(s.sampleIndex, ingesterapi.ReasonDuplicate, detailDuplicate)
 		case heldNewer:
-			p.refuse(s.sampleIndex, ingesterpb.ReasonOutOfOrder, "the series has a newer sample")
+			p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the series has a newer sample")
 		default:
 			if s.appended {
 				p.instance.tenant.ing.metrics.silentDrops.Inc()
@@ -222,23 +222,23 @@ func (p *pusher) appendOOO(late []oooSample) (retry []oooSample, err error) {
 const detailDuplicate = "another value is held at this timestamp"
 
 // refusalReason turns Prometheus's last word on a sample into the reason of a refusal, empty when it is none.
-func (p *pusher) refusalReason(t int64, err error) (ingesterpb.Reason, string) {
+func (p *pusher) refusalReason(t int64, err error) (ingesterapi.Reason, string) {
 	newest := p.instance.db.Head().MaxTime()
 	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderWindow(p.instance.tenant.id))
 	switch {
 	case errors.Is(err, errSeriesLimit):
-		return ingesterpb.ReasonSeriesLimit, err.Error()
+		return ingesterapi.ReasonSeriesLimit, err.Error()
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
-		return ingesterpb.ReasonTooOld, fmt.Sprintf("sample is %s older than the tenant's newest, at %d ms; the out-of-order "+
+		return ingesterapi.ReasonTooOld, fmt.Sprintf("sample is %s older than the tenant's newest, at %d ms; the out-of-order "+
 			"window is %s", duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
 	case errors.Is(err, storage.ErrOutOfOrderSample):
-		return ingesterpb.ReasonOutOfOrder, "sample is older than the series' newest; the out-of-order window is " + window
+		return ingesterapi.ReasonOutOfOrder, "sample is older than the series' newest; the out-of-order window is " + window
 	case errors.Is(err, storage.ErrDuplicateSampleForTimestamp):
-		return ingesterpb.ReasonDuplicate, detailDuplicate
+		return ingesterapi.ReasonDuplicate, detailDuplicate
 	case errors.Is(err, tsdb.ErrInvalidSample):
-		return ingesterpb.ReasonDuplicateLabel, err.Error()
+		return ingesterapi.ReasonDuplicateLabel, err.Error()
 	case errors.As(err, new(histogram.Error)):
-		return ingesterpb.ReasonInvalidHistogram, err.Error()
+		return ingesterapi.ReasonInvalidHistogram, err.Error()
 	}
 	return "", ""
 }

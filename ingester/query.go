@@ -9,8 +9,8 @@ import (
 
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // ChunkQuerier returns a querier over what this ingester owes to a query with this pinned manifest: all of its own with
@@ -23,8 +23,8 @@ import (
 //
 // Kinds of errors: Unavailable while starting, stopping or reopening, Gone for a tenant that is to be deleted, Corrupt when
 // a local block could not be read, was set aside, and is not known to be in the bucket.
-func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ingesterpb.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
+func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
 	none := storage.NoopChunkedQuerier()
 	l, mint, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
 	if err != nil || l == nil {
@@ -58,8 +58,8 @@ func (q *heldQuerier) Close() error { return q.closeOnce() }
 // Plan says what ChunkQuerier would say beside its answer, and keeps nothing open.
 //
 // Kinds of errors: those of ChunkQuerier.
-func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterpb.PinnedManifest, mint, maxt int64) (
-	ingesterpb.Held, error,
+func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
+	ingesterapi.Held, error,
 ) {
 	l, _, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
 	if l != nil {
@@ -78,14 +78,14 @@ func (i *Ingester) find(ctx context.Context, tenantID string) (*tsdbInstance, er
 }
 
 // planRead takes a handle, unless there is nothing to read here, and finds the lowest time that the view leaves to this ingester.
-func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterpb.PinnedManifest, mint, maxt int64) (
-	l *tsdbInstance, from int64, held ingesterpb.Held, err error,
+func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
+	l *tsdbInstance, from int64, held ingesterapi.Held, err error,
 ) {
 	held.Floor = math.MinInt64
 	if err := i.serving(); err != nil {
 		return nil, 0, held, err
 	}
-	held.Floor, held.Stored = i.tenants.firstUse, []ingesterpb.Stored{}
+	held.Floor, held.Stored = i.tenants.firstUse, []ingesterapi.Stored{}
 	if l, err = i.find(ctx, tenantID); err != nil || l == nil {
 		return nil, 0, held, err
 	}
@@ -122,9 +122,9 @@ func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	return lowest
 }
 
-func (l *tsdbInstance) heldNow() ingesterpb.Held {
+func (l *tsdbInstance) heldNow() ingesterapi.Held {
 	deleted := l.blocks.deleted()
-	return ingesterpb.Held{
+	return ingesterapi.Held{
 		Floor: deleted.Floor, DeletedVersion: deleted.DeletedVersion,
 		NewestVersion: l.tenant.ing.catalog.NewestVersion(l.tenant.id),
 	}

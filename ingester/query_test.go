@@ -14,13 +14,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/samples"
 )
 
 // count returns how many samples a query with this view gets, and what is said beside it.
-func (f *fixture) count(view ingesterpb.PinnedManifest, mint, maxt int64) (int, ingesterpb.Held) {
+func (f *fixture) count(view ingesterapi.PinnedManifest, mint, maxt int64) (int, ingesterapi.Held) {
 	f.t.Helper()
 	q, held, err := f.ChunkQuerier(context.Background(), "a", view, mint, maxt)
 	require.NoError(f.t, err)
@@ -54,7 +54,7 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 			require.Len(t, flushed.Blocks, 1)
 			require.NoError(t, os.Truncate(filepath.Join(f.folder(), flushed.Blocks[0].String(), "tombstones"), 0))
 			reopen(f)
-			view := ingesterpb.PinnedManifest{Version: 1, Cut: t0 - 3000}
+			view := ingesterapi.PinnedManifest{Version: 1, Cut: t0 - 3000}
 			q, held, err := f.ChunkQuerier(t.Context(), "a", view, math.MinInt64, math.MaxInt64)
 			if err == nil { // it was found in the bucket already
 				require.NoError(t, q.Close())
@@ -90,12 +90,12 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 func TestQuerierReturnsWhatTheViewLeavesToIt(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
-	view := func(version uint64, cut int64) ingesterpb.PinnedManifest {
-		return ingesterpb.PinnedManifest{Version: version, Cut: cut}
+	view := func(version uint64, cut int64) ingesterapi.PinnedManifest {
+		return ingesterapi.PinnedManifest{Version: version, Cut: cut}
 	}
 	n, held := f.count(all, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n, "an unknown tenant has no data")
-	require.Equal(t, ingesterpb.Held{Floor: t0, Stored: []ingesterpb.Stored{}}, held, "the disk is new: what came before is in the bucket or nowhere")
+	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "the disk is new: what came before is in the bucket or nowhere")
 
 	f.push(new(batch).floats(named("x"), 1, t0-2000, t0-1000))
 	n, _ = f.count(view(7, t0+5000), math.MinInt64, math.MaxInt64)
@@ -112,7 +112,7 @@ func TestQuerierReturnsWhatTheViewLeavesToIt(t *testing.T) {
 	require.Len(t, m.Blocks, 2)
 	for _, c := range []struct {
 		name string
-		view ingesterpb.PinnedManifest
+		view ingesterapi.PinnedManifest
 		want int
 	}{
 		{"both blocks are listed and lie below the cut", view(2, t0+1), 0},

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
@@ -26,7 +26,7 @@ func listedLabels(i int) labels.Labels {
 // fill pushes a sample each step in [mint, maxt) to series of a head.
 func (f *fixture) fill(series int, mint, maxt, step int64) {
 	var all []*batch
-	r := &ingesterpb.PushResult{}
+	r := &ingesterapi.PushResult{}
 	for i := 0; i < series; i += 10_000 {
 		x := &batch{}
 		for j := i; j < min(series, i+10_000); j++ {

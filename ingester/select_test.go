@@ -17,7 +17,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -37,11 +37,11 @@ func named4(i int) labels.Labels {
 
 // randomly adds a sample of series i at t; its value follows from both.
 func (b *batch) randomly(i int, t int64) {
-	s := ingesterpb.Series{Labels: named4(i)}
+	s := ingesterapi.Series{Labels: named4(i)}
 	if (int64(i)+t/(90*minuteMs))%5 == 0 {
-		b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t, H: testHistogram(i+int(t/minuteMs%1000), int(t/(40*minuteMs)%2))})
+		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, H: testHistogram(i+int(t/minuteMs%1000), int(t/(40*minuteMs)%2))})
 	} else {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t, V: float64(int64(i) * t)})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: float64(int64(i) * t)})
 	}
 	b.end(s)
 }

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestShippedUpTo follows samples from memory into the bucket: the time never passes one that the bucket has not.
@@ -141,7 +141,7 @@ func TestReadOnly(t *testing.T) {
 	f.push(new(batch).floats(named("m"), 1, ms(testStart)))
 	f.SetReadOnly(true)
 	b := new(batch).floats(named("m"), 2, ms(testStart)+1)
-	err := f.Push(context.Background(), "a", &b.Batch, &ingesterpb.PushResult{})
+	err := f.Push(context.Background(), "a", &b.Batch, &ingesterapi.PushResult{})
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.ErrorContains(t, err, "read-only")
 	_, pushes := f.Unshipped()

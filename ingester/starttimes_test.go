@@ -16,7 +16,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // started is a batch in which every sample has a start timestamp: floats, both kinds of histograms, a stale marker, and
@@ -34,17 +34,17 @@ func started(t0 int64) (b *batch, want map[string]map[int64]int64) {
 			of[t] = st
 			switch {
 			case kind == "histogram":
-				b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t, ST: st, H: tsdbutil.GenerateTestHistogram(int64(i))})
+				b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, ST: st, H: tsdbutil.GenerateTestHistogram(int64(i))})
 			case kind == "float histogram":
 				b.Histograms = append(b.Histograms,
-					ingesterpb.Histogram{T: t, ST: st, FH: tsdbutil.GenerateTestFloatHistogram(int64(i))})
+					ingesterapi.Histogram{T: t, ST: st, FH: tsdbutil.GenerateTestFloatHistogram(int64(i))})
 			case i == len(starts)-1:
-				b.Floats = append(b.Floats, ingesterpb.Float{T: t, ST: st, V: math.Float64frombits(value.StaleNaN)})
+				b.Floats = append(b.Floats, ingesterapi.Float{T: t, ST: st, V: math.Float64frombits(value.StaleNaN)})
 			default:
-				b.Floats = append(b.Floats, ingesterpb.Float{T: t, ST: st, V: float64(i)})
+				b.Floats = append(b.Floats, ingesterapi.Float{T: t, ST: st, V: float64(i)})
 			}
 		}
-		b.end(ingesterpb.Series{Labels: lset})
+		b.end(ingesterapi.Series{Labels: lset})
 		want[lset.String()] = of
 	}
 	return b, want

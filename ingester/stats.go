@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb/index"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TenantStats is one entry of GET /ingester/tenants.
@@ -53,14 +53,14 @@ func (i *Ingester) TenantStats() []TenantStats {
 // UserStats returns how much a tenant writes. It opens no tenant: a closed one has no series in memory.
 //
 // Kinds of errors: Unavailable while starting or stopping, Gone for a tenant that is to be deleted.
-func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterpb.UserStats, error) {
+func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterapi.UserStats, error) {
 	t, err := i.tenantToRead(tenantID)
 	if err != nil || t == nil {
-		return ingesterpb.UserStats{}, err
+		return ingesterapi.UserStats{}, err
 	}
 	s := t.stats(i.now())
 	ofRules, _ := t.ruleRate.Add(0, i.now())
-	return ingesterpb.UserStats{Series: s.Series, SamplesPerSecond: s.SamplesPerSecond, ResultsPerSecond: ofRules}, nil
+	return ingesterapi.UserStats{Series: s.Series, SamplesPerSecond: s.SamplesPerSecond, ResultsPerSecond: ofRules}, nil
 }
 
 func (t *tenantDB) stats(now time.Time) TenantStats {
@@ -95,14 +95,14 @@ func (t *tenantDB) currentState() tenantState {
 // does not repeat more often for the same limit.
 //
 // Kinds of errors: Unavailable while starting, stopping or reopening.
-func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterpb.HeadStats, error) {
+func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
 	l, err := i.find(ctx, tenantID)
 	if err != nil || l == nil {
-		return ingesterpb.HeadStats{}, err
+		return ingesterapi.HeadStats{}, err
 	}
 	defer l.release()
 	s := l.db.Head().Stats(labels.MetricName, limit)
-	out := ingesterpb.HeadStats{
+	out := ingesterapi.HeadStats{
 		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: metricValue(l.counters.headChunks, &dto.Metric{}),
 		SeriesByMetric: counts(s.IndexPostingStats.CardinalityMetricsStats),
 		SeriesByPair:   counts(s.IndexPostingStats.LabelValuePairsStats),
@@ -116,10 +116,10 @@ func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (i
 }
 
 // counts copies the names, which are parts of labels that may be dropped from memory.
-func counts(stats []index.Stat) []ingesterpb.Count {
-	out := make([]ingesterpb.Count, len(stats))
+func counts(stats []index.Stat) []ingesterapi.Count {
+	out := make([]ingesterapi.Count, len(stats))
 	for n, s := range stats {
-		out[n] = ingesterpb.Count{Name: strings.Clone(s.Name), Value: s.Count}
+		out[n] = ingesterapi.Count{Name: strings.Clone(s.Name), Value: s.Count}
 	}
 	return out
 }

@@ -4,10 +4,10 @@ import (
 	"math"
 	"sync/atomic"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// storedCounts counts commits by the interval in which their samples lie (ingesterpb.Stored). Intervals that are 18 hours apart share
+// storedCounts counts commits by the interval in which their samples lie (ingesterapi.Stored). Intervals that are 18 hours apart share
 // a number: a sample of one of them makes queriers look at both, and that is all. It is written with appendMu held, and read
 // without.
 type storedCounts [256]atomic.Uint32
@@ -18,14 +18,14 @@ func (c *storedCounts) of(interval int64) *atomic.Uint32 { return &c[uint64(inte
 // reads the numbers first and the samples then lacks none that was counted, and none is acknowledged that was not.
 func (p *pusher) count() {
 	counts := &p.instance.storedCounts
-	if first := ingesterpb.StoredInterval(p.lowest); first == ingesterpb.StoredInterval(p.highest) {
+	if first := ingesterapi.StoredInterval(p.lowest); first == ingesterapi.StoredInterval(p.highest) {
 		counts.of(first).Add(1)
 		return
 	}
 	last := int64(math.MinInt64) // no interval
 	for _, at := range p.queued {
 		t, _, _, _, _ := p.at(at)
-		if n := ingesterpb.StoredInterval(t); n != last {
+		if n := ingesterapi.StoredInterval(t); n != last {
 			last = n
 			counts.of(n).Add(1)
 		}
@@ -33,14 +33,14 @@ func (p *pusher) count() {
 }
 
 // stored returns the numbers for mint ≤ t ≤ maxt.
-func (l *tsdbInstance) stored(mint, maxt int64) []ingesterpb.Stored {
+func (l *tsdbInstance) stored(mint, maxt int64) []ingesterapi.Stored {
 	if mint > maxt {
-		return []ingesterpb.Stored{}
+		return []ingesterapi.Stored{}
 	}
-	s := ingesterpb.Stored{Life: l.tsdbEpoch, From: ingesterpb.StoredInterval(mint)}
-	s.Counts = make([]uint32, min(ingesterpb.StoredInterval(maxt)-s.From+1, int64(len(l.storedCounts))))
+	s := ingesterapi.Stored{Life: l.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
+	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(l.storedCounts))))
 	for i := range s.Counts {
 		s.Counts[i] = l.storedCounts.of(s.From + int64(i)).Load()
 	}
-	return []ingesterpb.Stored{s}
+	return []ingesterapi.Stored{s}
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // storedAt returns the number that a plan tells for a time.
@@ -18,7 +18,7 @@ func (f *fixture) storedAt(t int64) [2]uint64 {
 	held, err := f.Plan(f.t.Context(), "a", all, t, t)
 	require.NoError(f.t, err)
 	require.Len(f.t, held.Stored, 1)
-	require.Equal(f.t, ingesterpb.StoredInterval(t), held.Stored[0].From)
+	require.Equal(f.t, ingesterapi.StoredInterval(t), held.Stored[0].From)
 	require.Len(f.t, held.Stored[0].Counts, 1)
 	return [2]uint64{held.Stored[0].Life, uint64(held.Stored[0].Counts[0])}
 }
@@ -35,17 +35,17 @@ func TestStoredCounts(t *testing.T) {
 	for range 50 {
 		before := map[int64][2]uint64{}
 		for _, at := range times {
-			before[ingesterpb.StoredInterval(at)] = f.storedAt(at)
+			before[ingesterapi.StoredInterval(at)] = f.storedAt(at)
 		}
 		b, changed := &batch{}, []int64{}
 		for i := range 1 + rnd.IntN(3) {
 			at := newest - rnd.Int64N((2 * time.Hour).Milliseconds())
 			b.floats(benchLabels(i), 1, at)
-			changed = append(changed, ingesterpb.StoredInterval(at))
+			changed = append(changed, ingesterapi.StoredInterval(at))
 		}
 		require.Empty(t, f.push(b).Refused)
 		for _, at := range times {
-			n := ingesterpb.StoredInterval(at)
+			n := ingesterapi.StoredInterval(at)
 			require.Equal(t, slices.Contains(changed, n), before[n] != f.storedAt(at), "interval %d, changed %v", n, changed)
 		}
 	}

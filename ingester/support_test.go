@@ -25,8 +25,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"
@@ -221,31 +221,31 @@ func fakeUpload(_ context.Context, _ bucket.Bucket, _, dir, writer string) (mani
 }
 
 // batch builds a Batch.
-type batch struct{ ingesterpb.Batch }
+type batch struct{ ingesterapi.Batch }
 
 // floats adds a series with samples at the given milliseconds, all of value v.
 func (b *batch) floats(lset labels.Labels, v float64, ts ...int64) *batch {
 	for _, t := range ts {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t, V: v})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: v})
 	}
-	return b.end(ingesterpb.Series{Labels: lset})
+	return b.end(ingesterapi.Series{Labels: lset})
 }
 
 func (b *batch) byRef(ref uint64, v float64, ts ...int64) *batch {
 	for _, t := range ts {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t, V: v})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: v})
 	}
-	return b.end(ingesterpb.Series{Ref: ref})
+	return b.end(ingesterapi.Series{Ref: ref})
 }
 
-func (b *batch) end(s ingesterpb.Series) *batch {
+func (b *batch) end(s ingesterapi.Series) *batch {
 	s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd = len(b.Floats), len(b.Histograms), len(b.Exemplars)
 	b.Series = append(b.Series, s)
 	return b
 }
 
 // send pushes the batch for the tenant "a", again while a cut keeps it out, as a sender does.
-func (f *fixture) send(b *batch, r *ingesterpb.PushResult) error {
+func (f *fixture) send(b *batch, r *ingesterapi.PushResult) error {
 	err := f.Push(context.Background(), "a", &b.Batch, r)
 	for errors.Is(err, errTruncating) {
 		err = f.Push(context.Background(), "a", &b.Batch, r)
@@ -254,15 +254,15 @@ func (f *fixture) send(b *batch, r *ingesterpb.PushResult) error {
 }
 
 // push sends the batch for the tenant "a" and demands that it is taken.
-func (f *fixture) push(b *batch) *ingesterpb.PushResult {
+func (f *fixture) push(b *batch) *ingesterapi.PushResult {
 	f.t.Helper()
-	r := &ingesterpb.PushResult{}
+	r := &ingesterapi.PushResult{}
 	require.NoError(f.t, f.send(b, r))
 	return r
 }
 
 // all is a view that leaves everything to the ingester.
-var all = ingesterpb.PinnedManifest{Version: 0, Cut: math.MinInt64}
+var all = ingesterapi.PinnedManifest{Version: 0, Cut: math.MinInt64}
 
 // read returns all samples of the tenant "a" by series, in time order.
 func (f *fixture) read() map[string][]sample {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // replayHook is called when Prometheus has replayed a write log.
@@ -43,7 +43,7 @@ func TestASyncFailsWhileATenantOpens(t *testing.T) {
 		}
 	}}
 	f.start()
-	if err := f.send(new(batch).floats(named("x"), 1, ms(testStart)), &ingesterpb.PushResult{}); err != nil {
+	if err := f.send(new(batch).floats(named("x"), 1, ms(testStart)), &ingesterapi.PushResult{}); err != nil {
 		require.ErrorIs(t, err, errReopening)
 	}
 	require.Eventually(t, func() bool { return opens.Load() == 2 }, 10*time.Second, time.Millisecond)

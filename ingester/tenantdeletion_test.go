@@ -19,8 +19,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
@@ -51,7 +51,7 @@ func (f *fixture) listed() int {
 func (f *fixture) requireGone() {
 	f.t.Helper()
 	ctx := f.t.Context()
-	errs := []error{f.Push(ctx, "a", &(&batch{}).floats(named("x"), 1, 5).Batch, &ingesterpb.PushResult{})}
+	errs := []error{f.Push(ctx, "a", &(&batch{}).floats(named("x"), 1, 5).Batch, &ingesterapi.PushResult{})}
 	_, _, err := f.ChunkQuerier(ctx, "a", all, math.MinInt64, math.MaxInt64)
 	errs = append(errs, err)
 	_, err = f.Plan(ctx, "a", all, math.MinInt64, math.MaxInt64)
@@ -82,11 +82,11 @@ func TestTenantMarkedForDeletionKeepsAll(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)-2000, ms(testStart)-1000, ms(testStart)+60_000)) // one is ahead
 	before := f.read()
-	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)).Batch, &ingesterpb.PushResult{}))
+	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)).Batch, &ingesterapi.PushResult{}))
 
 	f.mark(requested, func() bool { return f.refused() && f.listed() == 1 && !missing(deletionMarker(f.folder())) })
 	f.requireGone()
-	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)+1).Batch, &ingesterpb.PushResult{}),
+	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)+1).Batch, &ingesterapi.PushResult{}),
 		"others are not touched")
 
 	// The bucket is away at a restart: what the disk says is enough.

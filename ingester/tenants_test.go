@@ -21,8 +21,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func TestNothingIsServedBeforeTheStartAndAfterTheStop(t *testing.T) {
@@ -35,7 +35,7 @@ func TestNothingIsServedBeforeTheStartAndAfterTheStop(t *testing.T) {
 		_, _, err := i.ChunkQuerier(t.Context(), "a", all, 0, 1)
 		require.ErrorIs(t, err, because)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		err = i.Push(t.Context(), "a", &ingesterpb.Batch{}, &ingesterpb.PushResult{})
+		err = i.Push(t.Context(), "a", &ingesterapi.Batch{}, &ingesterapi.PushResult{})
 		require.ErrorIs(t, err, because)
 		require.ErrorIs(t, i.Check(t.Context()), because)
 		_, err = i.Flush(t.Context(), "a", false)
@@ -52,7 +52,7 @@ func TestNothingIsServedBeforeTheStartAndAfterTheStop(t *testing.T) {
 func TestTenantIDIsNeverAPath(t *testing.T) {
 	f := newFixture(t)
 	for _, id := range []string{"", "..", ".", "../x", "a/b", "/etc"} {
-		err := f.Push(t.Context(), id, &ingesterpb.Batch{}, &ingesterpb.PushResult{})
+		err := f.Push(t.Context(), id, &ingesterapi.Batch{}, &ingesterapi.PushResult{})
 		require.Error(t, err, id)
 	}
 	entries, err := os.ReadDir(f.dir)
@@ -90,7 +90,7 @@ func TestFailedWALWriteReopens(t *testing.T) {
 	before := f.push(new(batch).floats(named("x"), 1, t0))
 	spoil(t, filepath.Join(f.dir, "a", "wal"))
 	b := new(batch).floats(named("x"), 1, t0+1)
-	r := &ingesterpb.PushResult{}
+	r := &ingesterapi.PushResult{}
 	err := f.Push(t.Context(), "a", &b.Batch, r)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.ErrorIs(t, err, unix.ENOSPC)
@@ -112,7 +112,7 @@ func TestFailedWBLWriteIsNotAcknowledged(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, t0-1000))
 	spoil(t, filepath.Join(f.dir, "a", "wbl"))
 	b := new(batch).floats(named("x"), 1, t0-2000)
-	err := f.Push(t.Context(), "a", &b.Batch, &ingesterpb.PushResult{})
+	err := f.Push(t.Context(), "a", &b.Batch, &ingesterapi.PushResult{})
 	require.ErrorIs(t, err, errWBL, "stock returned nil, but a restart would have lost the sample")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	f.eventually()
@@ -139,7 +139,7 @@ func TestReopeningIsLimited(t *testing.T) {
 	}
 	f.syncFailed([]string{f.folder()}, errors.New("EIO"))
 	for _, other := range []string{"b", "c", "d", "e", "f"} { // these are opened meanwhile
-		require.NoError(t, f.Push(t.Context(), other, &b.Batch, &ingesterpb.PushResult{}))
+		require.NoError(t, f.Push(t.Context(), other, &b.Batch, &ingesterapi.PushResult{}))
 	}
 	require.Equal(t, tenantReopening, f.tenants.get("a").currentState())
 	for range openConcurrency {
@@ -153,7 +153,7 @@ func TestFullDiskRefusesWritesAndServesReads(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	f.free.space = func(string) (int64, int64, error) { return 0, 1 << 40, nil }
 	f.clock.advance(time.Minute)
-	err := f.Push(t.Context(), "a", &ingesterpb.Batch{}, &ingesterpb.PushResult{})
+	err := f.Push(t.Context(), "a", &ingesterapi.Batch{}, &ingesterapi.PushResult{})
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Len(t, f.read(), 1)
 	_, err = f.Flush(t.Context(), "a", true)
@@ -231,11 +231,11 @@ func TestOldBlocksOfAnIdleTenantGo(t *testing.T) {
 	require.Zero(t, f.TenantStats()[0].LocalBlocks)
 	f.clock.advance(time.Hour)
 	require.Eventually(t, closed, 20*time.Second, 10*time.Millisecond)
-	n, held := f.count(ingesterpb.PinnedManifest{Version: 1, Cut: t0 + 1}, math.MinInt64, math.MaxInt64)
+	n, held := f.count(ingesterapi.PinnedManifest{Version: 1, Cut: t0 + 1}, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n)
 	held.Stored = nil
-	require.Equal(t, ingesterpb.Held{Floor: t0 + 1, DeletedVersion: 1}, held)
-	require.False(t, held.Fits(ingesterpb.PinnedManifest{Version: 0, Cut: t0 + 1}, 0))
+	require.Equal(t, ingesterapi.Held{Floor: t0 + 1, DeletedVersion: 1}, held)
+	require.False(t, held.Fits(ingesterapi.PinnedManifest{Version: 0, Cut: t0 + 1}, 0))
 }
 
 func TestWindowChangesLive(t *testing.T) {
@@ -244,13 +244,13 @@ func TestWindowChangesLive(t *testing.T) {
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	old := new(batch).floats(named("x"), 1, t0-1000)
-	require.Equal(t, ingesterpb.ReasonOutOfOrder, f.push(old).Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(old).Refused[0].Reason)
 	f.limits.change(func(l *testLimits) { l.window = time.Minute })
 	require.Equal(t, 1, f.push(old).Floats)
 	f.restart()
 	require.Len(t, f.read()[`{__name__="x"}`], 2)
 	f.limits.change(func(l *testLimits) { l.window = 0 })
-	require.Equal(t, ingesterpb.ReasonOutOfOrder, f.push(new(batch).floats(named("x"), 1, t0-500)).Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(new(batch).floats(named("x"), 1, t0-500)).Refused[0].Reason)
 	require.Equal(t, 1, f.push(old).Floats, "what is held is a success at any window")
 }
 

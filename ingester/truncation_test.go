@@ -10,8 +10,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // sweepHook is called when Prometheus has swept the head for a caller, before it raises the head's lower bound: it logs then.
@@ -47,7 +47,7 @@ func TestSamplesOfHoursDuringATruncation(t *testing.T) {
 				go func() {
 					defer close(pushed)
 					for _, at := range []int64{t0 + minute, t0 + 90*minute} {
-						r := &ingesterpb.PushResult{}
+						r := &ingesterapi.PushResult{}
 						if err := f.send(new(batch).floats(named("y"), 1, at), r); err != nil || r.Floats != 1 {
 							t.Errorf("push: %v, %d stored", err, r.Floats)
 						}
@@ -88,7 +88,7 @@ func TestPushDoesNotWaitLongForACut(t *testing.T) {
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, ctx := range []context.Context{ended, t.Context()} {
-		err := f.Push(ctx, "a", &b.Batch, &ingesterpb.PushResult{})
+		err := f.Push(ctx, "a", &b.Batch, &ingesterapi.PushResult{})
 		require.ErrorIs(t, err, errTruncating)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		require.NotZero(t, errkind.RetryAfter(err))

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TenantUnshipped returns what this ingester holds of a tenant and the bucket is not known to have. It opens none: a closed one
@@ -13,8 +13,8 @@ import (
 //
 // Kinds of errors: Unavailable while starting or stopping, and while the tenant is being opened; Gone for one that is to be
 // deleted.
-func (i *Ingester) TenantUnshipped(tenantID string) (ingesterpb.Unshipped, error) {
-	u := ingesterpb.Unshipped{Blocks: []ingesterpb.LocalBlock{}, Damaged: []ingesterpb.LocalBlock{}}
+func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, error) {
+	u := ingesterapi.Unshipped{Blocks: []ingesterapi.LocalBlock{}, Damaged: []ingesterapi.LocalBlock{}}
 	t, err := i.tenantToRead(tenantID)
 	if err != nil || t == nil {
 		return u, err
@@ -31,21 +31,21 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterpb.Unshipped, error
 	// Memory comes before the blocks: see oldestUnshipped. A head that was opened without samples says that it begins where the last
 	// block ends.
 	if oldest := l.oldestInMemory(); oldest != everythingShipped && u.Series > 0 {
-		u.Memory = ingesterpb.TimeRange{MinTime: oldest, MaxTime: max(oldest, l.maxTime.Load(), l.db.Head().MaxOOOTime()) + 1}
+		u.Memory = ingesterapi.TimeRange{MinTime: oldest, MaxTime: max(oldest, l.maxTime.Load(), l.db.Head().MaxOOOTime()) + 1}
 	}
 	for _, b := range l.blocks.unshipped(l.db.Blocks()) {
 		m := b.Meta()
-		u.Blocks = append(u.Blocks, ingesterpb.LocalBlock{
-			TimeRange: ingesterpb.TimeRange{MinTime: m.MinTime, MaxTime: m.MaxTime},
+		u.Blocks = append(u.Blocks, ingesterapi.LocalBlock{
+			TimeRange: ingesterapi.TimeRange{MinTime: m.MinTime, MaxTime: m.MaxTime},
 			ULID:      m.ULID, Series: m.Stats.NumSeries, Samples: m.Stats.NumSamples, Bytes: b.Size(),
 		})
 	}
-	slices.SortFunc(u.Blocks, func(a, b ingesterpb.LocalBlock) int {
+	slices.SortFunc(u.Blocks, func(a, b ingesterapi.LocalBlock) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
 	for _, q := range l.blocks.lost() {
-		u.Damaged = append(u.Damaged, ingesterpb.LocalBlock{
-			TimeRange: ingesterpb.TimeRange{MinTime: q.MinTime, MaxTime: q.MaxTime}, ULID: q.ULID, Reason: q.Reason,
+		u.Damaged = append(u.Damaged, ingesterapi.LocalBlock{
+			TimeRange: ingesterapi.TimeRange{MinTime: q.MinTime, MaxTime: q.MaxTime}, ULID: q.ULID, Reason: q.Reason,
 		})
 	}
 	return u, nil

@@ -7,15 +7,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestTenantUnshipped follows samples from memory to this disk, and into the bucket.
 func TestTenantUnshipped(t *testing.T) {
 	f := newFixture(t)
 	t0, minute := ms(testStart), int64(60_000)
-	unshipped := func() ingesterpb.Unshipped {
+	unshipped := func() ingesterapi.Unshipped {
 		u, err := f.TenantUnshipped("a")
 		require.NoError(t, err)
 		return u
@@ -25,7 +25,7 @@ func TestTenantUnshipped(t *testing.T) {
 	f.clock.advance(time.Hour)
 	f.push(new(batch).floats(named("m"), 1, t0+10*minute, t0+50*minute))
 	u := unshipped()
-	require.Equal(t, ingesterpb.TimeRange{MinTime: t0 + 10*minute, MaxTime: t0 + 50*minute + 1}, u.Memory)
+	require.Equal(t, ingesterapi.TimeRange{MinTime: t0 + 10*minute, MaxTime: t0 + 50*minute + 1}, u.Memory)
 	require.EqualValues(t, 1, u.Series)
 	require.Empty(t, u.Blocks)
 

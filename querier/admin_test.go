@@ -21,8 +21,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // adminLimits are limits that a test changes while queries run.
@@ -355,8 +355,8 @@ func TestNothingIsDeletedOfADeletedTenant(t *testing.T) {
 // known of that is used without asking.
 func TestRecentQueriesLearnOfDeletions(t *testing.T) {
 	recent := points(usualCut, now.UnixMilli(), hour/4)
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: recent}, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: recent}, ingesterapi.Held{}, nil
 	}}
 	manifests := &fakeManifests{current: &manifest.Manifest{Version: 1}}
 	q := newQuerier(t, rec, &fakeStore{t: t}, manifests)

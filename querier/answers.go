@@ -23,9 +23,9 @@ import (
 	"github.com/prometheus/prometheus/util/httputil"
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -186,7 +186,7 @@ func (q *Querier) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	stats := func(counts []ingesterpb.Count) []v1.TSDBStat {
+	stats := func(counts []ingesterapi.Count) []v1.TSDBStat {
 		out := make([]v1.TSDBStat, len(counts))
 		for n, c := range counts {
 			out[n] = v1.TSDBStat{Name: c.Name, Value: c.Value}

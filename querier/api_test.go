@@ -34,8 +34,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/chunkstore/budget"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -49,13 +49,13 @@ type tsdbRecent struct {
 }
 
 func (r *tsdbRecent) ChunkQuerier(
-	_ context.Context, _ string, _ ingesterpb.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
+	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
 	if r.err != nil {
-		return nil, ingesterpb.Held{}, r.err
+		return nil, ingesterapi.Held{}, r.err
 	}
 	q, err := r.db.ChunkQuerier(mint, maxt)
-	return q, ingesterpb.Held{Floor: r.floor, DeletedVersion: 1}, err
+	return q, ingesterapi.Held{Floor: r.floor, DeletedVersion: 1}, err
 }
 
 func openDB(t testing.TB) *tsdb.DB { return openDBWith(t, nil) }
@@ -420,12 +420,12 @@ func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
 	q, err := New(cfg, recent, nil, brokenStore{}, &fakeManifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.answer = func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
+	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
 		// The only permit is taken by the query that asks this.
 		w := do(t, h, http.MethodGet, "query", form("query=up", "time="+at(time.Minute), "timeout=0.001"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Contains(t, w.Body.String(), "waiting for other queries")
-		return &listQuerier{}, ingesterpb.Held{}, nil
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}
 	w := do(t, h, http.MethodGet, "query", form("query=up", "time="+at(time.Minute)))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)

@@ -12,20 +12,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // breaking is a node whose answers about recent samples break off so many times.
 func breaking(t *testing.T, times int) (*Querier, *fakeRecent) {
 	t.Helper()
 	rec := &fakeRecent{t: t}
-	rec.answer = func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
+	rec.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
 		q := &listQuerier{points: points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}
 		if len(rec.views) <= times {
 			q.err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
 		}
-		return q, ingesterpb.Held{}, nil
+		return q, ingesterapi.Held{}, nil
 	}
 	m := &manifest.Manifest{Version: 1}
 	return newQuerier(t, rec, &fakeStore{t: t}, &fakeManifests{current: m, fresh: m}), rec
@@ -37,7 +37,7 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 	times := 0
 	q, rec := breaking(t, 0)
 	answer := rec.answer
-	rec.answer = func(v ingesterpb.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterpb.Held, error) {
+	rec.answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterapi.Held, error) {
 		list, held, err := answer(v, mint, maxt)
 		if len(rec.views) <= times {
 			list.err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
@@ -73,8 +73,8 @@ func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
 	require.NoError(t, err)
 	for range 3 {
 		last := len(rec.views)
-		rec.answer = func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-			return &listQuerier{points: points(0, 10, 1)}, ingesterpb.Held{}, nil
+		rec.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+			return &listQuerier{points: points(0, 10, 1)}, ingesterapi.Held{}, nil
 		}
 		if len(rec.opened) > 0 {
 			rec.opened[len(rec.opened)-1].err = ErrRetry

@@ -7,8 +7,8 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // defaultCardinalityLimit and maxCardinalityLimit are Mimir's: how long the lists are, and may be.
@@ -20,7 +20,7 @@ const maxValuesPerLabel = 100_000
 
 // cardinality asks the ingesters for what a request of Mimir's cardinality API names, when it is its turn. A count of series that still
 // get samples would take a look at each; it is refused, and not answered with another number.
-func (q *Querier) cardinality(r *http.Request, tenantID string, names []string) (found ingesterpb.Cardinality, limit int, err error) {
+func (q *Querier) cardinality(r *http.Request, tenantID string, names []string) (found ingesterapi.Cardinality, limit int, err error) {
 	limit, err = number(r, "limit", defaultCardinalityLimit)
 	var matchers []*labels.Matcher
 	if selector := r.FormValue("selector"); err == nil && selector != "" {
@@ -56,7 +56,7 @@ type labelCount struct {
 	Approximate bool `json:"approximate,omitempty"`
 }
 
-func labelCountOf(l *ingesterpb.LabelCardinality) labelCount {
+func labelCountOf(l *ingesterapi.LabelCardinality) labelCount {
 	return labelCount{Name: l.Name, Values: l.ValueCount, Approximate: l.Approximate}
 }
 
@@ -111,7 +111,7 @@ func (q *Querier) labelValuesCardinality(r *http.Request, tenantID string) (any,
 			continue
 		}
 		label := labelSeries{labelCount: labelCountOf(&l), Series: l.Series, List: []valueCount{}}
-		slices.SortFunc(l.Values, func(a, b ingesterpb.Count) int {
+		slices.SortFunc(l.Values, func(a, b ingesterapi.Count) int {
 			return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
 		})
 		for _, v := range l.Values[:min(limit, len(l.Values))] {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestCardinality: the answers are Mimir's, bare, in its order.
@@ -15,7 +15,7 @@ func TestCardinality(t *testing.T) {
 	q, err := New(testConfig(t), nil, extras, nil, &fakeManifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	extras.cardinality = ingesterpb.Cardinality{Series: 9, Labels: []ingesterpb.LabelCardinality{
+	extras.cardinality = ingesterapi.Cardinality{Series: 9, Labels: []ingesterapi.LabelCardinality{
 		{Name: "a", ValueCount: 1}, {Name: "b", ValueCount: 2, Approximate: true}, {Name: "c", ValueCount: 2},
 	}}
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
@@ -30,10 +30,10 @@ func TestCardinality(t *testing.T) {
 	require.Equal(t, `{job="x"}`, heavy[0].Query)
 	require.Equal(t, int64(2), heavy[0].Times)
 
-	extras.cardinality = ingesterpb.Cardinality{Series: 9, Labels: []ingesterpb.LabelCardinality{
-		{Name: "a", ValueCount: 3, Series: 7, Values: []ingesterpb.Count{{Name: "y", Value: 1}, {Name: "x", Value: 1}, {Name: "z", Value: 5}}},
+	extras.cardinality = ingesterapi.Cardinality{Series: 9, Labels: []ingesterapi.LabelCardinality{
+		{Name: "a", ValueCount: 3, Series: 7, Values: []ingesterapi.Count{{Name: "y", Value: 1}, {Name: "x", Value: 1}, {Name: "z", Value: 5}}},
 		{Name: "b"},
-		{Name: "c", ValueCount: 1, Series: 9, Values: []ingesterpb.Count{{Name: "v", Value: 9}}},
+		{Name: "c", ValueCount: 1, Series: 9, Values: []ingesterapi.Count{{Name: "v", Value: 9}}},
 	}}
 	w := do(t, h, http.MethodGet, "cardinality/label_values", form("label_names[]=a", "label_names[]=c", "limit=2"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)

@@ -7,7 +7,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/prometheus/prometheus/promql"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/resultcache"
 )
 
@@ -75,7 +75,7 @@ func (t *tiered) content() resultcache.Content {
 			add(m.Deletions[i].MinTime, m.Deletions[i].MaxTime, hash(m.Deletions[i].ID, uint64(m.Deletions[i].CreatedAt)))
 		}
 	}
-	last := ingesterpb.StoredInterval(t.maxt) // no clock says up to when there are samples: ingesters have others
+	last := ingesterapi.StoredInterval(t.maxt) // no clock says up to when there are samples: ingesters have others
 	stored := map[int64]uint64{}
 	for _, s := range t.tiers.stored {
 		if last-s.From >= maxIntervals {
@@ -86,7 +86,7 @@ func (t *tiered) content() resultcache.Content {
 		}
 	}
 	for n, id := range stored {
-		add(ingesterpb.StoredFrom(n), ingesterpb.StoredFrom(n+1)-1, id)
+		add(ingesterapi.StoredFrom(n), ingesterapi.StoredFrom(n+1)-1, id)
 	}
 	return resultcache.NewContent(parts)
 }

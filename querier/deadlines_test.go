@@ -18,8 +18,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // hangingStore answers nothing. entered gets a value for each call.
@@ -83,9 +83,9 @@ type (
 )
 
 func (r emptyRecent) ChunkQuerier(
-	context.Context, string, ingesterpb.PinnedManifest, int64, int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
-	return &listQuerier{t: r.t}, ingesterpb.Held{}, nil
+	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
+	return &listQuerier{t: r.t}, ingesterapi.Held{}, nil
 }
 
 func (fixedManifest) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }

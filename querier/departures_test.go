@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // leaving is a cluster of which a member leaves: what it held is in a block that the manifest in memory does not list,
@@ -17,7 +17,7 @@ import (
 type leaving struct {
 	*Querier
 	manifests *fakeManifests
-	held      ingesterpb.Held
+	held      ingesterapi.Held
 	all       []point
 }
 
@@ -30,9 +30,9 @@ func newLeaving(t *testing.T) *leaving {
 			current: &manifest.Manifest{Version: 1},
 			fresh:   &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		},
-		held: ingesterpb.Held{Floor: usualCut - hour}, all: append(old, recent...),
+		held: ingesterapi.Held{Floor: usualCut - hour}, all: append(old, recent...),
 	}
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
 		return &listQuerier{points: recent}, l.held, nil
 	}}
 	l.Querier = newQuerier(t, rec, &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: old}}, l.manifests)

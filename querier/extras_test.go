@@ -22,19 +22,19 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // tsdbExtras is an ingester's answer for the one tenant, from a TSDB; without one the tenant has no data there.
 type tsdbExtras struct {
 	t        testing.TB
 	db       *tsdb.DB
-	metadata []ingesterpb.Metadata
+	metadata []ingesterapi.Metadata
 	chunks   int64
 	err      error
 
-	cardinality ingesterpb.Cardinality
+	cardinality ingesterapi.Cardinality
 	asked       string // of it
 }
 
@@ -52,9 +52,9 @@ func (e *tsdbExtras) Exemplars(
 	return q.Select(mint, maxt, matchers...)
 }
 
-func (e *tsdbExtras) Metadata(_ context.Context, id, family string) ([]ingesterpb.Metadata, error) {
+func (e *tsdbExtras) Metadata(_ context.Context, id, family string) ([]ingesterapi.Metadata, error) {
 	require.Equal(e.t, tenantID, id)
-	var out []ingesterpb.Metadata
+	var out []ingesterapi.Metadata
 	for _, m := range e.metadata {
 		if family == "" || m.Family == family {
 			out = append(out, m)
@@ -63,20 +63,20 @@ func (e *tsdbExtras) Metadata(_ context.Context, id, family string) ([]ingesterp
 	return out, e.err
 }
 
-func (e *tsdbExtras) HeadStats(_ context.Context, id string, limit int) (ingesterpb.HeadStats, error) {
+func (e *tsdbExtras) HeadStats(_ context.Context, id string, limit int) (ingesterapi.HeadStats, error) {
 	require.Equal(e.t, tenantID, id)
 	if e.err != nil || e.db == nil {
-		return ingesterpb.HeadStats{}, e.err
+		return ingesterapi.HeadStats{}, e.err
 	}
 	s := e.db.Head().Stats(labels.MetricName, limit)
-	counts := func(stats []index.Stat) (out []ingesterpb.Count) {
+	counts := func(stats []index.Stat) (out []ingesterapi.Count) {
 		for _, s := range stats {
-			out = append(out, ingesterpb.Count{Name: s.Name, Value: s.Count})
+			out = append(out, ingesterapi.Count{Name: s.Name, Value: s.Count})
 		}
 		return out
 	}
 	p := s.IndexPostingStats
-	return ingesterpb.HeadStats{
+	return ingesterapi.HeadStats{
 		Series: s.NumSeries, LabelPairs: p.NumLabelPairs, Chunks: e.chunks, MinTime: s.MinTime, MaxTime: s.MaxTime,
 		SeriesByMetric: counts(p.CardinalityMetricsStats), SeriesByPair: counts(p.LabelValuePairsStats),
 		ValuesByLabel: counts(p.CardinalityLabelStats), BytesByLabel: counts(p.LabelValueStats),
@@ -84,7 +84,7 @@ func (e *tsdbExtras) HeadStats(_ context.Context, id string, limit int) (ingeste
 }
 
 func (e *tsdbExtras) Cardinality(_ context.Context, id string, names []string, most int, matchers ...*labels.Matcher) (
-	ingesterpb.Cardinality, error,
+	ingesterapi.Cardinality, error,
 ) {
 	require.Equal(e.t, tenantID, id)
 	e.asked = fmt.Sprint(names, most, matchers)
@@ -124,7 +124,7 @@ type metadataTargets struct {
 	targets []*scrape.Target
 }
 
-func newMetadataTargets(all []ingesterpb.Metadata) *metadataTargets {
+func newMetadataTargets(all []ingesterapi.Metadata) *metadataTargets {
 	var stores []metadataOfTarget
 	count := map[string]int{}
 	for _, m := range all {
@@ -166,7 +166,7 @@ func (s metadataOfTarget) ListMetadata() (out []scrape.MetricMetadata) {
 func (s metadataOfTarget) SizeMetadata() int   { return 0 }
 func (s metadataOfTarget) LengthMetadata() int { return len(s) }
 
-var someMetadata = []ingesterpb.Metadata{
+var someMetadata = []ingesterapi.Metadata{
 	{Family: "a", Type: "counter", Help: "New <text>, \"quoted\" & ünïcode\n.", Unit: "seconds"},
 	{Family: "a", Type: "counter", Help: "Old text."},
 	{Family: "a", Type: "gauge", Help: "Old text."},
@@ -179,7 +179,7 @@ var someMetadata = []ingesterpb.Metadata{
 // TestMetadataAnswersAsPrometheus: same headers and statuses, same JSON where Prometheus has no choice, and as many
 // families and descriptions where limits make it choose at random.
 func TestMetadataAnswersAsPrometheus(t *testing.T) {
-	for _, told := range [][]ingesterpb.Metadata{nil, someMetadata} {
+	for _, told := range [][]ingesterapi.Metadata{nil, someMetadata} {
 		q, err := New(testConfig(t), nil, &tsdbExtras{t: t, metadata: told}, nil, nil, noLimits, clock, nopLog, nil)
 		require.NoError(t, err)
 		ours, reference := q.Handler("/prometheus"), referenceHandler(nil, newMetadataTargets(told), nil)

@@ -27,7 +27,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -186,14 +186,14 @@ func (s *listSet) Warnings() annotations.Annotations {
 // fakeRecent is an ingester whose answer and state a test decides.
 type fakeRecent struct {
 	t      testing.TB
-	answer func(view ingesterpb.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterpb.Held, error)
-	views  []ingesterpb.PinnedManifest
+	answer func(view ingesterapi.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterapi.Held, error)
+	views  []ingesterapi.PinnedManifest
 	opened []*listQuerier
 }
 
 func (f *fakeRecent) ChunkQuerier(
-	_ context.Context, id string, view ingesterpb.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
+	_ context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
 	require.Equal(f.t, tenantID, id)
 	f.views = append(f.views, view)
 	q, held, err := f.answer(view, mint, maxt)

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func TestShortOfMemory(t *testing.T) {
@@ -50,11 +50,11 @@ func TestGuardEndsTheLargest(t *testing.T) {
 func TestQueryEndedForMemory(t *testing.T) {
 	var q *Querier
 	selects := 0
-	recent := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
+	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
 		return &listQuerier{points: recentPoints(3, 60), onSelect: func() {
 			selects++
 			require.True(t, q.guard.endLargest(11, 10))
-		}}, ingesterpb.Held{}, nil
+		}}, ingesterapi.Held{}, nil
 	}}
 	q = newQuerier(t, recent, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}})
 	w := do(t, q.Handler("/prometheus"), http.MethodGet, "query", form("query=sum(m)", "time="+at(time.Hour)))

@@ -8,15 +8,15 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
 // limited is the API over three recent series of the tenant, with these limits.
 func limited(t *testing.T, v tenant.Values) (*Querier, http.Handler) {
 	t.Helper()
-	recent := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: recentPoints(3, 5)}, ingesterpb.Held{}, nil
+	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: recentPoints(3, 5)}, ingesterapi.Held{}, nil
 	}}
 	q, err := New(testConfig(t), recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{}, tenant.StaticLimits(v), clock,
 		nopLog, nil)

@@ -13,8 +13,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -114,7 +114,7 @@ func (v *manifestTracker) cut(tenantID string, steady bool) (cut int64, departur
 }
 
 // learn notes what ingesters said whose answer did not complete a plan.
-func (v *manifestTracker) learn(tenantID string, held ingesterpb.Held) {
+func (v *manifestTracker) learn(tenantID string, held ingesterapi.Held) {
 	now := v.nextSequence()
 	v.change(tenantID, func(k *knownManifest) {
 		if held.Floor > k.floor {

@@ -20,8 +20,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // moody are manifests in a bucket that a test takes away. It counts looks by tenant.
@@ -351,8 +351,8 @@ func (s *visibleStore) has(id ulid.ULID) bool {
 
 // TestBlocksWithoutAManifest: what nobody has compared with a manifest yet is not left out in silence.
 func TestBlocksWithoutAManifest(t *testing.T) {
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{}, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}}
 	manifests := &fakeManifests{current: &manifest.Manifest{}, unlisted: blockID(7)}
 	q := newQuerier(t, rec, &fakeStore{t: t}, manifests)

@@ -15,14 +15,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // withMemory is the API over recent series of 60 samples, with four permits and one large one.
 func withMemory(t *testing.T, series int, bytes int64) (*Querier, http.Handler) {
 	t.Helper()
-	recent := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: recentPoints(series, 60)}, ingesterpb.Held{}, nil
+	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: recentPoints(series, 60)}, ingesterapi.Held{}, nil
 	}}
 	cfg := testConfig(t)
 	cfg.MemoryBytes = bytes
@@ -149,8 +149,8 @@ type oneAtATime struct {
 }
 
 func (r *oneAtATime) ChunkQuerier(
-	ctx context.Context, id string, v ingesterpb.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
+	ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.Recent.ChunkQuerier(ctx, id, v, mint, maxt)

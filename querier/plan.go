@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/tracing"
 )
@@ -26,7 +26,7 @@ const recentRange = 11 * time.Hour
 
 // plan says which tier answers what of [mint, maxt].
 type plan struct {
-	view ingesterpb.PinnedManifest
+	view ingesterapi.PinnedManifest
 	// blocks are those of the manifest that overlap [mint, storeMaxt]; none means that the store is not asked.
 	blocks    []manifest.Block
 	storeMaxt int64
@@ -41,7 +41,7 @@ type plan struct {
 
 // makePlan divides [mint, maxt] at the cut. It is pure. A nil manifest is right only for a range at or above the cut.
 func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
-	p := plan{view: ingesterpb.PinnedManifest{Cut: cut}}
+	p := plan{view: ingesterapi.PinnedManifest{Cut: cut}}
 	if m == nil {
 		return p
 	}
@@ -68,7 +68,7 @@ type tiers struct {
 	// retained is from when on samples are shown, math.MinInt64 for all.
 	retained int64
 	// stored is what ingesters said of recent.
-	stored []ingesterpb.Stored
+	stored []ingesterapi.Stored
 }
 
 func (t tiers) Close() error {
@@ -97,7 +97,7 @@ func (t *tiered) open(ctx context.Context, tenantID string, fresh bool) (_ tiers
 	if out.plan, err = q.plan(ctx, tenantID, cut, mint, maxt, since); err != nil {
 		return out, err
 	}
-	var held ingesterpb.Held
+	var held ingesterapi.Held
 	if out.recent, held, err = q.recent.ChunkQuerier(ctx, tenantID, out.view, mint, maxt); err != nil {
 		return out, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err)
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -54,13 +54,13 @@ func TestBlockDeletedBetweenPlanAndReadIsPlannedAgain(t *testing.T) {
 		current: &manifest.Manifest{Version: 1},
 		fresh:   &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 	}
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: recent}, ingesterpb.Held{Floor: usualCut - 2*hour, DeletedVersion: 2}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: recent}, ingesterapi.Held{Floor: usualCut - 2*hour, DeletedVersion: 2}, nil
 	}}
 	q := newQuerier(t, rec, &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: old}}, manifests)
 
 	require.Equal(t, dumpPoints(t, append(old, recent...), 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
-	require.Equal(t, []ingesterpb.PinnedManifest{{Version: 1, Cut: usualCut}, {Version: 2, Cut: usualCut}}, rec.views)
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 1, Cut: usualCut}, {Version: 2, Cut: usualCut}}, rec.views)
 	for _, o := range rec.opened {
 		require.Equal(t, 1, o.closed, "each opened querier is closed once")
 	}
@@ -71,15 +71,15 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 	old, recent := points(usualCut-4*hour, floor, hour/4), points(floor, now.UnixMilli(), hour/4)
 	b := blockOf(blockID(1), old)
 	m := &manifest.Manifest{Version: 7, Blocks: []manifest.Block{b}}
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: recent}, ingesterpb.Held{Floor: floor, DeletedVersion: 7}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: recent}, ingesterapi.Held{Floor: floor, DeletedVersion: 7}, nil
 	}}
 	q := newQuerier(t, rec, &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: old}},
 		&fakeManifests{current: m, fresh: m})
 	for range 2 {
 		require.Equal(t, dumpPoints(t, append(old, recent...), 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
 	}
-	require.Equal(t, []ingesterpb.PinnedManifest{{Version: 7, Cut: usualCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor}},
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 7, Cut: usualCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor}},
 		rec.views, "the second query knows the floor")
 
 	// A range above the usual cut but below the floor needs the store after all.
@@ -91,13 +91,13 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 
 func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	recent := points(usualCut-hour, now.UnixMilli(), hour/4)
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: recent}, ingesterpb.Held{Floor: usualCut - hour, DeletedVersion: 99}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: recent}, ingesterapi.Held{Floor: usualCut - hour, DeletedVersion: 99}, nil
 	}}
 	manifests := &fakeManifests{err: errors.New("bucket: connection refused")}
 	q := newQuerier(t, rec, &fakeStore{t: t}, manifests)
 	require.Equal(t, dumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
-	require.Equal(t, []ingesterpb.PinnedManifest{{Version: 0, Cut: usualCut}}, rec.views)
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 0, Cut: usualCut}}, rec.views)
 	require.Equal(t, 1, manifests.asked, "what was deleted is asked for, once, and not waited for")
 	require.Equal(t, dumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
 	require.Equal(t, 1, manifests.asked)
@@ -112,8 +112,8 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 }
 
 func TestAPlanThatNeverFitsIsAnError(t *testing.T) {
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: points(usualCut, now.UnixMilli(), hour)}, ingesterpb.Held{DeletedVersion: 5}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: points(usualCut, now.UnixMilli(), hour)}, ingesterapi.Held{DeletedVersion: 5}, nil
 	}}
 	m := &manifest.Manifest{Version: 4}
 	q := newQuerier(t, rec, &fakeStore{t: t}, &fakeManifests{current: m, fresh: m})
@@ -129,8 +129,8 @@ func TestStoreKeepsBelowTheCut(t *testing.T) {
 	block := points(usualCut-hour, usualCut+hour, hour/4)
 	b := blockOf(blockID(1), block)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: block}, ingesterpb.Held{}, nil // the overlap is in both tiers
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: block}, ingesterapi.Held{}, nil // the overlap is in both tiers
 	}}
 	store := &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: block}}
 	q := newQuerier(t, rec, store, &fakeManifests{current: m})
@@ -156,7 +156,7 @@ type life struct {
 	versions []*manifest.Manifest
 	known    int // the version that Current returns; Refresh returns the newest
 	steps    int // left during the present query: fewer than it may plan
-	held     ingesterpb.Held
+	held     ingesterapi.Held
 }
 
 // step ships, deletes or learns at random, as the rules allow.
@@ -213,7 +213,7 @@ func (l *life) Refresh(context.Context, string) (*manifest.Manifest, error) {
 }
 
 // recent answers no more than the contract asks for: t ≥ Cut, and what Version does not list.
-func (l *life) recent(view ingesterpb.PinnedManifest, _, _ int64) (*listQuerier, ingesterpb.Held, error) {
+func (l *life) recent(view ingesterapi.PinnedManifest, _, _ int64) (*listQuerier, ingesterapi.Held, error) {
 	l.step()
 	q := &listQuerier{points: slices.Clone(l.head)}
 	for id, pts := range l.local {
@@ -236,7 +236,7 @@ func TestEveryAcknowledgedSampleAtEveryMomentOfItsLife(t *testing.T) {
 		l := &life{
 			t: t, r: r, local: map[ulid.ULID][]point{}, store: &fakeStore{t: t, blocks: map[ulid.ULID][]point{}},
 			versions: []*manifest.Manifest{{Version: 1}},
-			held:     ingesterpb.Held{Floor: -1 << 62},
+			held:     ingesterapi.Held{Floor: -1 << 62},
 		}
 		for n := range uint64(10) { // 20 h of blocks, some of them with late samples of any time
 			from := now.UnixMilli() - int64(22-2*n)*hour
@@ -284,15 +284,15 @@ func TestMakePlan(t *testing.T) {
 			p := makePlan(m, 200, c.mint, c.maxt)
 			require.Equal(t, c.storeMaxt, p.storeMaxt)
 			require.Len(t, p.blocks, c.blocks)
-			require.Equal(t, ingesterpb.PinnedManifest{Version: 3, Cut: 200}, p.view)
+			require.Equal(t, ingesterapi.PinnedManifest{Version: 3, Cut: 200}, p.view)
 		})
 	}
 }
 
 func TestTheHighestFloorRaisesTheCutForAWhile(t *testing.T) {
 	q := newQuerier(t, nil, nil, nil)
-	q.manifests.learn(tenantID, ingesterpb.Held{Floor: usualCut + 1})
-	q.manifests.learn(tenantID, ingesterpb.Held{Floor: usualCut - 5, Departures: 2})
+	q.manifests.learn(tenantID, ingesterapi.Held{Floor: usualCut + 1})
+	q.manifests.learn(tenantID, ingesterapi.Held{Floor: usualCut - 5, Departures: 2})
 	cut, departures, since := q.manifests.cut(tenantID, false)
 	require.Equal(t, usualCut+1, cut)
 	require.EqualValues(t, 2, departures)

@@ -1,6 +1,6 @@
 // Package querier owns the reading of a tenant's samples: it plans each query over recent data and the blocks of one manifest
 // version, merges both exactly, and runs Prometheus' own engine and HTTP API on top. What cannot be read whole is an error with a
-// kind. Read ingesterpb.PinnedManifest next for the contract with ingesters, and package chunkstore/reader for the blocks.
+// kind. Read ingesterapi.PinnedManifest next for the contract with ingesters, and package chunkstore/reader for the blocks.
 package querier
 
 import (
@@ -21,8 +21,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/querier/resultcache"
@@ -32,8 +32,8 @@ import (
 // sample that manifest view.Version does not list; more is welcome, the merge is exact. The querier that it returns is
 // used by one goroutine and closed by it; Held says whether the answer still completes the view.
 type Recent interface {
-	ChunkQuerier(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64) (
-		storage.ChunkQuerier, ingesterpb.Held, error)
+	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+		storage.ChunkQuerier, ingesterapi.Held, error)
 }
 
 // Store answers from exactly the given blocks, without what those of the hidden deletions mean that concern a block, or
@@ -72,13 +72,13 @@ type Extras interface {
 		[]exemplar.QueryResult, error)
 	// Metadata returns that of one metric family or, when it is empty, of all of them by name; of each family the one that
 	// was told last comes first.
-	Metadata(ctx context.Context, tenantID, family string) ([]ingesterpb.Metadata, error)
+	Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error)
 	// HeadStats says what the series in memory consist of, with the limit largest of each list.
-	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterpb.HeadStats, error)
+	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error)
 	// Cardinality describes the named labels of the active series that match, or all labels if none is named. Each
 	// ingester lists at most limit values of a label; 0 is no limit.
 	Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
-		ingesterpb.Cardinality, error)
+		ingesterapi.Cardinality, error)
 }
 
 // Limits says what a query of a tenant may ask for. Zero means no limit. A limit is asked for when it is needed: it may

@@ -18,8 +18,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -27,8 +27,8 @@ import (
 func twoTiers(t testing.TB, recent *listQuerier, stored []point) (*Querier, *fakeRecent, *fakeStore) {
 	t.Helper()
 	b := blockOf(blockID(1), stored)
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return recent, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return recent, ingesterapi.Held{}, nil
 	}}
 	store := &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: stored}}
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
@@ -182,9 +182,9 @@ func TestLabelsOutliveTheQuerier(t *testing.T) {
 type mappedRecent struct{}
 
 func (mappedRecent) ChunkQuerier(
-	context.Context, string, ingesterpb.PinnedManifest, int64, int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
-	return &mapped{&listQuerier{}, []byte("abcde")}, ingesterpb.Held{}, nil
+	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
+	return &mapped{&listQuerier{}, []byte("abcde")}, ingesterapi.Held{}, nil
 }
 
 func TestChunksOfBothTiers(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -37,8 +37,8 @@ func TestWaitingForAPermit(t *testing.T) {
 
 // TestUnavailableSaysWhenToSendAgain: also through Prometheus' API, and not when the query's own time is up.
 func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
-	away := func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return nil, ingesterpb.Held{}, errkind.New(errkind.Unavailable, "too few ingesters answer")
+	away := func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return nil, ingesterapi.Held{}, errkind.New(errkind.Unavailable, "too few ingesters answer")
 	}
 	q := newQuerier(t, &fakeRecent{t: t, answer: away}, brokenStore{}, &fakeManifests{})
 	h := q.Handler("/prometheus")
@@ -72,8 +72,8 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 		tenant.StaticLimits(tenant.Values{MaxQueuedQueries: 2}), clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.answer = func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{}, ingesterpb.Held{}, nil
+	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}
 	for i, s := range []*permits{q.queries, q.reads} {
 		release, err := s.acquire(t.Context(), tenantID, false)

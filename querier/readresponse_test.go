@@ -25,8 +25,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -37,9 +37,9 @@ type scriptedRecent struct {
 }
 
 func (r *scriptedRecent) ChunkQuerier(
-	context.Context, string, ingesterpb.PinnedManifest, int64, int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
-	return &scriptedQuerier{r: r}, ingesterpb.Held{}, nil
+	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
+	return &scriptedQuerier{r: r}, ingesterapi.Held{}, nil
 }
 
 type scriptedQuerier struct {

@@ -20,8 +20,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -350,8 +350,8 @@ func withReads(t testing.TB, points []point, change func(*Config)) *Querier {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
-	recent := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: points}, ingesterpb.Held{}, nil
+	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: points}, ingesterapi.Held{}, nil
 	}}
 	q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
@@ -397,18 +397,18 @@ func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 	body := readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))
 	late, cancel := context.WithTimeout(tenant.WithID(t.Context(), tenantID), 0)
 	defer cancel()
-	recent.answer = func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
+	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
 		// The only turn is taken by the read that asks this.
 		r := httptest.NewRequestWithContext(late, http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(body))
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
 		require.Equal(t, http.StatusServiceUnavailable, w.Code)
 		require.Contains(t, w.Body.String(), "waiting for other remote reads to end")
-		return &listQuerier{}, ingesterpb.Held{}, nil
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code)
-	recent.answer = func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{}, ingesterpb.Held{}, nil
+	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the turn was not given back")
 }

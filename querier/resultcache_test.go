@@ -18,7 +18,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/testseed"
@@ -34,19 +34,19 @@ type counting struct {
 
 func newCounting(t *testing.T) *counting {
 	c := &counting{}
-	c.fakeRecent = fakeRecent{t: t, answer: func(_ ingesterpb.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterpb.Held, error) {
-		s := ingesterpb.Stored{Life: 1, From: ingesterpb.StoredInterval(mint)}
-		for n := s.From; n <= ingesterpb.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
+	c.fakeRecent = fakeRecent{t: t, answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterapi.Held, error) {
+		s := ingesterapi.Stored{Life: 1, From: ingesterapi.StoredInterval(mint)}
+		for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
 			s.Counts = append(s.Counts, c.counts[uint64(n)%256])
 		}
-		return &listQuerier{points: c.points}, ingesterpb.Held{Floor: math.MinInt64, Stored: []ingesterpb.Stored{s}}, nil
+		return &listQuerier{points: c.points}, ingesterapi.Held{Floor: math.MinInt64, Stored: []ingesterapi.Stored{s}}, nil
 	}}
 	return c
 }
 
 func (c *counting) store(series int, at time.Time) {
 	c.points = append(c.points, point{series, at.UnixMilli(), float64(len(c.points))})
-	c.counts[uint64(ingesterpb.StoredInterval(at.UnixMilli()))%256]++
+	c.counts[uint64(ingesterapi.StoredInterval(at.UnixMilli()))%256]++
 }
 
 // ranged evaluates a query from start to end with steps of a minute.
@@ -115,11 +115,11 @@ func TestResultsWithALimitOnSeries(t *testing.T) {
 // unchanged is an ingester that has stored nothing since.
 type unchanged struct{ tsdbRecent }
 
-func (u *unchanged) ChunkQuerier(ctx context.Context, id string, v ingesterpb.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (u *unchanged) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	q, held, err := u.tsdbRecent.ChunkQuerier(ctx, id, v, mint, maxt)
-	held.Stored = []ingesterpb.Stored{{Life: 1, From: ingesterpb.StoredInterval(mint), Counts: []uint32{1}}}
+	held.Stored = []ingesterapi.Stored{{Life: 1, From: ingesterapi.StoredInterval(mint), Counts: []uint32{1}}}
 	return q, held, err
 }
 
@@ -226,8 +226,8 @@ func TestResultsThatNobodyKeeps(t *testing.T) {
 
 type doubting struct{ *counting }
 
-func (d doubting) ChunkQuerier(ctx context.Context, id string, v ingesterpb.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (d doubting) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	KeepNoResult(ctx)
 	return d.counting.ChunkQuerier(ctx, id, v, mint, maxt)

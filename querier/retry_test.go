@@ -17,8 +17,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // sweptStore is a fakeStore some of whose blocks are gone from the bucket, which is found out by the Select or, late, when
@@ -93,8 +93,8 @@ func swept(t *testing.T, late, unchanged bool) (*Querier, *fakeManifests, *fakeS
 	if unchanged {
 		manifests.fresh = nil
 	}
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: points(usualCut, usualCut+hour, hour/60)}, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: points(usualCut, usualCut+hour, hour/60)}, ingesterapi.Held{}, nil
 	}}
 	store := &fakeStore{t: t, blocks: map[ulid.ULID][]point{merged.ULID: pts, left.ULID: pts}}
 	q := newQuerier(t, rec, sweptStore{store, map[ulid.ULID]bool{left.ULID: true}, late}, manifests)
@@ -178,7 +178,7 @@ func TestFederationPlansAgainToo(t *testing.T) {
 		current: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
 		fresh:   &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
 	}
-	q.manifests.learn(tenantID, ingesterpb.Held{Floor: now.UnixMilli()}) // an ingester with a new disk
+	q.manifests.learn(tenantID, ingesterapi.Held{Floor: now.UnixMilli()}) // an ingester with a new disk
 	w := federated(t.Context(), q.Federate(), nil, "m")
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `m{i="1",instance=""} 4`)
@@ -206,8 +206,8 @@ func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
 			current: &manifest.Manifest{Version: 1},
 			fresh:   &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		}
-		rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-			return &listQuerier{points: recent}, ingesterpb.Held{Floor: usualCut - 2*hour, DeletedVersion: deleted}, nil
+		rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+			return &listQuerier{points: recent}, ingesterapi.Held{Floor: usualCut - 2*hour, DeletedVersion: deleted}, nil
 		}}
 		h := newQuerier(t, rec, &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: old}}, manifests).Handler("/prometheus")
 		if deleted == 3 {

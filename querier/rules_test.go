@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -67,8 +67,8 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 				if c.change != nil {
 					c.change(&cfg, &limits)
 				}
-				recent := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-					return &listQuerier{points: []point{{0, now.UnixMilli(), 1}, {1, now.UnixMilli(), 2}}}, ingesterpb.Held{}, c.recent
+				recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+					return &listQuerier{points: []point{{0, now.UnixMilli(), 1}, {1, now.UnixMilli(), 2}}}, ingesterapi.Held{}, c.recent
 				}}
 				manifests := &fakeManifests{err: errkind.New(errkind.Unavailable, "the bucket is away")}
 				q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, manifests, tenant.StaticLimits(limits), clock, nopLog, nil)
@@ -123,7 +123,7 @@ func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 func TestRunningRules(t *testing.T) {
 	recent := &fakeRecent{t: t}
 	q := newQuerier(t, recent, brokenStore{}, &fakeManifests{})
-	recent.answer = func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
+	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, "rule", running[0].Kind)
@@ -131,7 +131,7 @@ func TestRunningRules(t *testing.T) {
 		require.Equal(t, activity.From{RuleGroup: "team/a/latency"}, running[0].From)
 		require.Equal(t, 1.0, testutil.ToFloat64(q.metrics.rules))
 		require.Equal(t, 1, q.Activity().Stop(tenantID, running[0].ID))
-		return nil, ingesterpb.Held{}, context.Canceled
+		return nil, ingesterapi.Held{}, context.Canceled
 	}
 	ctx := promql.NewOriginContext(t.Context(), map[string]any{"ruleGroup": map[string]string{"file": "team/a", "name": "latency"}})
 	_, err := q.QueryRule(ctx, tenantID, "up", now)

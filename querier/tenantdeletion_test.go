@@ -8,14 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestDeletedTenantIsRefused: by the manifest, in both tiers, until nothing is left; then there is nothing, which is no
 // error.
 func TestDeletedTenantIsRefused(t *testing.T) {
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{}, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}}
 	for _, c := range []struct {
 		doomed *manifest.TenantDeletion

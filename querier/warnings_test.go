@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func TestLostRangesAreSaid(t *testing.T) {
@@ -22,8 +22,8 @@ func TestLostRangesAreSaid(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}, Lost: []manifest.LostRange{{
 		MinTime: usualCut - 4*hour, MaxTime: usualCut - 2*hour, Reason: "block 01ABC was damaged",
 	}}}
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{}, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}}
 	q := newQuerier(t, rec, &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: pts}}, &fakeManifests{current: m})
 	var log bytes.Buffer
@@ -65,8 +65,8 @@ func TestLostRangesAreSaid(t *testing.T) {
 
 // TestDeletionsWithoutTheBucket: where nothing is known of deletions the answer says so.
 func TestDeletionsWithoutTheBucket(t *testing.T) {
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{points: points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{points: points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Held{}, nil
 	}}
 	away := &moody{err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused"), looks: map[string]int{}}
 	w := do(t, newQuerier(t, rec, brokenStore{}, away).Handler("/prometheus"), http.MethodGet, "query", form("query=count(m)"))
@@ -79,8 +79,8 @@ func TestLossOfRecentSamples(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Lost: []manifest.LostRange{{
 		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the write log was damaged",
 	}}}
-	rec := &fakeRecent{t: t, answer: func(ingesterpb.PinnedManifest, int64, int64) (*listQuerier, ingesterpb.Held, error) {
-		return &listQuerier{}, ingesterpb.Held{}, nil
+	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+		return &listQuerier{}, ingesterapi.Held{}, nil
 	}}
 	manifests := &fakeManifests{current: m}
 	q := newQuerier(t, rec, &fakeStore{t: t}, manifests)

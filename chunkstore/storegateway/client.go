@@ -15,9 +15,9 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/seriesrpc"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -175,7 +175,7 @@ func (s *session) allBlocks() []int {
 }
 
 func (s *session) request(blocks []int, matchers []*labels.Matcher) *request {
-	r := &request{MinTime: s.mint, MaxTime: s.maxt, Matchers: ingesterpb.Matchers(matchers)}
+	r := &request{MinTime: s.mint, MaxTime: s.maxt, Matchers: ingesterapi.Matchers(matchers)}
 	for _, n := range blocks {
 		b := s.blocks[n]
 		b.Sources = nil // hundreds for a compacted block, and nothing to a reader

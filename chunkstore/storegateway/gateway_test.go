@@ -20,8 +20,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestItAnswersAsTheSourceDoes: whatever the blocks, the spreading and the order of reading.
@@ -546,9 +546,9 @@ func TestWrongRequestsAreRefused(t *testing.T) {
 	for want, change := range map[string]func(*request){
 		"names no block": func(r *request) { r.Blocks = nil },
 		"twice":          func(r *request) { r.Blocks = append(r.Blocks, r.Blocks[0]) },
-		"matcher type 9": func(r *request) { r.Matchers = []ingesterpb.Matcher{{Type: 9}} },
+		"matcher type 9": func(r *request) { r.Matchers = []ingesterapi.Matcher{{Type: 9}} },
 		"missing closing": func(r *request) {
-			r.Matchers = []ingesterpb.Matcher{{Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}}
+			r.Matchers = []ingesterapi.Matcher{{Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}}
 		},
 	} {
 		r := &request{Blocks: blockList(1)}

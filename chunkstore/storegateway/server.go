@@ -21,8 +21,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/reader"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/seriesrpc"
 	"github.com/duramendb/duramen/tenant"
@@ -46,12 +46,12 @@ type request struct {
 	// Blocks are entries of a manifest, without their sources.
 	Blocks []manifest.Block `json:"blocks"`
 	// MinTime and MaxTime are both inclusive, in milliseconds since the Unix epoch.
-	MinTime     int64                `json:"min_time"`
-	MaxTime     int64                `json:"max_time"`
-	Matchers    []ingesterpb.Matcher `json:"matchers,omitempty"`
-	SelectHints *storage.SelectHints `json:"select_hints,omitempty"`
-	LabelHints  *storage.LabelHints  `json:"label_hints,omitempty"`
-	LabelName   []byte               `json:"label_name,omitempty"`
+	MinTime     int64                 `json:"min_time"`
+	MaxTime     int64                 `json:"max_time"`
+	Matchers    []ingesterapi.Matcher `json:"matchers,omitempty"`
+	SelectHints *storage.SelectHints  `json:"select_hints,omitempty"`
+	LabelHints  *storage.LabelHints   `json:"label_hints,omitempty"`
+	LabelName   []byte                `json:"label_name,omitempty"`
 }
 
 // check returns the matchers of a request that can be answered.
@@ -66,7 +66,7 @@ func (r *request) check() ([]*labels.Matcher, error) {
 		}
 		seen[b.ULID] = struct{}{}
 	}
-	matchers, err := ingesterpb.ParseMatchers(r.Matchers)
+	matchers, err := ingesterapi.ParseMatchers(r.Matchers)
 	return matchers, errkind.Wrap(errkind.Invalid, err)
 }
 

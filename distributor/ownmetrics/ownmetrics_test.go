@@ -25,7 +25,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -35,12 +35,12 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // store keeps what is written, by the series' labels.
 type store struct {
 	byRef    []string
-	samples  map[string][]ingesterpb.Float
-	metadata map[string]ingesterpb.Metadata
+	samples  map[string][]ingesterapi.Float
+	metadata map[string]ingesterapi.Metadata
 	full     atomic.Bool
 }
 
-func (s *store) Push(_ context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	if id != Tenant {
 		return errors.New("another tenant: " + id)
 	}
@@ -71,7 +71,7 @@ func newTest(t *testing.T, gatherer prometheus.Gatherer, log io.Writer, reg prom
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
 	limits, err := tenant.NewLimits(cfg, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
-	s := &store{samples: map[string][]ingesterpb.Float{}, metadata: map[string]ingesterpb.Metadata{}}
+	s := &store{samples: map[string][]ingesterapi.Float{}, metadata: map[string]ingesterapi.Metadata{}}
 	d, err := distributor.New(distributor.Config{MaxInflightBytes: 1 << 30, SeriesCacheBytes: 1 << 20}, s, limits,
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
@@ -144,7 +144,7 @@ func TestSameAsAScrape(t *testing.T) {
 		delete(s.metadata, name)
 	}
 	require.Equal(t, want, got)
-	require.Equal(t, ingesterpb.Metadata{Family: "requests_total", Type: "counter", Help: "Requests."}, s.metadata["requests_total"])
+	require.Equal(t, ingesterapi.Metadata{Family: "requests_total", Type: "counter", Help: "Requests."}, s.metadata["requests_total"])
 	for name, typ := range types {
 		require.Equal(t, typ, s.metadata[name].Type, name)
 	}

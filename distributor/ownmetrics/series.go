@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // series turns metric families into the series that a Prometheus makes of their text, and remembers them to tell which have
@@ -120,7 +120,7 @@ func write[T string | []byte](s *series, lset T, v float64) {
 	}
 	span, err := remotewrite.Keep(s.r, lset)
 	if err == nil {
-		err = s.r.AddFloat(ingesterpb.Float{T: s.at, V: v})
+		err = s.r.AddFloat(ingesterapi.Float{T: s.at, V: v})
 	}
 	if err == nil {
 		err = s.r.EndSeries(span)

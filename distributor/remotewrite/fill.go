@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"math/bits"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // What decoders of other protocols fill a Request with, in the form of format 1.0.
@@ -35,13 +35,13 @@ func Keep[T string | []byte](r *Request, b T) (Span, error) {
 }
 
 // AddFloat appends a sample to the series that EndSeries ends.
-func (r *Request) AddFloat(s ingesterpb.Float) error {
+func (r *Request) AddFloat(s ingesterapi.Float) error {
 	r.Batch.Floats = append(r.Batch.Floats, s)
 	return r.Charge(costFloat)
 }
 
 // AddHistogram appends a histogram to the series that EndSeries ends. It is the receiver's from then on.
-func (r *Request) AddHistogram(h ingesterpb.Histogram) error {
+func (r *Request) AddHistogram(h ingesterapi.Histogram) error {
 	r.Batch.Histograms = append(r.Batch.Histograms, h)
 	return r.Charge(h.Bytes())
 }
@@ -55,7 +55,7 @@ func (r *Request) AddExemplar(e Exemplar) error {
 // EndSeries appends a series with the samples and exemplars that were added since the one before it.
 func (r *Request) EndSeries(lset Span) error {
 	r.Labels = append(r.Labels, lset)
-	r.Batch.Series = append(r.Batch.Series, ingesterpb.Series{
+	r.Batch.Series = append(r.Batch.Series, ingesterapi.Series{
 		FloatsEnd:     len(r.Batch.Floats),
 		HistogramsEnd: len(r.Batch.Histograms),
 		ExemplarsEnd:  len(r.Exemplars),

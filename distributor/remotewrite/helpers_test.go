@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // randomHistogram returns a random histogram of format 1.0 with little regard for sense. The message of 2.0 has the same
@@ -55,7 +55,7 @@ func randomHistogram(rnd *rand.Rand) prompb.Histogram {
 }
 
 // equalFloats requires equal bits.
-func equalFloats(t *testing.T, want, got ingesterpb.Float) {
+func equalFloats(t *testing.T, want, got ingesterapi.Float) {
 	t.Helper()
 	require.Equal(t, want.T, got.T)
 	require.Equal(t, want.ST, got.ST)
@@ -63,7 +63,7 @@ func equalFloats(t *testing.T, want, got ingesterpb.Float) {
 }
 
 // equalHistograms requires equal bits; an empty list equals none.
-func equalHistograms(t *testing.T, want, got ingesterpb.Histogram) {
+func equalHistograms(t *testing.T, want, got ingesterapi.Histogram) {
 	t.Helper()
 	require.Equal(t, want.T, got.T)
 	require.Equal(t, want.ST, got.ST)

@@ -9,7 +9,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/histogram"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // MaxBody is the largest body in bytes that can be decoded: spans hold 32-bit offsets, and label spans that had to be
@@ -65,7 +65,7 @@ type Request struct {
 	// Buf begins with the body. Behind it stand label spans whose fields did not follow one another in the body.
 	Buf []byte
 	// Series, Floats and Histograms stand where the push needs them. Refs and labels of the series are not set.
-	Batch ingesterpb.Batch
+	Batch ingesterapi.Batch
 	// Labels has one span for each series: of Buf in format 1.0, of Refs in 2.0.
 	Labels    []Span
 	Exemplars []Exemplar
@@ -127,7 +127,7 @@ func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 		return 0, err
 	}
 	b = b[:end]
-	var s ingesterpb.Float
+	var s ingesterapi.Float
 	for i < len(b) {
 		if b[i] == tagValue && len(b)-i >= 9 {
 			s.V = math.Float64frombits(binary.LittleEndian.Uint64(b[i+1:]))
@@ -177,7 +177,7 @@ func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error 
 	if err := m.Unmarshal(b[from:]); err != nil {
 		return malformed(from, "histogram: "+err.Error())
 	}
-	h := ingesterpb.Histogram{T: m.GetTimestamp()}
+	h := ingesterapi.Histogram{T: m.GetTimestamp()}
 	if m.IsFloatHistogram() {
 		h.FH = m.ToFloatHistogram()
 	} else {

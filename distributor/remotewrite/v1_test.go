@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 type plenty1 struct{}
@@ -20,13 +20,13 @@ func (plenty1) Grant(n int) (int, error) { return n + 1<<20, nil }
 // decoded1 is a request in a form that can be compared with the generated decoder's.
 type decoded1 struct {
 	Series   []decodedSeries1
-	Metadata []ingesterpb.Metadata
+	Metadata []ingesterapi.Metadata
 }
 
 type decodedSeries1 struct {
 	Labels     []labels.Label
-	Floats     []ingesterpb.Float
-	Histograms []ingesterpb.Histogram
+	Floats     []ingesterapi.Float
+	Histograms []ingesterapi.Histogram
 	Exemplars  []decodedExemplar1
 }
 
@@ -66,7 +66,7 @@ func ours1(body []byte) (*decoded1, error) {
 	}
 	str := func(s Span) string { return string(r.Buf[s.From:s.To]) }
 	for _, m := range r.Metadata {
-		out.Metadata = append(out.Metadata, ingesterpb.Metadata{
+		out.Metadata = append(out.Metadata, ingesterapi.Metadata{
 			Type: string(m.Type), Family: str(m.Family), Help: str(m.Help), Unit: str(m.Unit),
 		})
 	}
@@ -88,10 +88,10 @@ func oracle1(body []byte) (*decoded1, error) {
 	for _, ts := range w.Timeseries {
 		d := decodedSeries1{Labels: convert(ts.Labels)}
 		for _, s := range ts.Samples {
-			d.Floats = append(d.Floats, ingesterpb.Float{T: s.Timestamp, V: s.Value})
+			d.Floats = append(d.Floats, ingesterapi.Float{T: s.Timestamp, V: s.Value})
 		}
 		for _, h := range ts.Histograms {
-			x := ingesterpb.Histogram{T: h.Timestamp}
+			x := ingesterapi.Histogram{T: h.Timestamp}
 			if h.IsFloatHistogram() {
 				x.FH = h.ToFloatHistogram()
 			} else {
@@ -108,7 +108,7 @@ func oracle1(body []byte) (*decoded1, error) {
 		out.Series = append(out.Series, d)
 	}
 	for _, m := range w.Metadata {
-		out.Metadata = append(out.Metadata, ingesterpb.Metadata{
+		out.Metadata = append(out.Metadata, ingesterapi.Metadata{
 			Type: string(rune(m.Type)), Family: m.MetricFamilyName, Help: m.Help, Unit: m.Unit,
 		})
 	}

@@ -10,7 +10,7 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 type plenty2 struct{}
@@ -26,8 +26,8 @@ type decoded2 struct {
 type decodedSeries2 struct {
 	Refs       []uint32
 	Metadata   SeriesMetadata
-	Floats     []ingesterpb.Float
-	Histograms []ingesterpb.Histogram
+	Floats     []ingesterapi.Float
+	Histograms []ingesterapi.Histogram
 	Exemplars  []decodedExemplar2
 }
 
@@ -75,10 +75,10 @@ func oracle2(body []byte) (*decoded2, *writev2.Request, error) {
 		}}
 		d.Refs = append(d.Refs, ts.LabelsRefs...)
 		for _, s := range ts.Samples {
-			d.Floats = append(d.Floats, ingesterpb.Float{T: s.Timestamp, ST: s.StartTimestamp, V: s.Value})
+			d.Floats = append(d.Floats, ingesterapi.Float{T: s.Timestamp, ST: s.StartTimestamp, V: s.Value})
 		}
 		for _, h := range ts.Histograms {
-			x := ingesterpb.Histogram{T: h.Timestamp, ST: h.StartTimestamp}
+			x := ingesterapi.Histogram{T: h.Timestamp, ST: h.StartTimestamp}
 			if h.IsFloatHistogram() {
 				x.FH = h.ToFloatHistogram()
 			} else {

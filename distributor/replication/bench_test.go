@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const perBatch = 2000
@@ -27,13 +27,13 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 	for _, p := range c.peers {
 		p.serve = nil
 	}
-	var batches []*ingesterpb.Batch
+	var batches []*ingesterapi.Batch
 	for from := 0; from < series; from += perBatch {
 		in := batch(from, perBatch, time.Now().UnixMilli())
 		for i := range in.Floats {
 			in.Floats[i].V = float64(i) * 1.37
 		}
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		require.NoError(b, r.Push(b.Context(), "t", in, &res))
 		byRefs(in, &res)
 		batches = append(batches, in)
@@ -41,7 +41,7 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 	for _, p := range c.peers {
 		p.serve = count(p.incarnation)
 	}
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	b.ReportAllocs()
 	b.ResetTimer()
 	begin := cpuTime()
@@ -60,13 +60,13 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 }
 
 // count answers with success after encoding and decoding a subrequest, as on its way to another process.
-func count(incarnation uint64) func(context.Context, *ingesterpb.Batch, func(*ingesterpb.PushResult, error)) {
-	var e ingesterpb.SectionEncoder
+func count(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error)) {
+	var e ingesterapi.SectionEncoder
 	var section []byte
-	var d ingesterpb.SectionDecoder
-	var in ingesterpb.Batch
-	var res ingesterpb.PushResult
-	return func(_ context.Context, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	var d ingesterapi.SectionDecoder
+	var in ingesterapi.Batch
+	var res ingesterapi.PushResult
+	return func(_ context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		section = e.Append(section[:0], b)
 		in.Series, in.Floats = in.Series[:0], in.Floats[:0]
 		err := d.Decode(section, &in)

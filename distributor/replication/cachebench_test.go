@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -54,14 +54,14 @@ func newWritePath(tb testing.TB, budget int64) *writePath {
 
 func (w *writePath) start(p *peer) {
 	var (
-		encoder ingesterpb.SectionEncoder
-		decoder ingesterpb.SectionDecoder
+		encoder ingesterapi.SectionEncoder
+		decoder ingesterapi.SectionDecoder
 		section []byte
-		in      ingesterpb.Batch
-		res     ingesterpb.PushResult
+		in      ingesterapi.Batch
+		res     ingesterapi.PushResult
 		lastRef uint64
 	)
-	p.serve = func(_ context.Context, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	p.serve = func(_ context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		section = encoder.Append(section[:0], b)
 		in.Series, in.Floats = in.Series[:0], in.Floats[:0]
 		err := decoder.Decode(section, &in)
@@ -84,7 +84,7 @@ func (w *writePath) start(p *peer) {
 }
 
 func (w *writePath) kill(p *peer) {
-	p.serve = func(_ context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		done(nil, unavailable(errors.New("connection refused")))
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -69,10 +69,10 @@ func (s *store) forget(n uint64) {
 }
 
 // push stores a subrequest. Each sample's value has to be that of its series.
-func (s *store) push(b *ingesterpb.Batch) (*ingesterpb.PushResult, error) {
+func (s *store) push(b *ingesterapi.Batch) (*ingesterapi.PushResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r := &ingesterpb.PushResult{TSDBEpoch: s.incarnation}
+	r := &ingesterapi.PushResult{TSDBEpoch: s.incarnation}
 	f, h := 0, 0
 	for i := range b.Series {
 		in := &b.Series[i]
@@ -93,7 +93,7 @@ func (s *store) push(b *ingesterpb.Batch) (*ingesterpb.PushResult, error) {
 			s.nextRef++
 		}
 		r.Refs[i] = s.byLabels[name]
-		var refused ingesterpb.Refusal
+		var refused ingesterapi.Refusal
 		for ; f < in.FloatsEnd; f++ {
 			if want := valueOf(name); want != b.Floats[f].V {
 				s.wrong = append(s.wrong, fmt.Sprintf("%s got %g", name, b.Floats[f].V))
@@ -117,7 +117,7 @@ func (s *store) push(b *ingesterpb.Batch) (*ingesterpb.PushResult, error) {
 			refused.Samples = append(refused.Samples, ^int32(h))
 		}
 		if len(refused.Samples) > 0 {
-			refused.Series, refused.Reason, refused.Detail = i, ingesterpb.ReasonTooOld, "too old by chance"
+			refused.Series, refused.Reason, refused.Detail = i, ingesterapi.ReasonTooOld, "too old by chance"
 			r.Refused = append(r.Refused, refused)
 		}
 	}
@@ -153,11 +153,11 @@ func valueOf(series string) float64 { return float64(hashOf(series) >> 20) }
 type peer struct {
 	*store
 	// serve overrides how a subrequest is answered.
-	serve func(ctx context.Context, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error))
+	serve func(ctx context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error))
 	sent  atomic.Int64
 }
 
-func (p *peer) Send(ctx context.Context, _ string, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+func (p *peer) Send(ctx context.Context, _ string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	p.sent.Add(1)
 	if p.serve != nil {
 		p.serve(ctx, b, done)
@@ -242,25 +242,25 @@ func series(i int) labels.Labels {
 }
 
 // batch makes a batch of n series from the first on with one float each, at t.
-func batch(first, n int, t int64) *ingesterpb.Batch {
-	b := &ingesterpb.Batch{}
+func batch(first, n int, t int64) *ingesterapi.Batch {
+	b := &ingesterapi.Batch{}
 	for i := first; i < first+n; i++ {
 		l := series(i)
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t, V: valueOf(l.String())})
-		b.Series = append(b.Series, ingesterpb.Series{Labels: l, FloatsEnd: len(b.Floats)})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: valueOf(l.String())})
+		b.Series = append(b.Series, ingesterapi.Series{Labels: l, FloatsEnd: len(b.Floats)})
 	}
 	return b
 }
 
 // store pushes b, a batch from series 0 on, as the distributor does: what is stale goes again, with labels. It returns how many
 // series those were.
-func (c *cluster) store(r *Replicator, b *ingesterpb.Batch, res *ingesterpb.PushResult) (stale int) {
+func (c *cluster) store(r *Replicator, b *ingesterapi.Batch, res *ingesterapi.PushResult) (stale int) {
 	require.NoError(c.t, r.Push(c.t.Context(), "t", b, res))
 	stale = len(res.Stale)
 	if stale == 0 {
 		return 0
 	}
-	again, second := &ingesterpb.Batch{}, ingesterpb.PushResult{}
+	again, second := &ingesterapi.Batch{}, ingesterapi.PushResult{}
 	again.Previous.TSDBEpoch = b.TSDBEpoch
 	for _, i := range res.Stale {
 		f, h, x := b.Start(i)
@@ -278,7 +278,7 @@ func (c *cluster) store(r *Replicator, b *ingesterpb.Batch, res *ingesterpb.Push
 }
 
 // byRefs turns the series of b into references of res.
-func byRefs(b *ingesterpb.Batch, res *ingesterpb.PushResult) {
+func byRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	b.TSDBEpoch = res.TSDBEpoch
 	for i := range b.Series {
 		if res.Refs[i] != 0 {

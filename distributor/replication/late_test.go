@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // One member hangs while senders go on: what it does not answer is bounded, no request waits for it, and it gets samples
@@ -22,7 +22,7 @@ func TestHungMemberIsBounded(t *testing.T) {
 		r := newTest(t, c, cfg)
 		hung := c.peers["ing-b-0"]
 		hang(hung)
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		most, began := int64(0), time.Now()
 		for n := range 200 {
 			require.NoError(t, r.Push(t.Context(), "t", batch(0, 100, int64(n)), &res))
@@ -53,7 +53,7 @@ func TestTwoHungMembersAreBounded(t *testing.T) {
 		r := newTest(t, c, cfg)
 		hang(c.peers["ing-b-0"])
 		hang(c.peers["ing-c-0"])
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		for range 30 {
 			require.Error(t, r.Push(t.Context(), "t", batch(0, 100, 1), &res))
 			require.LessOrEqual(t, r.inflight.Load(), cfg.MaxInflightBytes)
@@ -72,11 +72,11 @@ func TestInflightIsBounded(t *testing.T) {
 		for _, p := range c.peers {
 			hang(p)
 		}
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		var waiting sync.WaitGroup
 		for range 5 {
 			waiting.Go(func() {
-				var res ingesterpb.PushResult
+				var res ingesterapi.PushResult
 				_ = r.Push(t.Context(), "t", batch(0, 100, 1), &res)
 			})
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -21,7 +21,7 @@ type Peers interface{ Peer(m ring.Member) Peer }
 type Peer interface {
 	// Send sends a batch and calls done once: maybe before it returns. It never blocks. The batch must not change until done is
 	// called, and the result is valid in done only. After the deadline of ctx done is called with an error.
-	Send(ctx context.Context, tenantID string, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error))
+	Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error))
 }
 
 // Limits answers with a tenant's limits.

@@ -4,8 +4,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/gaugefunc"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // Values of the label of late answers, and why subrequests are sent again.
@@ -72,7 +72,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 }
 
 // countLate counts an answer that came after that of its request.
-func (m *metrics) countLate(res *ingesterpb.PushResult, err error) {
+func (m *metrics) countLate(res *ingesterapi.PushResult, err error) {
 	result := lateStored
 	switch {
 	case err != nil:

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // maxPooledItems is above which a push's memory is left to the garbage collector.
@@ -18,7 +18,7 @@ const maxPooledItems = 32 << 10
 type push struct {
 	r        *Replicator
 	id       string
-	b        *ingesterpb.Batch // the caller's; nil once Push returned
+	b        *ingesterapi.Batch // the caller's; nil once Push returned
 	minute   uint32
 	deadline time.Time
 	ctx      context.Context //nolint:containedctx // It outlives the request, for the subrequests that are late.
@@ -46,7 +46,7 @@ type push struct {
 
 // attempt takes the batch the whole way. errAgain asks for another attempt.
 func (r *Replicator) attempt(
-	ctx context.Context, tenantID string, b *ingesterpb.Batch, deadline time.Time, res *ingesterpb.PushResult,
+	ctx context.Context, tenantID string, b *ingesterapi.Batch, deadline time.Time, res *ingesterapi.PushResult,
 ) (err error) {
 	if !r.begin() {
 		return unavailable(errClosed)
@@ -122,7 +122,7 @@ func (p *push) send(subrequests []*subrequest) {
 }
 
 // answered enters the answer for a subrequest, and wakes Push when it has something to do. The caller holds the lock.
-func (p *push) answered(s *subrequest, res *ingesterpb.PushResult, err error) {
+func (p *push) answered(s *subrequest, res *ingesterapi.PushResult, err error) {
 	if s.err = err; err == nil {
 		p.tracker.answered(s.items, &s.batch, res)
 	} else {
@@ -139,7 +139,7 @@ func (p *push) answered(s *subrequest, res *ingesterpb.PushResult, err error) {
 }
 
 // verdict fills res once all samples are decided.
-func (p *push) verdict(res *ingesterpb.PushResult) error {
+func (p *push) verdict(res *ingesterapi.PushResult) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err := p.tracker.verdict(p.b, res); err != nil {

@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -36,7 +36,7 @@ func (c *cluster) nothingWrong() {
 func TestPushGoesToEachZone(t *testing.T) {
 	c := newCluster(t, 3, 3, "a", "b", "c")
 	r := newTest(t, c, testConfig())
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	b := batch(0, 200, 1000)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	require.Equal(t, 200, res.Floats)
@@ -78,12 +78,12 @@ func TestPushGoesToEachZone(t *testing.T) {
 func TestHandlesOfAnotherEpochAreStale(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	b := batch(0, 4, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	byRefs(b, &res)
 	b.Series[2].Ref += 1 << 40 // no such slot
-	b.Series[3] = ingesterpb.Series{Labels: series(3), FloatsEnd: 4}
+	b.Series[3] = ingesterapi.Series{Labels: series(3), FloatsEnd: 4}
 	for i := range b.Floats {
 		b.Floats[i].T = 2
 	}
@@ -110,7 +110,7 @@ func TestHandlesOfAnotherEpochAreStale(t *testing.T) {
 func TestStaleReferencesOfOneMember(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	b := batch(0, 50, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	byRefs(b, &res)
@@ -153,7 +153,7 @@ func waitIdle(t *testing.T, r *Replicator) {
 func TestRefusedByName(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	refuse := func(zones ...string) {
 		for _, z := range []string{"a", "b", "c"} {
 			c.peers["ing-"+z+"-0"].refuses = nil
@@ -164,7 +164,7 @@ func TestRefusedByName(t *testing.T) {
 	}
 	push := func() {
 		b := batch(0, 3, 1)
-		b.Histograms = []ingesterpb.Histogram{{T: 1, H: &histogram.Histogram{Sum: valueOf(series(2).String())}}}
+		b.Histograms = []ingesterapi.Histogram{{T: 1, H: &histogram.Histogram{Sum: valueOf(series(2).String())}}}
 		b.Series[2].HistogramsEnd = 1
 		require.NoError(t, r.Push(t.Context(), "t", b, &res))
 		require.Equal(t, 1, res.Histograms)
@@ -177,8 +177,8 @@ func TestRefusedByName(t *testing.T) {
 	push()
 	require.Equal(t, 2, res.Floats)
 	require.Len(t, res.Refused, 1)
-	require.Equal(t, ingesterpb.Refusal{
-		Series: 1, Reason: ingesterpb.ReasonTooOld, Floats: 1, Timestamp: 1, Samples: []int32{1},
+	require.Equal(t, ingesterapi.Refusal{
+		Series: 1, Reason: ingesterapi.ReasonTooOld, Floats: 1, Timestamp: 1, Samples: []int32{1},
 		Detail: "too old by chance; stored_replicas: 1 of 3",
 	}, res.Refused[0])
 	refuse("a")
@@ -193,14 +193,14 @@ func TestRefusedByName(t *testing.T) {
 
 // down makes a peer refuse connections.
 func down(p *peer) {
-	p.serve = func(_ context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		done(nil, errkind.New(errkind.Unavailable, "connection refused"))
 	}
 }
 
 // hang makes a peer answer nothing until the deadline.
 func hang(p *peer) {
-	p.serve = func(ctx context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	p.serve = func(ctx context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		go func() {
 			at, _ := ctx.Deadline()
 			timer := time.NewTimer(time.Until(at))
@@ -218,7 +218,7 @@ func TestOneDeadMemberDelaysNothing(t *testing.T) {
 				c := newCluster(t, 3, 1, "a", "b", "c")
 				r := newTest(t, c, testConfig())
 				fault(c.peers["ing-b-0"])
-				var res ingesterpb.PushResult
+				var res ingesterapi.PushResult
 				began := time.Now()
 				require.NoError(t, r.Push(t.Context(), "t", batch(0, 10, 1), &res))
 				require.Zero(t, time.Since(began))
@@ -237,7 +237,7 @@ func TestNoQuorumIsUnavailableAndSaysWho(t *testing.T) {
 		r := newTest(t, c, testConfig())
 		down(c.peers["ing-b-0"])
 		hang(c.peers["ing-c-0"])
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		began := time.Now()
 		err := r.Push(t.Context(), "t", batch(0, 10, 1), &res)
 		require.Equal(t, http.StatusServiceUnavailable, errkind.Of(err).HTTPStatus())
@@ -265,14 +265,14 @@ func TestRestartsAreWaitedFor(t *testing.T) {
 		down(c.peers["ing-a-0"])
 		b := c.peers["ing-b-0"]
 		back := time.Now().Add(700 * time.Millisecond)
-		b.serve = func(_ context.Context, in *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+		b.serve = func(_ context.Context, in *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 			if time.Now().Before(back) {
 				done(nil, errkind.New(errkind.Unavailable, "stopping"))
 				return
 			}
 			done(b.push(in))
 		}
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		began := time.Now()
 		require.NoError(t, r.Push(t.Context(), "t", batch(0, 10, 1), &res))
 		require.InDelta(t, 700, time.Since(began).Milliseconds(), 110)
@@ -288,7 +288,7 @@ func TestNewerRingIsUsed(t *testing.T) {
 		r := newTest(t, c, testConfig())
 		for _, id := range []string{"ing-a-0", "ing-b-0"} {
 			p := c.peers[id]
-			p.serve = func(_ context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+			p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 				for i := range c.members {
 					if c.members[i].ID == id {
 						c.members[i].State = ring.ReadOnly
@@ -298,7 +298,7 @@ func TestNewerRingIsUsed(t *testing.T) {
 				done(nil, errkind.New(errkind.Unavailable, "read only"))
 			}
 		}
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		b := batch(0, 100, 1)
 		require.NoError(t, r.Push(t.Context(), "t", b, &res))
 		require.Equal(t, 100, res.Floats)
@@ -324,14 +324,14 @@ func TestTooFewZones(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a")
 		r := newTest(t, c, testConfig())
-		var res ingesterpb.PushResult
+		var res ingesterapi.PushResult
 		began := time.Now()
 		err := r.Push(t.Context(), "t", batch(0, 1, 1), &res)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		require.ErrorContains(t, err, "zones [a]")
 		require.Equal(t, 2*time.Second, time.Since(began))
 		require.ErrorContains(t, r.Push(t.Context(), "t",
-			&ingesterpb.Batch{Metadata: []ingesterpb.Metadata{{Family: "x"}}}, &res), "zones [a]")
+			&ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "x"}}}, &res), "zones [a]")
 		require.Zero(t, r.inflight.Load())
 
 		// Another zone is heard of in time.
@@ -355,7 +355,7 @@ func TestTooFewZones(t *testing.T) {
 func TestMoreZonesThanCopies(t *testing.T) {
 	c := newCluster(t, 3, 2, "a", "b", "c", "d", "e")
 	r := newTest(t, c, testConfig())
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	b := batch(0, 300, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	for i := range 300 {
@@ -392,20 +392,20 @@ func TestOccurrencesOfOneSeries(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
 	v := valueOf(series(7).String())
-	b := &ingesterpb.Batch{
-		Series: []ingesterpb.Series{
+	b := &ingesterapi.Batch{
+		Series: []ingesterapi.Series{
 			{Labels: series(7), FloatsEnd: 2},
 			{Labels: series(8), FloatsEnd: 3},
 			{Labels: series(7), FloatsEnd: 4, ExemplarsEnd: 1},
 			{Labels: series(7), FloatsEnd: 4, ExemplarsEnd: 2},
 		},
-		Floats: []ingesterpb.Float{
+		Floats: []ingesterapi.Float{
 			{T: 1, V: v}, {T: 1, V: v}, {T: 1, V: valueOf(series(8).String())}, {T: 1, V: v},
 		},
-		Exemplars: []ingesterpb.Exemplar{{T: 1, V: 2}, {T: 2, V: 2}},
-		Metadata:  []ingesterpb.Metadata{{Family: "x", Type: "gauge"}, {Family: "y", Type: "gauge"}},
+		Exemplars: []ingesterapi.Exemplar{{T: 1, V: 2}, {T: 2, V: 2}},
+		Metadata:  []ingesterapi.Metadata{{Family: "x", Type: "gauge"}, {Family: "y", Type: "gauge"}},
 	}
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	require.Equal(t, 4, res.Floats)
 	require.Equal(t, 2, res.Exemplars)
@@ -423,8 +423,8 @@ func TestMetadataAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
 		r := newTest(t, c, testConfig())
-		b := &ingesterpb.Batch{Metadata: []ingesterpb.Metadata{{Family: "x", Type: "gauge"}}}
-		var res ingesterpb.PushResult
+		b := &ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "x", Type: "gauge"}}}
+		var res ingesterapi.PushResult
 		down(c.peers["ing-a-0"])
 		down(c.peers["ing-b-0"])
 		require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -438,7 +438,7 @@ func TestMetadataAlone(t *testing.T) {
 func TestStaleExemplarsAlone(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	b := batch(0, 2, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	waitIdle(t, r)
@@ -448,7 +448,7 @@ func TestStaleExemplarsAlone(t *testing.T) {
 	byRefs(b, &res)
 	b.Floats = nil
 	for i := range b.Series {
-		b.Exemplars = append(b.Exemplars, ingesterpb.Exemplar{T: 1, V: 1, Labels: labels.FromStrings("trace", "x")})
+		b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{T: 1, V: 1, Labels: labels.FromStrings("trace", "x")})
 		b.Series[i].FloatsEnd, b.Series[i].ExemplarsEnd = 0, i+1
 	}
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -460,16 +460,16 @@ func TestStaleExemplarsAlone(t *testing.T) {
 func TestLongSeries(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
-	b := &ingesterpb.Batch{}
+	b := &ingesterapi.Batch{}
 	v := valueOf(series(1).String())
 	for i := range 200_000 {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: int64(i) << 40, V: v})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: int64(i) << 40, V: v})
 	}
-	b.Series = []ingesterpb.Series{{Labels: series(1), FloatsEnd: len(b.Floats)}}
+	b.Series = []ingesterapi.Series{{Labels: series(1), FloatsEnd: len(b.Floats)}}
 	for _, p := range c.peers {
 		p.refuses = func(_ string, at int64) bool { return at == 50_001<<40 }
 	}
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	require.Equal(t, 199_999, res.Floats)
 	require.Equal(t, []int32{50_001}, res.Refused[0].Samples)
@@ -478,25 +478,25 @@ func TestLongSeries(t *testing.T) {
 
 // A verdict that does not account for every sample is none.
 func TestVerdictsThatDoNotAddUp(t *testing.T) {
-	for name, spoil := range map[string]func(r *ingesterpb.PushResult){
-		"too few":              func(r *ingesterpb.PushResult) { r.Floats-- },
-		"too many":             func(r *ingesterpb.PushResult) { r.Floats++ },
-		"stale with labels":    func(r *ingesterpb.PushResult) { r.Stale, r.Floats = []int{0}, r.Floats-1 },
-		"stale beyond the end": func(r *ingesterpb.PushResult) { r.Stale = []int{99} },
-		"unnamed": func(r *ingesterpb.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterpb.Refusal{{Series: 1, Floats: 1}}
+	for name, spoil := range map[string]func(r *ingesterapi.PushResult){
+		"too few":              func(r *ingesterapi.PushResult) { r.Floats-- },
+		"too many":             func(r *ingesterapi.PushResult) { r.Floats++ },
+		"stale with labels":    func(r *ingesterapi.PushResult) { r.Stale, r.Floats = []int{0}, r.Floats-1 },
+		"stale beyond the end": func(r *ingesterapi.PushResult) { r.Stale = []int{99} },
+		"unnamed": func(r *ingesterapi.PushResult) {
+			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Floats: 1}}
 		},
-		"named twice": func(r *ingesterpb.PushResult) {
-			r.Floats, r.Refused = r.Floats-2, []ingesterpb.Refusal{{Series: 1, Floats: 2, Samples: []int32{1, 1}}}
+		"named twice": func(r *ingesterapi.PushResult) {
+			r.Floats, r.Refused = r.Floats-2, []ingesterapi.Refusal{{Series: 1, Floats: 2, Samples: []int32{1, 1}}}
 		},
-		"named under another series": func(r *ingesterpb.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterpb.Refusal{{Series: 1, Floats: 1, Samples: []int32{2}}}
+		"named under another series": func(r *ingesterapi.PushResult) {
+			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Floats: 1, Samples: []int32{2}}}
 		},
-		"no such series": func(r *ingesterpb.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterpb.Refusal{{Series: 9, Floats: 1, Samples: []int32{2}}}
+		"no such series": func(r *ingesterapi.PushResult) {
+			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 9, Floats: 1, Samples: []int32{2}}}
 		},
-		"floats as histograms": func(r *ingesterpb.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterpb.Refusal{{Series: 1, Histograms: 1, Samples: []int32{1}}}
+		"floats as histograms": func(r *ingesterapi.PushResult) {
+			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Histograms: 1, Samples: []int32{1}}}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -505,13 +505,13 @@ func TestVerdictsThatDoNotAddUp(t *testing.T) {
 				r := newTest(t, c, testConfig())
 				for _, id := range []string{"ing-a-0", "ing-b-0"} {
 					p := c.peers[id]
-					p.serve = func(_ context.Context, in *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+					p.serve = func(_ context.Context, in *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 						res, err := p.push(in)
 						spoil(res)
 						done(res, err)
 					}
 				}
-				var res ingesterpb.PushResult
+				var res ingesterapi.PushResult
 				require.Equal(t, errkind.Unavailable, errkind.Of(r.Push(t.Context(), "t", batch(0, 3, 1), &res)))
 				require.NoError(t, r.Close())
 				require.Zero(t, r.inflight.Load())
@@ -527,11 +527,11 @@ func TestImpossibleSections(t *testing.T) {
 			c := newCluster(t, 3, 1, "a", "b", "c")
 			r := newTest(t, c, testConfig())
 			for _, p := range c.peers {
-				p.serve = func(_ context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+				p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 					done(nil, errkind.New(kind, "not now and not later"))
 				}
 			}
-			var res ingesterpb.PushResult
+			var res ingesterapi.PushResult
 			began := time.Now()
 			err := r.Push(t.Context(), "t", batch(0, 10, 1), &res)
 			require.Equal(t, kind, errkind.Of(err), err)

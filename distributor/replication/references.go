@@ -3,7 +3,7 @@ package replication
 import (
 	"slices"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // tsdbEpoch is the state of a tenant's TSDB on the member with a given number.
@@ -58,7 +58,7 @@ func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 
 // learn records what a member's response reports about its TSDB: the epoch, the references of series
 // that were sent with labels, and the references that are stale.
-func (t *seriesCache) learn(s *subrequest, res *ingesterpb.PushResult) {
+func (t *seriesCache) learn(s *subrequest, res *ingesterapi.PushResult) {
 	if res.TSDBEpoch == 0 || !s.learns && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch {
 		return
 	}
@@ -118,7 +118,7 @@ func (p *push) dropCreated() {
 
 // dropRejected drops the entries of rejected series that no replica holds, and removes their handles
 // from res. Series above the series limit thus take no room, and are not stale in every request.
-func (p *push) dropRejected(res *ingesterpb.PushResult) {
+func (p *push) dropRejected(res *ingesterapi.PushResult) {
 	if len(res.Refused) == 0 || len(p.labelled) == 0 {
 		return
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
@@ -104,7 +104,7 @@ func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 //
 // It returns as soon as all samples are decided. Members that are slower get theirs all the same, within lateTimeout.
 // Kinds of errors: Unavailable without a quorum, or when too much is on its way.
-func (r *Replicator) Push(ctx context.Context, tenantID string, b *ingesterpb.Batch, res *ingesterpb.PushResult) error {
+func (r *Replicator) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
 	ctx, span := tracing.Start(ctx, "replication.push")
 	deadline := time.Now().Add(r.cfg.PushTimeout)
 	err := errAgain
@@ -137,7 +137,7 @@ func (r *Replicator) begin() bool {
 
 func unavailable(err error) error { return errkind.Wrap(errkind.Unavailable, err) }
 
-func endSpan(span tracing.Span, tenantID string, b *ingesterpb.Batch, res *ingesterpb.PushResult, err error) {
+func endSpan(span tracing.Span, tenantID string, b *ingesterapi.Batch, res *ingesterapi.PushResult, err error) {
 	if !span.Recording() {
 		return
 	}

@@ -5,12 +5,12 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
 	// fullSubrequest is from how many bytes on a subrequest takes no more series: small beside what may be on its way, large
-	// enough that what it costs by itself is nothing. Encoded it is smaller, and ingesterpb.MaxSectionBytes larger.
+	// enough that what it costs by itself is nothing. Encoded it is smaller, and ingesterapi.MaxSectionBytes larger.
 	fullSubrequest = 4 << 20
 	// maxPooledFloats is above which a subrequest's memory is left to the garbage collector.
 	maxPooledFloats = 16 << 10
@@ -23,7 +23,7 @@ const (
 type subrequest struct {
 	push      *push
 	to        *member
-	batch     ingesterpb.Batch
+	batch     ingesterapi.Batch
 	items     []int32   // of the tracker: first those of the batch's series in order, then those of metadata
 	tsdbEpoch tsdbEpoch // the member's TSDB to which the references belong
 	labelled  bool      // a series goes with labels
@@ -35,7 +35,7 @@ type subrequest struct {
 	retryAt  time.Time // of the next try, once it failed
 	err      error
 
-	done func(*ingesterpb.PushResult, error) // answer, bound once
+	done func(*ingesterapi.PushResult, error) // answer, bound once
 }
 
 // subrequestFor returns the subrequest that is being written for a member.
@@ -57,7 +57,7 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 }
 
 // add adds the samples of item i of the batch b, by ref or, if that is 0, with labels. Hot.
-func (s *subrequest) add(i int32, it *item, b *ingesterpb.Batch, ref uint64) {
+func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	lset := labels.EmptyLabels()
 	s.items = append(s.items, i)
 	s.bytes += seriesBytes + floatBytes*int64(it.floatsEnd-it.floats)
@@ -91,7 +91,7 @@ func (s *subrequest) send() {
 }
 
 // answer takes the verdict on the subrequest.
-func (s *subrequest) answer(res *ingesterpb.PushResult, err error) {
+func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
 	p, r := s.push, s.push.r
 	r.inflight.Add(-s.bytes)
 	s.to.inflight.Add(-s.bytes)

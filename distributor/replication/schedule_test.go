@@ -16,8 +16,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -126,7 +126,7 @@ func newWorld(t *testing.T, seed uint64, sum *summary) *world {
 }
 
 func (w *world) connect(id string, p *peer) {
-	p.serve = func(ctx context.Context, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	p.serve = func(ctx context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		w.serve(ctx, id, p, b, done)
 	}
 	if every := w.refuses; every > 0 {
@@ -137,7 +137,7 @@ func (w *world) connect(id string, p *peer) {
 }
 
 // serve answers a subrequest as the member's mode has it, and tells the model.
-func (w *world) serve(ctx context.Context, id string, p *peer, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+func (w *world) serve(ctx context.Context, id string, p *peer, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	series := w.contents(id, b)
 	w.mu.Lock()
 	push := w.attempt(ctx, series)
@@ -197,7 +197,7 @@ type occurrence struct {
 }
 
 // contents returns what a subrequest has. The model knows every reference that was ever given.
-func (w *world) contents(id string, b *ingesterpb.Batch) (out []occurrence) {
+func (w *world) contents(id string, b *ingesterapi.Batch) (out []occurrence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f, h := 0, 0
@@ -218,7 +218,7 @@ func (w *world) contents(id string, b *ingesterpb.Batch) (out []occurrence) {
 	return out
 }
 
-func (w *world) remember(id string, series []occurrence, res *ingesterpb.PushResult) {
+func (w *world) remember(id string, series []occurrence, res *ingesterapi.PushResult) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for j, ref := range res.Refs {
@@ -280,7 +280,7 @@ func (p *naive) failed(w *world, id string, series []occurrence) {
 	p.decide(w.quorum)
 }
 
-func (p *naive) answered(w *world, id string, series []occurrence, res *ingesterpb.PushResult) {
+func (p *naive) answered(w *world, id string, series []occurrence, res *ingesterapi.PushResult) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	fate := make([]string, len(series))
@@ -427,7 +427,7 @@ func (w *world) change() {
 // pushOne pushes a batch all samples of which are at a time of their own, and judges the verdict.
 func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.Mutex) {
 	t := w.t
-	b := &ingesterpb.Batch{}
+	b := &ingesterapi.Batch{}
 	var names []string
 	labelled := rnd.IntN(10) // of the series that are known, those that go with labels all the same
 	sending.Lock()
@@ -435,16 +435,16 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 	for range rnd.IntN(25) + 1 {
 		n := rnd.IntN(30)
 		l := series(n)
-		s := ingesterpb.Series{Labels: l}
+		s := ingesterapi.Series{Labels: l}
 		if ref := known.refs[l.String()]; ref != 0 && n%10 != labelled {
-			s = ingesterpb.Series{Ref: ref, Labels: labels.EmptyLabels()}
+			s = ingesterapi.Series{Ref: ref, Labels: labels.EmptyLabels()}
 		}
 		v := valueOf(l.String())
 		for range rnd.IntN(3) + 1 {
-			b.Floats = append(b.Floats, ingesterpb.Float{T: at, V: v})
+			b.Floats = append(b.Floats, ingesterapi.Float{T: at, V: v})
 		}
 		if rnd.IntN(4) == 0 {
-			b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: at, H: &histogram.Histogram{Sum: v}})
+			b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, H: &histogram.Histogram{Sum: v}})
 		}
 		s.FloatsEnd, s.HistogramsEnd = len(b.Floats), len(b.Histograms)
 		b.Series = append(b.Series, s)
@@ -462,7 +462,7 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 		stop := time.AfterFunc(time.Duration(rnd.IntN(50_000))*time.Microsecond+500*time.Nanosecond, cancel)
 		defer stop.Stop()
 	}
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	began := time.Now()
 	err := w.r.Push(ctx, "t", b, &res)
 	now := time.Now()
@@ -510,7 +510,7 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 }
 
 // judge compares a verdict with the model's, and with what the members hold.
-func (w *world) judge(b *ingesterpb.Batch, names []string, model *naive, res *ingesterpb.PushResult) {
+func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *ingesterapi.PushResult) {
 	t := w.t
 	stale := map[int]bool{}
 	for _, j := range res.Stale {
@@ -518,7 +518,7 @@ func (w *world) judge(b *ingesterpb.Batch, names []string, model *naive, res *in
 		stale[j] = true
 	}
 	wantFloats, wantHistograms, f, h := 0, 0, 0, 0
-	refused := map[int]ingesterpb.Refusal{}
+	refused := map[int]ingesterapi.Refusal{}
 	for i, name := range names {
 		s := &b.Series[i]
 		floats, histograms := s.FloatsEnd-f, s.HistogramsEnd-h
@@ -529,7 +529,7 @@ func (w *world) judge(b *ingesterpb.Batch, names []string, model *naive, res *in
 		}
 		verdict := model.verdict[name]
 		if verdict == ring.Refused {
-			refused[i] = ingesterpb.Refusal{Floats: floats, Histograms: histograms}
+			refused[i] = ingesterapi.Refusal{Floats: floats, Histograms: histograms}
 			w.sum.refused += floats + histograms
 			continue
 		}

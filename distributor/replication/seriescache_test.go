@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/distributor/tenantcache"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -119,7 +119,7 @@ func TestPushWorksWithoutCache(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	cfg := testConfig()
 	cfg.SeriesCacheBytes = 0
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	require.NoError(t, newTest(t, c, cfg).Push(t.Context(), "t", batch(0, 50, 2), &res))
 	require.Equal(t, 50, res.Floats)
 	require.Equal(t, make([]uint64, 50), res.Refs)
@@ -158,7 +158,7 @@ func TestSkippedReplicaCompletesTheQuorum(t *testing.T) {
 			w.start(c)
 			w.kill(b)
 			if hangs {
-				b.serve = func(ctx context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+				b.serve = func(ctx context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 					context.AfterFunc(ctx, func() { done(nil, unavailable(ctx.Err())) })
 				}
 			}
@@ -174,14 +174,14 @@ func TestFailedAndRejectedSeriesLeaveNoEntries(t *testing.T) {
 	w := newWritePath(t, 1<<30)
 	r := w.replicator
 	for _, p := range w.cluster.peers {
-		p.serve = func(_ context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
-			done(&ingesterpb.PushResult{
+		p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
+			done(&ingesterapi.PushResult{
 				TSDBEpoch: 1, Refs: []uint64{1, 0}, Floats: 1,
-				Refused: []ingesterpb.Refusal{{Series: 1, Reason: ingesterpb.ReasonTooOld, Floats: 1, Samples: []int32{1}}},
+				Refused: []ingesterapi.Refusal{{Series: 1, Reason: ingesterapi.ReasonTooOld, Floats: 1, Samples: []int32{1}}},
 			}, nil)
 		}
 	}
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	require.NoError(t, r.Push(t.Context(), "t", batch(0, 2, 1), &res))
 	require.NotZero(t, res.Refs[0])
 	require.Zero(t, res.Refs[1])
@@ -203,10 +203,10 @@ func TestSeriesCacheConcurrently(t *testing.T) {
 	for g := range 4 {
 		wg.Go(func() {
 			rnd := rand.New(rand.NewPCG(uint64(g), 9))
-			var last ingesterpb.PushResult
-			var sent *ingesterpb.Batch
+			var last ingesterapi.PushResult
+			var sent *ingesterapi.Batch
 			for n := range 60 {
-				var res ingesterpb.PushResult
+				var res ingesterapi.PushResult
 				if sent != nil && rnd.IntN(3) > 0 {
 					byRefs(sent, &last)
 				} else {
@@ -248,11 +248,11 @@ func TestLateAnswerOfAnEarlierEpoch(t *testing.T) {
 	r := newTest(t, c, testConfig())
 	b := c.peers["ing-b-0"]
 	var late []func()
-	b.serve = func(_ context.Context, in *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	b.serve = func(_ context.Context, in *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		res, err := b.push(in)
 		late = append(late, func() { done(res, err) })
 	}
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	in := batch(0, 10, 1)
 	require.NoError(t, r.Push(t.Context(), "t", in, &res))
 	b.reopen(99)
@@ -274,7 +274,7 @@ func TestLateAnswerOfAnEarlierEpoch(t *testing.T) {
 func TestMembersThatComeAndGo(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	in := batch(0, 10, 1)
 	require.NoError(t, r.Push(t.Context(), "t", in, &res))
 	waitIdle(t, r)
@@ -343,7 +343,7 @@ func TestHitsDoNotAllocate(t *testing.T) {
 		p.serve = accept(p.incarnation)
 	}
 	b := batch(0, 2000, 1)
-	var res ingesterpb.PushResult
+	var res ingesterapi.PushResult
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	byRefs(b, &res)
 	perPush := testing.AllocsPerRun(100, func() {
@@ -356,17 +356,17 @@ func TestHitsDoNotAllocate(t *testing.T) {
 }
 
 // accept answers with success without looking at more of a subrequest than its number of samples, which has to be 2000.
-func accept(incarnation uint64) func(context.Context, *ingesterpb.Batch, func(*ingesterpb.PushResult, error)) {
+func accept(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error)) {
 	refs := make([]uint64, 2000)
 	for i := range refs {
 		refs[i] = uint64(i + 1)
 	}
 	var mu sync.Mutex
-	res := &ingesterpb.PushResult{}
-	return func(_ context.Context, _ *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+	res := &ingesterapi.PushResult{}
+	return func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		mu.Lock()
 		defer mu.Unlock()
-		*res = ingesterpb.PushResult{TSDBEpoch: incarnation, Refs: refs, Floats: len(refs)}
+		*res = ingesterapi.PushResult{TSDBEpoch: incarnation, Refs: refs, Floats: len(refs)}
 		done(res, nil)
 	}
 }

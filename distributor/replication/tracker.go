@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -37,7 +37,7 @@ func (it *item) samples() int {
 // refusal is what is known of a sample that at least one replica refuses.
 type refusal struct {
 	replicas uint8
-	reason   ingesterpb.Reason
+	reason   ingesterapi.Reason
 	detail   string
 }
 
@@ -66,7 +66,7 @@ func (l *tracker) reset() {
 
 // answered enters a replica's verdict on b, the items of which are those of its series in order, and those of its metadata.
 // The verdict accounts for each sample of b. Hot.
-func (l *tracker) answered(items []int32, b *ingesterpb.Batch, res *ingesterpb.PushResult) {
+func (l *tracker) answered(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Refused {
 		l.refuse(items[res.Refused[n].Series], b, &res.Refused[n])
 	}
@@ -121,7 +121,7 @@ func (l *tracker) resendSkipping() {
 }
 
 // refuse notes which samples of item i a replica refuses, which is about to answer for it with the verdict on b.
-func (l *tracker) refuse(i int32, b *ingesterpb.Batch, r *ingesterpb.Refusal) {
+func (l *tracker) refuse(i int32, b *ingesterapi.Batch, r *ingesterapi.Refusal) {
 	if l.refused == nil {
 		l.refused = map[int32]*refusal{}
 	}
@@ -227,7 +227,7 @@ func (l *tracker) anyUndecided(items []int32) bool {
 }
 
 // verdict adds to res what became of the samples of b, once all items are settled.
-func (l *tracker) verdict(b *ingesterpb.Batch, res *ingesterpb.PushResult) error {
+func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
 	if l.undecided != 0 {
 		return errUndecided
 	}
@@ -265,12 +265,12 @@ func (l *tracker) verdict(b *ingesterpb.Batch, res *ingesterpb.PushResult) error
 // refusalKey is what one entry of PushResult.Refused is about.
 type refusalKey struct {
 	series int32
-	reason ingesterpb.Reason
+	reason ingesterapi.Reason
 }
 
 // verdictBySample adds what became of an item of which something was refused somewhere. What more than one answer came for
 // since it was settled can only have come to be stored.
-func (l *tracker) verdictBySample(it *item, b *ingesterpb.Batch, res *ingesterpb.PushResult, known map[refusalKey]int) (err error) {
+func (l *tracker) verdictBySample(it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, known map[refusalKey]int) (err error) {
 	l.each(it, func(sample int32, stored, refused int, r *refusal) {
 		replicas := int(it.replicas)
 		switch ring.Verdict(stored, refused, replicas-stored-refused, 0, replicas, l.quorum) {
@@ -286,7 +286,7 @@ func (l *tracker) verdictBySample(it *item, b *ingesterpb.Batch, res *ingesterpb
 			if !ok {
 				at = len(res.Refused)
 				known[key] = at
-				res.Refused = append(res.Refused, ingesterpb.Refusal{
+				res.Refused = append(res.Refused, ingesterapi.Refusal{
 					Series: int(it.series), Reason: r.reason, Timestamp: timeOf(b, sample),
 					Detail: fmt.Sprintf("%s; stored_replicas: %d of %d", r.detail, stored, replicas),
 				})
@@ -299,7 +299,7 @@ func (l *tracker) verdictBySample(it *item, b *ingesterpb.Batch, res *ingesterpb
 	return err
 }
 
-func addRefused(r *ingesterpb.Refusal, b *ingesterpb.Batch, sample int32) {
+func addRefused(r *ingesterapi.Refusal, b *ingesterapi.Batch, sample int32) {
 	if sample >= 0 {
 		r.Floats++
 	} else {
@@ -310,7 +310,7 @@ func addRefused(r *ingesterpb.Refusal, b *ingesterpb.Batch, sample int32) {
 }
 
 // timeOf is the timestamp of a sample by its index in Floats, or the complement of one in Histograms.
-func timeOf(b *ingesterpb.Batch, sample int32) int64 {
+func timeOf(b *ingesterapi.Batch, sample int32) int64 {
 	if sample >= 0 {
 		return b.Floats[sample].T
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // errNoResult means that something is appended that no rule results in.
@@ -28,8 +28,8 @@ type appender struct {
 // result is a histogram when it has one, else a float.
 type result struct {
 	labels    labels.Labels
-	float     ingesterpb.Float
-	histogram ingesterpb.Histogram
+	float     ingesterapi.Float
+	histogram ingesterapi.Histogram
 }
 
 func (a *appender) add(r result) (storage.SeriesRef, error) {
@@ -39,14 +39,14 @@ func (a *appender) add(r result) (storage.SeriesRef, error) {
 
 // Append implements storage.Appender. Errors are only known at Commit.
 func (a *appender) Append(_ storage.SeriesRef, l labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
-	return a.add(result{labels: l, float: ingesterpb.Float{T: t, V: v}})
+	return a.add(result{labels: l, float: ingesterapi.Float{T: t, V: v}})
 }
 
 // AppendHistogram is Append for histograms. They are copied.
 func (a *appender) AppendHistogram(
 	_ storage.SeriesRef, l labels.Labels, t int64, h *histogram.Histogram, fh *histogram.FloatHistogram,
 ) (storage.SeriesRef, error) {
-	r := result{labels: l, histogram: ingesterpb.Histogram{T: t}}
+	r := result{labels: l, histogram: ingesterapi.Histogram{T: t}}
 	if h != nil {
 		r.histogram.H = h.Copy()
 	} else {

@@ -22,8 +22,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/distributor"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -33,14 +33,14 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type store struct {
 	t          *testing.T
 	pushes     int
-	floats     map[string][]ingesterpb.Float
-	histograms map[string][]ingesterpb.Histogram
+	floats     map[string][]ingesterapi.Float
+	histograms map[string][]ingesterapi.Histogram
 	full       string
-	reason     ingesterpb.Reason
+	reason     ingesterapi.Reason
 	err        error
 }
 
-func (s *store) Push(_ context.Context, id string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	require.Equal(s.t, "team", id)
 	require.True(s.t, b.InOrderOnly)
 	s.pushes++
@@ -49,7 +49,7 @@ func (s *store) Push(_ context.Context, id string, b *ingesterpb.Batch, r *inges
 		name := series.Labels.String()
 		f, h, _ := b.Start(i)
 		if s.full != "" && strings.Contains(name, s.full) {
-			r.Refused = append(r.Refused, ingesterpb.Refusal{
+			r.Refused = append(r.Refused, ingesterapi.Refusal{
 				Series: i, Reason: s.reason, Floats: 1, Samples: []int32{int32(f)}, Detail: "series limit is 2",
 			})
 			continue
@@ -64,7 +64,7 @@ func (s *store) Push(_ context.Context, id string, b *ingesterpb.Batch, r *inges
 
 func newTest(t *testing.T, values tenant.Values) (*store, *Results, *prometheus.Registry) {
 	t.Helper()
-	s := &store{t: t, floats: map[string][]ingesterpb.Float{}, histograms: map[string][]ingesterpb.Histogram{}}
+	s := &store{t: t, floats: map[string][]ingesterapi.Float{}, histograms: map[string][]ingesterapi.Histogram{}}
 	reg := prometheus.NewRegistry()
 	d, err := distributor.New(distributor.Config{MaxInflightBytes: 1 << 30}, s, tenant.StaticLimits(values), slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
@@ -108,12 +108,12 @@ func TestRuleWrites(t *testing.T) {
 	g.Eval(t.Context(), now.Add(time.Minute))
 	require.Equal(t, rules.HealthGood, rule.Health())
 	require.Equal(t, 2, s.pushes)
-	require.Equal(t, []ingesterpb.Float{{T: now.Add(time.Minute).UnixMilli(), V: 2}}, s.floats[`{__name__="r", of="b"}`])
+	require.Equal(t, []ingesterapi.Float{{T: now.Add(time.Minute).UnixMilli(), V: 2}}, s.floats[`{__name__="r", of="b"}`])
 	a := s.floats[`{__name__="r", of="a"}`]
 	require.Len(t, a, 2)
 	require.InDelta(t, 1, a[0].V, 0)
 	require.True(t, value.IsStaleNaN(a[1].V))
-	require.Equal(t, []ingesterpb.Histogram{{T: now.UnixMilli(), FH: h}}, s.histograms[`{__name__="r", of="h"}`])
+	require.Equal(t, []ingesterapi.Histogram{{T: now.UnixMilli(), FH: h}}, s.histograms[`{__name__="r", of="h"}`])
 	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
 # HELP duramen_distributor_requests_total Write requests by format and how they ended. A rise of anything but ok is a sender's or our trouble.
 # TYPE duramen_distributor_requests_total counter
@@ -122,9 +122,9 @@ duramen_distributor_requests_total{format="rules",result="ok"} 2
 }
 
 func TestCommitReportsDiscardedResults(t *testing.T) {
-	for reason, superseded := range map[ingesterpb.Reason]bool{
-		ingesterpb.ReasonSeriesLimit: false, ingesterpb.ReasonTooOld: false, ingesterpb.ReasonDuplicate: true,
-		ingesterpb.ReasonOutOfOrder: true,
+	for reason, superseded := range map[ingesterapi.Reason]bool{
+		ingesterapi.ReasonSeriesLimit: false, ingesterapi.ReasonTooOld: false, ingesterapi.ReasonDuplicate: true,
+		ingesterapi.ReasonOutOfOrder: true,
 	} {
 		s, r, _ := newTest(t, tenant.DefaultValues())
 		s.full, s.reason = `of="b"`, reason

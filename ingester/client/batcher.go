@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -29,7 +29,7 @@ const (
 
 // Pusher stores batches: an ingester.
 type Pusher interface {
-	Push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error
+	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
 // queue is whose sections are pushed together, and how they are stored.
@@ -42,13 +42,13 @@ type queue struct {
 type queuedSection struct {
 	queue
 
-	data      []byte            // encoded; or
-	batch     *ingesterpb.Batch // of a sender in this process
+	data      []byte             // encoded; or
+	batch     *ingesterapi.Batch // of a sender in this process
 	tsdbEpoch uint64
 	deadline  time.Time
 	span      tracing.Span // from the arrival to the answer
-	result    ingesterpb.PushResult
-	done      func(*ingesterpb.PushResult, error) // the verdict is valid during the call
+	result    ingesterapi.PushResult
+	done      func(*ingesterapi.PushResult, error) // the verdict is valid during the call
 }
 
 // size is about how many bytes the section takes.
@@ -68,7 +68,7 @@ func (s *queuedSection) expired() bool {
 	return true
 }
 
-func (s *queuedSection) answer(r *ingesterpb.PushResult, err error) {
+func (s *queuedSection) answer(r *ingesterapi.PushResult, err error) {
 	if s.span.Recording() {
 		s.span.String("tenant", s.tenant)
 		s.span.Fail(err)
@@ -177,10 +177,10 @@ func (c *batcher) push(sections []*queuedSection) {
 
 // combinedPush is the memory of a push.
 type combinedPush struct {
-	decoder ingesterpb.SectionDecoder
-	batch   ingesterpb.Batch
+	decoder ingesterapi.SectionDecoder
+	batch   ingesterapi.Batch
 	ends    []int // where the series of each section end
-	result  ingesterpb.PushResult
+	result  ingesterapi.PushResult
 }
 
 // store pushes sections as one batch and fills their results. The last deadline of them holds for it. A panic is an error: it
@@ -272,7 +272,7 @@ type Local struct{ batcher *batcher }
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
 // Send is as Peer.Send. After the deadline of ctx the push is not begun any more; one that has begun is waited for.
-func (l *Local) Send(ctx context.Context, tenantID string, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+func (l *Local) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	err := tenant.ValidateID(tenantID)
 	if ctx.Err() != nil {
 		err = errkind.Wrap(errkind.Unavailable, context.Cause(ctx))

@@ -21,9 +21,9 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/internal/tracing"
 )
@@ -112,7 +112,7 @@ type Peer struct {
 	inOrder           *Peer // takes what is stored in order only; nil when this one does
 
 	mu      sync.Mutex
-	encoder ingesterpb.SectionEncoder
+	encoder ingesterapi.SectionEncoder
 	stream  *clientStream // takes the next section; nil when none does
 }
 
@@ -121,15 +121,15 @@ type Peer struct {
 //
 // Send never waits. It refuses at once with Unavailable when the peer fails or ctx is over. When ctx ends later, done is
 // called with an error, and whether the batch is stored is unknown. Errors of the ingester have its kind; those of the way
-// are Unavailable. A batch that takes more than ingesterpb.MaxSectionBytes is TooLarge. Whoever calls bounds what is on its
+// are Unavailable. A batch that takes more than ingesterapi.MaxSectionBytes is TooLarge. Whoever calls bounds what is on its
 // way.
-func (p *Peer) Send(ctx context.Context, tenantID string, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+func (p *Peer) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	if err := p.send(ctx, tenantID, b, done); err != nil {
 		done(nil, err)
 	}
 }
 
-func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) error {
+func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) error {
 	if ctx.Err() != nil {
 		return p.unreachable(context.Cause(ctx))
 	}
@@ -148,8 +148,8 @@ func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterpb.Batch, d
 		return p.unreachable(errUnreachable)
 	}
 	frame := appendHeader(ctx, make([]byte, 0, 256+16*len(b.Floats)), s.next, tenantID, b.TSDBEpoch)
-	if frame = p.encoder.Append(frame, b); len(frame) > ingesterpb.MaxSectionBytes {
-		return errkind.New(errkind.TooLarge, "a section of %d bytes is larger than %d", len(frame), ingesterpb.MaxSectionBytes)
+	if frame = p.encoder.Append(frame, b); len(frame) > ingesterapi.MaxSectionBytes {
+		return errkind.New(errkind.TooLarge, "a section of %d bytes is larger than %d", len(frame), ingesterapi.MaxSectionBytes)
 	}
 	number := s.next
 	s.next++
@@ -238,7 +238,7 @@ type sentSection struct {
 	frame    rpcframe.Frame
 	deadline time.Time
 	stop     func() bool // of the wait for its deadline
-	done     func(*ingesterpb.PushResult, error)
+	done     func(*ingesterapi.PushResult, error)
 }
 
 func (s *clientStream) signal() {
@@ -361,7 +361,7 @@ func (s *clientStream) nextFrame() (rpcframe.Frame, bool) {
 
 // receive gives each section its answer until the stream ends, and returns why.
 func (s *clientStream) receive(stream grpc.ClientStream) error {
-	var r ingesterpb.PushResult
+	var r ingesterapi.PushResult
 	var forgotten []string
 	for {
 		var f rpcframe.Frame
@@ -383,7 +383,7 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 			e := &errkind.Error{Kind: errkind.Named(kind), RetryAfter: time.Duration(d.Number(math.MaxInt32)) * time.Millisecond}
 			e.Err = errors.New(string(d.Rest()))
 			s.answer(number, nil, e)
-		} else if err := ingesterpb.DecodeResult(d.Rest(), &r); err != nil {
+		} else if err := ingesterapi.DecodeResult(d.Rest(), &r); err != nil {
 			return err
 		} else {
 			r.Forgotten = forgotten
@@ -393,7 +393,7 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 }
 
 // answer gives a section its answer, unless it has one.
-func (s *clientStream) answer(number uint64, r *ingesterpb.PushResult, err error) {
+func (s *clientStream) answer(number uint64, r *ingesterapi.PushResult, err error) {
 	s.peer.mu.Lock()
 	sent := s.pending[number]
 	delete(s.pending, number)

@@ -15,8 +15,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
@@ -38,7 +38,7 @@ func bothWays(t *testing.T, test func(t *testing.T, s sender, gate *pushGate)) {
 func testStartMillis() int64 { return testStart.UnixMilli() }
 
 // randomWrite makes a batch over few series and times, so that samples are refused too.
-func randomWrite(r *rand.Rand, known map[string]uint64, incarnation uint64) (*ingesterpb.Batch, []string) {
+func randomWrite(r *rand.Rand, known map[string]uint64, incarnation uint64) (*ingesterapi.Batch, []string) {
 	b, names := &batch{}, []string(nil)
 	b.TSDBEpoch = incarnation
 	for range 1 + r.IntN(6) {
@@ -50,14 +50,14 @@ func randomWrite(r *rand.Rand, known map[string]uint64, incarnation uint64) (*in
 					Schema: 1, Count: 3, Sum: 2, ZeroCount: 1, PositiveSpans: []histogram.Span{{Offset: int32(r.IntN(3)), Length: 1}},
 					PositiveBuckets: []int64{2},
 				}
-				b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: at, H: h})
+				b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, H: h})
 			} else {
-				b.Floats = append(b.Floats, ingesterpb.Float{T: at, V: float64(r.IntN(2))})
+				b.Floats = append(b.Floats, ingesterapi.Float{T: at, V: float64(r.IntN(2))})
 			}
 		}
-		s := ingesterpb.Series{Labels: lset}
+		s := ingesterapi.Series{Labels: lset}
 		if ref := known[lset.String()]; ref != 0 && r.IntN(2) == 0 {
-			s = ingesterpb.Series{Ref: ref}
+			s = ingesterapi.Series{Ref: ref}
 		}
 		b.end(s)
 		names = append(names, lset.String())
@@ -76,7 +76,7 @@ func TestAWriteOverTheWireIsTheSameWrite(t *testing.T) {
 			seed := r.Uint64()
 			b, names := randomWrite(rand.New(rand.NewPCG(seed, 0)), known, life)
 			bd, _ := randomWrite(rand.New(rand.NewPCG(seed, 0)), knownDirect, lifeDirect)
-			var want ingesterpb.PushResult
+			var want ingesterapi.PushResult
 			require.NoError(t, direct.Push(t.Context(), "a", bd, &want))
 			got, err := sendBatch(t.Context(), s, "a", b).wait(t)
 			require.NoError(t, err)
@@ -105,9 +105,9 @@ func TestTenantsSeriesExemplarsAndMetadataArrive(t *testing.T) {
 		var all []*verdict
 		for n := range 20 {
 			b := labelled("m", 3+n, at)
-			b.Exemplars = append(b.Exemplars, ingesterpb.Exemplar{T: at, V: 1.5, Labels: labels.FromStrings("trace", fmt.Sprint(n))})
+			b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{T: at, V: 1.5, Labels: labels.FromStrings("trace", fmt.Sprint(n))})
 			b.Series[len(b.Series)-1].ExemplarsEnd = 1
-			b.Metadata = []ingesterpb.Metadata{{Family: "m", Type: "counter", Help: "help", Unit: "s"}}
+			b.Metadata = []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: "help", Unit: "s"}}
 			all = append(all, sendBatch(t.Context(), s, fmt.Sprint("tenant", n%7), b))
 		}
 		for n, v := range all {
@@ -126,7 +126,7 @@ func TestTenantsSeriesExemplarsAndMetadataArrive(t *testing.T) {
 			require.NotEmpty(t, found)
 			metadata, err := i.Metadata(t.Context(), id, "m")
 			require.NoError(t, err)
-			require.Equal(t, []ingesterpb.Metadata{{Family: "m", Type: "counter", Help: "help", Unit: "s"}}, metadata)
+			require.Equal(t, []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: "help", Unit: "s"}}, metadata)
 		}
 	})
 }
@@ -195,10 +195,10 @@ func TestHistogramsStayTheSenders(t *testing.T) {
 		fh := h.ToFloat(nil)
 		before, beforeFloat := h.Copy(), fh.Copy()
 		b := &batch{}
-		for i, sample := range []ingesterpb.Histogram{{H: h}, {FH: fh}} {
+		for i, sample := range []ingesterapi.Histogram{{H: h}, {FH: fh}} {
 			sample.T = testStartMillis() + int64(n)
 			b.Histograms = append(b.Histograms, sample)
-			b.end(ingesterpb.Series{Labels: labels.FromStrings(labels.MetricName, "m", "i", fmt.Sprint(i))})
+			b.end(ingesterapi.Series{Labels: labels.FromStrings(labels.MetricName, "m", "i", fmt.Sprint(i))})
 		}
 		var all []*verdict
 		for _, to := range []sender{local, remote, remote} {
@@ -243,7 +243,7 @@ func TestReferencesOfAnotherEpochAreStale(t *testing.T) {
 
 func TestErrorsKeepTheirKind(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
-		gate.failing(func(id string, _ *ingesterpb.Batch) error {
+		gate.failing(func(id string, _ *ingesterapi.Batch) error {
 			switch id {
 			case "limited":
 				return &errkind.Error{Kind: errkind.Limited, RetryAfter: 1500 * time.Millisecond, Err: errors.New("too fast")}
@@ -287,8 +287,8 @@ func rawStream(t *testing.T, p *Peer) grpc.ClientStream {
 }
 
 // rawFrame is a section of tenant a whose sender waits for a minute.
-func rawFrame(ctx context.Context, number uint64, b *ingesterpb.Batch) rpcframe.Frame {
-	frame := new(ingesterpb.SectionEncoder).Append(appendHeader(ctx, nil, number, "a", 0), b)
+func rawFrame(ctx context.Context, number uint64, b *ingesterapi.Batch) rpcframe.Frame {
+	frame := new(ingesterapi.SectionEncoder).Append(appendHeader(ctx, nil, number, "a", 0), b)
 	setTimeout(frame, time.Now().Add(time.Minute))
 	return frame
 }
@@ -335,7 +335,7 @@ func TestTimeThatASectionWaitsCounts(t *testing.T) {
 // deadlines is a Pusher that tells until when each push may take.
 type deadlines chan time.Time
 
-func (d deadlines) Push(ctx context.Context, _ string, _ *ingesterpb.Batch, _ *ingesterpb.PushResult) error {
+func (d deadlines) Push(ctx context.Context, _ string, _ *ingesterapi.Batch, _ *ingesterapi.PushResult) error {
 	until, _ := ctx.Deadline()
 	d <- until
 	return errors.New("nothing is stored")

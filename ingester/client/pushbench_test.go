@@ -13,8 +13,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func cpuTime() time.Duration {
@@ -25,13 +25,13 @@ func cpuTime() time.Duration {
 
 // scrapes encodes one batch after another of the same series by reference, each a scrape later than the one before.
 type scrapes struct {
-	first  ingesterpb.PushResult
+	first  ingesterapi.PushResult
 	values []float64
 	n      int
-	batch  ingesterpb.Batch
+	batch  ingesterapi.Batch
 }
 
-func newScrapes(first *ingesterpb.PushResult) *scrapes {
+func newScrapes(first *ingesterapi.PushResult) *scrapes {
 	s := &scrapes{first: *first}
 	r := rand.New(rand.NewPCG(1, 2))
 	for i := range first.Refs {
@@ -40,13 +40,13 @@ func newScrapes(first *ingesterpb.PushResult) *scrapes {
 	return s
 }
 
-func (s *scrapes) next() *ingesterpb.Batch {
+func (s *scrapes) next() *ingesterapi.Batch {
 	s.n++
 	at := testStartMillis() + int64(s.n)*10
 	s.batch.Reset()
 	s.batch.TSDBEpoch = s.first.TSDBEpoch
 	for i, ref := range s.first.Refs {
-		s.batch.Add(ref, labels.EmptyLabels(), []ingesterpb.Float{{T: at, V: s.values[i] + float64(s.n)}}, nil, nil)
+		s.batch.Add(ref, labels.EmptyLabels(), []ingesterapi.Float{{T: at, V: s.values[i] + float64(s.n)}}, nil, nil)
 	}
 	return &s.batch
 }
@@ -97,7 +97,7 @@ func benchmarkPush(bench *testing.B, senders, samples int) {
 		working.Go(func() {
 			done := make(chan struct{}, 1)
 			for range (bench.N + senders - 1 - i) / senders {
-				p.Send(bench.Context(), "a", load.next(), func(r *ingesterpb.PushResult, err error) {
+				p.Send(bench.Context(), "a", load.next(), func(r *ingesterapi.PushResult, err error) {
 					if err != nil || r.Floats != samples {
 						bench.Error(r, err)
 					}
@@ -142,7 +142,7 @@ func benchmarkSmallSections(bench *testing.B, interval, delay time.Duration) {
 	}
 
 	var open sync.WaitGroup
-	done := func(r *ingesterpb.PushResult, err error) {
+	done := func(r *ingesterapi.PushResult, err error) {
 		if err != nil || r.Floats != samples {
 			bench.Error(r, err)
 		}

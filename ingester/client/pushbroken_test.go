@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"google.golang.org/grpc"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/test/faultproxy"
 )
@@ -110,7 +110,7 @@ func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 	p := c.Peer(server.address, "")
 	open := server.gate.close()
 	defer open()
-	large := &ingesterpb.Batch{Metadata: []ingesterpb.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}}}
+	large := &ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}}}
 	var all []*verdict
 	for range 60 {
 		all = append(all, sendBatch(t.Context(), p, "a", large))
@@ -134,7 +134,7 @@ func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	var refused atomic.Int64
-	server.gate.failing(func(_ string, b *ingesterpb.Batch) error {
+	server.gate.failing(func(_ string, b *ingesterapi.Batch) error {
 		if b.Series[0].Labels.Get(labels.MetricName) != "unread" {
 			return nil
 		}
@@ -175,9 +175,9 @@ func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
 	p := pushClient(t).Peer(server.address, "")
 	open := server.gate.close()
 	defer open()
-	large := func(metric string) *ingesterpb.Batch {
+	large := func(metric string) *ingesterapi.Batch {
 		b := labelled(metric, 1, testStartMillis())
-		b.Metadata = []ingesterpb.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}}
+		b.Metadata = []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}}
 		return b
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -224,7 +224,7 @@ func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
 		at := testStartMillis()
 		held := sendBatch(t.Context(), s, "a", labelled("first", 1, at))
 		soon(t, "it is inside", func() bool { _, inside := gate.counts(); return inside == 1 })
-		gate.failing(func(_ string, b *ingesterpb.Batch) error {
+		gate.failing(func(_ string, b *ingesterapi.Batch) error {
 			for i := range b.Series {
 				if b.Series[i].Labels.Get("poison") != "" {
 					return errors.New("poisoned")
@@ -258,12 +258,12 @@ func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
 // TestSamplesThatAreNotAccountedForAreAnError, and not stored.
 func TestSamplesThatAreNotAccountedForAreAnError(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
-		gate.Pusher = pusherFunc(func(b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		gate.Pusher = pusherFunc(func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			r.Refs, r.Floats = make([]uint64, len(b.Series)), len(b.Floats)-1
 			return nil
 		})
 		_, err := sendBatch(t.Context(), s, "a", labelled("m", 2, testStartMillis())).wait(t)
-		require.ErrorContains(t, err, ingesterpb.ErrUnaccounted.Error())
+		require.ErrorContains(t, err, ingesterapi.ErrUnaccounted.Error())
 	})
 }
 
@@ -271,7 +271,7 @@ func TestSamplesThatAreNotAccountedForAreAnError(t *testing.T) {
 func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
 		stored := gate.Pusher
-		gate.Pusher = pusherFunc(func(b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+		gate.Pusher = pusherFunc(func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			r.Floats = len(b.Floats)
 			return nil // without references: there is nothing to answer with
 		})
@@ -284,7 +284,7 @@ func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 
 	l := NewLocal(newIngester(t, false), slog.New(slog.DiscardHandler))
 	defer func() { require.NoError(t, l.Close()) }()
-	good := new(ingesterpb.SectionEncoder).Append(nil, labelled("m", 1, testStartMillis()))
+	good := new(ingesterapi.SectionEncoder).Append(nil, labelled("m", 1, testStartMillis()))
 	// No section is known to make the decoder panic. Memory at address 0 does.
 	bad := *(*[]byte)(unsafe.Pointer(&struct {
 		data     unsafe.Pointer
@@ -294,7 +294,7 @@ func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 	var sections []*queuedSection
 	for n, section := range [][]byte{good, bad, good} {
 		sections = append(sections, &queuedSection{
-			data: section, queue: queue{tenant: "a"}, deadline: time.Now().Add(time.Minute), done: func(_ *ingesterpb.PushResult, err error) { errs[n] = err },
+			data: section, queue: queue{tenant: "a"}, deadline: time.Now().Add(time.Minute), done: func(_ *ingesterapi.PushResult, err error) { errs[n] = err },
 		})
 	}
 	l.batcher.push(sections)
@@ -304,9 +304,9 @@ func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 }
 
 // pusherFunc is a Pusher without a tenant.
-type pusherFunc func(b *ingesterpb.Batch, r *ingesterpb.PushResult) error
+type pusherFunc func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 
-func (f pusherFunc) Push(_ context.Context, _ string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (f pusherFunc) Push(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	return f(b, r)
 }
 
@@ -396,8 +396,8 @@ func TestAnswersMaySend(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, _ *pushGate) {
 		at := testStartMillis()
 		last := &verdict{came: make(chan struct{})}
-		b := references(&ingesterpb.PushResult{TSDBEpoch: 77, Refs: []uint64{5}}, at)
-		s.Send(t.Context(), "a", b, func(r *ingesterpb.PushResult, err error) {
+		b := references(&ingesterapi.PushResult{TSDBEpoch: 77, Refs: []uint64{5}}, at)
+		s.Send(t.Context(), "a", b, func(r *ingesterapi.PushResult, err error) {
 			if err != nil || len(r.Stale) != 1 {
 				t.Errorf("%v %v", r, err)
 			}

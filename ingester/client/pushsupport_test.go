@@ -18,8 +18,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -32,14 +32,14 @@ type pushGate struct {
 
 	mu     sync.Mutex
 	shut   chan struct{} // nil: open
-	fail   func(tenantID string, b *ingesterpb.Batch) error
+	fail   func(tenantID string, b *ingesterapi.Batch) error
 	pushes int
 	inside int
 	series []int // of each push
 }
 
 // Push implements Pusher.
-func (g *pushGate) Push(ctx context.Context, tenantID string, b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (g *pushGate) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	g.mu.Lock()
 	g.pushes++
 	g.inside++
@@ -89,7 +89,7 @@ func waitingIn(q *batcher) func() int {
 	}
 }
 
-func (g *pushGate) failing(fail func(tenantID string, b *ingesterpb.Batch) error) {
+func (g *pushGate) failing(fail func(tenantID string, b *ingesterapi.Batch) error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.fail = fail
@@ -175,19 +175,19 @@ func unsent(p *Peer) (waiting, pending int) {
 
 // sender is what Peer and Local have in common.
 type sender interface {
-	Send(ctx context.Context, tenantID string, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error))
+	Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error))
 }
 
 // verdict is a copy of what done was given, and how often it was called.
 type verdict struct {
 	mu     sync.Mutex
-	result ingesterpb.PushResult
+	result ingesterapi.PushResult
 	err    error
 	calls  int
 	came   chan struct{}
 }
 
-func (v *verdict) done(r *ingesterpb.PushResult, err error) {
+func (v *verdict) done(r *ingesterapi.PushResult, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.calls++
@@ -196,14 +196,14 @@ func (v *verdict) done(r *ingesterpb.PushResult, err error) {
 		v.result = *r
 		v.result.Refs = append([]uint64(nil), r.Refs...)
 		v.result.Stale = append([]int(nil), r.Stale...)
-		v.result.Refused = append([]ingesterpb.Refusal(nil), r.Refused...)
+		v.result.Refused = append([]ingesterapi.Refusal(nil), r.Refused...)
 	}
 	if v.calls == 1 {
 		close(v.came)
 	}
 }
 
-func (v *verdict) wait(t testing.TB) (*ingesterpb.PushResult, error) {
+func (v *verdict) wait(t testing.TB) (*ingesterapi.PushResult, error) {
 	t.Helper()
 	select {
 	case <-v.came:
@@ -226,14 +226,14 @@ func (v *verdict) isDone() bool {
 }
 
 // sendBatch sends a batch and returns where its answer comes.
-func sendBatch(ctx context.Context, s sender, tenantID string, b *ingesterpb.Batch) *verdict {
+func sendBatch(ctx context.Context, s sender, tenantID string, b *ingesterapi.Batch) *verdict {
 	v := &verdict{came: make(chan struct{})}
 	s.Send(ctx, tenantID, b, v.done)
 	return v
 }
 
 // labelled is a batch of one float in each of n new series of a metric.
-func labelled(metric string, n int, at int64) *ingesterpb.Batch {
+func labelled(metric string, n int, at int64) *ingesterapi.Batch {
 	b := &batch{}
 	for i := range n {
 		b.floats(labels.FromStrings(labels.MetricName, metric, "i", fmt.Sprint(i)), float64(at+int64(i)), at)
@@ -242,12 +242,12 @@ func labelled(metric string, n int, at int64) *ingesterpb.Batch {
 }
 
 // references is a batch of one float in each series of refs.
-func references(r *ingesterpb.PushResult, at int64) *ingesterpb.Batch {
+func references(r *ingesterapi.PushResult, at int64) *ingesterapi.Batch {
 	b := &batch{}
 	b.TSDBEpoch = r.TSDBEpoch
 	for i, ref := range r.Refs {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: at, V: float64(at + int64(i))})
-		b.end(ingesterpb.Series{Ref: ref})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: at, V: float64(at + int64(i))})
+		b.end(ingesterapi.Series{Ref: ref})
 	}
 	return &b.Batch
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 const (
@@ -38,9 +38,9 @@ func fillBench(b *testing.B) *ingester.Ingester {
 			p := &batch{}
 			for n := from; n < from+5000; n++ {
 				for s := at; s < at+20; s++ {
-					p.Floats = append(p.Floats, ingesterpb.Float{T: begin + int64(s)*15_000, V: float64(n%100) + float64(s%17)})
+					p.Floats = append(p.Floats, ingesterapi.Float{T: begin + int64(s)*15_000, V: float64(n%100) + float64(s%17)})
 				}
-				p.end(ingesterpb.Series{Labels: lsets[n]})
+				p.end(ingesterapi.Series{Labels: lsets[n]})
 			}
 			push(b, i, p)
 		}
@@ -61,8 +61,8 @@ func BenchmarkSelect(b *testing.B) {
 	i := fillBench(b)
 	w := startWire(b, i, nil)
 	readers := map[string]interface {
-		Select(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-			matchers ...*labels.Matcher) (ingesterpb.Selection, error)
+		Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
+			matchers ...*labels.Matcher) (ingesterapi.Selection, error)
 	}{"local": NewLocalReader(i), "wire": w}
 	for _, name := range []string{"local", "wire"} {
 		for _, fn := range []string{"", listsSeries} {
@@ -85,8 +85,8 @@ func BenchmarkSelect(b *testing.B) {
 }
 
 func benchRead(b *testing.B, r interface {
-	Select(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-		matchers ...*labels.Matcher) (ingesterpb.Selection, error)
+	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
+		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
 }, fn string,
 ) (n, samples int) {
 	hints := &storage.SelectHints{Start: math.MinInt64, End: math.MaxInt64, Func: fn}

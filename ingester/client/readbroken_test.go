@@ -22,15 +22,15 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
 // away demands the error of an ingester that did not answer.
 func away(t testing.TB, err error) {
 	t.Helper()
-	require.ErrorIs(t, err, ingesterpb.ErrUnreachable)
+	require.ErrorIs(t, err, ingesterapi.ErrUnreachable)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }
 
@@ -171,14 +171,14 @@ func fillExtras(t testing.TB, i *ingester.Ingester) {
 	t.Helper()
 	b, t0 := &batch{}, testStart.UnixMilli()
 	for n := range 40 {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t0, V: 1})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t0, V: 1})
 		for e := range int64(3) {
-			b.Exemplars = append(b.Exemplars, ingesterpb.Exemplar{
+			b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{
 				T: t0 - 10 + e, V: math.Pi, Labels: labels.FromStrings("trace_id", fmt.Sprint(n, e)),
 			})
 		}
-		b.end(ingesterpb.Series{Labels: labels.FromStrings("__name__", "x", "i", fmt.Sprintf("value %03d of the label", n))})
-		b.Metadata = append(b.Metadata, ingesterpb.Metadata{
+		b.end(ingesterapi.Series{Labels: labels.FromStrings("__name__", "x", "i", fmt.Sprintf("value %03d of the label", n))})
+		b.Metadata = append(b.Metadata, ingesterapi.Metadata{
 			Family: fmt.Sprintf("x%d", n), Type: "counter", Help: "help of \xff", Unit: "seconds",
 		})
 	}
@@ -196,7 +196,7 @@ func TestEachCallSaysWhatTheIngesterSays(t *testing.T) {
 	ctx, from, to := t.Context(), int64(0), testStart.UnixMilli()
 	for range 2 { // of a tenant with data, and of one without
 		for _, id := range []string{"a", "nobody"} {
-			view := ingesterpb.PinnedManifest{Version: 3, Cut: to}
+			view := ingesterapi.PinnedManifest{Version: 3, Cut: to}
 			held, err := w.Plan(ctx, id, view, from, to)
 			require.NoError(t, err)
 			wantHeld, err := l.Plan(ctx, id, view, from, to)
@@ -290,7 +290,7 @@ func TestAnAnswerThatIsCutIsAnError(t *testing.T) {
 				}
 				cut.Store(&damage{at, how})
 				_, err := q.ask(t.Context(), reader)
-				require.ErrorIs(t, err, ingesterpb.ErrUnreachable, "%s, frame %d of %d: %s", q.name, at, whole, how)
+				require.ErrorIs(t, err, ingesterapi.ErrUnreachable, "%s, frame %d of %d: %s", q.name, at, whole, how)
 				require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			}
 		}
@@ -335,13 +335,13 @@ func TestErrorsKeepTheirKinds(t *testing.T) {
 			require.Equal(t, errkind.Of(want), errkind.Of(err), "%s: %v", q.name, err)
 			require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err), q.name)
 			require.ErrorContains(t, err, want.Error(), q.name)
-			require.NotErrorIs(t, err, ingesterpb.ErrUnreachable, "it is the ingester's own answer")
+			require.NotErrorIs(t, err, ingesterapi.ErrUnreachable, "it is the ingester's own answer")
 		}
 		require.InDelta(t, len(questions()), w.counted(t, "duramen_ingester_client_read_calls_total"), 0)
 	}
 	_, err := startWire(t, i, nil).Plan(t.Context(), "no/tenant", everything, 0, 1)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
-	require.NotErrorIs(t, err, ingesterpb.ErrUnreachable)
+	require.NotErrorIs(t, err, ingesterapi.ErrUnreachable)
 }
 
 // failingIngester answers all with an error.
@@ -350,14 +350,14 @@ type failingIngester struct {
 	err error
 }
 
-func (f *failingIngester) Plan(context.Context, string, ingesterpb.PinnedManifest, int64, int64) (ingesterpb.Held, error) {
-	return ingesterpb.Held{}, f.err
+func (f *failingIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
+	return ingesterapi.Held{}, f.err
 }
 
-func (f *failingIngester) ChunkQuerier(context.Context, string, ingesterpb.PinnedManifest, int64, int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (f *failingIngester) ChunkQuerier(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
-	return nil, ingesterpb.Held{}, f.err
+	return nil, ingesterapi.Held{}, f.err
 }
 
 func (f *failingIngester) Exemplars(context.Context, string, int64, int64, ...[]*labels.Matcher) (
@@ -366,20 +366,20 @@ func (f *failingIngester) Exemplars(context.Context, string, int64, int64, ...[]
 	return nil, f.err
 }
 
-func (f *failingIngester) Metadata(context.Context, string, string) ([]ingesterpb.Metadata, error) {
+func (f *failingIngester) Metadata(context.Context, string, string) ([]ingesterapi.Metadata, error) {
 	return nil, f.err
 }
 
-func (f *failingIngester) HeadStats(context.Context, string, int) (ingesterpb.HeadStats, error) {
-	return ingesterpb.HeadStats{}, f.err
+func (f *failingIngester) HeadStats(context.Context, string, int) (ingesterapi.HeadStats, error) {
+	return ingesterapi.HeadStats{}, f.err
 }
 
-func (f *failingIngester) UserStats(context.Context, string) (ingesterpb.UserStats, error) {
-	return ingesterpb.UserStats{}, f.err
+func (f *failingIngester) UserStats(context.Context, string) (ingesterapi.UserStats, error) {
+	return ingesterapi.UserStats{}, f.err
 }
 
-func (f *failingIngester) Cardinality(context.Context, string, []string, int, ...*labels.Matcher) (ingesterpb.Cardinality, error) {
-	return ingesterpb.Cardinality{}, f.err
+func (f *failingIngester) Cardinality(context.Context, string, []string, int, ...*labels.Matcher) (ingesterapi.Cardinality, error) {
+	return ingesterapi.Cardinality{}, f.err
 }
 
 // TestAnErrorInTheMiddleIsTheAnswers: series that came before it are no answer.
@@ -393,14 +393,14 @@ func TestAnErrorInTheMiddleIsTheAnswers(t *testing.T) {
 	_, err = readSet(s.Series)
 	require.Equal(t, errkind.Corrupt, errkind.Of(err))
 	require.ErrorContains(t, err, "chunk is damaged")
-	require.NotErrorIs(t, err, ingesterpb.ErrUnreachable)
+	require.NotErrorIs(t, err, ingesterapi.ErrUnreachable)
 }
 
 // brokenChunks fails at the third series.
 type brokenChunks struct{ *ingester.Ingester }
 
-func (b *brokenChunks) ChunkQuerier(ctx context.Context, id string, view ingesterpb.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (b *brokenChunks) ChunkQuerier(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	q, held, err := b.Ingester.ChunkQuerier(ctx, id, view, mint, maxt)
 	return &brokenQuerier{q}, held, err

@@ -15,9 +15,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // TestAClosedSelectionEndsTheCall: the ingester's querier is closed soon, and a reader gets no short answer.
@@ -32,7 +32,7 @@ func TestAClosedSelectionEndsTheCall(t *testing.T) {
 	for s.Series.Next() {
 	}
 	require.Error(t, s.Series.Err())
-	require.NotErrorIs(t, s.Series.Err(), ingesterpb.ErrUnreachable)
+	require.NotErrorIs(t, s.Series.Err(), ingesterapi.ErrUnreachable)
 	require.Eventually(t, func() bool { return counted.open() == 0 }, 10*time.Second, time.Millisecond)
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -66,8 +66,8 @@ func (c *countedIngester) read() int {
 	return c.series
 }
 
-func (c *countedIngester) ChunkQuerier(ctx context.Context, id string, view ingesterpb.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (c *countedIngester) ChunkQuerier(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	q, held, err := c.Ingester.ChunkQuerier(ctx, id, view, mint, maxt)
 	c.mu.Lock()
@@ -172,7 +172,7 @@ func TestTheNumberOfReadsIsBounded(t *testing.T) {
 	<-held.enter
 	_, err := w.UserStats(t.Context(), "b")
 	require.Equal(t, errkind.Limited, errkind.Of(err))
-	require.NotErrorIs(t, err, ingesterpb.ErrUnreachable)
+	require.NotErrorIs(t, err, ingesterapi.ErrUnreachable)
 	require.Positive(t, errkind.RetryAfter(err))
 	close(held.leave)
 	work.Wait()
@@ -186,9 +186,9 @@ func TestTheNumberOfReadsIsBounded(t *testing.T) {
 // TestHeldIsWhatTheQuerierHad: floor and versions pass through each call that has them, and say that a view does not fit.
 func TestHeldIsWhatTheQuerierHad(t *testing.T) {
 	i := newIngester(t, false)
-	want := ingesterpb.Held{Floor: -17, DeletedVersion: math.MaxUint64}
+	want := ingesterapi.Held{Floor: -17, DeletedVersion: math.MaxUint64}
 	w := startWire(t, &heldAs{i, want}, nil)
-	view := ingesterpb.PinnedManifest{Version: 5, Cut: 9}
+	view := ingesterapi.PinnedManifest{Version: 5, Cut: 9}
 	held, err := w.Plan(t.Context(), "a", view, 0, 10)
 	require.NoError(t, err)
 	require.Equal(t, want, held)
@@ -207,17 +207,17 @@ func TestHeldIsWhatTheQuerierHad(t *testing.T) {
 
 type heldAs struct {
 	*ingester.Ingester
-	held ingesterpb.Held
+	held ingesterapi.Held
 }
 
-func (h *heldAs) Plan(context.Context, string, ingesterpb.PinnedManifest, int64, int64) (ingesterpb.Held, error) {
+func (h *heldAs) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
 	return h.held, nil
 }
 
-func (h *heldAs) ChunkQuerier(_ context.Context, _ string, view ingesterpb.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (h *heldAs) ChunkQuerier(_ context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
-	if view != (ingesterpb.PinnedManifest{Version: 5, Cut: 9}) || mint != 0 || maxt != 10 {
+	if view != (ingesterapi.PinnedManifest{Version: 5, Cut: 9}) || mint != 0 || maxt != 10 {
 		return nil, h.held, errors.New("the view is another")
 	}
 	return storage.NoopChunkedQuerier(), h.held, nil

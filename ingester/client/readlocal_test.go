@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func TestLocalReaderAnswersFromTheIngester(t *testing.T) {
@@ -17,7 +17,7 @@ func TestLocalReaderAnswersFromTheIngester(t *testing.T) {
 	t0 := testStart.UnixMilli()
 	held, err := l.Plan(t.Context(), "a", everything, 0, t0)
 	require.NoError(t, err)
-	require.Equal(t, ingesterpb.Held{Floor: t0, Stored: []ingesterpb.Stored{}}, held, "what came before the disk did is in the bucket or nowhere")
+	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "what came before the disk did is in the bucket or nowhere")
 
 	b := new(batch).floats(labels.FromStrings("__name__", "x", "i", "1"), 1, t0, t0+1, t0+2)
 	b.floats(labels.FromStrings("__name__", "x", "i", "2"), 1, t0+1)
@@ -38,7 +38,7 @@ func TestLocalReaderAnswersFromTheIngester(t *testing.T) {
 		&storage.LabelHints{Limit: 1}, anyName())
 	require.NoError(t, err)
 	require.Equal(t, []string{"1"}, values)
-	require.Equal(t, ingesterpb.Held{Floor: t0}, held)
+	require.Equal(t, ingesterapi.Held{Floor: t0}, held)
 	names, _, err := l.LabelNames(t.Context(), "a", everything, t0, t0, nil)
 	require.NoError(t, err)
 	require.Equal(t, []string{"__name__", "i"}, names)

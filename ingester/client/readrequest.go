@@ -5,8 +5,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // The methods of the service.
@@ -24,14 +24,14 @@ const (
 
 // readRequest is what a call asks; its tenant is in the metadata.
 type readRequest struct {
-	Pinned ingesterpb.PinnedManifest `json:"pinned"`
+	Pinned ingesterapi.PinnedManifest `json:"pinned"`
 	// MinTime and MaxTime are both inclusive, in milliseconds since the Unix epoch.
 	MinTime int64 `json:"min_time,omitempty"`
 	MaxTime int64 `json:"max_time,omitempty"`
 	// Matchers are one set, but for exemplars, of which each that any set matches is wanted.
-	Matchers    [][]ingesterpb.Matcher `json:"matchers,omitempty"`
-	SelectHints *storage.SelectHints   `json:"select_hints,omitempty"`
-	LabelHints  *storage.LabelHints    `json:"label_hints,omitempty"`
+	Matchers    [][]ingesterapi.Matcher `json:"matchers,omitempty"`
+	SelectHints *storage.SelectHints    `json:"select_hints,omitempty"`
+	LabelHints  *storage.LabelHints     `json:"label_hints,omitempty"`
 	// Name is that of a label or of a metric family.
 	Name []byte `json:"name,omitempty"`
 	// Names are those of labels.
@@ -40,10 +40,10 @@ type readRequest struct {
 	Limit int `json:"limit,omitempty"`
 }
 
-func newReadRequest(pinned ingesterpb.PinnedManifest, mint, maxt int64, sets ...[]*labels.Matcher) *readRequest {
+func newReadRequest(pinned ingesterapi.PinnedManifest, mint, maxt int64, sets ...[]*labels.Matcher) *readRequest {
 	r := &readRequest{Pinned: pinned, MinTime: mint, MaxTime: maxt}
 	for _, set := range sets {
-		r.Matchers = append(r.Matchers, ingesterpb.Matchers(set))
+		r.Matchers = append(r.Matchers, ingesterapi.Matchers(set))
 	}
 	return r
 }
@@ -51,7 +51,7 @@ func newReadRequest(pinned ingesterpb.PinnedManifest, mint, maxt int64, sets ...
 // matchers returns the sets of matchers, and the first of them, which is the only one of most calls.
 func (r *readRequest) matchers() (sets [][]*labels.Matcher, first []*labels.Matcher, err error) {
 	for _, set := range r.Matchers {
-		matchers, err := ingesterpb.ParseMatchers(set)
+		matchers, err := ingesterapi.ParseMatchers(set)
 		if err != nil {
 			return nil, nil, errkind.Wrap(errkind.Invalid, err)
 		}

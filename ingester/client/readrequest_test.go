@@ -9,12 +9,12 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func TestARequestArrivesAsItWasMade(t *testing.T) {
-	view := ingesterpb.PinnedManifest{Version: math.MaxUint64, Cut: math.MinInt64}
+	view := ingesterapi.PinnedManifest{Version: math.MaxUint64, Cut: math.MinInt64}
 	m := labels.MustNewMatcher(labels.MatchNotEqual, "\xfe", "\xff.*")
 	r := newReadRequest(view, math.MinInt64, math.MaxInt64, []*labels.Matcher{m}, []*labels.Matcher{m, m})
 	r.SelectHints = &storage.SelectHints{Start: 1, End: 2, Func: "rate", Grouping: []string{"a"}, ShardCount: 3}
@@ -33,8 +33,8 @@ func TestARequestArrivesAsItWasMade(t *testing.T) {
 }
 
 func TestWrongMatchersAreRefused(t *testing.T) {
-	for _, bad := range []ingesterpb.Matcher{{Type: 9}, {Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}} {
-		_, _, err := (&readRequest{Matchers: [][]ingesterpb.Matcher{{bad}}}).matchers()
+	for _, bad := range []ingesterapi.Matcher{{Type: 9}, {Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}} {
+		_, _, err := (&readRequest{Matchers: [][]ingesterapi.Matcher{{bad}}}).matchers()
 		require.Equal(t, errkind.Invalid, errkind.Of(err))
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"google.golang.org/grpc"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/seriesrpc"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -109,26 +109,26 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 		}),
 		methodExemplars: s.answer(func(ctx context.Context, r *read) error {
 			found, err := l.Exemplars(ctx, r.tenant, r.MinTime, r.MaxTime, r.sets...)
-			return s.reply(r, ingesterpb.Held{}, writeExemplars(found), err)
+			return s.reply(r, ingesterapi.Held{}, writeExemplars(found), err)
 		}),
 		methodMetadata: s.answer(func(ctx context.Context, r *read) error {
 			found, err := l.Metadata(ctx, r.tenant, string(r.Name))
-			return s.reply(r, ingesterpb.Held{}, found, err)
+			return s.reply(r, ingesterapi.Held{}, found, err)
 		}),
 		methodHeadStats: s.answer(func(ctx context.Context, r *read) error {
 			if r.Limit < 0 {
 				return errkind.New(errkind.Invalid, "the request wants lists of %d entries", r.Limit)
 			}
 			stats, err := l.HeadStats(ctx, r.tenant, r.Limit)
-			return s.reply(r, ingesterpb.Held{}, stats, err)
+			return s.reply(r, ingesterapi.Held{}, stats, err)
 		}),
 		methodUserStats: s.answer(func(ctx context.Context, r *read) error {
 			stats, err := l.UserStats(ctx, r.tenant)
-			return s.reply(r, ingesterpb.Held{}, stats, err)
+			return s.reply(r, ingesterapi.Held{}, stats, err)
 		}),
 		methodCardinality: s.answer(func(ctx context.Context, r *read) error {
 			found, err := l.Cardinality(ctx, r.tenant, r.Names, r.Limit, r.first...)
-			return s.reply(r, ingesterpb.Held{}, found, err)
+			return s.reply(r, ingesterapi.Held{}, found, err)
 		}),
 	})
 }
@@ -160,7 +160,7 @@ func (s *ReadServer) answer(work func(context.Context, *read) error) seriesrpc.H
 }
 
 // opened adds the digest of this member's ring to what the ingester holds.
-func (s *ReadServer) opened(held ingesterpb.Held) seriesrpc.Opened {
+func (s *ReadServer) opened(held ingesterapi.Held) seriesrpc.Opened {
 	if s.self != nil {
 		held.RingDigest = s.self.Digest()
 	}
@@ -168,7 +168,7 @@ func (s *ReadServer) opened(held ingesterpb.Held) seriesrpc.Opened {
 }
 
 // reply answers with a value, unless there is an error.
-func (s *ReadServer) reply(r *read, held ingesterpb.Held, value any, err error) error {
+func (s *ReadServer) reply(r *read, held ingesterapi.Held, value any, err error) error {
 	if err != nil {
 		return err
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // noLimits are the limits of every tenant.
@@ -85,29 +85,29 @@ func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 }
 
 // everything is a view that leaves all to the ingester.
-var everything = ingesterpb.PinnedManifest{Cut: math.MinInt64}
+var everything = ingesterapi.PinnedManifest{Cut: math.MinInt64}
 
 // batch builds a Batch.
-type batch struct{ ingesterpb.Batch }
+type batch struct{ ingesterapi.Batch }
 
 // floats adds a series with samples at the given milliseconds, all of value v.
 func (b *batch) floats(lset labels.Labels, v float64, ts ...int64) *batch {
 	for _, t := range ts {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: t, V: v})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: v})
 	}
-	return b.end(ingesterpb.Series{Labels: lset})
+	return b.end(ingesterapi.Series{Labels: lset})
 }
 
-func (b *batch) end(s ingesterpb.Series) *batch {
+func (b *batch) end(s ingesterapi.Series) *batch {
 	s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd = len(b.Floats), len(b.Histograms), len(b.Exemplars)
 	b.Series = append(b.Series, s)
 	return b
 }
 
 // push sends a batch for the tenant "a", as often as a sender would: a cut may keep it out for a while.
-func push(t testing.TB, i *ingester.Ingester, b *batch) *ingesterpb.PushResult {
+func push(t testing.TB, i *ingester.Ingester, b *batch) *ingesterapi.PushResult {
 	t.Helper()
-	r := &ingesterpb.PushResult{}
+	r := &ingesterapi.PushResult{}
 	err := i.Push(t.Context(), "a", &b.Batch, r)
 	for errkind.Of(err) == errkind.Unavailable && t.Context().Err() == nil {
 		err = i.Push(t.Context(), "a", &b.Batch, r)

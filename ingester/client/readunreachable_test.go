@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
@@ -92,7 +92,7 @@ func TestAnIngesterAtWorkIsNotAway(t *testing.T) {
 	<-held.enter
 	err := <-result
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.NotErrorIs(t, err, ingesterpb.ErrUnreachable)
+	require.NotErrorIs(t, err, ingesterapi.ErrUnreachable)
 	held.leave <- struct{}{}
 }
 
@@ -102,8 +102,8 @@ type heldIngester struct {
 	enter, leave chan struct{}
 }
 
-func (h *heldIngester) Plan(ctx context.Context, id string, view ingesterpb.PinnedManifest, mint, maxt int64) (
-	ingesterpb.Held, error,
+func (h *heldIngester) Plan(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+	ingesterapi.Held, error,
 ) {
 	h.enter <- struct{}{}
 	<-h.leave

@@ -23,8 +23,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/tenant"
@@ -150,10 +150,10 @@ func readSet(set storage.ChunkSeriesSet) (receivedSet, error) {
 
 // selectAll does a Select and closes it.
 func selectAll(ctx context.Context, r interface {
-	Select(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-		matchers ...*labels.Matcher) (ingesterpb.Selection, error)
-}, view ingesterpb.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
-) (receivedSet, ingesterpb.Held, error) {
+	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
+		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
+}, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
+) (receivedSet, ingesterapi.Held, error) {
 	s, err := r.Select(ctx, "a", view, mint, maxt, nil, matchers...)
 	if err != nil {
 		return nil, s.Held, err
@@ -236,8 +236,8 @@ func (r receivedSet) mergedSamples(t testing.TB, mint, maxt int64) map[string][]
 }
 
 // direct returns, by series, the samples that the ingester's own querier gives.
-func direct(t testing.TB, i *ingester.Ingester, view ingesterpb.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher) (
-	map[string][]point, ingesterpb.Held,
+func direct(t testing.TB, i *ingester.Ingester, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher) (
+	map[string][]point, ingesterapi.Held,
 ) {
 	t.Helper()
 	q, held, err := i.ChunkQuerier(t.Context(), "a", view, mint, maxt)
@@ -279,7 +279,7 @@ func fill(t testing.TB, i *ingester.Ingester, r *rand.Rand, seriesCount int, sta
 				from = max(begin, at-int64(r.IntN(int((2*time.Hour).Milliseconds()))))
 			}
 			addSamples(b, r, n, from, startTimes)
-			b.end(ingesterpb.Series{Labels: lset})
+			b.end(ingesterapi.Series{Labels: lset})
 		}
 		push(t, i, b)
 		if at+step.Milliseconds() < end && r.IntN(6) == 0 {
@@ -299,16 +299,16 @@ func addSamples(b *batch, r *rand.Rand, n int, from int64, startTimes bool) {
 		at := from + int64(s)*15_000 + int64(n%7)
 		switch {
 		case n%5 == 3:
-			b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: at, ST: st, H: tsdbutil.GenerateTestHistogram(at / 1000)})
+			b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, ST: st, H: tsdbutil.GenerateTestHistogram(at / 1000)})
 		case n%5 == 4 && r.IntN(30) == 0:
 			h := &histogram.FloatHistogram{Sum: math.Float64frombits(value.StaleNaN)}
-			b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: at, ST: st, FH: h})
+			b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, ST: st, FH: h})
 		case n%5 == 4:
-			b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: at, ST: st, FH: tsdbutil.GenerateTestFloatHistogram(at / 1000)})
+			b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, ST: st, FH: tsdbutil.GenerateTestFloatHistogram(at / 1000)})
 		case r.IntN(30) == 0:
-			b.Floats = append(b.Floats, ingesterpb.Float{T: at, ST: st, V: math.Float64frombits(value.StaleNaN)})
+			b.Floats = append(b.Floats, ingesterapi.Float{T: at, ST: st, V: math.Float64frombits(value.StaleNaN)})
 		default:
-			b.Floats = append(b.Floats, ingesterpb.Float{T: at, ST: st, V: r.NormFloat64()})
+			b.Floats = append(b.Floats, ingesterapi.Float{T: at, ST: st, V: r.NormFloat64()})
 		}
 	}
 }
@@ -342,7 +342,7 @@ func TestASelectIsWhatTheIngesterHas(t *testing.T) {
 			for range 15 {
 				mint := end - int64(r.IntN(int((7 * time.Hour).Milliseconds())))
 				maxt := mint + int64(r.IntN(int((4 * time.Hour).Milliseconds())))
-				view := ingesterpb.PinnedManifest{Version: uint64(r.IntN(4)), Cut: end - int64(r.IntN(int((7 * time.Hour).Milliseconds())))}
+				view := ingesterapi.PinnedManifest{Version: uint64(r.IntN(4)), Cut: end - int64(r.IntN(int((7 * time.Hour).Milliseconds())))}
 				if r.IntN(3) == 0 {
 					view = everything
 				}

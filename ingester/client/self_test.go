@@ -5,8 +5,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // member is an ingester by its identity.
@@ -54,7 +54,7 @@ func TestMembersAreExchanged(t *testing.T) {
 	theirs, err := ExchangeMembers(t.Context(), w.conns, w.address, []byte("what we know"))
 	require.NoError(t, err)
 	require.Equal(t, "all that "+wireStorage+" knows", string(theirs))
-	held, err := w.Plan(t.Context(), "t", ingesterpb.PinnedManifest{}, 0, 1)
+	held, err := w.Plan(t.Context(), "t", ingesterapi.PinnedManifest{}, 0, 1)
 	require.NoError(t, err)
 	require.Equal(t, uint64(7), held.RingDigest)
 }

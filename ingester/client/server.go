@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/tenant"
@@ -185,7 +185,7 @@ func (p *serverStream) receive() error {
 			section.deadline = arrived.Add(time.Duration(binary.LittleEndian.Uint32(fixed)) * time.Millisecond)
 			section.tsdbEpoch = binary.LittleEndian.Uint64(fixed[4:])
 		}
-		section.done = func(r *ingesterpb.PushResult, err error) {
+		section.done = func(r *ingesterapi.PushResult, err error) {
 			p.send(appendAnswer(number, r, err))
 			s.buffer.Release(weight)
 			s.buffered.Sub(float64(weight))
@@ -216,11 +216,11 @@ func (p *serverStream) check(section *queuedSection, err error) error {
 
 // appendAnswer returns a frame of a section's number and the name of an error's kind. An error goes on with how many milliseconds
 // to wait, and its text; without one the name is empty, and the verdict follows.
-func appendAnswer(number uint64, r *ingesterpb.PushResult, err error) (frame rpcframe.Frame) {
+func appendAnswer(number uint64, r *ingesterapi.PushResult, err error) (frame rpcframe.Frame) {
 	frame = binary.AppendUvarint(nil, number)
 	if err == nil {
 		var answer []byte
-		if answer, err = ingesterpb.AppendResult(append(frame, 0), r); err == nil {
+		if answer, err = ingesterapi.AppendResult(append(frame, 0), r); err == nil {
 			return answer
 		}
 	}

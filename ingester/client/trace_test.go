@@ -11,8 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/test/tracecollector"
 )
@@ -117,7 +117,7 @@ func TestTracesCrossToIngesters(t *testing.T) {
 			require.Equal(t, spans["request"].ID, spans["ingester.section"].Parent)
 			require.Equal(t, one.TraceID(), spans["ingester.section"].Attributes["stored_with"])
 
-			gate.failing(func(string, *ingesterpb.Batch) error { return errkind.New(errkind.Unavailable, "no room") })
+			gate.failing(func(string, *ingesterapi.Batch) error { return errkind.New(errkind.Unavailable, "no room") })
 			ctx, three := r.begin()
 			_, err = send(ctx, "refused").wait(t)
 			require.ErrorContains(t, err, "no room")
@@ -133,7 +133,7 @@ func TestTracesCrossToIngesters(t *testing.T) {
 func TestUntracedSectionsCostNothing(t *testing.T) {
 	r := newRecorder(t)
 	ctx := t.Context()
-	section := &queuedSection{done: func(*ingesterpb.PushResult, error) {}}
+	section := &queuedSection{done: func(*ingesterapi.PushResult, error) {}}
 	sections := []*queuedSection{section, {}}
 	require.Zero(t, testing.AllocsPerRun(100, func() {
 		parent := tracing.Current(ctx).Parent()

@@ -15,8 +15,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
@@ -68,7 +68,7 @@ type Opened struct {
 	// Sets is how many sets of series follow.
 	Sets int `json:"sets,omitempty"`
 	// Held is what an ingester says.
-	Held ingesterpb.Held `json:"held"`
+	Held ingesterapi.Held `json:"held"`
 }
 
 // Chunks says which chunks come with series.

@@ -97,7 +97,7 @@ func packageDoc(t *testing.T, p goPackage) string {
 	return strings.Join(strings.Fields(doc.String()), " ")
 }
 
-// services do not import one another; they meet through ingesterpb and small interfaces.
+// services do not import one another; they meet through ingesterapi and small interfaces.
 var services = []string{"distributor", "ingester", "querier", "frontend", "compactor", "ruler", "chunkstore/storegateway"}
 
 // layers are the folders from top to bottom. A package imports only from its own folder and from lower layers.
@@ -111,8 +111,6 @@ var layers = [][]string{
 	{"internal/cli"},
 	{"tenant"},
 	{"internal"},
-	{"ingesterpb"},
-	{"internal/rpcframe"},
 }
 
 // place returns the layer of a package and its folder in it.

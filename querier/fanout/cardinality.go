@@ -8,14 +8,14 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // Cardinality implements querier.Extras. A series counts once, and so does a value that several ingesters have.
 func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
-	out ingesterpb.Cardinality, err error,
+	out ingesterapi.Cardinality, err error,
 ) {
-	got, err := extra(ctx, f, tenantID, "cardinality", false, func(ctx context.Context, m member) (ingesterpb.Cardinality, error) {
+	got, err := extra(ctx, f, tenantID, "cardinality", false, func(ctx context.Context, m member) (ingesterapi.Cardinality, error) {
 		return m.Cardinality(ctx, tenantID, names, limit, matchers...)
 	})
 	if err != nil {
@@ -23,7 +23,7 @@ func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []strin
 	}
 
 	series := 0.0
-	byName := map[string][]ingesterpb.LabelCardinality{}
+	byName := map[string][]ingesterapi.LabelCardinality{}
 	for _, response := range got.answers {
 		series += float64(response.Series)
 		for _, l := range response.Labels {
@@ -39,8 +39,8 @@ func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []strin
 }
 
 // mergeLabel merges the ingesters' counts of one label. Numbers of series are multiplied by share.
-func mergeLabel(parts []ingesterpb.LabelCardinality, share float64) ingesterpb.LabelCardinality {
-	merged := ingesterpb.LabelCardinality{Name: parts[0].Name}
+func mergeLabel(parts []ingesterapi.LabelCardinality, share float64) ingesterapi.LabelCardinality {
+	merged := ingesterapi.LabelCardinality{Name: parts[0].Name}
 	merged.ValueCount, merged.Approximate = countDistinct(parts)
 
 	series, byValue := 0.0, map[string]float64{}
@@ -53,7 +53,7 @@ func mergeLabel(parts []ingesterpb.LabelCardinality, share float64) ingesterpb.L
 	listed := uint64(0)
 	for value, n := range byValue {
 		count := uint64(max(1, math.Round(n*share)))
-		merged.Values = append(merged.Values, ingesterpb.Count{Name: value, Value: count})
+		merged.Values = append(merged.Values, ingesterapi.Count{Name: value, Value: count})
 		listed += count
 	}
 	if merged.Series = listed; merged.Approximate {
@@ -67,7 +67,7 @@ func mergeLabel(parts []ingesterpb.LabelCardinality, share float64) ingesterpb.L
 // If a list of hashes is truncated, the result is an estimate. All lists are complete up to the
 // smallest of their cut-off points, and hashes are uniform. So the distinct hashes up to that point
 // are a known fraction of all values. With lists of k hashes, the standard error is 1/sqrt(k).
-func countDistinct(parts []ingesterpb.LabelCardinality) (count uint64, approximate bool) {
+func countDistinct(parts []ingesterapi.LabelCardinality) (count uint64, approximate bool) {
 	var hashes []uint64
 	cutoff, atLeast := uint64(math.MaxUint64), uint64(0)
 	for _, part := range parts {

@@ -8,25 +8,25 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 func TestCountDistinct(t *testing.T) {
 	// part is the response of an ingester that has the values from first to end, and lists at most 10,000.
-	part := func(first, end int) ingesterpb.LabelCardinality {
+	part := func(first, end int) ingesterapi.LabelCardinality {
 		var hashes []uint64
 		for value := first; value < end; value++ {
 			hashes = append(hashes, xxhash.Sum64String(strconv.Itoa(value)))
 		}
 		slices.Sort(hashes)
-		return ingesterpb.LabelCardinality{ValueCount: uint64(len(hashes)), Hashes: hashes[:min(len(hashes), 10_000)]}
+		return ingesterapi.LabelCardinality{ValueCount: uint64(len(hashes)), Hashes: hashes[:min(len(hashes), 10_000)]}
 	}
 
-	count, approximate := countDistinct([]ingesterpb.LabelCardinality{part(0, 10_000), part(5_000, 12_000)})
+	count, approximate := countDistinct([]ingesterapi.LabelCardinality{part(0, 10_000), part(5_000, 12_000)})
 	require.False(t, approximate)
 	require.EqualValues(t, 12_000, count)
 
-	count, approximate = countDistinct([]ingesterpb.LabelCardinality{
+	count, approximate = countDistinct([]ingesterapi.LabelCardinality{
 		part(0, 100_000), part(50_000, 250_000), part(250_000, 259_000),
 	})
 	require.True(t, approximate)

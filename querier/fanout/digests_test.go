@@ -8,8 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 )
@@ -57,7 +57,7 @@ func TestIngestersKnowOfOthers(t *testing.T) {
 func TestAMemberRestartsBehindThePlan(t *testing.T) {
 	w := newWorld(t, 1, 3, 3, 1)
 	now := time.Now().UnixMilli()
-	s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterpb.PinnedManifest{Cut: math.MinInt64}, now, now)
+	s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, now, now)
 	require.NoError(t, err)
 	defer s.Close()
 	_, _, err = s.LabelNames(t.Context(), nil)
@@ -81,7 +81,7 @@ func TestAMomentWasLost(t *testing.T) {
 	b.m.LostBefore, b.m.LostTailOnly = now+1000, true
 	w.gossip()
 	ask := func() (zones []string, warnings int, err error) {
-		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID, ingesterpb.PinnedManifest{Cut: math.MinInt64}, now-1000, now)
+		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, now-1000, now)
 		if err != nil {
 			return nil, 0, err
 		}

@@ -8,14 +8,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 )
 
 // errTooSlow means that a member has not given a brief answer in time.
-var errTooSlow = fmt.Errorf("did not answer in time: %w", ingesterpb.ErrUnreachable)
+var errTooSlow = fmt.Errorf("did not answer in time: %w", ingesterapi.ErrUnreachable)
 
 // retryAfter is when to send again what found no quorum, as the senders of writes are told.
 const retryAfter = 2 * time.Second
@@ -67,7 +67,7 @@ func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.R
 // final reports that the query itself is refused, so that no other member is asked. Limited is not final: other members may have
 // room.
 func final(err error) bool {
-	if errors.Is(err, ingesterpb.ErrUnreachable) {
+	if errors.Is(err, ingesterapi.ErrUnreachable) {
 		return false
 	}
 	switch errkind.Of(err) {
@@ -81,7 +81,7 @@ func final(err error) bool {
 // brokenAnswer is the error of an answer that ended before it was whole. It keeps the member's kind, and has the query retried,
 // which may do without the member, unless the query was refused or timed out.
 func brokenAnswer(member string, err error) error {
-	ended := !errors.Is(err, ingesterpb.ErrUnreachable) &&
+	ended := !errors.Is(err, ingesterapi.ErrUnreachable) &&
 		(errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
 	if final(err) || ended {
 		return fmt.Errorf("ingester %s: %w", member, err)

@@ -10,7 +10,7 @@ import (
 	"github.com/prometheus/prometheus/model/exemplar"
 	"github.com/prometheus/prometheus/model/labels"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
 // extra asks a quorum what belongs to no view and no time: a zone that lost a disk is complete for what is about now. brief is as
@@ -61,8 +61,8 @@ func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
 }
 
 // Metadata implements querier.Extras. Ingesters do not say when they were told: what is the latest for one of them comes first.
-func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]ingesterpb.Metadata, error) {
-	got, err := extra(ctx, f, tenantID, "metadata", true, func(ctx context.Context, m member) ([]ingesterpb.Metadata, error) {
+func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
+	got, err := extra(ctx, f, tenantID, "metadata", true, func(ctx context.Context, m member) ([]ingesterapi.Metadata, error) {
 		return m.Metadata(ctx, tenantID, family)
 	})
 	if err != nil {
@@ -72,8 +72,8 @@ func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]inges
 }
 
 // mergeMetadata merges lists that are by family, in each the latest first.
-func mergeMetadata(lists [][]ingesterpb.Metadata) (all []ingesterpb.Metadata) {
-	rank := map[ingesterpb.Metadata]int{} // the best place in a list of the family, from 0, which is the latest
+func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) {
+	rank := map[ingesterapi.Metadata]int{} // the best place in a list of the family, from 0, which is the latest
 	for _, list := range lists {
 		place := 0
 		for i, m := range list {
@@ -89,7 +89,7 @@ func mergeMetadata(lists [][]ingesterpb.Metadata) (all []ingesterpb.Metadata) {
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b ingesterpb.Metadata) int {
+	slices.SortFunc(all, func(a, b ingesterapi.Metadata) int {
 		return cmp.Or(cmp.Compare(a.Family, b.Family), cmp.Compare(rank[a], rank[b]),
 			cmp.Compare(a.Type, b.Type), cmp.Compare(a.Help, b.Help), cmp.Compare(a.Unit, b.Unit))
 	})
@@ -109,15 +109,15 @@ func (g gathered[T]) share() float64 {
 // HeadStats implements querier.Extras. A series counts once. Numbers of values and of label pairs are those of the ingester that
 // has most, since two may have the same: the truth is that or more. Lists are put together from those of the ingesters, so that
 // what is large in all and in the list of none is missing.
-func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out ingesterpb.HeadStats, err error) {
-	got, err := extra(ctx, f, tenantID, "statistics", false, func(ctx context.Context, m member) (ingesterpb.HeadStats, error) {
+func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out ingesterapi.HeadStats, err error) {
+	got, err := extra(ctx, f, tenantID, "statistics", false, func(ctx context.Context, m member) (ingesterapi.HeadStats, error) {
 		return m.HeadStats(ctx, tenantID, limit*listSlack)
 	})
 	if err != nil {
 		return out, err
 	}
 	var series, chunks float64
-	var byMetric, byPair, values, bytes [][]ingesterpb.Count
+	var byMetric, byPair, values, bytes [][]ingesterapi.Count
 	for _, s := range got.answers {
 		series, chunks = series+float64(s.Series), chunks+float64(s.Chunks)
 		out.LabelPairs = max(out.LabelPairs, s.LabelPairs)
@@ -140,24 +140,24 @@ func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out
 }
 
 // largest returns the limit largest counts of lists, in falling order.
-func largest(limit int, lists [][]ingesterpb.Count, add func(a, b float64) float64) []ingesterpb.Count {
+func largest(limit int, lists [][]ingesterapi.Count, add func(a, b float64) float64) []ingesterapi.Count {
 	byName := map[string]float64{}
 	for _, c := range slices.Concat(lists...) {
 		byName[c.Name] = add(byName[c.Name], float64(c.Value))
 	}
-	all := make([]ingesterpb.Count, 0, len(byName))
+	all := make([]ingesterapi.Count, 0, len(byName))
 	for name, n := range byName {
-		all = append(all, ingesterpb.Count{Name: name, Value: uint64(math.Round(n))})
+		all = append(all, ingesterapi.Count{Name: name, Value: uint64(math.Round(n))})
 	}
-	slices.SortFunc(all, func(a, b ingesterpb.Count) int {
+	slices.SortFunc(all, func(a, b ingesterapi.Count) int {
 		return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
 	})
 	return all[:min(limit, len(all))]
 }
 
 // UserStats says how much a tenant writes to the cluster. Series and samples count once, as in HeadStats.
-func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterpb.UserStats, err error) {
-	got, err := extra(ctx, f, tenantID, "statistics", true, func(ctx context.Context, m member) (ingesterpb.UserStats, error) {
+func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterapi.UserStats, err error) {
+	got, err := extra(ctx, f, tenantID, "statistics", true, func(ctx context.Context, m member) (ingesterapi.UserStats, error) {
 		return m.UserStats(ctx, tenantID)
 	})
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -44,27 +44,27 @@ func TestExtrasCountReplicasOnce(t *testing.T) {
 		}
 		told, err := w.fanout.Metadata(withTenant(t), tenantID, "m")
 		require.NoError(t, err)
-		require.Equal(t, []ingesterpb.Metadata{{Family: "m", Help: "m"}}, told)
+		require.Equal(t, []ingesterapi.Metadata{{Family: "m", Help: "m"}}, told)
 		head, err := w.fanout.HeadStats(withTenant(t), tenantID, 1)
 		require.NoError(t, err)
-		require.Equal(t, ingesterpb.HeadStats{
+		require.Equal(t, ingesterapi.HeadStats{
 			Series: 6, Chunks: 30, LabelPairs: 4, MinTime: 1, MaxTime: listSlack,
-			SeriesByMetric: []ingesterpb.Count{{Name: "m", Value: 6}}, SeriesByPair: []ingesterpb.Count{},
-			ValuesByLabel: []ingesterpb.Count{{Name: "i", Value: 3}}, BytesByLabel: []ingesterpb.Count{},
+			SeriesByMetric: []ingesterapi.Count{{Name: "m", Value: 6}}, SeriesByPair: []ingesterapi.Count{},
+			ValuesByLabel: []ingesterapi.Count{{Name: "i", Value: 3}}, BytesByLabel: []ingesterapi.Count{},
 		}, head)
 		user, err := w.fanout.UserStats(withTenant(t), tenantID)
 		require.NoError(t, err)
-		require.Equal(t, ingesterpb.UserStats{Series: 6, SamplesPerSecond: 2}, user)
+		require.Equal(t, ingesterapi.UserStats{Series: 6, SamplesPerSecond: 2}, user)
 
 		all, err := w.fanout.Cardinality(withTenant(t), tenantID, nil, 0)
 		require.NoError(t, err)
-		require.Equal(t, ingesterpb.Cardinality{Series: 6, Labels: []ingesterpb.LabelCardinality{
+		require.Equal(t, ingesterapi.Cardinality{Series: 6, Labels: []ingesterapi.LabelCardinality{
 			{Name: "__name__", ValueCount: 1},
 		}}, all)
 		named, err := w.fanout.Cardinality(withTenant(t), tenantID, []string{"__name__"}, 0)
 		require.NoError(t, err)
-		require.Equal(t, []ingesterpb.LabelCardinality{
-			{Name: "__name__", ValueCount: 1, Series: 6, Values: []ingesterpb.Count{{Name: "m", Value: 6}}},
+		require.Equal(t, []ingesterapi.LabelCardinality{
+			{Name: "__name__", ValueCount: 1, Series: 6, Values: []ingesterapi.Count{{Name: "m", Value: 6}}},
 		}, named.Labels)
 
 		w.trouble("c0", refuses)
@@ -111,9 +111,11 @@ func TestMergedExemplarsAreDistinctAndInOrder(t *testing.T) {
 }
 
 func TestMergedMetadataHasTheLatestFirst(t *testing.T) {
-	m := func(family, help string) ingesterpb.Metadata { return ingesterpb.Metadata{Family: family, Help: help} }
-	require.Equal(t, []ingesterpb.Metadata{m("a", "new"), m("a", "newer"), m("a", "old"), m("b", "x")},
-		mergeMetadata([][]ingesterpb.Metadata{
+	m := func(family, help string) ingesterapi.Metadata {
+		return ingesterapi.Metadata{Family: family, Help: help}
+	}
+	require.Equal(t, []ingesterapi.Metadata{m("a", "new"), m("a", "newer"), m("a", "old"), m("b", "x")},
+		mergeMetadata([][]ingesterapi.Metadata{
 			{m("a", "new"), m("a", "old"), m("b", "x")}, {m("a", "newer"), m("a", "new")}, {m("a", "new")},
 		}))
 }

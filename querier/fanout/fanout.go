@@ -1,7 +1,7 @@
 // Package fanout owns how recent samples are read from a cluster: which ingesters of the ring are asked, who stands in for
 // one that is slow or away, and the merge of their answers. It refuses to answer with less than a quorum proves, and plans
 // nothing: what the view of a query is, and what is done when an answer does not fit it, is package querier's. Read package
-// ring next for zones and quorum, and ingesterpb.PinnedManifest for what an ingester owes.
+// ring next for zones and quorum, and ingesterapi.PinnedManifest for what an ingester owes.
 package fanout
 
 import (
@@ -22,8 +22,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 )
@@ -54,25 +54,25 @@ type Members interface {
 	Failing(m ring.Member) bool
 }
 
-// Member is one ingester. Errors that wrap ingesterpb.ErrUnreachable say that it did not answer, all others are its own. The end
+// Member is one ingester. Errors that wrap ingesterapi.ErrUnreachable say that it did not answer, all others are its own. The end
 // of a context ends a call at once. Safe for concurrent use.
 type Member interface {
 	// Plan says what a Select would say beside its answer, at little cost.
-	Plan(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64) (ingesterpb.Held, error)
+	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Held, error)
 	// Select opens an answer, which ends when its context does or when it is closed.
-	Select(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-		matchers ...*labels.Matcher) (ingesterpb.Selection, error)
-	LabelValues(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64, name string,
-		hints *storage.LabelHints, matchers ...*labels.Matcher) ([]string, ingesterpb.Held, error)
-	LabelNames(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
-		matchers ...*labels.Matcher) ([]string, ingesterpb.Held, error)
+	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
+		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
+	LabelValues(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, name string,
+		hints *storage.LabelHints, matchers ...*labels.Matcher) ([]string, ingesterapi.Held, error)
+	LabelNames(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
+		matchers ...*labels.Matcher) ([]string, ingesterapi.Held, error)
 	Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher) (
 		[]exemplar.QueryResult, error)
-	Metadata(ctx context.Context, tenantID, family string) ([]ingesterpb.Metadata, error)
-	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterpb.HeadStats, error)
-	UserStats(ctx context.Context, tenantID string) (ingesterpb.UserStats, error)
+	Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error)
+	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error)
+	UserStats(ctx context.Context, tenantID string) (ingesterapi.UserStats, error)
 	Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
-		ingesterpb.Cardinality, error)
+		ingesterapi.Cardinality, error)
 }
 
 // Fanout reads recent samples from all ingesters of as many zones as a quorum takes. Safe for concurrent use.
@@ -119,8 +119,8 @@ func (f *Fanout) Close() error {
 }
 
 // combineHeld combines the replies of the ingesters with the floor of members that have left the ring.
-func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterpb.Held) ingesterpb.Held {
-	all := ingesterpb.Held{Floor: r.Floor(f.now()), Departures: departures(r)}
+func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Held) ingesterapi.Held {
+	all := ingesterapi.Held{Floor: r.Floor(f.now()), Departures: departures(r)}
 	for _, held := range replies {
 		all.Floor = max(all.Floor, held.Floor)
 		all.DeletedVersion = max(all.DeletedVersion, held.DeletedVersion)
@@ -132,8 +132,8 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterpb.Held) ingesterpb
 
 // ChunkQuerier implements querier.Recent. It asks a quorum what it holds, and plans again when the ring has changed meanwhile, as by what
 // an ingester knew.
-func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterpb.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
@@ -142,9 +142,9 @@ func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingeste
 		turn = xxhash.Sum64String(tenantID)
 	}
 	for range maxPlans {
-		got, err := gatherWithRetry(ctx, f, request[ingesterpb.Held]{
+		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Held]{
 			what: "plan", mint: mint, brief: true, turn: turn,
-			ask: func(ctx context.Context, m member) (ingesterpb.Held, error) {
+			ask: func(ctx context.Context, m member) (ingesterapi.Held, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {
 					err = f.learn(ctx, m.entry, held.RingDigest)
@@ -153,10 +153,10 @@ func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingeste
 			},
 		})
 		if err != nil {
-			return nil, ingesterpb.Held{Floor: math.MinInt64}, fmt.Errorf("plan with ingesters: %w", err)
+			return nil, ingesterapi.Held{Floor: math.MinInt64}, fmt.Errorf("plan with ingesters: %w", err)
 		}
 		if f.rings.Ring().Digest() == got.ring.Digest() {
-			if got.tailLoss || slices.ContainsFunc(got.answers, func(h ingesterpb.Held) bool { return h.Stored == nil }) {
+			if got.tailLoss || slices.ContainsFunc(got.answers, func(h ingesterapi.Held) bool { return h.Stored == nil }) {
 				querier.KeepNoResult(ctx)
 			}
 			digests := []uint64{0, got.ring.Digest()} // 0 is that of the own ingester
@@ -169,7 +169,7 @@ func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingeste
 			}, f.combineHeld(got.ring, got.answers), nil
 		}
 	}
-	return nil, ingesterpb.Held{Floor: math.MinInt64}, &errkind.Error{
+	return nil, ingesterapi.Held{Floor: math.MinInt64}, &errkind.Error{
 		Kind: errkind.Unavailable, RetryAfter: retryAfter,
 		Err: fmt.Errorf("plan with ingesters: the members changed %d times meanwhile", maxPlans),
 	}
@@ -205,7 +205,7 @@ func (f *Fanout) learn(ctx context.Context, m ring.Member, theirs uint64) error 
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	if err := f.rings.Exchange(ctx, m); err != nil {
-		return errkind.New(errkind.Unavailable, "%w: it has not told of which members it knows: %w", ingesterpb.ErrUnreachable, err)
+		return errkind.New(errkind.Unavailable, "%w: it has not told of which members it knows: %w", ingesterapi.ErrUnreachable, err)
 	}
 	if f.rings.Ring().Digest() != ours {
 		f.metrics.learnt.Inc()

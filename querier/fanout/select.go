@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
@@ -23,7 +23,7 @@ import (
 type session struct {
 	f          *Fanout
 	tenantID   string
-	view       ingesterpb.PinnedManifest
+	view       ingesterapi.PinnedManifest
 	mint, maxt int64
 	ring       *ring.Ring
 	digests    []uint64 // of rings whose members ring has
@@ -47,7 +47,7 @@ func (s *session) Close() error {
 func (s *session) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return s.list(ctx, "label values", func(ctx context.Context, m member) ([]string, ingesterpb.Held, error) {
+	return s.list(ctx, "label values", func(ctx context.Context, m member) ([]string, ingesterapi.Held, error) {
 		return m.LabelValues(ctx, s.tenantID, s.view, s.mint, s.maxt, name, hints, matchers...)
 	})
 }
@@ -55,7 +55,7 @@ func (s *session) LabelValues(
 func (s *session) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return s.list(ctx, "label names", func(ctx context.Context, m member) ([]string, ingesterpb.Held, error) {
+	return s.list(ctx, "label names", func(ctx context.Context, m member) ([]string, ingesterapi.Held, error) {
 		return m.LabelNames(ctx, s.tenantID, s.view, s.mint, s.maxt, hints, matchers...)
 	})
 }
@@ -63,7 +63,7 @@ func (s *session) LabelNames(
 // list returns the distinct values of a quorum, in order. When hints limit them, each member gives any so many of its own,
 // as a Prometheus does of its head.
 func (s *session) list(
-	ctx context.Context, what string, ask func(context.Context, member) ([]string, ingesterpb.Held, error),
+	ctx context.Context, what string, ask func(context.Context, member) ([]string, ingesterapi.Held, error),
 ) ([]string, annotations.Annotations, error) {
 	got, err := askAgain(ctx, s, request[[]string]{what: what, ask: func(ctx context.Context, m member) ([]string, error) {
 		values, held, err := ask(ctx, m)
@@ -96,7 +96,7 @@ func askAgain[T any](ctx context.Context, s *session, q request[T]) (got gathere
 
 // check returns an error when a member has deleted since the plan what the plan counts on, or when its ring says something that is
 // new to the plan: it may have restarted since, on a disk that was set back.
-func (s *session) check(held ingesterpb.Held) error {
+func (s *session) check(held ingesterapi.Held) error {
 	if !slices.Contains(s.digests, held.RingDigest) {
 		return errkind.New(errkind.Unavailable, "the members have changed for it since the query was planned")
 	}
@@ -109,7 +109,7 @@ func (s *session) check(held ingesterpb.Held) error {
 
 // stream is a member's answer to a Select, which stands at its first series until it is read.
 type stream struct {
-	ingesterpb.Selection
+	ingesterapi.Selection
 	member string
 	of     *selection // which it ends with its error
 	begun  bool

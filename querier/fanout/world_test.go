@@ -25,8 +25,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -109,7 +109,7 @@ type node struct {
 	data samples
 	// listed is the manifest version that lists a sample, of those that are listed.
 	listed map[key]uint64
-	held   ingesterpb.Held
+	held   ingesterapi.Held
 	stored map[int64]uint32 // how often, by interval
 	is     trouble
 	since  time.Time // when it began to be so
@@ -152,7 +152,7 @@ func newWorld(t testing.TB, seed uint64, rf, zones, each int) *world {
 	for z := range zones {
 		for o := range each {
 			w.nodes = append(w.nodes, &node{
-				w: w, data: samples{}, listed: map[key]uint64{}, held: ingesterpb.Held{Floor: math.MinInt64}, stored: map[int64]uint32{},
+				w: w, data: samples{}, listed: map[key]uint64{}, held: ingesterapi.Held{Floor: math.MinInt64}, stored: map[int64]uint32{},
 				delay: func() time.Duration { return time.Millisecond },
 				m: ring.Member{
 					ID: fmt.Sprintf("%c%d", 'a'+z, o), Zone: fmt.Sprintf("zone-%c", 'a'+z), Ordinal: o, State: ring.Active,
@@ -249,7 +249,7 @@ func (w *world) write(k key, v float64, skip func(*node) bool) {
 			continue
 		}
 		if !hasKey(n.data, k) {
-			n.stored[ingesterpb.StoredInterval(k.t)]++
+			n.stored[ingesterapi.StoredInterval(k.t)]++
 		}
 		n.data[k] = v
 		ok++
@@ -317,7 +317,7 @@ func (n *node) loseDisk() {
 			lost = true
 		}
 	}
-	n.data, n.listed, n.held, n.stored = samples{}, map[key]uint64{}, ingesterpb.Held{Floor: now}, map[int64]uint32{}
+	n.data, n.listed, n.held, n.stored = samples{}, map[key]uint64{}, ingesterapi.Held{Floor: now}, map[int64]uint32{}
 	if lost {
 		n.m.LostBefore = now
 	}
@@ -325,7 +325,7 @@ func (n *node) loseDisk() {
 }
 
 func errAway(id string) error {
-	return errkind.New(errkind.Unavailable, "%w: %s: connection refused", ingesterpb.ErrUnreachable, id)
+	return errkind.New(errkind.Unavailable, "%w: %s: connection refused", ingesterapi.ErrUnreachable, id)
 }
 
 // silence is how long a client waits for a member that sends nothing.
@@ -363,27 +363,27 @@ func (n *node) enter(ctx context.Context, heavy bool) error {
 	return nil
 }
 
-func (n *node) Plan(ctx context.Context, id string, _ ingesterpb.PinnedManifest, mint, maxt int64) (ingesterpb.Held, error) {
+func (n *node) Plan(ctx context.Context, id string, _ ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Held, error) {
 	require.Equal(n.w.t, tenantID, id)
 	if err := n.enter(ctx, false); err != nil {
-		return ingesterpb.Held{}, err
+		return ingesterapi.Held{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	held := n.held
-	held.Stored = []ingesterpb.Stored{}
+	held.Stored = []ingesterapi.Stored{}
 	if len(n.stored) > 0 {
-		s := ingesterpb.Stored{Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterpb.StoredInterval(mint)}
-		for i := s.From; i <= ingesterpb.StoredInterval(maxt); i++ {
+		s := ingesterapi.Stored{Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterapi.StoredInterval(mint)}
+		for i := s.From; i <= ingesterapi.StoredInterval(maxt); i++ {
 			s.Counts = append(s.Counts, n.stored[i])
 		}
-		held.Stored = []ingesterpb.Stored{s}
+		held.Stored = []ingesterapi.Stored{s}
 	}
 	return held, nil
 }
 
 // owed is exactly what the node owes to a view, of what it has.
-func (n *node) owed(view ingesterpb.PinnedManifest, mint, maxt int64) samples {
+func (n *node) owed(view ingesterapi.PinnedManifest, mint, maxt int64) samples {
 	out := samples{}
 	for k, v := range n.data.within(mint, maxt) {
 		if listed, ok := n.listed[k]; k.t >= view.Cut || !ok || listed > view.Version {
@@ -394,10 +394,10 @@ func (n *node) owed(view ingesterpb.PinnedManifest, mint, maxt int64) samples {
 }
 
 func (n *node) Select(
-	ctx context.Context, _ string, view ingesterpb.PinnedManifest, mint, maxt int64, _ *storage.SelectHints, matchers ...*labels.Matcher,
-) (ingesterpb.Selection, error) {
+	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.SelectHints, matchers ...*labels.Matcher,
+) (ingesterapi.Selection, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return ingesterpb.Selection{}, err
+		return ingesterapi.Selection{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -410,7 +410,7 @@ func (n *node) Select(
 	if n.is == breaks || n.is == stalls {
 		set.breakAt = 1 + int(maxt&0xffff)%max(1, len(set.left)) // w.r belongs to the goroutine that asks
 	}
-	return ingesterpb.Selection{Held: n.held, Series: set, Close: func() { set.closed = true }}, nil
+	return ingesterapi.Selection{Held: n.held, Series: set, Close: func() { set.closed = true }}, nil
 }
 
 // chunked cuts series into chunks of at most n samples.
@@ -510,11 +510,11 @@ type brokenSamples struct {
 func (s brokenSamples) Err() error { return s.err }
 
 func (n *node) LabelValues(
-	ctx context.Context, _ string, view ingesterpb.PinnedManifest, mint, maxt int64, name string, _ *storage.LabelHints,
+	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, name string, _ *storage.LabelHints,
 	_ ...*labels.Matcher,
-) ([]string, ingesterpb.Held, error) {
+) ([]string, ingesterapi.Held, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return nil, ingesterpb.Held{}, err
+		return nil, ingesterapi.Held{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -527,10 +527,10 @@ func (n *node) LabelValues(
 }
 
 func (n *node) LabelNames(
-	ctx context.Context, _ string, view ingesterpb.PinnedManifest, mint, maxt int64, _ *storage.LabelHints, _ ...*labels.Matcher,
-) ([]string, ingesterpb.Held, error) {
+	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.LabelHints, _ ...*labels.Matcher,
+) ([]string, ingesterapi.Held, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return nil, ingesterpb.Held{}, err
+		return nil, ingesterapi.Held{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -559,44 +559,44 @@ func (n *node) Exemplars(ctx context.Context, _ string, mint, maxt int64, _ ...[
 	return out, nil
 }
 
-func (n *node) Metadata(ctx context.Context, _, family string) ([]ingesterpb.Metadata, error) {
+func (n *node) Metadata(ctx context.Context, _, family string) ([]ingesterapi.Metadata, error) {
 	if err := n.enter(ctx, true); err != nil {
 		return nil, err
 	}
-	return []ingesterpb.Metadata{{Family: "m", Help: family}}, nil
+	return []ingesterapi.Metadata{{Family: "m", Help: family}}, nil
 }
 
-func (n *node) HeadStats(ctx context.Context, _ string, limit int) (ingesterpb.HeadStats, error) {
+func (n *node) HeadStats(ctx context.Context, _ string, limit int) (ingesterapi.HeadStats, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return ingesterpb.HeadStats{}, err
+		return ingesterapi.HeadStats{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	all := n.data.series()
-	return ingesterpb.HeadStats{
+	return ingesterapi.HeadStats{
 		Series: uint64(len(all)), Chunks: int64(len(n.data)), LabelPairs: len(all) + 1, MinTime: 1, MaxTime: int64(limit),
-		SeriesByMetric: []ingesterpb.Count{{Name: "m", Value: uint64(len(all))}},
-		ValuesByLabel:  []ingesterpb.Count{{Name: "i", Value: uint64(len(all))}, {Name: "__name__", Value: 1}},
+		SeriesByMetric: []ingesterapi.Count{{Name: "m", Value: uint64(len(all))}},
+		ValuesByLabel:  []ingesterapi.Count{{Name: "i", Value: uint64(len(all))}, {Name: "__name__", Value: 1}},
 	}, nil
 }
 
-func (n *node) Cardinality(ctx context.Context, _ string, names []string, _ int, _ ...*labels.Matcher) (ingesterpb.Cardinality, error) {
+func (n *node) Cardinality(ctx context.Context, _ string, names []string, _ int, _ ...*labels.Matcher) (ingesterapi.Cardinality, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return ingesterpb.Cardinality{}, err
+		return ingesterapi.Cardinality{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	all := n.data.series()
-	metric := ingesterpb.LabelCardinality{Name: "__name__", ValueCount: 1, Hashes: []uint64{7}}
+	metric := ingesterapi.LabelCardinality{Name: "__name__", ValueCount: 1, Hashes: []uint64{7}}
 	if len(names) > 0 {
-		metric.Series, metric.Values = uint64(len(all)), []ingesterpb.Count{{Name: "m", Value: uint64(len(all))}}
+		metric.Series, metric.Values = uint64(len(all)), []ingesterapi.Count{{Name: "m", Value: uint64(len(all))}}
 	}
-	return ingesterpb.Cardinality{Series: uint64(len(all)), Labels: []ingesterpb.LabelCardinality{metric}}, nil
+	return ingesterapi.Cardinality{Series: uint64(len(all)), Labels: []ingesterapi.LabelCardinality{metric}}, nil
 }
 
-func (n *node) UserStats(ctx context.Context, _ string) (ingesterpb.UserStats, error) {
+func (n *node) UserStats(ctx context.Context, _ string) (ingesterapi.UserStats, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return ingesterpb.UserStats{}, err
+		return ingesterapi.UserStats{}, err
 	}
-	return ingesterpb.UserStats{Series: uint64(len(n.data.series())), SamplesPerSecond: 1}, nil
+	return ingesterapi.UserStats{Series: uint64(len(n.data.series())), SamplesPerSecond: 1}, nil
 }

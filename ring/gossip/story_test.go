@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 
 	"github.com/duramendb/duramen/distributor/replication"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring"
 )
@@ -237,7 +237,7 @@ func (s *story) call(from, address string) *life {
 func (s *story) exchange(n *Node, from, address string) error {
 	other := s.call(from, address)
 	if other == nil {
-		return ingesterpb.ErrUnreachable
+		return ingesterapi.ErrUnreachable
 	}
 	other.MergeRemoteState(n.LocalState())
 	n.MergeRemoteState(other.LocalState())
@@ -278,13 +278,13 @@ type call struct {
 func (c call) answerer() (*life, error) {
 	other := c.from.s.call(c.from.address, c.to.Address)
 	if other == nil || other.Identity() != c.to.Identity() {
-		return nil, errkind.Wrap(errkind.Unavailable, ingesterpb.ErrUnreachable)
+		return nil, errkind.Wrap(errkind.Unavailable, ingesterapi.ErrUnreachable)
 	}
 	return other, nil
 }
 
 // Send implements replicate.Peer.
-func (c call) Send(_ context.Context, _ string, b *ingesterpb.Batch, done func(*ingesterpb.PushResult, error)) {
+func (c call) Send(_ context.Context, _ string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	other, err := c.answerer()
 	if err == nil {
 		err = other.CheckWritable()
@@ -297,12 +297,12 @@ func (c call) Send(_ context.Context, _ string, b *ingesterpb.Batch, done func(*
 		return
 	}
 	other.m.store(b.Series)
-	done(&ingesterpb.PushResult{
+	done(&ingesterapi.PushResult{
 		TSDBEpoch: 1, Floats: len(b.Floats), Refs: make([]uint64, len(b.Series)), Forgotten: other.Forgotten(),
 	}, nil)
 }
 
-func (m *member) store(series []ingesterpb.Series) {
+func (m *member) store(series []ingesterapi.Series) {
 	m.s.mu.Lock()
 	defer m.s.mu.Unlock()
 	for i := range series {
@@ -311,17 +311,17 @@ func (m *member) store(series []ingesterpb.Series) {
 	}
 }
 
-func (c call) Plan(context.Context, string, ingesterpb.PinnedManifest, int64, int64) (ingesterpb.Held, error) {
+func (c call) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
 	other, err := c.answerer()
 	if err != nil {
-		return ingesterpb.Held{}, err
+		return ingesterapi.Held{}, err
 	}
-	return ingesterpb.Held{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
+	return ingesterapi.Held{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
 }
 
 func (c call) LabelValues(
-	_ context.Context, _ string, _ ingesterpb.PinnedManifest, mint, _ int64, _ string, _ *storage.LabelHints, _ ...*labels.Matcher,
-) (values []string, held ingesterpb.Held, err error) {
+	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, _ int64, _ string, _ *storage.LabelHints, _ ...*labels.Matcher,
+) (values []string, held ingesterapi.Held, err error) {
 	other, err := c.answerer()
 	if err != nil {
 		return nil, held, err
@@ -333,7 +333,7 @@ func (c call) LabelValues(
 			values = append(values, strconv.Itoa(i))
 		}
 	}
-	return values, ingesterpb.Held{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
+	return values, ingesterapi.Held{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
 }
 
 // write sends a sample through a member of each cluster.
@@ -346,11 +346,11 @@ func (s *story) write() {
 		s.samples++
 		i, now := s.samples, time.Now().UnixMilli()
 		c.sent[i] = true
-		b := &ingesterpb.Batch{
-			Floats: []ingesterpb.Float{{T: now, V: 1}},
-			Series: []ingesterpb.Series{{Labels: labels.FromStrings("i", strconv.Itoa(i)), FloatsEnd: 1}},
+		b := &ingesterapi.Batch{
+			Floats: []ingesterapi.Float{{T: now, V: 1}},
+			Series: []ingesterapi.Series{{Labels: labels.FromStrings("i", strconv.Itoa(i)), FloatsEnd: 1}},
 		}
-		var r ingesterpb.PushResult
+		var r ingesterapi.PushResult
 		if err := living[s.dice.IntN(len(living))].writes.Push(s.t.Context(), "t", b, &r); err == nil {
 			c.acked[i] = now
 		}
@@ -359,7 +359,7 @@ func (s *story) write() {
 
 // ask has a member answer for all samples from a time on, and fails the test when the answer is wrong without a word.
 func (s *story) ask(m *member, from int64) error {
-	q, _, err := m.reads.ChunkQuerier(s.t.Context(), "t", ingesterpb.PinnedManifest{Cut: math.MinInt64}, from, math.MaxInt64)
+	q, _, err := m.reads.ChunkQuerier(s.t.Context(), "t", ingesterapi.PinnedManifest{Cut: math.MinInt64}, from, math.MaxInt64)
 	if err != nil {
 		return err
 	}

@@ -10,13 +10,13 @@ import (
 
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 )
 
-// What an inventory of a tenant's blocks asks: ingesters for an ingesterpb.Unshipped, compactors for a compactor.View.
+// What an inventory of a tenant's blocks asks: ingesters for an ingesterapi.Unshipped, compactors for a compactor.View.
 const (
 	unshippedQuestion  question = "unshipped"
 	compactionQuestion question = "compaction"
@@ -76,7 +76,7 @@ func (a *App) whatIsKnown(ctx context.Context, id string) (compactor.Known, []si
 		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.limits.OutOfOrderWindow(id), Retention: a.limits.RetentionPeriod(id),
 		ExpiryGrace: a.limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
 	}}
-	held, missing := askMembers[ingesterpb.Unshipped](ctx, a, unshippedQuestion, about, ring.RoleIngester)
+	held, missing := askMembers[ingesterapi.Unshipped](ctx, a, unshippedQuestion, about, ring.RoleIngester)
 	for _, h := range held {
 		known.Unshipped = append(known.Unshipped, compactor.Holding{Member: h.Member, Unshipped: h.Answer})
 	}

@@ -29,8 +29,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/client"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/fanout"
@@ -130,22 +130,22 @@ func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 func (r *replicas) push(t testing.TB, ts int64, series int, skip func(replica, series int) bool) {
 	t.Helper()
 	send := func(i *ingester.Ingester, replica int) {
-		b := &ingesterpb.Batch{}
+		b := &ingesterapi.Batch{}
 		for s := range series {
 			if replica >= 0 && skip(replica, s) {
 				continue
 			}
 			if s%5 == 4 {
-				b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: ts, H: tsdbutil.GenerateTestHistogram(ts / 15_000 % 50)})
+				b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: ts, H: tsdbutil.GenerateTestHistogram(ts / 15_000 % 50)})
 			} else {
-				b.Floats = append(b.Floats, ingesterpb.Float{T: ts, V: float64(ts/15_000*int64(s+1)) / 7})
+				b.Floats = append(b.Floats, ingesterapi.Float{T: ts, V: float64(ts/15_000*int64(s+1)) / 7})
 			}
-			b.Series = append(b.Series, ingesterpb.Series{
+			b.Series = append(b.Series, ingesterapi.Series{
 				Labels:    labels.FromStrings("__name__", "m", "i", fmt.Sprintf("%05d", s)),
 				FloatsEnd: len(b.Floats), HistogramsEnd: len(b.Histograms),
 			})
 		}
-		var result ingesterpb.PushResult
+		var result ingesterapi.PushResult
 		require.NoError(t, i.Push(context.Background(), "t", b, &result))
 		require.Empty(t, result.Refused)
 	}
@@ -206,7 +206,7 @@ func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 		lossy, missing := rnd.IntN(3) == 0, rnd.IntN(3)
 		r.push(t, ts, 20, func(replica, series int) bool { return lossy && (missing+series)%3 == replica })
 	}
-	view := ingesterpb.PinnedManifest{Cut: from - 1000}
+	view := ingesterapi.PinnedManifest{Cut: from - 1000}
 	matcher := labels.MustNewMatcher(labels.MatchRegexp, "i", "000[01].")
 	answer := func(from querier.Recent, mint, maxt int64) string {
 		q, _, err := from.ChunkQuerier(t.Context(), "t", view, mint, maxt)
@@ -244,7 +244,7 @@ func BenchmarkReplicas(b *testing.B) {
 		elapsed.Store(n * int64(15*time.Second)) // Ingesters reject samples that are far ahead of their clock.
 		r.push(b, from+n*15_000, 1000, func(int, int) bool { return false })
 	}
-	view := ingesterpb.PinnedManifest{Cut: from - 1000}
+	view := ingesterapi.PinnedManifest{Cut: from - 1000}
 	matcher := labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "m")
 	one := ring.New(ring.Config{ReplicationFactor: 1}, r.ring.Entries()[:1], time.Now())
 	single := fanout.New(&replicas{ring: one, client: r.client}, &replicas{client: r.client}, "", time.Now,

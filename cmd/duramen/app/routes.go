@@ -12,8 +12,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -274,7 +274,7 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 
 // statsSource knows how much a tenant writes: the ingester, or all of a cluster.
 type statsSource interface {
-	UserStats(ctx context.Context, tenantID string) (ingesterpb.UserStats, error)
+	UserStats(ctx context.Context, tenantID string) (ingesterapi.UserStats, error)
 }
 
 // userStats is what Cortex and its descendants tell a tenant about itself, with their names.
@@ -289,7 +289,7 @@ type userStats struct {
 func userStatsHandler(source statsSource) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, err := tenant.FromContext(r.Context())
-		var s ingesterpb.UserStats
+		var s ingesterapi.UserStats
 		if err == nil {
 			s, err = source.UserStats(r.Context(), id)
 		}

@@ -9,26 +9,26 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
-type statsFunc func(tenantID string) (ingesterpb.UserStats, error)
+type statsFunc func(tenantID string) (ingesterapi.UserStats, error)
 
-func (f statsFunc) UserStats(_ context.Context, tenantID string) (ingesterpb.UserStats, error) {
+func (f statsFunc) UserStats(_ context.Context, tenantID string) (ingesterapi.UserStats, error) {
 	return f(tenantID)
 }
 
 // TestUserStats: a tenant sees its own numbers under the names that Cortex' clients know, or why it does not.
 func TestUserStats(t *testing.T) {
-	h := userStatsHandler(statsFunc(func(id string) (ingesterpb.UserStats, error) {
+	h := userStatsHandler(statsFunc(func(id string) (ingesterapi.UserStats, error) {
 		if id == "b" {
-			return ingesterpb.UserStats{}, &errkind.Error{
+			return ingesterapi.UserStats{}, &errkind.Error{
 				Kind: errkind.Unavailable, RetryAfter: 3 * time.Second, Err: context.DeadlineExceeded,
 			}
 		}
-		return ingesterpb.UserStats{Series: 2, SamplesPerSecond: 0.5, ResultsPerSecond: 0.25}, nil
+		return ingesterapi.UserStats{Series: 2, SamplesPerSecond: 0.5, ResultsPerSecond: 0.25}, nil
 	}))
 	ask := func(id string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()

@@ -24,8 +24,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/client"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring"
@@ -46,7 +46,7 @@ var (
 	now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	// everything is a view that leaves all to the ingesters, which have been there since then.
 	begin      = now.Add(-12 * time.Hour).UnixMilli()
-	everything = ingesterpb.PinnedManifest{Cut: begin}
+	everything = ingesterapi.PinnedManifest{Cut: begin}
 )
 
 type noLimits struct{}
@@ -102,11 +102,11 @@ func newIngester(t *testing.T) *ingester.Ingester {
 	require.NoError(t, s.Start(context.Background()))
 	t.Cleanup(func() { require.NoError(t, s.Stop()) })
 	// The tenant is a day old, too: at its first sample an ingester promises nothing of the time before.
-	b := ingesterpb.Batch{
-		Floats: []ingesterpb.Float{{T: clock().UnixMilli(), V: 1}},
-		Series: []ingesterpb.Series{{Labels: labels.FromStrings("__name__", "first"), FloatsEnd: 1}},
+	b := ingesterapi.Batch{
+		Floats: []ingesterapi.Float{{T: clock().UnixMilli(), V: 1}},
+		Series: []ingesterapi.Series{{Labels: labels.FromStrings("__name__", "first"), FloatsEnd: 1}},
 	}
-	require.NoError(t, i.Push(context.Background(), tenantID, &b, &ingesterpb.PushResult{}))
+	require.NoError(t, i.Push(context.Background(), tenantID, &b, &ingesterapi.PushResult{}))
 	started.Store(true)
 	return i
 }
@@ -222,17 +222,17 @@ func (n *node) owns(lset labels.Labels) bool {
 // entry is a series with samples.
 type entry struct {
 	lset       labels.Labels
-	floats     []ingesterpb.Float
-	histograms []ingesterpb.Histogram
-	exemplars  []ingesterpb.Exemplar
+	floats     []ingesterapi.Float
+	histograms []ingesterapi.Histogram
+	exemplars  []ingesterapi.Exemplar
 	skip       int // the zone that does not get it; -1 none
 }
 
 // write stores entries as a quorum would: all zones but one at most.
-func (c *cluster) write(t *testing.T, entries []entry, metadata ...ingesterpb.Metadata) {
+func (c *cluster) write(t *testing.T, entries []entry, metadata ...ingesterapi.Metadata) {
 	t.Helper()
 	push := func(i *ingester.Ingester, wanted func(*entry) bool) {
-		var b ingesterpb.Batch
+		var b ingesterapi.Batch
 		for n := range entries {
 			e := &entries[n]
 			if !wanted(e) {
@@ -240,12 +240,12 @@ func (c *cluster) write(t *testing.T, entries []entry, metadata ...ingesterpb.Me
 			}
 			b.Floats, b.Histograms = append(b.Floats, e.floats...), append(b.Histograms, e.histograms...)
 			b.Exemplars = append(b.Exemplars, e.exemplars...)
-			b.Series = append(b.Series, ingesterpb.Series{
+			b.Series = append(b.Series, ingesterapi.Series{
 				Labels: e.lset, FloatsEnd: len(b.Floats), HistogramsEnd: len(b.Histograms), ExemplarsEnd: len(b.Exemplars),
 			})
 		}
 		b.Metadata = metadata
-		var r ingesterpb.PushResult
+		var r ingesterapi.PushResult
 		require.NoError(t, i.Push(context.Background(), tenantID, &b, &r))
 		require.Empty(t, r.Refused)
 	}

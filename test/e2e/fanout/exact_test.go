@@ -18,8 +18,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"
@@ -64,16 +64,16 @@ func (e *entry) samples(r *rand.Rand, n int, from int64) {
 		k := (t / 15_000) % 1000
 		switch {
 		case n%5 == 3:
-			e.histograms = append(e.histograms, ingesterpb.Histogram{T: t, H: tsdbutil.GenerateTestHistogram(k)})
+			e.histograms = append(e.histograms, ingesterapi.Histogram{T: t, H: tsdbutil.GenerateTestHistogram(k)})
 		case n%5 == 4 && k%29 == 0:
 			h := &histogram.FloatHistogram{Sum: math.Float64frombits(value.StaleNaN)}
-			e.histograms = append(e.histograms, ingesterpb.Histogram{T: t, FH: h})
+			e.histograms = append(e.histograms, ingesterapi.Histogram{T: t, FH: h})
 		case n%5 == 4:
-			e.histograms = append(e.histograms, ingesterpb.Histogram{T: t, FH: tsdbutil.GenerateTestFloatHistogram(k)})
+			e.histograms = append(e.histograms, ingesterapi.Histogram{T: t, FH: tsdbutil.GenerateTestFloatHistogram(k)})
 		case k%31 == 0:
-			e.floats = append(e.floats, ingesterpb.Float{T: t, V: math.Float64frombits(value.StaleNaN)})
+			e.floats = append(e.floats, ingesterapi.Float{T: t, V: math.Float64frombits(value.StaleNaN)})
 		default:
-			e.floats = append(e.floats, ingesterpb.Float{T: t, V: float64(k) / 3})
+			e.floats = append(e.floats, ingesterapi.Float{T: t, V: float64(k) / 3})
 		}
 	}
 }
@@ -105,7 +105,7 @@ func (a answer) add(lset labels.Labels, it chunkenc.Iterator, mint, maxt int64) 
 }
 
 func readSamples(
-	ctx context.Context, from querier.Recent, view ingesterpb.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
+	ctx context.Context, from querier.Recent, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
 ) (answer, error) {
 	q, _, err := from.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	if err != nil {
@@ -122,7 +122,7 @@ func readSamples(
 }
 
 func (c *cluster) readChunks(
-	ctx context.Context, view ingesterpb.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
+	ctx context.Context, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
 ) (answer, error) {
 	q, _, err := c.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	if err != nil {
@@ -238,11 +238,11 @@ func TestLabelsAndExtrasOfSixIngesters(t *testing.T) {
 	for n := range 60 {
 		entries = append(entries, entry{
 			lset:   labels.FromStrings("__name__", "x", "i", fmt.Sprintf("%03d", n), fmt.Sprintf("name%d", n%7), "y"),
-			floats: []ingesterpb.Float{{T: t0, V: 1}}, skip: n%(zones+1) - 1,
-			exemplars: []ingesterpb.Exemplar{{T: t0, V: 2, Labels: labels.FromStrings("trace_id", fmt.Sprint(n))}},
+			floats: []ingesterapi.Float{{T: t0, V: 1}}, skip: n%(zones+1) - 1,
+			exemplars: []ingesterapi.Exemplar{{T: t0, V: 2, Labels: labels.FromStrings("trace_id", fmt.Sprint(n))}},
 		})
 	}
-	c.write(t, entries, ingesterpb.Metadata{Family: "x", Type: "gauge", Help: "an x"})
+	c.write(t, entries, ingesterapi.Metadata{Family: "x", Type: "gauge", Help: "an x"})
 	for z := -1; z < zones; z++ {
 		if z >= 0 {
 			c.zone(z)[0].stop()
@@ -274,7 +274,7 @@ func TestLabelsAndExtrasOfSixIngesters(t *testing.T) {
 		require.Equal(t, want, got)
 		metadata, err := c.Metadata(t.Context(), tenantID, "")
 		require.NoError(t, err)
-		require.Equal(t, []ingesterpb.Metadata{{Family: "x", Type: "gauge", Help: "an x"}}, metadata)
+		require.Equal(t, []ingesterapi.Metadata{{Family: "x", Type: "gauge", Help: "an x"}}, metadata)
 		if z >= 0 {
 			c.zone(z)[0].serve(t)
 			require.Eventually(t, func() bool {

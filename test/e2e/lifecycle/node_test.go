@@ -22,7 +22,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
@@ -96,8 +96,8 @@ type hookedRecent struct {
 	hooks *hooks
 }
 
-func (r hookedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterpb.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterpb.Held, error) {
+func (r hookedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
 	r.hooks.take(func(h *hooks) *func() { return &h.planned })()
 	q, held, err := r.Recent.ChunkQuerier(ctx, id, v, mint, maxt)
 	r.hooks.take(func(h *hooks) *func() { return &h.opened })()

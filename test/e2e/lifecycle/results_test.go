@@ -20,7 +20,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
-	"github.com/duramendb/duramen/ingesterpb"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/testseed"
@@ -42,8 +42,8 @@ type dashboard struct {
 }
 
 // ChunkQuerier implements querier.Recent by the node that there is now.
-func (d *dashboard) ChunkQuerier(ctx context.Context, id string, v ingesterpb.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterpb.Held, error,
+func (d *dashboard) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	if d.pushes {
 		d.w.pushNew() // late samples may have to wait for a querier
@@ -141,15 +141,15 @@ func get(api http.Handler, form url.Values, control string) string {
 // pushHistograms sends native histograms, some of them late.
 func (d *dashboard) pushHistograms() {
 	var (
-		b ingesterpb.Batch
-		r ingesterpb.PushResult
+		b ingesterapi.Batch
+		r ingesterapi.PushResult
 	)
 	at := d.w.nowMs() - d.w.rnd.Int64N(3)*d.w.rnd.Int64N(time.Hour.Milliseconds())
 	for i := range int64(1 + d.w.rnd.IntN(20)) {
 		t := at - (20-i)*15_000
-		b.Histograms = append(b.Histograms, ingesterpb.Histogram{T: t, H: tsdbutil.GenerateTestHistogram(t / 10_000 % 1000)})
+		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, H: tsdbutil.GenerateTestHistogram(t / 10_000 % 1000)})
 	}
-	b.Series = []ingesterpb.Series{{Labels: labels.FromStrings("__name__", "buckets"), HistogramsEnd: len(b.Histograms)}}
+	b.Series = []ingesterapi.Series{{Labels: labels.FromStrings("__name__", "buckets"), HistogramsEnd: len(b.Histograms)}}
 	require.NoError(d.w.t, d.w.send(&b, &r))
 	d.w.note("push %d histograms", r.Histograms)
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -87,7 +87,7 @@ func (w *world) excused(err error) bool {
 }
 
 // send pushes a batch, again while a cut of the head keeps it out, as a sender does.
-func (w *world) send(b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
+func (w *world) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	for {
 		r.Reset()
 		err := w.node.ingester.Push(context.Background(), tenantID, b, r)
@@ -100,12 +100,12 @@ func (w *world) send(b *ingesterpb.Batch, r *ingesterpb.PushResult) error {
 // push sends samples and notes which of them were acknowledged: all that were not refused by name.
 func (w *world) push(ps []point) {
 	var (
-		b ingesterpb.Batch
-		r ingesterpb.PushResult
+		b ingesterapi.Batch
+		r ingesterapi.PushResult
 	)
 	for _, p := range ps {
-		b.Floats = append(b.Floats, ingesterpb.Float{T: p.t, V: w.model.send(p)})
-		b.Series = append(b.Series, ingesterpb.Series{Labels: seriesLabels(p.series), FloatsEnd: len(b.Floats)})
+		b.Floats = append(b.Floats, ingesterapi.Float{T: p.t, V: w.model.send(p)})
+		b.Series = append(b.Series, ingesterapi.Series{Labels: seriesLabels(p.series), FloatsEnd: len(b.Floats)})
 	}
 	if err := w.send(&b, &r); err != nil {
 		w.t.Errorf("push: %v", err)
@@ -217,8 +217,8 @@ func (w *world) loseDisk() {
 }
 
 // held asks the ingester for its floor.
-func (w *world) held() ingesterpb.Held {
-	q, held, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID, ingesterpb.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
+func (w *world) held() ingesterapi.Held {
+	q, held, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
 	require.NoError(w.t, err)
 	require.NoError(w.t, q.Close())
 	return held

@@ -34,8 +34,8 @@ import (
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/client"
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -109,7 +109,7 @@ func (n *node) stop(suddenly bool) {
 
 // holds returns which samples the ingester has, by series.
 func (n *node) holds() map[string]map[int64]bool {
-	q, _, err := n.ingester.ChunkQuerier(context.Background(), tenantID, ingesterpb.PinnedManifest{Cut: math.MinInt64},
+	q, _, err := n.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64},
 		math.MinInt64, math.MaxInt64)
 	require.NoError(n.t, err)
 	defer q.Close()

@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ingesterpb"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/samplemerge"
 	"github.com/duramendb/duramen/test/samples"
 )
@@ -30,7 +30,7 @@ func (c *cluster) result(series string, at time.Time, v float64) error {
 func read(t testing.TB, series string, nodes ...*node) (out []string) {
 	var all []storage.ChunkQuerier
 	for _, n := range nodes {
-		q, _, err := n.ingester.ChunkQuerier(t.Context(), tenantID, ingesterpb.PinnedManifest{Cut: math.MinInt64}, math.MinInt64, math.MaxInt64)
+		q, _, err := n.ingester.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, math.MinInt64, math.MaxInt64)
 		require.NoError(t, err)
 		all = append(all, q)
 	}

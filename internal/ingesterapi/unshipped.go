@@ -1,4 +1,4 @@
-package ingesterpb
+package ingesterapi
 
 import "github.com/oklog/ulid/v2"
 

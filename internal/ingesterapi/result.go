@@ -1,4 +1,4 @@
-package ingesterpb
+package ingesterapi
 
 import (
 	"bytes"

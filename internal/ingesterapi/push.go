@@ -1,7 +1,7 @@
-// Package ingesterpb holds the messages that services exchange: one tenant's batch of samples on its way to an
+// Package ingesterapi holds the messages that services exchange: one tenant's batch of samples on its way to an
 // ingester, the ingester's verdict, and the bounds of a read of recent data. Of ours it imports internal/rpcframe alone, and it knows no
 // transport. Read package distributor next for who builds a Batch, and package ingester for who stores it.
-package ingesterpb
+package ingesterapi
 
 import (
 	"errors"
