@@ -1,6 +1,6 @@
 // Package replication owns the way of a batch from the distributor to the replicas of its series: where each series goes,
 // what is sent to whom, and the verdict on every sample from the answers. It keeps samples for a bounded time and within
-// bounds of memory, and knows no transport. Read package ring next for placement and verdicts, and package ingester/client
+// bounds of memory, and knows no transport. Read package ring next for placement and verdicts, and package ingester/rpc
 // for how a subrequest travels.
 package replication
 

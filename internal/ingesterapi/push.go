@@ -139,7 +139,7 @@ type PushResult struct {
 	// passed on before may be known to nobody any more. It is of the process that answers, and does not travel.
 	Restarts uint64
 	// Refs has one reference for each Series of the Batch, in order; 0 where the ingester holds no such series. An answer
-	// that came through ingester/client tells references of series that went with labels only: it has 0 for the others, and no
+	// that came through ingester/rpc tells references of series that went with labels only: it has 0 for the others, and no
 	// Refs at all when there are no such series.
 	Refs []uint64
 	// Stale lists the indexes of series that came by reference and are unknown. Nothing of them was applied: send them
@@ -153,7 +153,7 @@ type PushResult struct {
 	// be stored. Only a replicator sets it.
 	UnconfirmedExemplars int
 	// Forgotten lists the IDs of the members that are forgotten in the replica's ring. Package
-	// ingester/client sets it for replicas in other processes. The slice must not be modified.
+	// ingester/rpc sets it for replicas in other processes. The slice must not be modified.
 	Forgotten []string
 }
 

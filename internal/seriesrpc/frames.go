@@ -1,6 +1,6 @@
 // Package seriesrpc owns how series with their chunks, and small answers, travel from ingesters and store-gateways to
 // queriers: series first, in the order of a merge, chunks as they are read. It refuses to take an answer that was cut short
-// for a whole one. Read docs/protocol.md next for the frames, then package chunkstore/storegateway and ingester/client for
+// for a whole one. Read docs/protocol.md next for the frames, then package chunkstore/storegateway and ingester/rpc for
 // the two services that speak it.
 package seriesrpc
 

@@ -32,8 +32,8 @@ import (
 	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingester/client"
 	"github.com/duramendb/duramen/ingester/membership"
+	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/health"
@@ -97,7 +97,7 @@ type App struct {
 	ring       *gossip.Node
 	instanceID string
 	peers      *grpcpool.Pool
-	pushClient *client.Client // to other ingesters
+	pushClient *rpc.Client // to other ingesters
 	replicator *replication.Replicator
 	fanout     *fanout.Fanout
 

@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/chunkstore/storegateway"
 	"github.com/duramendb/duramen/distributor/replication"
-	"github.com/duramendb/duramen/ingester/client"
+	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier/fanout"
@@ -21,11 +21,11 @@ import (
 
 // buildReplicator is what a distributor of a cluster writes to in place of an ingester.
 func buildReplicator(a *App) (*service.Service, error) {
-	a.pushClient = client.NewClient(a.peers)
+	a.pushClient = rpc.NewClient(a.peers)
 	a.onClose(a.pushClient.Close)
 	peers := pushPeers{client: a.pushClient, self: a.ring.Identity()}
 	if a.ingester != nil {
-		peers.local = client.NewLocal(a.ingester, a.logger("push"))
+		peers.local = rpc.NewLocal(a.ingester, a.logger("push"))
 		a.onClose(peers.local.Close)
 	}
 	cfg := replication.DefaultConfig()
@@ -38,9 +38,9 @@ func buildReplicator(a *App) (*service.Service, error) {
 
 // pushPeers leads to each ingester of the ring, and to the one of this process without a network.
 type pushPeers struct {
-	client *client.Client
+	client *rpc.Client
 	self   string
-	local  *client.Local // nil without an ingester
+	local  *rpc.Local // nil without an ingester
 }
 
 func (p pushPeers) Peer(m ring.Member) replication.Peer {
@@ -52,9 +52,9 @@ func (p pushPeers) Peer(m ring.Member) replication.Peer {
 
 // buildFanout is what a querier of a cluster asks in place of an ingester.
 func buildFanout(a *App) (*service.Service, error) {
-	members := readMembers{client: client.NewReadClient(a.peers, a.reg), peers: a.peers, self: a.ring.Identity()}
+	members := readMembers{client: rpc.NewReadClient(a.peers, a.reg), peers: a.peers, self: a.ring.Identity()}
 	if a.ingester != nil {
-		members.local = client.NewLocalReader(a.ingester)
+		members.local = rpc.NewLocalReader(a.ingester)
 	}
 	a.fanout = fanout.New(memberExchange{a.ring, a.peers}, members, a.cfg.Ring.InstanceZone, time.Now, a.logger("fanout"), a.reg)
 	a.onClose(a.fanout.Close)
@@ -63,10 +63,10 @@ func buildFanout(a *App) (*service.Service, error) {
 
 // readMembers leads to each ingester of the ring, and to the one of this process without a network.
 type readMembers struct {
-	client *client.ReadClient
+	client *rpc.ReadClient
 	peers  *grpcpool.Pool
 	self   string
-	local  *client.LocalReader // nil without an ingester
+	local  *rpc.LocalReader // nil without an ingester
 }
 
 func (r readMembers) Member(m ring.Member) fanout.Member {

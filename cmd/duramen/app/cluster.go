@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/storegateway"
-	"github.com/duramendb/duramen/ingester/client"
 	"github.com/duramendb/duramen/ingester/membership"
+	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
@@ -175,7 +175,7 @@ type memberExchange struct {
 func (c memberExchange) Exchange(ctx context.Context, m ring.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
-	theirs, err := client.ExchangeMembers(ctx, c.conns, m.Address, c.LocalState())
+	theirs, err := rpc.ExchangeMembers(ctx, c.conns, m.Address, c.LocalState())
 	if err == nil {
 		c.MergeRemoteState(theirs)
 	}

@@ -28,7 +28,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingester/client"
+	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
@@ -72,7 +72,7 @@ type replicas struct {
 	all     *ingester.Ingester
 	three   []*ingester.Ingester
 	servers []*grpc.Server
-	client  *client.ReadClient
+	client  *rpc.ReadClient
 	ring    *ring.Ring
 	fanout  *fanout.Fanout
 }
@@ -94,7 +94,7 @@ func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 	var entries []ring.Entry
 	for n := range 3 {
 		i := replicaIngester(t, clock)
-		reads := client.NewReadServer(i, nil, log, nil)
+		reads := rpc.NewReadServer(i, nil, log, nil)
 		g := grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
 			grpc.WaitForHandlers(true))
 		reads.Register(g)
@@ -119,7 +119,7 @@ func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 	pool, err := grpcpool.New(conns, log, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
-	r.client = client.NewReadClient(pool, nil)
+	r.client = rpc.NewReadClient(pool, nil)
 	r.fanout = fanout.New(r, r, "zone-0", time.Now, log, nil)
 	r.fanout.QuorumWait = 200 * time.Millisecond
 	t.Cleanup(func() { require.NoError(t, r.fanout.Close()) })

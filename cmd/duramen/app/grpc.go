@@ -12,7 +12,7 @@ import (
 	grpccodes "google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"github.com/duramendb/duramen/ingester/client"
+	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
@@ -55,11 +55,11 @@ func buildGRPC(a *App) (*service.Service, error) {
 		grpcpool.RegisterExchange(s.server, askService, askName, a.answerPeer)
 	}
 	if a.ring != nil && a.ingester != nil {
-		push := client.NewServer(a.ingester, a.ring, a.tracing, a.logger("push"), a.reg)
-		read := client.NewReadServer(a.ingester, a.ring, a.logger("read"), a.reg)
+		push := rpc.NewServer(a.ingester, a.ring, a.tracing, a.logger("push"), a.reg)
+		read := rpc.NewReadServer(a.ingester, a.ring, a.logger("read"), a.reg)
 		push.Register(s.server)
 		read.Register(s.server)
-		client.RegisterMembers(s.server, a.ring)
+		rpc.RegisterMembers(s.server, a.ring)
 		s.drain, s.waits = push.Drain, append(s.waits, push.Wait, read.Wait)
 	}
 	return service.NewService("grpc server", service.Phases{
@@ -116,7 +116,7 @@ func (m *serverMetrics) observeStream(log *slog.Logger) grpc.StreamServerInterce
 				err = status.Error(grpccodes.Internal, "internal error: a handler panicked; the log has the details")
 			}
 			m.inflight.Dec()
-			if info.FullMethod != client.PushMethod && info.FullMethod != client.PushInOrderMethod { // they last as long as the connection
+			if info.FullMethod != rpc.PushMethod && info.FullMethod != rpc.PushInOrderMethod { // they last as long as the connection
 				m.seconds.WithLabelValues(info.FullMethod).Observe(time.Since(began).Seconds())
 			}
 			m.requests.WithLabelValues(info.FullMethod, status.Code(err).String()).Inc()
@@ -129,7 +129,7 @@ func (m *serverMetrics) observeStream(log *slog.Logger) grpc.StreamServerInterce
 // ask one another.
 func requireStreamTenant(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	switch info.FullMethod {
-	case client.PushMethod, client.PushInOrderMethod, client.MembersMethod, askMethod:
+	case rpc.PushMethod, rpc.PushInOrderMethod, rpc.MembersMethod, askMethod:
 		return next(srv, stream)
 	}
 	return tenant.StreamInterceptor(srv, stream, info, next)

@@ -23,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingester/client"
+	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
@@ -117,7 +117,7 @@ type node struct {
 
 	zone, ordinal int
 	address       string
-	reads         *client.ReadServer
+	reads         *rpc.ReadServer
 	server        *grpc.Server
 	served        sync.WaitGroup
 }
@@ -125,7 +125,7 @@ type node struct {
 func startNode(t *testing.T, zone, ordinal int) *node {
 	t.Helper()
 	n := &node{Ingester: newIngester(t), zone: zone, ordinal: ordinal, address: "127.0.0.1:0"}
-	n.reads = client.NewReadServer(n.Ingester, nil, quiet, nil)
+	n.reads = rpc.NewReadServer(n.Ingester, nil, quiet, nil)
 	n.serve(t)
 	t.Cleanup(func() {
 		n.stop()
@@ -164,7 +164,7 @@ type cluster struct {
 	nodes  []*node
 	oracle *ingester.Ingester
 	ring   *ring.Ring
-	client *client.ReadClient
+	client *rpc.ReadClient
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -188,7 +188,7 @@ func newCluster(t *testing.T) *cluster {
 	pool, err := grpcpool.New(settings, quiet, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
-	c.client = client.NewReadClient(pool, nil)
+	c.client = rpc.NewReadClient(pool, nil)
 	c.Fanout = fanout.New(c, c, "zone-a", time.Now, quiet, nil)
 	c.QuorumWait = 100 * time.Millisecond
 	t.Cleanup(func() { require.NoError(t, c.Fanout.Close()) })

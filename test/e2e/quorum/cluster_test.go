@@ -33,7 +33,7 @@ import (
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/distributor/ruleresults"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/ingester/client"
+	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
@@ -61,7 +61,7 @@ type node struct {
 
 	ingester *ingester.Ingester
 	life     *service.Service
-	server   *client.Server
+	server   *rpc.Server
 	grpc     *grpc.Server
 	serving  sync.WaitGroup
 }
@@ -80,7 +80,7 @@ func (n *node) start() {
 	require.NoError(n.t, err)
 	n.life = n.ingester.Service()
 	require.NoError(n.t, n.life.Start(context.Background()))
-	n.server = client.NewServer(n.ingester, nil, nil, log, nil)
+	n.server = rpc.NewServer(n.ingester, nil, nil, log, nil)
 	n.grpc = grpc.NewServer(grpcpool.ServerOptions(insecure.NewCredentials())...)
 	n.server.Register(n.grpc)
 	l, err := (&net.ListenConfig{}).Listen(n.t.Context(), "tcp", "127.0.0.1:0")
@@ -137,7 +137,7 @@ type cluster struct {
 
 	reg         *prometheus.Registry
 	pool        *grpcpool.Pool
-	client      *client.Client
+	client      *rpc.Client
 	replicator  *replication.Replicator
 	distributor http.Handler
 	results     *ruleresults.Results
@@ -157,7 +157,7 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 	if change != nil {
 		change(&cfg)
 	}
-	c.client = client.NewClient(c.pool)
+	c.client = rpc.NewClient(c.pool)
 	limits := tenant.StaticLimits(tenant.DefaultValues())
 	c.replicator = replication.New(cfg, c, c, limits, time.Now, c.reg)
 	var dcfg distributor.Config
