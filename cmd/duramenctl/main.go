@@ -12,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
 	"github.com/duramendb/duramen/cmd/duramenctl/bucket"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/compaction"
 	"github.com/duramendb/duramen/cmd/duramenctl/load"
 	"github.com/duramendb/duramen/cmd/duramenctl/manifest"
@@ -20,7 +21,6 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/rules"
 	"github.com/duramendb/duramen/cmd/duramenctl/tenants"
 	"github.com/duramendb/duramen/internal/buildinfo"
-	"github.com/duramendb/duramen/internal/cli"
 )
 
 // root is the table of commands, in the order of the help.

@@ -12,7 +12,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 func (p *planner) job(w *work) *Job {
@@ -58,7 +58,7 @@ func (p *planner) refuses(j *Job) (Reason, string) {
 	}
 	if limit := p.limits.MaxIndexBytes; j.EstimatedIndexBytes > limit {
 		return SkipOversized, fmt.Sprintf("the index of the merged block would have about %s, and %s is the limit; the tenant has "+
-			"too many series for one block: lower their number, or raise the limit", cli.Bytes(j.EstimatedIndexBytes), cli.Bytes(limit))
+			"too many series for one block: lower their number, or raise the limit", unitfmt.Bytes(j.EstimatedIndexBytes), unitfmt.Bytes(limit))
 	}
 	return "", ""
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/oklog/ulid/v2"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // Kind says what a job is for.
@@ -271,7 +271,7 @@ func (p *Plan) writeJobs(b *strings.Builder) {
 	for i := range p.Jobs[:min(len(p.Jobs), textRows)] {
 		j := &p.Jobs[i]
 		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s\t%s\n", j.Kind, times(j.MinTime, j.MaxTime)+of(j.Labels, j.Shard),
-			blocks(len(j.Blocks)), cli.Count(int64(j.InputSamples)), cli.Bytes(j.InputBytes), j.Reason)
+			blocks(len(j.Blocks)), unitfmt.Count(int64(j.InputSamples)), unitfmt.Bytes(j.InputBytes), j.Reason)
 	}
 	_ = t.Flush() // into memory
 	p.more(b, len(p.Jobs))
@@ -301,7 +301,7 @@ func (p *Plan) writeRanges(b *strings.Builder) {
 			since = "  waits since " + date(s.Since)
 		}
 		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s%s\n", s.State, times(s.MinTime, s.MaxTime)+of(s.Labels, s.Shard),
-			blocks(s.Blocks), cli.Count(int64(s.Samples)), cli.Bytes(s.Bytes), since)
+			blocks(s.Blocks), unitfmt.Count(int64(s.Samples)), unitfmt.Bytes(s.Bytes), since)
 	}
 	_ = t.Flush() // into memory
 	p.more(b, len(shown))

@@ -108,7 +108,6 @@ var layers = [][]string{
 	{"loadtest"},
 	services,
 	{"ring", "chunkstore", "web", "deploy/prometheus"},
-	{"internal/cli"},
 	{"tenant"},
 	{"internal"},
 }

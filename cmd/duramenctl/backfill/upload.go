@@ -22,9 +22,10 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // writer is duramen.writer of the blocks that this command sends.
@@ -64,7 +65,7 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 		switch {
 		case err == nil:
 			_, err = fmt.Fprintf(u.Env.Stdout, "%s: %s to %s, %d series, %d samples, %s: %s\n", l.ULID, target.Date(l.MinTime),
-				target.Date(l.MaxTime), l.Stats.NumSeries, l.Stats.NumSamples, cli.Bytes(l.bytes), what)
+				target.Date(l.MaxTime), l.Stats.NumSeries, l.Stats.NumSamples, unitfmt.Bytes(l.bytes), what)
 			if err != nil {
 				return err
 			}
@@ -163,7 +164,7 @@ func (u *uploader) end(ctx context.Context) error {
 		did = "would be sent"
 	}
 	text := fmt.Sprintf("tenant %s: %d blocks %s, %s; %d were there, %d are covered by others, %d not sent\n", u.server.Tenant, u.sent, did,
-		cli.Bytes(u.bytes), u.there, u.covered, len(u.wrong))
+		unitfmt.Bytes(u.bytes), u.there, u.covered, len(u.wrong))
 	if len(u.listed) > 0 && u.server.URL == "" {
 		text += fmt.Sprintf("version %d of the manifest lists all %d: servers on this bucket see it within seconds\n", u.version, len(u.listed))
 	}

@@ -16,8 +16,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/backfill"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // Command returns the group.
@@ -148,14 +149,14 @@ func list(ctx context.Context, b *target.Bucket, named string) error {
 		w.Row("TENANT", "BLOCK", "FROM", "TO", "SERIES", "SAMPLES", "SIZE", "LEVEL", "SOURCES", "WRITER", "STATE")
 		for i := range blocks {
 			if b := &blocks[i]; b.State == Unlisted || b.State == Removed {
-				w.Row(b.Tenant, b.ULID, "–", "–", "–", "–", cli.Bytes(b.ObjectBytes), "–", "–", "–", b.State)
+				w.Row(b.Tenant, b.ULID, "–", "–", "–", "–", unitfmt.Bytes(b.ObjectBytes), "–", "–", "–", b.State)
 			} else {
-				w.Row(b.Tenant, b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime), b.Series, b.Samples, cli.Bytes(b.SizeBytes), b.Level,
+				w.Row(b.Tenant, b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime), b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), b.Level,
 					len(b.Sources), cmp.Or(b.Writer, "another program"), b.State)
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(others)) {
-			w.Linef("object of no block: %s, %s", key, cli.Bytes(others[key]))
+			w.Linef("object of no block: %s, %s", key, unitfmt.Bytes(others[key]))
 		}
 	}, wrong...)
 }

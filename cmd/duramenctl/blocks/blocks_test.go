@@ -21,7 +21,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // Check are the flags of a check.
@@ -119,7 +120,7 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 			left = fmt.Sprintf("; %d blocks in no manifest were not checked", c.unchecked)
 		}
 		_, err := fmt.Fprintf(c.Env.Stdout, "%d blocks of %d tenants, %s: %d faults in %d blocks%s\n",
-			c.blocks, len(tenants), cli.Bytes(c.bytes), c.faults, c.bad, left)
+			c.blocks, len(tenants), unitfmt.Bytes(c.bytes), c.faults, c.bad, left)
 		if err != nil {
 			return err
 		}
@@ -233,11 +234,11 @@ func (c *checker) write(r *report) error {
 		}
 		switch {
 		case r.Left:
-			w.Linef("%s: in no manifest, not checked, %s", name, cli.Bytes(r.Bytes))
+			w.Linef("%s: in no manifest, not checked, %s", name, unitfmt.Bytes(r.Bytes))
 		case c.o.Shallow:
-			w.Linef("%s: %s, %s, not read", name, verdict, cli.Bytes(r.Bytes))
+			w.Linef("%s: %s, %s, not read", name, verdict, unitfmt.Bytes(r.Bytes))
 		default:
-			w.Linef("%s: %s, %d series, %d samples, %s", name, verdict, r.Series, r.Samples, cli.Bytes(r.Bytes))
+			w.Linef("%s: %s, %d series, %d samples, %s", name, verdict, r.Series, r.Samples, unitfmt.Bytes(r.Bytes))
 		}
 	})
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // Command returns the group.
@@ -230,7 +231,7 @@ func (p *plan) text(dryRun bool) string {
 	text := "has no manifest, nothing " + nothing
 	if p.from > 0 {
 		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, were there", did, p.from, p.blocks, p.objects,
-			cli.Bytes(p.bytes), p.existingObjects, cli.Bytes(p.existingBytes))
+			unitfmt.Bytes(p.bytes), p.existingObjects, unitfmt.Bytes(p.existingBytes))
 	}
 	if p.unlisted > 0 {
 		text += fmt.Sprintf("; %d blocks that no manifest lists are left behind", p.unlisted)

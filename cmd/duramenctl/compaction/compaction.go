@@ -17,13 +17,14 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/compactor/plan"
 	"github.com/duramendb/duramen/internal/bytesize"
-	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -166,11 +167,11 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 	for i := range t.Jobs {
 		j := &t.Jobs[i]
 		w.Linef("  %s, %s to %s, %d blocks, %s: %s", j.Kind, target.Minute(j.MinTime), target.Minute(j.MaxTime), j.Inputs,
-			cli.Bytes(j.Bytes), j.Reason)
+			unitfmt.Bytes(j.Bytes), j.Reason)
 		if i := slices.IndexFunc(t.Running, func(r compactor.RunningJob) bool { return r.ID == j.ID }); i >= 0 {
 			r := &t.Running[i]
 			w.Linef("    runs since %s, %s: %s of %s read, %s written", target.Minute(r.Began), r.Progress.Phase,
-				cli.Bytes(r.Progress.BytesRead), cli.Bytes(r.Progress.BytesTotal), cli.Bytes(r.Progress.BytesWritten))
+				unitfmt.Bytes(r.Progress.BytesRead), unitfmt.Bytes(r.Progress.BytesTotal), unitfmt.Bytes(r.Progress.BytesWritten))
 		}
 		if j.Failures > 0 {
 			w.Linef("    failed %d times, retry at %s: %s", j.Failures, target.Minute(j.RetryAt), j.LastError)
@@ -266,7 +267,7 @@ func (st *status) wrong(maxAge time.Duration) (wrong []error) {
 // write writes the status for people.
 func (st *status) write(w cli.Text) {
 	if d := st.TenantDeletion; d != nil && d.FinishedAt != 0 {
-		w.Linef("the tenant was deleted: %d blocks, %s, nothing was left at %s", d.Blocks, cli.Bytes(d.Bytes), target.Minute(d.FinishedAt))
+		w.Linef("the tenant was deleted: %d blocks, %s, nothing was left at %s", d.Blocks, unitfmt.Bytes(d.Bytes), target.Minute(d.FinishedAt))
 	} else if d != nil {
 		w.Linef("the tenant is to be deleted, as was requested at %s; that can be taken back without a loss until %s",
 			target.Minute(d.RequestedAt), target.Minute(d.GraceUntil))
@@ -276,7 +277,7 @@ func (st *status) write(w cli.Text) {
 	if st.Blocks > 0 {
 		reach = fmt.Sprintf(", from %s to %s", target.Minute(st.MinTime), target.Minute(st.MaxTime))
 	}
-	w.Linef("\nin all %s in %d blocks, %s samples%s", cli.Bytes(st.SizeBytes), st.Blocks, cli.Count(int64(st.Samples)), reach) //nolint:gosec // a count
+	w.Linef("\nin all %s in %d blocks, %s samples%s", unitfmt.Bytes(st.SizeBytes), st.Blocks, unitfmt.Count(int64(st.Samples)), reach) //nolint:gosec // a count
 	done := 0
 	for _, d := range st.Deletions {
 		if len(d.Pending) == 0 {

@@ -18,9 +18,10 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/internal/buildinfo"
-	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/loadtest/loadgen"
 	"github.com/duramendb/duramen/loadtest/loadledger"
 	"github.com/duramendb/duramen/loadtest/loadplan"
@@ -221,7 +222,7 @@ func settled(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 func (s *settings) show(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
 	fmt.Fprintf(out, "samples    %d acknowledged, %d refused, %d unknown\n", r.Acknowledged, r.Refused, r.Unknown)
-	fmt.Fprintf(out, "took       %s, %s samples a second\n", r.Took.Round(time.Millisecond), cli.Count(int64(r.PerSecond())))
+	fmt.Fprintf(out, "took       %s, %s samples a second\n", r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))
 	fmt.Fprintf(out, "requests   %d, %d repetitions; answers:", r.Requests, r.Retries)
 	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
 		name := fmt.Sprint(status)
@@ -238,7 +239,7 @@ func (s *settings) show(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 		} else {
 			cpu := used.CPU - before.CPU
 			fmt.Fprintf(out, "process    CPU %s (%.2f µs a sample), resident %s, at most %s\n", cpu.Round(time.Millisecond),
-				float64(cpu)/1e3/float64(max(1, r.Acknowledged)), cli.Bytes(used.RSS), cli.Bytes(used.Peak))
+				float64(cpu)/1e3/float64(max(1, r.Acknowledged)), unitfmt.Bytes(used.RSS), unitfmt.Bytes(used.Peak))
 		}
 	}
 	if r.Refusal != "" {

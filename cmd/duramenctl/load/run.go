@@ -10,8 +10,9 @@ import (
 
 	"github.com/prometheus/common/model"
 
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 	"github.com/duramendb/duramen/loadtest/writeclient"
@@ -146,5 +147,5 @@ func at(ms int64) string { return model.Time(ms).Time().UTC().Format("2006-01-02
 func describe(plan *loadplan.Plan) string {
 	cfg := plan.Config()
 	return fmt.Sprintf("run %s: %d tenants × %d series × %d scrapes = %s samples, %s to %s every %s", cfg.Run(), len(cfg.Tenants),
-		cfg.Series, cfg.Scrapes, cli.Count(plan.Samples()), at(cfg.Start), at(end(cfg)), cfg.Interval)
+		cfg.Series, cfg.Scrapes, unitfmt.Count(plan.Samples()), at(cfg.Start), at(end(cfg)), cfg.Interval)
 }

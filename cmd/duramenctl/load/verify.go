@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/loadtest/loadledger"
 	"github.com/duramendb/duramen/loadtest/loadplan"

@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/loadtest/loadledger"
 	"github.com/duramendb/duramen/loadtest/loadplan"
 	"github.com/duramendb/duramen/loadtest/loadverify"

@@ -16,8 +16,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/blocks"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 func diffCommand() cli.Command {
@@ -170,7 +171,7 @@ func differing(a, b *manifest.Block) map[string][2]json.RawMessage {
 func (c *change) write(w cli.Text) {
 	describe := func(b *manifest.Block) string {
 		return fmt.Sprintf("%s %s to %s, level %d, %d series, %d samples, %s, %s", b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime),
-			b.Level, b.Series, b.Samples, cli.Bytes(b.SizeBytes), writer(b))
+			b.Level, b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), writer(b))
 	}
 	for i := range c.Entered {
 		w.Linef("+ %s", describe(&c.Entered[i]))
@@ -221,7 +222,7 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 			if f := &found[i]; f.State == blocks.Incomplete {
 				w.Linef("- %s %s", f.ULID, f.Note)
 			} else {
-				w.Linef("+ %s %d objects, %s; %s", f.ULID, f.Objects, cli.Bytes(f.ObjectBytes), f.Note)
+				w.Linef("+ %s %d objects, %s; %s", f.ULID, f.Objects, unitfmt.Bytes(f.ObjectBytes), f.Note)
 			}
 		}
 	}, wrong...)

@@ -16,10 +16,11 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/unitfmt"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -125,12 +126,12 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 	}
 	return b.Write(out, func(w cli.Text) {
 		w.Linef("tenant %s, version %d, written %s, %s\nversions in the bucket: %s", m.Tenant, m.Version,
-			target.Date(out.Written.UnixMilli()), cli.Bytes(out.Bytes), strings.Trim(fmt.Sprint(out.Versions), "[]"))
+			target.Date(out.Written.UnixMilli()), unitfmt.Bytes(out.Bytes), strings.Trim(fmt.Sprint(out.Versions), "[]"))
 		w.Row("BLOCK", "FROM", "TO", "LEVEL", "SOURCES", "SERIES", "SAMPLES", "SIZE", "SERIES INDEX", "WRITER", "ADDED", "IN VERSION", "NOTES")
 		for i := range m.Blocks {
 			b := &m.Blocks[i]
 			w.Row(b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime), b.Level, len(b.Sources), b.Series, b.Samples,
-				cli.Bytes(b.SizeBytes), cli.Bytes(b.SeriesIndexBytes), writer(b), target.Date(b.AddedAt), b.AddedVersion, notes(b, out.Written, grace))
+				unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writer(b), target.Date(b.AddedAt), b.AddedVersion, notes(b, out.Written, grace))
 		}
 		for _, r := range m.Removed {
 			w.Linef("removed: %s at %s", r.ULID, target.Date(r.RemovedAt))
@@ -210,7 +211,7 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 		for _, r := range rows {
 			switch {
 			case r.Error == "":
-				w.Row(r.Tenant, r.Version, r.Blocks, r.Samples, cli.Bytes(r.SizeBytes), target.Minute(r.MinTime), target.Minute(r.MaxTime),
+				w.Row(r.Tenant, r.Version, r.Blocks, r.Samples, unitfmt.Bytes(r.SizeBytes), target.Minute(r.MinTime), target.Minute(r.MaxTime),
 					r.Removed, r.Lost, "readable")
 			case r.Version == 0:
 				w.Row(r.Tenant, "–", "–", "–", "–", "–", "–", "–", "–", "no manifest")

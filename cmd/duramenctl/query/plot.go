@@ -11,7 +11,7 @@ import (
 	"github.com/guptarohit/asciigraph"
 	"github.com/prometheus/common/model"
 
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
 // Bounds of a plot, in characters. Below the lower ones no axis fits; the upper ones keep memory in bounds.

@@ -16,8 +16,8 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/compactor/repair"
-	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/test/blockgen"
 )
 

@@ -25,8 +25,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/cmd/duramenctl/backfill"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/rulestore"

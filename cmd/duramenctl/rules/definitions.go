@@ -17,7 +17,7 @@ import (
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/internal/yamltext"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )

@@ -15,8 +15,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/rules"
 
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
-	"github.com/duramendb/duramen/internal/cli"
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 

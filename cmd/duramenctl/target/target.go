@@ -1,6 +1,6 @@
 // Package target owns what the commands have in common: the flags that name a bucket, the form of the output, and the
 // arguments that name tenants and blocks. It creates nothing where a bucket should be, so that a mistyped path is an error and no
-// empty bucket. Read package chunkstore/bucket/backend next, which opens buckets, and internal/cli for servers and exit codes.
+// empty bucket. Read package chunkstore/bucket/backend next, which opens buckets, and cmd/duramenctl/cli for servers and exit codes.
 package target
 
 import (
@@ -22,7 +22,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/cli"
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/tenant"
 )

@@ -10,10 +10,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 	"github.com/duramendb/duramen/cmd/duramenctl/manifest"
 	"github.com/duramendb/duramen/cmd/duramenctl/target"
 	"github.com/duramendb/duramen/ingester"
-	"github.com/duramendb/duramen/internal/cli"
 )
 
 // Command returns the command.

@@ -3,11 +3,12 @@ package cli
 import (
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"sync"
 	"text/tabwriter"
 	"time"
+
+	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
 // Text is written for people, when it is flushed: lines, and rows that follow one another in columns.
@@ -21,33 +22,6 @@ func (t Text) Linef(format string, args ...any) { fmt.Fprintf(t, format+"\n", ar
 
 // Row adds a row.
 func (t Text) Row(cells ...any) { t.Linef(strings.Repeat("%v\t", len(cells)-1)+"%v", cells...) }
-
-// Bytes writes a number of bytes for people, with three digits or more: 1.50 KiB, 25.0 MiB, 1023 B.
-func Bytes(n int64) string {
-	return scaled(float64(n), 1024, []string{" B", " KiB", " MiB", " GiB", " TiB", " PiB"})
-}
-
-// Count writes a number of things for people: 999, 1.50k, 25.0M.
-func Count(n int64) string {
-	return scaled(float64(n), 1000, []string{"", "k", "M", "G", "T"})
-}
-
-func scaled(v, base float64, units []string) string {
-	i := 0
-	for ; i < len(units)-1 && (v >= base || v <= -base); i++ {
-		v /= base
-	}
-	digits := 0
-	if i > 0 {
-		switch {
-		case v < 10 && v > -10:
-			digits = 2
-		case v < 100 && v > -100:
-			digits = 1
-		}
-	}
-	return strconv.FormatFloat(v, 'f', digits, 64) + units[i]
-}
 
 // How often progress is written: as a rewritten line a person watches, or as lines of a log.
 const (
@@ -124,9 +98,9 @@ func (p *Progress) write(last bool) {
 		return
 	}
 	p.wrote, p.shown = now, p.env.Terminal
-	amount, unit := Count, " "+p.unit
+	amount, unit := unitfmt.Count, " "+p.unit
 	if p.unit == "bytes" {
-		amount, unit = Bytes, ""
+		amount, unit = unitfmt.Bytes, ""
 	}
 	done, elapsed := amount(p.done)+unit, now.Sub(p.started)
 	if p.total > 0 {
