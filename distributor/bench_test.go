@@ -3,7 +3,6 @@ package distributor
 import (
 	"context"
 	"errors"
-	"syscall"
 	"testing"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/distributor/remotewrite"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 const perRequest = 2000
@@ -23,15 +23,7 @@ const perRequest = 2000
 func perSample(b *testing.B, begin time.Duration) {
 	n := float64(b.N) * perRequest
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/n, "ns/sample")
-	b.ReportMetric(float64((cpuTime()-begin).Nanoseconds())/n, "cpu-ns/sample")
-}
-
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		return 0
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
+	b.ReportMetric(float64((cputime.Used()-begin).Nanoseconds())/n, "cpu-ns/sample")
 }
 
 func marshal1(t testing.TB, w *prompb.WriteRequest) []byte {
@@ -50,7 +42,7 @@ func BenchmarkDecode1(b *testing.B) {
 	body := marshal1(b, scrape(perRequest, 0))
 	r := &request{}
 	b.ReportAllocs()
-	begin := cpuTime()
+	begin := cputime.Used()
 	for b.Loop() {
 		r.Request.Reset(body, 1<<30, r)
 		if err := remotewrite.Decode1(&r.Request); err != nil {
@@ -64,7 +56,7 @@ func BenchmarkDecode2(b *testing.B) {
 	body := marshal2(b, toFormat2(scrape(perRequest, 0)))
 	r := &request{}
 	b.ReportAllocs()
-	begin := cpuTime()
+	begin := cputime.Used()
 	for b.Loop() {
 		r.Request.Reset(body, 1<<30, r)
 		if err := remotewrite.Decode2(&r.Request); err != nil {
@@ -79,7 +71,7 @@ func BenchmarkKeys1(b *testing.B) {
 	r := &request{}
 	r.Request.Reset(marshal1(b, scrape(perRequest, 0)), 1<<30, r)
 	require.NoError(b, remotewrite.Decode1(&r.Request))
-	begin := cpuTime()
+	begin := cputime.Used()
 	for b.Loop() {
 		r.keys = h.labelKeys(r.keys[:0], &r.Request)
 	}
@@ -91,7 +83,7 @@ func BenchmarkKeys2(b *testing.B) {
 	r := &request{}
 	r.Request.Reset(marshal2(b, toFormat2(scrape(perRequest, 0))), 1<<30, r)
 	require.NoError(b, remotewrite.Decode2(&r.Request))
-	begin := cpuTime()
+	begin := cputime.Used()
 	for b.Loop() {
 		r.symbols = h.symbolHashes(r.symbols[:0], &r.Request)
 		r.keys = h.refKeys(r.keys[:0], &r.Request, r.symbols)
@@ -144,7 +136,7 @@ func benchmarkPush(b *testing.B, f format, series int) {
 	d.now = func() time.Time { return at }
 	b.ReportAllocs()
 	b.ResetTimer()
-	begin := cpuTime()
+	begin := cputime.Used()
 	for n := 0; b.Loop(); n++ {
 		if err := pushOnce(d, f, bodies[n%len(bodies)]); err != nil {
 			b.Fatal(err)
@@ -165,7 +157,7 @@ func BenchmarkPush1New(b *testing.B) {
 	d, _ := newTest(b, pusherFunc(numbering), l)
 	body := snappy.Encode(nil, marshal1(b, scrape(perRequest, 0)))
 	b.ReportAllocs()
-	begin := cpuTime()
+	begin := cputime.Used()
 	for b.Loop() {
 		l.epoch++
 		if err := pushOnce(d, format1, body); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // tracedPush is pushOnce within a request that p may trace.
@@ -58,7 +59,7 @@ func BenchmarkPush1Traced(b *testing.B) {
 			d.now = func() time.Time { return at }
 			b.ReportAllocs()
 			b.ResetTimer()
-			begin := cpuTime()
+			begin := cputime.Used()
 			for b.Loop() {
 				if err := tracedPush(p, d, header, body); err != nil {
 					b.Fatal(err)

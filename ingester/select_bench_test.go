@@ -3,7 +3,6 @@ package ingester
 import (
 	"context"
 	"fmt"
-	"syscall"
 	"testing"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // listedLabels are twelve.
@@ -66,13 +66,6 @@ func list(b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ..
 	return series, n
 }
 
-// cpu is the time that all cores spent for the process.
-func cpu(b *testing.B) time.Duration {
-	var u syscall.Rusage
-	require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
-
 // listAgain opens a querier and lists all series and chunks, again and again. It reports the CPU time of the fastest turn: that of
 // others depends on what else the machine does.
 func listAgain(b *testing.B, open func() (storage.ChunkQuerier, error), hints storage.SelectHints, series int) {
@@ -80,13 +73,13 @@ func listAgain(b *testing.B, open func() (storage.ChunkQuerier, error), hints st
 	b.ReportAllocs()
 	least, chunks := time.Hour, 0
 	for b.Loop() {
-		began := cpu(b)
+		began := cputime.Used()
 		q, err := open()
 		require.NoError(b, err)
 		n, k := list(b, q, &hints, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+"))
 		require.Equal(b, series, n)
 		require.NoError(b, q.Close())
-		least, chunks = min(least, cpu(b)-began), k
+		least, chunks = min(least, cputime.Used()-began), k
 	}
 	b.ReportMetric(float64(least.Nanoseconds())/float64(series)/1000, "cpu-µs/series")
 	b.ReportMetric(float64(chunks)/float64(series), "chunks/series")

@@ -8,7 +8,6 @@ import (
 	"math"
 	"runtime"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -22,6 +21,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ruler/rulestore"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // emptyWorld has rules of many tenants, as JSON until they are asked for, and a store that knows one series for each query.
@@ -113,14 +113,6 @@ func newEmptyWorld(tb testing.TB, groups int) *emptyWorld {
 	return w
 }
 
-func cpuSeconds() float64 {
-	var use syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &use); err != nil {
-		return 0
-	}
-	return time.Duration(use.Utime.Nano() + use.Stime.Nano()).Seconds()
-}
-
 // BenchmarkStart starts a ruler with 10,000 groups of 10 rules. It reports the time and the CPU until all have
 // evaluated the slot that was missed meanwhile, the definitions read and the slot before it evaluated again; and the memory after that, of
 // the whole process with the definitions.
@@ -144,14 +136,14 @@ func TestMemoryOfGroups(t *testing.T) {
 func measureStart(tb testing.TB, groups int) (seconds, cpu, heap, stacks float64) {
 	w, dir := newEmptyWorld(tb, groups), tb.TempDir()
 	require.NoError(tb, (&announced{own: time.Now().Add(-time.Hour)}).save(dir))
-	start, cpu := time.Now(), cpuSeconds()
+	start, cpu := time.Now(), cputime.Used().Seconds()
 	r, err := New(Config{EvaluationInterval: time.Hour, Dir: dir}, w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(tb, err)
 	s := r.Service()
 	require.NoError(tb, s.Start(tb.Context()))
 	defer func() { require.NoError(tb, s.Stop()) }()
 	require.Eventually(tb, func() bool { return r.caughtUp(groups) }, 5*time.Minute, 10*time.Millisecond)
-	seconds, cpu = time.Since(start).Seconds(), cpuSeconds()-cpu
+	seconds, cpu = time.Since(start).Seconds(), cputime.Used().Seconds()-cpu
 	runtime.GC()
 	runtime.GC() // the first one leaves what pools hold
 	var memory runtime.MemStats

@@ -2,24 +2,16 @@ package replication
 
 import (
 	"context"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 const perBatch = 2000
-
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		return 0
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
 
 func benchmarkReplicate(b *testing.B, series, each int) {
 	c := newCluster(b, 3, each, "a", "b", "c")
@@ -44,7 +36,7 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 	var res ingesterapi.PushResult
 	b.ReportAllocs()
 	b.ResetTimer()
-	begin := cpuTime()
+	begin := cputime.Used()
 	for n := 0; b.Loop(); n++ {
 		in := batches[n%len(batches)]
 		for i := range in.Floats {
@@ -55,7 +47,7 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 		}
 	}
 	n := float64(b.N) * perBatch
-	b.ReportMetric(float64((cpuTime()-begin).Nanoseconds())/n, "cpu-ns/sample")
+	b.ReportMetric(float64((cputime.Used()-begin).Nanoseconds())/n, "cpu-ns/sample")
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/n, "ns/sample")
 }
 

@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // writePath is a real distributor and replicator in front of three ingesters that decode their
@@ -147,11 +148,11 @@ func BenchmarkSeriesCache(b *testing.B) {
 		w.scrape(bodies)
 		held := liveHeap() - before
 		w.scrape(bodies)
-		begin := cpuTime()
+		begin := cputime.Used()
 		for b.Loop() {
 			w.scrape(bodies)
 		}
-		b.ReportMetric(float64((cpuTime()-begin).Nanoseconds())/float64(b.N*series), "cpu-ns/sample")
+		b.ReportMetric(float64((cputime.Used()-begin).Nanoseconds())/float64(b.N*series), "cpu-ns/sample")
 		b.ReportMetric(held/float64(series), "heap-B/series")
 		b.ReportMetric(100*w.hitRatio(), "hit-%")
 		b.ReportMetric(float64(w.wireBytes)/float64(w.samples), "wire-B/replica")

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -15,13 +14,8 @@ import (
 
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/cputime"
 )
-
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
 
 // scrapes encodes one batch after another of the same series by reference, each a scrape later than the one before.
 type scrapes struct {
@@ -89,7 +83,7 @@ func benchmarkPush(bench *testing.B, senders, samples int) {
 		}
 		return sum
 	}
-	wire, cpu := bytes(), cpuTime()
+	wire, cpu := bytes(), cputime.Used()
 	bench.ReportAllocs()
 	bench.ResetTimer()
 	var working sync.WaitGroup
@@ -110,7 +104,7 @@ func benchmarkPush(bench *testing.B, senders, samples int) {
 	working.Wait()
 	bench.StopTimer()
 	total := float64(bench.N) * float64(samples)
-	bench.ReportMetric(float64((cpuTime()-cpu).Microseconds())/total*1000, "cpu-µs/1000samples")
+	bench.ReportMetric(float64((cputime.Used()-cpu).Microseconds())/total*1000, "cpu-µs/1000samples")
 	bench.ReportMetric((bytes()-wire)/total, "wire-B/sample")
 }
 
@@ -148,7 +142,7 @@ func benchmarkSmallSections(bench *testing.B, interval, delay time.Duration) {
 		}
 		open.Done()
 	}
-	cpu, next := cpuTime(), time.Now()
+	cpu, next := cputime.Used(), time.Now()
 	for bench.Loop() {
 		next = next.Add(interval)
 		<-time.After(time.Until(next))
@@ -158,5 +152,5 @@ func benchmarkSmallSections(bench *testing.B, interval, delay time.Duration) {
 		}
 	}
 	open.Wait()
-	bench.ReportMetric(float64((cpuTime()-cpu).Nanoseconds())/float64(bench.N*ingesters*samples), "cpu-ns/sample")
+	bench.ReportMetric(float64((cputime.Used()-cpu).Nanoseconds())/float64(bench.N*ingesters*samples), "cpu-ns/sample")
 }

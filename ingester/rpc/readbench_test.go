@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math"
-	"syscall"
 	"testing"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 const (
@@ -48,13 +48,6 @@ func fillBench(b *testing.B) *ingester.Ingester {
 	return i
 }
 
-// cpu is the time that this process has had of its processors.
-func cpu() time.Duration {
-	var u syscall.Rusage
-	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
-
 // BenchmarkSelect reads all series with their chunks: as the ingester gives them, and over loopback with both sides in this
 // process. The CPU is that of all goroutines, the collector's included.
 func BenchmarkSelect(b *testing.B) {
@@ -68,13 +61,13 @@ func BenchmarkSelect(b *testing.B) {
 		for _, fn := range []string{"", listsSeries} {
 			b.Run(name+fn, func(b *testing.B) {
 				b.ReportAllocs()
-				before, samples := cpu(), 0
+				before, samples := cputime.Used(), 0
 				for b.Loop() {
 					n := 0
 					n, samples = benchRead(b, readers[name], fn)
 					require.Equal(b, benchSeries, n)
 				}
-				used := float64((cpu() - before).Microseconds()) / float64(b.N)
+				used := float64((cputime.Used() - before).Microseconds()) / float64(b.N)
 				b.ReportMetric(used/benchSeries*1000, "µs/1000series")
 				if samples > 0 {
 					b.ReportMetric(used/float64(samples)*1e6, "µs/1Msamples")
@@ -113,10 +106,10 @@ func BenchmarkPlan(b *testing.B) {
 	push(b, i, new(batch).floats(labels.FromStrings("__name__", "x"), 1, testStart.UnixMilli()))
 	w := startWire(b, i, nil)
 	b.ReportAllocs()
-	before := cpu()
+	before := cputime.Used()
 	for b.Loop() {
 		_, err := w.Plan(b.Context(), "a", everything, 0, 1)
 		require.NoError(b, err)
 	}
-	b.ReportMetric(float64((cpu()-before).Microseconds())/float64(b.N), "cpu-µs/op")
+	b.ReportMetric(float64((cputime.Used()-before).Microseconds())/float64(b.N), "cpu-µs/op")
 }

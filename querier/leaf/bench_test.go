@@ -2,7 +2,6 @@ package leaf
 
 import (
 	"fmt"
-	"syscall"
 	"testing"
 	"time"
 
@@ -10,6 +9,8 @@ import (
 	"github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // dashboardDB returns six hours of three metrics with 2,400 series each, at 15 s: a counter, a gauge, and 200 histograms.
@@ -44,23 +45,16 @@ func dashboardDB(b *testing.B) db {
 	return db{stored}
 }
 
-// cpuTime returns what the process has taken.
-func cpuTime(b *testing.B) time.Duration {
-	var u syscall.Rusage
-	require.NoError(b, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
-
 // compare asks a query of Prometheus' engine alone and of the two together, in turn, and compares CPU time.
 func (q question) compare(b *testing.B, engine *promql.Engine, from db) {
 	var alone, together time.Duration
 	for b.Loop() {
-		before := cpuTime(b)
+		before := cputime.Used()
 		q.ask(engine, from)
-		between := cpuTime(b)
+		between := cputime.Used()
 		_, anew, _ := q.withLeaves(engine, from)
 		require.Empty(b, anew)
-		alone, together = alone+between-before, together+cpuTime(b)-between
+		alone, together = alone+between-before, together+cputime.Used()-between
 	}
 	b.ReportMetric(alone.Seconds()*1000/float64(b.N), "alone-ms/op")
 	b.ReportMetric(together.Seconds()*1000/float64(b.N), "leaves-ms/op")

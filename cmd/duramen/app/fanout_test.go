@@ -12,7 +12,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -36,6 +35,7 @@ import (
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/cputime"
 	"github.com/duramendb/duramen/test/samples"
 )
 
@@ -253,7 +253,7 @@ func BenchmarkReplicas(b *testing.B) {
 	for name, recent := range map[string]querier.Recent{"in process": r.all, "one ingester": single, "three replicas": r.fanout} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
-			began := cpuSeconds(b)
+			began := cputime.Used().Seconds()
 			for b.Loop() {
 				q, _, err := recent.ChunkQuerier(b.Context(), "t", view, from, math.MaxInt64)
 				require.NoError(b, err)
@@ -272,13 +272,7 @@ func BenchmarkReplicas(b *testing.B) {
 				require.Equal(b, 240_000, n)
 				require.NoError(b, q.Close())
 			}
-			b.ReportMetric((cpuSeconds(b)-began)*1e3/float64(b.N), "CPU-ms/query")
+			b.ReportMetric((cputime.Used().Seconds()-began)*1e3/float64(b.N), "CPU-ms/query")
 		})
 	}
-}
-
-func cpuSeconds(t testing.TB) float64 {
-	var u syscall.Rusage
-	require.NoError(t, syscall.Getrusage(syscall.RUSAGE_SELF, &u))
-	return float64(u.Utime.Sec+u.Stime.Sec) + float64(u.Utime.Usec+u.Stime.Usec)/1e6
 }

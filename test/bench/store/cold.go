@@ -9,6 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/test/countbucket"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // memory is what the budgets are shares of in the benchmark.
@@ -102,9 +103,9 @@ func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, 
 	c := cost{name: st.name, known: st.known, repeated: st.repeated, one: st.series >= 0, needed: needed * int64(d.days)}
 	runtime.GC()
 	counting.Reset()
-	cpu, begin := cpuTime(), time.Now()
+	cpu, begin := cputime.Used(), time.Now()
 	gotSeries, samples, sum, err := d.read(ctx, s, ms)
-	c.took, c.cpu = time.Since(begin), cpuTime()-cpu
+	c.took, c.cpu = time.Since(begin), cputime.Used()-cpu
 	if err != nil {
 		return c, err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/test/blockgen"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // errMissed is returned when a figure that does not depend on the machine is worse than its bar.
@@ -96,7 +97,7 @@ const spareBytes = 6 << 30
 
 // write makes the blocks as a filesystem bucket in dir.
 func (d *data) write(dir string) (bucket.Bucket, error) {
-	begin, cpu := time.Now(), cpuTime()
+	begin, cpu := time.Now(), cputime.Used()
 	written, err := d.grid.Write(filepath.Join(dir, "bucket", tenant), d.days)
 	if err != nil {
 		return nil, err
@@ -106,18 +107,9 @@ func (d *data) write(dir string) (bucket.Bucket, error) {
 	}
 	samples := d.days * d.grid.Samples()
 	fmt.Printf("%d million samples, %d MiB of blocks made in %.1f s (%.1f CPU-s): %.1f million samples a second\n",
-		samples/1e6, d.bytes>>20, time.Since(begin).Seconds(), (cpuTime() - cpu).Seconds(),
+		samples/1e6, d.bytes>>20, time.Since(begin).Seconds(), (cputime.Used() - cpu).Seconds(),
 		float64(samples)/1e6/time.Since(begin).Seconds())
 	return bucket.NewFilesystem(filepath.Join(dir, "bucket"))
-}
-
-// cpuTime is the user and system time of this process.
-func cpuTime() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		return 0
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
 func (d *data) add(b *blockgen.Block) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/test/countbucket"
+	"github.com/duramendb/duramen/test/cputime"
 )
 
 // warmQuery is a PromQL query over the last days.
@@ -88,13 +89,13 @@ func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir s
 				each := sides[(i+round+1)%2]
 				runtime.GC()
 				counting.Reset()
-				cpu, begin := cpuTime(), time.Now()
+				cpu, begin := cputime.Used(), time.Now()
 				result, err := d.promQL(ctx, engine, each.queryable, q)
 				if err != nil {
 					return nil, fmt.Errorf("%s: %w", q.text, err)
 				}
 				if round >= 0 {
-					each.times = append(each.times, measured{time.Since(begin), cpuTime() - cpu})
+					each.times = append(each.times, measured{time.Since(begin), cputime.Used() - cpu})
 				}
 				answers = append(answers, result)
 				c.gets = max(c.gets, len(counting.Ops()))
