@@ -12,22 +12,26 @@ import (
 	tsdbindex "github.com/prometheus/prometheus/tsdb/index"
 )
 
-// IndexReader is the part of a block's own index that Build reads: *index.Reader of the TSDB has it.
+// IndexReader is the subset of a TSDB block index that Build reads. Prometheus' *index.Reader
+// implements it.
 type IndexReader interface {
 	Postings(ctx context.Context, name string, values ...string) (tsdbindex.Postings, error)
 	Series(ref storage.SeriesRef, b *labels.ScratchBuilder, chks *[]chunks.Meta) error
 }
 
-// Build writes the series index of a block that has its own index only: another program wrote it, or it is older than the
-// series index. mint and maxt are those of NewBuilder, segments and the results those of Finish. It reads the series twice and
-// takes eight bytes of memory for each chunk.
+// Build derives the series index of a block from the block's TSDB index and writes it to w. It is
+// used for blocks that were written by another program or that predate the series index. See
+// NewBuilder for mint and maxt, and Builder.Finish for segments and the results.
 //
-// The index does not say how long a chunk is. It ends where the next one in its file begins, or with the file.
+// The TSDB index does not record chunk lengths, so Build assumes that a chunk ends where the next
+// chunk in its file starts, or at the end of the file. This takes two passes over the series and
+// eight bytes of memory per chunk.
 func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, segments []int64) (size, directory int64, err error) {
 	b, err := NewBuilder(w, mint, maxt)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	starts := make([][]uint32, len(segments))
 	err = eachSeries(ctx, ix, func(lset labels.Labels, metas []chunks.Meta) error {
 		for _, m := range metas {
@@ -47,6 +51,7 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 			slices.Sort(s)
 		}
 	}
+
 	var cs []Chunk
 	err = eachSeries(ctx, ix, func(lset labels.Labels, metas []chunks.Meta) error {
 		cs = cs[:0]
@@ -69,11 +74,14 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 	return b.Finish(segments)
 }
 
+// forEachSeries calls fn for every series in ix, in index order. The chunk metas are only valid
+// during the call.
 func eachSeries(ctx context.Context, ix IndexReader, fn func(labels.Labels, []chunks.Meta) error) error {
-	all, err := ix.Postings(ctx, "", "") // the key of all series
+	all, err := ix.Postings(ctx, "", "") // The empty label pair selects all series.
 	if err != nil {
 		return err
 	}
+
 	var b labels.ScratchBuilder
 	var metas []chunks.Meta
 	for n := 0; all.Next(); n++ {

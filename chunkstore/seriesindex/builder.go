@@ -14,23 +14,24 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Builder writes the series index of one block: pages while series come, the directory at the end. It holds the distinct
-// label values and two numbers for each page in memory, and the pages that are being filled.
+// Builder writes the series index of one block. It writes pages as series are added and writes the
+// directory in Finish. It keeps the open pages, the distinct label values and a small entry per
+// written page in memory.
 type Builder struct {
 	w          io.Writer
 	z          *zstd.Encoder
 	mint, maxt int64
-	ends       []int64 // where the last chunk ends in each chunk file
+	ends       []int64 // End offset of the last chunk in each chunk file.
 
 	offset  int64
 	series  uint64
 	chunks  uint64
 	last    labels.Labels
 	open    map[string]*pageBuilder
-	pages   []builtPage // in the order of their bytes
+	pages   []builtPage // In the order in which they were written.
 	labels  map[string]*labelBuilder
 	ordered bool
-	metric  string // of the last series
+	metric  string // Metric name of the most recently added series.
 	scratch []byte
 	err     error
 }
@@ -40,12 +41,12 @@ type builtPage struct {
 	metric string
 }
 
-// labelBuilder collects the values of a label and in which pages they occur. Pages are numbered in the order of their
-// bytes until Finish.
+// labelBuilder collects the values of one label name and the pages in which each value occurs.
+// Pages are numbered in write order until Finish renumbers them.
 type labelBuilder struct {
 	name   string
 	values map[string]*valueBuilder
-	absent []uint32 // pages in which some series has the label and some other has not
+	absent []uint32 // Pages in which only some of the series have the label.
 }
 
 type valueBuilder struct {
@@ -53,9 +54,10 @@ type valueBuilder struct {
 	pages []uint32
 }
 
-// NewBuilder returns a builder that writes to w. mint and maxt are those of the block's meta.json.
+// NewBuilder returns a Builder that writes to w. mint and maxt are the block's time range from
+// meta.json.
 func NewBuilder(w io.Writer, mint, maxt int64) (*Builder, error) {
-	// The compressor starts no goroutine as long as only EncodeAll is used.
+	// The encoder starts no goroutines as long as only EncodeAll is used.
 	z, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderCRC(false))
 	if err != nil {
 		return nil, err
@@ -68,7 +70,8 @@ func NewBuilder(w io.Writer, mint, maxt int64) (*Builder, error) {
 
 var errOrder = errors.New("series are not in label order")
 
-// Add adds a series. Series come in label order, each once, as in the block's index. Labels and chunks are copied.
+// Add adds a series and its chunks to the index. Series must be unique and must be added in label
+// order, as in a TSDB index. Add copies the labels and chunks.
 func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 	if b.err != nil {
 		return b.err
@@ -85,6 +88,7 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 		}
 		b.ends[c.Segment] = max(b.ends[c.Segment], int64(c.Offset)+int64(c.Length))
 	}
+
 	b.last = lset.Copy()
 	metric := lset.Get(labels.MetricName)
 	if b.series > 0 && metric < b.metric {
@@ -92,6 +96,7 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 	}
 	b.series++
 	b.chunks += uint64(len(chunks))
+
 	p, err := b.page(metric)
 	if err != nil {
 		return b.fail(err)
@@ -104,7 +109,8 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 	return nil
 }
 
-// maxSegments bounds what an impossible number costs: no block comes near it.
+// maxSegments limits the number of chunk files, so that an invalid file number cannot cause a huge
+// allocation. Real blocks have far fewer files.
 const maxSegments = 1 << 20
 
 func (b *Builder) fail(err error) error {
@@ -112,13 +118,15 @@ func (b *Builder) fail(err error) error {
 	return b.err
 }
 
-// page returns the open page of a metric. Mostly the metric is that of the series before; others stay open as long as
-// there is room, because a label that sorts before the name of the metric makes metrics alternate.
+// openPage returns the page that is being filled for a metric, creating the page if necessary.
+// Series usually arrive grouped by metric. A label name that sorts before __name__ makes metrics
+// interleave, so in that case the pages of other metrics stay open until they exceed maxOpenBytes.
 func (b *Builder) page(metric string) (*pageBuilder, error) {
 	if p, ok := b.open[metric]; ok {
 		b.metric = p.metric
 		return p, nil
 	}
+
 	used := 0
 	for _, p := range b.open {
 		used += p.bytes
@@ -128,13 +136,14 @@ func (b *Builder) page(metric string) (*pageBuilder, error) {
 			return nil, err
 		}
 	}
+
 	metric = strings.Clone(metric)
 	p := newPageBuilder(metric)
 	b.open[metric], b.metric = p, metric
 	return p, nil
 }
 
-// intern returns own copies of a label's strings.
+// intern records a label and returns copies of its name and value that the Builder owns.
 func (b *Builder) intern(name, value string) (ownName, ownValue string) {
 	l := b.labels[name]
 	if l == nil {
@@ -158,7 +167,7 @@ func (b *Builder) flushAll() error {
 	return nil
 }
 
-// flush writes a page and notes what occurs in it.
+// flush writes a page and records which label values occur in it.
 func (b *Builder) flush(p *pageBuilder) error {
 	delete(b.open, p.metric)
 	columns := p.sorted()
@@ -173,6 +182,7 @@ func (b *Builder) flush(p *pageBuilder) error {
 			l.absent = append(l.absent, number)
 		}
 	}
+
 	b.scratch = p.encode(b.scratch[:0], columns, b.mint)
 	packed := b.z.EncodeAll(b.scratch, nil)
 	e := pageEntry{newPageEntry(len(p.hashes), p.chunks), uint64(len(b.scratch)), crc32.Checksum(packed, castagnoli)}
@@ -181,7 +191,8 @@ func (b *Builder) flush(p *pageBuilder) error {
 	return b.write(packed)
 }
 
-// newPageEntry returns what the directory says of a page apart from its place.
+// newPageEntry returns the directory entry for a page with the given series count and chunks. The
+// caller must set Offset and Length.
 func newPageEntry(series int, chunks []Chunk) PageEntry {
 	e := PageEntry{Series: uint32(series), Chunks: uint32(len(chunks))}
 	for i, c := range chunks {
@@ -197,7 +208,8 @@ func newPageEntry(series int, chunks []Chunk) PageEntry {
 	return e
 }
 
-// addSpan widens the span of the chunk's segment, of which there is one at most.
+// addSpan extends the span for the chunk's file to cover the chunk, or appends a new span. There is
+// at most one span per chunk file.
 func addSpan(spans []Span, c Chunk) []Span {
 	end := c.Offset + c.Length
 	for i := range spans {
@@ -221,8 +233,9 @@ func (b *Builder) write(p []byte) error {
 	return nil
 }
 
-// Finish writes the last pages and the directory. segments are the sizes of the block's chunk files in bytes, by number. It
-// returns the sizes of the whole object and of the directory at its end in bytes. The builder is done then.
+// Finish writes the remaining pages and the directory. segments holds the size in bytes of each of
+// the block's chunk files, in order. Finish returns the size in bytes of the whole series index and
+// of the directory at its end. The Builder cannot be used afterwards.
 func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	if b.err != nil {
 		return 0, 0, b.err
@@ -232,13 +245,16 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 			return 0, 0, b.fail(fmt.Errorf("a chunk ends at %d of file %d, and the files have %v", end, i+1, segments))
 		}
 	}
+
 	if err := b.flushAll(); err != nil {
 		return 0, 0, err
 	}
+
 	moved := b.number()
 	var sections []byte
 	core := b.core(segments, moved, &sections)
 	packed := b.z.EncodeAll(core, nil)
+
 	begin := b.offset
 	footer := appendFooter(nil, uint32(len(packed)), uint32(len(core)), crc32.Checksum(packed, castagnoli),
 		uint32(len(packed)+len(sections)+FooterSize))
@@ -247,17 +263,20 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 			return 0, 0, err
 		}
 	}
+
 	b.err = errors.New("build series index: it is finished")
 	return b.offset, b.offset - begin, b.z.Close()
 }
 
-// number gives the pages their numbers, by metric and then in order, and returns the number of each by its old one.
+// sortPages sorts the pages by metric name, keeping the write order within each metric. It returns
+// a table that maps old page numbers to new page numbers.
 func (b *Builder) number() []uint32 {
 	order := make([]uint32, len(b.pages))
 	for i := range order {
 		order[i] = uint32(i)
 	}
 	slices.SortStableFunc(order, func(x, y uint32) int { return strings.Compare(b.pages[x].metric, b.pages[y].metric) })
+
 	moved, pages := make([]uint32, len(order)), make([]builtPage, len(order))
 	for i, old := range order {
 		moved[old], pages[i] = uint32(i), b.pages[old]
@@ -266,7 +285,9 @@ func (b *Builder) number() []uint32 {
 	return moved
 }
 
-// core returns the part of the directory that every query needs, and appends the labels' sections to sections.
+// encodeCore returns the encoded core, the part of the directory that every query needs. It also
+// appends the compressed section of each label name to sections. moved maps old page numbers to new
+// ones.
 func (b *Builder) core(segments []int64, moved []uint32, sections *[]byte) []byte {
 	out := binary.AppendUvarint(nil, version)
 	out = binary.AppendVarint(out, b.mint)
@@ -278,10 +299,12 @@ func (b *Builder) core(segments []int64, moved []uint32, sections *[]byte) []byt
 	} else {
 		out = append(out, 0)
 	}
+
 	out = binary.AppendUvarint(out, uint64(len(segments)))
 	for _, size := range segments {
 		out = binary.AppendUvarint(out, uint64(size))
 	}
+
 	metrics := map[string]uint64{}
 	for _, p := range b.pages {
 		metrics[p.metric]++
@@ -290,6 +313,7 @@ func (b *Builder) core(segments []int64, moved []uint32, sections *[]byte) []byt
 	for _, metric := range slices.Sorted(maps.Keys(metrics)) {
 		out = binary.AppendUvarint(appendString(out, metric), metrics[metric])
 	}
+
 	out = b.pageTable(out)
 	out = binary.AppendUvarint(out, uint64(len(b.labels)))
 	for _, name := range slices.Sorted(maps.Keys(b.labels)) {
@@ -323,17 +347,20 @@ func (b *Builder) pageTable(out []byte) []byte {
 	return out
 }
 
-// label appends the label's line to out and its section, the values with their pages, to sections. The metric's name has
-// no section: the table of metrics says it.
+// appendLabel appends the directory entry for a label name to out. It appends the label's section,
+// which lists the pages of each value, to sections. The section for __name__ is empty because the
+// metric table has the same information.
 func (b *Builder) label(out []byte, l *labelBuilder, moved []uint32, sections *[]byte) []byte {
 	bytes := 0
 	for value := range l.values {
 		bytes += len(value)
 	}
+
 	out = appendString(out, l.name)
 	out = binary.AppendUvarint(out, uint64(len(l.values)))
 	out = binary.AppendUvarint(out, uint64(bytes))
 	out = appendRuns(out, renumber(l.absent, moved))
+
 	var section, packed []byte
 	if l.name != labels.MetricName {
 		before := ""
@@ -349,6 +376,7 @@ func (b *Builder) label(out []byte, l *labelBuilder, moved []uint32, sections *[
 		}
 		packed = b.z.EncodeAll(section, nil)
 	}
+
 	*sections = append(*sections, packed...)
 	out = binary.AppendUvarint(out, uint64(len(packed)))
 	out = binary.AppendUvarint(out, uint64(len(section)))
@@ -363,8 +391,9 @@ func renumber(pages, moved []uint32) []uint32 {
 	return pages
 }
 
-// appendFooter appends the end of the object: sizes of the core, packed and raw, its checksum, the size of the directory
-// with this footer, the checksum of those, and the magic.
+// appendFooter appends the footer of a series index to b. The footer holds the compressed size,
+// uncompressed size and checksum of the directory core, and the size of the directory including the
+// footer. A checksum of these four numbers and Magic follow.
 func appendFooter(b []byte, packed, raw, sum, directory uint32) []byte {
 	begin := len(b)
 	for _, v := range []uint32{packed, raw, sum, directory} {

@@ -8,8 +8,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Candidates returns the numbers of the pages that can hold series which satisfy all matchers and have samples with
-// mint ≤ t ≤ maxt, in order. Pages may turn out to hold none; none is missing.
+// Candidates returns the sorted numbers of the pages that may contain series that satisfy all
+// matchers and have samples in [mint, maxt]. The result can include pages without a matching
+// series, but it never omits a page that has one.
 func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labels.Matcher) ([]int, error) {
 	left := make(pageSet, len(d.pages))
 	for i := range d.pages {
@@ -29,6 +30,7 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 			left[i] = left[i] && pages[i]
 		}
 	}
+
 	var out []int
 	for i, candidate := range left {
 		if candidate {
@@ -38,7 +40,7 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 	return out, nil
 }
 
-// metricPages returns the pages of the metrics that m matches.
+// metricPages returns the pages of all metrics whose name matches m.
 func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) {
 	out := make(pageSet, len(d.pages))
 	add := func(x Metric) { out.add(pageRun{uint32(x.First), uint32(x.First + x.Pages)}) }
@@ -59,7 +61,7 @@ func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) 
 	return out, nil
 }
 
-// labelPages returns the pages with a series that m matches by its label alone, or nil for all pages.
+// labelPages returns the pages that may contain a series that matches m. A nil set means all pages.
 func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error) {
 	l, empty := d.label(m.Name), m.Matches("")
 	switch {
@@ -68,21 +70,24 @@ func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error)
 	case l == nil:
 		return make(pageSet, len(d.pages)), nil
 	case empty && (m.Type == labels.MatchNotEqual || m.Type == labels.MatchNotRegexp):
-		return nil, nil // nearly everything matches; the pages themselves say what does not
+		return nil, nil // Almost every page matches, so leave the filtering to Page.Select.
 	}
+
 	v, err := d.decode(dec, l)
 	if err != nil {
 		return nil, err
 	}
+
 	out := make(pageSet, len(d.pages))
 	if empty {
-		// Pages that no value occurs in have only series without the label.
+		// If no value of the label occurs in a page, all series of that page lack the label.
 		out.add(v.runs...)
 		for i := range out {
 			out[i] = !out[i]
 		}
 		out.add(l.absent...)
 	}
+
 	if names := exact(m); names != nil {
 		for _, name := range names {
 			if i, ok := v.find(name); ok {
@@ -99,7 +104,8 @@ func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error)
 	return out, nil
 }
 
-// exact returns the values that m matches when they can be named, else nil.
+// literalValues returns the values that m matches if they form a finite list of literals. Otherwise
+// it returns nil.
 func exact(m *labels.Matcher) []string {
 	switch m.Type {
 	case labels.MatchEqual:
@@ -113,11 +119,12 @@ func exact(m *labels.Matcher) []string {
 	return nil
 }
 
-// pageRun is a run of pages [from, to).
+// pageRun is a range of consecutive page numbers, [from, to).
 type pageRun struct{ from, to uint32 }
 
-// appendRuns encodes page numbers, which are sorted and distinct, as runs: how many, then of each the distance from the
-// end of the one before and its length less one.
+// appendRuns appends the run-length encoding of pages, which must be sorted and distinct. The
+// encoding starts with the number of runs. Each run is stored as its distance from the end of the
+// previous run and its length minus one.
 func appendRuns(b []byte, pages []uint32) []byte {
 	runs, last := 0, uint32(0)
 	for i, p := range pages {
@@ -126,6 +133,7 @@ func appendRuns(b []byte, pages []uint32) []byte {
 		}
 		last = p
 	}
+
 	b = binary.AppendUvarint(b, uint64(runs))
 	end := uint32(0)
 	for i := 0; i < len(pages); {
@@ -140,7 +148,8 @@ func appendRuns(b []byte, pages []uint32) []byte {
 	return b
 }
 
-// runs reads what appendRuns wrote behind what dst holds. No page is at or above pages.
+// runs decodes a page set written by appendRuns and appends its runs to dst. It fails if a page
+// number is not less than pages.
 func (s *scanner) runs(dst []pageRun, pages int) []pageRun {
 	n, end := s.count(2), uint64(0)
 	for i := range n {
@@ -159,7 +168,7 @@ func (s *scanner) runs(dst []pageRun, pages int) []pageRun {
 	return dst
 }
 
-// pageSet says of each page whether it is in the set.
+// pageSet is a set of pages, indexed by page number.
 type pageSet []bool
 
 func (s pageSet) add(runs ...pageRun) {

@@ -9,31 +9,34 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// errContradiction means that a page and the directory, both intact, say different things.
+// errInconsistent is returned if a page and the directory both pass their checksums but disagree
+// about the page's content.
 var errContradiction = errors.New("page and directory contradict one another")
 
-// Checker compares all pages of a series index with its directory: a query believes the directory about what a page holds. It
-// is for one goroutine.
+// Checker verifies that all pages of a series index are consistent with its directory. Queries rely
+// on the directory to select pages, so an inconsistency can make them miss series. A Checker is not
+// safe for concurrent use.
 type Checker struct {
 	d   *Directory
 	dec *Decoder
 
-	previous  *lastSeries           // of all
-	last      map[string]lastSeries // of the metrics with pages to come
-	confirmed uint64                // pairs of a label's value and a page that has it
+	previous  *lastSeries           // Last series of the previous page, of any metric.
+	last      map[string]lastSeries // Last series of each metric that still has unchecked pages.
+	confirmed uint64                // Number of (label value, page) pairs found in the pages.
 }
 
 type lastSeries struct {
 	lset  labels.Labels
-	pages int // of the metric so far
+	pages int // Number of the metric's pages checked so far.
 }
 
-// NewChecker returns a checker that has seen no page.
+// NewChecker returns a Checker for the series index that has the directory d.
 func NewChecker(d *Directory, dec *Decoder) *Checker {
 	return &Checker{d: d, dec: dec, last: map[string]lastSeries{}}
 }
 
-// Page compares one page. Pages come in the order of their offsets, each once.
+// Page checks one page against the directory. It must be called exactly once for each page, in the
+// order of the page offsets.
 func (c *Checker) Page(number int, p *Page) error {
 	e := c.d.Page(number)
 	own := newPageEntry(p.Len(), p.chunks)
@@ -51,13 +54,14 @@ func (c *Checker) Page(number int, p *Page) error {
 		return fmt.Errorf("%w: %d series, %d chunks of %d bytes from %d to %d, and %d, %d of %d from %d to %d", errContradiction,
 			own.Series, own.Chunks, own.ChunkBytes, own.MinTime, own.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
+
 	if err := c.series(number, p); err != nil {
 		return err
 	}
 	return c.labels(number, p)
 }
 
-// series checks metric, hashes and order of the series.
+// checkSeries verifies the metric name, hash and order of each series in a page.
 func (c *Checker) series(number int, p *Page) error {
 	m := c.d.metricOf(number)
 	last, continues := c.last[m.Name]
@@ -68,6 +72,7 @@ func (c *Checker) series(number int, p *Page) error {
 	case c.d.Ordered || !continues:
 		before = nil
 	}
+
 	var b labels.ScratchBuilder
 	for i := range p.Len() {
 		lset := p.Labels(i, &b)
@@ -81,6 +86,7 @@ func (c *Checker) series(number int, p *Page) error {
 		}
 		before = &lastSeries{lset: lset}
 	}
+
 	if before == nil {
 		return nil
 	}
@@ -92,12 +98,13 @@ func (c *Checker) series(number int, p *Page) error {
 	return nil
 }
 
-// metricOf returns the metric of a page.
+// metricOf returns the metric that the given page belongs to.
 func (d *Directory) metricOf(number int) Metric {
 	return d.metrics[sort.Search(len(d.metrics), func(i int) bool { return d.metrics[i].First > number })-1]
 }
 
-// labels checks that the directory finds the page by each label that it has.
+// checkLabels verifies that the directory lists the page under every label value that occurs in the
+// page.
 func (c *Checker) labels(number int, p *Page) error {
 	for i := range p.columns {
 		column := &p.columns[i]
@@ -112,6 +119,7 @@ func (c *Checker) labels(number int, p *Page) error {
 		if err != nil {
 			return err
 		}
+
 		used := make([]bool, len(column.values)+1)
 		for s := range p.hashes {
 			used[column.ref(s)] = true
@@ -134,7 +142,8 @@ func inRuns(runs []pageRun, page int) bool {
 	return slices.ContainsFunc(runs, func(r pageRun) bool { return r.from <= uint32(page) && uint32(page) < r.to })
 }
 
-// End says whether the directory knows values that no page has. It comes after the last page.
+// End returns an error if the directory lists a label value for a page that does not contain the
+// value. It must be called after the last page was checked.
 func (c *Checker) End() error {
 	claimed := uint64(0)
 	for _, l := range c.d.labels {
@@ -155,6 +164,7 @@ func (c *Checker) End() error {
 			}
 		}
 	}
+
 	if claimed != c.confirmed {
 		return fmt.Errorf("%w: %d times a value is said to be in a page, %d times it is", errContradiction, claimed, c.confirmed)
 	}

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// checkPages has a Checker see all pages of a fixture, of which change has one.
+// checkPages runs a Checker over all pages of the fixture. If change is not nil, it can modify each
+// page before the check.
 func (f *fixture) checkPages(t *testing.T, change func(number int, p *Page)) error {
 	t.Helper()
 	c := NewChecker(f.directory, f.dec)
@@ -36,7 +37,7 @@ func TestCheckerFindsBuiltSeriesIndexesSound(t *testing.T) {
 	}
 }
 
-// TestCheckerFindsContradictions: each of them would make a query miss a series, or read what it does not need.
+// Each of these inconsistencies would make a query miss a series or read unnecessary data.
 func TestCheckerFindsContradictions(t *testing.T) {
 	pod := func(f *fixture) *label {
 		l := f.directory.label("pod")

@@ -12,64 +12,71 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Span is a piece of a chunk file: bytes [Start, End) of segment Segment.
+// Span is the byte range [Start, End) of the chunk file with the number Segment.
 type Span struct{ Segment, Start, End uint32 }
 
-// PageEntry is what the directory says of a page.
+// PageEntry is the directory's description of one page of a series index.
 type PageEntry struct {
-	// Offset and Length are the page's bytes in the series index.
+	// Offset and Length locate the compressed page in the series index, in bytes.
 	Offset, Length int64
-	// Series and Chunks count what is in the page, ChunkBytes is the sum of the chunks' lengths.
+	// Series and Chunks are the number of series and chunks in the page. ChunkBytes is the total
+	// length of the chunks.
 	Series, Chunks uint32
 	ChunkBytes     int64
-	// MinTime and MaxTime bound the chunks' samples, both inclusive, in milliseconds.
+	// MinTime and MaxTime are the inclusive time range of the page's chunks, in milliseconds.
 	MinTime, MaxTime int64
-	// Spans hold all chunks of the page, one span for each chunk file. They may hold other pages' chunks, too.
+	// Spans cover all chunks of the page, with one span per chunk file. A span may also cover
+	// chunks of other pages.
 	Spans []Span
 
 	memory int64
 }
 
-// Memory returns about what the decoded page takes, rather more than less. Page.Bytes is exact.
+// Memory returns a conservative estimate of the size of the decoded page in bytes. Page.Bytes is
+// more accurate once the page is decoded.
 func (e *PageEntry) Memory() int64 { return e.memory }
 
 type pageEntry struct {
 	PageEntry
 
+	// raw is the uncompressed size of the page, and sum is the CRC-32C of its compressed bytes.
 	raw uint64
 	sum uint32
 }
 
-// Metric is a metric of the block and its pages, [First, First+Pages).
+// Metric is a metric name and the range of pages that hold its series, [First, First+Pages).
 type Metric struct {
 	Name         string
 	First, Pages int
 }
 
-// Directory is the end of a series index: which pages there are and what occurs in each. It is safe for concurrent use.
+// Directory is the table of contents at the end of a series index. It lists the pages, and the
+// metric and label values that occur in each page. It is safe for concurrent use.
 type Directory struct {
-	// MinTime and MaxTime are the block's, half-open [MinTime, MaxTime), in milliseconds.
+	// MinTime and MaxTime are the block's half-open time range [MinTime, MaxTime), in milliseconds.
 	MinTime, MaxTime int64
 	Series, Chunks   uint64
 	// Segments are the sizes of the chunk files in bytes.
 	Segments []int64
-	// Ordered is set when the pages, by number, hold all series in label order. Otherwise only each metric's pages do,
-	// and a reader of several metrics merges them.
+	// Ordered is true if reading the pages by number yields all series in label order. Otherwise
+	// only the pages of each metric are in label order, and a reader of several metrics must merge
+	// them.
 	Ordered bool
 
 	metrics []Metric
 	pages   []pageEntry
 	labels  []*label
-	bytes   int64        // without decoded labels
-	decoded atomic.Int64 // of decoded labels
+	bytes   int64        // Memory size, excluding decoded label sections.
+	decoded atomic.Int64 // Memory size of the decoded label sections.
 }
 
-// label is a line of the directory with its section, which is decoded when it is first asked for.
+// labelEntry is the directory entry for one label name. It holds the label's compressed section,
+// which lists the values and is decoded on first use.
 type label struct {
 	name   string
 	values int
-	text   int64     // bytes of the values
-	absent []pageRun // pages with series that have the label and series that have not
+	text   int64     // Total length of the values in bytes.
+	absent []pageRun // Pages in which only some of the series have the label.
 	packed []byte
 	raw    uint64
 	sum    uint32
@@ -78,30 +85,35 @@ type label struct {
 	decoded *values
 }
 
-// values are the values of a label in order; those of pages of value i are runs[starts[i]:starts[i+1]].
+// labelSection holds the sorted values of one label name. Value i occurs in the pages
+// runs[starts[i]:starts[i+1]].
 type values struct {
 	names  []string
 	starts []uint32
 	runs   []pageRun
 }
 
-// DirectorySize returns the size of the directory from the last bytes of a series index, at least FooterSize of them.
+// DirectorySize returns the size in bytes of the directory of a series index. tail must hold at
+// least the last FooterSize bytes of the series index.
 func DirectorySize(tail []byte) (int64, error) {
 	f, err := parseFooter(tail)
 	return int64(f.directory), err
 }
 
+// footer is the decoded footer of a series index. See appendFooter for its fields.
 type footer struct{ packed, raw, sum, directory uint32 }
 
 func parseFooter(tail []byte) (footer, error) {
 	if len(tail) < FooterSize || string(tail[len(tail)-len(Magic):]) != Magic {
 		return footer{}, damaged("no footer")
 	}
+
 	tail = tail[len(tail)-FooterSize:]
 	word := func(i int) uint32 { return binary.LittleEndian.Uint32(tail[4*i:]) }
 	if crc32.Checksum(tail[:16], castagnoli) != word(4) {
 		return footer{}, damaged("checksum of the footer differs")
 	}
+
 	f := footer{word(0), word(1), word(2), word(3)}
 	if uint64(f.packed)+uint64(FooterSize) > uint64(f.directory) {
 		return footer{}, damaged("the footer contradicts itself")
@@ -109,7 +121,8 @@ func parseFooter(tail []byte) (footer, error) {
 	return f, nil
 }
 
-// ParseDirectory reads the directory from the end of a series index; bytes before it are ignored. The bytes are retained.
+// ParseDirectory decodes the directory at the end of a series index. Bytes in tail that precede the
+// directory are ignored. The Directory retains tail.
 func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 	f, err := parseFooter(tail)
 	if err != nil {
@@ -118,11 +131,13 @@ func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 	if uint64(f.directory) > uint64(len(tail)) {
 		return nil, damaged("the directory is cut")
 	}
+
 	dir := tail[len(tail)-int(f.directory):]
 	core, err := dec.unpack("the directory", dir[:f.packed], uint64(f.raw), f.sum)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &scanner{b: core}
 	d := &Directory{bytes: int64(len(dir)) + int64(unsafe.Sizeof(Directory{}))}
 	s.head(d)
@@ -174,6 +189,7 @@ func (s *scanner) pages(d *Directory) {
 	if s.err == nil && n != want {
 		s.fail("metrics and pages contradict one another")
 	}
+
 	d.pages = make([]pageEntry, n)
 	end := int64(len(Magic))
 	var series, chunks uint64
@@ -199,8 +215,10 @@ func (s *scanner) page(e *pageEntry, d *Directory, end int64) {
 	e.ChunkBytes = int64(s.uvarint())
 	e.MinTime = d.MinTime + s.varint()
 	e.MaxTime = e.MinTime + int64(s.uvarint())
-	// References take twice the bytes when decoded, and short strings more.
+	// The factor of 3 allows for growth during decoding: value references double in size, and short
+	// strings grow more.
 	e.memory = int64(unsafe.Sizeof(Page{})) + 3*int64(e.raw) + 12*int64(e.Series) + int64(unsafe.Sizeof(Chunk{}))*int64(e.Chunks)
+
 	e.Spans = make([]Span, s.count(3))
 	for i := range e.Spans {
 		segment, start, length := s.u32(), s.u32(), s.u32()
@@ -241,15 +259,16 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 	}
 }
 
-// Bytes returns about how much memory the directory takes now, rather more than less. It grows when a label is asked for
-// by Candidates or LabelValues for the first time.
+// Bytes returns a conservative estimate of the directory's current memory size. The size grows when
+// Candidates or LabelValues decodes the values of a label for the first time.
 func (d *Directory) Bytes() int64 { return d.bytes + d.decoded.Load() }
 
-// Metrics returns the metrics by name. Do not change them.
+// Metrics returns the block's metrics, sorted by name. The caller must not modify the result.
 func (d *Directory) Metrics() []Metric { return d.metrics }
 
-// Subset returns a directory of some of the pages, numbered from 0 in the order given, and of nothing else: it decodes
-// them and knows no labels. It shares no memory with d but the pages' spans, for a query that keeps its few pages.
+// Subset returns a directory that contains only the given pages, renumbered from 0 in the given
+// order. The result can decode these pages but has no metrics or labels. It shares only the page
+// spans with d, so a query can hold it without keeping all of d in memory.
 func (d *Directory) Subset(numbers []int) *Directory {
 	out := &Directory{MinTime: d.MinTime, MaxTime: d.MaxTime, Segments: slices.Clone(d.Segments), Ordered: d.Ordered}
 	out.pages = make([]pageEntry, len(numbers))
@@ -262,13 +281,13 @@ func (d *Directory) Subset(numbers []int) *Directory {
 	return out
 }
 
-// Pages returns how many pages there are.
+// Pages returns the number of pages.
 func (d *Directory) Pages() int { return len(d.pages) }
 
-// Page returns what is known of a page.
+// Page returns the directory entry of the page with the given number.
 func (d *Directory) Page(number int) *PageEntry { return &d.pages[number].PageEntry }
 
-// LabelNames returns the names of all labels in order.
+// LabelNames returns all label names in the block, sorted.
 func (d *Directory) LabelNames() []string {
 	out := make([]string, len(d.labels))
 	for i, l := range d.labels {
@@ -277,7 +296,8 @@ func (d *Directory) LabelNames() []string {
 	return out
 }
 
-// LabelValues returns all values of a label in order, none for a label that does not occur. Do not change them.
+// LabelValues returns the sorted values of a label name, or nil if the label does not occur in the
+// block. The caller must not modify the result.
 func (d *Directory) LabelValues(dec *Decoder, name string) ([]string, error) {
 	if name == labels.MetricName {
 		out := make([]string, 0, len(d.metrics))
@@ -288,6 +308,7 @@ func (d *Directory) LabelValues(dec *Decoder, name string) ([]string, error) {
 		}
 		return out, nil
 	}
+
 	l := d.label(name)
 	if l == nil {
 		return nil, nil
@@ -307,13 +328,15 @@ func (d *Directory) label(name string) *label {
 	return d.labels[i]
 }
 
-// decode returns the values of a label, decoded once.
+// decode returns the values of a label and their pages. It decodes the label's section on first use
+// and caches the result.
 func (d *Directory) decode(dec *Decoder, l *label) (*values, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.decoded != nil {
 		return l.decoded, nil
 	}
+
 	v, err := l.parse(dec, len(d.pages))
 	if err == nil {
 		l.decoded = v
@@ -331,6 +354,7 @@ func (l *label) parse(dec *Decoder, pages int) (*values, error) {
 	if l.values > len(raw)/3 && l.name != labels.MetricName {
 		return nil, damaged("label %s has fewer values than it says", l.name)
 	}
+
 	v := &values{names: make([]string, l.values), starts: make([]uint32, l.values+1)}
 	before := ""
 	for i := range v.names {

@@ -1,6 +1,11 @@
-// Package seriesindex owns the series index duramen.idx: a second index of a block, made for object storage, from which one read
-// says which bytes of the chunk files a query needs. It turns series into bytes and bytes into answers, and
-// neither reads objects nor caches. The bytes are in ../docs/format.md; start reading at builder.go.
+// Package seriesindex encodes and decodes the series index, the file duramen.idx in each block. The
+// series index holds the same series as the block's TSDB index, but is laid out for object storage:
+// reading one small page yields the exact byte ranges of the chunk files that a query needs.
+//
+// A series index consists of compressed pages, each with series of one metric, followed by a
+// directory that lists the pages. Builder and Build write a series index. ParseDirectory,
+// Directory.Candidates and Directory.DecodePage read it, and Checker verifies it. The package does
+// not access object storage and has no cache.
 package seriesindex
 
 import (
@@ -12,54 +17,65 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// ErrDamaged means that bytes are not what a Builder wrote. A series index can be built again from its block.
+// ErrCorrupt is returned if a series index fails a checksum or cannot be decoded. A corrupt series
+// index can be rebuilt from its block.
 var ErrDamaged = errors.New("series index is damaged")
 
-// version of the format. A reader knows no other: an older or newer series index is built again.
+// version is the format version of the series index. Readers accept only this version, so an older
+// or newer series index is rebuilt.
 const version = 1
 
 const (
-	// Magic begins and ends the object.
+	// Magic is the byte sequence at the start and at the end of a series index.
 	Magic = "DRMNIDX1"
-	// FooterSize is how many bytes at the end of a series index DirectorySize needs: see appendFooter.
+	// FooterSize is the size in bytes of the footer at the end of a series index. See appendFooter
+	// for the layout.
 	FooterSize = 4*4 + 4 + len(Magic)
 )
 
-// The bounds of a page. A query for one series reads one page, so a page should not be much larger than what the series'
-// chunks take; a query for a whole metric reads its pages in one piece, so they cost it little.
+// Page size limits. A query for one series reads a whole page, so a page should not be much larger
+// than the chunks of one series. Small pages cost little in a query for a whole metric, which reads
+// all of its pages in one request.
 const (
 	maxPageSeries = 512
 	maxPageChunks = 8192
-	// maxSeriesRead is what a reader accepts of a page: readers number its series in 16 bits.
+	// maxDecodedSeries is the maximum number of series in a page that a reader accepts. Readers use
+	// 16-bit series numbers.
 	maxSeriesRead = 1 << 16
-	// maxPageCells bounds series x label names, for series that hardly share names.
+	// maxPageCells limits the product of series and label names in a page. It matters if the series
+	// have few label names in common.
 	maxPageCells = 64 << 10
-	// maxOpenBytes bounds the pages that are being filled when metrics do not come one after another.
+	// maxOpenBytes limits the memory of unfinished pages when the series of different metrics
+	// interleave.
 	maxOpenBytes = 64 << 20
-	// maxRawBytes is what a reader accepts of one section; a page or a label's values stay far below it.
+	// maxRawBytes is the maximum uncompressed size of a page or section that a reader accepts. Real
+	// ones are far smaller.
 	maxRawBytes = 1 << 30
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Chunk is where one chunk of a series lies in its block.
+// Chunk holds the time range of one chunk and its location in the block's chunk files.
 type Chunk struct {
-	// MinTime and MaxTime bound the samples, both inclusive, in milliseconds since the Unix epoch.
+	// MinTime and MaxTime are the inclusive time range of the samples, in milliseconds since the
+	// Unix epoch.
 	MinTime, MaxTime int64
-	// Segment is the number of the chunk file, counted from 0 as chunk references do; the file 000001 is segment 0.
+	// Segment is the zero-based number of the chunk file, as in TSDB chunk references. The file
+	// 000001 is segment 0.
 	Segment uint32
-	// Offset and Length are the bytes of the record in that file: length, encoding, data, checksum. Length reaches to
-	// the next record, so it is never too short.
+	// Offset and Length locate the chunk record (length, encoding, data and checksum) in the chunk
+	// file. Length extends to the next record, so it always covers the whole record.
 	Offset, Length uint32
 }
 
-// Overlaps reports whether the chunk can hold samples with mint ≤ t ≤ maxt.
+// Overlaps reports whether the chunk's time range overlaps [mint, maxt].
 func (c Chunk) Overlaps(mint, maxt int64) bool { return c.MinTime <= maxt && mint <= c.MaxTime }
 
-// Decoder unpacks sections. It is safe for concurrent use and holds no memory of what it decoded.
+// Decoder decompresses the pages and directory sections of a series index. It is safe for
+// concurrent use and does not retain decoded data.
 type Decoder struct{ z *zstd.Decoder }
 
-// NewDecoder returns a decoder. Close frees what it holds.
+// NewDecoder returns a new Decoder. The caller must call Close to release its resources.
 func NewDecoder() (*Decoder, error) {
 	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(0), zstd.WithDecoderMaxMemory(maxRawBytes))
 	if err != nil {
@@ -68,10 +84,11 @@ func NewDecoder() (*Decoder, error) {
 	return &Decoder{z}, nil
 }
 
-// Close ends the decoder.
+// Close releases the decoder's resources.
 func (d *Decoder) Close() { d.z.Close() }
 
-// unpack checks and decompresses a section.
+// unpack verifies the checksum of a page or section and decompresses it. raw is the expected
+// uncompressed size, and name identifies the data in errors.
 func (d *Decoder) unpack(what string, packed []byte, raw uint64, sum uint32) ([]byte, error) {
 	if raw > maxRawBytes {
 		return nil, damaged("%s has an impossible size of %d bytes", what, raw)
@@ -79,6 +96,7 @@ func (d *Decoder) unpack(what string, packed []byte, raw uint64, sum uint32) ([]
 	if crc32.Checksum(packed, castagnoli) != sum {
 		return nil, damaged("checksum of %s differs", what)
 	}
+
 	out, err := d.z.DecodeAll(packed, make([]byte, 0, raw))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, what, err)
@@ -97,8 +115,9 @@ func appendString(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// scanner reads what the append functions wrote. The first fault sticks: after it everything reads as zero, so a caller
-// checks once at the end, and counts before it allocates by them.
+// scanner decodes the binary encoding of a series index. The first error is sticky and all later
+// reads return zero values, so callers can check for an error once at the end. A length that sizes
+// an allocation must be read with count.
 type scanner struct {
 	b   []byte
 	err error
@@ -131,7 +150,7 @@ func (s *scanner) varint() int64 {
 	return v
 }
 
-// u32 is a number that has to fit.
+// u32 reads an unsigned varint that must fit in 32 bits.
 func (s *scanner) u32() uint32 {
 	v := s.uvarint()
 	if v > 1<<32-1 {
@@ -141,8 +160,9 @@ func (s *scanner) u32() uint32 {
 	return uint32(v)
 }
 
-// count is the number of things that follow, each at least size bytes of what is left; so it cannot cost more memory
-// than the bytes that claim it.
+// count reads the number of items that follow, each of which takes at least size bytes. It fails if
+// the remaining data is too short for that many items, so a corrupt count cannot cause a large
+// allocation.
 func (s *scanner) count(size int) int {
 	v := s.uvarint()
 	if v > uint64(len(s.b)/max(1, size)) {
@@ -172,7 +192,7 @@ func (s *scanner) fixed32() uint32 {
 	return binary.LittleEndian.Uint32(b)
 }
 
-// end returns the first fault; bytes that are left are one.
+// end returns the first decoding error. Unread trailing bytes are also an error.
 func (s *scanner) end() error {
 	if s.err == nil && len(s.b) > 0 {
 		s.fail("bytes follow the end")

@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestBytesAreWhatTheHeapHolds: caches are bounded by what Bytes says, so it must not say much less than the truth.
+// Caches are limited by the sizes that the Bytes methods report, so these sizes must be close to
+// the real heap usage.
 func TestBytesAreWhatTheHeapHolds(t *testing.T) {
 	if raceDetector {
 		t.Skip("the race detector's own memory is on the heap")
@@ -19,13 +20,13 @@ func TestBytesAreWhatTheHeapHolds(t *testing.T) {
 		var before, after runtime.MemStats
 		kept, sizes := make([]any, copies), make([]func() int64, copies)
 		runtime.GC()
-		runtime.GC() // what a finaliser held
+		runtime.GC() // The second cycle frees objects held by finalizers.
 		runtime.ReadMemStats(&before)
 		for i := range kept {
 			kept[i], sizes[i] = one()
 		}
 		runtime.GC()
-		runtime.GC() // what a finaliser held
+		runtime.GC() // The second cycle frees objects held by finalizers.
 		runtime.ReadMemStats(&after)
 		said := int64(0)
 		for _, size := range sizes {

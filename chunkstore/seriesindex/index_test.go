@@ -23,19 +23,21 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fixture is a block as Prometheus writes it, with the series index built from it.
+// fixture is a block written by the Prometheus TSDB, together with the series index built from it.
 type fixture struct {
 	block     *tsdb.Block
 	ix        *tsdbindex.Reader
 	segments  []int64
-	files     [][]byte // the chunk files
+	files     [][]byte // Contents of the chunk files.
 	dir       string
 	dec       *Decoder
 	object    []byte
 	directory *Directory
 }
 
-// lsetOf returns labels of which some sort before the metric's name, some series lack, and some are nearly unique.
+// randomLabels returns the labels of test series i. Some labels are optional and one is unique. The
+// style "upper" adds a label that sorts before __name__, and the style "nameless" omits __name__
+// from some series.
 func lsetOf(r *rand.Rand, i int, style string) labels.Labels {
 	var b labels.ScratchBuilder
 	if style != "nameless" || i%3 > 0 {
@@ -119,7 +121,8 @@ func (f *fixture) page(t testing.TB, number int) *Page {
 	return p
 }
 
-// found is what the series index says of the series that satisfy the matchers, in label order.
+// selectFromSeriesIndex returns one line of text for each series that satisfies the matchers, in
+// label order. A line holds the labels and the chunk metadata.
 func (f *fixture) found(t testing.TB, matchers ...*labels.Matcher) []string {
 	t.Helper()
 	meta := f.block.Meta()
@@ -157,8 +160,8 @@ func (f *fixture) found(t testing.TB, matchers ...*labels.Matcher) []string {
 	return out
 }
 
-// checkInside checks that the directory's spans and times hold the chunk. It is called for each chunk of each answer, so
-// it asserts nothing unless something is wrong.
+// checkInside verifies that the spans and time range of the page's directory entry cover the chunk.
+// It runs for every selected chunk, so it avoids the overhead of testify assertions.
 func (f *fixture) checkInside(t testing.TB, page int, c Chunk) {
 	e := f.directory.Page(page)
 	for _, s := range e.Spans {
@@ -170,7 +173,8 @@ func (f *fixture) checkInside(t testing.TB, page int, c Chunk) {
 	t.Fatalf("chunk %+v is outside of its page's entry %+v", c, e)
 }
 
-// want is the same from the block's own index, with the true lengths of the chunks.
+// selectFromTSDB returns the same lines as selectFromSeriesIndex, using the TSDB index and the real
+// chunk lengths.
 func (f *fixture) want(t testing.TB, matchers ...*labels.Matcher) []string {
 	t.Helper()
 	ir, err := f.block.Index()
@@ -235,7 +239,7 @@ func TestSeriesIndexSaysWhatTheIndexSays(t *testing.T) {
 		t.Run(style, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, uint64(len(style))))
 			series, asks := 3000, 60
-			if raceDetector { // nothing here runs beside anything else
+			if raceDetector { // This test has no concurrency, so a smaller run loses nothing.
 				series, asks = 1800, 20
 			}
 			f := newFixture(t, r, style, series, 150)
@@ -327,7 +331,8 @@ func TestPagesAreBounded(t *testing.T) {
 		require.LessOrEqual(t, int(f.directory.Page(i).Series), maxPageSeries)
 		require.Less(t, f.directory.Page(i).Length, int64(64<<10))
 	}
-	// IndexReader that hardly share names must not make pages of as many cells as names times series.
+	// Series with few label names in common must be split into more pages, to limit label names
+	// times series per page.
 	var out bytes.Buffer
 	b, err := NewBuilder(&out, 0, 10)
 	require.NoError(t, err)
@@ -342,7 +347,8 @@ func TestPagesAreBounded(t *testing.T) {
 	require.GreaterOrEqual(t, d.Pages(), 2000/257)
 }
 
-// TestEveryByteIsChecked flips each byte of a series index: whatever is decoded after that is refused.
+// TestEveryByteIsChecked corrupts each byte of a series index in turn and verifies that decoding
+// fails.
 func TestEveryByteIsChecked(t *testing.T) {
 	f := newFixture(t, rand.New(rand.NewPCG(3, 3)), "plain", 40, 5)
 	read := func(object []byte) error {
@@ -442,7 +448,8 @@ func FuzzDecodePage(f *testing.F) {
 	})
 }
 
-// BenchmarkPage decodes a page and selects one series of it, per series of the page.
+// BenchmarkPage decodes a page and selects series from it. It reports the time per series in the
+// page.
 func BenchmarkPage(b *testing.B) {
 	f := newFixture(b, rand.New(rand.NewPCG(1, 1)), "plain", 10000, 300)
 	e := f.directory.Page(3)

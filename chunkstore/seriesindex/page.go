@@ -8,20 +8,23 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Page is a decoded page: series of one metric in label order. It is not changed after decoding, so any number of
-// goroutines may read it.
+// Page is a decoded page of a series index. It holds series of one metric in label order. A Page is
+// immutable and safe for concurrent use.
 type Page struct {
 	columns []pageColumn
 	hashes  []uint64
-	starts  []uint32 // of each series' chunks, and the end of the last
+	starts  []uint32 // Series i has the chunks chunks[starts[i]:starts[i+1]].
 	chunks  []Chunk
 	bytes   int64
 }
 
+// pageColumn holds the values of one label name for all series of a page.
 type pageColumn struct {
 	name   string
 	values []string
-	refs   []uint16 // nil when every series has values[0]
+	// Per series, the index into values plus one, or 0 if the label is absent. Nil if every series
+	// has values[0].
+	refs []uint16
 }
 
 func (c *pageColumn) ref(i int) uint16 {
@@ -31,7 +34,8 @@ func (c *pageColumn) ref(i int) uint16 {
 	return c.refs[i]
 }
 
-// DecodePage decodes the bytes of a page that d describes. mint is the directory's MinTime.
+// DecodePage verifies and decodes the page with the given number. packed holds the page's
+// compressed bytes, as located by its PageEntry.
 func (d *Directory) DecodePage(dec *Decoder, number int, packed []byte) (*Page, error) {
 	e := &d.pages[number]
 	raw, err := dec.unpack("a page", packed, e.raw, e.sum)
@@ -43,13 +47,14 @@ func (d *Directory) DecodePage(dec *Decoder, number int, packed []byte) (*Page, 
 
 func decodePage(raw []byte, mint int64, series int, segments []int64) (*Page, error) {
 	s := &scanner{b: raw}
-	n := s.count(9) // a hash and a count at least
+	n := s.count(9) // Each series takes at least an 8-byte hash and a 1-byte chunk count.
 	if n > maxSeriesRead {
 		s.fail("more series than a page can have")
 	}
 	if s.err == nil && n != series {
 		s.fail("the number of series differs from the directory's")
 	}
+
 	p := &Page{bytes: int64(unsafe.Sizeof(Page{}))}
 	p.columns = make([]pageColumn, s.count(3))
 	for i := range p.columns {
@@ -59,6 +64,7 @@ func decodePage(raw []byte, mint int64, series int, segments []int64) (*Page, er
 		}
 		p.bytes += p.columns[i].size()
 	}
+
 	p.hashes = s.hashes(n)
 	s.chunkStarts(p, n)
 	if s.err != nil {
@@ -89,6 +95,7 @@ func (s *scanner) column(series int) pageColumn {
 			s.fail("values of a label are not in order")
 		}
 	}
+
 	width := s.bytes(1)
 	switch {
 	case s.err != nil:
@@ -99,6 +106,7 @@ func (s *scanner) column(series int) pageColumn {
 		s.fail("references have an unknown width")
 		return c
 	}
+
 	packed := s.bytes(uint64(series) * uint64(width[0]))
 	if s.err != nil {
 		return c
@@ -161,6 +169,7 @@ func (s *scanner) chunks(p *Page, mint int64, segments []int64) {
 			return
 		}
 	}
+
 	for i := range p.chunks {
 		c := &p.chunks[i]
 		c.Length = s.u32()
@@ -184,8 +193,9 @@ func (s *scanner) chunks(p *Page, mint int64, segments []int64) {
 
 func (s *scanner) times(p *Page, mint int64) {
 	for i := range p.chunks {
-		p.chunks[i].MaxTime = int64(s.uvarint()) // how long it is, until the next loop knows where it begins
+		p.chunks[i].MaxTime = int64(s.uvarint()) // Holds the duration until the next loop adds MinTime.
 	}
+
 	for i := range p.hashes {
 		before := mint
 		for j := p.starts[i]; j < p.starts[i+1]; j++ {
@@ -204,22 +214,24 @@ func (s *scanner) times(p *Page, mint int64) {
 // Len returns the number of series.
 func (p *Page) Len() int { return len(p.hashes) }
 
-// Bytes returns roughly how much memory the page takes.
+// Bytes returns the approximate memory size of the page.
 func (p *Page) Bytes() int64 { return p.bytes }
 
 // Hash returns labels.StableHash of series i.
 func (p *Page) Hash(i int) uint64 { return p.hashes[i] }
 
-// Chunks returns the chunks of series i in the order of the block's index. Do not change them.
+// Chunks returns the chunks of series i in the order of the block's TSDB index. The caller must not
+// modify the result.
 func (p *Page) Chunks(i int) []Chunk { return p.chunks[p.starts[i]:p.starts[i+1]] }
 
-// Labels returns the labels of series i, made with b.
+// Labels returns the labels of series i. It uses b as scratch space.
 func (p *Page) Labels(i int, b *labels.ScratchBuilder) labels.Labels {
 	p.BuildLabels(i, b)
 	return b.Labels()
 }
 
-// BuildLabels puts the labels of series i into b, for callers that reuse memory with its Overwrite.
+// BuildLabels resets b and adds the labels of series i. It lets callers reuse memory with
+// ScratchBuilder.Overwrite.
 func (p *Page) BuildLabels(i int, b *labels.ScratchBuilder) {
 	b.Reset()
 	for c := range p.columns {
@@ -229,7 +241,8 @@ func (p *Page) BuildLabels(i int, b *labels.ScratchBuilder) {
 	}
 }
 
-// Value returns the value of a label of series i, empty when the series has none.
+// Value returns the value of the named label of series i, or "" if the series does not have the
+// label.
 func (p *Page) Value(i int, name string) string {
 	if c := p.column(name); c != nil {
 		if ref := c.ref(i); ref > 0 {
@@ -239,7 +252,8 @@ func (p *Page) Value(i int, name string) string {
 	return ""
 }
 
-// LabelNames calls fn for the name of each label that one of the series at has.
+// LabelNames calls fn once for each label name that occurs in at least one of the series with the
+// given indexes.
 func (p *Page) LabelNames(at []int, fn func(string)) {
 	for c := range p.columns {
 		for _, i := range at {
@@ -251,12 +265,12 @@ func (p *Page) LabelNames(at []int, fn func(string)) {
 	}
 }
 
-// Select appends to dst the series that satisfy all matchers, in label order. Each matcher is asked once for each value
-// that occurs in the page.
+// Select appends the indexes of the series that satisfy all matchers to dst, in label order. It
+// evaluates each matcher once per distinct label value in the page.
 func (p *Page) Select(dst []int, matchers []*labels.Matcher) []int {
 	type filter struct {
 		column *pageColumn
-		pass   []bool // by ref
+		pass   []bool // Indexed by value reference.
 	}
 	var filters []filter
 	for _, m := range matchers {
@@ -278,6 +292,7 @@ func (p *Page) Select(dst []int, matchers []*labels.Matcher) []int {
 			filters = append(filters, filter{c, pass})
 		}
 	}
+
 series:
 	for i := range p.hashes {
 		for _, f := range filters {

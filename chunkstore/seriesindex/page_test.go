@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestAPageHasNotTooManySeries: readers number them in 16 bits.
+// Readers use 16-bit series numbers, which limits the number of series in a page.
 func TestAPageHasNotTooManySeries(t *testing.T) {
 	for _, n := range []int{maxSeriesRead, maxSeriesRead + 1} {
 		raw := append(binary.AppendUvarint(nil, uint64(n)), 0) // no labels

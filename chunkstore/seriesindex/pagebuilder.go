@@ -6,22 +6,24 @@ import (
 	"strings"
 )
 
-// column is one label of the series of a page: refs has 0 for a series without it, else the position in values plus one.
+// column collects the values of one label name while a page is built. For each series, refs holds
+// the index into values plus one, or 0 if the series does not have the label.
 type column struct {
 	name   string
 	values []string
-	known  map[string]uint16 // ref of a value, while building
+	known  map[string]uint16 // Maps a value to its reference until sortValues runs.
 	refs   []uint16
 }
 
-// pageBuilder collects the series of one page. All are of one metric and come in label order.
+// pageBuilder collects the series of one page. The series must belong to one metric and be added in
+// label order.
 type pageBuilder struct {
 	metric  string
 	columns map[string]*column
 	hashes  []uint64
 	counts  []int
 	chunks  []Chunk
-	bytes   int // rough memory, for the bound on open pages
+	bytes   int // Approximate memory size, counted against maxOpenBytes.
 }
 
 func newPageBuilder(metric string) *pageBuilder {
@@ -33,7 +35,7 @@ func (p *pageBuilder) full() bool {
 		len(p.hashes)*len(p.columns) >= maxPageCells
 }
 
-// label notes a label of the series that is being added. The strings are retained.
+// addLabel records one label of the series that is being added. It retains both strings.
 func (p *pageBuilder) label(name, value string) {
 	c := p.columns[name]
 	if c == nil {
@@ -41,20 +43,21 @@ func (p *pageBuilder) label(name, value string) {
 		p.columns[name] = c
 		p.bytes += len(name) + 64
 	}
+
 	ref, ok := c.known[value]
 	if !ok {
 		c.values = append(c.values, value)
-		ref = uint16(len(c.values)) // at most maxPageSeries
+		ref = uint16(len(c.values)) // Bounded by maxPageSeries.
 		c.known[value] = ref
 		p.bytes += len(value) + 64
 	}
-	for len(c.refs) < len(p.hashes) { // the series before have no such label
+	for len(c.refs) < len(p.hashes) { // Earlier series do not have this label.
 		c.refs = append(c.refs, 0)
 	}
 	c.refs = append(c.refs, ref)
 }
 
-// add ends the series whose labels were given.
+// finishSeries completes the series whose labels were passed to addLabel.
 func (p *pageBuilder) add(hash uint64, chunks []Chunk) {
 	p.hashes = append(p.hashes, hash)
 	p.counts = append(p.counts, len(chunks))
@@ -62,7 +65,8 @@ func (p *pageBuilder) add(hash uint64, chunks []Chunk) {
 	p.bytes += 32*len(chunks) + 16 + 2*len(p.columns)
 }
 
-// sorted returns the columns by name, each with a ref for every series and its values in order.
+// sortedColumns returns the page's columns sorted by label name. Each column has sorted values and
+// a reference for every series.
 func (p *pageBuilder) sorted() []*column {
 	out := make([]*column, 0, len(p.columns))
 	for _, c := range p.columns {
@@ -89,10 +93,11 @@ func (c *column) sortValues() {
 	c.values = sorted
 }
 
-// someAbsent reports whether a series of the page lacks the label.
+// someAbsent reports whether any series of the page lacks the label.
 func (c *column) someAbsent() bool { return slices.Contains(c.refs, 0) }
 
-// encode appends the page's bytes, before compression; see ../docs/format.md. Times are relative to mint.
+// encode appends the uncompressed encoding of the page to b. Chunk times are stored relative to
+// mint, the block's minimum time.
 func (p *pageBuilder) encode(b []byte, columns []*column, mint int64) []byte {
 	b = binary.AppendUvarint(b, uint64(len(p.hashes)))
 	b = binary.AppendUvarint(b, uint64(len(columns)))
@@ -108,7 +113,8 @@ func (p *pageBuilder) encode(b []byte, columns []*column, mint int64) []byte {
 	return p.encodeChunks(b, mint)
 }
 
-// The widths of a column's refs, in bytes: none when every series has the one value.
+// Widths in bytes of the value references of a column. A column has no references if all series
+// have the same value.
 const (
 	refsNone  = 0
 	refsByte  = 1
@@ -121,6 +127,7 @@ func (c *column) encode(b []byte) []byte {
 	for _, v := range c.values {
 		b = appendString(b, v)
 	}
+
 	switch {
 	case len(c.values) == 1 && !c.someAbsent():
 		return append(b, refsNone)
@@ -138,8 +145,8 @@ func (c *column) encode(b []byte) []byte {
 	return b
 }
 
-// encodeChunks writes the chunks column by column, because each column repeats itself: places are mostly "behind the one
-// before", durations mostly equal.
+// encodeChunks appends the chunk metadata one field at a time, which compresses well. Most chunks
+// directly follow the previous chunk in the file, and most have the same duration.
 func (p *pageBuilder) encodeChunks(b []byte, mint int64) []byte {
 	var last Chunk
 	for i, c := range p.chunks {
@@ -151,12 +158,14 @@ func (p *pageBuilder) encodeChunks(b []byte, mint int64) []byte {
 		}
 		last = c
 	}
+
 	for _, c := range p.chunks {
 		b = binary.AppendUvarint(b, uint64(c.Length))
 	}
 	for _, c := range p.chunks {
 		b = binary.AppendUvarint(b, uint64(c.MaxTime-c.MinTime))
 	}
+
 	i := 0
 	for _, n := range p.counts {
 		before := mint

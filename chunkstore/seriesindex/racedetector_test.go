@@ -2,5 +2,6 @@
 
 package seriesindex
 
-// raceDetector tells tests that measure the heap, or take long.
+// raceDetector is true if the race detector is enabled. Slow tests and tests that measure the heap
+// check it.
 const raceDetector = true

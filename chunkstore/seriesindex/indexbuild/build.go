@@ -20,13 +20,14 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// objects are the sizes of what a block has in the bucket.
+// objectSizes holds the sizes in bytes of a block's TSDB index and chunk files in the bucket.
 type objects struct {
 	index    int64
 	segments block.Segments
 }
 
-// objects lists the block. One without an index, or with a gap in its chunk files, wraps bucket.ErrNotFound.
+// listObjects lists a block in the bucket and returns its object sizes. The error wraps
+// bucket.ErrNotFound if the TSDB index is missing or the chunk file numbers have a gap.
 func (m *Ensurer) objects(ctx context.Context, key blockKey) (objects, error) {
 	var o objects
 	prefix := block.Prefix(key.tenant, key.id)
@@ -49,39 +50,46 @@ func (m *Ensurer) objects(ctx context.Context, key blockKey) (objects, error) {
 	return o, errkind.Transient(err)
 }
 
-// build waits for its turn and builds a series index on the local disk. Blocks whose queries went away meanwhile are not built.
+// build waits for a build slot and builds the block's series index on the local disk. It skips the
+// build if all waiting queries were canceled in the meantime.
 func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o objects, j *job) (s block.SeriesIndex, err error) {
 	done, err := m.builds.Acquire(ctx, admission.Request{Tenant: key.tenant})
 	if err != nil {
 		return s, errkind.Wrap(errkind.Canceled, err)
 	}
 	defer done()
+
 	m.mu.Lock()
 	wanted := j.waiters > 0
 	if !wanted {
-		delete(m.jobs, key) // the next caller begins another one
+		delete(m.jobs, key) // The next caller starts a new job.
 	}
 	m.mu.Unlock()
 	if !wanted {
 		return s, context.Canceled
 	}
+
 	begin := m.now()
 	if err = errors.Join(m.clearDir(), os.MkdirAll(m.cfg.Dir, 0o750)); err == nil {
-		// A series index is a small part of the index that it is made of.
+		// The series index is much smaller than the TSDB index, so twice the TSDB index size is
+		// enough for both.
 		err = fsutil.RequireSpace(m.cfg.Dir, 2*o.index, m.cfg.ReserveBytes)
 	}
 	if err != nil {
 		err = errkind.New(errkind.Unavailable, "folder for building: %w", err)
 	}
 	if err == nil {
-		if s, err = m.buildOnce(ctx, key, b, o); errkind.Of(err) == errkind.Corrupt { // it may have been damaged on its way
+		// Retry once, because the index may have been corrupted in transit.
+		if s, err = m.buildOnce(ctx, key, b, o); errkind.Of(err) == errkind.Corrupt {
 			s, err = m.buildOnce(ctx, key, b, o)
 		}
 	}
+
 	switch {
 	case errkind.Of(err) == errkind.Corrupt:
 		m.metrics.ensured.WithLabelValues("corrupt").Inc()
-		// A block that is being deleted is none that is damaged. Its deletion begins with meta.json.
+		// A partially deleted block must not be reported as corrupt. Deletion removes meta.json
+		// first.
 		if _, gone := m.bkt.Stat(ctx, block.Key(key.tenant, key.id, block.MetaName)); errors.Is(gone, bucket.ErrNotFound) {
 			err = errkind.New(errkind.Unavailable, "%w (%s)", gone, err.Error())
 		}
@@ -90,13 +98,15 @@ func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o o
 		m.metrics.ensured.WithLabelValues("failed").Inc()
 		return s, errkind.Transient(err)
 	}
+
 	m.metrics.ensured.WithLabelValues("built").Inc()
 	m.log.Info("series index built", "tenant", key.tenant, "block", key.id, "index_bytes", o.index, "bytes", s.Bytes,
 		"duration", m.now().Sub(begin))
 	return s, nil
 }
 
-// buildOnce reads the index and builds the series index.
+// buildOnce downloads the block's TSDB index to a temporary file and builds the series index from
+// it.
 func (m *Ensurer) buildOnce(ctx context.Context, key blockKey, b manifest.Block, o objects) (s block.SeriesIndex, err error) {
 	out, err := os.Create(m.path(indexKey(key)))
 	if err != nil {
@@ -109,19 +119,21 @@ func (m *Ensurer) buildOnce(ctx context.Context, key blockKey, b manifest.Block,
 			err = errors.Join(err, os.Remove(out.Name()))
 		}
 	}()
+
 	if err := m.fetch(ctx, block.Key(key.tenant, key.id, block.IndexName), o.index, index); err != nil {
 		return s, err
 	}
 	return block.BuildSeriesIndex(ctx, out, index, b, o.segments)
 }
 
-// fetch copies an object to a file.
+// download copies the object with the given key and size to a local file.
 func (m *Ensurer) fetch(ctx context.Context, key string, size int64, name string) error {
 	body, err := m.bkt.GetRange(ctx, key, 0, size)
 	if err != nil {
 		return err
 	}
 	defer body.Close()
+
 	f, err := os.Create(name)
 	if err != nil {
 		return err
@@ -133,18 +145,19 @@ func (m *Ensurer) fetch(ctx context.Context, key string, size int64, name string
 	return errors.Join(err, f.Close())
 }
 
-// path is where the series index with a key lies on the local disk.
+// path returns the local file path for the series index with the given object key.
 func (m *Ensurer) path(key string) string {
 	return filepath.Join(m.cfg.Dir, strings.ReplaceAll(key, "/", "~"))
 }
 
-// send puts a series index from the local disk into the bucket. One that the bucket does not take is kept, as far as there is
-// room.
+// uploadOrKeep uploads a series index from the local disk to the bucket. If the upload fails, the
+// series index stays on the local disk, provided that it fits within Config.KeepBytes.
 func (m *Ensurer) send(ctx context.Context, key string, s block.SeriesIndex) error {
 	err := m.upload(ctx, key, s)
 	if err == nil {
 		return m.removeKept(key)
 	}
+
 	m.metrics.uploadFailures.Inc()
 	m.mu.Lock()
 	_, again := m.kept[key]
@@ -152,6 +165,7 @@ func (m *Ensurer) send(ctx context.Context, key string, s block.SeriesIndex) err
 	if again {
 		return ctx.Err()
 	}
+
 	used, ok := m.keep(key, s)
 	if !ok {
 		m.removeDeleted(ctx)
@@ -165,7 +179,8 @@ func (m *Ensurer) send(ctx context.Context, key string, s block.SeriesIndex) err
 	return nil
 }
 
-// keep keeps a series index on the local disk when there is room beside the bytes that others use.
+// keep registers a series index as stored on the local disk if it fits within Config.KeepBytes. It
+// returns the bytes used by previously kept series indexes and whether the new one was registered.
 func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -180,7 +195,8 @@ func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	return used, true
 }
 
-// removeDeleted removes the kept series indexes of blocks that the bucket has no more. Nobody asks for them again.
+// removeDeleted removes the local series indexes of blocks that were deleted from the bucket. No
+// query will need them again.
 func (m *Ensurer) removeDeleted(ctx context.Context) {
 	m.mu.Lock()
 	keys := slices.Collect(maps.Keys(m.kept))
@@ -191,14 +207,15 @@ func (m *Ensurer) removeDeleted(ctx context.Context) {
 		if errors.Is(err, bucket.ErrNotFound) {
 			err = m.removeKept(key)
 		}
-		if err != nil { // the others would wait for the same bucket or disk
+		if err != nil { // Stop here, because the remaining keys would wait for the same failing bucket or disk.
 			m.log.Warn("series indexes of deleted blocks not removed from the local disk", "key", key, "err", err)
 			return
 		}
 	}
 }
 
-// upload puts a series index into the bucket and verifies its size.
+// upload uploads a series index from the local disk to the bucket and verifies the size of the
+// object.
 func (m *Ensurer) upload(ctx context.Context, key string, s block.SeriesIndex) error {
 	f, err := os.Open(m.path(key))
 	if err != nil {
@@ -208,6 +225,7 @@ func (m *Ensurer) upload(ctx context.Context, key string, s block.SeriesIndex) e
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
+
 	o, err := m.bkt.Stat(ctx, key)
 	if err == nil && o.Size != s.Bytes {
 		err = fmt.Errorf("%s has %d bytes after %d were sent", key, o.Size, s.Bytes)
@@ -215,7 +233,7 @@ func (m *Ensurer) upload(ctx context.Context, key string, s block.SeriesIndex) e
 	return err
 }
 
-// removeKept deletes a series index from the local disk that is not needed there any more.
+// removeKept deletes the local copy of a series index, if there is one.
 func (m *Ensurer) removeKept(key string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -226,10 +244,13 @@ func (m *Ensurer) removeKept(key string) error {
 	return os.RemoveAll(m.path(key))
 }
 
-// Bucket returns the bucket with the series indexes that it would not take laid over it. Their ranges are read there after
-// Ensure.
+// Bucket returns a view of the bucket that also serves range reads of series indexes that are on
+// the local disk because their upload failed. Callers of Ensure must read the series index through
+// this view.
 func (m *Ensurer) Bucket() bucket.Bucket { return overlay{m.bkt, m} }
 
+// overlay is a bucket that serves GetRange from the local disk for series indexes that are not
+// uploaded yet.
 type overlay struct {
 	bucket.Bucket
 
@@ -243,8 +264,9 @@ func (o overlay) GetRange(ctx context.Context, key string, off, length int64) (i
 	if !kept {
 		return o.Bucket.GetRange(ctx, key, off, length)
 	}
+
 	f, err := os.Open(o.m.path(key))
-	if errors.Is(err, fs.ErrNotExist) { // the bucket has it now
+	if errors.Is(err, fs.ErrNotExist) { // The series index was uploaded in the meantime.
 		return o.Bucket.GetRange(ctx, key, off, length)
 	}
 	if err != nil {

@@ -1,5 +1,9 @@
-// Package indexbuild builds the series index of blocks that came without, from the block's own index, when they are queried.
-// Queries work also when the bucket takes no writes. Read package reader next for its caller.
+// Package indexbuild builds the series index (duramen.idx) of a block on demand, when a query finds
+// it missing or corrupt. The series index is derived from the block's TSDB index and uploaded to
+// the bucket. If the upload fails, it is served from the local disk, so queries also work with a
+// read-only bucket.
+//
+// The entry point is Ensurer.Ensure, which package reader calls.
 package indexbuild
 
 import (
@@ -24,34 +28,43 @@ import (
 )
 
 const (
-	// maxBuilds is how many indexes are read and series indexes built at the same time. One takes a core, and memory by the
-	// number of its chunks and distinct label values.
+	// maxBuilds is the maximum number of concurrent series index builds. Each build uses one CPU
+	// core, and memory in proportion to the block's chunks and distinct label values.
 	maxBuilds = 2
-	// jobTimeout bounds one job, for a bucket that stands still. The index of a block of 10 million series is some 5 GB.
+	// jobTimeout limits the duration of one job in case the bucket hangs. It is long because the
+	// TSDB index of a block with 10 million series is about 5 GB.
 	jobTimeout = time.Hour
-	// annotateTimeout bounds the attempt to write sizes into the manifest. They are found again when it fails.
+	// annotateTimeout limits the time for recording the sizes of a series index in the manifest. If
+	// recording fails, a later query finds the sizes in the bucket.
 	annotateTimeout = 30 * time.Second
-	// damagedFor is how long a block whose index is damaged is not read again, however many queries ask for it.
+	// corruptRetryDelay is how long Ensure returns the cached error for a block with a corrupt TSDB
+	// index before it reads the index again.
 	damagedFor = 10 * time.Minute
 )
 
-// Config says where series indexes are built. It is wiring, not settings.
+// Config specifies the local disk space that an Ensurer uses. The fields are set by the calling
+// code and are not operator settings.
 type Config struct {
-	// Dir is a folder for this alone; what is in it is deleted. It holds the index and the series index of the blocks
-	// that are being worked on, and series indexes that the bucket does not take.
+	// Dir is a directory for the exclusive use of the Ensurer, which deletes its contents. It holds
+	// the TSDB index and series index of each running build, and series indexes whose upload
+	// failed.
 	Dir string
-	// ReserveBytes stay free on the volume of Dir, 0 means 256 MiB. Others write there, too.
+	// ReserveBytes is the space to leave free for other writers on the volume of Dir. Zero means
+	// 256 MiB.
 	ReserveBytes int64
-	// KeepBytes bounds the series indexes that are kept in Dir because the bucket does not take them, 0 means 2 GiB.
+	// KeepBytes limits the total size of the series indexes that stay in Dir because their upload
+	// failed. Zero means 2 GiB.
 	KeepBytes int64
 }
 
-// Annotator is where the sizes of a series index are written down: manifest.Owner.
+// Annotator records the sizes of a series index in the tenant's manifest. manifest.Owner implements
+// it.
 type Annotator interface {
 	Annotate(ctx context.Context, tenant string, notes ...manifest.Annotation) error
 }
 
-// Ensurer builds series indexes. It is safe for concurrent use; its goroutines begin with Ensure and end with Close.
+// Ensurer builds missing series indexes on demand. It is safe for concurrent use. Ensure starts
+// background goroutines, and Close stops them.
 type Ensurer struct {
 	cfg       Config
 	bkt       bucket.Bucket
@@ -63,13 +76,13 @@ type Ensurer struct {
 
 	ctx      context.Context //nolint:containedctx // of all work that outlives the query that began it; ends with Close
 	cancel   context.CancelFunc
-	wg       sync.WaitGroup // all goroutines
-	clearDir func() error   // deletes Dir, once
+	wg       sync.WaitGroup // Tracks all background goroutines.
+	clearDir func() error   // Deletes Dir on the first call only.
 
 	mu     sync.Mutex
 	closed bool
 	jobs   map[blockKey]*job
-	// kept are the series indexes in Dir that the bucket did not take, by their key there.
+	// kept holds the series indexes that are in Dir because their upload failed, by object key.
 	kept map[string]block.SeriesIndex
 }
 
@@ -78,16 +91,18 @@ type blockKey struct {
 	id     ulid.ULID
 }
 
-// job is one block's Ensure, shared by all callers.
+// job finds or builds the series index of one block. Concurrent Ensure calls for the block share
+// one job.
 type job struct {
 	waiters int
 	done    chan struct{}
-	index   block.SeriesIndex // valid when done is closed, as is err
+	index   block.SeriesIndex // index and err are valid once done is closed.
 	err     error
-	until   time.Time // of a job that ended because the block is damaged: when the block is read again
+	until   time.Time // If the block is corrupt, the time at which the cached error expires.
 }
 
-// New returns an Ensurer for the blocks in bkt. annotator may be nil. It touches neither bucket nor disk.
+// New returns an Ensurer for the blocks in bkt. annotator may be nil. New does not access the
+// bucket or the disk.
 func New(
 	cfg Config, bkt bucket.Bucket, annotator Annotator, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *Ensurer {
@@ -106,7 +121,8 @@ func New(
 	return m
 }
 
-// Close ends all work, waits for it, and deletes what is on the local disk. Ensure fails from then on.
+// Close cancels all jobs, waits for them to exit and deletes the local directory. Later calls to
+// Ensure fail.
 func (m *Ensurer) Close() error {
 	m.mu.Lock()
 	m.closed = true
@@ -116,19 +132,24 @@ func (m *Ensurer) Close() error {
 	return os.RemoveAll(m.cfg.Dir)
 }
 
-// Ensure implements reader.IndexEnsurer. A series index of the sizes in b was read and did not please: it is built again. Callers
-// share one build of a block, and two run at a time; a caller leaves when its ctx ends. A build that has begun goes on: the next
-// query needs it.
+// Ensure finds or builds the series index of block b and returns its sizes. It implements
+// reader.IndexEnsurer. If an existing series index has the sizes recorded in b, Ensure assumes that
+// the caller found it unusable and rebuilds it.
 //
-// A series index that the bucket does not take is kept on the local disk until it does, and read through Bucket.
+// Concurrent callers share one build per block, and at most maxBuilds builds run at a time. Ensure
+// returns when ctx is canceled, but a build that has started continues because the next query will
+// need it. If the upload fails, the series index stays on the local disk until a later upload
+// succeeds, and must be read through Bucket.
 //
-// A block whose index is damaged is an error of kind Corrupt that names it, one that is gone wraps bucket.ErrNotFound. A
-// bucket that fails or a disk without room is one of kind Unavailable.
+// If the block's TSDB index is corrupt, the error has kind Corrupt and names the block. If the
+// block was deleted, the error wraps bucket.ErrNotFound. Bucket failures and a full disk have kind
+// Unavailable.
 func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (block.SeriesIndex, error) {
 	j, err := m.join(blockKey{tenant, b.ULID}, b)
 	if err != nil {
 		return block.SeriesIndex{}, err
 	}
+
 	select {
 	case <-j.done:
 		return j.index, j.err
@@ -140,13 +161,14 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 	}
 }
 
-// join returns the block's job, which it begins when there is none.
+// join registers the caller as a waiter on the block's job. It starts a job if there is none.
 func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
 		return nil, errkind.New(errkind.Unavailable, "series index of block %s of tenant %s: shutting down", key.id, key.tenant)
 	}
+
 	maps.DeleteFunc(m.jobs, func(_ blockKey, j *job) bool { return !j.until.IsZero() && !m.now().Before(j.until) })
 	j := m.jobs[key]
 	if j == nil {
@@ -158,7 +180,8 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	return j, nil
 }
 
-// run does a job, and then has the sizes written into the manifest.
+// run executes a job, publishes the result to its waiters and records the series index sizes in the
+// manifest.
 func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	ctx, cancel := context.WithTimeout(m.ctx, jobTimeout)
 	defer cancel()
@@ -166,6 +189,7 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	if err != nil {
 		err = fmt.Errorf("series index of block %s of tenant %s: %w", key.id, key.tenant, err)
 	}
+
 	m.mu.Lock()
 	if errkind.Of(err) == errkind.Corrupt {
 		m.log.Warn("index of a block is damaged", "tenant", key.tenant, "block", key.id, "err", err)
@@ -175,11 +199,13 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	}
 	_, kept := m.kept[indexKey(key)]
 	m.mu.Unlock()
+
 	j.index, j.err = s, err
 	close(j.done)
 	if err != nil || kept || m.annotator == nil {
 		return
 	}
+
 	ctx, cancel = context.WithTimeout(m.ctx, annotateTimeout)
 	defer cancel()
 	note := manifest.Annotation{ULID: key.id, SeriesIndexBytes: s.Bytes, DirectoryBytes: s.DirectoryBytes}
@@ -190,12 +216,14 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 
 func indexKey(key blockKey) string { return block.Key(key.tenant, key.id, block.SeriesIndexName) }
 
-// ensure finds the series index, or builds it when its turn comes.
+// ensure looks for a usable series index in the bucket and then on the local disk. If there is
+// none, it builds one. It then tries to upload a series index that exists only locally.
 func (m *Ensurer) ensure(ctx context.Context, key blockKey, b manifest.Block, j *job) (s block.SeriesIndex, err error) {
 	o, err := m.objects(ctx, key)
 	if err != nil {
 		return s, err
 	}
+
 	name, refused := indexKey(key), block.SeriesIndex{Bytes: b.SeriesIndexBytes, DirectoryBytes: b.DirectoryBytes}
 	s, _, err = block.OpenSeriesIndex(ctx, m.bkt, key.tenant, b, o.segments)
 	switch {
@@ -205,6 +233,7 @@ func (m *Ensurer) ensure(ctx context.Context, key blockKey, b manifest.Block, j 
 	case err != nil && !errors.Is(err, block.ErrNoSeriesIndex):
 		return s, err
 	}
+
 	m.mu.Lock()
 	s, kept := m.kept[name]
 	m.mu.Unlock()

@@ -36,21 +36,21 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const tenantID = "team-a"
 
-// fixture is a bucket with one block that lost its series index.
+// fixture is a bucket with one block whose series index was deleted.
 type fixture struct {
 	t        *testing.T
 	inner    *bucket.InMemory
 	bkt      *faultbucket.Bucket
 	maker    *Ensurer
 	notes    *notebook
-	b        manifest.Block // as in the manifest: without sizes
+	b        manifest.Block // Manifest entry, without series index sizes.
 	info     block.SeriesIndex
-	key      string // of the series index
-	uploaded string // as Upload built it
+	key      string // Object key of the series index.
+	uploaded string // The series index that block.Upload built.
 	now      time.Time
 }
 
-// notebook is a manifest of sizes.
+// fakeAnnotator records annotations in memory.
 type notebook struct {
 	mu    sync.Mutex
 	notes map[ulid.ULID]manifest.Annotation
@@ -116,7 +116,7 @@ func (f *fixture) ensure() (block.SeriesIndex, error) {
 	return f.maker.Ensure(f.t.Context(), tenantID, f.b)
 }
 
-// requireEnsured asks for the series index and checks what is in the bucket then.
+// requireEnsured calls Ensure and verifies that the bucket then holds the expected series index.
 func (f *fixture) requireEnsured() {
 	f.t.Helper()
 	info, err := f.ensure()
@@ -125,7 +125,7 @@ func (f *fixture) requireEnsured() {
 	require.Equal(f.t, f.uploaded, buckettest.Get(f.t, f.inner, f.key))
 }
 
-// reads counts the operations that read the block's index.
+// reads returns the number of bucket operations on the block's TSDB index.
 func (f *fixture) reads() (n int) {
 	for _, op := range f.bkt.Ops() {
 		if op.Key == block.Key(tenantID, f.b.ULID, block.IndexName) {
@@ -135,7 +135,7 @@ func (f *fixture) reads() (n int) {
 	return n
 }
 
-// left are the files in the folder for building.
+// localFiles returns the files in the build directory.
 func (f *fixture) left() []string {
 	names, err := filepath.Glob(filepath.Join(f.maker.cfg.Dir, "*"))
 	require.NoError(f.t, err)
@@ -165,7 +165,8 @@ func TestEnsureDoesWithoutAManifest(t *testing.T) {
 	f.requireEnsured()
 }
 
-// TestEnsureReplacesWhatDidNotPlease: the caller that knows the sizes has read the series index already.
+// A caller that passes the sizes of the existing series index has already read it and found it
+// unusable.
 func TestEnsureReplacesWhatDidNotPlease(t *testing.T) {
 	f := newFixture(t)
 	for i := 8; i < len(f.uploaded)-int(f.info.DirectoryBytes); i += 13 {
@@ -185,7 +186,7 @@ func TestEnsureReplacesWhatDidNotPlease(t *testing.T) {
 	require.Equal(t, before, f.reads(), "another one took its place, which the caller has not seen")
 }
 
-// TestEnsureReadsOnceForAll has 20 queries ask at the same time, while the first reading of the index waits for all of them.
+// The download of the TSDB index blocks until all 20 concurrent callers have joined the job.
 func TestEnsureReadsOnceForAll(t *testing.T) {
 	f := newFixture(t)
 	const queries = 20
@@ -216,7 +217,7 @@ func TestEnsureReadsOnceForAll(t *testing.T) {
 	require.Equal(t, 1, f.reads())
 }
 
-// TestAWaiterLeavesWithItsContext and what has begun goes on without it.
+// A canceled caller returns immediately, and the running build continues.
 func TestAWaiterLeavesWithItsContext(t *testing.T) {
 	f := newFixture(t)
 	reading, release := make(chan struct{}), make(chan struct{})
@@ -241,7 +242,7 @@ func TestAWaiterLeavesWithItsContext(t *testing.T) {
 	require.Equal(t, 1, f.reads())
 }
 
-// TestNobodysTurnIsNotTaken: blocks whose queries went away before their turn are not built.
+// A block is not built if all of its callers were canceled while it waited for a build slot.
 func TestNobodysTurnIsNotTaken(t *testing.T) {
 	f := newFixture(t)
 	waiting := prometheus.NewGauge(prometheus.GaugeOpts{})
@@ -305,7 +306,7 @@ func TestEnsureReadsAgainWhatWasDamagedOnItsWay(t *testing.T) {
 	require.Equal(t, 2, f.reads())
 }
 
-// flipOnce damages the first index that is read.
+// flipOnce is a bucket that flips one bit in the first download of a TSDB index.
 type flipOnce struct {
 	bucket.Bucket
 	done bool
@@ -327,12 +328,12 @@ func TestEnsureRefusesAnotherBlocksIndex(t *testing.T) {
 	f.b.Series++
 	_, err := f.ensure()
 	require.Equal(t, errkind.Corrupt, errkind.Of(err), "%v", err)
-	f.b.Series, f.b.Chunks = 0, 0 // not counted
+	f.b.Series, f.b.Chunks = 0, 0 // Zero means that the counts are unknown.
 	f.now = f.now.Add(damagedFor)
 	f.requireEnsured()
 }
 
-// TestEnsureOfABlockThatIsGone: in whole, or in the middle of its deletion.
+// TestEnsureReportsDeletedBlock covers fully and partially deleted blocks.
 func TestEnsureOfABlockThatIsGone(t *testing.T) {
 	for name, gone := range map[string][]string{
 		"all":                      {block.MetaName, block.IndexName, block.SegmentName(1)},
@@ -351,7 +352,7 @@ func TestEnsureOfABlockThatIsGone(t *testing.T) {
 	}
 }
 
-// TestABucketThatTakesNothing keeps no query from its answer.
+// Queries must still succeed if the bucket rejects all writes.
 func TestABucketThatTakesNothing(t *testing.T) {
 	f := newFixture(t)
 	f.bkt.SetPlan(faultbucket.On("Put", faultbucket.Before))
@@ -385,7 +386,7 @@ func TestABucketThatTakesNothing(t *testing.T) {
 	require.Equal(t, f.uploaded, read(f.key))
 }
 
-// TestWhatIsKeptIsBuiltAgain when it is damaged, or somebody has deleted it.
+// A series index on the local disk is rebuilt if it is deleted or corrupt.
 func TestWhatIsKeptIsBuiltAgain(t *testing.T) {
 	f := newFixture(t)
 	f.bkt.SetPlan(faultbucket.On("Put", faultbucket.Before))
@@ -404,11 +405,12 @@ func TestWhatIsKeptIsBuiltAgain(t *testing.T) {
 	require.NoError(t, os.RemoveAll(f.maker.cfg.Dir))
 	requireBuilt()
 	require.NoError(t, os.WriteFile(file, make([]byte, len(f.uploaded)), 0o600))
-	f.b.SeriesIndexBytes, f.b.DirectoryBytes = f.info.Bytes, f.info.DirectoryBytes // it was read
+	// The caller has read and rejected it.
+	f.b.SeriesIndexBytes, f.b.DirectoryBytes = f.info.Bytes, f.info.DirectoryBytes
 	requireBuilt()
 }
 
-// TestOverlayIsABucket passes through what it does not keep.
+// The overlay must pass all other objects through to the underlying bucket.
 func TestOverlayIsABucket(t *testing.T) {
 	f := newFixture(t)
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket {
@@ -426,7 +428,7 @@ func TestKeptSeriesIndexesAreBounded(t *testing.T) {
 	require.Empty(t, f.left())
 }
 
-// TestKeptSeriesIndexesMakeRoom when their blocks are deleted: nobody asks for those again.
+// Local series indexes of deleted blocks are removed to make room for new ones.
 func TestKeptSeriesIndexesMakeRoom(t *testing.T) {
 	f := newFixture(t)
 	f.maker.cfg.KeepBytes = f.info.Bytes * 3 / 2
@@ -446,7 +448,8 @@ func TestKeptSeriesIndexesMakeRoom(t *testing.T) {
 	require.Equal(t, float64(info.Bytes), testutil.ToFloat64(f.maker.metrics.kept))
 }
 
-// TestABucketThatFailsIsAskedOnce about blocks whose series indexes could make room: each question may take long.
+// The search for deleted blocks stops at the first bucket error, because each failing request may
+// be slow.
 func TestABucketThatFailsIsAskedOnce(t *testing.T) {
 	f := newFixture(t)
 	for n := range 3 {
@@ -479,7 +482,7 @@ func TestEnsureNeedsRoom(t *testing.T) {
 	f.requireEnsured()
 }
 
-// TestWhatAProcessLeftBehindIsDeleted by the one after it.
+// Files left in the build directory by a previous process are deleted.
 func TestWhatAProcessLeftBehindIsDeleted(t *testing.T) {
 	f := newFixture(t)
 	require.NoError(t, os.MkdirAll(f.maker.cfg.Dir, 0o750))
@@ -488,8 +491,8 @@ func TestWhatAProcessLeftBehindIsDeleted(t *testing.T) {
 	require.Empty(t, f.left())
 }
 
-// TestEnsureUnderFaults fails each operation in each way: no series index that is wrong, no damage where there is none, and the
-// next attempt goes well.
+// TestEnsureUnderFaults injects each fault type into each bucket operation. Ensure must never
+// return a wrong series index or falsely report corruption, and the next attempt must succeed.
 func TestEnsureUnderFaults(t *testing.T) {
 	f := newFixture(t)
 	f.requireEnsured()
