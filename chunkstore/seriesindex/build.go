@@ -37,7 +37,7 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 		for _, m := range metas {
 			segment, offset := chunks.BlockChunkRef(m.Ref).Unpack()
 			if segment >= len(segments) {
-				return fmt.Errorf("a chunk of %s is in file %d of %d", lset, segment+1, len(segments))
+				return fmt.Errorf("series %s references chunk file %d, but the block has %d chunk files", lset, segment+1, len(segments))
 			}
 			starts[segment] = append(starts[segment], uint32(offset))
 		}
@@ -62,7 +62,7 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 				end = int64(starts[segment][i])
 			}
 			if end <= int64(offset) {
-				return fmt.Errorf("a chunk of %s begins behind the end of file %d", lset, segment+1)
+				return fmt.Errorf("series %s references a chunk beyond the end of chunk file %d", lset, segment+1)
 			}
 			cs = append(cs, Chunk{m.MinTime, m.MaxTime, uint32(segment), uint32(offset), uint32(end - int64(offset))})
 		}

@@ -81,7 +81,7 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 	}
 	for _, c := range chunks {
 		if c.Length == 0 || c.MaxTime < c.MinTime || c.Segment >= maxSegments {
-			return b.fail(fmt.Errorf("chunk of %s is impossible: %+v", lset, c))
+			return b.fail(fmt.Errorf("series %s has an invalid chunk: %+v", lset, c))
 		}
 		for int(c.Segment) >= len(b.ends) {
 			b.ends = append(b.ends, 0)
@@ -242,7 +242,7 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	}
 	for i, end := range b.ends {
 		if i >= len(segments) || end > segments[i] {
-			return 0, 0, b.fail(fmt.Errorf("a chunk ends at %d of file %d, and the files have %v", end, i+1, segments))
+			return 0, 0, b.fail(fmt.Errorf("chunk ends at offset %d of chunk file %d, but the chunk file sizes are %v", end, i+1, segments))
 		}
 	}
 
@@ -264,7 +264,7 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 		}
 	}
 
-	b.err = errors.New("build series index: it is finished")
+	b.err = errors.New("build series index: builder is already finished")
 	return b.offset, b.offset - begin, b.z.Close()
 }
 

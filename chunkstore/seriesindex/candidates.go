@@ -158,8 +158,9 @@ func (s *scanner) runs(dst []pageRun, pages int) []pageRun {
 			return dst
 		}
 		from := end + gap
-		if i > 0 && gap == 0 || gap > uint64(pages) || more >= uint64(pages) || from+more >= uint64(pages) {
-			s.fail("a set of pages is not in order")
+		outOfRange := gap > uint64(pages) || more >= uint64(pages) || from+more >= uint64(pages)
+		if i > 0 && gap == 0 || outOfRange {
+			s.fail("page set is out of order or out of range")
 			return dst
 		}
 		end = from + more + 1

@@ -11,7 +11,7 @@ import (
 
 // errInconsistent is returned if a page and the directory both pass their checksums but disagree
 // about the page's content.
-var errContradiction = errors.New("page and directory contradict one another")
+var errContradiction = errors.New("page is inconsistent with the directory")
 
 // Checker verifies that all pages of a series index are consistent with its directory. Queries rely
 // on the directory to select pages, so an inconsistency can make them miss series. A Checker is not
@@ -46,12 +46,12 @@ func (c *Checker) Page(number int, p *Page) error {
 	for _, s := range own.Spans {
 		holds := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
 		if !slices.ContainsFunc(e.Spans, holds) {
-			return fmt.Errorf("%w: a chunk lies outside of the spans", errContradiction)
+			return fmt.Errorf("%w: chunk lies outside the spans listed for its page", errContradiction)
 		}
 	}
 	if own.Series != e.Series || own.Chunks != e.Chunks || own.ChunkBytes != e.ChunkBytes ||
 		own.MinTime != e.MinTime || own.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: %d series, %d chunks of %d bytes from %d to %d, and %d, %d of %d from %d to %d", errContradiction,
+		return fmt.Errorf("%w: page has %d series and %d chunks of %d bytes from %d to %d, directory lists %d series and %d chunks of %d bytes from %d to %d", errContradiction,
 			own.Series, own.Chunks, own.ChunkBytes, own.MinTime, own.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
@@ -78,11 +78,11 @@ func (c *Checker) series(number int, p *Page) error {
 		lset := p.Labels(i, &b)
 		switch {
 		case lset.Get(labels.MetricName) != m.Name:
-			return fmt.Errorf("%w: series %s is among those of %q", errContradiction, lset, m.Name)
+			return fmt.Errorf("%w: series %s is in a page of metric %q", errContradiction, lset, m.Name)
 		case labels.StableHash(lset) != p.Hash(i):
-			return fmt.Errorf("%w: series %s has the hash of another", errContradiction, lset)
+			return fmt.Errorf("%w: series %s has an incorrect hash", errContradiction, lset)
 		case before != nil && labels.Compare(before.lset, lset) >= 0:
-			return fmt.Errorf("%w: series %s does not follow %s in order", errContradiction, lset, before.lset)
+			return fmt.Errorf("%w: series %s is out of order after %s", errContradiction, lset, before.lset)
 		}
 		before = &lastSeries{lset: lset}
 	}
@@ -125,7 +125,7 @@ func (c *Checker) labels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: series without label %s are not listed", errContradiction, column.name)
+			return fmt.Errorf("%w: directory does not list the page as having series without label %s", errContradiction, column.name)
 		}
 		for j, value := range column.values {
 			at, ok := v.find(value)
@@ -157,7 +157,7 @@ func (c *Checker) End() error {
 		for i := range v.names {
 			runs := v.runs[v.starts[i]:v.starts[i+1]]
 			if len(runs) == 0 {
-				return fmt.Errorf("%w: value %q of label %s is in no page", errContradiction, v.names[i], l.name)
+				return fmt.Errorf("%w: value %q of label %s does not occur in any page", errContradiction, v.names[i], l.name)
 			}
 			for _, r := range runs {
 				claimed += uint64(r.to - r.from)
@@ -166,7 +166,7 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: %d times a value is said to be in a page, %d times it is", errContradiction, claimed, c.confirmed)
+		return fmt.Errorf("%w: directory lists %d pairs of label value and page, but the pages contain %d", errContradiction, claimed, c.confirmed)
 	}
 	return nil
 }

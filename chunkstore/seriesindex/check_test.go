@@ -46,20 +46,20 @@ func TestCheckerFindsContradictions(t *testing.T) {
 		return l
 	}
 	for name, change := range map[string]func(f *fixture){
-		"fewer series":           func(f *fixture) { f.directory.pages[1].Series-- },
-		"fewer chunks":           func(f *fixture) { f.directory.pages[1].Chunks-- },
-		"other bytes":            func(f *fixture) { f.directory.pages[1].ChunkBytes++ },
-		"a later begin":          func(f *fixture) { f.directory.pages[1].MinTime++ },
-		"an earlier end":         func(f *fixture) { f.directory.pages[1].MaxTime-- },
-		"a shorter span":         func(f *fixture) { f.directory.pages[1].Spans[0].End-- },
-		"another span":           func(f *fixture) { f.directory.pages[1].Spans[0].Segment++ },
-		"another metric":         func(f *fixture) { f.directory.metrics[1].Name += "x" },
-		"a value less":           func(f *fixture) { pod(f).decoded.names[3] = "other" },
-		"a value in fewer pages": func(f *fixture) { pod(f).decoded.runs[0].to-- },
-		"a value in no page":     func(f *fixture) { d := pod(f).decoded; d.starts[len(d.starts)-1] = d.starts[len(d.starts)-2] },
-		"series without it":      func(f *fixture) { pod(f).absent = nil },
-		"a label less":           func(f *fixture) { f.directory.label("pod").name = "poc" },
-		"a value too much": func(f *fixture) {
+		"fewer series":            func(f *fixture) { f.directory.pages[1].Series-- },
+		"fewer chunks":            func(f *fixture) { f.directory.pages[1].Chunks-- },
+		"wrong chunk bytes":       func(f *fixture) { f.directory.pages[1].ChunkBytes++ },
+		"later min time":          func(f *fixture) { f.directory.pages[1].MinTime++ },
+		"earlier max time":        func(f *fixture) { f.directory.pages[1].MaxTime-- },
+		"a shorter span":          func(f *fixture) { f.directory.pages[1].Spans[0].End-- },
+		"wrong span segment":      func(f *fixture) { f.directory.pages[1].Spans[0].Segment++ },
+		"wrong metric name":       func(f *fixture) { f.directory.metrics[1].Name += "x" },
+		"missing value":           func(f *fixture) { pod(f).decoded.names[3] = "other" },
+		"a value in fewer pages":  func(f *fixture) { pod(f).decoded.runs[0].to-- },
+		"a value in no page":      func(f *fixture) { d := pod(f).decoded; d.starts[len(d.starts)-1] = d.starts[len(d.starts)-2] },
+		"absent label not listed": func(f *fixture) { pod(f).absent = nil },
+		"missing label":           func(f *fixture) { f.directory.label("pod").name = "poc" },
+		"extra value": func(f *fixture) {
 			d := pod(f).decoded
 			d.names = append(d.names, "zzz")
 			d.runs = append(d.runs, pageRun{0, 1})

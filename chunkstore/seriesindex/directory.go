@@ -105,18 +105,18 @@ type footer struct{ packed, raw, sum, directory uint32 }
 
 func parseFooter(tail []byte) (footer, error) {
 	if len(tail) < FooterSize || string(tail[len(tail)-len(Magic):]) != Magic {
-		return footer{}, damaged("no footer")
+		return footer{}, damaged("footer is missing")
 	}
 
 	tail = tail[len(tail)-FooterSize:]
 	word := func(i int) uint32 { return binary.LittleEndian.Uint32(tail[4*i:]) }
 	if crc32.Checksum(tail[:16], castagnoli) != word(4) {
-		return footer{}, damaged("checksum of the footer differs")
+		return footer{}, damaged("footer checksum mismatch")
 	}
 
 	f := footer{word(0), word(1), word(2), word(3)}
 	if uint64(f.packed)+uint64(FooterSize) > uint64(f.directory) {
-		return footer{}, damaged("the footer contradicts itself")
+		return footer{}, damaged("footer sizes are inconsistent")
 	}
 	return f, nil
 }
@@ -129,7 +129,7 @@ func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 		return nil, err
 	}
 	if uint64(f.directory) > uint64(len(tail)) {
-		return nil, damaged("the directory is cut")
+		return nil, damaged("directory is truncated")
 	}
 
 	dir := tail[len(tail)-int(f.directory):]
@@ -152,7 +152,7 @@ func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 
 func (s *scanner) head(d *Directory) {
 	if v := s.uvarint(); s.err == nil && v != version {
-		s.err = damaged("format is %d; %d is known", v, version)
+		s.err = damaged("unsupported format version %d, expected %d", v, version)
 	}
 	d.MinTime, d.MaxTime = s.varint(), s.varint()
 	d.Series, d.Chunks = s.uvarint(), s.uvarint()
@@ -176,7 +176,7 @@ func (s *scanner) metrics(d *Directory) {
 		d.bytes += int64(len(m.Name)) + int64(unsafe.Sizeof(m))
 	}
 	if s.err == nil && first > len(s.b) {
-		s.fail("more pages than what follows")
+		s.fail("page count exceeds the remaining data")
 	}
 }
 
@@ -187,7 +187,7 @@ func (s *scanner) pages(d *Directory) {
 	}
 	n := s.count(10)
 	if s.err == nil && n != want {
-		s.fail("metrics and pages contradict one another")
+		s.fail("page count does not match the metric table")
 	}
 
 	d.pages = make([]pageEntry, n)
@@ -204,7 +204,7 @@ func (s *scanner) pages(d *Directory) {
 		d.bytes += int64(unsafe.Sizeof(*e)) + int64(len(e.Spans))*int64(unsafe.Sizeof(Span{}))
 	}
 	if series != d.Series || chunks != d.Chunks {
-		s.fail("pages do not add up to the block")
+		s.fail("series and chunk counts of the pages do not match the block totals")
 	}
 }
 
@@ -223,13 +223,14 @@ func (s *scanner) page(e *pageEntry, d *Directory, end int64) {
 	for i := range e.Spans {
 		segment, start, length := s.u32(), s.u32(), s.u32()
 		if s.err == nil && (int(segment) >= len(d.Segments) || int64(start)+int64(length) > d.Segments[segment]) {
-			s.fail("a page's chunks lie behind their segment")
+			s.fail("chunk span of a page extends beyond its chunk file")
 			return
 		}
 		e.Spans[i] = Span{segment, start, start + length}
 	}
-	if s.err == nil && (e.Offset < int64(len(Magic)) || e.ChunkBytes < 0 || e.MaxTime < e.MinTime || e.Series == 0) {
-		s.fail("a page is impossible")
+	invalid := e.Offset < int64(len(Magic)) || e.ChunkBytes < 0 || e.MaxTime < e.MinTime || e.Series == 0
+	if s.err == nil && invalid {
+		s.fail("invalid page entry")
 	}
 }
 
@@ -244,7 +245,7 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 		case s.err != nil:
 			return
 		case packed > uint64(len(sections)):
-			s.fail("a label's section is cut")
+			s.fail("label section is truncated")
 			return
 		case i > 0 && d.labels[i-1].name >= l.name:
 			s.fail("labels are not in order")
@@ -255,7 +256,7 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 		d.bytes += int64(unsafe.Sizeof(*l)) + 8 + int64(len(l.name)) + int64(len(l.absent))*int64(unsafe.Sizeof(pageRun{}))
 	}
 	if len(sections) > 0 {
-		s.fail("bytes follow the labels")
+		s.fail("unexpected data after the label sections")
 	}
 }
 
@@ -352,7 +353,7 @@ func (l *label) parse(dec *Decoder, pages int) (*values, error) {
 	}
 	s := &scanner{b: raw}
 	if l.values > len(raw)/3 && l.name != labels.MetricName {
-		return nil, damaged("label %s has fewer values than it says", l.name)
+		return nil, damaged("label %s has fewer values than the directory lists", l.name)
 	}
 
 	v := &values{names: make([]string, l.values), starts: make([]uint32, l.values+1)}
@@ -360,7 +361,7 @@ func (l *label) parse(dec *Decoder, pages int) (*values, error) {
 	for i := range v.names {
 		shared := s.uvarint()
 		if shared > uint64(len(before)) {
-			s.fail("a value shares more than there is")
+			s.fail("shared prefix is longer than the previous value")
 		}
 		rest := s.bytes(s.uvarint())
 		if s.err != nil {

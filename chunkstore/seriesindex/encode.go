@@ -19,7 +19,7 @@ import (
 
 // ErrCorrupt is returned if a series index fails a checksum or cannot be decoded. A corrupt series
 // index can be rebuilt from its block.
-var ErrDamaged = errors.New("series index is damaged")
+var ErrDamaged = errors.New("series index is corrupt")
 
 // version is the format version of the series index. Readers accept only this version, so an older
 // or newer series index is rebuilt.
@@ -91,10 +91,10 @@ func (d *Decoder) Close() { d.z.Close() }
 // uncompressed size, and name identifies the data in errors.
 func (d *Decoder) unpack(what string, packed []byte, raw uint64, sum uint32) ([]byte, error) {
 	if raw > maxRawBytes {
-		return nil, damaged("%s has an impossible size of %d bytes", what, raw)
+		return nil, damaged("%s has an invalid size of %d bytes", what, raw)
 	}
 	if crc32.Checksum(packed, castagnoli) != sum {
-		return nil, damaged("checksum of %s differs", what)
+		return nil, damaged("checksum mismatch in %s", what)
 	}
 
 	out, err := d.z.DecodeAll(packed, make([]byte, 0, raw))
@@ -133,7 +133,7 @@ func (s *scanner) fail(what string) {
 func (s *scanner) uvarint() uint64 {
 	v, n := binary.Uvarint(s.b)
 	if n <= 0 {
-		s.fail("a number is cut")
+		s.fail("truncated varint")
 		return 0
 	}
 	s.b = s.b[n:]
@@ -143,7 +143,7 @@ func (s *scanner) uvarint() uint64 {
 func (s *scanner) varint() int64 {
 	v, n := binary.Varint(s.b)
 	if n <= 0 {
-		s.fail("a number is cut")
+		s.fail("truncated varint")
 		return 0
 	}
 	s.b = s.b[n:]
@@ -154,7 +154,7 @@ func (s *scanner) varint() int64 {
 func (s *scanner) u32() uint32 {
 	v := s.uvarint()
 	if v > 1<<32-1 {
-		s.fail("a number is too large")
+		s.fail("varint overflows 32 bits")
 		return 0
 	}
 	return uint32(v)
@@ -166,7 +166,7 @@ func (s *scanner) u32() uint32 {
 func (s *scanner) count(size int) int {
 	v := s.uvarint()
 	if v > uint64(len(s.b)/max(1, size)) {
-		s.fail("a count is larger than what follows")
+		s.fail("count exceeds the remaining data")
 		return 0
 	}
 	return int(v)
@@ -174,7 +174,7 @@ func (s *scanner) count(size int) int {
 
 func (s *scanner) bytes(n uint64) []byte {
 	if n > uint64(len(s.b)) {
-		s.fail("a string is cut")
+		s.fail("truncated string")
 		return nil
 	}
 	out := s.b[:n]
@@ -195,7 +195,7 @@ func (s *scanner) fixed32() uint32 {
 // end returns the first decoding error. Unread trailing bytes are also an error.
 func (s *scanner) end() error {
 	if s.err == nil && len(s.b) > 0 {
-		s.fail("bytes follow the end")
+		s.fail("unexpected trailing data")
 	}
 	return s.err
 }

@@ -12,7 +12,7 @@ import (
 // the real heap usage.
 func TestBytesAreWhatTheHeapHolds(t *testing.T) {
 	if raceDetector {
-		t.Skip("the race detector's own memory is on the heap")
+		t.Skip("the race detector distorts heap measurements")
 	}
 	f := newFixture(t, rand.New(rand.NewPCG(8, 8)), "upper", 4000, 4)
 	const copies = 20
@@ -45,7 +45,7 @@ func TestBytesAreWhatTheHeapHolds(t *testing.T) {
 		return d
 	}
 	compare("directory", func() (any, func() int64) { d := parse(); return d, d.Bytes })
-	compare("directory whose values were asked for", func() (any, func() int64) {
+	compare("directory with decoded label values", func() (any, func() int64) {
 		d := parse()
 		for _, name := range d.LabelNames() {
 			_, err := d.LabelValues(f.dec, name)

@@ -293,20 +293,20 @@ func TestBuilderRefusesWhatCannotBe(t *testing.T) {
 	}
 	chunk := Chunk{MinTime: 1, MaxTime: 2, Offset: 8, Length: 10}
 	for name, add := range map[string]func(*Builder) error{
-		"series out of order": func(x *Builder) error { return firstError(x.Add(b, nil), x.Add(a, nil)) },
-		"series twice":        func(x *Builder) error { return firstError(x.Add(a, nil), x.Add(a, nil)) },
-		"unknown segment":     func(x *Builder) error { return finished(x, Chunk{Segment: 1, Offset: 8, Length: 1}) },
-		"behind the segment":  func(x *Builder) error { return finished(x, Chunk{Offset: 95, Length: 6}) },
-		"too many segments":   func(x *Builder) error { return x.Add(a, []Chunk{{Segment: 1 << 30, Offset: 8, Length: 1}}) },
-		"without length":      func(x *Builder) error { return x.Add(a, []Chunk{{Offset: 8}}) },
-		"ends first":          func(x *Builder) error { return x.Add(a, []Chunk{{MinTime: 2, MaxTime: 1, Offset: 8, Length: 1}}) },
+		"series out of order":      func(x *Builder) error { return firstError(x.Add(b, nil), x.Add(a, nil)) },
+		"series twice":             func(x *Builder) error { return firstError(x.Add(a, nil), x.Add(a, nil)) },
+		"unknown segment":          func(x *Builder) error { return finished(x, Chunk{Segment: 1, Offset: 8, Length: 1}) },
+		"beyond the segment":       func(x *Builder) error { return finished(x, Chunk{Offset: 95, Length: 6}) },
+		"too many segments":        func(x *Builder) error { return x.Add(a, []Chunk{{Segment: 1 << 30, Offset: 8, Length: 1}}) },
+		"zero length":              func(x *Builder) error { return x.Add(a, []Chunk{{Offset: 8}}) },
+		"max time before min time": func(x *Builder) error { return x.Add(a, []Chunk{{MinTime: 2, MaxTime: 1, Offset: 8, Length: 1}}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			x, err := NewBuilder(&bytes.Buffer{}, 0, 10)
 			require.NoError(t, err)
 			require.Error(t, add(x))
 			_, _, err = x.Finish([]int64{100})
-			require.Error(t, err, "a builder that failed writes no directory")
+			require.Error(t, err, "Finish must fail after an earlier error")
 		})
 	}
 	x, err := NewBuilder(&bytes.Buffer{}, 0, 10)
@@ -387,9 +387,9 @@ func TestEveryByteIsChecked(t *testing.T) {
 			require.ErrorIs(t, err, ErrDamaged, "byte %d", i)
 		}
 	}
-	require.Equal(t, []int{0, 1, 2, 3, 4, 5, 6, 7}, unnoticed, "the magic at the beginning is for people")
+	require.Equal(t, []int{0, 1, 2, 3, 4, 5, 6, 7}, unnoticed, "only the leading magic is unchecked")
 	for n := range f.object {
-		require.ErrorIs(t, read(f.object[:n]), ErrDamaged, "cut to %d", n)
+		require.ErrorIs(t, read(f.object[:n]), ErrDamaged, "truncated to %d bytes", n)
 	}
 }
 

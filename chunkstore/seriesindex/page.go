@@ -49,10 +49,10 @@ func decodePage(raw []byte, mint int64, series int, segments []int64) (*Page, er
 	s := &scanner{b: raw}
 	n := s.count(9) // Each series takes at least an 8-byte hash and a 1-byte chunk count.
 	if n > maxSeriesRead {
-		s.fail("more series than a page can have")
+		s.fail("too many series in page")
 	}
 	if s.err == nil && n != series {
-		s.fail("the number of series differs from the directory's")
+		s.fail("series count of page does not match the directory")
 	}
 
 	p := &Page{bytes: int64(unsafe.Sizeof(Page{}))}
@@ -103,7 +103,7 @@ func (s *scanner) column(series int) pageColumn {
 	case width[0] == refsNone && len(c.values) == 1:
 		return c
 	case width[0] != refsByte && width[0] != refsShort:
-		s.fail("references have an unknown width")
+		s.fail("invalid width of label value references")
 		return c
 	}
 
@@ -119,7 +119,7 @@ func (s *scanner) column(series int) pageColumn {
 			c.refs[i] = binary.LittleEndian.Uint16(packed[2*i:])
 		}
 		if int(c.refs[i]) > len(c.values) {
-			s.fail("a reference points to no value")
+			s.fail("label value reference is out of range")
 			return c
 		}
 	}
@@ -144,7 +144,7 @@ func (s *scanner) chunkStarts(p *Page, n int) {
 	for i := range n {
 		total += uint64(s.count(1)) // The count is bounded, so the sum cannot overflow.
 		if s.err != nil || total > uint64(len(s.b)) {
-			s.fail("a count of chunks is larger than what follows")
+			s.fail("chunk count exceeds the remaining data")
 			return
 		}
 		p.starts[i+1] = uint32(total)
@@ -158,14 +158,14 @@ func (s *scanner) chunks(p *Page, mint int64, segments []int64) {
 		switch s.uvarint() {
 		case 0:
 			if i == 0 {
-				s.fail("the first chunk has no place")
+				s.fail("first chunk has no explicit position")
 				return
 			}
 		case 1:
 			explicit[i] = true
 			p.chunks[i].Segment, p.chunks[i].Offset = s.u32(), s.u32()
 		default:
-			s.fail("a chunk has an unknown kind of place")
+			s.fail("invalid chunk position type")
 			return
 		}
 	}
@@ -177,14 +177,14 @@ func (s *scanner) chunks(p *Page, mint int64, segments []int64) {
 			last := &p.chunks[i-1]
 			end := uint64(last.Offset) + uint64(last.Length)
 			if end > math.MaxUint32 {
-				s.fail("a chunk lies behind its segment")
+				s.fail("chunk extends beyond its chunk file")
 				return
 			}
 			c.Segment, c.Offset = last.Segment, uint32(end)
 		}
 		if s.err == nil && (int(c.Segment) >= len(segments) || c.Length == 0 ||
 			int64(c.Offset)+int64(c.Length) > segments[c.Segment]) {
-			s.fail("a chunk lies behind its segment")
+			s.fail("chunk extends beyond its chunk file")
 			return
 		}
 	}
@@ -203,7 +203,7 @@ func (s *scanner) times(p *Page, mint int64) {
 			c.MinTime = before + s.varint()
 			c.MaxTime += c.MinTime
 			if c.MaxTime < c.MinTime {
-				s.fail("a chunk ends before it begins")
+				s.fail("chunk max time is before its min time")
 				return
 			}
 			before = c.MaxTime

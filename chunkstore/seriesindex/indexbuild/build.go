@@ -76,7 +76,7 @@ func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o o
 		err = fsutil.RequireSpace(m.cfg.Dir, 2*o.index, m.cfg.ReserveBytes)
 	}
 	if err != nil {
-		err = errkind.New(errkind.Unavailable, "folder for building: %w", err)
+		err = errkind.New(errkind.Unavailable, "prepare build directory: %w", err)
 	}
 	if err == nil {
 		// Retry once, because the index may have been corrupted in transit.
@@ -172,10 +172,9 @@ func (m *Ensurer) send(ctx context.Context, key string, s block.SeriesIndex) err
 		used, ok = m.keep(key, s)
 	}
 	if !ok {
-		return errors.Join(errkind.New(errkind.Unavailable, "the bucket took no series index, and there is no room for more here: %d "+
-			"of %d bytes are used: %w", used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
+		return errors.Join(errkind.New(errkind.Unavailable, "upload series index: no room to keep it on the local disk (%d of %d bytes used): %w", used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
 	}
-	m.log.Warn("series index not uploaded, kept on the local disk", "key", key, "err", err)
+	m.log.Warn("series index upload failed, keeping it on the local disk", "key", key, "err", err)
 	return nil
 }
 
@@ -208,7 +207,7 @@ func (m *Ensurer) removeDeleted(ctx context.Context) {
 			err = m.removeKept(key)
 		}
 		if err != nil { // Stop here, because the remaining keys would wait for the same failing bucket or disk.
-			m.log.Warn("series indexes of deleted blocks not removed from the local disk", "key", key, "err", err)
+			m.log.Warn("removing local series indexes of deleted blocks failed", "key", key, "err", err)
 			return
 		}
 	}
@@ -228,7 +227,7 @@ func (m *Ensurer) upload(ctx context.Context, key string, s block.SeriesIndex) e
 
 	o, err := m.bkt.Stat(ctx, key)
 	if err == nil && o.Size != s.Bytes {
-		err = fmt.Errorf("%s has %d bytes after %d were sent", key, o.Size, s.Bytes)
+		err = fmt.Errorf("object %s has %d bytes after uploading %d bytes", key, o.Size, s.Bytes)
 	}
 	return err
 }

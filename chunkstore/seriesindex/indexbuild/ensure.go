@@ -74,7 +74,7 @@ type Ensurer struct {
 	metrics   *metrics
 	builds    *admission.Semaphore
 
-	ctx      context.Context //nolint:containedctx // of all work that outlives the query that began it; ends with Close
+	ctx      context.Context //nolint:containedctx // Builds outlive their queries. Canceled by Close.
 	cancel   context.CancelFunc
 	wg       sync.WaitGroup // Tracks all background goroutines.
 	clearDir func() error   // Deletes Dir on the first call only.
@@ -192,7 +192,7 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 
 	m.mu.Lock()
 	if errkind.Of(err) == errkind.Corrupt {
-		m.log.Warn("index of a block is damaged", "tenant", key.tenant, "block", key.id, "err", err)
+		m.log.Warn("block index is corrupt", "tenant", key.tenant, "block", key.id, "err", err)
 		j.until = m.now().Add(damagedFor)
 	} else if m.jobs[key] == j {
 		delete(m.jobs, key)
@@ -210,7 +210,7 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	defer cancel()
 	note := manifest.Annotation{ULID: key.id, SeriesIndexBytes: s.Bytes, DirectoryBytes: s.DirectoryBytes}
 	if err := m.annotator.Annotate(ctx, key.tenant, note); err != nil && m.ctx.Err() == nil {
-		m.log.Warn("sizes of a series index not written into the manifest", "tenant", key.tenant, "block", key.id, "err", err)
+		m.log.Warn("recording series index sizes in the manifest failed", "tenant", key.tenant, "block", key.id, "err", err)
 	}
 }
 
@@ -259,19 +259,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		ensured: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_lookups_total",
-			Help: "Blocks that were queried and had no known series index: found in the bucket, built from the block's index, " +
-				"corrupt when the index is damaged, failed. A rise of built is normal after blocks of other programs came in; of " +
-				"corrupt it means that queries of a tenant fail, of failed trouble with the bucket or the disk.",
+			Help: "Total number of series index lookups for queried blocks without a known usable series index. The outcome is found (already in the bucket), built (from the block's TSDB index, normal for imported blocks), corrupt (the TSDB index is corrupt and queries of the block fail) or failed (bucket or disk error).",
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",
-			Help: "Series indexes that were built and that the bucket did not take. A rise means a bucket that refuses writes; " +
-				"queries work as long as the local disk has room.",
+			Help: "Total number of failed uploads of series indexes that were built on demand. Queries still work while the local disk has room for these indexes.",
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Series indexes on the local disk that the bucket did not take. Nothing else than a rise to the bound of 2 GiB is " +
-				"harmful: from there on blocks without a series index cannot be queried.",
+			Help: "Size of the series indexes that are on the local disk because their upload failed. At the limit of 2 GiB, further blocks without a series index cannot be queried.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

@@ -149,7 +149,7 @@ func TestEnsureBuildsWhatUploadBuilds(t *testing.T) {
 	require.Empty(t, f.left())
 
 	f.requireEnsured()
-	require.Equal(t, 1, f.reads(), "it is there now")
+	require.Equal(t, 1, f.reads(), "an existing series index must not be rebuilt")
 
 	require.NoError(t, f.maker.Close())
 	require.Equal(t, map[ulid.ULID]manifest.Annotation{f.b.ULID: {
@@ -161,7 +161,7 @@ func TestEnsureBuildsWhatUploadBuilds(t *testing.T) {
 
 func TestEnsureDoesWithoutAManifest(t *testing.T) {
 	f := newFixture(t)
-	f.notes.err = errors.New("no room for notes")
+	f.notes.err = errors.New("annotate failed")
 	f.requireEnsured()
 }
 
@@ -176,14 +176,14 @@ func TestEnsureReplacesWhatDidNotPlease(t *testing.T) {
 		f.b.SeriesIndexBytes, f.b.DirectoryBytes = 0, 0
 		_, err := f.ensure()
 		require.NoError(t, err)
-		require.Equal(t, string(damaged), buckettest.Get(t, f.inner, f.key), "the directory is sound")
+		require.Equal(t, string(damaged), buckettest.Get(t, f.inner, f.key), "a series index with a valid directory must be left in place")
 		f.b.SeriesIndexBytes, f.b.DirectoryBytes = f.info.Bytes, f.info.DirectoryBytes
 		f.requireEnsured()
 	}
 	before := f.reads()
 	f.b.SeriesIndexBytes++
 	f.requireEnsured()
-	require.Equal(t, before, f.reads(), "another one took its place, which the caller has not seen")
+	require.Equal(t, before, f.reads(), "a series index with other sizes than the rejected one must not be rebuilt")
 }
 
 // The download of the TSDB index blocks until all 20 concurrent callers have joined the job.
@@ -286,13 +286,13 @@ func TestEnsureNamesADamagedIndex(t *testing.T) {
 	require.Equal(t, errkind.Corrupt, errkind.Of(err), "%v", err)
 	require.ErrorContains(t, err, f.b.ULID.String())
 	require.ErrorContains(t, err, tenantID)
-	require.Equal(t, 2, f.reads(), "it might have been damaged on its way")
+	require.Equal(t, 2, f.reads(), "the download must be retried once")
 	require.Empty(t, f.left())
 
 	done := len(f.bkt.Ops())
 	_, again := f.ensure()
 	require.Equal(t, err, again)
-	require.Len(t, f.bkt.Ops(), done, "not every query reads it again")
+	require.Len(t, f.bkt.Ops(), done, "the error must be cached")
 
 	buckettest.Put(t, f.inner, name, sound)
 	f.now = f.now.Add(damagedFor)
