@@ -33,7 +33,7 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 	}
 
 	starts := make([][]uint32, len(segments))
-	err = eachSeries(ctx, ix, func(lset labels.Labels, metas []chunks.Meta) error {
+	err = forEachSeries(ctx, ix, func(lset labels.Labels, metas []chunks.Meta) error {
 		for _, m := range metas {
 			segment, offset := chunks.BlockChunkRef(m.Ref).Unpack()
 			if segment >= len(segments) {
@@ -53,7 +53,7 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 	}
 
 	var cs []Chunk
-	err = eachSeries(ctx, ix, func(lset labels.Labels, metas []chunks.Meta) error {
+	err = forEachSeries(ctx, ix, func(lset labels.Labels, metas []chunks.Meta) error {
 		cs = cs[:0]
 		for _, m := range metas {
 			segment, offset := chunks.BlockChunkRef(m.Ref).Unpack()
@@ -76,7 +76,7 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 
 // forEachSeries calls fn for every series in ix, in index order. The chunk metas are only valid
 // during the call.
-func eachSeries(ctx context.Context, ix IndexReader, fn func(labels.Labels, []chunks.Meta) error) error {
+func forEachSeries(ctx context.Context, ix IndexReader, fn func(labels.Labels, []chunks.Meta) error) error {
 	all, err := ix.Postings(ctx, "", "") // The empty label pair selects all series.
 	if err != nil {
 		return err

@@ -97,12 +97,12 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 	b.series++
 	b.chunks += uint64(len(chunks))
 
-	p, err := b.page(metric)
+	p, err := b.openPage(metric)
 	if err != nil {
 		return b.fail(err)
 	}
-	lset.Range(func(l labels.Label) { p.label(b.intern(l.Name, l.Value)) })
-	p.add(labels.StableHash(lset), chunks)
+	lset.Range(func(l labels.Label) { p.addLabel(b.intern(l.Name, l.Value)) })
+	p.finishSeries(labels.StableHash(lset), chunks)
 	if p.full() {
 		return b.flush(p)
 	}
@@ -121,7 +121,7 @@ func (b *Builder) fail(err error) error {
 // openPage returns the page that is being filled for a metric, creating the page if necessary.
 // Series usually arrive grouped by metric. A label name that sorts before __name__ makes metrics
 // interleave, so in that case the pages of other metrics stay open until they exceed maxOpenBytes.
-func (b *Builder) page(metric string) (*pageBuilder, error) {
+func (b *Builder) openPage(metric string) (*pageBuilder, error) {
 	if p, ok := b.open[metric]; ok {
 		b.metric = p.metric
 		return p, nil
@@ -170,7 +170,7 @@ func (b *Builder) flushAll() error {
 // flush writes a page and records which label values occur in it.
 func (b *Builder) flush(p *pageBuilder) error {
 	delete(b.open, p.metric)
-	columns := p.sorted()
+	columns := p.sortedColumns()
 	number := uint32(len(b.pages))
 	for _, c := range columns {
 		l := b.labels[c.name]
@@ -250,9 +250,9 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 		return 0, 0, err
 	}
 
-	moved := b.number()
+	moved := b.sortPages()
 	var sections []byte
-	core := b.core(segments, moved, &sections)
+	core := b.encodeCore(segments, moved, &sections)
 	packed := b.z.EncodeAll(core, nil)
 
 	begin := b.offset
@@ -270,7 +270,7 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 
 // sortPages sorts the pages by metric name, keeping the write order within each metric. It returns
 // a table that maps old page numbers to new page numbers.
-func (b *Builder) number() []uint32 {
+func (b *Builder) sortPages() []uint32 {
 	order := make([]uint32, len(b.pages))
 	for i := range order {
 		order[i] = uint32(i)
@@ -288,7 +288,7 @@ func (b *Builder) number() []uint32 {
 // encodeCore returns the encoded core, the part of the directory that every query needs. It also
 // appends the compressed section of each label name to sections. moved maps old page numbers to new
 // ones.
-func (b *Builder) core(segments []int64, moved []uint32, sections *[]byte) []byte {
+func (b *Builder) encodeCore(segments []int64, moved []uint32, sections *[]byte) []byte {
 	out := binary.AppendUvarint(nil, version)
 	out = binary.AppendVarint(out, b.mint)
 	out = binary.AppendVarint(out, b.maxt)
@@ -314,15 +314,15 @@ func (b *Builder) core(segments []int64, moved []uint32, sections *[]byte) []byt
 		out = binary.AppendUvarint(appendString(out, metric), metrics[metric])
 	}
 
-	out = b.pageTable(out)
+	out = b.appendPageTable(out)
 	out = binary.AppendUvarint(out, uint64(len(b.labels)))
 	for _, name := range slices.Sorted(maps.Keys(b.labels)) {
-		out = b.label(out, b.labels[name], moved, sections)
+		out = b.appendLabel(out, b.labels[name], moved, sections)
 	}
 	return out
 }
 
-func (b *Builder) pageTable(out []byte) []byte {
+func (b *Builder) appendPageTable(out []byte) []byte {
 	end := int64(len(Magic))
 	out = binary.AppendUvarint(out, uint64(len(b.pages)))
 	for _, p := range b.pages {
@@ -350,7 +350,7 @@ func (b *Builder) pageTable(out []byte) []byte {
 // appendLabel appends the directory entry for a label name to out. It appends the label's section,
 // which lists the pages of each value, to sections. The section for __name__ is empty because the
 // metric table has the same information.
-func (b *Builder) label(out []byte, l *labelBuilder, moved []uint32, sections *[]byte) []byte {
+func (b *Builder) appendLabel(out []byte, l *labelBuilder, moved []uint32, sections *[]byte) []byte {
 	bytes := 0
 	for value := range l.values {
 		bytes += len(value)
@@ -363,16 +363,16 @@ func (b *Builder) label(out []byte, l *labelBuilder, moved []uint32, sections *[
 
 	var section, packed []byte
 	if l.name != labels.MetricName {
-		before := ""
+		prev := ""
 		for _, value := range slices.Sorted(maps.Keys(l.values)) {
 			shared := 0
-			for shared < min(len(before), len(value)) && before[shared] == value[shared] {
+			for shared < min(len(prev), len(value)) && prev[shared] == value[shared] {
 				shared++
 			}
 			section = binary.AppendUvarint(section, uint64(shared))
 			section = appendString(section, value[shared:])
 			section = appendRuns(section, renumber(l.values[value].pages, moved))
-			before = value
+			prev = value
 		}
 		packed = b.z.EncodeAll(section, nil)
 	}

@@ -12,10 +12,10 @@ import (
 // matchers and have samples in [mint, maxt]. The result can include pages without a matching
 // series, but it never omits a page that has one.
 func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labels.Matcher) ([]int, error) {
-	left := make(pageSet, len(d.pages))
+	candidates := make(pageSet, len(d.pages))
 	for i := range d.pages {
 		e := &d.pages[i]
-		left[i] = e.Chunks > 0 && e.MinTime <= maxt && mint <= e.MaxTime
+		candidates[i] = e.Chunks > 0 && e.MinTime <= maxt && mint <= e.MaxTime
 	}
 	for _, m := range matchers {
 		find := d.labelPages
@@ -27,12 +27,12 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 			return nil, err
 		}
 		for i := range pages {
-			left[i] = left[i] && pages[i]
+			candidates[i] = candidates[i] && pages[i]
 		}
 	}
 
 	var out []int
-	for i, candidate := range left {
+	for i, candidate := range candidates {
 		if candidate {
 			out = append(out, i)
 		}
@@ -44,7 +44,7 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) {
 	out := make(pageSet, len(d.pages))
 	add := func(x Metric) { out.add(pageRun{uint32(x.First), uint32(x.First + x.Pages)}) }
-	if names := exact(m); names != nil {
+	if names := literalValues(m); names != nil {
 		for _, name := range names {
 			byName := func(x Metric, name string) int { return strings.Compare(x.Name, name) }
 			if i, ok := slices.BinarySearchFunc(d.metrics, name, byName); ok {
@@ -88,7 +88,7 @@ func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error)
 		out.add(l.absent...)
 	}
 
-	if names := exact(m); names != nil {
+	if names := literalValues(m); names != nil {
 		for _, name := range names {
 			if i, ok := v.find(name); ok {
 				out.add(v.runs[v.starts[i]:v.starts[i+1]]...)
@@ -106,7 +106,7 @@ func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error)
 
 // literalValues returns the values that m matches if they form a finite list of literals. Otherwise
 // it returns nil.
-func exact(m *labels.Matcher) []string {
+func literalValues(m *labels.Matcher) []string {
 	switch m.Type {
 	case labels.MatchEqual:
 		return []string{m.Value}

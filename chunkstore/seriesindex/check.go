@@ -11,7 +11,7 @@ import (
 
 // errInconsistent is returned if a page and the directory both pass their checksums but disagree
 // about the page's content.
-var errContradiction = errors.New("page is inconsistent with the directory")
+var errInconsistent = errors.New("page is inconsistent with the directory")
 
 // Checker verifies that all pages of a series index are consistent with its directory. Queries rely
 // on the directory to select pages, so an inconsistency can make them miss series. A Checker is not
@@ -39,38 +39,38 @@ func NewChecker(d *Directory, dec *Decoder) *Checker {
 // order of the page offsets.
 func (c *Checker) Page(number int, p *Page) error {
 	e := c.d.Page(number)
-	own := newPageEntry(p.Len(), p.chunks)
-	if own.Chunks == 0 {
-		own.MinTime, own.MaxTime = e.MinTime, e.MaxTime
+	actual := newPageEntry(p.Len(), p.chunks)
+	if actual.Chunks == 0 {
+		actual.MinTime, actual.MaxTime = e.MinTime, e.MaxTime
 	}
-	for _, s := range own.Spans {
-		holds := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
-		if !slices.ContainsFunc(e.Spans, holds) {
-			return fmt.Errorf("%w: chunk lies outside the spans listed for its page", errContradiction)
+	for _, s := range actual.Spans {
+		covers := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
+		if !slices.ContainsFunc(e.Spans, covers) {
+			return fmt.Errorf("%w: chunk lies outside the spans listed for its page", errInconsistent)
 		}
 	}
-	if own.Series != e.Series || own.Chunks != e.Chunks || own.ChunkBytes != e.ChunkBytes ||
-		own.MinTime != e.MinTime || own.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: page has %d series and %d chunks of %d bytes from %d to %d, directory lists %d series and %d chunks of %d bytes from %d to %d", errContradiction,
-			own.Series, own.Chunks, own.ChunkBytes, own.MinTime, own.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
+	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
+		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
+		return fmt.Errorf("%w: page has %d series and %d chunks of %d bytes from %d to %d, directory lists %d series and %d chunks of %d bytes from %d to %d", errInconsistent,
+			actual.Series, actual.Chunks, actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
-	if err := c.series(number, p); err != nil {
+	if err := c.checkSeries(number, p); err != nil {
 		return err
 	}
-	return c.labels(number, p)
+	return c.checkLabels(number, p)
 }
 
 // checkSeries verifies the metric name, hash and order of each series in a page.
-func (c *Checker) series(number int, p *Page) error {
+func (c *Checker) checkSeries(number int, p *Page) error {
 	m := c.d.metricOf(number)
 	last, continues := c.last[m.Name]
-	before := &last
+	prev := &last
 	switch {
 	case c.d.Ordered && c.previous != nil:
-		before = c.previous
+		prev = c.previous
 	case c.d.Ordered || !continues:
-		before = nil
+		prev = nil
 	}
 
 	var b labels.ScratchBuilder
@@ -78,19 +78,19 @@ func (c *Checker) series(number int, p *Page) error {
 		lset := p.Labels(i, &b)
 		switch {
 		case lset.Get(labels.MetricName) != m.Name:
-			return fmt.Errorf("%w: series %s is in a page of metric %q", errContradiction, lset, m.Name)
+			return fmt.Errorf("%w: series %s is in a page of metric %q", errInconsistent, lset, m.Name)
 		case labels.StableHash(lset) != p.Hash(i):
-			return fmt.Errorf("%w: series %s has an incorrect hash", errContradiction, lset)
-		case before != nil && labels.Compare(before.lset, lset) >= 0:
-			return fmt.Errorf("%w: series %s is out of order after %s", errContradiction, lset, before.lset)
+			return fmt.Errorf("%w: series %s has an incorrect hash", errInconsistent, lset)
+		case prev != nil && labels.Compare(prev.lset, lset) >= 0:
+			return fmt.Errorf("%w: series %s is out of order after %s", errInconsistent, lset, prev.lset)
 		}
-		before = &lastSeries{lset: lset}
+		prev = &lastSeries{lset: lset}
 	}
 
-	if before == nil {
+	if prev == nil {
 		return nil
 	}
-	last = lastSeries{before.lset, last.pages + 1}
+	last = lastSeries{prev.lset, last.pages + 1}
 	c.previous = &last
 	if c.last[m.Name] = last; last.pages == m.Pages {
 		delete(c.last, m.Name)
@@ -105,7 +105,7 @@ func (d *Directory) metricOf(number int) Metric {
 
 // checkLabels verifies that the directory lists the page under every label value that occurs in the
 // page.
-func (c *Checker) labels(number int, p *Page) error {
+func (c *Checker) checkLabels(number int, p *Page) error {
 	for i := range p.columns {
 		column := &p.columns[i]
 		if column.name == labels.MetricName {
@@ -113,7 +113,7 @@ func (c *Checker) labels(number int, p *Page) error {
 		}
 		l := c.d.label(column.name)
 		if l == nil {
-			return fmt.Errorf("%w: label %s is not listed", errContradiction, column.name)
+			return fmt.Errorf("%w: label %s is not listed", errInconsistent, column.name)
 		}
 		v, err := c.d.decode(c.dec, l)
 		if err != nil {
@@ -125,12 +125,12 @@ func (c *Checker) labels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: directory does not list the page as having series without label %s", errContradiction, column.name)
+			return fmt.Errorf("%w: directory does not list the page as having series without label %s", errInconsistent, column.name)
 		}
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is not listed, or has no series", errContradiction, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is not listed, or has no series", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}
@@ -157,7 +157,7 @@ func (c *Checker) End() error {
 		for i := range v.names {
 			runs := v.runs[v.starts[i]:v.starts[i+1]]
 			if len(runs) == 0 {
-				return fmt.Errorf("%w: value %q of label %s does not occur in any page", errContradiction, v.names[i], l.name)
+				return fmt.Errorf("%w: value %q of label %s does not occur in any page", errInconsistent, v.names[i], l.name)
 			}
 			for _, r := range runs {
 				claimed += uint64(r.to - r.from)
@@ -166,7 +166,7 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: directory lists %d pairs of label value and page, but the pages contain %d", errContradiction, claimed, c.confirmed)
+		return fmt.Errorf("%w: directory lists %d pairs of label value and page, but the pages contain %d", errInconsistent, claimed, c.confirmed)
 	}
 	return nil
 }

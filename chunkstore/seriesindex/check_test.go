@@ -30,7 +30,7 @@ func (f *fixture) checkPages(t *testing.T, change func(number int, p *Page)) err
 	return c.End()
 }
 
-func TestCheckerFindsBuiltSeriesIndexesSound(t *testing.T) {
+func TestCheckerAcceptsValidSeriesIndex(t *testing.T) {
 	for _, style := range []string{"plain", "upper", "nameless"} {
 		f := newFixture(t, rand.New(rand.NewPCG(1, 2)), style, 3000, 4)
 		require.NoError(t, f.checkPages(t, nil), style)
@@ -38,8 +38,8 @@ func TestCheckerFindsBuiltSeriesIndexesSound(t *testing.T) {
 }
 
 // Each of these inconsistencies would make a query miss a series or read unnecessary data.
-func TestCheckerFindsContradictions(t *testing.T) {
-	pod := func(f *fixture) *label {
+func TestCheckerDetectsInconsistentDirectory(t *testing.T) {
+	pod := func(f *fixture) *labelEntry {
 		l := f.directory.label("pod")
 		_, err := f.directory.decode(f.dec, l)
 		require.NoError(t, err)
@@ -82,12 +82,12 @@ func TestCheckerFindsContradictions(t *testing.T) {
 			if err == nil {
 				err = c.End()
 			}
-			require.ErrorIs(t, err, errContradiction)
+			require.ErrorIs(t, err, errInconsistent)
 		})
 	}
 }
 
-func TestCheckerFindsWrongSeries(t *testing.T) {
+func TestCheckerDetectsInconsistentSeries(t *testing.T) {
 	f := newFixture(t, rand.New(rand.NewPCG(1, 2)), "plain", 500, 2)
 	for name, change := range map[string]func(p *Page){
 		"a hash":   func(p *Page) { p.hashes[0]++ },
@@ -99,6 +99,6 @@ func TestCheckerFindsWrongSeries(t *testing.T) {
 				change(p)
 			}
 		})
-		require.ErrorIs(t, err, errContradiction, name)
+		require.ErrorIs(t, err, errInconsistent, name)
 	}
 }

@@ -65,29 +65,29 @@ type Directory struct {
 
 	metrics []Metric
 	pages   []pageEntry
-	labels  []*label
+	labels  []*labelEntry
 	bytes   int64        // Memory size, excluding decoded label sections.
 	decoded atomic.Int64 // Memory size of the decoded label sections.
 }
 
 // labelEntry is the directory entry for one label name. It holds the label's compressed section,
 // which lists the values and is decoded on first use.
-type label struct {
-	name   string
-	values int
-	text   int64     // Total length of the values in bytes.
-	absent []pageRun // Pages in which only some of the series have the label.
-	packed []byte
-	raw    uint64
-	sum    uint32
+type labelEntry struct {
+	name       string
+	values     int
+	valueBytes int64     // Total length of the values in bytes.
+	absent     []pageRun // Pages in which only some of the series have the label.
+	packed     []byte
+	raw        uint64
+	sum        uint32
 
 	mu      sync.Mutex
-	decoded *values
+	decoded *labelSection
 }
 
 // labelSection holds the sorted values of one label name. Value i occurs in the pages
 // runs[starts[i]:starts[i+1]].
-type values struct {
+type labelSection struct {
 	names  []string
 	starts []uint32
 	runs   []pageRun
@@ -105,18 +105,18 @@ type footer struct{ packed, raw, sum, directory uint32 }
 
 func parseFooter(tail []byte) (footer, error) {
 	if len(tail) < FooterSize || string(tail[len(tail)-len(Magic):]) != Magic {
-		return footer{}, damaged("footer is missing")
+		return footer{}, corruptf("footer is missing")
 	}
 
 	tail = tail[len(tail)-FooterSize:]
-	word := func(i int) uint32 { return binary.LittleEndian.Uint32(tail[4*i:]) }
-	if crc32.Checksum(tail[:16], castagnoli) != word(4) {
-		return footer{}, damaged("footer checksum mismatch")
+	field := func(i int) uint32 { return binary.LittleEndian.Uint32(tail[4*i:]) }
+	if crc32.Checksum(tail[:16], castagnoli) != field(4) {
+		return footer{}, corruptf("footer checksum mismatch")
 	}
 
-	f := footer{word(0), word(1), word(2), word(3)}
+	f := footer{field(0), field(1), field(2), field(3)}
 	if uint64(f.packed)+uint64(FooterSize) > uint64(f.directory) {
-		return footer{}, damaged("footer sizes are inconsistent")
+		return footer{}, corruptf("footer sizes are inconsistent")
 	}
 	return f, nil
 }
@@ -129,7 +129,7 @@ func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 		return nil, err
 	}
 	if uint64(f.directory) > uint64(len(tail)) {
-		return nil, damaged("directory is truncated")
+		return nil, corruptf("directory is truncated")
 	}
 
 	dir := tail[len(tail)-int(f.directory):]
@@ -152,7 +152,7 @@ func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 
 func (s *scanner) head(d *Directory) {
 	if v := s.uvarint(); s.err == nil && v != version {
-		s.err = damaged("unsupported format version %d, expected %d", v, version)
+		s.err = corruptf("unsupported format version %d, expected %d", v, version)
 	}
 	d.MinTime, d.MaxTime = s.varint(), s.varint()
 	d.Series, d.Chunks = s.uvarint(), s.uvarint()
@@ -235,9 +235,9 @@ func (s *scanner) page(e *pageEntry, d *Directory, end int64) {
 }
 
 func (s *scanner) labels(d *Directory, sections []byte) {
-	d.labels = make([]*label, s.count(6))
+	d.labels = make([]*labelEntry, s.count(6))
 	for i := range d.labels {
-		l := &label{name: s.string(), values: int(s.u32()), text: int64(s.u32())}
+		l := &labelEntry{name: s.string(), values: int(s.u32()), valueBytes: int64(s.u32())}
 		l.absent = s.runs(nil, len(d.pages))
 		packed := s.uvarint()
 		l.raw, l.sum = s.uvarint(), s.fixed32()
@@ -321,8 +321,8 @@ func (d *Directory) LabelValues(dec *Decoder, name string) ([]string, error) {
 	return v.names, nil
 }
 
-func (d *Directory) label(name string) *label {
-	i, ok := slices.BinarySearchFunc(d.labels, name, func(l *label, name string) int { return strings.Compare(l.name, name) })
+func (d *Directory) label(name string) *labelEntry {
+	i, ok := slices.BinarySearchFunc(d.labels, name, func(l *labelEntry, name string) int { return strings.Compare(l.name, name) })
 	if !ok {
 		return nil
 	}
@@ -331,7 +331,7 @@ func (d *Directory) label(name string) *label {
 
 // decode returns the values of a label and their pages. It decodes the label's section on first use
 // and caches the result.
-func (d *Directory) decode(dec *Decoder, l *label) (*values, error) {
+func (d *Directory) decode(dec *Decoder, l *labelEntry) (*labelSection, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.decoded != nil {
@@ -341,37 +341,37 @@ func (d *Directory) decode(dec *Decoder, l *label) (*values, error) {
 	v, err := l.parse(dec, len(d.pages))
 	if err == nil {
 		l.decoded = v
-		d.decoded.Add(l.text + int64(l.values)*20 + int64(l.raw)*4)
+		d.decoded.Add(l.valueBytes + int64(l.values)*20 + int64(l.raw)*4)
 	}
 	return v, err
 }
 
-func (l *label) parse(dec *Decoder, pages int) (*values, error) {
+func (l *labelEntry) parse(dec *Decoder, pages int) (*labelSection, error) {
 	raw, err := dec.unpack("label "+l.name, l.packed, l.raw, l.sum)
 	if err != nil {
 		return nil, err
 	}
 	s := &scanner{b: raw}
 	if l.values > len(raw)/3 && l.name != labels.MetricName {
-		return nil, damaged("label %s has fewer values than the directory lists", l.name)
+		return nil, corruptf("label %s has fewer values than the directory lists", l.name)
 	}
 
-	v := &values{names: make([]string, l.values), starts: make([]uint32, l.values+1)}
-	before := ""
+	v := &labelSection{names: make([]string, l.values), starts: make([]uint32, l.values+1)}
+	prev := ""
 	for i := range v.names {
 		shared := s.uvarint()
-		if shared > uint64(len(before)) {
+		if shared > uint64(len(prev)) {
 			s.fail("shared prefix is longer than the previous value")
 		}
 		rest := s.bytes(s.uvarint())
 		if s.err != nil {
 			return nil, s.err
 		}
-		v.names[i] = before[:shared] + string(rest)
-		if i > 0 && v.names[i] <= before {
-			return nil, damaged("values of label %s are not in order", l.name)
+		v.names[i] = prev[:shared] + string(rest)
+		if i > 0 && v.names[i] <= prev {
+			return nil, corruptf("values of label %s are not in order", l.name)
 		}
-		before = v.names[i]
+		prev = v.names[i]
 		v.runs = s.runs(v.runs, pages)
 		v.starts[i+1] = uint32(len(v.runs))
 	}
@@ -381,4 +381,4 @@ func (l *label) parse(dec *Decoder, pages int) (*values, error) {
 	return v, nil
 }
 
-func (v *values) find(value string) (int, bool) { return slices.BinarySearch(v.names, value) }
+func (v *labelSection) find(value string) (int, bool) { return slices.BinarySearch(v.names, value) }

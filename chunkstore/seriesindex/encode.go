@@ -41,7 +41,7 @@ const (
 	maxPageChunks = 8192
 	// maxDecodedSeries is the maximum number of series in a page that a reader accepts. Readers use
 	// 16-bit series numbers.
-	maxSeriesRead = 1 << 16
+	maxDecodedSeries = 1 << 16
 	// maxPageCells limits the product of series and label names in a page. It matters if the series
 	// have few label names in common.
 	maxPageCells = 64 << 10
@@ -89,25 +89,25 @@ func (d *Decoder) Close() { d.z.Close() }
 
 // unpack verifies the checksum of a page or section and decompresses it. raw is the expected
 // uncompressed size, and name identifies the data in errors.
-func (d *Decoder) unpack(what string, packed []byte, raw uint64, sum uint32) ([]byte, error) {
+func (d *Decoder) unpack(name string, packed []byte, raw uint64, sum uint32) ([]byte, error) {
 	if raw > maxRawBytes {
-		return nil, damaged("%s has an invalid size of %d bytes", what, raw)
+		return nil, corruptf("%s has an invalid size of %d bytes", name, raw)
 	}
 	if crc32.Checksum(packed, castagnoli) != sum {
-		return nil, damaged("checksum mismatch in %s", what)
+		return nil, corruptf("checksum mismatch in %s", name)
 	}
 
 	out, err := d.z.DecodeAll(packed, make([]byte, 0, raw))
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, what, err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, name, err)
 	}
 	if uint64(len(out)) != raw {
-		return nil, damaged("%s has %d bytes instead of %d", what, len(out), raw)
+		return nil, corruptf("%s has %d bytes instead of %d", name, len(out), raw)
 	}
 	return out, nil
 }
 
-func damaged(format string, args ...any) error {
+func corruptf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
 }
 
@@ -123,9 +123,9 @@ type scanner struct {
 	err error
 }
 
-func (s *scanner) fail(what string) {
+func (s *scanner) fail(reason string) {
 	if s.err == nil {
-		s.err = damaged("%s", what)
+		s.err = corruptf("%s", reason)
 	}
 	s.b = nil
 }

@@ -10,32 +10,32 @@ import (
 
 // Caches are limited by the sizes that the Bytes methods report, so these sizes must be close to
 // the real heap usage.
-func TestBytesAreWhatTheHeapHolds(t *testing.T) {
+func TestBytesMatchesHeapUsage(t *testing.T) {
 	if raceDetector {
 		t.Skip("the race detector distorts heap measurements")
 	}
 	f := newFixture(t, rand.New(rand.NewPCG(8, 8)), "upper", 4000, 4)
 	const copies = 20
-	compare := func(what string, one func() (any, func() int64)) {
+	compare := func(name string, create func() (any, func() int64)) {
 		var before, after runtime.MemStats
 		kept, sizes := make([]any, copies), make([]func() int64, copies)
 		runtime.GC()
 		runtime.GC() // The second cycle frees objects held by finalizers.
 		runtime.ReadMemStats(&before)
 		for i := range kept {
-			kept[i], sizes[i] = one()
+			kept[i], sizes[i] = create()
 		}
 		runtime.GC()
 		runtime.GC() // The second cycle frees objects held by finalizers.
 		runtime.ReadMemStats(&after)
-		said := int64(0)
+		reported := int64(0)
 		for _, size := range sizes {
-			said += size()
+			reported += size()
 		}
 		heap := int64(after.HeapAlloc) - int64(before.HeapAlloc)
-		t.Logf("%s: heap %d bytes, Bytes %d: %.2f times", what, heap/copies, said/copies, float64(heap)/float64(said))
-		require.LessOrEqual(t, float64(heap), 1.2*float64(said), what)
-		require.Greater(t, float64(heap), 0.6*float64(said), what)
+		t.Logf("%s: heap %d bytes, Bytes %d: %.2f times", name, heap/copies, reported/copies, float64(heap)/float64(reported))
+		require.LessOrEqual(t, float64(heap), 1.2*float64(reported), name)
+		require.Greater(t, float64(heap), 0.6*float64(reported), name)
 		runtime.KeepAlive(kept)
 	}
 	directory := f.object[len(f.object)-int(directorySize(t, f)):]

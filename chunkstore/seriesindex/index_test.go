@@ -38,7 +38,7 @@ type fixture struct {
 // randomLabels returns the labels of test series i. Some labels are optional and one is unique. The
 // style "upper" adds a label that sorts before __name__, and the style "nameless" omits __name__
 // from some series.
-func lsetOf(r *rand.Rand, i int, style string) labels.Labels {
+func randomLabels(r *rand.Rand, i int, style string) labels.Labels {
 	var b labels.ScratchBuilder
 	if style != "nameless" || i%3 > 0 {
 		b.Add(labels.MetricName, fmt.Sprintf("m%d", r.IntN(7)))
@@ -65,7 +65,7 @@ func newFixture(t testing.TB, r *rand.Rand, style string, series, samples int) *
 	require.NoError(t, err)
 	defer func() { require.NoError(t, w.Close()) }()
 	for i := range series {
-		lset, app := lsetOf(r, i, style), w.AppenderV2(t.Context())
+		lset, app := randomLabels(r, i, style), w.AppenderV2(t.Context())
 		for n := range 1 + r.IntN(samples) {
 			at := int64(n)*1000 + int64(r.IntN(500))
 			if _, err := app.Append(0, lset, 0, at, r.Float64(), nil, nil, storage.AOptions{}); err != nil {
@@ -123,7 +123,7 @@ func (f *fixture) page(t testing.TB, number int) *Page {
 
 // selectFromSeriesIndex returns one line of text for each series that satisfies the matchers, in
 // label order. A line holds the labels and the chunk metadata.
-func (f *fixture) found(t testing.TB, matchers ...*labels.Matcher) []string {
+func (f *fixture) selectFromSeriesIndex(t testing.TB, matchers ...*labels.Matcher) []string {
 	t.Helper()
 	meta := f.block.Meta()
 	pages, err := f.directory.Candidates(f.dec, meta.MinTime, meta.MaxTime, matchers...)
@@ -175,7 +175,7 @@ func (f *fixture) checkInside(t testing.TB, page int, c Chunk) {
 
 // selectFromTSDB returns the same lines as selectFromSeriesIndex, using the TSDB index and the real
 // chunk lengths.
-func (f *fixture) want(t testing.TB, matchers ...*labels.Matcher) []string {
+func (f *fixture) selectFromTSDB(t testing.TB, matchers ...*labels.Matcher) []string {
 	t.Helper()
 	ir, err := f.block.Index()
 	require.NoError(t, err)
@@ -234,20 +234,20 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 	return all[:1+r.IntN(3)]
 }
 
-func TestSeriesIndexSaysWhatTheIndexSays(t *testing.T) {
+func TestSeriesIndexMatchesTSDBIndex(t *testing.T) {
 	for _, style := range []string{"plain", "upper", "nameless"} {
 		t.Run(style, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, uint64(len(style))))
-			series, asks := 3000, 60
+			series, queries := 3000, 60
 			if raceDetector { // This test has no concurrency, so a smaller run loses nothing.
-				series, asks = 1800, 20
+				series, queries = 1800, 20
 			}
 			f := newFixture(t, r, style, series, 150)
 			require.GreaterOrEqual(t, f.directory.Pages(), 7)
 			require.Equal(t, style == "plain", f.directory.Ordered)
-			for range asks {
+			for range queries {
 				ms := randomMatchers(r)
-				require.Equal(t, f.want(t, ms...), f.found(t, ms...), "%v", ms)
+				require.Equal(t, f.selectFromTSDB(t, ms...), f.selectFromSeriesIndex(t, ms...), "%v", ms)
 			}
 			f.compareLabels(t)
 		})
@@ -284,7 +284,7 @@ func TestSeriesIndexOfAnEmptyBlock(t *testing.T) {
 	require.Empty(t, pages)
 }
 
-func TestBuilderRefusesWhatCannotBe(t *testing.T) {
+func TestBuilderRejectsInvalidInput(t *testing.T) {
 	a, b := labels.FromStrings("a", "1"), labels.FromStrings("a", "2")
 	finished := func(x *Builder, c Chunk) error {
 		require.NoError(t, x.Add(a, []Chunk{c}))
@@ -379,9 +379,9 @@ func TestEveryByteIsChecked(t *testing.T) {
 	require.NoError(t, read(f.object))
 	var unnoticed []int
 	for i := range f.object {
-		damaged := slices.Clone(f.object)
-		damaged[i] ^= 0x41
-		if err := read(damaged); err == nil {
+		corrupt := slices.Clone(f.object)
+		corrupt[i] ^= 0x41
+		if err := read(corrupt); err == nil {
 			unnoticed = append(unnoticed, i)
 		} else {
 			require.ErrorIs(t, err, ErrDamaged, "byte %d", i)

@@ -48,7 +48,7 @@ func (d *Directory) DecodePage(dec *Decoder, number int, packed []byte) (*Page, 
 func decodePage(raw []byte, mint int64, series int, segments []int64) (*Page, error) {
 	s := &scanner{b: raw}
 	n := s.count(9) // Each series takes at least an 8-byte hash and a 1-byte chunk count.
-	if n > maxSeriesRead {
+	if n > maxDecodedSeries {
 		s.fail("too many series in page")
 	}
 	if s.err == nil && n != series {
@@ -197,16 +197,16 @@ func (s *scanner) times(p *Page, mint int64) {
 	}
 
 	for i := range p.hashes {
-		before := mint
+		prevTime := mint
 		for j := p.starts[i]; j < p.starts[i+1]; j++ {
 			c := &p.chunks[j]
-			c.MinTime = before + s.varint()
+			c.MinTime = prevTime + s.varint()
 			c.MaxTime += c.MinTime
 			if c.MaxTime < c.MinTime {
 				s.fail("chunk max time is before its min time")
 				return
 			}
-			before = c.MaxTime
+			prevTime = c.MaxTime
 		}
 	}
 }
@@ -254,9 +254,9 @@ func (p *Page) Value(i int, name string) string {
 
 // LabelNames calls fn once for each label name that occurs in at least one of the series with the
 // given indexes.
-func (p *Page) LabelNames(at []int, fn func(string)) {
+func (p *Page) LabelNames(indexes []int, fn func(string)) {
 	for c := range p.columns {
-		for _, i := range at {
+		for _, i := range indexes {
 			if p.columns[c].ref(i) > 0 {
 				fn(p.columns[c].name)
 				break

@@ -9,12 +9,12 @@ import (
 )
 
 // Readers use 16-bit series numbers, which limits the number of series in a page.
-func TestAPageHasNotTooManySeries(t *testing.T) {
-	for _, n := range []int{maxSeriesRead, maxSeriesRead + 1} {
+func TestDecodePageRejectsTooManySeries(t *testing.T) {
+	for _, n := range []int{maxDecodedSeries, maxDecodedSeries + 1} {
 		raw := append(binary.AppendUvarint(nil, uint64(n)), 0) // no labels
 		raw = append(raw, make([]byte, 9*n)...)                // hashes, and no chunks
 		_, err := decodePage(raw, 0, n, nil)
-		if n == maxSeriesRead {
+		if n == maxDecodedSeries {
 			require.NoError(t, err)
 		} else {
 			require.ErrorIs(t, err, ErrDamaged)

@@ -36,7 +36,7 @@ func (p *pageBuilder) full() bool {
 }
 
 // addLabel records one label of the series that is being added. It retains both strings.
-func (p *pageBuilder) label(name, value string) {
+func (p *pageBuilder) addLabel(name, value string) {
 	c := p.columns[name]
 	if c == nil {
 		c = &column{name: name, known: map[string]uint16{}}
@@ -58,7 +58,7 @@ func (p *pageBuilder) label(name, value string) {
 }
 
 // finishSeries completes the series whose labels were passed to addLabel.
-func (p *pageBuilder) add(hash uint64, chunks []Chunk) {
+func (p *pageBuilder) finishSeries(hash uint64, chunks []Chunk) {
 	p.hashes = append(p.hashes, hash)
 	p.counts = append(p.counts, len(chunks))
 	p.chunks = append(p.chunks, chunks...)
@@ -67,7 +67,7 @@ func (p *pageBuilder) add(hash uint64, chunks []Chunk) {
 
 // sortedColumns returns the page's columns sorted by label name. Each column has sorted values and
 // a reference for every series.
-func (p *pageBuilder) sorted() []*column {
+func (p *pageBuilder) sortedColumns() []*column {
 	out := make([]*column, 0, len(p.columns))
 	for _, c := range p.columns {
 		for len(c.refs) < len(p.hashes) {
@@ -168,10 +168,10 @@ func (p *pageBuilder) encodeChunks(b []byte, mint int64) []byte {
 
 	i := 0
 	for _, n := range p.counts {
-		before := mint
+		prevTime := mint
 		for _, c := range p.chunks[i : i+n] {
-			b = binary.AppendVarint(b, c.MinTime-before)
-			before = c.MaxTime
+			b = binary.AppendVarint(b, c.MinTime-prevTime)
+			prevTime = c.MaxTime
 		}
 		i += n
 	}

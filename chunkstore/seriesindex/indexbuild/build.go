@@ -21,15 +21,15 @@ import (
 )
 
 // objectSizes holds the sizes in bytes of a block's TSDB index and chunk files in the bucket.
-type objects struct {
+type objectSizes struct {
 	index    int64
 	segments block.Segments
 }
 
 // listObjects lists a block in the bucket and returns its object sizes. The error wraps
 // bucket.ErrNotFound if the TSDB index is missing or the chunk file numbers have a gap.
-func (m *Ensurer) objects(ctx context.Context, key blockKey) (objects, error) {
-	var o objects
+func (m *Ensurer) listObjects(ctx context.Context, key blockKey) (objectSizes, error) {
+	var o objectSizes
 	prefix := block.Prefix(key.tenant, key.id)
 	err := m.bkt.List(ctx, prefix, true, func(obj bucket.Object) error {
 		name := strings.TrimPrefix(obj.Key, prefix)
@@ -52,7 +52,7 @@ func (m *Ensurer) objects(ctx context.Context, key blockKey) (objects, error) {
 
 // build waits for a build slot and builds the block's series index on the local disk. It skips the
 // build if all waiting queries were canceled in the meantime.
-func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o objects, j *job) (s block.SeriesIndex, err error) {
+func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o objectSizes, j *job) (s block.SeriesIndex, err error) {
 	done, err := m.builds.Acquire(ctx, admission.Request{Tenant: key.tenant})
 	if err != nil {
 		return s, errkind.Wrap(errkind.Canceled, err)
@@ -90,8 +90,8 @@ func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o o
 		m.metrics.ensured.WithLabelValues("corrupt").Inc()
 		// A partially deleted block must not be reported as corrupt. Deletion removes meta.json
 		// first.
-		if _, gone := m.bkt.Stat(ctx, block.Key(key.tenant, key.id, block.MetaName)); errors.Is(gone, bucket.ErrNotFound) {
-			err = errkind.New(errkind.Unavailable, "%w (%s)", gone, err.Error())
+		if _, statErr := m.bkt.Stat(ctx, block.Key(key.tenant, key.id, block.MetaName)); errors.Is(statErr, bucket.ErrNotFound) {
+			err = errkind.New(errkind.Unavailable, "%w (%s)", statErr, err.Error())
 		}
 		return s, err
 	case err != nil:
@@ -107,7 +107,7 @@ func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o o
 
 // buildOnce downloads the block's TSDB index to a temporary file and builds the series index from
 // it.
-func (m *Ensurer) buildOnce(ctx context.Context, key blockKey, b manifest.Block, o objects) (s block.SeriesIndex, err error) {
+func (m *Ensurer) buildOnce(ctx context.Context, key blockKey, b manifest.Block, o objectSizes) (s block.SeriesIndex, err error) {
 	out, err := os.Create(m.path(indexKey(key)))
 	if err != nil {
 		return s, err
@@ -120,14 +120,14 @@ func (m *Ensurer) buildOnce(ctx context.Context, key blockKey, b manifest.Block,
 		}
 	}()
 
-	if err := m.fetch(ctx, block.Key(key.tenant, key.id, block.IndexName), o.index, index); err != nil {
+	if err := m.download(ctx, block.Key(key.tenant, key.id, block.IndexName), o.index, index); err != nil {
 		return s, err
 	}
 	return block.BuildSeriesIndex(ctx, out, index, b, o.segments)
 }
 
 // download copies the object with the given key and size to a local file.
-func (m *Ensurer) fetch(ctx context.Context, key string, size int64, name string) error {
+func (m *Ensurer) download(ctx context.Context, key string, size int64, name string) error {
 	body, err := m.bkt.GetRange(ctx, key, 0, size)
 	if err != nil {
 		return err
@@ -152,7 +152,7 @@ func (m *Ensurer) path(key string) string {
 
 // uploadOrKeep uploads a series index from the local disk to the bucket. If the upload fails, the
 // series index stays on the local disk, provided that it fits within Config.KeepBytes.
-func (m *Ensurer) send(ctx context.Context, key string, s block.SeriesIndex) error {
+func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIndex) error {
 	err := m.upload(ctx, key, s)
 	if err == nil {
 		return m.removeKept(key)
@@ -160,9 +160,9 @@ func (m *Ensurer) send(ctx context.Context, key string, s block.SeriesIndex) err
 
 	m.metrics.uploadFailures.Inc()
 	m.mu.Lock()
-	_, again := m.kept[key]
+	_, alreadyKept := m.kept[key]
 	m.mu.Unlock()
-	if again {
+	if alreadyKept {
 		return ctx.Err()
 	}
 

@@ -39,7 +39,7 @@ const (
 	annotateTimeout = 30 * time.Second
 	// corruptRetryDelay is how long Ensure returns the cached error for a block with a corrupt TSDB
 	// index before it reads the index again.
-	damagedFor = 10 * time.Minute
+	corruptRetryDelay = 10 * time.Minute
 )
 
 // Config specifies the local disk space that an Ensurer uses. The fields are set by the calling
@@ -60,7 +60,7 @@ type Config struct {
 // Annotator records the sizes of a series index in the tenant's manifest. manifest.Owner implements
 // it.
 type Annotator interface {
-	Annotate(ctx context.Context, tenant string, notes ...manifest.Annotation) error
+	Annotate(ctx context.Context, tenant string, annotations ...manifest.Annotation) error
 }
 
 // Ensurer builds missing series indexes on demand. It is safe for concurrent use. Ensure starts
@@ -98,7 +98,7 @@ type job struct {
 	done    chan struct{}
 	index   block.SeriesIndex // index and err are valid once done is closed.
 	err     error
-	until   time.Time // If the block is corrupt, the time at which the cached error expires.
+	retryAt time.Time // If the block is corrupt, the time at which the cached error expires.
 }
 
 // New returns an Ensurer for the blocks in bkt. annotator may be nil. New does not access the
@@ -169,7 +169,7 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 		return nil, errkind.New(errkind.Unavailable, "series index of block %s of tenant %s: shutting down", key.id, key.tenant)
 	}
 
-	maps.DeleteFunc(m.jobs, func(_ blockKey, j *job) bool { return !j.until.IsZero() && !m.now().Before(j.until) })
+	maps.DeleteFunc(m.jobs, func(_ blockKey, j *job) bool { return !j.retryAt.IsZero() && !m.now().Before(j.retryAt) })
 	j := m.jobs[key]
 	if j == nil {
 		j = &job{done: make(chan struct{})}
@@ -193,7 +193,7 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	m.mu.Lock()
 	if errkind.Of(err) == errkind.Corrupt {
 		m.log.Warn("block index is corrupt", "tenant", key.tenant, "block", key.id, "err", err)
-		j.until = m.now().Add(damagedFor)
+		j.retryAt = m.now().Add(corruptRetryDelay)
 	} else if m.jobs[key] == j {
 		delete(m.jobs, key)
 	}
@@ -208,8 +208,8 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 
 	ctx, cancel = context.WithTimeout(m.ctx, annotateTimeout)
 	defer cancel()
-	note := manifest.Annotation{ULID: key.id, SeriesIndexBytes: s.Bytes, DirectoryBytes: s.DirectoryBytes}
-	if err := m.annotator.Annotate(ctx, key.tenant, note); err != nil && m.ctx.Err() == nil {
+	annotation := manifest.Annotation{ULID: key.id, SeriesIndexBytes: s.Bytes, DirectoryBytes: s.DirectoryBytes}
+	if err := m.annotator.Annotate(ctx, key.tenant, annotation); err != nil && m.ctx.Err() == nil {
 		m.log.Warn("recording series index sizes in the manifest failed", "tenant", key.tenant, "block", key.id, "err", err)
 	}
 }
@@ -219,15 +219,15 @@ func indexKey(key blockKey) string { return block.Key(key.tenant, key.id, block.
 // ensure looks for a usable series index in the bucket and then on the local disk. If there is
 // none, it builds one. It then tries to upload a series index that exists only locally.
 func (m *Ensurer) ensure(ctx context.Context, key blockKey, b manifest.Block, j *job) (s block.SeriesIndex, err error) {
-	o, err := m.objects(ctx, key)
+	o, err := m.listObjects(ctx, key)
 	if err != nil {
 		return s, err
 	}
 
-	name, refused := indexKey(key), block.SeriesIndex{Bytes: b.SeriesIndexBytes, DirectoryBytes: b.DirectoryBytes}
+	name, rejected := indexKey(key), block.SeriesIndex{Bytes: b.SeriesIndexBytes, DirectoryBytes: b.DirectoryBytes}
 	s, _, err = block.OpenSeriesIndex(ctx, m.bkt, key.tenant, b, o.segments)
 	switch {
-	case err == nil && s != refused:
+	case err == nil && s != rejected:
 		m.metrics.ensured.WithLabelValues("found").Inc()
 		return s, m.removeKept(name)
 	case err != nil && !errors.Is(err, block.ErrNoSeriesIndex):
@@ -237,7 +237,7 @@ func (m *Ensurer) ensure(ctx context.Context, key blockKey, b manifest.Block, j 
 	m.mu.Lock()
 	s, kept := m.kept[name]
 	m.mu.Unlock()
-	if _, missing := os.Stat(m.path(name)); !kept || s == refused || missing != nil {
+	if _, statErr := os.Stat(m.path(name)); !kept || s == rejected || statErr != nil {
 		if err = m.removeKept(name); err == nil {
 			s, err = m.build(ctx, key, b, o, j)
 		}
@@ -245,7 +245,7 @@ func (m *Ensurer) ensure(ctx context.Context, key blockKey, b manifest.Block, j 
 			return s, err
 		}
 	}
-	return s, m.send(ctx, name, s)
+	return s, m.uploadOrKeep(ctx, name, s)
 }
 
 type metrics struct {

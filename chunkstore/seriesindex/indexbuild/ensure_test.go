@@ -38,31 +38,31 @@ const tenantID = "team-a"
 
 // fixture is a bucket with one block whose series index was deleted.
 type fixture struct {
-	t        *testing.T
-	inner    *bucket.InMemory
-	bkt      *faultbucket.Bucket
-	maker    *Ensurer
-	notes    *notebook
-	b        manifest.Block // Manifest entry, without series index sizes.
-	info     block.SeriesIndex
-	key      string // Object key of the series index.
-	uploaded string // The series index that block.Upload built.
-	now      time.Time
+	t         *testing.T
+	inner     *bucket.InMemory
+	bkt       *faultbucket.Bucket
+	ensurer   *Ensurer
+	annotator *fakeAnnotator
+	b         manifest.Block // Manifest entry, without series index sizes.
+	info      block.SeriesIndex
+	key       string // Object key of the series index.
+	uploaded  string // The series index that block.Upload built.
+	now       time.Time
 }
 
 // fakeAnnotator records annotations in memory.
-type notebook struct {
-	mu    sync.Mutex
-	notes map[ulid.ULID]manifest.Annotation
-	err   error
+type fakeAnnotator struct {
+	mu          sync.Mutex
+	annotations map[ulid.ULID]manifest.Annotation
+	err         error
 }
 
-func (n *notebook) Annotate(_ context.Context, tenant string, notes ...manifest.Annotation) error {
+func (n *fakeAnnotator) Annotate(_ context.Context, tenant string, annotations ...manifest.Annotation) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, note := range notes {
+	for _, annotation := range annotations {
 		if tenant == tenantID && n.err == nil {
-			n.notes[note.ULID] = note
+			n.annotations[annotation.ULID] = annotation
 		}
 	}
 	return n.err
@@ -70,7 +70,7 @@ func (n *notebook) Annotate(_ context.Context, tenant string, notes ...manifest.
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	f := &fixture{t: t, inner: bucket.NewInMemory(), notes: &notebook{notes: map[ulid.ULID]manifest.Annotation{}}}
+	f := &fixture{t: t, inner: bucket.NewInMemory(), annotator: &fakeAnnotator{annotations: map[ulid.ULID]manifest.Annotation{}}}
 	f.bkt = faultbucket.New(f.inner, nil)
 	f.now = time.UnixMilli(0)
 	f.b = f.add(tenantID)
@@ -79,11 +79,11 @@ func newFixture(t *testing.T) *fixture {
 	f.b.SeriesIndexBytes, f.b.DirectoryBytes = 0, 0
 	f.uploaded = buckettest.Get(t, f.inner, f.key)
 	require.NoError(t, f.inner.Delete(t.Context(), f.key))
-	f.maker = New(Config{Dir: filepath.Join(t.TempDir(), "building")}, f.bkt, f.notes,
+	f.ensurer = New(Config{Dir: filepath.Join(t.TempDir(), "building")}, f.bkt, f.annotator,
 		func() time.Time { return f.now }, slog.New(slog.DiscardHandler), nil)
 	t.Cleanup(func() {
-		require.NoError(t, f.maker.Close())
-		_, err := os.Stat(f.maker.cfg.Dir)
+		require.NoError(t, f.ensurer.Close())
+		_, err := os.Stat(f.ensurer.cfg.Dir)
 		require.ErrorIs(t, err, os.ErrNotExist)
 	})
 	return f
@@ -113,7 +113,7 @@ func (f *fixture) add(tenant string) manifest.Block {
 }
 
 func (f *fixture) ensure() (block.SeriesIndex, error) {
-	return f.maker.Ensure(f.t.Context(), tenantID, f.b)
+	return f.ensurer.Ensure(f.t.Context(), tenantID, f.b)
 }
 
 // requireEnsured calls Ensure and verifies that the bucket then holds the expected series index.
@@ -136,47 +136,47 @@ func (f *fixture) reads() (n int) {
 }
 
 // localFiles returns the files in the build directory.
-func (f *fixture) left() []string {
-	names, err := filepath.Glob(filepath.Join(f.maker.cfg.Dir, "*"))
+func (f *fixture) localFiles() []string {
+	names, err := filepath.Glob(filepath.Join(f.ensurer.cfg.Dir, "*"))
 	require.NoError(f.t, err)
 	return names
 }
 
-func TestEnsureBuildsWhatUploadBuilds(t *testing.T) {
+func TestEnsureBuildsSameIndexAsUpload(t *testing.T) {
 	f := newFixture(t)
 	f.requireEnsured()
 	require.Equal(t, 1, f.reads(), "one sequential read")
-	require.Empty(t, f.left())
+	require.Empty(t, f.localFiles())
 
 	f.requireEnsured()
 	require.Equal(t, 1, f.reads(), "an existing series index must not be rebuilt")
 
-	require.NoError(t, f.maker.Close())
+	require.NoError(t, f.ensurer.Close())
 	require.Equal(t, map[ulid.ULID]manifest.Annotation{f.b.ULID: {
 		ULID: f.b.ULID, SeriesIndexBytes: f.info.Bytes, DirectoryBytes: f.info.DirectoryBytes,
-	}}, f.notes.notes)
+	}}, f.annotator.annotations)
 	_, err := f.ensure()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), "closed: %v", err)
 }
 
-func TestEnsureDoesWithoutAManifest(t *testing.T) {
+func TestEnsureIgnoresAnnotateFailure(t *testing.T) {
 	f := newFixture(t)
-	f.notes.err = errors.New("annotate failed")
+	f.annotator.err = errors.New("annotate failed")
 	f.requireEnsured()
 }
 
 // A caller that passes the sizes of the existing series index has already read it and found it
 // unusable.
-func TestEnsureReplacesWhatDidNotPlease(t *testing.T) {
+func TestEnsureRebuildsRejectedSeriesIndex(t *testing.T) {
 	f := newFixture(t)
 	for i := 8; i < len(f.uploaded)-int(f.info.DirectoryBytes); i += 13 {
-		damaged := []byte(f.uploaded)
-		damaged[i] ^= 4
-		buckettest.Put(t, f.inner, f.key, string(damaged))
+		corrupt := []byte(f.uploaded)
+		corrupt[i] ^= 4
+		buckettest.Put(t, f.inner, f.key, string(corrupt))
 		f.b.SeriesIndexBytes, f.b.DirectoryBytes = 0, 0
 		_, err := f.ensure()
 		require.NoError(t, err)
-		require.Equal(t, string(damaged), buckettest.Get(t, f.inner, f.key), "a series index with a valid directory must be left in place")
+		require.Equal(t, string(corrupt), buckettest.Get(t, f.inner, f.key), "a series index with a valid directory must be left in place")
 		f.b.SeriesIndexBytes, f.b.DirectoryBytes = f.info.Bytes, f.info.DirectoryBytes
 		f.requireEnsured()
 	}
@@ -187,7 +187,7 @@ func TestEnsureReplacesWhatDidNotPlease(t *testing.T) {
 }
 
 // The download of the TSDB index blocks until all 20 concurrent callers have joined the job.
-func TestEnsureReadsOnceForAll(t *testing.T) {
+func TestEnsureSharesBuildBetweenCallers(t *testing.T) {
 	f := newFixture(t)
 	const queries = 20
 	release := make(chan struct{})
@@ -207,9 +207,9 @@ func TestEnsureReadsOnceForAll(t *testing.T) {
 		})
 	}
 	require.Eventually(t, func() bool {
-		f.maker.mu.Lock()
-		defer f.maker.mu.Unlock()
-		j := f.maker.jobs[blockKey{tenantID, f.b.ULID}]
+		f.ensurer.mu.Lock()
+		defer f.ensurer.mu.Unlock()
+		j := f.ensurer.jobs[blockKey{tenantID, f.b.ULID}]
 		return j != nil && j.waiters == queries
 	}, 10*time.Second, time.Millisecond)
 	close(release)
@@ -218,7 +218,7 @@ func TestEnsureReadsOnceForAll(t *testing.T) {
 }
 
 // A canceled caller returns immediately, and the running build continues.
-func TestAWaiterLeavesWithItsContext(t *testing.T) {
+func TestEnsureReturnsOnContextCancel(t *testing.T) {
 	f := newFixture(t)
 	reading, release := make(chan struct{}), make(chan struct{})
 	f.bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
@@ -229,79 +229,79 @@ func TestAWaiterLeavesWithItsContext(t *testing.T) {
 		return faultbucket.None
 	})
 	ctx, cancel := context.WithCancel(t.Context())
-	gone := make(chan error)
+	errCh := make(chan error)
 	go func() {
-		_, err := f.maker.Ensure(ctx, tenantID, f.b)
-		gone <- err
+		_, err := f.ensurer.Ensure(ctx, tenantID, f.b)
+		errCh <- err
 	}()
 	<-reading
 	cancel()
-	require.ErrorIs(t, <-gone, context.Canceled)
+	require.ErrorIs(t, <-errCh, context.Canceled)
 	close(release)
 	f.requireEnsured()
 	require.Equal(t, 1, f.reads())
 }
 
 // A block is not built if all of its callers were canceled while it waited for a build slot.
-func TestNobodysTurnIsNotTaken(t *testing.T) {
+func TestEnsureSkipsBuildWithoutWaiters(t *testing.T) {
 	f := newFixture(t)
 	waiting := prometheus.NewGauge(prometheus.GaugeOpts{})
-	f.maker.builds = admission.New(admission.Config{Capacity: maxBuilds, Waiting: waiting})
-	var ends []func()
+	f.ensurer.builds = admission.New(admission.Config{Capacity: maxBuilds, Waiting: waiting})
+	var releases []func()
 	for range maxBuilds {
-		done, err := f.maker.builds.Acquire(t.Context(), admission.Request{Tenant: "another"})
+		done, err := f.ensurer.builds.Acquire(t.Context(), admission.Request{Tenant: "another"})
 		require.NoError(t, err)
-		ends = append(ends, done)
+		releases = append(releases, done)
 	}
 	waits := func() bool { return testutil.ToFloat64(waiting) > 0 }
 	ctx, cancel := context.WithCancel(t.Context())
-	gone := make(chan error)
+	errCh := make(chan error)
 	go func() {
-		_, err := f.maker.Ensure(ctx, tenantID, f.b)
-		gone <- err
+		_, err := f.ensurer.Ensure(ctx, tenantID, f.b)
+		errCh <- err
 	}()
 	require.Eventually(t, waits, 10*time.Second, time.Millisecond)
 	cancel()
-	require.ErrorIs(t, <-gone, context.Canceled)
-	for _, end := range ends {
-		end()
+	require.ErrorIs(t, <-errCh, context.Canceled)
+	for _, release := range releases {
+		release()
 	}
 	require.Eventually(t, func() bool {
-		f.maker.mu.Lock()
-		defer f.maker.mu.Unlock()
-		return len(f.maker.jobs) == 0
+		f.ensurer.mu.Lock()
+		defer f.ensurer.mu.Unlock()
+		return len(f.ensurer.jobs) == 0
 	}, 10*time.Second, time.Millisecond)
 	require.Zero(t, f.reads())
 	f.requireEnsured()
 }
 
-func TestEnsureNamesADamagedIndex(t *testing.T) {
+func TestEnsureReportsCorruptIndex(t *testing.T) {
 	f := newFixture(t)
 	name := block.Key(tenantID, f.b.ULID, block.IndexName)
-	sound := buckettest.Get(t, f.inner, name)
-	damaged := []byte(sound)
-	damaged[len(damaged)-1] ^= 1
-	buckettest.Put(t, f.inner, name, string(damaged))
+	valid := buckettest.Get(t, f.inner, name)
+	corrupt := []byte(valid)
+	corrupt[len(corrupt)-1] ^= 1
+	buckettest.Put(t, f.inner, name, string(corrupt))
 	_, err := f.ensure()
 	require.Equal(t, errkind.Corrupt, errkind.Of(err), "%v", err)
 	require.ErrorContains(t, err, f.b.ULID.String())
 	require.ErrorContains(t, err, tenantID)
 	require.Equal(t, 2, f.reads(), "the download must be retried once")
-	require.Empty(t, f.left())
+	require.Empty(t, f.localFiles())
 
 	done := len(f.bkt.Ops())
 	_, again := f.ensure()
 	require.Equal(t, err, again)
 	require.Len(t, f.bkt.Ops(), done, "the error must be cached")
 
-	buckettest.Put(t, f.inner, name, sound)
-	f.now = f.now.Add(damagedFor)
+	buckettest.Put(t, f.inner, name, valid)
+	f.now = f.now.Add(corruptRetryDelay)
 	f.requireEnsured()
 }
 
-func TestEnsureReadsAgainWhatWasDamagedOnItsWay(t *testing.T) {
+func TestEnsureRetriesCorruptDownload(t *testing.T) {
 	f := newFixture(t)
-	f.maker.bkt = &flipOnce{Bucket: f.bkt}
+	f.ensurer.bkt = &flipOnce{Bucket: f.bkt}
 	f.requireEnsured()
 	require.Equal(t, 2, f.reads())
 }
@@ -323,18 +323,18 @@ func (b *flipOnce) GetRange(ctx context.Context, key string, off, length int64) 
 	return io.NopCloser(strings.NewReader(string(data))), errors.Join(err, body.Close())
 }
 
-func TestEnsureRefusesAnotherBlocksIndex(t *testing.T) {
+func TestEnsureRejectsIndexOfAnotherBlock(t *testing.T) {
 	f := newFixture(t)
 	f.b.Series++
 	_, err := f.ensure()
 	require.Equal(t, errkind.Corrupt, errkind.Of(err), "%v", err)
 	f.b.Series, f.b.Chunks = 0, 0 // Zero means that the counts are unknown.
-	f.now = f.now.Add(damagedFor)
+	f.now = f.now.Add(corruptRetryDelay)
 	f.requireEnsured()
 }
 
 // TestEnsureReportsDeletedBlock covers fully and partially deleted blocks.
-func TestEnsureOfABlockThatIsGone(t *testing.T) {
+func TestEnsureReportsDeletedBlock(t *testing.T) {
 	for name, gone := range map[string][]string{
 		"all":                      {block.MetaName, block.IndexName, block.SegmentName(1)},
 		"its index":                {block.IndexName},
@@ -353,7 +353,7 @@ func TestEnsureOfABlockThatIsGone(t *testing.T) {
 }
 
 // Queries must still succeed if the bucket rejects all writes.
-func TestABucketThatTakesNothing(t *testing.T) {
+func TestEnsureWithReadOnlyBucket(t *testing.T) {
 	f := newFixture(t)
 	f.bkt.SetPlan(faultbucket.On("Put", faultbucket.Before))
 	for range 2 {
@@ -364,9 +364,9 @@ func TestABucketThatTakesNothing(t *testing.T) {
 	}
 	_, err := f.inner.Stat(t.Context(), f.key)
 	require.ErrorIs(t, err, bucket.ErrNotFound)
-	require.Len(t, f.left(), 1)
+	require.Len(t, f.localFiles(), 1)
 
-	over := f.maker.Bucket()
+	over := f.ensurer.Bucket()
 	read := func(key string) string {
 		t.Helper()
 		body, err := over.GetRange(t.Context(), key, 0, 1<<20)
@@ -382,17 +382,17 @@ func TestABucketThatTakesNothing(t *testing.T) {
 	f.bkt.SetPlan(nil)
 	f.requireEnsured()
 	require.Equal(t, 1, f.reads())
-	require.Empty(t, f.left())
+	require.Empty(t, f.localFiles())
 	require.Equal(t, f.uploaded, read(f.key))
 }
 
 // A series index on the local disk is rebuilt if it is deleted or corrupt.
-func TestWhatIsKeptIsBuiltAgain(t *testing.T) {
+func TestEnsureRebuildsLocalSeriesIndex(t *testing.T) {
 	f := newFixture(t)
 	f.bkt.SetPlan(faultbucket.On("Put", faultbucket.Before))
 	_, err := f.ensure()
 	require.NoError(t, err)
-	file := f.left()[0]
+	file := f.localFiles()[0]
 	requireBuilt := func() {
 		t.Helper()
 		info, err := f.ensure()
@@ -402,7 +402,7 @@ func TestWhatIsKeptIsBuiltAgain(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, f.uploaded, string(data))
 	}
-	require.NoError(t, os.RemoveAll(f.maker.cfg.Dir))
+	require.NoError(t, os.RemoveAll(f.ensurer.cfg.Dir))
 	requireBuilt()
 	require.NoError(t, os.WriteFile(file, make([]byte, len(f.uploaded)), 0o600))
 	// The caller has read and rejected it.
@@ -411,56 +411,56 @@ func TestWhatIsKeptIsBuiltAgain(t *testing.T) {
 }
 
 // The overlay must pass all other objects through to the underlying bucket.
-func TestOverlayIsABucket(t *testing.T) {
+func TestOverlayPassesBucketAcceptanceTests(t *testing.T) {
 	f := newFixture(t)
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket {
-		return overlay{bucket.NewInMemory(), f.maker}
+		return overlay{bucket.NewInMemory(), f.ensurer}
 	})
 }
 
 func TestKeptSeriesIndexesAreBounded(t *testing.T) {
 	f := newFixture(t)
-	f.maker.cfg.KeepBytes = f.info.Bytes - 1
+	f.ensurer.cfg.KeepBytes = f.info.Bytes - 1
 	f.bkt.SetPlan(faultbucket.On("Put", faultbucket.Before))
 	_, err := f.ensure()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.ErrorContains(t, err, fmt.Sprintf("0 of %d bytes", f.info.Bytes-1))
-	require.Empty(t, f.left())
+	require.Empty(t, f.localFiles())
 }
 
 // Local series indexes of deleted blocks are removed to make room for new ones.
-func TestKeptSeriesIndexesMakeRoom(t *testing.T) {
+func TestKeptSeriesIndexesOfDeletedBlocksAreEvicted(t *testing.T) {
 	f := newFixture(t)
-	f.maker.cfg.KeepBytes = f.info.Bytes * 3 / 2
+	f.ensurer.cfg.KeepBytes = f.info.Bytes * 3 / 2
 	f.bkt.SetPlan(faultbucket.On("Put", faultbucket.Before))
 	_, err := f.ensure()
 	require.NoError(t, err)
 	next := f.add(tenantID)
 	require.NoError(t, f.inner.Delete(t.Context(), block.Key(tenantID, next.ULID, block.SeriesIndexName)))
 	next.SeriesIndexBytes, next.DirectoryBytes = 0, 0
-	_, err = f.maker.Ensure(t.Context(), tenantID, next)
+	_, err = f.ensurer.Ensure(t.Context(), tenantID, next)
 	require.ErrorContains(t, err, "no room")
 
 	require.NoError(t, block.Delete(t.Context(), f.inner, tenantID, f.b.ULID))
-	info, err := f.maker.Ensure(t.Context(), tenantID, next)
+	info, err := f.ensurer.Ensure(t.Context(), tenantID, next)
 	require.NoError(t, err)
-	require.Len(t, f.left(), 1)
-	require.Equal(t, float64(info.Bytes), testutil.ToFloat64(f.maker.metrics.kept))
+	require.Len(t, f.localFiles(), 1)
+	require.Equal(t, float64(info.Bytes), testutil.ToFloat64(f.ensurer.metrics.kept))
 }
 
 // The search for deleted blocks stops at the first bucket error, because each failing request may
 // be slow.
-func TestABucketThatFailsIsAskedOnce(t *testing.T) {
+func TestEvictionStopsAtFirstBucketError(t *testing.T) {
 	f := newFixture(t)
 	for n := range 3 {
-		f.maker.kept[block.Key(tenantID, ulid.ULID{byte(n)}, block.SeriesIndexName)] = block.SeriesIndex{Bytes: 1}
+		f.ensurer.kept[block.Key(tenantID, ulid.ULID{byte(n)}, block.SeriesIndexName)] = block.SeriesIndex{Bytes: 1}
 	}
-	f.maker.cfg.KeepBytes = 3
-	var asked atomic.Int32
+	f.ensurer.cfg.KeepBytes = 3
+	var statCalls atomic.Int32
 	f.bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
 		switch {
 		case op.Method == "Stat" && strings.HasSuffix(op.Key, block.MetaName):
-			asked.Add(1)
+			statCalls.Add(1)
 		case op.Method != "Put":
 			return faultbucket.None
 		}
@@ -468,27 +468,27 @@ func TestABucketThatFailsIsAskedOnce(t *testing.T) {
 	})
 	_, err := f.ensure()
 	require.ErrorContains(t, err, "no room")
-	require.EqualValues(t, 1, asked.Load())
+	require.EqualValues(t, 1, statCalls.Load())
 }
 
-func TestEnsureNeedsRoom(t *testing.T) {
+func TestEnsureRequiresFreeDiskSpace(t *testing.T) {
 	f := newFixture(t)
-	f.maker.cfg.ReserveBytes = 1 << 60
+	f.ensurer.cfg.ReserveBytes = 1 << 60
 	_, err := f.ensure()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.ErrorContains(t, err, "1152921504606846976 are to stay free")
 	require.Zero(t, f.reads())
-	f.maker.cfg.ReserveBytes = 1
+	f.ensurer.cfg.ReserveBytes = 1
 	f.requireEnsured()
 }
 
 // Files left in the build directory by a previous process are deleted.
-func TestWhatAProcessLeftBehindIsDeleted(t *testing.T) {
+func TestEnsureDeletesStaleFiles(t *testing.T) {
 	f := newFixture(t)
-	require.NoError(t, os.MkdirAll(f.maker.cfg.Dir, 0o750))
-	require.NoError(t, os.WriteFile(filepath.Join(f.maker.cfg.Dir, "index-123"), []byte("x"), 0o600))
+	require.NoError(t, os.MkdirAll(f.ensurer.cfg.Dir, 0o750))
+	require.NoError(t, os.WriteFile(filepath.Join(f.ensurer.cfg.Dir, "index-123"), []byte("x"), 0o600))
 	f.requireEnsured()
-	require.Empty(t, f.left())
+	require.Empty(t, f.localFiles())
 }
 
 // TestEnsureUnderFaults injects each fault type into each bucket operation. Ensure must never
@@ -509,7 +509,7 @@ func TestEnsureUnderFaults(t *testing.T) {
 			}
 			f.bkt.SetPlan(nil)
 			f.requireEnsured()
-			require.Empty(t, f.left())
+			require.Empty(t, f.localFiles())
 		}
 	}
 }
