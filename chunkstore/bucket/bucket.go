@@ -1,6 +1,10 @@
-// Package bucket owns the object store as the rest of Duramen sees it: keys, whole objects, byte ranges, and a put that
-// fails when the key exists. It knows blocks and tenants only as far as metrics tell keys apart. Read package manifest
-// next for what is built on the conditional put.
+// Package bucket defines the object storage interface that the rest of Duramen uses. A Bucket reads
+// and writes whole objects, reads byte ranges, and has a conditional put that fails if the key
+// exists. Package manifest depends on that conditional put.
+//
+// Filesystem and InMemory implement Bucket. Observe, Guard, WithPrefix and Gate wrap a Bucket, and
+// Probe tests its conditional put. The package recognizes the keys of blocks and tenants only to
+// label its metrics.
 package bucket
 
 import (
@@ -13,72 +17,94 @@ import (
 	"unicode/utf8"
 )
 
-// Object is an entry of a listing.
+// Object describes an object or a common prefix in a bucket listing.
 type Object struct {
-	// Key is the full key; a common prefix, which only a listing that is not recursive has, ends in "/".
+	// Key is the full key. The key of a common prefix ends in "/". Only non-recursive listings
+	// contain common prefixes.
 	Key string
-	// Size is in bytes, 0 for a common prefix.
+	// Size is the object size in bytes, or 0 for a common prefix.
 	Size int64
-	// LastModified is the store's clock, the zero time for a common prefix.
+	// LastModified is the modification time according to the object store's clock. It is the zero
+	// time for a common prefix.
 	LastModified time.Time
 }
 
-// Bucket is an object store. Keys are slash-separated paths as ValidateKey wants them. All methods are safe for
-// concurrent use and end when their context does; so does a body that Get or GetRange returned. An error other than
-// ErrNotFound, ErrExists and ErrInvalidKey means that the outcome is unknown: a Put may have happened.
+// Bucket is an object store. Keys are slash-separated paths that must pass ValidateKey.
+//
+// All methods are safe for concurrent use and return when their context is canceled. Canceling the
+// context also aborts reads from a body returned by Get or GetRange.
+//
+// After an error other than ErrNotFound, ErrExists or ErrInvalidKey, the outcome is unknown. For
+// example, a failed Put may still have written the object.
 type Bucket interface {
-	// Name says which bucket this is, for logs and errors, such as "filesystem /var/lib/duramen/bucket".
+	// Name identifies the bucket in logs and errors, for example "filesystem
+	// /var/lib/duramen/bucket".
 	Name() string
 
-	// Get returns the whole object. The caller closes it. ErrNotFound when there is none.
+	// Get returns a reader for the whole object. The caller must close the reader. Get returns
+	// ErrNotFound if the object does not exist.
 	Get(ctx context.Context, key string) (io.ReadCloser, error)
 
-	// GetRange returns bytes [off, off+length) of the object, fewer when the object ends before, none when off is at or
-	// behind its end. A negative off or length is an error. The caller closes it. ErrNotFound when there is no object.
+	// GetRange returns a reader for bytes [off, off+length) of the object. The caller must close
+	// the reader. The range is truncated at the end of the object, so it is empty if off is at or
+	// past the end.
+	//
+	// A negative off or length is an error. GetRange returns ErrNotFound if the object does not
+	// exist.
 	GetRange(ctx context.Context, key string, off, length int64) (io.ReadCloser, error)
 
-	// Stat returns size and time of one object, or ErrNotFound.
+	// Stat returns the size and modification time of an object, or ErrNotFound.
 	Stat(ctx context.Context, key string) (Object, error)
 
-	// Put writes the object, replacing one that exists. Readers see the old or the new object, never a part. size is
-	// the number of bytes that r yields; a reader that yields another number is an error and leaves no new object.
+	// Put writes an object and atomically replaces any existing object with the same key. Readers
+	// never see a partial object. If r does not yield exactly size bytes, Put returns an error and
+	// writes no new object.
 	Put(ctx context.Context, key string, r io.Reader, size int64) error
 
-	// PutIfAbsent creates the object or returns ErrExists. It is tried exactly once, because a backend's own retry
-	// would turn an own success into ErrExists.
+	// PutIfAbsent creates an object, or returns ErrExists if the key is in use. Implementations
+	// must not retry the request. If the response to a successful attempt were lost, a retry would
+	// report ErrExists for the caller's own object.
 	PutIfAbsent(ctx context.Context, key string, data []byte) error
 
-	// List calls fn for each object whose key begins with prefix, in ascending order of keys, until fn returns an
-	// error, which List returns. The prefix may end anywhere in a key, also inside a name; the empty one means all.
-	// Unless recursive is set, keys with a "/" behind the prefix are reported once as a common prefix. Objects that
-	// come or go meanwhile may or may not be seen.
+	// List calls fn for each object whose key starts with prefix, in ascending key order. If fn
+	// returns an error, List stops and returns that error.
+	//
+	// The prefix does not have to end at a slash, and the empty prefix matches all keys. If
+	// recursive is false, keys that contain a "/" after the prefix are grouped into one entry per
+	// common prefix. Objects created or deleted during the listing may or may not appear.
 	List(ctx context.Context, prefix string, recursive bool, fn func(Object) error) error
 
-	// Delete removes the objects. A key that does not exist is no error. On an error some may be gone.
+	// Delete removes the given objects and ignores keys that do not exist. If Delete returns an
+	// error, some of the objects may already have been removed.
 	Delete(ctx context.Context, keys ...string) error
 }
 
-// ErrNotFound means that no object has the key. The caller decides whether that is a fault.
+// ErrNotFound is returned if no object has the requested key. The caller decides whether a missing
+// object is a failure.
 var ErrNotFound = errors.New("object not found")
 
-// ErrExists means that PutIfAbsent found the key taken: another writer won. Read the object before retrying, for a
-// lost answer makes an own success look the same.
+// ErrExists is returned by PutIfAbsent if the key is in use, usually because another writer created
+// the object first. The caller should read the object before retrying. The object may come from the
+// caller's own earlier attempt whose response was lost.
 var ErrExists = errors.New("object already exists")
 
-// ErrInvalidKey means that ValidateKey refuses the key or prefix. Nothing was asked of the store.
+// ErrInvalidKey is returned if a key or prefix fails validation. No request was sent to the object
+// store.
 var ErrInvalidKey = errors.New("invalid object key")
 
-// ErrUnconditional means that a put of an existing key succeeded although it should not have, or that the store says
-// that it has no such put: two owners of a manifest would overwrite each other. Choose another store or guarantee a
-// single writer.
+// ErrUnconditional indicates that the object store does not support conditional puts. The store
+// either overwrote an existing key or reported that it lacks the feature. On such a store, two
+// writers could overwrite each other's manifest versions. The operator must choose another store or
+// guarantee a single writer.
 var ErrUnconditional = errors.New("the bucket does not honour put-if-absent; use a store that does, or set " +
 	"bucket.single_writer when never more than one process writes to it")
 
-// maxKeyBytes is the limit of S3.
+// maxKeyBytes is the maximum key length that S3 allows.
 const maxKeyBytes = 1024
 
-// ValidateKey says whether key may name an object on every backend: 1 to 1024 bytes of UTF-8 without control
-// characters, segments separated by single slashes, none of them empty, "." or "..". The error wraps ErrInvalidKey.
+// ValidateKey returns an error wrapping ErrInvalidKey unless key is a valid object key on every
+// backend. A valid key is 1 to 1024 bytes of UTF-8 without control characters. Its slash-separated
+// segments must not be empty, "." or "..".
 func ValidateKey(key string) error {
 	if key == "" {
 		return fmt.Errorf("%w: it is empty", ErrInvalidKey)
@@ -97,7 +123,8 @@ func ValidateKey(key string) error {
 	return nil
 }
 
-// ValidatePrefix is ValidateKey for the prefix of a listing, whose last segment may be empty or cut anywhere.
+// ValidatePrefix validates the prefix of a listing. The rules of ValidateKey apply, except that the
+// last segment may be empty or incomplete.
 func ValidatePrefix(prefix string) error {
 	if err := validateText(prefix); err != nil {
 		return err
@@ -112,7 +139,8 @@ func ValidatePrefix(prefix string) error {
 	return ValidateKey(dir)
 }
 
-// splitPrefix cuts a prefix at its last slash: the folder, without the slash, and the beginning of a name in it.
+// splitPrefix splits prefix at its last slash into a directory and the start of an entry name.
+// Neither result includes that slash.
 func splitPrefix(prefix string) (dir, name string) {
 	if i := strings.LastIndexByte(prefix, '/'); i >= 0 {
 		return prefix[:i], prefix[i+1:]
@@ -120,6 +148,7 @@ func splitPrefix(prefix string) (dir, name string) {
 	return "", prefix
 }
 
+// validateText checks the length, encoding and characters of a key or prefix.
 func validateText(key string) error {
 	if len(key) > maxKeyBytes {
 		return fmt.Errorf("%w: it has %d bytes; at most %d are allowed", ErrInvalidKey, len(key), maxKeyBytes)

@@ -29,41 +29,49 @@ const (
 	dirMode  = 0o755
 )
 
-// Filesystem is a Bucket in a directory of a local disk: the key is the path below it. An object is durable, its
-// directories included, when the Put that wrote it returns. Network filesystems are not supported, for they do not keep
-// the promises about link, rename and fsync on which this rests.
+// Filesystem is a Bucket that stores each object as a file on a local disk. The key is the file's
+// path relative to the bucket directory. When Put returns, the file and its parent directories are
+// durable. Network filesystems are not supported because they lack the required link, rename and
+// fsync guarantees.
 //
-// A name is a file or a folder, never both: a Put of "a/b" fails while there is an object "a".
+// A path cannot be both a file and a directory, so a Put of "a/b" fails while the object "a"
+// exists.
 type Filesystem struct {
 	dir  string
-	root *os.Root // no path below it can lead out, not even through a symbolic link
-	// lock is held shared by every process that has the bucket open, so that the first one to come, and only that one, may sweep
-	// the folder of temporary files.
+	root *os.Root // prevents paths from escaping dir, even through symbolic links
+	// lock is a file on which every process that has the bucket open holds a shared lock. A process
+	// may remove recent temporary files only if no other process holds the lock.
 	lock *os.File
 }
 
 const (
-	// tempFolder holds files while they are written. Listings skip it and no key may begin with it. It cannot be a
-	// tenant's folder, because "~" is in no tenant ID.
+	// tempDir holds files while they are being written. Listings skip it, and keys inside it are
+	// invalid. The name cannot collide with a tenant directory because tenant IDs cannot contain
+	// "~".
 	tempFolder = ".temp~"
 	tempLock   = tempFolder + "/lock"
 
-	// tempMaxAge is when an unfinished file is taken for litter although other processes have the bucket open. A file
-	// that is being written has a young time of modification, however long it takes in all.
+	// tempMaxAge is the age at which a temporary file is considered abandoned, even if other
+	// processes have the bucket open. The age is measured from the last modification, so a slow
+	// upload that still makes progress is not affected.
 	tempMaxAge = 24 * time.Hour
 )
 
-// NewFilesystem opens the bucket in dir, which is created when missing, and removes what an earlier process left
-// half-written. Several processes may have the same directory open.
+// NewFilesystem opens the bucket in dir and creates the directory if necessary. It removes
+// temporary files left by earlier processes. Several processes may open the same directory
+// concurrently.
 func NewFilesystem(dir string) (_ *Filesystem, err error) {
 	if err := os.MkdirAll(dir, dirMode); err != nil {
 		return nil, fmt.Errorf("open bucket: %w", err)
 	}
-	_ = fsutil.SyncDir(filepath.Dir(filepath.Clean(dir))) // the parent may be a mount point that this process may not read
+	// Ignore errors, because the parent may be a mount point that this process cannot read.
+	_ = fsutil.SyncDir(filepath.Dir(filepath.Clean(dir)))
+
 	b := &Filesystem{dir: dir}
 	if b.root, err = os.OpenRoot(dir); err != nil {
 		return nil, fmt.Errorf("open bucket: %w", err)
 	}
+
 	if err = b.root.MkdirAll(tempFolder, dirMode); err == nil {
 		b.lock, err = b.root.OpenFile(tempLock, os.O_CREATE|os.O_RDWR, fileMode)
 	}
@@ -76,7 +84,8 @@ func NewFilesystem(dir string) (_ *Filesystem, err error) {
 	return b, nil
 }
 
-// sweep removes what processes that died have left behind and ends with a shared lock in hand.
+// removeStaleTempFiles deletes temporary files left by crashed processes. On success, this process
+// holds a shared lock on b.lock.
 func (b *Filesystem) sweep() error {
 	age := tempMaxAge
 	if err := unix.Flock(int(b.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
@@ -84,6 +93,7 @@ func (b *Filesystem) sweep() error {
 	} else if !errors.Is(err, unix.EWOULDBLOCK) {
 		return err
 	}
+
 	entries, err := fs.ReadDir(b.root.FS(), tempFolder)
 	if err != nil {
 		return err
@@ -92,7 +102,7 @@ func (b *Filesystem) sweep() error {
 		name := path.Join(tempFolder, e.Name())
 		info, err := e.Info()
 		if name == tempLock || err != nil || time.Since(info.ModTime()) < age {
-			continue // an error means that the file went away meanwhile
+			continue // An error means that the file was removed concurrently.
 		}
 		if err := b.root.RemoveAll(name); err != nil {
 			return err
@@ -101,7 +111,8 @@ func (b *Filesystem) sweep() error {
 	return unix.Flock(int(b.lock.Fd()), unix.LOCK_SH)
 }
 
-// Close releases the directory. Calls that are still running fail; what they wrote last has an unknown outcome.
+// Close releases the bucket directory. Operations in progress fail, and the outcome of their writes
+// is unknown.
 func (b *Filesystem) Close() error {
 	var err error
 	if b.lock != nil {
@@ -113,8 +124,9 @@ func (b *Filesystem) Close() error {
 // Name implements Bucket.
 func (b *Filesystem) Name() string { return "filesystem " + b.dir }
 
-// Check reports whether the directory is still at its path. Every operation asks it first: the directory is held open, and
-// one that was deleted would read as empty and take blocks with it that are then deleted elsewhere.
+// Check returns an error if the bucket directory was removed or replaced since it was opened. Every
+// operation calls Check first. Otherwise, the open handle of a deleted directory would look like an
+// empty bucket. Blocks uploaded to it would be lost once their other copies are deleted.
 func (b *Filesystem) Check() error {
 	opened, err := b.root.Stat(".")
 	if err != nil {
@@ -122,7 +134,7 @@ func (b *Filesystem) Check() error {
 	}
 	found, err := os.Stat(b.dir)
 	if err != nil {
-		// The cause is told and not wrapped: it must not pass for an object that does not exist.
+		// Do not wrap the cause. Callers must not mistake this error for a missing object.
 		return fmt.Errorf("bucket directory %s is not there any more: %s", b.dir, err.Error())
 	}
 	if !os.SameFile(opened, found) {
@@ -158,6 +170,8 @@ func (b *Filesystem) Stat(ctx context.Context, key string) (Object, error) {
 	return Object{Key: key, Size: info.Size(), LastModified: info.ModTime()}, nil
 }
 
+// open opens the file that stores key. It returns ErrNotFound if the path is missing or is not a
+// regular file.
 func (b *Filesystem) open(ctx context.Context, key string) (*os.File, fs.FileInfo, error) {
 	if err := b.check(ctx, key); err != nil {
 		return nil, nil, err
@@ -176,7 +190,8 @@ func (b *Filesystem) open(ctx context.Context, key string) (*os.File, fs.FileInf
 	return f, info, nil
 }
 
-// Put implements Bucket: temporary file, fsync, rename, fsync of the directories.
+// Put implements Bucket. It writes and syncs a temporary file, renames the file to key, and syncs
+// the parent directories.
 func (b *Filesystem) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	if err := b.create(ctx, key, r, size, b.root.Rename); err != nil {
 		return fmt.Errorf("put %s: %w", key, err)
@@ -184,7 +199,8 @@ func (b *Filesystem) Put(ctx context.Context, key string, r io.Reader, size int6
 	return nil
 }
 
-// PutIfAbsent implements Bucket: as Put, but link(2) in place of rename, which fails when the name is taken.
+// PutIfAbsent implements Bucket. It works like Put but publishes the file with link(2), which fails
+// if the key exists.
 func (b *Filesystem) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	err := b.create(ctx, key, bytes.NewReader(data), int64(len(data)), b.root.Link)
 	if errors.Is(err, fs.ErrExist) {
@@ -196,44 +212,50 @@ func (b *Filesystem) PutIfAbsent(ctx context.Context, key string, data []byte) e
 	return nil
 }
 
-// create writes a temporary file and gives it its name by publish, which is rename or link. All of it is durable on return, also
-// the object that has the name already: a loser builds on the winner's.
+// create writes r to a temporary file and calls publish, a rename or link, to store the file under
+// key. The object is durable when create succeeds. If publish fails because the key exists, create
+// still syncs the directories, because the caller may go on to depend on the existing object.
 func (b *Filesystem) create(
 	ctx context.Context, key string, r io.Reader, size int64, publish func(temp, key string) error,
 ) error {
 	if err := b.check(ctx, key); err != nil {
 		return err
 	}
+
 	temp := fmt.Sprintf("%s/%016x%016x", tempFolder, rand.Uint64(), rand.Uint64())
-	// Rename has taken the name away already. What cannot be removed is swept at the next start.
+	// After a rename, the temporary file no longer exists. If the removal fails for another reason,
+	// the file is cleaned up at the next start.
 	defer func() { _ = b.root.Remove(temp) }()
 	if err := b.writeTemp(ctx, temp, r, size); err != nil {
 		return err
 	}
+
 	dir := path.Dir(key)
 	for {
 		err := b.root.MkdirAll(dir, dirMode)
-		if errors.Is(err, fs.ErrExist) { // which publish says of the key
+		// Do not return ErrExist from MkdirAll. The caller would conclude that the key exists.
+		if errors.Is(err, fs.ErrExist) {
 			for up := dir; up != "."; up = path.Dir(up) {
 				if info, stat := b.root.Lstat(up); stat == nil && !info.IsDir() {
 					return fmt.Errorf("%s is no folder: %w", up, syscall.ENOTDIR)
 				}
 			}
-			continue // a folder was removed while it was opened
+			continue // A directory was removed concurrently, so retry.
 		}
 		if err == nil {
 			err = publish(temp, key)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
 			if _, gone := b.root.Lstat(temp); gone == nil {
-				continue // somebody has removed the folder meanwhile, which was empty
+				continue // The empty parent directory was removed concurrently, so retry.
 			}
 		}
 		if err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
+
 		for ; ; dir = path.Dir(dir) {
-			// A folder that is not there any more was removed with the object in it.
+			// If the directory is missing, it was deleted concurrently together with the object.
 			if sync := b.syncDir(dir); sync != nil && !errors.Is(sync, fs.ErrNotExist) {
 				return sync
 			}
@@ -244,6 +266,7 @@ func (b *Filesystem) create(
 	}
 }
 
+// writeTemp creates the named file, copies exactly size bytes from r into it, and syncs it.
 func (b *Filesystem) writeTemp(ctx context.Context, name string, r io.Reader, size int64) error {
 	f, err := b.root.OpenFile(name, os.O_CREATE|os.O_EXCL|os.O_WRONLY, fileMode)
 	if err != nil {
@@ -255,7 +278,7 @@ func (b *Filesystem) writeTemp(ctx context.Context, name string, r io.Reader, si
 	return errors.Join(err, f.Close(), ctx.Err())
 }
 
-// syncDir makes the names in dir durable.
+// syncDir makes the directory entries of dir durable.
 func (b *Filesystem) syncDir(dir string) error {
 	f, err := b.root.Open(dir)
 	if err != nil {
@@ -264,7 +287,8 @@ func (b *Filesystem) syncDir(dir string) error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// Delete implements Bucket. Folders that become empty go as well; all of it is durable on return.
+// Delete implements Bucket. It also removes directories that become empty. All removals are durable
+// when Delete returns.
 func (b *Filesystem) Delete(ctx context.Context, keys ...string) error {
 	touched := map[string]struct{}{}
 	var err error
@@ -275,11 +299,12 @@ func (b *Filesystem) Delete(ctx context.Context, keys ...string) error {
 		}
 		touched[path.Dir(key)] = struct{}{}
 	}
+
 	for dir := range touched {
-		for dir != "." && b.unlink(dir, unix.AT_REMOVEDIR) == nil { // the system refuses a folder that is not empty
+		for dir != "." && b.unlink(dir, unix.AT_REMOVEDIR) == nil { // Unlinking fails if the directory is not empty.
 			dir = path.Dir(dir)
 		}
-		// A folder that is not there was removed by somebody else, or never was one.
+		// A missing directory was removed concurrently or never existed.
 		if sync := b.syncDir(dir); sync != nil && !errors.Is(notFound(sync), ErrNotFound) {
 			err = errors.Join(err, fmt.Errorf("delete from %s: %w", dir, sync))
 		}
@@ -293,13 +318,14 @@ func (b *Filesystem) remove(ctx context.Context, key string) error {
 	}
 	err := b.unlink(key, 0)
 	if errors.Is(err, syscall.EISDIR) || errors.Is(notFound(err), ErrNotFound) {
-		return nil // there is no object
+		return nil // The object does not exist.
 	}
 	return err
 }
 
-// unlink removes a name: with AT_REMOVEDIR an empty folder and nothing else, without it anything but a folder.
-// (os.Root.Remove takes whatever is there.)
+// unlink removes a directory entry. With the AT_REMOVEDIR flag, it removes only an empty directory.
+// Without the flag, it removes only a non-directory. os.Root.Remove is unsuitable because it does
+// not make this distinction.
 func (b *Filesystem) unlink(name string, flags int) error {
 	parent, err := b.root.Open(path.Dir(name))
 	if err != nil {
@@ -308,7 +334,8 @@ func (b *Filesystem) unlink(name string, flags int) error {
 	return errors.Join(unix.Unlinkat(int(parent.Fd()), path.Base(name), flags), parent.Close())
 }
 
-// check says whether key may be touched.
+// checkAccess returns an error if key is invalid or reserved, ctx is done, or the bucket directory
+// was removed or replaced.
 func (b *Filesystem) check(ctx context.Context, key string) error {
 	if err := ValidateKey(key); err != nil {
 		return err
@@ -326,7 +353,8 @@ func inTempFolder(key string) bool {
 	return key == tempFolder || strings.HasPrefix(key, tempFolder+"/")
 }
 
-// notFound turns what the system says about a missing file, or about one in the place of a folder, into ErrNotFound.
+// mapNotFound returns ErrNotFound if err reports a missing file or a path component that is not a
+// directory. Otherwise it returns err.
 func notFound(err error) error {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return ErrNotFound
@@ -334,7 +362,7 @@ func notFound(err error) error {
 	return err
 }
 
-// List implements Bucket. One folder at a time is held in memory.
+// List implements Bucket. It reads one directory at a time into memory.
 func (b *Filesystem) List(ctx context.Context, prefix string, recursive bool, fn func(Object) error) error {
 	if err := ValidatePrefix(prefix); err != nil {
 		return fmt.Errorf("list: %w", err)
@@ -343,7 +371,8 @@ func (b *Filesystem) List(ctx context.Context, prefix string, recursive bool, fn
 	if inTempFolder(dir) {
 		return nil
 	}
-	var stopped error // what fn returned
+
+	var stopped error // error returned by fn
 	err := b.Check()
 	if err == nil {
 		err = b.walk(ctx, cmp.Or(dir, "."), name, recursive, func(o Object) error {
@@ -359,7 +388,8 @@ func (b *Filesystem) List(ctx context.Context, prefix string, recursive bool, fn
 
 var errFolder = errors.New("folder cannot be read")
 
-// walk reports what dir holds under names that begin with prefix.
+// walk calls fn for the entries of dir whose names start with prefix. If recursive is true, it
+// descends into subdirectories.
 func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive bool, fn func(Object) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -368,7 +398,9 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 	if err != nil && !errors.Is(notFound(err), ErrNotFound) {
 		return fmt.Errorf("%w: %w", errFolder, err)
 	}
-	// "a-b" sorts before "a/b" and therefore before the folder "a", though "a" is before "a-b".
+
+	// Sort in key order. The key "a-b" sorts before "a/b", so the file "a-b" must precede the
+	// directory "a".
 	slices.SortFunc(entries, func(a, b fs.DirEntry) int { return strings.Compare(sortName(a), sortName(b)) })
 	for _, e := range entries {
 		key, err := path.Join(dir, e.Name()), ctx.Err()
@@ -380,8 +412,9 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 				err = nil // everything is listed, and this belongs to the volume
 			}
 		case e.IsDir():
-			// An empty folder, as a crash may leave one, is no prefix of anything. One that cannot be read may hold
-			// anything: it is listed, and listing what is in it gives the error.
+			// An empty directory, which a crash can leave behind, is not a common prefix. An
+			// unreadable directory may contain objects, so it is listed. Listing its contents then
+			// returns the error.
 			err = b.walk(ctx, key, "", true, func(Object) error { return io.EOF })
 			if errors.Is(err, io.EOF) || errors.Is(err, fs.ErrPermission) {
 				err = fn(Object{Key: key + "/"})
@@ -391,7 +424,7 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 			if info, err = e.Info(); err == nil {
 				err = fn(Object{Key: key, Size: info.Size(), LastModified: info.ModTime()})
 			} else if errors.Is(err, fs.ErrNotExist) {
-				err = nil // deleted meanwhile
+				err = nil // The file was deleted concurrently.
 			}
 		}
 		if err != nil {
@@ -401,6 +434,7 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 	return nil
 }
 
+// sortName returns the name by which a directory entry sorts in key order.
 func sortName(e fs.DirEntry) string {
 	if e.IsDir() {
 		return e.Name() + "/"

@@ -106,7 +106,8 @@ func TestFilesystemDoesNotLeadOut(t *testing.T) {
 	require.Empty(t, buckettest.Keys(t, b, "", true))
 }
 
-// TestALinkThatLeadsNowhere is no folder, and nothing to wait for.
+// TestFilesystemPutFailsOnDanglingSymlink checks that Put returns ENOTDIR instead of retrying
+// forever if a parent directory is a dangling symbolic link.
 func TestALinkThatLeadsNowhere(t *testing.T) {
 	dir := t.TempDir()
 	b := openFilesystem(t, dir)
@@ -150,9 +151,8 @@ func TestFilesystemDoesNotListEmptyFolders(t *testing.T) {
 	require.Equal(t, []string{"t/a/"}, buckettest.Keys(t, b, "t/", false))
 }
 
-// TestFilesystemBesideARemovingProcess has the folder of a put removed from outside, again and again, as another
-// process does that deletes objects.
-// TestAFolderThatCannotBeRead hides no other: at the top of a volume lost+found is root's.
+// TestFilesystemListToleratesUnreadableDirectory checks that an unreadable directory does not hide
+// its siblings. At the root of a volume, lost+found is typically readable only by root.
 func TestAFolderThatCannotBeRead(t *testing.T) {
 	dir := t.TempDir()
 	b := openFilesystem(t, dir)
@@ -161,7 +161,7 @@ func TestAFolderThatCannotBeRead(t *testing.T) {
 	buckettest.Put(t, b, "z/x", "x")
 	require.NoError(t, os.Chmod(filepath.Join(dir, "lost+found"), 0))
 	defer func() { require.NoError(t, os.Chmod(filepath.Join(dir, "lost+found"), 0o755)) }()
-	if os.Getuid() == 0 { // who may read everything
+	if os.Getuid() == 0 { // Root bypasses permission checks, so switch to another user.
 		for _, d := range []string{filepath.Dir(dir), dir, filepath.Join(dir, "a"), filepath.Join(dir, "z")} {
 			require.NoError(t, os.Chmod(d, 0o755))
 		}
@@ -175,6 +175,8 @@ func TestAFolderThatCannotBeRead(t *testing.T) {
 	require.ErrorIs(t, b.List(t.Context(), "lost+found/", true, nil), fs.ErrPermission)
 }
 
+// TestFilesystemPutDuringConcurrentDirectoryRemoval repeatedly removes the parent directory of a
+// key during Put, as another process would when it deletes objects.
 func TestFilesystemBesideARemovingProcess(t *testing.T) {
 	dir := t.TempDir()
 	b := openFilesystem(t, dir)
@@ -192,15 +194,15 @@ func TestFilesystemBesideARemovingProcess(t *testing.T) {
 	}()
 	for range 15 {
 		buckettest.Put(t, b, "t/block/x", "x")
-		// Not through the bucket, which would remove the folder itself.
+		// Bypass Bucket.Delete, which would also remove the directory.
 		require.NoError(t, os.Remove(filepath.Join(dir, "t", "block", "x")))
 	}
 	cancel()
 	require.Positive(t, <-removed)
 }
 
-// TestFilesystemSurvivesKill has a process write until it is killed; what it reported as written has to be there, and
-// nothing else in part.
+// TestFilesystemSurvivesKill kills a child process while it writes objects. Every acknowledged
+// object must exist afterwards, and no object may be partial.
 func TestFilesystemSurvivesKill(t *testing.T) {
 	if dir := os.Getenv("BUCKET_WRITER_DIR"); dir != "" {
 		writeUntilKilled(t, dir)
@@ -212,7 +214,7 @@ func TestFilesystemSurvivesKill(t *testing.T) {
 	out, err := writer.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, writer.Start())
-	reported := make([]byte, 40) // forty objects, then the kill at any point of the forty-first
+	reported := make([]byte, 40) // Wait for 40 objects, then kill the child at an arbitrary point.
 	_, err = io.ReadFull(out, reported)
 	require.NoError(t, errors.Join(err, writer.Process.Kill()))
 	_ = writer.Wait()

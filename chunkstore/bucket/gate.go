@@ -12,33 +12,37 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// Gate is a bucket that takes no PutIfAbsent before Probe has succeeded, so that a process can start, take writes and
-// answer from its own disk while the bucket is away. Whatever fails to be asked is asked again by the next PutIfAbsent.
+// Gate is a Bucket that allows PutIfAbsent only after Probe has verified that the object store
+// supports conditional puts. Deferring the probe lets a process start, accept writes and serve
+// queries from its local disk while the store is unavailable. If the probe fails, the next
+// PutIfAbsent repeats it.
 //
-// With a single writer it opens for a store without put-if-absent as well, and then checks whether the key is taken before
-// it puts. That is as good as long as no other process writes.
+// In single-writer mode, the gate also accepts a store without conditional puts. It then emulates
+// PutIfAbsent with Stat and Put, which is safe only if no other process writes to the bucket.
 type Gate struct {
 	Bucket
 
 	singleWriter bool
 	log          *slog.Logger
 	state        atomic.Int32
-	putting      *semaphore.Weighted // one PutIfAbsent at a time between its Stat and its Put
+	putting      *semaphore.Weighted // serializes the Stat and Put pairs that emulate PutIfAbsent
 }
 
-// The states of a Gate. It never leaves the last two.
+// The states of a Gate. Both gateOpen and gateStatThenPut are final.
 const (
 	gateClosed int32 = iota
 	gateOpen
-	gateStatThenPut // open, and PutIfAbsent is a Stat and a Put
+	gateStatThenPut // open, with PutIfAbsent emulated by Stat and Put
 )
 
-// NewGate returns a closed gate in front of b. singleWriter says that no other process writes to b, ever.
+// NewGate returns a Gate that wraps b and has not probed it yet. singleWriter must be true only if
+// no other process ever writes to b.
 func NewGate(b Bucket, singleWriter bool, log *slog.Logger) *Gate {
 	return &Gate{Bucket: b, singleWriter: singleWriter, log: log, putting: semaphore.NewWeighted(1)}
 }
 
-// Probe is Probe of the bucket behind the gate; once that has opened the gate it returns nil without asking.
+// Probe tests whether the underlying bucket supports conditional puts. After one call has
+// succeeded, later calls return nil without sending a request.
 func (g *Gate) Probe(ctx context.Context) error {
 	if g.state.Load() != gateClosed {
 		return nil
@@ -58,7 +62,8 @@ func (g *Gate) Probe(ctx context.Context) error {
 	return nil
 }
 
-// PutIfAbsent implements Bucket. With the error of a probe nothing was written under key.
+// PutIfAbsent implements Bucket. It probes the bucket first if necessary. If the probe fails,
+// PutIfAbsent does not write to key.
 func (g *Gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	if err := g.Probe(ctx); err != nil {
 		return err
@@ -69,11 +74,13 @@ func (g *Gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	return g.Bucket.PutIfAbsent(ctx, key, data)
 }
 
+// statThenPut emulates PutIfAbsent. It is atomic only with respect to other calls on the same Gate.
 func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	if err := g.putting.Acquire(ctx, 1); err != nil {
 		return fmt.Errorf("put %s if absent: %w", key, err)
 	}
 	defer g.putting.Release(1)
+
 	switch _, err := g.Stat(ctx, key); {
 	case err == nil:
 		return fmt.Errorf("put %s if absent: %w", key, ErrExists)
@@ -83,26 +90,31 @@ func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	return g.Put(ctx, key, bytes.NewReader(data), int64(len(data)))
 }
 
-// probePrefix cannot be a tenant's folder: "~" is in no tenant ID.
+// probePrefix is the key prefix of test objects. It cannot collide with a tenant directory because
+// tenant IDs cannot contain "~".
 const probePrefix = "~duramen/probe/"
 
-// Probe checks that the bucket honours PutIfAbsent, on which all manifests rest, by creating one scratch object twice.
+// Probe checks that the bucket supports PutIfAbsent, which manifest updates depend on. It tries to
+// create the same test object twice, and then tries to delete the object.
 //
-// ErrUnconditional means that the second put succeeded: do not write to this bucket. Any other error means that the
-// bucket could not be asked. The scratch object is deleted when the bucket allows it.
+// If the second put succeeds, Probe returns ErrUnconditional, and the caller must not write to the
+// bucket. Any other error means that a request failed and the test was inconclusive.
 func Probe(ctx context.Context, b Bucket) error {
 	key := probePrefix + rand.Text()
-	// The name is random: should the key be taken, then by this very call, whose first answer was lost.
+	// The key is random, so ErrExists can only mean that this put succeeded and its first response
+	// was lost.
 	if err := b.PutIfAbsent(ctx, key, []byte("first")); err != nil && !errors.Is(err, ErrExists) {
 		return fmt.Errorf("probe %s: %w", b.Name(), err)
 	}
+
 	err := b.PutIfAbsent(ctx, key, []byte("second"))
 	if err == nil {
 		err = ErrUnconditional
 	} else if errors.Is(err, ErrExists) {
 		err = nil
 	}
-	// A scratch object that stays is litter, no reason to refuse the bucket.
+
+	// A leftover test object is harmless, so a failed delete does not fail the probe.
 	_ = b.Delete(ctx, key)
 	if err != nil {
 		return fmt.Errorf("probe %s: %w", b.Name(), err)

@@ -40,8 +40,9 @@ func TestGateStaysClosedOnAnUnconditionalStore(t *testing.T) {
 	require.Empty(t, buckettest.Keys(t, inner, "", true))
 }
 
-// TestGateOfASingleWriter: on a store without put-if-absent the gate itself keeps a key from being overwritten, also
-// between goroutines, and says once that it has to.
+// TestGateEmulatesPutIfAbsentForSingleWriter checks that the gate prevents concurrent goroutines
+// from overwriting a key on a store without conditional puts. The gate must log exactly one
+// warning.
 func TestGateOfASingleWriter(t *testing.T) {
 	var log bytes.Buffer
 	inner := bucket.NewInMemory()
@@ -69,7 +70,8 @@ func TestGateOfASingleWriter(t *testing.T) {
 	require.Equal(t, 1, strings.Count(log.String(), "level=WARN"), log.String())
 }
 
-// TestGateOfASingleWriterTrustsNoFailedLook: what cannot be looked at may be taken.
+// TestGateDoesNotWriteIfStatFails checks that the emulated PutIfAbsent writes nothing if it cannot
+// determine whether the key exists.
 func TestGateOfASingleWriterTrustsNoFailedLook(t *testing.T) {
 	inner := bucket.NewInMemory()
 	faulty := faultbucket.New(unconditional{inner}, nil)

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// InMemory is a Bucket for tests and experiments: it forgets everything with the process.
+// InMemory is a Bucket that stores objects in memory. It is intended for tests and experiments.
 type InMemory struct {
 	now func() time.Time
 
@@ -23,14 +23,14 @@ type InMemory struct {
 }
 
 type memoryObject struct {
-	data     []byte // never changed in place
+	data     []byte // immutable
 	modified time.Time
 }
 
 // NewInMemory returns an empty bucket.
 func NewInMemory() *InMemory { return NewInMemoryWithClock(time.Now) }
 
-// NewInMemoryWithClock returns an empty bucket whose times of modification come from now.
+// NewInMemoryWithClock returns an empty bucket that calls now to get modification times.
 func NewInMemoryWithClock(now func() time.Time) *InMemory {
 	return &InMemory{now: now, objects: map[string]memoryObject{}}
 }
@@ -92,7 +92,7 @@ func (b *InMemory) PutIfAbsent(ctx context.Context, key string, data []byte) err
 	return nil
 }
 
-// List implements Bucket. It reports what was there when it began.
+// List implements Bucket. It lists a snapshot taken at the start of the call.
 func (b *InMemory) List(ctx context.Context, prefix string, recursive bool, fn func(Object) error) error {
 	if err := ValidatePrefix(prefix); err != nil {
 		return fmt.Errorf("list: %w", err)
@@ -142,7 +142,7 @@ func (b *InMemory) find(ctx context.Context, key string) (memoryObject, error) {
 	return o, nil
 }
 
-// snapshot returns the entries of a listing, sorted. A common prefix occurs once.
+// snapshot returns the sorted entries of a listing, with each common prefix included once.
 func (b *InMemory) snapshot(prefix string, recursive bool) []Object {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
@@ -166,7 +166,8 @@ func (o memoryObject) entry(key string) Object {
 	return Object{Key: key, Size: int64(len(o.data)), LastModified: o.modified}
 }
 
-// ContextReader is a reader that ends with its context, for sources that know no context themselves.
+// ContextReader adds cancellation to a reader that does not take a context. Read returns the
+// context's error once Ctx is done.
 type ContextReader struct {
 	Ctx context.Context //nolint:containedctx // it bounds one body and lives no longer
 	R   io.Reader
@@ -179,13 +180,14 @@ func (c ContextReader) Read(p []byte) (int, error) {
 	return c.R.Read(p)
 }
 
-// body is a ContextReader over a part of something that has to be closed.
+// body is the cancelable io.ReadCloser that the local backends return from Get and GetRange.
 type body struct {
 	ContextReader
 	io.Closer
 }
 
-// newBody returns the bytes [off, off+length) of r, closing c in the end.
+// newBody returns a reader for bytes [off, off+length) of r. Closing the reader closes c. If the
+// range is invalid, newBody closes c and returns an error.
 func newBody(ctx context.Context, key string, r io.ReaderAt, off, length int64, c io.Closer) (io.ReadCloser, error) {
 	if off < 0 || length < 0 {
 		return nil, errors.Join(fmt.Errorf("get %s: negative range: offset %d, length %d", key, off, length), c.Close())
@@ -193,11 +195,13 @@ func newBody(ctx context.Context, key string, r io.ReaderAt, off, length int64, 
 	return body{ContextReader{ctx, io.NewSectionReader(r, off, length)}, c}, nil
 }
 
-// copyExactly copies r to w and fails unless r yields exactly size bytes before ctx ends.
+// copyExactly copies r to w. It returns an error if r does not yield exactly size bytes or if ctx
+// is canceled.
 func copyExactly(ctx context.Context, w io.Writer, r io.Reader, size int64) error {
 	if size < 0 {
 		return fmt.Errorf("negative size %d", size)
 	}
+
 	r = ContextReader{ctx, r}
 	n, err := io.Copy(w, io.LimitReader(r, size))
 	if err != nil {
@@ -206,6 +210,7 @@ func copyExactly(ctx context.Context, w io.Writer, r io.Reader, size int64) erro
 	if n < size {
 		return fmt.Errorf("body has %d bytes instead of %d: %w", n, size, io.ErrUnexpectedEOF)
 	}
+
 	switch more, err := io.CopyN(io.Discard, r, 1); {
 	case more > 0:
 		return fmt.Errorf("body has more than %d bytes", size)

@@ -9,10 +9,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// operation is a method of Bucket, as it stands in traces.
+// operation identifies a Bucket method. Its value is the name of the method's trace span.
 type operation string
 
-// name is how the operation stands in metrics.
+// name returns the value of the "operation" metric label.
 func (o operation) name() string { return string(o[len("bucket."):]) }
 
 const (
@@ -48,7 +48,8 @@ func newMetrics(now func() time.Time, reg prometheus.Registerer) *metrics {
 	}
 }
 
-// count adds n operations, the bytes of c, and a failure, to the kind and to the tenant.
+// count adds n operations, the bytes transferred by c, and an optional failure to the per-kind and
+// per-tenant counters.
 func (m *metrics) count(c call, n int, failed bool) {
 	m.vecs.add(c, n, failed, c.op.name(), string(c.kind))
 	if c.tenant != "" {
@@ -56,9 +57,11 @@ func (m *metrics) count(c call, n int, failed bool) {
 	}
 }
 
-// counterVecs are the counters of all operations under one pair of labels.
+// counterVecs holds the operation, failure and byte counters, which share the same two label names.
 type counterVecs struct{ operations, failures, bytes *prometheus.CounterVec }
 
+// newCounterVecs registers the counters. prefix starts each metric name, and scope is inserted into
+// each help text.
 func newCounterVecs(f promauto.Factory, prefix, of string, labels ...string) counterVecs {
 	vec := func(name, help string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: prefix + name, Help: help}, labels)
@@ -81,7 +84,7 @@ func (v counterVecs) add(c call, n int, failed bool, label, other string) {
 	}
 }
 
-// forget deletes the counters with these labels.
+// deleteMatching deletes all counters whose labels include l.
 func (v counterVecs) forget(l prometheus.Labels) {
 	for _, vec := range []*prometheus.CounterVec{v.operations, v.failures, v.bytes} {
 		vec.DeletePartialMatch(l)
@@ -89,15 +92,18 @@ func (v counterVecs) forget(l prometheus.Labels) {
 }
 
 const (
-	// tenantIdle is how long a tenant's counters stay after its last operation. Tenants that write ship a block every
-	// two hours; their counters must not come and go in between.
+	// tenantIdleTimeout is how long a tenant's counters are kept after its last operation. It is
+	// much longer than the two hours between block uploads, so that the series of an active tenant
+	// do not disappear between uploads.
 	tenantIdle = 24 * time.Hour
-	// sweepInterval is how often idle tenants are looked for, while there are operations of any.
+	// sweepInterval is the minimum time between scans for idle tenants. Bucket operations trigger
+	// the scans.
 	sweepInterval = 10 * time.Minute
 )
 
-// tenants says which tenants have counters. A name gets some when something is written under it or has been read: a name in the
-// header of a query is not yet a tenant, and would be a way to fill memory.
+// tenantMetrics tracks the tenants that have per-tenant counters. A tenant gets counters only after
+// a put under its prefix or a successful get. Otherwise, clients could exhaust memory by sending
+// queries with arbitrary tenant IDs.
 type tenants struct {
 	vecs counterVecs
 
@@ -106,12 +112,14 @@ type tenants struct {
 	swept time.Time
 }
 
+// tenantUse records the time of a tenant's last bucket operation.
 type tenantUse struct {
 	id   string
 	last time.Time
 }
 
-// find returns the ID of a tenant that has counters, else "", and now and then deletes the counters of idle ones.
+// touch records an operation of a tenant and returns its ID, or returns "" if the tenant has no
+// counters. At most once per sweepInterval, it also deletes the counters of idle tenants.
 func (t *tenants) find(id string, now time.Time) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -124,6 +132,7 @@ func (t *tenants) find(id string, now time.Time) string {
 			}
 		}
 	}
+
 	use := t.byID[id]
 	if use == nil {
 		return ""
@@ -132,12 +141,14 @@ func (t *tenants) find(id string, now time.Time) string {
 	return use.id
 }
 
-// ensure gives the tenant of an operation counters unless it has some: its object was written, or read.
+// ensure starts tracking the tenant that owns c.key, if necessary, and sets c.tenant. It is called
+// after a put or a successful get.
 func (t *tenants) ensure(c *call) {
 	id, _ := classify(c.key)
 	if c.tenant != "" || id == "" {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	use := t.byID[id]
@@ -149,27 +160,27 @@ func (t *tenants) ensure(c *call) {
 	c.tenant = use.id
 }
 
-// kind is what an object is for, as far as its key tells. It stands in metrics only.
+// kind is the type of an object, derived from its key. It is used only as a metric label.
 type kind string
 
 const (
 	kindMeta        kind = "meta"         // meta.json of a block
 	kindIndex       kind = "index"        // index of a block
-	kindChunks      kind = "chunks"       // a segment of chunks
-	kindManifest    kind = "manifest"     // a version of a manifest
-	kindSeriesIndex kind = "series_index" // duramen.idx of a block
-	kindMarker      kind = "marker"       // a mark that a block or tenant is to be deleted or left alone, ours or a peer's
+	kindChunks      kind = "chunks"       // chunk segment file of a block
+	kindManifest    kind = "manifest"     // manifest version
+	kindSeriesIndex kind = "series_index" // series index (duramen.idx) of a block
+	kindMarker      kind = "marker"       // deletion or no-compact marker, written by Duramen, Cortex, Mimir or Thanos
 	kindOther       kind = "other"
 )
 
-// classify returns the tenant to which a key, or the prefix of a listing, belongs, empty for none, and its kind. The
-// tenant is a part of key. It allocates nothing.
+// classify returns the tenant ID and object kind for a key or listing prefix. The tenant ID is a
+// substring of key, or empty if the key belongs to no tenant. classify does not allocate.
 func classify(key string) (tenantID string, _ kind) {
 	tenantID, rest, found := strings.Cut(key, "/")
 	switch {
-	case !found, strings.HasPrefix(tenantID, "~"): // what belongs to no tenant
+	case !found, strings.HasPrefix(tenantID, "~"): // The key belongs to no tenant.
 		return "", kindOther
-	case tenantID == "__markers__": // where Cortex and Mimir mark tenants
+	case tenantID == "__markers__": // Cortex and Mimir store tenant markers here.
 		tenantID, _, _ = strings.Cut(rest, "/")
 		return tenantID, kindMarker
 	}

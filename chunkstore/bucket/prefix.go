@@ -10,8 +10,8 @@ import (
 // Objects outside of the prefix are invisible. The prefix must be a valid key: see ValidateKey.
 func WithPrefix(b Bucket, prefix string) Bucket { return &prefixed{inner: b, prefix: prefix + "/"} }
 
-// prefixed relies on the inner bucket to validate keys. A key that is invalid by itself is also
-// invalid behind the prefix, so no key can escape it.
+// prefixed is the Bucket returned by WithPrefix. It relies on the inner bucket to validate keys. An
+// invalid key is still invalid with the prefix prepended, so no key can escape the prefix.
 type prefixed struct {
 	inner  Bucket
 	prefix string // ends in a slash

@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// unconditional is a store that ignores the condition, as several S3 look-alikes do.
+// unconditional is a bucket whose PutIfAbsent overwrites existing objects, as several S3-compatible
+// stores do.
 type unconditional struct{ bucket.Bucket }
 
 func (b unconditional) PutIfAbsent(ctx context.Context, key string, data []byte) error {

@@ -21,7 +21,7 @@ func TestTraced(t *testing.T) {
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return bucket.Observe(bucket.NewInMemory(), nil) })
 }
 
-// recorded runs work within a trace and returns the spans below its root.
+// recordSpans runs work inside a trace and returns the exported spans by name.
 func recorded(t *testing.T, work func(ctx context.Context)) map[string]tracecollector.Span {
 	t.Helper()
 	c, err := tracecollector.Start(nil)

@@ -14,35 +14,41 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// Admit says whether an operation may go on. What it found out earlier counts when that is at most maxAge ago.
+// Admit returns an error if bucket operations must not proceed, for example because the bucket's
+// identity has changed. It may reuse the result of an earlier check that is at most maxAge old.
 type Admit func(ctx context.Context, maxAge time.Duration) error
 
 const (
-	// MaxAdmissionAge is how old the answer of Admit may be when an object is created on a condition, as manifests are: blocks
-	// that one of them lists are deleted elsewhere in the end.
+	// MaxAdmissionAge is the maximum age of a cached Admit result before a PutIfAbsent. The limit
+	// is short because manifests are written with PutIfAbsent, and local copies of a block are
+	// eventually deleted once a manifest lists the block.
 	MaxAdmissionAge = 10 * time.Second
-	// MaxAdmissionAgeMissing is how old it may be when an object is not found, as all are in another bucket.
+	// MaxAdmissionAgeMissing is the maximum age of a cached Admit result when an object is not
+	// found. A missing object may indicate that the bucket was emptied or replaced.
 	MaxAdmissionAgeMissing = time.Minute
 )
 
-// wrapper is the one type that stands around all operations of a Bucket.
+// wrapper is a Bucket that adds admission checks, or metrics and tracing, to every operation. Guard
+// and Observe both return a wrapper.
 type wrapper struct {
 	Bucket
 
-	admit Admit    // nil: everything goes on
-	m     *metrics // nil: nothing is counted and traced
+	admit Admit    // if nil, all operations are allowed
+	m     *metrics // if nil, metrics and tracing are disabled
 	now   func() time.Time
 }
 
-// Observe returns b with its operations traced, and counted, timed and weighed in reg, by what they are about and by tenant.
+// Observe returns a Bucket that traces the operations on b and records their count, duration and
+// transferred bytes in reg. Counters are broken down by object kind and by tenant.
 func Observe(b Bucket, reg prometheus.Registerer) Bucket { return observe(b, time.Now, reg) }
 
 func observe(b Bucket, now func() time.Time, reg prometheus.Registerer) *wrapper {
 	return &wrapper{Bucket: b, m: newMetrics(now, reg), now: now}
 }
 
-// Guard returns b with admit asked before each operation, and again before it is believed that an object is not there or that a
-// listing is empty: so it is in a bucket that was emptied, and in another one.
+// Guard returns a Bucket that calls admit before each operation on b. It calls admit again before
+// reporting a missing object or an empty listing, because an emptied or replaced bucket produces
+// the same results.
 func Guard(b Bucket, admit Admit) Bucket { return &wrapper{Bucket: b, admit: admit} }
 
 func (b *wrapper) Get(ctx context.Context, key string) (io.ReadCloser, error) {
@@ -98,8 +104,9 @@ func (b *wrapper) List(ctx context.Context, prefix string, recursive bool, fn fu
 	if err != nil {
 		return err
 	}
+
 	objects := int64(0)
-	var stopped error // an error of the callback says nothing about the store
+	var stopped error // An error from the callback is not a failure of the object store.
 	err = b.Bucket.List(ctx, prefix, recursive, func(o Object) error {
 		objects++
 		stopped = fn(o)
@@ -110,6 +117,7 @@ func (b *wrapper) List(ctx context.Context, prefix string, recursive bool, fn fu
 		_ = b.end(ctx, c, nil)
 		return err
 	}
+
 	if err = b.end(ctx, c, err); err == nil && objects == 0 && b.admit != nil {
 		if err = b.admit(ctx, -1); err != nil {
 			err = fmt.Errorf("list %q: nothing was found: %w", prefix, err)
@@ -127,18 +135,19 @@ func (b *wrapper) Delete(ctx context.Context, keys ...string) error {
 	return b.end(ctx, c, b.Bucket.Delete(ctx, keys...))
 }
 
-// call is one operation under way.
+// call holds the state of one bucket operation in progress.
 type call struct {
 	op     operation
 	kind   kind
-	key    string // the first one
-	tenant string // of those that have counters
+	key    string // first key, if the operation has several
+	tenant string // empty if the tenant has no per-tenant counters
 	began  time.Time
 	bytes  int64
 	span   tracing.Span
-	cost   *readcost.Cost // of the query that it is for
+	cost   *readcost.Cost // cost counters of the query that issued the operation
 }
 
+// begin runs the admission check for an operation and starts its trace span and timer.
 func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (context.Context, call, error) {
 	c := call{op: op}
 	if len(keys) > 0 {
@@ -156,6 +165,7 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 	if b.m == nil {
 		return ctx, c, nil
 	}
+
 	tenantID, k := classify(c.key)
 	c.kind, c.began, c.cost = k, b.now(), readcost.Of(ctx)
 	c.cost.Add(readcost.BucketRequests, 1)
@@ -165,7 +175,8 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 	return ctx, c, nil
 }
 
-// end counts an operation, ends its span, and returns err, or why the bucket in which something is missing is not the right one.
+// end records the metrics of an operation, ends its span, and returns err. If err is ErrNotFound
+// and the admission check now fails, end returns the admission error instead.
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
 		if refused := b.admit(ctx, MaxAdmissionAgeMissing); refused != nil {
@@ -187,7 +198,8 @@ func (b *wrapper) count(c call, err error) {
 	b.m.count(c, 1, isFailure(err))
 }
 
-// endSpan ends the span. What a caller asks for and is told is no failure of the bucket.
+// endSpan ends the operation's trace span. ErrNotFound and ErrExists are normal results and do not
+// mark the span as failed.
 func (c *call) endSpan(err error) {
 	if c.bytes > 0 {
 		c.span.Int("bytes", c.bytes)
@@ -203,7 +215,8 @@ func (c *call) endSpan(err error) {
 	c.span.End()
 }
 
-// body counts an operation whose bytes are still to come, and returns what counts them and ends its span.
+// finishGet records the result of a Get or GetRange. If metrics are enabled, it wraps r in a reader
+// that counts the bytes read and ends the span on Close.
 func (b *wrapper) body(ctx context.Context, c call, r io.ReadCloser, err error) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, b.end(ctx, c, err)
@@ -216,13 +229,14 @@ func (b *wrapper) body(ctx context.Context, c call, r io.ReadCloser, err error) 
 	return &observedBody{ReadCloser: r, m: b.m, call: c}, nil
 }
 
-// isFailure says whether err is one of the store.
+// isFailure reports whether err counts as an object store failure in metrics.
 func isFailure(err error) bool {
 	return err != nil && !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrExists) && !errors.Is(err, ErrInvalidKey) &&
 		!errors.Is(err, context.Canceled)
 }
 
-// observedBody counts the bytes of a body and an error while it is read.
+// observedBody wraps an object body. On Close, it records the number of bytes read and any read
+// error.
 type observedBody struct {
 	io.ReadCloser
 

@@ -15,12 +15,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// stubborn is a store that fails where it is told to, and takes a second for everything.
+// slowBucket is a bucket with an injectable error. Each Get and Delete advances its fake clock by
+// one second.
 type stubborn struct {
 	Bucket
 
 	clock *clock
-	err   error // of Delete, and of bodies at their end
+	err   error // if set, returned by Delete and at the end of each body
 }
 
 type clock struct{ t time.Time }
@@ -128,7 +129,8 @@ duramen_bucket_operations_total{kind="other",operation="stat"} 1
 	require.Equal(t, 7, testutil.CollectAndCount(reg, "duramen_bucket_operation_duration_seconds"))
 }
 
-// TestAnyoneMayAskForATenant: names that nothing was stored under get no series.
+// TestUnknownTenantGetsNoMetrics checks that reads for a tenant without objects create no
+// per-tenant series.
 func TestAnyoneMayAskForATenant(t *testing.T) {
 	reg, store := prometheus.NewRegistry(), newStubborn()
 	b := observe(store, store.clock.now, reg)
@@ -141,7 +143,7 @@ func TestAnyoneMayAskForATenant(t *testing.T) {
 	require.Zero(t, testutil.CollectAndCount(b.m.tenants.vecs.operations))
 	require.Empty(t, b.m.tenants.byID)
 
-	// What another process wrote is read.
+	// Reading an object written by another process creates the series.
 	put(t, store.Bucket, someManifest, "x")
 	_, err := read(t, b, someManifest)
 	require.NoError(t, err)
@@ -185,7 +187,7 @@ func TestInstrumentCountsConcurrently(t *testing.T) {
 	require.InDelta(t, 800, testutil.ToFloat64(b.m.tenants.vecs.bytes.WithLabelValues("t", "put")), 0)
 }
 
-// there is a store on which everything exists.
+// alwaysFoundBucket is a bucket whose Stat succeeds for every key.
 type there struct{ Bucket }
 
 func (there) Stat(context.Context, string) (Object, error) { return Object{}, nil }

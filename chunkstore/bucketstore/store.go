@@ -1,5 +1,6 @@
-// Package bucketstore puts the parts together that read blocks from a bucket: budgets, disk cache, the builder of series indexes,
-// the source of series, and a reader over it. Read package reader next.
+// Package bucketstore assembles the components that read blocks from a bucket. Open creates the
+// memory budgets, the disk cache, the series index builder and a reader.Reader, and returns them as
+// a Store. Package reader implements the read path itself.
 package bucketstore
 
 import (
@@ -19,33 +20,35 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex/indexbuild"
 )
 
-// Config holds what an operator may set.
+// Config configures the disk cache and memory budgets for reading blocks.
 type Config struct {
 	DiskCache cache.DiskConfig `yaml:"disk_cache"`
 	Memory    budget.Config    `yaml:"memory"`
 }
 
-// RegisterFlags adds the settings to f with their defaults.
+// RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.DiskCache.RegisterFlags(f)
 	c.Memory.RegisterFlags(f)
 }
 
-// Validate says which settings are wrong and what would be right.
+// Validate returns the joined errors of all invalid settings.
 func (c *Config) Validate() error { return errors.Join(c.DiskCache.Validate(), c.Memory.Validate()) }
 
 // Store reads the blocks of one bucket. It is safe for concurrent use.
 type Store struct {
-	// Source gives the series of blocks, Reader merges them.
+	// Source returns the series of individual blocks. Reader merges series across blocks.
 	Source reader.Source
 	Reader *reader.Reader
 
 	close []func() error
 }
 
-// Open puts a Store over bkt together. dir is a folder of its own on a local disk: of series indexes that are being built, and
-// of the disk cache when the settings name no other. notes may be nil. Nothing is read from the bucket yet; the sessions of
-// the source are closed before the Store is.
+// Open returns a Store that reads blocks from bkt. It does not access the bucket yet.
+//
+// dir must be a local directory that is used only by this Store. It holds series indexes while they
+// are being built, and the disk cache unless cfg sets another directory. annotator may be nil. The
+// caller must close all sessions of Store.Source before closing the Store.
 func Open(
 	cfg Config, dir string, bkt bucket.Bucket, notes indexbuild.Annotator, limits reader.Limits, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
@@ -56,9 +59,11 @@ func Open(
 			err = errors.Join(err, s.Close())
 		}
 	}()
+
 	budgets := cfg.Memory.Budgets()
 	log.Info("memory budgets", "limit", budgets.Limit, "source", budgets.Source, "directories", budgets.Directories,
 		"pages", budgets.Pages, "chunks", budgets.Pool.Bytes, "chunks_per_query", budgets.Pool.QueryBytes)
+
 	var disk *cache.Disk
 	if cfg.DiskCache.MaxBytes != 0 {
 		if cfg.DiskCache.Dir == "" {
@@ -69,8 +74,10 @@ func Open(
 		}
 		s.close = append(s.close, disk.Close)
 	}
+
 	maker := indexbuild.New(indexbuild.Config{Dir: filepath.Join(dir, "sidecars")}, bkt, notes, now, log, reg)
 	s.close = append(s.close, maker.Close)
+
 	rcfg := reader.Config{DirectoryCacheBytes: budgets.Directories, PageCacheBytes: budgets.Pages}
 	local, err := reader.NewBucketSource(rcfg, maker.Bucket(), maker, disk, budget.NewPool(budgets.Pool, reg), limits, log, reg)
 	if err != nil {
@@ -81,7 +88,8 @@ func Open(
 	return s, nil
 }
 
-// Close waits for series indexes that are being built and frees what is held. What is cached on disk stays.
+// Close waits for running series index builds and releases the Store's resources. The disk cache's
+// files are kept.
 func (s *Store) Close() error {
 	var errs []error
 	for _, fn := range slices.Backward(s.close) {

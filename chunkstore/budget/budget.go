@@ -1,6 +1,7 @@
-// Package budget owns how much memory reading may take: what limits the process, the shares of that for the caches and
-// for chunks on their way, and a pool from which queries reserve before they read. A reservation is a number,
-// not memory. Read package cache next for what the shares are spent on.
+// Package budget limits the memory used for reading blocks. MemoryLimit detects the memory limit of
+// the process, and Config.Budgets divides it among the caches and the chunk buffers. Queries
+// reserve chunk buffer bytes from a Pool before they read. The Pool only accounts for bytes and
+// allocates no memory.
 package budget
 
 import (
@@ -22,28 +23,33 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxShares is how much of the limit the three budgets may be together.
+// maxFractionSum is the largest fraction of the memory limit that the directory cache, page cache
+// and chunk buffers may use together.
 const maxShares = 0.90
 
-// minPoolBytes is the least pool of chunk buffers: two windows of 8 MiB.
+// minPoolBytes is the minimum size of the chunk buffer pool. It fits two read windows of 8 MiB
+// each.
 const minPoolBytes = 16 << 20
 
-// Config holds what an operator may set.
+// Config configures the memory budgets for reading blocks.
 type Config struct {
-	// LimitBytes is the memory limit from which the budgets follow; 0 means what MemoryLimit finds.
+	// LimitBytes is the memory limit from which the budgets are calculated. If it is 0, the result
+	// of MemoryLimit is used.
 	LimitBytes int64 `yaml:"limit_bytes"`
-	// DirectoriesShare, PagesShare and ChunksShare are parts of the limit, between 0 and 1.
+	// DirectoriesShare, PagesShare and ChunksShare are the fractions of the memory limit for the
+	// directory cache, the page cache and the chunk buffers. Each is between 0 and 1.
 	DirectoriesShare float64 `yaml:"directories_share"`
 	PagesShare       float64 `yaml:"pages_share"`
 	ChunksShare      float64 `yaml:"chunks_share"`
-	// QueryShare is the part of the chunk buffers that one query may hold.
+	// QueryShare is the fraction of the chunk buffers that one query may hold.
 	QueryShare float64 `yaml:"query_share"`
-	// MaxWait is how long a query waits for chunk buffers before it is refused; 0 means as long as it lives.
+	// MaxWait is how long a query waits for chunk buffers before it is rejected. If it is 0, the
+	// query waits until its context is done.
 	MaxWait time.Duration `yaml:"max_wait"`
 }
 
-// RegisterFlags adds the settings to f with their defaults. They leave more than half of the memory to the rest of the process:
-// heads of the ingester, the PromQL engine, garbage that waits for the collector.
+// RegisterFlags registers the flags and sets the defaults. The defaults leave more than half of the
+// memory for the ingester's TSDB heads, the PromQL engine and uncollected garbage.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
 		"Memory limit in bytes from which the budgets of the chunkstore follow. 0 means the smallest of the container's "+
@@ -60,7 +66,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"How long a query waits for chunk buffers before it is refused with 429. 0 means as long as the query lives.")
 }
 
-// Validate says which setting is wrong and what would be right.
+// Validate returns the joined errors of all invalid settings.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.LimitBytes < 0 {
@@ -70,14 +76,14 @@ func (c *Config) Validate() error {
 	for _, s := range []struct {
 		name  string
 		value float64
-		zero  bool // 0 is fine: no cache
+		zero  bool // 0 is valid and disables the cache
 	}{
 		{"directories_share", c.DirectoriesShare, true},
 		{"pages_share", c.PagesShare, true},
 		{"chunks_share", c.ChunksShare, false},
 		{"query_share", c.QueryShare, false},
 	} {
-		if !(s.value >= 0 && s.value <= 1) || s.value == 0 && !s.zero { // also not a number
+		if !(s.value >= 0 && s.value <= 1) || s.value == 0 && !s.zero { // The negated comparison also rejects NaN.
 			errs = append(errs, fmt.Errorf("chunkstore.memory.%s is %g: set a part of 1, such as 0.1", s.name, s.value))
 		}
 	}
@@ -91,18 +97,20 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Budgets are bytes for each use, made from a Config and a memory limit.
+// Budgets holds the sizes in bytes of the caches and the chunk buffer pool.
 type Budgets struct {
-	// Limit is what the shares are of, Source where it was found.
+	// Limit is the memory limit from which the sizes were calculated. Source describes where the
+	// limit came from.
 	Limit  int64
 	Source string
-	// Directories and Pages are for caches; 0 is none.
+	// Directories and Pages are the sizes of the series index directory and page caches. A size of
+	// 0 disables the cache.
 	Directories, Pages int64
-	// Pool is for chunk buffers.
+	// Pool configures the chunk buffer pool.
 	Pool PoolConfig
 }
 
-// Budgets turns shares into bytes. c is valid.
+// Budgets converts the configured fractions of the memory limit to bytes. c must be valid.
 func (c *Config) Budgets() Budgets {
 	limit, source := c.LimitBytes, "chunkstore.memory.limit_bytes"
 	if limit == 0 {
@@ -119,12 +127,13 @@ func (c *Config) Budgets() Budgets {
 
 func share(bytes int64, part float64) int64 { return int64(float64(bytes) * part) }
 
-// assumedLimit is the memory limit where nothing says one.
+// defaultMemoryLimit is the memory limit in bytes that is assumed if no limit can be detected.
 const assumedLimit = 1 << 30
 
-// MemoryLimit returns the bytes that the process may use and what says so: the smallest of the limits of its cgroup, version 1
-// or 2, and of those above, of GOMEMLIMIT, and of the physical memory. Limits that cannot be read do not count. It is for the
-// start of a process: a limit that changes later is not seen.
+// MemoryLimit returns the number of bytes that the process may use, and the source of that limit.
+// The result is the smallest of GOMEMLIMIT, the physical memory, and the limits of the process's
+// cgroup (v1 or v2) and its ancestors. Limits that cannot be read are ignored. MemoryLimit is
+// intended for startup and does not track later changes.
 func MemoryLimit() (limit int64, source string) {
 	return memoryLimit(debug.SetMemoryLimit(-1), memlimit.FromCgroup, memlimit.FromSystem)
 }
@@ -147,9 +156,9 @@ func memoryLimit(goLimit int64, cgroup, system func() (uint64, error)) (limit in
 	return limit, source
 }
 
-// SoftLimit returns what the Go runtime is to be told as its memory limit: nine tenths of the container's, so that garbage
-// is collected more often, and the process not killed, when what it keeps and as much garbage would be too much. ok is
-// false when there is no container with a limit, or GOMEMLIMIT says something else.
+// SoftLimit returns the soft memory limit to set for the Go runtime, which is 90% of the
+// container's limit. Near that limit, the runtime collects garbage more often, so that heap growth
+// does not get the process killed. ok is false if there is no container limit or GOMEMLIMIT is set.
 func SoftLimit() (limit int64, ok bool) {
 	return softLimit(debug.SetMemoryLimit(-1), memlimit.FromCgroup)
 }
@@ -162,35 +171,40 @@ func softLimit(goLimit int64, cgroup func() (uint64, error)) (limit int64, ok bo
 	return int64(n / 10 * 9), true
 }
 
-// reserveShare is the part of the pool, one in so many, that is kept for tenants who hold little: reservations last as long as
-// queries, and one tenant's long ones would keep another's small one waiting for as long.
+// reserveDivisor sets aside 1/reserveDivisor of the pool for tenants that hold few bytes. A
+// reservation lasts as long as its query. Without the reserve, one tenant's long queries could
+// block another tenant's small query until they finish.
 const reserveShare = 8
 
-// PoolConfig holds the bounds of a Pool.
+// PoolConfig holds the limits of a Pool.
 type PoolConfig struct {
-	// Bytes is the most that is reserved at once.
+	// Bytes is the maximum total size of all concurrent reservations.
 	Bytes int64
-	// QueryBytes is the most that one reservation may be; it is at most Bytes.
+	// QueryBytes is the maximum size of one reservation. It is at most Bytes.
 	QueryBytes int64
-	// MaxWait is how long a reservation waits; 0 means until its context ends.
+	// MaxWait is the maximum time that Acquire waits. If it is 0, Acquire waits until its context
+	// is done.
 	MaxWait time.Duration
 }
 
-// Pool hands out reservations of memory up to a hard cap, to tenants in turns: see admission.Semaphore.
+// Pool grants memory reservations up to a hard limit. It serves waiting tenants in turn, as
+// described for admission.Semaphore. A Pool is safe for concurrent use and starts no goroutines.
 //
-// One reservation must not be held while waiting for another: two such queries could wait for each other.
-// Safe for concurrent use; it runs no goroutine.
+// A caller must not wait for a reservation while it holds another, because two such callers could
+// deadlock.
 type Pool struct {
 	cfg     PoolConfig
 	bytes   *admission.Semaphore
 	refused *prometheus.CounterVec
 }
 
-// NewPool returns an empty pool. A QueryBytes of 0 or above Bytes means Bytes.
+// NewPool returns a pool with no reservations. If cfg.QueryBytes is 0 or exceeds cfg.Bytes,
+// cfg.Bytes is used instead.
 func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	if cfg.QueryBytes <= 0 || cfg.QueryBytes > cfg.Bytes {
 		cfg.QueryBytes = cfg.Bytes
 	}
+
 	f := promauto.With(reg)
 	f.NewGauge(prometheus.GaugeOpts{
 		Name: "duramen_chunk_pool_limit_bytes",
@@ -226,12 +240,15 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	return p
 }
 
-// QueryBytes is the most that one reservation may be.
+// QueryBytes returns the maximum size of one reservation.
 func (p *Pool) QueryBytes() int64 { return p.cfg.QueryBytes }
 
-// Acquire reserves n bytes and returns what gives them back; calling that again does nothing. It waits while others hold
-// the memory. It fails with kind Unprocessable when n is more than one query may hold, with kind Limited after the
-// longest wait, and with the context's error when ctx ends. n ≤ 0 reserves nothing.
+// Acquire reserves n bytes and returns an idempotent function that releases them. If the pool is
+// full, Acquire waits. If n is not positive, it reserves nothing.
+//
+// Acquire returns an errkind.Unprocessable error if n exceeds the per-query limit, and an
+// errkind.Limited error if the wait exceeds MaxWait. If ctx is done, it returns the context's
+// error.
 func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release func(), err error) {
 	if n <= 0 {
 		return func() {}, nil
@@ -241,6 +258,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers at once, and the limit of "+
 			"one query is %d (chunkstore.memory.query_share): ask for fewer series or a shorter range", n, p.cfg.QueryBytes)
 	}
+
 	waitCtx, cancel := ctx, func() {}
 	if p.cfg.MaxWait > 0 {
 		waitCtx, cancel = context.WithTimeout(ctx, p.cfg.MaxWait)
@@ -249,6 +267,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	if err = ctx.Err(); err == nil {
 		release, err = p.bytes.Acquire(waitCtx, admission.Request{Tenant: tenant, Weight: n})
 	}
+
 	switch {
 	case err == nil:
 		return release, nil
@@ -266,8 +285,9 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	}
 }
 
-// TryAcquire is Acquire for queries that hold a reservation already: it never waits, and takes nothing that others wait for. more
-// counts as a part of what the query holds, which its holder keeps below QueryBytes.
+// TryAcquire reserves additional bytes for a query that already holds a reservation. It never waits
+// and never takes capacity that another query is waiting for. The caller must keep the sum of the
+// query's reservations within QueryBytes.
 func (p *Pool) TryAcquire(tenant string, more int64) (release func(), ok bool) {
 	switch {
 	case more > p.cfg.QueryBytes:

@@ -48,7 +48,7 @@ func TestWhoGoesAwayLeavesTheQueueAtOnce(t *testing.T) {
 		release, err := pool.Acquire(t.Context(), "a", 5)
 		require.NoError(t, err)
 
-		// The first in line needs more than there is; the one behind it would fit.
+		// The first waiter needs more than is free. The second waiter would fit.
 		ctx, cancel := context.WithCancel(t.Context())
 		first, second := make(chan error, 1), make(chan error, 1)
 		go func() { _, err := pool.Acquire(ctx, "a", 10); first <- err }()
@@ -70,7 +70,7 @@ func TestWhoGoesAwayLeavesTheQueueAtOnce(t *testing.T) {
 		require.ErrorContains(t, err, "wait for 10 bytes of chunk buffers, of which there are 10 (chunkstore.memory.*)")
 		require.NoError(t, <-second, "nobody stands before it any more")
 		release()
-		release() // again: nothing
+		release() // A second release is a no-op.
 	})
 }
 
@@ -85,7 +85,8 @@ func BenchmarkAcquire(b *testing.B) {
 	}
 }
 
-// TestATenantWhoHoldsNothingDoesNotWaitForOneWhoDoes: long queries of one tenant leave a part of the pool to others.
+// TestPoolKeepsReserveForOtherTenants checks that one tenant's long queries cannot block a tenant
+// that holds no reservation.
 func TestATenantWhoHoldsNothingDoesNotWaitForOneWhoDoes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := NewPool(PoolConfig{Bytes: 800, QueryBytes: 200, MaxWait: time.Second}, nil)

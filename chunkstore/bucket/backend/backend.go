@@ -1,5 +1,7 @@
-// Package backend opens the object store that the settings name. It sends no request before the first operation. Read package
-// bucket next for what a store promises, and package s3 for the one that most people run.
+// Package backend opens the object store that the configuration selects, either a local directory
+// or S3. New returns a Store with metrics, tracing and the conditional put probe, and sends no
+// request before the first operation. ParseURL builds a Config from a command-line argument.
+// Package bucket documents the guarantees of a store.
 package backend
 
 import (
@@ -23,27 +25,30 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Store is the object store that the settings name. Its operations are counted, timed and traced, and it takes no PutIfAbsent
-// before a probe has shown that it honours the condition.
+// Store is the configured object store, instrumented with metrics and tracing. It allows
+// PutIfAbsent only after a probe has verified that the store supports conditional puts.
 type Store struct {
 	bucket.Bucket
 
-	// Probe checks that the store honours PutIfAbsent, once: see bucket.Gate.
+	// Probe checks that the store supports PutIfAbsent. After the first success, it sends no more
+	// requests. See bucket.Gate.
 	Probe func(ctx context.Context) error
-	// Check says whether what the store rests on in this process is still there, such as the directory that it holds open.
-	// It asks no server.
+	// Check returns an error if a local resource of the store, such as the open bucket directory,
+	// is no longer valid. It sends no network request.
 	Check func() error
 
 	close func() error
 }
 
-// New opens the store. A filesystem's directory is created when it is missing, and is defaultDir when cfg names none; an
-// S3 server is not asked anything, and need not be there yet.
+// New opens the object store that cfg selects. The filesystem backend uses defaultDir if cfg sets
+// no directory, and creates the directory if necessary. The S3 backend sends no request, so the
+// server does not have to be reachable yet.
 func New(cfg Config, defaultDir string, log *slog.Logger, reg prometheus.Registerer) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("open bucket: %w", err)
 	}
-	s := &Store{Check: func() error { return nil }} // whether a server is there, an operation finds out
+
+	s := &Store{Check: func() error { return nil }} // S3 has no local resource to check.
 	var b bucket.Bucket
 	if cfg.Backend == S3 {
 		server, err := s3.New(cfg.S3, log, reg)
@@ -62,18 +67,21 @@ func New(cfg Config, defaultDir string, log *slog.Logger, reg prometheus.Registe
 		}
 		b, s.Check, s.close = files, files.Check, files.Close
 	}
+
 	if prefix := cfg.KeyPrefix(); prefix != "" {
 		b = bucket.WithPrefix(b, prefix)
 	}
 	if cfg.RootTenant != "" {
-		b = thanoslayout.New(b, cfg.RootTenant) // The layers above use the keys of tenants.
+		b = thanoslayout.New(b, cfg.RootTenant) // Callers keep using tenant-prefixed keys.
 	}
+
 	gate := bucket.NewGate(b, cfg.SingleWriter, log)
 	s.Bucket, s.Probe = bucket.Observe(gate, reg), gate.Probe
 	return s, nil
 }
 
-// Close releases what the store holds. Calls that are still running may fail, and what they wrote has an unknown outcome.
+// Close releases the store's resources. Operations in progress may fail, and the outcome of their
+// writes is unknown.
 func (s *Store) Close() error { return s.close() }
 
 // The values of Config.Backend.
@@ -82,13 +90,14 @@ const (
 	S3         = "s3"
 )
 
-// Config says where blocks are kept for years.
+// Config configures the object store that holds blocks for long-term storage.
 type Config struct {
 	Backend      string `yaml:"backend"`
 	SingleWriter bool   `yaml:"single_writer"`
 	Prefix       string `yaml:"prefix"`
 	RootTenant   string `yaml:"root_tenant"`
-	// AcceptNewIdentity is the identity of the bucket in whose place another one is accepted.
+	// AcceptNewIdentity is the identity of the previous bucket. Setting it allows the instance to
+	// start with a different bucket.
 	AcceptNewIdentity string `yaml:"accept_new_identity"`
 
 	Filesystem struct {
@@ -122,7 +131,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 // KeyPrefix returns Prefix without leading and trailing slashes.
 func (c *Config) KeyPrefix() string { return strings.Trim(c.Prefix, "/") }
 
-// Validate returns all faults, joined. Settings of a store that is not chosen are ignored.
+// Validate returns the joined errors of all invalid settings. It ignores the settings of the
+// backend that is not selected.
 func (c *Config) Validate() error {
 	var errs []error
 	if prefix := c.KeyPrefix(); prefix != "" {
@@ -153,14 +163,18 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// ParseURL reads where a bucket is from one word, for tools: the path of a directory, or file:///path, or
+// ParseURL parses a bucket location given to a command-line tool. The location is a directory path,
+// a file:///path URL, or an S3 URL:
 //
 //	s3://bucket/prefix?endpoint=minio:9000&region=us-east-1&insecure=true&lookup=path
 //
-// The prefix is optional. The parameters are the names of the settings of S3 in the configuration file, single_writer, and root_tenant, which
-// file:// has, too. Secrets are refused, and no error repeats them, because others can see what a command line says: they come
-// from the environment (AWS_ACCESS_KEY_ID and so on) or from a credentials_file. What is not given is at its default. The
-// result is valid.
+// The prefix is optional. The query parameters are the S3 settings of the configuration file, plus
+// single_writer and root_tenant. A file URL accepts only root_tenant. Omitted settings have their
+// default values. On success, the returned Config is valid.
+//
+// Other users can see a command line, so ParseURL rejects credentials and never includes them in an
+// error. Credentials must come from the environment (such as AWS_ACCESS_KEY_ID) or from
+// credentials_file.
 func ParseURL(text string) (Config, error) {
 	var cfg Config
 	flags := flag.NewFlagSet("", flag.ContinueOnError)
@@ -175,6 +189,7 @@ func ParseURL(text string) (Config, error) {
 	case scheme != S3 && scheme != "file":
 		return cfg, fmt.Errorf("bucket: scheme %q is not known; use a path or s3://", scheme)
 	}
+
 	u, err := url.Parse(text)
 	if err != nil {
 		return cfg, fmt.Errorf("bucket %s://: %w", scheme, errors.Unwrap(err))
@@ -184,6 +199,7 @@ func ParseURL(text string) (Config, error) {
 		return cfg, fmt.Errorf("bucket %s: neither a user nor a fragment has a meaning; keys come from the environment or "+
 			"from credentials_file", target)
 	}
+
 	switch {
 	case scheme == "file" && (u.Host != "" || u.Path == ""):
 		return cfg, fmt.Errorf("bucket %q: write file:///path or file:///path?root_tenant=name", target)
@@ -194,6 +210,7 @@ func ParseURL(text string) (Config, error) {
 	default:
 		cfg.Backend, cfg.S3.BucketName, cfg.Prefix = S3, u.Host, strings.Trim(u.Path, "/")
 	}
+
 	if err = applyQuery(flags, scheme, u.RawQuery); err == nil {
 		err = cfg.Validate()
 	}
@@ -203,7 +220,7 @@ func ParseURL(text string) (Config, error) {
 	return cfg, nil
 }
 
-// applyQuery sets what the parameters of a URL name.
+// applyQuery sets the flag that corresponds to each query parameter of a bucket URL.
 func applyQuery(flags *flag.FlagSet, scheme, query string) error {
 	parameters, err := url.ParseQuery(query)
 	if err != nil {
@@ -221,6 +238,7 @@ func applyQuery(flags *flag.FlagSet, scheme, query string) error {
 		case "access_key_id", "secret_access_key", "session_token":
 			return fmt.Errorf("%s: keys come from the environment or from credentials_file, for others can see a command line", name)
 		}
+
 		if scheme == "file" && name != "root_tenant" {
 			return fmt.Errorf("%s: of a directory, as in file:///path?root_tenant=name, there is no such parameter", name)
 		}

@@ -66,7 +66,8 @@ func TestFilesystem(t *testing.T) {
 	require.Error(t, s.Check())
 }
 
-// TestBlocksAtTheTop: as a Thanos keeps them.
+// TestRootTenantUsesThanosLayout checks that the root tenant's blocks are stored at the root of the
+// bucket.
 func TestBlocksAtTheTop(t *testing.T) {
 	var log bytes.Buffer
 	cfg, dir := defaults(), t.TempDir()
@@ -86,7 +87,8 @@ func TestBlocksAtTheTop(t *testing.T) {
 	}
 }
 
-// TestAServerThatIsAway: opening asks nothing, and an operation says where it went.
+// TestUnreachableS3Server checks that New succeeds without contacting the server, and that a failed
+// operation reports the endpoint.
 func TestAServerThatIsAway(t *testing.T) {
 	var log bytes.Buffer
 	cfg := defaults()

@@ -1,5 +1,6 @@
-// Package buckettest owns the acceptance suite that every bucket passes, wrappers included. It refuses to know how a
-// backend works: all it uses is the interface. Read package bucket for the promises that it checks.
+// Package buckettest provides the acceptance test suite for implementations and wrappers of
+// bucket.Bucket. RunAcceptance runs the suite, using only the methods of the interface. Put, Get
+// and Keys are helpers for other tests that use a bucket.
 package buckettest
 
 import (
@@ -19,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// RunAcceptance runs the suite. newBucket returns an empty bucket and cleans up behind itself.
+// RunAcceptance tests that a bucket implementation meets the contract of bucket.Bucket. newBucket
+// is called once per subtest. It must return an empty bucket and register its own cleanup.
 func RunAcceptance(t *testing.T, newBucket func(t *testing.T) bucket.Bucket) {
 	for _, c := range []struct {
 		name string
@@ -49,13 +51,13 @@ func RunAcceptance(t *testing.T, newBucket func(t *testing.T) bucket.Bucket) {
 	}
 }
 
-// Put writes one object and fails the test when that fails.
+// Put writes an object and fails the test on error.
 func Put(t *testing.T, b bucket.Bucket, key, content string) {
 	t.Helper()
 	require.NoError(t, b.Put(t.Context(), key, strings.NewReader(content), int64(len(content))))
 }
 
-// Get reads one object and fails the test when that fails.
+// Get returns the content of an object and fails the test on error.
 func Get(t *testing.T, b bucket.Bucket, key string) string {
 	t.Helper()
 	r, err := b.Get(t.Context(), key)
@@ -82,7 +84,7 @@ func readAll(t *testing.T, r io.ReadCloser, err error) []byte {
 	return data
 }
 
-// requireReads fails the test unless all ways to read an object give an error.
+// requireReadsFail asserts that Stat, Get and GetRange of key all return the error want.
 func requireReads(ctx context.Context, t *testing.T, b bucket.Bucket, key string, want error) {
 	t.Helper()
 	_, err := b.Stat(ctx, key)
@@ -93,7 +95,7 @@ func requireReads(ctx context.Context, t *testing.T, b bucket.Bucket, key string
 	require.ErrorIs(t, err, want, "get range %q", key)
 }
 
-// requireWrites is requireReads for all ways to change an object.
+// requireWritesFail asserts that Put, PutIfAbsent and Delete of key all return the error want.
 func requireWrites(ctx context.Context, t *testing.T, b bucket.Bucket, key string, want error) {
 	t.Helper()
 	require.ErrorIs(t, b.Put(ctx, key, strings.NewReader("x"), 1), want, "put %q", key)
@@ -260,7 +262,8 @@ func readersSeeWholeObjects(t *testing.T, b bucket.Bucket) {
 }
 
 func listSorted(t *testing.T, b bucket.Bucket) {
-	// "-" and "." sort before "/", letters behind it: a walk of folders by name has another order than the keys.
+	// "-" and "." sort before "/", and letters sort after it. Walking directories in name order
+	// therefore does not yield key order.
 	want := []string{"A/z", "a!/x", "a-", "a.b", "a/b!", "a/b/c", "a/bb", "a0/x", "aa", "b", "é/ü", "日本"}
 	for i := range want {
 		Put(t, b, want[(i*5)%len(want)], "x")
@@ -424,7 +427,7 @@ func cancelled(t *testing.T, b bucket.Bucket) {
 	requireAbsent(t, b, "t/new")
 }
 
-// readerFunc is an empty reader that calls itself when it is reached.
+// readerFunc is an empty reader that calls the function on each Read.
 type readerFunc func()
 
 func (f readerFunc) Read([]byte) (int, error) {

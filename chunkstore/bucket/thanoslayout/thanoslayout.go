@@ -1,6 +1,7 @@
-// Package thanoslayout owns the one difference between the bucket of a Thanos and all others: its blocks lie at the top, in no
-// tenant's folder. It gives them to one tenant, under the keys that the blocks of a tenant have, and moves nothing. Read
-// package bucket for what a bucket promises.
+// Package thanoslayout adapts a bucket that uses the Thanos layout. Thanos stores blocks at the
+// root of the bucket, whereas Duramen expects them in per-tenant directories. New returns a view of
+// the bucket in which the root blocks belong to one tenant. The view only translates keys and never
+// moves objects.
 package thanoslayout
 
 import (
@@ -16,30 +17,33 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Bucket is a bucket in which <ulid>/… at the top is seen as <tenant>/<ulid>/…, and every other key as it is. What lies
-// under the tenant's name with a ULID behind it is not seen.
+// Bucket presents the stored keys <ulid>/... of a Thanos bucket as <tenant>/<ulid>/... and leaves
+// all other keys unchanged. Objects that are actually stored under <tenant>/<ulid>/ are hidden.
 type Bucket struct {
 	bucket.Bucket
 
-	folder string // the tenant's, with the slash
+	folder string // tenant ID followed by a slash
 }
 
-// New returns b with the blocks at its top given to a tenant, whose ID is valid and no ULID.
+// New returns a view of b in which the blocks at the bucket root belong to tenant. The tenant ID
+// must be valid and must not be a ULID.
 func New(b bucket.Bucket, tenant string) *Bucket { return &Bucket{b, tenant + "/"} }
 
-// IsBlockFolder reports whether a name is that of a block's folder: a ULID as it is written.
+// IsBlockFolder reports whether name is a block directory name, which is a ULID in canonical form.
 func IsBlockFolder(name string) bool {
 	id, err := ulid.ParseStrict(name)
 	return err == nil && id.String() == name
 }
 
-// inBlock reports whether a key, without the tenant, is one of a block.
+// inBlock reports whether key starts with a block directory. The key must not include a tenant
+// prefix.
 func inBlock(key string) bool {
 	folder, _, found := strings.Cut(key, "/")
 	return found && IsBlockFolder(folder)
 }
 
-// storedKey returns the key in the bucket behind; ok is false for a key that names nothing in this one.
+// storedKey translates key to the key in the underlying bucket. ok is false if key addresses a root
+// block without the tenant prefix, because such keys do not exist in this view.
 func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	if rest, found := strings.CutPrefix(key, b.folder); found && inBlock(rest) {
 		return rest, true
@@ -47,7 +51,8 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	return key, !inBlock(key)
 }
 
-// foreign explains a key that names nothing here.
+// rootKeyError wraps cause in an error for a key that addresses a root block without the tenant
+// prefix.
 func (b *Bucket) foreign(what error, key string) error {
 	return fmt.Errorf("%w: %s: blocks at the top belong to tenant %s", what, key, strings.TrimSuffix(b.folder, "/"))
 }
@@ -110,8 +115,8 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 	return b.Bucket.Delete(ctx, storedKeys...)
 }
 
-// List implements bucket.Bucket. A prefix that the tenant's folder has, or begins with, takes two listings, which are
-// merged.
+// List implements bucket.Bucket. If prefix can match both root blocks and other objects, List
+// merges two listings of the underlying bucket.
 func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	rest, inFolder := strings.CutPrefix(prefix, b.folder)
 	switch {
@@ -129,7 +134,8 @@ func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn fun
 	}
 }
 
-// others leaves out of a listing what is a block at the top, and what is hidden behind the tenant's blocks.
+// skipBlocks wraps a listing callback so that it skips root blocks and the hidden objects stored
+// under <tenant>/<ulid>/.
 func (b *Bucket) others(fn func(bucket.Object) error) func(bucket.Object) error {
 	return func(o bucket.Object) error {
 		if rest, inFolder := strings.CutPrefix(o.Key, b.folder); inBlock(o.Key) || inFolder && inBlock(rest) {
@@ -139,14 +145,15 @@ func (b *Bucket) others(fn func(bucket.Object) error) func(bucket.Object) error 
 	}
 }
 
-// errEnough ends a listing of which no more is wanted.
+// errStopListing is returned by a callback to stop a listing early.
 var errEnough = errors.New("enough")
 
-// behindULIDs is greater than every ULID, whose first digit is 7 at most.
+// ulidUpperBound sorts after every ULID, because the first character of a ULID is at most "7".
 const behindULIDs = "8"
 
-// merge lists a prefix in the bucket behind together with the objects of blocks at the top whose keys begin with top there, in
-// the order of keys. The latter are in memory meanwhile.
+// merge calls fn in key order for the union of two listings of the underlying bucket. The first
+// contains the objects of root blocks whose stored keys start with rootPrefix, and is buffered in
+// memory. The second contains all other objects whose keys start with prefix.
 func (b *Bucket) merge(ctx context.Context, prefix, top string, recursive bool, fn func(bucket.Object) error) error {
 	var blocks []bucket.Object
 	err := b.Bucket.List(ctx, top, recursive, func(o bucket.Object) error {
@@ -155,7 +162,8 @@ func (b *Bucket) merge(ctx context.Context, prefix, top string, recursive bool, 
 			return errEnough
 		case !inBlock(o.Key):
 			return nil
-		case !recursive && len(prefix) < len(b.folder): // the tenant's folder is a common prefix
+		// The listing shows only the tenant directory, as a common prefix.
+		case !recursive && len(prefix) < len(b.folder):
 			blocks = []bucket.Object{{Key: b.folder}}
 			return errEnough
 		}
@@ -166,7 +174,9 @@ func (b *Bucket) merge(ctx context.Context, prefix, top string, recursive bool, 
 	if err != nil && !errors.Is(err, errEnough) {
 		return err
 	}
-	// before gives the blocks' objects up to a key, and reports whether the last one had it.
+
+	// flushThrough passes the buffered objects with keys up to and including key to fn. It reports
+	// whether the last of these objects has exactly that key.
 	before := func(key string) (same bool, _ error) {
 		for ; len(blocks) > 0 && blocks[0].Key <= key; blocks = blocks[1:] {
 			same = blocks[0].Key == key
@@ -176,8 +186,10 @@ func (b *Bucket) merge(ctx context.Context, prefix, top string, recursive bool, 
 		}
 		return same, nil
 	}
+
 	err = b.Bucket.List(ctx, prefix, recursive, b.others(func(o bucket.Object) error {
-		if same, err := before(o.Key); err != nil || same { // a common prefix that both have
+		// Report a common prefix only once if both listings contain it.
+		if same, err := before(o.Key); err != nil || same {
 			return err
 		}
 		return fn(o)

@@ -26,7 +26,8 @@ const (
 	two = "01JB2X0000000000000000000B"
 )
 
-// TestAcceptance: with keys that are no blocks', and with keys that all are.
+// TestAcceptance runs the acceptance suite with keys outside of blocks. TestAcceptanceInsideBlock
+// covers keys inside a block.
 func TestAcceptance(t *testing.T) {
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return New(bucket.NewInMemory(), "acme") })
 }
@@ -37,7 +38,7 @@ func TestAcceptanceInABlock(t *testing.T) {
 	})
 }
 
-// below is a folder of a bucket as a bucket.
+// subdirBucket exposes one directory of a bucket as a bucket.
 type below struct {
 	bucket.Bucket
 	folder string
@@ -108,7 +109,8 @@ func TestBlocksAreAtTheTop(t *testing.T) {
 	require.Equal(t, "acme/"+one+"/meta.json", o.Key)
 }
 
-// TestATenantWithoutAFolder is there by its blocks alone.
+// TestTenantWithOnlyRootBlocksIsListed checks that the tenant appears in listings even if the
+// underlying bucket has no directory for it.
 func TestATenantWithoutAFolder(t *testing.T) {
 	inner := bucket.NewInMemory()
 	buckettest.Put(t, inner, one+"/meta.json", "x")
@@ -118,7 +120,8 @@ func TestATenantWithoutAFolder(t *testing.T) {
 	require.Empty(t, buckettest.Keys(t, b, "", false))
 }
 
-// TestOneNameForEachObject: the bucket's own keys of blocks name nothing, and cannot be written.
+// TestStoredBlockKeysAreInaccessible checks that blocks cannot be read or written under their
+// untranslated keys.
 func TestOneNameForEachObject(t *testing.T) {
 	inner := bucket.NewInMemory()
 	buckettest.Put(t, inner, one+"/index", "x")
@@ -141,7 +144,8 @@ func TestOneNameForEachObject(t *testing.T) {
 	require.Equal(t, []string{"acme/" + two + "/index"}, buckettest.Keys(t, inner, "", true))
 }
 
-// TestListsLikeAPlainBucket: whatever the keys and the prefix.
+// TestListMatchesPlainBucket compares listings with those of an in-memory bucket for random keys
+// and prefixes.
 func TestListsLikeAPlainBucket(t *testing.T) {
 	parts := []string{
 		"acme", "acm", "acme0", "acme-", "a", "0", "9", "zz", "~duramen", "debug", one, two, one + "x", "01JB2X", "7ZZZZZZZZZZZZZZZZZZZZZZZZZ",
@@ -182,7 +186,8 @@ func TestListsLikeAPlainBucket(t *testing.T) {
 	}
 }
 
-// TestAListingThatFailsIsNoShortOne whichever of the two it is that fails, and wherever the caller stops.
+// TestListPropagatesErrors checks that List returns an error from either underlying listing or from
+// any call of the callback.
 func TestAListingThatFailsIsNoShortOne(t *testing.T) {
 	inner := bucket.NewInMemory()
 	for i := range 5 {
