@@ -96,8 +96,7 @@ var ErrInvalidKey = errors.New("invalid object key")
 // either overwrote an existing key or reported that it lacks the feature. On such a store, two
 // writers could overwrite each other's manifest versions. The operator must choose another store or
 // guarantee a single writer.
-var ErrUnconditional = errors.New("the bucket does not honour put-if-absent; use a store that does, or set " +
-	"bucket.single_writer when never more than one process writes to it")
+var ErrUnconditional = errors.New("the bucket does not support conditional writes (put-if-absent); use an object store that does, or set bucket.single_writer if only one process ever writes to the bucket")
 
 // maxKeyBytes is the maximum key length that S3 allows.
 const maxKeyBytes = 1024
@@ -107,7 +106,7 @@ const maxKeyBytes = 1024
 // segments must not be empty, "." or "..".
 func ValidateKey(key string) error {
 	if key == "" {
-		return fmt.Errorf("%w: it is empty", ErrInvalidKey)
+		return fmt.Errorf("%w: must not be empty", ErrInvalidKey)
 	}
 	if err := validateText(key); err != nil {
 		return err
@@ -115,9 +114,9 @@ func ValidateKey(key string) error {
 	for segment := range strings.SplitSeq(key, "/") {
 		switch segment {
 		case "":
-			return fmt.Errorf("%w %q: it has an empty segment", ErrInvalidKey, key)
+			return fmt.Errorf("%w %q: must not contain an empty path segment", ErrInvalidKey, key)
 		case ".", "..":
-			return fmt.Errorf("%w %q: it has the segment %q", ErrInvalidKey, key, segment)
+			return fmt.Errorf("%w %q: must not contain the path segment %q", ErrInvalidKey, key, segment)
 		}
 	}
 	return nil
@@ -132,7 +131,7 @@ func ValidatePrefix(prefix string) error {
 	dir, _ := splitPrefix(prefix)
 	if dir == "" {
 		if strings.HasPrefix(prefix, "/") {
-			return fmt.Errorf("%w %q: it begins with a slash", ErrInvalidKey, prefix)
+			return fmt.Errorf("%w %q: must not start with a slash", ErrInvalidKey, prefix)
 		}
 		return nil
 	}
@@ -151,14 +150,14 @@ func splitPrefix(prefix string) (dir, name string) {
 // validateText checks the length, encoding and characters of a key or prefix.
 func validateText(key string) error {
 	if len(key) > maxKeyBytes {
-		return fmt.Errorf("%w: it has %d bytes; at most %d are allowed", ErrInvalidKey, len(key), maxKeyBytes)
+		return fmt.Errorf("%w: length is %d bytes, must be at most %d", ErrInvalidKey, len(key), maxKeyBytes)
 	}
 	if !utf8.ValidString(key) {
-		return fmt.Errorf("%w %q: it is not UTF-8", ErrInvalidKey, key)
+		return fmt.Errorf("%w %q: must be valid UTF-8", ErrInvalidKey, key)
 	}
 	for i := range len(key) {
 		if key[i] < ' ' || key[i] == 0x7f {
-			return fmt.Errorf("%w %q: it has a control character at byte %d", ErrInvalidKey, key, i)
+			return fmt.Errorf("%w %q: contains a control character at byte %d", ErrInvalidKey, key, i)
 		}
 	}
 	return nil

@@ -52,7 +52,7 @@ func TestFilesystemSparesTheTempFilesOfOthers(t *testing.T) {
 	require.NoError(t, os.Chtimes(old, time.Time{}, time.Now().Add(-25*time.Hour)))
 
 	second := openFilesystem(t, dir)
-	require.NoFileExists(t, old, "what is a day old belongs to nobody")
+	require.NoFileExists(t, old, "temporary files older than a day must be removed")
 	require.Empty(t, buckettest.Keys(t, second, "", true), "an object that is being written is not listed")
 	close(goOn)
 	require.NoError(t, <-put)
@@ -75,7 +75,7 @@ func TestFilesystemLeavesNoTempFiles(t *testing.T) {
 	require.Error(t, b.Put(t.Context(), "t/c", strings.NewReader("x"), 2))
 	entries, err := os.ReadDir(filepath.Join(dir, tempFolder))
 	require.NoError(t, err)
-	require.Len(t, entries, 1, "the lock alone")
+	require.Len(t, entries, 1, "only the lock file must remain")
 }
 
 func TestFilesystemKeepsItsTempFolderToItself(t *testing.T) {
@@ -118,7 +118,7 @@ func TestALinkThatLeadsNowhere(t *testing.T) {
 	case err := <-put:
 		require.ErrorIs(t, err, syscall.ENOTDIR)
 	case <-time.After(10 * time.Second):
-		t.Fatal("it still tries")
+		t.Fatal("Put is still retrying")
 	}
 }
 
@@ -138,7 +138,7 @@ func TestAListingOfEverythingSaysSo(t *testing.T) {
 	cancel()
 	for _, b := range []bucket.Bucket{openFilesystem(t, t.TempDir()), bucket.NewInMemory()} {
 		list := func(prefix string) error { return b.List(ctx, prefix, true, func(bucket.Object) error { return nil }) }
-		require.EqualError(t, list(""), "list everything: context canceled")
+		require.EqualError(t, list(""), "list all objects: context canceled")
 		require.EqualError(t, list("t/"), "list t/: context canceled")
 	}
 }
@@ -254,7 +254,7 @@ func TestCheckSeesThatTheDirectoryIsNotThereAnyMore(t *testing.T) {
 	require.NoError(t, os.Rename(dir, dir+".away"))
 	require.ErrorContains(t, b.Check(), dir)
 	err = b.List(t.Context(), "", true, func(bucket.Object) error { return nil })
-	require.ErrorContains(t, err, dir, "a listing is no answer")
+	require.ErrorContains(t, err, dir, "List must fail instead of returning no objects")
 	_, err = b.Get(t.Context(), "a")
 	require.ErrorContains(t, err, dir)
 	require.NotErrorIs(t, err, bucket.ErrNotFound)

@@ -53,7 +53,7 @@ func (g *Gate) Probe(ctx context.Context) error {
 		g.state.Store(gateOpen)
 	case g.singleWriter && errors.Is(err, ErrUnconditional):
 		if g.state.CompareAndSwap(gateClosed, gateStatThenPut) {
-			g.log.Warn("the bucket does not honour put-if-absent: a second process that writes to it will lose data",
+			g.log.Warn("bucket does not support conditional writes (put-if-absent); data will be lost if a second process writes to it",
 				"bucket", g.Name())
 		}
 	default:

@@ -29,7 +29,7 @@ func TestGateOpensWithTheFirstProbeThatSucceeds(t *testing.T) {
 	require.ErrorIs(t, g.PutIfAbsent(t.Context(), "key", nil), bucket.ErrExists)
 	before := len(faulty.Ops())
 	require.NoError(t, g.Probe(t.Context()))
-	require.Len(t, faulty.Ops(), before, "an open gate asks nothing")
+	require.Len(t, faulty.Ops(), before, "an open gate must not probe again")
 	require.Equal(t, []string{"key"}, buckettest.Keys(t, inner, "", true))
 }
 

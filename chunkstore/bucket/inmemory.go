@@ -106,7 +106,7 @@ func (b *InMemory) List(ctx context.Context, prefix string, recursive bool, fn f
 		}
 	}
 	if err := ctx.Err(); err != nil {
-		return fmt.Errorf("list %s: %w", cmp.Or(prefix, "everything"), err)
+		return fmt.Errorf("list %s: %w", cmp.Or(prefix, "all objects"), err)
 	}
 	return nil
 }
@@ -169,7 +169,7 @@ func (o memoryObject) entry(key string) Object {
 // ContextReader adds cancellation to a reader that does not take a context. Read returns the
 // context's error once Ctx is done.
 type ContextReader struct {
-	Ctx context.Context //nolint:containedctx // it bounds one body and lives no longer
+	Ctx context.Context //nolint:containedctx // the reader lives only as long as one request
 	R   io.Reader
 }
 
@@ -190,7 +190,7 @@ type body struct {
 // range is invalid, newBody closes c and returns an error.
 func newBody(ctx context.Context, key string, r io.ReaderAt, off, length int64, c io.Closer) (io.ReadCloser, error) {
 	if off < 0 || length < 0 {
-		return nil, errors.Join(fmt.Errorf("get %s: negative range: offset %d, length %d", key, off, length), c.Close())
+		return nil, errors.Join(fmt.Errorf("get %s: offset %d and length %d must not be negative", key, off, length), c.Close())
 	}
 	return body{ContextReader{ctx, io.NewSectionReader(r, off, length)}, c}, nil
 }
@@ -199,7 +199,7 @@ func newBody(ctx context.Context, key string, r io.ReaderAt, off, length int64, 
 // is canceled.
 func copyExactly(ctx context.Context, w io.Writer, r io.Reader, size int64) error {
 	if size < 0 {
-		return fmt.Errorf("negative size %d", size)
+		return fmt.Errorf("size %d must not be negative", size)
 	}
 
 	r = ContextReader{ctx, r}
@@ -208,12 +208,12 @@ func copyExactly(ctx context.Context, w io.Writer, r io.Reader, size int64) erro
 		return err
 	}
 	if n < size {
-		return fmt.Errorf("body has %d bytes instead of %d: %w", n, size, io.ErrUnexpectedEOF)
+		return fmt.Errorf("body has %d bytes, expected %d: %w", n, size, io.ErrUnexpectedEOF)
 	}
 
 	switch more, err := io.CopyN(io.Discard, r, 1); {
 	case more > 0:
-		return fmt.Errorf("body has more than %d bytes", size)
+		return fmt.Errorf("body is longer than the expected %d bytes", size)
 	case err != io.EOF: //nolint:errorlint // CopyN returns the bare EOF of an exhausted reader
 		return err
 	default:

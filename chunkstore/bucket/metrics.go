@@ -35,14 +35,13 @@ func newMetrics(now func() time.Time, reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	return &metrics{
 		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "duramen_bucket_operation_duration_seconds",
-			Help: "Time until an operation was done, for get and get_range until the body began; a rise means a " +
-				"slow object store.",
+			Name:    "duramen_bucket_operation_duration_seconds",
+			Help:    "Duration of object storage operations. For get and get_range, this is the time until the response body starts.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 4, 9), // 1 ms to 65 s
 		}, []string{"operation"}),
 		vecs: newCounterVecs(f, "duramen_bucket_", "", "operation", "kind"),
 		tenants: &tenants{
-			vecs: newCounterVecs(f, "duramen_bucket_tenant_", " of one tenant", "tenant", "operation"),
+			vecs: newCounterVecs(f, "duramen_bucket_tenant_", " per tenant", "tenant", "operation"),
 			byID: map[string]*tenantUse{}, swept: now(),
 		},
 	}
@@ -62,17 +61,15 @@ type counterVecs struct{ operations, failures, bytes *prometheus.CounterVec }
 
 // newCounterVecs registers the counters. prefix starts each metric name, and scope is inserted into
 // each help text.
-func newCounterVecs(f promauto.Factory, prefix, of string, labels ...string) counterVecs {
+func newCounterVecs(f promauto.Factory, prefix, scope string, labels ...string) counterVecs {
 	vec := func(name, help string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: prefix + name, Help: help}, labels)
 	}
 	return counterVecs{
-		operations: vec("operations_total", "Operations"+of+" asked of the object store; a rise without a rise in load "+
-			"means that caches miss."),
-		failures: vec("operation_failures_total", "Operations"+of+" that failed, a missing object, a lost put-if-absent "+
-			"and a caller who went away not counted; a rise means that the object store or the way to it is in trouble."),
-		bytes: vec("transferred_bytes_total", "Bytes of bodies"+of+" sent to and received from the object store; a rise "+
-			"without a rise in load means that caches miss or that uploads are repeated."),
+		operations: vec("operations_total", "Total number of object storage operations"+scope+"."),
+		failures: vec("operation_failures_total", "Total number of failed object storage operations"+scope+". Missing "+
+			"objects, put-if-absent conflicts and canceled requests do not count as failures."),
+		bytes: vec("transferred_bytes_total", "Total number of object bytes sent to and received from object storage"+scope+"."),
 	}
 }
 

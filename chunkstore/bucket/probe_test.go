@@ -34,6 +34,6 @@ func TestProbeOfAFailingStoreProvesNothing(t *testing.T) {
 			require.NotErrorIs(t, err, bucket.ErrUnconditional)
 		}
 		err := bucket.Probe(t.Context(), faultbucket.New(bucket.NewInMemory(), faultbucket.On("Delete", fault)))
-		require.NoError(t, err, "a scratch object that stays is no reason to refuse")
+		require.NoError(t, err, "a failed cleanup must not fail the probe")
 	}
 }

@@ -54,7 +54,7 @@ func TestTracedSpans(t *testing.T) {
 		_, err = io.ReadAll(body)
 		require.NoError(t, err)
 		require.NoError(t, body.Close())
-		require.NoError(t, body.Close(), "a span ends once")
+		require.NoError(t, body.Close(), "a second Close must not end the span again")
 		_, err = b.Get(ctx, "t/none")
 		require.ErrorIs(t, err, bucket.ErrNotFound)
 		faulty.SetPlan(faultbucket.On("Delete", faultbucket.Before))
@@ -63,7 +63,7 @@ func TestTracedSpans(t *testing.T) {
 	require.Equal(t, map[string]string{"key": "t/b", "bytes": "4"}, spans["bucket.put_if_absent"].Attributes)
 	require.Equal(t, map[string]string{"key": "t/a", "offset": "2", "bytes": "3"}, spans["bucket.get_range"].Attributes)
 	require.Equal(t, map[string]string{"key": "t/none", "result": "not found"}, spans["bucket.get"].Attributes)
-	require.False(t, spans["bucket.get"].Failed, "a missing object is an answer")
+	require.False(t, spans["bucket.get"].Failed, "a missing object must not fail the span")
 	require.True(t, spans["bucket.delete"].Failed)
 	require.Equal(t, "2", spans["bucket.delete"].Attributes["objects"])
 }

@@ -120,7 +120,7 @@ func (b *wrapper) List(ctx context.Context, prefix string, recursive bool, fn fu
 
 	if err = b.end(ctx, c, err); err == nil && objects == 0 && b.admit != nil {
 		if err = b.admit(ctx, -1); err != nil {
-			err = fmt.Errorf("list %q: nothing was found: %w", prefix, err)
+			err = fmt.Errorf("list %q: no objects found: %w", prefix, err)
 		}
 	}
 	return err
@@ -180,7 +180,7 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
 		if refused := b.admit(ctx, MaxAdmissionAgeMissing); refused != nil {
-			return fmt.Errorf("%s %q: it was not found: %w", c.op.name(), c.key, refused)
+			return fmt.Errorf("%s %q: object not found: %w", c.op.name(), c.key, refused)
 		}
 	}
 	if b.m != nil {

@@ -64,7 +64,7 @@ func read(t *testing.T, b Bucket, key string) ([]byte, error) {
 	require.NoError(t, err)
 	data, err := io.ReadAll(r)
 	require.NoError(t, r.Close())
-	require.NoError(t, r.Close(), "a second close counts nothing")
+	require.NoError(t, r.Close(), "a second Close must not be counted")
 	return data, err
 }
 
@@ -100,7 +100,7 @@ func TestObserve(t *testing.T) {
 		require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(want), names...))
 	}
 	compare([]string{"duramen_bucket_operations_total"}, `
-# HELP duramen_bucket_operations_total Operations asked of the object store; a rise without a rise in load means that caches miss.
+# HELP duramen_bucket_operations_total Total number of object storage operations.
 # TYPE duramen_bucket_operations_total counter
 duramen_bucket_operations_total{kind="index",operation="delete"} 1
 duramen_bucket_operations_total{kind="index",operation="get"} 1
@@ -119,9 +119,9 @@ duramen_bucket_operations_total{kind="other",operation="stat"} 1
 	}
 	byKind, byTenant := b.m.vecs, b.m.tenants.vecs
 	require.Equal(t, []float64{1, 0, 10}, value(byKind, "get", "index"))
-	require.Equal(t, []float64{1, 1, 4}, value(byKind, "get", "manifest"), "an error in the body")
+	require.Equal(t, []float64{1, 1, 4}, value(byKind, "get", "manifest"), "a read error in the body must count as a failure")
 	require.Equal(t, []float64{1, 1, 0}, value(byKind, "delete", "index"))
-	require.Equal(t, []float64{1, 0, 0}, value(byKind, "stat", "other"), "a missing object is no failure")
+	require.Equal(t, []float64{1, 0, 0}, value(byKind, "stat", "other"), "a missing object must not count as a failure")
 	require.Equal(t, []float64{2, 0, 4}, value(byKind, "put_if_absent", "manifest"))
 	require.Equal(t, []float64{1, 0, 3}, value(byKind, "get_range", "index"))
 	require.Equal(t, []float64{2, 1, 14}, value(byTenant, "t", "get"))
@@ -163,10 +163,10 @@ func TestSeriesOfIdleTenantsGo(t *testing.T) {
 	for _, vec := range []*prometheus.CounterVec{
 		b.m.tenants.vecs.operations, b.m.tenants.vecs.failures, b.m.tenants.vecs.bytes,
 	} {
-		require.Equal(t, 2, testutil.CollectAndCount(vec), "put and stat of the busy one")
+		require.Equal(t, 2, testutil.CollectAndCount(vec), "only put and stat of the active tenant must remain")
 	}
 	put(t, b, "idle/duramen/manifest/2", "x")
-	require.InDelta(t, 1, testutil.ToFloat64(b.m.tenants.vecs.operations.WithLabelValues("idle", "put")), 0, "from the start")
+	require.InDelta(t, 1, testutil.ToFloat64(b.m.tenants.vecs.operations.WithLabelValues("idle", "put")), 0, "the counter must restart from zero")
 }
 
 func TestInstrumentCountsConcurrently(t *testing.T) {

@@ -52,25 +52,24 @@ type Config struct {
 // memory for the ingester's TSDB heads, the PromQL engine and uncollected garbage.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
-		"Memory limit in bytes from which the budgets of the chunkstore follow. 0 means the smallest of the container's "+
-			"limit (cgroup v1 or v2), GOMEMLIMIT and the physical memory. It bounds the budgets, not the process.")
+		"Memory limit in bytes from which the chunkstore's cache and buffer sizes are calculated. If 0, the smallest of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory is used. It does not limit the memory of the whole process.")
 	f.Float64Var(&c.DirectoriesShare, "chunkstore.memory.directories-share", 0.05,
-		"Part of the memory limit for directories of blocks, which say where the series of a metric are.")
+		"Fraction of the memory limit for caching series index directories. A directory locates the series of each metric in a block.")
 	f.Float64Var(&c.PagesShare, "chunkstore.memory.pages-share", 0.10,
-		"Part of the memory limit for decoded pages of series.")
+		"Fraction of the memory limit for caching decoded series index pages.")
 	f.Float64Var(&c.ChunksShare, "chunkstore.memory.chunks-share", 0.25,
-		"Part of the memory limit for chunks on their way from bucket or disk into queries. Queries wait for it.")
+		"Fraction of the memory limit for buffering chunks that queries read from the bucket or the disk cache. Queries wait if all buffers are in use.")
 	f.Float64Var(&c.QueryShare, "chunkstore.memory.query-share", 0.25,
-		"Part of the chunk buffers that one query may hold at once. A query that needs more is refused with 422.")
+		"Fraction of the chunk buffers that one query may hold at a time. A query that needs more is rejected with HTTP 422.")
 	duration.Var(f, &c.MaxWait, "chunkstore.memory.max-wait", 20*time.Second,
-		"How long a query waits for chunk buffers before it is refused with 429. 0 means as long as the query lives.")
+		"Maximum time that a query waits for chunk buffers before it is rejected with HTTP 429. If 0, the query waits until it is canceled or times out.")
 }
 
 // Validate returns the joined errors of all invalid settings.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.LimitBytes < 0 {
-		errs = append(errs, fmt.Errorf("chunkstore.memory.limit_bytes is %d: set 0 (what is found) or more bytes",
+		errs = append(errs, fmt.Errorf("chunkstore.memory.limit_bytes is %d: must be positive, or 0 to detect the limit",
 			c.LimitBytes))
 	}
 	for _, s := range []struct {
@@ -84,15 +83,14 @@ func (c *Config) Validate() error {
 		{"query_share", c.QueryShare, false},
 	} {
 		if !(s.value >= 0 && s.value <= 1) || s.value == 0 && !s.zero { // The negated comparison also rejects NaN.
-			errs = append(errs, fmt.Errorf("chunkstore.memory.%s is %g: set a part of 1, such as 0.1", s.name, s.value))
+			errs = append(errs, fmt.Errorf("chunkstore.memory.%s is %g: must be a fraction between 0 and 1, such as 0.1 (only the cache fractions may be 0)", s.name, s.value))
 		}
 	}
 	if sum := c.DirectoriesShare + c.PagesShare + c.ChunksShare; sum > maxShares && errs == nil {
-		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_share, pages_share and chunks_share are %g together: "+
-			"keep them at %g or below, the process needs memory besides", sum, maxShares))
+		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_share, pages_share and chunks_share together are %g: must be at most %g to leave memory for the rest of the process", sum, maxShares))
 	}
 	if c.MaxWait < 0 {
-		errs = append(errs, fmt.Errorf("chunkstore.memory.max_wait is %s: set 0 (no limit) or more", duration.Text(c.MaxWait)))
+		errs = append(errs, fmt.Errorf("chunkstore.memory.max_wait is %s: must be positive, or 0 for no limit", duration.Text(c.MaxWait)))
 	}
 	return errors.Join(errs...)
 }
@@ -208,7 +206,7 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	f := promauto.With(reg)
 	f.NewGauge(prometheus.GaugeOpts{
 		Name: "duramen_chunk_pool_limit_bytes",
-		Help: "Most bytes of chunk buffers that queries may reserve together. It changes with the memory limit at start.",
+		Help: "Maximum number of chunk buffer bytes that all queries together may reserve. Calculated from the memory limit at startup.",
 	}).Set(float64(cfg.Bytes))
 	p := &Pool{
 		cfg: cfg,
@@ -216,22 +214,21 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 			Capacity: cfg.Bytes, Reserve: min(cfg.Bytes/reserveShare, cfg.Bytes-cfg.QueryBytes),
 			Held: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_used_bytes",
-				Help: "Chunk buffers that running queries have reserved. At the limit, queries wait for one another.",
+				Help: "Number of chunk buffer bytes reserved by running queries. Further queries wait when the limit is reached.",
 			}),
 			Waiting: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_waiting_queries",
-				Help: "Queries that wait for chunk buffers. A lasting rise means more queries at once than the memory is for.",
+				Help: "Number of queries waiting for chunk buffers.",
 			}),
 			WaitSeconds: f.NewHistogram(prometheus.HistogramOpts{
 				Name:    "duramen_chunk_pool_wait_seconds",
-				Help:    "Time that reservations waited. A rise means that memory, not the bucket, makes queries slow.",
+				Help:    "Time that queries waited to reserve chunk buffers.",
 				Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 			}),
 		}),
 		refused: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_chunk_pool_refused_total",
-			Help: "Reservations of chunk buffers that were not granted: size, above what one query may hold; timeout, waited " +
-				"too long; canceled, the query went away. A rise of timeout means more queries at once than the memory is for.",
+			Help: "Total number of chunk buffer reservations that were not granted. The reason is size (above the per-query limit), timeout (waited too long) or canceled (the query was canceled).",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{"size", "timeout", "canceled"} {
@@ -255,8 +252,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	}
 	if n > p.cfg.QueryBytes {
 		p.refused.WithLabelValues("size").Inc()
-		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers at once, and the limit of "+
-			"one query is %d (chunkstore.memory.query_share): ask for fewer series or a shorter range", n, p.cfg.QueryBytes)
+		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers, but the per-query limit is %d (chunkstore.memory.query_share): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
 	}
 
 	waitCtx, cancel := ctx, func() {}
@@ -273,14 +269,12 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return release, nil
 	case ctx.Err() != nil:
 		p.refused.WithLabelValues("canceled").Inc()
-		return nil, fmt.Errorf("wait for %d bytes of chunk buffers, of which there are %d (chunkstore.memory.*) and other queries hold "+
-			"them: %w", n, p.cfg.Bytes, ctx.Err())
+		return nil, fmt.Errorf("wait for %d bytes of chunk buffers: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
 	default:
 		p.refused.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("waited %s (chunkstore.memory.max_wait) for %d bytes of chunk buffers, of which there are %d: "+
-				"other queries hold them", p.cfg.MaxWait, n, p.cfg.Bytes),
+			Err: fmt.Errorf("waited %s (chunkstore.memory.max_wait) for %d bytes of chunk buffers: other queries are using the pool of %d bytes", p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

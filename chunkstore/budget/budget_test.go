@@ -41,7 +41,7 @@ func TestSoftLimitIsOfAContainerOnly(t *testing.T) {
 	_, ok = softLimit(5<<30, found(1_000_000_000))
 	require.False(t, ok, "GOMEMLIMIT is set")
 	_, ok = softLimit(math.MaxInt64, none)
-	require.False(t, ok, "a machine is shared with others anyway")
+	require.False(t, ok, "no soft limit must be set without a container limit")
 }
 
 func TestThisMachineHasALimit(t *testing.T) {
@@ -68,7 +68,7 @@ func TestBudgetsAreSharesOfTheLimit(t *testing.T) {
 	require.InDelta(t, 0.25*0.25*(1<<30), float64(b.Pool.QueryBytes), 1)
 
 	c.LimitBytes = 1 << 20
-	require.Equal(t, int64(minPoolBytes), c.Budgets().Pool.Bytes, "a window has to fit")
+	require.Equal(t, int64(minPoolBytes), c.Budgets().Pool.Bytes, "the pool must fit a read window")
 
 	c.LimitBytes = 0
 	limit, source := MemoryLimit()

@@ -67,8 +67,8 @@ func TestWhoGoesAwayLeavesTheQueueAtOnce(t *testing.T) {
 		synctest.Wait()
 		err = <-first
 		require.ErrorIs(t, err, context.Canceled)
-		require.ErrorContains(t, err, "wait for 10 bytes of chunk buffers, of which there are 10 (chunkstore.memory.*)")
-		require.NoError(t, <-second, "nobody stands before it any more")
+		require.ErrorContains(t, err, "wait for 10 bytes of chunk buffers: other queries are using the pool of 10 bytes (chunkstore.memory.*)")
+		require.NoError(t, <-second, "the second waiter must proceed once the first is canceled")
 		release()
 		release() // A second release is a no-op.
 	})
@@ -97,7 +97,7 @@ func TestATenantWhoHoldsNothingDoesNotWaitForOneWhoDoes(t *testing.T) {
 			held = append(held, release)
 		}
 		_, ok := p.TryAcquire("large", 150)
-		require.False(t, ok, "the rest is not for who holds some")
+		require.False(t, ok, "a tenant with large reservations must not get the reserve")
 		got := make(chan error)
 		go func() {
 			release, err := p.Acquire(t.Context(), "large", 200)

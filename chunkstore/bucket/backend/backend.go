@@ -58,7 +58,7 @@ func New(cfg Config, defaultDir string, log *slog.Logger, reg prometheus.Registe
 		b, s.close = server, server.Close
 	} else {
 		if cfg.S3.BucketName != "" {
-			log.Warn("the S3 settings have no effect: the backend is another",
+			log.Warn("S3 settings have no effect because bucket.backend is not s3",
 				"backend", cfg.Backend, "s3_bucket_name", cfg.S3.BucketName)
 		}
 		files, err := bucket.NewFilesystem(cmp.Or(cfg.Filesystem.Directory, defaultDir))
@@ -109,22 +109,18 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Backend, "bucket.backend", Filesystem,
-		"Kind of object store: \"filesystem\", or \"s3\" for Amazon S3 and servers that speak its protocol.")
+		`Object storage backend. Use "filesystem" for a local directory, or "s3" for Amazon S3 and S3-compatible servers.`)
 	f.BoolVar(&c.SingleWriter, "bucket.single-writer", false,
-		"Vouch that never more than one process writes to the bucket. Only then is a store accepted that does not honour "+
-			"put-if-absent; with two writers it would lose blocks from the lists of what there is.")
+		"Declare that only one process ever writes to the bucket. Required for object stores that do not support conditional writes (put-if-absent). On such a store, a second writer would cause blocks to be lost from the manifests.")
 	f.StringVar(&c.Prefix, "bucket.prefix", "",
 		"Key prefix for all objects, such as teams/metrics. Use it to share a bucket with other applications. It corresponds to "+
 			"storage_prefix in Mimir and prefix in Thanos. Set it before the first start.")
 	f.StringVar(&c.RootTenant, "bucket.root-tenant", "",
-		"Tenant to whom the blocks at the top of the bucket belong, where Thanos keeps them; new blocks of that tenant go there, "+
-			"too. Empty: blocks lie in the folders of tenants, as those of Cortex and Mimir do. Choose before the first start.")
+		"Tenant that owns the blocks at the root of the bucket, where Thanos stores them. New blocks of this tenant are also uploaded there. If empty, all blocks are stored in per-tenant directories, as in Cortex and Mimir. Set it before the first start.")
 	f.StringVar(&c.AcceptNewIdentity, "bucket.accept-new-identity", "",
-		"Identity of the former bucket, as the error of the start names it: in its place another bucket is accepted, or one that "+
-			"is empty. Without it a node that has been used does not start on another bucket. What it accepted it keeps to, so that "+
-			"the setting may stay and accepts nothing more.")
+		"Identity of the previous bucket, as shown in the startup error. Allows an instance with existing data to start with a different or empty bucket, which is otherwise rejected. The instance records the new bucket's identity, so this applies only once and is safe to leave set.")
 	f.StringVar(&c.Filesystem.Directory, "bucket.filesystem.directory", "",
-		"Directory of the filesystem bucket, on a local disk; empty means bucket below the data directory.")
+		"Directory of the filesystem bucket. Must be on a local disk. If empty, the bucket subdirectory of the data directory is used.")
 	c.S3.RegisterFlags(f)
 }
 
@@ -145,7 +141,7 @@ func (c *Config) Validate() error {
 			errs = append(errs, fmt.Errorf("root_tenant: %w", err))
 		}
 		if thanoslayout.IsBlockFolder(c.RootTenant) {
-			errs = append(errs, fmt.Errorf("root_tenant %s is a ULID, as the name of a block", c.RootTenant))
+			errs = append(errs, fmt.Errorf("root_tenant %s is a ULID and would be mistaken for a block directory; choose another tenant ID", c.RootTenant))
 		}
 	}
 	switch c.Backend {
@@ -158,7 +154,7 @@ func (c *Config) Validate() error {
 			}
 		}
 	default:
-		errs = append(errs, fmt.Errorf("backend is %q; use %q or %q", c.Backend, Filesystem, S3))
+		errs = append(errs, fmt.Errorf("backend is %q; must be %q or %q", c.Backend, Filesystem, S3))
 	}
 	return errors.Join(errs...)
 }
@@ -182,12 +178,12 @@ func ParseURL(text string) (Config, error) {
 	scheme, _, isURL := strings.Cut(text, "://")
 	switch {
 	case text == "":
-		return cfg, fmt.Errorf("a bucket is a directory or s3://name/?endpoint=host, and not empty")
+		return cfg, fmt.Errorf("bucket must not be empty; use a directory or s3://name/?endpoint=host")
 	case !isURL:
 		cfg.Filesystem.Directory = text
 		return cfg, nil
 	case scheme != S3 && scheme != "file":
-		return cfg, fmt.Errorf("bucket: scheme %q is not known; use a path or s3://", scheme)
+		return cfg, fmt.Errorf("bucket: unsupported URL scheme %q; use a directory path or s3://", scheme)
 	}
 
 	u, err := url.Parse(text)
@@ -196,17 +192,16 @@ func ParseURL(text string) (Config, error) {
 	}
 	target := u.Scheme + "://" + u.Host + u.Path
 	if u.User != nil || u.Fragment != "" {
-		return cfg, fmt.Errorf("bucket %s: neither a user nor a fragment has a meaning; keys come from the environment or "+
-			"from credentials_file", target)
+		return cfg, fmt.Errorf("bucket %s: URL must not contain user information or a fragment; set credentials in the environment or in credentials_file", target)
 	}
 
 	switch {
 	case scheme == "file" && (u.Host != "" || u.Path == ""):
-		return cfg, fmt.Errorf("bucket %q: write file:///path or file:///path?root_tenant=name", target)
+		return cfg, fmt.Errorf("bucket %q: URL must have the form file:///path or file:///path?root_tenant=name", target)
 	case scheme == "file":
 		cfg.Filesystem.Directory = u.Path
 	case u.Port() != "":
-		return cfg, fmt.Errorf("bucket %q: write s3://name/?endpoint=host:port", target)
+		return cfg, fmt.Errorf("bucket %q: URL must have the form s3://name/?endpoint=host:port", target)
 	default:
 		cfg.Backend, cfg.S3.BucketName, cfg.Prefix = S3, u.Host, strings.Trim(u.Path, "/")
 	}
@@ -232,18 +227,18 @@ func applyQuery(flags *flag.FlagSet, scheme, query string) error {
 		case "single_writer", "root_tenant":
 			section = "bucket."
 		case "prefix":
-			return fmt.Errorf("prefix: write the prefix as the path, as in s3://name/prefix")
+			return fmt.Errorf("prefix: must be given as the URL path, as in s3://name/prefix")
 		case "bucket_name":
-			return fmt.Errorf("bucket_name: the bucket is what stands behind s3://")
+			return fmt.Errorf("bucket_name: must be given as the URL host, as in s3://name")
 		case "access_key_id", "secret_access_key", "session_token":
-			return fmt.Errorf("%s: keys come from the environment or from credentials_file, for others can see a command line", name)
+			return fmt.Errorf("%s: not allowed in a URL because other users can see the command line; set credentials in the environment or in credentials_file", name)
 		}
 
 		if scheme == "file" && name != "root_tenant" {
-			return fmt.Errorf("%s: of a directory, as in file:///path?root_tenant=name, there is no such parameter", name)
+			return fmt.Errorf("%s: unsupported parameter for a directory; only file:///path?root_tenant=name is supported", name)
 		}
 		if len(parameters[name]) > 1 {
-			return fmt.Errorf("%s is given twice; keep one", name)
+			return fmt.Errorf("parameter %s must not be given more than once", name)
 		}
 		if err := settings.Set(flags, section+strings.ReplaceAll(name, "_", "-"), parameters.Get(name), name); err != nil {
 			return err

@@ -44,7 +44,7 @@ func TestValidateLooksAtTheChosenStoreOnly(t *testing.T) {
 	require.ErrorContains(t, err, "s3.bucket_name is empty")
 
 	cfg.Backend = "gcs"
-	require.EqualError(t, cfg.Validate(), `backend is "gcs"; use "filesystem" or "s3"`)
+	require.EqualError(t, cfg.Validate(), `backend is "gcs"; must be "filesystem" or "s3"`)
 }
 
 func TestFilesystem(t *testing.T) {
@@ -59,7 +59,7 @@ func TestFilesystem(t *testing.T) {
 	cfg.Filesystem.Directory, cfg.S3.BucketName = other, "metrics"
 	moved := open(t, cfg, dir, &log)
 	require.Empty(t, buckettest.Keys(t, moved, "", true))
-	require.Contains(t, log.String(), "the S3 settings have no effect")
+	require.Contains(t, log.String(), "S3 settings have no effect")
 
 	require.NoError(t, s.Check())
 	require.NoError(t, os.RemoveAll(dir))

@@ -39,25 +39,25 @@ func TestParseURL(t *testing.T) {
 
 func TestParseURLRefuses(t *testing.T) {
 	for text, want := range map[string]string{
-		"":                                     "not empty",
-		"gs://bucket":                          `scheme "gs" is not known`,
+		"":                                     "must not be empty",
+		"gs://bucket":                          `unsupported URL scheme "gs"`,
 		"s3://":                                "bucket_name is empty",
 		"s3://metrics":                         "s3.endpoint is empty",
 		"s3://metrics/a//b?endpoint=a":         "prefix: invalid object key",
-		"s3://metrics:80/?endpoint=a":          "write s3://name/?endpoint=host:port",
-		"s3://key:hunter2@metrics/?endpoint=a": "neither a user",
+		"s3://metrics:80/?endpoint=a":          "must have the form s3://name/?endpoint=host:port",
+		"s3://key:hunter2@metrics/?endpoint=a": "must not contain user information",
 		"s3://metrics/?endpoint=a#x":           "fragment",
-		"s3://metrics/?endpoint=a&endpoint=b":  "given twice",
+		"s3://metrics/?endpoint=a&endpoint=b":  "given more than once",
 		"s3://metrics/?endpont=a":              "endpoint",
 		"s3://metrics/?endpoint=a&insecure=x":  "true or false",
-		"s3://metrics/?bucket_name=a":          "behind s3://",
+		"s3://metrics/?bucket_name=a":          "as the URL host",
 		"s3://metrics/?endpoint=a&lookup=x":    "lookup",
 		"s3://metrics/?endpoint=a&secret_access_key=hunter2": "environment",
 		"s3://metrics/?endpoint=a&session_token=hunter2":     "environment",
-		"s3://metrics:80/?secret_access_key=hunter2":         "write s3://name/?endpoint=host:port",
+		"s3://metrics:80/?secret_access_key=hunter2":         "must have the form s3://name/?endpoint=host:port",
 		"s3://key:hunter2@metrics:x/":                        "invalid port",
-		"s3://key:x@metrics/?session_token=hunter2":          "neither a user",
-		"gs://metrics/?session_token=hunter2":                "not known",
+		"s3://key:x@metrics/?session_token=hunter2":          "must not contain user information",
+		"gs://metrics/?session_token=hunter2":                "unsupported URL scheme",
 		"file://host/?session_token=hunter2":                 "file:///path",
 		"s3://metrics/?%zz":                                  "%zz",
 		"file://host/path":                                   "file:///path",
@@ -68,7 +68,7 @@ func TestParseURLRefuses(t *testing.T) {
 		_, err := ParseURL(text)
 		require.ErrorContains(t, err, want, text)
 		require.NotContains(t, err.Error(), "hunter2")
-		require.NotContains(t, err.Error(), "line ", "a URL has none")
+		require.NotContains(t, err.Error(), "line ", "URL errors must not mention a line number")
 	}
 }
 

@@ -29,22 +29,22 @@ func RunAcceptance(t *testing.T, newBucket func(t *testing.T) bucket.Bucket) {
 	}{
 		{"put and get", putAndGet},
 		{"put replaces", putReplaces},
-		{"put of a wrong size leaves no object", putOfWrongSize},
+		{"put with wrong size leaves no object", putOfWrongSize},
 		{"a failing reader leaves no object", putOfFailingReader},
 		{"get range", getRange},
 		{"missing objects", missingObjects},
-		{"a folder is no object", folderIsNoObject},
+		{"directory is not an object", folderIsNoObject},
 		{"put if absent", putIfAbsent},
 		{"put if absent has one winner", oneWinner},
 		{"readers see whole objects", readersSeeWholeObjects},
 		{"list is sorted by key", listSorted},
 		{"list by prefix", listByPrefix},
 		{"list stops on the callback's error", listStops},
-		{"list shows what comes and goes", listWhileChanging},
+		{"list during concurrent changes", listWhileChanging},
 		{"delete", deleteObjects},
-		{"delete beside puts", deleteBesidePuts},
-		{"keys", keys},
-		{"cancelled context", cancelled},
+		{"delete during concurrent puts", deleteBesidePuts},
+		{"key validation", keys},
+		{"canceled context", cancelled},
 		{"probe", probe},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(t, newBucket(t)) })
@@ -128,7 +128,7 @@ func putReplaces(t *testing.T, b bucket.Bucket) {
 	r, err := b.Get(t.Context(), "a")
 	require.NoError(t, err)
 	Put(t, b, "a", "second")
-	require.Contains(t, []string{"a long first object", "second"}, string(readAll(t, r, nil)), "an open body is one object")
+	require.Contains(t, []string{"a long first object", "second"}, string(readAll(t, r, nil)), "an open body must not mix two versions of the object")
 	require.Equal(t, "second", Get(t, b, "a"))
 }
 
@@ -201,13 +201,13 @@ func putIfAbsent(t *testing.T, b bucket.Bucket) {
 
 	require.NoError(t, b.Delete(t.Context(), "t/m/1"))
 	data := []byte("third")
-	require.NoError(t, b.PutIfAbsent(t.Context(), "t/m/1", data), "a deleted key is free")
+	require.NoError(t, b.PutIfAbsent(t.Context(), "t/m/1", data), "a deleted key must be reusable")
 	clear(data)
 	require.Equal(t, "third", Get(t, b, "t/m/1"), "the caller may reuse its buffer")
 
 	Put(t, b, "t/m/2", "plain")
 	require.ErrorIs(t, b.PutIfAbsent(t.Context(), "t/m/2", nil), bucket.ErrExists)
-	require.NoError(t, b.PutIfAbsent(t.Context(), "t/m/3", nil), "an empty object is an object")
+	require.NoError(t, b.PutIfAbsent(t.Context(), "t/m/3", nil), "empty objects must be supported")
 	require.ErrorIs(t, b.PutIfAbsent(t.Context(), "t/m/3", nil), bucket.ErrExists)
 	require.Equal(t, []string{"t/m/1", "t/m/2", "t/m/3"}, Keys(t, b, "", true))
 }
@@ -256,7 +256,7 @@ func readersSeeWholeObjects(t *testing.T, b bucket.Bucket) {
 		r, err := b.Get(t.Context(), "t/object")
 		data := readAll(t, r, err)
 		require.Len(t, data, size)
-		require.Equal(t, size, bytes.Count(data, data[:1]), "the object is of one writer")
+		require.Equal(t, size, bytes.Count(data, data[:1]), "the object must not mix data from different puts")
 	}
 	done.Wait()
 }
@@ -346,7 +346,7 @@ func listWhileChanging(t *testing.T, b bucket.Bucket) {
 	}
 	done.Wait()
 	require.Equal(t, []string{"t/stays"}, Keys(t, b, "", true))
-	require.Equal(t, []string{"t/stays"}, Keys(t, b, "t/", false), "nothing is left of folders that became empty")
+	require.Equal(t, []string{"t/stays"}, Keys(t, b, "t/", false), "empty directories must not be listed")
 }
 
 func deleteObjects(t *testing.T, b bucket.Bucket) {
@@ -410,7 +410,7 @@ func cancelled(t *testing.T, b bucket.Bucket) {
 	require.NoError(t, err)
 	cancel()
 	_, err = io.Copy(io.Discard, r)
-	require.ErrorIs(t, err, context.Canceled, "a body ends with its context")
+	require.ErrorIs(t, err, context.Canceled, "reading a body must fail after its context is canceled")
 	require.NoError(t, r.Close())
 
 	requireWrites(ctx, t, b, "t/here", context.Canceled)
@@ -423,7 +423,7 @@ func cancelled(t *testing.T, b bucket.Bucket) {
 	ctx, cancel = context.WithCancel(t.Context())
 	defer cancel()
 	late := io.MultiReader(strings.NewReader("half"), readerFunc(func() { cancel() }), strings.NewReader("done"))
-	require.ErrorIs(t, b.Put(ctx, "t/new", late, 8), context.Canceled, "the context ends while the body is sent")
+	require.ErrorIs(t, b.Put(ctx, "t/new", late, 8), context.Canceled, "Put must fail if the context is canceled during the upload")
 	requireAbsent(t, b, "t/new")
 }
 

@@ -54,7 +54,7 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 // rootKeyError wraps cause in an error for a key that addresses a root block without the tenant
 // prefix.
 func (b *Bucket) foreign(what error, key string) error {
-	return fmt.Errorf("%w: %s: blocks at the top belong to tenant %s", what, key, strings.TrimSuffix(b.folder, "/"))
+	return fmt.Errorf("%w: %s: blocks at the bucket root belong to tenant %s", what, key, strings.TrimSuffix(b.folder, "/"))
 }
 
 // Get implements bucket.Bucket.
@@ -146,7 +146,7 @@ func (b *Bucket) others(fn func(bucket.Object) error) func(bucket.Object) error 
 }
 
 // errStopListing is returned by a callback to stop a listing early.
-var errEnough = errors.New("enough")
+var errEnough = errors.New("stop listing")
 
 // ulidUpperBound sorts after every ULID, because the first character of a ULID is at most "7".
 const behindULIDs = "8"
