@@ -48,8 +48,8 @@ const (
 	// tempDir holds files while they are being written. Listings skip it, and keys inside it are
 	// invalid. The name cannot collide with a tenant directory because tenant IDs cannot contain
 	// "~".
-	tempFolder = ".temp~"
-	tempLock   = tempFolder + "/lock"
+	tempDir  = ".temp~"
+	tempLock = tempDir + "/lock"
 
 	// tempMaxAge is the age at which a temporary file is considered abandoned, even if other
 	// processes have the bucket open. The age is measured from the last modification, so a slow
@@ -72,11 +72,11 @@ func NewFilesystem(dir string) (_ *Filesystem, err error) {
 		return nil, fmt.Errorf("open bucket: %w", err)
 	}
 
-	if err = b.root.MkdirAll(tempFolder, dirMode); err == nil {
+	if err = b.root.MkdirAll(tempDir, dirMode); err == nil {
 		b.lock, err = b.root.OpenFile(tempLock, os.O_CREATE|os.O_RDWR, fileMode)
 	}
 	if err == nil {
-		err = b.sweep()
+		err = b.removeStaleTempFiles()
 	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open bucket %s: %w", dir, err), b.Close())
@@ -86,7 +86,7 @@ func NewFilesystem(dir string) (_ *Filesystem, err error) {
 
 // removeStaleTempFiles deletes temporary files left by crashed processes. On success, this process
 // holds a shared lock on b.lock.
-func (b *Filesystem) sweep() error {
+func (b *Filesystem) removeStaleTempFiles() error {
 	age := tempMaxAge
 	if err := unix.Flock(int(b.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
 		age = 0 // no other process has the bucket open
@@ -94,12 +94,12 @@ func (b *Filesystem) sweep() error {
 		return err
 	}
 
-	entries, err := fs.ReadDir(b.root.FS(), tempFolder)
+	entries, err := fs.ReadDir(b.root.FS(), tempDir)
 	if err != nil {
 		return err
 	}
 	for _, e := range entries {
-		name := path.Join(tempFolder, e.Name())
+		name := path.Join(tempDir, e.Name())
 		info, err := e.Info()
 		if name == tempLock || err != nil || time.Since(info.ModTime()) < age {
 			continue // An error means that the file was removed concurrently.
@@ -173,12 +173,12 @@ func (b *Filesystem) Stat(ctx context.Context, key string) (Object, error) {
 // open opens the file that stores key. It returns ErrNotFound if the path is missing or is not a
 // regular file.
 func (b *Filesystem) open(ctx context.Context, key string) (*os.File, fs.FileInfo, error) {
-	if err := b.check(ctx, key); err != nil {
+	if err := b.checkAccess(ctx, key); err != nil {
 		return nil, nil, err
 	}
 	f, err := b.root.Open(key)
 	if err != nil {
-		return nil, nil, notFound(err)
+		return nil, nil, mapNotFound(err)
 	}
 	info, err := f.Stat()
 	if err == nil && !info.Mode().IsRegular() {
@@ -218,11 +218,11 @@ func (b *Filesystem) PutIfAbsent(ctx context.Context, key string, data []byte) e
 func (b *Filesystem) create(
 	ctx context.Context, key string, r io.Reader, size int64, publish func(temp, key string) error,
 ) error {
-	if err := b.check(ctx, key); err != nil {
+	if err := b.checkAccess(ctx, key); err != nil {
 		return err
 	}
 
-	temp := fmt.Sprintf("%s/%016x%016x", tempFolder, rand.Uint64(), rand.Uint64())
+	temp := fmt.Sprintf("%s/%016x%016x", tempDir, rand.Uint64(), rand.Uint64())
 	// After a rename, the temporary file no longer exists. If the removal fails for another reason,
 	// the file is cleaned up at the next start.
 	defer func() { _ = b.root.Remove(temp) }()
@@ -236,7 +236,7 @@ func (b *Filesystem) create(
 		// Do not return ErrExist from MkdirAll. The caller would conclude that the key exists.
 		if errors.Is(err, fs.ErrExist) {
 			for up := dir; up != "."; up = path.Dir(up) {
-				if info, stat := b.root.Lstat(up); stat == nil && !info.IsDir() {
+				if info, statErr := b.root.Lstat(up); statErr == nil && !info.IsDir() {
 					return fmt.Errorf("%s is no folder: %w", up, syscall.ENOTDIR)
 				}
 			}
@@ -246,7 +246,7 @@ func (b *Filesystem) create(
 			err = publish(temp, key)
 		}
 		if errors.Is(err, fs.ErrNotExist) {
-			if _, gone := b.root.Lstat(temp); gone == nil {
+			if _, statErr := b.root.Lstat(temp); statErr == nil {
 				continue // The empty parent directory was removed concurrently, so retry.
 			}
 		}
@@ -256,8 +256,8 @@ func (b *Filesystem) create(
 
 		for ; ; dir = path.Dir(dir) {
 			// If the directory is missing, it was deleted concurrently together with the object.
-			if sync := b.syncDir(dir); sync != nil && !errors.Is(sync, fs.ErrNotExist) {
-				return sync
+			if syncErr := b.syncDir(dir); syncErr != nil && !errors.Is(syncErr, fs.ErrNotExist) {
+				return syncErr
 			}
 			if dir == "." {
 				return err
@@ -305,19 +305,19 @@ func (b *Filesystem) Delete(ctx context.Context, keys ...string) error {
 			dir = path.Dir(dir)
 		}
 		// A missing directory was removed concurrently or never existed.
-		if sync := b.syncDir(dir); sync != nil && !errors.Is(notFound(sync), ErrNotFound) {
-			err = errors.Join(err, fmt.Errorf("delete from %s: %w", dir, sync))
+		if syncErr := b.syncDir(dir); syncErr != nil && !errors.Is(mapNotFound(syncErr), ErrNotFound) {
+			err = errors.Join(err, fmt.Errorf("delete from %s: %w", dir, syncErr))
 		}
 	}
 	return err
 }
 
 func (b *Filesystem) remove(ctx context.Context, key string) error {
-	if err := b.check(ctx, key); err != nil {
+	if err := b.checkAccess(ctx, key); err != nil {
 		return err
 	}
 	err := b.unlink(key, 0)
-	if errors.Is(err, syscall.EISDIR) || errors.Is(notFound(err), ErrNotFound) {
+	if errors.Is(err, syscall.EISDIR) || errors.Is(mapNotFound(err), ErrNotFound) {
 		return nil // The object does not exist.
 	}
 	return err
@@ -336,12 +336,12 @@ func (b *Filesystem) unlink(name string, flags int) error {
 
 // checkAccess returns an error if key is invalid or reserved, ctx is done, or the bucket directory
 // was removed or replaced.
-func (b *Filesystem) check(ctx context.Context, key string) error {
+func (b *Filesystem) checkAccess(ctx context.Context, key string) error {
 	if err := ValidateKey(key); err != nil {
 		return err
 	}
-	if inTempFolder(key) {
-		return fmt.Errorf("%w %q: %s belongs to the bucket itself", ErrInvalidKey, key, tempFolder)
+	if inTempDir(key) {
+		return fmt.Errorf("%w %q: %s belongs to the bucket itself", ErrInvalidKey, key, tempDir)
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -349,13 +349,13 @@ func (b *Filesystem) check(ctx context.Context, key string) error {
 	return b.Check()
 }
 
-func inTempFolder(key string) bool {
-	return key == tempFolder || strings.HasPrefix(key, tempFolder+"/")
+func inTempDir(key string) bool {
+	return key == tempDir || strings.HasPrefix(key, tempDir+"/")
 }
 
 // mapNotFound returns ErrNotFound if err reports a missing file or a path component that is not a
 // directory. Otherwise it returns err.
-func notFound(err error) error {
+func mapNotFound(err error) error {
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {
 		return ErrNotFound
 	}
@@ -368,25 +368,25 @@ func (b *Filesystem) List(ctx context.Context, prefix string, recursive bool, fn
 		return fmt.Errorf("list: %w", err)
 	}
 	dir, name := splitPrefix(prefix)
-	if inTempFolder(dir) {
+	if inTempDir(dir) {
 		return nil
 	}
 
-	var stopped error // error returned by fn
+	var callbackErr error // error returned by fn
 	err := b.Check()
 	if err == nil {
 		err = b.walk(ctx, cmp.Or(dir, "."), name, recursive, func(o Object) error {
-			stopped = fn(o)
-			return stopped
+			callbackErr = fn(o)
+			return callbackErr
 		})
 	}
-	if err != nil && stopped == nil {
+	if err != nil && callbackErr == nil {
 		err = fmt.Errorf("list %s: %w", cmp.Or(prefix, "everything"), err)
 	}
 	return err
 }
 
-var errFolder = errors.New("folder cannot be read")
+var errReadDir = errors.New("folder cannot be read")
 
 // walk calls fn for the entries of dir whose names start with prefix. If recursive is true, it
 // descends into subdirectories.
@@ -395,8 +395,8 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 		return err
 	}
 	entries, err := fs.ReadDir(b.root.FS(), dir)
-	if err != nil && !errors.Is(notFound(err), ErrNotFound) {
-		return fmt.Errorf("%w: %w", errFolder, err)
+	if err != nil && !errors.Is(mapNotFound(err), ErrNotFound) {
+		return fmt.Errorf("%w: %w", errReadDir, err)
 	}
 
 	// Sort in key order. The key "a-b" sorts before "a/b", so the file "a-b" must precede the
@@ -405,10 +405,10 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 	for _, e := range entries {
 		key, err := path.Join(dir, e.Name()), ctx.Err()
 		switch {
-		case err != nil || !strings.HasPrefix(e.Name(), prefix) || key == tempFolder:
+		case err != nil || !strings.HasPrefix(e.Name(), prefix) || key == tempDir:
 		case e.IsDir() && recursive:
 			err = b.walk(ctx, key, "", true, fn)
-			if dir == "." && errors.Is(err, errFolder) && errors.Is(err, fs.ErrPermission) && tenant.ValidateID(key) != nil {
+			if dir == "." && errors.Is(err, errReadDir) && errors.Is(err, fs.ErrPermission) && tenant.ValidateID(key) != nil {
 				err = nil // everything is listed, and this belongs to the volume
 			}
 		case e.IsDir():

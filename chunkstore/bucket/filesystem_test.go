@@ -21,40 +21,40 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/buckettest"
 )
 
-const tempFolder = ".temp~"
+const tempDir = ".temp~"
 
-func TestFilesystemSweepsWhatADeadProcessLeft(t *testing.T) {
+func TestFilesystemRemovesStaleTempFiles(t *testing.T) {
 	dir := t.TempDir()
 	b, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)
 	buckettest.Put(t, b, "t/object", "x")
 	require.NoError(t, b.Close())
 
-	litter := filepath.Join(dir, tempFolder, "0123456789abcdef")
-	require.NoError(t, os.WriteFile(litter, []byte("half an obj"), 0o600))
+	stale := filepath.Join(dir, tempDir, "0123456789abcdef")
+	require.NoError(t, os.WriteFile(stale, []byte("half an obj"), 0o600))
 	b = openFilesystem(t, dir)
-	require.NoFileExists(t, litter)
+	require.NoFileExists(t, stale)
 	require.Equal(t, []string{"t/object"}, buckettest.Keys(t, b, "", true))
 }
 
-func TestFilesystemSparesTheTempFilesOfOthers(t *testing.T) {
+func TestFilesystemKeepsTempFilesOfOtherProcesses(t *testing.T) {
 	dir := t.TempDir()
 	first := openFilesystem(t, dir)
-	writing, goOn := make(chan struct{}), make(chan struct{})
+	writing, resume := make(chan struct{}), make(chan struct{})
 	put := make(chan error)
 	go func() {
-		slow := readFunc(func() { close(writing); <-goOn })
+		slow := readFunc(func() { close(writing); <-resume })
 		put <- first.Put(context.Background(), "t/object", io.MultiReader(strings.NewReader("half"), slow), 4)
 	}()
 	<-writing
-	old := filepath.Join(dir, tempFolder, "fedcba9876543210")
+	old := filepath.Join(dir, tempDir, "fedcba9876543210")
 	require.NoError(t, os.WriteFile(old, nil, 0o600))
 	require.NoError(t, os.Chtimes(old, time.Time{}, time.Now().Add(-25*time.Hour)))
 
 	second := openFilesystem(t, dir)
 	require.NoFileExists(t, old, "temporary files older than a day must be removed")
 	require.Empty(t, buckettest.Keys(t, second, "", true), "an object that is being written is not listed")
-	close(goOn)
+	close(resume)
 	require.NoError(t, <-put)
 	require.Equal(t, "half", buckettest.Get(t, second, "t/object"))
 }
@@ -73,26 +73,26 @@ func TestFilesystemLeavesNoTempFiles(t *testing.T) {
 	require.NoError(t, b.PutIfAbsent(t.Context(), "t/b", nil))
 	require.ErrorIs(t, b.PutIfAbsent(t.Context(), "t/b", nil), bucket.ErrExists)
 	require.Error(t, b.Put(t.Context(), "t/c", strings.NewReader("x"), 2))
-	entries, err := os.ReadDir(filepath.Join(dir, tempFolder))
+	entries, err := os.ReadDir(filepath.Join(dir, tempDir))
 	require.NoError(t, err)
 	require.Len(t, entries, 1, "only the lock file must remain")
 }
 
-func TestFilesystemKeepsItsTempFolderToItself(t *testing.T) {
+func TestFilesystemRejectsKeysInTempDir(t *testing.T) {
 	b := openFilesystem(t, t.TempDir())
-	for _, key := range []string{tempFolder, tempFolder + "/lock", tempFolder + "/x/y"} {
+	for _, key := range []string{tempDir, tempDir + "/lock", tempDir + "/x/y"} {
 		require.ErrorIs(t, b.Put(t.Context(), key, strings.NewReader(""), 0), bucket.ErrInvalidKey)
 		require.ErrorIs(t, b.Delete(t.Context(), key), bucket.ErrInvalidKey)
 		_, err := b.Get(t.Context(), key)
 		require.ErrorIs(t, err, bucket.ErrInvalidKey)
 	}
-	require.Empty(t, buckettest.Keys(t, b, tempFolder, true))
-	require.Empty(t, buckettest.Keys(t, b, tempFolder+"/", true))
-	buckettest.Put(t, b, "t/"+tempFolder+"/x", "only the one at the top is taken")
+	require.Empty(t, buckettest.Keys(t, b, tempDir, true))
+	require.Empty(t, buckettest.Keys(t, b, tempDir+"/", true))
+	buckettest.Put(t, b, "t/"+tempDir+"/x", "only the one at the top is taken")
 	buckettest.Put(t, b, ".temp", "a tenant may have this name")
 }
 
-func TestFilesystemDoesNotLeadOut(t *testing.T) {
+func TestFilesystemRejectsSymlinkEscape(t *testing.T) {
 	outside, dir := t.TempDir(), t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(outside, "secret"), []byte("secret"), 0o600))
 	b := openFilesystem(t, dir)
@@ -108,7 +108,7 @@ func TestFilesystemDoesNotLeadOut(t *testing.T) {
 
 // TestFilesystemPutFailsOnDanglingSymlink checks that Put returns ENOTDIR instead of retrying
 // forever if a parent directory is a dangling symbolic link.
-func TestALinkThatLeadsNowhere(t *testing.T) {
+func TestFilesystemPutFailsOnDanglingSymlink(t *testing.T) {
 	dir := t.TempDir()
 	b := openFilesystem(t, dir)
 	require.NoError(t, os.Symlink("nowhere", filepath.Join(dir, "t")))
@@ -122,7 +122,7 @@ func TestALinkThatLeadsNowhere(t *testing.T) {
 	}
 }
 
-func TestFilesystemWhoseDirectoryIsGone(t *testing.T) {
+func TestFilesystemWritesFailAfterDirectoryRemoval(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "bucket")
 	b := openFilesystem(t, dir)
 	buckettest.Put(t, b, "t/a", "x")
@@ -133,7 +133,7 @@ func TestFilesystemWhoseDirectoryIsGone(t *testing.T) {
 	}
 }
 
-func TestAListingOfEverythingSaysSo(t *testing.T) {
+func TestListErrorNamesPrefix(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, b := range []bucket.Bucket{openFilesystem(t, t.TempDir()), bucket.NewInMemory()} {
@@ -143,7 +143,7 @@ func TestAListingOfEverythingSaysSo(t *testing.T) {
 	}
 }
 
-func TestFilesystemDoesNotListEmptyFolders(t *testing.T) {
+func TestFilesystemDoesNotListEmptyDirectories(t *testing.T) {
 	dir := t.TempDir()
 	b := openFilesystem(t, dir)
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "t", "crashed", "before"), 0o700))
@@ -153,7 +153,7 @@ func TestFilesystemDoesNotListEmptyFolders(t *testing.T) {
 
 // TestFilesystemListToleratesUnreadableDirectory checks that an unreadable directory does not hide
 // its siblings. At the root of a volume, lost+found is typically readable only by root.
-func TestAFolderThatCannotBeRead(t *testing.T) {
+func TestFilesystemListToleratesUnreadableDirectory(t *testing.T) {
 	dir := t.TempDir()
 	b := openFilesystem(t, dir)
 	buckettest.Put(t, b, "a/x", "x")
@@ -177,7 +177,7 @@ func TestAFolderThatCannotBeRead(t *testing.T) {
 
 // TestFilesystemPutDuringConcurrentDirectoryRemoval repeatedly removes the parent directory of a
 // key during Put, as another process would when it deletes objects.
-func TestFilesystemBesideARemovingProcess(t *testing.T) {
+func TestFilesystemPutDuringConcurrentDirectoryRemoval(t *testing.T) {
 	dir := t.TempDir()
 	b := openFilesystem(t, dir)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -244,7 +244,7 @@ func writeUntilKilled(t *testing.T, dir string) {
 	}
 }
 
-func TestCheckSeesThatTheDirectoryIsNotThereAnyMore(t *testing.T) {
+func TestFilesystemCheckDetectsMovedDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "bucket")
 	b, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)

@@ -25,7 +25,7 @@ type Gate struct {
 	singleWriter bool
 	log          *slog.Logger
 	state        atomic.Int32
-	putting      *semaphore.Weighted // serializes the Stat and Put pairs that emulate PutIfAbsent
+	putLock      *semaphore.Weighted // serializes the Stat and Put pairs that emulate PutIfAbsent
 }
 
 // The states of a Gate. Both gateOpen and gateStatThenPut are final.
@@ -38,7 +38,7 @@ const (
 // NewGate returns a Gate that wraps b and has not probed it yet. singleWriter must be true only if
 // no other process ever writes to b.
 func NewGate(b Bucket, singleWriter bool, log *slog.Logger) *Gate {
-	return &Gate{Bucket: b, singleWriter: singleWriter, log: log, putting: semaphore.NewWeighted(1)}
+	return &Gate{Bucket: b, singleWriter: singleWriter, log: log, putLock: semaphore.NewWeighted(1)}
 }
 
 // Probe tests whether the underlying bucket supports conditional puts. After one call has
@@ -76,10 +76,10 @@ func (g *Gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 
 // statThenPut emulates PutIfAbsent. It is atomic only with respect to other calls on the same Gate.
 func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
-	if err := g.putting.Acquire(ctx, 1); err != nil {
+	if err := g.putLock.Acquire(ctx, 1); err != nil {
 		return fmt.Errorf("put %s if absent: %w", key, err)
 	}
-	defer g.putting.Release(1)
+	defer g.putLock.Release(1)
 
 	switch _, err := g.Stat(ctx, key); {
 	case err == nil:

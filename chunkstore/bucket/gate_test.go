@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-func TestGateOpensWithTheFirstProbeThatSucceeds(t *testing.T) {
+func TestGateOpensAfterFirstSuccessfulProbe(t *testing.T) {
 	inner := bucket.NewInMemory()
 	faulty := faultbucket.New(inner, faultbucket.On("PutIfAbsent", faultbucket.Before))
 	g := bucket.NewGate(faulty, false, slog.New(slog.DiscardHandler))
@@ -33,7 +33,7 @@ func TestGateOpensWithTheFirstProbeThatSucceeds(t *testing.T) {
 	require.Equal(t, []string{"key"}, buckettest.Keys(t, inner, "", true))
 }
 
-func TestGateStaysClosedOnAnUnconditionalStore(t *testing.T) {
+func TestGateStaysClosedWithoutConditionalPut(t *testing.T) {
 	inner := bucket.NewInMemory()
 	g := bucket.NewGate(unconditional{inner}, false, slog.New(slog.DiscardHandler))
 	require.ErrorIs(t, g.PutIfAbsent(t.Context(), "key", nil), bucket.ErrUnconditional)
@@ -43,7 +43,7 @@ func TestGateStaysClosedOnAnUnconditionalStore(t *testing.T) {
 // TestGateEmulatesPutIfAbsentForSingleWriter checks that the gate prevents concurrent goroutines
 // from overwriting a key on a store without conditional puts. The gate must log exactly one
 // warning.
-func TestGateOfASingleWriter(t *testing.T) {
+func TestGateEmulatesPutIfAbsentForSingleWriter(t *testing.T) {
 	var log bytes.Buffer
 	inner := bucket.NewInMemory()
 	g := bucket.NewGate(unconditional{inner}, true, slog.New(slog.NewTextHandler(&log, nil)))
@@ -72,7 +72,7 @@ func TestGateOfASingleWriter(t *testing.T) {
 
 // TestGateDoesNotWriteIfStatFails checks that the emulated PutIfAbsent writes nothing if it cannot
 // determine whether the key exists.
-func TestGateOfASingleWriterTrustsNoFailedLook(t *testing.T) {
+func TestGateDoesNotWriteIfStatFails(t *testing.T) {
 	inner := bucket.NewInMemory()
 	faulty := faultbucket.New(unconditional{inner}, nil)
 	g := bucket.NewGate(faulty, true, slog.New(slog.DiscardHandler))

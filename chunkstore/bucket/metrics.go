@@ -28,7 +28,7 @@ const (
 type metrics struct {
 	seconds *prometheus.HistogramVec
 	vecs    counterVecs
-	tenants *tenants
+	tenants *tenantMetrics
 }
 
 func newMetrics(now func() time.Time, reg prometheus.Registerer) *metrics {
@@ -40,9 +40,9 @@ func newMetrics(now func() time.Time, reg prometheus.Registerer) *metrics {
 			Buckets: prometheus.ExponentialBuckets(0.001, 4, 9), // 1 ms to 65 s
 		}, []string{"operation"}),
 		vecs: newCounterVecs(f, "duramen_bucket_", "", "operation", "kind"),
-		tenants: &tenants{
+		tenants: &tenantMetrics{
 			vecs: newCounterVecs(f, "duramen_bucket_tenant_", " per tenant", "tenant", "operation"),
-			byID: map[string]*tenantUse{}, swept: now(),
+			byID: map[string]*tenantUse{}, lastSweep: now(),
 		},
 	}
 }
@@ -82,7 +82,7 @@ func (v counterVecs) add(c call, n int, failed bool, label, other string) {
 }
 
 // deleteMatching deletes all counters whose labels include l.
-func (v counterVecs) forget(l prometheus.Labels) {
+func (v counterVecs) deleteMatching(l prometheus.Labels) {
 	for _, vec := range []*prometheus.CounterVec{v.operations, v.failures, v.bytes} {
 		vec.DeletePartialMatch(l)
 	}
@@ -92,7 +92,7 @@ const (
 	// tenantIdleTimeout is how long a tenant's counters are kept after its last operation. It is
 	// much longer than the two hours between block uploads, so that the series of an active tenant
 	// do not disappear between uploads.
-	tenantIdle = 24 * time.Hour
+	tenantIdleTimeout = 24 * time.Hour
 	// sweepInterval is the minimum time between scans for idle tenants. Bucket operations trigger
 	// the scans.
 	sweepInterval = 10 * time.Minute
@@ -101,12 +101,12 @@ const (
 // tenantMetrics tracks the tenants that have per-tenant counters. A tenant gets counters only after
 // a put under its prefix or a successful get. Otherwise, clients could exhaust memory by sending
 // queries with arbitrary tenant IDs.
-type tenants struct {
+type tenantMetrics struct {
 	vecs counterVecs
 
-	mu    sync.Mutex
-	byID  map[string]*tenantUse
-	swept time.Time
+	mu        sync.Mutex
+	byID      map[string]*tenantUse
+	lastSweep time.Time
 }
 
 // tenantUse records the time of a tenant's last bucket operation.
@@ -117,15 +117,15 @@ type tenantUse struct {
 
 // touch records an operation of a tenant and returns its ID, or returns "" if the tenant has no
 // counters. At most once per sweepInterval, it also deletes the counters of idle tenants.
-func (t *tenants) find(id string, now time.Time) string {
+func (t *tenantMetrics) touch(id string, now time.Time) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if now.Sub(t.swept) >= sweepInterval {
-		t.swept = now
+	if now.Sub(t.lastSweep) >= sweepInterval {
+		t.lastSweep = now
 		for id, use := range t.byID {
-			if now.Sub(use.last) >= tenantIdle {
+			if now.Sub(use.last) >= tenantIdleTimeout {
 				delete(t.byID, id)
-				t.vecs.forget(prometheus.Labels{"tenant": id})
+				t.vecs.deleteMatching(prometheus.Labels{"tenant": id})
 			}
 		}
 	}
@@ -140,7 +140,7 @@ func (t *tenants) find(id string, now time.Time) string {
 
 // ensure starts tracking the tenant that owns c.key, if necessary, and sets c.tenant. It is called
 // after a put or a successful get.
-func (t *tenants) ensure(c *call) {
+func (t *tenantMetrics) ensure(c *call) {
 	id, _ := classify(c.key)
 	if c.tenant != "" || id == "" {
 		return
@@ -153,7 +153,7 @@ func (t *tenants) ensure(c *call) {
 		use = &tenantUse{id: strings.Clone(id)}
 		t.byID[use.id] = use
 	}
-	use.last = c.began
+	use.last = c.start
 	c.tenant = use.id
 }
 

@@ -20,13 +20,13 @@ func (b unconditional) PutIfAbsent(ctx context.Context, key string, data []byte)
 	return b.Put(ctx, key, bytes.NewReader(data), int64(len(data)))
 }
 
-func TestProbeFindsAnUnconditionalStore(t *testing.T) {
+func TestProbeDetectsMissingConditionalPut(t *testing.T) {
 	inner := bucket.NewInMemory()
 	require.ErrorIs(t, bucket.Probe(t.Context(), unconditional{inner}), bucket.ErrUnconditional)
 	require.Empty(t, buckettest.Keys(t, inner, "", true))
 }
 
-func TestProbeOfAFailingStoreProvesNothing(t *testing.T) {
+func TestProbeIsInconclusiveOnRequestFailure(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After} {
 		for n := range 2 {
 			err := bucket.Probe(t.Context(), faultbucket.New(bucket.NewInMemory(), faultbucket.At(n, fault)))

@@ -22,7 +22,7 @@ func TestTraced(t *testing.T) {
 }
 
 // recordSpans runs work inside a trace and returns the exported spans by name.
-func recorded(t *testing.T, work func(ctx context.Context)) map[string]tracecollector.Span {
+func recordSpans(t *testing.T, work func(ctx context.Context)) map[string]tracecollector.Span {
 	t.Helper()
 	c, err := tracecollector.Start(nil)
 	require.NoError(t, err)
@@ -46,7 +46,7 @@ func recorded(t *testing.T, work func(ctx context.Context)) map[string]tracecoll
 func TestTracedSpans(t *testing.T) {
 	faulty := faultbucket.New(bucket.NewInMemory(), nil)
 	b := bucket.Observe(faulty, nil)
-	spans := recorded(t, func(ctx context.Context) {
+	spans := recordSpans(t, func(ctx context.Context) {
 		buckettest.Put(t, faulty, "t/a", "0123456789")
 		require.NoError(t, b.PutIfAbsent(ctx, "t/b", []byte("1234")))
 		body, err := b.GetRange(ctx, "t/a", 2, 3)

@@ -57,7 +57,7 @@ func (b *wrapper) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 		return nil, err
 	}
 	r, err := b.Bucket.Get(ctx, key)
-	return b.body(ctx, c, r, err)
+	return b.finishGet(ctx, c, r, err)
 }
 
 func (b *wrapper) GetRange(ctx context.Context, key string, off, length int64) (io.ReadCloser, error) {
@@ -67,7 +67,7 @@ func (b *wrapper) GetRange(ctx context.Context, key string, off, length int64) (
 	}
 	c.span.Int("offset", off)
 	r, err := b.Bucket.GetRange(ctx, key, off, length)
-	return b.body(ctx, c, r, err)
+	return b.finishGet(ctx, c, r, err)
 }
 
 func (b *wrapper) Stat(ctx context.Context, key string) (Object, error) {
@@ -106,14 +106,14 @@ func (b *wrapper) List(ctx context.Context, prefix string, recursive bool, fn fu
 	}
 
 	objects := int64(0)
-	var stopped error // An error from the callback is not a failure of the object store.
+	var callbackErr error // An error from the callback is not a failure of the object store.
 	err = b.Bucket.List(ctx, prefix, recursive, func(o Object) error {
 		objects++
-		stopped = fn(o)
-		return stopped
+		callbackErr = fn(o)
+		return callbackErr
 	})
 	c.span.Int("objects", objects)
-	if stopped != nil {
+	if callbackErr != nil {
 		_ = b.end(ctx, c, nil)
 		return err
 	}
@@ -141,7 +141,7 @@ type call struct {
 	kind   kind
 	key    string // first key, if the operation has several
 	tenant string // empty if the tenant has no per-tenant counters
-	began  time.Time
+	start  time.Time
 	bytes  int64
 	span   tracing.Span
 	cost   *readcost.Cost // cost counters of the query that issued the operation
@@ -167,9 +167,9 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 	}
 
 	tenantID, k := classify(c.key)
-	c.kind, c.began, c.cost = k, b.now(), readcost.Of(ctx)
+	c.kind, c.start, c.cost = k, b.now(), readcost.Of(ctx)
 	c.cost.Add(readcost.BucketRequests, 1)
-	c.tenant = b.m.tenants.find(tenantID, c.began)
+	c.tenant = b.m.tenants.touch(tenantID, c.start)
 	ctx, c.span = tracing.Start(ctx, string(op))
 	c.span.String("key", c.key)
 	return ctx, c, nil
@@ -179,8 +179,8 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 // and the admission check now fails, end returns the admission error instead.
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
-		if refused := b.admit(ctx, MaxAdmissionAgeMissing); refused != nil {
-			return fmt.Errorf("%s %q: object not found: %w", c.op.name(), c.key, refused)
+		if admitErr := b.admit(ctx, MaxAdmissionAgeMissing); admitErr != nil {
+			return fmt.Errorf("%s %q: object not found: %w", c.op.name(), c.key, admitErr)
 		}
 	}
 	if b.m != nil {
@@ -194,7 +194,7 @@ func (b *wrapper) end(ctx context.Context, c call, err error) error {
 }
 
 func (b *wrapper) count(c call, err error) {
-	b.m.seconds.WithLabelValues(c.op.name()).Observe(b.now().Sub(c.began).Seconds())
+	b.m.seconds.WithLabelValues(c.op.name()).Observe(b.now().Sub(c.start).Seconds())
 	b.m.count(c, 1, isFailure(err))
 }
 
@@ -217,7 +217,7 @@ func (c *call) endSpan(err error) {
 
 // finishGet records the result of a Get or GetRange. If metrics are enabled, it wraps r in a reader
 // that counts the bytes read and ends the span on Close.
-func (b *wrapper) body(ctx context.Context, c call, r io.ReadCloser, err error) (io.ReadCloser, error) {
+func (b *wrapper) finishGet(ctx context.Context, c call, r io.ReadCloser, err error) (io.ReadCloser, error) {
 	if err != nil {
 		return nil, b.end(ctx, c, err)
 	}

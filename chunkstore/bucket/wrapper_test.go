@@ -17,7 +17,7 @@ import (
 
 // slowBucket is a bucket with an injectable error. Each Get and Delete advances its fake clock by
 // one second.
-type stubborn struct {
+type slowBucket struct {
 	Bucket
 
 	clock *clock
@@ -28,20 +28,20 @@ type clock struct{ t time.Time }
 
 func (c *clock) now() time.Time { return c.t }
 
-func newStubborn() *stubborn {
-	return &stubborn{NewInMemory(), &clock{time.Unix(1_800_000_000, 0)}, nil}
+func newSlowBucket() *slowBucket {
+	return &slowBucket{NewInMemory(), &clock{time.Unix(1_800_000_000, 0)}, nil}
 }
 
-func (s *stubborn) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+func (s *slowBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	s.clock.t = s.clock.t.Add(time.Second)
 	r, err := s.Bucket.Get(ctx, key)
 	if err == nil && s.err != nil {
-		r = io.NopCloser(io.MultiReader(r, failing{s.err}))
+		r = io.NopCloser(io.MultiReader(r, errReader{s.err}))
 	}
 	return r, err
 }
 
-func (s *stubborn) Delete(ctx context.Context, keys ...string) error {
+func (s *slowBucket) Delete(ctx context.Context, keys ...string) error {
 	s.clock.t = s.clock.t.Add(time.Second)
 	if s.err != nil {
 		return s.err
@@ -49,9 +49,9 @@ func (s *stubborn) Delete(ctx context.Context, keys ...string) error {
 	return s.Bucket.Delete(ctx, keys...)
 }
 
-type failing struct{ err error }
+type errReader struct{ err error }
 
-func (f failing) Read([]byte) (int, error) { return 0, f.err }
+func (f errReader) Read([]byte) (int, error) { return 0, f.err }
 
 func put(t *testing.T, b Bucket, key, data string) {
 	t.Helper()
@@ -69,30 +69,30 @@ func read(t *testing.T, b Bucket, key string) ([]byte, error) {
 }
 
 const (
-	someIndex    = "t/01KAH2V5X4S3P8Y4QW4Q5B6Z7C/index"
-	someManifest = "t/duramen/manifest/00000000000000000001"
+	indexKey    = "t/01KAH2V5X4S3P8Y4QW4Q5B6Z7C/index"
+	manifestKey = "t/duramen/manifest/00000000000000000001"
 )
 
 func TestObserve(t *testing.T) {
-	reg, faulty := prometheus.NewRegistry(), newStubborn()
+	reg, faulty := prometheus.NewRegistry(), newSlowBucket()
 	b := observe(faulty, faulty.clock.now, reg)
-	put(t, b, someIndex, "0123456789")
-	_, err := read(t, b, someIndex)
+	put(t, b, indexKey, "0123456789")
+	_, err := read(t, b, indexKey)
 	require.NoError(t, err)
-	r, err := b.GetRange(t.Context(), someIndex, 2, 3)
+	r, err := b.GetRange(t.Context(), indexKey, 2, 3)
 	require.NoError(t, err)
 	_, err = r.Read(make([]byte, 100))
 	require.NoError(t, err)
 	require.NoError(t, r.Close())
-	require.NoError(t, b.PutIfAbsent(t.Context(), someManifest, []byte("1234")))
-	require.ErrorIs(t, b.PutIfAbsent(t.Context(), someManifest, nil), ErrExists)
+	require.NoError(t, b.PutIfAbsent(t.Context(), manifestKey, []byte("1234")))
+	require.ErrorIs(t, b.PutIfAbsent(t.Context(), manifestKey, nil), ErrExists)
 	_, err = b.Stat(t.Context(), "~duramen/health")
 	require.ErrorIs(t, err, ErrNotFound)
-	enough := errors.New("enough")
-	require.ErrorIs(t, b.List(t.Context(), "t/", true, func(Object) error { return enough }), enough)
+	errStop := errors.New("enough")
+	require.ErrorIs(t, b.List(t.Context(), "t/", true, func(Object) error { return errStop }), errStop)
 	faulty.err = errors.New("broken")
-	require.ErrorIs(t, b.Delete(t.Context(), someIndex, someManifest), faulty.err)
-	_, err = read(t, b, someManifest)
+	require.ErrorIs(t, b.Delete(t.Context(), indexKey, manifestKey), faulty.err)
+	_, err = read(t, b, manifestKey)
 	require.ErrorIs(t, err, faulty.err)
 
 	compare := func(names []string, want string) {
@@ -131,32 +131,32 @@ duramen_bucket_operations_total{kind="other",operation="stat"} 1
 
 // TestUnknownTenantGetsNoMetrics checks that reads for a tenant without objects create no
 // per-tenant series.
-func TestAnyoneMayAskForATenant(t *testing.T) {
-	reg, store := prometheus.NewRegistry(), newStubborn()
+func TestUnknownTenantGetsNoMetrics(t *testing.T) {
+	reg, store := prometheus.NewRegistry(), newSlowBucket()
 	b := observe(store, store.clock.now, reg)
-	ask := func() {
+	readMissing := func() {
 		require.NoError(t, b.List(t.Context(), "t/duramen/manifest/", false, func(Object) error { return nil }))
-		_, err := b.Get(t.Context(), someManifest)
+		_, err := b.Get(t.Context(), manifestKey)
 		require.ErrorIs(t, err, ErrNotFound)
 	}
-	ask()
+	readMissing()
 	require.Zero(t, testutil.CollectAndCount(b.m.tenants.vecs.operations))
 	require.Empty(t, b.m.tenants.byID)
 
 	// Reading an object written by another process creates the series.
-	put(t, store.Bucket, someManifest, "x")
-	_, err := read(t, b, someManifest)
+	put(t, store.Bucket, manifestKey, "x")
+	_, err := read(t, b, manifestKey)
 	require.NoError(t, err)
 	require.Equal(t, 1, testutil.CollectAndCount(b.m.tenants.vecs.operations))
 }
 
-func TestSeriesOfIdleTenantsGo(t *testing.T) {
-	reg, store := prometheus.NewRegistry(), newStubborn()
+func TestIdleTenantMetricsAreDeleted(t *testing.T) {
+	reg, store := prometheus.NewRegistry(), newSlowBucket()
 	b := observe(store, store.clock.now, reg)
 	put(t, b, "idle/duramen/manifest/1", "x")
 	put(t, b, "busy/duramen/manifest/1", "x")
 	for range 3 {
-		store.clock.t = store.clock.t.Add(tenantIdle / 2)
+		store.clock.t = store.clock.t.Add(tenantIdleTimeout / 2)
 		_, err := b.Stat(t.Context(), "busy/duramen/manifest/1")
 		require.NoError(t, err)
 	}
@@ -176,7 +176,7 @@ func TestInstrumentCountsConcurrently(t *testing.T) {
 	for range 8 {
 		wg.Go(func() {
 			for range 100 {
-				if err := b.Put(t.Context(), someIndex, bytes.NewReader([]byte("x")), 1); err != nil {
+				if err := b.Put(t.Context(), indexKey, bytes.NewReader([]byte("x")), 1); err != nil {
 					t.Error(err)
 				}
 			}
@@ -188,13 +188,13 @@ func TestInstrumentCountsConcurrently(t *testing.T) {
 }
 
 // alwaysFoundBucket is a bucket whose Stat succeeds for every key.
-type there struct{ Bucket }
+type alwaysFoundBucket struct{ Bucket }
 
-func (there) Stat(context.Context, string) (Object, error) { return Object{}, nil }
+func (alwaysFoundBucket) Stat(context.Context, string) (Object, error) { return Object{}, nil }
 
 func TestCountingAllocatesNothing(t *testing.T) {
-	b := Observe(there{NewInMemory()}, prometheus.NewRegistry())
-	put(t, b, someIndex, "x")
+	b := Observe(alwaysFoundBucket{NewInMemory()}, prometheus.NewRegistry())
+	put(t, b, indexKey, "x")
 	ctx := t.Context()
-	require.Zero(t, testing.AllocsPerRun(100, func() { _, _ = b.Stat(ctx, someIndex) }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { _, _ = b.Stat(ctx, indexKey) }))
 }

@@ -41,7 +41,7 @@ type Store struct {
 	Source reader.Source
 	Reader *reader.Reader
 
-	close []func() error
+	closers []func() error
 }
 
 // Open returns a Store that reads blocks from bkt. It does not access the bucket yet.
@@ -50,7 +50,7 @@ type Store struct {
 // are being built, and the disk cache unless cfg sets another directory. annotator may be nil. The
 // caller must close all sessions of Store.Source before closing the Store.
 func Open(
-	cfg Config, dir string, bkt bucket.Bucket, notes indexbuild.Annotator, limits reader.Limits, now func() time.Time,
+	cfg Config, dir string, bkt bucket.Bucket, annotator indexbuild.Annotator, limits reader.Limits, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) (_ *Store, err error) {
 	s := &Store{}
@@ -72,18 +72,18 @@ func Open(
 		if disk, err = cache.OpenDisk(cfg.DiskCache, log, reg); err != nil {
 			return nil, err
 		}
-		s.close = append(s.close, disk.Close)
+		s.closers = append(s.closers, disk.Close)
 	}
 
-	maker := indexbuild.New(indexbuild.Config{Dir: filepath.Join(dir, "sidecars")}, bkt, notes, now, log, reg)
-	s.close = append(s.close, maker.Close)
+	builder := indexbuild.New(indexbuild.Config{Dir: filepath.Join(dir, "sidecars")}, bkt, annotator, now, log, reg)
+	s.closers = append(s.closers, builder.Close)
 
 	rcfg := reader.Config{DirectoryCacheBytes: budgets.Directories, PageCacheBytes: budgets.Pages}
-	local, err := reader.NewBucketSource(rcfg, maker.Bucket(), maker, disk, budget.NewPool(budgets.Pool, reg), limits, log, reg)
+	local, err := reader.NewBucketSource(rcfg, builder.Bucket(), builder, disk, budget.NewPool(budgets.Pool, reg), limits, log, reg)
 	if err != nil {
 		return nil, err
 	}
-	s.close = append(s.close, local.Close)
+	s.closers = append(s.closers, local.Close)
 	s.Source, s.Reader = local, reader.New(local)
 	return s, nil
 }
@@ -92,9 +92,9 @@ func Open(
 // files are kept.
 func (s *Store) Close() error {
 	var errs []error
-	for _, fn := range slices.Backward(s.close) {
+	for _, fn := range slices.Backward(s.closers) {
 		errs = append(errs, fn())
 	}
-	s.close = nil
+	s.closers = nil
 	return errors.Join(errs...)
 }

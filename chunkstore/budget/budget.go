@@ -25,7 +25,7 @@ import (
 
 // maxFractionSum is the largest fraction of the memory limit that the directory cache, page cache
 // and chunk buffers may use together.
-const maxShares = 0.90
+const maxFractionSum = 0.90
 
 // minPoolBytes is the minimum size of the chunk buffer pool. It fits two read windows of 8 MiB
 // each.
@@ -73,21 +73,21 @@ func (c *Config) Validate() error {
 			c.LimitBytes))
 	}
 	for _, s := range []struct {
-		name  string
-		value float64
-		zero  bool // 0 is valid and disables the cache
+		name      string
+		value     float64
+		allowZero bool // 0 is valid and disables the cache
 	}{
 		{"directories_share", c.DirectoriesShare, true},
 		{"pages_share", c.PagesShare, true},
 		{"chunks_share", c.ChunksShare, false},
 		{"query_share", c.QueryShare, false},
 	} {
-		if !(s.value >= 0 && s.value <= 1) || s.value == 0 && !s.zero { // The negated comparison also rejects NaN.
+		if !(s.value >= 0 && s.value <= 1) || s.value == 0 && !s.allowZero { // The negated comparison also rejects NaN.
 			errs = append(errs, fmt.Errorf("chunkstore.memory.%s is %g: must be a fraction between 0 and 1, such as 0.1 (only the cache fractions may be 0)", s.name, s.value))
 		}
 	}
-	if sum := c.DirectoriesShare + c.PagesShare + c.ChunksShare; sum > maxShares && errs == nil {
-		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_share, pages_share and chunks_share together are %g: must be at most %g to leave memory for the rest of the process", sum, maxShares))
+	if sum := c.DirectoriesShare + c.PagesShare + c.ChunksShare; sum > maxFractionSum && errs == nil {
+		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_share, pages_share and chunks_share together are %g: must be at most %g to leave memory for the rest of the process", sum, maxFractionSum))
 	}
 	if c.MaxWait < 0 {
 		errs = append(errs, fmt.Errorf("chunkstore.memory.max_wait is %s: must be positive, or 0 for no limit", duration.Text(c.MaxWait)))
@@ -114,19 +114,19 @@ func (c *Config) Budgets() Budgets {
 	if limit == 0 {
 		limit, source = MemoryLimit()
 	}
-	pool := max(share(limit, c.ChunksShare), minPoolBytes)
+	pool := max(fractionOf(limit, c.ChunksShare), minPoolBytes)
 	return Budgets{
 		Limit: limit, Source: source,
-		Directories: share(limit, c.DirectoriesShare),
-		Pages:       share(limit, c.PagesShare),
-		Pool:        PoolConfig{Bytes: pool, QueryBytes: max(share(pool, c.QueryShare), minPoolBytes/2), MaxWait: c.MaxWait},
+		Directories: fractionOf(limit, c.DirectoriesShare),
+		Pages:       fractionOf(limit, c.PagesShare),
+		Pool:        PoolConfig{Bytes: pool, QueryBytes: max(fractionOf(pool, c.QueryShare), minPoolBytes/2), MaxWait: c.MaxWait},
 	}
 }
 
-func share(bytes int64, part float64) int64 { return int64(float64(bytes) * part) }
+func fractionOf(bytes int64, fraction float64) int64 { return int64(float64(bytes) * fraction) }
 
 // defaultMemoryLimit is the memory limit in bytes that is assumed if no limit can be detected.
-const assumedLimit = 1 << 30
+const defaultMemoryLimit = 1 << 30
 
 // MemoryLimit returns the number of bytes that the process may use, and the source of that limit.
 // The result is the smallest of GOMEMLIMIT, the physical memory, and the limits of the process's
@@ -149,7 +149,7 @@ func memoryLimit(goLimit int64, cgroup, system func() (uint64, error)) (limit in
 		}
 	}
 	if source == "" {
-		return assumedLimit, "no limit found"
+		return defaultMemoryLimit, "no limit found"
 	}
 	return limit, source
 }
@@ -172,7 +172,7 @@ func softLimit(goLimit int64, cgroup func() (uint64, error)) (limit int64, ok bo
 // reserveDivisor sets aside 1/reserveDivisor of the pool for tenants that hold few bytes. A
 // reservation lasts as long as its query. Without the reserve, one tenant's long queries could
 // block another tenant's small query until they finish.
-const reserveShare = 8
+const reserveDivisor = 8
 
 // PoolConfig holds the limits of a Pool.
 type PoolConfig struct {
@@ -191,9 +191,9 @@ type PoolConfig struct {
 // A caller must not wait for a reservation while it holds another, because two such callers could
 // deadlock.
 type Pool struct {
-	cfg     PoolConfig
-	bytes   *admission.Semaphore
-	refused *prometheus.CounterVec
+	cfg      PoolConfig
+	bytes    *admission.Semaphore
+	rejected *prometheus.CounterVec
 }
 
 // NewPool returns a pool with no reservations. If cfg.QueryBytes is 0 or exceeds cfg.Bytes,
@@ -211,7 +211,7 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	p := &Pool{
 		cfg: cfg,
 		bytes: admission.New(admission.Config{
-			Capacity: cfg.Bytes, Reserve: min(cfg.Bytes/reserveShare, cfg.Bytes-cfg.QueryBytes),
+			Capacity: cfg.Bytes, Reserve: min(cfg.Bytes/reserveDivisor, cfg.Bytes-cfg.QueryBytes),
 			Held: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_used_bytes",
 				Help: "Number of chunk buffer bytes reserved by running queries. Further queries wait when the limit is reached.",
@@ -226,13 +226,13 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 				Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 			}),
 		}),
-		refused: f.NewCounterVec(prometheus.CounterOpts{
+		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_chunk_pool_refused_total",
 			Help: "Total number of chunk buffer reservations that were not granted. The reason is size (above the per-query limit), timeout (waited too long) or canceled (the query was canceled).",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{"size", "timeout", "canceled"} {
-		p.refused.WithLabelValues(reason)
+		p.rejected.WithLabelValues(reason)
 	}
 	return p
 }
@@ -251,7 +251,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return func() {}, nil
 	}
 	if n > p.cfg.QueryBytes {
-		p.refused.WithLabelValues("size").Inc()
+		p.rejected.WithLabelValues("size").Inc()
 		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers, but the per-query limit is %d (chunkstore.memory.query_share): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
 	}
 
@@ -268,10 +268,10 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	case err == nil:
 		return release, nil
 	case ctx.Err() != nil:
-		p.refused.WithLabelValues("canceled").Inc()
+		p.rejected.WithLabelValues("canceled").Inc()
 		return nil, fmt.Errorf("wait for %d bytes of chunk buffers: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
 	default:
-		p.refused.WithLabelValues("timeout").Inc()
+		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
 			Err: fmt.Errorf("waited %s (chunkstore.memory.max_wait) for %d bytes of chunk buffers: other queries are using the pool of %d bytes", p.cfg.MaxWait, n, p.cfg.Bytes),

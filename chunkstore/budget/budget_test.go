@@ -9,24 +9,24 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-type find func() (uint64, error)
+type limitFunc func() (uint64, error)
 
-func found(n uint64) find { return func() (uint64, error) { return n, nil } }
+func fixedLimit(n uint64) limitFunc { return func() (uint64, error) { return n, nil } }
 
-func none() (uint64, error) { return 0, errors.New("none") }
+func noLimit() (uint64, error) { return 0, errors.New("none") }
 
-func TestMemoryLimitIsTheSmallest(t *testing.T) {
+func TestMemoryLimitReturnsSmallestLimit(t *testing.T) {
 	for _, c := range []struct {
 		goLimit        int64
-		cgroup, system find
+		cgroup, system limitFunc
 		want           int64
 		source         string
 	}{
-		{math.MaxInt64, none, none, assumedLimit, "no limit found"},
-		{math.MaxInt64, none, found(2 << 30), 2 << 30, "physical memory"},
-		{1 << 20, none, found(2 << 30), 1 << 20, "GOMEMLIMIT"},
-		{1 << 30, found(1_000_000), found(2 << 30), 1_000_000, "cgroup"},
-		{1 << 30, found(4 << 30), found(2 << 30), 1 << 30, "GOMEMLIMIT"},
+		{math.MaxInt64, noLimit, noLimit, defaultMemoryLimit, "no limit found"},
+		{math.MaxInt64, noLimit, fixedLimit(2 << 30), 2 << 30, "physical memory"},
+		{1 << 20, noLimit, fixedLimit(2 << 30), 1 << 20, "GOMEMLIMIT"},
+		{1 << 30, fixedLimit(1_000_000), fixedLimit(2 << 30), 1_000_000, "cgroup"},
+		{1 << 30, fixedLimit(4 << 30), fixedLimit(2 << 30), 1 << 30, "GOMEMLIMIT"},
 	} {
 		limit, source := memoryLimit(c.goLimit, c.cgroup, c.system)
 		require.Equal(t, c.want, limit)
@@ -34,17 +34,17 @@ func TestMemoryLimitIsTheSmallest(t *testing.T) {
 	}
 }
 
-func TestSoftLimitIsOfAContainerOnly(t *testing.T) {
-	limit, ok := softLimit(math.MaxInt64, found(1_000_000_000))
+func TestSoftLimitRequiresContainerLimit(t *testing.T) {
+	limit, ok := softLimit(math.MaxInt64, fixedLimit(1_000_000_000))
 	require.True(t, ok)
 	require.EqualValues(t, 900_000_000, limit)
-	_, ok = softLimit(5<<30, found(1_000_000_000))
+	_, ok = softLimit(5<<30, fixedLimit(1_000_000_000))
 	require.False(t, ok, "GOMEMLIMIT is set")
-	_, ok = softLimit(math.MaxInt64, none)
+	_, ok = softLimit(math.MaxInt64, noLimit)
 	require.False(t, ok, "no soft limit must be set without a container limit")
 }
 
-func TestThisMachineHasALimit(t *testing.T) {
+func TestMemoryLimitDetectsHostLimit(t *testing.T) {
 	limit, source := MemoryLimit()
 	require.Greater(t, limit, int64(64<<20))
 	require.NotEqual(t, "no limit found", source)
@@ -56,7 +56,7 @@ func defaultConfig() Config {
 	return c
 }
 
-func TestBudgetsAreSharesOfTheLimit(t *testing.T) {
+func TestBudgetsAreFractionsOfLimit(t *testing.T) {
 	c := defaultConfig()
 	require.NoError(t, c.Validate())
 	c.LimitBytes = 1 << 30

@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestTooLargeForOneQuery(t *testing.T) {
+func TestPoolRejectsOversizedReservation(t *testing.T) {
 	pool := NewPool(PoolConfig{Bytes: 1000, QueryBytes: 400}, nil)
 	_, err := pool.Acquire(t.Context(), "a", 401)
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
@@ -26,7 +26,7 @@ func TestTooLargeForOneQuery(t *testing.T) {
 	release()
 }
 
-func TestWaitingHasAnEnd(t *testing.T) {
+func TestAcquireTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pool := NewPool(PoolConfig{Bytes: 10, QueryBytes: 10, MaxWait: 3 * time.Second}, nil)
 		release, err := pool.Acquire(t.Context(), "a", 10)
@@ -37,12 +37,12 @@ func TestWaitingHasAnEnd(t *testing.T) {
 		require.Equal(t, errkind.Limited, errkind.Of(err))
 		require.Equal(t, 3*time.Second, errkind.RetryAfter(err))
 		require.ErrorContains(t, err, "3s (chunkstore.memory.max_wait)")
-		require.Equal(t, 1.0, testutil.ToFloat64(pool.refused.WithLabelValues("timeout")))
+		require.Equal(t, 1.0, testutil.ToFloat64(pool.rejected.WithLabelValues("timeout")))
 		release()
 	})
 }
 
-func TestWhoGoesAwayLeavesTheQueueAtOnce(t *testing.T) {
+func TestCanceledWaiterLeavesQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pool := NewPool(PoolConfig{Bytes: 10, QueryBytes: 10}, nil)
 		release, err := pool.Acquire(t.Context(), "a", 5)
@@ -87,7 +87,7 @@ func BenchmarkAcquire(b *testing.B) {
 
 // TestPoolKeepsReserveForOtherTenants checks that one tenant's long queries cannot block a tenant
 // that holds no reservation.
-func TestATenantWhoHoldsNothingDoesNotWaitForOneWhoDoes(t *testing.T) {
+func TestPoolKeepsReserveForOtherTenants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := NewPool(PoolConfig{Bytes: 800, QueryBytes: 200, MaxWait: time.Second}, nil)
 		var held []func()

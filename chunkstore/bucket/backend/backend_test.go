@@ -28,7 +28,7 @@ func open(t *testing.T, cfg Config, dir string, log *bytes.Buffer) *Store {
 	return s
 }
 
-func TestValidateLooksAtTheChosenStoreOnly(t *testing.T) {
+func TestValidateIgnoresUnselectedBackend(t *testing.T) {
 	cfg := defaults()
 	cfg.S3.Lookup, cfg.S3.SSE = "x", "y"
 	require.NoError(t, cfg.Validate())
@@ -68,7 +68,7 @@ func TestFilesystem(t *testing.T) {
 
 // TestRootTenantUsesThanosLayout checks that the root tenant's blocks are stored at the root of the
 // bucket.
-func TestBlocksAtTheTop(t *testing.T) {
+func TestRootTenantUsesThanosLayout(t *testing.T) {
 	var log bytes.Buffer
 	cfg, dir := defaults(), t.TempDir()
 	cfg.RootTenant = "acme"
@@ -89,7 +89,7 @@ func TestBlocksAtTheTop(t *testing.T) {
 
 // TestUnreachableS3Server checks that New succeeds without contacting the server, and that a failed
 // operation reports the endpoint.
-func TestAServerThatIsAway(t *testing.T) {
+func TestUnreachableS3Server(t *testing.T) {
 	var log bytes.Buffer
 	cfg := defaults()
 	cfg.Backend, cfg.S3.BucketName, cfg.S3.Endpoint, cfg.S3.Insecure = S3, "metrics", "127.0.0.1:1", true

@@ -37,7 +37,7 @@ func TestParseURL(t *testing.T) {
 	require.Equal(t, "a", got.S3.Endpoint)
 }
 
-func TestParseURLRefuses(t *testing.T) {
+func TestParseURLRejectsInvalidInput(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                                     "must not be empty",
 		"gs://bucket":                          `unsupported URL scheme "gs"`,

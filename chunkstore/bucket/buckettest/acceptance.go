@@ -33,18 +33,18 @@ func RunAcceptance(t *testing.T, newBucket func(t *testing.T) bucket.Bucket) {
 		{"a failing reader leaves no object", putOfFailingReader},
 		{"get range", getRange},
 		{"missing objects", missingObjects},
-		{"directory is not an object", folderIsNoObject},
+		{"directory is not an object", directoryIsNotAnObject},
 		{"put if absent", putIfAbsent},
-		{"put if absent has one winner", oneWinner},
+		{"put if absent has one winner", putIfAbsentHasOneWinner},
 		{"readers see whole objects", readersSeeWholeObjects},
 		{"list is sorted by key", listSorted},
 		{"list by prefix", listByPrefix},
 		{"list stops on the callback's error", listStops},
 		{"list during concurrent changes", listWhileChanging},
 		{"delete", deleteObjects},
-		{"delete during concurrent puts", deleteBesidePuts},
-		{"key validation", keys},
-		{"canceled context", cancelled},
+		{"delete during concurrent puts", deleteDuringPuts},
+		{"key validation", keyValidation},
+		{"canceled context", canceledContext},
 		{"probe", probe},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(t, newBucket(t)) })
@@ -85,7 +85,7 @@ func readAll(t *testing.T, r io.ReadCloser, err error) []byte {
 }
 
 // requireReadsFail asserts that Stat, Get and GetRange of key all return the error want.
-func requireReads(ctx context.Context, t *testing.T, b bucket.Bucket, key string, want error) {
+func requireReadsFail(ctx context.Context, t *testing.T, b bucket.Bucket, key string, want error) {
 	t.Helper()
 	_, err := b.Stat(ctx, key)
 	require.ErrorIs(t, err, want, "stat %q", key)
@@ -96,7 +96,7 @@ func requireReads(ctx context.Context, t *testing.T, b bucket.Bucket, key string
 }
 
 // requireWritesFail asserts that Put, PutIfAbsent and Delete of key all return the error want.
-func requireWrites(ctx context.Context, t *testing.T, b bucket.Bucket, key string, want error) {
+func requireWritesFail(ctx context.Context, t *testing.T, b bucket.Bucket, key string, want error) {
 	t.Helper()
 	require.ErrorIs(t, b.Put(ctx, key, strings.NewReader("x"), 1), want, "put %q", key)
 	require.ErrorIs(t, b.PutIfAbsent(ctx, key, nil), want, "put if absent %q", key)
@@ -105,7 +105,7 @@ func requireWrites(ctx context.Context, t *testing.T, b bucket.Bucket, key strin
 
 func requireAbsent(t *testing.T, b bucket.Bucket, key string) {
 	t.Helper()
-	requireReads(t.Context(), t, b, key, bucket.ErrNotFound)
+	requireReadsFail(t.Context(), t, b, key, bucket.ErrNotFound)
 }
 
 func putAndGet(t *testing.T, b bucket.Bucket) {
@@ -186,7 +186,7 @@ func missingObjects(t *testing.T, b bucket.Bucket) {
 	require.Equal(t, "x", Get(t, b, "some/object"))
 }
 
-func folderIsNoObject(t *testing.T, b bucket.Bucket) {
+func directoryIsNotAnObject(t *testing.T, b bucket.Bucket) {
 	Put(t, b, "a/b/c", "x")
 	requireAbsent(t, b, "a")
 	requireAbsent(t, b, "a/b")
@@ -212,7 +212,7 @@ func putIfAbsent(t *testing.T, b bucket.Bucket) {
 	require.Equal(t, []string{"t/m/1", "t/m/2", "t/m/3"}, Keys(t, b, "", true))
 }
 
-func oneWinner(t *testing.T, b bucket.Bucket) {
+func putIfAbsentHasOneWinner(t *testing.T, b bucket.Bucket) {
 	const rounds, writers = 10, 16
 	for round := range rounds {
 		key := fmt.Sprintf("t/race/%d", round)
@@ -313,16 +313,16 @@ func listStops(t *testing.T, b bucket.Bucket) {
 	for i := range 5 {
 		Put(t, b, fmt.Sprintf("t/%d/x", i), "x")
 	}
-	enough := errors.New("enough")
+	errStop := errors.New("enough")
 	for _, recursive := range []bool{true, false} {
 		seen := 0
 		err := b.List(t.Context(), "t/", recursive, func(bucket.Object) error {
 			if seen++; seen == 3 {
-				return enough
+				return errStop
 			}
 			return nil
 		})
-		require.ErrorIs(t, err, enough)
+		require.ErrorIs(t, err, errStop)
 		require.Equal(t, 3, seen)
 	}
 }
@@ -363,7 +363,7 @@ func deleteObjects(t *testing.T, b bucket.Bucket) {
 	require.Equal(t, "again", Get(t, b, "a/b/3"))
 }
 
-func deleteBesidePuts(t *testing.T, b bucket.Bucket) {
+func deleteDuringPuts(t *testing.T, b bucket.Bucket) {
 	const writers, rounds = 4, 25
 	var done sync.WaitGroup
 	for w := range writers {
@@ -384,17 +384,17 @@ func deleteBesidePuts(t *testing.T, b bucket.Bucket) {
 	require.Empty(t, Keys(t, b, "", true))
 }
 
-func keys(t *testing.T, b bucket.Bucket) {
+func keyValidation(t *testing.T, b bucket.Bucket) {
 	for _, key := range []string{
 		"", "/", "/a", "a/", "a//b", ".", "..", "a/..", "../a", "a/../../b", "./a", "a/./b", "a\x00b", "a\nb", "\xff",
 		strings.Repeat("a/", 512) + "a",
 	} {
-		requireReads(t.Context(), t, b, key, bucket.ErrInvalidKey)
-		requireWrites(t.Context(), t, b, key, bucket.ErrInvalidKey)
+		requireReadsFail(t.Context(), t, b, key, bucket.ErrInvalidKey)
+		requireWritesFail(t.Context(), t, b, key, bucket.ErrInvalidKey)
 	}
-	nothing := func(bucket.Object) error { return nil }
+	noop := func(bucket.Object) error { return nil }
 	for _, prefix := range []string{"/", "/a", "../", "a/../", "a//", "a//b", "a\x00"} {
-		require.ErrorIs(t, b.List(t.Context(), prefix, true, nothing), bucket.ErrInvalidKey, "list %q", prefix)
+		require.ErrorIs(t, b.List(t.Context(), prefix, true, noop), bucket.ErrInvalidKey, "list %q", prefix)
 	}
 	for _, key := range []string{"...", "a b", ".hidden", "..a/b..", "a~", "!-_.*'()", "%2e%2e/%2f", `back\slash`, "日本"} {
 		Put(t, b, key, "x")
@@ -403,7 +403,7 @@ func keys(t *testing.T, b bucket.Bucket) {
 	}
 }
 
-func cancelled(t *testing.T, b bucket.Bucket) {
+func canceledContext(t *testing.T, b bucket.Bucket) {
 	Put(t, b, "t/here", strings.Repeat("x", 1<<20))
 	ctx, cancel := context.WithCancel(t.Context())
 	r, err := b.Get(ctx, "t/here")
@@ -413,8 +413,8 @@ func cancelled(t *testing.T, b bucket.Bucket) {
 	require.ErrorIs(t, err, context.Canceled, "reading a body must fail after its context is canceled")
 	require.NoError(t, r.Close())
 
-	requireWrites(ctx, t, b, "t/here", context.Canceled)
-	requireReads(ctx, t, b, "t/here", context.Canceled)
+	requireWritesFail(ctx, t, b, "t/here", context.Canceled)
+	requireReadsFail(ctx, t, b, "t/here", context.Canceled)
 	require.Len(t, Get(t, b, "t/here"), 1<<20)
 	err = b.List(ctx, "t/", true, func(bucket.Object) error { return nil })
 	require.ErrorIs(t, err, context.Canceled)

@@ -22,7 +22,7 @@ import (
 type Bucket struct {
 	bucket.Bucket
 
-	folder string // tenant ID followed by a slash
+	tenantPrefix string // tenant ID followed by a slash
 }
 
 // New returns a view of b in which the blocks at the bucket root belong to tenant. The tenant ID
@@ -45,7 +45,7 @@ func inBlock(key string) bool {
 // storedKey translates key to the key in the underlying bucket. ok is false if key addresses a root
 // block without the tenant prefix, because such keys do not exist in this view.
 func (b *Bucket) storedKey(key string) (_ string, ok bool) {
-	if rest, found := strings.CutPrefix(key, b.folder); found && inBlock(rest) {
+	if rest, found := strings.CutPrefix(key, b.tenantPrefix); found && inBlock(rest) {
 		return rest, true
 	}
 	return key, !inBlock(key)
@@ -53,63 +53,63 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 
 // rootKeyError wraps cause in an error for a key that addresses a root block without the tenant
 // prefix.
-func (b *Bucket) foreign(what error, key string) error {
-	return fmt.Errorf("%w: %s: blocks at the bucket root belong to tenant %s", what, key, strings.TrimSuffix(b.folder, "/"))
+func (b *Bucket) rootKeyError(cause error, key string) error {
+	return fmt.Errorf("%w: %s: blocks at the bucket root belong to tenant %s", cause, key, strings.TrimSuffix(b.tenantPrefix, "/"))
 }
 
 // Get implements bucket.Bucket.
 func (b *Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
-	at, ok := b.storedKey(key)
+	stored, ok := b.storedKey(key)
 	if !ok {
-		return nil, b.foreign(bucket.ErrNotFound, key)
+		return nil, b.rootKeyError(bucket.ErrNotFound, key)
 	}
-	return b.Bucket.Get(ctx, at)
+	return b.Bucket.Get(ctx, stored)
 }
 
 // GetRange implements bucket.Bucket.
 func (b *Bucket) GetRange(ctx context.Context, key string, off, length int64) (io.ReadCloser, error) {
-	at, ok := b.storedKey(key)
+	stored, ok := b.storedKey(key)
 	if !ok {
-		return nil, b.foreign(bucket.ErrNotFound, key)
+		return nil, b.rootKeyError(bucket.ErrNotFound, key)
 	}
-	return b.Bucket.GetRange(ctx, at, off, length)
+	return b.Bucket.GetRange(ctx, stored, off, length)
 }
 
 // Stat implements bucket.Bucket.
 func (b *Bucket) Stat(ctx context.Context, key string) (bucket.Object, error) {
-	at, ok := b.storedKey(key)
+	stored, ok := b.storedKey(key)
 	if !ok {
-		return bucket.Object{}, b.foreign(bucket.ErrNotFound, key)
+		return bucket.Object{}, b.rootKeyError(bucket.ErrNotFound, key)
 	}
-	o, err := b.Bucket.Stat(ctx, at)
+	o, err := b.Bucket.Stat(ctx, stored)
 	o.Key = key
 	return o, err
 }
 
 // Put implements bucket.Bucket.
 func (b *Bucket) Put(ctx context.Context, key string, r io.Reader, size int64) error {
-	at, ok := b.storedKey(key)
+	stored, ok := b.storedKey(key)
 	if !ok {
-		return b.foreign(bucket.ErrInvalidKey, key)
+		return b.rootKeyError(bucket.ErrInvalidKey, key)
 	}
-	return b.Bucket.Put(ctx, at, r, size)
+	return b.Bucket.Put(ctx, stored, r, size)
 }
 
 // PutIfAbsent implements bucket.Bucket.
 func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
-	at, ok := b.storedKey(key)
+	stored, ok := b.storedKey(key)
 	if !ok {
-		return b.foreign(bucket.ErrInvalidKey, key)
+		return b.rootKeyError(bucket.ErrInvalidKey, key)
 	}
-	return b.Bucket.PutIfAbsent(ctx, at, data)
+	return b.Bucket.PutIfAbsent(ctx, stored, data)
 }
 
 // Delete implements bucket.Bucket.
 func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 	storedKeys := make([]string, 0, len(keys))
 	for _, key := range keys {
-		if at, ok := b.storedKey(key); ok {
-			storedKeys = append(storedKeys, at)
+		if stored, ok := b.storedKey(key); ok {
+			storedKeys = append(storedKeys, stored)
 		}
 	}
 	return b.Bucket.Delete(ctx, storedKeys...)
@@ -118,27 +118,27 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 // List implements bucket.Bucket. If prefix can match both root blocks and other objects, List
 // merges two listings of the underlying bucket.
 func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
-	rest, inFolder := strings.CutPrefix(prefix, b.folder)
+	rest, inFolder := strings.CutPrefix(prefix, b.tenantPrefix)
 	switch {
 	case inFolder && inBlock(rest):
 		return b.Bucket.List(ctx, rest, recursive, func(o bucket.Object) error {
-			o.Key = b.folder + o.Key
+			o.Key = b.tenantPrefix + o.Key
 			return fn(o)
 		})
 	case inFolder && !strings.Contains(rest, "/"):
 		return b.merge(ctx, prefix, rest, recursive, fn)
-	case !inFolder && strings.HasPrefix(b.folder, prefix):
+	case !inFolder && strings.HasPrefix(b.tenantPrefix, prefix):
 		return b.merge(ctx, prefix, "", recursive, fn)
 	default:
-		return b.Bucket.List(ctx, prefix, recursive, b.others(fn))
+		return b.Bucket.List(ctx, prefix, recursive, b.skipBlocks(fn))
 	}
 }
 
 // skipBlocks wraps a listing callback so that it skips root blocks and the hidden objects stored
 // under <tenant>/<ulid>/.
-func (b *Bucket) others(fn func(bucket.Object) error) func(bucket.Object) error {
+func (b *Bucket) skipBlocks(fn func(bucket.Object) error) func(bucket.Object) error {
 	return func(o bucket.Object) error {
-		if rest, inFolder := strings.CutPrefix(o.Key, b.folder); inBlock(o.Key) || inFolder && inBlock(rest) {
+		if rest, inFolder := strings.CutPrefix(o.Key, b.tenantPrefix); inBlock(o.Key) || inFolder && inBlock(rest) {
 			return nil
 		}
 		return fn(o)
@@ -146,38 +146,38 @@ func (b *Bucket) others(fn func(bucket.Object) error) func(bucket.Object) error 
 }
 
 // errStopListing is returned by a callback to stop a listing early.
-var errEnough = errors.New("stop listing")
+var errStopListing = errors.New("stop listing")
 
 // ulidUpperBound sorts after every ULID, because the first character of a ULID is at most "7".
-const behindULIDs = "8"
+const ulidUpperBound = "8"
 
 // merge calls fn in key order for the union of two listings of the underlying bucket. The first
 // contains the objects of root blocks whose stored keys start with rootPrefix, and is buffered in
 // memory. The second contains all other objects whose keys start with prefix.
-func (b *Bucket) merge(ctx context.Context, prefix, top string, recursive bool, fn func(bucket.Object) error) error {
+func (b *Bucket) merge(ctx context.Context, prefix, rootPrefix string, recursive bool, fn func(bucket.Object) error) error {
 	var blocks []bucket.Object
-	err := b.Bucket.List(ctx, top, recursive, func(o bucket.Object) error {
+	err := b.Bucket.List(ctx, rootPrefix, recursive, func(o bucket.Object) error {
 		switch {
-		case o.Key >= behindULIDs:
-			return errEnough
+		case o.Key >= ulidUpperBound:
+			return errStopListing
 		case !inBlock(o.Key):
 			return nil
 		// The listing shows only the tenant directory, as a common prefix.
-		case !recursive && len(prefix) < len(b.folder):
-			blocks = []bucket.Object{{Key: b.folder}}
-			return errEnough
+		case !recursive && len(prefix) < len(b.tenantPrefix):
+			blocks = []bucket.Object{{Key: b.tenantPrefix}}
+			return errStopListing
 		}
-		o.Key = b.folder + o.Key
+		o.Key = b.tenantPrefix + o.Key
 		blocks = append(blocks, o)
 		return nil
 	})
-	if err != nil && !errors.Is(err, errEnough) {
+	if err != nil && !errors.Is(err, errStopListing) {
 		return err
 	}
 
 	// flushThrough passes the buffered objects with keys up to and including key to fn. It reports
 	// whether the last of these objects has exactly that key.
-	before := func(key string) (same bool, _ error) {
+	flushThrough := func(key string) (same bool, _ error) {
 		for ; len(blocks) > 0 && blocks[0].Key <= key; blocks = blocks[1:] {
 			same = blocks[0].Key == key
 			if err := fn(blocks[0]); err != nil {
@@ -187,15 +187,15 @@ func (b *Bucket) merge(ctx context.Context, prefix, top string, recursive bool, 
 		return same, nil
 	}
 
-	err = b.Bucket.List(ctx, prefix, recursive, b.others(func(o bucket.Object) error {
+	err = b.Bucket.List(ctx, prefix, recursive, b.skipBlocks(func(o bucket.Object) error {
 		// Report a common prefix only once if both listings contain it.
-		if same, err := before(o.Key); err != nil || same {
+		if same, err := flushThrough(o.Key); err != nil || same {
 			return err
 		}
 		return fn(o)
 	}))
 	if err == nil {
-		_, err = before(string(utf8.MaxRune))
+		_, err = flushThrough(string(utf8.MaxRune))
 	}
 	return err
 }

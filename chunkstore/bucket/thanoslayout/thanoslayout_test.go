@@ -22,8 +22,8 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	one = "01JB2X0000000000000000000A"
-	two = "01JB2X0000000000000000000B"
+	blockA = "01JB2X0000000000000000000A"
+	blockB = "01JB2X0000000000000000000B"
 )
 
 // TestAcceptance runs the acceptance suite with keys outside of blocks. TestAcceptanceInsideBlock
@@ -32,55 +32,55 @@ func TestAcceptance(t *testing.T) {
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return New(bucket.NewInMemory(), "acme") })
 }
 
-func TestAcceptanceInABlock(t *testing.T) {
+func TestAcceptanceInsideBlock(t *testing.T) {
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket {
-		return below{New(bucket.NewInMemory(), "acme"), "acme/" + one + "/"}
+		return subdirBucket{New(bucket.NewInMemory(), "acme"), "acme/" + blockA + "/"}
 	})
 }
 
 // subdirBucket exposes one directory of a bucket as a bucket.
-type below struct {
+type subdirBucket struct {
 	bucket.Bucket
 	folder string
 }
 
-func (b below) key(key string) string {
+func (b subdirBucket) key(key string) string {
 	if bucket.ValidateKey(key) != nil {
 		return key
 	}
 	return b.folder + key
 }
 
-func (b below) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+func (b subdirBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	return b.Bucket.Get(ctx, b.key(key))
 }
 
-func (b below) GetRange(ctx context.Context, key string, off, length int64) (io.ReadCloser, error) {
+func (b subdirBucket) GetRange(ctx context.Context, key string, off, length int64) (io.ReadCloser, error) {
 	return b.Bucket.GetRange(ctx, b.key(key), off, length)
 }
 
-func (b below) Stat(ctx context.Context, key string) (bucket.Object, error) {
+func (b subdirBucket) Stat(ctx context.Context, key string) (bucket.Object, error) {
 	o, err := b.Bucket.Stat(ctx, b.key(key))
 	o.Key = strings.TrimPrefix(o.Key, b.folder)
 	return o, err
 }
 
-func (b below) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (b subdirBucket) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	return b.Bucket.Put(ctx, b.key(key), r, size)
 }
 
-func (b below) PutIfAbsent(ctx context.Context, key string, data []byte) error {
+func (b subdirBucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	return b.Bucket.PutIfAbsent(ctx, b.key(key), data)
 }
 
-func (b below) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
+func (b subdirBucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	return b.Bucket.List(ctx, b.folder+prefix, recursive, func(o bucket.Object) error {
 		o.Key = strings.TrimPrefix(o.Key, b.folder)
 		return fn(o)
 	})
 }
 
-func (b below) Delete(ctx context.Context, keys ...string) error {
+func (b subdirBucket) Delete(ctx context.Context, keys ...string) error {
 	var all []string
 	for _, key := range keys {
 		all = append(all, b.key(key))
@@ -88,46 +88,46 @@ func (b below) Delete(ctx context.Context, keys ...string) error {
 	return b.Bucket.Delete(ctx, all...)
 }
 
-func TestBlocksAreAtTheTop(t *testing.T) {
+func TestBlocksAreStoredAtRoot(t *testing.T) {
 	inner := bucket.NewInMemory()
 	b := New(inner, "acme")
-	buckettest.Put(t, inner, one+"/meta.json", "of Thanos")
-	buckettest.Put(t, b, "acme/"+two+"/chunks/000001", "x")
+	buckettest.Put(t, inner, blockA+"/meta.json", "of Thanos")
+	buckettest.Put(t, b, "acme/"+blockB+"/chunks/000001", "x")
 	buckettest.Put(t, b, "acme/duramen/manifest/1", "x")
-	buckettest.Put(t, b, "other/"+one+"/index", "x")
+	buckettest.Put(t, b, "other/"+blockA+"/index", "x")
 	require.Equal(t, []string{
-		one + "/meta.json", two + "/chunks/000001", "acme/duramen/manifest/1", "other/" + one + "/index",
+		blockA + "/meta.json", blockB + "/chunks/000001", "acme/duramen/manifest/1", "other/" + blockA + "/index",
 	}, buckettest.Keys(t, inner, "", true))
 	require.Equal(t, []string{
-		"acme/" + one + "/meta.json", "acme/" + two + "/chunks/000001", "acme/duramen/manifest/1", "other/" + one + "/index",
+		"acme/" + blockA + "/meta.json", "acme/" + blockB + "/chunks/000001", "acme/duramen/manifest/1", "other/" + blockA + "/index",
 	}, buckettest.Keys(t, b, "", true))
 	require.Equal(t, []string{"acme/", "other/"}, buckettest.Keys(t, b, "", false))
-	require.Equal(t, []string{"acme/" + one + "/", "acme/" + two + "/", "acme/duramen/"}, buckettest.Keys(t, b, "acme/", false))
-	require.Equal(t, "of Thanos", buckettest.Get(t, b, "acme/"+one+"/meta.json"))
-	o, err := b.Stat(t.Context(), "acme/"+one+"/meta.json")
+	require.Equal(t, []string{"acme/" + blockA + "/", "acme/" + blockB + "/", "acme/duramen/"}, buckettest.Keys(t, b, "acme/", false))
+	require.Equal(t, "of Thanos", buckettest.Get(t, b, "acme/"+blockA+"/meta.json"))
+	o, err := b.Stat(t.Context(), "acme/"+blockA+"/meta.json")
 	require.NoError(t, err)
-	require.Equal(t, "acme/"+one+"/meta.json", o.Key)
+	require.Equal(t, "acme/"+blockA+"/meta.json", o.Key)
 }
 
 // TestTenantWithOnlyRootBlocksIsListed checks that the tenant appears in listings even if the
 // underlying bucket has no directory for it.
-func TestATenantWithoutAFolder(t *testing.T) {
+func TestTenantWithOnlyRootBlocksIsListed(t *testing.T) {
 	inner := bucket.NewInMemory()
-	buckettest.Put(t, inner, one+"/meta.json", "x")
+	buckettest.Put(t, inner, blockA+"/meta.json", "x")
 	b := New(inner, "acme")
 	require.Equal(t, []string{"acme/"}, buckettest.Keys(t, b, "", false))
-	require.NoError(t, inner.Delete(t.Context(), one+"/meta.json"))
+	require.NoError(t, inner.Delete(t.Context(), blockA+"/meta.json"))
 	require.Empty(t, buckettest.Keys(t, b, "", false))
 }
 
 // TestStoredBlockKeysAreInaccessible checks that blocks cannot be read or written under their
 // untranslated keys.
-func TestOneNameForEachObject(t *testing.T) {
+func TestStoredBlockKeysAreInaccessible(t *testing.T) {
 	inner := bucket.NewInMemory()
-	buckettest.Put(t, inner, one+"/index", "x")
-	buckettest.Put(t, inner, "acme/"+two+"/index", "hidden")
+	buckettest.Put(t, inner, blockA+"/index", "x")
+	buckettest.Put(t, inner, "acme/"+blockB+"/index", "hidden")
 	b := New(inner, "acme")
-	for _, key := range []string{one + "/index", "acme/" + two + "/index"} {
+	for _, key := range []string{blockA + "/index", "acme/" + blockB + "/index"} {
 		_, err := b.Get(t.Context(), key)
 		require.ErrorIs(t, err, bucket.ErrNotFound)
 		_, err = b.GetRange(t.Context(), key, 0, 1)
@@ -136,19 +136,19 @@ func TestOneNameForEachObject(t *testing.T) {
 		require.ErrorIs(t, err, bucket.ErrNotFound)
 		require.NoError(t, b.Delete(t.Context(), key))
 	}
-	require.Equal(t, []string{one + "/index", "acme/" + two + "/index"}, buckettest.Keys(t, inner, "", true))
-	require.Equal(t, []string{"acme/" + one + "/index"}, buckettest.Keys(t, b, "", true))
-	require.ErrorIs(t, b.Put(t.Context(), one+"/index", strings.NewReader("y"), 1), bucket.ErrInvalidKey)
-	require.ErrorIs(t, b.PutIfAbsent(t.Context(), one+"/new", nil), bucket.ErrInvalidKey)
-	require.NoError(t, b.Delete(t.Context(), "acme/"+one+"/index"))
-	require.Equal(t, []string{"acme/" + two + "/index"}, buckettest.Keys(t, inner, "", true))
+	require.Equal(t, []string{blockA + "/index", "acme/" + blockB + "/index"}, buckettest.Keys(t, inner, "", true))
+	require.Equal(t, []string{"acme/" + blockA + "/index"}, buckettest.Keys(t, b, "", true))
+	require.ErrorIs(t, b.Put(t.Context(), blockA+"/index", strings.NewReader("y"), 1), bucket.ErrInvalidKey)
+	require.ErrorIs(t, b.PutIfAbsent(t.Context(), blockA+"/new", nil), bucket.ErrInvalidKey)
+	require.NoError(t, b.Delete(t.Context(), "acme/"+blockA+"/index"))
+	require.Equal(t, []string{"acme/" + blockB + "/index"}, buckettest.Keys(t, inner, "", true))
 }
 
 // TestListMatchesPlainBucket compares listings with those of an in-memory bucket for random keys
 // and prefixes.
-func TestListsLikeAPlainBucket(t *testing.T) {
+func TestListMatchesPlainBucket(t *testing.T) {
 	parts := []string{
-		"acme", "acm", "acme0", "acme-", "a", "0", "9", "zz", "~duramen", "debug", one, two, one + "x", "01JB2X", "7ZZZZZZZZZZZZZZZZZZZZZZZZZ",
+		"acme", "acm", "acme0", "acme-", "a", "0", "9", "zz", "~duramen", "debug", blockA, blockB, blockA + "x", "01JB2X", "7ZZZZZZZZZZZZZZZZZZZZZZZZZ",
 		"meta.json", "chunks", "duramen", "01jb2x0000000000000000000a",
 	}
 	for seed := range testseed.Each(t, 60) {
@@ -188,10 +188,10 @@ func TestListsLikeAPlainBucket(t *testing.T) {
 
 // TestListPropagatesErrors checks that List returns an error from either underlying listing or from
 // any call of the callback.
-func TestAListingThatFailsIsNoShortOne(t *testing.T) {
+func TestListPropagatesErrors(t *testing.T) {
 	inner := bucket.NewInMemory()
 	for i := range 5 {
-		buckettest.Put(t, inner, one+fmt.Sprintf("/%d", i), "x")
+		buckettest.Put(t, inner, blockA+fmt.Sprintf("/%d", i), "x")
 		buckettest.Put(t, inner, fmt.Sprintf("acme/%d", i), "x")
 	}
 	for _, prefix := range []string{"", "acme/"} {
