@@ -135,11 +135,10 @@ func (b *Filesystem) Check() error {
 	found, err := os.Stat(b.dir)
 	if err != nil {
 		// Do not wrap the cause. Callers must not mistake this error for a missing object.
-		return fmt.Errorf("bucket directory %s is not there any more: %s", b.dir, err.Error())
+		return fmt.Errorf("bucket directory %s no longer exists: %s", b.dir, err.Error())
 	}
 	if !os.SameFile(opened, found) {
-		return fmt.Errorf("bucket directory %s was replaced by another while it was in use: put the former back or "+
-			"restart", b.dir)
+		return fmt.Errorf("bucket directory %s was replaced while in use: restore the original directory or restart the process", b.dir)
 	}
 	return nil
 }
@@ -237,7 +236,7 @@ func (b *Filesystem) create(
 		if errors.Is(err, fs.ErrExist) {
 			for up := dir; up != "."; up = path.Dir(up) {
 				if info, statErr := b.root.Lstat(up); statErr == nil && !info.IsDir() {
-					return fmt.Errorf("%s is no folder: %w", up, syscall.ENOTDIR)
+					return fmt.Errorf("%s is not a directory: %w", up, syscall.ENOTDIR)
 				}
 			}
 			continue // A directory was removed concurrently, so retry.
@@ -341,7 +340,7 @@ func (b *Filesystem) checkAccess(ctx context.Context, key string) error {
 		return err
 	}
 	if inTempDir(key) {
-		return fmt.Errorf("%w %q: %s belongs to the bucket itself", ErrInvalidKey, key, tempDir)
+		return fmt.Errorf("%w %q: %s is reserved for temporary files", ErrInvalidKey, key, tempDir)
 	}
 	if err := ctx.Err(); err != nil {
 		return err
@@ -381,12 +380,12 @@ func (b *Filesystem) List(ctx context.Context, prefix string, recursive bool, fn
 		})
 	}
 	if err != nil && callbackErr == nil {
-		err = fmt.Errorf("list %s: %w", cmp.Or(prefix, "everything"), err)
+		err = fmt.Errorf("list %s: %w", cmp.Or(prefix, "all objects"), err)
 	}
 	return err
 }
 
-var errReadDir = errors.New("folder cannot be read")
+var errReadDir = errors.New("read directory")
 
 // walk calls fn for the entries of dir whose names start with prefix. If recursive is true, it
 // descends into subdirectories.
@@ -408,8 +407,11 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 		case err != nil || !strings.HasPrefix(e.Name(), prefix) || key == tempDir:
 		case e.IsDir() && recursive:
 			err = b.walk(ctx, key, "", true, fn)
-			if dir == "." && errors.Is(err, errReadDir) && errors.Is(err, fs.ErrPermission) && tenant.ValidateID(key) != nil {
-				err = nil // everything is listed, and this belongs to the volume
+			// A full listing skips unreadable top-level directories that cannot belong to a tenant, such
+			// as lost+found.
+			unreadable := errors.Is(err, errReadDir) && errors.Is(err, fs.ErrPermission)
+			if dir == "." && unreadable && tenant.ValidateID(key) != nil {
+				err = nil
 			}
 		case e.IsDir():
 			// An empty directory, which a crash can leave behind, is not a common prefix. An
