@@ -4,7 +4,7 @@ import (
 	"testing"
 )
 
-// BenchmarkNew is what a change of a table of 300 ingesters costs, once a heartbeat or so.
+// BenchmarkNew measures rebuilding a ring of 300 ingesters, which happens about once per heartbeat.
 func BenchmarkNew(b *testing.B) {
 	entries := entriesOf(cluster(100, "a", "b", "c"))
 	r := New(Config{}, entries, start)
@@ -20,7 +20,8 @@ func BenchmarkNew(b *testing.B) {
 	})
 }
 
-// BenchmarkTable is what the first question after a change of placement costs.
+// BenchmarkTable measures computing the replica table, which happens on the first lookup after a
+// placement change.
 func BenchmarkTable(b *testing.B) {
 	l := New(Config{}, entriesOf(cluster(100, "a", "b", "c")), start).layout
 	for b.Loop() {

@@ -10,52 +10,58 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of what other processes may send. A real entry has about 400 bytes.
+// Limits on ring entries received from other processes. A typical entry has about 400 bytes.
 const (
 	maxEntryBytes = 64 << 10
 	maxIDBytes    = 255
-	// maxEpoch leaves room for epochs that beat one that somebody made up.
+	// maxEpoch is the highest accepted epoch. It is far below the maximum of uint64, so a member
+	// can supersede a forged epoch without overflow.
 	maxEpoch = 1 << 53
 )
 
-// Entry is one line of the cluster's table: a member in its own words, or the note that it is forgotten.
+// Entry is the record of one instance in the ring table. It holds either the member's own
+// announcement or a tombstone for a member that was forgotten (removed from the ring).
 type Entry struct {
-	// Member is the zero value but for its ID when Forgotten is set.
+	// Member is the announcement. If Forgotten is set, only Member.ID is filled in.
 	Member Member
-	// Forgotten, when not nil, ends the member's epochs up to its own.
+	// Forgotten is the tombstone if the member was removed from the ring, and nil otherwise.
 	Forgotten *Tombstone
-	// raw are the bytes that the entry came as, so that fields of a newer version travel on. nil: made here.
+	// raw is the JSON encoding in which the entry was received. Forwarding it unchanged preserves
+	// fields that only a newer version knows. It is nil for an entry created by this process.
 	raw []byte
 }
 
-// Tombstone ends a member that does not come back by itself. A member that does come back has a higher epoch, which
-// beats it.
+// Tombstone records that a member was forgotten, that is, removed from the ring because it did not
+// return. If the member returns later, it announces a higher epoch, which supersedes the tombstone.
 type Tombstone struct {
 	ID string `json:"-"`
-	// Epoch is the last epoch that ends, up to Counter: a member that was heard of later by others is not forgotten by one who
-	// was cut off. 0 is all of it.
+	// Epoch and Counter identify the last announcement that the tombstone supersedes. A partitioned
+	// process therefore cannot remove a member that has announced itself again since. A Counter of
+	// 0 covers the whole epoch.
 	Epoch   uint64 `json:"epoch"`
 	Counter uint64 `json:"counter,omitempty"`
-	// At is when it was written, in milliseconds, by the clock of who wrote it.
+	// At is the creation time in Unix milliseconds, by the clock of the process that wrote the
+	// tombstone.
 	At int64 `json:"at"`
-	// Zone is the zone of who is forgotten, Floor as Member.Floor.
+	// Zone is the zone of the forgotten member. Floor has the same meaning as Member.Floor.
 	Zone  string `json:"zone,omitempty"`
 	Floor int64  `json:"floor,omitempty"`
-	// LossAccepted says that an operator gave up what only this member held. A member that finds such a note about
-	// itself begins a new epoch without LostBefore.
+	// LossAccepted is true if an operator accepted the loss of the samples that only this member
+	// held. A member that receives such a tombstone for itself starts a new epoch without
+	// LostBefore.
 	LossAccepted bool `json:"loss_accepted,omitempty"`
 }
 
-// MemberEntry returns the entry of a member that announces itself.
+// MemberEntry returns the ring entry that announces m.
 func MemberEntry(m Member) Entry { return Entry{Member: m} }
 
-// ForgetEntry returns the entry that ends a member.
+// ForgetEntry returns the ring entry that removes the member named in t.
 func ForgetEntry(t Tombstone) Entry { return Entry{Member: Member{ID: t.ID}, Forgotten: &t} }
 
-// ID names whom the entry is about.
+// ID returns the ID of the instance that the entry describes.
 func (e *Entry) ID() string { return e.Member.ID }
 
-// Epoch is the epoch that the entry announces or ends.
+// Epoch returns the epoch of the entry's announcement or tombstone.
 func (e *Entry) Epoch() uint64 {
 	if e.Forgotten != nil {
 		return e.Forgotten.Epoch
@@ -63,14 +69,16 @@ func (e *Entry) Epoch() uint64 {
 	return e.Member.Epoch
 }
 
-// wireEntry is an entry as JSON: the member's fields, and forgotten beside them.
+// wireEntry is the JSON form of an Entry. It has the fields of Member and an optional "forgotten"
+// field.
 type wireEntry struct {
 	Member
 
 	Forgotten *Tombstone `json:"forgotten,omitempty"`
 }
 
-// MarshalJSON implements json.Marshaler. An entry that came from elsewhere and was not changed is written as it came.
+// MarshalJSON implements json.Marshaler. It returns the original bytes of an entry that was
+// received from another process.
 func (e Entry) MarshalJSON() ([]byte, error) {
 	if e.raw != nil {
 		return e.raw, nil
@@ -78,15 +86,18 @@ func (e Entry) MarshalJSON() ([]byte, error) {
 	return json.Marshal(wireEntry{Member: e.Member, Forgotten: e.Forgotten})
 }
 
-// UnmarshalJSON implements json.Unmarshaler. It keeps a copy of data. An entry that names nobody is an error.
+// UnmarshalJSON implements json.Unmarshaler. It keeps a copy of data. It returns an error if the
+// entry is too large or has an invalid ID, ordinal or epoch.
 func (e *Entry) UnmarshalJSON(data []byte) error {
 	if len(data) > maxEntryBytes {
 		return fmt.Errorf("ring entry of %d bytes is above the limit of %d", len(data), maxEntryBytes)
 	}
+
 	w := wireEntry{Member: Member{Ordinal: NoOrdinal}}
 	if err := json.Unmarshal(data, &w); err != nil {
 		return fmt.Errorf("decode ring entry: %w", err)
 	}
+
 	if err := validID(w.ID); err != nil {
 		return err
 	}
@@ -96,10 +107,12 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 	if w.Epoch > maxEpoch || w.Forgotten != nil && w.Forgotten.Epoch > maxEpoch {
 		return fmt.Errorf("ring entry of %q: its epoch is above %d", w.ID, maxEpoch)
 	}
+
 	var compact bytes.Buffer
 	if err := json.Compact(&compact, data); err != nil {
 		return fmt.Errorf("decode ring entry: %w", err)
 	}
+
 	*e = Entry{Member: w.Member, raw: compact.Bytes()}
 	if w.Forgotten != nil {
 		w.Forgotten.ID = w.ID
@@ -115,7 +128,8 @@ func validID(id string) error {
 	return nil
 }
 
-// counter is up to which announcement of its epoch the entry counts.
+// counter returns the counter that orders the entry within its epoch. A tombstone that covers the
+// whole epoch has the maximum counter.
 func (e *Entry) counter() uint64 {
 	switch {
 	case e.Forgotten == nil:
@@ -127,9 +141,11 @@ func (e *Entry) counter() uint64 {
 	}
 }
 
-// Newer reports whether a replaces b, which is about the same instance: a higher epoch, then the counter, then forgotten before
-// announced. What is still equal can only be two processes with one identity; then the bytes decide, so that all members agree on
-// one of them.
+// Newer reports whether entry a supersedes entry b of the same instance.
+//
+// The higher epoch wins, then the higher counter, then a tombstone over an announcement. A
+// remaining tie can only come from two processes with the same identity. The encoded bytes break
+// that tie, so that all members choose the same entry.
 func Newer(a, b *Entry) bool {
 	if a.Epoch() != b.Epoch() {
 		return a.Epoch() > b.Epoch()
@@ -143,7 +159,8 @@ func Newer(a, b *Entry) bool {
 	return bytes.Compare(a.bytes(), b.bytes()) > 0
 }
 
-// bytes is the entry as it travels; its fields rule out that it cannot be encoded.
+// bytes returns the JSON encoding of the entry. Encoding cannot fail for the field types of an
+// entry.
 func (e *Entry) bytes() []byte {
 	data, _ := e.MarshalJSON()
 	return data

@@ -30,7 +30,8 @@ func TestEntryRoundTrip(t *testing.T) {
 	require.Equal(t, Member{ID: "x"}, back.Member)
 }
 
-// TestNewerFieldsTravel: what a newer version says is passed on as it came, and its states are no reason to drop it.
+// TestEntryPreservesUnknownFields checks that fields and states of a newer version are accepted and
+// forwarded unchanged.
 func TestNewerFieldsTravel(t *testing.T) {
 	const newer = `{"id":"a","roles":["ingester","dreamer"],"ordinal":2,"state":"HIBERNATING","epoch":4,"dreams":{"of":[1,2]}}`
 	var e Entry
@@ -65,7 +66,8 @@ func TestEntryRefused(t *testing.T) {
 	require.Equal(t, NoOrdinal, e.Member.Ordinal, "no word of an ordinal is none")
 }
 
-// FuzzEntry: any bytes are an error or an entry that comes back the same, merges, and makes a ring.
+// FuzzEntry checks that any input either fails to decode or yields an entry that round-trips,
+// merges and builds a ring.
 func FuzzEntry(f *testing.F) {
 	f.Add([]byte(`{"id":"a","roles":["ingester"],"zone":"z","ordinal":0,"state":"ACTIVE","epoch":1,"counter":2}`))
 	f.Add([]byte(`{"id":"a","forgotten":{"epoch":1,"at":2}}`))
@@ -78,7 +80,7 @@ func FuzzEntry(f *testing.F) {
 		out, err := json.Marshal(e)
 		require.NoError(t, err)
 		if len(out) > maxEntryBytes {
-			return // it grew by what json.Marshal escapes
+			return // Escaping by json.Marshal made the entry exceed the limit.
 		}
 		require.NoError(t, json.Unmarshal(out, &again))
 		require.Equal(t, e.Member, again.Member)

@@ -7,19 +7,22 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Forget decides whether a member that does not answer may be forgotten without an operator's word: when it is proven
-// that all acknowledged samples that it held are in the bucket. The tombstone ends its epoch; reasons say, for a page,
-// what is missing of the proof, and are empty exactly when it holds.
+// Forget checks whether an unreachable member can be removed from the ring without an operator's
+// approval. This requires proof that all acknowledged samples of the member are in the bucket.
+// Forget returns the tombstone to announce and the reasons why the proof fails, for display. The
+// reasons are empty if and only if the proof holds. Forget does not modify the ring.
 //
-// The proof: an acknowledged sample is in a quorum of zones, so in another zone too. What arrived before the last
-// heartbeat was not older than that by more than the out-of-order window, nor newer by more than the future tolerance.
-// When all ingesters of all other zones, none of which lost a disk or is away itself, have shipped past that, it is in
-// the bucket.
+// An acknowledged sample is in a quorum of zones, so at least one other zone has it. The timestamp
+// of a sample that arrived before the member's last heartbeat is at most the out-of-order window
+// before that heartbeat, and at most the future tolerance after it. The sample is in the bucket
+// once all ingesters of all other zones have shipped blocks past that range, provided that they are
+// alive and have not lost data themselves.
 func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) {
 	m, ok := r.Get(id)
 	if !ok {
 		return Tombstone{}, []string{fmt.Sprintf("there is no member %q", id)}
 	}
+
 	t = Tombstone{
 		ID: m.ID, Epoch: m.Epoch, Counter: m.Counter, At: now.UnixMilli(), Zone: zoneOf(r.cfg, &m),
 		Floor: m.Heartbeat + m.heartbeatLag() + (r.cfg.HeartbeatTimeout + tenant.MaxFutureTolerance).Milliseconds(),
@@ -35,10 +38,12 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	return t, r.unproven(&m, now)
 }
 
-// margin is how far beyond a moment ingesters have to have shipped, to have shipped what they had accepted by then.
+// shippingMargin returns how far past a time t an ingester must have shipped blocks, so that every
+// sample it accepted before t is in the bucket.
 func (r *Ring) margin() time.Duration { return max(r.cfg.OutOfOrderWindow, tenant.MaxFutureTolerance) }
 
-// unproven says what is missing of the proof for an ingester that is away.
+// forgetBlockers returns the reasons why the samples of the unreachable ingester m are not proven
+// to be in the bucket.
 func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 	if r.Quorum() < 2 {
 		return []string{"there is one copy of each series, so nothing proves that the bucket has its samples"}
@@ -46,6 +51,7 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 	if m.LostBefore > 0 && !r.lossCleared(m) {
 		reasons = append(reasons, "it had lost a disk before, and the other zones have not shipped what was on it")
 	}
+
 	if !m.HoldsData() {
 		if zones := r.livingZones(now); zones < r.Quorum() {
 			reasons = append(reasons, fmt.Sprintf("it was new when it was last heard of, and only ingesters of %d zones can say that it "+
@@ -53,6 +59,7 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 		}
 		return reasons
 	}
+
 	zone, others := zoneOf(r.cfg, m), map[string]bool{}
 	need := m.Heartbeat + m.heartbeatLag() + (r.cfg.HeartbeatTimeout + r.margin()).Milliseconds()
 	for i := range r.layout.ingesters {
@@ -68,6 +75,7 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 			others[name] = true
 		}
 	}
+
 	if have, want := len(others), r.RF()-1; have < want {
 		reasons = append(reasons, fmt.Sprintf(
 			"%d other zones with ingesters of that time are known, and its samples may be in any of %d", have, want))
@@ -75,7 +83,7 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 	return reasons
 }
 
-// livingZones is the number of zones in which an ingester that takes part is heard.
+// countLiveZones returns the number of zones that have a live ingester that is not JOINING.
 func (r *Ring) livingZones(now time.Time) int {
 	zones := map[string]bool{}
 	for i := range r.layout.ingesters {
@@ -86,8 +94,9 @@ func (r *Ring) livingZones(now time.Time) int {
 	return len(zones)
 }
 
-// noWitness says why another zone's ingester does not prove that what it held at a time is in the bucket; "" when it
-// does, or was not there then.
+// peerBlocker returns why other, an ingester of another zone, prevents forgetting a member whose
+// last heartbeat was at lastHeartbeat. The ingester must have shipped blocks up to need, unless it
+// registered after lastHeartbeat. The result is "" if other is no obstacle.
 func (r *Ring) noWitness(other *Member, then, need int64, now time.Time) string {
 	zone := zoneOf(r.cfg, other)
 	switch {
@@ -103,7 +112,8 @@ func (r *Ring) noWitness(other *Member, then, need int64, now time.Time) string 
 	}
 }
 
-// formatTime is a time for people.
+// formatTime formats Unix milliseconds as RFC 3339 for messages. A value that is not positive means
+// that no time is set.
 func formatTime(ms int64) string {
 	if ms <= 0 {
 		return "the beginning"

@@ -10,8 +10,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// crashedAt is a cluster in which ingester-a-0 had its last heartbeat at start, and everybody else has shipped as far
-// as the proof needs, four hours later.
+// clusterWithCrashedIngester returns a cluster in which ingester-a-0 sent its last heartbeat at
+// start. At now, four hours later, all other ingesters have shipped just far enough to forget it.
 func crashedAt(t *testing.T) (members []Member, now time.Time) {
 	now = start.Add(4 * time.Hour)
 	members = cluster(2, "a", "b", "c")
@@ -38,7 +38,8 @@ func TestForgetWithProof(t *testing.T) {
 	require.Equal(t, tomb.Floor, r.Floor(now))
 }
 
-// TestWhoWasHeardOfLaterIsNotForgotten: one who was cut off took a new member for dead that others have heard of since.
+// TestTombstoneDoesNotSupersedeLaterAnnouncement covers a partitioned process that forgets a
+// joining member which has announced itself again since.
 func TestWhoWasHeardOfLaterIsNotForgotten(t *testing.T) {
 	m := ingester("a", 0)
 	m.State, m.Fresh, m.Epoch, m.Counter = Joining, true, 1, 3
@@ -59,7 +60,8 @@ func TestWhoWasHeardOfLaterIsNotForgotten(t *testing.T) {
 	require.NotNil(t, e.Forgotten)
 }
 
-// TestForgetNeedsEveryPartOfTheProof: each condition alone keeps the ingester, and says so.
+// TestForgetRequiresEveryCondition checks that each unmet condition alone keeps the ingester in the
+// ring and is reported.
 func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
 	good, now := crashedAt(t)
 	const id = "ingester-a-0"
@@ -92,7 +94,9 @@ func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
 	require.Len(t, reasons, 1)
 }
 
-// TestForgetNeedsNoWordOfOthers: what says nothing about the proof does not stand in its way.
+// TestForgetIgnoresUnrelatedMembers checks that members which cannot hold replicas of the
+// ingester's samples do not block forgetting it. It also checks that a member without samples needs
+// no upload progress.
 func TestForgetNeedsNoWordOfOthers(t *testing.T) {
 	good, now := crashedAt(t)
 	for name, f := range map[string]func(*Member){

@@ -10,51 +10,59 @@ import (
 	"strings"
 )
 
-// Condition is what is known of a member beside its own words.
+// Condition is the observed health of a member. It complements the State that the member announces
+// itself.
 type Condition uint8
 
 // The conditions of a member.
 const (
-	// Answers is one that is well.
+	// Healthy means that the member responds and works normally.
 	Answers Condition = iota
-	// RefusesWrites is one that answers queries, and has no room for samples.
+	// RejectsWrites means that the member serves queries but has no capacity for new samples.
 	RefusesWrites
-	// Silent is one that does not answer.
+	// Unreachable means that the member does not respond.
 	Silent
 	// Starting is a JOINING member that does not serve queries yet, for example while it replays its WAL.
 	Starting
 )
 
-// Level says how bad something is.
+// Level is the severity of the cluster's health status.
 type Level string
 
-// The levels, as the API spells them.
+// The health levels, with the values that the HTTP API uses.
 const (
 	LevelOK   Level = "ok"
-	LevelWarn Level = "warn" // all is served, and less may fail than could
-	LevelBad  Level = "bad"  // some writes or queries fail
+	LevelWarn Level = "warn" // Requests succeed, but fault tolerance is reduced.
+	LevelBad  Level = "bad"  // Some writes or queries fail.
 )
 
-// Health says what of a cluster answers, and what may fail beside.
+// Health summarizes the availability of the cluster and its remaining fault tolerance.
 type Health struct {
 	Level Level `json:"level"`
-	// Sentence names the zones that answer, says whether another one may fail or be restarted now, and if not, why.
+	// Sentence is a summary for operators. It lists the available zones and states whether a zone
+	// can be restarted now, and if not, why.
 	Sentence string `json:"sentence"`
-	// Spare is how many zones may fail, whichever they are and beside those that have, until a write or a query fails.
+	// Spare is the number of additional zones, in any combination, that can fail before a write or
+	// a query fails.
 	Spare int `json:"zones_to_spare"`
-	// Reasons are all that is wrong.
+	// Reasons lists all detected problems.
 	Reasons []string `json:"reasons"`
 }
 
-// Health judges the cluster by the rules of reads and writes: a query needs all members of as many zones as meet every quorum of
-// copies, and no disk among them that lacks samples; a write needs a quorum of the replicas of each series. Without a distributor, a
-// querier or a store-gateway these rules are of no use, and without a ruler nobody is told of alerts, so a zone that has the only one is
-// named, and is none to spare.
+// Health evaluates the cluster against the quorum rules. The condition function supplies the
+// observed condition of each member.
+//
+// A query needs all members of enough zones to intersect every write quorum, and none of these
+// zones may have lost samples. A write needs a quorum of the replicas of each series. The cluster
+// also needs a distributor, a querier and a store-gateway to serve requests, and a ruler to send
+// alerts. If a zone has the only instance of such a role, the summary names the zone and Spare is
+// 0.
 func (r *Ring) Health(condition func(Member) Condition) Health {
 	v := view{ring: r, condition: condition}
 	v.readZones()
 	v.writeZones()
 	v.otherRoles()
+
 	spare := min(v.spareReads-v.lossy, v.spareWrites, v.spareRoles)
 	h := Health{Level: LevelOK, Spare: max(0, spare), Reasons: append(append([]string{}, v.reasons...), v.beside...)}
 	switch {
@@ -66,32 +74,36 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 	if v.needsZone {
 		h.Spare = 0
 	}
+
 	h.Sentence = v.answering() + " " + v.verdict(spare)
 	return h
 }
 
-// view is a ring with what follows from the condition of its members.
+// healthEvaluator collects the intermediate results of Ring.Health.
 type view struct {
 	ring      *Ring
 	condition func(Member) Condition
 
-	zones       []string // that a reader has to know
-	whole       []string // those of which every member answers
-	lossy       int      // those of them with a disk that may lack samples
-	spareReads  int      // zones that readers can do without, beside those that do not answer
-	spareWrites int      // the same of writers
-	spareRoles  int      // the same of roles that several zones have
-	failing     []string // what fails now
-	reasons     []string // why no more may fail, or why something does
-	beside      []string // what else is wrong
-	only        []string // places without which a role is missing
-	needsZone   bool     // one of them is a zone with ingesters
+	zones       []string // zones that a query must consider
+	whole       []string // zones in which every member serves queries
+	lossy       int      // number of available zones that may have lost samples
+	spareReads  int      // additional zone failures that queries tolerate
+	spareWrites int      // additional zone failures that writes tolerate
+	spareRoles  int      // additional zone failures that the roles running in several zones tolerate
+	failing     []string // operations that currently fail, such as "writes"
+	reasons     []string // problems that reduce fault tolerance or cause failures
+	beside      []string // other problems
+	only        []string // descriptions of the zones and members that have the only instance of a role
+	needsZone   bool     // true if singlePoints includes a zone with ingesters
 }
 
+// checkReads determines which zones can serve queries and how many more may fail.
 func (v *view) readZones() {
 	zones := v.ring.ReadZones()
 	v.spareReads = v.ring.MaxUnavailableZones()
-	var lost []int64 // before when a query cannot use a zone, be it with a warning
+	// For each zone that lost more than an unsynced WAL tail, the time before which queries cannot
+	// use it.
+	var lost []int64
 	for _, z := range zones {
 		v.zones = append(v.zones, z.Name)
 		var away []string
@@ -112,6 +124,7 @@ func (v *view) readZones() {
 		if len(z.Members) > 0 {
 			v.whole = append(v.whole, z.Name)
 		}
+
 		if z.CompleteFrom > math.MinInt64 {
 			v.lossy++
 			if z.TailLossFrom > math.MinInt64 {
@@ -121,9 +134,11 @@ func (v *view) readZones() {
 				"brought to the bucket", z.Name, formatTime(z.CompleteFrom)))
 		}
 	}
+
 	if known := v.ring.RF(); len(v.zones) < known {
 		v.reasons = append(v.reasons, fmt.Sprintf("%d copies are to be in as many zones, and ingesters are known in %d", known, len(v.zones)))
 	}
+
 	slices.SortFunc(lost, func(a, b int64) int { return cmp.Compare(b, a) })
 	switch {
 	case v.spareReads < 0:
@@ -133,7 +148,8 @@ func (v *view) readZones() {
 	}
 }
 
-// away says why a member does not do its work, "" when it does.
+// unavailableReason returns why m cannot serve requests, as a phrase that follows the member's ID.
+// It returns "" if m is available.
 func (v *view) away(m Member) string {
 	switch {
 	case v.condition(m) == Silent:
@@ -147,6 +163,7 @@ func (v *view) away(m Member) string {
 	}
 }
 
+// checkWrites determines whether writes succeed and how many more zones may fail.
 func (v *view) writeZones() {
 	l := v.ring.layout
 	takes := make([]bool, len(l.ingesters))
@@ -164,6 +181,7 @@ func (v *view) writeZones() {
 			v.spareWrites--
 		}
 	}
+
 	if v.spareWrites < 0 && !v.ring.everySeriesHasQuorum(takes) {
 		v.failing = append(v.failing, "writes")
 	}
@@ -172,8 +190,9 @@ func (v *view) writeZones() {
 	}
 }
 
-// everySeriesHasQuorum reports whether every series has a quorum of replicas that take writes, by slot: members that are away in several
-// zones may be replicas of different series.
+// everySeriesHasQuorum reports whether every series has a quorum of replicas that accept writes.
+// The accepting slice is indexed by slot, the position in Ring.Ingesters. Failures in several zones
+// break a quorum only if the failed ingesters share series.
 func (r *Ring) everySeriesHasQuorum(takes []bool) bool {
 	p := r.Placement("", 0)
 	for partition := range Partitions {
@@ -190,15 +209,15 @@ func (r *Ring) everySeriesHasQuorum(takes []bool) bool {
 	return true
 }
 
-// otherRoles looks for roles that no member plays any more, and for those that would be gone with one zone. A member without a zone
-// counts for itself.
+// checkRoles finds the non-ingester roles that have no available instance, and the roles that
+// depend on a single zone. A member without a zone counts as its own failure domain.
 func (v *view) otherRoles() {
 	alone := map[string][]string{}
 	v.spareRoles = math.MaxInt
 	for _, role := range []Role{RoleDistributor, RoleQuerier, RoleStoreGateway, RoleRuler, RoleCompactor} {
 		known, places := v.placesOf(role)
 		if role == RoleCompactor || role == RoleRuler && !known || role == RoleStoreGateway && (!known || v.readersHaveBlocks()) {
-			continue // nobody waits for it, or queriers are told of gateways that are no members
+			continue // No request depends on this role, or queriers use store-gateways outside the ring.
 		}
 		switch len(places) {
 		case 0:
@@ -221,8 +240,10 @@ func (v *view) otherRoles() {
 	}
 }
 
-// placesOf returns where a role is played, and whether there are ingesters, too; known says that somebody has played it lately. Who
-// ought to and does not is noted.
+// locationsOf returns the zones, or the members without a zone, in which role is available. Each
+// key is the start of a message, such as "zone a has". Its value is true if the location also has
+// ingesters. known is true if any member in the ring has the role. Unavailable members are added to
+// otherProblems.
 func (v *view) placesOf(role Role) (known bool, places map[string]bool) {
 	places = map[string]bool{}
 	for i := range v.ring.members {
@@ -247,12 +268,13 @@ func (v *view) placesOf(role Role) (known bool, places map[string]bool) {
 	return known, places
 }
 
-// readersHaveBlocks reports whether each querier reads blocks itself.
+// queriersReadBlocks reports whether every querier also has the store-gateway role and so reads
+// blocks itself.
 func (v *view) readersHaveBlocks() bool {
 	return !slices.ContainsFunc(v.ring.members, func(m Member) bool { return m.Has(RoleQuerier) && !m.Has(RoleStoreGateway) })
 }
 
-// answering names the zones that answer in full.
+// describeZones returns a sentence that lists the fully available zones.
 func (v *view) answering() string {
 	switch {
 	case len(v.zones) == 0:
@@ -268,7 +290,8 @@ func (v *view) answering() string {
 	}
 }
 
-// verdict says whether further zones may fail.
+// describeTolerance returns the part of the summary that states which operations fail or whether a
+// zone can be restarted. It includes up to two reasons.
 func (v *view) verdict(spare int) string {
 	reasons := v.reasons
 	if len(reasons) == 0 {
@@ -285,6 +308,7 @@ func (v *view) verdict(spare int) string {
 	if len(v.only) > 0 {
 		but = ", but " + list(v.only)
 	}
+
 	switch {
 	case len(v.failing) > 0:
 		text := list(v.failing) + " fail: " + why
@@ -305,7 +329,7 @@ func (v *view) verdict(spare int) string {
 	}
 }
 
-// list joins names as in a sentence.
+// joinWithAnd joins names in the form "a, b and c".
 func list(names []string) string {
 	last := len(names) - 1
 	if last < 1 {

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestHealth: an operator restarts a zone by this sentence.
+// TestHealth checks the exact summary, because operators use it to decide whether to restart a
+// zone.
 func TestHealth(t *testing.T) {
 	set := func(state State) func(*Member) { return func(m *Member) { m.State = state } }
 	lost := func(m *Member) { m.LostBefore, m.ShippedUpTo = ms(start), 0 }
@@ -205,7 +206,8 @@ func TestHealth(t *testing.T) {
 				conditions[id] = RefusesWrites
 			}
 			members := slices.Clone(c.members)
-			for _, of := range []Role{RoleDistributor, RoleQuerier} { // where the case is not about them, all is well with them
+			// Add healthy instances of the roles that the case does not define.
+			for _, of := range []Role{RoleDistributor, RoleQuerier} {
 				if !slices.ContainsFunc(members, func(m Member) bool { return m.Has(of) }) {
 					members = append(members, role(string(of)+"-0", "", of), role(string(of)+"-1", "", of), role(string(of)+"-2", "", of))
 				}
@@ -219,7 +221,8 @@ func TestHealth(t *testing.T) {
 	}
 }
 
-// TestAZoneToSpare: whatever is wrong already, as many as may fail do no harm, whichever they are.
+// TestSpareZonesCanFail checks on random clusters that the failure of Spare more zones does not
+// make requests fail.
 func TestAZoneToSpare(t *testing.T) {
 	rnd, spared := seeded(t, 15), 0
 	for range 400 {

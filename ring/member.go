@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// Role is a part that a process plays.
+// Role is a component that a process runs, such as the ingester or the querier.
 type Role string
 
-// The roles that members announce.
+// The roles that a ring member can announce.
 const (
 	RoleDistributor  Role = "distributor"
 	RoleIngester     Role = "ingester"
@@ -18,67 +18,83 @@ const (
 	RoleRuler        Role = "ruler"
 )
 
-// NoOrdinal is the ordinal of an ingester that has claimed none yet, and of members that are no ingesters.
+// NoOrdinal is the ordinal of an ingester that has not claimed an ordinal yet, and of every member
+// that is not an ingester.
 const NoOrdinal = -1
 
-// Member is what an instance announces of itself. Times are milliseconds since the Unix epoch.
+// Member is the information that an instance announces about itself in the ring. Times are in
+// milliseconds since the Unix epoch.
 type Member struct {
-	// ID names the instance over restarts and over new disks.
+	// ID is the instance ID. It stays the same across restarts and disk replacements.
 	ID    string `json:"id"`
 	Roles []Role `json:"roles"`
-	// Zone is where it runs; "" when zones are not configured, and then the ordinal decides.
+	// Zone is the availability zone. If it is empty, the ring derives a virtual zone from the
+	// ordinal.
 	Zone string `json:"zone"`
-	// Ordinal is its number among the ingesters of its zone, or NoOrdinal.
+	// Ordinal is the ingester's number within its zone, which determines the series that it owns.
+	// It may be NoOrdinal.
 	Ordinal int `json:"ordinal"`
-	// StorageID names its data directory. Another one under the same ID is a new disk.
+	// StorageID identifies the data directory. A different StorageID under the same ID means that
+	// the disk was replaced.
 	StorageID string `json:"storage_id,omitempty"`
-	// Address is where its gRPC listens, host:port; HTTPAddress the same for its pages.
+	// Address and HTTPAddress are the host:port addresses of the gRPC and HTTP servers.
 	Address     string `json:"address,omitempty"`
 	HTTPAddress string `json:"http_address,omitempty"`
 	State       State  `json:"state"`
-	// Fresh says that this storage has never been ACTIVE: a Joining member that is Fresh holds nothing.
+	// Fresh is true if this data directory has never been ACTIVE. A Joining member that is Fresh
+	// holds no samples.
 	Fresh bool `json:"fresh,omitempty"`
 	// Unintroduced is set while a Joining ingester has not yet introduced itself to a read quorum.
 	// Queriers may not know it, so it cannot vouch for another new ingester.
 	Unintroduced bool `json:"unintroduced,omitempty"`
-	// Epoch counts its starts, Counter its announcements within one. Together they order its entries.
+	// Epoch increases with each start of the instance, and Counter with each announcement within an
+	// epoch. Together they order the instance's entries.
 	Epoch   uint64 `json:"epoch"`
 	Counter uint64 `json:"counter"`
-	// Heartbeat is when it announced this, by its own clock. It is shown and compared with other clocks, and never
-	// decides which of two entries is newer.
+	// Heartbeat is the time of this announcement by the member's own clock. It is displayed and
+	// compared with other clocks, but is not used to order entries.
 	Heartbeat int64 `json:"heartbeat"`
 	// Interval is the time until the member's next heartbeat in milliseconds, if the size of the cluster
 	// has stretched it. It is 0 if the member uses the configured interval.
 	Interval int64 `json:"interval,omitempty"`
-	// RunID names the process that announced this, other than any before or after it.
+	// RunID identifies the process that made this announcement. It changes at every start.
 	RunID string `json:"life,omitempty"`
-	// SavedCounter is the newest Counter that was on this member's own disk when it announced this. A disk that knows only older
-	// ones was set back.
+	// SavedCounter is the highest Counter that the member had written to its disk at the time of
+	// this announcement. If the disk later holds a lower counter, it was rolled back.
 	SavedCounter uint64 `json:"saved,omitempty"`
-	// Registered is the first start of this storage. Of two with one ordinal the one that registered first keeps it.
+	// Registered is the time of the first start with this data directory. If two ingesters claim
+	// the same ordinal, the earlier registration wins.
 	Registered int64 `json:"registered,omitempty"`
-	// ShippedUpTo: of all that it has accepted so far nothing with a timestamp below is outside the bucket.
+	// ShippedUpTo is the ingester's upload progress. Every sample that it has accepted so far with
+	// an earlier timestamp is in the bucket.
 	ShippedUpTo int64 `json:"shipped_up_to,omitempty"`
-	// EvaluatedUpTo: of all rule groups that were this ruler's when it announced this, every slot before is evaluated. 0 says nothing.
+	// EvaluatedUpTo is the ruler's progress. All evaluations before this time are complete for the
+	// rule groups that the ruler owned at the announcement. 0 means unknown.
 	EvaluatedUpTo int64 `json:"evaluated_up_to,omitempty"`
-	// LostBefore: of the samples with timestamps below that were accepted under this ID, this disk may lack some that are
-	// not in the bucket: it is new, was set back, was replaced for a time, or is damaged. 0 is none.
+	// LostBefore marks possible data loss on the ingester's disk. Samples with earlier timestamps
+	// that were accepted under this instance ID may be missing from both the disk and the bucket.
+	// This happens if the disk is new, rolled back or corrupt, or was temporarily replaced. 0 means
+	// no loss.
 	LostBefore int64 `json:"lost_before,omitempty"`
-	// LostTailOnly says that it lacks no more than what came in the last moment before its machine stopped without writing it.
+	// LostTailOnly is true if the loss is limited to the samples that were not yet synced to disk
+	// when the machine crashed.
 	LostTailOnly bool `json:"lost_moment,omitempty"`
-	// Floor: what earlier lives of this instance accepted with timestamps below is in the bucket, and may be nowhere else.
-	// Of one that has Left that is everything. 0 is none.
+	// Floor is the timestamp below which queries must read the bucket. Older samples that earlier
+	// runs of this instance accepted are in the bucket and may be nowhere else. For a member that
+	// has Left, this covers all of its samples. 0 means no floor.
 	Floor   int64  `json:"floor,omitempty"`
 	Version string `json:"version,omitempty"`
-	// ReplicationFactor is what this member places and reads by, 0 when it does not say. It has to be the same everywhere.
+	// ReplicationFactor is the member's configured replication factor, or 0 if it is not announced.
+	// It must be the same on all members.
 	ReplicationFactor int `json:"replication_factor,omitempty"`
 
-	// BucketID is the identity of the bucket that this member uses, or has to use while another one is in its place; "" when it
-	// is not known or does not say.
+	// BucketID is the identity of the bucket that the member uses. If the member finds a different
+	// bucket, BucketID remains the expected identity. It is empty if unknown or not announced.
 	BucketID string `json:"bucket_id,omitempty"`
 
-	// Seen is when this process saw the member's entry advance, by its own clock. It is not gossiped. Of an entry
-	// seen for the first time it is the heartbeat, when that is not in the future.
+	// Seen is the local time at which this process last received a newer entry of the member. For
+	// the first entry of a member, it is the entry's Heartbeat, capped at the current time. It is
+	// not gossiped.
 	Seen int64 `json:"-"`
 	// Reachable is true if the cluster is large and this process' failure detector reports the member
 	// as alive. It is not gossiped.
@@ -90,14 +106,14 @@ type Member struct {
 // so it allows for three intervals.
 func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
-// Has reports whether the member plays a role.
+// Has reports whether the member runs the given role.
 func (m *Member) Has(role Role) bool { return slices.Contains(m.Roles, role) }
 
-// Writable reports whether the member takes new samples, by its own word.
+// Writable reports whether the member accepts new samples according to its announced state.
 func (m *Member) Writable() bool { return m.State == Active && m.Ordinal >= 0 }
 
-// HoldsData reports whether the member may hold samples that exist nowhere else. It is false before a storage was first ACTIVE,
-// and after it has shipped everything and left.
+// HoldsData reports whether the member may hold samples that exist nowhere else. It is false until
+// the data directory first becomes ACTIVE, and after the member has uploaded all samples and left.
 func (m *Member) HoldsData() bool {
 	switch m.State {
 	case Left:
@@ -109,29 +125,33 @@ func (m *Member) HoldsData() bool {
 	}
 }
 
-// State is what a member says of itself. No other member can change it.
+// State is the lifecycle state that a member announces. No other member can change it.
 type State uint8
 
-// The states of a member, in the order of its life. Only Active members are given new series.
+// The member states, in lifecycle order. Only Active members receive writes.
 const (
-	// Joining is starting: it replays its log, or waits for an ordinal. It takes no writes.
+	// Joining means that the member is starting, for example replaying its WAL or waiting for an
+	// ordinal. It accepts no writes.
 	Joining State = iota
-	// Active takes writes and answers queries.
+	// Active means that the member accepts writes and serves queries.
 	Active
-	// ReadOnly is draining: it refuses writes and answers queries.
+	// ReadOnly means that the member is draining. It rejects writes and serves queries.
 	ReadOnly
-	// Leaving is on its way out and answers queries until everything that it holds is in the bucket.
+	// Leaving means that the member is being removed. It serves queries until all of its samples
+	// are in the bucket.
 	Leaving
-	// Left is gone, and all that it had is in the bucket. Its entry stays for its floor.
+	// Left means that the member is gone and all of its samples are in the bucket. Its entry is
+	// kept for Member.Floor.
 	Left
-	// Unknown is a state of a newer version: it is given nothing, and may hold data.
+	// Unknown stands for a state that only a newer version knows. Such a member receives no writes
+	// and may hold samples.
 	Unknown
 )
 
-// stateNames are indexed by State.
+// stateNames holds the name of each State, indexed by its value.
 var stateNames = [...]string{"JOINING", "ACTIVE", "READ_ONLY", "LEAVING", "LEFT", "UNKNOWN"}
 
-// String returns the state as pages and gossip spell it.
+// String returns the name of the state as it appears in gossip and in the HTTP API.
 func (s State) String() string {
 	if int(s) < len(stateNames) {
 		return stateNames[s]
@@ -142,8 +162,8 @@ func (s State) String() string {
 // MarshalText implements encoding.TextMarshaler.
 func (s State) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// UnmarshalText implements encoding.TextUnmarshaler. A name that this version does not know becomes Unknown: members of
-// a newer version are no reason to drop an entry.
+// UnmarshalText implements encoding.TextUnmarshaler. It decodes an unrecognized name as Unknown, so
+// that the entries of members with a newer version are not dropped.
 func (s *State) UnmarshalText(text []byte) error {
 	*s = Unknown
 	for i, name := range stateNames {

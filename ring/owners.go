@@ -5,21 +5,23 @@ import (
 	"slices"
 )
 
-// scoreSeed is the first number above 0 with which no ingester's share of a zone is more than 10 % from the mean, for
-// all counts of ingesters up to 128 that are numbered without gaps: of random scores one in some hundreds is as even.
-// TestSharesAreEven checks it.
+// scoreSeed seeds the rendezvous hashing that assigns partitions to ingesters. It is the smallest
+// positive seed that keeps every ingester's load within 10% of the mean, for up to 128
+// consecutively numbered ingesters in a zone. Only one seed in several hundred is that balanced.
+// TestOwnershipIsBalanced checks the property.
 const scoreSeed = 443
 
-// ordinalHash is the part of a score that depends on the number of a place.
+// ordinalHash returns the ingester's input to the rendezvous score. It depends only on the
+// ingester's ordinal within its zone.
 func ordinalHash(number int) uint64 {
 	return mix(scoreSeed + uint64(number)*0x9e3779b97f4a7c15) //nolint:gosec // not negative
 }
 
-// partitionHash is the part that depends on the partition.
+// partitionHash returns the partition's input to the rendezvous score.
 func partitionHash(partition uint16) uint64 { return (uint64(partition) + 1) * 0xd6e8feb86659fd93 }
 
-// owner is the index of the place of a zone that a partition belongs to. Scores of different places differ, as mix is a
-// permutation of what differs already.
+// owner returns the index in z.members of the ingester that owns the partition with the given hash.
+// Scores never tie, because ordinal hashes are distinct and mix is a permutation.
 func (z *zone) owner(partition uint64) int {
 	if z.shardSize == 0 {
 		return highest(z.members, partition, false)
@@ -30,7 +32,8 @@ func (z *zone) owner(partition uint64) int {
 	return highest(z.members, partition, true)
 }
 
-// highest is the index of the place with the highest score, of those that take writes when that is asked for.
+// highestScore returns the index of the member with the highest rendezvous score for a partition
+// hash. If writableOnly is true, it skips members that do not accept writes.
 func highest(members []zoneMember, partition uint64, writable bool) int {
 	best, top := 0, uint64(0)
 	for i := range members {
@@ -41,7 +44,8 @@ func highest(members []zoneMember, partition uint64, writable bool) int {
 	return best
 }
 
-// appendReplicas appends the slots of a partition's replicas. No zone is empty.
+// appendReplicas appends the slots (indexes into Ring.Ingesters) of a partition's replicas to dst.
+// Every zone must have at least one member.
 func appendReplicas(dst []int32, zones []zone, rf int, partition uint16) []int32 {
 	hash := partitionHash(partition)
 	if len(zones) <= rf {
@@ -56,8 +60,8 @@ func appendReplicas(dst []int32, zones []zone, rf int, partition uint16) []int32
 	return dst
 }
 
-// topZones are the indexes of the zones that get a partition when there are more of them than copies. order is for the
-// result and has the length of zones.
+// topZones returns the indexes of the rf zones that store a partition if there are more zones than
+// replicas. It stores the result in order, which must have the same length as zones.
 func topZones(order []int, zones []zone, rf int, partition uint64) []int {
 	for i := range order {
 		order[i] = i
@@ -68,7 +72,8 @@ func topZones(order []int, zones []zone, rf int, partition uint64) []int {
 	return order[:rf]
 }
 
-// compute returns the replicas of all partitions. Zones with the same numbers, which is nearly always all of them, share the work.
+// computeReplicaTable returns the replica slots of all partitions, concatenated in partition order.
+// Zones with identical ordinals, the usual case, share one computation of the owners.
 func (l *layout) compute() []int32 {
 	owners := make([][]uint16, len(l.zones))
 	sameOrdinal := func(a, b zoneMember) bool { return a.ordinal == b.ordinal }
@@ -82,6 +87,7 @@ func (l *layout) compute() []int32 {
 			owners[i] = l.zones[i].owners()
 		}
 	}
+
 	table := make([]int32, 0, Partitions*min(l.rf, len(l.zones)))
 	order := make([]int, len(l.zones))
 	for i := range order {
@@ -98,7 +104,7 @@ func (l *layout) compute() []int32 {
 	return table
 }
 
-// owners are the indexes of the places that own the partitions.
+// owners returns, for each partition, the index of its owner in z.members.
 func (z *zone) owners() []uint16 {
 	owners := make([]uint16, Partitions)
 	for p := range owners {
@@ -107,7 +113,8 @@ func (z *zone) owners() []uint16 {
 	return owners
 }
 
-// shardZones leaves of each zone the places that a tenant uses, or returns nil when that is all.
+// shardZones returns the zones reduced to the ingesters in a tenant's shuffle shard. It returns nil
+// if the shard includes all ingesters.
 func (l *layout) shardZones(seed uint64, shardSize int) []zone {
 	each := (shardSize + l.rf - 1) / l.rf
 	if !slices.ContainsFunc(l.zones, func(z zone) bool { return len(z.members) > each }) {
@@ -120,12 +127,15 @@ func (l *layout) shardZones(seed uint64, shardSize int) []zone {
 	return zones
 }
 
-// shardOf leaves of a zone the places with the highest scores for a tenant. For each that takes no writes the next one
-// stands in; it gets the partitions of that one and no others, so that a restart moves little.
+// shardOf returns a copy of the zone that is reduced to the size ingesters with the highest scores
+// for the tenant's seed. For each of these that accepts no writes, the next ingester by score is
+// added as a substitute. Substitutes receive only the partitions of the ingesters that they
+// replace, so a restart moves few series.
 func (z zone) shardOf(seed uint64, each int) zone {
 	members := slices.Clone(z.allMembers)
 	slices.SortFunc(members, func(a, b zoneMember) int { return cmp.Compare(mix(seed^b.hash), mix(seed^a.hash)) })
 	z.shardSize = min(each, len(members))
+
 	end, writable := 0, 0
 	for end < len(members) && (end < z.shardSize || writable < each) {
 		if members[end].writable {
@@ -137,8 +147,9 @@ func (z zone) shardOf(seed uint64, each int) zone {
 	return z
 }
 
-// mix is the finalizer of splitmix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, 2014): each
-// bit of x changes about half the bits of the result. It is a permutation, so distinct inputs stay distinct.
+// mix is the finalizer of splitmix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number
+// Generators, 2014). Each bit of x changes about half of the bits of the result. The function is a
+// permutation, so distinct inputs stay distinct.
 func mix(x uint64) uint64 {
 	x ^= x >> 30
 	x *= 0xbf58476d1ce4e5b9
@@ -147,7 +158,8 @@ func mix(x uint64) uint64 {
 	return x ^ x>>31
 }
 
-// hashString is FNV-1a, mixed: names are short, and FNV alone is weak in its upper bits.
+// hashString returns the FNV-1a hash of s, passed through mix. FNV alone distributes the upper bits
+// poorly for short strings.
 func hashString(s string) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(s) {

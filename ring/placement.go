@@ -14,38 +14,43 @@ import (
 )
 
 const (
-	// Partitions is the number of parts that a tenant's series fall into.
+	// Partitions is the number of hash partitions into which each tenant's series are divided.
 	Partitions = 1 << 16
-	// MaxOrdinal is the largest ordinal of an ingester. It keeps a typing error from being taken for an instance.
+	// MaxOrdinal is the largest valid ingester ordinal. It prevents a mistyped number from being
+	// used as an ordinal.
 	MaxOrdinal = 1<<16 - 1
-	// maxPlacements bounds the placements that are remembered. One has some hundred bytes, and is computed again in
-	// microseconds.
+	// maxPlacements limits the number of cached tenant placements. A placement uses a few hundred
+	// bytes and takes microseconds to recompute.
 	maxPlacements = 10_000
 )
 
-// Replicas are the ingesters of one partition.
+// Replicas is the set of ingesters that store one partition of a tenant's series.
 type Replicas struct {
-	// Members are slots, indexes into Ring.Ingesters, at most one of each zone. They must not be changed.
+	// Members holds indexes into Ring.Ingesters (slots), at most one per zone. The slice must not
+	// be modified.
 	Members []int32
-	// Err says why there are fewer than a quorum; then nothing can be acknowledged. It is an errkind.Unavailable.
+	// Err is set if fewer zones than a quorum accept writes, so that no write can succeed. Its kind
+	// is errkind.Unavailable.
 	Err error
 }
 
-// layout is the placement of series: the part of a ring that heartbeats do not change.
+// layout is the part of a ring that determines which ingesters own which series. Heartbeats do not
+// change the assignment.
 type layout struct {
 	rf, quorum int
 	version    uint64
 	ingesters  []Member
-	zones      []zone // with at least one placed ingester, by name
+	zones      []zone // zones with at least one writable ingester, sorted by name
 	err        error
 
 	cache *placementCache
 }
 
-// placementCache is computed when asked for, and kept while the layout stays the same.
+// placementCache holds the lazily computed replica table and tenant placements. Rings with the same
+// layout version share it.
 type placementCache struct {
 	once  sync.Once
-	table []int32 // for each partition as many slots as there are copies
+	table []int32 // the replica slots of each partition, in partition order
 
 	mtx     sync.Mutex
 	tenants map[tenantKey]*Placement
@@ -56,16 +61,17 @@ type tenantKey struct {
 	shardSize int
 }
 
-// zone is a zone with the ingesters that new series can go to.
+// zone holds the ingesters of one zone that take part in series placement.
 type zone struct {
 	name       string
 	hash       uint64
-	members    []zoneMember // that take writes, by number; in a shard what shardOf says
-	allMembers []zoneMember // also those that take none for the time being
-	shardSize  int          // in a shard the number of its own places, before those that stand in
+	members    []zoneMember // writable ingesters sorted by ordinal, or the result of shardOf in a shuffle shard
+	allMembers []zoneMember // all ingesters with an ordinal, including the ones that are currently not writable
+	shardSize  int          // number of leading members that form the shuffle shard; the rest are substitutes
 }
 
-// zoneMember is one ingester's number in its zone.
+// zoneMember describes an ingester's position in its zone and its slot, the index into
+// Ring.Ingesters.
 type zoneMember struct {
 	ordinal  int
 	hash     uint64
@@ -83,6 +89,7 @@ func newLayout(cfg Config, members []Member) *layout {
 	slices.SortFunc(l.ingesters, func(a, b Member) int {
 		return cmp.Or(cmp.Compare(zoneOf(cfg, &a), zoneOf(cfg, &b)), cmp.Compare(a.Ordinal, b.Ordinal), cmp.Compare(a.ID, b.ID))
 	})
+
 	l.version = versionOf(cfg, l.ingesters)
 	l.zones = zonesOf(cfg, l.ingesters)
 	if len(l.zones) < l.quorum {
@@ -91,7 +98,8 @@ func newLayout(cfg Config, members []Member) *layout {
 	return l
 }
 
-// zonesOf puts ingesters, which are sorted, into their places. Only zones in which somebody takes writes are among them.
+// zonesOf groups ingesters, which must be sorted by zone, into zones. It skips ingesters that have
+// never been ACTIVE or do not own an ordinal, and omits zones without a writable ingester.
 func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 	owners := ordinalOwners(cfg, ingesters)
 	for i := range ingesters {
@@ -99,6 +107,7 @@ func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 		if m.Ordinal < 0 || m.State == Joining && m.Fresh || owners[zoneOrdinalOf(cfg, m)].ID != m.ID {
 			continue
 		}
+
 		name := zoneOf(cfg, m)
 		if len(zones) == 0 || zones[len(zones)-1].name != name {
 			zones = append(zones, zone{name: name, hash: hashString(name)})
@@ -113,7 +122,7 @@ func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 	return slices.DeleteFunc(zones, func(z zone) bool { return len(z.members) == 0 })
 }
 
-// zoneOrdinal is a place that only one ingester can have.
+// zoneOrdinal is a pair of zone and ordinal. At most one ingester owns each pair.
 type zoneOrdinal struct {
 	zone   string
 	number int
@@ -123,7 +132,8 @@ func zoneOrdinalOf(cfg Config, m *Member) zoneOrdinal {
 	return zoneOrdinal{zone: zoneOf(cfg, m), number: ordinalInZone(cfg, m)}
 }
 
-// ordinalOwners returns for each ordinal the ingester that has it: the one whose storage registered first.
+// ordinalOwners returns the owner of each claimed ordinal. If several ingesters claim an ordinal,
+// the earliest registration wins.
 func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
 	owners := map[zoneOrdinal]*Member{}
 	for i := range ingesters {
@@ -139,7 +149,7 @@ func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
 	return owners
 }
 
-// keepsOrdinal reports whether a keeps an ordinal that both have.
+// winsOrdinal reports whether a has priority over b if both claim the same ordinal.
 func keepsOrdinal(a, b *Member) bool {
 	if a.Registered != b.Registered {
 		return a.Registered < b.Registered
@@ -147,8 +157,9 @@ func keepsOrdinal(a, b *Member) bool {
 	return a.ID < b.ID
 }
 
-// OrdinalOwner returns the ingester that has an ordinal of a zone, or false when it is free. zone is "" when none is
-// configured. Of two that claim it the one whose storage registered first has it.
+// OrdinalOwner returns the ingester that owns an ordinal in a zone, or false if the ordinal is
+// free. The zone is "" if zones are not configured. If several ingesters claim the ordinal, the
+// earliest registration wins.
 func (r *Ring) OrdinalOwner(zone string, number int) (Member, bool) {
 	probe := Member{Zone: zone, Ordinal: number}
 	owner, ok := ordinalOwners(r.cfg, r.layout.ingesters)[zoneOrdinalOf(r.cfg, &probe)]
@@ -158,7 +169,8 @@ func (r *Ring) OrdinalOwner(zone string, number int) (Member, bool) {
 	return *owner, true
 }
 
-// versionOf hashes what placement and the users of slots depend on.
+// versionOf returns a hash of all ingester fields that affect series placement or the state that
+// callers keep per slot.
 func versionOf(cfg Config, ingesters []Member) uint64 {
 	h := fnv.New64a()
 	var buf []byte
@@ -177,7 +189,7 @@ func versionOf(cfg Config, ingesters []Member) uint64 {
 	return mix(h.Sum64() + uint64(cfg.ReplicationFactor)) //nolint:gosec // positive
 }
 
-// noQuorum says why there are not enough zones to write to.
+// noQuorumError returns the error for writes if fewer zones than a quorum have a writable ingester.
 func (l *layout) noQuorum(cfg Config) error {
 	var have, others []string
 	for _, z := range l.zones {
@@ -188,6 +200,7 @@ func (l *layout) noQuorum(cfg Config) error {
 			others = append(others, fmt.Sprintf("%s (%s) in %s", m.ID, m.State, zoneOf(cfg, m)))
 		}
 	}
+
 	text := fmt.Sprintf("ingesters that take writes are in %d zones [%s], a quorum of %d copies needs %d",
 		len(have), strings.Join(have, ", "), l.rf, l.quorum)
 	if len(others) > 0 {
@@ -196,13 +209,15 @@ func (l *layout) noQuorum(cfg Config) error {
 	return errkind.New(errkind.Unavailable, "%s", text)
 }
 
-// Placement says where the series of one tenant go. It is immutable and safe for concurrent use.
+// Placement maps the series of one tenant to ingesters. It is immutable and safe for concurrent
+// use.
 type Placement struct {
 	layout *layout
 	seed   uint64
-	zones  []zone // of a shard; nil for all, and then the shared table has the answers
+	zones  []zone // the tenant's shuffle shard, or nil if the tenant uses all ingesters and the shared replica table
 }
 
+// placement returns the tenant's placement from the cache, and computes it on a miss.
 func (l *layout) placement(tenant string, shardSize int) *Placement {
 	key := tenantKey{tenant: tenant, shardSize: max(shardSize, 0)}
 	l.cache.mtx.Lock()
@@ -210,6 +225,7 @@ func (l *layout) placement(tenant string, shardSize int) *Placement {
 	if p := l.cache.tenants[key]; p != nil {
 		return p
 	}
+
 	p := &Placement{layout: l, seed: hashString(tenant)}
 	if key.shardSize > 0 {
 		p.zones = l.shardZones(p.seed, key.shardSize)
@@ -221,23 +237,25 @@ func (l *layout) placement(tenant string, shardSize int) *Placement {
 	return p
 }
 
-// Seed is what sets the tenant's series apart from equal ones of another tenant.
+// Seed returns the tenant's hash seed. It makes identical series of different tenants map to
+// different partitions.
 func (p *Placement) Seed() uint64 { return p.seed }
 
-// Version is that of the ring.
+// Version returns the Ring.Version for which the placement was computed.
 func (p *Placement) Version() uint64 { return p.layout.version }
 
-// Ingesters are those of a ring of this version; what does not belong to the placement may be older than in the ring
-// at hand.
+// Ingesters returns the ingesters that the slots in Replicas refer to. Fields that do not affect
+// placement, such as Heartbeat, may be older than in the current ring.
 func (p *Placement) Ingesters() []Member { return p.layout.ingesters }
 
-// Partition is the part of the tenant's series that one with this labels.StableHash belongs to.
+// Partition returns the partition of the series whose labels.StableHash is stableHash.
 func (p *Placement) Partition(stableHash uint64) uint16 {
 	return uint16(mix(p.seed^mix(stableHash)) >> 48)
 }
 
-// Replicas returns the ingesters of a partition: in each zone the one with the highest score, which depends on its
-// number and not on the zone; and when there are more zones than copies, those with the highest score.
+// Replicas returns the ingesters that store a partition. In each zone, it selects the ingester with
+// the highest rendezvous score, which depends on the ordinal but not on the zone. If there are more
+// zones than replicas, it selects the zones with the highest scores.
 func (p *Placement) Replicas(partition uint16) Replicas {
 	l := p.layout
 	if l.err != nil {
@@ -246,17 +264,20 @@ func (p *Placement) Replicas(partition uint16) Replicas {
 	if p.zones != nil {
 		return Replicas{Members: appendReplicas(make([]int32, 0, min(l.rf, len(p.zones))), p.zones, l.rf, partition)}
 	}
+
 	l.cache.once.Do(func() { l.cache.table = l.compute() })
 	width := min(l.rf, len(l.zones))
 	at := int(partition) * width
 	return Replicas{Members: l.cache.table[at : at+width : at+width]}
 }
 
-// virtualPrefix begins the names of zones that nobody configured.
+// virtualPrefix is the name prefix of the zones that the ring derives from ordinals if no zones are
+// configured.
 const virtualPrefix = "virtual-"
 
-// zoneOf is the zone that counts: the configured one, or else one that the ordinal decides, so that consecutive
-// instances are in different zones. "" is none: no zone is configured and no ordinal claimed.
+// zoneOf returns the member's effective zone. Without a configured zone, it derives a virtual zone
+// from the ordinal, so that consecutive instances are in different zones. It returns "" if the
+// member has neither a zone nor an ordinal.
 func zoneOf(cfg Config, m *Member) string {
 	if m.Zone != "" {
 		return m.Zone
@@ -267,8 +288,8 @@ func zoneOf(cfg Config, m *Member) string {
 	return virtualPrefix + strconv.Itoa(m.Ordinal%cfg.ReplicationFactor)
 }
 
-// ordinalInZone is the number within the zone that decides what the member holds. Members of virtual zones are numbered as if
-// each zone had counted for itself.
+// ordinalInZone returns the member's number within its effective zone, which determines the series
+// that it owns. Each virtual zone numbers its members from 0.
 func ordinalInZone(cfg Config, m *Member) int {
 	if m.Zone != "" || m.Ordinal < 0 {
 		return m.Ordinal
@@ -276,12 +297,14 @@ func ordinalInZone(cfg Config, m *Member) int {
 	return m.Ordinal / cfg.ReplicationFactor
 }
 
-// ZoneOf is the zone that counts for a member; "" while it has none.
+// ZoneOf returns the member's configured zone, or a virtual zone derived from its ordinal. It
+// returns "" if the member has neither.
 func (r *Ring) ZoneOf(m Member) string { return zoneOf(r.cfg, &m) }
 
-// Share is the part of the tenant's series, from 0 to 1, that an ingester is expected to hold: each of the places that
-// the tenant uses in its zone an equal one, of all series or, with more zones than copies, of those that the zone gets.
-// How a limit for the whole cluster is divided follows from it. It is 0 for one that has no place.
+// Share returns the fraction of the tenant's series, from 0 to 1, that the ingester with the given
+// ID is expected to hold. The writable ingesters that the tenant uses in a zone hold equal
+// fractions of that zone's series. The result is 0 if the ingester receives none of the series.
+// Callers use it to convert a cluster-wide limit into a per-ingester limit.
 func (p *Placement) Share(id string) float64 {
 	zones := p.zones
 	if zones == nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// counts is how many partitions each ingester has.
+// counts returns the number of partitions that each ingester owns.
 func counts(owners []map[string]string) map[string]int {
 	n := map[string]int{}
 	for _, zones := range owners {
@@ -25,14 +25,15 @@ func counts(owners []map[string]string) map[string]int {
 	return n
 }
 
-// TestSharesAreEven: with up to 128 ingesters numbered without gaps no share is more than 10 % from the mean.
+// TestOwnershipIsBalanced checks that every ingester's load is within 10% of the mean, for up to
+// 128 consecutive ordinals.
 func TestSharesAreEven(t *testing.T) {
 	var z zone
 	held, owned := make([]uint16, Partitions), make([]int, 128)
 	owned[0] = Partitions
 	for n := range 128 {
 		z.members = append(z.members, zoneMember{ordinal: n, hash: ordinalHash(n)})
-		if n > 0 { // only the newest can take over
+		if n > 0 { // Partitions can move only to the new ingester.
 			for p := range held {
 				hash := partitionHash(uint16(p))
 				if mix(z.members[n].hash^hash) > mix(z.members[held[p]].hash^hash) {
@@ -49,7 +50,8 @@ func TestSharesAreEven(t *testing.T) {
 	}
 }
 
-// TestGrowth: the n-th ingester takes one n-th of its zone, from all others alike, and nothing moves elsewhere.
+// TestScaleUpMovesMinimalPartitions checks that the nth ingester takes over 1/n of its zone and
+// that no other partition moves.
 func TestGrowth(t *testing.T) {
 	for _, n := range []int{2, 3, 10, 50} {
 		members := cluster(n-1, "a", "b", "c")
@@ -72,7 +74,8 @@ func TestGrowth(t *testing.T) {
 	}
 }
 
-// TestEqualOrdinalsHoldEqualSeries, in all zones, with and without shards.
+// TestEqualOrdinalsHoldEqualSeries checks that an ordinal owns the same partitions in every zone,
+// with and without shuffle sharding.
 func TestEqualOrdinalsHoldEqualSeries(t *testing.T) {
 	r := ringOf(3, cluster(7, "a", "b", "c")...)
 	for _, shard := range []int{0, 9} {
@@ -84,8 +87,9 @@ func TestEqualOrdinalsHoldEqualSeries(t *testing.T) {
 	}
 }
 
-// TestZonesMove: of more zones than copies each gets its part, another zone takes only what it gets, and another name
-// for one of as many zones as copies moves nothing.
+// TestZoneChangesMoveMinimalPartitions checks that the load is balanced if there are more zones
+// than replicas. Adding a zone moves partitions only to that zone. Renaming a zone moves nothing if
+// there are as many zones as replicas.
 func TestZonesMove(t *testing.T) {
 	four := owners(t, ringOf(3, cluster(2, "a", "b", "c", "d")...), "t", 0)
 	five := owners(t, ringOf(3, cluster(2, "a", "b", "c", "d", "e")...), "t", 0)
@@ -116,8 +120,8 @@ func TestZonesMove(t *testing.T) {
 	}
 }
 
-// TestReplicasSpanZones: over random clusters every partition has as many zones as can be, and nobody who does not
-// take writes; with less than a quorum there is an error that names who does not.
+// TestReplicasSpanZones checks on random clusters that replicas are ACTIVE ingesters in as many
+// zones as possible. With fewer writable zones than a quorum, Replicas must return an error.
 func TestReplicasSpanZones(t *testing.T) {
 	rnd := seeded(t, 2)
 	for range 60 {
@@ -158,8 +162,8 @@ func TestReplicasSpanZones(t *testing.T) {
 	}
 }
 
-// TestTwoZonesHoldAllTwice: with three copies in two zones a series has one replica in each, whatever their numbers of
-// ingesters and the shard, and one sample is acknowledged when both have it: no zone alone is a quorum, and a reader asks both.
+// TestTwoZonesWithReplicationFactorThree checks that each series has one replica in each of two
+// zones, for any zone and shard sizes. Writes and queries need both zones.
 func TestTwoZonesHoldAllTwice(t *testing.T) {
 	for _, members := range [][]Member{
 		cluster(3, "a", "b"), append(cluster(1, "a"), cluster(5, "b")...), append(cluster(4, "a"), cluster(2, "b")...),
@@ -182,8 +186,8 @@ func TestTwoZonesHoldAllTwice(t *testing.T) {
 	require.ErrorContains(t, one.Placement("t", 0).Replicas(0).Err, "a quorum of 3 copies needs 2", "one zone holds nothing twice")
 }
 
-// TestExtension: who takes no writes by its own word is passed over for the next in its zone, and nothing else moves.
-// Who is dead keeps its place.
+// TestNonWritableIngesterIsSubstituted checks that only the partitions of an ingester in a
+// non-writable state move, and only within its zone. A dead ingester keeps its partitions.
 func TestExtension(t *testing.T) {
 	members := cluster(4, "a", "b", "c")
 	const id = "ingester-b-2"
@@ -191,7 +195,9 @@ func TestExtension(t *testing.T) {
 		before := owners(t, ringOf(3, members...), "t", shard)
 		states := []State{Joining, ReadOnly, Leaving}
 		if shard == 0 {
-			states = append(states, Left) // a shard replaces who has left, and moves a little more
+			// Only without a shard, because a shard replaces a LEFT ingester and so moves more
+			// partitions.
+			states = append(states, Left)
 		}
 		for _, state := range states {
 			after := owners(t, ringOf(3, change(t, members, id, func(m *Member) { m.State = state })...), "t", shard)
@@ -210,7 +216,8 @@ func TestExtension(t *testing.T) {
 	}
 }
 
-// TestOrdinalTwice: of two with one ordinal the one that registered later gets nothing, and both may hold data.
+// TestDuplicateOrdinal checks that the later of two ingesters with the same ordinal receives no
+// writes, and that queries read both.
 func TestOrdinalTwice(t *testing.T) {
 	members := cluster(2, "a", "b", "c")
 	twin := ingester("b", 1)
@@ -231,7 +238,8 @@ func TestOrdinalTwice(t *testing.T) {
 	require.Equal(t, "another", owner.ID, "the same moment: the name decides")
 }
 
-// TestVirtualZones: without zones consecutive ordinals are in different ones, and equal rounds hold equal series.
+// TestVirtualZones checks that consecutive ordinals are in different virtual zones, and that each
+// group of three ordinals holds the same series.
 func TestVirtualZones(t *testing.T) {
 	var members []Member
 	for i := range 6 {
@@ -259,7 +267,8 @@ func zoneNames(r *Ring) (names []string) {
 	return names
 }
 
-// TestShards: a tenant's shard has its size, spreads tenants, changes by one member when one comes, and is even.
+// TestShuffleShards checks the size of shards, their spread across ingesters, and that only new
+// ingesters enter a shard during a scale-up.
 func TestShards(t *testing.T) {
 	r := ringOf(3, cluster(20, "a", "b", "c")...)
 	bigger := ringOf(3, cluster(21, "a", "b", "c")...)
@@ -305,8 +314,8 @@ func TestPartitionsOfTenants(t *testing.T) {
 	require.Less(t, equal, 10, "tenants place equal series differently")
 }
 
-// TestVersion: it changes with all that placement or the users of slots depend on, and with nothing else; a ring of the
-// same version keeps what was computed and knows the news.
+// TestVersion checks that only fields that affect placement change the version. A ring with the
+// same version must reuse cached placements and still return the latest entries.
 func TestVersion(t *testing.T) {
 	members := cluster(2, "a", "b", "c")
 	r := ringOf(3, members...)
@@ -372,7 +381,8 @@ func TestMembersAndOwner(t *testing.T) {
 	require.False(t, ok)
 }
 
-// TestDocumentedFigures: the tables of the document are what this computes; -v prints them.
+// TestDocumentedFigures checks the tables in the placement documentation against computed values.
+// Run it with -v to print the rows.
 func TestDocumentedFigures(t *testing.T) {
 	document, err := os.ReadFile("docs/placement.md")
 	require.NoError(t, err)
@@ -413,7 +423,7 @@ func TestDocumentedFigures(t *testing.T) {
 	}
 }
 
-// shares counts of which part of all series each ingester gets a copy.
+// ownedFractions returns the fraction of all series that each ingester stores.
 func shares(r *Ring) map[string]float64 {
 	p, parts := r.Placement("", 0), map[string]float64{}
 	for i := range Partitions {

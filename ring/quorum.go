@@ -1,27 +1,30 @@
 package ring
 
-// Outcome is what the answers of the replicas mean for one sample.
+// Outcome is the result of a replicated write for one sample.
 type Outcome uint8
 
-// The outcomes of a write. Only Undecided can change with further answers.
+// The outcomes of a write. Only Undecided can change when more replicas respond.
 const (
-	// Undecided waits for further answers.
+	// Undecided means that more responses are needed.
 	Undecided Outcome = iota
-	// Stored is acknowledged: at least a quorum has it.
+	// Stored means that a quorum of replicas stored the sample, so the write can be acknowledged.
 	Stored
-	// Refused is permanent: enough replicas have answered, and too many of them will never take it.
+	// Rejected means that a quorum of replicas responded, and too many of them permanently rejected
+	// the sample.
 	Refused
-	// NoQuorum is a lack of answers: the sender must try again.
+	// NoQuorum means that too few replicas responded. The client must retry.
 	NoQuorum
 )
 
-// Verdict decides about one sample from how many of its replicas stored it, refused it for ever, failed or cannot be
-// reached (transient), and have yet to answer (pending). replicas is the number that it was meant for; those not
-// counted otherwise are transient.
+// QuorumOutcome returns the outcome of writing one sample to the given number of replicas. The
+// counts are the replicas that stored the sample, rejected it permanently, failed or were
+// unreachable (transient), and have not responded yet (pending). Replicas in none of these counts
+// are treated as transient failures.
 //
-// A sample that less than a quorum stored is refused only when a quorum has given an answer that stays. Then one
-// bad sample does not block its sender until a dead zone comes back, and a lack of answers is never taken for a refusal.
-// It is decided as soon as no further answer can change it.
+// A sample that fewer than a quorum stored is Rejected only if a quorum gave a final response. As a
+// result, an invalid sample does not block the client until a failed zone recovers, and a missing
+// response is never treated as a rejection. The outcome is decided as soon as no further response
+// can change it.
 func Verdict(stored, refused, transient, pending, replicas, quorum int) Outcome {
 	pending = min(max(pending, 0), replicas-stored-refused-transient)
 	switch {
@@ -30,7 +33,7 @@ func Verdict(stored, refused, transient, pending, replicas, quorum int) Outcome 
 	case stored+refused+pending < quorum:
 		return NoQuorum
 	case stored+pending >= quorum:
-		return Undecided // it may yet be stored
+		return Undecided // The pending replicas can still complete a quorum.
 	case stored+refused >= quorum:
 		return Refused
 	default:

@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestVerdict goes through all ways in which up to nine replicas can have answered, and asks for rule by rule.
+// TestQuorumOutcomeMatchesReference compares QuorumOutcome with a reference implementation for all
+// combinations of responses from up to nine replicas.
 func TestVerdict(t *testing.T) {
 	for replicas := 1; replicas <= 9; replicas++ {
 		quorum := replicas/2 + 1
@@ -28,7 +29,8 @@ func answers(replicas int, f func(stored, refused, transient, pending int)) {
 	}
 }
 
-// slowVerdict is the rule for final answers, and for others what all possible ends have in common.
+// referenceOutcome tries every possible response of the pending replicas. It returns Undecided
+// unless all lead to the same outcome.
 func slowVerdict(stored, refused, transient, pending, quorum int) Outcome {
 	if stored >= quorum {
 		return Stored
@@ -60,13 +62,13 @@ func TestVerdictTable(t *testing.T) {
 		{2, 0, 1, 0, Stored},
 		{1, 2, 0, 0, Refused},
 		{0, 3, 0, 0, Refused},
-		{1, 1, 1, 0, Refused},   // one is away: the refusal does not wait for it
-		{0, 2, 1, 0, Refused},   // the same
-		{0, 2, 0, 1, Refused},   // whatever the third says, two will never have it
-		{1, 1, 0, 1, Undecided}, // the third may store it
+		{1, 1, 1, 0, Refused},   // The rejection does not wait for the unreachable replica.
+		{0, 2, 1, 0, Refused},   // Likewise.
+		{0, 2, 0, 1, Refused},   // Two rejections decide regardless of the third response.
+		{1, 1, 0, 1, Undecided}, // The third replica may still store the sample.
 		{1, 0, 2, 0, NoQuorum},
-		{0, 1, 2, 0, NoQuorum}, // one refusal is no quorum: it may be too old there and not elsewhere
-		{0, 0, 2, 1, NoQuorum}, // already
+		{0, 1, 2, 0, NoQuorum}, // One rejection is no quorum. Other replicas may accept the sample.
+		{0, 0, 2, 1, NoQuorum}, // Decided before the last response.
 		{0, 0, 3, 0, NoQuorum},
 	} {
 		require.Equal(t, c.want, Verdict(c.stored, c.refused, c.transient, c.pending, 3, 2), "%+v", c)

@@ -7,25 +7,28 @@ import (
 	"time"
 )
 
-// floorRetention is how long the floor of a member that left matters: longer than ingesters keep blocks, which is what
-// a reader's cut between ingesters and bucket is made of.
+// floorRetention is how long the Floor of a departed ingester affects queries. It is longer than
+// the local block retention of ingesters. Queriers read older data from the bucket in any case.
 const floorRetention = 13 * time.Hour
 
-// Zone is what a reader has to ask of one zone.
+// Zone lists the ingesters that a query must read in one zone, and the time ranges that the zone
+// may be missing.
 type Zone struct {
 	Name string
-	// Members are all that may hold samples which are nowhere else, dead ones included. The zone has answered in full
-	// when each of them has.
+	// Members are all ingesters of the zone, including dead ones, that may hold samples that are
+	// not in the bucket. The zone's result is complete only if all of them respond.
 	Members []Member
-	// CompleteFrom: a query that reaches below it may not get everything from this zone, even in full, because a disk lacks
-	// samples. In milliseconds; math.MinInt64 is no such thing.
+	// CompleteFrom is the time, in Unix milliseconds, from which the zone has all of its samples. A
+	// disk in the zone may have lost earlier samples. It is math.MinInt64 if no disk lost data.
 	CompleteFrom int64
-	// TailLossFrom is at most CompleteFrom: from it on the zone lacks no more than the last moment before a machine stopped.
+	// TailLossFrom is the time from which the zone is missing at most the samples that were not
+	// synced when a machine crashed. It is never after CompleteFrom.
 	TailLossFrom int64
 }
 
-// ReadZones returns the zones that hold what is not in the bucket, by name. What was lost by members that have left counts as well:
-// what they had they brought to the bucket, and that was not everything.
+// ReadZones returns the zones that hold samples that are not yet in the bucket, sorted by name.
+// Data loss on an ingester that has left still counts against its zone, because the ingester could
+// not upload the lost samples.
 func (r *Ring) ReadZones() []Zone {
 	var zones []Zone
 	add := func(m *Member) {
@@ -33,6 +36,7 @@ func (r *Ring) ReadZones() []Zone {
 		if !m.HoldsData() && !lost {
 			return
 		}
+
 		name := zoneOf(r.cfg, m)
 		at, ok := slices.BinarySearchFunc(zones, name, func(z Zone, name string) int { return strings.Compare(z.Name, name) })
 		if !ok {
@@ -49,6 +53,7 @@ func (r *Ring) ReadZones() []Zone {
 			z.TailLossFrom = max(z.TailLossFrom, m.LostBefore)
 		}
 	}
+
 	for i := range r.layout.ingesters {
 		add(&r.layout.ingesters[i])
 	}
@@ -69,25 +74,28 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 	})
 }
 
-// MaxUnavailableZones is the number of ReadZones that need not answer. Below 0 the ring knows of too few zones for any answer:
-// others may exist that hold what these have not.
+// MaxUnavailableZones returns how many of the ReadZones may fail without making a query incomplete.
+// A negative result means that the ring knows too few zones to serve any query, because unknown
+// zones may hold samples that the known zones lack.
 //
-// An acknowledged sample is in a quorum of zones, so one fewer can be missing. Zones that this process has not heard of
-// count as missing.
+// An acknowledged sample is in a quorum of zones, so quorum-1 zones may be unavailable. Zones that
+// this process does not know count as unavailable.
 func (r *Ring) MaxUnavailableZones() int {
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }
 
-// lossCleared reports whether a lost disk is of no importance any more: everything acknowledged before the loss has
-// another copy in one of the other zones, and all that these had until then is in the bucket. The out-of-order window on
-// top is for what arrived late.
+// lossCleared reports whether the data loss of an ingester no longer affects queries. Every sample
+// acknowledged before the loss has a replica in another zone. The loss is therefore cleared once
+// all other zones have shipped blocks past LostBefore plus a margin for out-of-order samples.
 //
-// Another zone that has lost a disk as well proves nothing: what was on both is gone. Then it takes an operator's word. A
-// moment that two machines lost together is gone for good, and is waited for no longer than until the others have shipped.
+// If another zone has also lost a disk, samples may be missing from both, and an operator must
+// accept the loss. A loss of only the unsynced WAL tail in another zone does not block clearing.
+// Samples that both machines lost in that way cannot be recovered, so waiting would not help.
 func (r *Ring) lossCleared(lost *Member) bool {
 	if r.Quorum() < 2 {
 		return false
 	}
+
 	zone, others := zoneOf(r.cfg, lost), map[string]bool{}
 	need := lost.LostBefore + r.margin().Milliseconds()
 	for i := range r.members {
@@ -106,12 +114,13 @@ func (r *Ring) lossCleared(lost *Member) bool {
 	return len(others) >= r.RF()-1
 }
 
-// LossCleared reports whether the member's LostBefore has become irrelevant, so that the member can take it back.
-// Readers do not wait for that.
+// LossCleared reports whether the other zones have uploaded the samples that m may have lost, so
+// that m can reset LostBefore. Queries use the zone again without waiting for that reset.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
-// Floor is the highest FloorOf the ingesters within the last 13 hours: below it the bucket answers. It is math.MinInt64
-// when there is none.
+// Floor returns the time, in Unix milliseconds, below which queries must read the bucket because
+// ingesters may no longer have the samples. It is the highest FloorOf value that lies within the
+// last 13 hours or later, or math.MinInt64 if there is none.
 func (r *Ring) Floor(now time.Time) int64 {
 	floor, since := int64(math.MinInt64), now.Add(-floorRetention).UnixMilli()
 	for i := range r.entries {
@@ -122,9 +131,11 @@ func (r *Ring) Floor(now time.Time) int64 {
 	return floor
 }
 
-// FloorOf is the time, in milliseconds, below which the bucket alone has what an ingester held and holds no more: because
-// it left or was forgotten, even though it may be back meanwhile, or because it lost a disk and the other zones have
-// shipped what was on it. 0 is none.
+// FloorOf returns the time, in Unix milliseconds, below which samples that the entry's ingester
+// once held may be only in the bucket. It returns 0 if there is no such time.
+//
+// An ingester has a floor if it left or was forgotten, even if it has rejoined since. It also has a
+// floor if it lost a disk and the other zones have uploaded the lost time range.
 func (r *Ring) FloorOf(e *Entry) int64 {
 	m := &e.Member
 	switch {

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestReadZonesMembers: whoever may hold what is not in the bucket has to be asked, dead or alive.
+// TestReadZonesMembers checks that queries read every ingester, dead or alive, that may hold
+// samples that are not in the bucket.
 func TestReadZonesMembers(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(*Member)
@@ -44,8 +45,8 @@ func TestReadZonesMembers(t *testing.T) {
 	}
 }
 
-// TestMayMiss: an acknowledged sample is in a quorum of zones; a reader may miss one fewer, and counts zones that it
-// has not heard of as missing.
+// TestMaxUnavailableZones checks that a query may skip quorum-1 zones, and that unknown zones count
+// as skipped.
 func TestMayMiss(t *testing.T) {
 	zones := []string{"a", "b", "c", "d", "e", "f"}
 	for _, c := range []struct{ rf, zones, want int }{
@@ -71,7 +72,8 @@ func TestMayMiss(t *testing.T) {
 	}
 }
 
-// TestQuorumsMeet: whatever zones stored a sample at quorum, whatever zones a reader misses, one that has it answers.
+// TestReadAndWriteQuorumsIntersect checks that every write quorum has more zones than a query may
+// skip.
 func TestQuorumsMeet(t *testing.T) {
 	names := []string{"a", "b", "c", "d", "e", "f"}
 	for rf := 1; rf <= 5; rf++ {
@@ -96,8 +98,8 @@ func TestQuorumsMeet(t *testing.T) {
 	}
 }
 
-// TestLostDisk: a zone with a lost disk is incomplete for all earlier times, until the other zones have shipped past
-// the loss by the out-of-order window.
+// TestLostDisk checks that a zone with a lost disk is incomplete for earlier times until the other
+// zones have shipped past the loss plus the out-of-order window.
 func TestLostDisk(t *testing.T) {
 	lost, id := ms(start), "ingester-a-1"
 	members := change(t, cluster(2, "a", "b", "c"), id, func(m *Member) { m.LostBefore, m.ShippedUpTo = lost, 0 })
@@ -134,18 +136,18 @@ func TestLostDisk(t *testing.T) {
 		m.ShippedUpTo, m.State, m.Fresh = 0, Joining, true
 	})), "one that never had anything")
 
-	// Two zones that lost a disk each prove nothing to one another.
+	// If two zones have lost a disk, neither loss is cleared.
 	two := change(t, shipped, "ingester-b-0", func(m *Member) { m.LostBefore = 1 })
 	zones := ringOf(3, two...).ReadZones()
 	require.Equal(t, lost, zones[0].CompleteFrom)
 	require.Equal(t, int64(1), zones[1].CompleteFrom)
 
-	// With one copy there is no other, and an unknown zone may have what the known ones have not.
+	// A loss is not cleared with a single replica, or if a zone is unknown.
 	alone := change(t, cluster(2, "a"), id, func(m *Member) { m.LostBefore = lost })
 	require.Equal(t, lost, ringOf(1, alone...).ReadZones()[0].CompleteFrom)
 	require.Equal(t, lost, ringOf(3, shipped[:4]...).ReadZones()[0].CompleteFrom)
 
-	// One that lost a disk and left has not brought everything to the bucket.
+	// The loss still counts after the ingester has left.
 	gone := change(t, members, id, func(m *Member) { m.State = Left })
 	require.Equal(t, lost, completeFrom(gone))
 	require.Equal(t, int64(math.MinInt64), completeFrom(change(t, shipped, id, func(m *Member) { m.State = Left })))
@@ -158,7 +160,7 @@ func TestLostDisk(t *testing.T) {
 	gone = change(t, shipped, "ingester-b-1", func(m *Member) { m.LostBefore, m.State = lost, Left })
 	require.Equal(t, lost, ringOf(3, gone...).ReadZones()[0].CompleteFrom, "nor does it prove anything")
 
-	// Of a wiped ingester that is not back yet only the loss is left.
+	// A wiped ingester that is still joining is not queried, but its loss counts.
 	wiped := change(t, cluster(1, "a", "b", "c"), "ingester-a-0", func(m *Member) {
 		m.LostBefore, m.State, m.Fresh, m.ShippedUpTo = lost, Joining, true, 0
 	})
@@ -183,8 +185,8 @@ func TestFloor(t *testing.T) {
 	require.Equal(t, ms(start.Add(-2*time.Hour)), forgotten.Floor(start))
 }
 
-// TestFloorStaysWithWhoIsBack: one that left, or was forgotten, or lost a disk is a member again, and what its earlier
-// lives held is in the bucket alone.
+// TestFloorPersistsAfterRejoin checks that the floor still applies after an ingester that left, was
+// forgotten or lost a disk has rejoined.
 func TestFloorStaysWithWhoIsBack(t *testing.T) {
 	members, floor := cluster(1, "a", "b", "c"), ms(start.Add(-time.Hour))
 	back := change(t, members, "ingester-a-0", func(m *Member) { m.State, m.Fresh, m.Floor = Joining, true, floor })
@@ -201,7 +203,7 @@ func TestFloorStaysWithWhoIsBack(t *testing.T) {
 	require.Equal(t, floor, ringOf(3, lost...).Floor(start), "its zone counts again, without what was lost")
 }
 
-// readZone returns the zone of a name out of ReadZones.
+// readZone returns the zone with the given name.
 func readZone(zones []Zone, name string) (Zone, bool) {
 	i := slices.IndexFunc(zones, func(z Zone) bool { return z.Name == name })
 	if i < 0 {

@@ -1,7 +1,16 @@
-// Package ring owns what a cluster agrees on: who its members are, which ingesters hold a series, which of them must
-// answer a query, and when a member may be forgotten. It is pure: it refuses goroutines, sockets, disks and clocks, so
-// that hundreds of members fit in a test, and whoever calls it passes the time in. Read ring/docs/placement.md next,
-// and ring/gossip for the part that talks to other processes.
+// Package ring computes series placement and quorums from the table of cluster members. It
+// determines which ingesters store a series, which ingesters a query must read, and when an
+// unreachable member can be forgotten (removed from the ring).
+//
+// A [Table] holds one [Entry] per instance, and [Merge] combines entries in any order with the same
+// result. [New] builds an immutable [Ring] from the entries. Writers use [Ring.Placement] and
+// [QuorumOutcome], and readers use [Ring.ReadZones]. Series are hashed into partitions. Rendezvous
+// hashing assigns each partition to one ingester per zone, based on the ingester's ordinal, its
+// number within the zone.
+//
+// The package uses no goroutines, network, disk or clock, so tests can simulate hundreds of
+// members. Callers pass in the current time. Package ring/gossip exchanges the entries between
+// processes.
 package ring
 
 import (
@@ -16,26 +25,28 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// Ring is the cluster as one process sees it at one moment. It never changes and is safe for concurrent use.
+// Ring is one process's snapshot of the cluster members. It is immutable and safe for concurrent
+// use.
 type Ring struct {
 	cfg     Config
 	now     time.Time
 	entries []Entry
-	members []Member // of all entries that are members, by ID
+	members []Member // the entries that are not tombstones, sorted by ID
 	// forgotten holds the IDs of the tombstones, in order.
 	forgotten []string
 	layout    *layout
 	digest    uint64
 }
 
-// New computes the ring of a table's entries. It costs no more than sorting them: replica sets are computed when they
-// are first asked for.
+// New returns the ring for the entries of a Table. Its cost is about that of sorting the entries,
+// because replica sets are computed on first use.
 func New(cfg Config, entries []Entry, now time.Time) *Ring {
 	return build(cfg.withDefaults(), entries, now, nil)
 }
 
-// Next is New for a table that has changed since r, with the same settings. Replica sets are kept when the placement is
-// the same, which it is for all changes but those of members, states, zones and addresses.
+// Next returns a ring with the configuration of r and updated entries. It reuses the replica sets
+// of r if the placement is unchanged. Only changes to the set of ingesters or to their identities,
+// states, zones and addresses affect the placement.
 func (r *Ring) Next(entries []Entry, now time.Time) *Ring {
 	return build(r.cfg, entries, now, r.layout)
 }
@@ -43,6 +54,7 @@ func (r *Ring) Next(entries []Entry, now time.Time) *Ring {
 func build(cfg Config, entries []Entry, now time.Time, last *layout) *Ring {
 	entries = slices.Clone(entries)
 	slices.SortFunc(entries, func(a, b Entry) int { return cmp.Compare(a.ID(), b.ID()) })
+
 	r := &Ring{cfg: cfg, now: now, entries: entries, digest: digestOf(entries)}
 	r.members = make([]Member, 0, len(entries))
 	for i := range entries {
@@ -52,37 +64,38 @@ func build(cfg Config, entries []Entry, now time.Time, last *layout) *Ring {
 			r.forgotten = append(r.forgotten, entries[i].ID())
 		}
 	}
+
 	r.layout = newLayout(cfg, r.members)
 	if last != nil && last.version == r.layout.version {
-		kept := *last // with the members' newest words
+		kept := *last // Keep the cached replica sets, but use the latest announcements.
 		kept.ingesters = r.layout.ingesters
 		r.layout = &kept
 	}
 	return r
 }
 
-// Version names the placement: rings with equal versions place every series alike and number their ingesters alike.
-// Heartbeats do not change it.
+// Version returns a hash of the series placement. Rings with the same version map every series to
+// the same ingesters and order Ingesters in the same way. Heartbeats do not change the version.
 func (r *Ring) Version() uint64 { return r.layout.version }
 
-// RF is the number of copies of each series.
+// RF returns the replication factor.
 func (r *Ring) RF() int { return r.cfg.ReplicationFactor }
 
-// Quorum is the number of copies without which a write is not acknowledged.
+// Quorum returns the number of replicas that must store a sample before the write is acknowledged.
 func (r *Ring) Quorum() int { return r.cfg.quorum() }
 
 func (c Config) quorum() int { return c.ReplicationFactor/2 + 1 }
 
-// Config returns the settings with their defaults filled in.
+// Config returns the ring's configuration with defaults applied.
 func (r *Ring) Config() Config { return r.cfg }
 
-// Entries returns every entry, by ID. It must not be changed.
+// Entries returns all entries, including tombstones, sorted by ID. The slice must not be modified.
 func (r *Ring) Entries() []Entry { return r.entries }
 
 // Forgotten returns the IDs of the forgotten members, in order. The slice must not be modified.
 func (r *Ring) Forgotten() []string { return r.forgotten }
 
-// Get returns the member of an ID.
+// Get returns the member with the given instance ID, or false if it is unknown or forgotten.
 func (r *Ring) Get(id string) (Member, bool) {
 	i, ok := slices.BinarySearchFunc(r.members, id, func(m Member, id string) int { return cmp.Compare(m.ID, id) })
 	if !ok {
@@ -91,7 +104,8 @@ func (r *Ring) Get(id string) (Member, bool) {
 	return r.members[i], true
 }
 
-// Members returns the members of a role that can take requests now: ACTIVE or READ_ONLY, and alive.
+// Members returns the members with the given role that can serve requests, which are the live
+// members in state ACTIVE or READ_ONLY.
 func (r *Ring) Members(role Role) []Member {
 	var usable []Member
 	for i := range r.members {
@@ -117,8 +131,9 @@ func (r *Ring) HeartbeatFresh(m Member, now time.Time) bool {
 	return m.State != Left && m.Seen >= now.Add(-r.cfg.HeartbeatTimeout).UnixMilli()
 }
 
-// Owner returns the one usable member of a role that a key belongs to, or false when there is none. Another member's
-// coming takes only the keys that it gets.
+// Owner uses rendezvous hashing to assign key to one of the members that Members returns for role.
+// It returns false if there is no such member. If a member joins, only the keys that it takes over
+// change their owner.
 func (r *Ring) Owner(role Role, key string) (Member, bool) {
 	var best *Member
 	var highest uint64
@@ -138,23 +153,29 @@ func (r *Ring) Owner(role Role, key string) (Member, bool) {
 	return *best, true
 }
 
-// Ingesters returns all ingesters that have not left, by zone, ordinal and ID. The index of one is its slot, which is
-// the same for all rings of one version. It must not be changed.
+// Ingesters returns all ingesters that have not left, sorted by zone, ordinal and ID. The index of
+// an ingester is called its slot, and is the same in all rings with the same Version. The slice
+// must not be modified.
 func (r *Ring) Ingesters() []Member { return r.layout.ingesters }
 
-// Placement returns where the series of a tenant go. shard is the number of ingesters that share them, over as many zones
-// as there are copies; 0 is all.
+// Placement returns the mapping from a tenant's series to ingesters. shardSize is the number of
+// ingesters in the tenant's shuffle shard, divided among as many zones as there are replicas. A
+// shardSize of 0 uses all ingesters.
 func (r *Ring) Placement(tenant string, shardSize int) *Placement {
 	return r.layout.placement(tenant, shardSize)
 }
 
-// Identity names the samples that an ingester may hold, by storage, instance ID and zone. A request carries the identity that
-// it is meant for, so that another ingester at the same address refuses it.
+// Identity returns a string that identifies the ingester's data by storage ID, instance ID and
+// zone. Each request carries the identity of its target, so that a different ingester at the same
+// address can reject the request.
 func (m *Member) Identity() string { return m.StorageID + " of " + m.ID + " in zone " + m.Zone }
 
-// Digest names what the ring knows of where samples are: the ingesters that may hold some which are nowhere else, what
-// their disks may lack, and the floors of earlier ones. Heartbeats and most changes of state leave it as it is. A restart
-// changes it: only then do readers notice a disk that was set back, before its owner does.
+// Digest returns a hash of the ring's view of where samples are stored. It covers the ingesters
+// that may hold samples, their data loss markers, and the floors of departed ingesters. Queriers
+// compare digests to detect that their ring is stale.
+//
+// Heartbeats and most state changes do not change the digest. A restart does, which lets queriers
+// notice a rolled-back disk before the ingester itself does.
 func (r *Ring) Digest() uint64 { return r.digest }
 
 func digestOf(entries []Entry) uint64 {
@@ -170,6 +191,7 @@ func digestOf(entries []Entry) uint64 {
 		if !holds && m.LostBefore == 0 && floor == 0 {
 			continue
 		}
+
 		buf = append(buf[:0], m.ID...)
 		buf = binary.AppendVarint(append(buf, 0), floor)
 		buf = binary.AppendVarint(buf, m.LostBefore)
@@ -185,27 +207,29 @@ func digestOf(entries []Entry) uint64 {
 }
 
 const (
-	// defaultReplicationFactor is that of a cluster; a process alone keeps one copy and has no ring.
+	// defaultReplicationFactor applies to clusters. A single node stores one replica and has no
+	// ring.
 	defaultReplicationFactor = 3
 	maxReplicationFactor     = 9
 	defaultHeartbeatTimeout  = 30 * time.Second
-	// defaultOutOfOrderWindow is the default of the limit of the same name.
+	// defaultOutOfOrderWindow matches the default of the per-tenant out-of-order window.
 	defaultOutOfOrderWindow = 3 * time.Hour
 )
 
-// Config holds what an operator may set about the ring.
+// Config holds the ring settings.
 type Config struct {
-	// ReplicationFactor is the number of copies of each series. 0 is 3 in a cluster and 1 alone.
+	// ReplicationFactor is the number of replicas of each series. 0 means 3 in a cluster and 1 on a
+	// single node.
 	ReplicationFactor int `yaml:"replication_factor"`
-	// HeartbeatTimeout is the silence after which a member is taken for dead. Writes are not held up by that: they
-	// notice a dead member by its connection.
+	// HeartbeatTimeout is the time without a heartbeat after which a member is considered dead.
+	// Writes do not wait for this timeout, because they detect a dead ingester by its connection.
 	HeartbeatTimeout time.Duration `yaml:"heartbeat_timeout"`
-	// OutOfOrderWindow is the largest such window of any tenant: how much older than another sample one may be that is
-	// accepted after it. It is wiring; 0 is 3 h.
+	// OutOfOrderWindow is the largest out-of-order time window of any tenant. The application sets
+	// it, not the operator. 0 means 3 hours.
 	OutOfOrderWindow time.Duration `yaml:"-"`
 }
 
-// RegisterFlags registers the settings and their defaults.
+// RegisterFlags registers the ring flags and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.ReplicationFactor, "ring.replication-factor", 0,
 		"Number of ingesters, each in another zone, that keep a copy of each series. 0 is 3 in a cluster and 1 in a "+
@@ -216,7 +240,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"while it responds to gossip probes.")
 }
 
-// Validate reports what is wrong with the settings.
+// Validate returns an error if a ring setting is out of range.
 func (c *Config) Validate() error {
 	if c.ReplicationFactor < 0 || c.ReplicationFactor > maxReplicationFactor {
 		return fmt.Errorf("ring.replication-factor is %d, must be 0 to %d", c.ReplicationFactor, maxReplicationFactor)
@@ -227,7 +251,7 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// withDefaults fills what was left out.
+// withDefaults returns a copy of c with defaults in place of unset fields.
 func (c Config) withDefaults() Config {
 	if c.ReplicationFactor <= 0 {
 		c.ReplicationFactor = defaultReplicationFactor

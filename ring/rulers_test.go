@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestHowFarTheOtherRulersCame: whoever takes over a group begins there, also when the one before it is gone.
+// TestEvaluatedUpTo checks the time at which a ruler resumes a group that it takes over, including
+// from a dead ruler.
 func TestHowFarTheOtherRulersCame(t *testing.T) {
 	ruler := func(id string, heard, evaluated time.Duration) Member {
 		m := Member{ID: id, Roles: []Role{RoleRuler}, State: Active, Heartbeat: ms(start.Add(-heard)), Seen: ms(start.Add(-heard))}
@@ -26,7 +27,7 @@ func TestHowFarTheOtherRulersCame(t *testing.T) {
 	for _, tc := range []struct {
 		name   string
 		others []Member
-		want   time.Duration // before the present; 0 is the zero time
+		want   time.Duration // age of the expected time; 0 means the zero time
 	}{
 		{"alone", nil, 0},
 		{"one that has said nothing yet", []Member{ruler("a", 0, 0)}, 0},

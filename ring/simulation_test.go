@@ -10,14 +10,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// world is a cluster without processes: tables, messages that are late or lost, clocks that are wrong, and a time that
-// the test moves on, a second a step.
+// simulation models a cluster with delayed and lost messages and skewed clocks. Simulated time
+// advances one second per step.
 type world struct {
 	rnd   *rand.Rand
 	cfg   Config
 	now   time.Time
 	nodes []*node
-	mail  map[int64][]letter // by the second at which it arrives
+	mail  map[int64][]letter // messages by arrival second
 	chaos bool
 }
 
@@ -26,20 +26,21 @@ type letter struct {
 	entries []Entry
 }
 
-// node is one process: its own word, what it knows, and what its disk keeps of both.
+// node is a simulated process with its own ring entry and table.
 type node struct {
 	self  Member
 	table *Table
 	skew  time.Duration
-	group int // who can talk with whom
+	group int // network partition; only nodes in the same group can communicate
 	up    bool
-	gone  bool // left, or forgotten and not coming back
-	// steady nodes know that another one is gone, and live: what only the dead know is lost in any cluster.
+	gone  bool // the node left or was forgotten, and never returns
+	// steady is true if the node must not crash, because it may be the only node that knows of a
+	// departure. No cluster can preserve information that only dead nodes have.
 	steady bool
 	news   []news
 }
 
-// news is a change that the node passes on for some seconds.
+// update is a changed entry that a node gossips for a few seconds.
 type news struct {
 	until time.Time
 	entry Entry
@@ -63,14 +64,14 @@ func newWorld(rnd *rand.Rand, n int) *world {
 	return w
 }
 
-// announce is a heartbeat, or a change that the node makes to its own entry.
+// announce publishes the node's own entry with a new heartbeat.
 func (w *world) announce(n *node) {
 	n.self.Counter++
 	n.self.Heartbeat = ms(w.now.Add(n.skew))
 	w.learn(n, MemberEntry(n.self))
 }
 
-// learn merges entries into what a node knows, and makes it pass on what was new.
+// learn merges entries into the node's table and queues the changed entries for gossip.
 func (w *world) learn(n *node, entries ...Entry) {
 	for _, e := range Merge(n.table, w.now.Add(n.skew), entries...) {
 		n.news = append(n.news, news{until: w.now.Add(3 * time.Second), entry: e})
@@ -83,7 +84,7 @@ func (w *world) learn(n *node, entries ...Entry) {
 	}
 }
 
-// send posts entries, which may be lost or late.
+// send schedules the delivery of entries. While chaos is set, the message may be lost or delayed.
 func (w *world) send(to *node, entries []Entry) {
 	delay := int64(1)
 	if w.chaos {
@@ -97,7 +98,7 @@ func (w *world) send(to *node, entries []Entry) {
 	w.mail[w.now.Unix()+delay] = append(w.mail[w.now.Unix()+delay], letter{to: to, entries: entries})
 }
 
-// peer is a random other node that can be reached; nil when the one that was drawn cannot.
+// peer picks a random node and returns it if it is reachable from n. Otherwise it returns nil.
 func (w *world) peer(n *node) *node {
 	to := w.nodes[w.rnd.IntN(len(w.nodes))]
 	if to == n || !to.up || to.group != n.group {
@@ -106,7 +107,8 @@ func (w *world) peer(n *node) *node {
 	return to
 }
 
-// step is a second of all nodes: news to somebody, now and then all that two of them know.
+// step simulates one second. Each node sends its updates to a random peer and occasionally
+// exchanges its full table.
 func (w *world) step() {
 	w.now = w.now.Add(time.Second)
 	for _, l := range w.mail[w.now.Unix()] {
@@ -141,7 +143,7 @@ func (w *world) step() {
 	}
 }
 
-// upset does one thing to one node.
+// injectEvent crashes, restarts, drains, removes or forgets a random node.
 func (w *world) upset() {
 	n := w.nodes[w.rnd.IntN(len(w.nodes))]
 	if n.gone || n.steady {
@@ -149,13 +151,13 @@ func (w *world) upset() {
 	}
 	if !n.up {
 		switch w.rnd.IntN(3) {
-		case 0: // it comes back with its disk
+		case 0: // The node restarts with its disk.
 			n.self.Epoch, n.self.Counter, n.up = n.self.Epoch+1, 0, true
-		case 1: // it comes back without: it does not even know how often it had started
+		case 1: // The node restarts with an empty disk and has lost its epoch.
 			n.table, n.news, n.up = NewTable(), nil, true
 			n.self.Epoch, n.self.Counter, n.self.StorageID = 1, 0, n.self.StorageID+"*"
 			n.self.LostBefore = ms(w.now)
-		case 2: // another one forgets it, in its last epoch that it knows
+		case 2: // A peer that knows the node's last epoch forgets the node.
 			for _, other := range w.nodes {
 				e, ok := other.table.Get(n.self.ID)
 				if other.up && ok && e.Forgotten == nil && e.Member.Epoch == n.self.Epoch {
@@ -175,7 +177,7 @@ func (w *world) upset() {
 	case 2:
 		n.self.State = []State{Active, ReadOnly}[w.rnd.IntN(2)]
 		w.announce(n)
-	case 3: // it leaves, and stops when somebody has heard of it
+	case 3: // The node leaves, and stops once a peer has received its entry.
 		if to := w.peer(n); to != nil {
 			n.self.State, n.self.Floor = Left, ms(w.now)
 			w.announce(n)
@@ -185,7 +187,7 @@ func (w *world) upset() {
 	}
 }
 
-// settled reports whether all tables are equal.
+// converged reports whether all running nodes have the same table.
 func (w *world) settled() bool {
 	var first *Table
 	for _, n := range w.nodes {
@@ -206,8 +208,9 @@ func (w *world) settled() bool {
 	return true
 }
 
-// TestSimulation: 300 ingesters with lost and late messages, splits, restarts, wiped disks, forgetting and wrong clocks.
-// When it is over all views are one, everybody who is up is in it as it says itself, and nobody who is gone.
+// TestSimulation runs 300 ingesters through lost and delayed messages, partitions, restarts, wiped
+// disks, tombstones and clock skew. Afterwards, all tables must agree, include every running node
+// as announced, and list no departed node as a member.
 func TestSimulation(t *testing.T) {
 	for _, seed := range []uint64{1} {
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
@@ -243,7 +246,7 @@ func TestSimulation(t *testing.T) {
 }
 
 func (w *world) check(t *testing.T) {
-	for _, n := range w.nodes { // a last heartbeat that all have heard of
+	for _, n := range w.nodes { // Deliver a final heartbeat to all running nodes.
 		if n.up {
 			w.announce(n)
 			word, _ := n.table.Get(n.self.ID)

@@ -9,12 +9,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// start is the moment at which the tests' clusters begin.
+// start is the initial time of the test clusters.
 var start = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 func ms(t time.Time) int64 { return t.UnixMilli() }
 
-// ingester is an ingester that is well: it registered a day ago, has a heartbeat of now and has shipped all.
+// ingester returns a healthy ingester that registered a day before start. Its heartbeat and upload
+// progress are at start.
 func ingester(zone string, number int) Member {
 	return Member{
 		ID: fmt.Sprintf("ingester-%s-%d", zone, number), Roles: []Role{RoleIngester}, Zone: zone, Ordinal: number,
@@ -23,7 +24,7 @@ func ingester(zone string, number int) Member {
 	}
 }
 
-// cluster is n ingesters in each of the zones.
+// cluster returns n healthy ingesters in each of the zones.
 func cluster(n int, zones ...string) (members []Member) {
 	for _, zone := range zones {
 		for i := range n {
@@ -33,7 +34,7 @@ func cluster(n int, zones ...string) (members []Member) {
 	return members
 }
 
-// change returns members with one of them changed.
+// change returns a copy of members in which f has modified the member with the given ID.
 func change(t testing.TB, members []Member, id string, f func(*Member)) []Member {
 	t.Helper()
 	changed := append([]Member(nil), members...)
@@ -58,13 +59,13 @@ func entriesOf(members []Member) (entries []Entry) {
 	return entries
 }
 
-// sampled partitions stand for all 65,536 where each costs the test something.
+// Slow tests check a sample of the 65,536 partitions.
 const (
 	sampled     = 4096
 	sampledStep = 15
 )
 
-// owners names for each sampled partition and zone the ingester that has it.
+// owners returns, for each sampled partition, a map from zone to the ID of the owning ingester.
 func owners(t testing.TB, r *Ring, tenant string, shard int) []map[string]string {
 	t.Helper()
 	p := r.Placement(tenant, shard)
@@ -87,7 +88,7 @@ func owners(t testing.TB, r *Ring, tenant string, shard int) []map[string]string
 	return all
 }
 
-// same is require.Equal for what is compared thousands of times.
+// requireEqualFast is like require.Equal, but cheap enough to call thousands of times.
 func same(t testing.TB, want, got, why string) {
 	t.Helper()
 	if want != got {
@@ -95,7 +96,7 @@ func same(t testing.TB, want, got, why string) {
 	}
 }
 
-// seeded returns random numbers, and prints the seed when the test fails.
+// seeded returns a random number generator and logs the seed if the test fails.
 func seeded(t testing.TB, seed uint64) *rand.Rand {
 	t.Helper()
 	t.Cleanup(func() {

@@ -6,26 +6,29 @@ import (
 	"time"
 )
 
-// How long entries are kept that say nothing new. A view that was apart for longer can bring back an ingester that
-// left, and then only as one that does not answer, for an operator to forget.
+// Retention periods of ring entries that are no longer updated. A process that was partitioned for
+// longer can reintroduce an ingester that has left. The ingester then appears unreachable until an
+// operator forgets it.
 const (
-	// leftRetention is for ingesters that left and for notes of forgetting. They are few and small.
+	// leftRetention is how long tombstones and the entries of LEFT ingesters are kept. They are few
+	// and small.
 	leftRetention = 7 * 24 * time.Hour
-	// statelessRetention is for members that hold no samples, since their last heartbeat. It is also how wrong the
-	// clock of such a member may be.
+	// statelessRetention is how long the entry of a non-ingester is kept after its last heartbeat.
+	// It is also the maximum tolerated clock skew of such a member.
 	statelessRetention = time.Hour
 )
 
-// Table is what one process knows of the cluster: an entry for each instance. It is not safe for concurrent use.
+// Table holds the newest known ring entry of each instance. It is not safe for concurrent use.
 type Table struct {
-	entries map[string]*Entry // never changed, only replaced
+	entries map[string]*Entry // entries are replaced, never modified
 }
 
 // NewTable returns an empty table.
 func NewTable() *Table { return &Table{entries: map[string]*Entry{}} }
 
-// Merge takes entries into a table and returns those that replaced something or were new. Tables that have merged the
-// same entries, in any order and any number of times, hold the same. now sets Member.Seen and decides nothing.
+// Merge adds entries to a table and returns the entries that were new or superseded an older entry.
+// Tables that merge the same entries, in any order and any number of times, have the same content.
+// now is used only to set Member.Seen.
 func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 	for i := range entries {
 		e := &entries[i]
@@ -34,7 +37,7 @@ func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 			continue
 		}
 		next := *e
-		next.raw = e.bytes() // encoded once, for all comparisons and messages to come
+		next.raw = e.bytes() // Cache the encoding for later comparisons and messages.
 		next.Member.Seen = seen(e, old, now.UnixMilli())
 		into.entries[e.ID()] = &next
 		changed = append(changed, next)
@@ -42,7 +45,9 @@ func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 	return changed
 }
 
-// seen is the Seen of an entry that enters a table. An entry seen for the first time may be old: another member kept it.
+// seenTime returns the Member.Seen value for entry e, which replaces old in a table. The first
+// entry of a member may be an old one that another process kept, so its heartbeat time is used
+// instead of now.
 func seen(e, old *Entry, now int64) int64 {
 	if e.Forgotten != nil {
 		return 0
@@ -53,7 +58,7 @@ func seen(e, old *Entry, now int64) int64 {
 	return min(now, e.Member.Heartbeat)
 }
 
-// Get returns the entry of an instance.
+// Get returns the entry of the instance with the given ID, or false if there is none.
 func (t *Table) Get(id string) (Entry, bool) {
 	e := t.entries[id]
 	if e == nil {
@@ -62,10 +67,11 @@ func (t *Table) Get(id string) (Entry, bool) {
 	return *e, true
 }
 
-// Len is the number of entries.
+// Len returns the number of entries, including tombstones.
 func (t *Table) Len() int { return len(t.entries) }
 
-// Entries returns all entries by ID. The slice is the caller's, what it points to is shared and never changed.
+// Entries returns all entries sorted by ID. The caller owns the slice, but must not modify the data
+// that the entries point to.
 func (t *Table) Entries() []Entry {
 	entries := make([]Entry, 0, len(t.entries))
 	for _, id := range slices.Sorted(maps.Keys(t.entries)) {
@@ -74,8 +80,9 @@ func (t *Table) Entries() []Entry {
 	return entries
 }
 
-// Expire drops entries that are no longer needed and returns their number. It decides by the entry alone, so an entry that
-// returns from a member that has not dropped it yet is dropped again.
+// Expire removes the entries whose retention period has passed and returns their number. Expiry
+// depends only on the entry, so an expired entry that another member gossips again is removed
+// again.
 func (t *Table) Expire(now time.Time) int {
 	before := len(t.entries)
 	for id, e := range t.entries {
@@ -86,7 +93,8 @@ func (t *Table) Expire(now time.Time) int {
 	return before - len(t.entries)
 }
 
-// Expired reports whether Expire would drop the entry.
+// Expired reports whether the retention period of e has passed, so that Table.Expire would remove
+// it.
 func Expired(e *Entry, now time.Time) bool {
 	switch {
 	case e.Forgotten != nil:

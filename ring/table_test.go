@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// randomEntries are announcements, restarts, clones and notes of forgetting of a few instances, so that they collide.
+// randomEntries returns n announcements and tombstones with few distinct IDs, epochs and counters,
+// so that entries conflict.
 func randomEntries(rnd *rand.Rand, n int) (entries []Entry) {
 	for range n {
 		id := string(rune('a' + rnd.IntN(4)))
@@ -19,13 +20,14 @@ func randomEntries(rnd *rand.Rand, n int) (entries []Entry) {
 		}
 		entries = append(entries, MemberEntry(Member{
 			ID: id, Roles: []Role{RoleIngester}, Epoch: epoch, Counter: counter, State: State(rnd.IntN(5)), Address: string(rune('x' + rnd.IntN(2))),
-			Heartbeat: rnd.Int64N(1000) - 500, // clocks are of no importance
+			Heartbeat: rnd.Int64N(1000) - 500, // Clocks must not affect the merge.
 		}))
 	}
 	return entries
 }
 
-// contents is what a table says, without what only this process knows.
+// contents returns the encoded entries of a table by ID. The encoding omits local fields such as
+// Seen.
 func contents(t testing.TB, table *Table) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -45,7 +47,8 @@ func merged(tables ...[]Entry) *Table {
 	return table
 }
 
-// TestMergeIsALattice: merging is commutative, associative and idempotent, so that any gossip ends in one table.
+// TestMergeIsALattice checks that merging is commutative, associative and idempotent, so that
+// gossip converges.
 func TestMergeIsALattice(t *testing.T) {
 	rnd := seeded(t, 1)
 	for range 400 {
@@ -88,8 +91,8 @@ func TestMergeOrder(t *testing.T) {
 	}
 }
 
-// TestSeen: what is heard of for the first time may be old, what advances is alive, and the clock of its owner decides
-// only the former.
+// TestSeen checks that a member's own clock decides liveness only for its first entry. Later
+// entries count from their arrival.
 func TestSeen(t *testing.T) {
 	cfg := Config{}.withDefaults()
 	for name, skew := range map[string]time.Duration{"right": 0, "slow": -2 * time.Hour, "fast": 2 * time.Hour} {
