@@ -90,7 +90,7 @@ func (e Entry) MarshalJSON() ([]byte, error) {
 // entry is too large or has an invalid ID, ordinal or epoch.
 func (e *Entry) UnmarshalJSON(data []byte) error {
 	if len(data) > maxEntryBytes {
-		return fmt.Errorf("ring entry of %d bytes is above the limit of %d", len(data), maxEntryBytes)
+		return fmt.Errorf("decode ring entry: size of %d bytes exceeds the limit of %d bytes", len(data), maxEntryBytes)
 	}
 
 	w := wireEntry{Member: Member{Ordinal: NoOrdinal}}
@@ -102,10 +102,10 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	if w.Ordinal < NoOrdinal || w.Ordinal > MaxOrdinal {
-		return fmt.Errorf("ring entry of %q: ordinal %d is outside %d to %d", w.ID, w.Ordinal, NoOrdinal, MaxOrdinal)
+		return fmt.Errorf("invalid ring entry of %q: ordinal %d must be between %d and %d", w.ID, w.Ordinal, NoOrdinal, MaxOrdinal)
 	}
 	if w.Epoch > maxEpoch || w.Forgotten != nil && w.Forgotten.Epoch > maxEpoch {
-		return fmt.Errorf("ring entry of %q: its epoch is above %d", w.ID, maxEpoch)
+		return fmt.Errorf("invalid ring entry of %q: epoch must be at most %d", w.ID, maxEpoch)
 	}
 
 	var compact bytes.Buffer
@@ -123,7 +123,7 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 
 func validID(id string) error {
 	if id == "" || len(id) > maxIDBytes || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
-		return fmt.Errorf("ring entry: an instance id has 1 to %d bytes of UTF-8 without control characters, not %.300q", maxIDBytes, id)
+		return fmt.Errorf("invalid ring entry: instance ID must be 1 to %d bytes of UTF-8 without control characters, got %.300q", maxIDBytes, id)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ func TestEntryRoundTrip(t *testing.T) {
 	data, err := json.Marshal(MemberEntry(m))
 	require.NoError(t, err)
 	require.Contains(t, string(data), `"state":"LEAVING"`)
-	require.NotContains(t, string(data), "seen", "one's own clock is nobody else's business")
+	require.NotContains(t, string(data), "seen", "Seen is local and must not be gossiped")
 	var back Entry
 	require.NoError(t, json.Unmarshal(data, &back))
 	m.Seen = 0
@@ -48,7 +48,7 @@ func TestNewerFieldsTravel(t *testing.T) {
 
 func TestEntryRefused(t *testing.T) {
 	for name, data := range map[string]string{
-		"nobody":            `{"epoch":1}`,
+		"missing ID":        `{"epoch":1}`,
 		"control character": `{"id":"a\nb"}`,
 		"long name":         `{"id":"` + strings.Repeat("a", 256) + `"}`,
 		"ordinal":           `{"id":"a","ordinal":70000}`,
@@ -63,7 +63,7 @@ func TestEntryRefused(t *testing.T) {
 	}
 	var e Entry
 	require.NoError(t, json.Unmarshal([]byte(`{"id":"a"}`), &e))
-	require.Equal(t, NoOrdinal, e.Member.Ordinal, "no word of an ordinal is none")
+	require.Equal(t, NoOrdinal, e.Member.Ordinal, "a missing ordinal must decode as NoOrdinal")
 }
 
 // FuzzEntry checks that any input either fails to decode or yields an entry that round-trips,

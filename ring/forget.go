@@ -20,7 +20,7 @@ import (
 func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) {
 	m, ok := r.Get(id)
 	if !ok {
-		return Tombstone{}, []string{fmt.Sprintf("there is no member %q", id)}
+		return Tombstone{}, []string{fmt.Sprintf("member %q not found", id)}
 	}
 
 	t = Tombstone{
@@ -29,9 +29,9 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	}
 	switch {
 	case m.State == Left:
-		return t, []string{"it left by itself, with everything in the bucket; its entry is kept for its floor"}
+		return t, []string{"the member left after uploading all samples, and its entry is kept so that queries read those samples from the bucket"}
 	case r.Alive(m, now):
-		return t, []string{"it is alive"}
+		return t, []string{"the member is alive"}
 	case !m.Has(RoleIngester):
 		return t, nil
 	}
@@ -46,16 +46,15 @@ func (r *Ring) margin() time.Duration { return max(r.cfg.OutOfOrderWindow, tenan
 // to be in the bucket.
 func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 	if r.Quorum() < 2 {
-		return []string{"there is one copy of each series, so nothing proves that the bucket has its samples"}
+		return []string{"the replication factor is 1, so no other replica can prove that the ingester's samples are in the bucket"}
 	}
 	if m.LostBefore > 0 && !r.lossCleared(m) {
-		reasons = append(reasons, "it had lost a disk before, and the other zones have not shipped what was on it")
+		reasons = append(reasons, "the ingester lost data earlier, and the other zones have not uploaded that time range yet")
 	}
 
 	if !m.HoldsData() {
 		if zones := r.livingZones(now); zones < r.Quorum() {
-			reasons = append(reasons, fmt.Sprintf("it was new when it was last heard of, and only ingesters of %d zones can say that it "+
-				"took no samples since; %d are heard", r.Quorum(), zones))
+			reasons = append(reasons, fmt.Sprintf("the ingester was still joining at its last heartbeat; live ingesters in %d zones must confirm that it has accepted no samples since, but only %d zones have one", r.Quorum(), zones))
 		}
 		return reasons
 	}
@@ -78,7 +77,7 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 
 	if have, want := len(others), r.RF()-1; have < want {
 		reasons = append(reasons, fmt.Sprintf(
-			"%d other zones with ingesters of that time are known, and its samples may be in any of %d", have, want))
+			"only %d other zones have ingesters that were registered at the last heartbeat, but the samples may be in any of %d other zones", have, want))
 	}
 	return reasons
 }
@@ -101,11 +100,11 @@ func (r *Ring) noWitness(other *Member, then, need int64, now time.Time) string 
 	zone := zoneOf(r.cfg, other)
 	switch {
 	case other.LostBefore > 0 && !r.lossCleared(other):
-		return fmt.Sprintf("%s in zone %s has lost a disk", other.ID, zone)
+		return fmt.Sprintf("%s in zone %s has lost data", other.ID, zone)
 	case !r.Alive(*other, now):
-		return fmt.Sprintf("%s in zone %s is away too", other.ID, zone)
+		return fmt.Sprintf("%s in zone %s is also unreachable", other.ID, zone)
 	case other.Registered <= then && other.ShippedUpTo < need:
-		return fmt.Sprintf("%s in zone %s has shipped what is before %s, and %s is needed",
+		return fmt.Sprintf("%s in zone %s has uploaded samples up to %s, but must reach %s",
 			other.ID, zone, formatTime(other.ShippedUpTo), formatTime(need))
 	default:
 		return ""
@@ -116,7 +115,7 @@ func (r *Ring) noWitness(other *Member, then, need int64, now time.Time) string 
 // that no time is set.
 func formatTime(ms int64) string {
 	if ms <= 0 {
-		return "the beginning"
+		return "the beginning of time"
 	}
 	return time.UnixMilli(ms).UTC().Format(time.RFC3339)
 }

@@ -45,7 +45,7 @@ func TestWhoWasHeardOfLaterIsNotForgotten(t *testing.T) {
 	m.State, m.Fresh, m.Epoch, m.Counter = Joining, true, 1, 3
 	now := start.Add(time.Hour)
 	_, reasons := New(Config{}, entriesOf([]Member{m}), now).Forget(m.ID, now)
-	require.Len(t, reasons, 1, "nobody is heard who could know")
+	require.Len(t, reasons, 1, "no live ingester can confirm that the member accepted no samples")
 	others := []Member{m, ingester("b", 0), ingester("c", 0)}
 	others[1].Seen, others[2].Seen = ms(now), ms(now)
 	tomb, reasons := New(Config{}, entriesOf(others), now).Forget(m.ID, now)
@@ -72,15 +72,15 @@ func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
 		say    string
 	}{
 		"alive":                 {3, id, func(m *Member) { m.Seen = ms(now) }, "alive"},
-		"left":                  {3, id, func(m *Member) { m.State = Left }, "left by itself"},
-		"its own loss":          {3, id, func(m *Member) { m.LostBefore = ms(now) }, "lost a disk before"},
-		"one copy":              {1, id, func(*Member) {}, "one copy"},
-		"not shipped":           {3, "ingester-b-1", func(m *Member) { m.ShippedUpTo-- }, "ingester-b-1 in zone b has shipped"},
-		"never shipped":         {3, "ingester-b-1", func(m *Member) { m.ShippedUpTo = 0 }, "before the beginning"},
-		"another one away":      {3, "ingester-c-0", func(m *Member) { m.Seen = ms(start) }, "ingester-c-0 in zone c is away too"},
-		"another lost its disk": {3, "ingester-c-0", func(m *Member) { m.LostBefore = ms(start) }, "ingester-c-0 in zone c has lost a disk"},
-		"more copies than zones": {
-			5, id, func(*Member) {}, "2 other zones with ingesters of that time are known, and its samples may be in any of 4",
+		"left":                  {3, id, func(m *Member) { m.State = Left }, "left after uploading all samples"},
+		"own data loss":         {3, id, func(m *Member) { m.LostBefore = ms(now) }, "lost data earlier"},
+		"single replica":        {1, id, func(*Member) {}, "replication factor is 1"},
+		"not shipped":           {3, "ingester-b-1", func(m *Member) { m.ShippedUpTo-- }, "ingester-b-1 in zone b has uploaded"},
+		"never shipped":         {3, "ingester-b-1", func(m *Member) { m.ShippedUpTo = 0 }, "up to the beginning of time"},
+		"peer unreachable":      {3, "ingester-c-0", func(m *Member) { m.Seen = ms(start) }, "ingester-c-0 in zone c is also unreachable"},
+		"another lost its disk": {3, "ingester-c-0", func(m *Member) { m.LostBefore = ms(start) }, "ingester-c-0 in zone c has lost data"},
+		"more replicas than zones": {
+			5, id, func(*Member) {}, "only 2 other zones have ingesters that were registered at the last heartbeat, but the samples may be in any of 4 other zones",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -90,7 +90,7 @@ func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
 			require.Contains(t, strings.Join(reasons, "\n"), c.say)
 		})
 	}
-	_, reasons := New(Config{}, entriesOf(good), now).Forget("nobody", now)
+	_, reasons := New(Config{}, entriesOf(good), now).Forget("unknown", now)
 	require.Len(t, reasons, 1)
 }
 
@@ -100,19 +100,19 @@ func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
 func TestForgetNeedsNoWordOfOthers(t *testing.T) {
 	good, now := crashedAt(t)
 	for name, f := range map[string]func(*Member){
-		"came later":      func(m *Member) { m.Registered, m.ShippedUpTo = ms(start)+1, 0 },
-		"never was":       func(m *Member) { m.State, m.Fresh, m.ShippedUpTo = Joining, true, 0 },
-		"left":            func(m *Member) { m.State, m.ShippedUpTo = Left, 0 },
-		"plays no part":   func(m *Member) { m.Roles, m.ShippedUpTo = []Role{RoleQuerier}, 0 },
-		"of its own zone": func(m *Member) { m.Zone, m.Ordinal, m.ShippedUpTo, m.Seen = "a", 5, 0, 0 },
+		"registered later": func(m *Member) { m.Registered, m.ShippedUpTo = ms(start)+1, 0 },
+		"never active":     func(m *Member) { m.State, m.Fresh, m.ShippedUpTo = Joining, true, 0 },
+		"left":             func(m *Member) { m.State, m.ShippedUpTo = Left, 0 },
+		"not an ingester":  func(m *Member) { m.Roles, m.ShippedUpTo = []Role{RoleQuerier}, 0 },
+		"same zone":        func(m *Member) { m.Zone, m.Ordinal, m.ShippedUpTo, m.Seen = "a", 5, 0, 0 },
 	} {
 		_, reasons := New(Config{}, entriesOf(change(t, good, "ingester-b-1", f)), now).Forget("ingester-a-0", now)
 		require.Empty(t, reasons, name)
 	}
 	for name, f := range map[string]func(*Member){
-		"no ingester":       func(m *Member) { m.Roles = []Role{RoleQuerier} },
-		"never was active":  func(m *Member) { m.State, m.Fresh = Joining, true },
-		"was starting anew": func(m *Member) { m.State, m.Fresh, m.Ordinal = Joining, true, NoOrdinal },
+		"not an ingester":            func(m *Member) { m.Roles = []Role{RoleQuerier} },
+		"never was active":           func(m *Member) { m.State, m.Fresh = Joining, true },
+		"new and without an ordinal": func(m *Member) { m.State, m.Fresh, m.Ordinal = Joining, true, NoOrdinal },
 	} {
 		_, reasons := New(Config{}, entriesOf(change(t, good, "ingester-a-0", f)), now).Forget("ingester-a-0", now)
 		require.Empty(t, reasons, name)

@@ -130,13 +130,12 @@ func (v *view) readZones() {
 			if z.TailLossFrom > math.MinInt64 {
 				lost = append(lost, z.TailLossFrom)
 			}
-			v.reasons = append(v.reasons, fmt.Sprintf("a disk in zone %s may lack samples before %s, which the other zones have not yet "+
-				"brought to the bucket", z.Name, formatTime(z.CompleteFrom)))
+			v.reasons = append(v.reasons, fmt.Sprintf("zone %s may be missing samples before %s that the other zones have not uploaded yet", z.Name, formatTime(z.CompleteFrom)))
 		}
 	}
 
 	if known := v.ring.RF(); len(v.zones) < known {
-		v.reasons = append(v.reasons, fmt.Sprintf("%d copies are to be in as many zones, and ingesters are known in %d", known, len(v.zones)))
+		v.reasons = append(v.reasons, fmt.Sprintf("the replication factor of %d requires that many zones, but ingesters are known in only %d", known, len(v.zones)))
 	}
 
 	slices.SortFunc(lost, func(a, b int64) int { return cmp.Compare(b, a) })
@@ -144,7 +143,7 @@ func (v *view) readZones() {
 	case v.spareReads < 0:
 		v.failing = append(v.failing, "queries")
 	case v.spareReads < len(lost):
-		v.failing = append(v.failing, "queries over times before "+formatTime(lost[v.spareReads]))
+		v.failing = append(v.failing, "queries for data before "+formatTime(lost[v.spareReads]))
 	}
 }
 
@@ -153,11 +152,11 @@ func (v *view) readZones() {
 func (v *view) away(m Member) string {
 	switch {
 	case v.condition(m) == Silent:
-		return "is silent"
+		return "is unreachable"
 	case m.State == Joining:
 		return "is starting"
 	case m.State == Unknown:
-		return "is in a state that only a newer version knows"
+		return "is in a state that this version does not know"
 	default:
 		return ""
 	}
@@ -172,9 +171,10 @@ func (v *view) writeZones() {
 		whole := true
 		for _, m := range z.members {
 			c := v.condition(l.ingesters[m.slot])
-			takes[m.slot], whole = c == Answers, whole && c == Answers
+			takes[m.slot] = c == Answers
+			whole = whole && c == Answers
 			if c == RefusesWrites {
-				v.reasons = append(v.reasons, l.ingesters[m.slot].ID+" refuses writes")
+				v.reasons = append(v.reasons, l.ingesters[m.slot].ID+" rejects writes")
 			}
 		}
 		if !whole {
@@ -186,7 +186,7 @@ func (v *view) writeZones() {
 		v.failing = append(v.failing, "writes")
 	}
 	if len(l.zones) < len(v.zones) && len(l.zones) < l.rf {
-		v.reasons = append(v.reasons, fmt.Sprintf("ingesters take writes in %d of %d zones", len(l.zones), len(v.zones)))
+		v.reasons = append(v.reasons, fmt.Sprintf("ingesters accept writes in only %d of %d zones", len(l.zones), len(v.zones)))
 	}
 }
 
@@ -221,11 +221,11 @@ func (v *view) otherRoles() {
 		}
 		switch len(places) {
 		case 0:
-			fails := cmp.Or(map[Role]string{RoleDistributor: "writes", RoleRuler: "rules"}[role], "queries")
+			fails := cmp.Or(map[Role]string{RoleDistributor: "writes", RoleRuler: "rule evaluations"}[role], "queries")
 			if !slices.Contains(v.failing, fails) {
 				v.failing = append(v.failing, fails)
 			}
-			v.reasons = slices.Insert(v.reasons, 0, "no "+string(role)+" answers")
+			v.reasons = slices.Insert(v.reasons, 0, "no "+string(role)+" is available")
 		case 1:
 			for place, ingests := range places {
 				alone[place] = append(alone[place], string(role))
@@ -278,15 +278,17 @@ func (v *view) readersHaveBlocks() bool {
 func (v *view) answering() string {
 	switch {
 	case len(v.zones) == 0:
-		return "No ingester is known."
+		return "No ingesters are in the ring."
 	case len(v.whole) == 0:
-		return "No zone answers in full."
+		return "Degraded: no zone is fully available."
 	case len(v.whole) == 1 && len(v.zones) > 1:
-		return "Only zone " + v.whole[0] + " answers in full."
+		return "Degraded: only zone " + v.whole[0] + " is fully available."
+	case len(v.whole) < len(v.zones):
+		return "Degraded: only zones " + list(v.whole) + " are fully available."
 	case len(v.whole) == 1:
-		return "Zone " + v.whole[0] + " answers."
+		return "Zone " + v.whole[0] + " is available."
 	default:
-		return "Zones " + list(v.whole) + " answer."
+		return "Zones " + list(v.whole) + " are available."
 	}
 }
 
@@ -311,21 +313,21 @@ func (v *view) verdict(spare int) string {
 
 	switch {
 	case len(v.failing) > 0:
-		text := list(v.failing) + " fail: " + why
+		text := list(v.failing) + " are failing: " + why
 		return strings.ToUpper(text[:1]) + text[1:]
 	case spare > 0:
-		how := cmp.Or(map[int]string{1: "one"}[spare], strconv.Itoa(spare))
-		return strings.TrimSpace(fmt.Sprintf("Any %s of them may fail or be restarted%s. %s", how, but, why))
+		how := cmp.Or(map[int]string{1: "one zone"}[spare], strconv.Itoa(spare)+" zones")
+		return strings.TrimSpace(fmt.Sprintf("Any %s can fail or be restarted%s. %s", how, but, why))
 	case len(v.reasons) > 0 && len(v.whole) < len(v.zones):
-		return "No further one may fail or be restarted: " + why
+		return "Do not restart another zone: " + why
 	case len(v.reasons) > 0:
-		return "None may fail or be restarted now: " + why
+		return "Do not restart any zone: " + why
 	case v.spareReads > 0 && len(v.only) > 0:
-		return strings.TrimSpace("While one of them restarts, writes wait, for each needs all copies" + but + ". " + why)
+		return strings.TrimSpace("Writes need all replicas and are delayed while a zone restarts" + but + ". " + why)
 	case v.spareReads > 0:
-		return strings.TrimSpace("While one of them restarts, writes wait: each needs all copies. " + why)
+		return strings.TrimSpace("Writes need all replicas and are delayed while a zone restarts. " + why)
 	default:
-		return strings.TrimSpace("There is one copy of each series: while an ingester restarts, writes wait and queries fail. " + why)
+		return strings.TrimSpace("The replication factor is 1, so writes are delayed and queries fail while an ingester restarts. " + why)
 	}
 }
 

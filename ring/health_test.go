@@ -37,18 +37,18 @@ func TestHealth(t *testing.T) {
 		spare    int
 		want     string
 	}{
-		"all is well": {
+		"healthy": {
 			members: three, level: LevelOK, spare: 1, want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
-		"a zone is away": {
+		"one zone down": {
 			members: three, silent: []string{"ingester-c-0", "ingester-c-1"}, level: LevelWarn,
 			want: "Zones a and b answer. No further one may fail or be restarted: ingester-c-0 is silent, ingester-c-1 is silent.",
 		},
-		"a zone is partly away": {
+		"one zone partly down": {
 			members: three, silent: []string{"ingester-c-1"}, level: LevelWarn,
 			want: "Zones a and b answer. No further one may fail or be restarted: ingester-c-1 is silent.",
 		},
-		"one replays its log": {
+		"ingester replays its WAL": {
 			members: with(three, "ingester-b-0", set(Joining)), starting: []string{"ingester-b-0"}, level: LevelWarn,
 			want: "Zones a and c answer. No further one may fail or be restarted: ingester-b-0 is starting.",
 		},
@@ -59,93 +59,93 @@ func TestHealth(t *testing.T) {
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted. " +
 				"ingester-a-1 is starting, ingester-b-1 is starting, and 1 more.",
 		},
-		"one begins, and holds nothing": {
+		"new ingester without samples": {
 			members: with(three, "ingester-b-0", fresh), level: LevelOK, spare: 1,
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
-		"one leaves, and answers until all is in the bucket": {
+		"leaving ingester still serves queries": {
 			members: with(three, "ingester-b-0", set(Leaving)), level: LevelOK, spare: 1,
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
-		"one has left": {
+		"ingester has left": {
 			members: with(three, "ingester-b-0", set(Left)), silent: []string{"ingester-b-0"}, level: LevelOK, spare: 1,
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
-		"a whole zone is drained: writes need both others": {
+		"whole zone drained": {
 			members: with(three, "ingester-b-0", set(ReadOnly), "ingester-b-1", set(Leaving)), level: LevelWarn,
 			want: "Zones a, b and c answer. None may fail or be restarted now: ingesters take writes in 2 of 3 zones.",
 		},
-		"a disk is full": {
+		"full disk": {
 			members: three, full: []string{"ingester-a-1"}, level: LevelWarn,
 			want: "Zones a, b and c answer. None may fail or be restarted now: ingester-a-1 refuses writes.",
 		},
-		"a disk is full and another zone away": {
+		"full disk and another zone down": {
 			members: three, full: []string{"ingester-a-1"}, silent: []string{"ingester-b-1"}, level: LevelBad,
 			want: "Zones a and c answer. Writes fail: ingester-b-1 is silent, ingester-a-1 refuses writes.",
 		},
-		"two zones are away in part, with replicas of different series": {
+		"ingesters with different series down in two zones": {
 			members: three, silent: []string{"ingester-a-0", "ingester-b-1"}, level: LevelBad,
 			want: "Only zone c answers in full. Queries fail: ingester-a-0 is silent, ingester-b-1 is silent.",
 		},
-		"two zones are away": {
+		"two zones down": {
 			members: cluster(1, "a", "b", "c"), silent: []string{"ingester-a-0", "ingester-b-0"}, level: LevelBad,
 			want: "Only zone c answers in full. Queries and writes fail: ingester-a-0 is silent, ingester-b-0 is silent.",
 		},
-		"a disk was lost, and the others have not shipped": {
+		"lost disk not yet covered by uploads": {
 			members: with(three, "ingester-b-0", lost), level: LevelWarn,
 			want: "Zones a, b and c answer. None may fail or be restarted now: a disk in zone b may lack samples before " +
 				"2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket.",
 		},
-		"a disk was lost, and another zone is away": {
+		"lost disk and another zone down": {
 			members: with(three, "ingester-b-0", lost), silent: []string{"ingester-a-0"}, level: LevelBad,
 			want: "Zones b and c answer. Queries over times before 2026-03-01T12:00:00Z fail: ingester-a-0 is silent, a disk in zone b " +
 				"may lack samples before 2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket.",
 		},
-		"a machine lost its last moment, and another zone is away": {
+		"lost WAL tail and another zone down": {
 			members: with(three, "ingester-b-0", tail), silent: []string{"ingester-a-0"}, level: LevelWarn,
 			want: "Zones b and c answer. No further one may fail or be restarted: ingester-a-0 is silent, a disk in zone b " +
 				"may lack samples before 2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket.",
 		},
-		"more zones than copies": {
+		"more zones than replicas": {
 			members: cluster(1, "a", "b", "c", "d"), level: LevelOK, spare: 1,
 			want: "Zones a, b, c and d answer. Any one of them may fail or be restarted.",
 		},
-		"more zones than copies, one away": {
+		"more zones than replicas, one down": {
 			members: cluster(1, "a", "b", "c", "d"), silent: []string{"ingester-d-0"}, level: LevelWarn,
 			want: "Zones a, b and c answer. No further one may fail or be restarted: ingester-d-0 is silent.",
 		},
-		"fewer zones than copies": {
+		"fewer zones than replicas": {
 			members: cluster(1, "a", "b"), level: LevelWarn,
 			want: "Zones a and b answer. None may fail or be restarted now: 3 copies are to be in as many zones, and ingesters are known in 2.",
 		},
-		"one of five is away": {
+		"one of five zones down": {
 			rf: 5, members: cluster(1, "a", "b", "c", "d", "e"), silent: []string{"ingester-a-0"}, level: LevelWarn, spare: 1,
 			want: "Zones b, c, d and e answer. Any one of them may fail or be restarted. ingester-a-0 is silent.",
 		},
-		"five copies": {
+		"five replicas": {
 			rf: 5, members: cluster(1, "a", "b", "c", "d", "e"), level: LevelOK, spare: 2,
 			want: "Zones a, b, c, d and e answer. Any 2 of them may fail or be restarted.",
 		},
-		"two copies": {
+		"two replicas": {
 			rf: 2, members: cluster(1, "a", "b"), level: LevelOK,
 			want: "Zones a and b answer. While one of them restarts, writes wait: each needs all copies.",
 		},
-		"one copy": {
+		"one replica": {
 			rf: 1, members: cluster(2, "a"), level: LevelOK,
 			want: "Zone a answers. There is one copy of each series: while an ingester restarts, writes wait and queries fail.",
 		},
-		"nobody": {level: LevelBad, want: "No ingester is known. Queries and writes fail: 3 copies are to be in as many zones, and ingesters are known in 0."},
-		"the only querier": {
+		"no ingesters": {level: LevelBad, want: "No ingester is known. Queries and writes fail: 3 copies are to be in as many zones, and ingesters are known in 0."},
+		"single querier": {
 			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor), role("d-1", "b", RoleDistributor), role("q-0", "", RoleQuerier, RoleStoreGateway)),
 			level:   LevelOK, spare: 1, want: "Zones a, b and c answer. Any one of them may fail or be restarted, but q-0 is the only querier.",
 		},
-		"the only ones of a zone": {
+		"roles available in one zone only": {
 			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor), role("d-1", "b", RoleDistributor),
 				role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier), role("s-0", "a", RoleStoreGateway), role("s-1", "a", RoleStoreGateway)),
 			silent: []string{"q-1"}, level: LevelWarn,
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted, but zone a has the only querier and store-gateway. q-1 is silent.",
 		},
-		"a zone and a querier are away": {
+		"zone and querier down": {
 			members: append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier), role("q-2", "c", RoleQuerier)),
 			silent:  []string{"q-1", "ingester-c-0"}, level: LevelWarn,
 			want: "Zones a and b answer. No further one may fail or be restarted: ingester-c-0 is silent.",
@@ -158,11 +158,11 @@ func TestHealth(t *testing.T) {
 			members: append(cluster(1, "a", "b", "c"), role("r-0", "a", RoleRuler)), silent: []string{"r-0"}, level: LevelBad,
 			want: "Zones a, b and c answer. Rules fail: no ruler answers.",
 		},
-		"a zone is away, and with it the only distributor": {
+		"zone with the only distributor down": {
 			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)), silent: []string{"d-0", "ingester-a-0"}, level: LevelBad,
 			want: "Zones b and c answer. Writes fail: no distributor answers, ingester-a-0 is silent.",
 		},
-		"the only querier was stopped, and said goodbye": {
+		"only querier is leaving": {
 			members: with(append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier)), "q-0", set(Leaving)), level: LevelBad,
 			want: "Zones a, b and c answer. Queries fail: no querier answers.",
 		},
@@ -171,25 +171,25 @@ func TestHealth(t *testing.T) {
 			level:   LevelWarn,
 			want:    "Zones a, b and c answer. Any one of them may fail or be restarted, but zone a has the only querier. q-1 is starting.",
 		},
-		"zones without names, and queriers in one of them": {
+		"virtual zones with all queriers in one zone": {
 			members: with(cluster(6, ""), "ingester--0", queries, "ingester--3", queries), level: LevelOK,
 			want: "Zones virtual-0, virtual-1 and virtual-2 answer. Any one of them may fail or be restarted, but zone virtual-0 has the only querier.",
 		},
-		"one that is drained takes no writes, and need not": {
+		"drained ingester may reject writes": {
 			members: with(three, "ingester-b-0", set(ReadOnly)), full: []string{"ingester-b-0"}, level: LevelOK, spare: 1,
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
-		"a lost disk, a lost moment, and a zone away from times before the loss": {
+		"lost disk, lost WAL tail and a zone down": {
 			rf: 5, members: with(cluster(1, "a", "b", "c", "d", "e"), "ingester-a-0", lost, "ingester-b-0", tail), silent: []string{"ingester-c-0"},
 			level: LevelWarn, want: "Zones a, b, d and e answer. No further one may fail or be restarted: a disk in zone a may lack samples before " +
 				"2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket, a disk in zone b may lack samples before " +
 				"2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket, and 1 more.",
 		},
-		"five copies, and queriers in two zones": {
+		"five replicas and queriers in two zones": {
 			rf: 5, members: append(cluster(1, "a", "b", "c", "d", "e"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier)),
 			level: LevelOK, spare: 1, want: "Zones a, b, c, d and e answer. Any one of them may fail or be restarted.",
 		},
-		"two copies, and one querier": {
+		"two replicas and one querier": {
 			rf: 2, members: append(cluster(1, "a", "b"), role("q-0", "a", RoleQuerier)), level: LevelOK,
 			want: "Zones a and b answer. While one of them restarts, writes wait, for each needs all copies, but zone a has the only querier.",
 		},

@@ -108,7 +108,7 @@ func (l *layout) compute() []int32 {
 func (z *zone) owners() []uint16 {
 	owners := make([]uint16, Partitions)
 	for p := range owners {
-		owners[p] = uint16(z.owner(partitionHash(uint16(p)))) //nolint:gosec // below 65,536, as numbers are
+		owners[p] = uint16(z.owner(partitionHash(uint16(p)))) //nolint:gosec // there are at most 65,536 ordinals
 	}
 	return owners
 }

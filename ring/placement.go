@@ -113,7 +113,7 @@ func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 			zones = append(zones, zone{name: name, hash: hashString(name)})
 		}
 		z, number := &zones[len(zones)-1], ordinalInZone(cfg, m)
-		p := zoneMember{ordinal: number, hash: ordinalHash(number), slot: int32(i), writable: m.Writable()} //nolint:gosec // few
+		p := zoneMember{ordinal: number, hash: ordinalHash(number), slot: int32(i), writable: m.Writable()} //nolint:gosec // the number of ingesters is small
 		z.allMembers = append(z.allMembers, p)
 		if p.writable {
 			z.members = append(z.members, p)
@@ -201,7 +201,7 @@ func (l *layout) noQuorum(cfg Config) error {
 		}
 	}
 
-	text := fmt.Sprintf("ingesters that take writes are in %d zones [%s], a quorum of %d copies needs %d",
+	text := fmt.Sprintf("not enough zones with ACTIVE ingesters: found %d [%s], but replication factor %d requires %d",
 		len(have), strings.Join(have, ", "), l.rf, l.quorum)
 	if len(others) > 0 {
 		text += "; not writable: " + strings.Join(others[:min(len(others), 10)], ", ")

@@ -63,7 +63,7 @@ func TestGrowth(t *testing.T) {
 			same(t, before[p]["a"], after[p]["a"], "another zone")
 			same(t, before[p]["c"], after[p]["c"], "another zone")
 			if after[p]["b"] != before[p]["b"] {
-				same(t, added.ID, after[p]["b"], "what moves goes to who is new")
+				same(t, added.ID, after[p]["b"], "partitions must move only to the new ingester")
 				moved++
 			}
 		}
@@ -96,14 +96,14 @@ func TestZonesMove(t *testing.T) {
 	replaced := 0
 	for p := range four {
 		if len(four[p]) != 3 || len(five[p]) != 3 {
-			require.Fail(t, "copies", "%v %v", four[p], five[p])
+			require.Fail(t, "wrong number of replicas", "%v %v", four[p], five[p])
 		}
 		for zone, id := range five[p] {
 			if zone == "e" {
 				replaced++
 				continue
 			}
-			same(t, four[p][zone], id, "only what the new zone gets may move")
+			same(t, four[p][zone], id, "partitions must move only to the new zone")
 		}
 	}
 	require.InDelta(t, 3.0/5, float64(replaced)/sampled, 0.03)
@@ -116,7 +116,7 @@ func TestZonesMove(t *testing.T) {
 	for p := range three {
 		same(t, three[p]["a"], renamed[p]["a"], "zone a")
 		same(t, three[p]["b"], renamed[p]["b"], "zone b")
-		same(t, strings.Replace(three[p]["c"], "-c-", "-z-", 1), renamed[p]["z"], "the zone of another name")
+		same(t, strings.Replace(three[p]["c"], "-c-", "-z-", 1), renamed[p]["z"], "renamed zone")
 	}
 }
 
@@ -156,7 +156,7 @@ func TestReplicasSpanZones(t *testing.T) {
 					require.Equal(t, Active, m.State)
 					zones[m.Zone] = true
 				}
-				require.Len(t, zones, len(replicas.Members), "one replica a zone")
+				require.Len(t, zones, len(replicas.Members), "at most one replica per zone")
 			}
 		}
 	}
@@ -183,7 +183,7 @@ func TestTwoZonesHoldAllTwice(t *testing.T) {
 		require.Equal(t, NoQuorum, Verdict(1, 0, 1, 0, 2, r.Quorum()))
 	}
 	one := ringOf(3, cluster(5, "a")...)
-	require.ErrorContains(t, one.Placement("t", 0).Replicas(0).Err, "a quorum of 3 copies needs 2", "one zone holds nothing twice")
+	require.ErrorContains(t, one.Placement("t", 0).Replicas(0).Err, "replication factor 3 requires 2", "one zone must not hold two replicas")
 }
 
 // TestNonWritableIngesterIsSubstituted checks that only the partitions of an ingester in a
@@ -205,9 +205,9 @@ func TestExtension(t *testing.T) {
 				same(t, before[p]["a"], after[p]["a"], "another zone")
 				same(t, before[p]["c"], after[p]["c"], "another zone")
 				if before[p]["b"] != id {
-					same(t, before[p]["b"], after[p]["b"], "only what was on it moves")
+					same(t, before[p]["b"], after[p]["b"], "partitions of other ingesters must not move")
 				} else if after[p]["b"] == "" || after[p]["b"] == id {
-					require.Fail(t, "not passed over", after[p]["b"])
+					require.Fail(t, "ingester was not substituted", after[p]["b"])
 				}
 			}
 		}
@@ -235,7 +235,7 @@ func TestOrdinalTwice(t *testing.T) {
 
 	twin.Registered = members[0].Registered
 	owner, _ = ringOf(3, append(members, twin)...).OrdinalOwner("b", 1)
-	require.Equal(t, "another", owner.ID, "the same moment: the name decides")
+	require.Equal(t, "another", owner.ID, "the ID must break a tie in registration time")
 }
 
 // TestVirtualZones checks that consecutive ordinals are in different virtual zones, and that each
@@ -251,12 +251,12 @@ func TestVirtualZones(t *testing.T) {
 	for _, zones := range owners(t, r, "t", 0) {
 		first := zones["virtual-0"] == "ingester--0"
 		if (zones["virtual-1"] == "ingester--1") != first || (zones["virtual-2"] == "ingester--2") != first {
-			require.Fail(t, "different rounds", zones)
+			require.Fail(t, "replicas are in different groups of ordinals", zones)
 		}
 	}
 	unnumbered := ingester("", NoOrdinal)
 	with := ringOf(3, append(members, unnumbered)...)
-	require.Zero(t, shares(with)[unnumbered.ID], "without an ordinal it gets nothing")
+	require.Zero(t, shares(with)[unnumbered.ID], "an ingester without an ordinal must own no series")
 	require.Equal(t, owners(t, r, "t", 0), owners(t, with, "t", 0))
 }
 
@@ -284,7 +284,7 @@ func TestShards(t *testing.T) {
 		next := counts(owners(t, bigger, tenant, 9))
 		for id := range next {
 			if shard[id] == 0 {
-				require.True(t, strings.HasSuffix(id, "-20"), "only the new ones may enter")
+				require.True(t, strings.HasSuffix(id, "-20"), "only new ingesters may enter the shard")
 				changed++
 			}
 		}
@@ -293,7 +293,7 @@ func TestShards(t *testing.T) {
 	require.Less(t, changed, 3*10/2, "about one in seven shards gets the new ingester")
 	require.Equal(t, owners(t, r, "t", 0), owners(t, r, "t", 60))
 	require.Equal(t, owners(t, r, "t", 0), owners(t, r, "t", 1000))
-	require.Len(t, counts(owners(t, r, "t", 1)), 3, "a shard is not smaller than the number of copies")
+	require.Len(t, counts(owners(t, r, "t", 1)), 3, "a shard must not be smaller than the replication factor")
 }
 
 func TestPartitionsOfTenants(t *testing.T) {

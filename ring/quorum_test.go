@@ -14,7 +14,7 @@ func TestVerdict(t *testing.T) {
 		answers(replicas, func(stored, refused, transient, pending int) {
 			got := Verdict(stored, refused, transient, pending, replicas, quorum)
 			require.Equal(t, slowVerdict(stored, refused, transient, pending, quorum), got,
-				"stored %d refused %d transient %d pending %d of %d", stored, refused, transient, pending, replicas)
+				"stored %d rejected %d transient %d pending %d of %d", stored, refused, transient, pending, replicas)
 		})
 	}
 }
@@ -74,7 +74,7 @@ func TestVerdictTable(t *testing.T) {
 		require.Equal(t, c.want, Verdict(c.stored, c.refused, c.transient, c.pending, 3, 2), "%+v", c)
 	}
 	require.Equal(t, NoQuorum, Verdict(1, 0, 0, 0, 1, 2), "a replica set below quorum acknowledges nothing")
-	require.Equal(t, NoQuorum, Verdict(1, 0, 0, 0, 3, 2), "replicas that nobody counted did not answer")
+	require.Equal(t, NoQuorum, Verdict(1, 0, 0, 0, 3, 2), "replicas that are not counted must be treated as failed")
 	require.Equal(t, Stored, Verdict(1, 0, 0, 0, 1, 1))
 	require.Equal(t, Refused, Verdict(0, 1, 0, 0, 1, 1))
 }

@@ -16,18 +16,18 @@ func TestReadZonesMembers(t *testing.T) {
 		change func(*Member)
 		want   bool
 	}{
-		"active":            {func(*Member) {}, true},
-		"dead":              {func(m *Member) { m.Seen = 0 }, true},
-		"draining":          {func(m *Member) { m.State = ReadOnly }, true},
-		"leaving":           {func(m *Member) { m.State = Leaving }, true},
-		"starting again":    {func(m *Member) { m.State = Joining }, true},
-		"of a newer kind":   {func(m *Member) { m.State = Unknown }, true},
-		"starting anew":     {func(m *Member) { m.State, m.Fresh = Joining, true }, false},
-		"left":              {func(m *Member) { m.State = Left }, false},
-		"no ingester":       {func(m *Member) { m.Roles = []Role{RoleQuerier} }, false},
-		"without a number":  {func(m *Member) { m.State, m.Ordinal = Joining, NoOrdinal }, true},
-		"fresh and active":  {func(m *Member) { m.Fresh = true }, true},
-		"wiped and waiting": {func(m *Member) { m.State, m.Fresh, m.LostBefore = Joining, true, 5 }, false},
+		"active":             {func(*Member) {}, true},
+		"dead":               {func(m *Member) { m.Seen = 0 }, true},
+		"draining":           {func(m *Member) { m.State = ReadOnly }, true},
+		"leaving":            {func(m *Member) { m.State = Leaving }, true},
+		"restarting":         {func(m *Member) { m.State = Joining }, true},
+		"unknown state":      {func(m *Member) { m.State = Unknown }, true},
+		"first start":        {func(m *Member) { m.State, m.Fresh = Joining, true }, false},
+		"left":               {func(m *Member) { m.State = Left }, false},
+		"not an ingester":    {func(m *Member) { m.Roles = []Role{RoleQuerier} }, false},
+		"without an ordinal": {func(m *Member) { m.State, m.Ordinal = Joining, NoOrdinal }, true},
+		"fresh and active":   {func(m *Member) { m.Fresh = true }, true},
+		"wiped and waiting":  {func(m *Member) { m.State, m.Fresh, m.LostBefore = Joining, true, 5 }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			id := "ingester-b-1"
@@ -119,7 +119,7 @@ func TestLostDisk(t *testing.T) {
 			shipped[i].ShippedUpTo = ms(start.Add(3 * time.Hour))
 		}
 	}
-	require.Equal(t, int64(math.MinInt64), completeFrom(shipped), "its own zone proves nothing and is not asked")
+	require.Equal(t, int64(math.MinInt64), completeFrom(shipped), "the upload progress of the affected zone must not matter")
 	r := ringOf(3, shipped...)
 	m, _ := r.Get(id)
 	require.True(t, r.LossCleared(m))
@@ -134,7 +134,7 @@ func TestLostDisk(t *testing.T) {
 	}
 	require.Equal(t, int64(math.MinInt64), completeFrom(change(t, shipped, "ingester-c-0", func(m *Member) {
 		m.ShippedUpTo, m.State, m.Fresh = 0, Joining, true
-	})), "one that never had anything")
+	})), "an ingester that never held samples must not block clearing")
 
 	// If two zones have lost a disk, neither loss is cleared.
 	two := change(t, shipped, "ingester-b-0", func(m *Member) { m.LostBefore = 1 })
@@ -158,7 +158,7 @@ func TestLostDisk(t *testing.T) {
 	require.Equal(t, lost, zone.CompleteFrom)
 	require.Equal(t, 1, ringOf(3, gone...).MaxUnavailableZones())
 	gone = change(t, shipped, "ingester-b-1", func(m *Member) { m.LostBefore, m.State = lost, Left })
-	require.Equal(t, lost, ringOf(3, gone...).ReadZones()[0].CompleteFrom, "nor does it prove anything")
+	require.Equal(t, lost, ringOf(3, gone...).ReadZones()[0].CompleteFrom, "the loss of a LEFT ingester must block clearing in other zones")
 
 	// A wiped ingester that is still joining is not queried, but its loss counts.
 	wiped := change(t, cluster(1, "a", "b", "c"), "ingester-a-0", func(m *Member) {
@@ -196,11 +196,11 @@ func TestFloorStaysWithWhoIsBack(t *testing.T) {
 	for i := range lost {
 		lost[i].ShippedUpTo = 0
 	}
-	require.Equal(t, int64(math.MinInt64), ringOf(3, lost...).Floor(start), "its zone is not asked")
+	require.Equal(t, int64(math.MinInt64), ringOf(3, lost...).Floor(start), "no floor applies while queries skip the zone")
 	for i := range lost {
 		lost[i].ShippedUpTo = ms(start.Add(2 * time.Hour))
 	}
-	require.Equal(t, floor, ringOf(3, lost...).Floor(start), "its zone counts again, without what was lost")
+	require.Equal(t, floor, ringOf(3, lost...).Floor(start), "the floor must cover the loss once queries use the zone again")
 }
 
 // readZone returns the zone with the given name.

@@ -30,14 +30,14 @@ func TestHowFarTheOtherRulersCame(t *testing.T) {
 		want   time.Duration // age of the expected time; 0 means the zero time
 	}{
 		{"alone", nil, 0},
-		{"one that has said nothing yet", []Member{ruler("a", 0, 0)}, 0},
+		{"ruler without announced progress", []Member{ruler("a", 0, 0)}, 0},
 		{"the earliest", []Member{ruler("a", 0, 20*time.Second), ruler("b", 0, 40*time.Second), ruler("c", 0, 0)}, 40 * time.Second},
-		{"one that is silent", []Member{ruler("a", 0, 20*time.Second), ruler("b", 2*time.Minute, 3*time.Minute)}, 3 * time.Minute},
-		{"one that left", []Member{ruler("a", 0, 20*time.Second), left(ruler("b", time.Minute, 2*time.Minute))}, 2 * time.Minute},
-		{"one whose groups others have long had", []Member{ruler("a", 0, 20*time.Second), ruler("b", 20*time.Minute, 21*time.Minute)}, 20 * time.Second},
-		{"one whose groups only this one can have had", []Member{ruler("b", 20*time.Minute, 21*time.Minute)}, 0},
+		{"unreachable ruler", []Member{ruler("a", 0, 20*time.Second), ruler("b", 2*time.Minute, 3*time.Minute)}, 3 * time.Minute},
+		{"ruler that left", []Member{ruler("a", 0, 20*time.Second), left(ruler("b", time.Minute, 2*time.Minute))}, 2 * time.Minute},
+		{"groups taken over by another ruler", []Member{ruler("a", 0, 20*time.Second), ruler("b", 20*time.Minute, 21*time.Minute)}, 20 * time.Second},
+		{"groups taken over by this ruler", []Member{ruler("b", 20*time.Minute, 21*time.Minute)}, 0},
 		{"a stretched heartbeat interval delays the takeover", []Member{ruler("a", 0, 20*time.Second), stretched}, 7 * time.Minute},
-		{"one that is behind and alive", []Member{ruler("a", 0, 20*time.Second), ruler("b", 0, 9*time.Minute)}, 9 * time.Minute},
+		{"live ruler that lags", []Member{ruler("a", 0, 20*time.Second), ruler("b", 0, 9*time.Minute)}, 9 * time.Minute},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got := ringOf(3, append(tc.others, self)...).EvaluatedUpTo("self")

@@ -38,7 +38,7 @@ func TestFractionsOfATenant(t *testing.T) {
 				sum += f
 			}
 		}
-		require.InDelta(t, float64(min(3, c.zones)), sum, 1e-9, "together they hold each series once for each copy: %v", c)
+		require.InDelta(t, float64(min(3, c.zones)), sum, 1e-9, "the fractions must add up to the number of replicas: %v", c)
 		require.Zero(t, p.Share(drained.ID))
 	}
 }

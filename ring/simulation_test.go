@@ -236,10 +236,10 @@ func TestSimulation(t *testing.T) {
 			took := 0
 			for !w.settled() {
 				took++
-				require.Less(t, took, 120, "views did not meet")
+				require.Less(t, took, 120, "tables did not converge")
 				w.step()
 			}
-			t.Logf("seed %d: one view %d s after the last disturbance", seed, took)
+			t.Logf("seed %d: converged %d s after the last fault", seed, took)
 			w.check(t)
 		})
 	}
@@ -267,7 +267,7 @@ func (w *world) check(t *testing.T) {
 		if version == 0 {
 			version = r.Version()
 		}
-		require.Equal(t, version, r.Version(), "one view, one placement")
+		require.Equal(t, version, r.Version(), "all nodes must compute the same placement")
 		for _, other := range w.nodes {
 			m, ok := r.Get(other.self.ID)
 			switch {
@@ -277,7 +277,7 @@ func (w *world) check(t *testing.T) {
 				m.Seen = other.self.Seen
 				require.Equal(t, other.self, m)
 			case other.gone && ok:
-				require.Equal(t, Left, m.State, "%s is a ghost", other.self.ID)
+				require.Equal(t, Left, m.State, "%s is gone but not LEFT", other.self.ID)
 			}
 		}
 	}

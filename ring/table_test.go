@@ -72,12 +72,12 @@ func TestMergeOrder(t *testing.T) {
 	tomb := func(epoch uint64) Entry { return ForgetEntry(Tombstone{ID: "a", Epoch: epoch, At: ms(start)}) }
 	late := start.Add(24 * time.Hour)
 	for name, c := range map[string]struct{ wins, loses Entry }{
-		"a higher counter, whatever the clock says":      {entry(1, 2, start), entry(1, 1, late)},
-		"a higher epoch, whatever counter and clock say": {entry(2, 0, start), entry(1, 9, late)},
-		"forgetting, over its epoch":                     {tomb(2), entry(2, 9, late)},
-		"forgetting, over an earlier epoch":              {tomb(2), entry(1, 9, late)},
-		"a start after forgetting":                       {entry(3, 0, start), tomb(2)},
-		"forgetting of a later epoch":                    {tomb(3), tomb(2)},
+		"higher counter wins regardless of clock":           {entry(1, 2, start), entry(1, 1, late)},
+		"higher epoch wins regardless of counter and clock": {entry(2, 0, start), entry(1, 9, late)},
+		"tombstone wins over its epoch":                     {tomb(2), entry(2, 9, late)},
+		"tombstone wins over an earlier epoch":              {tomb(2), entry(1, 9, late)},
+		"restart wins over a tombstone":                     {entry(3, 0, start), tomb(2)},
+		"later tombstone wins":                              {tomb(3), tomb(2)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, order := range [][]Entry{{c.wins, c.loses}, {c.loses, c.wins}} {
@@ -108,7 +108,7 @@ func TestSeen(t *testing.T) {
 			m.Heartbeat += 5000
 			now := start.Add(5 * time.Second)
 			require.Len(t, Merge(table, now, MemberEntry(m)), 1)
-			require.Empty(t, Merge(table, now.Add(time.Minute), MemberEntry(m)), "no news")
+			require.Empty(t, Merge(table, now.Add(time.Minute), MemberEntry(m)), "a duplicate must not change the table")
 			r := New(cfg, table.Entries(), now)
 			seen := r.Ingesters()[0]
 			require.True(t, r.Alive(seen, now))
@@ -134,22 +134,22 @@ func TestExpire(t *testing.T) {
 	require.Equal(t, []string{"f", crashed.ID, left.ID}, known(statelessRetention+time.Second))
 	require.Equal(t, []string{"f", crashed.ID, left.ID}, known(leftRetention))
 	require.Equal(t, []string{crashed.ID}, known(leftRetention+time.Second))
-	require.Equal(t, []string{crashed.ID}, known(10*365*24*time.Hour), "its samples may be nowhere else")
+	require.Equal(t, []string{crashed.ID}, known(10*365*24*time.Hour), "a crashed ingester must never expire")
 }
 
 func TestReclaim(t *testing.T) {
 	self := Member{ID: "a", Epoch: 2, Counter: 7, LostBefore: 5}
 	for name, seen := range map[string]Entry{
-		"itself":         MemberEntry(self),
-		"its past":       MemberEntry(Member{ID: "a", Epoch: 2, Counter: 6}),
-		"an earlier end": ForgetEntry(Tombstone{ID: "a", Epoch: 1}),
+		"itself":               MemberEntry(self),
+		"earlier announcement": MemberEntry(Member{ID: "a", Epoch: 2, Counter: 6}),
+		"earlier tombstone":    ForgetEntry(Tombstone{ID: "a", Epoch: 1}),
 	} {
 		own := MemberEntry(self)
 		require.False(t, Newer(&seen, &own), name)
 	}
 	for name, seen := range map[string]Entry{
-		"a disk of later epochs": MemberEntry(Member{ID: "a", Epoch: 7, Counter: 1}),
-		"forgotten":              ForgetEntry(Tombstone{ID: "a", Epoch: 7}),
+		"later epoch of another disk": MemberEntry(Member{ID: "a", Epoch: 7, Counter: 1}),
+		"forgotten":                   ForgetEntry(Tombstone{ID: "a", Epoch: 7}),
 	} {
 		own := MemberEntry(self)
 		require.True(t, Newer(&seen, &own), name)
