@@ -25,7 +25,7 @@ func BenchmarkNew(b *testing.B) {
 func BenchmarkTable(b *testing.B) {
 	l := New(Config{}, entriesOf(cluster(100, "a", "b", "c")), start).layout
 	for b.Loop() {
-		l.compute()
+		l.computeReplicaTable()
 	}
 }
 

@@ -98,7 +98,7 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 		return fmt.Errorf("decode ring entry: %w", err)
 	}
 
-	if err := validID(w.ID); err != nil {
+	if err := validateID(w.ID); err != nil {
 		return err
 	}
 	if w.Ordinal < NoOrdinal || w.Ordinal > MaxOrdinal {
@@ -121,7 +121,7 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-func validID(id string) error {
+func validateID(id string) error {
 	if id == "" || len(id) > maxIDBytes || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
 		return fmt.Errorf("invalid ring entry: instance ID must be 1 to %d bytes of UTF-8 without control characters, got %.300q", maxIDBytes, id)
 	}

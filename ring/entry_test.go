@@ -32,7 +32,7 @@ func TestEntryRoundTrip(t *testing.T) {
 
 // TestEntryPreservesUnknownFields checks that fields and states of a newer version are accepted and
 // forwarded unchanged.
-func TestNewerFieldsTravel(t *testing.T) {
+func TestEntryPreservesUnknownFields(t *testing.T) {
 	const newer = `{"id":"a","roles":["ingester","dreamer"],"ordinal":2,"state":"HIBERNATING","epoch":4,"dreams":{"of":[1,2]}}`
 	var e Entry
 	require.NoError(t, json.Unmarshal([]byte(strings.ReplaceAll(newer, ",", ", ")), &e))
@@ -46,7 +46,7 @@ func TestNewerFieldsTravel(t *testing.T) {
 	require.JSONEq(t, "["+newer+"]", string(data))
 }
 
-func TestEntryRefused(t *testing.T) {
+func TestUnmarshalRejectsInvalidEntry(t *testing.T) {
 	for name, data := range map[string]string{
 		"missing ID":        `{"epoch":1}`,
 		"control character": `{"id":"a\nb"}`,

@@ -35,16 +35,18 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	case !m.Has(RoleIngester):
 		return t, nil
 	}
-	return t, r.unproven(&m, now)
+	return t, r.forgetBlockers(&m, now)
 }
 
 // shippingMargin returns how far past a time t an ingester must have shipped blocks, so that every
 // sample it accepted before t is in the bucket.
-func (r *Ring) margin() time.Duration { return max(r.cfg.OutOfOrderWindow, tenant.MaxFutureTolerance) }
+func (r *Ring) shippingMargin() time.Duration {
+	return max(r.cfg.OutOfOrderWindow, tenant.MaxFutureTolerance)
+}
 
 // forgetBlockers returns the reasons why the samples of the unreachable ingester m are not proven
 // to be in the bucket.
-func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
+func (r *Ring) forgetBlockers(m *Member, now time.Time) (reasons []string) {
 	if r.Quorum() < 2 {
 		return []string{"the replication factor is 1, so no other replica can prove that the ingester's samples are in the bucket"}
 	}
@@ -53,29 +55,29 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 	}
 
 	if !m.HoldsData() {
-		if zones := r.livingZones(now); zones < r.Quorum() {
+		if zones := r.countLiveZones(now); zones < r.Quorum() {
 			reasons = append(reasons, fmt.Sprintf("the ingester was still joining at its last heartbeat; live ingesters in %d zones must confirm that it has accepted no samples since, but only %d zones have one", r.Quorum(), zones))
 		}
 		return reasons
 	}
 
-	zone, others := zoneOf(r.cfg, m), map[string]bool{}
-	need := m.Heartbeat + m.heartbeatLag() + (r.cfg.HeartbeatTimeout + r.margin()).Milliseconds()
+	zone, otherZones := zoneOf(r.cfg, m), map[string]bool{}
+	need := m.Heartbeat + m.heartbeatLag() + (r.cfg.HeartbeatTimeout + r.shippingMargin()).Milliseconds()
 	for i := range r.layout.ingesters {
 		other := &r.layout.ingesters[i]
 		name := zoneOf(r.cfg, other)
 		if name == zone || !other.HoldsData() && other.LostBefore == 0 {
 			continue
 		}
-		if reason := r.noWitness(other, m.Heartbeat, need, now); reason != "" {
+		if reason := r.peerBlocker(other, m.Heartbeat, need, now); reason != "" {
 			reasons = append(reasons, reason)
 		}
 		if other.Registered <= m.Heartbeat {
-			others[name] = true
+			otherZones[name] = true
 		}
 	}
 
-	if have, want := len(others), r.RF()-1; have < want {
+	if have, want := len(otherZones), r.RF()-1; have < want {
 		reasons = append(reasons, fmt.Sprintf(
 			"only %d other zones have ingesters that were registered at the last heartbeat, but the samples may be in any of %d other zones", have, want))
 	}
@@ -83,7 +85,7 @@ func (r *Ring) unproven(m *Member, now time.Time) (reasons []string) {
 }
 
 // countLiveZones returns the number of zones that have a live ingester that is not JOINING.
-func (r *Ring) livingZones(now time.Time) int {
+func (r *Ring) countLiveZones(now time.Time) int {
 	zones := map[string]bool{}
 	for i := range r.layout.ingesters {
 		if m := &r.layout.ingesters[i]; m.State != Joining && r.Alive(*m, now) {
@@ -96,14 +98,14 @@ func (r *Ring) livingZones(now time.Time) int {
 // peerBlocker returns why other, an ingester of another zone, prevents forgetting a member whose
 // last heartbeat was at lastHeartbeat. The ingester must have shipped blocks up to need, unless it
 // registered after lastHeartbeat. The result is "" if other is no obstacle.
-func (r *Ring) noWitness(other *Member, then, need int64, now time.Time) string {
+func (r *Ring) peerBlocker(other *Member, lastHeartbeat, need int64, now time.Time) string {
 	zone := zoneOf(r.cfg, other)
 	switch {
 	case other.LostBefore > 0 && !r.lossCleared(other):
 		return fmt.Sprintf("%s in zone %s has lost data", other.ID, zone)
 	case !r.Alive(*other, now):
 		return fmt.Sprintf("%s in zone %s is also unreachable", other.ID, zone)
-	case other.Registered <= then && other.ShippedUpTo < need:
+	case other.Registered <= lastHeartbeat && other.ShippedUpTo < need:
 		return fmt.Sprintf("%s in zone %s has uploaded samples up to %s, but must reach %s",
 			other.ID, zone, formatTime(other.ShippedUpTo), formatTime(need))
 	default:

@@ -12,7 +12,7 @@ import (
 
 // clusterWithCrashedIngester returns a cluster in which ingester-a-0 sent its last heartbeat at
 // start. At now, four hours later, all other ingesters have shipped just far enough to forget it.
-func crashedAt(t *testing.T) (members []Member, now time.Time) {
+func clusterWithCrashedIngester(t *testing.T) (members []Member, now time.Time) {
 	now = start.Add(4 * time.Hour)
 	members = cluster(2, "a", "b", "c")
 	for i := range members {
@@ -25,7 +25,7 @@ func crashedAt(t *testing.T) (members []Member, now time.Time) {
 }
 
 func TestForgetWithProof(t *testing.T) {
-	members, now := crashedAt(t)
+	members, now := clusterWithCrashedIngester(t)
 	tomb, reasons := New(Config{}, entriesOf(members), now).Forget("ingester-a-0", now)
 	require.Empty(t, reasons)
 	require.Equal(t, Tombstone{
@@ -40,15 +40,15 @@ func TestForgetWithProof(t *testing.T) {
 
 // TestTombstoneDoesNotSupersedeLaterAnnouncement covers a partitioned process that forgets a
 // joining member which has announced itself again since.
-func TestWhoWasHeardOfLaterIsNotForgotten(t *testing.T) {
+func TestTombstoneDoesNotSupersedeLaterAnnouncement(t *testing.T) {
 	m := ingester("a", 0)
 	m.State, m.Fresh, m.Epoch, m.Counter = Joining, true, 1, 3
 	now := start.Add(time.Hour)
 	_, reasons := New(Config{}, entriesOf([]Member{m}), now).Forget(m.ID, now)
 	require.Len(t, reasons, 1, "no live ingester can confirm that the member accepted no samples")
-	others := []Member{m, ingester("b", 0), ingester("c", 0)}
-	others[1].Seen, others[2].Seen = ms(now), ms(now)
-	tomb, reasons := New(Config{}, entriesOf(others), now).Forget(m.ID, now)
+	members := []Member{m, ingester("b", 0), ingester("c", 0)}
+	members[1].Seen, members[2].Seen = ms(now), ms(now)
+	tomb, reasons := New(Config{}, entriesOf(members), now).Forget(m.ID, now)
 	require.Empty(t, reasons)
 	m.State, m.Fresh, m.Counter = Active, false, 4
 	for _, order := range [][]Entry{{ForgetEntry(tomb), MemberEntry(m)}, {MemberEntry(m), ForgetEntry(tomb)}} {
@@ -62,14 +62,14 @@ func TestWhoWasHeardOfLaterIsNotForgotten(t *testing.T) {
 
 // TestForgetRequiresEveryCondition checks that each unmet condition alone keeps the ingester in the
 // ring and is reported.
-func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
-	good, now := crashedAt(t)
+func TestForgetRequiresEveryCondition(t *testing.T) {
+	good, now := clusterWithCrashedIngester(t)
 	const id = "ingester-a-0"
 	for name, c := range map[string]struct {
-		rf     int
-		change string
-		f      func(*Member)
-		say    string
+		rf         int
+		change     string
+		f          func(*Member)
+		wantReason string
 	}{
 		"alive":                 {3, id, func(m *Member) { m.Seen = ms(now) }, "alive"},
 		"left":                  {3, id, func(m *Member) { m.State = Left }, "left after uploading all samples"},
@@ -87,7 +87,7 @@ func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
 			r := New(Config{ReplicationFactor: c.rf}, entriesOf(change(t, good, c.change, c.f)), now)
 			_, reasons := r.Forget(id, now)
 			require.Len(t, reasons, 1)
-			require.Contains(t, strings.Join(reasons, "\n"), c.say)
+			require.Contains(t, strings.Join(reasons, "\n"), c.wantReason)
 		})
 	}
 	_, reasons := New(Config{}, entriesOf(good), now).Forget("unknown", now)
@@ -97,8 +97,8 @@ func TestForgetNeedsEveryPartOfTheProof(t *testing.T) {
 // TestForgetIgnoresUnrelatedMembers checks that members which cannot hold replicas of the
 // ingester's samples do not block forgetting it. It also checks that a member without samples needs
 // no upload progress.
-func TestForgetNeedsNoWordOfOthers(t *testing.T) {
-	good, now := crashedAt(t)
+func TestForgetIgnoresUnrelatedMembers(t *testing.T) {
+	good, now := clusterWithCrashedIngester(t)
 	for name, f := range map[string]func(*Member){
 		"registered later": func(m *Member) { m.Registered, m.ShippedUpTo = ms(start)+1, 0 },
 		"never active":     func(m *Member) { m.State, m.Fresh, m.ShippedUpTo = Joining, true, 0 },
@@ -121,7 +121,7 @@ func TestForgetNeedsNoWordOfOthers(t *testing.T) {
 
 // A member of a large cluster may have accepted samples long after its last known heartbeat.
 func TestForgetAllowsForStretchedInterval(t *testing.T) {
-	members, now := crashedAt(t)
+	members, now := clusterWithCrashedIngester(t)
 	plain, _ := New(Config{}, entriesOf(members), now).Forget("ingester-a-0", now)
 	members = change(t, members, "ingester-a-0", func(m *Member) { m.Interval = 30_000 })
 	for _, further := range []int64{89_999, 1} {

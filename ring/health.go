@@ -58,13 +58,13 @@ type Health struct {
 // alerts. If a zone has the only instance of such a role, the summary names the zone and Spare is
 // 0.
 func (r *Ring) Health(condition func(Member) Condition) Health {
-	v := view{ring: r, condition: condition}
-	v.readZones()
-	v.writeZones()
-	v.otherRoles()
+	v := healthEvaluator{ring: r, condition: condition}
+	v.checkReads()
+	v.checkWrites()
+	v.checkRoles()
 
 	spare := min(v.spareReads-v.lossy, v.spareWrites, v.spareRoles)
-	h := Health{Level: LevelOK, Spare: max(0, spare), Reasons: append(append([]string{}, v.reasons...), v.beside...)}
+	h := Health{Level: LevelOK, Spare: max(0, spare), Reasons: append(append([]string{}, v.reasons...), v.otherProblems...)}
 	switch {
 	case len(v.failing) > 0:
 		h.Level, h.Spare = LevelBad, 0
@@ -75,30 +75,30 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 		h.Spare = 0
 	}
 
-	h.Sentence = v.answering() + " " + v.verdict(spare)
+	h.Sentence = v.describeZones() + " " + v.describeTolerance(spare)
 	return h
 }
 
 // healthEvaluator collects the intermediate results of Ring.Health.
-type view struct {
+type healthEvaluator struct {
 	ring      *Ring
 	condition func(Member) Condition
 
-	zones       []string // zones that a query must consider
-	whole       []string // zones in which every member serves queries
-	lossy       int      // number of available zones that may have lost samples
-	spareReads  int      // additional zone failures that queries tolerate
-	spareWrites int      // additional zone failures that writes tolerate
-	spareRoles  int      // additional zone failures that the roles running in several zones tolerate
-	failing     []string // operations that currently fail, such as "writes"
-	reasons     []string // problems that reduce fault tolerance or cause failures
-	beside      []string // other problems
-	only        []string // descriptions of the zones and members that have the only instance of a role
-	needsZone   bool     // true if singlePoints includes a zone with ingesters
+	zones         []string // zones that a query must consider
+	available     []string // zones in which every member serves queries
+	lossy         int      // number of available zones that may have lost samples
+	spareReads    int      // additional zone failures that queries tolerate
+	spareWrites   int      // additional zone failures that writes tolerate
+	spareRoles    int      // additional zone failures that the roles running in several zones tolerate
+	failing       []string // operations that currently fail, such as "writes"
+	reasons       []string // problems that reduce fault tolerance or cause failures
+	otherProblems []string // other problems
+	singlePoints  []string // descriptions of the zones and members that have the only instance of a role
+	needsZone     bool     // true if singlePoints includes a zone with ingesters
 }
 
 // checkReads determines which zones can serve queries and how many more may fail.
-func (v *view) readZones() {
+func (v *healthEvaluator) checkReads() {
 	zones := v.ring.ReadZones()
 	v.spareReads = v.ring.MaxUnavailableZones()
 	// For each zone that lost more than an unsynced WAL tail, the time before which queries cannot
@@ -106,23 +106,23 @@ func (v *view) readZones() {
 	var lost []int64
 	for _, z := range zones {
 		v.zones = append(v.zones, z.Name)
-		var away []string
+		var unavailable []string
 		for _, m := range z.Members {
 			// A new ingester serves queries while it is still JOINING: it must introduce itself to all
 			// members before it accepts writes. During a scale-up, every zone has such an ingester.
 			if m.State == Joining && v.condition(m) != Silent && v.condition(m) != Starting {
-				v.beside = append(v.beside, m.ID+" "+v.away(m))
-			} else if why := v.away(m); why != "" {
-				away = append(away, m.ID+" "+why)
+				v.otherProblems = append(v.otherProblems, m.ID+" "+v.unavailableReason(m))
+			} else if why := v.unavailableReason(m); why != "" {
+				unavailable = append(unavailable, m.ID+" "+why)
 			}
 		}
-		if len(away) > 0 {
+		if len(unavailable) > 0 {
 			v.spareReads--
-			v.reasons = append(v.reasons, away...)
+			v.reasons = append(v.reasons, unavailable...)
 			continue
 		}
 		if len(z.Members) > 0 {
-			v.whole = append(v.whole, z.Name)
+			v.available = append(v.available, z.Name)
 		}
 
 		if z.CompleteFrom > math.MinInt64 {
@@ -149,7 +149,7 @@ func (v *view) readZones() {
 
 // unavailableReason returns why m cannot serve requests, as a phrase that follows the member's ID.
 // It returns "" if m is available.
-func (v *view) away(m Member) string {
+func (v *healthEvaluator) unavailableReason(m Member) string {
 	switch {
 	case v.condition(m) == Silent:
 		return "is unreachable"
@@ -163,26 +163,26 @@ func (v *view) away(m Member) string {
 }
 
 // checkWrites determines whether writes succeed and how many more zones may fail.
-func (v *view) writeZones() {
+func (v *healthEvaluator) checkWrites() {
 	l := v.ring.layout
-	takes := make([]bool, len(l.ingesters))
+	accepting := make([]bool, len(l.ingesters))
 	v.spareWrites = min(l.rf, len(l.zones)) - l.quorum
 	for _, z := range l.zones {
-		whole := true
+		allAccept := true
 		for _, m := range z.members {
 			c := v.condition(l.ingesters[m.slot])
-			takes[m.slot] = c == Answers
-			whole = whole && c == Answers
+			accepting[m.slot] = c == Answers
+			allAccept = allAccept && c == Answers
 			if c == RefusesWrites {
 				v.reasons = append(v.reasons, l.ingesters[m.slot].ID+" rejects writes")
 			}
 		}
-		if !whole {
+		if !allAccept {
 			v.spareWrites--
 		}
 	}
 
-	if v.spareWrites < 0 && !v.ring.everySeriesHasQuorum(takes) {
+	if v.spareWrites < 0 && !v.ring.everySeriesHasQuorum(accepting) {
 		v.failing = append(v.failing, "writes")
 	}
 	if len(l.zones) < len(v.zones) && len(l.zones) < l.rf {
@@ -193,12 +193,12 @@ func (v *view) writeZones() {
 // everySeriesHasQuorum reports whether every series has a quorum of replicas that accept writes.
 // The accepting slice is indexed by slot, the position in Ring.Ingesters. Failures in several zones
 // break a quorum only if the failed ingesters share series.
-func (r *Ring) everySeriesHasQuorum(takes []bool) bool {
+func (r *Ring) everySeriesHasQuorum(accepting []bool) bool {
 	p := r.Placement("", 0)
 	for partition := range Partitions {
 		replicas, count := p.Replicas(uint16(partition)), 0 //nolint:gosec // below 1<<16
 		for _, slot := range replicas.Members {
-			if takes[slot] {
+			if accepting[slot] {
 				count++
 			}
 		}
@@ -211,12 +211,12 @@ func (r *Ring) everySeriesHasQuorum(takes []bool) bool {
 
 // checkRoles finds the non-ingester roles that have no available instance, and the roles that
 // depend on a single zone. A member without a zone counts as its own failure domain.
-func (v *view) otherRoles() {
+func (v *healthEvaluator) checkRoles() {
 	alone := map[string][]string{}
 	v.spareRoles = math.MaxInt
 	for _, role := range []Role{RoleDistributor, RoleQuerier, RoleStoreGateway, RoleRuler, RoleCompactor} {
-		known, places := v.placesOf(role)
-		if role == RoleCompactor || role == RoleRuler && !known || role == RoleStoreGateway && (!known || v.readersHaveBlocks()) {
+		known, places := v.locationsOf(role)
+		if role == RoleCompactor || role == RoleRuler && !known || role == RoleStoreGateway && (!known || v.queriersReadBlocks()) {
 			continue // No request depends on this role, or queriers use store-gateways outside the ring.
 		}
 		switch len(places) {
@@ -236,7 +236,7 @@ func (v *view) otherRoles() {
 		}
 	}
 	for _, place := range slices.Sorted(maps.Keys(alone)) {
-		v.only = append(v.only, place+" the only "+list(alone[place]))
+		v.singlePoints = append(v.singlePoints, place+" the only "+joinWithAnd(alone[place]))
 	}
 }
 
@@ -244,7 +244,7 @@ func (v *view) otherRoles() {
 // key is the start of a message, such as "zone a has". Its value is true if the location also has
 // ingesters. known is true if any member in the ring has the role. Unavailable members are added to
 // otherProblems.
-func (v *view) placesOf(role Role) (known bool, places map[string]bool) {
+func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]bool) {
 	places = map[string]bool{}
 	for i := range v.ring.members {
 		m := &v.ring.members[i]
@@ -255,14 +255,14 @@ func (v *view) placesOf(role Role) (known bool, places map[string]bool) {
 		if m.State == Left || m.State == Leaving {
 			continue
 		}
-		zone, why := v.ring.ZoneOf(*m), v.away(*m)
+		zone, why := v.ring.ZoneOf(*m), v.unavailableReason(*m)
 		switch reason := m.ID + " " + why; {
 		case why == "" && zone != "":
 			places["zone "+zone+" has"] = slices.Contains(v.zones, zone)
 		case why == "":
 			places[m.ID+" is"] = false
-		case !slices.Contains(v.reasons, reason) && !slices.Contains(v.beside, reason):
-			v.beside = append(v.beside, reason)
+		case !slices.Contains(v.reasons, reason) && !slices.Contains(v.otherProblems, reason):
+			v.otherProblems = append(v.otherProblems, reason)
 		}
 	}
 	return known, places
@@ -270,34 +270,34 @@ func (v *view) placesOf(role Role) (known bool, places map[string]bool) {
 
 // queriersReadBlocks reports whether every querier also has the store-gateway role and so reads
 // blocks itself.
-func (v *view) readersHaveBlocks() bool {
+func (v *healthEvaluator) queriersReadBlocks() bool {
 	return !slices.ContainsFunc(v.ring.members, func(m Member) bool { return m.Has(RoleQuerier) && !m.Has(RoleStoreGateway) })
 }
 
 // describeZones returns a sentence that lists the fully available zones.
-func (v *view) answering() string {
+func (v *healthEvaluator) describeZones() string {
 	switch {
 	case len(v.zones) == 0:
 		return "No ingesters are in the ring."
-	case len(v.whole) == 0:
+	case len(v.available) == 0:
 		return "Degraded: no zone is fully available."
-	case len(v.whole) == 1 && len(v.zones) > 1:
-		return "Degraded: only zone " + v.whole[0] + " is fully available."
-	case len(v.whole) < len(v.zones):
-		return "Degraded: only zones " + list(v.whole) + " are fully available."
-	case len(v.whole) == 1:
-		return "Zone " + v.whole[0] + " is available."
+	case len(v.available) == 1 && len(v.zones) > 1:
+		return "Degraded: only zone " + v.available[0] + " is fully available."
+	case len(v.available) < len(v.zones):
+		return "Degraded: only zones " + joinWithAnd(v.available) + " are fully available."
+	case len(v.available) == 1:
+		return "Zone " + v.available[0] + " is available."
 	default:
-		return "Zones " + list(v.whole) + " are available."
+		return "Zones " + joinWithAnd(v.available) + " are available."
 	}
 }
 
 // describeTolerance returns the part of the summary that states which operations fail or whether a
 // zone can be restarted. It includes up to two reasons.
-func (v *view) verdict(spare int) string {
+func (v *healthEvaluator) describeTolerance(spare int) string {
 	reasons := v.reasons
 	if len(reasons) == 0 {
-		reasons = v.beside
+		reasons = v.otherProblems
 	}
 	shown := reasons[:min(2, len(reasons))]
 	why, but := strings.Join(shown, ", "), ""
@@ -307,22 +307,22 @@ func (v *view) verdict(spare int) string {
 	if why != "" {
 		why += "."
 	}
-	if len(v.only) > 0 {
-		but = ", but " + list(v.only)
+	if len(v.singlePoints) > 0 {
+		but = ", but " + joinWithAnd(v.singlePoints)
 	}
 
 	switch {
 	case len(v.failing) > 0:
-		text := list(v.failing) + " are failing: " + why
+		text := joinWithAnd(v.failing) + " are failing: " + why
 		return strings.ToUpper(text[:1]) + text[1:]
 	case spare > 0:
 		how := cmp.Or(map[int]string{1: "one zone"}[spare], strconv.Itoa(spare)+" zones")
 		return strings.TrimSpace(fmt.Sprintf("Any %s can fail or be restarted%s. %s", how, but, why))
-	case len(v.reasons) > 0 && len(v.whole) < len(v.zones):
+	case len(v.reasons) > 0 && len(v.available) < len(v.zones):
 		return "Do not restart another zone: " + why
 	case len(v.reasons) > 0:
 		return "Do not restart any zone: " + why
-	case v.spareReads > 0 && len(v.only) > 0:
+	case v.spareReads > 0 && len(v.singlePoints) > 0:
 		return strings.TrimSpace("Writes need all replicas and are delayed while a zone restarts" + but + ". " + why)
 	case v.spareReads > 0:
 		return strings.TrimSpace("Writes need all replicas and are delayed while a zone restarts. " + why)
@@ -332,7 +332,7 @@ func (v *view) verdict(spare int) string {
 }
 
 // joinWithAnd joins names in the form "a, b and c".
-func list(names []string) string {
+func joinWithAnd(names []string) string {
 	last := len(names) - 1
 	if last < 1 {
 		return strings.Join(names, "")

@@ -28,24 +28,24 @@ func TestHealth(t *testing.T) {
 	}
 	three := cluster(2, "a", "b", "c")
 	for name, c := range map[string]struct {
-		rf       int
-		members  []Member
-		silent   []string
-		full     []string // refuse writes
-		starting []string
-		level    Level
-		spare    int
-		want     string
+		rf          int
+		members     []Member
+		unreachable []string
+		full        []string // refuse writes
+		starting    []string
+		level       Level
+		spare       int
+		want        string
 	}{
 		"healthy": {
 			members: three, level: LevelOK, spare: 1, want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
 		"one zone down": {
-			members: three, silent: []string{"ingester-c-0", "ingester-c-1"}, level: LevelWarn,
+			members: three, unreachable: []string{"ingester-c-0", "ingester-c-1"}, level: LevelWarn,
 			want: "Zones a and b answer. No further one may fail or be restarted: ingester-c-0 is silent, ingester-c-1 is silent.",
 		},
 		"one zone partly down": {
-			members: three, silent: []string{"ingester-c-1"}, level: LevelWarn,
+			members: three, unreachable: []string{"ingester-c-1"}, level: LevelWarn,
 			want: "Zones a and b answer. No further one may fail or be restarted: ingester-c-1 is silent.",
 		},
 		"ingester replays its WAL": {
@@ -68,7 +68,7 @@ func TestHealth(t *testing.T) {
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
 		"ingester has left": {
-			members: with(three, "ingester-b-0", set(Left)), silent: []string{"ingester-b-0"}, level: LevelOK, spare: 1,
+			members: with(three, "ingester-b-0", set(Left)), unreachable: []string{"ingester-b-0"}, level: LevelOK, spare: 1,
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
 		"whole zone drained": {
@@ -80,15 +80,15 @@ func TestHealth(t *testing.T) {
 			want: "Zones a, b and c answer. None may fail or be restarted now: ingester-a-1 refuses writes.",
 		},
 		"full disk and another zone down": {
-			members: three, full: []string{"ingester-a-1"}, silent: []string{"ingester-b-1"}, level: LevelBad,
+			members: three, full: []string{"ingester-a-1"}, unreachable: []string{"ingester-b-1"}, level: LevelBad,
 			want: "Zones a and c answer. Writes fail: ingester-b-1 is silent, ingester-a-1 refuses writes.",
 		},
 		"ingesters with different series down in two zones": {
-			members: three, silent: []string{"ingester-a-0", "ingester-b-1"}, level: LevelBad,
+			members: three, unreachable: []string{"ingester-a-0", "ingester-b-1"}, level: LevelBad,
 			want: "Only zone c answers in full. Queries fail: ingester-a-0 is silent, ingester-b-1 is silent.",
 		},
 		"two zones down": {
-			members: cluster(1, "a", "b", "c"), silent: []string{"ingester-a-0", "ingester-b-0"}, level: LevelBad,
+			members: cluster(1, "a", "b", "c"), unreachable: []string{"ingester-a-0", "ingester-b-0"}, level: LevelBad,
 			want: "Only zone c answers in full. Queries and writes fail: ingester-a-0 is silent, ingester-b-0 is silent.",
 		},
 		"lost disk not yet covered by uploads": {
@@ -97,12 +97,12 @@ func TestHealth(t *testing.T) {
 				"2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket.",
 		},
 		"lost disk and another zone down": {
-			members: with(three, "ingester-b-0", lost), silent: []string{"ingester-a-0"}, level: LevelBad,
+			members: with(three, "ingester-b-0", lost), unreachable: []string{"ingester-a-0"}, level: LevelBad,
 			want: "Zones b and c answer. Queries over times before 2026-03-01T12:00:00Z fail: ingester-a-0 is silent, a disk in zone b " +
 				"may lack samples before 2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket.",
 		},
 		"lost WAL tail and another zone down": {
-			members: with(three, "ingester-b-0", tail), silent: []string{"ingester-a-0"}, level: LevelWarn,
+			members: with(three, "ingester-b-0", tail), unreachable: []string{"ingester-a-0"}, level: LevelWarn,
 			want: "Zones b and c answer. No further one may fail or be restarted: ingester-a-0 is silent, a disk in zone b " +
 				"may lack samples before 2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket.",
 		},
@@ -111,7 +111,7 @@ func TestHealth(t *testing.T) {
 			want: "Zones a, b, c and d answer. Any one of them may fail or be restarted.",
 		},
 		"more zones than replicas, one down": {
-			members: cluster(1, "a", "b", "c", "d"), silent: []string{"ingester-d-0"}, level: LevelWarn,
+			members: cluster(1, "a", "b", "c", "d"), unreachable: []string{"ingester-d-0"}, level: LevelWarn,
 			want: "Zones a, b and c answer. No further one may fail or be restarted: ingester-d-0 is silent.",
 		},
 		"fewer zones than replicas": {
@@ -119,7 +119,7 @@ func TestHealth(t *testing.T) {
 			want: "Zones a and b answer. None may fail or be restarted now: 3 copies are to be in as many zones, and ingesters are known in 2.",
 		},
 		"one of five zones down": {
-			rf: 5, members: cluster(1, "a", "b", "c", "d", "e"), silent: []string{"ingester-a-0"}, level: LevelWarn, spare: 1,
+			rf: 5, members: cluster(1, "a", "b", "c", "d", "e"), unreachable: []string{"ingester-a-0"}, level: LevelWarn, spare: 1,
 			want: "Zones b, c, d and e answer. Any one of them may fail or be restarted. ingester-a-0 is silent.",
 		},
 		"five replicas": {
@@ -142,24 +142,24 @@ func TestHealth(t *testing.T) {
 		"roles available in one zone only": {
 			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor), role("d-1", "b", RoleDistributor),
 				role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier), role("s-0", "a", RoleStoreGateway), role("s-1", "a", RoleStoreGateway)),
-			silent: []string{"q-1"}, level: LevelWarn,
+			unreachable: []string{"q-1"}, level: LevelWarn,
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted, but zone a has the only querier and store-gateway. q-1 is silent.",
 		},
 		"zone and querier down": {
-			members: append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier), role("q-2", "c", RoleQuerier)),
-			silent:  []string{"q-1", "ingester-c-0"}, level: LevelWarn,
+			members:     append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier), role("q-2", "c", RoleQuerier)),
+			unreachable: []string{"q-1", "ingester-c-0"}, level: LevelWarn,
 			want: "Zones a and b answer. No further one may fail or be restarted: ingester-c-0 is silent.",
 		},
 		"no distributor": {
-			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)), silent: []string{"d-0"}, level: LevelBad,
+			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)), unreachable: []string{"d-0"}, level: LevelBad,
 			want: "Zones a, b and c answer. Writes fail: no distributor answers.",
 		},
 		"no ruler": {
-			members: append(cluster(1, "a", "b", "c"), role("r-0", "a", RoleRuler)), silent: []string{"r-0"}, level: LevelBad,
+			members: append(cluster(1, "a", "b", "c"), role("r-0", "a", RoleRuler)), unreachable: []string{"r-0"}, level: LevelBad,
 			want: "Zones a, b and c answer. Rules fail: no ruler answers.",
 		},
 		"zone with the only distributor down": {
-			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)), silent: []string{"d-0", "ingester-a-0"}, level: LevelBad,
+			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)), unreachable: []string{"d-0", "ingester-a-0"}, level: LevelBad,
 			want: "Zones b and c answer. Writes fail: no distributor answers, ingester-a-0 is silent.",
 		},
 		"only querier is leaving": {
@@ -180,7 +180,7 @@ func TestHealth(t *testing.T) {
 			want: "Zones a, b and c answer. Any one of them may fail or be restarted.",
 		},
 		"lost disk, lost WAL tail and a zone down": {
-			rf: 5, members: with(cluster(1, "a", "b", "c", "d", "e"), "ingester-a-0", lost, "ingester-b-0", tail), silent: []string{"ingester-c-0"},
+			rf: 5, members: with(cluster(1, "a", "b", "c", "d", "e"), "ingester-a-0", lost, "ingester-b-0", tail), unreachable: []string{"ingester-c-0"},
 			level: LevelWarn, want: "Zones a, b, d and e answer. No further one may fail or be restarted: a disk in zone a may lack samples before " +
 				"2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket, a disk in zone b may lack samples before " +
 				"2026-03-01T12:00:00Z, which the other zones have not yet brought to the bucket, and 1 more.",
@@ -196,7 +196,7 @@ func TestHealth(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			conditions := map[string]Condition{}
-			for _, id := range c.silent {
+			for _, id := range c.unreachable {
 				conditions[id] = Silent
 			}
 			for _, id := range c.starting {
@@ -223,7 +223,7 @@ func TestHealth(t *testing.T) {
 
 // TestSpareZonesCanFail checks on random clusters that the failure of Spare more zones does not
 // make requests fail.
-func TestAZoneToSpare(t *testing.T) {
+func TestSpareZonesCanFail(t *testing.T) {
 	rnd, spared := seeded(t, 15), 0
 	for range 400 {
 		zones := []string{"a", "b", "c", "d", "e"}[:1+rnd.IntN(5)]

@@ -24,20 +24,20 @@ func partitionHash(partition uint16) uint64 { return (uint64(partition) + 1) * 0
 // Scores never tie, because ordinal hashes are distinct and mix is a permutation.
 func (z *zone) owner(partition uint64) int {
 	if z.shardSize == 0 {
-		return highest(z.members, partition, false)
+		return highestScore(z.members, partition, false)
 	}
-	if own := highest(z.members[:z.shardSize], partition, false); z.members[own].writable {
+	if own := highestScore(z.members[:z.shardSize], partition, false); z.members[own].writable {
 		return own
 	}
-	return highest(z.members, partition, true)
+	return highestScore(z.members, partition, true)
 }
 
 // highestScore returns the index of the member with the highest rendezvous score for a partition
 // hash. If writableOnly is true, it skips members that do not accept writes.
-func highest(members []zoneMember, partition uint64, writable bool) int {
+func highestScore(members []zoneMember, partition uint64, writableOnly bool) int {
 	best, top := 0, uint64(0)
 	for i := range members {
-		if score := mix(members[i].hash ^ partition); score >= top && (!writable || members[i].writable) {
+		if score := mix(members[i].hash ^ partition); score >= top && (!writableOnly || members[i].writable) {
 			best, top = i, score
 		}
 	}
@@ -74,7 +74,7 @@ func topZones(order []int, zones []zone, rf int, partition uint64) []int {
 
 // computeReplicaTable returns the replica slots of all partitions, concatenated in partition order.
 // Zones with identical ordinals, the usual case, share one computation of the owners.
-func (l *layout) compute() []int32 {
+func (l *layout) computeReplicaTable() []int32 {
 	owners := make([][]uint16, len(l.zones))
 	sameOrdinal := func(a, b zoneMember) bool { return a.ordinal == b.ordinal }
 	for i := range l.zones {
@@ -131,13 +131,13 @@ func (l *layout) shardZones(seed uint64, shardSize int) []zone {
 // for the tenant's seed. For each of these that accepts no writes, the next ingester by score is
 // added as a substitute. Substitutes receive only the partitions of the ingesters that they
 // replace, so a restart moves few series.
-func (z zone) shardOf(seed uint64, each int) zone {
+func (z zone) shardOf(seed uint64, size int) zone {
 	members := slices.Clone(z.allMembers)
 	slices.SortFunc(members, func(a, b zoneMember) int { return cmp.Compare(mix(seed^b.hash), mix(seed^a.hash)) })
-	z.shardSize = min(each, len(members))
+	z.shardSize = min(size, len(members))
 
 	end, writable := 0, 0
-	for end < len(members) && (end < z.shardSize || writable < each) {
+	for end < len(members) && (end < z.shardSize || writable < size) {
 		if members[end].writable {
 			writable++
 		}

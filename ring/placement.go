@@ -93,7 +93,7 @@ func newLayout(cfg Config, members []Member) *layout {
 	l.version = versionOf(cfg, l.ingesters)
 	l.zones = zonesOf(cfg, l.ingesters)
 	if len(l.zones) < l.quorum {
-		l.err = l.noQuorum(cfg)
+		l.err = l.noQuorumError(cfg)
 	}
 	return l
 }
@@ -142,7 +142,7 @@ func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
 			continue
 		}
 		o := zoneOrdinalOf(cfg, m)
-		if owner := owners[o]; owner == nil || keepsOrdinal(m, owner) {
+		if owner := owners[o]; owner == nil || winsOrdinal(m, owner) {
 			owners[o] = m
 		}
 	}
@@ -150,7 +150,7 @@ func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
 }
 
 // winsOrdinal reports whether a has priority over b if both claim the same ordinal.
-func keepsOrdinal(a, b *Member) bool {
+func winsOrdinal(a, b *Member) bool {
 	if a.Registered != b.Registered {
 		return a.Registered < b.Registered
 	}
@@ -190,21 +190,21 @@ func versionOf(cfg Config, ingesters []Member) uint64 {
 }
 
 // noQuorumError returns the error for writes if fewer zones than a quorum have a writable ingester.
-func (l *layout) noQuorum(cfg Config) error {
-	var have, others []string
+func (l *layout) noQuorumError(cfg Config) error {
+	var have, notWritable []string
 	for _, z := range l.zones {
 		have = append(have, z.name)
 	}
 	for i := range l.ingesters {
 		if m := &l.ingesters[i]; !m.Writable() {
-			others = append(others, fmt.Sprintf("%s (%s) in %s", m.ID, m.State, zoneOf(cfg, m)))
+			notWritable = append(notWritable, fmt.Sprintf("%s (%s) in %s", m.ID, m.State, zoneOf(cfg, m)))
 		}
 	}
 
 	text := fmt.Sprintf("not enough zones with ACTIVE ingesters: found %d [%s], but replication factor %d requires %d",
 		len(have), strings.Join(have, ", "), l.rf, l.quorum)
-	if len(others) > 0 {
-		text += "; not writable: " + strings.Join(others[:min(len(others), 10)], ", ")
+	if len(notWritable) > 0 {
+		text += "; not writable: " + strings.Join(notWritable[:min(len(notWritable), 10)], ", ")
 	}
 	return errkind.New(errkind.Unavailable, "%s", text)
 }
@@ -265,7 +265,7 @@ func (p *Placement) Replicas(partition uint16) Replicas {
 		return Replicas{Members: appendReplicas(make([]int32, 0, min(l.rf, len(p.zones))), p.zones, l.rf, partition)}
 	}
 
-	l.cache.once.Do(func() { l.cache.table = l.compute() })
+	l.cache.once.Do(func() { l.cache.table = l.computeReplicaTable() })
 	width := min(l.rf, len(l.zones))
 	at := int(partition) * width
 	return Replicas{Members: l.cache.table[at : at+width : at+width]}
@@ -311,15 +311,15 @@ func (p *Placement) Share(id string) float64 {
 		zones = p.layout.zones
 	}
 	for i := range zones {
-		places, found := 0, false
+		writable, found := 0, false
 		for _, m := range zones[i].members {
 			if m.writable {
-				places++
+				writable++
 				found = found || p.layout.ingesters[m.slot].ID == id
 			}
 		}
 		if found {
-			return float64(min(p.layout.rf, len(zones))) / float64(len(zones)*places)
+			return float64(min(p.layout.rf, len(zones))) / float64(len(zones)*writable)
 		}
 	}
 	return 0

@@ -27,7 +27,7 @@ func counts(owners []map[string]string) map[string]int {
 
 // TestOwnershipIsBalanced checks that every ingester's load is within 10% of the mean, for up to
 // 128 consecutive ordinals.
-func TestSharesAreEven(t *testing.T) {
+func TestOwnershipIsBalanced(t *testing.T) {
 	var z zone
 	held, owned := make([]uint16, Partitions), make([]int, 128)
 	owned[0] = Partitions
@@ -52,7 +52,7 @@ func TestSharesAreEven(t *testing.T) {
 
 // TestScaleUpMovesMinimalPartitions checks that the nth ingester takes over 1/n of its zone and
 // that no other partition moves.
-func TestGrowth(t *testing.T) {
+func TestScaleUpMovesMinimalPartitions(t *testing.T) {
 	for _, n := range []int{2, 3, 10, 50} {
 		members := cluster(n-1, "a", "b", "c")
 		before := owners(t, ringOf(3, members...), "t", 0)
@@ -60,15 +60,15 @@ func TestGrowth(t *testing.T) {
 		after := owners(t, ringOf(3, append(members, added)...), "t", 0)
 		moved := 0
 		for p := range before {
-			same(t, before[p]["a"], after[p]["a"], "another zone")
-			same(t, before[p]["c"], after[p]["c"], "another zone")
+			requireEqualFast(t, before[p]["a"], after[p]["a"], "another zone")
+			requireEqualFast(t, before[p]["c"], after[p]["c"], "another zone")
 			if after[p]["b"] != before[p]["b"] {
-				same(t, added.ID, after[p]["b"], "partitions must move only to the new ingester")
+				requireEqualFast(t, added.ID, after[p]["b"], "partitions must move only to the new ingester")
 				moved++
 			}
 		}
 		require.NotZero(t, moved)
-		share := shares(ringOf(3, append(members, added)...))[added.ID]
+		share := ownedFractions(ringOf(3, append(members, added)...))[added.ID]
 		require.InDelta(t, 1, share*float64(n), 0.1)
 		require.InDelta(t, share, float64(moved)/sampled, 0.02)
 	}
@@ -81,8 +81,8 @@ func TestEqualOrdinalsHoldEqualSeries(t *testing.T) {
 	for _, shard := range []int{0, 9} {
 		for _, zones := range owners(t, r, "t", shard) {
 			a := strings.TrimPrefix(zones["a"], "ingester-a")
-			same(t, a, strings.TrimPrefix(zones["b"], "ingester-b"), "zone b")
-			same(t, a, strings.TrimPrefix(zones["c"], "ingester-c"), "zone c")
+			requireEqualFast(t, a, strings.TrimPrefix(zones["b"], "ingester-b"), "zone b")
+			requireEqualFast(t, a, strings.TrimPrefix(zones["c"], "ingester-c"), "zone c")
 		}
 	}
 }
@@ -90,7 +90,7 @@ func TestEqualOrdinalsHoldEqualSeries(t *testing.T) {
 // TestZoneChangesMoveMinimalPartitions checks that the load is balanced if there are more zones
 // than replicas. Adding a zone moves partitions only to that zone. Renaming a zone moves nothing if
 // there are as many zones as replicas.
-func TestZonesMove(t *testing.T) {
+func TestZoneChangesMoveMinimalPartitions(t *testing.T) {
 	four := owners(t, ringOf(3, cluster(2, "a", "b", "c", "d")...), "t", 0)
 	five := owners(t, ringOf(3, cluster(2, "a", "b", "c", "d", "e")...), "t", 0)
 	replaced := 0
@@ -103,7 +103,7 @@ func TestZonesMove(t *testing.T) {
 				replaced++
 				continue
 			}
-			same(t, four[p][zone], id, "partitions must move only to the new zone")
+			requireEqualFast(t, four[p][zone], id, "partitions must move only to the new zone")
 		}
 	}
 	require.InDelta(t, 3.0/5, float64(replaced)/sampled, 0.03)
@@ -114,9 +114,9 @@ func TestZonesMove(t *testing.T) {
 	three := owners(t, ringOf(3, cluster(4, "a", "b", "c")...), "t", 0)
 	renamed := owners(t, ringOf(3, cluster(4, "a", "b", "z")...), "t", 0)
 	for p := range three {
-		same(t, three[p]["a"], renamed[p]["a"], "zone a")
-		same(t, three[p]["b"], renamed[p]["b"], "zone b")
-		same(t, strings.Replace(three[p]["c"], "-c-", "-z-", 1), renamed[p]["z"], "renamed zone")
+		requireEqualFast(t, three[p]["a"], renamed[p]["a"], "zone a")
+		requireEqualFast(t, three[p]["b"], renamed[p]["b"], "zone b")
+		requireEqualFast(t, strings.Replace(three[p]["c"], "-c-", "-z-", 1), renamed[p]["z"], "renamed zone")
 	}
 }
 
@@ -164,7 +164,7 @@ func TestReplicasSpanZones(t *testing.T) {
 
 // TestTwoZonesWithReplicationFactorThree checks that each series has one replica in each of two
 // zones, for any zone and shard sizes. Writes and queries need both zones.
-func TestTwoZonesHoldAllTwice(t *testing.T) {
+func TestTwoZonesWithReplicationFactorThree(t *testing.T) {
 	for _, members := range [][]Member{
 		cluster(3, "a", "b"), append(cluster(1, "a"), cluster(5, "b")...), append(cluster(4, "a"), cluster(2, "b")...),
 	} {
@@ -188,7 +188,7 @@ func TestTwoZonesHoldAllTwice(t *testing.T) {
 
 // TestNonWritableIngesterIsSubstituted checks that only the partitions of an ingester in a
 // non-writable state move, and only within its zone. A dead ingester keeps its partitions.
-func TestExtension(t *testing.T) {
+func TestNonWritableIngesterIsSubstituted(t *testing.T) {
 	members := cluster(4, "a", "b", "c")
 	const id = "ingester-b-2"
 	for _, shard := range []int{0, 6} {
@@ -202,10 +202,10 @@ func TestExtension(t *testing.T) {
 		for _, state := range states {
 			after := owners(t, ringOf(3, change(t, members, id, func(m *Member) { m.State = state })...), "t", shard)
 			for p := range before {
-				same(t, before[p]["a"], after[p]["a"], "another zone")
-				same(t, before[p]["c"], after[p]["c"], "another zone")
+				requireEqualFast(t, before[p]["a"], after[p]["a"], "another zone")
+				requireEqualFast(t, before[p]["c"], after[p]["c"], "another zone")
 				if before[p]["b"] != id {
-					same(t, before[p]["b"], after[p]["b"], "partitions of other ingesters must not move")
+					requireEqualFast(t, before[p]["b"], after[p]["b"], "partitions of other ingesters must not move")
 				} else if after[p]["b"] == "" || after[p]["b"] == id {
 					require.Fail(t, "ingester was not substituted", after[p]["b"])
 				}
@@ -218,13 +218,13 @@ func TestExtension(t *testing.T) {
 
 // TestDuplicateOrdinal checks that the later of two ingesters with the same ordinal receives no
 // writes, and that queries read both.
-func TestOrdinalTwice(t *testing.T) {
+func TestDuplicateOrdinal(t *testing.T) {
 	members := cluster(2, "a", "b", "c")
 	twin := ingester("b", 1)
 	twin.ID, twin.Registered = "another", twin.Registered+1
 	r := ringOf(3, append(members, twin)...)
 	require.Equal(t, owners(t, ringOf(3, members...), "t", 0), owners(t, r, "t", 0))
-	require.Zero(t, shares(r)["another"])
+	require.Zero(t, ownedFractions(r)["another"])
 	owner, ok := r.OrdinalOwner("b", 1)
 	require.True(t, ok)
 	require.Equal(t, "ingester-b-1", owner.ID)
@@ -256,7 +256,7 @@ func TestVirtualZones(t *testing.T) {
 	}
 	unnumbered := ingester("", NoOrdinal)
 	with := ringOf(3, append(members, unnumbered)...)
-	require.Zero(t, shares(with)[unnumbered.ID], "an ingester without an ordinal must own no series")
+	require.Zero(t, ownedFractions(with)[unnumbered.ID], "an ingester without an ordinal must own no series")
 	require.Equal(t, owners(t, r, "t", 0), owners(t, with, "t", 0))
 }
 
@@ -269,7 +269,7 @@ func zoneNames(r *Ring) (names []string) {
 
 // TestShuffleShards checks the size of shards, their spread across ingesters, and that only new
 // ingesters enter a shard during a scale-up.
-func TestShards(t *testing.T) {
+func TestShuffleShards(t *testing.T) {
 	r := ringOf(3, cluster(20, "a", "b", "c")...)
 	bigger := ringOf(3, cluster(21, "a", "b", "c")...)
 	used := map[string]int{}
@@ -296,7 +296,7 @@ func TestShards(t *testing.T) {
 	require.Len(t, counts(owners(t, r, "t", 1)), 3, "a shard must not be smaller than the replication factor")
 }
 
-func TestPartitionsOfTenants(t *testing.T) {
+func TestPartitionsAreUniformAndDifferByTenant(t *testing.T) {
 	r := ringOf(3, cluster(1, "a", "b", "c")...)
 	a, b := r.Placement("a", 0), r.Placement("b", 0)
 	require.Same(t, a, r.Placement("a", 0))
@@ -329,9 +329,9 @@ func TestVersion(t *testing.T) {
 	}
 	require.NotEqual(t, r.Version(), ringOf(5, members...).Version())
 	table := r.Placement("t", 0)
-	news := change(t, members, id, func(m *Member) { m.Counter++; m.Heartbeat++; m.ShippedUpTo = 42; m.Seen++ })
+	updated := change(t, members, id, func(m *Member) { m.Counter++; m.Heartbeat++; m.ShippedUpTo = 42; m.Seen++ })
 	querier := Member{ID: "q", Roles: []Role{RoleQuerier}, State: Active, Seen: ms(start)}
-	next := r.Next(entriesOf(append(news, querier)), start)
+	next := r.Next(entriesOf(append(updated, querier)), start)
 	require.Equal(t, r.Version(), next.Version())
 	require.Equal(t, int64(42), next.Ingesters()[0].ShippedUpTo)
 	require.Same(t, table, next.Placement("t", 0))
@@ -340,7 +340,7 @@ func TestVersion(t *testing.T) {
 	require.NotSame(t, table, moved.Placement("t", 0))
 }
 
-func TestTenantsAreBounded(t *testing.T) {
+func TestPlacementCacheIsBounded(t *testing.T) {
 	r := ringOf(3, cluster(1, "a", "b", "c")...)
 	for i := range maxPlacements + 10 {
 		r.Placement(fmt.Sprint(i), 0)
@@ -393,7 +393,7 @@ func TestDocumentedFigures(t *testing.T) {
 	}
 	for _, n := range []int{1, 2, 3, 5, 10, 30, 100, 128} {
 		r := ringOf(3, cluster(n, "a", "b", "c")...)
-		low, high, parts := math.Inf(1), 0.0, shares(r)
+		low, high, parts := math.Inf(1), 0.0, ownedFractions(r)
 		for i := range n {
 			share := parts[ingester("a", i).ID] * float64(n)
 			low, high = min(low, share), max(high, share)
@@ -404,7 +404,7 @@ func TestDocumentedFigures(t *testing.T) {
 	for _, shard := range []int{3, 9, 30} {
 		r := ringOf(3, cluster(20, "a", "b", "c")...)
 		var sizes []int
-		met := 0
+		totalShared := 0
 		seen := map[string]bool{}
 		for id := range counts(owners(t, r, "tenant-0", shard)) {
 			seen[id] = true
@@ -417,14 +417,14 @@ func TestDocumentedFigures(t *testing.T) {
 				}
 			}
 			sizes = append(sizes, shared)
-			met += shared
+			totalShared += shared
 		}
-		check("| %d | %.1f | %d |", shard, float64(met)/20, slices.Max(sizes))
+		check("| %d | %.1f | %d |", shard, float64(totalShared)/20, slices.Max(sizes))
 	}
 }
 
 // ownedFractions returns the fraction of all series that each ingester stores.
-func shares(r *Ring) map[string]float64 {
+func ownedFractions(r *Ring) map[string]float64 {
 	p, parts := r.Placement("", 0), map[string]float64{}
 	for i := range Partitions {
 		for _, slot := range p.Replicas(uint16(i)).Members {

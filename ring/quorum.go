@@ -25,16 +25,16 @@ const (
 // result, an invalid sample does not block the client until a failed zone recovers, and a missing
 // response is never treated as a rejection. The outcome is decided as soon as no further response
 // can change it.
-func Verdict(stored, refused, transient, pending, replicas, quorum int) Outcome {
-	pending = min(max(pending, 0), replicas-stored-refused-transient)
+func Verdict(stored, rejected, transient, pending, replicas, quorum int) Outcome {
+	pending = min(max(pending, 0), replicas-stored-rejected-transient)
 	switch {
 	case stored >= quorum:
 		return Stored
-	case stored+refused+pending < quorum:
+	case stored+rejected+pending < quorum:
 		return NoQuorum
 	case stored+pending >= quorum:
 		return Undecided // The pending replicas can still complete a quorum.
-	case stored+refused >= quorum:
+	case stored+rejected >= quorum:
 		return Refused
 	default:
 		return Undecided

@@ -8,22 +8,22 @@ import (
 
 // TestQuorumOutcomeMatchesReference compares QuorumOutcome with a reference implementation for all
 // combinations of responses from up to nine replicas.
-func TestVerdict(t *testing.T) {
+func TestQuorumOutcomeMatchesReference(t *testing.T) {
 	for replicas := 1; replicas <= 9; replicas++ {
 		quorum := replicas/2 + 1
-		answers(replicas, func(stored, refused, transient, pending int) {
-			got := Verdict(stored, refused, transient, pending, replicas, quorum)
-			require.Equal(t, slowVerdict(stored, refused, transient, pending, quorum), got,
-				"stored %d rejected %d transient %d pending %d of %d", stored, refused, transient, pending, replicas)
+		forEachResponseMix(replicas, func(stored, rejected, transient, pending int) {
+			got := Verdict(stored, rejected, transient, pending, replicas, quorum)
+			require.Equal(t, referenceOutcome(stored, rejected, transient, pending, quorum), got,
+				"stored %d rejected %d transient %d pending %d of %d", stored, rejected, transient, pending, replicas)
 		})
 	}
 }
 
-func answers(replicas int, f func(stored, refused, transient, pending int)) {
+func forEachResponseMix(replicas int, f func(stored, rejected, transient, pending int)) {
 	for stored := 0; stored <= replicas; stored++ {
-		for refused := 0; stored+refused <= replicas; refused++ {
-			for transient := 0; stored+refused+transient <= replicas; transient++ {
-				f(stored, refused, transient, replicas-stored-refused-transient)
+		for rejected := 0; stored+rejected <= replicas; rejected++ {
+			for transient := 0; stored+rejected+transient <= replicas; transient++ {
+				f(stored, rejected, transient, replicas-stored-rejected-transient)
 			}
 		}
 	}
@@ -31,29 +31,29 @@ func answers(replicas int, f func(stored, refused, transient, pending int)) {
 
 // referenceOutcome tries every possible response of the pending replicas. It returns Undecided
 // unless all lead to the same outcome.
-func slowVerdict(stored, refused, transient, pending, quorum int) Outcome {
+func referenceOutcome(stored, rejected, transient, pending, quorum int) Outcome {
 	if stored >= quorum {
 		return Stored
 	}
 	if pending == 0 {
-		if transient == 0 || stored+refused >= quorum {
+		if transient == 0 || stored+rejected >= quorum {
 			return Refused
 		}
 		return NoQuorum
 	}
-	a := slowVerdict(stored+1, refused, transient, pending-1, quorum)
-	b := slowVerdict(stored, refused+1, transient, pending-1, quorum)
-	c := slowVerdict(stored, refused, transient+1, pending-1, quorum)
+	a := referenceOutcome(stored+1, rejected, transient, pending-1, quorum)
+	b := referenceOutcome(stored, rejected+1, transient, pending-1, quorum)
+	c := referenceOutcome(stored, rejected, transient+1, pending-1, quorum)
 	if a == b && b == c {
 		return a
 	}
 	return Undecided
 }
 
-func TestVerdictTable(t *testing.T) {
+func TestQuorumOutcomeExamples(t *testing.T) {
 	for _, c := range []struct {
-		stored, refused, transient, pending int
-		want                                Outcome
+		stored, rejected, transient, pending int
+		want                                 Outcome
 	}{
 		{0, 0, 0, 3, Undecided},
 		{1, 0, 0, 2, Undecided},
@@ -71,7 +71,7 @@ func TestVerdictTable(t *testing.T) {
 		{0, 0, 2, 1, NoQuorum}, // Decided before the last response.
 		{0, 0, 3, 0, NoQuorum},
 	} {
-		require.Equal(t, c.want, Verdict(c.stored, c.refused, c.transient, c.pending, 3, 2), "%+v", c)
+		require.Equal(t, c.want, Verdict(c.stored, c.rejected, c.transient, c.pending, 3, 2), "%+v", c)
 	}
 	require.Equal(t, NoQuorum, Verdict(1, 0, 0, 0, 1, 2), "a replica set below quorum acknowledges nothing")
 	require.Equal(t, NoQuorum, Verdict(1, 0, 0, 0, 3, 2), "replicas that are not counted must be treated as failed")

@@ -96,8 +96,8 @@ func (r *Ring) lossCleared(lost *Member) bool {
 		return false
 	}
 
-	zone, others := zoneOf(r.cfg, lost), map[string]bool{}
-	need := lost.LostBefore + r.margin().Milliseconds()
+	zone, otherZones := zoneOf(r.cfg, lost), map[string]bool{}
+	need := lost.LostBefore + r.shippingMargin().Milliseconds()
 	for i := range r.members {
 		m := &r.members[i]
 		name := zoneOf(r.cfg, m)
@@ -108,10 +108,10 @@ func (r *Ring) lossCleared(lost *Member) bool {
 			return false
 		}
 		if m.HoldsData() {
-			others[name] = true
+			otherZones[name] = true
 		}
 	}
-	return len(others) >= r.RF()-1
+	return len(otherZones) >= r.RF()-1
 }
 
 // LossCleared reports whether the other zones have uploaded the samples that m may have lost, so

@@ -47,7 +47,7 @@ func TestReadZonesMembers(t *testing.T) {
 
 // TestMaxUnavailableZones checks that a query may skip quorum-1 zones, and that unknown zones count
 // as skipped.
-func TestMayMiss(t *testing.T) {
+func TestMaxUnavailableZones(t *testing.T) {
 	zones := []string{"a", "b", "c", "d", "e", "f"}
 	for _, c := range []struct{ rf, zones, want int }{
 		{1, 1, 0},
@@ -74,7 +74,7 @@ func TestMayMiss(t *testing.T) {
 
 // TestReadAndWriteQuorumsIntersect checks that every write quorum has more zones than a query may
 // skip.
-func TestQuorumsMeet(t *testing.T) {
+func TestReadAndWriteQuorumsIntersect(t *testing.T) {
 	names := []string{"a", "b", "c", "d", "e", "f"}
 	for rf := 1; rf <= 5; rf++ {
 		for n := rf; n <= 6; n += 2 {
@@ -187,7 +187,7 @@ func TestFloor(t *testing.T) {
 
 // TestFloorPersistsAfterRejoin checks that the floor still applies after an ingester that left, was
 // forgotten or lost a disk has rejoined.
-func TestFloorStaysWithWhoIsBack(t *testing.T) {
+func TestFloorPersistsAfterRejoin(t *testing.T) {
 	members, floor := cluster(1, "a", "b", "c"), ms(start.Add(-time.Hour))
 	back := change(t, members, "ingester-a-0", func(m *Member) { m.State, m.Fresh, m.Floor = Joining, true, floor })
 	require.Equal(t, floor, ringOf(3, back...).Floor(start))

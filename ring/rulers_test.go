@@ -9,9 +9,9 @@ import (
 
 // TestEvaluatedUpTo checks the time at which a ruler resumes a group that it takes over, including
 // from a dead ruler.
-func TestHowFarTheOtherRulersCame(t *testing.T) {
-	ruler := func(id string, heard, evaluated time.Duration) Member {
-		m := Member{ID: id, Roles: []Role{RoleRuler}, State: Active, Heartbeat: ms(start.Add(-heard)), Seen: ms(start.Add(-heard))}
+func TestEvaluatedUpTo(t *testing.T) {
+	ruler := func(id string, heartbeatAge, evaluated time.Duration) Member {
+		m := Member{ID: id, Roles: []Role{RoleRuler}, State: Active, Heartbeat: ms(start.Add(-heartbeatAge)), Seen: ms(start.Add(-heartbeatAge))}
 		if evaluated > 0 {
 			m.EvaluatedUpTo = ms(start.Add(-evaluated))
 		}
@@ -25,9 +25,9 @@ func TestHowFarTheOtherRulersCame(t *testing.T) {
 	stretched.Interval = 30_000
 	self := ruler("self", 0, 10*time.Second)
 	for _, tc := range []struct {
-		name   string
-		others []Member
-		want   time.Duration // age of the expected time; 0 means the zero time
+		name  string
+		peers []Member
+		want  time.Duration // age of the expected time; 0 means the zero time
 	}{
 		{"alone", nil, 0},
 		{"ruler without announced progress", []Member{ruler("a", 0, 0)}, 0},
@@ -40,7 +40,7 @@ func TestHowFarTheOtherRulersCame(t *testing.T) {
 		{"live ruler that lags", []Member{ruler("a", 0, 20*time.Second), ruler("b", 0, 9*time.Minute)}, 9 * time.Minute},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			got := ringOf(3, append(tc.others, self)...).EvaluatedUpTo("self")
+			got := ringOf(3, append(tc.peers, self)...).EvaluatedUpTo("self")
 			if tc.want == 0 {
 				require.Zero(t, got)
 				return

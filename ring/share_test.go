@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestFractionsOfATenant(t *testing.T) {
+func TestPlacementShare(t *testing.T) {
 	for _, c := range []struct {
 		zones, each, shard int
 		want               float64

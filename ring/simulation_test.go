@@ -12,16 +12,16 @@ import (
 
 // simulation models a cluster with delayed and lost messages and skewed clocks. Simulated time
 // advances one second per step.
-type world struct {
-	rnd   *rand.Rand
-	cfg   Config
-	now   time.Time
-	nodes []*node
-	mail  map[int64][]letter // messages by arrival second
-	chaos bool
+type simulation struct {
+	rnd      *rand.Rand
+	cfg      Config
+	now      time.Time
+	nodes    []*node
+	inFlight map[int64][]message // messages by arrival second
+	chaos    bool
 }
 
-type letter struct {
+type message struct {
 	to      *node
 	entries []Entry
 }
@@ -37,18 +37,18 @@ type node struct {
 	// steady is true if the node must not crash, because it may be the only node that knows of a
 	// departure. No cluster can preserve information that only dead nodes have.
 	steady bool
-	news   []news
+	u      []update
 }
 
 // update is a changed entry that a node gossips for a few seconds.
-type news struct {
+type update struct {
 	until time.Time
 	entry Entry
 }
 
-func newWorld(rnd *rand.Rand, n int) *world {
-	w := &world{
-		rnd: rnd, now: start, chaos: true, mail: map[int64][]letter{},
+func newSimulation(rnd *rand.Rand, n int) *simulation {
+	w := &simulation{
+		rnd: rnd, now: start, chaos: true, inFlight: map[int64][]message{},
 		cfg: Config{ReplicationFactor: 3, HeartbeatTimeout: 2 * time.Minute}.withDefaults(),
 	}
 	for i := range n {
@@ -65,16 +65,16 @@ func newWorld(rnd *rand.Rand, n int) *world {
 }
 
 // announce publishes the node's own entry with a new heartbeat.
-func (w *world) announce(n *node) {
+func (w *simulation) announce(n *node) {
 	n.self.Counter++
 	n.self.Heartbeat = ms(w.now.Add(n.skew))
 	w.learn(n, MemberEntry(n.self))
 }
 
 // learn merges entries into the node's table and queues the changed entries for gossip.
-func (w *world) learn(n *node, entries ...Entry) {
+func (w *simulation) learn(n *node, entries ...Entry) {
 	for _, e := range Merge(n.table, w.now.Add(n.skew), entries...) {
-		n.news = append(n.news, news{until: w.now.Add(3 * time.Second), entry: e})
+		n.u = append(n.u, update{until: w.now.Add(3 * time.Second), entry: e})
 	}
 	if seen, ok := n.table.Get(n.self.ID); ok {
 		if own := MemberEntry(n.self); Newer(&seen, &own) {
@@ -85,7 +85,7 @@ func (w *world) learn(n *node, entries ...Entry) {
 }
 
 // send schedules the delivery of entries. While chaos is set, the message may be lost or delayed.
-func (w *world) send(to *node, entries []Entry) {
+func (w *simulation) send(to *node, entries []Entry) {
 	delay := int64(1)
 	if w.chaos {
 		if w.rnd.IntN(5) == 0 {
@@ -95,11 +95,11 @@ func (w *world) send(to *node, entries []Entry) {
 			delay += w.rnd.Int64N(40)
 		}
 	}
-	w.mail[w.now.Unix()+delay] = append(w.mail[w.now.Unix()+delay], letter{to: to, entries: entries})
+	w.inFlight[w.now.Unix()+delay] = append(w.inFlight[w.now.Unix()+delay], message{to: to, entries: entries})
 }
 
 // peer picks a random node and returns it if it is reachable from n. Otherwise it returns nil.
-func (w *world) peer(n *node) *node {
+func (w *simulation) peer(n *node) *node {
 	to := w.nodes[w.rnd.IntN(len(w.nodes))]
 	if to == n || !to.up || to.group != n.group {
 		return nil
@@ -109,14 +109,14 @@ func (w *world) peer(n *node) *node {
 
 // step simulates one second. Each node sends its updates to a random peer and occasionally
 // exchanges its full table.
-func (w *world) step() {
+func (w *simulation) step() {
 	w.now = w.now.Add(time.Second)
-	for _, l := range w.mail[w.now.Unix()] {
+	for _, l := range w.inFlight[w.now.Unix()] {
 		if l.to.up {
 			w.learn(l.to, l.entries...)
 		}
 	}
-	delete(w.mail, w.now.Unix())
+	delete(w.inFlight, w.now.Unix())
 	full := 8
 	if w.chaos {
 		full = 40
@@ -128,11 +128,11 @@ func (w *world) step() {
 		if (int(w.now.Unix())+i)%60 == 0 && w.chaos {
 			w.announce(n)
 		}
-		n.news = slices.DeleteFunc(n.news, func(news news) bool { return news.until.Before(w.now) })
-		if to := w.peer(n); to != nil && len(n.news) > 0 {
+		n.u = slices.DeleteFunc(n.u, func(news update) bool { return news.until.Before(w.now) })
+		if to := w.peer(n); to != nil && len(n.u) > 0 {
 			var entries []Entry
-			for _, news := range n.news {
-				entries = append(entries, news.entry)
+			for _, u := range n.u {
+				entries = append(entries, u.entry)
 			}
 			w.send(to, entries)
 		}
@@ -144,7 +144,7 @@ func (w *world) step() {
 }
 
 // injectEvent crashes, restarts, drains, removes or forgets a random node.
-func (w *world) upset() {
+func (w *simulation) injectEvent() {
 	n := w.nodes[w.rnd.IntN(len(w.nodes))]
 	if n.gone || n.steady {
 		return
@@ -154,7 +154,7 @@ func (w *world) upset() {
 		case 0: // The node restarts with its disk.
 			n.self.Epoch, n.self.Counter, n.up = n.self.Epoch+1, 0, true
 		case 1: // The node restarts with an empty disk and has lost its epoch.
-			n.table, n.news, n.up = NewTable(), nil, true
+			n.table, n.u, n.up = NewTable(), nil, true
 			n.self.Epoch, n.self.Counter, n.self.StorageID = 1, 0, n.self.StorageID+"*"
 			n.self.LostBefore = ms(w.now)
 		case 2: // A peer that knows the node's last epoch forgets the node.
@@ -188,7 +188,7 @@ func (w *world) upset() {
 }
 
 // converged reports whether all running nodes have the same table.
-func (w *world) settled() bool {
+func (w *simulation) converged() bool {
 	var first *Table
 	for _, n := range w.nodes {
 		switch {
@@ -215,7 +215,7 @@ func TestSimulation(t *testing.T) {
 	for _, seed := range []uint64{1} {
 		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			rnd := seeded(t, seed)
-			w := newWorld(rnd, 300)
+			w := newSimulation(rnd, 300)
 			for second := range 40 {
 				switch second {
 				case 8, 24:
@@ -228,13 +228,13 @@ func TestSimulation(t *testing.T) {
 					}
 				}
 				for range 5 {
-					w.upset()
+					w.injectEvent()
 				}
 				w.step()
 			}
 			w.chaos = false
 			took := 0
-			for !w.settled() {
+			for !w.converged() {
 				took++
 				require.Less(t, took, 120, "tables did not converge")
 				w.step()
@@ -245,14 +245,14 @@ func TestSimulation(t *testing.T) {
 	}
 }
 
-func (w *world) check(t *testing.T) {
+func (w *simulation) check(t *testing.T) {
 	for _, n := range w.nodes { // Deliver a final heartbeat to all running nodes.
 		if n.up {
 			w.announce(n)
-			word, _ := n.table.Get(n.self.ID)
+			entry, _ := n.table.Get(n.self.ID)
 			for _, other := range w.nodes {
 				if other.up {
-					Merge(other.table, w.now.Add(other.skew), word)
+					Merge(other.table, w.now.Add(other.skew), entry)
 				}
 			}
 		}

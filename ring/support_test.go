@@ -89,7 +89,7 @@ func owners(t testing.TB, r *Ring, tenant string, shard int) []map[string]string
 }
 
 // requireEqualFast is like require.Equal, but cheap enough to call thousands of times.
-func same(t testing.TB, want, got, why string) {
+func requireEqualFast(t testing.TB, want, got, why string) {
 	t.Helper()
 	if want != got {
 		require.Equal(t, want, got, why)

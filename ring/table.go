@@ -38,7 +38,7 @@ func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 		}
 		next := *e
 		next.raw = e.bytes() // Cache the encoding for later comparisons and messages.
-		next.Member.Seen = seen(e, old, now.UnixMilli())
+		next.Member.Seen = seenTime(e, old, now.UnixMilli())
 		into.entries[e.ID()] = &next
 		changed = append(changed, next)
 	}
@@ -48,7 +48,7 @@ func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 // seenTime returns the Member.Seen value for entry e, which replaces old in a table. The first
 // entry of a member may be an old one that another process kept, so its heartbeat time is used
 // instead of now.
-func seen(e, old *Entry, now int64) int64 {
+func seenTime(e, old *Entry, now int64) int64 {
 	if e.Forgotten != nil {
 		return 0
 	}

@@ -137,7 +137,7 @@ func TestExpire(t *testing.T) {
 	require.Equal(t, []string{crashed.ID}, known(10*365*24*time.Hour), "a crashed ingester must never expire")
 }
 
-func TestReclaim(t *testing.T) {
+func TestHigherEpochReclaimsInstanceID(t *testing.T) {
 	self := Member{ID: "a", Epoch: 2, Counter: 7, LostBefore: 5}
 	for name, seen := range map[string]Entry{
 		"itself":               MemberEntry(self),
