@@ -12,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// BenchmarkDeletions merges three replicas of 100,000 series, with a thousand deletions of a metric each and without. One
-// in 200 deletions is of a metric that is there.
+// BenchmarkDeletions merges three replicas of 100,000 series, without deletions and with 1,000
+// deletions of one metric each. Only 200 of the deleted metrics exist.
 func BenchmarkDeletions(b *testing.B) {
 	const series, inputs, metrics = 100_000, 3, 200
 	w := &world{series: make([][]blockgen.Series, inputs)}

@@ -12,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// TestSymbolsAreBounded: a tenant with more names and values than there is memory for is refused before anything is read
-// or written for it but symbols.
+// TestSymbolsAreBounded checks that a job whose symbols exceed the memory limit fails before it
+// uploads anything.
 func TestSymbolsAreBounded(t *testing.T) {
 	w := randomWorld(t, rand.New(rand.NewPCG(1, 6)))
 	bkt := w.put(t)
@@ -33,7 +33,8 @@ func TestSymbolsAreBounded(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestInspectionIsProgress: a damaged input is read once more in full, which may take longer than a job may stand still.
+// TestInspectionCountsAsProgress checks that the full check of a corrupt input reports progress.
+// The check can take longer than the stall timeout.
 func TestInspectionIsProgress(t *testing.T) {
 	w := randomWorld(t, rand.New(rand.NewPCG(1, 6)))
 	bkt := w.put(t)

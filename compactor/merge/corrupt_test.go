@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestEachDamagedByte: a byte that differs names its block, or makes no difference.
+// TestCorruptByteIsDetectedOrHarmless checks that a flipped bit either produces an error that
+// identifies its block or does not affect the output.
 func TestEachDamagedByte(t *testing.T) {
 	w := replicas(t)
 	want, _ := w.naive(t)
@@ -49,7 +50,7 @@ func TestEachDamagedByte(t *testing.T) {
 	require.NotZero(t, sound, "what a merge does not need, such as postings")
 }
 
-// TestMissingObjects: each object that is needed and is not there is named.
+// TestMissingObjects checks that the error identifies the required object that is missing.
 func TestMissingObjects(t *testing.T) {
 	for _, name := range []string{block.IndexName, block.SegmentName(1), block.MetaName} {
 		w := replicas(t)
@@ -73,8 +74,9 @@ func TestMissingObjects(t *testing.T) {
 	require.Empty(t, d.File)
 }
 
-// TestEachOperationFails: whichever operation of the bucket fails, and however, there is an exact output, or an error
-// and nothing to see. No fault of the way is called a damage of an input.
+// TestEachOperationFails injects every kind of fault into the bucket operations. The merge must
+// either produce the correct output or fail without a visible block. A transient fault must not be
+// reported as a corrupt input.
 func TestEachOperationFails(t *testing.T) {
 	w := replicas(t)
 	want, _ := w.naive(t)
@@ -134,7 +136,8 @@ func TestEachOperationFails(t *testing.T) {
 	}
 }
 
-// TestRemainsChange: a label that the first reading of a damaged block did not find is no label of another.
+// TestSalvagedSeriesWithUnknownSymbol checks that a label missing from the salvaged symbols causes
+// an error and is not mapped to a different symbol.
 func TestRemainsChange(t *testing.T) {
 	for _, value := range []string{"b", "d"} {
 		in := &input{remains: &Remains{Symbols: []string{"a", "c"}}, table: []uint32{0, 1}}

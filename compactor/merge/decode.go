@@ -18,18 +18,21 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// timedValue is a sample that is to be kept, as far as it counts: its time, and its bits when it is a float.
+// timedValue holds the parts of a sample that deduplication needs: the timestamp and, for a float
+// sample, the bits of the value.
 type timedValue struct {
 	t    int64
 	bits uint64
 }
 
-// mergeSamples merges chunks sample by sample. Each input is one source, whatever its chunks are.
+// mergeSamples is the slow path that decodes overlapping chunks, merges their samples and encodes
+// new chunks. Each input block counts as one source, however many chunks it contributes.
 func (m *merger) mergeSamples(p []piece) error {
 	slices.SortStableFunc(p, func(a, b piece) int { return cmp.Compare(a.in.number, b.in.number) })
 	if err := m.loadRecords(p); err != nil {
 		return err
 	}
+
 	enc, kept := chunkenc.EncXOR, p[:0]
 	m.samples, m.runs = m.samples[:0], m.runs[:0]
 	for _, x := range p {
@@ -47,10 +50,12 @@ func (m *merger) mergeSamples(p []piece) error {
 	if len(kept) == 0 {
 		return nil
 	}
+
 	all := len(m.samples)
 	times, conflicts := m.distinct()
 	m.result.Conflicts += conflicts
 	m.result.Duplicates += uint64(all - len(times)) //nolint:gosec // not negative
+
 	metas, err := m.encoded(kept, enc)
 	if err != nil {
 		return err
@@ -58,6 +63,7 @@ func (m *merger) mergeSamples(p []piece) error {
 	if err := sameTimes(metas, times, nil); err != nil {
 		return &OutputMismatch{Reasons: []string{fmt.Sprintf("chunks of %s that were encoded: %v", m.lset, err)}}
 	}
+
 	for _, c := range metas {
 		r := blockreader.NewRecord(c.Chunk)
 		m.result.ChunksEncoded++
@@ -70,7 +76,8 @@ func (m *merger) mergeSamples(p []piece) error {
 	return nil
 }
 
-// encoded merges chunks, each of which has been decoded once, so that a failure is not that of one of them alone.
+// encodeMerged merges the chunks and encodes the result. Every chunk has already been decoded
+// successfully, so a failure is reported as an OutputMismatch and not as a corrupt input.
 func (m *merger) encoded(p []piece, floats chunkenc.Encoding) (metas []chunks.Meta, err error) {
 	defer func() {
 		if e := recover(); e != nil {
@@ -83,6 +90,8 @@ func (m *merger) encoded(p []piece, floats chunkenc.Encoding) (metas []chunks.Me
 	return m.encode(samplemerge.Series(m.sources(p)...), floats)
 }
 
+// loadRecords reads the chunks, verifies their checksums and copies them to m.bytes, so that they
+// stay valid across further reads.
 func (m *merger) loadRecords(p []piece) error {
 	m.bytes = m.bytes[:0]
 	for i := range p {
@@ -94,7 +103,8 @@ func (m *merger) loadRecords(p []piece) error {
 			return p[i].in.broken(p[i].Chunk, blockreader.ErrChecksum)
 		}
 		if cap(m.bytes)-len(m.bytes) < len(r.All) {
-			m.bytes = make([]byte, 0, max(2*cap(m.bytes), len(r.All), 64<<10)) // records that are kept stay where they are
+			// Earlier records keep pointing into the old buffer.
+			m.bytes = make([]byte, 0, max(2*cap(m.bytes), len(r.All), 64<<10))
 		}
 		begin := len(m.bytes)
 		m.bytes = append(m.bytes, r.All...)
@@ -103,16 +113,18 @@ func (m *merger) loadRecords(p []piece) error {
 	return nil
 }
 
-// examine decodes a chunk to its end, notes each sample that is to be kept, and counts the others.
+// decodeChunk decodes and validates a whole chunk. It appends the samples to m.samples, except for
+// deleted samples, which it only counts.
 func (m *merger) examine(p *piece) (err error) {
 	defer func() {
-		if e := recover(); e != nil { // decoders trust what has passed the checksum
+		if e := recover(); e != nil { // The decoders can panic on malformed data that has a valid checksum.
 			err = p.in.broken(p.Chunk, fmt.Errorf("it cannot be decoded: %v", e))
 		}
 	}()
 	if p.chunk, err = chunkenc.FromData(p.record.Encoding(), p.record.Data()); err != nil {
 		return p.in.broken(p.Chunk, err)
 	}
+
 	c := p.chunk
 	hidden := m.hidden[p.in.number]
 	last, n := int64(math.MinInt64), 0
@@ -136,6 +148,7 @@ func (m *merger) examine(p *piece) (err error) {
 			m.samples = append(m.samples, s)
 		}
 	}
+
 	if err := it.Err(); err != nil {
 		return p.in.broken(p.Chunk, err)
 	}
@@ -147,11 +160,12 @@ func (m *merger) examine(p *piece) (err error) {
 	return nil
 }
 
-// distinct returns the times of the samples, each once and in order, and at how many of them floats differ. The samples
-// come in runs that are in order, one for each chunk.
+// distinct sorts and deduplicates m.samples by timestamp. It also returns the number of timestamps
+// with conflicting float values. m.samples must consist of one sorted run per chunk, delimited by
+// m.runs.
 func (m *merger) distinct() (times []timedValue, conflicts uint64) {
 	all := m.samples
-	for len(m.runs) > 1 { // neighbours are merged, until one run is left
+	for len(m.runs) > 1 { // Merge adjacent runs until one run remains.
 		m.spare = m.spare[:0]
 		left, begin := m.runs[:0], 0
 		for i := 0; i < len(m.runs); i += 2 {
@@ -162,6 +176,7 @@ func (m *merger) distinct() (times []timedValue, conflicts uint64) {
 		m.runs = left
 		all, m.spare = m.spare, all
 	}
+
 	m.samples, times = all, all[:0]
 	conflicting := false
 	for _, s := range all {
@@ -188,8 +203,8 @@ func appendMerged(dst, a, b []timedValue) []timedValue {
 	return append(append(dst, a...), b...)
 }
 
-// sources returns one series of samples for each input, without those that are to be left out. Chunks of an input that overlap
-// are merged before they have the input's vote.
+// sources returns one series per input block, without deleted samples. Overlapping chunks of the
+// same input are merged first, so that each input has one vote when values conflict.
 func (m *merger) sources(p []piece) (series []storage.Series) {
 	for len(p) > 0 {
 		n, in := 0, p[0].in
@@ -217,7 +232,7 @@ func encodeChunks(s storage.Series, floats chunkenc.Encoding) (metas []chunks.Me
 	return metas, it.Err()
 }
 
-// sameTimes makes sure that the chunks have exactly the given times, in their order.
+// verifyTimes checks that the chunks contain exactly the given timestamps, in order.
 func sameTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) error {
 	n := 0
 	for _, c := range metas {

@@ -22,13 +22,13 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// source is a block in the bucket, of which requests are repeated for as long as the job wants it.
+// source reads a block from the bucket and retries failed requests within the job's retry budget.
 type source struct {
 	blockcheck.Source
 	retrier
 
-	read func(n int64) // told of what was read
-	meta []byte        // stands for the meta.json of an output that has none yet
+	read func(n int64) // called with the number of bytes of each read
+	meta []byte        // served as meta.json for an output block that has none yet
 }
 
 // List implements blockcheck.Source.
@@ -58,35 +58,37 @@ func (s source) ReadAt(ctx context.Context, name string, p []byte, off int64) er
 	return nil
 }
 
-// input is a block that is read front to back: its symbols, then its series with their chunks.
+// input is an input block of a merge. It is read sequentially: first the symbols, then the series
+// with their chunks.
 type input struct {
 	manifest.Block
 
 	number int
 	index  *blockreader.File
-	chunks *blockreader.Stream // files are the segments, counted from 0
+	chunks *blockreader.Stream // one file per segment, indexed from 0
 	toc    blockreader.TOC
 
-	remains *Remains // nil for a sound block
+	remains *Remains // nil unless the block is corrupt
 	next    func() (RemainingSeries, error, bool)
 	stop    func()
-	records []blockreader.Record // of list, in place of chunks
+	records []blockreader.Record // salvaged chunk data for list; replaces chunks
 
-	table     []uint32 // the output's number of each symbol
-	unapplied []bool   // which of the job's deletions concern it
+	table     []uint32 // maps each symbol reference to its reference in the merged table
+	unapplied []bool   // for each deletion of the job, whether it applies to this block
 
-	off    int64 // of the next series
+	off    int64 // index offset of the next series
 	refs   []uint32
 	before []uint32
 	list   []blockreader.Chunk
 	done   bool
 
-	// What was read, as the reading of the index counts it.
+	// Number of series and chunks read from the index.
 	seriesRead, chunksRead uint64
-	// What was merged, as the merge counts it.
+	// Number of series, chunks and samples processed by the merger.
 	seriesUsed, chunksUsed, samplesUsed uint64
 
-	// lastGroup and lastOrder say which chunk of the series was copied last, see follows.
+	// lastGroup and lastOrder identify the most recently copied chunk of the current series. See
+	// merger.follows.
 	lastGroup uint64
 	lastOrder int
 }
@@ -95,6 +97,8 @@ func (in *input) damage(file string, off int64, format string, args ...any) erro
 	return &DamagedInput{ULID: in.ULID, File: file, Offset: off, Err: fmt.Errorf(format, args...)}
 }
 
+// readError converts err to a CorruptInput if it indicates corrupt data or a missing object. It
+// returns other errors unchanged.
 func (in *input) failed(file string, off int64, err error) error {
 	var d blockreader.Damage
 	switch {
@@ -107,7 +111,8 @@ func (in *input) failed(file string, off int64, err error) error {
 	}
 }
 
-// openInput finds the objects of the block and reads the table of contents of its index. Windows are in bytes.
+// openInput lists the objects of the block and reads the table of contents of its index. The
+// windows are read-ahead sizes in bytes.
 func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 	src := source{blockcheck.InBucket(j.bkt, j.tenant, in.ULID), j.retrier, j.progress.AddRead, nil}
 	sizes, err := src.List(j.ctx)
@@ -122,6 +127,7 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 			return in.damage(name, -1, "it is missing")
 		}
 	}
+
 	var segments []*blockreader.File
 	for i, size := range block.SegmentsOf(sizes) {
 		segments = append(segments, &blockreader.File{Name: block.SegmentName(i + 1), Size: size})
@@ -129,10 +135,12 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 	in.chunks = blockreader.NewStream(j.ctx, src, chunkWindow, &j.reading, segments...)
 	in.index = &blockreader.File{Name: block.IndexName, Size: sizes[block.IndexName]}
 	blockreader.NewStream(j.ctx, src, indexWindow, &j.reading, in.index)
+
 	if in.toc, err = in.index.TOC(); err != nil {
 		return in.failed(block.IndexName, -1, fmt.Errorf("table of contents: %w", err))
 	}
 	in.index.Until, in.off = in.toc.LabelIndices, in.toc.Series
+
 	head, err := in.index.At(0, blockreader.HeaderBytes)
 	if err != nil {
 		return in.failed(block.IndexName, 0, err)
@@ -143,7 +151,7 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 	return nil
 }
 
-// advance reads the next series. done is set behind the last.
+// advance reads the next series. It sets in.done after the last series.
 func (in *input) advance() error {
 	if in.remains != nil {
 		return in.advanceRemains()
@@ -153,6 +161,7 @@ func (in *input) advance() error {
 		in.done = true
 		return nil
 	}
+
 	b, end, err := in.index.Series(off, in.toc.LabelIndices)
 	if err != nil {
 		return in.failed(block.IndexName, off, fmt.Errorf("series: %w", err))
@@ -170,13 +179,14 @@ func (in *input) count() {
 	in.chunksRead += uint64(len(in.list))
 }
 
-// advanceRemains is advance for a damaged block.
+// advanceSalvage implements advance for a corrupt block.
 func (in *input) advanceRemains() error {
 	s, err, more := in.next()
 	if err != nil || !more {
 		in.done = true
 		return err
 	}
+
 	in.refs, in.list, in.records = in.refs[:0], s.Chunks, s.Records
 	s.Labels.Range(func(l labels.Label) {
 		for _, text := range []string{l.Name, l.Value} {
@@ -204,7 +214,8 @@ func (in *input) rewind() {
 	in.seriesRead, in.chunksRead = 0, 0
 }
 
-// decode reads labels and chunks off an intact entry.
+// decode parses the labels and chunk references of an index series entry whose checksum has been
+// verified.
 func (in *input) decode(off int64, b []byte) error {
 	in.before, in.refs = in.refs, in.before[:0]
 	d := blockreader.Cursor{B: b}
@@ -219,6 +230,7 @@ func (in *input) decode(off int64, b []byte) error {
 		}
 		in.refs = append(in.refs, n, in.table[value])
 	}
+
 	if len(in.refs) == 0 {
 		return in.damage(block.IndexName, off, "a series has no labels")
 	}
@@ -232,7 +244,7 @@ func (in *input) decode(off int64, b []byte) error {
 	return nil
 }
 
-// record reads a chunk. It is valid until the next call; its checksum has not been compared.
+// record reads a chunk without verifying its checksum. The result is valid until the next call.
 func (in *input) record(c blockreader.Chunk) (blockreader.Record, error) {
 	if in.remains != nil {
 		return in.records[slices.Index(in.list, c)], nil
@@ -251,7 +263,8 @@ func (in *input) broken(c blockreader.Chunk, err error) error {
 	return in.damage(block.SegmentName(c.Segment), c.Offset, "%w", err)
 }
 
-// countSamples returns how many samples an intact chunk says that it has.
+// countSamples returns the sample count from the header of a chunk whose checksum has been
+// verified.
 func countSamples(r blockreader.Record) (int, error) {
 	data, e := r.Data(), r.Encoding()
 	floats := e == chunkenc.EncXOR || e == chunkenc.EncXOR2
@@ -270,27 +283,30 @@ func countSamples(r blockreader.Record) (int, error) {
 }
 
 const (
-	// firstBackoff, doubled each time up to maxBackoff, lies between two tries.
+	// The pause between retries starts at firstBackoff and doubles up to maxBackoff.
 	firstBackoff = 100 * time.Millisecond
 	maxBackoff   = 30 * time.Second
 
-	// maxRetryTime ends before somebody takes the job for one that stands still.
+	// maxRetryTime bounds the retries of one request. It is shorter than the time after which the
+	// compactor cancels a job as stalled.
 	maxRetryTime = 15 * time.Minute
 )
 
-// retrier repeats what fails for as long as the job has taken so far: what was read, merged and sent is kept, and to do
-// it again would take as long. The zero value repeats nothing.
+// retrier retries a failed bucket request for at most as long as the job has been running.
+// Restarting the job would take that long to repeat the work done so far. The zero value does not
+// retry.
 type retrier struct{ began time.Time }
 
-// retry calls try until it succeeds, the patience is over, or ctx ends. An object that is not there is an answer, unless it was put
-// just now.
+// retry calls try until it succeeds, the retry budget is used up, or ctx is done. A not-found error
+// is final, unless it is for an object that was just uploaded.
 func (p retrier) retry(ctx context.Context, try func() error) error {
-	var failed time.Time // first
+	var failed time.Time // time of the first failure
 	for pause := firstBackoff; ; pause = min(2*pause, maxBackoff) {
 		err := try()
 		if err == nil || p.began.IsZero() || ctx.Err() != nil || errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, block.ErrIncomplete) {
 			return err
 		}
+
 		now := time.Now()
 		if failed.IsZero() {
 			failed = now

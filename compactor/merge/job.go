@@ -1,6 +1,9 @@
-// Package merge owns one job of the compactor: k blocks of a bucket become one, which holds each of their samples once
-// and is read back, to the last byte, before its meta.json makes it a block. Manifests are the caller's. Read README.md for
-// what a merge promises and needs, and package compactor next for who asks.
+// Package merge executes one compaction job. Run merges several blocks in a bucket into one block
+// that contains each of their samples once. It reads the whole output back and verifies it before
+// it writes the meta.json that completes the block.
+//
+// The package does not change the tenant's manifest. Its callers, packages compactor and repair, do
+// that.
 package merge
 
 import (
@@ -20,80 +23,91 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Job is what is to be merged into what.
+// Job describes the inputs and the output of one merge.
 type Job struct {
-	// ULID names the output. It must be new: nothing of it may be in the bucket.
+	// ULID is the ID of the output block. The bucket must not contain any object of this block.
 	ULID ulid.ULID
-	// Writer is stored as duramen.writer; it begins with manifest.CompactorWriter.
+	// Writer is stored as duramen.writer in the output's meta.json. It starts with
+	// manifest.CompactorWriter.
 	Writer string
 	// Level is the output's compaction level.
 	Level int
-	// Inputs are distinct blocks; they may overlap. One alone is rewritten.
+	// Inputs are the blocks to merge. They must be distinct and may overlap. A single input is
+	// rewritten.
 	Inputs []manifest.Block
-	// Remains, unless it is nil, is read in place of the first input, which is damaged.
+	// Salvage, if not nil, is read instead of the first input, which is corrupt.
 	Remains *Remains
-	// Deletions are applied to the inputs that they concern. A series is compared with those alone that it can match, once for
-	// all inputs.
+	// Deletions are the series deletions to apply. Each is applied only to the inputs that it
+	// affects. A series is matched once for all inputs, and only against deletions that could match
+	// it.
 	Deletions []manifest.Deletion
-	// DeletedThrough is that of the output: all deletions up to it that concern the output have been applied by an input or
-	// are in Deletions.
+	// DeletedThrough is the highest deletion ID that the output reflects. Every deletion up to this
+	// ID that affects the output must be in Deletions or already applied to the inputs.
 	DeletedThrough uint64
-	// Labels are the external labels that all inputs have. They are stored beside the block, not in its series.
+	// Labels are the external labels shared by all inputs. They are stored in the block's metadata,
+	// not in its series.
 	Labels map[string]string
-	// Shard is the part of their sources' series that all inputs hold, as manifest.Block has it.
+	// Shard is the shard of series shared by all inputs, in the format of manifest.Block.Shard.
 	Shard string
 }
 
-// Remains is what can be read of a damaged block.
+// Salvage provides the readable data of a corrupt block as an input for a merge.
 type Remains struct {
-	// Symbols are all names and values of labels, sorted.
+	// Symbols holds all label names and values, sorted.
 	Symbols []string
-	// Series are in label order. After an error there are no more.
+	// Series yields the readable series in label order. Iteration stops after an error.
 	Series iter.Seq2[RemainingSeries, error]
 }
 
-// RemainingSeries is a series with the chunks that are whole. It is valid until the next one is asked for.
+// SalvagedSeries is a series of a corrupt block with its intact chunks. It is valid until the
+// iterator yields the next series.
 type RemainingSeries struct {
 	Labels labels.Labels
-	// Chunks say which times each of Records has.
+	// Chunks holds the time range of each element of Records.
 	Chunks  []blockreader.Chunk
 	Records []blockreader.Record
 }
 
-// Result says what became of a job.
+// Result describes the output of a successful merge.
 type Result struct {
-	// Block is the output as a manifest lists it, with AddedAt and AddedVersion left open. It is the zero value when the
-	// output is Empty.
+	// Block is the manifest entry of the output block, with AddedAt and AddedVersion unset. It is
+	// the zero value if Empty is true.
 	Block manifest.Block
-	// Empty is set when no sample is left. Nothing was written then.
+	// Empty is true if no samples remain after the merge. In that case no block was written.
 	Empty bool
 
-	// Each sample of the inputs is in the output, is the Duplicate of one that is, or is Deleted: InputSamples is the
-	// sum of the other three.
+	// Every input sample is written to the output, dropped as a duplicate, or deleted. InputSamples
+	// is therefore the sum of the other three counts.
 	InputSamples, OutputSamples, Duplicates, Deleted uint64
-	// Conflicts counts the times at which inputs had different floats. One of them is in the output; the others count as
-	// Duplicates.
+	// Conflicts is the number of timestamps at which the inputs had different float values for a
+	// series. The output keeps one value, and the rest count as Duplicates.
 	Conflicts uint64
 
-	// ChunksCopied went into the output as they were in an input, ChunksEncoded were made anew. ChunksDropped were
-	// identical to one that was copied.
+	// ChunksCopied counts chunks copied from an input without re-encoding. ChunksEncoded counts
+	// newly encoded chunks. ChunksDropped counts input chunks that were identical to a copied
+	// chunk.
 	ChunksCopied, ChunksEncoded, ChunksDropped uint64
 }
 
-// Run merges the inputs into one block in the bucket. When it returns without error the block is complete and verified,
-// and nothing but an entry in the manifest is missing. progress may be nil.
+// Run merges the job's inputs into one block in the bucket. On success the block is complete and
+// verified, and the caller only has to add it to the manifest. progress may be nil.
 //
-// Before meta.json is written, all of the output is read back from the bucket, each checksum compared and each sample
-// decoded. What that says has to agree with sums that were made of the inputs, not of the output. After an error there
-// is no meta.json, unless the answer to the put of it was lost; objects of the output may be there, for the sweep of
-// orphans.
+// Before it writes meta.json, Run reads the whole output back, verifies every checksum and decodes
+// every sample. The result must match counts and checksums computed from the inputs. After an error
+// the output has no meta.json, unless only the response to its upload was lost. Other output
+// objects may remain until the orphan cleanup deletes them.
 //
-// A request that fails is repeated for as long as the job has taken before, and for a quarter of an hour at most, so that
-// what was done of it is not done again for a bucket that was away for a while.
+// Run retries a failed request for as long as the job has already been running, up to 15 minutes. A
+// short bucket outage therefore does not discard the work done so far.
 //
-// Errors: *DamagedInput names an input that cannot be read; *TooLarge says that the output cannot be built; *OutputMismatch
-// that the output is not what the inputs should have given. One of kind Unavailable may pass: the bucket or the disk failed.
-// The error of ctx is returned as it is. In all cases the scratch folder is empty, and no goroutine is left.
+// Run can return these errors:
+//   - *CorruptInput if an input cannot be read.
+//   - *TooLarge if the output exceeds a size limit.
+//   - *OutputMismatch if the output does not match the inputs.
+//   - An error of kind Unavailable if the bucket or the disk failed. A retry may succeed.
+//   - The error of ctx if ctx is done.
+//
+// In all cases Run removes its scratch files and stops its goroutines before it returns.
 func Run(
 	ctx context.Context, cfg Config, bkt bucket.Bucket, tenantID string, job Job, progress *Progress,
 ) (*Result, error) {
@@ -106,55 +120,64 @@ func Run(
 
 // The defaults of Config.
 const (
-	// defaultSegmentBytes is what a file of chunks holds: large beside the cost of a request, small beside memory.
+	// defaultSegmentBytes is the default size of a chunk segment file. It is large enough to
+	// amortize the cost of a request and small enough to buffer in memory.
 	defaultSegmentBytes = 64 << 20
-	// defaultReadBytes is what is read ahead of all inputs together.
+	// defaultReadBytes is the default total read-ahead for all inputs.
 	defaultReadBytes = 96 << 20
-	// DefaultSymbolBytes is room for some five million different label values in a day of ranges, or ten million in few blocks.
+	// DefaultSymbolBytes is the default of Config.MaxSymbolBytes. It fits about five million
+	// distinct label values when merging a day of two-hour blocks, or ten million when merging a
+	// few blocks.
 	DefaultSymbolBytes = 2 << 30
 )
 
-// Config says where and within which bounds jobs work. The zero value of a bound means its default.
+// Config holds the scratch directory and the resource limits of a merge. A limit of zero selects
+// its default.
 type Config struct {
-	// Scratch is a folder of the local disk. The index and the series index of the output are written there, about twice the
-	// size of the index, in a folder of the job's own.
+	// Scratch is a directory on the local disk. Each job writes the output's index and series index
+	// to its own subdirectory. This takes about twice the size of the index.
 	Scratch string
-	// SegmentBytes bounds a file of chunks, which is filled in memory and put whole. Two of them are held: one is filled while
-	// the other is sent. ReadBytes bounds what is read ahead, of all inputs together.
+	// SegmentBytes is the maximum size of a chunk segment file. A job keeps two segments in memory,
+	// filling one while it uploads the other. ReadBytes limits the total read-ahead for all inputs.
 	SegmentBytes, ReadBytes int64
-	// MaxSymbolBytes bounds what the names and values of labels take in memory, roughly: they are held while the series are
-	// merged. Above it the job is TooLarge, before anything but symbols was read.
+	// MaxSymbolBytes is the approximate memory limit for label names and values, which stay in
+	// memory during the merge. A job that exceeds it fails with TooLarge before it reads any
+	// series.
 	MaxSymbolBytes int64
-	// MaxIndexBytes is the largest index that is written; 0 means what the format can hold. Above it the job is TooLarge.
+	// MaxIndexBytes is the maximum size of the output's index. A job that exceeds it fails with
+	// TooLarge. 0 means the limit of the index format.
 	MaxIndexBytes int64
-	// MinFreeBytes stay free on the disk of Scratch.
+	// MinFreeBytes is the space that must stay free on the volume of Scratch.
 	MinFreeBytes int64
 }
 
-// Progress is what a job has done so far. It may be read while the job runs.
+// Progress tracks the progress of a running merge. It is safe for concurrent use.
 type Progress struct {
 	mu  sync.Mutex
 	now Snapshot
 }
 
-// Snapshot is a Progress at one moment.
+// Snapshot is the state of a Progress at one point in time.
 type Snapshot struct {
 	Phase string `json:"phase"`
-	// BytesRead of BytesTotal of the inputs were read. The parts that are not needed are not counted in either.
+	// BytesTotal is the number of input bytes that the merge needs, and BytesRead is the number
+	// read so far. Neither includes the parts of the inputs that the merge skips.
 	BytesTotal int64 `json:"bytes_total"`
 	BytesRead  int64 `json:"bytes_read"`
-	// BytesWritten were put, BytesVerified read back.
+	// BytesWritten is the number of bytes uploaded. BytesVerified is the number of bytes read for
+	// verification.
 	BytesWritten  int64 `json:"bytes_written"`
 	BytesVerified int64 `json:"bytes_verified"`
-	// Series and Samples are those of the output.
+	// Series and Samples count the series and samples written to the output.
 	Series  uint64 `json:"series"`
 	Samples uint64 `json:"samples"`
 }
 
-// PhaseIndex is the phase in which the index is made on the local disk, which shows no progress.
+// PhaseIndex is the merge phase that finishes the index on the local disk. The progress counters do
+// not advance while the index is built.
 const PhaseIndex = "index"
 
-// Snapshot returns what was done so far.
+// Snapshot returns the current progress.
 func (p *Progress) Snapshot() Snapshot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -169,25 +192,28 @@ func (p *Progress) update(fn func(s *Snapshot)) {
 	fn(&p.now)
 }
 
-// AddRead reports n bytes of the inputs as read: a job that reports nothing for long is taken for stalled.
+// AddRead adds n to the number of input bytes read. The compactor cancels a job as stalled if its
+// progress does not change for a long time.
 func (p *Progress) AddRead(n int64) { p.update(func(s *Snapshot) { s.BytesRead += n }) }
 
 func (p *Progress) at(phase string)     { p.update(func(s *Snapshot) { s.Phase = phase }) }
 func (p *Progress) addWritten(n int64)  { p.update(func(s *Snapshot) { s.BytesWritten += n }) }
 func (p *Progress) addVerified(n int64) { p.update(func(s *Snapshot) { s.BytesVerified += n }) }
 
-// DamagedInput means that an input cannot be read: its bytes are there and are not what they should be, or objects of it are
-// missing. The bytes were read twice. Repair the block, or leave it out. It is of kind Corrupt.
+// CorruptInput is the error for an input block that has invalid data or missing objects. The merge
+// reads the data twice before it returns this error. The caller should repair or exclude the block.
+// The error kind is Corrupt, unless Unconfirmed is set.
 type DamagedInput struct {
 	ULID ulid.ULID
-	// File is the object, relative to the block, such as chunks/000001; empty when nothing of the block is in the bucket.
+	// File is the object name relative to the block, such as chunks/000001. It is empty if the
+	// block has no objects in the bucket.
 	File string
-	// Offset is the byte in File, -1 where the fault is the file's as a whole.
+	// Offset is the byte offset of the corruption in File, or -1 if the whole file is affected.
 	Offset int64
 	Err    error
-	// Unconfirmed is set when a check of all of the block finds nothing: mostly its bytes came damaged the first time, and
-	// trying again helps. When it does not, this program disagrees with itself about what a block may be, and somebody has to
-	// look. The error is then of kind Unavailable.
+	// Unconfirmed is true if a full check of the block found no corruption. The error kind is then
+	// Unavailable. Usually the data was corrupted in transit and a retry succeeds. If retries keep
+	// failing, the merge and the checker disagree about the block format, which is a bug.
 	Unconfirmed bool
 }
 
@@ -202,7 +228,7 @@ func (e *DamagedInput) Error() string {
 	return fmt.Sprintf("%s: %v", text, e.Err)
 }
 
-// Unwrap gives the error its kind.
+// Unwrap returns the cause, wrapped with the error kind.
 func (e *DamagedInput) Unwrap() error {
 	kind := errkind.Corrupt
 	if e.Unconfirmed {
@@ -211,10 +237,11 @@ func (e *DamagedInput) Unwrap() error {
 	return errkind.Wrap(kind, e.Err)
 }
 
-// TooLarge means that the output would be larger than an index may be. Nothing of it can be used; merge fewer blocks.
-// It is of kind Unprocessable.
+// TooLarge is the error for a merge whose output would exceed a size limit. The partial output is
+// unusable, and the caller should merge fewer blocks. The error kind is Unprocessable.
 type TooLarge struct {
-	// What is too large, and how much of it there is and may be, in bytes; Max is 0 where the format sets the limit.
+	// Subject describes the item that is too large. Bytes is its size and Max is the limit, both in
+	// bytes. Max is 0 if the index format imposes the limit.
 	What       string
 	Bytes, Max int64
 }
@@ -226,14 +253,14 @@ func (e *TooLarge) Error() string {
 	return fmt.Sprintf("output is too large: %s has %d bytes, and may have %d", e.What, e.Bytes, e.Max)
 }
 
-// Unwrap gives the error its kind.
+// Unwrap returns an error that carries the error kind.
 func (e *TooLarge) Unwrap() error { return errkind.New(errkind.Unprocessable, "too large") }
 
-// OutputMismatch means that what was read back of the output is not what the inputs should have given, although each input could
-// be read: a fault of this program or of the machine. The output was discarded. Do not repeat the job blindly;
-// somebody has to look. It is of kind Internal.
+// OutputMismatch is the error for a merge whose inputs were readable but whose output failed
+// verification. It indicates a bug or faulty hardware, so it needs investigation and not just a
+// retry. The output is discarded. The error kind is Internal.
 type OutputMismatch struct {
-	// Reasons say what differs, the most telling first.
+	// Reasons describes the differences, the most significant first.
 	Reasons []string
 }
 
@@ -241,7 +268,7 @@ func (e *OutputMismatch) Error() string {
 	return "output is not what its inputs should give: " + strings.Join(e.Reasons, "; ")
 }
 
-// Unwrap gives the error its kind.
+// Unwrap returns an error that carries the error kind.
 func (e *OutputMismatch) Unwrap() error {
 	return errkind.New(errkind.Internal, "samples are not accounted for")
 }

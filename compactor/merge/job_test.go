@@ -21,7 +21,7 @@ import (
 func TestOutputIsDescribed(t *testing.T) {
 	w := replicas(t)
 	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
-	j.Inputs[1].OutOfOrder = true // one of them alone does not make the output so
+	j.Inputs[1].OutOfOrder = true // One out-of-order input does not make the output out-of-order.
 	j.Labels, j.Shard, j.DeletedThrough, j.Level = map[string]string{"cluster": "a"}, "1_of_2", 7, 3
 	var p Progress
 	r, err := Run(t.Context(), cfg, bkt, tenantID, j, &p)
@@ -53,7 +53,8 @@ func TestOutputIsDescribed(t *testing.T) {
 	require.Positive(t, s.BytesRead)
 }
 
-// TestSamplesAtTheEndOfABlock, as old releases of Prometheus wrote them, are merged: queries found them.
+// TestSamplesAtTheEndOfABlock checks that samples at a block's MaxTime are kept. Old Prometheus
+// releases wrote such samples, and queries return them.
 func TestSamplesAtTheEndOfABlock(t *testing.T) {
 	w := replicas(t)
 	for _, b := range w.blocks {
@@ -76,7 +77,8 @@ func TestNothingIsLeft(t *testing.T) {
 	requireNothing(t, bkt, j, cfg)
 }
 
-// TestRewriteKeepsWhatTheBlockIs: a block alone, cut from out-of-order samples, stays one that overlaps others.
+// TestRewriteKeepsOutOfOrderFlag checks that rewriting an out-of-order block produces an
+// out-of-order block.
 func TestRewriteKeepsWhatTheBlockIs(t *testing.T) {
 	w := replicas(t)
 	bkt, j := w.put(t), w.job(1)
@@ -88,7 +90,8 @@ func TestRewriteKeepsWhatTheBlockIs(t *testing.T) {
 	require.Equal(t, uint64(12), r.ChunksCopied)
 }
 
-// TestDeletedNamesAreGone: what only deleted series were called is not in the output's bytes.
+// TestDeletedLabelsAreRemoved checks that label names and values used only by deleted series do not
+// appear in the output.
 func TestDeletedNamesAreGone(t *testing.T) {
 	w := replicas(t)
 	secret := labels.FromStrings(labels.MetricName, "n", "customer", "secret")
@@ -138,7 +141,8 @@ func TestRefusals(t *testing.T) {
 	requireNothing(t, bkt, w.job(1), Config{Scratch: scratch})
 }
 
-// TestLiesOfTheManifest: what is listed of an input has to be there.
+// TestManifestCountMismatch checks that an input is reported as corrupt if its counts differ from
+// its manifest entry.
 func TestLiesOfTheManifest(t *testing.T) {
 	w := replicas(t)
 	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
@@ -150,7 +154,8 @@ func TestLiesOfTheManifest(t *testing.T) {
 	requireNothing(t, bkt, j, cfg)
 }
 
-// TestHints: the header of a histogram's chunk is kept behind the chunk that it speaks of, and only there.
+// TestCounterResetHints checks that a histogram chunk keeps its counter reset header only if it
+// follows the same chunk as in its input.
 func TestHints(t *testing.T) {
 	lset := labels.FromStrings(labels.MetricName, "h")
 	chunk := func(from int64, header chunkenc.CounterResetHeader, hint histogram.CounterResetHint) blockgen.Chunk {
@@ -191,7 +196,8 @@ func TestHints(t *testing.T) {
 	require.Equal(t, []chunkenc.CounterResetHeader{unknown, not, unknown, unknown, gauge, gauge}, got)
 }
 
-// TestStartTimestamps: chunks that have them are copied, and keep them when they are encoded again.
+// TestStartTimestamps checks that start timestamps survive both the copying and the re-encoding of
+// chunks.
 func TestStartTimestamps(t *testing.T) {
 	lset := labels.FromStrings(labels.MetricName, "m")
 	chunk := func(times ...int64) blockgen.Chunk {

@@ -27,14 +27,14 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const tenantID = "t"
 
-// world is a set of blocks and what they come to.
+// fixture holds the input blocks of a test merge, their series and the deletions to apply.
 type world struct {
 	blocks    []*blockgen.Block
 	series    [][]blockgen.Series
-	deletions []manifest.Deletion // of all blocks that have not seen them, by DeletedThrough
+	deletions []manifest.Deletion // each applies to the blocks with a lower DeletedThrough
 }
 
-// put puts the blocks into a new bucket.
+// put uploads the blocks to a new in-memory bucket.
 func (w *world) put(t testing.TB) bucket.Bucket {
 	t.Helper()
 	bkt := bucket.NewInMemory()
@@ -52,7 +52,8 @@ func (w *world) job(seed uint64) Job {
 	return j
 }
 
-// seen is a sample as tests compare it: of the value a hash. Hints of counter resets and empty buckets are no value.
+// comparableSample is a sample whose value is reduced to its bits or a hash. The hash ignores
+// counter reset hints and empty buckets.
 type seen struct {
 	t, st int64
 	value uint64
@@ -79,7 +80,7 @@ func hash(h *histogram.FloatHistogram, kind byte) uint64 {
 	if h.CounterResetHint == histogram.GaugeType {
 		b[1] = 1
 	}
-	if value.IsStaleNaN(h.Sum) { // it has nothing else
+	if value.IsStaleNaN(h.Sum) { // A stale marker has no other data.
 		return xxhash.Sum64(b)
 	}
 	h = h.Copy()
@@ -99,7 +100,8 @@ func hash(h *histogram.FloatHistogram, kind byte) uint64 {
 	return xxhash.Sum64(b)
 }
 
-// naive returns what the blocks come to: by series, all samples.
+// naive merges the blocks in memory as a reference. It returns the samples by series and the number
+// of input samples.
 func (w *world) naive(t testing.TB) (map[string][]seen, uint64) {
 	t.Helper()
 	sources := map[string][]storage.Series{}
@@ -137,7 +139,7 @@ func (w *world) naive(t testing.TB) (map[string][]seen, uint64) {
 	return out, total
 }
 
-// concerns reports whether a series satisfies all matchers of a selector.
+// matchesDeletion reports whether a series matches one of the deletion's selectors.
 func concerns(t testing.TB, d *manifest.Deletion, lset labels.Labels) bool {
 	t.Helper()
 	selectors, err := parser.NewParser(parser.Options{}).ParseMetricSelectors(d.Selectors)
@@ -161,7 +163,7 @@ func (h *hiding) Next() chunkenc.ValueType {
 	}
 }
 
-// dump returns the samples of a block in the bucket, and checks all of it.
+// dump runs a full check of the output block and returns its samples.
 func dump(t testing.TB, bkt bucket.Bucket, j Job, r *Result) map[string][]seen {
 	t.Helper()
 	sum, err := blockcheck.Check(t.Context(), blockcheck.InBucket(bkt, tenantID, j.ULID), j.ULID, blockcheck.Options{},

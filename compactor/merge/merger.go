@@ -16,48 +16,51 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 )
 
-// merger merges the series of the inputs. It is for one goroutine.
+// merger merges the series of the input blocks and writes them to a sink. It is not safe for
+// concurrent use.
 type merger struct {
 	inputs    []*input
 	symbols   []string
 	deletions []manifest.Deletion
-	deleted   *tombstone.Set // of deletions
+	deleted   *tombstone.Set // compiled form of deletions
 	out       sink
 	encode    func(storage.Series, chunkenc.Encoding) ([]chunks.Meta, error)
 	progress  *Progress
 
 	result   Result
-	expected content // what the output has to hold
-	floats   uint64  // of its samples
+	expected content // totals that the output must match
+	floats   uint64  // number of float samples in the output
 
-	lset        labels.Labels // of the series
+	lset        labels.Labels // labels of the current series
 	hash        uint64
 	builder     labels.ScratchBuilder
-	matching    []int                  // numbers of the deletions that mean the series
-	hidden      []tombstones.Intervals // of the series, by input
+	matching    []int                  // indexes of the deletions that match the current series
+	hidden      []tombstones.Intervals // deleted intervals of the current series, per input
 	pieces      []piece
-	group       uint64 // numbers the groups of all series
+	group       uint64 // sequence number of the current group of overlapping chunks
 	seenInGroup []uint64
-	bytes       []byte // of records that have to stay
+	bytes       []byte // backing buffer for records that must outlive the next read
 	samples     []timedValue
 	spare       []timedValue
-	runs        []int // where each run of samples ends
+	runs        []int // end offset of each sorted run in samples
 	scan        chunkenc.Iterator
 }
 
-// sink takes the output in order: the chunks of a series, then the series.
+// sink receives the output of a merger in label order. The chunks of a series are passed before the
+// series itself.
 type sink interface {
 	chunk(r blockreader.Record, mint, maxt int64) error
 	series(lset labels.Labels) error
 }
 
+// inputChunk is a chunk of the current series together with the input that it comes from.
 type piece struct {
 	blockreader.Chunk
 
 	in     *input
-	order  int // among the chunks of its input
+	order  int // position among the series' chunks in this input
 	record blockreader.Record
-	chunk  chunkenc.Chunk // of record, when it is decoded
+	chunk  chunkenc.Chunk // set once record is decoded
 }
 
 func (m *merger) each(ctx context.Context) error {
@@ -66,7 +69,7 @@ func (m *merger) each(ctx context.Context) error {
 	return m.walk(ctx, m.series)
 }
 
-// walk calls fn for each series, in order, with the inputs that have it.
+// walk calls fn once per series, in label order, with the inputs that contain the series.
 func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 	for _, in := range m.inputs {
 		if err := in.advance(); err != nil {
@@ -94,7 +97,7 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 	}
 }
 
-// least appends those inputs that stand at the first series of all.
+// appendSmallest appends to same the inputs whose current series sorts first.
 func least(inputs, same []*input) []*input {
 	for _, in := range inputs {
 		if in.done {
@@ -113,11 +116,13 @@ func least(inputs, same []*input) []*input {
 	return same
 }
 
-// series merges one series, which the inputs have in common.
+// series merges the current series of the given inputs, which must all be positioned at the same
+// series.
 func (m *merger) series(same []*input) error {
-	m.lset = m.labels(same[0].refs) // the index keeps the last one, so its bytes are not used again
+	m.lset = m.labels(same[0].refs) // The index writer retains the previous label set, so its memory cannot be reused.
 	m.hash = labels.StableHash(m.lset)
 	m.matching = m.deleted.Matching(m.lset, m.matching[:0])
+
 	m.pieces = m.pieces[:0]
 	for _, in := range same {
 		in.seriesUsed++
@@ -133,6 +138,7 @@ func (m *merger) series(same []*input) error {
 			own[i].order = i
 		}
 	}
+
 	sortPieces(m.pieces)
 	before := m.expected.chunks
 	for p := m.pieces; len(p) > 0; {
@@ -147,8 +153,9 @@ func (m *merger) series(same []*input) error {
 		}
 		p = p[n:]
 	}
+
 	if m.expected.chunks == before {
-		return nil // all of it was deleted
+		return nil // all samples were deleted
 	}
 	m.expected.series++
 	m.progress.update(func(s *Snapshot) { s.Series, s.Samples = m.expected.series, m.expected.samples })
@@ -163,7 +170,8 @@ func (m *merger) labels(refs []uint32) labels.Labels {
 	return m.builder.Labels()
 }
 
-// sortPieces sorts by time. Pieces mostly are in order, or in a few runs that are.
+// sortChunks sorts chunks by minimum time. They are usually sorted already, or consist of a few
+// sorted runs.
 func sortPieces(p []piece) {
 	for i := 1; i < len(p); i++ {
 		if p[i].MinTime < p[i-1].MinTime {
@@ -173,7 +181,8 @@ func sortPieces(p []piece) {
 	}
 }
 
-// mergeOverlapping merges chunks that overlap one another, directly or through others: mostly equal ones of replicas.
+// mergeOverlapping merges a group of chunks that overlap directly or transitively. Usually these
+// are identical chunks from replicas.
 func (m *merger) mergeOverlapping(p []piece) error {
 	single := true
 	for i := range p {
@@ -189,8 +198,9 @@ func (m *merger) mergeOverlapping(p []piece) error {
 	return m.mergeSamples(p)
 }
 
-// copyIdentical writes one of the chunks when all are the same and nothing of them is to be left out. Each is of another
-// input.
+// copyIdentical is the fast path that copies one chunk without decoding it. It applies if all
+// chunks are identical and contain no deleted samples, and it reports whether it applied. Each
+// chunk must come from a different input.
 func (m *merger) copyIdentical(p []piece) (bool, error) {
 	first := &p[0]
 	for i := range p {
@@ -205,6 +215,7 @@ func (m *merger) copyIdentical(p []piece) (bool, error) {
 			return false, nil
 		}
 	}
+
 	if !first.record.Intact() {
 		return false, first.in.broken(first.Chunk, blockreader.ErrChecksum)
 	}
@@ -215,6 +226,7 @@ func (m *merger) copyIdentical(p []piece) (bool, error) {
 	if n == 0 {
 		return true, nil
 	}
+
 	for i := range p {
 		p[i].in.samplesUsed += uint64(n) //nolint:gosec // not negative
 	}
@@ -223,6 +235,7 @@ func (m *merger) copyIdentical(p []piece) (bool, error) {
 	m.result.ChunksDropped += uint64(len(p) - 1)    //nolint:gosec // as above
 	m.result.ChunksCopied++
 	m.kind(first.record.Encoding(), n)
+
 	r := first.record
 	if !m.follows(p) {
 		m.bytes = slices.Grow(m.bytes[:0], len(r.All))
@@ -238,15 +251,16 @@ func (m *merger) kind(e chunkenc.Encoding, n int) {
 	}
 }
 
-// whole reports whether all samples of a chunk are to be kept.
+// untouched reports whether no deletion overlaps the chunk.
 func (m *merger) whole(p *piece) bool {
 	return !slices.ContainsFunc(m.hidden[p.in.number], func(i tombstones.Interval) bool {
 		return i.Mint <= p.MaxTime && p.MinTime <= i.Maxt
 	})
 }
 
-// follows reports whether the chunk before in the output is also the one before in an input that has these, and notes
-// that they are the last ones now.
+// follows reports whether the previous output chunk also directly precedes these chunks in one of
+// the inputs. Only then is a histogram's counter reset hint still valid. It also records the chunks
+// as the most recently copied.
 func (m *merger) follows(p []piece) (follows bool) {
 	for i := range p {
 		in := p[i].in

@@ -27,36 +27,38 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// segmentHeader begins each file of chunks: magic, version, three bytes that fill up.
+// segmentHeader is the header of a chunk segment file: the magic number, the format version and
+// three bytes of padding.
 const segmentHeader = "\x85\xbd\x40\xdd\x01\x00\x00\x00"
 
+// uploadedObject records the size and hash of an uploaded object of the output block.
 type sent struct {
 	name string
 	size int64
 	sum  uint64
 }
 
-// output writes a block: chunks into the bucket as they come, index and series index into the scratch folder and from there
-// into the bucket at the end.
+// output writes the output block of a merge. It uploads chunk segments as they fill up. It writes
+// the index and the series index to the scratch directory and uploads them at the end.
 type output struct {
 	ctx      context.Context //nolint:containedctx // lives as long as the job
 	cfg      Config
 	bkt      bucket.Bucket
-	prefix   string // of the block's keys
-	dir      string // scratch, of this job alone
+	prefix   string // key prefix of the block's objects
+	dir      string // scratch directory of this job
 	progress *Progress
 	retrier
 
 	index  *tsdbindex.Writer
-	cancel context.CancelFunc // of the index, so that it can be given up
-	file   *os.File           // of the series index
+	cancel context.CancelFunc // aborts the index writer
+	file   *os.File           // series index file
 	buffer *bufio.Writer
 	pages  *seriesindex.Builder
 
-	most    int64 // bytes of chunks to come, at most, but for what is encoded anew
+	most    int64 // upper bound on chunk bytes, not counting growth from re-encoding
 	segment []byte
 	spare   []byte
-	sending chan error // nil: nothing is being sent
+	sending chan error // nil if no upload is in progress
 	sent    []sent     // segments first
 
 	metas  []chunks.Meta
@@ -66,7 +68,8 @@ type output struct {
 	seriesIndex block.SeriesIndex
 }
 
-// newOutput returns an output that has to be abandoned, after an error too.
+// newOutput creates the output of the job. The caller must call abandon on the result, even if
+// newOutput returns an error.
 func (j *run) newOutput(dir string) (*output, error) {
 	o := &output{
 		ctx: j.ctx, cfg: j.cfg, bkt: j.bkt, prefix: block.Prefix(j.tenant, j.job.ULID), dir: dir, progress: j.progress,
@@ -86,9 +89,11 @@ func (j *run) newOutput(dir string) (*output, error) {
 	return o, errkind.Transient(err)
 }
 
-// symbol adds a symbol. Symbols come before all else, in order.
+// symbol adds a symbol to the index. All symbols must be added in sorted order before any series.
 func (o *output) symbol(s string) error { return o.indexed(o.index.AddSymbol(s)) }
 
+// indexError classifies an error of the index writer as a cancellation, a size limit, a disk
+// failure or invalid data.
 func (o *output) indexed(err error) error {
 	switch {
 	case err == nil, o.ctx.Err() != nil:
@@ -101,7 +106,8 @@ func (o *output) indexed(err error) error {
 	if errors.As(err, &onDisk) {
 		return errkind.Transient(fmt.Errorf("write index: %w", err))
 	}
-	return &OutputMismatch{Reasons: []string{fmt.Sprintf("the index refuses what it is to hold: %v", err)}} // order, mostly
+	// Usually data that is out of order.
+	return &OutputMismatch{Reasons: []string{fmt.Sprintf("the index refuses what it is to hold: %v", err)}}
 }
 
 func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
@@ -110,12 +116,14 @@ func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
 			return err
 		}
 	}
+
 	if len(o.segment) == 0 {
 		if o.segment == nil {
 			o.segment = make([]byte, 0, min(o.cfg.SegmentBytes, o.most)+int64(len(r.All)))
 		}
 		o.segment = append(o.segment, segmentHeader...)
 	}
+
 	n, off := len(o.sent), len(o.segment)
 	o.segment = append(o.segment, r.All...)
 	ref := chunks.NewBlockChunkRef(uint64(n), uint64(off)) //nolint:gosec // not negative
@@ -127,7 +135,7 @@ func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
 	return nil
 }
 
-// checkSpaceEvery is after how many series the disk is looked at.
+// checkSpaceEvery is the number of series written between two checks of the free disk space.
 const checkSpaceEvery = 4096
 
 func (o *output) series(lset labels.Labels) error {
@@ -144,7 +152,8 @@ func (o *output) series(lset labels.Labels) error {
 	return nil
 }
 
-// indexSize returns the size of the index so far, which is bounded.
+// indexSize returns the current size of the index file. It returns TooLarge if the size exceeds
+// MaxIndexBytes.
 func (o *output) indexSize() (int64, error) {
 	size := fileBytes(filepath.Join(o.dir, block.IndexName))
 	if most := o.cfg.MaxIndexBytes; most > 0 && size > most {
@@ -153,17 +162,20 @@ func (o *output) indexSize() (int64, error) {
 	return size, nil
 }
 
-// checkSpace makes sure that there is room for what is to come.
+// checkSpace returns an error if the index is too large or the disk has too little space to finish
+// it.
 func (o *output) checkSpace() error {
 	size, err := o.indexSize()
 	if err != nil {
 		return err
 	}
-	// The end of an index needs what its series need, and as much again for a moment.
+	// Finishing the index takes about as much space as its series section, and briefly as much
+	// again.
 	return fsutil.RequireSpace(o.dir, size, o.cfg.MinFreeBytes)
 }
 
-// flush hands the segment over to be sent, when the one before is there.
+// flush waits for the previous segment upload and then starts uploading the current segment in the
+// background.
 func (o *output) flush() error {
 	if len(o.segment) == 0 {
 		return nil
@@ -171,17 +183,18 @@ func (o *output) flush() error {
 	if err := o.wait(); err != nil {
 		return err
 	}
+
 	name, body := block.SegmentName(len(o.sent)+1), o.segment
 	o.segment, o.spare = o.spare[:0], body
 	o.sent = append(o.sent, sent{name, int64(len(body)), xxhash.Sum64(body)})
 	done := make(chan error, 1)
 	o.sending = done
 	again := func() io.Reader { return bytes.NewReader(body) }
-	go func() { done <- o.put(name, again, int64(len(body))) }() // waited for by wait
+	go func() { done <- o.put(name, again, int64(len(body))) }() // output.wait waits for this goroutine.
 	return nil
 }
 
-// wait returns when nothing is being sent.
+// wait blocks until the segment upload in progress, if any, has finished, and returns its error.
 func (o *output) wait() error {
 	if o.sending == nil {
 		return nil
@@ -194,13 +207,13 @@ func (o *output) wait() error {
 	return err
 }
 
-// put writes an object and makes sure that it is there. What was put before it stays, however often that takes. body gives
-// its bytes from the beginning on, again and again.
+// put uploads one object and confirms that it exists. Retries do not affect objects uploaded
+// earlier. Each call of body must return a new reader for the whole content.
 func (o *output) put(name string, body func() io.Reader, size int64) error {
 	return o.retry(o.ctx, func() error { return block.Put(o.ctx, o.bkt, o.prefix+name, body(), size) })
 }
 
-// finish writes what is left, all but meta.json.
+// finish uploads the last segment, the index and the series index. It does not write meta.json.
 func (o *output) finish() error {
 	if err := o.flush(); err != nil {
 		return err
@@ -208,6 +221,7 @@ func (o *output) finish() error {
 	if err := o.wait(); err != nil {
 		return err
 	}
+
 	o.segment, o.spare = nil, nil
 	var segments []int64
 	for _, s := range o.sent {
@@ -221,6 +235,7 @@ func (o *output) finish() error {
 	if err != nil {
 		return errkind.Transient(err)
 	}
+
 	if err := o.checkSpace(); err != nil {
 		return err
 	}
@@ -232,6 +247,7 @@ func (o *output) finish() error {
 	if _, err := o.indexSize(); err != nil {
 		return err
 	}
+
 	for _, name := range []string{block.IndexName, block.SeriesIndexName} {
 		if err := o.putFile(name); err != nil {
 			return err
@@ -258,18 +274,20 @@ func (o *output) putFile(name string) error {
 	return nil
 }
 
+// abandon waits for a pending upload and closes the local files. It is called after both success
+// and failure.
 func (o *output) abandon() {
 	o.cancel()
 	_ = o.wait()
 	if o.index != nil {
-		_ = o.index.Close() // its context ended: it writes no more
+		_ = o.index.Close() // Its context is canceled, so it writes nothing more.
 	}
 	if o.file != nil {
-		_ = o.file.Close() // what was written to it has been read again
+		_ = o.file.Close() // If the job succeeded, the content was already read back.
 	}
 }
 
-// fileBytes returns the size of a file, 0 when there is none.
+// fileBytes returns the size of a file, or 0 if the file cannot be found.
 func fileBytes(name string) int64 {
 	info, err := os.Stat(name)
 	if err != nil {
@@ -280,13 +298,13 @@ func fileBytes(name string) int64 {
 
 const maxReasons = 5
 
-// verify reads the output back from the bucket and compares it with what is due.
+// verify reads the output block back from the bucket and compares it with the expected totals.
 func (j *run) verify(meta []byte, expected content) error {
 	reasons, err := j.check(meta, expected)
 	if err != nil || len(reasons) == 0 {
 		return err
 	}
-	// Was it the way? What is found twice is there.
+	// The data may have been corrupted in transit. Only a mismatch that occurs twice is real.
 	secondReasons, err := j.check(meta, expected)
 	if err != nil || len(secondReasons) == 0 {
 		return err
@@ -297,7 +315,7 @@ func (j *run) verify(meta []byte, expected content) error {
 	return cmp.Or[error](j.inspect(j.inputs...), &OutputMismatch{Reasons: reasons})
 }
 
-// check is one reading of the whole output.
+// check reads the whole output block once and returns the mismatches that it finds.
 func (j *run) check(meta []byte, expected content) (reasons []string, err error) {
 	id := j.job.ULID
 	src := source{blockcheck.InBucket(j.bkt, j.tenant, id), j.retrier, func(int64) {}, meta}
@@ -319,7 +337,8 @@ func (j *run) check(meta []byte, expected content) (reasons []string, err error)
 	return reasons, nil
 }
 
-// compareSent makes sure that the bucket has the bytes that it was sent.
+// compareUploaded checks that each output object in the bucket has the size and hash that were
+// uploaded.
 func (j *run) compareSent() error {
 	for _, s := range j.out.sent {
 		key := block.Key(j.tenant, j.job.ULID, s.name)
@@ -339,8 +358,8 @@ func (j *run) compareSent() error {
 	return nil
 }
 
-// inspect returns a DamagedInput when one of the inputs has faults, but for one that is known to be damaged. It reads all of them, which
-// counts as progress.
+// inspect runs a full check of the inputs and returns a CorruptInput for the first corrupt one. It
+// skips a salvaged input, which is known to be corrupt. The bytes read count as progress.
 func (j *run) inspect(inputs ...*input) error {
 	for _, in := range inputs {
 		if in.remains != nil {
@@ -358,8 +377,9 @@ func (j *run) inspect(inputs ...*input) error {
 	return nil
 }
 
-// content is what a block holds: made of the inputs while they are merged, it has to be what the output has when it is read back
-// from the bucket. sum is that of blockcheck.Summary.
+// blockTotals summarizes the content of a block. The merger computes the totals from the inputs,
+// and the output must have the same totals when it is read back. sum is computed as in
+// blockcheck.Summary.
 type content struct{ series, chunks, samples, sum uint64 }
 
 func (a *content) add(series uint64, mint, maxt int64, samples uint64, sum uint32) {

@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// outage is a bucket of which each operation takes a second, and that is away for some time from a put on.
+// outage is a bucket whose operations take one second each and that fails for a period, starting at
+// a given upload.
 type outage struct {
 	*faultbucket.Bucket
 
@@ -23,7 +24,8 @@ type outage struct {
 	begins, ends time.Time
 }
 
-// away is an outage from the put of the given number on; they are counted from 1.
+// newOutage returns a bucket that fails for d, starting at the upload with the given number.
+// Uploads are counted from 1.
 func away(inner bucket.Bucket, put int, d time.Duration) *outage {
 	o := &outage{Bucket: faultbucket.New(inner, nil)}
 	puts := 0
@@ -44,7 +46,7 @@ func away(inner bucket.Bucket, put int, d time.Duration) *outage {
 	return o
 }
 
-// reads counts the operations that read of what begins with a prefix.
+// reads returns the number of range reads per key, for keys with the given prefix.
 func (o *outage) reads(prefix string) map[string]int {
 	n := map[string]int{}
 	for _, op := range o.Ops() {
@@ -55,10 +57,10 @@ func (o *outage) reads(prefix string) map[string]int {
 	return n
 }
 
-// TestABucketThatIsAwayCostsNoWork: whichever put finds it away, nothing that was read before is read again, and nothing
-// that was put is put again.
+// TestOutageDoesNotRepeatWork checks that a bucket outage during any upload repeats no earlier read
+// or upload.
 func TestABucketThatIsAwayCostsNoWork(t *testing.T) {
-	for put := range 6 { // the 0th is none
+	for put := range 6 { // 0 means no outage
 		synctest.Test(t, func(t *testing.T) {
 			w := replicas(t)
 			want, _ := w.naive(t)
@@ -88,7 +90,8 @@ func TestABucketThatIsAwayCostsNoWork(t *testing.T) {
 	}
 }
 
-// TestRetriesEnd: a job waits for the bucket as long as it has worked, and a quarter of an hour at most.
+// TestRetryBudget checks that a job retries for as long as it has been running, and for at most 15
+// minutes.
 func TestRetriesEnd(t *testing.T) {
 	for worked, most := range map[time.Duration]time.Duration{
 		0: 0, time.Minute: time.Minute, 5 * time.Hour: maxRetryTime,

@@ -25,13 +25,14 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Windows of reading, in bytes.
+// Bounds of the read-ahead windows, in bytes.
 const (
 	minWindow      = 64 << 10
 	maxIndexWindow = 2 << 20
 	maxChunkWindow = 8 << 20
 )
 
+// run holds the state of one call of Run.
 type run struct {
 	ctx      context.Context //nolint:containedctx // lives as long as the call
 	cfg      Config
@@ -39,13 +40,13 @@ type run struct {
 	tenant   string
 	job      Job
 	progress *Progress
-	// sabotage, in tests, changes the merger and the sink before they begin.
+	// sabotage lets tests modify the merger and its sink before the merge starts.
 	sabotage func(*merger)
 
-	mint, maxt int64 // of all inputs together, half-open
+	mint, maxt int64 // half-open time range of all inputs
 	retrier    retrier
 	inputs     []*input
-	chunks     int64 // bytes of all inputs' chunks
+	chunks     int64 // total size of the inputs' chunk segments in bytes
 	out        *output
 	reading    sync.WaitGroup
 }
@@ -58,12 +59,14 @@ func (j *run) prepare() error {
 	j.cfg.SegmentBytes = cmp.Or(j.cfg.SegmentBytes, defaultSegmentBytes)
 	j.cfg.ReadBytes = cmp.Or(j.cfg.ReadBytes, defaultReadBytes)
 	j.cfg.MaxSymbolBytes = cmp.Or(j.cfg.MaxSymbolBytes, DefaultSymbolBytes)
+
 	if err := tenant.ValidateID(j.tenant); err != nil {
 		return err
 	}
 	if len(j.job.Inputs) == 0 {
 		return errkind.New(errkind.Invalid, "a job needs inputs")
 	}
+
 	j.mint, j.maxt = math.MaxInt64, math.MinInt64
 	ids := map[ulid.ULID]bool{j.job.ULID: true}
 	for i, b := range j.job.Inputs {
@@ -85,12 +88,14 @@ func (j *run) do() (*Result, error) {
 	if err := j.prepare(); err != nil {
 		return nil, err
 	}
+
 	dir := filepath.Join(j.cfg.Scratch, "merge-"+j.job.ULID.String())
 	if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(dir, 0o750)); err != nil {
 		return nil, errkind.Transient(err)
 	}
+
 	result, err := j.within(dir)
-	cancel() // what is still on its way is for nobody
+	cancel() // Abort the read-ahead requests that are still in flight.
 	j.reading.Wait()
 	if stop := j.inputs[0].stop; stop != nil {
 		stop()
@@ -98,6 +103,7 @@ func (j *run) do() (*Result, error) {
 	if j.out != nil {
 		j.out.abandon()
 	}
+
 	j.progress.at("done")
 	if removed := os.RemoveAll(dir); err == nil {
 		err = errkind.Transient(removed)
@@ -105,7 +111,7 @@ func (j *run) do() (*Result, error) {
 	return result, err
 }
 
-// within does the job with an empty folder.
+// runIn executes the job, using the empty directory dir for scratch files.
 func (j *run) within(dir string) (*Result, error) {
 	if err := j.open(dir); err != nil {
 		return nil, j.confirmDamage(err)
@@ -114,10 +120,12 @@ func (j *run) within(dir string) (*Result, error) {
 	if err != nil {
 		return nil, j.confirmDamage(err)
 	}
+
 	for _, in := range j.inputs {
 		in.index, in.chunks = nil, nil
 	}
 	m.bytes, m.samples, m.pieces, m.symbols = nil, nil, nil, nil
+
 	r := &m.result
 	r.OutputSamples = m.expected.samples
 	if err := j.account(r); err != nil {
@@ -130,11 +138,13 @@ func (j *run) within(dir string) (*Result, error) {
 	return r, j.complete(m)
 }
 
-// open opens all inputs, and makes sure that there is room for the output.
+// open opens all inputs and checks that the scratch disk has enough space for the output.
 func (j *run) open(dir string) error {
-	share := j.cfg.ReadBytes / int64(len(j.job.Inputs)) / 2 // a window is used while the next is fetched
+	// Each stream holds two windows: one is read while the next is fetched.
+	share := j.cfg.ReadBytes / int64(len(j.job.Inputs)) / 2
 	forIndex := min(max(minWindow, share/4), maxIndexWindow)
 	forChunks := min(max(minWindow, share-forIndex), maxChunkWindow)
+
 	total, largest, others := int64(0), int64(0), int64(0)
 	for _, in := range j.inputs {
 		if in.remains != nil {
@@ -152,8 +162,10 @@ func (j *run) open(dir string) error {
 			j.chunks += f.Size
 		}
 	}
+
 	j.progress.update(func(s *Snapshot) { s.BytesTotal = total })
-	// Series are mostly the same in all blocks, so the output's index is about the largest, and of the others the chunks.
+	// The inputs share most series, so the output's index is about the largest input index plus the
+	// chunk references of the other inputs.
 	need := largest + (others-largest)/4
 	return fsutil.RequireSpace(dir, need*11/5, j.cfg.MinFreeBytes)
 }
@@ -167,6 +179,7 @@ func (j *run) merge(dir string) (*merger, error) {
 	if j.sabotage != nil {
 		j.sabotage(m)
 	}
+
 	j.progress.at("symbols")
 	if err := j.symbols(m); err != nil {
 		return nil, err
@@ -183,7 +196,8 @@ func (j *run) merge(dir string) (*merger, error) {
 	return m, j.out.finish()
 }
 
-// symbols gives all symbols to the merger, and to the index those that it needs.
+// symbols merges the symbol tables of the inputs. The merger gets all symbols. The output index
+// omits symbols that only deleted series use.
 func (j *run) symbols(m *merger) error {
 	deletes, err := j.prepareDeletions(m)
 	if err == nil {
@@ -201,14 +215,16 @@ func (j *run) symbols(m *merger) error {
 	return err
 }
 
-// account makes sure that the merge has left out no sample, as far as sums can tell, and that each input has what the manifest
-// says. An entry that says nothing, as of blocks that old programs wrote, is not compared.
+// account checks that the sample, series and chunk counts of the merge add up, and that each input
+// matches its manifest entry. It does not compare entries without counts, which old versions of
+// other programs wrote.
 func (j *run) account(r *Result) error {
 	var reasons []string
 	if sum := r.OutputSamples + r.Duplicates + r.Deleted; r.InputSamples != sum {
 		reasons = append(reasons, fmt.Sprintf("%d samples were read; %d are in the output, %d duplicates, %d deleted",
 			r.InputSamples, r.OutputSamples, r.Duplicates, r.Deleted))
 	}
+
 	for _, in := range j.inputs {
 		if !in.done || in.seriesRead != in.seriesUsed || in.chunksRead != in.chunksUsed {
 			reasons = append(reasons, fmt.Sprintf("of block %s, %d of %d series and %d of %d chunks were merged",
@@ -218,6 +234,7 @@ func (j *run) account(r *Result) error {
 	if len(reasons) > 0 {
 		return &OutputMismatch{Reasons: reasons}
 	}
+
 	for _, in := range j.inputs {
 		if in.remains != nil || in.Samples == 0 && in.Series == 0 {
 			continue
@@ -230,7 +247,7 @@ func (j *run) account(r *Result) error {
 	return nil
 }
 
-// complete verifies the output and puts its meta.json.
+// complete verifies the output and uploads its meta.json.
 func (j *run) complete(m *merger) error {
 	meta, err := block.NewMeta(j.describe(m))
 	if err != nil {
@@ -240,6 +257,7 @@ func (j *run) complete(m *merger) error {
 	if err != nil {
 		return err
 	}
+
 	j.progress.at("verify")
 	if err := j.verify(data, m.expected); err != nil {
 		return err
@@ -248,6 +266,7 @@ func (j *run) complete(m *merger) error {
 	if err := j.out.put(block.MetaName, body, int64(len(data))); err != nil {
 		return err
 	}
+
 	b := meta.ManifestBlock(int64(len(data)))
 	b.SeriesIndexBytes, b.DirectoryBytes = j.out.seriesIndex.Bytes, j.out.seriesIndex.DirectoryBytes
 	b.DeletedThrough = j.job.DeletedThrough
@@ -262,10 +281,11 @@ func (j *run) describe(m *merger) block.MetaOptions {
 		NumSeries: m.expected.series, NumChunks: m.expected.chunks, NumSamples: m.expected.samples,
 		NumFloatSamples: m.floats, NumHistogramSamples: m.expected.samples - m.floats,
 	}
+
 	c := &d.TSDB.Compaction
 	c.Level = max(1, j.job.Level)
 	if !slices.ContainsFunc(j.inputs, func(in *input) bool { return !in.OutOfOrder }) {
-		c.SetOutOfOrder() // it overlaps others as they do
+		c.SetOutOfOrder() // If all inputs are out-of-order blocks, the output also overlaps other blocks.
 	}
 	for _, b := range j.job.Inputs {
 		c.Sources = append(c.Sources, b.Sources...)
@@ -276,6 +296,7 @@ func (j *run) describe(m *merger) block.MetaOptions {
 	slices.SortFunc(c.Parents, func(a, b tsdb.BlockDesc) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
+
 	for _, s := range j.out.sent {
 		if s.name != block.SeriesIndexName {
 			d.Files = append(d.Files, block.File{Name: s.name, SizeBytes: s.size})
@@ -284,7 +305,8 @@ func (j *run) describe(m *merger) block.MetaOptions {
 	return d
 }
 
-// confirmDamage looks again at an input that seemed to be damaged: the way from the bucket may have been at fault.
+// confirmCorruption re-reads the inputs that err implicates, because the data may have been
+// corrupted in transit. It returns the error that the job should fail with.
 func (j *run) confirmDamage(err error) error {
 	var d *DamagedInput
 	var lost *OutputMismatch
@@ -296,6 +318,7 @@ func (j *run) confirmDamage(err error) error {
 	case !errors.As(err, &d) || d.File == "":
 		return err
 	}
+
 	i := slices.IndexFunc(j.inputs, func(in *input) bool { return in.ULID == d.ULID })
 	found := j.inspect(j.inputs[i])
 	if found != nil && errkind.Of(found) != errkind.Corrupt {

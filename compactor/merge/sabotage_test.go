@@ -19,7 +19,7 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// replicas is a world of two blocks of floats that are equal but for one sample of one series.
+// replicas returns two blocks of float samples that differ in one sample of one series.
 func replicas(t testing.TB) *world {
 	t.Helper()
 	r := rand.New(rand.NewPCG(1, 1))
@@ -63,12 +63,12 @@ func floats(t testing.TB, times []int64, values []float64) blockgen.Chunk {
 	}
 }
 
-// attempt is Run with a merger that may be changed.
+// attempt is like Run, but calls sabotage to modify the merger first.
 func attempt(ctx context.Context, cfg Config, bkt bucket.Bucket, j Job, sabotage func(*merger)) (*Result, error) {
 	return (&run{ctx: ctx, cfg: cfg, bkt: bkt, tenant: tenantID, job: j, sabotage: sabotage}).do()
 }
 
-// requireNothing makes sure that nobody sees an output, and that the scratch folder is empty.
+// requireNoOutput checks that the output has no meta.json and that the scratch directory is empty.
 func requireNothing(t testing.TB, bkt bucket.Bucket, j Job, cfg Config) {
 	t.Helper()
 	_, err := bkt.Stat(context.WithoutCancel(t.Context()), block.Key(tenantID, j.ULID, block.MetaName))
@@ -83,7 +83,7 @@ func requireNoScratch(t testing.TB, cfg Config) {
 	require.Empty(t, entries)
 }
 
-// saboteur does something wrong on the way to the output.
+// faultySink wraps a sink and lets a test drop or alter chunks and series.
 type saboteur struct {
 	sink
 
@@ -108,7 +108,7 @@ func (x *saboteur) series(lset labels.Labels) error {
 	return x.sink.series(lset)
 }
 
-// again returns the chunk with its last sample changed by fn.
+// reencode returns a new chunk with the samples of r as modified by fn.
 func again(r blockreader.Record, fn func(samples []chunkSample) []chunkSample) blockreader.Record {
 	c, _ := chunkenc.FromData(r.Encoding(), r.Data())
 	var all []chunkSample
@@ -129,8 +129,9 @@ type chunkSample struct {
 	v float64
 }
 
-// TestEachLossIsCaught: whatever is lost or changed between an input and the bucket, even a single sample, with all
-// checksums right, there is no output.
+// TestVerificationDetectsEveryLoss checks that the merge fails if any data is lost or altered
+// between the inputs and the bucket. This must hold even for a single sample and with valid
+// checksums.
 func TestEachLossIsCaught(t *testing.T) {
 	dropSample := func(n int) func(int, blockreader.Record, int64, int64, sink) error {
 		return func(k int, r blockreader.Record, mint, maxt int64, next sink) error {

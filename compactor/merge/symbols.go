@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 )
 
-// symbolCursor walks over the table of symbols of one input.
+// symbolCursor iterates over the symbol table of one input block.
 type symbolCursor struct {
 	*blockreader.Section
 
@@ -37,11 +37,11 @@ func (in *input) symbols() (*symbolCursor, error) {
 	if s.left, err = s.Uint32(); err != nil {
 		return nil, in.failed(block.IndexName, in.toc.Symbols, fmt.Errorf("symbols: %w", err))
 	}
-	in.table = make([]uint32, 0, min(s.left, 1<<16)) // the number may be damaged
+	in.table = make([]uint32, 0, min(s.left, 1<<16)) // The count may be corrupt, so cap the allocation.
 	return s, s.next()
 }
 
-// next goes to the next symbol, and compares the checksum behind the last.
+// next advances to the next symbol. After the last symbol it verifies the checksum of the table.
 func (s *symbolCursor) next() (err error) {
 	if r := s.in.remains; r != nil {
 		if s.done = s.left == 0; !s.done {
@@ -50,6 +50,7 @@ func (s *symbolCursor) next() (err error) {
 		}
 		return nil
 	}
+
 	off := s.Off
 	if s.left == 0 {
 		s.done = true
@@ -61,6 +62,7 @@ func (s *symbolCursor) next() (err error) {
 		}
 		return nil
 	}
+
 	s.left--
 	s.last = append(s.last[:0], s.current...)
 	if s.current, err = s.Text(); err != nil {
@@ -72,15 +74,17 @@ func (s *symbolCursor) next() (err error) {
 	return nil
 }
 
-// symbolBytes is what a symbol of the output takes in memory beside its bytes, which are held twice: by the merge, and by
-// the series index as a value with the pages that have it. numberBytes are held by each input that has it.
+// symbolBytes is the memory overhead of one output symbol, excluding its text. The text is held
+// twice, by the merger and by the series index builder. numberBytes is the additional cost per
+// input that contains the symbol.
 const (
 	symbolBytes = 200
 	numberBytes = 4
 )
 
-// mergeSymbols returns all symbols of the inputs in order, and gives each input its numbers. Numbers follow the
-// order of the symbols, so that series can be compared by them. TooLarge when they would take more than most in memory.
+// mergeSymbols returns the sorted union of the inputs' symbols and fills each input's table with
+// references into it. References have the same order as the symbols, so series can be compared by
+// reference. It returns TooLarge if the symbols would take more than limit bytes of memory.
 func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
 	cursors := make([]*symbolCursor, len(inputs))
 	held := int64(0)
@@ -89,6 +93,7 @@ func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
 			return nil, err
 		}
 	}
+
 	for number := uint64(0); ; number++ {
 		var least []byte
 		found := false
@@ -106,6 +111,7 @@ func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
 		if held += symbolBytes + 2*int64(len(least)); held > most {
 			return nil, &TooLarge{What: "names and values of labels in memory", Bytes: held, Max: most}
 		}
+
 		symbol := string(least)
 		symbols = append(symbols, symbol)
 		for _, s := range cursors {
@@ -121,7 +127,8 @@ func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
 	}
 }
 
-// prepareDeletions compiles those of the job, and finds out which are each input's. It reports whether there are any.
+// prepareDeletions compiles the job's deletions and determines which of them apply to each input.
+// It reports whether any deletion applies.
 func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 	m.deletions = j.job.Deletions
 	m.deleted, err = tombstone.New(m.deletions)
@@ -135,7 +142,8 @@ func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 	return some, err
 }
 
-// hiddenOf returns the times that are deleted of a series of an input, in dst's memory. The series matches m.matching.
+// hiddenOf returns the deleted intervals of the current series in one input, reusing dst.
+// m.matching must hold the deletions that match the series.
 func (m *merger) hiddenOf(in *input, dst tombstones.Intervals) tombstones.Intervals {
 	dst = dst[:0]
 	for _, i := range m.matching {
@@ -146,8 +154,9 @@ func (m *merger) hiddenOf(in *input, dst tombstones.Intervals) tombstones.Interv
 	return dst
 }
 
-// usedSymbols returns which symbols series have that may be left when all is deleted that is to be: a name or a value
-// that only deleted series had shall not stay behind in the index. It reads the series of all inputs once more.
+// usedSymbols reports for each symbol whether it is used by a series that may survive the
+// deletions. Label names and values that only deleted series use must not remain in the output's
+// index. This takes an extra pass over the series of all inputs.
 func (m *merger) usedSymbols(ctx context.Context) ([]bool, error) {
 	used := make([]bool, len(m.symbols))
 	var hidden tombstones.Intervals

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestRandomBlocks merges worlds of random blocks and compares each sample with what a merge in memory gives.
+// TestRandomBlocks merges random blocks and compares every sample with the result of an in-memory
+// merge.
 func TestRandomBlocks(t *testing.T) {
 	var sum Result
 	for seed := range testseed.Each(t, 40) {
@@ -39,8 +40,8 @@ func TestRandomBlocks(t *testing.T) {
 	}
 }
 
-// randomWorld returns blocks as blockgen makes them, some of them as no sound writer would leave them: chunks of a
-// series out of order and overlapping, and half of the worlds with deletions.
+// randomFixture returns random blocks from blockgen. Some blocks have unsorted, overlapping chunks
+// that no correct writer produces. Half of the fixtures have deletions.
 func randomWorld(t testing.TB, r *rand.Rand) *world {
 	t.Helper()
 	g, err := blockgen.NewRandom(r)
@@ -77,7 +78,7 @@ func randomDeletion(r *rand.Rand, g *blockgen.Random, id uint64) manifest.Deleti
 	return d
 }
 
-// disturb replaces a block by one that has more chunks of some series, which overlap what is there.
+// addOverlappingChunks rebuilds block n with extra, overlapping chunks in some series.
 func (w *world) disturb(t testing.TB, r *rand.Rand, n int) {
 	t.Helper()
 	e := w.blocks[n].Entry
@@ -86,7 +87,7 @@ func (w *world) disturb(t testing.TB, r *rand.Rand, n int) {
 		if len(s.Chunks) > 0 && r.IntN(2) == 0 {
 			s.Chunks = append(slices.Clone(s.Chunks), stray(t, r, e.MinTime, e.MaxTime))
 			if r.IntN(2) == 0 {
-				s.Chunks = append(s.Chunks, s.Chunks[r.IntN(len(s.Chunks))]) // the same once more
+				s.Chunks = append(s.Chunks, s.Chunks[r.IntN(len(s.Chunks))]) // an exact duplicate
 			}
 			r.Shuffle(len(s.Chunks), func(i, j int) { s.Chunks[i], s.Chunks[j] = s.Chunks[j], s.Chunks[i] })
 		}
@@ -102,7 +103,7 @@ func (w *world) disturb(t testing.TB, r *rand.Rand, n int) {
 	require.NoError(t, err)
 }
 
-// stray returns a chunk of floats at any times.
+// randomChunk returns a float chunk with random timestamps in [mint, maxt).
 func stray(t testing.TB, r *rand.Rand, mint, maxt int64) blockgen.Chunk {
 	t.Helper()
 	times := map[int64]bool{}

@@ -12,8 +12,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// backfill sends a day of ten days ago range by range, one each gap, in so many copies, into a day that has nothing or is one
-// block already. It returns how often a sample is written, and the most blocks that queries met at one time.
+// backfill simulates a backfill of the day ten days ago, one two-hour range per gap, with the given
+// number of replicas. If hasBase is set, the day already has a compacted block. It returns the
+// write amplification and the largest number of overlapping blocks.
 func backfill(t *testing.T, gap time.Duration, copies int, there, settled bool) (written float64, overlap int) {
 	t.Helper()
 	s := &stream{
@@ -54,8 +55,9 @@ func backfill(t *testing.T, gap time.Duration, copies int, there, settled bool) 
 	return 1 + float64(s.compacted)/float64(s.stored), overlap
 }
 
-// TestBackfillIsWrittenOnce: a day that is sent range by range, as fast as it once came or faster, is merged once, and
-// queries meet as few blocks at one time as in the usual course.
+// TestBackfillIsWrittenOnce checks that a day that is backfilled range by range, at real-time speed
+// or faster, is compacted once. The number of overlapping blocks must stay as low as in normal
+// operation.
 func TestBackfillIsWrittenOnce(t *testing.T) {
 	for _, gap := range []time.Duration{time.Minute, 10 * time.Minute, 45 * time.Minute, 110 * time.Minute, 3 * time.Hour} {
 		for _, copies := range []int{1, 3} {

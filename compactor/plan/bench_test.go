@@ -8,7 +8,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// BenchmarkMake plans for tenants that have everything done but the last day, and for one in which nothing is.
+// BenchmarkMake plans for tenants that are fully compacted except for the last day, and for a
+// tenant with no compacted blocks.
 func BenchmarkMake(b *testing.B) {
 	for _, n := range []int{400, 10_000} {
 		w := new(world)

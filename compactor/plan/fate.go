@@ -6,36 +6,39 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// FateState is what becomes of a block, in a word.
+// DispositionState summarizes how the compactor will treat a block.
 type FateState string
 
 const (
-	// FatePlanned is a block that a job of the plan takes.
+	// DispositionPlanned means that the block is an input of a planned job.
 	FatePlanned FateState = "planned"
-	// FateLeft is one that is left alone, though others of its age are merged.
+	// DispositionSkipped means that the block is not compacted, although other blocks of its age
+	// are.
 	FateLeft FateState = "left_alone"
-	// FateWaiting is one that will be merged when its time has come.
+	// DispositionWaiting means that the block will be compacted later, when its time range is due.
 	FateWaiting FateState = "waiting"
-	// FateDone is one that stays as it is: there is nothing to merge it with.
+	// DispositionDone means that the block stays unchanged because there is no other block to merge
+	// it with.
 	FateDone FateState = "done"
 )
 
-// Fate says what becomes of a listed block, and why.
+// Disposition describes how the compactor will treat one block of the manifest, and why.
 type Fate struct {
 	State FateState `json:"state"`
-	// Why is a sentence for people.
+	// Reason is a human-readable explanation of State.
 	Why string `json:"why"`
-	// Job is the ID of the job that takes the block, empty when none does.
+	// Job is the ID of the job that has the block as an input. It is empty if there is no such job.
 	Job string `json:"job,omitempty"`
-	// By is when it is merged at the latest if all goes well, in milliseconds since the Unix epoch; 0 when that is not known.
+	// By is the latest time at which the block is expected to be compacted, in milliseconds since
+	// the Unix epoch. It is 0 if unknown.
 	By int64 `json:"by,omitempty"`
 }
 
-// Fates returns what becomes of each block of the manifest that the plan was made of, with the same limits, in the order of
-// m.Blocks.
+// Dispositions returns the disposition of each block, in the order of m.Blocks. The manifest and
+// the limits must be the ones that the plan was made from.
 func (p *Plan) Fates(m *manifest.Manifest, l Limits) []Fate {
 	known := make(map[ulid.ULID]Fate, len(m.Blocks))
-	paused := "" // why nothing at all is merged now
+	paused := "" // the reason why all compaction is paused, if it is
 	for i := range p.Skips {
 		if p.Skips[i].Reason == SkipForeignCompactor {
 			paused = p.Skips[i].Detail
@@ -46,17 +49,19 @@ func (p *Plan) Fates(m *manifest.Manifest, l Limits) []Fate {
 			}
 		}
 	}
-	for i := range p.Jobs { // of a day that is left alone, the ranges may be merged
+	for i := range p.Jobs { // A job overrides a skip: the two-hour ranges of a skipped day may still be compacted.
 		for _, id := range p.Jobs[i].Blocks {
 			known[id] = Fate{State: FatePlanned, Why: p.Jobs[i].Reason, Job: p.Jobs[i].ID}
 		}
 	}
-	days := map[dayKey]int{} // blocks that may be merged with one another
+
+	days := map[dayKey]int{} // number of compactable blocks in each group
 	for i := range m.Blocks {
 		if b := &m.Blocks[i]; known[b.ULID].State != FateLeft {
 			days[dayOf(b)]++
 		}
 	}
+
 	at := planner{now: p.Now, limits: l}
 	fates := make([]Fate, len(m.Blocks))
 	for i := range m.Blocks {
@@ -73,7 +78,7 @@ func (p *Plan) Fates(m *manifest.Manifest, l Limits) []Fate {
 	return fates
 }
 
-// dayKey names the group of a block.
+// dayKey identifies a group of blocks that may be merged: the same day, external labels and shard.
 type dayKey struct {
 	day span
 	groupKey
@@ -83,7 +88,8 @@ func dayOf(b *manifest.Block) dayKey {
 	return dayKey{aligned(b.MinTime, dayLength), groupKey{labelsKey(b.Labels), b.Shard}}
 }
 
-// pending returns the fate of a block that no job takes and that is not left alone. ofDay counts the blocks of its group.
+// pending returns the disposition of a block that is neither skipped nor an input of a job. ofDay
+// is the number of compactable blocks in the block's group.
 func (p *planner) pending(b *manifest.Block, ofDay int) Fate {
 	slot, day := aligned(b.MinTime, rangeLength), aligned(b.MinTime, dayLength)
 	window := p.limits.OutOfOrderWindow

@@ -10,7 +10,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// TestFates: each block is told what becomes of it, also those that no job and no skip of the plan names.
+// TestDispositions checks the disposition of every block, including blocks that appear in no job
+// and no skip.
 func TestFates(t *testing.T) {
 	w := new(world)
 	done := w.add(-48, -24, wholeDay)
@@ -46,7 +47,8 @@ func TestFates(t *testing.T) {
 	require.Equal(t, fates[forDay.String()], alone, "nobody has more of the same two hours")
 }
 
-// TestFatesBesideAnotherCompactor: while there is one nothing is merged, whatever would be else.
+// TestDispositionsWithForeignCompactor checks that all waiting and planned blocks are skipped while
+// another system is active.
 func TestFatesBesideAnotherCompactor(t *testing.T) {
 	w := new(world)
 	w.add(-48, -24, wholeDay)

@@ -17,7 +17,7 @@ import (
 
 var update = flag.Bool("update", false, "write the printed plans in testdata anew")
 
-// replicas lists three blocks of a range, counted in hours from t0.
+// replicas adds three blocks for the two-hour range that starts the given number of hours after t0.
 func (w *world) replicas(from float64, change ...func(*manifest.Block)) {
 	for range 3 {
 		w.add(from, from+2, change...)
@@ -32,7 +32,8 @@ func wholeDay(b *manifest.Block) {
 
 func samples(n uint64) func(*manifest.Block) { return func(b *manifest.Block) { b.Samples = n } }
 
-// TestPrintedPlans compares what people see with testdata, in which it can be reviewed. Run with -update to write it anew.
+// TestPrintedPlans compares the text form of plans with the golden files in testdata. Run it with
+// -update to regenerate them.
 func TestPrintedPlans(t *testing.T) {
 	foreign := func(level int) func(*manifest.Block) {
 		return func(b *manifest.Block) { b.Level, b.Writer = level, "" }
@@ -72,17 +73,17 @@ func TestPrintedPlans(t *testing.T) {
 		}},
 		"late": {now: 24 * 9, shipped: 24 * 9, build: func(w *world) {
 			old := func(b *manifest.Block) { b.AddedAt = t0.Add(30 * time.Hour).UnixMilli() }
-			w.add(0, 24, wholeDay, old) // a week old: becomes one
+			w.add(0, 24, wholeDay, old) // a week old: merged into one block
 			w.add(4, 6, samples(10), old)
-			w.add(24, 48, wholeDay) // a little: once a day
+			w.add(24, 48, wholeDay) // moderate late data: merged once a day
 			w.add(30, 32, samples(100_000))
-			w.add(48, 72, wholeDay) // next to nothing: stays
+			w.add(48, 72, wholeDay) // very little late data: not merged
 			w.add(50, 52, samples(10))
-			w.add(72, 96, wholeDay) // many at once
+			w.add(72, 96, wholeDay) // many overlapping blocks
 			for range 6 {
 				w.add(72, 74, samples(10))
 			}
-			w.add(96, 120, wholeDay) // a lot: at once
+			w.add(96, 120, wholeDay) // much late data: merged immediately
 			w.add(100, 102, samples(4_000_000))
 		}},
 		"kinds": {now: 40, shipped: 40, build: func(w *world) {
@@ -101,7 +102,7 @@ func TestPrintedPlans(t *testing.T) {
 			w.add(12, 24, foreign(2))
 			w.add(24, 48, foreign(3))
 			w.add(-24*18, -24*4, foreign(4))
-			w.add(54, 72, foreign(3)) // a Prometheus' 18 hours
+			w.add(54, 72, foreign(3)) // an 18-hour Prometheus block
 			w.add(72, 90, foreign(3))
 			w.add(90, 108, foreign(3))
 			w.add(49.5, 52.25, foreign(1))
@@ -176,7 +177,7 @@ func TestPrintedPlans(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, string(want), text.String())
 
-			// What is asked for as JSON prints the same.
+			// A plan prints the same after a JSON round trip.
 			data, err := json.Marshal(p)
 			require.NoError(t, err)
 			var back Plan

@@ -15,6 +15,8 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
+// job builds the Job for a piece of work. It derives the time range, level, sizes and ID from the
+// inputs.
 func (p *planner) job(w *work) *Job {
 	first := w.inputs[0]
 	j := &Job{
@@ -22,6 +24,7 @@ func (p *planner) job(w *work) *Job {
 		Labels: first.Labels, Shard: first.Shard, Blocks: ids(w.inputs),
 		EstimatedIndexBytes: estimateIndex(w.inputs, p.limits.Replicas),
 	}
+
 	for _, b := range w.inputs {
 		j.MinTime, j.MaxTime = min(j.MinTime, b.MinTime), max(j.MaxTime, b.MaxTime)
 		j.Level = max(j.Level, b.Level)
@@ -29,15 +32,17 @@ func (p *planner) job(w *work) *Job {
 		j.InputSamples += b.Samples
 		j.InputBytes += b.SizeBytes
 	}
+
 	j.DeletedThrough = max(1, p.manifest.NextDeletion) - 1
 	if j.Deletions = w.deletions; j.Deletions == nil {
-		j.Deletions = p.manifest.DeletionsOf(w.inputs...) // the output has then been through all that there are
+		// Applying these makes the output current with all deletions in the manifest.
+		j.Deletions = p.manifest.DeletionsOf(w.inputs...)
 	}
 	j.ID = j.identity()
 	return j
 }
 
-// identity is a hash of what the job does.
+// identity returns the job ID, which is a hash of the input ULIDs and the deletion IDs.
 func (j *Job) identity() string {
 	h := sha256.New()
 	for _, id := range j.Blocks {
@@ -51,7 +56,8 @@ func (j *Job) identity() string {
 	return hex.EncodeToString(h.Sum(nil)[:8])
 }
 
-// refuses returns why a merge must not be tried, "" when it may.
+// skipReason returns the reason and the explanation if the job must not run. The reason is empty if
+// the job may run.
 func (p *planner) refuses(j *Job) (Reason, string) {
 	if why, refused := p.limits.Refused[j.ID]; refused {
 		return SkipRefused, fmt.Sprintf("job %s: %s", j.ID, why)
@@ -63,19 +69,23 @@ func (p *planner) refuses(j *Job) (Reason, string) {
 	return "", ""
 }
 
-// Bytes of an index, as blocks of metrics from Kubernetes have them: a series with its labels and postings, where the
-// manifest does not know the index' size, and a chunk.
+// Typical index bytes per series and per chunk, for blocks of Kubernetes metrics. seriesBytes
+// includes labels and postings. It is used only if the manifest does not record the index size.
 const (
 	seriesBytes = 120
 	chunkBytes  = 10
 )
 
-// churn is one part in how many of a range's series that the ranges before it did not have, for the prediction.
+// churn is the assumed series churn for index size estimates: 1/churn of the series of a two-hour
+// range do not occur in earlier ranges.
 const churn = 4
 
-// estimateIndex predicts the index of what the blocks become. Replicas have series and chunks in common, ranges have series
-// in common. It is rather too small than too large: an output that grows beyond the limit is given up, while work that was
-// never tried would stay undone for ever.
+// estimateIndex estimates the index size in bytes of the block that results from merging the
+// inputs. It assumes that replicas share series and chunks, and that different time ranges share
+// most series.
+//
+// The estimate errs on the low side. A job whose index exceeds the limit is aborted while it runs,
+// but a job that is skipped because of a high estimate would never be tried.
 func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 	slots := map[int64]int64{}
 	least, chunks, sum, most := int64(0), int64(0), int64(0), int64(0)
@@ -99,18 +109,23 @@ func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 	return max(least, most+(sum-most)/churn+chunks)
 }
 
-// rewrites plans to work deletions into blocks that no merge takes. Queries hide what is deleted at once, so that there is
-// no hurry: several deletions go into one rewrite, and a block of a range that is still open is merged soon in any case.
+// planRewrites adds rewrite jobs that apply pending deletions to blocks that are not an input of
+// any merge.
+//
+// Rewrites are not urgent, because queries hide deleted samples immediately. Waiting lets one
+// rewrite apply several deletions, and a block of a range that is still open is merged soon anyway.
 func (p *planner) rewrites() {
 	if len(p.manifest.Deletions) == 0 {
 		return
 	}
+
 	merged := map[ulid.ULID]bool{}
 	for i := range p.plan.Jobs {
 		for _, id := range p.plan.Jobs[i].Blocks {
 			merged[id] = true
 		}
 	}
+
 	for i := range p.manifest.Blocks {
 		b := &p.manifest.Blocks[i]
 		_, excluded := p.limits.Excluded[b.ULID]
@@ -118,6 +133,7 @@ func (p *planner) rewrites() {
 		if merged[b.ULID] || excluded || b.NoCompact != "" || leaves {
 			continue
 		}
+
 		deletions := p.manifest.DeletionsOf(b)
 		if len(deletions) == 0 || !p.due(b, deletions) {
 			continue
@@ -142,7 +158,7 @@ func named(deletions []manifest.Deletion) string {
 	return text
 }
 
-// due reports whether to rewrite a block for deletions now.
+// rewriteDue reports whether the block should be rewritten now to apply the deletions.
 func (p *planner) due(b *manifest.Block, deletions []manifest.Deletion) bool {
 	delay := p.limits.RewriteDelay.Milliseconds()
 	if delay <= 0 || slices.ContainsFunc(deletions, func(d manifest.Deletion) bool { return d.Urgent }) {
@@ -154,12 +170,14 @@ func (p *planner) due(b *manifest.Block, deletions []manifest.Deletion) bool {
 	return slices.ContainsFunc(deletions, func(d manifest.Deletion) bool { return plus(d.CreatedAt, delay) <= p.now })
 }
 
-// foreignQuiet is how old the youngest block of a peer's compactor has to be before ours works. Peers look for work every few
-// minutes to an hour, and a tenant has some every two hours.
+// foreignQuiet is how long compaction stays paused after a foreign compactor (Cortex, Mimir or
+// Thanos) wrote its newest block. Foreign compactors look for work at least once an hour, and a
+// tenant has new work every two hours.
 const foreignQuiet = 24 * time.Hour
 
-// yieldToForeign drops all jobs while another system deletes the tenant's blocks or a peer's compactor merges them: two
-// compactors would merge the same blocks twice, and delete what the other needs.
+// yieldToForeign removes all jobs from the plan while another system deletes or compacts the
+// tenant's blocks. Two compactors would merge the same blocks twice, and each would delete blocks
+// that the other needs.
 func (p *planner) yieldToForeign() {
 	merged := p.foreign()
 	if merged != nil {
@@ -168,6 +186,7 @@ func (p *planner) yieldToForeign() {
 			"meanwhile: stop it, and this one goes on at %s", merged.ULID, at.Format(time.RFC3339),
 			at.Add(foreignQuiet).Format(time.RFC3339)), true, merged)
 	}
+
 	deleted := false
 	for i := range p.manifest.Blocks {
 		b := &p.manifest.Blocks[i]
@@ -178,6 +197,7 @@ func (p *planner) yieldToForeign() {
 			p.hold(b)
 		}
 	}
+
 	if merged == nil && !deleted {
 		return
 	}
@@ -189,8 +209,10 @@ func (p *planner) yieldToForeign() {
 	}
 }
 
-// foreign returns the youngest block that a peer's compactor has recently made of blocks that we know, or after ours began to
-// work; nil when there is none. A compacted block that was imported is no such block.
+// newestForeignBlock returns the newest block that shows recent activity of a foreign compactor, or
+// nil if there is none. A block qualifies if its sources include blocks known to this system, or if
+// it was written after Duramen began to compact the tenant. An imported compacted block does not
+// qualify.
 func (p *planner) foreign() (youngest *manifest.Block) {
 	var candidates []*manifest.Block
 	for i := range p.manifest.Blocks {
@@ -201,7 +223,9 @@ func (p *planner) foreign() (youngest *manifest.Block) {
 	if len(candidates) == 0 {
 		return nil
 	}
-	known, begun := map[ulid.ULID]struct{}{}, uint64(math.MaxUint64) // when ours began
+
+	// begun is the ULID time of the oldest block written by Duramen's compactor.
+	known, begun := map[ulid.ULID]struct{}{}, uint64(math.MaxUint64)
 	for _, r := range p.manifest.Removed {
 		known[r.ULID] = struct{}{}
 	}
@@ -216,6 +240,7 @@ func (p *planner) foreign() (youngest *manifest.Block) {
 			}
 		}
 	}
+
 	for _, b := range candidates {
 		ofOurs := func(source ulid.ULID) bool { _, is := known[source]; return is }
 		if (youngest == nil || b.ULID.Compare(youngest.ULID) > 0) && (begun < b.ULID.Time() || slices.ContainsFunc(b.Sources, ofOurs)) {
@@ -225,7 +250,8 @@ func (p *planner) foreign() (youngest *manifest.Block) {
 	return youngest
 }
 
-// recent reports whether a block was written recently. A ULID from the far future says nothing.
+// recent reports whether the block's ULID time is within foreignQuiet of now. A ULID from the far
+// future does not count as recent.
 func (p *planner) recent(b *manifest.Block) bool {
 	at, quiet := int64(b.ULID.Time()), foreignQuiet.Milliseconds()
 	return at > p.now-quiet && at < p.now+quiet

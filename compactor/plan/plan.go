@@ -1,6 +1,9 @@
-// Package plan computes the jobs of a compactor for one tenant: a pure function of a manifest version, the time and limits.
-// Each job leaves fewer blocks, or fewer deletions to apply, than it found, so that no work is planned whose result has to be
-// worked on again. Read docs/compaction.md next for the rules in words, and package compactor for how jobs run.
+// Package plan computes the compaction jobs of one tenant. The entry point is Make, a pure function
+// of a manifest version (the tenant's list of blocks), the current time and Limits. The resulting
+// Plan lists the jobs, the state of each time range, and the blocks that are skipped.
+//
+// Every job reduces either the number of blocks or the number of pending deletions, so repeated
+// planning always terminates. Package compactor runs the jobs.
 package plan
 
 import (
@@ -19,46 +22,51 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// Kind says what a job is for.
+// Kind is the type of a compaction job.
 type Kind string
 
 const (
-	// KindRange merges the blocks of a range of two hours, replicas for the most part.
+	// KindRange merges the blocks of one two-hour range. These blocks are usually replicas.
 	KindRange Kind = "range"
 	// KindDay merges all blocks of a day.
 	KindDay Kind = "day"
-	// KindLate merges what arrived late, with one another or into what was merged before.
+	// KindLate merges blocks that arrived late, either with each other or into an already compacted
+	// block.
 	KindLate Kind = "late"
 	// KindRewrite rewrites one block without deleted samples.
 	KindRewrite Kind = "rewrite"
 )
 
-// Kinds are all of them.
+// Kinds returns all job kinds that a plan can contain.
 func Kinds() []Kind { return []Kind{KindRange, KindDay, KindLate, KindRewrite} }
 
-// Reason is why blocks are left as they are. The set is closed: it is the label of a metric.
+// Reason identifies why the planner skips blocks. The set of values is fixed because they are used
+// as metric label values.
 type Reason string
 
 const (
-	// SkipTenantDeletion means that the tenant is to be deleted. There are no jobs.
+	// SkipTenantDeletion means that the tenant is marked for deletion. The plan has no jobs.
 	SkipTenantDeletion Reason = "tenant_deletion"
-	// SkipForeignCompactor means that the compactor of a peer works on the tenant's blocks. There are no jobs meanwhile.
+	// SkipForeignCompactor means that another system, such as Cortex, Mimir or Thanos, compacts or
+	// deletes the tenant's blocks. The plan has no jobs.
 	SkipForeignCompactor Reason = "foreign_compactor"
 	// SkipOversized means that the index of the output would be too large.
 	SkipOversized Reason = "oversized"
-	// SkipExcluded means blocks that the caller excluded, damaged ones for the most part.
+	// SkipExcluded means that the blocks are in Limits.Excluded, usually because they are corrupt.
 	SkipExcluded Reason = "excluded"
-	// SkipRefused means a job that the caller refused.
+	// SkipRefused means that the job for the blocks is in Limits.Refused, because it failed
+	// permanently.
 	SkipRefused Reason = "refused"
-	// SkipNoCompact means blocks that bear a mark against compaction.
+	// SkipNoCompact means that the blocks have a no-compact mark.
 	SkipNoCompact Reason = "no_compact"
-	// SkipSpansDays means blocks of a peer that lie in more than one day.
+	// SkipSpansDays means that the blocks span more than one day. Only other systems write such
+	// blocks.
 	SkipSpansDays Reason = "spans_days"
-	// SkipExpiring means blocks that retention will remove soon.
+	// SkipExpiring means that retention will remove the blocks soon.
 	SkipExpiring Reason = "expiring"
 )
 
-// Reasons are all of them.
+// Reasons returns all skip reasons, from the most to the least severe.
 func Reasons() []Reason {
 	return []Reason{
 		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipRefused, SkipNoCompact, SkipSpansDays,
@@ -66,28 +74,31 @@ func Reasons() []Reason {
 	}
 }
 
-// Plan is what to do for a tenant. Times are in milliseconds since the Unix epoch, ranges half-open.
+// Plan lists the compaction work of one tenant. Times are in milliseconds since the Unix epoch, and
+// time ranges are half-open.
 type Plan struct {
 	Tenant string `json:"tenant"`
-	// Version is that of the manifest.
+	// Version is the manifest version that the plan was made from.
 	Version uint64 `json:"version"`
 	Now     int64  `json:"now"`
-	// Blocks is how many the manifest lists.
+	// Blocks is the number of blocks in the manifest.
 	Blocks int `json:"blocks"`
-	// Jobs have no input in common and may run in any order and at the same time. Merges come first, oldest first, then
-	// rewrites, oldest first: there may be many of those at once, and queries do not wait for them.
+	// Jobs are the jobs to run. They share no inputs, so they may run concurrently and in any
+	// order. Merges are listed before rewrites, each oldest first. Rewrites come last because there
+	// can be many of them and queries do not depend on them.
 	Jobs []Job `json:"jobs"`
-	// Ranges are the ranges of two hours, and the days in place of their ranges once these are over, that have blocks which
-	// may be compacted; sorted by time.
+	// Ranges are the two-hour ranges that contain compactable blocks, sorted by time. Once a day
+	// has ended, one entry for the day replaces its ranges.
 	Ranges []Range `json:"ranges"`
-	// Skips are what is left alone, worst first.
+	// Skips lists the blocks that are not compacted, the most severe reason first.
 	Skips []Skip `json:"skips"`
-	// OldestUncompacted is since when the oldest range waits that should be compacted by now: the end of the range, or a
-	// later time when its blocks came later than that. 0 means that nothing waits.
+	// OldestUncompacted is the time at which the oldest overdue range became due for compaction.
+	// This is the end of the range, or the arrival time of its blocks if that is later. It is 0 if
+	// no range is overdue.
 	OldestUncompacted int64 `json:"oldest_uncompacted"`
 }
 
-// Uncompacted is how many ranges should be compacted by now and are not.
+// Uncompacted returns the number of ranges that are due for compaction and not yet compacted.
 func (p *Plan) Uncompacted() int {
 	n := 0
 	for i := range p.Ranges {
@@ -98,7 +109,8 @@ func (p *Plan) Uncompacted() int {
 	return n
 }
 
-// Age is for how long the oldest range waits that should be compacted by now; 0 when none does.
+// Age returns how long the oldest uncompacted range has been due for compaction. It returns 0 if no
+// range is due.
 func (p *Plan) Age() time.Duration {
 	if p.OldestUncompacted == 0 {
 		return 0
@@ -106,50 +118,55 @@ func (p *Plan) Age() time.Duration {
 	return time.Duration(max(0, p.Now-p.OldestUncompacted)) * time.Millisecond
 }
 
-// Job is one piece of work: blocks that become one block.
+// Job describes one compaction, which turns one or more input blocks into one output block.
 type Job struct {
-	// ID names the work: equal inputs and deletions have equal IDs, whoever plans them when.
+	// ID identifies the job. Jobs with the same inputs and deletions have the same ID, regardless
+	// of when or by which process they were planned.
 	ID   string `json:"id"`
 	Kind Kind   `json:"kind"`
-	// Reason is a sentence for people.
+	// Reason is a human-readable explanation of why the job was planned.
 	Reason string `json:"reason"`
-	// MinTime and MaxTime bound the inputs, and so the output.
+	// MinTime and MaxTime are the time range that covers all inputs, and therefore the output.
 	MinTime int64 `json:"min_time"`
 	MaxTime int64 `json:"max_time"`
-	// Level is that of the output.
+	// Level is the compaction level of the output block.
 	Level int `json:"level"`
-	// Labels and Shard are those of every input and of the output.
+	// Labels and Shard are the external labels and the shard, which are the same for all inputs and
+	// the output.
 	Labels map[string]string `json:"labels,omitempty"`
 	Shard  string            `json:"shard,omitempty"`
-	// Inputs are sorted as in the manifest; Blocks are their ULIDs.
+	// Inputs are the input blocks, in manifest order. Blocks holds their ULIDs.
 	Inputs []manifest.Block `json:"-"`
 	Blocks []ulid.ULID      `json:"blocks"`
-	// Deletions are those to be worked in, by ID, each in the inputs that it concerns (manifest.Deletion.Concerns).
+	// Deletions are the series deletions to apply, sorted by ID. Each deletion applies only to the
+	// inputs for which manifest.Deletion.Concerns is true.
 	Deletions []manifest.Deletion `json:"deletions,omitempty"`
-	// DeletedThrough is manifest.Block.DeletedThrough of the output.
+	// DeletedThrough is the value of manifest.Block.DeletedThrough for the output block.
 	DeletedThrough uint64 `json:"deleted_through,omitempty"`
 	// InputSamples and InputBytes are sums over the inputs.
 	InputSamples uint64 `json:"input_samples"`
 	InputBytes   int64  `json:"input_bytes"`
-	// EstimatedIndexBytes is how large the index of the output will be, roughly.
+	// EstimatedIndexBytes is a rough estimate of the index size of the output block.
 	EstimatedIndexBytes int64 `json:"estimated_index_bytes"`
 }
 
-// State says how far a range is.
+// State is the compaction state of a time range.
 type State string
 
 const (
-	// StateOpen is a range that ingesters still write to.
+	// StateOpen means that ingesters may still upload blocks for the range.
 	StateOpen State = "open"
-	// StateReady is one that a job of this plan is for.
+	// StateReady means that the plan contains a job for the range.
 	StateReady State = "ready"
-	// StateHeld is one that should be compacted and is not: a skip says why.
+	// StateHeld means that the range is due for compaction but is blocked. A Skip of the plan gives
+	// the reason.
 	StateHeld State = "held"
-	// StateDone is one that needs nothing now.
+	// StateDone means that the range needs no compaction at the moment.
 	StateDone State = "done"
 )
 
-// Range is a range or a day that has blocks, of one set of external labels and one shard.
+// Range summarizes the blocks of one two-hour range or one day that have the same external labels
+// and shard.
 type Range struct {
 	MinTime int64             `json:"min_time"`
 	MaxTime int64             `json:"max_time"`
@@ -159,65 +176,79 @@ type Range struct {
 	Blocks  int               `json:"blocks"`
 	Samples uint64            `json:"samples"`
 	Bytes   int64             `json:"bytes"`
-	// Since is since when the range waits that should be compacted by now, 0 when it need not be.
+	// Since is the time at which the range became due for compaction. It is 0 if the range is not
+	// due.
 	Since int64 `json:"since,omitempty"`
 }
 
-// Skip names blocks that are left as they are.
+// Skip lists blocks that the planner does not compact, and gives the reason.
 type Skip struct {
 	Reason Reason `json:"reason"`
-	// Detail is a sentence for people: what is the matter, and what to do if it should not be so.
+	// Detail is a human-readable description of the cause and, if there is one, the remedy.
 	Detail  string      `json:"detail"`
 	Blocks  []ulid.ULID `json:"blocks"`
 	MinTime int64       `json:"min_time"`
 	MaxTime int64       `json:"max_time"`
-	// Blocking is set when the blocks should be compacted by now: an operator has to act.
+	// Blocking is true if the blocks are due for compaction, so that an operator must act.
 	Blocking bool `json:"blocking"`
 }
 
-// ShippedUnknown means that ShippedUpTo is not known.
+// ShippedUnknown is the value of Limits.ShippedUpTo if the upload progress of the ingesters is
+// unknown.
 const ShippedUnknown = math.MinInt64
 
-// DefaultMaxIndexBytes keeps an index well below the 64 GiB at which the format of the index ends.
+// DefaultMaxIndexBytes is the default of Limits.MaxIndexBytes. It is well below the 64 GiB limit of
+// the TSDB index format.
 const DefaultMaxIndexBytes = 32 << 30
 
-// DefaultMaxInputs is two replicas of three more than a day of three replicas has, since each input costs a merge memory.
+// DefaultMaxInputs is the default limit on the input blocks of one job, each of which costs memory.
+// A day with three replicas has 36 blocks, and the limit leaves room for two more replicas.
 const DefaultMaxInputs = 60
 
-// DefaultRewriteDelay is how long a deletion waits for others before blocks are rewritten for it.
+// DefaultRewriteDelay is the default time between a series deletion and the rewrite of the affected
+// blocks. The delay lets one rewrite apply several deletions.
 const DefaultRewriteDelay = time.Hour
 
-// Limits are what a plan depends on beside the manifest and the time. The zero value works: it knows nothing of ingesters
-// and keeps everything for ever.
+// Limits holds all inputs of Make other than the manifest and the time. The zero value is valid. It
+// assumes unknown upload progress and unlimited retention.
 type Limits struct {
-	// ShippedUpTo is the lowest of all ACTIVE ingesters', in milliseconds since the Unix epoch: no accepted sample that is
-	// older is outside the bucket. Take it before the manifest, not after. ShippedUnknown, or 0, when nobody knows.
+	// ShippedUpTo is the upload progress of the slowest ACTIVE ingester, in milliseconds since the
+	// Unix epoch. All accepted samples older than this are in the bucket. The caller must read it
+	// before reading the manifest. ShippedUnknown or 0 means unknown.
 	ShippedUpTo int64
-	// OutOfOrderWindow is how much older than a tenant's newest sample one may be that is still accepted.
+	// OutOfOrderWindow is the maximum age of an accepted sample, relative to the tenant's newest
+	// sample.
 	OutOfOrderWindow time.Duration
-	// Retention is how long samples are kept; 0 is for ever. What expires soon is left alone.
+	// Retention is how long samples are kept. 0 means forever. Blocks that expire soon are not
+	// compacted.
 	Retention time.Duration
-	// ExpiryGrace is how long blocks beyond Retention stay: deletions are worked into them until they leave.
+	// ExpiryGrace is how long blocks stay in the manifest after they exceed Retention. Deletions
+	// are still applied to blocks during this period.
 	ExpiryGrace time.Duration
-	// Replicas is how many ingesters hold each series, at least 1: by it the size of an output is predicted.
+	// Replicas is the replication factor, at least 1. It is used to estimate the size of output
+	// blocks.
 	Replicas int
-	// MaxIndexBytes is the largest index to build, by prediction; 0 means DefaultMaxIndexBytes.
+	// MaxIndexBytes is the limit on the estimated index size of an output block. 0 means
+	// DefaultMaxIndexBytes.
 	MaxIndexBytes int64
-	// MaxInputs is the most blocks that one job merges; 0 means DefaultMaxInputs, and less than 2 is taken as 2.
+	// MaxInputs is the maximum number of input blocks of one job. 0 means DefaultMaxInputs. Other
+	// values below 2 are treated as 2.
 	MaxInputs int
-	// RewriteDelay is how old a deletion is before blocks are rewritten for its sake alone. With 0 that is done at once,
-	// also for blocks that will be merged soon.
+	// RewriteDelay is the minimum age of a deletion before blocks are rewritten only to apply it.
+	// If it is 0, blocks are rewritten immediately, even if they will be merged soon.
 	RewriteDelay time.Duration
-	// DontWait plans late data at once, without waiting for more: an operator has asked for a run.
+	// DontWait makes the planner compact late data immediately instead of waiting for more. It is
+	// set when an operator requests a run.
 	DontWait bool
-	// Excluded are blocks that no job may take now, with the reason for people, such as a damaged one that could not be
-	// repaired yet.
+	// Excluded maps blocks that no job may use to a human-readable reason. An example is a corrupt
+	// block that has not been repaired yet.
 	Excluded map[ulid.ULID]string
-	// Refused are jobs by ID that must not be tried again with these inputs, with the reason for people, such as an output
-	// that turned out to be too large. A day that is refused is left as ranges.
+	// Refused maps the IDs of jobs that must not be retried to a human-readable reason. An example
+	// is a job whose output was too large. If the job for a day is listed, the day is compacted
+	// into two-hour ranges only.
 	Refused map[string]string
-	// Foreign are blocks that another system deletes, and how that was noticed, for people. While there are any, there are no
-	// jobs.
+	// Foreign maps blocks that another system is deleting to a human-readable description of the
+	// evidence. The plan has no jobs while the manifest lists any of these blocks.
 	Foreign map[ulid.ULID]string
 }
 
@@ -229,11 +260,13 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// textRows is how many jobs, and how many ranges, Text shows at most: a screen in all.
+// textRows is the maximum number of jobs, and of ranges, that Text prints. It keeps the output to
+// about one screen.
 const textRows = 20
 
-// Text writes the plan for people, about a screen of it: what waits and since when, what is left alone and what to do
-// about it (marked "!" where somebody has to), what will be done next, and which ranges are not done and have no job.
+// Text writes a human-readable summary of the plan to b. It shows the compaction backlog, the
+// skipped blocks, the next jobs, and the unfinished ranges that have no job. Skips that need
+// operator action are marked with "!".
 func (p *Plan) Text(b *strings.Builder) {
 	fmt.Fprintf(b, "tenant %s, version %d of its manifest: %d blocks, at %s\n", p.Tenant, p.Version, p.Blocks, date(p.Now))
 	if p.OldestUncompacted == 0 {
@@ -246,7 +279,8 @@ func (p *Plan) Text(b *strings.Builder) {
 	p.writeRanges(b)
 }
 
-// WriteSkips writes what is left alone for people, under a heading, and nothing when there are none.
+// WriteSkips writes a heading and one human-readable line per skip to b. It writes nothing if there
+// are no skips.
 func WriteSkips(b *strings.Builder, skips []Skip) {
 	for i := range skips {
 		s := &skips[i]
@@ -273,7 +307,7 @@ func (p *Plan) writeJobs(b *strings.Builder) {
 		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s\t%s\n", j.Kind, times(j.MinTime, j.MaxTime)+of(j.Labels, j.Shard),
 			blocks(len(j.Blocks)), unitfmt.Count(int64(j.InputSamples)), unitfmt.Bytes(j.InputBytes), j.Reason)
 	}
-	_ = t.Flush() // into memory
+	_ = t.Flush() // Writing to memory cannot fail.
 	p.more(b, len(p.Jobs))
 }
 
@@ -285,15 +319,17 @@ func (p *Plan) writeRanges(b *strings.Builder) {
 		case StateDone:
 			done++
 			doneBlocks += s.Blocks
-		case StateReady: // is among the jobs
+		case StateReady: // already listed as a job
 		default:
 			shown = append(shown, s)
 		}
 	}
+
 	fmt.Fprintf(b, "\nranges and days that are done: %d, with %s\n", done, blocks(doneBlocks))
 	if len(shown) > 0 {
 		b.WriteString("without a job:\n")
 	}
+
 	t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	for _, s := range shown[:min(len(shown), textRows)] {
 		since := ""
@@ -303,7 +339,7 @@ func (p *Plan) writeRanges(b *strings.Builder) {
 		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s%s\n", s.State, times(s.MinTime, s.MaxTime)+of(s.Labels, s.Shard),
 			blocks(s.Blocks), unitfmt.Count(int64(s.Samples)), unitfmt.Bytes(s.Bytes), since)
 	}
-	_ = t.Flush() // into memory
+	_ = t.Flush() // Writing to memory cannot fail.
 	p.more(b, len(shown))
 }
 
@@ -313,7 +349,8 @@ func (p *Plan) more(b *strings.Builder, n int) {
 	}
 }
 
-// of says which blocks are meant beside the time.
+// formatGroup formats the external labels and the shard of a group of blocks. It returns "" if
+// there are neither.
 func of(labels map[string]string, shard string) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
@@ -328,7 +365,8 @@ func of(labels map[string]string, shard string) string {
 	return " {" + strings.Join(parts, ", ") + "}"
 }
 
-// times writes a range: the day once when it ends on the same day or at its end.
+// formatRange formats a time range in UTC. It prints the date only once if the range lies within
+// one day, and omits the times if the range is exactly one day.
 func times(mint, maxt int64) string {
 	from, to := time.UnixMilli(mint).UTC(), time.UnixMilli(maxt).UTC()
 	switch {

@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// Make plans for a tenant. It reads m and keeps nothing that the caller may not share; the order of m.Blocks does not
-// matter. It costs about a microsecond per block (BenchmarkMake).
+// Make returns the compaction plan for the tenant of manifest m. It does not modify m, and the plan
+// may share read-only data with m. The order of m.Blocks does not matter. Planning takes about one
+// microsecond per block (see BenchmarkMake).
 func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 	p := &planner{
 		manifest: m, now: now.UnixMilli(), limits: l.withDefaults(), skips: map[skipKey]*Skip{},
@@ -24,6 +25,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 			Jobs: []Job{}, Ranges: []Range{}, Skips: []Skip{},
 		},
 	}
+
 	if d := m.TenantDeletion; d != nil && d.FinishedAt == 0 && len(m.Blocks) > 0 {
 		p.skip(SkipTenantDeletion, "the tenant is to be deleted; its blocks stay as they are for as long as that can be taken back",
 			false, p.blocks()...)
@@ -38,6 +40,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 	return p.plan
 }
 
+// planner holds the state of one call of Make.
 type planner struct {
 	manifest *manifest.Manifest
 	now      int64
@@ -46,18 +49,20 @@ type planner struct {
 	skips    map[skipKey]*Skip
 }
 
-// group is what one job may take at most: blocks of one day, of equal labels and shard.
+// group is the largest set of blocks that one job may merge: the blocks of one day with the same
+// external labels and shard.
 type group struct {
 	span   span
-	blocks []*manifest.Block // sorted as in a manifest
+	blocks []*manifest.Block // in manifest order
 }
 
-// groupKey tells the groups of a day apart.
+// groupKey distinguishes the groups of one day.
 type groupKey struct{ labels, shard string }
 
-// group sorts the blocks into groups, ordered by day, and leaves aside those that are in none.
+// group partitions the compactable blocks into groups, ordered by day. It records all other blocks
+// as skipped.
 func (p *planner) group() []*group {
-	groups := map[groupKey]*group{} // of one day
+	groups := map[groupKey]*group{} // groups of the current day
 	var ordered []*group
 	var current span
 	for _, b := range p.blocks() {
@@ -82,7 +87,7 @@ func (p *planner) group() []*group {
 	return ordered
 }
 
-// exclude notes a block that no merge may take, and why.
+// exclude reports whether the block must not be merged. If so, it records a skip with the reason.
 func (p *planner) exclude(b *manifest.Block, day span) bool {
 	why, excluded := p.limits.Excluded[b.ULID]
 	switch {
@@ -105,42 +110,46 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 	return true
 }
 
-// hold notes the range of a block that should be compacted and cannot be.
+// hold records the range of a block that is due for compaction but cannot be compacted.
 func (p *planner) hold(b *manifest.Block) {
 	slot := aligned(b.MinTime, rangeLength)
 	slot.maxt = max(slot.maxt, b.MaxTime)
 	p.addRange(slot, StateHeld, max(slot.maxt, b.AddedAt), b)
 }
 
-// blocks returns the listed blocks in the order of a manifest.
+// blocks returns the blocks of the manifest, sorted by minimum time and ULID.
 func (p *planner) blocks() []*manifest.Block {
 	blocks := make([]*manifest.Block, len(p.manifest.Blocks))
 	for i := range p.manifest.Blocks {
 		blocks[i] = &p.manifest.Blocks[i]
 	}
-	if !slices.IsSortedFunc(blocks, compareBlocks) { // those of a manifest that was read are
+	if !slices.IsSortedFunc(blocks, compareBlocks) { // A manifest that was read from the bucket is already sorted.
 		slices.SortFunc(blocks, compareBlocks)
 	}
 	return blocks
 }
 
-// expires reports whether retention removes what ends at maxt so soon that work on it would be wasted: within a day, or a
-// quarter of a retention that is short.
+// expires reports whether data that ends at maxt expires so soon that compacting it would be wasted
+// work. The margin is one day or a quarter of the retention, whichever is shorter.
 func (p *planner) expires(maxt int64) bool {
 	retention := p.limits.Retention.Milliseconds()
 	return retention > 0 && maxt <= p.now-retention+min(dayLength, retention/4)
 }
 
+// planDay plans one group. It plans the two-hour ranges separately if the day is incomplete, has
+// too many blocks for one job, or cannot be compacted as a whole.
 func (p *planner) planDay(g *group) {
 	if !p.complete(g.span, p.limits.OutOfOrderWindow) {
 		p.planRanges(g, false)
 		return
 	}
+
 	w := p.dayWork(g)
 	if w == nil {
 		p.addRange(g.span, StateDone, 0, g.blocks...)
 		return
 	}
+
 	if len(w.inputs) <= p.limits.MaxInputs {
 		if !p.addWork(w, g.span, g.blocks) {
 			p.planRanges(g, true)
@@ -151,7 +160,8 @@ func (p *planner) planDay(g *group) {
 	}
 }
 
-// planRanges plans for each range of a group alone. over says that no more samples are on their way in the usual course.
+// planRanges plans each two-hour range of a group separately. dayComplete means that no more
+// uploads are expected for the day in normal operation.
 func (p *planner) planRanges(g *group, over bool) {
 	for slot, blocks := range byRange(g.blocks) {
 		if !p.complete(slot, 0) {
@@ -164,7 +174,8 @@ func (p *planner) planRanges(g *group, over bool) {
 	}
 }
 
-// addWork adds the job, or says why not.
+// addWork adds a job for w to the plan, or a skip if the job must not run. It reports whether it
+// added the job.
 func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added bool) {
 	w.inputs = w.inputs[:min(len(w.inputs), p.limits.MaxInputs)]
 	j, state := p.job(w), StateReady
@@ -178,8 +189,8 @@ func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added b
 	return state == StateReady
 }
 
-// forceRanges merges each range of more than one block, for a day that has too many blocks for one job. It reports whether
-// there are such ranges that can be merged.
+// forceRanges plans a merge for each two-hour range with more than one block. It is used for a day
+// that has too many blocks for one job. It reports whether it added any job.
 func (p *planner) forceRanges(g *group, since int64) bool {
 	before := len(p.plan.Jobs)
 	for slot, blocks := range byRange(g.blocks) {
@@ -205,6 +216,7 @@ func (p *planner) addRange(s span, state State, since int64, blocks ...*manifest
 	p.plan.Ranges = append(p.plan.Ranges, entry)
 }
 
+// finish sorts the jobs, ranges and skips of the plan and sets OldestUncompacted.
 func (p *planner) finish() {
 	merge := func(j *Job) int {
 		if j.Kind == KindRewrite {
@@ -215,14 +227,17 @@ func (p *planner) finish() {
 	slices.SortStableFunc(p.plan.Jobs, func(a, b Job) int {
 		return cmp.Or(merge(&a)-merge(&b), cmp.Compare(a.MinTime, b.MinTime), a.Blocks[0].Compare(b.Blocks[0]))
 	})
+
 	slices.SortStableFunc(p.plan.Ranges, func(a, b Range) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), cmp.Compare(b.MaxTime, a.MaxTime))
 	})
+
 	for _, s := range p.plan.Ranges {
 		if s.Since != 0 && (p.plan.OldestUncompacted == 0 || s.Since < p.plan.OldestUncompacted) {
 			p.plan.OldestUncompacted = s.Since
 		}
 	}
+
 	for _, s := range p.skips {
 		p.plan.Skips = append(p.plan.Skips, *s)
 	}
@@ -239,7 +254,8 @@ type skipKey struct {
 	detail string
 }
 
-// skip notes blocks that are left alone, together with others of equal reason and detail.
+// skip records blocks that are not compacted. Blocks with the same reason and detail share one
+// Skip.
 func (p *planner) skip(reason Reason, detail string, blocking bool, blocks ...*manifest.Block) {
 	key := skipKey{reason, detail}
 	s, ok := p.skips[key]
@@ -253,7 +269,8 @@ func (p *planner) skip(reason Reason, detail string, blocking bool, blocks ...*m
 	}
 }
 
-// byRange yields the ranges in which blocks lie as a whole, in the order of time.
+// byRange yields each two-hour range with the blocks that lie entirely within it, in time order.
+// The blocks must be sorted.
 func byRange(blocks []*manifest.Block) iter.Seq2[span, []*manifest.Block] {
 	return func(yield func(span, []*manifest.Block) bool) {
 		var current span
@@ -281,7 +298,8 @@ func compareBlocks(a, b *manifest.Block) int {
 	return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 }
 
-// labelsKey is equal for equal labels: fmt sorts maps.
+// labelsKey returns a map key for a label set. Equal label sets have equal keys because fmt prints
+// maps in sorted order.
 func labelsKey(labels map[string]string) string {
 	if len(labels) == 0 {
 		return ""
@@ -301,16 +319,17 @@ const (
 	rangeLength = int64(2 * time.Hour / time.Millisecond)
 	dayLength   = int64(24 * time.Hour / time.Millisecond)
 
-	// shipGrace is when a range counts as complete although ingesters have not said so, after its end: the head cuts a range
-	// about an hour after it ended, and a member that does not ship must not hold up all tenants.
+	// shipGrace is the time after its end at which a range counts as complete even if some
+	// ingesters have not reported its upload. Head compaction writes a range about an hour after it
+	// ends. The timeout keeps one stuck ingester from blocking compaction for all tenants.
 	shipGrace = 2 * time.Hour
 )
 
-// span is a range of time, half-open, in milliseconds since the Unix epoch.
+// span is a half-open time range in milliseconds since the Unix epoch.
 type span struct{ mint, maxt int64 }
 
-// aligned returns the span of the given length, on the grid of the Unix epoch, that t lies in. Ends that no int64 can hold
-// become the largest there is.
+// aligned returns the span of the given length that contains t and is aligned to the Unix epoch.
+// Bounds that would overflow are clamped to the int64 range.
 func aligned(t, length int64) span {
 	offset := t % length
 	if offset < 0 {
@@ -322,6 +341,7 @@ func aligned(t, length int64) span {
 	return span{t - offset, plus(t-offset, length)}
 }
 
+// saturatingAdd returns a+b, clamped to the int64 range.
 func plus(a, b int64) int64 {
 	switch {
 	case b > 0 && a > math.MaxInt64-b:
@@ -334,8 +354,9 @@ func plus(a, b int64) int64 {
 
 func (s span) holds(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
 
-// complete reports whether the bucket has all of the span that ingesters will bring in the usual course: they say so, or
-// it is over for long enough. Nothing is before the out-of-order window of its end is over, when that is asked for.
+// complete reports whether ingesters are expected to upload no more blocks for the span. The span
+// must have ended at least window ago. In addition, all ingesters must have reported its upload, or
+// shipGrace must have passed.
 func (p *planner) complete(s span, window time.Duration) bool {
 	over := plus(s.maxt, window.Milliseconds())
 	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= plus(over, shipGrace.Milliseconds()))

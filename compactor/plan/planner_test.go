@@ -13,13 +13,14 @@ import (
 // t0 is the beginning of a day.
 var t0 = time.Date(2026, 7, 6, 0, 0, 0, 0, time.UTC)
 
-// world makes manifests.
+// fixture builds a manifest for tests.
 type world struct {
 	m manifest.Manifest
 	n uint64
 }
 
-// add lists a block of [from, to), counted in hours from t0, which is shipped an hour later.
+// add adds a block that covers [from, to), in hours after t0, and was uploaded an hour after its
+// end.
 func (w *world) add(from, to float64, change ...func(*manifest.Block)) ulid.ULID {
 	w.n++
 	at := func(hours float64) int64 { return t0.Add(time.Duration(hours * float64(time.Hour))).UnixMilli() }
@@ -40,7 +41,8 @@ func (w *world) add(from, to float64, change ...func(*manifest.Block)) ulid.ULID
 	return b.ULID
 }
 
-// at plans at a time in hours from t0, with all ingesters having shipped up to another.
+// at returns the plan at time now, with all ingesters having uploaded up to shipped. Both are in
+// hours after t0.
 func (w *world) at(now, shipped float64, change ...func(*Limits)) *Plan {
 	l := Limits{
 		ShippedUpTo: t0.Add(time.Duration(shipped * float64(time.Hour))).UnixMilli(), OutOfOrderWindow: 3 * time.Hour,

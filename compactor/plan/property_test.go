@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// randomBlock makes a block of some ten days before now, of any origin.
+// randomBlock returns a random block from roughly the last ten days, written by Duramen or by
+// another system.
 func (s *simulation) randomBlock() manifest.Block {
 	r := s.rng
 	slot := aligned(s.now-r.Int64N(10*dayLength), rangeLength)
@@ -29,7 +30,7 @@ func (s *simulation) randomBlock() manifest.Block {
 		b.MinTime, b.MaxTime, b.Level, b.Writer = s.mint, s.maxt, level, ""
 	}
 	switch r.IntN(16) {
-	case 0: // part of a range, as a flush leaves it
+	case 0: // part of a range, as written by a flush
 		b.MinTime += r.Int64N(rangeLength / 2)
 		b.MaxTime -= r.Int64N(rangeLength / 2)
 	case 1:
@@ -44,8 +45,8 @@ func (s *simulation) randomBlock() manifest.Block {
 	case 5:
 		foreign(14*dayLength, 4)
 	case 6:
-		foreign(9*rangeLength, 3) // of a Prometheus
-	case 7: // of anywhere
+		foreign(9*rangeLength, 3) // written by Prometheus
+	case 7: // unaligned
 		b.MinTime += r.Int64N(2*dayLength) - dayLength
 		b.MaxTime = b.MinTime + r.Int64N(2*dayLength)
 		b.Writer = ""
@@ -93,7 +94,8 @@ func (s *simulation) randomLimits() Limits {
 	return l
 }
 
-// sources are what the blocks of a manifest are made of, by labels and shard.
+// sources returns the source ULIDs of all blocks in the manifest, grouped by external labels and
+// shard.
 func (s *simulation) sources() map[string]map[ulid.ULID]struct{} {
 	all := map[string]map[ulid.ULID]struct{}{}
 	for i := range s.m.Blocks {
@@ -114,9 +116,9 @@ type dayGroup struct {
 	key groupKey
 }
 
-// TestPlanningEnds: whatever blocks there are, in whatever order jobs are carried out, there comes a manifest without
-// jobs, all sources are in it, and no plan on the way has one that cannot be carried out. The order of the blocks in the
-// manifest does not matter.
+// TestPlanningTerminates runs the jobs of random manifests in random order. Every plan must be
+// executable, planning must reach a manifest without jobs, and no source may be lost. The order of
+// blocks in the manifest must not affect the plan.
 func TestPlanningEnds(t *testing.T) {
 	for seed := range testseed.Each(t, 400) {
 		s := &simulation{t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 6))}
@@ -146,7 +148,7 @@ func TestPlanningEnds(t *testing.T) {
 			s.must(maps.EqualFunc(before, s.sources(), maps.Equal), "seed %d: sources came or went", seed)
 			s.now += s.rng.Int64N(8 * dayLength)
 		}
-		// With time all that may be in one block is.
+		// Eventually, all blocks that may be merged are merged.
 		limits = Limits{RewriteDelay: time.Hour}
 		s.now += 40 * dayLength
 		s.settle(plan, any)

@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// kinds are those of a plan's jobs.
+// kinds returns the kind of each job of the plan.
 func kinds(p *Plan) []Kind {
 	var all []Kind
 	for i := range p.Jobs {
@@ -19,7 +19,7 @@ func kinds(p *Plan) []Kind {
 	return all
 }
 
-// reasons are those of a plan's skips.
+// reasons returns the reason of each skip of the plan.
 func reasons(p *Plan) []Reason {
 	var all []Reason
 	for i := range p.Skips {
@@ -85,7 +85,8 @@ func TestBlocksThatOneJobMayTake(t *testing.T) {
 	require.Len(t, p.Jobs[0].Blocks, 10, "nothing else is left to make them fewer")
 }
 
-// TestDayThatCannotBeStaysAsSlots: one that is too large, and one that was refused.
+// TestSkippedDayIsCompactedAsRanges covers a day whose index would be too large and a day whose job
+// must not be retried.
 func TestDayThatCannotBeStaysAsSlots(t *testing.T) {
 	w := new(world)
 	w.replicas(0, func(b *manifest.Block) { b.IndexBytes = 8 << 20 })
@@ -110,7 +111,8 @@ func TestDayThatCannotBeStaysAsSlots(t *testing.T) {
 	require.NotEqual(t, whole.ID, w.at(6, 6).Jobs[0].ID)
 }
 
-// TestForeignCompactor: there are no jobs while a peer's compactor works on our blocks, and only then.
+// TestForeignCompactor checks that compaction pauses if, and only if, a foreign compactor works on
+// the tenant's blocks.
 func TestForeignCompactor(t *testing.T) {
 	foreign := func(b *manifest.Block) { b.Level, b.Writer = 2, "" }
 	from := func(ids ...ulid.ULID) func(*manifest.Block) {
@@ -158,8 +160,8 @@ func TestForeignCompactor(t *testing.T) {
 	}
 }
 
-// TestForeignDeletion: there are no jobs while somebody else deletes a listed block, and the alert fires also when there
-// would have been none.
+// TestForeignDeletion checks that compaction pauses while another system deletes a listed block.
+// The plan must report a backlog even if there would have been no jobs.
 func TestForeignDeletion(t *testing.T) {
 	for name, replicas := range map[string]bool{"with work": true, "without": false} {
 		t.Run(name, func(t *testing.T) {
@@ -202,7 +204,8 @@ func TestWhatExpiresSoonIsLeftAlone(t *testing.T) {
 	require.Empty(t, w.at(24*10, 24*10, days(10)).Jobs, "nor is it rewritten")
 }
 
-// TestExcludedBlockHoldsUpNoOther: what a damaged block is beside is merged, and the block is not forgotten.
+// TestExcludedBlockDoesNotBlockRange checks that the other blocks of a corrupt block's range are
+// merged, and that the corrupt block is still reported.
 func TestExcludedBlockHoldsUpNoOther(t *testing.T) {
 	w := new(world)
 	damaged := w.add(0, 2)
@@ -222,7 +225,8 @@ func TestExcludedBlockHoldsUpNoOther(t *testing.T) {
 	require.True(t, p.Skips[0].Blocking)
 }
 
-// TestDeletionsAreWorkedIn with the merge that comes, after the delay otherwise, and at once when that is wanted.
+// TestDeletionsAreApplied checks that a deletion is applied by the next merge, by a rewrite after
+// the delay, or immediately if it is urgent.
 func TestDeletionsAreWorkedIn(t *testing.T) {
 	w := new(world)
 	alone := w.add(0, 2)

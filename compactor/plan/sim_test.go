@@ -10,18 +10,18 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// simulation is a manifest to which jobs are applied as a compactor does, without any samples.
+// simulation applies jobs to a manifest as the compactor would, but without any sample data.
 type simulation struct {
 	t   testing.TB
 	m   *manifest.Manifest
 	rng *rand.Rand
 	now int64
 	n   uint16
-	// written counts the samples of all blocks that were ever made.
+	// written is the total number of samples in all blocks ever added.
 	written uint64
 }
 
-// id returns a ULID of the present.
+// id returns a new ULID with the current simulated time.
 func (s *simulation) id() ulid.ULID {
 	s.n++
 	id := ulid.MustNew(uint64(max(0, s.now)), nil)
@@ -29,7 +29,7 @@ func (s *simulation) id() ulid.ULID {
 	return id
 }
 
-// ship lists a block.
+// ship adds a block to the manifest.
 func (s *simulation) ship(b manifest.Block) {
 	if b.ULID == (ulid.ULID{}) {
 		b.ULID = s.id()
@@ -42,7 +42,7 @@ func (s *simulation) ship(b manifest.Block) {
 	s.written += b.Samples
 }
 
-// must fails the test when ok is not set. It costs nothing when it is, unlike an assertion.
+// must fails the test if ok is false. Unlike an assertion, it is nearly free if ok is true.
 func (s *simulation) must(ok bool, format string, args ...any) {
 	if !ok {
 		s.t.Helper()
@@ -50,7 +50,7 @@ func (s *simulation) must(ok bool, format string, args ...any) {
 	}
 }
 
-// check makes sure that a plan is one that can be carried out.
+// check verifies that the plan is executable.
 func (s *simulation) check(p *Plan) {
 	listed, taken := map[ulid.ULID]*manifest.Block{}, map[ulid.ULID]struct{}{}
 	for i := range s.m.Blocks {
@@ -103,8 +103,8 @@ func (s *simulation) checkInput(j *Job, b *manifest.Block) {
 	}
 }
 
-// apply swaps the inputs of a job for its output. Replicas make the output smaller than the sum by as much as keeps each
-// sample once.
+// apply replaces the inputs of a job with an output block. samples is the sample count of the
+// output, which is less than the sum of the inputs if they contain replicas.
 func (s *simulation) apply(j *Job, samples uint64) {
 	out := manifest.Block{
 		ULID: s.id(), MinTime: j.MinTime, MaxTime: j.MaxTime, Level: j.Level, Samples: samples, Writer: "compactor/x",
@@ -129,7 +129,8 @@ func (s *simulation) apply(j *Job, samples uint64) {
 	s.ship(out)
 }
 
-// settle plans and applies at a standstill of time until nothing is left to do, and returns how many jobs it took.
+// settle plans and applies jobs, without advancing the time, until no job remains. It returns the
+// number of jobs applied.
 func (s *simulation) settle(plan func() *Plan, samples func(j *Job) uint64) int {
 	for done := 0; ; {
 		before := s.left()
@@ -138,7 +139,7 @@ func (s *simulation) settle(plan func() *Plan, samples func(j *Job) uint64) int 
 		if len(p.Jobs) == 0 {
 			return done
 		}
-		n := 1 + s.rng.IntN(len(p.Jobs)) // some, in any order, as several workers do
+		n := 1 + s.rng.IntN(len(p.Jobs)) // Run a random subset in random order, as concurrent workers would.
 		s.rng.Shuffle(len(p.Jobs), func(i, k int) { p.Jobs[i], p.Jobs[k] = p.Jobs[k], p.Jobs[i] })
 		for i := range p.Jobs[:n] {
 			s.apply(&p.Jobs[i], samples(&p.Jobs[i]))
@@ -148,7 +149,7 @@ func (s *simulation) settle(plan func() *Plan, samples func(j *Job) uint64) int 
 	}
 }
 
-// left is how much there can be to do at most: it falls with each job.
+// remaining returns an upper bound on the remaining work. Every job must reduce it.
 func (s *simulation) left() int {
 	left := len(s.m.Blocks)
 	for i := range s.m.Blocks {
@@ -157,7 +158,7 @@ func (s *simulation) left() int {
 	return left
 }
 
-// delete adds a deletion as of now.
+// delete adds a deletion created at the current simulated time.
 func (s *simulation) delete(mint, maxt int64) {
 	s.m.NextDeletion = max(1, s.m.NextDeletion)
 	s.m.Deletions = append(s.m.Deletions, manifest.Deletion{

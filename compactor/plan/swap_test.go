@@ -15,15 +15,16 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestManifestTakesWhatIsPlanned: the outputs of jobs, made as the plan says, are swapped for their inputs without a
-// conflict, among them blocks with deletions that concern some inputs and not others.
+// TestManifestAcceptsPlannedJobs checks that the outputs of planned jobs replace their inputs in
+// the manifest without a conflict. This includes jobs with deletions that affect only some of the
+// inputs.
 func TestManifestTakesWhatIsPlanned(t *testing.T) {
 	for seed := range testseed.Each(t, 20) {
 		s := &simulation{t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 7))}
 		bkt := bucket.NewInMemory()
 		for range 20 {
 			b := s.randomBlock()
-			if b.Writer != "ingester/a" && b.Level == 1 { // brought in after the deletion
+			if b.Writer != "ingester/a" && b.Level == 1 { // imported after the deletion
 				b.ULID = s.id()
 			}
 			s.ship(b)

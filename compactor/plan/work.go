@@ -10,38 +10,45 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// Late data is merged into what was merged before by these rules. Each merge writes all of it again, so that the parts are
-// compared: one that has grown by a quarter is worth it at once, as then all merges together cost at most five times what
-// they bring in.
+// These constants control when late blocks are merged into an already compacted block, called the
+// base. Each such merge rewrites the whole base, so the decision depends on the size of the late
+// data relative to the base. Merging immediately above a quarter of the base bounds the total cost
+// at five times the late data.
 const (
-	lateMuch     = 4   // one part in so many: at once
-	lateSome     = 100 // one part in so many: once a day
-	lateOverlaps = 5   // more blocks than that at one time: a query pays for each
+	lateMuch     = 4   // merge immediately above 1/4 of the base
+	lateSome     = 100 // merge once a day above 1/100 of the base
+	lateOverlaps = 5   // limit on overlapping blocks, each of which slows down queries
 
-	// lateWait is how old what was merged has to be for some late data, and how long little of it has to have been quiet.
+	// lateWait is the minimum age of the base before a moderate amount of late data is merged into
+	// it. For a small amount, it is also the minimum time since the last late block arrived.
 	lateWait = dayLength
-	// lateQuiet is how long nothing more of a day has come before what came late counts as all there is, lateLongest how long
-	// that is waited for at most: old data that is sent range after range is written once, and not each time again. Where
-	// nothing has been merged of the day, firstQuiet will do: should more follow, then little was written in vain.
+	// lateQuiet is how long no block of a day must have arrived before its late data counts as
+	// complete. lateMaxWait bounds the total wait. As a result, a backfill that is sent range by
+	// range is compacted once, not after every range.
+	//
+	// firstQuiet replaces lateQuiet if the day has no base yet. If more data follows in that case,
+	// little work was wasted.
 	lateQuiet   = int64(2 * time.Hour / time.Millisecond)
 	lateLongest = dayLength / 2
 	firstQuiet  = int64(time.Minute / time.Millisecond)
 
-	// lateForGood is how long after its end a day waits for more late data before it becomes one block.
+	// lateFinalDelay is how long after its end a day waits for more late data before all its blocks
+	// are merged into one.
 	lateForGood = 7 * dayLength
 )
 
+// work is a candidate compaction, from which planner.job builds a Job.
 type work struct {
 	kind   Kind
 	inputs []*manifest.Block
 	reason string
-	level  int   // at least
-	since  int64 // since when it should have been done, as in Range.Since
+	level  int   // minimum level of the output
+	since  int64 // when the work became due, as in Range.Since
 
-	deletions []manifest.Deletion // that concern the inputs; nil means that they are still to be found
+	deletions []manifest.Deletion // deletions that affect the inputs; nil if not yet looked up
 }
 
-// dayWork returns what a day needs that is over, nil for nothing.
+// dayWork returns the compaction that a complete day needs, or nil if it needs none.
 func (p *planner) dayWork(g *group) *work {
 	if len(g.blocks) < 2 {
 		return nil
@@ -58,6 +65,7 @@ func (p *planner) dayWork(g *group) *work {
 			reason: fmt.Sprintf("the day is over and has %d blocks", len(g.blocks)),
 		}
 	}
+
 	w := p.lateWork(g.span, g.blocks, base, true)
 	if w != nil && slices.Contains(w.inputs, base) {
 		w.level = 3
@@ -65,7 +73,7 @@ func (p *planner) dayWork(g *group) *work {
 	return w
 }
 
-// rangeWork returns what a complete range needs, nil for nothing.
+// rangeWork returns the compaction that a complete two-hour range needs, or nil if it needs none.
 func (p *planner) rangeWork(slot span, blocks []*manifest.Block, over bool) *work {
 	if len(blocks) < 2 {
 		return nil
@@ -80,18 +88,21 @@ func (p *planner) rangeWork(slot span, blocks []*manifest.Block, over bool) *wor
 	return p.lateWork(slot, blocks, base, over)
 }
 
-// lateWork returns what is to be done about blocks that came after base, the largest block, had been made; nil for nothing
-// yet. While the day is not over only much late data is, for the merge of the day takes the rest along.
+// lateWork returns the compaction for blocks that arrived after base, the largest compacted block,
+// was written. It returns nil if none is due yet. Until the day is complete, only a large amount of
+// late data is merged into base, because the compaction of the day includes the rest.
 func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Block, over bool) *work {
 	late := slices.DeleteFunc(slices.Clone(blocks), func(b *manifest.Block) bool { return b == base })
 	slices.SortStableFunc(late, func(a, b *manifest.Block) int { return cmp.Compare(a.AddedAt, b.AddedAt) })
 	newest := late[len(late)-1].AddedAt
+
 	arrived := int64(math.MinInt64)
 	if over {
 		if arrived = p.arrived(late, math.MinInt64, lateQuiet); p.now < arrived {
 			return overlaps(s, late, base)
 		}
 	}
+
 	all := func(since int64, reason string, args ...any) *work {
 		return &work{
 			kind: KindLate, inputs: blocks, since: max(s.maxt, since, arrived), reason: fmt.Sprintf(reason, args...),
@@ -110,11 +121,14 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 			return all(since, "no late data are expected any more")
 		}
 	}
+
 	return overlaps(s, late, base)
 }
 
-// arrived returns when the data that came after a time counts as complete, because nothing more has come since; that may be
-// in the future. It is long ago when nothing came, or with DontWait. Outputs of merges do not count.
+// settledAt returns the time, possibly in the future, at which the blocks added after the given
+// time count as complete because no more have arrived for the quiet period. It ignores blocks
+// written by the compactor. It returns math.MinInt64 if there are no such blocks or DontWait is
+// set.
 func (p *planner) arrived(blocks []*manifest.Block, after, quiet int64) int64 {
 	first, newest := int64(math.MaxInt64), int64(math.MinInt64)
 	for _, b := range blocks {
@@ -122,14 +136,16 @@ func (p *planner) arrived(blocks []*manifest.Block, after, quiet int64) int64 {
 			first, newest = min(first, b.AddedAt), max(newest, b.AddedAt)
 		}
 	}
-	if p.limits.DontWait || newest == math.MinInt64 || newest > plus(p.now, quiet) { // or a clock was wrong
+	// An arrival time far in the future indicates clock skew, so it is not waited for.
+	if p.limits.DontWait || newest == math.MinInt64 || newest > plus(p.now, quiet) {
 		return math.MinInt64
 	}
 	return min(plus(newest, quiet), plus(first, lateLongest))
 }
 
-// overlaps returns work on late blocks for the sake of queries, which pay for each block at one time; nil for none. base,
-// when there is one, stays as it is.
+// overlapWork returns a merge of the late blocks with each other if more than lateOverlaps blocks
+// overlap, because each overlapping block slows down queries. Otherwise it returns nil. The
+// optional base counts toward the overlap but is not rewritten.
 func overlaps(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 	late = slices.SortedFunc(slices.Values(late), compareBlocks)
 	all := slices.SortedFunc(slices.Values(slices.Concat(base, late)), compareBlocks)
@@ -146,7 +162,8 @@ func overlaps(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 	}
 }
 
-// reaches returns when the samples of the blocks, which are sorted by that, became more than limit.
+// thresholdTime returns the time at which the total samples of the blocks first exceeded limit, and
+// whether they did. The blocks must be sorted by AddedAt.
 func reaches(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	sum := uint64(0)
 	for _, b := range late {
@@ -157,7 +174,8 @@ func reaches(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	return 0, false
 }
 
-// baseOf returns the largest block of a kind, nil when there is none.
+// baseOf returns the block with the most samples among the blocks for which kind is true, or nil if
+// there is none.
 func baseOf(blocks []*manifest.Block, kind func(*manifest.Block) bool) *manifest.Block {
 	var base *manifest.Block
 	for _, b := range blocks {
@@ -170,13 +188,15 @@ func baseOf(blocks []*manifest.Block, kind func(*manifest.Block) bool) *manifest
 
 func isMerged(b *manifest.Block) bool { return b.Level > 1 }
 
-// isDay reports whether a block was made of more than a range, or of all that a day had.
+// isDay reports whether a block spans more than one two-hour range or is the output of a day
+// compaction.
 func isDay(b *manifest.Block) bool {
 	slot := aligned(b.MinTime, rangeLength)
 	return !slot.holds(b.MinTime, b.MaxTime) || b.Level > 2 && b.FromCompactor()
 }
 
-// second returns when the second of the blocks was listed: before that there was nothing to merge.
+// secondAddedAt returns the time at which the second block was added to the manifest. Before that
+// time there was nothing to merge.
 func second(blocks []*manifest.Block) int64 {
 	added := make([]int64, len(blocks))
 	for i, b := range blocks {
@@ -186,11 +206,11 @@ func second(blocks []*manifest.Block) int64 {
 	return added[1]
 }
 
-// overlapping returns the highest number of blocks at one time.
+// maxOverlap returns the largest number of blocks that cover the same point in time.
 func overlapping(blocks []*manifest.Block) int {
 	most := 0
 	ends := make([]int64, 0, len(blocks))
-	for _, b := range blocks { // sorted by their beginning
+	for _, b := range blocks { // The blocks are sorted by MinTime.
 		ends = slices.DeleteFunc(ends, func(end int64) bool { return end <= b.MinTime })
 		ends = append(ends, b.MaxTime)
 		most = max(most, len(ends))

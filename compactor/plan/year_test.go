@@ -16,20 +16,22 @@ import (
 
 var streamDays = flag.Int("plan.days", 40, "how many days TestStreamOfBlocks goes on for")
 
-// stream is a tenant of three replicas in fake time: each ships each range an hour after it ended, some samples come out of
-// order, a bucket is away at times, and somebody brings old data now and then.
+// stream simulates a tenant with three replicas. Each replica uploads each range an hour after it
+// ends. Some samples are out of order, the bucket is sometimes unavailable, and old data is
+// occasionally backfilled.
 type stream struct {
 	*simulation
-	usual  bool // nothing comes late
+	usual  bool // true if no data arrives late
 	limits Limits
-	// content is what a source holds: parts with equal names are equal samples.
+	// content maps each source block to its samples. Parts with the same name contain the same
+	// samples.
 	content map[ulid.ULID]part
-	// later is what is to be shipped when its time has come.
+	// later holds the uploads that are scheduled for the future.
 	later []shipment
 	// stored counts each sample once.
 	stored, compacted uint64
 	jobs              map[Kind]int
-	most              int           // blocks at any time
+	most              int           // largest number of blocks in the manifest
 	wait              time.Duration // the longest that work was due and not planned
 }
 
@@ -46,24 +48,24 @@ type shipment struct {
 
 const perSlot = 1_000_000 // samples
 
-// range has everything shipped that belongs to a range.
+// slot schedules all uploads for one two-hour range.
 func (s *stream) slot(slot span) {
 	at := slot.maxt + int64(time.Hour/time.Millisecond) + s.rng.Int64N(600_000)
 	if day := slot.mint / dayLength; !s.usual && day%20 == 7 && slot.mint%dayLength/rangeLength < 3 {
-		at = (day*dayLength + dayLength/3) + s.rng.Int64N(600_000) // the bucket was away
+		at = (day*dayLength + dayLength/3) + s.rng.Int64N(600_000) // bucket outage
 	}
 	s.bring(3, at, "", slot, perSlot)
 	if s.rng.IntN(3) == 0 {
 		before := span{slot.mint - rangeLength, slot.mint}
 		s.bring(3, at, fmt.Sprint("out of order at ", at), before, perSlot/500)
 	}
-	if !s.usual && s.rng.IntN(120) == 0 { // somebody brings old data: a thousandth to a half of what the day has
+	if !s.usual && s.rng.IntN(120) == 0 { // Backfill between a thousandth and half of a day's samples.
 		old := span{slot.mint - 3*dayLength, slot.maxt - 3*dayLength}
 		s.bring(1, at, fmt.Sprint("late at ", at), old, 12*perSlot/(2+s.rng.Uint64N(1000)))
 	}
 }
 
-// bring has n copies of equal samples shipped.
+// schedule schedules the upload of n replicas of the same samples.
 func (s *stream) bring(n int, at int64, name string, in span, samples uint64) {
 	s.stored += samples
 	for range n {
@@ -74,12 +76,12 @@ func (s *stream) bring(n int, at int64, name string, in span, samples uint64) {
 	}
 }
 
-// step is what the compactor does at one time.
+// step adds the uploads that are due and runs the compactor until no job remains.
 func (s *stream) step() {
 	shipped := s.now
 	s.later = slices.DeleteFunc(s.later, func(x shipment) bool {
 		if x.at > s.now {
-			if x.block.MinTime < x.at-dayLength { // a backfill is no ingester's
+			if x.block.MinTime < x.at-dayLength { // A backfill does not hold back the upload progress of ingesters.
 				return false
 			}
 			shipped = min(shipped, x.block.MinTime)
@@ -123,7 +125,8 @@ func (s *stream) step() {
 	}
 }
 
-// TestStreamOfBlocks: the usual stream of blocks becomes one block a day, at the cost of writing each sample about twice.
+// TestStreamOfBlocks checks that a typical stream of blocks is compacted to one block per day, and
+// that the compactor writes each sample about twice.
 func TestStreamOfBlocks(t *testing.T) {
 	for _, tt := range []struct {
 		usual         bool
