@@ -47,7 +47,7 @@ func TestEachDamagedByte(t *testing.T) {
 		}
 	}
 	require.NotZero(t, damaged)
-	require.NotZero(t, sound, "what a merge does not need, such as postings")
+	require.NotZero(t, sound, "a merge does not read some bytes, such as postings")
 }
 
 // TestMissingObjects checks that the error identifies the required object that is missing.
@@ -132,7 +132,7 @@ func TestEachOperationFails(t *testing.T) {
 	}
 	require.NotZero(t, failed)
 	if testseed.Long() { // the short form may miss all reads of inputs
-		require.NotZero(t, disputed, "what comes damaged once is no damage")
+		require.NotZero(t, disputed, "corruption in transit must be reported as unconfirmed")
 	}
 }
 

@@ -61,7 +61,7 @@ func (m *merger) mergeSamples(p []piece) error {
 		return err
 	}
 	if err := sameTimes(metas, times, nil); err != nil {
-		return &OutputMismatch{Reasons: []string{fmt.Sprintf("chunks of %s that were encoded: %v", m.lset, err)}}
+		return &OutputMismatch{Reasons: []string{fmt.Sprintf("re-encoded chunks of %s: %v", m.lset, err)}}
 	}
 
 	for _, c := range metas {
@@ -84,7 +84,7 @@ func (m *merger) encoded(p []piece, floats chunkenc.Encoding) (metas []chunks.Me
 			err = fmt.Errorf("encoder panicked: %v", e)
 		}
 		if err != nil {
-			err = &OutputMismatch{Reasons: []string{fmt.Sprintf("chunks of %s cannot be encoded: %v", m.lset, err)}}
+			err = &OutputMismatch{Reasons: []string{fmt.Sprintf("encode chunks of %s: %v", m.lset, err)}}
 		}
 	}()
 	return m.encode(samplemerge.Series(m.sources(p)...), floats)
@@ -118,7 +118,7 @@ func (m *merger) loadRecords(p []piece) error {
 func (m *merger) examine(p *piece) (err error) {
 	defer func() {
 		if e := recover(); e != nil { // The decoders can panic on malformed data that has a valid checksum.
-			err = p.in.broken(p.Chunk, fmt.Errorf("it cannot be decoded: %v", e))
+			err = p.in.broken(p.Chunk, fmt.Errorf("decode chunk: %v", e))
 		}
 	}()
 	if p.chunk, err = chunkenc.FromData(p.record.Encoding(), p.record.Data()); err != nil {
@@ -134,7 +134,7 @@ func (m *merger) examine(p *piece) (err error) {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		s := timedValue{t: it.AtT()}
 		if n > 0 && s.t <= last || s.t < p.MinTime || s.t > p.MaxTime {
-			return p.in.broken(p.Chunk, errors.New("its samples are not in order, or not where the index says"))
+			return p.in.broken(p.Chunk, errors.New("chunk samples are out of order or outside the time range in the index"))
 		}
 		if last, n = s.t, n+1; typ == chunkenc.ValFloat {
 			_, v := it.At()
@@ -153,7 +153,7 @@ func (m *merger) examine(p *piece) (err error) {
 		return p.in.broken(p.Chunk, err)
 	}
 	if n != c.NumSamples() {
-		return p.in.broken(p.Chunk, fmt.Errorf("it has %d samples instead of %d", n, c.NumSamples()))
+		return p.in.broken(p.Chunk, fmt.Errorf("chunk has %d samples, expected %d", n, c.NumSamples()))
 	}
 	m.result.InputSamples += uint64(n) //nolint:gosec // not negative
 	p.in.samplesUsed += uint64(n)      //nolint:gosec // not negative
@@ -240,7 +240,7 @@ func sameTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) er
 		it = c.Chunk.Iterator(it)
 		for it.Next() != chunkenc.ValNone {
 			if n == len(times) || times[n].t != it.AtT() {
-				return fmt.Errorf("sample %d of %d is at %d", n, len(times), it.AtT())
+				return fmt.Errorf("sample %d of %d has unexpected timestamp %d", n, len(times), it.AtT())
 			}
 			n++
 		}
@@ -248,11 +248,11 @@ func sameTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) er
 			return err
 		}
 		if n == first || times[first].t != c.MinTime || times[n-1].t != c.MaxTime || n-first != c.Chunk.NumSamples() {
-			return fmt.Errorf("a chunk says that it has %d samples from %d to %d", c.Chunk.NumSamples(), c.MinTime, c.MaxTime)
+			return fmt.Errorf("chunk metadata (%d samples from %d to %d) does not match the chunk's samples", c.Chunk.NumSamples(), c.MinTime, c.MaxTime)
 		}
 	}
 	if n != len(times) {
-		return fmt.Errorf("there are %d samples instead of %d", n, len(times))
+		return fmt.Errorf("chunks have %d samples, expected %d", n, len(times))
 	}
 	return nil
 }

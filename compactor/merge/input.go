@@ -120,11 +120,11 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 		return err
 	}
 	if len(sizes) == 0 {
-		return in.damage("", -1, "no object of it is in the bucket")
+		return in.damage("", -1, "the block has no objects in the bucket")
 	}
 	for _, name := range []string{block.MetaName, block.IndexName} {
 		if _, ok := sizes[name]; !ok {
-			return in.damage(name, -1, "it is missing")
+			return in.damage(name, -1, "object is missing")
 		}
 	}
 
@@ -146,7 +146,7 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 		return in.failed(block.IndexName, 0, err)
 	}
 	if binary.BigEndian.Uint32(head) != index.MagicIndex || head[4] != index.FormatV2 {
-		return in.damage(block.IndexName, 0, "the file does not begin as an index of version %d does", index.FormatV2)
+		return in.damage(block.IndexName, 0, "invalid header, expected index format version %d", index.FormatV2)
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (in *input) advanceRemains() error {
 		}
 	})
 	if len(in.refs) != 2*s.Labels.Len() {
-		return errkind.New(errkind.Unavailable, "series %s of the damaged block was not there when its symbols were read", s.Labels)
+		return errkind.New(errkind.Unavailable, "series %s of the corrupt block has labels that were not found when its symbols were read", s.Labels)
 	}
 	in.count()
 	return nil
@@ -222,24 +222,24 @@ func (in *input) decode(off int64, b []byte) error {
 	for range d.Uvarint() {
 		name, value := d.Uvarint(), d.Uvarint()
 		if d.Err != nil || name >= uint64(len(in.table)) || value >= uint64(len(in.table)) {
-			return in.damage(block.IndexName, off, "a label of a series is of a symbol that is not there")
+			return in.damage(block.IndexName, off, "series label refers to an unknown symbol")
 		}
 		n := in.table[name]
 		if l := len(in.refs); l > 0 && in.refs[l-2] >= n {
-			return in.damage(block.IndexName, off, "labels of a series are not in order")
+			return in.damage(block.IndexName, off, "series labels are out of order")
 		}
 		in.refs = append(in.refs, n, in.table[value])
 	}
 
 	if len(in.refs) == 0 {
-		return in.damage(block.IndexName, off, "a series has no labels")
+		return in.damage(block.IndexName, off, "series has no labels")
 	}
 	if slices.Compare(in.before, in.refs) >= 0 {
-		return in.damage(block.IndexName, off, "series are not in order")
+		return in.damage(block.IndexName, off, "series are out of order")
 	}
 	var ok bool
 	if in.list, ok = d.Chunks(in.list[:0]); !ok || len(d.B) > 0 {
-		return in.damage(block.IndexName, off, "a series cannot be decoded")
+		return in.damage(block.IndexName, off, "malformed series entry")
 	}
 	return nil
 }
@@ -250,7 +250,7 @@ func (in *input) record(c blockreader.Chunk) (blockreader.Record, error) {
 		return in.records[slices.Index(in.list, c)], nil
 	}
 	if c.Segment > len(in.chunks.Files) {
-		return blockreader.Record{}, in.damage(block.SegmentName(c.Segment), -1, "the index refers to it, and it is not there")
+		return blockreader.Record{}, in.damage(block.SegmentName(c.Segment), -1, "segment is referenced by the index but missing")
 	}
 	r, err := in.chunks.Files[c.Segment-1].Record(c.Offset)
 	if err != nil {
@@ -270,7 +270,7 @@ func countSamples(r blockreader.Record) (int, error) {
 	floats := e == chunkenc.EncXOR || e == chunkenc.EncXOR2
 	switch {
 	case len(data) < 2 || len(data) == 2 && !floats:
-		return 0, errors.New("the chunk has no data")
+		return 0, errors.New("chunk has no data")
 	case floats, e == chunkenc.EncHistogram, e == chunkenc.EncFloatHistogram:
 		return int(binary.BigEndian.Uint16(data)), nil
 	default:
@@ -303,7 +303,8 @@ func (p retrier) retry(ctx context.Context, try func() error) error {
 	var failed time.Time // time of the first failure
 	for pause := firstBackoff; ; pause = min(2*pause, maxBackoff) {
 		err := try()
-		if err == nil || p.began.IsZero() || ctx.Err() != nil || errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, block.ErrIncomplete) {
+		notFound := errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, block.ErrIncomplete)
+		if err == nil || p.began.IsZero() || ctx.Err() != nil || notFound {
 			return err
 		}
 

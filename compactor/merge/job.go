@@ -218,12 +218,12 @@ type DamagedInput struct {
 }
 
 func (e *DamagedInput) Error() string {
-	text := fmt.Sprintf("block %s is damaged: %s", e.ULID, e.File)
+	text := fmt.Sprintf("block %s is corrupt: %s", e.ULID, e.File)
 	if e.Offset >= 0 {
 		text += fmt.Sprintf(" at byte %d", e.Offset)
 	}
 	if e.Unconfirmed {
-		text = "a second look does not find what was seen first: " + text
+		text = "corruption not confirmed by a second read: " + text
 	}
 	return fmt.Sprintf("%s: %v", text, e.Err)
 }
@@ -250,7 +250,7 @@ func (e *TooLarge) Error() string {
 	if e.Max == 0 {
 		return "output is too large: " + e.What
 	}
-	return fmt.Sprintf("output is too large: %s has %d bytes, and may have %d", e.What, e.Bytes, e.Max)
+	return fmt.Sprintf("output is too large: %s takes %d bytes, the limit is %d", e.What, e.Bytes, e.Max)
 }
 
 // Unwrap returns an error that carries the error kind.
@@ -265,7 +265,7 @@ type OutputMismatch struct {
 }
 
 func (e *OutputMismatch) Error() string {
-	return "output is not what its inputs should give: " + strings.Join(e.Reasons, "; ")
+	return "output does not match the inputs: " + strings.Join(e.Reasons, "; ")
 }
 
 // Unwrap returns an error that carries the error kind.

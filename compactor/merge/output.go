@@ -107,7 +107,7 @@ func (o *output) indexed(err error) error {
 		return errkind.Transient(fmt.Errorf("write index: %w", err))
 	}
 	// Usually data that is out of order.
-	return &OutputMismatch{Reasons: []string{fmt.Sprintf("the index refuses what it is to hold: %v", err)}}
+	return &OutputMismatch{Reasons: []string{fmt.Sprintf("index writer rejected the data: %v", err)}}
 }
 
 func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
@@ -157,7 +157,7 @@ func (o *output) series(lset labels.Labels) error {
 func (o *output) indexSize() (int64, error) {
 	size := fileBytes(filepath.Join(o.dir, block.IndexName))
 	if most := o.cfg.MaxIndexBytes; most > 0 && size > most {
-		return size, &TooLarge{What: "its index", Bytes: size, Max: most}
+		return size, &TooLarge{What: "the index", Bytes: size, Max: most}
 	}
 	return size, nil
 }
@@ -329,10 +329,10 @@ func (j *run) check(meta []byte, expected content) (reasons []string, err error)
 		return nil, errkind.Transient(err)
 	}
 	if found := (content{sum.Series, sum.Chunks, sum.Samples(), sum.Sum}); found != expected {
-		reasons = append(reasons, fmt.Sprintf("series, chunks, samples and their sum are %v in the output, and should be %v", found, expected))
+		reasons = append(reasons, fmt.Sprintf("output has series, chunks, samples and checksum %v, expected %v", found, expected))
 	}
 	if len(reasons) == 0 && sum.DirectoryBytes != j.out.seriesIndex.DirectoryBytes {
-		reasons = append(reasons, "the series index of the output is missing, or cannot be read")
+		reasons = append(reasons, "series index of the output is missing or unreadable")
 	}
 	return reasons, nil
 }
@@ -352,7 +352,7 @@ func (j *run) compareSent() error {
 			return errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 		}
 		if n != s.size || sum.Sum64() != s.sum {
-			return errkind.New(errkind.Unavailable, "%s in the bucket has not the bytes that it was sent", key)
+			return errkind.New(errkind.Unavailable, "object %s in the bucket differs from the uploaded data", key)
 		}
 	}
 	return nil

@@ -109,7 +109,7 @@ func TestRetriesEnd(t *testing.T) {
 			require.NoError(t, t.Context().Err())
 			tries = 0
 			require.ErrorIs(t, p.retry(t.Context(), func() error { tries++; return bucket.ErrNotFound }), bucket.ErrNotFound)
-			require.Equal(t, 1, tries, "an answer")
+			require.Equal(t, 1, tries, "a not-found error is not retried")
 		})
 	}
 }

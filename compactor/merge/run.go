@@ -64,14 +64,14 @@ func (j *run) prepare() error {
 		return err
 	}
 	if len(j.job.Inputs) == 0 {
-		return errkind.New(errkind.Invalid, "a job needs inputs")
+		return errkind.New(errkind.Invalid, "job has no inputs")
 	}
 
 	j.mint, j.maxt = math.MaxInt64, math.MinInt64
 	ids := map[ulid.ULID]bool{j.job.ULID: true}
 	for i, b := range j.job.Inputs {
 		if ids[b.ULID] {
-			return errkind.New(errkind.Invalid, "block %s is named twice", b.ULID)
+			return errkind.New(errkind.Invalid, "block %s appears twice in the job", b.ULID)
 		}
 		ids[b.ULID] = true
 		j.mint, j.maxt = min(j.mint, b.MinTime), max(j.maxt, b.MaxTime)
@@ -221,13 +221,13 @@ func (j *run) symbols(m *merger) error {
 func (j *run) account(r *Result) error {
 	var reasons []string
 	if sum := r.OutputSamples + r.Duplicates + r.Deleted; r.InputSamples != sum {
-		reasons = append(reasons, fmt.Sprintf("%d samples were read; %d are in the output, %d duplicates, %d deleted",
+		reasons = append(reasons, fmt.Sprintf("read %d samples, but wrote %d, dropped %d as duplicates and deleted %d",
 			r.InputSamples, r.OutputSamples, r.Duplicates, r.Deleted))
 	}
 
 	for _, in := range j.inputs {
 		if !in.done || in.seriesRead != in.seriesUsed || in.chunksRead != in.chunksUsed {
-			reasons = append(reasons, fmt.Sprintf("of block %s, %d of %d series and %d of %d chunks were merged",
+			reasons = append(reasons, fmt.Sprintf("block %s: merged %d of %d series and %d of %d chunks",
 				in.ULID, in.seriesUsed, in.seriesRead, in.chunksUsed, in.chunksRead))
 		}
 	}
@@ -240,7 +240,7 @@ func (j *run) account(r *Result) error {
 			continue
 		}
 		if in.Series != in.seriesRead || in.Chunks != in.chunksRead || in.Samples != in.samplesUsed {
-			return in.damage(block.MetaName, -1, "%d series, %d chunks and %d samples are listed; %d, %d and %d are there",
+			return in.damage(block.MetaName, -1, "manifest lists %d series, %d chunks and %d samples, but the block has %d, %d and %d",
 				in.Series, in.Chunks, in.Samples, in.seriesRead, in.chunksRead, in.samplesUsed)
 		}
 	}

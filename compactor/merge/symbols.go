@@ -55,7 +55,7 @@ func (s *symbolCursor) next() (err error) {
 	if s.left == 0 {
 		s.done = true
 		if off != s.End {
-			return s.in.damage(block.IndexName, off, "%d bytes follow the last symbol", s.End-off)
+			return s.in.damage(block.IndexName, off, "%d unexpected bytes after the last symbol", s.End-off)
 		}
 		if err := s.Close(); err != nil {
 			return s.in.failed(block.IndexName, s.in.toc.Symbols, fmt.Errorf("symbols: %w", err))
@@ -69,7 +69,7 @@ func (s *symbolCursor) next() (err error) {
 		return s.in.failed(block.IndexName, off, fmt.Errorf("symbol: %w", err))
 	}
 	if len(s.in.table) > 0 && bytes.Compare(s.last, s.current) >= 0 {
-		return s.in.damage(block.IndexName, off, "symbols are not in order")
+		return s.in.damage(block.IndexName, off, "symbols are out of order")
 	}
 	return nil
 }
@@ -106,10 +106,10 @@ func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
 		case !found:
 			return symbols, nil
 		case number > 1<<32-1:
-			return nil, &TooLarge{What: "it has more symbols than an index can number"}
+			return nil, &TooLarge{What: "the number of symbols exceeds the limit of the index format"}
 		}
 		if held += symbolBytes + 2*int64(len(least)); held > most {
-			return nil, &TooLarge{What: "names and values of labels in memory", Bytes: held, Max: most}
+			return nil, &TooLarge{What: "the in-memory table of label names and values", Bytes: held, Max: most}
 		}
 
 		symbol := string(least)

@@ -64,7 +64,7 @@ func TestBackfillIsWrittenOnce(t *testing.T) {
 			for _, there := range []bool{false, true} {
 				before, _ := backfill(t, gap, copies, there, true)
 				after, overlap := backfill(t, gap, copies, there, false)
-				t.Logf("a range each %v, %d copies, data there before: %-5v written %.2f times, %.2f without waiting, at most %d blocks at a time",
+				t.Logf("one range per %v, %d replicas, existing block: %-5v write amplification %.2f, %.2f without waiting, at most %d overlapping blocks",
 					gap, copies, there, after, before, overlap)
 				require.LessOrEqual(t, overlap, lateOverlaps)
 				require.LessOrEqual(t, after, before)

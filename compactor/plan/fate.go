@@ -95,18 +95,17 @@ func (p *planner) pending(b *manifest.Block, ofDay int) Fate {
 	window := p.limits.OutOfOrderWindow
 	switch {
 	case p.complete(day, window) && ofDay == 1:
-		return Fate{State: FateDone, Why: "there is no other block of the same day to merge with"}
+		return Fate{State: FateDone, Why: "the day has no other block to compact this block with"}
 	case p.complete(day, window):
-		return Fate{State: FateWaiting, Why: "samples of the day came late: merged when no more have come for a while, " +
-			"and, if they are few, a week after the day has ended at the latest"}
+		return Fate{State: FateWaiting, Why: "the day received late samples; compacted once no more have arrived for a while or, if they are few, at the latest a week after the day ended"}
 	case p.limits.Replicas > 1 && slot.holds(b.MinTime, b.MaxTime) && !p.complete(slot, 0):
 		return Fate{
-			State: FateWaiting, Why: "merged when no ingester has more of the same two hours",
+			State: FateWaiting, Why: "compacted once all ingesters have uploaded this two-hour range",
 			By: plus(slot.maxt, shipGrace.Milliseconds()),
 		}
 	default:
 		return Fate{
-			State: FateWaiting, Why: "merged with the other blocks of the day when that is over",
+			State: FateWaiting, Why: "compacted with the other blocks of the day after the day has ended",
 			By: plus(day.maxt, (window + shipGrace).Milliseconds()),
 		}
 	}

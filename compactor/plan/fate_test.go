@@ -32,11 +32,11 @@ func TestFates(t *testing.T) {
 	require.Equal(t, FateDone, fates[done.String()].State)
 	require.Equal(t, FateLeft, fates[marked.String()].State)
 	require.Contains(t, fates[marked.String()].Why, "by hand")
-	require.Equal(t, FateDone, fates[beside.String()].State, "what is left alone is nothing to merge with")
+	require.Equal(t, FateDone, fates[beside.String()].State, "a skipped block is not a merge candidate")
 	require.Equal(t, FateWaiting, fates[base.String()].State)
-	require.Contains(t, fates[late.String()].Why, "came late")
+	require.Contains(t, fates[late.String()].Why, "late samples")
 	require.Equal(t, FateWaiting, fates[forDay.String()].State)
-	require.Equal(t, t0.Add((48+3+2)*time.Hour).UnixMilli(), fates[forDay.String()].By, "the day, the window for late samples, two hours to ship")
+	require.Equal(t, t0.Add((48+3+2)*time.Hour).UnixMilli(), fates[forDay.String()].By, "end of the day, plus out-of-order window, plus two hours for uploads")
 	require.Len(t, p.Jobs, 1)
 	require.Equal(t, Fate{State: FatePlanned, Why: p.Jobs[0].Reason, Job: p.Jobs[0].ID}, fates[first.String()])
 	require.Equal(t, fates[first.String()], fates[second.String()])
@@ -44,7 +44,7 @@ func TestFates(t *testing.T) {
 
 	limits.Replicas = 1
 	alone := p.Fates(&w.m, limits)[len(w.m.Blocks)-1]
-	require.Equal(t, fates[forDay.String()], alone, "nobody has more of the same two hours")
+	require.Equal(t, fates[forDay.String()], alone, "with one replica, no more blocks are expected for the range")
 }
 
 // TestDispositionsWithForeignCompactor checks that all waiting and planned blocks are skipped while

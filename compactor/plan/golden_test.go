@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-var update = flag.Bool("update", false, "write the printed plans in testdata anew")
+var update = flag.Bool("update", false, "rewrite the golden files in testdata")
 
 // replicas adds three blocks for the two-hour range that starts the given number of hours after t0.
 func (w *world) replicas(from float64, change ...func(*manifest.Block)) {

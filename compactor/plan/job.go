@@ -63,8 +63,7 @@ func (p *planner) refuses(j *Job) (Reason, string) {
 		return SkipRefused, fmt.Sprintf("job %s: %s", j.ID, why)
 	}
 	if limit := p.limits.MaxIndexBytes; j.EstimatedIndexBytes > limit {
-		return SkipOversized, fmt.Sprintf("the index of the merged block would have about %s, and %s is the limit; the tenant has "+
-			"too many series for one block: lower their number, or raise the limit", unitfmt.Bytes(j.EstimatedIndexBytes), unitfmt.Bytes(limit))
+		return SkipOversized, fmt.Sprintf("the index of the compacted block would be about %s, which exceeds the limit of %s; reduce the tenant's number of series or raise compactor.max_index_bytes", unitfmt.Bytes(j.EstimatedIndexBytes), unitfmt.Bytes(limit))
 	}
 	return "", ""
 }
@@ -140,7 +139,7 @@ func (p *planner) rewrites() {
 		}
 		j := p.job(&work{
 			kind: KindRewrite, inputs: []*manifest.Block{b}, level: b.Level, deletions: deletions,
-			reason: "deleted samples are to be taken out: " + named(deletions),
+			reason: "remove deleted samples: " + named(deletions),
 		})
 		if why, refused := p.limits.Refused[j.ID]; refused {
 			p.skip(SkipRefused, fmt.Sprintf("job %s: %s", j.ID, why), true, b)
@@ -151,7 +150,7 @@ func (p *planner) rewrites() {
 }
 
 func named(deletions []manifest.Deletion) string {
-	text := fmt.Sprintf("deletion %d of %s", deletions[0].ID, date(deletions[0].CreatedAt))
+	text := fmt.Sprintf("deletion %d from %s", deletions[0].ID, date(deletions[0].CreatedAt))
 	if n := len(deletions) - 1; n > 0 {
 		text += fmt.Sprintf(" and %d more", n)
 	}
@@ -182,8 +181,7 @@ func (p *planner) yieldToForeign() {
 	merged := p.foreign()
 	if merged != nil {
 		at := ulid.Time(merged.ULID.Time()).UTC()
-		p.skip(SkipForeignCompactor, fmt.Sprintf("another program's compactor wrote block %s at %s; nothing is compacted here "+
-			"meanwhile: stop it, and this one goes on at %s", merged.ULID, at.Format(time.RFC3339),
+		p.skip(SkipForeignCompactor, fmt.Sprintf("another program's compactor wrote block %s at %s; compaction is paused: stop the other compactor, and compaction resumes at %s", merged.ULID, at.Format(time.RFC3339),
 			at.Add(foreignQuiet).Format(time.RFC3339)), true, merged)
 	}
 
@@ -192,8 +190,8 @@ func (p *planner) yieldToForeign() {
 		b := &p.manifest.Blocks[i]
 		if what, is := p.limits.Foreign[b.ULID]; is {
 			deleted = true
-			p.skip(SkipForeignCompactor, "another program deletes what is listed and in no other block: "+what+"; nothing is compacted "+
-				"here meanwhile: stop that program, then delete its mark or bring the block back. 24h later this one goes on", true, b)
+			p.skip(SkipForeignCompactor, "another program deletes a block whose samples are in no other block: "+what+"; compaction is "+
+				"paused: stop that program, then delete its deletion mark or restore the block; compaction resumes 24h later", true, b)
 			p.hold(b)
 		}
 	}

@@ -268,11 +268,11 @@ const textRows = 20
 // skipped blocks, the next jobs, and the unfinished ranges that have no job. Skips that need
 // operator action are marked with "!".
 func (p *Plan) Text(b *strings.Builder) {
-	fmt.Fprintf(b, "tenant %s, version %d of its manifest: %d blocks, at %s\n", p.Tenant, p.Version, p.Blocks, date(p.Now))
+	fmt.Fprintf(b, "tenant %s, manifest version %d: %d blocks, at %s\n", p.Tenant, p.Version, p.Blocks, date(p.Now))
 	if p.OldestUncompacted == 0 {
-		b.WriteString("nothing waits\n")
+		b.WriteString("no ranges are due for compaction\n")
 	} else {
-		fmt.Fprintf(b, "%d waiting, the oldest since %s (%v)\n", p.Uncompacted(), date(p.OldestUncompacted), p.Age().Round(time.Minute))
+		fmt.Fprintf(b, "ranges due for compaction: %d, the oldest since %s (%v)\n", p.Uncompacted(), date(p.OldestUncompacted), p.Age().Round(time.Minute))
 	}
 	WriteSkips(b, p.Skips)
 	p.writeJobs(b)
@@ -285,7 +285,7 @@ func WriteSkips(b *strings.Builder, skips []Skip) {
 	for i := range skips {
 		s := &skips[i]
 		if i == 0 {
-			b.WriteString("\nleft alone:\n")
+			b.WriteString("\nskipped blocks:\n")
 		}
 		mark := " "
 		if s.Blocking {
@@ -300,7 +300,7 @@ func (p *Plan) writeJobs(b *strings.Builder) {
 		b.WriteString("\nno jobs\n")
 		return
 	}
-	b.WriteString("\njobs, in their order:\n")
+	b.WriteString("\njobs, in execution order:\n")
 	t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	for i := range p.Jobs[:min(len(p.Jobs), textRows)] {
 		j := &p.Jobs[i]
@@ -325,16 +325,16 @@ func (p *Plan) writeRanges(b *strings.Builder) {
 		}
 	}
 
-	fmt.Fprintf(b, "\nranges and days that are done: %d, with %s\n", done, blocks(doneBlocks))
+	fmt.Fprintf(b, "\ncompleted ranges and days: %d, with %s\n", done, blocks(doneBlocks))
 	if len(shown) > 0 {
-		b.WriteString("without a job:\n")
+		b.WriteString("ranges without a job:\n")
 	}
 
 	t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	for _, s := range shown[:min(len(shown), textRows)] {
 		since := ""
 		if s.Since != 0 {
-			since = "  waits since " + date(s.Since)
+			since = "  due since " + date(s.Since)
 		}
 		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s%s\n", s.State, times(s.MinTime, s.MaxTime)+of(s.Labels, s.Shard),
 			blocks(s.Blocks), unitfmt.Count(int64(s.Samples)), unitfmt.Bytes(s.Bytes), since)

@@ -27,7 +27,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 	}
 
 	if d := m.TenantDeletion; d != nil && d.FinishedAt == 0 && len(m.Blocks) > 0 {
-		p.skip(SkipTenantDeletion, "the tenant is to be deleted; its blocks stay as they are for as long as that can be taken back",
+		p.skip(SkipTenantDeletion, "the tenant is marked for deletion; its blocks stay unchanged while the deletion can be canceled",
 			false, p.blocks()...)
 	} else {
 		for _, g := range p.group() {
@@ -92,18 +92,18 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 	why, excluded := p.limits.Excluded[b.ULID]
 	switch {
 	case b.NoCompact != "":
-		detail := "marked against compaction: " + b.NoCompact + "; they stay as they are until no-compact-mark.json is deleted"
+		detail := "marked no-compact: " + b.NoCompact + "; the blocks stay unchanged until no-compact-mark.json is deleted"
 		if len(p.manifest.DeletionsOf(b)) > 0 {
-			detail += ", and so do deleted samples in them, which queries do not show"
+			detail += "; deleted samples also stay in them, hidden from queries"
 		}
 		p.skip(SkipNoCompact, detail, false, b)
 	case excluded:
 		p.skip(SkipExcluded, why, true, b)
 		p.hold(b)
 	case p.expires(max(day.maxt, b.MaxTime)):
-		p.skip(SkipExpiring, fmt.Sprintf("retention of %v removes them soon", duration.Text(p.limits.Retention)), false, b)
+		p.skip(SkipExpiring, fmt.Sprintf("the blocks expire soon under the retention of %v", duration.Text(p.limits.Retention)), false, b)
 	case !day.holds(b.MinTime, b.MaxTime):
-		p.skip(SkipSpansDays, "written by another program for more than one day; they stay as they are", false, b)
+		p.skip(SkipSpansDays, "the blocks were written by another program and span more than one day; they stay unchanged", false, b)
 	default:
 		return false
 	}
@@ -155,7 +155,7 @@ func (p *planner) planDay(g *group) {
 			p.planRanges(g, true)
 		}
 	} else if !p.forceRanges(g, w.since) {
-		w.reason += ", the first of more"
+		w.reason += "; more jobs follow"
 		p.addWork(w, g.span, g.blocks)
 	}
 }
@@ -197,7 +197,7 @@ func (p *planner) forceRanges(g *group, since int64) bool {
 		if len(blocks) > 1 {
 			p.addWork(&work{
 				kind: KindRange, inputs: blocks, since: since,
-				reason: fmt.Sprintf("the day has %d blocks, too many for one job; two-hour ranges first", len(g.blocks)),
+				reason: fmt.Sprintf("the day has %d blocks, too many for one job; two-hour ranges are compacted first", len(g.blocks)),
 			}, slot, blocks)
 		}
 	}

@@ -138,14 +138,14 @@ func TestPlanningEnds(t *testing.T) {
 				s.rng.Shuffle(len(s.m.Blocks), func(i, k int) { s.m.Blocks[i], s.m.Blocks[k] = s.m.Blocks[k], s.m.Blocks[i] })
 				got, err := json.Marshal(Make(s.m, time.UnixMilli(s.now), limits))
 				require.NoError(t, err)
-				s.must(string(want) == string(got), "seed %d: the order of blocks makes another plan", seed)
+				s.must(string(want) == string(got), "seed %d: the plan depends on the order of blocks", seed)
 			}
 			return p
 		}
 		any := func(j *Job) uint64 { return j.InputSamples - s.rng.Uint64N(j.InputSamples/2+1) }
 		for range 3 {
 			s.settle(plan, any)
-			s.must(maps.EqualFunc(before, s.sources(), maps.Equal), "seed %d: sources came or went", seed)
+			s.must(maps.EqualFunc(before, s.sources(), maps.Equal), "seed %d: the set of sources changed", seed)
 			s.now += s.rng.Int64N(8 * dayLength)
 		}
 		// Eventually, all blocks that may be merged are merged.
@@ -155,7 +155,7 @@ func TestPlanningEnds(t *testing.T) {
 		for _, d := range s.m.Deletions {
 			for _, id := range s.m.PendingBlocks(d.ID) {
 				b, _ := s.m.Find(id)
-				s.must(b.NoCompact != "", "seed %d: deletion %d was never worked into block %s", seed, d.ID, id)
+				s.must(b.NoCompact != "", "seed %d: deletion %d was never applied to block %s", seed, d.ID, id)
 			}
 		}
 		days := map[dayGroup]ulid.ULID{}
@@ -169,6 +169,6 @@ func TestPlanningEnds(t *testing.T) {
 			}
 		}
 		p := plan()
-		s.must(p.OldestUncompacted == 0, "seed %d: something waits for ever", seed)
+		s.must(p.OldestUncompacted == 0, "seed %d: a range stays uncompacted forever", seed)
 	}
 }

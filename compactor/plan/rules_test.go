@@ -34,11 +34,11 @@ func TestDayWaitsForTheOutOfOrderWindow(t *testing.T) {
 	w.add(22, 24, merged)
 	require.Empty(t, w.at(26.9, 26.9).Jobs)
 	require.Equal(t, []Kind{KindDay}, kinds(w.at(27, 26)))
-	require.Empty(t, w.at(28.9, 23.9).Jobs, "somebody has not shipped what may belong to the day")
+	require.Empty(t, w.at(28.9, 23.9).Jobs, "an ingester has not uploaded the whole day")
 	p := w.at(29, 23.9)
 	require.Equal(t, []Kind{KindDay}, kinds(p))
 	require.Equal(t, 3, p.Jobs[0].Level)
-	require.Equal(t, 4*time.Hour, p.Age(), "since the second block came")
+	require.Equal(t, 4*time.Hour, p.Age(), "measured from the arrival of the second block")
 	require.Equal(t, []Kind{KindDay}, kinds(w.at(24.5, 24.5, func(l *Limits) { l.OutOfOrderWindow = 0 })))
 }
 
@@ -46,7 +46,7 @@ func TestSlotTakesMuchLateDataAtOnce(t *testing.T) {
 	w := new(world)
 	w.add(0, 2, merged)
 	w.add(0, 2, samples(120_000))
-	require.Empty(t, w.at(6, 6).Jobs, "a quarter waits for the day")
+	require.Empty(t, w.at(6, 6).Jobs, "exactly a quarter waits for the day compaction")
 	w.add(0, 2, samples(1))
 	p := w.at(6, 6)
 	require.Equal(t, []Kind{KindLate}, kinds(p))
@@ -60,7 +60,7 @@ func TestSlotTakesMuchLateDataAtOnce(t *testing.T) {
 	}
 	p = w.at(6, 6)
 	require.Equal(t, []Kind{KindLate}, kinds(p))
-	require.NotContains(t, p.Jobs[0].Blocks, base, "the large block is not written again for a few samples")
+	require.NotContains(t, p.Jobs[0].Blocks, base, "the large block is not rewritten for a few samples")
 	require.Len(t, p.Jobs[0].Blocks, 5)
 }
 
@@ -82,7 +82,7 @@ func TestBlocksThatOneJobMayTake(t *testing.T) {
 	require.Equal(t, []Kind{KindDay}, kinds(w.at(40, 40, few)))
 	p = w.at(40, 40, func(l *Limits) { l.MaxInputs = 10 })
 	require.Equal(t, []Kind{KindDay}, kinds(p))
-	require.Len(t, p.Jobs[0].Blocks, 10, "nothing else is left to make them fewer")
+	require.Len(t, p.Jobs[0].Blocks, 10, "no range compaction can reduce the number of blocks")
 }
 
 // TestSkippedDayIsCompactedAsRanges covers a day whose index would be too large and a day whose job
@@ -122,8 +122,8 @@ func TestForeignCompactor(t *testing.T) {
 		build func(w *world)
 		stops bool
 	}{
-		"brought along": {func(w *world) { w.add(0, 2, foreign) }, false},
-		"by our tool": {func(w *world) {
+		"imported": {func(w *world) { w.add(0, 2, foreign) }, false},
+		"written by duramenctl": {func(w *world) {
 			w.add(0, 2, merged)
 			w.add(2, 4, func(b *manifest.Block) { b.Level, b.Writer = 3, "duramenctl" })
 		}, false},
@@ -131,12 +131,12 @@ func TestForeignCompactor(t *testing.T) {
 		"after ours":    {func(w *world) { w.add(0, 2, merged); w.add(2, 4, foreign) }, true},
 		"before ours":   {func(w *world) { w.add(0, 2, foreign); w.add(2, 4, merged) }, false},
 		"a day ago":     {func(w *world) { w.add(-30, -28, merged); w.add(-26, -24, foreign) }, false},
-		"of what was removed": {func(w *world) {
+		"made from a removed block": {func(w *world) {
 			id := ulid.MustNew(1, nil)
 			w.m.Removed = append(w.m.Removed, manifest.RemovedBlock{ULID: id})
 			w.add(0, 2, foreign, from(id))
 		}, true},
-		"of what is listed": {func(w *world) { w.add(0, 2, foreign, from(w.add(0, 2))) }, true},
+		"made from a listed block": {func(w *world) { w.add(0, 2, foreign, from(w.add(0, 2))) }, true},
 		"in a far future": {func(w *world) {
 			w.add(0, 2, merged)
 			w.add(2, 4, foreign, func(b *manifest.Block) { b.AddedAt = 1 << 46 })
@@ -155,7 +155,7 @@ func TestForeignCompactor(t *testing.T) {
 			require.Empty(t, p.Jobs)
 			require.Equal(t, SkipForeignCompactor, p.Skips[0].Reason)
 			require.NotZero(t, p.OldestUncompacted)
-			require.NotEmpty(t, w.at(8+26, 8+26).Jobs, "it ends by itself")
+			require.NotEmpty(t, w.at(8+26, 8+26).Jobs, "the pause ends automatically")
 		})
 	}
 }
@@ -181,7 +181,7 @@ func TestForeignDeletion(t *testing.T) {
 			require.True(t, p.Skips[0].Blocking)
 			require.NotZero(t, p.OldestUncompacted)
 			p = w.at(8, 8, limits(elsewhere))
-			require.Empty(t, p.Skips, "it is not listed any more")
+			require.Empty(t, p.Skips, "the block is no longer in the manifest")
 			require.Equal(t, replicas, len(p.Jobs) > 0)
 		})
 	}
@@ -214,7 +214,7 @@ func TestExcludedBlockHoldsUpNoOther(t *testing.T) {
 	require.Equal(t, []Kind{KindRewrite}, kinds(w.at(8, 8)))
 	p := w.at(8, 8, except)
 	require.Empty(t, p.Jobs, "nor rewritten")
-	require.Equal(t, 5*time.Hour, p.Age(), "a block that cannot be read is no healthy tenant's")
+	require.Equal(t, 5*time.Hour, p.Age(), "an unreadable block counts as backlog")
 	w.add(0, 2)
 	w.add(0, 2)
 	p = w.at(8, 8, except)
@@ -247,10 +247,10 @@ func TestDeletionsAreWorkedIn(t *testing.T) {
 	require.Equal(t, []ulid.ULID{open}, p.Jobs[2].Blocks)
 
 	w.m.Deletions[0].Urgent = true
-	require.Equal(t, []Kind{KindRange, KindRewrite, KindRewrite}, kinds(w.at(7, 6)), "somebody asked for it")
+	require.Equal(t, []Kind{KindRange, KindRewrite, KindRewrite}, kinds(w.at(7, 6)), "an urgent deletion is applied immediately")
 	w.m.Deletions[0].Urgent = false
 
 	before := p.Jobs[0].ID
 	s.delete(t0.UnixMilli(), s.now)
-	require.NotEqual(t, before, w.at(8, 6).Jobs[0].ID, "another deletion is other work")
+	require.NotEqual(t, before, w.at(8, 6).Jobs[0].ID, "an additional deletion changes the job ID")
 }

@@ -77,10 +77,10 @@ func (s *simulation) check(p *Plan) {
 	}
 	for _, k := range p.Skips {
 		s.must(k.Detail != "" && slices.Contains(Reasons(), k.Reason), "skip %v", k)
-		s.must(k.Reason != SkipForeignCompactor || len(p.Jobs) == 0, "jobs beside a peer's compactor")
+		s.must(k.Reason != SkipForeignCompactor || len(p.Jobs) == 0, "the plan has jobs although a foreign compactor is active")
 	}
-	s.must(merges == 0 || p.OldestUncompacted != 0, "merges, and nothing waits")
-	s.must(p.OldestUncompacted == 0 || p.Uncompacted() > 0, "something waits, and nothing is uncompacted")
+	s.must(merges == 0 || p.OldestUncompacted != 0, "the plan has merges but no backlog")
+	s.must(p.OldestUncompacted == 0 || p.Uncompacted() > 0, "the plan has a backlog but no uncompacted range")
 }
 
 func (s *simulation) checkJob(j *Job) {
@@ -89,7 +89,7 @@ func (s *simulation) checkJob(j *Job) {
 		s.must(len(j.Blocks) == 1 && len(j.Deletions) > 0, "rewrite %v", j)
 		return
 	}
-	s.must(len(j.Blocks) > 1, "a merge of one block would go on for ever: %v", j)
+	s.must(len(j.Blocks) > 1, "a merge of a single block would repeat forever: %v", j)
 	s.must(aligned(j.MinTime, dayLength).holds(j.MinTime, j.MaxTime), "a job of more than a day: %v", j)
 }
 
@@ -145,7 +145,7 @@ func (s *simulation) settle(plan func() *Plan, samples func(j *Job) uint64) int 
 			s.apply(&p.Jobs[i], samples(&p.Jobs[i]))
 			done++
 		}
-		s.must(s.left() < before, "jobs that leave as much to do as there was")
+		s.must(s.left() < before, "the jobs did not reduce the remaining work")
 	}
 }
 

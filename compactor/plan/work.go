@@ -62,7 +62,7 @@ func (p *planner) dayWork(g *group) *work {
 		}
 		return &work{
 			kind: KindDay, inputs: g.blocks, level: 3, since: max(g.span.maxt, second(g.blocks), all),
-			reason: fmt.Sprintf("the day is over and has %d blocks", len(g.blocks)),
+			reason: fmt.Sprintf("the day is complete and has %d blocks", len(g.blocks)),
 		}
 	}
 
@@ -109,16 +109,16 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 		}
 	}
 	if since, much := reaches(late, base.Samples/lateMuch); much {
-		return all(since, "late data are more than 1/%d of block %s", lateMuch, base.ULID)
+		return all(since, "late data exceeds 1/%d of block %s", lateMuch, base.ULID)
 	}
 	if over {
 		since, some := reaches(late, base.Samples/lateSome)
 		if since = max(since, plus(base.AddedAt, lateWait)); some && p.now >= since {
-			return all(since, "late data are more than 1/%d of block %s, which is a day old", lateSome, base.ULID)
+			return all(since, "late data exceeds 1/%d of block %s, which is at least a day old", lateSome, base.ULID)
 		}
 		since = max(plus(s.maxt, lateForGood), plus(max(newest, base.AddedAt), lateWait))
 		if p.now >= since {
-			return all(since, "no late data are expected any more")
+			return all(since, "no more late data is expected")
 		}
 	}
 
@@ -158,7 +158,7 @@ func overlaps(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 	}
 	return &work{
 		kind: KindLate, inputs: late, level: 2, since: max(s.maxt, newest),
-		reason: fmt.Sprintf("more than %d blocks overlap; those that came late are merged with one another", lateOverlaps),
+		reason: fmt.Sprintf("more than %d blocks overlap; the late blocks are compacted with each other", lateOverlaps),
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-var streamDays = flag.Int("plan.days", 40, "how many days TestStreamOfBlocks goes on for")
+var streamDays = flag.Int("plan.days", 40, "number of days that TestStreamOfBlocks simulates")
 
 // stream simulates a tenant with three replicas. Each replica uploads each range an hour after it
 // ends. Some samples are out of order, the bucket is sometimes unavailable, and old data is
@@ -100,7 +100,7 @@ func (s *stream) step() {
 	for {
 		p := Make(s.m, time.UnixMilli(s.now), s.limits)
 		if len(p.Jobs) == 0 {
-			s.must(p.OldestUncompacted == 0, "something waits and there is no job")
+			s.must(p.OldestUncompacted == 0, "the plan has a backlog but no job")
 			return
 		}
 		s.wait = max(s.wait, p.Age())
