@@ -16,7 +16,7 @@ import (
 // deletions of one metric each. Only 200 of the deleted metrics exist.
 func BenchmarkDeletions(b *testing.B) {
 	const series, inputs, metrics = 100_000, 3, 200
-	w := &world{series: make([][]blockgen.Series, inputs)}
+	w := &fixture{series: make([][]blockgen.Series, inputs)}
 	chunk := floats(b, []int64{0, 1000}, []float64{1, 2})
 	for i := range series {
 		lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("metric_%03d", i/(series/metrics)), "pod", fmt.Sprintf("%06d", i))

@@ -15,7 +15,7 @@ import (
 // TestSymbolsAreBounded checks that a job whose symbols exceed the memory limit fails before it
 // uploads anything.
 func TestSymbolsAreBounded(t *testing.T) {
-	w := randomWorld(t, rand.New(rand.NewPCG(1, 6)))
+	w := randomFixture(t, rand.New(rand.NewPCG(1, 6)))
 	bkt := w.put(t)
 	j := w.job(1)
 	cfg := Config{Scratch: t.TempDir(), MaxSymbolBytes: 3 * symbolBytes}
@@ -35,8 +35,8 @@ func TestSymbolsAreBounded(t *testing.T) {
 
 // TestInspectionCountsAsProgress checks that the full check of a corrupt input reports progress.
 // The check can take longer than the stall timeout.
-func TestInspectionIsProgress(t *testing.T) {
-	w := randomWorld(t, rand.New(rand.NewPCG(1, 6)))
+func TestInspectionCountsAsProgress(t *testing.T) {
+	w := randomFixture(t, rand.New(rand.NewPCG(1, 6)))
 	bkt := w.put(t)
 	j := w.job(1)
 	key := block.Key(tenantID, j.Inputs[0].ULID, block.IndexName)
@@ -48,8 +48,8 @@ func TestInspectionIsProgress(t *testing.T) {
 	require.NoError(t, bkt.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
 	var p Progress
 	_, err = Run(t.Context(), Config{Scratch: t.TempDir()}, bkt, tenantID, j, &p)
-	var damaged *DamagedInput
-	require.ErrorAs(t, err, &damaged)
-	require.Equal(t, j.Inputs[0].ULID, damaged.ULID)
+	var corrupt *DamagedInput
+	require.ErrorAs(t, err, &corrupt)
+	require.Equal(t, j.Inputs[0].ULID, corrupt.ULID)
 	require.GreaterOrEqual(t, p.Snapshot().BytesVerified, int64(len(data)/2))
 }

@@ -18,11 +18,11 @@ import (
 
 // TestCorruptByteIsDetectedOrHarmless checks that a flipped bit either produces an error that
 // identifies its block or does not affect the output.
-func TestEachDamagedByte(t *testing.T) {
+func TestCorruptByteIsDetectedOrHarmless(t *testing.T) {
 	w := replicas(t)
 	want, _ := w.naive(t)
 	seed := testseed.New(t)
-	damaged, sound := 0, 0
+	corrupt, intact := 0, 0
 	for _, b := range w.blocks {
 		for _, f := range b.Files {
 			for at := range testseed.Every(101, seed, len(f.Data)) {
@@ -33,7 +33,7 @@ func TestEachDamagedByte(t *testing.T) {
 				require.NoError(t, bkt.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
 				r, err := Run(t.Context(), cfg, bkt, tenantID, j, nil)
 				if err == nil {
-					sound++
+					intact++
 					require.Equal(t, want, dump(t, bkt, j, r), "%s at %d", f.Name, at)
 					continue
 				}
@@ -41,13 +41,13 @@ func TestEachDamagedByte(t *testing.T) {
 				require.ErrorAs(t, err, &d, "%s at %d", f.Name, at)
 				require.Equal(t, b.Entry.ULID, d.ULID, "%s at %d: %v", f.Name, at, err)
 				require.Equal(t, errkind.Corrupt, errkind.Of(err))
-				requireNothing(t, bkt, j, cfg)
-				damaged++
+				requireNoOutput(t, bkt, j, cfg)
+				corrupt++
 			}
 		}
 	}
-	require.NotZero(t, damaged)
-	require.NotZero(t, sound, "a merge does not read some bytes, such as postings")
+	require.NotZero(t, corrupt)
+	require.NotZero(t, intact, "a merge does not read some bytes, such as postings")
 }
 
 // TestMissingObjects checks that the error identifies the required object that is missing.
@@ -62,7 +62,7 @@ func TestMissingObjects(t *testing.T) {
 		require.ErrorAs(t, err, &d, name)
 		require.Equal(t, id, d.ULID)
 		require.Equal(t, name, d.File)
-		requireNothing(t, bkt, j, cfg)
+		requireNoOutput(t, bkt, j, cfg)
 	}
 	w := replicas(t)
 	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
@@ -85,7 +85,7 @@ func TestEachOperationFails(t *testing.T) {
 	_, err := Run(t.Context(), cfg, counted, tenantID, w.job(1), nil)
 	require.NoError(t, err)
 	ops := counted.Ops()
-	failed, disputed := 0, 0
+	failed, unconfirmed := 0, 0
 	for n := range testseed.Every(5, testseed.New(t), len(ops)) {
 		for _, fault := range []faultbucket.Fault{
 			faultbucket.Before, faultbucket.After, faultbucket.Truncate, faultbucket.BreakOff, faultbucket.Flip,
@@ -113,7 +113,7 @@ func TestEachOperationFails(t *testing.T) {
 			failed++
 			var d *DamagedInput
 			if errors.As(err, &d) && d.Unconfirmed {
-				disputed++
+				unconfirmed++
 				require.NotEmpty(t, d.ULID)
 			}
 			var lost *OutputMismatch
@@ -132,15 +132,15 @@ func TestEachOperationFails(t *testing.T) {
 	}
 	require.NotZero(t, failed)
 	if testseed.Long() { // the short form may miss all reads of inputs
-		require.NotZero(t, disputed, "corruption in transit must be reported as unconfirmed")
+		require.NotZero(t, unconfirmed, "corruption in transit must be reported as unconfirmed")
 	}
 }
 
 // TestSalvagedSeriesWithUnknownSymbol checks that a label missing from the salvaged symbols causes
 // an error and is not mapped to a different symbol.
-func TestRemainsChange(t *testing.T) {
+func TestSalvagedSeriesWithUnknownSymbol(t *testing.T) {
 	for _, value := range []string{"b", "d"} {
-		in := &input{remains: &Remains{Symbols: []string{"a", "c"}}, table: []uint32{0, 1}}
+		in := &input{salvage: &Remains{Symbols: []string{"a", "c"}}, table: []uint32{0, 1}}
 		in.next = func() (RemainingSeries, error, bool) {
 			return RemainingSeries{Labels: labels.FromStrings("a", value)}, nil, true
 		}

@@ -27,8 +27,8 @@ type timedValue struct {
 
 // mergeSamples is the slow path that decodes overlapping chunks, merges their samples and encodes
 // new chunks. Each input block counts as one source, however many chunks it contributes.
-func (m *merger) mergeSamples(p []piece) error {
-	slices.SortStableFunc(p, func(a, b piece) int { return cmp.Compare(a.in.number, b.in.number) })
+func (m *merger) mergeSamples(p []inputChunk) error {
+	slices.SortStableFunc(p, func(a, b inputChunk) int { return cmp.Compare(a.in.number, b.in.number) })
 	if err := m.loadRecords(p); err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (m *merger) mergeSamples(p []piece) error {
 	m.samples, m.runs = m.samples[:0], m.runs[:0]
 	for _, x := range p {
 		before := len(m.samples)
-		if err := m.examine(&x); err != nil {
+		if err := m.decodeChunk(&x); err != nil {
 			return err
 		}
 		if x.record.Encoding() == chunkenc.EncXOR2 {
@@ -56,18 +56,18 @@ func (m *merger) mergeSamples(p []piece) error {
 	m.result.Conflicts += conflicts
 	m.result.Duplicates += uint64(all - len(times)) //nolint:gosec // not negative
 
-	metas, err := m.encoded(kept, enc)
+	metas, err := m.encodeMerged(kept, enc)
 	if err != nil {
 		return err
 	}
-	if err := sameTimes(metas, times, nil); err != nil {
+	if err := verifyTimes(metas, times, nil); err != nil {
 		return &OutputMismatch{Reasons: []string{fmt.Sprintf("re-encoded chunks of %s: %v", m.lset, err)}}
 	}
 
 	for _, c := range metas {
 		r := blockreader.NewRecord(c.Chunk)
 		m.result.ChunksEncoded++
-		m.kind(c.Chunk.Encoding(), c.Chunk.NumSamples())
+		m.countFloats(c.Chunk.Encoding(), c.Chunk.NumSamples())
 		m.expected.add(m.hash, c.MinTime, c.MaxTime, uint64(c.Chunk.NumSamples()), r.Sum()) //nolint:gosec // not negative
 		if err := m.out.chunk(r, c.MinTime, c.MaxTime); err != nil {
 			return err
@@ -78,7 +78,7 @@ func (m *merger) mergeSamples(p []piece) error {
 
 // encodeMerged merges the chunks and encodes the result. Every chunk has already been decoded
 // successfully, so a failure is reported as an OutputMismatch and not as a corrupt input.
-func (m *merger) encoded(p []piece, floats chunkenc.Encoding) (metas []chunks.Meta, err error) {
+func (m *merger) encodeMerged(p []inputChunk, floats chunkenc.Encoding) (metas []chunks.Meta, err error) {
 	defer func() {
 		if e := recover(); e != nil {
 			err = fmt.Errorf("encoder panicked: %v", e)
@@ -92,7 +92,7 @@ func (m *merger) encoded(p []piece, floats chunkenc.Encoding) (metas []chunks.Me
 
 // loadRecords reads the chunks, verifies their checksums and copies them to m.bytes, so that they
 // stay valid across further reads.
-func (m *merger) loadRecords(p []piece) error {
+func (m *merger) loadRecords(p []inputChunk) error {
 	m.bytes = m.bytes[:0]
 	for i := range p {
 		r, err := p[i].in.record(p[i].Chunk)
@@ -100,7 +100,7 @@ func (m *merger) loadRecords(p []piece) error {
 			return err
 		}
 		if !r.Intact() {
-			return p[i].in.broken(p[i].Chunk, blockreader.ErrChecksum)
+			return p[i].in.corruptChunk(p[i].Chunk, blockreader.ErrChecksum)
 		}
 		if cap(m.bytes)-len(m.bytes) < len(r.All) {
 			// Earlier records keep pointing into the old buffer.
@@ -115,14 +115,14 @@ func (m *merger) loadRecords(p []piece) error {
 
 // decodeChunk decodes and validates a whole chunk. It appends the samples to m.samples, except for
 // deleted samples, which it only counts.
-func (m *merger) examine(p *piece) (err error) {
+func (m *merger) decodeChunk(p *inputChunk) (err error) {
 	defer func() {
 		if e := recover(); e != nil { // The decoders can panic on malformed data that has a valid checksum.
-			err = p.in.broken(p.Chunk, fmt.Errorf("decode chunk: %v", e))
+			err = p.in.corruptChunk(p.Chunk, fmt.Errorf("decode chunk: %v", e))
 		}
 	}()
 	if p.chunk, err = chunkenc.FromData(p.record.Encoding(), p.record.Data()); err != nil {
-		return p.in.broken(p.Chunk, err)
+		return p.in.corruptChunk(p.Chunk, err)
 	}
 
 	c := p.chunk
@@ -134,7 +134,7 @@ func (m *merger) examine(p *piece) (err error) {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		s := timedValue{t: it.AtT()}
 		if n > 0 && s.t <= last || s.t < p.MinTime || s.t > p.MaxTime {
-			return p.in.broken(p.Chunk, errors.New("chunk samples are out of order or outside the time range in the index"))
+			return p.in.corruptChunk(p.Chunk, errors.New("chunk samples are out of order or outside the time range in the index"))
 		}
 		if last, n = s.t, n+1; typ == chunkenc.ValFloat {
 			_, v := it.At()
@@ -150,10 +150,10 @@ func (m *merger) examine(p *piece) (err error) {
 	}
 
 	if err := it.Err(); err != nil {
-		return p.in.broken(p.Chunk, err)
+		return p.in.corruptChunk(p.Chunk, err)
 	}
 	if n != c.NumSamples() {
-		return p.in.broken(p.Chunk, fmt.Errorf("chunk has %d samples, expected %d", n, c.NumSamples()))
+		return p.in.corruptChunk(p.Chunk, fmt.Errorf("chunk has %d samples, expected %d", n, c.NumSamples()))
 	}
 	m.result.InputSamples += uint64(n) //nolint:gosec // not negative
 	p.in.samplesUsed += uint64(n)      //nolint:gosec // not negative
@@ -205,12 +205,12 @@ func appendMerged(dst, a, b []timedValue) []timedValue {
 
 // sources returns one series per input block, without deleted samples. Overlapping chunks of the
 // same input are merged first, so that each input has one vote when values conflict.
-func (m *merger) sources(p []piece) (series []storage.Series) {
+func (m *merger) sources(p []inputChunk) (series []storage.Series) {
 	for len(p) > 0 {
 		n, in := 0, p[0].in
 		var own []storage.Series
 		for ; n < len(p) && p[n].in == in; n++ {
-			c, whole := p[n].chunk, m.whole(&p[n])
+			c, whole := p[n].chunk, m.untouched(&p[n])
 			own = append(own, &storage.SeriesEntry{SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
 				if whole {
 					return c.Iterator(nil)
@@ -233,7 +233,7 @@ func encodeChunks(s storage.Series, floats chunkenc.Encoding) (metas []chunks.Me
 }
 
 // verifyTimes checks that the chunks contain exactly the given timestamps, in order.
-func sameTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) error {
+func verifyTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) error {
 	n := 0
 	for _, c := range metas {
 		first := n

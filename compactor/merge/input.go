@@ -68,7 +68,7 @@ type input struct {
 	chunks *blockreader.Stream // one file per segment, indexed from 0
 	toc    blockreader.TOC
 
-	remains *Remains // nil unless the block is corrupt
+	salvage *Remains // nil unless the block is corrupt
 	next    func() (RemainingSeries, error, bool)
 	stop    func()
 	records []blockreader.Record // salvaged chunk data for list; replaces chunks
@@ -93,19 +93,19 @@ type input struct {
 	lastOrder int
 }
 
-func (in *input) damage(file string, off int64, format string, args ...any) error {
+func (in *input) corruption(file string, off int64, format string, args ...any) error {
 	return &DamagedInput{ULID: in.ULID, File: file, Offset: off, Err: fmt.Errorf(format, args...)}
 }
 
 // readError converts err to a CorruptInput if it indicates corrupt data or a missing object. It
 // returns other errors unchanged.
-func (in *input) failed(file string, off int64, err error) error {
+func (in *input) readError(file string, off int64, err error) error {
 	var d blockreader.Damage
 	switch {
 	case errors.As(err, &d):
-		return in.damage(file, off, "%w", err)
+		return in.corruption(file, off, "%w", err)
 	case errors.Is(err, bucket.ErrNotFound):
-		return in.damage(file, -1, "%w", err)
+		return in.corruption(file, -1, "%w", err)
 	default:
 		return err
 	}
@@ -120,11 +120,11 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 		return err
 	}
 	if len(sizes) == 0 {
-		return in.damage("", -1, "the block has no objects in the bucket")
+		return in.corruption("", -1, "the block has no objects in the bucket")
 	}
 	for _, name := range []string{block.MetaName, block.IndexName} {
 		if _, ok := sizes[name]; !ok {
-			return in.damage(name, -1, "object is missing")
+			return in.corruption(name, -1, "object is missing")
 		}
 	}
 
@@ -137,24 +137,24 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 	blockreader.NewStream(j.ctx, src, indexWindow, &j.reading, in.index)
 
 	if in.toc, err = in.index.TOC(); err != nil {
-		return in.failed(block.IndexName, -1, fmt.Errorf("table of contents: %w", err))
+		return in.readError(block.IndexName, -1, fmt.Errorf("table of contents: %w", err))
 	}
 	in.index.Until, in.off = in.toc.LabelIndices, in.toc.Series
 
 	head, err := in.index.At(0, blockreader.HeaderBytes)
 	if err != nil {
-		return in.failed(block.IndexName, 0, err)
+		return in.readError(block.IndexName, 0, err)
 	}
 	if binary.BigEndian.Uint32(head) != index.MagicIndex || head[4] != index.FormatV2 {
-		return in.damage(block.IndexName, 0, "invalid header, expected index format version %d", index.FormatV2)
+		return in.corruption(block.IndexName, 0, "invalid header, expected index format version %d", index.FormatV2)
 	}
 	return nil
 }
 
 // advance reads the next series. It sets in.done after the last series.
 func (in *input) advance() error {
-	if in.remains != nil {
-		return in.advanceRemains()
+	if in.salvage != nil {
+		return in.advanceSalvage()
 	}
 	off := blockreader.AlignUp(in.off, blockreader.SeriesAlign)
 	if off >= in.toc.LabelIndices {
@@ -164,7 +164,7 @@ func (in *input) advance() error {
 
 	b, end, err := in.index.Series(off, in.toc.LabelIndices)
 	if err != nil {
-		return in.failed(block.IndexName, off, fmt.Errorf("series: %w", err))
+		return in.readError(block.IndexName, off, fmt.Errorf("series: %w", err))
 	}
 	if err := in.decode(off, b); err != nil {
 		return err
@@ -180,7 +180,7 @@ func (in *input) count() {
 }
 
 // advanceSalvage implements advance for a corrupt block.
-func (in *input) advanceRemains() error {
+func (in *input) advanceSalvage() error {
 	s, err, more := in.next()
 	if err != nil || !more {
 		in.done = true
@@ -190,7 +190,7 @@ func (in *input) advanceRemains() error {
 	in.refs, in.list, in.records = in.refs[:0], s.Chunks, s.Records
 	s.Labels.Range(func(l labels.Label) {
 		for _, text := range []string{l.Name, l.Value} {
-			if n, known := slices.BinarySearch(in.remains.Symbols, text); known {
+			if n, known := slices.BinarySearch(in.salvage.Symbols, text); known {
 				in.refs = append(in.refs, in.table[n])
 			}
 		}
@@ -203,9 +203,9 @@ func (in *input) advanceRemains() error {
 }
 
 func (in *input) rewind() {
-	if in.remains != nil {
+	if in.salvage != nil {
 		in.stop()
-		in.next, in.stop = iter.Pull2(in.remains.Series)
+		in.next, in.stop = iter.Pull2(in.salvage.Series)
 	} else {
 		in.index.Rewind()
 	}
@@ -222,45 +222,45 @@ func (in *input) decode(off int64, b []byte) error {
 	for range d.Uvarint() {
 		name, value := d.Uvarint(), d.Uvarint()
 		if d.Err != nil || name >= uint64(len(in.table)) || value >= uint64(len(in.table)) {
-			return in.damage(block.IndexName, off, "series label refers to an unknown symbol")
+			return in.corruption(block.IndexName, off, "series label refers to an unknown symbol")
 		}
 		n := in.table[name]
 		if l := len(in.refs); l > 0 && in.refs[l-2] >= n {
-			return in.damage(block.IndexName, off, "series labels are out of order")
+			return in.corruption(block.IndexName, off, "series labels are out of order")
 		}
 		in.refs = append(in.refs, n, in.table[value])
 	}
 
 	if len(in.refs) == 0 {
-		return in.damage(block.IndexName, off, "series has no labels")
+		return in.corruption(block.IndexName, off, "series has no labels")
 	}
 	if slices.Compare(in.before, in.refs) >= 0 {
-		return in.damage(block.IndexName, off, "series are out of order")
+		return in.corruption(block.IndexName, off, "series are out of order")
 	}
 	var ok bool
 	if in.list, ok = d.Chunks(in.list[:0]); !ok || len(d.B) > 0 {
-		return in.damage(block.IndexName, off, "malformed series entry")
+		return in.corruption(block.IndexName, off, "malformed series entry")
 	}
 	return nil
 }
 
 // record reads a chunk without verifying its checksum. The result is valid until the next call.
 func (in *input) record(c blockreader.Chunk) (blockreader.Record, error) {
-	if in.remains != nil {
+	if in.salvage != nil {
 		return in.records[slices.Index(in.list, c)], nil
 	}
 	if c.Segment > len(in.chunks.Files) {
-		return blockreader.Record{}, in.damage(block.SegmentName(c.Segment), -1, "segment is referenced by the index but missing")
+		return blockreader.Record{}, in.corruption(block.SegmentName(c.Segment), -1, "segment is referenced by the index but missing")
 	}
 	r, err := in.chunks.Files[c.Segment-1].Record(c.Offset)
 	if err != nil {
-		return r, in.failed(block.SegmentName(c.Segment), c.Offset, fmt.Errorf("chunk: %w", err))
+		return r, in.readError(block.SegmentName(c.Segment), c.Offset, fmt.Errorf("chunk: %w", err))
 	}
 	return r, nil
 }
 
-func (in *input) broken(c blockreader.Chunk, err error) error {
-	return in.damage(block.SegmentName(c.Segment), c.Offset, "%w", err)
+func (in *input) corruptChunk(c blockreader.Chunk, err error) error {
+	return in.corruption(block.SegmentName(c.Segment), c.Offset, "%w", err)
 }
 
 // countSamples returns the sample count from the header of a chunk whose checksum has been

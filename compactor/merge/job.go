@@ -196,9 +196,9 @@ func (p *Progress) update(fn func(s *Snapshot)) {
 // progress does not change for a long time.
 func (p *Progress) AddRead(n int64) { p.update(func(s *Snapshot) { s.BytesRead += n }) }
 
-func (p *Progress) at(phase string)     { p.update(func(s *Snapshot) { s.Phase = phase }) }
-func (p *Progress) addWritten(n int64)  { p.update(func(s *Snapshot) { s.BytesWritten += n }) }
-func (p *Progress) addVerified(n int64) { p.update(func(s *Snapshot) { s.BytesVerified += n }) }
+func (p *Progress) setPhase(phase string) { p.update(func(s *Snapshot) { s.Phase = phase }) }
+func (p *Progress) addWritten(n int64)    { p.update(func(s *Snapshot) { s.BytesWritten += n }) }
+func (p *Progress) addVerified(n int64)   { p.update(func(s *Snapshot) { s.BytesVerified += n }) }
 
 // CorruptInput is the error for an input block that has invalid data or missing objects. The merge
 // reads the data twice before it returns this error. The caller should repair or exclude the block.

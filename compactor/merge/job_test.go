@@ -18,7 +18,7 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-func TestOutputIsDescribed(t *testing.T) {
+func TestOutputMetadata(t *testing.T) {
 	w := replicas(t)
 	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
 	j.Inputs[1].OutOfOrder = true // One out-of-order input does not make the output out-of-order.
@@ -60,10 +60,10 @@ func TestSamplesAtTheEndOfABlock(t *testing.T) {
 	for _, b := range w.blocks {
 		b.Entry.MaxTime = 1900
 	}
-	checkWorld(t, w, 1)
+	checkMerge(t, w, 1)
 }
 
-func TestNothingIsLeft(t *testing.T) {
+func TestAllSamplesDeleted(t *testing.T) {
 	w := replicas(t)
 	w.deletions = []manifest.Deletion{{
 		ID: 3, Selectors: []string{"m"}, MinTime: math.MinInt64, MaxTime: math.MaxInt64, CreatedAt: math.MaxInt64,
@@ -74,12 +74,12 @@ func TestNothingIsLeft(t *testing.T) {
 	require.True(t, r.Empty)
 	require.Zero(t, r.Block)
 	require.Equal(t, uint64(239), r.Deleted)
-	requireNothing(t, bkt, j, cfg)
+	requireNoOutput(t, bkt, j, cfg)
 }
 
 // TestRewriteKeepsOutOfOrderFlag checks that rewriting an out-of-order block produces an
 // out-of-order block.
-func TestRewriteKeepsWhatTheBlockIs(t *testing.T) {
+func TestRewriteKeepsOutOfOrderFlag(t *testing.T) {
 	w := replicas(t)
 	bkt, j := w.put(t), w.job(1)
 	j.Inputs = j.Inputs[:1]
@@ -92,7 +92,7 @@ func TestRewriteKeepsWhatTheBlockIs(t *testing.T) {
 
 // TestDeletedLabelsAreRemoved checks that label names and values used only by deleted series do not
 // appear in the output.
-func TestDeletedNamesAreGone(t *testing.T) {
+func TestDeletedLabelsAreRemoved(t *testing.T) {
 	w := replicas(t)
 	secret := labels.FromStrings(labels.MetricName, "n", "customer", "secret")
 	for i := range w.series {
@@ -117,7 +117,7 @@ func TestDeletedNamesAreGone(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestRunRejectsInvalidOrOversizedJobs(t *testing.T) {
 	w := replicas(t)
 	bkt, scratch := w.put(t), t.TempDir()
 	var large *TooLarge
@@ -138,12 +138,12 @@ func TestRefusals(t *testing.T) {
 		_, err := Run(t.Context(), Config{Scratch: scratch}, bkt, tenantID, j, nil)
 		require.Equal(t, errkind.Invalid, errkind.Of(err), name)
 	}
-	requireNothing(t, bkt, w.job(1), Config{Scratch: scratch})
+	requireNoOutput(t, bkt, w.job(1), Config{Scratch: scratch})
 }
 
 // TestManifestCountMismatch checks that an input is reported as corrupt if its counts differ from
 // its manifest entry.
-func TestLiesOfTheManifest(t *testing.T) {
+func TestManifestCountMismatch(t *testing.T) {
 	w := replicas(t)
 	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
 	j.Inputs[1].Samples++
@@ -151,12 +151,12 @@ func TestLiesOfTheManifest(t *testing.T) {
 	var d *DamagedInput
 	require.ErrorAs(t, err, &d)
 	require.Equal(t, w.blocks[1].Entry.ULID, d.ULID)
-	requireNothing(t, bkt, j, cfg)
+	requireNoOutput(t, bkt, j, cfg)
 }
 
 // TestCounterResetHints checks that a histogram chunk keeps its counter reset header only if it
 // follows the same chunk as in its input.
-func TestHints(t *testing.T) {
+func TestCounterResetHints(t *testing.T) {
 	lset := labels.FromStrings(labels.MetricName, "h")
 	chunk := func(from int64, header chunkenc.CounterResetHeader, hint histogram.CounterResetHint) blockgen.Chunk {
 		c := chunkenc.NewHistogramChunk()
@@ -172,7 +172,7 @@ func TestHints(t *testing.T) {
 		return blockgen.Chunk{MinTime: from, MaxTime: from + 2, Encoding: c.Encoding(), Data: c.Bytes(), Samples: 3}
 	}
 	unknown, not := chunkenc.UnknownCounterReset, chunkenc.NotCounterReset
-	w := &world{series: [][]blockgen.Series{
+	w := &fixture{series: [][]blockgen.Series{
 		{{Labels: lset, Chunks: []blockgen.Chunk{
 			chunk(10, chunkenc.CounterReset, 0), chunk(20, not, 0), chunk(40, not, 0), chunk(60, chunkenc.GaugeType, histogram.GaugeType),
 		}}},
@@ -185,7 +185,7 @@ func TestHints(t *testing.T) {
 	}
 	var got []chunkenc.CounterResetHeader
 	_, err := attempt(t.Context(), Config{Scratch: t.TempDir()}, w.put(t), w.job(1), func(m *merger) {
-		m.out = &saboteur{sink: m.out, onChunk: func(_ int, r blockreader.Record, mint, maxt int64, next sink) error {
+		m.out = &faultySink{sink: m.out, onChunk: func(_ int, r blockreader.Record, mint, maxt int64, next sink) error {
 			require.True(t, r.Intact())
 			got = append(got, chunkenc.CounterResetHeader(r.Data()[2]&chunkenc.CounterResetHeaderMask))
 			return next.chunk(r, mint, maxt)
@@ -211,7 +211,7 @@ func TestStartTimestamps(t *testing.T) {
 			MinTime: times[0], MaxTime: times[len(times)-1], Encoding: c.Encoding(), Data: c.Bytes(), Samples: len(times),
 		}
 	}
-	w := &world{series: [][]blockgen.Series{
+	w := &fixture{series: [][]blockgen.Series{
 		{{Labels: lset, Chunks: []blockgen.Chunk{chunk(10, 20, 30), chunk(40, 50)}}},
 		{{Labels: lset, Chunks: []blockgen.Chunk{chunk(10, 25, 30), chunk(40, 50)}}},
 	}}

@@ -28,14 +28,14 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const tenantID = "t"
 
 // fixture holds the input blocks of a test merge, their series and the deletions to apply.
-type world struct {
+type fixture struct {
 	blocks    []*blockgen.Block
 	series    [][]blockgen.Series
 	deletions []manifest.Deletion // each applies to the blocks with a lower DeletedThrough
 }
 
 // put uploads the blocks to a new in-memory bucket.
-func (w *world) put(t testing.TB) bucket.Bucket {
+func (w *fixture) put(t testing.TB) bucket.Bucket {
 	t.Helper()
 	bkt := bucket.NewInMemory()
 	for _, b := range w.blocks {
@@ -44,7 +44,7 @@ func (w *world) put(t testing.TB) bucket.Bucket {
 	return bkt
 }
 
-func (w *world) job(seed uint64) Job {
+func (w *fixture) job(seed uint64) Job {
 	j := Job{ULID: blockgen.ULID(1_800_000_000_000, seed), Writer: "compactor/x", Level: 2, Deletions: w.deletions}
 	for _, b := range w.blocks {
 		j.Inputs = append(j.Inputs, b.Entry)
@@ -54,13 +54,13 @@ func (w *world) job(seed uint64) Job {
 
 // comparableSample is a sample whose value is reduced to its bits or a hash. The hash ignores
 // counter reset hints and empty buckets.
-type seen struct {
+type comparableSample struct {
 	t, st int64
 	value uint64
 }
 
-func see(it chunkenc.Iterator, typ chunkenc.ValueType) seen {
-	s := seen{t: it.AtT(), st: it.AtST()}
+func toComparable(it chunkenc.Iterator, typ chunkenc.ValueType) comparableSample {
+	s := comparableSample{t: it.AtT(), st: it.AtST()}
 	switch typ {
 	case chunkenc.ValFloat:
 		_, v := it.At()
@@ -102,7 +102,7 @@ func hash(h *histogram.FloatHistogram, kind byte) uint64 {
 
 // naive merges the blocks in memory as a reference. It returns the samples by series and the number
 // of input samples.
-func (w *world) naive(t testing.TB) (map[string][]seen, uint64) {
+func (w *fixture) naive(t testing.TB) (map[string][]comparableSample, uint64) {
 	t.Helper()
 	sources := map[string][]storage.Series{}
 	total := uint64(0)
@@ -115,24 +115,24 @@ func (w *world) naive(t testing.TB) (map[string][]seen, uint64) {
 				require.NoError(t, err)
 				hide := func(ts int64) bool {
 					for _, d := range w.deletions {
-						if d.ID > w.blocks[i].Entry.DeletedThrough && ts >= d.MinTime && ts <= d.MaxTime && concerns(t, &d, s.Labels) {
+						if d.ID > w.blocks[i].Entry.DeletedThrough && ts >= d.MinTime && ts <= d.MaxTime && matchesDeletion(t, &d, s.Labels) {
 							return true
 						}
 					}
 					return false
 				}
 				parts = append(parts, &storage.SeriesEntry{Lset: s.Labels, SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-					return &hiding{ch.Iterator(nil), hide}
+					return &filterIterator{ch.Iterator(nil), hide}
 				}})
 			}
 			sources[s.Labels.String()] = append(sources[s.Labels.String()], samplemerge.Series(parts...))
 		}
 	}
-	out := map[string][]seen{}
+	out := map[string][]comparableSample{}
 	for lset, all := range sources {
 		it := samplemerge.Series(all...).Iterator(nil)
 		for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
-			out[lset] = append(out[lset], see(it, typ))
+			out[lset] = append(out[lset], toComparable(it, typ))
 		}
 		require.NoError(t, it.Err())
 	}
@@ -140,7 +140,7 @@ func (w *world) naive(t testing.TB) (map[string][]seen, uint64) {
 }
 
 // matchesDeletion reports whether a series matches one of the deletion's selectors.
-func concerns(t testing.TB, d *manifest.Deletion, lset labels.Labels) bool {
+func matchesDeletion(t testing.TB, d *manifest.Deletion, lset labels.Labels) bool {
 	t.Helper()
 	selectors, err := parser.NewParser(parser.Options{}).ParseMetricSelectors(d.Selectors)
 	require.NoError(t, err)
@@ -149,13 +149,13 @@ func concerns(t testing.TB, d *manifest.Deletion, lset labels.Labels) bool {
 	})
 }
 
-type hiding struct {
+type filterIterator struct {
 	chunkenc.Iterator
 
 	hide func(int64) bool
 }
 
-func (h *hiding) Next() chunkenc.ValueType {
+func (h *filterIterator) Next() chunkenc.ValueType {
 	for {
 		if typ := h.Iterator.Next(); typ == chunkenc.ValNone || !h.hide(h.AtT()) {
 			return typ
@@ -164,7 +164,7 @@ func (h *hiding) Next() chunkenc.ValueType {
 }
 
 // dump runs a full check of the output block and returns its samples.
-func dump(t testing.TB, bkt bucket.Bucket, j Job, r *Result) map[string][]seen {
+func dump(t testing.TB, bkt bucket.Bucket, j Job, r *Result) map[string][]comparableSample {
 	t.Helper()
 	sum, err := blockcheck.Check(t.Context(), blockcheck.InBucket(bkt, tenantID, j.ULID), j.ULID, blockcheck.Options{},
 		func(f blockcheck.Fault) { t.Errorf("%s", f) })
@@ -175,7 +175,7 @@ func dump(t testing.TB, bkt bucket.Bucket, j Job, r *Result) map[string][]seen {
 	return readBack(t, bkt, j)
 }
 
-func checkWorld(t testing.TB, w *world, seed uint64) *Result {
+func checkMerge(t testing.TB, w *fixture, seed uint64) *Result {
 	t.Helper()
 	bkt := w.put(t)
 	want, total := w.naive(t)
@@ -195,20 +195,20 @@ func checkWorld(t testing.TB, w *world, seed uint64) *Result {
 }
 
 // readBack reads all samples of a block with Prometheus' own reader.
-func readBack(t testing.TB, bkt bucket.Bucket, j Job) map[string][]seen {
+func readBack(t testing.TB, bkt bucket.Bucket, j Job) map[string][]comparableSample {
 	t.Helper()
 	b := openBlock(t, bkt, j)
 	defer func() { require.NoError(t, b.Close()) }()
 	q, err := newBlockQuerier(b)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, q.Close()) }()
-	out := map[string][]seen{}
+	out := map[string][]comparableSample{}
 	set := q.Select(t.Context(), true, nil, labels.MustNewMatcher(labels.MatchRegexp, "none", ".*"))
 	for set.Next() {
 		s := set.At()
 		it := s.Iterator(nil)
 		for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
-			out[s.Labels().String()] = append(out[s.Labels().String()], see(it, typ))
+			out[s.Labels().String()] = append(out[s.Labels().String()], toComparable(it, typ))
 		}
 		require.NoError(t, it.Err())
 	}

@@ -28,15 +28,15 @@ type merger struct {
 	progress  *Progress
 
 	result   Result
-	expected content // totals that the output must match
-	floats   uint64  // number of float samples in the output
+	expected blockTotals // totals that the output must match
+	floats   uint64      // number of float samples in the output
 
 	lset        labels.Labels // labels of the current series
 	hash        uint64
 	builder     labels.ScratchBuilder
 	matching    []int                  // indexes of the deletions that match the current series
 	hidden      []tombstones.Intervals // deleted intervals of the current series, per input
-	pieces      []piece
+	pending     []inputChunk
 	group       uint64 // sequence number of the current group of overlapping chunks
 	seenInGroup []uint64
 	bytes       []byte // backing buffer for records that must outlive the next read
@@ -54,7 +54,7 @@ type sink interface {
 }
 
 // inputChunk is a chunk of the current series together with the input that it comes from.
-type piece struct {
+type inputChunk struct {
 	blockreader.Chunk
 
 	in     *input
@@ -63,7 +63,7 @@ type piece struct {
 	chunk  chunkenc.Chunk // set once record is decoded
 }
 
-func (m *merger) each(ctx context.Context) error {
+func (m *merger) mergeAll(ctx context.Context) error {
 	m.seenInGroup = make([]uint64, len(m.inputs))
 	m.hidden = make([]tombstones.Intervals, len(m.inputs))
 	return m.walk(ctx, m.series)
@@ -83,7 +83,7 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 				return err
 			}
 		}
-		if same = least(m.inputs, same[:0]); len(same) == 0 {
+		if same = appendSmallest(m.inputs, same[:0]); len(same) == 0 {
 			return nil
 		}
 		if err := fn(same); err != nil {
@@ -98,7 +98,7 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 }
 
 // appendSmallest appends to same the inputs whose current series sorts first.
-func least(inputs, same []*input) []*input {
+func appendSmallest(inputs, same []*input) []*input {
 	for _, in := range inputs {
 		if in.done {
 			continue
@@ -123,25 +123,25 @@ func (m *merger) series(same []*input) error {
 	m.hash = labels.StableHash(m.lset)
 	m.matching = m.deleted.Matching(m.lset, m.matching[:0])
 
-	m.pieces = m.pieces[:0]
+	m.pending = m.pending[:0]
 	for _, in := range same {
 		in.seriesUsed++
 		in.chunksUsed += uint64(len(in.list))
 		m.hidden[in.number] = m.hiddenOf(in, m.hidden[in.number])
-		first := len(m.pieces)
+		first := len(m.pending)
 		for _, c := range in.list {
-			m.pieces = append(m.pieces, piece{Chunk: c, in: in})
+			m.pending = append(m.pending, inputChunk{Chunk: c, in: in})
 		}
-		own := m.pieces[first:]
-		sortPieces(own)
+		own := m.pending[first:]
+		sortChunks(own)
 		for i := range own {
 			own[i].order = i
 		}
 	}
 
-	sortPieces(m.pieces)
+	sortChunks(m.pending)
 	before := m.expected.chunks
-	for p := m.pieces; len(p) > 0; {
+	for p := m.pending; len(p) > 0; {
 		n, maxt := 1, p[0].MaxTime
 		for n < len(p) && p[n].MinTime <= maxt {
 			maxt = max(maxt, p[n].MaxTime)
@@ -172,10 +172,10 @@ func (m *merger) labels(refs []uint32) labels.Labels {
 
 // sortChunks sorts chunks by minimum time. They are usually sorted already, or consist of a few
 // sorted runs.
-func sortPieces(p []piece) {
+func sortChunks(p []inputChunk) {
 	for i := 1; i < len(p); i++ {
 		if p[i].MinTime < p[i-1].MinTime {
-			slices.SortStableFunc(p, func(a, b piece) int { return cmp.Compare(a.MinTime, b.MinTime) })
+			slices.SortStableFunc(p, func(a, b inputChunk) int { return cmp.Compare(a.MinTime, b.MinTime) })
 			return
 		}
 	}
@@ -183,7 +183,7 @@ func sortPieces(p []piece) {
 
 // mergeOverlapping merges a group of chunks that overlap directly or transitively. Usually these
 // are identical chunks from replicas.
-func (m *merger) mergeOverlapping(p []piece) error {
+func (m *merger) mergeOverlapping(p []inputChunk) error {
 	single := true
 	for i := range p {
 		single = single && m.seenInGroup[p[i].in.number] != m.group
@@ -201,10 +201,10 @@ func (m *merger) mergeOverlapping(p []piece) error {
 // copyIdentical is the fast path that copies one chunk without decoding it. It applies if all
 // chunks are identical and contain no deleted samples, and it reports whether it applied. Each
 // chunk must come from a different input.
-func (m *merger) copyIdentical(p []piece) (bool, error) {
+func (m *merger) copyIdentical(p []inputChunk) (bool, error) {
 	first := &p[0]
 	for i := range p {
-		if !m.whole(&p[i]) {
+		if !m.untouched(&p[i]) {
 			return false, nil
 		}
 		var err error
@@ -217,11 +217,11 @@ func (m *merger) copyIdentical(p []piece) (bool, error) {
 	}
 
 	if !first.record.Intact() {
-		return false, first.in.broken(first.Chunk, blockreader.ErrChecksum)
+		return false, first.in.corruptChunk(first.Chunk, blockreader.ErrChecksum)
 	}
 	n, err := countSamples(first.record)
 	if err != nil {
-		return false, first.in.broken(first.Chunk, err)
+		return false, first.in.corruptChunk(first.Chunk, err)
 	}
 	if n == 0 {
 		return true, nil
@@ -234,7 +234,7 @@ func (m *merger) copyIdentical(p []piece) (bool, error) {
 	m.result.Duplicates += uint64(n * (len(p) - 1)) //nolint:gosec // as above
 	m.result.ChunksDropped += uint64(len(p) - 1)    //nolint:gosec // as above
 	m.result.ChunksCopied++
-	m.kind(first.record.Encoding(), n)
+	m.countFloats(first.record.Encoding(), n)
 
 	r := first.record
 	if !m.follows(p) {
@@ -245,14 +245,14 @@ func (m *merger) copyIdentical(p []piece) (bool, error) {
 	return true, m.out.chunk(r, first.MinTime, first.MaxTime)
 }
 
-func (m *merger) kind(e chunkenc.Encoding, n int) {
+func (m *merger) countFloats(e chunkenc.Encoding, n int) {
 	if e == chunkenc.EncXOR || e == chunkenc.EncXOR2 {
 		m.floats += uint64(n) //nolint:gosec // not negative
 	}
 }
 
 // untouched reports whether no deletion overlaps the chunk.
-func (m *merger) whole(p *piece) bool {
+func (m *merger) untouched(p *inputChunk) bool {
 	return !slices.ContainsFunc(m.hidden[p.in.number], func(i tombstones.Interval) bool {
 		return i.Mint <= p.MaxTime && p.MinTime <= i.Maxt
 	})
@@ -261,7 +261,7 @@ func (m *merger) whole(p *piece) bool {
 // follows reports whether the previous output chunk also directly precedes these chunks in one of
 // the inputs. Only then is a histogram's counter reset hint still valid. It also records the chunks
 // as the most recently copied.
-func (m *merger) follows(p []piece) (follows bool) {
+func (m *merger) follows(p []inputChunk) (follows bool) {
 	for i := range p {
 		in := p[i].in
 		follows = follows || in.lastGroup == m.group-1 && in.lastOrder == p[i].order-1 && p[i].order > 0

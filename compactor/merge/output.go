@@ -32,7 +32,7 @@ import (
 const segmentHeader = "\x85\xbd\x40\xdd\x01\x00\x00\x00"
 
 // uploadedObject records the size and hash of an uploaded object of the output block.
-type sent struct {
+type uploadedObject struct {
 	name string
 	size int64
 	sum  uint64
@@ -55,11 +55,11 @@ type output struct {
 	buffer *bufio.Writer
 	pages  *seriesindex.Builder
 
-	most    int64 // upper bound on chunk bytes, not counting growth from re-encoding
-	segment []byte
-	spare   []byte
-	sending chan error // nil if no upload is in progress
-	sent    []sent     // segments first
+	maxChunkBytes int64 // upper bound on chunk bytes, not counting growth from re-encoding
+	segment       []byte
+	spare         []byte
+	sending       chan error       // nil if no upload is in progress
+	uploaded      []uploadedObject // segments first
 
 	metas  []chunks.Meta
 	places []seriesindex.Chunk
@@ -73,7 +73,7 @@ type output struct {
 func (j *run) newOutput(dir string) (*output, error) {
 	o := &output{
 		ctx: j.ctx, cfg: j.cfg, bkt: j.bkt, prefix: block.Prefix(j.tenant, j.job.ULID), dir: dir, progress: j.progress,
-		retrier: j.retrier, most: j.chunks,
+		retrier: j.retrier, maxChunkBytes: j.chunks,
 	}
 	var child context.Context
 	child, o.cancel = context.WithCancel(j.ctx)
@@ -90,11 +90,11 @@ func (j *run) newOutput(dir string) (*output, error) {
 }
 
 // symbol adds a symbol to the index. All symbols must be added in sorted order before any series.
-func (o *output) symbol(s string) error { return o.indexed(o.index.AddSymbol(s)) }
+func (o *output) symbol(s string) error { return o.indexError(o.index.AddSymbol(s)) }
 
 // indexError classifies an error of the index writer as a cancellation, a size limit, a disk
 // failure or invalid data.
-func (o *output) indexed(err error) error {
+func (o *output) indexError(err error) error {
 	switch {
 	case err == nil, o.ctx.Err() != nil:
 		return errors.Join(o.ctx.Err())
@@ -119,12 +119,12 @@ func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
 
 	if len(o.segment) == 0 {
 		if o.segment == nil {
-			o.segment = make([]byte, 0, min(o.cfg.SegmentBytes, o.most)+int64(len(r.All)))
+			o.segment = make([]byte, 0, min(o.cfg.SegmentBytes, o.maxChunkBytes)+int64(len(r.All)))
 		}
 		o.segment = append(o.segment, segmentHeader...)
 	}
 
-	n, off := len(o.sent), len(o.segment)
+	n, off := len(o.uploaded), len(o.segment)
 	o.segment = append(o.segment, r.All...)
 	ref := chunks.NewBlockChunkRef(uint64(n), uint64(off)) //nolint:gosec // not negative
 	o.metas = append(o.metas, chunks.Meta{Ref: chunks.ChunkRef(ref), MinTime: mint, MaxTime: maxt})
@@ -139,7 +139,7 @@ func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
 const checkSpaceEvery = 4096
 
 func (o *output) series(lset labels.Labels) error {
-	if err := o.indexed(o.index.AddSeries(storage.SeriesRef(o.added), lset, o.metas...)); err != nil {
+	if err := o.indexError(o.index.AddSeries(storage.SeriesRef(o.added), lset, o.metas...)); err != nil {
 		return err
 	}
 	if err := o.pages.Add(lset, o.places); err != nil {
@@ -156,8 +156,8 @@ func (o *output) series(lset labels.Labels) error {
 // MaxIndexBytes.
 func (o *output) indexSize() (int64, error) {
 	size := fileBytes(filepath.Join(o.dir, block.IndexName))
-	if most := o.cfg.MaxIndexBytes; most > 0 && size > most {
-		return size, &TooLarge{What: "the index", Bytes: size, Max: most}
+	if limit := o.cfg.MaxIndexBytes; limit > 0 && size > limit {
+		return size, &TooLarge{What: "the index", Bytes: size, Max: limit}
 	}
 	return size, nil
 }
@@ -184,13 +184,13 @@ func (o *output) flush() error {
 		return err
 	}
 
-	name, body := block.SegmentName(len(o.sent)+1), o.segment
+	name, body := block.SegmentName(len(o.uploaded)+1), o.segment
 	o.segment, o.spare = o.spare[:0], body
-	o.sent = append(o.sent, sent{name, int64(len(body)), xxhash.Sum64(body)})
+	o.uploaded = append(o.uploaded, uploadedObject{name, int64(len(body)), xxhash.Sum64(body)})
 	done := make(chan error, 1)
 	o.sending = done
-	again := func() io.Reader { return bytes.NewReader(body) }
-	go func() { done <- o.put(name, again, int64(len(body))) }() // output.wait waits for this goroutine.
+	newBody := func() io.Reader { return bytes.NewReader(body) }
+	go func() { done <- o.put(name, newBody, int64(len(body))) }() // output.wait waits for this goroutine.
 	return nil
 }
 
@@ -224,7 +224,7 @@ func (o *output) finish() error {
 
 	o.segment, o.spare = nil, nil
 	var segments []int64
-	for _, s := range o.sent {
+	for _, s := range o.uploaded {
 		segments = append(segments, s.size)
 	}
 	var err error
@@ -241,7 +241,7 @@ func (o *output) finish() error {
 	}
 	ix := o.index
 	o.index = nil
-	if err := o.indexed(ix.Close()); err != nil {
+	if err := o.indexError(ix.Close()); err != nil {
 		return err
 	}
 	if _, err := o.indexSize(); err != nil {
@@ -270,7 +270,7 @@ func (o *output) putFile(name string) error {
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	o.sent = append(o.sent, sent{name, size, sum.Sum64()})
+	o.uploaded = append(o.uploaded, uploadedObject{name, size, sum.Sum64()})
 	return nil
 }
 
@@ -299,7 +299,7 @@ func fileBytes(name string) int64 {
 const maxReasons = 5
 
 // verify reads the output block back from the bucket and compares it with the expected totals.
-func (j *run) verify(meta []byte, expected content) error {
+func (j *run) verify(meta []byte, expected blockTotals) error {
 	reasons, err := j.check(meta, expected)
 	if err != nil || len(reasons) == 0 {
 		return err
@@ -309,14 +309,14 @@ func (j *run) verify(meta []byte, expected content) error {
 	if err != nil || len(secondReasons) == 0 {
 		return err
 	}
-	if err := j.compareSent(); err != nil {
+	if err := j.compareUploaded(); err != nil {
 		return err
 	}
 	return cmp.Or[error](j.inspect(j.inputs...), &OutputMismatch{Reasons: reasons})
 }
 
 // check reads the whole output block once and returns the mismatches that it finds.
-func (j *run) check(meta []byte, expected content) (reasons []string, err error) {
+func (j *run) check(meta []byte, expected blockTotals) (reasons []string, err error) {
 	id := j.job.ULID
 	src := source{blockcheck.InBucket(j.bkt, j.tenant, id), j.retrier, func(int64) {}, meta}
 	o := blockcheck.Options{Read: j.progress.addVerified}
@@ -328,7 +328,7 @@ func (j *run) check(meta []byte, expected content) (reasons []string, err error)
 	if err != nil {
 		return nil, errkind.Transient(err)
 	}
-	if found := (content{sum.Series, sum.Chunks, sum.Samples(), sum.Sum}); found != expected {
+	if found := (blockTotals{sum.Series, sum.Chunks, sum.Samples(), sum.Sum}); found != expected {
 		reasons = append(reasons, fmt.Sprintf("output has series, chunks, samples and checksum %v, expected %v", found, expected))
 	}
 	if len(reasons) == 0 && sum.DirectoryBytes != j.out.seriesIndex.DirectoryBytes {
@@ -339,8 +339,8 @@ func (j *run) check(meta []byte, expected content) (reasons []string, err error)
 
 // compareUploaded checks that each output object in the bucket has the size and hash that were
 // uploaded.
-func (j *run) compareSent() error {
-	for _, s := range j.out.sent {
+func (j *run) compareUploaded() error {
+	for _, s := range j.out.uploaded {
 		key := block.Key(j.tenant, j.job.ULID, s.name)
 		body, err := j.bkt.Get(j.ctx, key)
 		if err != nil {
@@ -362,13 +362,13 @@ func (j *run) compareSent() error {
 // skips a salvaged input, which is known to be corrupt. The bytes read count as progress.
 func (j *run) inspect(inputs ...*input) error {
 	for _, in := range inputs {
-		if in.remains != nil {
+		if in.salvage != nil {
 			continue
 		}
 		var found error
 		o := blockcheck.Options{Read: j.progress.addVerified}
 		_, err := blockcheck.Check(j.ctx, blockcheck.InBucket(j.bkt, j.tenant, in.ULID), in.ULID, o, func(f blockcheck.Fault) {
-			found = cmp.Or(found, in.damage(f.File, f.Offset, "%s", f))
+			found = cmp.Or(found, in.corruption(f.File, f.Offset, "%s", f))
 		})
 		if err = cmp.Or(errkind.Transient(err), found); err != nil {
 			return err
@@ -380,9 +380,9 @@ func (j *run) inspect(inputs ...*input) error {
 // blockTotals summarizes the content of a block. The merger computes the totals from the inputs,
 // and the output must have the same totals when it is read back. sum is computed as in
 // blockcheck.Summary.
-type content struct{ series, chunks, samples, sum uint64 }
+type blockTotals struct{ series, chunks, samples, sum uint64 }
 
-func (a *content) add(series uint64, mint, maxt int64, samples uint64, sum uint32) {
+func (a *blockTotals) add(series uint64, mint, maxt int64, samples uint64, sum uint32) {
 	a.chunks++
 	a.samples += samples
 	a.sum += blockcheck.ChunkSum(series, mint, maxt, samples, sum)

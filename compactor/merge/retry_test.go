@@ -26,7 +26,7 @@ type outage struct {
 
 // newOutage returns a bucket that fails for d, starting at the upload with the given number.
 // Uploads are counted from 1.
-func away(inner bucket.Bucket, put int, d time.Duration) *outage {
+func newOutage(inner bucket.Bucket, put int, d time.Duration) *outage {
 	o := &outage{Bucket: faultbucket.New(inner, nil)}
 	puts := 0
 	o.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
@@ -59,14 +59,14 @@ func (o *outage) reads(prefix string) map[string]int {
 
 // TestOutageDoesNotRepeatWork checks that a bucket outage during any upload repeats no earlier read
 // or upload.
-func TestABucketThatIsAwayCostsNoWork(t *testing.T) {
+func TestMergeResumesAfterBucketOutage(t *testing.T) {
 	for put := range 6 { // 0 means no outage
 		synctest.Test(t, func(t *testing.T) {
 			w := replicas(t)
 			want, _ := w.naive(t)
 			j, cfg := w.job(1), Config{Scratch: t.TempDir(), SegmentBytes: 700}
 			inner := w.put(t)
-			bkt := away(inner, put, 3*time.Second)
+			bkt := newOutage(inner, put, 3*time.Second)
 			r, err := Run(t.Context(), cfg, bkt, tenantID, j, nil)
 			require.NoError(t, err)
 			require.Equal(t, want, dump(t, inner, j, r))
@@ -92,8 +92,8 @@ func TestABucketThatIsAwayCostsNoWork(t *testing.T) {
 
 // TestRetryBudget checks that a job retries for as long as it has been running, and for at most 15
 // minutes.
-func TestRetriesEnd(t *testing.T) {
-	for worked, most := range map[time.Duration]time.Duration{
+func TestRetryBudget(t *testing.T) {
+	for worked, limit := range map[time.Duration]time.Duration{
 		0: 0, time.Minute: time.Minute, 5 * time.Hour: maxRetryTime,
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -103,9 +103,9 @@ func TestRetriesEnd(t *testing.T) {
 			err := p.retry(t.Context(), func() error { tries++; return errkind.Wrap(errkind.Unavailable, io.ErrUnexpectedEOF) })
 			require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 			took := time.Since(began)
-			require.LessOrEqual(t, took, most)
-			require.GreaterOrEqual(t, 2*took, most)
-			require.LessOrEqual(t, tries, 1+10+int(most/maxBackoff))
+			require.LessOrEqual(t, took, limit)
+			require.GreaterOrEqual(t, 2*took, limit)
+			require.LessOrEqual(t, tries, 1+10+int(limit/maxBackoff))
 			require.NoError(t, t.Context().Err())
 			tries = 0
 			require.ErrorIs(t, p.retry(t.Context(), func() error { tries++; return bucket.ErrNotFound }), bucket.ErrNotFound)

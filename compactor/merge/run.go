@@ -77,7 +77,7 @@ func (j *run) prepare() error {
 		j.mint, j.maxt = min(j.mint, b.MinTime), max(j.maxt, b.MaxTime)
 		j.inputs = append(j.inputs, &input{Block: b, number: i})
 	}
-	j.inputs[0].remains = j.job.Remains
+	j.inputs[0].salvage = j.job.Remains
 	return nil
 }
 
@@ -94,7 +94,7 @@ func (j *run) do() (*Result, error) {
 		return nil, errkind.Transient(err)
 	}
 
-	result, err := j.within(dir)
+	result, err := j.runIn(dir)
 	cancel() // Abort the read-ahead requests that are still in flight.
 	j.reading.Wait()
 	if stop := j.inputs[0].stop; stop != nil {
@@ -104,7 +104,7 @@ func (j *run) do() (*Result, error) {
 		j.out.abandon()
 	}
 
-	j.progress.at("done")
+	j.progress.setPhase("done")
 	if removed := os.RemoveAll(dir); err == nil {
 		err = errkind.Transient(removed)
 	}
@@ -112,19 +112,19 @@ func (j *run) do() (*Result, error) {
 }
 
 // runIn executes the job, using the empty directory dir for scratch files.
-func (j *run) within(dir string) (*Result, error) {
+func (j *run) runIn(dir string) (*Result, error) {
 	if err := j.open(dir); err != nil {
-		return nil, j.confirmDamage(err)
+		return nil, j.confirmCorruption(err)
 	}
 	m, err := j.merge(dir)
 	if err != nil {
-		return nil, j.confirmDamage(err)
+		return nil, j.confirmCorruption(err)
 	}
 
 	for _, in := range j.inputs {
 		in.index, in.chunks = nil, nil
 	}
-	m.bytes, m.samples, m.pieces, m.symbols = nil, nil, nil, nil
+	m.bytes, m.samples, m.pending, m.symbols = nil, nil, nil, nil
 
 	r := &m.result
 	r.OutputSamples = m.expected.samples
@@ -141,21 +141,21 @@ func (j *run) within(dir string) (*Result, error) {
 // open opens all inputs and checks that the scratch disk has enough space for the output.
 func (j *run) open(dir string) error {
 	// Each stream holds two windows: one is read while the next is fetched.
-	share := j.cfg.ReadBytes / int64(len(j.job.Inputs)) / 2
-	forIndex := min(max(minWindow, share/4), maxIndexWindow)
-	forChunks := min(max(minWindow, share-forIndex), maxChunkWindow)
+	perInput := j.cfg.ReadBytes / int64(len(j.job.Inputs)) / 2
+	forIndex := min(max(minWindow, perInput/4), maxIndexWindow)
+	forChunks := min(max(minWindow, perInput-forIndex), maxChunkWindow)
 
-	total, largest, others := int64(0), int64(0), int64(0)
+	total, largest, indexTotal := int64(0), int64(0), int64(0)
 	for _, in := range j.inputs {
-		if in.remains != nil {
-			in.next, in.stop = iter.Pull2(in.remains.Series)
+		if in.salvage != nil {
+			in.next, in.stop = iter.Pull2(in.salvage.Series)
 			largest = max(largest, in.IndexBytes)
 			continue
 		}
 		if err := j.openInput(in, forIndex, forChunks); err != nil {
 			return err
 		}
-		largest, others = max(largest, in.index.Size), others+in.index.Size
+		largest, indexTotal = max(largest, in.index.Size), indexTotal+in.index.Size
 		total += in.toc.LabelIndices
 		for _, f := range in.chunks.Files {
 			total += f.Size
@@ -166,7 +166,7 @@ func (j *run) open(dir string) error {
 	j.progress.update(func(s *Snapshot) { s.BytesTotal = total })
 	// The inputs share most series, so the output's index is about the largest input index plus the
 	// chunk references of the other inputs.
-	need := largest + (others-largest)/4
+	need := largest + (indexTotal-largest)/4
 	return fsutil.RequireSpace(dir, need*11/5, j.cfg.MinFreeBytes)
 }
 
@@ -180,19 +180,19 @@ func (j *run) merge(dir string) (*merger, error) {
 		j.sabotage(m)
 	}
 
-	j.progress.at("symbols")
+	j.progress.setPhase("symbols")
 	if err := j.symbols(m); err != nil {
 		return nil, err
 	}
-	j.progress.at("series")
-	if err := m.each(j.ctx); err != nil {
+	j.progress.setPhase("series")
+	if err := m.mergeAll(j.ctx); err != nil {
 		return nil, err
 	}
 	j.reading.Wait()
 	if m.expected.samples == 0 {
 		return m, nil
 	}
-	j.progress.at(PhaseIndex)
+	j.progress.setPhase(PhaseIndex)
 	return m, j.out.finish()
 }
 
@@ -236,11 +236,11 @@ func (j *run) account(r *Result) error {
 	}
 
 	for _, in := range j.inputs {
-		if in.remains != nil || in.Samples == 0 && in.Series == 0 {
+		if in.salvage != nil || in.Samples == 0 && in.Series == 0 {
 			continue
 		}
 		if in.Series != in.seriesRead || in.Chunks != in.chunksRead || in.Samples != in.samplesUsed {
-			return in.damage(block.MetaName, -1, "manifest lists %d series, %d chunks and %d samples, but the block has %d, %d and %d",
+			return in.corruption(block.MetaName, -1, "manifest lists %d series, %d chunks and %d samples, but the block has %d, %d and %d",
 				in.Series, in.Chunks, in.Samples, in.seriesRead, in.chunksRead, in.samplesUsed)
 		}
 	}
@@ -258,7 +258,7 @@ func (j *run) complete(m *merger) error {
 		return err
 	}
 
-	j.progress.at("verify")
+	j.progress.setPhase("verify")
 	if err := j.verify(data, m.expected); err != nil {
 		return err
 	}
@@ -297,7 +297,7 @@ func (j *run) describe(m *merger) block.MetaOptions {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
 
-	for _, s := range j.out.sent {
+	for _, s := range j.out.uploaded {
 		if s.name != block.SeriesIndexName {
 			d.Files = append(d.Files, block.File{Name: s.name, SizeBytes: s.size})
 		}
@@ -307,13 +307,13 @@ func (j *run) describe(m *merger) block.MetaOptions {
 
 // confirmCorruption re-reads the inputs that err implicates, because the data may have been
 // corrupted in transit. It returns the error that the job should fail with.
-func (j *run) confirmDamage(err error) error {
+func (j *run) confirmCorruption(err error) error {
 	var d *DamagedInput
-	var lost *OutputMismatch
+	var mismatch *OutputMismatch
 	switch {
 	case j.ctx.Err() != nil:
 		return j.ctx.Err()
-	case errors.As(err, &lost):
+	case errors.As(err, &mismatch):
 		return cmp.Or(j.inspect(j.inputs...), err)
 	case !errors.As(err, &d) || d.File == "":
 		return err

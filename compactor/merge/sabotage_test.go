@@ -20,10 +20,10 @@ import (
 )
 
 // replicas returns two blocks of float samples that differ in one sample of one series.
-func replicas(t testing.TB) *world {
+func replicas(t testing.TB) *fixture {
 	t.Helper()
 	r := rand.New(rand.NewPCG(1, 1))
-	w := &world{series: make([][]blockgen.Series, 2)}
+	w := &fixture{series: make([][]blockgen.Series, 2)}
 	for i := range 6 {
 		lset := labels.FromStrings(labels.MetricName, "m", "i", string(rune('a'+i)))
 		var whole, short []blockgen.Chunk
@@ -69,7 +69,7 @@ func attempt(ctx context.Context, cfg Config, bkt bucket.Bucket, j Job, sabotage
 }
 
 // requireNoOutput checks that the output has no meta.json and that the scratch directory is empty.
-func requireNothing(t testing.TB, bkt bucket.Bucket, j Job, cfg Config) {
+func requireNoOutput(t testing.TB, bkt bucket.Bucket, j Job, cfg Config) {
 	t.Helper()
 	_, err := bkt.Stat(context.WithoutCancel(t.Context()), block.Key(tenantID, j.ULID, block.MetaName))
 	require.ErrorIs(t, err, bucket.ErrNotFound)
@@ -84,7 +84,7 @@ func requireNoScratch(t testing.TB, cfg Config) {
 }
 
 // faultySink wraps a sink and lets a test drop or alter chunks and series.
-type saboteur struct {
+type faultySink struct {
 	sink
 
 	onChunk  func(n int, r blockreader.Record, mint, maxt int64, next sink) error
@@ -92,7 +92,7 @@ type saboteur struct {
 	n, s     int
 }
 
-func (x *saboteur) chunk(r blockreader.Record, mint, maxt int64) error {
+func (x *faultySink) chunk(r blockreader.Record, mint, maxt int64) error {
 	x.n++
 	if x.onChunk != nil {
 		return x.onChunk(x.n, r, mint, maxt, x.sink)
@@ -100,7 +100,7 @@ func (x *saboteur) chunk(r blockreader.Record, mint, maxt int64) error {
 	return x.sink.chunk(r, mint, maxt)
 }
 
-func (x *saboteur) series(lset labels.Labels) error {
+func (x *faultySink) series(lset labels.Labels) error {
 	x.s++
 	if x.onSeries != nil {
 		return x.onSeries(x.s, lset, x.sink)
@@ -109,7 +109,7 @@ func (x *saboteur) series(lset labels.Labels) error {
 }
 
 // reencode returns a new chunk with the samples of r as modified by fn.
-func again(r blockreader.Record, fn func(samples []chunkSample) []chunkSample) blockreader.Record {
+func reencode(r blockreader.Record, fn func(samples []chunkSample) []chunkSample) blockreader.Record {
 	c, _ := chunkenc.FromData(r.Encoding(), r.Data())
 	var all []chunkSample
 	for it := c.Iterator(nil); it.Next() != chunkenc.ValNone; {
@@ -132,29 +132,29 @@ type chunkSample struct {
 // TestVerificationDetectsEveryLoss checks that the merge fails if any data is lost or altered
 // between the inputs and the bucket. This must hold even for a single sample and with valid
 // checksums.
-func TestEachLossIsCaught(t *testing.T) {
+func TestVerificationDetectsEveryLoss(t *testing.T) {
 	dropSample := func(n int) func(int, blockreader.Record, int64, int64, sink) error {
 		return func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
 			if k == n {
-				r = again(r, func(s []chunkSample) []chunkSample { return append(s[:5:5], s[6:]...) })
+				r = reencode(r, func(s []chunkSample) []chunkSample { return append(s[:5:5], s[6:]...) })
 			}
 			return next.chunk(r, mint, maxt)
 		}
 	}
 	var held *blockreader.Record
 	for name, sabotage := range map[string]func(*merger){
-		"a sample of a chunk that is copied":  func(m *merger) { m.out = &saboteur{sink: m.out, onChunk: dropSample(1)} },
-		"a sample of a chunk that is encoded": func(m *merger) { m.out = &saboteur{sink: m.out, onChunk: dropSample(7)} },
+		"a sample of a chunk that is copied":  func(m *merger) { m.out = &faultySink{sink: m.out, onChunk: dropSample(1)} },
+		"a sample of a chunk that is encoded": func(m *merger) { m.out = &faultySink{sink: m.out, onChunk: dropSample(7)} },
 		"a value": func(m *merger) {
-			m.out = &saboteur{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
 				if k == 4 {
-					r = again(r, func(s []chunkSample) []chunkSample { s[3].v++; return s })
+					r = reencode(r, func(s []chunkSample) []chunkSample { s[3].v++; return s })
 				}
 				return next.chunk(r, mint, maxt)
 			}}
 		},
 		"a chunk": func(m *merger) {
-			m.out = &saboteur{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
 				if k == 4 {
 					return nil
 				}
@@ -162,7 +162,7 @@ func TestEachLossIsCaught(t *testing.T) {
 			}}
 		},
 		"chunks change places within a series": func(m *merger) {
-			m.out = &saboteur{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
 				if k == 1 {
 					held = &blockreader.Record{All: append([]byte(nil), r.All...), Body: r.Body}
 					return nil
@@ -174,7 +174,7 @@ func TestEachLossIsCaught(t *testing.T) {
 			}}
 		},
 		"chunks change places between series": func(m *merger) {
-			m.out = &saboteur{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
 				if k == 1 {
 					held = &blockreader.Record{All: append([]byte(nil), r.All...), Body: r.Body}
 				}
@@ -185,7 +185,7 @@ func TestEachLossIsCaught(t *testing.T) {
 			}}
 		},
 		"a series": func(m *merger) {
-			m.out = &saboteur{
+			m.out = &faultySink{
 				sink: m.out,
 				onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
 					if k == 5 || k == 6 {
@@ -202,7 +202,7 @@ func TestEachLossIsCaught(t *testing.T) {
 			}
 		},
 		"labels of a series": func(m *merger) {
-			m.out = &saboteur{sink: m.out, onSeries: func(k int, lset labels.Labels, next sink) error {
+			m.out = &faultySink{sink: m.out, onSeries: func(k int, lset labels.Labels, next sink) error {
 				if k == 1 {
 					lset = labels.FromStrings(labels.MetricName, "i", "i", "m")
 				}
@@ -214,7 +214,7 @@ func TestEachLossIsCaught(t *testing.T) {
 			m.encode = func(s storage.Series, e chunkenc.Encoding) ([]chunks.Meta, error) {
 				return encodeChunks(&storage.SeriesEntry{
 					SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-						return &hiding{s.Iterator(nil), func(ts int64) bool { return ts == 700 }}
+						return &filterIterator{s.Iterator(nil), func(ts int64) bool { return ts == 700 }}
 					},
 				}, e)
 			}
@@ -227,7 +227,7 @@ func TestEachLossIsCaught(t *testing.T) {
 			var lost *OutputMismatch
 			require.ErrorAs(t, err, &lost)
 			require.NotEmpty(t, lost.Reasons)
-			requireNothing(t, bkt, j, cfg)
+			requireNoOutput(t, bkt, j, cfg)
 		})
 	}
 	w := replicas(t)

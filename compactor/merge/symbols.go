@@ -25,17 +25,17 @@ type symbolCursor struct {
 }
 
 func (in *input) symbols() (*symbolCursor, error) {
-	if in.remains != nil {
-		s := &symbolCursor{in: in, left: uint32(len(in.remains.Symbols))} //nolint:gosec // they are bounded
+	if in.salvage != nil {
+		s := &symbolCursor{in: in, left: uint32(len(in.salvage.Symbols))} //nolint:gosec // they are bounded
 		return s, s.next()
 	}
 	section, err := in.index.Section(in.toc.Symbols, in.toc.Series)
 	if err != nil {
-		return nil, in.failed(block.IndexName, in.toc.Symbols, fmt.Errorf("symbols: %w", err))
+		return nil, in.readError(block.IndexName, in.toc.Symbols, fmt.Errorf("symbols: %w", err))
 	}
 	s := &symbolCursor{Section: section, in: in}
 	if s.left, err = s.Uint32(); err != nil {
-		return nil, in.failed(block.IndexName, in.toc.Symbols, fmt.Errorf("symbols: %w", err))
+		return nil, in.readError(block.IndexName, in.toc.Symbols, fmt.Errorf("symbols: %w", err))
 	}
 	in.table = make([]uint32, 0, min(s.left, 1<<16)) // The count may be corrupt, so cap the allocation.
 	return s, s.next()
@@ -43,7 +43,7 @@ func (in *input) symbols() (*symbolCursor, error) {
 
 // next advances to the next symbol. After the last symbol it verifies the checksum of the table.
 func (s *symbolCursor) next() (err error) {
-	if r := s.in.remains; r != nil {
+	if r := s.in.salvage; r != nil {
 		if s.done = s.left == 0; !s.done {
 			s.current = []byte(r.Symbols[len(r.Symbols)-int(s.left)])
 			s.left--
@@ -55,10 +55,10 @@ func (s *symbolCursor) next() (err error) {
 	if s.left == 0 {
 		s.done = true
 		if off != s.End {
-			return s.in.damage(block.IndexName, off, "%d unexpected bytes after the last symbol", s.End-off)
+			return s.in.corruption(block.IndexName, off, "%d unexpected bytes after the last symbol", s.End-off)
 		}
 		if err := s.Close(); err != nil {
-			return s.in.failed(block.IndexName, s.in.toc.Symbols, fmt.Errorf("symbols: %w", err))
+			return s.in.readError(block.IndexName, s.in.toc.Symbols, fmt.Errorf("symbols: %w", err))
 		}
 		return nil
 	}
@@ -66,10 +66,10 @@ func (s *symbolCursor) next() (err error) {
 	s.left--
 	s.last = append(s.last[:0], s.current...)
 	if s.current, err = s.Text(); err != nil {
-		return s.in.failed(block.IndexName, off, fmt.Errorf("symbol: %w", err))
+		return s.in.readError(block.IndexName, off, fmt.Errorf("symbol: %w", err))
 	}
 	if len(s.in.table) > 0 && bytes.Compare(s.last, s.current) >= 0 {
-		return s.in.damage(block.IndexName, off, "symbols are out of order")
+		return s.in.corruption(block.IndexName, off, "symbols are out of order")
 	}
 	return nil
 }
@@ -85,7 +85,7 @@ const (
 // mergeSymbols returns the sorted union of the inputs' symbols and fills each input's table with
 // references into it. References have the same order as the symbols, so series can be compared by
 // reference. It returns TooLarge if the symbols would take more than limit bytes of memory.
-func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
+func mergeSymbols(inputs []*input, limit int64) (symbols []string, err error) {
 	cursors := make([]*symbolCursor, len(inputs))
 	held := int64(0)
 	for i, in := range inputs {
@@ -95,11 +95,11 @@ func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
 	}
 
 	for number := uint64(0); ; number++ {
-		var least []byte
+		var smallest []byte
 		found := false
 		for _, s := range cursors {
-			if !s.done && (!found || bytes.Compare(s.current, least) < 0) {
-				least, found = s.current, true
+			if !s.done && (!found || bytes.Compare(s.current, smallest) < 0) {
+				smallest, found = s.current, true
 			}
 		}
 		switch {
@@ -108,11 +108,11 @@ func mergeSymbols(inputs []*input, most int64) (symbols []string, err error) {
 		case number > 1<<32-1:
 			return nil, &TooLarge{What: "the number of symbols exceeds the limit of the index format"}
 		}
-		if held += symbolBytes + 2*int64(len(least)); held > most {
-			return nil, &TooLarge{What: "the in-memory table of label names and values", Bytes: held, Max: most}
+		if held += symbolBytes + 2*int64(len(smallest)); held > limit {
+			return nil, &TooLarge{What: "the in-memory table of label names and values", Bytes: held, Max: limit}
 		}
 
-		symbol := string(least)
+		symbol := string(smallest)
 		symbols = append(symbols, symbol)
 		for _, s := range cursors {
 			if s.done || string(s.current) != symbol {

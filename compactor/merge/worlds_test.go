@@ -22,7 +22,7 @@ func TestRandomBlocks(t *testing.T) {
 	var sum Result
 	for seed := range testseed.Each(t, 40) {
 		r := rand.New(rand.NewPCG(seed, 6))
-		result := checkWorld(t, randomWorld(t, r), seed)
+		result := checkMerge(t, randomFixture(t, r), seed)
 		sum.Deleted += result.Deleted
 		sum.Conflicts += result.Conflicts
 		sum.Duplicates += result.Duplicates
@@ -31,24 +31,24 @@ func TestRandomBlocks(t *testing.T) {
 		sum.ChunksDropped += result.ChunksDropped
 	}
 	if testseed.Rounds(40) >= 100 {
-		for what, n := range map[string]uint64{
+		for name, n := range map[string]uint64{
 			"deleted": sum.Deleted, "conflicts": sum.Conflicts, "duplicates": sum.Duplicates, "copied": sum.ChunksCopied,
 			"encoded": sum.ChunksEncoded, "dropped": sum.ChunksDropped,
 		} {
-			require.NotZero(t, n, what)
+			require.NotZero(t, n, name)
 		}
 	}
 }
 
 // randomFixture returns random blocks from blockgen. Some blocks have unsorted, overlapping chunks
 // that no correct writer produces. Half of the fixtures have deletions.
-func randomWorld(t testing.TB, r *rand.Rand) *world {
+func randomFixture(t testing.TB, r *rand.Rand) *fixture {
 	t.Helper()
 	g, err := blockgen.NewRandom(r)
 	require.NoError(t, err)
-	w := &world{blocks: g.Blocks, series: g.Series}
+	w := &fixture{blocks: g.Blocks, series: g.Series}
 	if r.IntN(3) == 0 {
-		w.disturb(t, r, r.IntN(len(w.blocks)))
+		w.addOverlappingChunks(t, r, r.IntN(len(w.blocks)))
 	}
 	if r.IntN(2) == 0 {
 		for id := range 1 + r.Uint64N(3) {
@@ -79,13 +79,13 @@ func randomDeletion(r *rand.Rand, g *blockgen.Random, id uint64) manifest.Deleti
 }
 
 // addOverlappingChunks rebuilds block n with extra, overlapping chunks in some series.
-func (w *world) disturb(t testing.TB, r *rand.Rand, n int) {
+func (w *fixture) addOverlappingChunks(t testing.TB, r *rand.Rand, n int) {
 	t.Helper()
 	e := w.blocks[n].Entry
 	var series []blockgen.Series
 	for _, s := range w.series[n] {
 		if len(s.Chunks) > 0 && r.IntN(2) == 0 {
-			s.Chunks = append(slices.Clone(s.Chunks), stray(t, r, e.MinTime, e.MaxTime))
+			s.Chunks = append(slices.Clone(s.Chunks), randomChunk(t, r, e.MinTime, e.MaxTime))
 			if r.IntN(2) == 0 {
 				s.Chunks = append(s.Chunks, s.Chunks[r.IntN(len(s.Chunks))]) // an exact duplicate
 			}
@@ -104,7 +104,7 @@ func (w *world) disturb(t testing.TB, r *rand.Rand, n int) {
 }
 
 // randomChunk returns a float chunk with random timestamps in [mint, maxt).
-func stray(t testing.TB, r *rand.Rand, mint, maxt int64) blockgen.Chunk {
+func randomChunk(t testing.TB, r *rand.Rand, mint, maxt int64) blockgen.Chunk {
 	t.Helper()
 	times := map[int64]bool{}
 	for range 1 + r.IntN(5) {

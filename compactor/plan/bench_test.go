@@ -12,7 +12,7 @@ import (
 // tenant with no compacted blocks.
 func BenchmarkMake(b *testing.B) {
 	for _, n := range []int{400, 10_000} {
-		w := new(world)
+		w := new(fixture)
 		for day := range n - 40 {
 			w.add(float64(24*day), float64(24*day+24), wholeDay)
 		}
@@ -22,7 +22,7 @@ func BenchmarkMake(b *testing.B) {
 		b.Run(fmt.Sprintf("blocks=%d", len(w.m.Blocks)), func(b *testing.B) { benchmarkMake(b, &w.m) })
 	}
 	for _, through := range []uint64{0, 1000} {
-		w := new(world)
+		w := new(fixture)
 		for day := range 400 {
 			w.add(float64(24*day), float64(24*day+24), wholeDay, func(b *manifest.Block) { b.DeletedThrough = through })
 		}
@@ -33,7 +33,7 @@ func BenchmarkMake(b *testing.B) {
 		}
 		b.Run(fmt.Sprintf("deletions=1000/through=%d", through), func(b *testing.B) { benchmarkMake(b, &w.m) })
 	}
-	w := new(world)
+	w := new(fixture)
 	for slot := range 3333 {
 		w.replicas(float64(2 * slot))
 	}

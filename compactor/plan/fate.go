@@ -63,19 +63,19 @@ func (p *Plan) Fates(m *manifest.Manifest, l Limits) []Fate {
 	}
 
 	at := planner{now: p.Now, limits: l}
-	fates := make([]Fate, len(m.Blocks))
+	dispositions := make([]Fate, len(m.Blocks))
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
-		fate, is := known[b.ULID]
-		if !is {
-			fate = at.pending(b, days[dayOf(b)])
+		disposition, ok := known[b.ULID]
+		if !ok {
+			disposition = at.pending(b, days[dayOf(b)])
 		}
-		if fate.State == FateWaiting && paused != "" {
-			fate = Fate{State: FateLeft, Why: paused}
+		if disposition.State == FateWaiting && paused != "" {
+			disposition = Fate{State: FateLeft, Why: paused}
 		}
-		fates[i] = fate
+		dispositions[i] = disposition
 	}
-	return fates
+	return dispositions
 }
 
 // dayKey identifies a group of blocks that may be merged: the same day, external labels and shard.
@@ -98,15 +98,15 @@ func (p *planner) pending(b *manifest.Block, ofDay int) Fate {
 		return Fate{State: FateDone, Why: "the day has no other block to compact this block with"}
 	case p.complete(day, window):
 		return Fate{State: FateWaiting, Why: "the day received late samples; compacted once no more have arrived for a while or, if they are few, at the latest a week after the day ended"}
-	case p.limits.Replicas > 1 && slot.holds(b.MinTime, b.MaxTime) && !p.complete(slot, 0):
+	case p.limits.Replicas > 1 && slot.contains(b.MinTime, b.MaxTime) && !p.complete(slot, 0):
 		return Fate{
 			State: FateWaiting, Why: "compacted once all ingesters have uploaded this two-hour range",
-			By: plus(slot.maxt, shipGrace.Milliseconds()),
+			By: saturatingAdd(slot.maxt, shipGrace.Milliseconds()),
 		}
 	default:
 		return Fate{
 			State: FateWaiting, Why: "compacted with the other blocks of the day after the day has ended",
-			By: plus(day.maxt, (window + shipGrace).Milliseconds()),
+			By: saturatingAdd(day.maxt, (window + shipGrace).Milliseconds()),
 		}
 	}
 }

@@ -12,8 +12,8 @@ import (
 
 // TestDispositions checks the disposition of every block, including blocks that appear in no job
 // and no skip.
-func TestFates(t *testing.T) {
-	w := new(world)
+func TestDispositions(t *testing.T) {
+	w := new(fixture)
 	done := w.add(-48, -24, wholeDay)
 	marked := w.add(-24, 0, func(b *manifest.Block) { b.NoCompact = "by hand" })
 	beside := w.add(-24, 0, wholeDay)
@@ -49,8 +49,8 @@ func TestFates(t *testing.T) {
 
 // TestDispositionsWithForeignCompactor checks that all waiting and planned blocks are skipped while
 // another system is active.
-func TestFatesBesideAnotherCompactor(t *testing.T) {
-	w := new(world)
+func TestDispositionsWithForeignCompactor(t *testing.T) {
+	w := new(fixture)
 	w.add(-48, -24, wholeDay)
 	foreign := w.add(24, 26)
 	w.add(26, 28)

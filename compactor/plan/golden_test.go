@@ -18,7 +18,7 @@ import (
 var update = flag.Bool("update", false, "rewrite the golden files in testdata")
 
 // replicas adds three blocks for the two-hour range that starts the given number of hours after t0.
-func (w *world) replicas(from float64, change ...func(*manifest.Block)) {
+func (w *fixture) replicas(from float64, change ...func(*manifest.Block)) {
 	for range 3 {
 		w.add(from, from+2, change...)
 	}
@@ -39,11 +39,11 @@ func TestPrintedPlans(t *testing.T) {
 		return func(b *manifest.Block) { b.Level, b.Writer = level, "" }
 	}
 	for name, tt := range map[string]struct {
-		build        func(w *world)
+		build        func(w *fixture)
 		now, shipped float64
-		limits       func(w *world, l *Limits)
+		limits       func(w *fixture, l *Limits)
 	}{
-		"healthy": {now: 31, shipped: 30, build: func(w *world) {
+		"healthy": {now: 31, shipped: 30, build: func(w *fixture) {
 			w.add(-24, 0, wholeDay)
 			w.add(0, 24, wholeDay)
 			w.add(24, 26, merged)
@@ -51,7 +51,7 @@ func TestPrintedPlans(t *testing.T) {
 			w.add(28, 30)
 			w.replicas(30)
 		}},
-		"slots": {now: 9.5, shipped: 8, build: func(w *world) {
+		"slots": {now: 9.5, shipped: 8, build: func(w *fixture) {
 			w.add(0, 2, merged)
 			w.replicas(2)
 			w.replicas(4)
@@ -59,19 +59,19 @@ func TestPrintedPlans(t *testing.T) {
 			w.add(6, 8)
 			w.replicas(8)
 		}},
-		"day": {now: 27.5, shipped: 26, build: func(w *world) {
+		"day": {now: 27.5, shipped: 26, build: func(w *fixture) {
 			for slot := range 12 {
 				w.add(float64(2*slot), float64(2*slot+2), merged)
 			}
 			w.add(20, 22, samples(100))
 			w.replicas(24)
 		}},
-		"behind": {now: 80, shipped: -100, build: func(w *world) {
+		"behind": {now: 80, shipped: -100, build: func(w *fixture) {
 			for slot := range 36 {
 				w.replicas(float64(2 * slot))
 			}
 		}},
-		"late": {now: 24 * 9, shipped: 24 * 9, build: func(w *world) {
+		"late": {now: 24 * 9, shipped: 24 * 9, build: func(w *fixture) {
 			old := func(b *manifest.Block) { b.AddedAt = t0.Add(30 * time.Hour).UnixMilli() }
 			w.add(0, 24, wholeDay, old) // a week old: merged into one block
 			w.add(4, 6, samples(10), old)
@@ -86,7 +86,7 @@ func TestPrintedPlans(t *testing.T) {
 			w.add(96, 120, wholeDay) // much late data: merged immediately
 			w.add(100, 102, samples(4_000_000))
 		}},
-		"kinds": {now: 40, shipped: 40, build: func(w *world) {
+		"kinds": {now: 40, shipped: 40, build: func(w *fixture) {
 			eu := func(b *manifest.Block) { b.Labels = map[string]string{"cluster": "eu"} }
 			us := func(b *manifest.Block) { b.Labels = map[string]string{"cluster": "us"} }
 			w.replicas(0)
@@ -97,7 +97,7 @@ func TestPrintedPlans(t *testing.T) {
 			w.add(2, 4, func(b *manifest.Block) { b.Shard = "1_of_2" })
 			w.add(0, 2, func(b *manifest.Block) { b.Shard = "2_of_2" })
 		}},
-		"peers": {now: 24 * 20, shipped: 24 * 20, build: func(w *world) {
+		"peers": {now: 24 * 20, shipped: 24 * 20, build: func(w *fixture) {
 			w.add(0, 12, foreign(2))
 			w.add(12, 24, foreign(2))
 			w.add(24, 48, foreign(3))
@@ -108,7 +108,7 @@ func TestPrintedPlans(t *testing.T) {
 			w.add(49.5, 52.25, foreign(1))
 			w.add(51, 53, foreign(1))
 		}},
-		"foreign": {now: 33, shipped: 32, build: func(w *world) {
+		"foreign": {now: 33, shipped: 32, build: func(w *fixture) {
 			w.add(0, 24, wholeDay)
 			w.replicas(24)
 			gone := w.m.Blocks[1].ULID
@@ -118,19 +118,19 @@ func TestPrintedPlans(t *testing.T) {
 			w.replicas(26)
 		}},
 		"held": {
-			now: 33, shipped: 32, build: func(w *world) {
+			now: 33, shipped: 32, build: func(w *fixture) {
 				w.replicas(0)
 				w.replicas(24)
 				w.replicas(26, func(b *manifest.Block) { b.NoCompact = "index-size-exceeding" })
 				w.replicas(28)
 				w.replicas(30, func(b *manifest.Block) { b.Chunks = 2 << 30 })
 			},
-			limits: func(w *world, l *Limits) {
+			limits: func(w *fixture, l *Limits) {
 				l.Excluded = map[ulid.ULID]string{w.m.Blocks[3].ULID: "it is damaged, and repair waits for the bucket"}
 				l.Refused = map[string]string{w.at(33, 32).Jobs[2].ID: "samples would have been lost"}
 			},
 		},
-		"deletions": {now: 31, shipped: 30, build: func(w *world) {
+		"deletions": {now: 31, shipped: 30, build: func(w *fixture) {
 			w.add(-24, 0, wholeDay)
 			w.add(0, 24, wholeDay)
 			w.replicas(26)
@@ -142,24 +142,24 @@ func TestPrintedPlans(t *testing.T) {
 			s.now = t0.Add(30*time.Hour + 30*time.Minute).UnixMilli()
 			s.delete(t0.Add(-24*time.Hour).UnixMilli(), t0.UnixMilli()-1)
 		}},
-		"doomed": {now: 31, shipped: 30, build: func(w *world) {
+		"doomed": {now: 31, shipped: 30, build: func(w *fixture) {
 			w.add(0, 24, wholeDay)
 			w.replicas(24)
 			w.m.TenantDeletion = &manifest.TenantDeletion{RequestedAt: t0.UnixMilli(), GraceUntil: t0.UnixMilli() + dayLength}
 		}},
 		"retention": {
-			now: 24 * 30, shipped: 24 * 30, build: func(w *world) {
+			now: 24 * 30, shipped: 24 * 30, build: func(w *fixture) {
 				for day := range 29 {
 					w.add(float64(24*day), float64(24*day+24), wholeDay)
 					w.add(float64(24*day), float64(24*day+2), samples(2_000_000))
 				}
 			},
-			limits: func(_ *world, l *Limits) { l.Retention = 28 * 24 * time.Hour },
+			limits: func(_ *fixture, l *Limits) { l.Retention = 28 * 24 * time.Hour },
 		},
-		"empty": {now: 0, build: func(w *world) { w.m.Tenant = "t" }},
+		"empty": {now: 0, build: func(w *fixture) { w.m.Tenant = "t" }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := new(world)
+			w := new(fixture)
 			tt.build(w)
 			p := w.at(tt.now, tt.shipped, func(l *Limits) {
 				if tt.limits != nil {

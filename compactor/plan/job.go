@@ -58,7 +58,7 @@ func (j *Job) identity() string {
 
 // skipReason returns the reason and the explanation if the job must not run. The reason is empty if
 // the job may run.
-func (p *planner) refuses(j *Job) (Reason, string) {
+func (p *planner) skipReason(j *Job) (Reason, string) {
 	if why, refused := p.limits.Refused[j.ID]; refused {
 		return SkipRefused, fmt.Sprintf("job %s: %s", j.ID, why)
 	}
@@ -87,25 +87,25 @@ const churn = 4
 // but a job that is skipped because of a high estimate would never be tried.
 func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 	slots := map[int64]int64{}
-	least, chunks, sum, most := int64(0), int64(0), int64(0), int64(0)
+	lowerBound, chunks, sum, largestRange := int64(0), int64(0), int64(0), int64(0)
 	for _, b := range inputs {
-		copies := int64(1)
+		replicaCount := int64(1)
 		if b.Level == 1 {
-			copies = int64(max(1, replicas))
+			replicaCount = int64(max(1, replicas))
 		}
 		ofChunks := int64(b.Chunks) * chunkBytes
 		ofSeries := int64(b.Series) * seriesBytes
 		if b.IndexBytes > 0 {
 			ofSeries = max(0, b.IndexBytes-ofChunks)
 		}
-		least = max(least, ofSeries+ofChunks)
-		chunks += ofChunks / copies
-		sum += ofSeries / copies
+		lowerBound = max(lowerBound, ofSeries+ofChunks)
+		chunks += ofChunks / replicaCount
+		sum += ofSeries / replicaCount
 		slot := aligned(b.MinTime, rangeLength).mint
-		slots[slot] += ofSeries / copies
-		most = max(most, slots[slot])
+		slots[slot] += ofSeries / replicaCount
+		largestRange = max(largestRange, slots[slot])
 	}
-	return max(least, most+(sum-most)/churn+chunks)
+	return max(lowerBound, largestRange+(sum-largestRange)/churn+chunks)
 }
 
 // planRewrites adds rewrite jobs that apply pending deletions to blocks that are not an input of
@@ -113,7 +113,7 @@ func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 //
 // Rewrites are not urgent, because queries hide deleted samples immediately. Waiting lets one
 // rewrite apply several deletions, and a block of a range that is still open is merged soon anyway.
-func (p *planner) rewrites() {
+func (p *planner) planRewrites() {
 	if len(p.manifest.Deletions) == 0 {
 		return
 	}
@@ -128,18 +128,18 @@ func (p *planner) rewrites() {
 	for i := range p.manifest.Blocks {
 		b := &p.manifest.Blocks[i]
 		_, excluded := p.limits.Excluded[b.ULID]
-		leaves := p.expires(plus(b.MaxTime, p.limits.ExpiryGrace.Milliseconds()))
+		leaves := p.expires(saturatingAdd(b.MaxTime, p.limits.ExpiryGrace.Milliseconds()))
 		if merged[b.ULID] || excluded || b.NoCompact != "" || leaves {
 			continue
 		}
 
 		deletions := p.manifest.DeletionsOf(b)
-		if len(deletions) == 0 || !p.due(b, deletions) {
+		if len(deletions) == 0 || !p.rewriteDue(b, deletions) {
 			continue
 		}
 		j := p.job(&work{
 			kind: KindRewrite, inputs: []*manifest.Block{b}, level: b.Level, deletions: deletions,
-			reason: "remove deleted samples: " + named(deletions),
+			reason: "remove deleted samples: " + describeDeletions(deletions),
 		})
 		if why, refused := p.limits.Refused[j.ID]; refused {
 			p.skip(SkipRefused, fmt.Sprintf("job %s: %s", j.ID, why), true, b)
@@ -149,8 +149,8 @@ func (p *planner) rewrites() {
 	}
 }
 
-func named(deletions []manifest.Deletion) string {
-	text := fmt.Sprintf("deletion %d from %s", deletions[0].ID, date(deletions[0].CreatedAt))
+func describeDeletions(deletions []manifest.Deletion) string {
+	text := fmt.Sprintf("deletion %d from %s", deletions[0].ID, formatTime(deletions[0].CreatedAt))
 	if n := len(deletions) - 1; n > 0 {
 		text += fmt.Sprintf(" and %d more", n)
 	}
@@ -158,15 +158,15 @@ func named(deletions []manifest.Deletion) string {
 }
 
 // rewriteDue reports whether the block should be rewritten now to apply the deletions.
-func (p *planner) due(b *manifest.Block, deletions []manifest.Deletion) bool {
+func (p *planner) rewriteDue(b *manifest.Block, deletions []manifest.Deletion) bool {
 	delay := p.limits.RewriteDelay.Milliseconds()
 	if delay <= 0 || slices.ContainsFunc(deletions, func(d manifest.Deletion) bool { return d.Urgent }) {
 		return true
 	}
-	if slot := aligned(b.MinTime, rangeLength); slot.holds(b.MinTime, b.MaxTime) && !p.complete(slot, 0) {
+	if slot := aligned(b.MinTime, rangeLength); slot.contains(b.MinTime, b.MaxTime) && !p.complete(slot, 0) {
 		return false
 	}
-	return slices.ContainsFunc(deletions, func(d manifest.Deletion) bool { return plus(d.CreatedAt, delay) <= p.now })
+	return slices.ContainsFunc(deletions, func(d manifest.Deletion) bool { return saturatingAdd(d.CreatedAt, delay) <= p.now })
 }
 
 // foreignQuiet is how long compaction stays paused after a foreign compactor (Cortex, Mimir or
@@ -178,7 +178,7 @@ const foreignQuiet = 24 * time.Hour
 // tenant's blocks. Two compactors would merge the same blocks twice, and each would delete blocks
 // that the other needs.
 func (p *planner) yieldToForeign() {
-	merged := p.foreign()
+	merged := p.newestForeignBlock()
 	if merged != nil {
 		at := ulid.Time(merged.ULID.Time()).UTC()
 		p.skip(SkipForeignCompactor, fmt.Sprintf("another program's compactor wrote block %s at %s; compaction is paused: stop the other compactor, and compaction resumes at %s", merged.ULID, at.Format(time.RFC3339),
@@ -188,9 +188,9 @@ func (p *planner) yieldToForeign() {
 	deleted := false
 	for i := range p.manifest.Blocks {
 		b := &p.manifest.Blocks[i]
-		if what, is := p.limits.Foreign[b.ULID]; is {
+		if detail, is := p.limits.Foreign[b.ULID]; is {
 			deleted = true
-			p.skip(SkipForeignCompactor, "another program deletes a block whose samples are in no other block: "+what+"; compaction is "+
+			p.skip(SkipForeignCompactor, "another program deletes a block whose samples are in no other block: "+detail+"; compaction is "+
 				"paused: stop that program, then delete its deletion mark or restore the block; compaction resumes 24h later", true, b)
 			p.hold(b)
 		}
@@ -211,7 +211,7 @@ func (p *planner) yieldToForeign() {
 // nil if there is none. A block qualifies if its sources include blocks known to this system, or if
 // it was written after Duramen began to compact the tenant. An imported compacted block does not
 // qualify.
-func (p *planner) foreign() (youngest *manifest.Block) {
+func (p *planner) newestForeignBlock() (youngest *manifest.Block) {
 	var candidates []*manifest.Block
 	for i := range p.manifest.Blocks {
 		if b := &p.manifest.Blocks[i]; b.Level > 1 && b.Writer == "" && p.recent(b) {

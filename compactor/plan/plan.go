@@ -268,11 +268,11 @@ const textRows = 20
 // skipped blocks, the next jobs, and the unfinished ranges that have no job. Skips that need
 // operator action are marked with "!".
 func (p *Plan) Text(b *strings.Builder) {
-	fmt.Fprintf(b, "tenant %s, manifest version %d: %d blocks, at %s\n", p.Tenant, p.Version, p.Blocks, date(p.Now))
+	fmt.Fprintf(b, "tenant %s, manifest version %d: %d blocks, at %s\n", p.Tenant, p.Version, p.Blocks, formatTime(p.Now))
 	if p.OldestUncompacted == 0 {
 		b.WriteString("no ranges are due for compaction\n")
 	} else {
-		fmt.Fprintf(b, "ranges due for compaction: %d, the oldest since %s (%v)\n", p.Uncompacted(), date(p.OldestUncompacted), p.Age().Round(time.Minute))
+		fmt.Fprintf(b, "ranges due for compaction: %d, the oldest since %s (%v)\n", p.Uncompacted(), formatTime(p.OldestUncompacted), p.Age().Round(time.Minute))
 	}
 	WriteSkips(b, p.Skips)
 	p.writeJobs(b)
@@ -291,7 +291,7 @@ func WriteSkips(b *strings.Builder, skips []Skip) {
 		if s.Blocking {
 			mark = "!"
 		}
-		fmt.Fprintf(b, "%s %s, %s, %s: %s\n", mark, s.Reason, times(s.MinTime, s.MaxTime), blocks(len(s.Blocks)), s.Detail)
+		fmt.Fprintf(b, "%s %s, %s, %s: %s\n", mark, s.Reason, formatRange(s.MinTime, s.MaxTime), formatBlockCount(len(s.Blocks)), s.Detail)
 	}
 }
 
@@ -304,11 +304,11 @@ func (p *Plan) writeJobs(b *strings.Builder) {
 	t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	for i := range p.Jobs[:min(len(p.Jobs), textRows)] {
 		j := &p.Jobs[i]
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s\t%s\n", j.Kind, times(j.MinTime, j.MaxTime)+of(j.Labels, j.Shard),
-			blocks(len(j.Blocks)), unitfmt.Count(int64(j.InputSamples)), unitfmt.Bytes(j.InputBytes), j.Reason)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s\t%s\n", j.Kind, formatRange(j.MinTime, j.MaxTime)+formatGroup(j.Labels, j.Shard),
+			formatBlockCount(len(j.Blocks)), unitfmt.Count(int64(j.InputSamples)), unitfmt.Bytes(j.InputBytes), j.Reason)
 	}
 	_ = t.Flush() // Writing to memory cannot fail.
-	p.more(b, len(p.Jobs))
+	p.writeOmitted(b, len(p.Jobs))
 }
 
 func (p *Plan) writeRanges(b *strings.Builder) {
@@ -325,7 +325,7 @@ func (p *Plan) writeRanges(b *strings.Builder) {
 		}
 	}
 
-	fmt.Fprintf(b, "\ncompleted ranges and days: %d, with %s\n", done, blocks(doneBlocks))
+	fmt.Fprintf(b, "\ncompleted ranges and days: %d, with %s\n", done, formatBlockCount(doneBlocks))
 	if len(shown) > 0 {
 		b.WriteString("ranges without a job:\n")
 	}
@@ -334,16 +334,16 @@ func (p *Plan) writeRanges(b *strings.Builder) {
 	for _, s := range shown[:min(len(shown), textRows)] {
 		since := ""
 		if s.Since != 0 {
-			since = "  due since " + date(s.Since)
+			since = "  due since " + formatTime(s.Since)
 		}
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s%s\n", s.State, times(s.MinTime, s.MaxTime)+of(s.Labels, s.Shard),
-			blocks(s.Blocks), unitfmt.Count(int64(s.Samples)), unitfmt.Bytes(s.Bytes), since)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s%s\n", s.State, formatRange(s.MinTime, s.MaxTime)+formatGroup(s.Labels, s.Shard),
+			formatBlockCount(s.Blocks), unitfmt.Count(int64(s.Samples)), unitfmt.Bytes(s.Bytes), since)
 	}
 	_ = t.Flush() // Writing to memory cannot fail.
-	p.more(b, len(shown))
+	p.writeOmitted(b, len(shown))
 }
 
-func (p *Plan) more(b *strings.Builder, n int) {
+func (p *Plan) writeOmitted(b *strings.Builder, n int) {
 	if n > textRows {
 		fmt.Fprintf(b, "  and %d more\n", n-textRows)
 	}
@@ -351,7 +351,7 @@ func (p *Plan) more(b *strings.Builder, n int) {
 
 // formatGroup formats the external labels and the shard of a group of blocks. It returns "" if
 // there are neither.
-func of(labels map[string]string, shard string) string {
+func formatGroup(labels map[string]string, shard string) string {
 	var parts []string
 	for _, name := range slices.Sorted(maps.Keys(labels)) {
 		parts = append(parts, fmt.Sprintf("%s=%q", name, labels[name]))
@@ -367,7 +367,7 @@ func of(labels map[string]string, shard string) string {
 
 // formatRange formats a time range in UTC. It prints the date only once if the range lies within
 // one day, and omits the times if the range is exactly one day.
-func times(mint, maxt int64) string {
+func formatRange(mint, maxt int64) string {
 	from, to := time.UnixMilli(mint).UTC(), time.UnixMilli(maxt).UTC()
 	switch {
 	case to.Sub(from) == 24*time.Hour && from.Equal(from.Truncate(24*time.Hour)):
@@ -379,9 +379,9 @@ func times(mint, maxt int64) string {
 	}
 }
 
-func date(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04") }
+func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04") }
 
-func blocks(n int) string {
+func formatBlockCount(n int) string {
 	if n == 1 {
 		return "1 block"
 	}

@@ -33,7 +33,7 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 		for _, g := range p.group() {
 			p.planDay(g)
 		}
-		p.rewrites()
+		p.planRewrites()
 		p.yieldToForeign()
 	}
 	p.finish()
@@ -102,7 +102,7 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 		p.hold(b)
 	case p.expires(max(day.maxt, b.MaxTime)):
 		p.skip(SkipExpiring, fmt.Sprintf("the blocks expire soon under the retention of %v", duration.Text(p.limits.Retention)), false, b)
-	case !day.holds(b.MinTime, b.MaxTime):
+	case !day.contains(b.MinTime, b.MaxTime):
 		p.skip(SkipSpansDays, "the blocks were written by another program and span more than one day; they stay unchanged", false, b)
 	default:
 		return false
@@ -162,13 +162,13 @@ func (p *planner) planDay(g *group) {
 
 // planRanges plans each two-hour range of a group separately. dayComplete means that no more
 // uploads are expected for the day in normal operation.
-func (p *planner) planRanges(g *group, over bool) {
+func (p *planner) planRanges(g *group, dayComplete bool) {
 	for slot, blocks := range byRange(g.blocks) {
 		if !p.complete(slot, 0) {
 			p.addRange(slot, StateOpen, 0, blocks...)
-		} else if w := p.rangeWork(slot, blocks, over); w != nil {
+		} else if w := p.rangeWork(slot, blocks, dayComplete); w != nil {
 			p.addWork(w, slot, blocks)
-		} else if !over {
+		} else if !dayComplete {
 			p.addRange(slot, StateDone, 0, blocks...)
 		}
 	}
@@ -179,7 +179,7 @@ func (p *planner) planRanges(g *group, over bool) {
 func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added bool) {
 	w.inputs = w.inputs[:min(len(w.inputs), p.limits.MaxInputs)]
 	j, state := p.job(w), StateReady
-	if reason, why := p.refuses(j); reason != "" {
+	if reason, why := p.skipReason(j); reason != "" {
 		p.skip(reason, why, true, w.inputs...)
 		state = StateHeld
 	} else {
@@ -277,7 +277,7 @@ func byRange(blocks []*manifest.Block) iter.Seq2[span, []*manifest.Block] {
 		var in []*manifest.Block
 		for _, b := range blocks {
 			slot := aligned(b.MinTime, rangeLength)
-			if !slot.holds(b.MinTime, b.MaxTime) {
+			if !slot.contains(b.MinTime, b.MaxTime) {
 				continue
 			}
 			if len(in) > 0 && slot != current {
@@ -338,11 +338,11 @@ func aligned(t, length int64) span {
 	if t < math.MinInt64+offset {
 		return span{math.MinInt64, math.MinInt64 + length}
 	}
-	return span{t - offset, plus(t-offset, length)}
+	return span{t - offset, saturatingAdd(t-offset, length)}
 }
 
 // saturatingAdd returns a+b, clamped to the int64 range.
-func plus(a, b int64) int64 {
+func saturatingAdd(a, b int64) int64 {
 	switch {
 	case b > 0 && a > math.MaxInt64-b:
 		return math.MaxInt64
@@ -352,12 +352,12 @@ func plus(a, b int64) int64 {
 	return a + b
 }
 
-func (s span) holds(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
+func (s span) contains(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
 
 // complete reports whether ingesters are expected to upload no more blocks for the span. The span
 // must have ended at least window ago. In addition, all ingesters must have reported its upload, or
 // shipGrace must have passed.
 func (p *planner) complete(s span, window time.Duration) bool {
-	over := plus(s.maxt, window.Milliseconds())
-	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= plus(over, shipGrace.Milliseconds()))
+	over := saturatingAdd(s.maxt, window.Milliseconds())
+	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= saturatingAdd(over, shipGrace.Milliseconds()))
 }

@@ -14,14 +14,14 @@ import (
 var t0 = time.Date(2026, 7, 6, 0, 0, 0, 0, time.UTC)
 
 // fixture builds a manifest for tests.
-type world struct {
+type fixture struct {
 	m manifest.Manifest
 	n uint64
 }
 
 // add adds a block that covers [from, to), in hours after t0, and was uploaded an hour after its
 // end.
-func (w *world) add(from, to float64, change ...func(*manifest.Block)) ulid.ULID {
+func (w *fixture) add(from, to float64, change ...func(*manifest.Block)) ulid.ULID {
 	w.n++
 	at := func(hours float64) int64 { return t0.Add(time.Duration(hours * float64(time.Hour))).UnixMilli() }
 	b := manifest.Block{
@@ -43,7 +43,7 @@ func (w *world) add(from, to float64, change ...func(*manifest.Block)) ulid.ULID
 
 // at returns the plan at time now, with all ingesters having uploaded up to shipped. Both are in
 // hours after t0.
-func (w *world) at(now, shipped float64, change ...func(*Limits)) *Plan {
+func (w *fixture) at(now, shipped float64, change ...func(*Limits)) *Plan {
 	l := Limits{
 		ShippedUpTo: t0.Add(time.Duration(shipped * float64(time.Hour))).UnixMilli(), OutOfOrderWindow: 3 * time.Hour,
 		Replicas: 3, RewriteDelay: DefaultRewriteDelay,
@@ -54,8 +54,8 @@ func (w *world) at(now, shipped float64, change ...func(*Limits)) *Plan {
 	return Make(&w.m, t0.Add(time.Duration(now*float64(time.Hour))), l)
 }
 
-func TestSlotIsMergedWhenComplete(t *testing.T) {
-	w := new(world)
+func TestRangeIsMergedWhenComplete(t *testing.T) {
+	w := new(fixture)
 	a, b, c := w.add(0, 2), w.add(0, 2), w.add(0, 2)
 	require.Empty(t, w.at(2.5, 1.99).Jobs, "an ingester has not shipped yet")
 	require.Zero(t, w.at(2.5, 1.99).OldestUncompacted)

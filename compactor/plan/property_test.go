@@ -119,7 +119,7 @@ type dayGroup struct {
 // TestPlanningTerminates runs the jobs of random manifests in random order. Every plan must be
 // executable, planning must reach a manifest without jobs, and no source may be lost. The order of
 // blocks in the manifest must not affect the plan.
-func TestPlanningEnds(t *testing.T) {
+func TestPlanningTerminates(t *testing.T) {
 	for seed := range testseed.Each(t, 400) {
 		s := &simulation{t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 6))}
 		for range 1 + s.rng.IntN(60) {
@@ -162,8 +162,8 @@ func TestPlanningEnds(t *testing.T) {
 		for i := range s.m.Blocks {
 			b := &s.m.Blocks[i]
 			day := aligned(b.MinTime, dayLength)
-			if key := (dayGroup{day.mint, groupKey{labelsKey(b.Labels), b.Shard}}); b.NoCompact == "" && day.holds(b.MinTime, b.MaxTime) &&
-				plus(day.maxt, lateForGood) < s.now {
+			if key := (dayGroup{day.mint, groupKey{labelsKey(b.Labels), b.Shard}}); b.NoCompact == "" && day.contains(b.MinTime, b.MaxTime) &&
+				saturatingAdd(day.maxt, lateFinalDelay) < s.now {
 				s.must(days[key] == ulid.ULID{}, "seed %d: two blocks of a day", seed)
 				days[key] = b.ULID
 			}

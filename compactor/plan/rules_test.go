@@ -29,7 +29,7 @@ func reasons(p *Plan) []Reason {
 }
 
 func TestDayWaitsForTheOutOfOrderWindow(t *testing.T) {
-	w := new(world)
+	w := new(fixture)
 	w.add(20, 22, merged)
 	w.add(22, 24, merged)
 	require.Empty(t, w.at(26.9, 26.9).Jobs)
@@ -42,8 +42,8 @@ func TestDayWaitsForTheOutOfOrderWindow(t *testing.T) {
 	require.Equal(t, []Kind{KindDay}, kinds(w.at(24.5, 24.5, func(l *Limits) { l.OutOfOrderWindow = 0 })))
 }
 
-func TestSlotTakesMuchLateDataAtOnce(t *testing.T) {
-	w := new(world)
+func TestRangeMergesLargeLateDataImmediately(t *testing.T) {
+	w := new(fixture)
 	w.add(0, 2, merged)
 	w.add(0, 2, samples(120_000))
 	require.Empty(t, w.at(6, 6).Jobs, "exactly a quarter waits for the day compaction")
@@ -52,7 +52,7 @@ func TestSlotTakesMuchLateDataAtOnce(t *testing.T) {
 	require.Equal(t, []Kind{KindLate}, kinds(p))
 	require.Len(t, p.Jobs[0].Blocks, 3)
 
-	w = new(world)
+	w = new(fixture)
 	base := w.add(0, 2, merged)
 	for range 5 {
 		require.Empty(t, w.at(6, 6).Jobs)
@@ -64,8 +64,8 @@ func TestSlotTakesMuchLateDataAtOnce(t *testing.T) {
 	require.Len(t, p.Jobs[0].Blocks, 5)
 }
 
-func TestBlocksThatOneJobMayTake(t *testing.T) {
-	w := new(world)
+func TestMaxInputs(t *testing.T) {
+	w := new(fixture)
 	for slot := range 12 {
 		w.replicas(float64(2 * slot))
 	}
@@ -87,8 +87,8 @@ func TestBlocksThatOneJobMayTake(t *testing.T) {
 
 // TestSkippedDayIsCompactedAsRanges covers a day whose index would be too large and a day whose job
 // must not be retried.
-func TestDayThatCannotBeStaysAsSlots(t *testing.T) {
-	w := new(world)
+func TestSkippedDayIsCompactedAsRanges(t *testing.T) {
+	w := new(fixture)
 	w.replicas(0, func(b *manifest.Block) { b.IndexBytes = 8 << 20 })
 	w.replicas(2, func(b *manifest.Block) { b.IndexBytes = 8 << 20 })
 	whole := w.at(40, 40).Jobs[0]
@@ -119,31 +119,31 @@ func TestForeignCompactor(t *testing.T) {
 		return func(b *manifest.Block) { b.Sources = ids }
 	}
 	for name, tt := range map[string]struct {
-		build func(w *world)
+		build func(w *fixture)
 		stops bool
 	}{
-		"imported": {func(w *world) { w.add(0, 2, foreign) }, false},
-		"written by duramenctl": {func(w *world) {
+		"imported": {func(w *fixture) { w.add(0, 2, foreign) }, false},
+		"written by duramenctl": {func(w *fixture) {
 			w.add(0, 2, merged)
 			w.add(2, 4, func(b *manifest.Block) { b.Level, b.Writer = 3, "duramenctl" })
 		}, false},
-		"not compacted": {func(w *world) { w.add(0, 2, merged); w.add(2, 4, func(b *manifest.Block) { b.Writer = "" }) }, false},
-		"after ours":    {func(w *world) { w.add(0, 2, merged); w.add(2, 4, foreign) }, true},
-		"before ours":   {func(w *world) { w.add(0, 2, foreign); w.add(2, 4, merged) }, false},
-		"a day ago":     {func(w *world) { w.add(-30, -28, merged); w.add(-26, -24, foreign) }, false},
-		"made from a removed block": {func(w *world) {
+		"not compacted": {func(w *fixture) { w.add(0, 2, merged); w.add(2, 4, func(b *manifest.Block) { b.Writer = "" }) }, false},
+		"after ours":    {func(w *fixture) { w.add(0, 2, merged); w.add(2, 4, foreign) }, true},
+		"before ours":   {func(w *fixture) { w.add(0, 2, foreign); w.add(2, 4, merged) }, false},
+		"a day ago":     {func(w *fixture) { w.add(-30, -28, merged); w.add(-26, -24, foreign) }, false},
+		"made from a removed block": {func(w *fixture) {
 			id := ulid.MustNew(1, nil)
 			w.m.Removed = append(w.m.Removed, manifest.RemovedBlock{ULID: id})
 			w.add(0, 2, foreign, from(id))
 		}, true},
-		"made from a listed block": {func(w *world) { w.add(0, 2, foreign, from(w.add(0, 2))) }, true},
-		"in a far future": {func(w *world) {
+		"made from a listed block": {func(w *fixture) { w.add(0, 2, foreign, from(w.add(0, 2))) }, true},
+		"in a far future": {func(w *fixture) {
 			w.add(0, 2, merged)
 			w.add(2, 4, foreign, func(b *manifest.Block) { b.AddedAt = 1 << 46 })
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := new(world)
+			w := new(fixture)
 			tt.build(w)
 			w.replicas(4)
 			p := w.at(8, 8)
@@ -165,7 +165,7 @@ func TestForeignCompactor(t *testing.T) {
 func TestForeignDeletion(t *testing.T) {
 	for name, replicas := range map[string]bool{"with work": true, "without": false} {
 		t.Run(name, func(t *testing.T) {
-			w := new(world)
+			w := new(fixture)
 			gone := w.add(0, 2, merged)
 			if replicas {
 				w.replicas(4)
@@ -187,8 +187,8 @@ func TestForeignDeletion(t *testing.T) {
 	}
 }
 
-func TestWhatExpiresSoonIsLeftAlone(t *testing.T) {
-	w := new(world)
+func TestExpiringBlocksAreSkipped(t *testing.T) {
+	w := new(fixture)
 	w.replicas(0)
 	days := func(n int) func(*Limits) {
 		return func(l *Limits) { l.Retention = time.Duration(n) * 24 * time.Hour }
@@ -206,10 +206,10 @@ func TestWhatExpiresSoonIsLeftAlone(t *testing.T) {
 
 // TestExcludedBlockDoesNotBlockRange checks that the other blocks of a corrupt block's range are
 // merged, and that the corrupt block is still reported.
-func TestExcludedBlockHoldsUpNoOther(t *testing.T) {
-	w := new(world)
-	damaged := w.add(0, 2)
-	except := func(l *Limits) { l.Excluded = map[ulid.ULID]string{damaged: "its index is damaged"} }
+func TestExcludedBlockDoesNotBlockRange(t *testing.T) {
+	w := new(fixture)
+	corrupt := w.add(0, 2)
+	except := func(l *Limits) { l.Excluded = map[ulid.ULID]string{corrupt: "its index is damaged"} }
 	(&simulation{m: &w.m, now: t0.UnixMilli()}).delete(0, t0.UnixMilli())
 	require.Equal(t, []Kind{KindRewrite}, kinds(w.at(8, 8)))
 	p := w.at(8, 8, except)
@@ -219,7 +219,7 @@ func TestExcludedBlockHoldsUpNoOther(t *testing.T) {
 	w.add(0, 2)
 	p = w.at(8, 8, except)
 	require.Equal(t, []Kind{KindRange}, kinds(p))
-	require.NotContains(t, p.Jobs[0].Blocks, damaged)
+	require.NotContains(t, p.Jobs[0].Blocks, corrupt)
 	require.Equal(t, []Reason{SkipExcluded}, reasons(p))
 	require.Equal(t, "its index is damaged", p.Skips[0].Detail)
 	require.True(t, p.Skips[0].Blocking)
@@ -227,8 +227,8 @@ func TestExcludedBlockHoldsUpNoOther(t *testing.T) {
 
 // TestDeletionsAreApplied checks that a deletion is applied by the next merge, by a rewrite after
 // the delay, or immediately if it is urgent.
-func TestDeletionsAreWorkedIn(t *testing.T) {
-	w := new(world)
+func TestDeletionsAreApplied(t *testing.T) {
+	w := new(fixture)
 	alone := w.add(0, 2)
 	w.replicas(2)
 	open := w.add(6, 8)

@@ -90,7 +90,7 @@ func (s *simulation) checkJob(j *Job) {
 		return
 	}
 	s.must(len(j.Blocks) > 1, "a merge of a single block would repeat forever: %v", j)
-	s.must(aligned(j.MinTime, dayLength).holds(j.MinTime, j.MaxTime), "a job of more than a day: %v", j)
+	s.must(aligned(j.MinTime, dayLength).contains(j.MinTime, j.MaxTime), "a job of more than a day: %v", j)
 }
 
 func (s *simulation) checkInput(j *Job, b *manifest.Block) {
@@ -133,7 +133,7 @@ func (s *simulation) apply(j *Job, samples uint64) {
 // number of jobs applied.
 func (s *simulation) settle(plan func() *Plan, samples func(j *Job) uint64) int {
 	for done := 0; ; {
-		before := s.left()
+		before := s.remaining()
 		p := plan()
 		s.check(p)
 		if len(p.Jobs) == 0 {
@@ -145,12 +145,12 @@ func (s *simulation) settle(plan func() *Plan, samples func(j *Job) uint64) int 
 			s.apply(&p.Jobs[i], samples(&p.Jobs[i]))
 			done++
 		}
-		s.must(s.left() < before, "the jobs did not reduce the remaining work")
+		s.must(s.remaining() < before, "the jobs did not reduce the remaining work")
 	}
 }
 
 // remaining returns an upper bound on the remaining work. Every job must reduce it.
-func (s *simulation) left() int {
+func (s *simulation) remaining() int {
 	left := len(s.m.Blocks)
 	for i := range s.m.Blocks {
 		left += len(s.m.DeletionsOf(&s.m.Blocks[i]))

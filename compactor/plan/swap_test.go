@@ -18,7 +18,7 @@ import (
 // TestManifestAcceptsPlannedJobs checks that the outputs of planned jobs replace their inputs in
 // the manifest without a conflict. This includes jobs with deletions that affect only some of the
 // inputs.
-func TestManifestTakesWhatIsPlanned(t *testing.T) {
+func TestManifestAcceptsPlannedJobs(t *testing.T) {
 	for seed := range testseed.Each(t, 20) {
 		s := &simulation{t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 7))}
 		bkt := bucket.NewInMemory()

@@ -15,9 +15,9 @@ import (
 // data relative to the base. Merging immediately above a quarter of the base bounds the total cost
 // at five times the late data.
 const (
-	lateMuch     = 4   // merge immediately above 1/4 of the base
-	lateSome     = 100 // merge once a day above 1/100 of the base
-	lateOverlaps = 5   // limit on overlapping blocks, each of which slows down queries
+	lateLargeDivisor    = 4   // merge immediately above 1/4 of the base
+	lateModerateDivisor = 100 // merge once a day above 1/100 of the base
+	lateOverlaps        = 5   // limit on overlapping blocks, each of which slows down queries
 
 	// lateWait is the minimum age of the base before a moderate amount of late data is merged into
 	// it. For a small amount, it is also the minimum time since the last late block arrived.
@@ -29,12 +29,12 @@ const (
 	// firstQuiet replaces lateQuiet if the day has no base yet. If more data follows in that case,
 	// little work was wasted.
 	lateQuiet   = int64(2 * time.Hour / time.Millisecond)
-	lateLongest = dayLength / 2
+	lateMaxWait = dayLength / 2
 	firstQuiet  = int64(time.Minute / time.Millisecond)
 
 	// lateFinalDelay is how long after its end a day waits for more late data before all its blocks
 	// are merged into one.
-	lateForGood = 7 * dayLength
+	lateFinalDelay = 7 * dayLength
 )
 
 // work is a candidate compaction, from which planner.job builds a Job.
@@ -55,13 +55,13 @@ func (p *planner) dayWork(g *group) *work {
 	}
 	base := baseOf(g.blocks, isDay)
 	if base == nil {
-		usual := plus(g.span.maxt, (p.limits.OutOfOrderWindow + shipGrace).Milliseconds())
-		all := p.arrived(g.blocks, usual, firstQuiet)
+		usual := saturatingAdd(g.span.maxt, (p.limits.OutOfOrderWindow + shipGrace).Milliseconds())
+		all := p.settledAt(g.blocks, usual, firstQuiet)
 		if p.now < all {
-			return overlaps(g.span, g.blocks)
+			return overlapWork(g.span, g.blocks)
 		}
 		return &work{
-			kind: KindDay, inputs: g.blocks, level: 3, since: max(g.span.maxt, second(g.blocks), all),
+			kind: KindDay, inputs: g.blocks, level: 3, since: max(g.span.maxt, secondAddedAt(g.blocks), all),
 			reason: fmt.Sprintf("the day is complete and has %d blocks", len(g.blocks)),
 		}
 	}
@@ -74,32 +74,32 @@ func (p *planner) dayWork(g *group) *work {
 }
 
 // rangeWork returns the compaction that a complete two-hour range needs, or nil if it needs none.
-func (p *planner) rangeWork(slot span, blocks []*manifest.Block, over bool) *work {
+func (p *planner) rangeWork(slot span, blocks []*manifest.Block, dayComplete bool) *work {
 	if len(blocks) < 2 {
 		return nil
 	}
 	base := baseOf(blocks, isMerged)
 	if base == nil {
 		return &work{
-			kind: KindRange, inputs: blocks, since: max(slot.maxt, second(blocks)),
+			kind: KindRange, inputs: blocks, since: max(slot.maxt, secondAddedAt(blocks)),
 			reason: fmt.Sprintf("the range is complete and has %d blocks", len(blocks)),
 		}
 	}
-	return p.lateWork(slot, blocks, base, over)
+	return p.lateWork(slot, blocks, base, dayComplete)
 }
 
 // lateWork returns the compaction for blocks that arrived after base, the largest compacted block,
 // was written. It returns nil if none is due yet. Until the day is complete, only a large amount of
 // late data is merged into base, because the compaction of the day includes the rest.
-func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Block, over bool) *work {
+func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Block, dayComplete bool) *work {
 	late := slices.DeleteFunc(slices.Clone(blocks), func(b *manifest.Block) bool { return b == base })
 	slices.SortStableFunc(late, func(a, b *manifest.Block) int { return cmp.Compare(a.AddedAt, b.AddedAt) })
 	newest := late[len(late)-1].AddedAt
 
 	arrived := int64(math.MinInt64)
-	if over {
-		if arrived = p.arrived(late, math.MinInt64, lateQuiet); p.now < arrived {
-			return overlaps(s, late, base)
+	if dayComplete {
+		if arrived = p.settledAt(late, math.MinInt64, lateQuiet); p.now < arrived {
+			return overlapWork(s, late, base)
 		}
 	}
 
@@ -108,28 +108,28 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 			kind: KindLate, inputs: blocks, since: max(s.maxt, since, arrived), reason: fmt.Sprintf(reason, args...),
 		}
 	}
-	if since, much := reaches(late, base.Samples/lateMuch); much {
-		return all(since, "late data exceeds 1/%d of block %s", lateMuch, base.ULID)
+	if since, much := thresholdTime(late, base.Samples/lateLargeDivisor); much {
+		return all(since, "late data exceeds 1/%d of block %s", lateLargeDivisor, base.ULID)
 	}
-	if over {
-		since, some := reaches(late, base.Samples/lateSome)
-		if since = max(since, plus(base.AddedAt, lateWait)); some && p.now >= since {
-			return all(since, "late data exceeds 1/%d of block %s, which is at least a day old", lateSome, base.ULID)
+	if dayComplete {
+		since, some := thresholdTime(late, base.Samples/lateModerateDivisor)
+		if since = max(since, saturatingAdd(base.AddedAt, lateWait)); some && p.now >= since {
+			return all(since, "late data exceeds 1/%d of block %s, which is at least a day old", lateModerateDivisor, base.ULID)
 		}
-		since = max(plus(s.maxt, lateForGood), plus(max(newest, base.AddedAt), lateWait))
+		since = max(saturatingAdd(s.maxt, lateFinalDelay), saturatingAdd(max(newest, base.AddedAt), lateWait))
 		if p.now >= since {
 			return all(since, "no more late data is expected")
 		}
 	}
 
-	return overlaps(s, late, base)
+	return overlapWork(s, late, base)
 }
 
 // settledAt returns the time, possibly in the future, at which the blocks added after the given
 // time count as complete because no more have arrived for the quiet period. It ignores blocks
 // written by the compactor. It returns math.MinInt64 if there are no such blocks or DontWait is
 // set.
-func (p *planner) arrived(blocks []*manifest.Block, after, quiet int64) int64 {
+func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 {
 	first, newest := int64(math.MaxInt64), int64(math.MinInt64)
 	for _, b := range blocks {
 		if b.AddedAt > after && !b.FromCompactor() {
@@ -137,19 +137,19 @@ func (p *planner) arrived(blocks []*manifest.Block, after, quiet int64) int64 {
 		}
 	}
 	// An arrival time far in the future indicates clock skew, so it is not waited for.
-	if p.limits.DontWait || newest == math.MinInt64 || newest > plus(p.now, quiet) {
+	if p.limits.DontWait || newest == math.MinInt64 || newest > saturatingAdd(p.now, quiet) {
 		return math.MinInt64
 	}
-	return min(plus(newest, quiet), plus(first, lateLongest))
+	return min(saturatingAdd(newest, quiet), saturatingAdd(first, lateMaxWait))
 }
 
 // overlapWork returns a merge of the late blocks with each other if more than lateOverlaps blocks
 // overlap, because each overlapping block slows down queries. Otherwise it returns nil. The
 // optional base counts toward the overlap but is not rewritten.
-func overlaps(s span, late []*manifest.Block, base ...*manifest.Block) *work {
+func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 	late = slices.SortedFunc(slices.Values(late), compareBlocks)
 	all := slices.SortedFunc(slices.Values(slices.Concat(base, late)), compareBlocks)
-	if len(late) < 2 || overlapping(all) <= lateOverlaps {
+	if len(late) < 2 || maxOverlap(all) <= lateOverlaps {
 		return nil
 	}
 	newest := late[0].AddedAt
@@ -164,7 +164,7 @@ func overlaps(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 
 // thresholdTime returns the time at which the total samples of the blocks first exceeded limit, and
 // whether they did. The blocks must be sorted by AddedAt.
-func reaches(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
+func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	sum := uint64(0)
 	for _, b := range late {
 		if sum += b.Samples; sum > limit {
@@ -192,12 +192,12 @@ func isMerged(b *manifest.Block) bool { return b.Level > 1 }
 // compaction.
 func isDay(b *manifest.Block) bool {
 	slot := aligned(b.MinTime, rangeLength)
-	return !slot.holds(b.MinTime, b.MaxTime) || b.Level > 2 && b.FromCompactor()
+	return !slot.contains(b.MinTime, b.MaxTime) || b.Level > 2 && b.FromCompactor()
 }
 
 // secondAddedAt returns the time at which the second block was added to the manifest. Before that
 // time there was nothing to merge.
-func second(blocks []*manifest.Block) int64 {
+func secondAddedAt(blocks []*manifest.Block) int64 {
 	added := make([]int64, len(blocks))
 	for i, b := range blocks {
 		added[i] = b.AddedAt
@@ -207,13 +207,13 @@ func second(blocks []*manifest.Block) int64 {
 }
 
 // maxOverlap returns the largest number of blocks that cover the same point in time.
-func overlapping(blocks []*manifest.Block) int {
-	most := 0
+func maxOverlap(blocks []*manifest.Block) int {
+	peak := 0
 	ends := make([]int64, 0, len(blocks))
 	for _, b := range blocks { // The blocks are sorted by MinTime.
 		ends = slices.DeleteFunc(ends, func(end int64) bool { return end <= b.MinTime })
 		ends = append(ends, b.MaxTime)
-		most = max(most, len(ends))
+		peak = max(peak, len(ends))
 	}
-	return most
+	return peak
 }

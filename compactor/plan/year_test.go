@@ -31,7 +31,7 @@ type stream struct {
 	// stored counts each sample once.
 	stored, compacted uint64
 	jobs              map[Kind]int
-	most              int           // largest number of blocks in the manifest
+	maxBlocks         int           // largest number of blocks in the manifest
 	wait              time.Duration // the longest that work was due and not planned
 }
 
@@ -54,19 +54,19 @@ func (s *stream) slot(slot span) {
 	if day := slot.mint / dayLength; !s.usual && day%20 == 7 && slot.mint%dayLength/rangeLength < 3 {
 		at = (day*dayLength + dayLength/3) + s.rng.Int64N(600_000) // bucket outage
 	}
-	s.bring(3, at, "", slot, perSlot)
+	s.schedule(3, at, "", slot, perSlot)
 	if s.rng.IntN(3) == 0 {
 		before := span{slot.mint - rangeLength, slot.mint}
-		s.bring(3, at, fmt.Sprint("out of order at ", at), before, perSlot/500)
+		s.schedule(3, at, fmt.Sprint("out of order at ", at), before, perSlot/500)
 	}
 	if !s.usual && s.rng.IntN(120) == 0 { // Backfill between a thousandth and half of a day's samples.
 		old := span{slot.mint - 3*dayLength, slot.maxt - 3*dayLength}
-		s.bring(1, at, fmt.Sprint("late at ", at), old, 12*perSlot/(2+s.rng.Uint64N(1000)))
+		s.schedule(1, at, fmt.Sprint("late at ", at), old, 12*perSlot/(2+s.rng.Uint64N(1000)))
 	}
 }
 
 // schedule schedules the upload of n replicas of the same samples.
-func (s *stream) bring(n int, at int64, name string, in span, samples uint64) {
+func (s *stream) schedule(n int, at int64, name string, in span, samples uint64) {
 	s.stored += samples
 	for range n {
 		s.later = append(s.later, shipment{at, manifest.Block{
@@ -96,7 +96,7 @@ func (s *stream) step() {
 		return s.limits.Retention > 0 && b.MaxTime <= s.now-s.limits.Retention.Milliseconds()
 	})
 	s.limits.ShippedUpTo = shipped
-	s.most = max(s.most, len(s.m.Blocks))
+	s.maxBlocks = max(s.maxBlocks, len(s.m.Blocks))
 	for {
 		p := Make(s.m, time.UnixMilli(s.now), s.limits)
 		if len(p.Jobs) == 0 {
@@ -157,7 +157,7 @@ func TestStreamOfBlocks(t *testing.T) {
 		amplification := 1 + float64(s.compacted)/float64(s.stored)
 		t.Logf("%d days, nothing late: %v, retention %d days: %d blocks shipped, at most %d listed, %d at the end; a sample is written %.2f times; "+
 			"jobs a day: %.1f ranges, %.2f days, %.2f late; the longest wait behind the end of a range %v",
-			*streamDays, tt.usual, tt.retention, len(s.content), s.most, len(s.m.Blocks), amplification,
+			*streamDays, tt.usual, tt.retention, len(s.content), s.maxBlocks, len(s.m.Blocks), amplification,
 			float64(s.jobs[KindRange])/days, float64(s.jobs[KindDay])/days, float64(s.jobs[KindLate])/days, s.wait)
 		require.LessOrEqual(t, amplification, tt.amplification)
 		kept := *streamDays
@@ -165,6 +165,6 @@ func TestStreamOfBlocks(t *testing.T) {
 			kept = min(kept, tt.retention)
 		}
 		require.LessOrEqual(t, len(s.m.Blocks), kept+50)
-		require.LessOrEqual(t, s.most, kept+80)
+		require.LessOrEqual(t, s.maxBlocks, kept+80)
 	}
 }
