@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// gate holds the first PutIfAbsent until it is opened.
+// gatedBucket blocks the first PutIfAbsent until the open channel is closed.
 type gate struct {
 	bucket.Bucket
 
@@ -38,7 +38,7 @@ func (g *gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	return g.Bucket.PutIfAbsent(ctx, key, data)
 }
 
-// waiting is how many announcements of the tenant are queued.
+// queuedEdits returns the number of edits that are queued for the test tenant.
 func waiting(o *Owner) int {
 	o.mu.Lock()
 	c := o.tenants["acme"]
@@ -73,7 +73,8 @@ func TestAddsDuringASwapGoIntoTheNextOneTogether(t *testing.T) {
 	require.Len(t, requireHistory(t, inner, "acme", 2).Blocks, 1+followers)
 }
 
-// TestALeaderThatGivesUpLeavesTheOthersUnharmed cancels the one who writes for all.
+// TestCancelledBatchWriterDoesNotFailOtherEdits cancels the caller that writes a batch on behalf of
+// other callers.
 func TestALeaderThatGivesUpLeavesTheOthersUnharmed(t *testing.T) {
 	inner := bucket.NewInMemory()
 	first := newGate(inner)
@@ -81,7 +82,7 @@ func TestALeaderThatGivesUpLeavesTheOthersUnharmed(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	leader := make(chan error, 1)
 
-	// The leader takes the followers into its own batch: they are queued before it begins.
+	// Queue the followers first, so that they become part of the leader's batch.
 	c, err := o.use("acme")
 	require.NoError(t, err)
 	require.NoError(t, c.lock(t.Context()))
@@ -136,7 +137,8 @@ func TestAWaiterWhoseContextEndsIsNotAdded(t *testing.T) {
 	require.Len(t, m.Blocks, 1)
 }
 
-// TestAnEditThatAllHaveGivenUpIsNotMadeLater: hours later, its output may have been swept, or its user have thought again.
+// TestAbandonedEditIsNotRequeued checks that a cancelled edit is not applied later. By then, its
+// output block may have been deleted, or the user may no longer want the change.
 func TestAnEditThatAllHaveGivenUpIsNotMadeLater(t *testing.T) {
 	inner := bucket.NewInMemory()
 	g := newGate(inner)

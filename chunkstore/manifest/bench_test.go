@@ -10,7 +10,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// BenchmarkAdd is the cost of one announcement without that of the bucket: what grows with the manifest.
+// BenchmarkAdd measures how the cost of Add grows with the manifest size. It uses an in-memory
+// bucket to exclude storage latency.
 func BenchmarkAdd(b *testing.B) {
 	for _, size := range []int{100, 10_000} {
 		b.Run(fmt.Sprintf("blocks=%d", size), func(b *testing.B) {

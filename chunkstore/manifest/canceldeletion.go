@@ -58,7 +58,8 @@ func (d *draft) addRemainders(cancelled *Deletion) {
 	}
 }
 
-// recordErased notes that the deletions with the given IDs were applied to the input blocks of a job.
+// recordErased records in each deletion with one of the given IDs the time ranges in which a
+// compaction has erased its samples from the input blocks.
 func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	if len(ids) == 0 {
 		return

@@ -13,50 +13,64 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// RememberRemoved is how long a removed block is remembered at least.
+// RememberRemoved is the minimum time for which a removed block stays in Manifest.Removed.
 const RememberRemoved = 48 * time.Hour
 
-// Change is what one version does to the one before, all of it or nothing.
+// Change describes the blocks that Owner.Swap adds to and removes from a manifest. A change is
+// applied atomically.
 type Change struct {
-	// Add lists blocks that are completely in the bucket and that the manifest does not know.
+	// Add lists the blocks to add. Each block must be fully uploaded and must not be known to the
+	// manifest.
 	Add []Block
-	// Replace takes out blocks whose samples are kept in others: each of their sources is one of a block in Add or of
-	// one that stays.
+	// Replace lists blocks to remove whose samples are preserved in other blocks. Each of their
+	// sources must also be a source of a block in Add or of a block that stays listed.
 	Replace []ulid.ULID
-	// Drop takes out blocks and with them their samples: what is made of them, here or by a peer, does not come back.
+	// Drop lists blocks to remove together with their samples. Blocks that are compacted from them
+	// later, by Duramen or by another product, are not added to the manifest.
 	Drop []ulid.ULID
-	// ExpiredFor is what Block.ExpiredFor of each block in Drop has to be at least.
+	// ExpiredFor is the minimum Block.ExpiredFor, in milliseconds, that each block in Drop must
+	// have.
 	ExpiredFor int64
-	// Unlist takes out blocks that a peer is about to delete: where their samples are now is the peer's to know.
+	// Unlist lists blocks to remove because Cortex, Mimir or Thanos is about to delete them. Swap
+	// does not check that their samples are preserved in other blocks.
 	Unlist []ulid.ULID
-	// Forget ends the memory of removed blocks whose objects are gone. RememberRemoved has to have passed.
+	// Forget lists entries to delete from Manifest.Removed. The objects of these blocks must be
+	// gone, and RememberRemoved must have passed since their removal.
 	Forget []ulid.ULID
-	// Applied are the IDs of the deletions that were worked into the blocks of Add, each in what it concerned: what they
-	// meant is gone for good. DeletedThrough of those blocks is set by the caller. With blocks in Drop instead of one in Add it
-	// says that nothing was left of them.
+	// Applied lists the IDs of the deletions whose samples were erased while the blocks in Add were
+	// written. Each deletion was applied only to the input blocks that it affects. The caller must
+	// set DeletedThrough of the blocks in Add. If the deletions left no samples, Add is empty and
+	// the input blocks are in Drop.
 	Applied []uint64
 	// NothingErased means that the deletions in Applied matched no sample.
 	NothingErased bool
-	// KeepUntil is until when the objects of blocks that it takes out stay in the bucket, in milliseconds since the Unix epoch.
+	// KeepUntil maps blocks that the change removes to the time until which their objects must stay
+	// in the bucket, in milliseconds since the Unix epoch.
 	KeepUntil map[ulid.ULID]int64
 }
 
-// Swap writes the change into one version and returns a version that has it. The blocks that it takes out are
-// remembered as removed, and so are the sources of what it drops, so that neither an announcement nor a listing
-// brings samples back.
+// Swap atomically applies a change to the tenant's manifest and returns a version that contains the
+// change. The removed blocks and the sources of dropped blocks are recorded in Manifest.Removed, so
+// that neither Add nor a bucket scan can bring their samples back.
 //
-// ErrConflict says that the change does not fit the newest version: a block to take out is not listed, one to add is
-// known, a source would be lost, an output of a compactor holds more than its inputs, a deletion that it has worked in
-// was cancelled, or what is hidden from queries would change by it. The caller looks at the newest version and thinks
-// again; outputs of a lost swap are left to the sweep. A change that has happened already is a
-// success, and so it may be repeated after any other error, when it may or may not have happened. Errors are as for Add.
+// Swap returns ErrConflict if the change cannot be applied to the newest version:
+//   - a block to remove is not listed, or a block to add is already known
+//   - a source of a replaced block would be lost
+//   - a compactor output covers more sources or more time than its inputs
+//   - an applied deletion has been cancelled
+//   - the change would alter the set of samples that deletions hide from queries
+//
+// After a conflict, the caller must plan again from the newest version. The reconciler deletes the
+// unused output blocks. Other errors are as for Add, and leave it unknown whether the change was
+// applied. It is safe to retry, because a change that has already been applied succeeds.
 func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint64, error) {
 	e, err := newChangeEdit(change)
 	if err != nil {
 		return 0, err
 	}
+
 	what := fmt.Sprintf("swap %d blocks for %d", len(change.Replace)+len(change.Drop)+len(change.Unlist), len(change.Add))
-	var version uint64 // no named result: an edit may outlive a call that fails, and write to it
+	var version uint64 // Not a named result, because the edit may run and write to it after a failed call has returned.
 	err = o.edit(ctx, tenantID, what, func(d *draft) error {
 		err := e.apply(d)
 		version = d.version()
@@ -68,13 +82,13 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 	return version, nil
 }
 
-// changeEdit is a Change as an edit.
+// changeEdit validates a Change and applies it to a draft.
 type changeEdit struct {
 	Change
-	fates map[ulid.ULID]fate // of all blocks that it names
+	fates map[ulid.ULID]fate // Has an entry for every block in the change.
 }
 
-// fate is what becomes of a block.
+// blockAction is the operation that a Change performs on one block.
 type fate uint8
 
 const (
@@ -85,9 +99,11 @@ const (
 	forgotten
 )
 
-// leaves reports whether the block is taken out.
+// removes reports whether the action removes the block from Manifest.Blocks.
 func (f fate) leaves() bool { return f == replaced || f == dropped || f == unlisted }
 
+// newChangeEdit performs the checks of c that do not depend on the manifest. Errors are of kind
+// Invalid.
 func newChangeEdit(c Change) (*changeEdit, error) {
 	e := &changeEdit{Change: c, fates: map[ulid.ULID]fate{}}
 	e.Add = make([]Block, len(c.Add))
@@ -99,6 +115,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 		}
 		ids[added] = append(ids[added], b.ULID)
 	}
+
 	for f, blocks := range ids {
 		for _, id := range blocks {
 			if e.fates[id] != 0 {
@@ -107,6 +124,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 			e.fates[id] = f
 		}
 	}
+
 	for id := range c.KeepUntil {
 		if !e.fates[id].leaves() {
 			return nil, errkind.New(errkind.Invalid, "block %s is to be kept and is not taken out", id)
@@ -115,11 +133,14 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	return e, nil
 }
 
+// apply checks the change against the draft and applies it. If apply returns an error, the draft is
+// unchanged.
 func (e *changeEdit) apply(d *draft) error {
 	m, k := d.next, d.next.lookup()
 	if e.done(k) {
 		return nil
 	}
+
 	for id, f := range e.fates {
 		i, isListed := k.positions[id]
 		switch {
@@ -131,6 +152,7 @@ func (e *changeEdit) apply(d *draft) error {
 			return conflict("block %s, which it drops for its age, is expired for %d ms only", id, m.Blocks[i].ExpiredFor)
 		}
 	}
+
 	for _, r := range m.Removed {
 		switch {
 		case e.fates[r.ULID] != forgotten:
@@ -140,6 +162,7 @@ func (e *changeEdit) apply(d *draft) error {
 			return conflict("block %s, which it forgets, is kept until %d", r.ULID, r.KeepUntil)
 		}
 	}
+
 	var out []Block
 	after := Coverage{}
 	for i := range m.Blocks {
@@ -149,6 +172,7 @@ func (e *changeEdit) apply(d *draft) error {
 			after.Add(b)
 		}
 	}
+
 	if err := e.check(m, out, after); err != nil {
 		return err
 	}
@@ -156,7 +180,7 @@ func (e *changeEdit) apply(d *draft) error {
 	return nil
 }
 
-// done reports whether the change is in the version already, or in one before it.
+// alreadyApplied reports whether the manifest version indexed by k already contains the change.
 func (e *changeEdit) done(k *lookup) bool {
 	for id, f := range e.fates {
 		_, isListed := k.positions[id]
@@ -168,7 +192,9 @@ func (e *changeEdit) done(k *lookup) bool {
 	return true
 }
 
-// check makes sure that nothing is lost and nothing invented. after are the blocks that stay, out those that are taken out.
+// check verifies that the change loses no samples, invents none, and is consistent with the
+// manifest's deletions. out holds the blocks to remove. after holds the coverage of the remaining
+// blocks, and check extends it with the added blocks.
 func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	for i := range e.Add {
 		after.Add(&e.Add[i])
@@ -181,11 +207,13 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 			}
 		}
 	}
+
 	for _, id := range e.Applied {
 		if m.findDeletion(id) == nil {
 			return conflict("deletion %d, which it has worked in, is not in the manifest any more", id)
 		}
 	}
+
 	for _, b := range e.Add {
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
 			return conflict("deletion %d, which block %s has worked in, is not in the manifest yet", b.DeletedThrough, b.ULID)
@@ -196,7 +224,8 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 		if err := checkOutput(&b, out); err != nil {
 			return err
 		}
-		// It has to show to queries what its inputs show, and nothing else.
+
+		// Queries must see exactly the same samples in the output as in its inputs.
 		b.DeletedThrough = m.deletedThrough(&b, out)
 		for i := range m.Deletions {
 			if err := e.checkDeletion(&m.Deletions[i], &b, out); err != nil {
@@ -207,7 +236,8 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	return nil
 }
 
-// checkOutput makes sure that a compactor's output is made of what is taken out, and of nothing else.
+// checkOutput verifies that the sources and the time range of the compactor output b lie within its
+// inputs.
 func checkOutput(b *Block, inputs []Block) error {
 	sources, mint, maxt := Coverage{}, int64(math.MaxInt64), int64(math.MinInt64)
 	for i := range inputs {
@@ -225,23 +255,27 @@ func checkOutput(b *Block, inputs []Block) error {
 	return nil
 }
 
-// write does what has been checked; gone is taken out.
+// write applies the checked change to the draft. gone holds the blocks to remove.
 func (e *changeEdit) write(d *draft, gone []Block) {
 	if !e.NothingErased {
 		d.recordErased(e.Applied, gone)
 	}
+
 	d.next.Blocks = slices.DeleteFunc(d.next.Blocks, func(b Block) bool { return e.fates[b.ULID].leaves() })
 	for _, b := range e.Add {
 		b.DeletedThrough = d.next.deletedThrough(&b, gone)
-		if b.FromCompactor() && len(gone) > 0 { // it is as old as the youngest of its inputs
+		// The output has been expired only as long as its most recently expired input.
+		if b.FromCompactor() && len(gone) > 0 {
 			b.ExpiredFor = slices.MinFunc(gone, func(a, b Block) int { return cmp.Compare(a.ExpiredFor, b.ExpiredFor) }).ExpiredFor
 		}
 		d.list(b)
 	}
+
 	d.next.Removed = slices.DeleteFunc(slices.Clone(d.next.Removed), func(r RemovedBlock) bool { return e.fates[r.ULID] == forgotten })
 	d.changed = true
 
-	// What left is remembered, and with what was dropped its sources, unless other blocks have them.
+	// Record the removed blocks. Also record the sources of dropped blocks, unless a listed block
+	// still contains them.
 	k := d.next.lookup()
 	for i := range gone {
 		b := &gone[i]
@@ -260,19 +294,22 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// remember notes a removed block. d.next.Removed is the draft's own, and k says what is in it.
+// recordRemoved adds r to the draft's removed blocks, or marks the existing entry as dropped. The
+// draft must own d.next.Removed. k must index the draft, and recordRemoved keeps it up to date.
 func (d *draft) remember(r RemovedBlock, k *lookup) {
 	wasDropped, remembered := k.removed[r.ULID]
 	if !remembered {
 		d.next.Removed = append(d.next.Removed, r)
 	} else if r.Dropped && !wasDropped {
 		there := &d.next.Removed[slices.IndexFunc(d.next.Removed, func(other RemovedBlock) bool { return other.ULID == r.ULID })]
-		// RemovedAt stays: it says when the objects go.
+		// RemovedAt must not change, because it determines when the objects are deleted.
 		there.Dropped, there.KeepUntil = true, max(r.KeepUntil, there.KeepUntil)
 	}
 	k.removed[r.ULID] = r.Dropped || wasDropped
 }
 
+// checkDeletion returns a conflict if replacing inputs by output would reveal samples that d hides,
+// or would hide samples that d does not cover.
 func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) error {
 	applied, concerned := slices.Contains(e.Applied, d.ID), d.Concerns(output)
 	for i := range inputs {
@@ -290,9 +327,10 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 	return nil
 }
 
-// deletedThrough returns DeletedThrough of a block that is to be listed: that which its maker has set or, for an output of a
-// compactor, more, as long as the deletions that follow concern none of its inputs. Their samples were not meant, and
-// in a block of ours they would be.
+// deletedThrough returns the DeletedThrough value with which output is listed. It starts from the
+// value that the block's writer set. For a compactor output, the value advances over later
+// deletions as long as they affect none of the inputs. These deletions would otherwise hide samples
+// that they never covered, because deletions affect all blocks written by Duramen.
 func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 	through := output.DeletedThrough
 	if !output.FromCompactor() || m.NextDeletion == 0 {

@@ -21,7 +21,7 @@ func ids(ns ...int) []ulid.ULID {
 	return out
 }
 
-// testOutput is the n-th block, made by a compactor of the given ones.
+// testOutput returns the n-th test block as a compactor output of the given input blocks.
 func testOutput(n int, inputs ...int) Block {
 	b := testBlock(n)
 	b.Writer, b.Level, b.Sources = CompactorWriter+"0", 2, ids(inputs...)
@@ -29,7 +29,7 @@ func testOutput(n int, inputs ...int) Block {
 	return b
 }
 
-// ownerWith returns an owner of a tenant with the blocks, and its clock.
+// ownerWith returns an Owner whose test tenant has the given blocks, and the Owner's clock.
 func ownerWith(t *testing.T, blocks ...Block) (*Owner, *testClock) {
 	t.Helper()
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
@@ -72,17 +72,17 @@ func TestSwapIsOneVersion(t *testing.T) {
 		{ULID: ids(0)[0], RemovedAt: at}, {ULID: ids(1)[0], RemovedAt: at}, {ULID: ids(2)[0], RemovedAt: at, Dropped: true},
 	}, m.Removed)
 
-	// Nothing comes back.
+	// Removed blocks cannot be added again.
 	for n := range 3 {
 		added, err := o.Add(t.Context(), "acme", testBlock(n))
 		require.NoError(t, err)
 		require.True(t, added.Covered)
 	}
-	// Once more is no other version.
+	// Repeating the change writes no new version.
 	version, err = o.Swap(t.Context(), "acme", change)
 	require.NoError(t, err)
 	require.EqualValues(t, 5, version)
-	// Also when the output has been replaced since.
+	// The same holds after the output has been replaced.
 	_, err = o.Swap(t.Context(), "acme", Change{Add: []Block{testOutput(10, 0, 1)}, Replace: ids(9)})
 	require.NoError(t, err)
 	version, err = o.Swap(t.Context(), "acme", change)
@@ -145,7 +145,8 @@ func TestSwapThatCannotBeRight(t *testing.T) {
 	require.EqualValues(t, 1, current(t, o).Version)
 }
 
-// TestShards: a peer splits a block into shards and merges each with others.
+// TestShards simulates another product's compactor, which splits a block into shards and compacts
+// each shard separately.
 func TestShards(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1))
 	first, second := inShard(testBlock(10), "1_of_2"), inShard(testBlock(11), "2_of_2")
@@ -185,7 +186,8 @@ func TestWhatIsDroppedTakesItsSourcesAlong(t *testing.T) {
 	require.ElementsMatch(t, []RemovedBlock{
 		{ULID: ids(9)[0], RemovedAt: at, Dropped: true},
 		{ULID: ids(0)[0], RemovedAt: at, Dropped: true},
-		{ULID: ids(1)[0], RemovedAt: merged, Dropped: true}, // its objects go as if nothing had been dropped
+		// RemovedAt is unchanged, so the deletion of its objects is not delayed.
+		{ULID: ids(1)[0], RemovedAt: merged, Dropped: true},
 		{ULID: ids(2)[0], RemovedAt: at},
 	}, m.Removed)
 	added, err := o.Add(t.Context(), "acme", testBlock(0))
@@ -207,7 +209,8 @@ func TestForgetting(t *testing.T) {
 	require.Equal(t, m.Version, current(t, o).Version)
 }
 
-// TestRivalsSwapTheSameInputs: of two compactors one wins, and the other is told by name.
+// TestSecondSwapOfSameInputsConflicts checks that only one of two compactors can replace the same
+// blocks.
 func TestRivalsSwapTheSameInputs(t *testing.T) {
 	a, _ := ownerWith(t, testBlock(0), testBlock(1))
 	b := newTestOwner(a.bkt, a.now)
@@ -220,7 +223,8 @@ func TestRivalsSwapTheSameInputs(t *testing.T) {
 	require.Equal(t, ids(8), listed(current(t, b)))
 }
 
-// TestConflictsAreJudgedByTheNewestVersion: the owner does not know yet what another one has added.
+// TestConflictCheckUsesNewestVersion edits blocks that another Owner added and that are missing
+// from the cached manifest.
 func TestConflictsAreJudgedByTheNewestVersion(t *testing.T) {
 	a, _ := ownerWith(t, testBlock(0))
 	b := newTestOwner(a.bkt, a.now)
@@ -292,7 +296,8 @@ func TestLost(t *testing.T) {
 	require.NoError(t, o.RecordLostRange(t.Context(), "new-tenant", LostRange{5, 6, "x"}), "a tenant may have lost all it ever had")
 }
 
-// TestChangesFailAtAnyOperationAndAreRepeated is as for Add.
+// TestChangesCanBeRetriedAfterAnyBucketFailure injects a fault into each bucket operation of Swap,
+// Annotate and RecordLostRange, and then retries the call.
 func TestChangesFailAtAnyOperationAndAreRepeated(t *testing.T) {
 	reason := "because"
 	for name, change := range map[string]func(ctx context.Context, o *Owner) error{
@@ -344,7 +349,8 @@ func failAndRepeat(t *testing.T, change func(context.Context, *Owner) error, fau
 	require.EqualValues(t, 4, current(t, o).Version)
 }
 
-// TestAPausedOwnerSwaps is as for Add: the next number has been used and deleted, and the put succeeds.
+// TestSwapByPausedOwnerDoesNotForkHistory pauses an Owner until its next version number has been
+// used and pruned, so that its put succeeds.
 func TestAPausedOwnerSwaps(t *testing.T) {
 	o, clock := ownerWith(t, testBlock(0), testBlock(1))
 	stopped := &testClock{clock.t}

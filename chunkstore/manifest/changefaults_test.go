@@ -18,20 +18,20 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// deeds are what the rivals have been told, and what they tried.
+// changeLedger records the changes that concurrent writers attempted or completed.
 type deeds struct {
 	mu        sync.Mutex
 	added     map[ulid.ULID]bool
-	dropped   map[ulid.ULID]bool // sources; perhaps: the answer may have been lost
+	dropped   map[ulid.ULID]bool // Sources of attempted drops. A drop that returned an error may have succeeded.
 	annotated map[ulid.ULID]bool
 	lost      []LostRange
 	swapped   int
 }
 
-// TestRivalsChangeEverythingOnAFaultyBucket is TestManyOwnersOnAFaultyBucket for all changes at once: compactions that
-// race for the same blocks, retention, annotations, losses and announcements. Whatever the bucket does, no sample that
-// was announced is lost or in two blocks unless it was dropped, no annotation is lost, and each version follows from the
-// one before.
+// TestConcurrentChangesOnFaultyBucket runs racing compactions, drops, annotations, lost ranges and
+// adds against a bucket that fails randomly. No added source may be lost unless it was dropped, and
+// none may appear in two blocks. No annotation may be lost, and each version must be consistent
+// with its predecessor.
 func TestRivalsChangeEverythingOnAFaultyBucket(t *testing.T) {
 	seed := testseed.New(t)
 	swapped := 0
@@ -62,7 +62,7 @@ func TestRivalsChangeEverythingOnAFaultyBucket(t *testing.T) {
 	require.Positive(t, swapped)
 }
 
-// act does one random thing; n and n+1 are numbers for new blocks.
+// applyRandomChange attempts one random manifest change. n and n+1 are unused test block numbers.
 func (d *deeds) act(ctx context.Context, o *Owner, r *rand.Rand, n int) {
 	m, err := o.Current(ctx, "acme")
 	if err != nil || r.IntN(3) == 0 || len(m.Blocks) < 2 {

@@ -16,8 +16,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// formatVersion is that of the bytes that are written; see docs/manifest.md. It rises with any new field, for a program
-// that does not know a field would drop it from the next version. Formats from oldestFormat on are read.
+// formatVersion is the manifest format that Encode writes. Decode reads all formats from
+// oldestFormat to formatVersion. Every new field requires a new format, because an older release
+// would silently drop the field when it writes the next manifest version.
 const (
 	formatVersion = 5
 	oldestFormat  = 1
@@ -25,11 +26,12 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// compressFrom is how many bytes of JSON are compressed: a small manifest stays readable for people.
+// compressionThreshold is the JSON size in bytes from which a manifest is compressed. Smaller
+// manifests stay human-readable.
 const compressFrom = 64 << 10
 
-// Encode returns the bytes of the object that holds m: a header line with format, checksum and length, then JSON, in a frame
-// of zstd when it is long.
+// Encode serializes m for object storage. The result is a header line with the format version,
+// checksum and payload length, followed by JSON. Large JSON payloads are compressed with zstd.
 func Encode(m *Manifest) ([]byte, error) {
 	payload, err := json.Marshal(m.withoutSources())
 	if err == nil && len(payload) >= compressFrom {
@@ -49,9 +51,10 @@ func header(format int, payload []byte) []byte {
 		format, crc32.Checksum(payload, castagnoli), len(payload))
 }
 
-// Decode reads what Encode wrote, be it of this format or an older one. It accepts no other bytes than those that were
-// written, and nothing that it does not understand in full. The error is of kind Corrupt. Sources that another version has
-// are left to AddSources.
+// Decode parses a manifest that Encode wrote in the current or an older format. It returns an error
+// of kind Corrupt if the data was modified or contains unknown fields. If SourcesIn is set in the
+// result, the caller must call AddSources to load the block sources that are stored in that
+// version.
 func Decode(data []byte) (*Manifest, error) {
 	m, err := decode(data)
 	if err != nil {
@@ -67,6 +70,7 @@ func decode(data []byte) (*Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if format >= 4 && !bytes.HasPrefix(payload, []byte("{")) {
 		z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxObjectBytes))
 		if err != nil {
@@ -77,6 +81,7 @@ func decode(data []byte) (*Manifest, error) {
 			return nil, err
 		}
 	}
+
 	d := json.NewDecoder(bytes.NewReader(payload))
 	d.DisallowUnknownFields()
 	var m Manifest
@@ -86,6 +91,7 @@ func decode(data []byte) (*Manifest, error) {
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
 		return nil, errors.New("bytes follow the JSON")
 	}
+
 	m.normalise()
 	if format < 5 && slices.ContainsFunc(m.Deletions, func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
 		return nil, fmt.Errorf("format %d has no erased intervals", format)
@@ -93,8 +99,9 @@ func decode(data []byte) (*Manifest, error) {
 	return m.withoutSources(), m.validate()
 }
 
-// headerFormat returns the format that the header names. There is one way to write the header of a payload, so comparing
-// it checks all of it, letter by letter.
+// headerFormat validates the header line against the payload and returns the format version. A
+// payload has exactly one valid header per format, so a byte-wise comparison detects any
+// corruption.
 func headerFormat(head, payload []byte) (format int, _ error) {
 	var length int
 	var sum uint32
@@ -112,7 +119,8 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 	return format, nil
 }
 
-// normalise leaves one way to say that there is nothing of a kind.
+// normalize replaces empty optional slices and maps with nil, so that equal manifests have the same
+// representation.
 func (m *Manifest) normalise() {
 	if len(m.Removed) == 0 {
 		m.Removed = nil
@@ -135,6 +143,8 @@ func (m *Manifest) normalise() {
 	}
 }
 
+// validate checks the invariants of a stored manifest version, such as sort order and unique block
+// IDs.
 func (m *Manifest) validate() error {
 	if m.Tenant == "" || m.Version == 0 || m.SwapID == "" {
 		return errors.New("tenant, version or swap ID is missing")
@@ -142,6 +152,7 @@ func (m *Manifest) validate() error {
 	if m.SourcesIn >= m.Version {
 		return fmt.Errorf("version %d leaves sources to version %d", m.Version, m.SourcesIn)
 	}
+
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
@@ -162,6 +173,7 @@ func (m *Manifest) validate() error {
 			return fmt.Errorf("block %s is out of order", b.ULID)
 		}
 	}
+
 	for i, l := range m.Lost {
 		if l.MinTime >= l.MaxTime {
 			return fmt.Errorf("lost range from %d to %d is empty", l.MinTime, l.MaxTime)
@@ -203,19 +215,23 @@ func (d *TenantDeletion) validate() error {
 	}
 }
 
-// compareLost is the order of Manifest.Lost.
+// compareLost defines the sort order of Manifest.Lost.
 func compareLost(a, b LostRange) int {
 	return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), cmp.Compare(a.MaxTime, b.MaxTime), cmp.Compare(a.Reason, b.Reason))
 }
 
 const (
-	// allSourcesEvery is how many versions there are from one that lists all sources to the next.
+	// allSourcesEvery is the interval, in manifest versions, at which the sources of all blocks are
+	// stored. The versions in between may omit the sources of older blocks, which make up most of a
+	// large manifest.
 	allSourcesEvery = 64
-	// fewSources are not worth a second read when a manifest is loaded: a month of a tenant of three replicas has more.
+	// minSourcesToOmit is the number of block sources from which manifest versions omit them. Below
+	// it, the saving does not justify a second read when the manifest is loaded. A tenant with
+	// three replicas exceeds it within a month.
 	fewSources = 1000
 )
 
-// nextSourcesIn returns SourcesIn of the version behind m.
+// nextSourcesIn returns the SourcesIn value for the version that follows m.
 func (m *Manifest) nextSourcesIn() uint64 {
 	if (m.Version+1)%allSourcesEvery == 0 {
 		return 0
@@ -223,6 +239,7 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	if m.Version%allSourcesEvery != 0 {
 		return m.SourcesIn
 	}
+
 	sources := 0
 	for i := range m.Blocks {
 		sources += len(m.Blocks[i].Sources)
@@ -233,7 +250,8 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	return m.Version
 }
 
-// withoutSources returns m as its object has it: without the sources that version SourcesIn lists.
+// withoutSources returns m in its stored form, which omits the block sources that version SourcesIn
+// already stores. It does not modify m.
 func (m *Manifest) withoutSources() *Manifest {
 	if m.SourcesIn == 0 {
 		return m
@@ -249,13 +267,15 @@ func (m *Manifest) withoutSources() *Manifest {
 	return &w
 }
 
-// LacksSources reports whether the sources of a block are not known, as they are of one that NewestReadable returned.
+// LacksSources reports whether any block has no sources. This can be the case in a manifest
+// returned by Owner.NewestReadable.
 func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }
 
-// AddSources adds the sources that a decoded version leaves to version SourcesIn. That is what read returns, or a version
-// between the two; it is called at most once.
+// AddSources fills in the block sources that a decoded manifest omits because version SourcesIn
+// stores them. It calls read at most once. read must return the requested version, or a complete
+// version between that version and m.
 func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) error {
 	var places map[ulid.ULID]int
 	var whole *Manifest

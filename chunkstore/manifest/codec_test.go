@@ -18,7 +18,7 @@ func testManifest() *Manifest {
 	return m
 }
 
-// format2Manifest has every field of format 2.
+// format2Manifest returns a manifest that sets every field of format 2.
 func format2Manifest() *Manifest {
 	m := testManifest()
 	m.Blocks[0].SeriesIndexBytes, m.Blocks[0].DirectoryBytes = 300, 100
@@ -29,7 +29,7 @@ func format2Manifest() *Manifest {
 	return m
 }
 
-// fullManifest has every field.
+// fullManifest returns a manifest that sets the fields of all formats.
 func fullManifest() *Manifest {
 	m := format4Manifest()
 	m.Deletions[0].Erased = []Interval{{MinTime: -5, MaxTime: 10}}
@@ -37,14 +37,14 @@ func fullManifest() *Manifest {
 	return m
 }
 
-// format4Manifest has every field of format 4.
+// format4Manifest returns a manifest that adds the block field of format 4.
 func format4Manifest() *Manifest {
 	m := format3Manifest()
 	m.Blocks[1].ExpiredFor = 7
 	return m
 }
 
-// format3Manifest has every field of format 3.
+// format3Manifest returns a manifest that sets every field of format 3.
 func format3Manifest() *Manifest {
 	m := format2Manifest()
 	m.Blocks[0].IndexBytes, m.Blocks[0].DeletedThrough = 200, 2
@@ -65,7 +65,8 @@ func encode(t testing.TB, m *Manifest) []byte {
 	return data
 }
 
-// TestFormat keeps the bytes of all versions of the format readable for ever.
+// TestFormat checks that stored manifests of every format remain readable, and that the current
+// encoding is stable.
 func TestFormat(t *testing.T) {
 	old, err := os.ReadFile("testdata/format1")
 	require.NoError(t, err)
@@ -99,7 +100,8 @@ func TestFormat(t *testing.T) {
 	require.Equal(t, fullManifest(), m)
 }
 
-// TestNextVersionForgetsNothing compares field by field, so that a new field cannot be left out.
+// TestDraftPreservesAllFields compares whole manifests, so that it fails if draft omits a newly
+// added field.
 func TestNextVersionForgetsNothing(t *testing.T) {
 	m := fullManifest()
 	next := *m.draft(0, "").next
@@ -236,7 +238,7 @@ func FuzzDecode(f *testing.F) {
 		m, err := Decode(data)
 		if err != nil {
 			require.Equal(t, errkind.Corrupt, errkind.Of(err))
-			// The same payload under a right header, so that more than the checksum is tried.
+			// Retry the payload with a valid header, so that the fuzzer gets past the checksum.
 			payload := data[bytes.IndexByte(data, '\n')+1:]
 			if m, err = Decode(append(header(formatVersion, payload), payload...)); err != nil {
 				require.Equal(t, errkind.Corrupt, errkind.Of(err))

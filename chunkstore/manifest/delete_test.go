@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// deletionOf is of the n-th test block's times.
+// deletionOf returns a deletion that covers the time range of the n-th test block.
 func deletionOf(n int, selectors ...string) Deletion {
 	b := testBlock(n)
 	return Deletion{Selectors: selectors, MinTime: b.MinTime, MaxTime: b.MaxTime - 1}
@@ -116,9 +116,11 @@ func TestForgetDeletions(t *testing.T) {
 	require.Equal(t, version, current(t, o).Version)
 }
 
-// TestSwapThatAppliesDeletions: what a deletion hides before a swap is hidden or gone after it, and nothing else is.
+// TestSwapWithAppliedDeletions checks that samples hidden before a swap are hidden or erased after
+// it, and that all other samples stay visible.
 func TestSwapThatAppliesDeletions(t *testing.T) {
-	// Blocks 0 and 1 are ours; 2 is somebody's that is younger than the deletions, in the times of block 1.
+	// Blocks 0 and 1 come from an ingester. Block 2 was backfilled after the deletions and has the
+	// time range of block 1.
 	ours := func(n int) Block {
 		b := testBlock(n)
 		b.Writer = IngesterWriter + "0"
@@ -148,8 +150,8 @@ func TestSwapThatAppliesDeletions(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		change Change
-		want   string // of the conflict; empty for none
-		after  uint64 // DeletedThrough of the output
+		want   string // Expected conflict message, or empty for success.
+		after  uint64 // Expected DeletedThrough of the output.
 	}{
 		"all applied":           {swapOf(3, []uint64{1, 3}, ours(0), ours(1)), "", 3},
 		"none applied":          {swapOf(0, nil, ours(0), ours(1)), "", 0},
@@ -189,8 +191,8 @@ func TestSwapThatAppliesDeletions(t *testing.T) {
 	}
 }
 
-// TestCancelAndSwapRace: of a cancellation and a swap that has the deletion worked in, by two owners, the later one gives
-// way: no samples go whose deletion was cancelled before.
+// TestCancelAndSwapRace races the cancellation of a deletion against a swap that applies it. If the
+// cancellation comes first, the swap must fail, so that no samples are erased.
 func TestCancelAndSwapRace(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	for n := range 30 {
@@ -223,7 +225,8 @@ func TestCancelAndSwapRace(t *testing.T) {
 	}
 }
 
-// TestTwoOwnersDelete: each deletion has an ID of its own, also when answers are lost.
+// TestConcurrentDeletesGetUniqueIDs records deletions from two Owners while the bucket loses
+// responses.
 func TestTwoOwnersDelete(t *testing.T) {
 	inner := bucket.NewInMemory()
 	bkt := faultbucket.New(inner, faultbucket.Seeded(testseed.New(t), 0.2, faultbucket.After, faultbucket.Before))
@@ -260,7 +263,8 @@ func TestTwoOwnersDelete(t *testing.T) {
 	require.EqualValues(t, 41, m.NextDeletion)
 }
 
-// TestKeptBlocks: a removed block may be remembered with a time until which its objects stay.
+// TestSwapRecordsKeepUntil checks that a removed block cannot be forgotten before its KeepUntil
+// time.
 func TestKeptBlocks(t *testing.T) {
 	o, clock := ownerWith(t, testBlock(0), testBlock(1))
 	until := clock.t.Add(30 * 24 * time.Hour).UnixMilli()

@@ -12,35 +12,44 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// RememberDeletions is how long a deletion is remembered at least, for blocks that an ingester ships late.
+// RememberDeletions is the minimum time for which a series deletion stays in the manifest, so that
+// it also applies to blocks that an ingester uploads late.
 const RememberDeletions = 30 * 24 * time.Hour
 
-// Deletion names samples that are to be hidden from queries at once and taken out of the blocks later: those of series
-// that match a selector, with MinTime ≤ t ≤ MaxTime, that were there when it was asked for. What somebody puts into the
-// bucket later is not meant, but what ingesters ship is: they keep what they have until they ship it.
+// Deletion is a request to delete the samples of matching series in [MinTime, MaxTime]. Queries
+// hide the samples immediately, and compactors erase them from the blocks later.
+//
+// A deletion covers only samples that existed when it was requested. It does not affect blocks that
+// are backfilled later. It does affect blocks that ingesters upload later, because ingesters keep
+// deleted samples until the upload.
 type Deletion struct {
-	// ID counts from 1 in each tenant and is never given out twice.
+	// ID identifies the deletion within its tenant. IDs start at 1 and are never reused.
 	ID uint64 `json:"id"`
-	// Selectors are PromQL series selectors. A series is meant when it matches one of them.
+	// Selectors are PromQL series selectors. The deletion covers series that match at least one
+	// selector.
 	Selectors []string `json:"selectors"`
-	// MinTime and MaxTime are both inclusive, in milliseconds since the Unix epoch. MaxTime is CreatedAt at most.
+	// MinTime and MaxTime are both inclusive, in milliseconds since the Unix epoch. MaxTime must
+	// not exceed CreatedAt.
 	MinTime int64 `json:"min_time"`
 	MaxTime int64 `json:"max_time"`
-	// CreatedAt is in milliseconds since the Unix epoch.
+	// CreatedAt is the time of the request, in milliseconds since the Unix epoch.
 	CreatedAt int64 `json:"created_at"`
-	// Urgent asks for it to be applied to the blocks without the usual delay.
+	// Urgent makes compactors erase the samples without the usual delay.
 	Urgent bool `json:"urgent,omitempty"`
 	// Erased are the intervals in which a compactor has removed the samples from blocks, in order.
 	Erased []Interval `json:"erased,omitempty"`
 	// RemainderOf is the ID of a cancelled deletion if this deletion is one of its erased intervals.
 	RemainderOf uint64 `json:"remainder_of,omitempty"`
-	// CancelledIn is the manifest version that cancelled that deletion.
+	// CancelledIn is the manifest version in which deletion RemainderOf was cancelled.
 	CancelledIn uint64 `json:"cancelled_in,omitempty"`
 }
 
-// Concerns reports whether the block can hold samples that d deletes, by what the manifest knows; series are not compared. It
-// is true for our blocks unless d is applied to them, and for blocks of others when a part of them is as old as d.
-// The remainder of a cancelled deletion concerns only the copies that ingesters upload after the cancellation.
+// Affects reports whether block b may hold samples that d deletes. It uses only block metadata and
+// does not evaluate the selectors.
+//
+// The time ranges must overlap, and d must not have been applied to b yet. A block that Duramen did
+// not write is affected only if one of its sources was created no later than d. The remainder of a
+// cancelled deletion affects only blocks that ingesters upload after the cancellation.
 func (d *Deletion) Concerns(b *Block) bool {
 	if d.RemainderOf != 0 && !(b.FromIngester() && b.AddedVersion >= d.CancelledIn) {
 		return false
@@ -49,13 +58,15 @@ func (d *Deletion) Concerns(b *Block) bool {
 		(b.FromIngester() || b.FromCompactor() || b.madeBy(d.CreatedAt))
 }
 
-// madeBy reports whether a part of the block was made at t, in milliseconds since the Unix epoch, or before it.
+// createdNoLaterThan reports whether any source of the block was created at or before t, in
+// milliseconds since the Unix epoch. If the block has no sources, its own ULID is used.
 func (b *Block) madeBy(t int64) bool {
 	before := func(id ulid.ULID) bool { return int64(id.Time()) <= t } //nolint:gosec // a ULID's time has 48 bits
 	return slices.ContainsFunc(b.Sources, before) || len(b.Sources) == 0 && before(b.ULID)
 }
 
-// validate checks all but the ID. Selectors are not parsed.
+// validate checks the selectors and time ranges of d. It does not check the ID or parse the
+// selectors.
 func (d *Deletion) validate() error {
 	switch {
 	case len(d.Selectors) == 0 || slices.Contains(d.Selectors, ""):
@@ -73,8 +84,9 @@ func (d *Deletion) validate() error {
 	return nil
 }
 
-// DeletionsOf returns the deletions that one of the blocks can hold samples of, by ID. The slice is the caller's. It passes once
-// over the blocks, and over none of the deletions that they have been through.
+// DeletionsOf returns the deletions that affect at least one of the blocks, sorted by ID. The
+// caller owns the returned slice. For each block, DeletionsOf skips the deletions that have already
+// been applied to it.
 func (m *Manifest) DeletionsOf(blocks ...*Block) (found []Deletion) {
 	concerned := make([]bool, len(m.Deletions))
 	for _, b := range blocks {
@@ -83,6 +95,7 @@ func (m *Manifest) DeletionsOf(blocks ...*Block) (found []Deletion) {
 			concerned[i] = concerned[i] || m.Deletions[i].Concerns(b)
 		}
 	}
+
 	for i, yes := range concerned {
 		if yes {
 			found = append(found, m.Deletions[i])
@@ -93,7 +106,7 @@ func (m *Manifest) DeletionsOf(blocks ...*Block) (found []Deletion) {
 
 func compareID(d Deletion, id uint64) int { return cmp.Compare(d.ID, id) }
 
-// PendingDeletions returns the deletions that still concern a listed block.
+// PendingDeletions returns the deletions that still affect a listed block.
 func (m *Manifest) PendingDeletions() []Deletion {
 	blocks := make([]*Block, len(m.Blocks))
 	for i := range m.Blocks {
@@ -102,8 +115,8 @@ func (m *Manifest) PendingDeletions() []Deletion {
 	return m.DeletionsOf(blocks...)
 }
 
-// PendingBlocks returns the listed blocks that a deletion still concerns, in the order of the manifest. There are none when it
-// is done, or unknown.
+// PendingBlocks returns the listed blocks that the deletion with the given ID still affects, in
+// manifest order. It returns nil if the deletion is complete or unknown.
 func (m *Manifest) PendingBlocks(id uint64) (blocks []ulid.ULID) {
 	if d := m.findDeletion(id); d != nil {
 		for i := range m.Blocks {
@@ -115,6 +128,7 @@ func (m *Manifest) PendingBlocks(id uint64) (blocks []ulid.ULID) {
 	return blocks
 }
 
+// findDeletion returns a pointer into m.Deletions, or nil if no deletion has the given ID.
 func (m *Manifest) findDeletion(id uint64) *Deletion {
 	if i, ok := slices.BinarySearchFunc(m.Deletions, id, compareID); ok {
 		return &m.Deletions[i]
@@ -122,10 +136,13 @@ func (m *Manifest) findDeletion(id uint64) *Deletion {
 	return nil
 }
 
-// Delete records a deletion and returns it as it was recorded: with its ID, with CreatedAt set to now when it is 0, and
-// with a MaxTime that is not above CreatedAt. From then on queries that have this version do not show what it means. One
-// with equal selectors, times and CreatedAt that is there already is returned in its place, so that a call that names
-// CreatedAt may be repeated after an error. Errors are as for Add.
+// Delete records a series deletion in the tenant's manifest and returns the stored entry. It
+// assigns the ID, sets CreatedAt to the current time if it is 0, and caps MaxTime at CreatedAt.
+// Queries that use the new manifest version no longer return the deleted samples.
+//
+// If a deletion with the same selectors, time range and CreatedAt exists, Delete returns the
+// existing entry. A call that sets CreatedAt can therefore be retried safely. Errors are as for
+// Add.
 func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deletion, error) {
 	if d.CreatedAt == 0 {
 		d.CreatedAt = o.now().UnixMilli()
@@ -134,6 +151,7 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	if err := d.validate(); err != nil {
 		return Deletion{}, fmt.Errorf("record deletion in manifest of tenant %s: %w", tenantID, err)
 	}
+
 	var recorded Deletion
 	err := o.edit(ctx, tenantID, "record deletion", func(draft *draft) error {
 		for _, there := range draft.next.Deletions {
@@ -143,6 +161,7 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 				return nil
 			}
 		}
+
 		recorded = d
 		recorded.ID = max(1, draft.next.NextDeletion)
 		draft.next.NextDeletion = recorded.ID + 1
@@ -156,13 +175,14 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	return recorded, nil
 }
 
-// ForgetDeletions takes deletions out of the manifest that are done: each concerns no listed block and is older than
-// RememberDeletions, or the error is ErrConflict. One that is not there is forgotten already. Other errors are as for Add.
+// ForgetDeletions removes completed deletions from the manifest. It returns ErrConflict if one of
+// the deletions still affects a listed block or is newer than RememberDeletions. Unknown IDs are
+// ignored. Other errors are as for Add.
 func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uint64) error {
 	if len(ids) == 0 {
 		return nil
 	}
-	ids = slices.Clone(ids) // an edit may outlive the call
+	ids = slices.Clone(ids) // The edit may outlive the call.
 	return o.edit(ctx, tenantID, fmt.Sprintf("forget %d deletions", len(ids)), func(d *draft) error {
 		for _, id := range ids {
 			switch there := d.next.findDeletion(id); {
@@ -178,7 +198,7 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 	})
 }
 
-// withoutDeletions takes deletions out.
+// removeDeletions removes the deletions with the given IDs from the draft.
 func (d *draft) withoutDeletions(ids ...uint64) {
 	before := len(d.next.Deletions)
 	d.next.Deletions = slices.DeleteFunc(slices.Clone(d.next.Deletions), func(each Deletion) bool { return slices.Contains(ids, each.ID) })
@@ -186,10 +206,11 @@ func (d *draft) withoutDeletions(ids ...uint64) {
 	d.next.normalise()
 }
 
-// MarkDeletionsUrgent asks for the deletions with these IDs, or all when there are none, to be applied to the blocks without
-// the usual delay. Those that concern no block are passed over. Errors are as for Add.
+// MarkDeletionsUrgent sets Urgent on the deletions with the given IDs, so that compactors apply
+// them without the usual delay. If no IDs are given, it marks all deletions. Deletions that affect
+// no block are skipped. Errors are as for Add.
 func (o *Owner) MarkDeletionsUrgent(ctx context.Context, tenantID string, ids ...uint64) error {
-	ids = slices.Clone(ids) // an edit may outlive the call
+	ids = slices.Clone(ids) // The edit may outlive the call.
 	return o.edit(ctx, tenantID, "mark deletions urgent", func(d *draft) error {
 		deletions := slices.Clone(d.next.Deletions)
 		for i := range deletions {

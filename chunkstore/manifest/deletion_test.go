@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestDeletionConcerns: which blocks a deletion means that was asked for when the fourth block was made.
+// TestDeletionAffects checks which blocks are affected by a deletion that was requested when test
+// block 4 was created.
 func TestDeletionConcerns(t *testing.T) {
 	d := Deletion{ID: 3, Selectors: []string{"up"}, MinTime: 7_200_000, MaxTime: 14_399_999, CreatedAt: int64(ids(4)[0].Time())}
 	for name, c := range map[string]struct {

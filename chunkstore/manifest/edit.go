@@ -11,38 +11,42 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrConflict means that a change does not fit the newest version of a manifest. It is of kind Unprocessable: repeating it
-// as it is does not help.
+// ErrConflict indicates that a change cannot be applied to the newest version of a manifest. Errors
+// that wrap it are of kind Unprocessable, because retrying the same change does not help.
 var ErrConflict = errors.New("change conflicts with the manifest")
 
+// conflict returns an error of kind Unprocessable that wraps ErrConflict.
 func conflict(format string, args ...any) error {
 	return errkind.New(errkind.Unprocessable, "%w: %w", ErrConflict, fmt.Errorf(format, args...))
 }
 
-// edit changes a draft. An edit that is applied already changes nothing, so that it can be repeated; one that fails changes
-// nothing either.
+// edit is a function that modifies a draft of the next manifest version. An edit must be
+// idempotent, because it is applied again if a write is retried. An edit that returns an error must
+// leave the draft unchanged.
 type edit func(d *draft) error
 
-// draft is a version in the making.
+// draft is a manifest version under construction. Edits modify next, which starts as a copy of
+// base.
 type draft struct {
 	base, next *Manifest
-	at         int64 // in milliseconds since the Unix epoch
+	at         int64 // Creation time in milliseconds since the Unix epoch.
 	changed    bool
 
-	added, replaced, dropped int // blocks, for the metrics
+	added, replaced, dropped int // Block counts for the metrics.
 }
 
-// draft begins the version behind m.
+// draft starts a draft of the version that follows m.
 func (m *Manifest) draft(at int64, swapID string) *draft {
 	next := *m
 	next.Version, next.SwapID, next.SourcesIn = m.Version+1, swapID, m.nextSourcesIn()
 	next.Blocks = slices.Clone(m.Blocks)
-	// Appending copies these. Edits never write to the rest: they put another one in its place.
+	// These slices are shared with m. Clipping them makes append copy. Edits must not modify shared
+	// elements in place, and must replace the slice or pointer instead.
 	next.Removed, next.Lost, next.Deletions = slices.Clip(m.Removed), slices.Clip(m.Lost), slices.Clip(m.Deletions)
 	return &draft{base: m, at: at, next: &next}
 }
 
-// applyAll works all edits in, in their order, and returns what became of each.
+// applyAll applies the edits in order and returns the result of each edit.
 func (d *draft) applyAll(edits []edit) []error {
 	results := make([]error, len(edits))
 	for i, apply := range edits {
@@ -51,7 +55,7 @@ func (d *draft) applyAll(edits []edit) []error {
 	return results
 }
 
-// finished returns the new version, or the base when there is nothing new.
+// finish returns the new manifest version, or the base version if no edit changed the draft.
 func (d *draft) finished() *Manifest {
 	if !d.changed {
 		return d.base
@@ -60,7 +64,7 @@ func (d *draft) finished() *Manifest {
 	return d.next
 }
 
-// version returns the first version that has all that was worked in so far.
+// version returns the number of a manifest version that contains all edits applied so far.
 func (d *draft) version() uint64 {
 	if d.changed {
 		return d.next.Version
@@ -68,7 +72,7 @@ func (d *draft) version() uint64 {
 	return d.base.Version
 }
 
-// list appends a block.
+// addBlock appends b to the draft and sets its AddedAt and AddedVersion.
 func (d *draft) list(b Block) {
 	b.AddedAt, b.AddedVersion = d.at, d.next.Version
 	d.next.Blocks = append(d.next.Blocks, b)
@@ -76,7 +80,8 @@ func (d *draft) list(b Block) {
 	d.added++
 }
 
-// edit has an edit worked into the next version; what says for the error what it is.
+// edit applies e to the tenant's manifest and waits for the result. operation describes the edit in
+// error messages.
 func (o *Owner) edit(ctx context.Context, tenantID, what string, e edit) error {
 	if err := o.submit(ctx, tenantID, e); err != nil {
 		return fmt.Errorf("%s in manifest of tenant %s: %w", what, tenantID, err)
@@ -84,22 +89,23 @@ func (o *Owner) edit(ctx context.Context, tenantID, what string, e edit) error {
 	return nil
 }
 
-// Added is the answer to the announcement of a block.
+// AddResult is the result of adding a block to a manifest with Owner.Add.
 type Added struct {
-	// Version is the first manifest version that lists the block or the one that covers it; of a removed block it is
-	// a version that remembers the removal.
+	// Version is the first manifest version that lists the block, or that lists the compacted block
+	// that contains it. For a removed block, it is a version that records the removal.
 	Version uint64
-	// Covered is set when the block's samples are in the manifest already under another ULID, or were removed. The
-	// block is not added, and its local copy is needed no more.
+	// Covered is true if the block was not added because another listed block contains its samples,
+	// or because it was removed. The caller no longer needs its local copy of the block.
 	Covered bool
 }
 
-// Add announces a block that is completely in the bucket. On return it is listed, AddedAt and AddedVersion being set by
-// the owner, or covered, as the answer says. Announcing a block again gives the same answer. Calls that arrive while a
-// version is being written go into the next one together.
+// Add adds a fully uploaded block to the tenant's manifest and sets its AddedAt and AddedVersion.
+// On success, the block is either listed or reported as covered. Adding the same block again
+// returns the same result. Calls that arrive while a version is being written are batched into the
+// next version.
 //
-// After an error the block may or may not be listed: call Add again. Errors are as for Current; an invalid entry is an error of
-// kind Invalid.
+// After an error, the block may or may not be listed, and the caller must retry. An invalid block
+// is an error of kind Invalid. Other errors are as for Current.
 func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (Added, error) {
 	b, err := b.prepared()
 	if err != nil {
@@ -112,7 +118,8 @@ func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (Added, error
 	return added, nil
 }
 
-// addEdit lists a block unless it is known, be it as listed, covered or removed.
+// addEdit returns an edit that lists b and stores the result in added. The edit does not list a
+// block that is already listed, covered or removed, or that belongs to a deleted tenant.
 func addEdit(b Block, added *Added) edit {
 	return func(d *draft) error {
 		status, known := d.next.blockStatus(b.ULID)
@@ -129,24 +136,28 @@ func addEdit(b Block, added *Added) edit {
 	}
 }
 
-// Annotation is what becomes known of a listed block later. The block's samples are not touched by it.
+// Annotation is an update of the metadata of a listed block. It does not change the block's
+// samples.
 type Annotation struct {
 	ULID ulid.ULID
-	// SeriesIndexBytes and DirectoryBytes are as in Block; when both are 0, the entry keeps what it has.
+	// SeriesIndexBytes and DirectoryBytes replace the Block fields of the same name. If both are 0,
+	// the fields are unchanged.
 	SeriesIndexBytes, DirectoryBytes int64
-	// NoCompact is the reason, empty for none; nil keeps what the entry has.
+	// NoCompact replaces Block.NoCompact. An empty string allows compaction again, and nil leaves
+	// the field unchanged.
 	NoCompact *string
-	// ExpiredFor takes the place of WasExpiredFor, both as in Block, in an entry that still has the latter. When they are
-	// equal, the entry keeps what it has.
+	// WasExpiredFor and ExpiredFor are the old and new values for a compare-and-swap of
+	// Block.ExpiredFor. If they are equal, the field is unchanged.
 	WasExpiredFor, ExpiredFor int64
 }
 
-// errUnlisted means that no block to annotate is listed. The owner then checks for a newer version.
+// errUnlisted indicates that none of the blocks to annotate is listed. Returning it from an edit
+// makes the Owner check for a newer manifest version.
 var errUnlisted = errors.New("block is not listed")
 
-// Annotate writes annotations into the entries of their blocks, all in one version, and none when the entries have them
-// already. A block that is not listed is passed over without an error. Of two annotations at the same time the later one counts,
-// field by field. Errors are as for Add.
+// Annotate updates the metadata of listed blocks in a single manifest version. It writes no version
+// if nothing changes, and it ignores blocks that are not listed. If two annotations set the same
+// field of a block, the later annotation wins. Errors are as for Add.
 func (o *Owner) Annotate(ctx context.Context, tenantID string, notes ...Annotation) error {
 	if len(notes) == 0 {
 		return nil
@@ -156,6 +167,7 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, notes ...Annotati
 			return fmt.Errorf("annotate in manifest of tenant %s: %w", tenantID, err)
 		}
 	}
+
 	err := o.edit(ctx, tenantID, fmt.Sprintf("annotate block %s and %d others", notes[0].ULID, len(notes)-1), func(d *draft) error {
 		places, found := d.next.positions(), false
 		for _, n := range notes {
@@ -175,7 +187,7 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, notes ...Annotati
 	return err
 }
 
-// annotate reports whether b changed.
+// apply updates b with the annotation and reports whether b changed.
 func (n *Annotation) annotate(b *Block) (changed bool) {
 	if n.SeriesIndexBytes != 0 && (b.SeriesIndexBytes != n.SeriesIndexBytes || b.DirectoryBytes != n.DirectoryBytes) {
 		b.SeriesIndexBytes, b.DirectoryBytes, changed = n.SeriesIndexBytes, n.DirectoryBytes, true
@@ -189,9 +201,9 @@ func (n *Annotation) annotate(b *Block) (changed bool) {
 	return changed
 }
 
-// RecordLostRange records that accepted samples of the range are gone, so that queries can say so. Recording a range again, or a
-// part of one with the same reason, changes nothing; ranges of one reason that overlap or touch become one. Errors are
-// as for Add.
+// RecordLostRange records that acknowledged samples in a time range were lost, so that queries can
+// return a warning. Ranges with the same reason are merged if they overlap or are adjacent.
+// Recording a range that is already covered changes nothing. Errors are as for Add.
 func (o *Owner) RecordLostRange(ctx context.Context, tenantID string, lost LostRange) error {
 	if lost.MinTime >= lost.MaxTime {
 		return errkind.New(errkind.Invalid, "record loss of tenant %s: range from %d to %d is empty", tenantID, lost.MinTime, lost.MaxTime)

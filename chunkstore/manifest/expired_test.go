@@ -6,8 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestExpiryIsCountedFromWhatItWas: of two who disagree about the age of a block, none goes on counting where the other has
-// taken the mark back.
+// TestAnnotateComparesAndSwapsExpiredFor covers two compactors that disagree about a block's age.
+// After one compactor resets ExpiredFor, the other must not continue from the old value.
 func TestExpiryIsCountedFromWhatItWas(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0))
 	count := func(was, is, want int64) {
@@ -25,7 +25,8 @@ func TestExpiryIsCountedFromWhatItWas(t *testing.T) {
 	require.EqualValues(t, 4, current(t, o).Version)
 }
 
-// TestDropForAge: it does not fit when somebody has taken the mark back.
+// TestDropRequiresMinimumExpiredFor checks that a drop for retention conflicts if a block has not
+// been expired for long enough.
 func TestDropForAge(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1))
 	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(0)[0], ExpiredFor: 5}))
@@ -39,7 +40,8 @@ func TestDropForAge(t *testing.T) {
 	require.Equal(t, ids(1), listed(current(t, o)))
 }
 
-// TestOutputIsAsOldAsItsYoungestInput: to write a block anew does not prolong its grace, nor begin that of a younger one.
+// TestOutputInheritsLowestExpiredFor checks that compaction neither restarts the grace period of
+// expired blocks nor expires newer samples early.
 func TestOutputIsAsOldAsItsYoungestInput(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1), testBlock(2))
 	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(0)[0], ExpiredFor: 5}, Annotation{ULID: ids(1)[0], ExpiredFor: 3}))

@@ -25,7 +25,8 @@ func swaps(o *Owner, outcome string) int {
 	return int(testutil.ToFloat64(o.metrics.swaps.WithLabelValues(outcome)))
 }
 
-// TestOwnSuccessThatLooksLikeDefeat loses the answer of the put that creates a version.
+// TestAddRecoversFromLostPutResponse makes each put of a manifest version succeed but return an
+// error.
 func TestOwnSuccessThatLooksLikeDefeat(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
 	o := newTestOwner(bkt, time.Now)
@@ -38,7 +39,8 @@ func TestOwnSuccessThatLooksLikeDefeat(t *testing.T) {
 	require.Len(t, buckettest.Keys(t, bkt, Prefix("acme"), true), 3, "no version was written twice")
 }
 
-// retrying is a store whose client repeats a put whose first answer was lost, and gets a conflict with itself.
+// retryingBucket simulates a client that retries a successful put after a lost response, and then
+// conflicts with its own write.
 type retrying struct{ bucket.Bucket }
 
 func (b retrying) PutIfAbsent(ctx context.Context, key string, data []byte) error {
@@ -96,14 +98,14 @@ func TestBucketFailureIsNotRemembered(t *testing.T) {
 		require.NoError(t, err)
 		require.EqualValues(t, 1, m.Version)
 	}
-	// A body that arrives in part is no damage either.
+	// A truncated response must not be reported as corruption.
 	o := newTestOwner(bkt, time.Now)
 	bkt.SetPlan(faultbucket.On("Get", faultbucket.Truncate))
 	_, err = o.Current(t.Context(), "acme")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), "%v", err)
 }
 
-// TestDamageOnTheWayPasses: a version that is damaged once on its way is read again.
+// TestReadRetriesAfterCorruptionInTransit flips a bit in the first read of a manifest version only.
 func TestDamageOnTheWayPasses(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	_, err := newTestOwner(bkt, time.Now).Add(t.Context(), "acme", testBlock(1))
@@ -233,7 +235,8 @@ func TestAddFailsAtAnyOperationAndIsRepeated(t *testing.T) {
 	}
 }
 
-// requireHistory checks that the versions 1 to n are there, each knowing the blocks of the one before.
+// requireHistory checks that exactly the versions 1 to n exist, and that each version has all
+// blocks of its predecessor. It returns version n.
 func requireHistory(t *testing.T, bkt bucket.Bucket, tenantID string, n uint64) *Manifest {
 	t.Helper()
 	var want []string
@@ -256,8 +259,9 @@ func requireHistory(t *testing.T, bkt bucket.Bucket, tenantID string, n uint64) 
 	return last
 }
 
-// TestManyOwnersOnAFaultyBucket is the property that all of this is for: whatever the bucket does, each Add that
-// returned nil is in the last manifest exactly once, and the versions have no gap.
+// TestManyOwnersOnAFaultyBucket checks the main guarantee of the package under random bucket
+// faults. Each block whose Add succeeded must be listed exactly once in the final manifest, and the
+// version numbers must have no gaps.
 func TestManyOwnersOnAFaultyBucket(t *testing.T) {
 	const owners, workers, blocks, tenants = 4, 3, 12, 2
 	seed := testseed.New(t)
@@ -280,9 +284,9 @@ func TestManyOwnersOnAFaultyBucket(t *testing.T) {
 						tenantID := fmt.Sprintf("tenant-%d", r.IntN(tenants))
 						b := testBlock(r.IntN(2)*1000 + (i*workers+w)*blocks + n)
 						if r.IntN(4) == 0 {
-							b = testBlock(5000 + n) // one that the others announce as well
+							b = testBlock(5000 + n) // The other workers add this block too.
 						}
-						// Deadlines end the stalls.
+						// The timeout ends injected stalls.
 						ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 						added, err := o.Add(ctx, tenantID, b)
 						cancel()

@@ -18,32 +18,39 @@ import (
 )
 
 const (
-	// trustFor is how long a version is trusted to be at most a step behind the newest one: while it is, a missing
-	// next version means that there is none. It is well below pruneAfter, because a process that stood still for
-	// longer would take a version that has been deleted for one that never was.
+	// maxCachedAge is how long after its last confirmation a cached manifest can be refreshed by
+	// probing for the next version number. Within this time, a missing next version proves that the
+	// cached version is the newest. The value must be well below pruneAfter. Otherwise, a paused
+	// process could mistake a pruned version for a version that was never written.
 	trustFor = pruneAfter / 2
 
-	// maxObjectBytes bounds what is read for one version: some four million blocks.
+	// maxObjectBytes limits the size of a manifest version that is read. It allows about four
+	// million blocks.
 	maxObjectBytes = 1 << 30
 
-	// listAttempts is how often a listing is repeated whose newest version was gone when it was read.
+	// listAttempts limits how often the versions are listed if the newest listed version disappears
+	// before it is read.
 	listAttempts = 3
 )
 
-// errAbsent means that there is no such version. It wraps bucket.ErrNotFound with it.
+// errAbsent indicates that a manifest version does not exist. It is returned together with
+// bucket.ErrNotFound.
 var errAbsent = errors.New("no such manifest version")
 
-// load finds the newest version by listing. The caller has the turn.
+// load lists the tenant's manifest versions, caches the newest version and returns it. The caller
+// must hold the tenant lock.
 func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	began := o.now()
 	m, found, err := o.newestListed(ctx, c)
 	if err != nil {
 		return nil, o.noteCorrupt(c, err)
 	}
-	if m == c.current.Load() { // as the listing says
+
+	if m == c.current.Load() { // The listing confirmed the cached version.
 		o.noteNewest(c, m, began)
 		return m, nil
 	}
+
 	m, err = o.follow(ctx, c, m, began)
 	if err == nil && m.Version == found.Number {
 		c.listed = found
@@ -51,8 +58,9 @@ func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	return m, err
 }
 
-// newestListed returns the newest version by a listing, and its entry there. It is the one in memory when the listing
-// shows the very object that it was read from. The caller has the turn.
+// newestListed returns the newest manifest version that a listing shows, and its listing entry. If
+// the entry matches the object from which the cached manifest was read, it returns the cached
+// manifest without a read. The caller must hold the tenant lock.
 func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Version, error) {
 	for range listAttempts {
 		entries, err := o.Versions(ctx, c.tenant)
@@ -75,7 +83,8 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		"listed versions are gone when read, %d times in a row", listAttempts)
 }
 
-// findNewest returns the newest version. The caller has the turn.
+// findNewest returns the newest manifest version in the bucket. The caller must hold the tenant
+// lock.
 func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, error) {
 	if !o.trusted(c) {
 		return o.load(ctx, c)
@@ -83,17 +92,21 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 	return o.follow(ctx, c, c.current.Load(), o.now())
 }
 
-// trusted reports whether c holds a version from which the newest can be reached by counting. A clock that
-// went backwards proves nothing; and when a tenant is deleted all versions but the last go at once.
+// canProbe reports whether the newest manifest version can be found by reading successive version
+// numbers after the cached version. If not, the caller must list the versions. Probing is unsafe if
+// the cached version is too old or the clock went backwards. It is also unsafe during a tenant
+// deletion, which deletes all versions except the last at once.
 func (o *Owner) trusted(c *tenantState) bool {
 	if m := c.current.Load(); m != nil && m.Deleting() {
 		return false
 	}
-	age := o.now().Round(0).Sub(c.confirmed.Round(0)) // Round: the monotonic clock stands still while a machine sleeps
+	// Round(0) strips the monotonic clock, which stops while the machine is suspended.
+	age := o.now().Round(0).Sub(c.confirmed.Round(0))
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= trustFor
 }
 
-// follow steps from m to the newest version and stores each that it meets. began is when m could be trusted.
+// follow reads the versions after m one by one, caches each, and returns the newest. began is the
+// time at which the lookup started, and becomes the confirmation time of the result.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
 	for {
@@ -110,13 +123,15 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 	}
 }
 
-// noteNewest notes that m was the newest version at a moment.
+// markNewest records that m was the newest manifest version at the given time.
 func (o *Owner) noteNewest(c *tenantState, m *Manifest, at time.Time) {
 	c.confirmed = at
 	o.notePoll(c.tenant, m, at)
 }
 
-// noteCorrupt makes the tenant fail until the damage is repaired: a version known from before would hide it.
+// invalidateIfCorrupt drops the tenant's cached manifest if err is of kind Corrupt, and returns
+// err. Reads then fail until the manifest is repaired. An older cached version would hide the
+// corruption.
 func (o *Owner) noteCorrupt(c *tenantState, err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
 		o.metrics.corrupt.Inc()
@@ -125,17 +140,19 @@ func (o *Owner) noteCorrupt(c *tenantState, err error) error {
 	return err
 }
 
-// ReadVersion returns one version, whatever is newer. The error wraps bucket.ErrNotFound when the bucket does not have it,
-// and is of kind Corrupt when it is damaged.
+// ReadVersion reads a specific manifest version from the bucket, even if newer versions exist. The
+// error wraps bucket.ErrNotFound if the version does not exist, and is of kind Corrupt if the
+// version is corrupt.
 func (o *Owner) ReadVersion(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	m, err := o.read(ctx, tenantID, version)
 	if err != nil {
-		return nil, err // and not m, which may lack its sources
+		return nil, err // Do not return m, which may lack its sources.
 	}
 	return m, nil
 }
 
-// read returns one version, or errAbsent. One that is damaged is read once more: perhaps it was so only on its way.
+// read reads a manifest version from the bucket, or returns errAbsent. It retries once if the data
+// is corrupt, because the corruption may have happened in transit.
 func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	m, err := o.readOnce(ctx, tenantID, version)
 	if errkind.Of(err) == errkind.Corrupt {
@@ -144,6 +161,8 @@ func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Man
 	return m, err
 }
 
+// readOnce reads and decodes a manifest version and loads its omitted block sources. If only the
+// sources cannot be loaded, it returns the incomplete manifest together with the error.
 func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	key := Key(tenantID, version)
 	body, err := o.bkt.Get(ctx, key)
@@ -157,33 +176,37 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	if err := errors.Join(err, body.Close()); err != nil {
 		return nil, errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 	}
+
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt, "it holds version %d of tenant %s", m.Version, m.Tenant)
 	}
 	if err != nil {
-		// Before the object is called damaged: was all of it received?
+		// Rule out a truncated download before reporting the object as corrupt.
 		return nil, fmt.Errorf("read %s: %w", key, cmp.Or(o.receivedInFull(ctx, key, len(data)), err))
 	}
+
 	if err := m.AddSources(func(whole uint64) (*Manifest, error) { return o.readSources(ctx, m, whole) }); err != nil {
-		return m, fmt.Errorf("read %s: %w", key, err) // m is for NewestReadable alone
+		return m, fmt.Errorf("read %s: %w", key, err) // Only NewestReadable uses the incomplete m.
 	}
 	return m, nil
 }
 
-// readSources returns a version that has the sources which m leaves to whole: the one in memory, if it can be.
+// readSources returns a manifest that has the block sources that m omits and version sourcesIn
+// stores. It uses the cached manifest if possible.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, whole uint64) (*Manifest, error) {
 	if known := o.Known(m.Tenant); known != nil && whole <= known.Version && known.Version < m.Version {
 		return known, nil
 	}
 	found, err := o.read(ctx, m.Tenant, whole)
-	if errors.Is(err, errAbsent) { // m is there, and must not count as absent
+	if errors.Is(err, errAbsent) { // Do not return errAbsent, because m itself exists.
 		return nil, errkind.New(errkind.Corrupt, "version %d is gone", whole)
 	}
 	return found, err
 }
 
-// receivedInFull returns an error of kind Unavailable unless the object has n bytes.
+// checkObjectSize returns an error of kind Unavailable unless the object in the bucket has exactly
+// n bytes.
 func (o *Owner) receivedInFull(ctx context.Context, key string, n int) error {
 	e, err := o.bkt.Stat(ctx, key)
 	if err != nil {
@@ -195,19 +218,20 @@ func (o *Owner) receivedInFull(ctx context.Context, key string, n int) error {
 	return nil
 }
 
-// Prefix returns what the keys of all manifest versions of a tenant begin with.
+// Prefix returns the object key prefix of a tenant's manifest versions.
 func Prefix(tenantID string) string { return tenantID + "/duramen/manifest/" }
 
-// Key returns the key of one manifest version.
+// Key returns the object key of a manifest version.
 func Key(tenantID string, version uint64) string { return versions.Key(Prefix(tenantID), version) }
 
-// ParseKey returns the version that a key under Prefix is of; false for anything else that lies there.
+// ParseKey returns the manifest version number in an object key. It returns false if the key is not
+// that of a manifest version of the tenant.
 func ParseKey(tenantID, key string) (uint64, bool) { return versions.ParseKey(Prefix(tenantID), key) }
 
-// Version is one that a listing shows.
+// Version describes a manifest version in a bucket listing.
 type Version = versions.Version
 
-// Versions lists the versions of a tenant in the bucket, ascending.
+// Versions lists the tenant's manifest versions in the bucket, in ascending order.
 func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error) {
 	list, err := versions.List(ctx, o.bkt, Prefix(tenantID))
 	if err != nil {
@@ -216,21 +240,25 @@ func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error
 	return list, nil
 }
 
-// announceWithin is how long after a block is complete in the bucket its announcement may be on its way.
+// maxAddDelay is the time that a writer is given to add a block to the manifest after the upload
+// completes.
 const announceWithin = time.Minute
 
-// errFound ends a listing.
+// errFound stops a bucket listing early.
 var errFound = errors.New("found")
 
-// Unlisted names a complete block in the folder of a tenant that has no manifest, one that lies there for a while; the
-// zero ULID when there is none. Such a block is of a peer, or the manifests were lost. Until its folder has been compared
-// with the manifest, as MarkCompared says, nobody knows which samples it holds, and an answer without it would be a part.
+// FindUnlistedBlock looks for a block in the bucket directory of a tenant that has no manifest. It
+// returns the ID of a block whose upload completed at least a minute ago, or the zero ULID if there
+// is none. Such a block was written by another product, or the tenant's manifests were lost. A
+// query would return incomplete results until the reconciler has scanned the directory.
 //
-// It costs a listing, and nothing for a tenant that has been compared. A failing bucket is an error of kind Unavailable.
+// FindUnlistedBlock lists the directory. After MarkCompared has been called for the tenant, it
+// returns the zero ULID without a request. A bucket failure is an error of kind Unavailable.
 func (o *Owner) Unlisted(ctx context.Context, tenantID string) (ulid.ULID, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return ulid.ULID{}, err
 	}
+
 	o.mu.Lock()
 	s := o.observed[tenantID]
 	compared := s != nil && s.compared
@@ -238,6 +266,7 @@ func (o *Owner) Unlisted(ctx context.Context, tenantID string) (ulid.ULID, error
 	if compared {
 		return ulid.ULID{}, nil
 	}
+
 	var found ulid.ULID
 	err := o.bkt.List(ctx, tenantID+"/", false, func(e bucket.Object) error {
 		folder, isFolder := strings.CutSuffix(strings.TrimPrefix(e.Key, tenantID+"/"), "/")
@@ -247,7 +276,7 @@ func (o *Owner) Unlisted(ctx context.Context, tenantID string) (ulid.ULID, error
 		}
 		switch meta, err := o.bkt.Stat(ctx, e.Key+"meta.json"); {
 		case errors.Is(err, bucket.ErrNotFound):
-			return nil // incomplete
+			return nil // The upload is incomplete.
 		case err != nil:
 			return err
 		case o.now().Sub(meta.LastModified) < announceWithin:
@@ -263,25 +292,25 @@ func (o *Owner) Unlisted(ctx context.Context, tenantID string) (ulid.ULID, error
 }
 
 const (
-	// pollBusy is how often a tenant is polled to which blocks are added.
+	// pollBusy is the manifest poll interval for a tenant that is receiving blocks.
 	pollBusy = 10 * time.Minute
 
-	// pollIdle is how often at least, however long nothing has been added.
+	// pollIdle is the maximum manifest poll interval, which applies to idle tenants.
 	pollIdle = 2 * time.Hour
 
-	// pollShare is the part of the time since the last change after which a tenant is polled again: two hours after the last
-	// block, when an ingester ships the next one, that is the ten minutes of a busy tenant.
+	// pollDivisor divides the time since a tenant's last change to give its poll interval.
+	// Ingesters upload a block every two hours, and two hours divided by 12 equals pollBusy.
 	pollShare = 12
 )
 
-// PollInterval returns the time between two polls of a tenant that changed last so long ago: a twelfth of that, between busy
-// and idle.
+// PollInterval returns how long to wait between polls of a tenant that last changed sinceChange
+// ago. The interval is a twelfth of sinceChange, clamped to [busy, idle].
 func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
 	return max(busy, min(sinceChange/pollShare, idle))
 }
 
-// LastAddedAt returns when the youngest of the listed blocks was added, in milliseconds since the Unix epoch; 0 when none
-// is listed.
+// LastAddedAt returns the latest AddedAt of the listed blocks, in milliseconds since the Unix
+// epoch. It returns 0 if no block is listed.
 func (m *Manifest) LastAddedAt() int64 {
 	last := int64(0)
 	for i := range m.Blocks {
@@ -290,16 +319,18 @@ func (m *Manifest) LastAddedAt() int64 {
 	return last
 }
 
-// observation is what is known of a tenant whether its manifest is in memory or not.
+// pollState holds the per-tenant state of Poll and MarkCompared. It outlives the eviction of the
+// tenant's manifest from memory.
 type observation struct {
-	compared bool // its folder with the manifest
-	// polledAt is when the newest version was asked for, the zero time before that; changedAt when that last made a difference or a
-	// block was added.
+	compared bool // True after MarkCompared.
+	// polledAt is when the newest version was last confirmed, or the zero time if it never was.
+	// changedAt is when a new version was last found or a block was last added.
 	polledAt, changedAt time.Time
 	version             uint64
 }
 
-// observe returns the observation of a tenant, which begins with the first call. The caller holds o.mu.
+// pollStateFor returns the tenant's pollState and creates it if necessary. The caller must hold
+// o.mu.
 func (o *Owner) observe(tenantID string) *observation {
 	s := o.observed[tenantID]
 	if s == nil {
@@ -309,33 +340,40 @@ func (o *Owner) observe(tenantID string) *observation {
 	return s
 }
 
-// MarkCompared notes that a tenant's folder has been compared with its manifest: what lies there and is not listed now is left
-// out on purpose.
+// MarkCompared records that the tenant's bucket directory has been compared with its manifest. Any
+// block that is still unlisted was left out on purpose, so FindUnlistedBlock no longer reports
+// blocks for the tenant.
 func (o *Owner) MarkCompared(tenantID string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.observe(tenantID).compared = true
 }
 
-// Poll is Refresh for callers that follow many tenants: it sends a request every ten minutes while blocks are added, and less
-// often the longer nothing changes, down to every two hours. All callers share these polls. Between them it returns what is
-// in memory, which has all that this process has written, or nil when that was evicted. Errors are as for Current.
+// Poll is a rate-limited Refresh for callers that follow many tenants. It refreshes the manifest
+// every ten minutes while blocks are being added, and backs off to every two hours for an idle
+// tenant. All callers share one schedule per tenant.
+//
+// Between refreshes, Poll returns the cached manifest, which includes all changes made by this
+// process. It returns nil if the manifest has been evicted from memory. Errors are as for Current.
 func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
 	}
+
 	now := o.now()
 	o.mu.Lock()
 	s := o.observe(tenantID)
 	due := now.Sub(s.polledAt) >= PollInterval(now.Sub(s.changedAt), pollBusy, pollIdle) || now.Before(s.polledAt)
 	o.mu.Unlock()
+
 	if !due {
 		return o.Known(tenantID), nil
 	}
 	return o.Refresh(ctx, tenantID)
 }
 
-// notePoll notes that m was the newest version at a moment.
+// recordPoll updates the tenant's poll schedule after m was confirmed as the newest version at the
+// given time.
 func (o *Owner) notePoll(tenantID string, m *Manifest, at time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -1,6 +1,19 @@
-// Package manifest owns the truth about which blocks a tenant has in the bucket: a sequence of immutable, numbered
-// snapshots, each created by a put that fails when the number is taken. It refuses to guess: a manifest that cannot be
-// read is an error, never an empty one. Read package reader next for how a query reads the blocks of one version.
+// Package manifest maintains the authoritative list of each tenant's blocks in object storage.
+//
+// A manifest is a sequence of immutable, numbered snapshots, called versions. A writer creates the
+// next version with a conditional put that fails if the number is taken, so any number of processes
+// can update a manifest without locks. Besides the blocks, a version records removed blocks, series
+// deletions, lost time ranges and the deletion of the tenant. A manifest that cannot be read is
+// always an error. It is never treated as empty, because queries would silently return incomplete
+// results.
+//
+// Owner is the main entry point. Current and Refresh read a manifest, Add registers an uploaded
+// block, and Swap replaces blocks after a compaction. Package reader reads the blocks that a
+// version lists.
+//
+// Two terms are used throughout. The sources of a block are the level 1 blocks from which it was
+// compacted. A foreign block is a block that Duramen did not write, for example a block from
+// Cortex, Mimir or Thanos.
 package manifest
 
 import (
@@ -13,75 +26,88 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// The beginnings of Block.Writer of blocks of ours. One that a compactor has made enters a manifest by Swap alone: when it
-// lies in the bucket and is in no manifest, its swap was lost.
+// Prefixes of Block.Writer for blocks that Duramen wrote. A compactor's block enters a manifest
+// only through Owner.Swap. If such a block is in the bucket but in no manifest, its swap did not
+// succeed.
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"
 )
 
-// Block is what the manifest knows of one block: enough to plan queries and compactions without reading the bucket.
+// Block is the manifest entry of one TSDB block. It has enough metadata to plan queries and
+// compactions without reading the bucket.
 type Block struct {
 	ULID ulid.ULID `json:"ulid"`
-	// MinTime and MaxTime bound the samples, half-open [MinTime, MaxTime), in milliseconds since the Unix epoch. They say which
-	// queries read the block, and not which samples are its own: those are all that its chunks hold. Old releases of Prometheus
-	// wrote some at MaxTime.
+	// MinTime and MaxTime are the block's half-open time range [MinTime, MaxTime), in milliseconds
+	// since the Unix epoch. The range only determines which queries read the block. All samples in
+	// the block's chunks belong to it, including the samples that old Prometheus releases wrote at
+	// exactly MaxTime.
 	MinTime int64 `json:"min_time"`
 	MaxTime int64 `json:"max_time"`
-	// Level is the compaction level, 1 as shipped by an ingester.
+	// Level is the compaction level. Blocks that ingesters upload have level 1.
 	Level int `json:"level"`
-	// Sources are the blocks of level 1 whose samples this one holds, itself included at level 1.
+	// Sources are the level 1 blocks whose samples this block contains. A level 1 block is its own
+	// source.
 	Sources []ulid.ULID `json:"sources"`
 	Series  uint64      `json:"series"`
 	Samples uint64      `json:"samples"`
 	Chunks  uint64      `json:"chunks"`
-	// SizeBytes is the sum of all objects of the block but its series index.
+	// SizeBytes is the total size of the block's objects, excluding the series index.
 	SizeBytes int64 `json:"size_bytes"`
-	// SeriesIndexBytes is the size of the block's series index, DirectoryBytes that of the directory at the series index's
-	// end. 0 means that none is known.
+	// SeriesIndexBytes is the size of the block's series index (duramen.idx). DirectoryBytes is the
+	// size of the directory at the end of that file. Both are 0 if the block has no known series
+	// index.
 	SeriesIndexBytes int64 `json:"sidecar_bytes,omitempty"`
 	DirectoryBytes   int64 `json:"directory_bytes,omitempty"`
-	// IndexBytes is the size of the object "index", 0 when it is unknown.
+	// IndexBytes is the size of the block's TSDB index file, or 0 if it is unknown.
 	IndexBytes int64 `json:"index_bytes,omitempty"`
-	// Writer is duramen.writer of meta.json: who wrote the block; empty for a block of a peer.
+	// Writer identifies the component and instance that wrote the block, as in duramen.writer of
+	// meta.json. It is empty for blocks that Duramen did not write.
 	Writer string `json:"writer,omitempty"`
-	// OutOfOrder is set for blocks cut from out-of-order samples; they overlap others by nature.
+	// OutOfOrder is true for blocks of out-of-order samples. Such blocks are expected to overlap
+	// other blocks.
 	OutOfOrder bool `json:"out_of_order,omitempty"`
-	// Labels are external labels, to be added to each series of the block. Names that peers use among themselves, such as
-	// __org_id__, are left out.
+	// Labels are external labels that must be added to each series of the block. They exclude the
+	// internal labels of Cortex, Mimir and Thanos, such as __org_id__.
 	Labels map[string]string `json:"labels,omitempty"`
-	// Shard names the part of its sources' series that the block holds, as the compactor of a peer calls it: blocks of
-	// different shards have the same sources and no series in common. Empty means all series.
+	// Shard is the shard ID that another product's compactor assigned when it split a block by
+	// series. Blocks of different shards have the same sources, but no series in common. Shard is
+	// empty if the block has all series of its sources.
 	Shard string `json:"shard,omitempty"`
-	// NoCompact is why the block must not be compacted; empty when it may.
+	// NoCompact is the reason why the block must not be compacted. It is empty if compaction is
+	// allowed.
 	NoCompact string `json:"no_compact,omitempty"`
-	// DeletedThrough says that the block's bytes have none of the samples that deletions with this ID and below it meant, as far
-	// as they concerned what the block was made of. 0 means that none is worked in.
+	// DeletedThrough is the highest deletion ID that no longer affects the block. Every deletion up
+	// to this ID was either applied to the block's data or did not affect the block's inputs. It is
+	// 0 if no deletion has been applied.
 	DeletedThrough uint64 `json:"deleted,omitempty"`
-	// ExpiredFor is how long compactors have seen all samples of the block beyond the tenant's retention, in milliseconds; 0
-	// while some are not. The block stays listed until that is the tenant's limits.expiry_grace.
+	// ExpiredFor is how long compactors have observed the whole block to be outside the tenant's
+	// retention period, in milliseconds. It is 0 while any sample is within retention. The block
+	// stays listed until ExpiredFor reaches the tenant's limits.expiry_grace.
 	ExpiredFor int64 `json:"expired_for,omitempty"`
-	// AddedAt is when the block entered the manifest, in milliseconds since the Unix epoch by the owner's clock.
+	// AddedAt is when the block was added to the manifest, in milliseconds since the Unix epoch. It
+	// uses the clock of the process that wrote the manifest version.
 	AddedAt int64 `json:"added_at"`
 	// AddedVersion is the first manifest version that lists the block.
 	AddedVersion uint64 `json:"added_version"`
 }
 
-// Overlaps reports whether the block can hold samples with mint ≤ t ≤ maxt, both inclusive.
+// Overlaps reports whether the block's time range overlaps the closed interval [mint, maxt].
 func (b *Block) Overlaps(mint, maxt int64) bool { return b.MinTime <= maxt && mint < b.MaxTime }
 
-// FromIngester reports whether an ingester of ours has made the block.
+// FromIngester reports whether a Duramen ingester wrote the block.
 func (b *Block) FromIngester() bool { return strings.HasPrefix(b.Writer, IngesterWriter) }
 
-// FromCompactor reports whether a compactor of ours has made the block.
+// FromCompactor reports whether a Duramen compactor wrote the block.
 func (b *Block) FromCompactor() bool { return strings.HasPrefix(b.Writer, CompactorWriter) }
 
-// compareBlocks is the order of Manifest.Blocks.
+// compareBlocks defines the sort order of Manifest.Blocks.
 func compareBlocks(a, b Block) int {
 	return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 }
 
-// prepared returns the block as it may be listed, its sources being its own.
+// normalized validates b and returns a copy that can be stored in a manifest. The copy has its own
+// Sources slice, which defaults to the block's ULID.
 func (b Block) prepared() (Block, error) {
 	if err := b.validate(); err != nil {
 		return Block{}, err
@@ -96,7 +122,7 @@ func (b Block) prepared() (Block, error) {
 	return b, nil
 }
 
-// validate says whether the block may stand in a manifest.
+// validate returns an error of kind Invalid if b is not a valid manifest entry.
 func (b *Block) validate() error {
 	switch {
 	case b.ULID == ulid.ULID{}:
@@ -126,68 +152,82 @@ func validateSeriesIndex(id ulid.ULID, size, directory int64) error {
 	return nil
 }
 
-// Manifest is one immutable version. Do not change it, nor what its methods return: it is shared.
+// Manifest is one version of a tenant's block list. It is immutable and shared between goroutines.
+// Callers must not modify it or the values that its methods return.
 type Manifest struct {
-	// Tenant names whose blocks these are.
+	// Tenant is the ID of the tenant that owns the blocks.
 	Tenant string `json:"tenant"`
-	// Version counts from 1; 0 is the state of a tenant that never had a block.
+	// Version is the version number, starting at 1. It is 0 for a tenant that has no manifest in
+	// the bucket.
 	Version uint64 `json:"version"`
-	// SwapID is random and tells an own put whose answer was lost from a rival's.
+	// SwapID is a random value that is unique to each write attempt. After a failed put, the writer
+	// compares it to determine whether the stored version is its own or a concurrent writer's.
 	SwapID string `json:"swap_id"`
-	// SourcesIn is the version whose object has the sources of the blocks that were added up to it: the object of this one
-	// leaves them out. 0 means that it has all.
+	// SourcesIn is the earlier manifest version that stores Block.Sources for all blocks added up
+	// to that version. The stored form of this version omits these sources to save space. SourcesIn
+	// is 0 if this version stores all sources.
 	SourcesIn uint64 `json:"sources_in,omitempty"`
 	// Blocks are sorted by MinTime, then ULID.
 	Blocks []Block `json:"blocks"`
-	// Removed remembers blocks that left the manifest, so that a late announcement or a listing does not bring them
-	// back. Entries stay until a sweep has seen the objects gone, and 48 h at least.
+	// Removed lists the blocks that were removed from the manifest, so that a late Owner.Add or a
+	// bucket scan does not add them again. An entry stays for at least 48 hours, and until the
+	// reconciler has confirmed that the block's objects are gone.
 	Removed []RemovedBlock `json:"removed,omitempty"`
-	// Lost are the times of which samples were lost after they had been accepted, sorted by MinTime, MaxTime, Reason. A
-	// query that touches one has to say so.
+	// Lost lists the time ranges in which acknowledged samples were lost, sorted by MinTime,
+	// MaxTime and Reason. A query that overlaps such a range must return a warning.
 	Lost []LostRange `json:"lost,omitempty"`
-	// Deletions are the samples that are to be hidden from queries and taken out of the blocks, sorted by ID. An entry
-	// stays when no block holds such samples any more, for one that an ingester ships late.
+	// Deletions lists the series deletions, sorted by ID. An entry stays after its samples have
+	// been erased from all listed blocks, because an ingester may still upload a block that
+	// contains them.
 	Deletions []Deletion `json:"deletions,omitempty"`
-	// NextDeletion is the ID that the next deletion gets; 0 as long as there was none, and means 1.
+	// NextDeletion is the ID of the next series deletion. It is 0 before the first deletion, which
+	// gets ID 1.
 	NextDeletion uint64 `json:"next_deletion,omitempty"`
-	// TenantDeletion is set from the request to delete the tenant on, and stays when nothing is left of it.
+	// TenantDeletion is set when the deletion of the tenant is requested. It stays set after the
+	// deletion has finished.
 	TenantDeletion *TenantDeletion `json:"tenant_deletion,omitempty"`
 }
 
-// LostRange says that samples of some series with MinTime ≤ t < MaxTime are gone. Times are in milliseconds since the
-// Unix epoch.
+// LostRange records that some acknowledged samples in [MinTime, MaxTime) were lost. Times are in
+// milliseconds since the Unix epoch.
 type LostRange struct {
 	MinTime int64 `json:"min_time"`
 	MaxTime int64 `json:"max_time"`
-	// Reason is a sentence for people: what happened where.
+	// Reason is a human-readable description of the cause and location of the loss.
 	Reason string `json:"reason"`
 }
 
-// RemovedBlock is a block that must not come back when a listing still shows it.
+// RemovedBlock records that a block was removed from the manifest. It prevents the block from being
+// added again while its objects are still in the bucket.
 type RemovedBlock struct {
 	ULID ulid.ULID `json:"ulid"`
-	// RemovedAt is in milliseconds since the Unix epoch.
+	// RemovedAt is the time of the removal, in milliseconds since the Unix epoch.
 	RemovedAt int64 `json:"removed_at"`
-	// Dropped is set when its samples were to go with it: no block that is made of it may come back either.
+	// Dropped is true if the block's samples were removed with it. In that case, blocks compacted
+	// from it must not be added either.
 	Dropped bool `json:"dropped,omitempty"`
-	// KeepUntil is until when its objects stay in the bucket, in milliseconds since the Unix epoch: somebody may want to
-	// look at them. 0 means that nobody does.
+	// KeepUntil is the time until which the block's objects must stay in the bucket for inspection,
+	// in milliseconds since the Unix epoch. If it is 0, the objects are deleted after the usual
+	// delay.
 	KeepUntil int64 `json:"keep_until,omitempty"`
 }
 
-// TenantDeletion says that a tenant is to be deleted or was. Times are in milliseconds since the Unix epoch.
+// TenantDeletion records the progress of a requested or finished deletion of a tenant. Times are in
+// milliseconds since the Unix epoch.
 type TenantDeletion struct {
 	RequestedAt int64 `json:"requested_at"`
-	// GraceUntil is until when the request can be taken back without a loss.
+	// GraceUntil is the end of the grace period, during which the request can be cancelled without
+	// data loss.
 	GraceUntil int64 `json:"grace_until"`
-	// FinishedAt is when nothing was left of the tenant, 0 before that. From then on the tenant may begin anew.
+	// FinishedAt is when all of the tenant's data had been deleted, or 0 until then. After that
+	// time, the tenant ID can be used again.
 	FinishedAt int64 `json:"finished_at,omitempty"`
-	// Blocks and Bytes are what was deleted.
+	// Blocks and Bytes are the number and total size of the deleted blocks.
 	Blocks int   `json:"blocks,omitempty"`
 	Bytes  int64 `json:"bytes,omitempty"`
 }
 
-// Find returns the block with the given ULID, or false.
+// Find returns the listed block with the given ULID. It returns false if the block is not listed.
 func (m *Manifest) Find(id ulid.ULID) (*Block, bool) {
 	for i := range m.Blocks {
 		if m.Blocks[i].ULID == id {
@@ -197,7 +237,7 @@ func (m *Manifest) Find(id ulid.ULID) (*Block, bool) {
 	return nil, false
 }
 
-// LostIn returns the ranges that touch mint ≤ t ≤ maxt, both inclusive, in the order of the manifest.
+// LostIn returns the lost ranges that overlap the closed interval [mint, maxt], in manifest order.
 func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	for _, l := range m.Lost {
 		if l.MinTime <= maxt && mint < l.MaxTime {
@@ -207,19 +247,21 @@ func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	return found
 }
 
-// Knows reports whether m lists the block, covers it by another one, or remembers that it was removed.
+// Knows reports whether the block is listed in m, is a source of a listed unsharded block, or is
+// recorded as removed.
 func (m *Manifest) Knows(id ulid.ULID) bool {
 	_, known := m.blockStatus(id)
 	return known
 }
 
-// blockStatus says what m knows of a block: listed, covered by another one, or removed. known is false when it is new.
+// blockStatus returns the result that Owner.Add reports for a block that is listed, covered by a
+// listed block, or removed. known is false if the block is new to m.
 func (m *Manifest) blockStatus(id ulid.ULID) (status Added, known bool) {
 	if b, ok := m.Find(id); ok {
 		return Added{Version: b.AddedVersion}, true
 	}
 	for i := range m.Blocks {
-		// A shard holds a part of its sources only.
+		// A shard has only some of the series of its sources, so it does not cover them.
 		if m.Blocks[i].Shard == "" && slices.Contains(m.Blocks[i].Sources, id) {
 			return Added{Version: m.Blocks[i].AddedVersion, Covered: true}, true
 		}
@@ -228,11 +270,12 @@ func (m *Manifest) blockStatus(id ulid.ULID) (status Added, known bool) {
 	return Added{Version: m.Version, Covered: removed}, removed
 }
 
-// lookup answers for many blocks what blockStatus answers for one, without a walk each time.
+// blockIndex indexes the listed blocks, sources and removed blocks of a manifest by ULID. It avoids
+// a linear search per block when many blocks are looked up.
 type lookup struct {
-	positions map[ulid.ULID]int // in Blocks
+	positions map[ulid.ULID]int // Index into Manifest.Blocks.
 	coverage  Coverage
-	removed   map[ulid.ULID]bool // true: dropped
+	removed   map[ulid.ULID]bool // The value is RemovedBlock.Dropped.
 }
 
 func (m *Manifest) lookup() *lookup {
@@ -246,7 +289,7 @@ func (m *Manifest) lookup() *lookup {
 	return k
 }
 
-// positions returns where in Blocks each block is.
+// positions maps the ULID of each listed block to its index in m.Blocks.
 func (m *Manifest) positions() map[ulid.ULID]int {
 	places := make(map[ulid.ULID]int, len(m.Blocks))
 	for i := range m.Blocks {
@@ -255,34 +298,38 @@ func (m *Manifest) positions() map[ulid.ULID]int {
 	return places
 }
 
-// knows is as Manifest.Knows.
+// knows is the indexed equivalent of Manifest.Knows.
 func (k *lookup) knows(id ulid.ULID) bool {
 	_, listed := k.positions[id]
 	_, removed := k.removed[id]
 	return listed || removed || k.coverage.Holds(id, "")
 }
 
-// Coverage says in which shards of some blocks the samples of each source are.
+// Coverage records which source blocks a set of blocks contains. It maps each source ULID to the
+// Block.Shard of every block that has this source. An empty shard stands for all series of the
+// source.
 type Coverage map[ulid.ULID][]string
 
-// Add takes in a block.
+// Add records the sources of b in the coverage.
 func (c Coverage) Add(b *Block) {
 	for _, source := range b.Sources {
 		c[source] = append(c[source], b.Shard)
 	}
 }
 
-// Holds reports whether the shard's part of a source is in one block.
+// Holds reports whether a single block contains the given shard of source. An unsharded block
+// contains every shard.
 func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }
 
-// HoldsPart is as Holds, and accepts any shard as a part of the whole: the number of shards is unknown.
+// HoldsPart is like Holds, but if shard is empty, it also accepts a block with any shard of source.
+// The number of shards is unknown, so it cannot check that all shards are present.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }
 
-// HoldsAll reports whether a part of each source of b is in the blocks.
+// HoldsAll reports whether HoldsPart is true for every source of b, using the shard of b.
 func (c Coverage) HoldsAll(b *Block) bool {
 	return !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool { return !c.HoldsPart(source, b.Shard) })
 }

@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Outcomes of a swap, as in the label of swaps.
+// Values of the outcome label of duramen_manifest_writes_total.
 const (
 	swapWon       = "won"
 	swapRecovered = "recovered"
@@ -14,7 +14,7 @@ const (
 	swapForked    = "forked"
 )
 
-// Why blocks leave a manifest, as in the label of removed.
+// Values of the reason label of duramen_manifest_blocks_removed_total.
 const (
 	removedReplaced = "replaced"
 	removedDropped  = "dropped"
@@ -29,7 +29,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	counters := func(name, help, label string, values ...string) *prometheus.CounterVec {
 		vec := f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
-		for _, value := range values { // so that a first one is an increase
+		for _, value := range values { // Export each series at 0, so that its first increment is visible.
 			vec.WithLabelValues(value)
 		}
 		return vec

@@ -9,7 +9,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// withBlocks returns the version behind m that has the given blocks as well, and the answer to each of them.
+// withBlocks returns the version that results from adding the blocks to m, and the result for each
+// block.
 func (m *Manifest) withBlocks(blocks []Block, addedAt int64, swapID string) (*Manifest, []Added) {
 	d := m.draft(addedAt, swapID)
 	var edits []edit

@@ -19,19 +19,22 @@ import (
 )
 
 const (
-	// maxLoadedWeight bounds the manifests in memory. One unit is one block, about 250 bytes with its sources at level
-	// 1, so this is some 250 MB at most; beyond it the tenants used longest ago are forgotten and listed anew when
-	// they come back.
+	// maxLoadedWeight limits the total size of the cached manifests. One unit is one manifest
+	// entry. A level 1 block takes about 250 bytes, so the limit is about 250 MB. Above the limit,
+	// the least recently used tenants are evicted and must be loaded again.
 	maxLoadedWeight = 1 << 20
 
-	// tenantWeight is what a tenant weighs beside its blocks, so that a flood of invented tenants is bounded as well.
+	// tenantWeight is the fixed cache weight of a tenant, in addition to its manifest entries. It
+	// bounds memory use if requests name many tenants that do not exist.
 	tenantWeight = 4
 )
 
-// Owner reads and advances the manifests of all tenants in one bucket. Any number of owners, in any processes, may work
-// on one bucket: a version number can be taken once. Safe for concurrent use.
+// Owner reads, caches and updates the manifests of all tenants in one bucket. Any number of Owners
+// in any number of processes can share a bucket, because each version number can be created only
+// once.
 //
-// It has no life of its own: it starts no goroutine, and work is done by those who call.
+// Owner is safe for concurrent use. It starts no goroutines and does all work in the calling
+// goroutine.
 type Owner struct {
 	bkt     bucket.Bucket
 	now     func() time.Time
@@ -42,25 +45,29 @@ type Owner struct {
 
 	mu      sync.Mutex
 	tenants map[string]*tenantState
-	recent  *list.List // of *tenantState, the one used last in front
+	recent  *list.List // Holds *tenantState values, most recently used first.
 	weight  int
-	// observed is what stays known of the tenants of Poll and MarkCompared when their manifests are forgotten.
+	// pollStates holds the per-tenant state of Poll and MarkCompared. Its entries are not evicted
+	// with the manifests.
 	observed map[string]*observation
 
-	// listErr is why the last listing of the tenants failed, listFailures how many did in a row.
+	// listErr is the error of the last failed tenant listing. listFailures counts consecutive
+	// failures.
 	listErr      error
 	listFailures int
 
-	onChange   []func(tenantID string, version uint64) // set before the owner is used
-	clockCheck wallclock.Check                         // likewise
+	onChange   []func(tenantID string, version uint64) // Set before first use.
+	clockCheck wallclock.Check                         // Set before first use.
 }
 
-// SetClockCheck has the owner check the clock before it deletes old versions, and before it notes until when a tenant's
-// deletion can be taken back. Call it before anything else.
+// SetClockCheck sets the clock skew check that must pass before the Owner prunes old manifest
+// versions or starts the grace period of a tenant deletion. It must be called before the Owner is
+// used.
 func (o *Owner) SetClockCheck(check wallclock.Check) { o.clockCheck = check }
 
-// OnChange has fn called after each version that this owner writes, whoever of this process asked for it, beside those
-// that were given before: fn must not block and must not use the owner. Call it before anything else.
+// OnChange registers fn to be called after each manifest version that this Owner writes. Several
+// callbacks can be registered. fn must not block or call the Owner. OnChange must be called before
+// the Owner is used.
 func (o *Owner) OnChange(fn func(tenantID string, version uint64)) {
 	o.onChange = append(o.onChange, fn)
 }
@@ -71,7 +78,8 @@ func (o *Owner) noteChange(m *Manifest) {
 	}
 }
 
-// NoteVersion notes that another process has written a version. Of a tenant that is not in memory nothing is kept.
+// NoteVersion records that another process has written the given manifest version, so that
+// NewestVersion reports it. It does nothing if the tenant's manifest is not cached.
 func (o *Owner) NoteVersion(tenantID string, version uint64) {
 	if c := o.loaded(tenantID); c != nil {
 		for old := c.announced.Load(); old < version && !c.announced.CompareAndSwap(old, version); {
@@ -80,8 +88,8 @@ func (o *Owner) NoteVersion(tenantID string, version uint64) {
 	}
 }
 
-// NewestVersion returns the highest version of a tenant that this owner knows or was told of, 0 for a tenant that is not in
-// memory.
+// NewestVersion returns the tenant's highest manifest version that is cached or was passed to
+// NoteVersion. It returns 0 if the tenant's manifest is not cached.
 func (o *Owner) NewestVersion(tenantID string) uint64 {
 	c := o.loaded(tenantID)
 	if c == nil {
@@ -94,36 +102,38 @@ func (o *Owner) NewestVersion(tenantID string) uint64 {
 	return newest
 }
 
-// tenantState is what an Owner knows of one tenant.
+// tenantState holds an Owner's cached manifest and pending edits for one tenant.
 type tenantState struct {
 	tenant string
 
-	// turn is held by whoever talks to the bucket about this tenant. A channel, because waiting has to end with the
-	// waiter's context.
+	// lockCh is the tenant lock, which serializes bucket requests for the tenant's manifest. It is
+	// a channel so that waiting can be cancelled by a context.
 	turn chan struct{}
-	// current is nil until it has been loaded. It is written by the holder of turn.
+	// current is the cached manifest, or nil if none is loaded. Writes require the tenant lock.
 	current atomic.Pointer[Manifest]
-	// confirmed is when current was last known to be the newest version, by the owner's clock. It is used by the
-	// holder of turn; the zero time means never.
+	// confirmed is when current was last known to be the newest version, according to Owner.now.
+	// The zero time means unconfirmed. It is guarded by the tenant lock.
 	confirmed time.Time
-	// listed is the entry that a listing had for current, the zero value when none is known. It is used by the holder of
-	// turn.
+	// listed is the listing entry of the object from which current was read, or the zero value if
+	// unknown. It is guarded by the tenant lock.
 	listed Version
 	// announced is the highest version that other processes reported since the last refresh.
 	announced atomic.Uint64
-	// refreshesBegun counts refreshes, lastRefresh is the last one that succeeded.
+	// refreshesBegun counts the refreshes that have started. lastRefresh is the number of the last
+	// refresh that succeeded.
 	refreshesBegun, lastRefresh atomic.Uint64
 
 	queue queue
 
-	// Guarded by Owner.mu: how many calls use it, its place in Owner.recent, and what it was counted for.
+	// Guarded by Owner.mu. users counts the calls that are using this state, element is its entry
+	// in Owner.recent, and weight is its contribution to Owner.weight.
 	users   int
 	element *list.Element
 	weight  int
 }
 
-// NewOwner returns an owner that has loaded nothing yet. now is the clock for Block.AddedAt and for how long a manifest
-// may be trusted to be the newest.
+// NewOwner returns an Owner with an empty cache. now is the clock for timestamps such as
+// Block.AddedAt and for the age of cached manifests.
 func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Owner {
 	return &Owner{
 		bkt:       bkt,
@@ -137,12 +147,12 @@ func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg pro
 	}
 }
 
-// Current returns the newest manifest that this owner knows of. The first call for a tenant asks the bucket, later ones
-// do not: use Refresh to learn what other processes have done. A tenant without a manifest has version 0, without
-// blocks.
+// Current returns the tenant's cached manifest, and loads it from the bucket if it is not cached.
+// Use Refresh to see changes made by other processes. A tenant without a manifest has version 0 and
+// no blocks.
 //
-// A manifest that cannot be read is an error of kind Corrupt, a bucket that fails one of kind Unavailable; neither is
-// remembered, the next call asks again.
+// The error is of kind Corrupt if the manifest cannot be decoded, and of kind Unavailable if the
+// bucket fails. Errors are not cached, so the next call tries again.
 func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error) {
 	c, err := o.use(tenantID)
 	if err != nil {
@@ -160,7 +170,7 @@ func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error)
 	})
 }
 
-// talk has fn talk to the bucket about a tenant when it is this caller's turn. what says for the error what it does.
+// withLock calls fn while it holds the tenant lock. operation describes fn in error messages.
 func (o *Owner) talk(ctx context.Context, c *tenantState, what string, fn func() (*Manifest, error)) (*Manifest, error) {
 	if err := c.lock(ctx); err != nil {
 		return nil, fmt.Errorf("%s manifest of tenant %s: wait for %s: %w", what, c.tenant, o.bkt.Name(), err)
@@ -173,7 +183,8 @@ func (o *Owner) talk(ctx context.Context, c *tenantState, what string, fn func()
 	return m, nil
 }
 
-// Known returns the manifest of a tenant that is in memory, or nil. It never blocks.
+// Known returns the tenant's cached manifest, or nil if none is cached. It never waits for the
+// bucket.
 func (o *Owner) Known(tenantID string) *Manifest {
 	if c := o.loaded(tenantID); c != nil {
 		return c.current.Load()
@@ -181,38 +192,42 @@ func (o *Owner) Known(tenantID string) *Manifest {
 	return nil
 }
 
-// loaded returns the state of a tenant that is in memory, or nil.
+// loaded returns the tenant's cached state, or nil if there is none.
 func (o *Owner) loaded(tenantID string) *tenantState {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.tenants[tenantID]
 }
 
-// Refresh returns the newest manifest in the bucket. It costs one small request when there is nothing new. Concurrent
-// calls share their requests. Errors are as for Current; after a Corrupt one, Current fails as well.
+// Refresh returns the tenant's newest manifest in the bucket. It usually costs one small request if
+// nothing has changed, and concurrent calls share requests. Errors are as for Current. After an
+// error of kind Corrupt, Current also fails.
 func (o *Owner) Refresh(ctx context.Context, tenantID string) (*Manifest, error) {
 	c, err := o.use(tenantID)
 	if err != nil {
 		return nil, err
 	}
 	defer o.release(c)
+
 	before := c.refreshesBegun.Load()
 	return o.talk(ctx, c, "refresh", func() (*Manifest, error) {
 		if m := c.current.Load(); m != nil && c.lastRefresh.Load() > before {
-			return m, nil // somebody has looked after this call began
+			return m, nil // Another refresh started after this call and has succeeded.
 		}
 		n, announced := c.refreshesBegun.Add(1), c.announced.Load()
 		m, err := o.findNewest(ctx, c)
 		if err == nil {
 			c.lastRefresh.Store(n)
-			// A version that was announced before the look is found by it, or is none of this bucket.
+			// A version that was announced before the refresh has either been found or does not
+			// exist in this bucket.
 			c.announced.CompareAndSwap(announced, 0)
 		}
 		return m, err
 	})
 }
 
-// Tenants returns the tenants that have anything in the bucket, sorted. It costs one listing of the bucket's top level.
+// Tenants returns the sorted IDs of all tenants that have objects in the bucket. It lists the top
+// level of the bucket once.
 func (o *Owner) Tenants(ctx context.Context) ([]string, error) {
 	var tenants []string
 	err := o.bkt.List(ctx, "", false, func(e bucket.Object) error {
@@ -222,12 +237,14 @@ func (o *Owner) Tenants(ctx context.Context) ([]string, error) {
 		}
 		return nil
 	})
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if err == nil {
 		o.listErr, o.listFailures = nil, 0
 		return tenants, nil
 	}
+
 	err = fmt.Errorf("list tenants: %w", errkind.Transient(err))
 	if ctx.Err() == nil {
 		o.listErr, o.listFailures = err, o.listFailures+1
@@ -235,8 +252,9 @@ func (o *Owner) Tenants(ctx context.Context) ([]string, error) {
 	return nil, err
 }
 
-// Check returns why the tenants cannot be listed, once that has failed twice in a row: until it succeeds, no blocks of any
-// tenant are merged, expire or are adopted. It sends no request.
+// Check is a health check that returns the last error of Tenants if at least two consecutive calls
+// have failed. While tenants cannot be listed, no blocks are compacted, expired or imported. Check
+// sends no request.
 func (o *Owner) Check() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -246,11 +264,13 @@ func (o *Owner) Check() error {
 	return o.listErr
 }
 
-// use returns the state of a tenant, which stays in memory until release.
+// acquire returns the tenant's state and creates it if necessary. The state cannot be evicted until
+// the caller passes it to release.
 func (o *Owner) use(tenantID string) (*tenantState, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
 	}
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	c, ok := o.tenants[tenantID]
@@ -264,7 +284,8 @@ func (o *Owner) use(tenantID string) (*tenantState, error) {
 	return c, nil
 }
 
-// release ends a use, weighs what the tenant's manifest holds now and forgets others when that is too much.
+// release undoes acquire and updates the tenant's cache weight. If the cache is over its limit,
+// release evicts the least recently used tenants that are not in use.
 func (o *Owner) release(c *tenantState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -274,11 +295,13 @@ func (o *Owner) release(c *tenantState) {
 		o.forget(c)
 		return
 	}
+
 	if m != nil {
 		weight := tenantWeight + len(m.Blocks) + len(m.Removed) + len(m.Deletions) + len(m.Lost)
 		o.weight += weight - c.weight
 		c.weight = weight
 	}
+
 	for e := o.recent.Back(); e != nil && o.weight > o.maxWeight; {
 		old := e.Value.(*tenantState) //nolint:forcetypeassert // the list holds nothing else
 		e = e.Prev()
@@ -288,14 +311,14 @@ func (o *Owner) release(c *tenantState) {
 	}
 }
 
-// forget drops a tenant that nobody uses. The caller holds o.mu.
+// evict removes an unused tenant from the cache. The caller must hold o.mu.
 func (o *Owner) forget(c *tenantState) {
 	o.weight -= c.weight
 	o.recent.Remove(c.element)
 	delete(o.tenants, c.tenant)
 }
 
-// lock waits for the turn until ctx ends.
+// lock acquires the tenant lock, or returns the context's error if ctx is done first.
 func (c *tenantState) lock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

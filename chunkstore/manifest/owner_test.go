@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const hour = int64(time.Hour / time.Millisecond)
 
-// testBlock returns the n-th block of a tenant: two hours, level 1.
+// testBlock returns a level 1 block that covers the n-th two-hour range after the Unix epoch.
 func testBlock(n int) Block {
 	var id ulid.ULID
 	if err := id.SetTime(uint64(n) + 1); err != nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// addVersions adds n blocks, one version each, step apart.
+// addVersions adds n blocks in separate manifest versions, and advances the clock by step before
+// each.
 func addVersions(t *testing.T, o *Owner, clock *testClock, first, n int, step time.Duration) {
 	t.Helper()
 	for i := range n {
@@ -61,7 +62,8 @@ func TestFailureToDeleteOldVersionsIsNotFatal(t *testing.T) {
 	require.Equal(t, []uint64{5, 6, 7, 8, 9}, listedVersions(t, bkt), "the next swap makes up for it")
 }
 
-// TestRefreshAfterALongPause has the reader's next version, and its own, deleted while it stood still.
+// TestRefreshAfterALongPause pauses a reader until its cached version and the following version
+// have been pruned.
 func TestRefreshAfterALongPause(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 	bkt := bucket.NewInMemoryWithClock(clock.now)
@@ -94,10 +96,11 @@ func TestRefreshUnderAClockThatGoesBack(t *testing.T) {
 	require.EqualValues(t, 11, m.Version)
 }
 
-// TestAPausedOwnerDoesNotForkTheHistory has the clock of an owner stand still together with it, so that it does not even
-// know. Its next number has been used and deleted meanwhile, and its put succeeds.
+// TestAddByPausedOwnerDoesNotForkHistory pauses an Owner together with its clock, so that it cannot
+// detect the pause. Its next version number is used and pruned in the meantime, so its put
+// succeeds.
 func TestAPausedOwnerDoesNotForkTheHistory(t *testing.T) {
-	for _, known := range []int{0, 2} { // versions that the paused owner knows; 0: it knows the tenant as empty
+	for _, known := range []int{0, 2} { // The version that the paused Owner has cached. 0 means an empty manifest.
 		clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 		bkt := bucket.NewInMemoryWithClock(clock.now)
 		o := newTestOwner(bkt, clock.now)
@@ -124,8 +127,8 @@ func TestAPausedOwnerDoesNotForkTheHistory(t *testing.T) {
 	}
 }
 
-// TestForkThatCouldNotBeSeenAtOnce has the listing after the put fail, so that the owner does not learn that its version
-// is a stray one. Asked again it must not take that version for the truth.
+// TestForkIsDetectedAfterListingFailure fails the listing after the put, so that the Owner cannot
+// detect that it wrote a forked version. A retry must not treat that version as the newest.
 func TestForkThatCouldNotBeSeenAtOnce(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 	bkt := faultbucket.New(bucket.NewInMemoryWithClock(clock.now), nil)

@@ -20,8 +20,8 @@ func TestPollInterval(t *testing.T) {
 	}
 }
 
-// TestPollSparesRequests: what lies still costs ever less, what others write is seen, and what this process writes is
-// known at once.
+// TestPollBacksOffForIdleTenant checks that polls of an idle tenant become less frequent, that
+// changes by other processes are still found, and that local changes are visible immediately.
 func TestPollSparesRequests(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	clock := func() time.Time { return now }
@@ -31,7 +31,8 @@ func TestPollSparesRequests(t *testing.T) {
 	_, err := other.Add(ctx, "acme", testBlock(1))
 	require.NoError(t, err)
 
-	// day observes every five minutes and returns how many operations that took.
+	// pollFor calls Poll every five minutes for the given hours and returns the number of bucket
+	// operations.
 	day := func(hours int) int {
 		bkt.Reset()
 		for range hours * 12 {
@@ -69,7 +70,8 @@ func TestPollSparesRequests(t *testing.T) {
 	require.GreaterOrEqual(t, day(1), 6)
 }
 
-// TestAListingProvesWhatIsInMemory: an object of the same number that was written again is read again.
+// TestRefreshRereadsOnlyChangedObject checks that a listing confirms the cached version without a
+// read, unless the object was rewritten under the same number.
 func TestAListingProvesWhatIsInMemory(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	clock := func() time.Time { return now }
@@ -90,7 +92,7 @@ func TestAListingProvesWhatIsInMemory(t *testing.T) {
 	refresh()
 	require.Len(t, bkt.Ops(), 1, "the listing alone")
 
-	// Somebody has put a copy of the folder back, with another history.
+	// Simulate a restore of the directory from a backup with a different history.
 	require.NoError(t, inner.Delete(t.Context(), Key("acme", 1)))
 	_, err = newTestOwner(inner, clock).Add(t.Context(), "acme", testBlock(2))
 	require.NoError(t, err)

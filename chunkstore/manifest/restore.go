@@ -10,14 +10,17 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrReadable means that a manifest is not restored because its newest version can be read. It is of kind Invalid.
+// ErrReadable is returned by Owner.Restore if the newest manifest version is intact and the restore
+// was not forced. The returned error is of kind Invalid.
 var ErrReadable = errors.New("the newest version of the manifest can be read")
 
-// Restore writes the contents of m as the version behind the highest number in the bucket, whatever that version holds. It is the
-// way out when a manifest cannot be read; a newest version that can be read is ErrReadable unless force is set. The
-// number has to be free, so of two who restore one wins, and one that is announced to meanwhile is not overwritten.
+// Restore writes the contents of m as a new manifest version, numbered after the highest version in
+// the bucket. It is used to recover from a corrupt manifest. If the newest version is readable,
+// Restore returns ErrReadable unless force is set. The write is conditional, so Restore fails
+// instead of overwriting a concurrent restore or update.
 //
-// Blocks keep AddedAt and AddedVersion where they have them and the new version is not below.
+// A block keeps its AddedAt and AddedVersion if AddedVersion is set and does not exceed the new
+// version.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
 	c, err := o.use(tenantID)
 	if err != nil {
@@ -32,6 +35,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	if err != nil {
 		return nil, err
 	}
+
 	highest := uint64(0)
 	if len(entries) > 0 {
 		highest = entries[len(entries)-1].Number
@@ -42,6 +46,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 			return nil, errkind.Transient(err)
 		}
 	}
+
 	next, err := o.restored(c.tenant, highest+1, m)
 	if err != nil {
 		return nil, err
@@ -53,12 +58,13 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	if !won {
 		return nil, errkind.New(errkind.Unavailable, "version %d was written meanwhile by somebody else", next.Version)
 	}
+
 	c.current.Store(next)
 	o.noteChange(next)
 	return next, nil
 }
 
-// restored makes a version of what m holds.
+// buildRestored returns a validated copy of m that can be stored as the given version.
 func (o *Owner) restored(tenantID string, version uint64, m Manifest) (*Manifest, error) {
 	m.Tenant, m.Version, m.SwapID, m.SourcesIn = tenantID, version, rand.Text(), 0
 	m.Lost, m.Blocks = slices.Clone(m.Lost), slices.Clone(m.Blocks)
@@ -72,6 +78,7 @@ func (o *Owner) restored(tenantID string, version uint64, m Manifest) (*Manifest
 		}
 		m.Blocks[i] = b
 	}
+
 	slices.SortFunc(m.Blocks, compareBlocks)
 	slices.SortFunc(m.Lost, compareLost)
 	m.Lost = slices.CompactFunc(m.Lost, func(a, b LostRange) bool { return compareLost(a, b) == 0 })
@@ -79,14 +86,17 @@ func (o *Owner) restored(tenantID string, version uint64, m Manifest) (*Manifest
 	return &m, m.validate()
 }
 
-// NewestReadable returns the newest version in the bucket that can be read, version 0 when there is none, and the number of the
-// newest one. Its blocks may lack their sources, which each meta.json has as well. It is for a manifest that
-// is to be restored: nothing else may take an older version for the truth.
+// NewestReadable returns the newest manifest version that can be decoded, and the highest version
+// number in the bucket. If no version is readable, it returns an empty manifest with version 0. The
+// blocks may lack their sources, which can be recovered from each block's meta.json.
+//
+// The result may be outdated. It must be used only to restore a manifest.
 func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifest, newest uint64, err error) {
 	entries, err := o.Versions(ctx, tenantID)
 	if err != nil {
 		return nil, 0, fmt.Errorf("list versions of tenant %s: %w", tenantID, err)
 	}
+
 	for i, e := range slices.Backward(entries) {
 		m, err := o.read(ctx, tenantID, e.Number)
 		if err == nil || m != nil && errkind.Of(err) == errkind.Corrupt {
@@ -96,6 +106,7 @@ func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifes
 			return nil, 0, fmt.Errorf("read version %d of tenant %s: %w", entries[i].Number, tenantID, err)
 		}
 	}
+
 	if n := len(entries); n > 0 {
 		newest = entries[n-1].Number
 	}

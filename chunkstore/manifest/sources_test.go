@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestSourcesAreWrittenOnce in many versions, and every reader finds them, whatever it has in memory.
+// TestSourcesAreWrittenOnce checks that most manifest versions omit the sources of old blocks, and
+// that readers restore them with or without a cached manifest.
 func TestSourcesAreWrittenOnce(t *testing.T) {
 	old := testBlock(0)
 	old.Level, old.Sources = 3, nil
@@ -51,7 +52,7 @@ func TestSourcesAreWrittenOnce(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, added.Covered)
 
-	// Without the version that has them, nothing is taken for the truth.
+	// If the version that stores the sources is missing, the manifest is corrupt.
 	m := current(t, o)
 	require.NotZero(t, m.SourcesIn)
 	require.NoError(t, o.bkt.Delete(t.Context(), Key("acme", m.SourcesIn)))

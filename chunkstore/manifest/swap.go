@@ -14,26 +14,28 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// request is one edit on its way.
+// request is an edit that waits to be written to a tenant's manifest.
 type request struct {
 	edit edit
-	done chan error // has room for the one answer
-	left bool       // nobody waits for it any more; guarded by queue.mu
+	done chan error // Buffered, and receives at most one result.
+	left bool       // True if the caller has stopped waiting. Guarded by queue.mu.
 }
 
-// queue holds the requests of one tenant that wait for a swap.
+// queue holds the edits of one tenant that wait for the next manifest version.
 type queue struct {
 	mu      sync.Mutex
 	waiting []*request
 }
 
+// push appends requests to the queue and removes all abandoned requests from it.
 func (q *queue) push(rs ...*request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.waiting = slices.DeleteFunc(append(q.waiting, rs...), func(r *request) bool { return r.left })
 }
 
-// leave takes r back, unless a swap has taken it; should that fail, it does not come back.
+// abandon removes r from the queue. If r is part of a write in progress, it may still be applied,
+// but it is not queued again if that write fails.
 func (q *queue) leave(r *request) {
 	q.mu.Lock()
 	r.left = true
@@ -41,14 +43,16 @@ func (q *queue) leave(r *request) {
 	q.push()
 }
 
-// submit has the edit worked into the next version and waits for it. Edits that arrive while a version is being written
-// go into the next one together.
+// submit queues e for the tenant's next manifest version and waits for the result. Edits that
+// arrive while a version is being written are batched into the following version. The caller that
+// gets the tenant lock writes the batch.
 func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	c, err := o.use(tenantID)
 	if err != nil {
 		return err
 	}
 	defer o.release(c)
+
 	r := &request{edit: e, done: make(chan error, 1)}
 	c.queue.push(r)
 	select {
@@ -63,28 +67,33 @@ func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	}
 }
 
-// lead writes one version for all who wait, unless an earlier leader has served r already. The caller has the turn.
+// writeBatch writes all queued edits in one manifest version and returns the result of r. It writes
+// nothing if an earlier batch already included r. The caller must hold the tenant lock.
 func (o *Owner) lead(ctx context.Context, c *tenantState, r *request) error {
 	select {
 	case err := <-r.done:
 		return err
 	default:
 	}
+
 	c.queue.mu.Lock()
 	batch := c.queue.waiting
 	c.queue.waiting = nil
 	c.queue.mu.Unlock()
+
 	edits := make([]edit, len(batch))
 	for i := range batch {
 		edits[i] = batch[i].edit
 	}
 	results, entries, err := o.swap(ctx, c, edits)
 	if err != nil && ctx.Err() != nil {
-		// It is only this caller who gives up. The others wait for the turn, and one of them leads next.
+		// Only this caller was cancelled. Requeue the other requests, so that the next holder of
+		// the tenant lock writes them.
 		c.queue.leave(r)
 		c.queue.push(batch...)
 		return err
 	}
+
 	for i, served := range batch {
 		if err != nil {
 			served.done <- err
@@ -96,29 +105,33 @@ func (o *Owner) lead(ctx context.Context, c *tenantState, r *request) error {
 	return <-r.done
 }
 
-// swap works the edits into a new version and returns what became of each, and the versions in the bucket when it looked.
-// Rivals that win a number make it try the next one, until ctx ends. The caller has the turn.
+// swap applies the edits to the newest manifest and writes the result as a new version. It returns
+// the result of each edit, and the version listing taken after the write. If another writer takes
+// the version number first, swap retries on top of that version until ctx is done. The caller must
+// hold the tenant lock.
 func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error, []Version, error) {
 	for {
-		base := c.current.Load() // whether it is the newest, create finds out
+		base := c.current.Load() // If base is outdated, create detects it.
 		if !o.trusted(c) {
 			var err error
 			if base, err = o.load(ctx, c); err != nil {
 				return nil, nil, err
 			}
 		}
+
 		d := base.draft(o.now().UnixMilli(), rand.Text())
 		results := d.applyAll(edits)
 		if !d.changed {
 			if !slices.ContainsFunc(results, func(err error) bool { return err != nil }) {
 				return results, nil, nil
 			}
-			// An edit that does not fit the base may fit a newer version.
+			// An edit that conflicts with base may still apply to a newer version.
 			if newest, err := o.findNewest(ctx, c); err != nil || newest == base {
 				return results, nil, err
 			}
 			continue
 		}
+
 		won, err := o.create(ctx, c, d.finished())
 		if err != nil {
 			o.metrics.swaps.WithLabelValues(swapFailed).Inc()
@@ -133,26 +146,30 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 	}
 }
 
-// create tries to take the number of next. Whatever the bucket answers but success, the object under that number
-// decides: an own put may have been applied although the answer was a conflict, an error, or none at all.
+// create writes next with a conditional put and reports whether this Owner got the version number.
+// If the put fails, create reads the stored object and compares its SwapID. The put may have
+// succeeded even though it returned a conflict, an error or no response.
 func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won bool, _ error) {
 	data, err := Encode(next)
 	if err != nil {
 		return false, err
 	}
+
 	put := o.bkt.PutIfAbsent(ctx, Key(c.tenant, next.Version), data)
 	if put == nil {
 		o.metrics.swaps.WithLabelValues(swapWon).Inc()
 		return true, nil
 	}
+
 	there, err := o.read(ctx, c.tenant, next.Version)
 	switch {
 	case errors.Is(err, errAbsent) && errors.Is(put, bucket.ErrExists):
-		// Taken and gone: this owner is so far behind that the version was deleted. Look anew.
+		// The version existed but has been pruned, so the cached manifest is far behind. Force a
+		// listing.
 		c.confirmed = time.Time{}
 		return false, errkind.New(errkind.Unavailable, "version %d came and went: %w", next.Version, put)
 	case errors.Is(err, errAbsent):
-		return false, errkind.Transient(put) // it may still arrive, and be found by the next attempt
+		return false, errkind.Transient(put) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
 		return false, o.noteCorrupt(c, fmt.Errorf("%w (after: %w)", err, put))
 	case there.SwapID == next.SwapID:
@@ -164,29 +181,35 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	return false, nil
 }
 
-// verifyHistory makes sure that the draft, which this owner has created, continues the history of the tenant. An owner that
-// stood still can take a number that had been used and deleted long before; then higher versions exist that know nothing
-// of it. In that case the results are nil and the swap has to be repeated on the true history.
+// verifyHistory checks that the version just created from d is part of the tenant's manifest
+// history. A process that was paused for a long time can create a version whose number was used and
+// pruned long ago. Higher versions then exist that do not contain its edits. In that case
+// verifyHistory returns nil results, and the caller must apply the edits again.
+//
+// first holds the results of applying the edits to d.
 func (o *Owner) verifyHistory(
 	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
 ) (results []error, entries []Version, _ error) {
 	began := o.now()
-	c.confirmed = time.Time{} // until proven; an error leaves it to the next call to look
+	c.confirmed = time.Time{} // If an error follows, the next call must list the versions.
 	entries, err := o.Versions(ctx, c.tenant)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	newest, results := d.next, first
 	if n := len(entries); n > 0 && entries[n-1].Number > d.next.Version {
 		if newest, _, err = o.newestListed(ctx, c); err != nil {
 			return nil, nil, o.noteCorrupt(c, err)
 		}
-		again := newest.draft(0, "") // which changes when the newest version does not know of the edits
+		again := newest.draft(0, "") // This draft changes only if the newest version lacks the edits.
 		results = again.applyAll(edits)
 		for i := range results {
 			again.changed = again.changed || results[i] != nil && first[i] == nil
 		}
-		// A version from before the end of a tenant's deletion was deleted with the others, and is of no use to anybody.
+
+		// A finished tenant deletion removes all earlier versions, so a version based on one of
+		// them must be removed too.
 		deleted := newest.tenantDeletionFinished() && !d.base.tenantDeletionFinished()
 		if deleted || again.changed && forked(entries, d.next.Version) {
 			o.undo(ctx, c.tenant, d.next, newest)
@@ -195,6 +218,7 @@ func (o *Owner) verifyHistory(
 			return nil, nil, nil
 		}
 	}
+
 	c.current.Store(newest)
 	o.noteNewest(c, newest, began)
 	o.metrics.added.Add(float64(d.added))
@@ -204,15 +228,17 @@ func (o *Owner) verifyHistory(
 	return results, entries, nil
 }
 
-// forked reports whether a version is no part of the history: versions above it that nobody has deleted yet were there
-// before it, by the store's clock.
+// forked reports whether the given version was written outside the manifest history. This is the
+// case if at least keepVersions higher versions exist and the next one is older, according to the
+// object store's timestamps.
 func forked(entries []Version, version uint64) bool {
 	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 
-// undo deletes a version that is no part of the history. A failure does no harm: no listing ends at it, and no reader that
-// counts versions up from one that exists reaches it.
+// deleteFork deletes a version that is not part of the manifest history. A failure is harmless. The
+// version is never the highest in a listing, and readers that probe for the next version number do
+// not reach it.
 func (o *Owner) undo(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapForked).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
@@ -221,18 +247,20 @@ func (o *Owner) undo(ctx context.Context, tenantID string, forked, newest *Manif
 }
 
 const (
-	// keepVersions is how many of the newest versions are never deleted.
+	// keepVersions is the number of newest manifest versions that are never pruned.
 	keepVersions = 5
 
-	// pruneAfter is how long a version stays after the next one has replaced it. It has to be longer than any query
-	// and longer than trustFor.
+	// pruneAfter is how long a manifest version stays in the bucket after the next version was
+	// written. It must be longer than any query and longer than maxCachedAge.
 	pruneAfter = versions.ReplaceableAfter
 )
 
-// prune deletes versions that no reader can need any more. A failure is logged, and the next swap retries.
+// prune deletes the manifest versions that no reader can still need. A failure is logged, and the
+// next write retries.
 func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	keys := obsolete(tenantID, entries)
-	if len(keys) == 0 || !o.clockCheck.Trusts(o.now()) { // a folder's clock is ours
+	// The timestamps of a filesystem bucket come from the local clock.
+	if len(keys) == 0 || !o.clockCheck.Trusts(o.now()) {
 		return
 	}
 	if err := o.bkt.Delete(ctx, keys...); err != nil {
@@ -240,10 +268,11 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	}
 }
 
-// obsolete picks the versions to delete from an ascending listing, and returns their keys. A version stays for the sources of those
-// that are kept.
+// obsoleteKeys returns the object keys of the manifest versions that can be pruned. entries must be
+// in ascending order. A version that may store block sources for a retained version is also
+// retained.
 func obsolete(tenantID string, entries []Version) (keys []string) {
-	kept := uint64(0) // the lowest so far
+	kept := uint64(0) // The lowest version retained so far.
 	for i, e := range slices.Backward(entries) {
 		hasSources := e.Number%allSourcesEvery == 0 && kept-e.Number < allSourcesEvery
 		if versions.Replaced(entries, i, keepVersions) && !hasSources {

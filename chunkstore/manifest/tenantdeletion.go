@@ -10,33 +10,37 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Deleting reports whether the tenant is to be deleted and something may be left of it.
+// Deleting reports whether the deletion of the tenant has been requested and has not finished.
 func (m *Manifest) Deleting() bool {
 	return m.TenantDeletion != nil && m.TenantDeletion.FinishedAt == 0
 }
 
-// tenantDeletionFinished reports whether a tenant of that name was deleted and nothing was left of it.
+// tenantDeletionFinished reports whether the manifest records a finished deletion of the tenant.
 func (m *Manifest) tenantDeletionFinished() bool {
 	return m.TenantDeletion != nil && m.TenantDeletion.FinishedAt != 0
 }
 
-// BeforeDeletion reports whether a block belongs to the tenant that was deleted before one of that name started again: it was
-// written before the deletion finished, and all of its samples are as old as that tenant.
+// PredatesTenantDeletion reports whether b holds data of a deleted tenant, as opposed to a new
+// tenant that reuses the ID. This is the case if b was created before the deletion finished and has
+// no samples after the end of the grace period.
 func (m *Manifest) BeforeDeletion(b *Block) bool {
 	return m.tenantDeletionFinished() &&
 		ulid.Time(b.ULID.Time()).UnixMilli() < m.TenantDeletion.FinishedAt && b.MaxTime <= m.TenantDeletion.GraceUntil
 }
 
-// MarkTenantDeleted notes that a tenant is to be deleted: nobody may read it from now on, and until grace is over
-// UndeleteTenant takes that back. It returns what the manifest says then: a tenant that is being deleted already keeps its
-// times. Errors are as for Add, and of kind Unavailable while the clock is in doubt: the grace would be over as soon as a
-// clock that is behind is right.
+// MarkTenantDeleted records a request to delete the tenant and returns the stored record. From then
+// on, queries for the tenant must be rejected. UndeleteTenant can cancel the request during the
+// grace period. If the tenant is already being deleted, the original times are kept.
+//
+// While clock skew is detected, the error is of kind Unavailable. A grace period based on a slow
+// clock could end as soon as the clock is corrected. Other errors are as for Add.
 func (o *Owner) MarkTenantDeleted(ctx context.Context, tenantID string, grace time.Duration) (TenantDeletion, error) {
 	if o.clockCheck != nil {
 		if err := o.clockCheck(o.now()); err != nil {
 			return TenantDeletion{}, errkind.Wrap(errkind.Unavailable, fmt.Errorf("delete tenant %s: %w", tenantID, err))
 		}
 	}
+
 	var deletion TenantDeletion
 	err := o.edit(ctx, tenantID, "note deletion", func(d *draft) error {
 		if !d.next.Deleting() {
@@ -47,13 +51,14 @@ func (o *Owner) MarkTenantDeleted(ctx context.Context, tenantID string, grace ti
 		return nil
 	})
 	if err != nil {
-		return TenantDeletion{}, err // an edit may outlive the call
+		return TenantDeletion{}, err // Do not read deletion, because the edit may outlive the call.
 	}
 	return deletion, nil
 }
 
-// UndeleteTenant takes MarkTenantDeleted back. It is ErrConflict when blocks were taken out of the manifest already, or
-// nothing is left of the tenant; of one that is not to be deleted it is a success.
+// UndeleteTenant cancels a deletion requested with MarkTenantDeleted. It returns ErrConflict if the
+// tenant's blocks have already been dropped or the deletion has finished. It succeeds if no
+// deletion was requested.
 func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 	return o.edit(ctx, tenantID, "undelete tenant", func(d *draft) error {
 		t := d.next.TenantDeletion
@@ -71,8 +76,9 @@ func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 	})
 }
 
-// DropAllBlocks takes all blocks of a tenant out of its manifest for good, with their samples. It is ErrConflict unless the
-// tenant is to be deleted and the time of grace is over by this owner's clock.
+// DropAllBlocks permanently removes all blocks from the manifest of a tenant that is being deleted.
+// It returns ErrConflict if no deletion was requested, or if the grace period has not ended
+// according to the Owner's clock.
 func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 	return o.edit(ctx, tenantID, "take out all blocks", func(d *draft) error {
 		t := d.next.TenantDeletion
@@ -86,6 +92,7 @@ func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 		case len(d.next.Blocks) == 0:
 			return nil
 		}
+
 		deletion, remembered := *t, d.next.lookup().removed
 		for i := range d.next.Blocks {
 			b := &d.next.Blocks[i]
@@ -101,8 +108,9 @@ func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 	})
 }
 
-// FinishTenantDeletion records that the deletion is finished: a tenant of that name may start again. Of the old one only the
-// deletion is remembered. It is ErrConflict unless the tenant is being deleted and lists no block.
+// FinishTenantDeletion records that all data of the tenant has been deleted, so that the tenant ID
+// can be used again. It clears the removed blocks, lost ranges and series deletions. It returns
+// ErrConflict if no deletion was requested or if blocks are still listed.
 func (o *Owner) FinishTenantDeletion(ctx context.Context, tenantID string) error {
 	return o.edit(ctx, tenantID, "note that all is deleted", func(d *draft) error {
 		t := d.next.TenantDeletion

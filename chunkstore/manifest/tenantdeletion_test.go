@@ -65,8 +65,9 @@ func TestTenantDeletion(t *testing.T) {
 	require.Nil(t, m.Removed)
 }
 
-// TestATenantBeginsAnew: nothing of the old life comes back, neither by a late announcement nor by an owner that knows
-// nothing of the deletion; the new life has its own blocks, and can be deleted again.
+// TestTenantIDCanBeReusedAfterDeletion checks that data of the deleted tenant does not return
+// through a late Add or an Owner with an outdated manifest. The new tenant can add blocks and can
+// be deleted again.
 func TestATenantBeginsAnew(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 	bkt := bucket.NewInMemoryWithClock(clock.now)
@@ -82,7 +83,7 @@ func TestATenantBeginsAnew(t *testing.T) {
 	require.NoError(t, o.FinishTenantDeletion(ctx, "acme"))
 	last := current(t, o).Version
 	for v := uint64(1); v < last; v++ {
-		require.NoError(t, bkt.Delete(ctx, Key("acme", v))) // as a purge does
+		require.NoError(t, bkt.Delete(ctx, Key("acme", v))) // Simulate a purge.
 	}
 
 	require.EqualValues(t, 1, stale.Known("acme").Version, "it counts up from what is gone")
@@ -99,7 +100,7 @@ func TestATenantBeginsAnew(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, added.Covered)
 	require.Equal(t, last+1, added.Version, "the numbers go on")
-	ahead := testBlock(4) // by a clock that is behind
+	ahead := testBlock(4) // The ULID comes from a clock that is behind.
 	ahead.MaxTime = clock.t.Add(time.Hour).UnixMilli()
 	added, err = stale.Add(ctx, "acme", ahead)
 	require.NoError(t, err)
