@@ -226,11 +226,11 @@ func TestMemoryForManifestsIsBounded(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.Len(t, o.tenants, 10)
-	require.Contains(t, o.tenants, "tenant-00", "what is in use stays")
+	require.Contains(t, o.tenants, "tenant-00", "a recently used tenant must stay cached")
 	require.Equal(t, 10*(tenantWeight+2), o.weight)
 	m, err := o.Current(t.Context(), "tenant-20")
 	require.NoError(t, err)
-	require.Len(t, m.Blocks, 2, "what was forgotten is loaded again")
+	require.Len(t, m.Blocks, 2, "an evicted manifest must be reloaded")
 	added, err := o.Add(t.Context(), "tenant-30", testBlock(2))
 	require.NoError(t, err)
 	require.Equal(t, Added{Version: 3}, added)
@@ -239,7 +239,7 @@ func TestMemoryForManifestsIsBounded(t *testing.T) {
 	o.maxWeight *= 2
 	_, err = o.Delete(t.Context(), "tenant-30", Deletion{Selectors: []string{"up"}})
 	require.NoError(t, err)
-	require.Equal(t, before+1, o.weight, "deletions take memory as well")
+	require.Equal(t, before+1, o.weight, "deletions must count toward the weight")
 }
 
 func TestTenants(t *testing.T) {
@@ -261,7 +261,7 @@ func TestTenants(t *testing.T) {
 	away := faultbucket.New(bkt, faultbucket.On("List", faultbucket.Before))
 	faulty := newTestOwner(away, time.Now)
 	for range 2 {
-		require.NoError(t, faulty.Check(), "once is no reason to wake anybody")
+		require.NoError(t, faulty.Check(), "a single failure must not fail the health check")
 		_, err = faulty.Tenants(t.Context())
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	}

@@ -33,7 +33,7 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 		found := d.next.findDeletion(id)
 		switch {
 		case id == 0 || id >= d.next.NextDeletion:
-			return errkind.New(errkind.NotFound, "there is no deletion %d", id)
+			return errkind.New(errkind.NotFound, "deletion %d does not exist", id)
 		case found == nil:
 			return nil
 		case found.RemainderOf != 0:

@@ -119,7 +119,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for f, blocks := range ids {
 		for _, id := range blocks {
 			if e.fates[id] != 0 {
-				return nil, errkind.New(errkind.Invalid, "block %s is named twice", id)
+				return nil, errkind.New(errkind.Invalid, "block %s appears twice in the change", id)
 			}
 			e.fates[id] = f
 		}
@@ -127,7 +127,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 
 	for id := range c.KeepUntil {
 		if !e.fates[id].leaves() {
-			return nil, errkind.New(errkind.Invalid, "block %s is to be kept and is not taken out", id)
+			return nil, errkind.New(errkind.Invalid, "block %s has a keep-until time, but the change does not remove it", id)
 		}
 	}
 	return e, nil
@@ -145,11 +145,11 @@ func (e *changeEdit) apply(d *draft) error {
 		i, isListed := k.positions[id]
 		switch {
 		case f == added && k.knows(id):
-			return conflict("block %s, which it adds, is known already", id)
+			return conflict("cannot add block %s: already known", id)
 		case f.leaves() && !isListed:
-			return conflict("block %s, which it takes out, is not listed", id)
+			return conflict("cannot remove block %s: not listed", id)
 		case f == dropped && m.Blocks[i].ExpiredFor < e.ExpiredFor:
-			return conflict("block %s, which it drops for its age, is expired for %d ms only", id, m.Blocks[i].ExpiredFor)
+			return conflict("cannot drop block %s for retention: expired for only %d ms", id, m.Blocks[i].ExpiredFor)
 		}
 	}
 
@@ -157,9 +157,9 @@ func (e *changeEdit) apply(d *draft) error {
 		switch {
 		case e.fates[r.ULID] != forgotten:
 		case d.at-r.RemovedAt < RememberRemoved.Milliseconds():
-			return conflict("block %s, which it forgets, was removed less than %v ago", r.ULID, RememberRemoved)
+			return conflict("cannot forget block %s: removed less than %v ago", r.ULID, RememberRemoved)
 		case d.at < r.KeepUntil:
-			return conflict("block %s, which it forgets, is kept until %d", r.ULID, r.KeepUntil)
+			return conflict("cannot forget block %s: it is kept until %d", r.ULID, r.KeepUntil)
 		}
 	}
 
@@ -185,7 +185,8 @@ func (e *changeEdit) done(k *lookup) bool {
 	for id, f := range e.fates {
 		_, isListed := k.positions[id]
 		_, remembered := k.removed[id]
-		if f == forgotten && remembered || f != forgotten && !k.knows(id) || f.leaves() && isListed {
+		pending := f == forgotten && remembered || f != forgotten && !k.knows(id) || f.leaves() && isListed
+		if pending {
 			return false
 		}
 	}
@@ -203,20 +204,20 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 		b := &out[i]
 		for _, source := range b.Sources {
 			if e.fates[b.ULID] == replaced && !after.HoldsPart(source, b.Shard) {
-				return conflict("source %s of block %s, which it replaces, would be in no block", source, b.ULID)
+				return conflict("cannot replace blocks: source %s of block %s would be in no block", source, b.ULID)
 			}
 		}
 	}
 
 	for _, id := range e.Applied {
 		if m.findDeletion(id) == nil {
-			return conflict("deletion %d, which it has worked in, is not in the manifest any more", id)
+			return conflict("applied deletion %d is no longer in the manifest", id)
 		}
 	}
 
 	for _, b := range e.Add {
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return conflict("deletion %d, which block %s has worked in, is not in the manifest yet", b.DeletedThrough, b.ULID)
+			return conflict("applied deletion %d of block %s is not in the manifest yet", b.DeletedThrough, b.ULID)
 		}
 		if !b.FromCompactor() {
 			continue
@@ -246,11 +247,11 @@ func checkOutput(b *Block, inputs []Block) error {
 	}
 	for _, source := range b.Sources {
 		if len(sources[source]) == 0 {
-			return conflict("source %s of output %s is in no block that it takes out", source, b.ULID)
+			return conflict("source %s of output block %s is not in any input block", source, b.ULID)
 		}
 	}
 	if b.MinTime < mint || b.MaxTime > maxt {
-		return conflict("output %s reaches from %d to %d, its inputs from %d to %d", b.ULID, b.MinTime, b.MaxTime, mint, maxt)
+		return conflict("time range of output block %s (%d to %d) exceeds that of its inputs (%d to %d)", b.ULID, b.MinTime, b.MaxTime, mint, maxt)
 	}
 	return nil
 }
@@ -319,9 +320,9 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 		}
 		switch before := d.Concerns(input); {
 		case before && !concerned && !applied:
-			return conflict("deletion %d, which concerns block %s, would not concern output %s", d.ID, input.ULID, output.ULID)
+			return conflict("deletion %d affects input block %s, but would not affect output block %s", d.ID, input.ULID, output.ULID)
 		case !before && concerned && input.DeletedThrough < d.ID:
-			return conflict("deletion %d, which does not concern block %s, would concern output %s", d.ID, input.ULID, output.ULID)
+			return conflict("deletion %d does not affect input block %s, but would affect output block %s", d.ID, input.ULID, output.ULID)
 		}
 	}
 	return nil

@@ -98,17 +98,17 @@ func TestSwapThatDoesNotFit(t *testing.T) {
 		change Change
 		want   string
 	}{
-		"removed block is unknown":  {Change{Drop: ids(7)}, "which it takes out, is not listed"},
-		"one of two is unknown":     {Change{Unlist: ids(0, 7)}, "which it takes out, is not listed"},
-		"added block is listed":     {Change{Add: []Block{testBlock(0)}, Drop: ids(1)}, "which it adds, is known already"},
+		"removed block is unknown":  {Change{Drop: ids(7)}, ": not listed"},
+		"one of two is unknown":     {Change{Unlist: ids(0, 7)}, ": not listed"},
+		"added block is listed":     {Change{Add: []Block{testBlock(0)}, Drop: ids(1)}, ": already known"},
 		"a source is lost":          {Change{Add: []Block{testOutput(9, 0)}, Replace: ids(0, 1)}, "would be in no block"},
-		"nothing in its place":      {Change{Replace: ids(0)}, "would be in no block"},
-		"a source is invented":      {Change{Add: []Block{testOutput(9, 0, 1)}, Replace: ids(0)}, "in no block that it takes out"},
-		"reaches further":           {Change{Add: []Block{wide}, Replace: ids(0, 1)}, "reaches from"},
-		"output of nothing":         {Change{Add: []Block{testOutput(9, 5)}}, "in no block that it takes out"},
-		"forgets too early":         {Change{Forget: ids(6)}, "was removed less than 48h0m0s ago"},
-		"forgets and drops at once": {Change{Drop: ids(0), Forget: ids(6)}, "was removed less than 48h0m0s ago"},
-		"a shard is not the others": {Change{Add: []Block{inShard(testOutput(9, 4), "2_of_2")}, Replace: ids(4)}, "would be in no block"},
+		"no replacement":            {Change{Replace: ids(0)}, "would be in no block"},
+		"a source is invented":      {Change{Add: []Block{testOutput(9, 0, 1)}, Replace: ids(0)}, "is not in any input block"},
+		"output range too wide":     {Change{Add: []Block{wide}, Replace: ids(0, 1)}, "exceeds that of its inputs"},
+		"output without inputs":     {Change{Add: []Block{testOutput(9, 5)}}, "is not in any input block"},
+		"forgets too early":         {Change{Forget: ids(6)}, ": removed less than 48h0m0s ago"},
+		"forgets and drops at once": {Change{Drop: ids(0), Forget: ids(6)}, ": removed less than 48h0m0s ago"},
+		"replaced by another shard": {Change{Add: []Block{inShard(testOutput(9, 4), "2_of_2")}, Replace: ids(4)}, "would be in no block"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o, _ := ownerWith(t, testBlock(0), testBlock(1), testBlock(2), testBlock(3),
@@ -120,7 +120,7 @@ func TestSwapThatDoesNotFit(t *testing.T) {
 			require.ErrorIs(t, err, ErrConflict)
 			require.ErrorContains(t, err, c.want)
 			require.Equal(t, errkind.Unprocessable, errkind.Of(err))
-			require.Equal(t, before, current(t, o), "all or nothing")
+			require.Equal(t, before, current(t, o), "a rejected change must not modify the manifest")
 		})
 	}
 }
@@ -156,7 +156,7 @@ func TestShards(t *testing.T) {
 	require.False(t, added.Covered)
 	added, err = o.Add(t.Context(), "acme", second)
 	require.NoError(t, err)
-	require.False(t, added.Covered, "another shard holds none of its series")
+	require.False(t, added.Covered, "a different shard must not cover the block")
 	_, err = o.Swap(t.Context(), "acme", Change{Replace: ids(0)})
 	require.NoError(t, err)
 	merged := inShard(testBlock(12), "1_of_2")
@@ -168,7 +168,7 @@ func TestShards(t *testing.T) {
 	unsplit, _ := ownerWith(t, first)
 	added, err = unsplit.Add(t.Context(), "acme", testBlock(0))
 	require.NoError(t, err)
-	require.False(t, added.Covered, "a shard is not all of the block")
+	require.False(t, added.Covered, "a shard must not cover its source block")
 }
 
 func TestWhatIsDroppedTakesItsSourcesAlong(t *testing.T) {
@@ -266,7 +266,7 @@ func TestAnnotate(t *testing.T) {
 	require.Equal(t, want, note(Annotation{ULID: id, SeriesIndexBytes: 90, DirectoryBytes: 9}))
 	want.NoCompact = ""
 	require.Equal(t, want, note(Annotation{ULID: id, NoCompact: &none}))
-	require.EqualValues(t, 6, current(t, o).Version, "four changes, four versions")
+	require.EqualValues(t, 6, current(t, o).Version, "each of the four changes must write exactly one version")
 
 	require.NoError(t, o.Annotate(t.Context(), "acme"))
 	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(7)[0], SeriesIndexBytes: 1, DirectoryBytes: 1}))
@@ -287,13 +287,13 @@ func TestLost(t *testing.T) {
 	}
 	m := current(t, o)
 	require.Equal(t, []LostRange{{10, 50, "a"}, {12, 15, "b"}, {60, 70, "a"}}, m.Lost)
-	require.EqualValues(t, 7, m.Version, "what is known makes no version")
+	require.EqualValues(t, 7, m.Version, "a range that is already recorded must not write a version")
 	require.Len(t, m.Blocks, 1)
 	require.Equal(t, []LostRange{{10, 50, "a"}}, m.LostIn(49, 59))
 	require.Empty(t, m.LostIn(50, 59))
 	require.Len(t, m.LostIn(0, 60), 3)
 	require.Equal(t, errkind.Invalid, errkind.Of(o.RecordLostRange(t.Context(), "acme", LostRange{5, 5, "x"})))
-	require.NoError(t, o.RecordLostRange(t.Context(), "new-tenant", LostRange{5, 6, "x"}), "a tenant may have lost all it ever had")
+	require.NoError(t, o.RecordLostRange(t.Context(), "new-tenant", LostRange{5, 6, "x"}), "a tenant without blocks can have lost samples")
 }
 
 // TestChangesCanBeRetriedAfterAnyBucketFailure injects a fault into each bucket operation of Swap,
@@ -363,7 +363,7 @@ func TestAPausedOwnerSwaps(t *testing.T) {
 	require.NotContains(t, listedVersions(t, o.bkt), uint64(3))
 
 	_, err = paused.Swap(t.Context(), "acme", Change{Drop: ids(0, 1)})
-	require.ErrorIs(t, err, ErrConflict, "on its own history it would have fitted")
+	require.ErrorIs(t, err, ErrConflict, "the change is valid only on the outdated manifest")
 	require.Equal(t, 1, swaps(paused, swapForked))
 	require.NotContains(t, listedVersions(t, o.bkt), uint64(3))
 	m := current(t, o)

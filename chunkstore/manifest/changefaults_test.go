@@ -123,7 +123,7 @@ func (d *deeds) check(t *testing.T, bkt bucket.Bucket) {
 	}
 	require.Equal(t, m, before)
 	for id := range d.added {
-		require.True(t, m.Knows(id), "announced block %s", id)
+		require.True(t, m.Knows(id), "added block %s", id)
 	}
 	for _, l := range d.lost {
 		require.True(t, slices.ContainsFunc(m.Lost, func(have LostRange) bool {
@@ -151,12 +151,12 @@ func (d *deeds) checkStep(t *testing.T, before, next *Manifest) {
 	}
 	for id := range had.removed {
 		require.Contains(t, has.removed, id)
-		require.NotContains(t, has.positions, id, "version %d brings block %s back", next.Version, id)
+		require.NotContains(t, has.positions, id, "version %d lists removed block %s again", next.Version, id)
 	}
 	for id, i := range had.positions {
 		j, listed := has.positions[id]
 		if !listed {
-			require.Contains(t, has.removed, id, "version %d does not remember block %s", next.Version, id)
+			require.Contains(t, has.removed, id, "version %d does not record the removal of block %s", next.Version, id)
 			continue
 		}
 		if before.Blocks[i].SeriesIndexBytes != 0 {

@@ -89,12 +89,12 @@ func decode(data []byte) (*Manifest, error) {
 		return nil, err
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, errors.New("bytes follow the JSON")
+		return nil, errors.New("unexpected data after the JSON payload")
 	}
 
 	m.normalise()
 	if format < 5 && slices.ContainsFunc(m.Deletions, func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
-		return nil, fmt.Errorf("format %d has no erased intervals", format)
+		return nil, fmt.Errorf("format %d does not support erased intervals", format)
 	}
 	return m.withoutSources(), m.validate()
 }
@@ -108,13 +108,13 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 	n, _ := fmt.Sscanf(string(head), "duramen-manifest %d crc32c=%08x bytes=%d\n", &format, &sum, &length)
 	switch {
 	case n >= 1 && (format < oldestFormat || format > formatVersion):
-		return 0, fmt.Errorf("format is %d; %d to %d are known", format, oldestFormat, formatVersion)
+		return 0, fmt.Errorf("unsupported format %d, must be between %d and %d", format, oldestFormat, formatVersion)
 	case n == 3 && length != len(payload):
 		return 0, fmt.Errorf("payload has %d bytes instead of %d", len(payload), length)
 	case n == 3 && sum != crc32.Checksum(payload, castagnoli):
 		return 0, errors.New("checksum does not match")
 	case !bytes.Equal(head, header(format, payload)):
-		return 0, errors.New("no valid header")
+		return 0, errors.New("invalid header")
 	}
 	return format, nil
 }
@@ -150,7 +150,7 @@ func (m *Manifest) validate() error {
 		return errors.New("tenant, version or swap ID is missing")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("version %d leaves sources to version %d", m.Version, m.SourcesIn)
+		return fmt.Errorf("sources of version %d must be in an earlier version, not in version %d", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -164,10 +164,10 @@ func (m *Manifest) validate() error {
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {
-			return fmt.Errorf("block %s was added by the later version %d", b.ULID, b.AddedVersion)
+			return fmt.Errorf("block %s claims to be added in the later version %d", b.ULID, b.AddedVersion)
 		}
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return fmt.Errorf("block %s has deletion %d worked in, which is yet to come", b.ULID, b.DeletedThrough)
+			return fmt.Errorf("block %s has applied deletion %d, which does not exist yet", b.ULID, b.DeletedThrough)
 		}
 		if i > 0 && compareBlocks(m.Blocks[i-1], *b) > 0 {
 			return fmt.Errorf("block %s is out of order", b.ULID)
@@ -193,7 +193,7 @@ func (m *Manifest) validateDeletions() error {
 		}
 		switch {
 		case d.ID == 0 || d.ID >= m.NextDeletion:
-			return fmt.Errorf("deletion %d of %d", d.ID, m.NextDeletion)
+			return fmt.Errorf("deletion ID %d must be positive and below the next ID %d", d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
 			return fmt.Errorf("deletion %d is out of order", d.ID)
 		}
@@ -206,10 +206,10 @@ func (d *TenantDeletion) validate() error {
 	case d == nil:
 		return nil
 	case d.RequestedAt <= 0 || d.GraceUntil < d.RequestedAt || d.FinishedAt != 0 && d.FinishedAt < d.RequestedAt:
-		return fmt.Errorf("deletion of the tenant is requested at %d, taken back until %d and finished at %d",
+		return fmt.Errorf("invalid tenant deletion times: requested at %d, grace period until %d, finished at %d",
 			d.RequestedAt, d.GraceUntil, d.FinishedAt)
 	case d.Blocks < 0 || d.Bytes < 0:
-		return fmt.Errorf("deletion of the tenant took %d blocks of %d bytes", d.Blocks, d.Bytes)
+		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes", d.Blocks, d.Bytes)
 	default:
 		return nil
 	}
@@ -287,7 +287,7 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		if whole == nil {
 			var err error
 			if whole, err = read(m.SourcesIn); err != nil {
-				return fmt.Errorf("read sources of its blocks: %w", err)
+				return fmt.Errorf("read block sources: %w", err)
 			}
 			places = whole.positions()
 		}

@@ -152,14 +152,14 @@ func TestDecodeSaysWhatIsWrong(t *testing.T) {
 	data := string(encode(t, testManifest()))
 	with := func(payload string) string { return string(header(formatVersion, []byte(payload))) + payload }
 	for want, object := range map[string]string{
-		"no valid header":               "",
-		"format is 6; 1 to 5 are known": strings.Replace(data, "manifest 5 ", "manifest 6 ", 1),
-		"format is 0;":                  strings.Replace(data, "manifest 5 ", "manifest 0 ", 1),
-		"payload has":                   data[:len(data)-1],
-		"checksum does not match":       strings.Replace(data, "acme", "acne", 1),
-		"unknown field":                 with(strings.Replace(data[strings.IndexByte(data, '\n')+1:], `"swap_id"`, `"tombstones":[],"swap_id"`, 1)),
-		"is missing":                    with(`{}`),
-		"bytes follow the JSON":         with(data[strings.IndexByte(data, '\n')+1:] + "{}"),
+		"invalid header": "",
+		"unsupported format 6, must be between 1 and 5": strings.Replace(data, "manifest 5 ", "manifest 6 ", 1),
+		"unsupported format 0,":                         strings.Replace(data, "manifest 5 ", "manifest 0 ", 1),
+		"payload has":                                   data[:len(data)-1],
+		"checksum does not match":                       strings.Replace(data, "acme", "acne", 1),
+		"unknown field":                                 with(strings.Replace(data[strings.IndexByte(data, '\n')+1:], `"swap_id"`, `"tombstones":[],"swap_id"`, 1)),
+		"is missing":                                    with(`{}`),
+		"unexpected data after the JSON":                with(data[strings.IndexByte(data, '\n')+1:] + "{}"),
 	} {
 		_, err := Decode([]byte(object))
 		require.ErrorContains(t, err, want)
@@ -177,18 +177,18 @@ func TestDecodeSaysWhatIsWrong(t *testing.T) {
 	_, err = Decode(encode(t, later))
 	require.ErrorContains(t, err, "later version")
 	for want, change := range map[string]func(*Manifest){
-		"which is yet to come":           func(m *Manifest) { m.Blocks[0].DeletedThrough = 5 },
-		"deletion 3 of 3":                func(m *Manifest) { m.NextDeletion = 3 },
-		"deletion 0 of 5":                func(m *Manifest) { m.Deletions[0].ID = 0 },
-		"deletion 2 is out of order":     func(m *Manifest) { m.Deletions[1].ID = 2 },
-		"has no selector":                func(m *Manifest) { m.Deletions[0].Selectors = nil },
-		"above max time":                 func(m *Manifest) { m.Deletions[1].MinTime = 8 },
-		"above the time of creation":     func(m *Manifest) { m.Deletions[0].MaxTime++ },
-		"is requested at 21":             func(m *Manifest) { m.TenantDeletion.RequestedAt = 21 },
-		"taken back until 20 and finish": func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
-		"took 4 blocks of -1 bytes":      func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
-		"expired for -1 ms":              func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
-		"index of":                       func(m *Manifest) { m.Blocks[0].IndexBytes = m.Blocks[0].SizeBytes + 1 },
+		"which does not exist yet":                               func(m *Manifest) { m.Blocks[0].DeletedThrough = 5 },
+		"deletion ID 3 must be positive and below the next ID 3": func(m *Manifest) { m.NextDeletion = 3 },
+		"deletion ID 0 must be positive and below the next ID 5": func(m *Manifest) { m.Deletions[0].ID = 0 },
+		"deletion 2 is out of order":                             func(m *Manifest) { m.Deletions[1].ID = 2 },
+		"has no selector":                                        func(m *Manifest) { m.Deletions[0].Selectors = nil },
+		"after max time":                                         func(m *Manifest) { m.Deletions[1].MinTime = 8 },
+		"after the creation time":                                func(m *Manifest) { m.Deletions[0].MaxTime++ },
+		"times: requested at 21":                                 func(m *Manifest) { m.TenantDeletion.RequestedAt = 21 },
+		"grace period until 20, finish":                          func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
+		"totals: 4 blocks, -1 bytes":                             func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
+		"expired for -1 ms":                                      func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
+		"index size":                                             func(m *Manifest) { m.Blocks[0].IndexBytes = m.Blocks[0].SizeBytes + 1 },
 	} {
 		m := fullManifest()
 		change(m)

@@ -30,7 +30,7 @@ func TestDelete(t *testing.T) {
 	require.Equal(t, wanted, first)
 	again, err := o.Delete(t.Context(), "acme", first)
 	require.NoError(t, err)
-	require.Equal(t, first, again, "the same at the same time is the same")
+	require.Equal(t, first, again, "repeating a deletion must return the existing entry")
 
 	future, err := o.Delete(t.Context(), "acme", Deletion{Selectors: []string{"up"}, MinTime: -10, MaxTime: 1 << 60})
 	require.NoError(t, err)
@@ -60,14 +60,14 @@ func TestCancelDeletion(t *testing.T) {
 		require.Empty(t, current(t, o).Deletions)
 	}
 	version := current(t, o).Version
-	require.NoError(t, o.CancelDeletion(t.Context(), "acme", 2), "once more")
+	require.NoError(t, o.CancelDeletion(t.Context(), "acme", 2), "cancelling again must succeed")
 	require.Equal(t, version, current(t, o).Version)
 	for _, id := range []uint64{0, 4} {
 		require.Equal(t, errkind.NotFound, errkind.Of(o.CancelDeletion(t.Context(), "acme", id)))
 	}
 	d, err := o.Delete(t.Context(), "acme", deletionOf(1, "up"))
 	require.NoError(t, err)
-	require.EqualValues(t, 4, d.ID, "an ID is given out once")
+	require.EqualValues(t, 4, d.ID, "IDs must not be reused")
 }
 
 func TestMarkDeletionsUrgent(t *testing.T) {
@@ -87,9 +87,9 @@ func TestMarkDeletionsUrgent(t *testing.T) {
 	before := current(t, o)
 	require.NoError(t, o.MarkDeletionsUrgent(t.Context(), "acme", 2))
 	require.Equal(t, []uint64{2}, urgent())
-	require.False(t, before.Deletions[1].Urgent, "a version does not change")
+	require.False(t, before.Deletions[1].Urgent, "an existing version must not be modified")
 	require.NoError(t, o.MarkDeletionsUrgent(t.Context(), "acme"))
-	require.Equal(t, []uint64{1, 2}, urgent(), "the third concerns nothing")
+	require.Equal(t, []uint64{1, 2}, urgent(), "the third deletion affects no block")
 	version := current(t, o).Version
 	require.NoError(t, o.MarkDeletionsUrgent(t.Context(), "acme"))
 	require.Equal(t, version, current(t, o).Version)
@@ -102,12 +102,12 @@ func TestForgetDeletions(t *testing.T) {
 		require.NoError(t, err)
 	}
 	clock.t = clock.t.Add(RememberDeletions - time.Millisecond)
-	require.ErrorIs(t, o.ForgetDeletions(t.Context(), "acme", 2), ErrConflict, "too young")
+	require.ErrorIs(t, o.ForgetDeletions(t.Context(), "acme", 2), ErrConflict, "the deletion is too recent")
 	clock.t = clock.t.Add(time.Millisecond)
 	err := o.ForgetDeletions(t.Context(), "acme", 1, 2)
 	require.ErrorIs(t, err, ErrConflict)
-	require.ErrorContains(t, err, "deletion 1, which it forgets, concerns block "+testBlock(1).ULID.String())
-	require.Len(t, current(t, o).Deletions, 2, "all or nothing")
+	require.ErrorContains(t, err, "cannot forget deletion 1: it still affects block "+testBlock(1).ULID.String())
+	require.Len(t, current(t, o).Deletions, 2, "a rejected call must not forget any deletion")
 	require.NoError(t, o.ForgetDeletions(t.Context(), "acme", 2, 9))
 	require.Len(t, current(t, o).Deletions, 1)
 	version := current(t, o).Version
@@ -153,18 +153,18 @@ func TestSwapThatAppliesDeletions(t *testing.T) {
 		want   string // Expected conflict message, or empty for success.
 		after  uint64 // Expected DeletedThrough of the output.
 	}{
-		"all applied":           {swapOf(3, []uint64{1, 3}, ours(0), ours(1)), "", 3},
-		"none applied":          {swapOf(0, nil, ours(0), ours(1)), "", 0},
-		"the first one":         {swapOf(1, []uint64{1}, ours(0), ours(1)), "", 2},
-		"of what concerns it":   {swapOf(0, nil, ours(0)), "", 2},
-		"claims too much":       {swapOf(3, []uint64{1}, ours(0), ours(1)), "deletion 3, which concerns block", 0},
-		"cancelled":             {swapOf(3, []uint64{1, 2, 3}, ours(0), ours(1)), "deletion 2, which it has worked in, is not", 0},
-		"never there":           {swapOf(4, []uint64{1, 3}, ours(0), ours(1)), "deletion 4, which block", 0},
-		"backfilled":            {swapOf(0, nil, backfilled), "", 3},
-		"backfilled, with ours": {swapOf(0, nil, ours(1), backfilled), "deletion 1, which does not concern block", 0},
-		"and all applied":       {swapOf(3, []uint64{1, 3}, ours(1), backfilled), "", 3},
-		"nothing left":          {Change{Drop: ids(1), Applied: []uint64{1, 3}}, "", 0},
-		"nothing, but wrongly":  {Change{Drop: ids(1), Applied: []uint64{1, 2}}, "deletion 2, which it has worked in, is not", 0},
+		"all applied":               {swapOf(3, []uint64{1, 3}, ours(0), ours(1)), "", 3},
+		"none applied":              {swapOf(0, nil, ours(0), ours(1)), "", 0},
+		"first applied":             {swapOf(1, []uint64{1}, ours(0), ours(1)), "", 2},
+		"skips unrelated deletions": {swapOf(0, nil, ours(0)), "", 2},
+		"claims unapplied deletion": {swapOf(3, []uint64{1}, ours(0), ours(1)), "deletion 3 affects input block", 0},
+		"cancelled":                 {swapOf(3, []uint64{1, 2, 3}, ours(0), ours(1)), "applied deletion 2 is no longer", 0},
+		"unknown deletion":          {swapOf(4, []uint64{1, 3}, ours(0), ours(1)), "applied deletion 4 of block", 0},
+		"backfilled":                {swapOf(0, nil, backfilled), "", 3},
+		"mixed inputs":              {swapOf(0, nil, ours(1), backfilled), "deletion 1 does not affect input block", 0},
+		"mixed inputs, all applied": {swapOf(3, []uint64{1, 3}, ours(1), backfilled), "", 3},
+		"empty output":              {Change{Drop: ids(1), Applied: []uint64{1, 3}}, "", 0},
+		"empty output, cancelled":   {Change{Drop: ids(1), Applied: []uint64{1, 2}}, "applied deletion 2 is no longer", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o, _ := ownerWith(t, ours(0), ours(1), backfilled)
@@ -256,7 +256,7 @@ func TestTwoOwnersDelete(t *testing.T) {
 	done.Wait()
 	require.Len(t, given, 40)
 	m := current(t, newTestOwner(inner, time.Now))
-	require.Len(t, m.Deletions, 40, "repeated calls record nothing twice")
+	require.Len(t, m.Deletions, 40, "retries must not record duplicates")
 	for _, d := range m.Deletions {
 		require.Equal(t, given[d.ID], d.CreatedAt)
 	}
@@ -276,7 +276,7 @@ func TestKeptBlocks(t *testing.T) {
 	require.Equal(t, until, current(t, o).Removed[0].KeepUntil)
 	_, err = o.Swap(t.Context(), "acme", Change{Drop: ids(9)})
 	require.NoError(t, err)
-	require.Equal(t, until, current(t, o).Removed[0].KeepUntil, "also when its samples are dropped later")
+	require.Equal(t, until, current(t, o).Removed[0].KeepUntil, "a later drop must preserve KeepUntil")
 	require.True(t, current(t, o).Removed[0].Dropped)
 	clock.t = time.UnixMilli(until - 1)
 	_, err = o.Swap(t.Context(), "acme", Change{Forget: ids(0)})

@@ -72,9 +72,9 @@ func (d *Deletion) validate() error {
 	case len(d.Selectors) == 0 || slices.Contains(d.Selectors, ""):
 		return errkind.New(errkind.Invalid, "deletion %d has no selector", d.ID)
 	case d.MinTime > d.MaxTime:
-		return errkind.New(errkind.Invalid, "deletion %d: min time %d is above max time %d", d.ID, d.MinTime, d.MaxTime)
+		return errkind.New(errkind.Invalid, "deletion %d: min time %d is after max time %d", d.ID, d.MinTime, d.MaxTime)
 	case d.MaxTime > d.CreatedAt:
-		return errkind.New(errkind.Invalid, "deletion %d: max time %d is above the time of creation %d", d.ID, d.MaxTime, d.CreatedAt)
+		return errkind.New(errkind.Invalid, "deletion %d: max time %d is after the creation time %d", d.ID, d.MaxTime, d.CreatedAt)
 	}
 	for _, erased := range d.Erased {
 		if erased.MinTime < d.MinTime || erased.MinTime > erased.MaxTime || erased.MaxTime > d.MaxTime {
@@ -147,7 +147,9 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	if d.CreatedAt == 0 {
 		d.CreatedAt = o.now().UnixMilli()
 	}
-	d.ID, d.Selectors, d.MaxTime = 0, slices.Clone(d.Selectors), min(d.MaxTime, d.CreatedAt)
+	d.ID = 0
+	d.Selectors = slices.Clone(d.Selectors)
+	d.MaxTime = min(d.MaxTime, d.CreatedAt)
 	if err := d.validate(); err != nil {
 		return Deletion{}, fmt.Errorf("record deletion in manifest of tenant %s: %w", tenantID, err)
 	}
@@ -188,9 +190,9 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 			switch there := d.next.findDeletion(id); {
 			case there == nil:
 			case d.at-there.CreatedAt < RememberDeletions.Milliseconds():
-				return conflict("deletion %d, which it forgets, is younger than %v", id, RememberDeletions)
+				return conflict("cannot forget deletion %d: created less than %v ago", id, RememberDeletions)
 			case len(d.next.PendingBlocks(id)) > 0:
-				return conflict("deletion %d, which it forgets, concerns block %s", id, d.next.PendingBlocks(id)[0])
+				return conflict("cannot forget deletion %d: it still affects block %s", id, d.next.PendingBlocks(id)[0])
 			}
 		}
 		d.withoutDeletions(ids...)

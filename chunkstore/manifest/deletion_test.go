@@ -15,18 +15,18 @@ func TestDeletionConcerns(t *testing.T) {
 		want   bool
 	}{
 		"older":                          {func(*Block) {}, true},
-		"has it worked in":               {func(b *Block) { b.DeletedThrough = 3 }, false},
-		"has the one before worked in":   {func(b *Block) { b.DeletedThrough = 2 }, true},
+		"already applied":                {func(b *Block) { b.DeletedThrough = 3 }, false},
+		"previous deletion applied":      {func(b *Block) { b.DeletedThrough = 2 }, true},
 		"ends before it":                 {func(b *Block) { b.MinTime, b.MaxTime = 0, 7_200_000 }, false},
 		"ends in its first millisecond":  {func(b *Block) { b.MinTime, b.MaxTime = 0, 7_200_001 }, true},
-		"begins behind it":               {func(b *Block) { b.MinTime, b.MaxTime = 14_400_000, 14_400_001 }, false},
+		"begins after it":                {func(b *Block) { b.MinTime, b.MaxTime = 14_400_000, 14_400_001 }, false},
 		"begins in its last millisecond": {func(b *Block) { b.MinTime, b.MaxTime = 14_399_999, 14_400_001 }, true},
-		"younger, of somebody":           {func(b *Block) { b.Sources = ids(5, 6) }, false},
-		"in part younger":                {func(b *Block) { b.Sources = ids(5, 4) }, true},
-		"younger, of an ingester":        {func(b *Block) { b.Sources, b.Writer = ids(5), IngesterWriter+"0" }, true},
-		"younger, of a compactor":        {func(b *Block) { b.Sources, b.Writer = ids(5), CompactorWriter+"0" }, true},
-		"without sources, younger":       {func(b *Block) { b.Sources, b.ULID = nil, ids(5)[0] }, false},
-		"without sources, as old":        {func(b *Block) { b.Sources, b.ULID = nil, ids(4)[0] }, true},
+		"newer, foreign":                 {func(b *Block) { b.Sources = ids(5, 6) }, false},
+		"partly newer":                   {func(b *Block) { b.Sources = ids(5, 4) }, true},
+		"newer, from an ingester":        {func(b *Block) { b.Sources, b.Writer = ids(5), IngesterWriter+"0" }, true},
+		"newer, from a compactor":        {func(b *Block) { b.Sources, b.Writer = ids(5), CompactorWriter+"0" }, true},
+		"without sources, newer":         {func(b *Block) { b.Sources, b.ULID = nil, ids(5)[0] }, false},
+		"without sources, same age":      {func(b *Block) { b.Sources, b.ULID = nil, ids(4)[0] }, true},
 	} {
 		b := testBlock(1)
 		c.change(&b)
@@ -51,5 +51,5 @@ func TestDeletionsAreFound(t *testing.T) {
 	require.Equal(t, ids(0), m.PendingBlocks(1))
 	require.Empty(t, m.PendingBlocks(3))
 	require.Equal(t, ids(0, 1, 2), m.PendingBlocks(7))
-	require.Empty(t, m.PendingBlocks(4), "cancelled, or never there")
+	require.Empty(t, m.PendingBlocks(4), "unknown deletion ID")
 }

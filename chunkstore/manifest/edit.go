@@ -164,11 +164,11 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, notes ...Annotati
 	}
 	for _, n := range notes {
 		if err := validateSeriesIndex(n.ULID, n.SeriesIndexBytes, n.DirectoryBytes); err != nil {
-			return fmt.Errorf("annotate in manifest of tenant %s: %w", tenantID, err)
+			return fmt.Errorf("annotate blocks in manifest of tenant %s: %w", tenantID, err)
 		}
 	}
 
-	err := o.edit(ctx, tenantID, fmt.Sprintf("annotate block %s and %d others", notes[0].ULID, len(notes)-1), func(d *draft) error {
+	err := o.edit(ctx, tenantID, fmt.Sprintf("annotate block %s and %d more", notes[0].ULID, len(notes)-1), func(d *draft) error {
 		places, found := d.next.positions(), false
 		for _, n := range notes {
 			if i, listed := places[n.ULID]; listed {
@@ -206,9 +206,9 @@ func (n *Annotation) annotate(b *Block) (changed bool) {
 // Recording a range that is already covered changes nothing. Errors are as for Add.
 func (o *Owner) RecordLostRange(ctx context.Context, tenantID string, lost LostRange) error {
 	if lost.MinTime >= lost.MaxTime {
-		return errkind.New(errkind.Invalid, "record loss of tenant %s: range from %d to %d is empty", tenantID, lost.MinTime, lost.MaxTime)
+		return errkind.New(errkind.Invalid, "record lost samples of tenant %s: range from %d to %d is empty", tenantID, lost.MinTime, lost.MaxTime)
 	}
-	return o.edit(ctx, tenantID, "record loss", func(d *draft) error {
+	return o.edit(ctx, tenantID, "record lost samples", func(d *draft) error {
 		whole, others := lost, []LostRange(nil)
 		for _, l := range d.next.Lost {
 			switch {

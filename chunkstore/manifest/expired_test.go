@@ -32,7 +32,7 @@ func TestDropForAge(t *testing.T) {
 	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(0)[0], ExpiredFor: 5}))
 	_, err := o.Swap(t.Context(), "acme", Change{Drop: ids(0, 1), ExpiredFor: 5})
 	require.ErrorIs(t, err, ErrConflict)
-	require.ErrorContains(t, err, "is expired for 0 ms only")
+	require.ErrorContains(t, err, "expired for only 0 ms")
 	_, err = o.Swap(t.Context(), "acme", Change{Drop: ids(0), ExpiredFor: 6})
 	require.ErrorIs(t, err, ErrConflict)
 	_, err = o.Swap(t.Context(), "acme", Change{Drop: ids(0), ExpiredFor: 5})

@@ -76,7 +76,7 @@ func TestRivalsTakeTurns(t *testing.T) {
 
 	m, err := a.Current(t.Context(), "acme")
 	require.NoError(t, err)
-	require.EqualValues(t, 1, m.Version, "Current does not ask")
+	require.EqualValues(t, 1, m.Version, "Current must not read the bucket")
 	m, err = a.Refresh(t.Context(), "acme")
 	require.NoError(t, err)
 	require.EqualValues(t, 2, m.Version)
@@ -188,12 +188,12 @@ func TestUnreadableNewestVersionIsNeverSkipped(t *testing.T) {
 					_, err := o.Refresh(t.Context(), "acme")
 					require.Equal(t, errkind.Corrupt, errkind.Of(err), "%v", err)
 					_, err = o.Current(t.Context(), "acme")
-					require.Equal(t, errkind.Corrupt, errkind.Of(err), "a version from before would hide it")
+					require.Equal(t, errkind.Corrupt, errkind.Of(err), "an older cached version must not hide the corruption")
 					_, err = o.Add(t.Context(), "acme", testBlock(9))
 					require.Equal(t, errkind.Corrupt, errkind.Of(err))
 				}
 				_, err := o.Current(t.Context(), "other-tenant")
-				require.NoError(t, err, "it is this tenant's trouble alone")
+				require.NoError(t, err, "other tenants must not be affected")
 			}
 			require.Len(t, buckettest.Keys(t, bkt, Prefix("acme"), true), 3)
 		})

@@ -35,7 +35,7 @@ const (
 
 // errAbsent indicates that a manifest version does not exist. It is returned together with
 // bucket.ErrNotFound.
-var errAbsent = errors.New("no such manifest version")
+var errAbsent = errors.New("manifest version not found")
 
 // load lists the tenant's manifest versions, caches the newest version and returns it. The caller
 // must hold the tenant lock.
@@ -80,7 +80,7 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		}
 	}
 	return nil, Version{}, errkind.New(errkind.Unavailable,
-		"listed versions are gone when read, %d times in a row", listAttempts)
+		"newest listed version disappeared before it was read, %d times in a row", listAttempts)
 }
 
 // findNewest returns the newest manifest version in the bucket. The caller must hold the tenant
@@ -179,7 +179,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
-		err = errkind.New(errkind.Corrupt, "it holds version %d of tenant %s", m.Version, m.Tenant)
+		err = errkind.New(errkind.Corrupt, "object contains version %d of tenant %s", m.Version, m.Tenant)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
@@ -200,7 +200,7 @@ func (o *Owner) readSources(ctx context.Context, m *Manifest, whole uint64) (*Ma
 	}
 	found, err := o.read(ctx, m.Tenant, whole)
 	if errors.Is(err, errAbsent) { // Do not return errAbsent, because m itself exists.
-		return nil, errkind.New(errkind.Corrupt, "version %d is gone", whole)
+		return nil, errkind.New(errkind.Corrupt, "version %d is missing", whole)
 	}
 	return found, err
 }

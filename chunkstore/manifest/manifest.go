@@ -128,26 +128,26 @@ func (b *Block) validate() error {
 	case b.ULID == ulid.ULID{}:
 		return errkind.New(errkind.Invalid, "block has no ULID")
 	case b.MinTime > b.MaxTime:
-		return errkind.New(errkind.Invalid, "block %s: min time %d is above max time %d", b.ULID, b.MinTime, b.MaxTime)
+		return errkind.New(errkind.Invalid, "block %s: min time %d is after max time %d", b.ULID, b.MinTime, b.MaxTime)
 	case b.Level < 1:
-		return errkind.New(errkind.Invalid, "block %s: level is %d; it counts from 1", b.ULID, b.Level)
+		return errkind.New(errkind.Invalid, "block %s: compaction level is %d, must be at least 1", b.ULID, b.Level)
 	case b.SizeBytes < 0:
-		return errkind.New(errkind.Invalid, "block %s: size is %d bytes", b.ULID, b.SizeBytes)
+		return errkind.New(errkind.Invalid, "block %s: size is %d bytes, must not be negative", b.ULID, b.SizeBytes)
 	case b.ExpiredFor < 0:
-		return errkind.New(errkind.Invalid, "block %s: expired for %d ms", b.ULID, b.ExpiredFor)
+		return errkind.New(errkind.Invalid, "block %s: expired for %d ms, must not be negative", b.ULID, b.ExpiredFor)
 	case b.IndexBytes < 0 || b.IndexBytes > b.SizeBytes:
-		return errkind.New(errkind.Invalid, "block %s: index of %d bytes in a block of %d bytes",
+		return errkind.New(errkind.Invalid, "block %s: index size %d must be between 0 and the block size %d",
 			b.ULID, b.IndexBytes, b.SizeBytes)
 	}
 	if _, unnamed := b.Labels[""]; unnamed {
-		return errkind.New(errkind.Invalid, "block %s: external label without a name", b.ULID)
+		return errkind.New(errkind.Invalid, "block %s: external label has an empty name", b.ULID)
 	}
 	return validateSeriesIndex(b.ULID, b.SeriesIndexBytes, b.DirectoryBytes)
 }
 
 func validateSeriesIndex(id ulid.ULID, size, directory int64) error {
 	if directory < 0 || directory > size || (directory == 0) != (size == 0) {
-		return errkind.New(errkind.Invalid, "block %s: directory of %d bytes in a series index of %d bytes", id, directory, size)
+		return errkind.New(errkind.Invalid, "block %s: invalid directory size %d for a series index of %d bytes", id, directory, size)
 	}
 	return nil
 }

@@ -36,21 +36,18 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		swaps: counters("duramen_manifest_writes_total",
-			"Attempts to create the next version of a manifest: won, lost to a rival, recovered after an answer "+
-				"that looked like a failure, failed, forked and undone after a long pause. A rise of lost means several "+
-				"owners of one tenant, of failed trouble with the bucket, of forked clocks or processes that stand still.",
+			"Total number of attempts to write a new manifest version, by outcome. won: the write succeeded. lost: another process wrote the version first. recovered: the write reported an error but had succeeded. failed: the write failed, usually because of an object storage error. forked: the version was based on an outdated manifest and was deleted again, for example after a long pause of the process or its clock.",
 			"outcome", swapWon, swapRecovered, swapLost, swapFailed, swapForked),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
-			Help: "Blocks added to manifests; no rise for hours under load means that nothing is shipped.",
+			Help: "Total number of blocks added to manifests. If it does not increase for hours under write load, blocks are not being uploaded.",
 		}),
 		removed: counters("duramen_manifest_blocks_removed_total",
-			"Blocks that left manifests: replaced by others that hold their samples, or dropped together with them. A "+
-				"rise of dropped is a rise in samples that queries no longer see, by retention, by deletion or by a peer's mark.",
+			"Total number of blocks removed from manifests, by reason. replaced: other blocks contain the samples. dropped: the samples are no longer queryable, because of retention, a deletion, or a deletion mark from Cortex, Mimir or Thanos.",
 			"reason", removedReplaced, removedDropped),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_corrupt_total",
-			Help: "Reads of a manifest that failed because it is damaged; any rise means that a tenant cannot be queried below its recent data.",
+			Help: "Total number of manifest reads that failed because the manifest is corrupt. Only the recent data of an affected tenant can be queried.",
 		}),
 	}
 }

@@ -29,11 +29,11 @@ func TestWithBlocks(t *testing.T) {
 	require.Equal(t, "acme", m1.Tenant)
 	require.EqualValues(t, 1, m1.Version)
 	require.Equal(t, "id-1", m1.SwapID)
-	require.Len(t, m1.Blocks, 2, "a block that came twice is listed once")
+	require.Len(t, m1.Blocks, 2, "a duplicate block must be listed once")
 	require.Equal(t, testBlock(1).ULID, m1.Blocks[0].ULID, "sorted by time")
 	require.EqualValues(t, 1000, m1.Blocks[0].AddedAt)
 	require.NoError(t, m1.validate())
-	require.Empty(t, empty.Blocks, "the base is left alone")
+	require.Empty(t, empty.Blocks, "the base version must not be modified")
 
 	m2, answers := m1.withBlocks([]Block{testBlock(2), testBlock(1)}, 2000, "id-2")
 	require.Equal(t, []Added{{Version: 2}, {Version: 1}}, answers)
@@ -41,7 +41,7 @@ func TestWithBlocks(t *testing.T) {
 	require.Len(t, m1.Blocks, 2)
 
 	same, answers := m2.withBlocks([]Block{testBlock(2)}, 3000, "id-3")
-	require.Same(t, m2, same, "nothing new, no version")
+	require.Same(t, m2, same, "adding a known block must not create a version")
 	require.Equal(t, []Added{{Version: 2}}, answers)
 }
 
@@ -59,7 +59,7 @@ func TestBlocksThatAreCoveredDoNotComeBack(t *testing.T) {
 
 	next, answers := m.withBlocks([]Block{testBlock(3), testBlock(4), testBlock(3)}, 1, "y")
 	require.EqualValues(t, 10, next.Version)
-	require.Equal(t, m.Removed, next.Removed, "what was removed stays remembered")
+	require.Equal(t, m.Removed, next.Removed, "removed blocks must stay recorded")
 	require.Len(t, next.Blocks, 2)
 	for i, answer := range answers {
 		require.Equal(t, i != 1, answer.Covered)

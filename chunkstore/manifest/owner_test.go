@@ -56,7 +56,7 @@ func TestAddAndReload(t *testing.T) {
 	require.Equal(t, Added{Version: 2}, added)
 	added, err = o.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 1}, added, "the same block again gets the same answer")
+	require.Equal(t, Added{Version: 1}, added, "adding a block again must return the same result")
 
 	want := []Block{testBlock(0), testBlock(1)}
 	want[0].AddedAt, want[0].AddedVersion = clock.t.UnixMilli(), 2

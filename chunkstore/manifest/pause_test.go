@@ -38,14 +38,14 @@ func TestOldVersionsAreDeleted(t *testing.T) {
 	bkt := bucket.NewInMemoryWithClock(clock.now)
 	o := newTestOwner(bkt, clock.now)
 	addVersions(t, o, clock, 0, 8, time.Minute)
-	require.Equal(t, []uint64{1, 2, 3, 4, 5, 6, 7, 8}, listedVersions(t, bkt), "none is two hours old")
+	require.Equal(t, []uint64{1, 2, 3, 4, 5, 6, 7, 8}, listedVersions(t, bkt), "no version is two hours old yet")
 	addVersions(t, o, clock, 8, 1, pruneAfter-time.Second)
 	require.Equal(t, []uint64{5, 6, 7, 8, 9}, listedVersions(t, bkt))
 	addVersions(t, o, clock, 9, 1, 24*time.Hour)
-	require.Equal(t, []uint64{6, 7, 8, 9, 10}, listedVersions(t, bkt), "five stay, however old")
+	require.Equal(t, []uint64{6, 7, 8, 9, 10}, listedVersions(t, bkt), "the five newest versions must be kept at any age")
 	addVersions(t, o, clock, 10, 5, time.Minute)
 	require.Equal(t, []uint64{9, 10, 11, 12, 13, 14, 15}, listedVersions(t, bkt),
-		"9 was the newest until minutes ago, though it is a day old")
+		"version 9 is a day old, but was replaced only minutes ago")
 	m, err := newTestOwner(bkt, clock.now).Current(t.Context(), "acme")
 	require.NoError(t, err)
 	require.Len(t, m.Blocks, 15)
@@ -59,7 +59,7 @@ func TestFailureToDeleteOldVersionsIsNotFatal(t *testing.T) {
 	require.Len(t, listedVersions(t, bkt), 8)
 	bkt.SetPlan(nil)
 	addVersions(t, o, clock, 8, 1, time.Second)
-	require.Equal(t, []uint64{5, 6, 7, 8, 9}, listedVersions(t, bkt), "the next swap makes up for it")
+	require.Equal(t, []uint64{5, 6, 7, 8, 9}, listedVersions(t, bkt), "the next write must retry the pruning")
 }
 
 // TestRefreshAfterALongPause pauses a reader until its cached version and the following version
@@ -117,7 +117,7 @@ func TestAPausedOwnerDoesNotForkTheHistory(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, Added{Version: uint64(known) + 11}, added)
 		require.Equal(t, 1, swaps(paused, swapForked))
-		require.NotContains(t, listedVersions(t, bkt), uint64(known+1), "the stray version is gone")
+		require.NotContains(t, listedVersions(t, bkt), uint64(known+1), "the forked version must be deleted")
 
 		m, err = newTestOwner(bkt, clock.now).Current(t.Context(), "acme")
 		require.NoError(t, err)

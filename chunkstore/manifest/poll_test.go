@@ -43,9 +43,9 @@ func TestPollSparesRequests(t *testing.T) {
 		return len(bkt.Ops())
 	}
 	first := day(2)
-	require.InDelta(t, 12, first, 3, "every ten minutes while blocks come")
+	require.InDelta(t, 12, first, 3, "an active tenant is polled every ten minutes")
 	day(22)
-	require.LessOrEqual(t, day(24), 14, "every two hours when none has come for a day; one request each")
+	require.LessOrEqual(t, day(24), 14, "after an idle day, one request is sent every two hours")
 	require.LessOrEqual(t, day(24), 12)
 
 	_, err = other.Add(ctx, "acme", testBlock(2))
@@ -56,8 +56,8 @@ func TestPollSparesRequests(t *testing.T) {
 		m, err = o.Poll(ctx, "acme")
 		require.NoError(t, err)
 	}
-	require.LessOrEqual(t, seen, 25, "within two hours")
-	require.GreaterOrEqual(t, day(1), 6, "and from then on every ten minutes again")
+	require.LessOrEqual(t, seen, 25, "the change must be found within two hours")
+	require.GreaterOrEqual(t, day(1), 6, "a change restores the ten-minute interval")
 
 	day(48)
 	_, err = o.Add(ctx, "acme", testBlock(3))
@@ -90,7 +90,7 @@ func TestAListingProvesWhatIsInMemory(t *testing.T) {
 		return m
 	}
 	refresh()
-	require.Len(t, bkt.Ops(), 1, "the listing alone")
+	require.Len(t, bkt.Ops(), 1, "only a listing is expected")
 
 	// Simulate a restore of the directory from a backup with a different history.
 	require.NoError(t, inner.Delete(t.Context(), Key("acme", 1)))

@@ -12,7 +12,7 @@ import (
 
 // ErrReadable is returned by Owner.Restore if the newest manifest version is intact and the restore
 // was not forced. The returned error is of kind Invalid.
-var ErrReadable = errors.New("the newest version of the manifest can be read")
+var ErrReadable = errors.New("the newest manifest version is readable")
 
 // Restore writes the contents of m as a new manifest version, numbered after the highest version in
 // the bucket. It is used to recover from a corrupt manifest. If the newest version is readable,
@@ -56,7 +56,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 		return nil, err
 	}
 	if !won {
-		return nil, errkind.New(errkind.Unavailable, "version %d was written meanwhile by somebody else", next.Version)
+		return nil, errkind.New(errkind.Unavailable, "version %d was written concurrently by another process", next.Version)
 	}
 
 	c.current.Store(next)

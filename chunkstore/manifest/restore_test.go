@@ -41,14 +41,14 @@ func TestRestore(t *testing.T) {
 	require.EqualValues(t, 4, m.Blocks[1].AddedVersion)
 	require.Equal(t, []LostRange{{1, 2, "x"}, {5, 6, "x"}}, m.Lost)
 	for _, owner := range []*Owner{o, follower, newTestOwner(o.bkt, o.now)} {
-		require.Equal(t, m, current(t, owner), "everybody goes on from there")
+		require.Equal(t, m, current(t, owner), "all Owners must see the restored version")
 	}
 	_, err = follower.Add(t.Context(), "acme", testBlock(5))
 	require.NoError(t, err)
 
 	m, err = o.Restore(t.Context(), "acme", Manifest{}, true)
 	require.NoError(t, err)
-	require.EqualValues(t, 6, m.Version, "forced, behind the newest")
+	require.EqualValues(t, 6, m.Version, "a forced restore must follow the newest version")
 	_, err = o.Restore(t.Context(), "acme", Manifest{Blocks: []Block{testBlock(1), testBlock(1)}}, true)
 	require.ErrorContains(t, err, "listed twice")
 }
@@ -70,11 +70,11 @@ func TestRestoreGuessesNothing(t *testing.T) {
 	bkt := faultbucket.New(o.bkt, faultbucket.On("Get", faultbucket.Before))
 	faulty := newTestOwner(bkt, o.now)
 	_, err := faulty.Restore(t.Context(), "acme", Manifest{}, true)
-	require.Equal(t, errkind.Unavailable, errkind.Of(err), "a bucket that fails is no damage")
+	require.Equal(t, errkind.Unavailable, errkind.Of(err), "a bucket failure must not be treated as corruption")
 	_, _, err = faulty.NewestReadable(t.Context(), "acme")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	bkt.SetPlan(faultbucket.On("PutIfAbsent", faultbucket.After))
 	m, err := faulty.Restore(t.Context(), "acme", Manifest{}, false)
-	require.NoError(t, err, "an answer that was lost")
+	require.NoError(t, err, "a lost put response must be recovered")
 	require.EqualValues(t, 3, m.Version)
 }

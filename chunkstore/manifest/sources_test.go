@@ -58,5 +58,5 @@ func TestSourcesAreWrittenOnce(t *testing.T) {
 	require.NoError(t, o.bkt.Delete(t.Context(), Key("acme", m.SourcesIn)))
 	_, err = newTestOwner(o.bkt, clock.now).Refresh(t.Context(), "acme")
 	require.Equal(t, errkind.Corrupt, errkind.Of(err))
-	require.ErrorContains(t, err, "is gone")
+	require.ErrorContains(t, err, "is missing")
 }

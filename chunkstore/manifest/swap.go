@@ -167,11 +167,11 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		// The version existed but has been pruned, so the cached manifest is far behind. Force a
 		// listing.
 		c.confirmed = time.Time{}
-		return false, errkind.New(errkind.Unavailable, "version %d came and went: %w", next.Version, put)
+		return false, errkind.New(errkind.Unavailable, "version %d existed but was deleted before it could be read: %w", next.Version, put)
 	case errors.Is(err, errAbsent):
 		return false, errkind.Transient(put) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
-		return false, o.noteCorrupt(c, fmt.Errorf("%w (after: %w)", err, put))
+		return false, o.noteCorrupt(c, fmt.Errorf("%w (after put failed: %w)", err, put))
 	case there.SwapID == next.SwapID:
 		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
 		return true, nil
@@ -242,7 +242,7 @@ func forked(entries []Version, version uint64) bool {
 func (o *Owner) undo(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapForked).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
-	o.log.Warn("manifest version written after a long pause was undone",
+	o.log.Warn("discarded manifest version that was based on an outdated manifest",
 		"tenant", tenantID, "version", forked.Version, "newest", newest.Version, "err", err)
 }
 
@@ -264,7 +264,7 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 		return
 	}
 	if err := o.bkt.Delete(ctx, keys...); err != nil {
-		o.log.Warn("old manifest versions were not deleted", "tenant", tenantID, "versions", len(keys), "err", err)
+		o.log.Warn("failed to delete old manifest versions", "tenant", tenantID, "versions", len(keys), "err", err)
 	}
 }
 

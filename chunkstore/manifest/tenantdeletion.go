@@ -42,7 +42,7 @@ func (o *Owner) MarkTenantDeleted(ctx context.Context, tenantID string, grace ti
 	}
 
 	var deletion TenantDeletion
-	err := o.edit(ctx, tenantID, "note deletion", func(d *draft) error {
+	err := o.edit(ctx, tenantID, "record tenant deletion", func(d *draft) error {
 		if !d.next.Deleting() {
 			d.next.TenantDeletion = &TenantDeletion{RequestedAt: d.at, GraceUntil: d.at + grace.Milliseconds()}
 			d.changed = true
@@ -66,9 +66,9 @@ func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 		case t == nil:
 			return nil
 		case t.FinishedAt != 0:
-			return conflict("nothing is left of the tenant since %s", instant(t.FinishedAt))
+			return conflict("tenant deletion already finished at %s", instant(t.FinishedAt))
 		case t.Blocks > 0:
-			return conflict("the time of grace ended at %s and its blocks are being deleted", instant(t.GraceUntil))
+			return conflict("grace period ended at %s and the tenant's blocks are being deleted", instant(t.GraceUntil))
 		}
 		d.next.TenantDeletion = nil
 		d.changed = true
@@ -80,15 +80,15 @@ func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 // It returns ErrConflict if no deletion was requested, or if the grace period has not ended
 // according to the Owner's clock.
 func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
-	return o.edit(ctx, tenantID, "take out all blocks", func(d *draft) error {
+	return o.edit(ctx, tenantID, "drop all blocks", func(d *draft) error {
 		t := d.next.TenantDeletion
 		switch {
 		case t == nil:
-			return conflict("the tenant is not to be deleted")
+			return conflict("tenant is not marked for deletion")
 		case t.FinishedAt != 0 || t.Blocks > 0 && len(d.next.Blocks) == 0:
 			return nil
 		case d.at != 0 && d.at < t.GraceUntil:
-			return conflict("the time of grace ends at %s", instant(t.GraceUntil))
+			return conflict("grace period does not end until %s", instant(t.GraceUntil))
 		case len(d.next.Blocks) == 0:
 			return nil
 		}
@@ -103,7 +103,9 @@ func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 			}
 		}
 		d.dropped += len(d.next.Blocks)
-		d.next.Blocks, d.next.TenantDeletion, d.changed = nil, &deletion, true
+		d.next.Blocks = nil
+		d.next.TenantDeletion = &deletion
+		d.changed = true
 		return nil
 	})
 }
@@ -112,19 +114,20 @@ func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 // can be used again. It clears the removed blocks, lost ranges and series deletions. It returns
 // ErrConflict if no deletion was requested or if blocks are still listed.
 func (o *Owner) FinishTenantDeletion(ctx context.Context, tenantID string) error {
-	return o.edit(ctx, tenantID, "note that all is deleted", func(d *draft) error {
+	return o.edit(ctx, tenantID, "finish tenant deletion", func(d *draft) error {
 		t := d.next.TenantDeletion
 		switch {
 		case t == nil:
-			return conflict("the tenant is not to be deleted")
+			return conflict("tenant is not marked for deletion")
 		case t.FinishedAt != 0:
 			return nil
 		case len(d.next.Blocks) > 0:
-			return conflict("%d blocks are listed", len(d.next.Blocks))
+			return conflict("%d blocks are still listed", len(d.next.Blocks))
 		}
 		finished := *t
 		finished.FinishedAt = max(d.at, t.GraceUntil, 1)
-		d.next.TenantDeletion, d.next.Removed, d.next.Lost, d.next.Deletions = &finished, nil, nil, nil
+		d.next.TenantDeletion = &finished
+		d.next.Removed, d.next.Lost, d.next.Deletions = nil, nil, nil
 		d.changed = true
 		return nil
 	})

@@ -14,13 +14,13 @@ import (
 func TestTenantDeletion(t *testing.T) {
 	o, clock := ownerWith(t, testBlock(1), testBlock(2))
 	ctx := t.Context()
-	require.ErrorIs(t, o.DropAllBlocks(ctx, "acme"), ErrConflict, "nobody has asked for it")
+	require.ErrorIs(t, o.DropAllBlocks(ctx, "acme"), ErrConflict, "no deletion was requested")
 	require.ErrorIs(t, o.FinishTenantDeletion(ctx, "acme"), ErrConflict)
-	require.NoError(t, o.UndeleteTenant(ctx, "acme"), "it is not to be deleted, as wished")
+	require.NoError(t, o.UndeleteTenant(ctx, "acme"), "undeleting a tenant that is not marked must succeed")
 
 	o.SetClockCheck(func(time.Time) error { return errors.New("it is not 1970") })
 	_, err := o.MarkTenantDeleted(ctx, "acme", time.Hour)
-	require.Equal(t, errkind.Unavailable, errkind.Of(err), "the grace would be over when the clock is right")
+	require.Equal(t, errkind.Unavailable, errkind.Of(err), "clock skew could cut the grace period short")
 	o.SetClockCheck(nil)
 	require.Nil(t, current(t, o).TenantDeletion)
 
@@ -32,15 +32,15 @@ func TestTenantDeletion(t *testing.T) {
 	clock.t = clock.t.Add(time.Minute)
 	again, err := o.MarkTenantDeleted(ctx, "acme", time.Hour)
 	require.NoError(t, err)
-	require.Equal(t, first, again, "asking twice buys no time")
+	require.Equal(t, first, again, "a second request must not extend the grace period")
 	require.Equal(t, version, current(t, o).Version)
-	require.ErrorIs(t, o.DropAllBlocks(ctx, "acme"), ErrConflict, "grace")
+	require.ErrorIs(t, o.DropAllBlocks(ctx, "acme"), ErrConflict, "the grace period has not ended")
 
 	_, err = o.Add(ctx, "acme", testBlock(3))
-	require.NoError(t, err, "what ingesters still hold is taken")
+	require.NoError(t, err, "ingesters can still upload blocks")
 	require.NoError(t, o.UndeleteTenant(ctx, "acme"))
 	require.Nil(t, current(t, o).TenantDeletion)
-	require.Len(t, current(t, o).Blocks, 3, "and nothing was lost")
+	require.Len(t, current(t, o).Blocks, 3, "undeleting must preserve all blocks")
 
 	_, err = o.MarkTenantDeleted(ctx, "acme", time.Hour)
 	require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestTenantDeletion(t *testing.T) {
 	require.Empty(t, m.Blocks)
 	require.Equal(t, 3, m.TenantDeletion.Blocks)
 	require.Positive(t, m.TenantDeletion.Bytes)
-	require.ErrorIs(t, o.UndeleteTenant(ctx, "acme"), ErrConflict, "it is too late")
+	require.ErrorIs(t, o.UndeleteTenant(ctx, "acme"), ErrConflict, "the blocks are already dropped")
 	added, err := o.Add(ctx, "acme", testBlock(3))
 	require.NoError(t, err)
 	require.True(t, added.Covered)
@@ -86,11 +86,11 @@ func TestATenantBeginsAnew(t *testing.T) {
 		require.NoError(t, bkt.Delete(ctx, Key("acme", v))) // Simulate a purge.
 	}
 
-	require.EqualValues(t, 1, stale.Known("acme").Version, "it counts up from what is gone")
+	require.EqualValues(t, 1, stale.Known("acme").Version, "the stale Owner must still cache a deleted version")
 	added, err := stale.Add(ctx, "acme", late)
 	require.NoError(t, err)
-	require.True(t, added.Covered, "made before the end, of samples that were deleted")
-	require.Equal(t, []uint64{last}, listedVersions(t, bkt), "and what it wrote meanwhile is undone")
+	require.True(t, added.Covered, "the block belongs to the deleted tenant")
+	require.Equal(t, []uint64{last}, listedVersions(t, bkt), "the version written by the stale Owner must be deleted")
 	require.Empty(t, stale.Known("acme").Blocks)
 
 	young := testBlock(3)
@@ -99,12 +99,12 @@ func TestATenantBeginsAnew(t *testing.T) {
 	added, err = stale.Add(ctx, "acme", young)
 	require.NoError(t, err)
 	require.False(t, added.Covered)
-	require.Equal(t, last+1, added.Version, "the numbers go on")
+	require.Equal(t, last+1, added.Version, "version numbers must continue")
 	ahead := testBlock(4) // The ULID comes from a clock that is behind.
 	ahead.MaxTime = clock.t.Add(time.Hour).UnixMilli()
 	added, err = stale.Add(ctx, "acme", ahead)
 	require.NoError(t, err)
-	require.False(t, added.Covered, "it has samples that are younger than the old life")
+	require.False(t, added.Covered, "the block has samples from after the deletion")
 
 	again, err := o.MarkTenantDeleted(ctx, "acme", time.Minute)
 	require.NoError(t, err)

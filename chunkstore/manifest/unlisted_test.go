@@ -25,19 +25,19 @@ func TestUnlistedBlocksOfATenantWithoutAManifest(t *testing.T) {
 	put("acme/notes/meta.json")
 	put("acme/bucket-index.json.gz")
 	clock.t = clock.t.Add(time.Hour)
-	require.Zero(t, strayBlock(t, o, "acme"), "nothing there is a complete block")
+	require.Zero(t, strayBlock(t, o, "acme"), "the directory has no complete block")
 
 	put("acme/" + id.String() + "/meta.json")
-	require.Zero(t, strayBlock(t, o, "acme"), "its announcement may be on its way")
+	require.Zero(t, strayBlock(t, o, "acme"), "the block may still be added by its writer")
 	clock.t = clock.t.Add(announceWithin)
 	require.Equal(t, id, strayBlock(t, o, "acme"))
-	require.Zero(t, strayBlock(t, o, "acm"), "another tenant's")
+	require.Zero(t, strayBlock(t, o, "acm"), "blocks of another tenant must be ignored")
 
 	bkt.SetPlan(func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before })
 	_, err := o.Unlisted(t.Context(), "acme")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	o.MarkCompared("acme")
-	require.Zero(t, strayBlock(t, o, "acme"), "left out on purpose, and nobody is asked any more")
+	require.Zero(t, strayBlock(t, o, "acme"), "no bucket request is expected after MarkCompared")
 	bkt.SetPlan(nil)
 }
 
