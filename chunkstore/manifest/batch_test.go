@@ -16,18 +16,18 @@ import (
 )
 
 // gatedBucket blocks the first PutIfAbsent until the open channel is closed.
-type gate struct {
+type gatedBucket struct {
 	bucket.Bucket
 
 	once          sync.Once
 	reached, open chan struct{}
 }
 
-func newGate(b bucket.Bucket) *gate {
-	return &gate{Bucket: b, reached: make(chan struct{}), open: make(chan struct{})}
+func newGatedBucket(b bucket.Bucket) *gatedBucket {
+	return &gatedBucket{Bucket: b, reached: make(chan struct{}), open: make(chan struct{})}
 }
 
-func (g *gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
+func (g *gatedBucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	g.once.Do(func() {
 		close(g.reached)
 		select {
@@ -39,7 +39,7 @@ func (g *gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 }
 
 // queuedEdits returns the number of edits that are queued for the test tenant.
-func waiting(o *Owner) int {
+func queuedEdits(o *Owner) int {
 	o.mu.Lock()
 	c := o.tenants["acme"]
 	o.mu.Unlock()
@@ -48,9 +48,9 @@ func waiting(o *Owner) int {
 	return len(c.queue.waiting)
 }
 
-func TestAddsDuringASwapGoIntoTheNextOneTogether(t *testing.T) {
+func TestConcurrentAddsAreBatched(t *testing.T) {
 	inner := bucket.NewInMemory()
-	g := newGate(inner)
+	g := newGatedBucket(inner)
 	o := newTestOwner(g, time.Now)
 	const followers = 20
 	var done sync.WaitGroup
@@ -67,7 +67,7 @@ func TestAddsDuringASwapGoIntoTheNextOneTogether(t *testing.T) {
 	for n := range followers {
 		add(1+n, Added{Version: 2})
 	}
-	require.Eventually(t, func() bool { return waiting(o) == followers }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return queuedEdits(o) == followers }, time.Minute, time.Millisecond)
 	close(g.open)
 	done.Wait()
 	require.Len(t, requireHistory(t, inner, "acme", 2).Blocks, 1+followers)
@@ -75,15 +75,15 @@ func TestAddsDuringASwapGoIntoTheNextOneTogether(t *testing.T) {
 
 // TestCancelledBatchWriterDoesNotFailOtherEdits cancels the caller that writes a batch on behalf of
 // other callers.
-func TestALeaderThatGivesUpLeavesTheOthersUnharmed(t *testing.T) {
+func TestCancelledBatchWriterDoesNotFailOtherEdits(t *testing.T) {
 	inner := bucket.NewInMemory()
-	first := newGate(inner)
+	first := newGatedBucket(inner)
 	o := newTestOwner(first, time.Now)
 	ctx, cancel := context.WithCancel(t.Context())
 	leader := make(chan error, 1)
 
 	// Queue the followers first, so that they become part of the leader's batch.
-	c, err := o.use("acme")
+	c, err := o.acquire("acme")
 	require.NoError(t, err)
 	require.NoError(t, c.lock(t.Context()))
 	var done sync.WaitGroup
@@ -95,11 +95,11 @@ func TestALeaderThatGivesUpLeavesTheOthersUnharmed(t *testing.T) {
 			}
 		})
 	}
-	require.Eventually(t, func() bool { return waiting(o) == followers }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return queuedEdits(o) == followers }, time.Minute, time.Millisecond)
 	r := &request{edit: addEdit(testBlock(0), &Added{}), done: make(chan error, 1)}
 	c.queue.push(r)
 	go func() {
-		err := o.lead(ctx, c, r)
+		err := o.writeBatch(ctx, c, r)
 		c.unlock()
 		leader <- err
 	}()
@@ -113,8 +113,8 @@ func TestALeaderThatGivesUpLeavesTheOthersUnharmed(t *testing.T) {
 	require.GreaterOrEqual(t, len(m.Blocks), followers)
 }
 
-func TestAWaiterWhoseContextEndsIsNotAdded(t *testing.T) {
-	g := newGate(bucket.NewInMemory())
+func TestCancelledAddIsNotApplied(t *testing.T) {
+	g := newGatedBucket(bucket.NewInMemory())
 	o := newTestOwner(g, time.Now)
 	var done sync.WaitGroup
 	done.Go(func() {
@@ -127,7 +127,7 @@ func TestAWaiterWhoseContextEndsIsNotAdded(t *testing.T) {
 	cancel()
 	_, err := o.Add(ctx, "acme", testBlock(1))
 	require.Equal(t, errkind.Canceled, errkind.Of(err))
-	require.Zero(t, waiting(o))
+	require.Zero(t, queuedEdits(o))
 	_, err = o.Refresh(ctx, "acme")
 	require.Equal(t, errkind.Canceled, errkind.Of(err))
 	close(g.open)
@@ -139,39 +139,39 @@ func TestAWaiterWhoseContextEndsIsNotAdded(t *testing.T) {
 
 // TestAbandonedEditIsNotRequeued checks that a cancelled edit is not applied later. By then, its
 // output block may have been deleted, or the user may no longer want the change.
-func TestAnEditThatAllHaveGivenUpIsNotMadeLater(t *testing.T) {
+func TestAbandonedEditIsNotRequeued(t *testing.T) {
 	inner := bucket.NewInMemory()
-	g := newGate(inner)
+	g := newGatedBucket(inner)
 	o := newTestOwner(g, time.Now)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	c, err := o.use("acme")
+	c, err := o.acquire("acme")
 	require.NoError(t, err)
 	require.NoError(t, c.lock(t.Context()))
 	follower := make(chan error, 1)
-	short, giveUp := context.WithCancel(t.Context())
+	followerCtx, cancelFollower := context.WithCancel(t.Context())
 	go func() {
-		_, err := o.Add(short, "acme", testBlock(1))
+		_, err := o.Add(followerCtx, "acme", testBlock(1))
 		follower <- err
 	}()
-	require.Eventually(t, func() bool { return waiting(o) == 1 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return queuedEdits(o) == 1 }, time.Minute, time.Millisecond)
 	r := &request{edit: addEdit(testBlock(0), &Added{}), done: make(chan error, 1)}
 	c.queue.push(r)
 	leader := make(chan error, 1)
 	go func() {
-		leader <- o.lead(ctx, c, r)
+		leader <- o.writeBatch(ctx, c, r)
 	}()
 	<-g.reached
-	giveUp()
+	cancelFollower()
 	require.Equal(t, errkind.Canceled, errkind.Of(<-follower))
 	cancel()
 	require.Equal(t, errkind.Canceled, errkind.Of(<-leader))
 	c.unlock()
 	o.release(c)
-	require.Zero(t, waiting(o))
+	require.Zero(t, queuedEdits(o))
 }
 
-func TestOneInvalidBlockDoesNotSpoilABatch(t *testing.T) {
+func TestAddRejectsInvalidInput(t *testing.T) {
 	o := newTestOwner(bucket.NewInMemory(), time.Now)
 	_, err := o.Add(t.Context(), "acme", Block{})
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
@@ -186,7 +186,7 @@ func TestConcurrentRefreshesShareTheirRequests(t *testing.T) {
 	require.NoError(t, err)
 	before := len(bkt.Ops())
 
-	c, err := o.use("acme")
+	c, err := o.acquire("acme")
 	require.NoError(t, err)
 	require.NoError(t, c.lock(t.Context()))
 	const readers = 50
@@ -258,15 +258,15 @@ func TestTenants(t *testing.T) {
 	tenants, err = o.Tenants(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, []string{"a", "anonymous", "b"}, tenants)
-	away := faultbucket.New(bkt, faultbucket.On("List", faultbucket.Before))
-	faulty := newTestOwner(away, time.Now)
+	failing := faultbucket.New(bkt, faultbucket.On("List", faultbucket.Before))
+	faulty := newTestOwner(failing, time.Now)
 	for range 2 {
 		require.NoError(t, faulty.Check(), "a single failure must not fail the health check")
 		_, err = faulty.Tenants(t.Context())
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	}
 	require.ErrorIs(t, faulty.Check(), faultbucket.ErrInjected)
-	away.SetPlan(nil)
+	failing.SetPlan(nil)
 	_, err = faulty.Tenants(t.Context())
 	require.NoError(t, err)
 	require.NoError(t, faulty.Check())

@@ -41,7 +41,7 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 		}
 
 		cancelled := *found
-		d.withoutDeletions(id)
+		d.removeDeletions(id)
 		d.addRemainders(&cancelled)
 		return nil
 	})

@@ -69,9 +69,9 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 		return 0, err
 	}
 
-	what := fmt.Sprintf("swap %d blocks for %d", len(change.Replace)+len(change.Drop)+len(change.Unlist), len(change.Add))
+	operation := fmt.Sprintf("swap %d blocks for %d", len(change.Replace)+len(change.Drop)+len(change.Unlist), len(change.Add))
 	var version uint64 // Not a named result, because the edit may run and write to it after a failed call has returned.
-	err = o.edit(ctx, tenantID, what, func(d *draft) error {
+	err = o.edit(ctx, tenantID, operation, func(d *draft) error {
 		err := e.apply(d)
 		version = d.version()
 		return err
@@ -85,48 +85,50 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 // changeEdit validates a Change and applies it to a draft.
 type changeEdit struct {
 	Change
-	fates map[ulid.ULID]fate // Has an entry for every block in the change.
+	actions map[ulid.ULID]blockAction // Has an entry for every block in the change.
 }
 
 // blockAction is the operation that a Change performs on one block.
-type fate uint8
+type blockAction uint8
 
 const (
-	added fate = iota + 1
-	replaced
-	dropped
-	unlisted
-	forgotten
+	actionAdd blockAction = iota + 1
+	actionReplace
+	actionDrop
+	actionUnlist
+	actionForget
 )
 
 // removes reports whether the action removes the block from Manifest.Blocks.
-func (f fate) leaves() bool { return f == replaced || f == dropped || f == unlisted }
+func (f blockAction) removes() bool {
+	return f == actionReplace || f == actionDrop || f == actionUnlist
+}
 
 // newChangeEdit performs the checks of c that do not depend on the manifest. Errors are of kind
 // Invalid.
 func newChangeEdit(c Change) (*changeEdit, error) {
-	e := &changeEdit{Change: c, fates: map[ulid.ULID]fate{}}
+	e := &changeEdit{Change: c, actions: map[ulid.ULID]blockAction{}}
 	e.Add = make([]Block, len(c.Add))
-	ids := map[fate][]ulid.ULID{replaced: c.Replace, dropped: c.Drop, unlisted: c.Unlist, forgotten: c.Forget}
+	ids := map[blockAction][]ulid.ULID{actionReplace: c.Replace, actionDrop: c.Drop, actionUnlist: c.Unlist, actionForget: c.Forget}
 	for i, b := range c.Add {
 		var err error
-		if e.Add[i], err = b.prepared(); err != nil {
+		if e.Add[i], err = b.normalized(); err != nil {
 			return nil, err
 		}
-		ids[added] = append(ids[added], b.ULID)
+		ids[actionAdd] = append(ids[actionAdd], b.ULID)
 	}
 
 	for f, blocks := range ids {
 		for _, id := range blocks {
-			if e.fates[id] != 0 {
+			if e.actions[id] != 0 {
 				return nil, errkind.New(errkind.Invalid, "block %s appears twice in the change", id)
 			}
-			e.fates[id] = f
+			e.actions[id] = f
 		}
 	}
 
 	for id := range c.KeepUntil {
-		if !e.fates[id].leaves() {
+		if !e.actions[id].removes() {
 			return nil, errkind.New(errkind.Invalid, "block %s has a keep-until time, but the change does not remove it", id)
 		}
 	}
@@ -136,26 +138,26 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 // apply checks the change against the draft and applies it. If apply returns an error, the draft is
 // unchanged.
 func (e *changeEdit) apply(d *draft) error {
-	m, k := d.next, d.next.lookup()
-	if e.done(k) {
+	m, k := d.next, d.next.buildIndex()
+	if e.alreadyApplied(k) {
 		return nil
 	}
 
-	for id, f := range e.fates {
+	for id, f := range e.actions {
 		i, isListed := k.positions[id]
 		switch {
-		case f == added && k.knows(id):
+		case f == actionAdd && k.knows(id):
 			return conflict("cannot add block %s: already known", id)
-		case f.leaves() && !isListed:
+		case f.removes() && !isListed:
 			return conflict("cannot remove block %s: not listed", id)
-		case f == dropped && m.Blocks[i].ExpiredFor < e.ExpiredFor:
+		case f == actionDrop && m.Blocks[i].ExpiredFor < e.ExpiredFor:
 			return conflict("cannot drop block %s for retention: expired for only %d ms", id, m.Blocks[i].ExpiredFor)
 		}
 	}
 
 	for _, r := range m.Removed {
 		switch {
-		case e.fates[r.ULID] != forgotten:
+		case e.actions[r.ULID] != actionForget:
 		case d.at-r.RemovedAt < RememberRemoved.Milliseconds():
 			return conflict("cannot forget block %s: removed less than %v ago", r.ULID, RememberRemoved)
 		case d.at < r.KeepUntil:
@@ -166,7 +168,7 @@ func (e *changeEdit) apply(d *draft) error {
 	var out []Block
 	after := Coverage{}
 	for i := range m.Blocks {
-		if b := &m.Blocks[i]; e.fates[b.ULID].leaves() {
+		if b := &m.Blocks[i]; e.actions[b.ULID].removes() {
 			out = append(out, *b)
 		} else {
 			after.Add(b)
@@ -181,11 +183,11 @@ func (e *changeEdit) apply(d *draft) error {
 }
 
 // alreadyApplied reports whether the manifest version indexed by k already contains the change.
-func (e *changeEdit) done(k *lookup) bool {
-	for id, f := range e.fates {
+func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
+	for id, f := range e.actions {
 		_, isListed := k.positions[id]
 		_, remembered := k.removed[id]
-		pending := f == forgotten && remembered || f != forgotten && !k.knows(id) || f.leaves() && isListed
+		pending := f == actionForget && remembered || f != actionForget && !k.knows(id) || f.removes() && isListed
 		if pending {
 			return false
 		}
@@ -203,7 +205,7 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	for i := range out {
 		b := &out[i]
 		for _, source := range b.Sources {
-			if e.fates[b.ULID] == replaced && !after.HoldsPart(source, b.Shard) {
+			if e.actions[b.ULID] == actionReplace && !after.HoldsPart(source, b.Shard) {
 				return conflict("cannot replace blocks: source %s of block %s would be in no block", source, b.ULID)
 			}
 		}
@@ -262,34 +264,34 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 		d.recordErased(e.Applied, gone)
 	}
 
-	d.next.Blocks = slices.DeleteFunc(d.next.Blocks, func(b Block) bool { return e.fates[b.ULID].leaves() })
+	d.next.Blocks = slices.DeleteFunc(d.next.Blocks, func(b Block) bool { return e.actions[b.ULID].removes() })
 	for _, b := range e.Add {
 		b.DeletedThrough = d.next.deletedThrough(&b, gone)
 		// The output has been expired only as long as its most recently expired input.
 		if b.FromCompactor() && len(gone) > 0 {
 			b.ExpiredFor = slices.MinFunc(gone, func(a, b Block) int { return cmp.Compare(a.ExpiredFor, b.ExpiredFor) }).ExpiredFor
 		}
-		d.list(b)
+		d.addBlock(b)
 	}
 
-	d.next.Removed = slices.DeleteFunc(slices.Clone(d.next.Removed), func(r RemovedBlock) bool { return e.fates[r.ULID] == forgotten })
+	d.next.Removed = slices.DeleteFunc(slices.Clone(d.next.Removed), func(r RemovedBlock) bool { return e.actions[r.ULID] == actionForget })
 	d.changed = true
 
 	// Record the removed blocks. Also record the sources of dropped blocks, unless a listed block
 	// still contains them.
-	k := d.next.lookup()
+	k := d.next.buildIndex()
 	for i := range gone {
 		b := &gone[i]
-		f := e.fates[b.ULID]
-		d.remember(RemovedBlock{b.ULID, d.at, f == dropped, e.KeepUntil[b.ULID]}, k)
-		if f == replaced {
+		f := e.actions[b.ULID]
+		d.recordRemoved(RemovedBlock{b.ULID, d.at, f == actionDrop, e.KeepUntil[b.ULID]}, k)
+		if f == actionReplace {
 			d.replaced++
 			continue
 		}
 		d.dropped++
 		for _, source := range b.Sources {
-			if _, isListed := k.positions[source]; f == dropped && !isListed && !k.coverage.HoldsPart(source, "") {
-				d.remember(RemovedBlock{ULID: source, RemovedAt: d.at, Dropped: true}, k)
+			if _, isListed := k.positions[source]; f == actionDrop && !isListed && !k.coverage.HoldsPart(source, "") {
+				d.recordRemoved(RemovedBlock{ULID: source, RemovedAt: d.at, Dropped: true}, k)
 			}
 		}
 	}
@@ -297,14 +299,14 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 
 // recordRemoved adds r to the draft's removed blocks, or marks the existing entry as dropped. The
 // draft must own d.next.Removed. k must index the draft, and recordRemoved keeps it up to date.
-func (d *draft) remember(r RemovedBlock, k *lookup) {
+func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
 	if !remembered {
 		d.next.Removed = append(d.next.Removed, r)
 	} else if r.Dropped && !wasDropped {
-		there := &d.next.Removed[slices.IndexFunc(d.next.Removed, func(other RemovedBlock) bool { return other.ULID == r.ULID })]
+		existing := &d.next.Removed[slices.IndexFunc(d.next.Removed, func(other RemovedBlock) bool { return other.ULID == r.ULID })]
 		// RemovedAt must not change, because it determines when the objects are deleted.
-		there.Dropped, there.KeepUntil = true, max(r.KeepUntil, there.KeepUntil)
+		existing.Dropped, existing.KeepUntil = true, max(r.KeepUntil, existing.KeepUntil)
 	}
 	k.removed[r.ULID] = r.Dropped || wasDropped
 }

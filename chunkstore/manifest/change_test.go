@@ -91,7 +91,7 @@ func TestSwapIsOneVersion(t *testing.T) {
 	require.Equal(t, ids(10, 3), listed(current(t, o)))
 }
 
-func TestSwapThatDoesNotFit(t *testing.T) {
+func TestSwapRejectsConflictingChange(t *testing.T) {
 	wide := testOutput(9, 0, 1)
 	wide.MaxTime++
 	for name, c := range map[string]struct {
@@ -130,7 +130,7 @@ func inShard(b Block, shard string) Block {
 	return b
 }
 
-func TestSwapThatCannotBeRight(t *testing.T) {
+func TestSwapRejectsInvalidChange(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0))
 	for name, change := range map[string]Change{
 		"added twice":        {Add: []Block{testBlock(1), testBlock(1)}},
@@ -171,7 +171,7 @@ func TestShards(t *testing.T) {
 	require.False(t, added.Covered, "a shard must not cover its source block")
 }
 
-func TestWhatIsDroppedTakesItsSourcesAlong(t *testing.T) {
+func TestDropRecordsSourcesAsDropped(t *testing.T) {
 	o, clock := ownerWith(t, testBlock(0), testBlock(1), testBlock(2))
 	_, err := o.Swap(t.Context(), "acme", Change{Add: []Block{testOutput(9, 0, 1)}, Replace: ids(0, 1)})
 	require.NoError(t, err)
@@ -195,7 +195,7 @@ func TestWhatIsDroppedTakesItsSourcesAlong(t *testing.T) {
 	require.True(t, added.Covered)
 }
 
-func TestForgetting(t *testing.T) {
+func TestSwapForgetsRemovedBlocks(t *testing.T) {
 	o, clock := ownerWith(t, testBlock(0), testBlock(1))
 	_, err := o.Swap(t.Context(), "acme", Change{Drop: ids(0)})
 	require.NoError(t, err)
@@ -211,7 +211,7 @@ func TestForgetting(t *testing.T) {
 
 // TestSecondSwapOfSameInputsConflicts checks that only one of two compactors can replace the same
 // blocks.
-func TestRivalsSwapTheSameInputs(t *testing.T) {
+func TestSecondSwapOfSameInputsConflicts(t *testing.T) {
 	a, _ := ownerWith(t, testBlock(0), testBlock(1))
 	b := newTestOwner(a.bkt, a.now)
 	_, err := b.Current(t.Context(), "acme")
@@ -225,7 +225,7 @@ func TestRivalsSwapTheSameInputs(t *testing.T) {
 
 // TestConflictCheckUsesNewestVersion edits blocks that another Owner added and that are missing
 // from the cached manifest.
-func TestConflictsAreJudgedByTheNewestVersion(t *testing.T) {
+func TestConflictCheckUsesNewestVersion(t *testing.T) {
 	a, _ := ownerWith(t, testBlock(0))
 	b := newTestOwner(a.bkt, a.now)
 	_, err := b.Current(t.Context(), "acme")
@@ -246,7 +246,7 @@ func TestConflictsAreJudgedByTheNewestVersion(t *testing.T) {
 func TestAnnotate(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1))
 	reason, none := "index is too large", ""
-	note := func(n Annotation) Block {
+	annotate := func(n Annotation) Block {
 		t.Helper()
 		for range 2 {
 			require.NoError(t, o.Annotate(t.Context(), "acme", n))
@@ -259,13 +259,13 @@ func TestAnnotate(t *testing.T) {
 	want := testBlock(1)
 	want.AddedAt, want.AddedVersion = o.now().UnixMilli(), 2
 	want.SeriesIndexBytes, want.DirectoryBytes = 100, 10
-	require.Equal(t, want, note(Annotation{ULID: id, SeriesIndexBytes: 100, DirectoryBytes: 10}))
+	require.Equal(t, want, annotate(Annotation{ULID: id, SeriesIndexBytes: 100, DirectoryBytes: 10}))
 	want.NoCompact = reason
-	require.Equal(t, want, note(Annotation{ULID: id, NoCompact: &reason}))
+	require.Equal(t, want, annotate(Annotation{ULID: id, NoCompact: &reason}))
 	want.SeriesIndexBytes, want.DirectoryBytes = 90, 9
-	require.Equal(t, want, note(Annotation{ULID: id, SeriesIndexBytes: 90, DirectoryBytes: 9}))
+	require.Equal(t, want, annotate(Annotation{ULID: id, SeriesIndexBytes: 90, DirectoryBytes: 9}))
 	want.NoCompact = ""
-	require.Equal(t, want, note(Annotation{ULID: id, NoCompact: &none}))
+	require.Equal(t, want, annotate(Annotation{ULID: id, NoCompact: &none}))
 	require.EqualValues(t, 6, current(t, o).Version, "each of the four changes must write exactly one version")
 
 	require.NoError(t, o.Annotate(t.Context(), "acme"))
@@ -276,7 +276,7 @@ func TestAnnotate(t *testing.T) {
 	require.EqualValues(t, 6, current(t, o).Version)
 }
 
-func TestLost(t *testing.T) {
+func TestRecordLostRange(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0))
 	for _, l := range []LostRange{
 		{10, 20, "a"}, {30, 40, "a"}, {10, 20, "a"}, {12, 15, "a"}, {12, 15, "b"}, {40, 50, "a"}, {60, 70, "a"}, {15, 35, "a"},
@@ -298,7 +298,7 @@ func TestLost(t *testing.T) {
 
 // TestChangesCanBeRetriedAfterAnyBucketFailure injects a fault into each bucket operation of Swap,
 // Annotate and RecordLostRange, and then retries the call.
-func TestChangesFailAtAnyOperationAndAreRepeated(t *testing.T) {
+func TestChangesCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 	reason := "because"
 	for name, change := range map[string]func(ctx context.Context, o *Owner) error{
 		"swap": func(ctx context.Context, o *Owner) error {
@@ -317,14 +317,14 @@ func TestChangesFailAtAnyOperationAndAreRepeated(t *testing.T) {
 				faultbucket.Before, faultbucket.After, faultbucket.Stall, faultbucket.StallAfter, faultbucket.Truncate,
 			} {
 				for k := range 6 {
-					failAndRepeat(t, change, fault, k)
+					failAndRetry(t, change, fault, k)
 				}
 			}
 		})
 	}
 }
 
-func failAndRepeat(t *testing.T, change func(context.Context, *Owner) error, fault faultbucket.Fault, k int) {
+func failAndRetry(t *testing.T, change func(context.Context, *Owner) error, fault faultbucket.Fault, k int) {
 	t.Helper()
 	o, _ := ownerWith(t, testBlock(0), testBlock(1), testBlock(2))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -351,7 +351,7 @@ func failAndRepeat(t *testing.T, change func(context.Context, *Owner) error, fau
 
 // TestSwapByPausedOwnerDoesNotForkHistory pauses an Owner until its next version number has been
 // used and pruned, so that its put succeeds.
-func TestAPausedOwnerSwaps(t *testing.T) {
+func TestSwapByPausedOwnerDoesNotForkHistory(t *testing.T) {
 	o, clock := ownerWith(t, testBlock(0), testBlock(1))
 	stopped := &testClock{clock.t}
 	paused := newTestOwner(o.bkt, stopped.now)

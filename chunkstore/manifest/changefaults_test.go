@@ -19,7 +19,7 @@ import (
 )
 
 // changeLedger records the changes that concurrent writers attempted or completed.
-type deeds struct {
+type changeLedger struct {
 	mu        sync.Mutex
 	added     map[ulid.ULID]bool
 	dropped   map[ulid.ULID]bool // Sources of attempted drops. A drop that returned an error may have succeeded.
@@ -32,7 +32,7 @@ type deeds struct {
 // adds against a bucket that fails randomly. No added source may be lost unless it was dropped, and
 // none may appear in two blocks. No annotation may be lost, and each version must be consistent
 // with its predecessor.
-func TestRivalsChangeEverythingOnAFaultyBucket(t *testing.T) {
+func TestConcurrentChangesOnFaultyBucket(t *testing.T) {
 	seed := testseed.New(t)
 	swapped := 0
 	for round := range uint64(4) {
@@ -40,7 +40,7 @@ func TestRivalsChangeEverythingOnAFaultyBucket(t *testing.T) {
 		bkt := faultbucket.New(inner, faultbucket.Seeded(seed+round, 0.2,
 			faultbucket.Before, faultbucket.After, faultbucket.Truncate, faultbucket.StallAfter))
 		bkt.DelayListings(int(round)) //nolint:gosec // at most 3
-		d := &deeds{added: map[ulid.ULID]bool{}, dropped: map[ulid.ULID]bool{}, annotated: map[ulid.ULID]bool{}}
+		d := &changeLedger{added: map[ulid.ULID]bool{}, dropped: map[ulid.ULID]bool{}, annotated: map[ulid.ULID]bool{}}
 		var done sync.WaitGroup
 		for i := range 3 {
 			o := newTestOwner(bkt, time.Now)
@@ -49,7 +49,7 @@ func TestRivalsChangeEverythingOnAFaultyBucket(t *testing.T) {
 					r := rand.New(rand.NewPCG(seed, round<<32+uint64(3*i+w)))
 					for n := range 20 {
 						ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-						d.act(ctx, o, r, 1000*(3*i+w)+2*n)
+						d.applyRandomChange(ctx, o, r, 1000*(3*i+w)+2*n)
 						cancel()
 					}
 				})
@@ -63,12 +63,12 @@ func TestRivalsChangeEverythingOnAFaultyBucket(t *testing.T) {
 }
 
 // applyRandomChange attempts one random manifest change. n and n+1 are unused test block numbers.
-func (d *deeds) act(ctx context.Context, o *Owner, r *rand.Rand, n int) {
+func (d *changeLedger) applyRandomChange(ctx context.Context, o *Owner, r *rand.Rand, n int) {
 	m, err := o.Current(ctx, "acme")
 	if err != nil || r.IntN(3) == 0 || len(m.Blocks) < 2 {
 		b := testBlock(n)
 		if _, err := o.Add(ctx, "acme", b); err == nil {
-			d.note(func() { d.added[b.ULID] = true })
+			d.record(func() { d.added[b.ULID] = true })
 		}
 		return
 	}
@@ -76,7 +76,7 @@ func (d *deeds) act(ctx context.Context, o *Owner, r *rand.Rand, n int) {
 	one, two := m.Blocks[at], m.Blocks[at+1]
 	switch r.IntN(8) {
 	case 0:
-		d.note(func() {
+		d.record(func() {
 			for _, id := range one.Sources {
 				d.dropped[id] = true
 			}
@@ -85,12 +85,12 @@ func (d *deeds) act(ctx context.Context, o *Owner, r *rand.Rand, n int) {
 	case 1:
 		l := LostRange{MinTime: r.Int64N(50), MaxTime: 50 + r.Int64N(50), Reason: fmt.Sprint(r.IntN(3))}
 		if o.RecordLostRange(ctx, "acme", l) == nil {
-			d.note(func() { d.lost = append(d.lost, l) })
+			d.record(func() { d.lost = append(d.lost, l) })
 		}
 	case 2, 3, 4:
 		size := 2 + int64(one.ULID[15])
 		if o.Annotate(ctx, "acme", Annotation{ULID: one.ULID, SeriesIndexBytes: size, DirectoryBytes: 1}) == nil {
-			d.note(func() { d.annotated[one.ULID] = true })
+			d.record(func() { d.annotated[one.ULID] = true })
 		}
 	default:
 		merged := testBlock(n + 1)
@@ -99,18 +99,18 @@ func (d *deeds) act(ctx context.Context, o *Owner, r *rand.Rand, n int) {
 		merged.Sources = slices.Concat(one.Sources, two.Sources)
 		change := Change{Add: []Block{merged}, Replace: []ulid.ULID{one.ULID, two.ULID}}
 		if _, err := o.Swap(ctx, "acme", change); err == nil {
-			d.note(func() { d.swapped++ })
+			d.record(func() { d.swapped++ })
 		}
 	}
 }
 
-func (d *deeds) note(fn func()) {
+func (d *changeLedger) record(fn func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	fn()
 }
 
-func (d *deeds) check(t *testing.T, bkt bucket.Bucket) {
+func (d *changeLedger) check(t *testing.T, bkt bucket.Bucket) {
 	t.Helper()
 	m, err := newTestOwner(bkt, time.Now).Current(t.Context(), "acme")
 	require.NoError(t, err)
@@ -137,10 +137,10 @@ func (d *deeds) check(t *testing.T, bkt bucket.Bucket) {
 	}
 }
 
-func (d *deeds) checkStep(t *testing.T, before, next *Manifest) {
+func (d *changeLedger) checkStep(t *testing.T, before, next *Manifest) {
 	t.Helper()
 	require.Equal(t, before.Version+1, next.Version)
-	had, has := before.lookup(), next.lookup()
+	had, has := before.buildIndex(), next.buildIndex()
 	for id, shards := range has.coverage {
 		require.Len(t, shards, 1, "version %d has source %s twice", next.Version, id)
 	}

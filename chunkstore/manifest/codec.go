@@ -28,13 +28,13 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // compressionThreshold is the JSON size in bytes from which a manifest is compressed. Smaller
 // manifests stay human-readable.
-const compressFrom = 64 << 10
+const compressionThreshold = 64 << 10
 
 // Encode serializes m for object storage. The result is a header line with the format version,
 // checksum and payload length, followed by JSON. Large JSON payloads are compressed with zstd.
 func Encode(m *Manifest) ([]byte, error) {
 	payload, err := json.Marshal(m.withoutSources())
-	if err == nil && len(payload) >= compressFrom {
+	if err == nil && len(payload) >= compressionThreshold {
 		var z *zstd.Encoder
 		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest)); err == nil {
 			payload = z.EncodeAll(payload, nil)
@@ -92,7 +92,7 @@ func decode(data []byte) (*Manifest, error) {
 		return nil, errors.New("unexpected data after the JSON payload")
 	}
 
-	m.normalise()
+	m.normalize()
 	if format < 5 && slices.ContainsFunc(m.Deletions, func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
 		return nil, fmt.Errorf("format %d does not support erased intervals", format)
 	}
@@ -121,7 +121,7 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 
 // normalize replaces empty optional slices and maps with nil, so that equal manifests have the same
 // representation.
-func (m *Manifest) normalise() {
+func (m *Manifest) normalize() {
 	if len(m.Removed) == 0 {
 		m.Removed = nil
 	}
@@ -228,7 +228,7 @@ const (
 	// minSourcesToOmit is the number of block sources from which manifest versions omit them. Below
 	// it, the saving does not justify a second read when the manifest is loaded. A tenant with
 	// three replicas exceeds it within a month.
-	fewSources = 1000
+	minSourcesToOmit = 1000
 )
 
 // nextSourcesIn returns the SourcesIn value for the version that follows m.
@@ -244,7 +244,7 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	for i := range m.Blocks {
 		sources += len(m.Blocks[i].Sources)
 	}
-	if sources < fewSources {
+	if sources < minSourcesToOmit {
 		return 0
 	}
 	return m.Version
@@ -277,25 +277,25 @@ func (m *Manifest) LacksSources() bool {
 // stores them. It calls read at most once. read must return the requested version, or a complete
 // version between that version and m.
 func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) error {
-	var places map[ulid.ULID]int
-	var whole *Manifest
+	var positions map[ulid.ULID]int
+	var base *Manifest
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		if m.SourcesIn == 0 || b.AddedVersion > m.SourcesIn {
 			continue
 		}
-		if whole == nil {
+		if base == nil {
 			var err error
-			if whole, err = read(m.SourcesIn); err != nil {
+			if base, err = read(m.SourcesIn); err != nil {
 				return fmt.Errorf("read block sources: %w", err)
 			}
-			places = whole.positions()
+			positions = base.positions()
 		}
-		at, listed := places[b.ULID]
+		at, listed := positions[b.ULID]
 		if !listed {
-			return errkind.New(errkind.Corrupt, "version %d does not list the sources of block %s", whole.Version, b.ULID)
+			return errkind.New(errkind.Corrupt, "version %d does not list the sources of block %s", base.Version, b.ULID)
 		}
-		b.Sources = whole.Blocks[at].Sources
+		b.Sources = base.Blocks[at].Sources
 	}
 	return nil
 }

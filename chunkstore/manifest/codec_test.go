@@ -102,7 +102,7 @@ func TestFormat(t *testing.T) {
 
 // TestDraftPreservesAllFields compares whole manifests, so that it fails if draft omits a newly
 // added field.
-func TestNextVersionForgetsNothing(t *testing.T) {
+func TestDraftPreservesAllFields(t *testing.T) {
 	m := fullManifest()
 	next := *m.draft(0, "").next
 	require.Equal(t, m.Version+1, next.Version)
@@ -110,7 +110,7 @@ func TestNextVersionForgetsNothing(t *testing.T) {
 	require.Equal(t, *m, next)
 }
 
-func TestNothingHasOneForm(t *testing.T) {
+func TestDecodeNormalizesEmptyFields(t *testing.T) {
 	payload := `{"tenant":"acme","version":1,"swap_id":"x","removed":[],"lost":[],"deletions":[],"blocks":[{"ulid":` +
 		`"00000000040000000000000001","min_time":0,"max_time":1,"level":1,"sources":[],"labels":{}}]}`
 	m, err := Decode(append(header(formatVersion, []byte(payload)), payload...))
@@ -121,7 +121,7 @@ func TestNothingHasOneForm(t *testing.T) {
 	require.Nil(t, m.Blocks[0].Labels)
 }
 
-func TestDecodeAcceptsNoFlippedBit(t *testing.T) {
+func TestDecodeRejectsFlippedBit(t *testing.T) {
 	data := encode(t, fullManifest())
 	for i := range data {
 		for bit := range 8 {
@@ -136,7 +136,7 @@ func TestDecodeAcceptsNoFlippedBit(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestDecodeAcceptsNoOtherLength(t *testing.T) {
+func TestDecodeRejectsWrongLength(t *testing.T) {
 	data := encode(t, fullManifest())
 	for n := range data {
 		_, err := Decode(data[:n])
@@ -148,7 +148,7 @@ func TestDecodeAcceptsNoOtherLength(t *testing.T) {
 	}
 }
 
-func TestDecodeSaysWhatIsWrong(t *testing.T) {
+func TestDecodeErrorMessages(t *testing.T) {
 	data := string(encode(t, testManifest()))
 	with := func(payload string) string { return string(header(formatVersion, []byte(payload))) + payload }
 	for want, object := range map[string]string{

@@ -118,10 +118,10 @@ func TestForgetDeletions(t *testing.T) {
 
 // TestSwapWithAppliedDeletions checks that samples hidden before a swap are hidden or erased after
 // it, and that all other samples stay visible.
-func TestSwapThatAppliesDeletions(t *testing.T) {
+func TestSwapWithAppliedDeletions(t *testing.T) {
 	// Blocks 0 and 1 come from an ingester. Block 2 was backfilled after the deletions and has the
 	// time range of block 1.
-	ours := func(n int) Block {
+	ingesterBlock := func(n int) Block {
 		b := testBlock(n)
 		b.Writer = IngesterWriter + "0"
 		return b
@@ -153,21 +153,21 @@ func TestSwapThatAppliesDeletions(t *testing.T) {
 		want   string // Expected conflict message, or empty for success.
 		after  uint64 // Expected DeletedThrough of the output.
 	}{
-		"all applied":               {swapOf(3, []uint64{1, 3}, ours(0), ours(1)), "", 3},
-		"none applied":              {swapOf(0, nil, ours(0), ours(1)), "", 0},
-		"first applied":             {swapOf(1, []uint64{1}, ours(0), ours(1)), "", 2},
-		"skips unrelated deletions": {swapOf(0, nil, ours(0)), "", 2},
-		"claims unapplied deletion": {swapOf(3, []uint64{1}, ours(0), ours(1)), "deletion 3 affects input block", 0},
-		"cancelled":                 {swapOf(3, []uint64{1, 2, 3}, ours(0), ours(1)), "applied deletion 2 is no longer", 0},
-		"unknown deletion":          {swapOf(4, []uint64{1, 3}, ours(0), ours(1)), "applied deletion 4 of block", 0},
+		"all applied":               {swapOf(3, []uint64{1, 3}, ingesterBlock(0), ingesterBlock(1)), "", 3},
+		"none applied":              {swapOf(0, nil, ingesterBlock(0), ingesterBlock(1)), "", 0},
+		"first applied":             {swapOf(1, []uint64{1}, ingesterBlock(0), ingesterBlock(1)), "", 2},
+		"skips unrelated deletions": {swapOf(0, nil, ingesterBlock(0)), "", 2},
+		"claims unapplied deletion": {swapOf(3, []uint64{1}, ingesterBlock(0), ingesterBlock(1)), "deletion 3 affects input block", 0},
+		"cancelled":                 {swapOf(3, []uint64{1, 2, 3}, ingesterBlock(0), ingesterBlock(1)), "applied deletion 2 is no longer", 0},
+		"unknown deletion":          {swapOf(4, []uint64{1, 3}, ingesterBlock(0), ingesterBlock(1)), "applied deletion 4 of block", 0},
 		"backfilled":                {swapOf(0, nil, backfilled), "", 3},
-		"mixed inputs":              {swapOf(0, nil, ours(1), backfilled), "deletion 1 does not affect input block", 0},
-		"mixed inputs, all applied": {swapOf(3, []uint64{1, 3}, ours(1), backfilled), "", 3},
+		"mixed inputs":              {swapOf(0, nil, ingesterBlock(1), backfilled), "deletion 1 does not affect input block", 0},
+		"mixed inputs, all applied": {swapOf(3, []uint64{1, 3}, ingesterBlock(1), backfilled), "", 3},
 		"empty output":              {Change{Drop: ids(1), Applied: []uint64{1, 3}}, "", 0},
 		"empty output, cancelled":   {Change{Drop: ids(1), Applied: []uint64{1, 2}}, "applied deletion 2 is no longer", 0},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o, _ := ownerWith(t, ours(0), ours(1), backfilled)
+			o, _ := ownerWith(t, ingesterBlock(0), ingesterBlock(1), backfilled)
 			for _, d := range []Deletion{deletionOf(1, "up"), deletionOf(1, "down"), {Selectors: []string{"x"}, MaxTime: 1 << 60}} {
 				_, err := o.Delete(t.Context(), "acme", d)
 				require.NoError(t, err)
@@ -219,15 +219,15 @@ func TestCancelAndSwapRace(t *testing.T) {
 		require.Empty(t, m.PendingDeletions())
 		if swapped != nil {
 			require.ErrorIs(t, swapped, ErrConflict)
-			_, there := m.Find(one.ULID)
-			require.True(t, there)
+			_, found := m.Find(one.ULID)
+			require.True(t, found)
 		}
 	}
 }
 
 // TestConcurrentDeletesGetUniqueIDs records deletions from two Owners while the bucket loses
 // responses.
-func TestTwoOwnersDelete(t *testing.T) {
+func TestConcurrentDeletesGetUniqueIDs(t *testing.T) {
 	inner := bucket.NewInMemory()
 	bkt := faultbucket.New(inner, faultbucket.Seeded(testseed.New(t), 0.2, faultbucket.After, faultbucket.Before))
 	var done sync.WaitGroup
@@ -265,7 +265,7 @@ func TestTwoOwnersDelete(t *testing.T) {
 
 // TestSwapRecordsKeepUntil checks that a removed block cannot be forgotten before its KeepUntil
 // time.
-func TestKeptBlocks(t *testing.T) {
+func TestSwapRecordsKeepUntil(t *testing.T) {
 	o, clock := ownerWith(t, testBlock(0), testBlock(1))
 	until := clock.t.Add(30 * 24 * time.Hour).UnixMilli()
 	keep := func(n int) map[ulid.ULID]int64 { return map[ulid.ULID]int64{ids(n)[0]: until} }

@@ -55,12 +55,12 @@ func (d *Deletion) Concerns(b *Block) bool {
 		return false
 	}
 	return d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) &&
-		(b.FromIngester() || b.FromCompactor() || b.madeBy(d.CreatedAt))
+		(b.FromIngester() || b.FromCompactor() || b.createdNoLaterThan(d.CreatedAt))
 }
 
 // createdNoLaterThan reports whether any source of the block was created at or before t, in
 // milliseconds since the Unix epoch. If the block has no sources, its own ULID is used.
-func (b *Block) madeBy(t int64) bool {
+func (b *Block) createdNoLaterThan(t int64) bool {
 	before := func(id ulid.ULID) bool { return int64(id.Time()) <= t } //nolint:gosec // a ULID's time has 48 bits
 	return slices.ContainsFunc(b.Sources, before) || len(b.Sources) == 0 && before(b.ULID)
 }
@@ -88,16 +88,16 @@ func (d *Deletion) validate() error {
 // caller owns the returned slice. For each block, DeletionsOf skips the deletions that have already
 // been applied to it.
 func (m *Manifest) DeletionsOf(blocks ...*Block) (found []Deletion) {
-	concerned := make([]bool, len(m.Deletions))
+	affected := make([]bool, len(m.Deletions))
 	for _, b := range blocks {
 		first, _ := slices.BinarySearchFunc(m.Deletions, b.DeletedThrough+1, compareID)
-		for i := first; i < len(concerned); i++ {
-			concerned[i] = concerned[i] || m.Deletions[i].Concerns(b)
+		for i := first; i < len(affected); i++ {
+			affected[i] = affected[i] || m.Deletions[i].Concerns(b)
 		}
 	}
 
-	for i, yes := range concerned {
-		if yes {
+	for i, isAffected := range affected {
+		if isAffected {
 			found = append(found, m.Deletions[i])
 		}
 	}
@@ -156,10 +156,10 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 
 	var recorded Deletion
 	err := o.edit(ctx, tenantID, "record deletion", func(draft *draft) error {
-		for _, there := range draft.next.Deletions {
-			if there.MinTime == d.MinTime && there.MaxTime == d.MaxTime && there.CreatedAt == d.CreatedAt &&
-				slices.Equal(there.Selectors, d.Selectors) {
-				recorded = there
+		for _, existing := range draft.next.Deletions {
+			if existing.MinTime == d.MinTime && existing.MaxTime == d.MaxTime && existing.CreatedAt == d.CreatedAt &&
+				slices.Equal(existing.Selectors, d.Selectors) {
+				recorded = existing
 				return nil
 			}
 		}
@@ -187,25 +187,25 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 	ids = slices.Clone(ids) // The edit may outlive the call.
 	return o.edit(ctx, tenantID, fmt.Sprintf("forget %d deletions", len(ids)), func(d *draft) error {
 		for _, id := range ids {
-			switch there := d.next.findDeletion(id); {
-			case there == nil:
-			case d.at-there.CreatedAt < RememberDeletions.Milliseconds():
+			switch existing := d.next.findDeletion(id); {
+			case existing == nil:
+			case d.at-existing.CreatedAt < RememberDeletions.Milliseconds():
 				return conflict("cannot forget deletion %d: created less than %v ago", id, RememberDeletions)
 			case len(d.next.PendingBlocks(id)) > 0:
 				return conflict("cannot forget deletion %d: it still affects block %s", id, d.next.PendingBlocks(id)[0])
 			}
 		}
-		d.withoutDeletions(ids...)
+		d.removeDeletions(ids...)
 		return nil
 	})
 }
 
 // removeDeletions removes the deletions with the given IDs from the draft.
-func (d *draft) withoutDeletions(ids ...uint64) {
+func (d *draft) removeDeletions(ids ...uint64) {
 	before := len(d.next.Deletions)
 	d.next.Deletions = slices.DeleteFunc(slices.Clone(d.next.Deletions), func(each Deletion) bool { return slices.Contains(ids, each.ID) })
 	d.changed = d.changed || len(d.next.Deletions) < before
-	d.next.normalise()
+	d.next.normalize()
 }
 
 // MarkDeletionsUrgent sets Urgent on the deletions with the given IDs, so that compactors apply
@@ -216,9 +216,9 @@ func (o *Owner) MarkDeletionsUrgent(ctx context.Context, tenantID string, ids ..
 	return o.edit(ctx, tenantID, "mark deletions urgent", func(d *draft) error {
 		deletions := slices.Clone(d.next.Deletions)
 		for i := range deletions {
-			each := &deletions[i]
-			if !each.Urgent && (len(ids) == 0 || slices.Contains(ids, each.ID)) && len(d.next.PendingBlocks(each.ID)) > 0 {
-				each.Urgent, d.changed = true, true
+			deletion := &deletions[i]
+			if !deletion.Urgent && (len(ids) == 0 || slices.Contains(ids, deletion.ID)) && len(d.next.PendingBlocks(deletion.ID)) > 0 {
+				deletion.Urgent, d.changed = true, true
 			}
 		}
 		d.next.Deletions = deletions

@@ -56,7 +56,7 @@ func (d *draft) applyAll(edits []edit) []error {
 }
 
 // finish returns the new manifest version, or the base version if no edit changed the draft.
-func (d *draft) finished() *Manifest {
+func (d *draft) finish() *Manifest {
 	if !d.changed {
 		return d.base
 	}
@@ -73,7 +73,7 @@ func (d *draft) version() uint64 {
 }
 
 // addBlock appends b to the draft and sets its AddedAt and AddedVersion.
-func (d *draft) list(b Block) {
+func (d *draft) addBlock(b Block) {
 	b.AddedAt, b.AddedVersion = d.at, d.next.Version
 	d.next.Blocks = append(d.next.Blocks, b)
 	d.changed = true
@@ -82,9 +82,9 @@ func (d *draft) list(b Block) {
 
 // edit applies e to the tenant's manifest and waits for the result. operation describes the edit in
 // error messages.
-func (o *Owner) edit(ctx context.Context, tenantID, what string, e edit) error {
+func (o *Owner) edit(ctx context.Context, tenantID, operation string, e edit) error {
 	if err := o.submit(ctx, tenantID, e); err != nil {
-		return fmt.Errorf("%s in manifest of tenant %s: %w", what, tenantID, err)
+		return fmt.Errorf("%s in manifest of tenant %s: %w", operation, tenantID, err)
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ type Added struct {
 // After an error, the block may or may not be listed, and the caller must retry. An invalid block
 // is an error of kind Invalid. Other errors are as for Current.
 func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (Added, error) {
-	b, err := b.prepared()
+	b, err := b.normalized()
 	if err != nil {
 		return Added{}, err
 	}
@@ -129,7 +129,7 @@ func addEdit(b Block, added *Added) edit {
 		case d.next.BeforeDeletion(&b):
 			*added = Added{d.version(), true}
 		default:
-			d.list(b)
+			d.addBlock(b)
 			*added = Added{Version: d.next.Version}
 		}
 		return nil
@@ -158,22 +158,22 @@ var errUnlisted = errors.New("block is not listed")
 // Annotate updates the metadata of listed blocks in a single manifest version. It writes no version
 // if nothing changes, and it ignores blocks that are not listed. If two annotations set the same
 // field of a block, the later annotation wins. Errors are as for Add.
-func (o *Owner) Annotate(ctx context.Context, tenantID string, notes ...Annotation) error {
-	if len(notes) == 0 {
+func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...Annotation) error {
+	if len(annotations) == 0 {
 		return nil
 	}
-	for _, n := range notes {
+	for _, n := range annotations {
 		if err := validateSeriesIndex(n.ULID, n.SeriesIndexBytes, n.DirectoryBytes); err != nil {
 			return fmt.Errorf("annotate blocks in manifest of tenant %s: %w", tenantID, err)
 		}
 	}
 
-	err := o.edit(ctx, tenantID, fmt.Sprintf("annotate block %s and %d more", notes[0].ULID, len(notes)-1), func(d *draft) error {
-		places, found := d.next.positions(), false
-		for _, n := range notes {
-			if i, listed := places[n.ULID]; listed {
+	err := o.edit(ctx, tenantID, fmt.Sprintf("annotate block %s and %d more", annotations[0].ULID, len(annotations)-1), func(d *draft) error {
+		positions, found := d.next.positions(), false
+		for _, n := range annotations {
+			if i, listed := positions[n.ULID]; listed {
 				found = true
-				d.changed = n.annotate(&d.next.Blocks[i]) || d.changed
+				d.changed = n.apply(&d.next.Blocks[i]) || d.changed
 			}
 		}
 		if !found {
@@ -188,7 +188,7 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, notes ...Annotati
 }
 
 // apply updates b with the annotation and reports whether b changed.
-func (n *Annotation) annotate(b *Block) (changed bool) {
+func (n *Annotation) apply(b *Block) (changed bool) {
 	if n.SeriesIndexBytes != 0 && (b.SeriesIndexBytes != n.SeriesIndexBytes || b.DirectoryBytes != n.DirectoryBytes) {
 		b.SeriesIndexBytes, b.DirectoryBytes, changed = n.SeriesIndexBytes, n.DirectoryBytes, true
 	}
@@ -209,18 +209,18 @@ func (o *Owner) RecordLostRange(ctx context.Context, tenantID string, lost LostR
 		return errkind.New(errkind.Invalid, "record lost samples of tenant %s: range from %d to %d is empty", tenantID, lost.MinTime, lost.MaxTime)
 	}
 	return o.edit(ctx, tenantID, "record lost samples", func(d *draft) error {
-		whole, others := lost, []LostRange(nil)
+		merged, kept := lost, []LostRange(nil)
 		for _, l := range d.next.Lost {
 			switch {
 			case l.Reason != lost.Reason || l.MinTime > lost.MaxTime || l.MaxTime < lost.MinTime:
-				others = append(others, l)
+				kept = append(kept, l)
 			case l.MinTime <= lost.MinTime && lost.MaxTime <= l.MaxTime:
 				return nil
 			default:
-				whole.MinTime, whole.MaxTime = min(whole.MinTime, l.MinTime), max(whole.MaxTime, l.MaxTime)
+				merged.MinTime, merged.MaxTime = min(merged.MinTime, l.MinTime), max(merged.MaxTime, l.MaxTime)
 			}
 		}
-		d.next.Lost, d.changed = append(others, whole), true
+		d.next.Lost, d.changed = append(kept, merged), true
 		slices.SortFunc(d.next.Lost, compareLost)
 		return nil
 	})

@@ -8,26 +8,26 @@ import (
 
 // TestAnnotateComparesAndSwapsExpiredFor covers two compactors that disagree about a block's age.
 // After one compactor resets ExpiredFor, the other must not continue from the old value.
-func TestExpiryIsCountedFromWhatItWas(t *testing.T) {
+func TestAnnotateComparesAndSwapsExpiredFor(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0))
-	count := func(was, is, want int64) {
+	update := func(was, next, want int64) {
 		t.Helper()
-		note := Annotation{ULID: ids(0)[0], WasExpiredFor: was, ExpiredFor: is}
+		annotation := Annotation{ULID: ids(0)[0], WasExpiredFor: was, ExpiredFor: next}
 		for range 2 {
-			require.NoError(t, o.Annotate(t.Context(), "acme", note))
+			require.NoError(t, o.Annotate(t.Context(), "acme", annotation))
 			require.Equal(t, want, current(t, o).Blocks[0].ExpiredFor)
 		}
 	}
-	count(0, 1, 1)
-	count(1, 50, 50)
-	count(50, 0, 0)
-	count(50, 60, 0)
+	update(0, 1, 1)
+	update(1, 50, 50)
+	update(50, 0, 0)
+	update(50, 60, 0)
 	require.EqualValues(t, 4, current(t, o).Version)
 }
 
 // TestDropRequiresMinimumExpiredFor checks that a drop for retention conflicts if a block has not
 // been expired for long enough.
-func TestDropForAge(t *testing.T) {
+func TestDropRequiresMinimumExpiredFor(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1))
 	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(0)[0], ExpiredFor: 5}))
 	_, err := o.Swap(t.Context(), "acme", Change{Drop: ids(0, 1), ExpiredFor: 5})
@@ -42,7 +42,7 @@ func TestDropForAge(t *testing.T) {
 
 // TestOutputInheritsLowestExpiredFor checks that compaction neither restarts the grace period of
 // expired blocks nor expires newer samples early.
-func TestOutputIsAsOldAsItsYoungestInput(t *testing.T) {
+func TestOutputInheritsLowestExpiredFor(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1), testBlock(2))
 	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(0)[0], ExpiredFor: 5}, Annotation{ULID: ids(1)[0], ExpiredFor: 3}))
 	_, err := o.Swap(t.Context(), "acme", Change{Add: []Block{testOutput(9, 0, 1)}, Replace: ids(0, 1)})

@@ -27,7 +27,7 @@ func swaps(o *Owner, outcome string) int {
 
 // TestAddRecoversFromLostPutResponse makes each put of a manifest version succeed but return an
 // error.
-func TestOwnSuccessThatLooksLikeDefeat(t *testing.T) {
+func TestAddRecoversFromLostPutResponse(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
 	o := newTestOwner(bkt, time.Now)
 	for n := range 3 {
@@ -41,23 +41,23 @@ func TestOwnSuccessThatLooksLikeDefeat(t *testing.T) {
 
 // retryingBucket simulates a client that retries a successful put after a lost response, and then
 // conflicts with its own write.
-type retrying struct{ bucket.Bucket }
+type retryingBucket struct{ bucket.Bucket }
 
-func (b retrying) PutIfAbsent(ctx context.Context, key string, data []byte) error {
+func (b retryingBucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	if err := b.Bucket.PutIfAbsent(ctx, key, data); err != nil {
 		return err
 	}
 	return b.Bucket.PutIfAbsent(ctx, key, data)
 }
 
-func TestConflictWithOneself(t *testing.T) {
-	o := newTestOwner(retrying{bucket.NewInMemory()}, time.Now)
+func TestAddRecoversFromConflictWithOwnPut(t *testing.T) {
+	o := newTestOwner(retryingBucket{bucket.NewInMemory()}, time.Now)
 	added, err := o.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
 	require.Equal(t, Added{Version: 1}, added)
 }
 
-func TestRivalsTakeTurns(t *testing.T) {
+func TestAddRetriesAfterConcurrentWrite(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	a, b := newTestOwner(bkt, time.Now), newTestOwner(bkt, time.Now)
 	for _, o := range []*Owner{a, b} {
@@ -83,7 +83,7 @@ func TestRivalsTakeTurns(t *testing.T) {
 	require.Len(t, m.Blocks, 2)
 }
 
-func TestBucketFailureIsNotRemembered(t *testing.T) {
+func TestBucketFailureIsNotCached(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), nil)
 	_, err := newTestOwner(bkt, time.Now).Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
@@ -106,7 +106,7 @@ func TestBucketFailureIsNotRemembered(t *testing.T) {
 }
 
 // TestReadRetriesAfterCorruptionInTransit flips a bit in the first read of a manifest version only.
-func TestDamageOnTheWayPasses(t *testing.T) {
+func TestReadRetriesAfterCorruptionInTransit(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	_, err := newTestOwner(bkt, time.Now).Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
@@ -141,7 +141,7 @@ func (b *flippingBucket) Get(ctx context.Context, key string) (io.ReadCloser, er
 	return io.NopCloser(bytes.NewReader(data)), nil
 }
 
-func TestKnownManifestOutlivesABucketFailure(t *testing.T) {
+func TestCachedManifestSurvivesBucketFailure(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), nil)
 	o := newTestOwner(bkt, time.Now)
 	_, err := o.Add(t.Context(), "acme", testBlock(1))
@@ -155,7 +155,7 @@ func TestKnownManifestOutlivesABucketFailure(t *testing.T) {
 }
 
 func TestUnreadableNewestVersionIsNeverSkipped(t *testing.T) {
-	for name, damage := range map[string]func(*testing.T, bucket.Bucket, string){
+	for name, corrupt := range map[string]func(*testing.T, bucket.Bucket, string){
 		"flipped": func(t *testing.T, b bucket.Bucket, key string) {
 			data := []byte(buckettest.Get(t, b, key))
 			data[len(data)/2] ^= 1
@@ -182,7 +182,7 @@ func TestUnreadableNewestVersionIsNeverSkipped(t *testing.T) {
 				_, err := writer.Add(t.Context(), "acme", testBlock(n))
 				require.NoError(t, err)
 			}
-			damage(t, bkt, Key("acme", 3))
+			corrupt(t, bkt, Key("acme", 3))
 			for _, o := range []*Owner{newTestOwner(bkt, time.Now), reader} {
 				for range 2 {
 					_, err := o.Refresh(t.Context(), "acme")
@@ -200,7 +200,7 @@ func TestUnreadableNewestVersionIsNeverSkipped(t *testing.T) {
 	}
 }
 
-func TestAddFailsAtAnyOperationAndIsRepeated(t *testing.T) {
+func TestAddCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 	operations := func() int {
 		bkt := faultbucket.New(bucket.NewInMemory(), nil)
 		_, err := newTestOwner(bkt, time.Now).Add(t.Context(), "acme", testBlock(1))

@@ -22,7 +22,7 @@ const (
 	// probing for the next version number. Within this time, a missing next version proves that the
 	// cached version is the newest. The value must be well below pruneAfter. Otherwise, a paused
 	// process could mistake a pruned version for a version that was never written.
-	trustFor = pruneAfter / 2
+	maxCachedAge = pruneAfter / 2
 
 	// maxObjectBytes limits the size of a manifest version that is read. It allows about four
 	// million blocks.
@@ -43,11 +43,11 @@ func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	began := o.now()
 	m, found, err := o.newestListed(ctx, c)
 	if err != nil {
-		return nil, o.noteCorrupt(c, err)
+		return nil, o.invalidateIfCorrupt(c, err)
 	}
 
 	if m == c.current.Load() { // The listing confirmed the cached version.
-		o.noteNewest(c, m, began)
+		o.markNewest(c, m, began)
 		return m, nil
 	}
 
@@ -86,7 +86,7 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 // findNewest returns the newest manifest version in the bucket. The caller must hold the tenant
 // lock.
 func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, error) {
-	if !o.trusted(c) {
+	if !o.canProbe(c) {
 		return o.load(ctx, c)
 	}
 	return o.follow(ctx, c, c.current.Load(), o.now())
@@ -96,13 +96,13 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 // numbers after the cached version. If not, the caller must list the versions. Probing is unsafe if
 // the cached version is too old or the clock went backwards. It is also unsafe during a tenant
 // deletion, which deletes all versions except the last at once.
-func (o *Owner) trusted(c *tenantState) bool {
+func (o *Owner) canProbe(c *tenantState) bool {
 	if m := c.current.Load(); m != nil && m.Deleting() {
 		return false
 	}
 	// Round(0) strips the monotonic clock, which stops while the machine is suspended.
 	age := o.now().Round(0).Sub(c.confirmed.Round(0))
-	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= trustFor
+	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
 // follow reads the versions after m one by one, caches each, and returns the newest. began is the
@@ -112,11 +112,11 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 	for {
 		next, err := o.read(ctx, c.tenant, m.Version+1)
 		if errors.Is(err, errAbsent) {
-			o.noteNewest(c, m, began)
+			o.markNewest(c, m, began)
 			return m, nil
 		}
 		if err != nil {
-			return nil, o.noteCorrupt(c, err)
+			return nil, o.invalidateIfCorrupt(c, err)
 		}
 		m = next
 		c.current.Store(m)
@@ -124,15 +124,15 @@ func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began t
 }
 
 // markNewest records that m was the newest manifest version at the given time.
-func (o *Owner) noteNewest(c *tenantState, m *Manifest, at time.Time) {
+func (o *Owner) markNewest(c *tenantState, m *Manifest, at time.Time) {
 	c.confirmed = at
-	o.notePoll(c.tenant, m, at)
+	o.recordPoll(c.tenant, m, at)
 }
 
 // invalidateIfCorrupt drops the tenant's cached manifest if err is of kind Corrupt, and returns
 // err. Reads then fail until the manifest is repaired. An older cached version would hide the
 // corruption.
-func (o *Owner) noteCorrupt(c *tenantState, err error) error {
+func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
 		o.metrics.corrupt.Inc()
 		c.current.Store(nil)
@@ -183,10 +183,10 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
-		return nil, fmt.Errorf("read %s: %w", key, cmp.Or(o.receivedInFull(ctx, key, len(data)), err))
+		return nil, fmt.Errorf("read %s: %w", key, cmp.Or(o.checkObjectSize(ctx, key, len(data)), err))
 	}
 
-	if err := m.AddSources(func(whole uint64) (*Manifest, error) { return o.readSources(ctx, m, whole) }); err != nil {
+	if err := m.AddSources(func(sourcesIn uint64) (*Manifest, error) { return o.readSources(ctx, m, sourcesIn) }); err != nil {
 		return m, fmt.Errorf("read %s: %w", key, err) // Only NewestReadable uses the incomplete m.
 	}
 	return m, nil
@@ -194,20 +194,20 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 
 // readSources returns a manifest that has the block sources that m omits and version sourcesIn
 // stores. It uses the cached manifest if possible.
-func (o *Owner) readSources(ctx context.Context, m *Manifest, whole uint64) (*Manifest, error) {
-	if known := o.Known(m.Tenant); known != nil && whole <= known.Version && known.Version < m.Version {
+func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
+	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
 		return known, nil
 	}
-	found, err := o.read(ctx, m.Tenant, whole)
+	found, err := o.read(ctx, m.Tenant, sourcesIn)
 	if errors.Is(err, errAbsent) { // Do not return errAbsent, because m itself exists.
-		return nil, errkind.New(errkind.Corrupt, "version %d is missing", whole)
+		return nil, errkind.New(errkind.Corrupt, "version %d is missing", sourcesIn)
 	}
 	return found, err
 }
 
 // checkObjectSize returns an error of kind Unavailable unless the object in the bucket has exactly
 // n bytes.
-func (o *Owner) receivedInFull(ctx context.Context, key string, n int) error {
+func (o *Owner) checkObjectSize(ctx context.Context, key string, n int) error {
 	e, err := o.bkt.Stat(ctx, key)
 	if err != nil {
 		return errkind.Transient(err)
@@ -242,7 +242,7 @@ func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error
 
 // maxAddDelay is the time that a writer is given to add a block to the manifest after the upload
 // completes.
-const announceWithin = time.Minute
+const maxAddDelay = time.Minute
 
 // errFound stops a bucket listing early.
 var errFound = errors.New("found")
@@ -260,7 +260,7 @@ func (o *Owner) Unlisted(ctx context.Context, tenantID string) (ulid.ULID, error
 	}
 
 	o.mu.Lock()
-	s := o.observed[tenantID]
+	s := o.pollStates[tenantID]
 	compared := s != nil && s.compared
 	o.mu.Unlock()
 	if compared {
@@ -279,7 +279,7 @@ func (o *Owner) Unlisted(ctx context.Context, tenantID string) (ulid.ULID, error
 			return nil // The upload is incomplete.
 		case err != nil:
 			return err
-		case o.now().Sub(meta.LastModified) < announceWithin:
+		case o.now().Sub(meta.LastModified) < maxAddDelay:
 			return nil
 		}
 		found = id
@@ -300,13 +300,13 @@ const (
 
 	// pollDivisor divides the time since a tenant's last change to give its poll interval.
 	// Ingesters upload a block every two hours, and two hours divided by 12 equals pollBusy.
-	pollShare = 12
+	pollDivisor = 12
 )
 
 // PollInterval returns how long to wait between polls of a tenant that last changed sinceChange
 // ago. The interval is a twelfth of sinceChange, clamped to [busy, idle].
 func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
-	return max(busy, min(sinceChange/pollShare, idle))
+	return max(busy, min(sinceChange/pollDivisor, idle))
 }
 
 // LastAddedAt returns the latest AddedAt of the listed blocks, in milliseconds since the Unix
@@ -321,7 +321,7 @@ func (m *Manifest) LastAddedAt() int64 {
 
 // pollState holds the per-tenant state of Poll and MarkCompared. It outlives the eviction of the
 // tenant's manifest from memory.
-type observation struct {
+type pollState struct {
 	compared bool // True after MarkCompared.
 	// polledAt is when the newest version was last confirmed, or the zero time if it never was.
 	// changedAt is when a new version was last found or a block was last added.
@@ -331,11 +331,11 @@ type observation struct {
 
 // pollStateFor returns the tenant's pollState and creates it if necessary. The caller must hold
 // o.mu.
-func (o *Owner) observe(tenantID string) *observation {
-	s := o.observed[tenantID]
+func (o *Owner) pollStateFor(tenantID string) *pollState {
+	s := o.pollStates[tenantID]
 	if s == nil {
-		s = &observation{}
-		o.observed[tenantID] = s
+		s = &pollState{}
+		o.pollStates[tenantID] = s
 	}
 	return s
 }
@@ -346,7 +346,7 @@ func (o *Owner) observe(tenantID string) *observation {
 func (o *Owner) MarkCompared(tenantID string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.observe(tenantID).compared = true
+	o.pollStateFor(tenantID).compared = true
 }
 
 // Poll is a rate-limited Refresh for callers that follow many tenants. It refreshes the manifest
@@ -362,7 +362,7 @@ func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 
 	now := o.now()
 	o.mu.Lock()
-	s := o.observe(tenantID)
+	s := o.pollStateFor(tenantID)
 	due := now.Sub(s.polledAt) >= PollInterval(now.Sub(s.changedAt), pollBusy, pollIdle) || now.Before(s.polledAt)
 	o.mu.Unlock()
 
@@ -374,15 +374,15 @@ func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 
 // recordPoll updates the tenant's poll schedule after m was confirmed as the newest version at the
 // given time.
-func (o *Owner) notePoll(tenantID string, m *Manifest, at time.Time) {
+func (o *Owner) recordPoll(tenantID string, m *Manifest, at time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	s := o.observed[tenantID]
+	s := o.pollStates[tenantID]
 	if s == nil {
 		return
 	}
-	if grown := time.UnixMilli(m.LastAddedAt()); grown.After(s.changedAt) {
-		s.changedAt = grown
+	if lastAdded := time.UnixMilli(m.LastAddedAt()); lastAdded.After(s.changedAt) {
+		s.changedAt = lastAdded
 	}
 	if !s.polledAt.IsZero() && m.Version != s.version {
 		s.changedAt = at

@@ -108,7 +108,7 @@ func compareBlocks(a, b Block) int {
 
 // normalized validates b and returns a copy that can be stored in a manifest. The copy has its own
 // Sources slice, which defaults to the block's ULID.
-func (b Block) prepared() (Block, error) {
+func (b Block) normalized() (Block, error) {
 	if err := b.validate(); err != nil {
 		return Block{}, err
 	}
@@ -272,14 +272,14 @@ func (m *Manifest) blockStatus(id ulid.ULID) (status Added, known bool) {
 
 // blockIndex indexes the listed blocks, sources and removed blocks of a manifest by ULID. It avoids
 // a linear search per block when many blocks are looked up.
-type lookup struct {
+type blockIndex struct {
 	positions map[ulid.ULID]int // Index into Manifest.Blocks.
 	coverage  Coverage
 	removed   map[ulid.ULID]bool // The value is RemovedBlock.Dropped.
 }
 
-func (m *Manifest) lookup() *lookup {
-	k := &lookup{positions: m.positions(), coverage: Coverage{}, removed: make(map[ulid.ULID]bool, len(m.Removed))}
+func (m *Manifest) buildIndex() *blockIndex {
+	k := &blockIndex{positions: m.positions(), coverage: Coverage{}, removed: make(map[ulid.ULID]bool, len(m.Removed))}
 	for i := range m.Blocks {
 		k.coverage.Add(&m.Blocks[i])
 	}
@@ -291,15 +291,15 @@ func (m *Manifest) lookup() *lookup {
 
 // positions maps the ULID of each listed block to its index in m.Blocks.
 func (m *Manifest) positions() map[ulid.ULID]int {
-	places := make(map[ulid.ULID]int, len(m.Blocks))
+	positions := make(map[ulid.ULID]int, len(m.Blocks))
 	for i := range m.Blocks {
-		places[m.Blocks[i].ULID] = i
+		positions[m.Blocks[i].ULID] = i
 	}
-	return places
+	return positions
 }
 
 // knows is the indexed equivalent of Manifest.Knows.
-func (k *lookup) knows(id ulid.ULID) bool {
+func (k *blockIndex) knows(id ulid.ULID) bool {
 	_, listed := k.positions[id]
 	_, removed := k.removed[id]
 	return listed || removed || k.coverage.Holds(id, "")

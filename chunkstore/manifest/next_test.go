@@ -14,18 +14,18 @@ import (
 func (m *Manifest) withBlocks(blocks []Block, addedAt int64, swapID string) (*Manifest, []Added) {
 	d := m.draft(addedAt, swapID)
 	var edits []edit
-	answers := make([]Added, len(blocks))
+	results := make([]Added, len(blocks))
 	for i, b := range blocks {
-		edits = append(edits, addEdit(b, &answers[i]))
+		edits = append(edits, addEdit(b, &results[i]))
 	}
 	d.applyAll(edits)
-	return d.finished(), answers
+	return d.finish(), results
 }
 
 func TestWithBlocks(t *testing.T) {
 	empty := &Manifest{Tenant: "acme"}
-	m1, answers := empty.withBlocks([]Block{testBlock(3), testBlock(1), testBlock(3)}, 1000, "id-1")
-	require.Equal(t, []Added{{Version: 1}, {Version: 1}, {Version: 1}}, answers)
+	m1, results := empty.withBlocks([]Block{testBlock(3), testBlock(1), testBlock(3)}, 1000, "id-1")
+	require.Equal(t, []Added{{Version: 1}, {Version: 1}, {Version: 1}}, results)
 	require.Equal(t, "acme", m1.Tenant)
 	require.EqualValues(t, 1, m1.Version)
 	require.Equal(t, "id-1", m1.SwapID)
@@ -35,17 +35,17 @@ func TestWithBlocks(t *testing.T) {
 	require.NoError(t, m1.validate())
 	require.Empty(t, empty.Blocks, "the base version must not be modified")
 
-	m2, answers := m1.withBlocks([]Block{testBlock(2), testBlock(1)}, 2000, "id-2")
-	require.Equal(t, []Added{{Version: 2}, {Version: 1}}, answers)
+	m2, results := m1.withBlocks([]Block{testBlock(2), testBlock(1)}, 2000, "id-2")
+	require.Equal(t, []Added{{Version: 2}, {Version: 1}}, results)
 	require.Len(t, m2.Blocks, 3)
 	require.Len(t, m1.Blocks, 2)
 
-	same, answers := m2.withBlocks([]Block{testBlock(2)}, 3000, "id-3")
+	same, results := m2.withBlocks([]Block{testBlock(2)}, 3000, "id-3")
 	require.Same(t, m2, same, "adding a known block must not create a version")
-	require.Equal(t, []Added{{Version: 2}}, answers)
+	require.Equal(t, []Added{{Version: 2}}, results)
 }
 
-func TestBlocksThatAreCoveredDoNotComeBack(t *testing.T) {
+func TestCoveredBlocksAreNotAddedAgain(t *testing.T) {
 	merged := testBlock(7)
 	merged.Level, merged.Sources = 2, []ulid.ULID{testBlock(1).ULID, testBlock(2).ULID}
 	merged.AddedVersion = 5
@@ -53,17 +53,17 @@ func TestBlocksThatAreCoveredDoNotComeBack(t *testing.T) {
 		Tenant: "acme", Version: 9, SwapID: "x", Blocks: []Block{merged},
 		Removed: []RemovedBlock{{ULID: testBlock(3).ULID, RemovedAt: 1}},
 	}
-	same, answers := m.withBlocks([]Block{testBlock(1), testBlock(2), testBlock(3)}, 1, "y")
+	same, results := m.withBlocks([]Block{testBlock(1), testBlock(2), testBlock(3)}, 1, "y")
 	require.Same(t, m, same)
-	require.Equal(t, []Added{{5, true}, {5, true}, {9, true}}, answers)
+	require.Equal(t, []Added{{5, true}, {5, true}, {9, true}}, results)
 
-	next, answers := m.withBlocks([]Block{testBlock(3), testBlock(4), testBlock(3)}, 1, "y")
+	next, results := m.withBlocks([]Block{testBlock(3), testBlock(4), testBlock(3)}, 1, "y")
 	require.EqualValues(t, 10, next.Version)
 	require.Equal(t, m.Removed, next.Removed, "removed blocks must stay recorded")
 	require.Len(t, next.Blocks, 2)
-	for i, answer := range answers {
-		require.Equal(t, i != 1, answer.Covered)
-		require.LessOrEqual(t, answer.Version, next.Version)
+	for i, result := range results {
+		require.Equal(t, i != 1, result.Covered)
+		require.LessOrEqual(t, result.Version, next.Version)
 	}
 }
 
@@ -82,8 +82,8 @@ func TestFind(t *testing.T) {
 	require.False(t, ok)
 }
 
-func TestInvalidBlocksAreRefused(t *testing.T) {
-	for name, spoil := range map[string]func(*Block){
+func TestValidateRejectsInvalidBlocks(t *testing.T) {
+	for name, invalidate := range map[string]func(*Block){
 		"no ULID":           func(b *Block) { b.ULID = ulid.ULID{} },
 		"times":             func(b *Block) { b.MinTime = b.MaxTime + 1 },
 		"level":             func(b *Block) { b.Level = 0 },
@@ -95,7 +95,7 @@ func TestInvalidBlocksAreRefused(t *testing.T) {
 		"label has no name": func(b *Block) { b.Labels = map[string]string{"": "x"} },
 	} {
 		b := testBlock(1)
-		spoil(&b)
+		invalidate(&b)
 		require.Equal(t, errkind.Invalid, errkind.Of(b.validate()), name)
 	}
 }

@@ -49,7 +49,7 @@ type Owner struct {
 	weight  int
 	// pollStates holds the per-tenant state of Poll and MarkCompared. Its entries are not evicted
 	// with the manifests.
-	observed map[string]*observation
+	pollStates map[string]*pollState
 
 	// listErr is the error of the last failed tenant listing. listFailures counts consecutive
 	// failures.
@@ -72,7 +72,7 @@ func (o *Owner) OnChange(fn func(tenantID string, version uint64)) {
 	o.onChange = append(o.onChange, fn)
 }
 
-func (o *Owner) noteChange(m *Manifest) {
+func (o *Owner) notifyChange(m *Manifest) {
 	for _, fn := range o.onChange {
 		fn(m.Tenant, m.Version)
 	}
@@ -108,7 +108,7 @@ type tenantState struct {
 
 	// lockCh is the tenant lock, which serializes bucket requests for the tenant's manifest. It is
 	// a channel so that waiting can be cancelled by a context.
-	turn chan struct{}
+	lockCh chan struct{}
 	// current is the cached manifest, or nil if none is loaded. Writes require the tenant lock.
 	current atomic.Pointer[Manifest]
 	// confirmed is when current was last known to be the newest version, according to Owner.now.
@@ -136,14 +136,14 @@ type tenantState struct {
 // Block.AddedAt and for the age of cached manifests.
 func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Owner {
 	return &Owner{
-		bkt:       bkt,
-		now:       now,
-		log:       log,
-		metrics:   newMetrics(reg),
-		maxWeight: maxLoadedWeight,
-		tenants:   map[string]*tenantState{},
-		observed:  map[string]*observation{},
-		recent:    list.New(),
+		bkt:        bkt,
+		now:        now,
+		log:        log,
+		metrics:    newMetrics(reg),
+		maxWeight:  maxLoadedWeight,
+		tenants:    map[string]*tenantState{},
+		pollStates: map[string]*pollState{},
+		recent:     list.New(),
 	}
 }
 
@@ -154,7 +154,7 @@ func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg pro
 // The error is of kind Corrupt if the manifest cannot be decoded, and of kind Unavailable if the
 // bucket fails. Errors are not cached, so the next call tries again.
 func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error) {
-	c, err := o.use(tenantID)
+	c, err := o.acquire(tenantID)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error)
 	if m := c.current.Load(); m != nil {
 		return m, nil
 	}
-	return o.talk(ctx, c, "load", func() (*Manifest, error) {
+	return o.withLock(ctx, c, "load", func() (*Manifest, error) {
 		if m := c.current.Load(); m != nil {
 			return m, nil
 		}
@@ -171,14 +171,14 @@ func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error)
 }
 
 // withLock calls fn while it holds the tenant lock. operation describes fn in error messages.
-func (o *Owner) talk(ctx context.Context, c *tenantState, what string, fn func() (*Manifest, error)) (*Manifest, error) {
+func (o *Owner) withLock(ctx context.Context, c *tenantState, operation string, fn func() (*Manifest, error)) (*Manifest, error) {
 	if err := c.lock(ctx); err != nil {
-		return nil, fmt.Errorf("%s manifest of tenant %s: wait for %s: %w", what, c.tenant, o.bkt.Name(), err)
+		return nil, fmt.Errorf("%s manifest of tenant %s: wait for %s: %w", operation, c.tenant, o.bkt.Name(), err)
 	}
 	defer c.unlock()
 	m, err := fn()
 	if err != nil {
-		return nil, fmt.Errorf("%s manifest of tenant %s: %w", what, c.tenant, err)
+		return nil, fmt.Errorf("%s manifest of tenant %s: %w", operation, c.tenant, err)
 	}
 	return m, nil
 }
@@ -203,14 +203,14 @@ func (o *Owner) loaded(tenantID string) *tenantState {
 // nothing has changed, and concurrent calls share requests. Errors are as for Current. After an
 // error of kind Corrupt, Current also fails.
 func (o *Owner) Refresh(ctx context.Context, tenantID string) (*Manifest, error) {
-	c, err := o.use(tenantID)
+	c, err := o.acquire(tenantID)
 	if err != nil {
 		return nil, err
 	}
 	defer o.release(c)
 
 	before := c.refreshesBegun.Load()
-	return o.talk(ctx, c, "refresh", func() (*Manifest, error) {
+	return o.withLock(ctx, c, "refresh", func() (*Manifest, error) {
 		if m := c.current.Load(); m != nil && c.lastRefresh.Load() > before {
 			return m, nil // Another refresh started after this call and has succeeded.
 		}
@@ -266,7 +266,7 @@ func (o *Owner) Check() error {
 
 // acquire returns the tenant's state and creates it if necessary. The state cannot be evicted until
 // the caller passes it to release.
-func (o *Owner) use(tenantID string) (*tenantState, error) {
+func (o *Owner) acquire(tenantID string) (*tenantState, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
 	}
@@ -275,7 +275,7 @@ func (o *Owner) use(tenantID string) (*tenantState, error) {
 	defer o.mu.Unlock()
 	c, ok := o.tenants[tenantID]
 	if !ok {
-		c = &tenantState{tenant: tenantID, turn: make(chan struct{}, 1)}
+		c = &tenantState{tenant: tenantID, lockCh: make(chan struct{}, 1)}
 		c.element = o.recent.PushFront(c)
 		o.tenants[tenantID] = c
 	}
@@ -292,7 +292,7 @@ func (o *Owner) release(c *tenantState) {
 	c.users--
 	m := c.current.Load()
 	if m == nil && c.users == 0 {
-		o.forget(c)
+		o.evict(c)
 		return
 	}
 
@@ -306,13 +306,13 @@ func (o *Owner) release(c *tenantState) {
 		old := e.Value.(*tenantState) //nolint:forcetypeassert // the list holds nothing else
 		e = e.Prev()
 		if old.users == 0 {
-			o.forget(old)
+			o.evict(old)
 		}
 	}
 }
 
 // evict removes an unused tenant from the cache. The caller must hold o.mu.
-func (o *Owner) forget(c *tenantState) {
+func (o *Owner) evict(c *tenantState) {
 	o.weight -= c.weight
 	o.recent.Remove(c.element)
 	delete(o.tenants, c.tenant)
@@ -324,11 +324,11 @@ func (c *tenantState) lock(ctx context.Context) error {
 		return err
 	}
 	select {
-	case c.turn <- struct{}{}:
+	case c.lockCh <- struct{}{}:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (c *tenantState) unlock() { <-c.turn }
+func (c *tenantState) unlock() { <-c.lockCh }

@@ -80,7 +80,7 @@ func TestRefreshAfterALongPause(t *testing.T) {
 	require.EqualValues(t, 12, m.Version)
 }
 
-func TestRefreshUnderAClockThatGoesBack(t *testing.T) {
+func TestRefreshAfterClockStepsBack(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 	bkt := bucket.NewInMemoryWithClock(clock.now)
 	o := newTestOwner(bkt, clock.now)
@@ -99,7 +99,7 @@ func TestRefreshUnderAClockThatGoesBack(t *testing.T) {
 // TestAddByPausedOwnerDoesNotForkHistory pauses an Owner together with its clock, so that it cannot
 // detect the pause. Its next version number is used and pruned in the meantime, so its put
 // succeeds.
-func TestAPausedOwnerDoesNotForkTheHistory(t *testing.T) {
+func TestAddByPausedOwnerDoesNotForkHistory(t *testing.T) {
 	for _, known := range []int{0, 2} { // The version that the paused Owner has cached. 0 means an empty manifest.
 		clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 		bkt := bucket.NewInMemoryWithClock(clock.now)
@@ -129,7 +129,7 @@ func TestAPausedOwnerDoesNotForkTheHistory(t *testing.T) {
 
 // TestForkIsDetectedAfterListingFailure fails the listing after the put, so that the Owner cannot
 // detect that it wrote a forked version. A retry must not treat that version as the newest.
-func TestForkThatCouldNotBeSeenAtOnce(t *testing.T) {
+func TestForkIsDetectedAfterListingFailure(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 	bkt := faultbucket.New(bucket.NewInMemoryWithClock(clock.now), nil)
 	o := newTestOwner(bkt, clock.now)

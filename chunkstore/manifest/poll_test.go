@@ -22,7 +22,7 @@ func TestPollInterval(t *testing.T) {
 
 // TestPollBacksOffForIdleTenant checks that polls of an idle tenant become less frequent, that
 // changes by other processes are still found, and that local changes are visible immediately.
-func TestPollSparesRequests(t *testing.T) {
+func TestPollBacksOffForIdleTenant(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	clock := func() time.Time { return now }
 	bkt := countbucket.New(bucket.NewInMemoryWithClock(clock))
@@ -33,7 +33,7 @@ func TestPollSparesRequests(t *testing.T) {
 
 	// pollFor calls Poll every five minutes for the given hours and returns the number of bucket
 	// operations.
-	day := func(hours int) int {
+	pollFor := func(hours int) int {
 		bkt.Reset()
 		for range hours * 12 {
 			now = now.Add(5 * time.Minute)
@@ -42,11 +42,11 @@ func TestPollSparesRequests(t *testing.T) {
 		}
 		return len(bkt.Ops())
 	}
-	first := day(2)
+	first := pollFor(2)
 	require.InDelta(t, 12, first, 3, "an active tenant is polled every ten minutes")
-	day(22)
-	require.LessOrEqual(t, day(24), 14, "after an idle day, one request is sent every two hours")
-	require.LessOrEqual(t, day(24), 12)
+	pollFor(22)
+	require.LessOrEqual(t, pollFor(24), 14, "after an idle day, one request is sent every two hours")
+	require.LessOrEqual(t, pollFor(24), 12)
 
 	_, err = other.Add(ctx, "acme", testBlock(2))
 	require.NoError(t, err)
@@ -57,9 +57,9 @@ func TestPollSparesRequests(t *testing.T) {
 		require.NoError(t, err)
 	}
 	require.LessOrEqual(t, seen, 25, "the change must be found within two hours")
-	require.GreaterOrEqual(t, day(1), 6, "a change restores the ten-minute interval")
+	require.GreaterOrEqual(t, pollFor(1), 6, "a change restores the ten-minute interval")
 
-	day(48)
+	pollFor(48)
 	_, err = o.Add(ctx, "acme", testBlock(3))
 	require.NoError(t, err)
 	bkt.Reset()
@@ -67,12 +67,12 @@ func TestPollSparesRequests(t *testing.T) {
 	require.NoError(t, err)
 	require.EqualValues(t, 3, m.Version)
 	require.Empty(t, bkt.Ops())
-	require.GreaterOrEqual(t, day(1), 6)
+	require.GreaterOrEqual(t, pollFor(1), 6)
 }
 
 // TestRefreshRereadsOnlyChangedObject checks that a listing confirms the cached version without a
 // read, unless the object was rewritten under the same number.
-func TestAListingProvesWhatIsInMemory(t *testing.T) {
+func TestRefreshRereadsOnlyChangedObject(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	clock := func() time.Time { return now }
 	inner := bucket.NewInMemoryWithClock(clock)

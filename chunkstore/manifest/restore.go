@@ -22,12 +22,12 @@ var ErrReadable = errors.New("the newest manifest version is readable")
 // A block keeps its AddedAt and AddedVersion if AddedVersion is set and does not exceed the new
 // version.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
-	c, err := o.use(tenantID)
+	c, err := o.acquire(tenantID)
 	if err != nil {
 		return nil, err
 	}
 	defer o.release(c)
-	return o.talk(ctx, c, "restore", func() (*Manifest, error) { return o.restore(ctx, c, m, force) })
+	return o.withLock(ctx, c, "restore", func() (*Manifest, error) { return o.restore(ctx, c, m, force) })
 }
 
 func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force bool) (*Manifest, error) {
@@ -47,7 +47,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 		}
 	}
 
-	next, err := o.restored(c.tenant, highest+1, m)
+	next, err := o.buildRestored(c.tenant, highest+1, m)
 	if err != nil {
 		return nil, err
 	}
@@ -60,16 +60,16 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	}
 
 	c.current.Store(next)
-	o.noteChange(next)
+	o.notifyChange(next)
 	return next, nil
 }
 
 // buildRestored returns a validated copy of m that can be stored as the given version.
-func (o *Owner) restored(tenantID string, version uint64, m Manifest) (*Manifest, error) {
+func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Manifest, error) {
 	m.Tenant, m.Version, m.SwapID, m.SourcesIn = tenantID, version, rand.Text(), 0
 	m.Lost, m.Blocks = slices.Clone(m.Lost), slices.Clone(m.Blocks)
 	for i, b := range m.Blocks {
-		b, err := b.prepared()
+		b, err := b.normalized()
 		if err != nil {
 			return nil, err
 		}
@@ -82,7 +82,7 @@ func (o *Owner) restored(tenantID string, version uint64, m Manifest) (*Manifest
 	slices.SortFunc(m.Blocks, compareBlocks)
 	slices.SortFunc(m.Lost, compareLost)
 	m.Lost = slices.CompactFunc(m.Lost, func(a, b LostRange) bool { return compareLost(a, b) == 0 })
-	m.normalise()
+	m.normalize()
 	return &m, m.validate()
 }
 

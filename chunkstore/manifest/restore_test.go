@@ -53,7 +53,7 @@ func TestRestore(t *testing.T) {
 	require.ErrorContains(t, err, "listed twice")
 }
 
-func TestRestoreOfNothing(t *testing.T) {
+func TestRestoreWithoutExistingVersions(t *testing.T) {
 	o := newTestOwner(bucket.NewInMemory(), time.Now)
 	m, newest, err := o.NewestReadable(t.Context(), "acme")
 	require.NoError(t, err)
@@ -64,7 +64,7 @@ func TestRestoreOfNothing(t *testing.T) {
 	require.EqualValues(t, 1, m.Version)
 }
 
-func TestRestoreGuessesNothing(t *testing.T) {
+func TestRestoreHandlesBucketFailures(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0))
 	buckettest.Put(t, o.bkt, Key("acme", 2), "broken")
 	bkt := faultbucket.New(o.bkt, faultbucket.On("Get", faultbucket.Before))

@@ -19,7 +19,7 @@ func TestSourcesAreWrittenOnce(t *testing.T) {
 	old := testBlock(0)
 	old.Level, old.Sources = 3, nil
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
-	for range fewSources {
+	for range minSourcesToOmit {
 		var id ulid.ULID
 		for i := range id {
 			id[i] = byte(rnd.Uint32())

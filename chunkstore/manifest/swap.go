@@ -16,9 +16,9 @@ import (
 
 // request is an edit that waits to be written to a tenant's manifest.
 type request struct {
-	edit edit
-	done chan error // Buffered, and receives at most one result.
-	left bool       // True if the caller has stopped waiting. Guarded by queue.mu.
+	edit      edit
+	done      chan error // Buffered, and receives at most one result.
+	abandoned bool       // True if the caller has stopped waiting. Guarded by queue.mu.
 }
 
 // queue holds the edits of one tenant that wait for the next manifest version.
@@ -31,14 +31,14 @@ type queue struct {
 func (q *queue) push(rs ...*request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.waiting = slices.DeleteFunc(append(q.waiting, rs...), func(r *request) bool { return r.left })
+	q.waiting = slices.DeleteFunc(append(q.waiting, rs...), func(r *request) bool { return r.abandoned })
 }
 
 // abandon removes r from the queue. If r is part of a write in progress, it may still be applied,
 // but it is not queued again if that write fails.
-func (q *queue) leave(r *request) {
+func (q *queue) abandon(r *request) {
 	q.mu.Lock()
-	r.left = true
+	r.abandoned = true
 	q.mu.Unlock()
 	q.push()
 }
@@ -47,7 +47,7 @@ func (q *queue) leave(r *request) {
 // arrive while a version is being written are batched into the following version. The caller that
 // gets the tenant lock writes the batch.
 func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
-	c, err := o.use(tenantID)
+	c, err := o.acquire(tenantID)
 	if err != nil {
 		return err
 	}
@@ -58,18 +58,18 @@ func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	select {
 	case err := <-r.done:
 		return err
-	case c.turn <- struct{}{}:
+	case c.lockCh <- struct{}{}:
 		defer c.unlock()
-		return o.lead(ctx, c, r)
+		return o.writeBatch(ctx, c, r)
 	case <-ctx.Done():
-		c.queue.leave(r)
+		c.queue.abandon(r)
 		return ctx.Err()
 	}
 }
 
 // writeBatch writes all queued edits in one manifest version and returns the result of r. It writes
 // nothing if an earlier batch already included r. The caller must hold the tenant lock.
-func (o *Owner) lead(ctx context.Context, c *tenantState, r *request) error {
+func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) error {
 	select {
 	case err := <-r.done:
 		return err
@@ -89,7 +89,7 @@ func (o *Owner) lead(ctx context.Context, c *tenantState, r *request) error {
 	if err != nil && ctx.Err() != nil {
 		// Only this caller was cancelled. Requeue the other requests, so that the next holder of
 		// the tenant lock writes them.
-		c.queue.leave(r)
+		c.queue.abandon(r)
 		c.queue.push(batch...)
 		return err
 	}
@@ -112,7 +112,7 @@ func (o *Owner) lead(ctx context.Context, c *tenantState, r *request) error {
 func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error, []Version, error) {
 	for {
 		base := c.current.Load() // If base is outdated, create detects it.
-		if !o.trusted(c) {
+		if !o.canProbe(c) {
 			var err error
 			if base, err = o.load(ctx, c); err != nil {
 				return nil, nil, err
@@ -132,7 +132,7 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 			continue
 		}
 
-		won, err := o.create(ctx, c, d.finished())
+		won, err := o.create(ctx, c, d.finish())
 		if err != nil {
 			o.metrics.swaps.WithLabelValues(swapFailed).Inc()
 			return nil, nil, err
@@ -155,29 +155,29 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		return false, err
 	}
 
-	put := o.bkt.PutIfAbsent(ctx, Key(c.tenant, next.Version), data)
-	if put == nil {
+	putErr := o.bkt.PutIfAbsent(ctx, Key(c.tenant, next.Version), data)
+	if putErr == nil {
 		o.metrics.swaps.WithLabelValues(swapWon).Inc()
 		return true, nil
 	}
 
-	there, err := o.read(ctx, c.tenant, next.Version)
+	stored, err := o.read(ctx, c.tenant, next.Version)
 	switch {
-	case errors.Is(err, errAbsent) && errors.Is(put, bucket.ErrExists):
+	case errors.Is(err, errAbsent) && errors.Is(putErr, bucket.ErrExists):
 		// The version existed but has been pruned, so the cached manifest is far behind. Force a
 		// listing.
 		c.confirmed = time.Time{}
-		return false, errkind.New(errkind.Unavailable, "version %d existed but was deleted before it could be read: %w", next.Version, put)
+		return false, errkind.New(errkind.Unavailable, "version %d existed but was deleted before it could be read: %w", next.Version, putErr)
 	case errors.Is(err, errAbsent):
-		return false, errkind.Transient(put) // The put may still complete. The next attempt then finds the version.
+		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
-		return false, o.noteCorrupt(c, fmt.Errorf("%w (after put failed: %w)", err, put))
-	case there.SwapID == next.SwapID:
+		return false, o.invalidateIfCorrupt(c, fmt.Errorf("%w (after put failed: %w)", err, putErr))
+	case stored.SwapID == next.SwapID:
 		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
 		return true, nil
 	}
 	o.metrics.swaps.WithLabelValues(swapLost).Inc()
-	c.current.Store(there)
+	c.current.Store(stored)
 	return false, nil
 }
 
@@ -200,31 +200,31 @@ func (o *Owner) verifyHistory(
 	newest, results := d.next, first
 	if n := len(entries); n > 0 && entries[n-1].Number > d.next.Version {
 		if newest, _, err = o.newestListed(ctx, c); err != nil {
-			return nil, nil, o.noteCorrupt(c, err)
+			return nil, nil, o.invalidateIfCorrupt(c, err)
 		}
-		again := newest.draft(0, "") // This draft changes only if the newest version lacks the edits.
-		results = again.applyAll(edits)
+		replay := newest.draft(0, "") // This draft changes only if the newest version lacks the edits.
+		results = replay.applyAll(edits)
 		for i := range results {
-			again.changed = again.changed || results[i] != nil && first[i] == nil
+			replay.changed = replay.changed || results[i] != nil && first[i] == nil
 		}
 
 		// A finished tenant deletion removes all earlier versions, so a version based on one of
 		// them must be removed too.
 		deleted := newest.tenantDeletionFinished() && !d.base.tenantDeletionFinished()
-		if deleted || again.changed && forked(entries, d.next.Version) {
-			o.undo(ctx, c.tenant, d.next, newest)
+		if deleted || replay.changed && forked(entries, d.next.Version) {
+			o.deleteFork(ctx, c.tenant, d.next, newest)
 		}
-		if again.changed {
+		if replay.changed {
 			return nil, nil, nil
 		}
 	}
 
 	c.current.Store(newest)
-	o.noteNewest(c, newest, began)
+	o.markNewest(c, newest, began)
 	o.metrics.added.Add(float64(d.added))
 	o.metrics.removed.WithLabelValues(removedReplaced).Add(float64(d.replaced))
 	o.metrics.removed.WithLabelValues(removedDropped).Add(float64(d.dropped))
-	o.noteChange(newest)
+	o.notifyChange(newest)
 	return results, entries, nil
 }
 
@@ -239,7 +239,7 @@ func forked(entries []Version, version uint64) bool {
 // deleteFork deletes a version that is not part of the manifest history. A failure is harmless. The
 // version is never the highest in a listing, and readers that probe for the next version number do
 // not reach it.
-func (o *Owner) undo(ctx context.Context, tenantID string, forked, newest *Manifest) {
+func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapForked).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
 	o.log.Warn("discarded manifest version that was based on an outdated manifest",
@@ -258,7 +258,7 @@ const (
 // prune deletes the manifest versions that no reader can still need. A failure is logged, and the
 // next write retries.
 func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
-	keys := obsolete(tenantID, entries)
+	keys := obsoleteKeys(tenantID, entries)
 	// The timestamps of a filesystem bucket come from the local clock.
 	if len(keys) == 0 || !o.clockCheck.Trusts(o.now()) {
 		return
@@ -271,7 +271,7 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 // obsoleteKeys returns the object keys of the manifest versions that can be pruned. entries must be
 // in ascending order. A version that may store block sources for a retained version is also
 // retained.
-func obsolete(tenantID string, entries []Version) (keys []string) {
+func obsoleteKeys(tenantID string, entries []Version) (keys []string) {
 	kept := uint64(0) // The lowest version retained so far.
 	for i, e := range slices.Backward(entries) {
 		hasSources := e.Number%allSourcesEvery == 0 && kept-e.Number < allSourcesEvery

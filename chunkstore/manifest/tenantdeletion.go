@@ -66,9 +66,9 @@ func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 		case t == nil:
 			return nil
 		case t.FinishedAt != 0:
-			return conflict("tenant deletion already finished at %s", instant(t.FinishedAt))
+			return conflict("tenant deletion already finished at %s", formatMillis(t.FinishedAt))
 		case t.Blocks > 0:
-			return conflict("grace period ended at %s and the tenant's blocks are being deleted", instant(t.GraceUntil))
+			return conflict("grace period ended at %s and the tenant's blocks are being deleted", formatMillis(t.GraceUntil))
 		}
 		d.next.TenantDeletion = nil
 		d.changed = true
@@ -88,12 +88,12 @@ func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 		case t.FinishedAt != 0 || t.Blocks > 0 && len(d.next.Blocks) == 0:
 			return nil
 		case d.at != 0 && d.at < t.GraceUntil:
-			return conflict("grace period does not end until %s", instant(t.GraceUntil))
+			return conflict("grace period does not end until %s", formatMillis(t.GraceUntil))
 		case len(d.next.Blocks) == 0:
 			return nil
 		}
 
-		deletion, remembered := *t, d.next.lookup().removed
+		deletion, remembered := *t, d.next.buildIndex().removed
 		for i := range d.next.Blocks {
 			b := &d.next.Blocks[i]
 			deletion.Blocks++
@@ -133,4 +133,4 @@ func (o *Owner) FinishTenantDeletion(ctx context.Context, tenantID string) error
 	})
 }
 
-func instant(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
+func formatMillis(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }

@@ -68,7 +68,7 @@ func TestTenantDeletion(t *testing.T) {
 // TestTenantIDCanBeReusedAfterDeletion checks that data of the deleted tenant does not return
 // through a late Add or an Owner with an outdated manifest. The new tenant can add blocks and can
 // be deleted again.
-func TestATenantBeginsAnew(t *testing.T) {
+func TestTenantIDCanBeReusedAfterDeletion(t *testing.T) {
 	clock := &testClock{time.UnixMilli(1_700_000_000_000)}
 	bkt := bucket.NewInMemoryWithClock(clock.now)
 	o, stale := newTestOwner(bkt, clock.now), newTestOwner(bkt, clock.now)
