@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
-// TestPutIfAbsentIsSentOnce checks correctness rule 21: whatever happens, there is one request, an unknown outcome is
-// not ErrExists, and only the object itself says who won.
+// TestPutIfAbsentIsSentOnce checks correctness rule 21. PutIfAbsent must send exactly one request
+// under any fault and must not report an unknown outcome as ErrExists. Only the stored object shows
+// which writer won.
 func TestPutIfAbsentIsSentOnce(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
@@ -45,10 +46,10 @@ func TestPutIfAbsentIsSentOnce(t *testing.T) {
 		{name: "applied but a page", fault: faultproxy.Applied(faultproxy.Answer(200, "")), applied: true, is: ErrNotS3},
 		{name: "applied but 404", fault: faultproxy.Applied(faultproxy.Answer(404, "")), applied: true, is: ErrNotS3},
 	} {
-		for _, data := range []string{"mine", ""} { // net/http repeats by itself what has no body, if it may
+		for _, data := range []string{"mine", ""} { // net/http may retry a request without a body on its own.
 			t.Run(fmt.Sprintf("%s/%d bytes", c.name, len(data)), func(t *testing.T) {
 				key := "t/" + t.Name()
-				buckettest.Keys(t, b, "t/", true) // there is a connection to be reused
+				buckettest.Keys(t, b, "t/", true) // Open a connection for the put to reuse.
 				p.ClearFaults()
 				p.FailNext(faultproxy.PutObject, c.fault)
 				err := b.PutIfAbsent(t.Context(), key, []byte(data))
@@ -78,7 +79,7 @@ func TestPutIfAbsentRace(t *testing.T) {
 	s := startServer(t)
 	clients := make([]*Bucket, rivals)
 	clients[0] = s.open(t)
-	for i := range clients[1:] { // as many processes
+	for i := range clients[1:] { // Separate clients simulate separate processes.
 		clients[i+1] = s.open(t, func(c *Config) { c.BucketName = clients[0].cfg.BucketName })
 	}
 	for round := range rounds {

@@ -18,14 +18,15 @@ import (
 )
 
 const (
-	// minPartSize and maxPartSize are the protocol's bounds of every part but the last.
+	// minPartSize and maxPartSize are the S3 limits for the size of a multipart upload part. The
+	// last part may be smaller.
 	minPartSize = 5 << 20
 	maxPartSize = 5 << 30
-	// maxParts is the protocol's bound of one upload.
+	// maxParts is the S3 limit for the number of parts in one multipart upload.
 	maxParts = 10_000
 )
 
-// lookups are the values of Config.Lookup.
+// lookups maps the values of Config.Lookup to the S3 client's bucket addressing styles.
 var lookups = map[string]minio.BucketLookupType{
 	"auto": minio.BucketLookupAuto, "path": minio.BucketLookupPath, "virtual": minio.BucketLookupDNS,
 }
@@ -37,9 +38,9 @@ const (
 	sseKMS  = "SSE-KMS"
 )
 
-// Config has the address, the credentials and the limits of an S3 bucket.
+// Config holds the address, credentials and transfer limits of an S3 bucket.
 type Config struct {
-	// Date is called with the server's time of each answer. May be nil.
+	// Date, if not nil, is called with the server time from the Date header of each response.
 	Date func(time.Time) `json:"-" yaml:"-"`
 
 	BucketName string `yaml:"bucket_name"`
@@ -67,7 +68,8 @@ type Config struct {
 	UploadBufferBytes int64         `yaml:"upload_buffer_bytes"`
 	StallTimeout      time.Duration `yaml:"stall_timeout"`
 
-	// FirstBackoff is the mean of the first pause between two tries, which doubles; zero means 100 ms. It is for tests.
+	// FirstBackoff is the mean delay before the first retry. The delay doubles with each further
+	// retry. If zero, 100 ms is used. Only tests set this field.
 	FirstBackoff time.Duration `yaml:"-"`
 }
 
@@ -128,7 +130,8 @@ func (c *Config) registerTransfer(f *flag.FlagSet) {
 			"not a long transfer that moves.")
 }
 
-// Validate returns an error for each setting that cannot work, joined: the field, the value and what would be right.
+// Validate returns the joined errors of all invalid settings. Each error names the setting and the
+// allowed values.
 func (c *Config) Validate() error {
 	var errs []error
 	refuse := func(bad bool, format string, args ...any) {
@@ -136,6 +139,7 @@ func (c *Config) Validate() error {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
+
 	refuse(c.BucketName == "", "bucket_name is empty; name the bucket")
 	refuse(strings.Contains(c.BucketName, "/"), "bucket_name is %q; use a name without slashes", c.BucketName)
 	refuse(c.Endpoint == "", "endpoint is empty; use host or host:port")
@@ -143,6 +147,7 @@ func (c *Config) Validate() error {
 		"endpoint is %q; use host or host:port without a scheme or path, and insecure for http", c.Endpoint)
 	_, known := lookups[c.Lookup]
 	refuse(!known, "lookup is %q; use auto, path or virtual", c.Lookup)
+
 	refuse((c.AccessKeyID == "") != (c.SecretAccessKey == ""),
 		"only one of access_key_id and secret_access_key is set; set both or neither")
 	refuse(c.SessionToken != "" && c.AccessKeyID == "", "session_token is set without access_key_id; set both or neither")
@@ -153,12 +158,14 @@ func (c *Config) Validate() error {
 		refuse(s.value == secret.Masked, "%s is %q, which a printed configuration shows in place of a secret; set the secret",
 			s.field, secret.Masked)
 	}
+
 	refuse((c.TLSCertFile == "") != (c.TLSKeyFile == ""),
 		"only one of tls_cert_file and tls_key_file is set; set both or neither")
 	refuse(c.Insecure && (c.TLSCAFile != "" || c.TLSCertFile != "" || c.TLSInsecureSkipVerify),
 		"insecure is set and so are tls settings; remove one of them")
 	refuse(c.SSE != sseNone && c.SSE != sseS3 && c.SSE != sseKMS, "sse is %q; use none, SSE-S3 or SSE-KMS", c.SSE)
 	refuse(c.SSEKMSKeyID != "" && c.SSE != sseKMS, "sse_kms_key_id is set and sse is %q; use SSE-KMS", c.SSE)
+
 	refuse(c.PartSizeBytes < minPartSize || c.PartSizeBytes > maxPartSize,
 		"part_size_bytes is %d; use %d (5 MiB) to %d (5 GiB)", c.PartSizeBytes, minPartSize, int64(maxPartSize))
 	refuse(c.UploadBufferBytes < c.PartSizeBytes,
@@ -167,20 +174,22 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// renewInterval is how long after a refusal of our key the sources are asked again: often enough for whoever waits for a
-// rotated key to work, and no burden for a metadata service that serves a whole machine.
+// renewInterval is the minimum time between credential reloads after the server has rejected the
+// access key. It is short enough to pick up a rotated key quickly, and long enough not to overload
+// a metadata service that the whole machine shares.
 const renewInterval = 10 * time.Second
 
-// keys are the credentials in use.
+// credentialCache holds the current S3 credentials and rate-limits forced reloads.
 type keys struct {
 	*credentials.Credentials
 
-	every   time.Duration // renewInterval, less in tests
-	renewed atomic.Int64  // when they were last given up, in Unix milliseconds
+	every   time.Duration // minimum time between forced reloads; renewInterval except in tests
+	renewed atomic.Int64  // time of the last forced reload, in Unix milliseconds
 }
 
-// expireIfRefused gives the credentials up when err says that the server does not accept the key, so that the next request asks
-// the sources anew: a file may have been written again, a role's key revoked before its time.
+// expireIfRejected expires the cached credentials if err shows that the server rejected the access
+// key. The next request then reloads them, which picks up a rewritten credentials file or replaces
+// a role key that was revoked early.
 func (k *keys) expireIfRefused(err error) {
 	answer, ok := errorResponse(err)
 	if !ok {
@@ -192,13 +201,15 @@ func (k *keys) expireIfRefused(err error) {
 	default:
 		return
 	}
+
 	now, last := time.Now().UnixMilli(), k.renewed.Load()
 	if now-last >= k.every.Milliseconds() && k.renewed.CompareAndSwap(last, now) {
 		k.Expire()
 	}
 }
 
-// newCredentials returns what signs our requests. Nothing is read or asked before the first request.
+// newCredentials returns the credentials for signing requests. They are loaded lazily by the first
+// request.
 func newCredentials(cfg Config, transport http.RoundTripper) *credentials.Credentials {
 	if cfg.AccessKeyID != "" {
 		return credentials.NewStaticV4(cfg.AccessKeyID, string(cfg.SecretAccessKey), string(cfg.SessionToken))
@@ -214,25 +225,30 @@ func newCredentials(cfg Config, transport http.RoundTripper) *credentials.Creden
 	return credentials.New(&chain{sources: sources, now: time.Now})
 }
 
-// rereadInterval is how long keys that tell no expiry are used before their source is read again. A rotation that leaves
-// the old key valid for longer goes unnoticed by requests.
+// rereadInterval is how long credentials without an expiration time are used before they are
+// reloaded. A key rotation causes no failed requests if the old key stays valid for longer than
+// this.
 const rereadInterval = time.Minute
 
+// source is a credentials provider with a name for error messages.
 type source struct {
 	name     string
 	provider credentials.Provider
 }
 
-// chain is a credentials.Provider that takes the first source which has a key. The library's own chain goes on without
-// credentials when no source has any, and the server's "access denied" then says nothing about the cause. Nor does it use keys of
-// a file without an expiry twice: it would read the file, or run the process that it names, for every request.
+// chain is a credentials.Provider that uses the first source that has an access key.
+//
+// The chain of minio-go is unsuitable for two reasons. If no source has credentials, it sends
+// anonymous requests, and the resulting "access denied" hides the cause. It also does not cache
+// file credentials that lack an expiration time, so every request would read the file or run its
+// credential process.
 type chain struct {
 	sources []source
 	now     func() time.Time
 
 	current  credentials.Provider
-	noExpiry bool      // its keys tell none
-	read     time.Time // when it was read
+	noExpiry bool      // true if the current credentials have no expiration time
+	read     time.Time // when the current credentials were retrieved
 }
 
 func (c *chain) Retrieve() (credentials.Value, error) { return c.RetrieveWithCredContext(nil) }

@@ -22,7 +22,8 @@ func writeKeys(t *testing.T, file, id, key string) {
 	require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
 }
 
-// TestKeysAreRotated: a key that the server no longer accepts is looked up again, whatever operation finds out.
+// TestRejectedCredentialsAreReloaded checks that every operation triggers a reload if the server
+// rejects the access key.
 func TestKeysAreRotated(t *testing.T) {
 	s := startServer(t)
 	t.Setenv("AWS_ACCESS_KEY_ID", "")
@@ -52,7 +53,8 @@ func TestKeysAreRotated(t *testing.T) {
 	}
 }
 
-// TestSourcesAreNotAskedAllTheTime: a key that stays wrong is looked up again now and then only.
+// TestCredentialReloadsAreRateLimited checks that an access key that stays invalid is reloaded at
+// most once per interval.
 func TestSourcesAreNotAskedAllTheTime(t *testing.T) {
 	s := startServer(t)
 	t.Setenv("AWS_ACCESS_KEY_ID", "")
@@ -65,8 +67,8 @@ func TestSourcesAreNotAskedAllTheTime(t *testing.T) {
 		_, err := b.Get(t.Context(), "t/none")
 		return err
 	}
-	require.ErrorIs(t, stat(), ErrDenied) // gives the key up
-	require.ErrorIs(t, stat(), ErrDenied) // reads it again
+	require.ErrorIs(t, stat(), ErrDenied) // Expires the credentials.
+	require.ErrorIs(t, stat(), ErrDenied) // Reloads the credentials.
 	writeKeys(t, file, s3test.AccessKey, s3test.SecretKey)
 	require.ErrorIs(t, stat(), ErrDenied)
 	b.keys.renewed.Add(-time.Hour.Milliseconds())
@@ -74,7 +76,8 @@ func TestSourcesAreNotAskedAllTheTime(t *testing.T) {
 	require.ErrorIs(t, stat(), bucket.ErrNotFound)
 }
 
-// TestAFileOfKeysIsReadNowAndThen: neither for every request nor only once.
+// TestCredentialsFileIsReloadedPeriodically checks that credentials without an expiration time are
+// cached for rereadInterval.
 func TestAFileOfKeysIsReadNowAndThen(t *testing.T) {
 	now := time.Now()
 	file := filepath.Join(t.TempDir(), "credentials")
@@ -104,10 +107,11 @@ func TestAFileOfKeysIsReadNowAndThen(t *testing.T) {
 	requireKey("role")
 	writeKeys(t, file, "next", "x")
 	now = now.Add(2 * rereadInterval)
-	requireKey("role") // which says itself how long it is good
+	requireKey("role") // These credentials have their own expiration time.
 }
 
-// TestTheNamedHostIsAsked: what an operator names is what a firewall has to let through.
+// TestConfiguredEndpointIsNotRewritten checks that the client connects to the configured host,
+// which is the host that firewall rules allow.
 func TestTheNamedHostIsAsked(t *testing.T) {
 	for endpoint, want := range map[string]string{
 		"s3.eu-central-1.amazonaws.com":           "metrics.s3.eu-central-1.amazonaws.com:443",

@@ -45,12 +45,13 @@ func (b *Bucket) GetRange(ctx context.Context, key string, off, length int64) (i
 		return nil, fmt.Errorf("get range of %s: negative range: offset %d, length %d", key, off, length)
 	}
 	if length == 0 {
-		// The protocol has no empty ranges; what is left is whether the object exists.
+		// HTTP cannot express an empty range, so only check that the object exists.
 		if _, err := b.stat(ctx, key); err != nil {
 			return nil, fmt.Errorf("get range of %s: %w", key, err)
 		}
 		return http.NoBody, nil
 	}
+
 	r, err := retry(ctx, b, func() (io.ReadCloser, error) { return b.getRange(ctx, key, off, length, "") })
 	if err != nil {
 		return nil, fmt.Errorf("get range of %s: %w", key, err)
@@ -58,7 +59,8 @@ func (b *Bucket) GetRange(ctx context.Context, key string, off, length int64) (i
 	return r, nil
 }
 
-// getRange asks for a range, of the version of the object that has an ETag unless that is empty.
+// getRange sends one request for a byte range. If etag is not empty, the request fails unless the
+// object still has that ETag.
 func (b *Bucket) getRange(ctx context.Context, key string, off, length int64, etag string) (io.ReadCloser, error) {
 	last := int64(math.MaxInt64)
 	if length <= math.MaxInt64-off {
@@ -69,13 +71,15 @@ func (b *Bucket) getRange(ctx context.Context, key string, off, length int64, et
 	if etag != "" {
 		opts.Set("If-Match", `"`+etag+`"`)
 	}
+
 	r, info, header, err := b.client.GetObject(ctx, b.cfg.BucketName, key, opts)
 	if err != nil {
 		if answer, ok := errorResponse(err); ok && answer.StatusCode == http.StatusRequestedRangeNotSatisfiable {
-			return http.NoBody, nil // the object exists and ends before off
+			return http.NoBody, nil // The object exists but ends before off.
 		}
 		return nil, err
 	}
+
 	n, err := rangeLength(header.Get("Content-Range"), info.Size, off, last)
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
@@ -83,11 +87,14 @@ func (b *Bucket) getRange(ctx context.Context, key string, off, length int64, et
 	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, off: off, left: n}, nil
 }
 
-// rangeLength says how many bytes a body has to have that answers a request for the bytes off to last, both inclusive.
+// rangeLength returns the expected body length of a response to a request for the bytes off to
+// last, both inclusive. It returns ErrNotS3 if the Content-Range or Content-Length header does not
+// match the request.
 func rangeLength(contentRange string, contentLength, off, last int64) (int64, error) {
 	if contentRange == "" && off == 0 && contentLength >= 0 && contentLength-1 <= last {
-		return contentLength, nil // the whole object, which is the range
+		return contentLength, nil // The server sent the whole object, which the range covers.
 	}
+
 	var first, end, size int64
 	_, err := fmt.Sscanf(contentRange, "bytes %d-%d/%d", &first, &end, &size)
 	if err != nil || first != off || end != min(last, size-1) || contentLength >= 0 && contentLength != end-first+1 {
@@ -122,7 +129,8 @@ func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 	})
 }
 
-// confirmMissing finds out what a 404 to HEAD means, which has no body that would say so. It always returns an error.
+// confirmMissing sends a GET to find the cause of a 404 response to HEAD, which has no body with an
+// error code. It always returns an error.
 func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 	r, err := b.getRange(ctx, key, 0, 1, "")
 	if err != nil {
@@ -131,17 +139,18 @@ func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 	return errors.Join(fmt.Errorf("%w: the object is missing and there", ErrNotS3), r.Close())
 }
 
-// body is the body of an object that ends with its context and never ends early without an error. When it breaks off, the rest is
-// asked for, up to maxAttempts-1 times.
+// body reads an object from an S3 response. Read returns an error if the context is canceled or the
+// response is truncated. If the transfer is interrupted, body requests the remaining bytes, up to
+// maxAttempts-1 times.
 type body struct {
 	io.ReadCloser
 
 	ctx     context.Context //nolint:containedctx // it bounds one body and lives no longer
 	b       *Bucket
 	key     string
-	etag    string // of the version that is read
-	off     int64  // of the next byte in the object
-	left    int64  // bytes that have to come
+	etag    string // ETag of the object version being read
+	off     int64  // offset in the object of the next byte
+	left    int64  // number of bytes still expected
 	resumed int
 }
 
@@ -159,27 +168,30 @@ func (r *body) Read(p []byte) (int, error) {
 	case err == nil, errors.Is(err, io.EOF):
 		return n, err
 	}
+
 	if r.left > 0 && r.resume(err) {
 		return n, nil
 	}
 	return n, fmt.Errorf("read %s: %w", r.key, r.b.explain(r.ctx, err))
 }
 
-// resume asks for the rest of a body that broke off with err, and reports whether it comes.
+// resume requests the remaining bytes after a read failed with err. It reports whether reading can
+// continue.
 func (r *body) resume(err error) bool {
 	if r.resumed++; r.resumed == maxAttempts || r.etag == "" || !retryable(r.ctx, err) {
 		return false
 	}
+
 	r.b.m.retries.Inc()
 	rest, err := retry(r.ctx, r.b, func() (io.ReadCloser, error) { return r.b.getRange(r.ctx, r.key, r.off, r.left, r.etag) })
 	if err != nil {
 		return false
 	}
 	if next, ok := rest.(*body); ok && next.left == r.left {
-		_ = r.ReadCloser.Close() // it is broken
+		_ = r.ReadCloser.Close() // The old response has already failed.
 		r.ReadCloser = next.ReadCloser
 		return true
 	}
-	_ = rest.Close() // the object has another length now
+	_ = rest.Close() // The object's length has changed.
 	return false
 }

@@ -96,7 +96,8 @@ func TestReadsUnderFaults(t *testing.T) {
 	}
 }
 
-// TestABodyIsOneVersion: the rest of a body that broke off is not that of another object under its key.
+// TestResumedReadDoesNotMixObjectVersions checks that an interrupted read fails if the object was
+// replaced in the meantime.
 func TestABodyIsOneVersion(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
@@ -308,7 +309,8 @@ func TestRequestsPerOperation(t *testing.T) {
 
 func ignore[T any](_ T, err error) error { return err }
 
-// TestGetStreams reads an object that is much larger than what reading it may allocate, and is alone while it does.
+// TestGetStreams checks that reading a large object allocates far less memory than its size. The
+// test is not parallel because it measures process-wide allocations.
 func TestGetStreams(t *testing.T) {
 	const size = 64 << 20
 	s := startServer(t)
@@ -405,7 +407,8 @@ func TestContextEndsBetweenTries(t *testing.T) {
 	require.ErrorContains(t, err, "503", "and why there was a pause")
 }
 
-// TestEndlessAnswers: what is not the content of an object is read up to a bound, in memory and in time.
+// TestEndlessResponsesAreLimited checks that the client reads only a limited number of bytes from
+// responses that are not object content.
 func TestEndlessAnswers(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
@@ -413,7 +416,7 @@ func TestEndlessAnswers(t *testing.T) {
 	b := p.open(t, s)
 	buckettest.Put(t, b, "t/object", "x")
 	for _, status := range []int{200, 400, 404, 503} {
-		var sent atomic.Int64 // of the longest answer; the end of an abandoned one may overlap the next
+		var sent atomic.Int64 // Size of the longest response. An abandoned response may overlap the next one.
 		endless := faultproxy.Func("endless", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 			_, _ = io.Copy(io.Discard, r.Body)
 			w.Header().Set("ETag", `"0"`)

@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
-// TestServerIsKilled has the server die by SIGKILL at one moment after the other of a write. What was there before is
-// there unchanged afterwards, or the whole new object is, and the write succeeds when it is tried again.
+// TestWriteIsAtomicWhenServerIsKilled sends SIGKILL to the server at each stage of a write. After a
+// restart, the key must have either its previous state or the complete new object, and a retry must
+// succeed.
 func TestServerIsKilled(t *testing.T) {
 	t.Parallel()
 	large, small := pattern(3*minPartSize+1), pattern(200_000)
@@ -85,14 +86,14 @@ func TestServerIsKilled(t *testing.T) {
 	}
 }
 
-// moment is when the server dies.
+// killPoint is the stage of a request at which the server is killed.
 type moment int
 
 const (
-	before moment = iota // the request reaches it
-	middle               // half of the body has
-	during               // all of the body has
-	after                // it has answered, and the answer gets lost
+	before moment = iota // before the request reaches the server
+	middle               // after half of the body was sent
+	during               // after the whole body was sent
+	after                // after the server responded; the response is dropped
 )
 
 func killing(s *server, when moment) faultproxy.Fault {
@@ -115,7 +116,7 @@ func killing(s *server, when moment) faultproxy.Fault {
 	})
 }
 
-// tripwire calls trip once so many bytes have been read.
+// tripwire is a request body that calls trip once after left bytes have been read.
 type tripwire struct {
 	io.ReadCloser
 

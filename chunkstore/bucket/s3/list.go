@@ -14,11 +14,11 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// maxEntries is what the protocol allows of keys in one answer to a listing and in one request to delete.
+// maxEntries is the S3 limit for the number of keys in one listing page or one delete request.
 const maxEntries = 1000
 
-// List implements bucket.Bucket. Objects whose keys could not be asked for, such as the markers that end in "/" by
-// which some tools represent folders, are passed over.
+// List implements bucket.Bucket. It skips objects with invalid keys, such as the directory markers
+// ending in "/" that some tools create.
 func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	if err := bucket.ValidatePrefix(prefix); err != nil {
 		return fmt.Errorf("list: %w", err)
@@ -38,7 +38,7 @@ func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn fun
 	}
 }
 
-// listing is one call of List, which survives failures in between.
+// listing holds the state of one List call, so that the call can resume after a failed request.
 type listing struct {
 	b         *Bucket
 	prefix    string
@@ -46,16 +46,18 @@ type listing struct {
 	fn        func(bucket.Object) error
 
 	page    []bucket.Object
-	last    string // the last key that was dealt with
-	stopped error  // what fn returned
+	last    string // last key passed to fn
+	stopped error  // error returned by fn
 }
 
-// resume lists what comes after l.last. It returns nil when fn has stopped the listing.
+// resume lists the keys after l.last. If fn returns an error, resume stores the error in
+// l.callbackErr and returns nil.
 func (l *listing) resume(ctx context.Context) error {
 	pages, seen := 0, 0
 	entries := l.b.client.ListObjectsIter(context.WithValue(ctx, pagesKey{}, &pages), l.b.cfg.BucketName, minio.ListObjectsOptions{
 		Prefix: l.prefix, Recursive: l.recursive, StartAfter: l.last, MaxKeys: maxEntries, FetchOwner: new(bool),
 	})
+
 	for e := range entries {
 		if e.Err != nil || pages != seen {
 			seen = pages
@@ -67,14 +69,15 @@ func (l *listing) resume(ctx context.Context) error {
 			return e.Err
 		}
 		l.page = append(l.page, entry(e))
-		if len(l.page) == maxEntries { // a page has no more, and fn may not want the next
+		if len(l.page) == maxEntries { // The page is full. Flush now, because fn may stop before the next request.
 			if err := l.flush(ctx); err != nil || l.stopped != nil {
 				return err
 			}
 		}
 	}
+
 	if err := ctx.Err(); err != nil {
-		return err // the library ends its sequence then as if it were complete
+		return err // On cancellation, minio-go ends the iterator as if the listing were complete.
 	}
 	return l.flush(ctx)
 }
@@ -86,11 +89,12 @@ func entry(e minio.ObjectInfo) bucket.Object {
 	return bucket.Object{Key: e.Key, Size: e.Size, LastModified: e.LastModified}
 }
 
-// flush hands the page to fn. The server sorts objects and common prefixes together over all pages, but lists them
-// apart within one.
+// flush sorts the buffered page and passes its entries to fn. S3 orders objects and common prefixes
+// together across pages, but returns them as two separate lists within a page.
 func (l *listing) flush(ctx context.Context) error {
 	slices.SortFunc(l.page, func(a, b bucket.Object) int { return strings.Compare(a.Key, b.Key) })
 	defer func() { l.page = l.page[:0] }()
+
 	for _, o := range l.page {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -99,7 +103,7 @@ func (l *listing) flush(ctx context.Context) error {
 			return fmt.Errorf("%w: the listing goes back from %q to %q", ErrNotS3, l.last, o.Key)
 		}
 		if o.Key == l.last || l.skip(o.Key) {
-			continue // a common prefix is seen again when a listing is resumed behind it
+			continue // A listing that resumes after a common prefix returns that prefix again.
 		}
 		l.last = o.Key
 		if l.stopped = l.fn(o); l.stopped != nil {
@@ -109,7 +113,7 @@ func (l *listing) flush(ctx context.Context) error {
 	return nil
 }
 
-// skip says whether key is neither an object of ours nor a common prefix of such.
+// skip reports whether key is a directory marker or an invalid key, which List omits.
 func (l *listing) skip(key string) bool {
 	folder, isFolder := strings.CutSuffix(key, "/")
 	if isFolder && (l.recursive || key == l.prefix) {
@@ -118,10 +122,11 @@ func (l *listing) skip(key string) bool {
 	return bucket.ValidateKey(folder) != nil
 }
 
-// maxNamed bounds the keys that one error names.
+// maxReportedKeys is the maximum number of keys that one delete error lists.
 const maxNamed = 5
 
-// Delete implements bucket.Bucket, 1000 keys a request. A request that fails ends it.
+// Delete implements bucket.Bucket. It deletes up to 1000 keys per request and stops at the first
+// failed request.
 func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 	for _, key := range keys {
 		if err := bucket.ValidateKey(key); err != nil {
@@ -137,8 +142,9 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 	return nil
 }
 
-// deleteBatch sends one request. It succeeds when the server says of each key that it is gone: the library passes over
-// some refusals, and over keys that the answer leaves out.
+// deleteBatch sends one delete request. It succeeds only if the response confirms every key as
+// deleted or missing. The check is needed because minio-go ignores some per-key errors and keys
+// that the response omits.
 func (b *Bucket) deleteBatch(ctx context.Context, keys []string) error {
 	left := make(map[string]minio.ObjectInfo, len(keys))
 	for _, key := range keys {
@@ -149,6 +155,7 @@ func (b *Bucket) deleteBatch(ctx context.Context, keys []string) error {
 	if err != nil {
 		return err
 	}
+
 	var refused []error
 	for r := range results {
 		answer, answered := errorResponse(r.Err)
@@ -156,12 +163,13 @@ func (b *Bucket) deleteBatch(ctx context.Context, keys []string) error {
 		case r.Err == nil, answered && answer.Code == minio.NoSuchKey && answer.StatusCode == 0:
 			delete(left, r.ObjectName)
 		case !answered || answer.StatusCode != 0:
-			return r.Err // it concerns the request
+			return r.Err // The whole request failed.
 		default:
 			refused = append(refused, fmt.Errorf("%s: %w", r.ObjectName, responseError{answer}))
 			delete(left, r.ObjectName)
 		}
 	}
+
 	for key := range left {
 		refused = append(refused, fmt.Errorf("%s: %w: nothing is said about it", key, ErrNotS3))
 	}

@@ -18,7 +18,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// writeObjects puts objects where the server finds them, which is faster than asking it.
+// writeObjects creates objects directly in the server's data directory, which is faster than
+// uploading them.
 func writeObjects(t *testing.T, s *server, b *Bucket, keys ...string) {
 	t.Helper()
 	for _, key := range keys {
@@ -28,8 +29,8 @@ func writeObjects(t *testing.T, s *server, b *Bucket, keys ...string) {
 	}
 }
 
-// manyKeys returns 2500 keys of t/ in order, whose listing without recursion mixes objects and common prefixes over
-// three pages.
+// manyKeys returns the expected recursive and non-recursive listings of 2500 keys under t/. The
+// non-recursive listing mixes objects and common prefixes over three pages.
 func manyKeys() (recursive, flat []string) {
 	for i := range 2500 {
 		if i%3 == 0 {
@@ -72,7 +73,7 @@ func TestListPages(t *testing.T) {
 		"an empty no content": faultproxy.Answer(204, ""),
 	} {
 		if tried++; tried > 3 && !testseed.Long() {
-			break // the server takes long for a listing, and a map begins with others each time
+			break // Listings are slow. Map iteration order selects different faults in each run.
 		}
 		for kind, want := range map[bool][]string{true: recursive, false: flat} {
 			t.Run(fmt.Sprintf("%s/recursive %t", name, kind), func(t *testing.T) {

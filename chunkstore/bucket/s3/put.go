@@ -17,9 +17,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Put implements bucket.Bucket. The body, or a part of it, is in memory before it is sent: so a reader of another
-// length is found out before there is an object, a lost request can be sent again, and no connection reads from r when
-// Put has returned.
+// Put implements bucket.Bucket. It buffers the body, or each part of a multipart upload, in memory
+// before sending it. Buffering detects a wrong size before the object is created and allows
+// retries. It also guarantees that r is not read after Put returns.
 func (b *Bucket) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	if err := bucket.ValidateKey(key); err != nil {
 		return fmt.Errorf("put: %w", err)
@@ -37,6 +37,7 @@ func (b *Bucket) put(ctx context.Context, key string, r io.Reader, size int64) e
 	case size > b.cfg.PartSizeBytes:
 		return b.putParts(ctx, key, r, size)
 	}
+
 	data, release, err := b.readPart(ctx, r, size, true)
 	if err != nil {
 		return err
@@ -48,16 +49,19 @@ func (b *Bucket) put(ctx context.Context, key string, r io.Reader, size int64) e
 	return err
 }
 
-// PutIfAbsent implements bucket.Bucket: one request with "If-None-Match: *", never repeated.
+// PutIfAbsent implements bucket.Bucket. It sends one request with "If-None-Match: *" and never
+// retries.
 func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	if err := bucket.ValidateKey(key); err != nil {
 		return fmt.Errorf("put if absent: %w", err)
 	}
+
 	opts := b.putOptions()
 	opts.SetMatchETagExcept("*")
-	// A copy, because a connection may read from it for a moment longer when the server answers early.
+	// Copy data, because the transport may still be reading the body if the server responds early.
 	_, err := b.putObject(ctx, key, bytes.Clone(data), opts)
 	b.keys.expireIfRefused(err)
+
 	switch {
 	case alreadyExists(err):
 		err = fmt.Errorf("%w (%w)", bucket.ErrExists, err)
@@ -70,7 +74,8 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 	return nil
 }
 
-// alreadyExists says whether a conditional put failed because of another object or another put of the same key.
+// alreadyExists reports whether a conditional put failed because the key exists or a concurrent put
+// of the same key conflicted.
 func alreadyExists(err error) bool {
 	answer, ok := errorResponse(err)
 	if !ok {
@@ -88,13 +93,15 @@ func alreadyExists(err error) bool {
 	}
 }
 
-// unsupported says whether the server has no conditional puts and says so.
+// isNotImplemented reports whether the server responded with status 501, which indicates that it
+// does not support conditional puts.
 func unsupported(err error) bool {
 	answer, ok := errorResponse(err)
 	return ok && answer.StatusCode == http.StatusNotImplemented
 }
 
-// putObject sends one request. The server refuses data that does not match its hash.
+// putObject uploads data in one request. The request includes the SHA-256 hash of data, so the
+// server rejects a corrupt body.
 func (b *Bucket) putObject(
 	ctx context.Context, key string, data []byte, opts minio.PutObjectOptions,
 ) (minio.UploadInfo, error) {
@@ -103,7 +110,8 @@ func (b *Bucket) putObject(
 }
 
 func (b *Bucket) putOptions() minio.PutObjectOptions {
-	// The hash of the whole is sent ahead, in place of one for each chunk.
+	// Disable streaming signatures. Requests carry the hash of the whole body instead of one per
+	// chunk.
 	return minio.PutObjectOptions{ServerSideEncryption: b.sse, DisableContentSha256: true}
 }
 
@@ -112,8 +120,9 @@ func hashOf(data []byte) string {
 	return hex.EncodeToString(h[:])
 }
 
-// readPart reads the next n bytes of r once there is memory for them, and when they are the last makes sure of that. The caller
-// calls release.
+// readPart waits for n bytes of upload buffer and reads the next n bytes of r. If last is true, it
+// also checks that r has no more data. On success, the caller must call release to return the
+// buffer.
 func (b *Bucket) readPart(ctx context.Context, r io.Reader, n int64, last bool) (data []byte, release func(), err error) {
 	if n > b.cfg.UploadBufferBytes {
 		return nil, nil, fmt.Errorf("a part has %d bytes, upload_buffer_bytes is %d", n, b.cfg.UploadBufferBytes)
@@ -126,12 +135,14 @@ func (b *Bucket) readPart(ctx context.Context, r io.Reader, n int64, last bool) 
 		b.m.buffered.Sub(float64(n))
 		b.uploads.Release(n)
 	}
+
 	r = bucket.ContextReader{Ctx: ctx, R: r}
 	data = make([]byte, n)
 	got, err := io.ReadFull(r, data)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		err = fmt.Errorf("body ends %d bytes early: %w", n-int64(got), io.ErrUnexpectedEOF)
 	}
+
 	if err == nil && last {
 		var more int64
 		if more, err = io.CopyN(io.Discard, r, 1); more > 0 {
@@ -148,15 +159,16 @@ func (b *Bucket) readPart(ctx context.Context, r io.Reader, n int64, last bool) 
 }
 
 const (
-	// abortTimeout bounds the cleaning up after a failed upload.
+	// abortTimeout limits the time spent aborting a failed multipart upload.
 	abortTimeout = 10 * time.Second
-	// hurriedAbortTimeout is for a caller who has given up, mostly because the process is to end: enough for a server
-	// that answers, and no reason for a supervisor to send SIGKILL when it does not.
+	// canceledAbortTimeout replaces abortTimeout if the upload was canceled, usually because the
+	// process is shutting down. It is long enough for a responsive server, and short enough that an
+	// unresponsive server does not cause a SIGKILL from the supervisor.
 	hurriedAbortTimeout = 2 * time.Second
 )
 
-// putParts sends an object in parts. It appears when all of them are there and the server is told to join them;
-// whatever fails before leaves nothing.
+// putMultipart writes an object with a multipart upload. The object becomes visible only when the
+// upload is completed. If any step fails, putMultipart aborts the upload.
 func (b *Bucket) putParts(ctx context.Context, key string, r io.Reader, size int64) error {
 	id, err := retry(ctx, b, func() (string, error) {
 		return b.client.NewMultipartUpload(ctx, b.cfg.BucketName, key, b.putOptions())
@@ -164,10 +176,12 @@ func (b *Bucket) putParts(ctx context.Context, key string, r io.Reader, size int
 	if err != nil {
 		return err
 	}
+
 	parts, err := b.sendParts(ctx, key, id, r, size)
 	if err == nil {
-		// When an answer gets lost after the fact, the next try finds no upload any more and Put fails although the
-		// object is there, which is among what an error of Put may mean.
+		// If the response to a successful request is lost, the retry fails because the upload no
+		// longer exists. Put then returns an error although the object exists, which the Bucket
+		// contract allows.
 		_, err = retry(ctx, b, func() (minio.UploadInfo, error) {
 			opts := minio.PutObjectOptions{}
 			return b.client.CompleteMultipartUpload(ctx, b.cfg.BucketName, key, id, parts, opts)
@@ -179,15 +193,16 @@ func (b *Bucket) putParts(ctx context.Context, key string, r io.Reader, size int
 	return err
 }
 
-// sendParts reads one part after the other and sends as many at a time as there is memory for. It returns when no part
-// is on its way any more.
+// sendParts reads the parts of r in order and uploads as many concurrently as the upload buffer
+// allows. It returns only after all part requests have finished.
 func (b *Bucket) sendParts(
 	ctx context.Context, key, id string, r io.Reader, size int64,
 ) ([]minio.CompletePart, error) {
-	// A failure ends reading only. Parts that are on their way are waited for, because a server may store a part after
-	// the upload was aborted, and then keeps it.
+	// A failure stops reading but does not cancel the parts in flight. A server may store a part
+	// that arrives after the upload was aborted, and would then keep that part.
 	reading, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
+
 	partSize := max(b.cfg.PartSizeBytes, (size+maxParts-1)/maxParts)
 	parts := make([]minio.CompletePart, (size+partSize-1)/partSize)
 	var sending sync.WaitGroup
@@ -195,7 +210,7 @@ func (b *Bucket) sendParts(
 		left := size - int64(i)*partSize
 		data, release, err := b.readPart(reading, r, min(left, partSize), left <= partSize)
 		if err != nil {
-			fail(err) // unless a part failed before, which then is why reading ended
+			fail(err) // If a part failed earlier, its error remains the cause.
 			break
 		}
 		sending.Go(func() {
@@ -207,6 +222,7 @@ func (b *Bucket) sendParts(
 			parts[i] = minio.CompletePart{PartNumber: i + 1, ETag: etag}
 		})
 	}
+
 	sending.Wait()
 	return parts, context.Cause(reading)
 }
@@ -220,8 +236,8 @@ func (b *Bucket) sendPart(ctx context.Context, key, id string, number int, data 
 	return part.ETag, err
 }
 
-// abort removes the parts of a failed upload, also when the caller's context has ended. What cannot be removed is left to
-// the bucket's lifecycle rule.
+// abort removes the parts of a failed multipart upload, even if ctx is canceled. If that fails, the
+// parts remain until a lifecycle rule of the bucket removes them.
 func (b *Bucket) abort(ctx context.Context, key, id string) {
 	timeout := abortTimeout
 	if ctx.Err() != nil {
@@ -229,6 +245,7 @@ func (b *Bucket) abort(ctx context.Context, key, id string) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
+
 	_, err := retry(ctx, b, func() (struct{}, error) {
 		return struct{}{}, b.client.AbortMultipartUpload(ctx, b.cfg.BucketName, key, id)
 	})

@@ -22,7 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// smallParts has objects of more than 5 MiB sent in parts, two at a time.
+// smallParts configures 5 MiB upload parts, of which two are sent concurrently.
 func smallParts(c *Config) { c.PartSizeBytes, c.UploadBufferBytes = minPartSize, 2*minPartSize }
 
 func zeros(n int64) io.Reader { return io.LimitReader(zeroReader{}, n) }
@@ -34,7 +34,7 @@ func (zeroReader) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// pattern is n bytes in which no two parts are equal.
+// pattern returns n bytes of non-repeating data, so that all upload parts differ.
 func pattern(n int) []byte {
 	data := make([]byte, 0, n+16)
 	for i := 0; len(data) < n; i++ {
@@ -43,7 +43,7 @@ func pattern(n int) []byte {
 	return data[:n]
 }
 
-// requireUploads checks how many multipart uploads have begun and not ended.
+// requireUploads asserts the number of incomplete multipart uploads.
 func requireUploads(t *testing.T, b *Bucket, want int) {
 	t.Helper()
 	r, err := b.client.ListMultipartUploads(t.Context(), b.cfg.BucketName, "", "", "", "", 10)
@@ -72,7 +72,7 @@ func TestPutInParts(t *testing.T) {
 		require.True(t, bytes.Equal(data, []byte(got)), "size %d", size)
 		parts := (size + minPartSize - 1) / minPartSize
 		if parts == 1 {
-			parts = 0 // one request that is no part
+			parts = 0 // A small object does not use a multipart upload.
 		}
 		require.Equal(t, parts, p.Count(faultproxy.UploadPart))
 	}
@@ -212,8 +212,8 @@ func TestPutEndsWithItsContext(t *testing.T) {
 		defer close(stored)
 		forward.ServeHTTP(w, r)
 	})
-	// A server may store a part that it holds already after it was told to abort. So one part is stored in whole, and
-	// no other reaches the server.
+	// A server may still store a part in flight after an abort. To avoid that race, let one part
+	// finish and keep all later parts from reaching the server.
 	second := faultproxy.Func("cancel", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		<-stored
 		cancel()
@@ -223,10 +223,10 @@ func TestPutEndsWithItsContext(t *testing.T) {
 	require.ErrorIs(t, b.Put(ctx, "t/object", zeros(50*minPartSize), 50*minPartSize), context.Canceled)
 	require.Less(t, p.Count(faultproxy.UploadPart), 6)
 	requireMissing(t, b, "t/object")
-	requireUploads(t, b, 0) // the parts are removed although the context has ended
+	requireUploads(t, b, 0) // The upload is aborted even though the context is canceled.
 }
 
-// TestUploadMemory has many uploads at the same time share the memory of two parts.
+// TestUploadMemory checks that concurrent uploads share an upload buffer that fits two parts.
 func TestUploadMemory(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
@@ -289,7 +289,8 @@ func TestEncryptionIsAskedFor(t *testing.T) {
 	}
 }
 
-// TestEarlyAnswer has the server refuse parts that it has not read: connections go on reading from what is sent again.
+// TestPutRetriesAfterEarlyResponse makes the server reject requests without reading their bodies.
+// The old connection may then still be reading the buffer while the retry sends it.
 func TestEarlyAnswer(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
@@ -309,13 +310,14 @@ func TestSlowBodyIsNoStall(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
-	const stallTimeout = 1500 * time.Millisecond // longer than a busy machine makes a connection wait
+	const stallTimeout = 1500 * time.Millisecond // longer than scheduling delays on a busy machine
 	b := p.open(t, s, func(c *Config) { c.StallTimeout = stallTimeout })
 	dial := b.transport.DialContext
 	b.transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
 		c, err := dial(ctx, network, address)
 		if err == nil {
-			// The client has to see how fast the body is read, whatever the system would buffer.
+			// Shrink the kernel's send buffer so that the slow reader actually slows down the
+			// client.
 			err = c.(*stallConn).Conn.(*net.TCPConn).SetWriteBuffer(32 << 10)
 		}
 		return c, err
@@ -332,7 +334,7 @@ func TestSlowBodyIsNoStall(t *testing.T) {
 	require.Equal(t, 1, p.Count(faultproxy.PutObject))
 }
 
-// pacedBody is a network of limited speed.
+// pacedBody simulates a slow network by sleeping before each read.
 type pacedBody struct {
 	io.ReadCloser
 

@@ -1,22 +1,30 @@
-// Package s3 owns the bucket on an S3 server: Amazon's, or any other that speaks its protocol, conditional puts included. An
-// answer that is cut short, or that no S3 server would give, is an error. Read package bucket for the promises.
+// Package s3 implements bucket.Bucket for Amazon S3 and for compatible servers that support
+// conditional puts. New creates a client from a Config. The client returns an error for any
+// response that is truncated or is not valid S3. Package bucket documents the contract of each
+// method.
 //
-// docs/object-storage.md says which permissions and rules of the bucket it needs. Listings must be in order of keys; List fails
-// on servers that have another. Google's storage ignores If-None-Match in its S3 interface and is not supported.
+// The server must list keys in sorted order, or List fails. Google Cloud Storage is not supported
+// because its S3 API ignores If-None-Match. The object storage documentation lists the required
+// permissions and lifecycle rules.
 //
 // # Requests
 //
-// Get and GetRange are one request, except that a range of length zero is a Stat. Stat is one request, and two when
-// the object is missing, for the answer to HEAD cannot tell a missing object from a missing bucket. Put is one request
-// up to part-size-bytes and otherwise parts + 2. PutIfAbsent is one request, always. List is one for each 1000
-// entries, Delete one for each 1000 keys. All but PutIfAbsent are tried up to four times when trying again may help.
-// Without a region the first operation asks for it once.
+//   - Get and GetRange send one request. A range of length zero is handled like Stat.
+//   - Stat sends one request, or two if the object is missing. A HEAD response cannot distinguish a
+//     missing object from a missing bucket.
+//   - Put sends one request for an object of up to part-size-bytes. For a larger object, it sends
+//     one request per part plus two.
+//   - PutIfAbsent always sends exactly one request.
+//   - List sends one request per 1000 entries, and Delete sends one per 1000 keys.
+//
+// All operations except PutIfAbsent make up to four attempts if an error is retryable. If no region
+// is configured, the first operation requests it from the server.
 //
 // # Memory
 //
-// Bodies that are read are streams. Bodies that are written wait in memory until the server has acknowledged them,
-// part-size-bytes at a time and at most upload-buffer-bytes for all uploads together (64 MiB); more uploads than that
-// queue up. PutIfAbsent copies its argument. A listing holds one page, 16 MiB at the very most.
+// Downloads are streamed. Uploads are buffered in parts of part-size-bytes until the server
+// acknowledges them. All uploads share upload-buffer-bytes of memory (64 MiB by default) and wait
+// if it is exhausted. PutIfAbsent copies its data. A listing holds one page of at most 16 MiB.
 package s3
 
 import (
@@ -41,23 +49,24 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Bucket is a bucket.Bucket on an S3 server.
+// Bucket implements bucket.Bucket on an S3 server.
 type Bucket struct {
 	cfg  Config
 	name string
 	log  *slog.Logger
 	m    *metrics
 
-	client    minio.Core // tries everything once; see retry
+	client    minio.Core // built-in retries are disabled; see retry
 	keys      *keys
 	transport *http.Transport
-	sse       encrypt.ServerSide // nil for none
+	sse       encrypt.ServerSide // nil if server-side encryption is not requested
 
-	uploads *semaphore.Weighted // bytes of memory for bodies that are being sent
-	backoff time.Duration       // before the second try
+	uploads *semaphore.Weighted // limits the bytes buffered by all uploads
+	backoff time.Duration       // mean delay before the first retry
 }
 
-// New checks cfg and reads the certificates that it names. The server is not asked anything; bucket.Probe does that.
+// New validates cfg, loads its TLS files, and returns a client for the bucket. It sends no request.
+// Use bucket.Probe to test the connection.
 func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
@@ -66,6 +75,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, erro
 	if err != nil {
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
 	}
+
 	b := &Bucket{
 		cfg:       cfg,
 		log:       log,
@@ -77,6 +87,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, erro
 	if b.sse, err = newEncryption(cfg); err != nil {
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
 	}
+
 	b.keys = &keys{Credentials: newCredentials(cfg, transport), every: renewInterval}
 	client, err := minio.NewCore(cfg.Endpoint, &minio.Options{
 		Creds:        b.keys.Credentials,
@@ -90,7 +101,9 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, erro
 		return nil, fmt.Errorf("open S3 bucket: endpoint %q: %w", cfg.Endpoint, err)
 	}
 	client.SetAppInfo("duramen", "1")
-	// Otherwise the library asks another host of Amazon's than the one that was named, which firewalls may not know.
+
+	// By default, minio-go rewrites AWS endpoints to dual-stack hosts, which a firewall may not
+	// allow.
 	client.SetS3EnableDualstack(strings.Contains(cfg.Endpoint, "dualstack"))
 	b.client = *client
 	b.name = fmt.Sprintf("S3 bucket %s at %s", cfg.BucketName, client.EndpointURL())
@@ -108,10 +121,11 @@ func newEncryption(cfg Config) (encrypt.ServerSide, error) {
 	}
 }
 
-// Name implements bucket.Bucket, such as "S3 bucket metrics at https://s3.eu-central-1.amazonaws.com".
+// Name implements bucket.Bucket. The name has the form "S3 bucket metrics at
+// https://s3.eu-central-1.amazonaws.com".
 func (b *Bucket) Name() string { return b.name }
 
-// Close drops idle connections. Calls and bodies that are open go on.
+// Close closes idle connections. It does not interrupt running calls or open bodies.
 func (b *Bucket) Close() error {
 	b.transport.CloseIdleConnections()
 	return nil
@@ -149,22 +163,25 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 }
 
-// ErrNoBucket means that the server has no bucket of the configured name: create it, or correct bucket-name, endpoint
-// or region.
+// ErrNoBucket indicates that the configured bucket does not exist on the server. The operator must
+// create the bucket or correct its name, endpoint or region.
 var ErrNoBucket = errors.New("no such bucket")
 
-// ErrDenied means that the server does not accept our credentials, or not for this: see docs/object-storage.md, "Permissions".
+// ErrDenied indicates that the server rejected the credentials, or that they lack permission for
+// the operation.
 var ErrDenied = errors.New("access denied")
 
-// ErrNoCredentials means that nothing was asked of the server because no source of credentials has any.
+// ErrNoCredentials indicates that no credentials source provided an access key. No request was sent
+// to the S3 server.
 var ErrNoCredentials = errors.New(
 	"no credentials found; set access_key_id, AWS_ACCESS_KEY_ID, a shared credentials file or iam")
 
-// ErrNotS3 means that something answered which is not an S3 server, such as a proxy, or one whose answer makes no
-// sense.
+// ErrNotS3 indicates that a response is not a valid S3 response. It may come from a proxy or from a
+// faulty server.
 var ErrNotS3 = errors.New("unexpected answer")
 
-// explain turns an error of the library into ours. All but the sentinels of package bucket name the bucket.
+// mapError converts an error from minio-go to the errors of this package and of package bucket. It
+// adds the bucket name to all errors except ErrNotFound, ErrExists and ErrInvalidKey.
 func (b *Bucket) explain(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
@@ -174,13 +191,15 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 			return err
 		}
 	}
+
 	if bare, isBare := err.(minio.ErrorResponse); isBare { //nolint:errorlint // wrapped ones have their own text
 		err = responseError{bare}
 	}
 	if cause := ctx.Err(); cause != nil && !errors.Is(err, cause) {
-		// What broke the connection off was we ourselves; the library does not always say so.
+		// The context aborted the request, but minio-go does not always report that cause.
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
+
 	answer, ok := errorResponse(err)
 	switch {
 	case !ok:
@@ -196,7 +215,8 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 	}
 }
 
-// unknownUser is versitygw's word for a key that it does not know, with 404.
+// unknownUser is the error code that the versitygw S3 server returns, with status 404, for an
+// unknown access key.
 const unknownUser = "XAdminUserNotFound"
 
 func denied(answer minio.ErrorResponse) bool {
@@ -208,14 +228,15 @@ func denied(answer minio.ErrorResponse) bool {
 	}
 }
 
-// errorResponse returns the error that the server sent, if that is what err is about.
+// errorResponse returns the S3 error response that err wraps, if any.
 func errorResponse(err error) (minio.ErrorResponse, bool) {
 	var answer minio.ErrorResponse
 	ok := errors.As(err, &answer)
 	return answer, ok
 }
 
-// responseError prints what an operator needs to look an error up; the library prints the message alone.
+// responseError formats an S3 error response with its HTTP status, error code and request ID.
+// minio-go prints only the message.
 type responseError struct{ minio.ErrorResponse }
 
 func (e responseError) Error() string {
@@ -232,21 +253,27 @@ func (e responseError) Error() string {
 func (e responseError) Unwrap() error { return e.ErrorResponse }
 
 const (
-	// maxAttempts is how often an operation that may be repeated is tried. Four tries span about a second, which covers a
-	// throttled request and a failed over node; callers wait for the end of longer outages.
+	// maxAttempts is the maximum number of attempts for a retryable operation. Four attempts span
+	// about one second, which covers brief throttling or a server failover. Callers handle longer
+	// outages.
 	maxAttempts = 4
-	// firstBackoff is the mean of the first pause between two tries. It doubles. Up to 200 ms come on top, which the
-	// library waits after a failure of its only try.
+	// firstBackoff is the mean delay before the first retry. The delay doubles with each further
+	// retry. minio-go adds up to 200 ms, because it sleeps after a failure even with its retries
+	// disabled.
 	firstBackoff = 100 * time.Millisecond
 )
 
-// folderGone is how versitygw, whose objects are files, refuses a put when the folder that it is to go to is just being
-// removed behind the last object in it. The refusal is certain and passes at once. Its other cause, an object under the
-// name of a folder, does not pass; keys of ours never meet so.
+// codeDirectoryConflict is the error code that the file-based versitygw S3 server returns if a put
+// races with the removal of its empty parent directory. The put had no effect, and a retry
+// succeeds. The code has a second, permanent cause, an object with the same name as a directory,
+// but Duramen never uses such keys.
 const folderGone = "ExistingObjectIsDirectory"
 
-// retry calls do until it succeeds, fails for good or has failed too often. The library's own retry is switched off: it
-// tries up to ten times, also what must not be repeated, and rewinds a body that the previous request may still read.
+// retry calls do until it succeeds, returns a permanent error, or has been called maxAttempts
+// times.
+//
+// The built-in retries of minio-go are disabled. They make up to ten attempts, repeat requests that
+// must be sent only once, and rewind a body that the previous request may still be reading.
 func retry[T any](ctx context.Context, b *Bucket, do func() (T, error)) (T, error) {
 	for attempt := 1; ; attempt++ {
 		v, err := do()
@@ -254,6 +281,7 @@ func retry[T any](ctx context.Context, b *Bucket, do func() (T, error)) (T, erro
 		if err == nil || attempt == maxAttempts || !retryable(ctx, err) {
 			return v, b.explain(ctx, err)
 		}
+
 		b.m.retries.Inc()
 		timer := time.NewTimer(time.Duration((0.5 + rand.Float64()) * float64(b.backoff<<(attempt-1)))) //nolint:gosec // no secret
 		select {
@@ -265,7 +293,7 @@ func retry[T any](ctx context.Context, b *Bucket, do func() (T, error)) (T, erro
 	}
 }
 
-// retryable says whether trying again may help.
+// retryable reports whether err is transient, so that a retry may succeed.
 func retryable(ctx context.Context, err error) bool {
 	if ctx.Err() != nil || errors.Is(err, ErrNoCredentials) || errors.Is(err, http.ErrSchemeMismatch) {
 		return false
@@ -275,9 +303,10 @@ func retryable(ctx context.Context, err error) bool {
 	if errors.As(err, &certificate) || errors.As(err, &record) {
 		return false
 	}
+
 	answer, ok := errorResponse(err)
 	if !ok {
-		return true // the way there is broken, or what answered
+		return true // This is a network error or an invalid response.
 	}
 	switch answer.Code {
 	case folderGone:

@@ -15,7 +15,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	minio.DefaultRetryUnit = time.Millisecond // what the library waits after its only try
+	minio.DefaultRetryUnit = time.Millisecond // minio-go sleeps for this long after a failed request.
 	goleak.VerifyTestMain(m)
 }
 
@@ -27,7 +27,8 @@ func startServer(t *testing.T, args ...string) *server {
 	return &server{s3test.Start(t, s3test.Options{Args: args})}
 }
 
-// open returns a client of a new bucket, after the configuration was changed.
+// open creates a bucket and returns a client for it. The change functions modify the client's
+// configuration.
 func (s *server) open(t *testing.T, change ...func(*Config)) *Bucket {
 	t.Helper()
 	cfg := s.config()

@@ -19,21 +19,24 @@ import (
 	"github.com/minio/minio-go/v7"
 )
 
-// idleTimeout is how long a connection waits for its next request: less than the minute after which load balancers
-// drop one, so that a request is not lost to a connection that is just being closed.
+// idleTimeout is how long an idle connection is kept open. It is below the one-minute idle timeout
+// of common load balancers, so that no request is sent on a connection that is being closed.
 const idleTimeout = 45 * time.Second
 
 const (
-	// maxConnections is more than the parallel reads of all queries that run at a time take; a request beyond it waits.
+	// maxConnections limits the connections to the S3 server. It exceeds the number of parallel
+	// reads of all concurrent queries. Requests beyond the limit wait.
 	maxConnections = 256
-	// maxIdleConnections is what a busy querier needs again within seconds.
+	// maxIdleConnections is the number of idle connections kept for reuse, sized for a busy
+	// querier.
 	maxIdleConnections = 64
-	// dialTimeout bounds connecting, and again as much the TLS handshake: more than a lost packet or two.
+	// dialTimeout limits the TCP connect and, separately, the TLS handshake. It allows for a few
+	// lost packets.
 	dialTimeout = 10 * time.Second
 )
 
-// newTransport returns HTTP/1.1 connections to the server. net/http repeats no request of ours that has a body and
-// has begun to be sent, which the single try of a conditional put depends on.
+// newTransport returns an HTTP/1.1 transport for the S3 server. net/http does not retry a request
+// with a body once it has started sending it. PutIfAbsent relies on this to be sent at most once.
 func newTransport(cfg Config) (*http.Transport, error) {
 	t := &http.Transport{
 		Proxy:                 http.ProxyFromEnvironment,
@@ -44,7 +47,7 @@ func newTransport(cfg Config) (*http.Transport, error) {
 		MaxIdleConnsPerHost:   maxIdleConnections,
 		IdleConnTimeout:       min(idleTimeout, cfg.StallTimeout/2),
 		ExpectContinueTimeout: time.Second,
-		DisableCompression:    true, // lengths have to be those of the objects
+		DisableCompression:    true, // Response lengths must equal object sizes.
 		WriteBufferSize:       64 << 10,
 		ReadBufferSize:        64 << 10,
 	}
@@ -56,7 +59,7 @@ func newTransport(cfg Config) (*http.Transport, error) {
 	return t, err
 }
 
-// CheckFiles reads the files of TLS, as a start does, and says what is wrong with them.
+// CheckFiles loads the configured TLS files, as New does, and returns any error.
 func (c *Config) CheckFiles() error {
 	if c.Insecure {
 		return nil
@@ -105,8 +108,9 @@ func dialer(cfg Config) func(ctx context.Context, network, address string) (net.
 	}
 }
 
-// stallConn is a connection that fails when nothing moves on it for a while. A read waits at the same time as a
-// request is written, so that what is written postpones the end of the read as well.
+// stallConn is a net.Conn that fails if no bytes are transferred for the timeout. The HTTP
+// transport is already blocked in Read while it writes a request, so each Write also extends the
+// read deadline.
 type stallConn struct {
 	net.Conn
 
@@ -128,17 +132,19 @@ func (c *stallConn) Write(p []byte) (int, error) {
 }
 
 const (
-	// maxPageBytes bounds the answers that are held in memory: 1000 entries with keys of 1024 bytes, each byte
-	// written as %XX, come to 4 MB.
+	// maxPageBytes limits the size of list and delete responses, which are buffered in memory. A
+	// page of 1000 keys of 1024 bytes, with every byte escaped as %XX, takes about 4 MB.
 	maxPageBytes = 16 << 20
-	// maxErrorBytes bounds the body of an error, and of whatever else has no more to say. Real ones have a kilobyte; the
-	// library keeps what it gets in memory and reads the rest to its end, of which a page may have none.
+	// maxErrorBytes limits the body size of error responses and other responses without a payload.
+	// A real S3 error takes about 1 KB. Without the limit, minio-go would buffer the body and drain
+	// it to the end, even if it were endless.
 	maxErrorBytes = 64 << 10
 )
 
-// responseChecker is the way to the server as the library sees it: it counts requests and lets through only what an S3 server
-// would answer. The library takes any 404 for a missing object and any XML for an empty listing, and neither a proxy
-// nor an error page may make Duramen believe that data is not there.
+// responseChecker is an http.RoundTripper that counts S3 requests and rejects responses that are
+// not valid S3. minio-go treats any 404 as a missing object and any XML document as an empty
+// listing. Without the check, an error page from a proxy could make Duramen conclude that data does
+// not exist.
 type responseChecker struct {
 	base http.RoundTripper
 	m    *metrics
@@ -147,8 +153,9 @@ type responseChecker struct {
 
 func (a *responseChecker) RoundTrip(req *http.Request) (*http.Response, error) {
 	if !strings.HasPrefix(req.Header.Get("Authorization"), "AWS4-HMAC-SHA256") {
-		return a.base.RoundTrip(req) // not for the bucket: credentials come the same way
+		return a.base.RoundTrip(req) // Unsigned requests, such as those for IAM credentials, are not S3 requests.
 	}
+
 	kind := requestKind(req)
 	resp, err := a.base.RoundTrip(req)
 	if err != nil {
@@ -156,11 +163,13 @@ func (a *responseChecker) RoundTrip(req *http.Request) (*http.Response, error) {
 		return nil, err
 	}
 	a.m.requests.WithLabelValues(kind, strconv.Itoa(resp.StatusCode/100)+"xx").Inc()
+
 	if a.date != nil {
 		if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
 			a.date(date)
 		}
 	}
+
 	if err := check(kind, resp); err != nil {
 		return nil, errors.Join(err, resp.Body.Close())
 	}
@@ -169,6 +178,7 @@ func (a *responseChecker) RoundTrip(req *http.Request) (*http.Response, error) {
 			*pages++
 		}
 	}
+
 	if resp.StatusCode >= 300 || kind != getObject && kind != listObjects && kind != deleteObjects {
 		resp.Body = struct { // that ends early rather than never
 			io.Reader
@@ -178,7 +188,7 @@ func (a *responseChecker) RoundTrip(req *http.Request) (*http.Response, error) {
 	return resp, nil
 }
 
-// What a request asks, as it stands in metrics.
+// Values of the "request" metric label, one per S3 API operation.
 const (
 	getObject      = "get_object"
 	headObject     = "head_object"
@@ -194,7 +204,8 @@ const (
 	otherRequest   = "other"
 )
 
-// requestKinds tell requests by their method and a parameter of their query, the first that fits.
+// requestKinds classifies requests by HTTP method and query parameter. The first matching entry
+// applies.
 var requestKinds = []struct{ method, parameter, kind string }{
 	{http.MethodGet, "list-type", listObjects},
 	{http.MethodGet, "location", bucketLocation},
@@ -220,18 +231,20 @@ func requestKind(req *http.Request) string {
 	return otherRequest
 }
 
-// check returns ErrNotS3 for an answer that cannot be one, and gives back the parts of the body that it read.
+// checkResponse returns ErrNotS3 if resp is not a valid S3 response to a request of the given kind.
+// If it consumes the body, it replaces resp.Body with a buffered copy.
 func check(kind string, resp *http.Response) error {
 	switch {
 	case resp.StatusCode == http.StatusNotFound && kind != headObject:
 		return checkDocument(resp, "Error", maxErrorBytes)
 	case resp.StatusCode >= 300:
-		return nil // an error in any case
+		return nil // The request fails regardless of the body.
 	case kind == getObject && resp.StatusCode != http.StatusOK && resp.StatusCode != http.StatusPartialContent,
 		kind == headObject && resp.StatusCode != http.StatusOK:
 		return fmt.Errorf("%w: status %s", ErrNotS3, resp.Status)
 	case kind == getObject:
-		// The library would find out the same and then read the body to its end, whatever its size.
+		// minio-go performs the same check, but on failure it drains the body regardless of its
+		// size.
 		if _, err := minio.ToObjectInfo("", "", resp.Header); err != nil {
 			return fmt.Errorf("%w: status %s: %w", ErrNotS3, resp.Status, err)
 		}
@@ -247,7 +260,8 @@ func check(kind string, resp *http.Response) error {
 	}
 }
 
-// checkDocument reads the whole body, which has to be one XML document with the given root.
+// checkDocument buffers the response body and checks that it is an XML document with the given root
+// element and at most limit bytes.
 func checkDocument(resp *http.Response, root string, limit int64) error {
 	data, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
 	if err != nil {
@@ -256,14 +270,17 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 	if int64(len(data)) > limit {
 		return fmt.Errorf("%w: status %s with more than %d bytes", ErrNotS3, resp.Status, limit)
 	}
+
 	var document struct{ XMLName xml.Name }
 	if err := xml.Unmarshal(data, &document); err != nil {
-		// Without err: "EOF" in an error makes the library replace it by one of a lost connection.
+		// Omit err. If an error message contains "EOF", minio-go reports a closed connection
+		// instead.
 		return fmt.Errorf("%w: status %s with something that is not XML", ErrNotS3, resp.Status)
 	}
 	if document.XMLName.Local != root {
 		return fmt.Errorf("%w: status %s with <%s>, not <%s>", ErrNotS3, resp.Status, document.XMLName.Local, root)
 	}
+
 	if err := resp.Body.Close(); err != nil {
 		return fmt.Errorf("read answer: %w", err)
 	}
@@ -271,6 +288,6 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 	return nil
 }
 
-// pagesKey is of a value of a context: an *int in which the pages of a listing are counted as they arrive, by the goroutine that
-// asks for them.
+// pagesKey is the context key of an *int that counts the pages received for a listing. The counter
+// is incremented on the goroutine that requests the pages.
 type pagesKey struct{}
