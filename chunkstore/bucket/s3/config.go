@@ -81,53 +81,46 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 }
 
 func (c *Config) registerServer(f *flag.FlagSet) {
-	f.StringVar(&c.BucketName, "bucket.s3.bucket-name", "", "Name of the S3 bucket. It has to exist.")
+	f.StringVar(&c.BucketName, "bucket.s3.bucket-name", "", "Name of the S3 bucket. The bucket must already exist.")
 	f.StringVar(&c.Endpoint, "bucket.s3.endpoint", "",
 		"Host and port of the S3 server without a scheme, such as s3.eu-central-1.amazonaws.com or minio:9000.")
 	f.StringVar(&c.Region, "bucket.s3.region", "",
-		"Region of the bucket. Empty means that the endpoint names it or, when it does not, that the server is asked "+
-			"once, which takes s3:GetBucketLocation.")
+		"Region of the S3 bucket. If empty, the region is derived from the endpoint or requested from the server once, which requires the s3:GetBucketLocation permission.")
 	f.StringVar(&c.Lookup, "bucket.s3.lookup", "auto",
-		"Where requests carry the bucket's name: path (https://host/bucket/key), virtual (https://bucket.host/key) or "+
-			"auto, which is virtual for AWS and path for others.")
-	f.BoolVar(&c.Insecure, "bucket.s3.insecure", false, "Speak HTTP in place of HTTPS.")
+		"S3 bucket addressing style: path (https://host/bucket/key), virtual (https://bucket.host/key) or auto. auto selects virtual for AWS and path for other servers.")
+	f.BoolVar(&c.Insecure, "bucket.s3.insecure", false, "Use HTTP instead of HTTPS to connect to the S3 server.")
 	f.StringVar(&c.TLSCAFile, "bucket.s3.tls-ca-file", "",
-		"PEM file of certificates to trust besides the system's.")
-	f.StringVar(&c.TLSCertFile, "bucket.s3.tls-cert-file", "", "PEM file of a client certificate to present.")
-	f.StringVar(&c.TLSKeyFile, "bucket.s3.tls-key-file", "", "PEM file of the client certificate's key.")
+		"PEM file with CA certificates for verifying the S3 server, in addition to the system's root certificates.")
+	f.StringVar(&c.TLSCertFile, "bucket.s3.tls-cert-file", "", "PEM file with the client certificate to present to the S3 server.")
+	f.StringVar(&c.TLSKeyFile, "bucket.s3.tls-key-file", "", "PEM file with the private key of the S3 client certificate.")
 	f.BoolVar(&c.TLSInsecureSkipVerify, "bucket.s3.tls-insecure-skip-verify", false,
-		"Accept any certificate of the server. For experiments: an attacker on the network can read and change everything.")
+		"Skip verification of the S3 server's certificate. Use only for testing, because an attacker on the network can read and modify all data.")
 }
 
 func (c *Config) registerCredentials(f *flag.FlagSet) {
 	f.StringVar(&c.AccessKeyID, "bucket.s3.access-key-id", "",
-		"Access key. Empty means the first that is found of: the environment (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, "+
-			"AWS_SESSION_TOKEN), the shared credentials file, and with -bucket.s3.iam the machine's role.")
+		"S3 access key ID. If empty, credentials are looked up in this order: the environment (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN), the shared credentials file, and the IAM role if -bucket.s3.iam is set.")
 	f.Var(&c.SecretAccessKey, "bucket.s3.secret-access-key",
-		"Secret of the access key. Other users of the machine can see flags; prefer the configuration file or the "+
-			"environment.")
-	f.Var(&c.SessionToken, "bucket.s3.session-token", "Session token of a temporary access key.")
+		"S3 secret access key. Other users of the machine can see flags, so prefer the configuration file or the environment.")
+	f.Var(&c.SessionToken, "bucket.s3.session-token", "Session token for temporary S3 credentials.")
 	f.StringVar(&c.CredentialsFile, "bucket.s3.credentials-file", "",
-		"Shared credentials file. Empty means AWS_SHARED_CREDENTIALS_FILE or ~/.aws/credentials.")
+		"Path of the AWS shared credentials file. If empty, AWS_SHARED_CREDENTIALS_FILE or ~/.aws/credentials is used.")
 	f.StringVar(&c.Profile, "bucket.s3.profile", "",
-		"Profile in the shared credentials file. Empty means AWS_PROFILE or default.")
+		"Profile in the AWS shared credentials file. If empty, AWS_PROFILE or the default profile is used.")
 	f.BoolVar(&c.IAM, "bucket.s3.iam", false,
-		"Ask the platform for credentials when nothing else has any: web identity token, ECS, EKS or EC2 instance role.")
+		"Use IAM credentials (web identity token, ECS, EKS or EC2 instance role) if no other source provides credentials.")
 	f.StringVar(&c.SSE, "bucket.s3.sse", sseNone,
-		"Encryption that the server is told to apply: none (the bucket's own default holds), SSE-S3 or SSE-KMS.")
-	f.StringVar(&c.SSEKMSKeyID, "bucket.s3.sse-kms-key-id", "", "Key for SSE-KMS. Empty means the account's default key.")
+		"Server-side encryption to request for uploads: none (the bucket's default applies), SSE-S3 or SSE-KMS.")
+	f.StringVar(&c.SSEKMSKeyID, "bucket.s3.sse-kms-key-id", "", "KMS key ID for SSE-KMS. If empty, the account's default key is used.")
 }
 
 func (c *Config) registerTransfer(f *flag.FlagSet) {
 	bytesize.Var(f, &c.PartSizeBytes, "bucket.s3.part-size-bytes", 16<<20,
-		"Objects up to this size are sent in one request, larger ones in parts of it, at least 5 MiB. A part that is "+
-			"lost is sent again, so smaller parts suit bad networks.")
+		"Part size for S3 multipart uploads. Must be at least 5 MiB. Objects up to this size are uploaded in one request. Failed parts are retried individually, so smaller parts work better on unreliable networks.")
 	bytesize.Var(f, &c.UploadBufferBytes, "bucket.s3.upload-buffer-bytes", 64<<20,
-		"Memory for parts that are on their way, of all uploads together; divided by the part size it is the number of "+
-			"parts that are sent at the same time.")
+		"Maximum memory for buffering parts across all S3 uploads. Divided by the part size, it gives the number of parts that are uploaded concurrently.")
 	duration.Var(f, &c.StallTimeout, "bucket.s3.stall-timeout", time.Minute,
-		"Time without a byte in either direction after which a connection is given up. It bounds the wait for an answer, "+
-			"not a long transfer that moves.")
+		"Maximum time without traffic in either direction before an S3 connection is closed. It limits the wait for a response, but not the duration of a transfer that makes progress.")
 }
 
 // Validate returns the joined errors of all invalid settings. Each error names the setting and the
@@ -140,13 +133,13 @@ func (c *Config) Validate() error {
 		}
 	}
 
-	refuse(c.BucketName == "", "bucket_name is empty; name the bucket")
-	refuse(strings.Contains(c.BucketName, "/"), "bucket_name is %q; use a name without slashes", c.BucketName)
-	refuse(c.Endpoint == "", "endpoint is empty; use host or host:port")
+	refuse(c.BucketName == "", "bucket_name is empty; set it to the name of an existing bucket")
+	refuse(strings.Contains(c.BucketName, "/"), " bucket_name is %q; must not contain a slash", c.BucketName)
+	refuse(c.Endpoint == "", "endpoint is empty; must be host or host:port")
 	refuse(strings.ContainsAny(c.Endpoint, "/?# "),
-		"endpoint is %q; use host or host:port without a scheme or path, and insecure for http", c.Endpoint)
+		"endpoint is %q; must be host or host:port without a scheme or path (set insecure to use HTTP)", c.Endpoint)
 	_, known := lookups[c.Lookup]
-	refuse(!known, "lookup is %q; use auto, path or virtual", c.Lookup)
+	refuse(!known, "lookup is %q; must be auto, path or virtual", c.Lookup)
 
 	refuse((c.AccessKeyID == "") != (c.SecretAccessKey == ""),
 		"only one of access_key_id and secret_access_key is set; set both or neither")
@@ -155,22 +148,22 @@ func (c *Config) Validate() error {
 		field string
 		value secret.Text
 	}{{"secret_access_key", c.SecretAccessKey}, {"session_token", c.SessionToken}} {
-		refuse(s.value == secret.Masked, "%s is %q, which a printed configuration shows in place of a secret; set the secret",
+		refuse(s.value == secret.Masked, "%s is %q, which is the placeholder in a printed configuration; set the actual secret",
 			s.field, secret.Masked)
 	}
 
 	refuse((c.TLSCertFile == "") != (c.TLSKeyFile == ""),
 		"only one of tls_cert_file and tls_key_file is set; set both or neither")
 	refuse(c.Insecure && (c.TLSCAFile != "" || c.TLSCertFile != "" || c.TLSInsecureSkipVerify),
-		"insecure is set and so are tls settings; remove one of them")
-	refuse(c.SSE != sseNone && c.SSE != sseS3 && c.SSE != sseKMS, "sse is %q; use none, SSE-S3 or SSE-KMS", c.SSE)
-	refuse(c.SSEKMSKeyID != "" && c.SSE != sseKMS, "sse_kms_key_id is set and sse is %q; use SSE-KMS", c.SSE)
+		"insecure cannot be combined with TLS settings; remove one of them")
+	refuse(c.SSE != sseNone && c.SSE != sseS3 && c.SSE != sseKMS, "sse is %q; must be none, SSE-S3 or SSE-KMS", c.SSE)
+	refuse(c.SSEKMSKeyID != "" && c.SSE != sseKMS, "sse_kms_key_id is set but sse is %q; sse must be SSE-KMS", c.SSE)
 
 	refuse(c.PartSizeBytes < minPartSize || c.PartSizeBytes > maxPartSize,
-		"part_size_bytes is %d; use %d (5 MiB) to %d (5 GiB)", c.PartSizeBytes, minPartSize, int64(maxPartSize))
+		"part_size_bytes is %d; must be between %d (5 MiB) and %d (5 GiB)", c.PartSizeBytes, minPartSize, int64(maxPartSize))
 	refuse(c.UploadBufferBytes < c.PartSizeBytes,
-		"upload_buffer_bytes is %d; use at least part_size_bytes (%d)", c.UploadBufferBytes, c.PartSizeBytes)
-	refuse(c.StallTimeout <= 0, "stall_timeout is %s; use a positive duration", duration.Text(c.StallTimeout))
+		"upload_buffer_bytes is %d; must be at least part_size_bytes (%d)", c.UploadBufferBytes, c.PartSizeBytes)
+	refuse(c.StallTimeout <= 0, "stall_timeout is %s; must be positive", duration.Text(c.StallTimeout))
 	return errors.Join(errs...)
 }
 

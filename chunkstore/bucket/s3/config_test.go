@@ -32,23 +32,23 @@ func TestValidate(t *testing.T) {
 	cfg := valid()
 	require.NoError(t, cfg.Validate())
 	for want, change := range map[string]func(*Config){
-		"bucket_name is empty":            func(c *Config) { c.BucketName = "" },
-		`bucket_name is "a/b"`:            func(c *Config) { c.BucketName = "a/b" },
-		"endpoint is empty":               func(c *Config) { c.Endpoint = "" },
-		`endpoint is "https://x"`:         func(c *Config) { c.Endpoint = "https://x" },
-		`lookup is "dns"`:                 func(c *Config) { c.Lookup = "dns" },
-		"only one of access_key_id":       func(c *Config) { c.SecretAccessKey = "x" },
-		"session_token is set":            func(c *Config) { c.SessionToken = "x" },
-		`secret_access_key is "<secret>"`: func(c *Config) { c.AccessKeyID, c.SecretAccessKey = "x", secret.Masked },
-		`session_token is "<secret>"`:     func(c *Config) { c.SessionToken = secret.Masked },
-		"only one of tls_cert_file":       func(c *Config) { c.TLSCertFile = "x" },
-		"insecure is set and so are tls":  func(c *Config) { c.Insecure, c.TLSCAFile = true, "x" },
-		`sse is "AES256"`:                 func(c *Config) { c.SSE = "AES256" },
-		"sse_kms_key_id is set":           func(c *Config) { c.SSEKMSKeyID = "x" },
-		"part_size_bytes is 1":            func(c *Config) { c.PartSizeBytes = 1 },
-		"upload_buffer_bytes is 10":       func(c *Config) { c.UploadBufferBytes = 10 },
-		"stall_timeout is -1ns":           func(c *Config) { c.StallTimeout = -1 },
-		"bucket_name is empty; name the ": func(c *Config) { *c = Config{} },
+		"bucket_name is empty":                 func(c *Config) { c.BucketName = "" },
+		`bucket_name is "a/b"`:                 func(c *Config) { c.BucketName = "a/b" },
+		"endpoint is empty":                    func(c *Config) { c.Endpoint = "" },
+		`endpoint is "https://x"`:              func(c *Config) { c.Endpoint = "https://x" },
+		`lookup is "dns"`:                      func(c *Config) { c.Lookup = "dns" },
+		"only one of access_key_id":            func(c *Config) { c.SecretAccessKey = "x" },
+		"session_token is set":                 func(c *Config) { c.SessionToken = "x" },
+		`secret_access_key is "<secret>"`:      func(c *Config) { c.AccessKeyID, c.SecretAccessKey = "x", secret.Masked },
+		`session_token is "<secret>"`:          func(c *Config) { c.SessionToken = secret.Masked },
+		"only one of tls_cert_file":            func(c *Config) { c.TLSCertFile = "x" },
+		"insecure cannot be combined with TLS": func(c *Config) { c.Insecure, c.TLSCAFile = true, "x" },
+		`sse is "AES256"`:                      func(c *Config) { c.SSE = "AES256" },
+		"sse_kms_key_id is set":                func(c *Config) { c.SSEKMSKeyID = "x" },
+		"part_size_bytes is 1":                 func(c *Config) { c.PartSizeBytes = 1 },
+		"upload_buffer_bytes is 10":            func(c *Config) { c.UploadBufferBytes = 10 },
+		"stall_timeout is -1ns":                func(c *Config) { c.StallTimeout = -1 },
+		"bucket_name is empty; set it to":      func(c *Config) { *c = Config{} },
 	} {
 		cfg := valid()
 		change(&cfg)
@@ -88,7 +88,7 @@ func TestSecretsAreMasked(t *testing.T) {
 	require.NotContains(t, out.String(), "hunter2")
 	require.NotContains(t, out.String(), fmt.Sprintf("%x", "hunter2"))
 	require.Contains(t, out.String(), "secret_access_key: <secret>")
-	require.Empty(t, secret.Text("").String(), "what is not set does not look as if it were")
+	require.Empty(t, secret.Text("").String(), "an unset secret must print as empty")
 }
 
 func TestCredentials(t *testing.T) {
@@ -121,9 +121,9 @@ func TestCredentials(t *testing.T) {
 		},
 		{"then a file", "file", nil, func(c *Config) { c.CredentialsFile = file }},
 		{"a profile", "other", nil, func(c *Config) { c.CredentialsFile, c.Profile = file, "other" }},
-		{"a file of the environment", "file", map[string]string{"AWS_SHARED_CREDENTIALS_FILE": file}, func(*Config) {}},
+		{"file named in the environment", "file", map[string]string{"AWS_SHARED_CREDENTIALS_FILE": file}, func(*Config) {}},
 		{
-			"half a key does not count", "file",
+			"access key without secret is ignored", "file",
 			map[string]string{"AWS_ACCESS_KEY_ID": "env"},
 			func(c *Config) { c.CredentialsFile = file },
 		},
@@ -140,7 +140,7 @@ func TestCredentials(t *testing.T) {
 			require.Equal(t, c.want, v.AccessKeyID)
 		})
 	}
-	t.Run("the platform's when asked for", func(t *testing.T) {
+	t.Run("IAM only if enabled", func(t *testing.T) {
 		clean(t)
 		platform := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"AccessKeyId":"role","SecretAccessKey":"s","Token":"t","Expiration":"`+

@@ -31,7 +31,7 @@ func (b *Bucket) get(ctx context.Context, key string) (io.ReadCloser, error) {
 		return nil, err
 	}
 	if info.Size < 0 {
-		return nil, errors.Join(fmt.Errorf("%w: an object without a length", ErrNotS3), r.Close())
+		return nil, errors.Join(fmt.Errorf("%w: object without a length", ErrNotS3), r.Close())
 	}
 	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, left: info.Size}, nil
 }
@@ -42,7 +42,7 @@ func (b *Bucket) GetRange(ctx context.Context, key string, off, length int64) (i
 		return nil, fmt.Errorf("get range: %w", err)
 	}
 	if off < 0 || length < 0 {
-		return nil, fmt.Errorf("get range of %s: negative range: offset %d, length %d", key, off, length)
+		return nil, fmt.Errorf("get range of %s: offset %d and length %d must not be negative", key, off, length)
 	}
 	if length == 0 {
 		// HTTP cannot express an empty range, so only check that the object exists.
@@ -98,7 +98,7 @@ func rangeLength(contentRange string, contentLength, off, last int64) (int64, er
 	var first, end, size int64
 	_, err := fmt.Sscanf(contentRange, "bytes %d-%d/%d", &first, &end, &size)
 	if err != nil || first != off || end != min(last, size-1) || contentLength >= 0 && contentLength != end-first+1 {
-		return 0, fmt.Errorf("%w to the range %d-%d: %q with a length of %d",
+		return 0, fmt.Errorf("%w to a request for bytes %d-%d: Content-Range %q with a length of %d",
 			ErrNotS3, off, last, contentRange, contentLength)
 	}
 	return end - first + 1, nil
@@ -123,7 +123,7 @@ func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 			return bucket.Object{}, b.confirmMissing(ctx, key)
 		}
 		if err == nil && info.Size < 0 {
-			err = fmt.Errorf("%w: an object without a length", ErrNotS3)
+			err = fmt.Errorf("%w: object without a length", ErrNotS3)
 		}
 		return bucket.Object{Key: key, Size: info.Size, LastModified: info.LastModified}, err
 	})
@@ -136,7 +136,7 @@ func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(fmt.Errorf("%w: the object is missing and there", ErrNotS3), r.Close())
+	return errors.Join(fmt.Errorf("%w: HEAD returned 404 but GET found the object", ErrNotS3), r.Close())
 }
 
 // body reads an object from an S3 response. Read returns an error if the context is canceled or the
@@ -145,7 +145,7 @@ func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 type body struct {
 	io.ReadCloser
 
-	ctx     context.Context //nolint:containedctx // it bounds one body and lives no longer
+	ctx     context.Context //nolint:containedctx // the reader lives only as long as one request
 	b       *Bucket
 	key     string
 	etag    string // ETag of the object version being read
@@ -162,7 +162,7 @@ func (r *body) Read(p []byte) (int, error) {
 	r.off, r.left = r.off+int64(n), r.left-int64(n)
 	switch {
 	case r.left < 0:
-		err = fmt.Errorf("%w: %d bytes too many", ErrNotS3, -r.left)
+		err = fmt.Errorf("%w: body is %d bytes too long", ErrNotS3, -r.left)
 	case errors.Is(err, io.EOF) && r.left > 0:
 		err = fmt.Errorf("%d bytes are missing: %w", r.left, io.ErrUnexpectedEOF)
 	case err == nil, errors.Is(err, io.EOF):

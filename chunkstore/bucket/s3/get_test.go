@@ -43,24 +43,24 @@ func TestReadsUnderFaults(t *testing.T) {
 		is     error
 		text   string
 	}{
-		{"503 passes", get, faultproxy.Times(maxAttempts-1, faultproxy.Answer(503, "")), content, nil, ""},
-		{"503 stays", get, faultproxy.Times(maxAttempts, faultproxy.Answer(503, "down")), "", nil, ": 503 Service Unavailable: down"},
-		{"SlowDown passes", get, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(503, "SlowDown")), content, nil, ""},
-		{"500 of a range passes", getRange, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(500, "InternalError")), content[5:50_005], nil, ""},
-		{"reset passes", get, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), content, nil, ""},
-		{"reset stays", get, faultproxy.Times(2*maxAttempts, faultproxy.Reset()), "", nil, b.Name()},
+		{"transient 503", get, faultproxy.Times(maxAttempts-1, faultproxy.Answer(503, "")), content, nil, ""},
+		{"persistent 503", get, faultproxy.Times(maxAttempts, faultproxy.Answer(503, "down")), "", nil, ": 503 Service Unavailable: down"},
+		{"transient SlowDown", get, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(503, "SlowDown")), content, nil, ""},
+		{"transient 500 for a range", getRange, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(500, "InternalError")), content[5:50_005], nil, ""},
+		{"transient reset", get, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), content, nil, ""},
+		{"persistent reset", get, faultproxy.Times(2*maxAttempts, faultproxy.Reset()), "", nil, b.Name()},
 		{"a proxy's 404", get, faultproxy.Times(maxAttempts, faultproxy.Answer(404, notFoundPage)), "", ErrNotS3, "404"},
 		{"an empty 404", get, faultproxy.Times(maxAttempts, faultproxy.Answer(404, "")), "", ErrNotS3, "404"},
-		{"a proxy's 404 of a range", getRange, faultproxy.Times(maxAttempts, faultproxy.Answer(404, notFoundPage)), "", ErrNotS3, "404"},
-		{"a page in place of the object", get, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), "", ErrNotS3, b.Name()},
+		{"a proxy's 404 for a range", getRange, faultproxy.Times(maxAttempts, faultproxy.Answer(404, notFoundPage)), "", ErrNotS3, "404"},
+		{"HTML page instead of the object", get, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), "", ErrNotS3, b.Name()},
 		{"no content", get, faultproxy.Times(maxAttempts, faultproxy.Answer(204, "")), "", ErrNotS3, "204"},
 		{"denied", get, faultproxy.Times(1, faultproxy.S3Error(403, "AccessDenied")), "", ErrDenied, "403 AccessDenied: Injected."},
-		{"a signature refused", get, faultproxy.Times(1, faultproxy.S3Error(403, "SignatureDoesNotMatch")), "", ErrDenied, b.Name()},
+		{"signature rejected", get, faultproxy.Times(1, faultproxy.S3Error(403, "SignatureDoesNotMatch")), "", ErrDenied, b.Name()},
 		{"a bad request", get, faultproxy.Times(1, faultproxy.S3Error(400, "Strange")), "", nil, "400 Strange: Injected."},
 		{"a body cut off", get, faultproxy.Times(1, faultproxy.CutAfter(70_000, faultproxy.Reset())), content, nil, ""},
 		{"a body cut off at the start", get, faultproxy.Times(1, faultproxy.CutAfter(0, faultproxy.Reset())), content, nil, ""},
 		{"a range cut off", getRange, faultproxy.Times(1, faultproxy.CutAfter(49_999, faultproxy.Reset())), content[5:50_005], nil, ""},
-		{"a body cut off again and again", get, faultproxy.Times(2*maxAttempts, faultproxy.CutAfter(10, faultproxy.Reset())), "", nil, "read t/object"},
+		{"a body cut off repeatedly", get, faultproxy.Times(2*maxAttempts, faultproxy.CutAfter(10, faultproxy.Reset())), "", nil, "read t/object"},
 		{"a short range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(10, none)), "", ErrNotS3, "length of 10"},
 		{"a short range that ends properly", getRange, faultproxy.Times(1, faultproxy.ShortAfter(49_999, func(h http.Header) {
 			h.Del("Content-Length")
@@ -68,11 +68,11 @@ func TestReadsUnderFaults(t *testing.T) {
 		{"an object without a length", get, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
 			h.Del("Content-Length")
 		})), "", ErrNotS3, "without a length"},
-		{"ranges unknown", getRange, faultproxy.Times(maxAttempts, faultproxy.WholeObject()), "", ErrNotS3, "5-50004"},
+		{"Range header ignored", getRange, faultproxy.Times(maxAttempts, faultproxy.WholeObject()), "", ErrNotS3, "5-50004"},
 		{"another range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
 			h.Set("Content-Range", "bytes 6-50005/100000")
 		})), "", ErrNotS3, "bytes 6-50005"},
-		{"a range that makes no sense", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
+		{"malformed Content-Range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
 			h.Set("Content-Range", "bytes x-y/z")
 		})), "", ErrNotS3, "bytes x-y"},
 	} {
@@ -186,7 +186,7 @@ func TestStalls(t *testing.T) {
 		p.ClearFaults()
 		p.FailNext(faultproxy.GetObject, faultproxy.CutAfter(50_000, faultproxy.Stall(nil)), faultproxy.Stall(nil))
 		got, err := drain(b.Get(t.Context(), "t/object"))
-		require.NoError(t, err, "the rest comes with the second try")
+		require.NoError(t, err, "a retry must fetch the remaining bytes")
 		require.Len(t, got, 100_000)
 	})
 }
@@ -250,7 +250,7 @@ func TestStatTellsAProxyFromAMissingObject(t *testing.T) {
 	p.ClearFaults()
 	p.FailNext(faultproxy.HeadObject, faultproxy.Times(maxAttempts-1, faultproxy.Answer(404, ""))...)
 	o, err := b.Stat(t.Context(), "t/object")
-	require.NoError(t, err, "the object is there all the same")
+	require.NoError(t, err, "Stat must find the object despite the 404 responses")
 	require.EqualValues(t, 1, o.Size)
 
 	p.FailNext(faultproxy.HeadObject, faultproxy.Times(maxAttempts, faultproxy.Answer(404, ""))...)
@@ -277,8 +277,8 @@ func TestRequestsPerOperation(t *testing.T) {
 		{"put if absent", 1, func() error { return b.PutIfAbsent(t.Context(), "t/3", nil) }},
 		{"get", 1, func() error { return ignore(drain(b.Get(t.Context(), "t/object"))) }},
 		{"get range", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 3, 3))) }},
-		{"get range behind the end", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 10, 3))) }},
-		{"get range of nothing", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 3, 0))) }},
+		{"get range past the end", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 10, 3))) }},
+		{"get empty range", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 3, 0))) }},
 		{"stat", 1, func() error { return ignore(b.Stat(t.Context(), "t/object")) }},
 		{"list", 1, func() error { return b.List(t.Context(), "", true, nothing) }},
 		{"delete", 1, func() error { return b.Delete(t.Context(), "t/1", "t/2", "t/3") }},
@@ -391,7 +391,7 @@ func TestSlowAnswerIsNoStall(t *testing.T) {
 	}))
 	start := time.Now()
 	require.Len(t, buckettest.Get(t, b, "t/object"), 1000*pieces)
-	require.Greater(t, time.Since(start), stallTimeout, "or it would show nothing")
+	require.Greater(t, time.Since(start), stallTimeout, "the download must take longer than the stall timeout")
 }
 
 func TestContextEndsBetweenTries(t *testing.T) {
@@ -404,7 +404,7 @@ func TestContextEndsBetweenTries(t *testing.T) {
 	defer cancel()
 	_, err := b.Get(ctx, "t/object")
 	require.ErrorIs(t, err, context.DeadlineExceeded)
-	require.ErrorContains(t, err, "503", "and why there was a pause")
+	require.ErrorContains(t, err, "503", "the error must include the cause of the retry")
 }
 
 // TestEndlessResponsesAreLimited checks that the client reads only a limited number of bytes from

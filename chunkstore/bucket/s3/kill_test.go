@@ -53,7 +53,7 @@ func TestServerIsKilled(t *testing.T) {
 			if c.kind != faultproxy.PutObject || c.write == nil {
 				keys = append(keys, "t/old")
 			}
-			buckettest.Put(t, b, "t/old", "what was there before")
+			buckettest.Put(t, b, "t/old", "previous content")
 			for _, key := range keys {
 				p.ClearFaults()
 				p.FailNext(c.kind, killing(s, c.when))
@@ -65,7 +65,7 @@ func TestServerIsKilled(t *testing.T) {
 				case c.unknown && got == string(c.data):
 				case key == "t/old":
 					require.NoError(t, err)
-					require.Equal(t, "what was there before", got)
+					require.Equal(t, "previous content", got)
 				default:
 					require.ErrorIs(t, err, bucket.ErrNotFound)
 					requireMissing(t, b, key)
@@ -79,7 +79,7 @@ func TestServerIsKilled(t *testing.T) {
 				}
 				got, err = drain(b.Get(t.Context(), key))
 				require.NoError(t, err)
-				require.True(t, bytes.Equal(c.data, []byte(got)), "the object is whole")
+				require.True(t, bytes.Equal(c.data, []byte(got)), "the object must be complete")
 			}
 			require.Equal(t, []string{"t/new", "t/old"}, buckettest.Keys(t, b, "", true))
 		})

@@ -33,7 +33,7 @@ func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn fun
 		case err == nil:
 			return nil
 		case l.last == from || !retryable(ctx, err):
-			return fmt.Errorf("list %s: %w", cmp.Or(prefix, "everything"), err)
+			return fmt.Errorf("list %s: %w", cmp.Or(prefix, "all objects"), err)
 		}
 	}
 }
@@ -100,7 +100,7 @@ func (l *listing) flush(ctx context.Context) error {
 			return err
 		}
 		if o.Key < l.last {
-			return fmt.Errorf("%w: the listing goes back from %q to %q", ErrNotS3, l.last, o.Key)
+			return fmt.Errorf("%w: listing is not sorted: %q is followed by %q", ErrNotS3, l.last, o.Key)
 		}
 		if o.Key == l.last || l.skip(o.Key) {
 			continue // A listing that resumes after a common prefix returns that prefix again.
@@ -171,7 +171,7 @@ func (b *Bucket) deleteBatch(ctx context.Context, keys []string) error {
 	}
 
 	for key := range left {
-		refused = append(refused, fmt.Errorf("%s: %w: nothing is said about it", key, ErrNotS3))
+		refused = append(refused, fmt.Errorf("%s: %w: deletion was not confirmed", key, ErrNotS3))
 	}
 	if err := ctx.Err(); err != nil && len(refused) > 0 {
 		return err

@@ -66,9 +66,9 @@ func TestListPages(t *testing.T) {
 		"reset":               faultproxy.Reset(),
 		"cut off":             faultproxy.CutAfter(20_000, faultproxy.Reset()),
 		"short":               faultproxy.ShortAfter(20_000, func(http.Header) {}),
-		"a page":              faultproxy.Answer(200, "<html><body>maintenance</body></html>"),
+		"HTML page":           faultproxy.Answer(200, "<html><body>maintenance</body></html>"),
 		"another document":    faultproxy.S3Error(200, "InternalError"),
-		"nothing":             faultproxy.Answer(200, ""),
+		"empty body":          faultproxy.Answer(200, ""),
 		"a proxy's 404":       faultproxy.Answer(404, notFoundPage),
 		"an empty no content": faultproxy.Answer(204, ""),
 	} {
@@ -79,7 +79,7 @@ func TestListPages(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/recursive %t", name, kind), func(t *testing.T) {
 				p.ClearFaults()
 				p.FailNext(faultproxy.ListObjects, f, pass, f, f, pass, f, f)
-				require.Equal(t, want, buckettest.Keys(t, b, "t/", kind), "each once, although pages fail in between")
+				require.Equal(t, want, buckettest.Keys(t, b, "t/", kind), "each key must be listed once despite failed pages")
 
 				p.ClearFaults()
 				p.FailNext(faultproxy.ListObjects, append([]faultproxy.Fault{pass}, faultproxy.Times(50, f)...)...)
@@ -88,7 +88,7 @@ func TestListPages(t *testing.T) {
 					seen = append(seen, o.Key)
 					return nil
 				})
-				require.Error(t, err, "not the end")
+				require.Error(t, err, "a failed listing must not look complete")
 				require.Equal(t, want[:1000], seen)
 			})
 		}
@@ -108,7 +108,7 @@ func TestListPages(t *testing.T) {
 			require.LessOrEqual(t, p.Count(faultproxy.ListObjects), (at+999)/1000)
 		}
 	})
-	t.Run("ends with its context", func(t *testing.T) {
+	t.Run("context canceled", func(t *testing.T) {
 		for _, at := range []int{1, 1000, 1001} {
 			ctx, cancel := context.WithCancel(t.Context())
 			seen := 0
@@ -122,7 +122,7 @@ func TestListPages(t *testing.T) {
 			require.Equal(t, at, seen)
 		}
 	})
-	t.Run("goes back", func(t *testing.T) {
+	t.Run("unsorted keys", func(t *testing.T) {
 		p.ClearFaults()
 		page := func(token, key string) faultproxy.Fault {
 			return faultproxy.Answer(200, `<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>`+token+
@@ -131,7 +131,7 @@ func TestListPages(t *testing.T) {
 		p.FailNext(faultproxy.ListObjects, append([]faultproxy.Fault{page("1", "t/b")}, faultproxy.Times(50, page("2", "t/a"))...)...)
 		err := b.List(t.Context(), "t/", true, func(bucket.Object) error { return nil })
 		require.ErrorIs(t, err, ErrNotS3)
-		require.ErrorContains(t, err, `back from "t/b" to "t/a"`)
+		require.ErrorContains(t, err, `not sorted: "t/b" is followed by "t/a"`)
 	})
 }
 
@@ -158,14 +158,14 @@ func TestDelete(t *testing.T) {
 	keys, _ := manyKeys()
 	remove := func() error { return b.Delete(t.Context(), keys...) }
 
-	t.Run("a thousand a request", func(t *testing.T) {
+	t.Run("1000 keys per request", func(t *testing.T) {
 		p.ClearFaults()
 		writeObjects(t, s, b, keys...)
 		require.NoError(t, b.Delete(t.Context(), append(slices.Clone(keys), "t/none", keys[0], keys[0])...))
 		require.Equal(t, 3, p.Count(faultproxy.DeleteObjects))
 		require.Empty(t, buckettest.Keys(t, b, "", true))
 	})
-	t.Run("passing failures", func(t *testing.T) {
+	t.Run("transient failures", func(t *testing.T) {
 		p.ClearFaults()
 		writeObjects(t, s, b, keys...)
 		p.FailNext(faultproxy.DeleteObjects, faultproxy.Answer(503, ""),
@@ -179,22 +179,22 @@ func TestDelete(t *testing.T) {
 		is   error
 		text string
 	}{
-		"503":          {faultproxy.Answer(503, ""), nil, "503"},
-		"denied":       {faultproxy.S3Error(403, "AccessDenied"), ErrDenied, "AccessDenied"},
-		"a page":       {faultproxy.Answer(200, "<html></html>"), ErrNotS3, "<html>"},
-		"nothing":      {faultproxy.Answer(200, ""), ErrNotS3, "not XML"},
-		"nothing said": {faultproxy.Answer(200, "<DeleteResult></DeleteResult>"), ErrNotS3, "nothing is said about it"},
+		"503":              {faultproxy.Answer(503, ""), nil, "503"},
+		"denied":           {faultproxy.S3Error(403, "AccessDenied"), ErrDenied, "AccessDenied"},
+		"HTML page":        {faultproxy.Answer(200, "<html></html>"), ErrNotS3, "<html>"},
+		"empty body":       {faultproxy.Answer(200, ""), ErrNotS3, "not XML"},
+		"no key confirmed": {faultproxy.Answer(200, "<DeleteResult></DeleteResult>"), ErrNotS3, "deletion was not confirmed"},
 		"too few": {
 			faultproxy.Answer(200, "<DeleteResult><Deleted><Key>t/0000</Key></Deleted></DeleteResult>"), ErrNotS3, "and 994 more",
 		},
 		"a proxy's 404": {faultproxy.Answer(404, notFoundPage), ErrNotS3, "404"},
-		"one refused": {
+		"one key denied": {
 			faultproxy.Answer(200, "<DeleteResult><Error><Key>t/0000</Key><Code>AccessDenied</Code></Error></DeleteResult>"),
 			ErrDenied, "t/0000: AccessDenied",
 		},
-		"one refused for its name": {
+		"one key rejected as invalid": {
 			faultproxy.Answer(200, "<DeleteResult><Error><Key>t/0000</Key><Code>InvalidArgument</Code></Error></DeleteResult>"),
-			nil, "nothing is said about it",
+			nil, "deletion was not confirmed",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -204,19 +204,19 @@ func TestDelete(t *testing.T) {
 			require.Error(t, err)
 			require.ErrorContains(t, err, c.text)
 			require.ErrorContains(t, err, b.Name())
-			require.Less(t, len(err.Error()), 1500, "not a line for each key")
+			require.Less(t, len(err.Error()), 1500, "the error must not list every key")
 			if c.is != nil {
 				require.ErrorIs(t, err, c.is)
 			}
 		})
 	}
-	t.Run("of what is not there", func(t *testing.T) {
+	t.Run("missing key", func(t *testing.T) {
 		p.ClearFaults()
 		p.FailNext(faultproxy.DeleteObjects,
 			faultproxy.Answer(200, "<DeleteResult><Error><Key>t/a</Key><Code>NoSuchKey</Code></Error></DeleteResult>"))
 		require.NoError(t, b.Delete(t.Context(), "t/a"))
 	})
-	t.Run("of an empty answer of a cancelled call", func(t *testing.T) {
+	t.Run("context canceled", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		require.ErrorIs(t, b.Delete(ctx, "t/a"), context.Canceled)

@@ -33,7 +33,7 @@ func (b *Bucket) Put(ctx context.Context, key string, r io.Reader, size int64) e
 func (b *Bucket) put(ctx context.Context, key string, r io.Reader, size int64) error {
 	switch {
 	case size < 0:
-		return fmt.Errorf("negative size %d", size)
+		return fmt.Errorf("size %d must not be negative", size)
 	case size > b.cfg.PartSizeBytes:
 		return b.putParts(ctx, key, r, size)
 	}
@@ -125,7 +125,7 @@ func hashOf(data []byte) string {
 // buffer.
 func (b *Bucket) readPart(ctx context.Context, r io.Reader, n int64, last bool) (data []byte, release func(), err error) {
 	if n > b.cfg.UploadBufferBytes {
-		return nil, nil, fmt.Errorf("a part has %d bytes, upload_buffer_bytes is %d", n, b.cfg.UploadBufferBytes)
+		return nil, nil, fmt.Errorf("part of %d bytes exceeds upload_buffer_bytes (%d)", n, b.cfg.UploadBufferBytes)
 	}
 	if err := b.uploads.Acquire(ctx, n); err != nil {
 		return nil, nil, err
@@ -146,7 +146,7 @@ func (b *Bucket) readPart(ctx context.Context, r io.Reader, n int64, last bool) 
 	if err == nil && last {
 		var more int64
 		if more, err = io.CopyN(io.Discard, r, 1); more > 0 {
-			err = errors.New("body is longer than its size")
+			err = errors.New("body is longer than the declared size")
 		} else if errors.Is(err, io.EOF) {
 			err = nil
 		}
@@ -253,5 +253,5 @@ func (b *Bucket) abort(ctx context.Context, key, id string) {
 		return
 	}
 	b.m.leftovers.Inc()
-	b.log.Warn("parts of a failed upload left behind", "bucket", b.name, "key", key, "err", err)
+	b.log.Warn("failed to abort multipart upload; its parts remain in the bucket", "bucket", b.name, "key", key, "err", err)
 }

@@ -122,29 +122,29 @@ func TestPutsUnderFaults(t *testing.T) {
 		faults []faultproxy.Fault
 		ok     bool
 	}{
-		{"503 passes", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Answer(503, "")), true},
-		{"503 stays", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Answer(503, "")), false},
-		{"reset passes", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), true},
+		{"transient 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Answer(503, "")), true},
+		{"persistent 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Answer(503, "")), false},
+		{"transient reset", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), true},
 		{"applied but reset", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.Applied(faultproxy.Reset())), true},
 		{"applied but 500", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.Applied(faultproxy.Answer(500, ""))), true},
 		{
-			"beside a delete", small, faultproxy.PutObject,
+			"concurrent delete", small, faultproxy.PutObject,
 			faultproxy.Times(maxAttempts-1, faultproxy.S3Error(409, "ExistingObjectIsDirectory")), true,
 		},
 		{"denied", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.S3Error(403, "AccessDenied")), false},
-		{"a page", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), false},
-		{"begin fails", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(500, "")), false},
-		{"begin fails at first", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts-1, faultproxy.Answer(500, "")), true},
-		{"parts fail at first", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Answer(503, "")), true},
-		{"parts reset at first", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Reset()), true},
+		{"HTML page", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), false},
+		{"create fails permanently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(500, "")), false},
+		{"create fails transiently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts-1, faultproxy.Answer(500, "")), true},
+		{"parts fail transiently", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Answer(503, "")), true},
+		{"parts reset transiently", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Reset()), true},
 		{"parts applied but reset", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Applied(faultproxy.Reset())), true},
-		{"a part is refused", large, faultproxy.UploadPart, []faultproxy.Fault{faultproxy.Pass(), faultproxy.S3Error(403, "AccessDenied")}, false},
-		{"parts fail for good", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Answer(500, "")), false},
-		{"parts answered by a page", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Answer(200, "")), false},
-		{"end fails at first", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(200, "InternalError")), true},
-		{"end fails for good", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.S3Error(200, "InternalError")), false},
-		{"end answered by a page", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), false},
-		{"end answered by nothing", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "")), false},
+		{"a part is rejected", large, faultproxy.UploadPart, []faultproxy.Fault{faultproxy.Pass(), faultproxy.S3Error(403, "AccessDenied")}, false},
+		{"parts fail permanently", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Answer(500, "")), false},
+		{"parts get invalid responses", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Answer(200, "")), false},
+		{"complete fails transiently", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(200, "InternalError")), true},
+		{"complete fails permanently", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.S3Error(200, "InternalError")), false},
+		{"complete gets an HTML page", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), false},
+		{"complete gets an empty body", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "")), false},
 	}
 	for i := range testseed.Every(3, testseed.New(t), len(cases)) {
 		c := cases[i]
@@ -164,11 +164,11 @@ func TestPutsUnderFaults(t *testing.T) {
 			require.NoError(t, err)
 			got, err := drain(b.Get(t.Context(), "t/object"))
 			require.NoError(t, err)
-			require.True(t, bytes.Equal(c.data, []byte(got)), "the object is as it was put")
+			require.True(t, bytes.Equal(c.data, []byte(got)), "the object must match the uploaded data")
 		})
 	}
 	require.Zero(t, testutil.ToFloat64(b.m.leftovers))
-	require.Zero(t, testutil.ToFloat64(b.m.buffered), "all memory is given back")
+	require.Zero(t, testutil.ToFloat64(b.m.buffered), "all upload buffers must be released")
 }
 
 func TestPutWhoseEndIsApplied(t *testing.T) {
@@ -180,7 +180,7 @@ func TestPutWhoseEndIsApplied(t *testing.T) {
 	p.FailNext(faultproxy.CompleteUpload, faultproxy.Applied(faultproxy.Reset()))
 	err := b.Put(t.Context(), "t/object", bytes.NewReader(data), int64(len(data)))
 	if err != nil {
-		require.NotErrorIs(t, err, bucket.ErrNotFound, "the upload is gone, not the object")
+		require.NotErrorIs(t, err, bucket.ErrNotFound, "a missing upload must not be reported as a missing object")
 	}
 	got, err := drain(b.Get(t.Context(), "t/object"))
 	require.NoError(t, err)
@@ -251,7 +251,7 @@ func TestUploadMemory(t *testing.T) {
 	}
 	done.Wait()
 	require.Equal(t, 18, p.Count(faultproxy.UploadPart))
-	require.Equal(t, 2, p.MostAtOnce(faultproxy.UploadPart), "parts at the same time")
+	require.Equal(t, 2, p.MostAtOnce(faultproxy.UploadPart), "concurrent parts")
 	require.EqualValues(t, 2*minPartSize, peak)
 }
 
@@ -260,7 +260,7 @@ func TestPartsGrowWithTheObject(t *testing.T) {
 	smallParts(&cfg)
 	b := openBucket(t, cfg)
 	_, _, err := b.readPart(t.Context(), nil, b.cfg.UploadBufferBytes+1, true)
-	require.ErrorContains(t, err, "upload_buffer_bytes", "it could never be had")
+	require.ErrorContains(t, err, "upload_buffer_bytes", "the part can never fit into the buffer")
 }
 
 func TestEncryptionIsAskedFor(t *testing.T) {
@@ -327,7 +327,7 @@ func TestSlowBodyIsNoStall(t *testing.T) {
 		r.Body = pacedBody{r.Body, 20 * time.Millisecond}
 		forward.ServeHTTP(w, r)
 		if time.Since(start) < 2*stallTimeout {
-			t.Error("the body was not slow enough to show anything")
+			t.Error("the upload must take at least twice the stall timeout")
 		}
 	}))
 	require.NoError(t, b.Put(t.Context(), "t/object", zeros(6<<20), 6<<20))

@@ -117,7 +117,7 @@ func newEncryption(cfg Config) (encrypt.ServerSide, error) {
 	case sseKMS:
 		return encrypt.NewSSEKMS(cfg.SSEKMSKeyID, nil)
 	default:
-		return nil, nil //nolint:nilnil // the library's word for none
+		return nil, nil //nolint:nilnil // minio-go uses nil for no encryption
 	}
 }
 
@@ -143,22 +143,19 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		requests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_s3_requests_total",
-			Help: "Requests sent to the S3 server, repeated ones included, by what they ask and by the class of the " +
-				"answer's status, error when there was none; this is what is paid for, and a rise of 5xx or error means " +
-				"that the server or the way to it is in trouble.",
+			Help: "Total number of requests sent to the S3 server, including retries. request is the S3 API operation. status is the HTTP status class, or error if no response was received.",
 		}, []string{"request", "status"}),
 		retries: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_s3_retries_total",
-			Help: "Requests repeated after a failure that may pass; a rise means throttling or a bad network.",
+			Help: "Total number of S3 requests retried after a transient failure, such as throttling or a network error.",
 		}),
 		leftovers: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_s3_unaborted_uploads_total",
-			Help: "Failed multipart uploads whose parts could not be removed; a rise means paid storage that no listing " +
-				"shows, which a lifecycle rule of the bucket should clean up.",
+			Help: "Total number of failed multipart uploads that could not be aborted. Their parts use storage, without appearing in listings, until a bucket lifecycle rule removes them.",
 		}),
 		buffered: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_s3_upload_buffer_bytes",
-			Help: "Memory of parts on their way to the server; a rise to the limit means that uploads wait for one another.",
+			Help: "Number of bytes buffered in memory for S3 uploads in progress. Further uploads wait when the limit is reached.",
 		}),
 	}
 }
@@ -178,7 +175,7 @@ var ErrNoCredentials = errors.New(
 
 // ErrNotS3 indicates that a response is not a valid S3 response. It may come from a proxy or from a
 // faulty server.
-var ErrNotS3 = errors.New("unexpected answer")
+var ErrNotS3 = errors.New("unexpected response")
 
 // mapError converts an error from minio-go to the errors of this package and of package bucket. It
 // adds the bucket name to all errors except ErrNotFound, ErrExists and ErrInvalidKey.
@@ -192,7 +189,7 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 		}
 	}
 
-	if bare, isBare := err.(minio.ErrorResponse); isBare { //nolint:errorlint // wrapped ones have their own text
+	if bare, isBare := err.(minio.ErrorResponse); isBare { //nolint:errorlint // wrapped errors already have their own message
 		err = responseError{bare}
 	}
 	if cause := ctx.Err(); cause != nil && !errors.Is(err, cause) {
@@ -283,7 +280,7 @@ func retry[T any](ctx context.Context, b *Bucket, do func() (T, error)) (T, erro
 		}
 
 		b.m.retries.Inc()
-		timer := time.NewTimer(time.Duration((0.5 + rand.Float64()) * float64(b.backoff<<(attempt-1)))) //nolint:gosec // no secret
+		timer := time.NewTimer(time.Duration((0.5 + rand.Float64()) * float64(b.backoff<<(attempt-1)))) //nolint:gosec // jitter needs no secure randomness
 		select {
 		case <-timer.C:
 		case <-ctx.Done():

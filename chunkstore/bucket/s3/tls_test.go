@@ -27,7 +27,7 @@ func TestUntrustedServer(t *testing.T) {
 			var untrusted *tls.CertificateVerificationError
 			require.ErrorAs(t, err, &untrusted)
 			require.ErrorContains(t, err, b.Name())
-			require.Zero(t, testutil.ToFloat64(b.m.retries), "trying again does not help")
+			require.Zero(t, testutil.ToFloat64(b.m.retries), "certificate errors must not be retried")
 		})
 	}
 	t.Run("verification switched off", func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestClientCertificate(t *testing.T) {
 	require.Equal(t, "content", buckettest.Get(t, with, "t/object"))
 
 	_, err := p.open(t, s, trusting(ca)).Stat(t.Context(), "t/object")
-	require.Error(t, err, "the proxy wants a certificate")
+	require.Error(t, err, "the proxy must require a client certificate")
 }
 
 func TestUnreadableCertificates(t *testing.T) {

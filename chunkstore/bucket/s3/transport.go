@@ -71,7 +71,7 @@ func (c *Config) CheckFiles() error {
 func newTLSConfig(cfg Config) (*tls.Config, error) {
 	c := &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		InsecureSkipVerify: cfg.TLSInsecureSkipVerify, //nolint:gosec // the operator asked for it
+		InsecureSkipVerify: cfg.TLSInsecureSkipVerify, //nolint:gosec // explicitly enabled by the operator
 	}
 	if cfg.TLSCAFile != "" {
 		roots, err := x509.SystemCertPool()
@@ -179,8 +179,10 @@ func (a *responseChecker) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 	}
 
-	if resp.StatusCode >= 300 || kind != getObject && kind != listObjects && kind != deleteObjects {
-		resp.Body = struct { // that ends early rather than never
+	// Limit bodies that carry no payload, so that an endless response cannot block the client.
+	hasPayload := kind == getObject || kind == listObjects || kind == deleteObjects
+	if resp.StatusCode >= 300 || !hasPayload {
+		resp.Body = struct {
 			io.Reader
 			io.Closer
 		}{io.LimitReader(resp.Body, maxErrorBytes), resp.Body}
@@ -265,7 +267,7 @@ func check(kind string, resp *http.Response) error {
 func checkDocument(resp *http.Response, root string, limit int64) error {
 	data, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
 	if err != nil {
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("read response: %w", err)
 	}
 	if int64(len(data)) > limit {
 		return fmt.Errorf("%w: status %s with more than %d bytes", ErrNotS3, resp.Status, limit)
@@ -275,14 +277,14 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 	if err := xml.Unmarshal(data, &document); err != nil {
 		// Omit err. If an error message contains "EOF", minio-go reports a closed connection
 		// instead.
-		return fmt.Errorf("%w: status %s with something that is not XML", ErrNotS3, resp.Status)
+		return fmt.Errorf("%w: status %s with a body that is not XML", ErrNotS3, resp.Status)
 	}
 	if document.XMLName.Local != root {
 		return fmt.Errorf("%w: status %s with <%s>, not <%s>", ErrNotS3, resp.Status, document.XMLName.Local, root)
 	}
 
 	if err := resp.Body.Close(); err != nil {
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("read response: %w", err)
 	}
 	resp.Body = io.NopCloser(bytes.NewReader(data))
 	return nil

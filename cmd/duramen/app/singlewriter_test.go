@@ -46,7 +46,7 @@ func TestAStoreWithoutPutIfAbsent(t *testing.T) {
 	dir, now := t.TempDir(), time.Now().Add(-10*time.Second)
 	for i := range 2 {
 		n := startNode(t, testConfig(dir, append(args, "-bucket.single-writer")...))
-		require.Contains(t, n.log.String(), "does not honour put-if-absent")
+		require.Contains(t, n.log.String(), "does not support conditional writes (put-if-absent)")
 		require.Less(t, n.push("/api/v1/push", "", "up", float64(i), now.Add(time.Duration(i)*time.Second)).status, 300)
 		res := n.do(http.MethodPost, "/ingester/flush?tenant=anonymous&wait=true", nil)
 		require.Equal(t, http.StatusOK, res.status, res.body)
