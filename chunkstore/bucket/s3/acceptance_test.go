@@ -40,14 +40,14 @@ func TestVirtualHosts(t *testing.T) {
 	cfg.BucketName, cfg.Endpoint, cfg.Lookup = name, "s3.test", "virtual"
 	b := openBucket(t, cfg)
 	dial := b.transport.DialContext
-	var asked string
+	var dialed string
 	b.transport.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
-		asked = address
+		dialed = address
 		return dial(ctx, network, s.Address())
 	}
 	buckettest.Put(t, b, "t/object", "content")
 	require.Equal(t, "content", buckettest.Get(t, b, "t/object"))
 	require.Equal(t, []string{"t/object"}, buckettest.Keys(t, b, "t/", false))
 	require.NoError(t, b.Delete(t.Context(), "t/object"))
-	require.Equal(t, name+".s3.test:80", asked)
+	require.Equal(t, name+".s3.test:80", dialed)
 }

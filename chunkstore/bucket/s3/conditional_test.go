@@ -75,16 +75,16 @@ func TestPutIfAbsentIsSentOnce(t *testing.T) {
 
 func TestPutIfAbsentRace(t *testing.T) {
 	t.Parallel()
-	const rivals, rounds = 16, 10
+	const writers, rounds = 16, 10
 	s := startServer(t)
-	clients := make([]*Bucket, rivals)
+	clients := make([]*Bucket, writers)
 	clients[0] = s.open(t)
 	for i := range clients[1:] { // Separate clients simulate separate processes.
 		clients[i+1] = s.open(t, func(c *Config) { c.BucketName = clients[0].cfg.BucketName })
 	}
 	for round := range rounds {
 		key := fmt.Sprintf("t/%d", round)
-		errs := make([]error, rivals)
+		errs := make([]error, writers)
 		start, done := make(chan struct{}), sync.WaitGroup{}
 		for i, b := range clients {
 			done.Go(func() {
@@ -104,11 +104,11 @@ func TestPutIfAbsentRace(t *testing.T) {
 			require.ErrorIs(t, err, bucket.ErrExists)
 		}
 		require.NotEqual(t, -1, winner, "no winner")
-		require.Equal(t, fmt.Sprintf("rival %d", winner), buckettest.Get(t, clients[(winner+1)%rivals], key))
+		require.Equal(t, fmt.Sprintf("rival %d", winner), buckettest.Get(t, clients[(winner+1)%writers], key))
 	}
 }
 
-func TestProbeOfAServerThatIgnoresConditions(t *testing.T) {
+func TestProbeDetectsServerIgnoringConditions(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)

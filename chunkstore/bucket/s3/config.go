@@ -127,43 +127,43 @@ func (c *Config) registerTransfer(f *flag.FlagSet) {
 // allowed values.
 func (c *Config) Validate() error {
 	var errs []error
-	refuse := func(bad bool, format string, args ...any) {
+	rejectIf := func(bad bool, format string, args ...any) {
 		if bad {
 			errs = append(errs, fmt.Errorf(format, args...))
 		}
 	}
 
-	refuse(c.BucketName == "", "bucket_name is empty; set it to the name of an existing bucket")
-	refuse(strings.Contains(c.BucketName, "/"), " bucket_name is %q; must not contain a slash", c.BucketName)
-	refuse(c.Endpoint == "", "endpoint is empty; must be host or host:port")
-	refuse(strings.ContainsAny(c.Endpoint, "/?# "),
+	rejectIf(c.BucketName == "", "bucket_name is empty; set it to the name of an existing bucket")
+	rejectIf(strings.Contains(c.BucketName, "/"), " bucket_name is %q; must not contain a slash", c.BucketName)
+	rejectIf(c.Endpoint == "", "endpoint is empty; must be host or host:port")
+	rejectIf(strings.ContainsAny(c.Endpoint, "/?# "),
 		"endpoint is %q; must be host or host:port without a scheme or path (set insecure to use HTTP)", c.Endpoint)
 	_, known := lookups[c.Lookup]
-	refuse(!known, "lookup is %q; must be auto, path or virtual", c.Lookup)
+	rejectIf(!known, "lookup is %q; must be auto, path or virtual", c.Lookup)
 
-	refuse((c.AccessKeyID == "") != (c.SecretAccessKey == ""),
+	rejectIf((c.AccessKeyID == "") != (c.SecretAccessKey == ""),
 		"only one of access_key_id and secret_access_key is set; set both or neither")
-	refuse(c.SessionToken != "" && c.AccessKeyID == "", "session_token is set without access_key_id; set both or neither")
+	rejectIf(c.SessionToken != "" && c.AccessKeyID == "", "session_token is set without access_key_id; set both or neither")
 	for _, s := range []struct {
 		field string
 		value secret.Text
 	}{{"secret_access_key", c.SecretAccessKey}, {"session_token", c.SessionToken}} {
-		refuse(s.value == secret.Masked, "%s is %q, which is the placeholder in a printed configuration; set the actual secret",
+		rejectIf(s.value == secret.Masked, "%s is %q, which is the placeholder in a printed configuration; set the actual secret",
 			s.field, secret.Masked)
 	}
 
-	refuse((c.TLSCertFile == "") != (c.TLSKeyFile == ""),
+	rejectIf((c.TLSCertFile == "") != (c.TLSKeyFile == ""),
 		"only one of tls_cert_file and tls_key_file is set; set both or neither")
-	refuse(c.Insecure && (c.TLSCAFile != "" || c.TLSCertFile != "" || c.TLSInsecureSkipVerify),
+	rejectIf(c.Insecure && (c.TLSCAFile != "" || c.TLSCertFile != "" || c.TLSInsecureSkipVerify),
 		"insecure cannot be combined with TLS settings; remove one of them")
-	refuse(c.SSE != sseNone && c.SSE != sseS3 && c.SSE != sseKMS, "sse is %q; must be none, SSE-S3 or SSE-KMS", c.SSE)
-	refuse(c.SSEKMSKeyID != "" && c.SSE != sseKMS, "sse_kms_key_id is set but sse is %q; sse must be SSE-KMS", c.SSE)
+	rejectIf(c.SSE != sseNone && c.SSE != sseS3 && c.SSE != sseKMS, "sse is %q; must be none, SSE-S3 or SSE-KMS", c.SSE)
+	rejectIf(c.SSEKMSKeyID != "" && c.SSE != sseKMS, "sse_kms_key_id is set but sse is %q; sse must be SSE-KMS", c.SSE)
 
-	refuse(c.PartSizeBytes < minPartSize || c.PartSizeBytes > maxPartSize,
+	rejectIf(c.PartSizeBytes < minPartSize || c.PartSizeBytes > maxPartSize,
 		"part_size_bytes is %d; must be between %d (5 MiB) and %d (5 GiB)", c.PartSizeBytes, minPartSize, int64(maxPartSize))
-	refuse(c.UploadBufferBytes < c.PartSizeBytes,
+	rejectIf(c.UploadBufferBytes < c.PartSizeBytes,
 		"upload_buffer_bytes is %d; must be at least part_size_bytes (%d)", c.UploadBufferBytes, c.PartSizeBytes)
-	refuse(c.StallTimeout <= 0, "stall_timeout is %s; must be positive", duration.Text(c.StallTimeout))
+	rejectIf(c.StallTimeout <= 0, "stall_timeout is %s; must be positive", duration.Text(c.StallTimeout))
 	return errors.Join(errs...)
 }
 
@@ -173,22 +173,22 @@ func (c *Config) Validate() error {
 const renewInterval = 10 * time.Second
 
 // credentialCache holds the current S3 credentials and rate-limits forced reloads.
-type keys struct {
+type credentialCache struct {
 	*credentials.Credentials
 
-	every   time.Duration // minimum time between forced reloads; renewInterval except in tests
-	renewed atomic.Int64  // time of the last forced reload, in Unix milliseconds
+	interval time.Duration // minimum time between forced reloads; renewInterval except in tests
+	renewed  atomic.Int64  // time of the last forced reload, in Unix milliseconds
 }
 
 // expireIfRejected expires the cached credentials if err shows that the server rejected the access
 // key. The next request then reloads them, which picks up a rewritten credentials file or replaces
 // a role key that was revoked early.
-func (k *keys) expireIfRefused(err error) {
-	answer, ok := errorResponse(err)
+func (k *credentialCache) expireIfRejected(err error) {
+	resp, ok := errorResponse(err)
 	if !ok {
 		return
 	}
-	switch answer.Code {
+	switch resp.Code {
 	case "InvalidAccessKeyId", "SignatureDoesNotMatch", "ExpiredToken", "ExpiredTokenException", "InvalidToken",
 		"TokenRefreshRequired", unknownUser:
 	default:
@@ -196,7 +196,7 @@ func (k *keys) expireIfRefused(err error) {
 	}
 
 	now, last := time.Now().UnixMilli(), k.renewed.Load()
-	if now-last >= k.every.Milliseconds() && k.renewed.CompareAndSwap(last, now) {
+	if now-last >= k.interval.Milliseconds() && k.renewed.CompareAndSwap(last, now) {
 		k.Expire()
 	}
 }
@@ -239,9 +239,9 @@ type chain struct {
 	sources []source
 	now     func() time.Time
 
-	current  credentials.Provider
-	noExpiry bool      // true if the current credentials have no expiration time
-	read     time.Time // when the current credentials were retrieved
+	current     credentials.Provider
+	noExpiry    bool      // true if the current credentials have no expiration time
+	retrievedAt time.Time // when the current credentials were retrieved
 }
 
 func (c *chain) Retrieve() (credentials.Value, error) { return c.RetrieveWithCredContext(nil) }
@@ -258,7 +258,7 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 			errs = append(errs, fmt.Errorf("%s: %w", s.name, err))
 			continue
 		}
-		c.current, c.noExpiry, c.read = s.provider, v.Expiration.IsZero(), c.now()
+		c.current, c.noExpiry, c.retrievedAt = s.provider, v.Expiration.IsZero(), c.now()
 		return v, nil
 	}
 	return credentials.Value{}, errors.Join(errs...)
@@ -266,7 +266,7 @@ func (c *chain) RetrieveWithCredContext(cc *credentials.CredContext) (credential
 
 func (c *chain) IsExpired() bool {
 	if c.noExpiry {
-		return c.now().Sub(c.read) >= rereadInterval
+		return c.now().Sub(c.retrievedAt) >= rereadInterval
 	}
 	return c.current == nil || c.current.IsExpired()
 }

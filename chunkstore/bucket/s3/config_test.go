@@ -22,14 +22,14 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-func valid() Config {
+func validConfig() Config {
 	cfg := defaults()
 	cfg.BucketName, cfg.Endpoint = "metrics", "127.0.0.1:1"
 	return cfg
 }
 
 func TestValidate(t *testing.T) {
-	cfg := valid()
+	cfg := validConfig()
 	require.NoError(t, cfg.Validate())
 	for want, change := range map[string]func(*Config){
 		"bucket_name is empty":                 func(c *Config) { c.BucketName = "" },
@@ -50,7 +50,7 @@ func TestValidate(t *testing.T) {
 		"stall_timeout is -1ns":                func(c *Config) { c.StallTimeout = -1 },
 		"bucket_name is empty; set it to":      func(c *Config) { *c = Config{} },
 	} {
-		cfg := valid()
+		cfg := validConfig()
 		change(&cfg)
 		require.ErrorContains(t, cfg.Validate(), want)
 		_, err := New(cfg, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
@@ -73,7 +73,7 @@ func TestConfigFromFlagsAndYAML(t *testing.T) {
 }
 
 func TestSecretsAreMasked(t *testing.T) {
-	cfg := valid()
+	cfg := validConfig()
 	cfg.AccessKeyID, cfg.SecretAccessKey, cfg.SessionToken = "key", "hunter2", "hunter2"
 	var out bytes.Buffer
 	fmt.Fprintf(&out, "%v %+v %#v %s %q %x", cfg, cfg, cfg, cfg.SecretAccessKey, cfg.SecretAccessKey, cfg.SecretAccessKey)
@@ -133,7 +133,7 @@ func TestCredentials(t *testing.T) {
 			for name, value := range c.env {
 				t.Setenv(name, value)
 			}
-			cfg := valid()
+			cfg := validConfig()
 			c.change(&cfg)
 			v, err := openBucket(t, cfg).client.GetCreds()
 			require.NoError(t, err)
@@ -148,7 +148,7 @@ func TestCredentials(t *testing.T) {
 		}))
 		defer platform.Close()
 		t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", platform.URL)
-		cfg := valid()
+		cfg := validConfig()
 		_, err := openBucket(t, cfg).client.GetCreds()
 		require.ErrorIs(t, err, ErrNoCredentials)
 		cfg.IAM = true
@@ -158,7 +158,7 @@ func TestCredentials(t *testing.T) {
 	})
 	t.Run("none", func(t *testing.T) {
 		clean(t)
-		b := openBucket(t, valid())
+		b := openBucket(t, validConfig())
 		_, err := b.Stat(t.Context(), "t/object")
 		require.ErrorIs(t, err, ErrNoCredentials)
 		require.ErrorContains(t, err, b.Name())

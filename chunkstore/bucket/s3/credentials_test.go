@@ -24,13 +24,13 @@ func writeKeys(t *testing.T, file, id, key string) {
 
 // TestRejectedCredentialsAreReloaded checks that every operation triggers a reload if the server
 // rejects the access key.
-func TestKeysAreRotated(t *testing.T) {
+func TestRejectedCredentialsAreReloaded(t *testing.T) {
 	s := startServer(t)
 	t.Setenv("AWS_ACCESS_KEY_ID", "")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
 	file := filepath.Join(t.TempDir(), "credentials")
 	b := s.open(t, func(c *Config) { c.AccessKeyID, c.SecretAccessKey, c.CredentialsFile = "", "", file })
-	b.keys.every = 0
+	b.creds.interval = 0
 	operations := map[string]func() error{
 		"get": func() error {
 			_, err := b.Get(t.Context(), "t/none")
@@ -43,7 +43,7 @@ func TestKeysAreRotated(t *testing.T) {
 	for name, op := range operations {
 		for _, wrong := range [][2]string{{"nobody", "x"}, {s3test.AccessKey, "wrong"}} {
 			writeKeys(t, file, wrong[0], wrong[1])
-			b.keys.Expire()
+			b.creds.Expire()
 			require.ErrorIs(t, op(), ErrDenied, name)
 			writeKeys(t, file, s3test.AccessKey, s3test.SecretKey)
 			if err := op(); !errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, bucket.ErrExists) {
@@ -55,14 +55,14 @@ func TestKeysAreRotated(t *testing.T) {
 
 // TestCredentialReloadsAreRateLimited checks that an access key that stays invalid is reloaded at
 // most once per interval.
-func TestSourcesAreNotAskedAllTheTime(t *testing.T) {
+func TestCredentialReloadsAreRateLimited(t *testing.T) {
 	s := startServer(t)
 	t.Setenv("AWS_ACCESS_KEY_ID", "")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
 	file := filepath.Join(t.TempDir(), "credentials")
 	writeKeys(t, file, "nobody", "x")
 	b := s.open(t, func(c *Config) { c.AccessKeyID, c.SecretAccessKey, c.CredentialsFile = "", "", file })
-	b.keys.every = time.Hour
+	b.creds.interval = time.Hour
 	stat := func() error {
 		_, err := b.Get(t.Context(), "t/none")
 		return err
@@ -71,14 +71,14 @@ func TestSourcesAreNotAskedAllTheTime(t *testing.T) {
 	require.ErrorIs(t, stat(), ErrDenied) // Reloads the credentials.
 	writeKeys(t, file, s3test.AccessKey, s3test.SecretKey)
 	require.ErrorIs(t, stat(), ErrDenied)
-	b.keys.renewed.Add(-time.Hour.Milliseconds())
+	b.creds.renewed.Add(-time.Hour.Milliseconds())
 	require.ErrorIs(t, stat(), ErrDenied)
 	require.ErrorIs(t, stat(), bucket.ErrNotFound)
 }
 
 // TestCredentialsFileIsReloadedPeriodically checks that credentials without an expiration time are
 // cached for rereadInterval.
-func TestAFileOfKeysIsReadNowAndThen(t *testing.T) {
+func TestCredentialsFileIsReloadedPeriodically(t *testing.T) {
 	now := time.Now()
 	file := filepath.Join(t.TempDir(), "credentials")
 	keys := credentials.New(&chain{
@@ -112,7 +112,7 @@ func TestAFileOfKeysIsReadNowAndThen(t *testing.T) {
 
 // TestConfiguredEndpointIsNotRewritten checks that the client connects to the configured host,
 // which is the host that firewall rules allow.
-func TestTheNamedHostIsAsked(t *testing.T) {
+func TestConfiguredEndpointIsNotRewritten(t *testing.T) {
 	for endpoint, want := range map[string]string{
 		"s3.eu-central-1.amazonaws.com":           "metrics.s3.eu-central-1.amazonaws.com:443",
 		"s3.dualstack.eu-central-1.amazonaws.com": "metrics.s3.dualstack.eu-central-1.amazonaws.com:443",
@@ -120,19 +120,19 @@ func TestTheNamedHostIsAsked(t *testing.T) {
 		"minio.example.net:9000":                  "minio.example.net:9000",
 		"[::1]:9000":                              "[::1]:9000",
 	} {
-		cfg := valid()
+		cfg := validConfig()
 		cfg.Endpoint, cfg.AccessKeyID, cfg.SecretAccessKey = endpoint, "x", "y"
 		if endpoint == "minio.example.net:9000" || endpoint == "[::1]:9000" {
 			cfg.Region = "us-east-1"
 		}
 		b := openBucket(t, cfg)
-		var asked string
+		var dialed string
 		b.transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) {
-			asked = address
+			dialed = address
 			return nil, errors.New("not connected")
 		}
 		_, err := b.Stat(t.Context(), "t/object")
 		require.Error(t, err)
-		require.Equal(t, want, asked, endpoint)
+		require.Equal(t, want, dialed, endpoint)
 	}
 }

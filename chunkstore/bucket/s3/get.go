@@ -33,7 +33,7 @@ func (b *Bucket) get(ctx context.Context, key string) (io.ReadCloser, error) {
 	if info.Size < 0 {
 		return nil, errors.Join(fmt.Errorf("%w: object without a length", ErrNotS3), r.Close())
 	}
-	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, left: info.Size}, nil
+	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, remaining: info.Size}, nil
 }
 
 // GetRange implements bucket.Bucket.
@@ -74,7 +74,7 @@ func (b *Bucket) getRange(ctx context.Context, key string, off, length int64, et
 
 	r, info, header, err := b.client.GetObject(ctx, b.cfg.BucketName, key, opts)
 	if err != nil {
-		if answer, ok := errorResponse(err); ok && answer.StatusCode == http.StatusRequestedRangeNotSatisfiable {
+		if resp, ok := errorResponse(err); ok && resp.StatusCode == http.StatusRequestedRangeNotSatisfiable {
 			return http.NoBody, nil // The object exists but ends before off.
 		}
 		return nil, err
@@ -84,7 +84,7 @@ func (b *Bucket) getRange(ctx context.Context, key string, off, length int64, et
 	if err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
-	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, off: off, left: n}, nil
+	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, off: off, remaining: n}, nil
 }
 
 // rangeLength returns the expected body length of a response to a request for the bytes off to
@@ -119,7 +119,7 @@ func (b *Bucket) Stat(ctx context.Context, key string) (bucket.Object, error) {
 func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 	return retry(ctx, b, func() (bucket.Object, error) {
 		info, err := b.client.StatObject(ctx, b.cfg.BucketName, key, minio.StatObjectOptions{})
-		if answer, ok := errorResponse(err); ok && answer.StatusCode == http.StatusNotFound {
+		if resp, ok := errorResponse(err); ok && resp.StatusCode == http.StatusNotFound {
 			return bucket.Object{}, b.confirmMissing(ctx, key)
 		}
 		if err == nil && info.Size < 0 {
@@ -145,13 +145,13 @@ func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 type body struct {
 	io.ReadCloser
 
-	ctx     context.Context //nolint:containedctx // the reader lives only as long as one request
-	b       *Bucket
-	key     string
-	etag    string // ETag of the object version being read
-	off     int64  // offset in the object of the next byte
-	left    int64  // number of bytes still expected
-	resumed int
+	ctx       context.Context //nolint:containedctx // the reader lives only as long as one request
+	b         *Bucket
+	key       string
+	etag      string // ETag of the object version being read
+	off       int64  // offset in the object of the next byte
+	remaining int64  // number of bytes still expected
+	resumed   int
 }
 
 func (r *body) Read(p []byte) (int, error) {
@@ -159,20 +159,20 @@ func (r *body) Read(p []byte) (int, error) {
 		return 0, fmt.Errorf("read %s: %w", r.key, err)
 	}
 	n, err := r.ReadCloser.Read(p)
-	r.off, r.left = r.off+int64(n), r.left-int64(n)
+	r.off, r.remaining = r.off+int64(n), r.remaining-int64(n)
 	switch {
-	case r.left < 0:
-		err = fmt.Errorf("%w: body is %d bytes too long", ErrNotS3, -r.left)
-	case errors.Is(err, io.EOF) && r.left > 0:
-		err = fmt.Errorf("%d bytes are missing: %w", r.left, io.ErrUnexpectedEOF)
+	case r.remaining < 0:
+		err = fmt.Errorf("%w: body is %d bytes too long", ErrNotS3, -r.remaining)
+	case errors.Is(err, io.EOF) && r.remaining > 0:
+		err = fmt.Errorf("%d bytes are missing: %w", r.remaining, io.ErrUnexpectedEOF)
 	case err == nil, errors.Is(err, io.EOF):
 		return n, err
 	}
 
-	if r.left > 0 && r.resume(err) {
+	if r.remaining > 0 && r.resume(err) {
 		return n, nil
 	}
-	return n, fmt.Errorf("read %s: %w", r.key, r.b.explain(r.ctx, err))
+	return n, fmt.Errorf("read %s: %w", r.key, r.b.mapError(r.ctx, err))
 }
 
 // resume requests the remaining bytes after a read failed with err. It reports whether reading can
@@ -183,11 +183,11 @@ func (r *body) resume(err error) bool {
 	}
 
 	r.b.m.retries.Inc()
-	rest, err := retry(r.ctx, r.b, func() (io.ReadCloser, error) { return r.b.getRange(r.ctx, r.key, r.off, r.left, r.etag) })
+	rest, err := retry(r.ctx, r.b, func() (io.ReadCloser, error) { return r.b.getRange(r.ctx, r.key, r.off, r.remaining, r.etag) })
 	if err != nil {
 		return false
 	}
-	if next, ok := rest.(*body); ok && next.left == r.left {
+	if next, ok := rest.(*body); ok && next.remaining == r.remaining {
 		_ = r.ReadCloser.Close() // The old response has already failed.
 		r.ReadCloser = next.ReadCloser
 		return true

@@ -98,7 +98,7 @@ func TestReadsUnderFaults(t *testing.T) {
 
 // TestResumedReadDoesNotMixObjectVersions checks that an interrupted read fails if the object was
 // replaced in the meantime.
-func TestABodyIsOneVersion(t *testing.T) {
+func TestResumedReadDoesNotMixObjectVersions(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -231,7 +231,7 @@ func everyCall(ctx context.Context, b *Bucket) map[string]error {
 	return errs
 }
 
-func TestRegionIsAsked(t *testing.T) {
+func TestRegionIsRequestedOnce(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -241,7 +241,7 @@ func TestRegionIsAsked(t *testing.T) {
 	require.Equal(t, 1, p.Count(faultproxy.BucketLocation))
 }
 
-func TestStatTellsAProxyFromAMissingObject(t *testing.T) {
+func TestStatDistinguishesProxy404FromMissingObject(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -266,7 +266,7 @@ func TestRequestsPerOperation(t *testing.T) {
 	p := startProxy(t, s)
 	b := p.open(t, s, smallParts)
 	buckettest.Put(t, b, "t/object", "0123456789")
-	nothing := func(bucket.Object) error { return nil }
+	noop := func(bucket.Object) error { return nil }
 	for _, c := range []struct {
 		name string
 		want int
@@ -280,7 +280,7 @@ func TestRequestsPerOperation(t *testing.T) {
 		{"get range past the end", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 10, 3))) }},
 		{"get empty range", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 3, 0))) }},
 		{"stat", 1, func() error { return ignore(b.Stat(t.Context(), "t/object")) }},
-		{"list", 1, func() error { return b.List(t.Context(), "", true, nothing) }},
+		{"list", 1, func() error { return b.List(t.Context(), "", true, noop) }},
 		{"delete", 1, func() error { return b.Delete(t.Context(), "t/1", "t/2", "t/3") }},
 		{"delete nothing", 0, func() error { return b.Delete(t.Context()) }},
 		{"probe", 3, func() error { return bucket.Probe(t.Context(), b) }},
@@ -373,7 +373,7 @@ func TestRangeLength(t *testing.T) {
 	}
 }
 
-func TestSlowAnswerIsNoStall(t *testing.T) {
+func TestSlowDownloadDoesNotTriggerStallTimeout(t *testing.T) {
 	t.Parallel()
 	const stallTimeout, pause, pieces = 500 * time.Millisecond, 20 * time.Millisecond, 50
 	s := startServer(t)
@@ -394,7 +394,7 @@ func TestSlowAnswerIsNoStall(t *testing.T) {
 	require.Greater(t, time.Since(start), stallTimeout, "the download must take longer than the stall timeout")
 }
 
-func TestContextEndsBetweenTries(t *testing.T) {
+func TestContextDeadlineInterruptsBackoff(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -409,7 +409,7 @@ func TestContextEndsBetweenTries(t *testing.T) {
 
 // TestEndlessResponsesAreLimited checks that the client reads only a limited number of bytes from
 // responses that are not object content.
-func TestEndlessAnswers(t *testing.T) {
+func TestEndlessResponsesAreLimited(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -422,10 +422,10 @@ func TestEndlessAnswers(t *testing.T) {
 			w.Header().Set("ETag", `"0"`)
 			w.WriteHeader(status)
 			page := []byte(strings.Repeat(" ", 64<<10))
-			for mine := int64(0); ; {
+			for written := int64(0); ; {
 				n, err := w.Write(page)
-				mine += int64(n)
-				for longest := sent.Load(); mine > longest && !sent.CompareAndSwap(longest, mine); longest = sent.Load() {
+				written += int64(n)
+				for longest := sent.Load(); written > longest && !sent.CompareAndSwap(longest, written); longest = sent.Load() {
 				}
 				if err != nil {
 					return

@@ -17,7 +17,7 @@ import (
 // TestWriteIsAtomicWhenServerIsKilled sends SIGKILL to the server at each stage of a write. After a
 // restart, the key must have either its previous state or the complete new object, and a retry must
 // succeed.
-func TestServerIsKilled(t *testing.T) {
+func TestWriteIsAtomicWhenServerIsKilled(t *testing.T) {
 	t.Parallel()
 	large, small := pattern(3*minPartSize+1), pattern(200_000)
 	put := func(b *Bucket, key string, data []byte) error {
@@ -29,7 +29,7 @@ func TestServerIsKilled(t *testing.T) {
 		data    []byte
 		write   func(*Bucket, string, []byte) error
 		kind    faultproxy.Operation
-		when    moment
+		when    killPoint
 		unknown bool // the write may have been applied
 	}{
 		{"before an upload begins", large, put, faultproxy.CreateUpload, before, false},
@@ -56,7 +56,7 @@ func TestServerIsKilled(t *testing.T) {
 			buckettest.Put(t, b, "t/old", "previous content")
 			for _, key := range keys {
 				p.ClearFaults()
-				p.FailNext(c.kind, killing(s, c.when))
+				p.FailNext(c.kind, killAt(s, c.when))
 				require.Error(t, c.write(b, key, c.data))
 				require.NoError(t, s.Restart())
 
@@ -87,16 +87,16 @@ func TestServerIsKilled(t *testing.T) {
 }
 
 // killPoint is the stage of a request at which the server is killed.
-type moment int
+type killPoint int
 
 const (
-	before moment = iota // before the request reaches the server
-	middle               // after half of the body was sent
-	during               // after the whole body was sent
-	after                // after the server responded; the response is dropped
+	before killPoint = iota // before the request reaches the server
+	middle                  // after half of the body was sent
+	during                  // after the whole body was sent
+	after                   // after the server responded; the response is dropped
 )
 
-func killing(s *server, when moment) faultproxy.Fault {
+func killAt(s *server, when killPoint) faultproxy.Fault {
 	return faultproxy.Func("kill", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		switch when {
 		case before:

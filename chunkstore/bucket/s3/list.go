@@ -28,8 +28,8 @@ func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn fun
 		from := l.last
 		_, err := retry(ctx, b, func() (struct{}, error) { return struct{}{}, l.resume(ctx) })
 		switch {
-		case l.stopped != nil:
-			return l.stopped
+		case l.callbackErr != nil:
+			return l.callbackErr
 		case err == nil:
 			return nil
 		case l.last == from || !retryable(ctx, err):
@@ -45,9 +45,9 @@ type listing struct {
 	recursive bool
 	fn        func(bucket.Object) error
 
-	page    []bucket.Object
-	last    string // last key passed to fn
-	stopped error  // error returned by fn
+	page        []bucket.Object
+	last        string // last key passed to fn
+	callbackErr error  // error returned by fn
 }
 
 // resume lists the keys after l.last. If fn returns an error, resume stores the error in
@@ -61,7 +61,7 @@ func (l *listing) resume(ctx context.Context) error {
 	for e := range entries {
 		if e.Err != nil || pages != seen {
 			seen = pages
-			if err := l.flush(ctx); err != nil || l.stopped != nil {
+			if err := l.flush(ctx); err != nil || l.callbackErr != nil {
 				return err
 			}
 		}
@@ -70,7 +70,7 @@ func (l *listing) resume(ctx context.Context) error {
 		}
 		l.page = append(l.page, entry(e))
 		if len(l.page) == maxEntries { // The page is full. Flush now, because fn may stop before the next request.
-			if err := l.flush(ctx); err != nil || l.stopped != nil {
+			if err := l.flush(ctx); err != nil || l.callbackErr != nil {
 				return err
 			}
 		}
@@ -106,7 +106,7 @@ func (l *listing) flush(ctx context.Context) error {
 			continue // A listing that resumes after a common prefix returns that prefix again.
 		}
 		l.last = o.Key
-		if l.stopped = l.fn(o); l.stopped != nil {
+		if l.callbackErr = l.fn(o); l.callbackErr != nil {
 			return nil
 		}
 	}
@@ -123,7 +123,7 @@ func (l *listing) skip(key string) bool {
 }
 
 // maxReportedKeys is the maximum number of keys that one delete error lists.
-const maxNamed = 5
+const maxReportedKeys = 5
 
 // Delete implements bucket.Bucket. It deletes up to 1000 keys per request and stops at the first
 // failed request.
@@ -146,38 +146,38 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 // deleted or missing. The check is needed because minio-go ignores some per-key errors and keys
 // that the response omits.
 func (b *Bucket) deleteBatch(ctx context.Context, keys []string) error {
-	left := make(map[string]minio.ObjectInfo, len(keys))
+	pending := make(map[string]minio.ObjectInfo, len(keys))
 	for _, key := range keys {
-		left[key] = minio.ObjectInfo{Key: key}
+		pending[key] = minio.ObjectInfo{Key: key}
 	}
 	results, err := b.client.RemoveObjectsWithIter(
-		ctx, b.cfg.BucketName, maps.Values(left), minio.RemoveObjectsOptions{})
+		ctx, b.cfg.BucketName, maps.Values(pending), minio.RemoveObjectsOptions{})
 	if err != nil {
 		return err
 	}
 
-	var refused []error
+	var errs []error
 	for r := range results {
-		answer, answered := errorResponse(r.Err)
+		resp, isResponse := errorResponse(r.Err)
 		switch {
-		case r.Err == nil, answered && answer.Code == minio.NoSuchKey && answer.StatusCode == 0:
-			delete(left, r.ObjectName)
-		case !answered || answer.StatusCode != 0:
+		case r.Err == nil, isResponse && resp.Code == minio.NoSuchKey && resp.StatusCode == 0:
+			delete(pending, r.ObjectName)
+		case !isResponse || resp.StatusCode != 0:
 			return r.Err // The whole request failed.
 		default:
-			refused = append(refused, fmt.Errorf("%s: %w", r.ObjectName, responseError{answer}))
-			delete(left, r.ObjectName)
+			errs = append(errs, fmt.Errorf("%s: %w", r.ObjectName, responseError{resp}))
+			delete(pending, r.ObjectName)
 		}
 	}
 
-	for key := range left {
-		refused = append(refused, fmt.Errorf("%s: %w: deletion was not confirmed", key, ErrNotS3))
+	for key := range pending {
+		errs = append(errs, fmt.Errorf("%s: %w: deletion was not confirmed", key, ErrNotS3))
 	}
-	if err := ctx.Err(); err != nil && len(refused) > 0 {
+	if err := ctx.Err(); err != nil && len(errs) > 0 {
 		return err
 	}
-	if more := len(refused) - maxNamed; more > 0 {
-		refused = append(refused[:maxNamed:maxNamed], fmt.Errorf("and %d more", more))
+	if more := len(errs) - maxReportedKeys; more > 0 {
+		errs = append(errs[:maxReportedKeys:maxReportedKeys], fmt.Errorf("and %d more", more))
 	}
-	return errors.Join(refused...)
+	return errors.Join(errs...)
 }

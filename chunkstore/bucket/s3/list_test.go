@@ -94,13 +94,13 @@ func TestListPages(t *testing.T) {
 		}
 	}
 	t.Run("stops early", func(t *testing.T) {
-		enough := errors.New("enough")
+		errStop := errors.New("enough")
 		for _, at := range []int{1, 999, 1000, 1001} {
 			p.ClearFaults()
 			seen := 0
-			require.Equal(t, enough, b.List(t.Context(), "t/", true, func(bucket.Object) error {
+			require.Equal(t, errStop, b.List(t.Context(), "t/", true, func(bucket.Object) error {
 				if seen++; seen == at {
-					return enough
+					return errStop
 				}
 				return nil
 			}))
@@ -135,7 +135,7 @@ func TestListPages(t *testing.T) {
 	})
 }
 
-func TestListPassesOverFolderMarkers(t *testing.T) {
+func TestListSkipsDirectoryMarkers(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)

@@ -35,7 +35,7 @@ func (b *Bucket) put(ctx context.Context, key string, r io.Reader, size int64) e
 	case size < 0:
 		return fmt.Errorf("size %d must not be negative", size)
 	case size > b.cfg.PartSizeBytes:
-		return b.putParts(ctx, key, r, size)
+		return b.putMultipart(ctx, key, r, size)
 	}
 
 	data, release, err := b.readPart(ctx, r, size, true)
@@ -60,16 +60,16 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 	opts.SetMatchETagExcept("*")
 	// Copy data, because the transport may still be reading the body if the server responds early.
 	_, err := b.putObject(ctx, key, bytes.Clone(data), opts)
-	b.keys.expireIfRefused(err)
+	b.creds.expireIfRejected(err)
 
 	switch {
 	case alreadyExists(err):
 		err = fmt.Errorf("%w (%w)", bucket.ErrExists, err)
-	case unsupported(err):
+	case isNotImplemented(err):
 		err = fmt.Errorf("%w: %w", bucket.ErrUnconditional, err)
 	}
 	if err != nil {
-		return fmt.Errorf("put %s if absent: %w", key, b.explain(ctx, err))
+		return fmt.Errorf("put %s if absent: %w", key, b.mapError(ctx, err))
 	}
 	return nil
 }
@@ -77,17 +77,17 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 // alreadyExists reports whether a conditional put failed because the key exists or a concurrent put
 // of the same key conflicted.
 func alreadyExists(err error) bool {
-	answer, ok := errorResponse(err)
+	resp, ok := errorResponse(err)
 	if !ok {
 		return false
 	}
-	switch answer.StatusCode {
+	switch resp.StatusCode {
 	case http.StatusPreconditionFailed:
 		return true
 	case http.StatusConflict:
 		// Other conflicts concern the bucket, not the key.
-		return answer.Code == "ConditionalRequestConflict" || answer.Code == "OperationAborted" ||
-			answer.Code == minio.Conflict
+		return resp.Code == "ConditionalRequestConflict" || resp.Code == "OperationAborted" ||
+			resp.Code == minio.Conflict
 	default:
 		return false
 	}
@@ -95,9 +95,9 @@ func alreadyExists(err error) bool {
 
 // isNotImplemented reports whether the server responded with status 501, which indicates that it
 // does not support conditional puts.
-func unsupported(err error) bool {
-	answer, ok := errorResponse(err)
-	return ok && answer.StatusCode == http.StatusNotImplemented
+func isNotImplemented(err error) bool {
+	resp, ok := errorResponse(err)
+	return ok && resp.StatusCode == http.StatusNotImplemented
 }
 
 // putObject uploads data in one request. The request includes the SHA-256 hash of data, so the
@@ -164,12 +164,12 @@ const (
 	// canceledAbortTimeout replaces abortTimeout if the upload was canceled, usually because the
 	// process is shutting down. It is long enough for a responsive server, and short enough that an
 	// unresponsive server does not cause a SIGKILL from the supervisor.
-	hurriedAbortTimeout = 2 * time.Second
+	canceledAbortTimeout = 2 * time.Second
 )
 
 // putMultipart writes an object with a multipart upload. The object becomes visible only when the
 // upload is completed. If any step fails, putMultipart aborts the upload.
-func (b *Bucket) putParts(ctx context.Context, key string, r io.Reader, size int64) error {
+func (b *Bucket) putMultipart(ctx context.Context, key string, r io.Reader, size int64) error {
 	id, err := retry(ctx, b, func() (string, error) {
 		return b.client.NewMultipartUpload(ctx, b.cfg.BucketName, key, b.putOptions())
 	})
@@ -241,7 +241,7 @@ func (b *Bucket) sendPart(ctx context.Context, key, id string, number int, data 
 func (b *Bucket) abort(ctx context.Context, key, id string) {
 	timeout := abortTimeout
 	if ctx.Err() != nil {
-		timeout = hurriedAbortTimeout
+		timeout = canceledAbortTimeout
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout)
 	defer cancel()
@@ -249,9 +249,9 @@ func (b *Bucket) abort(ctx context.Context, key, id string) {
 	_, err := retry(ctx, b, func() (struct{}, error) {
 		return struct{}{}, b.client.AbortMultipartUpload(ctx, b.cfg.BucketName, key, id)
 	})
-	if answer, ok := errorResponse(err); err == nil || ok && answer.Code == minio.NoSuchUpload {
+	if resp, ok := errorResponse(err); err == nil || ok && resp.Code == minio.NoSuchUpload {
 		return
 	}
-	b.m.leftovers.Inc()
+	b.m.unabortedUploads.Inc()
 	b.log.Warn("failed to abort multipart upload; its parts remain in the bucket", "bucket", b.name, "key", key, "err", err)
 }

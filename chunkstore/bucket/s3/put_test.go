@@ -58,7 +58,7 @@ func requireMissing(t *testing.T, b *Bucket, key string) {
 	require.NotContains(t, buckettest.Keys(t, b, "", true), key)
 }
 
-func TestPutInParts(t *testing.T) {
+func TestMultipartPut(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -79,7 +79,7 @@ func TestPutInParts(t *testing.T) {
 	requireUploads(t, b, 0)
 }
 
-func TestPutInPartsOfAWrongSize(t *testing.T) {
+func TestMultipartPutRejectsWrongSize(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -167,11 +167,11 @@ func TestPutsUnderFaults(t *testing.T) {
 			require.True(t, bytes.Equal(c.data, []byte(got)), "the object must match the uploaded data")
 		})
 	}
-	require.Zero(t, testutil.ToFloat64(b.m.leftovers))
+	require.Zero(t, testutil.ToFloat64(b.m.unabortedUploads))
 	require.Zero(t, testutil.ToFloat64(b.m.buffered), "all upload buffers must be released")
 }
 
-func TestPutWhoseEndIsApplied(t *testing.T) {
+func TestMultipartPutWithLostCompleteResponse(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -188,19 +188,19 @@ func TestPutWhoseEndIsApplied(t *testing.T) {
 	requireUploads(t, b, 0)
 }
 
-func TestUploadThatCannotBeAborted(t *testing.T) {
+func TestFailedAbortIsCounted(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
 	b := p.open(t, s, smallParts)
 	p.FailNext(faultproxy.AbortUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(500, ""))...)
 	require.Error(t, b.Put(t.Context(), "t/object", zeros(minPartSize), minPartSize+1))
-	require.EqualValues(t, 1, testutil.ToFloat64(b.m.leftovers))
+	require.EqualValues(t, 1, testutil.ToFloat64(b.m.unabortedUploads))
 	requireMissing(t, b, "t/object")
 	requireUploads(t, b, 1)
 }
 
-func TestPutEndsWithItsContext(t *testing.T) {
+func TestCanceledPutAbortsUpload(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -255,15 +255,15 @@ func TestUploadMemory(t *testing.T) {
 	require.EqualValues(t, 2*minPartSize, peak)
 }
 
-func TestPartsGrowWithTheObject(t *testing.T) {
-	cfg := valid()
+func TestPartLargerThanUploadBufferIsRejected(t *testing.T) {
+	cfg := validConfig()
 	smallParts(&cfg)
 	b := openBucket(t, cfg)
 	_, _, err := b.readPart(t.Context(), nil, b.cfg.UploadBufferBytes+1, true)
 	require.ErrorContains(t, err, "upload_buffer_bytes", "the part can never fit into the buffer")
 }
 
-func TestEncryptionIsAskedFor(t *testing.T) {
+func TestPutRequestsServerSideEncryption(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -291,7 +291,7 @@ func TestEncryptionIsAskedFor(t *testing.T) {
 
 // TestPutRetriesAfterEarlyResponse makes the server reject requests without reading their bodies.
 // The old connection may then still be reading the buffer while the retry sends it.
-func TestEarlyAnswer(t *testing.T) {
+func TestPutRetriesAfterEarlyResponse(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)
@@ -306,7 +306,7 @@ func TestEarlyAnswer(t *testing.T) {
 	}
 }
 
-func TestSlowBodyIsNoStall(t *testing.T) {
+func TestSlowUploadDoesNotTriggerStallTimeout(t *testing.T) {
 	t.Parallel()
 	s := startServer(t)
 	p := startProxy(t, s)

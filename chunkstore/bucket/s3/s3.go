@@ -57,7 +57,7 @@ type Bucket struct {
 	m    *metrics
 
 	client    minio.Core // built-in retries are disabled; see retry
-	keys      *keys
+	creds     *credentialCache
 	transport *http.Transport
 	sse       encrypt.ServerSide // nil if server-side encryption is not requested
 
@@ -88,9 +88,9 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Bucket, erro
 		return nil, fmt.Errorf("open S3 bucket: %w", err)
 	}
 
-	b.keys = &keys{Credentials: newCredentials(cfg, transport), every: renewInterval}
+	b.creds = &credentialCache{Credentials: newCredentials(cfg, transport), interval: renewInterval}
 	client, err := minio.NewCore(cfg.Endpoint, &minio.Options{
-		Creds:        b.keys.Credentials,
+		Creds:        b.creds.Credentials,
 		Secure:       !cfg.Insecure,
 		Transport:    &responseChecker{transport, b.m, cfg.Date},
 		Region:       cfg.Region,
@@ -132,10 +132,10 @@ func (b *Bucket) Close() error {
 }
 
 type metrics struct {
-	requests  *prometheus.CounterVec
-	retries   prometheus.Counter
-	leftovers prometheus.Counter
-	buffered  prometheus.Gauge
+	requests         *prometheus.CounterVec
+	retries          prometheus.Counter
+	unabortedUploads prometheus.Counter
+	buffered         prometheus.Gauge
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -149,7 +149,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_s3_retries_total",
 			Help: "Total number of S3 requests retried after a transient failure, such as throttling or a network error.",
 		}),
-		leftovers: f.NewCounter(prometheus.CounterOpts{
+		unabortedUploads: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_s3_unaborted_uploads_total",
 			Help: "Total number of failed multipart uploads that could not be aborted. Their parts use storage, without appearing in listings, until a bucket lifecycle rule removes them.",
 		}),
@@ -179,7 +179,7 @@ var ErrNotS3 = errors.New("unexpected response")
 
 // mapError converts an error from minio-go to the errors of this package and of package bucket. It
 // adds the bucket name to all errors except ErrNotFound, ErrExists and ErrInvalidKey.
-func (b *Bucket) explain(ctx context.Context, err error) error {
+func (b *Bucket) mapError(ctx context.Context, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -197,15 +197,15 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 		err = fmt.Errorf("%w: %w", cause, err)
 	}
 
-	answer, ok := errorResponse(err)
+	resp, ok := errorResponse(err)
 	switch {
 	case !ok:
 		return fmt.Errorf("%s: %w", b.name, err)
-	case answer.Code == minio.NoSuchKey:
+	case resp.Code == minio.NoSuchKey:
 		return bucket.ErrNotFound
-	case answer.Code == minio.NoSuchBucket:
+	case resp.Code == minio.NoSuchBucket:
 		return fmt.Errorf("%s: %w: %w", b.name, ErrNoBucket, err)
-	case denied(answer):
+	case isDenied(resp):
 		return fmt.Errorf("%s: %w: %w", b.name, ErrDenied, err)
 	default:
 		return fmt.Errorf("%s: %w", b.name, err)
@@ -216,20 +216,20 @@ func (b *Bucket) explain(ctx context.Context, err error) error {
 // unknown access key.
 const unknownUser = "XAdminUserNotFound"
 
-func denied(answer minio.ErrorResponse) bool {
-	switch answer.Code {
+func isDenied(resp minio.ErrorResponse) bool {
+	switch resp.Code {
 	case minio.AccessDenied, "InvalidAccessKeyId", unknownUser:
 		return true
 	default:
-		return answer.StatusCode == http.StatusForbidden || answer.StatusCode == http.StatusUnauthorized
+		return resp.StatusCode == http.StatusForbidden || resp.StatusCode == http.StatusUnauthorized
 	}
 }
 
 // errorResponse returns the S3 error response that err wraps, if any.
 func errorResponse(err error) (minio.ErrorResponse, bool) {
-	var answer minio.ErrorResponse
-	ok := errors.As(err, &answer)
-	return answer, ok
+	var resp minio.ErrorResponse
+	ok := errors.As(err, &resp)
+	return resp, ok
 }
 
 // responseError formats an S3 error response with its HTTP status, error code and request ID.
@@ -264,7 +264,7 @@ const (
 // races with the removal of its empty parent directory. The put had no effect, and a retry
 // succeeds. The code has a second, permanent cause, an object with the same name as a directory,
 // but Duramen never uses such keys.
-const folderGone = "ExistingObjectIsDirectory"
+const codeDirectoryConflict = "ExistingObjectIsDirectory"
 
 // retry calls do until it succeeds, returns a permanent error, or has been called maxAttempts
 // times.
@@ -274,9 +274,9 @@ const folderGone = "ExistingObjectIsDirectory"
 func retry[T any](ctx context.Context, b *Bucket, do func() (T, error)) (T, error) {
 	for attempt := 1; ; attempt++ {
 		v, err := do()
-		b.keys.expireIfRefused(err)
+		b.creds.expireIfRejected(err)
 		if err == nil || attempt == maxAttempts || !retryable(ctx, err) {
-			return v, b.explain(ctx, err)
+			return v, b.mapError(ctx, err)
 		}
 
 		b.m.retries.Inc()
@@ -285,7 +285,7 @@ func retry[T any](ctx context.Context, b *Bucket, do func() (T, error)) (T, erro
 		case <-timer.C:
 		case <-ctx.Done():
 			timer.Stop()
-			return v, b.explain(ctx, err)
+			return v, b.mapError(ctx, err)
 		}
 	}
 }
@@ -301,24 +301,24 @@ func retryable(ctx context.Context, err error) bool {
 		return false
 	}
 
-	answer, ok := errorResponse(err)
+	resp, ok := errorResponse(err)
 	if !ok {
 		return true // This is a network error or an invalid response.
 	}
-	switch answer.Code {
-	case folderGone:
+	switch resp.Code {
+	case codeDirectoryConflict:
 		return true
 	case minio.InternalError, "SlowDown", "SlowDownRead", "SlowDownWrite", "RequestTimeout", "ServiceUnavailable",
 		"Throttling", "ThrottlingException", "RequestThrottled", "RequestLimitExceeded", "ExpiredToken",
 		"ExpiredTokenException":
 		return true
 	}
-	switch answer.StatusCode {
+	switch resp.StatusCode {
 	case http.StatusNotImplemented, http.StatusHTTPVersionNotSupported:
 		return false
 	case http.StatusRequestTimeout, http.StatusTooManyRequests:
 		return true
 	default:
-		return answer.StatusCode >= http.StatusInternalServerError
+		return resp.StatusCode >= http.StatusInternalServerError
 	}
 }

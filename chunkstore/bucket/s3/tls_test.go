@@ -62,7 +62,7 @@ func TestUnreadableCertificates(t *testing.T) {
 		"tls_ca_file: open":               func(c *Config) { c.TLSCAFile = empty + ".missing" },
 		"tls_cert_file ":                  func(c *Config) { c.TLSCertFile, c.TLSKeyFile = empty, empty },
 	} {
-		cfg := valid()
+		cfg := validConfig()
 		change(&cfg)
 		_, err := New(cfg, nil, nil)
 		require.ErrorContains(t, err, name)

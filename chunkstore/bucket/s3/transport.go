@@ -170,7 +170,7 @@ func (a *responseChecker) RoundTrip(req *http.Request) (*http.Response, error) {
 		}
 	}
 
-	if err := check(kind, resp); err != nil {
+	if err := checkResponse(kind, resp); err != nil {
 		return nil, errors.Join(err, resp.Body.Close())
 	}
 	if kind == listObjects {
@@ -235,7 +235,7 @@ func requestKind(req *http.Request) string {
 
 // checkResponse returns ErrNotS3 if resp is not a valid S3 response to a request of the given kind.
 // If it consumes the body, it replaces resp.Body with a buffered copy.
-func check(kind string, resp *http.Response) error {
+func checkResponse(kind string, resp *http.Response) error {
 	switch {
 	case resp.StatusCode == http.StatusNotFound && kind != headObject:
 		return checkDocument(resp, "Error", maxErrorBytes)
