@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// BenchmarkSamples reads all samples of a metric over ten daily blocks that are on the local disk: by way of the disk
-// cache, and with Prometheus' own reader.
+// BenchmarkSamples reads all samples of one metric from ten daily blocks on the local disk. It
+// compares reading through the disk cache with Prometheus' block reader.
 func BenchmarkSamples(b *testing.B) {
 	g := newGrid(b, blockgen.Grid{Metrics: 2, Series: 200, Interval: 60_000, Start: 19_675 * 86_400_000}, 10)
 	name := equal(labels.MetricName, g.grid.Metric(1))

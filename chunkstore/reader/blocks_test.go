@@ -46,15 +46,16 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var nopLog = slog.New(slog.DiscardHandler)
 
-// fixture is a set of blocks, on local disk for the reference and in a bucket for the reader.
+// fixture is a set of blocks, stored on the local disk for Prometheus' reader and in a bucket for
+// the reader under test.
 type fixture struct {
 	bkt    *bucket.InMemory
 	local  []*tsdb.Block
 	blocks []manifest.Block
 }
 
-// writeBlock writes a block with random samples in [mint, maxt). Values are from a small set, so that overlapping
-// blocks agree about some samples and conflict about others.
+// writeBlock writes a block with random samples in [mint, maxt). The values come from a small set,
+// so overlapping blocks contain both identical and conflicting samples.
 func writeBlock(t testing.TB, r *rand.Rand, dir string, series int, mint, maxt, step int64) string {
 	t.Helper()
 	w, err := tsdb.NewBlockWriter(nopLog, dir, 1<<40)
@@ -107,7 +108,7 @@ func (f *fixture) add(t testing.TB, dir string) {
 	f.blocks = append(f.blocks, uploaded)
 }
 
-// randomFixture has one to five blocks that may overlap.
+// randomFixture returns a fixture with one to five blocks that may overlap.
 func randomFixture(t testing.TB, r *rand.Rand) *fixture {
 	t.Helper()
 	f, dir := &fixture{bkt: bucket.NewInMemory()}, t.TempDir()
@@ -118,7 +119,7 @@ func randomFixture(t testing.TB, r *rand.Rand) *fixture {
 	return f
 }
 
-// setup is a Reader over a BucketSource.
+// testReader is a Reader over a BucketSource, with access to its dependencies.
 type setup struct {
 	*Reader
 	local   *BucketSource
@@ -127,7 +128,8 @@ type setup struct {
 	disk    *cache.Disk
 }
 
-// reader returns a Reader of the fixture's blocks by way of bkt. What it holds is checked when the test ends.
+// reader returns a Reader that reads from bkt. When the test ends, it verifies that all memory was
+// returned to the pool.
 func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*setting)) *setup {
 	t.Helper()
 	o := setting{pages: 64 << 20, directories: 64 << 20, parallel: 8, pool: budget.PoolConfig{Bytes: 64 << 20}}
@@ -149,7 +151,7 @@ func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*settin
 	return s
 }
 
-// Querier shows the chunks as samples.
+// Querier returns a sample querier on top of ChunkQuerier.
 func (s *setup) Querier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.Querier, error) {
 	q, err := s.ChunkQuerier(tenant, blocks, hidden, mint, maxt)
 	return samples.Of(q, mint, maxt), err
@@ -163,7 +165,7 @@ type setting struct {
 	limits             testLimits
 }
 
-// testLimits are the same for all tenants.
+// testLimits applies the same limits to all tenants.
 type testLimits struct {
 	series int
 	bytes  int64
@@ -172,7 +174,7 @@ type testLimits struct {
 func (l testLimits) MaxFetchedSeriesPerQuery(string) int       { return l.series }
 func (l testLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return l.bytes }
 
-// testIndexEnsurer builds a series index from a block's index each time that it is asked.
+// testIndexEnsurer rebuilds the series index from the block's TSDB index on every call.
 type testIndexEnsurer struct {
 	bkt   bucket.Bucket
 	calls atomic.Int64
@@ -207,7 +209,7 @@ func (s *testIndexEnsurer) Ensure(ctx context.Context, tenant string, b manifest
 	return block.SeriesIndex{Bytes: size, DirectoryBytes: directory}, s.bkt.Put(ctx, seriesIndexKey(tenant, b.ULID), &out, size)
 }
 
-// byteSlice is a []byte as the TSDB's index reader wants it.
+// byteSlice adapts a []byte to the ByteSlice interface of the TSDB index reader.
 type byteSlice []byte
 
 func (b byteSlice) Len() int                    { return len(b) }
@@ -222,7 +224,8 @@ func readObject(ctx context.Context, bkt bucket.Bucket, key string) ([]byte, err
 	return io.ReadAll(body)
 }
 
-// reference reads the same blocks from local disk with Prometheus' own reader.
+// reference returns a querier that reads the fixture's blocks from the local disk with Prometheus'
+// block reader.
 func (f *fixture) reference(t testing.TB, mint, maxt int64) storage.Querier {
 	t.Helper()
 	var qs []storage.Querier
@@ -234,11 +237,11 @@ func (f *fixture) reference(t testing.TB, mint, maxt int64) storage.Querier {
 		}
 	}
 	q := storage.NewMergeQuerier(qs, nil, samplemerge.Series)
-	t.Cleanup(func() { _ = q.Close() }) // also when the test failed: a block waits for its readers
+	t.Cleanup(func() { _ = q.Close() }) // Close even if the test failed, because closing a block waits for its readers.
 	return q
 }
 
-// smallFixture has two blocks that overlap.
+// smallFixture returns a fixture with two overlapping blocks.
 func smallFixture(t testing.TB, r *rand.Rand) *fixture {
 	t.Helper()
 	f, dir := &fixture{bkt: bucket.NewInMemory()}, t.TempDir()
@@ -248,7 +251,7 @@ func smallFixture(t testing.TB, r *rand.Rand) *fixture {
 	return f
 }
 
-// answer is all that the blocks hold, by the reference.
+// referenceDump returns the dump of all series in the fixture, as read by Prometheus' block reader.
 func (f *fixture) answer(t testing.TB) string {
 	t.Helper()
 	q := f.reference(t, 0, math.MaxInt64)
@@ -272,7 +275,7 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 	return all[:1+r.IntN(3)]
 }
 
-// dump is everything that a reader can see of a series set, and its error.
+// dump returns a text representation of all series and samples in set, and the first error.
 func dump(set storage.SeriesSet) (string, error) {
 	var (
 		b  strings.Builder
@@ -290,7 +293,8 @@ func dump(set storage.SeriesSet) (string, error) {
 	return b.String(), set.Err()
 }
 
-// dumpSamples leaves out the hint that there was no counter reset: whether it is given depends on who looked.
+// dumpSamples writes the samples of it to b. It treats the hint NotCounterReset as unknown, because
+// readers differ in when they set it. If hints is false, it ignores all counter reset hints.
 func dumpSamples(b *strings.Builder, it chunkenc.Iterator, hints bool) {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		switch typ {
@@ -332,7 +336,8 @@ func dumpWithoutHints(t testing.TB, set storage.SeriesSet) string {
 	return b.String()
 }
 
-// dumpChunks is dumpWithoutHints of the samples with mint ≤ t ≤ maxt: chunks are whole.
+// dumpChunks is like dumpWithoutHints for a chunk series set. Chunks are not trimmed, so it omits
+// samples outside [mint, maxt].
 func dumpChunks(t testing.TB, set storage.ChunkSeriesSet, mint, maxt int64) string {
 	t.Helper()
 	var b strings.Builder
@@ -353,14 +358,15 @@ func dumpChunks(t testing.TB, set storage.ChunkSeriesSet, mint, maxt int64) stri
 
 var errInjected = errors.New("injected fault")
 
-// faultyBucket breaks the nth read in one of several ways, and again those of the same object that follow.
+// faultyBucket injects a fault into the nth read, and optionally into following reads of the same
+// object.
 type faultyBucket struct {
 	bucket.Bucket
 	mu    sync.Mutex
 	left  int
 	again int
 	how   string
-	// struck is the key of the read that was spoiled first.
+	// faultyKey is the object key of the first read that got a fault.
 	struck string
 }
 
@@ -374,7 +380,8 @@ func (f *faultyBucket) strike(key string) bool {
 	case f.left == 0:
 		f.struck = key
 		return true
-	case f.left < 0 && key == f.struck && f.again > 0: // blocks are read at the same time, and others' reads come between
+	// Blocks are read concurrently, so reads of other objects can come in between.
+	case f.left < 0 && key == f.struck && f.again > 0:
 		f.again--
 		return true
 	}

@@ -11,58 +11,67 @@ import (
 )
 
 const (
-	// speculateBytes is how much of a block's chunks is read together with its pages, to save a round trip.
+	// maxSpeculativeBytes is the maximum amount of a block's chunk data that is fetched
+	// concurrently with its index pages. Fetching both at once saves a round trip to the bucket.
 	speculateBytes = 4 << 20
-	// guessBytes is what is reserved for a block's chunks when only its pages say how many of them are wanted.
+	// estimatedChunkBytes is the most memory reserved up front for a block's chunks if the matching
+	// series are unknown until the index pages are read.
 	guessBytes = 256 << 10
-	// guessLabelBytes is what the labels of a series are taken for before they are known.
+	// estimatedLabelBytes is the assumed size of the labels of one series before they are read.
 	guessLabelBytes = 200
-	// pickedPageBytes and sortedBytes are what a page with matching series and a series that has to be sorted take.
+	// pickedPageBytes is the memory overhead of one pickedPage, and sortedBytes that of one
+	// sortedSeries.
 	pickedPageBytes = 64
 	sortedBytes     = 64
-	// refBytes is what a chunk takes in memory besides its bytes.
+	// refBytes is the memory overhead of one chunk in addition to its data.
 	refBytes = 40
 )
 
-// blockSelection is the part of a selection that is one block's.
+// blockSelection holds the state of one Select call for one block.
 type blockSelection struct {
 	blockQuery
 
 	sel *selection
 
-	candidates []int // pages
-	// unordered is set when the pages, one after another, may not be in label order: external labels can change it, and
-	// a label that sorts before the name of the metric makes metrics alternate.
+	candidates []int // Numbers of the series index pages that may have matching series.
+	// unordered is true if reading the pages in sequence may not yield the series in label order.
+	// External labels can change the order, and a label name that sorts before __name__ makes
+	// metrics interleave.
 	unordered bool
 	picked    []pickedPage
-	count     int   // series
-	bytes     int64 // of chunks
-	retained  int64 // memory that is needed until the end
-	cost      int64 // memory that all their chunks take at once
-	// sorted are the series by label order when the pages do not have it, and order their ordinals; nil otherwise.
+	count     int   // Number of matching series.
+	bytes     int64 // Total size of the chunks to read.
+	retained  int64 // Memory that is needed until the session is closed.
+	cost      int64 // Memory needed to hold all chunks at once.
+	// sorted holds the matching series in label order, and order holds their ordinals in the same
+	// order. Both are nil unless unordered is true. The ordinal of a series is its position among
+	// the matches in page order.
 	sorted []sortedSeries
 	order  []int
 
 	prefetcher prefetcher
 }
 
-// pickedPage is a page with series that match.
+// pickedPage is a series index page that contains matching series.
 type pickedPage struct {
 	number int
-	page   *seriesindex.Page // nil when there is no room to keep it
-	first  int               // ordinal of its first series
-	series []uint16          // positions in the page
+	page   *seriesindex.Page // Nil if the page does not fit in memory and must be read again.
+	first  int               // Ordinal of the page's first matching series.
+	series []uint16          // Indexes of the matching series within the page.
 }
 
-// sortedSeries is a series by its labels; several ordinals are series that external labels made equal.
+// sortedSeries is a label set with the ordinals of the block's series that have it. There are
+// several ordinals if external labels make different series equal.
 type sortedSeries struct {
 	lset     labels.Labels
 	ordinals []int
 }
 
+// findCandidates looks up the pages that may have matching series in the block's directory.
 func (b *blockSelection) findCandidates() (err error) {
 	defer func() { err = b.pages.explain(err) }()
 	defer recovered(&err)
+
 	dir := b.pages.dir
 	b.candidates, err = dir.Candidates(b.pages.l.dec, b.sel.mint, b.sel.maxt, b.matchers...)
 	b.pages.measureDirectory()
@@ -70,8 +79,10 @@ func (b *blockSelection) findCandidates() (err error) {
 	if err != nil {
 		return err
 	}
+
 	b.unordered = !b.external.IsEmpty() || !dir.Ordered && !b.oneMetric()
-	// The query keeps what it knows of the candidates, and not the directory with all its labels.
+	// Keep only the entries of the candidate pages, so that the query does not hold the whole
+	// directory with its label values in memory.
 	own := *dir
 	own.Directory = dir.Subset(b.candidates)
 	b.pages.dir = &own
@@ -81,7 +92,8 @@ func (b *blockSelection) findCandidates() (err error) {
 	return nil
 }
 
-// estimateMemory returns what the candidates' pages and chunks take, rather more than less.
+// estimateMemory returns a conservative estimate of the memory needed for the candidate pages and
+// their chunks.
 func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 	for _, number := range b.candidates {
 		e := b.pages.dir.Page(number)
@@ -102,11 +114,13 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 	return pages, chunks
 }
 
-// chunkMemory is what chunks take: Ranges may hold an eighth more.
+// chunkMemory returns the memory needed to hold the given number of chunks with the given total
+// size. cache.Ranges may hold up to an eighth more than the requested bytes.
 func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*refBytes }
 
-// pick reads the pages and notes which of their series match. When everything fits in memory, chunks of which the
-// directory is sure are read at the same time.
+// pick reads the candidate pages and records the series that match. fits reports whether the whole
+// selection fits in memory. If it does and the directory alone determines the chunks, pick fetches
+// the chunks concurrently with the pages.
 func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	for rest := b.candidates; len(rest) > 0; {
 		n := b.pages.batch(rest, b.sel.batch)
@@ -121,6 +135,7 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 		if err != nil {
 			return b.pages.explain(err)
 		}
+
 		if err := b.pickAll(ctx, numbers, pages); err != nil {
 			return err
 		}
@@ -128,12 +143,13 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 			break
 		}
 	}
+
 	b.sort()
 	b.sel.s.l.metrics.series.Add(float64(b.count))
 	return nil
 }
 
-// pickAll notes the series of pages that match.
+// pickAll records the matching series of the given pages.
 func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*seriesindex.Page) error {
 	defer readcost.Of(ctx).Work()()
 	for i, page := range pages {
@@ -144,11 +160,13 @@ func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*se
 	return nil
 }
 
-// pickSeries notes the series of a page that match.
+// pickSeries records the matching series of one page and checks the query limits. It keeps the page
+// in memory if there is room.
 func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err error) {
 	defer func() { err = b.pages.explain(err) }()
 	defer recovered(&err)
 	b.sel.s.l.metrics.pages.Inc()
+
 	p := pickedPage{number: number, first: b.count}
 	var bytes, chunks int64
 	for _, i := range page.Select(nil, b.matchers) {
@@ -159,16 +177,19 @@ func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err err
 		p.series = append(p.series, uint16(i))
 		bytes, chunks = bytes+size, chunks+int64(n)
 	}
+
 	if len(p.series) == 0 {
 		return nil
 	}
 	if !b.sel.readsChunks() {
 		bytes, chunks = 0, 0
 	}
+
 	b.bytes += bytes
 	if err := b.sel.s.checkLimits(int64(b.count+len(p.series)), b.sel.s.chunkBytes.Add(bytes)); err != nil {
 		return err
 	}
+
 	kept := int64(len(p.series))*2 + pickedPageBytes
 	if b.unordered {
 		kept += b.noteLabels(page, p)
@@ -177,19 +198,21 @@ func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err err
 		return err
 	}
 	b.retained += kept
+
 	if n := page.Bytes(); b.sel.pinned.Add(n) <= b.sel.maxPinned {
 		p.page = page
 	} else {
 		b.sel.pinned.Add(-n)
 		b.sel.rereads.Store(true)
 	}
+
 	b.picked = append(b.picked, p)
 	b.count += len(p.series)
 	b.cost += chunkMemory(bytes, chunks)
 	return nil
 }
 
-// overlap counts the chunks that overlap the range and their bytes.
+// overlap returns the number and total size of the chunks that overlap [mint, maxt].
 func overlap(chunks []seriesindex.Chunk, mint, maxt int64) (n int, bytes int64) {
 	for _, c := range chunks {
 		if c.Overlaps(mint, maxt) {
@@ -199,8 +222,8 @@ func overlap(chunks []seriesindex.Chunk, mint, maxt int64) (n int, bytes int64) 
 	return n, bytes
 }
 
-// inShard reports whether the query's shard has the series. External labels count, so a series is in the same shard
-// in every block.
+// inShard reports whether series i of the page belongs to the query's shard. The hash includes
+// external labels, so a series belongs to the same shard in every block.
 func (b *blockSelection) inShard(page *seriesindex.Page, i int) bool {
 	count := b.sel.hints.ShardCount
 	if count == 0 {
@@ -214,7 +237,7 @@ func (b *blockSelection) inShard(page *seriesindex.Page, i int) bool {
 	return hash%count == b.sel.hints.ShardIndex
 }
 
-// oneMetric reports whether all candidates are of one metric.
+// oneMetric reports whether all candidate pages belong to the same metric.
 func (b *blockSelection) oneMetric() bool {
 	if len(b.candidates) == 0 {
 		return true
@@ -227,7 +250,8 @@ func (b *blockSelection) oneMetric() bool {
 	return false
 }
 
-// noteLabels collects the labels of a page's series for sort and returns how much memory that takes.
+// collectLabels appends the label sets of a page's matching series to b.sorted and returns the
+// additional memory that they take.
 func (b *blockSelection) noteLabels(page *seriesindex.Page, p pickedPage) (bytes int64) {
 	var scratch labels.ScratchBuilder
 	builder := labels.NewBuilder(labels.EmptyLabels())
@@ -242,7 +266,7 @@ func (b *blockSelection) noteLabels(page *seriesindex.Page, p pickedPage) (bytes
 	return bytes + int64(len(p.series))*sortedBytes
 }
 
-// sort puts the series in label order; those that have become equal become one.
+// sort sorts the collected series by labels and combines series that external labels made equal.
 func (b *blockSelection) sort() {
 	slices.SortStableFunc(b.sorted, func(x, y sortedSeries) int { return labels.Compare(x.lset, y.lset) })
 	out := b.sorted[:0]
@@ -253,13 +277,15 @@ func (b *blockSelection) sort() {
 		}
 		out = append(out, s)
 	}
+
 	b.sorted = out
 	for _, s := range out {
 		b.order = append(b.order, s.ordinals...)
 	}
 }
 
-// undo takes back what pick did.
+// undo cancels the prefetch and reverts the accounting of pick, so that the block can be read
+// again.
 func (b *blockSelection) undo() {
 	b.prefetcher.drop()
 	b.sel.s.chunkBytes.Add(-b.bytes)
@@ -271,14 +297,15 @@ func (b *blockSelection) undo() {
 	}
 }
 
-// unpin lets go of the pages.
+// unpin releases the references to the decoded pages.
 func (b *blockSelection) unpin() {
 	for i := range b.picked {
 		b.picked[i].page = nil
 	}
 }
 
-// withExternal returns lset with a block's external labels, which replace its own, made with b.
+// withExternal returns lset with a block's external labels added. An external label replaces a
+// series label of the same name. b is scratch space.
 func withExternal(external, lset labels.Labels, b *labels.Builder) labels.Labels {
 	b.Reset(lset)
 	external.Range(func(l labels.Label) { b.Set(l.Name, l.Value) })

@@ -17,16 +17,17 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// blockSet is the series of one block.
+// blockSet is a storage.ChunkSeriesSet over the matching series of one block.
 type blockSet struct {
 	b       *blockSelection
 	cursor  cursor
 	scratch labels.ScratchBuilder
-	built   labels.Labels // memory for the next series' labels
+	built   labels.Labels // Reused buffer for the labels of the next series.
 
-	next int // number of the next series
-	at   int // position in picked of its page
-	// position counts the series of sorted that were given, those that became one by their parts.
+	next int // Index of the next series.
+	at   int // Index in b.picked of the page that holds the next series.
+	// position is the number of block series returned from b.sorted so far. A combined series
+	// counts once for each of its ordinals.
 	position int
 	current  storage.ChunkSeries
 	err      error
@@ -49,6 +50,7 @@ func (s *blockSet) Next() bool {
 	if s.next >= s.b.count {
 		return false
 	}
+
 	for s.at+1 < len(s.b.picked) && s.b.picked[s.at+1].first <= s.next {
 		s.at++
 	}
@@ -64,16 +66,18 @@ func (s *blockSet) Next() bool {
 
 func (s *blockSet) labels() (lset labels.Labels, err error) {
 	p := &s.b.picked[s.at]
-	if p.page == nil { // it is read again, with many others
+	if p.page == nil { // The page must be read again, in a batch with the following pages.
 		defer readcost.Of(s.b.sel.ctx).Wait(readcost.BlocksReady)()
 		if err := s.b.sel.s.resume(s.b.sel.ctx); err != nil {
 			return lset, err
 		}
 	}
+
 	page, err := s.cursor.page(s.b.sel.ctx, s.at)
 	if err != nil {
 		return lset, err
 	}
+
 	defer func() { err = s.b.pages.explain(err) }()
 	defer recovered(&err)
 	i := int(p.series[s.next-p.first])
@@ -97,10 +101,10 @@ func (s *blockSet) nextSorted() bool {
 	return true
 }
 
-// blockSeries is one series of a block.
+// blockSeries is a storage.ChunkSeries for one series of a block.
 type blockSeries struct {
 	b       *blockSelection
-	ordinal int // in the order in which the set gives them
+	ordinal int // Position of the series in the output order of its blockSet.
 	lset    labels.Labels
 }
 
@@ -115,9 +119,10 @@ func (s *blockSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return it
 }
 
-// blockChunks are the chunks of a series of a block that overlap the range, in order. They are read by the first Next.
+// blockChunks iterates in time order over the chunks of a block series that overlap the query
+// range. The first call to Next loads the chunks.
 type blockChunks struct {
-	chunks.Iterator // nil before
+	chunks.Iterator // Nil until the first call to Next.
 
 	s     *blockSeries
 	metas []chunks.Meta
@@ -149,15 +154,18 @@ func (c *blockChunks) Next() bool {
 	return false
 }
 
-// chunks appends copies of the chunks of a series.
+// chunks appends copies of the chunks of the series with the given ordinal to dst. A chunk that
+// fails validation is fetched once more, bypassing the cache.
 func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, error) {
 	if b.sel.s.closed {
 		return nil, ErrClosed
 	}
+
 	win, err := b.prefetcher.series(ordinal)
 	if err != nil {
 		return nil, err
 	}
+
 	refs, size := win.chunks(ordinal), int64(0)
 	for _, ref := range refs {
 		size += int64(ref.Length)
@@ -172,6 +180,7 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 		own = append(own, data...)
 		return newChunk(enc, own[begin:len(own):len(own)])
 	}
+
 	for _, ref := range refs {
 		chunk, err := decode(win.bytes(ref))
 		if err != nil {
@@ -187,19 +196,22 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 			MinTime: ref.MinTime, MaxTime: ref.MaxTime, Chunk: chunk,
 		})
 	}
+
 	b.sel.s.l.metrics.chunkBytes.Add(float64(size))
 	return dst, nil
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// decodeRecord returns the data and encoding of the chunk at the beginning of buf, checked, and aliasing buf. The layout
-// is uvarint length, encoding (1 byte), data, CRC-32 of the latter two. Bytes behind it are ignored.
+// decodeRecord verifies the chunk record at the start of buf and returns its data and encoding. The
+// data aliases buf. A record consists of a uvarint length, one encoding byte, the data, and a
+// CRC-32C of the encoding and data. Bytes after the record are ignored.
 func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 	length, n := binary.Uvarint(buf[:min(len(buf), chunks.MaxChunkLengthFieldSize)])
 	if n <= 0 || length > uint64(len(buf)) {
 		return nil, 0, fmt.Errorf("%w: impossible length of a chunk", ErrDamaged)
 	}
+
 	dataStart := n + chunks.ChunkEncodingSize
 	dataEnd := dataStart + int(length)
 	if len(buf) < dataEnd+crc32.Size {
@@ -211,21 +223,23 @@ func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 	return buf[dataStart:dataEnd:dataEnd], chunkenc.Encoding(buf[n]), nil
 }
 
-// newChunk returns data as a chunk. An encoding that is not known, and data too short for its header, are damage.
+// newChunk wraps data in a chunk. It returns ErrCorrupt if the encoding is unknown or data is too
+// short for the chunk header.
 func newChunk(enc chunkenc.Encoding, data []byte) (c chunkenc.Chunk, err error) {
 	defer recovered(&err)
 	if c, err = chunkenc.FromData(enc, data); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	_ = c.NumSamples() // reads the header
+	_ = c.NumSamples() // Panics if the header is truncated.
 	return c, nil
 }
 
-// recentLabels gives the series of several blocks that have equal labels one copy of them. A merge takes equal series of
-// all blocks one after another, so what was given out last is enough to know. It is for one goroutine.
+// recentLabels lets equal series from different blocks share one copy of their labels. A merge
+// reads equal series from all blocks consecutively, so a small cache of recent label sets is
+// enough. It is not safe for concurrent use.
 type recentLabels struct{ entries [256]labels.Labels }
 
-// intern returns lset, or its equal that is known already. The memory of lset stays the caller's.
+// intern returns a shared copy of lset. It does not retain lset.
 func (r *recentLabels) intern(hash uint64, lset labels.Labels) labels.Labels {
 	entry := &r.entries[hash%uint64(len(r.entries))]
 	if !labels.Equal(*entry, lset) {
@@ -234,14 +248,17 @@ func (r *recentLabels) intern(hash uint64, lset labels.Labels) labels.Labels {
 	return *entry
 }
 
-// allLabels does the same for series that come in any order. It is safe for concurrent use.
+// allLabels lets equal series from different blocks share one copy of their labels, in whichever
+// order the series arrive. Unlike recentLabels it keeps every label set. It is safe for concurrent
+// use.
 type allLabels struct {
 	mu    sync.Mutex
 	known map[uint64]labels.Labels
 }
 
-// intern returns lset, or its equal that is known already; isNew when lset was not. Hash is of labels that lset follows
-// from. The memory of lset is retained.
+// intern returns a previously seen label set that equals lset. If there is none, it retains and
+// returns lset, and isNew is true. hash is the hash of the series before external labels were
+// added.
 func (a *allLabels) intern(hash uint64, lset labels.Labels) (shared labels.Labels, isNew bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -21,9 +21,10 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// BucketSource is the Source that reads the bucket itself: directories and decoded pages through memory, bytes through the disk
-// cache, chunk buffers from a pool. It is safe for concurrent use and runs no goroutine of its own; a session waits for
-// those that it starts.
+// BucketSource is a Source that reads blocks directly from object storage. It caches series index
+// directories and decoded pages in memory and object ranges on disk, and reserves query memory from
+// a pool. It is safe for concurrent use. Only its sessions start goroutines, and they wait for them
+// in Close.
 type BucketSource struct {
 	cfg            Config
 	bkt            bucket.Bucket
@@ -34,26 +35,29 @@ type BucketSource struct {
 	log            *slog.Logger
 	metrics        *metrics
 	dec            *seriesindex.Decoder
-	directoryReads chan struct{} // of reads of directories
+	directoryReads chan struct{} // Semaphore that limits concurrent directory reads.
 
 	directories *cache.Memory[blockKey, *directory]
 	pages       *cache.Memory[pageKey, *seriesindex.Page]
 
-	// damaged has the block.SeriesIndex of each blockKey whose series index is damaged behind its directory, until IndexEnsurer has
-	// built another one.
+	// corruptIndexes maps a blockKey to the block.SeriesIndex sizes of a series index that was
+	// found corrupt or missing after its directory had been read. The entry is removed once the
+	// IndexEnsurer has rebuilt the index.
 	damaged sync.Map
 }
 
-// parallelDirectories bounds the directories that all queries read at the same time. It is the blocks of one query.
+// parallelDirectories limits concurrent directory reads across all queries. It equals the default
+// number of blocks that one query reads concurrently.
 const parallelDirectories = defaultParallelBlocks
 
-// blockKey names a block of a tenant.
+// blockKey identifies a block of a tenant.
 type blockKey struct {
 	tenant string
 	id     ulid.ULID
 }
 
-// NewBucketSource returns a Source of bkt. A nil disk means none. It reads nothing yet; Close it when all sessions are closed.
+// NewBucketSource returns a Source that reads blocks from bkt. If disk is nil, no disk cache is
+// used. NewBucketSource does no I/O. The caller must call Close after all sessions are closed.
 func NewBucketSource(
 	cfg Config, bkt bucket.Bucket, indexes IndexEnsurer, disk *cache.Disk, pool *budget.Pool, limits Limits,
 	log *slog.Logger, reg prometheus.Registerer,
@@ -71,7 +75,7 @@ func NewBucketSource(
 	}, nil
 }
 
-// Close drops what is cached in memory.
+// Close empties the in-memory caches and releases the decoder.
 func (l *BucketSource) Close() error {
 	l.directories.Purge()
 	l.pages.Purge()
@@ -79,17 +83,19 @@ func (l *BucketSource) Close() error {
 	return nil
 }
 
-// seriesIndexKey and segmentKey name the objects of a block.
+// seriesIndexKey returns the object key of a block's series index.
 func seriesIndexKey(tenant string, id ulid.ULID) string {
 	return block.Key(tenant, id, block.SeriesIndexName)
 }
 
+// segmentKey returns the object key of a block's chunk file.
 func segmentKey(tenant string, id ulid.ULID, segment uint32) string {
-	return block.Key(tenant, id, block.SegmentName(int(segment)+1)) // references count segments from 0
+	return block.Key(tenant, id, block.SegmentName(int(segment)+1)) // Chunk references count from 0, file names from 1.
 }
 
-// readObject returns spans of an object of a block, fresh past the caches. Its errors are explained. A body that is short
-// is asked for once more: it may have been cut on its way.
+// readObject reads the given byte ranges of a block's object. If fresh is true, it bypasses the
+// cache. It retries a short response once, because the body may have been truncated in transit.
+// Errors name the tenant, block and object.
 func (l *BucketSource) readObject(
 	ctx context.Context, tenant string, id ulid.ULID, obj cache.Object, spans []cache.Span, fresh bool,
 ) ([][]byte, error) {
@@ -97,6 +103,7 @@ func (l *BucketSource) readObject(
 	if fresh {
 		read = l.ranges.Refetch
 	}
+
 	out, err := read(ctx, obj, spans)
 	if errors.Is(err, cache.ErrShort) {
 		l.metrics.refetches.Inc()
@@ -110,7 +117,9 @@ func (l *BucketSource) readObject(
 	return out, nil
 }
 
-// explainShort tells an object of the wrong size, which is damaged, from a bucket that does not send all of it.
+// classifyShortRead determines why a read returned too few bytes. If the object has the wrong size,
+// it returns ErrCorrupt. Otherwise the bucket sent an incomplete response, and the result wraps
+// only err and any Stat error.
 func (l *BucketSource) explainShort(ctx context.Context, obj cache.Object, err error) error {
 	switch is, statErr := l.bkt.Stat(ctx, obj.Key); {
 	case statErr != nil:
@@ -122,10 +131,11 @@ func (l *BucketSource) explainShort(ctx context.Context, obj cache.Object, err e
 	}
 }
 
-// errTimeout is the part of an error that timeoutError adds.
+// errTimeout marks an error that timeoutError has already wrapped.
 var errTimeout = errors.New("did not answer in time")
 
-// timeoutError names the bucket when a query timed out while it waited for the bucket, and not for memory.
+// timeoutError adds the bucket's name to a deadline error. It leaves other errors unchanged,
+// including timeouts while waiting for memory.
 func (l *BucketSource) timeoutError(err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errTimeout) || errkind.Of(err) == errkind.Limited {
 		return err
@@ -138,19 +148,20 @@ func (l *BucketSource) Session(tenant string, blocks []manifest.Block, mint, max
 	return &session{l: l, tenant: tenant, blocks: blocks, mint: mint, maxt: maxt}
 }
 
-// directory is the directory of a block's series index and which series index it is of.
+// directory is the parsed directory of a block's series index, together with the identity of the
+// object that it was read from.
 type directory struct {
 	*seriesindex.Directory
 
-	object cache.Object // the series index
-	size   int64        // of the directory at its end
-	// version is the series index's footer, whose checksums cover all of the series index: a rebuilt one
-	// has other pages.
+	object cache.Object // The series index object.
+	size   int64        // Size of the directory in bytes.
+	// version is the footer of the series index. Its checksums cover the whole index, so it
+	// distinguishes the pages of a rebuilt index from those of the previous one.
 	version [seriesindex.FooterSize]byte
 }
 
-// directory returns the directory of a block, from memory or else with one read. A series index that is missing or cannot be
-// read is built first.
+// directory returns the series index directory of a block from the memory cache, or reads it with
+// one request. If the series index is missing or corrupt, it is rebuilt first.
 func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.Block) (*directory, error) {
 	key := blockKey{tenant, b.ULID}
 	return l.directories.Get(ctx, key, func(ctx context.Context) (*directory, error) {
@@ -165,6 +176,7 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 			}
 			l.log.Warn("series index cannot be read, a new one is built", "tenant", tenant, "block", b.ULID, "err", err)
 		}
+
 		built, err := l.indexes.Ensure(ctx, tenant, b)
 		if err != nil {
 			return nil, l.countFailure(objectError(tenant, b.ULID, seriesIndexKey(tenant, b.ULID), l.timeoutError(err)))
@@ -177,8 +189,8 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 	})
 }
 
-// markDamaged has a block's series index, of which d is the directory, built again. When another one is known by now, d was of
-// the one before.
+// markCorrupt schedules a rebuild of the series index that has the directory d. It does nothing if
+// the cache holds a different directory, because the index has then been replaced already.
 func (l *BucketSource) markDamaged(key blockKey, d *directory) {
 	if known, ok := l.directories.Peek(key); ok && known.version != d.version {
 		return
@@ -187,20 +199,23 @@ func (l *BucketSource) markDamaged(key blockKey, d *directory) {
 	l.directories.Discard(key)
 }
 
-// readDirectory reads and parses the directory at the end of a series index, once more past the caches when it is damaged;
-// fresh reads it past them at once.
+// readDirectory reads and parses the directory at the end of a series index. If the directory is
+// corrupt, it is read once more, bypassing the cache. If fresh is true, the first read bypasses the
+// cache and there is no retry.
 func (l *BucketSource) readDirectory(
 	ctx context.Context, tenant string, b manifest.Block, index block.SeriesIndex, fresh bool,
 ) (*directory, error) {
 	obj := cache.Object{Key: seriesIndexKey(tenant, b.ULID), Size: index.Bytes}
 	span := cache.Span{Offset: index.Bytes - index.DirectoryBytes, Length: index.DirectoryBytes}
-	// Directories that are read but not yet in the cache take memory that no budget knows.
+
+	// Limit concurrency, because no memory budget covers a directory until it is in the cache.
 	select {
 	case l.directoryReads <- struct{}{}:
 		defer func() { <-l.directoryReads }()
 	case <-ctx.Done():
 		return nil, objectError(tenant, b.ULID, obj.Key, l.timeoutError(ctx.Err()))
 	}
+
 	p := blockPages{l: l, tenant: tenant, id: b.ULID}
 	return readChecked(ctx, p, obj, span, nil, fresh, func(data []byte) (*directory, error) {
 		size, err := seriesindex.DirectorySize(data)
@@ -215,8 +230,9 @@ func (l *BucketSource) readDirectory(
 	})
 }
 
-// readChecked returns what parse makes of a span of an object, whose bytes are data when they were read already. What it refuses
-// is read once more past the caches; fresh reads past them at once.
+// readChecked reads a byte range of an object and returns the result of parse. If data is not nil,
+// it is used instead of the first read. If parse fails, the range is read once more, bypassing the
+// cache. If fresh is true, the first read bypasses the cache and there is no retry.
 func readChecked[T any](
 	ctx context.Context, p blockPages, obj cache.Object, span cache.Span, data []byte, fresh bool, parse func([]byte) (T, error),
 ) (v T, err error) {
@@ -228,6 +244,7 @@ func readChecked[T any](
 			}
 			data = bufs[0]
 		}
+
 		func() {
 			defer recovered(&err)
 			v, err = parse(data)
@@ -235,6 +252,7 @@ func readChecked[T any](
 		if err == nil {
 			return v, nil
 		}
+
 		if fresh {
 			return v, p.l.countFailure(objectError(p.tenant, p.id, obj.Key, err))
 		}
@@ -242,7 +260,8 @@ func readChecked[T any](
 	}
 }
 
-// countFailure counts a failure to read an object.
+// countFailure counts a failed object read, unless the context was canceled or timed out. It
+// returns err.
 func (l *BucketSource) countFailure(err error) error {
 	if err != nil && !isContextError(err) {
 		l.metrics.failures.WithLabelValues(errkind.Of(err).String()).Inc()
@@ -250,14 +269,14 @@ func (l *BucketSource) countFailure(err error) error {
 	return err
 }
 
-// pageKey names a page of one series index of a block.
+// pageKey is the cache key of a page in one specific version of a block's series index.
 type pageKey struct {
-	key     string // of the series index
+	key     string // Object key of the series index.
 	version [seriesindex.FooterSize]byte
 	offset  int64
 }
 
-// blockPages reads pages of one block.
+// blockPages reads the series index pages of one block.
 type blockPages struct {
 	l      *BucketSource
 	tenant string
@@ -269,10 +288,12 @@ func (p blockPages) key(number int) pageKey {
 	return pageKey{p.dir.object.Key, p.dir.version, p.dir.Page(number).Offset}
 }
 
-// measureDirectory tells the cache how large the directory is after labels of it were asked for.
+// updateDirectorySize updates the directory's size in the cache. The directory grows when label
+// values are decoded.
 func (p blockPages) measureDirectory() { p.l.directories.UpdateSize(blockKey{p.tenant, p.id}) }
 
-// batch returns how many of the pages are read next, one at least: those that together take at most so many bytes.
+// batch returns how many of the leading pages in numbers fit within limit bytes of memory. It
+// always includes the first page.
 func (p blockPages) batch(numbers []int, most int64) int {
 	bytes := int64(0)
 	for n, number := range numbers {
@@ -284,10 +305,11 @@ func (p blockPages) batch(numbers []int, most int64) int {
 	return len(numbers)
 }
 
-// explain names the series index in an error of reading its parts. One that is damaged or missing is marked.
+// wrapError adds the tenant, block and object key to an error from reading the series index. If the
+// index is corrupt or missing, it also schedules a rebuild.
 func (p blockPages) explain(err error) error {
 	missing := errors.Is(err, ErrGone)
-	if missing { // the directory was in memory; whether the block is gone as well shows when its series index is built
+	if missing { // The directory was cached. The rebuild will reveal whether the whole block was deleted.
 		err = errkind.Wrap(errkind.Unavailable, fmt.Errorf("%w: %w", errNoSeriesIndex, err))
 	}
 	if missing || isDamage(err) {
@@ -296,8 +318,8 @@ func (p blockPages) explain(err error) error {
 	return objectError(p.tenant, p.id, p.dir.object.Key, err)
 }
 
-// read returns some pages, with one read for those that are not in memory. It calls before, unless that is nil, when there are
-// any.
+// read returns the decoded pages with the given numbers. It fetches all uncached pages in one read.
+// If any page is uncached and beforeFetch is not nil, read calls beforeFetch first.
 func (p blockPages) read(ctx context.Context, numbers []int, before func()) ([]*seriesindex.Page, error) {
 	pages := make([]*seriesindex.Page, len(numbers))
 	var at []int
@@ -309,11 +331,13 @@ func (p blockPages) read(ctx context.Context, numbers []int, before func()) ([]*
 			at, spans = append(at, i), append(spans, cache.Span{Offset: e.Offset, Length: e.Length})
 		}
 	}
+
 	cost := readcost.Of(ctx)
 	cost.Add(readcost.CachedPages, int64(len(numbers)-len(at)))
 	if len(at) == 0 {
 		return pages, nil
 	}
+
 	if before != nil {
 		before()
 	}
@@ -321,6 +345,7 @@ func (p blockPages) read(ctx context.Context, numbers []int, before func()) ([]*
 	if err != nil {
 		return nil, err
 	}
+
 	for n, i := range at {
 		pages[i], err = p.l.pages.Get(ctx, p.key(numbers[i]), func(ctx context.Context) (*seriesindex.Page, error) {
 			return readChecked(ctx, p, p.dir.object, spans[n], bufs[n], false, func(data []byte) (*seriesindex.Page, error) {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// encodeRecord writes a chunk as it stands in a segment.
+// encodeRecord returns the record of a chunk as stored in a chunk file.
 func encodeRecord(enc chunkenc.Encoding, data []byte) []byte {
 	out := binary.AppendUvarint(nil, uint64(len(data)))
 	start := len(out)
@@ -50,7 +50,7 @@ func FuzzDecodeRecord(f *testing.F) {
 		data, enc, err := decodeRecord(buf)
 		if err == nil {
 			again := encodeRecord(enc, data)
-			_, n := binary.Uvarint(buf) // may be longer than need be
+			_, n := binary.Uvarint(buf) // The varint may use more bytes than necessary.
 			_, m := binary.Uvarint(again)
 			require.Equal(t, again[m:], buf[n:n+len(again)-m])
 			_, _ = newChunk(enc, data)

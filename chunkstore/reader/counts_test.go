@@ -21,7 +21,7 @@ import (
 	"github.com/duramendb/duramen/test/countbucket"
 )
 
-// gridFixture is daily blocks in a bucket that counts.
+// gridFixture is a set of daily blocks in a bucket that counts requests.
 type gridFixture struct {
 	grid   blockgen.Grid
 	days   int
@@ -48,7 +48,8 @@ func openDisk(t testing.TB) *cache.Disk {
 	return d
 }
 
-// read reads the samples of all series that match as the engine does: first the series, then their samples.
+// read reads all matching series like the PromQL engine: first all series, then their samples. It
+// returns the counts.
 func (g *gridFixture) read(t testing.TB, r *setup, hints *storage.SelectHints, matchers ...*labels.Matcher) (series, samples int) {
 	t.Helper()
 	q, err := r.Querier(tenantID, g.blocks, nil, 0, math.MaxInt64)
@@ -79,7 +80,8 @@ func equal(name, value string) *labels.Matcher {
 	return labels.MustNewMatcher(labels.MatchEqual, name, value)
 }
 
-// TestRequestsOfAColdQuery: the counts that long-term storage stands on.
+// TestColdQueryRequestCounts pins the number of bucket requests and round trips per query, which
+// determine query latency and cost.
 func TestRequestsOfAColdQuery(t *testing.T) { synctest.Test(t, requestsOfAColdQuery) }
 
 func requestsOfAColdQuery(t *testing.T) {
@@ -127,14 +129,15 @@ func requestsOfAColdQuery(t *testing.T) {
 		require.LessOrEqual(t, of.Bytes(), int64(64<<10), "block %s", id)
 	}
 
-	// The whole metric by another matcher: exact bytes in two waves.
+	// Selecting the whole metric with another matcher reads the exact chunk ranges in two round
+	// trips.
 	ops, series, _ = ask(name(3), labels.MustNewMatcher(labels.MatchRegexp, "pod", "pod-.*"))
 	require.Equal(t, 120, series)
 	perBlock(ops, 2)
 	require.LessOrEqual(t, ops.Waves(), 2)
 	require.LessOrEqual(t, float64(max(ops.Bytes(), needed)), 1.2*float64(min(ops.Bytes(), needed)))
 
-	// A restart keeps the disk and nothing else.
+	// Only the disk cache survives a restart.
 	again := g.setup(t, func(o *setting) { o.disk = r.disk })
 	g.bkt.Reset()
 	series, samples = g.read(t, again, nil, name(1))
@@ -143,13 +146,13 @@ func requestsOfAColdQuery(t *testing.T) {
 	require.Empty(t, g.bkt.Ops())
 }
 
-// setup returns a Reader of the grid.
+// newReader returns a Reader for the grid's bucket.
 func (g *gridFixture) setup(t testing.TB, change ...func(*setting)) *setup {
 	t.Helper()
 	return (&fixture{}).reader(t, g.bkt, append([]func(*setting){func(o *setting) { o.parallel = 64 }}, change...)...)
 }
 
-// TestWindowsGiveTheSameAnswer: with little memory chunks come in windows, in any order that they are asked for.
+// With little memory, chunks are fetched in several windows. The result must be the same.
 func TestWindowsGiveTheSameAnswer(t *testing.T) {
 	g := newGrid(t, blockgen.Grid{Metrics: 2, Series: 700, Interval: 3_600_000, Start: 19_675 * 86_400_000}, 5)
 	all := labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
@@ -168,7 +171,8 @@ func TestWindowsGiveTheSameAnswer(t *testing.T) {
 	}
 }
 
-// TestASelectorWithAnOffsetReadsItsBlocks: and nothing of the others of its query.
+// A selector with an offset must read only the blocks in its own time range, not all blocks of the
+// query.
 func TestASelectorWithAnOffsetReadsItsBlocks(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	s := g.setup(t).local.Session(tenantID, g.blocks, 0, 1<<60)

@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// TestDirectoriesAreCountedAsTheyGrow: labels of a directory are decoded when they are asked for, and the cache knows.
+// A directory grows as its label values are decoded on demand. The cache must account for the
+// growth.
 func TestDirectoriesAreCountedAsTheyGrow(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(6, 6)), t.TempDir(), 400, 0, 60, 30))
@@ -32,7 +33,7 @@ func TestDirectoriesAreCountedAsTheyGrow(t *testing.T) {
 		return err
 	})
 	require.Positive(t, little)
-	const most = 400 * 20 // the values of the label i take more than that
+	const most = 400 * 20 // The values of label i take more bytes than this.
 	for name, much := range map[string]int64{
 		"select": after(func(s Session) error {
 			_, err := s.Select(t.Context(), nil, matching("i", "7"))
@@ -51,7 +52,7 @@ func TestDirectoriesAreCountedAsTheyGrow(t *testing.T) {
 	}
 }
 
-// TestASeriesIndexThatWentAwayIsBuiltAgain: also when its directory is in memory.
+// A deleted series index is rebuilt even if its directory is still cached.
 func TestASeriesIndexThatWentAwayIsBuiltAgain(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(4, 4)))
 	rd := f.reader(t, f.bkt, func(o *setting) { o.pages = 0 })
@@ -81,7 +82,7 @@ func TestASeriesIndexThatWentAwayIsBuiltAgain(t *testing.T) {
 	require.NoError(t, q.Close())
 }
 
-// TestASeriesIndexThatWasReplacedIsNotAccused: by a query that began before, else all of it would be checked again.
+// A query that still uses the previous series index must not mark its replacement as corrupt.
 func TestASeriesIndexThatWasReplacedIsNotAccused(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(5, 5)))
 	l := f.reader(t, f.bkt).local

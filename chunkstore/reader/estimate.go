@@ -6,19 +6,22 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Estimate is what a Select reads of blocks, rather more than less: it counts whole pages of series, of which some may not match.
+// Estimate is the expected amount of block data that a Select reads. It tends to be too high,
+// because it counts whole series index pages even if only some of their series match.
 type Estimate struct {
 	Blocks int `json:"blocks"`
-	// UnknownBlocks are those of Blocks about which nothing is known without reading more of them. They add nothing to the rest.
+	// UnknownBlocks is the number of Blocks for which no estimate is available without further
+	// reads. These blocks do not contribute to the other fields.
 	UnknownBlocks int `json:"unknown_blocks"`
-	// Series are those of the block that has most of them.
+	// Series is the largest number of series in any one block.
 	Series int64 `json:"series"`
-	// Samples are as many for each chunk as the block has on average.
+	// Samples is derived from the number of chunks and each block's average number of samples per
+	// chunk.
 	Samples int64 `json:"samples"`
-	Bytes   int64 `json:"bytes"` // of the bucket or what is cached of it
+	Bytes   int64 `json:"bytes"` // Read from the bucket or from a cache.
 }
 
-// Add adds what another Select reads.
+// Add adds the estimate of another Select to e.
 func (e *Estimate) Add(o Estimate) {
 	e.Blocks += o.Blocks
 	e.UnknownBlocks += o.UnknownBlocks
@@ -27,26 +30,30 @@ func (e *Estimate) Add(o Estimate) {
 	e.Bytes += o.Bytes
 }
 
-// Estimate says what a Select would read. It reads no more than the directories of series indexes that are not in memory, which the
-// Select would read, too. Where other processes read the blocks nothing is known.
+// Estimate predicts how much data a Select with the given matchers would read. It reads only
+// uncached series index directories, which the Select would also need. If store-gateways read the
+// blocks, all blocks are reported as unknown.
 func (v *querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (Estimate, error) {
 	s, ok := v.session.(*session)
 	if !ok {
 		return Estimate{Blocks: len(v.blocks), UnknownBlocks: len(v.blocks)}, nil
 	}
+
 	sel := &selection{s: s, ctx: ctx, mint: v.mint, maxt: v.maxt, matchers: matchers, blocks: make([]*blockSelection, len(s.blocks))}
 	err := s.eachBlock(ctx, func(ctx context.Context, i int) error {
 		if s.blocks[i].DirectoryBytes == 0 {
-			return nil // a series index would be built
+			return nil // Do not trigger a series index build for an estimate.
 		}
 		return retryWithNewIndex(func() error { return sel.plan(ctx, i) })
 	})
+
 	out := Estimate{Blocks: len(s.blocks)}
 	for i, b := range sel.blocks {
 		if b == nil {
 			out.UnknownBlocks++
 			continue
 		}
+
 		series, whole := int64(0), s.blocks[i]
 		for _, number := range b.candidates {
 			e := b.pages.dir.Page(number)

@@ -18,8 +18,9 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// addLabels returns a copy of the block in dir whose series have the labels in their own index: what a reader that adds
-// them has to answer. Series that become equal are one.
+// addLabels writes a copy of a block with the external labels added to every series, and returns
+// its directory. The copy is the expected result of reading the original with these external
+// labels.
 func addLabels(t testing.TB, from *tsdb.Block, external map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -66,8 +67,9 @@ func addLabels(t testing.TB, from *tsdb.Block, external map[string]string) strin
 	return dir + "/" + id.String()
 }
 
-// TestExternalLabelsAreAsIfWrittenInTheBlock compares blocks with external labels with Prometheus' reader of blocks that
-// hold them. The labels sort before, between and behind the series' own and replace one of them.
+// TestExternalLabelsMatchStoredLabels compares blocks that have external labels with Prometheus'
+// view of blocks that store the same labels. The external labels sort before, between and after the
+// series labels, and one replaces a series label.
 func TestExternalLabelsAreAsIfWrittenInTheBlock(t *testing.T) {
 	for seed := range testseed.Each(t, 3) {
 		r := rand.New(rand.NewPCG(seed, 9))
@@ -77,7 +79,7 @@ func TestExternalLabelsAreAsIfWrittenInTheBlock(t *testing.T) {
 			own := writeBlock(t, r, dir, 3+r.IntN(10), int64(n)*3000, int64(n)*3000+2500, 50)
 			plain, err := tsdb.OpenBlock(nopLog, own, nil, nil)
 			require.NoError(t, err)
-			if n == 2 { // mod replaces the series' own; i keeps them apart
+			if n == 2 { // The external mod replaces the series label. Label i keeps the series distinct.
 				external = map[string]string{"zone": "z", "mod": "7"}
 			}
 			b, err := tsdb.OpenBlock(nopLog, addLabels(t, plain, external), nil, nil)
@@ -126,7 +128,8 @@ func TestExternalLabelsAreAsIfWrittenInTheBlock(t *testing.T) {
 	}
 }
 
-// TestSeriesThatExternalLabelsMakeEqualAreOne: the block has them apart, the answer may not.
+// Series that differ in the block but become equal through external labels must be returned as one
+// series.
 func TestSeriesThatExternalLabelsMakeEqualAreOne(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(1, 4)), t.TempDir(), 40, 0, 1000, 10))

@@ -13,11 +13,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// labelPageBytes is what a query for names or values holds of the pages of one block at a time: a page or two.
+// labelPageBytes is the memory per block that a label name or value query reserves for series index
+// pages. It holds one or two pages.
 const labelPageBytes = 256 << 10
 
-// LabelValues implements Session. Samples' times do not count, as in Prometheus: a value of a block that overlaps the
-// range is in.
+// LabelValues implements Session. As in Prometheus, it ignores sample timestamps and returns values
+// from every block that overlaps the time range.
 func (s *session) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, error) {
@@ -39,7 +40,7 @@ func (s *session) LabelValues(
 	})
 }
 
-// LabelNames implements Session. Samples' times do not count, as in LabelValues.
+// LabelNames implements Session. Like LabelValues, it ignores sample timestamps.
 func (s *session) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, error) {
@@ -51,6 +52,7 @@ func (s *session) LabelNames(
 		if err != nil {
 			return err
 		}
+
 		if len(q.matchers) == 0 {
 			for _, name := range q.pages.dir.LabelNames() {
 				add(name)
@@ -64,14 +66,15 @@ func (s *session) LabelNames(
 	})
 }
 
-// blockQuery is what a query looks for in one block.
+// blockQuery holds the matchers of a query, resolved against the external labels of one block.
 type blockQuery struct {
-	external labels.Labels     // that are added to each series of the block
-	matchers []*labels.Matcher // on the block's own labels
-	pages    blockPages        // without a directory when no series can match
+	external labels.Labels     // External labels, added to every series of the block.
+	matchers []*labels.Matcher // Matchers for labels that are not external.
+	pages    blockPages        // pages.dir is nil if no series of the block can match.
 }
 
-// open reads the directory of a block when a series of it can match.
+// open resolves the matchers against the external labels of block i and loads the block's
+// directory. It skips the directory if the external labels rule out a match.
 func (s *session) open(ctx context.Context, i int, matchers []*labels.Matcher) (q blockQuery, err error) {
 	b := s.blocks[i]
 	q = blockQuery{external: labels.FromMap(b.Labels).WithoutEmpty(), pages: blockPages{l: s.l, tenant: s.tenant, id: b.ULID}}
@@ -87,7 +90,7 @@ func (s *session) open(ctx context.Context, i int, matchers []*labels.Matcher) (
 	return q, err
 }
 
-// labelQuery is the part of a query for names or values that is one block's.
+// labelQuery holds the state of a label name or value query for one block.
 type labelQuery struct {
 	blockQuery
 
@@ -95,7 +98,8 @@ type labelQuery struct {
 	found map[string]struct{}
 }
 
-// union asks each block and returns the distinct answers in order, at most as many as hints allow.
+// union calls collect for each block and returns the distinct strings found, sorted and truncated
+// to the limit in hints.
 func (s *session) union(
 	ctx context.Context, hints *storage.LabelHints, matchers []*labels.Matcher,
 	ask func(context.Context, *labelQuery) error,
@@ -103,6 +107,7 @@ func (s *session) union(
 	if s.closed {
 		return nil, ErrClosed
 	}
+
 	if len(matchers) > 0 {
 		want := labelPageBytes * int64(min(len(s.blocks), s.l.cfg.ParallelBlocks))
 		defer func() { s.release(want) }()
@@ -110,6 +115,7 @@ func (s *session) union(
 			return nil, s.l.timeoutError(err)
 		}
 	}
+
 	var mu sync.Mutex
 	all := map[string]struct{}{}
 	err := s.eachBlock(ctx, func(ctx context.Context, i int) error {
@@ -125,6 +131,7 @@ func (s *session) union(
 		if err != nil {
 			return err
 		}
+
 		mu.Lock()
 		defer mu.Unlock()
 		maps.Copy(all, q.found)
@@ -133,6 +140,7 @@ func (s *session) union(
 	if err != nil {
 		return nil, s.l.timeoutError(err)
 	}
+
 	out := slices.Sorted(maps.Keys(all))
 	if hints != nil && hints.Limit > 0 && len(out) > hints.Limit {
 		out = out[:hints.Limit]
@@ -140,7 +148,8 @@ func (s *session) union(
 	return out, nil
 }
 
-// valuesOf adds the values of a label that all matchers, which look at no other, match.
+// addMatchingValues adds the values of the named label that satisfy all matchers. It reads only the
+// directory, so all matchers must be on that label.
 func (q *labelQuery) valuesOf(name string) error {
 	values, err := q.pages.dir.LabelValues(q.s.l.dec, name)
 	q.pages.measureDirectory()
@@ -155,7 +164,7 @@ func (q *labelQuery) valuesOf(name string) error {
 	return nil
 }
 
-// ifAny calls fn when the block has a series that matches.
+// ifExternalMatch calls fn if the block has external labels and at least one matching series.
 func (q *labelQuery) ifAny(ctx context.Context, fn func()) error {
 	if q.external.IsEmpty() {
 		return nil
@@ -172,13 +181,15 @@ func (q *labelQuery) ifAny(ctx context.Context, fn func()) error {
 	})
 }
 
-// eachPage calls fn for each page with series that match and their positions, until it returns false.
+// eachPage calls fn with each page that has matching series and the indexes of these series. It
+// stops when fn returns false.
 func (q *labelQuery) eachPage(ctx context.Context, fn func(page *seriesindex.Page, at []int) bool) error {
 	rest, err := q.pages.dir.Candidates(q.s.l.dec, math.MinInt64, math.MaxInt64, q.matchers...)
 	q.pages.measureDirectory()
 	if err != nil {
 		return err
 	}
+
 	most := q.s.share(labelPageBytes)
 	var at []int
 	for len(rest) > 0 {

@@ -15,8 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/countbucket"
 )
 
-// TestMetricsThatAlternateAreReadOnce: a label that sorts before the metric's name mixes the pages of a block. Chunks are
-// fetched in the order in which they are asked for all the same, whether they fit in memory together or not.
+// A label that sorts before __name__ interleaves the series of different pages. Chunks must still
+// be fetched in reading order, whether or not they all fit in memory.
 func TestMetricsThatAlternateAreReadOnce(t *testing.T) {
 	const series = 600
 	dir := t.TempDir()

@@ -20,8 +20,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// addForeign adds a block with one series whose chunks hold the samples at these times, in this order, which the writers
-// of Prometheus refuse by now. It has no index: the series index is there.
+// addForeign adds a block with one series that has one chunk per list of timestamps, in the given
+// order. Current Prometheus writers reject out-of-order chunks, so the block has only a series
+// index and no TSDB index.
 func (f *fixture) addForeign(t *testing.T, id ulid.ULID, times ...[]int64) {
 	t.Helper()
 	dir, lset := t.TempDir(), labels.FromStrings(labels.MetricName, "m")
@@ -60,7 +61,8 @@ func (f *fixture) addForeign(t *testing.T, id ulid.ULID, times ...[]int64) {
 	})
 }
 
-// TestChunksOutOfOrderInABlock: those of a foreign block are merged by time, and none is left out.
+// Out-of-order or overlapping chunks in a block from another tool are merged by time without losing
+// samples.
 func TestChunksOutOfOrderInABlock(t *testing.T) {
 	for name, times := range map[string][][]int64{
 		"disorder":    {{10, 20}, {50, 60}, {30, 40}},

@@ -13,13 +13,15 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// prefetcher holds the chunks of a block's series, a stretch of series at a time: the one being read and the one ahead of it.
-// Series are numbered in the order in which the block's set gives them.
-// When all fit in memory there is one window. It is for the session's goroutine; fetching is done by others.
+// prefetcher fetches the chunks of one block in windows of consecutive series. It holds the window
+// that is being read and the next one. If all chunks fit in memory, there is a single window.
+// Series are numbered in the output order of the blockSet.
+//
+// Only the session's goroutine may call its methods. The fetches run in background goroutines.
 type prefetcher struct {
 	b    *blockSelection
-	size int64 // memory of one window
-	at   int   // the series that was read last
+	size int64 // Memory limit for one window, in bytes.
+	at   int   // Ordinal of the most recently read series.
 	gate chan struct{}
 
 	early   *fetch
@@ -27,30 +29,30 @@ type prefetcher struct {
 	next    *window
 }
 
-// window is the chunks of the series [from, to).
+// window holds the chunks of the series with ordinals in [from, to).
 type window struct {
 	from, to int
-	starts   []uint32 // of each series' chunks in refs, and the end of the last
+	starts   []uint32 // Series from+i has the chunks refs[starts[i]:starts[i+1]].
 	refs     []seriesindex.Chunk
 	*fetch
 }
 
-// fetch is chunks' bytes on their way. Its fields are read when done is closed.
+// fetch is a background read of chunk data. runs and err may be read only after done is closed.
 type fetch struct {
 	cancel context.CancelFunc
 	done   chan struct{}
-	runs   []run // by place
+	runs   []run // Sorted by chunk file and offset.
 	err    error
 }
 
-// run is a piece of a chunk file and its bytes.
+// run is a contiguous byte range of a chunk file, together with its data.
 type run struct {
 	seriesindex.Span
 
 	data []byte
 }
 
-// beginEarly reads pieces of chunk files before it is known which chunks are wanted.
+// beginEarly speculatively fetches byte ranges of chunk files before the matching series are known.
 func (w *prefetcher) beginEarly(spans []seriesindex.Span) {
 	w.early = w.spawn(func(ctx context.Context, f *fetch) error {
 		f.runs = runsOf(spans)
@@ -58,7 +60,8 @@ func (w *prefetcher) beginEarly(spans []seriesindex.Span) {
 	})
 }
 
-// begin starts the first window, behind the series that was read last.
+// begin starts fetching the first window, at the most recently read series. gate limits concurrent
+// fetches across blocks.
 func (w *prefetcher) begin(gate chan struct{}) {
 	w.gate = gate
 	if w.current == nil {
@@ -66,7 +69,7 @@ func (w *prefetcher) begin(gate chan struct{}) {
 	}
 }
 
-// spawn runs fn in a goroutine that the session waits for.
+// spawn runs fn in a goroutine. The session waits for the goroutine in Close.
 func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	s := w.b.sel.s
 	ctx, cancel := context.WithCancel(w.b.sel.ctx)
@@ -80,7 +83,7 @@ func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	return f
 }
 
-// load starts the window that begins with a series.
+// load starts fetching a window that begins at the series with ordinal from.
 func (w *prefetcher) load(from int) *window {
 	win, early, gate := &window{from: from}, w.early, w.gate
 	w.early = nil
@@ -93,6 +96,7 @@ func (w *prefetcher) load(from int) *window {
 				return ctx.Err()
 			}
 		}
+
 		if err := win.collect(ctx, w.b, w.size); err != nil {
 			return err
 		}
@@ -107,13 +111,15 @@ func (w *prefetcher) load(from int) *window {
 				return nil
 			}
 		}
+
 		f.runs = runsOfChunks(win.refs)
 		return w.b.read(ctx, f.runs)
 	})
 	return win
 }
 
-// collect notes the chunks of as many series as the size allows, one at least.
+// collect adds the chunk references of consecutive series to the window until their memory would
+// exceed size. It always adds at least one series.
 func (win *window) collect(ctx context.Context, b *blockSelection, size int64) error {
 	c, used := cursor{b: b}, int64(0)
 	win.starts = append(win.starts, 0)
@@ -126,10 +132,12 @@ func (win *window) collect(ctx context.Context, b *blockSelection, size int64) e
 		if at < 0 || ordinal < b.picked[at].first || ordinal >= b.picked[at].first+len(b.picked[at].series) {
 			at = c.find(ordinal)
 		}
+
 		page, err := c.page(ctx, at)
 		if err != nil {
 			return err
 		}
+
 		all := page.Chunks(int(b.picked[at].series[ordinal-b.picked[at].first]))
 		n, bytes := overlap(all, b.sel.mint, b.sel.maxt)
 		if used += chunkMemory(bytes, int64(n)); used > size && win.to > win.from {
@@ -145,7 +153,8 @@ func (win *window) collect(ctx context.Context, b *blockSelection, size int64) e
 	return nil
 }
 
-// series returns the window with a series' chunks once it is there. Series are best asked for in order.
+// series returns the window that holds the chunks of the given series, and waits for its fetch to
+// finish. Requesting series in ascending order is most efficient.
 func (w *prefetcher) series(ordinal int) (*window, error) {
 	if err := w.b.sel.ctx.Err(); err != nil {
 		return nil, w.b.sel.s.l.timeoutError(err)
@@ -153,6 +162,7 @@ func (w *prefetcher) series(ordinal int) (*window, error) {
 	if err := w.b.sel.s.resume(w.b.sel.ctx); err != nil {
 		return nil, err
 	}
+
 	w.at = ordinal
 	w.b.sel.start()
 	for {
@@ -161,7 +171,7 @@ func (w *prefetcher) series(ordinal int) (*window, error) {
 		}
 		win := w.current
 		if err := w.wait(win.fetch); err != nil {
-			w.drop() // the next call tries again
+			w.drop() // The next call retries the fetch.
 			return nil, err
 		}
 		switch {
@@ -178,7 +188,7 @@ func (w *prefetcher) series(ordinal int) (*window, error) {
 	}
 }
 
-// wait returns when f is done, or earlier when the query ends.
+// wait blocks until the fetch has finished or the query is canceled.
 func (w *prefetcher) wait(f *fetch) error {
 	select {
 	case <-f.done:
@@ -190,12 +200,13 @@ func (w *prefetcher) wait(f *fetch) error {
 	case <-f.done:
 		return f.err
 	case <-w.b.sel.ctx.Done():
-		<-f.done // its context is ours
+		<-f.done // The fetch uses a child context, so it exits promptly.
 		return w.b.sel.s.l.timeoutError(w.b.sel.ctx.Err())
 	}
 }
 
-// drop forgets the windows. The next call begins new ones.
+// drop cancels all fetches, waits for them and discards the windows. The next read starts new
+// fetches.
 func (w *prefetcher) drop() {
 	all := []*fetch{w.early}
 	for _, win := range []*window{w.current, w.next} {
@@ -203,6 +214,7 @@ func (w *prefetcher) drop() {
 			all = append(all, win.fetch)
 		}
 	}
+
 	all = slices.DeleteFunc(all, func(f *fetch) bool { return f == nil })
 	for _, f := range all {
 		f.cancel()
@@ -213,28 +225,30 @@ func (w *prefetcher) drop() {
 	w.early, w.current, w.next = nil, nil, nil
 }
 
-// chunks returns the places of the chunks of a series.
+// chunks returns the chunk references of the series with the given ordinal.
 func (win *window) chunks(ordinal int) []seriesindex.Chunk {
 	i := ordinal - win.from
 	return win.refs[win.starts[i]:win.starts[i+1]]
 }
 
-// bytes returns the record of a chunk.
+// bytes returns the encoded record of a chunk, or nil if the window's data does not cover it.
 func (win *window) bytes(c seriesindex.Chunk) []byte {
 	at, found := slices.BinarySearchFunc(win.runs, c, func(r run, c seriesindex.Chunk) int {
 		return cmp.Or(cmp.Compare(r.Segment, c.Segment), cmp.Compare(r.Start, c.Offset))
 	})
 	if !found {
-		at-- // the last one that begins before
+		at-- // Use the last run that starts before the chunk.
 	}
 	if at < 0 || win.runs[at].Segment != c.Segment || win.runs[at].End < c.Offset+c.Length {
 		return nil
 	}
+
 	r := win.runs[at]
 	return r.data[c.Offset-r.Start:][:c.Length]
 }
 
-// runsOfChunks returns the pieces of files that chunks take, by place. They have no bytes yet.
+// runsOfChunks returns the sorted, coalesced byte ranges that the chunks occupy. The runs have no
+// data yet.
 func runsOfChunks(chunks []seriesindex.Chunk) []run {
 	spans := make([]seriesindex.Span, len(chunks))
 	for i, c := range chunks {
@@ -243,7 +257,8 @@ func runsOfChunks(chunks []seriesindex.Chunk) []run {
 	return runsOf(spans)
 }
 
-// runsOf returns spans by place, joined where they touch or overlap. They have no bytes yet.
+// runsOf sorts spans by chunk file and offset, and coalesces adjacent or overlapping spans. The
+// runs have no data yet.
 func runsOf(spans []seriesindex.Span) []run {
 	byOffset := func(a, b seriesindex.Span) int {
 		return cmp.Or(cmp.Compare(a.Segment, b.Segment), cmp.Compare(a.Start, b.Start))
@@ -252,6 +267,7 @@ func runsOf(spans []seriesindex.Span) []run {
 		spans = slices.Clone(spans)
 		slices.SortFunc(spans, byOffset)
 	}
+
 	var out []run
 	for _, s := range spans {
 		if n := len(out); n > 0 && out[n-1].Segment == s.Segment && s.Start <= out[n-1].End {
@@ -263,7 +279,7 @@ func runsOf(spans []seriesindex.Span) []run {
 	return out
 }
 
-// read fills the bytes of runs, all at once.
+// read fetches the data of all runs. It reads different chunk files concurrently.
 func (b *blockSelection) read(ctx context.Context, runs []run) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for len(runs) > 0 {
@@ -289,13 +305,14 @@ func (b *blockSelection) read(ctx context.Context, runs []run) error {
 	return g.Wait()
 }
 
-// segment names a chunk file. The directory knows only segments that it has sizes of.
+// segment returns the key and size of a chunk file. Page decoding guarantees that number is in
+// range.
 func (b *blockSelection) segment(number uint32) cache.Object {
 	p := b.pages
 	return cache.Object{Key: segmentKey(p.tenant, p.id, number), Size: p.dir.Segments[number]}
 }
 
-// spans returns where the chunks of the candidates are.
+// spans returns the byte ranges that hold the chunks of the candidate pages.
 func (b *blockSelection) spans() []seriesindex.Span {
 	var out []seriesindex.Span
 	for _, number := range b.candidates {
@@ -304,7 +321,7 @@ func (b *blockSelection) spans() []seriesindex.Span {
 	return out
 }
 
-// spanBytes is how long they are together.
+// spanBytes returns the total size of the byte ranges that hold the chunks of the candidate pages.
 func (b *blockSelection) spanBytes() int64 {
 	total := int64(0)
 	for _, r := range runsOf(b.spans()) {
@@ -313,21 +330,22 @@ func (b *blockSelection) spanBytes() int64 {
 	return total
 }
 
-// cursor goes through the picked pages of a block. Pages that are not kept in memory it reads again, some at a time.
+// cursor provides access to the picked pages of a block. It reloads pages that were not kept in
+// memory, in batches.
 type cursor struct {
 	b *blockSelection
-	// loaded are the pages from the one at number from in b.picked.
+	// loaded holds the decoded pages for b.picked[from:from+len(loaded)].
 	from   int
 	loaded []*seriesindex.Page
 }
 
-// find returns the position in picked of the page with a series.
+// find returns the index in b.picked of the page that holds the series with the given ordinal.
 func (c *cursor) find(ordinal int) int {
 	picked := c.b.picked
 	return sort.Search(len(picked), func(i int) bool { return picked[i].first > ordinal }) - 1
 }
 
-// page returns a picked page.
+// page returns the decoded page for b.picked[at].
 func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	b := c.b
 	if page := b.picked[at].page; page != nil {
@@ -341,10 +359,10 @@ func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	return c.loaded[at-c.from], nil
 }
 
-// load reads a batch of pages.
+// load reads a batch of pages, starting with b.picked[at].
 func (c *cursor) load(ctx context.Context, at int) error {
 	b := c.b
-	c.loaded = nil // before others take its place
+	c.loaded = nil // Release the previous batch before loading the next.
 	var numbers []int
 	for _, p := range b.picked[at:] {
 		numbers = append(numbers, p.number)

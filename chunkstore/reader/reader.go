@@ -1,7 +1,10 @@
-// Package reader owns the reading of blocks in the bucket: which pages and chunks answer a query, when they are fetched,
-// and how the blocks' series become one answer. An answer is never partial: each block is read, or
-// the query gets an error that names tenant, block and object. Read bucketsource.go next for the bucket's side
-// and package querier for how the blocks of a manifest version meet recent data.
+// Package reader answers queries from TSDB blocks in object storage. It selects the series index
+// pages and chunks that a query needs, fetches them within a memory budget, and merges the series
+// of all blocks. A result is never partial: if a block cannot be read, the query fails with an
+// error that names the tenant, block and object.
+//
+// Reader.ChunkQuerier is the entry point. It reads from a Source, which is either a BucketSource or
+// a store-gateway client. Package querier combines the result with recent data from ingesters.
 package reader
 
 import (
@@ -28,21 +31,22 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// Reader answers queries from the blocks of a Source, merged. It is safe for concurrent use and runs no goroutine of its
-// own.
+// Reader merges the series of blocks that it reads from a Source. It is safe for concurrent use and
+// starts no goroutines.
 type Reader struct{ source Source }
 
-// New returns a Reader of the source.
+// New returns a Reader that reads blocks from source.
 func New(source Source) *Reader { return &Reader{source} }
 
-// ChunkQuerier returns a querier over exactly the given blocks of the tenant, for chunks that overlap mint ≤ t ≤ maxt in
-// milliseconds. Blocks outside the range are not touched, the others are read by the calls that need them, with those
-// calls' context. The querier must be closed; it is for one goroutine. Chunks stay valid.
+// ChunkQuerier returns a querier over the given blocks of a tenant. It returns chunks that overlap
+// [mint, maxt], in milliseconds, and ignores blocks outside that range. Blocks are read lazily,
+// with the context of the call that needs them. The querier is not safe for concurrent use and must
+// be closed. Chunks remain valid after Close.
 //
-// Of each block the samples are left out that those of the hidden deletions mean which concern it; nil hides nothing. They
-// have no part in a merge with other blocks. Lists of series and labels are not touched by it.
+// Samples covered by the tombstones in deletions are removed from each block before the blocks are
+// merged. deletions may be nil. Tombstones do not affect lists of series or labels.
 //
-// Errors, from Select by way of the set or its iterators, are those of Session.
+// See Session for the errors. Select reports errors through the series set or its iterators.
 func (r *Reader) ChunkQuerier(
 	tenant string, blocks []manifest.Block, deletions *tombstone.Set, mint, maxt int64,
 ) (storage.ChunkQuerier, error) {
@@ -52,31 +56,35 @@ func (r *Reader) ChunkQuerier(
 			overlapping = append(overlapping, b)
 		}
 	}
+
 	session := r.source.Session(tenant, overlapping, mint, maxt)
 	return &querier{tenant: tenant, blocks: overlapping, deletions: deletions, mint: mint, maxt: maxt, session: session}, nil
 }
 
-// Config is wiring, not settings: see package bucketstore for what an operator may set.
+// Config configures a BucketSource. Its fields are set by the calling code. Package bucketstore
+// defines the operator settings.
 type Config struct {
-	// DirectoryCacheBytes and PageCacheBytes are the memory for directories of series indexes and for decoded pages.
+	// DirectoryCacheBytes and PageCacheBytes are the sizes of the in-memory caches for series index
+	// directories and decoded pages.
 	DirectoryCacheBytes, PageCacheBytes int64
-	// ParallelBlocks is how many blocks one query reads at the same time; 0 means 64, two months of daily blocks.
+	// ParallelBlocks is the number of blocks that one query reads concurrently. Zero means 64,
+	// which covers two months of daily blocks.
 	ParallelBlocks int
 }
 
 const defaultParallelBlocks = 64
 
-// querier is one query's use of some blocks.
+// querier is a storage.ChunkQuerier that merges the per-block results of one Session.
 type querier struct {
 	tenant     string
-	blocks     []manifest.Block // that overlap [mint, maxt]
+	blocks     []manifest.Block // Blocks that overlap [mint, maxt].
 	deletions  *tombstone.Set
 	mint, maxt int64
 	session    Session
 	closed     bool
 }
 
-// Close gives back what the query holds. It is called once.
+// Close releases the resources of the query. A second call returns ErrClosed.
 func (v *querier) Close() error {
 	if v.closed {
 		return ErrClosed
@@ -85,7 +93,7 @@ func (v *querier) Close() error {
 	return v.session.Close()
 }
 
-// LabelValues returns the values of a label in order. They stay valid after Close.
+// LabelValues returns the sorted values of a label. The values remain valid after Close.
 func (v *querier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
@@ -96,7 +104,7 @@ func (v *querier) LabelValues(
 	return values, nil, err
 }
 
-// LabelNames returns the names of all labels in order. They stay valid after Close.
+// LabelNames returns the sorted label names. The names remain valid after Close.
 func (v *querier) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
@@ -107,8 +115,9 @@ func (v *querier) LabelNames(
 	return names, nil, err
 }
 
-// Select returns the series of all blocks, merged, with the chunks that overlap the range, whole. ctx bounds the reading of the set
-// as well. Hints speak of the whole query and not of this querier's part of it.
+// Select returns the merged series of all blocks with the chunks that overlap the time range.
+// Chunks are not trimmed to the range. ctx also applies to iterating over the result. The time
+// range in hints is that of the whole query, so Select narrows it to the querier's range.
 func (v *querier) Select(
 	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
@@ -123,17 +132,20 @@ func (v *querier) Select(
 	if wanted.Start > wanted.End {
 		return storage.EmptyChunkSeriesSet()
 	}
+
 	sets, err := v.session.Select(ctx, &wanted, slices.Clone(matchers)...)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
+
 	for i, set := range sets {
 		sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(&chunkSet{set, v.fault(i)})
 	}
 	return samplemerge.Sets(sets, wanted.Limit)
 }
 
-// fault explains why a chunk of the block with this number does not decode.
+// chunkErrorWrapper returns a function that converts a chunk decoding error in the given block into
+// a Corrupt error with the chunk's location.
 func (v *querier) fault(number int) func(chunks.Meta, error) error {
 	return func(meta chunks.Meta, err error) error {
 		if errkind.Of(err) == errkind.Internal {
@@ -146,81 +158,92 @@ func (v *querier) fault(number int) func(chunks.Meta, error) error {
 	}
 }
 
-// ErrGone means that an object of a planned block is not in the bucket. Its kind is Unavailable: the block may have left
-// the manifest since the query was planned, so plan again on a fresh manifest, once, and give up loudly if it is still
-// there.
+// ErrGone is returned, with kind Unavailable, if an object of a queried block is not in the bucket.
+// The block may have been removed from the manifest since the query was planned. The caller should
+// reload the manifest and retry once, and must fail the query if the manifest still lists the
+// block.
 var ErrGone = errors.New("object of a planned block is gone")
 
-// Source gives the series of blocks, each block for itself: merging is the caller's.
+// Source provides the series of blocks, separately for each block. The caller merges them.
 type Source interface {
-	// Session returns one query's use of exactly these blocks of a tenant, for samples with mint ≤ t ≤ maxt in
-	// milliseconds since the Unix epoch. Nothing is read yet; the session must be closed.
+	// Session returns a Session for one query over the given blocks of a tenant and the time range
+	// [mint, maxt], in milliseconds since the Unix epoch. It does no I/O. The caller must close the
+	// session.
 	Session(tenant string, blocks []manifest.Block, mint, maxt int64) Session
 }
 
-// Session is one query's use of some blocks. It is for one goroutine and closed once; what its methods return is for that
-// goroutine, too.
+// Session reads a fixed set of blocks for one query. Neither a Session nor the values that it
+// returns are safe for concurrent use. It must be closed exactly once.
 //
-// Errors name the tenant, and the block and object where there is one. An object that is not there wraps ErrGone. What is
-// damaged after one more read past the caches is of kind Corrupt, a query over a limit of kind Unprocessable with the
-// limit, its value and the number, one that got no memory in time of kind Limited, and a failing bucket of kind
-// Unavailable. An answer is whole or an error.
+// A Session never returns a partial result without an error. Errors name the tenant and, if
+// applicable, the block and object. A missing object wraps ErrGone. Other errors have these kinds:
+//   - Corrupt if data is still invalid after one more read that bypasses the caches.
+//   - Unprocessable if the query exceeds a limit. The error has the limit's name and value, and the
+//     actual amount.
+//   - Limited if no memory became available in time.
+//   - Unavailable if the bucket failed.
 type Session interface {
-	// Select returns for each block of the session, in their order, its matching series in label order with the chunks
-	// that overlap [mint, maxt]. External labels of a block are added to its series. hints may be nil.
+	// Select returns one series set per block, in the order of the session's blocks. Each set holds
+	// the matching series in label order, with the block's external labels added and with the
+	// chunks that overlap [mint, maxt]. hints may be nil.
 	//
-	// Chunks are fetched as iterators advance, in the order of the series with windows of bounded size; reading in
-	// another order is right and slow. ctx bounds that reading, too. Series stay valid until Close; chunk bytes and
-	// labels for ever: they are copies. The iterators' errors are the session's.
+	// Chunks are fetched in series order and in windows of bounded size as the iterators advance.
+	// Reading in another order is correct but slow. ctx also applies to these fetches. Series are
+	// valid until Close. Labels and chunk data are copies and remain valid afterwards. Iterators
+	// return the errors described for Session.
 	Select(ctx context.Context, hints *storage.SelectHints, matchers ...*labels.Matcher) ([]storage.ChunkSeriesSet, error)
 
-	// LabelValues returns the distinct values of a label in order, of all series when there are no matchers; at most as
-	// many as the hints allow.
+	// LabelValues returns the sorted, distinct values of a label among the matching series, up to
+	// the limit in hints. Without matchers, it considers all series.
 	LabelValues(
 		ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 	) ([]string, error)
 
-	// LabelNames returns the distinct names of labels in order, as LabelValues does values.
+	// LabelNames returns the sorted, distinct label names of the matching series, up to the limit
+	// in hints.
 	LabelNames(ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher) ([]string, error)
 
-	// Close gives memory back and waits for all reads that the session began.
+	// Close releases the session's memory and waits for all of its reads to finish.
 	Close() error
 }
 
-// IndexEnsurer sees to it that a block has a series index.
+// IndexEnsurer builds the series index of a block that has no usable one.
 type IndexEnsurer interface {
-	// Ensure builds the series index of a block that has none which can be read, and uploads it. It is called when the manifest
-	// knows no size of it, or it is missing, damaged or of another format: then b has its sizes. It returns those of what is
-	// there then.
-	// A block whose own objects are not there wraps ErrGone or bucket.ErrNotFound.
+	// Ensure builds and uploads the series index of b and returns its sizes. It is called if the
+	// manifest has no sizes for the series index. It is also called if the index is missing,
+	// corrupt or in another format, and b then holds the sizes of that unusable index.
+	//
+	// If the block's own objects are missing, the error wraps ErrGone or bucket.ErrNotFound.
 	Ensure(ctx context.Context, tenant string, b manifest.Block) (block.SeriesIndex, error)
 }
 
-// Limits says what a query of a tenant may read. Zero means no limit.
+// Limits provides the per-tenant limits on the data that one query may read. Zero means no limit.
 type Limits interface {
-	// MaxFetchedSeriesPerQuery counts distinct series. A Source counts those of each block, which is a lower bound;
-	// the merge counts the rest.
+	// MaxFetchedSeriesPerQuery limits the number of distinct series. A Source checks it per block,
+	// which gives a lower bound. The exact count is checked after merging.
 	MaxFetchedSeriesPerQuery(tenant string) int
-	// MaxFetchedChunkBytesPerQuery is in bytes as they lie in the blocks.
+	// MaxFetchedChunkBytesPerQuery limits the total size of the chunks, as stored in the blocks.
 	MaxFetchedChunkBytesPerQuery(tenant string) int64
 }
 
-// ErrDamaged means that an object is there but does not hold what the block's other objects say.
+// ErrCorrupt is returned if an object of a block exists but is invalid, or is inconsistent with the
+// block's other objects.
 var ErrDamaged = errors.New("object is damaged")
 
-// errNoSeriesIndex means that a series index went away whose directory was read before.
+// errNoSeriesIndex is returned if a series index was deleted after its directory had been read.
 var errNoSeriesIndex = errors.New("the series index is not there any more")
 
-// ErrClosed means that a querier or session was used or closed after its Close.
+// ErrClosed is returned if a querier or session is used after Close.
 var ErrClosed = errors.New("querier is closed")
 
-// isDamage reports whether err says that bytes are not what they should be.
+// isCorruption reports whether err indicates corrupt data.
 func isDamage(err error) bool {
 	return errors.Is(err, ErrDamaged) || errors.Is(err, seriesindex.ErrDamaged) || errors.Is(err, cache.ErrSpan)
 }
 
-// objectError explains a failure to read the object key of a block. One that already has a kind passes, unless the object
-// is not there.
+// objectError adds the tenant, block, object key and an error kind to a read error. It returns an
+// error that already has a kind unchanged, unless the error reports a missing object and does not
+// wrap ErrGone yet.
 func objectError(tenant string, id ulid.ULID, key string, err error) error {
 	var kinded *errkind.Error
 	gone, kind := errors.Is(err, bucket.ErrNotFound), errkind.Unavailable
@@ -232,6 +255,7 @@ func objectError(tenant string, id ulid.ULID, key string, err error) error {
 	case isDamage(err):
 		err, kind = fmt.Errorf("%w: %w", ErrDamaged, err), errkind.Corrupt
 	}
+
 	err = fmt.Errorf("read block %s of tenant %s: object %s: %w", id, tenant, key, err)
 	if isContextError(err) {
 		return err
@@ -239,7 +263,8 @@ func objectError(tenant string, id ulid.ULID, key string, err error) error {
 	return errkind.Wrap(kind, err)
 }
 
-// recovered turns a panic of a decoder, which a crafted or damaged block may provoke, into an error.
+// recoverDecodePanic converts a panic into an ErrCorrupt error in *err. It must be deferred
+// directly. Corrupt or malicious blocks can make decoders panic.
 func recovered(err *error) {
 	if p := recover(); p != nil {
 		*err = panicError(p)
@@ -252,7 +277,7 @@ func isContextError(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// metrics are those of a BucketSource.
+// metrics holds the Prometheus metrics of a BucketSource.
 type metrics struct {
 	pages      prometheus.Counter
 	series     prometheus.Counter

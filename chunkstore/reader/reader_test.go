@@ -94,14 +94,15 @@ func TestHintsBeyondTheQueriersRangeAreNarrowed(t *testing.T) {
 	require.NoError(t, q.Close())
 }
 
-// TestFaultsGiveAnErrorOrTheWholeAnswer breaks one read after the other, and the one that repeats it.
+// TestFaultsNeverCausePartialResult injects a fault into each bucket read in turn, and into its
+// retry.
 func TestFaultsGiveAnErrorOrTheWholeAnswer(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 3)))
 	want := f.answer(t)
 	for _, how := range faults {
 		struck := 0
 		for n := 1; ; n++ {
-			// What is damaged is read once more: the fault has to stay for that.
+			// Corrupt data is read a second time, so the fault must hit the retry too.
 			faulty := &faultyBucket{Bucket: f.bkt, left: n, again: 1, how: how}
 			q := must(f.reader(t, faulty).Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
 			got, err := dump(q.Select(t.Context(), true, nil, everything))
@@ -109,7 +110,7 @@ func TestFaultsGiveAnErrorOrTheWholeAnswer(t *testing.T) {
 			if faulty.left > 0 {
 				require.NoError(t, err)
 				require.Equal(t, want, got)
-				break // the query takes fewer reads than that
+				break // The query needs fewer than n reads.
 			}
 			if err == nil {
 				require.Equal(t, want, got, "%s at read %d: a short answer without an error", how, n)
@@ -135,7 +136,7 @@ func TestFaultsGiveAnErrorOrTheWholeAnswer(t *testing.T) {
 	}
 }
 
-// TestDamageOnTheWayPasses: what is damaged once is right when it is read again.
+// Data that is corrupted once in transit must be read again, and the query must succeed.
 func TestDamageOnTheWayPasses(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 4)))
 	want := f.answer(t)
@@ -152,13 +153,14 @@ func TestDamageOnTheWayPasses(t *testing.T) {
 			}
 			if faulty.left > 0 {
 				require.Greater(t, n, 3)
-				break // the queries take fewer reads than that
+				break // The queries need fewer than n reads.
 			}
 		}
 	}
 }
 
-// TestADamagedSeriesIndex damages one byte after the other, in the bucket: the series index is built again, and the query goes on.
+// TestCorruptSeriesIndexIsRebuilt corrupts the series index in the bucket at many offsets. The
+// index must be rebuilt and the query must succeed.
 func TestADamagedSeriesIndex(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(1, 4)), t.TempDir(), 8, 0, 1000, 10))
@@ -187,7 +189,8 @@ func TestADamagedSeriesIndex(t *testing.T) {
 	require.Positive(t, rebuilt)
 }
 
-// TestABlockWithoutASeriesIndexGetsOne: the manifest knows none, or there is none where it says.
+// The series index is built if the manifest has no sizes or wrong sizes for it, or if the object is
+// missing.
 func TestABlockWithoutASeriesIndexGetsOne(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 5)))
 	want := f.answer(t)
@@ -245,7 +248,7 @@ func TestMissingBlockIsGone(t *testing.T) {
 	}
 }
 
-// TestMissingChunksAreGone: a block that is being deleted loses its files one after the other.
+// A block that is being deleted loses its files one at a time.
 func TestMissingChunksAreGone(t *testing.T) {
 	f := randomFixture(t, rand.New(rand.NewPCG(8, 4)))
 	gone := segmentKey(tenantID, f.blocks[0].ULID, 0)

@@ -11,11 +11,12 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 )
 
-// milliseconds since the Unix epoch. (As an alias it also keeps vet from taking Seek for an io.Seeker's.)
+// milliseconds is a timestamp in milliseconds since the Unix epoch. The alias also stops go vet
+// from mistaking Seek for io.Seeker's method.
 type milliseconds = int64
 
-// newSafeChunk returns c so that a crafted or damaged histogram chunk gives an error where its decoder would panic. Float chunks
-// are plain streams of bits whose decoders check their bounds: they pass as they are.
+// newSafeChunk wraps a histogram chunk so that corrupt data causes an error instead of a decoder
+// panic. It returns float chunks unchanged, because their decoders check bounds.
 func newSafeChunk(c chunkenc.Chunk) chunkenc.Chunk {
 	switch c.Encoding() {
 	case chunkenc.EncXOR, chunkenc.EncXOR2:
@@ -25,13 +26,14 @@ func newSafeChunk(c chunkenc.Chunk) chunkenc.Chunk {
 	}
 }
 
+// safeChunk is a chunk whose iterators convert decoder panics into errors.
 type safeChunk struct {
 	chunkenc.Chunk
 
-	explain func(error) error // what a fault means
+	explain func(error) error // Adds context to a decoding error.
 }
 
-// Unwrap returns the chunk for a decoder that checks bounds itself.
+// Unwrap returns the underlying chunk, for decoders that check bounds themselves.
 func (c safeChunk) Unwrap() chunkenc.Chunk { return c.Chunk }
 
 func (c safeChunk) Iterator(reuse chunkenc.Iterator) (it chunkenc.Iterator) {
@@ -49,7 +51,7 @@ func (c safeChunk) Iterator(reuse chunkenc.Iterator) (it chunkenc.Iterator) {
 	return g
 }
 
-// safeIterator ends with an error where the iterator below panics.
+// safeIterator is a chunkenc.Iterator that stops with an error if the wrapped iterator panics.
 type safeIterator struct {
 	chunkenc.Iterator
 
@@ -73,14 +75,16 @@ func (g *safeIterator) Seek(t milliseconds) (typ chunkenc.ValueType) {
 	return g.Iterator.Seek(t)
 }
 
-// AtHistogram implements chunkenc.Iterator. After a panic the histogram is empty, and Err says why.
+// AtHistogram implements chunkenc.Iterator. If the decoder panics, it returns an empty histogram
+// and Err reports the cause.
 func (g *safeIterator) AtHistogram(h *histogram.Histogram) (t int64, out *histogram.Histogram) {
 	out = &histogram.Histogram{}
 	defer recovered(&g.err)
 	return g.Iterator.AtHistogram(h)
 }
 
-// AtFloatHistogram implements chunkenc.Iterator. After a panic the histogram is empty, and Err says why.
+// AtFloatHistogram implements chunkenc.Iterator. If the decoder panics, it returns an empty
+// histogram and Err reports the cause.
 func (g *safeIterator) AtFloatHistogram(h *histogram.FloatHistogram) (t int64, out *histogram.FloatHistogram) {
 	out = &histogram.FloatHistogram{}
 	defer recovered(&g.err)
@@ -98,7 +102,8 @@ func (g *safeIterator) Err() error {
 	return nil
 }
 
-// chunkSet shows the chunks of one block so that a fault in one names its place.
+// chunkSet wraps the series set of one block so that chunk decoding errors include the location of
+// the chunk.
 type chunkSet struct {
 	storage.ChunkSeriesSet
 
@@ -134,8 +139,9 @@ func (c *safeChunks) At() chunks.Meta {
 	return meta
 }
 
-// inOrder reports whether each chunk begins behind the end of the one before, as those of a series in a block do that
-// Prometheus or Duramen wrote. Blocks of others, or of old versions, may differ.
+// inOrder reports whether each chunk starts after the previous chunk ends. This holds for blocks
+// written by Duramen and current Prometheus, but not always for blocks from other tools or old
+// versions.
 func inOrder(metas []chunks.Meta) bool {
 	for i := 1; i < len(metas); i++ {
 		if metas[i].MinTime <= metas[i-1].MaxTime {
@@ -145,7 +151,8 @@ func inOrder(metas []chunks.Meta) bool {
 	return true
 }
 
-// splitOverlaps divides chunks of one series, in any order, into as few series as possible of chunks that follow one another.
+// splitOverlaps distributes the chunks of one series over as few series as possible, each with
+// sorted, non-overlapping chunks. metas may be in any order.
 func splitOverlaps(metas []chunks.Meta) []storage.ChunkSeries {
 	sorted := slices.Clone(metas)
 	slices.SortStableFunc(sorted, func(a, b chunks.Meta) int { return cmp.Compare(a.MinTime, b.MinTime) })
@@ -158,6 +165,7 @@ func splitOverlaps(metas []chunks.Meta) []storage.ChunkSeries {
 		}
 		lists[i] = append(lists[i], m)
 	}
+
 	out := make([]storage.ChunkSeries, len(lists))
 	for i, list := range lists {
 		out[i] = &storage.ChunkSeriesEntry{

@@ -16,8 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// TestAChunkThatEndsEarlyIsNoShorterAnswer: the checksum of a series' first chunk is right and its content is not. The
-// chunks behind it are sound, and their samples alone are no answer.
+// The first chunk of a series has a valid checksum but invalid content. The iterator must fail
+// instead of returning only the samples of the later chunks.
 func TestAChunkThatEndsEarlyIsNoShorterAnswer(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(1, 1)), t.TempDir(), 1, 0, 30_000, 30))
@@ -49,7 +49,8 @@ func TestAChunkThatEndsEarlyIsNoShorterAnswer(t *testing.T) {
 	}
 }
 
-// breakFirstChunk spoils the first chunk of the only block: it says that it has more samples, and most of them are none.
+// breakFirstChunk corrupts the first chunk of the fixture's only block and updates its checksum.
+// The chunk then claims more samples than it holds.
 func breakFirstChunk(t *testing.T, f *fixture) {
 	t.Helper()
 	key := segmentKey(tenantID, f.blocks[0].ULID, 0)

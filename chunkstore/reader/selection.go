@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// selection is one Select of a session.
+// selection holds the state of one Select call across all blocks of a session.
 type selection struct {
 	s          *session
 	ctx        context.Context //nolint:containedctx // of the Select: iterators have no place for one
@@ -26,17 +26,17 @@ type selection struct {
 	matchers   []*labels.Matcher
 	hints      storage.SelectHints
 
-	want      int64        // memory for all of it
-	pinned    atomic.Int64 // bytes of pages that stay in memory
-	rereads   atomic.Bool  // some pages do not stay
-	retained  atomic.Int64 // bytes of what stays besides
+	want      int64        // Memory needed to hold all pages and chunks at once.
+	pinned    atomic.Int64 // Size of the decoded pages that are kept in memory.
+	rereads   atomic.Bool  // True if some pages are not kept and must be read again.
+	retained  atomic.Int64 // Other memory that is needed until the session is closed.
 	maxPinned int64
-	batch     int64 // bytes of pages that one block reads at a time
+	batch     int64 // Size limit for one batch of pages read from a block.
 
-	recent  recentLabels      // of series that were given out last
-	all     allLabels         // of series that had to be sorted
-	blocks  []*blockSelection // of each block of the session
-	started bool              // the first windows are on their way
+	recent  recentLabels      // Shared labels of recently returned series.
+	all     allLabels         // Shared labels of series that had to be sorted.
+	blocks  []*blockSelection // One entry per block of the session.
+	started bool              // True once the first chunk windows are being fetched.
 }
 
 func (s *session) Select(
@@ -45,6 +45,7 @@ func (s *session) Select(
 	if s.closed {
 		return nil, ErrClosed
 	}
+
 	sel := &selection{s: s, mint: s.mint, maxt: s.maxt, matchers: matchers, blocks: make([]*blockSelection, len(s.blocks))}
 	if hints != nil {
 		sel.hints = *hints
@@ -57,6 +58,7 @@ func (s *session) Select(
 		s.release(sel.want)
 		return nil, s.l.timeoutError(err)
 	}
+
 	s.selections = append(s.selections, sel)
 	sets := make([]storage.ChunkSeriesSet, len(sel.blocks))
 	for i, b := range sel.blocks {
@@ -65,7 +67,8 @@ func (s *session) Select(
 	return sets, nil
 }
 
-// run finds the series: in directories which pages can have some, in these which do.
+// run finds the matching series of all blocks. It looks up candidate pages in the directories,
+// reserves memory and then scans the pages.
 func (sel *selection) run() error {
 	s, cost := sel.s, readcost.Of(sel.ctx)
 	cost.Add(readcost.Blocks, int64(len(s.blocks)))
@@ -78,6 +81,7 @@ func (sel *selection) run() error {
 	if err := sel.checkEstimate(); err != nil {
 		return err
 	}
+
 	pages := int64(0)
 	for _, b := range sel.blocks {
 		p, c := b.estimateMemory()
@@ -87,6 +91,7 @@ func (sel *selection) run() error {
 	if err := s.reserve(sel.ctx, sel.want); err != nil {
 		return err
 	}
+
 	got := s.share(sel.want)
 	fits := got >= sel.want
 	sel.maxPinned, sel.batch = pages, math.MaxInt64
@@ -95,6 +100,7 @@ func (sel *selection) run() error {
 		parallel := min(len(s.blocks), s.l.cfg.ParallelBlocks)
 		sel.batch = max((got-sel.maxPinned)/int64(2*parallel), 1)
 	}
+
 	err = s.eachBlock(sel.ctx, func(ctx context.Context, i int) error {
 		err := sel.blocks[i].pick(ctx, fits)
 		if isIndexFault(err) {
@@ -109,6 +115,7 @@ func (sel *selection) run() error {
 	if err != nil {
 		return err
 	}
+
 	exact := sel.pinned.Load() + sel.retained.Load()
 	for _, b := range sel.blocks {
 		exact += b.cost
@@ -121,13 +128,14 @@ func (sel *selection) run() error {
 	return nil
 }
 
-// isIndexFault reports whether err says that a series index is damaged or not there any more. The next directory of the block
-// comes from one that was rebuilt.
+// isIndexError reports whether err indicates a corrupt or missing series index. After such an
+// error, the next load of the block's directory rebuilds the index.
 func isIndexFault(err error) bool {
 	return errors.Is(err, ErrDamaged) || errors.Is(err, errNoSeriesIndex)
 }
 
-// retryWithNewIndex calls fn, and once more when it met a fault of a series index.
+// retryWithNewIndex calls fn and retries it once if it fails because of a corrupt or missing series
+// index.
 func retryWithNewIndex(fn func() error) error {
 	if err := fn(); !isIndexFault(err) {
 		return err
@@ -135,12 +143,12 @@ func retryWithNewIndex(fn func() error) error {
 	return fn()
 }
 
-// plan reads the directory of a block and says which pages can have series.
+// plan loads the directory of block i and determines its candidate pages.
 func (sel *selection) plan(ctx context.Context, i int) (err error) {
 	b := &blockSelection{sel: sel}
 	sel.blocks[i] = b
 	if !sel.s.blocks[i].Overlaps(sel.mint, sel.maxt) {
-		return nil // the hints want a part of the query's range, as for a selector with an offset
+		return nil // The hints cover only part of the query range, for example for a selector with an offset.
 	}
 	if b.blockQuery, err = sel.s.open(ctx, i, sel.matchers); err != nil || b.pages.dir == nil {
 		return err
@@ -148,7 +156,8 @@ func (sel *selection) plan(ctx context.Context, i int) (err error) {
 	return b.findCandidates()
 }
 
-// divideMemory says how large windows may be, and how many pages are read again at a time.
+// divideMemory splits the selection's available memory among the blocks. It sets the chunk window
+// size and the batch size for reloading pages.
 func (sel *selection) divideMemory() {
 	left := max(sel.s.share(sel.want)-sel.pinned.Load()-sel.retained.Load(), 0)
 	total, blocks := int64(0), int64(0)
@@ -157,19 +166,23 @@ func (sel *selection) divideMemory() {
 			total, blocks = total+b.cost, blocks+1
 		}
 	}
-	if blocks > 0 && sel.rereads.Load() { // each block's set holds some pages, and the windows that are made do
+	// Use half of the memory for reloaded pages. Each block needs one batch for its series set and
+	// one for building windows.
+	if blocks > 0 && sel.rereads.Load() {
 		sel.batch = max(left/2/(2*blocks), 1)
 		left -= left / 2
 	}
+
 	for _, b := range sel.blocks {
 		b.prefetcher.size = math.MaxInt64
 		if total > left {
-			b.prefetcher.size = max(left/blocks/2, 1) // two at a time: the one being read and the one ahead of it
+			b.prefetcher.size = max(left/blocks/2, 1) // Each block holds two windows, the current one and the next.
 		}
 	}
 }
 
-// start begins the first windows of all blocks, so that no block waits for another.
+// start begins fetching the first chunk window of every block, so that the blocks are not fetched
+// one after another.
 func (sel *selection) start() {
 	if sel.started {
 		return
@@ -183,7 +196,8 @@ func (sel *selection) start() {
 	}
 }
 
-// drop forgets everything that takes memory and can be read again.
+// drop releases all pages and chunks, which can be read again later, and resets the memory
+// accounting.
 func (sel *selection) drop() {
 	sel.forget()
 	sel.pinned.Store(0)
@@ -192,6 +206,7 @@ func (sel *selection) drop() {
 	sel.divideMemory()
 }
 
+// releaseData cancels the prefetches of all blocks and releases their chunks and pages.
 func (sel *selection) forget() {
 	for _, b := range sel.blocks {
 		if b != nil {
@@ -201,28 +216,31 @@ func (sel *selection) forget() {
 	}
 }
 
-// nameOnly reports whether all matchers are on the metric's name, which directories answer alone.
+// nameOnly reports whether all matchers are on __name__. The directory alone can evaluate such
+// matchers.
 func nameOnly(matchers []*labels.Matcher) bool {
 	return !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return m.Name != labels.MetricName })
 }
 
-// session is a Session of a BucketSource.
+// session implements Session for a BucketSource.
 type session struct {
 	l          *BucketSource
 	tenant     string
 	blocks     []manifest.Block
 	mint, maxt int64
 
-	// The session never waits for memory while it holds some, because two such sessions could wait for each other.
-	held   int64    // bytes of the pool
-	free   []func() // give them back
-	wanted int64    // by all uses together; each gets its part of what is held
+	// A session never waits for memory while it holds some, because two sessions doing so could
+	// deadlock.
+	held   int64    // Bytes reserved from the pool.
+	free   []func() // Functions that release the reservations.
+	wanted int64    // Total bytes wanted by all operations. Each operation gets a proportional share of held.
 
 	selections []*selection
-	wg         sync.WaitGroup // of reads of chunks
+	wg         sync.WaitGroup // Tracks background chunk fetches.
 	closed     bool
 
-	// chunkBytes is what the query has found so far, against the tenant's limit.
+	// chunkBytes is the size of the chunks that the query has selected so far. It is checked
+	// against the tenant's limit.
 	chunkBytes atomic.Int64
 }
 
@@ -242,7 +260,8 @@ func (s *session) Close() error {
 	return nil
 }
 
-// eachBlock calls fn for the number of each block, several at a time, until one fails.
+// eachBlock calls fn concurrently with the index of each block. The first error cancels the context
+// of the other calls and is returned.
 func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i int) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(s.l.cfg.ParallelBlocks)
@@ -252,7 +271,8 @@ func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i 
 	return g.Wait()
 }
 
-// share returns what a use may have that wants n bytes.
+// share returns the memory available to an operation that wants n bytes. If the session holds less
+// than its operations want in total, each gets a proportional share.
 func (s *session) share(n int64) int64 {
 	if s.held >= s.wanted {
 		return n
@@ -260,8 +280,9 @@ func (s *session) share(n int64) int64 {
 	return int64(float64(s.held) * (float64(n) / float64(s.wanted)))
 }
 
-// reserve makes room for one more use, which release ends, also after an error. When the pool does not give more at once, all
-// memory is given back and requested again.
+// reserve registers an operation that wants n bytes and acquires memory for it. If the pool cannot
+// grant the additional memory immediately, the session releases all of its memory and waits for the
+// new total. The caller must call release, even if reserve fails.
 func (s *session) reserve(ctx context.Context, n int64) error {
 	s.wanted += n
 	if s.held > 0 && !s.tryHold(s.wanted-s.held) {
@@ -270,14 +291,15 @@ func (s *session) reserve(ctx context.Context, n int64) error {
 	return s.resume(ctx)
 }
 
-// release ends a use. The memory goes back with the last one.
+// release unregisters an operation that wanted n bytes. The memory returns to the pool when the
+// last operation is released.
 func (s *session) release(n int64) {
 	if s.wanted -= n; s.wanted == 0 {
 		s.freeAll()
 	}
 }
 
-// tryHold takes more memory if the pool has it at once.
+// tryHold acquires more memory from the pool without blocking, and reports whether it succeeded.
 func (s *session) tryHold(more int64) bool {
 	if s.held+more > s.l.pool.QueryBytes() {
 		return false
@@ -296,8 +318,8 @@ func (s *session) freeAll() {
 	s.free, s.held = nil, 0
 }
 
-// Yield drops what the session has read and gives its memory back to the pool, for callers that pause. Later calls wait for
-// memory and read again.
+// Yield discards the session's pages and chunks and returns its memory to the pool. Callers use it
+// while they pause. Later reads wait for memory and fetch the data again.
 func (s *session) Yield() {
 	for _, sel := range s.selections {
 		sel.drop()
@@ -305,11 +327,13 @@ func (s *session) Yield() {
 	s.freeAll()
 }
 
-// resume waits for memory when the session has uses and holds none.
+// resume acquires memory from the pool if the session needs memory and holds none. It blocks until
+// the memory is available.
 func (s *session) resume(ctx context.Context) error {
 	if s.held > 0 || s.wanted == 0 {
 		return nil
 	}
+
 	n := min(s.wanted, s.l.pool.QueryBytes())
 	free, err := s.l.pool.Acquire(ctx, s.tenant, n)
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -318,6 +342,7 @@ func (s *session) resume(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	s.free, s.held = append(s.free, free), n
 	for _, sel := range s.selections {
 		sel.divideMemory()
@@ -325,7 +350,8 @@ func (s *session) resume(ctx context.Context) error {
 	return nil
 }
 
-// checkLimits refuses a query that reads at least so many distinct series and bytes of chunks.
+// checkLimits returns an error if the given number of series or chunk bytes exceeds the tenant's
+// limit. Both arguments are lower bounds for the query.
 func (s *session) checkLimits(series, bytes int64) error {
 	refuse := func(what string, n, most int64, setting string) error {
 		s.l.metrics.refused.WithLabelValues(setting).Inc()
@@ -341,12 +367,14 @@ func (s *session) checkLimits(series, bytes int64) error {
 	return nil
 }
 
-// checkEstimate refuses a query of which directories alone say that it is too large: matchers on the name take all series
-// of the pages, and a page whose times lie within the range gives all its chunks.
+// checkEstimate rejects a query early if the directories alone prove that it exceeds a limit. If
+// all matchers are on __name__, every series of a candidate page matches. If the page's time range
+// also lies within the query range, the query reads all of its chunks.
 func (sel *selection) checkEstimate() error {
 	if sel.hints.ShardCount > 0 || sel.hints.Limit > 0 {
 		return nil
 	}
+
 	most, bytes := int64(0), sel.s.chunkBytes.Load()
 	for _, b := range sel.blocks {
 		if !nameOnly(b.matchers) {
@@ -367,8 +395,8 @@ func (sel *selection) checkEstimate() error {
 	return sel.s.checkLimits(most, bytes)
 }
 
-// retain counts memory that stays for as long as the selection does. It is an error when less than half of the share would be
-// left.
+// retain accounts for n bytes that stay allocated for the lifetime of the selection. It returns an
+// error if the total exceeds half of the selection's memory.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.refused.WithLabelValues("query_share").Inc()
@@ -378,5 +406,5 @@ func (sel *selection) retain(n int64) error {
 	return nil
 }
 
-// readsChunks reports whether the series' chunks are wanted, and not only that they are there.
+// readsChunks reports whether the query needs chunk data. Queries that only list series do not.
 func (sel *selection) readsChunks() bool { return sel.hints.Func != "series" }

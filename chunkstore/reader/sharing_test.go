@@ -18,7 +18,7 @@ import (
 
 var smallGrid = blockgen.Grid{Metrics: 3, Series: 300, Interval: 3_600_000, Start: 19_675 * 86_400_000}
 
-// drain reads series that were expanded before.
+// drain reads all chunks of the given series and returns their number.
 func drain(t testing.TB, all []storage.ChunkSeries) (chunks int) {
 	t.Helper()
 	for _, s := range all {
@@ -43,8 +43,8 @@ func expand(t testing.TB, sets []storage.ChunkSeriesSet) (all []storage.ChunkSer
 	return all
 }
 
-// TestSelectsOfAQueryShareItsMemory: the second Select finds the pool empty but for what the first one holds, and may
-// neither wait for that nor take more than there is.
+// If the first Select of a session holds all of the pool's memory, a second Select must neither
+// wait for that memory nor exceed the pool.
 func TestSelectsOfAQueryShareItsMemory(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	for _, bytes := range []int64{50_000, 600_000, 1_500_000, 64 << 20} {
@@ -56,7 +56,7 @@ func TestSelectsOfAQueryShareItsMemory(t *testing.T) {
 			require.NoError(t, err)
 			all = append(all, expand(t, sets))
 			if metric == 0 {
-				drain(t, all[0][:10]) // some windows are there
+				drain(t, all[0][:10]) // Load some chunk windows.
 			}
 		}
 		names, err := s.LabelNames(t.Context(), nil, equal("pod", "pod-00001"))
@@ -73,7 +73,8 @@ func TestSelectsOfAQueryShareItsMemory(t *testing.T) {
 	}
 }
 
-// TestYieldGivesAllMemoryBack: another query gets it, and this one goes on when it is free again.
+// After Yield, another query can use the memory. The session resumes once memory is available
+// again.
 func TestYieldGivesAllMemoryBack(t *testing.T) {
 	g := newGrid(t, smallGrid, 3)
 	r := g.setup(t, func(o *setting) { o.pool = budget.PoolConfig{Bytes: 900_000, MaxWait: time.Minute} })
@@ -112,7 +113,7 @@ func TestNoMemoryInTimeIsLimited(t *testing.T) {
 	most, ok := patient.pool.TryAcquire("another", 1<<20)
 	require.True(t, ok)
 	waiting := patient.local.Session(tenantID, g.blocks[:1], 0, 1<<60)
-	_, err = waiting.LabelValues(t.Context(), "pod", nil) // reads the directory
+	_, err = waiting.LabelValues(t.Context(), "pod", nil) // Load the directory into the cache.
 	require.NoError(t, err)
 	_, err = waiting.Select(late, nil, everything)
 	require.Equal(t, errkind.Limited, errkind.Of(err), "%v", err)
@@ -129,7 +130,8 @@ func TestNoMemoryInTimeIsLimited(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// TestTooManySeriesToRememberAreRefused: what has to stay in memory for as long as the query does fits, or it is refused.
+// A query is rejected if the series data that it must keep until the end does not fit in its
+// memory.
 func TestTooManySeriesToRememberAreRefused(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	for i := range g.blocks {
@@ -145,7 +147,7 @@ func TestTooManySeriesToRememberAreRefused(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-// TestEqualSeriesOfBlocksShareTheirLabels: a year of blocks costs the labels of its series once.
+// The labels of a series must be stored once, however many blocks contain the series.
 func TestEqualSeriesOfBlocksShareTheirLabels(t *testing.T) {
 	for name, external := range map[string]map[string]string{"own": nil, "external": {"replica": "a"}} {
 		g := newGrid(t, smallGrid, 3)
@@ -170,7 +172,8 @@ func TestEqualSeriesOfBlocksShareTheirLabels(t *testing.T) {
 	}
 }
 
-// TestLimits: what directories are sure of is refused before the first page is read, the rest before the first chunk.
+// A query is rejected before any page is read if the directories prove that it exceeds a limit.
+// Otherwise it is rejected before any chunk is read.
 func TestLimits(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	name, pod := equal(labels.MetricName, g.grid.Metric(1)), labels.MustNewMatcher(labels.MatchRegexp, "pod", ".+")
@@ -181,7 +184,7 @@ func TestLimits(t *testing.T) {
 		limit    func(*setting)
 		matchers []*labels.Matcher
 		hints    *storage.SelectHints
-		pages    bool // are read
+		pages    bool // Whether pages are read.
 		message  string
 	}{
 		{"series by name", series, []*labels.Matcher{name}, nil, false, "at least 300 series"},
@@ -195,7 +198,7 @@ func TestLimits(t *testing.T) {
 			r := g.setup(t, c.limit)
 			s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 			defer func() { require.NoError(t, s.Close()) }()
-			_, err := s.LabelValues(t.Context(), "pod", nil) // reads the directories
+			_, err := s.LabelValues(t.Context(), "pod", nil) // Load the directories into the cache.
 			require.NoError(t, err)
 			g.bkt.Reset()
 			_, err = s.Select(t.Context(), c.hints, c.matchers...)
@@ -211,7 +214,8 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestPagesReadAgainAreFew: who gave its memory back does not read all pages at once, as it could when it had it.
+// After Yield, a session must reload its pages in small batches, even if all pages fit in memory
+// before.
 func TestPagesReadAgainAreFew(t *testing.T) {
 	g := newGrid(t, blockgen.Grid{Metrics: 12, Series: 300, Interval: 3_600_000, Start: smallGrid.Start}, 1)
 	r := g.setup(t)

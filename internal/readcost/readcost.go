@@ -1,6 +1,8 @@
-// Package readcost owns what one query has cost so far, and what it is doing. Whoever reads for a query finds its Cost in the context
-// and adds to it; there is none where nobody wants to know. It refuses to judge: limits belong to those who read. Read package
-// querier/activity next for what becomes of the figures.
+// Package readcost tracks the resource usage of a running query: counts of series, samples and
+// bytes, and the time spent working and waiting. New attaches a Cost to the query's context, and
+// code that reads data for the query gets it with Of and adds to it. If the context has no Cost,
+// recording does nothing. The package enforces no limits. Package querier/activity reports the
+// numbers.
 package readcost
 
 import (
@@ -10,73 +12,76 @@ import (
 	"time"
 )
 
-// Figure names something that is counted.
+// Counter identifies one of the quantities that a Cost counts.
 type Figure int
 
-// The figures.
+// The counters of a Cost.
 const (
-	Series         Figure = iota // that were selected
-	Samples                      // that were decoded
-	Blocks                       // that selectors have to read
-	BlocksRead                   // of which the matching series are known
-	BucketRequests               // of this process, also those that failed
-	BucketBytes                  // that came of them
-	CachedBytes                  // read from the local disk instead
-	CachedPages                  // of series indexes, which were in memory
-	ReceivedBytes                // from ingesters and store-gateways
+	Series         Figure = iota // Series selected.
+	Samples                      // Samples decoded.
+	Blocks                       // Blocks that the query's selectors must read.
+	BlocksRead                   // Blocks whose matching series have been determined.
+	BucketRequests               // Bucket requests by this process, including failed ones.
+	BucketBytes                  // Bytes received from the bucket.
+	CachedBytes                  // Bytes read from the disk cache instead of the bucket.
+	CachedPages                  // Series index pages found in the memory cache.
+	ReceivedBytes                // Bytes received from ingesters and store-gateways.
 	figures
 )
 
-// Wait names something that a query waits for.
+// WaitReason identifies the resource or component that a query is waiting for.
 type Wait int
 
-// What there is to wait for.
+// The reasons for which a query can wait.
 const (
 	Nothing     Wait = iota
-	Permit           // to run, which the other queries have
-	Ingesters        // of other processes, or of a cluster
-	BlocksReady      // series and chunks of blocks
-	Evaluation       // by other goroutines of the same query
-	Client           // that takes the answer
+	Permit           // A query concurrency slot.
+	Ingesters        // Ingesters in other processes.
+	BlocksReady      // Series and chunks from blocks.
+	Evaluation       // Evaluation by other goroutines of the same query.
+	Client           // The client that reads the response.
 	waits
 )
 
-// Cost is what one query has cost so far. Safe for concurrent use; all methods may be called on nil, and do nothing then.
+// Cost accumulates the resource usage of one query. It is safe for concurrent use. All methods can
+// be called on a nil *Cost, and then do nothing.
 type Cost struct {
 	counts [figures]atomic.Int64
 
 	mu      sync.Mutex
 	waiting Wait
-	since   time.Time            // of that, or of nothing
-	waited  [waits]time.Duration // without the present wait
+	since   time.Time            // Start of the current wait.
+	waited  [waits]time.Duration // Total duration of finished waits, by reason.
 	workers int
-	// worked is how long goroutines have worked, less the time at which each of workers began, seen from began.
+	// worked is the total duration of finished work, minus the start time of each active worker
+	// relative to began. Adding workers times the time since began gives the total work time so
+	// far.
 	worked time.Duration
 	began  time.Time
 }
 
 type key struct{}
 
-// New returns a context whose readers add to the Cost.
+// New creates a Cost and returns it together with a context that carries it.
 func New(ctx context.Context) (context.Context, *Cost) {
 	c := &Cost{began: time.Now()}
 	return context.WithValue(ctx, key{}, c), c
 }
 
-// Of returns the Cost of the query that a context belongs to, nil for none.
+// Of returns the Cost carried by ctx, or nil if there is none.
 func Of(ctx context.Context) *Cost {
 	c, _ := ctx.Value(key{}).(*Cost)
 	return c
 }
 
-// Add counts.
+// Add increases a counter by n.
 func (c *Cost) Add(f Figure, n int64) {
 	if c != nil {
 		c.counts[f].Add(n)
 	}
 }
 
-// Count returns what was counted.
+// Count returns the current value of a counter.
 func (c *Cost) Count(f Figure) int64 {
 	if c == nil {
 		return 0
@@ -84,22 +89,26 @@ func (c *Cost) Count(f Figure) int64 {
 	return c.counts[f].Load()
 }
 
-// Wait says that the goroutine which carries out the query waits, until end is called. While it does, others may wait on its behalf:
-// that counts as part of the same.
+// Wait records that the query's main goroutine waits for the given reason until end is called. That
+// time does not count as its work time. Calls to Wait during an ongoing wait are ignored and count
+// as part of that wait.
 func (c *Cost) Wait(on Wait) (end func()) {
 	if c == nil {
 		return func() {}
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.waiting != Nothing {
 		return func() {}
 	}
+
 	c.waiting, c.since = on, time.Now()
 	works := c.workers > 0
 	if works {
 		c.work(-1, c.since)
 	}
+
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -112,7 +121,7 @@ func (c *Cost) Wait(on Wait) (end func()) {
 	}
 }
 
-// Work says that one more goroutine works for the query, until end is called.
+// Work records that one more goroutine works for the query until end is called.
 func (c *Cost) Work() (end func()) {
 	if c == nil {
 		return func() {}
@@ -126,25 +135,29 @@ func (c *Cost) Work() (end func()) {
 	return func() { change(-1) }
 }
 
+// addWorkers changes the number of active workers at time now. c.mu must be held.
 func (c *Cost) work(by int, now time.Time) {
 	c.workers += by
 	c.worked -= time.Duration(by) * now.Sub(c.began)
 }
 
-// Times is what a query does, and how long it has done what.
+// Times is a snapshot of a query's current wait reason and of the time that it has spent waiting
+// and working.
 type Times struct {
-	Total   time.Duration // since New
+	Total   time.Duration // Time since New was called.
 	Waiting Wait
 	Waited  [waits]time.Duration
-	// Worked is how long goroutines have worked for it, added up. It is CPU time as far as there is a core for each of them.
+	// Worked is the sum of the time that all goroutines worked for the query. It equals CPU time if
+	// each goroutine had its own core.
 	Worked time.Duration
 }
 
-// Times returns those until now.
+// Times returns the query's times so far, including any ongoing wait and work.
 func (c *Cost) Times() (t Times) {
 	if c == nil {
 		return t
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	now := time.Now()

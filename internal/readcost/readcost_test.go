@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestTimes goes through a query that waits for a permit, evaluates with the help of another goroutine, and waits for it.
+// TestTimes simulates a query that waits for a concurrency slot, evaluates together with a second
+// goroutine, and then waits for that goroutine.
 func TestTimes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, c := New(t.Context())
@@ -26,7 +27,7 @@ func TestTimes(t *testing.T) {
 		pass(1)
 		require.Equal(t, 5*time.Second, c.Times().Worked, "of two for a second")
 		waited = c.Wait(Evaluation)
-		c.Wait(Ingesters)() // on its behalf
+		c.Wait(Ingesters)() // A nested wait counts as part of the outer wait.
 		pass(4)
 		other()
 		waited()

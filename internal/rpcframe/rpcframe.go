@@ -1,6 +1,8 @@
-// Package rpcframe owns how hand-coded messages travel through gRPC: as they are, with a checksum. It refuses to know what
-// is in them, and registers nothing globally: client and server name the Codec in their options. Read package
-// chunkstore/storegateway next for frames that are sent with it.
+// Package rpcframe sends hand-encoded messages over gRPC as raw bytes with a checksum. Codec is the
+// gRPC codec for a Frame, and Decoder and AppendText read and write the fields inside a frame. The
+// package does not interpret frames. It does not register the codec globally, so clients and
+// servers must set Codec in their gRPC options. Package internal/seriesrpc defines a protocol on
+// top of it.
 package rpcframe
 
 import (
@@ -13,18 +15,19 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Frame is a message. The sender must not change it once it is sent; the receiver's belongs to the receiver alone and is
-// never written again.
+// Frame is one gRPC message as raw bytes. The sender must not modify a Frame after sending it. The
+// receiver owns a received Frame, and gRPC never reuses its memory.
 type Frame []byte
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var errDamaged = errors.New("checksum of a frame differs")
 
-// Codec sends and receives a *Frame, followed by its CRC-32C in four bytes, little-endian.
+// Codec is a gRPC codec for *Frame messages. It appends the frame's CRC-32C as four little-endian
+// bytes and verifies it on receipt.
 type Codec struct{}
 
-// Name implements encoding.CodecV2; it is the content subtype.
+// Name implements encoding.CodecV2. It returns the gRPC content subtype.
 func (Codec) Name() string { return "duramen-frame" }
 
 // Marshal implements encoding.CodecV2.
@@ -52,29 +55,30 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return nil
 }
 
-// ErrCut means that a frame ends in a field, or that a field of it is not what it may be.
+// ErrMalformed is returned if a frame ends in the middle of a field or contains an invalid value.
 var ErrCut = errors.New("frame is cut or damaged")
 
-// Decoder reads the fields of a frame, one after another. After an error everything is zero, so that it is enough to ask
-// for Err before the fields are used.
+// Decoder reads the fields of a frame in sequence. After an error, all reads return zero values, so
+// callers only need to check Err before they use the fields.
 type Decoder struct {
 	rest []byte
 	err  error
 }
 
-// NewDecoder returns a decoder of frame, which must not change while what was read of it is used.
+// NewDecoder returns a Decoder for frame. The frame must not be modified while the decoded values
+// are in use.
 func NewDecoder(frame []byte) Decoder { return Decoder{rest: frame} }
 
-// Err is ErrCut after a field that was none.
+// Err returns ErrMalformed if a read failed or Fail was called, and nil otherwise.
 func (d *Decoder) Err() error { return d.err }
 
-// Rest returns what was not read yet.
+// Rest returns the unread bytes of the frame.
 func (d *Decoder) Rest() []byte { return d.rest }
 
-// More reports whether there is a next field.
+// More reports whether unread bytes remain and no error has occurred.
 func (d *Decoder) More() bool { return d.err == nil && len(d.rest) > 0 }
 
-// Fail is for a field that the caller finds wrong.
+// Fail marks the frame as malformed. Callers use it if a decoded value is invalid.
 func (d *Decoder) Fail() { d.err, d.rest = ErrCut, nil }
 
 // Byte reads one byte.
@@ -90,7 +94,7 @@ func (d *Decoder) Byte() byte {
 
 // Uvarint reads an unsigned varint.
 func (d *Decoder) Uvarint() uint64 {
-	if len(d.rest) > 0 && d.rest[0] < 0x80 { // most are small
+	if len(d.rest) > 0 && d.rest[0] < 0x80 { // Fast path for single-byte values, which are the most common.
 		return uint64(d.Byte())
 	}
 	v, n := binary.Uvarint(d.rest)
@@ -108,7 +112,7 @@ func (d *Decoder) Varint() int64 {
 	return int64(v>>1) ^ -int64(v&1)
 }
 
-// Number reads an unsigned varint that is at most most.
+// Number reads an unsigned varint and fails if it is greater than limit.
 func (d *Decoder) Number(most int) int {
 	v := d.Uvarint()
 	if v > uint64(most) {
@@ -118,7 +122,7 @@ func (d *Decoder) Number(most int) int {
 	return int(v)
 }
 
-// Bytes reads n bytes, which alias the frame.
+// Bytes reads n bytes. The result aliases the frame.
 func (d *Decoder) Bytes(n int) []byte {
 	if n < 0 || n > len(d.rest) {
 		d.Fail()
@@ -129,10 +133,11 @@ func (d *Decoder) Bytes(n int) []byte {
 	return v
 }
 
-// Text reads a text with its length before it, and returns a copy.
+// Text reads a length-prefixed string and returns a copy.
 func (d *Decoder) Text() string { return string(d.text()) }
 
-// UnsafeText is Text without the copy: the string is valid as long as the frame does not change, and holds its memory.
+// UnsafeText is like Text but does not copy. The string aliases the frame, so it keeps the frame in
+// memory and is valid only while the frame is not modified.
 func (d *Decoder) UnsafeText() string {
 	b := d.text()
 	return unsafe.String(unsafe.SliceData(b), len(b))
@@ -140,7 +145,7 @@ func (d *Decoder) UnsafeText() string {
 
 func (d *Decoder) text() []byte { return d.Bytes(d.Number(len(d.rest))) }
 
-// AppendText appends a text with its length before it.
+// AppendText appends s to dst, prefixed with its length as an unsigned varint.
 func AppendText(dst []byte, s string) []byte {
 	return append(binary.AppendUvarint(dst, uint64(len(s))), s...)
 }
