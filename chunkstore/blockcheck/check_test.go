@@ -154,7 +154,7 @@ func TestTruncated(t *testing.T) {
 		switch name {
 		case block.MetaName:
 		case block.SeriesIndexName:
-			requireFault(t, c.check(t, id), name, "no footer")
+			requireFault(t, c.check(t, id), name, "footer is missing")
 			delete(c, name)
 			require.Empty(t, c.check(t, id), "a block without a sidecar is whole")
 			continue

@@ -144,7 +144,7 @@ func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*settin
 	t.Cleanup(func() {
 		require.NoError(t, s.local.Close())
 		all, ok := s.pool.TryAcquire("another", s.pool.QueryBytes())
-		require.True(t, ok, "all memory was given back")
+		require.True(t, ok, "all memory must be released")
 		all()
 	})
 	s.Reader = New(s.local)
@@ -370,7 +370,7 @@ type faultyBucket struct {
 	struck string
 }
 
-var faults = []string{"fail", "missing", "cut body", "short object", "flipped bit", "slow death"}
+var faults = []string{"fail", "missing", "truncated body", "short object", "flipped bit", "error in body"}
 
 func (f *faultyBucket) strike(key string) bool {
 	f.mu.Lock()
@@ -405,9 +405,9 @@ func (f *faultyBucket) spoil(key string, rc io.ReadCloser, err error) (io.ReadCl
 	}
 	half := io.Reader(bytes.NewReader(data[:len(data)/2]))
 	switch f.how {
-	case "cut body":
+	case "truncated body":
 		return io.NopCloser(io.MultiReader(half, brokenReader{io.ErrUnexpectedEOF})), nil
-	case "slow death":
+	case "error in body":
 		return io.NopCloser(io.MultiReader(half, brokenReader{errInjected})), nil
 	case "short object":
 		return io.NopCloser(half), nil

@@ -127,8 +127,9 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 		numbers := rest[:n]
 		rest = rest[n:]
 		pages, err := b.pages.read(ctx, numbers, func() {
-			if fits && len(rest) == 0 && len(b.picked) == 0 && b.sel.readsChunks() && b.sel.hints.ShardCount == 0 &&
-				b.sel.hints.Limit == 0 && nameOnly(b.matchers) && b.spanBytes() <= speculateBytes {
+			onlyBatch := len(rest) == 0 && len(b.picked) == 0
+			allChunks := b.sel.readsChunks() && b.sel.hints.ShardCount == 0 && b.sel.hints.Limit == 0
+			if fits && onlyBatch && allChunks && nameOnly(b.matchers) && b.spanBytes() <= speculateBytes {
 				b.prefetcher.beginEarly(b.spans())
 			}
 		})

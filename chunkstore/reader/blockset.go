@@ -209,16 +209,16 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 	length, n := binary.Uvarint(buf[:min(len(buf), chunks.MaxChunkLengthFieldSize)])
 	if n <= 0 || length > uint64(len(buf)) {
-		return nil, 0, fmt.Errorf("%w: impossible length of a chunk", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: invalid chunk length", ErrDamaged)
 	}
 
 	dataStart := n + chunks.ChunkEncodingSize
 	dataEnd := dataStart + int(length)
 	if len(buf) < dataEnd+crc32.Size {
-		return nil, 0, fmt.Errorf("%w: the chunk is longer than its place", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: chunk record is truncated", ErrDamaged)
 	}
 	if crc32.Checksum(buf[n:dataEnd], castagnoli) != binary.BigEndian.Uint32(buf[dataEnd:]) {
-		return nil, 0, fmt.Errorf("%w: checksum of a chunk differs", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: chunk checksum mismatch", ErrDamaged)
 	}
 	return buf[dataStart:dataEnd:dataEnd], chunkenc.Encoding(buf[n]), nil
 }

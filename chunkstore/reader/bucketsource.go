@@ -65,7 +65,7 @@ func NewBucketSource(
 	cfg.ParallelBlocks = cmp.Or(cfg.ParallelBlocks, defaultParallelBlocks)
 	dec, err := seriesindex.NewDecoder()
 	if err != nil {
-		return nil, fmt.Errorf("make the decoder of series indexes: %w", err)
+		return nil, fmt.Errorf("create series index decoder: %w", err)
 	}
 	return &BucketSource{
 		cfg: cfg, bkt: bkt, indexes: indexes, ranges: cache.NewRanges(bkt, disk, reg), pool: pool, limits: limits,
@@ -125,14 +125,14 @@ func (l *BucketSource) explainShort(ctx context.Context, obj cache.Object, err e
 	case statErr != nil:
 		return fmt.Errorf("%w (and %w)", err, statErr)
 	case is.Size != obj.Size:
-		return fmt.Errorf("%w: it has %d bytes instead of %d: %w", ErrDamaged, is.Size, obj.Size, err)
+		return fmt.Errorf("%w: size is %d bytes, expected %d: %w", ErrDamaged, is.Size, obj.Size, err)
 	default:
 		return err
 	}
 }
 
 // errTimeout marks an error that timeoutError has already wrapped.
-var errTimeout = errors.New("did not answer in time")
+var errTimeout = errors.New("did not respond in time")
 
 // timeoutError adds the bucket's name to a deadline error. It leaves other errors unchanged,
 // including timeouts while waiting for memory.
@@ -167,14 +167,14 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 	return l.directories.Get(ctx, key, func(ctx context.Context) (*directory, error) {
 		known := block.SeriesIndex{Bytes: b.SeriesIndexBytes, DirectoryBytes: b.DirectoryBytes}
 		if damaged, ok := l.damaged.Load(key); ok {
-			known = damaged.(block.SeriesIndex) //nolint:forcetypeassert // the map holds nothing else
+			known = damaged.(block.SeriesIndex) //nolint:forcetypeassert // The map only holds this type.
 			b.SeriesIndexBytes, b.DirectoryBytes = known.Bytes, known.DirectoryBytes
 		} else if known.DirectoryBytes > 0 {
 			d, err := l.readDirectory(ctx, tenant, b, known, false)
 			if err == nil || !errors.Is(err, ErrGone) && !errors.Is(err, ErrDamaged) {
 				return d, err
 			}
-			l.log.Warn("series index cannot be read, a new one is built", "tenant", tenant, "block", b.ULID, "err", err)
+			l.log.Warn("series index is missing or corrupt, rebuilding it", "tenant", tenant, "block", b.ULID, "err", err)
 		}
 
 		built, err := l.indexes.Ensure(ctx, tenant, b)
@@ -220,7 +220,7 @@ func (l *BucketSource) readDirectory(
 	return readChecked(ctx, p, obj, span, nil, fresh, func(data []byte) (*directory, error) {
 		size, err := seriesindex.DirectorySize(data)
 		if err == nil && size != int64(len(data)) {
-			err = fmt.Errorf("%w: its directory has %d bytes instead of %d", ErrDamaged, size, len(data))
+			err = fmt.Errorf("%w: directory size is %d bytes, expected %d", ErrDamaged, size, len(data))
 		}
 		if err != nil {
 			return nil, err

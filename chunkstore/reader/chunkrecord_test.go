@@ -26,7 +26,7 @@ func TestDecodeRecord(t *testing.T) {
 	require.Equal(t, chunkenc.EncXOR, enc)
 	for cut := range whole {
 		_, _, err := decodeRecord(whole[:cut])
-		require.ErrorIs(t, err, ErrDamaged, "cut at %d", cut)
+		require.ErrorIs(t, err, ErrDamaged, "truncated at %d", cut)
 	}
 	whole[10] ^= 1
 	_, _, err = decodeRecord(whole)

@@ -108,17 +108,17 @@ func requestsOfAColdQuery(t *testing.T) {
 	require.Equal(t, 120, series)
 	require.Equal(t, 120*days*g.grid.PerDay(), samples)
 	perBlock(ops, 3)
-	require.LessOrEqual(t, ops.Waves(), 3, "directories were not known")
+	require.LessOrEqual(t, ops.Waves(), 3, "directories are not cached yet")
 
 	ops, _, _ = ask(name(1))
 	perBlock(ops, 2)
-	require.LessOrEqual(t, ops.Waves(), 1, "pages and chunks at once")
+	require.LessOrEqual(t, ops.Waves(), 1, "pages and chunks must be fetched concurrently")
 	needed := ops.Bytes()
 
 	ops, series, samples = ask(name(1))
 	require.Equal(t, 120, series)
 	require.Equal(t, 120*days*g.grid.PerDay(), samples)
-	require.Empty(t, ops, "the same query again")
+	require.Empty(t, ops, "a repeated query must be served from the caches")
 
 	ops, series, samples = ask(name(2), equal("pod", "pod-00071"))
 	require.Equal(t, 1, series)

@@ -162,7 +162,7 @@ func (v *querier) fault(number int) func(chunks.Meta, error) error {
 // The block may have been removed from the manifest since the query was planned. The caller should
 // reload the manifest and retry once, and must fail the query if the manifest still lists the
 // block.
-var ErrGone = errors.New("object of a planned block is gone")
+var ErrGone = errors.New("block object is missing from the bucket")
 
 // Source provides the series of blocks, separately for each block. The caller merges them.
 type Source interface {
@@ -228,10 +228,10 @@ type Limits interface {
 
 // ErrCorrupt is returned if an object of a block exists but is invalid, or is inconsistent with the
 // block's other objects.
-var ErrDamaged = errors.New("object is damaged")
+var ErrDamaged = errors.New("object is corrupt")
 
 // errNoSeriesIndex is returned if a series index was deleted after its directory had been read.
-var errNoSeriesIndex = errors.New("the series index is not there any more")
+var errNoSeriesIndex = errors.New("series index no longer exists")
 
 // ErrClosed is returned if a querier or session is used after Close.
 var ErrClosed = errors.New("querier is closed")
@@ -292,28 +292,27 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		pages: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_pages_total",
-			Help: "Pages of series that queries looked into. A rise at steady queries means less selective matchers.",
+			Help: "Total number of series index pages that queries scanned. An increase at a constant query rate indicates less selective matchers.",
 		}),
 		series: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_series_total",
-			Help: "Series that matched, counted in each block. A rise means more or longer queries, or more churn.",
+			Help: "Total number of series that matched queries. A series is counted once for each block that contains it.",
 		}),
 		chunkBytes: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_chunk_bytes_total",
-			Help: "Bytes of chunks handed to queries. A rise means that queries read more data.",
+			Help: "Total size in bytes of the chunks that were read from blocks and returned to queries.",
 		}),
 		refetches: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_refetches_total",
-			Help: "Reads repeated because what came did not pass its checks. A rise means that data is damaged on the way " +
-				"from the bucket, on the disk of the cache or, with failures of kind corrupt, in the bucket.",
+			Help: "Total number of reads that were retried because the data was truncated or failed validation. The data was corrupted in transit, in the disk cache or, if failures of kind corrupt also increase, in the bucket.",
 		}),
 		refused: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_refused_total",
-			Help: "Queries refused for a limit, by limit. A rise means that someone asks for too much, or is allowed too little.",
+			Help: "Total number of block queries rejected for exceeding a limit, by limit name.",
 		}, []string{"limit"}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_failures_total",
-			Help: "Objects that could not be read, by kind. Any corrupt one means a damaged block.",
+			Help: "Total number of failed reads of block objects, by error kind. The kind corrupt indicates a corrupt block.",
 		}, []string{"kind"}),
 	}
 }

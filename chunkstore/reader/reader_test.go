@@ -113,17 +113,17 @@ func TestFaultsGiveAnErrorOrTheWholeAnswer(t *testing.T) {
 				break // The query needs fewer than n reads.
 			}
 			if err == nil {
-				require.Equal(t, want, got, "%s at read %d: a short answer without an error", how, n)
+				require.Equal(t, want, got, "%s at read %d: partial result without an error", how, n)
 				continue
 			}
 			struck++
 			require.Contains(t, err.Error(), tenantID, "%s at read %d", how, n)
 			require.Contains(t, err.Error(), "block 0", "%s at read %d", how, n)
 			switch how {
-			case "fail", "slow death":
+			case "fail", "error in body":
 				require.ErrorIs(t, err, errInjected)
 				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", how, n, err)
-			case "cut body", "short object":
+			case "truncated body", "short object":
 				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", how, n, err)
 			case "missing":
 				require.ErrorIs(t, err, ErrGone)
@@ -140,7 +140,7 @@ func TestFaultsGiveAnErrorOrTheWholeAnswer(t *testing.T) {
 func TestDamageOnTheWayPasses(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 4)))
 	want := f.answer(t)
-	for _, how := range []string{"short object", "cut body", "flipped bit"} {
+	for _, how := range []string{"short object", "truncated body", "flipped bit"} {
 		for n := 1; ; n++ {
 			faulty := &faultyBucket{Bucket: f.bkt, left: n, how: how}
 			rd := f.reader(t, faulty)
@@ -199,7 +199,7 @@ func TestABlockWithoutASeriesIndexGetsOne(t *testing.T) {
 		"other sizes": func(b *manifest.Block) {
 			b.SeriesIndexBytes, b.DirectoryBytes = b.SeriesIndexBytes-1, b.DirectoryBytes-1
 		},
-		"more than all": func(b *manifest.Block) { b.SeriesIndexBytes = b.DirectoryBytes - 1 },
+		"directory larger than index": func(b *manifest.Block) { b.SeriesIndexBytes = b.DirectoryBytes - 1 },
 		"missing": func(b *manifest.Block) {
 			require.NoError(t, f.bkt.Delete(t.Context(), seriesIndexKey(tenantID, b.ULID)))
 		},
@@ -275,7 +275,7 @@ func TestNothingIsReadBeforeTheFirstCallAndItsContextCounts(t *testing.T) {
 
 	ctx, cancel = context.WithCancel(t.Context())
 	set := q.Select(ctx, true, nil, everything)
-	require.True(t, set.Next(), "a failed open is tried again: %v", set.Err())
+	require.True(t, set.Next(), "a failed open must be retried: %v", set.Err())
 	cancel()
 	it := set.At().Iterator(nil)
 	for it.Next() != 0 {

@@ -65,6 +65,6 @@ func breakFirstChunk(t *testing.T, f *fixture) {
 		data[i] = 0xff
 	}
 	copy(segment[chunks.SegmentHeaderSize:], encodeRecord(enc, data))
-	require.Less(t, chunks.SegmentHeaderSize+size, len(segment), "there are chunks behind it")
+	require.Less(t, chunks.SegmentHeaderSize+size, len(segment), "more chunks must follow")
 	put(t, f.bkt, key, segment)
 }

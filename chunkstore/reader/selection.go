@@ -20,7 +20,7 @@ import (
 // selection holds the state of one Select call across all blocks of a session.
 type selection struct {
 	s          *session
-	ctx        context.Context //nolint:containedctx // of the Select: iterators have no place for one
+	ctx        context.Context //nolint:containedctx // Context of the Select call. Iterators cannot take one.
 	cancel     context.CancelFunc
 	mint, maxt int64
 	matchers   []*labels.Matcher
@@ -355,14 +355,13 @@ func (s *session) resume(ctx context.Context) error {
 func (s *session) checkLimits(series, bytes int64) error {
 	refuse := func(what string, n, most int64, setting string) error {
 		s.l.metrics.refused.WithLabelValues(setting).Inc()
-		return errkind.New(errkind.Unprocessable, "the query reads at least %d %s, and the limit of tenant %s is %d (%s): "+
-			"ask for fewer series or a shorter range", n, what, s.tenant, most, setting)
+		return errkind.New(errkind.Unprocessable, "query reads at least %d %s, but the limit for tenant %s is %d (%s): select fewer series or a shorter time range", n, what, s.tenant, most, setting)
 	}
 	if most := int64(s.l.limits.MaxFetchedSeriesPerQuery(s.tenant)); most > 0 && series > most {
 		return refuse("series", series, most, "max_fetched_series_per_query")
 	}
 	if most := s.l.limits.MaxFetchedChunkBytesPerQuery(s.tenant); most > 0 && bytes > most {
-		return refuse("bytes of chunks of blocks", bytes, most, "max_fetched_chunk_bytes_per_query")
+		return refuse("bytes of chunks from blocks", bytes, most, "max_fetched_chunk_bytes_per_query")
 	}
 	return nil
 }
@@ -400,8 +399,7 @@ func (sel *selection) checkEstimate() error {
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.refused.WithLabelValues("query_share").Inc()
-		return errkind.New(errkind.Unprocessable, "the query needs more than %d bytes to remember its series, and may hold %d "+
-			"(chunkstore.memory.query_share): ask for fewer series or a shorter range", kept, got)
+		return errkind.New(errkind.Unprocessable, "query needs more than %d bytes to track its series, which is over half of its memory limit of %d (chunkstore.memory.query_share): select fewer series or a shorter time range", kept, got)
 	}
 	return nil
 }

@@ -84,11 +84,11 @@ func TestYieldGivesAllMemoryBack(t *testing.T) {
 	series := expand(t, sets)
 	drain(t, series[:100])
 	_, ok := r.pool.TryAcquire("another", 900_000)
-	require.False(t, ok, "the session holds some")
+	require.False(t, ok, "the session must hold memory")
 
 	s.(interface{ Yield() }).Yield()
 	other, ok := r.pool.TryAcquire("another", 900_000)
-	require.True(t, ok, "the session holds nothing")
+	require.True(t, ok, "the session must hold no memory after Yield")
 	freed := make(chan struct{})
 	go func() {
 		defer close(freed)
@@ -188,9 +188,9 @@ func TestLimits(t *testing.T) {
 		message  string
 	}{
 		{"series by name", series, []*labels.Matcher{name}, nil, false, "at least 300 series"},
-		{"series by others", series, []*labels.Matcher{name, pod}, nil, true, "series, and the limit of tenant t1 is 299"},
+		{"series by other labels", series, []*labels.Matcher{name, pod}, nil, true, "series, but the limit for tenant t1 is 299"},
 		{"bytes by name", bytes, []*labels.Matcher{name}, nil, false, "bytes of chunks"},
-		{"bytes by others", bytes, []*labels.Matcher{name, pod}, nil, true, "is 10000 (max_fetched_chunk_bytes_per_query)"},
+		{"bytes by other labels", bytes, []*labels.Matcher{name, pod}, nil, true, "is 10000 (max_fetched_chunk_bytes_per_query)"},
 		{"series alone", bytes, []*labels.Matcher{name}, &storage.SelectHints{End: 1 << 60, Func: "series"}, true, ""},
 		{"few series", series, []*labels.Matcher{name, equal("zone", "a")}, nil, true, ""},
 	} {
@@ -223,14 +223,14 @@ func TestPagesReadAgainAreFew(t *testing.T) {
 	ctx, cost := readcost.New(t.Context())
 	sets, err := s.Select(ctx, nil, everything)
 	require.NoError(t, err)
-	require.Positive(t, cost.Times().Worked, "what finds the series is work")
+	require.Positive(t, cost.Times().Worked, "selecting series must count as work time")
 	s.(interface{ Yield() }).Yield()
 	require.True(t, sets[0].Next(), "%v", sets[0].Err())
 	set, ok := sets[0].(*blockSet)
 	require.True(t, ok)
 	require.Greater(t, len(set.b.picked), 10)
 	require.Less(t, len(set.cursor.loaded), len(set.b.picked)/2)
-	require.Positive(t, set.b.sel.s.held, "they are paid for")
+	require.Positive(t, set.b.sel.s.held, "reloaded pages must be covered by reserved memory")
 	require.Positive(t, cost.Times().Waited[readcost.BlocksReady])
 	require.NoError(t, s.Close())
 }

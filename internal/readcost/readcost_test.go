@@ -25,7 +25,7 @@ func TestTimes(t *testing.T) {
 		pass(3)
 		other := c.Work()
 		pass(1)
-		require.Equal(t, 5*time.Second, c.Times().Worked, "of two for a second")
+		require.Equal(t, 5*time.Second, c.Times().Worked, "two goroutines worked during the last second")
 		waited = c.Wait(Evaluation)
 		c.Wait(Ingesters)() // A nested wait counts as part of the outer wait.
 		pass(4)

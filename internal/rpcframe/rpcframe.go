@@ -21,7 +21,7 @@ type Frame []byte
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-var errDamaged = errors.New("checksum of a frame differs")
+var errDamaged = errors.New("frame checksum mismatch")
 
 // Codec is a gRPC codec for *Frame messages. It appends the frame's CRC-32C as four little-endian
 // bytes and verifies it on receipt.
@@ -34,7 +34,7 @@ func (Codec) Name() string { return "duramen-frame" }
 func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 	f, ok := v.(*Frame)
 	if !ok {
-		return nil, fmt.Errorf("a %T is no frame", v)
+		return nil, fmt.Errorf("message of type %T is not a frame", v)
 	}
 	sum := binary.LittleEndian.AppendUint32(nil, crc32.Checksum(*f, castagnoli))
 	return mem.BufferSlice{mem.SliceBuffer(*f), mem.SliceBuffer(sum)}, nil
@@ -44,7 +44,7 @@ func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	f, ok := v.(*Frame)
 	if !ok {
-		return fmt.Errorf("a %T is no frame", v)
+		return fmt.Errorf("message of type %T is not a frame", v)
 	}
 	all := data.Materialize()
 	n := len(all) - crc32.Size
@@ -56,7 +56,7 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 }
 
 // ErrMalformed is returned if a frame ends in the middle of a field or contains an invalid value.
-var ErrCut = errors.New("frame is cut or damaged")
+var ErrCut = errors.New("frame is truncated or malformed")
 
 // Decoder reads the fields of a frame in sequence. After an error, all reads return zero values, so
 // callers only need to check Err before they use the fields.

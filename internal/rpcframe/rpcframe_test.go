@@ -19,8 +19,8 @@ func TestAFrameArrivesAsItWasSent(t *testing.T) {
 		require.Equal(t, want, string(got))
 	}
 	_, err := Codec{}.Marshal("text")
-	require.ErrorContains(t, err, "a string is no frame")
-	require.ErrorContains(t, Codec{}.Unmarshal(nil, new(string)), "no frame")
+	require.ErrorContains(t, err, "message of type string is not a frame")
+	require.ErrorContains(t, Codec{}.Unmarshal(nil, new(string)), "is not a frame")
 }
 
 func TestDamageIsAnError(t *testing.T) {
@@ -55,7 +55,7 @@ func TestFieldsAreReadAsTheyWereAppended(t *testing.T) {
 	require.Equal(t, []any{byte(7), uint64(math.MaxUint64), int64(math.MinInt64), 9, "copy", "view", "ab", "c"},
 		read(NewDecoder(frame)))
 	for n := range len(frame) - 1 {
-		require.Equal(t, []any{ErrCut, []byte(nil), false, 0, "", "", byte(0)}, read(NewDecoder(frame[:n])), "cut at %d", n)
+		require.Equal(t, []any{ErrCut, []byte(nil), false, 0, "", "", byte(0)}, read(NewDecoder(frame[:n])), "truncated at %d", n)
 	}
 }
 

@@ -147,7 +147,7 @@ func (l *ledger) checkSomePod(ctx context.Context, c *client.Client, rnd *rand.R
 	case errors.As(err, &wrong):
 		return err
 	case errors.As(err, &failed) && failed.Status != http.StatusServiceUnavailable &&
-		!strings.Contains(failed.Text, "object is damaged"): // twice in a row
+		!strings.Contains(failed.Text, "object is corrupt"): // twice in a row
 		return err
 	}
 	return nil

@@ -132,7 +132,7 @@ func TestCheckAndSidecars(t *testing.T) {
 	require.Contains(t, out, fmt.Sprintf("%s/duramen.idx: its size is %d bytes here and %d in the manifest", ids["a"][2], len(data)+1, len(data)))
 	code, out, _ = invoke(t, "check", "-bucket="+dir)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, out, ids["a"][1].String()+"/duramen.idx at byte 8: page 0: series index is damaged")
+	require.Contains(t, out, ids["a"][1].String()+"/duramen.idx at byte 8: page 0: series index is corrupt")
 }
 
 func TestCheckNamesFaults(t *testing.T) {
