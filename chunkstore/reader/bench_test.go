@@ -17,7 +17,7 @@ func BenchmarkSamples(b *testing.B) {
 	g := newGrid(b, blockgen.Grid{Metrics: 2, Series: 200, Interval: 60_000, Start: 19_675 * 86_400_000}, 10)
 	name := equal(labels.MetricName, g.grid.Metric(1))
 	b.Run("duramen", func(b *testing.B) {
-		r := g.setup(b, func(o *setting) { o.disk = openDisk(b) })
+		r := g.newReader(b, func(o *readerOptions) { o.disk = openDisk(b) })
 		g.read(b, r, nil, name)
 		b.ReportAllocs()
 		for b.Loop() {

@@ -120,7 +120,7 @@ func randomFixture(t testing.TB, r *rand.Rand) *fixture {
 }
 
 // testReader is a Reader over a BucketSource, with access to its dependencies.
-type setup struct {
+type testReader struct {
 	*Reader
 	local   *BucketSource
 	pool    *budget.Pool
@@ -130,13 +130,13 @@ type setup struct {
 
 // reader returns a Reader that reads from bkt. When the test ends, it verifies that all memory was
 // returned to the pool.
-func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*setting)) *setup {
+func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*readerOptions)) *testReader {
 	t.Helper()
-	o := setting{pages: 64 << 20, directories: 64 << 20, parallel: 8, pool: budget.PoolConfig{Bytes: 64 << 20}}
+	o := readerOptions{pages: 64 << 20, directories: 64 << 20, parallel: 8, pool: budget.PoolConfig{Bytes: 64 << 20}}
 	for _, c := range change {
 		c(&o)
 	}
-	s := &setup{disk: o.disk, pool: budget.NewPool(o.pool, nil), indexes: &testIndexEnsurer{bkt: bkt}}
+	s := &testReader{disk: o.disk, pool: budget.NewPool(o.pool, nil), indexes: &testIndexEnsurer{bkt: bkt}}
 	cfg := Config{DirectoryCacheBytes: o.directories, PageCacheBytes: o.pages, ParallelBlocks: o.parallel}
 	var err error
 	s.local, err = NewBucketSource(cfg, bkt, s.indexes, o.disk, s.pool, o.limits, nopLog, nil)
@@ -152,12 +152,12 @@ func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*settin
 }
 
 // Querier returns a sample querier on top of ChunkQuerier.
-func (s *setup) Querier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.Querier, error) {
+func (s *testReader) Querier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.Querier, error) {
 	q, err := s.ChunkQuerier(tenant, blocks, hidden, mint, maxt)
 	return samples.Of(q, mint, maxt), err
 }
 
-type setting struct {
+type readerOptions struct {
 	directories, pages int64
 	parallel           int
 	pool               budget.PoolConfig
@@ -252,7 +252,7 @@ func smallFixture(t testing.TB, r *rand.Rand) *fixture {
 }
 
 // referenceDump returns the dump of all series in the fixture, as read by Prometheus' block reader.
-func (f *fixture) answer(t testing.TB) string {
+func (f *fixture) referenceDump(t testing.TB) string {
 	t.Helper()
 	q := f.reference(t, 0, math.MaxInt64)
 	out, err := dump(q.Select(t.Context(), true, nil, everything))
@@ -362,38 +362,38 @@ var errInjected = errors.New("injected fault")
 // object.
 type faultyBucket struct {
 	bucket.Bucket
-	mu    sync.Mutex
-	left  int
-	again int
-	how   string
+	mu        sync.Mutex
+	countdown int
+	repeats   int
+	fault     string
 	// faultyKey is the object key of the first read that got a fault.
-	struck string
+	faultyKey string
 }
 
 var faults = []string{"fail", "missing", "truncated body", "short object", "flipped bit", "error in body"}
 
-func (f *faultyBucket) strike(key string) bool {
+func (f *faultyBucket) shouldInject(key string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.left--
+	f.countdown--
 	switch {
-	case f.left == 0:
-		f.struck = key
+	case f.countdown == 0:
+		f.faultyKey = key
 		return true
 	// Blocks are read concurrently, so reads of other objects can come in between.
-	case f.left < 0 && key == f.struck && f.again > 0:
-		f.again--
+	case f.countdown < 0 && key == f.faultyKey && f.repeats > 0:
+		f.repeats--
 		return true
 	}
 	return false
 }
 
-func (f *faultyBucket) spoil(key string, rc io.ReadCloser, err error) (io.ReadCloser, error) {
-	if err != nil || !f.strike(key) {
+func (f *faultyBucket) inject(key string, rc io.ReadCloser, err error) (io.ReadCloser, error) {
+	if err != nil || !f.shouldInject(key) {
 		return rc, err
 	}
 	defer rc.Close()
-	switch f.how {
+	switch f.fault {
 	case "fail":
 		return nil, errInjected
 	case "missing":
@@ -404,7 +404,7 @@ func (f *faultyBucket) spoil(key string, rc io.ReadCloser, err error) (io.ReadCl
 		return nil, err
 	}
 	half := io.Reader(bytes.NewReader(data[:len(data)/2]))
-	switch f.how {
+	switch f.fault {
 	case "truncated body":
 		return io.NopCloser(io.MultiReader(half, brokenReader{io.ErrUnexpectedEOF})), nil
 	case "error in body":
@@ -426,12 +426,12 @@ func (b brokenReader) Read([]byte) (int, error) { return 0, b.err }
 
 func (f *faultyBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	rc, err := f.Bucket.Get(ctx, key)
-	return f.spoil(key, rc, err)
+	return f.inject(key, rc, err)
 }
 
 func (f *faultyBucket) GetRange(ctx context.Context, key string, off, n int64) (io.ReadCloser, error) {
 	rc, err := f.Bucket.GetRange(ctx, key, off, n)
-	return f.spoil(key, rc, err)
+	return f.inject(key, rc, err)
 }
 
 func must[T any](v T, err error) T {

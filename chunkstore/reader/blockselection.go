@@ -13,12 +13,12 @@ import (
 const (
 	// maxSpeculativeBytes is the maximum amount of a block's chunk data that is fetched
 	// concurrently with its index pages. Fetching both at once saves a round trip to the bucket.
-	speculateBytes = 4 << 20
+	maxSpeculativeBytes = 4 << 20
 	// estimatedChunkBytes is the most memory reserved up front for a block's chunks if the matching
 	// series are unknown until the index pages are read.
-	guessBytes = 256 << 10
+	estimatedChunkBytes = 256 << 10
 	// estimatedLabelBytes is the assumed size of the labels of one series before they are read.
-	guessLabelBytes = 200
+	estimatedLabelBytes = 200
 	// pickedPageBytes is the memory overhead of one pickedPage, and sortedBytes that of one
 	// sortedSeries.
 	pickedPageBytes = 64
@@ -69,12 +69,12 @@ type sortedSeries struct {
 
 // findCandidates looks up the pages that may have matching series in the block's directory.
 func (b *blockSelection) findCandidates() (err error) {
-	defer func() { err = b.pages.explain(err) }()
-	defer recovered(&err)
+	defer func() { err = b.pages.wrapError(err) }()
+	defer recoverDecodePanic(&err)
 
 	dir := b.pages.dir
 	b.candidates, err = dir.Candidates(b.pages.l.dec, b.sel.mint, b.sel.maxt, b.matchers...)
-	b.pages.measureDirectory()
+	b.pages.updateDirectorySize()
 	b.prefetcher.b = b
 	if err != nil {
 		return err
@@ -83,9 +83,9 @@ func (b *blockSelection) findCandidates() (err error) {
 	b.unordered = !b.external.IsEmpty() || !dir.Ordered && !b.oneMetric()
 	// Keep only the entries of the candidate pages, so that the query does not hold the whole
 	// directory with its label values in memory.
-	own := *dir
-	own.Directory = dir.Subset(b.candidates)
-	b.pages.dir = &own
+	subset := *dir
+	subset.Directory = dir.Subset(b.candidates)
+	b.pages.dir = &subset
 	for i := range b.candidates {
 		b.candidates[i] = i
 	}
@@ -99,7 +99,7 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 		e := b.pages.dir.Page(number)
 		pages += e.Memory() + e.Length + 2*int64(e.Series) + pickedPageBytes
 		if b.unordered {
-			pages += int64(e.Series) * (sortedBytes + guessLabelBytes)
+			pages += int64(e.Series) * (sortedBytes + estimatedLabelBytes)
 		}
 		chunks += chunkMemory(e.ChunkBytes, int64(e.Chunks))
 	}
@@ -109,7 +109,7 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 	case nameOnly(b.matchers):
 		chunks = max(chunks, b.spanBytes())
 	default:
-		chunks = min(chunks, guessBytes)
+		chunks = min(chunks, estimatedChunkBytes)
 	}
 	return pages, chunks
 }
@@ -129,12 +129,12 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 		pages, err := b.pages.read(ctx, numbers, func() {
 			onlyBatch := len(rest) == 0 && len(b.picked) == 0
 			allChunks := b.sel.readsChunks() && b.sel.hints.ShardCount == 0 && b.sel.hints.Limit == 0
-			if fits && onlyBatch && allChunks && nameOnly(b.matchers) && b.spanBytes() <= speculateBytes {
+			if fits && onlyBatch && allChunks && nameOnly(b.matchers) && b.spanBytes() <= maxSpeculativeBytes {
 				b.prefetcher.beginEarly(b.spans())
 			}
 		})
 		if err != nil {
-			return b.pages.explain(err)
+			return b.pages.wrapError(err)
 		}
 
 		if err := b.pickAll(ctx, numbers, pages); err != nil {
@@ -164,8 +164,8 @@ func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*se
 // pickSeries records the matching series of one page and checks the query limits. It keeps the page
 // in memory if there is room.
 func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err error) {
-	defer func() { err = b.pages.explain(err) }()
-	defer recovered(&err)
+	defer func() { err = b.pages.wrapError(err) }()
+	defer recoverDecodePanic(&err)
 	b.sel.s.l.metrics.pages.Inc()
 
 	p := pickedPage{number: number, first: b.count}
@@ -193,7 +193,7 @@ func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err err
 
 	kept := int64(len(p.series))*2 + pickedPageBytes
 	if b.unordered {
-		kept += b.noteLabels(page, p)
+		kept += b.collectLabels(page, p)
 	}
 	if err := b.sel.retain(kept); err != nil {
 		return err
@@ -253,7 +253,7 @@ func (b *blockSelection) oneMetric() bool {
 
 // collectLabels appends the label sets of a page's matching series to b.sorted and returns the
 // additional memory that they take.
-func (b *blockSelection) noteLabels(page *seriesindex.Page, p pickedPage) (bytes int64) {
+func (b *blockSelection) collectLabels(page *seriesindex.Page, p pickedPage) (bytes int64) {
 	var scratch labels.ScratchBuilder
 	builder := labels.NewBuilder(labels.EmptyLabels())
 	for n, i := range p.series {

@@ -78,8 +78,8 @@ func (s *blockSet) labels() (lset labels.Labels, err error) {
 		return lset, err
 	}
 
-	defer func() { err = s.b.pages.explain(err) }()
-	defer recovered(&err)
+	defer func() { err = s.b.pages.wrapError(err) }()
+	defer recoverDecodePanic(&err)
 	i := int(p.series[s.next-p.first])
 	page.BuildLabels(i, &s.scratch)
 	s.scratch.Overwrite(&s.built)
@@ -170,15 +170,15 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 	for _, ref := range refs {
 		size += int64(ref.Length)
 	}
-	own := make([]byte, 0, size)
+	buf := make([]byte, 0, size)
 	decode := func(record []byte) (chunkenc.Chunk, error) {
 		data, enc, err := decodeRecord(record)
 		if err != nil {
 			return nil, err
 		}
-		begin := len(own)
-		own = append(own, data...)
-		return newChunk(enc, own[begin:len(own):len(own)])
+		begin := len(buf)
+		buf = append(buf, data...)
+		return newChunk(enc, buf[begin:len(buf):len(buf)])
 	}
 
 	for _, ref := range refs {
@@ -226,7 +226,7 @@ func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 // newChunk wraps data in a chunk. It returns ErrCorrupt if the encoding is unknown or data is too
 // short for the chunk header.
 func newChunk(enc chunkenc.Encoding, data []byte) (c chunkenc.Chunk, err error) {
-	defer recovered(&err)
+	defer recoverDecodePanic(&err)
 	if c, err = chunkenc.FromData(enc, data); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}

@@ -43,7 +43,7 @@ type BucketSource struct {
 	// corruptIndexes maps a blockKey to the block.SeriesIndex sizes of a series index that was
 	// found corrupt or missing after its directory had been read. The entry is removed once the
 	// IndexEnsurer has rebuilt the index.
-	damaged sync.Map
+	corruptIndexes sync.Map
 }
 
 // parallelDirectories limits concurrent directory reads across all queries. It equals the default
@@ -108,7 +108,7 @@ func (l *BucketSource) readObject(
 	if errors.Is(err, cache.ErrShort) {
 		l.metrics.refetches.Inc()
 		if out, err = l.ranges.Refetch(ctx, obj, spans); errors.Is(err, cache.ErrShort) {
-			err = l.explainShort(ctx, obj, err)
+			err = l.classifyShortRead(ctx, obj, err)
 		}
 	}
 	if err != nil {
@@ -120,12 +120,12 @@ func (l *BucketSource) readObject(
 // classifyShortRead determines why a read returned too few bytes. If the object has the wrong size,
 // it returns ErrCorrupt. Otherwise the bucket sent an incomplete response, and the result wraps
 // only err and any Stat error.
-func (l *BucketSource) explainShort(ctx context.Context, obj cache.Object, err error) error {
-	switch is, statErr := l.bkt.Stat(ctx, obj.Key); {
+func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, err error) error {
+	switch info, statErr := l.bkt.Stat(ctx, obj.Key); {
 	case statErr != nil:
 		return fmt.Errorf("%w (and %w)", err, statErr)
-	case is.Size != obj.Size:
-		return fmt.Errorf("%w: size is %d bytes, expected %d: %w", ErrDamaged, is.Size, obj.Size, err)
+	case info.Size != obj.Size:
+		return fmt.Errorf("%w: size is %d bytes, expected %d: %w", ErrDamaged, info.Size, obj.Size, err)
 	default:
 		return err
 	}
@@ -166,8 +166,8 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 	key := blockKey{tenant, b.ULID}
 	return l.directories.Get(ctx, key, func(ctx context.Context) (*directory, error) {
 		known := block.SeriesIndex{Bytes: b.SeriesIndexBytes, DirectoryBytes: b.DirectoryBytes}
-		if damaged, ok := l.damaged.Load(key); ok {
-			known = damaged.(block.SeriesIndex) //nolint:forcetypeassert // The map only holds this type.
+		if corrupt, ok := l.corruptIndexes.Load(key); ok {
+			known = corrupt.(block.SeriesIndex) //nolint:forcetypeassert // The map only holds this type.
 			b.SeriesIndexBytes, b.DirectoryBytes = known.Bytes, known.DirectoryBytes
 		} else if known.DirectoryBytes > 0 {
 			d, err := l.readDirectory(ctx, tenant, b, known, false)
@@ -183,7 +183,7 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 		}
 		d, err := l.readDirectory(ctx, tenant, b, built, true)
 		if err == nil {
-			l.damaged.Delete(key)
+			l.corruptIndexes.Delete(key)
 		}
 		return d, err
 	})
@@ -191,11 +191,11 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 
 // markCorrupt schedules a rebuild of the series index that has the directory d. It does nothing if
 // the cache holds a different directory, because the index has then been replaced already.
-func (l *BucketSource) markDamaged(key blockKey, d *directory) {
+func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 	if known, ok := l.directories.Peek(key); ok && known.version != d.version {
 		return
 	}
-	l.damaged.Store(key, block.SeriesIndex{Bytes: d.object.Size, DirectoryBytes: d.size})
+	l.corruptIndexes.Store(key, block.SeriesIndex{Bytes: d.object.Size, DirectoryBytes: d.size})
 	l.directories.Discard(key)
 }
 
@@ -246,7 +246,7 @@ func readChecked[T any](
 		}
 
 		func() {
-			defer recovered(&err)
+			defer recoverDecodePanic(&err)
 			v, err = parse(data)
 		}()
 		if err == nil {
@@ -290,15 +290,15 @@ func (p blockPages) key(number int) pageKey {
 
 // updateDirectorySize updates the directory's size in the cache. The directory grows when label
 // values are decoded.
-func (p blockPages) measureDirectory() { p.l.directories.UpdateSize(blockKey{p.tenant, p.id}) }
+func (p blockPages) updateDirectorySize() { p.l.directories.UpdateSize(blockKey{p.tenant, p.id}) }
 
 // batch returns how many of the leading pages in numbers fit within limit bytes of memory. It
 // always includes the first page.
-func (p blockPages) batch(numbers []int, most int64) int {
+func (p blockPages) batch(numbers []int, limit int64) int {
 	bytes := int64(0)
 	for n, number := range numbers {
 		e := p.dir.Page(number)
-		if bytes += e.Memory() + e.Length; bytes > most && n > 0 {
+		if bytes += e.Memory() + e.Length; bytes > limit && n > 0 {
 			return n
 		}
 	}
@@ -307,46 +307,46 @@ func (p blockPages) batch(numbers []int, most int64) int {
 
 // wrapError adds the tenant, block and object key to an error from reading the series index. If the
 // index is corrupt or missing, it also schedules a rebuild.
-func (p blockPages) explain(err error) error {
+func (p blockPages) wrapError(err error) error {
 	missing := errors.Is(err, ErrGone)
 	if missing { // The directory was cached. The rebuild will reveal whether the whole block was deleted.
 		err = errkind.Wrap(errkind.Unavailable, fmt.Errorf("%w: %w", errNoSeriesIndex, err))
 	}
-	if missing || isDamage(err) {
-		p.l.markDamaged(blockKey{p.tenant, p.id}, p.dir)
+	if missing || isCorruption(err) {
+		p.l.markCorrupt(blockKey{p.tenant, p.id}, p.dir)
 	}
 	return objectError(p.tenant, p.id, p.dir.object.Key, err)
 }
 
 // read returns the decoded pages with the given numbers. It fetches all uncached pages in one read.
 // If any page is uncached and beforeFetch is not nil, read calls beforeFetch first.
-func (p blockPages) read(ctx context.Context, numbers []int, before func()) ([]*seriesindex.Page, error) {
+func (p blockPages) read(ctx context.Context, numbers []int, beforeFetch func()) ([]*seriesindex.Page, error) {
 	pages := make([]*seriesindex.Page, len(numbers))
-	var at []int
+	var missing []int
 	var spans []cache.Span
 	for i, number := range numbers {
 		page, ok := p.l.pages.Peek(p.key(number))
 		if pages[i] = page; !ok {
 			e := p.dir.Page(number)
-			at, spans = append(at, i), append(spans, cache.Span{Offset: e.Offset, Length: e.Length})
+			missing, spans = append(missing, i), append(spans, cache.Span{Offset: e.Offset, Length: e.Length})
 		}
 	}
 
 	cost := readcost.Of(ctx)
-	cost.Add(readcost.CachedPages, int64(len(numbers)-len(at)))
-	if len(at) == 0 {
+	cost.Add(readcost.CachedPages, int64(len(numbers)-len(missing)))
+	if len(missing) == 0 {
 		return pages, nil
 	}
 
-	if before != nil {
-		before()
+	if beforeFetch != nil {
+		beforeFetch()
 	}
 	bufs, err := p.l.readObject(ctx, p.tenant, p.id, p.dir.object, spans, false)
 	if err != nil {
 		return nil, err
 	}
 
-	for n, i := range at {
+	for n, i := range missing {
 		pages[i], err = p.l.pages.Get(ctx, p.key(numbers[i]), func(ctx context.Context) (*seriesindex.Page, error) {
 			return readChecked(ctx, p, p.dir.object, spans[n], bufs[n], false, func(data []byte) (*seriesindex.Page, error) {
 				defer cost.Work()()

@@ -50,7 +50,7 @@ func openDisk(t testing.TB) *cache.Disk {
 
 // read reads all matching series like the PromQL engine: first all series, then their samples. It
 // returns the counts.
-func (g *gridFixture) read(t testing.TB, r *setup, hints *storage.SelectHints, matchers ...*labels.Matcher) (series, samples int) {
+func (g *gridFixture) read(t testing.TB, r *testReader, hints *storage.SelectHints, matchers ...*labels.Matcher) (series, samples int) {
 	t.Helper()
 	q, err := r.Querier(tenantID, g.blocks, nil, 0, math.MaxInt64)
 	require.NoError(t, err)
@@ -82,14 +82,14 @@ func equal(name, value string) *labels.Matcher {
 
 // TestColdQueryRequestCounts pins the number of bucket requests and round trips per query, which
 // determine query latency and cost.
-func TestRequestsOfAColdQuery(t *testing.T) { synctest.Test(t, requestsOfAColdQuery) }
+func TestColdQueryRequestCounts(t *testing.T) { synctest.Test(t, testColdQueryRequestCounts) }
 
-func requestsOfAColdQuery(t *testing.T) {
+func testColdQueryRequestCounts(t *testing.T) {
 	const days = 30
 	g := newGrid(t, blockgen.Grid{Metrics: 4, Series: 120, Interval: 1_800_000, Start: 19_675 * 86_400_000}, days)
 	name := func(metric int) *labels.Matcher { return equal(labels.MetricName, g.grid.Metric(metric)) }
 	g.bkt.SetLatency(40 * time.Millisecond)
-	r := g.setup(t, func(o *setting) { o.disk = openDisk(t) })
+	r := g.newReader(t, func(o *readerOptions) { o.disk = openDisk(t) })
 	perBlock := func(ops countbucket.Ops, gets int) {
 		t.Helper()
 		require.Len(t, ops.ByBlock(), days)
@@ -97,30 +97,30 @@ func requestsOfAColdQuery(t *testing.T) {
 			require.LessOrEqual(t, len(of), gets, "block %s: %s", id, of)
 		}
 	}
-	ask := func(matchers ...*labels.Matcher) (ops countbucket.Ops, series, samples int) {
+	query := func(matchers ...*labels.Matcher) (ops countbucket.Ops, series, samples int) {
 		t.Helper()
 		g.bkt.Reset()
 		series, samples = g.read(t, r, nil, matchers...)
 		return g.bkt.Ops(), series, samples
 	}
 
-	ops, series, samples := ask(name(0))
+	ops, series, samples := query(name(0))
 	require.Equal(t, 120, series)
 	require.Equal(t, 120*days*g.grid.PerDay(), samples)
 	perBlock(ops, 3)
 	require.LessOrEqual(t, ops.Waves(), 3, "directories are not cached yet")
 
-	ops, _, _ = ask(name(1))
+	ops, _, _ = query(name(1))
 	perBlock(ops, 2)
 	require.LessOrEqual(t, ops.Waves(), 1, "pages and chunks must be fetched concurrently")
 	needed := ops.Bytes()
 
-	ops, series, samples = ask(name(1))
+	ops, series, samples = query(name(1))
 	require.Equal(t, 120, series)
 	require.Equal(t, 120*days*g.grid.PerDay(), samples)
 	require.Empty(t, ops, "a repeated query must be served from the caches")
 
-	ops, series, samples = ask(name(2), equal("pod", "pod-00071"))
+	ops, series, samples = query(name(2), equal("pod", "pod-00071"))
 	require.Equal(t, 1, series)
 	require.Equal(t, days*g.grid.PerDay(), samples)
 	perBlock(ops, 2)
@@ -131,14 +131,14 @@ func requestsOfAColdQuery(t *testing.T) {
 
 	// Selecting the whole metric with another matcher reads the exact chunk ranges in two round
 	// trips.
-	ops, series, _ = ask(name(3), labels.MustNewMatcher(labels.MatchRegexp, "pod", "pod-.*"))
+	ops, series, _ = query(name(3), labels.MustNewMatcher(labels.MatchRegexp, "pod", "pod-.*"))
 	require.Equal(t, 120, series)
 	perBlock(ops, 2)
 	require.LessOrEqual(t, ops.Waves(), 2)
 	require.LessOrEqual(t, float64(max(ops.Bytes(), needed)), 1.2*float64(min(ops.Bytes(), needed)))
 
 	// Only the disk cache survives a restart.
-	again := g.setup(t, func(o *setting) { o.disk = r.disk })
+	again := g.newReader(t, func(o *readerOptions) { o.disk = r.disk })
 	g.bkt.Reset()
 	series, samples = g.read(t, again, nil, name(1))
 	require.Equal(t, 120, series)
@@ -147,20 +147,20 @@ func requestsOfAColdQuery(t *testing.T) {
 }
 
 // newReader returns a Reader for the grid's bucket.
-func (g *gridFixture) setup(t testing.TB, change ...func(*setting)) *setup {
+func (g *gridFixture) newReader(t testing.TB, change ...func(*readerOptions)) *testReader {
 	t.Helper()
-	return (&fixture{}).reader(t, g.bkt, append([]func(*setting){func(o *setting) { o.parallel = 64 }}, change...)...)
+	return (&fixture{}).reader(t, g.bkt, append([]func(*readerOptions){func(o *readerOptions) { o.parallel = 64 }}, change...)...)
 }
 
 // With little memory, chunks are fetched in several windows. The result must be the same.
-func TestWindowsGiveTheSameAnswer(t *testing.T) {
+func TestSmallWindowsReturnSameResult(t *testing.T) {
 	g := newGrid(t, blockgen.Grid{Metrics: 2, Series: 700, Interval: 3_600_000, Start: 19_675 * 86_400_000}, 5)
 	all := labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
-	want, samples := g.read(t, g.setup(t), nil, all)
+	want, samples := g.read(t, g.newReader(t), nil, all)
 	require.Equal(t, 1400, want)
 	for _, bytes := range []int64{40_000, 200_000, 1_000_000} {
 		t.Run(fmt.Sprint(bytes), func(t *testing.T) {
-			r := g.setup(t, func(o *setting) {
+			r := g.newReader(t, func(o *readerOptions) {
 				o.pool = budget.PoolConfig{Bytes: bytes, MaxWait: time.Minute}
 				o.pages, o.directories = bytes, bytes
 			})
@@ -173,9 +173,9 @@ func TestWindowsGiveTheSameAnswer(t *testing.T) {
 
 // A selector with an offset must read only the blocks in its own time range, not all blocks of the
 // query.
-func TestASelectorWithAnOffsetReadsItsBlocks(t *testing.T) {
+func TestSelectReadsOnlyBlocksInHintRange(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
-	s := g.setup(t).local.Session(tenantID, g.blocks, 0, 1<<60)
+	s := g.newReader(t).local.Session(tenantID, g.blocks, 0, 1<<60)
 	hints := &storage.SelectHints{Start: g.blocks[2].MinTime, End: g.blocks[2].MaxTime - 1}
 	sets, err := s.Select(t.Context(), hints, equal(labels.MetricName, g.grid.Metric(1)))
 	require.NoError(t, err)

@@ -14,27 +14,27 @@ import (
 
 // A directory grows as its label values are decoded on demand. The cache must account for the
 // growth.
-func TestDirectoriesAreCountedAsTheyGrow(t *testing.T) {
+func TestDirectoryCacheTracksGrowth(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(6, 6)), t.TempDir(), 400, 0, 60, 30))
-	after := func(ask func(Session) error) int64 {
+	after := func(query func(Session) error) int64 {
 		t.Helper()
 		s := f.reader(t, f.bkt)
 		session := s.local.Session(tenantID, f.blocks, math.MinInt64, math.MaxInt64)
-		require.NoError(t, ask(session))
+		require.NoError(t, query(session))
 		require.NoError(t, session.Close())
 		return s.local.directories.Bytes()
 	}
 	matching := func(name, value string) *labels.Matcher {
 		return labels.MustNewMatcher(labels.MatchEqual, name, value)
 	}
-	little := after(func(s Session) error {
+	baseline := after(func(s Session) error {
 		_, err := s.Select(t.Context(), nil, matching(labels.MetricName, "m1"))
 		return err
 	})
-	require.Positive(t, little)
-	const most = 400 * 20 // The values of label i take more bytes than this.
-	for name, much := range map[string]int64{
+	require.Positive(t, baseline)
+	const valueBytes = 400 * 20 // The values of label i take more bytes than this.
+	for name, size := range map[string]int64{
 		"select": after(func(s Session) error {
 			_, err := s.Select(t.Context(), nil, matching("i", "7"))
 			return err
@@ -48,14 +48,14 @@ func TestDirectoriesAreCountedAsTheyGrow(t *testing.T) {
 			return err
 		}),
 	} {
-		require.Greater(t, much, little+most/2, name)
+		require.Greater(t, size, baseline+valueBytes/2, name)
 	}
 }
 
 // A deleted series index is rebuilt even if its directory is still cached.
-func TestASeriesIndexThatWentAwayIsBuiltAgain(t *testing.T) {
+func TestDeletedSeriesIndexIsRebuilt(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(4, 4)))
-	rd := f.reader(t, f.bkt, func(o *setting) { o.pages = 0 })
+	rd := f.reader(t, f.bkt, func(o *readerOptions) { o.pages = 0 })
 	read := func() string {
 		t.Helper()
 		q := must(rd.Querier(tenantID, f.blocks, nil, math.MinInt64, math.MaxInt64))
@@ -83,7 +83,7 @@ func TestASeriesIndexThatWentAwayIsBuiltAgain(t *testing.T) {
 }
 
 // A query that still uses the previous series index must not mark its replacement as corrupt.
-func TestASeriesIndexThatWasReplacedIsNotAccused(t *testing.T) {
+func TestReplacedSeriesIndexIsNotMarkedCorrupt(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(5, 5)))
 	l := f.reader(t, f.bkt).local
 	key := blockKey{tenantID, f.blocks[0].ULID}
@@ -91,10 +91,10 @@ func TestASeriesIndexThatWasReplacedIsNotAccused(t *testing.T) {
 	require.NoError(t, err)
 	before := *now
 	before.version[0]++
-	l.markDamaged(key, &before)
-	_, suspect := l.damaged.Load(key)
+	l.markCorrupt(key, &before)
+	_, suspect := l.corruptIndexes.Load(key)
 	require.False(t, suspect)
-	l.markDamaged(key, now)
-	_, suspect = l.damaged.Load(key)
+	l.markCorrupt(key, now)
+	_, suspect = l.corruptIndexes.Load(key)
 	require.True(t, suspect)
 }

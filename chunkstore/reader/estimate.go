@@ -54,16 +54,16 @@ func (v *querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (Es
 			continue
 		}
 
-		series, whole := int64(0), s.blocks[i]
+		series, meta := int64(0), s.blocks[i]
 		for _, number := range b.candidates {
 			e := b.pages.dir.Page(number)
 			if e.MaxTime < v.mint || e.MinTime > v.maxt {
 				continue
 			}
-			part := float64(min(e.MaxTime, v.maxt)-max(e.MinTime, v.mint)+1) / float64(e.MaxTime-e.MinTime+1)
+			fraction := float64(min(e.MaxTime, v.maxt)-max(e.MinTime, v.mint)+1) / float64(e.MaxTime-e.MinTime+1)
 			series += int64(e.Series)
-			out.Samples += int64(part * float64(e.Chunks) * float64(whole.Samples) / float64(max(1, whole.Chunks)))
-			out.Bytes += e.Length + int64(part*float64(e.ChunkBytes))
+			out.Samples += int64(fraction * float64(e.Chunks) * float64(meta.Samples) / float64(max(1, meta.Chunks)))
+			out.Bytes += e.Length + int64(fraction*float64(e.ChunkBytes))
 		}
 		out.Series = max(out.Series, series)
 	}

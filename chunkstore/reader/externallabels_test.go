@@ -70,7 +70,7 @@ func addLabels(t testing.TB, from *tsdb.Block, external map[string]string) strin
 // TestExternalLabelsMatchStoredLabels compares blocks that have external labels with Prometheus'
 // view of blocks that store the same labels. The external labels sort before, between and after the
 // series labels, and one replaces a series label.
-func TestExternalLabelsAreAsIfWrittenInTheBlock(t *testing.T) {
+func TestExternalLabelsMatchStoredLabels(t *testing.T) {
 	for seed := range testseed.Each(t, 3) {
 		r := rand.New(rand.NewPCG(seed, 9))
 		f, dir := &fixture{bkt: bucket.NewInMemory()}, t.TempDir()
@@ -130,7 +130,7 @@ func TestExternalLabelsAreAsIfWrittenInTheBlock(t *testing.T) {
 
 // Series that differ in the block but become equal through external labels must be returned as one
 // series.
-func TestSeriesThatExternalLabelsMakeEqualAreOne(t *testing.T) {
+func TestSeriesMadeEqualByExternalLabelsAreMerged(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(1, 4)), t.TempDir(), 40, 0, 1000, 10))
 	f.blocks[0].Labels = map[string]string{"i": "x", "mod": "y"}

@@ -24,10 +24,10 @@ func (s *session) LabelValues(
 ) ([]string, error) {
 	return s.union(ctx, hints, matchers, func(ctx context.Context, q *labelQuery) error {
 		if value := q.external.Get(name); value != "" {
-			return q.ifAny(ctx, func() { q.found[value] = struct{}{} })
+			return q.ifExternalMatch(ctx, func() { q.found[value] = struct{}{} })
 		}
 		if !slices.ContainsFunc(q.matchers, func(m *labels.Matcher) bool { return m.Name != name }) {
-			return q.valuesOf(name)
+			return q.addMatchingValues(name)
 		}
 		return q.eachPage(ctx, func(page *seriesindex.Page, at []int) bool {
 			for _, i := range at {
@@ -46,7 +46,7 @@ func (s *session) LabelNames(
 ) ([]string, error) {
 	return s.union(ctx, hints, matchers, func(ctx context.Context, q *labelQuery) error {
 		add := func(name string) { q.found[name] = struct{}{} }
-		err := q.ifAny(ctx, func() {
+		err := q.ifExternalMatch(ctx, func() {
 			q.external.Range(func(l labels.Label) { add(l.Name) })
 		})
 		if err != nil {
@@ -102,7 +102,7 @@ type labelQuery struct {
 // to the limit in hints.
 func (s *session) union(
 	ctx context.Context, hints *storage.LabelHints, matchers []*labels.Matcher,
-	ask func(context.Context, *labelQuery) error,
+	collect func(context.Context, *labelQuery) error,
 ) ([]string, error) {
 	if s.closed {
 		return nil, ErrClosed
@@ -124,9 +124,9 @@ func (s *session) union(
 			if q.blockQuery, err = s.open(ctx, i, matchers); err != nil || q.pages.dir == nil {
 				return err
 			}
-			defer func() { err = q.pages.explain(err) }()
-			defer recovered(&err)
-			return ask(ctx, q)
+			defer func() { err = q.pages.wrapError(err) }()
+			defer recoverDecodePanic(&err)
+			return collect(ctx, q)
 		})
 		if err != nil {
 			return err
@@ -150,9 +150,9 @@ func (s *session) union(
 
 // addMatchingValues adds the values of the named label that satisfy all matchers. It reads only the
 // directory, so all matchers must be on that label.
-func (q *labelQuery) valuesOf(name string) error {
+func (q *labelQuery) addMatchingValues(name string) error {
 	values, err := q.pages.dir.LabelValues(q.s.l.dec, name)
-	q.pages.measureDirectory()
+	q.pages.updateDirectorySize()
 	if err != nil {
 		return err
 	}
@@ -165,7 +165,7 @@ func (q *labelQuery) valuesOf(name string) error {
 }
 
 // ifExternalMatch calls fn if the block has external labels and at least one matching series.
-func (q *labelQuery) ifAny(ctx context.Context, fn func()) error {
+func (q *labelQuery) ifExternalMatch(ctx context.Context, fn func()) error {
 	if q.external.IsEmpty() {
 		return nil
 	}
@@ -185,15 +185,15 @@ func (q *labelQuery) ifAny(ctx context.Context, fn func()) error {
 // stops when fn returns false.
 func (q *labelQuery) eachPage(ctx context.Context, fn func(page *seriesindex.Page, at []int) bool) error {
 	rest, err := q.pages.dir.Candidates(q.s.l.dec, math.MinInt64, math.MaxInt64, q.matchers...)
-	q.pages.measureDirectory()
+	q.pages.updateDirectorySize()
 	if err != nil {
 		return err
 	}
 
-	most := q.s.share(labelPageBytes)
+	batchBytes := q.s.share(labelPageBytes)
 	var at []int
 	for len(rest) > 0 {
-		n := q.pages.batch(rest, most)
+		n := q.pages.batch(rest, batchBytes)
 		numbers := rest[:n]
 		rest = rest[n:]
 		pages, err := q.pages.read(ctx, numbers, nil)

@@ -17,7 +17,7 @@ import (
 
 // A label that sorts before __name__ interleaves the series of different pages. Chunks must still
 // be fetched in reading order, whether or not they all fit in memory.
-func TestMetricsThatAlternateAreReadOnce(t *testing.T) {
+func TestInterleavedMetricsAreReadOnce(t *testing.T) {
 	const series = 600
 	dir := t.TempDir()
 	w, err := tsdb.NewBlockWriter(nopLog, dir, 1<<40)
@@ -36,20 +36,20 @@ func TestMetricsThatAlternateAreReadOnce(t *testing.T) {
 	require.NoError(t, w.Close())
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, dir+"/"+id.String())
-	want := f.answer(t)
+	want := f.referenceDump(t)
 	bkt := countbucket.New(f.bkt)
-	for _, most := range []int64{200_000, 64 << 20} {
-		rd := f.reader(t, bkt, func(o *setting) { o.pool = budget.PoolConfig{Bytes: most} })
+	for _, poolBytes := range []int64{200_000, 64 << 20} {
+		rd := f.reader(t, bkt, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: poolBytes} })
 		q := must(rd.Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
 		bkt.Reset()
 		got, err := dump(q.Select(t.Context(), true, nil, everything))
 		require.NoError(t, err)
 		require.Equal(t, want, got)
-		is, err := f.bkt.Stat(t.Context(), segmentKey(tenantID, f.blocks[0].ULID, 0))
+		info, err := f.bkt.Stat(t.Context(), segmentKey(tenantID, f.blocks[0].ULID, 0))
 		require.NoError(t, err)
-		require.Greater(t, is.Size, int64(100_000))
+		require.Greater(t, info.Size, int64(100_000))
 		ops := bkt.Ops().Chunks()
-		require.LessOrEqual(t, len(ops), 10, "%d bytes of memory", most)
+		require.LessOrEqual(t, len(ops), 10, "%d bytes of memory", poolBytes)
 		require.NoError(t, q.Close())
 	}
 }

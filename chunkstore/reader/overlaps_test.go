@@ -44,15 +44,15 @@ func (f *fixture) addForeign(t *testing.T, id ulid.ULID, times ...[]int64) {
 	var out bytes.Buffer
 	builder, err := seriesindex.NewBuilder(&out, 0, 1000)
 	require.NoError(t, err)
-	places := make([]seriesindex.Chunk, len(metas))
+	refs := make([]seriesindex.Chunk, len(metas))
 	for i, m := range metas {
 		number, offset := chunks.BlockChunkRef(m.Ref).Unpack()
-		places[i] = seriesindex.Chunk{
+		refs[i] = seriesindex.Chunk{
 			Segment: uint32(number), Offset: uint32(offset), MinTime: m.MinTime, MaxTime: m.MaxTime,
 			Length: uint32(len(encodeRecord(m.Chunk.Encoding(), m.Chunk.Bytes()))),
 		}
 	}
-	require.NoError(t, builder.Add(lset, places))
+	require.NoError(t, builder.Add(lset, refs))
 	size, directory, err := builder.Finish([]int64{int64(len(segment))})
 	require.NoError(t, err)
 	put(t, f.bkt, seriesIndexKey(tenantID, id), out.Bytes())

@@ -77,7 +77,7 @@ func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	s.wg.Go(func() {
 		defer close(f.done)
 		defer cancel()
-		defer recovered(&f.err)
+		defer recoverDecodePanic(&f.err)
 		f.err = fn(ctx, f)
 	})
 	return f
@@ -353,7 +353,7 @@ func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	}
 	if at < c.from || at >= c.from+len(c.loaded) {
 		if err := c.load(ctx, at); err != nil {
-			return nil, b.pages.explain(err)
+			return nil, b.pages.wrapError(err)
 		}
 	}
 	return c.loaded[at-c.from], nil

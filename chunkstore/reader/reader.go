@@ -139,14 +139,14 @@ func (v *querier) Select(
 	}
 
 	for i, set := range sets {
-		sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(&chunkSet{set, v.fault(i)})
+		sets[i] = v.deletions.ForBlock(&v.blocks[i]).FilterChunks(&chunkSet{set, v.chunkErrorWrapper(i)})
 	}
 	return samplemerge.Sets(sets, wanted.Limit)
 }
 
 // chunkErrorWrapper returns a function that converts a chunk decoding error in the given block into
 // a Corrupt error with the chunk's location.
-func (v *querier) fault(number int) func(chunks.Meta, error) error {
+func (v *querier) chunkErrorWrapper(number int) func(chunks.Meta, error) error {
 	return func(meta chunks.Meta, err error) error {
 		if errkind.Of(err) == errkind.Internal {
 			segment, offset := chunks.BlockChunkRef(meta.Ref).Unpack()
@@ -237,7 +237,7 @@ var errNoSeriesIndex = errors.New("series index no longer exists")
 var ErrClosed = errors.New("querier is closed")
 
 // isCorruption reports whether err indicates corrupt data.
-func isDamage(err error) bool {
+func isCorruption(err error) bool {
 	return errors.Is(err, ErrDamaged) || errors.Is(err, seriesindex.ErrDamaged) || errors.Is(err, cache.ErrSpan)
 }
 
@@ -252,7 +252,7 @@ func objectError(tenant string, id ulid.ULID, key string, err error) error {
 		return err
 	case gone:
 		err = fmt.Errorf("%w: %w", ErrGone, err)
-	case isDamage(err):
+	case isCorruption(err):
 		err, kind = fmt.Errorf("%w: %w", ErrDamaged, err), errkind.Corrupt
 	}
 
@@ -265,7 +265,7 @@ func objectError(tenant string, id ulid.ULID, key string, err error) error {
 
 // recoverDecodePanic converts a panic into an ErrCorrupt error in *err. It must be deferred
 // directly. Corrupt or malicious blocks can make decoders panic.
-func recovered(err *error) {
+func recoverDecodePanic(err *error) {
 	if p := recover(); p != nil {
 		*err = panicError(p)
 	}
@@ -283,7 +283,7 @@ type metrics struct {
 	series     prometheus.Counter
 	chunkBytes prometheus.Counter
 	refetches  prometheus.Counter
-	refused    *prometheus.CounterVec
+	rejected   *prometheus.CounterVec
 	failures   *prometheus.CounterVec
 }
 
@@ -306,7 +306,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_reader_refetches_total",
 			Help: "Total number of reads that were retried because the data was truncated or failed validation. The data was corrupted in transit, in the disk cache or, if failures of kind corrupt also increase, in the bucket.",
 		}),
-		refused: f.NewCounterVec(prometheus.CounterOpts{
+		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_refused_total",
 			Help: "Total number of block queries rejected for exceeding a limit, by limit name.",
 		}, []string{"limit"}),

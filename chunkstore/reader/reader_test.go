@@ -21,7 +21,7 @@ import (
 
 var everything = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 
-func TestAnswersAsPrometheusDoesFromLocalDisk(t *testing.T) {
+func TestReaderMatchesPrometheusBlockQuerier(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		f := randomFixture(t, r)
@@ -96,62 +96,62 @@ func TestHintsBeyondTheQueriersRangeAreNarrowed(t *testing.T) {
 
 // TestFaultsNeverCausePartialResult injects a fault into each bucket read in turn, and into its
 // retry.
-func TestFaultsGiveAnErrorOrTheWholeAnswer(t *testing.T) {
+func TestFaultsNeverCausePartialResult(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 3)))
-	want := f.answer(t)
-	for _, how := range faults {
-		struck := 0
+	want := f.referenceDump(t)
+	for _, fault := range faults {
+		failures := 0
 		for n := 1; ; n++ {
 			// Corrupt data is read a second time, so the fault must hit the retry too.
-			faulty := &faultyBucket{Bucket: f.bkt, left: n, again: 1, how: how}
+			faulty := &faultyBucket{Bucket: f.bkt, countdown: n, repeats: 1, fault: fault}
 			q := must(f.reader(t, faulty).Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
 			got, err := dump(q.Select(t.Context(), true, nil, everything))
 			require.NoError(t, q.Close())
-			if faulty.left > 0 {
+			if faulty.countdown > 0 {
 				require.NoError(t, err)
 				require.Equal(t, want, got)
 				break // The query needs fewer than n reads.
 			}
 			if err == nil {
-				require.Equal(t, want, got, "%s at read %d: partial result without an error", how, n)
+				require.Equal(t, want, got, "%s at read %d: partial result without an error", fault, n)
 				continue
 			}
-			struck++
-			require.Contains(t, err.Error(), tenantID, "%s at read %d", how, n)
-			require.Contains(t, err.Error(), "block 0", "%s at read %d", how, n)
-			switch how {
+			failures++
+			require.Contains(t, err.Error(), tenantID, "%s at read %d", fault, n)
+			require.Contains(t, err.Error(), "block 0", "%s at read %d", fault, n)
+			switch fault {
 			case "fail", "error in body":
 				require.ErrorIs(t, err, errInjected)
-				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", how, n, err)
+				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", fault, n, err)
 			case "truncated body", "short object":
-				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", how, n, err)
+				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", fault, n, err)
 			case "missing":
 				require.ErrorIs(t, err, ErrGone)
-				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", how, n, err)
+				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%s at read %d: %v", fault, n, err)
 			default:
-				require.Equal(t, errkind.Corrupt, errkind.Of(err), "%s at read %d: %v", how, n, err)
+				require.Equal(t, errkind.Corrupt, errkind.Of(err), "%s at read %d: %v", fault, n, err)
 			}
 		}
-		require.Positive(t, struck, how)
+		require.Positive(t, failures, fault)
 	}
 }
 
 // Data that is corrupted once in transit must be read again, and the query must succeed.
-func TestDamageOnTheWayPasses(t *testing.T) {
+func TestTransientCorruptionIsRetried(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 4)))
-	want := f.answer(t)
-	for _, how := range []string{"short object", "truncated body", "flipped bit"} {
+	want := f.referenceDump(t)
+	for _, fault := range []string{"short object", "truncated body", "flipped bit"} {
 		for n := 1; ; n++ {
-			faulty := &faultyBucket{Bucket: f.bkt, left: n, how: how}
+			faulty := &faultyBucket{Bucket: f.bkt, countdown: n, fault: fault}
 			rd := f.reader(t, faulty)
 			for range 2 {
 				q := must(rd.Querier(tenantID, f.blocks, nil, 0, math.MaxInt64))
 				got, err := dump(q.Select(t.Context(), true, nil, everything))
-				require.NoError(t, err, "%s at read %d", how, n)
-				require.Equal(t, want, got, "%s at read %d", how, n)
+				require.NoError(t, err, "%s at read %d", fault, n)
+				require.Equal(t, want, got, "%s at read %d", fault, n)
 				require.NoError(t, q.Close())
 			}
-			if faulty.left > 0 {
+			if faulty.countdown > 0 {
 				require.Greater(t, n, 3)
 				break // The queries need fewer than n reads.
 			}
@@ -161,17 +161,17 @@ func TestDamageOnTheWayPasses(t *testing.T) {
 
 // TestCorruptSeriesIndexIsRebuilt corrupts the series index in the bucket at many offsets. The
 // index must be rebuilt and the query must succeed.
-func TestADamagedSeriesIndex(t *testing.T) {
+func TestCorruptSeriesIndexIsRebuilt(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(1, 4)), t.TempDir(), 8, 0, 1000, 10))
-	want := f.answer(t)
+	want := f.referenceDump(t)
 	key := seriesIndexKey(tenantID, f.blocks[0].ULID)
 	intact := readAll(t, f.bkt, key)
 	rebuilt := 0
 	for i := 0; i < len(intact); i += 37 {
-		damaged := slices.Clone(intact)
-		damaged[i] ^= 0x11
-		put(t, f.bkt, key, damaged)
+		corrupt := slices.Clone(intact)
+		corrupt[i] ^= 0x11
+		put(t, f.bkt, key, corrupt)
 		rd := f.reader(t, f.bkt)
 		q := must(rd.Querier(tenantID, f.blocks, nil, 0, 1000))
 		for range 2 {
@@ -191,9 +191,9 @@ func TestADamagedSeriesIndex(t *testing.T) {
 
 // The series index is built if the manifest has no sizes or wrong sizes for it, or if the object is
 // missing.
-func TestABlockWithoutASeriesIndexGetsOne(t *testing.T) {
+func TestMissingSeriesIndexIsBuilt(t *testing.T) {
 	f := smallFixture(t, rand.New(rand.NewPCG(7, 5)))
-	want := f.answer(t)
+	want := f.referenceDump(t)
 	for name, prepare := range map[string]func(*manifest.Block){
 		"unknown": func(b *manifest.Block) { b.SeriesIndexBytes, b.DirectoryBytes = 0, 0 },
 		"other sizes": func(b *manifest.Block) {
@@ -220,7 +220,7 @@ func TestABlockWithoutASeriesIndexGetsOne(t *testing.T) {
 	}
 }
 
-func TestMissingBlockIsGone(t *testing.T) {
+func TestMissingBlockReturnsErrGone(t *testing.T) {
 	f := randomFixture(t, rand.New(rand.NewPCG(8, 3)))
 	id := missingID()
 	for name, missing := range map[string]manifest.Block{
@@ -249,7 +249,7 @@ func TestMissingBlockIsGone(t *testing.T) {
 }
 
 // A block that is being deleted loses its files one at a time.
-func TestMissingChunksAreGone(t *testing.T) {
+func TestMissingChunkFileReturnsErrGone(t *testing.T) {
 	f := randomFixture(t, rand.New(rand.NewPCG(8, 4)))
 	gone := segmentKey(tenantID, f.blocks[0].ULID, 0)
 	require.NoError(t, f.bkt.Delete(t.Context(), gone))
@@ -260,7 +260,7 @@ func TestMissingChunksAreGone(t *testing.T) {
 	require.NoError(t, q.Close())
 }
 
-func TestNothingIsReadBeforeTheFirstCallAndItsContextCounts(t *testing.T) {
+func TestQuerierReadsLazilyWithCallContext(t *testing.T) {
 	f := randomFixture(t, rand.New(rand.NewPCG(9, 3)))
 	counting := countbucket.New(f.bkt)
 	rd := f.reader(t, counting)
@@ -291,7 +291,7 @@ func TestNothingIsReadBeforeTheFirstCallAndItsContextCounts(t *testing.T) {
 	require.ErrorIs(t, err, ErrClosed)
 }
 
-func TestATimeThatIsUpNamesTheBucket(t *testing.T) {
+func TestTimeoutErrorNamesBucket(t *testing.T) {
 	f := randomFixture(t, rand.New(rand.NewPCG(9, 4)))
 	slow := countbucket.New(f.bkt)
 	slow.SetLatency(time.Hour)

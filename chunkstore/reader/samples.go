@@ -30,7 +30,7 @@ func newSafeChunk(c chunkenc.Chunk) chunkenc.Chunk {
 type safeChunk struct {
 	chunkenc.Chunk
 
-	explain func(error) error // Adds context to a decoding error.
+	wrapErr func(error) error // Adds context to a decoding error.
 }
 
 // Unwrap returns the underlying chunk, for decoders that check bounds themselves.
@@ -41,7 +41,7 @@ func (c safeChunk) Iterator(reuse chunkenc.Iterator) (it chunkenc.Iterator) {
 	if !ok {
 		g = &safeIterator{}
 	}
-	g.err, g.explain = nil, c.explain
+	g.err, g.wrapErr = nil, c.wrapErr
 	defer func() {
 		if p := recover(); p != nil {
 			g.err, g.Iterator, it = panicError(p), chunkenc.NewNopIterator(), g
@@ -56,14 +56,14 @@ type safeIterator struct {
 	chunkenc.Iterator
 
 	err     error
-	explain func(error) error
+	wrapErr func(error) error
 }
 
 func (g *safeIterator) Next() (typ chunkenc.ValueType) {
 	if g.err != nil {
 		return chunkenc.ValNone
 	}
-	defer recovered(&g.err)
+	defer recoverDecodePanic(&g.err)
 	return g.Iterator.Next()
 }
 
@@ -71,7 +71,7 @@ func (g *safeIterator) Seek(t milliseconds) (typ chunkenc.ValueType) {
 	if g.err != nil {
 		return chunkenc.ValNone
 	}
-	defer recovered(&g.err)
+	defer recoverDecodePanic(&g.err)
 	return g.Iterator.Seek(t)
 }
 
@@ -79,7 +79,7 @@ func (g *safeIterator) Seek(t milliseconds) (typ chunkenc.ValueType) {
 // and Err reports the cause.
 func (g *safeIterator) AtHistogram(h *histogram.Histogram) (t int64, out *histogram.Histogram) {
 	out = &histogram.Histogram{}
-	defer recovered(&g.err)
+	defer recoverDecodePanic(&g.err)
 	return g.Iterator.AtHistogram(h)
 }
 
@@ -87,7 +87,7 @@ func (g *safeIterator) AtHistogram(h *histogram.Histogram) (t int64, out *histog
 // histogram and Err reports the cause.
 func (g *safeIterator) AtFloatHistogram(h *histogram.FloatHistogram) (t int64, out *histogram.FloatHistogram) {
 	out = &histogram.FloatHistogram{}
-	defer recovered(&g.err)
+	defer recoverDecodePanic(&g.err)
 	return g.Iterator.AtFloatHistogram(h)
 }
 
@@ -97,7 +97,7 @@ func (g *safeIterator) Err() error {
 		err = g.Iterator.Err()
 	}
 	if err != nil {
-		return g.explain(err)
+		return g.wrapErr(err)
 	}
 	return nil
 }
@@ -107,15 +107,15 @@ func (g *safeIterator) Err() error {
 type chunkSet struct {
 	storage.ChunkSeriesSet
 
-	fault func(chunks.Meta, error) error
+	wrapErr func(chunks.Meta, error) error
 }
 
-func (s *chunkSet) At() storage.ChunkSeries { return &safeSeries{s.ChunkSeriesSet.At(), s.fault} }
+func (s *chunkSet) At() storage.ChunkSeries { return &safeSeries{s.ChunkSeriesSet.At(), s.wrapErr} }
 
 type safeSeries struct {
 	storage.ChunkSeries
 
-	fault func(chunks.Meta, error) error
+	wrapErr func(chunks.Meta, error) error
 }
 
 func (s *safeSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
@@ -123,19 +123,19 @@ func (s *safeSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	if !ok {
 		it = &safeChunks{}
 	}
-	it.Iterator, it.fault = s.ChunkSeries.Iterator(it.Iterator), s.fault
+	it.Iterator, it.wrapErr = s.ChunkSeries.Iterator(it.Iterator), s.wrapErr
 	return it
 }
 
 type safeChunks struct {
 	chunks.Iterator
 
-	fault func(chunks.Meta, error) error
+	wrapErr func(chunks.Meta, error) error
 }
 
 func (c *safeChunks) At() chunks.Meta {
 	meta := c.Iterator.At()
-	meta.Chunk = safeChunk{meta.Chunk, func(err error) error { return c.fault(meta, err) }}
+	meta.Chunk = safeChunk{meta.Chunk, func(err error) error { return c.wrapErr(meta, err) }}
 	return meta
 }
 

@@ -18,7 +18,7 @@ import (
 
 // The first chunk of a series has a valid checksum but invalid content. The iterator must fail
 // instead of returning only the samples of the later chunks.
-func TestAChunkThatEndsEarlyIsNoShorterAnswer(t *testing.T) {
+func TestUndecodableChunkReturnsError(t *testing.T) {
 	f := &fixture{bkt: bucket.NewInMemory()}
 	f.add(t, writeBlock(t, rand.New(rand.NewPCG(1, 1)), t.TempDir(), 1, 0, 30_000, 30))
 	breakFirstChunk(t, f)

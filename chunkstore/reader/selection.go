@@ -54,7 +54,7 @@ func (s *session) Select(
 	sel.ctx, sel.cancel = context.WithCancel(ctx)
 	if err := sel.run(); err != nil {
 		sel.cancel()
-		sel.forget()
+		sel.releaseData()
 		s.release(sel.want)
 		return nil, s.l.timeoutError(err)
 	}
@@ -103,7 +103,7 @@ func (sel *selection) run() error {
 
 	err = s.eachBlock(sel.ctx, func(ctx context.Context, i int) error {
 		err := sel.blocks[i].pick(ctx, fits)
-		if isIndexFault(err) {
+		if isIndexError(err) {
 			sel.blocks[i].undo()
 			if err = sel.plan(ctx, i); err == nil {
 				err = sel.blocks[i].pick(ctx, fits)
@@ -130,14 +130,14 @@ func (sel *selection) run() error {
 
 // isIndexError reports whether err indicates a corrupt or missing series index. After such an
 // error, the next load of the block's directory rebuilds the index.
-func isIndexFault(err error) bool {
+func isIndexError(err error) bool {
 	return errors.Is(err, ErrDamaged) || errors.Is(err, errNoSeriesIndex)
 }
 
 // retryWithNewIndex calls fn and retries it once if it fails because of a corrupt or missing series
 // index.
 func retryWithNewIndex(fn func() error) error {
-	if err := fn(); !isIndexFault(err) {
+	if err := fn(); !isIndexError(err) {
 		return err
 	}
 	return fn()
@@ -159,7 +159,7 @@ func (sel *selection) plan(ctx context.Context, i int) (err error) {
 // divideMemory splits the selection's available memory among the blocks. It sets the chunk window
 // size and the batch size for reloading pages.
 func (sel *selection) divideMemory() {
-	left := max(sel.s.share(sel.want)-sel.pinned.Load()-sel.retained.Load(), 0)
+	available := max(sel.s.share(sel.want)-sel.pinned.Load()-sel.retained.Load(), 0)
 	total, blocks := int64(0), int64(0)
 	for _, b := range sel.blocks {
 		if b.count > 0 {
@@ -169,14 +169,14 @@ func (sel *selection) divideMemory() {
 	// Use half of the memory for reloaded pages. Each block needs one batch for its series set and
 	// one for building windows.
 	if blocks > 0 && sel.rereads.Load() {
-		sel.batch = max(left/2/(2*blocks), 1)
-		left -= left / 2
+		sel.batch = max(available/2/(2*blocks), 1)
+		available -= available / 2
 	}
 
 	for _, b := range sel.blocks {
 		b.prefetcher.size = math.MaxInt64
-		if total > left {
-			b.prefetcher.size = max(left/blocks/2, 1) // Each block holds two windows, the current one and the next.
+		if total > available {
+			b.prefetcher.size = max(available/blocks/2, 1) // Each block holds two windows, the current one and the next.
 		}
 	}
 }
@@ -199,7 +199,7 @@ func (sel *selection) start() {
 // drop releases all pages and chunks, which can be read again later, and resets the memory
 // accounting.
 func (sel *selection) drop() {
-	sel.forget()
+	sel.releaseData()
 	sel.pinned.Store(0)
 	sel.maxPinned, sel.started = 0, false
 	sel.rereads.Store(true)
@@ -207,7 +207,7 @@ func (sel *selection) drop() {
 }
 
 // releaseData cancels the prefetches of all blocks and releases their chunks and pages.
-func (sel *selection) forget() {
+func (sel *selection) releaseData() {
 	for _, b := range sel.blocks {
 		if b != nil {
 			b.prefetcher.drop()
@@ -353,15 +353,15 @@ func (s *session) resume(ctx context.Context) error {
 // checkLimits returns an error if the given number of series or chunk bytes exceeds the tenant's
 // limit. Both arguments are lower bounds for the query.
 func (s *session) checkLimits(series, bytes int64) error {
-	refuse := func(what string, n, most int64, setting string) error {
-		s.l.metrics.refused.WithLabelValues(setting).Inc()
-		return errkind.New(errkind.Unprocessable, "query reads at least %d %s, but the limit for tenant %s is %d (%s): select fewer series or a shorter time range", n, what, s.tenant, most, setting)
+	reject := func(unit string, n, limit int64, setting string) error {
+		s.l.metrics.rejected.WithLabelValues(setting).Inc()
+		return errkind.New(errkind.Unprocessable, "query reads at least %d %s, but the limit for tenant %s is %d (%s): select fewer series or a shorter time range", n, unit, s.tenant, limit, setting)
 	}
-	if most := int64(s.l.limits.MaxFetchedSeriesPerQuery(s.tenant)); most > 0 && series > most {
-		return refuse("series", series, most, "max_fetched_series_per_query")
+	if limit := int64(s.l.limits.MaxFetchedSeriesPerQuery(s.tenant)); limit > 0 && series > limit {
+		return reject("series", series, limit, "max_fetched_series_per_query")
 	}
-	if most := s.l.limits.MaxFetchedChunkBytesPerQuery(s.tenant); most > 0 && bytes > most {
-		return refuse("bytes of chunks from blocks", bytes, most, "max_fetched_chunk_bytes_per_query")
+	if limit := s.l.limits.MaxFetchedChunkBytesPerQuery(s.tenant); limit > 0 && bytes > limit {
+		return reject("bytes of chunks from blocks", bytes, limit, "max_fetched_chunk_bytes_per_query")
 	}
 	return nil
 }
@@ -374,7 +374,7 @@ func (sel *selection) checkEstimate() error {
 		return nil
 	}
 
-	most, bytes := int64(0), sel.s.chunkBytes.Load()
+	maxSeries, bytes := int64(0), sel.s.chunkBytes.Load()
 	for _, b := range sel.blocks {
 		if !nameOnly(b.matchers) {
 			continue
@@ -389,16 +389,16 @@ func (sel *selection) checkEstimate() error {
 				}
 			}
 		}
-		most = max(most, series)
+		maxSeries = max(maxSeries, series)
 	}
-	return sel.s.checkLimits(most, bytes)
+	return sel.s.checkLimits(maxSeries, bytes)
 }
 
 // retain accounts for n bytes that stay allocated for the lifetime of the selection. It returns an
 // error if the total exceeds half of the selection's memory.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
-		sel.s.l.metrics.refused.WithLabelValues("query_share").Inc()
+		sel.s.l.metrics.rejected.WithLabelValues("query_share").Inc()
 		return errkind.New(errkind.Unprocessable, "query needs more than %d bytes to track its series, which is over half of its memory limit of %d (chunkstore.memory.query_share): select fewer series or a shorter time range", kept, got)
 	}
 	return nil

@@ -45,10 +45,10 @@ func expand(t testing.TB, sets []storage.ChunkSeriesSet) (all []storage.ChunkSer
 
 // If the first Select of a session holds all of the pool's memory, a second Select must neither
 // wait for that memory nor exceed the pool.
-func TestSelectsOfAQueryShareItsMemory(t *testing.T) {
+func TestSelectsShareSessionMemory(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	for _, bytes := range []int64{50_000, 600_000, 1_500_000, 64 << 20} {
-		r := g.setup(t, func(o *setting) { o.pool = budget.PoolConfig{Bytes: bytes, MaxWait: time.Minute} })
+		r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: bytes, MaxWait: time.Minute} })
 		s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 		var all [][]storage.ChunkSeries
 		for metric := range 3 {
@@ -75,9 +75,9 @@ func TestSelectsOfAQueryShareItsMemory(t *testing.T) {
 
 // After Yield, another query can use the memory. The session resumes once memory is available
 // again.
-func TestYieldGivesAllMemoryBack(t *testing.T) {
+func TestYieldReleasesAllMemory(t *testing.T) {
 	g := newGrid(t, smallGrid, 3)
-	r := g.setup(t, func(o *setting) { o.pool = budget.PoolConfig{Bytes: 900_000, MaxWait: time.Minute} })
+	r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 900_000, MaxWait: time.Minute} })
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	sets, err := s.Select(t.Context(), nil, everything)
 	require.NoError(t, err)
@@ -99,9 +99,9 @@ func TestYieldGivesAllMemoryBack(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestNoMemoryInTimeIsLimited(t *testing.T) {
+func TestMemoryWaitTimeoutReturnsLimited(t *testing.T) {
 	g := newGrid(t, smallGrid, 2)
-	r := g.setup(t, func(o *setting) { o.pool = budget.PoolConfig{Bytes: 1 << 20, MaxWait: time.Millisecond} })
+	r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 1 << 20, MaxWait: time.Millisecond} })
 	all, ok := r.pool.TryAcquire("another", 1<<20)
 	require.True(t, ok)
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
@@ -109,17 +109,17 @@ func TestNoMemoryInTimeIsLimited(t *testing.T) {
 	require.Equal(t, errkind.Limited, errkind.Of(err), "%v", err)
 	late, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
-	patient := g.setup(t, func(o *setting) { o.pool = budget.PoolConfig{Bytes: 1 << 20} })
-	most, ok := patient.pool.TryAcquire("another", 1<<20)
+	noMaxWait := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 1 << 20} })
+	release, ok := noMaxWait.pool.TryAcquire("another", 1<<20)
 	require.True(t, ok)
-	waiting := patient.local.Session(tenantID, g.blocks[:1], 0, 1<<60)
+	waiting := noMaxWait.local.Session(tenantID, g.blocks[:1], 0, 1<<60)
 	_, err = waiting.LabelValues(t.Context(), "pod", nil) // Load the directory into the cache.
 	require.NoError(t, err)
 	_, err = waiting.Select(late, nil, everything)
 	require.Equal(t, errkind.Limited, errkind.Of(err), "%v", err)
 	require.NotContains(t, err.Error(), g.bkt.Name())
 	require.NoError(t, waiting.Close())
-	most()
+	release()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err = s.LabelValues(ctx, "pod", nil, everything)
@@ -132,12 +132,12 @@ func TestNoMemoryInTimeIsLimited(t *testing.T) {
 
 // A query is rejected if the series data that it must keep until the end does not fit in its
 // memory.
-func TestTooManySeriesToRememberAreRefused(t *testing.T) {
+func TestSelectRejectsSeriesExceedingMemory(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	for i := range g.blocks {
 		g.blocks[i].Labels = map[string]string{"replica": "a"}
 	}
-	r := g.setup(t, func(o *setting) { o.pool = budget.PoolConfig{Bytes: 500_000} })
+	r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 500_000} })
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	_, err := s.Select(t.Context(), nil, everything)
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err), "%v", err)
@@ -154,7 +154,7 @@ func TestEqualSeriesOfBlocksShareTheirLabels(t *testing.T) {
 		for i := range g.blocks {
 			g.blocks[i].Labels = external
 		}
-		s := g.setup(t).local.Session(tenantID, g.blocks, 0, 1<<60)
+		s := g.newReader(t).local.Session(tenantID, g.blocks, 0, 1<<60)
 		sets, err := s.Select(t.Context(), nil, everything)
 		require.NoError(t, err)
 		for range 900 {
@@ -177,11 +177,11 @@ func TestEqualSeriesOfBlocksShareTheirLabels(t *testing.T) {
 func TestLimits(t *testing.T) {
 	g := newGrid(t, smallGrid, 4)
 	name, pod := equal(labels.MetricName, g.grid.Metric(1)), labels.MustNewMatcher(labels.MatchRegexp, "pod", ".+")
-	series := func(o *setting) { o.limits.series = 299 }
-	bytes := func(o *setting) { o.limits.bytes = 10_000 }
+	series := func(o *readerOptions) { o.limits.series = 299 }
+	bytes := func(o *readerOptions) { o.limits.bytes = 10_000 }
 	for _, c := range []struct {
-		what     string
-		limit    func(*setting)
+		name     string
+		limit    func(*readerOptions)
 		matchers []*labels.Matcher
 		hints    *storage.SelectHints
 		pages    bool // Whether pages are read.
@@ -194,8 +194,8 @@ func TestLimits(t *testing.T) {
 		{"series alone", bytes, []*labels.Matcher{name}, &storage.SelectHints{End: 1 << 60, Func: "series"}, true, ""},
 		{"few series", series, []*labels.Matcher{name, equal("zone", "a")}, nil, true, ""},
 	} {
-		t.Run(c.what, func(t *testing.T) {
-			r := g.setup(t, c.limit)
+		t.Run(c.name, func(t *testing.T) {
+			r := g.newReader(t, c.limit)
 			s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 			defer func() { require.NoError(t, s.Close()) }()
 			_, err := s.LabelValues(t.Context(), "pod", nil) // Load the directories into the cache.
@@ -216,9 +216,9 @@ func TestLimits(t *testing.T) {
 
 // After Yield, a session must reload its pages in small batches, even if all pages fit in memory
 // before.
-func TestPagesReadAgainAreFew(t *testing.T) {
+func TestPagesAreReloadedInBatchesAfterYield(t *testing.T) {
 	g := newGrid(t, blockgen.Grid{Metrics: 12, Series: 300, Interval: 3_600_000, Start: smallGrid.Start}, 1)
-	r := g.setup(t)
+	r := g.newReader(t)
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	ctx, cost := readcost.New(t.Context())
 	sets, err := s.Select(ctx, nil, everything)

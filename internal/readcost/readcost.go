@@ -26,7 +26,7 @@ const (
 	CachedBytes                  // Bytes read from the disk cache instead of the bucket.
 	CachedPages                  // Series index pages found in the memory cache.
 	ReceivedBytes                // Bytes received from ingesters and store-gateways.
-	figures
+	numCounters
 )
 
 // WaitReason identifies the resource or component that a query is waiting for.
@@ -40,18 +40,18 @@ const (
 	BlocksReady      // Series and chunks from blocks.
 	Evaluation       // Evaluation by other goroutines of the same query.
 	Client           // The client that reads the response.
-	waits
+	numWaitReasons
 )
 
 // Cost accumulates the resource usage of one query. It is safe for concurrent use. All methods can
 // be called on a nil *Cost, and then do nothing.
 type Cost struct {
-	counts [figures]atomic.Int64
+	counts [numCounters]atomic.Int64
 
 	mu      sync.Mutex
 	waiting Wait
-	since   time.Time            // Start of the current wait.
-	waited  [waits]time.Duration // Total duration of finished waits, by reason.
+	since   time.Time                     // Start of the current wait.
+	waited  [numWaitReasons]time.Duration // Total duration of finished waits, by reason.
 	workers int
 	// worked is the total duration of finished work, minus the start time of each active worker
 	// relative to began. Adding workers times the time since began gives the total work time so
@@ -106,7 +106,7 @@ func (c *Cost) Wait(on Wait) (end func()) {
 	c.waiting, c.since = on, time.Now()
 	works := c.workers > 0
 	if works {
-		c.work(-1, c.since)
+		c.addWorkers(-1, c.since)
 	}
 
 	return func() {
@@ -116,7 +116,7 @@ func (c *Cost) Wait(on Wait) (end func()) {
 		c.waited[on] += now.Sub(c.since)
 		c.waiting = Nothing
 		if works {
-			c.work(1, now)
+			c.addWorkers(1, now)
 		}
 	}
 }
@@ -129,16 +129,16 @@ func (c *Cost) Work() (end func()) {
 	change := func(by int) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.work(by, time.Now())
+		c.addWorkers(by, time.Now())
 	}
 	change(1)
 	return func() { change(-1) }
 }
 
 // addWorkers changes the number of active workers at time now. c.mu must be held.
-func (c *Cost) work(by int, now time.Time) {
-	c.workers += by
-	c.worked -= time.Duration(by) * now.Sub(c.began)
+func (c *Cost) addWorkers(delta int, now time.Time) {
+	c.workers += delta
+	c.worked -= time.Duration(delta) * now.Sub(c.began)
 }
 
 // Times is a snapshot of a query's current wait reason and of the time that it has spent waiting
@@ -146,7 +146,7 @@ func (c *Cost) work(by int, now time.Time) {
 type Times struct {
 	Total   time.Duration // Time since New was called.
 	Waiting Wait
-	Waited  [waits]time.Duration
+	Waited  [numWaitReasons]time.Duration
 	// Worked is the sum of the time that all goroutines worked for the query. It equals CPU time if
 	// each goroutine had its own core.
 	Worked time.Duration

@@ -45,7 +45,7 @@ func TestTimes(t *testing.T) {
 	})
 }
 
-func TestNobodyWantsToKnow(t *testing.T) {
+func TestNilCostIsNoop(t *testing.T) {
 	c := Of(t.Context())
 	require.Nil(t, c)
 	c.Add(Series, 1)

@@ -21,7 +21,7 @@ type Frame []byte
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-var errDamaged = errors.New("frame checksum mismatch")
+var errChecksum = errors.New("frame checksum mismatch")
 
 // Codec is a gRPC codec for *Frame messages. It appends the frame's CRC-32C as four little-endian
 // bytes and verifies it on receipt.
@@ -49,7 +49,7 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	all := data.Materialize()
 	n := len(all) - crc32.Size
 	if n < 0 || crc32.Checksum(all[:n], castagnoli) != binary.LittleEndian.Uint32(all[n:]) {
-		return errDamaged
+		return errChecksum
 	}
 	*f = all[:n:n]
 	return nil
@@ -113,9 +113,9 @@ func (d *Decoder) Varint() int64 {
 }
 
 // Number reads an unsigned varint and fails if it is greater than limit.
-func (d *Decoder) Number(most int) int {
+func (d *Decoder) Number(limit int) int {
 	v := d.Uvarint()
-	if v > uint64(most) {
+	if v > uint64(limit) {
 		d.Fail()
 		return 0
 	}

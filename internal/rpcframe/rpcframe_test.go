@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-func TestAFrameArrivesAsItWasSent(t *testing.T) {
+func TestCodecRoundTrip(t *testing.T) {
 	for _, want := range []string{"", "x", "a longer one"} {
 		sent := Frame(want)
 		data, err := Codec{}.Marshal(&sent)
@@ -23,21 +23,21 @@ func TestAFrameArrivesAsItWasSent(t *testing.T) {
 	require.ErrorContains(t, Codec{}.Unmarshal(nil, new(string)), "is not a frame")
 }
 
-func TestDamageIsAnError(t *testing.T) {
+func TestCodecDetectsCorruption(t *testing.T) {
 	sent := Frame("some bytes")
 	data, err := Codec{}.Marshal(&sent)
 	require.NoError(t, err)
 	whole := data.Materialize()
 	for i := range whole {
-		damaged := append([]byte(nil), whole...)
-		damaged[i] ^= 4
+		corrupt := append([]byte(nil), whole...)
+		corrupt[i] ^= 4
 		var got Frame
-		require.ErrorIs(t, Codec{}.Unmarshal(mem.BufferSlice{mem.SliceBuffer(damaged)}, &got), errDamaged)
-		require.ErrorIs(t, Codec{}.Unmarshal(mem.BufferSlice{mem.SliceBuffer(whole[:i])}, &got), errDamaged)
+		require.ErrorIs(t, Codec{}.Unmarshal(mem.BufferSlice{mem.SliceBuffer(corrupt)}, &got), errChecksum)
+		require.ErrorIs(t, Codec{}.Unmarshal(mem.BufferSlice{mem.SliceBuffer(whole[:i])}, &got), errChecksum)
 	}
 }
 
-func TestFieldsAreReadAsTheyWereAppended(t *testing.T) {
+func TestDecoderReadsAppendedFields(t *testing.T) {
 	frame := []byte{7}
 	frame = binary.AppendUvarint(frame, math.MaxUint64)
 	frame = binary.AppendVarint(frame, math.MinInt64)
@@ -59,7 +59,7 @@ func TestFieldsAreReadAsTheyWereAppended(t *testing.T) {
 	}
 }
 
-func TestANumberHasABound(t *testing.T) {
+func TestNumberRejectsValueAboveLimit(t *testing.T) {
 	d := NewDecoder(binary.AppendUvarint(nil, 10))
 	require.Zero(t, d.Number(9))
 	require.ErrorIs(t, d.Err(), ErrCut)
