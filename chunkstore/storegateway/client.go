@@ -24,8 +24,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Client is a reader.Source whose blocks store-gateways read. Which member is asked for a block decides where it is
-// cached, and nothing else. Safe for concurrent use.
+// Client is a reader.Source that reads blocks through store-gateways. Any store-gateway can serve
+// any block, so the choice of store-gateway only affects where the block is cached. Client is safe
+// for concurrent use.
 type Client struct {
 	members Members
 	log     *slog.Logger
@@ -35,20 +36,22 @@ type Client struct {
 
 var _ reader.Source = (*Client)(nil)
 
-// NewClient returns a client of the members over connections of conns, which it does not close. It connects to nobody yet.
+// NewClient returns a Client for the store-gateways in members. It uses the connections in conns,
+// which the caller remains responsible for closing. NewClient opens no connections.
 func NewClient(members Members, conns *grpcpool.Pool, log *slog.Logger, reg prometheus.Registerer) *Client {
 	rpc := seriesrpc.NewClient(service(), conns, "duramen_storegateway_client_", reg)
 	return &Client{members: members, log: log, conns: conns, rpc: rpc}
 }
 
-// MemberState is a member and what is known of the connection to it: idle, connecting, ready, failing, or none.
+// MemberState describes a store-gateway and the state of the connection to it: idle, connecting,
+// ready, failing or none.
 type MemberState struct {
 	ID         string `json:"id"`
 	Address    string `json:"address"`
 	Connection string `json:"connection"`
 }
 
-// States returns the members of now.
+// States returns the current store-gateways and their connection states.
 func (c *Client) States() []MemberState {
 	var states []MemberState
 	for _, m := range c.members.StoreGateways() {
@@ -57,7 +60,8 @@ func (c *Client) States() []MemberState {
 	return states
 }
 
-// Session implements reader.Source. The members are those of now.
+// Session implements reader.Source. The session uses the store-gateways that are known at the time
+// of the call.
 func (c *Client) Session(tenantID string, blocks []manifest.Block, mint, maxt int64) reader.Session {
 	members := c.members.StoreGateways()
 	s := &session{client: c, tenant: tenantID, members: members, blocks: blocks, mint: mint, maxt: maxt}
@@ -67,13 +71,14 @@ func (c *Client) Session(tenantID string, blocks []manifest.Block, mint, maxt in
 	return s
 }
 
-// session is a reader.Session over several members. Each Select and each question for labels has calls of its own.
+// session is a reader.Session that distributes its blocks over store-gateways. Each Select and each
+// label query makes its own gRPC calls.
 type session struct {
 	client     *Client
 	tenant     string
 	members    []Member
 	blocks     []manifest.Block
-	assigned   []int // by block, the member to ask first
+	assigned   []int // For each block, the index of the member to try first.
 	mint, maxt int64
 
 	selects []*seriesrpc.Select
@@ -89,13 +94,14 @@ func (s *session) Close() error {
 	return nil
 }
 
-// Select implements reader.Session. It returns when all members have begun to answer.
+// Select implements reader.Session. It returns once the response for every block has started.
 func (s *session) Select(
 	ctx context.Context, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) (_ []storage.ChunkSeriesSet, err error) {
 	ctx, span := tracing.Start(ctx, "storegateway.select")
 	defer func() { span.Fail(err); span.End() }()
 	span.Int("blocks", int64(len(s.blocks)))
+
 	sel, ctx := seriesrpc.NewSelect(s.outgoing(ctx), len(s.blocks), seriesrpc.ChunksLater)
 	s.selects = append(s.selects, sel)
 	a, cost := failover{s: s, failed: map[int][]*failure{}}, readcost.Of(ctx)
@@ -114,10 +120,12 @@ func (s *session) Select(
 		}
 		return err
 	}
+
 	if err := a.askAll(s.allBlocks()); err != nil {
 		sel.Close()
 		return nil, err
 	}
+
 	sets := make([]storage.ChunkSeriesSet, len(s.blocks))
 	for i, set := range sel.Sets() {
 		sets[i] = set
@@ -131,8 +139,9 @@ func (s *session) LabelNames(
 	return s.LabelValues(ctx, "", hints, matchers...)
 }
 
-// LabelValues implements reader.Session. It asks all members and returns the union of their answers: as each gives its first ones
-// up to the limit, the first ones of the union are those of all.
+// LabelValues implements reader.Session. It returns the union of the values from all store-gateways
+// that serve the session's blocks. Each store-gateway returns its smallest values up to the limit,
+// so truncating the sorted union gives the correct result.
 func (s *session) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, error) {
@@ -146,10 +155,12 @@ func (s *session) LabelValues(
 		if err != nil {
 			return err
 		}
+
 		var values []string
 		if err := call.Value(&values); err != nil {
 			return err
 		}
+
 		mu.Lock()
 		defer mu.Unlock()
 		all = append(all, values...)
@@ -158,6 +169,7 @@ func (s *session) LabelValues(
 	if err := a.askAll(s.allBlocks()); err != nil {
 		return nil, err
 	}
+
 	slices.Sort(all)
 	all = slices.Compact(all)
 	if hints != nil && hints.Limit > 0 && len(all) > hints.Limit {
@@ -178,30 +190,33 @@ func (s *session) request(blocks []int, matchers []*labels.Matcher) *request {
 	r := &request{MinTime: s.mint, MaxTime: s.maxt, Matchers: ingesterapi.Matchers(matchers)}
 	for _, n := range blocks {
 		b := s.blocks[n]
-		b.Sources = nil // hundreds for a compacted block, and nothing to a reader
+		b.Sources = nil // Readers do not need the sources, and a compacted block has hundreds.
 		r.Blocks = append(r.Blocks, b)
 	}
 	return r
 }
 
-// outgoing names the tenant in the metadata of calls.
+// outgoing returns a context with the tenant ID in the outgoing gRPC metadata.
 func (s *session) outgoing(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, tenant.MetadataKey, s.tenant)
 }
 
-// task is blocks, by their numbers in the session, that are asked of one member.
+// task is one request to a store-gateway. It holds the member index and the indexes of the
+// requested blocks in the session.
 type task struct {
 	member int
 	blocks []int
 }
 
-// failure is why a member did not give an answer.
+// failure is the error of a request to one store-gateway.
 type failure struct {
 	member Member
 	err    error
 }
 
-// Error says whose bucket lacks an object: a gateway on another bucket than its querier's looks like a loss of data.
+// Error implements error. For a missing object, it points out that the store-gateway's bucket lacks
+// the object. A store-gateway that uses a different bucket than the querier would otherwise look
+// like data loss.
 func (f *failure) Error() string {
 	if errors.Is(f.err, reader.ErrGone) {
 		return fmt.Sprintf("store-gateway %s does not find it in its bucket: %v", f.member, f.err)
@@ -211,26 +226,30 @@ func (f *failure) Error() string {
 
 func (f *failure) Unwrap() error { return f.err }
 
-// failover asks members for blocks, and others in place of those that have failed.
+// failover requests blocks from store-gateways and retries failed requests on other store-gateways.
 type failover struct {
 	s      *session
-	ask    func(task) error   // is called from several goroutines
-	failed map[int][]*failure // by block
+	ask    func(task) error   // Sends one request. It is called concurrently.
+	failed map[int][]*failure // Failures so far, by block index.
 }
 
-// askAll asks for blocks, several members at a time, until each block has its answer. One for which nobody is left is an error.
+// requestAll requests the blocks from their store-gateways concurrently and retries failed requests
+// on other members. It returns an error if a failure is not retryable or if all members have failed
+// for a block.
 func (a *failover) askAll(blocks []int) error {
 	for len(blocks) > 0 {
 		tasks, err := a.plan(blocks)
 		if err != nil {
 			return err
 		}
+
 		errs := make([]error, len(tasks))
 		var wg sync.WaitGroup
 		for i, t := range tasks {
 			wg.Go(func() { errs[i] = a.ask(t) })
 		}
 		wg.Wait()
+
 		blocks = nil
 		for i, t := range tasks {
 			if errs[i] == nil {
@@ -245,7 +264,7 @@ func (a *failover) askAll(blocks []int) error {
 	return nil
 }
 
-// plan says whom to ask for each of blocks.
+// plan picks a store-gateway for each block and groups the blocks into one task per store-gateway.
 func (a *failover) plan(blocks []int) ([]task, error) {
 	byMember := map[int][]int{}
 	for _, b := range blocks {
@@ -255,6 +274,7 @@ func (a *failover) plan(blocks []int) ([]task, error) {
 		}
 		byMember[m] = append(byMember[m], b)
 	}
+
 	tasks := make([]task, 0, len(byMember))
 	for m, list := range byMember {
 		tasks = append(tasks, task{m, list})
@@ -263,12 +283,14 @@ func (a *failover) plan(blocks []int) ([]task, error) {
 	return tasks, nil
 }
 
-// pick returns the member that the session has chosen for a block, or the next in the block's order that has not failed.
+// pick returns the member to try next for a block. This is the assigned member at first. After a
+// failure, it is the most preferred member that has not failed for the block.
 func (a *failover) pick(block int) (member int, err error) {
 	failures := a.failed[block]
 	if len(failures) == 0 && len(a.s.members) > 0 {
 		return a.s.assigned[block], nil
 	}
+
 	errs := make([]error, len(failures))
 	for i, f := range failures {
 		errs[i] = f
@@ -279,6 +301,7 @@ func (a *failover) pick(block int) (member int, err error) {
 			return m, nil
 		}
 	}
+
 	if len(failures) == 0 {
 		return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: no store-gateway is known", id, a.s.tenant)
 	}
@@ -286,12 +309,14 @@ func (a *failover) pick(block int) (member int, err error) {
 		errors.Join(errs...))
 }
 
-// noteFailure records that a member failed. The error is not nil when another one would say the same.
+// recordFailure records that a task's store-gateway failed. It returns an error if the failure is
+// not retryable, because another store-gateway would fail in the same way.
 func (a *failover) noteFailure(t task, err error) error {
 	f := &failure{a.s.members[t.member], err}
 	if errkind.Of(err) != errkind.Unavailable || errors.Is(err, reader.ErrGone) || errors.Is(err, context.DeadlineExceeded) {
 		return f
 	}
+
 	a.s.client.log.Debug("store-gateway failed", "tenant", a.s.tenant, "member", f.member.ID, "blocks", len(t.blocks), "err", err)
 	for _, b := range t.blocks {
 		a.failed[b] = append(a.failed[b], f)

@@ -24,7 +24,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestItAnswersAsTheSourceDoes: whatever the blocks, the spreading and the order of reading.
+// The client must return the same data as the source for any blocks, number of members and reading
+// order.
 func TestItAnswersAsTheSourceDoes(t *testing.T) {
 	r := seeded(t)
 	for i := range 8 {
@@ -76,11 +77,12 @@ func TestASessionWithoutBlocks(t *testing.T) {
 	require.NoError(t, session.Close())
 }
 
-// TestAMergeReadsWithoutSeeking: neither the engine's order nor that of a remote read costs more than the chunks once.
+// Reading in the order of the PromQL engine or of remote read must transfer each chunk exactly
+// once.
 func TestAMergeReadsWithoutSeeking(t *testing.T) {
 	for _, later := range []bool{true, false} {
 		source := &memorySource{blocks: evenBlocks(10, 150, 5, 400)}
-		for n, b := range blockList(10) { // the blocks do not all have the same series
+		for n, b := range blockList(10) { // Give each block different series.
 			source.blocks[b.ULID] = source.blocks[b.ULID][n*n:]
 		}
 		c := startClient(t, startMember(t, "a", source))
@@ -103,13 +105,13 @@ func TestAMergeReadsWithoutSeeking(t *testing.T) {
 	}
 }
 
-// wireBytes is more than gRPC takes of a stream that nobody reads, and a frame.
+// wireBytes exceeds the gRPC flow control window of an unread stream plus one frame.
 const wireBytes = 1 << 20
 
-// TestASelectThatNobodyReadsCostsAWindow: of the labels, and nothing of the chunks.
+// An unread Select must transfer at most one flow control window of labels, and no chunks.
 func TestASelectThatNobodyReadsCostsAWindow(t *testing.T) {
 	const all = 80_000
-	source := &memorySource{blocks: evenBlocks(1, all, 1, 10)} // labels of some 13 bytes on the wire
+	source := &memorySource{blocks: evenBlocks(1, all, 1, 10)} // Each label set takes about 13 bytes on the wire.
 	member := startMember(t, "a", source)
 	member.server.rpc.YieldTimeout = 100 * time.Millisecond
 	c := startClient(t, member)
@@ -121,7 +123,7 @@ func TestASelectThatNobodyReadsCostsAWindow(t *testing.T) {
 		defer source.mu.Unlock()
 		return source.yields > 0
 	})
-	for range 100 { // the rest comes as it is read
+	for range 100 { // Further series arrive as they are read.
 		require.True(t, sets[0].Next())
 	}
 	series, chunks, _, _ := source.counts()
@@ -130,7 +132,8 @@ func TestASelectThatNobodyReadsCostsAWindow(t *testing.T) {
 	require.NoError(t, session.Close())
 }
 
-// TestASlowReaderHoldsAWindow: the server reads no further ahead than the wire takes, and gives back what the source read ahead.
+// With a slow client, the server must read no further ahead than flow control allows, and must
+// release prefetched memory.
 func TestASlowReaderHoldsAWindow(t *testing.T) {
 	const size = 16 << 10
 	source := &memorySource{blocks: evenBlocks(3, 100, 4, size)} // 19 MiB
@@ -155,7 +158,7 @@ func TestASlowReaderHoldsAWindow(t *testing.T) {
 	})
 	_, _, bytes, _ := source.counts()
 	require.LessOrEqual(t, bytes, 20*3*4*size+wireBytes)
-	got, err := readOneByOne(sets) // what is left is all there
+	got, err := readOneByOne(sets) // The remaining series must be complete.
 	require.NoError(t, err)
 	for b := range got {
 		require.Len(t, got[b], 80)
@@ -163,7 +166,7 @@ func TestASlowReaderHoldsAWindow(t *testing.T) {
 	require.NoError(t, session.Close())
 }
 
-// TestSkippedSeriesDoNotHoldTheWindow: a reader that leaves out most series gets those that it asks for.
+// A client that skips the chunks of most series must still receive the chunks that it reads.
 func TestSkippedSeriesDoNotHoldTheWindow(t *testing.T) {
 	const size = 20 << 10
 	source := &memorySource{blocks: evenBlocks(2, 400, 1, size)}
@@ -227,7 +230,7 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 	}
 }
 
-// TestAMemberThatIsAway: its blocks are asked of the others, whatever is asked.
+// Series and label queries must fail over to the other members if one member is down.
 func TestAMemberThatIsAway(t *testing.T) {
 	blocks := blockList(12)
 	source := &memorySource{blocks: evenBlocks(12, 5, 2, 10)}
@@ -267,7 +270,7 @@ func TestAMemberThatIsAway(t *testing.T) {
 	eventually(t, "the member is found again", func() bool { return whole() == nil })
 }
 
-// TestABucketThatIsAwayAtOneMember: each other member is asked once.
+// If a member cannot reach the bucket, each other member is tried at most once.
 func TestABucketThatIsAwayAtOneMember(t *testing.T) {
 	var asked atomic.Int32
 	bad := &memorySource{blocks: evenBlocks(6, 3, 1, 10), before: func(context.Context, string) error {
@@ -304,7 +307,8 @@ func TestNobodyToAsk(t *testing.T) {
 	isKind(t, err, errkind.Unavailable)
 }
 
-// TestAMemberThatDiesInTheMiddle: the answer is the same, wherever it dies, or with nobody left an error.
+// If a member stops at any point of its response, the result must be unchanged. If there is no
+// other member, the query may fail instead.
 func TestAMemberThatDiesInTheMiddle(t *testing.T) {
 	r := seeded(t)
 	for i := range 10 {
@@ -316,7 +320,7 @@ func TestAMemberThatDiesInTheMiddle(t *testing.T) {
 		left.Store(int64(r.IntN(600)))
 		source := &memorySource{blocks: data, before: func(context.Context, string) error {
 			if left.Add(-1) == 0 {
-				go dying.grpc.Stop() // waits for this very call
+				go dying.grpc.Stop() // Stop waits for this call, so it must run in a goroutine.
 			}
 			return nil
 		}}
@@ -355,7 +359,8 @@ func TestAMemberThatDiesInTheMiddle(t *testing.T) {
 
 const manySeries = 16_384
 
-// TestMembersThatDisagree: a replacement that shows other series ends the query, although a third member would answer.
+// If the replacement member returns different series, the query must fail, even though a third
+// member is available.
 func TestMembersThatDisagree(t *testing.T) {
 	blocks := blockList(1)
 	id := blocks[0].ULID
@@ -380,7 +385,8 @@ func TestMembersThatDisagree(t *testing.T) {
 	require.Zero(t, series, "the third member is asked")
 }
 
-// TestAMemberThatDisagreesAndGoesAway leaves nothing in the answer, although it never shows all of its series.
+// A member that returns different series and fails before the mismatch is detected must not affect
+// the result.
 func TestAMemberThatDisagreesAndGoesAway(t *testing.T) {
 	blocks := blockList(1)
 	id := blocks[0].ULID
@@ -433,12 +439,12 @@ func TestLabels(t *testing.T) {
 	}
 }
 
-// TestEndingReachesTheOtherSide: who closes a session or is out of time does not leave the server at work.
+// Cancellation, a deadline and closing the session must all stop the work on the server.
 func TestEndingReachesTheOtherSide(t *testing.T) {
 	for _, at := range []string{"select", "series", "chunk", "labels"} {
 		for _, how := range []string{"cancel", "deadline", "close"} {
 			if how == "close" && (at == "select" || at == "labels") {
-				continue // a session is for one goroutine
+				continue // A session is not safe for concurrent use.
 			}
 			t.Run(at+" "+how, func(t *testing.T) {
 				reached := make(chan struct{}, 1)
@@ -489,7 +495,7 @@ func TestEndingReachesTheOtherSide(t *testing.T) {
 	}
 }
 
-// TestAChunkLargerThanTheWindow, after a seek, which begins with a small one.
+// Chunks that exceed the flow control window must be readable in any order.
 func TestAChunkLargerThanTheWindow(t *testing.T) {
 	source := &memorySource{blocks: evenBlocks(1, 5, 3, 700<<10)}
 	session := startClient(t, startMember(t, "a", source)).Session("t", blockList(1), 0, 1<<40)
@@ -508,7 +514,8 @@ func TestAChunkLargerThanTheWindow(t *testing.T) {
 	}
 }
 
-// TestTheReadersSessionsCanYield: else a slow querier would keep memory from others.
+// BucketSource sessions must implement Yielder. Otherwise a slow querier would hold memory that
+// other queries need.
 func TestTheReadersSessionsCanYield(t *testing.T) {
 	local, err := reader.NewBucketSource(reader.Config{}, bucket.NewInMemory(), nil, nil, nil, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)

@@ -12,15 +12,16 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// Member is a store-gateway.
+// Member identifies one store-gateway instance.
 type Member struct {
-	// ID is for ever the same for the same caches; it decides which blocks are asked of it.
+	// ID determines which blocks are assigned to the store-gateway. It must stay the same as long
+	// as the store-gateway keeps its caches.
 	ID string
-	// Address is host:port.
+	// Address is the gRPC address as host:port.
 	Address string
 }
 
-// String returns how errors name the member.
+// String returns the member's ID and address for use in error messages.
 func (m Member) String() string {
 	if m.ID == m.Address {
 		return m.ID
@@ -28,10 +29,11 @@ func (m Member) String() string {
 	return fmt.Sprintf("%s (%s)", m.ID, m.Address)
 }
 
-// Members says which store-gateways there are at the moment. The list must not be changed afterwards.
+// Members provides the current list of store-gateways. A returned slice must not be modified
+// afterwards.
 type Members interface{ StoreGateways() []Member }
 
-// StaticMembers is a list that does not change: each address is its own ID.
+// StaticMembers is a fixed list of store-gateway addresses. Each address is also the member's ID.
 type StaticMembers []string
 
 // StoreGateways implements Members.
@@ -43,13 +45,15 @@ func (s StaticMembers) StoreGateways() []Member {
 	return members
 }
 
-// loadFactor bounds the blocks of one session at one member to this many times the mean. Without a bound one member has
-// half as many again as the mean of a month's thirty blocks, and the query waits for it; at 1.25 a tenth of the blocks
-// are not at their first choice, where their bytes are cached.
+// loadFactor limits the blocks of one session on one store-gateway to this multiple of the mean.
+// Without a limit, a query over 30 daily blocks puts about 1.5 times the mean on one store-gateway
+// and must wait for it. At 1.25, about 10% of the blocks miss their preferred store-gateway, where
+// their data is cached.
 const loadFactor = 1.25
 
-// preference returns the members, as indexes, in the order in which they are asked for a block: rendezvous hashing, so
-// that a member that comes or goes changes the first choice of its own share of the blocks only.
+// preference returns the member indexes in the order in which they should be tried for a block. It
+// uses rendezvous hashing, so adding or removing a member changes the first choice only for that
+// member's blocks.
 func preference(members []Member, block ulid.ULID) []int {
 	scores := make([]uint64, len(members))
 	order := make([]int, len(members))
@@ -63,12 +67,13 @@ func preference(members []Member, block ulid.ULID) []int {
 func score(m Member, block ulid.ULID) uint64 {
 	var d xxhash.Digest
 	d.Reset()
-	_, _ = d.WriteString(m.ID) // never fails
+	_, _ = d.WriteString(m.ID) // Never fails.
 	_, _ = d.Write(block[:])
 	return d.Sum64()
 }
 
-// assignBlocks gives each block a member: the first in its preference that has room. It depends on nothing but its arguments.
+// assignBlocks returns a member index for each block. It picks the most preferred member that is
+// below the load limit. The result is deterministic.
 func assignBlocks(members []Member, blocks []manifest.Block) []int {
 	room := int(math.Ceil(loadFactor * float64(len(blocks)) / float64(len(members))))
 	load := make([]int, len(members))

@@ -30,8 +30,8 @@ func TestSpreadIsBounded(t *testing.T) {
 	}
 }
 
-// TestMostBlocksStayWhereTheyAreCached: the first choice of a block changes only when that member goes, or one comes that
-// takes its share; and the bound moves few blocks away from it.
+// The first choice of a block changes only if that member leaves or a new member takes over the
+// block. The load limit must move few blocks away from their first choice.
 func TestMostBlocksStayWhereTheyAreCached(t *testing.T) {
 	const n = 3000
 	five := memberNames(5)

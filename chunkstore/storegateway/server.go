@@ -1,7 +1,10 @@
-// Package storegateway owns the store-gateway role: a gRPC server around a reader.Source, and a client that is a reader.Source
-// itself and spreads blocks over servers. It refuses to answer in part: what the client was not told to be whole is an
-// error that names the server, and no server ever owns a block, so any of them can answer for any. Read package
-// internal/seriesrpc next for the protocol, and package chunkstore/reader for what stands at both ends.
+// Package storegateway implements the store-gateway, which reads blocks from object storage on
+// behalf of queriers. Server exposes a reader.Source over gRPC. Client implements reader.Source by
+// distributing blocks over the servers. No server owns a block, so the client can fail over to any
+// other server.
+//
+// The client never returns a partial result. An incomplete response causes a failover or an error
+// that names the server. Package internal/seriesrpc defines the protocol.
 package storegateway
 
 import (
@@ -38,12 +41,13 @@ func service() seriesrpc.Service {
 
 const (
 	methodSelect = "Select"
-	methodLabels = "Labels" // the values of a label, or, without its name, the names of all
+	methodLabels = "Labels" // Returns the values of a label, or all label names if the request has no label name.
 )
 
-// request is what a call asks of some blocks. Its tenant is in the metadata.
+// request is the JSON request of both store-gateway methods. The tenant ID is sent in the gRPC
+// metadata.
 type request struct {
-	// Blocks are entries of a manifest, without their sources.
+	// Blocks are the manifest entries of the blocks to read, without their Sources.
 	Blocks []manifest.Block `json:"blocks"`
 	// MinTime and MaxTime are both inclusive, in milliseconds since the Unix epoch.
 	MinTime     int64                 `json:"min_time"`
@@ -54,7 +58,7 @@ type request struct {
 	LabelName   []byte                `json:"label_name,omitempty"`
 }
 
-// check returns the matchers of a request that can be answered.
+// validate checks the request and returns its parsed matchers.
 func (r *request) check() ([]*labels.Matcher, error) {
 	if len(r.Blocks) == 0 {
 		return nil, errkind.New(errkind.Invalid, "the request names no block")
@@ -70,10 +74,11 @@ func (r *request) check() ([]*labels.Matcher, error) {
 	return matchers, errkind.Wrap(errkind.Invalid, err)
 }
 
-// Yielder is a session that can give back the memory of what it has read ahead, and read it again later.
+// Yielder is implemented by sessions that can release their prefetched data and fetch it again
+// later.
 type Yielder interface{ Yield() }
 
-// Server answers other processes from a source. Safe for concurrent use.
+// Server serves the blocks of a reader.Source to queriers over gRPC. It is safe for concurrent use.
 type Server struct {
 	rpc    *seriesrpc.Server
 	source reader.Source
@@ -83,18 +88,20 @@ type Server struct {
 	calls map[*Call]struct{}
 }
 
-// NewServer returns a server of what source has. It starts nothing: register it at a gRPC server that passes frames of
-// package rpcframe, and whose interceptor puts the tenant into the context.
+// NewServer returns a Server that reads from source. It starts no goroutines. The caller must
+// register it with a gRPC server that uses rpcframe.Codec and has an interceptor that puts the
+// tenant ID into the context.
 func NewServer(source reader.Source, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Server {
 	return &Server{
 		rpc: seriesrpc.NewServer(service(), log, "duramen_storegateway_", reg), source: source, now: now, calls: map[*Call]struct{}{},
 	}
 }
 
-// Wait returns when everything that calls have begun has ended. Call it after the gRPC server has stopped.
+// Wait blocks until all goroutines started by calls have exited. Call it after the gRPC server has
+// stopped.
 func (s *Server) Wait() { s.rpc.Wait() }
 
-// Register adds the service to r.
+// Register registers the store-gateway service with r.
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	s.rpc.Register(r, map[string]seriesrpc.Handler{
 		methodSelect: s.answer(methodSelect, func(
@@ -127,7 +134,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 	})
 }
 
-// answer opens a session for the blocks of a call, in which work answers.
+// newHandler returns a handler that validates the request, opens a session for its blocks and calls
+// respond.
 func (s *Server) answer(
 	method string, work func(context.Context, *seriesrpc.Answer, *request, reader.Session, []*labels.Matcher) error,
 ) seriesrpc.Handler {
@@ -136,6 +144,7 @@ func (s *Server) answer(
 		if err != nil {
 			return err
 		}
+
 		var r request
 		if err := a.Request(&r); err != nil {
 			return err
@@ -144,6 +153,7 @@ func (s *Server) answer(
 		if err != nil {
 			return err
 		}
+
 		defer s.trackCall(id, method, len(r.Blocks))()
 		session := s.source.Session(id, r.Blocks, r.MinTime, r.MaxTime)
 		err = work(ctx, a, &r, session, matchers)
@@ -151,7 +161,7 @@ func (s *Server) answer(
 	}
 }
 
-// Call is a call that is open.
+// Call describes an in-flight request to the store-gateway.
 type Call struct {
 	Tenant string    `json:"tenant"`
 	Method string    `json:"method"`
@@ -159,7 +169,7 @@ type Call struct {
 	Began  time.Time `json:"began"`
 }
 
-// Calls returns those that are open, the oldest first.
+// Calls returns the in-flight requests, oldest first.
 func (s *Server) Calls() []Call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -173,7 +183,7 @@ func (s *Server) Calls() []Call {
 	return calls
 }
 
-// trackCall notes a call, and returns the function that ends it.
+// trackCall records an in-flight request and returns a function that removes the record.
 func (s *Server) trackCall(tenantID, method string, blocks int) func() {
 	c := &Call{Tenant: tenantID, Method: method, Blocks: blocks, Began: s.now()}
 	s.mu.Lock()

@@ -34,16 +34,17 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// memorySource is a reader.Source of blocks in memory, which counts what is taken of it and does what hooks say.
+// memorySource is an in-memory reader.Source that counts reads and can inject errors.
 type memorySource struct {
 	blocks map[ulid.ULID][]memorySeries
 
-	// before is called, when it is set, before each series and each chunk is given.
+	// before, if set, is called before each step: "select", "series", "chunk" or "labels". Its
+	// error fails the step.
 	before func(ctx context.Context, what string) error
 
 	mu       sync.Mutex
 	tenants  map[string]int
-	sessions int // open ones
+	sessions int // Number of open sessions.
 	series   int
 	chunks   int
 	bytes    int
@@ -75,7 +76,8 @@ func (m *memorySource) count(series, chunks, bytes int) {
 	m.bytes += bytes
 }
 
-// counts are the series, chunks and bytes given so far, and the sessions that are open.
+// counts returns the number of series, chunks and bytes read so far, and the number of open
+// sessions.
 func (m *memorySource) counts() (series, chunks, bytes, sessions int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -247,7 +249,7 @@ func (m *memoryIterator) Next() bool {
 func (m *memoryIterator) At() chunks.Meta { return m.c.chunks[m.at] }
 func (m *memoryIterator) Err() error      { return m.err }
 
-// block and its id from a number.
+// block returns the manifest entry of test block n.
 func block(n int) manifest.Block {
 	var id ulid.ULID
 	id[15], id[14] = byte(n), byte(n>>8)
@@ -262,7 +264,7 @@ func blockList(n int) []manifest.Block {
 	return list
 }
 
-// chunk is one of about size bytes, in which every byte depends on seed.
+// chunk returns a chunk of about size bytes whose content is derived from seed.
 func chunk(mint, maxt int64, size int, seed byte) chunks.Meta {
 	data := make([]byte, max(3, size))
 	for i := range data {
@@ -275,7 +277,7 @@ func chunk(mint, maxt int64, size int, seed byte) chunks.Meta {
 	return chunks.Meta{MinTime: mint, MaxTime: maxt, Chunk: c}
 }
 
-// randomBlocks fills blocks with random subsets of some series.
+// randomBlocks returns blocks that each hold a random subset of the same series.
 func randomBlocks(r *rand.Rand, blocks, series, most int) map[ulid.ULID][]memorySeries {
 	all := map[ulid.ULID][]memorySeries{}
 	for n := range blocks {
@@ -299,7 +301,8 @@ func randomBlocks(r *rand.Rand, blocks, series, most int) map[ulid.ULID][]memory
 	return all
 }
 
-// evenBlocks fills blocks with the same series, of chunks chunks of size bytes each.
+// evenBlocks returns blocks that all hold the same series. Each series has chunksEach chunks of
+// size bytes.
 func evenBlocks(blocks, series, chunksEach, size int) map[ulid.ULID][]memorySeries {
 	all := map[ulid.ULID][]memorySeries{}
 	for n := range blocks {
@@ -316,7 +319,7 @@ func evenBlocks(blocks, series, chunksEach, size int) map[ulid.ULID][]memorySeri
 	return all
 }
 
-// testMember is a server on a port of loopback.
+// testMember is a store-gateway server on a loopback port.
 type testMember struct {
 	Member
 	source *memorySource
@@ -333,7 +336,8 @@ func startMember(t *testing.T, id string, source *memorySource) *testMember {
 	return m
 }
 
-// startInOrder starts a member for each source, which are asked for the block in this order.
+// startInOrder starts one member per source, such that the client tries the sources in the given
+// order for the block.
 func startInOrder(t *testing.T, block ulid.ULID, sources ...*memorySource) []*testMember {
 	t.Helper()
 	members := make([]Member, len(sources))
@@ -378,7 +382,7 @@ func startClient(t *testing.T, members ...*testMember) *testClient {
 	return newClient(t, list)
 }
 
-// testClient is a client with its metrics.
+// testClient is a Client together with its metrics registry.
 type testClient struct {
 	*Client
 
@@ -395,7 +399,8 @@ func newClient(t *testing.T, members Members) *testClient {
 	return &testClient{NewClient(members, conns, log, reg), reg}
 }
 
-// counted is the sum of a counter, of one outcome unless it is empty.
+// counterValue returns the sum of a client counter. If outcome is not empty, it counts only that
+// outcome.
 func (c *testClient) counted(t *testing.T, name, outcome string) (sum float64) {
 	t.Helper()
 	families, err := c.reg.Gather()
@@ -410,7 +415,7 @@ func (c *testClient) counted(t *testing.T, name, outcome string) (sum float64) {
 	return sum
 }
 
-// content is what a Select gives: by block, the series with their chunks.
+// content is the result of a Select: the series and chunks of each block.
 type content [][]memorySeries
 
 func sameContent(t *testing.T, want, got content) {
@@ -432,7 +437,7 @@ func sameContent(t *testing.T, want, got content) {
 	}
 }
 
-// readOneByOne reads one set after the other, each series with its chunks at once.
+// readOneByOne reads the sets sequentially, and reads the chunks of each series immediately.
 func readOneByOne(sets []storage.ChunkSeriesSet) (content, error) {
 	all := make(content, len(sets))
 	for b, set := range sets {
@@ -459,8 +464,8 @@ func readChunks(s storage.ChunkSeries) (memorySeries, error) {
 	return m, it.Err()
 }
 
-// readMerged reads as a merge does: all sets abreast, and the chunks of each group of equal series either at once or, as
-// the engine does it, after all labels are there.
+// readMerged reads the sets in merge order. If chunksLater is true, it reads chunks only after all
+// labels, like the PromQL engine. Otherwise it reads them with each series.
 func readMerged(sets []storage.ChunkSeriesSet, chunksLater bool) (content, error) {
 	all := make(content, len(sets))
 	var later []func() error
@@ -522,7 +527,8 @@ func readMerged(sets []storage.ChunkSeriesSet, chunksLater bool) (content, error
 	return all, nil
 }
 
-// readShuffled takes all labels, then the chunks in any order, some of them twice or in part.
+// readShuffled reads all labels and then the chunks in random order. It reads some series partially
+// first.
 func readShuffled(r *rand.Rand, sets []storage.ChunkSeriesSet) (content, error) {
 	all := make(content, len(sets))
 	type place struct {
@@ -574,7 +580,7 @@ func seeded(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 1))
 }
 
-// eventually waits for a condition that another goroutine brings about.
+// eventually waits until ok returns true.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	require.Eventually(t, ok, 20*time.Second, time.Millisecond, what)

@@ -22,23 +22,25 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// errTruncated means that an answer ended before the server said that it is whole.
+// errTruncated is returned if the stream ends before the server has marked the response as
+// complete.
 var errTruncated = errors.New("the answer ended in its middle")
 
-// Client calls the servers of a service. Safe for concurrent use.
+// Client sends requests to the servers of one Service. It is safe for concurrent use.
 type Client struct {
 	service Service
 	conns   *grpcpool.Pool
 	metrics *clientMetrics
 }
 
-// NewClient returns a client that calls over the connections of conns, which it does not close. The names of its metrics
-// begin with prefix.
+// NewClient returns a Client that uses the connections in conns. The caller remains responsible for
+// closing conns. prefix is prepended to the client's metric names.
 func NewClient(service Service, conns *grpcpool.Pool, prefix string, reg prometheus.Registerer) *Client {
 	return &Client{service: service, conns: conns, metrics: newClientMetrics(prefix, reg)}
 }
 
-// Call is a call whose answer has begun. One goroutine receives.
+// Call is the client side of an RPC whose response header has been received. It is not safe for
+// concurrent use.
 type Call struct {
 	Opened
 
@@ -49,9 +51,12 @@ type Call struct {
 	cancel      context.CancelFunc
 }
 
-// Open calls a method of the server at address, and returns when the answer has begun. The outgoing metadata of ctx name the
-// tenant. messages are sent as JSON, first the request. An error that is not Service.Unreachable is the server's, or of ctx. Value
-// ends the call.
+// Open calls a method on the server at address and returns once the response header has arrived.
+// The outgoing metadata of ctx must identify the tenant. messages are sent as JSON, starting with
+// the request. The caller must finish the call with ReadValue.
+//
+// Transport and protocol errors wrap Service.Unreachable. Other errors come from the server or from
+// ctx.
 func (c *Client) Open(ctx context.Context, address, method string, messages ...any) (*Call, error) {
 	data := make([][]byte, len(messages))
 	for i, m := range messages {
@@ -60,6 +65,7 @@ func (c *Client) Open(ctx context.Context, address, method string, messages ...a
 			return nil, fmt.Errorf("encode a request: %w", err)
 		}
 	}
+
 	call := &Call{client: c, caller: ctx}
 	call.ctx, call.cancel = context.WithCancel(ctx)
 	var err error
@@ -72,6 +78,7 @@ func (c *Client) Open(ctx context.Context, address, method string, messages ...a
 		call.close()
 		return nil, err
 	}
+
 	c.metrics.calls.WithLabelValues(outcomeOpened).Inc()
 	return call, nil
 }
@@ -82,11 +89,14 @@ func (c *Call) open(method string, messages [][]byte) (err error) {
 	if c.stream, err = c.conn.NewStream(out, desc, "/"+c.client.service.Name+"/"+method); err != nil {
 		return c.fail(err)
 	}
+
 	for _, m := range messages {
-		if err := c.send(m); err != nil && !errors.Is(err, io.EOF) { // of io.EOF, receiving tells the reason
+		// After io.EOF, the next receive returns the actual error.
+		if err := c.send(m); err != nil && !errors.Is(err, io.EOF) {
 			return c.fail(err)
 		}
 	}
+
 	frame, err := c.receive()
 	switch {
 	case err != nil:
@@ -105,29 +115,32 @@ func (c *Call) send(data []byte) error {
 	return c.stream.SendMsg(&frame)
 }
 
-// command sends a command. When it cannot be sent, receiving tells why.
+// sendCommand sends a command to the server. It ignores send errors, because the next receive
+// reports them.
 func (c *Call) command(cmd command) {
-	data, _ := json.Marshal(cmd) // numbers only
+	data, _ := json.Marshal(cmd) // Cannot fail, because a command holds only numbers.
 	_ = c.send(data)
 }
 
-// serverError is an error that the server told.
+// serverError wraps an error that the server sent in an error frame.
 type serverError struct{ error }
 
-// Unwrap returns it.
+// Unwrap returns the server's error.
 func (e serverError) Unwrap() error { return e.error }
 
-// receive returns the next frame, of at least one byte. Errors are for fail.
+// receive returns the next frame, which is never empty. The caller must pass any error to fail.
 func (c *Call) receive() ([]byte, error) {
 	var frame rpcframe.Frame
 	if err := c.stream.RecvMsg(&frame); err != nil {
 		return nil, err
 	}
+
 	c.client.metrics.received.Add(float64(len(frame)))
 	readcost.Of(c.caller).Add(readcost.ReceivedBytes, int64(len(frame)))
 	if len(frame) == 0 {
 		return nil, rpcframe.ErrCut
 	}
+
 	if frame[0] != frameError {
 		return frame, nil
 	}
@@ -138,7 +151,8 @@ func (c *Call) receive() ([]byte, error) {
 	return nil, serverError{c.client.service.error(e)}
 }
 
-// fail returns the error to hand on for one of the server, of the transport, or of an answer that cannot be.
+// fail converts a server, transport or protocol error into the error that is returned to the
+// caller, and counts the call's outcome.
 func (c *Call) fail(err error) error {
 	if c.caller.Err() != nil {
 		return context.Cause(c.caller)
@@ -147,17 +161,22 @@ func (c *Call) fail(err error) error {
 		c.client.metrics.calls.WithLabelValues(outcomeRefused).Inc()
 		return told.error
 	}
-	if errors.Is(err, errDifferent) { // nobody knows which one is right, and the first one's answer is handed out
+	// Do not fail over: it is unknown which server is right, and the first server's series were
+	// already returned.
+	if errors.Is(err, errDifferent) {
 		return errkind.Wrap(errkind.Corrupt, err)
 	}
 	if errors.Is(err, io.EOF) {
 		err = errTruncated
 	}
+
 	if s, ok := status.FromError(err); ok {
 		switch s.Code() {
-		case codes.DeadlineExceeded: // the caller's: the server has it, too, and may be faster than the own clock
+		// This is the caller's deadline. The server may notice it before the local context expires.
+		case codes.DeadlineExceeded:
 			return context.DeadlineExceeded
-		case codes.InvalidArgument, codes.Unauthenticated, codes.PermissionDenied: // answered before there was a frame
+		// The server rejected the call before it sent a frame.
+		case codes.InvalidArgument, codes.Unauthenticated, codes.PermissionDenied:
 			for _, kind := range []errkind.Kind{errkind.Invalid, errkind.Unauthenticated, errkind.Forbidden} {
 				if kind.GRPCCode() == s.Code() {
 					return errkind.New(kind, "%s", s.Message())
@@ -166,11 +185,12 @@ func (c *Call) fail(err error) error {
 		}
 		err = fmt.Errorf("%s: %s", s.Code(), s.Message())
 	}
+
 	c.client.metrics.calls.WithLabelValues(outcomeUnreachable).Inc()
 	return errkind.New(errkind.Unavailable, "%w: %w", c.client.service.Unreachable, err)
 }
 
-// close ends the call in whatever state it is. Further calls do nothing.
+// close cancels the call and releases its connection. It is idempotent.
 func (c *Call) close() {
 	c.cancel()
 	if c.conn != nil {
@@ -179,7 +199,8 @@ func (c *Call) close() {
 	}
 }
 
-// Value reads the answer into v, which is a pointer, or nil for an answer that has nothing but its Opened. It ends the call.
+// ReadValue decodes the response into v and closes the call. v must be a pointer, or nil if the
+// response consists only of the Opened header.
 func (c *Call) Value(v any) error {
 	defer c.close()
 	var data []byte
@@ -193,6 +214,7 @@ func (c *Call) Value(v any) error {
 		}
 		data = append(data, frame[1:]...)
 	}
+
 	if v != nil {
 		rest := bytes.NewReader(data)
 		err := gob.NewDecoder(rest).Decode(v)
@@ -200,10 +222,13 @@ func (c *Call) Value(v any) error {
 			err = fmt.Errorf("%d bytes came behind the answer", rest.Len())
 		}
 		if err != nil {
-			return c.fail(fmt.Errorf("%w: %s", rpcframe.ErrCut, err.Error())) // not as io.EOF, which it may be
+			// Do not wrap err, because fail would treat io.EOF as the end of the stream.
+			return c.fail(fmt.Errorf("%w: %s", rpcframe.ErrCut, err.Error()))
 		}
 	}
-	switch frame, err := c.receive(); { // so that the server's side is no cancelled one
+
+	// Read to the end of the stream, so that the server does not see a canceled call.
+	switch frame, err := c.receive(); {
 	case err == nil:
 		return c.fail(unexpected(frame[0]))
 	case !errors.Is(err, io.EOF):
@@ -212,7 +237,7 @@ func (c *Call) Value(v any) error {
 	return nil
 }
 
-// What became of a call.
+// Values of the outcome label of the client's calls_total metric.
 const (
 	outcomeOpened      = "opened"
 	outcomeRefused     = "refused"

@@ -18,29 +18,34 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// seriesSlab and chunkSlab are how many of them are allocated together.
+// seriesSlab and chunkSlab are the number of series and chunk metas that are allocated in one
+// batch.
 const seriesSlab, chunkSlab = 64, 512
 
 var (
-	// errClosed is what a reader gets behind a Close.
+	// errClosed is returned when a Select is read after Close.
 	errClosed = errors.New("the selection is closed")
-	// errDifferent means that one of two servers has shown something that it should not have.
+	// errSeriesMismatch is returned if a replacement server sends different series for a block than
+	// the failed server did. Blocks are immutable, so one of the servers is wrong.
 	errDifferent = errors.New("two servers read different series from one block")
 )
 
-// Select is sets of series that calls feed. One goroutine reads and closes it, and receives what the servers send: gRPC bounds
-// what they send ahead.
+// Select is the client side of a series query. It holds series sets that are filled by one or more
+// calls. A single goroutine must read and close it. That goroutine also receives the frames, so
+// gRPC flow control limits how far the servers send ahead.
 //
-// A call that fails can be replaced by others, which begin anew. Series that have been handed out are compared with what comes
-// then: all servers must have the same.
+// A failed call can be replaced by new calls, which start from the first series. The series that
+// were already received are compared with the new stream, because all servers must return the same
+// series.
 type Select struct {
 	chunks Chunks
 	sets   []*Set
-	err    error // ended the whole of it
+	err    error // Error that terminated the whole Select.
 	cancel context.CancelFunc
 }
 
-// NewSelect returns a Select of so many sets, and the context for its calls, which Close ends.
+// NewSelect returns a Select with the given number of series sets. It also returns the context to
+// use for its calls, which Close cancels.
 func NewSelect(ctx context.Context, sets int, chunks Chunks) (*Select, context.Context) {
 	s := &Select{chunks: chunks, sets: make([]*Set, sets)}
 	for i := range s.sets {
@@ -50,10 +55,10 @@ func NewSelect(ctx context.Context, sets int, chunks Chunks) (*Select, context.C
 	return s, ctx
 }
 
-// Sets returns the sets. Each needs a call that feeds it before it is read.
+// Sets returns the series sets. Each set must be attached to a call with Open before it is read.
 func (s *Select) Sets() []*Set { return s.sets }
 
-// Close ends all calls. Sets that are read to their ends afterwards have an error.
+// Close cancels all calls. Reading a set afterwards returns an error.
 func (s *Select) Close() {
 	if s.err == nil {
 		s.err = errkind.Wrap(errkind.Canceled, errClosed)
@@ -66,9 +71,12 @@ func (s *Select) Close() {
 	}
 }
 
-// Open is as Client.Open, and has the call feed some of the sets from now on. When it fails, the reader calls failed, which has
-// other calls feed them or returns the error that ends the Select; nil leaves it at the call's error. Several goroutines may do
-// this for different sets.
+// Open starts a call like Client.Open and attaches it to the sets with the given indexes. It may be
+// called concurrently for disjoint sets.
+//
+// If the call fails later, the reading goroutine invokes onFailure. onFailure must either open
+// replacement calls for the sets or return an error, which terminates the Select. If onFailure is
+// nil, the call's error terminates the Select.
 func (s *Select) Open(
 	ctx context.Context, c *Client, address, method string, request any, sets []int, failed func(error) error,
 ) (Opened, error) {
@@ -80,6 +88,7 @@ func (s *Select) Open(
 		defer call.close()
 		return Opened{}, call.fail(fmt.Errorf("it answers with %d sets of series and was asked for %d", call.Sets, len(sets)))
 	}
+
 	f := &feed{of: s, call: call, replace: failed, labels: newLabelsDecoder(), reading: s.chunks == ChunksAtOnce}
 	for i, n := range sets {
 		set := s.sets[n]
@@ -89,25 +98,26 @@ func (s *Select) Open(
 	return call.Opened, nil
 }
 
-// Set is a storage.ChunkSeriesSet. Chunks stay valid.
+// Set is a storage.ChunkSeriesSet that is streamed from a server. Its chunks remain valid after the
+// iterator advances.
 type Set struct {
 	of     *Select
-	feed   *feed // the call that feeds it
-	number int   // in that call
+	feed   *feed // The call that currently fills the set.
+	number int   // Index of the set within that call.
 
-	pending  []labels.Labels // received; the first taken ones are handed out
+	pending  []labels.Labels // Received series. The first taken entries were already returned by Next.
 	taken    int
-	received int // series from all calls, with the hash of their labels
+	received int // Number of distinct series received over all calls. hash covers their labels.
 	hash     uint64
-	seen     int // series from this call
+	seen     int // Number of series received from the current call. seenHash covers their labels.
 	seenHash uint64
-	newest   labels.Labels // of this call
+	newest   labels.Labels // Last series received from the current call.
 	ended    bool
 	warnings annotations.Annotations
 
-	passed int           // the last series whose chunks came in this reading; -1 before the first
-	whole  int           // the series that chunks are of, from 1 on
-	chunks []chunks.Meta // all of its
+	passed int           // Index of the last series whose chunks arrived since the last seek, or -1.
+	whole  int           // Index plus one of the series whose chunks are buffered, or 0.
+	chunks []chunks.Meta // All chunks of the buffered series.
 
 	delivered int
 	current   *series
@@ -149,14 +159,16 @@ func (s *Set) Next() bool {
 // At implements storage.ChunkSeriesSet.
 func (s *Set) At() storage.ChunkSeries { return s.current }
 
-// Err implements storage.ChunkSeriesSet. It is nil only when all series have come.
+// Err implements storage.ChunkSeriesSet. If Next returned false and Err returns nil, all series
+// were received.
 func (s *Set) Err() error { return s.err }
 
-// Warnings implements storage.ChunkSeriesSet. They come behind the last series.
+// Warnings implements storage.ChunkSeriesSet. The warnings arrive after the last series.
 func (s *Set) Warnings() annotations.Annotations { return s.warnings }
 
-// read returns the chunks of a series when all have come. The set keeps those of one series, which suffices for who reads in the
-// order of a merge; others ask again.
+// read returns the chunks of a series once all of them have arrived. The set buffers the chunks of
+// only one series, which is enough for reading in merge order. For any other order, read makes the
+// server seek.
 func (s *Set) read(of *series) ([]chunks.Meta, error) {
 	var asked *feed
 	for s.of.err == nil {
@@ -169,8 +181,10 @@ func (s *Set) read(of *series) ([]chunks.Meta, error) {
 			if err := f.fail(fmt.Errorf("the chunks of series %s did not come", of.lset)); err != nil {
 				return nil, err
 			}
-			continue // with the call that has replaced it
-		case slices.ContainsFunc(f.sets, (*Set).isBehind): // its chunks may be those of other series
+			continue // Continue with the replacement call.
+		// Wait until the replacement call is verified, because its chunks could belong to other
+		// series.
+		case slices.ContainsFunc(f.sets, (*Set).isBehind):
 		default:
 			f.seek(s, of)
 			asked = f
@@ -182,19 +196,23 @@ func (s *Set) read(of *series) ([]chunks.Meta, error) {
 	return nil, s.of.err
 }
 
-// isBehind reports whether the call has yet to show series that came from the one before it.
+// isBehind reports whether the current call has not yet repeated all series that the previous call
+// sent.
 func (s *Set) isBehind() bool { return s.seen < s.received }
 
-// found takes a series that the call gave.
+// addSeries records a series received from the current call. It verifies the order, and compares
+// repeated series with those of the previous call.
 func (s *Set) found(lset labels.Labels) error {
 	if s.seen > 0 && labels.Compare(s.newest, lset) >= 0 {
 		return fmt.Errorf("series %s came behind %s", lset, s.newest)
 	}
+
 	s.newest = lset
 	s.seen++
-	if s.of.chunks == ChunksLater { // else there is no other call to compare it with
+	if s.of.chunks == ChunksLater { // In the other modes, no replacement call needs the hash.
 		s.seenHash = chainHash(s.seenHash, lset)
 	}
+
 	if s.seen > s.received && !s.ended {
 		s.received, s.hash = s.seen, s.seenHash
 		s.pending = append(s.pending, lset)
@@ -204,6 +222,7 @@ func (s *Set) found(lset labels.Labels) error {
 	return nil
 }
 
+// end marks the set as complete after verifying the series count that the server sent.
 func (s *Set) end(series uint64) error {
 	if uint64(s.seen) != series {
 		return fmt.Errorf("%d series came of %d", s.seen, series)
@@ -215,12 +234,12 @@ func (s *Set) end(series uint64) error {
 	return nil
 }
 
-// chainHash is the hash of a list of series from that of the list without the last one.
+// chainHash extends prev, the hash of a list of series, with one more label set.
 func chainHash(before uint64, lset labels.Labels) uint64 {
 	var d xxhash.Digest
 	d.ResetWithSeed(before)
 	lset.Range(func(l labels.Label) {
-		_, _ = d.WriteString(l.Name) // never fails
+		_, _ = d.WriteString(l.Name) // Never fails.
 		_, _ = d.Write([]byte{0xff})
 		_, _ = d.WriteString(l.Value)
 		_, _ = d.Write([]byte{0xff})
@@ -228,27 +247,28 @@ func chainHash(before uint64, lset labels.Labels) uint64 {
 	return d.Sum64()
 }
 
-// feed is a call that feeds sets.
+// feed decodes the response of one call and distributes its series and chunks to the sets.
 type feed struct {
 	of      *Select
 	call    *Call
-	sets    []*Set // by their numbers in the call
+	sets    []*Set // Indexed by the set number within the call.
 	replace func(error) error
 
-	frame  rpcframe.Decoder // what is left of it
+	frame  rpcframe.Decoder // Unread part of the current frame.
 	labels labelsDecoder
 	list   setList
 
-	reading bool          // chunks are read, in the order of labels and sets
-	awaited bool          // the reading has not begun; what comes is of the one before
-	from    labels.Labels // of the first series of the reading
-	into    *Set          // whose chunks are coming; nil between two series
-	series  int           // the number of the series
-	chunks  []chunks.Meta // of it, the last ones in slab
+	reading bool // True if the server is streaming chunks, ordered by labels and then by set.
+	// True until the server confirms a seek. Chunks that arrive earlier belong to the old position.
+	awaited bool
+	from    labels.Labels // Labels of the series at which the last seek started.
+	into    *Set          // Set whose chunks are arriving. Nil between two series.
+	series  int           // Index of the series whose chunks are arriving.
+	chunks  []chunks.Meta // Chunks of that series so far. They are the last elements of slab.
 	slab    []chunks.Meta
 }
 
-// step takes in the next item of the answer. An error ends the Select.
+// step processes the next item of the response. A returned error terminates the Select.
 func (f *feed) step() error {
 	if err := f.takeItem(); err != nil {
 		return f.fail(err)
@@ -256,7 +276,8 @@ func (f *feed) step() error {
 	return nil
 }
 
-// fail ends the call, and the Select unless others take its place.
+// fail closes the failed call and tries to replace it. If there is no replacement, it terminates
+// the Select and returns the error.
 func (f *feed) fail(err error) error {
 	err = f.call.fail(err)
 	f.call.close()
@@ -269,6 +290,7 @@ func (f *feed) fail(err error) error {
 	return f.of.err
 }
 
+// readItem decodes and applies the next item, and receives a new frame if necessary.
 func (f *feed) takeItem() error {
 	d := &f.frame
 	for !d.More() {
@@ -283,6 +305,7 @@ func (f *feed) takeItem() error {
 		}
 		f.begin(frame)
 	}
+
 	switch item := d.Byte(); item {
 	case itemSeries:
 		lset := f.labels.decode(d)
@@ -332,17 +355,19 @@ func (f *feed) takeItem() error {
 	return d.Err()
 }
 
-// begin takes a frame of items.
+// begin starts decoding a new frame of series items.
 func (f *feed) begin(frame []byte) {
 	f.frame, f.labels.prev, f.list.last = rpcframe.NewDecoder(frame[1:]), f.labels.prev[:0], f.list.last[:0]
 }
 
-// takeChunk adds a chunk to those of the series that is coming. They lie behind one another in a slab.
+// readChunk decodes one chunk and appends it to the chunks of the current series, which are
+// contiguous in the slab.
 func (f *feed) takeChunk() error {
 	m, err := decodeChunk(&f.frame)
 	if err != nil {
 		return err
 	}
+
 	if len(f.slab) == cap(f.slab) {
 		f.slab = append(make([]chunks.Meta, 0, max(chunkSlab, 2*len(f.chunks))), f.chunks...)
 	}
@@ -352,7 +377,7 @@ func (f *feed) takeChunk() error {
 	return nil
 }
 
-// isAhead reports whether the reading has yet to come to the series.
+// isAhead reports whether the chunk stream will still reach the target series without a seek.
 func (f *feed) isAhead(s *Set, of *series) bool {
 	if s.passed >= 0 {
 		return s.passed < of.number
@@ -360,7 +385,8 @@ func (f *feed) isAhead(s *Set, of *series) bool {
 	return labels.Compare(of.lset, f.from) >= 0
 }
 
-// seek has the server read chunks from a series on, and from those with equal labels in other sets.
+// seek makes the server restart the chunk stream at the target series. The stream includes series
+// with equal labels in the other sets.
 func (f *feed) seek(s *Set, of *series) {
 	if f.reading {
 		f.call.client.metrics.seeks.Inc()
@@ -372,12 +398,12 @@ func (f *feed) seek(s *Set, of *series) {
 	f.call.command(command{Set: s.number, Series: of.number})
 }
 
-// series is a series of a set.
+// series is a storage.ChunkSeries that belongs to a Set.
 type series struct {
 	set    *Set
-	number int // in the set
+	number int // Index within the set.
 	lset   labels.Labels
-	chunks []chunks.Meta // when they came with it
+	chunks []chunks.Meta // Only set with ChunksAtOnce.
 }
 
 func (s *series) Labels() labels.Labels { return s.lset }
@@ -395,7 +421,7 @@ func (s *series) Iterator(reuse chunks.Iterator) chunks.Iterator {
 }
 
 type chunkIterator struct {
-	later  *series // whose chunks are to be read; nil when they are here
+	later  *series // Series whose chunks must still be fetched. Nil once they are loaded.
 	chunks []chunks.Meta
 	at     chunks.Meta
 	err    error

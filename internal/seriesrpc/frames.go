@@ -1,7 +1,10 @@
-// Package seriesrpc owns how series with their chunks, and small answers, travel from ingesters and store-gateways to
-// queriers: series first, in the order of a merge, chunks as they are read. It refuses to take an answer that was cut short
-// for a whole one. Read docs/protocol.md next for the frames, then package chunkstore/storegateway and ingester/rpc for
-// the two services that speak it.
+// Package seriesrpc implements the gRPC protocol that queriers use to read from ingesters and
+// store-gateways. A server streams series labels in merge order and sends chunks either with the
+// series or on demand. Small results, such as label names, are sent as one gob-encoded value. Every
+// response marks its own end, so a truncated response is always an error.
+//
+// The entry points are Client and Select on the querier side, and Server on the other side.
+// Packages ingester/rpc and chunkstore/storegateway define the two services that use the protocol.
 package seriesrpc
 
 import (
@@ -21,76 +24,87 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// Service is what the client and the server of one kind of process have in common.
+// Service describes a gRPC service that uses this protocol. Its client and server must use the same
+// Service.
 type Service struct {
-	// Name is that of the gRPC service. Another version of the protocol has another name.
+	// Name is the gRPC service name. Each protocol version uses a different name.
 	Name string
-	// Unreachable is in errors of peers that did not answer, or not to the end. Their kind is Unavailable.
+	// Unreachable is wrapped by the errors for servers that sent no response or an incomplete one.
+	// These errors have kind Unavailable.
 	Unreachable error
-	// Sentinel is an error of the server that errors.Is finds at the client, too; nil for none.
+	// Sentinel is an optional error that is preserved across the network. If a server error wraps
+	// it, the client error wraps it too.
 	Sentinel error
-	// Tier is what a query waits for when it waits for the service.
+	// Tier is the wait reason that is recorded while a query waits for this service.
 	Tier readcost.Wait
 }
 
-// The first byte of a server's frame. A client sends a request, then commands, both as JSON.
+// Frame types, stored in the first byte of each frame from the server. The client's frames have no
+// type byte. It sends a request and then commands, all as JSON.
 const (
-	frameOpened    = 1 // JSON of an Opened
-	frameSeries    = 2 // items, as below
-	frameValue     = 3 // a part of a value, of which frameLastValue is the last
+	frameOpened    = 1 // An Opened header as JSON.
+	frameSeries    = 2 // A sequence of items, as listed below.
+	frameValue     = 3 // Part of a gob-encoded value. The final part has type frameLastValue.
 	frameLastValue = 4
-	frameError     = 5 // JSON of a wireError; the last frame
+	frameError     = 5 // A wireError as JSON. It is always the last frame.
 )
 
-// Items of a frame of series.
+// Item types within a frameSeries frame.
 const (
-	itemSeries    = 1 // labels, and the sets whose next series this is
-	itemEnd       = 2 // a set that has no more series, how many it had, and its warnings
-	itemReading   = 3 // the reading of chunks that was asked for last begins
-	itemChunks    = 4 // a set, and the number of its series whose chunks follow
+	itemSeries    = 1 // A label set, and the sets for which it is the next series.
+	itemEnd       = 2 // End of a set, with its series count and warnings.
+	itemReading   = 3 // Confirms the client's latest seek command.
+	itemChunks    = 4 // Set and index of the series whose chunks follow.
 	itemChunk     = 5
-	itemChunksEnd = 6 // how many chunks the series has
+	itemChunksEnd = 6 // End of the chunks of a series, with their count.
 )
 
-// How a label is written, given the one at its place in the series before it in the frame.
+// Label encodings. Each label is encoded relative to the label at the same position in the previous
+// series of the frame.
 const (
 	labelSame     = 0
 	labelNewValue = 1
 	labelNew      = 2
 )
 
-// chunkHeader is what each encoding reads without a look at the length: the number of samples in two bytes, then flags or the
-// first bits of the first sample.
+// chunkHeader is the minimum size of a chunk in bytes. All chunk decoders read this many bytes
+// without a bounds check: a two-byte sample count, followed by flags or the start of the first
+// sample.
 const chunkHeader = 3
 
-// Opened is what a server says before its answer.
+// Opened is the header that a server sends at the start of every response.
 type Opened struct {
-	// Sets is how many sets of series follow.
+	// Sets is the number of series sets in the response.
 	Sets int `json:"sets,omitempty"`
-	// Held is what an ingester says.
+	// Held describes the data that an ingester holds. Only ingesters set it.
 	Held ingesterapi.Held `json:"held"`
 }
 
-// Chunks says which chunks come with series.
+// ChunkMode specifies whether and when a server sends the chunks of the selected series.
 type Chunks int
 
-// NoChunks is for who lists series. ChunksAtOnce hands each series out with all of its chunks; no other call can take the place
-// of one that fails. ChunksLater has chunks come when they are read: in any order, though best in that of a merge of the sets.
+// Chunk modes.
+//   - NoChunks sends only labels, for listing series.
+//   - ChunksAtOnce sends each series together with all of its chunks. A failed call cannot be
+//     replaced.
+//   - ChunksLater sends chunks when the client reads them. Any order works, but merge order is the
+//     most efficient.
 const (
 	NoChunks Chunks = iota
 	ChunksAtOnce
 	ChunksLater
 )
 
-// command is what a client says: first which chunks it wants, then, when these come later, with which series of which set it
-// begins to read them.
+// command is a control message from the client. The first command selects the ChunkMode. With
+// ChunksLater, each further command makes the chunk stream seek to the given series of the given
+// set.
 type command struct {
 	Chunks Chunks `json:"chunks,omitempty"`
 	Set    int    `json:"set,omitempty"`
 	Series int    `json:"series,omitempty"`
 }
 
-// wireError is an error of a server.
+// wireError is the JSON encoding of a server error.
 type wireError struct {
 	Kind       string        `json:"kind"`
 	RetryAfter time.Duration `json:"retry_after,omitempty"`
@@ -105,7 +119,7 @@ func (s *Service) wireError(err error) wireError {
 	}
 }
 
-// error is the error that a server had.
+// decodeError reconstructs a server's error from its wire encoding.
 func (s *Service) error(e wireError) error {
 	remote := &remoteError{text: e.Text}
 	if e.Sentinel {
@@ -121,12 +135,13 @@ type remoteError struct {
 
 func (e *remoteError) Error() string { return e.text }
 
-// Unwrap returns the service's sentinel, if the server's error was one.
+// Unwrap returns Service.Sentinel if the server's error wrapped it, and nil otherwise.
 func (e *remoteError) Unwrap() error { return e.sentinel }
 
 func unexpected(kind byte) error { return fmt.Errorf("a frame of kind %d was not expected", kind) }
 
-// setList encodes numbers of sets: their count, then each; a count of zero stands for the list before it in the frame.
+// setList encodes and decodes lists of set numbers as a count followed by the numbers. A count of
+// zero repeats the previous list in the frame.
 type setList struct{ last []int }
 
 func (l *setList) append(dst []byte, list []int) []byte {
@@ -141,7 +156,7 @@ func (l *setList) append(dst []byte, list []int) []byte {
 	return dst
 }
 
-// decode returns a list that is valid until the next call; its numbers are below sets.
+// decode reads a list of set numbers, each less than sets. The result is valid until the next call.
 func (l *setList) decode(d *rpcframe.Decoder, sets int) []int {
 	n := d.Number(sets)
 	if n == 0 {
@@ -157,7 +172,7 @@ func (l *setList) decode(d *rpcframe.Decoder, sets int) []int {
 	return l.last
 }
 
-// labelsEncoder writes series that share most labels with the one before, which cost a byte each then.
+// labelsEncoder encodes label sets relative to the previous one. An unchanged label takes one byte.
 type labelsEncoder struct{ prev []labels.Label }
 
 func (e *labelsEncoder) append(f []byte, lset labels.Labels) []byte {
@@ -182,15 +197,15 @@ func (e *labelsEncoder) append(f []byte, lset labels.Labels) []byte {
 	return f
 }
 
-// labelsDecoder reads what a labelsEncoder wrote into one frame.
+// labelsDecoder decodes the label sets that a labelsEncoder wrote to one frame.
 type labelsDecoder struct {
-	prev    []labels.Label // views of the frame
+	prev    []labels.Label // The strings alias the frame.
 	builder labels.ScratchBuilder
 }
 
 func newLabelsDecoder() labelsDecoder {
 	d := labelsDecoder{builder: labels.NewScratchBuilder(16)}
-	d.builder.SetUnsafeAdd(true) // the builder copies the bytes when it makes the labels
+	d.builder.SetUnsafeAdd(true) // Safe, because the builder copies the strings when it builds the labels.
 	return d
 }
 
@@ -205,6 +220,7 @@ func (l *labelsDecoder) decode(d *rpcframe.Decoder) labels.Labels {
 			}
 			l.prev = append(l.prev, labels.Label{})
 		}
+
 		at := &l.prev[i]
 		switch code {
 		case labelSame:
@@ -221,6 +237,7 @@ func (l *labelsDecoder) decode(d *rpcframe.Decoder) labels.Labels {
 		}
 		l.builder.Add(at.Name, at.Value)
 	}
+
 	l.prev = l.prev[:n]
 	return l.builder.Labels()
 }
@@ -232,7 +249,7 @@ func appendChunk(dst []byte, m chunks.Meta, data []byte) []byte {
 	return append(dst, data...)
 }
 
-// decodeChunk reads a chunk behind its item byte. Its data alias the frame.
+// decodeChunk decodes the chunk that follows an itemChunk byte. The chunk data aliases the frame.
 func decodeChunk(d *rpcframe.Decoder) (m chunks.Meta, err error) {
 	m.MinTime = d.Varint()
 	m.MaxTime = int64(uint64(m.MinTime) + d.Uvarint())

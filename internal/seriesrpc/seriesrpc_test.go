@@ -35,7 +35,7 @@ var (
 	service = Service{Name: "test", Unreachable: errAway, Sentinel: errGone}
 )
 
-// connect returns a client of a server, and its address.
+// connect starts server and returns a client for it and its address.
 func connect(t testing.TB, server *grpc.Server) (*Client, string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -52,7 +52,8 @@ func connect(t testing.TB, server *grpc.Server) (*Client, string) {
 	return NewClient(service, conns, "test_", nil), l.Addr().String()
 }
 
-// misbehave is a client of a server that answers each call with the given frames, and then ends it with success.
+// serveFrames starts a server that responds to each call with the given frames and a success
+// status. It returns a client and the address.
 func misbehave(t *testing.T, frames ...[]byte) (*Client, string) {
 	return connect(t, grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.WaitForHandlers(true),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
@@ -66,7 +67,7 @@ func misbehave(t *testing.T, frames ...[]byte) (*Client, string) {
 					if err := stream.RecvMsg(&command); err != nil {
 						return err
 					}
-					asked = string(command) != `{"chunks":2}` // which another one follows
+					asked = string(command) != `{"chunks":2}` // Skip the chunk mode command and wait for the seek.
 				}
 				f := rpcframe.Frame(frame)
 				if err := stream.SendMsg(&f); err != nil {
@@ -79,7 +80,8 @@ func misbehave(t *testing.T, frames ...[]byte) (*Client, string) {
 
 func opened(sets string) []byte { return append([]byte{frameOpened}, `{"sets":`+sets+`}`...) }
 
-// readAll reads sets of a Select in turns, each series with its chunks.
+// readAll reads the sets of a Select round-robin, including all chunks. It returns the number of
+// series and chunks.
 func readAll(ctx context.Context, c *Client, address string, which Chunks, sets ...int) (series, count int, err error) {
 	sel, ctx := NewSelect(ctx, len(sets), which)
 	defer sel.Close()
@@ -109,7 +111,7 @@ func readAll(ctx context.Context, c *Client, address string, which Chunks, sets 
 	return series, count, nil
 }
 
-// TestAnAnswerThatIsNotWholeIsAnError, whatever is missing of it, although the call ends well.
+// An incomplete or malformed response must be an error even if the gRPC call succeeds.
 func TestAnAnswerThatIsNotWholeIsAnError(t *testing.T) {
 	series := func(items ...byte) []byte { return append([]byte{frameSeries}, items...) }
 	a := []byte{itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0}
@@ -145,7 +147,7 @@ func TestAnAnswerThatIsNotWholeIsAnError(t *testing.T) {
 	}
 }
 
-// chunkOf is a chunk of n samples.
+// chunkOf returns a chunk with n samples.
 func chunkOf(t testing.TB, n int) chunks.Meta {
 	t.Helper()
 	c := chunkenc.NewXORChunk()
@@ -157,7 +159,7 @@ func chunkOf(t testing.TB, n int) chunks.Meta {
 	return chunks.Meta{MinTime: -2, MaxTime: int64(n - 3), Chunk: c}
 }
 
-// TestChunksThatAreNotWholeAreAnError, although all series came.
+// Incomplete or malformed chunks must be an error even if all series arrived.
 func TestChunksThatAreNotWholeAreAnError(t *testing.T) {
 	m := chunkOf(t, 3)
 	one := appendChunk(nil, m, m.Chunk.Bytes())
@@ -210,7 +212,7 @@ func TestValuesThatAreNotWholeAreAnError(t *testing.T) {
 	}
 }
 
-// serve is a client of a server with one method.
+// serve starts a server that uses handler for all methods. It returns a client and the address.
 func serve(t testing.TB, handler Handler) (*Client, string) {
 	t.Helper()
 	server := NewServer(service, slog.New(slog.DiscardHandler), "test_", nil)
@@ -260,9 +262,9 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 	}
 }
 
-// listSet is a storage.ChunkSeriesSet of series with one chunk each.
+// listSet is a storage.ChunkSeriesSet of series that have one chunk each.
 type listSet struct {
-	storage.ChunkSeriesSet // of none: the end
+	storage.ChunkSeriesSet // An empty set, which provides Err and Warnings.
 	left                   []labels.Labels
 	at                     labels.Labels
 	chunk                  chunks.Meta
@@ -282,10 +284,10 @@ func (s *listSet) At() storage.ChunkSeries {
 	}}
 }
 
-// TestAHeadIsReadBeforeItsTurn: who had the series of another server before asks for the chunks of the one where it stands, though
-// this server lists from the beginning and has yet to come there.
+// After a failover, the client can request chunks of a series that the new server's merge has not
+// reached yet.
 func TestAHeadIsReadBeforeItsTurn(t *testing.T) {
-	const before = 3000 // of 1 KiB, which is more than is sent ahead
+	const before = 3000 // With 1 KiB per series, this exceeds the flow control window.
 	many := make([]labels.Labels, before)
 	for i := range many {
 		many[i] = labels.FromStrings("a", strconv.Itoa(before+i)+strings.Repeat("x", 1<<10))
@@ -309,7 +311,7 @@ func TestAHeadIsReadBeforeItsTurn(t *testing.T) {
 	require.NoError(t, last.Err())
 }
 
-// TestChunksThatOneServerLeavesOutComeFromAnother.
+// If a server omits the chunks of a series, they are fetched from the replacement server.
 func TestChunksThatOneServerLeavesOutComeFromAnother(t *testing.T) {
 	lsets := []labels.Labels{labels.FromStrings("a", "b"), labels.FromStrings("a", "c")}
 	bad, badAddress := misbehave(t, opened("1"),
@@ -331,10 +333,11 @@ func TestChunksThatOneServerLeavesOutComeFromAnother(t *testing.T) {
 	require.True(t, it.Next(), "%v", it.Err())
 }
 
-// TestChunksOfOtherSeriesAreAnError: a server that takes the place of another one may list other series, which is known when it has
-// listed all.
+// A replacement server may return different series. The client must detect this before it accepts
+// any chunks.
 func TestChunksOfOtherSeriesAreAnError(t *testing.T) {
-	first, many := labels.FromStrings("a", "0"), make([]labels.Labels, 3000) // of 1 KiB, which is more than is sent ahead
+	// With 1 KiB per series, this exceeds the flow control window.
+	first, many := labels.FromStrings("a", "0"), make([]labels.Labels, 3000)
 	for i := range many {
 		many[i] = labels.FromStrings("a", strconv.Itoa(len(many)+i)+strings.Repeat("x", 1<<10))
 	}
@@ -373,7 +376,7 @@ func TestChunksOfOtherSeriesAreAnError(t *testing.T) {
 	require.ErrorIs(t, (&Set{of: sel, ended: true}).found(first), errDifferent, "one more than the first server has")
 }
 
-// TestEmptyChunksAreNotCounted, nor sent.
+// Chunks without samples are neither sent nor counted.
 func TestEmptyChunksAreNotCounted(t *testing.T) {
 	all := []chunks.Meta{chunkOf(t, 0), chunkOf(t, 1), chunkOf(t, 0), chunkOf(t, 2), chunkOf(t, 3)}
 	w := &seriesWriter{
@@ -434,7 +437,8 @@ func TestLabelsAreWrittenByTheirDifferences(t *testing.T) {
 	}
 }
 
-// FuzzFrames: no frame of a server makes a client panic, or take memory that it does not have the bytes for.
+// FuzzFrames verifies that no server frame makes the client panic or allocate memory out of
+// proportion to the frame size.
 func FuzzFrames(f *testing.F) {
 	m := chunkOf(f, 5)
 	var e labelsEncoder

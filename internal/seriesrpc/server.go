@@ -19,26 +19,30 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// Server answers the calls of a service. It keeps nothing between two calls. Safe for concurrent use.
+// Server handles the calls of one Service. It keeps no state between calls and is safe for
+// concurrent use.
 type Server struct {
-	// StallTimeout is how long a client may leave unread what was sent before its Select ends; 0 leaves that to its context.
+	// StallTimeout is how long a client may stop reading before the server aborts its series
+	// stream. Zero disables the timeout, so that only the call's context applies.
 	StallTimeout time.Duration
-	// FrameBytes is about the size of a frame: large enough to cost little, small enough to keep a reader busy while the next one
-	// is made.
+	// FrameBytes is the approximate frame size. It should be large enough to keep the per-frame
+	// overhead low, and small enough that the client can process one frame while the next one is
+	// built.
 	FrameBytes int
-	// YieldTimeout is how long a Select that can send nothing keeps the buffers which the source has filled ahead. Then others
-	// get the memory, and what was read ahead is read again, from the caches as a rule.
+	// YieldTimeout is how long a blocked series stream keeps the data that its source has
+	// prefetched. After that, the memory is released for other queries. The data is fetched again
+	// later, usually from a cache.
 	YieldTimeout time.Duration
 
 	service Service
 	log     *slog.Logger
 	metrics *serverMetrics
 
-	working sync.WaitGroup // goroutines of calls, which may outlast their handlers a little
+	working sync.WaitGroup // Tracks the goroutines of calls, which can briefly outlive their handlers.
 }
 
-// NewServer returns a server that starts nothing: register it at a gRPC server that passes frames of package rpcframe. The
-// names of its metrics begin with prefix.
+// NewServer returns a Server and starts no goroutines. The caller must register it with a gRPC
+// server that uses rpcframe.Codec. prefix is prepended to the server's metric names.
 func NewServer(service Service, log *slog.Logger, prefix string, reg prometheus.Registerer) *Server {
 	return &Server{
 		service: service, log: log, metrics: newServerMetrics(prefix, reg), FrameBytes: 128 << 10,
@@ -46,11 +50,12 @@ func NewServer(service Service, log *slog.Logger, prefix string, reg prometheus.
 	}
 }
 
-// Handler answers a call. An error that is a gRPC status means that the server cannot answer this client at all, and counts as
-// unreachable; any other is told with its kind.
+// Handler serves one call. If it returns a gRPC status error, the server cannot serve this client
+// at all, and the client treats the server as unreachable. Any other error is sent to the client
+// together with its kind.
 type Handler func(ctx context.Context, a *Answer) error
 
-// Register adds the service with its methods to r.
+// Register registers the service and the given methods with r.
 func (s *Server) Register(r grpc.ServiceRegistrar, methods map[string]Handler) {
 	desc := &grpc.ServiceDesc{ServiceName: s.service.Name, HandlerType: (*any)(nil)}
 	for name, handler := range methods {
@@ -62,7 +67,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar, methods map[string]Handler) {
 	r.RegisterService(desc, s)
 }
 
-// Wait returns when everything that calls have begun has ended. Call it after the gRPC server has stopped.
+// Wait blocks until all goroutines started by calls have exited. Call it after the gRPC server has
+// stopped.
 func (s *Server) Wait() { s.working.Wait() }
 
 func (s *Server) handle(stream grpc.ServerStream, handler Handler) error {
@@ -72,25 +78,27 @@ func (s *Server) handle(stream grpc.ServerStream, handler Handler) error {
 	if err == nil {
 		err = handler(ctx, a)
 	}
-	if _, ok := status.FromError(err); ok { // nil is one
+	if _, ok := status.FromError(err); ok { // Also true for a nil error.
 		return err
 	}
+
 	e := s.service.wireError(err)
 	if ctx.Err() == nil {
 		s.log.DebugContext(ctx, "request failed", "err", err)
-		_ = a.sendJSON(frameError, e) // a status does not carry all of it
+		_ = a.sendJSON(frameError, e) // A gRPC status cannot carry all fields of the error.
 	}
 	return status.Error(errkind.Of(err).GRPCCode(), e.Text)
 }
 
-// Answer is a call that is being answered. One goroutine uses it.
+// ServerCall is the server side of one call. A Handler uses it to decode the request and send the
+// response. It is not safe for concurrent use.
 type Answer struct {
 	server  *Server
 	stream  grpc.ServerStream
 	request rpcframe.Frame
 }
 
-// Request reads the JSON of the request into v.
+// DecodeRequest decodes the JSON request into v.
 func (a *Answer) Request(v any) error {
 	if err := json.Unmarshal(a.request, v); err != nil {
 		return errkind.New(errkind.Invalid, "decode the request: %w", err)
@@ -112,15 +120,18 @@ func (a *Answer) sendJSON(kind byte, v any) error {
 	return a.send(append([]byte{kind}, data...))
 }
 
-// Value answers with opened and v, which may be nil.
+// SendValue sends a response that consists of the header opened and the gob encoding of v. If v is
+// nil, it sends only the header.
 func (a *Answer) Value(opened Opened, v any) error {
 	if err := a.sendJSON(frameOpened, opened); err != nil || v == nil {
 		return err
 	}
+
 	var b bytes.Buffer
 	if err := gob.NewEncoder(&b).Encode(v); err != nil {
 		return fmt.Errorf("encode an answer: %w", err)
 	}
+
 	for {
 		part, kind := b.Next(a.server.FrameBytes), byte(frameValue)
 		if b.Len() == 0 {

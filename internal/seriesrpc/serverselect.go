@@ -19,20 +19,24 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// errStalled is why a server ends an answer that nobody reads.
+// errStalled is the reason for aborting a response that the client has stopped reading.
 var errStalled = errors.New("the client asks for nothing more")
 
-// Series answers with sets of series, which are in the order of labels, and with their chunks as the client asks for them. yield,
-// which may be nil, gives back memory that the sets have filled ahead, while the client takes nothing.
+// SendSeries streams the series sets to the client, with chunks in the mode that the client
+// requests. Each set must be sorted by labels. If yield is not nil, it is called when the client
+// has not read for Server.YieldTimeout, and should release the memory that the sets have
+// prefetched.
 func (a *Answer) Series(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
 	opened.Sets = len(sets)
 	if err := a.sendJSON(frameOpened, opened); err != nil {
 		return err
 	}
+
 	first, err := a.receiveCommand()
 	if err != nil {
 		return err
 	}
+
 	w := &seriesWriter{
 		answer: a, sets: sets, yield: yield, chunks: first.Chunks, heads: make([]head, len(sets)),
 		reading: first.Chunks == ChunksAtOnce, commands: make(chan command),
@@ -40,6 +44,7 @@ func (a *Answer) Series(ctx context.Context, opened Opened, sets []storage.Chunk
 	for n := range sets {
 		w.next = append(w.next, n)
 	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	a.server.working.Go(func() {
@@ -59,7 +64,7 @@ func (a *Answer) Series(ctx context.Context, opened Opened, sets []storage.Chunk
 	return w.run(ctx)
 }
 
-// receiveCommand waits for the client. Errors are gRPC's.
+// receiveCommand waits for the next command from the client. It returns gRPC status errors.
 func (a *Answer) receiveCommand() (c command, err error) {
 	var frame rpcframe.Frame
 	if err := a.stream.RecvMsg(&frame); err != nil {
@@ -71,11 +76,12 @@ func (a *Answer) receiveCommand() (c command, err error) {
 	return c, nil
 }
 
-// seriesWriter answers a Select. One goroutine works.
+// seriesWriter streams the response to a Select. It runs in a single goroutine.
 //
-// Series are sent in the order in which a merge of the sets asks for them: first the first one of each set, then, when the
-// smallest of these heads has had its turn, the next one of each set that had it. So neither side has to hold more than one
-// series of a set ahead. Chunks are sent in the order of the turns, before further series.
+// It sends series in the order in which a merge of the sets consumes them. It starts with the first
+// series of each set, called the set's head. It then consumes the smallest heads and sends the next
+// series of these sets. Neither side therefore buffers more than one series per set. Chunks are
+// sent in the order in which their series were consumed, and take priority over further series.
 type seriesWriter struct {
 	answer   *Answer
 	sets     []storage.ChunkSeriesSet
@@ -83,22 +89,22 @@ type seriesWriter struct {
 	chunks   Chunks
 	commands chan command
 
-	heads  []head // the newest series, by set
-	ahead  []int  // the sets whose head had no turn yet, by its labels and the number of the set; the least comes last
-	next   []int  // the sets whose head had its turn, in order
-	fresh  []int  // the sets that have a further series, while it is sent
+	heads  []head // Most recently sent series of each set.
+	ahead  []int  // Sets whose head is not consumed yet, in descending order of labels and set number.
+	next   []int  // Sets whose head was consumed and that must advance next.
+	fresh  []int  // Scratch list of the sets that advanced in the current merge step.
 	list   setList
 	labels labelsEncoder
-	frames int // that were sent
+	frames int // Number of frames built so far.
 
-	order   []turn // as far as their chunks may be read
+	order   []turn // Consumed series whose chunks can be requested.
 	reading bool
-	awaited *command        // a reading of a head that had no turn yet; it begins when that comes
-	begins  bool            // the client is to be told so
-	at      int             // in order, the series whose chunks are next
-	it      chunks.Iterator // of that series; nil before its first chunk
+	awaited *command        // Seek to a head that is not consumed yet. It is applied once the head is consumed.
+	begins  bool            // True if a seek must be confirmed to the client.
+	at      int             // Index in order of the series whose chunks are sent next.
+	it      chunks.Iterator // Iterator of that series. Nil before its first chunk.
 	reuse   chunks.Iterator
-	count   int // chunks so far of that series
+	count   int // Number of chunks sent for that series so far.
 
 	seriesSent, chunksSent, bytesSent int64
 }
@@ -116,6 +122,7 @@ func (w *seriesWriter) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		var sent chan error
 		switch {
 		case len(frame) > 1:
@@ -130,9 +137,11 @@ func (w *seriesWriter) run(ctx context.Context) error {
 	}
 }
 
-// wait returns when a frame is sent, or, when sent is nil, at the next command. A client that takes its time gets no memory kept,
-// also before it reads its first chunk: a query has a call for each of its selectors and servers, and would else hold the
-// memory of one while it waits for that of another.
+// wait blocks until the current frame is sent or, if sent is nil, until the next command arrives.
+//
+// If the client is slow, wait releases the prefetched memory, even before the first chunk is read.
+// A query has one call per selector and server, so it could otherwise hold memory in one call while
+// it waits for memory in another.
 func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	server := w.answer.server
 	var yieldAfter, stalledAfter <-chan time.Time
@@ -142,6 +151,7 @@ func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	if server.StallTimeout > 0 {
 		stalledAfter = time.After(server.StallTimeout)
 	}
+
 	for {
 		select {
 		case err := <-sent:
@@ -158,18 +168,21 @@ func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 			yieldAfter = nil
 		case <-stalledAfter:
 			server.metrics.stalled.Inc()
-			return status.Error(codes.Unavailable, errStalled.Error()) // no frame would come through
+			// Return a gRPC status, because an error frame could not be delivered.
+			return status.Error(codes.Unavailable, errStalled.Error())
 		}
 	}
 }
 
-// seek begins a reading of chunks at a series, or at those with equal labels in other sets. A client that had the series from
-// another server may want it before its turn.
+// seek restarts the chunk stream at the requested series, or at the first series with equal labels
+// in another set. After a failover, the client can request a series that this server has not
+// consumed yet. The seek is then deferred.
 func (w *seriesWriter) seek(c command) error {
 	if slices.Contains(w.ahead, c.Set) && c.Series == w.heads[c.Set].count-1 {
 		w.reading, w.awaited = false, &c
 		return nil
 	}
+
 	w.awaited = nil
 	w.at = slices.IndexFunc(w.order, func(t turn) bool { return t.set == c.Set && t.number == c.Series })
 	if w.at < 0 {
@@ -182,14 +195,15 @@ func (w *seriesWriter) seek(c command) error {
 	return nil
 }
 
-// nextFrame returns a frame of what can be sent now; when that is nothing it has its kind only. Most answers are small, so the
-// first frames begin with less memory.
+// nextFrame builds a frame from the items that can be sent now. If there are none, the frame holds
+// only its type byte. The first frames use smaller buffers, because most responses are small.
 func (w *seriesWriter) nextFrame() ([]byte, error) {
 	size := w.answer.server.FrameBytes
 	room := size + size/8
 	if w.frames++; w.frames <= 2 {
 		room /= 8
 	}
+
 	frame := append(make([]byte, 0, room), frameSeries)
 	w.list.last, w.labels.prev = w.list.last[:0], w.labels.prev[:0]
 	for len(frame) < size {
@@ -213,7 +227,8 @@ func (w *seriesWriter) nextFrame() ([]byte, error) {
 	return frame, nil
 }
 
-// mergeStep takes the next series of each set that had its turn, and gives the smallest heads theirs.
+// mergeStep advances each set whose head was consumed and appends the new heads to frame. It then
+// consumes the smallest heads.
 func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	w.fresh = w.fresh[:0]
 	for _, n := range w.next {
@@ -230,6 +245,7 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 			}
 			continue
 		}
+
 		h.series = set.At()
 		h.lset = h.series.Labels()
 		h.count++
@@ -238,7 +254,8 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 		w.ahead = slices.Insert(w.ahead, i, n)
 		w.fresh = append(w.fresh, n)
 	}
-	slices.SortFunc(w.fresh, w.compareHeads) // so that labels which several have are sent once
+
+	slices.SortFunc(w.fresh, w.compareHeads) // Sort so that a label set that several sets share is sent only once.
 	for left := w.fresh; len(left) > 0; {
 		lset, same := w.heads[left[0]].lset, 1
 		for same < len(left) && labels.Equal(w.heads[left[same]].lset, lset) {
@@ -247,8 +264,9 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 		frame = w.list.append(w.labels.append(append(frame, itemSeries), lset), left[:same])
 		left = left[same:]
 	}
+
 	w.next = w.next[:0]
-	if w.chunks == ChunksAtOnce { // all were read
+	if w.chunks == ChunksAtOnce { // The chunks of all consumed series were already sent.
 		w.order, w.at = w.order[:0], 0
 	}
 	for last, n := range slices.Backward(w.ahead) {
@@ -263,18 +281,20 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// compareHeads orders sets by their newest series, then by their numbers.
+// compareHeads orders two sets by the labels of their heads, and then by set number.
 func (w *seriesWriter) compareHeads(a, b int) int {
 	return cmp.Or(labels.Compare(w.heads[a].lset, w.heads[b].lset), a-b)
 }
 
-// appendChunks appends chunks of one series until the frame is full or the series at its end. Those without samples are left out.
+// appendChunks appends chunks of the current series until the frame is full or the series ends. It
+// skips chunks without samples.
 func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 	if w.it == nil {
 		next := w.order[w.at]
 		w.it, w.count = next.series.Iterator(w.reuse), 0
 		frame = binary.AppendUvarint(binary.AppendUvarint(append(frame, itemChunks), uint64(next.set)), uint64(next.number))
 	}
+
 	for len(frame) < w.answer.server.FrameBytes {
 		if !w.it.Next() {
 			if err := w.it.Err(); err != nil {
@@ -295,13 +315,15 @@ func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// turn is a series in the order of reading: a set, and its number there.
+// consumedSeries is an entry in the order of the chunk stream. It identifies a series by its set
+// and its index within the set.
 type turn struct {
 	set, number int
 	series      storage.ChunkSeries
 }
 
-// head is the newest series of a set, and how many there were.
+// head is the most recently sent series of a set, together with the number of series sent from the
+// set.
 type head struct {
 	lset   labels.Labels
 	series storage.ChunkSeries
