@@ -104,7 +104,8 @@ func (s *session) Select(
 
 	sel, ctx := seriesrpc.NewSelect(s.outgoing(ctx), len(s.blocks), seriesrpc.ChunksLater)
 	s.selects = append(s.selects, sel)
-	a, cost := failover{s: s, failed: map[int][]*failure{}}, readcost.Of(ctx)
+	a := failover{s: s, failed: map[int][]*failure{}}
+	cost := readcost.Of(ctx)
 	cost.Add(readcost.Blocks, int64(len(s.blocks)))
 	a.ask = func(t task) error {
 		r := s.request(t.blocks, matchers)
@@ -219,7 +220,7 @@ type failure struct {
 // like data loss.
 func (f *failure) Error() string {
 	if errors.Is(f.err, reader.ErrGone) {
-		return fmt.Sprintf("store-gateway %s does not find it in its bucket: %v", f.member, f.err)
+		return fmt.Sprintf("store-gateway %s did not find the object in its bucket: %v", f.member, f.err)
 	}
 	return fmt.Sprintf("store-gateway %s: %v", f.member, f.err)
 }
@@ -305,7 +306,7 @@ func (a *failover) pick(block int) (member int, err error) {
 	if len(failures) == 0 {
 		return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: no store-gateway is known", id, a.s.tenant)
 	}
-	return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: no store-gateway answered: %w", id, a.s.tenant,
+	return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: all store-gateways failed: %w", id, a.s.tenant,
 		errors.Join(errs...))
 }
 
@@ -317,7 +318,7 @@ func (a *failover) noteFailure(t task, err error) error {
 		return f
 	}
 
-	a.s.client.log.Debug("store-gateway failed", "tenant", a.s.tenant, "member", f.member.ID, "blocks", len(t.blocks), "err", err)
+	a.s.client.log.Debug("store-gateway request failed", "tenant", a.s.tenant, "member", f.member.ID, "blocks", len(t.blocks), "err", err)
 	for _, b := range t.blocks {
 		a.failed[b] = append(a.failed[b], f)
 	}

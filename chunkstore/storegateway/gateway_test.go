@@ -61,7 +61,7 @@ func TestItAnswersAsTheSourceDoes(t *testing.T) {
 			m.stop()
 		}
 		_, _, _, open := source.counts()
-		require.Zero(t, open, "a session stays open")
+		require.Zero(t, open, "all sessions must be closed")
 	}
 }
 
@@ -118,7 +118,7 @@ func TestASelectThatNobodyReadsCostsAWindow(t *testing.T) {
 	session := c.Session("t", blockList(1), 0, 1<<40)
 	sets, err := session.Select(t.Context(), nil, nameMatcher())
 	require.NoError(t, err)
-	eventually(t, "it keeps no memory from others", func() bool {
+	eventually(t, "the server must release its memory", func() bool {
 		source.mu.Lock()
 		defer source.mu.Unlock()
 		return source.yields > 0
@@ -151,7 +151,7 @@ func TestASlowReaderHoldsAWindow(t *testing.T) {
 			require.Len(t, s.chunks, 4)
 		}
 	}
-	eventually(t, "the server cannot send on and yields", func() bool {
+	eventually(t, "the blocked server must yield", func() bool {
 		source.mu.Lock()
 		defer source.mu.Unlock()
 		return source.yields > 0
@@ -193,7 +193,7 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 		"gone": errkind.New(errkind.Unavailable, "block x: %w", reader.ErrGone),
 		"over": errkind.New(errkind.Unprocessable, "limit max_series is 5, the query needs 7"),
 		"late": &errkind.Error{Kind: errkind.Limited, RetryAfter: 3 * time.Second, Err: errors.New("no memory in time")},
-		"bad":  errkind.New(errkind.Corrupt, "block y is damaged"),
+		"bad":  errkind.New(errkind.Corrupt, "block y is corrupt"),
 		"ours": errInternal,
 	} {
 		for _, at := range []string{"select", "series", "chunk", "labels"} {
@@ -220,11 +220,11 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 				}
 				isKind(t, err, errkind.Of(want))
 				require.ErrorContains(t, err, want.Error())
-				require.Regexp(t, `store-gateway [ab] \(127\.0\.0\.1:\d+\)(:| does not find it in its bucket:) `, err.Error())
+				require.Regexp(t, `store-gateway [ab] \(127\.0\.0\.1:\d+\)(:| did not find the object in its bucket:) `, err.Error())
 				require.Equal(t, errors.Is(want, reader.ErrGone), strings.Contains(err.Error(), "in its bucket"))
 				require.Equal(t, errors.Is(want, reader.ErrGone), errors.Is(err, reader.ErrGone))
 				require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err))
-				require.LessOrEqual(t, asked.Load(), int32(2), "what another member would say, too, is not asked of it")
+				require.LessOrEqual(t, asked.Load(), int32(2), "a non-retryable error must not be retried on another member")
 			})
 		}
 	}
@@ -264,10 +264,10 @@ func TestAMemberThatIsAway(t *testing.T) {
 	isKind(t, err, errkind.Unavailable)
 	require.ErrorContains(t, err, a.Member.String())
 	require.ErrorContains(t, err, b.Member.String())
-	require.ErrorContains(t, err, "of tenant t: no store-gateway answered")
+	require.ErrorContains(t, err, "of tenant t: all store-gateways failed")
 	require.NotErrorIs(t, err, reader.ErrGone)
 	a.listen(t, a.Address)
-	eventually(t, "the member is found again", func() bool { return whole() == nil })
+	eventually(t, "the restarted member must be used again", func() bool { return whole() == nil })
 }
 
 // If a member cannot reach the bucket, each other member is tried at most once.
@@ -293,8 +293,8 @@ func TestABucketThatIsAwayAtOneMember(t *testing.T) {
 	asked.Store(0)
 	_, err = alone.Select(t.Context(), nil, nameMatcher())
 	isKind(t, err, errkind.Unavailable)
-	require.ErrorContains(t, err, "bucket is away")
-	require.EqualValues(t, 2, asked.Load(), "each once")
+	require.ErrorContains(t, err, "bucket is unavailable")
+	require.EqualValues(t, 2, asked.Load(), "each member must be tried once")
 }
 
 func TestNobodyToAsk(t *testing.T) {
@@ -380,9 +380,9 @@ func TestMembersThatDisagree(t *testing.T) {
 	require.NoError(t, err)
 	_, err = readMerged(sets, true)
 	isKind(t, err, errkind.Corrupt)
-	require.ErrorContains(t, err, "two servers read different series")
+	require.ErrorContains(t, err, "two servers returned different series")
 	series, _, _, _ := third.counts()
-	require.Zero(t, series, "the third member is asked")
+	require.Zero(t, series, "the third member must not be queried")
 }
 
 // A member that returns different series and fails before the mismatch is detected must not affect
@@ -545,15 +545,15 @@ func TestARequestArrivesAsItWasSent(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, fmt.Sprint(matchers), fmt.Sprint(gotMatchers))
 	require.Equal(t, matchers[0].Value, gotMatchers[0].Value)
-	require.Nil(t, got.Blocks[0].Sources, "nobody reads them, and there may be hundreds")
+	require.Nil(t, got.Blocks[0].Sources, "sources must not be sent")
 	require.NotNil(t, b.Sources)
 }
 
 func TestWrongRequestsAreRefused(t *testing.T) {
 	for want, change := range map[string]func(*request){
-		"names no block": func(r *request) { r.Blocks = nil },
-		"twice":          func(r *request) { r.Blocks = append(r.Blocks, r.Blocks[0]) },
-		"matcher type 9": func(r *request) { r.Matchers = []ingesterapi.Matcher{{Type: 9}} },
+		"contains no blocks": func(r *request) { r.Blocks = nil },
+		"twice":              func(r *request) { r.Blocks = append(r.Blocks, r.Blocks[0]) },
+		"matcher type 9":     func(r *request) { r.Matchers = []ingesterapi.Matcher{{Type: 9}} },
 		"missing closing": func(r *request) {
 			r.Matchers = []ingesterapi.Matcher{{Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}}
 		},

@@ -46,7 +46,7 @@ func TestMostBlocksStayWhereTheyAreCached(t *testing.T) {
 			continue
 		}
 		moved++
-		require.Equal(t, before[1], after[0], "the next one of its preference takes it over")
+		require.Equal(t, before[1], after[0], "the second choice must take over the block")
 	}
 	require.InDelta(t, n/5, moved, 100)
 	for _, s := range share {

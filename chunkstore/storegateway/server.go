@@ -31,7 +31,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-var errUnreachable = errors.New("it is unreachable")
+var errUnreachable = errors.New("unreachable")
 
 func service() seriesrpc.Service {
 	return seriesrpc.Service{
@@ -61,12 +61,12 @@ type request struct {
 // validate checks the request and returns its parsed matchers.
 func (r *request) check() ([]*labels.Matcher, error) {
 	if len(r.Blocks) == 0 {
-		return nil, errkind.New(errkind.Invalid, "the request names no block")
+		return nil, errkind.New(errkind.Invalid, "request contains no blocks")
 	}
 	seen := make(map[ulid.ULID]struct{}, len(r.Blocks))
 	for _, b := range r.Blocks {
 		if _, twice := seen[b.ULID]; twice {
-			return nil, errkind.New(errkind.Invalid, "the request names block %s twice", b.ULID)
+			return nil, errkind.New(errkind.Invalid, "request contains block %s twice", b.ULID)
 		}
 		seen[b.ULID] = struct{}{}
 	}

@@ -586,7 +586,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	require.Eventually(t, ok, 20*time.Second, time.Millisecond, what)
 }
 
-var errBucketAway = errkind.New(errkind.Unavailable, "bucket is away")
+var errBucketAway = errkind.New(errkind.Unavailable, "bucket is unavailable")
 
 func isKind(t *testing.T, err error, want errkind.Kind) {
 	t.Helper()
@@ -594,4 +594,4 @@ func isKind(t *testing.T, err error, want errkind.Kind) {
 	require.Equal(t, want, errkind.Of(err), "%v", err)
 }
 
-var errInternal = errors.New("something else")
+var errInternal = errors.New("internal error")

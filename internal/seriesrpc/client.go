@@ -24,7 +24,7 @@ import (
 
 // errTruncated is returned if the stream ends before the server has marked the response as
 // complete.
-var errTruncated = errors.New("the answer ended in its middle")
+var errTruncated = errors.New("response ended unexpectedly")
 
 // Client sends requests to the servers of one Service. It is safe for concurrent use.
 type Client struct {
@@ -47,7 +47,7 @@ type Call struct {
 	client      *Client
 	conn        *grpcpool.Conn
 	stream      grpc.ClientStream
-	caller, ctx context.Context //nolint:containedctx // the caller's, and below it the call's own, which live as long
+	caller, ctx context.Context //nolint:containedctx // The caller's context and its child for this call.
 	cancel      context.CancelFunc
 }
 
@@ -62,7 +62,7 @@ func (c *Client) Open(ctx context.Context, address, method string, messages ...a
 	for i, m := range messages {
 		var err error
 		if data[i], err = json.Marshal(m); err != nil {
-			return nil, fmt.Errorf("encode a request: %w", err)
+			return nil, fmt.Errorf("encode request: %w", err)
 		}
 	}
 
@@ -157,7 +157,7 @@ func (c *Call) fail(err error) error {
 	if c.caller.Err() != nil {
 		return context.Cause(c.caller)
 	}
-	if told, ok := err.(serverError); ok { //nolint:errorlint // receive made it, and nobody wraps it
+	if told, ok := err.(serverError); ok { //nolint:errorlint // receive returns it unwrapped.
 		c.client.metrics.calls.WithLabelValues(outcomeRefused).Inc()
 		return told.error
 	}
@@ -219,7 +219,7 @@ func (c *Call) Value(v any) error {
 		rest := bytes.NewReader(data)
 		err := gob.NewDecoder(rest).Decode(v)
 		if err == nil && rest.Len() > 0 {
-			err = fmt.Errorf("%d bytes came behind the answer", rest.Len())
+			err = fmt.Errorf("%d unexpected bytes after the response", rest.Len())
 		}
 		if err != nil {
 			// Do not wrap err, because fail would treat io.EOF as the end of the stream.
@@ -254,17 +254,15 @@ func newClientMetrics(prefix string, reg prometheus.Registerer) *clientMetrics {
 	m := &clientMetrics{
 		calls: f.NewCounterVec(prometheus.CounterOpts{
 			Name: prefix + "calls_total",
-			Help: "Calls whose answer began, answers that were an error of the server, and those that did not come, or not to " +
-				"the end. A rise of unreachable means that servers or the way to them fail.",
+			Help: "Total number of read call outcomes: opened (the response started), refused (the server returned an error) or unreachable (no response or an incomplete one, because of a server or network failure).",
 		}, []string{"outcome"}),
 		seeks: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "seeks_total",
-			Help: "Readings that did not go on where the one before ended. A rise means that series are read out of order, " +
-				"which costs bytes.",
+			Help: "Total number of times that a chunk stream was repositioned because series were read out of order. Each seek can waste transferred bytes.",
 		}),
 		received: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "received_bytes_total",
-			Help: "Bytes of answers received. A rise means more or wider queries.",
+			Help: "Total number of response bytes received.",
 		}),
 	}
 	for _, o := range []string{outcomeOpened, outcomeRefused, outcomeUnreachable} {

@@ -24,10 +24,10 @@ const seriesSlab, chunkSlab = 64, 512
 
 var (
 	// errClosed is returned when a Select is read after Close.
-	errClosed = errors.New("the selection is closed")
+	errClosed = errors.New("select is closed")
 	// errSeriesMismatch is returned if a replacement server sends different series for a block than
 	// the failed server did. Blocks are immutable, so one of the servers is wrong.
-	errDifferent = errors.New("two servers read different series from one block")
+	errDifferent = errors.New("two servers returned different series for the same block")
 )
 
 // Select is the client side of a series query. It holds series sets that are filled by one or more
@@ -86,7 +86,7 @@ func (s *Select) Open(
 	}
 	if call.Sets != len(sets) {
 		defer call.close()
-		return Opened{}, call.fail(fmt.Errorf("it answers with %d sets of series and was asked for %d", call.Sets, len(sets)))
+		return Opened{}, call.fail(fmt.Errorf("server returned %d series sets, expected %d", call.Sets, len(sets)))
 	}
 
 	f := &feed{of: s, call: call, replace: failed, labels: newLabelsDecoder(), reading: s.chunks == ChunksAtOnce}
@@ -178,7 +178,7 @@ func (s *Set) read(of *series) ([]chunks.Meta, error) {
 			return s.chunks, nil
 		case f.reading && f.isAhead(s, of):
 		case s.of.chunks == ChunksAtOnce || asked == f:
-			if err := f.fail(fmt.Errorf("the chunks of series %s did not come", of.lset)); err != nil {
+			if err := f.fail(fmt.Errorf("chunks of series %s were not received", of.lset)); err != nil {
 				return nil, err
 			}
 			continue // Continue with the replacement call.
@@ -204,7 +204,7 @@ func (s *Set) isBehind() bool { return s.seen < s.received }
 // repeated series with those of the previous call.
 func (s *Set) found(lset labels.Labels) error {
 	if s.seen > 0 && labels.Compare(s.newest, lset) >= 0 {
-		return fmt.Errorf("series %s came behind %s", lset, s.newest)
+		return fmt.Errorf("received series %s out of order after %s", lset, s.newest)
 	}
 
 	s.newest = lset
@@ -225,7 +225,7 @@ func (s *Set) found(lset labels.Labels) error {
 // end marks the set as complete after verifying the series count that the server sent.
 func (s *Set) end(series uint64) error {
 	if uint64(s.seen) != series {
-		return fmt.Errorf("%d series came of %d", s.seen, series)
+		return fmt.Errorf("received %d of %d series", s.seen, series)
 	}
 	if s.isBehind() {
 		return errDifferent
@@ -330,20 +330,20 @@ func (f *feed) takeItem() error {
 	case itemChunks:
 		set, number := d.Number(len(f.sets)-1), d.Number(math.MaxInt)
 		if d.Err() == nil && (f.into != nil || number >= f.sets[set].seen || !f.awaited && number <= f.sets[set].passed) {
-			return fmt.Errorf("chunks of series %d of set %d came out of turn", number, set)
+			return fmt.Errorf("received chunks of series %d of set %d out of order", number, set)
 		}
 		if d.Err() == nil {
 			f.into, f.series, f.chunks = f.sets[set], number, nil
 		}
 	case itemChunk, itemChunksEnd:
 		if f.into == nil {
-			return errors.New("chunks of no series")
+			return errors.New("received chunks outside of a series")
 		}
 		if item == itemChunk {
 			return f.takeChunk()
 		}
 		if count := d.Uvarint(); d.Err() == nil && count != uint64(len(f.chunks)) {
-			return fmt.Errorf("%d chunks came of %d", len(f.chunks), count)
+			return fmt.Errorf("received %d of %d chunks", len(f.chunks), count)
 		}
 		if d.Err() == nil && !f.awaited {
 			f.into.passed, f.into.whole, f.into.chunks = f.series, f.series+1, f.chunks
@@ -357,7 +357,8 @@ func (f *feed) takeItem() error {
 
 // begin starts decoding a new frame of series items.
 func (f *feed) begin(frame []byte) {
-	f.frame, f.labels.prev, f.list.last = rpcframe.NewDecoder(frame[1:]), f.labels.prev[:0], f.list.last[:0]
+	f.frame = rpcframe.NewDecoder(frame[1:])
+	f.labels.prev, f.list.last = f.labels.prev[:0], f.list.last[:0]
 }
 
 // readChunk decodes one chunk and appends it to the chunks of the current series, which are

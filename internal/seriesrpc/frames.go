@@ -138,7 +138,7 @@ func (e *remoteError) Error() string { return e.text }
 // Unwrap returns Service.Sentinel if the server's error wrapped it, and nil otherwise.
 func (e *remoteError) Unwrap() error { return e.sentinel }
 
-func unexpected(kind byte) error { return fmt.Errorf("a frame of kind %d was not expected", kind) }
+func unexpected(kind byte) error { return fmt.Errorf("unexpected frame type %d", kind) }
 
 // setList encodes and decodes lists of set numbers as a count followed by the numbers. A count of
 // zero repeats the previous list in the frame.

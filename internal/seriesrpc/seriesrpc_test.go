@@ -117,24 +117,24 @@ func TestAnAnswerThatIsNotWholeIsAnError(t *testing.T) {
 	a := []byte{itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0}
 	end := func(n byte) []byte { return []byte{itemEnd, 0, n, 0} }
 	for name, frames := range map[string][][]byte{
-		"nothing":           nil,
-		"an empty frame":    {{}},
-		"another frame":     {{99}},
-		"no JSON":           {{frameOpened, '{'}},
-		"a set fewer":       {opened("1")},
-		"opened only":       {opened("2")},
-		"no end of series":  {opened("2"), series(a...)},
-		"a series too few":  {opened("2"), series(append(a, end(2)...)...)},
-		"a series too many": {opened("2"), series(append(a, end(0)...)...)},
-		"a series twice":    {opened("2"), series(append(a, a...)...)},
-		"chunks of nothing": {opened("2"), series(itemChunks, 0, 0)},
-		"one end of two":    {opened("2"), series(end(0)...)},
-		"cut in a series":   {opened("2"), series(a[:3]...)},
-		"a set of none":     {opened("2"), series(itemEnd, 2, 0, 0)},
-		"series of no set":  {opened("2"), series(itemSeries, 0, 1, 2)},
-		"too many sets":     {opened("2"), series(itemSeries, 0, 3, 0, 1, 0)},
-		"no list before":    {opened("2"), series(itemSeries, 0, 0)},
-		"an unknown item":   {opened("2"), series(9)},
+		"nothing":               nil,
+		"an empty frame":        {{}},
+		"unknown frame type":    {{99}},
+		"no JSON":               {{frameOpened, '{'}},
+		"one set missing":       {opened("1")},
+		"opened only":           {opened("2")},
+		"no end of series":      {opened("2"), series(a...)},
+		"a series too few":      {opened("2"), series(append(a, end(2)...)...)},
+		"a series too many":     {opened("2"), series(append(a, end(0)...)...)},
+		"a series twice":        {opened("2"), series(append(a, a...)...)},
+		"chunks without series": {opened("2"), series(itemChunks, 0, 0)},
+		"one end of two":        {opened("2"), series(end(0)...)},
+		"truncated series":      {opened("2"), series(a[:3]...)},
+		"end of unknown set":    {opened("2"), series(itemEnd, 2, 0, 0)},
+		"series of unknown set": {opened("2"), series(itemSeries, 0, 1, 2)},
+		"too many sets":         {opened("2"), series(itemSeries, 0, 3, 0, 1, 0)},
+		"no list before":        {opened("2"), series(itemSeries, 0, 0)},
+		"an unknown item":       {opened("2"), series(9)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, which := range []Chunks{ChunksLater, ChunksAtOnce} {
@@ -165,18 +165,18 @@ func TestChunksThatAreNotWholeAreAnError(t *testing.T) {
 	one := appendChunk(nil, m, m.Chunk.Bytes())
 	all := []byte{frameSeries, itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0, itemEnd, 0, 1, 0}
 	for name, items := range map[string][]byte{
-		"whole":             slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 1}),
-		"none":              {itemChunks, 0, 0},
-		"no end":            slices.Concat([]byte{itemChunks, 0, 0}, one),
-		"one too few":       slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 2}),
-		"an end of none":    {itemChunks, 0, 0, itemChunksEnd, 1},
-		"cut in a chunk":    slices.Concat([]byte{itemChunks, 0, 0}, one[:len(one)-1]),
-		"times in reverse":  {itemChunks, 0, 0, itemChunk, 2, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 1, 3, 0, 1, 0},
-		"data of two bytes": {itemChunks, 0, 0, itemChunk, 0, 0, 1, 2, 0, 1},
-		"unknown encoding":  {itemChunks, 0, 0, itemChunk, 0, 0, 99, 3, 0, 1, 0},
-		"an unknown item":   {9},
-		"of no series":      slices.Concat(one, []byte{itemChunksEnd, 1}),
-		"of another series": slices.Concat([]byte{itemChunks, 0, 1}, one, []byte{itemChunksEnd, 1}),
+		"whole":                 slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 1}),
+		"none":                  {itemChunks, 0, 0},
+		"no end":                slices.Concat([]byte{itemChunks, 0, 0}, one),
+		"one too few":           slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 2}),
+		"count without chunks":  {itemChunks, 0, 0, itemChunksEnd, 1},
+		"truncated chunk":       slices.Concat([]byte{itemChunks, 0, 0}, one[:len(one)-1]),
+		"times in reverse":      {itemChunks, 0, 0, itemChunk, 2, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 1, 3, 0, 1, 0},
+		"data of two bytes":     {itemChunks, 0, 0, itemChunk, 0, 0, 1, 2, 0, 1},
+		"unknown encoding":      {itemChunks, 0, 0, itemChunk, 0, 0, 99, 3, 0, 1, 0},
+		"an unknown item":       {9},
+		"chunks without series": slices.Concat(one, []byte{itemChunksEnd, 1}),
+		"of another series":     slices.Concat([]byte{itemChunks, 0, 1}, one, []byte{itemChunksEnd, 1}),
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, which := range []Chunks{ChunksLater, ChunksAtOnce} {
@@ -195,12 +195,12 @@ func TestChunksThatAreNotWholeAreAnError(t *testing.T) {
 
 func TestValuesThatAreNotWholeAreAnError(t *testing.T) {
 	for name, frames := range map[string][][]byte{
-		"no end":         {opened("0"), {frameValue, 3, 4, 0, 2}},
-		"cut":            {opened("0"), {frameLastValue, 3, 4, 0}},
-		"nothing":        {opened("0"), {frameLastValue}},
-		"more behind it": {opened("0"), {frameLastValue, 3, 4, 0, 2, 1}},
-		"more frames":    {opened("0"), {frameLastValue, 3, 4, 0, 2}, {frameValue}},
-		"another frame":  {opened("0"), {frameSeries}},
+		"no end":        {opened("0"), {frameValue, 3, 4, 0, 2}},
+		"truncated":     {opened("0"), {frameLastValue, 3, 4, 0}},
+		"nothing":       {opened("0"), {frameLastValue}},
+		"trailing data": {opened("0"), {frameLastValue, 3, 4, 0, 2, 1}},
+		"more frames":   {opened("0"), {frameLastValue, 3, 4, 0, 2}, {frameValue}},
+		"another frame": {opened("0"), {frameSeries}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, address := misbehave(t, frames...)
@@ -244,7 +244,7 @@ func TestValuesArriveAsTheyWereSent(t *testing.T) {
 	_, err = c.Open(t.Context(), address, "Value", 4)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	_, err = c.Open(t.Context(), address, "Unknown", 4)
-	require.ErrorIs(t, err, errAway, "another version may be at another server")
+	require.ErrorIs(t, err, errAway, "an unknown method must count as unreachable, because another server may support it")
 }
 
 func TestErrorsKeepTheirKind(t *testing.T) {
@@ -366,14 +366,14 @@ func TestChunksOfOtherSeriesAreAnError(t *testing.T) {
 		}
 		require.NoError(t, set.Err())
 	}
-	require.NoError(t, sel.sets[0].feed.fail(errors.New("it broke off")))
+	require.NoError(t, sel.sets[0].feed.fail(errors.New("connection lost")))
 	for _, series := range found {
 		it := series.Iterator(nil)
 		require.False(t, it.Next())
 		require.ErrorIs(t, it.Err(), errDifferent)
 		require.Equal(t, errkind.Corrupt, errkind.Of(it.Err()))
 	}
-	require.ErrorIs(t, (&Set{of: sel, ended: true}).found(first), errDifferent, "one more than the first server has")
+	require.ErrorIs(t, (&Set{of: sel, ended: true}).found(first), errDifferent, "one series more than the first server sent")
 }
 
 // Chunks without samples are neither sent nor counted.
@@ -415,7 +415,7 @@ func TestLabelsAreWrittenByTheirDifferences(t *testing.T) {
 		frame = e.append(frame, l)
 		sizes = append(sizes, len(frame))
 	}
-	require.Equal(t, 6, sizes[2]-sizes[1], "a count, two labels as before, and one with another value")
+	require.Equal(t, 6, sizes[2]-sizes[1], "expected a count, two unchanged labels and one new value")
 	decoder := newLabelsDecoder()
 	d := rpcframe.NewDecoder(frame)
 	for _, want := range lsets {
@@ -424,11 +424,11 @@ func TestLabelsAreWrittenByTheirDifferences(t *testing.T) {
 	require.NoError(t, d.Err())
 	require.False(t, d.More())
 	for name, frame := range map[string][]byte{
-		"same as nothing":   {1, labelSame},
-		"value of nothing":  {1, labelNewValue, 1, 'x'},
-		"unknown code":      {1, 9, 1, 'x', 1, 'x'},
-		"more than it has":  {200, 1, labelNew, 1, 'x', 1, 'x'},
-		"cut in its middle": {1, labelNew, 1, 'x', 7, 'x'},
+		"same label without previous": {1, labelSame},
+		"new value without previous":  {1, labelNewValue, 1, 'x'},
+		"unknown code":                {1, 9, 1, 'x', 1, 'x'},
+		"count exceeds data":          {200, 1, labelNew, 1, 'x', 1, 'x'},
+		"truncated value":             {1, labelNew, 1, 'x', 7, 'x'},
 	} {
 		decoder := newLabelsDecoder()
 		d := rpcframe.NewDecoder(frame)

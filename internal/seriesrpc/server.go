@@ -101,7 +101,7 @@ type Answer struct {
 // DecodeRequest decodes the JSON request into v.
 func (a *Answer) Request(v any) error {
 	if err := json.Unmarshal(a.request, v); err != nil {
-		return errkind.New(errkind.Invalid, "decode the request: %w", err)
+		return errkind.New(errkind.Invalid, "decode request: %w", err)
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (a *Answer) send(frame []byte) error {
 func (a *Answer) sendJSON(kind byte, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
-		return fmt.Errorf("encode an answer: %w", err)
+		return fmt.Errorf("encode response: %w", err)
 	}
 	return a.send(append([]byte{kind}, data...))
 }
@@ -129,7 +129,7 @@ func (a *Answer) Value(opened Opened, v any) error {
 
 	var b bytes.Buffer
 	if err := gob.NewEncoder(&b).Encode(v); err != nil {
-		return fmt.Errorf("encode an answer: %w", err)
+		return fmt.Errorf("encode response: %w", err)
 	}
 
 	for {
@@ -150,21 +150,19 @@ func newServerMetrics(prefix string, reg prometheus.Registerer) *serverMetrics {
 	return &serverMetrics{
 		series: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "sent_series_total",
-			Help: "Series sent to queriers, each counted for every block that has it. A rise means more or wider queries.",
+			Help: "Total number of series sent to queriers. A series is counted once for each block that contains it.",
 		}),
 		sent: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "sent_bytes_total",
-			Help: "Bytes sent to queriers. A rise means more or wider queries.",
+			Help: "Total number of response bytes sent to queriers.",
 		}),
 		released: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "released_buffers_total",
-			Help: "Times that a query gave up buffers because its querier took too long to read on. A rise means that " +
-				"queriers are busy, and that some bytes are read twice.",
+			Help: "Total number of times that a query released its prefetch buffers because the querier read too slowly. An increase indicates busy queriers and causes some data to be read twice.",
 		}),
 		stalled: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "stalled_total",
-			Help: "Answers ended because the querier read nothing more. A rise means queriers that hang, or whose own " +
-				"clients read slowly.",
+			Help: "Total number of responses aborted because the querier stopped reading. An increase indicates hanging queriers or slow query clients.",
 		}),
 	}
 }

@@ -20,7 +20,7 @@ import (
 )
 
 // errStalled is the reason for aborting a response that the client has stopped reading.
-var errStalled = errors.New("the client asks for nothing more")
+var errStalled = errors.New("client stopped reading the response")
 
 // SendSeries streams the series sets to the client, with chunks in the mode that the client
 // requests. Each set must be sorted by labels. If yield is not nil, it is called when the client
@@ -71,7 +71,7 @@ func (a *Answer) receiveCommand() (c command, err error) {
 		return c, status.Errorf(codes.Canceled, "receive from the client: %v", err)
 	}
 	if err := json.Unmarshal(frame, &c); err != nil {
-		return c, status.Errorf(codes.InvalidArgument, "a command that cannot be: %q", frame)
+		return c, status.Errorf(codes.InvalidArgument, "invalid command: %q", frame)
 	}
 	return c, nil
 }
@@ -186,7 +186,7 @@ func (w *seriesWriter) seek(c command) error {
 	w.awaited = nil
 	w.at = slices.IndexFunc(w.order, func(t turn) bool { return t.set == c.Set && t.number == c.Series })
 	if w.at < 0 {
-		return status.Errorf(codes.InvalidArgument, "the client wants chunks of series %d of set %d", c.Series, c.Set)
+		return status.Errorf(codes.InvalidArgument, "client requested chunks of unknown series %d of set %d", c.Series, c.Set)
 	}
 	for w.at > 0 && labels.Equal(w.order[w.at-1].series.Labels(), w.order[w.at].series.Labels()) {
 		w.at--
