@@ -107,14 +107,14 @@ func (s *session) Select(
 	a := failover{s: s, failed: map[int][]*failure{}}
 	cost := readcost.Of(ctx)
 	cost.Add(readcost.Blocks, int64(len(s.blocks)))
-	a.ask = func(t task) error {
+	a.send = func(t task) error {
 		r := s.request(t.blocks, matchers)
 		r.SelectHints = hints
 		_, err := sel.Open(ctx, s.client.rpc, s.members[t.member].Address, methodSelect, r, t.blocks, func(err error) error {
-			if err := a.noteFailure(t, err); err != nil {
+			if err := a.recordFailure(t, err); err != nil {
 				return err
 			}
-			return a.askAll(t.blocks)
+			return a.requestAll(t.blocks)
 		})
 		if err == nil {
 			cost.Add(readcost.BlocksRead, int64(len(t.blocks)))
@@ -122,7 +122,7 @@ func (s *session) Select(
 		return err
 	}
 
-	if err := a.askAll(s.allBlocks()); err != nil {
+	if err := a.requestAll(s.allBlocks()); err != nil {
 		sel.Close()
 		return nil, err
 	}
@@ -149,7 +149,7 @@ func (s *session) LabelValues(
 	ctx = s.outgoing(ctx)
 	var mu sync.Mutex
 	var all []string
-	a := failover{s: s, failed: map[int][]*failure{}, ask: func(t task) error {
+	a := failover{s: s, failed: map[int][]*failure{}, send: func(t task) error {
 		r := s.request(t.blocks, matchers)
 		r.LabelName, r.LabelHints = []byte(name), hints
 		call, err := s.client.rpc.Open(ctx, s.members[t.member].Address, methodLabels, r)
@@ -167,7 +167,7 @@ func (s *session) LabelValues(
 		all = append(all, values...)
 		return nil
 	}}
-	if err := a.askAll(s.allBlocks()); err != nil {
+	if err := a.requestAll(s.allBlocks()); err != nil {
 		return nil, err
 	}
 
@@ -230,14 +230,14 @@ func (f *failure) Unwrap() error { return f.err }
 // failover requests blocks from store-gateways and retries failed requests on other store-gateways.
 type failover struct {
 	s      *session
-	ask    func(task) error   // Sends one request. It is called concurrently.
+	send   func(task) error   // Sends one request. It is called concurrently.
 	failed map[int][]*failure // Failures so far, by block index.
 }
 
 // requestAll requests the blocks from their store-gateways concurrently and retries failed requests
 // on other members. It returns an error if a failure is not retryable or if all members have failed
 // for a block.
-func (a *failover) askAll(blocks []int) error {
+func (a *failover) requestAll(blocks []int) error {
 	for len(blocks) > 0 {
 		tasks, err := a.plan(blocks)
 		if err != nil {
@@ -247,7 +247,7 @@ func (a *failover) askAll(blocks []int) error {
 		errs := make([]error, len(tasks))
 		var wg sync.WaitGroup
 		for i, t := range tasks {
-			wg.Go(func() { errs[i] = a.ask(t) })
+			wg.Go(func() { errs[i] = a.send(t) })
 		}
 		wg.Wait()
 
@@ -256,7 +256,7 @@ func (a *failover) askAll(blocks []int) error {
 			if errs[i] == nil {
 				continue
 			}
-			if err := a.noteFailure(t, errs[i]); err != nil {
+			if err := a.recordFailure(t, errs[i]); err != nil {
 				return err
 			}
 			blocks = append(blocks, t.blocks...)
@@ -312,7 +312,7 @@ func (a *failover) pick(block int) (member int, err error) {
 
 // recordFailure records that a task's store-gateway failed. It returns an error if the failure is
 // not retryable, because another store-gateway would fail in the same way.
-func (a *failover) noteFailure(t task, err error) error {
+func (a *failover) recordFailure(t task, err error) error {
 	f := &failure{a.s.members[t.member], err}
 	if errkind.Of(err) != errkind.Unavailable || errors.Is(err, reader.ErrGone) || errors.Is(err, context.DeadlineExceeded) {
 		return f

@@ -26,7 +26,7 @@ import (
 
 // The client must return the same data as the source for any blocks, number of members and reading
 // order.
-func TestItAnswersAsTheSourceDoes(t *testing.T) {
+func TestClientMatchesSource(t *testing.T) {
 	r := seeded(t)
 	for i := range 8 {
 		blocks := blockList(1 + r.IntN(20))
@@ -55,7 +55,7 @@ func TestItAnswersAsTheSourceDoes(t *testing.T) {
 			got, err = readShuffled(r, sets)
 		}
 		require.NoError(t, err)
-		sameContent(t, local(t, source, blocks, matcher), got)
+		requireSameContent(t, readLocally(t, source, blocks, matcher), got)
 		require.NoError(t, session.Close())
 		for _, m := range members {
 			m.stop()
@@ -65,7 +65,7 @@ func TestItAnswersAsTheSourceDoes(t *testing.T) {
 	}
 }
 
-func TestASessionWithoutBlocks(t *testing.T) {
+func TestSessionWithoutBlocks(t *testing.T) {
 	c := startClient(t)
 	session := c.Session("t", nil, 0, 1)
 	sets, err := session.Select(t.Context(), nil, nameMatcher())
@@ -79,7 +79,7 @@ func TestASessionWithoutBlocks(t *testing.T) {
 
 // Reading in the order of the PromQL engine or of remote read must transfer each chunk exactly
 // once.
-func TestAMergeReadsWithoutSeeking(t *testing.T) {
+func TestMergeOrderReadsWithoutSeeking(t *testing.T) {
 	for _, later := range []bool{true, false} {
 		source := &memorySource{blocks: evenBlocks(10, 150, 5, 400)}
 		for n, b := range blockList(10) { // Give each block different series.
@@ -91,9 +91,9 @@ func TestAMergeReadsWithoutSeeking(t *testing.T) {
 		require.NoError(t, err)
 		got, err := readMerged(sets, later)
 		require.NoError(t, err)
-		sameContent(t, local(t, source, blockList(10), nameMatcher()), got)
+		requireSameContent(t, readLocally(t, source, blockList(10), nameMatcher()), got)
 		require.NoError(t, session.Close())
-		require.Zero(t, c.counted(t, "seeks_total", ""))
+		require.Zero(t, c.counterValue(t, "seeks_total", ""))
 		var want int
 		for _, block := range got {
 			for _, s := range block {
@@ -109,7 +109,7 @@ func TestAMergeReadsWithoutSeeking(t *testing.T) {
 const wireBytes = 1 << 20
 
 // An unread Select must transfer at most one flow control window of labels, and no chunks.
-func TestASelectThatNobodyReadsCostsAWindow(t *testing.T) {
+func TestUnreadSelectIsBoundedByFlowControl(t *testing.T) {
 	const all = 80_000
 	source := &memorySource{blocks: evenBlocks(1, all, 1, 10)} // Each label set takes about 13 bytes on the wire.
 	member := startMember(t, "a", source)
@@ -134,7 +134,7 @@ func TestASelectThatNobodyReadsCostsAWindow(t *testing.T) {
 
 // With a slow client, the server must read no further ahead than flow control allows, and must
 // release prefetched memory.
-func TestASlowReaderHoldsAWindow(t *testing.T) {
+func TestSlowReaderIsBoundedByFlowControl(t *testing.T) {
 	const size = 16 << 10
 	source := &memorySource{blocks: evenBlocks(3, 100, 4, size)} // 19 MiB
 	member := startMember(t, "a", source)
@@ -167,7 +167,7 @@ func TestASlowReaderHoldsAWindow(t *testing.T) {
 }
 
 // A client that skips the chunks of most series must still receive the chunks that it reads.
-func TestSkippedSeriesDoNotHoldTheWindow(t *testing.T) {
+func TestSkippedSeriesDoNotBlockStream(t *testing.T) {
 	const size = 20 << 10
 	source := &memorySource{blocks: evenBlocks(2, 400, 1, size)}
 	c := startClient(t, startMember(t, "a", source))
@@ -198,12 +198,12 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 	} {
 		for _, at := range []string{"select", "series", "chunk", "labels"} {
 			t.Run(name+" at "+at, func(t *testing.T) {
-				asked := atomic.Int32{}
-				source := &memorySource{blocks: evenBlocks(3, 3, 3, 10), before: func(_ context.Context, what string) error {
-					if what != at {
+				attempts := atomic.Int32{}
+				source := &memorySource{blocks: evenBlocks(3, 3, 3, 10), before: func(_ context.Context, step string) error {
+					if step != at {
 						return nil
 					}
-					asked.Add(1)
+					attempts.Add(1)
 					return want
 				}}
 				c := startClient(t, startMember(t, "a", source), startMember(t, "b", source))
@@ -218,25 +218,25 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 						_, err = readMerged(sets, true)
 					}
 				}
-				isKind(t, err, errkind.Of(want))
+				requireKind(t, err, errkind.Of(want))
 				require.ErrorContains(t, err, want.Error())
 				require.Regexp(t, `store-gateway [ab] \(127\.0\.0\.1:\d+\)(:| did not find the object in its bucket:) `, err.Error())
 				require.Equal(t, errors.Is(want, reader.ErrGone), strings.Contains(err.Error(), "in its bucket"))
 				require.Equal(t, errors.Is(want, reader.ErrGone), errors.Is(err, reader.ErrGone))
 				require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err))
-				require.LessOrEqual(t, asked.Load(), int32(2), "a non-retryable error must not be retried on another member")
+				require.LessOrEqual(t, attempts.Load(), int32(2), "a non-retryable error must not be retried on another member")
 			})
 		}
 	}
 }
 
 // Series and label queries must fail over to the other members if one member is down.
-func TestAMemberThatIsAway(t *testing.T) {
+func TestFailoverOnUnreachableMember(t *testing.T) {
 	blocks := blockList(12)
 	source := &memorySource{blocks: evenBlocks(12, 5, 2, 10)}
 	a, b := startMember(t, "a", source), startMember(t, "b", source)
 	c := startClient(t, a, b)
-	whole := func() error {
+	queryAll := func() error {
 		session := c.Session("t", blocks, 0, 1<<40)
 		defer session.Close()
 		sets, err := session.Select(t.Context(), nil, nameMatcher())
@@ -247,7 +247,7 @@ func TestAMemberThatIsAway(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		sameContent(t, local(t, source, blocks, nameMatcher()), got)
+		requireSameContent(t, readLocally(t, source, blocks, nameMatcher()), got)
 		values, err := session.LabelValues(t.Context(), "i", nil)
 		if err != nil {
 			return err
@@ -255,27 +255,27 @@ func TestAMemberThatIsAway(t *testing.T) {
 		require.Len(t, values, 5)
 		return nil
 	}
-	require.NoError(t, whole())
+	require.NoError(t, queryAll())
 	a.stop()
-	require.NoError(t, whole())
-	require.NotZero(t, c.counted(t, "calls_total", "unreachable"))
+	require.NoError(t, queryAll())
+	require.NotZero(t, c.counterValue(t, "calls_total", "unreachable"))
 	b.stop()
-	err := whole()
-	isKind(t, err, errkind.Unavailable)
+	err := queryAll()
+	requireKind(t, err, errkind.Unavailable)
 	require.ErrorContains(t, err, a.Member.String())
 	require.ErrorContains(t, err, b.Member.String())
 	require.ErrorContains(t, err, "of tenant t: all store-gateways failed")
 	require.NotErrorIs(t, err, reader.ErrGone)
 	a.listen(t, a.Address)
-	eventually(t, "the restarted member must be used again", func() bool { return whole() == nil })
+	eventually(t, "the restarted member must be used again", func() bool { return queryAll() == nil })
 }
 
 // If a member cannot reach the bucket, each other member is tried at most once.
-func TestABucketThatIsAwayAtOneMember(t *testing.T) {
-	var asked atomic.Int32
+func TestFailoverOnBucketError(t *testing.T) {
+	var attempts atomic.Int32
 	bad := &memorySource{blocks: evenBlocks(6, 3, 1, 10), before: func(context.Context, string) error {
-		asked.Add(1)
-		return errBucketAway
+		attempts.Add(1)
+		return errBucketUnavailable
 	}}
 	good := &memorySource{blocks: bad.blocks}
 	c := startClient(t, startMember(t, "a", bad), startMember(t, "b", good), startMember(t, "c", bad))
@@ -285,31 +285,31 @@ func TestABucketThatIsAwayAtOneMember(t *testing.T) {
 	require.NoError(t, err)
 	got, err := readMerged(sets, true)
 	require.NoError(t, err)
-	sameContent(t, local(t, good, blockList(6), nameMatcher()), got)
+	requireSameContent(t, readLocally(t, good, blockList(6), nameMatcher()), got)
 
 	c = startClient(t, startMember(t, "a", bad), startMember(t, "c", bad))
 	alone := c.Session("t", blockList(1), 0, 1<<40)
 	defer alone.Close()
-	asked.Store(0)
+	attempts.Store(0)
 	_, err = alone.Select(t.Context(), nil, nameMatcher())
-	isKind(t, err, errkind.Unavailable)
+	requireKind(t, err, errkind.Unavailable)
 	require.ErrorContains(t, err, "bucket is unavailable")
-	require.EqualValues(t, 2, asked.Load(), "each member must be tried once")
+	require.EqualValues(t, 2, attempts.Load(), "each member must be tried once")
 }
 
-func TestNobodyToAsk(t *testing.T) {
+func TestNoMembersReturnsUnavailable(t *testing.T) {
 	session := startClient(t).Session("t", blockList(1), 0, 1)
 	defer session.Close()
 	_, err := session.Select(t.Context(), nil, nameMatcher())
-	isKind(t, err, errkind.Unavailable)
+	requireKind(t, err, errkind.Unavailable)
 	require.ErrorContains(t, err, "no store-gateway is known")
 	_, err = session.LabelNames(t.Context(), nil)
-	isKind(t, err, errkind.Unavailable)
+	requireKind(t, err, errkind.Unavailable)
 }
 
 // If a member stops at any point of its response, the result must be unchanged. If there is no
 // other member, the query may fail instead.
-func TestAMemberThatDiesInTheMiddle(t *testing.T) {
+func TestFailoverDuringResponse(t *testing.T) {
 	r := seeded(t)
 	for i := range 10 {
 		blocks := blockList(1 + r.IntN(8))
@@ -346,12 +346,12 @@ func TestAMemberThatDiesInTheMiddle(t *testing.T) {
 		switch {
 		case !alone:
 			require.NoError(t, err)
-			sameContent(t, local(t, healthy, blocks, nameMatcher()), got)
+			requireSameContent(t, readLocally(t, healthy, blocks, nameMatcher()), got)
 		case err != nil:
-			isKind(t, err, errkind.Unavailable)
+			requireKind(t, err, errkind.Unavailable)
 			require.ErrorContains(t, err, dying.Address)
 		default:
-			sameContent(t, local(t, healthy, blocks, nameMatcher()), got)
+			requireSameContent(t, readLocally(t, healthy, blocks, nameMatcher()), got)
 		}
 		require.NoError(t, session.Close())
 	}
@@ -361,25 +361,25 @@ const manySeries = 16_384
 
 // If the replacement member returns different series, the query must fail, even though a third
 // member is available.
-func TestMembersThatDisagree(t *testing.T) {
+func TestDifferentSeriesAfterFailoverFailQuery(t *testing.T) {
 	blocks := blockList(1)
 	id := blocks[0].ULID
 	data, other := evenBlocks(1, manySeries, 1, 10), evenBlocks(1, manySeries, 1, 10)
 	other[id] = other[id][1:]
-	breaksOff := func(_ context.Context, what string) error {
-		if what == "chunk" {
-			return errBucketAway
+	failOnChunk := func(_ context.Context, step string) error {
+		if step == "chunk" {
+			return errBucketUnavailable
 		}
 		return nil
 	}
 	third := &memorySource{blocks: data}
-	sources := []*memorySource{{blocks: data, before: breaksOff}, {blocks: other}, third}
+	sources := []*memorySource{{blocks: data, before: failOnChunk}, {blocks: other}, third}
 	session := startClient(t, startInOrder(t, id, sources...)...).Session("t", blocks, 0, 1<<40)
 	defer session.Close()
 	sets, err := session.Select(t.Context(), nil, nameMatcher())
 	require.NoError(t, err)
 	_, err = readMerged(sets, true)
-	isKind(t, err, errkind.Corrupt)
+	requireKind(t, err, errkind.Corrupt)
 	require.ErrorContains(t, err, "two servers returned different series")
 	series, _, _, _ := third.counts()
 	require.Zero(t, series, "the third member must not be queried")
@@ -387,21 +387,21 @@ func TestMembersThatDisagree(t *testing.T) {
 
 // A member that returns different series and fails before the mismatch is detected must not affect
 // the result.
-func TestAMemberThatDisagreesAndGoesAway(t *testing.T) {
+func TestInconsistentMemberThatFailsIsIgnored(t *testing.T) {
 	blocks := blockList(1)
 	id := blocks[0].ULID
 	data, other := evenBlocks(1, manySeries, 1, 10), evenBlocks(1, manySeries, 1, 10)
 	other[id] = other[id][1:]
 	third := &memorySource{blocks: data}
 	var listed atomic.Int32
-	session := startClient(t, startInOrder(t, id, &memorySource{blocks: data, before: func(_ context.Context, what string) error {
-		if what == "chunk" {
-			return errBucketAway
+	session := startClient(t, startInOrder(t, id, &memorySource{blocks: data, before: func(_ context.Context, step string) error {
+		if step == "chunk" {
+			return errBucketUnavailable
 		}
 		return nil
-	}}, &memorySource{blocks: other, before: func(_ context.Context, what string) error {
-		if what == "series" && listed.Add(1) > manySeries*3/4 {
-			return errBucketAway
+	}}, &memorySource{blocks: other, before: func(_ context.Context, step string) error {
+		if step == "series" && listed.Add(1) > manySeries*3/4 {
+			return errBucketUnavailable
 		}
 		return nil
 	}}, third)...).Session("t", blocks, 0, 1<<40)
@@ -410,7 +410,7 @@ func TestAMemberThatDisagreesAndGoesAway(t *testing.T) {
 	require.NoError(t, err)
 	got, err := readMerged(sets, true)
 	require.NoError(t, err)
-	sameContent(t, local(t, third, blocks, nameMatcher()), got)
+	requireSameContent(t, readLocally(t, third, blocks, nameMatcher()), got)
 }
 
 func TestLabels(t *testing.T) {
@@ -440,7 +440,7 @@ func TestLabels(t *testing.T) {
 }
 
 // Cancellation, a deadline and closing the session must all stop the work on the server.
-func TestEndingReachesTheOtherSide(t *testing.T) {
+func TestCancellationReachesServer(t *testing.T) {
 	for _, at := range []string{"select", "series", "chunk", "labels"} {
 		for _, how := range []string{"cancel", "deadline", "close"} {
 			if how == "close" && (at == "select" || at == "labels") {
@@ -448,8 +448,8 @@ func TestEndingReachesTheOtherSide(t *testing.T) {
 			}
 			t.Run(at+" "+how, func(t *testing.T) {
 				reached := make(chan struct{}, 1)
-				source := &memorySource{blocks: evenBlocks(2, 3, 3, 10), before: func(ctx context.Context, what string) error {
-					if what != at {
+				source := &memorySource{blocks: evenBlocks(2, 3, 3, 10), before: func(ctx context.Context, step string) error {
+					if step != at {
 						return nil
 					}
 					select {
@@ -496,7 +496,7 @@ func TestEndingReachesTheOtherSide(t *testing.T) {
 }
 
 // Chunks that exceed the flow control window must be readable in any order.
-func TestAChunkLargerThanTheWindow(t *testing.T) {
+func TestChunksLargerThanFlowControlWindow(t *testing.T) {
 	source := &memorySource{blocks: evenBlocks(1, 5, 3, 700<<10)}
 	session := startClient(t, startMember(t, "a", source)).Session("t", blockList(1), 0, 1<<40)
 	defer session.Close()
@@ -516,7 +516,7 @@ func TestAChunkLargerThanTheWindow(t *testing.T) {
 
 // BucketSource sessions must implement Yielder. Otherwise a slow querier would hold memory that
 // other queries need.
-func TestTheReadersSessionsCanYield(t *testing.T) {
+func TestBucketSourceSessionImplementsYielder(t *testing.T) {
 	local, err := reader.NewBucketSource(reader.Config{}, bucket.NewInMemory(), nil, nil, nil, nil, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	session := local.Session("t", nil, 0, 1)
@@ -525,7 +525,7 @@ func TestTheReadersSessionsCanYield(t *testing.T) {
 	require.NoError(t, local.Close())
 }
 
-func TestARequestArrivesAsItWasSent(t *testing.T) {
+func TestRequestRoundTrip(t *testing.T) {
 	b := block(7)
 	b.Labels, b.SeriesIndexBytes, b.DirectoryBytes = map[string]string{"cluster": "eu"}, 123, 45
 	matchers := []*labels.Matcher{
@@ -541,7 +541,7 @@ func TestARequestArrivesAsItWasSent(t *testing.T) {
 	var got request
 	require.NoError(t, json.Unmarshal(data, &got))
 	require.Equal(t, r, &got)
-	gotMatchers, err := got.check()
+	gotMatchers, err := got.validate()
 	require.NoError(t, err)
 	require.Equal(t, fmt.Sprint(matchers), fmt.Sprint(gotMatchers))
 	require.Equal(t, matchers[0].Value, gotMatchers[0].Value)
@@ -549,7 +549,7 @@ func TestARequestArrivesAsItWasSent(t *testing.T) {
 	require.NotNil(t, b.Sources)
 }
 
-func TestWrongRequestsAreRefused(t *testing.T) {
+func TestInvalidRequestsAreRejected(t *testing.T) {
 	for want, change := range map[string]func(*request){
 		"contains no blocks": func(r *request) { r.Blocks = nil },
 		"twice":              func(r *request) { r.Blocks = append(r.Blocks, r.Blocks[0]) },
@@ -560,8 +560,8 @@ func TestWrongRequestsAreRefused(t *testing.T) {
 	} {
 		r := &request{Blocks: blockList(1)}
 		change(r)
-		_, err := r.check()
-		isKind(t, err, errkind.Invalid)
+		_, err := r.validate()
+		requireKind(t, err, errkind.Invalid)
 		require.ErrorContains(t, err, want)
 	}
 }

@@ -75,12 +75,12 @@ func score(m Member, block ulid.ULID) uint64 {
 // assignBlocks returns a member index for each block. It picks the most preferred member that is
 // below the load limit. The result is deterministic.
 func assignBlocks(members []Member, blocks []manifest.Block) []int {
-	room := int(math.Ceil(loadFactor * float64(len(blocks)) / float64(len(members))))
+	capacity := int(math.Ceil(loadFactor * float64(len(blocks)) / float64(len(members))))
 	load := make([]int, len(members))
 	chosen := make([]int, len(blocks))
 	for i, b := range blocks {
 		for _, m := range preference(members, b.ULID) {
-			if load[m] < room {
+			if load[m] < capacity {
 				load[m]++
 				chosen[i] = m
 				break

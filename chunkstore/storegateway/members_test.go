@@ -16,7 +16,7 @@ func memberNames(n int) []Member {
 	return list
 }
 
-func TestSpreadIsBounded(t *testing.T) {
+func TestAssignBlocksBoundsLoad(t *testing.T) {
 	for _, members := range []int{1, 2, 3, 7, 20} {
 		for _, blocks := range []int{0, 1, 2, 5, 30, 365} {
 			load := make([]int, members)
@@ -32,7 +32,7 @@ func TestSpreadIsBounded(t *testing.T) {
 
 // The first choice of a block changes only if that member leaves or a new member takes over the
 // block. The load limit must move few blocks away from their first choice.
-func TestMostBlocksStayWhereTheyAreCached(t *testing.T) {
+func TestAssignmentIsStable(t *testing.T) {
 	const n = 3000
 	five := memberNames(5)
 	four := five[:4]
@@ -62,7 +62,7 @@ func TestMostBlocksStayWhereTheyAreCached(t *testing.T) {
 	require.Less(t, elsewhere, 365/10)
 }
 
-func TestPreferenceNamesEachMemberOnce(t *testing.T) {
+func TestPreferenceListsEachMemberOnce(t *testing.T) {
 	seen := map[int]bool{}
 	for _, m := range preference(memberNames(9), block(3).ULID) {
 		require.False(t, seen[m])

@@ -59,7 +59,7 @@ type request struct {
 }
 
 // validate checks the request and returns its parsed matchers.
-func (r *request) check() ([]*labels.Matcher, error) {
+func (r *request) validate() ([]*labels.Matcher, error) {
 	if len(r.Blocks) == 0 {
 		return nil, errkind.New(errkind.Invalid, "request contains no blocks")
 	}
@@ -104,7 +104,7 @@ func (s *Server) Wait() { s.rpc.Wait() }
 // Register registers the store-gateway service with r.
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	s.rpc.Register(r, map[string]seriesrpc.Handler{
-		methodSelect: s.answer(methodSelect, func(
+		methodSelect: s.newHandler(methodSelect, func(
 			ctx context.Context, a *seriesrpc.Answer, r *request, session reader.Session, matchers []*labels.Matcher,
 		) error {
 			sets, err := session.Select(ctx, r.SelectHints, matchers...)
@@ -117,7 +117,7 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 			}
 			return a.Series(ctx, seriesrpc.Opened{}, sets, yield)
 		}),
-		methodLabels: s.answer(methodLabels, func(
+		methodLabels: s.newHandler(methodLabels, func(
 			ctx context.Context, a *seriesrpc.Answer, r *request, session reader.Session, matchers []*labels.Matcher,
 		) (err error) {
 			var found []string
@@ -136,8 +136,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 
 // newHandler returns a handler that validates the request, opens a session for its blocks and calls
 // respond.
-func (s *Server) answer(
-	method string, work func(context.Context, *seriesrpc.Answer, *request, reader.Session, []*labels.Matcher) error,
+func (s *Server) newHandler(
+	method string, respond func(context.Context, *seriesrpc.Answer, *request, reader.Session, []*labels.Matcher) error,
 ) seriesrpc.Handler {
 	return func(ctx context.Context, a *seriesrpc.Answer) error {
 		id, err := tenant.FromContext(ctx)
@@ -149,14 +149,14 @@ func (s *Server) answer(
 		if err := a.Request(&r); err != nil {
 			return err
 		}
-		matchers, err := r.check()
+		matchers, err := r.validate()
 		if err != nil {
 			return err
 		}
 
 		defer s.trackCall(id, method, len(r.Blocks))()
 		session := s.source.Session(id, r.Blocks, r.MinTime, r.MaxTime)
-		err = work(ctx, a, &r, session, matchers)
+		err = respond(ctx, a, &r, session, matchers)
 		return errors.Join(err, session.Close())
 	}
 }

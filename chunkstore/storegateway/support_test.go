@@ -40,7 +40,7 @@ type memorySource struct {
 
 	// before, if set, is called before each step: "select", "series", "chunk" or "labels". Its
 	// error fails the step.
-	before func(ctx context.Context, what string) error
+	before func(ctx context.Context, step string) error
 
 	mu       sync.Mutex
 	tenants  map[string]int
@@ -84,9 +84,9 @@ func (m *memorySource) counts() (series, chunks, bytes, sessions int) {
 	return m.series, m.chunks, m.bytes, m.sessions
 }
 
-func (m *memorySource) hook(ctx context.Context, what string) error {
+func (m *memorySource) hook(ctx context.Context, step string) error {
 	if m.before != nil {
-		if err := m.before(ctx, what); err != nil {
+		if err := m.before(ctx, step); err != nil {
 			return err
 		}
 	}
@@ -278,18 +278,18 @@ func chunk(mint, maxt int64, size int, seed byte) chunks.Meta {
 }
 
 // randomBlocks returns blocks that each hold a random subset of the same series.
-func randomBlocks(r *rand.Rand, blocks, series, most int) map[ulid.ULID][]memorySeries {
+func randomBlocks(r *rand.Rand, blocks, series, maxChunks int) map[ulid.ULID][]memorySeries {
 	all := map[ulid.ULID][]memorySeries{}
 	for n := range blocks {
 		b := block(n)
-		share := []float64{0, 0.1, 0.5, 0.95, 1}[r.IntN(5)]
+		fraction := []float64{0, 0.1, 0.5, 0.95, 1}[r.IntN(5)]
 		var list []memorySeries
 		for i := range series {
-			if r.Float64() >= share {
+			if r.Float64() >= fraction {
 				continue
 			}
 			s := memorySeries{lset: labels.FromStrings("__name__", fmt.Sprintf("m%d", i%3), "i", fmt.Sprintf("%05d", i), "x", "\xff")}
-			for c := range r.IntN(most) {
+			for c := range r.IntN(maxChunks) {
 				mint := b.MinTime + int64(c)*10
 				s.chunks = append(s.chunks, chunk(mint, mint+9, r.IntN(300), byte(r.IntN(256))))
 			}
@@ -401,7 +401,7 @@ func newClient(t *testing.T, members Members) *testClient {
 
 // counterValue returns the sum of a client counter. If outcome is not empty, it counts only that
 // outcome.
-func (c *testClient) counted(t *testing.T, name, outcome string) (sum float64) {
+func (c *testClient) counterValue(t *testing.T, name, outcome string) (sum float64) {
 	t.Helper()
 	families, err := c.reg.Gather()
 	require.NoError(t, err)
@@ -418,7 +418,7 @@ func (c *testClient) counted(t *testing.T, name, outcome string) (sum float64) {
 // content is the result of a Select: the series and chunks of each block.
 type content [][]memorySeries
 
-func sameContent(t *testing.T, want, got content) {
+func requireSameContent(t *testing.T, want, got content) {
 	t.Helper()
 	require.Len(t, got, len(want))
 	for b := range want {
@@ -561,7 +561,7 @@ func readShuffled(r *rand.Rand, sets []storage.ChunkSeriesSet) (content, error) 
 	return all, nil
 }
 
-func local(t *testing.T, source *memorySource, blocks []manifest.Block, matchers ...*labels.Matcher) content {
+func readLocally(t *testing.T, source *memorySource, blocks []manifest.Block, matchers ...*labels.Matcher) content {
 	t.Helper()
 	plain := &memorySource{blocks: source.blocks}
 	sets, err := plain.Session("t", blocks, 0, 1<<40).Select(t.Context(), nil, matchers...)
@@ -581,14 +581,14 @@ func seeded(t *testing.T) *rand.Rand {
 }
 
 // eventually waits until ok returns true.
-func eventually(t *testing.T, what string, ok func() bool) {
+func eventually(t *testing.T, msg string, ok func() bool) {
 	t.Helper()
-	require.Eventually(t, ok, 20*time.Second, time.Millisecond, what)
+	require.Eventually(t, ok, 20*time.Second, time.Millisecond, msg)
 }
 
-var errBucketAway = errkind.New(errkind.Unavailable, "bucket is unavailable")
+var errBucketUnavailable = errkind.New(errkind.Unavailable, "bucket is unavailable")
 
-func isKind(t *testing.T, err error, want errkind.Kind) {
+func requireKind(t *testing.T, err error, want errkind.Kind) {
 	t.Helper()
 	require.Error(t, err)
 	require.Equal(t, want, errkind.Of(err), "%v", err)

@@ -102,7 +102,7 @@ func (c *Call) open(method string, messages [][]byte) (err error) {
 	case err != nil:
 		return c.fail(err)
 	case frame[0] != frameOpened:
-		return c.fail(unexpected(frame[0]))
+		return c.fail(unexpectedFrame(frame[0]))
 	}
 	if err := json.Unmarshal(frame[1:], &c.Opened); err != nil {
 		return c.fail(err)
@@ -117,7 +117,7 @@ func (c *Call) send(data []byte) error {
 
 // sendCommand sends a command to the server. It ignores send errors, because the next receive
 // reports them.
-func (c *Call) command(cmd command) {
+func (c *Call) sendCommand(cmd command) {
 	data, _ := json.Marshal(cmd) // Cannot fail, because a command holds only numbers.
 	_ = c.send(data)
 }
@@ -148,7 +148,7 @@ func (c *Call) receive() ([]byte, error) {
 	if err := json.Unmarshal(frame[1:], &e); err != nil {
 		return nil, err
 	}
-	return nil, serverError{c.client.service.error(e)}
+	return nil, serverError{c.client.service.decodeError(e)}
 }
 
 // fail converts a server, transport or protocol error into the error that is returned to the
@@ -157,13 +157,13 @@ func (c *Call) fail(err error) error {
 	if c.caller.Err() != nil {
 		return context.Cause(c.caller)
 	}
-	if told, ok := err.(serverError); ok { //nolint:errorlint // receive returns it unwrapped.
-		c.client.metrics.calls.WithLabelValues(outcomeRefused).Inc()
-		return told.error
+	if serverErr, ok := err.(serverError); ok { //nolint:errorlint // receive returns it unwrapped.
+		c.client.metrics.calls.WithLabelValues(outcomeRejected).Inc()
+		return serverErr.error
 	}
 	// Do not fail over: it is unknown which server is right, and the first server's series were
 	// already returned.
-	if errors.Is(err, errDifferent) {
+	if errors.Is(err, errSeriesMismatch) {
 		return errkind.Wrap(errkind.Corrupt, err)
 	}
 	if errors.Is(err, io.EOF) {
@@ -210,7 +210,7 @@ func (c *Call) Value(v any) error {
 			return c.fail(err)
 		}
 		if kind = frame[0]; kind != frameValue && kind != frameLastValue {
-			return c.fail(unexpected(kind))
+			return c.fail(unexpectedFrame(kind))
 		}
 		data = append(data, frame[1:]...)
 	}
@@ -230,7 +230,7 @@ func (c *Call) Value(v any) error {
 	// Read to the end of the stream, so that the server does not see a canceled call.
 	switch frame, err := c.receive(); {
 	case err == nil:
-		return c.fail(unexpected(frame[0]))
+		return c.fail(unexpectedFrame(frame[0]))
 	case !errors.Is(err, io.EOF):
 		return c.fail(err)
 	}
@@ -240,7 +240,7 @@ func (c *Call) Value(v any) error {
 // Values of the outcome label of the client's calls_total metric.
 const (
 	outcomeOpened      = "opened"
-	outcomeRefused     = "refused"
+	outcomeRejected    = "refused"
 	outcomeUnreachable = "unreachable"
 )
 
@@ -265,7 +265,7 @@ func newClientMetrics(prefix string, reg prometheus.Registerer) *clientMetrics {
 			Help: "Total number of response bytes received.",
 		}),
 	}
-	for _, o := range []string{outcomeOpened, outcomeRefused, outcomeUnreachable} {
+	for _, o := range []string{outcomeOpened, outcomeRejected, outcomeUnreachable} {
 		m.calls.WithLabelValues(o)
 	}
 	return m

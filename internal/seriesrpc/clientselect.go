@@ -27,7 +27,7 @@ var (
 	errClosed = errors.New("select is closed")
 	// errSeriesMismatch is returned if a replacement server sends different series for a block than
 	// the failed server did. Blocks are immutable, so one of the servers is wrong.
-	errDifferent = errors.New("two servers returned different series for the same block")
+	errSeriesMismatch = errors.New("two servers returned different series for the same block")
 )
 
 // Select is the client side of a series query. It holds series sets that are filled by one or more
@@ -49,7 +49,7 @@ type Select struct {
 func NewSelect(ctx context.Context, sets int, chunks Chunks) (*Select, context.Context) {
 	s := &Select{chunks: chunks, sets: make([]*Set, sets)}
 	for i := range s.sets {
-		s.sets[i] = &Set{of: s}
+		s.sets[i] = &Set{sel: s}
 	}
 	ctx, s.cancel = context.WithCancel(ctx)
 	return s, ctx
@@ -78,7 +78,7 @@ func (s *Select) Close() {
 // replacement calls for the sets or return an error, which terminates the Select. If onFailure is
 // nil, the call's error terminates the Select.
 func (s *Select) Open(
-	ctx context.Context, c *Client, address, method string, request any, sets []int, failed func(error) error,
+	ctx context.Context, c *Client, address, method string, request any, sets []int, onFailure func(error) error,
 ) (Opened, error) {
 	call, err := c.Open(ctx, address, method, request, command{Chunks: s.chunks})
 	if err != nil {
@@ -89,7 +89,7 @@ func (s *Select) Open(
 		return Opened{}, call.fail(fmt.Errorf("server returned %d series sets, expected %d", call.Sets, len(sets)))
 	}
 
-	f := &feed{of: s, call: call, replace: failed, labels: newLabelsDecoder(), reading: s.chunks == ChunksAtOnce}
+	f := &feed{sel: s, call: call, replace: onFailure, labels: newLabelsDecoder(), reading: s.chunks == ChunksAtOnce}
 	for i, n := range sets {
 		set := s.sets[n]
 		set.feed, set.number, set.seen, set.seenHash, set.passed = f, i, 0, 0, -1
@@ -101,7 +101,7 @@ func (s *Select) Open(
 // Set is a storage.ChunkSeriesSet that is streamed from a server. Its chunks remain valid after the
 // iterator advances.
 type Set struct {
-	of     *Select
+	sel    *Select
 	feed   *feed // The call that currently fills the set.
 	number int   // Index of the set within that call.
 
@@ -115,13 +115,13 @@ type Set struct {
 	ended    bool
 	warnings annotations.Annotations
 
-	passed int           // Index of the last series whose chunks arrived since the last seek, or -1.
-	whole  int           // Index plus one of the series whose chunks are buffered, or 0.
-	chunks []chunks.Meta // All chunks of the buffered series.
+	passed   int           // Index of the last series whose chunks arrived since the last seek, or -1.
+	buffered int           // Index plus one of the series whose chunks are buffered, or 0.
+	chunks   []chunks.Meta // All chunks of the buffered series.
 
 	delivered int
 	current   *series
-	room      []series
+	slab      []series
 	err       error
 }
 
@@ -131,19 +131,19 @@ var _ storage.ChunkSeriesSet = (*Set)(nil)
 func (s *Set) Next() bool {
 	for s.err == nil {
 		switch {
-		case s.of.err != nil:
-			s.err = s.of.err
+		case s.sel.err != nil:
+			s.err = s.sel.err
 		case len(s.pending) > 0:
-			if len(s.room) == 0 {
-				s.room = make([]series, seriesSlab)
+			if len(s.slab) == 0 {
+				s.slab = make([]series, seriesSlab)
 			}
-			s.current, s.room = &s.room[0], s.room[1:]
+			s.current, s.slab = &s.slab[0], s.slab[1:]
 			*s.current = series{set: s, number: s.delivered, lset: s.pending[s.taken]}
 			s.delivered++
 			if s.taken++; s.taken == len(s.pending) {
 				s.pending, s.taken = s.pending[:0], 0
 			}
-			if s.of.chunks == ChunksAtOnce {
+			if s.sel.chunks == ChunksAtOnce {
 				s.current.chunks, s.err = s.read(s.current)
 			}
 			return s.err == nil
@@ -169,16 +169,16 @@ func (s *Set) Warnings() annotations.Annotations { return s.warnings }
 // read returns the chunks of a series once all of them have arrived. The set buffers the chunks of
 // only one series, which is enough for reading in merge order. For any other order, read makes the
 // server seek.
-func (s *Set) read(of *series) ([]chunks.Meta, error) {
-	var asked *feed
-	for s.of.err == nil {
+func (s *Set) read(target *series) ([]chunks.Meta, error) {
+	var seekedFeed *feed
+	for s.sel.err == nil {
 		f := s.feed
 		switch {
-		case s.whole == of.number+1:
+		case s.buffered == target.number+1:
 			return s.chunks, nil
-		case f.reading && f.isAhead(s, of):
-		case s.of.chunks == ChunksAtOnce || asked == f:
-			if err := f.fail(fmt.Errorf("chunks of series %s were not received", of.lset)); err != nil {
+		case f.reading && f.isAhead(s, target):
+		case s.sel.chunks == ChunksAtOnce || seekedFeed == f:
+			if err := f.fail(fmt.Errorf("chunks of series %s were not received", target.lset)); err != nil {
 				return nil, err
 			}
 			continue // Continue with the replacement call.
@@ -186,14 +186,14 @@ func (s *Set) read(of *series) ([]chunks.Meta, error) {
 		// series.
 		case slices.ContainsFunc(f.sets, (*Set).isBehind):
 		default:
-			f.seek(s, of)
-			asked = f
+			f.seek(s, target)
+			seekedFeed = f
 		}
 		if err := f.step(); err != nil {
 			return nil, err
 		}
 	}
-	return nil, s.of.err
+	return nil, s.sel.err
 }
 
 // isBehind reports whether the current call has not yet repeated all series that the previous call
@@ -202,14 +202,14 @@ func (s *Set) isBehind() bool { return s.seen < s.received }
 
 // addSeries records a series received from the current call. It verifies the order, and compares
 // repeated series with those of the previous call.
-func (s *Set) found(lset labels.Labels) error {
+func (s *Set) addSeries(lset labels.Labels) error {
 	if s.seen > 0 && labels.Compare(s.newest, lset) >= 0 {
 		return fmt.Errorf("received series %s out of order after %s", lset, s.newest)
 	}
 
 	s.newest = lset
 	s.seen++
-	if s.of.chunks == ChunksLater { // In the other modes, no replacement call needs the hash.
+	if s.sel.chunks == ChunksLater { // In the other modes, no replacement call needs the hash.
 		s.seenHash = chainHash(s.seenHash, lset)
 	}
 
@@ -217,7 +217,7 @@ func (s *Set) found(lset labels.Labels) error {
 		s.received, s.hash = s.seen, s.seenHash
 		s.pending = append(s.pending, lset)
 	} else if s.seen > s.received || s.seen == s.received && s.seenHash != s.hash {
-		return errDifferent
+		return errSeriesMismatch
 	}
 	return nil
 }
@@ -228,16 +228,16 @@ func (s *Set) end(series uint64) error {
 		return fmt.Errorf("received %d of %d series", s.seen, series)
 	}
 	if s.isBehind() {
-		return errDifferent
+		return errSeriesMismatch
 	}
 	s.ended = true
 	return nil
 }
 
 // chainHash extends prev, the hash of a list of series, with one more label set.
-func chainHash(before uint64, lset labels.Labels) uint64 {
+func chainHash(prev uint64, lset labels.Labels) uint64 {
 	var d xxhash.Digest
-	d.ResetWithSeed(before)
+	d.ResetWithSeed(prev)
 	lset.Range(func(l labels.Label) {
 		_, _ = d.WriteString(l.Name) // Never fails.
 		_, _ = d.Write([]byte{0xff})
@@ -249,7 +249,7 @@ func chainHash(before uint64, lset labels.Labels) uint64 {
 
 // feed decodes the response of one call and distributes its series and chunks to the sets.
 type feed struct {
-	of      *Select
+	sel     *Select
 	call    *Call
 	sets    []*Set // Indexed by the set number within the call.
 	replace func(error) error
@@ -260,17 +260,17 @@ type feed struct {
 
 	reading bool // True if the server is streaming chunks, ordered by labels and then by set.
 	// True until the server confirms a seek. Chunks that arrive earlier belong to the old position.
-	awaited bool
-	from    labels.Labels // Labels of the series at which the last seek started.
-	into    *Set          // Set whose chunks are arriving. Nil between two series.
-	series  int           // Index of the series whose chunks are arriving.
-	chunks  []chunks.Meta // Chunks of that series so far. They are the last elements of slab.
-	slab    []chunks.Meta
+	seekPending bool
+	from        labels.Labels // Labels of the series at which the last seek started.
+	into        *Set          // Set whose chunks are arriving. Nil between two series.
+	series      int           // Index of the series whose chunks are arriving.
+	chunks      []chunks.Meta // Chunks of that series so far. They are the last elements of slab.
+	slab        []chunks.Meta
 }
 
 // step processes the next item of the response. A returned error terminates the Select.
 func (f *feed) step() error {
-	if err := f.takeItem(); err != nil {
+	if err := f.readItem(); err != nil {
 		return f.fail(err)
 	}
 	return nil
@@ -281,17 +281,17 @@ func (f *feed) step() error {
 func (f *feed) fail(err error) error {
 	err = f.call.fail(err)
 	f.call.close()
-	if f.of.err == nil && f.replace != nil {
+	if f.sel.err == nil && f.replace != nil {
 		err = f.replace(err)
 	}
-	if f.of.err == nil {
-		f.of.err = err
+	if f.sel.err == nil {
+		f.sel.err = err
 	}
-	return f.of.err
+	return f.sel.err
 }
 
 // readItem decodes and applies the next item, and receives a new frame if necessary.
-func (f *feed) takeItem() error {
+func (f *feed) readItem() error {
 	d := &f.frame
 	for !d.More() {
 		waited := readcost.Of(f.call.caller).Wait(f.call.client.service.Tier)
@@ -301,7 +301,7 @@ func (f *feed) takeItem() error {
 		case err != nil:
 			return err
 		case frame[0] != frameSeries:
-			return unexpected(frame[0])
+			return unexpectedFrame(frame[0])
 		}
 		f.begin(frame)
 	}
@@ -313,7 +313,7 @@ func (f *feed) takeItem() error {
 			if d.Err() != nil {
 				break
 			}
-			if err := f.sets[n].found(lset); err != nil {
+			if err := f.sets[n].addSeries(lset); err != nil {
 				return err
 			}
 		}
@@ -326,10 +326,10 @@ func (f *feed) takeItem() error {
 			return f.sets[set].end(count)
 		}
 	case itemReading:
-		f.awaited, f.into = false, nil
+		f.seekPending, f.into = false, nil
 	case itemChunks:
 		set, number := d.Number(len(f.sets)-1), d.Number(math.MaxInt)
-		if d.Err() == nil && (f.into != nil || number >= f.sets[set].seen || !f.awaited && number <= f.sets[set].passed) {
+		if d.Err() == nil && (f.into != nil || number >= f.sets[set].seen || !f.seekPending && number <= f.sets[set].passed) {
 			return fmt.Errorf("received chunks of series %d of set %d out of order", number, set)
 		}
 		if d.Err() == nil {
@@ -340,13 +340,13 @@ func (f *feed) takeItem() error {
 			return errors.New("received chunks outside of a series")
 		}
 		if item == itemChunk {
-			return f.takeChunk()
+			return f.readChunk()
 		}
 		if count := d.Uvarint(); d.Err() == nil && count != uint64(len(f.chunks)) {
 			return fmt.Errorf("received %d of %d chunks", len(f.chunks), count)
 		}
-		if d.Err() == nil && !f.awaited {
-			f.into.passed, f.into.whole, f.into.chunks = f.series, f.series+1, f.chunks
+		if d.Err() == nil && !f.seekPending {
+			f.into.passed, f.into.buffered, f.into.chunks = f.series, f.series+1, f.chunks
 		}
 		f.into = nil
 	default:
@@ -363,7 +363,7 @@ func (f *feed) begin(frame []byte) {
 
 // readChunk decodes one chunk and appends it to the chunks of the current series, which are
 // contiguous in the slab.
-func (f *feed) takeChunk() error {
+func (f *feed) readChunk() error {
 	m, err := decodeChunk(&f.frame)
 	if err != nil {
 		return err
@@ -379,24 +379,24 @@ func (f *feed) takeChunk() error {
 }
 
 // isAhead reports whether the chunk stream will still reach the target series without a seek.
-func (f *feed) isAhead(s *Set, of *series) bool {
+func (f *feed) isAhead(s *Set, target *series) bool {
 	if s.passed >= 0 {
-		return s.passed < of.number
+		return s.passed < target.number
 	}
-	return labels.Compare(of.lset, f.from) >= 0
+	return labels.Compare(target.lset, f.from) >= 0
 }
 
 // seek makes the server restart the chunk stream at the target series. The stream includes series
 // with equal labels in the other sets.
-func (f *feed) seek(s *Set, of *series) {
+func (f *feed) seek(s *Set, target *series) {
 	if f.reading {
 		f.call.client.metrics.seeks.Inc()
 	}
-	f.reading, f.awaited, f.from = true, true, of.lset
+	f.reading, f.seekPending, f.from = true, true, target.lset
 	for _, set := range f.sets {
 		set.passed = -1
 	}
-	f.call.command(command{Set: s.number, Series: of.number})
+	f.call.sendCommand(command{Set: s.number, Series: target.number})
 }
 
 // series is a storage.ChunkSeries that belongs to a Set.
@@ -415,7 +415,7 @@ func (s *series) Iterator(reuse chunks.Iterator) chunks.Iterator {
 		it = &chunkIterator{}
 	}
 	*it = chunkIterator{chunks: s.chunks}
-	if s.set.of.chunks == ChunksLater {
+	if s.set.sel.chunks == ChunksLater {
 		it.later = s
 	}
 	return it

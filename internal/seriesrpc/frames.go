@@ -112,7 +112,7 @@ type wireError struct {
 	Text       string        `json:"text"`
 }
 
-func (s *Service) wireError(err error) wireError {
+func (s *Service) encodeError(err error) wireError {
 	return wireError{
 		Kind: errkind.Of(err).String(), RetryAfter: errkind.RetryAfter(err), Text: err.Error(),
 		Sentinel: s.Sentinel != nil && errors.Is(err, s.Sentinel),
@@ -120,7 +120,7 @@ func (s *Service) wireError(err error) wireError {
 }
 
 // decodeError reconstructs a server's error from its wire encoding.
-func (s *Service) error(e wireError) error {
+func (s *Service) decodeError(e wireError) error {
 	remote := &remoteError{text: e.Text}
 	if e.Sentinel {
 		remote.sentinel = s.Sentinel
@@ -138,7 +138,7 @@ func (e *remoteError) Error() string { return e.text }
 // Unwrap returns Service.Sentinel if the server's error wrapped it, and nil otherwise.
 func (e *remoteError) Unwrap() error { return e.sentinel }
 
-func unexpected(kind byte) error { return fmt.Errorf("unexpected frame type %d", kind) }
+func unexpectedFrame(kind byte) error { return fmt.Errorf("unexpected frame type %d", kind) }
 
 // setList encodes and decodes lists of set numbers as a count followed by the numbers. A count of
 // zero repeats the previous list in the frame.

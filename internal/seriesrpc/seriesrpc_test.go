@@ -30,9 +30,9 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var (
-	errAway = errors.New("peer is unreachable")
-	errGone = errors.New("object is gone")
-	service = Service{Name: "test", Unreachable: errAway, Sentinel: errGone}
+	errUnreachable = errors.New("peer is unreachable")
+	errGone        = errors.New("object is gone")
+	service        = Service{Name: "test", Unreachable: errUnreachable, Sentinel: errGone}
 )
 
 // connect starts server and returns a client for it and its address.
@@ -54,7 +54,7 @@ func connect(t testing.TB, server *grpc.Server) (*Client, string) {
 
 // serveFrames starts a server that responds to each call with the given frames and a success
 // status. It returns a client and the address.
-func misbehave(t *testing.T, frames ...[]byte) (*Client, string) {
+func serveFrames(t *testing.T, frames ...[]byte) (*Client, string) {
 	return connect(t, grpc.NewServer(grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.WaitForHandlers(true),
 		grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 			var request rpcframe.Frame
@@ -62,12 +62,12 @@ func misbehave(t *testing.T, frames ...[]byte) (*Client, string) {
 				return err
 			}
 			for _, frame := range frames {
-				for asked := len(frame) < 2 || frame[0] != frameSeries || frame[1] != itemReading; !asked; {
+				for ready := len(frame) < 2 || frame[0] != frameSeries || frame[1] != itemReading; !ready; {
 					var command rpcframe.Frame
 					if err := stream.RecvMsg(&command); err != nil {
 						return err
 					}
-					asked = string(command) != `{"chunks":2}` // Skip the chunk mode command and wait for the seek.
+					ready = string(command) != `{"chunks":2}` // Skip the chunk mode command and wait for the seek.
 				}
 				f := rpcframe.Frame(frame)
 				if err := stream.SendMsg(&f); err != nil {
@@ -112,7 +112,7 @@ func readAll(ctx context.Context, c *Client, address string, which Chunks, sets 
 }
 
 // An incomplete or malformed response must be an error even if the gRPC call succeeds.
-func TestAnAnswerThatIsNotWholeIsAnError(t *testing.T) {
+func TestIncompleteSeriesResponseIsError(t *testing.T) {
 	series := func(items ...byte) []byte { return append([]byte{frameSeries}, items...) }
 	a := []byte{itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0}
 	end := func(n byte) []byte { return []byte{itemEnd, 0, n, 0} }
@@ -138,9 +138,9 @@ func TestAnAnswerThatIsNotWholeIsAnError(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, which := range []Chunks{ChunksLater, ChunksAtOnce} {
-				c, address := misbehave(t, frames...)
+				c, address := serveFrames(t, frames...)
 				_, _, err := readAll(t.Context(), c, address, which, 0, 1)
-				require.ErrorIs(t, err, errAway)
+				require.ErrorIs(t, err, errUnreachable)
 				require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			}
 		})
@@ -160,7 +160,7 @@ func chunkOf(t testing.TB, n int) chunks.Meta {
 }
 
 // Incomplete or malformed chunks must be an error even if all series arrived.
-func TestChunksThatAreNotWholeAreAnError(t *testing.T) {
+func TestIncompleteChunksAreError(t *testing.T) {
 	m := chunkOf(t, 3)
 	one := appendChunk(nil, m, m.Chunk.Bytes())
 	all := []byte{frameSeries, itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0, itemEnd, 0, 1, 0}
@@ -180,20 +180,20 @@ func TestChunksThatAreNotWholeAreAnError(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, which := range []Chunks{ChunksLater, ChunksAtOnce} {
-				c, address := misbehave(t, opened("1"), all, append([]byte{frameSeries, itemReading}, items...))
+				c, address := serveFrames(t, opened("1"), all, append([]byte{frameSeries, itemReading}, items...))
 				series, count, err := readAll(t.Context(), c, address, which, 0)
 				if name == "whole" {
 					require.NoError(t, err)
 					require.Equal(t, [2]int{1, 1}, [2]int{series, count})
 					continue
 				}
-				require.ErrorIs(t, err, errAway)
+				require.ErrorIs(t, err, errUnreachable)
 			}
 		})
 	}
 }
 
-func TestValuesThatAreNotWholeAreAnError(t *testing.T) {
+func TestIncompleteValueIsError(t *testing.T) {
 	for name, frames := range map[string][][]byte{
 		"no end":        {opened("0"), {frameValue, 3, 4, 0, 2}},
 		"truncated":     {opened("0"), {frameLastValue, 3, 4, 0}},
@@ -203,11 +203,11 @@ func TestValuesThatAreNotWholeAreAnError(t *testing.T) {
 		"another frame": {opened("0"), {frameSeries}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c, address := misbehave(t, frames...)
+			c, address := serveFrames(t, frames...)
 			call, err := c.Open(t.Context(), address, "Value", nil)
 			require.NoError(t, err)
 			var v int
-			require.ErrorIs(t, call.Value(&v), errAway)
+			require.ErrorIs(t, call.Value(&v), errUnreachable)
 		})
 	}
 }
@@ -222,7 +222,7 @@ func serve(t testing.TB, handler Handler) (*Client, string) {
 	return connect(t, g)
 }
 
-func TestValuesArriveAsTheyWereSent(t *testing.T) {
+func TestValueRoundTrip(t *testing.T) {
 	type value struct {
 		Texts  []string
 		Floats []float64
@@ -244,7 +244,7 @@ func TestValuesArriveAsTheyWereSent(t *testing.T) {
 	_, err = c.Open(t.Context(), address, "Value", 4)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	_, err = c.Open(t.Context(), address, "Unknown", 4)
-	require.ErrorIs(t, err, errAway, "an unknown method must count as unreachable, because another server may support it")
+	require.ErrorIs(t, err, errUnreachable, "an unknown method must count as unreachable, because another server may support it")
 }
 
 func TestErrorsKeepTheirKind(t *testing.T) {
@@ -258,7 +258,7 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 		require.Equal(t, errkind.Of(want), errkind.Of(err))
 		require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err))
 		require.Equal(t, errors.Is(want, errGone), errors.Is(err, errGone))
-		require.NotErrorIs(t, err, errAway)
+		require.NotErrorIs(t, err, errUnreachable)
 	}
 }
 
@@ -286,7 +286,7 @@ func (s *listSet) At() storage.ChunkSeries {
 
 // After a failover, the client can request chunks of a series that the new server's merge has not
 // reached yet.
-func TestAHeadIsReadBeforeItsTurn(t *testing.T) {
+func TestSeekToUnconsumedHead(t *testing.T) {
 	const before = 3000 // With 1 KiB per series, this exceeds the flow control window.
 	many := make([]labels.Labels, before)
 	for i := range many {
@@ -312,9 +312,9 @@ func TestAHeadIsReadBeforeItsTurn(t *testing.T) {
 }
 
 // If a server omits the chunks of a series, they are fetched from the replacement server.
-func TestChunksThatOneServerLeavesOutComeFromAnother(t *testing.T) {
+func TestMissingChunksTriggerFailover(t *testing.T) {
 	lsets := []labels.Labels{labels.FromStrings("a", "b"), labels.FromStrings("a", "c")}
-	bad, badAddress := misbehave(t, opened("1"),
+	bad, badAddress := serveFrames(t, opened("1"),
 		[]byte{frameSeries, itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0, itemSeries, 1, labelNewValue, 1, 'c', 0, itemEnd, 0, 2, 0},
 		[]byte{frameSeries, itemReading, itemChunks, 0, 1, itemChunksEnd, 0})
 	good, goodAddress := serve(t, func(ctx context.Context, a *Answer) error {
@@ -335,7 +335,7 @@ func TestChunksThatOneServerLeavesOutComeFromAnother(t *testing.T) {
 
 // A replacement server may return different series. The client must detect this before it accepts
 // any chunks.
-func TestChunksOfOtherSeriesAreAnError(t *testing.T) {
+func TestFailoverRejectsDifferentSeries(t *testing.T) {
 	// With 1 KiB per series, this exceeds the flow control window.
 	first, many := labels.FromStrings("a", "0"), make([]labels.Labels, 3000)
 	for i := range many {
@@ -370,18 +370,18 @@ func TestChunksOfOtherSeriesAreAnError(t *testing.T) {
 	for _, series := range found {
 		it := series.Iterator(nil)
 		require.False(t, it.Next())
-		require.ErrorIs(t, it.Err(), errDifferent)
+		require.ErrorIs(t, it.Err(), errSeriesMismatch)
 		require.Equal(t, errkind.Corrupt, errkind.Of(it.Err()))
 	}
-	require.ErrorIs(t, (&Set{of: sel, ended: true}).found(first), errDifferent, "one series more than the first server sent")
+	require.ErrorIs(t, (&Set{sel: sel, ended: true}).addSeries(first), errSeriesMismatch, "one series more than the first server sent")
 }
 
 // Chunks without samples are neither sent nor counted.
-func TestEmptyChunksAreNotCounted(t *testing.T) {
+func TestEmptyChunksAreSkipped(t *testing.T) {
 	all := []chunks.Meta{chunkOf(t, 0), chunkOf(t, 1), chunkOf(t, 0), chunkOf(t, 2), chunkOf(t, 3)}
 	w := &seriesWriter{
-		answer: &Answer{server: &Server{FrameBytes: 1 << 10}},
-		order: []turn{{series: &storage.ChunkSeriesEntry{ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
+		call: &Answer{server: &Server{FrameBytes: 1 << 10}},
+		order: []consumedSeries{{series: &storage.ChunkSeriesEntry{ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
 			return storage.NewListChunkSeriesIterator(all...)
 		}}}},
 	}
@@ -398,7 +398,7 @@ func TestEmptyChunksAreNotCounted(t *testing.T) {
 	require.Equal(t, []byte{itemChunksEnd, 3}, d.Rest())
 }
 
-func TestLabelsAreWrittenByTheirDifferences(t *testing.T) {
+func TestLabelsDeltaEncoding(t *testing.T) {
 	lsets := []labels.Labels{
 		labels.FromStrings("__name__", "a", "i", "1", "job", "x"),
 		labels.FromStrings("__name__", "a", "i", "2", "job", "x"),
@@ -451,13 +451,13 @@ func FuzzFrames(f *testing.F) {
 	f.Add(binary.AppendUvarint(series, itemEnd), []byte{frameSeries, itemReading, itemChunks, 2, 1, itemChunksEnd, 0})
 	f.Fuzz(func(t *testing.T, first, second []byte) {
 		sel, _ := NewSelect(t.Context(), 3, ChunksAtOnce)
-		feed := &feed{of: sel, sets: sel.sets, labels: newLabelsDecoder(), reading: true}
+		feed := &feed{sel: sel, sets: sel.sets, labels: newLabelsDecoder(), reading: true}
 		for _, frame := range [][]byte{first, second} {
 			if len(frame) == 0 {
 				return
 			}
 			for feed.begin(frame); feed.frame.More(); {
-				if feed.takeItem() != nil {
+				if feed.readItem() != nil {
 					return
 				}
 			}

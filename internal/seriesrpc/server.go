@@ -82,7 +82,7 @@ func (s *Server) handle(stream grpc.ServerStream, handler Handler) error {
 		return err
 	}
 
-	e := s.service.wireError(err)
+	e := s.service.encodeError(err)
 	if ctx.Err() == nil {
 		s.log.DebugContext(ctx, "request failed", "err", err)
 		_ = a.sendJSON(frameError, e) // A gRPC status cannot carry all fields of the error.

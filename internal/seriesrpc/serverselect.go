@@ -38,7 +38,7 @@ func (a *Answer) Series(ctx context.Context, opened Opened, sets []storage.Chunk
 	}
 
 	w := &seriesWriter{
-		answer: a, sets: sets, yield: yield, chunks: first.Chunks, heads: make([]head, len(sets)),
+		call: a, sets: sets, yield: yield, chunks: first.Chunks, heads: make([]head, len(sets)),
 		reading: first.Chunks == ChunksAtOnce, commands: make(chan command),
 	}
 	for n := range sets {
@@ -83,7 +83,7 @@ func (a *Answer) receiveCommand() (c command, err error) {
 // series of these sets. Neither side therefore buffers more than one series per set. Chunks are
 // sent in the order in which their series were consumed, and take priority over further series.
 type seriesWriter struct {
-	answer   *Answer
+	call     *Answer
 	sets     []storage.ChunkSeriesSet
 	yield    func()
 	chunks   Chunks
@@ -97,14 +97,14 @@ type seriesWriter struct {
 	labels labelsEncoder
 	frames int // Number of frames built so far.
 
-	order   []turn // Consumed series whose chunks can be requested.
-	reading bool
-	awaited *command        // Seek to a head that is not consumed yet. It is applied once the head is consumed.
-	begins  bool            // True if a seek must be confirmed to the client.
-	at      int             // Index in order of the series whose chunks are sent next.
-	it      chunks.Iterator // Iterator of that series. Nil before its first chunk.
-	reuse   chunks.Iterator
-	count   int // Number of chunks sent for that series so far.
+	order       []consumedSeries // Consumed series whose chunks can be requested.
+	reading     bool
+	pendingSeek *command        // Seek to a head that is not consumed yet. It is applied once the head is consumed.
+	confirmSeek bool            // True if a seek must be confirmed to the client.
+	at          int             // Index in order of the series whose chunks are sent next.
+	it          chunks.Iterator // Iterator of that series. Nil before its first chunk.
+	reuse       chunks.Iterator
+	count       int // Number of chunks sent for that series so far.
 
 	seriesSent, chunksSent, bytesSent int64
 }
@@ -115,7 +115,7 @@ func (w *seriesWriter) run(ctx context.Context) error {
 		span.Int("series", w.seriesSent)
 		span.Int("chunks", w.chunksSent)
 		span.Int("chunk_bytes", w.bytesSent)
-		w.answer.server.metrics.series.Add(float64(w.seriesSent))
+		w.call.server.metrics.series.Add(float64(w.seriesSent))
 	}()
 	for {
 		frame, err := w.nextFrame()
@@ -127,7 +127,7 @@ func (w *seriesWriter) run(ctx context.Context) error {
 		switch {
 		case len(frame) > 1:
 			sent = make(chan error, 1)
-			w.answer.server.working.Go(func() { sent <- w.answer.send(frame) })
+			w.call.server.working.Go(func() { sent <- w.call.send(frame) })
 		case w.chunks != ChunksLater:
 			return nil
 		}
@@ -143,7 +143,7 @@ func (w *seriesWriter) run(ctx context.Context) error {
 // A query has one call per selector and server, so it could otherwise hold memory in one call while
 // it waits for memory in another.
 func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
-	server := w.answer.server
+	server := w.call.server
 	var yieldAfter, stalledAfter <-chan time.Time
 	if w.yield != nil {
 		yieldAfter = time.After(server.YieldTimeout)
@@ -179,40 +179,40 @@ func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 // consumed yet. The seek is then deferred.
 func (w *seriesWriter) seek(c command) error {
 	if slices.Contains(w.ahead, c.Set) && c.Series == w.heads[c.Set].count-1 {
-		w.reading, w.awaited = false, &c
+		w.reading, w.pendingSeek = false, &c
 		return nil
 	}
 
-	w.awaited = nil
-	w.at = slices.IndexFunc(w.order, func(t turn) bool { return t.set == c.Set && t.number == c.Series })
+	w.pendingSeek = nil
+	w.at = slices.IndexFunc(w.order, func(t consumedSeries) bool { return t.set == c.Set && t.number == c.Series })
 	if w.at < 0 {
 		return status.Errorf(codes.InvalidArgument, "client requested chunks of unknown series %d of set %d", c.Series, c.Set)
 	}
 	for w.at > 0 && labels.Equal(w.order[w.at-1].series.Labels(), w.order[w.at].series.Labels()) {
 		w.at--
 	}
-	w.reading, w.begins, w.it, w.count = true, true, nil, 0
+	w.reading, w.confirmSeek, w.it, w.count = true, true, nil, 0
 	return nil
 }
 
 // nextFrame builds a frame from the items that can be sent now. If there are none, the frame holds
 // only its type byte. The first frames use smaller buffers, because most responses are small.
 func (w *seriesWriter) nextFrame() ([]byte, error) {
-	size := w.answer.server.FrameBytes
-	room := size + size/8
+	size := w.call.server.FrameBytes
+	capacity := size + size/8
 	if w.frames++; w.frames <= 2 {
-		room /= 8
+		capacity /= 8
 	}
 
-	frame := append(make([]byte, 0, room), frameSeries)
+	frame := append(make([]byte, 0, capacity), frameSeries)
 	w.list.last, w.labels.prev = w.list.last[:0], w.labels.prev[:0]
 	for len(frame) < size {
 		var err error
 		switch {
-		case w.begins:
-			frame, w.begins = append(frame, itemReading), false
-		case w.awaited != nil && !slices.Contains(w.ahead, w.awaited.Set):
-			err = w.seek(*w.awaited)
+		case w.confirmSeek:
+			frame, w.confirmSeek = append(frame, itemReading), false
+		case w.pendingSeek != nil && !slices.Contains(w.ahead, w.pendingSeek.Set):
+			err = w.seek(*w.pendingSeek)
 		case w.reading && w.at < len(w.order):
 			frame, err = w.appendChunks(frame)
 		case len(w.next) > 0:
@@ -275,7 +275,7 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 		}
 		w.next, w.ahead = append(w.next, n), w.ahead[:last]
 		if w.chunks != NoChunks {
-			w.order = append(w.order, turn{n, w.heads[n].count - 1, w.heads[n].series})
+			w.order = append(w.order, consumedSeries{n, w.heads[n].count - 1, w.heads[n].series})
 		}
 	}
 	return frame, nil
@@ -295,7 +295,7 @@ func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 		frame = binary.AppendUvarint(binary.AppendUvarint(append(frame, itemChunks), uint64(next.set)), uint64(next.number))
 	}
 
-	for len(frame) < w.answer.server.FrameBytes {
+	for len(frame) < w.call.server.FrameBytes {
 		if !w.it.Next() {
 			if err := w.it.Err(); err != nil {
 				return nil, err
@@ -317,7 +317,7 @@ func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 
 // consumedSeries is an entry in the order of the chunk stream. It identifies a series by its set
 // and its index within the set.
-type turn struct {
+type consumedSeries struct {
 	set, number int
 	series      storage.ChunkSeries
 }
