@@ -258,7 +258,7 @@ func (p *pusher) open() {
 	p.app = p.instance.db.AppenderV2(context.Background())
 	p.seen.clear()
 	p.lowest, p.highest = math.MaxInt64, math.MinInt64
-	p.keptBefore, p.wblBefore = p.instance.counters.appended(), p.instance.counters.wblFailures()
+	p.keptBefore, p.wblBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
 }
 
 // series appends the samples of one occurrence of a series in the order of their timestamps. floats and histograms are
@@ -395,12 +395,12 @@ func (p *pusher) commit() error {
 	if err != nil {
 		return l.fail(fmt.Errorf("commit: %w", err))
 	}
-	if l.counters.wblFailures() != p.wblBefore {
+	if l.counters.WBLFailures() != p.wblBefore {
 		return l.fail(errWBL)
 	}
 	l.lowestSinceCut = min(l.lowestSinceCut, p.lowest)
 	l.maxTime.Store(max(l.maxTime.Load(), p.highest))
-	kept := l.counters.appended() - p.keptBefore
+	kept := l.counters.Appended() - p.keptBefore
 	if int(kept) != len(p.queued) {
 		for _, at := range p.queued {
 			at.appended = true

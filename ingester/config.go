@@ -211,5 +211,5 @@ func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
 		return fmt.Errorf("apply limits of tenant %s: %w", l.tenant.id, err)
 	}
 	l.limitsEpoch, l.hasExemplarRing = epoch, exemplars > 0
-	return l.counters.findWBL(window > 0)
+	return l.counters.FindWBL(window > 0)
 }

@@ -40,7 +40,7 @@ func (p *pusher) storeExemplars() error {
 		p.dropExemplars(dropUnknownSeries, len(p.b.Exemplars))
 		return nil
 	}
-	before := p.instance.counters.droppedExemplars()
+	before := p.instance.counters.DroppedExemplars()
 	app := p.instance.db.Appender(context.Background())
 	floats, histograms, exemplars, taken := 0, 0, 0, 0
 	for i := range p.b.Series {
@@ -57,7 +57,7 @@ func (p *pusher) storeExemplars() error {
 		return p.instance.fail(fmt.Errorf("commit exemplars: %w", err))
 	}
 	// Commit looks at each again, in the order of the batch, and drops in silence what has become too old.
-	late := int(p.instance.counters.droppedExemplars() - before)
+	late := int(p.instance.counters.DroppedExemplars() - before)
 	p.dropExemplars(dropOutOfOrder, late)
 	p.r.Exemplars += taken - late
 	return nil

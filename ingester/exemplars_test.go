@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
@@ -164,7 +165,7 @@ func TestExemplarsSurvive(t *testing.T) {
 	f.restart()
 	l := f.life()
 	require.False(t, l.hasExemplarRing)
-	room, err := registeredMetric(l.counters.reg, prometheus.NewGauge(prometheus.GaugeOpts{
+	room, err := tsdbmetrics.Find(l.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "prometheus_tsdb_exemplar_max_exemplars",
 		Help: "Total number of exemplars the exemplar storage can store, resizeable.",
 	}))

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/fileutil"
 
+	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 )
@@ -204,12 +205,12 @@ func (t *openedTSDB) replay(ctx context.Context, o openOptions, backup string) (
 		if t.DB, err = tsdb.Open(o.Dir, o.Log, t.Registry, &options, nil); err != nil {
 			return "", err
 		}
-		repairs, err := registeredMetric(t.Registry, prometheus.NewCounter(prometheus.CounterOpts{
+		repairs, err := tsdbmetrics.Find(t.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "prometheus_tsdb_wal_corruptions_total", Help: "Total number of WAL corruptions.",
 		}))
 		switch {
 		case err != nil:
-		case metricValue(repairs, &dto.Metric{}) == 0:
+		case tsdbmetrics.Value(repairs, &dto.Metric{}) == 0:
 			return backup, nil
 		case attempt > 1:
 			err = errkind.New(errkind.Corrupt, "write log does not replay after a repair")

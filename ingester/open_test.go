@@ -18,6 +18,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/wlog"
 	"github.com/prometheus/prometheus/util/compression"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 )
 
 func TestCleanStopIsTold(t *testing.T) {
@@ -423,7 +425,7 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 			require.Empty(t, o.Report.LostWAL, "the logs hold it all")
 			require.Empty(t, asideFolders(t, dir))
 			require.Zero(t, ledger.missing(t, held(t, o.DB)))
-			corruptions, err := registeredMetric(o.Registry, prometheus.NewCounter(prometheus.CounterOpts{
+			corruptions, err := tsdbmetrics.Find(o.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 				Name: "prometheus_tsdb_mmap_chunk_corruptions_total", Help: "Total number of memory-mapped chunk corruptions.",
 			}))
 			require.NoError(t, err)

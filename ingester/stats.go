@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	dto "github.com/prometheus/client_model/go"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb/index"
 
@@ -103,7 +102,7 @@ func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (i
 	defer l.release()
 	s := l.db.Head().Stats(labels.MetricName, limit)
 	out := ingesterapi.HeadStats{
-		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: metricValue(l.counters.headChunks, &dto.Metric{}),
+		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: l.counters.HeadChunks(),
 		SeriesByMetric: counts(s.IndexPostingStats.CardinalityMetricsStats),
 		SeriesByPair:   counts(s.IndexPostingStats.LabelValuePairsStats),
 		ValuesByLabel:  counts(s.IndexPostingStats.CardinalityLabelStats),

@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/prometheus/tsdb"
 
+	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/perminute"
@@ -106,7 +107,7 @@ type tsdbInstance struct {
 	appendMu        sync.Mutex
 	broken          error // a write failed: nothing more is written in this instance
 	push            pusher
-	counters        *tsdbMetrics
+	counters        *tsdbmetrics.Metrics
 	limitsEpoch     uint64
 	hasExemplarRing bool  // the exemplar ring is allocated
 	minValidTime    int64 // below this everything is out of order; the head's own value can fall
@@ -272,7 +273,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	// Cuts are ours: they need a barrier, and a thousand tenants must not cut at the same full hour.
 	opened.DB.DisableCompactions()
-	counters, err := newTSDBMetrics(opened.Registry)
+	counters, err := tsdbmetrics.New(opened.Registry)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}

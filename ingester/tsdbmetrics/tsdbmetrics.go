@@ -1,0 +1,121 @@
+// Package tsdbmetrics reads the metrics of one Prometheus TSDB from within the process. The TSDB
+// reports some events only through its metrics: samples that a commit dropped, failed writes to the
+// out-of-order WAL, and WAL repairs. The ingester must detect these events to avoid silent data loss.
+package tsdbmetrics
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+)
+
+// Metrics are the metrics of one open TSDB that say what Prometheus does not return: how many samples a Commit kept, and
+// whether it lost an out-of-order log record.
+type Metrics struct {
+	// Registry is the registry that the TSDB was opened with.
+	Registry *prometheus.Registry
+
+	floats, histograms prometheus.Metric
+	wblFailed          prometheus.Metric // nil until the out-of-order log exists
+	oldExemplars       prometheus.Metric // those that Commit found too old
+	headChunks         prometheus.Metric
+	buf                dto.Metric // of those that each push reads; the append lock guards it
+}
+
+// New finds the metrics in the registry that the TSDB was opened with. It fails when this version of the
+// TSDB has none of that name: without them a silent loss would go unseen.
+func New(reg *prometheus.Registry) (*Metrics, error) {
+	samples := prometheus.NewCounterVec(prometheus.CounterOpts{
+		Name: "prometheus_tsdb_head_samples_appended_total", Help: "Total number of appended samples.",
+	}, []string{"type"})
+	c, err := findCollector(reg, samples)
+	if err != nil {
+		return nil, err
+	}
+	samples, ok := c.(*prometheus.CounterVec)
+	if !ok {
+		return nil, fmt.Errorf("metric of appended samples is a %T", c)
+	}
+	m := &Metrics{Registry: reg, floats: samples.WithLabelValues("float"), histograms: samples.WithLabelValues("histogram")}
+	var noExemplars, noChunks error
+	m.oldExemplars, noExemplars = Find(reg, prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "prometheus_tsdb_exemplar_out_of_order_exemplars_total",
+		Help: "Total number of out of order exemplar ingestion failed attempts.",
+	}))
+	m.headChunks, noChunks = Find(reg, prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "prometheus_tsdb_head_chunks", Help: "Total number of chunks in the head block.",
+	}))
+	return m, errors.Join(noExemplars, noChunks, m.FindWBL(false))
+}
+
+// FindWBL looks for the counter of the out-of-order log, which exists once the tenant has an out-of-order window.
+func (m *Metrics) FindWBL(must bool) error {
+	if m.wblFailed != nil {
+		return nil
+	}
+	c, err := Find(m.Registry, prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "prometheus_tsdb_out_of_order_wbl_writes_failed_total", Help: "Total number of write log writes that failed.",
+	}))
+	if errors.Is(err, errNoSuchMetric) && !must {
+		return nil
+	}
+	m.wblFailed = c
+	return err
+}
+
+// Appended is how many samples Commits kept since the open.
+func (m *Metrics) Appended() int64 {
+	return Value(m.floats, &m.buf) + Value(m.histograms, &m.buf)
+}
+
+// DroppedExemplars is how many exemplars Commits dropped since the open because newer ones of their series were there.
+func (m *Metrics) DroppedExemplars() int64 { return Value(m.oldExemplars, &m.buf) }
+
+// WBLFailures returns the number of failed writes to the out-of-order WAL.
+func (m *Metrics) WBLFailures() int64 {
+	if m.wblFailed == nil {
+		return 0
+	}
+	return Value(m.wblFailed, &m.buf)
+}
+
+// HeadChunks returns the number of chunks in the head. It is safe for concurrent use.
+func (m *Metrics) HeadChunks() int64 { return Value(m.headChunks, &dto.Metric{}) }
+
+// Value reads a counter or a gauge into buf, which it may reuse.
+func Value(m prometheus.Metric, buf *dto.Metric) int64 {
+	buf.Reset()
+	if err := m.Write(buf); err != nil {
+		return -1 // differs from every count: the caller looks closer
+	}
+	return int64(buf.GetCounter().GetValue() + buf.GetGauge().GetValue())
+}
+
+var errNoSuchMetric = errors.New("no such metric")
+
+// findCollector returns the collector that already stands in reg where probe would. A registry answers a second
+// registration with the first collector, which spares a Gather of the whole registry for each read.
+func findCollector(reg *prometheus.Registry, probe prometheus.Collector) (prometheus.Collector, error) {
+	err := reg.Register(probe)
+	if are, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {
+		return are.ExistingCollector, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("find stock metric: %w", err)
+	}
+	reg.Unregister(probe)
+	return nil, errNoSuchMetric
+}
+
+// Find returns the metric in reg that has the same name and help text as probe.
+func Find(reg *prometheus.Registry, probe prometheus.Collector) (prometheus.Metric, error) {
+	c, err := findCollector(reg, probe)
+	if err != nil {
+		return nil, err
+	}
+	ch := make(chan prometheus.Metric, 1)
+	c.Collect(ch)
+	return <-ch, nil
+}
