@@ -34,7 +34,7 @@ func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ing
 		l.release()
 		return none, held, nil
 	}
-	q, err := l.queriers.open(l.db, mint, maxt)
+	q, err := l.queriers.Open(l.db, mint, maxt)
 	if err != nil {
 		l.release()
 		return none, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent data of %s: %w", tenantID, err))

@@ -3,10 +3,8 @@ package ingester
 import (
 	"context"
 	"fmt"
-	"math"
 	"math/rand/v2"
 	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -239,14 +237,9 @@ func TestDeletedBlockStaysForItsQueries(t *testing.T) {
 	require.NoError(t, err)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	l := f.life()
-	mapped := func() int {
-		l.queriers.mapped.mu.Lock()
-		defer l.queriers.mapped.mu.Unlock()
-		return len(l.queriers.mapped.files)
-	}
 	q, _, err := f.ChunkQuerier(t.Context(), "a", all, 0, t0)
 	require.NoError(t, err)
-	require.Equal(t, 1, mapped())
+	require.Equal(t, 1, l.queriers.MappedBlocks())
 	f.clock.advance(2 * time.Hour)
 	f.shipAll(t.Context())
 	f.clock.advance(20 * time.Hour)
@@ -264,66 +257,7 @@ func TestDeletedBlockStaysForItsQueries(t *testing.T) {
 	require.Len(t, l.db.Blocks(), 1)
 	require.Eventually(t, func() bool {
 		runtime.GC()
-		return mapped() == 0
+		return l.queriers.MappedBlocks() == 0
 	}, 10*time.Second, time.Millisecond)
 	require.Equal(t, floatsOf(1, t0), f.read()[named("x").String()])
-}
-
-// TestDamageIsAnError of what is read, or has no effect on it.
-func TestDamageIsAnError(t *testing.T) {
-	f := newFixture(t)
-	b := &batch{}
-	for i := range 64 {
-		for step := range int64(200) {
-			b.randomly(i, ms(testStart)-step*minuteMs)
-		}
-	}
-	f.push(b)
-	_, err := f.Flush(t.Context(), "a", false)
-	require.NoError(t, err)
-	block := f.life().db.Blocks()[0]
-	files, err := openBlockFiles(block.Dir())
-	require.NoError(t, err)
-	defer func() { require.NoError(t, files.close()) }()
-	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
-	damage := func(file []byte) []byte {
-		file = slices.Clone(file)
-		for range 1 + rnd.IntN(20) {
-			file[rnd.IntN(len(file))] ^= 1 << rnd.IntN(8)
-		}
-		return file[:len(file)-rnd.IntN(2)*rnd.IntN(len(file))]
-	}
-	read := func(files *blockFiles) (found []string, damaged int) {
-		var scratch labels.ScratchBuilder
-		for ref := range storage.SeriesRef(len(files.index)/16 + 10) {
-			list, err := files.series(ref, &scratch)
-			if err != nil {
-				damaged++
-				continue
-			}
-			set := &blockSet{of: &blockQuerier{block: block, files: files}, mint: math.MinInt64, maxt: math.MaxInt64}
-			it := (&blockSeries{set: set, list: list.B}).Iterator(nil)
-			for it.Next() {
-				found = append(found, fmt.Sprintf("%s %d %x", scratch.Labels(), it.At().MinTime, it.At().Chunk.Bytes()))
-			}
-			if it.Err() != nil {
-				damaged++
-			}
-		}
-		return found, damaged
-	}
-	all, holes := read(files) // most numbers are of no series
-	require.Greater(t, len(all), 64)
-	strings := int(files.symbols[len(files.symbols)-1]) + 100 // the TSDB has checked these
-	for n := range 100 {
-		damaged := *files
-		if n%2 == 0 {
-			damaged.index = slices.Concat(files.index[:strings], damage(files.index[strings:]))
-		} else {
-			damaged.segments = [][]byte{damage(files.segments[0])}
-		}
-		found, errors := read(&damaged)
-		require.Subset(t, all, found)
-		require.True(t, errors > holes || len(found) == len(all) || n%2 == 0 && len(damaged.index) < len(files.index))
-	}
 }

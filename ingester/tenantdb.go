@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/ingester/tsdbmetrics"
+	"github.com/duramendb/duramen/ingester/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/perminute"
@@ -72,7 +73,7 @@ type tsdbInstance struct {
 	tenant    *tenantDB
 	db        *tsdb.DB
 	tsdbEpoch uint64
-	queriers  *queriers
+	queriers  *tsdbquery.Opener
 	blocks    *localBlocks
 	report    openReport
 	// blocksAtOpen are the blocks in the inventory record that the open has found. It knows which of them
@@ -259,9 +260,9 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		ing.wal.forget(t.dir) // before the open, for a sync that fails meanwhile counts
 	}
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
-	queriers := &queriers{}
+	queriers := &tsdbquery.Opener{}
 	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.deletable, gate)
-	options.BlockChunkQuerierFunc = queriers.openBlock
+	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	opened, err := openTSDB(ctx, openOptions{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
 	})

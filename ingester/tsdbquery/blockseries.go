@@ -1,4 +1,4 @@
-package ingester
+package tsdbquery
 
 import (
 	"context"

@@ -1,4 +1,7 @@
-package ingester
+// Package tsdbquery selects series and chunks from the head and the local blocks of one Prometheus
+// TSDB. It returns the same data as tsdb.DB.ChunkQuerier, but reads the blocks about three times as
+// fast because it decodes their memory-mapped files directly.
+package tsdbquery
 
 import (
 	"context"
@@ -14,9 +17,9 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// queriers opens queriers over a TSDB. The TSDB says what a query reads, for only it knows what it is about to cut or to delete, and
+// Opener opens queriers over a TSDB. The TSDB says what a query reads, for only it knows what it is about to cut or to delete, and
 // reads its head. The blocks are read here: Prometheus takes three times as long for these and for the merge.
-type queriers struct {
+type Opener struct {
 	mapped mappedBlocks
 
 	// mu is held while a querier is opened, because Prometheus does not say for which one it opens a block.
@@ -24,8 +27,8 @@ type queriers struct {
 	opening *tsdbQuerier // nil when the TSDB is asked by another
 }
 
-// openBlock is a tsdb.BlockChunkQuerierFunc.
-func (o *queriers) openBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
+// OpenBlock is a tsdb.BlockChunkQuerierFunc.
+func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
 	block, ok := b.(*tsdb.Block)
 	if err != nil || !ok || o.opening == nil {
@@ -44,8 +47,8 @@ func (o *queriers) openBlock(b tsdb.BlockReader, mint, maxt int64) (storage.Chun
 	return storage.NoopChunkedQuerier(), nil
 }
 
-// open returns a querier for mint ≤ t ≤ maxt in milliseconds.
-func (o *queriers) open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, error) {
+// Open returns a querier for mint ≤ t ≤ maxt in milliseconds.
+func (o *Opener) Open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	q := &tsdbQuerier{mint: mint, maxt: maxt}
@@ -64,6 +67,13 @@ func (o *queriers) open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, er
 	}
 	q.head, q.ChunkQuerier = head, storage.NewMergeChunkQuerier(append(all, head), nil, samplemerge.ChunkSeries)
 	return q, nil
+}
+
+// MappedBlocks returns the number of blocks whose files are currently mapped.
+func (o *Opener) MappedBlocks() int {
+	o.mapped.mu.Lock()
+	defer o.mapped.mu.Unlock()
+	return len(o.mapped.files)
 }
 
 // tsdbQuerier is a querier over the head and the blocks of a TSDB. Names and values of labels are Prometheus' business.

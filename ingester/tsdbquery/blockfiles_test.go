@@ -1,0 +1,101 @@
+package tsdbquery
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/prometheus/prometheus/tsdb/tsdbutil"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
+)
+
+// writeBlock returns an open block with 64 series, each of which has 200 samples. Some series switch
+// between floats and histograms.
+func writeBlock(t *testing.T) *tsdb.Block {
+	t.Helper()
+	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
+	w, err := tsdb.NewBlockWriter(log, dir, tsdb.DefaultBlockDuration)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, w.Close()) }()
+
+	app := w.Appender(t.Context())
+	for step := range int64(200) {
+		for i := range int64(64) {
+			lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("m%d", i%3), "i", fmt.Sprint(i*37%64))
+			ts := step * time.Minute.Milliseconds()
+			if (i+step/90)%5 == 0 {
+				_, err = app.AppendHistogram(0, lset, ts, tsdbutil.GenerateTestHistogram(i+step), nil)
+			} else {
+				_, err = app.Append(0, lset, ts, float64(i*ts))
+			}
+			require.NoError(t, err)
+		}
+	}
+	require.NoError(t, app.Commit())
+
+	id, err := w.Flush(t.Context())
+	require.NoError(t, err)
+	block, err := tsdb.OpenBlock(log, filepath.Join(dir, id.String()), nil, nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, block.Close()) })
+	return block
+}
+
+// TestDamageIsAnError of what is read, or has no effect on it.
+func TestDamageIsAnError(t *testing.T) {
+	block := writeBlock(t)
+	files, err := openBlockFiles(block.Dir())
+	require.NoError(t, err)
+	defer func() { require.NoError(t, files.close()) }()
+	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
+	damage := func(file []byte) []byte {
+		file = slices.Clone(file)
+		for range 1 + rnd.IntN(20) {
+			file[rnd.IntN(len(file))] ^= 1 << rnd.IntN(8)
+		}
+		return file[:len(file)-rnd.IntN(2)*rnd.IntN(len(file))]
+	}
+	read := func(files *blockFiles) (found []string, damaged int) {
+		var scratch labels.ScratchBuilder
+		for ref := range storage.SeriesRef(len(files.index)/16 + 10) {
+			list, err := files.series(ref, &scratch)
+			if err != nil {
+				damaged++
+				continue
+			}
+			set := &blockSet{of: &blockQuerier{block: block, files: files}, mint: math.MinInt64, maxt: math.MaxInt64}
+			it := (&blockSeries{set: set, list: list.B}).Iterator(nil)
+			for it.Next() {
+				found = append(found, fmt.Sprintf("%s %d %x", scratch.Labels(), it.At().MinTime, it.At().Chunk.Bytes()))
+			}
+			if it.Err() != nil {
+				damaged++
+			}
+		}
+		return found, damaged
+	}
+	all, holes := read(files) // most numbers are of no series
+	require.Greater(t, len(all), 64)
+	strings := int(files.symbols[len(files.symbols)-1]) + 100 // the TSDB has checked these
+	for n := range 100 {
+		damaged := *files
+		if n%2 == 0 {
+			damaged.index = slices.Concat(files.index[:strings], damage(files.index[strings:]))
+		} else {
+			damaged.segments = [][]byte{damage(files.segments[0])}
+		}
+		found, errors := read(&damaged)
+		require.Subset(t, all, found)
+		require.True(t, errors > holes || len(found) == len(all) || n%2 == 0 && len(damaged.index) < len(files.index))
+	}
+}
