@@ -103,7 +103,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 		return err
 	}
 	// In order to be acknowledged a sample must be durable, and one that was held before may still be on its way.
-	if err := i.wal.committed(ctx, t.dir); err != nil {
+	if err := i.wal.Committed(ctx, t.dir); err != nil {
 		return err
 	}
 	if l.needsCompaction() && l.compactionWanted.CompareAndSwap(false, true) {

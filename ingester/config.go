@@ -37,6 +37,17 @@ const (
 	openConcurrency = 2
 )
 
+// SyncMode says when acknowledged samples survive a power cut. A crash of the process loses nothing in either mode.
+type SyncMode string
+
+const (
+	// SyncInterval syncs once a second: a power cut loses at most the last second of this replica, and whatever the sync
+	// that it interrupts had not yet written.
+	SyncInterval SyncMode = "interval"
+	// SyncCommit syncs before the answer: a power cut loses nothing acknowledged.
+	SyncCommit SyncMode = "commit"
+)
+
 // Config holds what an operator may set.
 type Config struct {
 	// Dir is where the tenants' folders lie. The app derives it from the data directory.

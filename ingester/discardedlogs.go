@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/prometheus/tsdb/wlog"
 
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
@@ -37,7 +38,7 @@ func discardLogs(dir string) error {
 		return fmt.Errorf("discard logs: %w", err)
 	}
 	// The order matters: logs without their head chunks replay in full, head chunks without their logs are ignored.
-	for _, name := range []string{headChunksDirName, wlog.WblDirName, walDirName} {
+	for _, name := range []string{wal.HeadChunksDirName, wlog.WblDirName, wal.DirName} {
 		err := os.Rename(filepath.Join(dir, name), filepath.Join(to, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("discard logs: %w", err)
@@ -51,7 +52,7 @@ func beginLogs(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, "idle")); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Join(dir, walDirName), 0o777); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, wal.DirName), 0o777); err != nil {
 		return err // what was discarded stays: without it the folder would count as idle
 	}
 	return os.RemoveAll(discardedDir(dir))
@@ -59,10 +60,5 @@ func beginLogs(dir string) error {
 
 // isIdle reports whether the bucket has everything of a tenant, so that a start need not open it: it has no logs then.
 func isIdle(dir string) bool {
-	return !exists(filepath.Join(dir, walDirName)) && !exists(discardedDir(dir))
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return !errors.Is(err, fs.ErrNotExist)
+	return !fsutil.Exists(filepath.Join(dir, wal.DirName)) && !fsutil.Exists(discardedDir(dir))
 }

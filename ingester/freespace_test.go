@@ -1,12 +1,16 @@
 package ingester
 
 import (
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 func TestFreeSpace(t *testing.T) {
@@ -59,4 +63,20 @@ func TestFreeSpaceOfARealVolume(t *testing.T) {
 	require.NoError(t, newFreeSpace(t.TempDir(), 1, time.Now).check())
 	require.Error(t, newFreeSpace(t.TempDir(), 1<<62, time.Now).check())
 	require.Error(t, newFreeSpace(t.TempDir()+"/none", 1, time.Now).check())
+}
+
+func TestWritesAreRefusedBeforeTheVolumeIsFull(t *testing.T) {
+	root := tsdbtest.SmallVolume(t, 4<<20)
+	now := time.Unix(1000, 0)
+	f := newFreeSpace(root, 1<<20, func() time.Time { return now })
+	require.NoError(t, f.check())
+	require.NoError(t, os.WriteFile(filepath.Join(root, "x"), make([]byte, 3<<20+1), 0o666))
+	require.NoError(t, f.check(), "one look counts for a second")
+	now = now.Add(time.Second)
+	err := f.check()
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
+	require.NotErrorIs(t, err, unix.ENOSPC)
+	require.NoError(t, os.Remove(filepath.Join(root, "x")))
+	now = now.Add(time.Second)
+	require.NoError(t, f.check())
 }

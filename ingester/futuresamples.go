@@ -11,6 +11,8 @@ import (
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/tsdb"
 
+	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -97,12 +99,12 @@ func (l *tsdbInstance) flushAndClose(ctx context.Context) error {
 // markOutOfOrder has Prometheus take samples in order from a time on, whatever blocks reach beyond: it begins at the end of
 // the newest block that is not marked as one of late samples.
 func markOutOfOrder(dir string, from int64) error {
-	blocks, err := blockDirs(dir)
+	blocks, err := recovery.BlockDirs(dir)
 	if err != nil {
 		return err
 	}
 	for id, blockDir := range blocks {
-		name := filepath.Join(blockDir, blockMetaName)
+		name := filepath.Join(blockDir, block.MetaName)
 		var meta tsdb.BlockMeta
 		err := fsutil.ReadJSON(name, &meta)
 		if err == nil && meta.MaxTime > from && !meta.Compaction.FromOutOfOrder() {

@@ -17,6 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/test/samples"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 // TestSamplesAheadCloseNoTenant: the clock was ahead for one write and is right again. From then on samples of the present are
@@ -49,7 +50,7 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 			l := f.tenants.byID["a"].instance
 			_, err := l.compactHead(f.t.Context(), l.maxTime.Load())
 			require.NoError(f.t, err)
-			image := crashImage(f.t, f.dir)
+			image := tsdbtest.CrashImage(f.t, f.dir)
 			f.stop()
 			f.dir = image
 			f.start()
@@ -58,7 +59,7 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 			l := f.tenants.byID["a"].instance
 			_, err := l.compactHead(f.t.Context(), l.maxTime.Load())
 			require.NoError(f.t, err)
-			image := crashImage(f.t, f.dir)
+			image := tsdbtest.CrashImage(f.t, f.dir)
 			require.NoError(f.t, markOutOfOrder(filepath.Join(image, "a"), ms(testStart)))
 			f.stop()
 			f.dir = image

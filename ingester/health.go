@@ -43,7 +43,7 @@ func (i *Ingester) CheckBlocks() error {
 		if !l.blocks.nextShip().IsZero() {
 			unshipped++
 		}
-		if l.report.damaged() {
+		if l.report.Damaged() {
 			corrupt++
 		}
 	}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
@@ -44,7 +45,7 @@ type Ingester struct {
 	metrics *metrics
 
 	tenants         *tenants
-	wal             *walSync
+	wal             *wal.Syncer
 	free            *freeSpace
 	shipper         *shipper
 	tenantDeletions *tenantDeletions
@@ -82,8 +83,9 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	}
 	i.refuse(errStarting)
 	i.tenants = newTenants(i)
-	i.wal = newWALSync(cfg.WALSync, cfg.Dir, i.syncFailed, log, reg)
-	i.wal.observe = i.tenants.observeTenants
+	i.wal = wal.NewSyncer(wal.SyncerOptions{
+		Dir: cfg.Dir, OnCommit: cfg.WALSync == SyncCommit, OnError: i.syncFailed, Observe: i.tenants.observeTenants,
+	}, log, reg)
 	i.shipper.tracing = cfg.Tracing
 	if reg != nil {
 		if err := reg.Register(newCollector(i)); err != nil {
@@ -104,7 +106,7 @@ func (i *Ingester) starting(ctx context.Context) error {
 	if err := i.tenants.start(ctx); err != nil {
 		return err
 	}
-	if err := i.wal.open(); err != nil {
+	if err := i.wal.Open(); err != nil {
 		return err
 	}
 	i.loadDeletionMarkers()
@@ -115,7 +117,7 @@ func (i *Ingester) starting(ctx context.Context) error {
 
 func (i *Ingester) running(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return i.wal.run(ctx) })
+	g.Go(func() error { return i.wal.Run(ctx) })
 	g.Go(func() error { return every(ctx, tidyInterval, i.compactionWake, i.tidy) })
 	g.Go(func() error { return every(ctx, i.cfg.ShipInterval, i.shipWake, i.shipAll) })
 	g.Go(func() error { return i.tenantDeletionLoop(ctx) })
@@ -126,7 +128,7 @@ func (i *Ingester) running(ctx context.Context) error {
 // restart is the common reason to stop.
 func (i *Ingester) stopping(error) error {
 	i.refuse(errStopping)
-	return errors.Join(i.tenants.stop(), i.wal.close())
+	return errors.Join(i.tenants.stop(), i.wal.Close())
 }
 
 // tenantToRead returns the tenant of a read, nil when it has no data here.

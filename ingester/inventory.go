@@ -17,6 +17,7 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb/wlog"
 
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -88,7 +89,7 @@ func (p logPosition) before(other logPosition) bool {
 
 // logEnd returns the end of the log in dir. The segment is -1 if the log has no segment.
 func logEnd(dir string) (logPosition, error) {
-	numbers, err := segmentNumbers(dir)
+	numbers, err := wal.SegmentNumbers(dir)
 	if err != nil || len(numbers) == 0 {
 		return logPosition{Segment: -1}, err
 	}
@@ -103,7 +104,7 @@ func logEnd(dir string) (logPosition, error) {
 // logID returns the ID of a tenant's WAL directory. If the directory has none, it writes a new one,
 // which the open then syncs. The ID is empty if a power cut has emptied the file.
 func logID(tenantDir string) (string, error) {
-	path := filepath.Join(tenantDir, walDirName, logIDName)
+	path := filepath.Join(tenantDir, wal.DirName, logIDName)
 	id, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		id = []byte(rand.Text())
@@ -194,7 +195,7 @@ func (f *inventoryFile) observe() (replace func() error, err error) {
 		l.tenant.fail(l, errBlockVanished) // The next open raises the floor or reports the loss.
 		return nil, nil
 	}
-	if !exists(filepath.Join(l.tenant.dir, walDirName, logIDName)) {
+	if !fsutil.Exists(filepath.Join(l.tenant.dir, wal.DirName, logIDName)) {
 		l.tenant.rescueHead(l)
 		return nil, nil
 	}
@@ -264,7 +265,7 @@ func (l *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	}
 	r.Segments = map[string]int64{}
 	for name := range r.Logs {
-		numbers, err := segmentNumbers(filepath.Join(l.tenant.dir, name))
+		numbers, err := wal.SegmentNumbers(filepath.Join(l.tenant.dir, name))
 		if err != nil {
 			return err
 		}
@@ -283,7 +284,7 @@ func (l *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)
-	for _, name := range []string{walDirName, wlog.WblDirName} {
+	for _, name := range []string{wal.DirName, wlog.WblDirName} {
 		end, err := logEnd(filepath.Join(l.tenant.dir, name))
 		if err != nil {
 			return nil, fmt.Errorf("find the end of %s: %w", name, err)
@@ -310,7 +311,7 @@ func (l *tsdbInstance) recordOpen() (err error) {
 // holds appendMu.
 func (l *tsdbInstance) recordLogs() (err error) {
 	r, _ := l.inventoryRecord(l.tenant.inventory.current())
-	if r.Logs, err = l.logEnds(map[string]logPosition{walDirName: {}}); err != nil {
+	if r.Logs, err = l.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
 		return err
 	}
 	for name, end := range r.Logs {

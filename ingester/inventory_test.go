@@ -11,14 +11,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 // backUp copies the ingester's directory, and returns a function that restores the copy.
 func (f *fixture) backUp() (restore func()) {
-	backup := crashImage(f.t, f.dir)
+	backup := tsdbtest.CrashImage(f.t, f.dir)
 	return func() {
 		require.NoError(f.t, os.RemoveAll(f.dir))
 		require.NoError(f.t, os.CopyFS(f.dir, os.DirFS(backup)))
@@ -29,7 +31,7 @@ func (f *fixture) backUp() (restore func()) {
 func (f *fixture) crash() {
 	inventory := testConfig(f.dir).InventoryDir
 	f.tenants.get("a").inventory.unfollow() // No refresh changes the inventory while it is copied.
-	records := crashImage(f.t, inventory)
+	records := tsdbtest.CrashImage(f.t, inventory)
 	restore := f.backUp()
 
 	f.stop()
@@ -65,10 +67,10 @@ func (f *fixture) plan(mint, maxt int64) (ingesterapi.Held, error) {
 func TestInventoryDetectsLostSamples(t *testing.T) {
 	x, now := named("x"), ms(testStart)
 	for name, lose := range map[string]func(f *fixture){
-		"WAL removed after a stop":  func(f *fixture) { f.stop(); f.remove("a", walDirName) },
-		"WAL removed after a crash": func(f *fixture) { f.crash(); f.remove("a", walDirName) },
+		"WAL removed after a stop":  func(f *fixture) { f.stop(); f.remove("a", wal.DirName) },
+		"WAL removed after a crash": func(f *fixture) { f.crash(); f.remove("a", wal.DirName) },
 		"backup unpacked over a newer WAL": func(f *fixture) {
-			segment := filepath.Join(f.folder(), walDirName, "00000000")
+			segment := filepath.Join(f.folder(), wal.DirName, "00000000")
 			backup, err := os.ReadFile(segment)
 			require.NoError(f.t, err)
 			f.push(new(batch).floats(x, 1, now))
@@ -85,13 +87,13 @@ func TestInventoryDetectsLostSamples(t *testing.T) {
 			f.restart()
 			f.push(new(batch).floats(x, 1, now))
 			f.crash()
-			f.remove("a", walDirName, "00000001")
+			f.remove("a", wal.DirName, "00000001")
 		},
 		"WAL removed after a flush and a write": func(f *fixture) {
 			f.flush(true)
 			f.push(new(batch).floats(x, 1, now))
 			f.crash()
-			f.remove("a", walDirName)
+			f.remove("a", wal.DirName)
 		},
 		"tenant directory removed":   func(f *fixture) { f.crash(); f.remove("a") },
 		"ingester directory removed": func(f *fixture) { f.stop(); f.remove() },
@@ -174,7 +176,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 			f.mark(finished, func() bool { return missing(f.folder()) })
 			f.stop()
 		},
-		"WAL removed after a flush":                   func(f *fixture) { f.flush(true); f.stop(); f.remove("a", walDirName) },
+		"WAL removed after a flush":                   func(f *fixture) { f.flush(true); f.stop(); f.remove("a", wal.DirName) },
 		"directory removed after a flush and a crash": func(f *fixture) { f.flush(true); f.crash(); f.remove() },
 		"directory removed after a flush and a restart": func(f *fixture) {
 			f.flush(true)
@@ -183,7 +185,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 			f.remove()
 		},
 		"torn record truncated by an open that fails": func(f *fixture) {
-			segment := filepath.Join(f.folder(), walDirName, "00000000")
+			segment := filepath.Join(f.folder(), wal.DirName, "00000000")
 			f.awaitRefresh()
 			f.crash()
 			_, err := f.tenants.get("a").checkInventory("")
@@ -222,7 +224,7 @@ func TestMissingShippedBlockRaisesFloor(t *testing.T) {
 	block := f.flush(true).Blocks[0]
 	f.stop()
 	f.remove("a", block.String())
-	f.remove("a", walDirName)
+	f.remove("a", wal.DirName)
 
 	f.start()
 	held, err := f.plan(math.MinInt64, math.MaxInt64)
@@ -253,7 +255,7 @@ func TestHeadIsRescuedWhenWALIsRemovedWhileRunning(t *testing.T) {
 	f := newFixture(t)
 	x, now := named("x"), ms(testStart)
 	epoch := f.push(new(batch).floats(x, 1, now-1000)).TSDBEpoch
-	f.remove("a", walDirName)
+	f.remove("a", wal.DirName)
 	require.Eventually(t, func() bool {
 		var result ingesterapi.PushResult
 		return f.send(new(batch).floats(x, 1, now), &result) == nil && result.TSDBEpoch != epoch

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -17,12 +19,12 @@ import (
 // demands. Such a tenant need not be opened at the start.
 func (t *tenantDB) matchesInventory() bool {
 	r, err := t.inventory.read()
-	return err == nil && len(r.Logs) == 0 && exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)
+	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)
 }
 
 func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 	name := b.ULID.String()
-	return !exists(filepath.Join(t.dir, name)) && !exists(filepath.Join(t.dir, quarantineDirName, name))
+	return !fsutil.Exists(filepath.Join(t.dir, name)) && !fsutil.Exists(filepath.Join(t.dir, recovery.QuarantineDirName, name))
 }
 
 // checkInventory compares the tenant's directory with its record, before the TSDB is opened.
@@ -62,7 +64,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 		if err = t.writeLossReport(losses); err == nil {
 			err = fsutil.Remove(t.inventory.path) // A failed open must not report the same loss again.
 		}
-	case len(r.Logs) > 0 && exists(filepath.Join(t.dir, openMarkName)):
+	case len(r.Logs) > 0 && recovery.IsUnclean(t.dir):
 		// After an unclean stop, the open may truncate a torn record that the sizes include.
 		for name, end := range r.Logs {
 			r.Logs[name] = logPosition{Segment: end.Segment}
@@ -75,7 +77,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 
 // findLosses returns the logs that end before their recorded position, and the missing blocks that
 // were not shipped.
-func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []logDamage, err error) {
+func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Damage, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
 	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderWindow(t.id)).Milliseconds())
 	newest := t.ing.now().Add(tenant.MaxFutureTolerance).UnixMilli()
@@ -86,8 +88,8 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []logDam
 		if err != nil {
 			return nil, err
 		}
-		if recorded := r.Logs[name]; end.before(recorded) || name == walDirName && otherWAL || t.hasShrunkSegment(r, name) {
-			losses = append(losses, logDamage{
+		if recorded := r.Logs[name]; end.before(recorded) || name == wal.DirName && otherWAL || t.hasShrunkSegment(r, name) {
+			losses = append(losses, wal.Damage{
 				Log: name, Segment: recorded.Segment, MinTime: oldest, MaxTime: newest + 1,
 				Reason: fmt.Sprintf("directory %s was removed or replaced by an older copy", name),
 			})
@@ -95,7 +97,7 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []logDam
 	}
 	for _, b := range r.Blocks {
 		if !b.Shipped && t.lacksBlock(b) {
-			losses = append(losses, logDamage{
+			losses = append(losses, wal.Damage{
 				MinTime: b.MinTime, MaxTime: b.MaxTime,
 				Reason: fmt.Sprintf("block %s was removed before it was uploaded", b.ULID),
 			})
@@ -125,7 +127,7 @@ func (t *tenantDB) rescueHead(l *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	closeOld := func(ctx context.Context) error {
-		return errors.Join(os.MkdirAll(filepath.Join(t.dir, walDirName), 0o777), l.flushAndClose(ctx))
+		return errors.Join(os.MkdirAll(filepath.Join(t.dir, wal.DirName), 0o777), l.flushAndClose(ctx))
 	}
 	if t.restart(l, closeOld) {
 		t.ing.log.Error("WAL removed while in use, flushing the head and reopening the tenant", "tenant", t.id)
@@ -134,8 +136,8 @@ func (t *tenantDB) rescueHead(l *tsdbInstance) {
 }
 
 // writeLossReport keeps the logs as they were found, together with a report of the losses.
-func (t *tenantDB) writeLossReport(losses []logDamage) error {
-	backup, err := backUpLogs(t.dir)
+func (t *tenantDB) writeLossReport(losses []wal.Damage) error {
+	backup, err := wal.NewBackup(t.dir)
 	if err != nil {
 		return err
 	}
@@ -143,5 +145,5 @@ func (t *tenantDB) writeLossReport(losses []logDamage) error {
 		t.ing.log.Error("ingester data missing: acknowledged samples may be lost", "tenant", t.id,
 			"reason", loss.Reason, "report", backup)
 	}
-	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, walBackupReport), losses), syncVolume(backup))
+	return wal.KeepBackup(backup, losses)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/wallclock"
 )
@@ -48,7 +49,7 @@ type localBlocks struct {
 	shipDelay   time.Duration
 	nextAttempt time.Time
 	// quarantined blocks that are listed are to queries like blocks that were deleted here.
-	quarantined []quarantinedBlock
+	quarantined []recovery.QuarantinedBlock
 	// released are the blocks that deletable has recently allowed to be deleted.
 	released []ulid.ULID
 }
@@ -221,7 +222,7 @@ func (l *localBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 }
 
 // setQuarantined notes which blocks an open found in quarantine. They are lost until relist has raised the floor above them.
-func (l *localBlocks) setQuarantined(blocks []quarantinedBlock) {
+func (l *localBlocks) setQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.quarantined = blocks
@@ -231,10 +232,10 @@ func (l *localBlocks) setQuarantined(blocks []quarantinedBlock) {
 }
 
 // lost returns the blocks in quarantine that the bucket is not known to have.
-func (l *localBlocks) lost() []quarantinedBlock {
+func (l *localBlocks) lost() []recovery.QuarantinedBlock {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(l.quarantined), func(q quarantinedBlock) bool {
+	return slices.DeleteFunc(slices.Clone(l.quarantined), func(q recovery.QuarantinedBlock) bool {
 		_, listed := l.listed[q.ULID]
 		return listed
 	})

@@ -2,6 +2,7 @@ package ingester
 
 import (
 	"errors"
+	"log/slog"
 	"math"
 	"os"
 	"path/filepath"
@@ -11,24 +12,18 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// cutBlocks writes n blocks of 2 h from diskStart on and returns the TSDB's folder, closed.
-func cutBlocks(t *testing.T, n int) (dir string, ledger diskLedger) {
+// newTenantDir returns a closed TSDB with n blocks, from which no block was ever deleted.
+func newTenantDir(t *testing.T, n int) (dir string, ledger tsdbtest.Ledger) {
 	t.Helper()
-	dir, ledger = t.TempDir(), diskLedger{}
-	o := openDisk(t, dir)
-	head := o.DB.Head()
-	for b := range n {
-		fill(t, o.DB, ledger, 5, b*480, 480)
-		begin := diskStart + int64(b)*7_200_000
-		require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, begin, begin+7_200_000-1)))
-	}
-	require.Len(t, o.DB.Blocks(), n)
-	require.NoError(t, o.DB.Close())
+	dir, ledger = tsdbtest.WriteBlocks(t, n)
 	require.NoError(t, fsutil.WriteJSON(filepath.Join(dir, stateFileName), localState{Floor: math.MinInt64}))
 	return dir, ledger
 }
@@ -38,9 +33,9 @@ func openLocal(t *testing.T, dir string, now func() time.Time) (*tsdb.DB, *local
 	t.Helper()
 	l, err := openLocalBlocks(dir, now, 12*time.Hour)
 	require.NoError(t, err)
-	options := diskOptions()
+	options := tsdbtest.Options()
 	options.BlocksToDelete = l.deletable
-	o, err := openTSDB(t.Context(), openOptions{Dir: dir, TSDB: options, Log: discardLog()})
+	o, err := recovery.Open(t.Context(), recovery.Options{Dir: dir, TSDB: options, Log: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	o.DB.DisableCompactions()
 	t.Cleanup(func() { _ = o.DB.Close() })
@@ -48,8 +43,8 @@ func openLocal(t *testing.T, dir string, now func() time.Time) (*tsdb.DB, *local
 }
 
 func TestBlocksAreDeletedOnlyWhenOldAndListedForAnHour(t *testing.T) {
-	dir, _ := cutBlocks(t, 1)
-	end := time.UnixMilli(diskStart + 7_200_000)
+	dir, _ := newTenantDir(t, 1)
+	end := time.UnixMilli(tsdbtest.Start + 7_200_000)
 	now := end
 	db, l := openLocal(t, dir, func() time.Time { return now })
 	b := db.Blocks()[0]
@@ -90,8 +85,8 @@ func TestBlocksAreDeletedOnlyWhenOldAndListedForAnHour(t *testing.T) {
 }
 
 func TestFloorIsOnDiskBeforeABlockIsDeleted(t *testing.T) {
-	dir, _ := cutBlocks(t, 3)
-	now := time.UnixMilli(diskStart).Add(100 * time.Hour)
+	dir, _ := newTenantDir(t, 3)
+	now := time.UnixMilli(tsdbtest.Start).Add(100 * time.Hour)
 	clock := func() time.Time { return now }
 	db, l := openLocal(t, dir, clock)
 	require.EqualValues(t, math.MinInt64, l.deleted().Floor)
@@ -116,8 +111,8 @@ func TestFloorIsOnDiskBeforeABlockIsDeleted(t *testing.T) {
 }
 
 func TestNothingIsDeletedWhenTheFloorCannotBeWritten(t *testing.T) {
-	dir, _ := cutBlocks(t, 1)
-	now := time.UnixMilli(diskStart).Add(100 * time.Hour)
+	dir, _ := newTenantDir(t, 1)
+	now := time.UnixMilli(tsdbtest.Start).Add(100 * time.Hour)
 	db, l := openLocal(t, dir, func() time.Time { return now })
 	l.setListed(db.Blocks()[0].Meta().ULID, 3, time.Time{})
 	now = now.Add(2 * time.Hour)
@@ -134,23 +129,23 @@ func TestNothingIsDeletedWhenTheFloorCannotBeWritten(t *testing.T) {
 }
 
 func TestStockDeletesWhatItIsTold(t *testing.T) {
-	dir, ledger := cutBlocks(t, 3)
-	now := time.UnixMilli(diskStart).Add(100 * time.Hour)
+	dir, ledger := newTenantDir(t, 3)
+	now := time.UnixMilli(tsdbtest.Start).Add(100 * time.Hour)
 	db, l := openLocal(t, dir, func() time.Time { return now })
 	for _, b := range db.Blocks()[:2] {
 		l.setListed(b.Meta().ULID, 5, time.Time{})
 	}
 	now = now.Add(time.Hour)
-	fill(t, db, ledger, 1, 1440, 1)
+	tsdbtest.Fill(t, db, ledger, 1, 1440, 1)
 	// A cut makes Prometheus reload its blocks; so does its own minute.
 	head := db.Head()
 	require.NoError(t, db.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), head.MaxTime())))
 	require.Len(t, db.Blocks(), 2)
-	dirs, err := blockDirs(dir)
+	dirs, err := recovery.BlockDirs(dir)
 	require.NoError(t, err)
 	require.Len(t, dirs, 2)
-	require.Equal(t, diskStart+2*7_200_000, l.deleted().Floor)
-	for series, samples := range held(t, db) {
+	require.Equal(t, tsdbtest.Start+2*7_200_000, l.deleted().Floor)
+	for series, samples := range tsdbtest.ReadAll(t, db) {
 		for ts := range samples {
 			require.GreaterOrEqual(t, ts, l.deleted().Floor, series)
 			delete(ledger[series], ts)
@@ -190,4 +185,21 @@ func TestDeletableIsSafeForConcurrentUse(t *testing.T) {
 		l.listedVersion(ulid.ULID{})
 	}
 	<-done
+}
+
+// A deletion of blocks whose traces find no room on the volume does not begin.
+func TestFloorOnAFullVolume(t *testing.T) {
+	root := tsdbtest.SmallVolume(t, 1<<20)
+	l, err := openLocalBlocks(root, time.Now, time.Hour)
+	require.NoError(t, err)
+	full, err := os.Create(filepath.Join(root, "full"))
+	require.NoError(t, err)
+	for err == nil {
+		_, err = full.Write(make([]byte, 4096))
+	}
+	require.ErrorIs(t, errors.Join(err, full.Close()), unix.ENOSPC)
+	require.ErrorIs(t, l.write(localState{Floor: 5}), unix.ENOSPC)
+	left, err := filepath.Glob(filepath.Join(root, ".*tmp*"))
+	require.NoError(t, err)
+	require.Empty(t, left)
 }

@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
-	"github.com/prometheus/prometheus/tsdb/wlog"
-
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/tenant"
@@ -34,12 +32,12 @@ func (l *tsdbInstance) reportLoss() error {
 	var before int64
 	for i := range l.report.LostWAL {
 		d := &l.report.LostWAL[i]
-		lost, err := d.lostRange(0, 1, 0)
+		lost, err := lostRange(d, 0, 1, 0)
 		if err != nil {
 			return err
 		}
 		before = max(before, lost.MaxTime)
-		if !cfg.Replicated && !exists(filepath.Join(d.Backup, lossRecorded)) {
+		if !cfg.Replicated && !fsutil.Exists(filepath.Join(d.Backup, lossRecorded)) {
 			l.lossUnrecorded.Store(true)
 		}
 	}
@@ -88,7 +86,7 @@ func (l *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	}
 	head, window := l.db.Head(), l.tenant.ing.limits.OutOfOrderWindow(l.tenant.id)
 	for i := range l.report.LostWAL {
-		lost, err := l.report.LostWAL[i].lostRange(window, head.MinTime(), head.MaxTime())
+		lost, err := lostRange(&l.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
 			return errkind.New(errkind.Unavailable, "samples of tenant %s were lost, and the loss is not recorded in the "+
 				"bucket yet: %s", l.tenant.id, lost.Reason)
@@ -100,7 +98,7 @@ func (l *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 // recordLoss has the manifest say which times the damaged stretches of a tenant's logs can have held, once for each folder
 // that was set aside. mint and maxt, both inclusive, are what the head holds now; above one another when that is nothing.
 func recordLoss(
-	ctx context.Context, to Catalog, tenantID string, damages []logDamage, window time.Duration, mint, maxt int64,
+	ctx context.Context, to Catalog, tenantID string, damages []wal.Damage, window time.Duration, mint, maxt int64,
 ) error {
 	var errs []error
 	backups := map[string]error{}
@@ -109,7 +107,7 @@ func recordLoss(
 		if _, err := os.Stat(filepath.Join(d.Backup, lossRecorded)); err == nil {
 			continue
 		}
-		l, err := d.lostRange(window, mint, maxt)
+		l, err := lostRange(d, window, mint, maxt)
 		if err == nil {
 			err = to.RecordLostRange(ctx, tenantID, l)
 		}
@@ -130,11 +128,11 @@ func recordLoss(
 // lostRange bounds the samples that the stretch can have held: those that were in order or within window behind the clock
 // while the segment was written, and those around what else the log held. When it was written, the
 // times of the files that were set aside tell.
-func (d *logDamage) lostRange(window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
+func lostRange(d *wal.Damage, window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
 	if d.MaxTime != 0 {
 		return manifest.LostRange{MinTime: d.MinTime, MaxTime: d.MaxTime, Reason: d.Reason}, nil
 	}
-	begin, end, err := d.written()
+	begin, end, err := d.WritePeriod()
 	if err != nil {
 		return manifest.LostRange{}, fmt.Errorf("damage of %s segment %d: %w", d.Log, d.Segment, err)
 	}
@@ -148,25 +146,4 @@ func (d *logDamage) lostRange(window time.Duration, mint, maxt int64) (manifest.
 		l.MinTime, l.MaxTime = min(l.MinTime, mint-window.Milliseconds()), max(l.MaxTime, maxt+1)
 	}
 	return l, nil
-}
-
-// written returns from when to when the segment was written. One that is not there, or the only one, was so at some time
-// before the folder was set aside.
-func (d *logDamage) written() (begin, end time.Time, err error) {
-	backup, err := os.Stat(d.Backup)
-	if err != nil {
-		return begin, end, err
-	}
-	begin, end = backup.ModTime(), backup.ModTime()
-	segments := filepath.Join(d.Backup, filepath.FromSlash(d.Log))
-	if info, err := os.Stat(wlog.SegmentName(segments, d.Segment)); err == nil {
-		begin, end = info.ModTime(), info.ModTime()
-	}
-	if strings.Contains(d.Log, "checkpoint") {
-		return begin, end, nil // it holds what the head held when it was made
-	}
-	if info, err := os.Stat(wlog.SegmentName(segments, d.Segment-1)); err == nil && info.ModTime().Before(begin) {
-		begin = info.ModTime()
-	}
-	return begin, end, nil
 }

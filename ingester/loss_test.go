@@ -10,26 +10,29 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 // TestLossIsRecorded damages a log, has it repaired, and asks what the manifest says of it.
 func TestLossIsRecorded(t *testing.T) {
 	origin := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, origin)
-	fill(t, a.DB, ledger, 200, 0, 200)
-	dir := crashImage(t, origin)
-	segments := segmentsOf(t, dir, walDirName)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, origin)
+	tsdbtest.Fill(t, a.DB, ledger, 200, 0, 200)
+	dir := tsdbtest.CrashImage(t, origin)
+	segments := tsdbtest.Segments(t, dir, wal.DirName)
 	require.Greater(t, len(segments), 2)
-	begins, _ := recordOffsets(t, segments[1])
-	flipBit(t, segments[1], begins[len(begins)/2]+100)
+	begins, _ := tsdbtest.RecordOffsets(t, segments[1])
+	tsdbtest.FlipBit(t, segments[1], begins[len(begins)/2]+100)
 	written := time.Now().Add(-24 * time.Hour).Truncate(time.Second)
 	for i, path := range segments {
 		at := written.Add(time.Duration(i) * time.Hour)
 		require.NoError(t, os.Chtimes(path, at, at))
 	}
-	b := openDisk(t, dir)
+	b := tsdbtest.Open(t, dir)
 	require.Len(t, b.Report.LostWAL, 1)
 
 	catalog := &testCatalog{err: os.ErrDeadlineExceeded}
@@ -54,36 +57,36 @@ func TestLossIsRecorded(t *testing.T) {
 	require.Equal(t, catalog.lost[0].MaxTime, catalog.lost[1].MaxTime)
 
 	require.NoError(t, b.DB.Close())
-	require.NoError(t, markClean(dir))
-	require.Len(t, openDisk(t, dir).Report.LostWAL, 1, "the record changes nothing for the next open")
+	require.NoError(t, recovery.MarkClean(dir))
+	require.Len(t, tsdbtest.Open(t, dir).Report.LostWAL, 1, "the record changes nothing for the next open")
 }
 
 // TestLossOfACheckpointOrASegmentThatIsGone has less to go by.
 func TestLossOfACheckpointOrASegmentThatIsGone(t *testing.T) {
 	aside := t.TempDir()
 	at := time.UnixMilli(1_700_000_000_000)
-	checkpoint := filepath.Join(aside, walDirName, "checkpoint.00000003")
+	checkpoint := filepath.Join(aside, wal.DirName, "checkpoint.00000003")
 	require.NoError(t, os.MkdirAll(checkpoint, 0o755))
 	require.NoError(t, os.WriteFile(wlog.SegmentName(checkpoint, 0), nil, 0o600))
 	require.NoError(t, os.Chtimes(wlog.SegmentName(checkpoint, 0), at, at))
 	set := at.Add(5 * time.Hour)
 	require.NoError(t, os.Chtimes(aside, set, set))
 	for _, c := range []struct {
-		damage logDamage
+		damage wal.Damage
 		at     time.Time
 	}{
-		{logDamage{Log: "wal/checkpoint.00000003", Backup: aside}, at},
-		{logDamage{Log: walDirName, Segment: 7, Backup: aside}, set},
+		{wal.Damage{Log: "wal/checkpoint.00000003", Backup: aside}, at},
+		{wal.Damage{Log: wal.DirName, Segment: 7, Backup: aside}, set},
 	} {
-		l, err := c.damage.lostRange(time.Hour, 1, 0)
+		l, err := lostRange(&c.damage, time.Hour, 1, 0)
 		require.NoError(t, err)
 		require.Equal(t, c.at.Add(-4*time.Hour).UnixMilli(), l.MinTime)
 		require.Equal(t, c.at.Add(tenant.MaxFutureTolerance).UnixMilli()+1, l.MaxTime)
 	}
-	_, err := (&logDamage{Log: walDirName, Backup: filepath.Join(aside, "gone")}).lostRange(0, 1, 0)
+	_, err := lostRange(&wal.Damage{Log: wal.DirName, Backup: filepath.Join(aside, "gone")}, 0, 1, 0)
 	require.ErrorIs(t, err, os.ErrNotExist)
 	require.ErrorContains(t, recordLoss(t.Context(), &testCatalog{}, "acme",
-		[]logDamage{{Backup: filepath.Join(aside, "gone")}}, 0, 1, 0), "record what was lost")
+		[]wal.Damage{{Backup: filepath.Join(aside, "gone")}}, 0, 1, 0), "record what was lost")
 }
 
 var _ Catalog = (*manifest.Owner)(nil)
@@ -92,15 +95,15 @@ var _ Catalog = (*manifest.Owner)(nil)
 // this is settled.
 func TestLostBefore(t *testing.T) {
 	origin := t.TempDir()
-	a := openDisk(t, origin)
-	fill(t, a.DB, diskLedger{}, 200, 0, 200)
+	a := tsdbtest.Open(t, origin)
+	tsdbtest.Fill(t, a.DB, tsdbtest.Ledger{}, 200, 0, 200)
 	f := idleFixture(t)
 	dir := filepath.Join(f.dir, "acme")
 	require.NoError(t, os.MkdirAll(f.dir, 0o777))
-	require.NoError(t, os.Rename(crashImage(t, origin), dir))
-	segments := segmentsOf(t, dir, walDirName)
-	begins, _ := recordOffsets(t, segments[1])
-	flipBit(t, segments[1], begins[len(begins)/2]+100)
+	require.NoError(t, os.Rename(tsdbtest.CrashImage(t, origin), dir))
+	segments := tsdbtest.Segments(t, dir, wal.DirName)
+	begins, _ := tsdbtest.RecordOffsets(t, segments[1])
+	tsdbtest.FlipBit(t, segments[1], begins[len(begins)/2]+100)
 	written := time.Now().Add(-24 * time.Hour).Truncate(time.Second)
 	for _, path := range segments {
 		require.NoError(t, os.Chtimes(path, written, written))

@@ -14,6 +14,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/testseed"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 const manyTenantsEnv = "DURAMEN_TEST_MANY_TENANTS"
@@ -21,7 +22,7 @@ const manyTenantsEnv = "DURAMEN_TEST_MANY_TENANTS"
 // TestThousandTenantsFitInAGiB opens a thousand TSDBs with two m-mapped chunks each in a process of its own, whose peak
 // memory no other test has raised.
 func TestThousandTenantsFitInAGiB(t *testing.T) {
-	if !testseed.Long() || raceDetector {
+	if !testseed.Long() || tsdbtest.RaceDetector {
 		t.Skip("`make thorough` runs it: it opens a thousand TSDBs and measures")
 	}
 	if os.Getenv(manyTenantsEnv) != "" {

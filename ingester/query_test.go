@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/samples"
@@ -79,7 +80,7 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 			require.Equal(t, view.Cut, held.Floor)
 			require.EqualValues(t, 5, held.DeletedVersion, "it was merged")
 
-			require.NoError(t, os.RemoveAll(filepath.Join(f.folder(), quarantineDirName)))
+			require.NoError(t, os.RemoveAll(filepath.Join(f.folder(), recovery.QuarantineDirName)))
 			f.restart()
 			_, held = f.count(view, math.MinInt64, math.MaxInt64)
 			require.Equal(t, view.Cut, held.Floor, "it is not forgotten with its folder")

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"sync"
 	"testing"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 var errBucketDown = errors.New("bucket is down")
@@ -75,8 +77,8 @@ const shipTenant = "team-a"
 
 // shipWith makes a shipper as a new process would: with a manifest owner that has to read the bucket first.
 func shipWith(bkt bucket.Bucket, now func() time.Time) (*shipper, *manifest.Owner) {
-	owner := manifest.NewOwner(bkt, now, discardLog(), prometheus.NewRegistry())
-	return newShipper(bkt, owner, "ingester-1", now, discardLog(), prometheus.NewRegistry()), owner
+	owner := manifest.NewOwner(bkt, now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	return newShipper(bkt, owner, "ingester-1", now, slog.New(slog.DiscardHandler), prometheus.NewRegistry()), owner
 }
 
 // requireShipped checks that the manifest, read anew, lists each block once and that the bucket holds them whole.
@@ -104,7 +106,7 @@ func requireShipped(t *testing.T, bkt bucket.Bucket, l *localBlocks, blocks []*t
 }
 
 func TestShip(t *testing.T) {
-	dir, _ := cutBlocks(t, 3)
+	dir, _ := newTenantDir(t, 3)
 	db, l := openLocal(t, dir, time.Now)
 	bkt := bucket.NewInMemory()
 	s, owner := shipWith(bkt, time.Now)
@@ -133,8 +135,8 @@ func TestShip(t *testing.T) {
 // Each operation of the bucket fails once, without and with effect; the next attempt is made by the same process or by
 // a new one. Every time all blocks must end up listed once and whole, and none may be deletable before.
 func TestShipSurvivesEveryFailedOperation(t *testing.T) {
-	dir, _ := cutBlocks(t, 2)
-	now := time.UnixMilli(diskStart).Add(100 * time.Hour)
+	dir, _ := newTenantDir(t, 2)
+	now := time.UnixMilli(tsdbtest.Start).Add(100 * time.Hour)
 	clock := func() time.Time { return now }
 	db, _ := openLocal(t, dir, clock)
 	blocks := db.Blocks()
@@ -182,7 +184,7 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 }
 
 func TestOneBadBlockDoesNotStopTheOthers(t *testing.T) {
-	dir, _ := cutBlocks(t, 3)
+	dir, _ := newTenantDir(t, 3)
 	db, l := openLocal(t, dir, time.Now)
 	bkt := bucket.NewInMemory()
 	s, _ := shipWith(bkt, time.Now)
@@ -203,7 +205,7 @@ func TestOneBadBlockDoesNotStopTheOthers(t *testing.T) {
 }
 
 func TestShipPausesLongerEachTime(t *testing.T) {
-	dir, _ := cutBlocks(t, 1)
+	dir, _ := newTenantDir(t, 1)
 	now := time.Unix(1_800_000_000, 0)
 	clock := func() time.Time { return now }
 	db, l := openLocal(t, dir, clock)
@@ -222,7 +224,7 @@ func TestShipPausesLongerEachTime(t *testing.T) {
 }
 
 func TestCancelledShipStops(t *testing.T) {
-	dir, _ := cutBlocks(t, 2)
+	dir, _ := newTenantDir(t, 2)
 	db, l := openLocal(t, dir, time.Now)
 	s, _ := shipWith(bucket.NewInMemory(), time.Now)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -236,7 +238,7 @@ func TestCancelledShipStops(t *testing.T) {
 }
 
 func TestRelistKnowsBlocksInsideOthers(t *testing.T) {
-	dir, _ := cutBlocks(t, 4)
+	dir, _ := newTenantDir(t, 4)
 	db, l := openLocal(t, dir, time.Now)
 	var ids []ulid.ULID
 	for _, b := range db.Blocks() {

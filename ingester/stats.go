@@ -76,7 +76,7 @@ func (t *tenantDB) stats(now time.Time) TenantStats {
 	if oldest := l.oldestInMemory(); oldest != everythingShipped {
 		s.OldestInMemory = time.UnixMilli(oldest).UTC()
 	}
-	s.Damaged = l.report.damaged()
+	s.Damaged = l.report.Damaged()
 	if ms := l.lastFlush.Load(); ms != 0 {
 		s.LastFlush = time.UnixMilli(ms)
 	}

@@ -21,22 +21,19 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 	"github.com/stretchr/testify/require"
-	"go.uber.org/goleak"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/test/samples"
-	"github.com/duramendb/duramen/test/testseed"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-func TestMain(m *testing.M) {
-	// Prometheus does not end this goroutine when the last write of a Close fails, which tests of failing disks provoke. That
-	// every TSDB is closed is checked by fixture.stop.
-	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/prometheus/prometheus/tsdb/wlog.(*WL).run"))
-}
+// TestMain checks for leaked goroutines. In addition, fixture.stop checks that every TSDB is closed.
+func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
 // testLimits are the limits of every tenant.
 type testLimits struct {
@@ -214,7 +211,7 @@ func (f *fixture) restart() {
 // fakeUpload lists a block without copying it: what the bucket holds is not this package's matter.
 func fakeUpload(_ context.Context, _ bucket.Bucket, _, dir, writer string) (manifest.Block, error) {
 	var meta tsdb.BlockMeta
-	err := fsutil.ReadJSON(filepath.Join(dir, blockMetaName), &meta)
+	err := fsutil.ReadJSON(filepath.Join(dir, block.MetaName), &meta)
 	return manifest.Block{
 		ULID: meta.ULID, MinTime: meta.MinTime, MaxTime: meta.MaxTime, Writer: writer, Level: 1, Sources: []ulid.ULID{meta.ULID},
 	}, err
@@ -297,11 +294,3 @@ func readAll(t testing.TB, q storage.Querier) map[string][]sample {
 func named(name string) labels.Labels { return labels.FromStrings("__name__", name) }
 
 func ms(t time.Time) int64 { return t.UnixMilli() }
-
-// rounds is how often a test of random damage repeats itself, in the long form and in the short one.
-func rounds(long, short int) int {
-	if testseed.Long() {
-		return long
-	}
-	return short
-}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/prometheus/prometheus/tsdb"
 
+	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/ingester/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -75,7 +76,7 @@ type tsdbInstance struct {
 	tsdbEpoch uint64
 	queriers  *tsdbquery.Opener
 	blocks    *localBlocks
-	report    openReport
+	report    recovery.Report
 	// blocksAtOpen are the blocks in the inventory record that the open has found. It knows which of them
 	// were shipped before the manifest has been read.
 	blocksAtOpen []inventoryBlock
@@ -257,13 +258,13 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	gate, unsynced := &seriesGate{tenant: t.id, limits: limits}, t.unsynced.Swap(false)
 	if unsynced {
-		ing.wal.forget(t.dir) // before the open, for a sync that fails meanwhile counts
+		ing.wal.Forget(t.dir) // before the open, for a sync that fails meanwhile counts
 	}
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
 	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.deletable, gate)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
-	opened, err := openTSDB(ctx, openOptions{
+	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
 	})
 	if err != nil {
@@ -303,7 +304,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 	ing.metrics.openTenants.Inc()
-	if l.report.damaged() {
+	if l.report.Damaged() {
 		ing.metrics.damagedTenants.Inc()
 	}
 	return l, nil
@@ -410,7 +411,7 @@ func (l *tsdbInstance) close() error {
 	l.tenant.inventory.unfollow()
 	l.end()
 	l.tenant.ing.metrics.openTenants.Dec()
-	if l.report.damaged() {
+	if l.report.Damaged() {
 		l.tenant.ing.metrics.damagedTenants.Dec()
 	}
 	return l.db.Close()
@@ -421,7 +422,7 @@ func (l *tsdbInstance) closeClean() error {
 	record, recordErr := l.finalRecord()
 	err := l.close()
 	if err == nil && l.broken == nil && !l.tenant.unsynced.Load() {
-		err = markClean(l.tenant.dir)
+		err = recovery.MarkClean(l.tenant.dir)
 		if recordErr == nil {
 			recordErr = fsutil.WriteJSON(l.tenant.inventory.path, record)
 		}

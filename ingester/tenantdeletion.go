@@ -80,7 +80,7 @@ func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 	at := d.finishedAt(t.id)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return at != 0 && t.state != tenantOpening && exists(t.dir) && createdAt(t.dir) <= at
+	return at != 0 && t.state != tenantOpening && fsutil.Exists(t.dir) && createdAt(t.dir) <= at
 }
 
 // CheckTenantDeletions has the marks read now.
@@ -90,7 +90,7 @@ func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }
 func (i *Ingester) loadDeletionMarkers() {
 	pending := map[string]tenantdeletion.Mark{}
 	for _, t := range i.tenants.all() {
-		if exists(deletionMarker(t.dir)) {
+		if fsutil.Exists(deletionMarker(t.dir)) {
 			pending[t.id] = tenantdeletion.Mark{DeletionTime: i.now().Unix()}
 		}
 	}
@@ -183,7 +183,7 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 func (t *tenantDB) setDeletionMarker(marked bool) error {
 	name := deletionMarker(t.dir)
 	switch {
-	case marked == exists(name) || !exists(t.dir):
+	case marked == fsutil.Exists(name) || !fsutil.Exists(t.dir):
 		return nil
 	case marked:
 		return fsutil.WriteFile(name, nil)

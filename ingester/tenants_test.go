@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
@@ -195,12 +196,12 @@ func TestIdleTenantIsFlushedShippedAndClosed(t *testing.T) {
 
 func TestTenantIsNotIdleUntilItsLogsBegin(t *testing.T) {
 	dir := t.TempDir()
-	wal, idle := filepath.Join(dir, walDirName), filepath.Join(dir, "idle")
+	walDir, idle := filepath.Join(dir, wal.DirName), filepath.Join(dir, "idle")
 	require.NoError(t, os.Mkdir(discardedDir(dir), 0o777))
-	require.NoError(t, os.WriteFile(wal, nil, 0o666)) // no folder can be made
+	require.NoError(t, os.WriteFile(walDir, nil, 0o666)) // no folder can be made
 	require.Error(t, beginLogs(dir))
 	require.DirExists(t, discardedDir(dir))
-	require.NoError(t, os.Remove(wal))
+	require.NoError(t, os.Remove(walDir))
 	require.False(t, isIdle(dir))
 	require.NoError(t, os.WriteFile(idle, nil, 0o666))
 	require.NoError(t, beginLogs(dir))

@@ -15,9 +15,12 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
 
 	"github.com/duramendb/duramen/test/testseed"
 )
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // writeBlock returns an open block with 64 series, each of which has 200 samples. Some series switch
 // between floats and histograms.

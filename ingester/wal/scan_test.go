@@ -1,8 +1,9 @@
-package ingester
+package wal
 
 import (
 	"bytes"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -17,7 +18,7 @@ import (
 func writeSegment(t testing.TB, how compression.Type, records [][]byte) []byte {
 	t.Helper()
 	dir := t.TempDir()
-	w, err := wlog.NewSize(discardLog(), nil, dir, 1<<30, how)
+	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, dir, 1<<30, how)
 	require.NoError(t, err)
 	for _, r := range records {
 		require.NoError(t, w.Log(r))

@@ -1,10 +1,11 @@
-package ingester
+package recovery_test
 
 import (
 	"bufio"
 	"context"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -16,7 +17,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/test/testseed"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 // The load of the replay test: 3 h of scrapes each 30 s, and 30 % of the series replaced each hour, as in a cluster
@@ -52,7 +55,7 @@ func churn(t *testing.T, dir string) string {
 		}
 		app := o.DB.Appender(context.Background())
 		for i, lset := range lsets {
-			_, err := app.Append(0, lset, diskStart+int64(round)*churnRoundMs, float64(round*i%1000))
+			_, err := app.Append(0, lset, tsdbtest.Start+int64(round)*churnRoundMs, float64(round*i%1000))
 			require.NoError(t, err)
 		}
 		require.NoError(t, app.Commit())
@@ -62,7 +65,7 @@ func churn(t *testing.T, dir string) string {
 	}
 	// The first block is cut when the second is half full; the kill comes right then, when the log is longest.
 	head := o.DB.Head()
-	require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), diskStart+7_200_000-1)))
+	require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), tsdbtest.Start+7_200_000-1)))
 	return peakMemory(t)
 }
 
@@ -74,10 +77,10 @@ func replayAndMeasure(t *testing.T, dir string) string {
 	return peakMemory(t)
 }
 
-func openForReplay(t *testing.T, dir string) *openedTSDB {
-	options := diskOptions()
+func openForReplay(t *testing.T, dir string) *recovery.Result {
+	options := tsdbtest.Options()
 	options.WALSegmentSize = 0 // Prometheus's size, as in production
-	o, err := openTSDB(context.Background(), openOptions{Dir: dir, TSDB: options, Log: discardLog()})
+	o, err := recovery.Open(context.Background(), recovery.Options{Dir: dir, TSDB: options, Log: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	o.DB.DisableCompactions()
 	return o
@@ -114,7 +117,7 @@ func peakMemory(t *testing.T) string {
 }
 
 func TestReplayNeedsNoMoreThanHalfAgainOfTheMemory(t *testing.T) {
-	if !testseed.Long() || raceDetector {
+	if !testseed.Long() || tsdbtest.RaceDetector {
 		t.Skip("`make thorough` runs it: it takes half a minute, and the race detector's own memory would be measured")
 	}
 	if _, err := os.Stat("/proc/self/status"); err != nil {

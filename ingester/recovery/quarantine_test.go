@@ -1,4 +1,4 @@
-package ingester
+package recovery_test
 
 import (
 	"context"
@@ -11,18 +11,23 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 // Each kind of damage to one block sets that block aside alone; the tenant opens with all the others.
 func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
-	origin, ledger := cutBlocks(t, 3)
-	dirs, err := blockDirs(origin)
+	origin, ledger := tsdbtest.WriteBlocks(t, 3)
+	dirs, err := recovery.BlockDirs(origin)
 	require.NoError(t, err)
 	var victim string
 	for id := range dirs {
 		if victim == "" || id.String() < victim {
-			victim = id.String() // the first block: [diskStart, diskStart+2h)
+			victim = id.String() // the first block: [tsdbtest.Start, tsdbtest.Start+2h)
 		}
 	}
 	write := func(t *testing.T, path, text string) {
@@ -30,11 +35,13 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	}
 	cut := func(share float64) func(*testing.T, string) {
 		return func(t *testing.T, path string) {
-			require.NoError(t, os.Truncate(path, int64(share*float64(fileSize(t, path)))))
+			require.NoError(t, os.Truncate(path, int64(share*float64(tsdbtest.FileSize(t, path)))))
 		}
 	}
 	flip := func(share float64) func(*testing.T, string) {
-		return func(t *testing.T, path string) { flipBit(t, path, int64(share*float64(fileSize(t, path)-1))) }
+		return func(t *testing.T, path string) {
+			tsdbtest.FlipBit(t, path, int64(share*float64(tsdbtest.FileSize(t, path)-1)))
+		}
 	}
 	remove := func(t *testing.T, path string) { require.NoError(t, os.RemoveAll(path)) }
 	swap := func(from, to string) func(*testing.T, string) {
@@ -79,44 +86,44 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 		}, true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			dir := crashImage(t, origin)
-			write(t, filepath.Join(dir, openMarkName), "") // after an unclean stop all of a block is read
+			dir := tsdbtest.CrashImage(t, origin)
+			write(t, filepath.Join(dir, recovery.OpenMarkName), "") // after an unclean stop all of a block is read
 			tc.damage(t, filepath.Join(dir, victim, tc.file))
-			o := openDisk(t, dir)
+			o := tsdbtest.Open(t, dir)
 			require.Len(t, o.DB.Blocks(), 2)
 			require.Len(t, o.Report.Quarantined, 1)
 			q := o.Report.Quarantined[0]
 			require.Equal(t, victim, q.ULID.String())
 			require.NotEmpty(t, q.Reason)
-			require.Equal(t, filepath.Join(dir, quarantineDirName, victim), q.Dir)
+			require.Equal(t, filepath.Join(dir, recovery.QuarantineDirName, victim), q.Dir)
 			require.DirExists(t, q.Dir)
 			require.NoDirExists(t, filepath.Join(dir, victim))
 			if tc.unknown {
 				require.Equal(t, []int64{math.MinInt64, math.MaxInt64}, []int64{q.MinTime, q.MaxTime})
 			} else {
-				require.Equal(t, diskStart, q.MinTime)
-				require.Greater(t, q.MaxTime, diskStart+7_100_000)
-				require.LessOrEqual(t, q.MaxTime, diskStart+7_200_000)
+				require.Equal(t, tsdbtest.Start, q.MinTime)
+				require.Greater(t, q.MaxTime, tsdbtest.Start+7_100_000)
+				require.LessOrEqual(t, q.MaxTime, tsdbtest.Start+7_200_000)
 			}
-			require.Equal(t, 5*480, ledger.missing(t, held(t, o.DB)), "the other blocks are served whole")
+			require.Equal(t, 5*480, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), "the other blocks are served whole")
 			require.NoError(t, o.DB.Close())
-			require.NoError(t, markClean(dir))
+			require.NoError(t, recovery.MarkClean(dir))
 
-			again := openDisk(t, dir)
+			again := tsdbtest.Open(t, dir)
 			require.Equal(t, o.Report.Quarantined, again.Report.Quarantined, "told at each open until it is removed")
 			require.NoError(t, again.DB.Close())
-			require.NoError(t, os.RemoveAll(filepath.Join(dir, quarantineDirName)))
-			require.Empty(t, openDisk(t, dir).Report.Quarantined)
+			require.NoError(t, os.RemoveAll(filepath.Join(dir, recovery.QuarantineDirName)))
+			require.Empty(t, tsdbtest.Open(t, dir).Report.Quarantined)
 		})
 	}
 }
 
 func TestAnyDamageToABlockIsHeldOrQuarantined(t *testing.T) {
-	origin, ledger := cutBlocks(t, 2)
+	origin, ledger := tsdbtest.WriteBlocks(t, 2)
 	r := rand.New(rand.NewPCG(8, 8))
-	for range rounds(40, 15) {
-		dir := crashImage(t, origin)
-		require.NoError(t, os.WriteFile(filepath.Join(dir, openMarkName), nil, 0o666))
+	for range tsdbtest.Rounds(40, 15) {
+		dir := tsdbtest.CrashImage(t, origin)
+		require.NoError(t, os.WriteFile(filepath.Join(dir, recovery.OpenMarkName), nil, 0o666))
 		files, err := filepath.Glob(filepath.Join(dir, "01*", "*"))
 		require.NoError(t, err)
 		chunkFiles, err := filepath.Glob(filepath.Join(dir, "01*", "chunks", "*"))
@@ -129,9 +136,9 @@ func TestAnyDamageToABlockIsHeldOrQuarantined(t *testing.T) {
 			continue
 		}
 		off := r.Int64N(st.Size())
-		flipBit(t, path, off)
-		o := openDisk(t, dir)
-		lost := ledger.missing(t, held(t, o.DB))
+		tsdbtest.FlipBit(t, path, off)
+		o := tsdbtest.Open(t, dir)
+		lost := ledger.Missing(t, tsdbtest.ReadAll(t, o.DB))
 		what := fmt.Sprintf("%s at %d", path, off)
 		// Samples of a block that is set aside may still be in the log, which replays what is behind the newest block.
 		require.False(t, lost > 0 && len(o.Report.Quarantined) == 0, what)
@@ -142,48 +149,48 @@ func TestAnyDamageToABlockIsHeldOrQuarantined(t *testing.T) {
 
 // TestStopWhileABlockIsQuarantined: its times are not known in full then, and what is written down of them stays.
 func TestStopWhileABlockIsQuarantined(t *testing.T) {
-	dir, _ := cutBlocks(t, 1)
-	blocks, err := blockDirs(dir)
+	dir, _ := tsdbtest.WriteBlocks(t, 1)
+	blocks, err := recovery.BlockDirs(dir)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	for id, blockDir := range blocks {
-		require.NoError(t, os.Remove(filepath.Join(blockDir, blockMetaName)))
-		require.ErrorIs(t, quarantine(ctx, dir, id, blockDir, errors.New("damaged")), context.Canceled)
+		require.NoError(t, os.Remove(filepath.Join(blockDir, block.MetaName)))
+		require.ErrorIs(t, recovery.Quarantine(ctx, dir, id, blockDir, tsdb.DefaultBlockDuration, errors.New("damaged")), context.Canceled)
 		require.DirExists(t, blockDir)
 	}
 }
 
 func TestBlocksLeftInCreationAreNotBlocks(t *testing.T) {
-	dir, ledger := cutBlocks(t, 1)
+	dir, ledger := tsdbtest.WriteBlocks(t, 1)
 	for _, name := range []string{
 		"01BX5ZZKBKACTAV9WEVGEMMVS0.tmp-for-creation", "01BX5ZZKBKACTAV9WEVGEMMVS1.tmp-for-deletion",
 	} {
 		require.NoError(t, os.Mkdir(filepath.Join(dir, name), 0o777))
 	}
-	o := openDisk(t, dir)
+	o := tsdbtest.Open(t, dir)
 	require.Empty(t, o.Report.Quarantined)
-	require.Zero(t, ledger.missing(t, held(t, o.DB)))
+	require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 }
 
 // TestMetaIsRestored: all that matters of it can be read from index and chunks.
 func TestMetaIsRestored(t *testing.T) {
-	origin, ledger := cutBlocks(t, 3)
-	dirs, err := blockDirs(origin)
+	origin, ledger := tsdbtest.WriteBlocks(t, 3)
+	dirs, err := recovery.BlockDirs(origin)
 	require.NoError(t, err)
 	for _, content := range []string{"", `{"ulid": "01`, "none"} {
-		dir := crashImage(t, origin)
+		dir := tsdbtest.CrashImage(t, origin)
 		for id := range dirs {
-			name := filepath.Join(dir, id.String(), blockMetaName)
+			name := filepath.Join(dir, id.String(), block.MetaName)
 			require.NoError(t, os.Remove(name))
 			if content != "none" {
 				require.NoError(t, os.WriteFile(name, []byte(content), 0o666))
 			}
 		}
-		o := openDisk(t, dir)
+		o := tsdbtest.Open(t, dir)
 		require.Len(t, o.DB.Blocks(), 3)
 		require.Empty(t, o.Report.Quarantined)
-		require.Zero(t, ledger.missing(t, held(t, o.DB)))
+		require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 		require.NoError(t, o.DB.Close())
 	}
 }

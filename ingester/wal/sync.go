@@ -1,4 +1,4 @@
-package ingester
+package wal
 
 import (
 	"context"
@@ -19,36 +19,33 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// SyncMode says when acknowledged samples survive a power cut. A crash of the process loses nothing in either mode.
-type SyncMode string
+// syncPeriod is the interval between periodic syncs.
+const syncPeriod = time.Second
 
-const (
-	// SyncInterval syncs once a second: a power cut loses at most the last second of this replica, and whatever the sync
-	// that it interrupts had not yet written.
-	SyncInterval SyncMode = "interval"
-	// SyncCommit syncs before the answer: a power cut loses nothing acknowledged.
-	SyncCommit SyncMode = "commit"
+// SyncerOptions configure a Syncer.
+type SyncerOptions struct {
+	// Dir is the directory that holds the directories of all tenants.
+	Dir string
+	// OnCommit makes Committed wait for a sync. Otherwise the logs are synced once per second.
+	OnCommit bool
+	// OnError is called with the directories of the tenants whose logs could not be synced. It must
+	// not block, and it must cause the tenants to be reopened with RepairOptions.SyncFailed.
+	OnError func(tenantDirs []string, err error)
+	// Observe, if set, is called before each periodic sync. It returns further tenant directories to
+	// sync, and a function to call once they are durable.
+	Observe func() (tenantDirs []string, synced func())
+}
 
-	// syncPeriod is the second that SyncInterval promises.
-	syncPeriod = time.Second
-)
-
-// walSync makes the tenants' write logs durable, for Prometheus offers no hook to do so: it syncs their volume. A sync that
+// Syncer makes the tenants' write logs durable, for Prometheus offers no hook to do so: it syncs their volume. A sync that
 // failed is never repeated: the kernel drops the pages it could not write and reports that once, so the next call would
-// succeed and prove nothing. The tenants concerned are named to onError instead. Safe for concurrent use.
-type walSync struct {
-	mode     SyncMode
-	root     string
-	onError  func(tenantDirs []string, err error)
+// succeed and prove nothing. The tenants concerned are named to OnError instead. Safe for concurrent use.
+type Syncer struct {
+	opts     SyncerOptions
 	log      *slog.Logger
 	syncfs   func(*os.File) error // a test records what it made durable
 	ticks    <-chan time.Time     // nil: a ticker of syncPeriod; tests put theirs here
 	seconds  prometheus.Histogram
 	failures prometheus.Counter
-
-	// observe, if set, is called before each periodic sync. It returns further tenant directories to
-	// sync, and a function to call once they are durable.
-	observe func() (tenantDirs []string, synced func())
 
 	// running is held through a sync, and guards volume. It is a channel because waiting for it ends with the context.
 	running chan struct{}
@@ -67,13 +64,10 @@ type syncRound struct {
 
 func newSyncRound() *syncRound { return &syncRound{tenants: map[string]struct{}{}} }
 
-// newWALSync starts nothing. root is the folder that holds the tenants' folders. onError is told which tenants' logs can no
-// longer be trusted (folders as given to committed); it must not block and must have them reopened with openOptions.SyncFailed.
-func newWALSync(mode SyncMode, root string, onError func(tenantDirs []string, err error), log *slog.Logger,
-	reg prometheus.Registerer,
-) *walSync {
-	return &walSync{
-		mode: mode, root: root, onError: onError, log: log, syncfs: syncfs,
+// NewSyncer returns a Syncer. The caller must call Open before the first commit, and then Run.
+func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) *Syncer {
+	return &Syncer{
+		opts: opts, log: log, syncfs: syncfs,
 		seconds: promauto.With(reg).NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_ingester_wal_sync_seconds",
 			Help: "Time to make the write logs durable: once a second with sync interval, before each answer with sync " +
@@ -88,18 +82,18 @@ func newWALSync(mode SyncMode, root string, onError func(tenantDirs []string, er
 	}
 }
 
-// committed is called after each successful Commit of the tenant in tenantDir, before its samples are acknowledged,
+// Committed is called after each successful Commit of the tenant in tenantDir, before its samples are acknowledged,
 // and also before a batch is acknowledged because all of it was held already: the first copy may not be on disk yet.
 //
 // In mode interval it notes that there is something to sync. In mode commit it returns when the data of that Commit
 // is on disk, sharing one sync with others that wait. An error is of kind Unavailable and means that the data may
-// not be on disk: do not acknowledge. Unless ctx ended, onError has been told.
-func (w *walSync) committed(ctx context.Context, tenantDir string) error {
+// not be on disk: do not acknowledge. Unless ctx ended, OnError has been told.
+func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	w.mu.Lock()
 	round := w.next
 	round.tenants[tenantDir] = struct{}{}
 	w.mu.Unlock()
-	if w.mode == SyncInterval {
+	if !w.opts.OnCommit {
 		return nil
 	}
 	_, span := tracing.Start(ctx, "ingester.wal_sync")
@@ -117,37 +111,37 @@ func (w *walSync) committed(ctx context.Context, tenantDir string) error {
 	err := w.failed[tenantDir]
 	w.mu.Unlock()
 	if err != nil {
-		w.onError([]string{tenantDir}, err) // once more, for it may have been reopening when the sync failed
+		w.opts.OnError([]string{tenantDir}, err) // once more, for it may have been reopening when the sync failed
 	}
 	return errkind.Wrap(errkind.Unavailable, err)
 }
 
-// forget drops the failure of a tenant's logs. Call it before the first Commit after an open.
-func (w *walSync) forget(tenantDir string) {
+// Forget drops the failure of a tenant's logs. Call it before the first Commit after an open.
+func (w *Syncer) Forget(tenantDir string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.failed, tenantDir)
 }
 
-// open opens the volume, before the first Commit: the kernel reports each failed write-back of the volume once to every open
+// Open opens the volume, before the first Commit: the kernel reports each failed write-back of the volume once to every open
 // file, and to none that is opened later.
-func (w *walSync) open() (err error) {
-	if w.volume, err = os.Open(w.root); err != nil {
+func (w *Syncer) Open() (err error) {
+	if w.volume, err = os.Open(w.opts.Dir); err != nil {
 		return fmt.Errorf("open volume of the write logs: %w", err)
 	}
 	return nil
 }
 
-// close closes the volume. No call of committed may follow.
-func (w *walSync) close() error {
+// Close closes the volume. No call of committed may follow.
+func (w *Syncer) Close() error {
 	if w.volume == nil {
 		return nil
 	}
 	return w.volume.Close()
 }
 
-// run syncs once a second until ctx ends, and once more then. In mode commit these syncs serve only observe.
-func (w *walSync) run(ctx context.Context) error {
+// Run syncs once a second until ctx ends, and once more then. In mode commit these syncs serve only observe.
+func (w *Syncer) Run(ctx context.Context) error {
 	ticks := w.ticks
 	if ticks == nil {
 		ticker := time.NewTicker(syncPeriod)
@@ -165,11 +159,11 @@ func (w *walSync) run(ctx context.Context) error {
 	return nil
 }
 
-func (w *walSync) periodicSync() {
+func (w *Syncer) periodicSync() {
 	var dirs []string
 	synced := func() {}
-	if w.observe != nil {
-		dirs, synced = w.observe()
+	if w.opts.Observe != nil {
+		dirs, synced = w.opts.Observe()
 	}
 
 	w.running <- struct{}{}
@@ -187,8 +181,8 @@ func (w *walSync) periodicSync() {
 }
 
 // sync makes everything committed before it durable. If that fails, it reports the tenants that may
-// have lost samples to onError and returns false. The caller holds running.
-func (w *walSync) sync() (ok bool) {
+// have lost samples to OnError and returns false. The caller holds running.
+func (w *Syncer) sync() (ok bool) {
 	w.mu.Lock()
 	round := w.next
 	w.next = newSyncRound()
@@ -203,7 +197,7 @@ func (w *walSync) sync() (ok bool) {
 	if err == nil {
 		return true
 	}
-	err = fmt.Errorf("sync volume of %s: %w", w.root, err)
+	err = fmt.Errorf("sync volume of %s: %w", w.opts.Dir, err)
 	w.mu.Lock()
 	maps.Copy(round.tenants, w.next.tenants) // pages of these may have been among the lost ones already
 	tenants := slices.Sorted(maps.Keys(round.tenants))
@@ -213,7 +207,7 @@ func (w *walSync) sync() (ok bool) {
 	w.mu.Unlock()
 	w.failures.Inc()
 	w.log.Error("WALs not synced", "tenants", len(tenants), "err", err)
-	w.onError(tenants, err)
+	w.opts.OnError(tenants, err)
 	return false
 }
 
@@ -226,7 +220,8 @@ func syncfs(f *os.File) error {
 	}
 }
 
-func syncVolume(dir string) error {
+// SyncVolume makes all data and names on the volume of dir durable.
+func SyncVolume(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
 		return err

@@ -1,8 +1,9 @@
-package ingester
+package wal
 
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
@@ -17,24 +18,30 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// openWALSync returns one that is open until the test is over.
-func openWALSync(t *testing.T, mode SyncMode, root string, onError func([]string, error)) *walSync {
+// These are the values of SyncerOptions.OnCommit.
+const (
+	syncOnCommit     = true
+	syncPeriodically = false
+)
+
+// openSyncer returns one that is open until the test is over.
+func openSyncer(t *testing.T, onCommit bool, root string, onError func([]string, error)) *Syncer {
 	t.Helper()
-	w := newWALSync(mode, root, onError, discardLog(), prometheus.NewRegistry())
-	require.NoError(t, w.open())
-	t.Cleanup(func() { require.NoError(t, w.close()) })
+	w := NewSyncer(SyncerOptions{Dir: root, OnCommit: onCommit, OnError: onError}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	require.NoError(t, w.Open())
+	t.Cleanup(func() { require.NoError(t, w.Close()) })
 	return w
 }
 
 func TestCommitsShareASync(t *testing.T) {
-	w := openWALSync(t, SyncCommit, t.TempDir(), nil)
+	w := openSyncer(t, syncOnCommit, t.TempDir(), nil)
 	began, finish := make(chan struct{}), make(chan struct{})
 	w.syncfs = func(*os.File) error { began <- struct{}{}; <-finish; return nil }
 	var wg sync.WaitGroup
 	var answered atomic.Int32
 	commit := func(tenant string) {
 		wg.Go(func() {
-			require.NoError(t, w.committed(context.Background(), tenant))
+			require.NoError(t, w.Committed(context.Background(), tenant))
 			answered.Add(1)
 		})
 	}
@@ -67,12 +74,12 @@ func TestCommitsShareASync(t *testing.T) {
 }
 
 func TestConcurrentCommits(t *testing.T) {
-	w := openWALSync(t, SyncCommit, t.TempDir(), nil)
+	w := openSyncer(t, syncOnCommit, t.TempDir(), nil)
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
 			for range 50 {
-				require.NoError(t, w.committed(context.Background(), "a"))
+				require.NoError(t, w.Committed(context.Background(), "a"))
 			}
 		})
 	}
@@ -82,7 +89,7 @@ func TestConcurrentCommits(t *testing.T) {
 func TestFailedSyncIsNeverRepeated(t *testing.T) {
 	failure := errors.New("input/output error")
 	var told [][]string
-	w := openWALSync(t, SyncCommit, t.TempDir(), func(dirs []string, err error) {
+	w := openSyncer(t, syncOnCommit, t.TempDir(), func(dirs []string, err error) {
 		require.ErrorIs(t, err, failure)
 		told = append(told, dirs)
 	})
@@ -92,26 +99,26 @@ func TestFailedSyncIsNeverRepeated(t *testing.T) {
 		w.next.tenants["meanwhile"] = struct{}{} // its pages may be among those that were not written
 		return failure
 	}
-	err := w.committed(context.Background(), "a")
+	err := w.Committed(context.Background(), "a")
 	require.ErrorIs(t, err, failure)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 
 	w.syncfs = func(*os.File) error { return nil }
 	for _, tenant := range []string{"a", "meanwhile"} {
-		require.ErrorIs(t, w.committed(context.Background(), tenant), failure, "a second sync would succeed and prove nothing")
+		require.ErrorIs(t, w.Committed(context.Background(), tenant), failure, "a second sync would succeed and prove nothing")
 	}
-	require.NoError(t, w.committed(context.Background(), "other"))
+	require.NoError(t, w.Committed(context.Background(), "other"))
 	require.Equal(t, []string{"a", "meanwhile"}, told[0])
-	w.forget("a")
-	require.NoError(t, w.committed(context.Background(), "a"))
+	w.Forget("a")
+	require.NoError(t, w.Committed(context.Background(), "a"))
 }
 
 func TestCommitEndsWithItsContext(t *testing.T) {
-	w := openWALSync(t, SyncCommit, t.TempDir(), nil)
+	w := openSyncer(t, syncOnCommit, t.TempDir(), nil)
 	w.running <- struct{}{} // another one syncs
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
-	err := w.committed(ctx, "a")
+	err := w.Committed(ctx, "a")
 	require.ErrorIs(t, err, context.Canceled)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	<-w.running
@@ -126,7 +133,7 @@ func testInterval(t *testing.T) {
 	results := make(chan error, 10)
 	var mu sync.Mutex
 	var told []string
-	w := openWALSync(t, SyncInterval, t.TempDir(), func(dirs []string, _ error) {
+	w := openSyncer(t, syncPeriodically, t.TempDir(), func(dirs []string, _ error) {
 		mu.Lock()
 		defer mu.Unlock()
 		told = append(told, dirs...)
@@ -135,20 +142,20 @@ func testInterval(t *testing.T) {
 	w.syncfs = func(*os.File) error { err := <-results; synced <- struct{}{}; return err }
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
-	go func() { done <- w.run(ctx) }()
+	go func() { done <- w.Run(ctx) }()
 
 	tick() // clean: no sync
-	require.NoError(t, w.committed(ctx, "a"))
-	require.NoError(t, w.committed(ctx, "a"))
-	require.NoError(t, w.committed(ctx, "b"))
+	require.NoError(t, w.Committed(ctx, "a"))
+	require.NoError(t, w.Committed(ctx, "a"))
+	require.NoError(t, w.Committed(ctx, "b"))
 	results <- nil
 	tick()
 	<-synced
 	tick()
 	require.Empty(t, synced, "clean again")
 
-	require.NoError(t, w.committed(ctx, "c"))
-	require.NoError(t, w.committed(ctx, "a"))
+	require.NoError(t, w.Committed(ctx, "c"))
+	require.NoError(t, w.Committed(ctx, "a"))
 	results <- errors.New("input/output error")
 	tick()
 	<-synced
@@ -157,7 +164,7 @@ func testInterval(t *testing.T) {
 	require.Equal(t, []string{"a", "c"}, told, "b was synced before")
 	mu.Unlock()
 
-	require.NoError(t, w.committed(ctx, "d"))
+	require.NoError(t, w.Committed(ctx, "d"))
 	results <- nil
 	cancel()
 	require.NoError(t, <-done)
@@ -165,32 +172,32 @@ func testInterval(t *testing.T) {
 }
 
 func TestEndDuringASyncIsFollowedByTheLast(t *testing.T) {
-	w := openWALSync(t, SyncInterval, t.TempDir(), nil)
+	w := openSyncer(t, syncPeriodically, t.TempDir(), nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	ticks, syncs := make(chan time.Time, 1), 0
 	w.ticks = ticks
 	w.syncfs = func(*os.File) error {
 		if syncs++; syncs == 1 {
 			cancel()
-			return w.committed(t.Context(), "late")
+			return w.Committed(t.Context(), "late")
 		}
 		return nil
 	}
-	require.NoError(t, w.committed(t.Context(), "a"))
+	require.NoError(t, w.Committed(t.Context(), "a"))
 	ticks <- time.Time{}
-	require.NoError(t, w.run(ctx))
+	require.NoError(t, w.Run(ctx))
 	require.Equal(t, 2, syncs)
 }
 
 // TestTheVolumeIsOpenBeforeItIsNeeded: a folder that vanishes behind a start that has succeeded does not end the process.
 func TestTheVolumeIsOpenBeforeItIsNeeded(t *testing.T) {
 	root := filepath.Join(t.TempDir(), "ingester")
-	require.Error(t, newWALSync(SyncInterval, root, nil, discardLog(), nil).open())
+	require.Error(t, NewSyncer(SyncerOptions{Dir: root}, slog.New(slog.DiscardHandler), nil).Open())
 	require.NoError(t, os.Mkdir(root, 0o755))
-	w := openWALSync(t, SyncInterval, root, nil)
+	w := openSyncer(t, syncPeriodically, root, nil)
 	require.NoError(t, os.Remove(root))
-	require.NoError(t, w.committed(t.Context(), "a"))
+	require.NoError(t, w.Committed(t.Context(), "a"))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	require.NoError(t, w.run(ctx))
+	require.NoError(t, w.Run(ctx))
 }

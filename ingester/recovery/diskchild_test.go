@@ -1,7 +1,8 @@
-package ingester
+package recovery_test
 
 import (
 	"fmt"
+	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +11,9 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
 const (
@@ -29,7 +33,7 @@ func TestDiskChild(t *testing.T) {
 		require.NoError(t, err)
 		result = fillVolume(t, task[1], seed)
 	case "open":
-		_, err := openTSDB(t.Context(), openOptions{Dir: task[1], TSDB: diskOptions(), Log: discardLog()})
+		_, err := recovery.Open(t.Context(), recovery.Options{Dir: task[1], TSDB: tsdbtest.Options(), Log: slog.New(slog.DiscardHandler)})
 		result = fmt.Sprint(err)
 	case "churn":
 		result = churn(t, task[1])

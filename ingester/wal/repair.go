@@ -1,4 +1,4 @@
-package ingester
+package wal
 
 import (
 	"errors"
@@ -7,8 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
-	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
@@ -73,7 +71,7 @@ func (t *tenantLogs) rewrite(path string) error {
 		}
 		return nil
 	})
-	if err := errors.Join(err, failure, w.Close(), syncVolume(tmp)); err != nil { // Close syncs, and only logs what that returned
+	if err := errors.Join(err, failure, w.Close(), SyncVolume(tmp)); err != nil { // Close syncs, and only logs what that returned
 		return err
 	}
 	if err := os.Rename(wlog.SegmentName(tmp, 0), path); err != nil {
@@ -92,7 +90,7 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	if used <= t.refs.defined {
 		return nil
 	}
-	dir := filepath.Join(t.dir, walDirName)
+	dir := filepath.Join(t.dir, DirName)
 	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, dir, wlog.DefaultSegmentSize, compression.None)
 	if err != nil {
 		return err
@@ -106,9 +104,9 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	return nil
 }
 
-// headChunksDirName is where Prometheus keeps the head's finished chunks. They are a copy: the logs hold the same samples until a
+// HeadChunksDirName is where Prometheus keeps the head's finished chunks. They are a copy: the logs hold the same samples until a
 // block does.
-const headChunksDirName = "chunks_head"
+const HeadChunksDirName = "chunks_head"
 
 // checkHeadChunks takes all head chunks away unless Prometheus can use them as they are; replay makes them anew. It returns the
 // highest reference of a series in those that stay.
@@ -126,7 +124,7 @@ const headChunksDirName = "chunks_head"
 //
 // With keep they stay in the backup: a log that lost a stretch does not hold all that they do.
 func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64, err error) {
-	dir := filepath.Join(tenantDir, headChunksDirName)
+	dir := filepath.Join(tenantDir, HeadChunksDirName)
 	late, err := fileutil.DirSize(filepath.Join(tenantDir, wlog.WblDirName))
 	if err != nil {
 		return 0, err
@@ -137,7 +135,7 @@ func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64,
 			return highestSeries, nil
 		}
 	}
-	gone := filepath.Join(backup, headChunksDirName) // file by file a kill could leave a part
+	gone := filepath.Join(backup, HeadChunksDirName) // file by file a kill could leave a part
 	if err := os.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
@@ -150,7 +148,7 @@ func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64,
 // readHeadChunks reads all chunks as Prometheus does. The error is the first fault, or says that a chunk holds out-of-order
 // samples.
 func readHeadChunks(dir string) (highestSeries uint64, err error) {
-	defer recoverBroken(&err)()
+	defer fsutil.RecoverFault(&err)()
 	m, err := chunks.NewChunkDiskMapper(nil, dir, nil, chunks.MinWriteBufferSize, 0)
 	if err != nil {
 		return 0, err
@@ -166,96 +164,4 @@ func readHeadChunks(dir string) (highestSeries uint64, err error) {
 		return nil
 	})
 	return highestSeries, err
-}
-
-const (
-	walBackupPrefix = "wal-aside-"
-	// walBackupReport is written into a folder that is kept, before anything is repaired.
-	walBackupReport = "report.json"
-)
-
-// backUpLogs links the logs into a new folder beside them, so that what a repair deletes stays readable. It takes no
-// room.
-func backUpLogs(dir string) (backup string, err error) {
-	backup = filepath.Join(dir, fmt.Sprintf("%s%d", walBackupPrefix, time.Now().UnixNano()))
-	if err := os.Mkdir(backup, 0o777); err != nil {
-		return "", err
-	}
-	for _, name := range []string{walDirName, wlog.WblDirName} {
-		if err := linkTree(filepath.Join(dir, name), filepath.Join(backup, name)); err != nil {
-			return "", fmt.Errorf("set %s aside: %w", name, err)
-		}
-	}
-	return backup, nil
-}
-
-// linkTree recreates the folders of from in to and links the files. No from is no error.
-func linkTree(from, to string) error {
-	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
-		switch {
-		case path == from && errors.Is(err, fs.ErrNotExist):
-			return nil
-		case err != nil:
-			return err
-		case e.IsDir():
-			return os.Mkdir(to+strings.TrimPrefix(path, from), 0o777)
-		}
-		return os.Link(path, to+strings.TrimPrefix(path, from))
-	})
-}
-
-// keptBackups returns the damage of all aside folders that were kept, and removes those that no report made permanent:
-// leftovers of an open that was interrupted. If such a leftover has segments that the logs no longer have, the open was
-// interrupted while Prometheus repaired, and the leftover is kept after all.
-func keptBackups(dir string) (out []logDamage, err error) {
-	entries, err := os.ReadDir(dir)
-	if err != nil {
-		return nil, err
-	}
-	for _, e := range entries {
-		if !strings.HasPrefix(e.Name(), walBackupPrefix) {
-			continue
-		}
-		backup := filepath.Join(dir, e.Name())
-		report := filepath.Join(backup, walBackupReport)
-		var damages []logDamage
-		err := fsutil.ReadJSON(report, &damages)
-		if errors.Is(err, fs.ErrNotExist) {
-			if damages, err = vanishedSegments(dir, backup); err != nil {
-				return nil, err
-			}
-			if len(damages) > 0 {
-				err = fsutil.WriteJSON(report, damages)
-			} else {
-				err = os.RemoveAll(backup)
-			}
-			if err != nil {
-				return nil, err
-			}
-		} else if err != nil {
-			damages = []logDamage{{Reason: err.Error()}}
-		}
-		for i := range damages {
-			damages[i].Backup = backup
-		}
-		out = append(out, damages...)
-	}
-	return out, nil
-}
-
-// vanishedSegments names the first segment of each log that only the backup has.
-func vanishedSegments(dir, backup string) (lost []logDamage, err error) {
-	for _, log := range []string{walDirName, wlog.WblDirName} {
-		had, err := segmentNumbers(filepath.Join(backup, log))
-		if err != nil {
-			return nil, err
-		}
-		for _, n := range had {
-			if !exists(wlog.SegmentName(filepath.Join(dir, log), n)) {
-				lost = append(lost, logDamage{Log: log, Segment: n, Reason: "segment went missing while an open was interrupted"})
-				break
-			}
-		}
-	}
-	return lost, nil
 }

@@ -1,4 +1,4 @@
-package ingester
+package recovery
 
 import (
 	"context"
@@ -9,24 +9,24 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"runtime/debug"
 
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb"
 	"golang.org/x/sys/unix"
 
+	"github.com/duramendb/duramen/chunkstore/block"
 	"github.com/duramendb/duramen/chunkstore/blockcheck"
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
 const (
-	quarantineDirName = "quarantine"
+	// QuarantineDirName is the directory for unreadable blocks within a tenant's directory.
+	QuarantineDirName = "quarantine"
 	quarantineSuffix  = ".json"
-	blockMetaName     = "meta.json"
 )
 
-// quarantinedBlock is a local block that could not be read and was moved to the quarantine folder.
-type quarantinedBlock struct {
+// QuarantinedBlock is a local block that could not be read and was moved to the quarantine folder.
+type QuarantinedBlock struct {
 	ULID ulid.ULID `json:"ulid"`
 	// MinTime and MaxTime bound the samples, half-open, in milliseconds; the whole int64 range when that is not known.
 	MinTime int64 `json:"min_time"`
@@ -37,7 +37,8 @@ type quarantinedBlock struct {
 	Dir string `json:"-"`
 }
 
-func blockDirs(dir string) (map[ulid.ULID]string, error) {
+// BlockDirs returns the paths of the block directories in dir, by block ID.
+func BlockDirs(dir string) (map[ulid.ULID]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
@@ -53,8 +54,8 @@ func blockDirs(dir string) (map[ulid.ULID]string, error) {
 
 // quarantineBadBlocks checks each block folder by itself and moves those that cannot be read to the quarantine folder.
 // Prometheus would refuse to open the tenant for one of them, or skip a block without a sound meta.json in silence.
-func quarantineBadBlocks(ctx context.Context, dir string, deep bool, log *slog.Logger) error {
-	blocks, err := blockDirs(dir)
+func quarantineBadBlocks(ctx context.Context, dir string, blockRange int64, deep bool, log *slog.Logger) error {
+	blocks, err := BlockDirs(dir)
 	if err != nil {
 		return err
 	}
@@ -66,7 +67,7 @@ func quarantineBadBlocks(ctx context.Context, dir string, deep bool, log *slog.L
 		case errors.Is(reason, errMetaNotWritten), errors.Is(reason, unix.EMFILE), errors.Is(reason, unix.ENFILE):
 			return fmt.Errorf("check block %s: %w", id, reason) // the block may be sound: the open is tried again
 		}
-		if err := quarantine(ctx, dir, id, blockDir, reason); err != nil {
+		if err := quarantine(ctx, dir, id, blockDir, blockRange, reason); err != nil {
 			return fmt.Errorf("quarantine block %s: %w", id, err)
 		}
 		log.Error("block quarantined", "block", id, "dir", dir, "err", reason)
@@ -76,13 +77,13 @@ func quarantineBadBlocks(ctx context.Context, dir string, deep bool, log *slog.L
 
 // quarantine moves one block. The reason is on disk before the block moves, so that no crash leaves a block without
 // one.
-func quarantine(ctx context.Context, dir string, id ulid.ULID, blockDir string, reason error) error {
-	q := quarantinedBlock{ULID: id, Reason: reason.Error()}
-	q.MinTime, q.MaxTime = readBlockRange(ctx, blockDir, id)
+func quarantine(ctx context.Context, dir string, id ulid.ULID, blockDir string, blockRange int64, reason error) error {
+	q := QuarantinedBlock{ULID: id, Reason: reason.Error()}
+	q.MinTime, q.MaxTime = readBlockRange(ctx, blockDir, id, blockRange)
 	if ctx.Err() != nil { // it was not read to its end: it may be sound, and its times are not known
 		return ctx.Err()
 	}
-	to := filepath.Join(dir, quarantineDirName)
+	to := filepath.Join(dir, QuarantineDirName)
 	if err := os.MkdirAll(to, 0o777); err != nil {
 		return err
 	}
@@ -96,18 +97,18 @@ func quarantine(ctx context.Context, dir string, id ulid.ULID, blockDir string, 
 }
 
 // quarantined lists all blocks in the quarantine folder, of this open and of earlier ones.
-func quarantined(dir string) ([]quarantinedBlock, error) {
-	dir = filepath.Join(dir, quarantineDirName)
-	blocks, err := blockDirs(dir)
+func quarantined(dir string) ([]QuarantinedBlock, error) {
+	dir = filepath.Join(dir, QuarantineDirName)
+	blocks, err := BlockDirs(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	out := make([]quarantinedBlock, 0, len(blocks))
+	out := make([]QuarantinedBlock, 0, len(blocks))
 	for id, blockDir := range blocks {
-		q := quarantinedBlock{MinTime: math.MinInt64, MaxTime: math.MaxInt64, Reason: "reason unknown"}
+		q := QuarantinedBlock{MinTime: math.MinInt64, MaxTime: math.MaxInt64, Reason: "reason unknown"}
 		if err := fsutil.ReadJSON(blockDir+quarantineSuffix, &q); err != nil {
 			q.MinTime, q.MaxTime = math.MinInt64, math.MaxInt64
 		}
@@ -123,8 +124,8 @@ var errMetaNotWritten = errors.New("meta.json of a sound block not written")
 // checkBlock opens a block as Prometheus does; with deep it also reads all of it. A meta.json that is missing or damaged is
 // written anew when the rest is sound: all that matters of it can be read from index and chunks.
 func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, log *slog.Logger) (err error) {
-	defer recoverBroken(&err)()
-	name := filepath.Join(blockDir, blockMetaName)
+	defer fsutil.RecoverFault(&err)()
+	name := filepath.Join(blockDir, block.MetaName)
 	noMeta := fsutil.ReadJSON(name, &tsdb.BlockMeta{})
 	if !errors.Is(noMeta, fs.ErrNotExist) && !errors.Is(noMeta, fsutil.ErrDamaged) {
 		noMeta = nil // sound, or on a disk that fails: OpenBlock will say so
@@ -134,7 +135,7 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 		switch {
 		case err != nil:
 			return err
-		case noMeta != nil && len(faults) == 1 && faults[0].File == blockMetaName && sum.Samples() > 0:
+		case noMeta != nil && len(faults) == 1 && faults[0].File == block.MetaName && sum.Samples() > 0:
 			log.Warn("meta.json of a block rebuilt from its index and chunks", "dir", blockDir, "err", noMeta)
 			if err := fsutil.WriteJSON(name, newBlockMeta(id, sum)); err != nil {
 				return fmt.Errorf("%w: %w", errMetaNotWritten, err)
@@ -152,10 +153,10 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 		return err
 	}
 	if meta.ULID != id {
-		return fmt.Errorf("%s names block %s", blockMetaName, meta.ULID)
+		return fmt.Errorf("%s names block %s", block.MetaName, meta.ULID)
 	}
 	if meta.MinTime >= meta.MaxTime {
-		return fmt.Errorf("%s says that the block ends at %d and begins at %d", blockMetaName, meta.MaxTime, meta.MinTime)
+		return fmt.Errorf("%s says that the block ends at %d and begins at %d", block.MetaName, meta.MaxTime, meta.MinTime)
 	}
 	return nil
 }
@@ -175,29 +176,17 @@ func newBlockMeta(id ulid.ULID, sum *blockcheck.Summary) *tsdb.BlockMeta {
 	return meta
 }
 
-// recoverBroken turns a panic of Prometheus's readers over broken bytes, or a fault in a mapped file that the disk refuses
-// to read, into an error. It is called at the start of a function, and what it returns is deferred.
-func recoverBroken(err *error) func() {
-	before := debug.SetPanicOnFault(true)
-	return func() {
-		debug.SetPanicOnFault(before)
-		if r := recover(); r != nil {
-			*err = errors.Join(*err, fmt.Errorf("reader failed: %v", r))
-		}
-	}
-}
-
 // readBlockRange returns the time range of a block that may be broken: that of its meta.json, else the block range that its
 // readable samples lie in, else all times.
-func readBlockRange(ctx context.Context, blockDir string, id ulid.ULID) (mint, maxt int64) {
+func readBlockRange(ctx context.Context, blockDir string, id ulid.ULID, blockRange int64) (mint, maxt int64) {
 	var meta tsdb.BlockMeta
-	if fsutil.ReadJSON(filepath.Join(blockDir, blockMetaName), &meta) == nil && meta.MinTime < meta.MaxTime {
+	if fsutil.ReadJSON(filepath.Join(blockDir, block.MetaName), &meta) == nil && meta.MinTime < meta.MaxTime {
 		return meta.MinTime, meta.MaxTime
 	}
 	_, sum, err := blockcheck.Gather(ctx, blockcheck.InDirectory(blockDir), id, 0)
 	if err != nil || sum.Samples() == 0 {
 		return math.MinInt64, math.MaxInt64
 	}
-	maxt = rangeEnd(sum.MinTime) + 1
-	return maxt - blockRange.Milliseconds(), maxt
+	mint = sum.MinTime - (sum.MinTime%blockRange+blockRange)%blockRange // The remainder of a negative time is negative.
+	return mint, mint + blockRange
 }

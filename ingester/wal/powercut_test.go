@@ -1,4 +1,4 @@
-package ingester
+package wal_test
 
 import (
 	"context"
@@ -16,9 +16,12 @@ import (
 	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// powerRecorder notes what the syncs of walSync made durable: sizes of files and names in folders, as they were when
+// powerRecorder notes what the syncs of wal.Syncer made durable: sizes of files and names in folders, as they were when
 // the sync began. What it did not see synced may be lost in a power cut.
 type powerRecorder struct {
 	mu    sync.Mutex
@@ -28,7 +31,7 @@ type powerRecorder struct {
 
 func newPowerRecorder(t *testing.T, root string) *powerRecorder {
 	p := &powerRecorder{sizes: map[string]int64{}, names: map[string]map[string]bool{}}
-	p.everything(t, root)() // openTSDB has synced what it leaves
+	p.everything(t, root)() // recovery.Open has synced what it leaves
 	return p
 }
 
@@ -63,7 +66,7 @@ func (p *powerRecorder) everything(t *testing.T, root string) func() {
 func (p *powerRecorder) syncfs(t *testing.T, root string) func(*os.File) error {
 	return func(f *os.File) error {
 		enter := p.everything(t, root)
-		err := syncfs(f)
+		err := wal.Syncfs(f)
 		enter()
 		return err
 	}
@@ -138,39 +141,39 @@ type powerLoad struct {
 	series int
 }
 
-func (l *powerLoad) next(t *testing.T, into diskLedger) {
+func (l *powerLoad) next(t *testing.T, into tsdbtest.Ledger) {
 	t.Helper()
 	l.round++
 	if l.round%7 == 0 {
 		l.series += 2
 	}
-	now := diskStart + int64(l.round)*15_000
-	var batch []diskSample
+	now := tsdbtest.Start + int64(l.round)*15_000
+	var batch []tsdbtest.Sample
 	for s := range l.series {
 		name := fmt.Sprintf("series_%d", s)
-		batch = append(batch, diskSample{name, now, l.r.Float64()})
+		batch = append(batch, tsdbtest.Sample{Series: name, T: now, V: l.r.Float64()})
 		if l.round > 20 && s%3 == 0 {
-			batch = append(batch, diskSample{name, now - 60_000 + 1 + int64(s), l.r.Float64()})
+			batch = append(batch, tsdbtest.Sample{Series: name, T: now - 60_000 + 1 + int64(s), V: l.r.Float64()})
 		}
 	}
-	commit(t, l.db, into, batch...)
+	tsdbtest.Commit(t, l.db, into, batch...)
 }
 
 // checkCut opens what a power cut left and requires all of acked. No sample may be there that was not sent, also not
 // after new series were created and everything was replayed once more.
-func checkCut(t *testing.T, dir string, acked, sent diskLedger) {
+func checkCut(t *testing.T, dir string, acked, sent tsdbtest.Ledger) {
 	t.Helper()
-	o := openDisk(t, dir)
-	got := held(t, o.DB)
-	sent.missing(t, got)
-	require.Zero(t, acked.missing(t, only(got, acked)), "acknowledged samples lost; report %+v", o.Report)
-	more := diskLedger{}
+	o := tsdbtest.Open(t, dir)
+	got := tsdbtest.ReadAll(t, o.DB)
+	sent.Missing(t, got)
+	require.Zero(t, acked.Missing(t, tsdbtest.Intersect(got, acked)), "acknowledged samples lost; report %+v", o.Report)
+	more := tsdbtest.Ledger{}
 	for i := range 40 {
-		commit(t, o.DB, more, diskSample{fmt.Sprintf("after_%d", i), diskStart + 10_000_000, 1})
+		tsdbtest.Commit(t, o.DB, more, tsdbtest.Sample{Series: fmt.Sprintf("after_%d", i), T: tsdbtest.Start + 10_000_000, V: 1})
 	}
 	require.NoError(t, o.DB.Close())
-	o = openDisk(t, dir)
-	again := held(t, o.DB)
+	o = tsdbtest.Open(t, dir)
+	again := tsdbtest.ReadAll(t, o.DB)
 	for series, samples := range more {
 		require.Equal(t, samples, again[series], "samples of another series")
 		delete(again, series)
@@ -179,12 +182,12 @@ func checkCut(t *testing.T, dir string, acked, sent diskLedger) {
 	require.NoError(t, o.DB.Close())
 }
 
-func merge(ledgers ...diskLedger) diskLedger {
-	out := diskLedger{}
+func merge(ledgers ...tsdbtest.Ledger) tsdbtest.Ledger {
+	out := tsdbtest.Ledger{}
 	for _, l := range ledgers {
 		for series, samples := range l {
 			for ts, v := range samples {
-				out.add(series, ts, v)
+				out.Add(series, ts, v)
 			}
 		}
 	}
@@ -196,21 +199,20 @@ func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
 		t.Run(fmt.Sprintf("lucky=%v", lucky), func(t *testing.T) {
 			root := t.TempDir()
 			dir := filepath.Join(root, "tenant")
-			o := openDisk(t, dir)
+			o := tsdbtest.Open(t, dir)
 			r := rand.New(rand.NewPCG(17, 18))
 			p := newPowerRecorder(t, root)
-			w := openWALSync(t, SyncCommit, root, nil)
-			w.syncfs = p.syncfs(t, root)
-			acked := diskLedger{}
+			w := wal.OpenTestSyncer(t, wal.SyncerOptions{Dir: root, OnCommit: true}, nil, p.syncfs(t, root))
+			acked := tsdbtest.Ledger{}
 			load := powerLoad{r: r, db: o.DB, series: 30}
-			commits := rounds(400, 200)
+			commits := tsdbtest.Rounds(400, 200)
 			for i := range commits {
-				flying := diskLedger{}
+				flying := tsdbtest.Ledger{}
 				load.next(t, flying)
 				if i%67 == 13 { // the answer is not given yet
 					checkCut(t, filepath.Join(p.cut(t, root, r, lucky), "tenant"), acked, merge(acked, flying))
 				}
-				require.NoError(t, w.committed(context.Background(), dir))
+				require.NoError(t, w.Committed(context.Background(), dir))
 				acked = mergeInto(acked, flying)
 				if i%67 == 31 || i == commits-1 {
 					checkCut(t, filepath.Join(p.cut(t, root, r, lucky), "tenant"), acked, acked)
@@ -218,18 +220,18 @@ func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
 				if i == commits*3/4 { // a block, head chunks, new segments
 					o.DB.ForceHeadMMap()
 					head := o.DB.Head()
-					require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), diskStart+3_600_000-1)))
+					require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), tsdbtest.Start+3_600_000-1)))
 				}
 			}
-			require.Greater(t, len(segmentsOf(t, dir, walDirName)), rounds(3, 1))
+			require.Greater(t, len(tsdbtest.Segments(t, dir, wal.DirName)), tsdbtest.Rounds(3, 1))
 		})
 	}
 }
 
-func mergeInto(to, from diskLedger) diskLedger {
+func mergeInto(to, from tsdbtest.Ledger) tsdbtest.Ledger {
 	for series, samples := range from {
 		for ts, v := range samples {
-			to.add(series, ts, v)
+			to.Add(series, ts, v)
 		}
 	}
 	return to
@@ -240,24 +242,23 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 		t.Run(fmt.Sprintf("lucky=%v", lucky), func(t *testing.T) {
 			root := t.TempDir()
 			dir := filepath.Join(root, "tenant")
-			o := openDisk(t, dir)
+			o := tsdbtest.Open(t, dir)
 			r := rand.New(rand.NewPCG(27, 28))
 			p := newPowerRecorder(t, root)
-			w := openWALSync(t, SyncInterval, root, nil)
 			ticks := make(chan time.Time)
-			w.ticks, w.syncfs = ticks, p.syncfs(t, root)
+			w := wal.OpenTestSyncer(t, wal.SyncerOptions{Dir: root}, ticks, p.syncfs(t, root))
 			ctx, cancel := context.WithCancel(context.Background())
 			done := make(chan error)
-			go func() { done <- w.run(ctx) }()
+			go func() { done <- w.Run(ctx) }()
 			defer func() { cancel(); require.NoError(t, <-done) }()
 
-			synced, since := diskLedger{}, diskLedger{}
+			synced, since := tsdbtest.Ledger{}, tsdbtest.Ledger{}
 			load := powerLoad{r: r, db: o.DB, series: 30}
 			lost := 0
-			commits := rounds(300, 180)
+			commits := tsdbtest.Rounds(300, 180)
 			for i := range commits {
 				load.next(t, since)
-				require.NoError(t, w.committed(ctx, dir))
+				require.NoError(t, w.Committed(ctx, dir))
 				if i%67 == 31 || i == commits-1 {
 					cut := filepath.Join(p.cut(t, root, r, lucky), "tenant")
 					checkCut(t, cut, synced, merge(synced, since))
@@ -266,7 +267,7 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 				if i%10 == 5 { // a second has passed
 					ticks <- time.Time{}
 					ticks <- time.Time{} // accepted when the sync is over
-					synced, since = mergeInto(synced, since), diskLedger{}
+					synced, since = mergeInto(synced, since), tsdbtest.Ledger{}
 				}
 			}
 			require.Positive(t, lost, "the test must cut between two syncs")
@@ -278,14 +279,14 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 func TestPowerCutWithoutSyncLoses(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "tenant")
-	o := openDisk(t, dir)
+	o := tsdbtest.Open(t, dir)
 	r := rand.New(rand.NewPCG(37, 38))
 	p := newPowerRecorder(t, root)
-	sent := diskLedger{}
+	sent := tsdbtest.Ledger{}
 	load := powerLoad{r: r, db: o.DB, series: 30}
 	for range 50 {
 		load.next(t, sent)
 	}
-	cut := openDisk(t, filepath.Join(p.cut(t, root, r, false), "tenant"))
-	require.Equal(t, sent.size(), sent.missing(t, held(t, cut.DB)))
+	cut := tsdbtest.Open(t, filepath.Join(p.cut(t, root, r, false), "tenant"))
+	require.Equal(t, sent.Size(), sent.Missing(t, tsdbtest.ReadAll(t, cut.DB)))
 }

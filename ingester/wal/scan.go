@@ -1,4 +1,4 @@
-package ingester
+package wal
 
 import (
 	"bufio"
@@ -23,8 +23,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/wlog"
 )
 
-// walDirName is where Prometheus keeps the write log of samples in order; wlog.WblDirName is that of samples out of order.
-const walDirName = "wal"
+// DirName is where Prometheus keeps the write log of samples in order; wlog.WblDirName is that of samples out of order.
+const DirName = "wal"
 
 // maxMissingSegments bounds how many empty files replace missing segments: 8,192 segments are 1 TiB of log.
 const maxMissingSegments = 8192
@@ -57,17 +57,17 @@ type badStretch struct {
 func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 	t := &tenantLogs{dir: dir, refs: newRefReader()}
 	first := 0
-	checkpoint, index, err := wlog.LastCheckpoint(filepath.Join(dir, walDirName))
+	checkpoint, index, err := wlog.LastCheckpoint(filepath.Join(dir, DirName))
 	switch {
 	case err == nil:
 		first = index + 1
-		if err := t.scan(ctx, walDirName+"/"+filepath.Base(checkpoint), 0, deep); err != nil {
+		if err := t.scan(ctx, DirName+"/"+filepath.Base(checkpoint), 0, deep); err != nil {
 			return nil, err
 		}
 	case !errors.Is(err, record.ErrNotFound) && !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	}
-	if err := t.scan(ctx, walDirName, first, deep); err != nil {
+	if err := t.scan(ctx, DirName, first, deep); err != nil {
 		return nil, err
 	}
 	return t, t.scan(ctx, wlog.WblDirName, -1, deep)
@@ -76,7 +76,7 @@ func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 // scan reads the segments of one log from number first on; -1 begins with the lowest there is.
 func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool) error {
 	dir := filepath.Join(t.dir, log)
-	numbers, err := segmentNumbers(dir)
+	numbers, err := SegmentNumbers(dir)
 	if err != nil || len(numbers) == 0 {
 		return err
 	}
@@ -117,8 +117,8 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 	return nil
 }
 
-// segmentNumbers lists the segment files of a log in ascending order; other names are ignored as Prometheus does.
-func segmentNumbers(dir string) ([]int, error) {
+// SegmentNumbers lists the segment files of a log in ascending order; other names are ignored as Prometheus does.
+func SegmentNumbers(dir string) ([]int, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -141,10 +141,10 @@ func (t *tenantLogs) bytes() (n int64) {
 }
 
 // damages splits what the scan found into torn tails of the newest segments, which a kill leaves, and the rest.
-func (t *tenantLogs) damages() (torn, lost []logDamage) {
+func (t *tenantLogs) damages() (torn, lost []Damage) {
 	for i, s := range t.segments {
 		for _, b := range s.bad {
-			d := logDamage{Log: s.log, Segment: s.index, Offset: b.off, Bytes: b.end - b.off, Reason: b.reason.Error()}
+			d := Damage{Log: s.log, Segment: s.index, Offset: b.off, Bytes: b.end - b.off, Reason: b.reason.Error()}
 			// A crash while opening leaves empty segments behind the newest. Checkpoints are synced before they get their name: no
 			// kill tears them.
 			newest := !slices.ContainsFunc(t.segments[i+1:], func(n segmentScan) bool { return n.log == s.log && n.size > 0 })

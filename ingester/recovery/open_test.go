@@ -1,9 +1,9 @@
-package ingester
+package recovery_test
 
 import (
 	"context"
 	"fmt"
-	"math"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -11,7 +11,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
-	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/tsdb"
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/tsdb/record"
@@ -19,74 +18,79 @@ import (
 	"github.com/prometheus/prometheus/util/compression"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ingester/recovery"
 	"github.com/duramendb/duramen/ingester/tsdbmetrics"
+	"github.com/duramendb/duramen/ingester/wal"
+	"github.com/duramendb/duramen/test/tsdbtest"
 )
+
+func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
 func TestCleanStopIsTold(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tenant")
-	ledger := diskLedger{}
-	a := openDisk(t, dir)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, dir)
 	require.False(t, a.Report.Unclean, "a new folder was never open")
-	fill(t, a.DB, ledger, 3, 0, 5)
+	tsdbtest.Fill(t, a.DB, ledger, 3, 0, 5)
 	require.NoError(t, a.DB.Close())
-	require.NoError(t, markClean(dir))
-	require.NoError(t, markClean(dir), "twice is no error")
+	require.NoError(t, recovery.MarkClean(dir))
+	require.NoError(t, recovery.MarkClean(dir), "twice is no error")
 
-	b := openDisk(t, dir)
+	b := tsdbtest.Open(t, dir)
 	require.False(t, b.Report.Unclean)
 	require.NotZero(t, b.Epoch)
 	require.NotEqual(t, a.Epoch, b.Epoch)
 	require.NoError(t, b.DB.Close())
 
-	c := openDisk(t, dir)
+	c := tsdbtest.Open(t, dir)
 	require.True(t, c.Report.Unclean, "closed, but nobody said that all writes went well")
-	require.Zero(t, ledger.missing(t, held(t, c.DB)))
-	require.Empty(t, asideFolders(t, dir))
+	require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, c.DB)))
+	require.Empty(t, tsdbtest.Backups(t, dir))
 }
 
 // A kill in the middle of a write may leave the last record incomplete at any byte. Whatever was acknowledged before it
 // must be there after the next open, out-of-order samples included, and after the one behind that.
 func TestTornTailLosesNothingAcknowledged(t *testing.T) {
 	origin := t.TempDir()
-	acked, all := diskLedger{}, diskLedger{}
-	a := openDisk(t, origin)
-	fill(t, a.DB, acked, 20, 0, 40)
-	fillLate(t, a.DB, acked, 20, 10, 20)
+	acked, all := tsdbtest.Ledger{}, tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, origin)
+	tsdbtest.Fill(t, a.DB, acked, 20, 0, 40)
+	tsdbtest.FillOutOfOrder(t, a.DB, acked, 20, 10, 20)
 	for series, samples := range acked {
 		for ts, v := range samples {
-			all.add(series, ts, v)
+			all.Add(series, ts, v)
 		}
 	}
-	fill(t, a.DB, all, 20, 40, 1)
-	image := crashImage(t, origin)
-	segments := segmentsOf(t, image, walDirName)
+	tsdbtest.Fill(t, a.DB, all, 20, 40, 1)
+	image := tsdbtest.CrashImage(t, origin)
+	segments := tsdbtest.Segments(t, image, wal.DirName)
 	last := segments[len(segments)-1]
-	begins, end := recordOffsets(t, last)
+	begins, end := tsdbtest.RecordOffsets(t, last)
 	begin := begins[len(begins)-1]
 
 	for off := begin; off < end; off += max(1, (end-begin)/23) {
 		t.Run(fmt.Sprint(off-begin), func(t *testing.T) {
-			dir := crashImage(t, image)
-			torn := filepath.Join(dir, walDirName, filepath.Base(last))
+			dir := tsdbtest.CrashImage(t, image)
+			torn := filepath.Join(dir, wal.DirName, filepath.Base(last))
 			require.NoError(t, os.Truncate(torn, off))
-			b := openDisk(t, dir)
+			b := tsdbtest.Open(t, dir)
 			require.True(t, b.Report.Unclean)
 			require.Empty(t, b.Report.LostWAL)
-			require.Zero(t, acked.missing(t, only(held(t, b.DB), acked)))
+			require.Zero(t, acked.Missing(t, tsdbtest.Intersect(tsdbtest.ReadAll(t, b.DB), acked)))
 			if off > begin {
 				require.Len(t, b.Report.TornTails, 1)
 				d := b.Report.TornTails[0]
-				require.Equal(t, walDirName, d.Log)
+				require.Equal(t, wal.DirName, d.Log)
 				require.Equal(t, begin, d.Offset)
 				require.Equal(t, off-begin, d.Bytes)
 			}
-			require.Empty(t, asideFolders(t, dir))
+			require.Empty(t, tsdbtest.Backups(t, dir))
 			compactLate(t, b.DB)
 			require.NoError(t, b.DB.Close())
-			c := openDisk(t, dir)
+			c := tsdbtest.Open(t, dir)
 			require.Empty(t, c.Report.TornTails)
-			require.Zero(t, acked.missing(t, only(held(t, c.DB), acked)))
-			all.missing(t, held(t, c.DB))
+			require.Zero(t, acked.Missing(t, tsdbtest.Intersect(tsdbtest.ReadAll(t, c.DB), acked)))
+			all.Missing(t, tsdbtest.ReadAll(t, c.DB))
 		})
 	}
 }
@@ -100,24 +104,24 @@ func compactLate(t *testing.T, db *tsdb.DB) {
 // The reason for all this: what Prometheus does by itself after a kill in the middle of a write.
 func TestStockLosesOutOfOrderSamplesAfterATornTail(t *testing.T) {
 	dir := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, dir)
-	fill(t, a.DB, ledger, 20, 0, 40)
-	fillLate(t, a.DB, ledger, 20, 10, 20)
-	fill(t, a.DB, diskLedger{}, 20, 40, 1)
-	dir = crashImage(t, dir)
-	segments := segmentsOf(t, dir, walDirName)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, dir)
+	tsdbtest.Fill(t, a.DB, ledger, 20, 0, 40)
+	tsdbtest.FillOutOfOrder(t, a.DB, ledger, 20, 10, 20)
+	tsdbtest.Fill(t, a.DB, tsdbtest.Ledger{}, 20, 40, 1)
+	dir = tsdbtest.CrashImage(t, dir)
+	segments := tsdbtest.Segments(t, dir, wal.DirName)
 	last := segments[len(segments)-1]
-	require.NoError(t, os.Truncate(last, fileSize(t, last)-10))
+	require.NoError(t, os.Truncate(last, tsdbtest.FileSize(t, last)-10))
 
 	for range 2 {
-		db, err := tsdb.Open(dir, discardLog(), nil, diskOptions(), nil)
+		db, err := tsdb.Open(dir, slog.New(slog.DiscardHandler), nil, tsdbtest.Options(), nil)
 		require.NoError(t, err)
 		db.DisableCompactions()
 		require.NoError(t, db.CompactOOOHead(context.Background()))
-		got := held(t, db)
+		got := tsdbtest.ReadAll(t, db)
 		require.NoError(t, db.Close())
-		if ledger.missing(t, got) > 0 {
+		if ledger.Missing(t, got) > 0 {
 			return
 		}
 	}
@@ -126,190 +130,177 @@ func TestStockLosesOutOfOrderSamplesAfterATornTail(t *testing.T) {
 
 func TestFlippedBitInEarlierSegment(t *testing.T) {
 	origin := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, origin)
-	fill(t, a.DB, ledger, 200, 0, 200)
-	fillLate(t, a.DB, ledger, 20, 10, 20)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, origin)
+	tsdbtest.Fill(t, a.DB, ledger, 200, 0, 200)
+	tsdbtest.FillOutOfOrder(t, a.DB, ledger, 20, 10, 20)
 	a.DB.ForceHeadMMap()
-	image := crashImage(t, origin)
-	segments := segmentsOf(t, image, walDirName)
+	image := tsdbtest.CrashImage(t, origin)
+	segments := tsdbtest.Segments(t, image, wal.DirName)
 	require.Greater(t, len(segments), 3)
 
 	for _, which := range []int{1, len(segments) / 2} {
 		t.Run(fmt.Sprint(which), func(t *testing.T) {
-			dir := crashImage(t, image)
-			path := filepath.Join(dir, walDirName, filepath.Base(segments[which]))
-			begins, _ := recordOffsets(t, path)
+			dir := tsdbtest.CrashImage(t, image)
+			path := filepath.Join(dir, wal.DirName, filepath.Base(segments[which]))
+			begins, _ := tsdbtest.RecordOffsets(t, path)
 			begin, next := begins[len(begins)/2], begins[len(begins)/2+1]
-			flipBit(t, path, begin+100)
+			tsdbtest.FlipBit(t, path, begin+100)
 
-			b := openDisk(t, dir)
+			b := tsdbtest.Open(t, dir)
 			require.Empty(t, b.Report.TornTails)
 			require.Len(t, b.Report.LostWAL, 1)
 			got := b.Report.LostWAL[0]
-			folders := asideFolders(t, dir)
+			folders := tsdbtest.Backups(t, dir)
 			require.Len(t, folders, 1)
-			require.Equal(t, logDamage{
-				Log: walDirName, Segment: which, Offset: begin, Bytes: next - begin, Reason: got.Reason, Backup: folders[0],
+			require.Equal(t, wal.Damage{
+				Log: wal.DirName, Segment: which, Offset: begin, Bytes: next - begin, Reason: got.Reason, Backup: folders[0],
 			}, got)
-			lost := ledger.missing(t, held(t, b.DB))
+			lost := ledger.Missing(t, tsdbtest.ReadAll(t, b.DB))
 			require.LessOrEqual(t, lost, 200, "one record of 200 samples was broken")
 
-			kept, err := os.ReadFile(filepath.Join(folders[0], walDirName, filepath.Base(path)))
+			kept, err := os.ReadFile(filepath.Join(folders[0], wal.DirName, filepath.Base(path)))
 			require.NoError(t, err)
-			flipped, err := os.ReadFile(filepath.Join(image, walDirName, filepath.Base(path)))
+			flipped, err := os.ReadFile(filepath.Join(image, wal.DirName, filepath.Base(path)))
 			require.NoError(t, err)
 			flipped[begin+100] ^= 0x10
 			require.Equal(t, flipped, kept, "aside is the log as it was found")
-			require.FileExists(t, filepath.Join(folders[0], headChunksDirName, "000001"), "they may hold what the log lost")
+			require.FileExists(t, filepath.Join(folders[0], wal.HeadChunksDirName, "000001"), "they may hold what the log lost")
 
-			more := diskLedger{}
-			fill(t, b.DB, more, 200, 200, 2)
+			more := tsdbtest.Ledger{}
+			tsdbtest.Fill(t, b.DB, more, 200, 200, 2)
 			require.NoError(t, b.DB.Close())
-			require.NoError(t, markClean(dir))
-			c := openDisk(t, dir)
+			require.NoError(t, recovery.MarkClean(dir))
+			c := tsdbtest.Open(t, dir)
 			require.Equal(t, b.Report.LostWAL, c.Report.LostWAL, "the loss is told until the folder is removed")
-			fill(t, c.DB, more, 200, 202, 1)
-			again := held(t, c.DB)
-			require.Zero(t, more.missing(t, only(again, more)))
+			tsdbtest.Fill(t, c.DB, more, 200, 202, 1)
+			again := tsdbtest.ReadAll(t, c.DB)
+			require.Zero(t, more.Missing(t, tsdbtest.Intersect(again, more)))
 			require.NoError(t, c.DB.Close())
 			require.NoError(t, os.RemoveAll(folders[0]))
-			require.Empty(t, openDisk(t, dir).Report.LostWAL)
+			require.Empty(t, tsdbtest.Open(t, dir).Report.LostWAL)
 		})
 	}
-}
-
-// only returns the part of got that want speaks of.
-func only(got, want diskLedger) diskLedger {
-	out := diskLedger{}
-	for series, samples := range want {
-		for ts := range samples {
-			if v, ok := got[series][ts]; ok {
-				out.add(series, ts, v)
-			}
-		}
-	}
-	return out
 }
 
 // A write failure leaves a torn record; the reopen begins a new segment. Had the tail not been cut first, it would
 // sit in the middle from then on and the next repair would delete all behind it.
 func TestTornTailNeverMovesToTheMiddle(t *testing.T) {
 	dir := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, dir)
-	fill(t, a.DB, ledger, 20, 0, 20)
-	fill(t, a.DB, diskLedger{}, 20, 20, 1)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, dir)
+	tsdbtest.Fill(t, a.DB, ledger, 20, 0, 20)
+	tsdbtest.Fill(t, a.DB, tsdbtest.Ledger{}, 20, 20, 1)
 	for round := 1; round < 4; round++ {
-		dir = crashImage(t, dir)
-		segments := segmentsOf(t, dir, walDirName)
+		dir = tsdbtest.CrashImage(t, dir)
+		segments := tsdbtest.Segments(t, dir, wal.DirName)
 		last := segments[len(segments)-1]
-		begins, _ := recordOffsets(t, last)
+		begins, _ := tsdbtest.RecordOffsets(t, last)
 		require.NoError(t, os.Truncate(last, begins[len(begins)-1]+9))
-		b := openDisk(t, dir)
+		b := tsdbtest.Open(t, dir)
 		require.Len(t, b.Report.TornTails, 1)
 		require.Empty(t, b.Report.LostWAL)
-		fill(t, b.DB, ledger, 20, 20*round, 20)
-		require.Zero(t, ledger.missing(t, held(t, b.DB)))
-		fill(t, b.DB, diskLedger{}, 20, 20*round+20, 1) // the one to be torn
+		tsdbtest.Fill(t, b.DB, ledger, 20, 20*round, 20)
+		require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, b.DB)))
+		tsdbtest.Fill(t, b.DB, tsdbtest.Ledger{}, 20, 20*round+20, 1) // the one to be torn
 	}
 }
 
 // If one is there all the same, for an older version left it, what follows must be kept and the damage reported.
 func TestTornTailInTheMiddleKeepsWhatFollows(t *testing.T) {
 	dir := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, dir)
-	fill(t, a.DB, ledger, 200, 0, 200)
-	dir = crashImage(t, dir)
-	segments := segmentsOf(t, dir, walDirName)
-	begins, _ := recordOffsets(t, segments[1])
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, dir)
+	tsdbtest.Fill(t, a.DB, ledger, 200, 0, 200)
+	dir = tsdbtest.CrashImage(t, dir)
+	segments := tsdbtest.Segments(t, dir, wal.DirName)
+	begins, _ := tsdbtest.RecordOffsets(t, segments[1])
 	require.NoError(t, os.Truncate(segments[1], begins[len(begins)-1]+30))
-	b := openDisk(t, dir)
+	b := tsdbtest.Open(t, dir)
 	require.Len(t, b.Report.LostWAL, 1)
 	require.Equal(t, 1, b.Report.LostWAL[0].Segment)
 	require.EqualValues(t, 30, b.Report.LostWAL[0].Bytes)
-	require.LessOrEqual(t, ledger.missing(t, held(t, b.DB)), 200)
-	require.Len(t, asideFolders(t, dir), 1)
+	require.LessOrEqual(t, ledger.Missing(t, tsdbtest.ReadAll(t, b.DB)), 200)
+	require.Len(t, tsdbtest.Backups(t, dir), 1)
 }
 
 func TestDamagedOutOfOrderLog(t *testing.T) {
 	dir := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, dir)
-	fill(t, a.DB, ledger, 100, 0, 100)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, dir)
+	tsdbtest.Fill(t, a.DB, ledger, 100, 0, 100)
 	for i := range 60 {
-		fillLate(t, a.DB, ledger, 100, i, 1)
+		tsdbtest.FillOutOfOrder(t, a.DB, ledger, 100, i, 1)
 	}
-	dir = crashImage(t, dir)
-	segments := segmentsOf(t, dir, wlog.WblDirName)
-	begins, _ := recordOffsets(t, segments[0])
-	flipBit(t, segments[0], begins[3]+20)
-	b := openDisk(t, dir)
+	dir = tsdbtest.CrashImage(t, dir)
+	segments := tsdbtest.Segments(t, dir, wlog.WblDirName)
+	begins, _ := tsdbtest.RecordOffsets(t, segments[0])
+	tsdbtest.FlipBit(t, segments[0], begins[3]+20)
+	b := tsdbtest.Open(t, dir)
 	require.Len(t, b.Report.LostWAL, 1)
 	require.Equal(t, wlog.WblDirName, b.Report.LostWAL[0].Log)
 	require.Equal(t, begins[3], b.Report.LostWAL[0].Offset)
-	require.LessOrEqual(t, ledger.missing(t, held(t, b.DB)), 100)
+	require.LessOrEqual(t, ledger.Missing(t, tsdbtest.ReadAll(t, b.DB)), 100)
 
-	dir = crashImage(t, dir)
-	require.NoError(t, os.RemoveAll(asideFolders(t, dir)[0]))
-	before := held(t, b.DB)
-	segments = segmentsOf(t, dir, wlog.WblDirName)
-	require.NoError(t, os.Truncate(segments[len(segments)-1], fileSize(t, segments[len(segments)-1])-logPageSize/2-3))
-	c := openDisk(t, dir)
+	dir = tsdbtest.CrashImage(t, dir)
+	require.NoError(t, os.RemoveAll(tsdbtest.Backups(t, dir)[0]))
+	before := tsdbtest.ReadAll(t, b.DB)
+	segments = tsdbtest.Segments(t, dir, wlog.WblDirName)
+	require.NoError(t, os.Truncate(segments[len(segments)-1], tsdbtest.FileSize(t, segments[len(segments)-1])-tsdbtest.PageSize/2-3))
+	c := tsdbtest.Open(t, dir)
 	require.Empty(t, c.Report.LostWAL, "%+v", c.Report)
-	before.missing(t, held(t, c.DB))
+	before.Missing(t, tsdbtest.ReadAll(t, c.DB))
 }
 
 func TestDamagedCheckpointKeepsTheLog(t *testing.T) {
 	dir, ledger := logWithCheckpoint(t)
-	checkpoint, _, err := wlog.LastCheckpoint(filepath.Join(dir, walDirName))
+	checkpoint, _, err := wlog.LastCheckpoint(filepath.Join(dir, wal.DirName))
 	require.NoError(t, err)
 	path := filepath.Join(checkpoint, "00000000")
-	begins, _ := recordOffsets(t, path)
+	begins, _ := tsdbtest.RecordOffsets(t, path)
 	last := len(begins) - 1
-	flipBit(t, path, begins[last]+10)
-	b := openDisk(t, dir)
+	tsdbtest.FlipBit(t, path, begins[last]+10)
+	b := tsdbtest.Open(t, dir)
 	require.Len(t, b.Report.LostWAL, 1)
-	require.Equal(t, walDirName+"/"+filepath.Base(checkpoint), b.Report.LostWAL[0].Log)
+	require.Equal(t, wal.DirName+"/"+filepath.Base(checkpoint), b.Report.LostWAL[0].Log)
 	require.Equal(t, begins[last], b.Report.LostWAL[0].Offset)
-	lost := ledger.missing(t, held(t, b.DB))
+	lost := ledger.Missing(t, tsdbtest.ReadAll(t, b.DB))
 	require.LessOrEqual(t, lost, 900, "one series is lost; stock deletes the whole log")
 }
 
 func TestMissingSegmentsAreReportedAndTheRestKept(t *testing.T) {
 	dir, ledger := logWithCheckpoint(t)
-	segments := segmentsOf(t, dir, walDirName)
+	segments := tsdbtest.Segments(t, dir, wal.DirName)
 	require.Greater(t, len(segments), 2)
 	require.NoError(t, os.Remove(segments[1]))
-	b := openDisk(t, dir)
+	b := tsdbtest.Open(t, dir)
 	require.Len(t, b.Report.LostWAL, 1)
 	require.Contains(t, b.Report.LostWAL[0].Reason, "missing")
-	require.Less(t, ledger.missing(t, held(t, b.DB)), ledger.size()/2)
+	require.Less(t, ledger.Missing(t, tsdbtest.ReadAll(t, b.DB)), ledger.Size()/2)
 	require.NoError(t, b.DB.Close())
 
-	checkpoint, _, err := wlog.LastCheckpoint(filepath.Join(dir, walDirName))
+	checkpoint, _, err := wlog.LastCheckpoint(filepath.Join(dir, wal.DirName))
 	require.NoError(t, err)
 	require.NoError(t, os.RemoveAll(checkpoint))
-	openDisk(t, dir) // without series nothing replays, but the tenant opens and says so
+	tsdbtest.Open(t, dir) // without series nothing replays, but the tenant opens and says so
 }
 
 // logWithCheckpoint returns the image of a TSDB that cut a block and a checkpoint.
-func logWithCheckpoint(t *testing.T) (string, diskLedger) {
+func logWithCheckpoint(t *testing.T) (string, tsdbtest.Ledger) {
 	t.Helper()
 	dir := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, dir)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, dir)
 	for i := range 100 { // a record for each series
-		commit(t, a.DB, ledger, diskSample{fmt.Sprintf("series_%d", i), diskStart - 1, 0})
+		tsdbtest.Commit(t, a.DB, ledger, tsdbtest.Sample{Series: fmt.Sprintf("series_%d", i), T: tsdbtest.Start - 1, V: 0})
 	}
-	fill(t, a.DB, ledger, 100, 0, 700) // almost 3 h
+	tsdbtest.Fill(t, a.DB, ledger, 100, 0, 700) // almost 3 h
 	head := a.DB.Head()
-	require.NoError(t, a.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), diskStart+7_200_000-1)))
-	_, _, err := wlog.LastCheckpoint(filepath.Join(dir, walDirName))
+	require.NoError(t, a.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), tsdbtest.Start+7_200_000-1)))
+	_, _, err := wlog.LastCheckpoint(filepath.Join(dir, wal.DirName))
 	require.NoError(t, err)
-	fill(t, a.DB, ledger, 100, 700, 200)
-	return crashImage(t, dir), ledger
+	tsdbtest.Fill(t, a.DB, ledger, 100, 700, 200)
+	return tsdbtest.CrashImage(t, dir), ledger
 }
 
 // A power cut may take the record that defines a series and leave samples that name it. Prometheus would give the reference
@@ -318,37 +309,37 @@ func TestReferencesOfLostSeriesAreNotGivenAway(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		t.Run(fmt.Sprintf("guarded=%v", guarded), func(t *testing.T) {
 			dir := t.TempDir()
-			ledger := diskLedger{}
-			a := openDisk(t, dir)
-			fill(t, a.DB, ledger, 3, 0, 3)
+			ledger := tsdbtest.Ledger{}
+			a := tsdbtest.Open(t, dir)
+			tsdbtest.Fill(t, a.DB, ledger, 3, 0, 3)
 			require.NoError(t, a.DB.Close())
 			// The log of out-of-order samples reached the disk with a sample of series 4; its definition did not.
-			w, err := wlog.NewSize(discardLog(), nil, filepath.Join(dir, wlog.WblDirName), diskSegmentSize, compression.None)
+			w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, filepath.Join(dir, wlog.WblDirName), tsdbtest.SegmentSize, compression.None)
 			require.NoError(t, err)
 			var enc record.Encoder
-			stray := record.RefSample{Ref: 4, T: diskStart - 1, V: 666}
+			stray := record.RefSample{Ref: 4, T: tsdbtest.Start - 1, V: 666}
 			require.NoError(t, w.Log(enc.Samples([]record.RefSample{stray}, nil)))
 			require.NoError(t, w.Close())
 
 			open := func() *tsdb.DB {
 				if guarded {
-					return openDisk(t, dir).DB
+					return tsdbtest.Open(t, dir).DB
 				}
-				db, err := tsdb.Open(dir, discardLog(), nil, diskOptions(), nil)
+				db, err := tsdb.Open(dir, slog.New(slog.DiscardHandler), nil, tsdbtest.Options(), nil)
 				require.NoError(t, err)
 				return db
 			}
 			db := open()
-			commit(t, db, ledger, diskSample{"another", diskStart + 30_000, 1})
+			tsdbtest.Commit(t, db, ledger, tsdbtest.Sample{Series: "another", T: tsdbtest.Start + 30_000, V: 1})
 			require.NoError(t, db.Close())
 			db = open()
-			got := held(t, db)
+			got := tsdbtest.ReadAll(t, db)
 			require.NoError(t, db.Close())
 			if guarded {
-				require.Zero(t, ledger.missing(t, got))
+				require.Zero(t, ledger.Missing(t, got))
 				return
 			}
-			require.Equal(t, 666.0, got["another"][diskStart-1], "stock no longer invents: the guard may go")
+			require.Equal(t, 666.0, got["another"][tsdbtest.Start-1], "stock no longer invents: the guard may go")
 		})
 	}
 }
@@ -360,25 +351,25 @@ func TestMarksOfLostHeadChunksAreDropped(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		t.Run(fmt.Sprintf("guarded=%v", guarded), func(t *testing.T) {
 			dir := t.TempDir()
-			ledger := diskLedger{}
+			ledger := tsdbtest.Ledger{}
 			open := func() *tsdb.DB {
 				if guarded {
-					return openDisk(t, dir).DB
+					return tsdbtest.Open(t, dir).DB
 				}
-				db, err := tsdb.Open(dir, discardLog(), nil, diskOptions(), nil)
+				db, err := tsdb.Open(dir, slog.New(slog.DiscardHandler), nil, tsdbtest.Options(), nil)
 				require.NoError(t, err)
 				t.Cleanup(func() { require.NoError(t, db.Close()) })
 				return db
 			}
 			db := open()
-			fill(t, db, ledger, 500, 0, 200)
+			tsdbtest.Fill(t, db, ledger, 500, 0, 200)
 			for i := range 33 { // 32 fill a chunk, the next one has it written
-				commit(t, db, ledger, diskSample{"series_0", diskStart + int64(i)*15_000 + 1, 1})
+				tsdbtest.Commit(t, db, ledger, tsdbtest.Sample{Series: "series_0", T: tsdbtest.Start + int64(i)*15_000 + 1, V: 1})
 			}
-			dir = crashImage(t, dir)
-			require.Zero(t, ledger.missing(t, held(t, open())))
-			dir = crashImage(t, dir)
-			lost := ledger.missing(t, held(t, open()))
+			dir = tsdbtest.CrashImage(t, dir)
+			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, open())))
+			dir = tsdbtest.CrashImage(t, dir)
+			lost := ledger.Missing(t, tsdbtest.ReadAll(t, open()))
 			if guarded {
 				require.Zero(t, lost)
 				return
@@ -390,41 +381,43 @@ func TestMarksOfLostHeadChunksAreDropped(t *testing.T) {
 
 func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 	origin := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, origin)
-	fill(t, a.DB, ledger, 50, 0, 300)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, origin)
+	tsdbtest.Fill(t, a.DB, ledger, 50, 0, 300)
 	a.DB.ForceHeadMMap()
 	require.NoError(t, a.DB.Close())
-	b := openDisk(t, origin) // a second file
-	fill(t, b.DB, ledger, 50, 300, 300)
-	fillLate(t, b.DB, ledger, 5, 250, 100)
+	b := tsdbtest.Open(t, origin) // a second file
+	tsdbtest.Fill(t, b.DB, ledger, 50, 300, 300)
+	tsdbtest.FillOutOfOrder(t, b.DB, ledger, 5, 250, 100)
 	b.DB.ForceHeadMMap()
 	require.NoError(t, b.DB.Close())
-	files, err := segmentNumbers(filepath.Join(origin, headChunksDirName))
+	files, err := wal.SegmentNumbers(filepath.Join(origin, wal.HeadChunksDirName))
 	require.NoError(t, err)
 	require.Equal(t, []int{1, 2}, files)
-	name := func(dir string, n int) string { return filepath.Join(dir, headChunksDirName, fmt.Sprintf("%06d", n)) }
+	name := func(dir string, n int) string {
+		return filepath.Join(dir, wal.HeadChunksDirName, fmt.Sprintf("%06d", n))
+	}
 
 	cases := map[string]func(dir string){
-		"bad magic":      func(dir string) { flipBit(t, name(dir, 1), 0) },
+		"bad magic":      func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 0) },
 		"gap":            func(dir string) { require.NoError(t, os.Rename(name(dir, 2), name(dir, 4))) },
 		"empty last":     func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), nil, 0o666)) },
 		"zeros last":     func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), make([]byte, 4096), 0o666)) },
 		"torn last":      func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5000)) },
 		"torn header":    func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5)) },
-		"flipped chunk":  func(dir string) { flipBit(t, name(dir, 1), 3000) },
-		"no files":       func(dir string) { require.NoError(t, os.RemoveAll(filepath.Join(dir, headChunksDirName))) },
-		"broken length":  func(dir string) { flipBit(t, name(dir, 1), chunks.HeadChunkFileHeaderSize+25) },
-		"broken at last": func(dir string) { flipBit(t, name(dir, 2), 4000) },
+		"flipped chunk":  func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 3000) },
+		"no files":       func(dir string) { require.NoError(t, os.RemoveAll(filepath.Join(dir, wal.HeadChunksDirName))) },
+		"broken length":  func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), chunks.HeadChunkFileHeaderSize+25) },
+		"broken at last": func(dir string) { tsdbtest.FlipBit(t, name(dir, 2), 4000) },
 	}
 	for what, breakIt := range cases {
 		t.Run(what, func(t *testing.T) {
-			dir := crashImage(t, origin)
+			dir := tsdbtest.CrashImage(t, origin)
 			breakIt(dir)
-			o := openDisk(t, dir)
+			o := tsdbtest.Open(t, dir)
 			require.Empty(t, o.Report.LostWAL, "the logs hold it all")
-			require.Empty(t, asideFolders(t, dir))
-			require.Zero(t, ledger.missing(t, held(t, o.DB)))
+			require.Empty(t, tsdbtest.Backups(t, dir))
+			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 			corruptions, err := tsdbmetrics.Find(o.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 				Name: "prometheus_tsdb_mmap_chunk_corruptions_total", Help: "Total number of memory-mapped chunk corruptions.",
 			}))
@@ -432,7 +425,7 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 			require.Zero(t, testutil.ToFloat64(corruptions.(prometheus.Counter)), "nothing was left for stock to repair")
 			compactLate(t, o.DB)
 			require.NoError(t, o.DB.Close())
-			require.Zero(t, ledger.missing(t, held(t, openDisk(t, dir).DB)))
+			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, tsdbtest.Open(t, dir).DB)))
 		})
 	}
 }
@@ -441,8 +434,8 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 func TestAnyDamageToTheLogsIsHeldOrReported(t *testing.T) {
 	image, ledger := logWithCheckpoint(t)
 	r := rand.New(rand.NewPCG(11, uint64(len(image))))
-	for range rounds(25, 8) {
-		dir := crashImage(t, image)
+	for range tsdbtest.Rounds(25, 8) {
+		dir := tsdbtest.CrashImage(t, image)
 		var files []string
 		for _, pattern := range []string{"wal/0*", "wal/checkpoint.*/0*", "wbl/0*", "chunks_head/0*"} {
 			found, err := filepath.Glob(filepath.Join(dir, pattern))
@@ -450,88 +443,45 @@ func TestAnyDamageToTheLogsIsHeldOrReported(t *testing.T) {
 			files = append(files, found...)
 		}
 		path := files[r.IntN(len(files))]
-		size := fileSize(t, path)
+		size := tsdbtest.FileSize(t, path)
 		if size == 0 {
 			continue
 		}
 		off := r.Int64N(size)
 		if r.IntN(2) == 0 {
-			flipBit(t, path, off)
+			tsdbtest.FlipBit(t, path, off)
 		} else {
 			require.NoError(t, os.Truncate(path, off))
 		}
-		o := openDisk(t, dir)
-		lost := ledger.missing(t, held(t, o.DB))
+		o := tsdbtest.Open(t, dir)
+		lost := ledger.Missing(t, tsdbtest.ReadAll(t, o.DB))
 		if lost > 0 && len(o.Report.LostWAL) == 0 {
 			require.NotEmpty(t, o.Report.TornTails, "%s at %d: %d samples lost in silence", path, off, lost)
 		}
 		require.NoError(t, o.DB.Close())
-		o = openDisk(t, dir)
-		require.LessOrEqual(t, ledger.missing(t, held(t, o.DB)), lost, "%s at %d: a restart lost more", path, off)
+		o = tsdbtest.Open(t, dir)
+		require.LessOrEqual(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), lost, "%s at %d: a restart lost more", path, off)
 		require.NoError(t, o.DB.Close())
 	}
 }
 
-func TestInterruptedOpen(t *testing.T) {
-	dir := t.TempDir()
-	a := openDisk(t, dir)
-	fill(t, a.DB, diskLedger{}, 10, 0, 10)
-	require.NoError(t, a.DB.Close())
-
-	aside := filepath.Join(dir, walBackupPrefix+"1")
-	require.NoError(t, os.Mkdir(aside, 0o777))
-	require.NoError(t, linkTree(filepath.Join(dir, walDirName), filepath.Join(aside, walDirName)))
-	lost, err := keptBackups(dir)
-	require.NoError(t, err)
-	require.Empty(t, lost)
-	require.NoDirExists(t, aside, "nothing was repaired yet")
-
-	require.NoError(t, os.Mkdir(aside, 0o777))
-	require.NoError(t, linkTree(filepath.Join(dir, walDirName), filepath.Join(aside, walDirName)))
-	require.NoError(t, os.Remove(filepath.Join(dir, walDirName, "00000000")))
-	lost, err = keptBackups(dir)
-	require.NoError(t, err)
-	require.Len(t, lost, 1)
-	require.FileExists(t, filepath.Join(aside, walBackupReport))
-	again, err := keptBackups(dir)
-	require.NoError(t, err)
-	require.Equal(t, lost, again)
-}
-
 func TestSyncFailedRenewsTheNewestSegments(t *testing.T) {
 	dir := t.TempDir()
-	ledger := diskLedger{}
-	a := openDisk(t, dir)
-	fill(t, a.DB, ledger, 50, 0, 400)
+	ledger := tsdbtest.Ledger{}
+	a := tsdbtest.Open(t, dir)
+	tsdbtest.Fill(t, a.DB, ledger, 50, 0, 400)
 	require.NoError(t, a.DB.Close())
-	segments := segmentsOf(t, dir, walDirName)
+	segments := tsdbtest.Segments(t, dir, wal.DirName)
 	last := segments[len(segments)-1]
 	before, err := os.Stat(last)
 	require.NoError(t, err)
-	o, err := openTSDB(context.Background(), openOptions{
-		Dir: dir, TSDB: diskOptions(), Log: discardLog(), SyncFailed: true,
+	o, err := recovery.Open(context.Background(), recovery.Options{
+		Dir: dir, TSDB: tsdbtest.Options(), Log: slog.New(slog.DiscardHandler), SyncFailed: true,
 	})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, o.DB.Close()) }()
 	after, err := os.Stat(last)
 	require.NoError(t, err)
 	require.False(t, os.SameFile(before, after), "the pages of the old file are not to be trusted")
-	require.Zero(t, ledger.missing(t, held(t, o.DB)))
-}
-
-func TestGuardSeriesIsNotVisible(t *testing.T) {
-	dir := t.TempDir()
-	o := openDisk(t, dir)
-	fill(t, o.DB, diskLedger{}, 2, 0, 2)
-	require.NoError(t, o.DB.Close())
-	logs := &tenantLogs{dir: dir, refs: refReader{defined: 2, used: 40}}
-	require.NoError(t, logs.reserveRefs(0))
-	o = openDisk(t, dir)
-	require.EqualValues(t, 2, o.DB.Head().NumSeries())
-	q, err := o.DB.Querier(math.MinInt64, math.MaxInt64)
-	require.NoError(t, err)
-	names, _, err := q.LabelNames(context.Background(), nil)
-	require.NoError(t, err)
-	require.Equal(t, []string{labels.MetricName}, names)
-	require.NoError(t, q.Close())
+	require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 }

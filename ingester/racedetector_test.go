@@ -1,6 +1,0 @@
-//go:build race
-
-package ingester
-
-// raceDetector tells tests that measure.
-const raceDetector = true

@@ -1,0 +1,88 @@
+package recovery_test
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strconv"
+	"testing"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sys/unix"
+
+	"github.com/duramendb/duramen/test/testseed"
+	"github.com/duramendb/duramen/test/tsdbtest"
+)
+
+// fullVolumeBatch is the i-th commit of a run with that seed.
+func fullVolumeBatch(r *rand.Rand, i int) (batch []tsdbtest.Sample) {
+	for s := range 20 + r.IntN(60) {
+		batch = append(batch, tsdbtest.Sample{Series: fmt.Sprintf("series_%d", s), T: tsdbtest.Start + int64(i)*1000, V: r.Float64()})
+	}
+	return batch
+}
+
+// fillVolume appends until a write fails, and reports how many commits were acknowledged.
+func fillVolume(t *testing.T, dir string, seed uint64) string {
+	o := tsdbtest.Open(t, dir)
+	r := rand.New(rand.NewPCG(seed, 1))
+	for i := 0; ; i++ {
+		app := o.DB.Appender(context.Background())
+		for _, s := range fullVolumeBatch(r, i) {
+			if _, err := app.Append(0, labels.FromStrings(labels.MetricName, s.Series), s.T, s.V); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := app.Commit(); err != nil {
+			require.ErrorIs(t, err, unix.ENOSPC)
+			return strconv.Itoa(i)
+		}
+	}
+}
+
+// A volume fills up in the middle of a record and the process dies of it: Prometheus panics when it cannot write head
+// chunks. An open on the full volume must fail as an error, and all that was acknowledged must be there once there is
+// room.
+func TestFullVolume(t *testing.T) {
+	for seed := range testseed.Each(t, 1) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			root := tsdbtest.SmallVolume(t, 8<<20)
+			dir := filepath.Join(root, "tenant")
+			ballast := filepath.Join(root, "ballast")
+			require.NoError(t, os.WriteFile(ballast, make([]byte, 6<<20+int(seed%16)*1111), 0o666))
+			out, err := runDiskChild(t, "fill", dir, strconv.FormatUint(seed, 10))
+			require.NoError(t, err, out)
+			n, err := strconv.Atoi(out)
+			require.NoError(t, err)
+			require.Greater(t, n, 50)
+			acked, sent := tsdbtest.Ledger{}, tsdbtest.Ledger{}
+			r := rand.New(rand.NewPCG(seed, 1))
+			for i := range n + 1 {
+				for _, s := range fullVolumeBatch(r, i) {
+					sent.Add(s.Series, s.T, s.V)
+					if i < n {
+						acked.Add(s.Series, s.T, s.V)
+					}
+				}
+			}
+			out, err = runDiskChild(t, "open", dir)
+			require.NoError(t, err, "the process must not die of it: %s", out)
+			require.Contains(t, out, "replay needs")
+
+			require.NoError(t, os.Remove(ballast))
+			b := tsdbtest.Open(t, dir)
+			require.Empty(t, b.Report.LostWAL)
+			got := tsdbtest.ReadAll(t, b.DB)
+			sent.Missing(t, got)
+			require.Zero(t, acked.Missing(t, tsdbtest.Intersect(got, acked)))
+			tsdbtest.Fill(t, b.DB, acked, 5, 10_000, 3)
+			require.NoError(t, b.DB.Close())
+			c := tsdbtest.Open(t, dir)
+			require.Zero(t, acked.Missing(t, tsdbtest.Intersect(tsdbtest.ReadAll(t, c.DB), acked)))
+			require.NoError(t, c.DB.Close())
+		})
+	}
+}

@@ -1,0 +1,116 @@
+// Package wal keeps the write-ahead logs of a Prometheus TSDB durable and replayable. Prometheus
+// writes and replays the logs. This package adds the two steps that Prometheus does not offer: Repair
+// removes only the unreadable parts of the logs before a replay, and Syncer syncs them after a commit.
+//
+// A tenant has two logs: the WAL for in-order samples, including its newest checkpoint, and the WBL
+// for out-of-order samples. See ../docs/disk.md for the files and the failure cases.
+package wal
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/prometheus/prometheus/tsdb/fileutil"
+
+	"github.com/duramendb/duramen/internal/fsutil"
+)
+
+// replayReserve is room for what replay writes besides chunks: new segments and a preallocated head chunk file.
+const replayReserve = 1 << 20
+
+// RepairOptions configure Repair.
+type RepairOptions struct {
+	// Deep also decodes every record, and protects the references of series whose definition was
+	// lost. It must be set after an unclean shutdown or a failed sync.
+	Deep bool
+	// SyncFailed also rewrites the newest segments. It must be set after a Syncer has reported the
+	// tenant to SyncerOptions.OnError.
+	SyncFailed bool
+	Log        *slog.Logger
+}
+
+// Result describes the logs of a tenant as Repair found them.
+type Result struct {
+	// Backup is the directory that holds the logs as they were before the repair. The caller must pass
+	// it to ReleaseBackup after a successful replay.
+	Backup string
+	// TornTails are incomplete records at the end of a log. They held no acknowledged samples.
+	TornTails []Damage
+	// Lost is damage that may have destroyed acknowledged samples. It includes the damage of all
+	// permanent backups.
+	Lost []Damage
+	// HasExemplars is true if the logs contain exemplars.
+	HasExemplars bool
+
+	dir string
+	log *slog.Logger
+}
+
+// Repair scans the logs and head chunks in a tenant's directory, and repairs them so that Prometheus
+// can replay them without a repair of its own. The TSDB must be closed.
+//
+// Repair returns an error if the volume has too little free space for the replay.
+func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err error) {
+	r = &Result{dir: dir, log: o.Log}
+	if err := os.RemoveAll(filepath.Join(dir, rewriteDirName)); err != nil {
+		return nil, err
+	}
+	if r.Lost, err = keptBackups(dir); err != nil {
+		return nil, err
+	}
+	if r.Backup, err = NewBackup(dir); err != nil {
+		return nil, err
+	}
+	logs, err := scanLogs(ctx, dir, o.Deep)
+	if err != nil {
+		return nil, err
+	}
+	r.HasExemplars = logs.exemplars
+	torn, lost := logs.damages()
+	r.TornTails = torn
+	for _, d := range torn {
+		o.Log.Warn("torn end of WAL truncated", "dir", dir, "log", d.Log, "segment", d.Segment, "offset", d.Offset,
+			"bytes", d.Bytes, "reason", d.Reason)
+	}
+	if err := r.RecordLoss(lost...); err != nil {
+		return nil, err
+	}
+	inHeadChunks, err := checkHeadChunks(dir, r.Backup, len(lost) > 0)
+	if err != nil {
+		return nil, err
+	}
+	if err := logs.repair(len(lost) > 0, o.SyncFailed); err != nil {
+		return nil, err
+	}
+	// Prometheus panics when it cannot write a head chunk, and then no tenant of the process is served. Replay writes the finished
+	// chunks that are not in chunks_head, which take a quarter of the log's size at most unless the values are noise.
+	inUse, err := fileutil.DirSize(filepath.Join(dir, HeadChunksDirName))
+	if err == nil {
+		err = fsutil.RequireSpace(dir, max(0, logs.bytes()/4-inUse), replayReserve)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("replay needs space: %w", err)
+	}
+	if !o.Deep {
+		return r, nil
+	}
+	return r, logs.reserveRefs(inHeadChunks)
+}
+
+// RecordLoss reports damage and keeps the logs as found: a folder with a report is permanent. Without damage it does nothing.
+func (r *Result) RecordLoss(lost ...Damage) error {
+	if len(lost) == 0 {
+		return nil
+	}
+	for i := range lost {
+		d := &lost[i]
+		d.Backup = r.Backup
+		r.log.Error("WAL damaged: acknowledged samples may be lost", "dir", r.dir, "log", d.Log,
+			"segment", d.Segment, "offset", d.Offset, "bytes", d.Bytes, "reason", d.Reason, "kept", d.Backup)
+	}
+	r.Lost = append(r.Lost, lost...)
+	return KeepBackup(r.Backup, lost)
+}

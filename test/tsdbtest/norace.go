@@ -1,0 +1,6 @@
+//go:build !race
+
+package tsdbtest
+
+// RaceDetector tells tests that measure.
+const RaceDetector = false
