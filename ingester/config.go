@@ -125,7 +125,7 @@ func (c *Config) Validate() error {
 }
 
 // tsdbOptions returns the options of one tenant's TSDB. Prometheus's own block retention, block compaction and head cut are
-// off: local deletion is ours (localblocks.go), merging is the compactor's, cutting is ours (flush.go).
+// off: local deletion is ours (package shipper), merging is the compactor's, cutting is ours (flush.go).
 func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete tsdb.BlocksToDeleteFunc,
 	series tsdb.SeriesLifecycleCallback,
 ) *tsdb.Options {

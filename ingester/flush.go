@@ -59,7 +59,7 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 		return res, nil
 	}
 	err = i.ship(ctx, l) // here and not in the loop, so that the request's trace shows it
-	if n := len(l.blocks.unshipped(l.db.Blocks())); err == nil && n > 0 {
+	if n := len(l.blocks.Unshipped(l.db.Blocks())); err == nil && n > 0 {
 		err = fmt.Errorf("%d blocks are not in the bucket yet", n)
 	}
 	if err != nil {
@@ -130,10 +130,10 @@ func (i *Ingester) ship(ctx context.Context, l *tsdbInstance) error {
 	case <-ctx.Done():
 		return fmt.Errorf("wait for an earlier ship: %w", ctx.Err())
 	}
-	if len(l.blocks.unshipped(l.db.Blocks())) > 0 {
+	if len(l.blocks.Unshipped(l.db.Blocks())) > 0 {
 		defer l.tenant.ing.gc.begin()()
 	}
-	return errors.Join(i.shipper.ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()), i.recordLossOf(ctx, l))
+	return errors.Join(i.shipper.Ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()), i.recordLossOf(ctx, l))
 }
 
 // needsCompaction reports whether the head spans three hours: the oldest two are then cut. The hour between is for samples that

@@ -158,7 +158,7 @@ func TestFlushWaitsForTheManifest(t *testing.T) {
 // stallUploads has uploads stand still. entered gets a value for each.
 func stallUploads(f *fixture) (entered <-chan struct{}) {
 	began := make(chan struct{}, 10)
-	f.shipper.upload = func(ctx context.Context, _ bucket.Bucket, _, _, _ string) (manifest.Block, error) {
+	f.shipper.Upload = func(ctx context.Context, _ bucket.Bucket, _, _, _ string) (manifest.Block, error) {
 		began <- struct{}{}
 		<-ctx.Done()
 		return manifest.Block{}, ctx.Err()

@@ -40,7 +40,7 @@ func (i *Ingester) CheckBlocks() error {
 		if l.compactionRetryAt.Load() != 0 {
 			uncompacted++
 		}
-		if !l.blocks.nextShip().IsZero() {
+		if !l.blocks.NextShip().IsZero() {
 			unshipped++
 		}
 		if l.report.Damaged() {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
@@ -38,7 +39,7 @@ func TestCheckSpaceIsRelativeToTheVolumeSize(t *testing.T) {
 func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 	f := newFixture(t)
 	var writable atomic.Bool
-	f.shipper.upload = func(ctx context.Context, b bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
+	f.shipper.Upload = func(ctx context.Context, b bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
 		if !writable.Load() {
 			return manifest.Block{}, errors.New("access denied")
 		}
@@ -64,7 +65,7 @@ func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 
 	writable.Store(true)
 	require.Eventually(t, func() bool { // An upload of the background loop may still fail.
-		f.clock.advance(maxShipBackoff)
+		f.clock.advance(shipper.MaxBackoff)
 		f.shipAll(t.Context())
 		return f.CheckBlocks() == nil
 	}, time.Minute, time.Millisecond)

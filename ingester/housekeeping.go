@@ -99,7 +99,7 @@ func (i *Ingester) idle(l *tsdbInstance, now time.Time) bool {
 func (i *Ingester) closable(l *tsdbInstance) bool {
 	blocks := l.db.Blocks()
 	now := i.now()
-	if !i.idle(l, now) || l.oldestInMemory() != everythingShipped || len(l.blocks.unshipped(blocks)) > 0 {
+	if !i.idle(l, now) || l.oldestInMemory() != everythingShipped || len(l.blocks.Unshipped(blocks)) > 0 {
 		return false
 	}
 	due := int64(math.MaxInt64)
@@ -143,7 +143,7 @@ func (i *Ingester) shipAll(ctx context.Context) {
 				return nil
 			}
 			defer l.release()
-			if i.now().Before(l.blocks.nextShip()) {
+			if i.now().Before(l.blocks.NextShip()) {
 				return nil
 			}
 			if err := i.ship(ctx, l); err != nil && ctx.Err() == nil {

@@ -19,6 +19,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/health"
@@ -28,8 +29,7 @@ import (
 // Catalog says which blocks a tenant has in the bucket, takes new ones in, and remembers for queries what was lost: a
 // manifest.Owner.
 type Catalog interface {
-	Current(ctx context.Context, tenant string) (*manifest.Manifest, error)
-	Add(ctx context.Context, tenant string, b manifest.Block) (manifest.Added, error)
+	shipper.Catalog
 	RecordLostRange(ctx context.Context, tenant string, l manifest.LostRange) error
 	// NewestVersion returns the newest version that is known without asking the bucket, 0 for none.
 	NewestVersion(tenant string) uint64
@@ -47,7 +47,7 @@ type Ingester struct {
 	tenants         *tenants
 	wal             *wal.Syncer
 	free            *freeSpace
-	shipper         *shipper
+	shipper         *shipper.Shipper
 	tenantDeletions *tenantDeletions
 	gc              gcLimiter
 	history         seriesHistory
@@ -74,7 +74,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	i := &Ingester{
 		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
 		free:            newFreeSpace(cfg.Dir, cfg.MinFreeBytes, now),
-		shipper:         newShipper(bkt, catalog, cfg.Writer, now, log, reg),
+		shipper:         shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
 		tenantDeletions: newTenantDeletions(bkt),
 		compactionWake:  make(chan struct{}, 1), shipWake: make(chan struct{}, 1), deletionWake: make(chan struct{}, 1),
 	}
@@ -86,7 +86,6 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
 		Dir: cfg.Dir, OnCommit: cfg.WALSync == SyncCommit, OnError: i.syncFailed, Observe: i.tenants.observeTenants,
 	}, log, reg)
-	i.shipper.tracing = cfg.Tracing
 	if reg != nil {
 		if err := reg.Register(newCollector(i)); err != nil {
 			return nil, fmt.Errorf("ingester: %w", err)

@@ -56,7 +56,7 @@ type inventoryRecord struct {
 	// OldestInMemory is the lowest timestamp that may be in no block.
 	OldestInMemory int64            `json:"oldest_in_memory"`
 	Blocks         []inventoryBlock `json:"blocks,omitempty"`
-	// Floor is localState.Floor.
+	// Floor is shipper.State.Floor.
 	Floor int64 `json:"floor"`
 	// RecordedAt is the time of the last change.
 	RecordedAt int64 `json:"recorded_at"`
@@ -236,7 +236,7 @@ func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryR
 	r = &inventoryRecord{
 		LogID:          l.logID,
 		OldestInMemory: l.oldestInMemory(), // It must be read before the blocks: see oldestUnshipped.
-		Floor:          l.blocks.deleted().Floor,
+		Floor:          l.blocks.Deleted().Floor,
 		RecordedAt:     l.tenant.ing.now().UnixMilli(),
 	}
 	if l.db.Head().NumSeries() == 0 {
@@ -244,14 +244,14 @@ func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryR
 	}
 	for _, b := range l.db.Blocks() {
 		meta := b.Meta()
-		_, listed := l.blocks.listedVersion(meta.ULID)
+		_, listed := l.blocks.ListedVersion(meta.ULID)
 		shipped := listed || slices.Contains(l.blocksAtOpen, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, true})
 		r.Blocks = append(r.Blocks, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, shipped})
 	}
 
 	for _, old := range previous.Blocks {
 		present := slices.ContainsFunc(r.Blocks, func(b inventoryBlock) bool { return b.ULID == old.ULID })
-		if !present && !l.blocks.wasReleased(old.ULID) {
+		if !present && !l.blocks.WasReleased(old.ULID) {
 			r.Blocks, vanished = append(r.Blocks, old), true
 		}
 	}

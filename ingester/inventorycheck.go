@@ -55,7 +55,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	if len(losses) > 0 {
 		floor = max(floor, t.ing.now().UnixMilli()) // Blocks may have been shipped after the record was written.
 	}
-	if err := t.blocks.raiseFloor(floor); err != nil {
+	if err := t.blocks.RaiseFloor(floor); err != nil {
 		return nil, err
 	}
 

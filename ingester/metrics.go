@@ -163,7 +163,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			longest = max(longest, head.MaxTime()-mint)
 		}
 		blocks += int64(len(local))
-		for _, b := range l.blocks.unshipped(local) {
+		for _, b := range l.blocks.Unshipped(local) {
 			unshipped++
 			age = max(age, c.ing.now().Sub(b.Meta().ULID.Timestamp()))
 		}

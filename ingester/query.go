@@ -105,7 +105,7 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 // bound rises; so the head is read first, the blocks after it. What moves before the head is read is found in the blocks,
 // what moves later was counted in the head. The querier is opened only after that, from the bound found here, and takes
 // whatever then holds the data. A sample that enters below the bound meanwhile was not acknowledged before the query
-// began. A block that is deleted before the querier opens is not missed in silence: localBlocks raises its floor and
+// began. A block that is deleted before the querier opens is not missed in silence: shipper.LocalBlocks raises its floor and
 // version, durably, before the block goes, and Held is read once the querier is open, so that it tells of every deletion
 // the querier could have suffered.
 func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
@@ -115,7 +115,7 @@ func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
 		lowest = min(lowest, head.MinOOOTime())
 	}
 	for _, b := range l.db.Blocks() {
-		if v, ok := l.blocks.listedVersion(b.Meta().ULID); !ok || v > version {
+		if v, ok := l.blocks.ListedVersion(b.Meta().ULID); !ok || v > version {
 			lowest = min(lowest, b.MinTime())
 		}
 	}
@@ -123,7 +123,7 @@ func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
 }
 
 func (l *tsdbInstance) heldNow() ingesterapi.Held {
-	deleted := l.blocks.deleted()
+	deleted := l.blocks.Deleted()
 	return ingesterapi.Held{
 		Floor: deleted.Floor, DeletedVersion: deleted.DeletedVersion,
 		NewestVersion: l.tenant.ing.catalog.NewestVersion(l.tenant.id),
@@ -132,7 +132,7 @@ func (l *tsdbInstance) heldNow() ingesterapi.Held {
 
 // checkQuarantine fails a query that touches a block which could not be read and was set aside, unless the bucket has it.
 func (l *tsdbInstance) checkQuarantine(mint, maxt int64) error {
-	for _, q := range l.blocks.lost() {
+	for _, q := range l.blocks.Lost() {
 		if maxt >= q.MinTime && mint < q.MaxTime {
 			return errkind.New(errkind.Corrupt, "local block %s of tenant %s cannot be read and is not known to be in the bucket: "+
 				"%s", q.ULID, l.tenant.id, q.Reason)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -111,7 +112,7 @@ func TestShippedUpToOverRestarts(t *testing.T) {
 // TestShippedUpToOfWhatCannotBeOpened: nothing is claimed of a tenant that is not to be read.
 func TestShippedUpToOfWhatCannotBeOpened(t *testing.T) {
 	f := idleFixture(t)
-	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", stateFileName), 0o777)) // a folder is no file
+	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", shipper.StateFileName), 0o777)) // a folder is no file
 	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", wal.DirName), 0o777))
 	f.start()
 	require.Zero(t, f.ShippedUpTo())

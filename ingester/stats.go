@@ -72,7 +72,7 @@ func (t *tenantDB) stats(now time.Time) TenantStats {
 	defer l.release()
 	blocks := l.db.Blocks()
 	s.Series = l.db.Head().NumSeries()
-	s.LocalBlocks, s.UnshippedBlocks = len(blocks), len(l.blocks.unshipped(blocks))
+	s.LocalBlocks, s.UnshippedBlocks = len(blocks), len(l.blocks.Unshipped(blocks))
 	if oldest := l.oldestInMemory(); oldest != everythingShipped {
 		s.OldestInMemory = time.UnixMilli(oldest).UTC()
 	}

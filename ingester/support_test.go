@@ -191,7 +191,7 @@ func (f *fixture) start() {
 	i, err := New(cfg, f.bkt, f.catalog, f.limits, f.clock.now,
 		slog.New(f.log), prometheus.NewRegistry())
 	require.NoError(f.t, err)
-	i.shipper.upload = fakeUpload
+	i.shipper.Upload = fakeUpload
 	f.Ingester = i
 	s := i.Service()
 	require.NoError(f.t, s.Start(context.Background()))

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb"
 
 	"github.com/duramendb/duramen/ingester/recovery"
+	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/tsdbmetrics"
 	"github.com/duramendb/duramen/ingester/tsdbquery"
 	"github.com/duramendb/duramen/internal/errkind"
@@ -54,7 +55,7 @@ type tenantDB struct {
 	// shippedUpTo is the last result of oldestUnshipped: everythingShipped for a new tenant, 0 for one that was found on disk, and 0
 	// from a failed write until the next open.
 	shippedUpTo atomic.Int64
-	blocks      *localBlocks // what is known of its blocks; only opens, of which there is one at a time, set it
+	blocks      *shipper.LocalBlocks // what is known of its blocks; only opens, of which there is one at a time, set it
 	inventory   inventoryFile
 	// unsynced is set when a sync of the logs failed, until an open wrote their newest segments anew.
 	unsynced atomic.Bool
@@ -75,7 +76,7 @@ type tsdbInstance struct {
 	db        *tsdb.DB
 	tsdbEpoch uint64
 	queriers  *tsdbquery.Opener
-	blocks    *localBlocks
+	blocks    *shipper.LocalBlocks
 	report    recovery.Report
 	// blocksAtOpen are the blocks in the inventory record that the open has found. It knows which of them
 	// were shipped before the manifest has been read.
@@ -237,15 +238,14 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, err
 	}
 	if t.blocks == nil {
-		blocks, err := openLocalBlocks(t.dir, ing.now, ing.cfg.BlockRetention)
+		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.cfg.ClockCheck, ing.cfg.BlockRetention)
 		if err != nil {
 			return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 		}
-		if blocks.damaged != nil {
+		if err := blocks.Corruption(); err != nil {
 			ing.log.Warn("record of deleted local blocks lost: older samples are read from the bucket", "tenant", t.id,
-				"err", blocks.damaged)
+				"err", err)
 		}
-		blocks.clock = ing.cfg.ClockCheck
 		t.blocks = blocks
 	}
 	walID, err := logID(t.dir)
@@ -262,7 +262,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
-	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.deletable, gate)
+	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.Deletable, gate)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
@@ -280,7 +280,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 	gate.head.Store(opened.DB.Head())
-	t.blocks.setQuarantined(opened.Report.Quarantined)
+	t.blocks.SetQuarantined(opened.Report.Quarantined)
 	l := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
 		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID,

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/ingester/shipper"
 	"github.com/duramendb/duramen/ingester/wal"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
@@ -259,11 +260,11 @@ func TestOneTenantsDamageIsItsOwn(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	f.stop()
-	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "bad", stateFileName), 0o777)) // a folder is no file
+	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "bad", shipper.StateFileName), 0o777)) // a folder is no file
 	f.start()
 	require.Len(t, f.read(), 1)
 	_, _, err := f.ChunkQuerier(t.Context(), "bad", all, 0, 1)
-	require.ErrorContains(t, err, stateFileName)
+	require.ErrorContains(t, err, shipper.StateFileName)
 	i := slices.IndexFunc(f.TenantStats(), func(s TenantStats) bool { return s.Tenant == "bad" })
 	require.Equal(t, "closed", f.TenantStats()[i].State)
 	require.NoError(t, f.Check(context.Background()))

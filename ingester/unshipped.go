@@ -33,7 +33,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	if oldest := l.oldestInMemory(); oldest != everythingShipped && u.Series > 0 {
 		u.Memory = ingesterapi.TimeRange{MinTime: oldest, MaxTime: max(oldest, l.maxTime.Load(), l.db.Head().MaxOOOTime()) + 1}
 	}
-	for _, b := range l.blocks.unshipped(l.db.Blocks()) {
+	for _, b := range l.blocks.Unshipped(l.db.Blocks()) {
 		m := b.Meta()
 		u.Blocks = append(u.Blocks, ingesterapi.LocalBlock{
 			TimeRange: ingesterapi.TimeRange{MinTime: m.MinTime, MaxTime: m.MaxTime},
@@ -43,7 +43,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	slices.SortFunc(u.Blocks, func(a, b ingesterapi.LocalBlock) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
-	for _, q := range l.blocks.lost() {
+	for _, q := range l.blocks.Lost() {
 		u.Damaged = append(u.Damaged, ingesterapi.LocalBlock{
 			TimeRange: ingesterapi.TimeRange{MinTime: q.MinTime, MaxTime: q.MaxTime}, ULID: q.ULID, Reason: q.Reason,
 		})

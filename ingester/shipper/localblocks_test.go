@@ -1,4 +1,4 @@
-package ingester
+package shipper
 
 import (
 	"errors"
@@ -24,17 +24,17 @@ import (
 func newTenantDir(t *testing.T, n int) (dir string, ledger tsdbtest.Ledger) {
 	t.Helper()
 	dir, ledger = tsdbtest.WriteBlocks(t, n)
-	require.NoError(t, fsutil.WriteJSON(filepath.Join(dir, stateFileName), localState{Floor: math.MinInt64}))
+	require.NoError(t, fsutil.WriteJSON(filepath.Join(dir, StateFileName), State{Floor: math.MinInt64}))
 	return dir, ledger
 }
 
 // openLocal opens dir with a TSDB that asks l what to delete.
-func openLocal(t *testing.T, dir string, now func() time.Time) (*tsdb.DB, *localBlocks) {
+func openLocal(t *testing.T, dir string, now func() time.Time) (*tsdb.DB, *LocalBlocks) {
 	t.Helper()
-	l, err := openLocalBlocks(dir, now, 12*time.Hour)
+	l, err := OpenLocalBlocks(dir, now, nil, 12*time.Hour)
 	require.NoError(t, err)
 	options := tsdbtest.Options()
-	options.BlocksToDelete = l.deletable
+	options.BlocksToDelete = l.Deletable
 	o, err := recovery.Open(t.Context(), recovery.Options{Dir: dir, TSDB: options, Log: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	o.DB.DisableCompactions()
@@ -51,13 +51,13 @@ func TestBlocksAreDeletedOnlyWhenOldAndListedForAnHour(t *testing.T) {
 	blocks, id := db.Blocks(), b.Meta().ULID
 	may := func(want bool, why string) {
 		t.Helper()
-		before := l.deleted().Floor
+		before := l.Deleted().Floor
 		if want {
-			require.Contains(t, l.deletable(blocks), id, why)
+			require.Contains(t, l.Deletable(blocks), id, why)
 			return
 		}
-		require.Empty(t, l.deletable(blocks), why)
-		require.Equal(t, before, l.deleted().Floor, "what is not deleted moves no floor")
+		require.Empty(t, l.Deletable(blocks), why)
+		require.Equal(t, before, l.Deleted().Floor, "what is not deleted moves no floor")
 	}
 	now = end.Add(48 * time.Hour)
 	may(false, "not listed")
@@ -73,7 +73,7 @@ func TestBlocksAreDeletedOnlyWhenOldAndListedForAnHour(t *testing.T) {
 	may(false, "the owner's clock says it is not yet an hour")
 	now = now.Add(2 * time.Hour)
 	l.setListed(id, 12, now)
-	v, ok := l.listedVersion(id)
+	v, ok := l.ListedVersion(id)
 	require.True(t, ok)
 	require.EqualValues(t, 9, v, "the first version counts")
 	may(true, "an hour by both clocks")
@@ -89,25 +89,25 @@ func TestFloorIsOnDiskBeforeABlockIsDeleted(t *testing.T) {
 	now := time.UnixMilli(tsdbtest.Start).Add(100 * time.Hour)
 	clock := func() time.Time { return now }
 	db, l := openLocal(t, dir, clock)
-	require.EqualValues(t, math.MinInt64, l.deleted().Floor)
-	require.Zero(t, l.deleted().DeletedVersion)
+	require.EqualValues(t, math.MinInt64, l.Deleted().Floor)
+	require.Zero(t, l.Deleted().DeletedVersion)
 	blocks := db.Blocks()
 	l.setListed(blocks[0].Meta().ULID, 3, time.Time{})
 	l.setListed(blocks[1].Meta().ULID, 2, time.Time{})
 	now = now.Add(time.Hour)
-	require.Len(t, l.deletable(blocks), 2)
+	require.Len(t, l.Deletable(blocks), 2)
 	want := blocks[1].Meta().MaxTime
 
 	// A crash here, before Prometheus removed anything: the floor is too high, never too low.
-	again, err := openLocalBlocks(dir, clock, 12*time.Hour)
+	again, err := OpenLocalBlocks(dir, clock, nil, 12*time.Hour)
 	require.NoError(t, err)
-	require.Equal(t, want, again.deleted().Floor)
-	require.EqualValues(t, 3, again.deleted().DeletedVersion)
-	_, ok := again.listedVersion(blocks[0].Meta().ULID)
+	require.Equal(t, want, again.Deleted().Floor)
+	require.EqualValues(t, 3, again.Deleted().DeletedVersion)
+	_, ok := again.ListedVersion(blocks[0].Meta().ULID)
 	require.False(t, ok, "a new process has to see the listing itself")
-	require.Len(t, again.unshipped(blocks), 3)
-	require.Empty(t, again.deletable(blocks))
-	require.Equal(t, want, again.deleted().Floor, "and the floor never falls")
+	require.Len(t, again.Unshipped(blocks), 3)
+	require.Empty(t, again.Deletable(blocks))
+	require.Equal(t, want, again.Deleted().Floor, "and the floor never falls")
 }
 
 func TestNothingIsDeletedWhenTheFloorCannotBeWritten(t *testing.T) {
@@ -117,15 +117,15 @@ func TestNothingIsDeletedWhenTheFloorCannotBeWritten(t *testing.T) {
 	l.setListed(db.Blocks()[0].Meta().ULID, 3, time.Time{})
 	now = now.Add(2 * time.Hour)
 	path := l.path
-	l.path = filepath.Join(dir, "none", stateFileName)
-	require.Empty(t, l.deletable(db.Blocks()))
+	l.path = filepath.Join(dir, "none", StateFileName)
+	require.Empty(t, l.Deletable(db.Blocks()))
 	require.Error(t, l.err())
 	l.path = path
-	require.Len(t, l.deletable(db.Blocks()), 1)
+	require.Len(t, l.Deletable(db.Blocks()), 1)
 	require.NoError(t, l.err())
-	again, err := openLocalBlocks(dir, l.now, 12*time.Hour)
+	again, err := OpenLocalBlocks(dir, l.now, nil, 12*time.Hour)
 	require.NoError(t, err)
-	require.Equal(t, l.deleted().Floor, again.deleted().Floor)
+	require.Equal(t, l.Deleted().Floor, again.Deleted().Floor)
 }
 
 func TestStockDeletesWhatItIsTold(t *testing.T) {
@@ -144,16 +144,16 @@ func TestStockDeletesWhatItIsTold(t *testing.T) {
 	dirs, err := recovery.BlockDirs(dir)
 	require.NoError(t, err)
 	require.Len(t, dirs, 2)
-	require.Equal(t, tsdbtest.Start+2*7_200_000, l.deleted().Floor)
+	require.Equal(t, tsdbtest.Start+2*7_200_000, l.Deleted().Floor)
 	for series, samples := range tsdbtest.ReadAll(t, db) {
 		for ts := range samples {
-			require.GreaterOrEqual(t, ts, l.deleted().Floor, series)
+			require.GreaterOrEqual(t, ts, l.Deleted().Floor, series)
 			delete(ledger[series], ts)
 		}
 	}
 	for _, samples := range ledger {
 		for ts := range samples {
-			require.Less(t, ts, l.deleted().Floor, "everything at or above the floor is held")
+			require.Less(t, ts, l.Deleted().Floor, "everything at or above the floor is held")
 		}
 	}
 	l.relist(&manifest.Manifest{}, db.Blocks())
@@ -162,15 +162,15 @@ func TestStockDeletesWhatItIsTold(t *testing.T) {
 
 func TestDamagedStateFileIsNotTakenForNone(t *testing.T) {
 	dir := t.TempDir()
-	require.NoError(t, os.WriteFile(filepath.Join(dir, stateFileName), nil, 0o666))
-	l, err := openLocalBlocks(dir, func() time.Time { return time.UnixMilli(7) }, time.Hour)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, StateFileName), nil, 0o666))
+	l, err := OpenLocalBlocks(dir, func() time.Time { return time.UnixMilli(7) }, nil, time.Hour)
 	require.NoError(t, err)
-	require.ErrorContains(t, l.damaged, stateFileName)
-	require.EqualValues(t, 7, l.deleted().Floor)
+	require.ErrorContains(t, l.Corruption(), StateFileName)
+	require.EqualValues(t, 7, l.Deleted().Floor)
 }
 
 func TestDeletableIsSafeForConcurrentUse(t *testing.T) {
-	l, err := openLocalBlocks(t.TempDir(), time.Now, time.Hour)
+	l, err := OpenLocalBlocks(t.TempDir(), time.Now, nil, time.Hour)
 	require.NoError(t, err)
 	done := make(chan struct{})
 	go func() {
@@ -180,9 +180,9 @@ func TestDeletableIsSafeForConcurrentUse(t *testing.T) {
 		}
 	}()
 	for range 1000 {
-		l.deletable(nil)
-		l.deleted()
-		l.listedVersion(ulid.ULID{})
+		l.Deletable(nil)
+		l.Deleted()
+		l.ListedVersion(ulid.ULID{})
 	}
 	<-done
 }
@@ -190,7 +190,7 @@ func TestDeletableIsSafeForConcurrentUse(t *testing.T) {
 // A deletion of blocks whose traces find no room on the volume does not begin.
 func TestFloorOnAFullVolume(t *testing.T) {
 	root := tsdbtest.SmallVolume(t, 1<<20)
-	l, err := openLocalBlocks(root, time.Now, time.Hour)
+	l, err := OpenLocalBlocks(root, time.Now, nil, time.Hour)
 	require.NoError(t, err)
 	full, err := os.Create(filepath.Join(root, "full"))
 	require.NoError(t, err)
@@ -198,7 +198,7 @@ func TestFloorOnAFullVolume(t *testing.T) {
 		_, err = full.Write(make([]byte, 4096))
 	}
 	require.ErrorIs(t, errors.Join(err, full.Close()), unix.ENOSPC)
-	require.ErrorIs(t, l.write(localState{Floor: 5}), unix.ENOSPC)
+	require.ErrorIs(t, l.write(State{Floor: 5}), unix.ENOSPC)
 	left, err := filepath.Glob(filepath.Join(root, ".*tmp*"))
 	require.NoError(t, err)
 	require.Empty(t, left)

@@ -1,4 +1,4 @@
-package ingester
+package shipper
 
 import (
 	"errors"
@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// stateFileName is where a tenant's folder keeps what must outlive the blocks that were deleted.
-	stateFileName = "duramen.json"
+	// StateFileName is where a tenant's folder keeps what must outlive the blocks that were deleted.
+	StateFileName = "duramen.json"
 
 	// listedBeforeDelete is how long the manifest must have listed a block before the local copy may go: queries that
 	// pinned an older manifest, and queriers that learn of versions late, are over by then.
@@ -31,9 +31,9 @@ const (
 	maxReleased = 64
 )
 
-// localBlocks knows which of a tenant's local blocks the manifest lists, decides which may be deleted, and remembers
+// LocalBlocks knows which of a tenant's local blocks the manifest lists, decides which may be deleted, and remembers
 // for ever what was: the floor that its answers to queriers carry. Safe for concurrent use.
-type localBlocks struct {
+type LocalBlocks struct {
 	path      string
 	now       func() time.Time
 	clock     wallclock.Check
@@ -42,7 +42,7 @@ type localBlocks struct {
 	damaged error // why state was not read and is a guess; set once
 
 	mu      sync.Mutex
-	state   localState
+	state   State
 	failure error // of the last attempt to write state; blocks stay until one succeeds
 	listed  map[ulid.ULID]listing
 	// shipDelay is the pause after a ship that failed, 0 when the last one did not, and nextAttempt when it is over.
@@ -54,7 +54,8 @@ type localBlocks struct {
 	released []ulid.ULID
 }
 
-type localState struct {
+// State describes the local blocks that were deleted. It is the content of the state file.
+type State struct {
 	// Floor is the highest end of a deleted block, in milliseconds.
 	Floor int64 `json:"floor"`
 	// DeletedVersion is the highest manifest version that was the first to list a deleted block.
@@ -68,14 +69,14 @@ type listing struct {
 	at, seen time.Time
 }
 
-// openLocalBlocks reads <dir>/duramen.json. retention is how old a block's newest sample must be before it may go.
+// OpenLocalBlocks reads <dir>/duramen.json. retention is how old a block's newest sample must be before it may go.
 //
 // Where the file is missing or damaged the floor is the present, so that queries ask the bucket for all that came before: a
 // disk may have been lost, and the bucket has blocks then that this ingester does not know. What the bucket does not have is
 // answered from here all the same.
-func openLocalBlocks(dir string, now func() time.Time, retention time.Duration) (*localBlocks, error) {
-	l := &localBlocks{
-		path: filepath.Join(dir, stateFileName), now: now, retention: retention, listed: map[ulid.ULID]listing{},
+func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, retention time.Duration) (*LocalBlocks, error) {
+	l := &LocalBlocks{
+		path: filepath.Join(dir, StateFileName), now: now, clock: clock, retention: retention, listed: map[ulid.ULID]listing{},
 	}
 	err := fsutil.ReadJSON(l.path, &l.state)
 	if err == nil {
@@ -86,13 +87,17 @@ func openLocalBlocks(dir string, now func() time.Time, retention time.Duration) 
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	return l, l.write(localState{Floor: now().UnixMilli()})
+	return l, l.write(State{Floor: now().UnixMilli()})
 }
 
-// deletable is a tsdb.BlocksToDeleteFunc: Prometheus deletes the blocks it names. Their traces are on disk before it
+// Corruption returns the reason why OpenLocalBlocks could not decode the state file, or nil.
+// If it is not nil, the file was replaced and the floor is the time of that call.
+func (l *LocalBlocks) Corruption() error { return l.damaged }
+
+// Deletable is a tsdb.BlocksToDeleteFunc: Prometheus deletes the blocks it names. Their traces are on disk before it
 // returns; a crash before Prometheus deleted them leaves a floor that is too high, which costs queriers a detour to the
 // bucket and nothing else. When the traces cannot be written it names no block, and err says why.
-func (l *localBlocks) deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
+func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now, next := l.now(), l.state
@@ -122,8 +127,8 @@ func (l *localBlocks) deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	return out
 }
 
-// wasReleased reports whether deletable has recently allowed the deletion of a block.
-func (l *localBlocks) wasReleased(id ulid.ULID) bool {
+// WasReleased reports whether deletable has recently allowed the deletion of a block.
+func (l *LocalBlocks) WasReleased(id ulid.ULID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Contains(l.released, id)
@@ -135,23 +140,23 @@ func (g listing) longEnough(now time.Time) bool {
 }
 
 // write changes the state, then the file. After an error the file may hold either, and the higher one counts.
-func (l *localBlocks) write(next localState) error {
+func (l *LocalBlocks) write(next State) error {
 	l.state = next
 	return fsutil.WriteJSON(l.path, next)
 }
 
-// raiseFloor durably raises the floor, for blocks that are missing from this disk.
-func (l *localBlocks) raiseFloor(floor int64) error {
+// RaiseFloor durably raises the floor, for blocks that are missing from this disk.
+func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if floor <= l.state.Floor {
 		return nil
 	}
-	return l.write(localState{Floor: floor, DeletedVersion: l.state.DeletedVersion})
+	return l.write(State{Floor: floor, DeletedVersion: l.state.DeletedVersion})
 }
 
 // err returns why the last attempt to delete blocks could not begin, nil when it could.
-func (l *localBlocks) err() error {
+func (l *LocalBlocks) err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.failure
@@ -159,7 +164,7 @@ func (l *localBlocks) err() error {
 
 // setListed notes that manifest version lists the block since at, the owner's clock; the zero time is unknown. A block
 // known as listed keeps its lower version and its earlier time.
-func (l *localBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
+func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if old, ok := l.listed[id]; ok && old.version <= version {
@@ -170,7 +175,7 @@ func (l *localBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 
 // relist notes which of the local blocks a manifest lists, by name or as a source of another, and forgets all others. A block in
 // quarantine counts as listed once its traces are on disk, like those of a deleted one: its folder may be removed by hand.
-func (l *localBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
+func (l *LocalBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 	known := make(map[ulid.ULID]listing, len(m.Blocks))
 	note := func(id ulid.ULID, version uint64, at int64) {
 		if old, ok := known[id]; !ok || version < old.version {
@@ -209,7 +214,7 @@ func (l *localBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 		g, ok := l.listed[q.ULID]
 		if !ok && m.Knows(q.ULID) && end != math.MaxInt64 {
 			g = known[q.ULID]
-			l.failure = l.write(localState{
+			l.failure = l.write(State{
 				Floor: max(l.state.Floor, end), DeletedVersion: max(l.state.DeletedVersion, g.version),
 			})
 			ok = l.failure == nil
@@ -221,8 +226,8 @@ func (l *localBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 	l.listed = listed
 }
 
-// setQuarantined notes which blocks an open found in quarantine. They are lost until relist has raised the floor above them.
-func (l *localBlocks) setQuarantined(blocks []recovery.QuarantinedBlock) {
+// SetQuarantined notes which blocks an open found in quarantine. They are lost until relist has raised the floor above them.
+func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.quarantined = blocks
@@ -231,8 +236,8 @@ func (l *localBlocks) setQuarantined(blocks []recovery.QuarantinedBlock) {
 	}
 }
 
-// lost returns the blocks in quarantine that the bucket is not known to have.
-func (l *localBlocks) lost() []recovery.QuarantinedBlock {
+// Lost returns the blocks in quarantine that the bucket is not known to have.
+func (l *LocalBlocks) Lost() []recovery.QuarantinedBlock {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(l.quarantined), func(q recovery.QuarantinedBlock) bool {
@@ -241,25 +246,25 @@ func (l *localBlocks) lost() []recovery.QuarantinedBlock {
 	})
 }
 
-// listedVersion returns the first manifest version known to list the block or what covers it.
-func (l *localBlocks) listedVersion(id ulid.ULID) (uint64, bool) {
+// ListedVersion returns the first manifest version known to list the block or what covers it.
+func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	g, ok := l.listed[id]
 	return g.version, ok
 }
 
-// deleted returns what was deleted here: every sample accepted with t ≥ Floor is still held, and no block is gone that a later
+// Deleted returns what was deleted here: every sample accepted with t ≥ Floor is still held, and no block is gone that a later
 // manifest than DeletedVersion was the first to list. Ask after the querier was opened: both are on disk before the first block
 // goes.
-func (l *localBlocks) deleted() localState {
+func (l *LocalBlocks) Deleted() State {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.state
 }
 
-// unshipped returns the blocks that the manifest is not known to list, in the order given.
-func (l *localBlocks) unshipped(blocks []*tsdb.Block) []*tsdb.Block {
+// Unshipped returns the blocks that the manifest is not known to list, in the order given.
+func (l *LocalBlocks) Unshipped(blocks []*tsdb.Block) []*tsdb.Block {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var out []*tsdb.Block
@@ -271,19 +276,19 @@ func (l *localBlocks) unshipped(blocks []*tsdb.Block) []*tsdb.Block {
 	return out
 }
 
-func (l *localBlocks) noteShip(err error) {
+func (l *LocalBlocks) noteShip(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {
 		l.shipDelay, l.nextAttempt = 0, time.Time{}
 		return
 	}
-	l.shipDelay = min(max(2*l.shipDelay, minShipBackoff), maxShipBackoff)
+	l.shipDelay = min(max(2*l.shipDelay, MinBackoff), MaxBackoff)
 	l.nextAttempt = l.now().Add(l.shipDelay)
 }
 
-// nextShip returns when a tenant whose last ship failed should be tried again, the zero time for now.
-func (l *localBlocks) nextShip() time.Time {
+// NextShip returns when a tenant whose last ship failed should be tried again, the zero time for now.
+func (l *LocalBlocks) NextShip() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.nextAttempt

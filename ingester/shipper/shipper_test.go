@@ -1,4 +1,4 @@
-package ingester
+package shipper
 
 import (
 	"bytes"
@@ -21,6 +21,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
+
+func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
 var errBucketDown = errors.New("bucket is down")
 
@@ -76,13 +78,13 @@ func (b *failingBucket) Delete(ctx context.Context, keys ...string) error {
 const shipTenant = "team-a"
 
 // shipWith makes a shipper as a new process would: with a manifest owner that has to read the bucket first.
-func shipWith(bkt bucket.Bucket, now func() time.Time) (*shipper, *manifest.Owner) {
+func shipWith(bkt bucket.Bucket, now func() time.Time) (*Shipper, *manifest.Owner) {
 	owner := manifest.NewOwner(bkt, now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
-	return newShipper(bkt, owner, "ingester-1", now, slog.New(slog.DiscardHandler), prometheus.NewRegistry()), owner
+	return New(bkt, owner, "ingester-1", nil, now, slog.New(slog.DiscardHandler), prometheus.NewRegistry()), owner
 }
 
 // requireShipped checks that the manifest, read anew, lists each block once and that the bucket holds them whole.
-func requireShipped(t *testing.T, bkt bucket.Bucket, l *localBlocks, blocks []*tsdb.Block) {
+func requireShipped(t *testing.T, bkt bucket.Bucket, l *LocalBlocks, blocks []*tsdb.Block) {
 	t.Helper()
 	_, owner := shipWith(bkt, time.Now)
 	m, err := owner.Current(t.Context(), shipTenant)
@@ -98,11 +100,11 @@ func requireShipped(t *testing.T, bkt bucket.Bucket, l *localBlocks, blocks []*t
 		require.Equal(t, b.Meta().Stats.NumSamples, listed[id].Samples)
 		require.Equal(t, "ingester-1", listed[id].Writer)
 		require.NoError(t, block.Verify(t.Context(), bkt, shipTenant, id))
-		version, ok := l.listedVersion(id)
+		version, ok := l.ListedVersion(id)
 		require.True(t, ok)
 		require.Equal(t, listed[id].AddedVersion, version)
 	}
-	require.Empty(t, l.unshipped(blocks))
+	require.Empty(t, l.Unshipped(blocks))
 }
 
 func TestShip(t *testing.T) {
@@ -110,25 +112,25 @@ func TestShip(t *testing.T) {
 	db, l := openLocal(t, dir, time.Now)
 	bkt := bucket.NewInMemory()
 	s, owner := shipWith(bkt, time.Now)
-	require.Len(t, l.unshipped(db.Blocks()), 3)
-	require.NoError(t, s.ship(t.Context(), shipTenant, l, db.Blocks()))
+	require.Len(t, l.Unshipped(db.Blocks()), 3)
+	require.NoError(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()))
 	requireShipped(t, bkt, l, db.Blocks())
-	require.Zero(t, l.nextShip())
+	require.Zero(t, l.NextShip())
 	before, err := owner.Current(t.Context(), shipTenant)
 	require.NoError(t, err)
-	require.NoError(t, s.ship(t.Context(), shipTenant, l, db.Blocks()))
+	require.NoError(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()))
 	after, err := owner.Current(t.Context(), shipTenant)
 	require.NoError(t, err)
 	require.Equal(t, before.Version, after.Version, "shipping again changes nothing")
 
 	// A restart knows nothing and learns it from the manifest, without an upload.
-	again, err := openLocalBlocks(dir, time.Now, 12*time.Hour)
+	again, err := OpenLocalBlocks(dir, time.Now, nil, 12*time.Hour)
 	require.NoError(t, err)
 	s, _ = shipWith(bkt, time.Now)
-	s.upload = func(context.Context, bucket.Bucket, string, string, string) (manifest.Block, error) {
+	s.Upload = func(context.Context, bucket.Bucket, string, string, string) (manifest.Block, error) {
 		return manifest.Block{}, errors.New("uploaded what the manifest lists")
 	}
-	require.NoError(t, s.ship(t.Context(), shipTenant, again, db.Blocks()))
+	require.NoError(t, s.Ship(t.Context(), shipTenant, again, db.Blocks()))
 	requireShipped(t, bkt, again, db.Blocks())
 }
 
@@ -144,9 +146,9 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 
 	count := &failingBucket{Bucket: bucket.NewInMemory(), fail: never}
 	s, _ := shipWith(count, clock)
-	l, err := openLocalBlocks(t.TempDir(), clock, 12*time.Hour)
+	l, err := OpenLocalBlocks(t.TempDir(), clock, nil, 12*time.Hour)
 	require.NoError(t, err)
-	require.NoError(t, s.ship(t.Context(), shipTenant, l, blocks))
+	require.NoError(t, s.Ship(t.Context(), shipTenant, l, blocks))
 	require.Greater(t, count.calls, 8)
 
 	for n := range count.calls {
@@ -158,25 +160,25 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 					}}
 					s, _ := shipWith(bkt, clock)
 					state := t.TempDir()
-					l, err := openLocalBlocks(state, clock, 12*time.Hour)
+					l, err := OpenLocalBlocks(state, clock, nil, 12*time.Hour)
 					require.NoError(t, err)
-					err = s.ship(t.Context(), shipTenant, l, blocks)
+					err = s.Ship(t.Context(), shipTenant, l, blocks)
 					// The failed call may have been one that can be done without, or one that was settled by reading.
 					if err != nil {
 						require.ErrorContains(t, err, shipTenant)
-						require.Equal(t, clock().Add(minShipBackoff), l.nextShip())
-						require.NotEmpty(t, l.unshipped(blocks))
+						require.Equal(t, clock().Add(MinBackoff), l.NextShip())
+						require.NotEmpty(t, l.Unshipped(blocks))
 					}
-					require.Empty(t, l.deletable(blocks), "not listed for an hour")
+					require.Empty(t, l.Deletable(blocks), "not listed for an hour")
 					if restart {
 						s, _ = shipWith(bkt, clock)
-						l, err = openLocalBlocks(state, clock, 12*time.Hour)
+						l, err = OpenLocalBlocks(state, clock, nil, 12*time.Hour)
 						require.NoError(t, err)
 					}
-					require.NoError(t, s.ship(t.Context(), shipTenant, l, blocks))
-					require.Zero(t, l.nextShip())
+					require.NoError(t, s.Ship(t.Context(), shipTenant, l, blocks))
+					require.Zero(t, l.NextShip())
 					requireShipped(t, bkt, l, blocks)
-					require.Empty(t, l.deletable(blocks))
+					require.Empty(t, l.Deletable(blocks))
 				})
 			}
 		}
@@ -189,17 +191,17 @@ func TestOneBadBlockDoesNotStopTheOthers(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	s, _ := shipWith(bkt, time.Now)
 	bad := db.Blocks()[0].Meta().ULID
-	upload := s.upload
-	s.upload = func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
+	upload := s.Upload
+	s.Upload = func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
 		if bytes.Contains([]byte(dir), []byte(bad.String())) {
 			return manifest.Block{}, errBucketDown
 		}
 		return upload(ctx, bkt, tenant, dir, writer)
 	}
-	err := s.ship(t.Context(), shipTenant, l, db.Blocks())
+	err := s.Ship(t.Context(), shipTenant, l, db.Blocks())
 	require.ErrorIs(t, err, errBucketDown)
 	require.ErrorContains(t, err, bad.String())
-	left := l.unshipped(db.Blocks())
+	left := l.Unshipped(db.Blocks())
 	require.Len(t, left, 1)
 	require.Equal(t, bad, left[0].Meta().ULID)
 }
@@ -213,14 +215,14 @@ func TestShipPausesLongerEachTime(t *testing.T) {
 	s, _ := shipWith(&failingBucket{Bucket: bucket.NewInMemory(), fail: down}, clock)
 	var pauses []time.Duration
 	for range 10 {
-		require.Error(t, s.ship(t.Context(), shipTenant, l, db.Blocks()))
-		pauses = append(pauses, l.nextShip().Sub(now))
+		require.Error(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()))
+		pauses = append(pauses, l.NextShip().Sub(now))
 	}
-	require.Equal(t, minShipBackoff, pauses[0])
-	require.Equal(t, 2*minShipBackoff, pauses[1])
-	require.Equal(t, maxShipBackoff, pauses[9])
+	require.Equal(t, MinBackoff, pauses[0])
+	require.Equal(t, 2*MinBackoff, pauses[1])
+	require.Equal(t, MaxBackoff, pauses[9])
 	l.noteShip(nil)
-	require.Zero(t, l.nextShip())
+	require.Zero(t, l.NextShip())
 }
 
 func TestCancelledShipStops(t *testing.T) {
@@ -228,13 +230,13 @@ func TestCancelledShipStops(t *testing.T) {
 	db, l := openLocal(t, dir, time.Now)
 	s, _ := shipWith(bucket.NewInMemory(), time.Now)
 	ctx, cancel := context.WithCancel(t.Context())
-	upload := s.upload
-	s.upload = func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
+	upload := s.Upload
+	s.Upload = func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
 		defer cancel()
 		return upload(ctx, bkt, tenant, dir, writer)
 	}
-	require.ErrorIs(t, s.ship(ctx, shipTenant, l, db.Blocks()), context.Canceled)
-	require.NotEmpty(t, l.unshipped(db.Blocks()))
+	require.ErrorIs(t, s.Ship(ctx, shipTenant, l, db.Blocks()), context.Canceled)
+	require.NotEmpty(t, l.Unshipped(db.Blocks()))
 }
 
 func TestRelistKnowsBlocksInsideOthers(t *testing.T) {
@@ -254,11 +256,11 @@ func TestRelistKnowsBlocksInsideOthers(t *testing.T) {
 	}
 	l.relist(m, db.Blocks())
 	for i, want := range []uint64{4, 6, 9} {
-		got, ok := l.listedVersion(ids[i])
+		got, ok := l.ListedVersion(ids[i])
 		require.True(t, ok)
 		require.Equal(t, want, got)
 	}
-	require.Len(t, l.unshipped(db.Blocks()), 1)
+	require.Len(t, l.Unshipped(db.Blocks()), 1)
 	l.relist(&manifest.Manifest{Version: 10}, db.Blocks())
-	require.Len(t, l.unshipped(db.Blocks()), 4, "a manifest that lost them gets them again")
+	require.Len(t, l.Unshipped(db.Blocks()), 4, "a manifest that lost them gets them again")
 }

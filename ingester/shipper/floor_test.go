@@ -1,4 +1,4 @@
-package ingester
+package shipper
 
 import (
 	"os"
@@ -14,9 +14,9 @@ import (
 func TestFloorOfANewFolder(t *testing.T) {
 	now := time.Now()
 	floor := func(dir string) int64 {
-		l, err := openLocalBlocks(dir, func() time.Time { return now }, time.Hour)
+		l, err := OpenLocalBlocks(dir, func() time.Time { return now }, nil, time.Hour)
 		require.NoError(t, err)
-		return l.deleted().Floor
+		return l.Deleted().Floor
 	}
 	for what, file := range map[string]string{
 		"noted": "since", "cut off": ".since.tmp-17", "of a version that noted no floor": "wal",

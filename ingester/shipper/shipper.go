@@ -1,0 +1,139 @@
+// Package shipper uploads the local blocks of an ingester to the bucket and adds them to the tenant's
+// manifest. It also decides when a local block may be deleted, and durably records which time range
+// the deleted blocks covered, so that queries read that range from the bucket.
+package shipper
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/prometheus/tsdb"
+
+	"github.com/duramendb/duramen/chunkstore/block"
+	"github.com/duramendb/duramen/chunkstore/bucket"
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/tracing"
+)
+
+const (
+	// MinBackoff and MaxBackoff bound the pause after a failed ship; it doubles in between. Five minutes is short
+	// beside the 12 h for which blocks are kept, and thousands of tenants at that pace do not keep a store down.
+	MinBackoff = 5 * time.Second
+	MaxBackoff = 5 * time.Minute
+)
+
+// Catalog reads and extends the manifests of tenants. *manifest.Owner implements it.
+type Catalog interface {
+	Current(ctx context.Context, tenant string) (*manifest.Manifest, error)
+	Add(ctx context.Context, tenant string, b manifest.Block) (manifest.Added, error)
+}
+
+// Shipper copies local blocks to the bucket and has them listed. It keeps no record of its own: the manifest alone says
+// what is shipped, so a restart at any point repeats at most one upload. Safe for concurrent use by several tenants.
+type Shipper struct {
+	// Upload copies the block in dir to the bucket, meta.json last. It must be idempotent. New sets it
+	// to block.Upload, and tests replace it.
+	Upload func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error)
+
+	bkt               bucket.Bucket
+	catalog           Catalog
+	writer            string
+	tracing           *tracing.Provider // nil: none
+	now               func() time.Time
+	log               *slog.Logger
+	shipped, failures prometheus.Counter
+}
+
+// New starts nothing. writer goes into duramen.writer of each block's meta.json.
+func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Provider, now func() time.Time,
+	log *slog.Logger, reg prometheus.Registerer,
+) *Shipper {
+	return &Shipper{
+		bkt: bkt, catalog: catalog, Upload: block.Upload, writer: writer, tracing: tracer, now: now, log: log,
+		shipped: promauto.With(reg).NewCounter(prometheus.CounterOpts{
+			Name: "duramen_ingester_blocks_shipped_total",
+			Help: "Local blocks that were uploaded and are listed by the manifest. No rise for hours under load means that " +
+				"blocks stay on this disk.",
+		}),
+		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
+			Name: "duramen_ingester_block_ship_failures_total",
+			Help: "Attempts to ship a tenant's blocks that failed at least in part and will be repeated. A steady rise " +
+				"means that the bucket is unreachable: local blocks pile up.",
+		}),
+	}
+}
+
+// Ship brings l up to date with the tenant's manifest, uploads every block that it does not list, oldest first, and
+// adds it. An error of one block does not stop the others; all are returned. Repeat it for ever, not before
+// l.NextShip. One call a tenant at a time; blocks must not be closed meanwhile.
+func (s *Shipper) Ship(ctx context.Context, tenantID string, l *LocalBlocks, blocks []*tsdb.Block) error {
+	err := errors.Join(s.shipAll(ctx, tenantID, l, blocks), l.err())
+	l.noteShip(err)
+	if err != nil {
+		s.failures.Inc()
+		return fmt.Errorf("ship blocks of tenant %s: %w", tenantID, err)
+	}
+	return nil
+}
+
+func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, blocks []*tsdb.Block) error {
+	if len(blocks) == 0 && len(l.Lost()) == 0 {
+		return nil
+	}
+	m, err := s.catalog.Current(ctx, tenantID)
+	if err != nil {
+		return err
+	}
+	l.relist(m, blocks)
+	todo := l.Unshipped(blocks)
+	slices.SortFunc(todo, func(a, b *tsdb.Block) int { return cmp.Compare(a.MinTime(), b.MinTime()) })
+	var errs []error
+	for _, b := range todo {
+		if ctx.Err() != nil {
+			return errors.Join(append(errs, ctx.Err())...)
+		}
+		if err := s.shipOne(ctx, tenantID, l, b); err != nil {
+			errs = append(errs, fmt.Errorf("block %s: %w", b.Meta().ULID, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (s *Shipper) shipOne(ctx context.Context, tenantID string, l *LocalBlocks, b *tsdb.Block) (err error) {
+	begin, id := s.now(), b.Meta().ULID
+	ctx, span := s.tracing.Task(ctx, "ingester.ship")
+	defer func() {
+		if span.Recording() {
+			span.String("tenant", tenantID)
+			span.String("block", id.String())
+			span.Int("bytes", b.Size())
+		}
+		span.Fail(err)
+		span.End()
+	}()
+	entry, err := s.Upload(ctx, s.bkt, tenantID, b.Dir(), s.writer)
+	if err != nil {
+		return err
+	}
+	addCtx, addSpan := tracing.Start(ctx, "manifest.add")
+	added, err := s.catalog.Add(addCtx, tenantID, entry)
+	addSpan.Int("version", int64(added.Version))
+	addSpan.Fail(err)
+	addSpan.End()
+	if err != nil {
+		return err
+	}
+	l.setListed(id, added.Version, time.Time{})
+	s.shipped.Inc()
+	s.log.Info("block shipped", "tenant", tenantID, "block", id, "mint", entry.MinTime, "maxt", entry.MaxTime,
+		"bytes", entry.SizeBytes, "sidecar_bytes", entry.SeriesIndexBytes, "version", added.Version, "covered", added.Covered,
+		"duration", s.now().Sub(begin))
+	return nil
+}
