@@ -163,10 +163,8 @@ web: ## the web pages, web/src → web/dist; needs Node and npm, as nothing else
 	@echo "== web"
 	cd web && npm ci --ignore-scripts && npm run build
 
-size: ## lines of Go without tests and generated files, in all and by top folder
-	@git ls-files '*.go' | grep -v _test.go | { xargs grep -L '^// Code generated .* DO NOT EDIT' || true; } | xargs wc -l \
-		| awk '$$2 != "total" { split($$2, at, "/"); n[at[1]] += $$1; n["in all"] += $$1 } \
-			END { for (top in n) printf "%7d %s\n", n[top], top }' | sort -rn
+size: ## lines of product code, in total and by top-level directory
+	@cd internal/structure && $(GO) test -vet=off -run '^TestPrintSize$$' -size | grep -v -E '^(PASS|ok)'
 
 fmt: $(TOOLS) ## format all code and its imports
 	$(BIN)/golangci-lint fmt

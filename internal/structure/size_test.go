@@ -1,0 +1,59 @@
+package structure
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var printSize = flag.Bool("size", false, "Print the lines of product code, in total and by top-level directory.")
+
+// nonProductDirs hold code that only tests, benchmarks and deployment tools use.
+var nonProductDirs = []string{"test/", "loadtest/", "deploy/", "chunkstore/bucket/buckettest/"}
+
+// productLines returns the number of lines of product code in each directory, excluding its
+// subdirectories. Blank lines and comments do not count, so that a size limit never rewards dense code.
+// Tests, generated files and nonProductDirs do not count either.
+func productLines(t *testing.T) map[string]int {
+	t.Helper()
+	lines := map[string]int{}
+	files(t, func(file string, data []byte) {
+		if !strings.HasSuffix(file, ".go") || strings.HasSuffix(file, "_test.go") || generated(data) {
+			return
+		}
+		if slices.ContainsFunc(nonProductDirs, func(dir string) bool { return strings.HasPrefix(file, dir) }) {
+			return
+		}
+
+		for line := range strings.Lines(string(data)) {
+			if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "//") {
+				lines[path.Dir(file)]++
+			}
+		}
+	})
+	return lines
+}
+
+// TestPrintSize prints the report of `make size`.
+func TestPrintSize(t *testing.T) {
+	if !*printSize {
+		t.Skip("run `make size` to print the report")
+	}
+
+	sums := map[string]int{}
+	for dir, n := range productLines(t) {
+		top, _, _ := strings.Cut(dir, "/")
+		sums[top] += n
+		sums["total"] += n
+	}
+
+	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(sums[b], sums[a]), cmp.Compare(a, b)) }
+	for _, name := range slices.SortedFunc(maps.Keys(sums), largestFirst) {
+		fmt.Printf("%7d %s\n", sums[name], name)
+	}
+}
