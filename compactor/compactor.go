@@ -1,7 +1,10 @@
-// Package compactor owns what becomes of a tenant's blocks in the bucket: they are merged, expire, and are rewritten without
-// deleted samples, each by one swap in the manifest after the outcome was verified. A failure concerns one job of one tenant, is
-// shown with its reason, and stops nothing else. Read package plan for what is to be done, package merge for how, and
-// docs/compaction.md for what it means to operators.
+// Package compactor maintains the blocks of each tenant in the bucket. It merges blocks, enforces
+// retention, rewrites blocks without deleted samples, and repairs corrupt blocks. Each change takes
+// effect through one atomic update of the tenant's manifest, after the output has been verified. A
+// failure affects only one job of one tenant and is shown in that tenant's status.
+//
+// New creates a Compactor, and Compactor.Service runs it. Package plan decides which jobs to run,
+// and package merge executes them.
 package compactor
 
 import (
@@ -32,30 +35,33 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Limits are the settings of one tenant. They are asked for at each use and may change.
+// Limits provides the per-tenant settings of the compactor. The compactor reads them on every use,
+// so they may change at runtime.
 type Limits interface {
-	// RetentionPeriod is how long samples are kept; 0 means for ever.
+	// RetentionPeriod returns how long samples are kept. 0 means forever.
 	RetentionPeriod(tenantID string) time.Duration
-	// ExpiryGrace is how long blocks stay that are beyond RetentionPeriod.
+	// ExpiryGrace returns how long blocks stay in the manifest after they exceed RetentionPeriod.
 	ExpiryGrace(tenantID string) time.Duration
-	// OutOfOrderWindow is how much older than a tenant's newest sample another may be.
+	// OutOfOrderWindow returns the maximum age of an accepted sample, relative to the tenant's
+	// newest sample.
 	OutOfOrderWindow(tenantID string) time.Duration
 }
 
-// Cluster is what the compactor has to know of other processes.
+// Cluster provides the compactor with tenant ownership and the state of the ingesters.
 type Cluster interface {
-	// Owner names the process that compacts the tenant and tells whether it is this one. The name is empty when none is known;
-	// then every process does.
+	// Owner returns the name of the process that compacts the tenant, and whether that is this
+	// process. If no owner is known, the name is empty and every process compacts the tenant.
 	Owner(tenantID string) (name string, here bool)
-	// ShippedUpTo is a time in milliseconds since the Unix epoch: the bucket has all samples before it that any ingester
-	// holds. It is math.MinInt64 when that is not known.
+	// ShippedUpTo returns the time before which all ingesters have uploaded all their samples, in
+	// milliseconds since the Unix epoch. It returns math.MinInt64 if that time is unknown.
 	ShippedUpTo() int64
-	// Replicas is how many ingesters hold each series.
+	// Replicas returns the replication factor, the number of ingesters that hold each series.
 	Replicas() int
 }
 
-// Compactor compacts the blocks of all tenants of this process. Several may work on one tenant: of two outputs for the same inputs
-// one gets into the manifest, and the other is deleted as an orphan.
+// Compactor compacts the blocks of the tenants that this process owns. It is safe for several
+// compactors to work on the same tenant. If two of them merge the same inputs, only one output
+// enters the manifest, and the other is deleted as an orphan.
 type Compactor struct {
 	cfg       Config
 	bkt       bucket.Bucket
@@ -66,26 +72,28 @@ type Compactor struct {
 	log       *slog.Logger
 	metrics   *metrics
 
-	// Tests replace these three.
+	// Tests replace these functions.
 	plan   func(*manifest.Manifest, time.Time, plan.Limits) *plan.Plan
 	merge  func(ctx context.Context, tenantID string, job merge.Job, progress *merge.Progress) (*merge.Result, error)
 	repair func(ctx context.Context, m *manifest.Manifest, damaged manifest.Block, cause error) error
 
-	damageSource DamageSource // nil when there is none
+	damageSource DamageSource // may be nil
 	scanWakeup   chan struct{}
-	listAt       time.Time // when the tenants are listed next; used by scanLoop
+	listAt       time.Time // time of the next tenant listing; used only by scanLoop
 
 	mu          sync.Mutex
 	tenants     map[string]*tenantState
 	changed     map[string]struct{} // tenants whose manifest this process has changed since their last scan
 	jobsBegun   uint64
-	jobsChanged chan struct{} // closed and replaced when there may be work, or a job has ended
-	// freedBytes is the size of the blocks that left early for a nearly full disk; their objects may be there until freedUntil.
+	jobsChanged chan struct{} // closed and replaced when new work may be available or a job has ended
+	// freedBytes is the total size of the blocks that were dropped early because the disk was
+	// nearly full. Their objects may still exist until freedUntil.
 	freedBytes int64
 	freedUntil time.Time
 }
 
-// New returns a compactor that does nothing yet. manifests has to be the owner by which this process changes manifests.
+// New returns a compactor that is not yet running. manifests must be the Owner through which this
+// process makes all manifest changes, so that the compactor notices them.
 func New(
 	cfg Config, bkt bucket.Bucket, manifests *manifest.Owner, limits Limits, cluster Cluster, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
@@ -104,17 +112,20 @@ func New(
 	return c, nil
 }
 
-// Service returns the service that scans and runs jobs. It is ready at once, with or without the bucket.
+// Service returns the service that scans tenants and runs jobs. It becomes ready immediately, even
+// if the bucket is unavailable.
 func (c *Compactor) Service() *service.Service {
 	return service.NewService("compactor", service.Phases{Starting: c.starting, Running: c.running})
 }
 
-// starting removes the files of jobs that were interrupted. A disk that cannot be written to fails jobs, not the start.
+// starting removes the scratch files of interrupted jobs. A failure is only logged, because an
+// unwritable disk should fail jobs and not the startup.
 func (c *Compactor) starting(context.Context) error {
-	entries, err := os.ReadDir(c.cfg.Dir) // which itself stays: it may be a link to a larger disk, or a mount point
+	entries, err := os.ReadDir(c.cfg.Dir) // Keep the directory itself, which may be a symlink or a mount point.
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	for _, e := range entries {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(c.cfg.Dir, e.Name())))
 	}
@@ -133,7 +144,8 @@ func (c *Compactor) running(ctx context.Context) error {
 	return g.Wait()
 }
 
-// noteChange is called for each version that this process writes. It does not block.
+// noteChange schedules a scan of the tenant. It is called for each manifest version that this
+// process writes, and it does not block.
 func (c *Compactor) noteChange(tenantID string, _ uint64) {
 	c.mu.Lock()
 	c.changed[tenantID] = struct{}{}
@@ -144,11 +156,12 @@ func (c *Compactor) noteChange(tenantID string, _ uint64) {
 	}
 }
 
-// Run scans a tenant now, retries everything that failed, and waits for no more late data. With wait it returns when no job is
-// left that may run; else when the jobs are known.
+// Run triggers the compaction of a tenant now. It retries all failed jobs and stops waiting for
+// further late data. If wait is true, Run returns once no runnable job remains. Otherwise it
+// returns as soon as the jobs are planned.
 //
-// The kind of the error is NotFound for a tenant that never had a block, and Misdirected for one that another process, which is
-// named, compacts.
+// The error kind is NotFound if the tenant never had a block. It is Misdirected if another process
+// owns the tenant, and the message then includes that process.
 func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (TenantStatus, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return TenantStatus{}, errkind.Wrap(errkind.Invalid, err)
@@ -156,6 +169,7 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 	if owner, here := c.cluster.Owner(tenantID); !here {
 		return TenantStatus{}, errkind.New(errkind.Misdirected, "tenant %s is looked after by %s: ask there", tenantID, owner)
 	}
+
 	m, err := c.manifests.Refresh(ctx, tenantID)
 	if err != nil {
 		return TenantStatus{}, err
@@ -163,12 +177,14 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 	if m.Version == 0 {
 		return TenantStatus{}, errkind.New(errkind.NotFound, "tenant %s has no blocks in the bucket", tenantID)
 	}
+
 	c.mu.Lock()
 	t := c.tenant(tenantID)
 	clear(t.failures)
 	t.dontWait = true
 	c.mu.Unlock()
 	c.scan(ctx, t)
+
 	for wait && ctx.Err() == nil {
 		c.mu.Lock()
 		small, _ := t.next(c.now(), rangePool)
@@ -183,13 +199,15 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 	if err := ctx.Err(); err != nil {
 		return TenantStatus{}, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return t.status(c.now()), nil
 }
 
-// Stop ends the jobs of a tenant that is to be deleted and reports whether none runs any more: ask again when one does. A job
-// that begins afterwards finds in the manifest that there is nothing to do.
+// Stop cancels the running jobs of a tenant that is marked for deletion and reports whether all of
+// them have ended. If it returns false, the caller must call it again later. A job that starts
+// afterwards sees the deletion mark in the manifest and does nothing.
 func (c *Compactor) Stop(tenantID string) (stopped bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -201,28 +219,34 @@ func (c *Compactor) Stop(tenantID string) (stopped bool) {
 	return len(t.running) == 0
 }
 
-// Config is about merging blocks in the bucket.
+// Config holds the settings of the compactor.
 type Config struct {
-	// Dir is where jobs keep files while they run; it is emptied at the start. BucketDir is where the bucket lies on the local
-	// filesystem, empty for one elsewhere. Writer names this process in the blocks that it writes and begins with
-	// manifest.CompactorWriter. MinFreeBytes of the volume of Dir, and BucketMinFreeBytes of that of BucketDir, are left to
-	// others. ObjectsStay is how long at most those of a block stay that was dropped. The app sets them.
+	// The application sets the following six fields, which are not operator settings.
+	//
+	// Dir is the scratch directory of jobs and is emptied at startup. BucketDir is the directory of
+	// a filesystem bucket, or empty for a remote bucket. Writer identifies this process in the
+	// blocks that it writes and starts with manifest.CompactorWriter. MinFreeBytes is the space
+	// that must stay free on the volume of Dir.
 	Dir          string `yaml:"-"`
 	BucketDir    string `yaml:"-"`
 	Writer       string `yaml:"-"`
 	MinFreeBytes int64  `yaml:"-"`
 
+	// BucketMinFreeBytes is the space that must stay free on the volume of BucketDir.
+	// ObjectDeleteDelay is the maximum time until the objects of a dropped block are deleted.
 	BucketMinFreeBytes int64         `yaml:"-"`
 	ObjectsStay        time.Duration `yaml:"-"`
-	// ClockCheck is asked before anything is dropped or forgotten for its age. The app sets it.
+	// ClockCheck detects clock skew. It is consulted before any block or deletion is removed
+	// because of its age. The application sets it.
 	ClockCheck wallclock.Check `yaml:"-"`
 
 	Concurrency   int           `yaml:"concurrency"`
 	Interval      time.Duration `yaml:"interval"`
 	MaxIndexBytes int64         `yaml:"max_index_bytes"`
 
-	// MaxSymbolBytes is the most memory that a job takes for names and values of labels, and RewriteDelay how old the deletion of
-	// series is before blocks are rewritten for its sake alone. RegisterFlags sets both; tests change them.
+	// MaxSymbolBytes is the memory limit of one job for label names and values. RewriteDelay is the
+	// minimum age of a series deletion before blocks are rewritten only to apply it. RegisterFlags
+	// sets both, and only tests change them.
 	MaxSymbolBytes int64         `yaml:"-"`
 	RewriteDelay   time.Duration `yaml:"-"`
 
@@ -246,7 +270,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.Repair.RegisterFlags(f)
 }
 
-// Validate returns all faults.
+// Validate checks the configuration and returns all problems as one joined error.
 func (c *Config) Validate() error {
 	errs := []error{c.Repair.Validate()}
 	if c.Concurrency < 2 {

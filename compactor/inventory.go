@@ -14,48 +14,54 @@ import (
 )
 
 const (
-	// maxListed is how many blocks an inventory names, those with the newest samples; a year of merged days has some 400.
+	// maxListed is the maximum number of blocks in an Inventory. The newest blocks are kept. A year
+	// of fully compacted data has about 400 blocks.
 	maxListed = 2000
 
-	// shortestGap is the least time without a sample that counts as a gap: senders write every few seconds, or minutes.
+	// shortestGap is the minimum time without samples that is reported as a gap. Remote-write
+	// clients send every few seconds or minutes.
 	shortestGap = 10 * time.Minute
 )
 
-// Inventory is what there is of a tenant in a range of time: in the bucket, with what becomes of each block, and outside of it. Times
-// are milliseconds since the Unix epoch, ranges half-open.
+// Inventory describes where a tenant's data for a time range is stored. It lists the blocks in the
+// bucket with their compaction state, and the data that ingesters have not uploaded yet. Times are
+// in milliseconds since the Unix epoch, and time ranges are half-open.
 type Inventory struct {
 	Tenant  string `json:"tenant"`
-	Version uint64 `json:"version"` // of the manifest
+	Version uint64 `json:"version"` // manifest version
 	Now     int64  `json:"now"`
-	// All are the tenant's blocks at any time.
+	// All sums up all blocks of the tenant, regardless of the requested time range.
 	All Totals `json:"all"`
-	// Lost are all times of which samples are known to be lost. Doubts are why there may be more. When both are empty, all ingesters
-	// have answered, and Compared is set, nothing is lost.
+	// Lost lists all time ranges with known sample loss. Warnings lists reasons why more data may
+	// be lost. No data is lost if both are empty, all ingesters responded, and Compared is true.
 	Lost   []manifest.LostRange `json:"lost"`
 	Doubts []string             `json:"doubts"`
-	// Compared is set once the compactor has looked whether the bucket has all objects of the blocks. It does so some seconds after its
-	// start, and for a new tenant within the interval of the reconciler.
+	// Compared is true once the compactor has checked that the bucket has all objects of the
+	// blocks. The check runs a few seconds after startup, and within one reconciler interval for a
+	// new tenant.
 	Compared bool `json:"compared"`
-	// Retention and ExpiryGrace are in milliseconds; a retention of 0 is for ever.
+	// Retention and ExpiryGrace are in milliseconds. A retention of 0 means forever.
 	Retention   int64 `json:"retention_ms"`
 	ExpiryGrace int64 `json:"expiry_grace_ms"`
-	Deleting    bool  `json:"deleting,omitempty"` // the tenant is
+	Deleting    bool  `json:"deleting,omitempty"` // true if the tenant is being deleted
 
-	// Blocks are sorted by MinTime. Omitted are older ones of the range that are left out, because there are so many.
+	// Blocks are the blocks in the range, sorted by MinTime. If there are too many, the oldest are
+	// left out and summed up in Omitted.
 	Blocks  []ListedBlock `json:"blocks"`
 	Omitted *Totals       `json:"omitted,omitempty"`
-	// Running are jobs that touch the range, Jobs the first of those that wait; JobsTotal counts all of these.
+	// Running lists the running jobs that overlap the range. Jobs lists the first waiting jobs, and
+	// JobsTotal counts all waiting jobs.
 	Running   []RunningJob `json:"running"`
 	Jobs      []JobStatus  `json:"jobs"`
 	JobsTotal int          `json:"jobs_total"`
 	Removed   []Removal    `json:"removed"`
 	Unshipped []Holding    `json:"unshipped"`
-	// Gaps are times between two samples of the tenant for which there is nothing: as far as is known, nobody has sent any, or all
-	// were deleted.
+	// Gaps are the periods between two samples of the tenant for which no data exists. As far as is
+	// known, no samples were sent, or all of them were deleted.
 	Gaps []ingesterapi.TimeRange `json:"gaps"`
 }
 
-// Totals are sums over blocks, and the range in which these lie.
+// Totals holds the combined size and time range of a set of blocks.
 type Totals struct {
 	ingesterapi.TimeRange
 
@@ -72,10 +78,10 @@ func (t *Totals) add(b *manifest.Block) {
 	t.Blocks, t.Samples, t.Bytes = t.Blocks+1, t.Samples+b.Samples, t.Bytes+b.SizeBytes
 }
 
-// FateDamaged is the state of a block of which something is missing or cannot be read.
+// DispositionCorrupt is the state of a block with missing or unreadable objects.
 const FateDamaged plan.FateState = "damaged"
 
-// ListedBlock is a block of the manifest, and what becomes of it.
+// ListedBlock describes one block of the manifest and its compaction state.
 type ListedBlock struct {
 	plan.Fate
 	ingesterapi.TimeRange
@@ -85,62 +91,71 @@ type ListedBlock struct {
 	Series  uint64    `json:"series"`
 	Samples uint64    `json:"samples"`
 	Bytes   int64     `json:"bytes"`
-	// Sources counts the blocks of ingesters that it was made of, itself included at level 1.
+	// Sources is the number of ingester blocks from which this block was compacted. A level 1 block
+	// is its own source.
 	Sources int    `json:"sources"`
 	Writer  string `json:"writer,omitempty"`
 	AddedAt int64  `json:"added_at"`
-	// Deletions counts those of series that queries hide in it, and that are yet to be taken out.
+	// Deletions is the number of series deletions that queries apply to this block but that have
+	// not been removed from its data yet.
 	Deletions int `json:"deletions,omitempty"`
-	// ExpiresAt is when retention takes it out of the manifest, 0 for never.
+	// ExpiresAt is the time at which retention removes the block from the manifest. 0 means never.
 	ExpiresAt  int64             `json:"expires_at,omitempty"`
 	OutOfOrder bool              `json:"out_of_order,omitempty"`
 	Labels     map[string]string `json:"labels,omitempty"`
 	Shard      string            `json:"shard,omitempty"`
 }
 
-// Removal are blocks that left the manifest at one time, for one reason.
+// Removal describes blocks that were removed from the manifest at the same time and for the same
+// reason.
 type Removal struct {
 	RemovedAt int64 `json:"removed_at"`
-	// ObjectsUntil is when their objects are deleted at the earliest.
+	// ObjectsUntil is the earliest time at which the objects of the blocks are deleted.
 	ObjectsUntil int64 `json:"objects_until"`
-	// ReplacedBy has their samples, and TimeRange is that block's; both are empty when no listed block has.
+	// ReplacedBy is the block that now contains the samples, and TimeRange is its time range. Both
+	// are empty if no block in the manifest contains the samples.
 	ReplacedBy *ulid.ULID `json:"replaced_by,omitempty"`
 	ingesterapi.TimeRange
-	// Dropped is set when their samples went with them: by retention, or because nothing was left of them.
+	// Dropped is true if the blocks were removed without a replacement, because of retention or
+	// because they had no samples left.
 	Dropped bool `json:"dropped,omitempty"`
-	// Blocks are the first of them, Total counts all. Among those that are dropped are the blocks that they were made of.
+	// Blocks lists the first of the removed blocks, and Total counts all of them. For dropped
+	// blocks, this includes the blocks from which they were compacted.
 	Blocks []ulid.ULID `json:"blocks"`
 	Total  int         `json:"total"`
 }
 
-// Holding is what an ingester has and the bucket has not.
+// IngesterData describes the data that one ingester holds and has not uploaded to the bucket.
 type Holding struct {
 	Member string `json:"member,omitempty"`
 
 	ingesterapi.Unshipped
 }
 
-// Known is what an inventory is made of.
+// InventoryInput holds the information from which NewInventory builds an Inventory.
 type Known struct {
-	// Manifest was read after ingesters and the compactor had been asked: what is shipped meanwhile is in both, and counts once.
+	// Manifest must be read after the ingesters and the compactor were queried. A block uploaded in
+	// between then appears in both and is counted once.
 	Manifest *manifest.Manifest
 	Now      time.Time
-	// View is that of the tenant's compactor, nil when it did not answer; then Limits are used.
+	// View is the state reported by the tenant's compactor. If it is nil because the compactor did
+	// not respond, Limits is used instead.
 	View   *View
 	Limits plan.Limits
-	// DeleteDelay is how long the objects of a removed block stay.
+	// DeleteDelay is how long the objects of a removed block stay in the bucket.
 	DeleteDelay time.Duration
-	// Unshipped is what the ingesters said that answered.
+	// Unshipped holds the reports of the ingesters that responded.
 	Unshipped []Holding
 }
 
-// NewInventory tells what there is with from ≤ t < to.
+// NewInventory returns the inventory of a tenant for the time range [from, to).
 func NewInventory(k Known, from, to int64) *Inventory {
 	if k.View != nil {
 		k.Limits = k.View.Limits
 	} else {
 		k.View = &View{}
 	}
+
 	m := k.Manifest
 	v := &Inventory{
 		Tenant: m.Tenant, Version: m.Version, Now: k.Now.UnixMilli(), Deleting: m.Deleting(),
@@ -148,6 +163,7 @@ func NewInventory(k Known, from, to int64) *Inventory {
 		Lost: append([]manifest.LostRange{}, m.Lost...), Blocks: []ListedBlock{}, Running: []RunningJob{}, Jobs: []JobStatus{},
 		Unshipped: []Holding{},
 	}
+
 	in := func(r ingesterapi.TimeRange) bool { return r.MinTime < to && from < r.MaxTime }
 	p := plan.Make(m, k.Now, k.Limits)
 	for i, fate := range p.Fates(m, k.Limits) {
@@ -157,11 +173,13 @@ func NewInventory(k Known, from, to int64) *Inventory {
 			v.Blocks = append(v.Blocks, k.listed(b, fate))
 		}
 	}
+
 	for _, h := range k.Unshipped {
 		h.Blocks = slices.DeleteFunc(h.Blocks, func(b ingesterapi.LocalBlock) bool { return m.Knows(b.ULID) })
 		h.Damaged = slices.DeleteFunc(h.Damaged, func(b ingesterapi.LocalBlock) bool { return m.Knows(b.ULID) })
 		v.Unshipped = append(v.Unshipped, h)
 	}
+
 	v.Doubts, v.Compared = k.doubts(v.Unshipped), k.View.Damaged != nil || len(m.Blocks) == 0
 	v.Gaps = slices.DeleteFunc(gaps(m, v.Unshipped), func(g ingesterapi.TimeRange) bool { return !in(g) })
 	v.Removed = slices.DeleteFunc(k.removed(), func(r Removal) bool { return r.ReplacedBy != nil && !in(r.TimeRange) })
@@ -174,7 +192,8 @@ func rangeOf(b *manifest.Block) ingesterapi.TimeRange {
 	return ingesterapi.TimeRange{MinTime: b.MinTime, MaxTime: b.MaxTime}
 }
 
-// listed describes a block. What a compactor has found out about it counts more than the plan.
+// listed builds the ListedBlock for b. Failures and corruption reported by the compactor take
+// precedence over the plan.
 func (k *Known) listed(b *manifest.Block, fate plan.Fate) ListedBlock {
 	if f := k.View.Failures[fate.Job]; f.LastError != "" {
 		fate.Why += "; that failed and is tried again: " + f.LastError
@@ -184,6 +203,7 @@ func (k *Known) listed(b *manifest.Block, fate plan.Fate) ListedBlock {
 	} else if why := k.View.Damaged[b.ULID]; why != "" {
 		fate = plan.Fate{State: FateDamaged, Why: "objects of it are missing: " + why}
 	}
+
 	l := ListedBlock{
 		Fate: fate, TimeRange: rangeOf(b), ULID: b.ULID, Level: b.Level, Series: b.Series, Samples: b.Samples,
 		Bytes: b.SizeBytes, Sources: len(b.Sources), Writer: b.Writer, AddedAt: b.AddedAt, OutOfOrder: b.OutOfOrder, Labels: b.Labels,
@@ -195,7 +215,7 @@ func (k *Known) listed(b *manifest.Block, fate plan.Fate) ListedBlock {
 	return l
 }
 
-// doubts says why more may be lost than the manifest says.
+// warnings returns the reasons why more data may be lost than the manifest records.
 func (k *Known) doubts(held []Holding) []string {
 	doubts := []string{}
 	for _, h := range held {
@@ -204,6 +224,7 @@ func (k *Known) doubts(held []Holding) []string {
 				cmp.Or(h.Member, "this ingester"), b.Reason))
 		}
 	}
+
 	unsound := 0
 	for i := range k.Manifest.Blocks {
 		id := k.Manifest.Blocks[i].ULID
@@ -217,7 +238,7 @@ func (k *Known) doubts(held []Holding) []string {
 	return doubts
 }
 
-// removed groups the blocks that the manifest remembers as removed, the last first.
+// removed groups the removed blocks of the manifest into Removals, the most recent first.
 func (k *Known) removed() []Removal {
 	sources, swaps := map[ulid.ULID]*manifest.Block{}, map[int64]*manifest.Block{}
 	for i := range k.Manifest.Blocks {
@@ -226,9 +247,10 @@ func (k *Known) removed() []Removal {
 			sources[source] = b
 		}
 		if b.FromCompactor() {
-			swaps[b.AddedAt] = b // whose inputs left with the same version
+			swaps[b.AddedAt] = b // Its inputs were removed in the same manifest version.
 		}
 	}
+
 	type group struct {
 		at, until int64
 		dropped   bool
@@ -244,6 +266,7 @@ func (k *Known) removed() []Removal {
 		if by != nil {
 			g.by = by.ULID
 		}
+
 		i, known := places[g]
 		if !known {
 			i, places[g] = len(all), len(all)
@@ -260,7 +283,8 @@ func (k *Known) removed() []Removal {
 	return all
 }
 
-// gaps returns the times between two samples for which neither the bucket nor an ingester has any.
+// gaps returns the periods between two samples for which neither the bucket nor any ingester has
+// data.
 func gaps(m *manifest.Manifest, held []Holding) []ingesterapi.TimeRange {
 	var there []ingesterapi.TimeRange
 	for i := range m.Blocks {
@@ -274,6 +298,7 @@ func gaps(m *manifest.Manifest, held []Holding) []ingesterapi.TimeRange {
 			there = append(there, b.TimeRange)
 		}
 	}
+
 	slices.SortFunc(there, func(a, b ingesterapi.TimeRange) int { return cmp.Compare(a.MinTime, b.MinTime) })
 	found := []ingesterapi.TimeRange{}
 	for i, end := 0, int64(0); i < len(there); i++ {
@@ -285,7 +310,8 @@ func gaps(m *manifest.Manifest, held []Holding) []ingesterapi.TimeRange {
 	return found
 }
 
-// addJobs adds what runs, and the jobs of a plan that do not.
+// addJobs adds the running jobs and the planned jobs that are not running, if they overlap the
+// requested range.
 func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterapi.TimeRange) bool) {
 	runs := map[string]bool{}
 	for _, r := range view.Running {
@@ -304,7 +330,7 @@ func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterapi.TimeRa
 	}
 }
 
-// omit leaves out the first n blocks.
+// omit moves the first n blocks from v.Blocks to the v.Omitted totals.
 func (v *Inventory) omit(n int) {
 	if n <= 0 {
 		return

@@ -19,9 +19,10 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// pool is a group of workers and the jobs that they take. Queries pay for each two-hour range that is not merged, of every
-// tenant, while a day that is merged hours later costs nobody much; and a day of a large tenant takes hours. So neither waits for
-// the other. Each sample is written once by either pool, so that they have half of the workers each.
+// pool identifies a group of workers and the kind of jobs that they run. Every uncompacted two-hour
+// range slows down queries. A day compaction is less urgent but can take hours for a large tenant.
+// Separate pools keep either kind from delaying the other. Each pool writes every sample once, so
+// each gets half of the workers.
 type pool int
 
 const (
@@ -29,7 +30,7 @@ const (
 	otherPool             // days, rewrites and repairs
 )
 
-// rangeLength is what a job of rangePool covers at most.
+// rangeLength is the longest time range that a job of rangePool covers.
 const rangeLength = 2 * time.Hour
 
 func poolOf(j *plan.Job) pool {
@@ -41,12 +42,13 @@ func poolOf(j *plan.Job) pool {
 
 var (
 	errNotOwner = errors.New("another process looks after the tenant now")
-	// errStale says that the job is not to be done any more.
+	// errStale means that the job is no longer needed.
 	errStale         = errors.New("the newest manifest asks for other work")
 	errTenantDeleted = fmt.Errorf("%w: the tenant is to be deleted", errStale)
 	errStalled       = errkind.New(errkind.Unavailable, "no progress for a long time")
 )
 
+// jobRun is a job that a worker is currently running.
 type jobRun struct {
 	tenant   *tenantState
 	job      plan.Job
@@ -55,7 +57,7 @@ type jobRun struct {
 	stop     context.CancelCauseFunc // nil until the job has begun; guarded by Compactor.mu
 }
 
-// workLoop runs one job of the pool after the other, by turns of the tenants.
+// workLoop runs the jobs of one pool sequentially, alternating between tenants, until ctx is done.
 func (c *Compactor) workLoop(ctx context.Context, p pool) error {
 	for ctx.Err() == nil {
 		if a, jobsChanged, pause := c.take(p); a != nil {
@@ -67,10 +69,12 @@ func (c *Compactor) workLoop(ctx context.Context, p pool) error {
 	return ctx.Err()
 }
 
-// longestWait is how long a worker without work sleeps at most. It is woken for everything; this is for clocks that jump.
+// longestWait is the maximum time for which an idle worker sleeps. Workers are woken for all new
+// work, so this only guards against clock jumps.
 const longestWait = 10 * time.Minute
 
-// waitFor returns after d, or when there is something in the channel. The error is that of ctx.
+// waitFor blocks until d has passed, wakeup is ready, or ctx is done. It returns an error only in
+// the last case.
 func waitFor(ctx context.Context, wakeup <-chan struct{}, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -83,13 +87,15 @@ func waitFor(ctx context.Context, wakeup <-chan struct{}, d time.Duration) error
 	return nil
 }
 
-// take returns the next job of a pool: of the tenant that has waited longest for a worker, in the order of its plan. Without a
-// job it returns what is closed when there may be one, and the time until the next retry.
+// take claims the next job of a pool. It picks the tenant that has waited longest for a worker, and
+// that tenant's first runnable job. If there is no job, it returns a channel that is closed when
+// there may be one, and the time until the next retry.
 func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause time.Duration) {
 	now := c.now()
 	pause = longestWait
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	var best *tenantState
 	var job *plan.Job
 	for _, t := range c.tenants {
@@ -104,6 +110,7 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 	if best == nil {
 		return nil, c.jobsChanged, pause
 	}
+
 	c.jobsBegun++
 	best.served = c.jobsBegun
 	a := &jobRun{tenant: best, job: *job, began: now, progress: &merge.Progress{}}
@@ -111,7 +118,8 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 	return a, nil, 0
 }
 
-// next returns the first job of a pool that may run now, or after what time one may. The caller holds Compactor.mu.
+// next returns the tenant's first job of pool p that may run now. If there is none, it returns the
+// time until the next retry, or 0 if no retry is pending. The caller must hold Compactor.mu.
 func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Duration) {
 	busy := func(job *plan.Job) bool {
 		for _, a := range t.running {
@@ -121,6 +129,7 @@ func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Durati
 		}
 		return false
 	}
+
 	for i := range t.jobs {
 		job := &t.jobs[i]
 		if poolOf(job) != p || busy(job) {
@@ -137,13 +146,14 @@ func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Durati
 	return nil, wait
 }
 
-// notifyWorkers wakes all who wait for jobs. The caller holds c.mu.
+// notifyWorkers wakes all goroutines that wait for jobs. The caller must hold c.mu.
 func (c *Compactor) notifyWorkers() {
 	close(c.jobsChanged)
 	c.jobsChanged = make(chan struct{})
 }
 
-// stopJobs ends the jobs of a tenant that is to be deleted. The caller holds Compactor.mu.
+// stopJobs cancels the running jobs of a tenant that is marked for deletion. The caller must hold
+// Compactor.mu.
 func (t *tenantState) stopJobs() {
 	for _, a := range t.running {
 		if a.stop != nil {
@@ -152,7 +162,7 @@ func (t *tenantState) stopJobs() {
 	}
 }
 
-// work runs a job, records how it ended, and plans the tenant again.
+// work runs a job, records its outcome, and scans the tenant again.
 func (c *Compactor) work(ctx context.Context, a *jobRun) {
 	c.finish(ctx, a, c.runJob(ctx, a))
 	c.scan(ctx, a.tenant)
@@ -162,7 +172,8 @@ func (c *Compactor) work(ctx context.Context, a *jobRun) {
 	c.mu.Unlock()
 }
 
-// runJob does a job and repairs an input that turns out to be damaged. It ends early when the tenant is to be deleted.
+// runJob executes a job and repairs an input that turns out to be corrupt. The job is canceled if
+// it stalls or the tenant is marked for deletion.
 func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 	defer c.recovered("job panicked", a.tenant.id, &err)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -170,6 +181,7 @@ func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 	c.mu.Lock()
 	a.stop = cancel
 	c.mu.Unlock()
+
 	err = c.mergeWatched(ctx, cancel, a)
 	if err != nil && ctx.Err() == nil {
 		err = c.handleFailure(ctx, a.tenant, err)
@@ -180,7 +192,8 @@ func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 	return err
 }
 
-// recovered makes an error of a panic, with the stack in the log. It has to be deferred itself.
+// recoverPanic converts a panic to an error in *err and logs the stack. It must be deferred
+// directly, or recover has no effect.
 func (c *Compactor) recovered(what, tenantID string, err *error) {
 	if p := recover(); p != nil {
 		c.log.Error("panic while compacting", "what", what, "tenant", tenantID, "panic", p, "stack", string(debug.Stack()))
@@ -189,13 +202,14 @@ func (c *Compactor) recovered(what, tenantID string, err *error) {
 }
 
 const (
-	// stallTime without any progress ends a job, which is retried later: requests have timeouts of their own, and nothing that
-	// a job does takes minutes without a byte.
+	// stallTime is how long a job may make no progress before it is canceled and retried later.
+	// Requests have their own timeouts, and no step of a healthy job goes for minutes without
+	// transferring data.
 	stallTime  = 20 * time.Minute
 	stallCheck = time.Minute
 
-	// indexStallTime is the same while the index is closed: postings are made of all series on the local disk, which shows
-	// no progress, and takes hours for the largest.
+	// indexStallTime replaces stallTime while the index is being finished. Building the postings on
+	// the local disk reports no progress and takes hours for the largest blocks.
 	indexStallTime = 6 * time.Hour
 )
 
@@ -206,7 +220,7 @@ func stallTimeout(at merge.Snapshot) time.Duration {
 	return stallTime
 }
 
-// mergeWatched merges, and cancels the job with errStalled when it makes no progress.
+// mergeWatched runs doJob and cancels it with errStalled if it stops making progress.
 func (c *Compactor) mergeWatched(ctx context.Context, cancel context.CancelCauseFunc, a *jobRun) error {
 	watching, ended := context.WithCancel(ctx)
 	watched := make(chan struct{})
@@ -223,6 +237,7 @@ func (c *Compactor) mergeWatched(ctx context.Context, cancel context.CancelCause
 			}
 		}
 	}()
+
 	defer func() {
 		ended()
 		<-watched
@@ -230,12 +245,14 @@ func (c *Compactor) mergeWatched(ctx context.Context, cancel context.CancelCause
 	return c.doJob(ctx, a)
 }
 
-// doJob plans the job again on the newest manifest, merges, and swaps the output in. Nothing is changed before the swap.
+// doJob checks that the job is still planned for the latest manifest, merges the inputs, and
+// replaces them with the output in the manifest. Queries see no change before that replacement.
 func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	id := a.tenant.id
 	if _, here := c.cluster.Owner(id); !here {
 		return errNotOwner
 	}
+
 	limits := c.planLimits(a.tenant)
 	m, err := c.manifests.Refresh(ctx, id)
 	if err != nil {
@@ -244,12 +261,14 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	if a.job.Kind == kindRepair {
 		return c.restore(ctx, m, &a.job)
 	}
+
 	p := c.plan(m, c.now(), limits)
 	i := slices.IndexFunc(p.Jobs, func(j plan.Job) bool { return j.ID == a.job.ID })
 	if i < 0 {
 		return errStale
 	}
 	job := &p.Jobs[i]
+
 	output, err := newOutput(c.now())
 	if err != nil {
 		return err
@@ -261,6 +280,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	if err != nil {
 		return err
 	}
+
 	change := manifest.Change{NothingErased: res.Deleted == 0 && !res.Empty}
 	for _, d := range job.Deletions {
 		change.Applied = append(change.Applied, d.ID)
@@ -273,6 +293,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	if err := c.swap(ctx, id, change); err != nil {
 		return err
 	}
+
 	c.metrics.count(res)
 	c.log.Info("blocks compacted", "tenant", id, "kind", a.job.Kind, "block", res.Block.ULID, "inputs", len(a.job.Blocks),
 		"min_time", time.UnixMilli(a.job.MinTime).UTC(), "max_time", time.UnixMilli(a.job.MaxTime).UTC(),
@@ -294,15 +315,18 @@ func (c *Compactor) mergeBlocks(ctx context.Context, tenantID string, job merge.
 }
 
 const (
-	// swapAttempts is how often a swap is repeated that may or may not have happened: the output cost far more than a try.
+	// swapAttempts is the maximum number of attempts of a manifest update whose outcome is unknown.
+	// Retrying is far cheaper than producing the output again.
 	swapAttempts = 6
 	swapBackoff  = time.Second
 
-	// sweptAfter is the age from which on an output may have been deleted as an orphan, with a margin.
+	// sweptAfter is the age, with a safety margin, from which an output block that is not in the
+	// manifest may have been deleted as an orphan.
 	sweptAfter = 12 * time.Hour
 )
 
-// swap changes the manifest, as long as this process owns the tenant. A swap that has happened already succeeds again.
+// swap applies a change to the tenant's manifest, retrying transient errors for as long as this
+// process owns the tenant. Retries are safe because repeating an applied change succeeds.
 func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.Change) error {
 	for try := 0; ; try++ {
 		if _, here := c.cluster.Owner(tenantID); !here {
@@ -321,7 +345,8 @@ func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.C
 	}
 }
 
-// checkOutputs makes sure that old outputs are still there: a machine may stand still for a day before the swap.
+// checkOutputs verifies that output blocks older than sweptAfter still exist. The machine may have
+// been suspended for a day between the merge and the manifest update.
 func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs []manifest.Block) error {
 	for i := range outputs {
 		id := outputs[i].ULID

@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
-// Outcomes of a repair, as in the label of a metric.
+// Values of the outcome label of duramen_compactor_repairs_total.
 const (
 	repairDone       = "done"
 	repairFailed     = "failed"
@@ -63,8 +63,10 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Blocks beyond the tenant's retention that left a manifest before limits.expiry_grace was over. Any rise means "+
 				"that the disk of the bucket is nearly full, and that a wrong retention can not be taken back."),
 	}
+
 	c.registerGauges(reg)
-	for _, kind := range append(plan.Kinds(), kindRepair) { // so that a first failure is an increase
+	// Initialize all series, so that the first failure shows as an increase.
+	for _, kind := range append(plan.Kinds(), kindRepair) {
 		m.jobSeconds.WithLabelValues(string(kind))
 		for _, o := range outcomes {
 			m.jobs.WithLabelValues(string(kind), string(o))
@@ -85,7 +87,8 @@ func (m *metrics) count(r *merge.Result) {
 	m.conflicts.Add(float64(r.Conflicts))
 }
 
-// registerGauges registers what is computed when it is read, so that a lag goes on to grow when nothing else happens.
+// registerGauges registers the gauges that are computed at scrape time, so that the lag keeps
+// growing even if the compactor is stuck.
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
@@ -93,7 +96,8 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 			"scanned; 0 when there is none. A rise above some hours means that compaction does not keep up, or that something keeps " +
 			"a job from being done: /compactor says what. Queries stay right and become slower.",
 	}, func() float64 { return c.lag().Seconds() })
-	// sum adds a value up over the tenants of this process.
+
+	// sum registers a gauge that sums a value over the tenants of this process.
 	sum := func(name, help string, labels prometheus.Labels, value func(t *tenantState) int) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}, func() float64 {
 			c.mu.Lock()
@@ -129,6 +133,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	}
 }
 
+// lag returns the largest compaction lag of all tenants.
 func (c *Compactor) lag() (most time.Duration) {
 	now := c.now()
 	c.mu.Lock()
@@ -139,7 +144,8 @@ func (c *Compactor) lag() (most time.Duration) {
 	return most
 }
 
-// lag is how long the tenant's oldest range waits, or for how long scans fail, if that is longer. The caller holds Compactor.mu.
+// lag returns how long the tenant's oldest range has been due for compaction, or how long its scans
+// have been failing if that is longer. The caller must hold Compactor.mu.
 func (t *tenantState) lag(now time.Time) (lag time.Duration) {
 	if t.sum.oldest != 0 {
 		lag = max(0, now.Sub(time.UnixMilli(t.sum.oldest)))

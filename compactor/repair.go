@@ -18,19 +18,22 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// repairBlock repairs one damaged block: what is readable of it takes its place in the manifest, and what is not is reported. An
-// error of kind Unavailable may pass, manifest.ErrConflict says that somebody else has dealt with the block; after any other
-// the block cannot be repaired.
+// repairBlock replaces a corrupt block in the manifest with its recoverable data and reports the
+// loss. An error of kind Unavailable is retryable. manifest.ErrConflict means that another process
+// has already replaced or removed the block. Any other error means that the block cannot be
+// repaired.
 func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, damaged manifest.Block, cause error) error {
 	now := c.now()
 	id, err := newOutput(now)
 	if err != nil {
 		return err
 	}
+
 	parents, err := repair.FindParents(ctx, c.bkt, m, &damaged, now.UnixMilli())
 	if err != nil {
 		return err
 	}
+
 	cfg := repair.Config{Merge: c.cfg.mergeConfig(), Keep: c.cfg.Repair.Keep}
 	res, err := repair.Run(ctx, cfg, c.bkt, repair.Request{
 		Tenant: m.Tenant, Damaged: damaged, Parents: parents, Writer: c.cfg.Writer, ULID: id, Cause: cause.Error(), Now: now,
@@ -41,6 +44,7 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, damag
 	if err != nil {
 		return err
 	}
+
 	r, level := res.Report, slog.LevelWarn
 	if !r.Lossless {
 		level = slog.LevelError
@@ -52,7 +56,8 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, damag
 	return nil
 }
 
-// swapper changes manifests with the care that other jobs take.
+// swapper routes the manifest updates of a repair through Compactor.swap, so that they get the same
+// checks and retries as other jobs.
 type swapper struct {
 	*manifest.Owner
 
@@ -64,45 +69,53 @@ func (s swapper) Swap(ctx context.Context, tenantID string, change manifest.Chan
 	return 0, s.c.swap(ctx, tenantID, change)
 }
 
-// DamageSource knows what is wrong with listed blocks: the reconciler, which lists what there is.
+// DamageSource reports problems with the blocks in a tenant's manifest. It is implemented by the
+// reconciler, which compares manifests with bucket listings.
 type DamageSource interface {
-	// DamagedBlocks are those that miss objects; nil as long as nobody has looked.
+	// DamagedBlocks returns the blocks with missing objects, each with a description. It returns
+	// nil until the tenant has been checked.
 	DamagedBlocks(tenantID string) map[ulid.ULID]string
-	// ForeignDeletions are those that somebody else deletes, and what was seen of it: nothing of the tenant may be merged
-	// meanwhile.
+	// ForeignDeletions returns the blocks that another system is deleting, each with a description
+	// of the evidence. The tenant must not be compacted while there are any.
 	ForeignDeletions(tenantID string) map[ulid.ULID]string
 }
 
-// SetDamageSource has the compactor repair the blocks that d names, and pause where somebody else deletes. It is called
-// before the service starts.
+// SetDamageSource makes the compactor repair the incomplete blocks that d reports, and pause while
+// another system deletes blocks. It must be called before the service starts.
 func (c *Compactor) SetDamageSource(d DamageSource) { c.damageSource = d }
 
 const (
-	// kindRepair is the kind of a job that makes a block again of which more than meta.json is missing. A scan asks for it, no plan.
+	// kindRepair is the kind of job that rebuilds a block that is missing more than its meta.json.
+	// The scan creates these jobs, not package plan.
 	kindRepair plan.Kind = "repair"
 
-	// restoreInterval is how often missing objects of a block are restored at most.
+	// restoreInterval is the minimum time between two attempts to restore the missing objects of a
+	// block.
 	restoreInterval = time.Hour
 
-	// maxRepairs is how often one block is repaired that stays listed, because all of it could be read in the end.
+	// maxRepairs is the maximum number of repairs of one block. A block stays in the manifest after
+	// a repair if all its data turns out to be readable.
 	maxRepairs = 2
 
-	// goneTime is how long a listed block is left alone that is not in the bucket and could not be restored: a listing may be
-	// late, or an operator may bring it back.
+	// goneTime is how long a block is excluded from compaction if it is missing from the bucket and
+	// cannot be restored. The bucket listing may be stale, or an operator may restore the block.
 	goneTime = time.Hour
 )
 
-// errRepaired says that a damaged input was dealt with, and that the job has to be planned again.
+// errRepaired means that a corrupt input block was repaired, so the job must be planned again.
 var errRepaired = errors.New("a damaged input was repaired")
 
-// restoreJobs writes a missing meta.json of listed blocks again, at once: the reconciler may take it for a deletion by somebody
-// else. The jobs are for blocks that miss more, oldest first. Other damage is left to the merge that meets it.
+// restoreJobs handles the blocks with missing objects. It rewrites a missing meta.json immediately,
+// because the reconciler may otherwise mistake it for a deletion by another system. It returns
+// repair jobs for these blocks, oldest first. Other corruption is handled when a merge encounters
+// it.
 func (c *Compactor) restoreJobs(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, excluded map[ulid.ULID]string,
 ) (jobs []plan.Job, failed error) {
 	if c.damageSource == nil {
 		return nil, nil
 	}
+
 	damaged := c.damageSource.DamagedBlocks(m.Tenant)
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
@@ -123,7 +136,8 @@ func (c *Compactor) restoreJobs(
 	return jobs, failed
 }
 
-// restoreMeta writes a missing meta.json of a block again, when nothing else is missing. Then the block's job waits.
+// restoreMeta rewrites the meta.json of a block if it is the only missing object. On success it
+// postpones the block's repair job.
 func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest.Block, jobID string) error {
 	now, key := c.now(), failureKey{block: b.ULID, tried: rewriteMeta}
 	c.mu.Lock()
@@ -132,22 +146,25 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 	if wait > 0 {
 		return nil
 	}
+
 	rewritten, err := repair.RewriteMeta(ctx, c.bkt, t.id, *b)
 	if err != nil {
 		return err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t.failures[key] = &failure{retryAt: now.Add(restoreInterval)}
-	if rewritten { // who misses it may not have seen yet that it is there
+	if rewritten { // The reconciler may not have noticed yet that the file is back.
 		c.log.Warn("missing meta.json of a block rewritten", "tenant", t.id, "block", b.ULID)
 		t.failures[failureKey{job: jobID}] = &failure{retryAt: now.Add(restoreInterval)}
 	}
 	return nil
 }
 
-// restore returns the error of a damaged input when blocks that the job's block was made of are still there: no merge may ever
-// meet it, and they are deleted once nobody misses it.
+// restore runs a job of kindRepair. If parents of the job's block are still in the bucket, it
+// returns a CorruptInput error, which triggers the repair. Waiting for a merge to find the problem
+// is not safe, because no merge may ever read the block and the parents are eventually deleted.
 func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
 	b, listed := m.Find(job.Blocks[0])
 	if !listed {
@@ -160,8 +177,8 @@ func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan
 	return cmp.Or[error](err, &merge.DamagedInput{ULID: b.ULID, Offset: -1, Err: errors.New(job.Reason)})
 }
 
-// handleFailure repairs an input that is damaged or gone, when that made the job fail. It returns the error that the job ends
-// with.
+// handleFailure repairs an input block if the job failed because the block is corrupt or missing.
+// It returns the final error of the job.
 func (c *Compactor) handleFailure(ctx context.Context, t *tenantState, err error) error {
 	var damaged *merge.DamagedInput
 	switch {
@@ -172,19 +189,22 @@ func (c *Compactor) handleFailure(ctx context.Context, t *tenantState, err error
 	case c.countTrial(t, damaged.ULID, confirmDamage) < maxUnconfirmed:
 		return damaged
 	}
+
 	c.exclude(t, damaged.ULID, confirmDamage, exclusionTime,
 		fmt.Sprintf("%v, %d times: a fault of the program or the machine; please report it", damaged, maxUnconfirmed))
 	return &merge.DamagedInput{ULID: damaged.ULID, File: damaged.File, Offset: damaged.Offset, Err: damaged.Err}
 }
 
-// countTrial counts a trial that failed, or is about to begin, and returns how many there were.
+// countAttempt records one attempt of an action on a block and returns the total number of
+// attempts.
 func (c *Compactor) countTrial(t *tenantState, id ulid.ULID, tried blockTrial) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return t.failures.add(failureKey{block: id, tried: tried}, c.now()).count
 }
 
-// exclude leaves a block out of all plans for a while, so that the others go on.
+// exclude keeps a block out of all plans for the duration d, so that the other blocks can still be
+// compacted.
 func (c *Compactor) exclude(t *tenantState, id ulid.ULID, tried blockTrial, d time.Duration, why string) {
 	c.log.Error("block excluded from compaction", "tenant", t.id, "block", id, "retry_in", d, "reason", why)
 	c.mu.Lock()
@@ -192,10 +212,13 @@ func (c *Compactor) exclude(t *tenantState, id ulid.ULID, tried blockTrial, d ti
 	t.failures[failureKey{block: id, tried: tried}] = &failure{retryAt: c.now().Add(d), err: why, excluded: true}
 }
 
+// repairInput repairs the corrupt input block id, or excludes it from compaction if it cannot be
+// repaired. It returns the final error of the job.
 func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULID, cause error) error {
 	if _, here := c.cluster.Owner(t.id); !here {
 		return errNotOwner
 	}
+
 	m, err := c.manifests.Refresh(ctx, t.id)
 	if err != nil {
 		return err
@@ -205,24 +228,26 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 	case m.Deleting():
 		return errTenantDeleted
 	case !listed:
-		return errStale // somebody else has dealt with it
+		return errStale // Another process has already replaced or removed the block.
 	case c.countTrial(t, id, repairBlock) > maxRepairs:
 		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; it was repaired %d times, in vain", cause, maxRepairs))
 		return cause
 	}
+
 	c.log.Error("block damaged, repairing it", "tenant", t.id, "block", id, "err", cause)
-	err = func() (err error) { // a panic is the failure of this block
+	err = func() (err error) { // A panic counts as a failed repair of this block.
 		defer c.recovered("repair panicked", t.id, &err)
 		return c.repair(ctx, m, *b, cause)
 	}()
 	passes, gone := ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable, errors.Is(err, repair.ErrNothingThere)
 	if err != nil && (passes || gone) { // it was no trial
 		c.mu.Lock()
-		if f := t.failures[failureKey{block: id, tried: repairBlock}]; f != nil { // else it was cleared meanwhile
+		if f := t.failures[failureKey{block: id, tried: repairBlock}]; f != nil { // Run may have cleared the entry.
 			f.count--
 		}
 		c.mu.Unlock()
 	}
+
 	switch {
 	case err == nil:
 		c.metrics.repairs.WithLabelValues(repairDone).Inc()
@@ -242,34 +267,37 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 	return cause
 }
 
-// failures is the retry table of a tenant: what failed, how often, and when it is tried again. It is guarded by Compactor.mu.
+// failures is the retry table of a tenant. It records which jobs and block actions failed, how
+// often, and when to retry them. It is guarded by Compactor.mu.
 type failures map[failureKey]*failure
 
-// failureKey names what failed: a job by its ID, or what was tried with a block.
+// failureKey identifies an entry of the retry table: either a job by its ID, or an action on a
+// block.
 type failureKey struct {
 	job   string
 	block ulid.ULID
 	tried blockTrial
 }
 
+// blockAction is an action on a single block whose attempts are tracked in the retry table.
 type blockTrial int
 
 const (
-	repairBlock   blockTrial = iota // repair a damaged one
-	confirmDamage                   // find the damage that a merge has met
-	rewriteMeta                     // write a missing meta.json again
+	repairBlock   blockTrial = iota // repair a corrupt block
+	confirmDamage                   // confirm corruption that a merge has encountered
+	rewriteMeta                     // recreate a missing meta.json
 )
 
-// failure is what is known of one key. It is forgotten a day after retryAt.
+// failure is one entry of the retry table. It is removed a day after retryAt.
 type failure struct {
 	count   int
 	retryAt time.Time
 	err     string
-	// excluded keeps the block, or the job, out of plans until retryAt; err says why.
+	// excluded keeps the block or job out of plans until retryAt. err holds the reason.
 	excluded bool
 }
 
-// wait returns how long to wait before the next try, 0 for not at all.
+// wait returns the time until the next attempt is allowed, or 0 if it is allowed now.
 func (f failures) wait(k failureKey, now time.Time) time.Duration {
 	if known := f[k]; known != nil {
 		return max(0, known.retryAt.Sub(now))
@@ -277,7 +305,8 @@ func (f failures) wait(k failureKey, now time.Time) time.Duration {
 	return 0
 }
 
-// add counts a failure that may be retried at once.
+// add records a failure and returns its entry. The entry allows an immediate retry until the caller
+// changes retryAt.
 func (f failures) add(k failureKey, now time.Time) *failure {
 	if f[k] == nil {
 		f[k] = &failure{}
@@ -288,44 +317,51 @@ func (f failures) add(k failureKey, now time.Time) *failure {
 }
 
 const (
-	// firstRetry, doubled each time, is when a job that failed is tried again; lastRetry at most, or faultRetry where
-	// trying again is not likely to help.
+	// The retry delay of a failed job starts at firstRetry and doubles up to lastRetry. faultRetry
+	// is the delay if a retry is unlikely to help.
 	firstRetry = 15 * time.Second
 	lastRetry  = 10 * time.Minute
 	faultRetry = time.Hour
 
-	// maxFaults is how often a job is tried whose output was wrong.
+	// maxFaults is the number of attempts of a job with outcomeFault before the job is excluded
+	// from plans.
 	maxFaults = 3
 
-	// maxConflicts is how often in a row a swap may find the manifest changed, which does no harm, before it is shown as an error.
+	// maxConflicts is the number of consecutive manifest conflicts from which a job is reported as
+	// failing. Occasional conflicts are harmless.
 	maxConflicts = 3
 
-	// maxUnconfirmed is how often a merge may find a block damaged that a check then finds sound, before the way is not to blame.
+	// maxUnconfirmed is how often a merge may report corruption that a full check does not confirm.
+	// At that count, corruption in transit is no longer a plausible cause, and the block is
+	// excluded.
 	maxUnconfirmed = 5
 
-	// exclusionTime is how long a block or a job is left alone that fails for good, unless somebody asks for a run.
+	// exclusionTime is how long a permanently failing block or job is excluded from plans, unless
+	// an operator requests a run.
 	exclusionTime = 24 * time.Hour
 
-	// tooLargeTime is the same for an output that was too large, which only other inputs or another limit change.
+	// tooLargeTime is how long a job is excluded if its output was too large. Only different inputs
+	// or a higher limit can change that result.
 	tooLargeTime = 30 * 24 * time.Hour
 )
 
-// outcome is how a job ended, as in the label of a metric.
+// outcome is the result of a job, used as the outcome label of duramen_compactor_jobs_total.
 type outcome string
 
 const (
 	outcomeDone  outcome = "done"
-	outcomeStale outcome = "stale" // there was other work to do
-	outcomeMoved outcome = "moved" // the tenant is another process' now
-	// outcomeConflict is a swap that did not fit the manifest any more; the work was in vain.
+	outcomeStale outcome = "stale" // the job was no longer needed
+	outcomeMoved outcome = "moved" // another process now owns the tenant
+	// outcomeConflict means that the manifest changed during the job, so the output was discarded.
 	outcomeConflict    outcome = "conflict"
 	outcomeUnavailable outcome = "unavailable" // the bucket or the disk failed
-	outcomeRepaired    outcome = "repaired"    // an input was damaged and was replaced by what is readable of it
-	outcomeDamaged     outcome = "damaged"     // an input is damaged or gone and could not be repaired
-	outcomeTooLarge    outcome = "too_large"   // the output would have been larger than an index may be
-	// outcomeFault is an output that does not fit the inputs, or a panic: a fault of the program or the machine.
+	outcomeRepaired    outcome = "repaired"    // a corrupt input was replaced with its recoverable data
+	outcomeDamaged     outcome = "damaged"     // a corrupt or missing input could not be repaired
+	outcomeTooLarge    outcome = "too_large"   // the output would have exceeded a size limit
+	// outcomeFault means that the output did not match the inputs or the job panicked. It indicates
+	// a bug or a hardware fault.
 	outcomeFault   outcome = "fault"
-	outcomeStopped outcome = "stopped" // by the end of the process
+	outcomeStopped outcome = "stopped" // the process is shutting down
 )
 
 var outcomes = []outcome{
@@ -360,11 +396,12 @@ func classify(ctx context.Context, err error) outcome {
 	}
 }
 
-// finish records how a job ended, and when it is tried again.
+// finish records the outcome of a job and schedules its retry.
 func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 	o, now, t := classify(ctx, err), c.now(), a.tenant
 	c.metrics.jobs.WithLabelValues(string(a.job.Kind), string(o)).Inc()
 	c.metrics.jobSeconds.WithLabelValues(string(a.job.Kind)).Observe(now.Sub(a.began).Seconds())
+
 	key := failureKey{job: a.job.ID}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -376,7 +413,7 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 		if o == outcomeDone {
 			t.jobErr = ""
 		}
-	case outcomeStale: // should it be planned again, then not at once
+	case outcomeStale: // If the job is planned again, delay it.
 		t.failures[key] = &failure{retryAt: now.Add(firstRetry)}
 	case outcomeMoved:
 		t.jobs = nil
@@ -391,13 +428,16 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 		c.log.Log(ctx, level, "job failed", "tenant", t.id, "job", a.job.ID, "kind", a.job.Kind, "blocks", a.job.Blocks,
 			"min_time", time.UnixMilli(a.job.MinTime).UTC(), "outcome", string(o), "retry_in", pause, "err", err)
 	}
-	if a.job.Kind == kindRepair && o != outcomeStopped { // who misses the objects may not have seen yet what became of it
+
+	// The reconciler may not have seen the result of the repair yet.
+	if a.job.Kind == kindRepair && o != outcomeStopped {
 		f := cmp.Or(t.failures[key], &failure{})
 		f.retryAt, t.failures[key] = now.Add(restoreInterval), f
 	}
 }
 
-// backOff returns how loud the failure of a job is, and after what time it is retried.
+// backOff records err and returns the log level for the failure and the delay before the retry. It
+// marks permanent failures as excluded.
 func (f *failure) backOff(o outcome, err error) (slog.Level, time.Duration) {
 	f.err = err.Error()
 	pause := min(firstRetry<<min(f.count-1, 10), lastRetry)

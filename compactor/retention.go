@@ -13,12 +13,14 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// expirySteps is how often within the grace the manifest is told how much of it is over. A restart loses one step at most.
+// expirySteps is the number of times per grace period that the elapsed time of expired blocks is
+// written to the manifest. A restart loses at most one step.
 const expirySteps = 12
 
-// expire marks the blocks whose samples are all older than the tenant's retention, and drops those that have been marked for the
-// grace. When the disk of the bucket is nearly full, others follow that were marked before this scan. The result is the newest
-// manifest that is known then, also after an error.
+// expire enforces retention. It marks blocks whose samples are all older than the tenant's
+// retention, and drops blocks that have been marked for the whole grace period. If the disk of the
+// bucket is nearly full, it also drops blocks early, provided that an earlier scan marked them. It
+// returns the latest known manifest, even on error.
 func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest.Manifest) (*manifest.Manifest, error) {
 	retained, grace := int64(math.MinInt64), c.limits.ExpiryGrace(t.id)
 	if retention := c.limits.RetentionPeriod(t.id); retention > 0 {
@@ -28,6 +30,7 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	if err != nil {
 		return m, err
 	}
+
 	var expired, early []*manifest.Block
 	limit := max(1, grace.Milliseconds())
 	for i := range m.Blocks {
@@ -41,10 +44,12 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 			}
 		}
 	}
+
 	m, err = c.drop(ctx, m, expired, limit)
 	if err != nil || len(early) == 0 || c.cfg.BucketDir == "" {
 		return m, err
 	}
+
 	free, _, err := fsutil.Space(c.cfg.BucketDir)
 	if err != nil {
 		return m, err
@@ -52,22 +57,26 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	if early = c.makeRoom(m, early, c.cfg.BucketMinFreeBytes-free); len(early) == 0 {
 		return m, nil
 	}
+
 	c.log.Warn("disk of the bucket is nearly full, blocks beyond the retention leave before limits.expiry_grace is over",
 		"tenant", m.Tenant, "blocks", len(early), "free_bytes", free, "needed_bytes", c.cfg.BucketMinFreeBytes)
 	c.metrics.expiredEarly.Add(float64(len(early)))
 	return c.drop(ctx, m, early, 1)
 }
 
-// markExpired brings the marks of blocks in step with the retention. It removes nothing, and takes a mark back as soon as the
-// retention or the clock says otherwise.
+// markExpired updates the expiry marks of the blocks to match the retention. It removes no blocks.
+// It clears a mark as soon as the block is within the retention again, for example after a clock
+// correction.
 func (c *Compactor) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {
 	now := c.now()
-	if !t.expiryCheckedAt.IsZero() { // a clock that jumps must not end a grace: no more than the usual pause between two scans counts
+	// Count at most one scan interval, so that a clock jump cannot end the grace period.
+	if !t.expiryCheckedAt.IsZero() {
 		t.expiryElapsed += max(0, min(now.Sub(t.expiryCheckedAt), cmp.Or(c.cfg.Interval, 24*time.Hour)))
 	}
 	t.expiryCheckedAt = now
+
 	notes, due := expiry(m, retained, t.expiryElapsed, grace)
 	if len(notes) > 0 && !due {
 		return m, nil
@@ -79,8 +88,10 @@ func (c *Compactor) markExpired(
 	return c.known(m), nil
 }
 
-// expiry returns how the marks of a manifest change when samples before retained are beyond the retention and elapsed has passed
-// since they were written. They are due when one appears, goes, or reaches the grace, or a step of it is over.
+// expiry computes the changes to the expiry marks of a manifest. Samples before retained are
+// expired, and elapsed is the time since the marks were last written. due is true if the changes
+// must be written now: a mark is added, is cleared or reaches the grace period, or 1/expirySteps of
+// that period has elapsed.
 func expiry(m *manifest.Manifest, retained int64, elapsed, grace time.Duration) (notes []manifest.Annotation, due bool) {
 	due = elapsed >= grace/expirySteps
 	limit := max(1, grace.Milliseconds())
@@ -103,9 +114,11 @@ func expiry(m *manifest.Manifest, retained int64, elapsed, grace time.Duration) 
 	return notes, due
 }
 
-// makeRoom returns as many blocks of a tenant as it takes until so many bytes become free, those first that expired first.
-// What left so before, of any tenant, counts until its objects are deleted. A process that knows of none, because it may have
-// started since, takes each block that the tenant has dropped for as large as the first of these.
+// makeRoom selects enough of the expired blocks in early to free the missing number of bytes,
+// starting with the blocks that expired first. Blocks of any tenant that were already dropped early
+// count as freed space until their objects are deleted. If this process has no record of such
+// blocks, for example after a restart, it assumes that each recently dropped block of the tenant is
+// as large as the first candidate.
 func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
 	now := c.now()
 	c.mu.Lock()
@@ -113,6 +126,7 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	if now.After(c.freedUntil) {
 		c.freedBytes = 0
 	}
+
 	slices.SortFunc(early, func(a, b *manifest.Block) int {
 		return cmp.Or(cmp.Compare(b.ExpiredFor, a.ExpiredFor), cmp.Compare(a.MaxTime, b.MaxTime))
 	})
@@ -121,6 +135,7 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 			missing -= early[0].SizeBytes
 		}
 	}
+
 	n := 0
 	for ; n < len(early) && missing > c.freedBytes; n++ {
 		c.freedBytes += early[n].SizeBytes
@@ -129,7 +144,8 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	return early[:n]
 }
 
-// drop takes out blocks that are marked as expired for so many milliseconds at least.
+// drop removes expired blocks from the manifest. The update succeeds only if each block has been
+// marked as expired for at least minExpiredFor milliseconds.
 func (c *Compactor) drop(
 	ctx context.Context, m *manifest.Manifest, expired []*manifest.Block, least int64,
 ) (*manifest.Manifest, error) {
@@ -140,13 +156,15 @@ func (c *Compactor) drop(
 	for _, b := range expired {
 		change.Drop = append(change.Drop, b.ULID)
 	}
+
 	_, err := c.manifests.Swap(ctx, m.Tenant, change)
 	if errors.Is(err, manifest.ErrConflict) {
-		return c.known(m), nil // one of them was merged or removed meanwhile; the next scan goes by what is there then
+		return c.known(m), nil // A block was merged or removed concurrently. The next scan tries again.
 	}
 	if err != nil {
 		return m, fmt.Errorf("drop %d blocks beyond the retention: %w", len(expired), err)
 	}
+
 	for _, b := range expired {
 		c.log.Info("block expired", "tenant", m.Tenant, "block", b.ULID, "min_time", time.UnixMilli(b.MinTime).UTC(),
 			"max_time", time.UnixMilli(b.MaxTime).UTC(), "retention", c.limits.RetentionPeriod(m.Tenant))

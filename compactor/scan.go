@@ -19,47 +19,54 @@ import (
 )
 
 const (
-	// firstScan is when after the start the tenants are scanned first at the latest, so that it disturbs no start.
+	// firstScan is the approximate maximum delay before the first scan. The delay keeps the scan
+	// from competing with the startup.
 	firstScan = 10 * time.Second
 
-	// roundPause is the least time between two rounds of scans: changes come in bursts, of several ingesters.
+	// roundPause is the minimum time between two rounds of scans. It batches the bursts of manifest
+	// changes that several ingesters cause.
 	roundPause = time.Second
 
-	// scansAtOnce is how many tenants are scanned at a time; most scans ask nobody and take microseconds.
+	// scansAtOnce is the number of tenants that are scanned concurrently. Most scans send no
+	// request and take microseconds.
 	scansAtOnce = 4
 
-	// listEvery is how often the bucket is listed for new tenants. Those whose manifest this process changes need no listing.
+	// listEvery is the interval between bucket listings that discover new tenants. Tenants whose
+	// manifest this process changes are discovered without a listing.
 	listEvery = 10 * time.Minute
 )
 
+// tenantState holds the compactor's in-memory state for one tenant.
 type tenantState struct {
 	id string
 
-	// turn is held by whoever scans the tenant. A channel, because waiting has to end with the waiter's context.
+	// scanLock is held while the tenant is scanned. It is a channel so that a waiter can give up
+	// when its context is done.
 	turn chan struct{}
 
-	// expiryElapsed is for how long the tenant was scanned since the marks of its expired blocks were written, expiryCheckedAt
-	// when it was scanned last. The holder of turn uses them.
+	// expiryElapsed is the time counted toward the grace period since the expiry marks were last
+	// written. expiryCheckedAt is the time of the last retention check. Both are guarded by
+	// scanLock.
 	expiryElapsed   time.Duration
 	expiryCheckedAt time.Time
 
 	// The rest is guarded by Compactor.mu.
 
 	nextScan, lastScan time.Time
-	failedAt           time.Time // since when scans fail; zero when the last one succeeded
+	failedAt           time.Time // when scans began to fail; zero if the last scan succeeded
 	scanErr            string
 	sum                summary
 
-	jobs     []plan.Job // of the last scan
+	jobs     []plan.Job // jobs planned by the last scan
 	running  map[string]*jobRun
 	failures failures
-	served   uint64 // Compactor.jobsBegun when it last got a worker
+	served   uint64 // value of Compactor.jobsBegun when the tenant last got a worker
 	lastRun  time.Time
-	jobErr   string // of the last job that failed, until one succeeds
-	dontWait bool   // somebody has asked for a run, and there still are jobs
+	jobErr   string // error of the last failed job; cleared when a job succeeds
+	dontWait bool   // true from an operator's run request until no jobs remain
 }
 
-// tenant returns the state of a tenant of this process. The caller holds c.mu.
+// tenant returns the state of a tenant, creating it if necessary. The caller must hold c.mu.
 func (c *Compactor) tenant(id string) *tenantState {
 	t := c.tenants[id]
 	if t == nil {
@@ -71,7 +78,7 @@ func (c *Compactor) tenant(id string) *tenantState {
 	return t
 }
 
-// scanLoop scans each tenant when it is due. It ends with ctx.
+// scanLoop scans each tenant when it is due, until ctx is done.
 func (c *Compactor) scanLoop(ctx context.Context) error {
 	if c.cfg.Interval == 0 {
 		<-ctx.Done()
@@ -90,7 +97,7 @@ func (c *Compactor) scanLoop(ctx context.Context) error {
 	}
 }
 
-// vary returns between 80 and 120 % of d.
+// jitter returns a random duration between 80% and 120% of d.
 func vary(d time.Duration) time.Duration {
 	return d*4/5 + time.Duration(rand.Int64N(int64(d)*2/5+1))
 }
@@ -107,12 +114,13 @@ func (c *Compactor) scanDue(ctx context.Context) {
 		}
 		c.listAt = now.Add(vary(pause))
 	}
+
 	var g errgroup.Group
 	g.SetLimit(scansAtOnce)
 	for _, t := range c.due(now) {
 		g.Go(func() error { c.scan(ctx, t); return nil })
 	}
-	_ = g.Wait() // a failure is recorded with its tenant
+	_ = g.Wait() // Failures are recorded in each tenant's state.
 }
 
 func (c *Compactor) listTenants(ctx context.Context) error {
@@ -127,8 +135,9 @@ func (c *Compactor) listTenants(ctx context.Context) error {
 	return err
 }
 
-// due takes in tenants that have changed or were listed, forgets those that are another process' now, and returns those that are
-// due. Jobs that run for a forgotten one end by themselves, without a swap.
+// due returns the tenants that are due for a scan. It first adds newly changed or listed tenants,
+// and removes idle tenants that another process now owns. Running jobs of such a tenant end on
+// their own without changing the manifest.
 func (c *Compactor) due(now time.Time) (due []*tenantState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -160,7 +169,8 @@ func (c *Compactor) nextScan() time.Duration {
 	return max(0, next.Sub(c.now()))
 }
 
-// scan finds out what is to be done for a tenant, and does what needs no job. One scan of a tenant runs at a time.
+// scan plans the jobs of a tenant and performs the work that needs no job, such as retention. Only
+// one scan per tenant runs at a time.
 func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	select {
 	case t.turn <- struct{}{}:
@@ -173,8 +183,9 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	}
 }
 
-// planTenant returns the newest manifest that is known, nil for none, and the plan for it, nil when there is nothing to plan.
-// What fails on the way keeps nothing else from being done.
+// planTenant returns the latest known manifest and its plan. The manifest is nil if none is known,
+// and the plan is nil if there is nothing to plan. A failing step does not prevent the remaining
+// steps, and all errors are joined.
 func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
 	defer c.recovered("scan panicked", t.id, &err)
 	limits := c.planLimits(t)
@@ -183,27 +194,30 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 		m, failed = c.manifests.Current(ctx, t.id)
 	}
 	if failed != nil && errkind.Of(failed) != errkind.Corrupt {
-		m = c.manifests.Known(t.id) // jobs can be made of it; a swap finds out what is new
+		m = c.manifests.Known(t.id) // A stale manifest is good enough for planning, because a swap detects conflicts.
 	}
 	if _, here := c.cluster.Owner(t.id); !here || m == nil {
 		return m, nil, failed
 	}
+
 	var expiring, forgetting error
 	if c.cfg.ClockCheck.Trusts(c.now()) && !m.Deleting() {
 		m, expiring = c.expire(ctx, t, m)
 		m, forgetting = c.forgetDeletions(ctx, m)
 	}
+
 	p := c.plan(m, c.now(), limits)
 	var restoring error
 	if !m.Deleting() {
 		var jobs []plan.Job
 		jobs, restoring = c.restoreJobs(ctx, t, m, limits.Excluded)
-		p.Jobs = append(jobs, p.Jobs...) // first: queries fail without them
+		p.Jobs = append(jobs, p.Jobs...) // Repairs come first because queries fail without them.
 	}
 	return m, p, errors.Join(failed, expiring, forgetting, restoring)
 }
 
-// forgetDeletions takes deletions out of the manifest that are applied to all blocks and old enough.
+// forgetDeletions removes deletions from the manifest once they are applied to all blocks and older
+// than manifest.RememberDeletions.
 func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
 	oldest, pending := c.now().Add(-manifest.RememberDeletions).UnixMilli(), map[uint64]struct{}{}
 	for _, d := range m.PendingDeletions() {
@@ -215,6 +229,7 @@ func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (
 			done = append(done, m.Deletions[i].ID)
 		}
 	}
+
 	if len(done) == 0 {
 		return m, nil
 	}
@@ -224,7 +239,7 @@ func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (
 	return c.known(m), nil
 }
 
-// known is the newest manifest in memory of m's tenant, m when there is none.
+// known returns the latest cached manifest of m's tenant, or m if none is cached.
 func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 	if known := c.manifests.Known(m.Tenant); known != nil {
 		return known
@@ -232,7 +247,8 @@ func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 	return m
 }
 
-// planLimits are what a plan of the tenant depends on. Ask for them before the manifest, for the sake of ShippedUpTo.
+// planLimits returns the planner inputs for the tenant. It must be called before the manifest is
+// read, so that ShippedUpTo is not newer than the manifest.
 func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
 		ShippedUpTo: c.cluster.ShippedUpTo(), OutOfOrderWindow: c.limits.OutOfOrderWindow(t.id),
@@ -243,10 +259,13 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	if c.damageSource != nil {
 		l.Foreign = c.damageSource.ForeignDeletions(t.id)
 	}
+
 	now := c.now()
 	if l.RewriteDelay > 0 && !c.cfg.ClockCheck.Trusts(now) {
-		l.RewriteDelay = math.MaxInt64 // until then a deletion can be taken back
+		// Postpone rewrites during clock skew. A deletion can be canceled until it is applied.
+		l.RewriteDelay = math.MaxInt64
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l.DontWait = t.dontWait
@@ -262,6 +281,7 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	return l
 }
 
+// recordScan stores the result of a scan in the tenant's state and wakes the workers.
 func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Plan, err error) {
 	now, level := c.now(), slog.LevelDebug
 	var s summary
@@ -269,12 +289,14 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 		s = summarize(m, p)
 	}
 	c.metrics.scans.Inc()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t.lastScan = now
 	if c.cfg.Interval > 0 {
 		t.nextScan = now.Add(vary(c.cfg.Interval))
 	}
+
 	if m != nil {
 		t.sum, t.jobs = s, nil
 		if s.Deleting {
@@ -283,18 +305,21 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 	}
 	if p != nil {
 		t.jobs = p.Jobs
-		for i := range t.jobs { // a job is planned again before it runs; of thousands of deletions in hundreds of jobs this adds up
+		// Save memory, which adds up with many jobs and deletions. Each job is planned again before
+		// it runs.
+		for i := range t.jobs {
 			t.jobs[i].Inputs, t.jobs[i].Deletions = nil, nil
 		}
 		t.dontWait = t.dontWait && slices.ContainsFunc(t.jobs, func(j plan.Job) bool { return j.Kind != kindRepair })
 		maps.DeleteFunc(t.failures, func(_ failureKey, f *failure) bool { return now.Sub(f.retryAt) > exclusionTime })
 	}
 	c.notifyWorkers()
+
 	if err == nil {
 		t.failedAt, t.scanErr = time.Time{}, ""
 		return
 	}
-	if t.scanErr == "" { // logged once: a bucket that is away would fill the log with all tenants
+	if t.scanErr == "" { // Warn only on the first failure, or a bucket outage would flood the log.
 		level = slog.LevelWarn
 	}
 	t.scanErr = err.Error()

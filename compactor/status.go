@@ -16,19 +16,20 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// What is kept and shown of a tenant: jobs, skips, and blocks of each of these.
+// Limits on the jobs and skips in a tenant's status, and on the block IDs listed for each of them.
 const (
 	maxJobs  = 50
 	maxSkips = 50
 	maxNamed = 20
 )
 
-// summary is what is kept of a plan beside its jobs: thousands of idle tenants must not cost more than their manifests.
+// summary is the part of a plan, other than its jobs, that is kept between scans. It must stay
+// small, so that thousands of idle tenants need no more memory than their manifests.
 type summary struct {
-	TenantStatus // without what changes between scans
+	TenantStatus // only the fields that are constant between scans
 
 	oldest  int64               // plan.Plan.OldestUncompacted
-	skipped map[plan.Reason]int // blocks
+	skipped map[plan.Reason]int // number of skipped blocks per reason
 }
 
 func summarize(m *manifest.Manifest, p *plan.Plan) summary {
@@ -52,49 +53,56 @@ func summarize(m *manifest.Manifest, p *plan.Plan) summary {
 	return s
 }
 
-// Status is what /compactor shows.
+// Status is the response of GET /compactor.
 type Status struct {
-	// Tenants are those of this process, the one that lags most first. Those beyond the limit of the page are left out.
+	// Tenants lists the tenants of this process, the largest compaction lag first. The list may be
+	// truncated.
 	Tenants []TenantStatus `json:"tenants"`
-	// TenantsTotal counts those that are left out as well.
+	// TenantsTotal is the number of tenants before truncation.
 	TenantsTotal int `json:"tenants_total"`
 }
 
-// TenantStatus is a tenant as of its last scan. Times are milliseconds since the Unix epoch, 0 for never.
+// TenantStatus is the compaction state of a tenant as of its last scan. Times are in milliseconds
+// since the Unix epoch, and 0 means never.
 type TenantStatus struct {
 	Tenant  string `json:"tenant"`
 	Version uint64 `json:"version"`
 	Blocks  int    `json:"blocks"`
 	Bytes   int64  `json:"bytes"`
-	// Deleting is set while the tenant is being deleted; nothing is compacted then.
+	// Deleting is true while the tenant is being deleted. No blocks are compacted during that time.
 	Deleting bool `json:"deleting,omitempty"`
-	// UncompactedRanges should be merged by now. OldestUncompactedRangeAge is in seconds since when the oldest should be;
-	// the metric of that name is the highest of all tenants.
+	// UncompactedRanges is the number of time ranges that are due for compaction.
+	// OldestUncompactedRangeAge is how long the oldest of them has been due, in seconds. The metric
+	// of the same name is the maximum over all tenants.
 	UncompactedRanges         int     `json:"uncompacted_ranges"`
 	OldestUncompactedRangeAge float64 `json:"oldest_uncompacted_range_age_seconds"`
-	// PendingDeletions are deletions of series that are hidden from queries and still in some block.
+	// PendingDeletions is the number of series deletions that are hidden from queries but not yet
+	// applied to all blocks.
 	PendingDeletions int `json:"pending_deletions"`
-	// Jobs are the first that are planned, JobsTotal counts all. Running are those of Jobs that run.
+	// Jobs lists the first planned jobs, and JobsTotal counts all of them. Running lists the jobs
+	// that are currently running.
 	Jobs      []JobStatus  `json:"jobs"`
 	JobsTotal int          `json:"jobs_total"`
 	Running   []RunningJob `json:"running"`
-	// Skips are what is left alone, and why.
+	// Skips lists the blocks that are not compacted, with the reasons.
 	Skips []plan.Skip `json:"skips"`
-	// LastScan is when the blocks were last looked through, LastRun when a job last ended.
+	// LastScan is the time of the last scan of the tenant's blocks. LastRun is the time at which
+	// the last job ended.
 	LastScan int64 `json:"last_scan"`
 	LastRun  int64 `json:"last_run"`
-	// LastError is why scans of the tenant fail, or why the last job failed; it is empty when all is well.
+	// LastError is the error of the failing scan or, otherwise, of the last failed job. It is empty
+	// if the tenant is healthy.
 	LastError string `json:"last_error"`
 }
 
-// JobStatus is a planned job.
+// JobStatus describes a planned compaction job in status responses.
 type JobStatus struct {
 	ID      string    `json:"id"`
 	Kind    plan.Kind `json:"kind"`
 	Reason  string    `json:"reason"`
 	MinTime int64     `json:"min_time"`
 	MaxTime int64     `json:"max_time"`
-	// Blocks are the first of the inputs, Inputs counts all.
+	// Blocks lists the first input blocks, and Inputs counts all of them.
 	Blocks []ulid.ULID `json:"blocks"`
 	Inputs int         `json:"inputs"`
 	Bytes  int64       `json:"bytes"`
@@ -102,14 +110,15 @@ type JobStatus struct {
 	JobFailure
 }
 
-// JobFailure is how often a job was tried in vain, when it is tried again at the earliest, and why it failed.
+// JobFailure holds the number of failed attempts of a job, the earliest time of its next retry, and
+// its last error.
 type JobFailure struct {
 	Failures  int    `json:"failures,omitempty"`
 	RetryAt   int64  `json:"retry_at,omitempty"`
 	LastError string `json:"last_error,omitempty"`
 }
 
-// RunningJob is a job with what it has done so far.
+// RunningJob describes a running compaction job and its progress.
 type RunningJob struct {
 	JobStatus
 
@@ -117,7 +126,8 @@ type RunningJob struct {
 	Progress merge.Snapshot `json:"progress"`
 }
 
-// Status describes the tenants of this process, at most limit of them.
+// Status returns the status of at most limit tenants of this process, the largest compaction lag
+// first.
 func (c *Compactor) Status(limit int) Status {
 	now := c.now()
 	c.mu.Lock()
@@ -132,7 +142,8 @@ func (c *Compactor) Status(limit int) Status {
 	return s
 }
 
-// TenantStatus describes one tenant of this process.
+// TenantStatus returns the status of one tenant. The boolean is false if this process does not
+// track the tenant.
 func (c *Compactor) TenantStatus(tenantID string) (TenantStatus, bool) {
 	now := c.now()
 	c.mu.Lock()
@@ -144,15 +155,16 @@ func (c *Compactor) TenantStatus(tenantID string) (TenantStatus, bool) {
 	return t.status(now), true
 }
 
-// TenantSize says how much a tenant has in the bucket, as of its last scan.
+// TenantSize holds the number and total size of a tenant's blocks in the bucket, as of the last
+// scan.
 type TenantSize struct {
 	Tenant  string `json:"tenant"`
-	Version uint64 `json:"version"` // of the manifest
+	Version uint64 `json:"version"` // manifest version
 	Blocks  int    `json:"blocks"`
 	Bytes   int64  `json:"bytes"`
 }
 
-// Sizes returns those of all tenants of this process, in no order.
+// Sizes returns the size of every tenant of this process, in unspecified order.
 func (c *Compactor) Sizes() []TenantSize {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,7 +175,7 @@ func (c *Compactor) Sizes() []TenantSize {
 	return all
 }
 
-// status is what is known of a tenant. The caller holds Compactor.mu.
+// status returns the current status of the tenant. The caller must hold Compactor.mu.
 func (t *tenantState) status(now time.Time) TenantStatus {
 	s := t.sum.TenantStatus
 	s.Tenant, s.OldestUncompactedRangeAge, s.Skips = t.id, t.lag(now).Seconds(), append([]plan.Skip{}, s.Skips...)
@@ -192,7 +204,7 @@ func newJobStatus(j *plan.Job, f JobFailure) JobStatus {
 	}
 }
 
-// shown is empty for a job that has not failed.
+// toJobFailure converts f for status responses. It returns the zero value if f is nil.
 func (f *failure) shown() JobFailure {
 	if f == nil {
 		return JobFailure{}
@@ -200,13 +212,15 @@ func (f *failure) shown() JobFailure {
 	return JobFailure{Failures: f.count, RetryAt: milli(f.retryAt), LastError: f.err}
 }
 
-// milli is 0 for the zero time.
+// milli returns t in milliseconds since the Unix epoch, or 0 for the zero time.
 func milli(t time.Time) int64 { return max(0, t.UnixMilli()) }
 
-// maxTenants bounds the answer; ?tenant= shows one that is left out.
+// maxTenants is the maximum number of tenants in a /compactor response. The tenant parameter can
+// select an omitted tenant.
 const maxTenants = 500
 
-// ServeStatus answers GET /compactor with a Status as JSON. The parameter tenant restricts it to one.
+// ServeStatus handles GET /compactor and responds with a Status as JSON. The tenant parameter
+// restricts the response to one tenant.
 func (c *Compactor) ServeStatus(w http.ResponseWriter, r *http.Request) {
 	status := Status{Tenants: []TenantStatus{}}
 	if id := r.FormValue("tenant"); id == "" {
@@ -217,20 +231,22 @@ func (c *Compactor) ServeStatus(w http.ResponseWriter, r *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, status)
 }
 
-// ServeRun answers POST /compactor/run?tenant=T[&wait=true] with the tenant's TenantStatus as JSON: 202 when the work has
-// begun, 200 when it was waited for.
+// ServeRun handles POST /compactor/run?tenant=T[&wait=true] and responds with the TenantStatus as
+// JSON. The status code is 202 if the work was only started, and 200 if the request waited for it.
 func (c *Compactor) ServeRun(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodPost {
 		w.Header().Set("Allow", http.MethodPost)
 		http.Error(w, "use POST", http.StatusMethodNotAllowed)
 		return
 	}
+
 	id := r.FormValue("tenant")
 	wait, err := strconv.ParseBool(cmp.Or(r.FormValue("wait"), "false"))
 	code := http.StatusAccepted
 	if wait {
 		code = http.StatusOK
 	}
+
 	var status TenantStatus
 	switch {
 	case id == "":

@@ -6,19 +6,20 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 )
 
-// View is what only the compactor of a tenant knows about its blocks. With its limits plan.Make returns the plan that this
-// compactor follows.
+// View holds the state of a tenant's blocks that only the tenant's compactor knows. With
+// View.Limits, another process can call plan.Make and get the same plan as that compactor.
 type View struct {
 	Limits plan.Limits `json:"limits"`
-	// Damaged are the listed blocks of which objects are missing, and what is; nil as long as nobody has compared the bucket with
-	// the manifest.
+	// Incomplete maps each block with missing objects to a description of the missing objects. It
+	// is nil until the bucket has been compared with the manifest.
 	Damaged map[ulid.ULID]string `json:"damaged"`
-	// Failures are those of jobs, by ID.
+	// Failures holds the failure state of jobs, by job ID.
 	Failures map[string]JobFailure `json:"failures"`
 	Running  []RunningJob          `json:"running"`
 }
 
-// View returns what this compactor knows of a tenant, nil when the tenant is not one of its own.
+// View returns this compactor's state for a tenant, or nil if this compactor does not track the
+// tenant.
 func (c *Compactor) View(tenantID string) *View {
 	c.mu.Lock()
 	t := c.tenants[tenantID]

@@ -57,8 +57,8 @@ func (o *outage) reads(prefix string) map[string]int {
 	return n
 }
 
-// TestOutageDoesNotRepeatWork checks that a bucket outage during any upload repeats no earlier read
-// or upload.
+// TestMergeResumesAfterBucketOutage checks that a bucket outage during any upload repeats no
+// earlier read or upload.
 func TestMergeResumesAfterBucketOutage(t *testing.T) {
 	for put := range 6 { // 0 means no outage
 		synctest.Test(t, func(t *testing.T) {

@@ -19,18 +19,21 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Manifests is where the new block is listed: manifest.Owner.
+// Manifests updates a tenant's manifest, the versioned list of its blocks. It is implemented by
+// manifest.Owner.
 type Manifests interface {
 	RecordLostRange(ctx context.Context, tenantID string, l manifest.LostRange) error
 	Swap(ctx context.Context, tenantID string, change manifest.Change) (version uint64, err error)
 }
 
-// Commit puts what Run has made in the place of the damaged block: first the report and the marks for peers, then the
-// lost times, so that no query sees the new block without a warning, then the swap. Of a block of which nothing was
-// readable the samples leave the manifest. The objects of the damaged block stay for cfg.Keep.
+// Commit replaces the corrupt block with the result of Run. It first writes the report and the
+// no-compact marks for other systems. It then records the lost time ranges, so that no query reads
+// the new block without a warning. Finally it swaps the blocks in the manifest, or drops the
+// corrupt block if nothing was readable. The objects of the corrupt block are kept for cfg.Keep.
 //
-// It may be repeated after an error. manifest.ErrConflict means that somebody else has dealt with the block: what Run has
-// written is left to the sweep, and nothing is to be done.
+// Commit may be retried after an error. manifest.ErrConflict means that another process has already
+// replaced or removed the block. The caller then has nothing to do, because the orphan cleanup
+// deletes the output of Run.
 func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manifests, res *Result) (err error) {
 	r := res.Report
 	old := r.Block.ULID
@@ -39,6 +42,7 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 			err = fmt.Errorf("replace damaged block %s: %w", old, err)
 		}
 	}()
+
 	if err := putReport(ctx, bkt, r); err != nil || res.OnlyMeta {
 		return err
 	}
@@ -50,6 +54,7 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 			return err
 		}
 	}
+
 	change := manifest.Change{KeepUntil: map[ulid.ULID]int64{old: r.WrittenAt + cfg.Keep.Milliseconds()}}
 	if res.Empty {
 		change.Drop = []ulid.ULID{old}
@@ -68,11 +73,13 @@ func putReport(ctx context.Context, bkt bucket.Bucket, r *Report) error {
 	return errkind.Transient(bkt.Put(ctx, ReportKey(r.Tenant, r.Block.ULID), bytes.NewReader(data), int64(len(data))))
 }
 
-// mark writes the marks at both places where peers look. A mark that is there stays.
+// writeNoCompactMarks writes a no-compact mark to both locations that Cortex, Mimir and Thanos
+// read. It does not overwrite an existing mark.
 func mark(ctx context.Context, bkt bucket.Bucket, r *Report) error {
 	id := r.Block.ULID
 	data, err := json.Marshal(map[string]any{
-		"id": id.String(), "version": 1, "no_compact_time": r.WrittenAt / 1000, "reason": "manual", // which all peers know
+		// A reason that all of these systems accept.
+		"id": id.String(), "version": 1, "no_compact_time": r.WrittenAt / 1000, "reason": "manual",
 		"details": "the block is damaged and was replaced, see " + ReportKey(r.Tenant, id),
 	})
 	if err != nil {
@@ -88,19 +95,22 @@ func mark(ctx context.Context, bkt bucket.Bucket, r *Report) error {
 	return nil
 }
 
-// RewriteMeta writes the meta.json of a listed block again, when it is missing and the other objects have the size that the
-// manifest knows. It reports whether it did; when not, the block is whole, or needs Run.
+// RewriteMeta recreates the missing meta.json of a block from its manifest entry, provided that the
+// other objects have the total size recorded in the manifest. It reports whether it attempted the
+// write. If it returns false without an error, the block either has a meta.json or needs Run.
 func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manifest.Block) (bool, error) {
 	files, err := blockcheck.InBucket(bkt, tenant, b.ULID).List(ctx)
 	if err != nil {
 		return false, errkind.Transient(err)
 	}
+
 	segments := block.SegmentsOf(files)
 	_, there := files[block.MetaName]
 	if there || files[block.IndexName] == 0 || len(segments) != lastSegment(files) || len(segments) == 0 && b.Chunks > 0 {
 		return false, nil
 	}
-	// The manifest knows the size of all objects but the series index, meta.json included, which has some hundred bytes.
+	// SizeBytes covers all objects except the series index. The remainder must be a plausible size
+	// for meta.json.
 	missing := b.SizeBytes - files[block.IndexName]
 	for _, size := range segments {
 		missing -= size
@@ -111,10 +121,12 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 	return true, putMeta(ctx, bkt, tenant, &b, files)
 }
 
-// maxMetaBytes is the most that a meta.json takes that lists a few objects, and each source twice: as a source and as a parent.
+// maxMetaBytes returns an upper bound on the size of the block's meta.json. It allows for a few
+// objects and for each source to appear twice, as a source and as a parent.
 func maxMetaBytes(b *manifest.Block) int64 { return 8<<10 + 256*int64(len(b.Sources)) }
 
-// putMeta writes the meta.json of a listed block, by what the manifest says of it and by what lies in its folder.
+// putMeta builds the meta.json of a block from its manifest entry and the sizes of its objects,
+// uploads it, and reads it back.
 func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.Block, sizes map[string]int64) error {
 	d := block.MetaOptions{
 		TSDB:   tsdb.BlockMeta{ULID: b.ULID, MinTime: b.MinTime, MaxTime: b.MaxTime},
@@ -130,6 +142,7 @@ func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.
 			d.Files = append(d.Files, block.File{Name: name, SizeBytes: sizes[name]})
 		}
 	}
+
 	m, err := block.NewMeta(d)
 	if err != nil {
 		return err
@@ -141,7 +154,9 @@ func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.
 	if err != nil {
 		return err
 	}
-	// Of the size that the manifest expects, where that is possible: space at the end changes nothing in JSON.
+
+	// Pad the file to the size that the manifest expects, if possible. Trailing whitespace is valid
+	// JSON.
 	total := int64(len(data))
 	for _, f := range m.Thanos.Files {
 		total += f.SizeBytes
@@ -149,6 +164,7 @@ func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.
 	if short := b.SizeBytes - total; short > 0 && short < maxMetaBytes(b) {
 		data = append(data, bytes.Repeat([]byte("\n"), int(short))...)
 	}
+
 	key := block.Key(tenant, b.ULID, block.MetaName)
 	if err := block.Put(ctx, bkt, key, bytes.NewReader(data), int64(len(data))); err != nil {
 		return err

@@ -36,7 +36,8 @@ func (w *world) object(t testing.TB, key string) []byte {
 	return data
 }
 
-// inOrder checks at the swap that all that has to be there before is there.
+// orderChecker checks during Swap that the report, the marks and the lost ranges have already been
+// written.
 type inOrder struct {
 	*manifest.Owner
 
@@ -71,7 +72,7 @@ func TestCommit(t *testing.T) {
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 	require.NoError(t, err)
 	require.False(t, res.Report.Lossless)
-	for range 2 { // the second time nothing changes
+	for range 2 { // The second commit must change nothing.
 		require.NoError(t, Commit(t.Context(), keep, w.bkt, inOrder{owner, t, w}, res))
 		m, err := owner.Current(t.Context(), tenant)
 		require.NoError(t, err)
@@ -83,7 +84,7 @@ func TestCommit(t *testing.T) {
 		require.NotEmpty(t, m.LostIn(w.block.Entry.MinTime, w.block.Entry.MaxTime))
 	}
 
-	// Somebody else who repaired the same block is too late.
+	// A concurrent repair of the same block must fail with a conflict.
 	r := w.request()
 	r.ULID = blockgen.ULID(1e12, 78)
 	late, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)

@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestByteInEachFile flips one byte in each file of a block at once. What the index has lost the series index says, and the other
-// way round: when one of them is whole only chunks are lost, one of each chunk file.
+// TestByteInEachFile corrupts one byte in every file of a block at once. The index and the series
+// index back each other up. If either is intact, at most one chunk per segment file is lost.
 func TestByteInEachFile(t *testing.T) {
 	var w *world
 	for seed := range testseed.Each(t, 80) {
@@ -43,7 +43,7 @@ func TestByteInEachFile(t *testing.T) {
 	}
 }
 
-// TestTruncated cuts files anywhere.
+// TestTruncated truncates each file at random offsets.
 func TestTruncated(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
 		w := newWorld(t, seed)
@@ -62,7 +62,7 @@ func TestTruncated(t *testing.T) {
 	}
 }
 
-// TestMissing takes each set of files away.
+// TestMissing deletes every combination of a block's files.
 func TestMissing(t *testing.T) {
 	for seed := range testseed.Each(t, 2) {
 		w := newWorld(t, seed)
@@ -89,7 +89,7 @@ func TestMissing(t *testing.T) {
 	}
 }
 
-// TestZeroed overwrites pieces of files with zeros, as a disk that lost sectors does.
+// TestZeroed overwrites parts of files with zeros, like a disk that has lost sectors.
 func TestZeroed(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
 		w := newWorld(t, seed)
@@ -111,7 +111,7 @@ func TestZeroed(t *testing.T) {
 	}
 }
 
-// TestNoIndexIsLeft: chunks whose series nobody names are lost, and the report says so.
+// TestBothIndexesCorrupt checks that all chunks are reported as lost if neither index is readable.
 func TestNoIndexIsLeft(t *testing.T) {
 	w := newWorld(t, 5)
 	for _, left := range [][]byte{{}, {1}} {

@@ -15,10 +15,12 @@ import (
 
 func newReader(b []byte) io.Reader { return bytes.NewReader(b) }
 
-// flips is how many bytes of each file are flipped in the short form; the long forms flip all of them.
+// flips is the number of bytes per file that a short test run corrupts. Long runs corrupt every
+// byte.
 const flips = 5
 
-// TestOneByte flips single bytes. Of a chunk file that costs one chunk at most, of any other file nothing.
+// TestOneByte corrupts single bytes. A corrupt byte loses at most one chunk in a segment file, and
+// nothing in any other file.
 func TestOneByte(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
 		w := newWorld(t, seed)

@@ -21,7 +21,8 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// mergedWorld is a block that was made of two replicas, which left the manifest for it and are still there.
+// mergedFixture holds a block that was compacted from two replicas. The replicas have left the
+// manifest but are still in the bucket.
 type mergedWorld struct {
 	t      *testing.T
 	bkt    bucket.Bucket
@@ -32,7 +33,8 @@ type mergedWorld struct {
 	n      uint64
 }
 
-// replicaSeries are ten series that all replicas have, and one of its own; of the first the replica has but every other chunk.
+// replicaSeries returns ten series shared by all replicas and one series unique to this replica.
+// Each replica has only every other chunk of the first series.
 func replicaSeries(t *testing.T, slot int64, replica int) (all []blockgen.Series) {
 	for i := range 11 {
 		lset := labels.FromStrings("__name__", "up", "i", fmt.Sprintf("%02d", i))
@@ -122,7 +124,7 @@ func (w *mergedWorld) manifest() *manifest.Manifest {
 	return m
 }
 
-// request is one for the block, with what it was made of.
+// request returns a repair request for the block, including its parents.
 func (w *mergedWorld) request() Request {
 	origins, err := FindParents(w.t.Context(), w.bkt, w.manifest(), &w.block, w.now.UnixMilli())
 	require.NoError(w.t, err)
@@ -133,7 +135,7 @@ func (w *mergedWorld) request() Request {
 
 func (w *mergedWorld) key(id ulid.ULID, name string) string { return block.Key(tenant, id, name) }
 
-// keys are those of all objects.
+// keys returns the keys of all objects in the bucket.
 func (w *mergedWorld) keys() (keys []string) {
 	require.NoError(w.t, w.bkt.List(w.t.Context(), "", true, func(o bucket.Object) error {
 		keys = append(keys, o.Key)
@@ -160,7 +162,7 @@ func (w *mergedWorld) deleteBlock(id ulid.ULID) {
 	require.NoError(w.t, block.Delete(w.t.Context(), w.bkt, tenant, id))
 }
 
-// commit swaps the result in and returns the one listed block.
+// commit commits the result and returns the manifest and its only block.
 func (w *mergedWorld) commit(res *Result) (*manifest.Manifest, manifest.Block) {
 	require.NoError(w.t, Commit(w.t.Context(), Config{Keep: DefaultKeep}, w.bkt, w.owner, res))
 	m := w.manifest()
@@ -174,7 +176,8 @@ func (w *mergedWorld) commit(res *Result) (*manifest.Manifest, manifest.Block) {
 	return m, b
 }
 
-// TestRestoredFromItsInputs: what was merged gives back what cannot be read of the block made of it, to the byte.
+// TestRestoredFromItsInputs checks that the parent blocks restore the unreadable chunks byte for
+// byte.
 func TestRestoredFromItsInputs(t *testing.T) {
 	for name, damage := range map[string]func(w *mergedWorld){
 		"a chunk": func(w *mergedWorld) { w.flip(w.block.ULID, block.SegmentName(1), segmentHeader+5) },
@@ -205,7 +208,8 @@ func TestRestoredFromItsInputs(t *testing.T) {
 	}
 }
 
-// TestRestoredFromOneInput: one of two is left. With what is readable of the block it gives all but what the other alone had.
+// TestRestoredFromOneInput checks a repair with only one of two parents. Only samples unique to the
+// missing parent may be lost.
 func TestRestoredFromOneInput(t *testing.T) {
 	w := newMerged(t)
 	w.deleteBlock(w.inputs[1].ULID)
@@ -231,7 +235,8 @@ func TestRestoredFromOneInput(t *testing.T) {
 	require.NotEmpty(t, m.Lost)
 }
 
-// TestNothingThere: a block that is gone is given up by people, and by nobody else.
+// TestMissingBlockRequiresAcceptLoss checks that a block without objects is dropped only if the
+// operator accepts the loss.
 func TestNothingThere(t *testing.T) {
 	w := newMerged(t)
 	w.deleteBlock(w.inputs[1].ULID)
@@ -271,8 +276,8 @@ func TestNothingThere(t *testing.T) {
 	require.Empty(t, w.manifest().Blocks)
 }
 
-// TestAMergeThatFailsGivesNothingUp: what the block was made of goes once nobody misses it, so that a merge which cannot be
-// made, here for want of memory, is no reason to do with less.
+// TestFailedMergeLosesNoData checks that a merge failure, here caused by the memory limit, does not
+// lead to a lossy repair. The parent blocks would be deleted after such a repair.
 func TestAMergeThatFailsGivesNothingUp(t *testing.T) {
 	w := newMerged(t)
 	w.deleteBlock(w.block.ULID)
@@ -290,7 +295,8 @@ func TestAMergeThatFailsGivesNothingUp(t *testing.T) {
 	require.True(t, res.Empty, "people may")
 }
 
-// TestDamagedInputsAreLeftOut: one input is damaged as well. It gives nothing, and stops nothing.
+// TestCorruptParentIsSkipped checks that a corrupt parent block is ignored and does not prevent the
+// repair.
 func TestDamagedInputsAreLeftOut(t *testing.T) {
 	w := newMerged(t)
 	w.flip(w.inputs[0].ULID, block.SegmentName(1), segmentHeader+5)
@@ -308,7 +314,8 @@ func TestDamagedInputsAreLeftOut(t *testing.T) {
 	w.commit(res)
 }
 
-// TestDeletedSamplesAreNotRestored, neither those that the manifest knows of nor those that it may have forgotten.
+// TestDeletedSamplesAreNotRestored covers deletions that are in the manifest and deletions that may
+// have been removed from it.
 func TestDeletedSamplesAreNotRestored(t *testing.T) {
 	w := newMerged(t, `up{i="03"}`, `up{i="nobody"}`)
 	require.EqualValues(t, 2, w.block.DeletedThrough)
@@ -320,7 +327,7 @@ func TestDeletedSamplesAreNotRestored(t *testing.T) {
 	_, b := w.commit(res)
 	require.Equal(t, whole, w.get(b.ULID, block.SegmentName(1)))
 
-	// A later deletion is for the new block as it was for the old one.
+	// A deletion that was pending for the old block is pending for the new block.
 	w = newMerged(t)
 	d, err := w.owner.Delete(t.Context(), tenant, manifest.Deletion{
 		Selectors: []string{`up{i="03"}`}, MinTime: 0, MaxTime: w.now.UnixMilli(), CreatedAt: w.now.UnixMilli(),

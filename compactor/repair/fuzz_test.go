@@ -9,7 +9,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 )
 
-// FuzzIndex reads any bytes as an index. What comes out has a checksum, and is in order; nothing panics.
+// FuzzIndex reads arbitrary bytes as an index. The salvager must not panic and must yield series in
+// label order.
 func FuzzIndex(f *testing.F) {
 	w := newWorld(f, 1)
 	whole := w.file(f, block.IndexName)

@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// TestRepairLeavesRoom: a repair that would take what others need on the disk fails before it takes anything, and may be
-// repeated.
+// TestRepairKeepsMinFreeBytes checks that a repair that lacks disk space fails with a retryable
+// error before it writes anything.
 func TestRepairLeavesRoom(t *testing.T) {
 	w, dir := newWorld(t, 5), t.TempDir()
 	w.damage(t)
@@ -26,7 +26,8 @@ func TestRepairLeavesRoom(t *testing.T) {
 	require.Empty(t, left)
 }
 
-// TestRepairStaysWithinItsMemory: a block whose symbols would take more is left as it is.
+// TestRepairRespectsMemoryLimit checks that a block whose symbols exceed the memory limit is left
+// unchanged.
 func TestRepairStaysWithinItsMemory(t *testing.T) {
 	w := newWorld(t, 5)
 	w.damage(t)

@@ -16,25 +16,28 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Parents are blocks that a block was made of.
+// Parents holds the blocks from which a block was compacted. A repair uses them to restore lost
+// samples.
 type Parents struct {
 	Inputs []manifest.Block
-	// Deletions were worked into the block.
+	// Deletions are the series deletions that were applied to the compacted block.
 	Deletions []manifest.Deletion
 }
 
-// FindParents returns the blocks that b was made of and that left the manifest for it, as far as they are still in the
-// bucket, with the deletions that were worked into b. They lie there for two hours after the swap, and for as long as objects
-// of b are missing. What a listing shows of them is believed; whoever reads them has to be ready for damage.
+// FindParents returns the blocks from which b was compacted that are still in the bucket, and the
+// deletions that were applied to b. Parent blocks are kept for two hours after the compaction, and
+// longer while objects of b are missing. FindParents checks only metadata and object listings, so a
+// parent may still turn out to be corrupt.
 //
-// There are none when a deletion may have been forgotten that b knows: what it meant must not come back. now is in
-// milliseconds since the Unix epoch.
+// It returns no parents if a deletion that was applied to b may no longer be in the manifest,
+// because a repair must not restore deleted samples. now is in milliseconds since the Unix epoch.
 func FindParents(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, now int64,
 ) (found Parents, _ error) {
 	if forgotten(m, b, now) {
 		return found, nil
 	}
+
 	for _, r := range m.Removed {
 		if r.Dropped || r.ULID == b.ULID || r.RemovedAt != b.AddedAt && !slices.Contains(b.Sources, r.ULID) {
 			continue
@@ -47,16 +50,19 @@ func FindParents(
 			found.Inputs = append(found.Inputs, *in)
 		}
 	}
+
 	for i := range m.Deletions {
-		if m.Deletions[i].ID <= b.DeletedThrough { // the others still concern b, and will concern what takes its place
+		// Later deletions are still pending for b and will be pending for its replacement.
+		if m.Deletions[i].ID <= b.DeletedThrough {
 			found.Deletions = append(found.Deletions, m.Deletions[i])
 		}
 	}
 	return found, nil
 }
 
-// forgotten reports whether samples in the range of b may have been deleted of which the manifest knows nothing any more. A
-// deletion is remembered for RememberDeletions and concerns nothing younger than itself.
+// deletionsForgotten reports whether a deletion that was applied to b may have been removed from
+// the manifest. The manifest keeps a deletion for RememberDeletions, and a deletion affects no
+// samples newer than itself.
 func forgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
 	if b.MinTime >= now-manifest.RememberDeletions.Milliseconds() {
 		return false
@@ -70,7 +76,8 @@ func forgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
 	return known < b.DeletedThrough
 }
 
-// input returns nil when the block is not one that b was made of, or not there.
+// loadParent returns the manifest entry for block id. It returns nil if that block is missing,
+// incomplete or not a parent of b.
 func input(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, id ulid.ULID,
 ) (*manifest.Block, error) {
@@ -84,6 +91,7 @@ func input(
 	if err != nil {
 		return nil, errkind.Transient(err)
 	}
+
 	entry := meta.ManifestBlock(0)
 	if entry.Shard != b.Shard || !maps.Equal(entry.Labels, b.Labels) || entry.MinTime < b.MinTime || b.MaxTime < entry.MaxTime ||
 		slices.ContainsFunc(entry.Sources, func(s ulid.ULID) bool { return !slices.Contains(b.Sources, s) }) {
@@ -92,27 +100,30 @@ func input(
 	return &entry, nil
 }
 
-// write merges what is left of the damaged block with the blocks that it was made of. Those give back what is lost; without a loss
-// nobody needs them.
+// write creates the new block by merging the readable data of the corrupt block with its parents,
+// which restore lost samples. It does not read the parents if no samples were lost.
 func (j *job) write(ctx context.Context, res *Result) error {
 	parents := j.Parents.Inputs
 	if j.report.Lossless {
 		parents = nil
 	}
-	gone := true // nothing of the block is there
+	gone := true // true if the bucket has no data of the block
 	for name, size := range j.sum.Files {
 		gone = gone && (size == 0 || !isData(name) && name != block.SeriesIndexName)
 	}
 	mayLose := j.AcceptLoss || !gone
-	for id := j.ULID; ; id[len(id)-1]++ { // a try may have left objects under its ID
+
+	// A failed attempt may have left objects under its ULID, so each attempt uses a new one.
+	for id := j.ULID; ; id[len(id)-1]++ {
 		held := manifest.Coverage{}
 		for i := range parents {
 			held.Add(&parents[i])
 		}
 		whole := held.HoldsAll(&j.Damaged)
 		if !whole && !j.report.Lossless && !mayLose {
-			return ErrNothingThere // a part would be put for nothing, again and again
+			return ErrNothingThere // Otherwise every retry would upload a partial block and then discard it.
 		}
+
 		made, err := j.merge(ctx, id, parents)
 		var damaged *merge.DamagedInput
 		switch {
@@ -120,12 +131,14 @@ func (j *job) write(ctx context.Context, res *Result) error {
 			parents = slices.DeleteFunc(slices.Clone(parents), func(b manifest.Block) bool { return b.ULID == damaged.ULID })
 			continue
 		case err != nil && len(parents) > 0 && j.AcceptLoss && ctx.Err() == nil && errkind.Of(err) != errkind.Unavailable:
-			parents = nil // too large, perhaps: what is readable is better than nothing
+			parents = nil // The merge may be too large. Keep at least the readable data.
 			continue
 		case err != nil:
-			// What it was made of is there and goes with this block: nobody gives it up because a merge fails.
+			// Do not accept a loss only because the merge failed. The parents still have the data,
+			// and they are deleted once this block is replaced.
 			return err
 		}
+
 		res.Block, res.Empty = made.Block, made.Empty
 		if !made.Empty {
 			res.Block.NoCompact = j.Damaged.NoCompact
@@ -143,8 +156,9 @@ func (j *job) write(ctx context.Context, res *Result) error {
 
 func (j *job) merge(ctx context.Context, id ulid.ULID, parents []manifest.Block) (*merge.Result, error) {
 	d := &j.Damaged
-	// It is an input even when nothing is left of it: what is lost of a source is lost with this block, whichever input had it,
-	// and no older block may bring a part of it back.
+	// The corrupt block is an input even if none of its data is readable, so that the output
+	// inherits all its sources. Lost samples of these sources then stay lost, and no older block
+	// can bring back some of them.
 	return merge.Run(ctx, j.cfg.Merge, j.bkt, j.Tenant, merge.Job{
 		ULID: id, Writer: j.Writer, Level: d.Level, Inputs: append([]manifest.Block{*d}, parents...),
 		Remains: &merge.Remains{Symbols: j.left.symbols, Series: j.remaining}, Deletions: j.Parents.Deletions,
@@ -152,7 +166,8 @@ func (j *job) merge(ctx context.Context, id ulid.ULID, parents []manifest.Block)
 	}, nil)
 }
 
-// reportParents corrects the report. What is lost is within what could not be read of the damaged block.
+// reportParents updates the report with the samples that the parents restored. Any remaining loss
+// lies within the data that was unreadable in the corrupt block.
 func (j *job) reportParents(parents []manifest.Block, made *manifest.Block, whole bool) {
 	r, expected := j.report, j.expected.Samples
 	r.Restored = made.Samples - r.Recovered.Samples

@@ -24,31 +24,33 @@ import (
 )
 
 const (
-	// windowBytes is fetched of a file at a time.
+	// windowBytes is the size of one range read from a file of the block.
 	windowBytes = 4 << 20
-	// maxRereads bounds the chunks that are read twice, rereadBytes what is read of each then: far more than most have.
+	// maxRereads is the maximum number of chunks that are read a second time. rereadBytes is the
+	// size of each such read, which is far larger than a typical chunk.
 	maxRereads  = 10_000
 	rereadBytes = 64 << 10
 )
 
-// series is a series of which labels and places of chunks are proven by a checksum.
+// series holds the labels and chunk locations of one series, taken from data with a valid checksum.
 type series struct {
 	lset   labels.Labels
 	chunks []blockreader.Chunk
 }
 
-// remains reads what is left of a damaged block. Damage is skipped: blockcheck has named it.
+// salvager reads the intact data of a corrupt block. It skips corrupt data silently, because
+// blockcheck has already reported it.
 type remains struct {
 	ctx    context.Context //nolint:containedctx // lives as long as the repair
 	bkt    bucket.Bucket
 	tenant string
 	entry  *manifest.Block
 	files  map[string]int64
-	// wholeIndex is set when the index has no fault: the series index is not needed then.
+	// indexIntact is true if the index has no faults. The series index is not read in that case.
 	wholeIndex bool
 	maxMemory  int64
 
-	symbols  []string // of all series, sorted
+	symbols  []string // label names and values of all series, sorted
 	segments *blockreader.Stream
 	rereads  int
 }
@@ -63,13 +65,14 @@ func (b *remains) open(name string) *blockreader.File {
 	return f
 }
 
-// damaged reports whether an error is one of the block, and not of the bucket.
+// isCorruption reports whether err indicates corrupt block data, as opposed to a bucket failure.
 func damaged(err error) bool {
 	var d blockreader.Damage
 	return errors.As(err, &d)
 }
 
-// readSymbols collects the names and values of all labels, and counts series and their chunks.
+// readSymbols collects all label names and values in b.symbols. It returns the number of series and
+// chunks that the indexes list.
 func (b *remains) readSymbols() (there Count, _ error) {
 	symbols, size := map[string]struct{}{}, int64(0)
 	for s, err := range b.each {
@@ -80,7 +83,8 @@ func (b *remains) readSymbols() (there Count, _ error) {
 		s.lset.Range(func(l labels.Label) {
 			for _, text := range []string{l.Name, l.Value} {
 				if _, known := symbols[text]; !known {
-					symbols[strings.Clone(text)] = struct{}{} // not with the other labels of the series
+					// Clone, so that the key does not retain the whole label set.
+					symbols[strings.Clone(text)] = struct{}{}
 					size += symbolBytes + int64(len(text))
 				}
 			}
@@ -93,7 +97,7 @@ func (b *remains) readSymbols() (there Count, _ error) {
 	return there, nil
 }
 
-// bound makes sure that so many bytes may be held.
+// checkMemory returns an error if bytes exceeds the memory limit or the context is done.
 func (b *remains) bound(bytes int64) error {
 	if bytes > b.maxMemory {
 		return &merge.TooLarge{What: "what is held of the damaged block", Bytes: bytes, Max: b.maxMemory}
@@ -101,16 +105,17 @@ func (b *remains) bound(bytes int64) error {
 	return b.ctx.Err()
 }
 
-// readable yields the series that have chunks which are whole, with these. It tells of each series before: the times of its chunks
-// that are lost, and what could be read.
+// readable yields each series that has intact chunks, with these chunks. It first calls observe for
+// every series, including series without intact chunks. observe receives the time ranges of the
+// lost chunks and the counts of the readable data.
 func (b *remains) readable(tell func(s series, lost []Range, read Count)) iter.Seq2[merge.RemainingSeries, error] {
 	return func(yield func(merge.RemainingSeries, error) bool) {
-		b.segments, b.rereads = nil, 0 // a Stream goes forwards only, and each reading has to find the same
+		b.segments, b.rereads = nil, 0 // A Stream only moves forward, and every pass must produce the same result.
 		for s, err := range b.each {
 			out := merge.RemainingSeries{Labels: s.lset}
 			var lost []Range
 			var read Count
-			gap := false // the chunk before is lost
+			gap := false // true if the previous chunk is lost
 			for i := 0; i < len(s.chunks) && err == nil; i++ {
 				c := s.chunks[i]
 				var r blockreader.Record
@@ -129,6 +134,7 @@ func (b *remains) readable(tell func(s series, lost []Range, read Count)) iter.S
 				read.add(Count{Chunks: 1, Samples: found.Count()})
 				out.Chunks, out.Records = append(out.Chunks, c), append(out.Records, r)
 			}
+
 			if err = cmp.Or(err, b.ctx.Err()); err != nil {
 				yield(out, err)
 				return
@@ -143,14 +149,14 @@ func (b *remains) readable(tell func(s series, lost []Range, read Count)) iter.S
 	}
 }
 
-// each yields each series in label order: those of the index, and those of the series index that the index lacks. After an error
-// there are no more.
+// each yields the union of the series of the index and the series index, in label order. If both
+// have a series, the index wins. Iteration stops after an error.
 func (b *remains) each(yield func(series, error) bool) {
 	next, stop := iter.Pull2(b.fromSeriesIndex)
 	defer stop()
 	other, failed, more := next()
 	for s, err := range b.fromIndex {
-		for more && labels.Compare(other.lset, s.lset) < 0 { // with an error it has no labels, and comes first
+		for more && labels.Compare(other.lset, s.lset) < 0 { // An error has empty labels, so it sorts first.
 			if !yield(other, failed) {
 				return
 			}
@@ -168,7 +174,7 @@ func (b *remains) each(yield func(series, error) bool) {
 	}
 }
 
-// fromIndex yields each series of the index that is intact, in label order.
+// fromIndex yields the intact series entries of the index, in label order.
 func (b *remains) fromIndex(yield func(series, error) bool) {
 	f := b.open(block.IndexName)
 	toc, err := f.TOC()
@@ -177,8 +183,9 @@ func (b *remains) fromIndex(yield func(series, error) bool) {
 		symbols, err = b.indexSymbols(f, toc)
 	}
 	if damaged(err) {
-		return // no series has labels
+		return // Without the symbols, no labels can be decoded.
 	}
+
 	var last labels.Labels
 	for off := toc.Series; err == nil; {
 		if off = blockreader.AlignUp(off, blockreader.SeriesAlign); off >= toc.LabelIndices {
@@ -197,7 +204,8 @@ func (b *remains) fromIndex(yield func(series, error) bool) {
 	yield(series{}, err)
 }
 
-// indexSymbols returns the strings of the index, or a Damage when they cannot be proven.
+// indexSymbols returns the symbol table of the index. It returns an error that satisfies
+// isCorruption if the table is corrupt.
 func (b *remains) indexSymbols(f *blockreader.File, toc blockreader.TOC) ([]string, error) {
 	s, err := f.Section(toc.Symbols, toc.Series)
 	if err != nil {
@@ -233,12 +241,13 @@ func decodeSeries(content []byte, symbols []string) (s series, ok bool) {
 	return s, ok && len(d.B) == 0 && !s.lset.IsEmpty()
 }
 
-// fromSeriesIndex yields the series of all pages of the series index that are intact, in label order. Nobody needs them beside an
-// index without a fault.
+// fromSeriesIndex yields the series of all intact pages of the series index (duramen.idx), in label
+// order. It yields nothing if the TSDB index is intact.
 func (b *remains) fromSeriesIndex(yield func(series, error) bool) {
 	if b.wholeIndex {
 		return
 	}
+
 	_, directory, err := block.OpenSeriesIndex(b.ctx, b.bkt, b.tenant, *b.entry, nil)
 	if errors.Is(err, block.ErrNoSeriesIndex) {
 		return
@@ -255,6 +264,7 @@ func (b *remains) fromSeriesIndex(yield func(series, error) bool) {
 		return
 	}
 	defer dec.Close()
+
 	var unordered []series
 	f := b.open(block.SeriesIndexName)
 	for n := range directory.Pages() {
@@ -291,7 +301,8 @@ func (b *remains) fromSeriesIndex(yield func(series, error) bool) {
 	}
 }
 
-// chunk returns a chunk that is whole, and false for one that is lost. Its bytes are valid until the next call.
+// chunk reads and validates one chunk. ok is false if the chunk is lost. The returned bytes are
+// valid until the next call.
 func (b *remains) chunk(c blockreader.Chunk) (r blockreader.Record, found blockreader.Samples, ok bool, err error) {
 	if b.segments == nil {
 		var files []*blockreader.File
@@ -301,6 +312,7 @@ func (b *remains) chunk(c blockreader.Chunk) (r blockreader.Record, found blockr
 		}
 		b.segments = blockreader.NewStream(b.ctx, b.source(), windowBytes, nil, files...)
 	}
+
 	if c.Segment > len(b.segments.Files) {
 		return r, found, false, nil
 	}
@@ -311,6 +323,7 @@ func (b *remains) chunk(c blockreader.Chunk) (r blockreader.Record, found blockr
 	if damaged(err) {
 		r, err = b.reread(f, c.Offset)
 	}
+
 	if err == nil {
 		found, err = r.Samples()
 	}
@@ -322,8 +335,9 @@ func (b *remains) chunk(c blockreader.Chunk) (r blockreader.Record, found blockr
 	return r, found, ok, err
 }
 
-// reread reads a chunk by a request of its own: it may have been damaged on the way. Its length, which no checksum covers, is
-// found by the checksum behind the chunk.
+// reread fetches a chunk with a separate request, because it may have been corrupted in transit. No
+// checksum covers the length field of a chunk, so reread finds the end of the chunk by searching
+// for a matching checksum.
 func (b *remains) reread(f *blockreader.File, off int64) (r blockreader.Record, err error) {
 	if off >= f.Size || b.rereads == maxRereads {
 		return r, blockreader.ErrEnd
@@ -333,7 +347,8 @@ func (b *remains) reread(f *blockreader.File, off int64) (r blockreader.Record, 
 	if err := b.source().ReadAt(b.ctx, f.Name, data, off); err != nil {
 		return r, err
 	}
-	for body := 1; body <= 3; body++ { // bytes of the length
+
+	for body := 1; body <= 3; body++ { // body is the assumed size of the length field.
 		sum := uint32(0)
 		for end := body; end+crc32.Size <= len(data); end++ {
 			if end > body+2 && sum == binary.BigEndian.Uint32(data[end:]) {

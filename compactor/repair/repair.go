@@ -1,6 +1,9 @@
-// Package repair owns what becomes of a damaged block: a new block of what its index, its series index and the blocks that it was
-// made of prove, and a report that names what was lost. Bytes are used when a checksum over them matches, and nothing is
-// guessed. Read Run first, then package chunkstore/blockcheck for what damage looks like.
+// Package repair replaces a corrupt block with a new block that contains its recoverable data. The
+// data comes from the block's index, its series index, its chunks, and the parent blocks from which
+// it was compacted. Only data with a valid checksum is used.
+//
+// Run writes the new block and produces a Report of the lost data. Commit then replaces the corrupt
+// block in the tenant's manifest. Package chunkstore/blockcheck detects the corruption.
 package repair
 
 import (
@@ -24,36 +27,40 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// DefaultKeep is how long the objects of a damaged block stay after it was replaced.
+// DefaultKeep is the default time for which the objects of a corrupt block stay in the bucket after
+// the block was replaced.
 const DefaultKeep = 45 * 24 * time.Hour
 
-// What is held in memory until a block is merged, in bytes: each symbol, beside its text, in a map; and all series with their
-// chunks when only the series index is left of them, and that has them in another order.
+// Estimated memory in bytes that a repair holds per item. symbolBytes is the map overhead of a
+// symbol, excluding its text. seriesBytes and chunkBytes apply only if the series index is needed
+// and its series must be sorted in memory.
 const (
 	symbolBytes = 100
 	seriesBytes = 200
 	chunkBytes  = 32
 )
 
-// ErrNothingThere means that nothing of a listed block is in the bucket and that the blocks it was made of do not give back all
-// of it. It is of kind NotFound. Bring the objects back, or call again with AcceptLoss.
+// ErrBlockMissing means that a block in the manifest has no data in the bucket and that its parent
+// blocks cannot restore all of it. The error kind is NotFound. Restore the objects from a backup,
+// or retry with Request.AcceptLoss.
 var ErrNothingThere = errkind.New(errkind.NotFound, "neither index nor chunks are in the bucket")
 
-// Config are the settings.
+// Config holds the settings for repairing corrupt blocks.
 type Config struct {
-	// Merge says where and within which bounds the new block is written. MaxSymbolBytes bounds what the repair holds, too.
+	// Merge holds the scratch directory and the limits for writing the new block. Its
+	// MaxSymbolBytes also limits the memory of the repair itself.
 	Merge merge.Config `yaml:"-"`
-	// Keep is how long the objects of the damaged block are kept.
+	// Keep is how long the objects of a corrupt block stay in the bucket after the repair.
 	Keep time.Duration `yaml:"keep_damaged"`
 }
 
-// RegisterFlags adds the settings.
+// RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.Keep, "compactor.keep-damaged", DefaultKeep,
 		"How long the objects of a damaged block stay in the bucket after what was readable of it has become a new block.")
 }
 
-// Validate checks the settings.
+// Validate returns an error if the configuration is invalid.
 func (c *Config) Validate() error {
 	if c.Keep < 0 {
 		return errors.New("-compactor.keep-damaged is negative")
@@ -61,48 +68,50 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// Request is one repair.
+// Request describes the repair of one corrupt block.
 type Request struct {
 	Tenant string
-	// Damaged is the block as the manifest lists it.
+	// Corrupt is the manifest entry of the block to repair.
 	Damaged manifest.Block
-	// Parents are blocks that the damaged one was made of, as FindParents finds them: what cannot be read is taken from them.
+	// Parents are the blocks from which the corrupt block was compacted, as returned by
+	// FindParents. They supply the samples that are unreadable.
 	Parents Parents
-	// AcceptLoss has the block given up when nothing of it is in the bucket. Without it that is ErrNothingThere, unless
-	// nothing is lost by it.
+	// AcceptLoss allows the repair of a block that has no data in the bucket to lose samples.
+	// Without it, Run returns ErrBlockMissing unless the parents restore everything.
 	AcceptLoss bool
-	// Writer is stored as duramen.writer of the new block and begins with manifest.CompactorWriter. ULID is the new block's; one
-	// with another last byte may be taken in its place.
+	// Writer is stored as duramen.writer of the new block and starts with manifest.CompactorWriter.
+	// ULID is the ID of the new block. Run may change its last byte.
 	Writer string
 	ULID   ulid.ULID
-	// Cause is what led here, for the report.
+	// Cause describes how the corruption was detected. It is copied to the report.
 	Cause string
-	// Dry writes nothing into the bucket: the report says what would be.
+	// DryRun makes Run produce the report without writing to the bucket.
 	Dry bool
-	// Now is the time for the report.
+	// Now is the timestamp of the report.
 	Now time.Time
 }
 
-// Result is what a repair made.
+// Result describes the outcome of Run. It is the input of Commit.
 type Result struct {
-	// Block is the entry of the new block, complete and verified in the bucket; it is the zero value
-	// of a dry run, and when there is none.
+	// Block is the manifest entry of the new block, which is complete and verified in the bucket.
+	// It is the zero value after a dry run or if no block was written.
 	Block manifest.Block
-	// Empty is set when nothing could be read: there is no new block.
+	// Empty is true if no samples were recovered. No new block exists in that case.
 	Empty bool
-	// OnlyMeta is set when all samples are where they were and only what describes them was written again: there is no new
-	// block, and the damaged one stays listed.
+	// OnlyMeta is true if only meta.json was corrupt and has been rewritten in place. No new block
+	// exists, and the original block stays in the manifest.
 	OnlyMeta bool
 	Report   *Report
 }
 
-// Run makes a new block of all that can be read of a damaged one and, where something is lost, of the blocks that it was made
-// of. Nothing else changes: Commit puts the new block in the place of the old one.
+// Run writes a new block with all readable data of a corrupt block. If samples are unreadable, it
+// restores them from the parent blocks. Run does not change the manifest, so the caller must call
+// Commit afterwards.
 //
-// An error of kind Unavailable means that the bucket or the disk failed, and that the call may be repeated with another
-// ULID; what was written is left to the sweep of lost outputs. ErrNothingThere: see there. *merge.TooLarge means that the repair
-// would take more memory than it may: the block stays as it is; repair it where there is more. Any other error means that the
-// block cannot be dealt with.
+// An error of kind Unavailable means that the bucket or the disk failed. The caller may retry with
+// a new ULID, and the orphan cleanup deletes the partial output. ErrBlockMissing means that the
+// block has no data in the bucket. *merge.TooLarge means that the repair exceeds its memory limit
+// and must be run with a higher one. Any other error means that the block cannot be repaired.
 func Run(ctx context.Context, cfg Config, bkt bucket.Bucket, r Request) (*Result, error) {
 	j := newJob(cfg, bkt, r)
 	res := &Result{Report: j.report}
@@ -112,6 +121,7 @@ func Run(ctx context.Context, cfg Config, bkt bucket.Bucket, r Request) (*Result
 	return res, nil
 }
 
+// job holds the state of one call of Run.
 type job struct {
 	Request
 
@@ -121,9 +131,10 @@ type job struct {
 	report *Report
 	sum    *blockcheck.Summary
 	left   *remains
-	read   Count // as it was read of the damaged block
+	read   Count // data that was readable in the corrupt block
 	lost   losses
-	// expected is the entry of the damaged block, with counts that are true as far as they are known; 0 is not known.
+	// expected is the manifest entry of the corrupt block, with its counts corrected where the
+	// index allows. A count of 0 means unknown.
 	expected manifest.Block
 }
 
@@ -149,6 +160,7 @@ func (j *job) run(ctx context.Context, res *Result) error {
 	case !j.Dry:
 		return j.write(ctx, res)
 	}
+
 	if !j.report.Lossless {
 		j.report.restoredFrom(j.Parents.Inputs)
 	}
@@ -158,13 +170,14 @@ func (j *job) run(ctx context.Context, res *Result) error {
 	return nil
 }
 
-// check finds out what is wrong with the block.
+// check runs a full check of the block and records the faults in the report.
 func (j *job) check(ctx context.Context) (err error) {
 	d, r := &j.Damaged, j.report
 	src := blockcheck.InBucket(j.bkt, j.Tenant, d.ULID)
 	if j.sum, err = blockcheck.Check(ctx, src, d.ULID, blockcheck.Options{}, r.fault); err != nil {
 		return err
 	}
+
 	j.expected = *d
 	if m := j.sum.Meta; m != nil {
 		for _, f := range blockcheck.CompareEntry(m, j.sum.MetaBytes, *d) {
@@ -178,11 +191,12 @@ func (j *job) check(ctx context.Context) (err error) {
 	return nil
 }
 
-// readAll finds out what can be read of the block, and completes the report.
+// readAll determines which data of the block is readable and completes the report.
 func (j *job) readAll(ctx context.Context) error {
 	if err := j.check(ctx); err != nil {
 		return err
 	}
+
 	j.left = &remains{
 		ctx: ctx, bkt: j.bkt, tenant: j.Tenant, entry: &j.Damaged, files: j.sum.Files,
 		wholeIndex: !j.report.names(block.IndexName), maxMemory: j.cfg.Merge.MaxSymbolBytes,
@@ -191,6 +205,7 @@ func (j *job) readAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	var again Count
 	for _, err := range j.left.readable(func(s series, lost []Range, read Count) {
 		again.add(Count{Series: 1, Chunks: uint64(len(s.chunks))})
@@ -206,7 +221,8 @@ func (j *job) readAll(ctx context.Context) error {
 	if there != again {
 		return errChanged
 	}
-	if j.left.wholeIndex { // it knows better than the manifest
+
+	if j.left.wholeIndex { // An intact index is more reliable than the manifest.
 		e := &j.expected
 		switch {
 		case j.lost.chunks == 0:
@@ -216,14 +232,17 @@ func (j *job) readAll(ctx context.Context) error {
 		}
 		e.Series, e.Chunks = there.Series, there.Chunks
 	}
+
 	j.lost.conclude(j.report, &j.expected, j.read)
 	return nil
 }
 
-// errChanged says that a part of the block came damaged once, and not each time.
+// errChanged means that two passes over the block returned different data, so some data was
+// corrupted in transit.
 var errChanged = errkind.New(errkind.Unavailable, "what can be read of the block is not what could be read before")
 
-// remaining are the series for the merge, which have to be those that the report is about.
+// remaining yields the readable series for the merge. It ends with errChanged if their counts
+// differ from the pass that produced the report.
 func (j *job) remaining(yield func(merge.RemainingSeries, error) bool) {
 	var again Count
 	for s, err := range j.left.readable(func(_ series, _ []Range, read Count) { again.add(read) }) {
@@ -236,6 +255,8 @@ func (j *job) remaining(yield func(merge.RemainingSeries, error) bool) {
 	}
 }
 
+// onlyMeta reports whether meta.json is the only faulty object, so that rewriting it repairs the
+// block.
 func (j *job) onlyMeta() bool {
 	r, d, e := j.report, &j.Damaged, &j.expected
 	counted := d.Series+d.Chunks+d.Samples == 0 || d.Series == e.Series && d.Chunks == e.Chunks && d.Samples == e.Samples

@@ -15,56 +15,62 @@ import (
 
 const reportVersion = 1
 
-// The bounds of a report: beyond them things are counted and not named.
+// Size limits of a report. Faults and series beyond them are only counted, and time ranges are
+// merged.
 const (
-	maxFaults = 50 // of each file
+	maxFaults = 50 // per file
 	maxNamed  = 1000
 	maxRanges = 16
 )
 
-// ReportKey returns where the report about a block lies: <tenant>/duramen/quarantine/<ulid>.json.
+// ReportKey returns the object key of the repair report for a block:
+// <tenant>/duramen/quarantine/<ulid>.json.
 func ReportKey(tenant string, id ulid.ULID) string {
 	return fmt.Sprintf("%s/duramen/quarantine/%s.json", tenant, id)
 }
 
-// Report says what was wrong with a block and what became of its samples. All times are in milliseconds since the Unix
-// epoch.
+// Report describes the faults of a corrupt block and which of its samples were recovered or lost.
+// All times are in milliseconds since the Unix epoch.
 type Report struct {
 	Version int    `json:"version"`
 	Tenant  string `json:"tenant"`
-	// Block is the damaged block, as the manifest listed it.
+	// Block is the manifest entry of the corrupt block.
 	Block manifest.Block `json:"block"`
-	// NewBlock is the block that takes its place, empty when nothing could be read.
+	// NewBlock is the ULID of the replacement block. It is empty if no replacement was written.
 	NewBlock string `json:"new_block,omitempty"`
-	// WrittenAt is when, Writer who repaired.
+	// WrittenAt is the time of the repair, and Writer identifies the process that performed it.
 	WrittenAt int64  `json:"written_at"`
 	Writer    string `json:"writer"`
-	// Cause is what led to the repair, for people.
+	// Cause is a human-readable description of how the corruption was detected.
 	Cause string `json:"cause,omitempty"`
-	// Files are the objects with something wrong.
+	// Files lists the objects that have faults.
 	Files []FileFaults `json:"files"`
 
-	// Recovered is what the new block holds.
+	// Recovered counts the data in the new block.
 	Recovered Count `json:"recovered"`
-	// Restored is how many of its samples could not be read of the damaged block, and are from those that it was made of:
-	// RestoredFrom. Of a dry run these are the blocks that would be read for it, and the report is as without them.
+	// Restored is the number of samples that were unreadable in the corrupt block and came from the
+	// parent blocks in RestoredFrom. In a dry run, RestoredFrom lists the parents that would be
+	// read, and the counts do not include their samples.
 	Restored     uint64   `json:"restored_samples,omitempty"`
 	RestoredFrom []string `json:"restored_from,omitempty"`
-	// Lost is what is gone. Lost.Samples is exact when SamplesExact is set; else it is not known.
+	// Lost counts the data that could not be recovered. Lost.Samples is known only if SamplesExact
+	// is true.
 	Lost         Count `json:"lost"`
 	SamplesExact bool  `json:"samples_exact"`
-	// Lossless is set when nothing is lost.
+	// Lossless is true if no data was lost.
 	Lossless bool `json:"lossless"`
-	// Ranges hold all times of lost samples.
+	// Ranges are time ranges that cover all lost samples.
 	Ranges []Range `json:"lost_ranges,omitempty"`
-	// LostSeries name what is lost, at most a thousand; Unnamed is how many more there are.
+	// LostSeries lists up to 1,000 series with lost chunks. Unnamed is the number of further such
+	// series.
 	LostSeries []LostSeries `json:"lost_series,omitempty"`
 	Unnamed    int          `json:"lost_series_unnamed,omitempty"`
 }
 
-// Count is how much there is of something.
+// Count holds a number of series, chunks and samples.
 type Count struct {
-	// Series are those of which nothing is left, in Report.Lost, and all that have a chunk, elsewhere.
+	// Series is the number of series with at least one chunk. In Report.Lost, it is the number of
+	// series that were lost entirely.
 	Series  uint64 `json:"series"`
 	Chunks  uint64 `json:"chunks"`
 	Samples uint64 `json:"samples"`
@@ -76,32 +82,32 @@ func (c *Count) add(other Count) {
 	c.Samples += other.Samples
 }
 
-// FileFaults are the faults of one object. Of many the first are named.
+// FileFaults lists the first faults found in one object of a block.
 type FileFaults struct {
 	File   string             `json:"file"`
 	Faults []blockcheck.Fault `json:"faults"`
-	// More is how many faults are not named.
+	// More is the number of further faults that are not listed.
 	More int `json:"more,omitempty"`
 }
 
-// Range holds times with MinTime ≤ t < MaxTime.
+// Range is the half-open time range [MinTime, MaxTime), in milliseconds since the Unix epoch.
 type Range struct {
 	MinTime int64 `json:"min_time"`
 	MaxTime int64 `json:"max_time"`
 }
 
-// LostSeries is a series with chunks that are lost.
+// LostSeries describes the lost chunks of one series.
 type LostSeries struct {
 	Series string `json:"series"`
-	// Chunks are lost, and their samples are within [MinTime, MaxTime).
+	// Chunks is the number of lost chunks. Their samples lie within [MinTime, MaxTime).
 	Chunks  uint64 `json:"chunks"`
 	MinTime int64  `json:"min_time"`
 	MaxTime int64  `json:"max_time"`
-	// Whole is set when nothing is left of the series in this block.
+	// Whole is true if all chunks of the series in this block are lost.
 	Whole bool `json:"whole,omitempty"`
 }
 
-// Marshal encodes the report. Equal reports give equal bytes.
+// Marshal encodes the report as indented JSON. The encoding is deterministic.
 func (r *Report) Marshal() ([]byte, error) {
 	data, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
@@ -110,7 +116,8 @@ func (r *Report) Marshal() ([]byte, error) {
 	return append(data, '\n'), nil
 }
 
-// LostRanges returns what a manifest has to remember of the loss, so that queries say it.
+// LostRanges returns the lost time ranges to record in the manifest. Queries that overlap them
+// return a warning.
 func (r *Report) LostRanges() (lost []manifest.LostRange) {
 	for _, x := range r.Ranges {
 		lost = append(lost, manifest.LostRange{
@@ -143,13 +150,13 @@ func (r *Report) restoredFrom(parents []manifest.Block) {
 	}
 }
 
-// losses are the chunks that cannot be read although their places are known.
+// losses accumulates the chunks that an index lists but that are unreadable.
 type losses struct {
 	chunks uint64
 	ranges []Range
 }
 
-// maxShown is how much of a series' labels is shown.
+// maxShown is the maximum number of bytes of a label set that a report includes.
 const maxShown = 500
 
 func (l *losses) add(r *Report, lset labels.Labels, lost []Range, whole bool) {
@@ -157,10 +164,12 @@ func (l *losses) add(r *Report, lset labels.Labels, lost []Range, whole bool) {
 	if l.ranges = append(l.ranges, lost...); len(l.ranges) > 100*maxRanges {
 		l.ranges = merged(l.ranges, 10*maxRanges)
 	}
+
 	if len(r.LostSeries) == maxNamed {
 		r.Unnamed++
 		return
 	}
+
 	name := lset.String()
 	if len(name) > maxShown {
 		name = name[:maxShown] + "…"
@@ -171,15 +180,17 @@ func (l *losses) add(r *Report, lset labels.Labels, lost []Range, whole bool) {
 	})
 }
 
-// conclude counts what is lost. block says what there was, read is what is left of it.
+// conclude fills in the report's totals and lost time ranges. block holds the expected counts, and
+// read holds the counts of the readable data.
 func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 	r.Recovered = read
 	r.Lost = Count{Series: block.Series - min(block.Series, read.Series), Chunks: l.chunks}
 	known := read.Chunks + l.chunks
-	if known < block.Chunks || block.Chunks == 0 { // nothing is known of some
+	if known < block.Chunks || block.Chunks == 0 { // Some chunks are in no readable index, so their times are unknown.
 		r.Lost.Chunks += block.Chunks - min(block.Chunks, known)
 		l.ranges = append(l.ranges, Range{block.MinTime, block.MaxTime})
 	}
+
 	if r.SamplesExact = block.Samples > 0 && read.Samples <= block.Samples && known <= block.Chunks; r.SamplesExact {
 		r.Lost.Samples = block.Samples - read.Samples
 	}
@@ -187,6 +198,7 @@ func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 	if r.Lossless {
 		return
 	}
+
 	if len(l.ranges) == 0 {
 		l.ranges = []Range{{block.MinTime, block.MaxTime}}
 	}
@@ -198,8 +210,8 @@ func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 	}
 }
 
-// merged returns ranges that hold all of them, sorted, at most limit: those with the smallest gaps between them become
-// one.
+// mergeRanges returns at most limit sorted ranges that cover all given ranges. To meet the limit,
+// it joins the ranges with the smallest gap between them. It sorts its argument in place.
 func merged(ranges []Range, limit int) []Range {
 	slices.SortFunc(ranges, func(a, b Range) int { return cmp.Compare(a.MinTime, b.MinTime) })
 	var out []Range
@@ -210,6 +222,7 @@ func merged(ranges []Range, limit int) []Range {
 		}
 		out = append(out, r)
 	}
+
 	for len(out) > limit {
 		least := 1
 		for i := 2; i < len(out); i++ {

@@ -44,7 +44,8 @@ func (w *world) file(t testing.TB, name string) []byte {
 	return nil
 }
 
-// damage flips a byte in each file: of the chunks in the data of the first.
+// corrupt flips a byte in every file. In the first segment, the byte is in the data of the first
+// chunk.
 func (w *world) damage(t testing.TB) {
 	t.Helper()
 	files := map[string][]byte{}
@@ -81,7 +82,7 @@ func TestRunWritesABlock(t *testing.T) {
 	require.Empty(t, blockcheck.CompareEntry(sum.Meta, sum.MetaBytes, b))
 	require.Equal(t, old.ULID, sum.Meta.Compaction.Parents[0].ULID)
 
-	// What was written is what can be read of the old one.
+	// The new block contains exactly the readable data of the old block.
 	c, report := w.read(t)
 	w.judge(t, c, report)
 	again := &world{bkt: w.bkt, block: &blockgen.Block{Entry: b}, series: w.series, dir: t.TempDir()}
@@ -183,13 +184,13 @@ func TestRewriteMeta(t *testing.T) {
 	require.False(t, healed, "sizes differ")
 }
 
-// TestBucketFails: a bucket that fails is no damage.
+// TestBucketFails checks that a bucket failure is reported as retryable and not as corruption.
 func TestBucketFails(t *testing.T) {
 	w := newWorld(t, 5)
 	w.damage(t)
 	for n := 1; ; n += 3 {
 		count := 0
-		bkt := faultbucket.New(w.bkt, func(faultbucket.Op) faultbucket.Fault { // from the n-th on all fail
+		bkt := faultbucket.New(w.bkt, func(faultbucket.Op) faultbucket.Fault { // All operations from the n-th on fail.
 			if count++; count >= n {
 				return faultbucket.Before
 			}
@@ -206,7 +207,8 @@ func TestBucketFails(t *testing.T) {
 	}
 }
 
-// TestFlippedOnTheWay: bytes that are wrong in one answer only are no damage.
+// TestCorruptionInTransit checks that bytes that are wrong in only one response do not count as
+// lost data.
 func TestFlippedOnTheWay(t *testing.T) {
 	w := newWorld(t, 5)
 	for n := 1; ; n++ {
@@ -239,7 +241,8 @@ func TestCanceled(t *testing.T) {
 	require.True(t, errors.Is(err, context.Canceled) || errors.Is(err, io.EOF), "%v", err)
 }
 
-// TestMiscountedEntry: counts in the manifest that are not those of a whole index claim no loss, and the block gets others.
+// TestMiscountedEntry checks that manifest counts that differ from an intact index are not reported
+// as a loss. The new block must have the correct counts.
 func TestMiscountedEntry(t *testing.T) {
 	for name, miscount := range map[string]func(b *manifest.Block){
 		"more chunks":  func(b *manifest.Block) { b.Chunks += 3 },
@@ -262,7 +265,7 @@ func TestMiscountedEntry(t *testing.T) {
 			require.Equal(t, []uint64{truth.Series, truth.Chunks, truth.Samples},
 				[]uint64{res.Block.Series, res.Block.Chunks, res.Block.Samples})
 
-			// What is lost is counted by the index as well.
+			// Losses are also counted against the index.
 			w.with(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader+5)})
 			r.ULID[15]++
 			res, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
@@ -274,8 +277,8 @@ func TestMiscountedEntry(t *testing.T) {
 	}
 }
 
-// TestEachReadingIsTheSame: chunks are read in order of their files, and those whose length is damaged are found, in the second
-// reading as in the first.
+// TestRepeatedPassesAreIdentical checks that every pass reads the segments sequentially and
+// recovers chunks with a corrupt length.
 func TestEachReadingIsTheSame(t *testing.T) {
 	s := blockgen.Series{Labels: labels.FromStrings("a", "b")}
 	r := rand.New(rand.NewPCG(1, 11))
@@ -300,7 +303,7 @@ func TestEachReadingIsTheSame(t *testing.T) {
 	require.NoError(t, j.readAll(t.Context()))
 	var requests [2]int
 	for i := range requests {
-		j.left.rereads = maxRereads // as after many damaged chunks
+		j.left.rereads = maxRereads // as if many chunks had been corrupt
 		before := len(bkt.Ops())
 		for _, err := range j.remaining {
 			require.NoError(t, err)
@@ -313,7 +316,8 @@ func TestEachReadingIsTheSame(t *testing.T) {
 	require.Equal(t, [2]int{segments + 2, segments + 2}, requests, "one for each file, and one for the damaged chunk")
 }
 
-// TestDamagedLength: the length of a chunk is under no checksum. The chunk is whole without it, and the new block has the right one.
+// TestCorruptChunkLength checks that a chunk is recovered if only its length field, which no
+// checksum covers, is corrupt.
 func TestDamagedLength(t *testing.T) {
 	w := newWorld(t, 5)
 	w.with(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader)})
@@ -323,7 +327,8 @@ func TestDamagedLength(t *testing.T) {
 	require.Equal(t, w.block.Entry.Samples, res.Block.Samples)
 }
 
-// TestNoScratch: a disk that cannot be written to leaves no reading behind.
+// TestUnwritableScratch checks that an unwritable scratch directory causes a retryable error and
+// leaks no goroutine.
 func TestNoScratch(t *testing.T) {
 	w := newWorld(t, 5)
 	w.damage(t)
@@ -334,7 +339,8 @@ func TestNoScratch(t *testing.T) {
 	goleak.VerifyNone(t)
 }
 
-// TestResetInALostChunk: behind a gap a histogram does not say that its counter went on, since that was true of the lost chunk.
+// TestResetInALostChunk checks that a histogram chunk after a lost chunk has an unknown counter
+// reset hint. The original hint referred to the lost chunk.
 func TestResetInALostChunk(t *testing.T) {
 	s := blockgen.Series{Labels: labels.FromStrings("a", "b")}
 	h := tsdbutil.GenerateTestHistogram(3)

@@ -25,10 +25,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const tenant = "t"
 
-// segmentHeader is what a chunk file begins with.
+// segmentHeader is the size of the header of a chunk segment file.
 const segmentHeader = chunks.SegmentHeaderSize
 
-// world is a block, its series, and a bucket.
+// fixture holds a test block, its series and the bucket that stores it.
 type world struct {
 	bkt    bucket.Bucket
 	block  *blockgen.Block
@@ -36,7 +36,7 @@ type world struct {
 	dir    string
 }
 
-// newWorld is a random block of at most a few kilobytes.
+// newFixture returns a fixture with a small random block.
 func newWorld(t testing.TB, seed uint64) *world {
 	t.Helper()
 	made, ok := generated.Load(seed)
@@ -61,7 +61,8 @@ func newWorld(t testing.TB, seed uint64) *world {
 	return w
 }
 
-// generated are the worlds of all tests by seed, which take longer to make than to repair.
+// generated caches the random blocks by seed, because generating them takes longer than repairing
+// them.
 var generated sync.Map
 
 func (w *world) put(t testing.TB, b *blockgen.Block) {
@@ -69,7 +70,7 @@ func (w *world) put(t testing.TB, b *blockgen.Block) {
 	require.NoError(t, b.Put(t.Context(), w.bkt, tenant))
 }
 
-// with returns the block with some of its files changed; nil takes a file away.
+// replaceFiles uploads the block again with the given files replaced. A nil value deletes the file.
 func (w *world) with(t testing.TB, files map[string][]byte) {
 	t.Helper()
 	for _, f := range w.block.Files {
@@ -93,10 +94,10 @@ func (w *world) request() Request {
 	}
 }
 
-// collected are the chunks that a repair read.
+// collected holds the chunks that a repair recovered, by series.
 type collected struct{ series map[string][]chunks.Meta }
 
-// read repairs without writing a block.
+// read runs the reading phase of a repair without writing a block.
 func (w *world) read(t testing.TB) (*collected, *Report) {
 	t.Helper()
 	j := newJob(Config{}, w.bkt, w.request())
@@ -118,8 +119,8 @@ func (w *world) read(t testing.TB) (*collected, *Report) {
 	return c, j.report
 }
 
-// judge compares what was read with what the block had: nothing is invented, and the report says exactly what misses. It
-// returns how many chunks do.
+// verify compares the recovered data with the original block. Every recovered chunk must be in the
+// original, and the report must account exactly for the rest. It returns the number of lost chunks.
 func (w *world) judge(t testing.TB, c *collected, r *Report) (chunksLost uint64) {
 	t.Helper()
 	var lostSeries, lostChunks, lostSamples, matched uint64
@@ -165,7 +166,8 @@ func chunkOf(t testing.TB, c blockgen.Chunk) chunkenc.Chunk {
 	return made
 }
 
-// content is a chunk without what it says of the one before, which may be lost.
+// content returns the data of a chunk without its counter reset hint, which refers to a previous
+// chunk that may be lost.
 func content(c chunkenc.Chunk) string {
 	return string(blockreader.NewRecord(c).WithoutResetHint(nil).Data())
 }

@@ -1,6 +1,7 @@
-// Package compaction holds the commands that tell what the compactor does for a tenant, and why: its plan, and how far the
-// tenant's blocks are. They read the manifest in a bucket, where all of that follows from, change nothing, and need no
-// server. Read package compactor/plan next for the rules.
+// Package compaction implements the duramenctl commands that show a tenant's compaction plan and
+// status. PlanCommand and StatusCommand return the commands. They compute their output from the
+// manifest in the bucket, so they need no running server and change nothing. The planning rules are
+// in package compactor/plan.
 package compaction
 
 import (
@@ -28,7 +29,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// settings are the flags that the commands have in common: they stand for what a running compactor knows.
+// settings holds the flags shared by both commands. They supply the values that a running compactor
+// gets from its configuration and the ring.
 type settings struct {
 	target.Flags
 
@@ -48,7 +50,8 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "The largest index that the compactor builds.")
 }
 
-// withPlan plans for the tenant of the bucket that the arguments name.
+// withPlan reads the manifest of the tenant in args, computes its plan, and calls do with the
+// results.
 func (s *settings) withPlan(
 	ctx context.Context, env cli.Env, args []string, do func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error,
 ) error {
@@ -56,11 +59,13 @@ func (s *settings) withPlan(
 	if err != nil {
 		return err
 	}
+
 	now := time.Now()
 	at, err := cli.Instant(s.at, now)
 	if err != nil {
 		return cli.Usagef("-at: %w", err)
 	}
+
 	s.limits.ShippedUpTo, s.limits.RewriteDelay = plan.ShippedUnknown, plan.DefaultRewriteDelay
 	if s.shipped != "" {
 		shipped, err := cli.Instant(s.shipped, now)
@@ -69,6 +74,7 @@ func (s *settings) withPlan(
 		}
 		s.limits.ShippedUpTo = shipped.UnixMilli()
 	}
+
 	return s.With(env, func(b *target.Bucket) error {
 		m, err := b.Manifests.Refresh(ctx, tenantID)
 		switch {
@@ -118,7 +124,7 @@ func writePlan(w cli.Text, p *plan.Plan) {
 	fmt.Fprint(w, b.String())
 }
 
-// planOfServer writes what the compactor of a server has to do for a tenant.
+// planOfServer queries a running compactor and prints its jobs for the tenant.
 func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Server, args []string) error {
 	tenantID, err := target.OneTenant(args)
 	if err == nil && s.Given() {
@@ -127,6 +133,7 @@ func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Ser
 	if err != nil {
 		return err
 	}
+
 	var page compactor.Status
 	if err := server.AskJSON(ctx, "/compactor?tenant="+url.QueryEscape(tenantID), nil, &page); err != nil {
 		return err
@@ -138,7 +145,7 @@ func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Ser
 	return s.Write(env, &page.Tenants[0], func(w cli.Text) { writeTenant(w, &page.Tenants[0]) })
 }
 
-// writeTenant writes for people what a compactor says of a tenant.
+// writeTenant prints the tenant status reported by a compactor in human-readable form.
 func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 	w.Linef("tenant %s, version %d of its manifest: %d blocks, looked at %s", t.Tenant, t.Version, t.Blocks, target.Minute(t.LastScan))
 	if t.UncompactedRanges == 0 {
@@ -156,6 +163,7 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 	if t.LastError != "" {
 		w.Linef("last error: %s", t.LastError)
 	}
+
 	var skips strings.Builder
 	plan.WriteSkips(&skips, t.Skips)
 	fmt.Fprint(w, skips.String())
@@ -179,7 +187,8 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 	}
 }
 
-// StatusCommand returns the command that says how a tenant is.
+// StatusCommand returns the command that prints the compaction lag, deletions and data loss of a
+// tenant.
 func StatusCommand() cli.Command {
 	var s settings
 	var maxAge time.Duration
@@ -206,22 +215,23 @@ whether the tenant is to be deleted. Flags stand for what a running compactor kn
 	}
 }
 
-// status is what is told of a tenant.
+// status is the output of the status command for one tenant.
 type status struct {
 	target.Summary
 
-	// Plan has lag, ranges, jobs and skips.
+	// Plan holds the compaction lag, ranges, jobs and skips.
 	Plan      *plan.Plan `json:"plan"`
 	Deletions []deletion `json:"deletions"`
-	// Kept are blocks that left the manifest and whose objects are kept for somebody to look at.
+	// Kept lists quarantined blocks, which were removed from the manifest but whose objects are
+	// kept for inspection.
 	Kept    []manifest.RemovedBlock `json:"kept"`
 	Reports []string                `json:"quarantine_reports"`
 	Lost    []manifest.LostRange    `json:"lost"`
-	// TenantDeletion is set when the tenant is to be deleted, or was.
+	// TenantDeletion is set if the tenant is marked for deletion or has been deleted.
 	TenantDeletion *manifest.TenantDeletion `json:"tenant_deletion,omitempty"`
 }
 
-// deletion is one with the blocks that it is not worked into yet.
+// deletion is a series deletion together with the blocks to which it has not been applied yet.
 type deletion struct {
 	manifest.Deletion
 
@@ -241,6 +251,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 			st.Kept = append(st.Kept, r)
 		}
 	}
+
 	err := bkt.List(ctx, m.Tenant+"/duramen/quarantine/", true, func(o bucket.Object) error {
 		st.Reports = append(st.Reports, o.Key)
 		return nil
@@ -251,7 +262,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 	return st, nil
 }
 
-// wrong is what somebody has to look at.
+// problems returns one error for each condition that needs operator action.
 func (st *status) wrong(maxAge time.Duration) (wrong []error) {
 	if age := st.Plan.Age(); age > maxAge {
 		wrong = append(wrong, fmt.Errorf("a range of tenant %s has been waiting for %v", st.Tenant, age.Round(time.Minute)))
@@ -264,7 +275,7 @@ func (st *status) wrong(maxAge time.Duration) (wrong []error) {
 	return wrong
 }
 
-// write writes the status for people.
+// write prints the status in human-readable form.
 func (st *status) write(w cli.Text) {
 	if d := st.TenantDeletion; d != nil && d.FinishedAt != 0 {
 		w.Linef("the tenant was deleted: %d blocks, %s, nothing was left at %s", d.Blocks, unitfmt.Bytes(d.Bytes), target.Minute(d.FinishedAt))
@@ -272,12 +283,14 @@ func (st *status) write(w cli.Text) {
 		w.Linef("the tenant is to be deleted, as was requested at %s; that can be taken back without a loss until %s",
 			target.Minute(d.RequestedAt), target.Minute(d.GraceUntil))
 	}
+
 	writePlan(w, st.Plan)
 	reach := ""
 	if st.Blocks > 0 {
 		reach = fmt.Sprintf(", from %s to %s", target.Minute(st.MinTime), target.Minute(st.MaxTime))
 	}
 	w.Linef("\nin all %s in %d blocks, %s samples%s", unitfmt.Bytes(st.SizeBytes), st.Blocks, unitfmt.Count(int64(st.Samples)), reach) //nolint:gosec // a count
+
 	done := 0
 	for _, d := range st.Deletions {
 		if len(d.Pending) == 0 {
@@ -290,6 +303,7 @@ func (st *status) write(w cli.Text) {
 	if done > 0 {
 		w.Linef("deletions that are worked in everywhere: %d", done)
 	}
+
 	for _, k := range st.Kept {
 		w.Linef("damaged and set aside: block %s, kept until %s", k.ULID, target.Minute(k.KeepUntil))
 	}

@@ -35,10 +35,11 @@ func invoke(t *testing.T, c cli.Command, args ...string) (code int, stdout, stde
 	return code, out.String(), errs.String()
 }
 
-// day is the day of the plan that the README shows.
+// day is the date of the example plan in the README.
 var day = time.Date(2026, 7, 7, 0, 0, 0, 0, time.UTC)
 
-// newBucket is a filesystem bucket with the manifest of a tenant whose last night was not quiet. It has no blocks.
+// newBucket returns a filesystem bucket with the manifest of a tenant that has a compaction
+// backlog. The bucket contains no block objects.
 func newBucket(t *testing.T) (dir string, owner *manifest.Owner) {
 	t.Helper()
 	dir = t.TempDir()
@@ -75,7 +76,7 @@ func newBucket(t *testing.T) (dir string, owner *manifest.Owner) {
 
 const at = "-at=2026-07-07T13:00:00Z"
 
-// TestPlanIsThatOfTheReadme: what the README shows is what the command prints.
+// TestPlanMatchesREADME checks that the example in the README equals the output of the command.
 func TestPlanIsThatOfTheReadme(t *testing.T) {
 	dir, _ := newBucket(t)
 	code, out, errs := invoke(t, PlanCommand(), "-bucket="+dir, at, "-replicas=3", "team-a")
@@ -157,7 +158,7 @@ func TestStatus(t *testing.T) {
 	require.Contains(t, errs, "decode manifest")
 }
 
-// TestPlanOfServer asks a compactor whose answer is as the page gives it.
+// TestPlanOfServer queries a fake compactor that serves a /compactor response.
 func TestPlanOfServer(t *testing.T) {
 	at := day.UnixMilli()
 	running := compactor.JobStatus{ID: "b", Kind: plan.KindDay, Reason: "r", MaxTime: 1, Inputs: 2, Bytes: 1}

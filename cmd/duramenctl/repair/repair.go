@@ -1,6 +1,7 @@
-// Package repair is the command that makes a new block of what is readable of a damaged one, by hand. The compactor does
-// the same when it meets such a block; the command shows what would come of it first. Read package compactor/repair next for
-// how it is done.
+// Package repair implements the duramenctl command that replaces corrupt blocks with their
+// recoverable data. The compactor does the same automatically when it encounters a corrupt block,
+// but the command can show the outcome first. Command is the entry point, and package
+// compactor/repair performs the repair.
 package repair
 
 import (
@@ -25,7 +26,7 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// settings are the flags.
+// settings holds the flags of the repair command.
 type settings struct {
 	target.Flags
 
@@ -33,7 +34,7 @@ type settings struct {
 	cfg           repair.Config
 }
 
-// Command returns the command.
+// Command returns the duramenctl repair command.
 func Command() cli.Command {
 	var s settings
 	return cli.Command{
@@ -78,7 +79,7 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 	}
 }
 
-// command is one run.
+// command holds the state of one invocation of the repair command.
 type command struct {
 	*target.Bucket
 
@@ -95,25 +96,28 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 	if m.Version == 0 {
 		return fmt.Errorf("tenant %s has no manifest in %s", c.tenant, c.Name())
 	}
+
 	named := len(ids) > 0
 	if !named {
 		for i := range m.Blocks {
 			ids = append(ids, m.Blocks[i].ULID)
 		}
 	}
+
 	damaged := 0
 	for _, id := range ids {
-		m, err := c.Manifests.Refresh(ctx, c.tenant) // this run or a server may have changed it
+		m, err := c.Manifests.Refresh(ctx, c.tenant) // This command or a server may have changed the manifest.
 		if err != nil {
 			return err
 		}
 		b, ok := m.Find(id)
 		if !ok && !named {
-			continue // it was merged or removed meanwhile
+			continue // The block was compacted or removed in the meantime.
 		}
 		if !ok {
 			return fmt.Errorf("block %s is not in the manifest of tenant %s", id, c.tenant)
 		}
+
 		cause, err := c.fault(ctx, b)
 		if err != nil {
 			return err
@@ -126,6 +130,7 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 			return err
 		}
 	}
+
 	if !c.JSON {
 		if _, err := fmt.Fprintf(c.Env.Stdout, "%d of %d blocks are damaged\n", damaged, len(ids)); err != nil {
 			return err
@@ -137,7 +142,7 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 	return nil
 }
 
-// fault returns what is wrong with a block, empty when it is sound.
+// fault returns a description of the block's first fault, or "" if the block is intact.
 func (c *command) fault(ctx context.Context, b *manifest.Block) (string, error) {
 	faults, sum, err := blockcheck.Gather(ctx, blockcheck.InBucket(c, c.tenant, b.ULID), b.ULID, 1)
 	if err != nil {
@@ -152,13 +157,15 @@ func (c *command) fault(ctx context.Context, b *manifest.Block) (string, error) 
 	return faults[0].String(), nil
 }
 
-// repairBlock repairs one block.
+// repairBlock repairs one block, or only simulates the repair without -apply, and prints the
+// report.
 func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *manifest.Block, cause string) error {
 	cfg, now := c.settings.cfg, time.Now()
 	origins, err := repair.FindParents(ctx, c, m, b, now.UnixMilli())
 	if err != nil {
 		return err
 	}
+
 	res, err := repair.Run(ctx, cfg, c, repair.Request{
 		Tenant: c.tenant, Damaged: *b, Parents: origins, AcceptLoss: c.settings.accept,
 		Writer: manifest.CompactorWriter + "duramenctl", ULID: ulid.Make(), Cause: cause, Dry: !c.settings.apply, Now: now,
@@ -172,8 +179,10 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 	if err != nil {
 		return err
 	}
+
 	if c.settings.apply {
-		if !res.Empty && !res.OnlyMeta { // the machine may have stood still until a server swept the new block as an orphan
+		// If this machine was suspended, a server may have deleted the new block as an orphan.
+		if !res.Empty && !res.OnlyMeta {
 			if _, err := c.Stat(ctx, block.Key(c.tenant, res.Block.ULID, block.MetaName)); err != nil {
 				return fmt.Errorf("look for the new block %s: %w; repair the damaged one again", res.Block.ULID, err)
 			}
@@ -182,16 +191,17 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 			return err
 		}
 	}
+
 	if !res.Report.Lossless {
 		c.lossy++
 	}
 	return c.tell(res)
 }
 
-// maxShown is how many lost series are named.
+// maxShown is the maximum number of series with lost chunks that the text output lists.
 const maxShown = 20
 
-// tell writes the report.
+// writeReport prints the report of one repair.
 func (c *command) tell(res *repair.Result) error {
 	r := res.Report
 	return c.Write(r, func(w cli.Text) {
@@ -238,7 +248,7 @@ func writeLost(w cli.Text, name string, r *repair.Report) {
 	}
 }
 
-// outcome says what was done, or would be.
+// outcome describes the action that the repair took, or would take with -apply.
 func (c *command) outcome(res *repair.Result) string {
 	done, would := "block "+res.Block.ULID.String()+" takes its place", "a new block takes its place"
 	switch {

@@ -31,7 +31,7 @@ func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errs.String()
 }
 
-// newBucket is a filesystem bucket with one listed block of some series.
+// newBucket returns a filesystem bucket whose manifest lists one block with several series.
 func newBucket(t *testing.T) (dir string, b *blockgen.Block, owner *manifest.Owner) {
 	t.Helper()
 	dir = t.TempDir()
@@ -88,7 +88,7 @@ func TestRepair(t *testing.T) {
 	require.Equal(t, "0 of 1 blocks are damaged\n", stdout)
 }
 
-// TestAcceptLoss: what is gone is given up when that is asked for, block by block.
+// TestAcceptLoss checks that a missing block is dropped only with -accept-loss and its ULID.
 func TestAcceptLoss(t *testing.T) {
 	dir, b, owner := newBucket(t)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "team-a", b.Entry.ULID.String())))
@@ -113,7 +113,8 @@ func TestAcceptLoss(t *testing.T) {
 	require.Len(t, m.Lost, 1, "queries warn")
 }
 
-// TestServersRunMeanwhile: a block that left the manifest during the run, with its objects, is not damaged.
+// TestConcurrentlyRemovedBlock checks that a block that a server removes during the run is not
+// reported as corrupt.
 func TestServersRunMeanwhile(t *testing.T) {
 	dir, b, owner := newBucket(t)
 	gone := b.Entry
@@ -133,7 +134,7 @@ func TestServersRunMeanwhile(t *testing.T) {
 	require.Contains(t, out.String(), "1 of 2 blocks are damaged", errs.String())
 }
 
-// firstWrite does something before it takes the first bytes.
+// firstWrite is a buffer that calls do before its first write.
 type firstWrite struct {
 	bytes.Buffer
 
