@@ -130,7 +130,7 @@ func (c *Compactor) starting(context.Context) error {
 		err = errors.Join(err, os.RemoveAll(filepath.Join(c.cfg.Dir, e.Name())))
 	}
 	if err != nil {
-		c.log.Warn("scratch directory of merges was not emptied", "dir", c.cfg.Dir, "err", err)
+		c.log.Warn("failed to clean the compactor scratch directory", "dir", c.cfg.Dir, "err", err)
 	}
 	return nil
 }
@@ -167,7 +167,7 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 		return TenantStatus{}, errkind.Wrap(errkind.Invalid, err)
 	}
 	if owner, here := c.cluster.Owner(tenantID); !here {
-		return TenantStatus{}, errkind.New(errkind.Misdirected, "tenant %s is looked after by %s: ask there", tenantID, owner)
+		return TenantStatus{}, errkind.New(errkind.Misdirected, "tenant %s is compacted by %s: send the request to that instance", tenantID, owner)
 	}
 
 	m, err := c.manifests.Refresh(ctx, tenantID)
@@ -256,16 +256,11 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.Concurrency, "compactor.concurrency", 2,
-		"Jobs that run at a time, 2 or more. Each takes one core and up to half a GiB of memory, and up to "+
-			"2 GiB more for names and values of labels. Half of them merge ranges of two hours, the others do everything else, so that no tenant's "+
-			"ranges wait for another's day.")
+		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of memory, plus up to 2 GiB for label names and values. Half of the workers compact two-hour ranges and the rest run all other jobs, so that a long day compaction does not delay any tenant's two-hour ranges.")
 	duration.Var(f, &c.Interval, "compactor.interval", 5*time.Minute,
-		"How often each tenant's blocks are looked through for what is to be merged, rewritten or has expired; at once after "+
-			"this process changed them. 0 means never, but for POST /compactor/run: use it while a compactor of Cortex, Mimir "+
-			"or Thanos works on the bucket.")
+		"Interval between checks of each tenant's blocks for compaction, rewrites and retention. A tenant is also checked as soon as this process changes its blocks. 0 disables the checks, except on POST /compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on the same bucket.")
 	bytesize.Var(f, &c.MaxIndexBytes, "compactor.max-index-bytes", plan.DefaultMaxIndexBytes,
-		"The largest index of a block that is made, in bytes, by prediction and while it is written. Blocks that would give "+
-			"a larger one are left as they are. The format ends at 64 GiB.")
+		"Maximum index size of a compacted block, in bytes. It is checked against an estimate and again while the index is written. Blocks that would produce a larger index are not compacted. The index format is limited to 64 GiB.")
 	c.MaxSymbolBytes, c.RewriteDelay = merge.DefaultSymbolBytes, plan.DefaultRewriteDelay
 	c.Repair.RegisterFlags(f)
 }
@@ -274,13 +269,13 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 func (c *Config) Validate() error {
 	errs := []error{c.Repair.Validate()}
 	if c.Concurrency < 2 {
-		errs = append(errs, fmt.Errorf("concurrency is %d; use 2 or more", c.Concurrency))
+		errs = append(errs, fmt.Errorf("concurrency is %d; must be at least 2", c.Concurrency))
 	}
 	if c.Interval != 0 && c.Interval < time.Second {
-		errs = append(errs, fmt.Errorf("interval is %v; use at least 1s, such as 5m, or 0 for never", duration.Text(c.Interval)))
+		errs = append(errs, fmt.Errorf("interval is %v; must be at least 1s, such as 5m, or 0 to disable", duration.Text(c.Interval)))
 	}
 	if c.MaxIndexBytes < 1<<20 || c.MaxIndexBytes > 64<<30 {
-		errs = append(errs, fmt.Errorf("max_index_bytes is %d; use 1048576 to 68719476736, such as %d", c.MaxIndexBytes,
+		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736, such as %d", c.MaxIndexBytes,
 			int64(plan.DefaultMaxIndexBytes)))
 	}
 	return errors.Join(errs...)

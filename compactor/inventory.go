@@ -196,12 +196,12 @@ func rangeOf(b *manifest.Block) ingesterapi.TimeRange {
 // precedence over the plan.
 func (k *Known) listed(b *manifest.Block, fate plan.Fate) ListedBlock {
 	if f := k.View.Failures[fate.Job]; f.LastError != "" {
-		fate.Why += "; that failed and is tried again: " + f.LastError
+		fate.Why += "; the job failed and will be retried: " + f.LastError
 	}
 	if why := k.Limits.Excluded[b.ULID]; why != "" {
 		fate = plan.Fate{State: FateDamaged, Why: why}
 	} else if why := k.View.Damaged[b.ULID]; why != "" {
-		fate = plan.Fate{State: FateDamaged, Why: "objects of it are missing: " + why}
+		fate = plan.Fate{State: FateDamaged, Why: "objects of the block are missing: " + why}
 	}
 
 	l := ListedBlock{
@@ -233,7 +233,7 @@ func (k *Known) doubts(held []Holding) []string {
 		}
 	}
 	if unsound > 0 {
-		doubts = append(doubts, fmt.Sprintf("damaged blocks in the bucket: %d", unsound))
+		doubts = append(doubts, fmt.Sprintf("corrupt blocks in the bucket: %d", unsound))
 	}
 	return doubts
 }

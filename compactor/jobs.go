@@ -41,11 +41,11 @@ func poolOf(j *plan.Job) pool {
 }
 
 var (
-	errNotOwner = errors.New("another process looks after the tenant now")
+	errNotOwner = errors.New("another instance now owns the tenant")
 	// errStale means that the job is no longer needed.
-	errStale         = errors.New("the newest manifest asks for other work")
-	errTenantDeleted = fmt.Errorf("%w: the tenant is to be deleted", errStale)
-	errStalled       = errkind.New(errkind.Unavailable, "no progress for a long time")
+	errStale         = errors.New("job is obsolete in the latest manifest")
+	errTenantDeleted = fmt.Errorf("%w: the tenant is marked for deletion", errStale)
+	errStalled       = errkind.New(errkind.Unavailable, "job stalled: no progress within the timeout")
 )
 
 // jobRun is a job that a worker is currently running.
@@ -103,7 +103,10 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 		if wait > 0 {
 			pause = min(pause, wait)
 		}
-		if next != nil && (best == nil || t.served < best.served || t.served == best.served && next.MinTime < job.MinTime) {
+		if next == nil {
+			continue
+		}
+		if best == nil || t.served < best.served || t.served == best.served && next.MinTime < job.MinTime {
 			best, job = t, next
 		}
 	}
@@ -305,7 +308,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 func newOutput(now time.Time) (ulid.ULID, error) {
 	id, err := ulid.New(ulid.Timestamp(now), ulid.DefaultEntropy())
 	if err != nil {
-		return id, fmt.Errorf("draw ULID of the output: %w", err)
+		return id, fmt.Errorf("generate ULID for the output block: %w", err)
 	}
 	return id, nil
 }
@@ -355,7 +358,7 @@ func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs [
 		}
 		_, err := c.bkt.Stat(ctx, block.Key(tenantID, id, block.MetaName))
 		if errors.Is(err, bucket.ErrNotFound) {
-			return fmt.Errorf("%w: output %s was swept as an orphan", errStale, id)
+			return fmt.Errorf("%w: output block %s was deleted as an orphan", errStale, id)
 		}
 		if err != nil {
 			return errkind.Wrap(errkind.Unavailable, err)

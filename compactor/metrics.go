@@ -35,33 +35,26 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 	}
 	m := &metrics{
 		scans: counter("duramen_compactor_scans_total",
-			"Times that a tenant's blocks were looked through for work. When it stands still nothing is compacted and nothing expires."),
+			"Total number of scans of a tenant's blocks for compaction work. If it stops increasing, no compaction or retention runs."),
 		scanFailures: counter("duramen_compactor_scan_failures_total",
-			"Scans of a tenant's blocks that failed; a rise means that the bucket fails or a manifest cannot be read."),
+			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the manifest is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Jobs that ended, by kind and outcome. stale, moved and stopped are harmless. A rise of conflict means that two "+
-				"processes work on one tenant, of unavailable that the bucket or the disk fails, of damaged and repaired that "+
-				"blocks are damaged, of too_large that a tenant has too many series, of fault a fault to report.", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale, moved and stopped are harmless. conflict: two instances work on the same tenant. unavailable: the bucket or the disk failed. damaged, repaired: an input block was corrupt. too_large: the tenant has too many series. fault: a bug or hardware fault that should be reported.", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "duramen_compactor_job_duration_seconds",
-			Help:    "Time of one job, however it ended; a rise means larger blocks or a slower bucket.",
+			Help:    "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and bucket latency.",
 			Buckets: prometheus.ExponentialBuckets(0.1, 4, 9), // 100 ms to 109 min
 		}, []string{"kind"}),
 		samples: vec("duramen_compactor_samples_total",
-			"Samples of blocks that were merged: read as input, written as output, left out as duplicate of another "+
-				"replica's or as deleted. A rise of output alone means that replicas are not merged.", "kind"),
+			"Total number of samples processed by compaction, by kind. input: read from input blocks. output: written to output blocks. duplicate: dropped because another replica has the sample. deleted: removed by a series deletion. If duplicate does not increase, replicas are not being deduplicated.", "kind"),
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
-			"Times at which blocks had different values of one series, of which one was kept. A rise means that several "+
-				"senders write the same series, such as a pair of Prometheus servers without deduplication."),
+			"Total number of timestamps at which compacted blocks had different values for the same series. One value is kept. Conflicts occur if several remote-write clients send the same series, such as a Prometheus HA pair without deduplication."),
 		repairs: vec("duramen_compactor_repairs_total",
-			"Damaged blocks that were dealt with, by outcome. Any rise means that the bucket has damaged objects: the log "+
-				"and the report beside the block say what was lost.", "outcome"),
+			"Total number of repair attempts for corrupt blocks, by outcome. Any increase means that the bucket has corrupt objects. The log and the repair report list the lost data.", "outcome"),
 		expired: counter("duramen_compactor_expired_blocks_total",
-			"Blocks that left a manifest because all of their samples were older than the tenant's retention; a jump means "+
-				"that a retention was shortened."),
+			"Total number of blocks removed from a manifest because all their samples were older than the tenant's retention. A sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
-			"Blocks beyond the tenant's retention that left a manifest before limits.expiry_grace was over. Any rise means "+
-				"that the disk of the bucket is nearly full, and that a wrong retention can not be taken back."),
+			"Total number of blocks past the tenant's retention that were removed before the end of limits.expiry_grace. Any increase means that the disk of the bucket is nearly full, and that a retention set by mistake cannot be undone."),
 	}
 
 	c.registerGauges(reg)
@@ -92,9 +85,7 @@ func (m *metrics) count(r *merge.Result) {
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
-		Help: "Time since the oldest two-hour range of any tenant should have been merged and was not, or since a tenant cannot be " +
-			"scanned; 0 when there is none. A rise above some hours means that compaction does not keep up, or that something keeps " +
-			"a job from being done: /compactor says what. Queries stay right and become slower.",
+		Help: "Time in seconds since the oldest uncompacted range of any tenant became due, or since scans of a tenant began to fail. It is 0 if there is no backlog. More than a few hours means that compaction is falling behind or a job is blocked. /compactor shows the cause. Queries stay correct but become slower.",
 	}, func() float64 { return c.lag().Seconds() })
 
 	// sum registers a gauge that sums a value over the tenants of this process.
@@ -110,25 +101,19 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		})
 	}
 	sum("duramen_compactor_failing_tenants",
-		"Tenants whose manifest could not be read or changed when it was last tried. Above 0 means that the bucket fails "+
-			"or a manifest is damaged: /compactor and the log name the tenant.", nil, func(t *tenantState) int {
+		"Number of tenants whose manifest could not be read or updated in the last scan, because the bucket is unavailable or the manifest is corrupt. /compactor and the log show the tenants.", nil, func(t *tenantState) int {
 			if t.failedAt.IsZero() {
 				return 0
 			}
 			return 1
 		})
 	sum("duramen_compactor_pending_jobs",
-		"Jobs that are planned, those that run or wait after a failure included; a rise that stays means that compaction "+
-			"does not keep up: raise compactor.concurrency, or add compactors.", nil, func(t *tenantState) int { return len(t.jobs) })
+		"Number of planned compaction jobs, including running jobs and jobs waiting for a retry. A sustained increase means that compaction is falling behind and needs a higher compactor.concurrency or more compactors.", nil, func(t *tenantState) int { return len(t.jobs) })
 	sum("duramen_compactor_pending_deletions",
-		"Deletions of series that are hidden from queries and not yet taken out of all blocks; a rise that stays means that "+
-			"rewriting does not keep up.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
+		"Number of series deletions that are hidden from queries but not yet applied to all blocks. A sustained increase means that block rewrites are falling behind.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Blocks that are left as they are, by reason. A rise of foreign_compactor means that a peer compacts the same "+
-				"bucket, of oversized that a tenant has too many series, of excluded and refused that something is damaged or "+
-				"broken: /compactor says what to do. A jump of expiring means that a retention was shortened or that the clock is "+
-				"wrong: until limits.expiry_grace is over nothing is lost by it.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. foreign_compactor: another system compacts the same bucket. oversized: the tenant has too many series. excluded: a block is corrupt. refused: a job failed permanently. /compactor shows the remedy. A sudden increase of expiring means that a retention period was shortened or the clock is wrong. No data is lost until limits.expiry_grace has passed.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

@@ -49,7 +49,7 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, damag
 	if !r.Lossless {
 		level = slog.LevelError
 	}
-	c.log.Log(ctx, level, "damaged block replaced by its readable part", "tenant", m.Tenant, "block", damaged.ULID,
+	c.log.Log(ctx, level, "corrupt block replaced with its recoverable data", "tenant", m.Tenant, "block", damaged.ULID,
 		"new_block", r.NewBlock, "lossless", r.Lossless, "recovered_samples", r.Recovered.Samples, "restored_samples", r.Restored,
 		"lost_samples", r.Lost.Samples, "lost_series", r.Lost.Series,
 		"report", repair.ReportKey(m.Tenant, damaged.ULID))
@@ -103,7 +103,7 @@ const (
 )
 
 // errRepaired means that a corrupt input block was repaired, so the job must be planned again.
-var errRepaired = errors.New("a damaged input was repaired")
+var errRepaired = errors.New("a corrupt input block was repaired")
 
 // restoreJobs handles the blocks with missing objects. It rewrites a missing meta.json immediately,
 // because the reconciler may otherwise mistake it for a deletion by another system. It returns
@@ -191,7 +191,7 @@ func (c *Compactor) handleFailure(ctx context.Context, t *tenantState, err error
 	}
 
 	c.exclude(t, damaged.ULID, confirmDamage, exclusionTime,
-		fmt.Sprintf("%v, %d times: a fault of the program or the machine; please report it", damaged, maxUnconfirmed))
+		fmt.Sprintf("%v (%d times); this is a bug or a hardware fault, please report it", damaged, maxUnconfirmed))
 	return &merge.DamagedInput{ULID: damaged.ULID, File: damaged.File, Offset: damaged.Offset, Err: damaged.Err}
 }
 
@@ -230,17 +230,18 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 	case !listed:
 		return errStale // Another process has already replaced or removed the block.
 	case c.countTrial(t, id, repairBlock) > maxRepairs:
-		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; it was repaired %d times, in vain", cause, maxRepairs))
+		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; the block is still corrupt after %d repairs", cause, maxRepairs))
 		return cause
 	}
 
-	c.log.Error("block damaged, repairing it", "tenant", t.id, "block", id, "err", cause)
+	c.log.Error("repairing corrupt block", "tenant", t.id, "block", id, "err", cause)
 	err = func() (err error) { // A panic counts as a failed repair of this block.
 		defer c.recovered("repair panicked", t.id, &err)
 		return c.repair(ctx, m, *b, cause)
 	}()
-	passes, gone := ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable, errors.Is(err, repair.ErrNothingThere)
-	if err != nil && (passes || gone) { // it was no trial
+	transient := ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable
+	gone := errors.Is(err, repair.ErrNothingThere)
+	if err != nil && (transient || gone) { // These errors do not count toward maxRepairs.
 		c.mu.Lock()
 		if f := t.failures[failureKey{block: id, tried: repairBlock}]; f != nil { // Run may have cleared the entry.
 			f.count--
@@ -254,14 +255,13 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 		return fmt.Errorf("%w: %w", errRepaired, cause)
 	case errors.Is(err, manifest.ErrConflict), errors.Is(err, errStale), errors.Is(err, errNotOwner):
 		return err
-	case passes:
+	case transient:
 		c.metrics.repairs.WithLabelValues(repairFailed).Inc()
 		return err
 	case gone:
-		c.exclude(t, id, repairBlock, goneTime, "listed and not in the bucket: bring its objects back from a backup, or give it up with "+
-			"duramenctl repair -apply -accept-loss; until then queries over it fail")
+		c.exclude(t, id, repairBlock, goneTime, "the block is in the manifest but missing from the bucket, so queries over its time range fail; restore its objects from a backup, or drop it with duramenctl repair -apply -accept-loss")
 	default:
-		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; it could not be repaired: %v", cause, err))
+		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; repair failed: %v", cause, err))
 	}
 	c.metrics.repairs.WithLabelValues(repairImpossible).Inc()
 	return cause
@@ -423,7 +423,7 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 		level, pause := f.backOff(o, err)
 		f.retryAt = now.Add(pause)
 		if o != outcomeConflict || f.count >= maxConflicts {
-			t.jobErr = fmt.Sprintf("%s job of %s: %v", a.job.Kind, time.UnixMilli(a.job.MinTime).UTC().Format(time.RFC3339), err)
+			t.jobErr = fmt.Sprintf("%s job for the range starting at %s: %v", a.job.Kind, time.UnixMilli(a.job.MinTime).UTC().Format(time.RFC3339), err)
 		}
 		c.log.Log(ctx, level, "job failed", "tenant", t.id, "job", a.job.ID, "kind", a.job.Kind, "blocks", a.job.Blocks,
 			"min_time", time.UnixMilli(a.job.MinTime).UTC(), "outcome", string(o), "retry_in", pause, "err", err)
@@ -449,7 +449,7 @@ func (f *failure) backOff(o outcome, err error) (slog.Level, time.Duration) {
 		return slog.LevelError, tooLargeTime
 	case o == outcomeFault && f.count >= maxFaults:
 		f.excluded = true
-		f.err = fmt.Sprintf("failed %d times, which is a fault of the program or the machine: %v", f.count, err)
+		f.err = fmt.Sprintf("failed %d times because of a bug or a hardware fault: %v", f.count, err)
 		return slog.LevelError, exclusionTime
 	case o == outcomeFault:
 		return slog.LevelError, faultRetry

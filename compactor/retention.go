@@ -58,7 +58,7 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 		return m, nil
 	}
 
-	c.log.Warn("disk of the bucket is nearly full, blocks beyond the retention leave before limits.expiry_grace is over",
+	c.log.Warn("bucket disk is nearly full, dropping expired blocks before the end of limits.expiry_grace",
 		"tenant", m.Tenant, "blocks", len(early), "free_bytes", free, "needed_bytes", c.cfg.BucketMinFreeBytes)
 	c.metrics.expiredEarly.Add(float64(len(early)))
 	return c.drop(ctx, m, early, 1)
@@ -82,7 +82,7 @@ func (c *Compactor) markExpired(
 		return m, nil
 	}
 	if err := c.manifests.Annotate(ctx, m.Tenant, notes...); err != nil {
-		return m, fmt.Errorf("mark blocks beyond the retention: %w", err)
+		return m, fmt.Errorf("mark expired blocks: %w", err)
 	}
 	t.expiryElapsed = 0
 	return c.known(m), nil
@@ -162,7 +162,7 @@ func (c *Compactor) drop(
 		return c.known(m), nil // A block was merged or removed concurrently. The next scan tries again.
 	}
 	if err != nil {
-		return m, fmt.Errorf("drop %d blocks beyond the retention: %w", len(expired), err)
+		return m, fmt.Errorf("drop %d expired blocks: %w", len(expired), err)
 	}
 
 	for _, b := range expired {

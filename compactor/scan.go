@@ -109,7 +109,7 @@ func (c *Compactor) scanDue(ctx context.Context) {
 		if err := c.listTenants(ctx); err != nil {
 			pause = min(c.cfg.Interval, time.Minute)
 			if ctx.Err() == nil {
-				c.log.Warn("tenants in the bucket not listed, retrying", "err", err)
+				c.log.Warn("failed to list tenants in the bucket, retrying", "err", err)
 			}
 		}
 		c.listAt = now.Add(vary(pause))
@@ -327,5 +327,5 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 		t.failedAt = now
 	}
 	c.metrics.scanFailures.Inc()
-	c.log.Log(context.Background(), level, "tenant was not scanned for compaction in full, retrying", "tenant", t.id, "err", err)
+	c.log.Log(context.Background(), level, "compaction scan of tenant failed, retrying", "tenant", t.id, "err", err)
 }

@@ -250,9 +250,9 @@ func (c *Compactor) ServeRun(w http.ResponseWriter, r *http.Request) {
 	var status TenantStatus
 	switch {
 	case id == "":
-		err = errkind.New(errkind.Invalid, "parameter tenant is missing: say whose blocks to look through")
+		err = errkind.New(errkind.Invalid, "parameter tenant is missing: set it to the tenant to compact")
 	case err != nil:
-		err = errkind.New(errkind.Invalid, "parameter wait is %q; use true or false", r.FormValue("wait"))
+		err = errkind.New(errkind.Invalid, "parameter wait is %q; must be true or false", r.FormValue("wait"))
 	default:
 		status, err = c.Run(r.Context(), id, wait)
 	}

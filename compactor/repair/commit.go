@@ -39,7 +39,7 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 	old := r.Block.ULID
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("replace damaged block %s: %w", old, err)
+			err = fmt.Errorf("replace corrupt block %s: %w", old, err)
 		}
 	}()
 
@@ -80,7 +80,7 @@ func mark(ctx context.Context, bkt bucket.Bucket, r *Report) error {
 	data, err := json.Marshal(map[string]any{
 		// A reason that all of these systems accept.
 		"id": id.String(), "version": 1, "no_compact_time": r.WrittenAt / 1000, "reason": "manual",
-		"details": "the block is damaged and was replaced, see " + ReportKey(r.Tenant, id),
+		"details": "the block is corrupt and was replaced, see " + ReportKey(r.Tenant, id),
 	})
 	if err != nil {
 		return err
@@ -106,7 +106,8 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 
 	segments := block.SegmentsOf(files)
 	_, there := files[block.MetaName]
-	if there || files[block.IndexName] == 0 || len(segments) != lastSegment(files) || len(segments) == 0 && b.Chunks > 0 {
+	dataMissing := files[block.IndexName] == 0 || len(segments) != lastSegment(files) || len(segments) == 0 && b.Chunks > 0
+	if there || dataMissing {
 		return false, nil
 	}
 	// SizeBytes covers all objects except the series index. The remainder must be a plausible size
@@ -174,7 +175,7 @@ func putMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b *manifest.
 		return err
 	}
 	if own := back.ManifestBlock(int64(len(data))); own.Samples != b.Samples || own.Shard != b.Shard {
-		return errkind.New(errkind.Unavailable, "meta.json of block %s is not what was written", b.ULID)
+		return errkind.New(errkind.Unavailable, "meta.json of block %s differs from the uploaded data", b.ULID)
 	}
 	return nil
 }

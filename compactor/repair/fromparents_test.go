@@ -229,8 +229,8 @@ func TestRestoredFromOneInput(t *testing.T) {
 	require.Less(t, res.Report.Lost.Samples, without.Report.Lost.Samples)
 	require.Equal(t, w.block.Samples, res.Block.Samples+res.Report.Lost.Samples)
 	require.Equal(t, without.Block.Samples+res.Report.Restored, res.Block.Samples)
-	require.Equal(t, without.Report.Ranges, res.Report.Ranges, "queries over these times go on to warn")
-	require.LessOrEqual(t, res.Report.Lost.Samples, uint64(4*30), "the other's own series at most")
+	require.Equal(t, without.Report.Ranges, res.Report.Ranges, "queries over these ranges must still return a warning")
+	require.LessOrEqual(t, res.Report.Lost.Samples, uint64(4*30), "at most the series unique to the missing parent")
 	m, _ := w.commit(res)
 	require.NotEmpty(t, m.Lost)
 }
@@ -244,12 +244,12 @@ func TestNothingThere(t *testing.T) {
 	before := w.keys()
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, w.request())
 	require.ErrorIs(t, err, ErrNothingThere)
-	require.Equal(t, before, w.keys(), "nothing is put for nothing")
+	require.Equal(t, before, w.keys(), "no partial block may be uploaded")
 
 	r := w.request()
 	r.Dry = true
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)
-	require.NoError(t, err, "what would be lost is shown")
+	require.NoError(t, err, "a dry run reports the potential loss")
 	require.Equal(t, w.block.Samples, res.Report.Lost.Samples)
 	require.Equal(t, []string{w.inputs[0].ULID.String()}, res.Report.RestoredFrom)
 
@@ -292,7 +292,7 @@ func TestAMergeThatFailsGivesNothingUp(t *testing.T) {
 	r.AcceptLoss = true
 	res, err := Run(t.Context(), cfg, w.bkt, r)
 	require.NoError(t, err)
-	require.True(t, res.Empty, "people may")
+	require.True(t, res.Empty, "AcceptLoss allows a lossy repair")
 }
 
 // TestCorruptParentIsSkipped checks that a corrupt parent block is ignored and does not prevent the
@@ -302,7 +302,7 @@ func TestDamagedInputsAreLeftOut(t *testing.T) {
 	w.flip(w.inputs[0].ULID, block.SegmentName(1), segmentHeader+5)
 	w.deleteBlock(w.block.ULID)
 	r := w.request()
-	require.Len(t, r.Parents.Inputs, 2, "a listing does not show it")
+	require.Len(t, r.Parents.Inputs, 2, "a listing does not reveal the corruption")
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)
 	require.ErrorIs(t, err, ErrNothingThere)
 	r = w.request()

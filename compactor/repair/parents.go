@@ -44,7 +44,7 @@ func FindParents(
 		}
 		in, err := input(ctx, bkt, m, b, r.ULID)
 		if err != nil {
-			return Parents{}, fmt.Errorf("look for block %s, of which %s was made: %w", r.ULID, b.ULID, err)
+			return Parents{}, fmt.Errorf("look up parent block %s of block %s: %w", r.ULID, b.ULID, err)
 		}
 		if in != nil {
 			found.Inputs = append(found.Inputs, *in)
@@ -86,14 +86,15 @@ func input(
 		err = block.Verify(ctx, bkt, m.Tenant, id)
 	}
 	if errors.Is(err, block.ErrNoMeta) || errkind.Of(err) == errkind.Corrupt {
-		return nil, nil //nolint:nilnil // it is of no use
+		return nil, nil //nolint:nilnil // not usable as a parent
 	}
 	if err != nil {
 		return nil, errkind.Transient(err)
 	}
 
 	entry := meta.ManifestBlock(0)
-	if entry.Shard != b.Shard || !maps.Equal(entry.Labels, b.Labels) || entry.MinTime < b.MinTime || b.MaxTime < entry.MaxTime ||
+	sameGroup := entry.Shard == b.Shard && maps.Equal(entry.Labels, b.Labels)
+	if !sameGroup || entry.MinTime < b.MinTime || b.MaxTime < entry.MaxTime ||
 		slices.ContainsFunc(entry.Sources, func(s ulid.ULID) bool { return !slices.Contains(b.Sources, s) }) {
 		return nil, nil //nolint:nilnil // as above
 	}

@@ -100,7 +100,7 @@ func (b *remains) readSymbols() (there Count, _ error) {
 // checkMemory returns an error if bytes exceeds the memory limit or the context is done.
 func (b *remains) bound(bytes int64) error {
 	if bytes > b.maxMemory {
-		return &merge.TooLarge{What: "what is held of the damaged block", Bytes: bytes, Max: b.maxMemory}
+		return &merge.TooLarge{What: "the in-memory data of the corrupt block", Bytes: bytes, Max: b.maxMemory}
 	}
 	return b.ctx.Err()
 }

@@ -57,13 +57,13 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.Keep, "compactor.keep-damaged", DefaultKeep,
-		"How long the objects of a damaged block stay in the bucket after what was readable of it has become a new block.")
+		"Time for which the objects of a corrupt block stay in the bucket after a repaired block has replaced it.")
 }
 
 // Validate returns an error if the configuration is invalid.
 func (c *Config) Validate() error {
 	if c.Keep < 0 {
-		return errors.New("-compactor.keep-damaged is negative")
+		return errors.New("-compactor.keep-damaged must not be negative")
 	}
 	return nil
 }
@@ -184,7 +184,7 @@ func (j *job) check(ctx context.Context) (err error) {
 			r.fault(f)
 		}
 		if own := m.ManifestBlock(0); !maps.Equal(own.Labels, d.Labels) || own.Shard != d.Shard {
-			r.fault(blockcheck.Fault{File: block.MetaName, Offset: -1, Text: "its labels are not those in the manifest"})
+			r.fault(blockcheck.Fault{File: block.MetaName, Offset: -1, Text: "external labels or shard differ from the manifest"})
 		}
 	}
 	slices.SortFunc(r.Files, func(a, b FileFaults) int { return cmp.Compare(a.File, b.File) })
@@ -239,7 +239,7 @@ func (j *job) readAll(ctx context.Context) error {
 
 // errChanged means that two passes over the block returned different data, so some data was
 // corrupted in transit.
-var errChanged = errkind.New(errkind.Unavailable, "what can be read of the block is not what could be read before")
+var errChanged = errkind.New(errkind.Unavailable, "readable data of the block changed between two reads")
 
 // remaining yields the readable series for the merge. It ends with errChanged if their counts
 // differ from the pass that produced the report.

@@ -111,7 +111,7 @@ type LostSeries struct {
 func (r *Report) Marshal() ([]byte, error) {
 	data, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
-		return nil, fmt.Errorf("encode report about block %s: %w", r.Block.ULID, err)
+		return nil, fmt.Errorf("encode repair report of block %s: %w", r.Block.ULID, err)
 	}
 	return append(data, '\n'), nil
 }
@@ -122,7 +122,7 @@ func (r *Report) LostRanges() (lost []manifest.LostRange) {
 	for _, x := range r.Ranges {
 		lost = append(lost, manifest.LostRange{
 			MinTime: x.MinTime, MaxTime: x.MaxTime,
-			Reason: fmt.Sprintf("block %s was damaged and is repaired in part; its replicas may have the rest", r.Block.ULID),
+			Reason: fmt.Sprintf("block %s was corrupt and only partially repaired; its replicas may have the missing samples", r.Block.ULID),
 		})
 	}
 	return lost

@@ -169,7 +169,7 @@ func TestRewriteMeta(t *testing.T) {
 	w := newWorld(t, 5)
 	healed, err := RewriteMeta(t.Context(), w.bkt, tenant, w.block.Entry)
 	require.NoError(t, err)
-	require.False(t, healed, "a meta.json that is there stays")
+	require.False(t, healed, "an existing meta.json is not overwritten")
 
 	w.with(t, map[string][]byte{block.MetaName: nil})
 	healed, err = RewriteMeta(t.Context(), w.bkt, tenant, w.block.Entry)
@@ -261,7 +261,7 @@ func TestMiscountedEntry(t *testing.T) {
 			require.Zero(t, res.Report.Lost)
 			require.Empty(t, res.Report.LostRanges())
 			require.False(t, res.OnlyMeta, "meta.json is right, and the manifest is not")
-			require.NotEmpty(t, res.Report.Files, "the report says what was wrong")
+			require.NotEmpty(t, res.Report.Files, "the report must list the fault")
 			require.Equal(t, []uint64{truth.Series, truth.Chunks, truth.Samples},
 				[]uint64{res.Block.Series, res.Block.Chunks, res.Block.Samples})
 
@@ -313,7 +313,7 @@ func TestEachReadingIsTheSame(t *testing.T) {
 	require.EqualValues(t, 12, j.read.Chunks)
 	segments := lastSegment(j.sum.Files)
 	require.Greater(t, segments, 1)
-	require.Equal(t, [2]int{segments + 2, segments + 2}, requests, "one for each file, and one for the damaged chunk")
+	require.Equal(t, [2]int{segments + 2, segments + 2}, requests, "one request per file, and one for the corrupt chunk")
 }
 
 // TestCorruptChunkLength checks that a chunk is recovered if only its length field, which no

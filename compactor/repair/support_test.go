@@ -149,7 +149,7 @@ func (w *world) judge(t testing.TB, c *collected, r *Report) (chunksLost uint64)
 	for _, got := range c.series {
 		total += len(got)
 	}
-	require.Equal(t, int(matched), total, "something was invented")
+	require.Equal(t, int(matched), total, "a recovered chunk is not in the original block")
 	require.Equal(t, lostChunks, r.Lost.Chunks, "lost chunks")
 	require.True(t, r.SamplesExact)
 	require.Equal(t, lostSamples, r.Lost.Samples, "lost samples")

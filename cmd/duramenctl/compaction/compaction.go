@@ -40,14 +40,13 @@ type settings struct {
 
 func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.RegisterFlags(f)
-	f.StringVar(&s.at, "at", "now", "Plan for this time, such as +3h: what will there be to do if no block comes?")
-	f.StringVar(&s.shipped, "shipped-up-to", "", "Up to when all ingesters have shipped, as the ring page says. Without it a range counts as complete\n"+
-		"two hours after its end.")
-	duration.Var(f, &s.limits.OutOfOrderWindow, "out-of-order-window", 3*time.Hour, "The server's out-of-order window.")
-	duration.Var(f, &s.limits.Retention, "retention", 0, "The tenant's retention; 0 is for ever.")
-	duration.Var(f, &s.limits.ExpiryGrace, "expiry-grace", tenant.DefaultValues().ExpiryGrace, "The tenant's limits.expiry_grace.")
-	f.IntVar(&s.limits.Replicas, "replicas", 1, "How many ingesters hold each series, for the prediction of sizes.")
-	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "The largest index that the compactor builds.")
+	f.StringVar(&s.at, "at", "now", "Time to plan for, such as +3h. The plan assumes that no new blocks arrive.")
+	f.StringVar(&s.shipped, "shipped-up-to", "", "Time up to which all ingesters have uploaded their blocks, as shown on the ring page.\nIf unset, a range counts as complete two hours after its end.")
+	duration.Var(f, &s.limits.OutOfOrderWindow, "out-of-order-window", 3*time.Hour, "Out-of-order window of the server.")
+	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
+	duration.Var(f, &s.limits.ExpiryGrace, "expiry-grace", tenant.DefaultValues().ExpiryGrace, "Value of limits.expiry_grace for the tenant.")
+	f.IntVar(&s.limits.Replicas, "replicas", 1, "Replication factor, used to estimate block sizes.")
+	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "Maximum index size of a compacted block.")
 }
 
 // withPlan reads the manifest of the tenant in args, computes its plan, and calls do with the
@@ -94,18 +93,18 @@ func PlanCommand() cli.Command {
 	var s settings
 	var server cli.Server
 	return cli.Command{
-		Name: "plan", Args: "[flags] TENANT", Summary: "show what the compactor has to do for a tenant, and what it leaves alone and why",
-		Long: `The plan follows from the newest manifest in the bucket, the time and the flags, which stand for what a running compactor
-knows from its settings and from the ring. Nothing is changed, and nothing is asked of a server. What is left alone is marked
-with "!" where somebody has to look.
+		Name: "plan", Args: "[flags] TENANT", Summary: "show the pending compaction jobs and skipped blocks of a tenant",
+		Long: `The plan is computed from the latest manifest in the bucket, the time and the flags. The flags supply the values that
+a running compactor gets from its configuration and the ring. The command changes nothing and contacts no server.
+Skipped blocks that need operator action are marked with "!".
 
-With -url the running compactor is asked instead. It knows as well which jobs run, and which failed and when they are tried
-again; the other flags but -format do nothing then.`,
+With -url, the command queries a running compactor instead. The output then also shows running jobs, failed jobs and
+their retry times. All other flags except -format are ignored.`,
 		Example: `duramenctl plan -bucket=./data/bucket -at=+3h -retention=1y team-a
 duramenctl plan -url=http://localhost:9009 team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)
-			server.RegisterURL(f, "", "Ask the compactor that runs here, such as "+cli.DefaultURL+", instead of a bucket.")
+			server.RegisterURL(f, "", "URL of a running compactor to query instead of a bucket, such as "+cli.DefaultURL+".")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if server.URL != "" {
@@ -128,7 +127,7 @@ func writePlan(w cli.Text, p *plan.Plan) {
 func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Server, args []string) error {
 	tenantID, err := target.OneTenant(args)
 	if err == nil && s.Given() {
-		err = cli.Usagef("-url asks a server: leave out -bucket and -config")
+		err = cli.Usagef("-url cannot be combined with -bucket or -config")
 	}
 	if err != nil {
 		return err
@@ -139,7 +138,7 @@ func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Ser
 		return err
 	}
 	if len(page.Tenants) == 0 {
-		return fmt.Errorf("the compactor at %s does not look after tenant %s: another one does, or the tenant has no blocks",
+		return fmt.Errorf("the compactor at %s does not own tenant %s: another compactor owns it, or the tenant has no blocks",
 			server.URL, tenantID)
 	}
 	return s.Write(env, &page.Tenants[0], func(w cli.Text) { writeTenant(w, &page.Tenants[0]) })
@@ -147,18 +146,18 @@ func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Ser
 
 // writeTenant prints the tenant status reported by a compactor in human-readable form.
 func writeTenant(w cli.Text, t *compactor.TenantStatus) {
-	w.Linef("tenant %s, version %d of its manifest: %d blocks, looked at %s", t.Tenant, t.Version, t.Blocks, target.Minute(t.LastScan))
+	w.Linef("tenant %s, manifest version %d: %d blocks, last scanned at %s", t.Tenant, t.Version, t.Blocks, target.Minute(t.LastScan))
 	if t.UncompactedRanges == 0 {
-		w.Linef("nothing waits")
+		w.Linef("no ranges are due for compaction")
 	} else {
 		age := time.Duration(t.OldestUncompactedRangeAge * float64(time.Second))
-		w.Linef("%d waiting, the oldest for %v", t.UncompactedRanges, age.Round(time.Minute))
+		w.Linef("ranges due for compaction: %d, the oldest for %v", t.UncompactedRanges, age.Round(time.Minute))
 	}
 	if t.Deleting {
 		w.Linef("the tenant is being deleted")
 	}
 	if t.PendingDeletions > 0 {
-		w.Linef("deletions that are not worked into all blocks yet: %d", t.PendingDeletions)
+		w.Linef("deletions not yet applied to all blocks: %d", t.PendingDeletions)
 	}
 	if t.LastError != "" {
 		w.Linef("last error: %s", t.LastError)
@@ -171,14 +170,14 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 		w.Linef("\nno jobs")
 		return
 	}
-	w.Linef("\njobs, in their order, %d of %d:", len(t.Jobs), t.JobsTotal)
+	w.Linef("\njobs, in execution order, %d of %d:", len(t.Jobs), t.JobsTotal)
 	for i := range t.Jobs {
 		j := &t.Jobs[i]
 		w.Linef("  %s, %s to %s, %d blocks, %s: %s", j.Kind, target.Minute(j.MinTime), target.Minute(j.MaxTime), j.Inputs,
 			unitfmt.Bytes(j.Bytes), j.Reason)
 		if i := slices.IndexFunc(t.Running, func(r compactor.RunningJob) bool { return r.ID == j.ID }); i >= 0 {
 			r := &t.Running[i]
-			w.Linef("    runs since %s, %s: %s of %s read, %s written", target.Minute(r.Began), r.Progress.Phase,
+			w.Linef("    running since %s, %s: %s of %s read, %s written", target.Minute(r.Began), r.Progress.Phase,
 				unitfmt.Bytes(r.Progress.BytesRead), unitfmt.Bytes(r.Progress.BytesTotal), unitfmt.Bytes(r.Progress.BytesWritten))
 		}
 		if j.Failures > 0 {
@@ -193,15 +192,16 @@ func StatusCommand() cli.Command {
 	var s settings
 	var maxAge time.Duration
 	return cli.Command{
-		Name: "status", Args: "[flags] TENANT", Summary: "show how far the blocks of a tenant are: lag, ranges, deletions, losses",
-		Long: `What the bucket knows of a tenant: how long compaction has been waiting and for what, ranges and days that are not done,
-deletions with the blocks that they still have to be worked into, damaged blocks that were set aside, samples that were lost, and
-whether the tenant is to be deleted. Flags stand for what a running compactor knows from its settings and from the ring. Exit code
-3 means that the manifest is damaged, a range has been waiting for longer than -max-age, or somebody has to look at blocks.`,
+		Name: "status", Args: "[flags] TENANT", Summary: "show the compaction lag, deletions and data loss of a tenant",
+		Long: `Shows the state of a tenant in the bucket: the compaction lag and its causes, unfinished ranges and days, deletions and
+the blocks that they are not yet applied to, quarantined corrupt blocks, lost samples, and whether the tenant is marked
+for deletion. The flags supply the values that a running compactor gets from its configuration and the ring.
+Exit code 3 means that the manifest is corrupt, a range has been due for longer than -max-age, or blocks need operator
+action.`,
 		Example: `duramenctl status -bucket=./data/bucket -max-age=6h -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)
-			duration.Var(f, &maxAge, "max-age", 12*time.Hour, "For how long a range may have been waiting.")
+			duration.Var(f, &maxAge, "max-age", 12*time.Hour, "Maximum time for which a range may be due for compaction.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			return s.withPlan(ctx, env, args, func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error {
@@ -257,7 +257,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list reports of tenant %s: %w", m.Tenant, err)
+		return nil, fmt.Errorf("list repair reports of tenant %s: %w", m.Tenant, err)
 	}
 	return st, nil
 }
@@ -265,11 +265,11 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 // problems returns one error for each condition that needs operator action.
 func (st *status) wrong(maxAge time.Duration) (wrong []error) {
 	if age := st.Plan.Age(); age > maxAge {
-		wrong = append(wrong, fmt.Errorf("a range of tenant %s has been waiting for %v", st.Tenant, age.Round(time.Minute)))
+		wrong = append(wrong, fmt.Errorf("a range of tenant %s has been due for compaction for %v", st.Tenant, age.Round(time.Minute)))
 	}
 	for i := range st.Plan.Skips {
 		if s := &st.Plan.Skips[i]; s.Blocking {
-			wrong = append(wrong, fmt.Errorf("%d blocks of tenant %s are left alone: %s", len(s.Blocks), st.Tenant, s.Reason))
+			wrong = append(wrong, fmt.Errorf("compaction skips %d blocks of tenant %s: %s", len(s.Blocks), st.Tenant, s.Reason))
 		}
 	}
 	return wrong
@@ -278,9 +278,9 @@ func (st *status) wrong(maxAge time.Duration) (wrong []error) {
 // write prints the status in human-readable form.
 func (st *status) write(w cli.Text) {
 	if d := st.TenantDeletion; d != nil && d.FinishedAt != 0 {
-		w.Linef("the tenant was deleted: %d blocks, %s, nothing was left at %s", d.Blocks, unitfmt.Bytes(d.Bytes), target.Minute(d.FinishedAt))
+		w.Linef("the tenant was deleted: %d blocks, %s, completed at %s", d.Blocks, unitfmt.Bytes(d.Bytes), target.Minute(d.FinishedAt))
 	} else if d != nil {
-		w.Linef("the tenant is to be deleted, as was requested at %s; that can be taken back without a loss until %s",
+		w.Linef("the tenant was marked for deletion at %s; the deletion can be canceled without data loss until %s",
 			target.Minute(d.RequestedAt), target.Minute(d.GraceUntil))
 	}
 
@@ -289,7 +289,7 @@ func (st *status) write(w cli.Text) {
 	if st.Blocks > 0 {
 		reach = fmt.Sprintf(", from %s to %s", target.Minute(st.MinTime), target.Minute(st.MaxTime))
 	}
-	w.Linef("\nin all %s in %d blocks, %s samples%s", unitfmt.Bytes(st.SizeBytes), st.Blocks, unitfmt.Count(int64(st.Samples)), reach) //nolint:gosec // a count
+	w.Linef("\ntotal: %s in %d blocks, %s samples%s", unitfmt.Bytes(st.SizeBytes), st.Blocks, unitfmt.Count(int64(st.Samples)), reach) //nolint:gosec // a count
 
 	done := 0
 	for _, d := range st.Deletions {
@@ -297,18 +297,18 @@ func (st *status) write(w cli.Text) {
 			done++
 			continue
 		}
-		w.Linef("deletion %d of %s from %s to %s: hidden since %s, %d blocks still to be written without it", d.ID,
+		w.Linef("deletion %d of %s from %s to %s: hidden since %s, %d blocks still to be rewritten", d.ID,
 			strings.Join(d.Selectors, ", "), target.Minute(d.MinTime), target.Minute(d.MaxTime), target.Minute(d.CreatedAt), len(d.Pending))
 	}
 	if done > 0 {
-		w.Linef("deletions that are worked in everywhere: %d", done)
+		w.Linef("deletions applied to all blocks: %d", done)
 	}
 
 	for _, k := range st.Kept {
-		w.Linef("damaged and set aside: block %s, kept until %s", k.ULID, target.Minute(k.KeepUntil))
+		w.Linef("quarantined corrupt block: %s, kept until %s", k.ULID, target.Minute(k.KeepUntil))
 	}
 	for _, key := range st.Reports {
-		w.Linef("report of a damaged block: %s, in %s", strings.TrimSuffix(path.Base(key), ".json"), key)
+		w.Linef("repair report of block %s: %s", strings.TrimSuffix(path.Base(key), ".json"), key)
 	}
 	for _, l := range st.Lost {
 		w.Linef("lost: samples from %s to %s: %s", target.Minute(l.MinTime), target.Minute(l.MaxTime), l.Reason)

@@ -91,7 +91,7 @@ func TestPlanIsThatOfTheReadme(t *testing.T) {
 		shown.WriteString(line)
 	}
 	if !strings.Contains(string(readme), shown.String()) {
-		t.Errorf("the README shows another plan than\n%s", shown.String())
+		t.Errorf("the README does not contain this plan:\n%s", shown.String())
 	}
 
 	code, out, errs = invoke(t, PlanCommand(), "-bucket="+dir, at, "-format=json", "-shipped-up-to=2026-07-07T12:00:00Z", "team-a")
@@ -107,9 +107,9 @@ func TestStatus(t *testing.T) {
 	code, out, errs := invoke(t, StatusCommand(), "-bucket="+dir, at, "team-a")
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, out, "! oversized, 2026-07-07 08:00 - 10:00, 3 blocks: ")
-	require.Contains(t, out, "in all 300 GiB in 24 blocks, 11.5M samples, from 2026-07-06 00:00 to 2026-07-07 12:00\n")
-	require.Contains(t, errs, "a range of tenant team-a has been waiting for 13h0m0s")
-	require.Contains(t, errs, "3 blocks of tenant team-a are left alone: oversized")
+	require.Contains(t, out, "total: 300 GiB in 24 blocks, 11.5M samples, from 2026-07-06 00:00 to 2026-07-07 12:00\n")
+	require.Contains(t, errs, "a range of tenant team-a has been due for compaction for 13h0m0s")
+	require.Contains(t, errs, "compaction skips 3 blocks of tenant team-a: oversized")
 	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-max-age=24h", "-max-index-bytes=1000000000000", "team-a")
 	require.Equal(t, cli.ExitDone, code, errs)
 
@@ -136,11 +136,11 @@ func TestStatus(t *testing.T) {
 	code, out, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "team-a")
 	require.Equal(t, cli.ExitDone, code, errs)
 	for _, line := range []string{
-		"the tenant is to be deleted, as was requested at 2026-07-07 00:00; that can be taken back without a loss until 2026-07-08 00:00",
-		`deletion 1 of up{job="x"} from 1970-01-01 00:00 to 2026-07-07 00:00: hidden since 2026-07-07 00:00, 13 blocks still to be written without it`,
-		"deletions that are worked in everywhere: 1",
-		"damaged and set aside: block " + gone.String() + ", kept until 2026-07-07 01:00",
-		"report of a damaged block: " + gone.String() + ", in team-a/duramen/quarantine/" + gone.String() + ".json",
+		"the tenant was marked for deletion at 2026-07-07 00:00; the deletion can be canceled without data loss until 2026-07-08 00:00",
+		`deletion 1 of up{job="x"} from 1970-01-01 00:00 to 2026-07-07 00:00: hidden since 2026-07-07 00:00, 13 blocks still to be rewritten`,
+		"deletions applied to all blocks: 1",
+		"quarantined corrupt block: " + gone.String() + ", kept until 2026-07-07 01:00",
+		"repair report of block " + gone.String() + ": team-a/duramen/quarantine/" + gone.String() + ".json",
 		"lost: samples from 1970-01-01 00:00 to 1970-01-01 00:00: its index was damaged",
 	} {
 		require.Contains(t, out, line+"\n")
@@ -188,19 +188,19 @@ func TestPlanOfServer(t *testing.T) {
 	code, out, errs := invoke(t, PlanCommand(), "-url="+server.URL, "team-a")
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Equal(t, "/compactor?tenant=team-a", asked)
-	require.Equal(t, `tenant team-a, version 7 of its manifest: 9 blocks, looked at 2026-07-07 04:00
-2 waiting, the oldest for 1h30m0s
-deletions that are not worked into all blocks yet: 1
+	require.Equal(t, `tenant team-a, manifest version 7: 9 blocks, last scanned at 2026-07-07 04:00
+ranges due for compaction: 2, the oldest for 1h30m0s
+deletions not yet applied to all blocks: 1
 last error: job a: disk full
 
-left alone:
+skipped blocks:
   no_compact, 1970-01-01 00:00 - 00:00, 0 blocks: marked
 
-jobs, in their order, 2 of 4:
+jobs, in execution order, 2 of 4:
   range, 2026-07-07 00:00 to 2026-07-07 02:00, 3 blocks, 3.00 MiB: the range is complete and has 3 blocks
     failed 2 times, retry at 2026-07-07 04:53: disk full
   day, 1970-01-01 00:00 to 1970-01-01 00:00, 2 blocks, 1 B: r
-    runs since 2026-07-07 04:00, merging: 1.00 MiB of 2.00 MiB read, 1.00 KiB written
+    running since 2026-07-07 04:00, merging: 1.00 MiB of 2.00 MiB read, 1.00 KiB written
 `, out)
 	code, out, _ = invoke(t, PlanCommand(), "-url="+server.URL, "-format=json", "team-a")
 	require.Equal(t, cli.ExitDone, code)
@@ -209,7 +209,7 @@ jobs, in their order, 2 of 4:
 	require.JSONEq(t, string(want), out)
 	code, _, errs = invoke(t, PlanCommand(), "-url="+server.URL, "b")
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, "does not look after tenant b")
+	require.Contains(t, errs, "does not own tenant b")
 	code, _, _ = invoke(t, PlanCommand(), "-url="+server.URL, "-bucket=.", "team-a")
 	require.Equal(t, cli.ExitUsage, code)
 	code, _, _ = invoke(t, PlanCommand(), "-url=x", "team-a")

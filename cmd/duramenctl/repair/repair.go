@@ -38,35 +38,35 @@ type settings struct {
 func Command() cli.Command {
 	var s settings
 	return cli.Command{
-		Name: "repair", Args: "[flags] TENANT [ULID...]", Summary: "make a new block of what is readable of a damaged one",
-		Long: `The named blocks are read to the last byte, or all that the tenant's manifest lists. Of each one with a fault the report is shown:
-what is wrong, how much is readable, and what is lost. With -apply the readable part, and what blocks that it was made of still have,
-becomes a new block in its place, as when a running compactor meets it. A block of which nothing is in the bucket is left as it is:
-bring it back from a backup, or give it up with -apply -accept-loss and its ULID. A repair needs twice the size of the index on the
-local disk. Exit code 3 means that samples are lost, or would be.`,
+		Name: "repair", Args: "[flags] TENANT [ULID...]", Summary: "replace corrupt blocks with their recoverable data",
+		Long: `Reads the given blocks completely, or all blocks in the tenant's manifest. For each corrupt block, prints the faults
+and how much data is readable or lost. With -apply, replaces the block with a new one, as a running compactor would.
+The new block holds the readable data and any data restored from the blocks that it was compacted from.
+A block that is missing from the bucket is left unchanged: restore it from a backup, or drop it with -apply
+-accept-loss and its ULID. A repair needs twice the index size on the local disk.
+Exit code 3 means that samples are lost, or would be lost with -apply.`,
 		Example: `duramenctl repair -bucket=./data/bucket team-a
 duramenctl repair -bucket=./data/bucket -apply team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C
 duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
-			f.StringVar(&s.cfg.Merge.Scratch, "scratch", os.TempDir(), "Directory for the files of a repair.")
-			f.BoolVar(&s.apply, "apply", false, "Write the new blocks and put them in the place of the damaged ones.")
-			f.BoolVar(&s.accept, "accept-loss", false, "Give up the named blocks of which nothing is in the bucket.")
+			f.StringVar(&s.cfg.Merge.Scratch, "scratch", os.TempDir(), "Directory for temporary files.")
+			f.BoolVar(&s.apply, "apply", false, "Write the repaired blocks and replace the corrupt blocks with them.")
+			f.BoolVar(&s.accept, "accept-loss", false, "Drop the given blocks if they are missing from the bucket.")
 			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
-				"The most memory that a repair takes for names and values of labels: about 200 bytes for each, and twice its text.\n"+
-					"A block that needs more is left as it is.")
-			duration.Var(f, &s.cfg.Keep, "keep", repair.DefaultKeep, "How long the objects of a damaged block are kept.")
+				"Memory limit for label names and values. Each takes about 200 bytes plus twice its length.\nA block that needs more is not repaired.")
+			duration.Var(f, &s.cfg.Keep, "keep", repair.DefaultKeep, "Time for which the objects of a corrupt block are kept.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			switch {
 			case s.cfg.Merge.MaxSymbolBytes <= 0:
-				return cli.Usagef("-max-memory-bytes: %d is not above zero", s.cfg.Merge.MaxSymbolBytes)
+				return cli.Usagef("-max-memory-bytes: %d must be greater than zero", s.cfg.Merge.MaxSymbolBytes)
 			case s.cfg.Keep < 0:
-				return cli.Usagef("-keep: %s is below zero", s.cfg.Keep)
+				return cli.Usagef("-keep: %s must not be negative", s.cfg.Keep)
 			case len(args) == 0:
-				return cli.Usagef("give one tenant")
+				return cli.Usagef("a tenant is required")
 			case s.accept && (!s.apply || len(args) == 1):
-				return cli.Usagef("-accept-loss goes with -apply and with the ULIDs of the blocks")
+				return cli.Usagef("-accept-loss requires -apply and the ULIDs of the blocks")
 			}
 			tenantID, ids, err := target.Blocks(args)
 			if err != nil {
@@ -132,7 +132,7 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 	}
 
 	if !c.JSON {
-		if _, err := fmt.Fprintf(c.Env.Stdout, "%d of %d blocks are damaged\n", damaged, len(ids)); err != nil {
+		if _, err := fmt.Fprintf(c.Env.Stdout, "%d of %d blocks are corrupt\n", damaged, len(ids)); err != nil {
 			return err
 		}
 	}
@@ -172,8 +172,7 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 	})
 	if errors.Is(err, repair.ErrNothingThere) {
 		c.lossy++
-		_, err := fmt.Fprintf(c.Env.Stderr, "%s/%s: nothing of it is in the bucket: bring it back from a backup, or give it up with "+
-			"-accept-loss and its ULID\n", c.tenant, b.ULID)
+		_, err := fmt.Fprintf(c.Env.Stderr, "%s/%s: the block is missing from the bucket: restore it from a backup, or drop it with -accept-loss and its ULID\n", c.tenant, b.ULID)
 		return err
 	}
 	if err != nil {
@@ -184,7 +183,7 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 		// If this machine was suspended, a server may have deleted the new block as an orphan.
 		if !res.Empty && !res.OnlyMeta {
 			if _, err := c.Stat(ctx, block.Key(c.tenant, res.Block.ULID, block.MetaName)); err != nil {
-				return fmt.Errorf("look for the new block %s: %w; repair the damaged one again", res.Block.ULID, err)
+				return fmt.Errorf("check new block %s: %w; run the repair again", res.Block.ULID, err)
 			}
 		}
 		if err := repair.Commit(ctx, cfg, c, c.Manifests, res); err != nil {
@@ -214,15 +213,15 @@ func (c *command) tell(res *repair.Result) error {
 				w.Linef("%s/%s: %d more faults", name, f.File, f.More)
 			}
 		}
-		w.Linef("%s: readable are %d of %d series, %d of %d chunks, %d of %d samples", name,
+		w.Linef("%s: recovered %d of %d series, %d of %d chunks, %d of %d samples", name,
 			r.Recovered.Series, r.Block.Series, r.Recovered.Chunks, r.Block.Chunks, r.Recovered.Samples, r.Block.Samples)
 		if from := strings.Join(r.RestoredFrom, ", "); from != "" && c.settings.apply {
-			w.Linef("%s: %d samples are from blocks that it was made of: %s", name, r.Restored, from)
+			w.Linef("%s: %d samples were restored from parent blocks: %s", name, r.Restored, from)
 		} else if from != "" {
-			w.Linef("%s: blocks that it was made of are still there, and would give back what they have: %s", name, from)
+			w.Linef("%s: parent blocks are still in the bucket and would be used to restore samples: %s", name, from)
 		}
 		if r.Lossless {
-			w.Linef("%s: nothing is lost", name)
+			w.Linef("%s: no data is lost", name)
 		} else {
 			writeLost(w, name, r)
 		}
@@ -235,7 +234,7 @@ func writeLost(w cli.Text, name string, r *repair.Report) {
 	if r.SamplesExact {
 		atLeast = ""
 	}
-	w.Linef("%s: lost are %s%d samples in %d chunks; of %d series nothing is left", name, atLeast, r.Lost.Samples, r.Lost.Chunks, r.Lost.Series)
+	w.Linef("%s: lost %s%d samples in %d chunks; %d series are lost entirely", name, atLeast, r.Lost.Samples, r.Lost.Chunks, r.Lost.Series)
 	date := func(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05.000") }
 	for _, x := range r.Ranges {
 		w.Linef("%s: lost between %s and %s", name, date(x.MinTime), date(x.MaxTime))
@@ -244,19 +243,20 @@ func writeLost(w cli.Text, name string, r *repair.Report) {
 		w.Linef("%s: lost %d chunks of %s", name, x.Chunks, x.Series)
 	}
 	if more := len(r.LostSeries) - maxShown + r.Unnamed; more > r.Unnamed {
-		w.Linef("%s: and of %d more series", name, more)
+		w.Linef("%s: lost chunks of %d more series", name, more)
 	}
 }
 
 // outcome describes the action that the repair took, or would take with -apply.
 func (c *command) outcome(res *repair.Result) string {
-	done, would := "block "+res.Block.ULID.String()+" takes its place", "a new block takes its place"
+	done := "replaced by block " + res.Block.ULID.String()
+	would := "the block would be replaced by a new block"
 	switch {
 	case res.OnlyMeta:
-		done, would = "meta.json was written again", "meta.json would be"
+		done, would = "meta.json was rewritten", "meta.json would be rewritten"
 	case res.Empty && len(res.Report.RestoredFrom) == 0:
-		done = "the block left the manifest"
-		would = "the block would leave the manifest; if nothing of it is in the bucket, only with -accept-loss and its ULID"
+		done = "the block was removed from the manifest"
+		would = "the block would be removed from the manifest; if it is missing from the bucket, only with -accept-loss and its ULID"
 	}
 	if c.settings.apply {
 		return done

@@ -56,7 +56,7 @@ func TestRepair(t *testing.T) {
 	args := []string{"-bucket=" + dir, "-scratch=" + t.TempDir()}
 	code, stdout, stderr := invoke(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitDone, code, stderr)
-	require.Equal(t, "0 of 1 blocks are damaged\n", stdout)
+	require.Equal(t, "0 of 1 blocks are corrupt\n", stdout)
 
 	name := filepath.Join(dir, "team-a", b.Entry.ULID.String(), "chunks", "000001")
 	data, err := os.ReadFile(name)
@@ -67,7 +67,7 @@ func TestRepair(t *testing.T) {
 	code, stdout, _ = invoke(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, stdout, "nothing was written")
-	require.Contains(t, stdout, "in 1 chunks; of ")
+	require.Regexp(t, `in 1 chunks; \d+ series are lost entirely`, stdout)
 	m, err := owner.Refresh(t.Context(), "team-a")
 	require.NoError(t, err)
 	require.EqualValues(t, 1, m.Version, "a dry run changes nothing")
@@ -85,7 +85,7 @@ func TestRepair(t *testing.T) {
 
 	code, stdout, stderr = invoke(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitDone, code, stderr)
-	require.Equal(t, "0 of 1 blocks are damaged\n", stdout)
+	require.Equal(t, "0 of 1 blocks are corrupt\n", stdout)
 }
 
 // TestAcceptLoss checks that a missing block is dropped only with -accept-loss and its ULID.
@@ -106,7 +106,7 @@ func TestAcceptLoss(t *testing.T) {
 
 	code, stdout, _ = invoke(t, append(args, "-accept-loss", "team-a", b.Entry.ULID.String())...)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, stdout, "the block left the manifest")
+	require.Contains(t, stdout, "the block was removed from the manifest")
 	m, err = owner.Refresh(t.Context(), "team-a")
 	require.NoError(t, err)
 	require.Empty(t, m.Blocks)
@@ -131,7 +131,7 @@ func TestServersRunMeanwhile(t *testing.T) {
 	var errs bytes.Buffer
 	out := &firstWrite{do: merge}
 	cli.Main(t.Context(), Command(), []string{"-bucket=" + dir, "-scratch=" + t.TempDir(), "team-a"}, cli.Env{Stdout: out, Stderr: &errs})
-	require.Contains(t, out.String(), "1 of 2 blocks are damaged", errs.String())
+	require.Contains(t, out.String(), "1 of 2 blocks are corrupt", errs.String())
 }
 
 // firstWrite is a buffer that calls do before its first write.
