@@ -187,9 +187,9 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 
 	for wait && ctx.Err() == nil {
 		c.mu.Lock()
-		small, _ := t.next(c.now(), rangePool)
-		other, _ := t.next(c.now(), otherPool)
-		wait = small != nil || other != nil || len(t.running) > 0
+		rangeJob, _ := t.next(c.now(), rangePool)
+		otherJob, _ := t.next(c.now(), otherPool)
+		wait = rangeJob != nil || otherJob != nil || len(t.running) > 0
 		jobsChanged := c.jobsChanged
 		c.mu.Unlock()
 		if wait {

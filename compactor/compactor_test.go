@@ -83,7 +83,7 @@ func TestOneFailingSlotStopsNoOther(t *testing.T) {
 		"a damaged input": {
 			func(job merge.Job) error {
 				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum")}
-			}, outcomeDamaged, 1, 30 * time.Minute, "excluded",
+			}, outcomeCorrupt, 1, 30 * time.Minute, "excluded",
 		},
 		"an input that only merges find damaged": {
 			func(job merge.Job) error {
@@ -93,7 +93,7 @@ func TestOneFailingSlotStopsNoOther(t *testing.T) {
 		"an input that is gone": {
 			func(job merge.Job) error {
 				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, Err: errors.New("gone")}
-			}, outcomeDamaged, 1, 30 * time.Minute, "excluded",
+			}, outcomeCorrupt, 1, 30 * time.Minute, "excluded",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

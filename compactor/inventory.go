@@ -180,7 +180,7 @@ func NewInventory(k Known, from, to int64) *Inventory {
 		v.Unshipped = append(v.Unshipped, h)
 	}
 
-	v.Doubts, v.Compared = k.doubts(v.Unshipped), k.View.Damaged != nil || len(m.Blocks) == 0
+	v.Doubts, v.Compared = k.warnings(v.Unshipped), k.View.Damaged != nil || len(m.Blocks) == 0
 	v.Gaps = slices.DeleteFunc(gaps(m, v.Unshipped), func(g ingesterapi.TimeRange) bool { return !in(g) })
 	v.Removed = slices.DeleteFunc(k.removed(), func(r Removal) bool { return r.ReplacedBy != nil && !in(r.TimeRange) })
 	v.addJobs(p, k.View, in)
@@ -216,26 +216,26 @@ func (k *Known) listed(b *manifest.Block, fate plan.Fate) ListedBlock {
 }
 
 // warnings returns the reasons why more data may be lost than the manifest records.
-func (k *Known) doubts(held []Holding) []string {
-	doubts := []string{}
+func (k *Known) warnings(held []Holding) []string {
+	warnings := []string{}
 	for _, h := range held {
 		for _, b := range h.Damaged {
-			doubts = append(doubts, fmt.Sprintf("block %s could not be read on the disk of %s and is not in the bucket: %s", b.ULID,
+			warnings = append(warnings, fmt.Sprintf("block %s could not be read on the disk of %s and is not in the bucket: %s", b.ULID,
 				cmp.Or(h.Member, "this ingester"), b.Reason))
 		}
 	}
 
-	unsound := 0
+	corrupt := 0
 	for i := range k.Manifest.Blocks {
 		id := k.Manifest.Blocks[i].ULID
 		if k.View.Damaged[id]+k.Limits.Excluded[id] != "" {
-			unsound++
+			corrupt++
 		}
 	}
-	if unsound > 0 {
-		doubts = append(doubts, fmt.Sprintf("corrupt blocks in the bucket: %d", unsound))
+	if corrupt > 0 {
+		warnings = append(warnings, fmt.Sprintf("corrupt blocks in the bucket: %d", corrupt))
 	}
-	return doubts
+	return warnings
 }
 
 // removed groups the removed blocks of the manifest into Removals, the most recent first.
@@ -286,26 +286,26 @@ func (k *Known) removed() []Removal {
 // gaps returns the periods between two samples for which neither the bucket nor any ingester has
 // data.
 func gaps(m *manifest.Manifest, held []Holding) []ingesterapi.TimeRange {
-	var there []ingesterapi.TimeRange
+	var covered []ingesterapi.TimeRange
 	for i := range m.Blocks {
-		there = append(there, rangeOf(&m.Blocks[i]))
+		covered = append(covered, rangeOf(&m.Blocks[i]))
 	}
 	for _, h := range held {
 		if h.Memory != (ingesterapi.TimeRange{}) {
-			there = append(there, h.Memory)
+			covered = append(covered, h.Memory)
 		}
 		for _, b := range h.Blocks {
-			there = append(there, b.TimeRange)
+			covered = append(covered, b.TimeRange)
 		}
 	}
 
-	slices.SortFunc(there, func(a, b ingesterapi.TimeRange) int { return cmp.Compare(a.MinTime, b.MinTime) })
+	slices.SortFunc(covered, func(a, b ingesterapi.TimeRange) int { return cmp.Compare(a.MinTime, b.MinTime) })
 	found := []ingesterapi.TimeRange{}
-	for i, end := 0, int64(0); i < len(there); i++ {
-		if i > 0 && there[i].MinTime-end >= shortestGap.Milliseconds() {
-			found = append(found, ingesterapi.TimeRange{MinTime: end, MaxTime: there[i].MinTime})
+	for i, end := 0, int64(0); i < len(covered); i++ {
+		if i > 0 && covered[i].MinTime-end >= shortestGap.Milliseconds() {
+			found = append(found, ingesterapi.TimeRange{MinTime: end, MaxTime: covered[i].MinTime})
 		}
-		end = max(there[i].MaxTime, end)
+		end = max(covered[i].MaxTime, end)
 	}
 	return found
 }

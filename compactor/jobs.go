@@ -178,7 +178,7 @@ func (c *Compactor) work(ctx context.Context, a *jobRun) {
 // runJob executes a job and repairs an input that turns out to be corrupt. The job is canceled if
 // it stalls or the tenant is marked for deletion.
 func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
-	defer c.recovered("job panicked", a.tenant.id, &err)
+	defer c.recoverPanic("job panicked", a.tenant.id, &err)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	c.mu.Lock()
@@ -197,9 +197,9 @@ func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 
 // recoverPanic converts a panic to an error in *err and logs the stack. It must be deferred
 // directly, or recover has no effect.
-func (c *Compactor) recovered(what, tenantID string, err *error) {
+func (c *Compactor) recoverPanic(operation, tenantID string, err *error) {
 	if p := recover(); p != nil {
-		c.log.Error("panic while compacting", "what", what, "tenant", tenantID, "panic", p, "stack", string(debug.Stack()))
+		c.log.Error("panic while compacting", "what", operation, "tenant", tenantID, "panic", p, "stack", string(debug.Stack()))
 		*err = fmt.Errorf("panic: %v", p)
 	}
 }
@@ -272,7 +272,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	}
 	job := &p.Jobs[i]
 
-	output, err := newOutput(c.now())
+	output, err := newBlockID(c.now())
 	if err != nil {
 		return err
 	}
@@ -305,7 +305,7 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	return nil
 }
 
-func newOutput(now time.Time) (ulid.ULID, error) {
+func newBlockID(now time.Time) (ulid.ULID, error) {
 	id, err := ulid.New(ulid.Timestamp(now), ulid.DefaultEntropy())
 	if err != nil {
 		return id, fmt.Errorf("generate ULID for the output block: %w", err)

@@ -119,14 +119,14 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 }
 
 // lag returns the largest compaction lag of all tenants.
-func (c *Compactor) lag() (most time.Duration) {
+func (c *Compactor) lag() (longest time.Duration) {
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, t := range c.tenants {
-		most = max(most, t.lag(now))
+		longest = max(longest, t.lag(now))
 	}
-	return most
+	return longest
 }
 
 // lag returns how long the tenant's oldest range has been due for compaction, or how long its scans

@@ -22,21 +22,21 @@ import (
 // loss. An error of kind Unavailable is retryable. manifest.ErrConflict means that another process
 // has already replaced or removed the block. Any other error means that the block cannot be
 // repaired.
-func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, damaged manifest.Block, cause error) error {
+func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corrupt manifest.Block, cause error) error {
 	now := c.now()
-	id, err := newOutput(now)
+	id, err := newBlockID(now)
 	if err != nil {
 		return err
 	}
 
-	parents, err := repair.FindParents(ctx, c.bkt, m, &damaged, now.UnixMilli())
+	parents, err := repair.FindParents(ctx, c.bkt, m, &corrupt, now.UnixMilli())
 	if err != nil {
 		return err
 	}
 
 	cfg := repair.Config{Merge: c.cfg.mergeConfig(), Keep: c.cfg.Repair.Keep}
 	res, err := repair.Run(ctx, cfg, c.bkt, repair.Request{
-		Tenant: m.Tenant, Damaged: damaged, Parents: parents, Writer: c.cfg.Writer, ULID: id, Cause: cause.Error(), Now: now,
+		Tenant: m.Tenant, Damaged: corrupt, Parents: parents, Writer: c.cfg.Writer, ULID: id, Cause: cause.Error(), Now: now,
 	})
 	if err == nil {
 		err = repair.Commit(ctx, cfg, c.bkt, swapper{c.manifests, c}, res)
@@ -49,10 +49,10 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, damag
 	if !r.Lossless {
 		level = slog.LevelError
 	}
-	c.log.Log(ctx, level, "corrupt block replaced with its recoverable data", "tenant", m.Tenant, "block", damaged.ULID,
+	c.log.Log(ctx, level, "corrupt block replaced with its recoverable data", "tenant", m.Tenant, "block", corrupt.ULID,
 		"new_block", r.NewBlock, "lossless", r.Lossless, "recovered_samples", r.Recovered.Samples, "restored_samples", r.Restored,
 		"lost_samples", r.Lost.Samples, "lost_series", r.Lost.Series,
-		"report", repair.ReportKey(m.Tenant, damaged.ULID))
+		"report", repair.ReportKey(m.Tenant, corrupt.ULID))
 	return nil
 }
 
@@ -116,11 +116,11 @@ func (c *Compactor) restoreJobs(
 		return nil, nil
 	}
 
-	damaged := c.damageSource.DamagedBlocks(m.Tenant)
+	incomplete := c.damageSource.DamagedBlocks(m.Tenant)
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
-		what, is := damaged[b.ULID]
-		if !is || b.ExpiredFor > 0 {
+		detail, ok := incomplete[b.ULID]
+		if !ok || b.ExpiredFor > 0 {
 			continue
 		}
 		id := string(kindRepair) + "-" + b.ULID.String()
@@ -128,7 +128,7 @@ func (c *Compactor) restoreJobs(
 			failed = errors.Join(failed, err)
 		} else if _, left := excluded[b.ULID]; !left {
 			jobs = append(jobs, plan.Job{
-				Kind: kindRepair, ID: id, Reason: what,
+				Kind: kindRepair, ID: id, Reason: detail,
 				MinTime: b.MinTime, MaxTime: b.MaxTime, Level: b.Level, Blocks: []ulid.ULID{b.ULID},
 			})
 		}
@@ -139,7 +139,7 @@ func (c *Compactor) restoreJobs(
 // restoreMeta rewrites the meta.json of a block if it is the only missing object. On success it
 // postpones the block's repair job.
 func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest.Block, jobID string) error {
-	now, key := c.now(), failureKey{block: b.ULID, tried: rewriteMeta}
+	now, key := c.now(), failureKey{block: b.ULID, action: rewriteMeta}
 	c.mu.Lock()
 	wait := t.failures.wait(key, now)
 	c.mu.Unlock()
@@ -180,36 +180,36 @@ func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan
 // handleFailure repairs an input block if the job failed because the block is corrupt or missing.
 // It returns the final error of the job.
 func (c *Compactor) handleFailure(ctx context.Context, t *tenantState, err error) error {
-	var damaged *merge.DamagedInput
+	var corrupt *merge.DamagedInput
 	switch {
-	case !errors.As(err, &damaged):
+	case !errors.As(err, &corrupt):
 		return err
-	case !damaged.Unconfirmed:
-		return c.repairInput(ctx, t, damaged.ULID, damaged)
-	case c.countTrial(t, damaged.ULID, confirmDamage) < maxUnconfirmed:
-		return damaged
+	case !corrupt.Unconfirmed:
+		return c.repairInput(ctx, t, corrupt.ULID, corrupt)
+	case c.countAttempt(t, corrupt.ULID, confirmCorruption) < maxUnconfirmed:
+		return corrupt
 	}
 
-	c.exclude(t, damaged.ULID, confirmDamage, exclusionTime,
-		fmt.Sprintf("%v (%d times); this is a bug or a hardware fault, please report it", damaged, maxUnconfirmed))
-	return &merge.DamagedInput{ULID: damaged.ULID, File: damaged.File, Offset: damaged.Offset, Err: damaged.Err}
+	c.exclude(t, corrupt.ULID, confirmCorruption, exclusionTime,
+		fmt.Sprintf("%v (%d times); this is a bug or a hardware fault, please report it", corrupt, maxUnconfirmed))
+	return &merge.DamagedInput{ULID: corrupt.ULID, File: corrupt.File, Offset: corrupt.Offset, Err: corrupt.Err}
 }
 
 // countAttempt records one attempt of an action on a block and returns the total number of
 // attempts.
-func (c *Compactor) countTrial(t *tenantState, id ulid.ULID, tried blockTrial) int {
+func (c *Compactor) countAttempt(t *tenantState, id ulid.ULID, action blockAction) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return t.failures.add(failureKey{block: id, tried: tried}, c.now()).count
+	return t.failures.add(failureKey{block: id, action: action}, c.now()).count
 }
 
 // exclude keeps a block out of all plans for the duration d, so that the other blocks can still be
 // compacted.
-func (c *Compactor) exclude(t *tenantState, id ulid.ULID, tried blockTrial, d time.Duration, why string) {
-	c.log.Error("block excluded from compaction", "tenant", t.id, "block", id, "retry_in", d, "reason", why)
+func (c *Compactor) exclude(t *tenantState, id ulid.ULID, action blockAction, d time.Duration, reason string) {
+	c.log.Error("block excluded from compaction", "tenant", t.id, "block", id, "retry_in", d, "reason", reason)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t.failures[failureKey{block: id, tried: tried}] = &failure{retryAt: c.now().Add(d), err: why, excluded: true}
+	t.failures[failureKey{block: id, action: action}] = &failure{retryAt: c.now().Add(d), err: reason, excluded: true}
 }
 
 // repairInput repairs the corrupt input block id, or excludes it from compaction if it cannot be
@@ -229,21 +229,21 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 		return errTenantDeleted
 	case !listed:
 		return errStale // Another process has already replaced or removed the block.
-	case c.countTrial(t, id, repairBlock) > maxRepairs:
+	case c.countAttempt(t, id, repairBlock) > maxRepairs:
 		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; the block is still corrupt after %d repairs", cause, maxRepairs))
 		return cause
 	}
 
 	c.log.Error("repairing corrupt block", "tenant", t.id, "block", id, "err", cause)
 	err = func() (err error) { // A panic counts as a failed repair of this block.
-		defer c.recovered("repair panicked", t.id, &err)
+		defer c.recoverPanic("repair panicked", t.id, &err)
 		return c.repair(ctx, m, *b, cause)
 	}()
 	transient := ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable
 	gone := errors.Is(err, repair.ErrNothingThere)
 	if err != nil && (transient || gone) { // These errors do not count toward maxRepairs.
 		c.mu.Lock()
-		if f := t.failures[failureKey{block: id, tried: repairBlock}]; f != nil { // Run may have cleared the entry.
+		if f := t.failures[failureKey{block: id, action: repairBlock}]; f != nil { // Run may have cleared the entry.
 			f.count--
 		}
 		c.mu.Unlock()
@@ -274,18 +274,18 @@ type failures map[failureKey]*failure
 // failureKey identifies an entry of the retry table: either a job by its ID, or an action on a
 // block.
 type failureKey struct {
-	job   string
-	block ulid.ULID
-	tried blockTrial
+	job    string
+	block  ulid.ULID
+	action blockAction
 }
 
 // blockAction is an action on a single block whose attempts are tracked in the retry table.
-type blockTrial int
+type blockAction int
 
 const (
-	repairBlock   blockTrial = iota // repair a corrupt block
-	confirmDamage                   // confirm corruption that a merge has encountered
-	rewriteMeta                     // recreate a missing meta.json
+	repairBlock       blockAction = iota // repair a corrupt block
+	confirmCorruption                    // confirm corruption that a merge has encountered
+	rewriteMeta                          // recreate a missing meta.json
 )
 
 // failure is one entry of the retry table. It is removed a day after retryAt.
@@ -356,7 +356,7 @@ const (
 	outcomeConflict    outcome = "conflict"
 	outcomeUnavailable outcome = "unavailable" // the bucket or the disk failed
 	outcomeRepaired    outcome = "repaired"    // a corrupt input was replaced with its recoverable data
-	outcomeDamaged     outcome = "damaged"     // a corrupt or missing input could not be repaired
+	outcomeCorrupt     outcome = "damaged"     // a corrupt or missing input could not be repaired
 	outcomeTooLarge    outcome = "too_large"   // the output would have exceeded a size limit
 	// outcomeFault means that the output did not match the inputs or the job panicked. It indicates
 	// a bug or a hardware fault.
@@ -365,12 +365,12 @@ const (
 )
 
 var outcomes = []outcome{
-	outcomeDone, outcomeStale, outcomeMoved, outcomeConflict, outcomeUnavailable, outcomeRepaired, outcomeDamaged,
+	outcomeDone, outcomeStale, outcomeMoved, outcomeConflict, outcomeUnavailable, outcomeRepaired, outcomeCorrupt,
 	outcomeTooLarge, outcomeFault, outcomeStopped,
 }
 
 func classify(ctx context.Context, err error) outcome {
-	var damaged *merge.DamagedInput
+	var corrupt *merge.DamagedInput
 	var large *merge.TooLarge
 	switch {
 	case err == nil:
@@ -389,8 +389,8 @@ func classify(ctx context.Context, err error) outcome {
 		return outcomeTooLarge
 	case errkind.Of(err) == errkind.Unavailable:
 		return outcomeUnavailable
-	case errors.As(err, &damaged):
-		return outcomeDamaged
+	case errors.As(err, &corrupt):
+		return outcomeCorrupt
 	default:
 		return outcomeFault
 	}
@@ -453,7 +453,7 @@ func (f *failure) backOff(o outcome, err error) (slog.Level, time.Duration) {
 		return slog.LevelError, exclusionTime
 	case o == outcomeFault:
 		return slog.LevelError, faultRetry
-	case o == outcomeDamaged:
+	case o == outcomeCorrupt:
 		return slog.LevelError, pause
 	default:
 		return slog.LevelWarn, pause

@@ -147,12 +147,12 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 // drop removes expired blocks from the manifest. The update succeeds only if each block has been
 // marked as expired for at least minExpiredFor milliseconds.
 func (c *Compactor) drop(
-	ctx context.Context, m *manifest.Manifest, expired []*manifest.Block, least int64,
+	ctx context.Context, m *manifest.Manifest, expired []*manifest.Block, minExpiredFor int64,
 ) (*manifest.Manifest, error) {
 	if len(expired) == 0 {
 		return m, nil
 	}
-	change := manifest.Change{ExpiredFor: least}
+	change := manifest.Change{ExpiredFor: minExpiredFor}
 	for _, b := range expired {
 		change.Drop = append(change.Drop, b.ULID)
 	}

@@ -42,7 +42,7 @@ type tenantState struct {
 
 	// scanLock is held while the tenant is scanned. It is a channel so that a waiter can give up
 	// when its context is done.
-	turn chan struct{}
+	scanLock chan struct{}
 
 	// expiryElapsed is the time counted toward the grace period since the expiry marks were last
 	// written. expiryCheckedAt is the time of the last retention check. Both are guarded by
@@ -71,7 +71,7 @@ func (c *Compactor) tenant(id string) *tenantState {
 	t := c.tenants[id]
 	if t == nil {
 		t = &tenantState{
-			id: id, turn: make(chan struct{}, 1), running: map[string]*jobRun{}, failures: failures{},
+			id: id, scanLock: make(chan struct{}, 1), running: map[string]*jobRun{}, failures: failures{},
 		}
 		c.tenants[id] = t
 	}
@@ -84,7 +84,7 @@ func (c *Compactor) scanLoop(ctx context.Context) error {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	pause := vary(min(c.cfg.Interval, firstScan))
+	pause := jitter(min(c.cfg.Interval, firstScan))
 	for {
 		if err := waitFor(ctx, c.scanWakeup, pause); err != nil {
 			return err
@@ -98,7 +98,7 @@ func (c *Compactor) scanLoop(ctx context.Context) error {
 }
 
 // jitter returns a random duration between 80% and 120% of d.
-func vary(d time.Duration) time.Duration {
+func jitter(d time.Duration) time.Duration {
 	return d*4/5 + time.Duration(rand.Int64N(int64(d)*2/5+1))
 }
 
@@ -112,7 +112,7 @@ func (c *Compactor) scanDue(ctx context.Context) {
 				c.log.Warn("failed to list tenants in the bucket, retrying", "err", err)
 			}
 		}
-		c.listAt = now.Add(vary(pause))
+		c.listAt = now.Add(jitter(pause))
 	}
 
 	var g errgroup.Group
@@ -173,11 +173,11 @@ func (c *Compactor) nextScan() time.Duration {
 // one scan per tenant runs at a time.
 func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	select {
-	case t.turn <- struct{}{}:
+	case t.scanLock <- struct{}{}:
 	case <-ctx.Done():
 		return
 	}
-	defer func() { <-t.turn }()
+	defer func() { <-t.scanLock }()
 	if m, p, err := c.planTenant(ctx, t); ctx.Err() == nil {
 		c.recordScan(t, m, p, err)
 	}
@@ -187,7 +187,7 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 // and the plan is nil if there is nothing to plan. A failing step does not prevent the remaining
 // steps, and all errors are joined.
 func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
-	defer c.recovered("scan panicked", t.id, &err)
+	defer c.recoverPanic("scan panicked", t.id, &err)
 	limits := c.planLimits(t)
 	m, failed := c.manifests.Poll(ctx, t.id)
 	if failed == nil && m == nil {
@@ -200,20 +200,20 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 		return m, nil, failed
 	}
 
-	var expiring, forgetting error
+	var expireErr, forgetErr error
 	if c.cfg.ClockCheck.Trusts(c.now()) && !m.Deleting() {
-		m, expiring = c.expire(ctx, t, m)
-		m, forgetting = c.forgetDeletions(ctx, m)
+		m, expireErr = c.expire(ctx, t, m)
+		m, forgetErr = c.forgetDeletions(ctx, m)
 	}
 
 	p := c.plan(m, c.now(), limits)
-	var restoring error
+	var restoreErr error
 	if !m.Deleting() {
 		var jobs []plan.Job
-		jobs, restoring = c.restoreJobs(ctx, t, m, limits.Excluded)
+		jobs, restoreErr = c.restoreJobs(ctx, t, m, limits.Excluded)
 		p.Jobs = append(jobs, p.Jobs...) // Repairs come first because queries fail without them.
 	}
-	return m, p, errors.Join(failed, expiring, forgetting, restoring)
+	return m, p, errors.Join(failed, expireErr, forgetErr, restoreErr)
 }
 
 // forgetDeletions removes deletions from the manifest once they are applied to all blocks and older
@@ -294,7 +294,7 @@ func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Pla
 	defer c.mu.Unlock()
 	t.lastScan = now
 	if c.cfg.Interval > 0 {
-		t.nextScan = now.Add(vary(c.cfg.Interval))
+		t.nextScan = now.Add(jitter(c.cfg.Interval))
 	}
 
 	if m != nil {

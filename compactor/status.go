@@ -194,7 +194,7 @@ func (t *tenantState) status(now time.Time) TenantStatus {
 }
 
 func (t *tenantState) jobStatus(j *plan.Job) JobStatus {
-	return newJobStatus(j, t.failures[failureKey{job: j.ID}].shown())
+	return newJobStatus(j, t.failures[failureKey{job: j.ID}].toJobFailure())
 }
 
 func newJobStatus(j *plan.Job, f JobFailure) JobStatus {
@@ -205,7 +205,7 @@ func newJobStatus(j *plan.Job, f JobFailure) JobStatus {
 }
 
 // toJobFailure converts f for status responses. It returns the zero value if f is nil.
-func (f *failure) shown() JobFailure {
+func (f *failure) toJobFailure() JobFailure {
 	if f == nil {
 		return JobFailure{}
 	}

@@ -83,7 +83,7 @@ func (w *world) add(tenantID string, copies int, mint, maxt time.Time) {
 // addAtOnce is add while nobody looks, so that a plan has all of the blocks or none.
 func (w *world) addAtOnce(tenantID string, copies int, mint, maxt time.Time) {
 	w.mu.Lock()
-	turn := w.tenant(tenantID).turn
+	turn := w.tenant(tenantID).scanLock
 	w.mu.Unlock()
 	turn <- struct{}{}
 	w.add(tenantID, copies, mint, maxt)

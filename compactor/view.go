@@ -36,7 +36,7 @@ func (c *Compactor) View(tenantID string) *View {
 	v.Running = t.status(c.now()).Running
 	for key, f := range t.failures {
 		if key.job != "" {
-			v.Failures[key.job] = f.shown()
+			v.Failures[key.job] = f.toJobFailure()
 		}
 	}
 	return v

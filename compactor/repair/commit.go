@@ -46,7 +46,7 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 	if err := putReport(ctx, bkt, r); err != nil || res.OnlyMeta {
 		return err
 	}
-	if err := mark(ctx, bkt, r); err != nil {
+	if err := writeNoCompactMarks(ctx, bkt, r); err != nil {
 		return err
 	}
 	for _, l := range r.LostRanges() {
@@ -75,7 +75,7 @@ func putReport(ctx context.Context, bkt bucket.Bucket, r *Report) error {
 
 // writeNoCompactMarks writes a no-compact mark to both locations that Cortex, Mimir and Thanos
 // read. It does not overwrite an existing mark.
-func mark(ctx context.Context, bkt bucket.Bucket, r *Report) error {
+func writeNoCompactMarks(ctx context.Context, bkt bucket.Bucket, r *Report) error {
 	id := r.Block.ULID
 	data, err := json.Marshal(map[string]any{
 		// A reason that all of these systems accept.
@@ -105,9 +105,9 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 	}
 
 	segments := block.SegmentsOf(files)
-	_, there := files[block.MetaName]
+	_, hasMeta := files[block.MetaName]
 	dataMissing := files[block.IndexName] == 0 || len(segments) != lastSegment(files) || len(segments) == 0 && b.Chunks > 0
-	if there || dataMissing {
+	if hasMeta || dataMissing {
 		return false, nil
 	}
 	// SizeBytes covers all objects except the series index. The remainder must be a plausible size

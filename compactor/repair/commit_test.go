@@ -18,7 +18,7 @@ import (
 
 var keep = Config{Keep: DefaultKeep}
 
-func (w *world) owner(t testing.TB) *manifest.Owner {
+func (w *fixture) owner(t testing.TB) *manifest.Owner {
 	t.Helper()
 	o := manifest.NewOwner(w.bkt, func() time.Time { return time.UnixMilli(1_700_000_000_000) }, slog.New(slog.DiscardHandler), nil)
 	_, err := o.Add(t.Context(), tenant, w.block.Entry)
@@ -26,7 +26,7 @@ func (w *world) owner(t testing.TB) *manifest.Owner {
 	return o
 }
 
-func (w *world) object(t testing.TB, key string) []byte {
+func (w *fixture) object(t testing.TB, key string) []byte {
 	t.Helper()
 	body, err := w.bkt.Get(t.Context(), key)
 	require.NoError(t, err)
@@ -38,14 +38,14 @@ func (w *world) object(t testing.TB, key string) []byte {
 
 // orderChecker checks during Swap that the report, the marks and the lost ranges have already been
 // written.
-type inOrder struct {
+type orderChecker struct {
 	*manifest.Owner
 
 	t testing.TB
-	w *world
+	w *fixture
 }
 
-func (o inOrder) Swap(ctx context.Context, tenantID string, c manifest.Change) (uint64, error) {
+func (o orderChecker) Swap(ctx context.Context, tenantID string, c manifest.Change) (uint64, error) {
 	id := o.w.block.Entry.ULID
 	var r Report
 	require.NoError(o.t, json.Unmarshal(o.w.object(o.t, ReportKey(tenant, id)), &r))
@@ -66,14 +66,14 @@ func (o inOrder) Swap(ctx context.Context, tenantID string, c manifest.Change) (
 }
 
 func TestCommit(t *testing.T) {
-	w := newWorld(t, 5)
-	w.damage(t)
+	w := newFixture(t, 5)
+	w.corrupt(t)
 	owner := w.owner(t)
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 	require.NoError(t, err)
 	require.False(t, res.Report.Lossless)
 	for range 2 { // The second commit must change nothing.
-		require.NoError(t, Commit(t.Context(), keep, w.bkt, inOrder{owner, t, w}, res))
+		require.NoError(t, Commit(t.Context(), keep, w.bkt, orderChecker{owner, t, w}, res))
 		m, err := owner.Current(t.Context(), tenant)
 		require.NoError(t, err)
 		require.Len(t, m.Blocks, 1)
@@ -92,14 +92,14 @@ func TestCommit(t *testing.T) {
 	require.ErrorIs(t, Commit(t.Context(), keep, w.bkt, owner, late), manifest.ErrConflict)
 }
 
-func TestCommitOfNothing(t *testing.T) {
-	w := newWorld(t, 5)
-	w.with(t, map[string][]byte{block.IndexName: nil, block.SeriesIndexName: nil})
+func TestCommitDropsUnreadableBlock(t *testing.T) {
+	w := newFixture(t, 5)
+	w.replaceFiles(t, map[string][]byte{block.IndexName: nil, block.SeriesIndexName: nil})
 	owner := w.owner(t)
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 	require.NoError(t, err)
 	require.True(t, res.Empty)
-	require.NoError(t, Commit(t.Context(), keep, w.bkt, inOrder{owner, t, w}, res))
+	require.NoError(t, Commit(t.Context(), keep, w.bkt, orderChecker{owner, t, w}, res))
 	m, err := owner.Current(t.Context(), tenant)
 	require.NoError(t, err)
 	require.Empty(t, m.Blocks)
@@ -110,9 +110,9 @@ func TestCommitOfNothing(t *testing.T) {
 
 func TestMergedRanges(t *testing.T) {
 	in := []Range{{50, 60}, {0, 10}, {10, 20}, {100, 110}, {104, 120}, {22, 30}}
-	require.Equal(t, []Range{{0, 20}, {22, 30}, {50, 60}, {100, 120}}, merged(in, 10))
-	require.Equal(t, []Range{{0, 30}, {50, 60}, {100, 120}}, merged(in, 3))
-	require.Equal(t, []Range{{0, 60}, {100, 120}}, merged(in, 2))
-	require.Equal(t, []Range{{0, 120}}, merged(in, 1))
-	require.Empty(t, merged(nil, 1))
+	require.Equal(t, []Range{{0, 20}, {22, 30}, {50, 60}, {100, 120}}, mergeRanges(in, 10))
+	require.Equal(t, []Range{{0, 30}, {50, 60}, {100, 120}}, mergeRanges(in, 3))
+	require.Equal(t, []Range{{0, 60}, {100, 120}}, mergeRanges(in, 2))
+	require.Equal(t, []Range{{0, 120}}, mergeRanges(in, 1))
+	require.Empty(t, mergeRanges(nil, 1))
 }

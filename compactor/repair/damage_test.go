@@ -14,10 +14,10 @@ import (
 // TestByteInEachFile corrupts one byte in every file of a block at once. The index and the series
 // index back each other up. If either is intact, at most one chunk per segment file is lost.
 func TestByteInEachFile(t *testing.T) {
-	var w *world
+	var w *fixture
 	for seed := range testseed.Each(t, 80) {
 		if w == nil || seed%20 == 0 {
-			w = newWorld(t, seed)
+			w = newFixture(t, seed)
 		}
 		r := rand.New(rand.NewPCG(seed, 8))
 		whole := []string{block.IndexName, block.SeriesIndexName, ""}[seed%3]
@@ -34,9 +34,9 @@ func TestByteInEachFile(t *testing.T) {
 				segments++
 			}
 		}
-		w.with(t, files)
+		w.replaceFiles(t, files)
 		c, report := w.read(t)
-		lost := w.judge(t, c, report)
+		lost := w.verify(t, c, report)
 		if whole != "" {
 			require.LessOrEqual(t, lost, segments, "seed %d, bytes %v: %+v", seed, at, report)
 		}
@@ -46,18 +46,18 @@ func TestByteInEachFile(t *testing.T) {
 // TestTruncated truncates each file at random offsets.
 func TestTruncated(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		r := rand.New(rand.NewPCG(seed, 9))
 		for _, f := range w.block.Files {
 			for _, n := range []int{0, r.IntN(len(f.Data)), r.IntN(len(f.Data))} {
-				w.with(t, map[string][]byte{f.Name: f.Data[:n]})
+				w.replaceFiles(t, map[string][]byte{f.Name: f.Data[:n]})
 				c, report := w.read(t)
-				lost := w.judge(t, c, report)
+				lost := w.verify(t, c, report)
 				if _, ok := block.ParseSegmentName(f.Name); !ok {
 					require.Zero(t, lost, "seed %d, %s cut at %d of %d: %+v", seed, f.Name, n, len(f.Data), report)
 				}
 			}
-			w.with(t, map[string][]byte{f.Name: f.Data})
+			w.replaceFiles(t, map[string][]byte{f.Name: f.Data})
 		}
 	}
 }
@@ -65,7 +65,7 @@ func TestTruncated(t *testing.T) {
 // TestMissing deletes every combination of a block's files.
 func TestMissing(t *testing.T) {
 	for seed := range testseed.Each(t, 2) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		n := len(w.block.Files)
 		for set := range 1 << min(n, 5) {
 			files := map[string][]byte{}
@@ -79,9 +79,9 @@ func TestMissing(t *testing.T) {
 					}
 				}
 			}
-			w.with(t, files)
+			w.replaceFiles(t, files)
 			c, report := w.read(t)
-			lost := w.judge(t, c, report)
+			lost := w.verify(t, c, report)
 			if both == 2 {
 				require.Equal(t, w.block.Entry.Chunks, lost)
 			}
@@ -92,7 +92,7 @@ func TestMissing(t *testing.T) {
 // TestZeroed overwrites parts of files with zeros, like a disk that has lost sectors.
 func TestZeroed(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		r := rand.New(rand.NewPCG(seed, 10))
 		for range 8 {
 			files := map[string][]byte{}
@@ -104,19 +104,19 @@ func TestZeroed(t *testing.T) {
 				}
 				files[f.Name] = data
 			}
-			w.with(t, files)
+			w.replaceFiles(t, files)
 			c, report := w.read(t)
-			w.judge(t, c, report)
+			w.verify(t, c, report)
 		}
 	}
 }
 
 // TestBothIndexesCorrupt checks that all chunks are reported as lost if neither index is readable.
-func TestNoIndexIsLeft(t *testing.T) {
-	w := newWorld(t, 5)
+func TestBothIndexesCorrupt(t *testing.T) {
+	w := newFixture(t, 5)
 	for _, left := range [][]byte{{}, {1}} {
-		w.with(t, map[string][]byte{block.IndexName: left, block.SeriesIndexName: left})
+		w.replaceFiles(t, map[string][]byte{block.IndexName: left, block.SeriesIndexName: left})
 		c, r := w.read(t)
-		require.Equal(t, w.block.Entry.Chunks, w.judge(t, c, r))
+		require.Equal(t, w.block.Entry.Chunks, w.verify(t, c, r))
 	}
 }

@@ -23,22 +23,22 @@ const flips = 5
 // nothing in any other file.
 func TestOneByte(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		r := rand.New(rand.NewPCG(seed, 7))
 		for _, f := range w.block.Files {
 			for _, at := range positions(r, len(f.Data)) {
 				data := slices.Clone(f.Data)
 				data[at] ^= byte(1 + r.IntN(255))
-				w.with(t, map[string][]byte{f.Name: data})
+				w.replaceFiles(t, map[string][]byte{f.Name: data})
 				c, report := w.read(t)
-				lost := w.judge(t, c, report)
-				most := uint64(0)
+				lost := w.verify(t, c, report)
+				limit := uint64(0)
 				if _, ok := block.ParseSegmentName(f.Name); ok {
-					most = 1
+					limit = 1
 				}
-				require.LessOrEqual(t, lost, most, "seed %d, byte %d of %d of %s: %+v", seed, at, len(f.Data), f.Name, report)
+				require.LessOrEqual(t, lost, limit, "seed %d, byte %d of %d of %s: %+v", seed, at, len(f.Data), f.Name, report)
 			}
-			w.with(t, map[string][]byte{f.Name: f.Data})
+			w.replaceFiles(t, map[string][]byte{f.Name: f.Data})
 		}
 	}
 }

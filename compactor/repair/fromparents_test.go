@@ -23,7 +23,7 @@ import (
 
 // mergedFixture holds a block that was compacted from two replicas. The replicas have left the
 // manifest but are still in the bucket.
-type mergedWorld struct {
+type mergedFixture struct {
 	t      *testing.T
 	bkt    bucket.Bucket
 	owner  *manifest.Owner
@@ -63,9 +63,9 @@ func replicaSeries(t *testing.T, slot int64, replica int) (all []blockgen.Series
 	return all
 }
 
-func newMerged(t *testing.T, deletions ...string) *mergedWorld {
+func newMerged(t *testing.T, deletions ...string) *mergedFixture {
 	t.Helper()
-	w := &mergedWorld{t: t, bkt: bucket.NewInMemory(), now: time.UnixMilli(1_700_000_000_000)}
+	w := &mergedFixture{t: t, bkt: bucket.NewInMemory(), now: time.UnixMilli(1_700_000_000_000)}
 	w.owner = manifest.NewOwner(w.bkt, func() time.Time { return w.now }, slog.New(slog.DiscardHandler), nil)
 	slot := w.now.UnixMilli()/7_200_000*7_200_000 - 4*7_200_000
 	for i := range 2 {
@@ -96,7 +96,7 @@ func newMerged(t *testing.T, deletions ...string) *mergedWorld {
 		change.Replace = append(change.Replace, w.inputs[i].ULID)
 	}
 	for i := range w.inputs {
-		in, err := input(t.Context(), w.bkt, m, &fake, w.inputs[i].ULID)
+		in, err := loadParent(t.Context(), w.bkt, m, &fake, w.inputs[i].ULID)
 		require.NoError(t, err)
 		job.Inputs = append(job.Inputs, *in)
 	}
@@ -113,19 +113,19 @@ func newMerged(t *testing.T, deletions ...string) *mergedWorld {
 	return w
 }
 
-func (w *mergedWorld) ulid() ulid.ULID {
+func (w *mergedFixture) ulid() ulid.ULID {
 	w.n++
 	return blockgen.ULID(w.now.UnixMilli(), 1000*w.n)
 }
 
-func (w *mergedWorld) manifest() *manifest.Manifest {
+func (w *mergedFixture) manifest() *manifest.Manifest {
 	m, err := w.owner.Refresh(w.t.Context(), tenant)
 	require.NoError(w.t, err)
 	return m
 }
 
 // request returns a repair request for the block, including its parents.
-func (w *mergedWorld) request() Request {
+func (w *mergedFixture) request() Request {
 	origins, err := FindParents(w.t.Context(), w.bkt, w.manifest(), &w.block, w.now.UnixMilli())
 	require.NoError(w.t, err)
 	return Request{
@@ -133,10 +133,10 @@ func (w *mergedWorld) request() Request {
 	}
 }
 
-func (w *mergedWorld) key(id ulid.ULID, name string) string { return block.Key(tenant, id, name) }
+func (w *mergedFixture) key(id ulid.ULID, name string) string { return block.Key(tenant, id, name) }
 
 // keys returns the keys of all objects in the bucket.
-func (w *mergedWorld) keys() (keys []string) {
+func (w *mergedFixture) keys() (keys []string) {
 	require.NoError(w.t, w.bkt.List(w.t.Context(), "", true, func(o bucket.Object) error {
 		keys = append(keys, o.Key)
 		return nil
@@ -144,7 +144,7 @@ func (w *mergedWorld) keys() (keys []string) {
 	return keys
 }
 
-func (w *mergedWorld) get(id ulid.ULID, name string) []byte {
+func (w *mergedFixture) get(id ulid.ULID, name string) []byte {
 	r, err := w.bkt.Get(w.t.Context(), w.key(id, name))
 	require.NoError(w.t, err)
 	data, err := io.ReadAll(r)
@@ -153,17 +153,17 @@ func (w *mergedWorld) get(id ulid.ULID, name string) []byte {
 	return data
 }
 
-func (w *mergedWorld) flip(id ulid.ULID, name string, at int) {
+func (w *mergedFixture) flip(id ulid.ULID, name string, at int) {
 	data := flipped(w.get(id, name), at)
 	require.NoError(w.t, w.bkt.Put(w.t.Context(), w.key(id, name), newReader(data), int64(len(data))))
 }
 
-func (w *mergedWorld) deleteBlock(id ulid.ULID) {
+func (w *mergedFixture) deleteBlock(id ulid.ULID) {
 	require.NoError(w.t, block.Delete(w.t.Context(), w.bkt, tenant, id))
 }
 
 // commit commits the result and returns the manifest and its only block.
-func (w *mergedWorld) commit(res *Result) (*manifest.Manifest, manifest.Block) {
+func (w *mergedFixture) commit(res *Result) (*manifest.Manifest, manifest.Block) {
 	require.NoError(w.t, Commit(w.t.Context(), Config{Keep: DefaultKeep}, w.bkt, w.owner, res))
 	m := w.manifest()
 	require.Len(w.t, m.Blocks, 1)
@@ -179,20 +179,20 @@ func (w *mergedWorld) commit(res *Result) (*manifest.Manifest, manifest.Block) {
 // TestRestoredFromItsInputs checks that the parent blocks restore the unreadable chunks byte for
 // byte.
 func TestRestoredFromItsInputs(t *testing.T) {
-	for name, damage := range map[string]func(w *mergedWorld){
-		"a chunk": func(w *mergedWorld) { w.flip(w.block.ULID, block.SegmentName(1), segmentHeader+5) },
-		"all chunks": func(w *mergedWorld) {
+	for name, corrupt := range map[string]func(w *mergedFixture){
+		"a chunk": func(w *mergedFixture) { w.flip(w.block.ULID, block.SegmentName(1), segmentHeader+5) },
+		"all chunks": func(w *mergedFixture) {
 			require.NoError(w.t, w.bkt.Delete(w.t.Context(), w.key(w.block.ULID, block.SegmentName(1))))
 		},
-		"index and sidecar": func(w *mergedWorld) {
+		"index and sidecar": func(w *mergedFixture) {
 			require.NoError(w.t, w.bkt.Delete(w.t.Context(), w.key(w.block.ULID, block.IndexName), w.key(w.block.ULID, block.SeriesIndexName)))
 		},
-		"everything": func(w *mergedWorld) { w.deleteBlock(w.block.ULID) },
+		"everything": func(w *mergedFixture) { w.deleteBlock(w.block.ULID) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newMerged(t)
 			whole := w.get(w.block.ULID, block.SegmentName(1))
-			damage(w)
+			corrupt(w)
 			r := w.request()
 			require.Len(t, r.Parents.Inputs, 2)
 			res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)
@@ -237,7 +237,7 @@ func TestRestoredFromOneInput(t *testing.T) {
 
 // TestMissingBlockRequiresAcceptLoss checks that a block without objects is dropped only if the
 // operator accepts the loss.
-func TestNothingThere(t *testing.T) {
+func TestMissingBlockRequiresAcceptLoss(t *testing.T) {
 	w := newMerged(t)
 	w.deleteBlock(w.inputs[1].ULID)
 	w.deleteBlock(w.block.ULID)
@@ -278,7 +278,7 @@ func TestNothingThere(t *testing.T) {
 
 // TestFailedMergeLosesNoData checks that a merge failure, here caused by the memory limit, does not
 // lead to a lossy repair. The parent blocks would be deleted after such a repair.
-func TestAMergeThatFailsGivesNothingUp(t *testing.T) {
+func TestFailedMergeLosesNoData(t *testing.T) {
 	w := newMerged(t)
 	w.deleteBlock(w.block.ULID)
 	cfg := Config{Merge: merge.Config{Scratch: t.TempDir(), MaxSymbolBytes: 2000}}
@@ -297,7 +297,7 @@ func TestAMergeThatFailsGivesNothingUp(t *testing.T) {
 
 // TestCorruptParentIsSkipped checks that a corrupt parent block is ignored and does not prevent the
 // repair.
-func TestDamagedInputsAreLeftOut(t *testing.T) {
+func TestCorruptParentIsSkipped(t *testing.T) {
 	w := newMerged(t)
 	w.flip(w.inputs[0].ULID, block.SegmentName(1), segmentHeader+5)
 	w.deleteBlock(w.block.ULID)

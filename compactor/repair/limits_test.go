@@ -13,9 +13,9 @@ import (
 
 // TestRepairKeepsMinFreeBytes checks that a repair that lacks disk space fails with a retryable
 // error before it writes anything.
-func TestRepairLeavesRoom(t *testing.T) {
-	w, dir := newWorld(t, 5), t.TempDir()
-	w.damage(t)
+func TestRepairKeepsMinFreeBytes(t *testing.T) {
+	w, dir := newFixture(t, 5), t.TempDir()
+	w.corrupt(t)
 	before := keys(t, w.bkt)
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: dir, MinFreeBytes: 1 << 60}}, w.bkt, w.request())
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
@@ -28,10 +28,10 @@ func TestRepairLeavesRoom(t *testing.T) {
 
 // TestRepairRespectsMemoryLimit checks that a block whose symbols exceed the memory limit is left
 // unchanged.
-func TestRepairStaysWithinItsMemory(t *testing.T) {
-	w := newWorld(t, 5)
-	w.damage(t)
-	w.with(t, map[string][]byte{block.IndexName: w.file(t, block.IndexName)})
+func TestRepairRespectsMemoryLimit(t *testing.T) {
+	w := newFixture(t, 5)
+	w.corrupt(t)
+	w.replaceFiles(t, map[string][]byte{block.IndexName: w.file(t, block.IndexName)})
 	before := keys(t, w.bkt)
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir, MaxSymbolBytes: 3 * symbolBytes}}, w.bkt, w.request())
 	var large *merge.TooLarge

@@ -34,7 +34,7 @@ type Parents struct {
 func FindParents(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, now int64,
 ) (found Parents, _ error) {
-	if forgotten(m, b, now) {
+	if deletionsForgotten(m, b, now) {
 		return found, nil
 	}
 
@@ -42,7 +42,7 @@ func FindParents(
 		if r.Dropped || r.ULID == b.ULID || r.RemovedAt != b.AddedAt && !slices.Contains(b.Sources, r.ULID) {
 			continue
 		}
-		in, err := input(ctx, bkt, m, b, r.ULID)
+		in, err := loadParent(ctx, bkt, m, b, r.ULID)
 		if err != nil {
 			return Parents{}, fmt.Errorf("look up parent block %s of block %s: %w", r.ULID, b.ULID, err)
 		}
@@ -63,7 +63,7 @@ func FindParents(
 // deletionsForgotten reports whether a deletion that was applied to b may have been removed from
 // the manifest. The manifest keeps a deletion for RememberDeletions, and a deletion affects no
 // samples newer than itself.
-func forgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
+func deletionsForgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
 	if b.MinTime >= now-manifest.RememberDeletions.Milliseconds() {
 		return false
 	}
@@ -78,7 +78,7 @@ func forgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
 
 // loadParent returns the manifest entry for block id. It returns nil if that block is missing,
 // incomplete or not a parent of b.
-func input(
+func loadParent(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, id ulid.ULID,
 ) (*manifest.Block, error) {
 	meta, err := block.FetchMeta(ctx, bkt, m.Tenant, id)
@@ -162,7 +162,7 @@ func (j *job) merge(ctx context.Context, id ulid.ULID, parents []manifest.Block)
 	// can bring back some of them.
 	return merge.Run(ctx, j.cfg.Merge, j.bkt, j.Tenant, merge.Job{
 		ULID: id, Writer: j.Writer, Level: d.Level, Inputs: append([]manifest.Block{*d}, parents...),
-		Remains: &merge.Remains{Symbols: j.left.symbols, Series: j.remaining}, Deletions: j.Parents.Deletions,
+		Remains: &merge.Remains{Symbols: j.salvager.symbols, Series: j.remaining}, Deletions: j.Parents.Deletions,
 		DeletedThrough: d.DeletedThrough, Labels: d.Labels, Shard: d.Shard,
 	}, nil)
 }

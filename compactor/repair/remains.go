@@ -40,46 +40,46 @@ type series struct {
 
 // salvager reads the intact data of a corrupt block. It skips corrupt data silently, because
 // blockcheck has already reported it.
-type remains struct {
+type salvager struct {
 	ctx    context.Context //nolint:containedctx // lives as long as the repair
 	bkt    bucket.Bucket
 	tenant string
 	entry  *manifest.Block
 	files  map[string]int64
 	// indexIntact is true if the index has no faults. The series index is not read in that case.
-	wholeIndex bool
-	maxMemory  int64
+	indexIntact bool
+	maxMemory   int64
 
 	symbols  []string // label names and values of all series, sorted
 	segments *blockreader.Stream
 	rereads  int
 }
 
-func (b *remains) source() blockcheck.Source {
+func (b *salvager) source() blockcheck.Source {
 	return blockcheck.InBucket(b.bkt, b.tenant, b.entry.ULID)
 }
 
-func (b *remains) open(name string) *blockreader.File {
+func (b *salvager) open(name string) *blockreader.File {
 	f := &blockreader.File{Name: name, Size: b.files[name]}
 	blockreader.NewStream(b.ctx, b.source(), windowBytes, nil, f)
 	return f
 }
 
 // isCorruption reports whether err indicates corrupt block data, as opposed to a bucket failure.
-func damaged(err error) bool {
+func isCorruption(err error) bool {
 	var d blockreader.Damage
 	return errors.As(err, &d)
 }
 
 // readSymbols collects all label names and values in b.symbols. It returns the number of series and
 // chunks that the indexes list.
-func (b *remains) readSymbols() (there Count, _ error) {
+func (b *salvager) readSymbols() (total Count, _ error) {
 	symbols, size := map[string]struct{}{}, int64(0)
 	for s, err := range b.each {
 		if err != nil {
-			return there, err
+			return total, err
 		}
-		there.add(Count{Series: 1, Chunks: uint64(len(s.chunks))})
+		total.add(Count{Series: 1, Chunks: uint64(len(s.chunks))})
 		s.lset.Range(func(l labels.Label) {
 			for _, text := range []string{l.Name, l.Value} {
 				if _, known := symbols[text]; !known {
@@ -89,16 +89,16 @@ func (b *remains) readSymbols() (there Count, _ error) {
 				}
 			}
 		})
-		if err := b.bound(size); err != nil {
-			return there, err
+		if err := b.checkMemory(size); err != nil {
+			return total, err
 		}
 	}
 	b.symbols = slices.Sorted(maps.Keys(symbols))
-	return there, nil
+	return total, nil
 }
 
 // checkMemory returns an error if bytes exceeds the memory limit or the context is done.
-func (b *remains) bound(bytes int64) error {
+func (b *salvager) checkMemory(bytes int64) error {
 	if bytes > b.maxMemory {
 		return &merge.TooLarge{What: "the in-memory data of the corrupt block", Bytes: bytes, Max: b.maxMemory}
 	}
@@ -108,7 +108,7 @@ func (b *remains) bound(bytes int64) error {
 // readable yields each series that has intact chunks, with these chunks. It first calls observe for
 // every series, including series without intact chunks. observe receives the time ranges of the
 // lost chunks and the counts of the readable data.
-func (b *remains) readable(tell func(s series, lost []Range, read Count)) iter.Seq2[merge.RemainingSeries, error] {
+func (b *salvager) readable(observe func(s series, lost []Range, read Count)) iter.Seq2[merge.RemainingSeries, error] {
 	return func(yield func(merge.RemainingSeries, error) bool) {
 		b.segments, b.rereads = nil, 0 // A Stream only moves forward, and every pass must produce the same result.
 		for s, err := range b.each {
@@ -142,7 +142,7 @@ func (b *remains) readable(tell func(s series, lost []Range, read Count)) iter.S
 			if read.Chunks > 0 {
 				read.Series = 1
 			}
-			if tell(s, lost, read); read.Chunks > 0 && !yield(out, nil) {
+			if observe(s, lost, read); read.Chunks > 0 && !yield(out, nil) {
 				return
 			}
 		}
@@ -151,7 +151,7 @@ func (b *remains) readable(tell func(s series, lost []Range, read Count)) iter.S
 
 // each yields the union of the series of the index and the series index, in label order. If both
 // have a series, the index wins. Iteration stops after an error.
-func (b *remains) each(yield func(series, error) bool) {
+func (b *salvager) each(yield func(series, error) bool) {
 	next, stop := iter.Pull2(b.fromSeriesIndex)
 	defer stop()
 	other, failed, more := next()
@@ -175,14 +175,14 @@ func (b *remains) each(yield func(series, error) bool) {
 }
 
 // fromIndex yields the intact series entries of the index, in label order.
-func (b *remains) fromIndex(yield func(series, error) bool) {
+func (b *salvager) fromIndex(yield func(series, error) bool) {
 	f := b.open(block.IndexName)
 	toc, err := f.TOC()
 	var symbols []string
 	if err == nil {
 		symbols, err = b.indexSymbols(f, toc)
 	}
-	if damaged(err) {
+	if isCorruption(err) {
 		return // Without the symbols, no labels can be decoded.
 	}
 
@@ -193,7 +193,7 @@ func (b *remains) fromIndex(yield func(series, error) bool) {
 		}
 		var content []byte
 		at := off
-		if content, off, err = f.Series(at, toc.LabelIndices); damaged(err) {
+		if content, off, err = f.Series(at, toc.LabelIndices); isCorruption(err) {
 			off, err = f.Resync(at, toc.LabelIndices)
 		} else if s, ok := decodeSeries(content, symbols); ok && labels.Compare(last, s.lset) < 0 {
 			if last = s.lset; !yield(s, nil) {
@@ -206,7 +206,7 @@ func (b *remains) fromIndex(yield func(series, error) bool) {
 
 // indexSymbols returns the symbol table of the index. It returns an error that satisfies
 // isCorruption if the table is corrupt.
-func (b *remains) indexSymbols(f *blockreader.File, toc blockreader.TOC) ([]string, error) {
+func (b *salvager) indexSymbols(f *blockreader.File, toc blockreader.TOC) ([]string, error) {
 	s, err := f.Section(toc.Symbols, toc.Series)
 	if err != nil {
 		return nil, err
@@ -219,7 +219,7 @@ func (b *remains) indexSymbols(f *blockreader.File, toc blockreader.TOC) ([]stri
 			return nil, err
 		}
 		symbols = append(symbols, string(text))
-		if err := b.bound(s.Off - toc.Symbols + int64(len(symbols))*symbolBytes); err != nil {
+		if err := b.checkMemory(s.Off - toc.Symbols + int64(len(symbols))*symbolBytes); err != nil {
 			return nil, err
 		}
 	}
@@ -243,8 +243,8 @@ func decodeSeries(content []byte, symbols []string) (s series, ok bool) {
 
 // fromSeriesIndex yields the series of all intact pages of the series index (duramen.idx), in label
 // order. It yields nothing if the TSDB index is intact.
-func (b *remains) fromSeriesIndex(yield func(series, error) bool) {
-	if b.wholeIndex {
+func (b *salvager) fromSeriesIndex(yield func(series, error) bool) {
+	if b.indexIntact {
 		return
 	}
 
@@ -257,7 +257,7 @@ func (b *remains) fromSeriesIndex(yield func(series, error) bool) {
 		dec, err = seriesindex.NewDecoder()
 	}
 	if err == nil && !directory.Ordered {
-		err = b.bound(int64(b.entry.Series*seriesBytes + b.entry.Chunks*chunkBytes)) //nolint:gosec // counts
+		err = b.checkMemory(int64(b.entry.Series*seriesBytes + b.entry.Chunks*chunkBytes)) //nolint:gosec // counts
 	}
 	if err != nil {
 		yield(series{}, err)
@@ -270,7 +270,7 @@ func (b *remains) fromSeriesIndex(yield func(series, error) bool) {
 	for n := range directory.Pages() {
 		e := directory.Page(n)
 		packed, err := f.At(e.Offset, e.Length)
-		if err != nil && !damaged(err) {
+		if err != nil && !isCorruption(err) {
 			yield(series{}, err)
 			return
 		}
@@ -303,7 +303,7 @@ func (b *remains) fromSeriesIndex(yield func(series, error) bool) {
 
 // chunk reads and validates one chunk. ok is false if the chunk is lost. The returned bytes are
 // valid until the next call.
-func (b *remains) chunk(c blockreader.Chunk) (r blockreader.Record, found blockreader.Samples, ok bool, err error) {
+func (b *salvager) chunk(c blockreader.Chunk) (r blockreader.Record, found blockreader.Samples, ok bool, err error) {
 	if b.segments == nil {
 		var files []*blockreader.File
 		for n := range lastSegment(b.files) {
@@ -320,14 +320,14 @@ func (b *remains) chunk(c blockreader.Chunk) (r blockreader.Record, found blockr
 	if r, err = f.Record(c.Offset); err == nil && !r.Intact() {
 		err = blockreader.ErrChecksum
 	}
-	if damaged(err) {
+	if isCorruption(err) {
 		r, err = b.reread(f, c.Offset)
 	}
 
 	if err == nil {
 		found, err = r.Samples()
 	}
-	if damaged(err) {
+	if isCorruption(err) {
 		return r, found, false, nil
 	}
 	ok = found.Count() > 0 && !found.Unordered && found.MinTime >= max(c.MinTime, b.entry.MinTime) &&
@@ -338,7 +338,7 @@ func (b *remains) chunk(c blockreader.Chunk) (r blockreader.Record, found blockr
 // reread fetches a chunk with a separate request, because it may have been corrupted in transit. No
 // checksum covers the length field of a chunk, so reread finds the end of the chunk by searching
 // for a matching checksum.
-func (b *remains) reread(f *blockreader.File, off int64) (r blockreader.Record, err error) {
+func (b *salvager) reread(f *blockreader.File, off int64) (r blockreader.Record, err error) {
 	if off >= f.Size || b.rereads == maxRereads {
 		return r, blockreader.ErrEnd
 	}

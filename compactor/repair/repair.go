@@ -128,11 +128,11 @@ type job struct {
 	cfg Config
 	bkt bucket.Bucket
 
-	report *Report
-	sum    *blockcheck.Summary
-	left   *remains
-	read   Count // data that was readable in the corrupt block
-	lost   losses
+	report   *Report
+	sum      *blockcheck.Summary
+	salvager *salvager
+	read     Count // data that was readable in the corrupt block
+	lost     losses
 	// expected is the manifest entry of the corrupt block, with its counts corrected where the
 	// index allows. A count of 0 means unknown.
 	expected manifest.Block
@@ -174,17 +174,17 @@ func (j *job) run(ctx context.Context, res *Result) error {
 func (j *job) check(ctx context.Context) (err error) {
 	d, r := &j.Damaged, j.report
 	src := blockcheck.InBucket(j.bkt, j.Tenant, d.ULID)
-	if j.sum, err = blockcheck.Check(ctx, src, d.ULID, blockcheck.Options{}, r.fault); err != nil {
+	if j.sum, err = blockcheck.Check(ctx, src, d.ULID, blockcheck.Options{}, r.addFault); err != nil {
 		return err
 	}
 
 	j.expected = *d
 	if m := j.sum.Meta; m != nil {
 		for _, f := range blockcheck.CompareEntry(m, j.sum.MetaBytes, *d) {
-			r.fault(f)
+			r.addFault(f)
 		}
 		if own := m.ManifestBlock(0); !maps.Equal(own.Labels, d.Labels) || own.Shard != d.Shard {
-			r.fault(blockcheck.Fault{File: block.MetaName, Offset: -1, Text: "external labels or shard differ from the manifest"})
+			r.addFault(blockcheck.Fault{File: block.MetaName, Offset: -1, Text: "external labels or shard differ from the manifest"})
 		}
 	}
 	slices.SortFunc(r.Files, func(a, b FileFaults) int { return cmp.Compare(a.File, b.File) })
@@ -197,18 +197,18 @@ func (j *job) readAll(ctx context.Context) error {
 		return err
 	}
 
-	j.left = &remains{
+	j.salvager = &salvager{
 		ctx: ctx, bkt: j.bkt, tenant: j.Tenant, entry: &j.Damaged, files: j.sum.Files,
-		wholeIndex: !j.report.names(block.IndexName), maxMemory: j.cfg.Merge.MaxSymbolBytes,
+		indexIntact: !j.report.hasFaults(block.IndexName), maxMemory: j.cfg.Merge.MaxSymbolBytes,
 	}
-	there, err := j.left.readSymbols()
+	indexed, err := j.salvager.readSymbols()
 	if err != nil {
 		return err
 	}
 
-	var again Count
-	for _, err := range j.left.readable(func(s series, lost []Range, read Count) {
-		again.add(Count{Series: 1, Chunks: uint64(len(s.chunks))})
+	var secondPass Count
+	for _, err := range j.salvager.readable(func(s series, lost []Range, read Count) {
+		secondPass.add(Count{Series: 1, Chunks: uint64(len(s.chunks))})
 		j.read.add(read)
 		if len(lost) > 0 {
 			j.lost.add(j.report, s.lset, lost, len(lost) == len(s.chunks))
@@ -218,19 +218,19 @@ func (j *job) readAll(ctx context.Context) error {
 			return err
 		}
 	}
-	if there != again {
+	if indexed != secondPass {
 		return errChanged
 	}
 
-	if j.left.wholeIndex { // An intact index is more reliable than the manifest.
+	if j.salvager.indexIntact { // An intact index is more reliable than the manifest.
 		e := &j.expected
 		switch {
 		case j.lost.chunks == 0:
 			e.Samples = j.read.Samples
-		case e.Chunks != there.Chunks:
+		case e.Chunks != indexed.Chunks:
 			e.Samples = 0
 		}
-		e.Series, e.Chunks = there.Series, there.Chunks
+		e.Series, e.Chunks = indexed.Series, indexed.Chunks
 	}
 
 	j.lost.conclude(j.report, &j.expected, j.read)
@@ -244,13 +244,13 @@ var errChanged = errkind.New(errkind.Unavailable, "readable data of the block ch
 // remaining yields the readable series for the merge. It ends with errChanged if their counts
 // differ from the pass that produced the report.
 func (j *job) remaining(yield func(merge.RemainingSeries, error) bool) {
-	var again Count
-	for s, err := range j.left.readable(func(_ series, _ []Range, read Count) { again.add(read) }) {
+	var secondPass Count
+	for s, err := range j.salvager.readable(func(_ series, _ []Range, read Count) { secondPass.add(read) }) {
 		if !yield(s, err) || err != nil {
 			return
 		}
 	}
-	if again != j.read {
+	if secondPass != j.read {
 		yield(merge.RemainingSeries{}, errChanged)
 	}
 }
@@ -260,5 +260,5 @@ func (j *job) remaining(yield func(merge.RemainingSeries, error) bool) {
 func (j *job) onlyMeta() bool {
 	r, d, e := j.report, &j.Damaged, &j.expected
 	counted := d.Series+d.Chunks+d.Samples == 0 || d.Series == e.Series && d.Chunks == e.Chunks && d.Samples == e.Samples
-	return counted && r.Lossless && len(r.Files) == 1 && r.names(block.MetaName)
+	return counted && r.Lossless && len(r.Files) == 1 && r.hasFaults(block.MetaName)
 }

@@ -128,7 +128,7 @@ func (r *Report) LostRanges() (lost []manifest.LostRange) {
 	return lost
 }
 
-func (r *Report) fault(f blockcheck.Fault) {
+func (r *Report) addFault(f blockcheck.Fault) {
 	i := slices.IndexFunc(r.Files, func(x FileFaults) bool { return x.File == f.File })
 	if i < 0 {
 		i, r.Files = len(r.Files), append(r.Files, FileFaults{File: f.File})
@@ -140,7 +140,7 @@ func (r *Report) fault(f blockcheck.Fault) {
 	}
 }
 
-func (r *Report) names(file string) bool {
+func (r *Report) hasFaults(file string) bool {
 	return slices.ContainsFunc(r.Files, func(x FileFaults) bool { return x.File == file })
 }
 
@@ -162,7 +162,7 @@ const maxShown = 500
 func (l *losses) add(r *Report, lset labels.Labels, lost []Range, whole bool) {
 	l.chunks += uint64(len(lost))
 	if l.ranges = append(l.ranges, lost...); len(l.ranges) > 100*maxRanges {
-		l.ranges = merged(l.ranges, 10*maxRanges)
+		l.ranges = mergeRanges(l.ranges, 10*maxRanges)
 	}
 
 	if len(r.LostSeries) == maxNamed {
@@ -174,7 +174,7 @@ func (l *losses) add(r *Report, lset labels.Labels, lost []Range, whole bool) {
 	if len(name) > maxShown {
 		name = name[:maxShown] + "…"
 	}
-	all := merged(slices.Clone(lost), 1)[0]
+	all := mergeRanges(slices.Clone(lost), 1)[0]
 	r.LostSeries = append(r.LostSeries, LostSeries{
 		Series: name, Chunks: uint64(len(lost)), MinTime: all.MinTime, MaxTime: all.MaxTime, Whole: whole,
 	})
@@ -202,7 +202,7 @@ func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 	if len(l.ranges) == 0 {
 		l.ranges = []Range{{block.MinTime, block.MaxTime}}
 	}
-	for _, x := range merged(l.ranges, maxRanges) {
+	for _, x := range mergeRanges(l.ranges, maxRanges) {
 		x.MinTime, x.MaxTime = max(x.MinTime, block.MinTime), min(x.MaxTime, block.MaxTime)
 		if x.MinTime < x.MaxTime {
 			r.Ranges = append(r.Ranges, x)
@@ -212,7 +212,7 @@ func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 
 // mergeRanges returns at most limit sorted ranges that cover all given ranges. To meet the limit,
 // it joins the ranges with the smallest gap between them. It sorts its argument in place.
-func merged(ranges []Range, limit int) []Range {
+func mergeRanges(ranges []Range, limit int) []Range {
 	slices.SortFunc(ranges, func(a, b Range) int { return cmp.Compare(a.MinTime, b.MinTime) })
 	var out []Range
 	for _, r := range ranges {
@@ -224,14 +224,14 @@ func merged(ranges []Range, limit int) []Range {
 	}
 
 	for len(out) > limit {
-		least := 1
+		closest := 1
 		for i := 2; i < len(out); i++ {
-			if out[i].MinTime-out[i-1].MaxTime < out[least].MinTime-out[least-1].MaxTime {
-				least = i
+			if out[i].MinTime-out[i-1].MaxTime < out[closest].MinTime-out[closest-1].MaxTime {
+				closest = i
 			}
 		}
-		out[least-1].MaxTime = out[least].MaxTime
-		out = slices.Delete(out, least, least+1)
+		out[closest-1].MaxTime = out[closest].MaxTime
+		out = slices.Delete(out, closest, closest+1)
 	}
 	return out
 }

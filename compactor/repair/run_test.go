@@ -33,7 +33,7 @@ func flipped(data []byte, at int) []byte {
 	return data
 }
 
-func (w *world) file(t testing.TB, name string) []byte {
+func (w *fixture) file(t testing.TB, name string) []byte {
 	t.Helper()
 	for _, f := range w.block.Files {
 		if f.Name == name {
@@ -46,19 +46,19 @@ func (w *world) file(t testing.TB, name string) []byte {
 
 // corrupt flips a byte in every file. In the first segment, the byte is in the data of the first
 // chunk.
-func (w *world) damage(t testing.TB) {
+func (w *fixture) corrupt(t testing.TB) {
 	t.Helper()
 	files := map[string][]byte{}
 	for _, f := range w.block.Files {
 		files[f.Name] = flipped(f.Data, len(f.Data)/2)
 	}
 	files[block.SegmentName(1)] = flipped(w.file(t, block.SegmentName(1)), segmentHeader+5)
-	w.with(t, files)
+	w.replaceFiles(t, files)
 }
 
 func TestRunWritesABlock(t *testing.T) {
-	w := newWorld(t, 5)
-	w.damage(t)
+	w := newFixture(t, 5)
+	w.corrupt(t)
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 	require.NoError(t, err)
 	require.False(t, res.Empty)
@@ -84,8 +84,8 @@ func TestRunWritesABlock(t *testing.T) {
 
 	// The new block contains exactly the readable data of the old block.
 	c, report := w.read(t)
-	w.judge(t, c, report)
-	again := &world{bkt: w.bkt, block: &blockgen.Block{Entry: b}, series: w.series, dir: t.TempDir()}
+	w.verify(t, c, report)
+	again := &fixture{bkt: w.bkt, block: &blockgen.Block{Entry: b}, series: w.series, dir: t.TempDir()}
 	written, report := again.read(t)
 	require.Empty(t, report.Files)
 	require.Len(t, written.series, len(c.series))
@@ -101,8 +101,8 @@ func TestRunWritesABlock(t *testing.T) {
 }
 
 func TestDryRunWritesNothing(t *testing.T) {
-	w := newWorld(t, 5)
-	w.damage(t)
+	w := newFixture(t, 5)
+	w.corrupt(t)
 	before := keys(t, w.bkt)
 	r := w.request()
 	r.Dry = true
@@ -122,8 +122,8 @@ func keys(t testing.TB, bkt bucket.Bucket) (all []string) {
 }
 
 func TestNothingReadable(t *testing.T) {
-	w := newWorld(t, 5)
-	w.with(t, map[string][]byte{block.IndexName: nil, block.SeriesIndexName: nil, block.MetaName: {}})
+	w := newFixture(t, 5)
+	w.replaceFiles(t, map[string][]byte{block.IndexName: nil, block.SeriesIndexName: nil, block.MetaName: {}})
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 	require.NoError(t, err)
 	require.True(t, res.Empty)
@@ -132,7 +132,7 @@ func TestNothingReadable(t *testing.T) {
 	require.Equal(t, w.block.Entry.Series, res.Report.Lost.Series)
 
 	for _, f := range w.block.Files {
-		w.with(t, map[string][]byte{f.Name: nil})
+		w.replaceFiles(t, map[string][]byte{f.Name: nil})
 		require.NoError(t, w.bkt.Delete(t.Context(), block.Key(tenant, w.block.Entry.ULID, f.Name)))
 	}
 	for _, f := range w.block.Files {
@@ -149,10 +149,10 @@ func TestNothingReadable(t *testing.T) {
 }
 
 func TestOnlyMetaIsRewrittenInPlace(t *testing.T) {
-	w := newWorld(t, 5)
+	w := newFixture(t, 5)
 	before := w.file(t, block.MetaName)
 	for _, meta := range [][]byte{nil, {}, before[:len(before)/2], flipped(before, 1)} {
-		w.with(t, map[string][]byte{block.MetaName: meta})
+		w.replaceFiles(t, map[string][]byte{block.MetaName: meta})
 		res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 		require.NoError(t, err)
 		require.True(t, res.OnlyMeta, "%+v", res.Report)
@@ -166,19 +166,19 @@ func TestOnlyMetaIsRewrittenInPlace(t *testing.T) {
 }
 
 func TestRewriteMeta(t *testing.T) {
-	w := newWorld(t, 5)
+	w := newFixture(t, 5)
 	healed, err := RewriteMeta(t.Context(), w.bkt, tenant, w.block.Entry)
 	require.NoError(t, err)
 	require.False(t, healed, "an existing meta.json is not overwritten")
 
-	w.with(t, map[string][]byte{block.MetaName: nil})
+	w.replaceFiles(t, map[string][]byte{block.MetaName: nil})
 	healed, err = RewriteMeta(t.Context(), w.bkt, tenant, w.block.Entry)
 	require.NoError(t, err)
 	require.True(t, healed)
 	require.NoError(t, block.Verify(t.Context(), w.bkt, tenant, w.block.Entry.ULID))
 
 	short := w.file(t, block.SegmentName(1))
-	w.with(t, map[string][]byte{block.MetaName: nil, block.SegmentName(1): append(short, make([]byte, 20_000)...)})
+	w.replaceFiles(t, map[string][]byte{block.MetaName: nil, block.SegmentName(1): append(short, make([]byte, 20_000)...)})
 	healed, err = RewriteMeta(t.Context(), w.bkt, tenant, w.block.Entry)
 	require.NoError(t, err)
 	require.False(t, healed, "sizes differ")
@@ -186,8 +186,8 @@ func TestRewriteMeta(t *testing.T) {
 
 // TestBucketFails checks that a bucket failure is reported as retryable and not as corruption.
 func TestBucketFails(t *testing.T) {
-	w := newWorld(t, 5)
-	w.damage(t)
+	w := newFixture(t, 5)
+	w.corrupt(t)
 	for n := 1; ; n += 3 {
 		count := 0
 		bkt := faultbucket.New(w.bkt, func(faultbucket.Op) faultbucket.Fault { // All operations from the n-th on fail.
@@ -209,8 +209,8 @@ func TestBucketFails(t *testing.T) {
 
 // TestCorruptionInTransit checks that bytes that are wrong in only one response do not count as
 // lost data.
-func TestFlippedOnTheWay(t *testing.T) {
-	w := newWorld(t, 5)
+func TestCorruptionInTransit(t *testing.T) {
+	w := newFixture(t, 5)
 	for n := 1; ; n++ {
 		count := 0
 		bkt := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
@@ -234,7 +234,7 @@ func TestFlippedOnTheWay(t *testing.T) {
 }
 
 func TestCanceled(t *testing.T) {
-	w := newWorld(t, 5)
+	w := newFixture(t, 5)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := Run(ctx, Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
@@ -252,7 +252,7 @@ func TestMiscountedEntry(t *testing.T) {
 		"one chunk":    func(b *manifest.Block) { b.Chunks = 1 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t, 5)
+			w := newFixture(t, 5)
 			truth, r := w.block.Entry, w.request()
 			miscount(&r.Damaged)
 			res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
@@ -266,7 +266,7 @@ func TestMiscountedEntry(t *testing.T) {
 				[]uint64{res.Block.Series, res.Block.Chunks, res.Block.Samples})
 
 			// Losses are also counted against the index.
-			w.with(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader+5)})
+			w.replaceFiles(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader+5)})
 			r.ULID[15]++
 			res, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
 			require.NoError(t, err)
@@ -279,7 +279,7 @@ func TestMiscountedEntry(t *testing.T) {
 
 // TestRepeatedPassesAreIdentical checks that every pass reads the segments sequentially and
 // recovers chunks with a corrupt length.
-func TestEachReadingIsTheSame(t *testing.T) {
+func TestRepeatedPassesAreIdentical(t *testing.T) {
 	s := blockgen.Series{Labels: labels.FromStrings("a", "b")}
 	r := rand.New(rand.NewPCG(1, 11))
 	for i := range int64(12) {
@@ -295,15 +295,15 @@ func TestEachReadingIsTheSame(t *testing.T) {
 	}
 	b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(1, 1), MaxTime: 36_000, SegmentBytes: 150_000}, []blockgen.Series{s})
 	require.NoError(t, err)
-	w := &world{bkt: bucket.NewInMemory(), block: b}
-	w.with(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader)})
+	w := &fixture{bkt: bucket.NewInMemory(), block: b}
+	w.replaceFiles(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader)})
 
 	bkt := faultbucket.New(w.bkt, nil)
 	j := newJob(Config{}, bkt, w.request())
 	require.NoError(t, j.readAll(t.Context()))
 	var requests [2]int
 	for i := range requests {
-		j.left.rereads = maxRereads // as if many chunks had been corrupt
+		j.salvager.rereads = maxRereads // as if many chunks had been corrupt
 		before := len(bkt.Ops())
 		for _, err := range j.remaining {
 			require.NoError(t, err)
@@ -318,9 +318,9 @@ func TestEachReadingIsTheSame(t *testing.T) {
 
 // TestCorruptChunkLength checks that a chunk is recovered if only its length field, which no
 // checksum covers, is corrupt.
-func TestDamagedLength(t *testing.T) {
-	w := newWorld(t, 5)
-	w.with(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader)})
+func TestCorruptChunkLength(t *testing.T) {
+	w := newFixture(t, 5)
+	w.replaceFiles(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader)})
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 	require.NoError(t, err)
 	require.True(t, res.Report.Lossless)
@@ -329,9 +329,9 @@ func TestDamagedLength(t *testing.T) {
 
 // TestUnwritableScratch checks that an unwritable scratch directory causes a retryable error and
 // leaks no goroutine.
-func TestNoScratch(t *testing.T) {
-	w := newWorld(t, 5)
-	w.damage(t)
+func TestUnwritableScratch(t *testing.T) {
+	w := newFixture(t, 5)
+	w.corrupt(t)
 	file := filepath.Join(w.dir, "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: file}}, w.bkt, w.request())
@@ -357,14 +357,14 @@ func TestResetInALostChunk(t *testing.T) {
 	}
 	b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(1, 1), MaxTime: 3}, []blockgen.Series{s})
 	require.NoError(t, err)
-	w := &world{bkt: bucket.NewInMemory(), block: b, dir: t.TempDir()}
+	w := &fixture{bkt: bucket.NewInMemory(), block: b, dir: t.TempDir()}
 	second := segmentHeader + len(blockreader.NewRecord(chunkOf(t, s.Chunks[0])).All)
-	w.with(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), second+5)})
+	w.replaceFiles(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), second+5)})
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, w.request())
 	require.NoError(t, err)
 	require.EqualValues(t, 1, res.Report.Lost.Chunks)
 
-	repaired := &world{bkt: w.bkt, block: &blockgen.Block{Entry: res.Block}}
+	repaired := &fixture{bkt: w.bkt, block: &blockgen.Block{Entry: res.Block}}
 	c, _ := repaired.read(t)
 	left := c.series[s.Labels.String()]
 	require.Len(t, left, 2)

@@ -29,7 +29,7 @@ const tenant = "t"
 const segmentHeader = chunks.SegmentHeaderSize
 
 // fixture holds a test block, its series and the bucket that stores it.
-type world struct {
+type fixture struct {
 	bkt    bucket.Bucket
 	block  *blockgen.Block
 	series []blockgen.Series
@@ -37,7 +37,7 @@ type world struct {
 }
 
 // newFixture returns a fixture with a small random block.
-func newWorld(t testing.TB, seed uint64) *world {
+func newFixture(t testing.TB, seed uint64) *fixture {
 	t.Helper()
 	made, ok := generated.Load(seed)
 	if !ok {
@@ -56,7 +56,7 @@ func newWorld(t testing.TB, seed uint64) *world {
 		generated.Store(seed, made)
 	}
 	all := made.(*blockgen.Random)
-	w := &world{bucket.NewInMemory(), all.Blocks[0], all.Series[0], t.TempDir()}
+	w := &fixture{bucket.NewInMemory(), all.Blocks[0], all.Series[0], t.TempDir()}
 	w.put(t, w.block)
 	return w
 }
@@ -65,13 +65,13 @@ func newWorld(t testing.TB, seed uint64) *world {
 // them.
 var generated sync.Map
 
-func (w *world) put(t testing.TB, b *blockgen.Block) {
+func (w *fixture) put(t testing.TB, b *blockgen.Block) {
 	t.Helper()
 	require.NoError(t, b.Put(t.Context(), w.bkt, tenant))
 }
 
 // replaceFiles uploads the block again with the given files replaced. A nil value deletes the file.
-func (w *world) with(t testing.TB, files map[string][]byte) {
+func (w *fixture) replaceFiles(t testing.TB, files map[string][]byte) {
 	t.Helper()
 	for _, f := range w.block.Files {
 		key := block.Key(tenant, w.block.Entry.ULID, f.Name)
@@ -87,7 +87,7 @@ func (w *world) with(t testing.TB, files map[string][]byte) {
 	}
 }
 
-func (w *world) request() Request {
+func (w *fixture) request() Request {
 	return Request{
 		Tenant: tenant, Damaged: w.block.Entry, Writer: manifest.CompactorWriter + "test", ULID: blockgen.ULID(1e12, 77),
 		Now: time.UnixMilli(1_700_000_000_000),
@@ -98,7 +98,7 @@ func (w *world) request() Request {
 type collected struct{ series map[string][]chunks.Meta }
 
 // read runs the reading phase of a repair without writing a block.
-func (w *world) read(t testing.TB) (*collected, *Report) {
+func (w *fixture) read(t testing.TB) (*collected, *Report) {
 	t.Helper()
 	j := newJob(Config{}, w.bkt, w.request())
 	c := &collected{series: map[string][]chunks.Meta{}}
@@ -121,7 +121,7 @@ func (w *world) read(t testing.TB) (*collected, *Report) {
 
 // verify compares the recovered data with the original block. Every recovered chunk must be in the
 // original, and the report must account exactly for the rest. It returns the number of lost chunks.
-func (w *world) judge(t testing.TB, c *collected, r *Report) (chunksLost uint64) {
+func (w *fixture) verify(t testing.TB, c *collected, r *Report) (chunksLost uint64) {
 	t.Helper()
 	var lostSeries, lostChunks, lostSamples, matched uint64
 	for _, s := range w.series {

@@ -209,7 +209,7 @@ action.`,
 				if err != nil {
 					return err
 				}
-				return b.Write(st, st.write, st.wrong(maxAge)...)
+				return b.Write(st, st.write, st.problems(maxAge)...)
 			})
 		},
 	}
@@ -263,7 +263,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 }
 
 // problems returns one error for each condition that needs operator action.
-func (st *status) wrong(maxAge time.Duration) (wrong []error) {
+func (st *status) problems(maxAge time.Duration) (wrong []error) {
 	if age := st.Plan.Age(); age > maxAge {
 		wrong = append(wrong, fmt.Errorf("a range of tenant %s has been due for compaction for %v", st.Tenant, age.Round(time.Minute)))
 	}

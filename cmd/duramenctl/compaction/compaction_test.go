@@ -77,7 +77,7 @@ func newBucket(t *testing.T) (dir string, owner *manifest.Owner) {
 const at = "-at=2026-07-07T13:00:00Z"
 
 // TestPlanMatchesREADME checks that the example in the README equals the output of the command.
-func TestPlanIsThatOfTheReadme(t *testing.T) {
+func TestPlanMatchesREADME(t *testing.T) {
 	dir, _ := newBucket(t)
 	code, out, errs := invoke(t, PlanCommand(), "-bucket="+dir, at, "-replicas=3", "team-a")
 	require.Equal(t, cli.ExitDone, code, errs)
@@ -162,7 +162,7 @@ func TestStatus(t *testing.T) {
 func TestPlanOfServer(t *testing.T) {
 	at := day.UnixMilli()
 	running := compactor.JobStatus{ID: "b", Kind: plan.KindDay, Reason: "r", MaxTime: 1, Inputs: 2, Bytes: 1}
-	answer := compactor.Status{Tenants: []compactor.TenantStatus{{
+	response := compactor.Status{Tenants: []compactor.TenantStatus{{
 		Tenant: "team-a", Version: 7, Blocks: 9, UncompactedRanges: 2, OldestUncompactedRangeAge: 5400, PendingDeletions: 1,
 		Jobs: []compactor.JobStatus{{
 			ID: "a", Kind: plan.KindRange, Reason: "the range is complete and has 3 blocks", MinTime: at, MaxTime: at + 7_200_000,
@@ -175,19 +175,19 @@ func TestPlanOfServer(t *testing.T) {
 		Skips:    []plan.Skip{{Reason: plan.SkipNoCompact, Detail: "marked", MaxTime: 1}},
 		LastScan: at + 14_400_000, LastError: "job a: disk full",
 	}}}
-	var asked string
+	var requested string
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked = r.URL.String()
+		requested = r.URL.String()
 		if r.FormValue("tenant") != "team-a" {
 			_, _ = io.WriteString(w, `{"tenants":[]}`)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(answer)
+		_ = json.NewEncoder(w).Encode(response)
 	}))
 	defer server.Close()
 	code, out, errs := invoke(t, PlanCommand(), "-url="+server.URL, "team-a")
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Equal(t, "/compactor?tenant=team-a", asked)
+	require.Equal(t, "/compactor?tenant=team-a", requested)
 	require.Equal(t, `tenant team-a, manifest version 7: 9 blocks, last scanned at 2026-07-07 04:00
 ranges due for compaction: 2, the oldest for 1h30m0s
 deletions not yet applied to all blocks: 1
@@ -204,7 +204,7 @@ jobs, in execution order, 2 of 4:
 `, out)
 	code, out, _ = invoke(t, PlanCommand(), "-url="+server.URL, "-format=json", "team-a")
 	require.Equal(t, cli.ExitDone, code)
-	want, err := json.Marshal(answer.Tenants[0])
+	want, err := json.Marshal(response.Tenants[0])
 	require.NoError(t, err)
 	require.JSONEq(t, string(want), out)
 	code, _, errs = invoke(t, PlanCommand(), "-url="+server.URL, "b")
@@ -216,7 +216,7 @@ jobs, in execution order, 2 of 4:
 	require.Equal(t, cli.ExitUsage, code)
 }
 
-func TestWrongUsageAndMissingThings(t *testing.T) {
+func TestInvalidUsageAndMissingInputs(t *testing.T) {
 	dir, _ := newBucket(t)
 	for code, lines := range map[int][][]string{
 		cli.ExitUsage: {

@@ -104,7 +104,7 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		}
 	}
 
-	damaged := 0
+	corrupt := 0
 	for _, id := range ids {
 		m, err := c.Manifests.Refresh(ctx, c.tenant) // This command or a server may have changed the manifest.
 		if err != nil {
@@ -125,14 +125,14 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		if cause == "" {
 			continue
 		}
-		damaged++
+		corrupt++
 		if err := c.repairBlock(ctx, m, b, cause); err != nil {
 			return err
 		}
 	}
 
 	if !c.JSON {
-		if _, err := fmt.Fprintf(c.Env.Stdout, "%d of %d blocks are corrupt\n", damaged, len(ids)); err != nil {
+		if _, err := fmt.Fprintf(c.Env.Stdout, "%d of %d blocks are corrupt\n", corrupt, len(ids)); err != nil {
 			return err
 		}
 	}
@@ -161,13 +161,13 @@ func (c *command) fault(ctx context.Context, b *manifest.Block) (string, error) 
 // report.
 func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *manifest.Block, cause string) error {
 	cfg, now := c.settings.cfg, time.Now()
-	origins, err := repair.FindParents(ctx, c, m, b, now.UnixMilli())
+	parents, err := repair.FindParents(ctx, c, m, b, now.UnixMilli())
 	if err != nil {
 		return err
 	}
 
 	res, err := repair.Run(ctx, cfg, c, repair.Request{
-		Tenant: c.tenant, Damaged: *b, Parents: origins, AcceptLoss: c.settings.accept,
+		Tenant: c.tenant, Damaged: *b, Parents: parents, AcceptLoss: c.settings.accept,
 		Writer: manifest.CompactorWriter + "duramenctl", ULID: ulid.Make(), Cause: cause, Dry: !c.settings.apply, Now: now,
 	})
 	if errors.Is(err, repair.ErrNothingThere) {
@@ -194,14 +194,14 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 	if !res.Report.Lossless {
 		c.lossy++
 	}
-	return c.tell(res)
+	return c.writeReport(res)
 }
 
 // maxShown is the maximum number of series with lost chunks that the text output lists.
 const maxShown = 20
 
 // writeReport prints the report of one repair.
-func (c *command) tell(res *repair.Result) error {
+func (c *command) writeReport(res *repair.Result) error {
 	r := res.Report
 	return c.Write(r, func(w cli.Text) {
 		name := r.Tenant + "/" + r.Block.ULID.String()

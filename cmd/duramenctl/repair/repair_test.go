@@ -115,7 +115,7 @@ func TestAcceptLoss(t *testing.T) {
 
 // TestConcurrentlyRemovedBlock checks that a block that a server removes during the run is not
 // reported as corrupt.
-func TestServersRunMeanwhile(t *testing.T) {
+func TestConcurrentlyRemovedBlock(t *testing.T) {
 	dir, b, owner := newBucket(t)
 	gone := b.Entry
 	gone.ULID, gone.MinTime = ulid.Make(), b.Entry.MinTime+1 // comes after b
