@@ -26,10 +26,10 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// midnight is a day before the clocks of synctest begin, on the grid of days.
+// midnight returns the start of the previous UTC day.
 func midnight() time.Time { return time.Now().UTC().Truncate(24 * time.Hour).Add(-24 * time.Hour) }
 
-// TestReplicasBecomeSlotsAndDays follows three ingesters for two days.
+// TestReplicasAreCompactedIntoRangesAndDays simulates three ingesters for two days.
 func TestReplicasBecomeSlotsAndDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -56,12 +56,13 @@ func TestReplicasBecomeSlotsAndDays(t *testing.T) {
 	})
 }
 
-// TestOneFailingSlotStopsNoOther: whatever happens to the job of one range, the other ranges are merged in the same cycle.
+// TestFailingRangeDoesNotBlockOtherRanges checks that the other ranges are compacted in the same
+// cycle, however the job for one range fails.
 func TestOneFailingSlotStopsNoOther(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fault   func(job merge.Job) error
 		outcome outcome
-		tries   int // until then
+		tries   int // maximum number of attempts within after
 		after   time.Duration
 		skip    string
 	}{
@@ -134,7 +135,8 @@ func TestOneFailingSlotStopsNoOther(t *testing.T) {
 	}
 }
 
-// TestTransientFailuresPass: a range whose bucket is away is merged when the bucket is back, at most ten minutes later.
+// TestTransientFailuresAreRetried checks that a range is compacted within about ten minutes after a
+// bucket outage ends.
 func TestTransientFailuresPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -154,7 +156,8 @@ func TestTransientFailuresPass(t *testing.T) {
 	})
 }
 
-// TestATenantThatHangsGivesWay: with a single worker, the job that makes no progress is ended and others have their turn.
+// TestStalledJobIsCanceled checks that a job without progress is canceled, so that other tenants
+// get the pool's only worker.
 func TestATenantThatHangsGivesWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -175,7 +178,8 @@ func TestATenantThatHangsGivesWay(t *testing.T) {
 	})
 }
 
-// TestATenantThatMovedIsLeftAlone: of two processes the one whose tenant it is no longer does not swap.
+// TestFormerOwnerDoesNotUpdateManifest checks that a process that loses a tenant during a job does
+// not commit the output.
 func TestATenantThatMovedIsLeftAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -197,7 +201,8 @@ func TestATenantThatMovedIsLeftAlone(t *testing.T) {
 	})
 }
 
-// TestTwoOwnersAtOnce: both merge the same ranges, of each one output gets in.
+// TestTwoOwnersAtOnce checks that exactly one output per range enters the manifest if two
+// compactors merge the same ranges.
 func TestTwoOwnersAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := bucket.NewInMemory()
@@ -226,7 +231,8 @@ func TestTwoOwnersAtOnce(t *testing.T) {
 	})
 }
 
-// TestOneConflictIsNoError: an input that went away meanwhile leaves nothing to do, and nothing to say.
+// TestOneConflictIsNoError checks that the removal of an input during a job is not reported as an
+// error.
 func TestOneConflictIsNoError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -243,12 +249,13 @@ func TestOneConflictIsNoError(t *testing.T) {
 	})
 }
 
-// atomicBarrier holds callers back for a while, so that others arrive.
+// atomicBarrier delays callers, so that concurrent jobs overlap.
 type atomicBarrier struct{}
 
 func (atomicBarrier) wait(d time.Duration) { time.Sleep(d) }
 
-// TestALostAnswerOfTheSwapIsNoFailure: the manifest has the output although the put failed.
+// TestFailedManifestWriteIsRetried checks that the output enters the manifest if the write fails
+// before or after it takes effect.
 func TestALostAnswerOfTheSwapIsNoFailure(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.After, faultbucket.Before} {
 		t.Run(fault.String(), func(t *testing.T) {
@@ -274,7 +281,7 @@ func TestALostAnswerOfTheSwapIsNoFailure(t *testing.T) {
 	}
 }
 
-// TestIdleTenantsCostNothing: ten tenants in which nothing happens, for a day.
+// TestIdleTenantsCostNothing counts the bucket requests for ten idle tenants over one day.
 func TestIdleTenantsCostNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := countbucket.New(bucket.NewInMemory())
@@ -296,7 +303,7 @@ func TestIdleTenantsCostNothing(t *testing.T) {
 func TestRunEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
-		w.cfg.Interval = 0 // only when asked
+		w.cfg.Interval = 0 // Compact only on request.
 		w.start()
 		post := func(query string) (int, string) {
 			rec := httptest.NewRecorder()
@@ -335,7 +342,8 @@ func TestRunEndpoint(t *testing.T) {
 	})
 }
 
-// TestOldDataIsWaitedFor, until nothing more comes or somebody asks.
+// TestLateDataDelaysCompaction checks that the compactor waits until late data stops arriving or an
+// operator requests a run.
 func TestOldDataIsWaitedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -363,7 +371,8 @@ func TestOldDataIsWaitedFor(t *testing.T) {
 	})
 }
 
-// TestAnUnreadableManifestIsThatTenantsFault: it is counted, it lags, and others go on.
+// TestUnreadableManifestAffectsOneTenant checks that the tenant reports an error and a lag while
+// other tenants are compacted.
 func TestAnUnreadableManifestIsThatTenantsFault(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := bucket.NewInMemory()
@@ -378,13 +387,14 @@ func TestAnUnreadableManifestIsThatTenantsFault(t *testing.T) {
 	})
 }
 
-// TestStallTimeout: what is done on the local disk without a sign of life, of a large tenant, is not taken for a standstill.
+// TestStallTimeout checks that the index phase, which reports no progress, has the longer timeout.
 func TestStallTimeout(t *testing.T) {
 	require.Equal(t, stallTime, stallTimeout(merge.Snapshot{Phase: "verify"}))
 	require.Equal(t, indexStallTime, stallTimeout(merge.Snapshot{Phase: merge.PhaseIndex}))
 }
 
-// TestAPanicOfAScanIsOneTenants: whatever a manifest makes of the planner, the process and the other tenants go on.
+// TestScanPanicAffectsOneTenant checks that a panic in the planner stops neither the process nor
+// other tenants.
 func TestAPanicOfAScanIsOneTenants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -405,8 +415,8 @@ func TestAPanicOfAScanIsOneTenants(t *testing.T) {
 	})
 }
 
-// TestAnOutputThatWasSweptIsNotListed: a machine stood still between an output and its swap for longer than outputs lie
-// unlisted.
+// TestDeletedOutputIsNotCommitted simulates a machine that is suspended between the merge and the
+// manifest update, for so long that the output is deleted as an orphan.
 func TestAnOutputThatWasSweptIsNotListed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -427,7 +437,7 @@ func TestAnOutputThatWasSweptIsNotListed(t *testing.T) {
 	})
 }
 
-// TestNothingExpiresWhileTheClockIsInDoubt: the clock is 400 days ahead for an hour.
+// TestNothingExpiresDuringClockSkew checks that retention is suspended while the clock check fails.
 func TestNothingExpiresWhileTheClockIsInDoubt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())

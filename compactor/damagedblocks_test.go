@@ -34,10 +34,11 @@ import (
 	"github.com/duramendb/duramen/test/samples"
 )
 
-// ledger is which samples there are: values by time by series.
+// ledger records sample values by series and timestamp.
 type ledger map[string]map[int64]float64
 
-// slotSeries are the series of one replica in one range: eight that all replicas have, and two of its own.
+// slotSeries returns the series of one replica for one range: eight shared by all replicas and two
+// unique to it. It adds their samples to all.
 func slotSeries(t *testing.T, slot int64, replica int, all ledger) (out []blockgen.Series) {
 	t.Helper()
 	for i := range 10 {
@@ -70,7 +71,8 @@ func slotSeries(t *testing.T, slot int64, replica int, all ledger) (out []blockg
 	return out
 }
 
-// damagedBlocks is how many blocks are damaged; DAMAGED_BLOCKS says another number.
+// corruptBlockCount returns the number of blocks to corrupt. The environment variable
+// DAMAGED_BLOCKS overrides the default.
 func damagedBlocks() int {
 	if n, err := strconv.Atoi(os.Getenv("DAMAGED_BLOCKS")); err == nil {
 		return n
@@ -78,9 +80,9 @@ func damagedBlocks() int {
 	return 21
 }
 
-// TestDamagedBlocksStopNoOther has a byte wrong in each file of each of many blocks, all replicas of their ranges. The other
-// ranges are merged in the same run, and so are these, with what can be read; what cannot is named by the reports, and
-// its times are in the manifest.
+// TestCorruptBlocksDoNotBlockCompaction corrupts one byte in every file of all replicas of several
+// ranges. One run must compact the intact ranges and the readable data of the corrupt ranges. Every
+// lost sample must be covered by a report and by a lost range in the manifest.
 func TestDamagedBlocksStopNoOther(t *testing.T) {
 	const tenantID, replicas, soundSlots = "acme", 3, 4
 	r := rand.New(rand.NewPCG(1, 100))
@@ -135,7 +137,7 @@ func TestDamagedBlocksStopNoOther(t *testing.T) {
 	judge(t, all, samplesOf(t, bkt, m), m, reports)
 }
 
-// readReports returns the reports of a tenant.
+// readReports returns all repair reports of a tenant.
 func readReports(t *testing.T, bkt bucket.Bucket, tenantID string) (all []repair.Report) {
 	t.Helper()
 	require.NoError(t, bkt.List(t.Context(), tenantID+"/duramen/quarantine/", true, func(o bucket.Object) error {
@@ -158,7 +160,7 @@ type noFetchLimits struct{}
 func (noFetchLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
 func (noFetchLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 
-// samplesOf reads all samples of the listed blocks as a query does.
+// samplesOf reads all samples of the manifest's blocks through the query path.
 func samplesOf(t *testing.T, bkt bucket.Bucket, m *manifest.Manifest) ledger {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -191,7 +193,8 @@ func samplesOf(t *testing.T, bkt bucket.Bucket, m *manifest.Manifest) ledger {
 	return out
 }
 
-// judge: each sample is there, or a report and the manifest name its time. Nothing else is.
+// verifySamples checks that each expected sample is either present or covered by a report and a
+// lost range, and that no unexpected sample exists.
 func judge(t *testing.T, want, got ledger, m *manifest.Manifest, reports []repair.Report) {
 	t.Helper()
 	reported := func(at int64) bool {
@@ -228,7 +231,7 @@ func judge(t *testing.T, want, got ledger, m *manifest.Manifest, reports []repai
 	t.Logf("%d reports, %d samples lost, %d of them in all replicas", len(reports), said, lost)
 }
 
-// missing is a DamageSource of some blocks.
+// missingObjects is a DamageSource that reports a fixed set of blocks.
 type missing []ulid.ULID
 
 func (d missing) DamagedBlocks(string) map[ulid.ULID]string {
@@ -241,7 +244,8 @@ func (d missing) DamagedBlocks(string) map[ulid.ULID]string {
 
 func (missing) ForeignDeletions(string) map[ulid.ULID]string { return nil }
 
-// TestMissingMetaIsWrittenAgain by a scan, also of a block that is left out of plans: no worker runs.
+// TestMissingMetaIsRewritten checks that a scan restores meta.json without any worker, even for an
+// excluded block.
 func TestMissingMetaIsWrittenAgain(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	w := newWorld(t, bkt)
@@ -268,7 +272,7 @@ func TestMissingMetaIsWrittenAgain(t *testing.T) {
 	require.Positive(t, w.status("acme").Jobs[0].RetryAt, "not looked at again at once")
 }
 
-// sleepyBucket has something happen when the report of a repair was written.
+// reportHookBucket calls reported after a repair report has been uploaded.
 type sleepyBucket struct {
 	bucket.Bucket
 
@@ -283,7 +287,8 @@ func (b sleepyBucket) Put(ctx context.Context, key string, r io.Reader, size int
 	return err
 }
 
-// TestRepairOfAMachineThatStoodStill: what a repair has made may have been swept since. The damaged block stays, then.
+// TestRepairAfterSuspend checks that the corrupt block stays in the manifest if the repair's output
+// was deleted as an orphan before the commit.
 func TestRepairOfAMachineThatStoodStill(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	slot := (now.UnixMilli()/slotMillis - 4) * slotMillis

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 )
 
-// deletions is a DamageSource of blocks that somebody else deletes.
+// deletions is a DamageSource that reports blocks deleted by another system.
 type deletions struct {
 	mu    sync.Mutex
 	found map[ulid.ULID]string
@@ -33,7 +33,8 @@ func (d *deletions) set(found map[ulid.ULID]string) {
 	d.found = found
 }
 
-// TestAForeignDeletionStopsTheTenant until it is over, and the alert says so.
+// TestForeignDeletionPausesCompaction checks that compaction pauses and reports a lag while another
+// system deletes a block.
 func TestAForeignDeletionStopsTheTenant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())

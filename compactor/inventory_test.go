@@ -19,8 +19,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestInventoryOfACompactor: another process makes the plan of the compactor that owns the tenant, of what that one says, and
-// tells why a block is not merged.
+// TestInventoryFromCompactorView checks that another process can reproduce the owner's plan from
+// its View and explain why a block is not compacted.
 func TestInventoryOfACompactor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -49,7 +49,7 @@ func TestInventoryOfACompactor(t *testing.T) {
 	})
 }
 
-// listedBlock is a block of a range, counted in ranges of two hours.
+// listedBlock returns a block that covers [from, to), in units of two hours.
 func listedBlock(n byte, from, to int64) manifest.Block {
 	id := ulid.ULID{15: n}
 	return manifest.Block{
@@ -112,7 +112,8 @@ func TestInventory(t *testing.T) {
 	require.False(t, v.Compared, "nobody has looked yet, which is no doubt")
 }
 
-// TestInventoryIsBounded: of very many blocks the newest are named, and what is left out is counted.
+// TestInventoryIsBounded checks that an inventory lists only the newest blocks and sums up the
+// omitted ones.
 func TestInventoryIsBounded(t *testing.T) {
 	m := &manifest.Manifest{Tenant: "acme", Version: 1}
 	for i := range int64(maxListed + 3) {

@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/compactor/merge"
 )
 
-// length is what a job covers.
+// length returns the duration of the time range that a job covers.
 func length(job *merge.Job) time.Duration {
 	mint, maxt := job.Inputs[0].MinTime, job.Inputs[0].MaxTime
 	for _, in := range job.Inputs {
@@ -23,7 +23,7 @@ func length(job *merge.Job) time.Duration {
 	return time.Duration(maxt-mint) * time.Millisecond
 }
 
-// labour is a job that takes a while and reads a byte a minute.
+// simulateWork blocks for d and reports one byte of progress per minute.
 func labour(ctx context.Context, d time.Duration) error {
 	for ; d > 0; d -= time.Minute {
 		ctx.Value(progressKey{}).(*merge.Progress).AddRead(1)
@@ -36,8 +36,8 @@ func labour(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
-// TestSlotsDoNotWaitForDays: while the day of one tenant is merged, for five hours, the ranges of another are merged within
-// minutes, however few workers there are.
+// TestRangesDoNotWaitForDays checks that one tenant's two-hour ranges are compacted within minutes
+// while another tenant's day compaction runs for five hours.
 func TestSlotsDoNotWaitForDays(t *testing.T) {
 	for _, workers := range []int{2, 3} {
 		t.Run(fmt.Sprint(workers), func(t *testing.T) {
@@ -55,7 +55,7 @@ func TestSlotsDoNotWaitForDays(t *testing.T) {
 				})
 				w.add("large", 3, midnight(), midnight().Add(24*time.Hour))
 				w.add("large", 3, midnight().Add(-24*time.Hour), midnight())
-				time.Sleep(4 * time.Hour) // the days are over, and so is the window behind them
+				time.Sleep(4 * time.Hour) // Wait until both days and the out-of-order window have ended.
 				w.start()
 				time.Sleep(10 * time.Minute)
 				require.NotEmpty(t, w.status("large").Running)
@@ -78,7 +78,8 @@ func TestSlotsDoNotWaitForDays(t *testing.T) {
 	}
 }
 
-// TestDaysDoNotWaitForSlots: more ranges than can be merged do not keep a day from being merged.
+// TestDaysDoNotWaitForRanges checks that a backlog of two-hour ranges does not delay a day
+// compaction.
 func TestDaysDoNotWaitForSlots(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())

@@ -24,14 +24,15 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// newRealWorld has blocks of bytes, and merges and repairs them.
+// newRealFixture returns a fixture that runs real merges and repairs on real blocks.
 func newRealWorld(t *testing.T, bkt bucket.Bucket) *world {
 	w := newWorld(t, bkt)
 	w.merge, w.repair = w.mergeBlocks, w.repairBlock
 	return w
 }
 
-// ship puts the blocks of so many replicas of a range: equal series, a sample each minute.
+// ship uploads identical replica blocks for one range, with one sample per minute, and adds them to
+// the manifest.
 func (w *world) ship(tenantID string, replicas, series int, slot time.Time) (blocks []manifest.Block) {
 	mint := slot.UnixMilli()
 	var all []blockgen.Series
@@ -61,7 +62,7 @@ func (w *world) ship(tenantID string, replicas, series int, slot time.Time) (blo
 	return blocks
 }
 
-// check reads each listed block to the last byte, and returns how many samples they have.
+// check runs a full check of every block in the manifest and returns their total number of samples.
 func (w *world) check(tenantID string) (samples uint64) {
 	for _, b := range w.manifest(tenantID).Blocks {
 		_, err := blockcheck.Check(w.t.Context(), blockcheck.InBucket(w.bkt, tenantID, b.ULID), b.ULID, blockcheck.Options{},
@@ -72,7 +73,8 @@ func (w *world) check(tenantID string) (samples uint64) {
 	return samples
 }
 
-// TestRealBlocksBecomeADay merges bytes: three replicas of a day become one block that has each sample once.
+// TestRealBlocksBecomeADay checks that three replicas of a day are compacted into one block that
+// has each sample once.
 func TestRealBlocksBecomeADay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newRealWorld(t, bucket.NewInMemory())
@@ -94,8 +96,8 @@ func TestRealBlocksBecomeADay(t *testing.T) {
 	})
 }
 
-// TestADamagedReplicaIsRepaired: the range is merged in the same cycle, and has all samples. What the replica has lost is noted, for
-// a repair does not look into the others.
+// TestCorruptReplicaIsRepaired checks that the range is compacted in the same cycle and keeps all
+// samples. The manifest still records a loss, because a repair does not read other replicas.
 func TestADamagedReplicaIsRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newRealWorld(t, bucket.NewInMemory())
@@ -113,7 +115,7 @@ func TestADamagedReplicaIsRepaired(t *testing.T) {
 	})
 }
 
-// lost is a DamageSource of a block that misses objects, once it is told of one.
+// missingBlock is a DamageSource that reports one block with missing objects once id is set.
 type lost struct{ id atomic.Pointer[ulid.ULID] }
 
 func (d *lost) DamagedBlocks(string) map[ulid.ULID]string {
@@ -125,8 +127,8 @@ func (d *lost) DamagedBlocks(string) map[ulid.ULID]string {
 
 func (*lost) ForeignDeletions(string) map[ulid.ULID]string { return nil }
 
-// TestAMergedBlockThatIsGoneIsMadeAgain from what it was made of, as long as that is there: when a merge meets it, and when
-// the listing misses it.
+// TestMissingBlockIsRebuiltFromParents covers a missing block that is detected by a merge and one
+// that is detected by the bucket listing.
 func TestAMergedBlockThatIsGoneIsMadeAgain(t *testing.T) {
 	for name, byListing := range map[string]bool{"by a merge": false, "by the listing": true} {
 		t.Run(name, func(t *testing.T) {
@@ -160,8 +162,8 @@ func TestAMergedBlockThatIsGoneIsMadeAgain(t *testing.T) {
 	}
 }
 
-// TestARepairHoldsUpNobody: making a block again takes as long as a merge. Other tenants are looked at and merged meanwhile,
-// and the deletion of its own tenant ends it.
+// TestRepairDoesNotBlockOtherTenants checks that other tenants are compacted during a long repair,
+// and that deleting the tenant cancels the repair.
 func TestARepairHoldsUpNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newRealWorld(t, bucket.NewInMemory())
@@ -191,7 +193,8 @@ func TestARepairHoldsUpNobody(t *testing.T) {
 	})
 }
 
-// TestABlockThatIsGoneStaysListed when nothing gives it back: people decide.
+// TestUnrecoverableBlockStaysInManifest checks that a missing block without parents is left for the
+// operator to restore or drop.
 func TestABlockThatIsGoneStaysListed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newRealWorld(t, bucket.NewInMemory())
@@ -221,8 +224,8 @@ func flip(t *testing.T, bkt bucket.Bucket, key string) {
 	require.NoError(t, bkt.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
 }
 
-// TestDeletedSeriesLeaveTheBlocks: a merge works deletions in, one that is cancelled meanwhile does not get in, and what is
-// done for long is forgotten.
+// TestDeletionsAreAppliedToBlocks checks that deletions are applied, that canceled deletions are
+// not, and that old applied deletions are removed from the manifest.
 func TestDeletedSeriesLeaveTheBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newRealWorld(t, bucket.NewInMemory())

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 )
 
-// TestRetentionNeedsNoMerge: what is too old leaves also when nothing can be merged, and to the block.
+// TestRetentionNeedsNoMerge checks that exactly the expired blocks are dropped even if every merge
+// fails.
 func TestRetentionNeedsNoMerge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
@@ -39,7 +40,7 @@ func TestRetentionNeedsNoMerge(t *testing.T) {
 	})
 }
 
-// lookOnce looks at a tenant, as after a start when anew is set.
+// scanOnce scans a tenant. If restart is set, it first discards the tenant's in-memory state.
 func (w *world) lookOnce(tenantID string, anew bool) {
 	w.mu.Lock()
 	if anew {
@@ -50,7 +51,8 @@ func (w *world) lookOnce(tenantID string, anew bool) {
 	w.scan(w.t.Context(), state)
 }
 
-// withGrace has a day of blocks that ended a day ago, a retention that is long enough, and a grace.
+// withGrace returns a fixture with one day of old blocks, a retention that keeps them, and the
+// given grace period.
 func withGrace(t *testing.T, grace time.Duration) *world {
 	w := newWorld(t, bucket.NewInMemory())
 	w.limits.grace = grace
@@ -70,7 +72,8 @@ func (w *world) marked(tenantID string) (n int) {
 	return n
 }
 
-// TestWrongRetentionIsTakenBack: 24h where 24d was meant, set right within the grace.
+// TestWrongRetentionCanBeReverted sets a retention of 24h instead of 24d and corrects it within the
+// grace period.
 func TestWrongRetentionIsTakenBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
@@ -91,7 +94,8 @@ func TestWrongRetentionIsTakenBack(t *testing.T) {
 	})
 }
 
-// TestExpiredBlocksLeaveAfterTheGrace, also when the process is started anew each day.
+// TestExpiredBlocksAreDroppedAfterGracePeriod checks that the grace period ends even if the process
+// restarts every day.
 func TestExpiredBlocksLeaveAfterTheGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
@@ -107,8 +111,8 @@ func TestExpiredBlocksLeaveAfterTheGrace(t *testing.T) {
 	})
 }
 
-// TestWrongClocksRemoveNothing: whatever the clock says from look to look, and however often the process starts, a block within
-// the retention stays, as long as the clock is right again before the grace is over.
+// TestClockSkewDropsNoBlocks checks that clock jumps and restarts drop no block within the
+// retention, provided that the clock is corrected before the grace period ends.
 func TestWrongClocksRemoveNothing(t *testing.T) {
 	for seed := range uint64(20) {
 		synctest.Test(t, func(t *testing.T) {
@@ -130,7 +134,8 @@ func TestWrongClocksRemoveNothing(t *testing.T) {
 	}
 }
 
-// TestFullDiskEndsTheGrace of blocks beyond the retention, and of no others.
+// TestFullDiskEndsGracePeriod checks that a full disk drops expired blocks early and keeps all
+// other blocks.
 func TestFullDiskEndsTheGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)

@@ -16,13 +16,14 @@ import (
 	"github.com/duramendb/duramen/compactor/merge"
 )
 
-// endless is a repair that takes until it is ended.
+// blockingRepair is a repair function that blocks until it is canceled.
 func endless(ctx context.Context, _ *manifest.Manifest, _ manifest.Block, _ error) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
-// TestJobsOfADeletedTenantEnd at once, whatever they do, and those of others go on.
+// TestTenantDeletionCancelsJobs checks that merges and repairs of a deleted tenant stop immediately
+// while other tenants continue.
 func TestJobsOfADeletedTenantEnd(t *testing.T) {
 	for name, fault := range map[string]func(ctx context.Context, job merge.Job) error{
 		"merge": func(ctx context.Context, _ merge.Job) error {
@@ -68,7 +69,7 @@ func TestJobsOfADeletedTenantEnd(t *testing.T) {
 	}
 }
 
-// TestStartEmptiesTheScratchFolder, which is a link to another disk.
+// TestStartEmptiesScratchDirectory uses a scratch directory that is a symlink to another disk.
 func TestStartEmptiesTheScratchFolder(t *testing.T) {
 	w := newWorld(t, bucket.NewInMemory())
 	disk := t.TempDir()

@@ -24,7 +24,8 @@ import (
 
 const slotMillis = int64(2 * time.Hour / time.Millisecond)
 
-// world is one compactor over a bucket. Its blocks are entries of manifests alone: its merger makes entries of entries.
+// fixture is a compactor with a bucket and fake dependencies. By default its blocks exist only as
+// manifest entries, and a fake merger combines these entries.
 type world struct {
 	*Compactor
 
@@ -35,12 +36,12 @@ type world struct {
 	others *fakeCluster
 	merger *fakeMerger
 	reg    *prometheus.Registry
-	wrong  atomic.Int64 // how much the clock is ahead, as a time.Duration
+	wrong  atomic.Int64 // how far the clock is ahead, as a time.Duration
 }
 
 func (w *world) clock() time.Time { return time.Now().Add(time.Duration(w.wrong.Load())) }
 
-// newWorld starts nothing.
+// newFixture returns a fixture whose compactor is not yet started.
 func newWorld(t *testing.T, bkt bucket.Bucket) *world {
 	w := &world{
 		t: t, bkt: bkt, limits: &fakeLimits{}, others: &fakeCluster{}, reg: prometheus.NewRegistry(),
@@ -65,7 +66,8 @@ func (w *world) start() {
 	w.t.Cleanup(func() { require.NoError(w.t, s.Stop()) })
 }
 
-// add lists blocks that an ingester has shipped: so many copies of each range from mint to maxt.
+// add adds ingester blocks to the manifest: the given number of replicas for each range from mint
+// to maxt.
 func (w *world) add(tenantID string, copies int, mint, maxt time.Time) {
 	for slot := mint.UnixMilli(); slot < maxt.UnixMilli(); slot += slotMillis {
 		for i := range copies {
@@ -80,7 +82,8 @@ func (w *world) add(tenantID string, copies int, mint, maxt time.Time) {
 	}
 }
 
-// addAtOnce is add while nobody looks, so that a plan has all of the blocks or none.
+// addAtOnce is like add but blocks scans meanwhile, so that a plan sees either all of the blocks or
+// none.
 func (w *world) addAtOnce(tenantID string, copies int, mint, maxt time.Time) {
 	w.mu.Lock()
 	turn := w.tenant(tenantID).scanLock
@@ -106,7 +109,7 @@ func (w *world) status(tenantID string) TenantStatus {
 	return s
 }
 
-// spans are the ranges of the listed blocks, in ranges of the first day.
+// spans returns the time range of each block, in units of two hours since the Unix epoch.
 func spans(m *manifest.Manifest) (all [][2]int64) {
 	for _, b := range m.Blocks {
 		all = append(all, [2]int64{b.MinTime / slotMillis, b.MaxTime / slotMillis})
@@ -136,7 +139,7 @@ func (l *fakeLimits) ExpiryGrace(string) time.Duration { return l.grace }
 
 func (l *fakeLimits) OutOfOrderWindow(string) time.Duration { return 3 * time.Hour }
 
-// fakeCluster is a cluster in which all has been shipped.
+// fakeCluster is a cluster whose ingesters have uploaded all their samples.
 type fakeCluster struct {
 	mu    sync.Mutex
 	moved map[string]bool
@@ -161,10 +164,11 @@ func (c *fakeCluster) ShippedUpTo() int64 { return time.Now().UnixMilli() }
 
 func (c *fakeCluster) Replicas() int { return 3 }
 
-// progressKey is the key of a job's progress in the context that a fault gets.
+// progressKey is the context key under which a fault function finds the job's progress.
 type progressKey struct{}
 
-// fakeMerger makes the entry of the output, unless fault says otherwise.
+// fakeMerger computes the manifest entry of the output without any data. It fails if fault returns
+// an error.
 type fakeMerger struct {
 	mu    sync.Mutex
 	fault func(ctx context.Context, tenantID string, job merge.Job) error
@@ -208,7 +212,7 @@ func (f *fakeMerger) Merge(
 	return &merge.Result{Block: b, OutputSamples: b.Samples}, nil
 }
 
-// hopeless can repair nothing.
+// failingRepair is a repair function that always fails.
 func hopeless(context.Context, *manifest.Manifest, manifest.Block, error) error {
 	return errors.New("nothing is readable")
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// without is the ledger without the samples for which fn says so.
+// without returns a copy of the ledger without the samples for which fn returns true.
 func (l ledger) without(fn func(series string, at int64) bool) ledger {
 	left := ledger{}
 	for series, samples := range l {
@@ -30,7 +30,8 @@ func (l ledger) without(fn func(series string, at int64) bool) ledger {
 	return left
 }
 
-// deleteSome deletes what one label of a random series means, in a random range, and returns whether a sample is meant.
+// deleteSome adds a deletion for one label of a random series and a random time range. It returns a
+// function that reports whether the deletion covers a sample.
 func (w *world) deleteSome(t testing.TB, r *rand.Rand) func(series string, at int64) bool {
 	t.Helper()
 	names := slices.Sorted(maps.Keys(w.sent))
@@ -49,7 +50,8 @@ func (w *world) deleteSome(t testing.TB, r *rand.Rand) func(series string, at in
 	}
 }
 
-// TestDeletedSamplesAreGone and no other: at once for queries, and after compaction for whoever reads the blocks as they are.
+// TestDeletedSamplesAreGone checks that exactly the deleted samples disappear: immediately from
+// queries, and from the block data after compaction.
 func TestDeletedSamplesAreGone(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 5))
@@ -69,7 +71,8 @@ func TestDeletedSamplesAreGone(t *testing.T) {
 			for range 1 + r.IntN(3) {
 				meant = append(meant, w.deleteSome(t, r))
 			}
-			// As long as a deletion is remembered it means what is shipped later as well: ingesters keep deleted samples.
+			// While a deletion is in the manifest, it also applies to blocks uploaded later,
+			// because ingesters keep deleted samples.
 			due := w.sent.without(func(series string, at int64) bool {
 				return slices.ContainsFunc(meant, func(fn func(string, int64) bool) bool { return fn(series, at) })
 			})
@@ -88,7 +91,7 @@ func TestDeletedSamplesAreGone(t *testing.T) {
 	})
 }
 
-// requireSamples reads all listed blocks from mint on.
+// requireSamples checks that the manifest's blocks contain exactly the wanted samples from mint on.
 func (w *world) requireSamples(
 	t testing.TB, m *manifest.Manifest, hidden *tombstone.Set, mint int64, want ledger, seed uint64,
 ) {
@@ -99,8 +102,8 @@ func (w *world) requireSamples(
 	require.NoError(t, q.Close())
 }
 
-// TestRetentionTakesNothingElse: what is younger than the retention stays, whatever becomes of the blocks around it, and
-// nothing stays listed of which all is older.
+// TestRetentionRemovesOnlyExpiredBlocks checks that all samples within the retention stay and that
+// no fully expired block remains in the manifest.
 func TestRetentionTakesNothingElse(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 6))
@@ -130,8 +133,8 @@ func TestRetentionTakesNothingElse(t *testing.T) {
 	})
 }
 
-// TestWrongClockTakesNothing: a compactor whose clock is ahead for one look takes no sample away, for itself and for the next
-// one that starts.
+// TestClockJumpRemovesNoSamples checks that a scan with a clock far in the future loses no samples,
+// before or after a restart.
 func TestWrongClockTakesNothing(t *testing.T) {
 	w := newWorld(t, 4)
 	defer w.close()

@@ -1,7 +1,9 @@
-// Package oracle compares what is read of a bucket before, while and after its blocks are compacted: through the store's
-// reader at every moment, and with Prometheus' own block reader at the end. It holds tests only; a seed that fails is repeated
-// with TEST_SEED=SEED go test ./compactor/oracle. Read world_test.go next for how the
-// compactor is set up, and package blockgen for the blocks.
+// Package oracle tests that compaction never changes the samples that queries return. The tests
+// read the bucket before, during and after compaction with Duramen's block reader, and at the end
+// also with Prometheus' block reader. The package contains only tests, which start from newFixture
+// and generate their blocks with package blockgen.
+//
+// To repeat a failing seed, run TEST_SEED=SEED go test ./compactor/oracle.
 package oracle
 
 import (
@@ -21,7 +23,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// memoryDir is where files lie for a moment; empty means the usual place.
+// memoryDir is a memory-backed directory for temporary files. It is empty if there is none, which
+// selects the default.
 var memoryDir = func() string {
 	const dir = "/dev/shm"
 	if f, err := os.CreateTemp(dir, ""); err == nil && f.Close() == nil && os.Remove(f.Name()) == nil {
@@ -30,7 +33,7 @@ var memoryDir = func() string {
 	return ""
 }()
 
-// tempDir is a folder in memory where that is possible.
+// tempDir returns a temporary directory, backed by memory if possible.
 func tempDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp(memoryDir, "") //nolint:usetesting // it is many small files, each of them synced
@@ -39,7 +42,7 @@ func tempDir(t testing.TB) string {
 	return dir
 }
 
-// eachSeed runs fn for n seeds, or more in the long forms, divided among some goroutines.
+// eachSeed runs fn for n seeds, or more in long test runs, in parallel subtests.
 func eachSeed(t *testing.T, n int, fn func(t *testing.T, seed uint64)) {
 	t.Helper()
 	const workers = 2

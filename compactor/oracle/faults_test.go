@@ -19,8 +19,9 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// watcher reads everything before each operation of a compactor that follows a change of the bucket, so that it sees each
-// state that the bucket is ever in: with the newest manifest, and with those that a query may have pinned.
+// watcher verifies all samples after every change that a compactor makes to the bucket, so it
+// covers every state of the bucket. It checks the latest manifest and all older versions that a
+// query may still use.
 type watcher struct {
 	t *testing.T
 	w *world
@@ -32,16 +33,18 @@ type watcher struct {
 	reads   int
 }
 
-// pin is a manifest that queries use, and when a newer one was there.
+// pin is a manifest version that queries may use, with the time at which it was superseded.
 type pin struct {
 	m    *manifest.Manifest
 	over time.Time
 }
 
-// pinTime is how long a query may go on with a manifest after a newer one is there; the objects stay for two hours.
+// pinTime is how long a query may keep using a superseded manifest. The objects of removed blocks
+// stay for two hours.
 const pinTime = time.Hour
 
-// before is told of an operation that is about to begin.
+// before must be called before each bucket operation. It verifies the bucket if the previous
+// operation changed it.
 func (o *watcher) before(op faultbucket.Op) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -51,7 +54,7 @@ func (o *watcher) before(op faultbucket.Op) {
 	o.changed = changes(op) && strings.HasPrefix(op.Key, tenantID+"/")
 }
 
-// look checks all manifests that may be in use. The lock is held.
+// verify checks all manifest versions that may be in use. The caller must hold o.mu.
 func (o *watcher) look(before string) {
 	if o.err != nil {
 		return
@@ -80,7 +83,7 @@ func (o *watcher) look(before string) {
 	}
 }
 
-// end returns what was found, after a last look.
+// end verifies the bucket one last time and returns the first error found.
 func (o *watcher) end() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -88,7 +91,8 @@ func (o *watcher) end() error {
 	return o.err
 }
 
-// compactAll does what a process does in two days: it compacts, and sweeps up. Errors are those of faults.
+// compactAll runs the compactor and the reconciler several times while it advances the clock. It
+// returns the first error, which an injected fault may cause.
 func (w *world) compactAll(ctx context.Context, p *process) error {
 	var first error
 	keep := func(err error) {
@@ -99,7 +103,8 @@ func (w *world) compactAll(ctx context.Context, p *process) error {
 	for _, wait := range []time.Duration{0, time.Minute, 10 * time.Minute, 3 * time.Hour, time.Hour} {
 		w.clock.advance(wait)
 		status, err := p.Run(ctx, tenantID, true)
-		if err == nil && status.JobsTotal > 0 { // an older error may be one that another owner has seen to
+		// Without pending jobs, LastError may refer to work that another owner has completed.
+		if err == nil && status.JobsTotal > 0 {
 			err = fmt.Errorf("compaction: %s", status.LastError)
 		}
 		keep(err)
@@ -108,7 +113,8 @@ func (w *world) compactAll(ctx context.Context, p *process) error {
 	return first
 }
 
-// operationWorld is a small tenant whose compaction goes through ranges and a day, with late blocks.
+// operationFixture returns a small tenant whose compaction includes two-hour ranges, a day and late
+// blocks.
 func operationWorld(t testing.TB) *world {
 	t.Helper()
 	w := newWorld(t, 2)
@@ -116,9 +122,10 @@ func operationWorld(t testing.TB) *world {
 	return w
 }
 
-// TestAFailureAtEachOperation lets the n-th operation on the bucket fail, for each n: before its effect and after it, as a
-// lost answer does, or by a body that ends early, is changed, or is not there. At each moment a reader sees all samples,
-// once; when the bucket is well again, everything gets compacted without help.
+// TestAFailureAtEachOperation injects a fault into each bucket operation in turn. The operation
+// fails before or after it takes effect, or returns a truncated, corrupted or missing object.
+// Readers must see every sample exactly once at all times. After the fault, compaction must
+// complete without intervention.
 func TestAFailureAtEachOperation(t *testing.T) {
 	writing := []faultbucket.Fault{faultbucket.Before, faultbucket.After}
 	reading := []faultbucket.Fault{
@@ -137,14 +144,14 @@ func TestAFailureAtEachOperation(t *testing.T) {
 		all := reading
 		if changes(ops[n]) {
 			all = writing
-		} else if !testseed.Long() { // they take turns
+		} else if !testseed.Long() { // Short runs rotate through the read faults.
 			all = reading[(seed/5+uint64(n/5))%uint64(len(reading)):][:1]
 		}
 		for _, f := range all {
 			failures = append(failures, failure{n, f})
 		}
 	}
-	const workers = 6 // most of the time is spent in pauses before something is tried again
+	const workers = 6 // Most of the time is spent waiting between retries.
 	for w := range workers {
 		t.Run("", func(t *testing.T) {
 			t.Parallel()
@@ -155,12 +162,13 @@ func TestAFailureAtEachOperation(t *testing.T) {
 	}
 }
 
-// changes tells whether an operation changes the bucket.
+// changes reports whether an operation modifies the bucket.
 func changes(op faultbucket.Op) bool {
 	return op.Method == "Put" || op.Method == "PutIfAbsent" || op.Method == "Delete"
 }
 
-// withFault compacts a small tenant while operation n fails, and returns the operations of the first hours.
+// withFault compacts a small tenant while operation n fails. It returns the operations of the first
+// compactAll call.
 func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbucket.Op) {
 	t.Helper()
 	what := fmt.Sprintf("operation %d fails: %s", n, f)
@@ -170,7 +178,8 @@ func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbuck
 	fb := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
 		o.before(op)
 		switch {
-		case op.N != n, f == faultbucket.Truncate && op.Method == "Put": // nobody survives a store that lies
+		// A store that silently truncates uploads is out of scope.
+		case op.N != n, f == faultbucket.Truncate && op.Method == "Put":
 			return faultbucket.None
 		}
 		what += " " + op.Method + " " + op.Key
@@ -197,7 +206,8 @@ func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbuck
 	return operations
 }
 
-// noRemains requires that nothing lies in the bucket but the listed blocks and what belongs to them.
+// requireNoOrphans checks that the bucket contains no block objects other than those of the
+// manifest's blocks.
 func (w *world) noRemains(t testing.TB, m *manifest.Manifest, what string) {
 	t.Helper()
 	require.NoError(t, w.bkt.List(t.Context(), tenantID+"/", true, func(o bucket.Object) error {

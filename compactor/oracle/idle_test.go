@@ -18,11 +18,11 @@ import (
 	"github.com/duramendb/duramen/test/countbucket"
 )
 
-// listPage is how many names a request for a list returns at most.
+// listPage is the maximum number of keys that one list request returns.
 const listPage = 1000
 
-// TestIdleTenantsCostLittle counts the requests of a process that has all tenants and nothing to do: compactor and
-// reconciler with their settings as they come, sharing what they know of manifests. A few tenants stand for all.
+// TestIdleTenantsCostLittle counts the daily bucket requests of an idle compactor and reconciler
+// that use default settings and share a manifest cache. It extrapolates from 40 tenants to 10,000.
 func TestIdleTenantsCostLittle(t *testing.T) {
 	const tenants, run, most = 10_000, 40, 200_000
 	dir := tempDir(t)

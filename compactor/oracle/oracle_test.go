@@ -10,8 +10,8 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// TestNothingChangesForReaders brings blocks in rounds: a day and a part of the next, late ones of the first day, and what
-// comes a week after that. Each time all is compacted as far as it goes, and read back.
+// TestNothingChangesForReaders uploads blocks in three rounds: on time, a day late and more than a
+// week late. After each round it compacts fully and verifies all samples.
 func TestNothingChangesForReaders(t *testing.T) {
 	eachSeed(t, 40, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 1))

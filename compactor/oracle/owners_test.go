@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// TestTwoOwners lets two processes believe that a tenant is theirs, on a bucket that fails now and then, while blocks arrive
-// and somebody reads all the while.
+// TestTwoOwners runs two compactors that both own the same tenant on a bucket with random faults,
+// while a reader continuously verifies all samples.
 func TestTwoOwners(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 2))
@@ -71,7 +71,8 @@ func TestTwoOwners(t *testing.T) {
 	})
 }
 
-// readOn reads everything again and again until ctx ends, at the newest manifest and at the one before that.
+// verifyContinuously verifies all samples of the latest and the previously read manifest in a loop
+// until ctx is done.
 func (w *world) readOn(ctx context.Context, t testing.TB) error {
 	owner := manifest.NewOwner(w.bkt, w.clock.now, nopLog, nil)
 	var before *manifest.Manifest

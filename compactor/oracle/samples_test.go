@@ -15,11 +15,11 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// everything matches each series.
+// everything is a matcher that matches all series.
 var everything = labels.MustNewMatcher(labels.MatchRegexp, "no label has this name", ".*")
 
-// value is a sample's value to the bit, but for what a join of chunks may change: the hint about counter resets, and how
-// buckets without content are laid out.
+// value returns an exact string form of the current sample's value. It omits the parts that merging
+// chunks may change: the counter reset hint and the layout of empty buckets.
 func value(it chunkenc.Iterator, typ chunkenc.ValueType) string {
 	switch typ {
 	case chunkenc.ValHistogram:
@@ -35,7 +35,7 @@ func value(it chunkenc.Iterator, typ chunkenc.ValueType) string {
 }
 
 func distribution(h *histogram.FloatHistogram) string {
-	if math.IsNaN(h.Sum) { // a stale marker has nothing else
+	if math.IsNaN(h.Sum) { // A stale marker has no other data.
 		return strconv.FormatUint(math.Float64bits(h.Sum), 16)
 	}
 	h.Compact(0)
@@ -58,10 +58,11 @@ func distribution(h *histogram.FloatHistogram) string {
 	return string(b)
 }
 
-// ledger is what was put into the bucket: by series and time the values that any block has there. It is one for most.
+// ledger records the uploaded samples by series and timestamp. It holds several values for a
+// timestamp only if blocks conflict.
 type ledger map[string]map[int64][]string
 
-// add enters the series of a block.
+// add records the series of a block.
 func (l ledger) add(block []blockgen.Series) error {
 	var it chunkenc.Iterator
 	for _, s := range block {
@@ -88,10 +89,12 @@ func (l ledger) add(block []blockgen.Series) error {
 	return nil
 }
 
-// compare reads everything of q and returns an error unless each sample of the ledger is there once and no other is.
+// compare reads all series of q and returns an error unless q has each sample of the ledger exactly
+// once and no other sample.
 func (l ledger) compare(t testing.TB, q storage.Querier) error { return l.compareTo(t, q, false) }
 
-// compareTo is compare that may let series pass which are not in the ledger and have no samples: all of them are hidden.
+// compareTo is like compare. If hides is set, it ignores series without samples that are not in the
+// ledger, because deletions hide all their samples.
 func (l ledger) compareTo(t testing.TB, q storage.Querier, hides bool) error {
 	set := q.Select(t.Context(), true, nil, everything)
 	seen := 0

@@ -35,11 +35,11 @@ import (
 const (
 	tenantID = "t1"
 	day      = 12 * blockgen.BlockRange
-	// firstDay is the begin of a day.
+	// firstDay is the start of a UTC day, in milliseconds since the Unix epoch.
 	firstDay = int64(1_700_006_400_000)
 )
 
-// clock is one for all processes and the store.
+// clock is a fake clock shared by all processes and the bucket.
 type clock struct {
 	mu sync.Mutex
 	t  time.Time
@@ -57,27 +57,28 @@ func (c *clock) advance(d time.Duration) {
 	c.t = c.t.Add(d)
 }
 
-// world is a bucket with blocks and what was put into it.
+// fixture holds a bucket with blocks and a ledger of the samples uploaded to it.
 type world struct {
 	clock *clock
-	bkt   *bucket.InMemory // as it is, without faults
-	owner *manifest.Owner  // of a reader, and of the ingesters
+	bkt   *bucket.InMemory // the underlying bucket, without fault injection
+	owner *manifest.Owner  // used by the reader and the simulated ingesters
 	sent  ledger
-	lsets map[string]labels.Labels // of sent
+	lsets map[string]labels.Labels // label set of each series in sent
 	reads *reader.Reader
 	close func()
-	// retention and grace are the tenant's.
+	// retention and grace are the tenant's retention period and expiry grace period.
 	retention, grace time.Duration
 }
 
-// newWorld returns an empty bucket at the end of the given day, counted from the first.
+// newFixture returns a fixture with an empty bucket and the clock set to the given number of days
+// after firstDay.
 func newWorld(t testing.TB, days int) *world {
 	t.Helper()
 	w := &world{clock: &clock{t: time.UnixMilli(firstDay + int64(days)*day)}, sent: ledger{}, lsets: map[string]labels.Labels{}}
 	w.bkt = bucket.NewInMemoryWithClock(w.clock.now)
 	w.owner = manifest.NewOwner(w.bkt, w.clock.now, nopLog, nil)
 	sidecars := indexbuild.New(indexbuild.Config{Dir: tempDir(t)}, w.bkt, nil, w.clock.now, nopLog, nil)
-	cfg := reader.Config{ParallelBlocks: 4} // nothing is cached: what is gone is missed
+	cfg := reader.Config{ParallelBlocks: 4} // No caches, so that a deleted object causes a read error.
 	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil, budget.NewPool(budget.PoolConfig{Bytes: 32 << 20}, nil),
 		noLimits{}, nopLog, nil)
 	require.NoError(t, err)
@@ -89,7 +90,7 @@ func newWorld(t testing.TB, days int) *world {
 	return w
 }
 
-// put ships blocks, as ingesters do.
+// put uploads blocks and adds them to the manifest, as an ingester does.
 func (w *world) put(t testing.TB, s *blockgen.Random) {
 	t.Helper()
 	for i, b := range s.Blocks {
@@ -103,7 +104,7 @@ func (w *world) put(t testing.TB, s *blockgen.Random) {
 	}
 }
 
-// putSlots makes blocks and ships them.
+// putSlots generates replicated blocks and uploads them.
 func (w *world) putSlots(t testing.TB, r *rand.Rand, o blockgen.ReplicatedOptions) {
 	t.Helper()
 	s, err := blockgen.NewReplicated(r, o)
@@ -119,7 +120,7 @@ func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
 func (noLimits) ExpiryGrace(string) time.Duration          { return 0 }
 func (noLimits) OutOfOrderWindow(string) time.Duration     { return 3 * time.Hour }
 
-// limits are those of a world.
+// limits provides the retention settings of a fixture.
 type limits struct {
 	noLimits
 
@@ -129,14 +130,14 @@ type limits struct {
 func (l limits) RetentionPeriod(string) time.Duration { return l.w.retention }
 func (l limits) ExpiryGrace(string) time.Duration     { return l.w.grace }
 
-// alone is a cluster of one process whose ingesters have shipped everything.
+// singleProcess is a cluster of one process whose ingesters have uploaded all samples.
 type alone struct{ clock *clock }
 
 func (alone) Owner(string) (name string, here bool) { return "", true }
 func (a alone) ShippedUpTo() int64                  { return a.clock.now().UnixMilli() }
 func (alone) Replicas() int                         { return 1 }
 
-// process is a compactor with the reconciler beside it, as they run in one process.
+// process is a compactor together with the reconciler that runs in the same process.
 type process struct {
 	*compactor.Compactor
 
@@ -144,7 +145,7 @@ type process struct {
 	service    *service.Service
 }
 
-// start starts a compactor that works when it is told to. stop has to be called.
+// start starts a compactor that works only on request. The caller must call stop.
 func (w *world) start(t testing.TB, bkt bucket.Bucket, name string) *process {
 	t.Helper()
 	owner := manifest.NewOwner(bkt, w.clock.now, nopLog, nil)
@@ -165,7 +166,7 @@ func (p *process) stop(t testing.TB) {
 	require.NoError(t, p.service.Stop())
 }
 
-// newest is the manifest as the bucket has it.
+// newest returns the latest manifest in the bucket.
 func (w *world) newest(t testing.TB) *manifest.Manifest {
 	t.Helper()
 	m, err := w.owner.Refresh(t.Context(), tenantID)
@@ -173,13 +174,15 @@ func (w *world) newest(t testing.TB) *manifest.Manifest {
 	return m
 }
 
-// querier reads the samples from mint on that a manifest lists, but for the hidden ones.
+// querier returns a querier for the samples of the manifest's blocks from mint on, without the
+// hidden samples.
 func (w *world) querier(m *manifest.Manifest, hidden *tombstone.Set, mint int64) (storage.Querier, error) {
 	q, err := w.reads.ChunkQuerier(tenantID, m.Blocks, hidden, mint, math.MaxInt64)
 	return samples.Of(q, mint, math.MaxInt64), err
 }
 
-// check reads all that a manifest lists through the store, and returns an error unless it is exactly what was put.
+// check reads all blocks of a manifest and returns an error unless they contain exactly the
+// uploaded samples.
 func (w *world) check(t testing.TB, m *manifest.Manifest) error {
 	q, err := w.querier(m, nil, math.MinInt64)
 	if err != nil {
@@ -215,7 +218,7 @@ func (w *world) checkPrometheus(t testing.TB, m *manifest.Manifest) {
 	require.NoError(t, err)
 }
 
-// download copies a block to a folder of its own in dir and returns that.
+// download copies a block to a subdirectory of dir and returns its path.
 func (w *world) download(t testing.TB, dir string, b *manifest.Block) string {
 	t.Helper()
 	dir = filepath.Join(dir, b.ULID.String())
@@ -238,7 +241,7 @@ func (w *world) download(t testing.TB, dir string, b *manifest.Block) string {
 	return dir
 }
 
-// jobs is what a plan for the newest manifest would do now.
+// jobs returns the jobs that the planner currently produces for the latest manifest.
 func (w *world) jobs(t testing.TB) []plan.Job {
 	t.Helper()
 	now := w.clock.now()
