@@ -40,7 +40,7 @@ func TestReplicasBecomeSlotsAndDays(t *testing.T) {
 			w.addAtOnce("acme", 3, slot, slot.Add(2*time.Hour))
 			time.Sleep(time.Minute)
 			for _, b := range w.manifest("acme").Blocks {
-				require.Greater(t, b.Level, 1, "a change of this process is seen at once")
+				require.Greater(t, b.Level, 1, "a manifest change by this process triggers a scan immediately")
 			}
 		}
 		time.Sleep(12 * time.Hour)
@@ -78,20 +78,20 @@ func TestOneFailingSlotStopsNoOther(t *testing.T) {
 		"a panic": {
 			func(merge.Job) error { panic("index out of range") }, outcomeFault, 3, 130 * time.Minute, "refused",
 		},
-		"an error that nobody knows": {
-			func(merge.Job) error { return errors.New("what") }, outcomeFault, 3, 130 * time.Minute, "refused",
+		"an unknown error": {
+			func(merge.Job) error { return errors.New("what") }, outcomeFault, 3, 130 * time.Minute, "unexpected",
 		},
-		"a damaged input": {
+		"a corrupt input": {
 			func(job merge.Job) error {
 				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum")}
 			}, outcomeCorrupt, 1, 30 * time.Minute, "excluded",
 		},
-		"an input that only merges find damaged": {
+		"unconfirmed corruption": {
 			func(job merge.Job) error {
 				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum"), Unconfirmed: true}
 			}, outcomeUnavailable, maxUnconfirmed, 30 * time.Minute, "excluded",
 		},
-		"an input that is gone": {
+		"a missing input": {
 			func(job merge.Job) error {
 				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, Err: errors.New("gone")}
 			}, outcomeCorrupt, 1, 30 * time.Minute, "excluded",
@@ -140,7 +140,7 @@ func TestOneFailingSlotStopsNoOther(t *testing.T) {
 func TestTransientFailuresPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, bucket.NewInMemory())
-		w.merger.setFault(func(context.Context, string, merge.Job) error { return errkind.New(errkind.Unavailable, "away") })
+		w.merger.setFault(func(context.Context, string, merge.Job) error { return errkind.New(errkind.Unavailable, "unavailable") })
 		w.add("acme", 3, midnight(), midnight().Add(2*time.Hour))
 		w.start()
 		time.Sleep(2 * time.Hour)
@@ -191,13 +191,13 @@ func TestATenantThatMovedIsLeftAlone(t *testing.T) {
 		w.start()
 		time.Sleep(time.Hour)
 		require.Len(t, w.merger.done(), 1)
-		require.Len(t, w.manifest("acme").Blocks, 3, "the output is left to the sweep")
+		require.Len(t, w.manifest("acme").Blocks, 3, "the output is left to the orphan cleanup")
 		_, known := w.TenantStatus("acme")
 		require.False(t, known)
 		w.merger.setFault(nil)
 		w.others.move("acme", false)
 		time.Sleep(20 * time.Minute)
-		require.Len(t, w.manifest("acme").Blocks, 1, "it came back")
+		require.Len(t, w.manifest("acme").Blocks, 1, "the tenant is compacted once it is owned again")
 	})
 }
 
@@ -227,7 +227,7 @@ func TestTwoOwnersAtOnce(t *testing.T) {
 		require.Len(t, sources, 33)
 		conflicts := testutil.ToFloat64(a.metrics.jobs.WithLabelValues("range", string(outcomeConflict))) +
 			testutil.ToFloat64(b.metrics.jobs.WithLabelValues("range", string(outcomeConflict)))
-		require.Positive(t, conflicts, "they did meet")
+		require.Positive(t, conflicts, "the compactors must have conflicted")
 	})
 }
 
@@ -313,7 +313,7 @@ func TestRunEndpoint(t *testing.T) {
 		}
 		w.add("acme", 3, midnight(), midnight().Add(24*time.Hour))
 		time.Sleep(time.Hour)
-		require.Empty(t, w.merger.done(), "nobody has asked")
+		require.Empty(t, w.merger.done(), "no run was requested")
 
 		code, body := post("tenant=nobody")
 		require.Equal(t, http.StatusNotFound, code, body)
@@ -334,7 +334,7 @@ func TestRunEndpoint(t *testing.T) {
 		code, body = post("tenant=acme&wait=true")
 		require.Equal(t, http.StatusOK, code, body)
 		require.Contains(t, body, `"blocks":12,`)
-		require.Len(t, w.merger.done(), tried+12, "what was refused is tried again when somebody asks")
+		require.Len(t, w.merger.done(), tried+12, "a requested run retries excluded jobs")
 
 		rec := httptest.NewRecorder()
 		w.ServeStatus(rec, httptest.NewRequest(http.MethodGet, "/compactor?tenant=acme", nil))
@@ -355,7 +355,7 @@ func TestOldDataIsWaitedFor(t *testing.T) {
 			w.addAtOnce("hasty", 3, at, at.Add(2*time.Hour))
 			time.Sleep(10 * time.Minute)
 		}
-		require.Len(t, w.merger.done(), 2, "what there was at first")
+		require.Len(t, w.merger.done(), 2, "only the first blocks of each tenant are compacted")
 		require.Zero(t, w.lag())
 		_, err := w.Run(t.Context(), "hasty", true)
 		require.NoError(t, err)
@@ -363,7 +363,7 @@ func TestOldDataIsWaitedFor(t *testing.T) {
 		require.Len(t, w.manifest("acme").Blocks, 1+33)
 		w.addAtOnce("hasty", 3, old, old.Add(2*time.Hour))
 		time.Sleep(30 * time.Minute)
-		require.Len(t, w.manifest("hasty").Blocks, 4, "who has asked once has not asked for ever")
+		require.Len(t, w.manifest("hasty").Blocks, 4, "a requested run does not disable waiting permanently")
 		time.Sleep(100 * time.Minute)
 		require.Len(t, w.manifest("acme").Blocks, 1)
 		require.Len(t, w.manifest("hasty").Blocks, 1)
@@ -428,7 +428,7 @@ func TestAnOutputThatWasSweptIsNotListed(t *testing.T) {
 		change := manifest.Change{Add: []manifest.Block{b}, Replace: []ulid.ULID{m.Blocks[0].ULID, m.Blocks[1].ULID}}
 		time.Sleep(25 * time.Hour)
 		require.ErrorIs(t, w.swap(t.Context(), "acme", change), errStale)
-		require.Len(t, w.manifest("acme").Blocks, 2, "what is in the bucket stays listed")
+		require.Len(t, w.manifest("acme").Blocks, 2, "the inputs stay in the manifest")
 
 		key := block.Key("acme", b.ULID, block.MetaName)
 		require.NoError(t, w.bkt.Put(t.Context(), key, strings.NewReader("{}"), 2))

@@ -133,7 +133,7 @@ func TestDamagedBlocksStopNoOther(t *testing.T) {
 	}
 	reports := readReports(t, bkt, tenantID)
 	require.Len(t, reports, int(testutil.ToFloat64(c.metrics.repairs.WithLabelValues(repairDone))))
-	require.Greater(t, len(reports), damaged/2, "a byte that no merge reads is one that it does not miss")
+	require.Greater(t, len(reports), damaged/2, "most blocks need a repair; corruption that no merge reads needs none")
 	judge(t, all, samplesOf(t, bkt, m), m, reports)
 }
 
@@ -208,7 +208,7 @@ func judge(t *testing.T, want, got ledger, m *manifest.Manifest, reports []repai
 			have, ok := got[name][at]
 			if !ok {
 				lost++
-				require.True(t, reported(at), "%s at %d is gone, and no report says it", name, at)
+				require.True(t, reported(at), "%s at %d is lost but in no report", name, at)
 				require.NotEmpty(t, m.LostIn(at, at), "a query at %d carries no warning", at)
 				continue
 			}
@@ -269,7 +269,7 @@ func TestMissingMetaIsWrittenAgain(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, block.Verify(t.Context(), bkt, "acme", b.Entry.ULID))
 	}
-	require.Positive(t, w.status("acme").Jobs[0].RetryAt, "not looked at again at once")
+	require.Positive(t, w.status("acme").Jobs[0].RetryAt, "the repair job must be postponed")
 }
 
 // reportHookBucket calls reported after a repair report has been uploaded.

@@ -82,7 +82,7 @@ func TestInventory(t *testing.T) {
 	}
 	v := NewInventory(k, math.MinInt64, math.MaxInt64)
 	require.Equal(t, Totals{TimeRange: slots(0, 25), Blocks: 3, Samples: 30, Bytes: 300}, v.All)
-	require.Len(t, v.Unshipped[0].Blocks, 1, "what was shipped meanwhile is listed")
+	require.Len(t, v.Unshipped[0].Blocks, 1, "a block that was uploaded in the meantime is counted once")
 	require.Equal(t, []ingesterapi.TimeRange{slots(6, 12)}, v.Gaps)
 	require.Equal(t, []Removal{
 		{
@@ -102,14 +102,14 @@ func TestInventory(t *testing.T) {
 
 	k.View.Damaged[merged.ULID] = "index"
 	v = NewInventory(k, math.MinInt64, math.MaxInt64)
-	require.Equal(t, plan.Fate{State: FateDamaged, Why: "objects of it are missing: index"}, v.Blocks[1].Fate)
-	require.Equal(t, []string{"damaged blocks in the bucket: 1"}, v.Doubts)
+	require.Equal(t, plan.Fate{State: FateDamaged, Why: "objects of the block are missing: index"}, v.Blocks[1].Fate)
+	require.Equal(t, []string{"corrupt blocks in the bucket: 1"}, v.Doubts)
 
 	k.View = nil
 	k.Unshipped[0].Damaged = []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 6}, Reason: "bad index"}}
 	v = NewInventory(k, 0, 1)
 	require.Equal(t, []string{"block 00000000000000000000000006 could not be read on the disk of a-0 and is not in the bucket: bad index"}, v.Doubts)
-	require.False(t, v.Compared, "nobody has looked yet, which is no doubt")
+	require.False(t, v.Compared, "the bucket has not been checked yet")
 }
 
 // TestInventoryIsBounded checks that an inventory lists only the newest blocks and sums up the

@@ -71,7 +71,7 @@ func TestSlotsDoNotWaitForDays(t *testing.T) {
 					}
 				}
 				time.Sleep(2 * time.Hour)
-				require.EqualValues(t, 2, days.Load(), "nor are days given up")
+				require.EqualValues(t, 2, days.Load(), "the day compactions must also finish")
 				require.Empty(t, w.status("large").LastError)
 			})
 		})

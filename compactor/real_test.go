@@ -203,7 +203,7 @@ func TestABlockThatIsGoneStaysListed(t *testing.T) {
 		w.start()
 		time.Sleep(72 * time.Hour)
 		m := w.manifest("acme")
-		require.Len(t, m.Blocks, 2, "the others were merged")
+		require.Len(t, m.Blocks, 2, "the other replicas were merged")
 		_, listed := m.Find(gone)
 		require.True(t, listed)
 		require.Empty(t, m.Lost)
@@ -257,6 +257,6 @@ func TestDeletedSeriesLeaveTheBlocks(t *testing.T) {
 		})
 		require.NoError(t, err)
 		time.Sleep(3 * time.Hour)
-		require.Empty(t, w.manifest("acme").Blocks, "of which nothing is left")
+		require.Empty(t, w.manifest("acme").Blocks, "a block without samples is dropped")
 	})
 }

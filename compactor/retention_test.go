@@ -83,7 +83,7 @@ func TestWrongRetentionIsTakenBack(t *testing.T) {
 			time.Sleep(5 * time.Minute)
 		}
 		require.Equal(t, 12, w.marked("acme"))
-		require.Less(t, w.manifest("acme").Version, uint64(12+20), "the count is not written at each look")
+		require.Less(t, w.manifest("acme").Version, uint64(12+20), "the elapsed time is not written on every scan")
 		require.Equal(t, plan.SkipExpiring, w.status("acme").Skips[0].Reason)
 
 		w.limits.setRetention("acme", 24*24*time.Hour)
@@ -144,7 +144,7 @@ func TestFullDiskEndsTheGrace(t *testing.T) {
 		w.cfg.BucketMinFreeBytes = 1 << 60
 		w.limits.setRetention("acme", 24*time.Hour)
 		w.lookOnce("acme", false)
-		require.Len(t, w.manifest("acme").Blocks, 14, "one look is not enough: the retention may be a typing error")
+		require.Len(t, w.manifest("acme").Blocks, 14, "the first scan drops nothing, because the retention may be a typo")
 		w.lookOnce("acme", false)
 		require.Len(t, w.manifest("acme").Blocks, 2)
 		require.EqualValues(t, 12, testutil.ToFloat64(w.metrics.expiredEarly))
@@ -167,11 +167,11 @@ func TestFullDiskTakesNoMoreThanItLacks(t *testing.T) {
 			}
 			return sizes
 		}
-		require.Empty(t, sizes(20), "the process before may have made room")
+		require.Empty(t, sizes(20), "a previous process may already have freed the space")
 		m.Removed = nil
 		require.Empty(t, sizes(0))
 		require.Equal(t, []int64{20, 30}, sizes(21))
-		require.Empty(t, sizes(50), "so much is on its way")
+		require.Empty(t, sizes(50), "enough space is already being freed")
 		require.Equal(t, []int64{20}, sizes(51), "of another tenant")
 		time.Sleep(w.cfg.ObjectsStay + time.Second)
 		require.Equal(t, []int64{20}, sizes(1))

@@ -74,7 +74,7 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 				}
 			}
 			total := fixed + each*tenants/run
-			t.Logf("day %d: %.1f requests a tenant and %d beside, %d for %d", day+1, float64(each)/run, fixed, total, tenants)
+			t.Logf("day %d: %.1f requests per tenant and %d fixed, %d in total for %d tenants", day+1, float64(each)/run, fixed, total, tenants)
 			require.LessOrEqual(t, total, most)
 		}
 		require.NoError(t, compacting.Stop())

@@ -103,7 +103,7 @@ func (l ledger) compareTo(t testing.TB, q storage.Querier, hides bool) error {
 	for set.Next() {
 		s := set.At()
 		if seen++; !before.IsEmpty() && labels.Compare(before, s.Labels()) >= 0 {
-			return fmt.Errorf("series %s comes behind %s", s.Labels(), before)
+			return fmt.Errorf("series %s is out of order after %s", s.Labels(), before)
 		}
 		before = s.Labels().Copy()
 		want := l[before.String()]
@@ -112,18 +112,18 @@ func (l ledger) compareTo(t testing.TB, q storage.Querier, hides bool) error {
 			continue
 		}
 		if want == nil {
-			return fmt.Errorf("series %s was never put", before)
+			return fmt.Errorf("series %s was never uploaded", before)
 		}
 		it = s.Iterator(it)
 		n, last := 0, int64(math.MinInt64)
 		for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 			at := it.AtT()
 			if n++; n > 1 && at <= last {
-				return fmt.Errorf("series %s: a sample at %d behind one at %d", before, at, last)
+				return fmt.Errorf("series %s: sample at %d is out of order after %d", before, at, last)
 			}
 			last = at
 			if v := value(it, typ); !slices.Contains(want[at], v) {
-				return fmt.Errorf("series %s at %d: got %s, there were %q", before, at, v, want[at])
+				return fmt.Errorf("series %s at %d: got %s, want one of %q", before, at, v, want[at])
 			}
 		}
 		if err := it.Err(); err != nil {
