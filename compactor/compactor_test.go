@@ -30,9 +30,9 @@ import (
 func midnight() time.Time { return time.Now().UTC().Truncate(24 * time.Hour).Add(-24 * time.Hour) }
 
 // TestReplicasAreCompactedIntoRangesAndDays simulates three ingesters for two days.
-func TestReplicasBecomeSlotsAndDays(t *testing.T) {
+func TestReplicasAreCompactedIntoRangesAndDays(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.start()
 		begin := midnight().Add(24 * time.Hour)
 		for slot := begin; slot.Before(begin.Add(48 * time.Hour)); slot = slot.Add(2 * time.Hour) {
@@ -58,7 +58,7 @@ func TestReplicasBecomeSlotsAndDays(t *testing.T) {
 
 // TestFailingRangeDoesNotBlockOtherRanges checks that the other ranges are compacted in the same
 // cycle, however the job for one range fails.
-func TestOneFailingSlotStopsNoOther(t *testing.T) {
+func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 	for name, tc := range map[string]struct {
 		fault   func(job merge.Job) error
 		outcome outcome
@@ -99,7 +99,7 @@ func TestOneFailingSlotStopsNoOther(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, bucket.NewInMemory())
+				w := newFixture(t, bucket.NewInMemory())
 				bad := midnight().Add(6 * time.Hour).UnixMilli()
 				tries := 0
 				w.merger.setFault(func(_ context.Context, _ string, job merge.Job) error {
@@ -137,9 +137,9 @@ func TestOneFailingSlotStopsNoOther(t *testing.T) {
 
 // TestTransientFailuresAreRetried checks that a range is compacted within about ten minutes after a
 // bucket outage ends.
-func TestTransientFailuresPass(t *testing.T) {
+func TestTransientFailuresAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.merger.setFault(func(context.Context, string, merge.Job) error { return errkind.New(errkind.Unavailable, "unavailable") })
 		w.add("acme", 3, midnight(), midnight().Add(2*time.Hour))
 		w.start()
@@ -158,9 +158,9 @@ func TestTransientFailuresPass(t *testing.T) {
 
 // TestStalledJobIsCanceled checks that a job without progress is canceled, so that other tenants
 // get the pool's only worker.
-func TestATenantThatHangsGivesWay(t *testing.T) {
+func TestStalledJobIsCanceled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.merger.setFault(func(ctx context.Context, tenantID string, _ merge.Job) error {
 			if tenantID == "poisoned" {
 				<-ctx.Done()
@@ -180,11 +180,11 @@ func TestATenantThatHangsGivesWay(t *testing.T) {
 
 // TestFormerOwnerDoesNotUpdateManifest checks that a process that loses a tenant during a job does
 // not commit the output.
-func TestATenantThatMovedIsLeftAlone(t *testing.T) {
+func TestFormerOwnerDoesNotUpdateManifest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.merger.setFault(func(context.Context, string, merge.Job) error {
-			w.others.move("acme", true)
+			w.fakeCluster.move("acme", true)
 			return nil
 		})
 		w.add("acme", 3, midnight(), midnight().Add(2*time.Hour))
@@ -195,7 +195,7 @@ func TestATenantThatMovedIsLeftAlone(t *testing.T) {
 		_, known := w.TenantStatus("acme")
 		require.False(t, known)
 		w.merger.setFault(nil)
-		w.others.move("acme", false)
+		w.fakeCluster.move("acme", false)
 		time.Sleep(20 * time.Minute)
 		require.Len(t, w.manifest("acme").Blocks, 1, "the tenant is compacted once it is owned again")
 	})
@@ -206,9 +206,9 @@ func TestATenantThatMovedIsLeftAlone(t *testing.T) {
 func TestTwoOwnersAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := bucket.NewInMemory()
-		a, b := newWorld(t, bkt), newWorld(t, bkt)
+		a, b := newFixture(t, bkt), newFixture(t, bkt)
 		var arrived atomicBarrier
-		for _, w := range []*world{a, b} {
+		for _, w := range []*fixture{a, b} {
 			w.merger.setFault(func(context.Context, string, merge.Job) error { arrived.wait(time.Minute); return nil })
 		}
 		a.add("acme", 3, midnight(), midnight().Add(22*time.Hour))
@@ -235,7 +235,7 @@ func TestTwoOwnersAtOnce(t *testing.T) {
 // error.
 func TestOneConflictIsNoError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.add("acme", 2, midnight(), midnight().Add(2*time.Hour))
 		w.merger.setFault(func(ctx context.Context, _ string, job merge.Job) error {
 			_, err := w.owner.Swap(ctx, "acme", manifest.Change{Drop: []ulid.ULID{job.Inputs[0].ULID}})
@@ -256,12 +256,12 @@ func (atomicBarrier) wait(d time.Duration) { time.Sleep(d) }
 
 // TestFailedManifestWriteIsRetried checks that the output enters the manifest if the write fails
 // before or after it takes effect.
-func TestALostAnswerOfTheSwapIsNoFailure(t *testing.T) {
+func TestFailedManifestWriteIsRetried(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.After, faultbucket.Before} {
 		t.Run(fault.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				bkt := faultbucket.New(bucket.NewInMemory(), nil)
-				w := newWorld(t, bkt)
+				w := newFixture(t, bkt)
 				w.add("acme", 3, midnight(), midnight().Add(2*time.Hour))
 				failures := 3
 				bkt.SetPlan(func(op faultbucket.Op) faultbucket.Fault {
@@ -285,7 +285,7 @@ func TestALostAnswerOfTheSwapIsNoFailure(t *testing.T) {
 func TestIdleTenantsCostNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := countbucket.New(bucket.NewInMemory())
-		w := newWorld(t, bkt)
+		w := newFixture(t, bkt)
 		const tenants = 10
 		for i := range tenants {
 			w.add("tenant-"+string(rune('a'+i)), 1, midnight(), midnight().Add(2*time.Hour))
@@ -302,7 +302,7 @@ func TestIdleTenantsCostNothing(t *testing.T) {
 
 func TestRunEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.cfg.Interval = 0 // Compact only on request.
 		w.start()
 		post := func(query string) (int, string) {
@@ -319,11 +319,11 @@ func TestRunEndpoint(t *testing.T) {
 		require.Equal(t, http.StatusNotFound, code, body)
 		code, body = post("")
 		require.Equal(t, http.StatusBadRequest, code, body)
-		w.others.move("acme", true)
+		w.fakeCluster.move("acme", true)
 		code, body = post("tenant=acme")
 		require.Equal(t, http.StatusMisdirectedRequest, code, body)
 		require.Contains(t, body, "compactor-2 at 10.0.0.2:9009")
-		w.others.move("acme", false)
+		w.fakeCluster.move("acme", false)
 
 		w.merger.setFault(func(context.Context, string, merge.Job) error { return &merge.TooLarge{What: "index"} })
 		code, body = post("tenant=acme&wait=true")
@@ -344,9 +344,9 @@ func TestRunEndpoint(t *testing.T) {
 
 // TestLateDataDelaysCompaction checks that the compactor waits until late data stops arriving or an
 // operator requests a run.
-func TestOldDataIsWaitedFor(t *testing.T) {
+func TestLateDataDelaysCompaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.start()
 		old := midnight().Add(-10 * 24 * time.Hour)
 		for slot := range 12 {
@@ -373,10 +373,10 @@ func TestOldDataIsWaitedFor(t *testing.T) {
 
 // TestUnreadableManifestAffectsOneTenant checks that the tenant reports an error and a lag while
 // other tenants are compacted.
-func TestAnUnreadableManifestIsThatTenantsFault(t *testing.T) {
+func TestUnreadableManifestAffectsOneTenant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := bucket.NewInMemory()
-		w := newWorld(t, bkt)
+		w := newFixture(t, bkt)
 		w.add("acme", 3, midnight(), midnight().Add(2*time.Hour))
 		require.NoError(t, bkt.Put(t.Context(), manifest.Key("broken", 1), strings.NewReader("junk"), 4))
 		w.start()
@@ -395,9 +395,9 @@ func TestStallTimeout(t *testing.T) {
 
 // TestScanPanicAffectsOneTenant checks that a panic in the planner stops neither the process nor
 // other tenants.
-func TestAPanicOfAScanIsOneTenants(t *testing.T) {
+func TestScanPanicAffectsOneTenant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		planned := w.Compactor.plan
 		w.Compactor.plan = func(m *manifest.Manifest, now time.Time, l plan.Limits) *plan.Plan {
 			if m.Tenant == "bad" {
@@ -417,9 +417,9 @@ func TestAPanicOfAScanIsOneTenants(t *testing.T) {
 
 // TestDeletedOutputIsNotCommitted simulates a machine that is suspended between the merge and the
 // manifest update, for so long that the output is deleted as an orphan.
-func TestAnOutputThatWasSweptIsNotListed(t *testing.T) {
+func TestDeletedOutputIsNotCommitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.add("acme", 2, midnight(), midnight().Add(2*time.Hour))
 		m := w.manifest("acme")
 		b := m.Blocks[0]
@@ -438,9 +438,9 @@ func TestAnOutputThatWasSweptIsNotListed(t *testing.T) {
 }
 
 // TestNothingExpiresDuringClockSkew checks that retention is suspended while the clock check fails.
-func TestNothingExpiresWhileTheClockIsInDoubt(t *testing.T) {
+func TestNothingExpiresDuringClockSkew(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		end := time.Now().Add(time.Hour)
 		w.cfg.ClockCheck = func(now time.Time) error {
 			if now.Before(end) {

@@ -73,7 +73,7 @@ func slotSeries(t *testing.T, slot int64, replica int, all ledger) (out []blockg
 
 // corruptBlockCount returns the number of blocks to corrupt. The environment variable
 // DAMAGED_BLOCKS overrides the default.
-func damagedBlocks() int {
+func corruptBlockCount() int {
 	if n, err := strconv.Atoi(os.Getenv("DAMAGED_BLOCKS")); err == nil {
 		return n
 	}
@@ -83,14 +83,14 @@ func damagedBlocks() int {
 // TestCorruptBlocksDoNotBlockCompaction corrupts one byte in every file of all replicas of several
 // ranges. One run must compact the intact ranges and the readable data of the corrupt ranges. Every
 // lost sample must be covered by a report and by a lost range in the manifest.
-func TestDamagedBlocksStopNoOther(t *testing.T) {
-	const tenantID, replicas, soundSlots = "acme", 3, 4
+func TestCorruptBlocksDoNotBlockCompaction(t *testing.T) {
+	const tenantID, replicas, intactSlots = "acme", 3, 4
 	r := rand.New(rand.NewPCG(1, 100))
 	bkt, all := bucket.NewInMemory(), ledger{}
 	now := time.UnixMilli(1_700_000_000_000)
 	owner := manifest.NewOwner(bkt, func() time.Time { return now }, slog.New(slog.DiscardHandler), nil)
-	damaged := damagedBlocks()
-	slots := (damaged+replicas-1)/replicas + soundSlots
+	corrupt := corruptBlockCount()
+	slots := (corrupt+replicas-1)/replicas + intactSlots
 	first := (now.UnixMilli()/slotMillis - int64(slots) - 3) * slotMillis
 	n := 0
 	for i := range slots {
@@ -100,7 +100,7 @@ func TestDamagedBlocksStopNoOther(t *testing.T) {
 				ULID: blockgen.ULID(slot+slotMillis, uint64(n)), MinTime: slot, MaxTime: slot + slotMillis, SeriesIndex: true,
 			}, slotSeries(t, slot, replica, all))
 			require.NoError(t, err)
-			if n++; n <= damaged {
+			if n++; n <= corrupt {
 				for i := range b.Files {
 					data := slices.Clone(b.Files[i].Data)
 					data[r.IntN(len(data))] ^= byte(1 + r.IntN(255))
@@ -133,8 +133,8 @@ func TestDamagedBlocksStopNoOther(t *testing.T) {
 	}
 	reports := readReports(t, bkt, tenantID)
 	require.Len(t, reports, int(testutil.ToFloat64(c.metrics.repairs.WithLabelValues(repairDone))))
-	require.Greater(t, len(reports), damaged/2, "most blocks need a repair; corruption that no merge reads needs none")
-	judge(t, all, samplesOf(t, bkt, m), m, reports)
+	require.Greater(t, len(reports), corrupt/2, "most blocks need a repair; corruption that no merge reads needs none")
+	verifySamples(t, all, samplesOf(t, bkt, m), m, reports)
 }
 
 // readReports returns all repair reports of a tenant.
@@ -195,7 +195,7 @@ func samplesOf(t *testing.T, bkt bucket.Bucket, m *manifest.Manifest) ledger {
 
 // verifySamples checks that each expected sample is either present or covered by a report and a
 // lost range, and that no unexpected sample exists.
-func judge(t *testing.T, want, got ledger, m *manifest.Manifest, reports []repair.Report) {
+func verifySamples(t *testing.T, want, got ledger, m *manifest.Manifest, reports []repair.Report) {
 	t.Helper()
 	reported := func(at int64) bool {
 		return slices.ContainsFunc(reports, func(r repair.Report) bool {
@@ -220,21 +220,21 @@ func judge(t *testing.T, want, got ledger, m *manifest.Manifest, reports []repai
 			require.Contains(t, want[name], at, "%s at %d was never sent", name, at)
 		}
 	}
-	said := uint64(0)
+	reportedLost := uint64(0)
 	for _, r := range reports {
 		require.True(t, r.SamplesExact)
-		said += r.Lost.Samples
+		reportedLost += r.Lost.Samples
 		require.Equal(t, r.Lossless, len(r.Ranges) == 0, "%+v", r)
 	}
 	require.Positive(t, lost)
-	require.Greater(t, said, lost, "replicas have some of what a block has lost")
-	t.Logf("%d reports, %d samples lost, %d of them in all replicas", len(reports), said, lost)
+	require.Greater(t, reportedLost, lost, "replicas have some of what a block has lost")
+	t.Logf("%d reports, %d samples lost, %d of them in all replicas", len(reports), reportedLost, lost)
 }
 
 // missingObjects is a DamageSource that reports a fixed set of blocks.
-type missing []ulid.ULID
+type missingObjects []ulid.ULID
 
-func (d missing) DamagedBlocks(string) map[ulid.ULID]string {
+func (d missingObjects) DamagedBlocks(string) map[ulid.ULID]string {
 	out := map[ulid.ULID]string{}
 	for _, id := range d {
 		out[id] = "it has no meta.json"
@@ -242,13 +242,13 @@ func (d missing) DamagedBlocks(string) map[ulid.ULID]string {
 	return out
 }
 
-func (missing) ForeignDeletions(string) map[ulid.ULID]string { return nil }
+func (missingObjects) ForeignDeletions(string) map[ulid.ULID]string { return nil }
 
 // TestMissingMetaIsRewritten checks that a scan restores meta.json without any worker, even for an
 // excluded block.
-func TestMissingMetaIsWrittenAgain(t *testing.T) {
+func TestMissingMetaIsRewritten(t *testing.T) {
 	bkt := bucket.NewInMemory()
-	w := newWorld(t, bkt)
+	w := newFixture(t, bkt)
 	slot := time.Now().UnixMilli() / slotMillis * slotMillis
 	b, err := blockgen.Build(blockgen.Options{
 		ULID: blockgen.ULID(slot+slotMillis, 1), MinTime: slot, MaxTime: slot + slotMillis, SeriesIndex: true,
@@ -257,7 +257,7 @@ func TestMissingMetaIsWrittenAgain(t *testing.T) {
 	require.NoError(t, b.Put(t.Context(), bkt, "acme"))
 	_, err = w.owner.Add(t.Context(), "acme", b.Entry)
 	require.NoError(t, err)
-	w.SetDamageSource(missing{b.Entry.ULID, blockgen.ULID(1, 1)})
+	w.SetDamageSource(missingObjects{b.Entry.ULID, blockgen.ULID(1, 1)})
 	state := w.tenant("acme")
 	w.exclude(state, b.Entry.ULID, repairBlock, exclusionTime, "")
 	for _, scan := range []func(){
@@ -273,13 +273,13 @@ func TestMissingMetaIsWrittenAgain(t *testing.T) {
 }
 
 // reportHookBucket calls reported after a repair report has been uploaded.
-type sleepyBucket struct {
+type reportHookBucket struct {
 	bucket.Bucket
 
 	reported func()
 }
 
-func (b sleepyBucket) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (b reportHookBucket) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	err := b.Bucket.Put(ctx, key, r, size)
 	if strings.Contains(key, "/quarantine/") {
 		b.reported()
@@ -289,7 +289,7 @@ func (b sleepyBucket) Put(ctx context.Context, key string, r io.Reader, size int
 
 // TestRepairAfterSuspend checks that the corrupt block stays in the manifest if the repair's output
 // was deleted as an orphan before the commit.
-func TestRepairOfAMachineThatStoodStill(t *testing.T) {
+func TestRepairAfterSuspend(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	slot := (now.UnixMilli()/slotMillis - 4) * slotMillis
 	inner := bucket.NewInMemory()
@@ -305,7 +305,7 @@ func TestRepairOfAMachineThatStoodStill(t *testing.T) {
 	require.NoError(t, b.Put(t.Context(), inner, "acme"))
 	_, err = owner.Add(t.Context(), "acme", b.Entry)
 	require.NoError(t, err)
-	bkt := sleepyBucket{inner, func() {
+	bkt := reportHookBucket{inner, func() {
 		now = now.Add(25 * time.Hour)
 		var made ulid.ULID
 		require.NoError(t, inner.List(t.Context(), "acme/", true, func(o bucket.Object) error {

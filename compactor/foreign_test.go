@@ -35,9 +35,9 @@ func (d *deletions) set(found map[ulid.ULID]string) {
 
 // TestForeignDeletionPausesCompaction checks that compaction pauses and reports a lag while another
 // system deletes a block.
-func TestAForeignDeletionStopsTheTenant(t *testing.T) {
+func TestForeignDeletionPausesCompaction(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.add("acme", 3, midnight(), midnight().Add(4*time.Hour))
 		d := &deletions{}
 		d.set(map[ulid.ULID]string{w.manifest("acme").Blocks[0].ULID: "it bears a mark"})

@@ -21,9 +21,9 @@ import (
 
 // TestInventoryFromCompactorView checks that another process can reproduce the owner's plan from
 // its View and explain why a block is not compacted.
-func TestInventoryOfACompactor(t *testing.T) {
+func TestInventoryFromCompactorView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		day := time.Now().UTC().Truncate(24 * time.Hour).Add(-48 * time.Hour)
 		w.add("acme", 2, day, day.Add(4*time.Hour))
 		w.merger.setFault(func(context.Context, string, merge.Job) error { return errors.New("disk full") })

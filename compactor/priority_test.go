@@ -24,7 +24,7 @@ func length(job *merge.Job) time.Duration {
 }
 
 // simulateWork blocks for d and reports one byte of progress per minute.
-func labour(ctx context.Context, d time.Duration) error {
+func simulateWork(ctx context.Context, d time.Duration) error {
 	for ; d > 0; d -= time.Minute {
 		ctx.Value(progressKey{}).(*merge.Progress).AddRead(1)
 		select {
@@ -38,18 +38,18 @@ func labour(ctx context.Context, d time.Duration) error {
 
 // TestRangesDoNotWaitForDays checks that one tenant's two-hour ranges are compacted within minutes
 // while another tenant's day compaction runs for five hours.
-func TestSlotsDoNotWaitForDays(t *testing.T) {
+func TestRangesDoNotWaitForDays(t *testing.T) {
 	for _, workers := range []int{2, 3} {
 		t.Run(fmt.Sprint(workers), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, bucket.NewInMemory())
+				w := newFixture(t, bucket.NewInMemory())
 				w.cfg.Concurrency = workers
 				var days atomic.Int32
 				w.merger.setFault(func(ctx context.Context, _ string, job merge.Job) error {
 					if length(&job) <= rangeLength {
-						return labour(ctx, time.Minute)
+						return simulateWork(ctx, time.Minute)
 					}
-					err := labour(ctx, 5*time.Hour)
+					err := simulateWork(ctx, 5*time.Hour)
 					days.Add(1)
 					return err
 				})
@@ -80,15 +80,15 @@ func TestSlotsDoNotWaitForDays(t *testing.T) {
 
 // TestDaysDoNotWaitForRanges checks that a backlog of two-hour ranges does not delay a day
 // compaction.
-func TestDaysDoNotWaitForSlots(t *testing.T) {
+func TestDaysDoNotWaitForRanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.cfg.Concurrency = 2
 		w.merger.setFault(func(ctx context.Context, _ string, job merge.Job) error {
 			if length(&job) <= rangeLength {
-				return labour(ctx, 30*time.Minute)
+				return simulateWork(ctx, 30*time.Minute)
 			}
-			return labour(ctx, time.Hour)
+			return simulateWork(ctx, time.Hour)
 		})
 		time.Sleep(12 * time.Hour)
 		for i := range 40 {

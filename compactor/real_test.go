@@ -25,15 +25,15 @@ import (
 )
 
 // newRealFixture returns a fixture that runs real merges and repairs on real blocks.
-func newRealWorld(t *testing.T, bkt bucket.Bucket) *world {
-	w := newWorld(t, bkt)
+func newRealFixture(t *testing.T, bkt bucket.Bucket) *fixture {
+	w := newFixture(t, bkt)
 	w.merge, w.repair = w.mergeBlocks, w.repairBlock
 	return w
 }
 
 // ship uploads identical replica blocks for one range, with one sample per minute, and adds them to
 // the manifest.
-func (w *world) ship(tenantID string, replicas, series int, slot time.Time) (blocks []manifest.Block) {
+func (w *fixture) ship(tenantID string, replicas, series int, slot time.Time) (blocks []manifest.Block) {
 	mint := slot.UnixMilli()
 	var all []blockgen.Series
 	for i := range series {
@@ -63,7 +63,7 @@ func (w *world) ship(tenantID string, replicas, series int, slot time.Time) (blo
 }
 
 // check runs a full check of every block in the manifest and returns their total number of samples.
-func (w *world) check(tenantID string) (samples uint64) {
+func (w *fixture) check(tenantID string) (samples uint64) {
 	for _, b := range w.manifest(tenantID).Blocks {
 		_, err := blockcheck.Check(w.t.Context(), blockcheck.InBucket(w.bkt, tenantID, b.ULID), b.ULID, blockcheck.Options{},
 			func(f blockcheck.Fault) { w.t.Errorf("block %s: %v", b.ULID, f) })
@@ -77,7 +77,7 @@ func (w *world) check(tenantID string) (samples uint64) {
 // has each sample once.
 func TestRealBlocksBecomeADay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newRealWorld(t, bucket.NewInMemory())
+		w := newRealFixture(t, bucket.NewInMemory())
 		w.start()
 		begin := midnight().Add(24 * time.Hour)
 		for slot := begin; slot.Before(begin.Add(24 * time.Hour)); slot = slot.Add(2 * time.Hour) {
@@ -98,9 +98,9 @@ func TestRealBlocksBecomeADay(t *testing.T) {
 
 // TestCorruptReplicaIsRepaired checks that the range is compacted in the same cycle and keeps all
 // samples. The manifest still records a loss, because a repair does not read other replicas.
-func TestADamagedReplicaIsRepaired(t *testing.T) {
+func TestCorruptReplicaIsRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newRealWorld(t, bucket.NewInMemory())
+		w := newRealFixture(t, bucket.NewInMemory())
 		slot := midnight()
 		bad := w.ship("acme", 3, 5, slot)[1]
 		w.ship("acme", 3, 5, slot.Add(2*time.Hour))
@@ -116,25 +116,25 @@ func TestADamagedReplicaIsRepaired(t *testing.T) {
 }
 
 // missingBlock is a DamageSource that reports one block with missing objects once id is set.
-type lost struct{ id atomic.Pointer[ulid.ULID] }
+type missingBlock struct{ id atomic.Pointer[ulid.ULID] }
 
-func (d *lost) DamagedBlocks(string) map[ulid.ULID]string {
+func (d *missingBlock) DamagedBlocks(string) map[ulid.ULID]string {
 	if id := d.id.Load(); id != nil {
 		return map[ulid.ULID]string{*id: "it has no meta.json"}
 	}
 	return nil
 }
 
-func (*lost) ForeignDeletions(string) map[ulid.ULID]string { return nil }
+func (*missingBlock) ForeignDeletions(string) map[ulid.ULID]string { return nil }
 
 // TestMissingBlockIsRebuiltFromParents covers a missing block that is detected by a merge and one
 // that is detected by the bucket listing.
-func TestAMergedBlockThatIsGoneIsMadeAgain(t *testing.T) {
+func TestMissingBlockIsRebuiltFromParents(t *testing.T) {
 	for name, byListing := range map[string]bool{"by a merge": false, "by the listing": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newRealWorld(t, bucket.NewInMemory())
-				listing := &lost{}
+				w := newRealFixture(t, bucket.NewInMemory())
+				listing := &missingBlock{}
 				w.SetDamageSource(listing)
 				w.ship("acme", 3, 5, midnight())
 				w.ship("acme", 3, 5, midnight().Add(2*time.Hour))
@@ -164,12 +164,12 @@ func TestAMergedBlockThatIsGoneIsMadeAgain(t *testing.T) {
 
 // TestRepairDoesNotBlockOtherTenants checks that other tenants are compacted during a long repair,
 // and that deleting the tenant cancels the repair.
-func TestARepairHoldsUpNobody(t *testing.T) {
+func TestRepairDoesNotBlockOtherTenants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newRealWorld(t, bucket.NewInMemory())
+		w := newRealFixture(t, bucket.NewInMemory())
 		w.cfg.Concurrency = 2
-		w.repair = endless
-		listing := &lost{}
+		w.repair = blockingRepair
+		listing := &missingBlock{}
 		w.SetDamageSource(listing)
 		w.ship("acme", 3, 5, midnight())
 		w.start()
@@ -195,9 +195,9 @@ func TestARepairHoldsUpNobody(t *testing.T) {
 
 // TestUnrecoverableBlockStaysInManifest checks that a missing block without parents is left for the
 // operator to restore or drop.
-func TestABlockThatIsGoneStaysListed(t *testing.T) {
+func TestUnrecoverableBlockStaysInManifest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newRealWorld(t, bucket.NewInMemory())
+		w := newRealFixture(t, bucket.NewInMemory())
 		gone := w.ship("acme", 3, 5, midnight())[0].ULID
 		require.NoError(t, block.Delete(t.Context(), w.bkt, "acme", gone))
 		w.start()
@@ -226,9 +226,9 @@ func flip(t *testing.T, bkt bucket.Bucket, key string) {
 
 // TestDeletionsAreAppliedToBlocks checks that deletions are applied, that canceled deletions are
 // not, and that old applied deletions are removed from the manifest.
-func TestDeletedSeriesLeaveTheBlocks(t *testing.T) {
+func TestDeletionsAreAppliedToBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newRealWorld(t, bucket.NewInMemory())
+		w := newRealFixture(t, bucket.NewInMemory())
 		slot := midnight()
 		w.ship("acme", 1, 5, slot)
 		d, err := w.owner.Delete(t.Context(), "acme", manifest.Deletion{

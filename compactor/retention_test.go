@@ -20,7 +20,7 @@ import (
 // fails.
 func TestRetentionNeedsNoMerge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, bucket.NewInMemory())
+		w := newFixture(t, bucket.NewInMemory())
 		w.merger.setFault(func(context.Context, string, merge.Job) error { return &merge.OutputMismatch{} })
 		w.add("acme", 2, midnight(), midnight().Add(24*time.Hour))
 		w.add("other", 1, midnight(), midnight().Add(24*time.Hour))
@@ -41,9 +41,9 @@ func TestRetentionNeedsNoMerge(t *testing.T) {
 }
 
 // scanOnce scans a tenant. If restart is set, it first discards the tenant's in-memory state.
-func (w *world) lookOnce(tenantID string, anew bool) {
+func (w *fixture) scanOnce(tenantID string, restart bool) {
 	w.mu.Lock()
-	if anew {
+	if restart {
 		delete(w.tenants, tenantID)
 	}
 	state := w.tenant(tenantID)
@@ -53,17 +53,17 @@ func (w *world) lookOnce(tenantID string, anew bool) {
 
 // withGrace returns a fixture with one day of old blocks, a retention that keeps them, and the
 // given grace period.
-func withGrace(t *testing.T, grace time.Duration) *world {
-	w := newWorld(t, bucket.NewInMemory())
+func withGrace(t *testing.T, grace time.Duration) *fixture {
+	w := newFixture(t, bucket.NewInMemory())
 	w.limits.grace = grace
 	w.limits.setRetention("acme", 720*time.Hour)
 	w.add("acme", 1, midnight().Add(-48*time.Hour), midnight().Add(-24*time.Hour))
-	w.lookOnce("acme", false)
+	w.scanOnce("acme", false)
 	require.Len(t, w.manifest("acme").Blocks, 12)
 	return w
 }
 
-func (w *world) marked(tenantID string) (n int) {
+func (w *fixture) marked(tenantID string) (n int) {
 	for _, b := range w.manifest(tenantID).Blocks {
 		if b.ExpiredFor > 0 {
 			n++
@@ -74,12 +74,12 @@ func (w *world) marked(tenantID string) (n int) {
 
 // TestWrongRetentionCanBeReverted sets a retention of 24h instead of 24d and corrects it within the
 // grace period.
-func TestWrongRetentionIsTakenBack(t *testing.T) {
+func TestWrongRetentionCanBeReverted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
 		w.limits.setRetention("acme", 24*time.Hour)
 		for range 70 * 12 {
-			w.lookOnce("acme", false)
+			w.scanOnce("acme", false)
 			time.Sleep(5 * time.Minute)
 		}
 		require.Equal(t, 12, w.marked("acme"))
@@ -87,7 +87,7 @@ func TestWrongRetentionIsTakenBack(t *testing.T) {
 		require.Equal(t, plan.SkipExpiring, w.status("acme").Skips[0].Reason)
 
 		w.limits.setRetention("acme", 24*24*time.Hour)
-		w.lookOnce("acme", false)
+		w.scanOnce("acme", false)
 		require.Zero(t, w.marked("acme"))
 		require.Len(t, w.manifest("acme").Blocks, 12)
 		require.Zero(t, testutil.ToFloat64(w.metrics.expired))
@@ -96,14 +96,14 @@ func TestWrongRetentionIsTakenBack(t *testing.T) {
 
 // TestExpiredBlocksAreDroppedAfterGracePeriod checks that the grace period ends even if the process
 // restarts every day.
-func TestExpiredBlocksLeaveAfterTheGrace(t *testing.T) {
+func TestExpiredBlocksAreDroppedAfterGracePeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
 		w.limits.setRetention("acme", 24*time.Hour)
-		began, looks := time.Now(), 0
-		for ; len(w.manifest("acme").Blocks) > 0; looks++ {
+		began, scans := time.Now(), 0
+		for ; len(w.manifest("acme").Blocks) > 0; scans++ {
 			require.Less(t, time.Since(began), 100*time.Hour)
-			w.lookOnce("acme", looks%288 == 287)
+			w.scanOnce("acme", scans%288 == 287)
 			time.Sleep(5 * time.Minute)
 		}
 		require.Greater(t, time.Since(began), 72*time.Hour)
@@ -113,7 +113,7 @@ func TestExpiredBlocksLeaveAfterTheGrace(t *testing.T) {
 
 // TestClockSkewDropsNoBlocks checks that clock jumps and restarts drop no block within the
 // retention, provided that the clock is corrected before the grace period ends.
-func TestWrongClocksRemoveNothing(t *testing.T) {
+func TestClockSkewDropsNoBlocks(t *testing.T) {
 	for seed := range uint64(20) {
 		synctest.Test(t, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 1))
@@ -121,13 +121,13 @@ func TestWrongClocksRemoveNothing(t *testing.T) {
 			began := time.Now()
 			for time.Since(began) < 71*time.Hour {
 				if r.IntN(3) == 0 {
-					w.wrong.Store(int64(time.Duration(r.IntN(2000*24)-400*24) * time.Hour))
+					w.clockSkew.Store(int64(time.Duration(r.IntN(2000*24)-400*24) * time.Hour))
 				}
-				w.lookOnce("acme", r.IntN(20) == 0)
+				w.scanOnce("acme", r.IntN(20) == 0)
 				time.Sleep(5 * time.Minute)
 			}
-			w.wrong.Store(0)
-			w.lookOnce("acme", r.IntN(2) == 0)
+			w.clockSkew.Store(0)
+			w.scanOnce("acme", r.IntN(2) == 0)
 			require.Len(t, w.manifest("acme").Blocks, 12, "seed %d", seed)
 			require.Zero(t, w.marked("acme"), "seed %d", seed)
 		})
@@ -136,22 +136,22 @@ func TestWrongClocksRemoveNothing(t *testing.T) {
 
 // TestFullDiskEndsGracePeriod checks that a full disk drops expired blocks early and keeps all
 // other blocks.
-func TestFullDiskEndsTheGrace(t *testing.T) {
+func TestFullDiskEndsGracePeriod(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
 		w.cfg.BucketDir = t.TempDir()
 		w.add("acme", 1, midnight(), midnight().Add(4*time.Hour))
 		w.cfg.BucketMinFreeBytes = 1 << 60
 		w.limits.setRetention("acme", 24*time.Hour)
-		w.lookOnce("acme", false)
+		w.scanOnce("acme", false)
 		require.Len(t, w.manifest("acme").Blocks, 14, "the first scan drops nothing, because the retention may be a typo")
-		w.lookOnce("acme", false)
+		w.scanOnce("acme", false)
 		require.Len(t, w.manifest("acme").Blocks, 2)
 		require.EqualValues(t, 12, testutil.ToFloat64(w.metrics.expiredEarly))
 	})
 }
 
-func TestFullDiskTakesNoMoreThanItLacks(t *testing.T) {
+func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
 		w.cfg.ObjectsStay = 3 * time.Hour

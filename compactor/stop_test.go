@@ -17,14 +17,14 @@ import (
 )
 
 // blockingRepair is a repair function that blocks until it is canceled.
-func endless(ctx context.Context, _ *manifest.Manifest, _ manifest.Block, _ error) error {
+func blockingRepair(ctx context.Context, _ *manifest.Manifest, _ manifest.Block, _ error) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
 // TestTenantDeletionCancelsJobs checks that merges and repairs of a deleted tenant stop immediately
 // while other tenants continue.
-func TestJobsOfADeletedTenantEnd(t *testing.T) {
+func TestTenantDeletionCancelsJobs(t *testing.T) {
 	for name, fault := range map[string]func(ctx context.Context, job merge.Job) error{
 		"merge": func(ctx context.Context, _ merge.Job) error {
 			<-ctx.Done()
@@ -36,8 +36,8 @@ func TestJobsOfADeletedTenantEnd(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, bucket.NewInMemory())
-				w.repair = endless
+				w := newFixture(t, bucket.NewInMemory())
+				w.repair = blockingRepair
 				w.merger.setFault(func(ctx context.Context, tenantID string, job merge.Job) error {
 					if tenantID == "other" {
 						return nil
@@ -70,8 +70,8 @@ func TestJobsOfADeletedTenantEnd(t *testing.T) {
 }
 
 // TestStartEmptiesScratchDirectory uses a scratch directory that is a symlink to another disk.
-func TestStartEmptiesTheScratchFolder(t *testing.T) {
-	w := newWorld(t, bucket.NewInMemory())
+func TestStartEmptiesScratchDirectory(t *testing.T) {
+	w := newFixture(t, bucket.NewInMemory())
 	disk := t.TempDir()
 	w.cfg.Dir = filepath.Join(t.TempDir(), "scratch")
 	require.NoError(t, w.starting(t.Context()), "a missing directory is not an error")

@@ -26,25 +26,25 @@ const slotMillis = int64(2 * time.Hour / time.Millisecond)
 
 // fixture is a compactor with a bucket and fake dependencies. By default its blocks exist only as
 // manifest entries, and a fake merger combines these entries.
-type world struct {
+type fixture struct {
 	*Compactor
 
-	t      *testing.T
-	bkt    bucket.Bucket
-	owner  *manifest.Owner
-	limits *fakeLimits
-	others *fakeCluster
-	merger *fakeMerger
-	reg    *prometheus.Registry
-	wrong  atomic.Int64 // how far the clock is ahead, as a time.Duration
+	t           *testing.T
+	bkt         bucket.Bucket
+	owner       *manifest.Owner
+	limits      *fakeLimits
+	fakeCluster *fakeCluster
+	merger      *fakeMerger
+	reg         *prometheus.Registry
+	clockSkew   atomic.Int64 // how far the clock is ahead, as a time.Duration
 }
 
-func (w *world) clock() time.Time { return time.Now().Add(time.Duration(w.wrong.Load())) }
+func (w *fixture) clock() time.Time { return time.Now().Add(time.Duration(w.clockSkew.Load())) }
 
 // newFixture returns a fixture whose compactor is not yet started.
-func newWorld(t *testing.T, bkt bucket.Bucket) *world {
-	w := &world{
-		t: t, bkt: bkt, limits: &fakeLimits{}, others: &fakeCluster{}, reg: prometheus.NewRegistry(),
+func newFixture(t *testing.T, bkt bucket.Bucket) *fixture {
+	w := &fixture{
+		t: t, bkt: bkt, limits: &fakeLimits{}, fakeCluster: &fakeCluster{}, reg: prometheus.NewRegistry(),
 	}
 	w.owner = manifest.NewOwner(bkt, w.clock, slog.New(slog.DiscardHandler), nil)
 	cfg := Config{
@@ -52,15 +52,15 @@ func newWorld(t *testing.T, bkt bucket.Bucket) *world {
 		MaxIndexBytes: plan.DefaultMaxIndexBytes, RewriteDelay: time.Hour,
 	}
 	var err error
-	w.Compactor, err = New(cfg, bkt, w.owner, w.limits, w.others, w.clock, slog.New(slog.DiscardHandler), w.reg)
+	w.Compactor, err = New(cfg, bkt, w.owner, w.limits, w.fakeCluster, w.clock, slog.New(slog.DiscardHandler), w.reg)
 	require.NoError(t, err)
 	w.merger = &fakeMerger{}
-	w.merge, w.repair = w.merger.Merge, hopeless
+	w.merge, w.repair = w.merger.Merge, failingRepair
 	return w
 }
 
 // start runs the compactor until the test ends.
-func (w *world) start() {
+func (w *fixture) start() {
 	s := w.Service()
 	require.NoError(w.t, s.Start(w.t.Context()))
 	w.t.Cleanup(func() { require.NoError(w.t, s.Stop()) })
@@ -68,9 +68,9 @@ func (w *world) start() {
 
 // add adds ingester blocks to the manifest: the given number of replicas for each range from mint
 // to maxt.
-func (w *world) add(tenantID string, copies int, mint, maxt time.Time) {
+func (w *fixture) add(tenantID string, replicas int, mint, maxt time.Time) {
 	for slot := mint.UnixMilli(); slot < maxt.UnixMilli(); slot += slotMillis {
-		for i := range copies {
+		for i := range replicas {
 			b := manifest.Block{
 				ULID: newULID(slot + slotMillis), MinTime: slot, MaxTime: slot + slotMillis, Level: 1, Series: 10, Samples: 1000,
 				Chunks: 10, SizeBytes: 10_000, Writer: fmt.Sprintf("ingester/%d", i),
@@ -84,26 +84,26 @@ func (w *world) add(tenantID string, copies int, mint, maxt time.Time) {
 
 // addAtOnce is like add but blocks scans meanwhile, so that a plan sees either all of the blocks or
 // none.
-func (w *world) addAtOnce(tenantID string, copies int, mint, maxt time.Time) {
+func (w *fixture) addAtOnce(tenantID string, replicas int, mint, maxt time.Time) {
 	w.mu.Lock()
-	turn := w.tenant(tenantID).scanLock
+	scanLock := w.tenant(tenantID).scanLock
 	w.mu.Unlock()
-	turn <- struct{}{}
-	w.add(tenantID, copies, mint, maxt)
-	<-turn
+	scanLock <- struct{}{}
+	w.add(tenantID, replicas, mint, maxt)
+	<-scanLock
 }
 
 func newULID(at int64) ulid.ULID {
 	return ulid.MustNew(uint64(at), rand.Reader)
 }
 
-func (w *world) manifest(tenantID string) *manifest.Manifest {
+func (w *fixture) manifest(tenantID string) *manifest.Manifest {
 	m, err := w.owner.Refresh(w.t.Context(), tenantID)
 	require.NoError(w.t, err)
 	return m
 }
 
-func (w *world) status(tenantID string) TenantStatus {
+func (w *fixture) status(tenantID string) TenantStatus {
 	s, ok := w.TenantStatus(tenantID)
 	require.True(w.t, ok, "the tenant is not known")
 	return s
@@ -154,10 +154,10 @@ func (c *fakeCluster) Owner(tenantID string) (string, bool) {
 	return "", true
 }
 
-func (c *fakeCluster) move(tenantID string, away bool) {
+func (c *fakeCluster) move(tenantID string, moved bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.moved = map[string]bool{tenantID: away}
+	c.moved = map[string]bool{tenantID: moved}
 }
 
 func (c *fakeCluster) ShippedUpTo() int64 { return time.Now().UnixMilli() }
@@ -213,6 +213,6 @@ func (f *fakeMerger) Merge(
 }
 
 // failingRepair is a repair function that always fails.
-func hopeless(context.Context, *manifest.Manifest, manifest.Block, error) error {
+func failingRepair(context.Context, *manifest.Manifest, manifest.Block, error) error {
 	return errors.New("nothing is readable")
 }

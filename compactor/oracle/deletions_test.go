@@ -32,7 +32,7 @@ func (l ledger) without(fn func(series string, at int64) bool) ledger {
 
 // deleteSome adds a deletion for one label of a random series and a random time range. It returns a
 // function that reports whether the deletion covers a sample.
-func (w *world) deleteSome(t testing.TB, r *rand.Rand) func(series string, at int64) bool {
+func (w *fixture) deleteSome(t testing.TB, r *rand.Rand) func(series string, at int64) bool {
 	t.Helper()
 	names := slices.Sorted(maps.Keys(w.sent))
 	var pairs []labels.Label
@@ -55,12 +55,12 @@ func (w *world) deleteSome(t testing.TB, r *rand.Rand) func(series string, at in
 func TestDeletedSamplesAreGone(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 5))
-		w := newWorld(t, 3)
+		w := newFixture(t, 3)
 		defer w.close()
 		p := w.start(t, w.bkt, "a")
 		defer p.stop(t)
 		blocks := blockgen.ReplicatedOptions{Start: firstDay, Replicas: 1 + r.IntN(3), Series: 2 + r.IntN(6), Universe: r.Uint64()}
-		var meant []func(series string, at int64) bool
+		var deleted []func(series string, at int64) bool
 		for _, wait := range []time.Duration{0, 30 * time.Hour, 9 * 24 * time.Hour} {
 			w.clock.advance(wait)
 			blocks.Count = 2 + r.IntN(6)
@@ -69,12 +69,12 @@ func TestDeletedSamplesAreGone(t *testing.T) {
 				return // no series made it into a block
 			}
 			for range 1 + r.IntN(3) {
-				meant = append(meant, w.deleteSome(t, r))
+				deleted = append(deleted, w.deleteSome(t, r))
 			}
 			// While a deletion is in the manifest, it also applies to blocks uploaded later,
 			// because ingesters keep deleted samples.
 			due := w.sent.without(func(series string, at int64) bool {
-				return slices.ContainsFunc(meant, func(fn func(string, int64) bool) bool { return fn(series, at) })
+				return slices.ContainsFunc(deleted, func(fn func(string, int64) bool) bool { return fn(series, at) })
 			})
 			m := w.newest(t)
 			hidden, err := tombstone.New(m.Deletions)
@@ -92,7 +92,7 @@ func TestDeletedSamplesAreGone(t *testing.T) {
 }
 
 // requireSamples checks that the manifest's blocks contain exactly the wanted samples from mint on.
-func (w *world) requireSamples(
+func (w *fixture) requireSamples(
 	t testing.TB, m *manifest.Manifest, hidden *tombstone.Set, mint int64, want ledger, seed uint64,
 ) {
 	t.Helper()
@@ -104,10 +104,10 @@ func (w *world) requireSamples(
 
 // TestRetentionRemovesOnlyExpiredBlocks checks that all samples within the retention stay and that
 // no fully expired block remains in the manifest.
-func TestRetentionTakesNothingElse(t *testing.T) {
+func TestRetentionRemovesOnlyExpiredBlocks(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 6))
-		w := newWorld(t, 2)
+		w := newFixture(t, 2)
 		defer w.close()
 		p := w.start(t, w.bkt, "a")
 		defer p.stop(t)
@@ -135,21 +135,21 @@ func TestRetentionTakesNothingElse(t *testing.T) {
 
 // TestClockJumpRemovesNoSamples checks that a scan with a clock far in the future loses no samples,
 // before or after a restart.
-func TestWrongClockTakesNothing(t *testing.T) {
-	w := newWorld(t, 4)
+func TestClockJumpRemovesNoSamples(t *testing.T) {
+	w := newFixture(t, 4)
 	defer w.close()
 	w.retention, w.grace = 720*time.Hour, 72*time.Hour
 	w.putSlots(t, rand.New(rand.NewPCG(1, 7)), blockgen.ReplicatedOptions{Start: firstDay, Count: 12, Replicas: 2, Series: 3, Universe: 1})
-	look := func(p *process) {
+	scan := func(p *process) {
 		_, err := p.Run(t.Context(), tenantID, true)
 		require.NoError(t, err)
 		require.NoError(t, p.reconciler.Scan(t.Context(), 0))
 	}
 	p := w.start(t, w.bkt, "a")
-	look(p)
+	scan(p)
 	w.checkNow(t)
 	w.clock.advance(9600 * time.Hour)
-	look(p)
+	scan(p)
 	require.NotZero(t, w.newest(t).Blocks[0].ExpiredFor)
 	w.clock.advance(-9600 * time.Hour)
 	w.checkNow(t)
@@ -157,7 +157,7 @@ func TestWrongClockTakesNothing(t *testing.T) {
 
 	p = w.start(t, w.bkt, "b")
 	defer p.stop(t)
-	look(p)
+	scan(p)
 	w.checkNow(t)
 	require.Zero(t, w.newest(t).Blocks[0].ExpiredFor)
 }

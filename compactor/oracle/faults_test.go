@@ -24,7 +24,7 @@ import (
 // query may still use.
 type watcher struct {
 	t *testing.T
-	w *world
+	w *fixture
 
 	mu      sync.Mutex
 	changed bool
@@ -49,13 +49,13 @@ func (o *watcher) before(op faultbucket.Op) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.changed {
-		o.look(op.Method + " " + op.Key)
+		o.verify(op.Method + " " + op.Key)
 	}
 	o.changed = changes(op) && strings.HasPrefix(op.Key, tenantID+"/")
 }
 
 // verify checks all manifest versions that may be in use. The caller must hold o.mu.
-func (o *watcher) look(before string) {
+func (o *watcher) verify(before string) {
 	if o.err != nil {
 		return
 	}
@@ -87,13 +87,13 @@ func (o *watcher) look(before string) {
 func (o *watcher) end() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.look("the end")
+	o.verify("the end")
 	return o.err
 }
 
 // compactAll runs the compactor and the reconciler several times while it advances the clock. It
 // returns the first error, which an injected fault may cause.
-func (w *world) compactAll(ctx context.Context, p *process) error {
+func (w *fixture) compactAll(ctx context.Context, p *process) error {
 	var first error
 	keep := func(err error) {
 		if first == nil {
@@ -115,9 +115,9 @@ func (w *world) compactAll(ctx context.Context, p *process) error {
 
 // operationFixture returns a small tenant whose compaction includes two-hour ranges, a day and late
 // blocks.
-func operationWorld(t testing.TB) *world {
+func operationFixture(t testing.TB) *fixture {
 	t.Helper()
-	w := newWorld(t, 2)
+	w := newFixture(t, 2)
 	w.putSlots(t, rand.New(rand.NewPCG(4, 4)), blockgen.ReplicatedOptions{Start: firstDay, Count: 2, Replicas: 3, Series: 4})
 	return w
 }
@@ -171,8 +171,8 @@ func changes(op faultbucket.Op) bool {
 // compactAll call.
 func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbucket.Op) {
 	t.Helper()
-	what := fmt.Sprintf("operation %d fails: %s", n, f)
-	w := operationWorld(t)
+	desc := fmt.Sprintf("operation %d fails: %s", n, f)
+	w := operationFixture(t)
 	defer w.close()
 	o := &watcher{t: t, w: w, changed: true}
 	fb := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
@@ -182,7 +182,7 @@ func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbuck
 		case op.N != n, f == faultbucket.Truncate && op.Method == "Put":
 			return faultbucket.None
 		}
-		what += " " + op.Method + " " + op.Key
+		desc += " " + op.Method + " " + op.Key
 		return f
 	})
 	p := w.start(t, fb, "a")
@@ -191,30 +191,30 @@ func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbuck
 		require.NoError(t, err)
 	}
 	operations = fb.Ops()
-	require.NoError(t, o.end(), what)
+	require.NoError(t, o.end(), desc)
 	require.Greater(t, o.reads, 5)
 	w.clock.advance(24 * time.Hour)
-	require.NoError(t, w.compactAll(t.Context(), p), what)
+	require.NoError(t, w.compactAll(t.Context(), p), desc)
 	w.clock.advance(72 * time.Hour)
-	require.NoError(t, w.compactAll(t.Context(), p), what)
-	require.NoError(t, o.end(), what)
+	require.NoError(t, w.compactAll(t.Context(), p), desc)
+	require.NoError(t, o.end(), desc)
 	m := w.newest(t)
-	require.Len(t, m.Blocks, 1, "%s: all of it is one day", what)
-	require.Empty(t, w.jobs(t), what)
-	require.Empty(t, m.Lost, what)
-	w.noRemains(t, m, what)
+	require.Len(t, m.Blocks, 1, "%s: all of it is one day", desc)
+	require.Empty(t, w.jobs(t), desc)
+	require.Empty(t, m.Lost, desc)
+	w.requireNoOrphans(t, m, desc)
 	return operations
 }
 
 // requireNoOrphans checks that the bucket contains no block objects other than those of the
 // manifest's blocks.
-func (w *world) noRemains(t testing.TB, m *manifest.Manifest, what string) {
+func (w *fixture) requireNoOrphans(t testing.TB, m *manifest.Manifest, desc string) {
 	t.Helper()
 	require.NoError(t, w.bkt.List(t.Context(), tenantID+"/", true, func(o bucket.Object) error {
 		name, _, _ := strings.Cut(strings.TrimPrefix(o.Key, tenantID+"/"), "/")
 		if id, err := ulid.ParseStrict(name); err == nil {
 			_, listed := m.Find(id)
-			require.True(t, listed, "%s: %s was left", what, o.Key)
+			require.True(t, listed, "%s: %s was left", desc, o.Key)
 		}
 		return nil
 	}))

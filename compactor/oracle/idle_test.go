@@ -24,7 +24,7 @@ const listPage = 1000
 // TestIdleTenantsCostLittle counts the daily bucket requests of an idle compactor and reconciler
 // that use default settings and share a manifest cache. It extrapolates from 40 tenants to 10,000.
 func TestIdleTenantsCostLittle(t *testing.T) {
-	const tenants, run, most = 10_000, 40, 200_000
+	const tenants, run, maxRequests = 10_000, 40, 200_000
 	dir := tempDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		const ago = 30 * 24 * time.Hour
@@ -53,7 +53,7 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 		var cc compactor.Config
 		cc.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
 		cc.Dir, cc.Writer = dir, manifest.CompactorWriter+"a"
-		c, err := compactor.New(cc, bkt, owner, noLimits{}, alone{&clock{t: time.Now()}}, time.Now, nopLog, nil)
+		c, err := compactor.New(cc, bkt, owner, noLimits{}, singleProcess{&clock{t: time.Now()}}, time.Now, nopLog, nil)
 		require.NoError(t, err)
 		sweeping, compacting := r.Service(), c.Service()
 		require.NoError(t, sweeping.Start(t.Context()))
@@ -75,7 +75,7 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 			}
 			total := fixed + each*tenants/run
 			t.Logf("day %d: %.1f requests per tenant and %d fixed, %d in total for %d tenants", day+1, float64(each)/run, fixed, total, tenants)
-			require.LessOrEqual(t, total, most)
+			require.LessOrEqual(t, total, maxRequests)
 		}
 		require.NoError(t, compacting.Stop())
 		require.NoError(t, sweeping.Stop())

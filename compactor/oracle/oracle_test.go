@@ -16,7 +16,7 @@ func TestNothingChangesForReaders(t *testing.T) {
 	eachSeed(t, 40, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		days := 1 + r.IntN(2)
-		w := newWorld(t, days+1)
+		w := newFixture(t, days+1)
 		defer w.close()
 		p := w.start(t, w.bkt, "a")
 		defer p.stop(t)

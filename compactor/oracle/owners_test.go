@@ -19,7 +19,7 @@ import (
 func TestTwoOwners(t *testing.T) {
 	eachSeed(t, 4, func(t *testing.T, seed uint64) {
 		r := rand.New(rand.NewPCG(seed, 2))
-		w := newWorld(t, 2)
+		w := newFixture(t, 2)
 		defer w.close()
 		w.putSlots(t, r, blockgen.ReplicatedOptions{Start: firstDay, Count: 1 + r.IntN(4), Replicas: 3, Series: 1 + r.IntN(4)})
 		if len(w.newest(t).Blocks) == 0 {
@@ -51,7 +51,7 @@ func TestTwoOwners(t *testing.T) {
 			})
 		}
 		reading := make(chan error, 1)
-		go func() { reading <- w.readOn(ctx, t) }()
+		go func() { reading <- w.verifyContinuously(ctx, t) }()
 		work.Wait()
 		cancel()
 		require.NoError(t, <-reading, "seed %d", seed)
@@ -67,13 +67,13 @@ func TestTwoOwners(t *testing.T) {
 		w.checkNow(t)
 		m := w.newest(t)
 		require.LessOrEqual(t, len(m.Blocks), 1, "seed %d", seed)
-		w.noRemains(t, m, "at the end")
+		w.requireNoOrphans(t, m, "at the end")
 	})
 }
 
 // verifyContinuously verifies all samples of the latest and the previously read manifest in a loop
 // until ctx is done.
-func (w *world) readOn(ctx context.Context, t testing.TB) error {
+func (w *fixture) verifyContinuously(ctx context.Context, t testing.TB) error {
 	owner := manifest.NewOwner(w.bkt, w.clock.now, nopLog, nil)
 	var before *manifest.Manifest
 	for ctx.Err() == nil {

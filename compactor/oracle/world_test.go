@@ -58,7 +58,7 @@ func (c *clock) advance(d time.Duration) {
 }
 
 // fixture holds a bucket with blocks and a ledger of the samples uploaded to it.
-type world struct {
+type fixture struct {
 	clock *clock
 	bkt   *bucket.InMemory // the underlying bucket, without fault injection
 	owner *manifest.Owner  // used by the reader and the simulated ingesters
@@ -72,9 +72,9 @@ type world struct {
 
 // newFixture returns a fixture with an empty bucket and the clock set to the given number of days
 // after firstDay.
-func newWorld(t testing.TB, days int) *world {
+func newFixture(t testing.TB, days int) *fixture {
 	t.Helper()
-	w := &world{clock: &clock{t: time.UnixMilli(firstDay + int64(days)*day)}, sent: ledger{}, lsets: map[string]labels.Labels{}}
+	w := &fixture{clock: &clock{t: time.UnixMilli(firstDay + int64(days)*day)}, sent: ledger{}, lsets: map[string]labels.Labels{}}
 	w.bkt = bucket.NewInMemoryWithClock(w.clock.now)
 	w.owner = manifest.NewOwner(w.bkt, w.clock.now, nopLog, nil)
 	sidecars := indexbuild.New(indexbuild.Config{Dir: tempDir(t)}, w.bkt, nil, w.clock.now, nopLog, nil)
@@ -91,7 +91,7 @@ func newWorld(t testing.TB, days int) *world {
 }
 
 // put uploads blocks and adds them to the manifest, as an ingester does.
-func (w *world) put(t testing.TB, s *blockgen.Random) {
+func (w *fixture) put(t testing.TB, s *blockgen.Random) {
 	t.Helper()
 	for i, b := range s.Blocks {
 		require.NoError(t, b.Put(t.Context(), w.bkt, tenantID))
@@ -105,7 +105,7 @@ func (w *world) put(t testing.TB, s *blockgen.Random) {
 }
 
 // putSlots generates replicated blocks and uploads them.
-func (w *world) putSlots(t testing.TB, r *rand.Rand, o blockgen.ReplicatedOptions) {
+func (w *fixture) putSlots(t testing.TB, r *rand.Rand, o blockgen.ReplicatedOptions) {
 	t.Helper()
 	s, err := blockgen.NewReplicated(r, o)
 	require.NoError(t, err)
@@ -124,18 +124,18 @@ func (noLimits) OutOfOrderWindow(string) time.Duration     { return 3 * time.Hou
 type limits struct {
 	noLimits
 
-	w *world
+	w *fixture
 }
 
 func (l limits) RetentionPeriod(string) time.Duration { return l.w.retention }
 func (l limits) ExpiryGrace(string) time.Duration     { return l.w.grace }
 
 // singleProcess is a cluster of one process whose ingesters have uploaded all samples.
-type alone struct{ clock *clock }
+type singleProcess struct{ clock *clock }
 
-func (alone) Owner(string) (name string, here bool) { return "", true }
-func (a alone) ShippedUpTo() int64                  { return a.clock.now().UnixMilli() }
-func (alone) Replicas() int                         { return 1 }
+func (singleProcess) Owner(string) (name string, here bool) { return "", true }
+func (a singleProcess) ShippedUpTo() int64                  { return a.clock.now().UnixMilli() }
+func (singleProcess) Replicas() int                         { return 1 }
 
 // process is a compactor together with the reconciler that runs in the same process.
 type process struct {
@@ -146,13 +146,13 @@ type process struct {
 }
 
 // start starts a compactor that works only on request. The caller must call stop.
-func (w *world) start(t testing.TB, bkt bucket.Bucket, name string) *process {
+func (w *fixture) start(t testing.TB, bkt bucket.Bucket, name string) *process {
 	t.Helper()
 	owner := manifest.NewOwner(bkt, w.clock.now, nopLog, nil)
 	cfg := compactor.Config{
 		Dir: tempDir(t), Writer: manifest.CompactorWriter + name, Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes,
 	}
-	c, err := compactor.New(cfg, bkt, owner, limits{w: w}, alone{w.clock}, w.clock.now, nopLog, nil)
+	c, err := compactor.New(cfg, bkt, owner, limits{w: w}, singleProcess{w.clock}, w.clock.now, nopLog, nil)
 	require.NoError(t, err)
 	r, err := reconcile.New(reconcile.Config{DeleteDelay: 2 * time.Hour, BucketIndex: true}, bkt, owner, w.clock.now, nopLog, nil)
 	require.NoError(t, err)
@@ -167,7 +167,7 @@ func (p *process) stop(t testing.TB) {
 }
 
 // newest returns the latest manifest in the bucket.
-func (w *world) newest(t testing.TB) *manifest.Manifest {
+func (w *fixture) newest(t testing.TB) *manifest.Manifest {
 	t.Helper()
 	m, err := w.owner.Refresh(t.Context(), tenantID)
 	require.NoError(t, err)
@@ -176,14 +176,14 @@ func (w *world) newest(t testing.TB) *manifest.Manifest {
 
 // querier returns a querier for the samples of the manifest's blocks from mint on, without the
 // hidden samples.
-func (w *world) querier(m *manifest.Manifest, hidden *tombstone.Set, mint int64) (storage.Querier, error) {
+func (w *fixture) querier(m *manifest.Manifest, hidden *tombstone.Set, mint int64) (storage.Querier, error) {
 	q, err := w.reads.ChunkQuerier(tenantID, m.Blocks, hidden, mint, math.MaxInt64)
 	return samples.Of(q, mint, math.MaxInt64), err
 }
 
 // check reads all blocks of a manifest and returns an error unless they contain exactly the
 // uploaded samples.
-func (w *world) check(t testing.TB, m *manifest.Manifest) error {
+func (w *fixture) check(t testing.TB, m *manifest.Manifest) error {
 	q, err := w.querier(m, nil, math.MinInt64)
 	if err != nil {
 		return err
@@ -193,13 +193,13 @@ func (w *world) check(t testing.TB, m *manifest.Manifest) error {
 }
 
 // checkNow checks the newest manifest.
-func (w *world) checkNow(t testing.TB) {
+func (w *fixture) checkNow(t testing.TB) {
 	t.Helper()
 	require.NoError(t, w.check(t, w.newest(t)))
 }
 
 // checkPrometheus reads the listed blocks with Prometheus' own reader, from local disk.
-func (w *world) checkPrometheus(t testing.TB, m *manifest.Manifest) {
+func (w *fixture) checkPrometheus(t testing.TB, m *manifest.Manifest) {
 	t.Helper()
 	dir := tempDir(t)
 	var qs []storage.Querier
@@ -219,7 +219,7 @@ func (w *world) checkPrometheus(t testing.TB, m *manifest.Manifest) {
 }
 
 // download copies a block to a subdirectory of dir and returns its path.
-func (w *world) download(t testing.TB, dir string, b *manifest.Block) string {
+func (w *fixture) download(t testing.TB, dir string, b *manifest.Block) string {
 	t.Helper()
 	dir = filepath.Join(dir, b.ULID.String())
 	prefix := block.Prefix(tenantID, b.ULID)
@@ -242,7 +242,7 @@ func (w *world) download(t testing.TB, dir string, b *manifest.Block) string {
 }
 
 // jobs returns the jobs that the planner currently produces for the latest manifest.
-func (w *world) jobs(t testing.TB) []plan.Job {
+func (w *fixture) jobs(t testing.TB) []plan.Job {
 	t.Helper()
 	now := w.clock.now()
 	return plan.Make(w.newest(t), now, plan.Limits{
