@@ -1,6 +1,10 @@
-// Package block owns one Prometheus TSDB block in the bucket: its keys, its meta.json, its upload, the check that it is
-// complete, and its deletion. It refuses blocks of an unknown format and never replaces a complete block. Read package
-// manifest next for how a block that was uploaded becomes one that queries see.
+// Package block manages Prometheus TSDB blocks in object storage. It defines their object keys and
+// their meta.json format. Upload, Verify and Delete operate on one block, and BuildSeriesIndex
+// creates the block's series index.
+//
+// The package rejects blocks of an unknown format and never overwrites a complete block. An
+// uploaded block becomes visible to queries only after it is added to the tenant's manifest; see
+// package manifest.
 package block
 
 import (
@@ -20,23 +24,26 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// The names of a block's objects, as in the block's folder on disk.
+// Names of a block's files, which are the same on disk and in the bucket.
 const (
 	MetaName   = "meta.json"
 	IndexName  = "index"
 	chunksName = "chunks"
 )
 
-// The names of peers' marks. Each mark lies in the block's folder and at MarkKey.
+// Names of the block markers that Thanos, Cortex and Mimir write. A marker is stored in the block's
+// directory and may have a second copy at MarkKey.
 const (
 	DeletionMarkName  = "deletion-mark.json"
 	NoCompactMarkName = "no-compact-mark.json"
 )
 
-// MarksFolder is where peers keep a second copy of their marks, behind <tenant>/.
+// MarksFolder is the directory below <tenant>/ in which Cortex and Mimir store a second copy of
+// each block marker.
 const MarksFolder = "markers/"
 
-// MarkKey returns the key of the second copy of a mark: <tenant>/markers/<ulid>-<name>.
+// MarkKey returns the key of a block marker's copy in the tenant's markers directory:
+// <tenant>/markers/<ulid>-<name>.
 func MarkKey(tenant string, id ulid.ULID, name string) string {
 	return fmt.Sprintf("%s/%s%s-%s", tenant, MarksFolder, id, name)
 }
@@ -44,13 +51,15 @@ func MarkKey(tenant string, id ulid.ULID, name string) string {
 // Key returns the key of one object of a block: <tenant>/<ulid>/<name>.
 func Key(tenant string, id ulid.ULID, name string) string { return Prefix(tenant, id) + name }
 
-// Prefix returns what the keys of all objects of a block begin with: <tenant>/<ulid>/.
+// Prefix returns the common key prefix of a block's objects: <tenant>/<ulid>/.
 func Prefix(tenant string, id ulid.ULID) string { return tenant + "/" + id.String() + "/" }
 
-// SegmentName returns the name of the n-th file of chunks, counted from 1: chunks/000001.
+// SegmentName returns the name of a block's n-th chunk segment file, such as chunks/000001.
+// Segments are numbered from 1.
 func SegmentName(n int) string { return fmt.Sprintf("%s/%06d", chunksName, n) }
 
-// ParseKey takes a key apart that Key has made. It reports false for keys that are not of a block.
+// ParseKey splits a key created by Key into its parts. ok is false if the key does not belong to a
+// block.
 func ParseKey(key string) (tenant string, id ulid.ULID, name string, ok bool) {
 	tenant, rest, ok := strings.Cut(key, "/")
 	folder, name, found := strings.Cut(rest, "/")
@@ -64,30 +73,34 @@ func ParseKey(key string) (tenant string, id ulid.ULID, name string, ok bool) {
 	return tenant, id, name, true
 }
 
-// ParseSegmentName reports whether name, relative to the block, is a file of chunks, and which one, counted from 1.
+// ParseSegmentName returns the 1-based number of a chunk segment file, given its name relative to
+// the block directory. The boolean is false if name is not a segment name.
 func ParseSegmentName(name string) (int, bool) {
 	dir, file := path.Split(name)
 	n, err := strconv.ParseUint(file, 10, 31)
 	return int(n), err == nil && dir == chunksName+"/" && n > 0 && SegmentName(int(n)) == name
 }
 
-// ErrNoMeta means that the bucket has no meta.json of the block: it is not there, or not completely. Upload it again.
+// ErrNoMeta indicates that a block has no meta.json, so the block is missing or only partially
+// uploaded. The caller should upload the block again.
 var ErrNoMeta = errors.New("block has no meta.json")
 
-// ErrIncomplete means that an object named by meta.json is missing or has another size. Upload the block again from
-// where it came; when nobody has it any more, it is lost.
+// ErrIncomplete indicates that an object listed in meta.json is missing or has the wrong size. The
+// block must be uploaded again from its source. If no other copy exists, the block is lost.
 var ErrIncomplete = errors.New("block is incomplete")
 
-// ErrNoSeriesIndex means that the bucket has no series index of the block, or one that is damaged, of a format that is not
-// known, or of another block. Build one from the block's index.
+// ErrNoSeriesIndex indicates that a block's series index is missing, is corrupt, has an unknown
+// format, or belongs to another block. The series index can be rebuilt from the block's TSDB index.
 var ErrNoSeriesIndex = errors.New("block has no series index")
 
-// ErrDiffers means that the bucket holds a complete block of the same ULID with other files, times or counts than the local
-// one. Neither is touched: a ULID names one content for ever, so one of the two is damaged. Keep both and look.
+// ErrDiffers indicates that the bucket holds a complete block with the same ULID as the local
+// block, but with different files, time range or counts. Blocks are immutable, so one of the two
+// copies is corrupt. Neither copy is modified, so that an operator can inspect both.
 var ErrDiffers = errors.New("block differs from the complete one in the bucket")
 
-// FetchMeta reads the meta.json of a block in the bucket. ErrNoMeta means that there is none; an unreadable one is an
-// error of kind Corrupt, a failing bucket one of kind Unavailable.
+// FetchMeta reads a block's meta.json from the bucket. It returns ErrNoMeta if the file does not
+// exist, an errkind.Corrupt error if the file is invalid, and an errkind.Unavailable error if the
+// bucket fails.
 func FetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID) (*Meta, error) {
 	m, _, err := fetchMeta(ctx, bkt, tenantID, id)
 	if err != nil {
@@ -96,7 +109,7 @@ func FetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.
 	return m, nil
 }
 
-// fetchMeta also returns the size of the meta.json.
+// fetchMeta is like FetchMeta but also returns the size of meta.json in bytes.
 func fetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID) (*Meta, int64, error) {
 	body, err := bkt.Get(ctx, Key(tenantID, id, MetaName))
 	if errors.Is(err, bucket.ErrNotFound) {
@@ -105,30 +118,35 @@ func fetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.
 	if err != nil {
 		return nil, 0, errkind.Transient(err)
 	}
+
 	data, err := io.ReadAll(io.LimitReader(body, MaxMetaBytes+1))
 	if err := errors.Join(err, body.Close()); err != nil {
 		return nil, 0, errkind.Transient(err)
 	}
+
 	m, err := ParseMeta(data)
 	if err == nil && m.ULID != id {
 		err = errkind.New(errkind.Corrupt, "meta.json is of block %s", m.ULID)
 	}
 	if err != nil {
-		// Before the object is called damaged: was all of it received?
+		// Rule out a truncated download before reporting the object as corrupt.
 		return nil, 0, cmp.Or(verifySent(ctx, bkt, Key(tenantID, id, MetaName), int64(len(data))), err)
 	}
 	return m, int64(len(data)), nil
 }
 
-// Verify checks that each object that the block's meta.json names is in the bucket with its size. Of a block whose
-// meta.json names none, as old programs wrote them, the index and a first file of chunks have to be there.
+// Verify checks that every object listed in a block's meta.json exists in the bucket with the
+// listed size. If meta.json lists no files, as in blocks from older writers, Verify checks that the
+// index and the first chunk segment exist.
 //
-// ErrNoMeta, ErrIncomplete: see there. A bucket that fails gives an error of kind Unavailable.
+// Verify returns ErrNoMeta if meta.json is missing, and ErrIncomplete if another object is missing
+// or has the wrong size. A bucket failure is an errkind.Unavailable error.
 func Verify(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID) error {
 	m, err := FetchMeta(ctx, bkt, tenantID, id)
 	if err != nil {
 		return fmt.Errorf("verify: %w", err)
 	}
+
 	files, complete := m.Files()
 	if !complete {
 		files = []File{{Name: IndexName, SizeBytes: -1}}
@@ -136,6 +154,7 @@ func Verify(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULI
 			files = append(files, File{Name: SegmentName(1), SizeBytes: -1})
 		}
 	}
+
 	for _, f := range files {
 		if err := verifySize(ctx, bkt, Key(tenantID, id, f.Name), f.SizeBytes); err != nil {
 			return fmt.Errorf("verify block %s: %w", id, err)
@@ -144,7 +163,7 @@ func Verify(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULI
 	return nil
 }
 
-// verifySize checks the size of one object; a negative size means that any will do.
+// verifySize checks that an object exists and has the given size. A negative size matches any size.
 func verifySize(ctx context.Context, bkt bucket.Bucket, key string, size int64) error {
 	o, err := bkt.Stat(ctx, key)
 	if errors.Is(err, bucket.ErrNotFound) {
@@ -159,7 +178,8 @@ func verifySize(ctx context.Context, bkt bucket.Bucket, key string, size int64) 
 	return nil
 }
 
-// Put writes an object of a block and makes sure that it is there. An error is of kind Unavailable.
+// Put uploads one object of a block and verifies its stored size. Failures are errkind.Unavailable
+// errors.
 func Put(ctx context.Context, bkt bucket.Bucket, key string, body io.Reader, size int64) error {
 	if err := bkt.Put(ctx, key, body, size); err != nil {
 		return errkind.Transient(fmt.Errorf("put %s: %w", key, err))
@@ -167,8 +187,9 @@ func Put(ctx context.Context, bkt bucket.Bucket, key string, body io.Reader, siz
 	return verifySent(ctx, bkt, key, size)
 }
 
-// verifySent checks what was put or received just now: when it is not there in that size, the way to the bucket is at fault, and
-// trying again may help.
+// verifyTransfer checks the size of an object that was just uploaded or downloaded. A mismatch
+// indicates a failed transfer rather than corruption, so it is reported as a retryable
+// errkind.Unavailable error.
 func verifySent(ctx context.Context, bkt bucket.Bucket, key string, size int64) error {
 	err := verifySize(ctx, bkt, key, size)
 	if errors.Is(err, context.Canceled) {
@@ -177,20 +198,24 @@ func verifySent(ctx context.Context, bkt bucket.Bucket, key string, size int64) 
 	return errkind.Wrap(errkind.Unavailable, err)
 }
 
-// Delete removes a block from the bucket, meta.json first, so that at no moment it looks complete and is not. Objects
-// of other programs in the block's folder go with it. After an error call it again. A block that is not there is no
-// error.
+// Delete removes a block from the bucket, including any objects that other programs stored in its
+// directory. It deletes meta.json first, so that a partially deleted block never appears complete.
+// Delete succeeds if the block does not exist, and the caller should retry it after an error.
 func Delete(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID) error {
 	keys := []string{Key(tenantID, id, MetaName)}
 	err := bkt.Delete(ctx, keys...)
+
 	if err == nil {
 		err = bkt.List(ctx, Prefix(tenantID, id), true, func(o bucket.Object) error {
 			keys = append(keys, o.Key)
 			return nil
 		})
 	}
+
 	if err == nil {
-		slices.Reverse(keys[1:]) // chunks go last: by them package reconcile knows what is left of a block
+		// Delete chunks last, because package reconcile uses them to recognize a partially deleted
+		// block.
+		slices.Reverse(keys[1:])
 		err = bkt.Delete(ctx, keys[1:]...)
 	}
 	if err != nil {
@@ -199,7 +224,7 @@ func Delete(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULI
 	return nil
 }
 
-// ReadRange fills data from byte off of an object.
+// ReadRange reads len(data) bytes at offset off of an object into data. A short read is an error.
 func ReadRange(ctx context.Context, bkt bucket.Bucket, key string, data []byte, off int64) error {
 	body, err := bkt.GetRange(ctx, key, off, int64(len(data)))
 	if err != nil {

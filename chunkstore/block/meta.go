@@ -21,69 +21,75 @@ import (
 )
 
 const (
-	metaVersion    = 1 // of the stock part
+	metaVersion    = 1 // version of the Prometheus fields
 	duramenVersion = 1
 	thanosVersion  = 1
 
-	// sourceName is what thanos.source says of blocks written here.
+	// sourceName is the value of thanos.source in the meta.json of blocks that Duramen writes.
 	sourceName = "duramen"
 
-	// MaxMetaBytes bounds what is read for a meta.json. The largest real ones list some ten thousand parents.
+	// MaxMetaBytes is the maximum accepted size of a meta.json. The largest real files list tens of
+	// thousands of parent blocks.
 	MaxMetaBytes = 64 << 20
 )
 
-// Meta is a meta.json: the stock part, our section, and the section that readers of Thanos, Cortex and Mimir expect.
-// Fields of other programs survive reading and writing.
+// Meta is the content of a block's meta.json. It consists of the Prometheus fields, a "duramen"
+// section, and the "thanos" section that Thanos, Cortex and Mimir expect. Unknown fields are
+// preserved by ParseMeta and Marshal.
 type Meta struct {
 	tsdb.BlockMeta
 
-	// Duramen is nil in a block that another program has written.
+	// Duramen is nil if another program wrote the block.
 	Duramen *Duramen `json:"duramen,omitempty"`
-	// Thanos is nil in a block as the TSDB leaves it on disk.
+	// Thanos is nil in a local block written by the Prometheus TSDB.
 	Thanos *Thanos `json:"thanos,omitempty"`
 
-	unknown map[string]any // what the file holds beyond the fields above, at any depth
+	unknown map[string]any // JSON fields, at any depth, that the struct does not define
 }
 
-// Duramen is our own section.
+// Duramen is the Duramen-specific section of meta.json.
 type Duramen struct {
-	// Writer is who wrote the block: the instance of an ingester or compactor.
+	// Writer is the ID of the ingester or compactor instance that wrote the block.
 	Writer string `json:"writer"`
-	// Version is that of this section.
+	// Version is the format version of this section.
 	Version int `json:"version"`
 }
 
-// Thanos is the section that Thanos invented and the others took over.
+// Thanos is the "thanos" section of meta.json, which Cortex and Mimir also use.
 type Thanos struct {
 	Version    int               `json:"version"`
 	Labels     map[string]string `json:"labels"`
 	Downsample Downsample        `json:"downsample"`
 	Source     string            `json:"source"`
-	// Files are the block's objects with their sizes, chunks first, meta.json last and without a size.
+	// Files lists the block's objects and their sizes. Chunk segments come first. meta.json comes
+	// last and has no size.
 	Files []File `json:"files,omitempty"`
 }
 
-// Downsample says how far the samples are thinned out: Resolution is in milliseconds, 0 means not at all.
+// Downsample describes the downsampling of a block. Resolution is in milliseconds, and 0 means raw
+// samples.
 type Downsample struct {
 	Resolution int64 `json:"resolution"`
 }
 
 // File is one object of a block.
 type File struct {
-	// Name is relative to the block's folder and has slashes on every system.
+	// Name is the path relative to the block directory. It uses forward slashes on all platforms.
 	Name string `json:"rel_path"`
-	// SizeBytes is 0 where it is unknown, as for meta.json itself.
+	// SizeBytes is 0 if the size is unknown, as it is for meta.json itself.
 	SizeBytes int64 `json:"size_bytes,omitempty"`
-	// Hash is kept for others; it is not checked here.
+	// Hash is preserved for other programs. Duramen does not verify it.
 	Hash json.RawMessage `json:"hash,omitempty"`
 }
 
-// ReadMeta reads the meta.json in the folder of a block. ErrNoMeta means that there is none.
+// ReadMeta reads the meta.json in a local block directory. It returns ErrNoMeta if the file does
+// not exist.
 func ReadMeta(dir string) (*Meta, error) {
 	f, err := os.Open(filepath.Join(dir, MetaName))
 	if errors.Is(err, os.ErrNotExist) {
 		err = fmt.Errorf("%w: %w", ErrNoMeta, err)
 	}
+
 	var m *Meta
 	if err == nil {
 		var data []byte
@@ -98,12 +104,13 @@ func ReadMeta(dir string) (*Meta, error) {
 	return m, nil
 }
 
-// ParseMeta decodes a meta.json. It refuses one without a ULID, with a negative time range, or of a version that it
-// does not know; such an error is of kind Corrupt.
+// ParseMeta decodes and validates a meta.json. It returns an errkind.Corrupt error for invalid
+// content, such as a missing ULID, a negative time range or an unknown version.
 func ParseMeta(data []byte) (*Meta, error) {
 	if len(data) > MaxMetaBytes {
 		return nil, errkind.New(errkind.Corrupt, "meta.json has more than %d bytes", MaxMetaBytes)
 	}
+
 	var m Meta
 	if err := json.Unmarshal(data, &m); err != nil {
 		return nil, errkind.New(errkind.Corrupt, "parse meta.json: %w", err)
@@ -111,6 +118,7 @@ func ParseMeta(data []byte) (*Meta, error) {
 	if err := m.validate(); err != nil {
 		return nil, errkind.New(errkind.Corrupt, "meta.json: %w", err)
 	}
+
 	all, err := parseTree(data)
 	if err != nil {
 		return nil, errkind.New(errkind.Corrupt, "parse meta.json: %w", err)
@@ -131,6 +139,7 @@ func (m *Meta) validate() error {
 	case m.Compaction.Level < 0:
 		return fmt.Errorf("compaction level is %d", m.Compaction.Level)
 	}
+
 	if m.Thanos == nil {
 		return nil
 	}
@@ -142,12 +151,13 @@ func (m *Meta) validate() error {
 	return nil
 }
 
-// Marshal encodes the meta.json. Equal metas give equal bytes.
+// Marshal encodes m as a meta.json. The output is deterministic.
 func (m *Meta) Marshal() ([]byte, error) {
 	if m.Thanos != nil && m.Thanos.Labels == nil {
-		m.Thanos.Labels = map[string]string{} // peers stumble over null
+		m.Thanos.Labels = map[string]string{} // Thanos, Cortex and Mimir do not handle null here.
 	}
-	var v any = m // in the order of the fields, as people expect it
+
+	var v any = m // Encoding the struct keeps the familiar field order.
 	if len(m.unknown) > 0 {
 		known, err := tree(m)
 		if err != nil {
@@ -155,6 +165,7 @@ func (m *Meta) Marshal() ([]byte, error) {
 		}
 		v = merge(known, m.unknown)
 	}
+
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetIndent("", "\t")
@@ -165,12 +176,14 @@ func (m *Meta) Marshal() ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-// Files returns the objects with a known size, and whether the list covers the index and all chunks. Old programs, and
-// those that only write a local folder, list none.
+// Files returns the files that meta.json lists with a size. complete reports whether the list
+// includes the index and, unless the block has no chunks, at least one chunk segment. Blocks from
+// older writers and local TSDB blocks list no files.
 func (m *Meta) Files() (files []File, complete bool) {
 	if m.Thanos == nil {
 		return nil, false
 	}
+
 	index, segments := false, 0
 	for _, f := range m.Thanos.Files {
 		if f.Name == MetaName || f.SizeBytes == 0 {
@@ -185,7 +198,7 @@ func (m *Meta) Files() (files []File, complete bool) {
 	return files, index && (segments > 0 || m.Stats.NumChunks == 0)
 }
 
-// segments returns the sizes of the chunk files that are listed, in their order, nil when there is no list.
+// segments returns the sizes of the listed chunk segment files in order, or nil if none are listed.
 func (m *Meta) segments() Segments {
 	files, _ := m.Files()
 	sizes := map[string]int64{}
@@ -195,8 +208,9 @@ func (m *Meta) segments() Segments {
 	return SegmentsOf(sizes)
 }
 
-// sameContent reports whether both say the same of the block's samples. A meta.json has no checksum, and what a manifest
-// says of a block decides which queries read it.
+// sameContent reports whether m and other describe the same block with the same time range,
+// statistics and compaction history. The comparison matters because meta.json has no checksum, and
+// these fields determine which queries read the block.
 func (m *Meta) sameContent(other *Meta) bool {
 	a, b := &m.BlockMeta, &other.BlockMeta
 	return a.ULID == b.ULID && a.MinTime == b.MinTime && a.MaxTime == b.MaxTime && a.Stats == b.Stats &&
@@ -204,7 +218,7 @@ func (m *Meta) sameContent(other *Meta) bool {
 		a.Compaction.FromOutOfOrder() == b.Compaction.FromOutOfOrder()
 }
 
-// ManifestBlock returns what a manifest has to know of the block; metaBytes is the size of meta.json.
+// ManifestBlock returns the manifest entry for the block. metaBytes is the size of meta.json.
 func (m *Meta) ManifestBlock(metaBytes int64) manifest.Block {
 	b := manifest.Block{
 		ULID:       m.ULID,
@@ -220,9 +234,11 @@ func (m *Meta) ManifestBlock(metaBytes int64) manifest.Block {
 		Labels:     m.externalLabels(),
 		Shard:      m.shard(),
 	}
+
 	if len(b.Sources) == 0 {
 		b.Sources = []ulid.ULID{m.ULID}
 	}
+
 	files, _ := m.Files()
 	for _, f := range files {
 		b.SizeBytes += f.SizeBytes
@@ -236,20 +252,22 @@ func (m *Meta) ManifestBlock(metaBytes int64) manifest.Block {
 	return b
 }
 
-// MetaOptions is what a meta.json says of a block that is written into the bucket.
+// MetaOptions holds the values from which NewMeta builds a meta.json.
 type MetaOptions struct {
-	// TSDB is the part that Prometheus knows. Version may be 0.
+	// TSDB holds the Prometheus fields. Its Version may be left 0.
 	TSDB tsdb.BlockMeta
 	// Writer is stored as duramen.writer.
 	Writer string
-	// Labels are external labels, Shard the part of its sources' series that the block holds, as a manifest has them.
+	// Labels are the block's external labels. Shard identifies the subset of its sources' series
+	// that the block holds. Both have the same format as in a manifest entry.
 	Labels map[string]string
 	Shard  string
-	// Files are the block's objects with their sizes, without meta.json.
+	// Files lists the block's objects and their sizes, excluding meta.json.
 	Files []File
 }
 
-// NewMeta returns the meta.json of a block. It refuses a shard that peers would not know again.
+// NewMeta returns the meta.json for a new block. It returns an error if the shard is not in the
+// format of Mimir or Cortex.
 func NewMeta(d MetaOptions) (*Meta, error) {
 	m := &Meta{BlockMeta: d.TSDB}
 	m.Version = metaVersion
@@ -260,7 +278,8 @@ func NewMeta(d MetaOptions) (*Meta, error) {
 	return m, m.validate()
 }
 
-// describe writes our sections anew. files are the block's objects without meta.json.
+// setSections replaces the "duramen" and "thanos" sections. files lists the block's objects,
+// excluding meta.json.
 func (m *Meta) describe(writer string, external map[string]string, files []File) {
 	m.Duramen = &Duramen{Writer: writer, Version: duramenVersion}
 	m.Thanos = &Thanos{
@@ -273,11 +292,13 @@ var (
 	shardOfPartition = regexp.MustCompile(`^partition ([0-9]+) of ([0-9]+)$`)
 )
 
-// setShard says in the words of the peer which part of its sources' series the block holds.
+// setShard records the block's shard in the format it came from, either as Mimir's shard label or
+// as Cortex's partition info.
 func (m *Meta) setShard(shard string) error {
 	if shard == "" {
 		return nil
 	}
+
 	if shardOfLabel.MatchString(shard) {
 		if m.Thanos.Labels == nil {
 			m.Thanos.Labels = map[string]string{}
@@ -285,6 +306,7 @@ func (m *Meta) setShard(shard string) error {
 		m.Thanos.Labels[shardLabel] = shard
 		return nil
 	}
+
 	if found := shardOfPartition.FindStringSubmatch(shard); found != nil {
 		info := map[string]any{"partition_id": json.Number(found[1]), "partition_count": json.Number(found[2])}
 		m.unknown = map[string]any{"thanos": map[string]any{"extensions": map[string]any{"partition_info": info}}}
@@ -293,13 +315,15 @@ func (m *Meta) setShard(shard string) error {
 	return fmt.Errorf("shard %q is none that is known", shard)
 }
 
-// shardLabel names the part of the series of a block that a splitting compactor has cut, such as 1_of_4.
+// shardLabel is the label in which Mimir's split-and-merge compactor records a block's shard, such
+// as 1_of_4.
 const shardLabel = "__compactor_shard_id__"
 
-// internalLabels are those that peers put into the section for themselves. They belong to no series.
+// internalLabels are labels that Cortex and Mimir store in thanos.labels for their own use. They
+// are not external labels and are not added to series.
 var internalLabels = []string{"__org_id__", "__ingester_id__", "__shard_id__", shardLabel}
 
-// externalLabels returns the labels that are to be added to each series, nil when there are none.
+// externalLabels returns the labels to add to each series of the block, or nil if there are none.
 func (m *Meta) externalLabels() map[string]string {
 	if m.Thanos == nil {
 		return nil
@@ -314,7 +338,8 @@ func (m *Meta) externalLabels() map[string]string {
 	return external
 }
 
-// TenantLabel returns the tenant that Cortex or Mimir wrote the block for, empty when the block does not say.
+// TenantLabel returns the tenant ID that Cortex or Mimir recorded in the __org_id__ label, or "" if
+// the label is absent.
 func (m *Meta) TenantLabel() string {
 	if m.Thanos == nil {
 		return ""
@@ -322,8 +347,8 @@ func (m *Meta) TenantLabel() string {
 	return m.Thanos.Labels["__org_id__"]
 }
 
-// shard names the part of its sources' series that the block holds, empty for all: by the label of Mimir, or by the
-// partition of Cortex.
+// shard returns the block's shard, taken from Mimir's shard label or Cortex's partition info. It
+// returns "" if the block holds all series of its sources.
 func (m *Meta) shard() string {
 	if m.Thanos == nil {
 		return ""
@@ -331,6 +356,7 @@ func (m *Meta) shard() string {
 	if s := m.Thanos.Labels[shardLabel]; s != "" {
 		return s
 	}
+
 	partition := subtree(m.unknown, "thanos", "extensions", "partition_info")
 	id, _ := partition["partition_id"].(json.Number)
 	count, _ := partition["partition_count"].(json.Number)
@@ -340,6 +366,7 @@ func (m *Meta) shard() string {
 	return fmt.Sprintf("partition %s of %s", id, count)
 }
 
+// subtree returns the nested JSON object at path, or nil if there is none.
 func subtree(tree map[string]any, path ...string) map[string]any {
 	for _, name := range path {
 		tree, _ = tree[name].(map[string]any)
@@ -347,7 +374,7 @@ func subtree(tree map[string]any, path ...string) map[string]any {
 	return tree
 }
 
-// tree returns v as json encodes it, decoded into maps.
+// tree converts v to generic JSON maps by encoding and decoding it.
 func tree(v any) (map[string]any, error) {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -358,13 +385,14 @@ func tree(v any) (map[string]any, error) {
 
 func parseTree(data []byte) (t map[string]any, err error) {
 	d := json.NewDecoder(bytes.NewReader(data))
-	d.UseNumber() // a float64 would round the timestamps of others
+	d.UseNumber() // float64 would round large integers in unknown fields.
 	err = d.Decode(&t)
 	return t, err
 }
 
-// subtract returns the fields of a JSON object, at any depth, that are not among the known ones, which encoding/json finds in any
-// case. Arrays are taken as a whole.
+// subtract returns the fields of the JSON object all, at any depth, that are not in known. Field
+// names are compared case-insensitively, as encoding/json does. subtract does not descend into
+// arrays.
 func subtract(all, known map[string]any) map[string]any {
 	rest := map[string]any{}
 	for name, v := range all {
@@ -387,7 +415,7 @@ func subtract(all, known map[string]any) map[string]any {
 	return rest
 }
 
-// merge lays known over unknown.
+// merge recursively combines two JSON objects. Values in known take precedence.
 func merge(known, unknown map[string]any) map[string]any {
 	merged := maps.Clone(known)
 	for name, u := range unknown {

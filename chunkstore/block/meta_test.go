@@ -23,7 +23,8 @@ const (
 	"version": 1,
 	"compaction": {"level": 1, "sources": ["01JB2X0000000000000000000A"], "hints": ["from-out-of-order"]}
 }`
-	// foreignMeta is as Thanos and Cortex write it, with fields that are unknown here at several depths.
+	// foreignMeta is a meta.json in the style of Thanos and Cortex, with unknown fields at several
+	// depths.
 	foreignMeta = `{
 	"ulid": "01JB2X0000000000000000000B",
 	"minTime": 1700000000000,
@@ -89,7 +90,8 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 	require.Contains(t, string(data), `"note": "kept"`)
 }
 
-// TestPeersReadOurMeta decodes what is written here with structs as the peers have them.
+// TestMetaIsCompatibleWithThanos decodes a Duramen meta.json into the structure that Thanos, Cortex
+// and Mimir use.
 func TestPeersReadOurMeta(t *testing.T) {
 	m, err := ParseMeta([]byte(stockMeta))
 	require.NoError(t, err)

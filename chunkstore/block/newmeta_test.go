@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestNewMetaSurvivesItsBytes: what a manifest has to know of a block is in the bytes of its meta.json.
+// TestNewMetaRoundTrip checks that the fields of a manifest entry survive encoding and parsing of
+// meta.json.
 func TestNewMetaSurvivesItsBytes(t *testing.T) {
 	for _, shard := range []string{"", "2_of_4", "partition 1 of 3"} {
 		d := MetaOptions{

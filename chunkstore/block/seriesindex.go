@@ -16,18 +16,23 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// SeriesIndexName is the name of the block's second index, see package seriesindex. No meta.json names it among its files: it can
-// be built anew at any time, in another size, by whoever needs it, and meta.json is written once. The peers need no list
-// to tolerate it: they take what they know and delete all of a block's folder with it.
+// SeriesIndexName is the file name of a block's series index, the additional index that package
+// seriesindex defines.
+//
+// meta.json does not list this file, because meta.json is written once, whereas the series index
+// can be rebuilt at any time with a different size. Thanos, Cortex and Mimir ignore the file and
+// delete it together with the block directory.
 const SeriesIndexName = "duramen.idx"
 
-// SeriesIndex are the sizes of a series index in bytes: of the object, and of the directory at its end.
+// SeriesIndex holds the sizes in bytes of a series index file and of the directory at the end of
+// that file.
 type SeriesIndex struct{ Bytes, DirectoryBytes int64 }
 
-// Segments are the sizes of a block's chunk files in bytes, from chunks/000001 on.
+// Segments holds the sizes in bytes of a block's chunk segment files, starting with chunks/000001.
 type Segments []int64
 
-// SegmentsOf returns them of the files of a block, up to the first that is missing.
+// SegmentsOf extracts the chunk segment sizes from a map of file names to sizes. It stops at the
+// first missing segment.
 func SegmentsOf(files map[string]int64) (s Segments) {
 	for {
 		size, ok := files[SegmentName(len(s)+1)]
@@ -38,11 +43,12 @@ func SegmentsOf(files map[string]int64) (s Segments) {
 	}
 }
 
-// OpenSeriesIndex looks whether the bucket has a series index of the block b whose directory can be read, and which is of that
-// block: its times, its counts where b has any, the sizes of its chunk files. nil for segments compares no sizes. Pages
-// are not read. It costs two or three small requests.
+// OpenSeriesIndex reads the directory of a block's series index from the bucket and checks that it
+// matches the block. It compares the time range, the series and chunk counts if b has them, and the
+// segment sizes unless segments is nil. It takes two or three small requests and reads no pages.
 //
-// ErrNoSeriesIndex: see there. A bucket that fails gives an error of kind Unavailable.
+// If the series index is missing, corrupt or does not match, the error is ErrNoSeriesIndex. A
+// bucket failure is an errkind.Unavailable error.
 func OpenSeriesIndex(
 	ctx context.Context, bkt bucket.Bucket, tenantID string, b manifest.Block, segments Segments,
 ) (SeriesIndex, *seriesindex.Directory, error) {
@@ -53,7 +59,8 @@ func OpenSeriesIndex(
 	return s, d, nil
 }
 
-// tailBytes is read at first. It holds the whole directory of most blocks that an ingester cuts.
+// tailBytes is the size of the first read from the end of a series index. It covers the whole
+// directory for most blocks that ingesters write.
 const tailBytes = 64 << 10
 
 func openSeriesIndex(
@@ -70,6 +77,7 @@ func openSeriesIndex(
 	if err != nil && !errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, seriesindex.ErrDamaged) {
 		return s, d, errkind.Transient(err)
 	}
+
 	if err == nil {
 		err = CheckDirectory(d, s, b, segments)
 	}
@@ -79,8 +87,11 @@ func openSeriesIndex(
 	return s, d, err
 }
 
-// ReadDirectory returns the directory of a series index of size bytes, and its size. read returns n bytes at off; the last ones,
-// at most first, are read at first. seriesindex.ErrDamaged is an error of the bytes, any other is one of read.
+// ReadDirectory reads the directory of a series index of size bytes, and returns the directory and
+// its size. It first reads up to first bytes from the end of the file, and reads again if the
+// directory is larger. read must return n bytes at offset off.
+//
+// Corrupt data is reported as seriesindex.ErrDamaged. Errors from read are returned unchanged.
 func ReadDirectory(
 	size, first int64, read func(off, n int64) ([]byte, error),
 ) (d *seriesindex.Directory, directoryBytes int64, err error) {
@@ -89,17 +100,20 @@ func ReadDirectory(
 	if err != nil {
 		return nil, 0, err
 	}
+
 	if directoryBytes, err = seriesindex.DirectorySize(tail); err != nil {
 		return nil, 0, err
 	}
 	if directoryBytes > size-int64(len(seriesindex.Magic)) {
 		return nil, 0, fmt.Errorf("%w: it has %d bytes and a directory of %d", seriesindex.ErrDamaged, size, directoryBytes)
 	}
+
 	if directoryBytes > first {
 		if tail, err = read(size-directoryBytes, directoryBytes); err != nil {
 			return nil, 0, err
 		}
 	}
+
 	dec, err := seriesindex.NewDecoder()
 	if err != nil {
 		return nil, 0, err
@@ -109,7 +123,8 @@ func ReadDirectory(
 	return d, directoryBytes, err
 }
 
-// CheckDirectory returns what tells a directory from that of the block. nil for segments compares no sizes of chunk files.
+// CheckDirectory returns an error if the series index directory d does not match block b or refers
+// to pages outside of the file. If segments is nil, chunk segment sizes are not compared.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	wrong := func(what string, is, want any) error {
 		return fmt.Errorf("it says %s %v instead of %v", what, is, want)
@@ -122,6 +137,7 @@ func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, s
 	case segments != nil && !slices.Equal(d.Segments, segments):
 		return wrong("chunk files of bytes", d.Segments, segments)
 	}
+
 	for i := range d.Pages() {
 		if p := d.Page(i); p.Offset+p.Length > s.Bytes-s.DirectoryBytes {
 			return wrong("a page ends at", p.Offset+p.Length, s.Bytes-s.DirectoryBytes)
@@ -130,17 +146,18 @@ func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, s
 	return nil
 }
 
-// BuildSeriesIndex writes the series index of a block to out, an empty file, from the block's index, a file on the local disk that
-// is mapped into memory and read to its end. Of b, ULID, times and counts are used.
+// BuildSeriesIndex builds a block's series index from its local TSDB index file and writes it to
+// the empty file out. It memory-maps and scans indexFile. Only the ULID, time range and counts of b
+// are used.
 //
-// What is wrong with the index, counts included that it does not share with b, is an error of kind Corrupt. Other errors
-// are those of the disk, or of ctx.
+// If the TSDB index is corrupt or its counts differ from b, the error is of kind errkind.Corrupt.
+// Other errors come from the disk or from ctx.
 func BuildSeriesIndex(
 	ctx context.Context, out *os.File, indexFile string, b manifest.Block, segments Segments,
 ) (SeriesIndex, error) {
 	s, err := buildSeriesIndex(ctx, out, indexFile, b, segments)
 	var onDisk syscall.Errno
-	failed := errors.As(err, &onDisk) && onDisk != syscall.EINVAL // which is what mapping an empty file gives
+	failed := errors.As(err, &onDisk) && onDisk != syscall.EINVAL // Memory-mapping an empty file returns EINVAL.
 	if err != nil && !failed && ctx.Err() == nil {
 		err = errkind.Wrap(errkind.Corrupt, err)
 	}
@@ -153,19 +170,22 @@ func BuildSeriesIndex(
 func buildSeriesIndex(
 	ctx context.Context, out *os.File, indexFile string, b manifest.Block, segments Segments,
 ) (s SeriesIndex, err error) {
-	defer func() { // the decoder of a crafted or damaged index may run over its end
+	defer func() { // The decoder may read out of bounds on a corrupt or malicious index.
 		if p := recover(); p != nil {
 			err = fmt.Errorf("decoder panicked: %v", p)
 		}
 	}()
+
 	r, err := tsdbindex.NewFileReader(indexFile, tsdbindex.DecodePostingsRaw)
 	if err != nil {
 		return s, err
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
+
 	if s.Bytes, s.DirectoryBytes, err = seriesindex.Build(ctx, out, r, b.MinTime, b.MaxTime, segments); err != nil {
 		return s, err
 	}
+
 	d, _, err := ReadDirectory(s.Bytes, s.DirectoryBytes, func(off, n int64) ([]byte, error) {
 		data := make([]byte, n)
 		_, err := out.ReadAt(data, off)

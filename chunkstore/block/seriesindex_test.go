@@ -18,7 +18,8 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// uploaded is a bucket with one block.
+// uploadTestBlock uploads a new block and returns the bucket, the local block directory and the
+// manifest entry.
 func uploaded(t *testing.T) (*bucket.InMemory, string, manifest.Block) {
 	t.Helper()
 	dir, bkt := createBlock(t), bucket.NewInMemory()
@@ -55,7 +56,7 @@ func TestUploadedSidecarIsThatOfTheBlock(t *testing.T) {
 	require.Empty(t, scratchFiles(t, dir))
 }
 
-// scratchFiles are what building may have left in a block's folder.
+// tempFiles returns the temporary series index files left in a block directory.
 func scratchFiles(t *testing.T, dir string) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(dir, SeriesIndexName+"*"))
@@ -63,7 +64,8 @@ func scratchFiles(t *testing.T, dir string) []string {
 	return found
 }
 
-// TestFindSidecarTellsWhatIsNone changes what is there in every way that can happen.
+// TestOpenSeriesIndexRejectsInvalidIndex checks that a missing, corrupt or mismatched series index
+// yields ErrNoSeriesIndex.
 func TestFindSidecarTellsWhatIsNone(t *testing.T) {
 	for name, change := range map[string]func(data []byte, b *manifest.Block, s *Segments) []byte{
 		"none":              func([]byte, *manifest.Block, *Segments) []byte { return nil },
@@ -100,12 +102,13 @@ func TestFindSidecarTellsWhatIsNone(t *testing.T) {
 
 func TestFindSidecarOfABlockThatWasNotCounted(t *testing.T) {
 	bkt, _, b := uploaded(t)
-	b.Series, b.Chunks = 0, 0 // as old programs left it
+	b.Series, b.Chunks = 0, 0 // Older writers did not record counts.
 	_, _, err := OpenSeriesIndex(t.Context(), bkt, testTenant, b, nil)
 	require.NoError(t, err)
 }
 
-// TestFindSidecarTellsAFailingBucketFromNone: taking one for the other would build what is there.
+// TestOpenSeriesIndexReportsBucketFailure checks that a bucket failure is not reported as
+// ErrNoSeriesIndex, which would trigger a needless rebuild.
 func TestFindSidecarTellsAFailingBucketFromNone(t *testing.T) {
 	inner, _, b := uploaded(t)
 	for _, c := range []struct {
@@ -119,7 +122,7 @@ func TestFindSidecarTellsAFailingBucketFromNone(t *testing.T) {
 	}
 }
 
-// TestFindSidecarReadsALargeDirectory reads less than a directory at first.
+// TestOpenSeriesIndexReadsLargeDirectory covers directories that are larger than the first read.
 func TestFindSidecarReadsALargeDirectory(t *testing.T) {
 	bkt, _, b := uploaded(t)
 	for tail := int64(seriesindex.FooterSize); tail < b.SeriesIndexBytes+10; tail += 31 {
@@ -129,7 +132,8 @@ func TestFindSidecarReadsALargeDirectory(t *testing.T) {
 	}
 }
 
-// TestUploadAddsASidecar: of a block that was shipped when there were none, one that is damaged, and one that is too much.
+// TestUploadRebuildsSeriesIndex checks that uploading a complete block again replaces a missing or
+// corrupt series index.
 func TestUploadAddsASidecar(t *testing.T) {
 	for name, damage := range map[string]func(t *testing.T, bkt bucket.Bucket, key string){
 		"none":    func(t *testing.T, bkt bucket.Bucket, key string) { require.NoError(t, bkt.Delete(t.Context(), key)) },
@@ -157,7 +161,7 @@ func TestUploadRefusesADamagedIndex(t *testing.T) {
 		data[i] ^= 0x10
 		require.NoError(t, os.WriteFile(name, data, 0o600))
 		_, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
-		if err == nil { // not all of an index is read: chunks, series and symbols are
+		if err == nil { // Upload reads only the symbols, series and chunk references of the index.
 			require.NoError(t, Delete(t.Context(), bkt, testTenant, blockID(t, dir)))
 			continue
 		}
@@ -176,7 +180,8 @@ func TestUploadRefusesAnotherBlocksIndex(t *testing.T) {
 	require.ErrorContains(t, err, "series and chunks [10 10] instead of [11 10]")
 }
 
-// TestUploadOfADamagedIndexThatTheBucketHasWhole: what the bucket has is announced, whatever befell the local copy since.
+// TestUploadIgnoresLocalCorruptionOfCompleteBlock checks that Upload returns the entry of a
+// complete block in the bucket even if the local index has since become corrupt.
 func TestUploadOfADamagedIndexThatTheBucketHasWhole(t *testing.T) {
 	bkt, dir, want := uploaded(t)
 	name := filepath.Join(dir, IndexName)
@@ -191,7 +196,8 @@ func TestUploadOfADamagedIndexThatTheBucketHasWhole(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-// TestUploadWithoutRoomForASidecar: a full disk is emptied by shipping, so it must not keep from it.
+// TestUploadSkipsSeriesIndexIfDiskIsFull checks that a full disk does not prevent uploads, because
+// uploading blocks is how disk space is freed.
 func TestUploadWithoutRoomForASidecar(t *testing.T) {
 	for name, scratch := range map[string]func(string) (*os.File, error){
 		"full":          func(string) (*os.File, error) { return os.OpenFile("/dev/full", os.O_RDWR, 0) },
@@ -223,9 +229,11 @@ func TestScratchLeavesNoName(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// TestFailedMapping: a file that cannot be mapped is not a damaged one, unless it is empty.
+// TestBuildSeriesIndexClassifiesMmapErrors checks that a failed mmap is reported as corruption only
+// if the file is empty.
 func TestFailedMapping(t *testing.T) {
-	_, err := BuildSeriesIndex(t.Context(), nil, t.TempDir(), manifest.Block{}, nil) // as ENOMEM, ENODEV is a bare errno
+	// ENODEV stands in for other mmap errors, such as ENOMEM.
+	_, err := BuildSeriesIndex(t.Context(), nil, t.TempDir(), manifest.Block{}, nil)
 	require.ErrorIs(t, err, syscall.ENODEV)
 	require.NotEqual(t, errkind.Corrupt, errkind.Of(err))
 

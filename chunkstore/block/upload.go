@@ -21,33 +21,40 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Upload copies the block in dir, whose name is its ULID, into the bucket and returns its entry for the manifest, with
-// AddedAt and AddedVersion left open. Chunks go first, then the index and the series index, and meta.json last, each verified by
-// its size: a meta.json in the bucket means that the block is complete.
+// Upload copies the local block in dir to the bucket and returns its manifest entry, with AddedAt
+// and AddedVersion unset. The directory name must be the block's ULID. writer is stored as
+// duramen.writer in meta.json.
 //
-// The series index is built here, from the local index; a block that was uploaded without one gets it. Where there is no room
-// on the local disk to build it the block goes without, and SeriesIndexBytes is 0: who needs it builds it.
+// Upload writes the chunks, the index, the series index and finally meta.json, and verifies the
+// size of each object. A meta.json in the bucket therefore means that the block is complete.
 //
-// After an error call Upload again, with the same arguments and as often as it takes; what is in the bucket already is
-// not sent again. A block that is there completely is verified only. writer is stored as duramen.writer.
+// Upload builds the series index from the local index if the bucket does not have it, even for a
+// block that was uploaded earlier. If the local disk has no room to build it, the block is uploaded
+// without one and SeriesIndexBytes is 0. The series index is then built on demand.
 //
-// ErrDiffers: see there. A bucket that fails gives an error of kind Unavailable, a local block that is damaged one of
-// kind Corrupt.
+// Upload is idempotent, and the caller should retry it after an error. It skips objects that are
+// already in the bucket, so a complete block is only verified.
+//
+// Upload returns ErrDiffers if the bucket has a different block with the same ULID. A bucket
+// failure is an errkind.Unavailable error, and a corrupt local block is an errkind.Corrupt error.
 func Upload(ctx context.Context, bkt bucket.Bucket, tenantID, dir, writer string) (manifest.Block, error) {
 	return UploadAs(ctx, bkt, tenantID, dir, Options{Writer: writer})
 }
 
-// Options say more about an upload.
+// Options configures a block upload.
 type Options struct {
 	// Writer is stored as duramen.writer.
 	Writer string
-	// Labels are external labels: they belong to each series of the block, and are kept beside it.
+	// Labels are the block's external labels. They apply to every series and are stored in
+	// meta.json.
 	Labels map[string]string
-	// Sent is told of bytes that were sent, as they are; nil tells nobody.
+	// OnSent, if not nil, is called repeatedly with the number of additional chunk and index bytes
+	// uploaded.
 	Sent func(n int64)
 }
 
-// UploadAs is Upload with options. A block that is there with other external labels is ErrDiffers.
+// UploadWithOptions is like Upload but takes Options. It returns ErrDiffers if the block is already
+// in the bucket with different external labels.
 func UploadAs(ctx context.Context, bkt bucket.Bucket, tenantID, dir string, o Options) (manifest.Block, error) {
 	u, err := newUpload(bkt, tenantID, dir, o)
 	if err == nil {
@@ -61,18 +68,19 @@ func UploadAs(ctx context.Context, bkt bucket.Bucket, tenantID, dir string, o Op
 	return b, nil
 }
 
-// upload is one call of Upload.
+// upload holds the state of one block upload.
 type upload struct {
 	bkt    bucket.Bucket
 	tenant string
 	dir    string
 	sent   func(n int64) // may be nil
-	// scratch returns an empty file for the series index, as the function scratch does.
+	// createTemp returns an empty file for building the series index. It is createUnlinkedTemp
+	// except in tests.
 	scratch func(dir string) (*os.File, error)
 
-	meta        *Meta // as it is to be in the bucket, afterwards as it is there
+	meta        *Meta // meta.json to upload; after run, the version that is in the bucket
 	metaBytes   int64
-	seriesIndex SeriesIndex // zero: none
+	seriesIndex SeriesIndex // zero if the block has no series index
 }
 
 func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, error) {
@@ -83,13 +91,15 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	if err != nil {
 		return nil, err
 	}
+
 	if id, err := ulid.ParseStrict(filepath.Base(dir)); err != nil || id != meta.ULID {
 		return nil, errkind.New(errkind.Corrupt, "folder holds the meta.json of block %s", meta.ULID)
 	}
 	if meta.Stats.NumTombstones > 0 {
-		// The format of the bucket knows no tombstones: the deleted samples would come back.
+		// Blocks in the bucket have no tombstones file, so the deleted samples would reappear.
 		return nil, errkind.New(errkind.Invalid, "block has %d tombstones; compact them away first", meta.Stats.NumTombstones)
 	}
+
 	files, err := localFiles(dir)
 	if err != nil {
 		return nil, err
@@ -101,12 +111,14 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	return &upload{bkt: bkt, tenant: tenantID, dir: dir, sent: o.Sent, scratch: scratch, meta: meta}, nil
 }
 
-// localFiles returns the block's files in the order of their upload. What else lies in the folder stays there.
+// localFiles returns the chunk segments and the index of a local block, in upload order. It ignores
+// all other files.
 func localFiles(dir string) ([]File, error) {
 	entries, err := os.ReadDir(filepath.Join(dir, chunksName))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	var files []File
 	for _, e := range entries {
 		name := chunksName + "/" + e.Name()
@@ -119,6 +131,7 @@ func localFiles(dir string) ([]File, error) {
 		}
 		files = append(files, File{Name: name})
 	}
+
 	files = append(files, File{Name: IndexName})
 	for i := range files {
 		info, err := os.Stat(filepath.Join(dir, filepath.FromSlash(files[i].Name)))
@@ -136,24 +149,27 @@ func localFiles(dir string) ([]File, error) {
 	return files, nil
 }
 
+// run uploads the objects that are missing from the bucket, with meta.json last.
 func (u *upload) run(ctx context.Context) error {
 	there, size, err := fetchMeta(ctx, u.bkt, u.tenant, u.meta.ULID)
-	complete := err == nil // then all of it should be there, and is only verified; what went missing is sent again
+	complete := err == nil // A complete block is only verified, but lost objects are uploaded again.
 	if complete {
 		err = u.compare(there)
 	} else if errors.Is(err, ErrNoMeta) || errkind.Of(err) == errkind.Corrupt {
-		err = nil // a meta.json that cannot be read marks nothing as complete; it is replaced at the end
+		err = nil // A corrupt meta.json does not mark the block as complete. It is overwritten at the end.
 	}
 	if err != nil {
 		return err
 	}
+
 	built, err := u.findOrBuild(ctx)                                     // first, because it reads the local index and so finds out what is wrong with it
 	if err != nil && !(complete && errkind.Of(err) == errkind.Corrupt) { // one that is damaged by now harms the bucket's not
 		return err
 	}
 	if built != nil {
-		defer func() { _ = built.Close() }() // it has no name any more
+		defer func() { _ = built.Close() }() // The file is already unlinked.
 	}
+
 	if err := u.sendFiles(ctx); err != nil {
 		return err
 	}
@@ -163,10 +179,12 @@ func (u *upload) run(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if complete {
 		u.meta, u.metaBytes = there, size
 		return nil
 	}
+
 	data, err := u.meta.Marshal()
 	if err != nil {
 		return err
@@ -175,7 +193,8 @@ func (u *upload) run(ctx context.Context) error {
 	return Put(ctx, u.bkt, Key(u.tenant, u.meta.ULID, MetaName), bytes.NewReader(data), u.metaBytes)
 }
 
-// compare returns ErrDiffers when the bucket has another block of this ULID.
+// compare returns ErrDiffers if remote, the meta.json in the bucket, describes a different block
+// than the local one.
 func (u *upload) compare(there *Meta) error {
 	theirs, _ := there.Files()
 	ours, _ := u.meta.Files()
@@ -183,14 +202,15 @@ func (u *upload) compare(there *Meta) error {
 		!u.meta.sameContent(there) {
 		return errkind.Wrap(errkind.Corrupt, ErrDiffers)
 	}
-	if !maps.Equal(there.Thanos.Labels, u.meta.Thanos.Labels) { // it has files, so it has the section
+	if !maps.Equal(there.Thanos.Labels, u.meta.Thanos.Labels) { // Thanos is not nil, because the file lists matched.
 		return errkind.New(errkind.Invalid, "%w: it is there with external labels %v", ErrDiffers, there.Thanos.Labels)
 	}
 	return nil
 }
 
-// sendFiles sends what the bucket does not hold in the right size. Blocks are immutable and a put is whole or not at
-// all, so the size tells an object of an earlier attempt from none.
+// sendFiles uploads each file that is missing from the bucket or has the wrong size there. Blocks
+// are immutable and puts are atomic, so an object with the right size was written completely by an
+// earlier attempt.
 func (u *upload) sendFiles(ctx context.Context) error {
 	files, _ := u.meta.Files()
 	for _, f := range files {
@@ -218,7 +238,7 @@ func (u *upload) send(ctx context.Context, key string, f File) error {
 	return errors.Join(Put(ctx, u.bkt, key, body, f.SizeBytes), local.Close())
 }
 
-// CountedReader tells of what is read from it.
+// CountingReader is an io.Reader that calls Count with the number of bytes returned by each Read.
 type CountedReader struct {
 	Reader io.Reader
 	Count  func(n int64)
@@ -231,14 +251,16 @@ func (c *CountedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// findOrBuild sees whether the bucket has the series index and builds it otherwise, into a file that the caller sends and
-// closes. There is none when there is nothing to send. An index that is damaged is an error.
+// ensureSeriesIndex builds the block's series index unless the bucket already has a valid one. It
+// returns a file that the caller must upload and close, or nil if there is nothing to upload. A
+// corrupt TSDB index is an error.
 func (u *upload) findOrBuild(ctx context.Context) (_ *os.File, err error) {
 	b, segments := u.meta.ManifestBlock(0), u.meta.segments()
 	u.seriesIndex, _, err = OpenSeriesIndex(ctx, u.bkt, u.tenant, b, segments)
 	if !errors.Is(err, ErrNoSeriesIndex) {
 		return nil, err
 	}
+
 	file, err := u.scratch(u.dir)
 	if err != nil {
 		return nil, nil //nolint:nilerr,nilnil // no place to build it: see Upload
@@ -249,13 +271,14 @@ func (u *upload) findOrBuild(ctx context.Context) (_ *os.File, err error) {
 		return file, nil
 	case ctx.Err() != nil, errkind.Of(err) == errkind.Corrupt:
 		return nil, errors.Join(err, file.Close())
-	default: // the disk is full: see Upload
+	default: // The disk is probably full. Upload the block without a series index.
 		return nil, file.Close()
 	}
 }
 
-// scratch returns an empty file without a name, so that nothing is left of it whatever happens: in dir, or where programs
-// may write when that is not allowed.
+// createUnlinkedTemp returns an empty temporary file that is already unlinked, so that it does not
+// outlive the process. The file is created in dir, or in the system's temporary directory if dir is
+// not writable.
 func scratch(dir string) (*os.File, error) {
 	f, err := os.CreateTemp(dir, SeriesIndexName+"-*")
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {

@@ -33,7 +33,7 @@ const (
 	testWriter = "ingester-zone-a-0"
 )
 
-// createBlock writes a real block of ten series and 1,200 samples and returns its folder.
+// createBlock writes a TSDB block with 10 series and 1,200 samples and returns its directory.
 func createBlock(t *testing.T) string {
 	t.Helper()
 	const seriesCount, sampleCount = 10, 120
@@ -51,7 +51,7 @@ func createBlock(t *testing.T) string {
 	return dir
 }
 
-// sample is a float.
+// sample is a float sample.
 type sample struct {
 	chunks.Sample
 
@@ -71,7 +71,8 @@ func blockID(t *testing.T, dir string) ulid.ULID {
 	return id
 }
 
-// requireUploaded checks that the bucket holds the block byte by byte, its series index, and nothing else.
+// requireUploaded asserts that the bucket holds exactly the block's files and its series index, and
+// that the chunks and index equal the local files.
 func requireUploaded(t *testing.T, bkt bucket.Bucket, dir string) {
 	t.Helper()
 	id := blockID(t, dir)
@@ -120,7 +121,8 @@ func TestUpload(t *testing.T) {
 	require.Empty(t, meta.unknown)
 }
 
-// TestUploadedBlockIsAStockBlock opens what lies in a filesystem bucket with the TSDB itself.
+// TestUploadedBlockOpensInPrometheus opens an uploaded block with the Prometheus TSDB, directly in
+// a filesystem bucket.
 func TestUploadedBlockIsAStockBlock(t *testing.T) {
 	dir, root := createBlock(t), t.TempDir()
 	bkt, err := bucket.NewFilesystem(root)
@@ -185,7 +187,7 @@ func TestUploadWithExternalLabels(t *testing.T) {
 	require.ErrorContains(t, err, "cluster:eu")
 }
 
-// methods returns how often each method was called after the first n operations.
+// countMethods returns the number of calls to each bucket method after the first n operations.
 func methods(b *faultbucket.Bucket, n int) map[string]int {
 	count := map[string]int{}
 	for _, op := range b.Ops()[n:] {
@@ -210,8 +212,8 @@ func TestUploadAgainOnlyVerifies(t *testing.T) {
 	require.Equal(t, first, again, "the answer is what is in the bucket")
 }
 
-// TestUploadFailsAnywhereAndIsRepeated fails the k-th operation, for all k and in every way, and uploads again. At no
-// moment may there be a meta.json without the rest.
+// TestUploadRetrySucceedsAfterAnyFailure injects each kind of fault into each bucket operation and
+// then retries the upload. meta.json must never exist without the other objects.
 func TestUploadFailsAnywhereAndIsRepeated(t *testing.T) {
 	dir := createBlock(t)
 	clean := faultbucket.New(bucket.NewInMemory(), nil)
@@ -224,7 +226,7 @@ func TestUploadFailsAnywhereAndIsRepeated(t *testing.T) {
 		faultbucket.Before:   errkind.Unavailable,
 		faultbucket.After:    errkind.Unavailable,
 		faultbucket.Stall:    errkind.Canceled,
-		faultbucket.Truncate: errkind.Unavailable, // the size gives it away
+		faultbucket.Truncate: errkind.Unavailable, // detected by the size check
 	} {
 		failures := 0
 		for k := range operations {
@@ -244,7 +246,8 @@ func TestUploadFailsAnywhereAndIsRepeated(t *testing.T) {
 	}
 }
 
-// uploadWithFault uploads with operation k failing. A call that stands still is cancelled.
+// uploadWithFault uploads a block and injects fault f into operation k. If the fault is a stall, it
+// cancels the upload.
 func uploadWithFault(t *testing.T, bkt *faultbucket.Bucket, dir string, k int, f faultbucket.Fault) error {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -262,7 +265,8 @@ func uploadWithFault(t *testing.T, bkt *faultbucket.Bucket, dir string, k int, f
 	return err
 }
 
-// metaLast fails the test when a meta.json is put before all else is there in full.
+// metaLast is a bucket that fails the test if meta.json is written before the block's other
+// objects.
 type metaLast struct {
 	bucket.Bucket
 
@@ -305,21 +309,21 @@ func TestUploadDoesNotReplaceACompleteBlock(t *testing.T) {
 	require.NoError(t, err)
 	index := buckettest.Get(t, bkt, Key(testTenant, blockID(t, dir), IndexName))
 
-	require.NoError(t, os.Truncate(filepath.Join(dir, IndexName), 100)) // a damaged disk
+	require.NoError(t, os.Truncate(filepath.Join(dir, IndexName), 100)) // Simulate disk corruption.
 	_, err = Upload(t.Context(), bkt, testTenant, dir, testWriter)
 	require.ErrorIs(t, err, ErrDiffers)
 	require.Equal(t, errkind.Corrupt, errkind.Of(err))
 	require.Equal(t, index, buckettest.Get(t, bkt, Key(testTenant, blockID(t, dir), IndexName)))
 
-	// Not even when its meta.json arrives in part.
+	// A truncated download of meta.json must not cause an overwrite either.
 	cut := faultbucket.New(bkt, faultbucket.On("Get", faultbucket.Truncate))
 	_, err = Upload(t.Context(), cut, testTenant, dir, testWriter)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), "%v", err)
 	require.Equal(t, index, buckettest.Get(t, bkt, Key(testTenant, blockID(t, dir), IndexName)))
 }
 
-// TestUploadBelievesNoFlippedMeta: what the manifest says of a block decides which queries read it, so a meta.json in the
-// bucket that says something else than ours is not passed on.
+// TestUploadDetectsBitFlipsInRemoteMeta checks that a corrupt meta.json in the bucket never yields
+// a wrong manifest entry. The entry determines which queries read the block.
 func TestUploadBelievesNoFlippedMeta(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	want, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
@@ -333,7 +337,7 @@ func TestUploadBelievesNoFlippedMeta(t *testing.T) {
 			buckettest.Put(t, bkt, key, string(flipped))
 			got, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 			if err == nil {
-				got.Writer, got.SizeBytes = want.Writer, want.SizeBytes // these decide nothing
+				got.Writer, got.SizeBytes = want.Writer, want.SizeBytes // These fields do not affect queries.
 				require.Equal(t, want, got, "byte %d of %s", i, flipped)
 			}
 		}

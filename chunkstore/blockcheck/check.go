@@ -1,7 +1,10 @@
-// Package blockcheck owns the deep check of a Prometheus TSDB block: every byte of its index and chunks is read, every
-// checksum compared, every sample decoded, and what one part says of another is held against it. It repairs nothing and
-// goes on after a fault, so that one run names them all; memory stays in bounds however large the block is. Read
-// docs/coverage.md next for what a changed byte cannot hide from, and package block for what a block consists of.
+// Package blockcheck verifies the integrity of a Prometheus TSDB block. Check reads every byte of
+// the index and chunks, verifies all checksums, decodes all samples, and cross-checks the block's
+// files. It continues after a fault so that one run reports all of them, and it repairs nothing.
+// Its memory use does not grow with the size of the block.
+//
+// TakeInventory compares a tenant's objects in the bucket with the tenant's manifest. Package block
+// defines the layout of a block.
 package blockcheck
 
 import (
@@ -21,41 +24,47 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Summary is what a check has seen of a block.
+// Summary holds the statistics that Check collected about a block.
 type Summary struct {
 	// Meta is nil when meta.json cannot be read.
 	Meta *block.Meta
-	// MetaBytes is the size of meta.json, Bytes that of all files.
+	// MetaBytes is the size of meta.json. Bytes is the total size of all files.
 	MetaBytes, Bytes int64
-	// Files are all files of the block's folder with their sizes; Others are those that no block needs.
+	// Files maps every file in the block directory to its size. ExtraFiles lists the files that are
+	// not part of the block format.
 	Files  map[string]int64
 	Others []string
 
-	// DirectoryBytes is the size of the series index's directory, 0 when there is none that can be read.
+	// DirectoryBytes is the size of the series index directory, or 0 if it is missing or
+	// unreadable.
 	DirectoryBytes int64
 
 	Series, Chunks, FloatSamples, HistogramSamples uint64
-	// MinTime and MaxTime are those of the samples, both inclusive; of a block without any, MinTime is above MaxTime.
+	// MinTime and MaxTime are the lowest and highest sample timestamps. If the block has no
+	// samples, MinTime is greater than MaxTime.
 	MinTime, MaxTime int64
-	// Sum adds up all chunks, see ChunkSum: blocks that have another sum do not hold the same.
+	// Sum is the sum of ChunkSum over all chunks. Blocks with different sums have different
+	// content.
 	Sum uint64
 
 	Faults int
 }
 
-// Samples is how many there are of all kinds.
+// Samples returns the total number of float and histogram samples.
 func (s *Summary) Samples() uint64 { return s.FloatSamples + s.HistogramSamples }
 
-// Options are the wishes of the caller. The zero value has none.
+// Options configures Check. The zero value selects a full check without progress reports.
 type Options struct {
-	// Read is told how many bytes of the block were read, as it goes on.
+	// Read, if not nil, is called repeatedly with the number of additional bytes read.
 	Read func(n int64)
-	// Shallow leaves out index and chunks: meta.json is checked, and the sizes that it names.
+	// Shallow skips the index and chunks. Only meta.json and the file sizes listed in it are
+	// checked.
 	Shallow bool
 }
 
-// ChunkSum is the summand of a chunk in Summary.Sum: series is the stable hash of its labels, times are those of the index, sum is
-// the checksum of its record.
+// ChunkSum returns a chunk's contribution to Summary.Sum. series is the stable hash of the series'
+// labels, mint and maxt are the chunk's time range in the index, and sum is the checksum of the
+// chunk's record.
 func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint64 {
 	h := mix(series)
 	h = mix(h ^ uint64(mint)) //nolint:gosec // bits
@@ -63,11 +72,12 @@ func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint6
 	return mix(h ^ samples<<32 ^ uint64(sum))
 }
 
-// Check reads a whole block and calls report for each fault, in the order in which they are met. A block that is damaged
-// is no error; one means that the source failed, or that ctx ended, and that the summary is not complete.
+// Check reads a whole block and calls report for each fault in the order found. Corruption is not
+// an error. Check returns an error only if src fails or ctx is canceled, and the summary is then
+// incomplete.
 //
-// At most about 60 MiB are held, however large the block is, and the directory of its series index. A series index that is
-// missing is no fault: a query that needs it has it built.
+// Check uses at most about 60 MiB plus the series index directory, regardless of the block's size.
+// A missing series index is not a fault, because queries rebuild it on demand.
 func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func(Fault)) (*Summary, error) {
 	sum := &Summary{MinTime: math.MaxInt64, MaxTime: math.MinInt64}
 	c := &check{ctx: ctx, src: src, id: id, report: report, sum: sum, all: pairSums{}, read: o.Read, shallow: o.Shallow}
@@ -80,6 +90,7 @@ func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func
 	return sum, nil
 }
 
+// checker holds the state of one Check call.
 type check struct {
 	ctx    context.Context //nolint:containedctx // lives as long as the call
 	src    Source
@@ -91,16 +102,17 @@ type check struct {
 
 	files map[string]int64
 	sum   *Summary
-	all   pairSums // of labels and series, as the series say
-	// seriesSums is what the series index has to say.
+	all   pairSums // (label, series) pairs from the series entries, for comparison with the postings
+	// seriesSums summarizes the TSDB index, for comparison with the series index.
 	seriesSums seriesSums
 
-	// noIndex is set when nothing can be said of what series there are, incomplete when a part of the index or chunks could
-	// not be read, so that counts cannot be right.
+	// noIndex is true if no series could be read from the index. incomplete is true if part of the
+	// index or chunks was unreadable, in which case the counts are unreliable.
 	noIndex, incomplete bool
-	named               bool // meta.json names the index, and its size
+	named               bool // true if meta.json lists the index with a size
 }
 
+// fault reports a fault in the named file. off is -1 if the fault concerns the whole file.
 func (c *check) fault(name string, off int64, series, format string, args ...any) {
 	c.sum.Faults++
 	c.report(Fault{File: name, Offset: off, Series: series, Text: fmt.Sprintf(format, args...)})
@@ -111,10 +123,12 @@ func (c *check) run() (err error) {
 		return err
 	}
 	c.sum.Files = c.files
+
 	segs := c.newSegments(c.list())
 	if err := c.meta(); err != nil || c.shallow {
 		return err
 	}
+
 	before := c.sum.Faults
 	if err := c.index(segs); err != nil {
 		return err
@@ -129,6 +143,8 @@ func (c *check) run() (err error) {
 	return nil
 }
 
+// classifyFiles adds the block's total size and extra files to the summary. It returns the highest
+// chunk segment number.
 func (c *check) list() (segments int) {
 	for name, size := range c.files {
 		c.sum.Bytes += size
@@ -141,19 +157,21 @@ func (c *check) list() (segments int) {
 	return segments
 }
 
-// meta checks meta.json and the sizes that it names.
+// checkMeta validates meta.json and compares the file sizes that it lists with the actual sizes.
 func (c *check) meta() error {
 	size, ok := c.files[block.MetaName]
 	if !ok {
 		c.fault(block.MetaName, -1, "", "it is missing: the block is not complete")
 		return nil
 	}
+
 	f := c.open(block.MetaName, size)
 	c.sum.MetaBytes = size
 	if size > block.MaxMetaBytes {
 		c.fault(block.MetaName, -1, "", "it has %d bytes, and should have less than %d", size, block.MaxMetaBytes)
 		return nil
 	}
+
 	data, err := f.At(0, size)
 	if err != nil {
 		return err
@@ -163,11 +181,13 @@ func (c *check) meta() error {
 		c.fault(block.MetaName, -1, "", "%v", err)
 		return nil
 	}
+
 	c.sum.Meta = m
 	c.ulids(data)
 	if m.Compaction.Level < 1 {
 		c.fault(block.MetaName, -1, "", "compaction level is %d; it counts from 1", m.Compaction.Level)
 	}
+
 	if m.Thanos == nil {
 		return nil
 	}
@@ -183,6 +203,7 @@ func (c *check) meta() error {
 			c.fault(want.Name, -1, "", "it has %d bytes; meta.json says %d", size, want.SizeBytes)
 		}
 	}
+
 	for name := range c.files {
 		_, segment := block.ParseSegmentName(name)
 		if len(named) > 0 && !named[name] && (segment || name == block.IndexName) {
@@ -192,7 +213,9 @@ func (c *check) meta() error {
 	return nil
 }
 
-// ulids checks how ULIDs are written: their decoder takes any letters, and what other programs make of them is not known.
+// checkULIDs checks that meta.json has the block's ULID and that all source ULIDs are in canonical
+// form. The ULID decoder accepts invalid characters, which other programs may interpret
+// differently.
 func (c *check) ulids(meta []byte) {
 	var text struct {
 		ULID       string
@@ -208,7 +231,8 @@ func (c *check) ulids(meta []byte) {
 	}
 }
 
-// counts compares meta.json with what was found. A part that could not be read has been reported as such.
+// checkCounts compares the statistics in meta.json with the counted values. It is skipped if part
+// of the block was unreadable, which has already been reported.
 func (c *check) counts() {
 	m := c.sum.Meta
 	if m == nil || c.incomplete {
@@ -220,10 +244,12 @@ func (c *check) counts() {
 			wrong = append(wrong, fmt.Sprintf("%d %s instead of %d", said, what, found))
 		}
 	}
+
 	compare("series", m.Stats.NumSeries, c.sum.Series)
 	compare("chunks", m.Stats.NumChunks, c.sum.Chunks)
 	compare("samples", m.Stats.NumSamples, c.sum.Samples())
-	if m.Stats.NumFloatSamples+m.Stats.NumHistogramSamples > 0 { // old releases did not count them
+	// Older Prometheus releases did not record these counts.
+	if m.Stats.NumFloatSamples+m.Stats.NumHistogramSamples > 0 {
 		compare("float samples", m.Stats.NumFloatSamples, c.sum.FloatSamples)
 		compare("histogram samples", m.Stats.NumHistogramSamples, c.sum.HistogramSamples)
 	}
@@ -232,7 +258,7 @@ func (c *check) counts() {
 	}
 }
 
-// Gather is Check with the faults in a slice, at most limit of them.
+// CollectFaults runs Check and returns up to limit faults as a slice.
 func Gather(ctx context.Context, src Source, id ulid.ULID, limit int) (faults []Fault, sum *Summary, err error) {
 	sum, err = Check(ctx, src, id, Options{}, func(f Fault) {
 		if len(faults) < limit {
@@ -242,19 +268,20 @@ func Gather(ctx context.Context, src Source, id ulid.ULID, limit int) (faults []
 	return faults, sum, err
 }
 
-// Fault is one thing that is wrong with a block.
+// Fault describes one problem found in a block.
 type Fault struct {
 	// File is the object's name relative to the block, such as chunks/000001.
 	File string `json:"file"`
-	// Offset is the byte in the file, -1 where the fault is the file's as a whole.
+	// Offset is the byte offset in the file, or -1 if the fault concerns the whole file.
 	Offset int64 `json:"offset"`
-	// Series names the series that suffers, empty where it is none or not known.
+	// Series holds the labels of the affected series. It is empty if no series is affected or the
+	// series is unknown.
 	Series string `json:"series,omitempty"`
-	// Text says what is wrong.
+	// Text describes the problem.
 	Text string `json:"text"`
 }
 
-// String writes the fault in one line.
+// String formats the fault as a single line.
 func (f Fault) String() string {
 	var b strings.Builder
 	b.WriteString(f.File)
@@ -267,15 +294,16 @@ func (f Fault) String() string {
 	return b.String() + ": " + f.Text
 }
 
-// Source is where a block lies. Both methods are called by one goroutine at a time.
+// Source provides access to the files of one block. Its methods are not called concurrently.
 type Source interface {
-	// List returns the sizes of the block's files by their names relative to the block, with slashes.
+	// List returns the size of each file, keyed by its slash-separated path relative to the block
+	// directory.
 	List(ctx context.Context) (map[string]int64, error)
-	// ReadAt fills p from byte off of a file. Fewer bytes than asked for are an error.
+	// ReadAt reads len(p) bytes at offset off of the named file into p. A short read is an error.
 	ReadAt(ctx context.Context, name string, p []byte, off int64) error
 }
 
-// InBucket is the block of a tenant in a bucket, read by ranges.
+// InBucket returns a Source that reads a tenant's block from a bucket with range requests.
 func InBucket(bkt bucket.Bucket, tenantID string, id ulid.ULID) Source {
 	return bucketSource{bkt, block.Prefix(tenantID, id)}
 }
@@ -294,7 +322,8 @@ func (s bucketSource) List(ctx context.Context) (map[string]int64, error) {
 	return files, err
 }
 
-// attempts is how often a range is asked for. Backends repeat requests that fail, but not a body that breaks off.
+// maxReadAttempts is the maximum number of attempts to read a range. Bucket backends retry failed
+// requests, but reading a response body can still fail.
 const attempts = 3
 
 func (s bucketSource) ReadAt(ctx context.Context, name string, p []byte, off int64) (err error) {
@@ -306,7 +335,7 @@ func (s bucketSource) ReadAt(ctx context.Context, name string, p []byte, off int
 	return err
 }
 
-// InDirectory is a block in a folder of the local disk.
+// InDirectory returns a Source that reads a block from a local directory.
 func InDirectory(dir string) Source { return directorySource(dir) }
 
 type directorySource string

@@ -28,7 +28,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestSoundBlocks: what Prometheus' own writers make has no fault, wherever it lies, and is counted right.
+// TestCheckAcceptsValidBlocks checks that blocks written by Prometheus have no faults and correct
+// counts, both in a bucket and on disk.
 func TestSoundBlocks(t *testing.T) {
 	for _, s := range []shape{
 		{series: 1, samples: 1, step: 1},
@@ -54,7 +55,8 @@ func TestSoundBlocks(t *testing.T) {
 	}
 }
 
-// TestSoundCompaction: a block that was compacted from overlapping ones, with several segments.
+// TestCheckAcceptsCompactedBlock checks a block with several segments that was compacted from
+// overlapping blocks.
 func TestSoundCompaction(t *testing.T) {
 	dir := t.TempDir()
 	dirs := []string{
@@ -87,14 +89,15 @@ func uploaded(t *testing.T, dir string) bucket.Bucket {
 	return bkt
 }
 
-// small is a block whose bytes can be changed one by one.
+// smallBlock returns a block that is small enough to corrupt byte by byte.
 func small(t testing.TB) (files, ulid.ULID) {
 	t.Helper()
 	bkt, id := upload(t, writeBlock(t, t.TempDir(), shape{series: 7, samples: 125, start: 1000, step: 15_000}))
 	return load(t, bkt, id), id
 }
 
-// TestEveryByte changes a bit of each byte of index and chunks: no change goes unnoticed.
+// TestCheckDetectsBitFlips checks that a flipped bit in the index, chunks or series index is always
+// reported.
 func TestEveryByte(t *testing.T) {
 	f, id := small(t)
 	require.Empty(t, f.check(t, id))
@@ -113,8 +116,9 @@ func TestEveryByte(t *testing.T) {
 	}
 }
 
-// TestEveryByteOfMeta: meta.json has no checksum. What the block itself or its entry in the manifest says as well cannot
-// be changed; the rest is listed in docs/coverage.md, and here.
+// TestCheckDetectsBitFlipsInMeta flips a bit in each byte of meta.json, which has no checksum. A
+// change must be detected if the block's data or its manifest entry holds the same information. The
+// regular expression lists the exceptions.
 func TestEveryByteOfMeta(t *testing.T) {
 	f, id := small(t)
 	meta, err := block.ParseMeta(f[block.MetaName])
@@ -137,7 +141,7 @@ func TestEveryByteOfMeta(t *testing.T) {
 	}
 }
 
-// TestTruncated cuts each file at every length.
+// TestCheckDetectsTruncatedFiles truncates, extends and deletes each file of a block.
 func TestTruncated(t *testing.T) {
 	f, id := small(t)
 	for name, data := range f {
@@ -145,7 +149,7 @@ func TestTruncated(t *testing.T) {
 		for n := 0; n < len(data); n += step {
 			c := f.clone()
 			c[name] = data[:n]
-			if name != block.MetaName || n < len(data)-1 { // its last byte ends the line
+			if name != block.MetaName || n < len(data)-1 { // The last byte of meta.json is only a newline.
 				require.NotEmpty(t, c.check(t, id), "%s of %d bytes", name, n)
 			}
 		}
@@ -166,7 +170,8 @@ func TestTruncated(t *testing.T) {
 	}
 }
 
-// TestGoesOn: faults at several places are all named, each with its place, and what is sound is not blamed.
+// TestCheckContinuesAfterFault checks that several faults are each reported with their location,
+// and that valid data is not reported.
 func TestGoesOn(t *testing.T) {
 	f, id := small(t)
 	chunk := f[block.SegmentName(1)]
@@ -182,7 +187,7 @@ func TestGoesOn(t *testing.T) {
 	require.Len(t, lines, 4)
 }
 
-// seriesOffsets returns where the series of an index begin.
+// seriesOffsets returns the offset of each series entry in the index.
 func seriesOffsets(t testing.TB, f files) (offsets []int64) {
 	t.Helper()
 	r, err := index.NewReader(slice(f[block.IndexName]), index.DecodePostingsRaw)
@@ -202,7 +207,7 @@ type slice []byte
 func (s slice) Len() int                    { return len(s) }
 func (s slice) Range(start, end int) []byte { return s[start:end] }
 
-// contents returns the table of contents of an index.
+// readTOC returns the table of contents of an index.
 func contents(t testing.TB, data []byte) blockreader.TOC {
 	t.Helper()
 	c := &check{report: func(f Fault) { t.Error(f) }, sum: &Summary{}}
@@ -214,7 +219,7 @@ func contents(t testing.TB, data []byte) blockreader.TOC {
 	return got
 }
 
-// TestLies changes a block in ways that keep all checksums right.
+// TestCheckDetectsInconsistencies modifies a block in ways that keep all checksums valid.
 func TestLies(t *testing.T) {
 	sound, id := small(t)
 	meta, err := block.ParseMeta(sound[block.MetaName])
@@ -288,7 +293,9 @@ func changeMeta(t *testing.T, f files, change func(m *block.Meta)) {
 	require.NoError(t, err)
 }
 
-// handmade is a block with one series, whose index says what it likes of the chunks.
+// singleSeriesBlock builds a block with one series and the given XOR chunks. metas receives the
+// chunk offsets and returns the min time, max time and reference to write to the index for each
+// chunk.
 func handmade(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byte) (files, ulid.ULID) {
 	t.Helper()
 	id := ulid.MustNew(1, ulid.DefaultEntropy())
@@ -312,7 +319,8 @@ func handmade(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byt
 	require.NoError(t, w.Close())
 	ix, err := os.ReadFile(filepath.Join(dir, "index"))
 	require.NoError(t, err)
-	// The writer refuses wrong chunks: the entry is put together here. The last section moves, and its place with it.
+	// The index writer rejects invalid chunk lists, so build the entry by hand. That shifts the
+	// later sections, so the table of contents must be updated too.
 	c := contents(t, ix)
 	at := blockreader.AlignUp(c.Series, blockreader.SeriesAlign)
 	body := []byte{1, 0, 1}
@@ -343,7 +351,7 @@ func handmade(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byt
 		binary.BigEndian.PutUint64(out[end+int64(i)*8:], uint64(v))
 	}
 	reseal(out, end, end+48)
-	// Offsets in the postings table move as well; they are small enough to be one byte.
+	// Shift the offsets in the postings table as well. Each fits into one byte.
 	table := c.PostingsTable + shift
 	for _, entry := range []string{"\x02\x00\x00", "\x02\x01a\x01b"} {
 		i := table + int64(strings.Index(string(out[table:]), entry)+len(entry))
@@ -355,7 +363,7 @@ func handmade(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byt
 	return files{block.IndexName: out, block.SegmentName(1): segment, block.MetaName: []byte(meta)}, id
 }
 
-// TestChunksOfASeries: what the index may say of the chunks of a series, and what not.
+// TestCheckValidatesChunkReferences covers valid and invalid chunk lists in a series entry.
 func TestChunksOfASeries(t *testing.T) {
 	early, late := xorChunk(t, sample{1, 1}, sample{5, 2}), xorChunk(t, sample{6, 1}, sample{9, 2})
 	right := func(refs []int64) [][4]int64 { return [][4]int64{{1, 5, refs[0]}, {6, 9, refs[1]}} }
@@ -420,7 +428,8 @@ func TestChunksOfASeries(t *testing.T) {
 	}
 }
 
-// TestBucketThatFails: that is no fault of the block.
+// TestBucketFailureIsNotReportedAsFault checks that a read failure is retried or returned as an
+// error, and never reported as a fault.
 func TestBucketThatFails(t *testing.T) {
 	inner, id := upload(t, writeBlock(t, t.TempDir(), shape{series: 5, samples: 5, step: 1000}))
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.Truncate} {
@@ -432,7 +441,7 @@ func TestBucketThatFails(t *testing.T) {
 			bkt := faultbucket.New(inner, faultbucket.At(n, fault))
 			faults, _, err := Gather(t.Context(), InBucket(bkt, tenantID, id), id, 10)
 			require.Empty(t, faults)
-			if n > 0 { // the listing is not repeated here
+			if n > 0 { // Operation 0 is the listing, which is not retried.
 				require.NoError(t, err, "one failure is got over")
 			}
 		}
@@ -443,7 +452,7 @@ func TestBucketThatFails(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// TestPagesAreBounded reads symbols all over a large table.
+// TestSymbolLookupAcrossPages reads random symbols from a table that spans several pages.
 func TestPagesAreBounded(t *testing.T) {
 	dir := writeBlock(t, t.TempDir(), shape{series: 2000, samples: 1, step: 1, pad: strings.Repeat("y", 500)})
 	f := load(t, uploaded(t, dir), ulid.MustParse(filepath.Base(dir)))
@@ -471,7 +480,7 @@ func TestPagesAreBounded(t *testing.T) {
 	require.Error(t, err)
 }
 
-// FuzzCheck: no bytes make the check panic, hang or blame the source.
+// FuzzCheck checks that corrupt data never makes Check panic, hang or return an error.
 func FuzzCheck(f *testing.F) {
 	sound, id := small(f)
 	f.Add(uint32(0), byte(0), uint32(5), byte(1), false)
@@ -490,7 +499,7 @@ func FuzzCheck(f *testing.F) {
 	})
 }
 
-// resealAll makes the checksums right again where sections still have a place.
+// resealAll recomputes the checksums of all index parts that can still be located.
 func resealAll(t *testing.T, f files) {
 	t.Helper()
 	data := f[block.IndexName]
@@ -514,5 +523,5 @@ func resealAll(t *testing.T, f files) {
 	}
 }
 
-// a reports whether the entry looks like one of the small block's series.
+// looksLikeSeries reports whether the n bytes at from resemble a series entry of smallBlock.
 func a(data []byte, from, n int64) bool { return n > 10 && data[from] == 3 }

@@ -14,10 +14,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// windowBytes is fetched at a time: large enough that the round trips of a store do not count, small beside memory.
+// windowBytes is the size of each sequential read. It is large enough to amortize object storage
+// latency and small enough to keep memory use low.
 const windowBytes = 4 << 20
 
-// counted tells of the bytes that are read, and ends with its context.
+// countingSource is a Source that reports the number of bytes read and fails once the context is
+// canceled.
 type counted struct {
 	Source
 
@@ -41,28 +43,31 @@ func (c *check) open(name string, size int64) *blockreader.File {
 	return blockreader.NewStream(c.ctx, src, windowBytes, nil, &blockreader.File{Name: name, Size: size}).Files[0]
 }
 
-// openUncounted returns a file that is read beside another that counts.
+// openUncounted is like open but does not report progress. It is used for a second reader of a file
+// whose bytes are counted elsewhere.
 func (c *check) openUncounted(name string, size int64) *blockreader.File {
 	src := counted{c.src, func(int64) {}}
 	return blockreader.NewStream(c.ctx, src, windowBytes, nil, &blockreader.File{Name: name, Size: size}).Files[0]
 }
 
-// index checks the index and, in step with its series, the chunks.
+// checkIndex checks the TSDB index. It checks the chunks of each series as it reads that series.
 func (c *check) index(segs *segments) error {
 	size, ok := c.files[block.IndexName]
 	if !ok {
 		c.noIndex, c.incomplete = true, true
-		if !c.named { // else it was said
+		if !c.named { // Otherwise, checkMeta has already reported the file.
 			c.fault(block.IndexName, -1, "", "it is missing")
 		}
 		return nil
 	}
+
 	f := c.openUncounted(block.IndexName, size)
 	t, ok, err := c.toc(f)
 	if err != nil || !ok {
 		c.noIndex, c.incomplete = true, true
 		return err
 	}
+
 	table, err := c.symbols(f, t)
 	if err != nil {
 		return err
@@ -70,6 +75,7 @@ func (c *check) index(segs *segments) error {
 	if table == nil {
 		c.incomplete = true
 	}
+
 	if err := c.series(c.open(block.IndexName, size), table, segs, t.Series, t.LabelIndices); err != nil {
 		return err
 	}
@@ -79,6 +85,7 @@ func (c *check) index(segs *segments) error {
 	if err := c.sections(f, "table of labels", t.LabelIndicesTable, t.PostingsTable); err != nil {
 		return err
 	}
+
 	said, ok, err := c.postings(f, c.open(block.IndexName, size), t)
 	if err == nil && ok && !c.incomplete {
 		c.compare(f, t, c.all, said)
@@ -86,12 +93,14 @@ func (c *check) index(segs *segments) error {
 	return err
 }
 
-// toc checks the first bytes of the index and reads its table of contents. ok is false when that cannot be relied on.
+// checkTOC checks the index header and reads the table of contents. ok is false if the table is
+// unusable.
 func (c *check) toc(f *blockreader.File) (t blockreader.TOC, ok bool, err error) {
 	t, err = f.TOC()
 	if err != nil {
 		return t, false, c.damaged(f, max(0, f.Size-blockreader.TOCBytes), "table of contents, without which nothing can be checked", err)
 	}
+
 	b, err := f.At(0, blockreader.HeaderBytes)
 	if err != nil {
 		return t, false, err
@@ -108,7 +117,8 @@ func (c *check) toc(f *blockreader.File) (t blockreader.TOC, ok bool, err error)
 	return t, true, nil
 }
 
-// damaged makes a fault of damage; any other error is the source's and ends the check.
+// reportCorruption reports err as a fault and returns nil if err describes corrupt data. It returns
+// any other error, which is a read failure that ends the check.
 func (c *check) damaged(f *blockreader.File, off int64, what string, err error) error {
 	var d blockreader.Damage
 	if !errors.As(err, &d) {
@@ -118,7 +128,7 @@ func (c *check) damaged(f *blockreader.File, off int64, what string, err error) 
 	return nil
 }
 
-// padding checks that the bytes [from, to) between two parts are fewer than align, and zero.
+// checkPadding checks that the gap [from, to) is shorter than align and contains only zeros.
 func (c *check) padding(f *blockreader.File, from, to, align int64) error {
 	if to-from >= align {
 		c.fault(f.Name, from, "", "%d bytes belong to nothing", to-from)
@@ -134,8 +144,8 @@ func (c *check) padding(f *blockreader.File, from, to, align int64) error {
 	return err
 }
 
-// sections checks that [from, to) is filled with sections, aligned to four bytes. Indexes of old releases have such of
-// label values, which nothing reads any more.
+// checkSections checks that [from, to) consists of 4-byte aligned sections with valid checksums.
+// Older Prometheus releases wrote label indices in such sections, which are no longer read.
 func (c *check) sections(f *blockreader.File, what string, from, to int64) error {
 	for from < to {
 		at := min(to, blockreader.AlignUp(from, 4))
@@ -156,11 +166,12 @@ func (c *check) sections(f *blockreader.File, what string, from, to int64) error
 
 func describe(name, value string) string { return fmt.Sprintf("%s=%q", name, value) }
 
-// pairSums adds up (label, series) pairs without keeping them: two collections that differ have, but for a chance of one
-// in 2^64, different sums. The series of a block and its postings have to say the same.
+// pairSums holds an order-independent checksum of (label, series) pairs for each label name. It
+// lets the series entries be compared with the postings without storing the pairs. Different sets
+// have equal sums with a probability of 2^-64.
 type pairSums map[string]*pairSum
 
-// pairSum is what is known of the pairs of one label name.
+// pairSum is the count and hash sum of the (label, series) pairs of one label name.
 type pairSum struct{ count, sum uint64 }
 
 func (p pairSums) add(name string, pair, ref uint64) {
@@ -173,8 +184,8 @@ func (p pairSums) add(name string, pair, ref uint64) {
 	t.sum += mix(pair ^ mix(ref))
 }
 
-// mix scatters the bits of a number, so that sums of it are as good as sums of random numbers (the finalizer of
-// splitmix64).
+// mix is the splitmix64 finalizer. It scrambles the bits of x so that sums of its results behave
+// like sums of random numbers.
 func mix(x uint64) uint64 {
 	x += 0x9e3779b97f4a7c15
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
@@ -182,6 +193,7 @@ func mix(x uint64) uint64 {
 	return x ^ x>>31
 }
 
+// comparePostings reports each label name whose postings disagree with the series entries.
 func (c *check) compare(f *blockreader.File, t blockreader.TOC, series, postings pairSums) {
 	for _, name := range differing(series, postings) {
 		if name == "" {
@@ -192,7 +204,7 @@ func (c *check) compare(f *blockreader.File, t blockreader.TOC, series, postings
 	}
 }
 
-// differing returns the names that have not the same sum in both, in order.
+// differingNames returns the sorted names whose sums differ between a and b.
 func differing(a, b pairSums) (names []string) {
 	for name, t := range a {
 		if o := b[name]; o == nil || *o != *t {
@@ -208,13 +220,14 @@ func differing(a, b pairSums) (names []string) {
 	return names
 }
 
-// postings checks the table of postings and all lists that it names, and returns what they say. ok is false when it could
-// not be read to its end.
+// checkPostings checks the postings offset table and every postings list, and returns the sums of
+// their (label, series) pairs. ok is false if the table could not be read completely.
 func (c *check) postings(f, lists *blockreader.File, t blockreader.TOC) (said pairSums, ok bool, err error) {
 	table, err := f.Section(t.PostingsTable, t.End)
 	if err != nil {
 		return nil, false, c.damaged(f, t.PostingsTable, "postings table", err)
 	}
+
 	w := &postingsWalk{c: c, f: f, table: table, lists: lists, at: t.Postings, end: t.LabelIndicesTable, said: pairSums{}}
 	count, err := table.Uint32()
 	for range count {
@@ -222,6 +235,7 @@ func (c *check) postings(f, lists *blockreader.File, t blockreader.TOC) (said pa
 			err = w.next()
 		}
 	}
+
 	if err != nil {
 		return nil, false, c.damaged(f, table.Off, "an entry of the postings table, behind which nothing can be checked", err)
 	}
@@ -239,20 +253,22 @@ func (c *check) postings(f, lists *blockreader.File, t blockreader.TOC) (said pa
 	return w.said, true, c.padding(lists, w.at, w.end, 4)
 }
 
-// postingsWalk goes over the postings table and, beside it, over the lists, which lie in the same order.
+// postingsWalk iterates over the postings offset table and the postings lists together. Both are
+// stored in the same order.
 type postingsWalk struct {
 	c       *check
 	f       *blockreader.File
 	table   *blockreader.Section
 	lists   *blockreader.File
-	at, end int64 // in the lists
+	at, end int64 // current and end offsets in the postings lists
 	said    pairSums
 
 	hasPrevious bool
-	name, value string // of the entry before
+	name, value string // label of the previous entry
 }
 
-// next checks one entry and its list. A Damage is that of the table.
+// next checks the next table entry and its postings list. A returned blockreader.CorruptionError
+// refers to the table, not the list.
 func (w *postingsWalk) next() error {
 	off := w.table.Off
 	keys, err := w.table.Uvarint()
@@ -272,6 +288,7 @@ func (w *postingsWalk) next() error {
 	if err != nil {
 		return err
 	}
+
 	if keys != 2 {
 		w.c.fault(w.f.Name, off, "", "an entry of the postings table has %d keys instead of 2", keys)
 	}
@@ -282,7 +299,8 @@ func (w *postingsWalk) next() error {
 	return w.list(off, int64(listOff)) //nolint:gosec // compared with where the list has to be
 }
 
-// list checks the list at a place in the file, which the entry at off of the table names.
+// checkList checks the postings list at file offset at. off is the offset of the table entry that
+// refers to the list.
 func (w *postingsWalk) list(off, at int64) error {
 	label := describe(w.name, w.value)
 	if want := blockreader.AlignUp(w.at, 4); at != want || at > w.end {
@@ -293,6 +311,7 @@ func (w *postingsWalk) list(off, at int64) error {
 	if at < 0 || at > w.end {
 		return nil
 	}
+
 	s, err := w.lists.Section(at, w.end)
 	if err != nil {
 		return w.c.damaged(w.lists, at, "postings of "+label, err)
@@ -304,6 +323,8 @@ func (w *postingsWalk) list(off, at int64) error {
 	return nil
 }
 
+// checkRefs checks the length and order of the series references in one postings list and adds them
+// to w.sums.
 func (w *postingsWalk) refs(s *blockreader.Section, label string) error {
 	at := s.Off
 	n, err := s.Uint32()
@@ -314,6 +335,7 @@ func (w *postingsWalk) refs(s *blockreader.Section, label string) error {
 		w.c.fault(w.lists.Name, at, "", "postings of %s are %d in %d bytes", label, n, s.End-at)
 		return s.Close()
 	}
+
 	pair, previous, unordered := pairHash(w.name, w.value), int64(-1), false
 	for s.Off < s.End {
 		piece, err := s.Bytes(min(windowBytes, s.End-s.Off))

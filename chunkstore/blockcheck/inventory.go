@@ -16,32 +16,36 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Inventory is what the bucket holds of a tenant beside what its manifest says.
+// Inventory pairs a tenant's manifest with a listing of the tenant's objects in the bucket.
 type Inventory struct {
 	Manifest *manifest.Manifest
-	// Blocks are the objects by block, those included that the manifest does not list.
+	// Blocks groups the objects by block. It includes blocks that the manifest does not list.
 	Blocks map[ulid.ULID]*Objects
-	// Others are objects that are neither of a block nor of the manifest, sorted by key.
+	// OtherObjects holds the objects that belong to neither a block nor the manifest, sorted by
+	// key.
 	Others []bucket.Object
 }
 
-// Objects are those of one block.
+// Objects summarizes the objects of one block in the bucket.
 type Objects struct {
 	Files map[string]int64 // sizes by name
 	Bytes int64
-	// Newest is when the object that was written last was written, by the store's clock.
+	// Newest is the latest modification time of the block's objects, according to the object
+	// store's clock.
 	Newest time.Time
 }
 
-// Manifests is where manifests come from: manifest.Owner.
+// Manifests loads the current manifest of a tenant. It is implemented by manifest.Owner.
 type Manifests interface {
 	Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error)
 }
 
-// TakeInventory lists all objects of a tenant, and then reads its manifest: a block that the manifest lists was complete before,
-// so that one without objects is one that misses them, or that went away in between. The caller asks again for those.
+// TakeInventory lists all objects of a tenant and then reads the tenant's manifest. The two steps
+// are not atomic. If a block in the manifest has no objects in the listing, it is either lost or
+// was changed concurrently, so the caller must check it again.
 //
-// A manifest that cannot be read is an error of kind Corrupt; the inventory is there nevertheless, with an empty manifest.
+// If the manifest is corrupt, TakeInventory returns an errkind.Corrupt error together with an
+// inventory that has an empty manifest.
 func TakeInventory(ctx context.Context, bkt bucket.Bucket, manifests Manifests, tenantID string) (*Inventory, error) {
 	inv := &Inventory{Blocks: map[ulid.ULID]*Objects{}}
 	err := bkt.List(ctx, tenantID+"/", true, func(o bucket.Object) error {
@@ -51,6 +55,7 @@ func TakeInventory(ctx context.Context, bkt bucket.Bucket, manifests Manifests, 
 	if err != nil {
 		return nil, fmt.Errorf("list objects of tenant %s: %w", tenantID, err)
 	}
+
 	if inv.Manifest, err = manifests.Refresh(ctx, tenantID); errkind.Of(err) == errkind.Corrupt {
 		inv.Manifest = &manifest.Manifest{Tenant: tenantID}
 		return inv, err
@@ -81,8 +86,9 @@ func (inv *Inventory) add(tenantID string, o bucket.Object) {
 	}
 }
 
-// Unlisted returns the blocks that have objects and are not in the manifest, in their order of time: blocks that are
-// being uploaded, that were removed, or that another program has written.
+// Unlisted returns the blocks that have objects in the bucket but are not in the manifest, sorted
+// by ULID. Such blocks are still being uploaded, were removed from the manifest, or were written by
+// another program.
 func (inv *Inventory) Unlisted() (ids []ulid.ULID) {
 	for id := range inv.Blocks {
 		if _, listed := inv.Manifest.Find(id); !listed {
@@ -93,29 +99,35 @@ func (inv *Inventory) Unlisted() (ids []ulid.ULID) {
 	return ids
 }
 
-// Removed reports whether the manifest remembers that a block was removed.
+// Removed reports whether the manifest records the block as removed.
 func (inv *Inventory) Removed(id ulid.ULID) bool {
 	return slices.ContainsFunc(inv.Manifest.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == id })
 }
 
-// Uncovered is a block in the bucket that is in no manifest, and of whose samples some are in no block that is.
+// Uncovered describes a block that is in the bucket but not in the manifest, and that holds samples
+// that no block in the manifest contains.
 type Uncovered struct {
 	Block ulid.ULID `json:"block"`
-	// Removed is set when the manifest remembers that the block left: its samples should have stayed.
+	// Removed is true if the manifest records the block as removed, although its samples were meant
+	// to be kept.
 	Removed bool `json:"removed"`
-	// Sources are those of the block's sources that no listed block has.
+	// Sources lists the block's source blocks that no block in the manifest covers.
 	Sources []ulid.ULID `json:"sources"`
-	// Newest is when the block's youngest object was written, by the store's clock. A young block may be on its way into
-	// the manifest.
+	// Newest is the latest modification time of the block's objects, according to the object
+	// store's clock. A recently written block may be about to be added to the manifest.
 	Newest time.Time `json:"newest"`
-	// Fault is set instead of Sources when meta.json cannot be read, so that nobody knows.
+	// Fault is set instead of Sources if meta.json is corrupt, in which case the coverage is
+	// unknown.
 	Fault string `json:"fault,omitempty"`
 }
 
-// Uncovered accounts for the samples of all blocks that lie in the bucket and are not listed, by the sources that their
-// meta.json names: each has to be in a listed block or to be gone on purpose. It returns those of which that is not so, in
-// the order of time. Blocks without meta.json, and those that Thanos has thinned out, hold nothing that counts. It costs
-// a read of each unlisted block's meta.json. An error is one of the bucket.
+// Uncovered returns the blocks outside of the manifest that hold samples missing from it, sorted by
+// ULID. A block is covered if each source in its meta.json is either part of a block in the
+// manifest or was deleted intentionally. Blocks without meta.json and downsampled Thanos blocks are
+// ignored.
+//
+// Uncovered reads the meta.json of each unlisted block. It returns an error only if the bucket
+// fails.
 func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID string) ([]Uncovered, error) {
 	covered, dropped := inv.covered()
 	var found []Uncovered
@@ -124,6 +136,7 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 		if _, gone := dropped[id]; gone {
 			continue
 		}
+
 		m, err := block.FetchMeta(ctx, bkt, tenantID, id)
 		switch {
 		case errors.Is(err, block.ErrNoMeta):
@@ -137,6 +150,7 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 		case m.Thanos != nil && m.Thanos.Downsample.Resolution > 0:
 			continue
 		}
+
 		b := m.ManifestBlock(0)
 		for _, source := range b.Sources {
 			if _, gone := dropped[source]; !gone && !covered.HoldsPart(source, b.Shard) {
@@ -150,7 +164,8 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 	return found, nil
 }
 
-// covered returns what listed blocks have, and which sources were to go with their samples.
+// covered returns the sources that the manifest's blocks contain, and the blocks whose samples were
+// deleted intentionally.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
 	covered, dropped = manifest.Coverage{}, map[ulid.ULID]struct{}{}
 	for i := range inv.Manifest.Blocks {
@@ -164,8 +179,9 @@ func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULI
 	return covered, dropped
 }
 
-// DuplicateSources returns the sources that more than one listed block of the same shard has, in order. That does no harm to
-// queries, which show equal samples once, and costs space until the blocks are merged.
+// DuplicateSources returns the sorted source ULIDs that occur in more than one manifest block of
+// the same shard. Duplicates do not affect query results, because queries deduplicate samples. They
+// only use extra space until the blocks are compacted.
 func DuplicateSources(m *manifest.Manifest) []ulid.ULID {
 	type part struct {
 		source ulid.ULID
@@ -185,7 +201,8 @@ func DuplicateSources(m *manifest.Manifest) []ulid.ULID {
 	return slices.Compact(found)
 }
 
-// CompareEntry returns where the manifest's entry of a block and its meta.json, of that many bytes, say different things.
+// CompareEntry returns a fault for each field in which a block's meta.json and its manifest entry
+// differ. metaBytes is the size of meta.json.
 func CompareEntry(m *block.Meta, metaBytes int64, entry manifest.Block) (faults []Fault) {
 	own := m.ManifestBlock(metaBytes)
 	compare := func(what string, meta, listed any) {

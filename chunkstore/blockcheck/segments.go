@@ -12,24 +12,26 @@ import (
 
 const chunksVersion = 1
 
-// segments walks over the files of chunks in step with the series of the index: both have the chunks in one order, so that
-// each is read once, forwards, and what lies between two chunks is seen to belong to nobody.
+// segmentWalk checks a block's chunk segment files in step with the series of the index. The index
+// and the segments store chunks in the same order. Each segment is therefore read once,
+// sequentially, and any gap between two chunks is unreferenced data.
 type segments struct {
 	c     *check
-	files []*blockreader.File // those that are missing in between have no bytes
+	files []*blockreader.File // a missing segment has size 0
 
-	current   int               // the segment that is being read, counted from 1; 0 before the first
-	f         *blockreader.File // nil when it is missing or no segment
-	pos       int64             // up to where the current one has been checked
-	badLength bool              // the chunk before pos has no length that can be believed
+	current   int               // 1-based number of the current segment; 0 before the first
+	f         *blockreader.File // current segment; nil if it is missing or has no readable header
+	pos       int64             // offset up to which the current segment has been checked
+	badLength bool              // true if the length of the chunk before pos is unreliable
 
-	// seen is of the chunk that was expected last; no samples when it could not be decoded.
+	// seen describes the chunk most recently passed to expect. samples is 0 if that chunk could not
+	// be decoded.
 	seen struct {
 		samples uint64
 		sum     uint32
 	}
 
-	missing map[int]bool // segments that the index refers to and that are not there
+	missing map[int]bool // segments that the index refers to but that do not exist
 }
 
 func (c *check) newSegments(count int) *segments {
@@ -42,10 +44,12 @@ func (c *check) newSegments(count int) *segments {
 	return s
 }
 
-// expect checks the chunk that the index names next, and returns where its record ends, 0 when that is not known.
+// expect checks the next chunk that the index refers to. It returns the end offset of the chunk's
+// record, or 0 if that is unknown.
 func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64, err error) {
 	s.c.sum.Chunks++
 	s.seen.samples = 0
+
 	if m.Segment < s.current || m.Segment == s.current && m.Offset < s.pos && !s.badLength {
 		s.c.fault(block.IndexName, -1, series(), "its chunk at %d of %s comes after a chunk that lies behind it or overlaps it",
 			m.Offset, block.SegmentName(m.Segment))
@@ -54,14 +58,16 @@ func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64,
 		}
 		return 0, err
 	}
+
 	for s.current < m.Segment {
 		if err := s.nextSegment(m.Segment); err != nil {
 			return 0, err
 		}
 	}
 	if s.f == nil {
-		return 0, nil // said when it was opened
+		return 0, nil // The segment was reported when it was opened.
 	}
+
 	if err := s.unclaimed(m.Offset); err != nil {
 		return 0, err
 	}
@@ -71,7 +77,8 @@ func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64,
 	return end, err
 }
 
-// nextSegment ends the current segment and goes to the next one; wanted is the one that the index refers to.
+// nextSegment finishes the current segment and advances to the next. wanted is the segment number
+// that the index refers to.
 func (s *segments) nextSegment(wanted int) error {
 	if err := s.finish(); err != nil {
 		return err
@@ -80,6 +87,7 @@ func (s *segments) nextSegment(wanted int) error {
 		s.current++
 		return s.open()
 	}
+
 	if !s.missing[wanted] {
 		s.missing[wanted] = true
 		s.c.incomplete = true
@@ -89,6 +97,7 @@ func (s *segments) nextSegment(wanted int) error {
 	return nil
 }
 
+// open opens the current segment and checks its header.
 func (s *segments) open() error {
 	s.f, s.pos, s.badLength = nil, 0, false
 	f := s.files[s.current-1]
@@ -97,6 +106,7 @@ func (s *segments) open() error {
 		s.c.fault(f.Name, -1, "", "it is missing, and later ones are there")
 		return nil
 	}
+
 	b, err := f.At(0, chunks.SegmentHeaderSize)
 	if err != nil {
 		s.c.incomplete = true
@@ -111,6 +121,7 @@ func (s *segments) open() error {
 	if b[5] != 0 || b[6] != 0 || b[7] != 0 {
 		s.c.fault(f.Name, 5, "", "a byte that fills up is not zero")
 	}
+
 	s.f, s.pos = f, chunks.SegmentHeaderSize
 	return nil
 }
@@ -122,7 +133,8 @@ func (s *segments) finish() error {
 	return s.unclaimed(s.f.Size)
 }
 
-// finishAll checks all that the series did not refer to, up to the last segment.
+// finishAll checks the remaining data, which no series refers to, up to the end of the last
+// segment.
 func (s *segments) finishAll() error {
 	err := s.finish()
 	for err == nil && s.current < len(s.files) {
@@ -134,15 +146,16 @@ func (s *segments) finishAll() error {
 	return err
 }
 
-// unclaimed checks [pos, to) of the current segment, where the series have no chunk. When the index is fit to tell, there
-// should be nothing.
+// checkUnreferenced checks the range [s.pos, to) of the current segment, which no series refers to.
+// If the index is readable, the range must be empty.
 func (s *segments) unclaimed(to int64) error {
 	from, n := s.pos, 0
 	s.pos = max(s.pos, min(to, s.f.Size))
 	if s.badLength {
 		s.badLength = false
-		return nil // the end of a chunk whose length is damaged
+		return nil // These bytes are the rest of a corrupt chunk.
 	}
+
 	for at := from; at < s.pos; {
 		end, err := s.chunk(s.f, blockreader.Chunk{Segment: s.current, Offset: at, MinTime: minTime, MaxTime: maxTime}, nil)
 		if err != nil {
@@ -160,14 +173,14 @@ func (s *segments) unclaimed(to int64) error {
 	return nil
 }
 
-// The widest range: of a chunk that nobody has said anything about.
+// minTime and maxTime form the time range that is assumed for a chunk without an index entry.
 const (
 	minTime = -1 << 63
 	maxTime = 1<<63 - 1
 )
 
-// chunk checks one chunk of a file and returns where it ends, or 0 when its length cannot be believed. Without a series
-// only its checksum and its samples are checked, and they do not count.
+// checkChunk checks one chunk record and returns its end offset, or 0 if its length is unreliable.
+// series is nil for an unreferenced chunk, whose samples are checked but not counted.
 func (s *segments) chunk(f *blockreader.File, m blockreader.Chunk, series func() string) (end int64, err error) {
 	fault := func(format string, args ...any) {
 		s.c.incomplete = true
@@ -177,6 +190,7 @@ func (s *segments) chunk(f *blockreader.File, m blockreader.Chunk, series func()
 		}
 		s.c.fault(f.Name, m.Offset, name, format, args...)
 	}
+
 	r, err := f.Record(m.Offset)
 	if err == nil && !r.Intact() {
 		err = blockreader.ErrChecksum
@@ -193,6 +207,7 @@ func (s *segments) chunk(f *blockreader.File, m blockreader.Chunk, series func()
 	case err != nil:
 		return 0, err
 	}
+
 	found, err := r.Samples()
 	if err != nil {
 		fault("%v", err)
@@ -203,7 +218,8 @@ func (s *segments) chunk(f *blockreader.File, m blockreader.Chunk, series func()
 	return m.Offset + int64(len(r.All)), nil
 }
 
-// checkSamples compares the samples of a chunk with what index and meta.json say of them.
+// checkSamples compares a chunk's samples with the time ranges in the index and in meta.json. If
+// counts is true, it adds the samples to the summary.
 func (s *segments) checkSamples(found blockreader.Samples, m blockreader.Chunk, counts bool, fault func(string, ...any)) {
 	sum := s.c.sum
 	if found.Count() == 0 {

@@ -15,13 +15,14 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// maxShown is how much of a series' labels a fault shows.
+// maxLabelsBytes is the length to which the labels of a series are truncated in a Fault.
 const maxShown = 500
 
+// seriesWalk holds the state for checking the series entries of an index in order.
 type seriesWalk struct {
 	c        *check
 	f        *blockreader.File
-	symbols  *symbols // nil when they cannot be used
+	symbols  *symbols // nil if the symbol table is unusable
 	segments *segments
 
 	previous    labels.Labels
@@ -30,7 +31,7 @@ type seriesWalk struct {
 	chunks      []blockreader.Chunk
 }
 
-// series walks over [from, to).
+// checkAllSeries checks the series entries in the range [from, to) of the index.
 func (c *check) series(f *blockreader.File, table *symbols, segs *segments, from, to int64) error {
 	w := &seriesWalk{c: c, f: f, symbols: table, segments: segs}
 	for off := from; off < to; {
@@ -50,7 +51,7 @@ func (c *check) series(f *blockreader.File, table *symbols, segs *segments, from
 	return nil
 }
 
-// checkSeries checks the series at off and returns where what follows it begins.
+// checkSeries checks the series entry at off and returns the offset at which to continue.
 func (w *seriesWalk) checkSeries(off, limit int64) (end int64, err error) {
 	content, end, err := w.f.Series(off, limit)
 	var d blockreader.Damage
@@ -63,11 +64,11 @@ func (w *seriesWalk) checkSeries(off, limit int64) (end int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	// Reading symbols and chunks leaves the window as it is: they have files of their own.
+	// content stays valid, because symbols and chunks are read through separate streams.
 	return end, w.content(off, content)
 }
 
-// content checks what an intact entry says.
+// checkEntry checks the labels and chunks of a series entry whose checksum is valid.
 func (w *seriesWalk) content(off int64, b []byte) error {
 	w.c.sum.Series++
 	d := blockreader.Cursor{B: b}
@@ -75,6 +76,7 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 	if err != nil {
 		return err
 	}
+
 	var ok bool
 	if w.chunks, ok = d.Chunks(w.chunks[:0]); !ok || len(d.B) > 0 {
 		w.c.incomplete = true
@@ -84,12 +86,14 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 	if len(w.chunks) == 0 {
 		w.c.fault(w.f.Name, off, name(), "it has no chunks")
 	}
+
 	hash := uint64(0)
 	if w.hasPrevious {
 		hash = labels.StableHash(w.previous)
 		w.c.seriesSums.begin(w.previous)
 		defer func() { w.c.seriesSums.end(w.previous.Get(labels.MetricName)) }()
 	}
+
 	for i, m := range w.chunks {
 		if i > 0 && m.MinTime <= w.chunks[i-1].MaxTime && w.c.merged() {
 			w.c.fault(w.f.Name, off, name(), "its chunk from %d to %d does not follow the one from %d to %d",
@@ -98,6 +102,7 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 		if m.MaxTime < m.MinTime {
 			w.c.fault(w.f.Name, off, name(), "its chunk has the range from %d to %d", m.MinTime, m.MaxTime)
 		}
+
 		end, err := w.segments.expect(m, name)
 		if err != nil {
 			return err
@@ -110,8 +115,9 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 	return nil
 }
 
-// merged reports whether a merge of ours wrote the block: then chunks of a series follow one another. Others wrote them in any
-// order, and overlapping; queries and merges take them as they are.
+// fromCompactor reports whether Duramen's compactor wrote the block, in which case the chunks of
+// each series must be ordered and must not overlap. Blocks from other writers may have unordered or
+// overlapping chunks, which queries and compactions accept.
 func (c *check) merged() bool {
 	if c.sum.Meta == nil {
 		return false
@@ -120,17 +126,19 @@ func (c *check) merged() bool {
 	return b.FromCompactor()
 }
 
-// labels checks the labels of the series at off and returns how to name it. The only errors are the source's.
+// checkLabels checks the labels of the series at off. It returns a function that formats the labels
+// for fault reports. It returns an error only if a read fails.
 func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() string, err error) {
 	ref := uint64(off / blockreader.SeriesAlign)
 	w.c.all.add("", pairHash("", ""), ref)
 	w.builder.Reset()
+
 	var before []byte
 	sane := true
 	for range d.Uvarint() {
 		n, v := d.Uvarint(), d.Uvarint()
 		if d.Err != nil {
-			break // said by the caller
+			break // The caller reports the error.
 		}
 		if w.symbols == nil {
 			sane = false
@@ -145,6 +153,7 @@ func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() strin
 		if err != nil {
 			return nil, err
 		}
+
 		if len(before) > 0 && bytes.Compare(before, []byte(label)) >= 0 {
 			w.c.fault(w.f.Name, off, "", "label %s does not follow %q in order", describe(label, value), before)
 			sane = false
@@ -157,10 +166,12 @@ func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() strin
 		w.builder.Add(label, value)
 		w.c.all.add(label, pairHash(label, value), ref)
 	}
+
 	if !sane || d.Err != nil {
-		w.hasPrevious = false // nothing to compare the next one with
+		w.hasPrevious = false // The order of the next series cannot be checked.
 		return func() string { return "" }, nil
 	}
+
 	lset := w.builder.Labels()
 	name = func() string { return shown(lset) }
 	if lset.IsEmpty() {
@@ -173,7 +184,7 @@ func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() strin
 	return name, nil
 }
 
-// errSymbol means that a series refers to a symbol that is not there.
+// errSymbol indicates that a series refers to a symbol that is not in the symbol table.
 var errSymbol = errors.New("of a symbol that does not exist")
 
 func (w *seriesWalk) pair(n, v uint64) (name, value string, err error) {
@@ -190,7 +201,7 @@ func (w *seriesWalk) pair(n, v uint64) (name, value string, err error) {
 func pairHash(name, value string) uint64 {
 	var d xxhash.Digest
 	d.Reset()
-	_, _ = d.WriteString(name) // a hash takes everything
+	_, _ = d.WriteString(name) // Writes to a hash never fail.
 	_, _ = d.Write([]byte{0xff})
 	_, _ = d.WriteString(value)
 	return d.Sum64()
@@ -205,27 +216,31 @@ func shown(lset labels.Labels) string {
 }
 
 const (
-	// pageBytes and maxPages bound what is held of the symbols to 24 MiB of text. Most blocks have fewer.
+	// pageBytes and maxPages limit the symbol cache to 24 MiB of text. The symbols of most blocks
+	// fit completely.
 	pageBytes = 128 << 10
 	maxPages  = 192
 )
 
-// symbols finds the strings of an index by their numbers.
+// symbols looks up the strings of an index's symbol table by number. It reads and caches the table
+// in pages.
 type symbols struct {
 	c     *check
 	f     *blockreader.File
-	end   int64 // of the strings in the file
+	end   int64 // file offset at which the symbol strings end
 	count uint64
 	pages []page
-	held  map[int][]string // the symbols of pages that were read lately
+	held  map[int][]string // cached symbols by page number
 }
 
+// page locates a run of consecutive symbols in the index file.
 type page struct {
-	first uint64 // symbol
-	off   int64  // where that begins
+	first uint64 // number of the first symbol
+	off   int64  // file offset of the first symbol
 }
 
-// symbols checks the table of symbols, and returns nil when it cannot be used.
+// checkSymbols checks the symbol table and returns a reader for it, or nil if the table is
+// unusable.
 func (c *check) symbols(f *blockreader.File, t blockreader.TOC) (*symbols, error) {
 	table := &symbols{c: c, f: f, held: map[int][]string{}}
 	at, err := table.scan(t)
@@ -235,7 +250,8 @@ func (c *check) symbols(f *blockreader.File, t blockreader.TOC) (*symbols, error
 	return table, nil
 }
 
-// scan reads the table once, and returns where an error is.
+// scan validates the symbol table and records its page boundaries. On failure, it returns the
+// offset of the error.
 func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 	c, f := s.c, s.f
 	section, err := f.Section(t.Symbols, t.Series)
@@ -247,6 +263,7 @@ func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 		return t.Symbols, err
 	}
 	s.count, s.end = uint64(count), section.End
+
 	var previous []byte
 	for n := range s.count {
 		off := section.Off
@@ -265,10 +282,11 @@ func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 		}
 		previous = append(previous[:0], text...)
 	}
+
 	if section.Off != section.End {
 		c.fault(f.Name, section.Off, "", "%d bytes follow the last symbol", section.End-section.Off)
 	}
-	// With another checksum the strings can be read, with care.
+	// Report a checksum mismatch but keep the table, because its strings are still readable.
 	if err := section.Close(); err != nil {
 		if err := c.damaged(f, t.Symbols, "symbols", err); err != nil {
 			return t.Symbols, err
@@ -285,6 +303,7 @@ func (s *symbols) get(number uint64) (string, error) {
 	if !begins {
 		i--
 	}
+
 	texts, ok := s.held[i]
 	if !ok {
 		var err error
@@ -304,15 +323,17 @@ func (s *symbols) read(i int) ([]string, error) {
 	if i+1 < len(s.pages) {
 		next = s.pages[i+1]
 	}
+
 	data := make([]byte, next.off-s.pages[i].off)
 	if err := s.c.src.ReadAt(s.c.ctx, s.f.Name, data, s.pages[i].off); err != nil {
 		return nil, err
 	}
+
 	texts := make([]string, next.first-s.pages[i].first)
 	for k := range texts {
 		n, used := binary.Uvarint(data)
 		if used <= 0 || n > uint64(len(data)-used) {
-			return nil, blockreader.ErrEnd // which it was not when the table was read
+			return nil, blockreader.ErrEnd // The data has changed since scan validated it.
 		}
 		texts[k], data = string(data[used:][:n]), data[used+int(n):] //nolint:gosec // bounded above
 	}

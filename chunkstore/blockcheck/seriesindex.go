@@ -16,8 +16,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// CompareSeriesIndex returns where the manifest's entry of a block says another size of its series index than the check has
-// seen. An entry without sizes says nothing, and a series index that is missing is built by the query that needs it.
+// CompareSeriesIndex returns a fault for each series index size that differs between a check's
+// summary and the block's manifest entry. It returns nil if the entry has no sizes or the series
+// index is missing, because queries rebuild it on demand.
 func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	size, ok := sum.Files[block.SeriesIndexName]
 	if !ok || entry.SeriesIndexBytes == 0 {
@@ -36,15 +37,17 @@ func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	return faults
 }
 
-// seriesSums adds up the series of an index, by metric, so that they can be held against those of the series index.
+// seriesSums holds a checksum of the series and chunks of each metric. It is used to compare the
+// TSDB index with the series index.
 type seriesSums struct {
 	series pairSums
-	buf    []byte // of the current series
+	buf    []byte // encoded labels and chunks of the current series
 }
 
 func (s *seriesSums) begin(lset labels.Labels) { s.buf = lset.Bytes(s.buf) }
 
-// chunk adds a chunk of the series. Segments count from 1, end is where its record ends.
+// addChunk adds a chunk to the current series. segment is 1-based, and end is the end offset of the
+// chunk's record.
 func (s *seriesSums) chunk(segment int, offset, end, mint, maxt int64) {
 	for _, n := range []int64{int64(segment), offset, end, mint, maxt} {
 		s.buf = binary.LittleEndian.AppendUint64(s.buf, uint64(n)) //nolint:gosec // bits
@@ -58,13 +61,15 @@ func (s *seriesSums) end(metric string) {
 	s.series.add(metric, xxhash.Sum64(s.buf), 0)
 }
 
-// seriesIndex checks the series index: that it is intact, that it contradicts neither itself nor meta.json, and that it says
-// of each series what the index says. sound is false when the latter is not known.
+// checkSeriesIndex checks that the series index is intact and is consistent with itself, meta.json
+// and the TSDB index. If indexValid is false, the TSDB index or chunks have faults, and the
+// comparison with them is skipped.
 func (c *check) seriesIndex(sound bool) error {
 	size, ok := c.files[block.SeriesIndexName]
 	if !ok {
 		return nil
 	}
+
 	f := c.open(block.SeriesIndexName, size)
 	fault := func(off int64, format string, args ...any) { c.fault(f.Name, off, "", format, args...) }
 	d, directory, err := block.ReadDirectory(size, int64(seriesindex.FooterSize), c.openUncounted(f.Name, size).At)
@@ -75,8 +80,9 @@ func (c *check) seriesIndex(sound bool) error {
 	if err != nil {
 		return err
 	}
+
 	c.sum.DirectoryBytes = directory
-	var segments block.Segments // unless a file that misses or is cut was named
+	var segments block.Segments // Leave nil if a missing or truncated segment may already have been reported.
 	if sound {
 		segments = block.SegmentsOf(c.files)
 	}
@@ -85,6 +91,7 @@ func (c *check) seriesIndex(sound bool) error {
 			fault(-1, "%v", err)
 		}
 	}
+
 	dec, err := seriesindex.NewDecoder()
 	if err != nil {
 		return err
@@ -100,8 +107,8 @@ func (c *check) seriesIndex(sound bool) error {
 	return nil
 }
 
-// pages decodes all pages, which fill the file up to end, and returns what they say of the series. ok is false when one of
-// them cannot be read.
+// checkPages decodes all pages of the series index and returns the sums of their series. The pages
+// must fill the file up to offset end. ok is false if any page is unreadable.
 func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64) (said seriesSums, ok bool, err error) {
 	head, err := f.At(0, int64(len(seriesindex.Magic)))
 	if err != nil {
@@ -110,11 +117,13 @@ func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *series
 	if string(head) != seriesindex.Magic {
 		c.fault(f.Name, 0, "", "the file does not begin as a series index does")
 	}
+
 	numbers := make([]int, d.Pages())
 	for i := range numbers {
 		numbers[i] = i
 	}
 	slices.SortFunc(numbers, func(a, b int) int { return cmp.Compare(d.Page(a).Offset, d.Page(b).Offset) })
+
 	checker, at, ok := seriesindex.NewChecker(d, dec), int64(len(seriesindex.Magic)), true
 	for _, i := range numbers {
 		e := d.Page(i)
@@ -138,6 +147,7 @@ func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *series
 		}
 		at = e.Offset + e.Length
 	}
+
 	if at != end {
 		c.fault(f.Name, at, "", "%d bytes belong to no page", end-at)
 	}

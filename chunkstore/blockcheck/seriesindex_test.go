@@ -15,13 +15,14 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// entry is what a series index is made of.
+// entry is one series of a series index.
 type entry struct {
 	lset   labels.Labels
 	chunks []seriesindex.Chunk
 }
 
-// rebuild replaces the series index by one of what change makes of the block's series. It is intact and fits to itself.
+// rebuild replaces the series index with one built from the block's series after applying change.
+// The result has valid checksums and is internally consistent.
 func (f files) rebuild(t *testing.T, change func([]entry) []entry) {
 	t.Helper()
 	meta, err := block.ParseMeta(f[block.MetaName])
@@ -95,7 +96,8 @@ func TestASidecarOfOtherSeries(t *testing.T) {
 	}
 }
 
-// TestASidecarIsNotBlamedForItsBlock: what it should say is not known then.
+// TestCorruptIndexIsNotReportedAsSeriesIndexFault checks that the series index is not compared with
+// a corrupt TSDB index.
 func TestASidecarIsNotBlamedForItsBlock(t *testing.T) {
 	f, id := small(t)
 	f[block.IndexName][len(f[block.IndexName])/2] ^= 1

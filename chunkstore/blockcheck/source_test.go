@@ -6,7 +6,7 @@ import (
 	"io/fs"
 )
 
-// memory is a Source of files in memory.
+// memorySource is a Source that serves files from memory.
 type memory files
 
 func (m memory) List(context.Context) (map[string]int64, error) {

@@ -28,14 +28,15 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const tenantID = "team-a"
 
-// shape says what a block shall hold.
+// blockSpec describes the content of a test block.
 type shape struct {
 	series, samples int
-	start, step     int64  // of the first sample and between samples, in milliseconds
-	pad             string // goes into a label of each series
+	start, step     int64  // first timestamp and sample interval, in milliseconds
+	pad             string // appended to one label value of each series
 }
 
-// writeBlock writes a block with floats and both kinds of histograms, and returns its folder.
+// writeBlock writes a block with floats, integer histograms and float histograms, and returns its
+// directory.
 func writeBlock(t testing.TB, dir string, s shape) string {
 	t.Helper()
 	w, err := tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), dir, 1<<40)
@@ -63,7 +64,7 @@ func writeBlock(t testing.TB, dir string, s shape) string {
 	return filepath.Join(dir, id.String())
 }
 
-// upload puts the block of a folder into a bucket in memory.
+// upload uploads the block in dir to a new in-memory bucket.
 func upload(t testing.TB, dir string) (*bucket.InMemory, ulid.ULID) {
 	t.Helper()
 	bkt := bucket.NewInMemory()
@@ -97,7 +98,7 @@ func (f files) clone() files {
 	return c
 }
 
-// check returns the faults of a block in memory as lines.
+// check runs Check on the block and returns one line per fault.
 func (f files) check(t testing.TB, id ulid.ULID) []string {
 	t.Helper()
 	faults, sum, err := Gather(t.Context(), memory(f), id, 1000)
@@ -110,7 +111,7 @@ func (f files) check(t testing.TB, id ulid.ULID) []string {
 	return lines
 }
 
-// requireFault insists on a fault that contains all parts.
+// requireFault asserts that one of the lines contains all parts.
 func requireFault(t testing.TB, lines []string, parts ...string) {
 	t.Helper()
 	for _, line := range lines {
@@ -125,12 +126,12 @@ func requireFault(t testing.TB, lines []string, parts ...string) {
 	require.Fail(t, "no such fault", "%q in\n%s", parts, strings.Join(lines, "\n"))
 }
 
-// reseal computes the checksum of data[from:to] anew, which stands behind it.
+// reseal recomputes the checksum of data[from:to] and stores it at offset to.
 func reseal(data []byte, from, to int64) {
 	binary.BigEndian.PutUint32(data[to:], crc32.Checksum(data[from:to], blockreader.Castagnoli()))
 }
 
-// sample is for building chunks by hand.
+// sample is a float sample for building test chunks.
 type sample struct {
 	t int64
 	v float64

@@ -8,36 +8,41 @@ import (
 	"slices"
 )
 
-// Sizes of the fixed parts of an index.
+// Sizes in bytes of the fixed parts of a TSDB index.
 const (
 	HeaderBytes = 5 // magic and version
 	TOCBytes    = 6*8 + crc32.Size
-	LengthBytes = 4  // in front of a section, followed by that many bytes and their checksum
-	SeriesAlign = 16 // of series; their references count in it
+	LengthBytes = 4  // length prefix of a section, which is followed by the data and a checksum
+	SeriesAlign = 16 // alignment of series entries; a series reference is the offset divided by this
 )
 
 const (
-	// maxSeriesBytes bounds one series: about a million chunks, far more than a block can hold of one.
+	// maxSeriesBytes is the maximum size of a series entry in the index. It fits about a million
+	// chunks, far more than one series has in a block.
 	maxSeriesBytes = 16 << 20
-	// maxResyncBytes bounds what is tried behind a damaged series, where lengths are guesses.
+	// maxResyncBytes is the maximum entry size that Resync tries. It is lower than maxSeriesBytes
+	// because the lengths read after a corrupt series may be garbage.
 	maxResyncBytes = 1 << 20
 )
 
-// TOC is the table of contents at the end of an index: where each section begins.
+// TOC is the table of contents at the end of a TSDB index. It holds the start offset of each
+// section.
 type TOC struct {
 	Symbols, Series, LabelIndices, Postings, LabelIndicesTable, PostingsTable int64
-	// End is that of the last section.
+	// End is the end offset of the last section.
 	End int64
 }
 
-// TOC reads the table of contents. Its sections are in order.
+// TOC reads the table of contents of an index file. It verifies the checksum and that the section
+// offsets are in order.
 func (f *File) TOC() (t TOC, err error) {
 	t.End = f.Size - TOCBytes
 	if t.End < HeaderBytes {
 		return t, ErrEnd
 	}
+
 	read := f.At
-	if f.Size > f.stream.ahead { // the window stays in front
+	if f.Size > f.stream.ahead { // Do not move the window to the end of the file.
 		read = func(off, n int64) ([]byte, error) { return f.stream.beside(f, off, n) }
 	}
 	b, err := read(t.End, TOCBytes)
@@ -47,6 +52,7 @@ func (f *File) TOC() (t TOC, err error) {
 	if !Intact(b[:TOCBytes-crc32.Size], b[TOCBytes-crc32.Size:]) {
 		return t, ErrChecksum
 	}
+
 	d := Cursor{B: b}
 	for _, to := range []*int64{&t.Symbols, &t.Series, &t.LabelIndices, &t.LabelIndicesTable, &t.Postings, &t.PostingsTable} {
 		*to = int64(d.Uint64()) //nolint:gosec // the order is checked below
@@ -57,6 +63,7 @@ func (f *File) TOC() (t TOC, err error) {
 	if t.LabelIndicesTable == 0 {
 		t.LabelIndicesTable = t.PostingsTable
 	}
+
 	offsets := []int64{
 		HeaderBytes, t.Symbols, t.Series, t.LabelIndices, t.Postings, t.LabelIndicesTable, t.PostingsTable, t.End,
 	}
@@ -66,16 +73,17 @@ func (f *File) TOC() (t TOC, err error) {
 	return t, nil
 }
 
-// Section is a part of an index that has its length in front and its checksum behind. It is read value by value; Close
-// compares the checksum.
+// Section reads the values of a length-prefixed, checksummed section of a TSDB index in order.
+// Close verifies the checksum.
 type Section struct {
 	f *File
-	// Off is where the next value begins, End where the checksum does.
+	// Off is the file offset of the next value. End is the file offset of the checksum.
 	Off, End int64
 	sum      uint32
 }
 
-// Section begins to read the section at off. It ends at or before limit, or the error is ErrEnd.
+// Section opens the index section at offset off. It returns ErrEnd if the section extends past
+// limit.
 func (f *File) Section(off, limit int64) (*Section, error) {
 	b, err := f.At(off, LengthBytes)
 	if err != nil {
@@ -89,7 +97,7 @@ func (f *File) Section(off, limit int64) (*Section, error) {
 	return s, nil
 }
 
-// Behind returns where the section ends with its checksum.
+// NextOffset returns the file offset just after the section's checksum.
 func (s *Section) Behind() int64 { return s.End + crc32.Size }
 
 // Bytes returns the next n bytes.
@@ -103,7 +111,7 @@ func (s *Section) Bytes(n int64) ([]byte, error) {
 	return b, err
 }
 
-// Uint32 reads four bytes.
+// Uint32 reads a big-endian 32-bit integer.
 func (s *Section) Uint32() (uint32, error) {
 	b, err := s.Bytes(4)
 	if err != nil {
@@ -112,7 +120,7 @@ func (s *Section) Uint32() (uint32, error) {
 	return binary.BigEndian.Uint32(b), nil
 }
 
-// Uvarint reads an unsigned number.
+// Uvarint reads an unsigned varint.
 func (s *Section) Uvarint() (uint64, error) {
 	v, n, err := s.peek()
 	if err != nil {
@@ -122,7 +130,7 @@ func (s *Section) Uvarint() (uint64, error) {
 	return v, err
 }
 
-// Text reads a string, which has its length in front.
+// Text reads a length-prefixed string.
 func (s *Section) Text() ([]byte, error) {
 	v, n, err := s.peek()
 	if err != nil {
@@ -138,7 +146,7 @@ func (s *Section) Text() ([]byte, error) {
 	return b[n:], nil
 }
 
-// peek returns the number that comes next, and how many bytes it takes.
+// peek returns the next unsigned varint and its encoded size without consuming it.
 func (s *Section) peek() (v uint64, n int64, err error) {
 	b, err := s.f.UpTo(s.Off, binary.MaxVarintLen64, s.End)
 	if err != nil {
@@ -151,7 +159,7 @@ func (s *Section) peek() (v uint64, n int64, err error) {
 	return v, int64(used), nil
 }
 
-// Close reads what is left, and compares the checksum.
+// Close reads the rest of the section and verifies its checksum.
 func (s *Section) Close() error {
 	for s.Off < s.End {
 		if _, err := s.Bytes(min(s.f.stream.ahead, s.End-s.Off)); err != nil {
@@ -165,7 +173,9 @@ func (s *Section) Close() error {
 	return err
 }
 
-// Series returns what the checksum of the series at off covers, and where its entry ends, at or before limit.
+// Series reads the series entry at offset off of an index file and verifies its checksum. It
+// returns the entry's content, without the length and checksum, and the entry's end offset. The
+// entry must end at or before limit.
 func (f *File) Series(off, limit int64) (content []byte, end int64, err error) {
 	return f.series(off, limit, maxSeriesBytes)
 }
@@ -190,7 +200,8 @@ func (f *File) series(off, limit int64, most uint64) (content []byte, end int64,
 	return b[:n:n], end, nil
 }
 
-// Resync returns where the next intact series behind off begins, or limit.
+// Resync skips the corrupt series entry at offset off. It returns the offset of the next entry with
+// a valid checksum, or limit if there is none.
 func (f *File) Resync(off, limit int64) (int64, error) {
 	for off += SeriesAlign; off < limit; off += SeriesAlign {
 		var d Damage
@@ -201,18 +212,19 @@ func (f *File) Resync(off, limit int64) (int64, error) {
 	return limit, nil
 }
 
-// AlignUp returns the first multiple of to from off on.
+// AlignUp rounds off up to a multiple of to.
 func AlignUp(off, to int64) int64 { return (off + to - 1) / to * to }
 
-// Cursor reads values off B. After the first failure, which Err keeps, all it returns is zero.
+// Cursor decodes values from the front of B. The first error is stored in Err, and all later reads
+// return zero.
 type Cursor struct {
 	B   []byte
 	Err error
 }
 
-// Uvarint reads an unsigned number.
+// Uvarint reads an unsigned varint.
 func (c *Cursor) Uvarint() uint64 {
-	if len(c.B) > 0 && c.B[0] < 0x80 && c.Err == nil { // most numbers are small
+	if len(c.B) > 0 && c.B[0] < 0x80 && c.Err == nil { // Fast path for single-byte values.
 		v := c.B[0]
 		c.B = c.B[1:]
 		return uint64(v)
@@ -228,7 +240,7 @@ func (c *Cursor) Uvarint() uint64 {
 	return v
 }
 
-// Varint reads a signed number.
+// Varint reads a signed varint.
 func (c *Cursor) Varint() int64 {
 	v, n := binary.Varint(c.B)
 	if n <= 0 {
@@ -241,7 +253,7 @@ func (c *Cursor) Varint() int64 {
 	return v
 }
 
-// Uint64 reads eight bytes, the highest first.
+// Uint64 reads a big-endian 64-bit integer.
 func (c *Cursor) Uint64() uint64 {
 	if c.Err != nil || len(c.B) < 8 {
 		c.Err = ErrEnd
@@ -252,10 +264,10 @@ func (c *Cursor) Uint64() uint64 {
 	return v
 }
 
-// Castagnoli returns the table of all checksums in a block.
+// Castagnoli returns the CRC-32 table that all checksums in a TSDB block use.
 func Castagnoli() *crc32.Table { return crc32.MakeTable(crc32.Castagnoli) }
 
-// Intact reports whether sum, four bytes, is the checksum of data.
+// Intact reports whether sum is the 4-byte big-endian CRC-32 checksum of data.
 func Intact(data, sum []byte) bool {
 	return crc32.Checksum(data, Castagnoli()) == binary.BigEndian.Uint32(sum)
 }

@@ -11,17 +11,18 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 )
 
-// Chunk is what an index says of one chunk.
+// Chunk is the location and time range of a chunk, as recorded in a TSDB index.
 type Chunk struct {
-	// Segment is counted from 1, as the files are; the record begins at Offset in it.
+	// Segment is the 1-based number of the chunk segment file. Offset is the position of the
+	// chunk's record in that file.
 	Segment int
 	Offset  int64
 	// MinTime and MaxTime bound the samples, both inclusive, in milliseconds.
 	MinTime, MaxTime int64
 }
 
-// Chunks reads the list of chunks of one series, which follows its labels, behind what dst holds. ok is false when it
-// cannot be decoded.
+// Chunks decodes the chunk list of a series entry and appends it to dst. The cursor must be
+// positioned after the labels of the series. ok is false if the list is malformed.
 func (c *Cursor) Chunks(dst []Chunk) (_ []Chunk, ok bool) {
 	var maxt int64
 	var ref uint64
@@ -46,16 +47,18 @@ func (c *Cursor) Chunks(dst []Chunk) (_ []Chunk, ok bool) {
 	return dst, c.Err == nil
 }
 
-// maxChunkBytes is far above any chunk that is written (120 samples): a damaged length shall not cost memory.
+// maxChunkBytes limits the allocation that a corrupt chunk length can cause. It is far above the
+// size of any real chunk, which has about 120 samples.
 const maxChunkBytes = 64 << 20
 
-// Record is a chunk as it lies in a file: length, encoding, data, checksum.
+// Record is a chunk as stored in a segment file. It consists of the length, the encoding byte, the
+// data and the checksum.
 type Record struct {
 	All  []byte
-	Body int // where the encoding is
+	Body int // index of the encoding byte in All
 }
 
-// NewRecord returns the record of a chunk.
+// NewRecord encodes a chunk as a segment file record.
 func NewRecord(c chunkenc.Chunk) Record {
 	data := c.Bytes()
 	all := make([]byte, 0, binary.MaxVarintLen32+chunks.ChunkEncodingSize+len(data)+crc32.Size)
@@ -67,7 +70,7 @@ func NewRecord(c chunkenc.Chunk) Record {
 	return r
 }
 
-// Record reads the chunk at off. Its checksum has not been compared.
+// Record reads the chunk record at offset off of a segment file. It does not verify the checksum.
 func (f *File) Record(off int64) (r Record, err error) {
 	head, err := f.UpTo(off, chunks.MaxChunkLengthFieldSize, f.Size)
 	if err != nil {
@@ -82,63 +85,70 @@ func (f *File) Record(off int64) (r Record, err error) {
 	return Record{all, used}, err
 }
 
-// Encoding is that of the data.
+// Encoding returns the chunk's encoding.
 func (r Record) Encoding() chunkenc.Encoding { return chunkenc.Encoding(r.All[r.Body]) }
 
-// Data is what a chunkenc.Chunk is made of.
+// Data returns the encoded samples, as accepted by chunkenc.FromData.
 func (r Record) Data() []byte {
 	return r.All[r.Body+chunks.ChunkEncodingSize : len(r.All)-crc32.Size]
 }
 
-// Sum is the checksum as it is stored.
+// Sum returns the stored checksum.
 func (r Record) Sum() uint32 { return binary.BigEndian.Uint32(r.All[len(r.All)-crc32.Size:]) }
 
-// Intact reports whether the checksum is right.
+// Intact reports whether the stored checksum matches the record's content.
 func (r Record) Intact() bool {
 	end := len(r.All) - crc32.Size
 	return Intact(r.All[r.Body:end], r.All[end:])
 }
 
-// Seal makes the checksum right after a change.
+// Seal recomputes the checksum after the record was modified.
 func (r Record) Seal() {
 	end := len(r.All) - crc32.Size
 	binary.BigEndian.PutUint32(r.All[end:], crc32.Checksum(r.All[r.Body:end], Castagnoli()))
 }
 
-// WithoutResetHint returns a chunk that may stand behind another than in its own block, in buf's memory if it differs: whether a
-// histogram's counter was reset in between is not known then, and whoever reads it compares, as in a query over several blocks.
+// WithoutResetHint returns the record with its histogram counter reset hint set to unknown. Callers
+// must use it if the chunk will follow a different chunk than in its original block, because the
+// hint is then invalid. Readers detect resets by comparing samples instead, as they do across
+// blocks.
+//
+// If the record has to change, it is copied into buf. Otherwise, r is returned.
 func (r Record) WithoutResetHint(buf []byte) Record {
-	at := 2 // behind the number of samples
+	at := 2 // The hint follows the 2-byte sample count.
 	switch r.Encoding() {
 	case chunkenc.EncHistogram, chunkenc.EncFloatHistogram:
 	case chunkenc.EncHistogramST, chunkenc.EncFloatHistogramST:
-		at = 0 // the upper bits of the number of samples
+		at = 0 // The hint is in the upper bits of the sample count.
 	default:
 		return r
 	}
+
 	switch chunkenc.CounterResetHeader(r.Data()[at] & chunkenc.CounterResetHeaderMask) {
 	case chunkenc.GaugeType, chunkenc.UnknownCounterReset:
 		return r
 	}
+
 	r.All = append(buf[:0], r.All...)
 	r.Data()[at] &^= chunkenc.CounterResetHeaderMask // UnknownCounterReset is 0
 	r.Seal()
 	return r
 }
 
-// Samples is what a chunk holds.
+// Samples summarizes the samples of a chunk.
 type Samples struct {
 	Floats, Histograms uint64
-	// MinTime and MaxTime are those of the samples, both inclusive.
+	// MinTime and MaxTime are the lowest and highest sample timestamps.
 	MinTime, MaxTime int64
-	// Unordered is set when a time does not follow the one before.
+	// Unordered is true if the timestamps are not strictly increasing.
 	Unordered bool
 }
 
-// Count is how many samples there are of all kinds.
+// Count returns the total number of float and histogram samples.
 func (s Samples) Count() uint64 { return s.Floats + s.Histograms }
 
-// Samples decodes a record that is intact to its end. An error is a Damage.
+// Samples decodes the whole chunk and returns a summary of its samples. The caller must have
+// verified the checksum. Any error is a CorruptionError.
 func (r Record) Samples() (Samples, error) {
 	if r.Encoding() == chunkenc.EncXOR {
 		if found, ok := scanXOR(r.Data()); ok {
@@ -152,10 +162,10 @@ func (r Record) Samples() (Samples, error) {
 	return found, nil
 }
 
-// decodeChunk is Samples for all chunks.
+// decodeChunk summarizes a chunk of any encoding with the Prometheus decoders.
 func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) {
 	defer func() {
-		if p := recover(); p != nil { // the decoders trust what has passed the checksum
+		if p := recover(); p != nil { // The decoders may panic on malformed data that has a valid checksum.
 			err = fmt.Errorf("the chunk cannot be decoded: %v", p)
 		}
 	}()
@@ -163,6 +173,7 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 	if err != nil {
 		return found, fmt.Errorf("the chunk cannot be decoded: %w", err)
 	}
+
 	it := c.Iterator(nil)
 	found.MinTime, found.MaxTime = math.MaxInt64, math.MinInt64
 	var h *histogram.FloatHistogram
@@ -180,6 +191,7 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 		}
 		found.Histograms++
 	}
+
 	if err := it.Err(); err != nil {
 		return found, fmt.Errorf("the chunk cannot be decoded: %w", err)
 	}
@@ -189,22 +201,25 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 	return found, nil
 }
 
-// scanXOR reads a chunk of floats to its end as its decoder does, and makes of each sample its time only: any bits are a
-// value. It takes a third of the decoder's time. ok is false for all that is out of the ordinary, about which the decoder
-// has to be asked. BenchmarkDecode measures it.
+// scanXOR summarizes an XOR chunk by decoding only its timestamps. Values are skipped because any
+// bit pattern is a valid float. This takes a third of the Prometheus decoder's time; see
+// BenchmarkDecode. If the chunk is unusual in any way, ok is false and the caller must fall back to
+// decodeChunk.
 func scanXOR(data []byte) (found Samples, ok bool) {
 	if len(data) < 2 {
 		return found, false
 	}
+
 	total := int(binary.BigEndian.Uint16(data))
 	b := bits{data: data[2:]}
 	t, n := binary.Varint(b.data)
 	if n <= 0 || total == 0 {
 		return found, false
 	}
-	b.at = 8*n + 64 // the first value is whole
+
+	b.at = 8*n + 64 // The first value is stored in full.
 	found.MinTime = t
-	delta, value := uint64(0), uint(64) // value is how many bits the last one took
+	delta, value := uint64(0), uint(64) // value is the bit width of the previous value.
 	for i := 1; i < total; i++ {
 		before := t
 		if i == 1 {
@@ -223,17 +238,18 @@ func scanXOR(data []byte) (found Samples, ok bool) {
 		t += int64(delta) //nolint:gosec // wraps as the decoder's does
 		found.Unordered = found.Unordered || t <= before
 		switch w := b.peek(); {
-		case w>>63 == 0: // as the one before
+		case w>>63 == 0: // The value is unchanged.
 			b.at++
-		case w>>62 == 0b10: // in the same bits as the one before
+		case w>>62 == 0b10: // The value reuses the previous bit width.
 			b.at += 2 + int(value) //nolint:gosec // at most 64
-		default: // two bits, five of leading zeros, six of how many follow
+		default: // 2 control bits, 5 bits of leading zero count and 6 bits of width
 			if value = uint(w >> 51 & 63); value == 0 {
 				value = 64
 			}
 			b.at += 13 + int(value) //nolint:gosec // at most 64
 		}
 	}
+
 	if b.at > 8*len(b.data) {
 		return found, false
 	}
@@ -241,13 +257,13 @@ func scanXOR(data []byte) (found Samples, ok bool) {
 	return found, !found.Unordered
 }
 
-// bits is a stream of bits, the highest of a byte first.
+// bitReader reads a bit stream, most significant bit first.
 type bits struct {
 	data []byte
 	at   int
 }
 
-// peek returns at least the next 57 bits, at the upper end. Behind the end of the data there are zeros.
+// peek returns at least the next 57 bits, left-aligned. Bits past the end of the data are zero.
 func (b *bits) peek() uint64 {
 	i := b.at / 8
 	if i+8 <= len(b.data) {
@@ -260,8 +276,8 @@ func (b *bits) peek() uint64 {
 	return binary.BigEndian.Uint64(tail[:]) << (b.at % 8)
 }
 
-// deltaOfDelta reads how the distance to the sample before differs from the one before that. w is what peek returned, and
-// begins with a one.
+// deltaOfDelta decodes a non-zero timestamp delta-of-delta. w must be the result of peek, with its
+// top bit set.
 func (b *bits) deltaOfDelta(w uint64) uint64 {
 	prefix, size := 4, 64
 	switch {
@@ -272,6 +288,7 @@ func (b *bits) deltaOfDelta(w uint64) uint64 {
 	case w>>60 == 0b1110:
 		prefix, size = 4, 20
 	}
+
 	if size == 64 {
 		b.at += prefix
 		upper := b.peek() >> 32

@@ -1,6 +1,9 @@
-// Package blockreader owns the reading of a Prometheus TSDB block front to back, without holding it: windows of its files,
-// sections and series of the index, chunks with their samples. Bytes are compared with their checksums, and not judged
-// otherwise: what damage means is up to the caller. Read package blockcheck next for a reader that judges everything.
+// Package blockreader reads a Prometheus TSDB block sequentially with bounded memory. NewStream
+// reads the block's files one window at a time. The methods of File decode index sections, series
+// entries and chunk records from the stream.
+//
+// Invalid data is reported as a CorruptionError, and the caller decides how to handle it. Package
+// blockcheck builds a full consistency check on this package.
 package blockreader
 
 import (
@@ -9,31 +12,32 @@ import (
 	"sync"
 )
 
-// Damage is an error of the bytes that were read, and not of reading them.
+// CorruptionError reports invalid data in a block file, as opposed to a failure to read the file.
 type Damage string
 
 // Error implements error.
 func (d Damage) Error() string { return string(d) }
 
 const (
-	// ErrEnd means that a file or a section ends before what was asked for.
+	// ErrEnd indicates that the requested data extends past the end of a file or section.
 	ErrEnd = Damage("it leads beyond the end")
-	// ErrChecksum means that a checksum differs.
+	// ErrChecksum indicates that data does not match its stored checksum.
 	ErrChecksum = Damage("its checksum differs")
 )
 
 // Source reads ranges of the files of one block.
 type Source interface {
-	// ReadAt fills p from byte off of a file. Fewer bytes than asked for are an error.
+	// ReadAt reads len(p) bytes at offset off of the named file into p. A short read is an error.
 	ReadAt(ctx context.Context, name string, p []byte, off int64) error
 }
 
-// File is a file of a Stream. What its methods return is valid until the next call for any file of the stream. Their errors
-// are a Damage or those of the source.
+// File is one file of a Stream. A slice returned by its methods is valid only until the next call
+// on any file of the same stream. Each error is either a CorruptionError or an error from the
+// Source.
 type File struct {
 	Name string
 	Size int64
-	// Until, unless it is 0, is where reading ahead ends.
+	// Until, if not 0, is the offset at which read-ahead stops.
 	Until int64
 
 	stream *Stream
@@ -41,36 +45,39 @@ type File struct {
 }
 
 const (
-	// slackBytes is the room in front of a window for the end of the one before: more than nearly all records take.
+	// slackBytes is the space reserved before a window for the unread tail of the previous window.
+	// Nearly all records are smaller, so a record that spans two windows needs no extra request.
 	slackBytes = 16 << 10
-	// besideBytes is fetched for what lies behind the window.
+	// sideReadBytes is the minimum size of a read outside of the current window.
 	besideBytes = 64 << 10
 )
 
-// Stream reads files forwards, one after another, a window at a time. What lies behind the window is read beside it, at a
-// request each. It is for one goroutine.
+// Stream reads a list of files sequentially, buffering one window of bytes at a time. Reading data
+// before the current window costs a separate request. A Stream is not safe for concurrent use.
 type Stream struct {
 	Files []*File
 
 	ctx        context.Context //nolint:containedctx // lives as long as what reads the block
 	src        Source
-	ahead      int64           // bytes of a window
-	background *sync.WaitGroup // nil: the next window is not fetched before it is needed
+	ahead      int64           // window size in bytes
+	background *sync.WaitGroup // tracks prefetch goroutines; nil disables prefetching
 
-	current *File // of the window; nil before the first
-	start   int64 // of the window in it
+	current *File // file that the window belongs to; nil before the first read
+	start   int64 // file offset of the window
 	window  []byte
-	buf     []byte // window is a part of it
-	spare   []byte // to be filled next
-	next    *fetch // nil: nothing is on its way
+	buf     []byte // buffer that backs window
+	spare   []byte // buffer for the next window
+	next    *fetch // prefetch in progress, or nil
 
+	// side caches the most recent read outside of the window.
 	side      []byte
 	sideFile  *File
 	sideStart int64
 }
 
-// NewStream returns a stream of files of which Name and Size are set. With background, which counts what is on its way, the
-// next window is fetched while one is used, and src has to be safe for concurrent use.
+// NewStream returns a Stream over files, whose Name and Size must be set. window is the window size
+// in bytes. If background is not nil, the stream prefetches the next window in a goroutine tracked
+// by background, and src must be safe for concurrent use.
 func NewStream(ctx context.Context, src Source, window int64, background *sync.WaitGroup, files ...*File) *Stream {
 	s := &Stream{Files: files, ctx: ctx, src: src, ahead: window, background: background}
 	for i, f := range files {
@@ -79,7 +86,7 @@ func NewStream(ctx context.Context, src Source, window int64, background *sync.W
 	return s
 }
 
-// At returns n bytes at off.
+// At returns the n bytes at offset off of the file.
 func (f *File) At(off, n int64) ([]byte, error) {
 	s := f.stream
 	if f == s.current && off >= s.start && off+n <= s.start+int64(len(s.window)) {
@@ -88,9 +95,11 @@ func (f *File) At(off, n int64) ([]byte, error) {
 	return s.move(f, off, n)
 }
 
-// UpTo is At for as many of n bytes as lie before limit.
+// UpTo returns up to n bytes at offset off, stopping at offset limit.
 func (f *File) UpTo(off, n, limit int64) ([]byte, error) { return f.At(off, max(0, min(n, limit-off))) }
 
+// move is the slow path of At. It advances the window to off, or uses a side read if the range is
+// before the window or does not fit into it.
 func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	switch c := s.current; {
 	case off < 0 || n < 0 || n > f.Size-off:
@@ -100,7 +109,8 @@ func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	case n > s.ahead, c != nil && (f.number < c.number || f == c && off < s.start):
 		return s.beside(f, off, n)
 	}
-	var tail []byte // of the window
+
+	var tail []byte // unread end of the current window
 	if end := s.start + int64(len(s.window)); f == s.current && off < end && end-off <= slackBytes {
 		tail = s.window[off-s.start:]
 	}
@@ -108,22 +118,24 @@ func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	begin := slackBytes - len(tail)
 	copy(got.buf[begin:], tail)
 	s.buf, s.spare = got.buf, s.buf
 	s.current, s.start, s.window = f, got.start-int64(len(tail)), got.buf[begin:slackBytes+got.n]
 	s.readAhead()
+
 	if off+n > s.start+int64(len(s.window)) {
 		return s.beside(f, off, n)
 	}
 	return s.window[off-s.start:][:n:n], nil
 }
 
-// fetch is a window on its way.
+// fetch is a read of one window, possibly still in progress.
 type fetch struct {
 	file     *File
 	start, n int64
-	buf      []byte // slackBytes and then the n bytes
+	buf      []byte // slackBytes of spare space followed by the n bytes of data
 	done     chan struct{}
 	err      error
 }
@@ -135,7 +147,8 @@ func (f *fetch) run(ctx context.Context, src Source) {
 	close(f.done)
 }
 
-// fetched returns a window that holds the byte at off.
+// loadWindow returns a completed fetch that contains offset off of f. It uses the prefetched window
+// if possible.
 func (s *Stream) fetched(f *File, off int64) (*fetch, error) {
 	if next := s.next; next != nil {
 		<-next.done
@@ -150,14 +163,16 @@ func (s *Stream) fetched(f *File, off int64) (*fetch, error) {
 	return now, now.err
 }
 
-// fetch prepares to fetch the window at off, which is within the file.
+// newFetch prepares, but does not start, the read of the window at off. The offset must be within
+// the file.
 func (s *Stream) fetch(f *File, off int64) *fetch {
 	end := f.Size
 	if s.current == nil && f.Size <= s.ahead {
-		off = 0 // a small file is read whole
+		off = 0 // Read a small file completely.
 	} else if off < f.Until {
 		end = f.Until
 	}
+
 	n := min(s.ahead, end-off)
 	buf := s.spare
 	s.spare = nil
@@ -167,7 +182,7 @@ func (s *Stream) fetch(f *File, off int64) *fetch {
 	return &fetch{file: f, start: off, n: n, buf: buf, done: make(chan struct{})}
 }
 
-// readAhead begins to fetch what follows the window.
+// readAhead starts prefetching the next window, if prefetching is enabled.
 func (s *Stream) readAhead() {
 	if s.background == nil {
 		return
@@ -179,6 +194,7 @@ func (s *Stream) readAhead() {
 		}
 		f, off = s.Files[f.number+1], 0
 	}
+
 	if f.Size > 0 {
 		next := s.fetch(f, off)
 		s.next = next
@@ -186,11 +202,12 @@ func (s *Stream) readAhead() {
 	}
 }
 
-// beside returns bytes that are not in the way of the stream.
+// sideRead returns n bytes at offset off of f without moving the window.
 func (s *Stream) beside(f *File, off, n int64) ([]byte, error) {
 	if f == s.sideFile && off >= s.sideStart && off+n <= s.sideStart+int64(len(s.side)) {
 		return s.side[off-s.sideStart:][:n:n], nil
 	}
+
 	length := min(max(n, besideBytes), f.Size-off)
 	if int64(cap(s.side)) < length {
 		s.side = make([]byte, length)
@@ -203,7 +220,8 @@ func (s *Stream) beside(f *File, off, n int64) ([]byte, error) {
 	return s.side[:n:n], nil
 }
 
-// Rewind drops what the stream of the file holds, and begins anew. It waits for what is on its way.
+// Rewind resets the file's stream to its initial state and drops all buffers. It first waits for
+// any prefetch in progress.
 func (f *File) Rewind() {
 	s := f.stream
 	if s.next != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// oddChunk returns a chunk with samples at all kinds of distances and of all kinds of values.
+// randomChunk returns an XOR chunk with a wide variety of timestamp deltas and values.
 func oddChunk(t testing.TB, r *rand.Rand) []byte {
 	t.Helper()
 	c := chunkenc.NewXORChunk()
@@ -38,7 +38,8 @@ func oddChunk(t testing.TB, r *rand.Rand) []byte {
 	return c.Bytes()
 }
 
-// TestScanSaysWhatTheDecoderSays of whole chunks and, where it is content, of damaged ones.
+// TestScanXORMatchesDecoder compares scanXOR with the Prometheus decoder on valid chunks, and on
+// the corrupt chunks that scanXOR accepts.
 func TestScanSaysWhatTheDecoderSays(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	content := 0
@@ -58,7 +59,8 @@ func TestScanSaysWhatTheDecoderSays(t *testing.T) {
 	require.Greater(t, content, 100, "some damage cannot be seen in the bits")
 }
 
-// compareScan reports whether the scan was content.
+// compareScan reports whether scanXOR accepts data. If so, it asserts that the result matches the
+// decoder's.
 func compareScan(t testing.TB, data []byte) bool {
 	t.Helper()
 	got, ok := scanXOR(data)
