@@ -126,7 +126,7 @@ func fetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.
 
 	m, err := ParseMeta(data)
 	if err == nil && m.ULID != id {
-		err = errkind.New(errkind.Corrupt, "meta.json is of block %s", m.ULID)
+		err = errkind.New(errkind.Corrupt, "meta.json belongs to block %s", m.ULID)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
@@ -173,7 +173,7 @@ func verifySize(ctx context.Context, bkt bucket.Bucket, key string, size int64) 
 		return errkind.Transient(err)
 	}
 	if size >= 0 && o.Size != size {
-		return errkind.New(errkind.Corrupt, "%w: %s has %d bytes instead of %d", ErrIncomplete, key, o.Size, size)
+		return errkind.New(errkind.Corrupt, "%w: %s has %d bytes, expected %d", ErrIncomplete, key, o.Size, size)
 	}
 	return nil
 }
@@ -232,7 +232,7 @@ func ReadRange(ctx context.Context, bkt bucket.Bucket, key string, data []byte, 
 	}
 	n, err := io.ReadFull(body, data)
 	if err := errors.Join(err, body.Close()); err != nil {
-		return fmt.Errorf("read %s: %d of %d bytes at %d: %w", key, n, len(data), off, err)
+		return fmt.Errorf("read %s: got %d of %d bytes at offset %d: %w", key, n, len(data), off, err)
 	}
 	return nil
 }

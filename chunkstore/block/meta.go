@@ -131,13 +131,13 @@ func ParseMeta(data []byte) (*Meta, error) {
 func (m *Meta) validate() error {
 	switch {
 	case m.Version != metaVersion:
-		return fmt.Errorf("version is %d; %d is known", m.Version, metaVersion)
+		return fmt.Errorf("unsupported version %d, expected %d", m.Version, metaVersion)
 	case m.ULID == ulid.ULID{}:
-		return errors.New("it has no ULID")
+		return errors.New("ULID is missing")
 	case m.MinTime > m.MaxTime:
-		return fmt.Errorf("minTime %d is above maxTime %d", m.MinTime, m.MaxTime)
+		return fmt.Errorf("minTime %d is greater than maxTime %d", m.MinTime, m.MaxTime)
 	case m.Compaction.Level < 0:
-		return fmt.Errorf("compaction level is %d", m.Compaction.Level)
+		return fmt.Errorf("compaction level %d must not be negative", m.Compaction.Level)
 	}
 
 	if m.Thanos == nil {
@@ -145,7 +145,7 @@ func (m *Meta) validate() error {
 	}
 	for _, f := range m.Thanos.Files {
 		if f.Name == "" || !filepath.IsLocal(f.Name) || f.SizeBytes < 0 {
-			return fmt.Errorf("file %q of %d bytes", f.Name, f.SizeBytes)
+			return fmt.Errorf("invalid file entry %q with size %d", f.Name, f.SizeBytes)
 		}
 	}
 	return nil
@@ -312,7 +312,7 @@ func (m *Meta) setShard(shard string) error {
 		m.unknown = map[string]any{"thanos": map[string]any{"extensions": map[string]any{"partition_info": info}}}
 		return nil
 	}
-	return fmt.Errorf("shard %q is none that is known", shard)
+	return fmt.Errorf("unknown shard format %q", shard)
 }
 
 // shardLabel is the label in which Mimir's split-and-merge compactor records a block's shard, such

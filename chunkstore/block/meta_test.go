@@ -74,7 +74,7 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 	data, err := m.Marshal()
 	require.NoError(t, err)
 	require.JSONEq(t, foreignMeta, string(data))
-	require.Contains(t, string(data), `"numFutureThings": 9007199254740993`, "numbers keep their digits")
+	require.Contains(t, string(data), `"numFutureThings": 9007199254740993`, "large integers must not lose precision")
 
 	m.Stats.NumSeries = 5
 	m.Duramen = &Duramen{Writer: "compactor-0", Version: 1}
@@ -83,8 +83,8 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 	require.NoError(t, err)
 	again, err := ParseMeta(data)
 	require.NoError(t, err)
-	require.EqualValues(t, 5, again.Stats.NumSeries, "a changed field is not restored from what was read")
-	require.Nil(t, again.Thanos.Files, "nor is one that was taken away")
+	require.EqualValues(t, 5, again.Stats.NumSeries, "a modified field must keep its new value")
+	require.Nil(t, again.Thanos.Files, "a removed field must not be restored")
 	require.Equal(t, m.Duramen, again.Duramen)
 	require.Contains(t, string(data), `"partition": 7`)
 	require.Contains(t, string(data), `"note": "kept"`)
@@ -130,20 +130,20 @@ func TestPeersReadOurMeta(t *testing.T) {
 
 func TestParseMetaRefuses(t *testing.T) {
 	for name, data := range map[string]string{
-		"empty":            ``,
-		"null":             `null`,
-		"array":            `[]`,
-		"cut":              stockMeta[:len(stockMeta)/2],
-		"two values":       stockMeta + stockMeta,
-		"no version":       `{"ulid": "01JB2X0000000000000000000A"}`,
-		"future version":   `{"ulid": "01JB2X0000000000000000000A", "version": 2}`,
-		"no ULID":          `{"version": 1}`,
-		"bad ULID":         `{"ulid": "01JB2X", "version": 1}`,
-		"times":            `{"ulid": "01JB2X0000000000000000000A", "version": 1, "minTime": 2, "maxTime": 1}`,
-		"level":            `{"ulid": "01JB2X0000000000000000000A", "version": 1, "compaction": {"level": -1}}`,
-		"file leads out":   `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "../x"}]}}`,
-		"file is absolute": `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "/x"}]}}`,
-		"file is negative": `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "x", "size_bytes": -1}]}}`,
+		"empty":              ``,
+		"null":               `null`,
+		"array":              `[]`,
+		"truncated":          stockMeta[:len(stockMeta)/2],
+		"two values":         stockMeta + stockMeta,
+		"no version":         `{"ulid": "01JB2X0000000000000000000A"}`,
+		"future version":     `{"ulid": "01JB2X0000000000000000000A", "version": 2}`,
+		"no ULID":            `{"version": 1}`,
+		"bad ULID":           `{"ulid": "01JB2X", "version": 1}`,
+		"times":              `{"ulid": "01JB2X0000000000000000000A", "version": 1, "minTime": 2, "maxTime": 1}`,
+		"level":              `{"ulid": "01JB2X0000000000000000000A", "version": 1, "compaction": {"level": -1}}`,
+		"file path escapes":  `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "../x"}]}}`,
+		"file is absolute":   `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "/x"}]}}`,
+		"negative file size": `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "x", "size_bytes": -1}]}}`,
 	} {
 		_, err := ParseMeta([]byte(data))
 		require.Error(t, err, name)
@@ -174,7 +174,7 @@ func FuzzParseMeta(f *testing.F) {
 		written, err := m.Marshal()
 		require.NoError(t, err)
 		again, err := ParseMeta(written)
-		require.NoError(t, err, "what was written can be read: %s", written)
+		require.NoError(t, err, "marshaled output must parse: %s", written)
 		require.Equal(t, m.BlockMeta.ULID, again.BlockMeta.ULID)
 		require.Equal(t, m.Stats, again.Stats)
 		require.Equal(t, m.MinTime, again.MinTime)
@@ -197,8 +197,8 @@ func TestManifestBlockOfAPeer(t *testing.T) {
 	m.Thanos.Labels["cluster"], m.Thanos.Labels["__ingester_id__"] = "eu", "ingester-1"
 	b = m.ManifestBlock(7)
 	require.Equal(t, map[string]string{"cluster": "eu"}, b.Labels)
-	require.Empty(t, b.Shard, "of one partition nothing is missing")
-	require.Len(t, m.Thanos.Labels, 3, "the section is left alone")
+	require.Empty(t, b.Shard, "a block without a partition count must not be sharded")
+	require.Len(t, m.Thanos.Labels, 3, "ManifestBlock must not modify the labels")
 
 	m, err = ParseMeta([]byte(strings.Replace(foreignMeta, `{"id": 1}`, `{"partition_id": 1, "partition_count": 4}`, 1)))
 	require.NoError(t, err)

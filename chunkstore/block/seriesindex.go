@@ -105,7 +105,7 @@ func ReadDirectory(
 		return nil, 0, err
 	}
 	if directoryBytes > size-int64(len(seriesindex.Magic)) {
-		return nil, 0, fmt.Errorf("%w: it has %d bytes and a directory of %d", seriesindex.ErrDamaged, size, directoryBytes)
+		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory of %d bytes", seriesindex.ErrDamaged, size, directoryBytes)
 	}
 
 	if directoryBytes > first {
@@ -126,21 +126,21 @@ func ReadDirectory(
 // CheckDirectory returns an error if the series index directory d does not match block b or refers
 // to pages outside of the file. If segments is nil, chunk segment sizes are not compared.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
-	wrong := func(what string, is, want any) error {
-		return fmt.Errorf("it says %s %v instead of %v", what, is, want)
+	mismatch := func(field string, got, want any) error {
+		return fmt.Errorf("series index has %s %v, expected %v", field, got, want)
 	}
 	switch counted := b.Series > 0 || b.Chunks > 0; {
 	case d.MinTime != b.MinTime || d.MaxTime != b.MaxTime:
-		return wrong("times", []int64{d.MinTime, d.MaxTime}, []int64{b.MinTime, b.MaxTime})
+		return mismatch("time range", []int64{d.MinTime, d.MaxTime}, []int64{b.MinTime, b.MaxTime})
 	case counted && (d.Series != b.Series || d.Chunks != b.Chunks):
-		return wrong("series and chunks", []uint64{d.Series, d.Chunks}, []uint64{b.Series, b.Chunks})
+		return mismatch("series and chunk counts", []uint64{d.Series, d.Chunks}, []uint64{b.Series, b.Chunks})
 	case segments != nil && !slices.Equal(d.Segments, segments):
-		return wrong("chunk files of bytes", d.Segments, segments)
+		return mismatch("chunk segment sizes", d.Segments, segments)
 	}
 
 	for i := range d.Pages() {
 		if p := d.Page(i); p.Offset+p.Length > s.Bytes-s.DirectoryBytes {
-			return wrong("a page ends at", p.Offset+p.Length, s.Bytes-s.DirectoryBytes)
+			return mismatch("a page ending at offset", p.Offset+p.Length, s.Bytes-s.DirectoryBytes)
 		}
 	}
 	return nil
@@ -195,7 +195,7 @@ func buildSeriesIndex(
 		return s, err
 	}
 	if err := CheckDirectory(d, s, b, segments); err != nil {
-		return s, fmt.Errorf("index and meta.json contradict one another: %w", err)
+		return s, fmt.Errorf("index does not match meta.json: %w", err)
 	}
 	return s, nil
 }

@@ -43,7 +43,7 @@ func TestUploadedSidecarIsThatOfTheBlock(t *testing.T) {
 	require.NoError(t, err)
 	defer dec.Close()
 	d, err := seriesindex.ParseDirectory(dec, []byte(data[b.SeriesIndexBytes-b.DirectoryBytes:]))
-	require.NoError(t, err, "DirectoryBytes are the directory's")
+	require.NoError(t, err, "DirectoryBytes must cover the whole directory")
 	require.EqualValues(t, 10, d.Series)
 	require.EqualValues(t, segmentsOf(t, dir), d.Segments)
 
@@ -52,7 +52,7 @@ func TestUploadedSidecarIsThatOfTheBlock(t *testing.T) {
 	require.Equal(t, SeriesIndex{b.SeriesIndexBytes, b.DirectoryBytes}, s)
 
 	meta := buckettest.Get(t, bkt, Key(testTenant, b.ULID, MetaName))
-	require.NotContains(t, meta, SeriesIndexName, "what can be built in another size later is not written down for ever")
+	require.NotContains(t, meta, SeriesIndexName, "meta.json must not list the series index, which can be rebuilt")
 	require.Empty(t, scratchFiles(t, dir))
 }
 
@@ -68,23 +68,23 @@ func scratchFiles(t *testing.T, dir string) []string {
 // yields ErrNoSeriesIndex.
 func TestFindSidecarTellsWhatIsNone(t *testing.T) {
 	for name, change := range map[string]func(data []byte, b *manifest.Block, s *Segments) []byte{
-		"none":              func([]byte, *manifest.Block, *Segments) []byte { return nil },
-		"empty":             func([]byte, *manifest.Block, *Segments) []byte { return []byte{} },
-		"cut at the end":    func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[:len(d)-1] },
-		"cut at the begin":  func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[1:] },
-		"a directory alone": func(d []byte, b *manifest.Block, _ *Segments) []byte { return d[len(d)-int(b.DirectoryBytes):] },
-		"a flipped footer":  func(d []byte, _ *manifest.Block, _ *Segments) []byte { d[len(d)-20] ^= 1; return d },
+		"none":             func([]byte, *manifest.Block, *Segments) []byte { return nil },
+		"empty":            func([]byte, *manifest.Block, *Segments) []byte { return []byte{} },
+		"truncated end":    func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[:len(d)-1] },
+		"truncated start":  func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[1:] },
+		"directory only":   func(d []byte, b *manifest.Block, _ *Segments) []byte { return d[len(d)-int(b.DirectoryBytes):] },
+		"a flipped footer": func(d []byte, _ *manifest.Block, _ *Segments) []byte { d[len(d)-20] ^= 1; return d },
 		"a flipped directory": func(d []byte, b *manifest.Block, _ *Segments) []byte {
 			d[len(d)-int(b.DirectoryBytes)+3] ^= 1
 			return d
 		},
-		"of other times":    func(d []byte, b *manifest.Block, _ *Segments) []byte { b.MinTime--; return d },
-		"of another end":    func(d []byte, b *manifest.Block, _ *Segments) []byte { b.MaxTime++; return d },
-		"of other series":   func(d []byte, b *manifest.Block, _ *Segments) []byte { b.Series++; return d },
-		"of other chunks":   func(d []byte, b *manifest.Block, _ *Segments) []byte { b.Chunks++; return d },
-		"of another file":   func(d []byte, _ *manifest.Block, s *Segments) []byte { (*s)[0]++; return d },
-		"of two files":      func(d []byte, _ *manifest.Block, s *Segments) []byte { *s = append(*s, 9); return d },
-		"of another format": func(d []byte, _ *manifest.Block, _ *Segments) []byte { d[len(d)-1] = '2'; return d },
+		"wrong min time":      func(d []byte, b *manifest.Block, _ *Segments) []byte { b.MinTime--; return d },
+		"wrong max time":      func(d []byte, b *manifest.Block, _ *Segments) []byte { b.MaxTime++; return d },
+		"wrong series count":  func(d []byte, b *manifest.Block, _ *Segments) []byte { b.Series++; return d },
+		"wrong chunk count":   func(d []byte, b *manifest.Block, _ *Segments) []byte { b.Chunks++; return d },
+		"wrong segment size":  func(d []byte, _ *manifest.Block, s *Segments) []byte { (*s)[0]++; return d },
+		"wrong segment count": func(d []byte, _ *manifest.Block, s *Segments) []byte { *s = append(*s, 9); return d },
+		"unknown format":      func(d []byte, _ *manifest.Block, _ *Segments) []byte { d[len(d)-1] = '2'; return d },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bkt, dir, b := uploaded(t)
@@ -137,7 +137,7 @@ func TestFindSidecarReadsALargeDirectory(t *testing.T) {
 func TestUploadAddsASidecar(t *testing.T) {
 	for name, damage := range map[string]func(t *testing.T, bkt bucket.Bucket, key string){
 		"none":    func(t *testing.T, bkt bucket.Bucket, key string) { require.NoError(t, bkt.Delete(t.Context(), key)) },
-		"damaged": func(t *testing.T, bkt bucket.Bucket, key string) { buckettest.Put(t, bkt, key, "DRMNIDX1") },
+		"corrupt": func(t *testing.T, bkt bucket.Bucket, key string) { buckettest.Put(t, bkt, key, "DRMNIDX1") },
 	} {
 		t.Run(name, func(t *testing.T) {
 			bkt, dir, want := uploaded(t)
@@ -167,7 +167,7 @@ func TestUploadRefusesADamagedIndex(t *testing.T) {
 		}
 		refused++
 		require.Equal(t, errkind.Corrupt, errkind.Of(err), "byte %d: %v", i, err)
-		require.Empty(t, buckettest.Keys(t, bkt, "", true), "nothing of a damaged block is sent")
+		require.Empty(t, buckettest.Keys(t, bkt, "", true), "no part of a corrupt block may be uploaded")
 	}
 	require.Greater(t, refused, len(sound)/5/3)
 }
@@ -177,7 +177,7 @@ func TestUploadRefusesAnotherBlocksIndex(t *testing.T) {
 	changeMeta(t, dir, func(m *Meta) { m.Stats.NumSeries++ })
 	_, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 	require.Equal(t, errkind.Corrupt, errkind.Of(err), "%v", err)
-	require.ErrorContains(t, err, "series and chunks [10 10] instead of [11 10]")
+	require.ErrorContains(t, err, "series and chunk counts [10 10], expected [11 10]")
 }
 
 // TestUploadIgnoresLocalCorruptionOfCompleteBlock checks that Upload returns the entry of a

@@ -93,11 +93,11 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	}
 
 	if id, err := ulid.ParseStrict(filepath.Base(dir)); err != nil || id != meta.ULID {
-		return nil, errkind.New(errkind.Corrupt, "folder holds the meta.json of block %s", meta.ULID)
+		return nil, errkind.New(errkind.Corrupt, "directory name does not match the ULID %s in meta.json", meta.ULID)
 	}
 	if meta.Stats.NumTombstones > 0 {
 		// Blocks in the bucket have no tombstones file, so the deleted samples would reappear.
-		return nil, errkind.New(errkind.Invalid, "block has %d tombstones; compact them away first", meta.Stats.NumTombstones)
+		return nil, errkind.New(errkind.Invalid, "block has %d tombstones; compact the block to apply them before uploading it", meta.Stats.NumTombstones)
 	}
 
 	files, err := localFiles(dir)
@@ -106,7 +106,7 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	}
 	meta.describe(o.Writer, o.Labels, files)
 	if _, complete := meta.Files(); !complete {
-		return nil, errkind.New(errkind.Corrupt, "folder lacks the index or the chunks")
+		return nil, errkind.New(errkind.Corrupt, "block directory has no index or no chunks")
 	}
 	return &upload{bkt: bkt, tenant: tenantID, dir: dir, sent: o.Sent, scratch: scratch, meta: meta}, nil
 }
@@ -162,8 +162,10 @@ func (u *upload) run(ctx context.Context) error {
 		return err
 	}
 
-	built, err := u.findOrBuild(ctx)                                     // first, because it reads the local index and so finds out what is wrong with it
-	if err != nil && !(complete && errkind.Of(err) == errkind.Corrupt) { // one that is damaged by now harms the bucket's not
+	// Build the series index first, because doing so detects a corrupt local index. If the block in
+	// the bucket is already complete, local corruption does not matter.
+	built, err := u.findOrBuild(ctx)
+	if err != nil && !(complete && errkind.Of(err) == errkind.Corrupt) {
 		return err
 	}
 	if built != nil {
@@ -203,7 +205,7 @@ func (u *upload) compare(there *Meta) error {
 		return errkind.Wrap(errkind.Corrupt, ErrDiffers)
 	}
 	if !maps.Equal(there.Thanos.Labels, u.meta.Thanos.Labels) { // Thanos is not nil, because the file lists matched.
-		return errkind.New(errkind.Invalid, "%w: it is there with external labels %v", ErrDiffers, there.Thanos.Labels)
+		return errkind.New(errkind.Invalid, "%w: the block in the bucket has external labels %v", ErrDiffers, there.Thanos.Labels)
 	}
 	return nil
 }
@@ -263,7 +265,7 @@ func (u *upload) findOrBuild(ctx context.Context) (_ *os.File, err error) {
 
 	file, err := u.scratch(u.dir)
 	if err != nil {
-		return nil, nil //nolint:nilerr,nilnil // no place to build it: see Upload
+		return nil, nil //nolint:nilerr,nilnil // upload the block without a series index
 	}
 	u.seriesIndex, err = BuildSeriesIndex(ctx, file, filepath.Join(u.dir, IndexName), b, segments)
 	switch {

@@ -183,7 +183,7 @@ func TestUploadWithExternalLabels(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, first, again)
 	_, err = Upload(t.Context(), bkt, testTenant, dir, testWriter)
-	require.ErrorIs(t, err, ErrDiffers, "the same samples would be of other series")
+	require.ErrorIs(t, err, ErrDiffers, "different external labels must make the block differ")
 	require.ErrorContains(t, err, "cluster:eu")
 }
 
@@ -208,8 +208,8 @@ func TestUploadAgainOnlyVerifies(t *testing.T) {
 
 	changeMeta(t, dir, func(m *Meta) { m.Compaction.Failed = true })
 	again, err = Upload(t.Context(), bkt, testTenant, dir, "another writer after a restart")
-	require.NoError(t, err, "what the TSDB notes in its own meta.json later makes no other block")
-	require.Equal(t, first, again, "the answer is what is in the bucket")
+	require.NoError(t, err, "later changes by the TSDB to its local meta.json must not make the block differ")
+	require.Equal(t, first, again, "the entry must describe the block in the bucket")
 }
 
 // TestUploadRetrySucceedsAfterAnyFailure injects each kind of fault into each bucket operation and
@@ -425,16 +425,16 @@ func TestDeleteRemovesMetaFirst(t *testing.T) {
 			require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			_, err := inner.Stat(t.Context(), Key(testTenant, id, MetaName))
 			if err == nil {
-				require.NoError(t, Verify(t.Context(), inner, testTenant, id), "with meta.json there is everything")
+				require.NoError(t, Verify(t.Context(), inner, testTenant, id), "the block must be complete as long as meta.json exists")
 			}
 		} else {
 			ops := bkt.Ops()
-			require.True(t, strings.HasSuffix(ops[len(ops)-1].Key, SegmentName(1)), "what is left is known for a block's until the end")
+			require.True(t, strings.HasSuffix(ops[len(ops)-1].Key, SegmentName(1)), "chunks must be deleted last")
 		}
 		bkt.SetPlan(nil)
 		require.NoError(t, Delete(t.Context(), bkt, testTenant, id))
 		require.Equal(t, []string{"acme/other"}, buckettest.Keys(t, inner, "", true))
-		require.NoError(t, Delete(t.Context(), bkt, testTenant, id), "deleting nothing is no error")
+		require.NoError(t, Delete(t.Context(), bkt, testTenant, id), "deleting a missing block must succeed")
 	}
 }
 

@@ -92,7 +92,7 @@ func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func
 
 // checker holds the state of one Check call.
 type check struct {
-	ctx    context.Context //nolint:containedctx // lives as long as the call
+	ctx    context.Context //nolint:containedctx // the checker lives only as long as one call
 	src    Source
 	id     ulid.ULID
 	report func(Fault)
@@ -161,14 +161,14 @@ func (c *check) list() (segments int) {
 func (c *check) meta() error {
 	size, ok := c.files[block.MetaName]
 	if !ok {
-		c.fault(block.MetaName, -1, "", "it is missing: the block is not complete")
+		c.fault(block.MetaName, -1, "", "file is missing, so the block is incomplete")
 		return nil
 	}
 
 	f := c.open(block.MetaName, size)
 	c.sum.MetaBytes = size
 	if size > block.MaxMetaBytes {
-		c.fault(block.MetaName, -1, "", "it has %d bytes, and should have less than %d", size, block.MaxMetaBytes)
+		c.fault(block.MetaName, -1, "", "file has %d bytes, more than the limit of %d", size, block.MaxMetaBytes)
 		return nil
 	}
 
@@ -185,7 +185,7 @@ func (c *check) meta() error {
 	c.sum.Meta = m
 	c.ulids(data)
 	if m.Compaction.Level < 1 {
-		c.fault(block.MetaName, -1, "", "compaction level is %d; it counts from 1", m.Compaction.Level)
+		c.fault(block.MetaName, -1, "", "compaction level is %d, must be at least 1", m.Compaction.Level)
 	}
 
 	if m.Thanos == nil {
@@ -198,16 +198,16 @@ func (c *check) meta() error {
 		switch size, ok := c.files[want.Name]; {
 		case want.Name == block.MetaName:
 		case !ok && want.SizeBytes > 0:
-			c.fault(want.Name, -1, "", "it is missing; meta.json names it with %d bytes", want.SizeBytes)
+			c.fault(want.Name, -1, "", "file is missing; meta.json lists it with %d bytes", want.SizeBytes)
 		case ok && size != want.SizeBytes && want.SizeBytes > 0:
-			c.fault(want.Name, -1, "", "it has %d bytes; meta.json says %d", size, want.SizeBytes)
+			c.fault(want.Name, -1, "", "file has %d bytes; meta.json lists %d", size, want.SizeBytes)
 		}
 	}
 
 	for name := range c.files {
 		_, segment := block.ParseSegmentName(name)
 		if len(named) > 0 && !named[name] && (segment || name == block.IndexName) {
-			c.fault(name, -1, "", "meta.json does not name it")
+			c.fault(name, -1, "", "file is not listed in meta.json")
 		}
 	}
 	return nil
@@ -222,11 +222,11 @@ func (c *check) ulids(meta []byte) {
 		Compaction struct{ Sources []string }
 	}
 	if err := json.Unmarshal(meta, &text); err != nil || text.ULID != c.id.String() {
-		c.fault(block.MetaName, -1, "", "it is of block %q", text.ULID)
+		c.fault(block.MetaName, -1, "", "ULID %q does not match the block", text.ULID)
 	}
 	for _, source := range text.Compaction.Sources {
 		if id, err := ulid.ParseStrict(source); err != nil || id.String() != source {
-			c.fault(block.MetaName, -1, "", "one of its sources is %q", source)
+			c.fault(block.MetaName, -1, "", "invalid source ULID %q", source)
 		}
 	}
 }

@@ -78,9 +78,9 @@ func TestSoundCompaction(t *testing.T) {
 	f := load(t, uploaded(t, out), ids[0])
 	delete(f, "chunks/000002")
 	lines := f.check(t, ids[0])
-	requireFault(t, lines, "chunks/000002: it is missing; meta.json names it with")
-	requireFault(t, lines, "chunks/000002: it is missing, and later ones are there")
-	require.Len(t, lines, 2, "the others are sound")
+	requireFault(t, lines, "chunks/000002: file is missing; meta.json lists it with")
+	requireFault(t, lines, "chunks/000002: file is missing, but later segments exist")
+	require.Len(t, lines, 2, "the other segments must have no faults")
 }
 
 func uploaded(t *testing.T, dir string) bucket.Bucket {
@@ -160,13 +160,13 @@ func TestTruncated(t *testing.T) {
 		case block.SeriesIndexName:
 			requireFault(t, c.check(t, id), name, "footer is missing")
 			delete(c, name)
-			require.Empty(t, c.check(t, id), "a block without a sidecar is whole")
+			require.Empty(t, c.check(t, id), "a missing series index must not be a fault")
 			continue
 		default:
-			requireFault(t, c.check(t, id), name, "bytes; meta.json says")
+			requireFault(t, c.check(t, id), name, "bytes; meta.json lists")
 		}
 		delete(c, name)
-		requireFault(t, c.check(t, id), name, "it is missing")
+		requireFault(t, c.check(t, id), name, "file is missing")
 	}
 }
 
@@ -180,10 +180,10 @@ func TestGoesOn(t *testing.T) {
 	at := seriesOffsets(t, f)
 	f[block.IndexName][at[4]+3] ^= 1
 	lines := f.check(t, id)
-	requireFault(t, lines, "chunks/000001 at byte 8", `{__name__="m0", i="000000", mod="0"}`, "checksum of the chunk differs")
-	requireFault(t, lines, "chunks/000001 at byte", `{__name__="m4", i="000004", mod="1"}`, "checksum of the chunk differs")
-	requireFault(t, lines, fmt.Sprintf("index at byte %d: broken series: its checksum differs: up to byte %d no series", at[4], at[5]))
-	requireFault(t, lines, "chunks/000001", "no series in the index that can be read refers to")
+	requireFault(t, lines, "chunks/000001 at byte 8", `{__name__="m0", i="000000", mod="0"}`, "chunk checksum mismatch")
+	requireFault(t, lines, "chunks/000001 at byte", `{__name__="m4", i="000004", mod="1"}`, "chunk checksum mismatch")
+	requireFault(t, lines, fmt.Sprintf("index at byte %d: corrupt series entry: checksum mismatch: no series is readable up to byte %d", at[4], at[5]))
+	requireFault(t, lines, "chunks/000001", "are not referenced by any readable series in the index")
 	require.Len(t, lines, 4)
 }
 
@@ -229,21 +229,21 @@ func TestLies(t *testing.T) {
 		change func(t *testing.T, f files)
 		want   []string
 	}{
-		"a symbol that changes places": {func(t *testing.T, f files) {
+		"unsorted symbols": {func(t *testing.T, f files) {
 			data, c := f[ix], contents(t, f[ix])
 			at := strings.Index(string(data), "\x06000003")
 			copy(data[at:], "\x06000005")
 			reseal(data, c.Symbols+4, c.Symbols+4+int64(binary.BigEndian.Uint32(data[c.Symbols:])))
-		}, []string{"index at byte", "does not follow", "in order"}},
-		"a series that is missing in a list": {func(t *testing.T, f files) {
+		}, []string{"index at byte", "is out of order", "the previous"}},
+		"series missing from postings": {func(t *testing.T, f files) {
 			data, c := f[ix], contents(t, f[ix])
 			at := blockreader.AlignUp(c.Postings, 4)
 			n := int64(binary.BigEndian.Uint32(data[at:]))
 			last := binary.BigEndian.Uint32(data[at+n:])
 			binary.BigEndian.PutUint32(data[at+n:], last+1)
 			reseal(data, at+4, at+4+n)
-		}, []string{"the list of all series is not that of the series"}},
-		"a list that is not in order": {func(t *testing.T, f files) {
+		}, []string{"postings list of all series does not match the series"}},
+		"unsorted postings": {func(t *testing.T, f files) {
 			data, c := f[ix], contents(t, f[ix])
 			at := blockreader.AlignUp(c.Postings, 4)
 			n := int64(binary.BigEndian.Uint32(data[at:]))
@@ -251,18 +251,18 @@ func TestLies(t *testing.T) {
 			binary.BigEndian.PutUint32(data[at+8:], b)
 			binary.BigEndian.PutUint32(data[at+12:], a)
 			reseal(data, at+4, at+4+n)
-		}, []string{`postings of =""`, "are not in order"}},
+		}, []string{`postings of =""`, "are not sorted"}},
 		"postings of another label": {func(t *testing.T, f files) {
 			data, c := f[ix], contents(t, f[ix])
 			at := strings.LastIndex(string(data), "\x03mod\x011")
 			copy(data[at:], "\x03mod\x019")
 			reseal(data, c.PostingsTable+4, c.PostingsTable+4+int64(binary.BigEndian.Uint32(data[c.PostingsTable:])))
 		}, []string{"postings of"}},
-		"other counts": {func(t *testing.T, f files) {
+		"wrong counts": {func(t *testing.T, f files) {
 			changeMeta(t, f, func(m *block.Meta) { m.Stats.NumSamples--; m.Stats.NumSeries++; m.Stats.NumChunks += 2 })
-		}, []string{fmt.Sprintf("meta.json: it says 8 series instead of 7, %d chunks instead of %d, 874 samples instead of 875",
+		}, []string{fmt.Sprintf("meta.json: stats list 8 series instead of 7, %d chunks instead of %d, 874 samples instead of 875",
 			stats.NumChunks+2, stats.NumChunks)}},
-		"other kinds": {func(t *testing.T, f files) {
+		"wrong sample type counts": {func(t *testing.T, f files) {
 			changeMeta(t, f, func(m *block.Meta) { m.Stats.NumFloatSamples--; m.Stats.NumHistogramSamples++ })
 		}, []string{"float samples instead of", "histogram samples instead of"}},
 		"a shorter range": {func(t *testing.T, f files) {
@@ -270,11 +270,11 @@ func TestLies(t *testing.T) {
 		}, []string{"chunks/000001", "outside of the block's range from 1000 to 1860999"}},
 		"another block's meta.json": {func(t *testing.T, f files) {
 			changeMeta(t, f, func(m *block.Meta) { m.ULID[0]++ })
-		}, []string{"meta.json: it is of block"}},
-		"a segment that nobody names": {func(t *testing.T, f files) {
+		}, []string{"meta.json: ULID", "does not match the block"}},
+		"unreferenced segment": {func(t *testing.T, f files) {
 			f[block.SegmentName(2)] = slices.Clone(f[block.SegmentName(1)])
-		}, []string{fmt.Sprintf("chunks/000002 at byte 8: no series in the index that can be read refers to %d chunks", stats.NumChunks)}},
-		"the index's version": {func(_ *testing.T, f files) { f[ix][4] = 3 }, []string{"version of the index is 3"}},
+		}, []string{fmt.Sprintf("chunks/000002 at byte 8: %d chunks (", stats.NumChunks), "not referenced by any readable series"}},
+		"the index's version": {func(_ *testing.T, f files) { f[ix][4] = 3 }, []string{"unsupported index version 3"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := sound.clone()
@@ -372,13 +372,13 @@ func TestChunksOfASeries(t *testing.T) {
 
 	wide := func(refs []int64) [][4]int64 { return [][4]int64{{0, 5, refs[0]}, {6, 9, refs[1]}} }
 	f, id = handmade(t, wide, early, late)
-	require.Empty(t, f.check(t, id), "a range that is too wide hides nothing")
+	require.Empty(t, f.check(t, id), "a time range wider than the samples must be accepted")
 
 	overlapping := func(refs []int64) [][4]int64 { return [][4]int64{{1, 6, refs[0]}, {6, 9, refs[1]}} }
 	f, id = handmade(t, overlapping, early, late)
-	require.Empty(t, f.check(t, id), "queries and merges take it")
+	require.Empty(t, f.check(t, id), "overlapping chunks from other writers must be accepted")
 	changeMeta(t, f, func(m *block.Meta) { m.Duramen = &block.Duramen{Writer: manifest.CompactorWriter + "a", Version: 1} })
-	requireFault(t, f.check(t, id), `index at byte`, `{a="b"}`, "its chunk from 6 to 9 does not follow the one from 1 to 6")
+	requireFault(t, f.check(t, id), `index at byte`, `{a="b"}`, "chunk from 6 to 9 does not start after the previous chunk from 1 to 6")
 
 	for name, tt := range map[string]struct {
 		metas  func(refs []int64) [][4]int64
@@ -388,22 +388,22 @@ func TestChunksOfASeries(t *testing.T) {
 		"narrow": {
 			func(refs []int64) [][4]int64 { return [][4]int64{{1, 4, refs[0]}, {6, 9, refs[1]}} },
 			[][]byte{early, late},
-			[]string{`chunks/000001 at byte 8, series {a="b"}: the chunk has samples from 1 to 5, and the index says 1 to 4`},
+			[]string{`chunks/000001 at byte 8, series {a="b"}: the chunk has samples from 1 to 5, but its range in the index is 1 to 4`},
 		},
 		"swapped": {
 			func(refs []int64) [][4]int64 { return [][4]int64{{1, 5, refs[1]}, {6, 9, refs[0]}} },
 			[][]byte{late, early},
-			[]string{`index, series {a="b"}: its chunk at 8 of chunks/000001 comes after a chunk that lies behind it`},
+			[]string{`index, series {a="b"}: chunk at offset 8 of chunks/000001 is out of order`},
 		},
-		"not in order of time": {
+		"unordered samples": {
 			right,
 			[][]byte{xorChunk(t, sample{5, 1}, sample{1, 2}), late},
-			[]string{`{a="b"}: samples of the chunk are not in order of time`},
+			[]string{`{a="b"}: sample timestamps in the chunk are not strictly increasing`},
 		},
-		"one time twice": {
+		"duplicate timestamp": {
 			right,
 			[][]byte{xorChunk(t, sample{5, 1}, sample{5, 2}), late},
-			[]string{`{a="b"}: samples of the chunk are not in order of time`},
+			[]string{`{a="b"}: sample timestamps in the chunk are not strictly increasing`},
 		},
 		"outside of the block": {
 			func(refs []int64) [][4]int64 { return [][4]int64{{1, 5, refs[0]}, {6, 1001, refs[1]}} },
@@ -412,13 +412,13 @@ func TestChunksOfASeries(t *testing.T) {
 		},
 		"no samples":   {right, [][]byte{{0, 0}, late}, []string{"the chunk has no samples"}},
 		"undecodable":  {right, [][]byte{{0, 9, 1}, late}, []string{"the chunk cannot be decoded"}},
-		"no chunks":    {func([]int64) [][4]int64 { return nil }, nil, []string{`index at byte`, "it has no chunks"}},
-		"no segment":   {func([]int64) [][4]int64 { return [][4]int64{{1, 5, 7 << 32}} }, nil, []string{"chunks/000008: the index refers to it"}},
-		"beyond a end": {func([]int64) [][4]int64 { return [][4]int64{{1, 5, 900}} }, nil, []string{"leads beyond the end of the file"}},
-		"between": {
+		"no chunks":    {func([]int64) [][4]int64 { return nil }, nil, []string{`index at byte`, "series has no chunks"}},
+		"no segment":   {func([]int64) [][4]int64 { return [][4]int64{{1, 5, 7 << 32}} }, nil, []string{"chunks/000008: file is missing, but the index refers to it"}},
+		"past the end": {func([]int64) [][4]int64 { return [][4]int64{{1, 5, 900}} }, nil, []string{"extends past the end of the file"}},
+		"unreferenced chunk": {
 			func(refs []int64) [][4]int64 { return [][4]int64{{6, 9, refs[1]}} },
 			[][]byte{early, late},
-			[]string{"chunks/000001 at byte 8: no series in the index that can be read refers to 1 chunks"},
+			[]string{"chunks/000001 at byte 8: 1 chunks (", "not referenced by any readable series"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -442,7 +442,7 @@ func TestBucketThatFails(t *testing.T) {
 			faults, _, err := Gather(t.Context(), InBucket(bkt, tenantID, id), id, 10)
 			require.Empty(t, faults)
 			if n > 0 { // Operation 0 is the listing, which is not retried.
-				require.NoError(t, err, "one failure is got over")
+				require.NoError(t, err, "a single failed read must be retried")
 			}
 		}
 	}

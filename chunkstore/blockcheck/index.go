@@ -56,7 +56,7 @@ func (c *check) index(segs *segments) error {
 	if !ok {
 		c.noIndex, c.incomplete = true, true
 		if !c.named { // Otherwise, checkMeta has already reported the file.
-			c.fault(block.IndexName, -1, "", "it is missing")
+			c.fault(block.IndexName, -1, "", "file is missing")
 		}
 		return nil
 	}
@@ -79,10 +79,10 @@ func (c *check) index(segs *segments) error {
 	if err := c.series(c.open(block.IndexName, size), table, segs, t.Series, t.LabelIndices); err != nil {
 		return err
 	}
-	if err := c.sections(f, "values of a label", t.LabelIndices, t.Postings); err != nil {
+	if err := c.sections(f, "label index", t.LabelIndices, t.Postings); err != nil {
 		return err
 	}
-	if err := c.sections(f, "table of labels", t.LabelIndicesTable, t.PostingsTable); err != nil {
+	if err := c.sections(f, "label index table", t.LabelIndicesTable, t.PostingsTable); err != nil {
 		return err
 	}
 
@@ -98,7 +98,7 @@ func (c *check) index(segs *segments) error {
 func (c *check) toc(f *blockreader.File) (t blockreader.TOC, ok bool, err error) {
 	t, err = f.TOC()
 	if err != nil {
-		return t, false, c.damaged(f, max(0, f.Size-blockreader.TOCBytes), "table of contents, without which nothing can be checked", err)
+		return t, false, c.damaged(f, max(0, f.Size-blockreader.TOCBytes), "table of contents (the rest of the index cannot be checked)", err)
 	}
 
 	b, err := f.At(0, blockreader.HeaderBytes)
@@ -106,13 +106,13 @@ func (c *check) toc(f *blockreader.File) (t blockreader.TOC, ok bool, err error)
 		return t, false, err
 	}
 	if m := binary.BigEndian.Uint32(b); m != index.MagicIndex {
-		c.fault(f.Name, 0, "", "the file does not begin as an index does, but with %#x", m)
+		c.fault(f.Name, 0, "", "invalid index magic number %#x", m)
 	}
 	if v := b[4]; v != index.FormatV2 {
-		c.fault(f.Name, 4, "", "version of the index is %d; %d is written today and checked here", v, index.FormatV2)
+		c.fault(f.Name, 4, "", "unsupported index version %d, expected %d", v, index.FormatV2)
 	}
 	if t.Symbols != blockreader.HeaderBytes {
-		c.fault(f.Name, blockreader.HeaderBytes, "", "%d bytes belong to nothing", t.Symbols-blockreader.HeaderBytes)
+		c.fault(f.Name, blockreader.HeaderBytes, "", "%d unexpected bytes between index sections", t.Symbols-blockreader.HeaderBytes)
 	}
 	return t, true, nil
 }
@@ -131,13 +131,13 @@ func (c *check) damaged(f *blockreader.File, off int64, what string, err error) 
 // checkPadding checks that the gap [from, to) is shorter than align and contains only zeros.
 func (c *check) padding(f *blockreader.File, from, to, align int64) error {
 	if to-from >= align {
-		c.fault(f.Name, from, "", "%d bytes belong to nothing", to-from)
+		c.fault(f.Name, from, "", "%d unexpected bytes where only padding is allowed", to-from)
 		return nil
 	}
 	b, err := f.At(from, to-from)
 	for i := range b {
 		if b[i] != 0 {
-			c.fault(f.Name, from+int64(i), "", "a byte that fills up is not zero")
+			c.fault(f.Name, from+int64(i), "", "padding byte is not zero")
 			break
 		}
 	}
@@ -197,9 +197,9 @@ func mix(x uint64) uint64 {
 func (c *check) compare(f *blockreader.File, t blockreader.TOC, series, postings pairSums) {
 	for _, name := range differing(series, postings) {
 		if name == "" {
-			c.fault(f.Name, t.PostingsTable, "", "the list of all series is not that of the series in the index")
+			c.fault(f.Name, t.PostingsTable, "", "postings list of all series does not match the series in the index")
 		} else {
-			c.fault(f.Name, t.PostingsTable, "", "postings of label %q are not those that the series have", name)
+			c.fault(f.Name, t.PostingsTable, "", "postings of label %q do not match the labels of the series", name)
 		}
 	}
 }
@@ -237,7 +237,7 @@ func (c *check) postings(f, lists *blockreader.File, t blockreader.TOC) (said pa
 	}
 
 	if err != nil {
-		return nil, false, c.damaged(f, table.Off, "an entry of the postings table, behind which nothing can be checked", err)
+		return nil, false, c.damaged(f, table.Off, "postings table entry (later entries cannot be checked)", err)
 	}
 	if table.Off != table.End {
 		c.fault(f.Name, table.Off, "", "%d bytes follow the last entry of the postings table", table.End-table.Off)
@@ -248,7 +248,7 @@ func (c *check) postings(f, lists *blockreader.File, t blockreader.TOC) (said pa
 		}
 	}
 	if end := table.Behind(); end != t.End {
-		c.fault(f.Name, end, "", "%d bytes belong to nothing", t.End-end)
+		c.fault(f.Name, end, "", "%d unexpected bytes after the postings table", t.End-end)
 	}
 	return w.said, true, c.padding(lists, w.at, w.end, 4)
 }
@@ -290,13 +290,13 @@ func (w *postingsWalk) next() error {
 	}
 
 	if keys != 2 {
-		w.c.fault(w.f.Name, off, "", "an entry of the postings table has %d keys instead of 2", keys)
+		w.c.fault(w.f.Name, off, "", "postings table entry has %d keys, expected 2", keys)
 	}
 	if by := strings.Compare(w.name, name); w.hasPrevious && (by > 0 || by == 0 && w.value >= value) {
-		w.c.fault(w.f.Name, off, "", "postings of %s do not follow those of %s in order", describe(name, value), describe(w.name, w.value))
+		w.c.fault(w.f.Name, off, "", "postings of %s are out of order: the previous entry is %s", describe(name, value), describe(w.name, w.value))
 	}
 	w.name, w.value, w.hasPrevious = name, value, true
-	return w.list(off, int64(listOff)) //nolint:gosec // compared with where the list has to be
+	return w.list(off, int64(listOff)) //nolint:gosec // checkList validates the offset
 }
 
 // checkList checks the postings list at file offset at. off is the offset of the table entry that
@@ -304,7 +304,7 @@ func (w *postingsWalk) next() error {
 func (w *postingsWalk) list(off, at int64) error {
 	label := describe(w.name, w.value)
 	if want := blockreader.AlignUp(w.at, 4); at != want || at > w.end {
-		w.c.fault(w.f.Name, off, "", "postings of %s are said to be at %d, and should be at %d", label, at, want)
+		w.c.fault(w.f.Name, off, "", "postings of %s have offset %d, expected %d", label, at, want)
 	} else if err := w.c.padding(w.lists, w.at, at, 4); err != nil {
 		return err
 	}
@@ -332,7 +332,7 @@ func (w *postingsWalk) refs(s *blockreader.Section, label string) error {
 		return err
 	}
 	if s.End-s.Off != 4*int64(n) {
-		w.c.fault(w.lists.Name, at, "", "postings of %s are %d in %d bytes", label, n, s.End-at)
+		w.c.fault(w.lists.Name, at, "", "postings of %s have %d entries, which does not match their size of %d bytes", label, n, s.End-at)
 		return s.Close()
 	}
 
@@ -350,7 +350,7 @@ func (w *postingsWalk) refs(s *blockreader.Section, label string) error {
 		}
 	}
 	if unordered {
-		w.c.fault(w.lists.Name, at, "", "postings of %s are not in order", label)
+		w.c.fault(w.lists.Name, at, "", "postings of %s are not sorted", label)
 	}
 	return s.Close()
 }

@@ -146,7 +146,7 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 			found = append(found, u)
 			continue
 		case err != nil:
-			return nil, fmt.Errorf("account for block %s of tenant %s: %w", id, tenantID, err)
+			return nil, fmt.Errorf("check coverage of block %s of tenant %s: %w", id, tenantID, err)
 		case m.Thanos != nil && m.Thanos.Downsample.Resolution > 0:
 			continue
 		}
@@ -207,22 +207,22 @@ func CompareEntry(m *block.Meta, metaBytes int64, entry manifest.Block) (faults 
 	own := m.ManifestBlock(metaBytes)
 	compare := func(what string, meta, listed any) {
 		if meta != listed {
-			text := fmt.Sprintf("%s is %v here and %v in the manifest", what, meta, listed)
+			text := fmt.Sprintf("%s is %v in the block but %v in the manifest", what, meta, listed)
 			faults = append(faults, Fault{File: block.MetaName, Offset: -1, Text: text})
 		}
 	}
 	compare("ulid", own.ULID, entry.ULID)
-	compare("the first time", own.MinTime, entry.MinTime)
-	compare("the end of the range", own.MaxTime, entry.MaxTime)
-	compare("the level", own.Level, entry.Level)
-	compare("the number of series", own.Series, entry.Series)
-	compare("the number of samples", own.Samples, entry.Samples)
-	compare("the number of chunks", own.Chunks, entry.Chunks)
-	compare("the size of all files", own.SizeBytes, entry.SizeBytes)
-	compare("the writer", own.Writer, entry.Writer)
-	compare("being out of order", own.OutOfOrder, entry.OutOfOrder)
+	compare("min time", own.MinTime, entry.MinTime)
+	compare("max time", own.MaxTime, entry.MaxTime)
+	compare("compaction level", own.Level, entry.Level)
+	compare("number of series", own.Series, entry.Series)
+	compare("number of samples", own.Samples, entry.Samples)
+	compare("number of chunks", own.Chunks, entry.Chunks)
+	compare("total size", own.SizeBytes, entry.SizeBytes)
+	compare("writer", own.Writer, entry.Writer)
+	compare("out-of-order flag", own.OutOfOrder, entry.OutOfOrder)
 	if !slices.Equal(own.Sources, entry.Sources) {
-		compare("the list of sources", fmt.Sprint(own.Sources), fmt.Sprint(entry.Sources))
+		compare("list of sources", fmt.Sprint(own.Sources), fmt.Sprint(entry.Sources))
 	}
 	return faults
 }

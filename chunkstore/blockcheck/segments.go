@@ -51,7 +51,7 @@ func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64,
 	s.seen.samples = 0
 
 	if m.Segment < s.current || m.Segment == s.current && m.Offset < s.pos && !s.badLength {
-		s.c.fault(block.IndexName, -1, series(), "its chunk at %d of %s comes after a chunk that lies behind it or overlaps it",
+		s.c.fault(block.IndexName, -1, series(), "chunk at offset %d of %s is out of order or overlaps the previous chunk",
 			m.Offset, block.SegmentName(m.Segment))
 		if m.Segment <= len(s.files) {
 			_, err = s.chunk(s.files[m.Segment-1], m, series)
@@ -91,7 +91,7 @@ func (s *segments) nextSegment(wanted int) error {
 	if !s.missing[wanted] {
 		s.missing[wanted] = true
 		s.c.incomplete = true
-		s.c.fault(block.SegmentName(wanted), -1, "", "the index refers to it, and it is not there")
+		s.c.fault(block.SegmentName(wanted), -1, "", "file is missing, but the index refers to it")
 	}
 	s.current, s.f = wanted, nil
 	return nil
@@ -103,23 +103,23 @@ func (s *segments) open() error {
 	f := s.files[s.current-1]
 	if _, ok := s.c.files[f.Name]; !ok {
 		s.c.incomplete = true
-		s.c.fault(f.Name, -1, "", "it is missing, and later ones are there")
+		s.c.fault(f.Name, -1, "", "file is missing, but later segments exist")
 		return nil
 	}
 
 	b, err := f.At(0, chunks.SegmentHeaderSize)
 	if err != nil {
 		s.c.incomplete = true
-		return s.c.damaged(f, 0, "header of the chunks", err)
+		return s.c.damaged(f, 0, "chunk segment header", err)
 	}
 	if m := binary.BigEndian.Uint32(b); m != chunks.MagicChunks {
-		s.c.fault(f.Name, 0, "", "the file does not begin as one of chunks does, but with %#x", m)
+		s.c.fault(f.Name, 0, "", "invalid chunk segment magic number %#x", m)
 	}
 	if b[4] != chunksVersion {
-		s.c.fault(f.Name, 4, "", "version of the chunks is %d; %d is known", b[4], chunksVersion)
+		s.c.fault(f.Name, 4, "", "unsupported chunk segment version %d, expected %d", b[4], chunksVersion)
 	}
 	if b[5] != 0 || b[6] != 0 || b[7] != 0 {
-		s.c.fault(f.Name, 5, "", "a byte that fills up is not zero")
+		s.c.fault(f.Name, 5, "", "padding byte is not zero")
 	}
 
 	s.f, s.pos = f, chunks.SegmentHeaderSize
@@ -162,13 +162,13 @@ func (s *segments) unclaimed(to int64) error {
 			return err
 		}
 		if end == 0 || end > s.pos {
-			s.c.fault(s.f.Name, at, "", "%d bytes belong to no chunk", s.pos-at)
+			s.c.fault(s.f.Name, at, "", "%d bytes are not part of any chunk", s.pos-at)
 			return nil
 		}
 		n, at = n+1, end
 	}
 	if n > 0 && !s.c.noIndex {
-		s.c.fault(s.f.Name, from, "", "no series in the index that can be read refers to %d chunks in %d bytes", n, s.pos-from)
+		s.c.fault(s.f.Name, from, "", "%d chunks (%d bytes) are not referenced by any readable series in the index", n, s.pos-from)
 	}
 	return nil
 }
@@ -199,9 +199,9 @@ func (s *segments) chunk(f *blockreader.File, m blockreader.Chunk, series func()
 	switch {
 	case errors.As(err, &d):
 		if series != nil && d == blockreader.ErrChecksum {
-			fault("checksum of the chunk differs")
+			fault("chunk checksum mismatch")
 		} else if series != nil {
-			fault("the chunk leads beyond the end of the file, at %d", f.Size)
+			fault("the chunk extends past the end of the file (%d bytes)", f.Size)
 		}
 		return 0, nil
 	case err != nil:
@@ -227,10 +227,10 @@ func (s *segments) checkSamples(found blockreader.Samples, m blockreader.Chunk, 
 		return
 	}
 	if found.Unordered {
-		fault("samples of the chunk are not in order of time")
+		fault("sample timestamps in the chunk are not strictly increasing")
 	}
 	if found.MinTime < m.MinTime || found.MaxTime > m.MaxTime {
-		fault("the chunk has samples from %d to %d, and the index says %d to %d", found.MinTime, found.MaxTime, m.MinTime, m.MaxTime)
+		fault("the chunk has samples from %d to %d, but its range in the index is %d to %d", found.MinTime, found.MaxTime, m.MinTime, m.MaxTime)
 	}
 	if meta := sum.Meta; meta != nil && (found.MinTime < meta.MinTime || found.MaxTime > meta.MaxTime) {
 		fault("the chunk has samples from %d to %d, outside of the block's range from %d to %d",

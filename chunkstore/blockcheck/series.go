@@ -58,7 +58,7 @@ func (w *seriesWalk) checkSeries(off, limit int64) (end int64, err error) {
 	if errors.As(err, &d) {
 		end, err = w.f.Resync(off, limit)
 		w.c.incomplete = true
-		w.c.fault(w.f.Name, off, "", "broken series: %v: up to byte %d no series can be read", d, end)
+		w.c.fault(w.f.Name, off, "", "corrupt series entry: %v: no series is readable up to byte %d", d, end)
 		return end, err
 	}
 	if err != nil {
@@ -80,11 +80,11 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 	var ok bool
 	if w.chunks, ok = d.Chunks(w.chunks[:0]); !ok || len(d.B) > 0 {
 		w.c.incomplete = true
-		w.c.fault(w.f.Name, off, name(), "its entry in the index cannot be decoded")
+		w.c.fault(w.f.Name, off, name(), "series entry cannot be decoded")
 		return nil
 	}
 	if len(w.chunks) == 0 {
-		w.c.fault(w.f.Name, off, name(), "it has no chunks")
+		w.c.fault(w.f.Name, off, name(), "series has no chunks")
 	}
 
 	hash := uint64(0)
@@ -96,11 +96,11 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 
 	for i, m := range w.chunks {
 		if i > 0 && m.MinTime <= w.chunks[i-1].MaxTime && w.c.merged() {
-			w.c.fault(w.f.Name, off, name(), "its chunk from %d to %d does not follow the one from %d to %d",
+			w.c.fault(w.f.Name, off, name(), "chunk from %d to %d does not start after the previous chunk from %d to %d",
 				m.MinTime, m.MaxTime, w.chunks[i-1].MinTime, w.chunks[i-1].MaxTime)
 		}
 		if m.MaxTime < m.MinTime {
-			w.c.fault(w.f.Name, off, name(), "its chunk has the range from %d to %d", m.MinTime, m.MaxTime)
+			w.c.fault(w.f.Name, off, name(), "chunk has an invalid time range from %d to %d", m.MinTime, m.MaxTime)
 		}
 
 		end, err := w.segments.expect(m, name)
@@ -146,7 +146,7 @@ func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() strin
 		}
 		label, value, err := w.pair(n, v)
 		if errors.Is(err, errSymbol) {
-			w.c.fault(w.f.Name, off, "", "a label is %v", err)
+			w.c.fault(w.f.Name, off, "", "invalid label: %v", err)
 			sane = false
 			continue
 		}
@@ -155,11 +155,11 @@ func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() strin
 		}
 
 		if len(before) > 0 && bytes.Compare(before, []byte(label)) >= 0 {
-			w.c.fault(w.f.Name, off, "", "label %s does not follow %q in order", describe(label, value), before)
+			w.c.fault(w.f.Name, off, "", "label %s is out of order: the previous label is %q", describe(label, value), before)
 			sane = false
 		}
 		if label == "" || value == "" || !utf8.ValidString(label) || !utf8.ValidString(value) {
-			w.c.fault(w.f.Name, off, "", "label %s is none that can be: empty, or not UTF-8", describe(label, value))
+			w.c.fault(w.f.Name, off, "", "label %s is empty or not valid UTF-8", describe(label, value))
 			sane = false
 		}
 		before = append(before[:0], label...)
@@ -175,17 +175,17 @@ func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() strin
 	lset := w.builder.Labels()
 	name = func() string { return shown(lset) }
 	if lset.IsEmpty() {
-		w.c.fault(w.f.Name, off, "", "a series has no labels")
+		w.c.fault(w.f.Name, off, "", "series has no labels")
 	}
 	if w.hasPrevious && labels.Compare(w.previous, lset) >= 0 {
-		w.c.fault(w.f.Name, off, name(), "it does not follow %s in order", shown(w.previous))
+		w.c.fault(w.f.Name, off, name(), "series is out of order: the previous series is %s", shown(w.previous))
 	}
 	w.previous, w.hasPrevious = lset, true
 	return name, nil
 }
 
 // errSymbol indicates that a series refers to a symbol that is not in the symbol table.
-var errSymbol = errors.New("of a symbol that does not exist")
+var errSymbol = errors.New("symbol does not exist")
 
 func (w *seriesWalk) pair(n, v uint64) (name, value string, err error) {
 	if n >= w.symbols.count || v >= w.symbols.count {
@@ -275,10 +275,10 @@ func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 			return off, err
 		}
 		if n > 0 && bytes.Compare(previous, text) >= 0 {
-			c.fault(f.Name, off, "", "symbol %d, %q, does not follow %q in order", n, text, previous)
+			c.fault(f.Name, off, "", "symbol %d (%q) is out of order: the previous symbol is %q", n, text, previous)
 		}
 		if !utf8.Valid(text) {
-			c.fault(f.Name, off, "", "symbol %d, %q, is not UTF-8", n, text)
+			c.fault(f.Name, off, "", "symbol %d (%q) is not valid UTF-8", n, text)
 		}
 		previous = append(previous[:0], text...)
 	}
@@ -297,7 +297,7 @@ func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 
 func (s *symbols) get(number uint64) (string, error) {
 	if number >= s.count {
-		return "", fmt.Errorf("symbol %d of %d", number, s.count)
+		return "", fmt.Errorf("symbol %d is out of range: the table has %d symbols", number, s.count)
 	}
 	i, begins := slices.BinarySearchFunc(s.pages, number, func(p page, n uint64) int { return cmp.Compare(p.first, n) })
 	if !begins {

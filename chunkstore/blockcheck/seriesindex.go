@@ -26,13 +26,13 @@ func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	}
 	compare := func(what string, here, listed int64) {
 		if here != listed {
-			text := fmt.Sprintf("%s is %d bytes here and %d in the manifest", what, here, listed)
+			text := fmt.Sprintf("%s is %d bytes in the block but %d in the manifest", what, here, listed)
 			faults = append(faults, Fault{File: block.SeriesIndexName, Offset: -1, Text: text})
 		}
 	}
-	compare("its size", size, entry.SeriesIndexBytes)
+	compare("file size", size, entry.SeriesIndexBytes)
 	if sum.DirectoryBytes > 0 {
-		compare("its directory", sum.DirectoryBytes, entry.DirectoryBytes)
+		compare("directory size", sum.DirectoryBytes, entry.DirectoryBytes)
 	}
 	return faults
 }
@@ -102,7 +102,7 @@ func (c *check) seriesIndex(sound bool) error {
 		return err
 	}
 	for _, metric := range differing(c.seriesSums.series, said.series) {
-		fault(-1, "series of metric %q, or their chunks, are not those of the index", metric)
+		fault(-1, "series or chunks of metric %q do not match the TSDB index", metric)
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *series
 		return said, false, err
 	}
 	if string(head) != seriesindex.Magic {
-		c.fault(f.Name, 0, "", "the file does not begin as a series index does")
+		c.fault(f.Name, 0, "", "invalid series index magic number")
 	}
 
 	numbers := make([]int, d.Pages())
@@ -128,7 +128,7 @@ func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *series
 	for _, i := range numbers {
 		e := d.Page(i)
 		if e.Offset != at || e.Length > end-at {
-			c.fault(f.Name, at, "", "a page should begin here and end before %d, and is from %d to %d", end, e.Offset, e.Offset+e.Length)
+			c.fault(f.Name, at, "", "expected a page that starts here and ends by offset %d, but the next page spans %d to %d", end, e.Offset, e.Offset+e.Length)
 			return said, false, nil
 		}
 		packed, err := f.At(e.Offset, e.Length)
@@ -149,7 +149,7 @@ func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *series
 	}
 
 	if at != end {
-		c.fault(f.Name, at, "", "%d bytes belong to no page", end-at)
+		c.fault(f.Name, at, "", "%d bytes are not part of any page", end-at)
 	}
 	if ok {
 		if err := checker.End(); err != nil {

@@ -68,7 +68,7 @@ func (f *File) TOC() (t TOC, err error) {
 		HeaderBytes, t.Symbols, t.Series, t.LabelIndices, t.Postings, t.LabelIndicesTable, t.PostingsTable, t.End,
 	}
 	if !slices.IsSorted(offsets) {
-		return t, Damage(fmt.Sprintf("it has its sections at %v", offsets))
+		return t, Damage(fmt.Sprintf("section offsets %v are out of order", offsets))
 	}
 	return t, nil
 }
@@ -188,7 +188,7 @@ func (f *File) series(off, limit int64, most uint64) (content []byte, end int64,
 	n, used := binary.Uvarint(head)
 	end = off + int64(used) + int64(n) + crc32.Size //nolint:gosec // n is bounded below
 	if used <= 0 || n == 0 || n > most || end > limit {
-		return nil, 0, Damage("its length is impossible")
+		return nil, 0, Damage("invalid length")
 	}
 	b, err := f.At(off+int64(used), int64(n)+crc32.Size) //nolint:gosec // bounded above
 	if err != nil {

@@ -30,7 +30,7 @@ func (c *Cursor) Chunks(dst []Chunk) (_ []Chunk, ok bool) {
 		var m Chunk
 		if i == 0 {
 			m.MinTime = c.Varint()
-			m.MaxTime = m.MinTime + int64(c.Uvarint()) //nolint:gosec // wraps as the writer's did
+			m.MaxTime = m.MinTime + int64(c.Uvarint()) //nolint:gosec // overflows in the same way as the writer
 			ref = c.Uvarint()
 		} else {
 			m.MinTime = maxt + int64(c.Uvarint())      //nolint:gosec // as above
@@ -187,7 +187,7 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 		}
 		_, h = it.AtFloatHistogram(h)
 		if err := h.Validate(); err != nil {
-			return found, fmt.Errorf("the histogram at %d is none: %w", t, err)
+			return found, fmt.Errorf("invalid histogram at timestamp %d: %w", t, err)
 		}
 		found.Histograms++
 	}
@@ -196,7 +196,7 @@ func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) 
 		return found, fmt.Errorf("the chunk cannot be decoded: %w", err)
 	}
 	if n := c.NumSamples(); uint64(n) != found.Count() { //nolint:gosec // not negative
-		return found, fmt.Errorf("the chunk says that it has %d samples, and has %d", n, found.Count())
+		return found, fmt.Errorf("the chunk header specifies %d samples, but the chunk contains %d", n, found.Count())
 	}
 	return found, nil
 }
@@ -235,7 +235,7 @@ func scanXOR(data []byte) (found Samples, ok bool) {
 		} else {
 			delta += b.deltaOfDelta(w)
 		}
-		t += int64(delta) //nolint:gosec // wraps as the decoder's does
+		t += int64(delta) //nolint:gosec // overflows in the same way as the decoder
 		found.Unordered = found.Unordered || t <= before
 		switch w := b.peek(); {
 		case w>>63 == 0: // The value is unchanged.

@@ -20,9 +20,9 @@ func (d Damage) Error() string { return string(d) }
 
 const (
 	// ErrEnd indicates that the requested data extends past the end of a file or section.
-	ErrEnd = Damage("it leads beyond the end")
+	ErrEnd = Damage("unexpected end of data")
 	// ErrChecksum indicates that data does not match its stored checksum.
-	ErrChecksum = Damage("its checksum differs")
+	ErrChecksum = Damage("checksum mismatch")
 )
 
 // Source reads ranges of the files of one block.
@@ -57,7 +57,7 @@ const (
 type Stream struct {
 	Files []*File
 
-	ctx        context.Context //nolint:containedctx // lives as long as what reads the block
+	ctx        context.Context //nolint:containedctx // the stream lives only as long as one pass over the block
 	src        Source
 	ahead      int64           // window size in bytes
 	background *sync.WaitGroup // tracks prefetch goroutines; nil disables prefetching

@@ -56,7 +56,7 @@ func TestScanSaysWhatTheDecoderSays(t *testing.T) {
 			content++
 		}
 	}
-	require.Greater(t, content, 100, "some damage cannot be seen in the bits")
+	require.Greater(t, content, 100, "some corrupt chunks must still decode")
 }
 
 // compareScan reports whether scanXOR accepts data. If so, it asserts that the result matches the

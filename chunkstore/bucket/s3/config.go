@@ -134,7 +134,7 @@ func (c *Config) Validate() error {
 	}
 
 	rejectIf(c.BucketName == "", "bucket_name is empty; set it to the name of an existing bucket")
-	rejectIf(strings.Contains(c.BucketName, "/"), " bucket_name is %q; must not contain a slash", c.BucketName)
+	rejectIf(strings.Contains(c.BucketName, "/"), "bucket_name is %q; must not contain a slash", c.BucketName)
 	rejectIf(c.Endpoint == "", "endpoint is empty; must be host or host:port")
 	rejectIf(strings.ContainsAny(c.Endpoint, "/?# "),
 		"endpoint is %q; must be host or host:port without a scheme or path (set insecure to use HTTP)", c.Endpoint)

@@ -256,7 +256,7 @@ func TestWrongSettings(t *testing.T) {
 		},
 		{
 			name: "no bucket", args: []string{"-bucket.backend=tape"},
-			want: []string{`bucket.backend is "tape"; use "filesystem" or "s3"`},
+			want: []string{`bucket.backend is "tape"; must be "filesystem" or "s3"`},
 		},
 		{
 			name: "bind address", args: []string{"-memberlist.bind-address=localhost"},

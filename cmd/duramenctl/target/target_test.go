@@ -24,7 +24,7 @@ func TestOpen(t *testing.T) {
 		{Flags{}, "which bucket?", true},
 		{Flags{Bucket: dir, Config: "x"}, "both name a bucket", true},
 		{Flags{Bucket: missing}, "no such file", false},
-		{Flags{Bucket: "gs://x"}, "not known", true},
+		{Flags{Bucket: "gs://x"}, "unsupported URL scheme", true},
 		{Flags{Config: missing}, "no such file", false},
 	} {
 		_, err := tt.flags.open(env)
