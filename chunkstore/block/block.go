@@ -130,7 +130,7 @@ func fetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
-		return nil, 0, cmp.Or(verifySent(ctx, bkt, Key(tenantID, id, MetaName), int64(len(data))), err)
+		return nil, 0, cmp.Or(verifyTransfer(ctx, bkt, Key(tenantID, id, MetaName), int64(len(data))), err)
 	}
 	return m, int64(len(data)), nil
 }
@@ -184,13 +184,13 @@ func Put(ctx context.Context, bkt bucket.Bucket, key string, body io.Reader, siz
 	if err := bkt.Put(ctx, key, body, size); err != nil {
 		return errkind.Transient(fmt.Errorf("put %s: %w", key, err))
 	}
-	return verifySent(ctx, bkt, key, size)
+	return verifyTransfer(ctx, bkt, key, size)
 }
 
 // verifyTransfer checks the size of an object that was just uploaded or downloaded. A mismatch
 // indicates a failed transfer rather than corruption, so it is reported as a retryable
 // errkind.Unavailable error.
-func verifySent(ctx context.Context, bkt bucket.Bucket, key string, size int64) error {
+func verifyTransfer(ctx context.Context, bkt bucket.Bucket, key string, size int64) error {
 	err := verifySize(ctx, bkt, key, size)
 	if errors.Is(err, context.Canceled) {
 		return err

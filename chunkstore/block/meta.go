@@ -271,7 +271,7 @@ type MetaOptions struct {
 func NewMeta(d MetaOptions) (*Meta, error) {
 	m := &Meta{BlockMeta: d.TSDB}
 	m.Version = metaVersion
-	m.describe(d.Writer, d.Labels, d.Files)
+	m.setSections(d.Writer, d.Labels, d.Files)
 	if err := m.setShard(d.Shard); err != nil {
 		return nil, err
 	}
@@ -280,7 +280,7 @@ func NewMeta(d MetaOptions) (*Meta, error) {
 
 // setSections replaces the "duramen" and "thanos" sections. files lists the block's objects,
 // excluding meta.json.
-func (m *Meta) describe(writer string, external map[string]string, files []File) {
+func (m *Meta) setSections(writer string, external map[string]string, files []File) {
 	m.Duramen = &Duramen{Writer: writer, Version: duramenVersion}
 	m.Thanos = &Thanos{
 		Version: thanosVersion, Labels: maps.Clone(external), Source: sourceName, Files: append(slices.Clone(files), File{Name: MetaName}),
@@ -288,8 +288,8 @@ func (m *Meta) describe(writer string, external map[string]string, files []File)
 }
 
 var (
-	shardOfLabel     = regexp.MustCompile(`^[0-9]+_of_[0-9]+$`)
-	shardOfPartition = regexp.MustCompile(`^partition ([0-9]+) of ([0-9]+)$`)
+	mimirShardRE  = regexp.MustCompile(`^[0-9]+_of_[0-9]+$`)
+	cortexShardRE = regexp.MustCompile(`^partition ([0-9]+) of ([0-9]+)$`)
 )
 
 // setShard records the block's shard in the format it came from, either as Mimir's shard label or
@@ -299,7 +299,7 @@ func (m *Meta) setShard(shard string) error {
 		return nil
 	}
 
-	if shardOfLabel.MatchString(shard) {
+	if mimirShardRE.MatchString(shard) {
 		if m.Thanos.Labels == nil {
 			m.Thanos.Labels = map[string]string{}
 		}
@@ -307,7 +307,7 @@ func (m *Meta) setShard(shard string) error {
 		return nil
 	}
 
-	if found := shardOfPartition.FindStringSubmatch(shard); found != nil {
+	if found := cortexShardRE.FindStringSubmatch(shard); found != nil {
 		info := map[string]any{"partition_id": json.Number(found[1]), "partition_count": json.Number(found[2])}
 		m.unknown = map[string]any{"thanos": map[string]any{"extensions": map[string]any{"partition_info": info}}}
 		return nil

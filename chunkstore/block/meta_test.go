@@ -48,7 +48,7 @@ const (
 }`
 )
 
-func TestParseStockMeta(t *testing.T) {
+func TestParsePrometheusMeta(t *testing.T) {
 	m, err := ParseMeta([]byte(stockMeta))
 	require.NoError(t, err)
 	require.Nil(t, m.Duramen)
@@ -67,7 +67,7 @@ func TestParseStockMeta(t *testing.T) {
 	require.Empty(t, b.Writer)
 }
 
-func TestUnknownFieldsSurvive(t *testing.T) {
+func TestMetaPreservesUnknownFields(t *testing.T) {
 	m, err := ParseMeta([]byte(foreignMeta))
 	require.NoError(t, err)
 	require.EqualValues(t, 300000, m.Thanos.Downsample.Resolution)
@@ -92,7 +92,7 @@ func TestUnknownFieldsSurvive(t *testing.T) {
 
 // TestMetaIsCompatibleWithThanos decodes a Duramen meta.json into the structure that Thanos, Cortex
 // and Mimir use.
-func TestPeersReadOurMeta(t *testing.T) {
+func TestMetaIsCompatibleWithThanos(t *testing.T) {
 	m, err := ParseMeta([]byte(stockMeta))
 	require.NoError(t, err)
 	m.Duramen = &Duramen{Writer: "ingester-0", Version: duramenVersion}
@@ -128,7 +128,7 @@ func TestPeersReadOurMeta(t *testing.T) {
 	require.EqualValues(t, 10, peer.Thanos.Files[0].SizeBytes)
 }
 
-func TestParseMetaRefuses(t *testing.T) {
+func TestParseMetaRejectsInvalidInput(t *testing.T) {
 	for name, data := range map[string]string{
 		"empty":              ``,
 		"null":               `null`,
@@ -151,7 +151,7 @@ func TestParseMetaRefuses(t *testing.T) {
 	}
 }
 
-func TestReadMetaOfAFolder(t *testing.T) {
+func TestReadMeta(t *testing.T) {
 	dir := t.TempDir()
 	_, err := ReadMeta(dir)
 	require.ErrorIs(t, err, ErrNoMeta)
@@ -184,7 +184,7 @@ func FuzzParseMeta(f *testing.F) {
 	})
 }
 
-func TestManifestBlockOfAPeer(t *testing.T) {
+func TestManifestBlockFromForeignMeta(t *testing.T) {
 	m, err := ParseMeta([]byte(foreignMeta))
 	require.NoError(t, err)
 	b := m.ManifestBlock(7)

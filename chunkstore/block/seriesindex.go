@@ -156,9 +156,9 @@ func BuildSeriesIndex(
 	ctx context.Context, out *os.File, indexFile string, b manifest.Block, segments Segments,
 ) (SeriesIndex, error) {
 	s, err := buildSeriesIndex(ctx, out, indexFile, b, segments)
-	var onDisk syscall.Errno
-	failed := errors.As(err, &onDisk) && onDisk != syscall.EINVAL // Memory-mapping an empty file returns EINVAL.
-	if err != nil && !failed && ctx.Err() == nil {
+	var errno syscall.Errno
+	ioFailure := errors.As(err, &errno) && errno != syscall.EINVAL // Memory-mapping an empty file returns EINVAL.
+	if err != nil && !ioFailure && ctx.Err() == nil {
 		err = errkind.Wrap(errkind.Corrupt, err)
 	}
 	if err != nil {

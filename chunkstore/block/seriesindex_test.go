@@ -20,7 +20,7 @@ import (
 
 // uploadTestBlock uploads a new block and returns the bucket, the local block directory and the
 // manifest entry.
-func uploaded(t *testing.T) (*bucket.InMemory, string, manifest.Block) {
+func uploadTestBlock(t *testing.T) (*bucket.InMemory, string, manifest.Block) {
 	t.Helper()
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	b, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
@@ -35,8 +35,8 @@ func segmentsOf(t *testing.T, dir string) Segments {
 	return Segments{info.Size()}
 }
 
-func TestUploadedSidecarIsThatOfTheBlock(t *testing.T) {
-	bkt, dir, b := uploaded(t)
+func TestUploadWritesMatchingSeriesIndex(t *testing.T) {
+	bkt, dir, b := uploadTestBlock(t)
 	data := buckettest.Get(t, bkt, Key(testTenant, b.ULID, SeriesIndexName))
 	require.EqualValues(t, len(data), b.SeriesIndexBytes)
 	dec, err := seriesindex.NewDecoder()
@@ -53,11 +53,11 @@ func TestUploadedSidecarIsThatOfTheBlock(t *testing.T) {
 
 	meta := buckettest.Get(t, bkt, Key(testTenant, b.ULID, MetaName))
 	require.NotContains(t, meta, SeriesIndexName, "meta.json must not list the series index, which can be rebuilt")
-	require.Empty(t, scratchFiles(t, dir))
+	require.Empty(t, tempFiles(t, dir))
 }
 
 // tempFiles returns the temporary series index files left in a block directory.
-func scratchFiles(t *testing.T, dir string) []string {
+func tempFiles(t *testing.T, dir string) []string {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(dir, SeriesIndexName+"*"))
 	require.NoError(t, err)
@@ -66,7 +66,7 @@ func scratchFiles(t *testing.T, dir string) []string {
 
 // TestOpenSeriesIndexRejectsInvalidIndex checks that a missing, corrupt or mismatched series index
 // yields ErrNoSeriesIndex.
-func TestFindSidecarTellsWhatIsNone(t *testing.T) {
+func TestOpenSeriesIndexRejectsInvalidIndex(t *testing.T) {
 	for name, change := range map[string]func(data []byte, b *manifest.Block, s *Segments) []byte{
 		"none":             func([]byte, *manifest.Block, *Segments) []byte { return nil },
 		"empty":            func([]byte, *manifest.Block, *Segments) []byte { return []byte{} },
@@ -87,7 +87,7 @@ func TestFindSidecarTellsWhatIsNone(t *testing.T) {
 		"unknown format":      func(d []byte, _ *manifest.Block, _ *Segments) []byte { d[len(d)-1] = '2'; return d },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bkt, dir, b := uploaded(t)
+			bkt, dir, b := uploadTestBlock(t)
 			segments, key := segmentsOf(t, dir), Key(testTenant, b.ULID, SeriesIndexName)
 			data := change([]byte(buckettest.Get(t, bkt, key)), &b, &segments)
 			require.NoError(t, bkt.Delete(t.Context(), key))
@@ -100,8 +100,8 @@ func TestFindSidecarTellsWhatIsNone(t *testing.T) {
 	}
 }
 
-func TestFindSidecarOfABlockThatWasNotCounted(t *testing.T) {
-	bkt, _, b := uploaded(t)
+func TestOpenSeriesIndexAcceptsBlockWithoutCounts(t *testing.T) {
+	bkt, _, b := uploadTestBlock(t)
 	b.Series, b.Chunks = 0, 0 // Older writers did not record counts.
 	_, _, err := OpenSeriesIndex(t.Context(), bkt, testTenant, b, nil)
 	require.NoError(t, err)
@@ -109,8 +109,8 @@ func TestFindSidecarOfABlockThatWasNotCounted(t *testing.T) {
 
 // TestOpenSeriesIndexReportsBucketFailure checks that a bucket failure is not reported as
 // ErrNoSeriesIndex, which would trigger a needless rebuild.
-func TestFindSidecarTellsAFailingBucketFromNone(t *testing.T) {
-	inner, _, b := uploaded(t)
+func TestOpenSeriesIndexReportsBucketFailure(t *testing.T) {
+	inner, _, b := uploadTestBlock(t)
 	for _, c := range []struct {
 		method string
 		fault  faultbucket.Fault
@@ -123,8 +123,8 @@ func TestFindSidecarTellsAFailingBucketFromNone(t *testing.T) {
 }
 
 // TestOpenSeriesIndexReadsLargeDirectory covers directories that are larger than the first read.
-func TestFindSidecarReadsALargeDirectory(t *testing.T) {
-	bkt, _, b := uploaded(t)
+func TestOpenSeriesIndexReadsLargeDirectory(t *testing.T) {
+	bkt, _, b := uploadTestBlock(t)
 	for tail := int64(seriesindex.FooterSize); tail < b.SeriesIndexBytes+10; tail += 31 {
 		s, _, err := openSeriesIndex(t.Context(), bkt, Key(testTenant, b.ULID, SeriesIndexName), b, nil, tail)
 		require.NoError(t, err)
@@ -134,14 +134,14 @@ func TestFindSidecarReadsALargeDirectory(t *testing.T) {
 
 // TestUploadRebuildsSeriesIndex checks that uploading a complete block again replaces a missing or
 // corrupt series index.
-func TestUploadAddsASidecar(t *testing.T) {
-	for name, damage := range map[string]func(t *testing.T, bkt bucket.Bucket, key string){
+func TestUploadRebuildsSeriesIndex(t *testing.T) {
+	for name, corrupt := range map[string]func(t *testing.T, bkt bucket.Bucket, key string){
 		"none":    func(t *testing.T, bkt bucket.Bucket, key string) { require.NoError(t, bkt.Delete(t.Context(), key)) },
 		"corrupt": func(t *testing.T, bkt bucket.Bucket, key string) { buckettest.Put(t, bkt, key, "DRMNIDX1") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			bkt, dir, want := uploaded(t)
-			damage(t, bkt, Key(testTenant, want.ULID, SeriesIndexName))
+			bkt, dir, want := uploadTestBlock(t)
+			corrupt(t, bkt, Key(testTenant, want.ULID, SeriesIndexName))
 			got, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 			require.NoError(t, err)
 			require.Equal(t, want, got)
@@ -150,14 +150,14 @@ func TestUploadAddsASidecar(t *testing.T) {
 	}
 }
 
-func TestUploadRefusesADamagedIndex(t *testing.T) {
+func TestUploadRejectsCorruptIndex(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	name := filepath.Join(dir, IndexName)
-	sound, err := os.ReadFile(name)
+	original, err := os.ReadFile(name)
 	require.NoError(t, err)
-	refused := 0
-	for i := 0; i < len(sound); i += 5 {
-		data := bytes.Clone(sound)
+	rejected := 0
+	for i := 0; i < len(original); i += 5 {
+		data := bytes.Clone(original)
 		data[i] ^= 0x10
 		require.NoError(t, os.WriteFile(name, data, 0o600))
 		_, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
@@ -165,14 +165,14 @@ func TestUploadRefusesADamagedIndex(t *testing.T) {
 			require.NoError(t, Delete(t.Context(), bkt, testTenant, blockID(t, dir)))
 			continue
 		}
-		refused++
+		rejected++
 		require.Equal(t, errkind.Corrupt, errkind.Of(err), "byte %d: %v", i, err)
 		require.Empty(t, buckettest.Keys(t, bkt, "", true), "no part of a corrupt block may be uploaded")
 	}
-	require.Greater(t, refused, len(sound)/5/3)
+	require.Greater(t, rejected, len(original)/5/3)
 }
 
-func TestUploadRefusesAnotherBlocksIndex(t *testing.T) {
+func TestUploadRejectsMismatchedIndex(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	changeMeta(t, dir, func(m *Meta) { m.Stats.NumSeries++ })
 	_, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
@@ -182,8 +182,8 @@ func TestUploadRefusesAnotherBlocksIndex(t *testing.T) {
 
 // TestUploadIgnoresLocalCorruptionOfCompleteBlock checks that Upload returns the entry of a
 // complete block in the bucket even if the local index has since become corrupt.
-func TestUploadOfADamagedIndexThatTheBucketHasWhole(t *testing.T) {
-	bkt, dir, want := uploaded(t)
+func TestUploadIgnoresLocalCorruptionOfCompleteBlock(t *testing.T) {
+	bkt, dir, want := uploadTestBlock(t)
 	name := filepath.Join(dir, IndexName)
 	data, err := os.ReadFile(name)
 	require.NoError(t, err)
@@ -198,7 +198,7 @@ func TestUploadOfADamagedIndexThatTheBucketHasWhole(t *testing.T) {
 
 // TestUploadSkipsSeriesIndexIfDiskIsFull checks that a full disk does not prevent uploads, because
 // uploading blocks is how disk space is freed.
-func TestUploadWithoutRoomForASidecar(t *testing.T) {
+func TestUploadSkipsSeriesIndexIfDiskIsFull(t *testing.T) {
 	for name, scratch := range map[string]func(string) (*os.File, error){
 		"full":          func(string) (*os.File, error) { return os.OpenFile("/dev/full", os.O_RDWR, 0) },
 		"no file":       func(string) (*os.File, error) { return nil, syscall.ENOSPC },
@@ -208,7 +208,7 @@ func TestUploadWithoutRoomForASidecar(t *testing.T) {
 			bkt := bucket.NewInMemory()
 			u, err := newUpload(bkt, testTenant, createBlock(t), Options{Writer: testWriter})
 			require.NoError(t, err)
-			u.scratch = scratch
+			u.createTemp = scratch
 			require.NoError(t, u.run(t.Context()))
 			b := u.meta.ManifestBlock(u.metaBytes)
 			require.Zero(t, u.seriesIndex)
@@ -219,11 +219,11 @@ func TestUploadWithoutRoomForASidecar(t *testing.T) {
 	}
 }
 
-func TestScratchLeavesNoName(t *testing.T) {
+func TestCreateUnlinkedTempLeavesNoFile(t *testing.T) {
 	dir := t.TempDir()
-	f, err := scratch(dir)
+	f, err := createUnlinkedTemp(dir)
 	require.NoError(t, err)
-	require.Empty(t, scratchFiles(t, dir))
+	require.Empty(t, tempFiles(t, dir))
 	_, err = io.WriteString(f, "x")
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
@@ -231,7 +231,7 @@ func TestScratchLeavesNoName(t *testing.T) {
 
 // TestBuildSeriesIndexClassifiesMmapErrors checks that a failed mmap is reported as corruption only
 // if the file is empty.
-func TestFailedMapping(t *testing.T) {
+func TestBuildSeriesIndexClassifiesMmapErrors(t *testing.T) {
 	// ENODEV stands in for other mmap errors, such as ENOMEM.
 	_, err := BuildSeriesIndex(t.Context(), nil, t.TempDir(), manifest.Block{}, nil)
 	require.ErrorIs(t, err, syscall.ENODEV)

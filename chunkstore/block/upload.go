@@ -76,7 +76,7 @@ type upload struct {
 	sent   func(n int64) // may be nil
 	// createTemp returns an empty file for building the series index. It is createUnlinkedTemp
 	// except in tests.
-	scratch func(dir string) (*os.File, error)
+	createTemp func(dir string) (*os.File, error)
 
 	meta        *Meta // meta.json to upload; after run, the version that is in the bucket
 	metaBytes   int64
@@ -104,11 +104,11 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	if err != nil {
 		return nil, err
 	}
-	meta.describe(o.Writer, o.Labels, files)
+	meta.setSections(o.Writer, o.Labels, files)
 	if _, complete := meta.Files(); !complete {
 		return nil, errkind.New(errkind.Corrupt, "block directory has no index or no chunks")
 	}
-	return &upload{bkt: bkt, tenant: tenantID, dir: dir, sent: o.Sent, scratch: scratch, meta: meta}, nil
+	return &upload{bkt: bkt, tenant: tenantID, dir: dir, sent: o.Sent, createTemp: createUnlinkedTemp, meta: meta}, nil
 }
 
 // localFiles returns the chunk segments and the index of a local block, in upload order. It ignores
@@ -151,10 +151,10 @@ func localFiles(dir string) ([]File, error) {
 
 // run uploads the objects that are missing from the bucket, with meta.json last.
 func (u *upload) run(ctx context.Context) error {
-	there, size, err := fetchMeta(ctx, u.bkt, u.tenant, u.meta.ULID)
+	remote, size, err := fetchMeta(ctx, u.bkt, u.tenant, u.meta.ULID)
 	complete := err == nil // A complete block is only verified, but lost objects are uploaded again.
 	if complete {
-		err = u.compare(there)
+		err = u.compare(remote)
 	} else if errors.Is(err, ErrNoMeta) || errkind.Of(err) == errkind.Corrupt {
 		err = nil // A corrupt meta.json does not mark the block as complete. It is overwritten at the end.
 	}
@@ -164,7 +164,7 @@ func (u *upload) run(ctx context.Context) error {
 
 	// Build the series index first, because doing so detects a corrupt local index. If the block in
 	// the bucket is already complete, local corruption does not matter.
-	built, err := u.findOrBuild(ctx)
+	built, err := u.ensureSeriesIndex(ctx)
 	if err != nil && !(complete && errkind.Of(err) == errkind.Corrupt) {
 		return err
 	}
@@ -183,7 +183,7 @@ func (u *upload) run(ctx context.Context) error {
 	}
 
 	if complete {
-		u.meta, u.metaBytes = there, size
+		u.meta, u.metaBytes = remote, size
 		return nil
 	}
 
@@ -197,15 +197,15 @@ func (u *upload) run(ctx context.Context) error {
 
 // compare returns ErrDiffers if remote, the meta.json in the bucket, describes a different block
 // than the local one.
-func (u *upload) compare(there *Meta) error {
-	theirs, _ := there.Files()
+func (u *upload) compare(remote *Meta) error {
+	theirs, _ := remote.Files()
 	ours, _ := u.meta.Files()
 	if !slices.EqualFunc(theirs, ours, func(a, b File) bool { return a.Name == b.Name && a.SizeBytes == b.SizeBytes }) ||
-		!u.meta.sameContent(there) {
+		!u.meta.sameContent(remote) {
 		return errkind.Wrap(errkind.Corrupt, ErrDiffers)
 	}
-	if !maps.Equal(there.Thanos.Labels, u.meta.Thanos.Labels) { // Thanos is not nil, because the file lists matched.
-		return errkind.New(errkind.Invalid, "%w: the block in the bucket has external labels %v", ErrDiffers, there.Thanos.Labels)
+	if !maps.Equal(remote.Thanos.Labels, u.meta.Thanos.Labels) { // Thanos is not nil, because the file lists matched.
+		return errkind.New(errkind.Invalid, "%w: the block in the bucket has external labels %v", ErrDiffers, remote.Thanos.Labels)
 	}
 	return nil
 }
@@ -256,14 +256,14 @@ func (c *CountedReader) Read(p []byte) (int, error) {
 // ensureSeriesIndex builds the block's series index unless the bucket already has a valid one. It
 // returns a file that the caller must upload and close, or nil if there is nothing to upload. A
 // corrupt TSDB index is an error.
-func (u *upload) findOrBuild(ctx context.Context) (_ *os.File, err error) {
+func (u *upload) ensureSeriesIndex(ctx context.Context) (_ *os.File, err error) {
 	b, segments := u.meta.ManifestBlock(0), u.meta.segments()
 	u.seriesIndex, _, err = OpenSeriesIndex(ctx, u.bkt, u.tenant, b, segments)
 	if !errors.Is(err, ErrNoSeriesIndex) {
 		return nil, err
 	}
 
-	file, err := u.scratch(u.dir)
+	file, err := u.createTemp(u.dir)
 	if err != nil {
 		return nil, nil //nolint:nilerr,nilnil // upload the block without a series index
 	}
@@ -281,7 +281,7 @@ func (u *upload) findOrBuild(ctx context.Context) (_ *os.File, err error) {
 // createUnlinkedTemp returns an empty temporary file that is already unlinked, so that it does not
 // outlive the process. The file is created in dir, or in the system's temporary directory if dir is
 // not writable.
-func scratch(dir string) (*os.File, error) {
+func createUnlinkedTemp(dir string) (*os.File, error) {
 	f, err := os.CreateTemp(dir, SeriesIndexName+"-*")
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
 		f, err = os.CreateTemp("", SeriesIndexName+"-*")

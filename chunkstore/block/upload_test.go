@@ -123,7 +123,7 @@ func TestUpload(t *testing.T) {
 
 // TestUploadedBlockOpensInPrometheus opens an uploaded block with the Prometheus TSDB, directly in
 // a filesystem bucket.
-func TestUploadedBlockIsAStockBlock(t *testing.T) {
+func TestUploadedBlockOpensInPrometheus(t *testing.T) {
 	dir, root := createBlock(t), t.TempDir()
 	bkt, err := bucket.NewFilesystem(root)
 	require.NoError(t, err)
@@ -150,7 +150,7 @@ func TestUploadedBlockIsAStockBlock(t *testing.T) {
 	require.Equal(t, 1200, n)
 }
 
-func TestUploadOfAnOutOfOrderBlock(t *testing.T) {
+func TestUploadOutOfOrderBlock(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	changeMeta(t, dir, func(m *Meta) { m.Compaction.SetOutOfOrder() })
 	b, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
@@ -188,7 +188,7 @@ func TestUploadWithExternalLabels(t *testing.T) {
 }
 
 // countMethods returns the number of calls to each bucket method after the first n operations.
-func methods(b *faultbucket.Bucket, n int) map[string]int {
+func countMethods(b *faultbucket.Bucket, n int) map[string]int {
 	count := map[string]int{}
 	for _, op := range b.Ops()[n:] {
 		count[op.Method]++
@@ -204,7 +204,7 @@ func TestUploadAgainOnlyVerifies(t *testing.T) {
 	again, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 	require.NoError(t, err)
 	require.Equal(t, first, again)
-	require.Equal(t, map[string]int{"Get": 1, "Stat": 3, "GetRange": 1}, methods(bkt, done))
+	require.Equal(t, map[string]int{"Get": 1, "Stat": 3, "GetRange": 1}, countMethods(bkt, done))
 
 	changeMeta(t, dir, func(m *Meta) { m.Compaction.Failed = true })
 	again, err = Upload(t.Context(), bkt, testTenant, dir, "another writer after a restart")
@@ -214,7 +214,7 @@ func TestUploadAgainOnlyVerifies(t *testing.T) {
 
 // TestUploadRetrySucceedsAfterAnyFailure injects each kind of fault into each bucket operation and
 // then retries the upload. meta.json must never exist without the other objects.
-func TestUploadFailsAnywhereAndIsRepeated(t *testing.T) {
+func TestUploadRetrySucceedsAfterAnyFailure(t *testing.T) {
 	dir := createBlock(t)
 	clean := faultbucket.New(bucket.NewInMemory(), nil)
 	want, err := Upload(t.Context(), clean, testTenant, dir, testWriter)
@@ -281,7 +281,7 @@ func (b *metaLast) Put(ctx context.Context, key string, r io.Reader, size int64)
 	return b.Bucket.Put(ctx, key, r, size)
 }
 
-func TestUploadHealsALostObject(t *testing.T) {
+func TestUploadRestoresMissingObject(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	want, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 	require.NoError(t, err)
@@ -293,7 +293,7 @@ func TestUploadHealsALostObject(t *testing.T) {
 	requireUploaded(t, bkt, dir)
 }
 
-func TestUploadReplacesAnUnreadableMeta(t *testing.T) {
+func TestUploadReplacesCorruptMeta(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	key := Key(testTenant, blockID(t, dir), MetaName)
 	buckettest.Put(t, bkt, key, `{"ulid": "01`)
@@ -324,7 +324,7 @@ func TestUploadDoesNotReplaceACompleteBlock(t *testing.T) {
 
 // TestUploadDetectsBitFlipsInRemoteMeta checks that a corrupt meta.json in the bucket never yields
 // a wrong manifest entry. The entry determines which queries read the block.
-func TestUploadBelievesNoFlippedMeta(t *testing.T) {
+func TestUploadDetectsBitFlipsInRemoteMeta(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	want, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 	require.NoError(t, err)
@@ -344,10 +344,10 @@ func TestUploadBelievesNoFlippedMeta(t *testing.T) {
 	}
 }
 
-func TestUploadRefusesADamagedFolder(t *testing.T) {
+func TestUploadRejectsCorruptBlockDirectory(t *testing.T) {
 	for name, c := range map[string]struct {
-		damage func(*testing.T, string) string
-		kind   errkind.Kind
+		corrupt func(*testing.T, string) string
+		kind    errkind.Kind
 	}{
 		"no index": {func(t *testing.T, dir string) string {
 			require.NoError(t, os.Remove(filepath.Join(dir, IndexName)))
@@ -377,7 +377,7 @@ func TestUploadRefusesADamagedFolder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bkt := bucket.NewInMemory()
-			dir := c.damage(t, createBlock(t))
+			dir := c.corrupt(t, createBlock(t))
 			_, err := Upload(t.Context(), bkt, testTenant, dir, testWriter)
 			require.Error(t, err)
 			require.Equal(t, c.kind, errkind.Of(err), "%v", err)
@@ -400,7 +400,7 @@ func TestVerify(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(Verify(t.Context(), failing, testTenant, id)))
 }
 
-func TestVerifyOfABlockWithoutAListOfFiles(t *testing.T) {
+func TestVerifyBlockWithoutFileList(t *testing.T) {
 	bkt, id := bucket.NewInMemory(), ulid.MustParse("01JB2X0000000000000000000A")
 	buckettest.Put(t, bkt, Key("t", id, MetaName), stockMeta)
 	require.ErrorIs(t, Verify(t.Context(), bkt, "t", id), ErrIncomplete)

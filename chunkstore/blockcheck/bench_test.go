@@ -10,7 +10,7 @@ import (
 
 // BenchmarkCheck reads a block of 20,000 series from disk.
 func BenchmarkCheck(b *testing.B) {
-	dir := writeBlock(b, b.TempDir(), shape{series: 20_000, samples: 120, step: 15_000})
+	dir := writeBlock(b, b.TempDir(), blockSpec{series: 20_000, samples: 120, step: 15_000})
 	id := ulid.MustParse(filepath.Base(dir))
 	samples := uint64(0)
 	for b.Loop() {

@@ -80,7 +80,7 @@ func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint6
 // A missing series index is not a fault, because queries rebuild it on demand.
 func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func(Fault)) (*Summary, error) {
 	sum := &Summary{MinTime: math.MaxInt64, MaxTime: math.MinInt64}
-	c := &check{ctx: ctx, src: src, id: id, report: report, sum: sum, all: pairSums{}, read: o.Read, shallow: o.Shallow}
+	c := &checker{ctx: ctx, src: src, id: id, report: report, sum: sum, labelPairs: pairSums{}, read: o.Read, shallow: o.Shallow}
 	if c.read == nil {
 		c.read = func(int64) {}
 	}
@@ -91,7 +91,7 @@ func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func
 }
 
 // checker holds the state of one Check call.
-type check struct {
+type checker struct {
 	ctx    context.Context //nolint:containedctx // the checker lives only as long as one call
 	src    Source
 	id     ulid.ULID
@@ -100,52 +100,52 @@ type check struct {
 
 	shallow bool
 
-	files map[string]int64
-	sum   *Summary
-	all   pairSums // (label, series) pairs from the series entries, for comparison with the postings
+	files      map[string]int64
+	sum        *Summary
+	labelPairs pairSums // (label, series) pairs from the series entries, for comparison with the postings
 	// seriesSums summarizes the TSDB index, for comparison with the series index.
 	seriesSums seriesSums
 
 	// noIndex is true if no series could be read from the index. incomplete is true if part of the
 	// index or chunks was unreadable, in which case the counts are unreliable.
 	noIndex, incomplete bool
-	named               bool // true if meta.json lists the index with a size
+	indexListed         bool // true if meta.json lists the index with a size
 }
 
 // fault reports a fault in the named file. off is -1 if the fault concerns the whole file.
-func (c *check) fault(name string, off int64, series, format string, args ...any) {
+func (c *checker) fault(name string, off int64, series, format string, args ...any) {
 	c.sum.Faults++
 	c.report(Fault{File: name, Offset: off, Series: series, Text: fmt.Sprintf(format, args...)})
 }
 
-func (c *check) run() (err error) {
+func (c *checker) run() (err error) {
 	if c.files, err = c.src.List(c.ctx); err != nil {
 		return err
 	}
 	c.sum.Files = c.files
 
-	segs := c.newSegments(c.list())
-	if err := c.meta(); err != nil || c.shallow {
+	segs := c.newSegmentWalk(c.classifyFiles())
+	if err := c.checkMeta(); err != nil || c.shallow {
 		return err
 	}
 
 	before := c.sum.Faults
-	if err := c.index(segs); err != nil {
+	if err := c.checkIndex(segs); err != nil {
 		return err
 	}
 	if err := segs.finishAll(); err != nil {
 		return err
 	}
-	if err := c.seriesIndex(c.sum.Faults == before); err != nil {
+	if err := c.checkSeriesIndex(c.sum.Faults == before); err != nil {
 		return err
 	}
-	c.counts()
+	c.checkCounts()
 	return nil
 }
 
 // classifyFiles adds the block's total size and extra files to the summary. It returns the highest
 // chunk segment number.
-func (c *check) list() (segments int) {
+func (c *checker) classifyFiles() (segments int) {
 	for name, size := range c.files {
 		c.sum.Bytes += size
 		if n, ok := block.ParseSegmentName(name); ok {
@@ -158,7 +158,7 @@ func (c *check) list() (segments int) {
 }
 
 // checkMeta validates meta.json and compares the file sizes that it lists with the actual sizes.
-func (c *check) meta() error {
+func (c *checker) checkMeta() error {
 	size, ok := c.files[block.MetaName]
 	if !ok {
 		c.fault(block.MetaName, -1, "", "file is missing, so the block is incomplete")
@@ -183,7 +183,7 @@ func (c *check) meta() error {
 	}
 
 	c.sum.Meta = m
-	c.ulids(data)
+	c.checkULIDs(data)
 	if m.Compaction.Level < 1 {
 		c.fault(block.MetaName, -1, "", "compaction level is %d, must be at least 1", m.Compaction.Level)
 	}
@@ -191,10 +191,10 @@ func (c *check) meta() error {
 	if m.Thanos == nil {
 		return nil
 	}
-	named := map[string]bool{}
+	listed := map[string]bool{}
 	for _, want := range m.Thanos.Files {
-		named[want.Name] = true
-		c.named = c.named || want.Name == block.IndexName && want.SizeBytes > 0
+		listed[want.Name] = true
+		c.indexListed = c.indexListed || want.Name == block.IndexName && want.SizeBytes > 0
 		switch size, ok := c.files[want.Name]; {
 		case want.Name == block.MetaName:
 		case !ok && want.SizeBytes > 0:
@@ -206,7 +206,7 @@ func (c *check) meta() error {
 
 	for name := range c.files {
 		_, segment := block.ParseSegmentName(name)
-		if len(named) > 0 && !named[name] && (segment || name == block.IndexName) {
+		if len(listed) > 0 && !listed[name] && (segment || name == block.IndexName) {
 			c.fault(name, -1, "", "file is not listed in meta.json")
 		}
 	}
@@ -216,7 +216,7 @@ func (c *check) meta() error {
 // checkULIDs checks that meta.json has the block's ULID and that all source ULIDs are in canonical
 // form. The ULID decoder accepts invalid characters, which other programs may interpret
 // differently.
-func (c *check) ulids(meta []byte) {
+func (c *checker) checkULIDs(meta []byte) {
 	var text struct {
 		ULID       string
 		Compaction struct{ Sources []string }
@@ -233,15 +233,15 @@ func (c *check) ulids(meta []byte) {
 
 // checkCounts compares the statistics in meta.json with the counted values. It is skipped if part
 // of the block was unreadable, which has already been reported.
-func (c *check) counts() {
+func (c *checker) checkCounts() {
 	m := c.sum.Meta
 	if m == nil || c.incomplete {
 		return
 	}
 	var wrong []string
-	compare := func(what string, said, found uint64) {
-		if said != found {
-			wrong = append(wrong, fmt.Sprintf("%d %s instead of %d", said, what, found))
+	compare := func(field string, listed, found uint64) {
+		if listed != found {
+			wrong = append(wrong, fmt.Sprintf("%d %s instead of %d", listed, field, found))
 		}
 	}
 
@@ -324,10 +324,10 @@ func (s bucketSource) List(ctx context.Context) (map[string]int64, error) {
 
 // maxReadAttempts is the maximum number of attempts to read a range. Bucket backends retry failed
 // requests, but reading a response body can still fail.
-const attempts = 3
+const maxReadAttempts = 3
 
 func (s bucketSource) ReadAt(ctx context.Context, name string, p []byte, off int64) (err error) {
-	for range attempts {
+	for range maxReadAttempts {
 		if err = block.ReadRange(ctx, s.bkt, s.prefix+name, p, off); err == nil || errors.Is(err, bucket.ErrNotFound) || ctx.Err() != nil {
 			return err
 		}

@@ -30,8 +30,8 @@ import (
 
 // TestCheckAcceptsValidBlocks checks that blocks written by Prometheus have no faults and correct
 // counts, both in a bucket and on disk.
-func TestSoundBlocks(t *testing.T) {
-	for _, s := range []shape{
+func TestCheckAcceptsValidBlocks(t *testing.T) {
+	for _, s := range []blockSpec{
 		{series: 1, samples: 1, step: 1},
 		{series: 20, samples: 500, step: 15_000},
 		{series: 3000, samples: 3, step: 60_000, pad: strings.Repeat("x", 300)}, // symbols on several pages
@@ -57,11 +57,11 @@ func TestSoundBlocks(t *testing.T) {
 
 // TestCheckAcceptsCompactedBlock checks a block with several segments that was compacted from
 // overlapping blocks.
-func TestSoundCompaction(t *testing.T) {
+func TestCheckAcceptsCompactedBlock(t *testing.T) {
 	dir := t.TempDir()
 	dirs := []string{
-		writeBlock(t, dir, shape{series: 40, samples: 400, step: 1000}),
-		writeBlock(t, dir, shape{series: 50, samples: 300, step: 1700}),
+		writeBlock(t, dir, blockSpec{series: 40, samples: 400, step: 1000}),
+		writeBlock(t, dir, blockSpec{series: 50, samples: 300, step: 1700}),
 	}
 	c, err := tsdb.NewLeveledCompactorWithOptions(t.Context(), nil, slog.New(slog.DiscardHandler), []int64{1 << 40},
 		chunkenc.NewPool(), tsdb.LeveledCompactorOptions{MaxBlockChunkSegmentSize: 8 << 10, EnableOverlappingCompaction: true})
@@ -90,23 +90,23 @@ func uploaded(t *testing.T, dir string) bucket.Bucket {
 }
 
 // smallBlock returns a block that is small enough to corrupt byte by byte.
-func small(t testing.TB) (files, ulid.ULID) {
+func smallBlock(t testing.TB) (files, ulid.ULID) {
 	t.Helper()
-	bkt, id := upload(t, writeBlock(t, t.TempDir(), shape{series: 7, samples: 125, start: 1000, step: 15_000}))
+	bkt, id := upload(t, writeBlock(t, t.TempDir(), blockSpec{series: 7, samples: 125, start: 1000, step: 15_000}))
 	return load(t, bkt, id), id
 }
 
 // TestCheckDetectsBitFlips checks that a flipped bit in the index, chunks or series index is always
 // reported.
-func TestEveryByte(t *testing.T) {
-	f, id := small(t)
+func TestCheckDetectsBitFlips(t *testing.T) {
+	f, id := smallBlock(t)
 	require.Empty(t, f.check(t, id))
 	seed := testseed.New(t)
 	for _, name := range []string{block.IndexName, block.SegmentName(1), block.SeriesIndexName} {
 		data := f[name]
 		for i := range testseed.Every(7, seed, len(data)) {
 			data[i] ^= 1 << (i % 8)
-			faults, _, err := Gather(t.Context(), memory(f), id, 10)
+			faults, _, err := Gather(t.Context(), memorySource(f), id, 10)
 			require.NoError(t, err, "byte %d of %s", i, name)
 			require.NotEmpty(t, faults, "byte %d of %s, %d bytes", i, name, len(data))
 			require.True(t, slices.ContainsFunc(faults, func(f Fault) bool { return f.File == name }), "%v", faults)
@@ -119,8 +119,8 @@ func TestEveryByte(t *testing.T) {
 // TestCheckDetectsBitFlipsInMeta flips a bit in each byte of meta.json, which has no checksum. A
 // change must be detected if the block's data or its manifest entry holds the same information. The
 // regular expression lists the exceptions.
-func TestEveryByteOfMeta(t *testing.T) {
-	f, id := small(t)
+func TestCheckDetectsBitFlipsInMeta(t *testing.T) {
+	f, id := smallBlock(t)
 	meta, err := block.ParseMeta(f[block.MetaName])
 	require.NoError(t, err)
 	entry := meta.ManifestBlock(int64(len(f[block.MetaName])))
@@ -142,8 +142,8 @@ func TestEveryByteOfMeta(t *testing.T) {
 }
 
 // TestCheckDetectsTruncatedFiles truncates, extends and deletes each file of a block.
-func TestTruncated(t *testing.T) {
-	f, id := small(t)
+func TestCheckDetectsTruncatedFiles(t *testing.T) {
+	f, id := smallBlock(t)
 	for name, data := range f {
 		step := 1 + len(data)/500
 		for n := 0; n < len(data); n += step {
@@ -172,8 +172,8 @@ func TestTruncated(t *testing.T) {
 
 // TestCheckContinuesAfterFault checks that several faults are each reported with their location,
 // and that valid data is not reported.
-func TestGoesOn(t *testing.T) {
-	f, id := small(t)
+func TestCheckContinuesAfterFault(t *testing.T) {
+	f, id := smallBlock(t)
 	chunk := f[block.SegmentName(1)]
 	chunk[20] ^= 1            // in the first chunk
 	chunk[len(chunk)-10] ^= 1 // in the last one
@@ -208,21 +208,21 @@ func (s slice) Len() int                    { return len(s) }
 func (s slice) Range(start, end int) []byte { return s[start:end] }
 
 // readTOC returns the table of contents of an index.
-func contents(t testing.TB, data []byte) blockreader.TOC {
+func readTOC(t testing.TB, data []byte) blockreader.TOC {
 	t.Helper()
-	c := &check{report: func(f Fault) { t.Error(f) }, sum: &Summary{}}
-	src := memory{block.IndexName: data}
+	c := &checker{report: func(f Fault) { t.Error(f) }, sum: &Summary{}}
+	src := memorySource{block.IndexName: data}
 	c.src, c.ctx = src, t.Context()
-	got, ok, err := c.toc(c.openUncounted(block.IndexName, int64(len(data))))
+	got, ok, err := c.checkTOC(c.openUncounted(block.IndexName, int64(len(data))))
 	require.NoError(t, err)
 	require.True(t, ok)
 	return got
 }
 
 // TestCheckDetectsInconsistencies modifies a block in ways that keep all checksums valid.
-func TestLies(t *testing.T) {
-	sound, id := small(t)
-	meta, err := block.ParseMeta(sound[block.MetaName])
+func TestCheckDetectsInconsistencies(t *testing.T) {
+	valid, id := smallBlock(t)
+	meta, err := block.ParseMeta(valid[block.MetaName])
 	require.NoError(t, err)
 	stats, ix := meta.Stats, block.IndexName
 	for name, tt := range map[string]struct {
@@ -230,13 +230,13 @@ func TestLies(t *testing.T) {
 		want   []string
 	}{
 		"unsorted symbols": {func(t *testing.T, f files) {
-			data, c := f[ix], contents(t, f[ix])
+			data, c := f[ix], readTOC(t, f[ix])
 			at := strings.Index(string(data), "\x06000003")
 			copy(data[at:], "\x06000005")
 			reseal(data, c.Symbols+4, c.Symbols+4+int64(binary.BigEndian.Uint32(data[c.Symbols:])))
 		}, []string{"index at byte", "is out of order", "the previous"}},
 		"series missing from postings": {func(t *testing.T, f files) {
-			data, c := f[ix], contents(t, f[ix])
+			data, c := f[ix], readTOC(t, f[ix])
 			at := blockreader.AlignUp(c.Postings, 4)
 			n := int64(binary.BigEndian.Uint32(data[at:]))
 			last := binary.BigEndian.Uint32(data[at+n:])
@@ -244,7 +244,7 @@ func TestLies(t *testing.T) {
 			reseal(data, at+4, at+4+n)
 		}, []string{"postings list of all series does not match the series"}},
 		"unsorted postings": {func(t *testing.T, f files) {
-			data, c := f[ix], contents(t, f[ix])
+			data, c := f[ix], readTOC(t, f[ix])
 			at := blockreader.AlignUp(c.Postings, 4)
 			n := int64(binary.BigEndian.Uint32(data[at:]))
 			a, b := binary.BigEndian.Uint32(data[at+8:]), binary.BigEndian.Uint32(data[at+12:])
@@ -253,7 +253,7 @@ func TestLies(t *testing.T) {
 			reseal(data, at+4, at+4+n)
 		}, []string{`postings of =""`, "are not sorted"}},
 		"postings of another label": {func(t *testing.T, f files) {
-			data, c := f[ix], contents(t, f[ix])
+			data, c := f[ix], readTOC(t, f[ix])
 			at := strings.LastIndex(string(data), "\x03mod\x011")
 			copy(data[at:], "\x03mod\x019")
 			reseal(data, c.PostingsTable+4, c.PostingsTable+4+int64(binary.BigEndian.Uint32(data[c.PostingsTable:])))
@@ -277,7 +277,7 @@ func TestLies(t *testing.T) {
 		"the index's version": {func(_ *testing.T, f files) { f[ix][4] = 3 }, []string{"unsupported index version 3"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := sound.clone()
+			f := valid.clone()
 			tt.change(t, f)
 			requireFault(t, f.check(t, id), tt.want...)
 		})
@@ -296,7 +296,7 @@ func changeMeta(t *testing.T, f files, change func(m *block.Meta)) {
 // singleSeriesBlock builds a block with one series and the given XOR chunks. metas receives the
 // chunk offsets and returns the min time, max time and reference to write to the index for each
 // chunk.
-func handmade(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byte) (files, ulid.ULID) {
+func singleSeriesBlock(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byte) (files, ulid.ULID) {
 	t.Helper()
 	id := ulid.MustNew(1, ulid.DefaultEntropy())
 	segment := []byte{0x85, 0xBD, 0x40, 0xDD, 1, 0, 0, 0}
@@ -321,7 +321,7 @@ func handmade(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byt
 	require.NoError(t, err)
 	// The index writer rejects invalid chunk lists, so build the entry by hand. That shifts the
 	// later sections, so the table of contents must be updated too.
-	c := contents(t, ix)
+	c := readTOC(t, ix)
 	at := blockreader.AlignUp(c.Series, blockreader.SeriesAlign)
 	body := []byte{1, 0, 1}
 	var ref, maxt int64
@@ -364,18 +364,18 @@ func handmade(t *testing.T, metas func(refs []int64) [][4]int64, chunks ...[]byt
 }
 
 // TestCheckValidatesChunkReferences covers valid and invalid chunk lists in a series entry.
-func TestChunksOfASeries(t *testing.T) {
+func TestCheckValidatesChunkReferences(t *testing.T) {
 	early, late := xorChunk(t, sample{1, 1}, sample{5, 2}), xorChunk(t, sample{6, 1}, sample{9, 2})
 	right := func(refs []int64) [][4]int64 { return [][4]int64{{1, 5, refs[0]}, {6, 9, refs[1]}} }
-	f, id := handmade(t, right, early, late)
+	f, id := singleSeriesBlock(t, right, early, late)
 	require.Empty(t, f.check(t, id))
 
 	wide := func(refs []int64) [][4]int64 { return [][4]int64{{0, 5, refs[0]}, {6, 9, refs[1]}} }
-	f, id = handmade(t, wide, early, late)
+	f, id = singleSeriesBlock(t, wide, early, late)
 	require.Empty(t, f.check(t, id), "a time range wider than the samples must be accepted")
 
 	overlapping := func(refs []int64) [][4]int64 { return [][4]int64{{1, 6, refs[0]}, {6, 9, refs[1]}} }
-	f, id = handmade(t, overlapping, early, late)
+	f, id = singleSeriesBlock(t, overlapping, early, late)
 	require.Empty(t, f.check(t, id), "overlapping chunks from other writers must be accepted")
 	changeMeta(t, f, func(m *block.Meta) { m.Duramen = &block.Duramen{Writer: manifest.CompactorWriter + "a", Version: 1} })
 	requireFault(t, f.check(t, id), `index at byte`, `{a="b"}`, "chunk from 6 to 9 does not start after the previous chunk from 1 to 6")
@@ -422,7 +422,7 @@ func TestChunksOfASeries(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f, id := handmade(t, tt.metas, tt.chunks...)
+			f, id := singleSeriesBlock(t, tt.metas, tt.chunks...)
 			requireFault(t, f.check(t, id), tt.want...)
 		})
 	}
@@ -430,8 +430,8 @@ func TestChunksOfASeries(t *testing.T) {
 
 // TestBucketFailureIsNotReportedAsFault checks that a read failure is retried or returned as an
 // error, and never reported as a fault.
-func TestBucketThatFails(t *testing.T) {
-	inner, id := upload(t, writeBlock(t, t.TempDir(), shape{series: 5, samples: 5, step: 1000}))
+func TestBucketFailureIsNotReportedAsFault(t *testing.T) {
+	inner, id := upload(t, writeBlock(t, t.TempDir(), blockSpec{series: 5, samples: 5, step: 1000}))
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.Truncate} {
 		bkt := faultbucket.New(inner, faultbucket.On("GetRange", fault))
 		faults, _, err := Gather(t.Context(), InBucket(bkt, tenantID, id), id, 10)
@@ -453,12 +453,12 @@ func TestBucketThatFails(t *testing.T) {
 }
 
 // TestSymbolLookupAcrossPages reads random symbols from a table that spans several pages.
-func TestPagesAreBounded(t *testing.T) {
-	dir := writeBlock(t, t.TempDir(), shape{series: 2000, samples: 1, step: 1, pad: strings.Repeat("y", 500)})
+func TestSymbolLookupAcrossPages(t *testing.T) {
+	dir := writeBlock(t, t.TempDir(), blockSpec{series: 2000, samples: 1, step: 1, pad: strings.Repeat("y", 500)})
 	f := load(t, uploaded(t, dir), ulid.MustParse(filepath.Base(dir)))
-	c := &check{report: func(f Fault) { t.Error(f) }, sum: &Summary{}, src: memory(f), ctx: t.Context()}
+	c := &checker{report: func(f Fault) { t.Error(f) }, sum: &Summary{}, src: memorySource(f), ctx: t.Context()}
 	data := c.openUncounted(block.IndexName, int64(len(f[block.IndexName])))
-	table, err := c.symbols(data, contents(t, f[block.IndexName]))
+	table, err := c.checkSymbols(data, readTOC(t, f[block.IndexName]))
 	require.NoError(t, err)
 	var want []string
 	for n := range table.count {
@@ -467,7 +467,7 @@ func TestPagesAreBounded(t *testing.T) {
 		want = append(want, text)
 	}
 	require.True(t, slices.IsSorted(want))
-	clear(table.held)
+	clear(table.cache)
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		n := r.Uint64N(table.count)
@@ -482,11 +482,11 @@ func TestPagesAreBounded(t *testing.T) {
 
 // FuzzCheck checks that corrupt data never makes Check panic, hang or return an error.
 func FuzzCheck(f *testing.F) {
-	sound, id := small(f)
+	valid, id := smallBlock(f)
 	f.Add(uint32(0), byte(0), uint32(5), byte(1), false)
 	f.Add(uint32(60), byte(7), uint32(600), byte(200), true)
 	f.Fuzz(func(t *testing.T, a uint32, x byte, b uint32, y byte, chunks bool) {
-		c := sound.clone()
+		c := valid.clone()
 		name := block.IndexName
 		if chunks {
 			name = block.SegmentName(1)
@@ -517,11 +517,11 @@ func resealAll(t *testing.T, f files) {
 	}
 	for at := int64(0); at+blockreader.SeriesAlign < end; at += blockreader.SeriesAlign {
 		n, used := binary.Uvarint(data[at:end])
-		if from := at + int64(used); used > 0 && n > 0 && n < 1000 && from+int64(n)+4 < end && a(data, from, int64(n)) {
+		if from := at + int64(used); used > 0 && n > 0 && n < 1000 && from+int64(n)+4 < end && looksLikeSeries(data, from, int64(n)) {
 			reseal(data, from, from+int64(n))
 		}
 	}
 }
 
 // looksLikeSeries reports whether the n bytes at from resemble a series entry of smallBlock.
-func a(data []byte, from, n int64) bool { return n > 10 && data[from] == 3 }
+func looksLikeSeries(data []byte, from, n int64) bool { return n > 10 && data[from] == 3 }

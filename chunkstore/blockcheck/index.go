@@ -20,14 +20,14 @@ const windowBytes = 4 << 20
 
 // countingSource is a Source that reports the number of bytes read and fails once the context is
 // canceled.
-type counted struct {
+type countingSource struct {
 	Source
 
 	read func(n int64)
 }
 
 // ReadAt implements Source.
-func (s counted) ReadAt(ctx context.Context, name string, p []byte, off int64) error {
+func (s countingSource) ReadAt(ctx context.Context, name string, p []byte, off int64) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -38,37 +38,37 @@ func (s counted) ReadAt(ctx context.Context, name string, p []byte, off int64) e
 	return nil
 }
 
-func (c *check) open(name string, size int64) *blockreader.File {
-	src := counted{c.src, c.read}
+func (c *checker) open(name string, size int64) *blockreader.File {
+	src := countingSource{c.src, c.read}
 	return blockreader.NewStream(c.ctx, src, windowBytes, nil, &blockreader.File{Name: name, Size: size}).Files[0]
 }
 
 // openUncounted is like open but does not report progress. It is used for a second reader of a file
 // whose bytes are counted elsewhere.
-func (c *check) openUncounted(name string, size int64) *blockreader.File {
-	src := counted{c.src, func(int64) {}}
+func (c *checker) openUncounted(name string, size int64) *blockreader.File {
+	src := countingSource{c.src, func(int64) {}}
 	return blockreader.NewStream(c.ctx, src, windowBytes, nil, &blockreader.File{Name: name, Size: size}).Files[0]
 }
 
 // checkIndex checks the TSDB index. It checks the chunks of each series as it reads that series.
-func (c *check) index(segs *segments) error {
+func (c *checker) checkIndex(segs *segmentWalk) error {
 	size, ok := c.files[block.IndexName]
 	if !ok {
 		c.noIndex, c.incomplete = true, true
-		if !c.named { // Otherwise, checkMeta has already reported the file.
+		if !c.indexListed { // Otherwise, checkMeta has already reported the file.
 			c.fault(block.IndexName, -1, "", "file is missing")
 		}
 		return nil
 	}
 
 	f := c.openUncounted(block.IndexName, size)
-	t, ok, err := c.toc(f)
+	t, ok, err := c.checkTOC(f)
 	if err != nil || !ok {
 		c.noIndex, c.incomplete = true, true
 		return err
 	}
 
-	table, err := c.symbols(f, t)
+	table, err := c.checkSymbols(f, t)
 	if err != nil {
 		return err
 	}
@@ -76,29 +76,29 @@ func (c *check) index(segs *segments) error {
 		c.incomplete = true
 	}
 
-	if err := c.series(c.open(block.IndexName, size), table, segs, t.Series, t.LabelIndices); err != nil {
+	if err := c.checkAllSeries(c.open(block.IndexName, size), table, segs, t.Series, t.LabelIndices); err != nil {
 		return err
 	}
-	if err := c.sections(f, "label index", t.LabelIndices, t.Postings); err != nil {
+	if err := c.checkSections(f, "label index", t.LabelIndices, t.Postings); err != nil {
 		return err
 	}
-	if err := c.sections(f, "label index table", t.LabelIndicesTable, t.PostingsTable); err != nil {
+	if err := c.checkSections(f, "label index table", t.LabelIndicesTable, t.PostingsTable); err != nil {
 		return err
 	}
 
-	said, ok, err := c.postings(f, c.open(block.IndexName, size), t)
+	fromPostings, ok, err := c.checkPostings(f, c.open(block.IndexName, size), t)
 	if err == nil && ok && !c.incomplete {
-		c.compare(f, t, c.all, said)
+		c.comparePostings(f, t, c.labelPairs, fromPostings)
 	}
 	return err
 }
 
 // checkTOC checks the index header and reads the table of contents. ok is false if the table is
 // unusable.
-func (c *check) toc(f *blockreader.File) (t blockreader.TOC, ok bool, err error) {
+func (c *checker) checkTOC(f *blockreader.File) (t blockreader.TOC, ok bool, err error) {
 	t, err = f.TOC()
 	if err != nil {
-		return t, false, c.damaged(f, max(0, f.Size-blockreader.TOCBytes), "table of contents (the rest of the index cannot be checked)", err)
+		return t, false, c.reportCorruption(f, max(0, f.Size-blockreader.TOCBytes), "table of contents (the rest of the index cannot be checked)", err)
 	}
 
 	b, err := f.At(0, blockreader.HeaderBytes)
@@ -119,17 +119,17 @@ func (c *check) toc(f *blockreader.File) (t blockreader.TOC, ok bool, err error)
 
 // reportCorruption reports err as a fault and returns nil if err describes corrupt data. It returns
 // any other error, which is a read failure that ends the check.
-func (c *check) damaged(f *blockreader.File, off int64, what string, err error) error {
+func (c *checker) reportCorruption(f *blockreader.File, off int64, part string, err error) error {
 	var d blockreader.Damage
 	if !errors.As(err, &d) {
 		return err
 	}
-	c.fault(f.Name, off, "", "%s: %v", what, d)
+	c.fault(f.Name, off, "", "%s: %v", part, d)
 	return nil
 }
 
 // checkPadding checks that the gap [from, to) is shorter than align and contains only zeros.
-func (c *check) padding(f *blockreader.File, from, to, align int64) error {
+func (c *checker) checkPadding(f *blockreader.File, from, to, align int64) error {
 	if to-from >= align {
 		c.fault(f.Name, from, "", "%d unexpected bytes where only padding is allowed", to-from)
 		return nil
@@ -146,10 +146,10 @@ func (c *check) padding(f *blockreader.File, from, to, align int64) error {
 
 // checkSections checks that [from, to) consists of 4-byte aligned sections with valid checksums.
 // Older Prometheus releases wrote label indices in such sections, which are no longer read.
-func (c *check) sections(f *blockreader.File, what string, from, to int64) error {
+func (c *checker) checkSections(f *blockreader.File, part string, from, to int64) error {
 	for from < to {
 		at := min(to, blockreader.AlignUp(from, 4))
-		if err := c.padding(f, from, at, 4); err != nil || at == to {
+		if err := c.checkPadding(f, from, at, 4); err != nil || at == to {
 			return err
 		}
 		s, err := f.Section(at, to)
@@ -157,14 +157,14 @@ func (c *check) sections(f *blockreader.File, what string, from, to int64) error
 			err = s.Close()
 		}
 		if err != nil {
-			return c.damaged(f, at, what, err)
+			return c.reportCorruption(f, at, part, err)
 		}
 		from = s.Behind()
 	}
 	return nil
 }
 
-func describe(name, value string) string { return fmt.Sprintf("%s=%q", name, value) }
+func formatLabel(name, value string) string { return fmt.Sprintf("%s=%q", name, value) }
 
 // pairSums holds an order-independent checksum of (label, series) pairs for each label name. It
 // lets the series entries be compared with the postings without storing the pairs. Different sets
@@ -194,8 +194,8 @@ func mix(x uint64) uint64 {
 }
 
 // comparePostings reports each label name whose postings disagree with the series entries.
-func (c *check) compare(f *blockreader.File, t blockreader.TOC, series, postings pairSums) {
-	for _, name := range differing(series, postings) {
+func (c *checker) comparePostings(f *blockreader.File, t blockreader.TOC, series, postings pairSums) {
+	for _, name := range differingNames(series, postings) {
 		if name == "" {
 			c.fault(f.Name, t.PostingsTable, "", "postings list of all series does not match the series in the index")
 		} else {
@@ -205,7 +205,7 @@ func (c *check) compare(f *blockreader.File, t blockreader.TOC, series, postings
 }
 
 // differingNames returns the sorted names whose sums differ between a and b.
-func differing(a, b pairSums) (names []string) {
+func differingNames(a, b pairSums) (names []string) {
 	for name, t := range a {
 		if o := b[name]; o == nil || *o != *t {
 			names = append(names, name)
@@ -222,13 +222,13 @@ func differing(a, b pairSums) (names []string) {
 
 // checkPostings checks the postings offset table and every postings list, and returns the sums of
 // their (label, series) pairs. ok is false if the table could not be read completely.
-func (c *check) postings(f, lists *blockreader.File, t blockreader.TOC) (said pairSums, ok bool, err error) {
+func (c *checker) checkPostings(f, lists *blockreader.File, t blockreader.TOC) (sums pairSums, ok bool, err error) {
 	table, err := f.Section(t.PostingsTable, t.End)
 	if err != nil {
-		return nil, false, c.damaged(f, t.PostingsTable, "postings table", err)
+		return nil, false, c.reportCorruption(f, t.PostingsTable, "postings table", err)
 	}
 
-	w := &postingsWalk{c: c, f: f, table: table, lists: lists, at: t.Postings, end: t.LabelIndicesTable, said: pairSums{}}
+	w := &postingsWalk{c: c, f: f, table: table, lists: lists, at: t.Postings, end: t.LabelIndicesTable, sums: pairSums{}}
 	count, err := table.Uint32()
 	for range count {
 		if err == nil {
@@ -237,31 +237,31 @@ func (c *check) postings(f, lists *blockreader.File, t blockreader.TOC) (said pa
 	}
 
 	if err != nil {
-		return nil, false, c.damaged(f, table.Off, "postings table entry (later entries cannot be checked)", err)
+		return nil, false, c.reportCorruption(f, table.Off, "postings table entry (later entries cannot be checked)", err)
 	}
 	if table.Off != table.End {
 		c.fault(f.Name, table.Off, "", "%d bytes follow the last entry of the postings table", table.End-table.Off)
 	}
 	if err := table.Close(); err != nil {
-		if err := c.damaged(f, t.PostingsTable, "postings table", err); err != nil {
+		if err := c.reportCorruption(f, t.PostingsTable, "postings table", err); err != nil {
 			return nil, false, err
 		}
 	}
 	if end := table.Behind(); end != t.End {
 		c.fault(f.Name, end, "", "%d unexpected bytes after the postings table", t.End-end)
 	}
-	return w.said, true, c.padding(lists, w.at, w.end, 4)
+	return w.sums, true, c.checkPadding(lists, w.at, w.end, 4)
 }
 
 // postingsWalk iterates over the postings offset table and the postings lists together. Both are
 // stored in the same order.
 type postingsWalk struct {
-	c       *check
+	c       *checker
 	f       *blockreader.File
 	table   *blockreader.Section
 	lists   *blockreader.File
 	at, end int64 // current and end offsets in the postings lists
-	said    pairSums
+	sums    pairSums
 
 	hasPrevious bool
 	name, value string // label of the previous entry
@@ -293,19 +293,19 @@ func (w *postingsWalk) next() error {
 		w.c.fault(w.f.Name, off, "", "postings table entry has %d keys, expected 2", keys)
 	}
 	if by := strings.Compare(w.name, name); w.hasPrevious && (by > 0 || by == 0 && w.value >= value) {
-		w.c.fault(w.f.Name, off, "", "postings of %s are out of order: the previous entry is %s", describe(name, value), describe(w.name, w.value))
+		w.c.fault(w.f.Name, off, "", "postings of %s are out of order: the previous entry is %s", formatLabel(name, value), formatLabel(w.name, w.value))
 	}
 	w.name, w.value, w.hasPrevious = name, value, true
-	return w.list(off, int64(listOff)) //nolint:gosec // checkList validates the offset
+	return w.checkList(off, int64(listOff)) //nolint:gosec // checkList validates the offset
 }
 
 // checkList checks the postings list at file offset at. off is the offset of the table entry that
 // refers to the list.
-func (w *postingsWalk) list(off, at int64) error {
-	label := describe(w.name, w.value)
+func (w *postingsWalk) checkList(off, at int64) error {
+	label := formatLabel(w.name, w.value)
 	if want := blockreader.AlignUp(w.at, 4); at != want || at > w.end {
 		w.c.fault(w.f.Name, off, "", "postings of %s have offset %d, expected %d", label, at, want)
-	} else if err := w.c.padding(w.lists, w.at, at, 4); err != nil {
+	} else if err := w.c.checkPadding(w.lists, w.at, at, 4); err != nil {
 		return err
 	}
 	if at < 0 || at > w.end {
@@ -314,18 +314,18 @@ func (w *postingsWalk) list(off, at int64) error {
 
 	s, err := w.lists.Section(at, w.end)
 	if err != nil {
-		return w.c.damaged(w.lists, at, "postings of "+label, err)
+		return w.c.reportCorruption(w.lists, at, "postings of "+label, err)
 	}
 	w.at = s.Behind()
-	if err := w.refs(s, label); err != nil {
-		return w.c.damaged(w.lists, at, "postings of "+label, err)
+	if err := w.checkRefs(s, label); err != nil {
+		return w.c.reportCorruption(w.lists, at, "postings of "+label, err)
 	}
 	return nil
 }
 
 // checkRefs checks the length and order of the series references in one postings list and adds them
 // to w.sums.
-func (w *postingsWalk) refs(s *blockreader.Section, label string) error {
+func (w *postingsWalk) checkRefs(s *blockreader.Section, label string) error {
 	at := s.Off
 	n, err := s.Uint32()
 	if err != nil {
@@ -346,7 +346,7 @@ func (w *postingsWalk) refs(s *blockreader.Section, label string) error {
 			ref := binary.BigEndian.Uint32(piece)
 			unordered = unordered || int64(ref) <= previous
 			previous = int64(ref)
-			w.said.add(w.name, pair, uint64(ref))
+			w.sums.add(w.name, pair, uint64(ref))
 		}
 	}
 	if unordered {

@@ -205,9 +205,9 @@ func DuplicateSources(m *manifest.Manifest) []ulid.ULID {
 // differ. metaBytes is the size of meta.json.
 func CompareEntry(m *block.Meta, metaBytes int64, entry manifest.Block) (faults []Fault) {
 	own := m.ManifestBlock(metaBytes)
-	compare := func(what string, meta, listed any) {
+	compare := func(field string, meta, listed any) {
 		if meta != listed {
-			text := fmt.Sprintf("%s is %v in the block but %v in the manifest", what, meta, listed)
+			text := fmt.Sprintf("%s is %v in the block but %v in the manifest", field, meta, listed)
 			faults = append(faults, Fault{File: block.MetaName, Offset: -1, Text: text})
 		}
 	}

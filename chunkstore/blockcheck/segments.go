@@ -15,8 +15,8 @@ const chunksVersion = 1
 // segmentWalk checks a block's chunk segment files in step with the series of the index. The index
 // and the segments store chunks in the same order. Each segment is therefore read once,
 // sequentially, and any gap between two chunks is unreferenced data.
-type segments struct {
-	c     *check
+type segmentWalk struct {
+	c     *checker
 	files []*blockreader.File // a missing segment has size 0
 
 	current   int               // 1-based number of the current segment; 0 before the first
@@ -34,19 +34,19 @@ type segments struct {
 	missing map[int]bool // segments that the index refers to but that do not exist
 }
 
-func (c *check) newSegments(count int) *segments {
-	s := &segments{c: c, missing: map[int]bool{}}
+func (c *checker) newSegmentWalk(count int) *segmentWalk {
+	s := &segmentWalk{c: c, missing: map[int]bool{}}
 	for n := range count {
 		name := block.SegmentName(n + 1)
 		s.files = append(s.files, &blockreader.File{Name: name, Size: c.files[name]})
 	}
-	blockreader.NewStream(c.ctx, counted{c.src, c.read}, windowBytes, nil, s.files...)
+	blockreader.NewStream(c.ctx, countingSource{c.src, c.read}, windowBytes, nil, s.files...)
 	return s
 }
 
 // expect checks the next chunk that the index refers to. It returns the end offset of the chunk's
 // record, or 0 if that is unknown.
-func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64, err error) {
+func (s *segmentWalk) expect(m blockreader.Chunk, series func() string) (end int64, err error) {
 	s.c.sum.Chunks++
 	s.seen.samples = 0
 
@@ -54,7 +54,7 @@ func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64,
 		s.c.fault(block.IndexName, -1, series(), "chunk at offset %d of %s is out of order or overlaps the previous chunk",
 			m.Offset, block.SegmentName(m.Segment))
 		if m.Segment <= len(s.files) {
-			_, err = s.chunk(s.files[m.Segment-1], m, series)
+			_, err = s.checkChunk(s.files[m.Segment-1], m, series)
 		}
 		return 0, err
 	}
@@ -68,10 +68,10 @@ func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64,
 		return 0, nil // The segment was reported when it was opened.
 	}
 
-	if err := s.unclaimed(m.Offset); err != nil {
+	if err := s.checkUnreferenced(m.Offset); err != nil {
 		return 0, err
 	}
-	end, err = s.chunk(s.f, m, series)
+	end, err = s.checkChunk(s.f, m, series)
 	s.badLength = end == 0
 	s.pos = max(s.pos, m.Offset+1, end)
 	return end, err
@@ -79,7 +79,7 @@ func (s *segments) expect(m blockreader.Chunk, series func() string) (end int64,
 
 // nextSegment finishes the current segment and advances to the next. wanted is the segment number
 // that the index refers to.
-func (s *segments) nextSegment(wanted int) error {
+func (s *segmentWalk) nextSegment(wanted int) error {
 	if err := s.finish(); err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (s *segments) nextSegment(wanted int) error {
 }
 
 // open opens the current segment and checks its header.
-func (s *segments) open() error {
+func (s *segmentWalk) open() error {
 	s.f, s.pos, s.badLength = nil, 0, false
 	f := s.files[s.current-1]
 	if _, ok := s.c.files[f.Name]; !ok {
@@ -110,7 +110,7 @@ func (s *segments) open() error {
 	b, err := f.At(0, chunks.SegmentHeaderSize)
 	if err != nil {
 		s.c.incomplete = true
-		return s.c.damaged(f, 0, "chunk segment header", err)
+		return s.c.reportCorruption(f, 0, "chunk segment header", err)
 	}
 	if m := binary.BigEndian.Uint32(b); m != chunks.MagicChunks {
 		s.c.fault(f.Name, 0, "", "invalid chunk segment magic number %#x", m)
@@ -126,16 +126,16 @@ func (s *segments) open() error {
 	return nil
 }
 
-func (s *segments) finish() error {
+func (s *segmentWalk) finish() error {
 	if s.f == nil {
 		return nil
 	}
-	return s.unclaimed(s.f.Size)
+	return s.checkUnreferenced(s.f.Size)
 }
 
 // finishAll checks the remaining data, which no series refers to, up to the end of the last
 // segment.
-func (s *segments) finishAll() error {
+func (s *segmentWalk) finishAll() error {
 	err := s.finish()
 	for err == nil && s.current < len(s.files) {
 		s.current++
@@ -148,7 +148,7 @@ func (s *segments) finishAll() error {
 
 // checkUnreferenced checks the range [s.pos, to) of the current segment, which no series refers to.
 // If the index is readable, the range must be empty.
-func (s *segments) unclaimed(to int64) error {
+func (s *segmentWalk) checkUnreferenced(to int64) error {
 	from, n := s.pos, 0
 	s.pos = max(s.pos, min(to, s.f.Size))
 	if s.badLength {
@@ -157,7 +157,7 @@ func (s *segments) unclaimed(to int64) error {
 	}
 
 	for at := from; at < s.pos; {
-		end, err := s.chunk(s.f, blockreader.Chunk{Segment: s.current, Offset: at, MinTime: minTime, MaxTime: maxTime}, nil)
+		end, err := s.checkChunk(s.f, blockreader.Chunk{Segment: s.current, Offset: at, MinTime: minTime, MaxTime: maxTime}, nil)
 		if err != nil {
 			return err
 		}
@@ -181,7 +181,7 @@ const (
 
 // checkChunk checks one chunk record and returns its end offset, or 0 if its length is unreliable.
 // series is nil for an unreferenced chunk, whose samples are checked but not counted.
-func (s *segments) chunk(f *blockreader.File, m blockreader.Chunk, series func() string) (end int64, err error) {
+func (s *segmentWalk) checkChunk(f *blockreader.File, m blockreader.Chunk, series func() string) (end int64, err error) {
 	fault := func(format string, args ...any) {
 		s.c.incomplete = true
 		name := ""
@@ -220,7 +220,7 @@ func (s *segments) chunk(f *blockreader.File, m blockreader.Chunk, series func()
 
 // checkSamples compares a chunk's samples with the time ranges in the index and in meta.json. If
 // counts is true, it adds the samples to the summary.
-func (s *segments) checkSamples(found blockreader.Samples, m blockreader.Chunk, counts bool, fault func(string, ...any)) {
+func (s *segmentWalk) checkSamples(found blockreader.Samples, m blockreader.Chunk, counts bool, fault func(string, ...any)) {
 	sum := s.c.sum
 	if found.Count() == 0 {
 		fault("the chunk has no samples")

@@ -16,14 +16,14 @@ import (
 )
 
 // maxLabelsBytes is the length to which the labels of a series are truncated in a Fault.
-const maxShown = 500
+const maxLabelsBytes = 500
 
 // seriesWalk holds the state for checking the series entries of an index in order.
 type seriesWalk struct {
-	c        *check
+	c        *checker
 	f        *blockreader.File
 	symbols  *symbols // nil if the symbol table is unusable
-	segments *segments
+	segments *segmentWalk
 
 	previous    labels.Labels
 	hasPrevious bool // previous is set
@@ -32,14 +32,14 @@ type seriesWalk struct {
 }
 
 // checkAllSeries checks the series entries in the range [from, to) of the index.
-func (c *check) series(f *blockreader.File, table *symbols, segs *segments, from, to int64) error {
+func (c *checker) checkAllSeries(f *blockreader.File, table *symbols, segs *segmentWalk, from, to int64) error {
 	w := &seriesWalk{c: c, f: f, symbols: table, segments: segs}
 	for off := from; off < to; {
 		at := blockreader.AlignUp(off, blockreader.SeriesAlign)
 		if at >= to {
-			return c.padding(f, off, to, blockreader.SeriesAlign)
+			return c.checkPadding(f, off, to, blockreader.SeriesAlign)
 		}
-		if err := c.padding(f, off, at, blockreader.SeriesAlign); err != nil {
+		if err := c.checkPadding(f, off, at, blockreader.SeriesAlign); err != nil {
 			return err
 		}
 		end, err := w.checkSeries(at, to)
@@ -65,14 +65,14 @@ func (w *seriesWalk) checkSeries(off, limit int64) (end int64, err error) {
 		return 0, err
 	}
 	// content stays valid, because symbols and chunks are read through separate streams.
-	return end, w.content(off, content)
+	return end, w.checkEntry(off, content)
 }
 
 // checkEntry checks the labels and chunks of a series entry whose checksum is valid.
-func (w *seriesWalk) content(off int64, b []byte) error {
+func (w *seriesWalk) checkEntry(off int64, b []byte) error {
 	w.c.sum.Series++
 	d := blockreader.Cursor{B: b}
-	name, err := w.labels(off, &d)
+	name, err := w.checkLabels(off, &d)
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 	}
 
 	for i, m := range w.chunks {
-		if i > 0 && m.MinTime <= w.chunks[i-1].MaxTime && w.c.merged() {
+		if i > 0 && m.MinTime <= w.chunks[i-1].MaxTime && w.c.fromCompactor() {
 			w.c.fault(w.f.Name, off, name(), "chunk from %d to %d does not start after the previous chunk from %d to %d",
 				m.MinTime, m.MaxTime, w.chunks[i-1].MinTime, w.chunks[i-1].MaxTime)
 		}
@@ -110,7 +110,7 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 		if seen := w.segments.seen; seen.samples > 0 {
 			w.c.sum.Sum += ChunkSum(hash, m.MinTime, m.MaxTime, seen.samples, seen.sum)
 		}
-		w.c.seriesSums.chunk(m.Segment, m.Offset, end, m.MinTime, m.MaxTime)
+		w.c.seriesSums.addChunk(m.Segment, m.Offset, end, m.MinTime, m.MaxTime)
 	}
 	return nil
 }
@@ -118,7 +118,7 @@ func (w *seriesWalk) content(off int64, b []byte) error {
 // fromCompactor reports whether Duramen's compactor wrote the block, in which case the chunks of
 // each series must be ordered and must not overlap. Blocks from other writers may have unordered or
 // overlapping chunks, which queries and compactions accept.
-func (c *check) merged() bool {
+func (c *checker) fromCompactor() bool {
 	if c.sum.Meta == nil {
 		return false
 	}
@@ -128,57 +128,57 @@ func (c *check) merged() bool {
 
 // checkLabels checks the labels of the series at off. It returns a function that formats the labels
 // for fault reports. It returns an error only if a read fails.
-func (w *seriesWalk) labels(off int64, d *blockreader.Cursor) (name func() string, err error) {
+func (w *seriesWalk) checkLabels(off int64, d *blockreader.Cursor) (name func() string, err error) {
 	ref := uint64(off / blockreader.SeriesAlign)
-	w.c.all.add("", pairHash("", ""), ref)
+	w.c.labelPairs.add("", pairHash("", ""), ref)
 	w.builder.Reset()
 
-	var before []byte
-	sane := true
+	var prevName []byte
+	valid := true
 	for range d.Uvarint() {
 		n, v := d.Uvarint(), d.Uvarint()
 		if d.Err != nil {
 			break // The caller reports the error.
 		}
 		if w.symbols == nil {
-			sane = false
+			valid = false
 			continue
 		}
 		label, value, err := w.pair(n, v)
 		if errors.Is(err, errSymbol) {
 			w.c.fault(w.f.Name, off, "", "invalid label: %v", err)
-			sane = false
+			valid = false
 			continue
 		}
 		if err != nil {
 			return nil, err
 		}
 
-		if len(before) > 0 && bytes.Compare(before, []byte(label)) >= 0 {
-			w.c.fault(w.f.Name, off, "", "label %s is out of order: the previous label is %q", describe(label, value), before)
-			sane = false
+		if len(prevName) > 0 && bytes.Compare(prevName, []byte(label)) >= 0 {
+			w.c.fault(w.f.Name, off, "", "label %s is out of order: the previous label is %q", formatLabel(label, value), prevName)
+			valid = false
 		}
 		if label == "" || value == "" || !utf8.ValidString(label) || !utf8.ValidString(value) {
-			w.c.fault(w.f.Name, off, "", "label %s is empty or not valid UTF-8", describe(label, value))
-			sane = false
+			w.c.fault(w.f.Name, off, "", "label %s is empty or not valid UTF-8", formatLabel(label, value))
+			valid = false
 		}
-		before = append(before[:0], label...)
+		prevName = append(prevName[:0], label...)
 		w.builder.Add(label, value)
-		w.c.all.add(label, pairHash(label, value), ref)
+		w.c.labelPairs.add(label, pairHash(label, value), ref)
 	}
 
-	if !sane || d.Err != nil {
+	if !valid || d.Err != nil {
 		w.hasPrevious = false // The order of the next series cannot be checked.
 		return func() string { return "" }, nil
 	}
 
 	lset := w.builder.Labels()
-	name = func() string { return shown(lset) }
+	name = func() string { return formatSeries(lset) }
 	if lset.IsEmpty() {
 		w.c.fault(w.f.Name, off, "", "series has no labels")
 	}
 	if w.hasPrevious && labels.Compare(w.previous, lset) >= 0 {
-		w.c.fault(w.f.Name, off, name(), "series is out of order: the previous series is %s", shown(w.previous))
+		w.c.fault(w.f.Name, off, name(), "series is out of order: the previous series is %s", formatSeries(w.previous))
 	}
 	w.previous, w.hasPrevious = lset, true
 	return name, nil
@@ -207,10 +207,10 @@ func pairHash(name, value string) uint64 {
 	return d.Sum64()
 }
 
-func shown(lset labels.Labels) string {
+func formatSeries(lset labels.Labels) string {
 	text := lset.String()
-	if len(text) > maxShown {
-		return text[:maxShown] + "…"
+	if len(text) > maxLabelsBytes {
+		return text[:maxLabelsBytes] + "…"
 	}
 	return text
 }
@@ -225,12 +225,12 @@ const (
 // symbols looks up the strings of an index's symbol table by number. It reads and caches the table
 // in pages.
 type symbols struct {
-	c     *check
+	c     *checker
 	f     *blockreader.File
 	end   int64 // file offset at which the symbol strings end
 	count uint64
 	pages []page
-	held  map[int][]string // cached symbols by page number
+	cache map[int][]string // cached symbols by page number
 }
 
 // page locates a run of consecutive symbols in the index file.
@@ -241,11 +241,11 @@ type page struct {
 
 // checkSymbols checks the symbol table and returns a reader for it, or nil if the table is
 // unusable.
-func (c *check) symbols(f *blockreader.File, t blockreader.TOC) (*symbols, error) {
-	table := &symbols{c: c, f: f, held: map[int][]string{}}
+func (c *checker) checkSymbols(f *blockreader.File, t blockreader.TOC) (*symbols, error) {
+	table := &symbols{c: c, f: f, cache: map[int][]string{}}
 	at, err := table.scan(t)
 	if err != nil {
-		return nil, c.damaged(f, at, "symbols", err)
+		return nil, c.reportCorruption(f, at, "symbols", err)
 	}
 	return table, nil
 }
@@ -288,11 +288,11 @@ func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 	}
 	// Report a checksum mismatch but keep the table, because its strings are still readable.
 	if err := section.Close(); err != nil {
-		if err := c.damaged(f, t.Symbols, "symbols", err); err != nil {
+		if err := c.reportCorruption(f, t.Symbols, "symbols", err); err != nil {
 			return t.Symbols, err
 		}
 	}
-	return 0, c.padding(f, section.Behind(), t.Series, blockreader.SeriesAlign)
+	return 0, c.checkPadding(f, section.Behind(), t.Series, blockreader.SeriesAlign)
 }
 
 func (s *symbols) get(number uint64) (string, error) {
@@ -304,16 +304,16 @@ func (s *symbols) get(number uint64) (string, error) {
 		i--
 	}
 
-	texts, ok := s.held[i]
+	texts, ok := s.cache[i]
 	if !ok {
 		var err error
 		if texts, err = s.read(i); err != nil {
 			return "", err
 		}
-		if len(s.held) >= maxPages {
-			clear(s.held)
+		if len(s.cache) >= maxPages {
+			clear(s.cache)
 		}
-		s.held[i] = texts
+		s.cache[i] = texts
 	}
 	return texts[number-s.pages[i].first], nil
 }

@@ -24,9 +24,9 @@ func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	if !ok || entry.SeriesIndexBytes == 0 {
 		return nil
 	}
-	compare := func(what string, here, listed int64) {
-		if here != listed {
-			text := fmt.Sprintf("%s is %d bytes in the block but %d in the manifest", what, here, listed)
+	compare := func(field string, actual, listed int64) {
+		if actual != listed {
+			text := fmt.Sprintf("%s is %d bytes in the block but %d in the manifest", field, actual, listed)
 			faults = append(faults, Fault{File: block.SeriesIndexName, Offset: -1, Text: text})
 		}
 	}
@@ -48,7 +48,7 @@ func (s *seriesSums) begin(lset labels.Labels) { s.buf = lset.Bytes(s.buf) }
 
 // addChunk adds a chunk to the current series. segment is 1-based, and end is the end offset of the
 // chunk's record.
-func (s *seriesSums) chunk(segment int, offset, end, mint, maxt int64) {
+func (s *seriesSums) addChunk(segment int, offset, end, mint, maxt int64) {
 	for _, n := range []int64{int64(segment), offset, end, mint, maxt} {
 		s.buf = binary.LittleEndian.AppendUint64(s.buf, uint64(n)) //nolint:gosec // bits
 	}
@@ -64,7 +64,7 @@ func (s *seriesSums) end(metric string) {
 // checkSeriesIndex checks that the series index is intact and is consistent with itself, meta.json
 // and the TSDB index. If indexValid is false, the TSDB index or chunks have faults, and the
 // comparison with them is skipped.
-func (c *check) seriesIndex(sound bool) error {
+func (c *checker) checkSeriesIndex(indexValid bool) error {
 	size, ok := c.files[block.SeriesIndexName]
 	if !ok {
 		return nil
@@ -83,7 +83,7 @@ func (c *check) seriesIndex(sound bool) error {
 
 	c.sum.DirectoryBytes = directory
 	var segments block.Segments // Leave nil if a missing or truncated segment may already have been reported.
-	if sound {
+	if indexValid {
 		segments = block.SegmentsOf(c.files)
 	}
 	if m := c.sum.Meta; m != nil {
@@ -97,11 +97,11 @@ func (c *check) seriesIndex(sound bool) error {
 		return err
 	}
 	defer dec.Close()
-	said, ok, err := c.pages(f, d, dec, size-directory)
-	if err != nil || !ok || !sound {
+	sums, ok, err := c.checkPages(f, d, dec, size-directory)
+	if err != nil || !ok || !indexValid {
 		return err
 	}
-	for _, metric := range differing(c.seriesSums.series, said.series) {
+	for _, metric := range differingNames(c.seriesSums.series, sums.series) {
 		fault(-1, "series or chunks of metric %q do not match the TSDB index", metric)
 	}
 	return nil
@@ -109,10 +109,10 @@ func (c *check) seriesIndex(sound bool) error {
 
 // checkPages decodes all pages of the series index and returns the sums of their series. The pages
 // must fill the file up to offset end. ok is false if any page is unreadable.
-func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64) (said seriesSums, ok bool, err error) {
+func (c *checker) checkPages(f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64) (sums seriesSums, ok bool, err error) {
 	head, err := f.At(0, int64(len(seriesindex.Magic)))
 	if err != nil {
-		return said, false, err
+		return sums, false, err
 	}
 	if string(head) != seriesindex.Magic {
 		c.fault(f.Name, 0, "", "invalid series index magic number")
@@ -124,26 +124,26 @@ func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *series
 	}
 	slices.SortFunc(numbers, func(a, b int) int { return cmp.Compare(d.Page(a).Offset, d.Page(b).Offset) })
 
-	checker, at, ok := seriesindex.NewChecker(d, dec), int64(len(seriesindex.Magic)), true
+	pageChecker, at, ok := seriesindex.NewChecker(d, dec), int64(len(seriesindex.Magic)), true
 	for _, i := range numbers {
 		e := d.Page(i)
 		if e.Offset != at || e.Length > end-at {
 			c.fault(f.Name, at, "", "expected a page that starts here and ends by offset %d, but the next page spans %d to %d", end, e.Offset, e.Offset+e.Length)
-			return said, false, nil
+			return sums, false, nil
 		}
 		packed, err := f.At(e.Offset, e.Length)
 		if err != nil {
-			return said, false, err
+			return sums, false, err
 		}
 		p, err := d.DecodePage(dec, i, packed)
 		if err == nil {
-			err = checker.Page(i, p)
+			err = pageChecker.Page(i, p)
 		}
 		if err != nil {
 			c.fault(f.Name, at, "", "page %d: %v", i, err)
 			ok = false
 		} else {
-			said.page(p)
+			sums.addPage(p)
 		}
 		at = e.Offset + e.Length
 	}
@@ -152,20 +152,20 @@ func (c *check) pages(f *blockreader.File, d *seriesindex.Directory, dec *series
 		c.fault(f.Name, at, "", "%d bytes are not part of any page", end-at)
 	}
 	if ok {
-		if err := checker.End(); err != nil {
+		if err := pageChecker.End(); err != nil {
 			c.fault(f.Name, end, "", "%v", err)
 		}
 	}
-	return said, ok, nil
+	return sums, ok, nil
 }
 
-func (s *seriesSums) page(p *seriesindex.Page) {
+func (s *seriesSums) addPage(p *seriesindex.Page) {
 	var b labels.ScratchBuilder
 	for i := range p.Len() {
 		lset := p.Labels(i, &b)
 		s.begin(lset)
 		for _, k := range p.Chunks(i) {
-			s.chunk(int(k.Segment)+1, int64(k.Offset), int64(k.Offset)+int64(k.Length), k.MinTime, k.MaxTime)
+			s.addChunk(int(k.Segment)+1, int64(k.Offset), int64(k.Offset)+int64(k.Length), k.MinTime, k.MaxTime)
 		}
 		s.end(lset.Get(labels.MetricName))
 	}

@@ -62,8 +62,8 @@ func (f files) rebuild(t *testing.T, change func([]entry) []entry) {
 	f[block.SeriesIndexName] = out.Bytes()
 }
 
-func TestASidecarOfOtherSeries(t *testing.T) {
-	f, id := small(t)
+func TestCheckDetectsMismatchedSeriesIndex(t *testing.T) {
+	f, id := smallBlock(t)
 	want := f.clone()
 	f.rebuild(t, func(e []entry) []entry { return e })
 	require.Equal(t, want[block.SeriesIndexName], f[block.SeriesIndexName])
@@ -98,17 +98,17 @@ func TestASidecarOfOtherSeries(t *testing.T) {
 
 // TestCorruptIndexIsNotReportedAsSeriesIndexFault checks that the series index is not compared with
 // a corrupt TSDB index.
-func TestASidecarIsNotBlamedForItsBlock(t *testing.T) {
-	f, id := small(t)
+func TestCorruptIndexIsNotReportedAsSeriesIndexFault(t *testing.T) {
+	f, id := smallBlock(t)
 	f[block.IndexName][len(f[block.IndexName])/2] ^= 1
 	for _, line := range f.check(t, id) {
 		require.NotContains(t, line, block.SeriesIndexName)
 	}
 }
 
-func TestCompareSidecar(t *testing.T) {
-	f, id := small(t)
-	_, sum, err := Gather(t.Context(), memory(f), id, 1)
+func TestCompareSeriesIndex(t *testing.T) {
+	f, id := smallBlock(t)
+	_, sum, err := Gather(t.Context(), memorySource(f), id, 1)
 	require.NoError(t, err)
 	require.Empty(t, sum.Others)
 	size := int64(len(f[block.SeriesIndexName]))

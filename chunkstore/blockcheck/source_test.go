@@ -7,9 +7,9 @@ import (
 )
 
 // memorySource is a Source that serves files from memory.
-type memory files
+type memorySource files
 
-func (m memory) List(context.Context) (map[string]int64, error) {
+func (m memorySource) List(context.Context) (map[string]int64, error) {
 	sizes := map[string]int64{}
 	for name, data := range m {
 		sizes[name] = int64(len(data))
@@ -17,7 +17,7 @@ func (m memory) List(context.Context) (map[string]int64, error) {
 	return sizes, nil
 }
 
-func (m memory) ReadAt(_ context.Context, name string, p []byte, off int64) error {
+func (m memorySource) ReadAt(_ context.Context, name string, p []byte, off int64) error {
 	data, ok := m[name]
 	if !ok {
 		return fs.ErrNotExist

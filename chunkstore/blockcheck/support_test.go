@@ -29,7 +29,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const tenantID = "team-a"
 
 // blockSpec describes the content of a test block.
-type shape struct {
+type blockSpec struct {
 	series, samples int
 	start, step     int64  // first timestamp and sample interval, in milliseconds
 	pad             string // appended to one label value of each series
@@ -37,7 +37,7 @@ type shape struct {
 
 // writeBlock writes a block with floats, integer histograms and float histograms, and returns its
 // directory.
-func writeBlock(t testing.TB, dir string, s shape) string {
+func writeBlock(t testing.TB, dir string, s blockSpec) string {
 	t.Helper()
 	w, err := tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), dir, 1<<40)
 	require.NoError(t, err)
@@ -101,7 +101,7 @@ func (f files) clone() files {
 // check runs Check on the block and returns one line per fault.
 func (f files) check(t testing.TB, id ulid.ULID) []string {
 	t.Helper()
-	faults, sum, err := Gather(t.Context(), memory(f), id, 1000)
+	faults, sum, err := Gather(t.Context(), memorySource(f), id, 1000)
 	require.NoError(t, err)
 	lines := make([]string, len(faults))
 	for i, fault := range faults {

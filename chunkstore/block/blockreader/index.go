@@ -42,8 +42,8 @@ func (f *File) TOC() (t TOC, err error) {
 	}
 
 	read := f.At
-	if f.Size > f.stream.ahead { // Do not move the window to the end of the file.
-		read = func(off, n int64) ([]byte, error) { return f.stream.beside(f, off, n) }
+	if f.Size > f.stream.windowSize { // Do not move the window to the end of the file.
+		read = func(off, n int64) ([]byte, error) { return f.stream.sideRead(f, off, n) }
 	}
 	b, err := read(t.End, TOCBytes)
 	if err != nil {
@@ -162,7 +162,7 @@ func (s *Section) peek() (v uint64, n int64, err error) {
 // Close reads the rest of the section and verifies its checksum.
 func (s *Section) Close() error {
 	for s.Off < s.End {
-		if _, err := s.Bytes(min(s.f.stream.ahead, s.End-s.Off)); err != nil {
+		if _, err := s.Bytes(min(s.f.stream.windowSize, s.End-s.Off)); err != nil {
 			return err
 		}
 	}
@@ -180,14 +180,14 @@ func (f *File) Series(off, limit int64) (content []byte, end int64, err error) {
 	return f.series(off, limit, maxSeriesBytes)
 }
 
-func (f *File) series(off, limit int64, most uint64) (content []byte, end int64, err error) {
+func (f *File) series(off, limit int64, maxBytes uint64) (content []byte, end int64, err error) {
 	head, err := f.UpTo(off, binary.MaxVarintLen32, limit)
 	if err != nil {
 		return nil, 0, err
 	}
 	n, used := binary.Uvarint(head)
 	end = off + int64(used) + int64(n) + crc32.Size //nolint:gosec // n is bounded below
-	if used <= 0 || n == 0 || n > most || end > limit {
+	if used <= 0 || n == 0 || n > maxBytes || end > limit {
 		return nil, 0, Damage("invalid length")
 	}
 	b, err := f.At(off+int64(used), int64(n)+crc32.Size) //nolint:gosec // bounded above

@@ -211,7 +211,7 @@ func scanXOR(data []byte) (found Samples, ok bool) {
 	}
 
 	total := int(binary.BigEndian.Uint16(data))
-	b := bits{data: data[2:]}
+	b := bitReader{data: data[2:]}
 	t, n := binary.Varint(b.data)
 	if n <= 0 || total == 0 {
 		return found, false
@@ -258,13 +258,13 @@ func scanXOR(data []byte) (found Samples, ok bool) {
 }
 
 // bitReader reads a bit stream, most significant bit first.
-type bits struct {
+type bitReader struct {
 	data []byte
 	at   int
 }
 
 // peek returns at least the next 57 bits, left-aligned. Bits past the end of the data are zero.
-func (b *bits) peek() uint64 {
+func (b *bitReader) peek() uint64 {
 	i := b.at / 8
 	if i+8 <= len(b.data) {
 		return binary.BigEndian.Uint64(b.data[i:]) << (b.at % 8)
@@ -278,7 +278,7 @@ func (b *bits) peek() uint64 {
 
 // deltaOfDelta decodes a non-zero timestamp delta-of-delta. w must be the result of peek, with its
 // top bit set.
-func (b *bits) deltaOfDelta(w uint64) uint64 {
+func (b *bitReader) deltaOfDelta(w uint64) uint64 {
 	prefix, size := 4, 64
 	switch {
 	case w>>62 == 0b10:

@@ -49,7 +49,7 @@ const (
 	// Nearly all records are smaller, so a record that spans two windows needs no extra request.
 	slackBytes = 16 << 10
 	// sideReadBytes is the minimum size of a read outside of the current window.
-	besideBytes = 64 << 10
+	sideReadBytes = 64 << 10
 )
 
 // Stream reads a list of files sequentially, buffering one window of bytes at a time. Reading data
@@ -59,7 +59,7 @@ type Stream struct {
 
 	ctx        context.Context //nolint:containedctx // the stream lives only as long as one pass over the block
 	src        Source
-	ahead      int64           // window size in bytes
+	windowSize int64           // window size in bytes
 	background *sync.WaitGroup // tracks prefetch goroutines; nil disables prefetching
 
 	current *File // file that the window belongs to; nil before the first read
@@ -79,7 +79,7 @@ type Stream struct {
 // in bytes. If background is not nil, the stream prefetches the next window in a goroutine tracked
 // by background, and src must be safe for concurrent use.
 func NewStream(ctx context.Context, src Source, window int64, background *sync.WaitGroup, files ...*File) *Stream {
-	s := &Stream{Files: files, ctx: ctx, src: src, ahead: window, background: background}
+	s := &Stream{Files: files, ctx: ctx, src: src, windowSize: window, background: background}
 	for i, f := range files {
 		f.stream, f.number = s, i
 	}
@@ -106,15 +106,15 @@ func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 		return nil, ErrEnd
 	case n == 0:
 		return nil, nil
-	case n > s.ahead, c != nil && (f.number < c.number || f == c && off < s.start):
-		return s.beside(f, off, n)
+	case n > s.windowSize, c != nil && (f.number < c.number || f == c && off < s.start):
+		return s.sideRead(f, off, n)
 	}
 
 	var tail []byte // unread end of the current window
 	if end := s.start + int64(len(s.window)); f == s.current && off < end && end-off <= slackBytes {
 		tail = s.window[off-s.start:]
 	}
-	got, err := s.fetched(f, off+int64(len(tail)))
+	got, err := s.loadWindow(f, off+int64(len(tail)))
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +126,7 @@ func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	s.readAhead()
 
 	if off+n > s.start+int64(len(s.window)) {
-		return s.beside(f, off, n)
+		return s.sideRead(f, off, n)
 	}
 	return s.window[off-s.start:][:n:n], nil
 }
@@ -149,7 +149,7 @@ func (f *fetch) run(ctx context.Context, src Source) {
 
 // loadWindow returns a completed fetch that contains offset off of f. It uses the prefetched window
 // if possible.
-func (s *Stream) fetched(f *File, off int64) (*fetch, error) {
+func (s *Stream) loadWindow(f *File, off int64) (*fetch, error) {
 	if next := s.next; next != nil {
 		<-next.done
 		s.next = nil
@@ -158,22 +158,22 @@ func (s *Stream) fetched(f *File, off int64) (*fetch, error) {
 		}
 		s.spare = next.buf
 	}
-	now := s.fetch(f, off)
+	now := s.newFetch(f, off)
 	now.run(s.ctx, s.src)
 	return now, now.err
 }
 
 // newFetch prepares, but does not start, the read of the window at off. The offset must be within
 // the file.
-func (s *Stream) fetch(f *File, off int64) *fetch {
+func (s *Stream) newFetch(f *File, off int64) *fetch {
 	end := f.Size
-	if s.current == nil && f.Size <= s.ahead {
+	if s.current == nil && f.Size <= s.windowSize {
 		off = 0 // Read a small file completely.
 	} else if off < f.Until {
 		end = f.Until
 	}
 
-	n := min(s.ahead, end-off)
+	n := min(s.windowSize, end-off)
 	buf := s.spare
 	s.spare = nil
 	if int64(len(buf)) < slackBytes+n {
@@ -196,19 +196,19 @@ func (s *Stream) readAhead() {
 	}
 
 	if f.Size > 0 {
-		next := s.fetch(f, off)
+		next := s.newFetch(f, off)
 		s.next = next
 		s.background.Go(func() { next.run(s.ctx, s.src) })
 	}
 }
 
 // sideRead returns n bytes at offset off of f without moving the window.
-func (s *Stream) beside(f *File, off, n int64) ([]byte, error) {
+func (s *Stream) sideRead(f *File, off, n int64) ([]byte, error) {
 	if f == s.sideFile && off >= s.sideStart && off+n <= s.sideStart+int64(len(s.side)) {
 		return s.side[off-s.sideStart:][:n:n], nil
 	}
 
-	length := min(max(n, besideBytes), f.Size-off)
+	length := min(max(n, sideReadBytes), f.Size-off)
 	if int64(cap(s.side)) < length {
 		s.side = make([]byte, length)
 	}
@@ -227,5 +227,5 @@ func (f *File) Rewind() {
 	if s.next != nil {
 		<-s.next.done
 	}
-	*s = Stream{Files: s.Files, ctx: s.ctx, src: s.src, ahead: s.ahead, background: s.background}
+	*s = Stream{Files: s.Files, ctx: s.ctx, src: s.src, windowSize: s.windowSize, background: s.background}
 }

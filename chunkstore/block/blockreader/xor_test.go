@@ -10,7 +10,7 @@ import (
 )
 
 // randomChunk returns an XOR chunk with a wide variety of timestamp deltas and values.
-func oddChunk(t testing.TB, r *rand.Rand) []byte {
+func randomChunk(t testing.TB, r *rand.Rand) []byte {
 	t.Helper()
 	c := chunkenc.NewXORChunk()
 	app, err := c.Appender()
@@ -40,11 +40,11 @@ func oddChunk(t testing.TB, r *rand.Rand) []byte {
 
 // TestScanXORMatchesDecoder compares scanXOR with the Prometheus decoder on valid chunks, and on
 // the corrupt chunks that scanXOR accepts.
-func TestScanSaysWhatTheDecoderSays(t *testing.T) {
+func TestScanXORMatchesDecoder(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	content := 0
+	accepted := 0
 	for range 5000 {
-		data := oddChunk(t, r)
+		data := randomChunk(t, r)
 		whole, ok := scanXOR(data)
 		require.True(t, ok)
 		want, err := decodeChunk(chunkenc.EncXOR, data)
@@ -53,10 +53,10 @@ func TestScanSaysWhatTheDecoderSays(t *testing.T) {
 		data = data[:len(data)-r.IntN(min(len(data), 3))]
 		data[r.IntN(len(data))] ^= 1 << r.IntN(8)
 		if compareScan(t, data) {
-			content++
+			accepted++
 		}
 	}
-	require.Greater(t, content, 100, "some corrupt chunks must still decode")
+	require.Greater(t, accepted, 100, "some corrupt chunks must still decode")
 }
 
 // compareScan reports whether scanXOR accepts data. If so, it asserts that the result matches the
@@ -76,7 +76,7 @@ func compareScan(t testing.TB, data []byte) bool {
 func FuzzScanXOR(f *testing.F) {
 	r := rand.New(rand.NewPCG(3, 4))
 	for range 20 {
-		f.Add(oddChunk(f, r))
+		f.Add(randomChunk(f, r))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) { compareScan(t, data) })
 }
