@@ -1,6 +1,10 @@
-// Package membership owns what an ingester says of itself in the ring once it is ACTIVE: how far it has shipped, that it
-// is being drained, that it has left. It refuses to hold samples or to gossip: package ingester does the one, ring/gossip
-// the other, and both are small interfaces here. Read docs/cluster.md, "More ingesters, fewer ingesters", next.
+// Package membership maintains the ring entry of an ingester after it has become ACTIVE. It
+// announces the ingester's upload progress and implements scale-down, in which the ingester becomes
+// READ_ONLY, uploads all of its samples and leaves the ring.
+//
+// [New] returns a [Membership], whose Service runs the background work. [Membership.Prepare],
+// [Membership.Cancel] and the HTTP handler control a scale-down. The package accesses the ingester
+// and the gossip node only through the [Ingester] and [Member] interfaces.
 package membership
 
 import (
@@ -22,18 +26,21 @@ import (
 )
 
 const (
-	// tickInterval is how often a draining ingester looks for what is left, and any one how far it has shipped.
+	// tickInterval is how often the upload progress is checked and a draining ingester flushes its
+	// remaining samples.
 	tickInterval = 5 * time.Second
-	// announceInterval is how old news of that may be. They matter for hours, and each is gossip to everybody.
+	// announceInterval is how often the upload progress is announced in the ring. The progress
+	// matters on a scale of hours, and each announcement is gossiped to all members.
 	announceInterval = 30 * time.Second
-	// leaveTimeout bounds how long a stop waits for the bucket. What is not there by then stays on this disk, and the
-	// entry in the ring.
+	// leaveTimeout limits how long shutdown waits for uploads. After the timeout, the remaining
+	// samples stay on disk and the ingester stays in the ring.
 	leaveTimeout = 10 * time.Minute
-	// leaveInterval is the pause between attempts to bring the rest to the bucket.
+	// leaveInterval is the delay between flush attempts while the ingester is leaving.
 	leaveInterval = time.Second
 )
 
-// Ingester is the ingester of this process; see package ingester for what each method promises.
+// Ingester is the part of this process's ingester that Membership uses. Package ingester documents
+// the methods.
 type Ingester interface {
 	ShippedUpTo() int64
 	SetReadOnly(readOnly bool)
@@ -42,32 +49,34 @@ type Ingester interface {
 	LeaveFloor() int64
 }
 
-// Member is this process in the ring, as gossip.Node has it.
+// Member gives access to this process's ring entry. It is implemented by gossip.Node.
 type Member interface {
 	Self() ring.Member
 	Update(fn func(m *ring.Member))
 }
 
-// Membership keeps the entry of an ingester true. Its life begins when the member has become ACTIVE and ends before
-// anything else of the process does, because a member that leaves still answers queries. Safe for concurrent use.
+// Membership keeps an ingester's ring entry up to date and carries out a prepared shutdown. Its
+// service must start after the member is ACTIVE. It must stop before all other services, because a
+// leaving ingester still serves queries. Membership is safe for concurrent use.
 type Membership struct {
 	ingester   Ingester
 	member     Member
-	markerPath string // the file that says that a shutdown is prepared
+	markerPath string // path of the file that marks a prepared shutdown
 	onLeft     func() error
 	now        func() time.Time
 	log        *slog.Logger
 
-	wake chan struct{} // wakes the tick; one waiting poke is enough
+	wake chan struct{} // triggers a tick; one pending signal is enough
 
 	mtx         sync.Mutex
-	prepared    int64     // since when, in ms; 0: not
-	lastErr     error     // of the last flushAll
+	prepared    int64     // time of Prepare in Unix milliseconds, or 0 if not prepared
+	lastErr     error     // result of the last flushAll
 	announcedAt time.Time // when ShippedUpTo was last announced
 }
 
-// New prepares the membership of an ingester. Nothing is read or said before LoadPrepared and Service. dir is for a file that
-// survives restarts; onLeft is called when the member has left and the next start is one of a newcomer.
+// New returns a Membership for an ingester. It does no I/O until LoadPrepared is called or the
+// service starts. The shutdown marker file is stored in dir. onLeft is called when the ingester
+// leaves the ring, so that its next start is treated as that of a new ingester.
 func New(dir string, ingester Ingester, member Member, onLeft func() error, now func() time.Time,
 	log *slog.Logger,
 ) *Membership {
@@ -77,7 +86,8 @@ func New(dir string, ingester Ingester, member Member, onLeft func() error, now 
 	}
 }
 
-// Service returns the membership's life. Start it when the member is ACTIVE, and stop it before all else.
+// Service returns the service that runs the Membership. Start it after the member is ACTIVE, and
+// stop it before all other services.
 func (m *Membership) Service() *service.Service {
 	return service.NewService("ingester membership", service.Phases{
 		Starting: m.starting, Running: m.running, Stopping: m.stopping,
@@ -112,14 +122,15 @@ func (m *Membership) running(ctx context.Context) error {
 	}
 }
 
-// tick brings a draining ingester's samples to the bucket, and says how far any one has shipped.
+// tick flushes a draining ingester and announces the upload progress if that is due.
 func (m *Membership) tick(ctx context.Context) {
 	m.mtx.Lock()
 	prepared := m.prepared != 0
 	m.mtx.Unlock()
 	if prepared {
-		_ = m.flushAll(ctx) // the next tick tries again
+		_ = m.flushAll(ctx) // The next tick retries.
 	}
+
 	shipped := m.ingester.ShippedUpTo()
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
@@ -131,7 +142,8 @@ func (m *Membership) tick(ctx context.Context) {
 	}
 }
 
-// flushAll cuts and ships what can be, and remembers what went wrong unless that was the end of ctx.
+// flushAll compacts and uploads the ingester's samples, and records the result for Status. If ctx
+// has ended, it keeps and returns the previous result.
 func (m *Membership) flushAll(ctx context.Context) error {
 	err := m.ingester.FlushAll(ctx)
 	m.mtx.Lock()
@@ -146,16 +158,17 @@ func (m *Membership) flushAll(ctx context.Context) error {
 	return err
 }
 
-// stopping leaves the ring after a prepared shutdown. Any other stop is half of a restart: the samples stay on the disk,
-// and the entry in the ring says so.
+// stopping leaves the ring if a shutdown was prepared. Otherwise it assumes a restart, so the
+// samples stay on disk and the ingester stays in the ring.
 func (m *Membership) stopping(error) error {
 	m.mtx.Lock()
 	if m.prepared == 0 {
 		defer m.mtx.Unlock()
 		return nil
 	}
-	m.member.Update(func(self *ring.Member) { self.State = ring.Leaving }) // there is no way back
+	m.member.Update(func(self *ring.Member) { self.State = ring.Leaving }) // Cancel is no longer possible.
 	m.mtx.Unlock()
+
 	ctx, cancel := context.WithTimeout(context.Background(), leaveTimeout)
 	defer cancel()
 	if err := m.leave(ctx); err != nil {
@@ -166,13 +179,14 @@ func (m *Membership) stopping(error) error {
 	return nil
 }
 
-// leave brings all that is held to the bucket and says then that nothing is left. Queries are answered until it returns.
+// leave uploads all samples and then announces LEFT. The ingester serves queries until leave
+// returns.
 func (m *Membership) leave(ctx context.Context) error {
 	m.log.Info("leaving the ring")
 	for {
 		failure := m.flushAll(ctx)
 		tenants, pushes := m.ingester.Unshipped()
-		if len(tenants) == 0 && pushes == 0 { // nor can more come
+		if len(tenants) == 0 && pushes == 0 { // No more samples can arrive, because the ingester is read-only.
 			break
 		}
 		if err := service.Wait(ctx, leaveInterval); err != nil {
@@ -180,7 +194,9 @@ func (m *Membership) leave(ctx context.Context) error {
 				len(tenants), errors.Join(failure, err))
 		}
 	}
-	// Below the floor readers ask the bucket alone. One in the future would be above the present of all queries.
+
+	// Queries read only the bucket below the floor. Wait until the floor is in the past, because
+	// otherwise queries for current data would skip all ingesters.
 	floor := m.ingester.LeaveFloor()
 	for now := m.now().UnixMilli(); now < floor; now = m.now().UnixMilli() {
 		if err := service.Wait(ctx, time.Duration(floor-now)*time.Millisecond); err != nil {
@@ -188,7 +204,9 @@ func (m *Membership) leave(ctx context.Context) error {
 				time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
 		}
 	}
-	// First the note: without it a crash at this point makes the next start an ACTIVE one, which is how it may begin, too.
+
+	// Remove the marker before announcing LEFT. After a crash at this point, the ingester restarts
+	// as ACTIVE, which is also a valid state.
 	if err := errors.Join(fsutil.Remove(m.markerPath), m.onLeft()); err != nil {
 		return fmt.Errorf("leave the ring: %w", err)
 	}
@@ -199,40 +217,43 @@ func (m *Membership) leave(ctx context.Context) error {
 	return nil
 }
 
-// markerName is the file that says that a shutdown is prepared, so that a restart in between changes nothing.
+// markerName is the name of the file that marks a prepared shutdown, so that the preparation
+// survives a restart.
 const markerName = "prepare-shutdown.json"
 
 type shutdownMarker struct {
 	SinceMs int64 `json:"since_ms"`
 }
 
-// Status is how far a prepared shutdown is.
+// Status describes the progress of a prepared shutdown.
 type Status struct {
 	Prepared bool `json:"prepared"`
-	// SinceMs is when it was asked for, in milliseconds since the Unix epoch.
+	// SinceMs is the time at which the shutdown was prepared, in milliseconds since the Unix epoch.
 	SinceMs int64      `json:"since_ms,omitempty"`
 	State   ring.State `json:"state"`
-	// Emptied says that the bucket has everything and nothing more can come: the process can be stopped, and leaves at once.
+	// Emptied is true if all samples are in the bucket and no more can arrive. If the process is
+	// stopped now, it leaves the ring immediately.
 	Emptied bool `json:"emptied"`
-	// UnshippedTenants are those of which the bucket is not known to have everything.
+	// UnshippedTenants lists the tenants that may have samples that are not in the bucket.
 	UnshippedTenants []string `json:"unshipped_tenants"`
 	PushesUnderWay   int      `json:"pushes_under_way"`
 	ShippedUpToMs    int64    `json:"shipped_up_to_ms"`
-	// Error is what last kept samples from the bucket.
+	// Error is the error of the last flush, if it failed.
 	Error string `json:"error,omitempty"`
 }
 
-// LoadPrepared reads whether a shutdown was prepared before this start, and then refuses writes from the beginning. Call it
-// once, before the ingester can be reached.
+// LoadPrepared checks whether a shutdown was prepared before this start and, if so, makes the
+// ingester read-only. Call it once, before the ingester can receive requests.
 func (m *Membership) LoadPrepared() error {
 	var n shutdownMarker
 	err := fsutil.ReadJSON(m.markerPath, &n)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil && !errors.Is(err, fsutil.ErrDamaged) { // that the file is there says enough
+	if err != nil && !errors.Is(err, fsutil.ErrDamaged) { // A corrupt file still marks a prepared shutdown.
 		return fmt.Errorf("read %s: %w; remove it to begin as an ACTIVE member", m.markerPath, err)
 	}
+
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
 	m.prepared = max(1, n.SinceMs)
@@ -241,13 +262,15 @@ func (m *Membership) LoadPrepared() error {
 	return nil
 }
 
-// Prepare makes the ingester read-only, and everything that it holds goes to the bucket. It may be repeated.
+// Prepare makes the ingester read-only and starts uploading all of its samples in the background.
+// It is idempotent.
 func (m *Membership) Prepare() error {
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
 	if err := m.checkActive(); err != nil || m.prepared != 0 {
 		return err
 	}
+
 	n := shutdownMarker{SinceMs: m.now().UnixMilli()}
 	if err := fsutil.WriteJSON(m.markerPath, n); err != nil {
 		return fmt.Errorf("prepare shutdown: %w", err)
@@ -256,6 +279,7 @@ func (m *Membership) Prepare() error {
 	m.member.Update(func(self *ring.Member) { self.State = ring.ReadOnly })
 	m.ingester.SetReadOnly(true)
 	m.log.Info("prepared for shutdown: writes are refused, all samples are flushed and shipped")
+
 	select {
 	case m.wake <- struct{}{}:
 	default:
@@ -263,13 +287,15 @@ func (m *Membership) Prepare() error {
 	return nil
 }
 
-// Cancel takes Prepare back. It may be repeated, and is an error once the process is stopping.
+// Cancel reverts Prepare and makes the ingester ACTIVE again. It is idempotent. It returns an error
+// once the ingester is leaving the ring.
 func (m *Membership) Cancel() error {
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
 	if err := m.checkActive(); err != nil || m.prepared == 0 {
 		return err
 	}
+
 	if err := fsutil.Remove(m.markerPath); err != nil {
 		return fmt.Errorf("cancel shutdown: %w", err)
 	}
@@ -280,7 +306,8 @@ func (m *Membership) Cancel() error {
 	return nil
 }
 
-// checkActive returns an error unless the member takes part. The caller holds the mutex.
+// checkActive returns an error unless the member is ACTIVE or READ_ONLY. The caller must hold
+// m.mtx.
 func (m *Membership) checkActive() error {
 	if state := m.member.Self().State; state != ring.Active && state != ring.ReadOnly {
 		return errkind.New(errkind.Unavailable, "the member is %s", state)
@@ -288,7 +315,7 @@ func (m *Membership) checkActive() error {
 	return nil
 }
 
-// Status returns how far a prepared shutdown is.
+// Status returns the progress of a prepared shutdown.
 func (m *Membership) Status() Status {
 	tenants, pushes := m.ingester.Unshipped()
 	shipped := m.ingester.ShippedUpTo()
@@ -308,8 +335,8 @@ func (m *Membership) Status() Status {
 	return s
 }
 
-// ServeHTTP answers /ingester/prepare-shutdown: POST prepares, DELETE takes that back, and all of them, GET included,
-// answer with the Status.
+// ServeHTTP handles /ingester/prepare-shutdown. POST calls Prepare and DELETE calls Cancel. On
+// success, all methods, including GET, respond with the Status as JSON.
 func (m *Membership) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var err error
 	switch r.Method {
@@ -318,11 +345,12 @@ func (m *Membership) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case http.MethodDelete:
 		err = m.Cancel()
 	}
+
 	var answer any = m.Status()
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
 		w.WriteHeader(errkind.Of(err).HTTPStatus())
 		answer = map[string]string{"error": err.Error()}
 	}
-	_ = json.NewEncoder(w).Encode(answer) // the client is gone when this fails
+	_ = json.NewEncoder(w).Encode(answer) // Encoding fails only if the client has disconnected.
 }

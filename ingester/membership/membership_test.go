@@ -22,14 +22,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeIngester holds what the test says.
+// fakeIngester is an Ingester whose state the test controls.
 type fakeIngester struct {
 	mtx      sync.Mutex
 	readOnly bool
 	tenants  []string
 	pushes   int
 	end      int64
-	err      error // of FlushAll, which else brings all to the bucket
+	err      error // returned by FlushAll; if nil, FlushAll uploads everything
 	empties  int
 }
 
@@ -72,7 +72,7 @@ func (f *fakeIngester) LeaveFloor() int64 {
 	return max(f.end, time.Now().UnixMilli())
 }
 
-// fakeMember is an entry with its history of states.
+// fakeMember is a Member that records its state changes.
 type fakeMember struct {
 	mtx    sync.Mutex
 	self   ring.Member
@@ -101,7 +101,7 @@ func (f *fakeMember) history() []ring.State {
 	return f.states
 }
 
-// story is a member with its data directory.
+// fixture is a Membership with fakes and a data directory.
 type story struct {
 	*Membership
 	t        *testing.T
@@ -117,7 +117,7 @@ func newStory(t *testing.T) *story {
 	return s
 }
 
-// start is what a process does: it reads what was prepared, becomes ACTIVE, and lives.
+// start simulates a process start. It loads the shutdown marker and makes the member ACTIVE.
 func (s *story) start() {
 	s.member = &fakeMember{self: ring.Member{ID: "i", Roles: []ring.Role{ring.RoleIngester}}}
 	s.Membership = New(s.dir, s.ingester, s.member, func() error { s.left++; return nil }, time.Now, slog.New(slog.DiscardHandler))
@@ -135,7 +135,8 @@ func (s *story) ask(method string) Status {
 	return status
 }
 
-// TestScaleDown is the whole way: prepare, drain while the bucket is away for a time, stop, left.
+// TestScaleDown prepares a shutdown, drains the ingester through a temporary bucket outage, stops
+// it and checks that it has left.
 func TestScaleDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)
@@ -165,7 +166,7 @@ func TestScaleDown(t *testing.T) {
 		require.True(t, status.Emptied)
 		require.Empty(t, status.Error)
 
-		// What is ahead of the clock is waited for.
+		// Leaving waits for samples with future timestamps.
 		end := time.Now().Add(90 * time.Second).UnixMilli()
 		s.ingester.set(func(f *fakeIngester) { f.end = end })
 		require.NoError(t, life.Stop())
@@ -179,7 +180,8 @@ func TestScaleDown(t *testing.T) {
 	})
 }
 
-// TestLeaveNeedsTheBucket: without it the member goes on LEAVING, stays in the ring, and a start goes on draining.
+// TestLeaveNeedsTheBucket checks that the member stays LEAVING during a bucket outage and resumes
+// draining after a restart.
 func TestLeaveNeedsTheBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)
@@ -204,7 +206,8 @@ func TestLeaveNeedsTheBucket(t *testing.T) {
 	})
 }
 
-// TestCancel: a prepared shutdown can be taken back, also after a restart, and then a stop is a restart again.
+// TestCancel checks that a prepared shutdown can be canceled after a restart, and that the next
+// stop then keeps the ingester in the ring.
 func TestCancel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)
@@ -226,7 +229,7 @@ func TestCancel(t *testing.T) {
 	})
 }
 
-// TestTells says how far the ingester has shipped, not too often.
+// TestUploadProgressIsAnnounced checks that ShippedUpTo is announced once per announceInterval.
 func TestTells(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)

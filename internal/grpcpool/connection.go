@@ -17,30 +17,36 @@ import (
 )
 
 const (
-	// connectTimeout is far above a handshake between neighbours. A call waits for it when a peer's machine is gone.
+	// connectTimeout limits a connection attempt and is far above a normal handshake time. A call
+	// waits this long if the peer's machine is gone.
 	connectTimeout = 3 * time.Second
-	// reconnectAfter bounds how long a peer that came back is still taken for away.
+	// reconnectAfter is the maximum reconnect backoff. It bounds how long a recovered peer is still
+	// considered failing.
 	reconnectAfter = time.Second
-	// keepaliveTime and keepaliveTimeout find a peer that is gone while a stream is open and nothing is owed.
+	// keepaliveTime and keepaliveTimeout detect a dead peer while a stream is open but no response
+	// is pending.
 	keepaliveTime    = 10 * time.Second
 	keepaliveTimeout = 5 * time.Second
-	// maxFrame is far above any frame.
+	// maxFrame is the largest message that a client accepts. It is far above the size of any real
+	// frame.
 	maxFrame = 64 << 20
-	// streamWindow is what a peer may send ahead of what a stream's reader takes. It is fixed: to find the best one gRPC
-	// would send pings all the time. It is enough for 250 MB a second at a millisecond's distance.
+	// streamWindow is the flow control window of a stream. It is fixed, because gRPC sends frequent
+	// pings to size a dynamic window. It allows 250 MB/s at a round-trip time of 1 ms.
 	streamWindow = 256 << 10
 	connWindow   = 4 << 20
-	// ioBuffer holds what one system call reads or writes.
+	// ioBuffer is the size of the read and write buffers, and so the most that one system call
+	// transfers.
 	ioBuffer = 64 << 10
-	// checks and probes are how often, within the time of silence, a connection is looked at, and a silent peer is asked for
-	// a sign of life.
+	// A connection is checked checksPerTimeout times per silence timeout. A peer is probed once it
+	// has sent nothing for the timeout divided by probesPerTimeout.
 	checks = 8
 	probes = 3
-	// methodProbe is a call that no server has: that it is unknown is the answer.
+	// methodProbe is a gRPC method that no server implements. The Unimplemented response shows that
+	// the peer is alive.
 	methodProbe = "/duramen.Peer/Probe"
 )
 
-// connection is the only one to an address.
+// connection is the pool's single gRPC connection to one address, together with its health state.
 type connection struct {
 	pool    *Pool
 	address string
@@ -49,16 +55,17 @@ type connection struct {
 
 	users int // guarded by pool.mu
 
-	pending        atomic.Int64 // how many things the peer owes
-	lastReceived   atomic.Int64 // when the last byte came, or the peer began to owe; nanoseconds since the pool began
+	pending atomic.Int64 // number of responses expected from the peer
+	// Time of the last received byte or the start of waiting, in nanoseconds since pool.began.
+	lastReceived   atomic.Int64
 	failing        atomic.Bool
-	probeRequested atomic.Bool // the peer is to be probed though it owes nothing
+	probeRequested atomic.Bool // probe the peer even if no response is pending
 	probing        atomic.Bool
 
 	mu        sync.Mutex
-	transport net.Conn // the last one
-	dials     int      // transports that were made
-	abandoned int      // dials when a transport was given up for its silence
+	transport net.Conn // the most recent TCP connection
+	dials     int      // number of TCP connections established
+	abandoned int      // value of dials when a TCP connection was last closed for a silence timeout
 }
 
 func (c *connection) dialOptions(creds credentials.TransportCredentials) []grpc.DialOption {
@@ -74,12 +81,12 @@ func (c *connection) dialOptions(creds credentials.TransportCredentials) []grpc.
 		grpc.WithReadBufferSize(ioBuffer),
 		grpc.WithWriteBufferSize(ioBuffer),
 		grpc.WithDisableServiceConfig(),
-		grpc.WithDisableRetry(), // it would keep what was sent
+		grpc.WithDisableRetry(), // Retries would make gRPC retain sent messages.
 		grpc.WithIdleTimeout(0),
 	}
 }
 
-// dial makes the transport of a connection.
+// dial opens the TCP connection for gRPC and wraps it to track received bytes.
 func (c *connection) dial(ctx context.Context, address string) (net.Conn, error) {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -93,7 +100,8 @@ func (c *connection) dial(ctx context.Context, address string) (net.Conn, error)
 	return c.transport, nil
 }
 
-// countingConn notes when bytes come, and counts them.
+// countingConn is a net.Conn that counts transferred bytes and records when bytes were last
+// received.
 type countingConn struct {
 	net.Conn
 
@@ -115,13 +123,15 @@ func (h *countingConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
+// markReceived restarts the silence timeout.
 func (c *connection) received() { c.lastReceived.Store(int64(time.Since(c.pool.began))) }
 
+// silentFor returns the time since the last call to markReceived.
 func (c *connection) silentFor(now time.Time) time.Duration {
 	return now.Sub(c.pool.began) - time.Duration(c.lastReceived.Load())
 }
 
-// watch keeps failing up to date until the connection is closed.
+// watch keeps c.failing up to date until the connection is closed.
 func (c *connection) watch(ctx context.Context) {
 	silence := c.pool.cfg.SilenceTimeout
 	last := time.Now()
@@ -129,7 +139,7 @@ func (c *connection) watch(ctx context.Context) {
 		state := c.client.GetState()
 		now := time.Now()
 		if now.Sub(last) > silence/2 {
-			c.received() // It was this process that stood still: what the peer has sent meanwhile is not read yet.
+			c.received() // This process was paused, so data from the peer may still be unread.
 		}
 		last = now
 		c.note(state)
@@ -143,7 +153,8 @@ func (c *connection) watch(ctx context.Context) {
 	c.setFailing(false, "")
 }
 
-// note draws from gRPC's state of the connection whether it fails. One that has failed does so until the next is made.
+// applyState updates c.failing from the gRPC connectivity state. A failed connection remains
+// failing until a new TCP connection is ready.
 func (c *connection) note(state connectivity.State) {
 	switch state {
 	case connectivity.Ready:
@@ -175,8 +186,9 @@ func (c *connection) setFailing(failing bool, why string) {
 	}
 }
 
-// checkSilence probes a peer that has been silent for a while, and gives the transport up when that brings no byte either: a new
-// one finds the peer as soon as it is back, where the old one might wait for TCP's own timers.
+// checkSilence probes a peer that has a pending response and has sent nothing for a while. If the
+// silence timeout expires, it closes the TCP connection. A new connection succeeds as soon as the
+// peer is back, whereas the old one might wait for TCP retransmission timers.
 func (c *connection) checkSilence(ctx context.Context, now time.Time) {
 	if c.probeRequested.Swap(false) {
 		c.probe(ctx)
@@ -194,47 +206,50 @@ func (c *connection) checkSilence(ctx context.Context, now time.Time) {
 	}
 }
 
+// abandon closes the current TCP connection and marks the peer as failing.
 func (c *connection) abandon() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.abandoned == c.dials {
-		return // gRPC has not noticed yet
+		return // The connection is already closed, but gRPC has not noticed yet.
 	}
 	c.abandoned = c.dials
 	c.pool.metrics.silences.Inc()
 	c.setFailing(true, "it is silent")
-	_ = c.transport.Close() // its streams end with an error
+	_ = c.transport.Close() // This fails all streams on the connection.
 }
 
-// probe has the peer send some bytes. It costs a few dozen, and only where nothing came for a while.
+// probe starts a call in the background that makes the peer send some bytes. The call costs a few
+// dozen bytes. At most one probe runs at a time.
 func (c *connection) probe(ctx context.Context) {
 	if c.probing.Swap(true) {
 		return
 	}
 	if c.pending.Load() == 0 {
-		c.received() // it begins to owe now
+		c.received() // The silence timeout starts now.
 	}
 	c.pool.watching.Go(func() {
 		defer c.probing.Store(false)
-		// It may end only after the silence was seen.
+		// The probe must outlast the silence timeout.
 		ctx, cancel := context.WithTimeout(ctx, 2*c.pool.cfg.SilenceTimeout)
 		defer cancel()
 		var request, answer rpcframe.Frame
-		_ = c.client.Invoke(ctx, methodProbe, &request, &answer) // that it is unknown, as a rule
+		_ = c.client.Invoke(ctx, methodProbe, &request, &answer) // The expected result is an Unimplemented error.
 	})
 }
 
-// close ends the connection; watch ends by itself.
+// close closes the connection and makes watch return.
 func (c *connection) close() {
 	c.cancel()
-	_ = c.client.Close() // its end is all that we want
+	_ = c.client.Close() // An error only means that the client is already closed.
 }
 
-// maxRequest is far above a push frame or a request for ten thousand blocks.
+// maxRequest is the largest message that a server accepts. It is well above a push frame or a
+// request for 10,000 blocks.
 const maxRequest = 16 << 20
 
-// ServerOptions are what a server of these connections needs: the codec of frames, limits, keep-alive that allows theirs,
-// fixed windows, and creds.
+// ServerOptions returns the gRPC server options that match the pool's clients. They set the frame
+// codec, the message size limit, keepalive, fixed flow control windows and the credentials.
 func ServerOptions(creds credentials.TransportCredentials) []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(creds),

@@ -12,10 +12,11 @@ import (
 	"github.com/duramendb/duramen/internal/tlsfiles"
 )
 
-// reloading are credentials whose every handshake goes by the files of now.
+// reloadingCredentials are gRPC TLS credentials that use the current certificate files for every
+// handshake.
 type reloading struct {
 	files *tlsfiles.Files
-	name  string // in place of the authority; "" for none
+	name  string // overrides the server name if not empty
 }
 
 var _ credentials.TransportCredentials = (*reloading)(nil)
@@ -61,8 +62,9 @@ func clientCredentials(c tlsfiles.ClientConfig, log *slog.Logger) (credentials.T
 	return &reloading{files: f}, nil
 }
 
-// ServerCredentials returns what a gRPC server is to be given as its credentials: of TLS when c names files, else none.
-// Files that change hold from the next handshake on. An error says what is wrong with them.
+// ServerCredentials returns the transport credentials for a gRPC server. They use TLS if c enables
+// it, and are insecure otherwise. Changed certificate files take effect at the next handshake. It
+// returns an error if the files cannot be loaded.
 func ServerCredentials(c tlsfiles.ServerConfig, log *slog.Logger) (credentials.TransportCredentials, error) {
 	if !c.Enabled() {
 		return insecure.NewCredentials(), nil

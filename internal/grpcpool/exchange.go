@@ -10,8 +10,10 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// RegisterExchange serves a call of one frame each way: a peer's question, and what answer returns. The question belongs to
-// answer, whose context ends when the peer waits no longer; its errors reach the peer as gRPC's.
+// RegisterExchange registers a gRPC method that receives one request frame and returns one response
+// frame. Clients call it with Pool.Exchange. The handle function owns the request bytes. Its
+// context ends when the client stops waiting, and its error is returned to the client as a gRPC
+// error.
 func RegisterExchange(
 	r grpc.ServiceRegistrar, service, name string, answer func(ctx context.Context, question []byte) ([]byte, error),
 ) {
@@ -35,8 +37,9 @@ func RegisterExchange(
 	}, nil)
 }
 
-// Exchange asks the peer at address by such a call, whose method is "/service/name". The answer belongs to the caller. An error is
-// one of Get, or gRPC's with the status that the peer gave.
+// Exchange sends request to a method that the peer at address has registered with RegisterExchange,
+// and returns the response. The method has the form "/service/name". The caller owns the response.
+// An error is either from Get or a gRPC status error.
 func (p *Pool) Exchange(ctx context.Context, address, method string, question []byte) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -45,14 +48,16 @@ func (p *Pool) Exchange(ctx context.Context, address, method string, question []
 		return nil, err
 	}
 	defer conn.Release()
+
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method)
 	if err != nil {
 		return nil, err
 	}
 	frame := rpcframe.Frame(question)
-	if err = stream.SendMsg(&frame); err != nil && !errors.Is(err, io.EOF) { // of io.EOF, receiving tells the reason
+	if err = stream.SendMsg(&frame); err != nil && !errors.Is(err, io.EOF) { // After io.EOF, RecvMsg returns the cause.
 		return nil, err
 	}
+
 	var answer rpcframe.Frame
 	err = stream.RecvMsg(&answer)
 	return answer, err

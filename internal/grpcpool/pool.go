@@ -1,6 +1,10 @@
-// Package grpcpool owns the gRPC connections to other processes of the cluster: one to each address, with the same
-// credentials, limits and keep-alive, and the knowledge of which of them fail. It refuses to know who is a member and what
-// is said over a connection; it retries nothing. Read packages ingester/rpc and chunkstore/storegateway next for who calls.
+// Package grpcpool manages the gRPC connections to the other processes of the cluster. A [Pool]
+// keeps one connection per address, all with the same credentials, limits and keepalive settings.
+// It tracks which peers are unreachable or unresponsive, so that calls to them fail immediately.
+//
+// Use [Pool.Get] for a single call and [Pool.Open] for a long-lived stream. Servers must be created
+// with [ServerOptions]. The package knows nothing about ring membership or message contents, and
+// never retries a call.
 package grpcpool
 
 import (
@@ -22,21 +26,22 @@ import (
 	"github.com/duramendb/duramen/internal/tlsfiles"
 )
 
-// Config is what operators set of connections to other processes.
+// Config holds the settings for gRPC connections to other processes.
 type Config struct {
-	// SilenceTimeout is how long a peer that owes an answer may send nothing before it counts as failing.
+	// SilenceTimeout is how long a peer with a pending response may send no data before it is
+	// considered failing.
 	SilenceTimeout time.Duration         `yaml:"silence_timeout"`
 	TLS            tlsfiles.ClientConfig `yaml:"tls"`
 }
 
-// RegisterFlags registers the settings with their defaults.
+// RegisterFlags registers the gRPC client flags and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.SilenceTimeout, "grpc-client.silence-timeout", 3*time.Second,
 		"How long a peer that owes an answer may send nothing, not even to a probe, before it counts as failing. Between 100ms and 1m.")
 	c.TLS.RegisterFlags("grpc-client.tls", f)
 }
 
-// Validate says what cannot be.
+// Validate returns an error if a setting is invalid.
 func (c *Config) Validate() error {
 	if c.SilenceTimeout < 100*time.Millisecond || c.SilenceTimeout > time.Minute {
 		return fmt.Errorf("grpc_client.silence_timeout: %s is not between 100ms and 1m", duration.Text(c.SilenceTimeout))
@@ -48,28 +53,30 @@ func (c *Config) Validate() error {
 }
 
 var (
-	// ErrClosed means that the pool is closed: the process stops.
+	// ErrClosed is returned after the pool has been closed because the process is shutting down.
 	ErrClosed = errors.New("the connections to other processes are closed")
-	// ErrFailing is why a call was not made: the last ones found nobody.
+	// ErrFailing is returned instead of making a call if the peer is known to be unreachable or
+	// unresponsive.
 	ErrFailing = errors.New("it could not be reached, or has fallen silent, and is not back yet")
 )
 
-// Pool holds one connection to each address, dialed when a call needs it. Safe for concurrent use.
+// Pool holds one gRPC connection per address and dials it on first use. It is safe for concurrent
+// use.
 type Pool struct {
 	cfg     Config
 	creds   credentials.TransportCredentials
 	log     *slog.Logger
 	metrics *metrics
-	began   time.Time // silence is measured from it, by the monotonic clock: the other one may be set
+	began   time.Time // monotonic reference time for silence timeouts, so that wall clock changes have no effect
 
-	watching sync.WaitGroup // watch of each connection, and what it begins; Close waits
+	watching sync.WaitGroup // tracks the watch and probe goroutines, which Close waits for
 
 	mu     sync.Mutex
 	open   map[string]*connection
 	closed bool
 }
 
-// New checks cfg, reads the files of TLS and allocates. The pool connects to nobody yet.
+// New validates cfg, loads the TLS files and returns an empty pool. It opens no connections.
 func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Pool, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -83,7 +90,8 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Pool, error)
 	}, nil
 }
 
-// Conn is a connection in use. It implements grpc.ClientConnInterface.
+// Conn is a reference to a pooled connection and must be released after use. It implements
+// grpc.ClientConnInterface.
 type Conn struct {
 	*grpc.ClientConn
 
@@ -91,8 +99,9 @@ type Conn struct {
 	release func()
 }
 
-// Get returns the connection to address for one call: until Release, bytes are expected of the peer, and its silence means
-// that it fails. The error is ErrClosed, ErrFailing for a peer that is known to be away, or says what is wrong with the address.
+// Get returns the connection to address for one call. Until Release is called, the pool expects a
+// response and marks the peer as failing if the silence timeout expires. Get returns ErrClosed,
+// ErrFailing if the peer is known to be down, or an error for an invalid address.
 func (p *Pool) Get(address string) (*Conn, error) {
 	c, err := p.Open(address)
 	if err != nil {
@@ -110,13 +119,16 @@ func (p *Pool) Get(address string) (*Conn, error) {
 	return c, nil
 }
 
-// Open is Get for many calls: whoever makes them says with Expect and Answered when the peer owes something.
+// Open returns the connection to address for long-lived use. Unlike with Get, the caller must use
+// Expect and Received to mark the periods in which a response is pending. Open succeeds even if the
+// peer is failing.
 func (p *Pool) Open(address string) (*Conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, ErrClosed
 	}
+
 	c, ok := p.open[address]
 	if !ok {
 		var err error
@@ -129,11 +141,12 @@ func (p *Pool) Open(address string) (*Conn, error) {
 	return &Conn{ClientConn: c.client, of: c, release: func() { p.giveBack(c) }}, nil
 }
 
-// connect begins a connection and its watch.
+// connect creates a connection and starts its watch goroutine.
 func (p *Pool) connect(address string) (*connection, error) {
 	c := &connection{pool: p, address: address}
 	var err error
-	// The dialer looks the name up each time: what a name means may have changed since a peer went away.
+	// The passthrough resolver makes the dialer resolve the name on every attempt, because a
+	// restarted peer may have a new IP.
 	if c.client, err = grpc.NewClient("passthrough:///"+address, c.dialOptions(p.creds)...); err != nil {
 		return nil, err
 	}
@@ -149,30 +162,34 @@ func (p *Pool) giveBack(c *connection) {
 	c.users--
 }
 
-// Release ends what Get or Open began. Call it once.
+// Release returns the connection to the pool. It must be called exactly once for each successful
+// Get or Open.
 func (c *Conn) Release() { c.release() }
 
-// Expect says that the peer owes bytes from now on, until Answered is called as often.
+// Expect records that a response from the peer is pending, which enables the silence timeout. Each
+// call must be matched by a call to Received.
 func (c *Conn) Expect() {
 	if c.of.pending.Add(1) == 1 {
 		c.of.received()
 	}
 }
 
-// Answered takes an Expect back.
+// Received records that a response announced with Expect is no longer pending.
 func (c *Conn) Answered() { c.of.pending.Add(-1) }
 
-// Failing is Pool.Failing for this connection.
+// Failing reports whether the peer of this connection is unreachable or unresponsive.
 func (c *Conn) Failing() bool { return c.of.failing.Load() }
 
-// Failing reports, without a call, that the peer could not be reached at the last try or has fallen silent. It is false for
-// an address that nobody has asked yet.
+// Failing reports whether the last attempt to connect to address failed or the peer exceeded the
+// silence timeout. It makes no network call. It returns false for an address that has not been
+// used.
 func (p *Pool) Failing(address string) bool {
 	c := p.find(address)
 	return c != nil && c.failing.Load()
 }
 
-// State says in a word how the connection is: none, idle, connecting, ready, or failing.
+// State returns the state of the connection to address: "none", "idle", "connecting", "ready" or
+// "failing".
 func (p *Pool) State(address string) string {
 	c := p.find(address)
 	switch {
@@ -199,7 +216,8 @@ func (p *Pool) find(address string) *connection {
 	return p.open[address]
 }
 
-// Reset has a failing connection tried at once, for the peer is said to be back, and one that seems well looked after.
+// Reset makes a failing connection to address reconnect immediately, and probes a connection that
+// appears healthy. Call it when the peer is known to have restarted.
 func (p *Pool) Reset(address string) {
 	if c := p.find(address); c != nil {
 		c.client.ResetConnectBackoff()
@@ -207,7 +225,8 @@ func (p *Pool) Reset(address string) {
 	}
 }
 
-// Keep closes connections to addresses for which keep is false and that nobody uses. keep must not call the pool.
+// Keep closes the unused connections to all addresses for which keep returns false. The keep
+// function must not call the pool.
 func (p *Pool) Keep(keep func(address string) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -219,7 +238,7 @@ func (p *Pool) Keep(keep func(address string) bool) {
 	}
 }
 
-// Close ends all connections and waits for their watches. Calls that are open fail.
+// Close closes all connections and waits for their goroutines. Calls in progress fail.
 func (p *Pool) Close() error {
 	p.mu.Lock()
 	p.closed = true

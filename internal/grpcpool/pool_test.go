@@ -28,7 +28,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// echo is a server whose only call sends each frame back. It can be stopped and started at the same address.
+// echo is a gRPC server that returns each frame that it receives. It can be restarted at the same
+// address.
 type echo struct {
 	t       *testing.T
 	creds   credentials.TransportCredentials
@@ -87,7 +88,7 @@ func newPool(t *testing.T, cfg Config) *Pool {
 	return p
 }
 
-// call has the peer echo a frame over a connection of its own.
+// call gets a connection from the pool and echoes one frame over a new stream.
 func call(p *Pool, address string) error {
 	c, err := p.Get(address)
 	if err != nil {
@@ -187,7 +188,8 @@ func TestASilentPeerFailsAndItsCallsBreak(t *testing.T) {
 	require.NoError(t, call(p, address))
 }
 
-// TestASlowAnswerIsNoSilence: a peer that computes for long answers probes meanwhile.
+// TestSlowResponseDoesNotTimeOut checks that a slow peer is not marked as failing while it responds
+// to probes.
 func TestASlowAnswerIsNoSilence(t *testing.T) {
 	e := startEcho(t, insecure.NewCredentials())
 	cable := faultproxy.StartCable(t, e.address)
@@ -208,7 +210,8 @@ func TestASlowAnswerIsNoSilence(t *testing.T) {
 	require.Zero(t, testutil.ToFloat64(p.metrics.silences))
 }
 
-// TestWhoOwesNothingMayBeSilent, so that idle peers cost nothing.
+// TestIdlePeerIsProbedOnlyAfterReset checks that the silence timeout does not apply while no
+// response is pending.
 func TestWhoOwesNothingMayBeSilent(t *testing.T) {
 	e := startEcho(t, insecure.NewCredentials())
 	cable := faultproxy.StartCable(t, e.address)
@@ -222,13 +225,14 @@ func TestWhoOwesNothingMayBeSilent(t *testing.T) {
 	eventually(t, "a peer that is said to be new is looked at", func() bool { return p.Failing(cable.Address()) })
 }
 
-// TestAClockThatIsSetIsNoSilence, nor does it hide one.
+// TestWallClockChangeDoesNotAffectSilenceTimeout checks that the timeout uses the monotonic clock.
 func TestAClockThatIsSetIsNoSilence(t *testing.T) {
 	c := connection{pool: newPool(t, Config{})}
 	c.received()
 	now := time.Now()
 	set := now
-	*(*uint64)(unsafe.Pointer(&set)) += 3600 << 30 // its seconds by the wall, beside which it has the monotonic clock's
+	// Advance the wall clock seconds without changing the monotonic reading.
+	*(*uint64)(unsafe.Pointer(&set)) += 3600 << 30
 	require.Equal(t, int64(3600), set.Unix()-now.Unix())
 	require.Zero(t, set.Sub(now))
 	require.Less(t, c.silentFor(set), time.Minute)

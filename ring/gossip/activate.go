@@ -13,29 +13,36 @@ import (
 )
 
 const (
-	// logAfter is how long the member may wait before the log says why it is not ACTIVE.
+	// logAfter is how long a startup problem must last before it is logged.
 	logAfter = 3 * time.Second
-	// repeatAfter is when a member says again that it is ACTIVE, for those whom the news did not reach.
+	// repeatAfter is the delay after which a member repeats its first ACTIVE announcement, in case
+	// a member missed it.
 	repeatAfter = time.Second
 	// reactivateRetry is the pause after a disk error has kept a forgotten ingester from becoming ACTIVE.
 	reactivateRetry = 5 * time.Second
 )
 
-// Activate makes a JOINING member ACTIVE, when it has met the others and its ordinal is settled. Until then it waits;
-// NotActive says for what. For the first member of a cluster it returns before, and the member becomes ACTIVE when it meets
-// another one. It returns ctx's error when that ends first, or an error of the disk.
+// Activate moves the member from JOINING to ACTIVE. It blocks until the member has joined the
+// cluster and, for an ingester, owns an ordinal. Meanwhile, NotActive returns the reason for the
+// wait.
+//
+// For the first ingester of a new cluster, Activate returns early, and the member becomes ACTIVE in
+// the background once a second member appears. Activate returns an error if ctx ends or a disk
+// write fails.
 func (n *Node) Activate(ctx context.Context) error {
 	select {
 	case <-n.joined:
 	case <-ctx.Done():
 		return fmt.Errorf("join the cluster: %w", context.Cause(ctx))
 	}
+
 	if err := n.takeClusterID(ctx); err != nil {
 		return err
 	}
 	if err := n.claimOrdinal(ctx); err != nil {
 		return err
 	}
+
 	if n.isFirst(ctx) {
 		n.log.Info("first member of the cluster: it is ACTIVE once it has met another one")
 		close(n.later)
@@ -44,8 +51,9 @@ func (n *Node) Activate(ctx context.Context) error {
 	return n.becomeActive(ctx)
 }
 
-// isFirst reports whether this new ingester is alone while others are expected. Alone it cannot reach a quorum, and the others
-// must know of it before it can.
+// isFirst reports whether this is a new ingester that is alone although the join list names other
+// members. Such an ingester cannot form a quorum alone, and must introduce itself to the other
+// members before it accepts writes.
 func (n *Node) isFirst(ctx context.Context) bool {
 	n.mtx.Lock()
 	first := n.ingests && !n.id.Served && n.Ring().Quorum() > 1 && n.obstacle() == ""
@@ -54,19 +62,22 @@ func (n *Node) isFirst(ctx context.Context) bool {
 	return first && n.size() < 2 && n.awaitsOthers(ctx)
 }
 
-// activateLater goes on with Activate for a member that was the first, until ctx ends.
+// activateLater completes Activate for the first member of a cluster once a second member appears.
+// It returns when that is done or ctx ends.
 func (n *Node) activateLater(ctx context.Context) {
 	select {
 	case <-n.later:
 	case <-ctx.Done():
 		return
 	}
+
 	for n.size() < 2 {
 		if service.Wait(ctx, n.cfg.GossipInterval) != nil {
 			return
 		}
 	}
-	err := n.claimOrdinal(ctx) // the other one may have been alone, too
+
+	err := n.claimOrdinal(ctx) // The other member may have claimed the same ordinal while it was alone.
 	if err == nil {
 		err = n.becomeActive(ctx)
 	}
@@ -111,6 +122,8 @@ func (n *Node) reactivate(ctx context.Context) {
 	}
 }
 
+// becomeActive waits until nothing blocks activation, introduces a new ingester to the other
+// members, and then announces ACTIVE.
 func (n *Node) becomeActive(ctx context.Context) error {
 	for introduced := false; ; {
 		reason := n.bootstrapObstacle()
@@ -122,12 +135,14 @@ func (n *Node) becomeActive(ctx context.Context) error {
 			}
 			continue
 		}
+
 		n.setProblem(problemInactive, "", 0)
 		if introduced || !n.ingests || n.id.Served {
 			err := n.activate()
 			n.mtx.Unlock()
 			return err
 		}
+
 		err := n.saveActivated(false)
 		n.announce()
 		n.mtx.Unlock()
@@ -141,7 +156,7 @@ func (n *Node) becomeActive(ctx context.Context) error {
 	}
 }
 
-// postpone notes why the member is not ACTIVE yet, and waits a little.
+// postpone records reason as the cause of the delayed activation and waits for one gossip interval.
 func (n *Node) postpone(ctx context.Context, reason string) error {
 	n.mtx.Lock()
 	n.setProblem(problemInactive, reason, logAfter)
@@ -152,16 +167,18 @@ func (n *Node) postpone(ctx context.Context, reason string) error {
 	return nil
 }
 
-// NotActive says why Activate waits, or why the member is not as it should be; "" when all is well.
+// NotActive returns the reason why the member is not ready, such as the condition that Activate is
+// waiting for. It returns "" if the member is ready.
 func (n *Node) NotActive() string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	if n.member.State != ring.Joining {
-		if n.Cluster() == "" { // it has met one, and does not know whether that is its own
+		if n.Cluster() == "" { // The member may have found a cluster that it cannot confirm as its own.
 			return cmp.Or(n.notAnnounced, n.problems[problemCluster].text)
 		}
 		return n.notAnnounced
 	}
+
 	reason := cmp.Or(n.problems[problemInactive].text, n.obstacle())
 	select {
 	case <-n.later:
@@ -174,7 +191,8 @@ func (n *Node) NotActive() string {
 	return cmp.Or(reason, "it has not joined the cluster yet")
 }
 
-// obstacle is what keeps the member from being ACTIVE, or "". The caller holds the mutex.
+// activationBlocker returns the reason why the member must not be ACTIVE, or "" if there is none.
+// The caller must hold n.mtx.
 func (n *Node) obstacle() string {
 	switch {
 	case n.notAnnounced != "":
@@ -195,8 +213,9 @@ func (n *Node) obstacle() string {
 	return ""
 }
 
-// saveActivated notes on disk that this storage may hold samples from now on, and has it said; served that it is ACTIVE. The
-// caller holds the mutex.
+// saveActivated records on disk that this data directory may hold samples from now on, and clears
+// Member.Fresh. If served is true, it also records that the member is ACTIVE. The caller must hold
+// n.mtx.
 func (n *Node) saveActivated(served bool) error {
 	err := n.saveIdentity(func(id *identity) {
 		id.Activated, id.Served = true, id.Served || served
@@ -211,35 +230,39 @@ func (n *Node) saveActivated(served bool) error {
 	return nil
 }
 
-// activate announces ACTIVE. The caller holds the mutex.
+// activate saves and announces the ACTIVE state. The caller must hold n.mtx.
 func (n *Node) activate() error {
 	if err := n.saveActivated(true); err != nil {
 		return err
 	}
 	n.member.State = ring.Active
 	n.announce()
-	n.last.beat = n.last.beat.Add(repeatAfter - n.beatInterval()) // now and then a packet misses somebody
+	// Schedule an early heartbeat, because gossip occasionally misses a member.
+	n.last.beat = n.last.beat.Add(repeatAfter - n.beatInterval())
 	n.log.Info("member is ACTIVE", "zone", n.Ring().ZoneOf(n.member), "ordinal", n.member.Ordinal, "epoch", n.member.Epoch)
 	return nil
 }
 
 const (
-	// introduceSettles is how many intervals of gossip the last one whom it told has to take notice: a member answers
-	// before it merges what it was told.
+	// introduceMergeIntervals is the number of gossip intervals that introduce waits for the last
+	// contacted member to merge the new entry. A member responds to a join before it merges the
+	// received state.
 	introduceSettles = 2
-	// introduceSaves is how long it has to write it to disk, so that the end of all processes does not make it forgotten.
+	// introduceSaveDelay is the time that introduce allows other members to write the new entry to
+	// disk, so that the entry survives a crash of all processes.
 	introduceSaves = time.Second
 )
 
 // introduce sends this member's entry to every member that gossip considers alive. It returns when
 // every read quorum includes an ingester that has received the entry.
 //
-// A new ingester may receive writes as soon as one distributor sees it ACTIVE. A querier that does not know it would take the
-// rest of its zone for complete and miss acknowledged samples. A querier that was unreachable during the introduction
-// learns of the new ingester from the ring digest in the responses of the others. So introduce does not wait for
-// unreachable members: while it waited for a crashed ingester, writes would lack two replicas.
+// A new ingester may receive writes as soon as one distributor sees it as ACTIVE. A querier that
+// does not know the ingester would treat the rest of its zone as complete and miss acknowledged
+// samples. A querier that was unreachable during the introduction learns of the new ingester from
+// the ring digest in query responses. Therefore introduce does not wait for unreachable members.
+// While it waited for a crashed ingester, writes would lack two replicas.
 func (n *Node) introduce(ctx context.Context) error {
-	told := map[string]string{n.address: n.instance.ID} // instances by address
+	told := map[string]string{n.address: n.instance.ID} // instance IDs by gossip address
 	tried := map[string]bool{}
 	for {
 		missing, untried := map[string]string{}, false
@@ -276,12 +299,12 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum returns why a query could miss this ingester although the members in told know of
-// it. It returns "" if every read quorum includes one of those members.
+// unreachedQuorum returns why a query could still miss this ingester although the informed members
+// know of it. It returns "" if every read quorum includes an informed member.
 //
-// The condition must hold twice: among all ingesters, and among the established ones alone. Without
-// the second check, new ingesters on one side of a partition would vouch for each other, while
-// queriers on the other side still reach a quorum of old ingesters that have heard of none of them.
+// The condition must hold both among all ingesters and among the established ingesters alone.
+// Without the second check, new ingesters on one side of a partition could vouch for each other,
+// while queriers on the other side still reach a quorum of old ingesters that know none of them.
 func (n *Node) unreachedQuorum(told map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -297,8 +320,8 @@ func (n *Node) unreachedQuorum(told map[string]string) string {
 	return ""
 }
 
-// countWitnessZones returns the number of zones with an ingester in told, and the number that is
-// required. The caller holds the mutex.
+// countWitnessZones returns the number of zones that have an ingester whose ID is in informed, and
+// the number of such zones that is required. The caller must hold n.mtx.
 func (n *Node) countWitnessZones(told []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
 	zones, witnessed := map[string]bool{}, map[string]bool{}

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// testClock remembers how far other clocks are ahead.
+// testClock is a fake Clock that records how far other clocks are ahead. Check returns skewErr.
 type testClock struct {
 	mtx   sync.Mutex
 	doubt error
@@ -32,7 +32,9 @@ func (c *testClock) Observe(name string, theirs, now time.Time, _ bool) {
 	c.ahead[name] = theirs.Sub(now)
 }
 
-// TestAClockInDoubtForgetsNobody: not even with the proof, which rests on times. It hears what the others' clocks say.
+// TestClockSkewPreventsAutomaticForget checks that no member is forgotten while the local clock is
+// skewed, because the proof relies on timestamps. It also checks that heartbeats are reported to
+// the Clock.
 func TestAClockInDoubtForgetsNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -59,7 +61,8 @@ func TestAClockInDoubtForgetsNobody(t *testing.T) {
 	})
 }
 
-// TestTheDeadHaveNoClock: what others pass on of a member that is away has an old heartbeat, and each may know another one.
+// TestDeadMemberIsNotReportedAsSkewed checks that relayed old heartbeats of a dead member are not
+// used to measure clock skew.
 func TestTheDeadHaveNoClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clock := &testClock{ahead: map[string]time.Duration{}}

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// twelve are the names of hosts in three zones.
+// twelveHosts returns the names of twelve hosts in three zones.
 func twelve() []string {
 	var names []string
 	for i := range 4 {
@@ -24,7 +24,8 @@ func twelve() []string {
 	return names
 }
 
-// agree reports whether all running nodes see the same placement, with so many ingesters that can be used.
+// agree reports whether all running nodes have the same ring version and see the given number of
+// usable ingesters.
 func (w *world) agree(active int) bool {
 	var version uint64
 	return w.all(func(h *host) bool {
@@ -44,8 +45,8 @@ func (w *world) state(id string, state ring.State) bool {
 	})
 }
 
-// TestAllKnowOfANewIngesterBeforeItIsActive: whoever could be asked by a querier has heard that it may hold samples before
-// any distributor can write to it, also when no packet of gossip arrives.
+// TestNewIngesterIsKnownBeforeItIsActive checks that all ingesters know that a new ingester may
+// hold samples before any distributor can write to it.
 func TestAllKnowOfANewIngesterBeforeItIsActive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "a-1")
@@ -98,7 +99,7 @@ func TestTwelveConverge(t *testing.T) {
 		m, ok := w.at("c-3").Ring().Get("a-1")
 		require.True(t, ok && m.State == ring.Active, "a crashed ingester keeps its place")
 
-		// The first seed comes back with another epoch, and as the same instance.
+		// The first seed restarts as the same instance with a higher epoch.
 		w.at("a-0").kill()
 		epoch := w.epochSeen("c-3", "a-0")
 		w.at("a-0").activate()
@@ -111,7 +112,8 @@ func (w *world) epochSeen(by, id string) uint64 {
 	return m.Epoch
 }
 
-// TestManifestVersionsReachAll: each member hears of a version that another one has written, and its table stays as it is.
+// TestManifestVersionsReachAll checks that manifest announcements reach every member and do not
+// change the ring.
 func TestManifestVersionsReachAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, twelve()...)
@@ -137,7 +139,8 @@ func TestManifestVersionsReachAll(t *testing.T) {
 	})
 }
 
-// TestPartitionHeals: both sides change while they are apart for so long that memberlist gives the others up.
+// TestPartitionHeals changes both sides of a partition that lasts until memberlist declares the
+// other side dead.
 func TestPartitionHeals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, twelve()...)
@@ -145,10 +148,11 @@ func TestPartitionHeals(t *testing.T) {
 			w.at(name).activate()
 		}
 		w.eventually("all see all", func() bool { return w.agree(12) })
-		// All of the join list are on the other side.
+		// The whole join list is on the other side of the partition.
 		w.part(1, "a-2", "b-2", "c-2", "a-3", "b-3")
 		w.pass(70 * time.Second)
-		w.eventually("each side sees its own members", func() bool { // a last heartbeat may have reached some of them late
+		// A last heartbeat may have arrived late at some members.
+		w.eventually("each side sees its own members", func() bool {
 			return len(w.at("a-0").Ring().Members(ring.RoleIngester)) == 7 && len(w.at("a-3").Ring().Members(ring.RoleIngester)) == 5
 		})
 		w.at("a-1").Update(func(m *ring.Member) { m.State = ring.ReadOnly })
@@ -162,7 +166,8 @@ func TestPartitionHeals(t *testing.T) {
 	})
 }
 
-// TestPeersAreFoundWithoutTheJoinList: nobody of the join list ever comes back.
+// TestPeersAreFoundWithoutTheJoinList checks that members reconnect through remembered addresses if
+// the whole join list stays down.
 func TestPeersAreFoundWithoutTheJoinList(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, twelve()...)
@@ -170,7 +175,7 @@ func TestPeersAreFoundWithoutTheJoinList(t *testing.T) {
 			w.at(name).activate()
 		}
 		w.eventually("all see all", func() bool { return w.agree(6) })
-		w.pass(2 * w.at("a-1").cfg.RejoinInterval) // time to remember
+		w.pass(2 * w.at("a-1").cfg.RejoinInterval) // Let the members save their peers' addresses.
 		for _, name := range twelve()[:6] {
 			w.at(name).kill()
 		}
@@ -232,7 +237,8 @@ func TestStrangersAreKeptOut(t *testing.T) {
 	})
 }
 
-// TestStop: a member without samples is gone at once, an ingester keeps its place.
+// TestStop checks that a stopped querier leaves the ring immediately and that a stopped ingester
+// stays in it.
 func TestStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "query")

@@ -13,24 +13,26 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// A cluster has an identity, which its first ingesters take from their bucket, and every other member from those that it
-// joins by itself. memberlist carries it as the metadata of nodes, and each message begins with a hash of it. So members
-// of two clusters do not mix, though addresses pass from one to the other and both have the same label.
+// Each cluster has a cluster ID. The first ingesters take it from their bucket, and every other
+// member takes it from the members in its join list. memberlist carries the ID as node metadata,
+// and each gossip message starts with a hash of it. Two clusters therefore stay separate even if
+// they have the same label and an IP address moves from one to the other.
 
 const (
-	// updateTimeout bounds how long the news of an identity may take to leave this member.
+	// updateTimeout limits how long the member waits for a new cluster ID to be broadcast.
 	updateTimeout = time.Second
-	// belongsTo stands in front of the identity in the error of a refused merge, which memberlist passes on as text.
+	// foreignClusterPrefix precedes the cluster ID in the error for a rejected merge. The ID must
+	// be parsed from the text, because memberlist does not wrap the error.
 	belongsTo = "that member belongs to cluster "
 )
 
-// Cluster returns the identity of the cluster, "" while this member knows none.
+// Cluster returns the cluster ID, or "" if this member does not know it yet.
 func (n *Node) Cluster() string { return *n.clusterID.Load() }
 
-// NodeMeta implements memberlist.Delegate: the cluster's identity.
+// NodeMeta implements memberlist.Delegate. It returns the cluster ID.
 func (d *delegate) NodeMeta(int) []byte { return []byte(d.n.Cluster()) }
 
-// NotifyAlive implements memberlist.AliveDelegate. A node of another cluster is none here.
+// NotifyAlive implements memberlist.AliveDelegate. It rejects nodes of other clusters.
 func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
 	if peer.Name == d.n.name {
 		return nil
@@ -38,7 +40,8 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
 	return d.n.sameCluster(string(peer.Meta))
 }
 
-// NotifyMerge implements memberlist.MergeDelegate. The nodes are all that the other side knows, itself among them.
+// NotifyMerge implements memberlist.MergeDelegate. It rejects a state exchange with a member of
+// another cluster. peers lists all nodes that the remote member knows, including itself.
 func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	other := ""
 	for _, peer := range peers {
@@ -54,8 +57,8 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	return d.n.sameCluster(other)
 }
 
-// sameCluster returns an error for a member of another cluster. A member without a cluster ID does not take it from whoever
-// connects: see chooseCluster.
+// checkSameCluster returns an error if other differs from this member's cluster ID. A member
+// without a cluster ID does not adopt the ID of an incoming connection here. See chooseCluster.
 func (n *Node) sameCluster(other string) error {
 	own := n.Cluster()
 	if other == own {
@@ -70,15 +73,20 @@ func (n *Node) sameCluster(other string) error {
 	return errors.New(belongsTo + other)
 }
 
-// clusterInRefusal returns the cluster of a member that refused a join, or false when no member answered.
+// clusterFromJoinError extracts the remote member's cluster ID from the error of a rejected join.
+// It returns false for any other error, for example if the address was unreachable.
 func clusterInRefusal(err error) (cluster string, ok bool) {
 	_, id, ok := strings.Cut(err.Error(), belongsTo)
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
-// chooseCluster takes the identity to which half of the join list or more leads, or which is the bucket's: a single address of
-// several may be another cluster's by now. A member keeps the one that it has, unless it took that from the bucket and has met
-// nobody since. It reports whether there is a new one.
+// chooseCluster selects the cluster ID from the result of a join round and reports whether the ID
+// changed.
+//
+// It adopts an ID if at least half of the join list belongs to that cluster, or if the ID matches
+// the bucket's. One address out of several is not enough, because another cluster may have reused
+// the address. A member keeps an existing ID, unless it took the ID from the bucket and has not met
+// another member since.
 func (n *Node) chooseCluster(ctx context.Context, met *joinResult) bool {
 	own, id := n.Cluster(), ""
 	for other, count := range met.byCluster {
@@ -89,7 +97,9 @@ func (n *Node) chooseCluster(ctx context.Context, met *joinResult) bool {
 	if id == "" && own == "" && met.byCluster[""] == met.total {
 		id = n.clusterOfCallers()
 	}
-	sure := 2*met.byCluster[id] >= met.total-met.byCluster[""] || met.byCluster[id] == 0 // those without an identity say nothing
+
+	// Members without a cluster ID do not count.
+	sure := 2*met.byCluster[id] >= met.total-met.byCluster[""] || met.byCluster[id] == 0
 	for other, count := range met.byCluster {
 		sure = sure && (other == id || other == "" || count < met.byCluster[id])
 	}
@@ -97,12 +107,14 @@ func (n *Node) chooseCluster(ctx context.Context, met *joinResult) bool {
 		bucket, err := n.cfg.NewClusterID(ctx)
 		sure = err == nil && bucket == id
 	}
+
 	alone := n.size() < 2
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	if n.founder && !alone {
 		n.founder, n.unsaved = false, true
 	}
+
 	fault, found := "", false
 	switch {
 	case n.Cluster() != own || id == "" || own != "" && !(sure && alone):
@@ -120,12 +132,14 @@ func (n *Node) chooseCluster(ctx context.Context, met *joinResult) bool {
 	return found
 }
 
-// minCalls is how often members of a cluster have to turn to this one to be believed.
+// minCalls is the minimum number of incoming connections from a cluster before clusterOfCallers
+// selects it.
 const minCalls = 3
 
-// clusterOfCallers returns the cluster whose members have connected to this one most, by a clear majority, or "". It counts
-// only when no member of the join list knows a cluster ID: the list may name members without samples alone, and ingesters then
-// connect to those.
+// clusterOfCallers returns the ID of the cluster from which more than half of the incoming
+// connections came, or "" if there is none. It is used only if no member in the join list has a
+// cluster ID. That happens if the list names no ingesters, so that the ingesters connect to the
+// listed members instead.
 func (n *Node) clusterOfCallers() (id string) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -141,9 +155,10 @@ func (n *Node) clusterOfCallers() (id string) {
 	return id
 }
 
-// setCluster makes an identity the own one. The caller holds the mutex.
+// setCluster adopts id as the cluster ID. The caller must hold n.mtx.
 func (n *Node) setCluster(id string) {
-	if own := cmp.Or(n.Cluster(), n.leftCluster); own != "" && own != id { // nothing that is known is about this cluster
+	// The known members belong to another cluster.
+	if own := cmp.Or(n.Cluster(), n.leftCluster); own != "" && own != id {
 		n.table, n.peers = ring.NewTable(), map[string]string{}
 	}
 	n.founder = false
@@ -154,15 +169,16 @@ func (n *Node) setCluster(id string) {
 	n.publish()
 }
 
-// announceCluster has memberlist carry a new identity.
+// announceCluster broadcasts the current cluster ID as memberlist node metadata.
 func (n *Node) announceCluster() {
 	if err := n.list.Load().UpdateNode(updateTimeout); err != nil {
 		n.log.Debug("cluster ID not confirmed by any member", "err", err)
 	}
 }
 
-// takeClusterID takes the cluster ID from the bucket when no member that this ingester has met knows one: all first ingesters
-// share the bucket. Members of other roles learn it from ingesters.
+// takeClusterID takes the cluster ID from the bucket if this ingester has not learned it from
+// another member. The first ingesters of a cluster get the same ID because they share the bucket.
+// Members with other roles learn the ID from ingesters.
 func (n *Node) takeClusterID(ctx context.Context) error {
 	if n.cfg.NewClusterID == nil || !n.ingests {
 		return nil
@@ -186,14 +202,17 @@ func (n *Node) takeClusterID(ctx context.Context) error {
 	return nil
 }
 
-// bootstrapObstacle says why this new ingester must not complete the first quorum of a cluster, "" when it may or does not:
-// half of the join list or more was not reached, and may be beginning one, too. One that claims its ordinal must not even take
-// a place. It is asked again when others know of this one: of two that complete a quorum together one knows of the other by
-// then.
+// bootstrapBlocker returns why this new ingester must not complete the first write quorum of a new
+// cluster, or "" if it may proceed.
+//
+// The ingester must wait while half or more of the join list is unreachable, because these members
+// may be starting a second cluster. An ingester that claims its ordinal must wait even if it would
+// not complete the quorum. The check is repeated after the introduction. If two ingesters complete
+// a quorum at the same time, at least one of them knows of the other by then.
 func (n *Node) bootstrapObstacle() string {
 	n.mtx.Lock()
 	r := n.Ring()
-	active, soon := map[string]bool{}, map[string]bool{r.ZoneOf(n.member): true} // zones
+	active, soon := map[string]bool{}, map[string]bool{r.ZoneOf(n.member): true}
 	for _, m := range r.Ingesters() {
 		if m.ID != n.instance.ID && m.State != ring.Joining {
 			active[r.ZoneOf(m)] = true
@@ -205,6 +224,7 @@ func (n *Node) bootstrapObstacle() string {
 	free := n.cfg.NewClusterID == nil || !n.ingests || n.id.Served || len(active) >= r.Quorum() ||
 		len(soon) < r.Quorum() && !n.claims
 	n.mtx.Unlock()
+
 	met := n.lastJoin.Load()
 	switch {
 	case free:

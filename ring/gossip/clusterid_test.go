@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// of puts a member into the cluster of a bucket, with a join list.
+// withBucket returns an option that sets the join list and the cluster ID that the bucket provides.
+// An empty ID makes the bucket fail.
 func of(bucket string, join ...string) func(c *Config, s *Instance) {
 	return func(c *Config, _ *Instance) {
 		c.Join = join
@@ -26,7 +27,7 @@ func of(bucket string, join ...string) func(c *Config, s *Instance) {
 	}
 }
 
-// known are the IDs in the ring of a host.
+// knownIDs returns the instance IDs in the ring of the named host.
 func (w *world) known(name string) (ids []string) {
 	for _, e := range w.at(name).Ring().Entries() {
 		ids = append(ids, e.ID())
@@ -34,7 +35,8 @@ func (w *world) known(name string) (ids []string) {
 	return ids
 }
 
-// TestAnAddressPassesToAnotherCluster: both have the same label, and the first goes on looking for its member there.
+// TestReusedAddressDoesNotMergeClusters moves an address between two clusters with the same label,
+// while the first cluster keeps contacting it.
 func TestAnAddressPassesToAnotherCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "a-5", "b-5", "c-5", "query")
@@ -63,7 +65,7 @@ func TestAnAddressPassesToAnotherCluster(t *testing.T) {
 		require.Equal(t, []string{"a-5", "a-6", "b-5", "c-5"}, w.known("c-0"))
 		require.Empty(t, w.at("b-0").Problems(), "it is somebody else's address now")
 
-		// A member that was moved says that it has lost its way.
+		// A member whose cluster ID differs from that of its join list reports a problem.
 		querier := func(c *Config, s *Instance) { c.Join, s.Roles = []string{"127.0.0.1:2"}, []ring.Role{ring.RoleQuerier} }
 		w.at("query").activate(querier)
 		w.eventually("it says so", func() bool {
@@ -76,7 +78,8 @@ func TestAnAddressPassesToAnotherCluster(t *testing.T) {
 	})
 }
 
-// TestTheJoinListNamesNoIngester: those whom it names have nobody to ask, and are told by those who turn to them.
+// TestJoinListWithoutIngesters checks that the listed members learn the cluster ID from the
+// ingesters that connect to them.
 func TestTheJoinListNamesNoIngester(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "write", "query", "a-0", "b-0", "c-0")
@@ -97,7 +100,8 @@ func TestTheJoinListNamesNoIngester(t *testing.T) {
 	})
 }
 
-// TestOneAddressIsNotEnough: of three addresses two do not answer, and the third is another cluster's by now.
+// TestMinorityOfJoinListDoesNotSetClusterID uses a join list with two unreachable addresses and one
+// that another cluster has reused.
 func TestOneAddressIsNotEnough(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "write")
@@ -120,11 +124,12 @@ func TestOneAddressIsNotEnough(t *testing.T) {
 	})
 }
 
-// TestAClusterBeginsOnce: six new ingesters start in two halves that do not reach one another.
+// TestPartitionedBootstrapFormsOneCluster starts six new ingesters in two halves that cannot reach
+// each other.
 func TestAClusterBeginsOnce(t *testing.T) {
 	for name, tc := range map[string]struct {
 		join   []string
-		active []int // zones with an ACTIVE ingester in each half, at least and at most
+		active []int // minimum and maximum number of ACTIVE ingesters in the first half
 	}{
 		"the join list is in one half": {[]string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}, []int{3, 3}},
 		"the join list is in both": {[]string{
@@ -156,7 +161,8 @@ func TestAClusterBeginsOnce(t *testing.T) {
 	}
 }
 
-// TestOneAfterAnother: each of the first members becomes ACTIVE before the next is started.
+// TestSequentialBootstrap starts each of the first members only after Activate has returned for the
+// previous one.
 func TestOneAfterAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -167,7 +173,8 @@ func TestOneAfterAnother(t *testing.T) {
 	})
 }
 
-// TestANewIngesterIsKnownToAQuorum: it is not ACTIVE while queriers could find two whole zones that have never heard of it.
+// TestNewIngesterWaitsForReadQuorum checks that a new ingester stays JOINING while two zones, a
+// full read quorum, do not know it.
 func TestANewIngesterIsKnownToAQuorum(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "a-1")

@@ -18,13 +18,14 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// Config holds what an operator may set. Its section in the configuration is memberlist.
+// Config holds the gossip settings, which form the memberlist section of the configuration file.
 type Config struct {
-	// Clock is told of the other members' clocks, and asked before a member is forgotten without an operator's word. The
-	// app sets it; nil is for tests.
+	// Clock receives the heartbeat times of other members, and is checked for skew before a member
+	// is forgotten automatically. The application sets it. It may be nil in tests.
 	Clock Clock `yaml:"-"`
-	// NewClusterID returns the identity for a cluster that begins with this ingester: that of the bucket, which all of its first
-	// ingesters share. The app sets it; nil is for members without a bucket, and for tests.
+	// NewClusterID returns the ID for a new cluster that starts with this ingester. The ID comes
+	// from the bucket, which all of the first ingesters share. The application sets it. It is nil
+	// for members without a bucket and in tests.
 	NewClusterID func(ctx context.Context) (string, error) `yaml:"-"`
 
 	Join              []string      `yaml:"join"`
@@ -34,14 +35,16 @@ type Config struct {
 	EncryptionKeys    secret.Text   `yaml:"encryption_keys"`
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
 	RejoinInterval    time.Duration `yaml:"rejoin_interval"`
-	// GossipInterval is how often news is sent to a few members. Tests shorten it.
+	// GossipInterval is how often pending updates are sent to a few random members. Only tests
+	// change it.
 	GossipInterval time.Duration `yaml:"-"`
 }
 
 const (
 	defaultPort = "7946"
 	minInterval = 10 * time.Millisecond
-	// maxPacketBytes is memberlist's default: it fits into the packets of any network, with room for an entry with long names.
+	// maxPacketBytes is memberlist's default UDP packet size. It fits the MTU of common networks
+	// and holds a ring entry with long names.
 	maxPacketBytes = 1400
 	// defaultGossipInterval is memberlist's default for a local network.
 	defaultGossipInterval = 200 * time.Millisecond
@@ -75,7 +78,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.GossipInterval = defaultGossipInterval
 }
 
-// Validate returns all faults.
+// Validate returns an error that lists all invalid settings.
 func (c *Config) Validate() error {
 	var errs []error
 	for _, address := range c.Join {
@@ -104,11 +107,12 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// splitAddress splits host:port, host, or :port. The port is the default one when it is missing.
+// splitAddress parses an address of the form host:port, host or :port. A missing port defaults to
+// 7946.
 func splitAddress(address string) (host string, port int, err error) {
 	host, text, err := net.SplitHostPort(address)
 	if err != nil {
-		// No port, or no address at all.
+		// The port is missing, or the address is invalid.
 		host, text = strings.Trim(address, "[]"), defaultPort
 		if host == "" || strings.Contains(host, ":") && net.ParseIP(host) == nil {
 			return "", 0, fmt.Errorf("address %q is not host:port", address)
@@ -121,8 +125,8 @@ func splitAddress(address string) (host string, port int, err error) {
 	return host, int(n), nil
 }
 
-// parseKeys reads keys in base64 that commas or white space separate, the one that encrypts first. Its errors say which key, but
-// not what it is.
+// parseKeys decodes base64 encryption keys that are separated by commas or white space. The first
+// key is used to encrypt. Errors identify a key by its position and never include the key itself.
 func parseKeys(text string) ([][]byte, error) {
 	var keys [][]byte
 	for i, part := range strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(", \t\r\n", r) }) {

@@ -10,7 +10,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestOnlyNewerManifestsArePassedOn: a late one would take the place of the newest in the queue.
+// TestOnlyNewerManifestsAreBroadcast checks that a late announcement cannot replace a newer version
+// in the queue.
 func TestOnlyNewerManifestsArePassedOn(t *testing.T) {
 	n, err := New(defaults(), ring.Config{}, Instance{ID: "a", StorageID: "a"}, t.TempDir(), time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)

@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// FuzzGossip gives a node what anybody may send.
+// FuzzGossip feeds arbitrary gossip messages to a node.
 func FuzzGossip(f *testing.F) {
 	member := ring.Member{ID: "other", Roles: []ring.Role{ring.RoleIngester}, Zone: "z", StorageID: "s", Epoch: 3, Counter: 4}
 	self := member

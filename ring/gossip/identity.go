@@ -15,39 +15,45 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// The files in a member's folder.
+// Names of the files in the member's ring directory.
 const (
 	identityName  = "member.json"
 	tableName     = "members.json"
 	heartbeatName = "heartbeat.json"
 )
 
-// identity is kept on disk, and written before what it says is told to anybody: an epoch that is used twice would let
-// an entry of an earlier life beat one of this life.
+// identity is the member's persistent state. Changes must be written to disk before they are
+// announced. Otherwise an epoch could be reused after a crash, and an entry of the earlier run
+// could supersede the current entry.
 type identity struct {
 	StorageID string `json:"storage_id"`
-	// Epoch is the highest one that was taken.
+	// Epoch is the highest epoch used so far.
 	Epoch uint64 `json:"epoch"`
-	// Registered is the first start of this storage, in milliseconds.
+	// Registered is the time of the first start with this data directory, in Unix milliseconds.
 	Registered int64 `json:"registered"`
-	// Activated says that this storage may hold samples, for it was ACTIVE or about to be.
+	// Activated is true if this data directory may hold samples, because the member was ACTIVE or
+	// was about to be.
 	Activated bool `json:"activated"`
-	// Served says that it was ACTIVE; Activated is set before.
+	// Served is true if the member has been ACTIVE. Activated is always set first.
 	Served bool `json:"served,omitempty"`
-	// Claimed is the ordinal that was claimed, for an instance whose ID has none. ClaimedZone is where it counts.
+	// Claimed is the ordinal claimed by an ingester whose instance ID does not end in one. It is
+	// valid only in ClaimedZone.
 	Claimed     *int   `json:"claimed_ordinal,omitempty"`
 	ClaimedZone string `json:"claimed_zone,omitempty"`
-	// LostBefore and LostTailOnly as ring.Member has them; LostEpoch is the last epoch of another storage that was noted.
+	// LostBefore and LostTailOnly are the values announced in ring.Member. LostEpoch is the last
+	// epoch in which a different data directory was seen under this instance ID.
 	LostBefore   int64  `json:"lost_before,omitempty"`
 	LostTailOnly bool   `json:"lost_moment,omitempty"`
 	LostEpoch    uint64 `json:"lost_epoch,omitempty"`
-	// ClearedEpoch: what storages of epochs up to this one held is in the bucket, or was given up by an operator.
+	// ClearedEpoch is the last epoch whose samples are known to be in the bucket, or whose loss an
+	// operator has accepted.
 	ClearedEpoch uint64 `json:"forgiven_epoch,omitempty"`
-	// BootID names the run of the machine in which this storage is in use; "" after an orderly stop.
+	// BootID is the boot ID of the machine while the member runs. A clean shutdown clears it.
 	BootID string `json:"boot,omitempty"`
 }
 
-// addLoss notes that this disk may lack samples with timestamps below, in milliseconds, 0 for none; tailOnly as
+// addLoss records that samples with timestamps below before, in Unix milliseconds, may be missing
+// from this disk. It does nothing if before is 0. tailOnly has the meaning of
 // ring.Member.LostTailOnly.
 func (id *identity) addLoss(before int64, tailOnly bool) {
 	if before == 0 {
@@ -57,26 +63,30 @@ func (id *identity) addLoss(before int64, tailOnly bool) {
 	id.LostBefore = max(id.LostBefore, before)
 }
 
-// tableFile is the last known state of the cluster. With it a member notices a disk that was replaced while all members were
-// down, and keeps the floors of members that left or crashed.
+// tableFile is the on-disk copy of the ring table. It lets the cluster detect a disk that was
+// replaced while all members were down. It also preserves the floors of members that left or
+// crashed.
 type tableFile struct {
-	// Cluster is the identity of the cluster that this is about.
+	// Cluster is the ID of the cluster to which the entries belong.
 	Cluster string       `json:"cluster,omitempty"`
 	Entries []ring.Entry `json:"entries"`
-	// Peers are gossip addresses by instance ID, tried when no member of the join list answers.
+	// Peers maps instance IDs to gossip addresses. They are tried in addition to the join list,
+	// which may be unreachable.
 	Peers map[string]string `json:"peers,omitempty"`
 }
 
-// heartbeat is the newest heartbeat of this storage. It is written before it is announced, so that a disk restored from a
-// snapshot is noticed when it is older than one interval.
+// heartbeat is the on-disk record of an ingester's latest heartbeat. It is written before the
+// heartbeat is announced, so a restore from a snapshot older than one heartbeat interval can be
+// detected.
 type heartbeat struct {
 	RunID   string `json:"life"`
 	Epoch   uint64 `json:"epoch"`
 	Counter uint64 `json:"counter"`
 }
 
-// readFile reads a file of the member's folder, and returns the zero value when there is none. A damaged file is moved aside:
-// the other members know its content.
+// readFile decodes a JSON file in the member's ring directory. It returns the zero value if the
+// file is missing. A corrupt file is renamed and treated as missing, because the other members can
+// supply its content.
 func readFile[T any](n *Node, name string) (v T, err error) {
 	path := filepath.Join(n.dir, name)
 	err = fsutil.ReadJSON(path, &v)
@@ -90,11 +100,12 @@ func readFile[T any](n *Node, name string) (v T, err error) {
 	return v, nil
 }
 
-// load reads what was kept on disk and takes the next epoch.
+// load reads the member's state from disk and starts a new epoch.
 func (n *Node) load() error {
 	if err := os.MkdirAll(n.dir, 0o755); err != nil {
 		return fmt.Errorf("create directory of the ring: %w", err)
 	}
+
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	now := n.now()
@@ -102,9 +113,11 @@ func (n *Node) load() error {
 	if err != nil {
 		return err
 	}
-	if id.StorageID != n.instance.StorageID { // of another storage, or of none: nothing but its epoch counts
+	// The file is missing or belongs to another data directory. Keep only its epoch.
+	if id.StorageID != n.instance.StorageID {
 		id = identity{StorageID: n.instance.StorageID, Registered: now.UnixMilli(), Epoch: id.Epoch}
 	}
+
 	kept, err := readFile[tableFile](n, tableName)
 	if err != nil {
 		return err
@@ -117,6 +130,7 @@ func (n *Node) load() error {
 		n.clusterID.Store(&kept.Cluster)
 	}
 	n.resetIfLeft(now)
+
 	ordinal := ring.NoOrdinal
 	if n.ingests {
 		ordinal = OrdinalFromID(n.instance.ID)
@@ -130,12 +144,15 @@ func (n *Node) load() error {
 		ReplicationFactor: n.Ring().RF(),
 	}
 	n.noteUncleanStop()
+
 	if e, ok := n.table.Get(n.instance.ID); ok {
 		n.previous = e.Member
 		n.learnFromOwnEntry(&e)
 		n.id.Epoch = max(n.id.Epoch, e.Epoch())
 	}
-	// The last life of this storage is what the table has of it, or a later heartbeat. Without that file less is noticed.
+
+	// The previous run ended with its entry in the table or with a later heartbeat. Without the
+	// heartbeat file, rollback detection is only less precise.
 	var h heartbeat
 	if err := fsutil.ReadJSON(filepath.Join(n.dir, heartbeatName), &h); err == nil &&
 		(h.Epoch > n.previous.Epoch || h.Epoch == n.previous.Epoch && h.Counter > n.previous.Counter) {
@@ -145,7 +162,8 @@ func (n *Node) load() error {
 	return n.takeEpoch(0)
 }
 
-// noteUncleanStop records that the machine stopped without syncing its disk, as in a power cut. The caller holds the mutex.
+// noteUncleanStop records a possible loss of unsynced samples if the machine rebooted without a
+// clean shutdown of the member, as in a power failure. The caller must hold n.mtx.
 func (n *Node) noteUncleanStop() {
 	if n.instance.BootID != "" && n.id.BootID != "" && n.id.BootID != n.instance.BootID && n.id.Activated {
 		n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), true)
@@ -155,20 +173,22 @@ func (n *Node) noteUncleanStop() {
 	n.id.BootID = n.instance.BootID
 }
 
-// resetIfLeft treats a storage that left with everything in the bucket as a new one: another instance may have its ordinal by
-// now. The caller holds the mutex.
+// resetIfLeft resets the identity to that of a new member if the previous run uploaded all samples
+// and left the ring. Another instance may have taken its ordinal since. The caller must hold n.mtx.
 func (n *Node) resetIfLeft(now time.Time) {
 	e, ok := n.table.Get(n.instance.ID)
 	if !ok || e.Forgotten != nil || e.Member.State != ring.Left || e.Member.StorageID != n.id.StorageID ||
 		e.Member.Epoch != n.id.Epoch {
 		return
 	}
+
 	n.id.Activated, n.id.Served, n.id.Claimed, n.id.Registered = false, false, nil, now.UnixMilli()
 	n.leftCluster = n.Cluster()
-	n.clusterID.Store(new(string)) // it may go elsewhere
+	n.clusterID.Store(new(string)) // The member may now join a different cluster.
 }
 
-// saveIdentity changes what the disk knows of this member, and then what is announced of losses. The caller holds the mutex.
+// saveIdentity applies change to the identity and writes it to disk. If the write succeeds, it
+// updates n.id and the loss markers in n.member. The caller must hold n.mtx.
 func (n *Node) saveIdentity(change func(id *identity)) error {
 	next := n.id
 	change(&next)
@@ -179,7 +199,8 @@ func (n *Node) saveIdentity(change func(id *identity)) error {
 	return nil
 }
 
-// takeEpoch begins an epoch above all that is known, and writes it to disk before it is used. The caller holds the mutex.
+// takeEpoch starts an epoch that is higher than above and than every epoch used so far. It writes
+// the epoch to disk before using it. The caller must hold n.mtx.
 func (n *Node) takeEpoch(above uint64) error {
 	err := n.saveIdentity(func(id *identity) { id.Epoch = max(id.Epoch, n.member.Epoch, above) + 1 })
 	if err == nil {
@@ -189,14 +210,16 @@ func (n *Node) takeEpoch(above uint64) error {
 	return err
 }
 
-// raiseEpoch announces the own entry with an epoch above the given one. The caller holds the mutex.
+// raiseEpoch announces this member's entry with an epoch higher than the given one. The caller must
+// hold n.mtx.
 func (n *Node) raiseEpoch(epoch uint64) {
 	if n.noteDisk(n.takeEpoch(epoch)) {
 		n.announce()
 	}
 }
 
-// noteDisk reports whether a write to the disk has worked, and notes when it has not. The caller holds the mutex.
+// recordDiskResult sets or clears the disk problem according to err, and reports whether err is
+// nil. The caller must hold n.mtx.
 func (n *Node) noteDisk(err error) bool {
 	fault := ""
 	if err != nil {
@@ -206,16 +229,17 @@ func (n *Node) noteDisk(err error) bool {
 	return err == nil
 }
 
-// saveTable writes what is known of the cluster.
+// saveTable writes the ring table, the cluster ID and the peer addresses to disk.
 func (n *Node) saveTable() error {
 	n.mtx.Lock()
 	n.urgent, n.unsaved, n.unsavedHeartbeats, n.last.save = false, false, false, n.now()
 	file := tableFile{Cluster: n.Cluster(), Entries: n.table.Entries(), Peers: maps.Clone(n.peers)}
 	if n.founder {
-		file.Cluster = "" // others may know better at the next start
+		file.Cluster = "" // No other member has confirmed the ID, so determine it again at the next start.
 	}
 	own := n.member
 	n.mtx.Unlock()
+
 	err := fsutil.WriteJSON(filepath.Join(n.dir, tableName), file)
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -229,17 +253,19 @@ func (n *Node) saveTable() error {
 	return nil
 }
 
-// heartbeat announces the own entry as a heartbeat, and for an ingester first writes that to disk.
+// heartbeat announces this member's entry again. An ingester first records the heartbeat on disk.
 func (n *Node) heartbeat() {
 	n.mtx.Lock()
 	next := heartbeat{n.member.RunID, n.member.Epoch, n.member.Counter + 1}
 	n.mtx.Unlock()
+
 	var err error
 	if n.ingests {
 		if err = fsutil.WriteJSON(filepath.Join(n.dir, heartbeatName), next); err != nil {
 			n.log.Error("heartbeat not written", "err", err)
 		}
 	}
+
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	if err == nil && n.member.Epoch == next.Epoch {

@@ -20,19 +20,23 @@ import (
 )
 
 const (
-	// minBackoff and maxBackoff bound the pauses between tries while this member sees no other.
+	// minBackoff and maxBackoff bound the delay between join attempts until the member has joined
+	// and is ACTIVE.
 	minBackoff = 100 * time.Millisecond
 	maxBackoff = time.Second
-	// parallelJoins is how many addresses are tried at a time: one that does not answer must not hold up the others.
+	// parallelJoins is the number of concurrent join attempts, so that an unresponsive address does
+	// not delay the rest.
 	parallelJoins = 8
-	// maxPeers bounds what is tried besides the join list.
+	// maxPeers limits the number of remembered peer addresses that are tried in addition to the
+	// join list.
 	maxPeers = 100
-	// resolveTimeout bounds one look-up of a name.
+	// resolveTimeout is the timeout of one DNS lookup.
 	resolveTimeout = 2 * time.Second
 )
 
-// join looks for other members, until ctx ends: at once and often while there are none, then every rejoin interval for
-// those of the join list that are not seen. So a cluster that fell apart grows together again.
+// join connects to other members until ctx ends. It retries with a short backoff while the member
+// is alone or not ACTIVE. After that, it tries missing members once per rejoin interval, so that a
+// partitioned cluster merges again.
 func (n *Node) join(ctx context.Context) {
 	backoff, joined := minBackoff, sync.OnceFunc(func() {
 		n.mtx.Lock()
@@ -40,6 +44,7 @@ func (n *Node) join(ctx context.Context) {
 		n.publish()
 		close(n.joined)
 	})
+
 	for {
 		met := n.joinMissing(ctx, joined)
 		if n.chooseCluster(ctx, met) {
@@ -50,6 +55,7 @@ func (n *Node) join(ctx context.Context) {
 		joined()
 		n.noteAlone(ctx)
 		n.rememberPeers()
+
 		pause := n.cfg.RejoinInterval
 		if n.size() > 1 && n.Cluster() != "" && n.writable.Load() {
 			backoff = minBackoff
@@ -62,8 +68,8 @@ func (n *Node) join(ctx context.Context) {
 	}
 }
 
-// noteAlone reports that no member of the join list is seen: the cluster is starting, or an address, the label or a key is
-// wrong.
+// checkAlone records a problem if no other member in the join list is reachable. Either the cluster
+// is still starting, or an address, the cluster label or an encryption key is wrong.
 func (n *Node) noteAlone(ctx context.Context) {
 	fault := ""
 	if n.size() < 2 && n.awaitsOthers(ctx) {
@@ -72,21 +78,22 @@ func (n *Node) noteAlone(ctx context.Context) {
 	}
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
-	if _, strange := n.problems[problemCluster]; strange { // which says more
+	if _, strange := n.problems[problemCluster]; strange { // The cluster ID problem is more specific.
 		fault = ""
 	}
 	n.setProblem(problemAlone, fault, logAfter)
 }
 
-// joinResult is what the addresses of the join list have led to.
+// joinResult summarizes one round of attempts to reach the addresses in the join list.
 type joinResult struct {
-	total     int            // addresses, and names that could not be looked up
-	byCluster map[string]int // how many belong to each cluster
-	missing   []string       // where nobody has answered
+	total     int            // number of addresses plus names that failed to resolve
+	byCluster map[string]int // number of addresses per cluster ID
+	missing   []string       // addresses and names that did not respond
 }
 
-// joinMissing connects to all members that should be seen and are not, and to all addresses while the cluster ID is unknown.
-// joined is called after each success, once another member is seen: an address may lead back to this one.
+// joinMissing connects to every listed or remembered address that is not a current gossip member.
+// While the cluster ID is unknown, it connects to all addresses. It calls joined after a successful
+// attempt only if another member is visible, because an address may lead back to this member.
 func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 	own := n.Cluster()
 	seen := map[string]bool{}
@@ -95,11 +102,12 @@ func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 			seen[node.Address()] = true
 		}
 	}
+
 	listed, unresolved := n.joinList(ctx)
 	met := &joinResult{total: len(listed) + len(unresolved), byCluster: map[string]int{}, missing: unresolved}
 	var unseen []string
 	n.mtx.Lock()
-	former := slices.Sorted(maps.Values(n.peers)) // where members were seen that ought to be there
+	former := slices.Sorted(maps.Values(n.peers)) // last known addresses of the ring members
 	n.mtx.Unlock()
 	for i, address := range append(listed, former[:min(len(former), maxPeers)]...) {
 		switch {
@@ -110,6 +118,7 @@ func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 			met.byCluster[own]++
 		}
 	}
+
 	n.joinAll(ctx, unseen, func(address string, err error) {
 		cluster, answered := own, true
 		if err != nil {
@@ -125,11 +134,12 @@ func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 			met.missing = append(met.missing, address)
 		}
 	})
-	slices.Sort(met.missing) // they are part of a problem's text, which is logged when it changes
+	slices.Sort(met.missing) // Keep the problem text stable, because every change is logged.
 	return met
 }
 
-// joinAll exchanges all that is known with members, some at a time, and passes on how that went, one at a time.
+// joinAll performs a full state exchange with each address, with limited concurrency. It calls
+// onResult for each attempt. The calls are serialized.
 func (n *Node) joinAll(ctx context.Context, addresses []string, then func(address string, err error)) {
 	var group errgroup.Group
 	group.SetLimit(parallelJoins)
@@ -152,8 +162,9 @@ func (n *Node) joinAll(ctx context.Context, addresses []string, then func(addres
 	_ = group.Wait() // the functions return nil
 }
 
-// joinList returns the addresses of the join list, and the names that could not be looked up. Those that do not exist, as of
-// members that were not created yet, are left out.
+// joinList resolves the configured join list. It returns the addresses and the names whose lookup
+// failed. Names that do not exist in DNS, such as pods that are not created yet, are in neither
+// result.
 func (n *Node) joinList(ctx context.Context) (addresses, unresolved []string) {
 	for _, name := range n.cfg.Join {
 		resolved, err := resolveAll(ctx, name)
@@ -170,7 +181,7 @@ func (n *Node) joinList(ctx context.Context) (addresses, unresolved []string) {
 	return slices.Compact(addresses), unresolved
 }
 
-// resolveAll returns all addresses of host:port.
+// resolveAll resolves host:port to an IP:port address for each IP of the host.
 func resolveAll(ctx context.Context, name string) ([]string, error) {
 	host, port, err := splitAddress(name)
 	if err != nil {
@@ -192,7 +203,8 @@ func resolveAll(ctx context.Context, name string) ([]string, error) {
 	return addresses, nil
 }
 
-// rememberPeers notes where members are, so that they are found again when the join list does not help.
+// rememberPeers records the gossip addresses of the current members, so that they can be reached
+// even if the join list is stale.
 func (n *Node) rememberPeers() {
 	members := n.nodes.all()
 	n.mtx.Lock()
@@ -206,8 +218,8 @@ func (n *Node) rememberPeers() {
 	}
 }
 
-// awaitsOthers reports whether the join list names anybody besides this member, as far as addresses tell. A name that is
-// not known yet may be anybody's.
+// expectsPeers reports whether the join list has an address other than this member's. A name that
+// does not resolve counts as another member.
 func (n *Node) awaitsOthers(ctx context.Context) bool {
 	for _, name := range n.cfg.Join {
 		addresses, err := resolveAll(ctx, name)
@@ -218,7 +230,8 @@ func (n *Node) awaitsOthers(ctx context.Context) bool {
 	return false
 }
 
-// isSelf reports whether an address leads back to this member: the advertised one, and loopback when that is listened on.
+// isSelf reports whether address refers to this member. That is true for the advertised address,
+// and for a loopback address on which the member listens.
 func (n *Node) isSelf(address string) bool {
 	if address == n.address {
 		return true
@@ -229,10 +242,11 @@ func (n *Node) isSelf(address string) bool {
 	return err == nil && port == n.port && ip.IsLoopback() && (bound == "" || at.IsUnspecified() || at.IsLoopback())
 }
 
-// nodes are the living members as memberlist sees them, this one included. memberlist's own list must not be read: it writes
-// into its nodes when one of them tells a new identity. Safe for concurrent use.
+// nodes tracks the live memberlist nodes, including this one, as a memberlist.EventDelegate.
+// Reading memberlist's own list would be a data race, because memberlist modifies a node when its
+// metadata changes. It is safe for concurrent use.
 type nodes struct {
-	mtx    sync.Mutex // nothing is locked under it
+	mtx    sync.Mutex // No other lock is acquired while mtx is held.
 	byName map[string]memberlist.Node
 }
 
@@ -253,7 +267,7 @@ func (s *nodes) NotifyLeave(node *memberlist.Node) {
 	delete(s.byName, node.Name)
 }
 
-// live reports whether the process that has announced m is among them.
+// live reports whether memberlist considers the process that announced m alive.
 func (s *nodes) live(m *ring.Member) bool {
 	s.mtx.Lock()
 	defer s.mtx.Unlock()
@@ -261,7 +275,7 @@ func (s *nodes) live(m *ring.Member) bool {
 	return ok
 }
 
-// all returns them; the slice is the caller's.
+// all returns the live nodes in a new slice.
 func (s *nodes) all() []memberlist.Node {
 	s.mtx.Lock()
 	defer s.mtx.Unlock()

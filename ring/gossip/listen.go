@@ -15,17 +15,19 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// memberlistConfig returns all that memberlist has to know.
+// memberlistConfig builds the memberlist configuration. It also fills in the advertised host in
+// this member's gRPC and HTTP addresses.
 func (n *Node) memberlistConfig() (*memberlist.Config, error) {
 	keys, err := parseKeys(string(n.cfg.EncryptionKeys))
 	if err != nil {
 		return nil, fmt.Errorf("memberlist.encryption_keys: %w", err)
 	}
+
 	host, port, err := splitAddress(n.cfg.BindAddress)
 	if err != nil {
 		return nil, err
 	}
-	host = cmp.Or(host, "0.0.0.0") // with which Go listens on IPv6, too
+	host = cmp.Or(host, "0.0.0.0") // With this address, Go listens on IPv6 too.
 	ip, err := advertisedIP(n.cfg.AdvertiseAddress, host)
 	if err == nil {
 		err = checkReachable(n.instance.Address, ip)
@@ -33,6 +35,7 @@ func (n *Node) memberlistConfig() (*memberlist.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	n.mtx.Lock()
 	n.host = ip.String()
 	n.member.Address, n.member.HTTPAddress = withHost(n.instance.Address, n.host), withHost(n.instance.HTTPAddress, n.host)
@@ -43,11 +46,11 @@ func (n *Node) memberlistConfig() (*memberlist.Config, error) {
 	c.BindAddr, c.BindPort = host, port
 	c.AdvertiseAddr, c.AdvertisePort = n.host, port
 	if _, text, err := net.SplitHostPort(n.cfg.AdvertiseAddress); err == nil {
-		c.AdvertisePort, _ = strconv.Atoi(text) // Validate has read it
+		c.AdvertisePort, _ = strconv.Atoi(text) // Validate has checked the port.
 	}
 	c.GossipInterval, c.UDPBufferSize = n.cfg.GossipInterval, maxPacketBytes
 	c.TCPTimeout = streamTimeout
-	c.EnableCompression = false // packets are filled before they are compressed, so it would save nothing but CPU
+	c.EnableCompression = false // Packets are filled before compression, so compressing would only cost CPU.
 	d := &delegate{n: n}
 	c.Delegate, c.Alive, c.Merge, c.Events = d, d, d, &n.nodes
 	c.Logger = log.New(&logAdapter{log: n.log, metrics: n.metrics}, "", 0)
@@ -59,7 +62,8 @@ func (n *Node) memberlistConfig() (*memberlist.Config, error) {
 	return c, nil
 }
 
-// createMemberlist begins to listen. Connections to other members end with ctx.
+// createMemberlist opens the gossip listeners and starts memberlist. Outgoing connections are
+// closed when ctx ends.
 func createMemberlist(ctx context.Context, c *memberlist.Config) (*memberlist.Memberlist, error) {
 	for tries := 1; c.Transport == nil; tries++ {
 		t, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
@@ -71,14 +75,16 @@ func createMemberlist(ctx context.Context, c *memberlist.Config) (*memberlist.Me
 			if c.BindPort == 0 {
 				c.BindPort, c.AdvertisePort = t.GetAutoBindPort(), t.GetAutoBindPort()
 			}
-		case c.BindPort != 0 || tries == 10: // the port that the system chose for TCP may be taken for UDP
+		// A port that the system chose for TCP may be in use for UDP, so retry in that case.
+		case c.BindPort != 0 || tries == 10:
 			return nil, err
 		}
 	}
 	return memberlist.Create(c)
 }
 
-// transport is memberlist's, whose connections to others end with ctx: one that does not answer must not hold up a stop.
+// transport wraps memberlist's transport and closes outgoing connections when ctx ends, so that an
+// unresponsive member cannot delay shutdown.
 type transport struct {
 	*memberlist.NetTransport
 
@@ -94,7 +100,8 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return &connection{Conn: conn, release: context.AfterFunc(t.ctx, func() { _ = conn.Close() })}, nil
 }
 
-// connection is closed by Close or the end of a transport's ctx.
+// connection is an outgoing gossip connection that is also closed when the transport's context
+// ends.
 type connection struct {
 	net.Conn
 
@@ -106,9 +113,10 @@ func (c *connection) Close() error {
 	return c.Conn.Close()
 }
 
-// checkReachable refuses a member that others learn of and cannot ask: its gRPC server is on loopback, its gossip is not.
+// checkReachable returns an error if the gRPC server listens on loopback but the gossip address is
+// not loopback. Other members would then route requests to an address that they cannot reach.
 func checkReachable(address string, gossip net.IP) error {
-	host, _, _ := net.SplitHostPort(address) // "" for a process that others ask for nothing
+	host, _, _ := net.SplitHostPort(address) // The host is "" if the process has no gRPC server.
 	if gossip.IsLoopback() || host != "localhost" && !net.ParseIP(host).IsLoopback() {
 		return nil
 	}
@@ -117,8 +125,10 @@ func checkReachable(address string, gossip net.IP) error {
 		"-memberlist.bind-address to 127.0.0.1:%s", gossip, address, defaultPort)
 }
 
-// advertisedIP is the address that others are told: the configured one, the one that is bound, or, bound to all, the
-// first private one. A machine without any has loopback, on which processes of one machine meet.
+// advertisedIP returns the IP to advertise for gossip. In order of preference, this is the
+// configured address, a specific bind address, or the first private IP. It returns an error if the
+// machine has only a public IP. Without any IP it returns loopback, which suits a cluster on one
+// machine.
 func advertisedIP(configured, bind string) (net.IP, error) {
 	if configured != "" {
 		host, _, err := splitAddress(configured)
@@ -131,6 +141,7 @@ func advertisedIP(configured, bind string) (net.IP, error) {
 		}
 		return address.IP, nil
 	}
+
 	if ip := net.ParseIP(bind); !ip.IsUnspecified() {
 		return ip, nil
 	}
@@ -145,7 +156,8 @@ func advertisedIP(configured, bind string) (net.IP, error) {
 	return net.IPv4(127, 0, 0, 1), nil
 }
 
-// withHost fills in the host of a listener's address when it stands for all addresses.
+// withHost returns address with its host replaced by host if the original host is empty or
+// unspecified, such as 0.0.0.0.
 func withHost(address, host string) string {
 	h, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -157,15 +169,16 @@ func withHost(address, host string) string {
 	return address
 }
 
-// logAdapter takes memberlist's lines as an io.Writer. It is also where strangers are counted: memberlist drops their
-// packets before any delegate sees them, and says so in its log only. TestStrangersAreKeptOut fails when the words
-// change.
+// logAdapter is an io.Writer that forwards memberlist's log lines to slog. It also counts dropped
+// messages, because memberlist drops them before any delegate runs and reports this only in its
+// log. TestForeignMembersAreRejected fails if memberlist changes these log texts.
 type logAdapter struct {
 	log     *slog.Logger
 	metrics *metrics
 }
 
-// droppedLines are the lines that tell of packets and streams that were dropped.
+// droppedLines maps memberlist's log texts about dropped packets and streams to the reason label of
+// the metric.
 var droppedLines = []struct{ text, reason string }{
 	{"with unacceptable label", reasonLabel},
 	{"Decrypt packet failed", reasonKey},
@@ -190,7 +203,7 @@ func (a *logAdapter) Write(line []byte) (int, error) {
 		}
 	}
 	level := slog.LevelDebug
-	if strings.Contains(text, "UDP probes failed") { // a firewall, which only an operator can open
+	if strings.Contains(text, "UDP probes failed") { // This usually indicates a firewall, which an operator must fix.
 		level = slog.LevelInfo
 	}
 	a.log.Log(context.Background(), level, "memberlist", "text", text)

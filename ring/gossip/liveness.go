@@ -16,8 +16,8 @@ const (
 	beatPerMember = 100 * time.Millisecond
 )
 
-// stretchedInterval returns the heartbeat interval of a large cluster, or 0 if the configured
-// interval applies. The caller holds the mutex.
+// stretchedInterval returns the longer heartbeat interval that a large cluster uses, or 0 if the
+// configured interval applies. The caller must hold n.mtx.
 func (n *Node) stretchedInterval() time.Duration {
 	members := n.table.Len()
 	if interval := time.Duration(members) * beatPerMember; members > maxSmallCluster && interval > n.cfg.HeartbeatInterval {
@@ -26,8 +26,8 @@ func (n *Node) stretchedInterval() time.Duration {
 	return 0
 }
 
-// beatInterval returns the time between the last announcement and the next heartbeat. It keeps to
-// the announced interval, on which other members rely. The caller holds the mutex.
+// beatInterval returns the time between the last announcement and the next heartbeat. It uses the
+// announced interval, because other members rely on it. The caller must hold n.mtx.
 func (n *Node) beatInterval() time.Duration {
 	return max(n.cfg.HeartbeatInterval, time.Duration(n.member.Interval)*time.Millisecond)
 }

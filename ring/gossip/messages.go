@@ -12,27 +12,31 @@ import (
 )
 
 const (
-	// retransmitMult is how often each member passes news on: this times the number of digits of the cluster's size. With 4, as is
-	// memberlist's default, one of six members missed one change in some hundred until the next heartbeat.
+	// retransmitMult, multiplied by the number of digits of the cluster size, is how often a member
+	// retransmits an update. With memberlist's default of 4, a member of a six-member cluster
+	// missed one in a few hundred updates until the next heartbeat.
 	retransmitMult = 6
-	// tagBytes is the size of the hash in front of each message.
+	// tagBytes is the size of the cluster ID hash that precedes each gossip message.
 	tagBytes = 8
-	// packetOverhead bounds what memberlist puts around a message besides the label: encryption and the compound header.
+	// packetOverhead is an upper bound for the bytes that memberlist adds to a message for
+	// encryption and the compound header. It excludes the label.
 	packetOverhead = 64
-	// maxManifests bounds the tenants whose newest manifest is remembered.
+	// maxManifests limits the number of tenants whose latest announced manifest version is
+	// remembered.
 	maxManifests = 4096
 )
 
-// message is what members tell one another, as JSON behind a hash of their cluster's identity.
+// message is a gossip message. On the wire, it is JSON preceded by a hash of the cluster ID.
 type message struct {
-	// Entries are one that is news or, in a full exchange, all.
+	// Entries holds one updated ring entry, or all entries in a full state exchange.
 	Entries []received `json:"entries,omitempty"`
-	// Tenant has a manifest of this version.
+	// Tenant and Version announce a new version of a tenant's manifest.
 	Tenant  string `json:"tenant,omitempty"`
 	Version uint64 `json:"version,omitempty"`
 }
 
-// received is an entry, or why it cannot be read: it is damaged, or of a newer version, and the others count all the same.
+// receivedEntry is a ring entry or the error from decoding it. An entry that is corrupt, or written
+// by a newer version, does not invalidate the other entries of the message.
 type received struct {
 	ring.Entry
 
@@ -44,7 +48,8 @@ func (r *received) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// tag is 0 while no identity is known: then only members understand that know none either.
+// clusterTag returns the hash of the cluster ID that precedes each message. It is 0 while the ID is
+// unknown, so only members without a cluster ID accept the message.
 func (n *Node) tag() uint64 {
 	if id := n.Cluster(); id != "" {
 		return xxhash.Sum64String(id)
@@ -61,7 +66,8 @@ func (n *Node) encode(m message) []byte {
 	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), n.tag()), data...)
 }
 
-// decode returns a message, or false for one that is another cluster's or damaged, which is counted.
+// decode parses a gossip message. If the message is malformed or from another cluster, decode
+// counts it as dropped and returns false.
 func (n *Node) decode(msg []byte) (m message, ok bool) {
 	reason := reasonCluster
 	if len(msg) >= tagBytes && binary.BigEndian.Uint64(msg) == n.tag() {
@@ -74,18 +80,20 @@ func (n *Node) decode(msg []byte) (m message, ok bool) {
 	return m, false
 }
 
-// delegate is the node as memberlist calls it. Everything that it is given came over the network.
+// delegate implements memberlist's callback interfaces for a Node. All of its input comes from the
+// network.
 type delegate struct{ n *Node }
 
-// NotifyMsg implements memberlist.Delegate: it takes news.
+// NotifyMsg implements memberlist.Delegate. It handles one gossip message.
 func (d *delegate) NotifyMsg(msg []byte) { d.n.receive(msg) }
 
-// GetBroadcasts implements memberlist.Delegate: it returns news that fit into a packet.
+// GetBroadcasts implements memberlist.Delegate. It returns the pending messages that fit into one
+// packet.
 func (d *delegate) GetBroadcasts(overhead, limit int) [][]byte {
 	return d.n.queue.fill(overhead, limit)
 }
 
-// LocalState implements memberlist.Delegate: it returns the whole table.
+// LocalState implements memberlist.Delegate. It returns the encoded ring table.
 func (d *delegate) LocalState(bool) []byte {
 	d.n.mtx.Lock()
 	entries := d.n.table.Entries()
@@ -97,18 +105,21 @@ func (d *delegate) LocalState(bool) []byte {
 	return d.n.encode(m)
 }
 
-// MergeRemoteState implements memberlist.Delegate: it takes the whole table of another member.
+// MergeRemoteState implements memberlist.Delegate. It merges the ring table of another member.
 func (d *delegate) MergeRemoteState(state []byte, _ bool) { d.n.receive(state) }
 
-// receive merges what others say.
+// receive decodes a message from another member, forwards its manifest announcement and merges its
+// ring entries.
 func (n *Node) receive(msg []byte) {
 	m, ok := n.decode(msg)
 	if !ok {
 		return
 	}
+
 	if tenant.ValidateID(m.Tenant) == nil && n.passOnManifest(m.Tenant, m.Version) && n.onManifest != nil {
 		n.onManifest(m.Tenant, m.Version)
 	}
+
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	if n.stopped {
@@ -118,7 +129,7 @@ func (n *Node) receive(msg []byte) {
 	for i := range m.Entries {
 		e := &m.Entries[i].Entry
 		switch {
-		case m.Entries[i].err != nil || e.ID() == "": // null is no entry
+		case m.Entries[i].err != nil || e.ID() == "": // A JSON null decodes as an entry without an ID.
 			n.metrics.dropped.WithLabelValues(reasonMalformed).Inc()
 			continue
 		case e.ID() == n.instance.ID:
@@ -130,12 +141,12 @@ func (n *Node) receive(msg []byte) {
 	}
 }
 
-// broadcast queues an entry to be passed on, in place of an older one of the instance. isChange is true if
-// the entry is more than a heartbeat. In a large cluster such an entry has priority.
+// broadcast queues a ring entry for gossip, replacing an older entry of the same instance. isChange
+// is true if the entry is more than a heartbeat. In a large cluster, such an entry has priority.
 func (n *Node) broadcast(e ring.Entry, isChange bool) {
 	msg := n.encode(message{Entries: []received{{Entry: e}}})
 	if len(msg) > maxPacketBytes-len(n.cfg.ClusterLabel)-packetOverhead {
-		// It still travels with full exchanges.
+		// The entry still spreads through full state exchanges.
 		n.metrics.dropped.WithLabelValues(reasonTooLarge).Inc()
 		return
 	}
@@ -145,7 +156,7 @@ func (n *Node) broadcast(e ring.Entry, isChange bool) {
 	}
 }
 
-// broadcast is one message in the queue. A newer one of the same name replaces it.
+// broadcast is a queued gossip message. A newer broadcast with the same name replaces it.
 type broadcast struct {
 	name string
 	msg  []byte
@@ -162,15 +173,16 @@ func (b *broadcast) Invalidates(other memberlist.Broadcast) bool {
 	return ok && o.name == b.name
 }
 
-// OnManifest has fn called with the newest manifest version of a tenant that another member has written. fn must not
-// block. Call it before the service starts.
+// OnManifest registers fn to be called when another member announces a newer version of a tenant's
+// manifest. fn must not block. OnManifest must be called before the service starts.
 func (n *Node) OnManifest(fn func(tenantID string, version uint64)) { n.onManifest = fn }
 
-// AnnounceManifest tells the other members that this process has written a manifest version. It does not block. A message
-// can get lost: whoever relies on new versions also asks the bucket from time to time.
+// AnnounceManifest gossips that this process has written a new version of a tenant's manifest. It
+// does not block. Delivery is not guaranteed, so readers must also poll the bucket.
 func (n *Node) AnnounceManifest(tenantID string, version uint64) { n.passOnManifest(tenantID, version) }
 
-// passOnManifest tells the other members of a manifest version, unless a newer one is known, and reports whether it did.
+// broadcastManifest queues a manifest announcement if version is newer than the tenant's last known
+// version. It reports whether it queued the announcement.
 func (n *Node) passOnManifest(tenantID string, version uint64) bool {
 	n.manifestMtx.Lock()
 	defer n.manifestMtx.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// Why gossip is dropped.
+// Values of the reason label for dropped gossip messages.
 const (
 	reasonLabel     = "cluster_label"
 	reasonCluster   = "cluster"
@@ -65,10 +65,11 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	return m
 }
 
-// stateDead stands for the state of a member whose heartbeat is too old.
+// stateDead is the state label value for a member that is not alive, regardless of its announced
+// state.
 const stateDead = "DEAD"
 
-// observe sets the gauges that follow from the ring. One caller at a time.
+// observe updates the gauges that are derived from the ring. It must not be called concurrently.
 func (m *metrics) observe(n *Node, r *ring.Ring, now time.Time) {
 	counts, oldest, skewed := map[string]int{}, now.UnixMilli(), 0
 	for _, e := range r.Entries() {
@@ -86,6 +87,7 @@ func (m *metrics) observe(n *Node, r *ring.Ring, now time.Time) {
 			counts[string(role)+state]++
 		}
 	}
+
 	for _, role := range []ring.Role{
 		ring.RoleDistributor, ring.RoleIngester, ring.RoleQuerier, ring.RoleStoreGateway, ring.RoleCompactor,
 		ring.RoleRuler,

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestOverLoopback: real sockets, names in the join list, and a member that accepts connections and says nothing.
+// TestOverLoopback uses real sockets, hostnames in the join list, and a peer that accepts
+// connections but never responds.
 func TestOverLoopback(t *testing.T) {
 	mute, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -60,7 +61,8 @@ func TestOverLoopback(t *testing.T) {
 	}
 }
 
-// TestSeedThatJoinsItself: as in a guide where all members get the same join list.
+// TestSeedThatJoinsItself covers the common setup in which all members, including the seed, have
+// the same join list.
 func TestSeedThatJoinsItself(t *testing.T) {
 	free, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -81,7 +83,8 @@ func TestSeedThatJoinsItself(t *testing.T) {
 	require.Empty(t, n.lastJoin.Load().missing, "it knows itself")
 }
 
-// TestAMemberThatOthersCannotAskDoesNotStart: they would count on it as soon as it gossips.
+// TestUnreachableGRPCAddressFailsStartup checks that a member does not start gossiping if other
+// members could not reach its gRPC server.
 func TestAMemberThatOthersCannotAskDoesNotStart(t *testing.T) {
 	for _, tc := range []struct {
 		grpc, gossip string

@@ -1,7 +1,12 @@
-// Package gossip owns how members of a cluster tell one another of themselves: the shell around package ring, on stock
-// memberlist. It decides nothing about placement, and never writes another member's entry, except the tombstone of one
-// that is forgotten. Read package ring next for what the entries mean, then docs/protocol.md for what is on the wire and
-// on disk.
+// Package gossip maintains this process's membership in the cluster and exchanges ring entries with
+// the other members, using hashicorp/memberlist. Package ring defines the entries and computes
+// series placement from them. A member writes only its own entry, except for the tombstone that
+// removes a forgotten member.
+//
+// [New] creates a [Node]. After its service has started, the node gossips in state JOINING until
+// [Node.Activate] makes it ACTIVE. [Node.Ring] returns the current ring, and [Node.Update] changes
+// the node's own entry. The node persists its identity and the ring table, which lets it detect
+// replaced or rolled-back disks and duplicate instance IDs.
 package gossip
 
 import (
@@ -27,106 +32,114 @@ import (
 )
 
 const (
-	// tickInterval is how often the node looks whether something is due. News that moves placement does not wait for it.
+	// tickInterval is how often the node checks for due periodic work. Placement changes are
+	// published immediately and do not wait for a tick.
 	tickInterval = 250 * time.Millisecond
-	// saveInterval is how often the table is written to disk at most; beatSaveInterval when only heartbeats are new. The
-	// proof that lets a crashed member be forgotten allows for its last heartbeat to be that much older than the truth.
+	// saveInterval is the minimum time between routine writes of the ring table to disk.
+	// beatSaveInterval applies if only heartbeats have changed. The check for forgetting a crashed
+	// member tolerates a last heartbeat that is stale by this much.
 	saveInterval     = 5 * time.Second
 	beatSaveInterval = 15 * time.Second
-	// forgetInterval is how often members that do not answer are looked at.
+	// forgetInterval is how often the node checks whether unreachable members can be forgotten.
 	forgetInterval = time.Minute
-	// streamTimeout is how long a member may take to answer a connection.
+	// streamTimeout is the timeout of gossip TCP connections.
 	streamTimeout = 5 * time.Second
 	leaveTimeout  = time.Second
 )
 
 // Instance describes this process to the cluster.
 type Instance struct {
-	// ID names the instance over restarts and new disks. Roles are what it does.
+	// ID is the instance ID, which stays the same across restarts and disk replacements. Roles are
+	// the components that the process runs.
 	ID    string
 	Roles []ring.Role
-	// Zone is "" when none is configured.
+	// Zone is the availability zone, or "" if zones are not configured.
 	Zone string
-	// StorageID names the data directory.
+	// StorageID identifies the data directory.
 	StorageID string
-	// BootID names the run of the machine, for an ingester that may lose the last moment in a power cut; "" for others.
+	// BootID identifies the current boot of the machine. It is set only for an ingester that can
+	// lose unsynced samples in a power failure.
 	BootID string
-	// Address and HTTPAddress are those of the listeners. A host that is missing or stands for all addresses is replaced
-	// by the one that is advertised for gossip.
+	// Address and HTTPAddress are the gRPC and HTTP listen addresses. An empty or unspecified host
+	// is replaced by the advertised gossip host.
 	Address, HTTPAddress string
 	Version              string
 }
 
-// Node is this process as a member of the cluster, and what it knows of the others. It is safe for concurrent use.
+// Node represents this process as a cluster member and holds its view of the ring. It is safe for
+// concurrent use.
 type Node struct {
 	cfg      Config
 	instance Instance
-	ingests  bool // it is an ingester, and needs an ordinal
-	claims   bool // which its ID does not say
+	ingests  bool // true for an ingester, which needs an ordinal
+	claims   bool // true for an ingester whose instance ID does not end in an ordinal
 	dir      string
 	now      func() time.Time
 	log      *slog.Logger
 	metrics  *metrics
 	service  *service.Service
-	// onManifest is told of manifest versions that others have written; nil for none.
+	// onManifest is called with manifest versions that other members announce. It may be nil.
 	onManifest func(tenantID string, version uint64)
-	// transport is nil but in tests.
+	// transport replaces the network in tests. It is nil otherwise.
 	transport memberlist.Transport
 
 	ring  atomic.Pointer[ring.Ring]
-	list  atomic.Pointer[memberlist.Memberlist] // nil before Starting
+	list  atomic.Pointer[memberlist.Memberlist] // nil until the service has started
 	queue *queues
-	name  string // of this life in memberlist
+	name  string // memberlist node name, unique to this run
 	nodes nodes
-	// clusterID is the identity of the cluster, "" while none is known; never nil.
+	// clusterID points to the cluster ID, which is "" while unknown. The pointer is never nil.
 	clusterID atomic.Pointer[string]
-	// writable says that the member is ACTIVE, or was, and announces itself.
+	// writable is true if the member is past JOINING and its announcements are not suspended.
 	writable atomic.Bool
-	// lastJoin is what the last round of joining has led to; nil before the first is over.
+	// lastJoin is the result of the latest join round. It is nil until the first round has
+	// finished.
 	lastJoin atomic.Pointer[joinResult]
 
-	// The goroutines of Starting, which Stopping waits for.
+	// cancel and running control the background goroutines. The stopping method waits for them.
 	cancel  context.CancelFunc
 	running sync.WaitGroup
-	port    int    // that is listened on, set by Starting
-	address string // advertised for gossip, set by Starting
-	// joined is closed when the first round of joining is over.
+	port    int    // gossip listen port, set by starting
+	address string // advertised gossip address, set by starting
+	// joined is closed when another member has been reached or the first join round has finished.
 	joined    chan struct{}
-	later     chan struct{} // closed when activateLater is to go on
+	later     chan struct{} // closed to hand activation over to activateLater
 	taskReady chan struct{} // wakes runTasks
 	rejoined  chan struct{} // wakes reactivate
 
 	manifestMtx sync.Mutex
-	manifests   map[string]uint64 // the newest version of each tenant that others were told of
+	manifests   map[string]uint64 // latest broadcast manifest version per tenant
 
-	mtx               sync.Mutex
-	table             *ring.Table
-	member            ring.Member
-	id                identity
-	host              string // advertised
-	stopped           bool
-	notAnnounced      string      // why the own entry is not announced; "" when it is
-	previous          ring.Member // the own entry that the disk has of the life before this one
-	knownEpoch        uint64      // the newest epoch that the disk knew of when this life began
-	rollbacks         int         // how often another life of this storage was met that it did not know of
-	founder           bool        // the identity is that of the bucket, and nobody was met since
-	leftCluster       string      // the cluster that this storage has left, "" for none
+	mtx          sync.Mutex
+	table        *ring.Table
+	member       ring.Member
+	id           identity
+	host         string // advertised host
+	stopped      bool
+	notAnnounced string      // reason why announcements are suspended, or ""
+	previous     ring.Member // this member's entry from the previous run, as stored on disk
+	knownEpoch   uint64      // highest epoch of this data directory's earlier runs that is accounted for
+	rollbacks    int         // number of disk rollbacks detected in this run
+	founder      bool        // true if the cluster ID came from the bucket and no member has been met since
+	leftCluster  string      // ID of the cluster that this data directory has left, or ""
+	// conflicting is an unresolved entry of another run or process with this instance ID.
 	conflicting       *ring.Member
-	replaced          map[string]ring.Entry // entries of earlier storages, which the instances are to be told of
+	replaced          map[string]ring.Entry // entries of replaced disks that must be sent to their instances
 	peers             map[string]string
-	callers           map[string]int // how often members of each cluster have turned to this one while it knew none
+	callers           map[string]int // incoming connections per cluster ID while clusterID is unknown
 	problems          map[string]problem
-	changed           chan struct{} // closed at the next change of placement
-	urgent            bool          // a member that may hold samples is not saved yet
-	unsaved           bool          // changes
-	unsavedHeartbeats bool          // heartbeats that are not saved
-	unpublished       bool          // not yet published
-	savedCounter      uint64        // the newest own Counter of this epoch that is on disk
+	changed           chan struct{} // closed at the next placement change
+	urgent            bool          // a member that may hold samples has not been saved yet
+	unsaved           bool          // the table has unsaved changes other than heartbeats
+	unsavedHeartbeats bool          // the table has unsaved heartbeats
+	unpublished       bool          // the table has changes that the published ring lacks
+	savedCounter      uint64        // highest Counter of the current epoch that is on disk
 	last              struct{ beat, save, forget, publish time.Time }
 }
 
-// New checks what it is given. Nothing happens before Service is started, and Ring is empty until then. dir is for the
-// node's own files, now is time.Now but in tests.
+// New validates the configuration and returns a Node. The node does no I/O, and its ring is empty,
+// until its Service is started. The node stores its state files in dir. now is time.Now except in
+// tests.
 func New(cfg Config, rings ring.Config, self Instance, dir string, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (*Node, error) {
@@ -136,6 +149,7 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	if self.ID == "" || self.StorageID == "" {
 		return nil, errors.New("a member of a cluster needs an instance ID and a storage ID")
 	}
+
 	n := &Node{
 		cfg: cfg, instance: self, dir: dir, now: now, log: log,
 		name:   self.ID + runSeparator + rand.Text()[:10],
@@ -156,39 +170,44 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	return n, nil
 }
 
-// Service returns the node's life. Started, it gossips as a JOINING member; see Activate.
+// Service returns the service that runs the node. Once started, the node gossips in state JOINING
+// until Activate is called.
 func (n *Node) Service() *service.Service { return n.service }
 
-// Ring returns the cluster as it is known here now. It is never nil.
+// Ring returns this process's current view of the ring. It is never nil.
 func (n *Node) Ring() *ring.Ring { return n.ring.Load() }
 
-// Changed returns a channel that is closed at the next change of placement. Ask for it before reading the ring.
+// Changed returns a channel that is closed at the next change of series placement. To avoid missing
+// a change, call Changed before Ring.
 func (n *Node) Changed() <-chan struct{} {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	return n.changed
 }
 
-// Self returns the own entry as it was last announced.
+// Self returns this member's current ring entry.
 func (n *Node) Self() ring.Member {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	return n.member
 }
 
-// Update changes the own entry and announces it. Identity, epoch and counter are not fn's to change. Before the service
-// is started it is without effect.
+// Update applies fn to this member's ring entry and announces the result. Changes that fn makes to
+// the identity, epoch, counter, Fresh or LostBefore are ignored. Update does nothing before the
+// service has started or after it has stopped.
 func (n *Node) Update(fn func(m *ring.Member)) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	if n.member.ID == "" || n.stopped {
 		return
 	}
+
 	m := n.member
 	fn(&m)
 	m.ID, m.StorageID, m.Registered = n.member.ID, n.member.StorageID, n.member.Registered
 	m.Epoch, m.Counter, m.Fresh, m.LostBefore = n.member.Epoch, n.member.Counter, n.member.Fresh, n.member.LostBefore
 	m.Address, m.HTTPAddress = withHost(m.Address, n.host), withHost(m.HTTPAddress, n.host)
+
 	resumes := m.State == ring.Active && n.member.State == ring.ReadOnly
 	n.member = m
 	if resumes && !n.id.Served { // The cluster forgot this ingester while it was READ_ONLY.
@@ -197,14 +216,16 @@ func (n *Node) Update(fn func(m *ring.Member)) {
 	n.announce()
 }
 
-// Identity names the samples that this member may hold, as ring.Member.Identity does.
+// Identity returns ring.Member.Identity for this member, which identifies its data by storage ID,
+// instance ID and zone.
 func (n *Node) Identity() string {
 	m := ring.Member{ID: n.instance.ID, Zone: n.instance.Zone, StorageID: n.instance.StorageID}
 	return m.Identity()
 }
 
-// CheckWritable returns why writes of other processes are refused, nil when they are accepted. A member that is not ACTIVE
-// would accept samples that no reader looks for here; so would one whose instance ID belongs to another process.
+// CheckWritable returns an error if this ingester must reject writes from other processes. That is
+// the case while it is JOINING, or while another process owns its instance ID. Queriers would not
+// read samples that it accepted in these states.
 func (n *Node) CheckWritable() error {
 	if n.writable.Load() {
 		return nil
@@ -215,13 +236,14 @@ func (n *Node) CheckWritable() error {
 // Forgotten returns the IDs of the forgotten members, as ring.Ring.Forgotten does.
 func (n *Node) Forgotten() []string { return n.Ring().Forgotten() }
 
-// Digest is that of the ring.
+// Digest returns ring.Ring.Digest of the current ring.
 func (n *Node) Digest() uint64 { return n.Ring().Digest() }
 
-// LocalState returns all that is known of the members, for MergeRemoteState of another member of the cluster.
+// LocalState returns the encoded ring table, which another member can pass to MergeRemoteState.
 func (n *Node) LocalState() []byte { return (&delegate{n: n}).LocalState(false) }
 
-// MergeRemoteState takes the LocalState of another member, as a full exchange of gossip does, for one that gossip does not reach.
+// MergeRemoteState merges the LocalState of another member and publishes the updated ring. It has
+// the effect of a full gossip state exchange, and serves members that gossip does not reach.
 func (n *Node) MergeRemoteState(state []byte) {
 	n.receive(state)
 	n.mtx.Lock()
@@ -231,7 +253,8 @@ func (n *Node) MergeRemoteState(state []byte) {
 	}
 }
 
-// Isolated reports that there are other ingesters, and that none was heard of within the heartbeat timeout.
+// Isolated reports whether the ring has other ingesters and none of them has sent a heartbeat
+// within the heartbeat timeout.
 func (n *Node) Isolated() bool {
 	r, now, others := n.Ring(), n.now(), false
 	for _, m := range r.Ingesters() {
@@ -245,15 +268,17 @@ func (n *Node) Isolated() bool {
 	return others
 }
 
-// longSilence is the age of the last heartbeat above which LongSilent returns an ingester. It must
-// be well below the 30 minutes of silence that the proof for forgetting an ingester takes at least.
+// staleHeartbeatAge is the heartbeat age above which StaleIngesters returns an ingester. It must be
+// well below 30 minutes, the minimum time without a heartbeat before an ingester can be forgotten
+// automatically.
 const longSilence = 5 * time.Minute
 
-// LongSilent returns the writable ingesters whose last heartbeat arrived more than 5 minutes ago.
+// StaleIngesters returns the writable ingesters whose last heartbeat arrived more than 5 minutes
+// ago.
 //
-// The caller must try to exchange the ring with them. An ingester that is cut off from gossip alone
-// still accepts writes. The cluster would otherwise forget it, on the assumption that it has accepted
-// nothing since its last heartbeat.
+// The caller must try to exchange the ring with them. An ingester that is cut off only from gossip
+// still accepts writes. The cluster would otherwise forget it, on the assumption that it has
+// accepted nothing since its last heartbeat.
 func (n *Node) LongSilent() (silent []ring.Member) {
 	since := n.now().Add(-longSilence).UnixMilli()
 	for _, m := range n.Ring().Ingesters() {
@@ -264,7 +289,8 @@ func (n *Node) LongSilent() (silent []ring.Member) {
 	return silent
 }
 
-// starting reads the node's files, opens its listeners, and begins to gossip as JOINING. It does not wait for others.
+// starting loads the node's state files, opens the gossip listeners and announces the member as
+// JOINING. It does not wait for other members.
 func (n *Node) starting(ctx context.Context) error {
 	if err := n.load(); err != nil {
 		return err
@@ -273,6 +299,7 @@ func (n *Node) starting(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	n.cancel = cancel
 	list, err := createMemberlist(runCtx, conf)
@@ -280,6 +307,7 @@ func (n *Node) starting(ctx context.Context) error {
 		cancel()
 		return fmt.Errorf("start gossip on %s: %w", n.cfg.BindAddress, err)
 	}
+
 	n.port, n.address = conf.BindPort, net.JoinHostPort(conf.AdvertiseAddr, strconv.Itoa(conf.AdvertisePort))
 	n.list.Store(list)
 	n.mtx.Lock()
@@ -293,8 +321,9 @@ func (n *Node) starting(ctx context.Context) error {
 	return nil
 }
 
-// stopping announces the end and stops the gossip. A member without samples becomes LEFT; an ingester keeps its entry, because
-// its samples stay on disk.
+// stopping saves the node's state and shuts down gossip. A member without samples announces LEFT.
+// An ingester that holds samples keeps its state in the ring, because the samples remain on its
+// disk.
 func (n *Node) stopping(error) error {
 	list := n.list.Load()
 	if list == nil {
@@ -302,25 +331,28 @@ func (n *Node) stopping(error) error {
 	}
 	n.cancel()
 	n.running.Wait()
+
 	n.mtx.Lock()
 	if n.notAnnounced == "" && n.member.State != ring.Left && (!n.member.Has(ring.RoleIngester) || !n.member.HoldsData()) {
 		n.member.State = ring.Left
 		n.announce()
 	}
 	n.mtx.Unlock()
+
 	err := n.saveTable()
 	n.mtx.Lock()
-	n.announce() // that it is saved
+	n.announce() // Announce the updated SavedCounter.
 	n.stopped = true
 	err = errors.Join(err, n.saveIdentity(func(id *identity) { id.BootID = "" }))
 	n.mtx.Unlock()
-	if leaveErr := list.Leave(leaveTimeout); leaveErr != nil { // meanwhile the last news goes out
+
+	if leaveErr := list.Leave(leaveTimeout); leaveErr != nil { // Pending messages are sent while Leave waits.
 		n.log.Debug("leave was not confirmed", "err", leaveErr)
 	}
 	return errors.Join(err, list.Shutdown())
 }
 
-// tick does what is due, until ctx ends.
+// tick calls runDueTasks periodically until ctx ends.
 func (n *Node) tick(ctx context.Context) {
 	ticker := time.NewTicker(min(tickInterval, n.cfg.HeartbeatInterval))
 	defer ticker.Stop()
@@ -334,6 +366,8 @@ func (n *Node) tick(ctx context.Context) {
 	}
 }
 
+// runDueTasks sends a heartbeat, publishes the ring, forgets members and saves the table, each if
+// its interval has passed.
 func (n *Node) due() {
 	now := n.now()
 	n.mtx.Lock()
@@ -342,24 +376,28 @@ func (n *Node) due() {
 	if beat {
 		n.heartbeat()
 	}
+
 	n.mtx.Lock()
 	// A large cluster has new heartbeats at every tick, and publishing costs time for each member.
 	if n.unpublished && n.table.Len() <= maxSmallCluster || now.Sub(n.last.publish) >= time.Second {
 		n.publish()
 	}
 	n.checkProblems(now)
+
 	forget := now.Sub(n.last.forget) >= forgetInterval
 	if forget {
 		n.last.forget = now
 		n.unsaved = n.table.Expire(now) > 0 || n.unsaved
-		maps.DeleteFunc(n.peers, func(id, _ string) bool { // of processes that are no longer members
+		maps.DeleteFunc(n.peers, func(id, _ string) bool { // Drop the addresses of former members.
 			m, ok := n.Ring().Get(id)
 			return !ok || m.State == ring.Left
 		})
 	}
+
 	n.clearLoss()
 	save := n.urgent || n.unsaved && now.Sub(n.last.save) >= saveInterval || n.unsavedHeartbeats && now.Sub(n.last.save) >= beatSaveInterval
 	n.mtx.Unlock()
+
 	if forget {
 		n.forgetProven(now)
 	}
@@ -370,13 +408,15 @@ func (n *Node) due() {
 	}
 }
 
-// announce makes the own entry news. The caller holds the mutex.
+// announce increments the counter of this member's entry and gossips the entry, unless
+// announcements are suspended. The caller must hold n.mtx.
 func (n *Node) announce() {
 	n.last.beat = n.now()
 	n.writable.Store(n.notAnnounced == "" && n.member.State != ring.Joining)
 	if n.notAnnounced != "" || n.stopped {
 		return
 	}
+
 	n.member.Counter++
 	n.member.Unintroduced = n.ingests && !n.id.Served && n.member.State == ring.Joining
 	n.member.SavedCounter = n.savedCounter
@@ -386,7 +426,8 @@ func (n *Node) announce() {
 	n.merge(ring.MemberEntry(n.member))
 }
 
-// merge takes entries into the table and passes on what is news. The caller holds the mutex.
+// merge adds entries to the ring table and gossips the ones that are new. It publishes the ring
+// immediately if an entry affects placement. The caller must hold n.mtx.
 func (n *Node) merge(entries ...ring.Entry) {
 	for _, e := range entries {
 		old, known := n.table.Get(e.ID())
@@ -394,15 +435,18 @@ func (n *Node) merge(entries ...ring.Entry) {
 		if len(ring.Merge(n.table, now, e)) == 0 {
 			continue
 		}
+
 		n.broadcast(e, !known || movesPlacement(&old, &e))
 		if known {
 			n.noteReplaced(&old, &e)
 		}
+
 		// If the previous heartbeat of a running member arrived in time, this one was not delayed for long.
 		due := now.Add(-time.Duration(old.Member.Interval) * time.Millisecond)
 		if n.cfg.Clock != nil && e.ID() != n.instance.ID && n.nodes.live(&e.Member) && n.Ring().HeartbeatFresh(old.Member, due) {
 			n.cfg.Clock.Observe("member "+e.ID(), time.UnixMilli(e.Member.Heartbeat), now, false)
 		}
+
 		n.unsavedHeartbeats, n.unpublished = true, true
 		if !known || movesPlacement(&old, &e) {
 			n.unsaved = true
@@ -412,14 +456,16 @@ func (n *Node) merge(entries ...ring.Entry) {
 	}
 }
 
-// movesPlacement reports whether the news is more than a heartbeat.
+// movesPlacement reports whether e differs from old in a field that affects writes or queries,
+// rather than being only a heartbeat.
 func movesPlacement(old, e *ring.Entry) bool {
 	a, b := old.Member, e.Member
 	return (old.Forgotten == nil) != (e.Forgotten == nil) || a.State != b.State || a.Epoch != b.Epoch ||
 		a.Fresh != b.Fresh || a.Ordinal != b.Ordinal || a.Zone != b.Zone || a.Address != b.Address || a.LostBefore != b.LostBefore
 }
 
-// publish makes the table the ring that callers see. The caller holds the mutex.
+// publish builds a ring from the table and makes it visible through Ring. The caller must hold
+// n.mtx.
 func (n *Node) publish() {
 	n.unpublished, n.last.publish = false, n.now()
 	old := n.Ring()
@@ -432,7 +478,7 @@ func (n *Node) publish() {
 	n.metrics.observe(n, next, n.last.publish)
 }
 
-// size is how many members memberlist sees, this one included.
+// size returns the number of live memberlist nodes, including this one.
 func (n *Node) size() int {
 	list := n.list.Load()
 	if list == nil {

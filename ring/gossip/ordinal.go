@@ -11,15 +11,18 @@ import (
 )
 
 const (
-	// claimTimeout is how long a new instance without an ordinal waits for others before it takes itself for the
-	// first. Those that start at the same moment find one another in that time.
+	// claimTimeout is how long a new ingester without an ordinal waits for other members before it
+	// assumes that it is the first. Ingesters that start at the same time find each other within
+	// this period.
 	claimTimeout = 5 * time.Second
-	// claimSettles is how many intervals of gossip a claim is open to objections.
+	// claimWaitIntervals is the number of gossip intervals that an ingester waits for a competing
+	// claim to its ordinal.
 	claimSettles = 5
 )
 
-// OrdinalFromID is the ordinal of an ingester by its instance ID, the number behind the last dash: 3 of "ingester-zone-a-3". It is
-// ring.NoOrdinal for one that has to claim its own.
+// OrdinalFromID returns the number after the last dash of an instance ID, such as 3 for
+// "ingester-zone-a-3". It returns ring.NoOrdinal if the ID does not end in a valid ordinal. Such an
+// ingester must claim an ordinal.
 func OrdinalFromID(id string) int {
 	i := strings.LastIndexByte(id, '-')
 	if i < 0 {
@@ -32,7 +35,7 @@ func OrdinalFromID(id string) int {
 	return int(n)
 }
 
-// lowestFree is the ordinal to claim.
+// lowestFreeOrdinal returns the lowest ordinal of the zone that no ingester other than self owns.
 func lowestFree(r *ring.Ring, zone, self string) int {
 	for ordinal := 0; ; ordinal++ {
 		if owner, taken := r.OrdinalOwner(zone, ordinal); !taken || owner.ID == self {
@@ -41,11 +44,13 @@ func lowestFree(r *ring.Ring, zone, self string) int {
 	}
 }
 
-// claimOrdinal claims an ordinal for an ingester without one, or another one when its first claim was lost before it was used.
+// claimOrdinal claims an ordinal for an ingester whose instance ID does not provide one. If another
+// ingester wins the ordinal before this ingester has been ACTIVE, it claims the next free ordinal.
 func (n *Node) claimOrdinal(ctx context.Context) error {
 	if !n.claims {
 		return nil
 	}
+
 	deadline := n.now().Add(claimTimeout)
 	for n.Self().Ordinal < 0 && n.size() < 2 && n.awaitsOthers(ctx) && n.now().Before(deadline) {
 		if err := service.Wait(ctx, n.cfg.GossipInterval); err != nil {
@@ -67,8 +72,9 @@ func (n *Node) claimOrdinal(ctx context.Context) error {
 			n.publish()
 		}
 		n.mtx.Unlock()
+
 		if used || n.size() < 2 && !n.awaitsOthers(ctx) {
-			return nil // it is what it was, and a conflict is for Activate to tell of; or nobody is there to object
+			return nil // Either the ordinal is fixed and Activate reports any conflict, or no other member can compete.
 		}
 		if err := service.Wait(ctx, claimSettles*n.cfg.GossipInterval); err != nil {
 			return err

@@ -21,12 +21,13 @@ func TestOrdinalFromTheID(t *testing.T) {
 	}
 }
 
-// nameless gives hosts IDs without numbers, and no zones.
+// withoutOrdinal gives a host an instance ID without an ordinal, and no zone.
 func nameless(_ *Config, s *Instance) {
 	s.ID, s.Zone = map[byte]string{'a': "ann", 'b': "bob", 'c': "cat", 'd': "dan"}[s.ID[0]], ""
 }
 
-// TestOrdinalsAreClaimed: by those who start at the same moment, once for all.
+// TestOrdinalsAreClaimed checks that ingesters that start together claim distinct ordinals and keep
+// them across restarts.
 func TestOrdinalsAreClaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		names := []string{"a-x", "b-x", "c-x", "d-x"}
@@ -63,7 +64,8 @@ func TestOrdinalsAreClaimed(t *testing.T) {
 	})
 }
 
-// TestAloneIsReadyAtOnce: a seed whose join list names nobody else, and one whose others are down.
+// TestLoneMemberIsReadyPromptly covers a seed whose join list has no other member, and a seed whose
+// peers are down.
 func TestAloneIsReadyAtOnce(t *testing.T) {
 	for name, tc := range map[string]struct {
 		join []string
@@ -73,7 +75,8 @@ func TestAloneIsReadyAtOnce(t *testing.T) {
 		"nobody":             {nil, "ann", time.Second},
 		"itself":             {[]string{"127.0.0.1:1"}, "ann", time.Second},
 		"others, with an ID": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "a-0", time.Second},
-		// The first start ever waits a little, lest two that start together both take themselves for the first.
+		// The first start waits briefly, so that two ingesters that start together do not claim the
+		// same ordinal.
 		"others, without": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "ann", claimTimeout + 3*time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -90,7 +93,7 @@ func TestAloneIsReadyAtOnce(t *testing.T) {
 	}
 }
 
-// TestBothWereAlone when they claimed an ordinal.
+// TestClaimsMadeInIsolationAreResolved lets two partitioned ingesters claim the same ordinal.
 func TestBothWereAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-x", "b-x", "c-x")
@@ -106,7 +109,8 @@ func TestBothWereAlone(t *testing.T) {
 	})
 }
 
-// TestOrdinalConflict (rule 15): of two with one ordinal in their IDs the younger stays JOINING and says so.
+// TestOrdinalConflict checks that the newer of two ingesters with the same ordinal in their IDs
+// stays JOINING and reports the conflict.
 func TestOrdinalConflict(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "another-0")
@@ -130,7 +134,8 @@ func TestOrdinalConflict(t *testing.T) {
 	})
 }
 
-// TestOrdinalIsFreeAfterLeaving: who left with everything in the bucket has no older right when it comes back.
+// TestOrdinalIsFreeAfterLeaving checks that an ingester that left the ring has no priority for its
+// old ordinal when it returns.
 func TestOrdinalIsFreeAfterLeaving(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		names := []string{"a-x", "b-x", "c-x", "d-x"}
@@ -150,7 +155,8 @@ func TestOrdinalIsFreeAfterLeaving(t *testing.T) {
 	})
 }
 
-// TestOrdinalConflictIsSeenLate: both were ACTIVE before they saw one another.
+// TestOrdinalConflictIsSeenLate covers two ingesters with the same ordinal that became ACTIVE
+// before they saw each other.
 func TestOrdinalConflictIsSeenLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "another-0")

@@ -12,9 +12,9 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// RingPage is what /ring answers.
+// RingPage is the response of GET /ring.
 type RingPage struct {
-	// Self is the instance ID of the member that answers.
+	// Self is the instance ID of the member that served the request.
 	Self              string            `json:"self"`
 	Version           string            `json:"version"`
 	ReplicationFactor int               `json:"replication_factor"`
@@ -24,30 +24,34 @@ type RingPage struct {
 	Forgotten         []ForgottenMember `json:"forgotten"`
 }
 
-// RingMember is a member with what follows from the ring as a whole.
+// RingMember is a member's ring entry together with values derived from the whole ring.
 type RingMember struct {
 	ring.Member
 
-	// EffectiveZone is the zone that counts when none is configured.
+	// EffectiveZone is the configured zone or, if there is none, the virtual zone derived from the
+	// ordinal.
 	EffectiveZone string `json:"effective_zone,omitempty"`
 	Alive         bool   `json:"alive"`
-	// HeartbeatAge is the time since it was last heard of, in seconds.
+	// HeartbeatAge is the time in seconds since the member's last heartbeat arrived.
 	HeartbeatAge float64 `json:"heartbeat_age_seconds"`
-	// Share of all series that it has a copy of, 0 to 1.
+	// Share is the fraction of all series, from 0 to 1, that the member stores.
 	Share float64 `json:"share"`
-	// ClockSkew is how far its clock is ahead of that of who answers, in seconds; 0 when it is close.
+	// ClockSkew is how many seconds the member's clock is ahead of this process's clock. It is 0 if
+	// the skew is within tolerance.
 	ClockSkew float64 `json:"clock_skew_seconds"`
-	// NotForgotten says why a member that does not answer is kept.
+	// NotForgotten lists the reasons why an unreachable ingester cannot be removed from the ring
+	// automatically.
 	NotForgotten []string `json:"not_forgotten,omitempty"`
 }
 
-// ForgottenMember is a member that is forgotten.
+// ForgottenMember is the tombstone of a member that was removed from the ring, with the member's
+// ID.
 type ForgottenMember struct {
 	ID string `json:"id"`
 	ring.Tombstone
 }
 
-// RingPage describes the cluster as this member sees it.
+// RingPage returns the ring as this member sees it.
 func (n *Node) RingPage() RingPage {
 	now, r := n.now(), n.Ring()
 	page := RingPage{
@@ -74,23 +78,23 @@ func (n *Node) RingPage() RingPage {
 	return page
 }
 
-// ServeRing answers GET /ring with a RingPage as JSON.
+// ServeRing handles GET /ring and responds with a RingPage as JSON.
 func (n *Node) ServeRing(w http.ResponseWriter, _ *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, n.RingPage())
 }
 
-// MemberlistPage is what /memberlist answers: the layer below the ring.
+// MemberlistPage is the response of GET /memberlist. It describes the gossip layer below the ring.
 type MemberlistPage struct {
 	Name         string             `json:"name"`
 	Address      string             `json:"address"`
 	ClusterLabel string             `json:"cluster_label"`
 	Join         []string           `json:"join"`
 	Members      []MemberlistMember `json:"members"`
-	// Missing are addresses at which members ought to be, and are not seen.
+	// Missing lists the last known addresses of ring members that gossip currently does not reach.
 	Missing []MemberlistMember `json:"missing"`
 }
 
-// MemberlistMember is one life of an instance.
+// MemberlistMember is a memberlist node, which represents one run of an instance.
 type MemberlistMember struct {
 	Name     string `json:"name"`
 	Instance string `json:"instance"`
@@ -98,7 +102,7 @@ type MemberlistMember struct {
 	Self     bool   `json:"self"`
 }
 
-// MemberlistPage describes the gossip as this member sees it.
+// MemberlistPage returns the state of gossip as this member sees it.
 func (n *Node) MemberlistPage() MemberlistPage {
 	page := MemberlistPage{
 		Name: n.name, ClusterLabel: n.cfg.ClusterLabel, Join: append([]string{}, n.cfg.Join...), Members: []MemberlistMember{},
@@ -107,6 +111,7 @@ func (n *Node) MemberlistPage() MemberlistPage {
 	if n.list.Load() == nil {
 		return page
 	}
+
 	page.Address = n.address
 	seen := map[string]bool{}
 	for _, node := range n.nodes.all() {
@@ -116,6 +121,7 @@ func (n *Node) MemberlistPage() MemberlistPage {
 		})
 	}
 	slices.SortFunc(page.Members, func(a, b MemberlistMember) int { return cmp.Compare(a.Name, b.Name) })
+
 	n.mtx.Lock()
 	for _, id := range slices.Sorted(maps.Keys(n.peers)) {
 		if at := n.peers[id]; !seen[at] {
@@ -126,13 +132,14 @@ func (n *Node) MemberlistPage() MemberlistPage {
 	return page
 }
 
-// ServeMemberlist answers GET /memberlist with a MemberlistPage as JSON.
+// ServeMemberlist handles GET /memberlist and responds with a MemberlistPage as JSON.
 func (n *Node) ServeMemberlist(w http.ResponseWriter, _ *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, n.MemberlistPage())
 }
 
-// ServeForget answers POST /ring/forget?instance=ID, with data-loss=accept when there is no proof that the member's
-// samples are in the bucket.
+// ServeForget handles POST /ring/forget?instance=ID, which removes a dead member from the ring. The
+// parameter data-loss=accept is required unless the member's samples are proven to be in the
+// bucket.
 func (n *Node) ServeForget(w http.ResponseWriter, r *http.Request) {
 	id, loss := r.FormValue("instance"), r.FormValue("data-loss")
 	var err error

@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// get returns what a handler answers.
+// get calls a handler and returns the recorded response.
 func get(t *testing.T, handler http.HandlerFunc, method, target string) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -23,7 +23,8 @@ func get(t *testing.T, handler http.HandlerFunc, method, target string) *httptes
 	return w
 }
 
-// TestForgetting (rule 19): without an operator's word only what is proven, with it what is dead.
+// TestForgetting checks that a dead member is forgotten automatically only with proof, and
+// otherwise only if an operator accepts the loss.
 func TestForgetting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "a-1")
@@ -38,7 +39,7 @@ func TestForgetting(t *testing.T) {
 		require.Equal(t, http.StatusNotFound, forget("instance=a-7&data-loss=accept").Code)
 		require.Equal(t, http.StatusUnprocessableEntity, forget("instance=a-1&data-loss=accept").Code, "it is alive")
 
-		w.pass(10 * time.Second) // a heartbeat of a time when all were there
+		w.pass(10 * time.Second) // Send a heartbeat that is later than the registration of all members.
 		w.at("a-1").kill()
 		w.at("a-0").kill()
 		w.eventually("two are dead", func() bool { return w.agree(2) })

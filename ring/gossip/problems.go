@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// The kinds of problems that a person has to solve.
+// Kinds of problems that need operator action. They are the values of the kind label of
+// duramen_ring_problem.
 const (
 	problemIdentity          = "identity"
 	problemInactive          = "inactive"
@@ -24,19 +25,23 @@ const (
 )
 
 const (
-	// zonesGracePeriod is how long the zones of a cluster may be too few before that is said: it starts one zone at a time.
+	// zonesGracePeriod is how long a zone problem must last before it is logged, because a cluster
+	// starts one zone at a time.
 	zonesGracePeriod = 30 * time.Second
-	// problemLogInterval is how often a problem is logged at most whose text changes, as with each answer of a bucket.
+	// problemLogInterval is the minimum time between log messages for a problem whose text keeps
+	// changing, for example because it includes a request ID from the bucket.
 	problemLogInterval = time.Minute
 )
 
-// problem is what is wrong, what was logged of it, and when it may be logged next.
+// problem holds the current description of a problem, the last logged description, and the earliest
+// time of the next log message.
 type problem struct {
 	text, logged string
 	due          time.Time
 }
 
-// setProblem notes what is wrong, "" that it is right again, and logs it once it has lasted. The caller holds the mutex.
+// setProblem records a problem of the given kind, or clears it if text is "". It logs a new problem
+// once it has lasted for logDelay. The caller must hold n.mtx.
 func (n *Node) setProblem(kind, text string, lasted time.Duration) {
 	p, known := n.problems[kind]
 	if text == "" {
@@ -44,6 +49,7 @@ func (n *Node) setProblem(kind, text string, lasted time.Duration) {
 		n.metrics.problems.WithLabelValues(kind).Set(0)
 		return
 	}
+
 	now := n.now()
 	if !known {
 		p.due = now.Add(lasted)
@@ -57,7 +63,8 @@ func (n *Node) setProblem(kind, text string, lasted time.Duration) {
 	n.metrics.problems.WithLabelValues(kind).Set(1)
 }
 
-// Problems returns what a person has to look at, for pages.
+// Problems returns descriptions of the member's current problems that need operator action, for
+// status pages.
 func (n *Node) Problems() []string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -70,17 +77,19 @@ func (n *Node) Problems() []string {
 	return texts
 }
 
-// checkProblems looks for what only the whole ring shows. The caller holds the mutex.
+// checkProblems updates the problems that depend on the whole ring. The caller must hold n.mtx.
 func (n *Node) checkProblems(now time.Time) {
 	n.setProblem(problemReplicationFactor, n.replicationFactorProblem(now), 0)
 	n.setProblem(problemZones, zonesProblem(n.Ring()), zonesGracePeriod)
-	if n.member.State != ring.Joining && n.conflicting == nil { // else Activate looks after the ordinal, or resolveConflict does
+	// Otherwise Activate or resolveConflict handles the blocker.
+	if n.member.State != ring.Joining && n.conflicting == nil {
 		n.setProblem(problemInactive, n.obstacle(), 0)
 	}
 }
 
-// replicationFactorProblem says when a living member counts copies otherwise than this one: then a write that one of them
-// calls safe is not, and a query of the other leaves out zones that it needs. The caller holds the mutex.
+// replicationFactorProblem describes a live member whose replication factor differs from this
+// member's, or returns "". With different factors, a query could skip the only zones that stored an
+// acknowledged write. The caller must hold n.mtx.
 func (n *Node) replicationFactorProblem(now time.Time) string {
 	r := n.Ring()
 	for _, e := range r.Entries() {
@@ -95,8 +104,9 @@ func (n *Node) replicationFactorProblem(now time.Time) string {
 	return ""
 }
 
-// zonesProblem says when the configured zones cannot carry the copies: with two zones and three copies each loss of a zone
-// stops writes, and some with a zone and some without is a mistake.
+// zonesProblem describes a zone configuration that does not suit the replication factor, or returns
+// "". With two zones and three replicas, for example, the failure of either zone stops writes. It
+// also reports a ring in which only some ingesters have a zone, or that has no ingesters.
 func zonesProblem(r *ring.Ring) string {
 	zones, without := map[string]bool{}, ""
 	for _, m := range r.Ingesters() {
@@ -121,9 +131,10 @@ func zonesProblem(r *ring.Ring) string {
 	}
 }
 
-// Forget ends a member that does not come back, for all members of the cluster. Without acceptLoss it does so only with
-// the proof that everything acknowledged that the member held is in the bucket; the error says what is missing of it.
-// A member that is alive is never forgotten. One that comes back later is a member again.
+// Forget removes a dead member from the ring by gossiping a tombstone. Unless acceptLoss is true,
+// it requires proof that all acknowledged samples of the member are in the bucket, and the error
+// explains why the proof fails. A live member is never forgotten. A forgotten member that returns
+// later joins the ring again.
 func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	now := n.now()
 	n.mtx.Lock()
@@ -139,13 +150,14 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	case id == n.instance.ID || r.Alive(m, now):
 		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first", id)
 	}
+
 	tombstone, reasons := r.Forget(id, now)
 	if len(reasons) > 0 && !acceptLoss {
 		return errkind.New(errkind.Unprocessable, "member %q may hold samples that are nowhere else: %s. With "+
 			"data-loss=accept it is forgotten all the same", id, strings.Join(reasons, "; "))
 	}
 	if tombstone.LossAccepted = len(reasons) > 0; tombstone.LossAccepted {
-		tombstone.Counter = 0 // whatever others have heard
+		tombstone.Counter = 0 // Cover the whole epoch, including announcements that this member has not received.
 	}
 	n.log.Warn("member forgotten by request", "member", id, "epoch", tombstone.Epoch, "loss_accepted",
 		tombstone.LossAccepted, "unproven", reasons)
@@ -153,8 +165,9 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	return nil
 }
 
-// forgetProven forgets the members whose samples are proven to be in the bucket. Every member may do it; all come to the same
-// tombstone.
+// forgetProven forgets the dead ingesters whose samples are proven to be in the bucket. It does
+// nothing while clock skew is detected. Every member runs it, and all produce equivalent
+// tombstones.
 func (n *Node) forgetProven(now time.Time) {
 	if n.cfg.Clock != nil && n.cfg.Clock.Check(now) != nil {
 		return
@@ -167,6 +180,7 @@ func (n *Node) forgetProven(now time.Time) {
 			r.Alive(e.Member, now) {
 			continue
 		}
+
 		tombstone, reasons := r.Forget(e.ID(), now)
 		if len(reasons) > 0 {
 			continue
@@ -177,17 +191,19 @@ func (n *Node) forgetProven(now time.Time) {
 	}
 }
 
-// Clock is what is needed of wallclock.Clock.
+// Clock is the subset of wallclock.Clock that the node uses to detect clock skew.
 type Clock interface {
 	Check(now time.Time) error
 	Observe(name string, theirs, now time.Time, sample bool)
 }
 
-// maxSkew is how far a member's clock may be from this one's before it is flagged. A heartbeat can be underway for half a minute.
+// maxSkew is the clock difference above which a member is reported as skewed. It allows for a
+// heartbeat that takes 30 seconds to arrive.
 const maxSkew = time.Minute
 
-// skew is how far a member's clock is ahead of this one, behind when negative; 0 when it is close. That of a process which is
-// away is not known: its last heartbeat may have come late, by way of others.
+// skew returns how far the clock of m is ahead of the local clock, or a negative duration if it is
+// behind. It returns 0 if the difference is within tolerance. It also returns 0 for an unreachable
+// member, whose last heartbeat may have been relayed late.
 func (n *Node) skew(m *ring.Member) time.Duration {
 	ahead := time.Duration(m.Heartbeat-m.Seen) * time.Millisecond
 	late := 3 * time.Duration(m.Interval) * time.Millisecond // A full exchange can deliver a lost heartbeat this late.

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestAnotherReplicationFactor: who counts copies otherwise takes no part, whatever it does, and all say so.
+// TestReplicationFactorMismatch checks that a member with a different replication factor stays
+// JOINING, for any role, and that both sides report it.
 func TestAnotherReplicationFactor(t *testing.T) {
 	for _, role := range []ring.Role{ring.RoleIngester, ring.RoleDistributor} {
 		t.Run(string(role), func(t *testing.T) {
@@ -40,7 +41,8 @@ func TestAnotherReplicationFactor(t *testing.T) {
 	}
 }
 
-// TestReplicationFactorChanges: by a stop of all, after which nobody lives who counts otherwise.
+// TestReplicationFactorChanges checks that the replication factor can be changed while all members
+// are stopped.
 func TestReplicationFactorChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -56,7 +58,8 @@ func TestReplicationFactorChanges(t *testing.T) {
 	})
 }
 
-// TestAloneIsSaid: of a member that was told of others and sees none.
+// TestUnreachableJoinListIsReported checks the problem of a member that reaches none of its
+// configured peers.
 func TestAloneIsSaid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -69,7 +72,8 @@ func TestAloneIsSaid(t *testing.T) {
 	})
 }
 
-// TestAProblemThatIsNamedAnewIsLoggedSeldom: each answer of a bucket has an ID of its own, and it is asked several times a second.
+// TestChangingProblemTextIsRateLimited uses a bucket error that has a new request ID several times
+// per second.
 func TestAProblemThatIsNamedAnewIsLoggedSeldom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0")
@@ -89,7 +93,8 @@ func TestAProblemThatIsNamedAnewIsLoggedSeldom(t *testing.T) {
 	})
 }
 
-// TestPacketsDoNotGetThrough: memberlist goes on over TCP, and an operator has to hear of it.
+// TestBlockedUDPIsLogged checks that the operator is informed if UDP is blocked and memberlist
+// falls back to TCP.
 func TestPacketsDoNotGetThrough(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0")
@@ -100,7 +105,8 @@ func TestPacketsDoNotGetThrough(t *testing.T) {
 	})
 }
 
-// TestWhoIsMissingIsSorted: a problem is logged again when its text changes.
+// TestMissingAddressesAreSorted checks that the order is stable, because a problem is logged again
+// if its text changes.
 func TestWhoIsMissingIsSorted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newWorld(t, "a-0").at("a-0").start(func(c *Config, _ *Instance) {
@@ -112,7 +118,8 @@ func TestWhoIsMissingIsSorted(t *testing.T) {
 	})
 }
 
-// TestItselfIsNobodyElse: an address of the join list leads back to the member, as behind a NAT.
+// TestJoiningOwnAliasDoesNotCountAsJoined uses a join address that leads back to the member, as
+// behind a NAT.
 func TestItselfIsNobodyElse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newWorld(t, "a-0").at("a-0")

@@ -15,15 +15,17 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// runSeparator stands between instance ID and life in the names that memberlist knows: each life has its own, so that
-// an address that changed with a restart is no conflict, and the dead one is told from the living.
+// runSeparator separates the instance ID from the run ID in a memberlist node name. Each run has
+// its own name. A restart with a new address is therefore no conflict for memberlist, and a dead
+// process can be distinguished from its successor.
 const runSeparator = "#"
 
-// receiveOwnEntry handles an entry of this instance ID that came from another member, before it is merged. The caller holds the
-// mutex.
+// receiveOwnEntry inspects a received entry that has this member's instance ID, before the entry is
+// merged. The caller must hold n.mtx.
 //
-// Usually it is the own entry. Otherwise it is from an earlier run whose epoch was lost with its disk, or from another process
-// with the same ID. runTasks finds out which, because that takes a moment.
+// Usually the entry is an echo of this member's own announcement. It can also be a tombstone, come
+// from an earlier run whose epoch was lost with its disk, or come from another process with the
+// same ID. runTasks distinguishes the last two cases, because that requires network probes.
 func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	if n.member.ID == "" {
 		return
@@ -31,12 +33,13 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	if e.Forgotten == nil && n.detectRollback(&e.Member) {
 		return
 	}
+
 	n.learnProgress(&e.Member)
 	own := ring.MemberEntry(n.member)
 	beaten := ring.Newer(e, &own)
 	if e.Forgotten != nil {
 		if e.Epoch() == n.member.Epoch && !beaten {
-			return // by somebody who had not heard of this member for a while
+			return // The tombstone is based on an outdated announcement of this member.
 		}
 		floor, cleared := n.member.Floor, n.id.ClearedEpoch
 		n.learnFromOwnEntry(e)
@@ -52,28 +55,30 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 		}
 		return
 	}
+
 	held := e.Member.StorageID != n.member.StorageID && e.Epoch() > max(n.id.LostEpoch, n.id.ClearedEpoch)
 	if !beaten && !held {
 		return
 	}
 	if f := n.conflicting; f != nil && (f.Epoch > e.Epoch() || f.Epoch == e.Epoch() && f.Counter >= e.Member.Counter) {
-		return // it is being looked at
+		return // An entry that is at least as new is already being resolved.
 	}
 	m := e.Member
 	n.conflicting = &m
 	n.wake()
 }
 
-// learnProgress has the entry of a ruler say how far an earlier run has evaluated rules, until this one says it: whoever takes over its
-// groups meanwhile has to know. The caller holds the mutex.
+// learnProgress copies a ruler's evaluation progress from an earlier run until the current run
+// reports its own. A ruler that takes over the rule groups in the meantime needs it. The caller
+// must hold n.mtx.
 func (n *Node) learnProgress(earlier *ring.Member) {
 	if n.member.EvaluatedUpTo == 0 && n.member.Has(ring.RoleRuler) {
 		n.member.EvaluatedUpTo = earlier.EvaluatedUpTo
 	}
 }
 
-// learnFromOwnEntry takes over what an entry of this instance ID says of earlier runs that have ended. The caller holds the
-// mutex.
+// learnFromOwnEntry adopts the floor, progress and data loss recorded in e, an entry or tombstone
+// of an earlier run of this instance. The caller must hold n.mtx.
 func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	m := &e.Member
 	// Keep the old floor: this member may have returned with an empty disk, so older samples are only in the bucket.
@@ -82,10 +87,12 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	switch {
 	case e.Forgotten != nil:
 		n.member.Floor = max(n.member.Floor, e.Forgotten.Floor)
-		// It was forgotten because all that it had is in the bucket, or because an operator gave up the rest.
-		heardBefore := e.Epoch() <= n.id.ClearedEpoch // a loss that is noted now came later
+		// The member was forgotten because all of its samples are in the bucket, or because an
+		// operator accepted the loss.
+		heardBefore := e.Epoch() <= n.id.ClearedEpoch // If so, any recorded loss happened after the tombstone.
 		n.id.ClearedEpoch = max(n.id.ClearedEpoch, e.Epoch())
-		n.id.Served = n.member.State == ring.Active // else it comes as a new one, of whom readers have to hear first
+		// A member that is not ACTIVE must introduce itself again like a new member.
+		n.id.Served = n.member.State == ring.Active
 		if !heardBefore && n.id.LostEpoch <= n.id.ClearedEpoch {
 			n.id.LostBefore, n.id.LostTailOnly = 0, false
 		}
@@ -93,7 +100,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 		if m.Epoch <= n.knownEpoch {
 			return
 		}
-		n.knownEpoch = m.Epoch // the file of the identity was lost, or set back
+		n.knownEpoch = m.Epoch // The identity file was lost or rolled back.
 		n.id.addLoss(m.LostBefore, m.LostTailOnly)
 		n.id.Activated = n.id.Activated || !m.Fresh
 		if m.Registered > 0 {
@@ -102,33 +109,40 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	case m.Epoch > max(n.id.ClearedEpoch, n.id.LostEpoch):
 		n.id.LostEpoch = max(n.id.LostEpoch, m.Epoch)
 		n.id.addLoss(m.LostBefore, m.LostTailOnly)
-		if m.Has(ring.RoleIngester) && m.HoldsData() { // it may have taken samples since it said how far it had shipped
+		// The other disk may have accepted samples after its last announced upload progress.
+		if m.Has(ring.RoleIngester) && m.HoldsData() {
 			n.addLossUntilNow("another disk was used under this instance ID, and may have samples that are not in the bucket", "other", m.StorageID)
 		}
 	}
 }
 
-// addLossUntilNow records that this disk may lack samples accepted under this ID until now, including those ahead of the clock.
-// The caller holds the mutex and announces it.
+// addLossUntilNow records that this disk may be missing any sample accepted under this instance ID
+// so far, including samples with future timestamps. The caller must hold n.mtx and announce the
+// change.
 func (n *Node) addLossUntilNow(why string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
 	n.log.Error("this disk may lack samples; queries rely on the other zones until these have shipped them", append(args, "why", why,
 		"storage", n.member.StorageID, "before", time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
-// maxRollbacks bounds how often that is noted in one life. Two living processes with copies of one disk would go on for ever;
-// resolveConflict decides between them.
+// maxRollbacks limits the number of disk rollbacks recorded in one run. Without a limit, two live
+// processes with copies of the same disk would raise their epochs forever. resolveConflict decides
+// between such processes.
 const maxRollbacks = 3
 
-// detectRollback records and announces that this disk was restored from a snapshot: another run of this storage announced an
-// epoch that the disk does not know, or a newer state within the last epoch that it knows. Readers that notice earlier, by the
-// digest, tell this member. The caller holds the mutex.
+// detectRollback reports whether entry m shows that this disk was restored from a snapshot. If so,
+// it records and announces the data loss. The caller must hold n.mtx.
+//
+// The disk was rolled back if another run with the same storage ID announced an epoch that the disk
+// does not know, or a saved counter higher than the disk has for its last epoch. A querier that
+// notices the rollback first, through the ring digest, sends the entry to this member.
 func (n *Node) detectRollback(m *ring.Member) bool {
 	within := m.RunID == n.previous.RunID && m.Epoch == n.previous.Epoch && m.SavedCounter > n.previous.Counter
 	if m.StorageID != n.member.StorageID || m.RunID == n.member.RunID || m.Fresh || n.knownEpoch == 0 || n.rollbacks == maxRollbacks ||
 		m.Epoch <= n.knownEpoch && !within {
 		return false
 	}
+
 	n.rollbacks++
 	n.knownEpoch, n.previous.Counter = max(n.knownEpoch, m.Epoch), m.SavedCounter
 	n.id.addLoss(m.LostBefore, m.LostTailOnly)
@@ -137,7 +151,7 @@ func (n *Node) detectRollback(m *ring.Member) bool {
 	return true
 }
 
-// wake makes runTasks look for work.
+// wake triggers an iteration of runTasks.
 func (n *Node) wake() {
 	select {
 	case n.taskReady <- struct{}{}:
@@ -145,10 +159,12 @@ func (n *Node) wake() {
 	}
 }
 
-// duplicateCheckInterval is how often a rival is asked whether it is still there.
+// duplicateCheckInterval is how often the node checks whether another process with the same
+// instance ID is still alive.
 const duplicateCheckInterval = 5 * time.Second
 
-// runTasks does what takes a conversation with other members, until ctx ends.
+// runTasks performs the background work that needs network requests to other members, until ctx
+// ends.
 func (n *Node) runTasks(ctx context.Context) {
 	ticker := time.NewTicker(duplicateCheckInterval)
 	defer ticker.Stop()
@@ -164,8 +180,10 @@ func (n *Node) runTasks(ctx context.Context) {
 	}
 }
 
-// resolveConflict decides about a foreign entry of this instance ID. It belongs to another process, which keeps the ID if its
-// storage registered first, or to an earlier run, which is over.
+// resolveConflict handles a received entry that has this instance ID but was not written by this
+// run. If the entry belongs to another live process, the process whose data directory registered
+// first keeps the ID. The other process stops announcing itself. If the entry is from a finished
+// run, this member supersedes it with a higher epoch.
 func (n *Node) resolveConflict() {
 	n.mtx.Lock()
 	conflicting := n.conflicting
@@ -176,25 +194,27 @@ func (n *Node) resolveConflict() {
 			n.mtx.Lock()
 			defer n.mtx.Unlock()
 			if n.conflicting == nil {
-				n.setProblem(problemIdentity, "", 0) // the younger one is gone
+				n.setProblem(problemIdentity, "", 0) // The duplicate process is gone.
 			}
 		}
 		return
 	}
+
 	duplicate := n.findDuplicate()
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	if n.conflicting != conflicting {
-		n.wake() // there is news meanwhile
+		n.wake() // A newer conflicting entry has arrived.
 		return
 	}
 	if duplicate != "" && keepsInstanceID(conflicting, &n.member) {
 		n.notAnnounced = fmt.Sprintf("another process at %s has the instance ID %q and is older, so that this one keeps silent: "+
 			"give one of them another -ring.instance-id", duplicate, n.instance.ID)
 		n.setProblem(problemIdentity, n.notAnnounced, 0)
-		n.announce() // to nobody; but no samples are taken any more
+		n.announce() // This sends nothing, but stops accepting writes.
 		return
 	}
+
 	n.conflicting = nil
 	fault := ""
 	if duplicate != "" {
@@ -206,16 +226,19 @@ func (n *Node) resolveConflict() {
 	n.raiseEpoch(conflicting.Epoch)
 }
 
-// keepsInstanceID reports which of two processes with one ID keeps it.
+// keepsInstanceID reports whether a has priority over b if both use the same instance ID. The
+// earlier registration wins.
 func keepsInstanceID(a, b *ring.Member) bool {
 	return cmp.Or(cmp.Compare(a.Registered, b.Registered), cmp.Compare(a.StorageID, b.StorageID),
 		cmp.Compare(a.Address, b.Address)) < 0
 }
 
-// pings is how often a rival is asked before its silence counts; one packet may be lost.
+// pings is the number of probes sent to a process with the same instance ID before it is considered
+// dead. A single packet may be lost.
 const pings = 3
 
-// findDuplicate returns the address of another living process with this instance ID, or "".
+// findDuplicate returns the address of another live process with this instance ID, or "" if none
+// responds.
 func (n *Node) findDuplicate() string {
 	for _, node := range n.otherLives() {
 		for range pings {
@@ -227,15 +250,16 @@ func (n *Node) findDuplicate() string {
 	return ""
 }
 
-// otherLives are the processes with this instance ID, besides this one, that gossip takes for alive. One at this process' own
-// address is over: a late answer to it must not be taken for a sign of life.
+// otherRuns returns the other memberlist nodes with this instance ID that gossip considers alive.
+// It excludes nodes at this process's own address. Such a run has ended, and a late probe response
+// must not be mistaken for a sign that it is alive.
 func (n *Node) otherLives() []memberlist.Node {
 	return slices.DeleteFunc(n.nodes.all(), func(node memberlist.Node) bool {
 		return node.Name == n.name || node.Address() == n.address || instanceOf(node.Name) != n.instance.ID
 	})
 }
 
-// instanceOf is the instance ID in a name of memberlist.
+// instanceOf returns the instance ID part of a memberlist node name.
 func instanceOf(name string) string {
 	if i := strings.LastIndex(name, runSeparator); i >= 0 {
 		return name[:i]
@@ -243,8 +267,9 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced keeps the entry of a storage that another one of the same instance has replaced, when the new one does not
-// know of it: only then can it say what was lost. The caller holds the mutex.
+// noteReplaced detects that an ingester announces a new disk without reporting data loss. It queues
+// the old disk's entry for sendReplaced, because the ingester needs that entry to learn of the
+// loss. The caller must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
 	if old.Forgotten == nil && e.Forgotten == nil && e.ID() != n.instance.ID && a.StorageID != b.StorageID &&
@@ -254,8 +279,8 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	}
 }
 
-// sendReplaced sends the entries of replaced storages to the instances, over TCP, because nobody else may have them any more.
-// Those that do not arrive are sent again.
+// sendReplaced sends the queued entries of replaced disks to their ingesters. It uses TCP and
+// retries failed deliveries, because no other member may still have these entries.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
 	waiting := n.replaced
@@ -277,8 +302,9 @@ func (n *Node) sendReplaced() {
 	}
 }
 
-// clearLoss removes LostBefore once the other zones have shipped what the lost disk held. It becomes the floor: below it the
-// bucket is read, and neither this member nor the other zones. The caller holds the mutex.
+// clearLoss resets LostBefore once the other zones have uploaded the lost time range. The old value
+// becomes the member's floor, so queries read earlier samples from the bucket instead of from
+// ingesters. The caller must hold n.mtx.
 func (n *Node) clearLoss() {
 	if n.member.LostBefore == 0 || !n.Ring().LossCleared(n.member) {
 		return
@@ -292,10 +318,13 @@ func (n *Node) clearLoss() {
 	n.announce()
 }
 
-// ReportLoss announces that samples below a time, in milliseconds, were accepted here and may be gone from this disk, as
-// after damage of a write log. It is kept over restarts, and taken back when the other zones have brought those samples
-// to the bucket. An earlier time than the one that is announced changes nothing, unless that
-// was about a moment only. A loss at or below the floor is ignored, because it was settled before.
+// ReportLoss announces that accepted samples with timestamps below before, in Unix milliseconds,
+// may be missing from this disk, for example after WAL corruption. The loss persists across
+// restarts and is cleared when the other zones have uploaded the time range.
+//
+// ReportLoss ignores a time that the announced loss already covers, unless that loss is limited to
+// the unsynced WAL tail. It also ignores a time at or below the floor, because such a loss was
+// cleared before.
 func (n *Node) ReportLoss(before int64) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

@@ -21,7 +21,7 @@ func three(w *world) {
 	w.eventually("three", func() bool { return w.agree(3) })
 }
 
-// TestEpochIsNeverUsedTwice: over kills, over a disk that was set back, and over one whose file is damaged.
+// TestEpochIsNeverUsedTwice covers crashes, a disk rollback and corrupt state files.
 func TestEpochIsNeverUsedTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -37,7 +37,7 @@ func TestEpochIsNeverUsedTwice(t *testing.T) {
 			w.eventually("again", func() bool { return w.agree(3) })
 		}
 		h.kill()
-		h.restore(before) // as from a snapshot: it thinks that 2 is next
+		h.restore(before) // Restore a snapshot whose next epoch would be 2.
 		h.activate()
 		w.eventually("beyond all that was", func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 4 })
 		lost := h.Self().LostBefore
@@ -53,7 +53,8 @@ func TestEpochIsNeverUsedTwice(t *testing.T) {
 	})
 }
 
-// TestLostDiskIsSaid (rule 13), and forgotten once the other zones have shipped what was on it.
+// TestLostDiskIsAnnounced checks that a replaced disk is announced as data loss until the other
+// zones have uploaded the time range.
 func TestLostDiskIsSaid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -88,7 +89,7 @@ func TestLostDiskIsSaid(t *testing.T) {
 	})
 }
 
-// TestLostSamplesAreSaid: damage of a disk that stays counts as its loss.
+// TestReportedLossIsAnnounced checks that ReportLoss is handled like the loss of a disk.
 func TestLostSamplesAreSaid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -111,7 +112,8 @@ func TestLostSamplesAreSaid(t *testing.T) {
 	})
 }
 
-// TestARulerSaysHowFarItCame over a restart, and on an empty disk: whoever takes over its groups meanwhile begins there.
+// TestRulerProgressSurvivesRestart checks that a ruler keeps announcing its evaluation progress
+// after a restart, even with an empty disk.
 func TestARulerSaysHowFarItCame(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "rules")
@@ -134,7 +136,8 @@ func TestARulerSaysHowFarItCame(t *testing.T) {
 	})
 }
 
-// TestNothingIsLostWhenAllWasShipped: an earlier disk that had nothing of its own any more.
+// TestNothingIsLostWhenAllWasShipped checks that no loss is announced if the previous disk had
+// uploaded all of its samples.
 func TestNothingIsLostWhenAllWasShipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -160,7 +163,8 @@ func TestNothingIsLostWhenAllWasShipped(t *testing.T) {
 	})
 }
 
-// TestLostDiskAfterPowerOff: the disk is replaced while everything is down, and the first to be met never saw the old one.
+// TestLostDiskAfterPowerOff replaces a disk while all members are down. The ingester first joins a
+// member that never saw the old disk.
 func TestLostDiskAfterPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "b-1")
@@ -175,7 +179,8 @@ func TestLostDiskAfterPowerOff(t *testing.T) {
 		w.at("a-0").activate(meet)
 		w.eventually("two strangers", func() bool { return w.agree(2) })
 		require.Zero(t, w.at("a-0").Self().LostBefore, "nobody here knows better")
-		// The new entry is as new as the old one, and may replace it before its owner hears of that.
+		// The new entry has the same epoch as the old entry, and may supersede it before the
+		// ingester learns of the old disk.
 		w.at("a-0").Update(func(*ring.Member) {})
 		w.at("b-0").activate(meet)
 		w.eventually("who was lost is told", func() bool { return w.agree(3) && w.at("a-0").Self().LostBefore > 0 })
@@ -186,7 +191,8 @@ func TestLostDiskAfterPowerOff(t *testing.T) {
 	})
 }
 
-// TestALostDiskIsToldUntilItIsHeard: when the new one has replaced it everywhere, and cannot be reached.
+// TestReplacedDiskNotificationIsRetried covers an ingester that is unreachable when a peer notices
+// its replaced disk.
 func TestALostDiskIsToldUntilItIsHeard(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -207,7 +213,8 @@ func TestALostDiskIsToldUntilItIsHeard(t *testing.T) {
 	})
 }
 
-// TestTwoWithOneID: the one whose storage is older has it, and the other one keeps silent until that one is gone.
+// TestDuplicateInstanceID checks that the process with the older data directory keeps the ID. The
+// other process stays out of the ring until the first stops.
 func TestTwoWithOneID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "a-9")
@@ -233,7 +240,8 @@ func TestTwoWithOneID(t *testing.T) {
 	})
 }
 
-// TestTwinIsGone: nobody has to look at what is over.
+// TestDuplicateIDProblemIsCleared checks that the problem disappears once the duplicate process is
+// gone.
 func TestTwinIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "a-9")
@@ -241,7 +249,8 @@ func TestTwinIsGone(t *testing.T) {
 		a, twin := w.at("a-0"), w.at("a-9").start(func(_ *Config, s *Instance) { s.ID = "a-0" })
 		w.eventually("the twin is seen", func() bool { return len(a.otherLives()) > 0 })
 		a.mtx.Lock()
-		a.setProblem(problemIdentity, "another process is younger", 0) // it may have had no time to say more than its name
+		// The duplicate may not have announced its ring entry yet, so set the problem directly.
+		a.setProblem(problemIdentity, "another process is younger", 0)
 		a.mtx.Unlock()
 		twin.kill()
 		w.eventually("the twin is gone", func() bool { return len(a.Problems()) == 0 })
@@ -249,7 +258,8 @@ func TestTwinIsGone(t *testing.T) {
 	})
 }
 
-// TestAnEarlierLifeIsNoTwin, though the others take it for alive until it has not answered for a while.
+// TestPreviousRunIsNotDuplicate checks that a crashed run at the same address is ignored while
+// gossip still considers it alive.
 func TestAnEarlierLifeIsNoTwin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -263,7 +273,8 @@ func TestAnEarlierLifeIsNoTwin(t *testing.T) {
 	})
 }
 
-// TestForgottenComesBack: a tombstone ends an epoch and not an instance.
+// TestForgottenMemberRejoins checks that a tombstone ends only an epoch, so the instance can
+// rejoin.
 func TestForgottenComesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -277,7 +288,8 @@ func TestForgottenComesBack(t *testing.T) {
 		require.Equal(t, uint64(2), w.at("a-0").Self().Epoch)
 		require.Equal(t, ring.Active, w.at("a-0").Self().State)
 
-		// A member that was away sends the tombstone again after the machine has crashed: it says nothing of what was lost since.
+		// An old tombstone that arrives again after a machine crash must not clear the loss from
+		// that crash.
 		h := w.at("a-0")
 		h.mtx.Lock()
 		defer h.mtx.Unlock()
@@ -288,7 +300,7 @@ func TestForgottenComesBack(t *testing.T) {
 	})
 }
 
-// TestADiskIsSetBack to a snapshot that was taken within the life before: what came later is not there.
+// TestDiskRollbackIsDetected restores a snapshot that was taken during the previous run.
 func TestADiskIsSetBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -308,7 +320,8 @@ func TestADiskIsSetBack(t *testing.T) {
 	})
 }
 
-// TestAPowerCut: the last moment of a log was not on disk, unless the process had stopped in order.
+// TestPowerFailureIsDetected checks that a reboot is announced as a loss of the WAL tail, unless
+// the process had stopped cleanly.
 func TestAPowerCut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
@@ -335,7 +348,7 @@ func TestAPowerCut(t *testing.T) {
 		})
 		require.NotEqual(t, before, w.at("b-0").Digest())
 
-		// A log that turns out to be damaged is more than a moment, though what it lost is older.
+		// WAL corruption is more than a tail loss, even if its time range is older.
 		before = w.at("b-0").Digest()
 		require.NoError(t, h.ReportLoss(time.Now().UnixMilli()))
 		require.False(t, h.Self().LostTailOnly)
@@ -343,8 +356,9 @@ func TestAPowerCut(t *testing.T) {
 	})
 }
 
-// TestTheReplacedComesBack: a host is cut off, replaced under its name, and back. It has the older disk and keeps the name,
-// and lacks what its replacement took.
+// TestReplacedHostReturns partitions a host, replaces it under the same instance ID, and reconnects
+// it. The original host keeps the ID because its disk is older, and reports the replacement's
+// samples as lost.
 func TestTheReplacedComesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "c-9")
@@ -363,7 +377,8 @@ func TestTheReplacedComesBack(t *testing.T) {
 	})
 }
 
-// TestLongSilent checks that an ingester is contacted over gRPC long before it could be forgotten.
+// TestStaleIngesters checks that an ingester is contacted over gRPC long before it could be
+// forgotten.
 func TestLongSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")

@@ -11,11 +11,12 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// stories is how many are told; `make chaos` tells 200.
+// scenarioCount is the default number of random scenarios. `make chaos` runs 200.
 const stories = 8
 
-// TestStories: whatever happens to addresses, names, disks, clocks, gossip and zones, of one cluster or of two beside one
-// another, no answer lacks an acknowledged sample or has a foreign one without a word.
+// TestStories runs random fault scenarios on one cluster or on two adjacent clusters. The faults
+// affect addresses, instance IDs, disks, clocks, gossip and zones. No query may miss an
+// acknowledged sample without a warning, or return a sample of the other cluster.
 func TestStories(t *testing.T) {
 	for seed := range testseed.Each(t, stories, 3908879822) {
 		t.Run(fmt.Sprint("TEST_SEED=", seed), func(t *testing.T) {
@@ -25,7 +26,8 @@ func TestStories(t *testing.T) {
 	}
 }
 
-// tell runs a story to its end, at which everything is whole again but for disks.
+// runScenario injects random faults and then reverts them, except for lost data. Afterwards every
+// member must be able to serve queries, unless several zones have lost data.
 func tell(s *story) {
 	began := time.Now().UnixMilli()
 	defer func() {
@@ -78,7 +80,7 @@ func (s *story) note(format string, args ...any) {
 	s.steps = append(s.steps, time.Now().Format("04:05 ")+fmt.Sprintf(format, args...))
 }
 
-// goOn lets seconds pass in which members write and ask.
+// runTraffic writes and queries through random members for the given number of seconds.
 func (s *story) goOn(began int64, seconds int) {
 	for range seconds {
 		for range 2 {
@@ -97,7 +99,8 @@ func (s *story) goOn(began int64, seconds int) {
 			living := c.living()
 			for _, m := range living {
 				if m.at.Isolated() {
-					_ = s.exchange(m.at.Node, m.at.address, living[s.dice.IntN(len(living))].at.address) // who is away is tried again
+					// A failed exchange is retried in the next second.
+					_ = s.exchange(m.at.Node, m.at.address, living[s.dice.IntN(len(living))].at.address)
 				}
 			}
 			if len(living) > 0 {
@@ -107,7 +110,7 @@ func (s *story) goOn(began int64, seconds int) {
 	}
 }
 
-// pick returns a member that runs, or nil.
+// pick returns a random running member of c, or nil if there is none.
 func (s *story) pick(c *cluster) *member {
 	if living := c.living(); len(living) > 0 {
 		return living[s.rnd.IntN(len(living))]
@@ -115,7 +118,8 @@ func (s *story) pick(c *cluster) *member {
 	return nil
 }
 
-// events are what can happen to a cluster. Each returns how it ends, or nil.
+// events are the faults that a scenario can inject. Each returns a function that reverts it, or
+// nil.
 var events = []func(s *story, c *cluster) (undo func()){
 	restart, exchangeAddresses, moveAway, cutOff, grow, growUnheard, newDisk, setBack, firstDiskBack, replaced, powerCut, wrongClock,
 }
@@ -147,7 +151,7 @@ func exchangeAddresses(s *story, c *cluster) func() {
 	return nil
 }
 
-// moveAway starts a member elsewhere; its address is for whoever comes next.
+// moveAway restarts a member on another host and makes its old address the next one to be reused.
 func moveAway(s *story, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil || len(s.spare) == 0 {
@@ -160,7 +164,7 @@ func moveAway(s *story, c *cluster) func() {
 	return nil
 }
 
-// cutOff separates some hosts from the others: for gossip alone, for calls alone, or for both.
+// cutOff partitions some hosts from the rest for gossip, for RPCs, or for both.
 func cutOff(s *story, c *cluster) func() {
 	var hosts []*host
 	zone := []string{"a", "b", "c", ""}[s.rnd.IntN(4)] // "" is any
@@ -207,7 +211,8 @@ func grow(s *story, c *cluster) func() {
 	return nil
 }
 
-// growUnheard adds ingesters while gossip does not reach some hosts, which others can call.
+// growWithoutGossip adds ingesters while one host is cut off from gossip but still reachable by
+// RPC.
 func growUnheard(s *story, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil || len(s.spare) < 3 {
@@ -224,7 +229,8 @@ func growUnheard(s *story, c *cluster) func() {
 	}
 }
 
-// harm returns a member whose disk may be changed: what is lost in two zones is lost.
+// pickForDataLoss returns an ingester whose disk may lose data, or nil. It uses only one zone per
+// cluster, because a loss in two zones is unrecoverable.
 func (s *story) harm(c *cluster) *member {
 	m := s.pick(c)
 	if m == nil || m.zone == "" || len(c.harmed) > 0 && !c.harmed[m.zone] {
@@ -246,7 +252,7 @@ func newDisk(s *story, c *cluster) func() {
 	return nil
 }
 
-// detectRollback brings a disk back to what it was.
+// rollBackDisk takes a snapshot of an ingester's disk. The returned function restores it.
 func setBack(s *story, c *cluster) func() {
 	m := s.harm(c)
 	if m == nil {
@@ -254,7 +260,7 @@ func setBack(s *story, c *cluster) func() {
 	}
 	s.note("of the disk of %s of %s a copy is made", m.id, c.name)
 	h := m.at
-	stopped := s.rnd.IntN(2) == 0 // then the next life begins twice
+	stopped := s.rnd.IntN(2) == 0 // If stopped, the next epoch starts twice.
 	if stopped {
 		s.stop(m, true)
 	} else {
@@ -277,7 +283,8 @@ func setBack(s *story, c *cluster) func() {
 	}
 }
 
-// firstDiskBack gives a member a new disk for a time.
+// swapDiskTemporarily gives an ingester an empty disk. The returned function restores the original
+// disk.
 func firstDiskBack(s *story, c *cluster) func() {
 	m := s.harm(c)
 	if m == nil {
@@ -299,7 +306,8 @@ func firstDiskBack(s *story, c *cluster) func() {
 	}
 }
 
-// replaced cuts a host off, and another one takes its name with an empty disk until it is back.
+// replaceHost partitions a host and starts a replacement with the same instance ID and an empty
+// disk. The returned function reconnects the original.
 func replaced(s *story, c *cluster) func() {
 	if len(s.spare) == 0 {
 		return nil
@@ -327,7 +335,7 @@ func replaced(s *story, c *cluster) func() {
 	}
 }
 
-// powerCut stops a machine before the last second is on its disk.
+// powerCut reboots a machine and drops the samples of its last second.
 func powerCut(s *story, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil {

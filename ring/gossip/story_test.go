@@ -24,42 +24,42 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// story is one or two clusters in which things go wrong at random. Each member writes as a distributor, with the real
-// replicator, and asks as a querier, with the real fan-out; what an ingester stores is a set of numbered samples.
+// scenario simulates one or two clusters with random faults. Each member writes with the real
+// replicator and queries with the real fan-out. An ingester's storage is a set of numbered samples.
 type story struct {
 	*world
 
-	rnd      *rand.Rand // of what happens; writes and questions have dice of their own, as gossip has
+	rnd      *rand.Rand // selects the faults; traffic and gossip use separate generators
 	dice     *rand.Rand
 	clusters []*cluster
 	spare    []*host // hosts without a member
 	wake     []wake
 
-	mu        sync.Mutex       // calls that nobody waits for any more go on while the story does
-	rpc       map[string]int   // as world.side, for calls; guarded by mu
-	listeners map[string]*life // who answers calls, by address; guarded by mu
-	samples   int              // of all clusters
+	mu        sync.Mutex       // needed because abandoned RPCs keep running in the background
+	rpc       map[string]int   // like testNetwork.side, but for RPCs; guarded by mu
+	listeners map[string]*life // RPC servers by address; guarded by mu
+	samples   int              // total across all clusters
 	steps     []string
 }
 
-// wake is when a host that has just started gets its network.
+// networkStart is the time at which a newly started host gets network access.
 type wake struct {
 	host *host
 	at   time.Time
 }
 
-// cluster is a set of members and what is known of its samples.
+// cluster is a set of members and the record of the samples written to them.
 type cluster struct {
 	name    string
 	join    []string
 	members []*member
 	next    int           // ordinal of the next ingesters
-	acked   map[int]int64 // when each was acknowledged, in milliseconds
+	acked   map[int]int64 // acknowledgment time of each sample, in Unix milliseconds
 	sent    map[int]bool
-	harmed  map[string]bool // zones with a disk that lacks samples
+	harmed  map[string]bool // zones in which a disk has lost samples
 }
 
-// disk is what a member keeps: the files of its node, and its samples with the time at which each came.
+// disk holds a member's ring state files and its samples with their arrival times.
 type disk struct {
 	storage string
 	files   map[string][]byte
@@ -68,7 +68,7 @@ type disk struct {
 
 func (d disk) copied() disk { return disk{d.storage, maps.Clone(d.files), maps.Clone(d.samples)} }
 
-// life is a member while it runs.
+// process is one run of a member.
 type life struct {
 	*Node
 
@@ -78,7 +78,7 @@ type life struct {
 type member struct {
 	s        *story
 	c        *cluster
-	id, zone string // "" is the zone of a distributor that is a querier, too
+	id, zone string // zone is "" for a member that is a distributor and querier
 	disk     disk
 	boot     int
 	at       *host // nil while it is down
@@ -123,7 +123,7 @@ func (s *story) grow(c *cluster) {
 		m.disk = s.newDisk()
 		c.members = append(c.members, m)
 		h := s.takeSpare()
-		if c.next > 0 && s.rnd.IntN(3) == 0 { // as in a pod, its network comes after it
+		if c.next > 0 && s.rnd.IntN(3) == 0 { // As in a pod, the network may come up after the process.
 			s.part(7, h.name)
 			s.callsOf(h.address, 7)
 			s.wake = append(s.wake, wake{h, time.Now().Add(time.Duration(s.rnd.IntN(20)) * time.Second)})
@@ -148,7 +148,7 @@ func (s *story) start(m *member, h *host) {
 	h.restore(m.disk.files)
 	bucket := m.c.name
 	if m.zone == "" {
-		bucket = "" // it has none
+		bucket = "" // Only ingesters have a bucket.
 	}
 	h.start(of(bucket, s.joinList(m.c)...), func(_ *Config, self *Instance) {
 		self.ID, self.StorageID = m.id, m.disk.storage
@@ -173,11 +173,12 @@ func (s *story) start(m *member, h *host) {
 	m.cancel, m.active = cancel, make(chan struct{})
 	go func() {
 		defer close(m.active)
-		_ = h.Activate(ctx) // its end is the end of a life
+		_ = h.Activate(ctx) // Activate fails only if the member is stopped.
 	}()
 }
 
-// joinList is that of names which lead to members, and now and then also to where one was at first.
+// joinList returns the addresses of up to three running members. It sometimes adds the original
+// seed addresses, which may be stale.
 func (s *story) joinList(c *cluster) (join []string) {
 	for _, m := range c.living() {
 		if m.at != nil && len(join) < 3 {
@@ -190,7 +191,7 @@ func (s *story) joinList(c *cluster) (join []string) {
 	return join
 }
 
-// stop ends a member, and returns the host that it was on.
+// stop stops or kills a member and returns its host.
 func (s *story) stop(m *member, sudden bool) *host {
 	h := m.at
 	s.mu.Lock()
@@ -213,7 +214,7 @@ func (s *story) stop(m *member, sudden bool) *host {
 	return h
 }
 
-// living are the members that run.
+// running returns the members of the cluster that are running.
 func (c *cluster) living() (all []*member) {
 	for _, m := range c.members {
 		if m.at != nil {
@@ -223,7 +224,8 @@ func (c *cluster) living() (all []*member) {
 	return all
 }
 
-// call returns who answers calls at an address, nil when nobody does.
+// call returns the process that serves RPCs at address, or nil if none is reachable from the
+// address from.
 func (s *story) call(from, address string) *life {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -233,7 +235,7 @@ func (s *story) call(from, address string) *life {
 	return s.listeners[address]
 }
 
-// exchange is what processes do by a call.
+// exchange simulates the RPC with which two processes exchange their ring tables.
 func (s *story) exchange(n *Node, from, address string) error {
 	other := s.call(from, address)
 	if other == nil {
@@ -244,7 +246,7 @@ func (s *story) exchange(n *Node, from, address string) error {
 	return nil
 }
 
-// view implements fanout.Rings, replicate.Peers and fanout.Members for a life.
+// view implements fanout.Rings, replication.Peers and fanout.Members for one process.
 type view struct {
 	*Node
 
@@ -263,18 +265,19 @@ func (v view) Member(to ring.Member) fanout.Member { return call{from: v, to: to
 // Failing implements fanout.Members.
 func (view) Failing(ring.Member) bool { return false }
 
-// IngestionTenantShardSize implements replicate.Limits.
+// IngestionTenantShardSize implements replication.Limits.
 func (m *member) IngestionTenantShardSize(string) int { return 0 }
 
-// call is a way to an ingester.
+// call is a simulated RPC client for one ingester.
 type call struct {
-	fanout.Member // panics for what no story asks
+	fanout.Member // nil, so the methods that scenarios do not use panic
 
 	from view
 	to   ring.Member
 }
 
-// answerer is who answers, if it is who is meant.
+// target returns the process at the ingester's address if it is reachable and has the expected
+// identity.
 func (c call) answerer() (*life, error) {
 	other := c.from.s.call(c.from.address, c.to.Address)
 	if other == nil || other.Identity() != c.to.Identity() {
@@ -283,7 +286,7 @@ func (c call) answerer() (*life, error) {
 	return other, nil
 }
 
-// Send implements replicate.Peer.
+// Send implements replication.Peer.
 func (c call) Send(_ context.Context, _ string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	other, err := c.answerer()
 	if err == nil {
@@ -291,7 +294,8 @@ func (c call) Send(_ context.Context, _ string, b *ingesterapi.Batch, done func(
 	}
 	if err != nil {
 		if other := c.from.s.call(c.from.address, c.to.Address); other != nil && other.Identity() != c.to.Identity() {
-			_ = c.from.Exchange(context.Background(), c.to) // a stranger, by whom one learns that the ring is old
+			// A different ingester at the address indicates a stale ring.
+			_ = c.from.Exchange(context.Background(), c.to)
 		}
 		done(nil, err)
 		return
@@ -357,7 +361,8 @@ func (s *story) write() {
 	}
 }
 
-// ask has a member answer for all samples from a time on, and fails the test when the answer is wrong without a word.
+// query reads all samples since from through member m. It fails the test if a sample is missing
+// without a warning or belongs to another cluster.
 func (s *story) ask(m *member, from int64) error {
 	q, _, err := m.reads.ChunkQuerier(s.t.Context(), "t", ingesterapi.PinnedManifest{Cut: math.MinInt64}, from, math.MaxInt64)
 	if err != nil {

@@ -26,20 +26,22 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// world is a network in memory with some hosts, inside a synctest bubble: its time passes when all wait.
+// testNetwork is an in-memory network of hosts. It runs in a synctest bubble, where time advances
+// when all goroutines are blocked.
 type world struct {
 	t     *testing.T
 	rings ring.Config
 	mtx   sync.Mutex
-	// up are hosts that run; side tells hosts apart that do not hear one another.
+	// up marks the running hosts, and side assigns each host to a network partition. Both are keyed
+	// by address.
 	up   map[string]bool
 	side map[string]int
-	// noPackets says that only streams get through. It is set before the hosts start.
+	// noPackets drops all UDP packets. It must be set before the hosts start.
 	noPackets bool
 	host      map[string]*host // by address
 }
 
-// all calls fn for each node that runs and reports whether all answers are true.
+// all reports whether fn returns true for every running host.
 func (w *world) all(fn func(h *host) bool) bool {
 	for _, h := range w.host {
 		if h.Node != nil && !fn(h) {
@@ -49,7 +51,7 @@ func (w *world) all(fn func(h *host) bool) bool {
 	return true
 }
 
-// host is an address with a data directory, on which nodes live one after the other.
+// host is an address and a data directory on which successive nodes run.
 type host struct {
 	w         *world
 	name      string
@@ -58,16 +60,16 @@ type host struct {
 	transport *memberlist.MockTransport
 	dir       string
 	storage   string
-	clock     atomic.Int64  // nanoseconds ahead of the true time
+	clock     atomic.Int64  // nanoseconds by which the host's clock is ahead
 	drain     chan struct{} // closed to stop draining
 	drained   sync.WaitGroup
-	manifests sync.Map // the newest version that the node was told of, by tenant
+	manifests sync.Map // latest announced manifest version by tenant
 
 	*Node
 	log *logs
 }
 
-// newWorld makes the hosts that there will ever be: the network cannot grow.
+// newTestNetwork creates a network with the named hosts. Hosts cannot be added later.
 func newWorld(t *testing.T, names ...string) *world {
 	w := &world{
 		t: t, rings: ring.Config{ReplicationFactor: 3, HeartbeatTimeout: 30 * time.Second}, up: map[string]bool{},
@@ -88,7 +90,7 @@ func newWorld(t *testing.T, names ...string) *world {
 				h.kill()
 			}
 		}
-		w.pass(30 * time.Second) // what memberlist has begun, it ends by itself
+		w.pass(30 * time.Second) // Let memberlist's goroutines finish.
 		for _, h := range w.host {
 			h.open()
 		}
@@ -96,7 +98,7 @@ func newWorld(t *testing.T, names ...string) *world {
 	return w
 }
 
-// at returns a host by its name.
+// at returns the host with the given name.
 func (w *world) at(name string) *host {
 	for _, h := range w.host {
 		if h.name == name {
@@ -114,7 +116,7 @@ func (w *world) reach(from, to string) bool {
 	return w.up[from] && w.up[to] && w.side[from] == w.side[to]
 }
 
-// part separates hosts from all others.
+// partition moves the named hosts to the given side of the network. Side 0 is the default.
 func (w *world) part(side int, names ...string) {
 	w.mtx.Lock()
 	defer w.mtx.Unlock()
@@ -127,7 +129,8 @@ func (w *world) part(side int, names ...string) {
 	}
 }
 
-// shut makes the host silent: what is underway to it disappears instead of blocking its sender for ever.
+// disconnect takes the host off the network. Messages in flight to it are discarded, so that their
+// senders do not block forever.
 func (h *host) shut() {
 	h.w.mtx.Lock()
 	h.w.up[h.address] = false
@@ -146,7 +149,7 @@ func (h *host) shut() {
 	})
 }
 
-// open ends shut.
+// stopDraining stops the goroutine that disconnect started to discard messages.
 func (h *host) open() {
 	if h.drain == nil {
 		return
@@ -156,7 +159,7 @@ func (h *host) open() {
 	h.drain = nil
 }
 
-// config is one that finds the first three hosts.
+// config returns a configuration whose join list has the first three hosts.
 func (h *host) config() Config {
 	c := defaults()
 	c.Join = []string{"127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"}
@@ -172,7 +175,7 @@ func (h *host) self() Instance {
 	}
 }
 
-// start runs a node with the settings and waits for nobody.
+// start starts a node with the given options. It does not wait for the node to join.
 func (h *host) start(change ...func(c *Config, s *Instance)) *host {
 	h.w.t.Helper()
 	cfg, self := h.config(), h.self()
@@ -197,7 +200,7 @@ func (h *host) start(change ...func(c *Config, s *Instance)) *host {
 	return h
 }
 
-// activate is start and Activate.
+// activate starts a node and calls Activate.
 func (h *host) activate(change ...func(c *Config, s *Instance)) *host {
 	h.w.t.Helper()
 	h.start(change...)
@@ -205,12 +208,12 @@ func (h *host) activate(change ...func(c *Config, s *Instance)) *host {
 	return h
 }
 
-// kill ends the node as SIGKILL does, as far as others and the disk can tell.
+// kill stops the node with the same effect on peers and the disk as SIGKILL.
 func (h *host) kill() {
 	h.shut()
 	n := h.Node
 	n.mtx.Lock()
-	n.stopped = true // connections that stand must not tell of what comes after the disk is read
+	n.stopped = true // Open connections must not announce state that is newer than the saved disk.
 	n.mtx.Unlock()
 	disk := h.disk()
 	h.Node = nil
@@ -218,7 +221,8 @@ func (h *host) kill() {
 	h.restore(disk)
 }
 
-// disk is what is on the host's disk now; restore brings it back. nil is an empty one.
+// disk returns a snapshot of the host's ring state files, which restore can write back. A nil
+// snapshot is an empty disk.
 func (h *host) disk() map[string][]byte {
 	files := map[string][]byte{}
 	for _, name := range []string{identityName, tableName, heartbeatName} {
@@ -245,7 +249,7 @@ func (h *host) wipe() {
 	h.storage += "-new"
 }
 
-// stop ends the node in order.
+// stop shuts the node down cleanly.
 func (h *host) stop() {
 	h.w.t.Helper()
 	require.NoError(h.w.t, h.Service().Stop())
@@ -253,7 +257,7 @@ func (h *host) stop() {
 	h.shut()
 }
 
-// cable is a host's transport.
+// hostTransport is a memberlist transport that applies the partitions of the test network.
 type cable struct {
 	*memberlist.MockTransport
 
@@ -268,9 +272,9 @@ func (c *cable) WriteTo(b []byte, address string) (time.Time, error) {
 
 func (c *cable) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	if c.h.w.noPackets || !c.h.w.reach(c.h.address, a.Addr) {
-		return time.Now(), nil // as UDP does
+		return time.Now(), nil // Like UDP, drop the packet without an error.
 	}
-	// A network does not wait for who receives; two that sent to one another would wait for ever.
+	// Send asynchronously, because two hosts that send to each other would otherwise deadlock.
 	packet := bytes.Clone(b)
 	go c.MockTransport.WriteToAddress(packet, memberlist.Address{Addr: a.Addr})
 	return time.Now(), nil
@@ -290,7 +294,7 @@ func (c *cable) DialAddressTimeout(a memberlist.Address, timeout time.Duration) 
 	return c.MockTransport.DialAddressTimeout(memberlist.Address{Addr: a.Addr}, timeout)
 }
 
-// eventually lets time pass until the condition holds, for five minutes of the bubble's time.
+// eventually advances time until condition holds, and fails the test after five simulated minutes.
 func (w *world) eventually(what string, condition func() bool) {
 	w.t.Helper()
 	for deadline := time.Now().Add(5 * time.Minute); !condition(); {
@@ -301,7 +305,7 @@ func (w *world) eventually(what string, condition func() bool) {
 	}
 }
 
-// after runs fn and returns what tells that it has ended.
+// runAsync runs fn in a goroutine. The returned function returns true once, after fn has finished.
 func (w *world) after(fn func(context.Context) error) (done func() bool) {
 	end := make(chan error, 1)
 	go func() { end <- fn(w.t.Context()) }()
@@ -318,13 +322,13 @@ func (w *world) after(fn func(context.Context) error) (done func() bool) {
 	}
 }
 
-// pass lets time of the bubble pass.
+// advance advances simulated time by d and waits until all goroutines are blocked.
 func (w *world) pass(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// logs are the lines of one host.
+// logs is a slog.Handler that records the log lines of one host.
 type logs struct {
 	t    *testing.T
 	name string
