@@ -152,7 +152,7 @@ func (m *Membership) flushAll(ctx context.Context) error {
 		return m.lastErr
 	}
 	if err != nil {
-		m.log.Warn("samples not shipped, retrying", "err", err)
+		m.log.Warn("flush for shutdown failed, retrying", "err", err)
 	}
 	m.lastErr = err
 	return err
@@ -172,7 +172,7 @@ func (m *Membership) stopping(error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), leaveTimeout)
 	defer cancel()
 	if err := m.leave(ctx); err != nil {
-		m.log.Error("left the ring with unshipped samples; they stay on this disk, the next start ships them",
+		m.log.Error("leaving the ring failed, samples not yet uploaded stay on disk until the next start",
 			"err", err)
 		return err
 	}
@@ -200,7 +200,7 @@ func (m *Membership) leave(ctx context.Context) error {
 	floor := m.ingester.LeaveFloor()
 	for now := m.now().UnixMilli(); now < floor; now = m.now().UnixMilli() {
 		if err := service.Wait(ctx, time.Duration(floor-now)*time.Millisecond); err != nil {
-			return fmt.Errorf("leave the ring: samples up to %s are ahead of the clock: %w",
+			return fmt.Errorf("leave the ring: wait for samples with future timestamps up to %s: %w",
 				time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
 		}
 	}
@@ -213,7 +213,7 @@ func (m *Membership) leave(ctx context.Context) error {
 	m.member.Update(func(self *ring.Member) {
 		self.State, self.Floor, self.ShippedUpTo = ring.Left, floor, floor
 	})
-	m.log.Info("left the ring with everything in the bucket", "floor", time.UnixMilli(floor).UTC())
+	m.log.Info("left the ring after uploading all samples", "floor", time.UnixMilli(floor).UTC())
 	return nil
 }
 
@@ -251,14 +251,14 @@ func (m *Membership) LoadPrepared() error {
 		return nil
 	}
 	if err != nil && !errors.Is(err, fsutil.ErrDamaged) { // A corrupt file still marks a prepared shutdown.
-		return fmt.Errorf("read %s: %w; remove it to begin as an ACTIVE member", m.markerPath, err)
+		return fmt.Errorf("read shutdown marker %s: %w; remove the file to start as an ACTIVE member", m.markerPath, err)
 	}
 
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
 	m.prepared = max(1, n.SinceMs)
 	m.ingester.SetReadOnly(true)
-	m.log.Info("still prepared for shutdown: writes are refused", "since", n.SinceMs)
+	m.log.Info("shutdown was prepared before the restart, rejecting writes", "since", n.SinceMs)
 	return nil
 }
 
@@ -278,7 +278,7 @@ func (m *Membership) Prepare() error {
 	m.prepared = n.SinceMs
 	m.member.Update(func(self *ring.Member) { self.State = ring.ReadOnly })
 	m.ingester.SetReadOnly(true)
-	m.log.Info("prepared for shutdown: writes are refused, all samples are flushed and shipped")
+	m.log.Info("prepared for shutdown, rejecting writes and uploading all samples")
 
 	select {
 	case m.wake <- struct{}{}:
@@ -302,7 +302,7 @@ func (m *Membership) Cancel() error {
 	m.prepared, m.lastErr = 0, nil
 	m.ingester.SetReadOnly(false)
 	m.member.Update(func(self *ring.Member) { self.State = ring.Active })
-	m.log.Info("prepared shutdown cancelled")
+	m.log.Info("prepared shutdown canceled")
 	return nil
 }
 
@@ -310,7 +310,7 @@ func (m *Membership) Cancel() error {
 // m.mtx.
 func (m *Membership) checkActive() error {
 	if state := m.member.Self().State; state != ring.Active && state != ring.ReadOnly {
-		return errkind.New(errkind.Unavailable, "the member is %s", state)
+		return errkind.New(errkind.Unavailable, "ingester is %s, but must be ACTIVE or READ_ONLY", state)
 	}
 	return nil
 }

@@ -140,11 +140,11 @@ func (s *story) ask(method string) Status {
 func TestScaleDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)
-		s.ingester.err = errors.New("bucket is away")
+		s.ingester.err = errors.New("bucket unavailable")
 		life := s.Service()
 		require.NoError(t, life.Start(t.Context()))
 		synctest.Wait()
-		require.Zero(t, s.ingester.empties, "nobody asked for it")
+		require.Zero(t, s.ingester.empties, "the ingester must not flush before Prepare")
 		require.False(t, s.ask(http.MethodGet).Prepared)
 
 		status := s.ask(http.MethodPost)
@@ -154,13 +154,13 @@ func TestScaleDown(t *testing.T) {
 		synctest.Wait()
 		status = s.ask(http.MethodGet)
 		require.Equal(t, []string{"a", "b"}, status.UnshippedTenants)
-		require.Equal(t, "bucket is away", status.Error)
+		require.Equal(t, "bucket unavailable", status.Error)
 		require.False(t, status.Emptied)
 
 		s.ingester.set(func(f *fakeIngester) { f.err, f.pushes = nil, 1 })
 		time.Sleep(2 * tickInterval)
 		synctest.Wait()
-		require.False(t, s.ask(http.MethodGet).Emptied, "a push may bring something")
+		require.False(t, s.ask(http.MethodGet).Emptied, "a push in progress may add samples")
 		s.ingester.set(func(f *fakeIngester) { f.pushes = 0 })
 		status = s.ask(http.MethodGet)
 		require.True(t, status.Emptied)
@@ -176,7 +176,7 @@ func TestScaleDown(t *testing.T) {
 		require.Equal(t, 1, s.left)
 
 		s.start()
-		require.False(t, s.ask(http.MethodGet).Prepared, "the next start is a newcomer's")
+		require.False(t, s.ask(http.MethodGet).Prepared, "the next start must not be prepared for shutdown")
 	})
 }
 
@@ -185,17 +185,17 @@ func TestScaleDown(t *testing.T) {
 func TestLeaveNeedsTheBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStory(t)
-		s.ingester.err = errors.New("bucket is away")
+		s.ingester.err = errors.New("bucket unavailable")
 		life := s.Service()
 		require.NoError(t, life.Start(t.Context()))
 		s.ask(http.MethodPost)
-		require.ErrorContains(t, life.Stop(), "bucket is away")
+		require.ErrorContains(t, life.Stop(), "bucket unavailable")
 		require.Equal(t, ring.Leaving, s.member.Self().State)
 		require.Zero(t, s.left)
 
 		s.ingester.readOnly, s.ingester.err = false, nil
 		s.start()
-		require.True(t, s.ingester.readOnly, "from the first moment on")
+		require.True(t, s.ingester.readOnly, "the ingester must be read-only before the service starts")
 		life = s.Service()
 		require.NoError(t, life.Start(t.Context()))
 		require.Equal(t, ring.ReadOnly, s.member.Self().State)
@@ -259,6 +259,6 @@ func TestRefusals(t *testing.T) {
 		require.Contains(t, w.Body.String(), state.String())
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(s.dir, markerName), []byte("{"), 0o666))
-	require.NoError(t, s.LoadPrepared(), "that it is there says enough")
+	require.NoError(t, s.LoadPrepared(), "a corrupt marker must count as a prepared shutdown")
 	require.Equal(t, int64(1), s.prepared)
 }

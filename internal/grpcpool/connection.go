@@ -165,7 +165,7 @@ func (c *connection) note(state connectivity.State) {
 			c.setFailing(false, "")
 		}
 	case connectivity.TransientFailure:
-		c.setFailing(true, "it cannot be reached")
+		c.setFailing(true, "connection attempt failed")
 	case connectivity.Idle:
 		if c.failing.Load() {
 			c.client.Connect()
@@ -215,7 +215,7 @@ func (c *connection) abandon() {
 	}
 	c.abandoned = c.dials
 	c.pool.metrics.silences.Inc()
-	c.setFailing(true, "it is silent")
+	c.setFailing(true, "no data received within the silence timeout")
 	_ = c.transport.Close() // This fails all streams on the connection.
 }
 

@@ -37,14 +37,14 @@ type Config struct {
 // RegisterFlags registers the gRPC client flags and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.SilenceTimeout, "grpc-client.silence-timeout", 3*time.Second,
-		"How long a peer that owes an answer may send nothing, not even to a probe, before it counts as failing. Between 100ms and 1m.")
+		"Maximum time that a peer with a pending request may send no data, including responses to probes, before it is considered unreachable. Must be between 100ms and 1m.")
 	c.TLS.RegisterFlags("grpc-client.tls", f)
 }
 
 // Validate returns an error if a setting is invalid.
 func (c *Config) Validate() error {
 	if c.SilenceTimeout < 100*time.Millisecond || c.SilenceTimeout > time.Minute {
-		return fmt.Errorf("grpc_client.silence_timeout: %s is not between 100ms and 1m", duration.Text(c.SilenceTimeout))
+		return fmt.Errorf("grpc_client.silence_timeout: must be between 100ms and 1m, got %s", duration.Text(c.SilenceTimeout))
 	}
 	if err := c.TLS.Validate(); err != nil {
 		return fmt.Errorf("grpc_client.tls: %w", err)
@@ -54,10 +54,10 @@ func (c *Config) Validate() error {
 
 var (
 	// ErrClosed is returned after the pool has been closed because the process is shutting down.
-	ErrClosed = errors.New("the connections to other processes are closed")
+	ErrClosed = errors.New("gRPC connection pool is closed")
 	// ErrFailing is returned instead of making a call if the peer is known to be unreachable or
 	// unresponsive.
-	ErrFailing = errors.New("it could not be reached, or has fallen silent, and is not back yet")
+	ErrFailing = errors.New("peer is unreachable or unresponsive")
 )
 
 // Pool holds one gRPC connection per address and dials it on first use. It is safe for concurrent
@@ -263,24 +263,23 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		failing: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_grpcpool_failing",
-			Help: "Other processes that cannot be reached or are silent at the moment. Any means that calls to them fail at once.",
+			Help: "Number of peers that are currently unreachable or unresponsive. Calls to these peers fail immediately.",
 		}),
 		silences: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_silence_timeouts_total",
-			Help: "Times that another process owed an answer and sent no byte for the silence timeout. A rise means that " +
-				"processes hang, or that a network drops packets.",
+			Help: "Total number of times that a peer with a pending request sent no data within the silence timeout. An increase indicates a hung process or packet loss.",
 		}),
 		connects: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_connects_total",
-			Help: "Connections made to other processes. A rise beyond restarts means that connections break.",
+			Help: "Total number of TCP connections opened to peers. An increase without restarts indicates broken connections.",
 		}),
 		sent: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_sent_bytes_total",
-			Help: "Bytes sent over connections to other processes, all but TCP's own headers. A rise means more load.",
+			Help: "Total number of bytes sent on gRPC connections to peers, excluding TCP headers.",
 		}),
 		received: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_received_bytes_total",
-			Help: "Bytes received over connections to other processes, all but TCP's own headers. A rise means more load.",
+			Help: "Total number of bytes received on gRPC connections to peers, excluding TCP headers.",
 		}),
 	}
 }

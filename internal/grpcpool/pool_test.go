@@ -147,7 +147,7 @@ func TestAPeerThatIsAwayIsKnownWithoutACall(t *testing.T) {
 	p := newPool(t, Config{})
 	require.NoError(t, call(p, e.address))
 	e.stop()
-	eventually(t, "the first call to notice makes the peer fail", func() bool {
+	eventually(t, "a failed call marks the peer as failing", func() bool {
 		_ = call(p, e.address)
 		return p.Failing(e.address)
 	})
@@ -155,7 +155,7 @@ func TestAPeerThatIsAwayIsKnownWithoutACall(t *testing.T) {
 	require.ErrorIs(t, call(p, e.address), ErrFailing)
 	require.Equal(t, 1.0, testutil.ToFloat64(p.metrics.failing))
 	e.start()
-	eventually(t, "nobody has to call", func() bool { return !p.Failing(e.address) })
+	eventually(t, "the peer recovers without a call", func() bool { return !p.Failing(e.address) })
 	require.NoError(t, call(p, e.address))
 	require.Zero(t, testutil.ToFloat64(p.metrics.failing))
 }
@@ -175,16 +175,16 @@ func TestASilentPeerFailsAndItsCallsBreak(t *testing.T) {
 	cable.Silence()
 	c.Expect()
 	began := time.Now()
-	require.Error(t, exchange(stream), "it would wait for ever")
+	require.Error(t, exchange(stream), "the call must fail instead of blocking forever")
 	require.Less(t, time.Since(began), 5*p.cfg.SilenceTimeout)
 	require.GreaterOrEqual(t, time.Since(began), p.cfg.SilenceTimeout)
 	require.True(t, c.Failing())
 	c.Answered()
 	require.Equal(t, 1.0, testutil.ToFloat64(p.metrics.silences))
-	require.True(t, p.Failing(address), "as long as it is silent")
+	require.True(t, p.Failing(address), "the peer must stay failing while it is unresponsive")
 
 	cable.Resume()
-	eventually(t, "it answers again", func() bool { return !p.Failing(address) })
+	eventually(t, "the peer recovers", func() bool { return !p.Failing(address) })
 	require.NoError(t, call(p, address))
 }
 
@@ -222,7 +222,7 @@ func TestWhoOwesNothingMayBeSilent(t *testing.T) {
 	eventually(t, "time passes", func() bool { return time.Since(began) > 4*p.cfg.SilenceTimeout })
 	require.False(t, p.Failing(cable.Address()))
 	p.Reset(cable.Address())
-	eventually(t, "a peer that is said to be new is looked at", func() bool { return p.Failing(cable.Address()) })
+	eventually(t, "Reset probes the peer", func() bool { return p.Failing(cable.Address()) })
 }
 
 // TestWallClockChangeDoesNotAffectSilenceTimeout checks that the timeout uses the monotonic clock.
@@ -295,12 +295,12 @@ func TestTheNextHandshakeGoesByChangedFiles(t *testing.T) {
 
 func TestSettingsThatCannotBe(t *testing.T) {
 	for name, c := range map[string]Config{
-		"no silence":      {},
-		"much silence":    {SilenceTimeout: time.Hour},
-		"half a pair":     {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CertFile: "x"}},
-		"files without":   {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{CAFile: "x"}},
-		"a missing file":  {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "/does/not/exist"}},
-		"a file of words": {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "pool_test.go"}},
+		"zero timeout":            {},
+		"timeout too long":        {SilenceTimeout: time.Hour},
+		"certificate without key": {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CertFile: "x"}},
+		"files with TLS disabled": {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{CAFile: "x"}},
+		"a missing file":          {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "/does/not/exist"}},
+		"not a PEM file":          {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "pool_test.go"}},
 	} {
 		_, err := New(c, slog.New(slog.DiscardHandler), nil)
 		require.Error(t, err, name)

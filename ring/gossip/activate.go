@@ -44,7 +44,7 @@ func (n *Node) Activate(ctx context.Context) error {
 	}
 
 	if n.isFirst(ctx) {
-		n.log.Info("first member of the cluster: it is ACTIVE once it has met another one")
+		n.log.Info("first member of the cluster, waiting for another member before becoming ACTIVE")
 		close(n.later)
 		return nil
 	}
@@ -82,7 +82,7 @@ func (n *Node) activateLater(ctx context.Context) {
 		err = n.becomeActive(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
-		n.log.Error("member stays JOINING", "err", err)
+		n.log.Error("activation failed, member stays JOINING", "err", err)
 	}
 }
 
@@ -114,7 +114,7 @@ func (n *Node) reactivate(ctx context.Context) {
 			if err == nil || ctx.Err() != nil {
 				break
 			}
-			n.log.Error("member stays JOINING, retrying", "err", err)
+			n.log.Error("reactivation failed, member stays JOINING and retries", "err", err)
 			if service.Wait(ctx, reactivateRetry) != nil {
 				return
 			}
@@ -188,7 +188,7 @@ func (n *Node) NotActive() string {
 		}
 	default:
 	}
-	return cmp.Or(reason, "it has not joined the cluster yet")
+	return cmp.Or(reason, "the member has not joined the cluster yet")
 }
 
 // activationBlocker returns the reason why the member must not be ACTIVE, or "" if there is none.
@@ -198,17 +198,16 @@ func (n *Node) obstacle() string {
 	case n.notAnnounced != "":
 		return n.notAnnounced
 	case n.conflicting != nil:
-		return "an entry of the same instance ID is being looked at"
+		return "checking a conflicting ring entry with the same instance ID"
 	case n.member.State == ring.Joining && n.replicationFactorProblem(n.now()) != "":
 		return n.replicationFactorProblem(n.now())
 	case !n.ingests:
 		return ""
 	case n.member.Ordinal < 0:
-		return "no ordinal is claimed yet"
+		return "the ingester has not claimed an ordinal yet"
 	}
 	if owner, ok := n.Ring().OrdinalOwner(n.member.Zone, n.member.Ordinal); ok && owner.ID != n.member.ID {
-		return fmt.Sprintf("ordinal %d of zone %q belongs to %s at %s, which registered first: give one of them another "+
-			"-ring.instance-id", n.member.Ordinal, n.Ring().ZoneOf(n.member), owner.ID, owner.Address)
+		return fmt.Sprintf("ordinal %d of zone %q belongs to %s at %s, which registered first; set a different -ring.instance-id on one of the two ingesters", n.member.Ordinal, n.Ring().ZoneOf(n.member), owner.ID, owner.Address)
 	}
 	return ""
 }
@@ -278,7 +277,7 @@ func (n *Node) introduce(ctx context.Context) error {
 			return nil // There is no other member.
 		case few == "" && !untried:
 			if len(missing) > 0 {
-				n.log.Warn("this member was not announced to all others before it becomes ACTIVE", "members", missing)
+				n.log.Warn("member becomes ACTIVE although some members could not be reached", "members", missing)
 			}
 			return service.Wait(ctx, max(introduceSettles*n.cfg.GossipInterval, introduceSaves))
 		}

@@ -57,7 +57,7 @@ func TestAClockInDoubtForgetsNobody(t *testing.T) {
 		require.InDelta(t, -60, clock.ahead["member c-0"].Seconds(), 3)
 		clock.doubt = nil
 		clock.mtx.Unlock()
-		w.eventually("it is forgotten", func() bool { return len(w.at("b-0").Ring().Ingesters()) == 2 })
+		w.eventually("a-0 is forgotten", func() bool { return len(w.at("b-0").Ring().Ingesters()) == 2 })
 	})
 }
 

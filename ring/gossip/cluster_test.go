@@ -72,7 +72,7 @@ func TestAllKnowOfANewIngesterBeforeItIsActive(t *testing.T) {
 			}
 		}()
 		w.at("a-1").activate()
-		require.Equal(t, 3, <-heard, "members that ask the new one when the first may write to it")
+		require.Equal(t, 3, <-heard, "members that know the new ingester when it first appears as ACTIVE")
 	})
 }
 
@@ -83,21 +83,21 @@ func TestTwelveConverge(t *testing.T) {
 		for _, name := range twelve() {
 			w.at(name).activate()
 		}
-		w.eventually("all see all", func() bool { return w.agree(12) })
-		require.Less(t, time.Since(began), 15*time.Second, "one after another, each told to all before it is ACTIVE")
+		w.eventually("the rings converge", func() bool { return w.agree(12) })
+		require.Less(t, time.Since(began), 15*time.Second, "time to introduce and activate the members sequentially")
 
 		changed, version := w.at("c-3").Changed(), w.at("c-3").Ring().Version()
 		began = time.Now()
 		w.at("b-2").Update(func(m *ring.Member) { m.State = ring.ReadOnly })
-		w.eventually("all hear the news", func() bool { return w.state("b-2", ring.ReadOnly) })
+		w.eventually("all members see the state change", func() bool { return w.state("b-2", ring.ReadOnly) })
 		require.Less(t, time.Since(began), 5*time.Second)
 		<-changed
 		require.NotEqual(t, version, w.at("c-3").Ring().Version())
 
 		w.at("a-1").kill()
-		w.eventually("the dead one is known to all", func() bool { return w.agree(11) })
+		w.eventually("all members see a-1 as dead", func() bool { return w.agree(11) })
 		m, ok := w.at("c-3").Ring().Get("a-1")
-		require.True(t, ok && m.State == ring.Active, "a crashed ingester keeps its place")
+		require.True(t, ok && m.State == ring.Active, "a crashed ingester must stay in the ring")
 
 		// The first seed restarts as the same instance with a higher epoch.
 		w.at("a-0").kill()
@@ -120,14 +120,14 @@ func TestManifestVersionsReachAll(t *testing.T) {
 		for _, name := range twelve() {
 			w.at(name).start()
 		}
-		w.eventually("all see all", func() bool { return w.all(func(h *host) bool { return len(h.Ring().Entries()) == 12 }) })
+		w.eventually("the rings converge", func() bool { return w.all(func(h *host) bool { return len(h.Ring().Entries()) == 12 }) })
 		version := w.at("c-3").Ring().Version()
 		for v := range uint64(3) {
 			w.at("a-0").AnnounceManifest("team-a", v+1)
 		}
 		w.at("b-1").AnnounceManifest("team-b", 300)
 		began := time.Now()
-		w.eventually("the others know both versions", func() bool {
+		w.eventually("all members know both versions", func() bool {
 			return w.all(func(h *host) bool {
 				a, _ := h.manifests.Load("team-a")
 				b, _ := h.manifests.Load("team-b")
@@ -147,7 +147,7 @@ func TestPartitionHeals(t *testing.T) {
 		for _, name := range twelve() {
 			w.at(name).activate()
 		}
-		w.eventually("all see all", func() bool { return w.agree(12) })
+		w.eventually("the rings converge", func() bool { return w.agree(12) })
 		// The whole join list is on the other side of the partition.
 		w.part(1, "a-2", "b-2", "c-2", "a-3", "b-3")
 		w.pass(70 * time.Second)
@@ -159,7 +159,7 @@ func TestPartitionHeals(t *testing.T) {
 		w.at("b-3").Update(func(m *ring.Member) { m.State = ring.ReadOnly })
 		w.at("c-3").kill()
 		w.part(0, "a-2", "b-2", "c-2", "a-3", "b-3")
-		w.eventually("the sides are one again", func() bool {
+		w.eventually("the partition heals", func() bool {
 			return w.agree(11) && w.state("a-1", ring.ReadOnly) && w.state("b-3", ring.ReadOnly)
 		})
 		w.eventually("gossip reaches all", func() bool { return w.all(func(h *host) bool { return h.size() == 11 }) })
@@ -174,7 +174,7 @@ func TestPeersAreFoundWithoutTheJoinList(t *testing.T) {
 		for _, name := range twelve()[:6] {
 			w.at(name).activate()
 		}
-		w.eventually("all see all", func() bool { return w.agree(6) })
+		w.eventually("the rings converge", func() bool { return w.agree(6) })
 		w.pass(2 * w.at("a-1").cfg.RejoinInterval) // Let the members save their peers' addresses.
 		for _, name := range twelve()[:6] {
 			w.at(name).kill()
@@ -182,8 +182,8 @@ func TestPeersAreFoundWithoutTheJoinList(t *testing.T) {
 		for _, name := range twelve()[3:6] {
 			w.at(name).activate()
 		}
-		w.eventually("they meet", func() bool { return w.agree(3) })
-		require.Len(t, w.at("a-1").Ring().Ingesters(), 6, "those that are down are not forgotten")
+		w.eventually("the members reconnect", func() bool { return w.agree(3) })
+		require.Len(t, w.at("a-1").Ring().Ingesters(), 6, "dead ingesters must stay in the ring")
 	})
 }
 
@@ -201,10 +201,10 @@ func TestStrangersAreKeptOut(t *testing.T) {
 		us, them func(c *Config, s *Instance)
 		reason   string
 	}{
-		"another label":      {plain, label, reasonLabel},
-		"another key":        {key("a"), key("b"), reasonKey},
-		"no key":             {key("a"), plain, reasonKey},
-		"a key of their own": {plain, key("a"), reasonKey},
+		"another label":  {plain, label, reasonLabel},
+		"another key":    {key("a"), key("b"), reasonKey},
+		"no key":         {key("a"), plain, reasonKey},
+		"unexpected key": {plain, key("a"), reasonKey},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -277,7 +277,7 @@ func TestFirstMemberIsNotReadyBetweenMeetingOthersAndActive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
 		first := w.at("a-0").activate()
-		require.Empty(t, first.NotActive(), "alone, it is ready so that the next member is started")
+		require.Empty(t, first.NotActive(), "the first member must be ready while alone, so that the next member is started")
 
 		w.at("b-0").start()
 		w.eventually("the members meet", func() bool { return first.size() == 2 })

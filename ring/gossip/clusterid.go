@@ -23,7 +23,7 @@ const (
 	updateTimeout = time.Second
 	// foreignClusterPrefix precedes the cluster ID in the error for a rejected merge. The ID must
 	// be parsed from the text, because memberlist does not wrap the error.
-	belongsTo = "that member belongs to cluster "
+	belongsTo = "remote member belongs to cluster "
 )
 
 // Cluster returns the cluster ID, or "" if this member does not know it yet.
@@ -65,7 +65,7 @@ func (n *Node) sameCluster(other string) error {
 		return nil
 	}
 	if other == "" {
-		return errors.New("that member belongs to no cluster yet")
+		return errors.New("remote member has no cluster ID yet")
 	}
 	if own != "" {
 		n.metrics.dropped.WithLabelValues(reasonCluster).Inc()
@@ -119,11 +119,9 @@ func (n *Node) chooseCluster(ctx context.Context, met *joinResult) bool {
 	switch {
 	case n.Cluster() != own || id == "" || own != "" && !(sure && alone):
 	case !sure:
-		fault = fmt.Sprintf("of -memberlist.join %d of %d addresses lead to cluster %s, and half of them are "+
-			"needed to know that this member belongs to it", met.byCluster[id], met.total, id)
+		fault = fmt.Sprintf("only %d of %d addresses in -memberlist.join lead to cluster %s; at least half must do so before this member joins it", met.byCluster[id], met.total, id)
 	case own != "" && !n.founder:
-		fault = fmt.Sprintf("by its data directory this member belongs to cluster %s, and -memberlist.join "+
-			"leads to cluster %s: mend the list, or give it an empty data directory if it has moved", own, id)
+		fault = fmt.Sprintf("the data directory belongs to cluster %s, but -memberlist.join leads to cluster %s; correct the join list, or use an empty data directory to move this member", own, id)
 	default:
 		n.setCluster(id)
 		found = true
@@ -163,7 +161,7 @@ func (n *Node) setCluster(id string) {
 	}
 	n.founder = false
 	n.clusterID.Store(&id)
-	n.log.Info("member belongs to a cluster", "cluster", id)
+	n.log.Info("cluster ID adopted", "cluster", id)
 	n.unsaved = true
 	n.announce()
 	n.publish()
@@ -195,7 +193,7 @@ func (n *Node) takeClusterID(ctx context.Context) error {
 			n.announceCluster()
 			return nil
 		}
-		if err := n.postpone(ctx, "a new cluster takes its identity from the bucket: "+err.Error()); err != nil {
+		if err := n.postpone(ctx, "read the cluster ID from the bucket: "+err.Error()); err != nil {
 			return err
 		}
 	}
@@ -230,10 +228,10 @@ func (n *Node) bootstrapObstacle() string {
 	case free:
 		return ""
 	case met == nil:
-		return "the addresses of -memberlist.join are being tried"
+		return "trying the addresses in -memberlist.join"
 	case met.total == 0 || 2*(met.byCluster[n.Cluster()]+met.byCluster[""]) > met.total:
 		return ""
 	}
-	return "a new cluster begins when more than half of -memberlist.join have met, so that it does not begin twice; not there yet: " +
+	return "a new cluster starts only when more than half of the -memberlist.join addresses are reachable, to prevent a split brain; unreachable: " +
 		strings.Join(met.missing, ", ")
 }

@@ -20,7 +20,7 @@ func of(bucket string, join ...string) func(c *Config, s *Instance) {
 		c.Join = join
 		c.NewClusterID = func(context.Context) (string, error) {
 			if bucket == "" {
-				return "", errors.New("the bucket is away")
+				return "", errors.New("bucket unavailable")
 			}
 			return bucket, nil
 		}
@@ -63,18 +63,18 @@ func TestAnAddressPassesToAnotherCluster(t *testing.T) {
 		require.Equal(t, []string{"a-0", "b-0", "c-0"}, w.known("b-0"))
 		require.Equal(t, []string{"a-5", "a-6", "b-5", "c-5"}, w.known("b-5"))
 		require.Equal(t, []string{"a-5", "a-6", "b-5", "c-5"}, w.known("c-0"))
-		require.Empty(t, w.at("b-0").Problems(), "it is somebody else's address now")
+		require.Empty(t, w.at("b-0").Problems(), "a reused address must not be reported as a problem")
 
 		// A member whose cluster ID differs from that of its join list reports a problem.
 		querier := func(c *Config, s *Instance) { c.Join, s.Roles = []string{"127.0.0.1:2"}, []ring.Role{ring.RoleQuerier} }
 		w.at("query").activate(querier)
-		w.eventually("it says so", func() bool {
+		w.eventually("the problem is reported", func() bool {
 			return strings.Contains(strings.Join(w.at("query").Problems(), "\n"), "belongs to cluster cluster")
 		})
 		w.at("query").stop()
 		w.at("query").wipe()
 		w.at("query").activate(of("", "127.0.0.1:2"), querier)
-		w.eventually("it has learnt", func() bool { return w.at("query").Cluster() == "first" && len(w.known("query")) == 4 })
+		w.eventually("the member adopts the cluster ID", func() bool { return w.at("query").Cluster() == "first" && len(w.known("query")) == 4 })
 	})
 }
 
@@ -96,7 +96,7 @@ func TestTheJoinListNamesNoIngester(t *testing.T) {
 		for _, d := range done {
 			w.eventually("all are ACTIVE", d)
 		}
-		w.eventually("they are one", func() bool { return w.agree(3) && len(w.known("write")) == 5 })
+		w.eventually("the rings converge", func() bool { return w.agree(3) && len(w.known("write")) == 5 })
 	})
 }
 
@@ -111,8 +111,8 @@ func TestOneAddressIsNotEnough(t *testing.T) {
 		})
 		w.pass(5 * time.Minute)
 		require.Empty(t, h.Cluster())
-		require.NotEmpty(t, h.NotActive(), "no balancer is to send it anything")
-		require.Contains(t, strings.Join(h.Problems(), "\n"), "1 of 3 addresses lead to cluster other")
+		require.NotEmpty(t, h.NotActive(), "the member must not be ready")
+		require.Contains(t, strings.Join(h.Problems(), "\n"), "1 of 3 addresses in -memberlist.join lead to cluster other")
 		var done []func() bool
 		for _, name := range []string{"b-0", "c-0"} {
 			done = append(done, w.after(w.at(name).start(of("ours", "127.0.0.1:2", "127.0.0.1:3")).Activate))
@@ -120,7 +120,7 @@ func TestOneAddressIsNotEnough(t *testing.T) {
 		for _, d := range done {
 			w.eventually("both are ACTIVE", d)
 		}
-		w.eventually("it knows better", func() bool { return h.Cluster() == "ours" && len(w.known("write")) == 3 })
+		w.eventually("the member joins the right cluster", func() bool { return h.Cluster() == "ours" && len(w.known("write")) == 3 })
 	})
 }
 
@@ -150,12 +150,12 @@ func TestAClusterBeginsOnce(t *testing.T) {
 				w.pass(5 * time.Minute)
 				active := len(w.at("a-0").Ring().Members(ring.RoleIngester))
 				require.True(t, tc.active[0] <= active && active <= tc.active[1], "%d are ACTIVE", active)
-				require.LessOrEqual(t, len(w.at("a-1").Ring().Members(ring.RoleIngester)), 1, "no quorum takes writes")
+				require.LessOrEqual(t, len(w.at("a-1").Ring().Members(ring.RoleIngester)), 1, "the second half must not form a quorum")
 				w.part(0, halves[1]...)
 				for _, d := range done {
 					w.eventually("all are ACTIVE", d)
 				}
-				w.eventually("they are one", func() bool { return w.agree(6) })
+				w.eventually("the rings converge", func() bool { return w.agree(6) })
 			})
 		})
 	}
@@ -169,7 +169,7 @@ func TestOneAfterAnother(t *testing.T) {
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			w.at(name).activate(of("bucket", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"))
 		}
-		w.eventually("they are one", func() bool { return w.agree(3) })
+		w.eventually("the rings converge", func() bool { return w.agree(3) })
 	})
 }
 

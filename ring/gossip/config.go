@@ -53,28 +53,19 @@ const (
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(settings.NewList(&c.Join), "memberlist.join",
-		"Members of the cluster to join, host:port or host, separated by commas or given several times. A name is resolved "+
-			"anew at each try, and all its addresses are tried. Naming this member itself does no harm. A new cluster takes "+
-			"writes when more than half of the addresses have met, so name none that is not there yet. A process with this is a member "+
-			"of a cluster; without it, and with the replication factor not above 1, it is a single node.")
+		"Addresses of cluster members to join, as host or host:port. Separate them with commas or repeat the flag. Names are resolved at every attempt, and all of their addresses are tried. The list may include this member. A new cluster accepts writes only after more than half of the addresses have joined, so do not list members that do not exist yet. If this is empty and the replication factor is at most 1, the process runs as a single node.")
 	f.StringVar(&c.BindAddress, "memberlist.bind-address", ":"+defaultPort,
-		"Address on which a member of a cluster gossips, by TCP and UDP: IP:port, or :port for all addresses. "+
-			"A single node does not gossip.")
+		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does not gossip.")
 	f.StringVar(&c.AdvertiseAddress, "memberlist.advertise-address", "",
-		"IP, name or IP:port at which other members reach this one. Empty means the address it is bound to; with all "+
-			"addresses, the first private one, or loopback when there is no other.")
+		"Gossip address advertised to other members, as IP, hostname or IP:port. If empty, the bind address is used. If that covers all interfaces, the first private IP is used, or loopback if the machine has no other address.")
 	f.StringVar(&c.ClusterLabel, "memberlist.cluster-label", "duramen",
-		"Name that all members of a cluster share. Those with another name are kept out and counted, so that two clusters "+
-			"that meet by a wrong address do not become one. It is no password.")
+		"Label that all members of a cluster must share. Messages with a different label are dropped and counted, which prevents two clusters from merging by accident. The label does not provide authentication.")
 	f.Var(&c.EncryptionKeys, "memberlist.encryption-keys",
-		"Keys with which all gossip is encrypted and authenticated: 16, 24 or 32 random bytes in base64, separated by commas. "+
-			"The first one encrypts, each one decrypts. To change the key append the new one everywhere, then put it first "+
-			"everywhere, then drop the old one. Empty means no encryption.")
+		"Comma-separated keys that encrypt and authenticate gossip, each 16, 24 or 32 random bytes in base64. The first key encrypts, and all keys decrypt. To rotate, append the new key on all members, then move it to the front on all members, then remove the old key. If empty, gossip is not encrypted.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
 		"Interval between the heartbeats of a member. With more than 50 members it is at least 100 ms per member.")
 	duration.Var(f, &c.RejoinInterval, "memberlist.rejoin-interval", 30*time.Second,
-		"How often members of memberlist.join that are not seen are tried again, for ever. While nobody at all has been "+
-			"reached it is a second.")
+		"Interval between attempts to reconnect to missing members in memberlist.join. Attempts never stop. While no other member is reachable, the interval is at most 1s.")
 	c.GossipInterval = defaultGossipInterval
 }
 
@@ -83,14 +74,14 @@ func (c *Config) Validate() error {
 	var errs []error
 	for _, address := range c.Join {
 		if host, _, err := splitAddress(address); err != nil || host == "" {
-			errs = append(errs, fmt.Errorf("join has %q; use host:port, such as duramen-0:%s", address, defaultPort))
+			errs = append(errs, fmt.Errorf("join has invalid address %q; use host:port, such as duramen-0:%s", address, defaultPort))
 		}
 	}
 	if host, _, err := splitAddress(c.BindAddress); err != nil || host != "" && net.ParseIP(host) == nil {
 		errs = append(errs, fmt.Errorf("bind_address is %q; use IP:port or :port, such as :%s", c.BindAddress, defaultPort))
 	}
 	if _, _, err := splitAddress(c.AdvertiseAddress); c.AdvertiseAddress != "" && err != nil {
-		errs = append(errs, fmt.Errorf("advertise_address is %q; use an IP address or a name, with :port or without",
+		errs = append(errs, fmt.Errorf("advertise_address is %q; use an IP address or a hostname, optionally with :port",
 			c.AdvertiseAddress))
 	}
 	if len(c.ClusterLabel) > memberlist.LabelMaxSize {
@@ -115,12 +106,12 @@ func splitAddress(address string) (host string, port int, err error) {
 		// The port is missing, or the address is invalid.
 		host, text = strings.Trim(address, "[]"), defaultPort
 		if host == "" || strings.Contains(host, ":") && net.ParseIP(host) == nil {
-			return "", 0, fmt.Errorf("address %q is not host:port", address)
+			return "", 0, fmt.Errorf("address %q must have the form host:port", address)
 		}
 	}
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil {
-		return "", 0, fmt.Errorf("port %q is not a number from 0 to 65535", text)
+		return "", 0, fmt.Errorf("port %q must be a number from 0 to 65535", text)
 	}
 	return host, int(n), nil
 }

@@ -29,8 +29,8 @@ func TestConfigNamesWhatIsWrong(t *testing.T) {
 		change func(c *Config)
 		want   string
 	}{
-		"join":        {func(c *Config) { c.Join = []string{"a:7946", "b:port"} }, `join has "b:port"`},
-		"join port":   {func(c *Config) { c.Join = []string{":7946"} }, `join has ":7946"`},
+		"join":        {func(c *Config) { c.Join = []string{"a:7946", "b:port"} }, `join has invalid address "b:port"`},
+		"join port":   {func(c *Config) { c.Join = []string{":7946"} }, `join has invalid address ":7946"`},
 		"bind":        {func(c *Config) { c.BindAddress = "localhost:7946" }, `bind_address is "localhost:7946"`},
 		"no bind":     {func(c *Config) { c.BindAddress = "" }, `bind_address is ""`},
 		"advertise":   {func(c *Config) { c.AdvertiseAddress = "a:b:c" }, `advertise_address is "a:b:c"`},

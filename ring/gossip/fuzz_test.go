@@ -51,6 +51,6 @@ func FuzzGossip(f *testing.F) {
 		_, ok := n.decode(d.LocalState(false))
 		require.True(t, ok)
 		n.RingPage()
-		require.GreaterOrEqual(t, n.member.Epoch, uint64(5), "it never wraps")
+		require.GreaterOrEqual(t, n.member.Epoch, uint64(5), "the epoch must not overflow")
 	})
 }

@@ -91,7 +91,7 @@ func readFile[T any](n *Node, name string) (v T, err error) {
 	path := filepath.Join(n.dir, name)
 	err = fsutil.ReadJSON(path, &v)
 	if errors.Is(err, fsutil.ErrDamaged) {
-		n.log.Error("damaged file moved aside, learning from other members", "err", err)
+		n.log.Error("corrupt ring state file quarantined, recovering the state from other members", "err", err)
 		v, err = *new(T), os.Rename(path, path+".damaged")
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -103,7 +103,7 @@ func readFile[T any](n *Node, name string) (v T, err error) {
 // load reads the member's state from disk and starts a new epoch.
 func (n *Node) load() error {
 	if err := os.MkdirAll(n.dir, 0o755); err != nil {
-		return fmt.Errorf("create directory of the ring: %w", err)
+		return fmt.Errorf("create ring directory: %w", err)
 	}
 
 	n.mtx.Lock()
@@ -167,8 +167,7 @@ func (n *Node) load() error {
 func (n *Node) noteUncleanStop() {
 	if n.instance.BootID != "" && n.id.BootID != "" && n.id.BootID != n.instance.BootID && n.id.Activated {
 		n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), true)
-		n.log.Warn("the machine crashed before the last samples were synced to this disk; queries rely on the other zones until "+
-			"these have shipped it", "before", time.UnixMilli(n.id.LostBefore).UTC())
+		n.log.Warn("machine crash may have lost unsynced samples, queries use the other zones until the time range is uploaded", "before", time.UnixMilli(n.id.LostBefore).UTC())
 	}
 	n.id.BootID = n.instance.BootID
 }
@@ -262,7 +261,7 @@ func (n *Node) heartbeat() {
 	var err error
 	if n.ingests {
 		if err = fsutil.WriteJSON(filepath.Join(n.dir, heartbeatName), next); err != nil {
-			n.log.Error("heartbeat not written", "err", err)
+			n.log.Error("writing the heartbeat file failed", "err", err)
 		}
 	}
 

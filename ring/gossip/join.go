@@ -73,8 +73,7 @@ func (n *Node) join(ctx context.Context) {
 func (n *Node) noteAlone(ctx context.Context) {
 	fault := ""
 	if n.size() < 2 && n.awaitsOthers(ctx) {
-		fault = fmt.Sprintf("nobody answers at -memberlist.join (%s): the addresses, -memberlist.cluster-label, "+
-			"or the encryption keys are wrong, or the others are down", strings.Join(n.cfg.Join, ", "))
+		fault = fmt.Sprintf("no member responds at -memberlist.join (%s); check the addresses, -memberlist.cluster-label and the encryption keys, and that the other members are running", strings.Join(n.cfg.Join, ", "))
 	}
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -151,7 +150,7 @@ func (n *Node) joinAll(ctx context.Context, addresses []string, then func(addres
 		group.Go(func() error {
 			_, err := n.list.Load().Join([]string{address})
 			if err != nil {
-				n.log.Debug("member does not answer", "address", address, "err", err)
+				n.log.Debug("joining a member failed", "address", address, "err", err)
 			}
 			mtx.Lock()
 			defer mtx.Unlock()
@@ -169,7 +168,7 @@ func (n *Node) joinList(ctx context.Context) (addresses, unresolved []string) {
 	for _, name := range n.cfg.Join {
 		resolved, err := resolveAll(ctx, name)
 		if err != nil {
-			n.log.Debug("address of the join list not resolved", "address", name, "err", err)
+			n.log.Debug("resolving a join address failed", "address", name, "err", err)
 			var dns *net.DNSError
 			if !errors.As(err, &dns) || !dns.IsNotFound {
 				unresolved = append(unresolved, name)

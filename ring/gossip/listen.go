@@ -88,7 +88,7 @@ func createMemberlist(ctx context.Context, c *memberlist.Config) (*memberlist.Me
 type transport struct {
 	*memberlist.NetTransport
 
-	ctx context.Context //nolint:containedctx // memberlist's interface has none
+	ctx context.Context //nolint:containedctx // memberlist's interface has no context parameter
 }
 
 // DialAddressTimeout implements memberlist.NodeAwareTransport.
@@ -120,9 +120,7 @@ func checkReachable(address string, gossip net.IP) error {
 	if gossip.IsLoopback() || host != "localhost" && !net.ParseIP(host).IsLoopback() {
 		return nil
 	}
-	return fmt.Errorf("other members see this one at %s and cannot reach its gRPC server at %s: set "+
-		"-server.grpc-listen-address to an address that they reach, such as :9095, or, when all members are on this machine, "+
-		"-memberlist.bind-address to 127.0.0.1:%s", gossip, address, defaultPort)
+	return fmt.Errorf("this member is advertised at %s, but other members cannot reach its gRPC server at %s; set -server.grpc-listen-address to a reachable address, such as :9095, or, if all members run on this machine, set -memberlist.bind-address to 127.0.0.1:%s", gossip, address, defaultPort)
 }
 
 // advertisedIP returns the IP to advertise for gossip. In order of preference, this is the
@@ -150,8 +148,7 @@ func advertisedIP(configured, bind string) (net.IP, error) {
 		return net.ParseIP(private), nil
 	}
 	if public, err := sockaddr.GetPublicIP(); err == nil && public != "" {
-		return nil, fmt.Errorf("this machine has the public address %s and no private one: say with "+
-			"-memberlist.advertise-address where other members reach it", public)
+		return nil, fmt.Errorf("this machine has the public address %s but no private address; set -memberlist.advertise-address to the address at which other members can reach it", public)
 	}
 	return net.IPv4(127, 0, 0, 1), nil
 }

@@ -126,5 +126,5 @@ func TestLateHeartbeatDoesNotReviveUnreachableMember(t *testing.T) {
 	entries := (&Node{}).markReachable([]ring.Entry{{Member: late}, {Member: small}})
 	r := ring.New(ring.Config{}, nil, now)
 	require.False(t, r.Alive(entries[0].Member, now))
-	require.True(t, r.Alive(entries[1].Member, now), "in a small cluster, the clocks of others decide nothing")
+	require.True(t, r.Alive(entries[1].Member, now), "clock skew must not affect liveness in a small cluster")
 }

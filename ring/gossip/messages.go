@@ -60,7 +60,7 @@ func (n *Node) tag() uint64 {
 func (n *Node) encode(m message) []byte {
 	data, err := json.Marshal(m)
 	if err != nil {
-		n.log.Error("gossip not encoded", "err", err)
+		n.log.Error("encoding a gossip message failed", "err", err)
 		return nil
 	}
 	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), n.tag()), data...)

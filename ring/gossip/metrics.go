@@ -33,31 +33,28 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	m := &metrics{
 		members: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_members",
-			Help: "Members of the cluster by role and state, as this one sees them; a DEAD member has no fresh heartbeat " +
-				"and, above 50 members, fails gossip probes too. Members that differ in this for long do not see one another.",
+			Help: "Number of ring members by role and state, as seen by this member. DEAD means that a member has no recent heartbeat and, above 50 members, also fails gossip probes. A lasting difference between members indicates a network partition.",
 		}, []string{"role", "state"}),
 		oldest: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_oldest_heartbeat_seconds",
-			Help: "Age of the oldest heartbeat of a member that has not left. A rise means that a member is down.",
+			Help: "Age of the oldest heartbeat among the ring members that have not left. A growing value means that a member is down.",
 		}),
 		skewed: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_skewed_members",
-			Help: "Members whose clock is more than a minute away from this one's. Their samples may be refused, and blocks cut at " +
-				"wrong times.",
+			Help: "Number of ring members whose clock differs from this member's by more than one minute. Clock skew can cause rejected samples and head compactions at the wrong time.",
 		}),
 		dropped: factory.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ring_dropped_messages_total",
-			Help: "Gossip that was dropped, by reason. cluster, cluster_label and encryption_key mean that somebody of " +
-				"another cluster, or with another key, sends to this one.",
+			Help: "Total number of dropped gossip messages, by reason. The reasons cluster, cluster_label and encryption_key mean that the sender belongs to another cluster or uses a different key.",
 		}, []string{"reason"}),
 		problems: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_problem",
-			Help: "1 while something is wrong that only a person can put right. The page /ring and the log say what it is.",
+			Help: "Whether this ring member has a problem of the given kind that needs operator action (1) or not (0). The /ring page and the log describe the problem.",
 		}, []string{"kind"}),
 	}
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_ring_gossip_members",
-		Help: "Members that gossip reaches, this one included. A fall without a stop means that the network is parted.",
+		Help: "Number of members reachable by gossip, including this member. A drop while no member was stopped indicates a network partition.",
 	}, func() float64 { return float64(n.size()) })
 	for _, reason := range []string{reasonLabel, reasonCluster, reasonKey, reasonMalformed, reasonTooLarge, reasonOverload} {
 		m.dropped.WithLabelValues(reason)

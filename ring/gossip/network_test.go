@@ -39,7 +39,7 @@ func TestOverLoopback(t *testing.T) {
 	require.NoError(t, err)
 	defer joining.Close()
 	require.NoError(t, alone.Service().Stop())
-	require.Less(t, time.Since(began), streamTimeout, "who does not answer does not hold up a stop")
+	require.Less(t, time.Since(began), streamTimeout, "an unresponsive peer must not delay shutdown")
 
 	seed := start("a")
 	require.NoError(t, seed.Activate(t.Context()))
@@ -51,7 +51,7 @@ func TestOverLoopback(t *testing.T) {
 	began = time.Now()
 	second := start("b", mute.Addr().String(), "localhost:"+port, "no-such-name.invalid:7946")
 	require.NoError(t, second.Activate(t.Context()))
-	require.Less(t, time.Since(began), streamTimeout, "nor the others")
+	require.Less(t, time.Since(began), streamTimeout, "an unresponsive peer must not delay joining")
 	for {
 		changed := seed.Changed()
 		if len(seed.Ring().Members(ring.RoleIngester)) == 2 {
@@ -80,7 +80,7 @@ func TestSeedThatJoinsItself(t *testing.T) {
 	require.NoError(t, n.Activate(t.Context()))
 	require.Less(t, time.Since(began), claimTimeout)
 	require.NoError(t, n.Service().Stop())
-	require.Empty(t, n.lastJoin.Load().missing, "it knows itself")
+	require.Empty(t, n.lastJoin.Load().missing, "the member must recognize its own address")
 }
 
 // TestUnreachableGRPCAddressFailsStartup checks that a member does not start gossiping if other

@@ -147,7 +147,7 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 		return nil, err
 	}
 	if self.ID == "" || self.StorageID == "" {
-		return nil, errors.New("a member of a cluster needs an instance ID and a storage ID")
+		return nil, errors.New("create ring member: instance ID and storage ID must not be empty")
 	}
 
 	n := &Node{
@@ -230,7 +230,7 @@ func (n *Node) CheckWritable() error {
 	if n.writable.Load() {
 		return nil
 	}
-	return errkind.New(errkind.Unavailable, "ingester %s takes no samples: %s", n.instance.ID, n.NotActive())
+	return errkind.New(errkind.Unavailable, "ingester %s is not accepting writes: %s", n.instance.ID, n.NotActive())
 }
 
 // Forgotten returns the IDs of the forgotten members, as ring.Ring.Forgotten does.
@@ -261,7 +261,8 @@ func (n *Node) Isolated() bool {
 		if m.ID == n.instance.ID {
 			continue
 		}
-		if others = true; r.HeartbeatFresh(m, now) {
+		others = true
+		if r.HeartbeatFresh(m, now) {
 			return false
 		}
 	}
@@ -313,7 +314,7 @@ func (n *Node) starting(ctx context.Context) error {
 	n.mtx.Lock()
 	n.announce()
 	n.mtx.Unlock()
-	n.log.Info("gossiping", "address", n.address, "instance", n.instance.ID, "epoch", n.Self().Epoch)
+	n.log.Info("gossip started", "address", n.address, "instance", n.instance.ID, "epoch", n.Self().Epoch)
 
 	for _, work := range []func(context.Context){n.tick, n.join, n.runTasks, n.activateLater, n.reactivate} {
 		n.running.Go(func() { work(runCtx) })
@@ -347,7 +348,7 @@ func (n *Node) stopping(error) error {
 	n.mtx.Unlock()
 
 	if leaveErr := list.Leave(leaveTimeout); leaveErr != nil { // Pending messages are sent while Leave waits.
-		n.log.Debug("leave was not confirmed", "err", leaveErr)
+		n.log.Debug("no member confirmed the leave message", "err", leaveErr)
 	}
 	return errors.Join(err, list.Shutdown())
 }
@@ -395,7 +396,8 @@ func (n *Node) due() {
 	}
 
 	n.clearLoss()
-	save := n.urgent || n.unsaved && now.Sub(n.last.save) >= saveInterval || n.unsavedHeartbeats && now.Sub(n.last.save) >= beatSaveInterval
+	sinceSave := now.Sub(n.last.save)
+	save := n.urgent || n.unsaved && sinceSave >= saveInterval || n.unsavedHeartbeats && sinceSave >= beatSaveInterval
 	n.mtx.Unlock()
 
 	if forget {
@@ -403,7 +405,7 @@ func (n *Node) due() {
 	}
 	if save {
 		if err := n.saveTable(); err != nil {
-			n.log.Error("list of members not saved", "err", err)
+			n.log.Error("saving the ring table failed", "err", err)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestOrdinalsAreClaimed(t *testing.T) {
 		for range names {
 			require.NoError(t, <-starts)
 		}
-		w.eventually("all see all", func() bool { return w.agree(4) })
+		w.eventually("the rings converge", func() bool { return w.agree(4) })
 		ordinals, zones := map[int]string{}, map[string]int{}
 		for _, m := range w.at("a-x").Ring().Ingesters() {
 			ordinals[m.Ordinal] = m.ID
@@ -72,12 +72,12 @@ func TestAloneIsReadyAtOnce(t *testing.T) {
 		id   string
 		most time.Duration
 	}{
-		"nobody":             {nil, "ann", time.Second},
-		"itself":             {[]string{"127.0.0.1:1"}, "ann", time.Second},
-		"others, with an ID": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "a-0", time.Second},
+		"empty join list":               {nil, "ann", time.Second},
+		"itself":                        {[]string{"127.0.0.1:1"}, "ann", time.Second},
+		"peers down, ordinal in the ID": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "a-0", time.Second},
 		// The first start waits briefly, so that two ingesters that start together do not claim the
 		// same ordinal.
-		"others, without": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "ann", claimTimeout + 3*time.Second},
+		"peers down, no ordinal in the ID": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "ann", claimTimeout + 3*time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -87,7 +87,7 @@ func TestAloneIsReadyAtOnce(t *testing.T) {
 				require.Less(t, time.Since(began), tc.most)
 				require.Equal(t, 0, w.at("a").Self().Ordinal)
 				require.Empty(t, w.at("a").NotActive())
-				require.Equal(t, len(tc.join) < 2, w.at("a").CheckWritable() == nil, "others have to hear of it first")
+				require.Equal(t, len(tc.join) < 2, w.at("a").CheckWritable() == nil, "an ingester that expects peers must reject writes until they know it")
 			})
 		})
 	}
@@ -149,7 +149,7 @@ func TestOrdinalIsFreeAfterLeaving(t *testing.T) {
 		w.at("d-x").activate(nameless)
 		require.Equal(t, ordinal, w.at("d-x").Self().Ordinal)
 		w.at("b-x").activate(nameless)
-		w.eventually("four", func() bool { return w.agree(4) })
+		w.eventually("four ingesters are ACTIVE", func() bool { return w.agree(4) })
 		require.Equal(t, 3, w.at("b-x").Self().Ordinal)
 		require.Empty(t, w.at("d-x").Problems())
 	})
@@ -168,7 +168,7 @@ func TestOrdinalConflictIsSeenLate(t *testing.T) {
 		late.mtx.Unlock()
 		require.NoError(t, late.Activate(t.Context()))
 		w.part(0, "another-0")
-		w.eventually("it is said", func() bool { return late.log.has("kind=inactive") })
+		w.eventually("the conflict is logged", func() bool { return late.log.has("kind=inactive") })
 		require.Len(t, late.Problems(), 1)
 		require.Empty(t, w.at("a-0").Problems())
 		require.Positive(t, w.at("b-0").Ring().Placement("", 0).Share("a-0"))
@@ -181,13 +181,13 @@ func TestZonesThatDoNotFit(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "a-1", "b-1")
 		w.at("a-0").activate()
 		w.at("b-0").activate()
-		require.False(t, problemsOnLog(w.at("a-0")), "the third zone may be on its way")
+		require.False(t, problemsOnLog(w.at("a-0")), "the problem must not be logged during the grace period")
 		w.eventually("too few zones", func() bool { return problemsOnLog(w.at("a-0")) })
 		require.Contains(t, w.at("a-0").Problems()[0], "zone-a, zone-b")
 		w.at("a-1").activate(func(_ *Config, s *Instance) { s.Zone = "zone-c" })
 		w.eventually("three zones", func() bool { return len(w.at("a-0").Problems()) == 0 })
 		w.at("b-1").activate(func(_ *Config, s *Instance) { s.Zone = "" })
-		w.eventually("one without", func() bool {
+		w.eventually("an ingester without a zone is reported", func() bool {
 			return len(w.at("a-0").Problems()) == 1 && w.at("a-0").Problems()[0] == zonesProblem(w.at("a-0").Ring())
 		})
 	})

@@ -145,9 +145,9 @@ func (n *Node) ServeForget(w http.ResponseWriter, r *http.Request) {
 	var err error
 	switch {
 	case id == "":
-		err = errkind.New(errkind.Invalid, "parameter instance is missing: say which member to forget")
+		err = errkind.New(errkind.Invalid, "missing parameter instance: set it to the ID of the member to forget")
 	case loss != "" && loss != "accept":
-		err = errkind.New(errkind.Invalid, "parameter data-loss is %q; use accept, or leave it out", loss)
+		err = errkind.New(errkind.Invalid, "invalid parameter data-loss %q: must be accept or omitted", loss)
 	default:
 		err = n.Forget(r.Context(), id, loss == "accept")
 	}

@@ -30,21 +30,21 @@ func TestForgetting(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0", "a-1")
 		three(w)
 		w.at("a-1").activate()
-		w.eventually("four", func() bool { return w.agree(4) })
+		w.eventually("four ingesters are ACTIVE", func() bool { return w.agree(4) })
 		forget := func(query string) *httptest.ResponseRecorder {
 			return get(t, w.at("b-0").ServeForget, http.MethodPost, "/ring/forget?"+query)
 		}
 		require.Equal(t, http.StatusBadRequest, forget("").Code)
 		require.Equal(t, http.StatusBadRequest, forget("instance=a-1&data-loss=yes").Code)
 		require.Equal(t, http.StatusNotFound, forget("instance=a-7&data-loss=accept").Code)
-		require.Equal(t, http.StatusUnprocessableEntity, forget("instance=a-1&data-loss=accept").Code, "it is alive")
+		require.Equal(t, http.StatusUnprocessableEntity, forget("instance=a-1&data-loss=accept").Code, "a live member must not be forgotten")
 
 		w.pass(10 * time.Second) // Send a heartbeat that is later than the registration of all members.
 		w.at("a-1").kill()
 		w.at("a-0").kill()
 		w.eventually("two are dead", func() bool { return w.agree(2) })
 		w.pass(2 * forgetInterval)
-		require.Len(t, w.at("b-0").Ring().Ingesters(), 4, "nothing proves what they had")
+		require.Len(t, w.at("b-0").Ring().Ingesters(), 4, "ingesters must not be forgotten without proof")
 		page := w.at("b-0").RingPage()
 		for _, m := range page.Members {
 			require.Equal(t, m.ID[0] == 'a', len(m.NotForgotten) > 0, m.ID)
@@ -59,7 +59,7 @@ func TestForgetting(t *testing.T) {
 		for _, name := range []string{"b-0", "c-0"} {
 			w.at(name).Update(func(m *ring.Member) { m.ShippedUpTo = time.Now().Add(4 * time.Hour).UnixMilli() })
 		}
-		w.eventually("the other one by itself", func() bool {
+		w.eventually("a-0 is forgotten automatically", func() bool {
 			return w.all(func(h *host) bool { return len(h.Ring().Ingesters()) == 2 })
 		})
 		w.pass(2 * saveInterval)
@@ -67,7 +67,7 @@ func TestForgetting(t *testing.T) {
 			w.at(name).kill()
 		}
 		w.at("b-0").activate()
-		require.Len(t, w.at("b-0").RingPage().Forgotten, 2, "what is forgotten stays so over a restart of all")
+		require.Len(t, w.at("b-0").RingPage().Forgotten, 2, "tombstones must survive a restart of all members")
 	})
 }
 
@@ -88,7 +88,7 @@ func TestRingPage(t *testing.T) {
 		require.Equal(t, "a-0", page.Self)
 		require.Equal(t, 3, page.ReplicationFactor)
 		require.Len(t, page.Members, 4)
-		require.Equal(t, 4, strings.Count(answer.Body.String(), `"zone":"`), "each has one, if only an empty one")
+		require.Equal(t, 4, strings.Count(answer.Body.String(), `"zone":"`), "every member must have a zone field, even if it is empty")
 		for _, m := range page.Members {
 			require.True(t, m.Alive, m.ID)
 			require.Less(t, m.HeartbeatAge, 15.)
@@ -105,7 +105,7 @@ func TestRingPage(t *testing.T) {
 		}
 		require.InDelta(t, 1, testutil.ToFloat64(h.metrics.members.WithLabelValues("querier", "ACTIVE")), 0)
 		require.InDelta(t, 1, testutil.ToFloat64(h.metrics.skewed), 0)
-		require.InDelta(t, 3, testutil.ToFloat64(w.at("c-0").metrics.skewed), 0, "it sees all others ahead")
+		require.InDelta(t, 3, testutil.ToFloat64(w.at("c-0").metrics.skewed), 0, "c-0 must see all other clocks as skewed")
 
 		answer = get(t, h.ServeMemberlist, http.MethodGet, "/memberlist")
 		var list MemberlistPage

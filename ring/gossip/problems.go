@@ -57,7 +57,7 @@ func (n *Node) setProblem(kind, text string, lasted time.Duration) {
 	p.text = text
 	if p.logged != text && !now.Before(p.due) {
 		p.logged, p.due = text, now.Add(problemLogInterval)
-		n.log.Error("somebody has to look at this member of the cluster", "kind", kind, "problem", text)
+		n.log.Error("ring member needs operator action", "kind", kind, "problem", text)
 	}
 	n.problems[kind] = p
 	n.metrics.problems.WithLabelValues(kind).Set(1)
@@ -98,7 +98,7 @@ func (n *Node) replicationFactorProblem(now time.Time) string {
 			m.ReplicationFactor == r.RF() || !r.Alive(m, now) {
 			continue
 		}
-		return fmt.Sprintf("%s at %s keeps %d copies and this member %d: set the same -ring.replication-factor everywhere",
+		return fmt.Sprintf("%s at %s has replication factor %d, but this member has %d; set the same -ring.replication-factor on all members",
 			m.ID, m.Address, m.ReplicationFactor, r.RF())
 	}
 	return ""
@@ -119,13 +119,12 @@ func zonesProblem(r *ring.Ring) string {
 	names := strings.Join(slices.Sorted(maps.Keys(zones)), ", ")
 	switch {
 	case len(zones) == 0 && without == "":
-		return "no ingester is known: writes and queries are answered with 503"
+		return "no ingesters are in the ring, so writes and queries fail with status 503"
 	case len(zones) > 0 && without != "":
-		return fmt.Sprintf("some ingesters have a zone (%s) and %s has none: set -ring.instance-zone everywhere or nowhere",
+		return fmt.Sprintf("some ingesters have a zone (%s), but %s has none; set -ring.instance-zone on all ingesters or on none",
 			names, without)
 	case len(zones) > 0 && len(zones) < r.RF():
-		return fmt.Sprintf("ingesters are in %d zones (%s), and %d copies are to be in as many zones: the loss of one zone "+
-			"stops writes. Add zones, or set no -ring.instance-zone anywhere", len(zones), names, r.RF())
+		return fmt.Sprintf("ingesters are in only %d zones (%s), but replication factor %d requires that many zones, so one zone failure stops writes; add zones, or unset -ring.instance-zone on all ingesters", len(zones), names, r.RF())
 	default:
 		return ""
 	}
@@ -144,22 +143,21 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	m, ok := r.Get(id)
 	switch {
 	case !ok:
-		return errkind.New(errkind.NotFound, "there is no member %q", id)
+		return errkind.New(errkind.NotFound, "member %q not found in the ring", id)
 	case m.State == ring.Left:
-		return errkind.New(errkind.Unprocessable, "member %q has left with everything in the bucket; its entry goes by itself after a week", id)
+		return errkind.New(errkind.Unprocessable, "member %q has already uploaded all samples and left; its entry expires after a week", id)
 	case id == n.instance.ID || r.Alive(m, now):
 		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first", id)
 	}
 
 	tombstone, reasons := r.Forget(id, now)
 	if len(reasons) > 0 && !acceptLoss {
-		return errkind.New(errkind.Unprocessable, "member %q may hold samples that are nowhere else: %s. With "+
-			"data-loss=accept it is forgotten all the same", id, strings.Join(reasons, "; "))
+		return errkind.New(errkind.Unprocessable, "member %q may hold samples that are not in the bucket: %s. To forget it anyway, set data-loss=accept", id, strings.Join(reasons, "; "))
 	}
 	if tombstone.LossAccepted = len(reasons) > 0; tombstone.LossAccepted {
 		tombstone.Counter = 0 // Cover the whole epoch, including announcements that this member has not received.
 	}
-	n.log.Warn("member forgotten by request", "member", id, "epoch", tombstone.Epoch, "loss_accepted",
+	n.log.Warn("member forgotten on operator request", "member", id, "epoch", tombstone.Epoch, "loss_accepted",
 		tombstone.LossAccepted, "unproven", reasons)
 	n.merge(ring.ForgetEntry(tombstone))
 	return nil
@@ -185,7 +183,7 @@ func (n *Node) forgetProven(now time.Time) {
 		if len(reasons) > 0 {
 			continue
 		}
-		n.log.Warn("member forgotten: it does not answer, and all that it held is in the bucket", "member", e.ID(),
+		n.log.Warn("unreachable member forgotten because all of its samples are in the bucket", "member", e.ID(),
 			"epoch", tombstone.Epoch, "last_heartbeat", time.UnixMilli(e.Member.Heartbeat).UTC())
 		n.merge(ring.ForgetEntry(tombstone))
 	}

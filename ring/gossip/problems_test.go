@@ -25,17 +25,17 @@ func TestAnotherReplicationFactor(t *testing.T) {
 				late := w.at("c-1").start(func(_ *Config, s *Instance) { s.Roles = []ring.Role{role} })
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				require.ErrorContains(t, late.Activate(ctx), "keeps 3 copies and this member 5")
+				require.ErrorContains(t, late.Activate(ctx), "has replication factor 3, but this member has 5")
 				require.Equal(t, ring.Joining, late.Self().State)
 				require.Contains(t, late.Problems()[0], "-ring.replication-factor")
 				require.Contains(t, w.at("a-0").Problems(), "c-1 at "+late.address+
-					" keeps 5 copies and this member 3: set the same -ring.replication-factor everywhere")
+					" has replication factor 5, but this member has 3; set the same -ring.replication-factor on all members")
 				require.Positive(t, w.at("a-0").Ring().Placement("", 0).Share("c-0"))
 
 				late.stop()
 				w.rings.ReplicationFactor = 3
 				late.activate()
-				w.eventually("all is well", func() bool { return len(w.at("a-0").Problems()) == 0 })
+				w.eventually("the problem is cleared", func() bool { return len(w.at("a-0").Problems()) == 0 })
 			})
 		})
 	}
@@ -53,7 +53,7 @@ func TestReplicationFactorChanges(t *testing.T) {
 		}
 		w.rings.ReplicationFactor = 1
 		three(w)
-		w.eventually("all is well", func() bool { return len(w.at("a-0").Problems()) == 0 })
+		w.eventually("no problem is reported", func() bool { return len(w.at("a-0").Problems()) == 0 })
 		require.Len(t, w.at("a-0").Ring().Ingesters(), 3)
 	})
 }
@@ -64,11 +64,11 @@ func TestAloneIsSaid(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, "a-0", "b-0", "c-0")
 		h := w.at("a-0").activate()
-		w.eventually("on the log", func() bool { return h.log.has("kind=alone") })
-		require.Contains(t, h.Problems()[0], "nobody answers at -memberlist.join (127.0.0.1:1, ")
+		w.eventually("the problem is logged", func() bool { return h.log.has("kind=alone") })
+		require.Contains(t, h.Problems()[0], "no member responds at -memberlist.join (127.0.0.1:1, ")
 		w.at("b-0").activate()
 		w.at("c-0").activate()
-		w.eventually("no longer", func() bool { return len(h.Problems()) == 0 })
+		w.eventually("the problem is cleared", func() bool { return len(h.Problems()) == 0 })
 	})
 }
 
@@ -101,7 +101,7 @@ func TestPacketsDoNotGetThrough(t *testing.T) {
 		w.noPackets = true
 		a := w.at("a-0").start()
 		w.at("b-0").start()
-		w.eventually("on the log", func() bool { return a.log.has("INFO memberlist text=[WARN] memberlist: Was able to connect") })
+		w.eventually("the warning is logged", func() bool { return a.log.has("INFO memberlist text=[WARN] memberlist: Was able to connect") })
 	})
 }
 
@@ -125,7 +125,7 @@ func TestItselfIsNobodyElse(t *testing.T) {
 		h := newWorld(t, "a-0").at("a-0")
 		h.alias = "127.0.0.1:5"
 		h.start(func(c *Config, _ *Instance) { c.Join = []string{h.alias} })
-		met := h.joinMissing(t.Context(), func() { t.Error("it has met nobody") })
+		met := h.joinMissing(t.Context(), func() { t.Error("joined was called although no other member exists") })
 		require.Equal(t, map[string]int{"cluster": 1}, met.byCluster)
 	})
 }

@@ -111,7 +111,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 		n.id.addLoss(m.LostBefore, m.LostTailOnly)
 		// The other disk may have accepted samples after its last announced upload progress.
 		if m.Has(ring.RoleIngester) && m.HoldsData() {
-			n.addLossUntilNow("another disk was used under this instance ID, and may have samples that are not in the bucket", "other", m.StorageID)
+			n.addLossUntilNow("another disk was used under this instance ID and may hold samples that are not in the bucket", "other", m.StorageID)
 		}
 	}
 }
@@ -121,7 +121,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 // change.
 func (n *Node) addLossUntilNow(why string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
-	n.log.Error("this disk may lack samples; queries rely on the other zones until these have shipped them", append(args, "why", why,
+	n.log.Error("disk may be missing samples, queries use the other zones until the time range is uploaded", append(args, "why", why,
 		"storage", n.member.StorageID, "before", time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
@@ -137,16 +137,17 @@ const maxRollbacks = 3
 // does not know, or a saved counter higher than the disk has for its last epoch. A querier that
 // notices the rollback first, through the ring digest, sends the entry to this member.
 func (n *Node) detectRollback(m *ring.Member) bool {
-	within := m.RunID == n.previous.RunID && m.Epoch == n.previous.Epoch && m.SavedCounter > n.previous.Counter
-	if m.StorageID != n.member.StorageID || m.RunID == n.member.RunID || m.Fresh || n.knownEpoch == 0 || n.rollbacks == maxRollbacks ||
-		m.Epoch <= n.knownEpoch && !within {
+	aheadInEpoch := m.RunID == n.previous.RunID && m.Epoch == n.previous.Epoch && m.SavedCounter > n.previous.Counter
+	otherRunOfDisk := m.StorageID == n.member.StorageID && m.RunID != n.member.RunID && !m.Fresh
+	aheadOfDisk := m.Epoch > n.knownEpoch || aheadInEpoch
+	if !otherRunOfDisk || !aheadOfDisk || n.knownEpoch == 0 || n.rollbacks == maxRollbacks {
 		return false
 	}
 
 	n.rollbacks++
 	n.knownEpoch, n.previous.Counter = max(n.knownEpoch, m.Epoch), m.SavedCounter
 	n.id.addLoss(m.LostBefore, m.LostTailOnly)
-	n.addLossUntilNow("this disk was set back to an earlier state")
+	n.addLossUntilNow("the disk was rolled back to an earlier state")
 	n.raiseEpoch(m.Epoch)
 	return true
 }
@@ -208,8 +209,7 @@ func (n *Node) resolveConflict() {
 		return
 	}
 	if duplicate != "" && keepsInstanceID(conflicting, &n.member) {
-		n.notAnnounced = fmt.Sprintf("another process at %s has the instance ID %q and is older, so that this one keeps silent: "+
-			"give one of them another -ring.instance-id", duplicate, n.instance.ID)
+		n.notAnnounced = fmt.Sprintf("duplicate instance ID: an older process at %s also uses %q, so this process stays out of the ring; set a different -ring.instance-id on one of them", duplicate, n.instance.ID)
 		n.setProblem(problemIdentity, n.notAnnounced, 0)
 		n.announce() // This sends nothing, but stops accepting writes.
 		return
@@ -218,7 +218,7 @@ func (n *Node) resolveConflict() {
 	n.conflicting = nil
 	fault := ""
 	if duplicate != "" {
-		fault = fmt.Sprintf("another process at %s has the instance ID %q and is younger; it keeps silent", duplicate, n.instance.ID)
+		fault = fmt.Sprintf("duplicate instance ID: a newer process at %s also uses %q and stays out of the ring", duplicate, n.instance.ID)
 	}
 	n.setProblem(problemIdentity, fault, 0)
 	n.learnFromOwnEntry(&ring.Entry{Member: *conflicting})
@@ -313,7 +313,7 @@ func (n *Node) clearLoss() {
 	if !n.noteDisk(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
 		return
 	}
-	n.log.Info("samples lost with an earlier disk were shipped by the other zones", "before", time.UnixMilli(before).UTC())
+	n.log.Info("data loss cleared, the other zones have uploaded the lost time range", "before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()
 }

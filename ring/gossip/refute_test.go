@@ -18,7 +18,7 @@ func three(w *world) {
 	for _, name := range []string{"a-0", "b-0", "c-0"} {
 		w.at(name).activate()
 	}
-	w.eventually("three", func() bool { return w.agree(3) })
+	w.eventually("three ingesters are ACTIVE", func() bool { return w.agree(3) })
 }
 
 // TestEpochIsNeverUsedTwice covers crashes, a disk rollback and corrupt state files.
@@ -34,19 +34,19 @@ func TestEpochIsNeverUsedTwice(t *testing.T) {
 			require.Equal(t, epoch, h.Self().Epoch)
 			require.False(t, h.Self().Fresh, "it may hold samples")
 			require.NoError(t, h.Activate(t.Context()))
-			w.eventually("again", func() bool { return w.agree(3) })
+			w.eventually("the ingester rejoins", func() bool { return w.agree(3) })
 		}
 		h.kill()
 		h.restore(before) // Restore a snapshot whose next epoch would be 2.
 		h.activate()
-		w.eventually("beyond all that was", func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 4 })
+		w.eventually("the epoch exceeds all earlier epochs", func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 4 })
 		lost := h.Self().LostBefore
-		require.Positive(t, lost, "what came after the snapshot is not here")
+		require.Positive(t, lost, "samples after the snapshot must be reported as lost")
 		h.kill()
 		require.NoError(t, os.WriteFile(filepath.Join(h.dir, identityName), []byte("{"), 0o600))
 		require.NoError(t, os.WriteFile(filepath.Join(h.dir, tableName), []byte("["), 0o600))
 		h.activate()
-		w.eventually("learned from others", func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 5 })
+		w.eventually("the epoch is recovered from other members", func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 5 })
 		require.Equal(t, registered, h.Self().Registered)
 		require.Equal(t, lost, h.Self().LostBefore, "it is the same storage")
 		require.FileExists(t, filepath.Join(h.dir, identityName+".damaged"))
@@ -67,25 +67,25 @@ func TestLostDiskIsSaid(t *testing.T) {
 		require.NoError(t, h.Activate(t.Context()))
 		require.Less(t, time.Since(began), 3*time.Second+claimSettles*h.config().GossipInterval)
 		lost := h.Self().LostBefore
-		require.GreaterOrEqual(t, lost, began.UnixMilli(), "all that the old disk may have taken")
+		require.GreaterOrEqual(t, lost, began.UnixMilli(), "the loss must cover all samples that the old disk may have accepted")
 		seen := func() int64 {
 			m, _ := w.at("b-0").Ring().Get("a-0")
 			return m.LostBefore
 		}
-		w.eventually("others know", func() bool { return seen() == lost })
+		w.eventually("peers see the loss", func() bool { return seen() == lost })
 		h.kill()
 		h.activate()
-		require.Equal(t, lost, h.Self().LostBefore, "a restart does not bring it back")
+		require.Equal(t, lost, h.Self().LostBefore, "the loss must survive a restart")
 		for _, name := range []string{"b-0", "c-0"} {
 			w.at(name).Update(func(m *ring.Member) { m.ShippedUpTo = lost + (4 * time.Hour).Milliseconds() })
 		}
-		w.eventually("the others have shipped", func() bool { return h.Self().LostBefore == 0 && seen() == 0 })
-		require.Equal(t, lost, h.Self().Floor, "what was lost is in the bucket and not here")
+		w.eventually("the loss is cleared", func() bool { return h.Self().LostBefore == 0 && seen() == 0 })
+		require.Equal(t, lost, h.Self().Floor, "the cleared loss must become the floor")
 		w.pass(2 * saveInterval)
 		h.kill()
 		h.activate()
 		require.Zero(t, h.Self().LostBefore)
-		require.Equal(t, lost, h.Self().Floor, "still")
+		require.Equal(t, lost, h.Self().Floor, "the floor must survive a restart")
 	})
 }
 
@@ -98,17 +98,17 @@ func TestLostSamplesAreSaid(t *testing.T) {
 		require.NoError(t, h.ReportLoss(lost))
 		require.NoError(t, h.ReportLoss(lost-1))
 		require.Equal(t, lost, h.Self().LostBefore)
-		w.eventually("others know", func() bool {
+		w.eventually("peers see the loss", func() bool {
 			m, _ := w.at("b-0").Ring().Get("a-0")
 			return m.LostBefore == lost
 		})
 		h.kill()
 		h.activate()
-		require.Equal(t, lost, h.Self().LostBefore, "after a restart, too")
+		require.Equal(t, lost, h.Self().LostBefore, "the loss must survive a restart")
 		for _, name := range []string{"b-0", "c-0"} {
 			w.at(name).Update(func(m *ring.Member) { m.ShippedUpTo = lost + (4 * time.Hour).Milliseconds() })
 		}
-		w.eventually("the others have shipped", func() bool { return h.Self().LostBefore == 0 })
+		w.eventually("the loss is cleared", func() bool { return h.Self().LostBefore == 0 })
 	})
 }
 
@@ -126,12 +126,12 @@ func TestARulerSaysHowFarItCame(t *testing.T) {
 			m, _ := w.at("b-0").Ring().Get("rules")
 			return m.EvaluatedUpTo == 123
 		}
-		w.eventually("others know", seen)
+		w.eventually("peers see the progress", seen)
 		for _, disk := range []func(){func() {}, h.wipe} {
 			h.kill()
 			disk()
 			h.activate(ruler)
-			w.eventually("it has learned of itself", func() bool { return h.Self().EvaluatedUpTo == 123 && seen() })
+			w.eventually("the progress is restored", func() bool { return h.Self().EvaluatedUpTo == 123 && seen() })
 		}
 	})
 }
@@ -151,7 +151,7 @@ func TestNothingIsLostWhenAllWasShipped(t *testing.T) {
 			disk()
 			h.start()
 			for done := w.after(h.Activate); !done(); w.pass(50 * time.Millisecond) {
-				require.Equal(t, floor, w.at("b-0").Ring().Floor(time.Now()), "the bucket is asked all the time")
+				require.Equal(t, floor, w.at("b-0").Ring().Floor(time.Now()), "the floor must apply throughout the rejoin")
 			}
 			w.eventually("it is back", func() bool { return w.agree(3) })
 			require.Zero(t, h.Self().LostBefore)
@@ -177,14 +177,14 @@ func TestLostDiskAfterPowerOff(t *testing.T) {
 		meet := func(c *Config, _ *Instance) { c.Join = []string{"127.0.0.1:1", "127.0.0.1:4"} }
 		w.at("b-1").activate(meet)
 		w.at("a-0").activate(meet)
-		w.eventually("two strangers", func() bool { return w.agree(2) })
-		require.Zero(t, w.at("a-0").Self().LostBefore, "nobody here knows better")
+		w.eventually("the two members meet", func() bool { return w.agree(2) })
+		require.Zero(t, w.at("a-0").Self().LostBefore, "no running member knows the old disk")
 		// The new entry has the same epoch as the old entry, and may supersede it before the
 		// ingester learns of the old disk.
 		w.at("a-0").Update(func(*ring.Member) {})
 		w.at("b-0").activate(meet)
-		w.eventually("who was lost is told", func() bool { return w.agree(3) && w.at("a-0").Self().LostBefore > 0 })
-		w.eventually("and says so", func() bool {
+		w.eventually("the ingester learns of the old disk", func() bool { return w.agree(3) && w.at("a-0").Self().LostBefore > 0 })
+		w.eventually("the loss is announced", func() bool {
 			m, _ := w.at("b-1").Ring().Get("a-0")
 			return m.LostBefore > 0
 		})
@@ -209,7 +209,7 @@ func TestALostDiskIsToldUntilItIsHeard(t *testing.T) {
 		w.pass(time.Minute)
 		require.Zero(t, h.Self().LostBefore)
 		w.part(0, "a-0")
-		w.eventually("it is told", func() bool { return h.Self().LostBefore > 0 })
+		w.eventually("the ingester learns of the loss", func() bool { return h.Self().LostBefore > 0 })
 	})
 }
 
@@ -221,7 +221,7 @@ func TestTwoWithOneID(t *testing.T) {
 		three(w)
 		twin := w.at("a-9")
 		twin.start(func(_ *Config, s *Instance) { s.ID = "a-0" })
-		w.eventually("the twin gives way", func() bool { return twin.NotActive() != "" && twin.log.has("this one keeps silent") })
+		w.eventually("the duplicate yields", func() bool { return twin.NotActive() != "" && twin.log.has("this process stays out of the ring") })
 		w.pass(time.Minute)
 		require.Equal(t, ring.Joining, twin.Self().State)
 		require.Contains(t, twin.Problems()[0], "-ring.instance-id")
@@ -236,7 +236,7 @@ func TestTwoWithOneID(t *testing.T) {
 		w.at("a-0").stop()
 		w.eventually("the twin takes over", func() bool { return twin.Self().State == ring.Active })
 		require.NoError(t, <-done)
-		require.Positive(t, twin.Self().LostBefore, "the other's samples are away")
+		require.Positive(t, twin.Self().LostBefore, "the samples of the stopped process must be reported as lost")
 	})
 }
 
@@ -266,7 +266,7 @@ func TestAnEarlierLifeIsNoTwin(t *testing.T) {
 		three(w)
 		w.at("a-0").kill()
 		a := w.at("a-0").start()
-		w.eventually("the earlier life is seen", func() bool {
+		w.eventually("the previous run is visible", func() bool {
 			return slices.ContainsFunc(a.nodes.all(), func(n memberlist.Node) bool { return n.Name != a.Node.name && instanceOf(n.Name) == "a-0" })
 		})
 		require.Empty(t, a.otherLives())
@@ -316,7 +316,7 @@ func TestADiskIsSetBack(t *testing.T) {
 		h.stop()
 		h.restore(snapshot)
 		h.activate()
-		w.eventually("it says so", func() bool { return h.Self().LostBefore >= time.Now().UnixMilli() && !h.Self().LostTailOnly })
+		w.eventually("the loss is announced", func() bool { return h.Self().LostBefore >= time.Now().UnixMilli() && !h.Self().LostTailOnly })
 	})
 }
 
@@ -333,7 +333,7 @@ func TestAPowerCut(t *testing.T) {
 		require.Zero(t, h.Self().LostBefore)
 		h.kill()
 		h.activate(boot("1"))
-		require.Zero(t, h.Self().LostBefore, "the machine went on")
+		require.Zero(t, h.Self().LostBefore, "the machine did not reboot")
 		h.stop()
 		h.activate(boot("2"))
 		require.Zero(t, h.Self().LostBefore, "the process had stopped before")
@@ -342,7 +342,7 @@ func TestAPowerCut(t *testing.T) {
 		h.activate(boot("3"))
 		require.GreaterOrEqual(t, h.Self().LostBefore, time.Now().UnixMilli())
 		require.True(t, h.Self().LostTailOnly)
-		w.eventually("others know", func() bool {
+		w.eventually("peers see the loss", func() bool {
 			m, _ := w.at("b-0").Ring().Get("a-0")
 			return m.LostTailOnly
 		})
@@ -352,7 +352,7 @@ func TestAPowerCut(t *testing.T) {
 		before = w.at("b-0").Digest()
 		require.NoError(t, h.ReportLoss(time.Now().UnixMilli()))
 		require.False(t, h.Self().LostTailOnly)
-		w.eventually("others know that, too", func() bool { return w.at("b-0").Digest() != before })
+		w.eventually("peers see the larger loss", func() bool { return w.at("b-0").Digest() != before })
 	})
 }
 
@@ -369,11 +369,11 @@ func TestTheReplacedComesBack(t *testing.T) {
 		require.NoError(t, replacement.CheckWritable())
 		w.pass(time.Minute)
 		w.part(0, "c-0")
-		w.eventually("the older has the name", func() bool {
+		w.eventually("the original host owns the ID", func() bool {
 			m, _ := w.at("a-0").Ring().Get("c-0")
 			return m.StorageID == "storage-c-0" && m.LostBefore >= time.Now().UnixMilli()
 		})
-		w.eventually("the replacement takes nothing more", func() bool { return replacement.CheckWritable() != nil })
+		w.eventually("the replacement rejects writes", func() bool { return replacement.CheckWritable() != nil })
 	})
 }
 

@@ -56,7 +56,7 @@ func tell(s *story) {
 	for _, undo := range later {
 		undo()
 	}
-	s.note("all is whole again")
+	s.note("all faults are reverted")
 	s.goOn(began, 20)
 	for _, c := range s.clusters {
 		if len(c.harmed) > 1 {
@@ -70,7 +70,7 @@ func tell(s *story) {
 				}
 			}
 			if err != nil {
-				s.t.Fatalf("%s of %s does not answer: %v; after:\n%s", m.id, c.name, err, strings.Join(s.steps, "\n"))
+				s.t.Fatalf("%s of %s cannot serve queries: %v; after:\n%s", m.id, c.name, err, strings.Join(s.steps, "\n"))
 			}
 		}
 	}
@@ -130,7 +130,7 @@ func restart(s *story, c *cluster) func() {
 		return nil
 	}
 	sudden := s.rnd.IntN(2) == 0
-	s.note("%s of %s ends, suddenly: %v", m.id, c.name, sudden)
+	s.note("%s of %s stops, killed: %v", m.id, c.name, sudden)
 	h := s.stop(m, sudden)
 	return func() {
 		s.note("%s of %s starts", m.id, c.name)
@@ -206,7 +206,7 @@ func grow(s *story, c *cluster) func() {
 	if len(s.spare) < 3 {
 		return nil
 	}
-	s.note("%s gets three ingesters more", c.name)
+	s.note("%s gets three more ingesters", c.name)
 	s.grow(c)
 	return nil
 }
@@ -219,7 +219,7 @@ func growUnheard(s *story, c *cluster) func() {
 		return nil
 	}
 	name := m.at.name
-	s.note("gossip does not reach %s of %s, which gets three ingesters more", m.id, c.name)
+	s.note("gossip does not reach %s of %s, which gets three more ingesters", m.id, c.name)
 	s.part(8, name)
 	s.goOn(time.Now().UnixMilli(), 1+s.rnd.IntN(40))
 	s.grow(c)
@@ -258,7 +258,7 @@ func setBack(s *story, c *cluster) func() {
 	if m == nil {
 		return nil
 	}
-	s.note("of the disk of %s of %s a copy is made", m.id, c.name)
+	s.note("the disk of %s of %s is snapshotted", m.id, c.name)
 	h := m.at
 	stopped := s.rnd.IntN(2) == 0 // If stopped, the next epoch starts twice.
 	if stopped {
@@ -276,7 +276,7 @@ func setBack(s *story, c *cluster) func() {
 		if m.at == nil {
 			return
 		}
-		s.note("the disk of %s of %s is set back", m.id, c.name)
+		s.note("the disk of %s of %s is rolled back", m.id, c.name)
 		h := s.stop(m, s.rnd.IntN(2) == 0)
 		m.disk = snapshot
 		s.start(m, h)

@@ -299,7 +299,7 @@ func (w *world) eventually(what string, condition func() bool) {
 	w.t.Helper()
 	for deadline := time.Now().Add(5 * time.Minute); !condition(); {
 		if time.Now().After(deadline) {
-			w.t.Fatalf("never: %s", what)
+			w.t.Fatalf("timed out waiting until %s", what)
 		}
 		w.pass(50 * time.Millisecond)
 	}

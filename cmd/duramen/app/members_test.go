@@ -136,7 +136,7 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 			page = ask(n)
 			return page.Level == ring.LevelOK
 		}, 20*time.Second, 5*time.Millisecond, "%s: %s", name, page.Reasons)
-		require.Equal(t, "Zones a, b and c answer. Any one of them may fail or be restarted.", page.Sentence)
+		require.Equal(t, "Zones a, b and c are available. Any one zone can fail or be restarted.", page.Sentence)
 		require.Equal(t, name, page.Self)
 		require.Empty(t, page.Missing)
 		require.Len(t, page.Members, 3)
@@ -150,7 +150,7 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 	c.nodes["c-0"].stop()
 	page := ask(c.nodes["a-0"])
 	require.Equal(t, ring.LevelWarn, page.Level)
-	require.Equal(t, "Zones a and b answer. No further one may fail or be restarted: c-0 is silent.", page.Sentence)
+	require.Equal(t, "Degraded: only zones a and b are fully available. Do not restart another zone: c-0 is unreachable.", page.Sentence)
 	require.Len(t, page.Missing, 1)
 	require.NotEmpty(t, page.Members[2].Silent)
 	c.nodes["b-0"].stop()

@@ -38,7 +38,7 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 	for _, n := range three {
 		s.until(n.Name+" has forgotten the ingester", startTime, func() bool {
 			response, err := f.client(n).Post(t.Context(), "/ring/forget?data-loss=accept&instance="+forgotten.Name)
-			return err == nil && (response.OK() || strings.Contains(response.Body, "there is no member"))
+			return err == nil && (response.OK() || strings.Contains(response.Body, "not found in the ring"))
 		})
 	}
 

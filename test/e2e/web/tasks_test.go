@@ -111,10 +111,10 @@ func TestMayAZoneBeRestarted(t *testing.T) {
 	require.NoError(t, c.Start(ctx, c.Nodes...))
 
 	p := open(t, c.Nodes[0].URL(), "/cluster", desk)
-	p.reads("Any one of them may fail or be restarted")
+	p.reads("Any one zone can fail or be restarted")
 	p.picture("task-cluster")
 	c.Nodes[2].Kill()
-	p.reads("No further one may fail or be restarted")
+	p.reads("Do not restart another zone")
 	p.reads("silent")
 	p.picture("task-cluster-zone-away")
 }
