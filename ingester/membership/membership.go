@@ -69,7 +69,7 @@ type Membership struct {
 	wake chan struct{} // triggers a tick; one pending signal is enough
 
 	mtx         sync.Mutex
-	prepared    int64     // time of Prepare in Unix milliseconds, or 0 if not prepared
+	preparedAt  int64     // time of Prepare in Unix milliseconds, or 0 if not prepared
 	lastErr     error     // result of the last flushAll
 	announcedAt time.Time // when ShippedUpTo was last announced
 }
@@ -100,7 +100,7 @@ func (m *Membership) starting(context.Context) error {
 	shipped := m.ingester.ShippedUpTo()
 	m.member.Update(func(self *ring.Member) {
 		self.ShippedUpTo = shipped
-		if m.prepared != 0 {
+		if m.preparedAt != 0 {
 			self.State = ring.ReadOnly
 		}
 	})
@@ -125,7 +125,7 @@ func (m *Membership) running(ctx context.Context) error {
 // tick flushes a draining ingester and announces the upload progress if that is due.
 func (m *Membership) tick(ctx context.Context) {
 	m.mtx.Lock()
-	prepared := m.prepared != 0
+	prepared := m.preparedAt != 0
 	m.mtx.Unlock()
 	if prepared {
 		_ = m.flushAll(ctx) // The next tick retries.
@@ -134,7 +134,7 @@ func (m *Membership) tick(ctx context.Context) {
 	shipped := m.ingester.ShippedUpTo()
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
-	if now := m.now(); m.prepared != 0 || now.Sub(m.announcedAt) >= announceInterval {
+	if now := m.now(); m.preparedAt != 0 || now.Sub(m.announcedAt) >= announceInterval {
 		m.announcedAt = now
 		if m.member.Self().ShippedUpTo != shipped {
 			m.member.Update(func(self *ring.Member) { self.ShippedUpTo = shipped })
@@ -162,7 +162,7 @@ func (m *Membership) flushAll(ctx context.Context) error {
 // samples stay on disk and the ingester stays in the ring.
 func (m *Membership) stopping(error) error {
 	m.mtx.Lock()
-	if m.prepared == 0 {
+	if m.preparedAt == 0 {
 		defer m.mtx.Unlock()
 		return nil
 	}
@@ -245,8 +245,8 @@ type Status struct {
 // LoadPrepared checks whether a shutdown was prepared before this start and, if so, makes the
 // ingester read-only. Call it once, before the ingester can receive requests.
 func (m *Membership) LoadPrepared() error {
-	var n shutdownMarker
-	err := fsutil.ReadJSON(m.markerPath, &n)
+	var marker shutdownMarker
+	err := fsutil.ReadJSON(m.markerPath, &marker)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -256,9 +256,9 @@ func (m *Membership) LoadPrepared() error {
 
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
-	m.prepared = max(1, n.SinceMs)
+	m.preparedAt = max(1, marker.SinceMs)
 	m.ingester.SetReadOnly(true)
-	m.log.Info("shutdown was prepared before the restart, rejecting writes", "since", n.SinceMs)
+	m.log.Info("shutdown was prepared before the restart, rejecting writes", "since", marker.SinceMs)
 	return nil
 }
 
@@ -267,15 +267,15 @@ func (m *Membership) LoadPrepared() error {
 func (m *Membership) Prepare() error {
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
-	if err := m.checkActive(); err != nil || m.prepared != 0 {
+	if err := m.checkActive(); err != nil || m.preparedAt != 0 {
 		return err
 	}
 
-	n := shutdownMarker{SinceMs: m.now().UnixMilli()}
-	if err := fsutil.WriteJSON(m.markerPath, n); err != nil {
+	marker := shutdownMarker{SinceMs: m.now().UnixMilli()}
+	if err := fsutil.WriteJSON(m.markerPath, marker); err != nil {
 		return fmt.Errorf("prepare shutdown: %w", err)
 	}
-	m.prepared = n.SinceMs
+	m.preparedAt = marker.SinceMs
 	m.member.Update(func(self *ring.Member) { self.State = ring.ReadOnly })
 	m.ingester.SetReadOnly(true)
 	m.log.Info("prepared for shutdown, rejecting writes and uploading all samples")
@@ -292,14 +292,14 @@ func (m *Membership) Prepare() error {
 func (m *Membership) Cancel() error {
 	m.mtx.Lock()
 	defer m.mtx.Unlock()
-	if err := m.checkActive(); err != nil || m.prepared == 0 {
+	if err := m.checkActive(); err != nil || m.preparedAt == 0 {
 		return err
 	}
 
 	if err := fsutil.Remove(m.markerPath); err != nil {
 		return fmt.Errorf("cancel shutdown: %w", err)
 	}
-	m.prepared, m.lastErr = 0, nil
+	m.preparedAt, m.lastErr = 0, nil
 	m.ingester.SetReadOnly(false)
 	m.member.Update(func(self *ring.Member) { self.State = ring.Active })
 	m.log.Info("prepared shutdown canceled")
@@ -325,8 +325,8 @@ func (m *Membership) Status() Status {
 		tenants = []string{}
 	}
 	s := Status{
-		Prepared: m.prepared != 0, SinceMs: m.prepared, State: m.member.Self().State,
-		Emptied:          m.prepared != 0 && len(tenants) == 0 && pushes == 0,
+		Prepared: m.preparedAt != 0, SinceMs: m.preparedAt, State: m.member.Self().State,
+		Emptied:          m.preparedAt != 0 && len(tenants) == 0 && pushes == 0,
 		UnshippedTenants: tenants, PushesUnderWay: pushes, ShippedUpToMs: shipped,
 	}
 	if m.lastErr != nil {
@@ -346,11 +346,11 @@ func (m *Membership) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		err = m.Cancel()
 	}
 
-	var answer any = m.Status()
+	var response any = m.Status()
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
 		w.WriteHeader(errkind.Of(err).HTTPStatus())
-		answer = map[string]string{"error": err.Error()}
+		response = map[string]string{"error": err.Error()}
 	}
-	_ = json.NewEncoder(w).Encode(answer) // Encoding fails only if the client has disconnected.
+	_ = json.NewEncoder(w).Encode(response) // Encoding fails only if the client has disconnected.
 }

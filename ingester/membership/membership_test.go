@@ -30,7 +30,7 @@ type fakeIngester struct {
 	pushes   int
 	end      int64
 	err      error // returned by FlushAll; if nil, FlushAll uploads everything
-	empties  int
+	flushes  int
 }
 
 func (f *fakeIngester) set(fn func(f *fakeIngester)) {
@@ -59,7 +59,7 @@ func (f *fakeIngester) Unshipped() ([]string, int) {
 func (f *fakeIngester) FlushAll(context.Context) error {
 	f.mtx.Lock()
 	defer f.mtx.Unlock()
-	f.empties++
+	f.flushes++
 	if f.err == nil {
 		f.tenants = nil
 	}
@@ -102,7 +102,7 @@ func (f *fakeMember) history() []ring.State {
 }
 
 // fixture is a Membership with fakes and a data directory.
-type story struct {
+type fixture struct {
 	*Membership
 	t        *testing.T
 	dir      string
@@ -111,21 +111,21 @@ type story struct {
 	left     int
 }
 
-func newStory(t *testing.T) *story {
-	s := &story{t: t, dir: t.TempDir(), ingester: &fakeIngester{tenants: []string{"a", "b"}}}
+func newFixture(t *testing.T) *fixture {
+	s := &fixture{t: t, dir: t.TempDir(), ingester: &fakeIngester{tenants: []string{"a", "b"}}}
 	s.start()
 	return s
 }
 
 // start simulates a process start. It loads the shutdown marker and makes the member ACTIVE.
-func (s *story) start() {
+func (s *fixture) start() {
 	s.member = &fakeMember{self: ring.Member{ID: "i", Roles: []ring.Role{ring.RoleIngester}}}
 	s.Membership = New(s.dir, s.ingester, s.member, func() error { s.left++; return nil }, time.Now, slog.New(slog.DiscardHandler))
 	require.NoError(s.t, s.LoadPrepared())
 	s.member.Update(func(m *ring.Member) { m.State = ring.Active })
 }
 
-func (s *story) ask(method string) Status {
+func (s *fixture) request(method string) Status {
 	s.t.Helper()
 	w := httptest.NewRecorder()
 	s.ServeHTTP(w, httptest.NewRequest(method, "/ingester/prepare-shutdown", nil))
@@ -139,20 +139,20 @@ func (s *story) ask(method string) Status {
 // it and checks that it has left.
 func TestScaleDown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newStory(t)
+		s := newFixture(t)
 		s.ingester.err = errors.New("bucket unavailable")
-		life := s.Service()
-		require.NoError(t, life.Start(t.Context()))
+		svc := s.Service()
+		require.NoError(t, svc.Start(t.Context()))
 		synctest.Wait()
-		require.Zero(t, s.ingester.empties, "the ingester must not flush before Prepare")
-		require.False(t, s.ask(http.MethodGet).Prepared)
+		require.Zero(t, s.ingester.flushes, "the ingester must not flush before Prepare")
+		require.False(t, s.request(http.MethodGet).Prepared)
 
-		status := s.ask(http.MethodPost)
+		status := s.request(http.MethodPost)
 		require.True(t, status.Prepared)
 		require.Equal(t, ring.ReadOnly, status.State)
 		require.True(t, s.ingester.readOnly)
 		synctest.Wait()
-		status = s.ask(http.MethodGet)
+		status = s.request(http.MethodGet)
 		require.Equal(t, []string{"a", "b"}, status.UnshippedTenants)
 		require.Equal(t, "bucket unavailable", status.Error)
 		require.False(t, status.Emptied)
@@ -160,23 +160,23 @@ func TestScaleDown(t *testing.T) {
 		s.ingester.set(func(f *fakeIngester) { f.err, f.pushes = nil, 1 })
 		time.Sleep(2 * tickInterval)
 		synctest.Wait()
-		require.False(t, s.ask(http.MethodGet).Emptied, "a push in progress may add samples")
+		require.False(t, s.request(http.MethodGet).Emptied, "a push in progress may add samples")
 		s.ingester.set(func(f *fakeIngester) { f.pushes = 0 })
-		status = s.ask(http.MethodGet)
+		status = s.request(http.MethodGet)
 		require.True(t, status.Emptied)
 		require.Empty(t, status.Error)
 
 		// Leaving waits for samples with future timestamps.
 		end := time.Now().Add(90 * time.Second).UnixMilli()
 		s.ingester.set(func(f *fakeIngester) { f.end = end })
-		require.NoError(t, life.Stop())
+		require.NoError(t, svc.Stop())
 		require.Equal(t, []ring.State{ring.Active, ring.ReadOnly, ring.Leaving, ring.Left}, s.member.history())
 		require.Equal(t, end, s.member.Self().Floor)
 		require.GreaterOrEqual(t, time.Now().UnixMilli(), end)
 		require.Equal(t, 1, s.left)
 
 		s.start()
-		require.False(t, s.ask(http.MethodGet).Prepared, "the next start must not be prepared for shutdown")
+		require.False(t, s.request(http.MethodGet).Prepared, "the next start must not be prepared for shutdown")
 	})
 }
 
@@ -184,24 +184,24 @@ func TestScaleDown(t *testing.T) {
 // draining after a restart.
 func TestLeaveNeedsTheBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newStory(t)
+		s := newFixture(t)
 		s.ingester.err = errors.New("bucket unavailable")
-		life := s.Service()
-		require.NoError(t, life.Start(t.Context()))
-		s.ask(http.MethodPost)
-		require.ErrorContains(t, life.Stop(), "bucket unavailable")
+		svc := s.Service()
+		require.NoError(t, svc.Start(t.Context()))
+		s.request(http.MethodPost)
+		require.ErrorContains(t, svc.Stop(), "bucket unavailable")
 		require.Equal(t, ring.Leaving, s.member.Self().State)
 		require.Zero(t, s.left)
 
 		s.ingester.readOnly, s.ingester.err = false, nil
 		s.start()
 		require.True(t, s.ingester.readOnly, "the ingester must be read-only before the service starts")
-		life = s.Service()
-		require.NoError(t, life.Start(t.Context()))
+		svc = s.Service()
+		require.NoError(t, svc.Start(t.Context()))
 		require.Equal(t, ring.ReadOnly, s.member.Self().State)
 		synctest.Wait()
-		require.True(t, s.ask(http.MethodGet).Emptied)
-		require.NoError(t, life.Stop())
+		require.True(t, s.request(http.MethodGet).Emptied)
+		require.NoError(t, svc.Stop())
 		require.Equal(t, ring.Left, s.member.Self().State)
 	})
 }
@@ -210,31 +210,31 @@ func TestLeaveNeedsTheBucket(t *testing.T) {
 // stop then keeps the ingester in the ring.
 func TestCancel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newStory(t)
+		s := newFixture(t)
 		require.NoError(t, s.Prepare())
 		require.NoError(t, s.Prepare(), "again")
 		s.start()
-		life := s.Service()
-		require.NoError(t, life.Start(t.Context()))
-		status := s.ask(http.MethodDelete)
+		svc := s.Service()
+		require.NoError(t, svc.Start(t.Context()))
+		status := s.request(http.MethodDelete)
 		require.False(t, status.Prepared)
 		require.Equal(t, ring.Active, status.State)
 		require.False(t, s.ingester.readOnly)
-		s.ask(http.MethodDelete)
-		require.NoError(t, life.Stop())
+		s.request(http.MethodDelete)
+		require.NoError(t, svc.Stop())
 		require.Equal(t, ring.Active, s.member.Self().State, "a restart keeps the entry")
 		require.Zero(t, s.left)
 		s.start()
-		require.False(t, s.ask(http.MethodGet).Prepared)
+		require.False(t, s.request(http.MethodGet).Prepared)
 	})
 }
 
 // TestUploadProgressIsAnnounced checks that ShippedUpTo is announced once per announceInterval.
-func TestTells(t *testing.T) {
+func TestUploadProgressIsAnnounced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newStory(t)
-		life := s.Service()
-		require.NoError(t, life.Start(t.Context()))
+		s := newFixture(t)
+		svc := s.Service()
+		require.NoError(t, svc.Start(t.Context()))
 		require.Equal(t, int64(1), s.member.Self().ShippedUpTo)
 		s.ingester.set(func(f *fakeIngester) { f.tenants = nil })
 		time.Sleep(announceInterval - time.Second)
@@ -243,12 +243,12 @@ func TestTells(t *testing.T) {
 		time.Sleep(tickInterval)
 		synctest.Wait()
 		require.Greater(t, s.member.Self().ShippedUpTo, int64(1))
-		require.NoError(t, life.Stop())
+		require.NoError(t, svc.Stop())
 	})
 }
 
-func TestRefusals(t *testing.T) {
-	s := newStory(t)
+func TestInactiveStatesAndCorruptMarker(t *testing.T) {
+	s := newFixture(t)
 	for _, state := range []ring.State{ring.Joining, ring.Leaving, ring.Left} {
 		s.member.self.State = state
 		require.Error(t, s.Prepare())
@@ -260,5 +260,5 @@ func TestRefusals(t *testing.T) {
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(s.dir, markerName), []byte("{"), 0o666))
 	require.NoError(t, s.LoadPrepared(), "a corrupt marker must count as a prepared shutdown")
-	require.Equal(t, int64(1), s.prepared)
+	require.Equal(t, int64(1), s.preparedAt)
 }

@@ -39,8 +39,8 @@ const (
 	ioBuffer = 64 << 10
 	// A connection is checked checksPerTimeout times per silence timeout. A peer is probed once it
 	// has sent nothing for the timeout divided by probesPerTimeout.
-	checks = 8
-	probes = 3
+	checksPerTimeout = 8
+	probesPerTimeout = 3
 	// methodProbe is a gRPC method that no server implements. The Unimplemented response shows that
 	// the peer is alive.
 	methodProbe = "/duramen.Peer/Probe"
@@ -105,26 +105,26 @@ func (c *connection) dial(ctx context.Context, address string) (net.Conn, error)
 type countingConn struct {
 	net.Conn
 
-	of *connection
+	owner *connection
 }
 
 func (h *countingConn) Read(p []byte) (int, error) {
 	n, err := h.Conn.Read(p)
 	if n > 0 {
-		h.of.received()
-		h.of.pool.metrics.received.Add(float64(n))
+		h.owner.markReceived()
+		h.owner.pool.metrics.received.Add(float64(n))
 	}
 	return n, err
 }
 
 func (h *countingConn) Write(p []byte) (int, error) {
 	n, err := h.Conn.Write(p)
-	h.of.pool.metrics.sent.Add(float64(n))
+	h.owner.pool.metrics.sent.Add(float64(n))
 	return n, err
 }
 
 // markReceived restarts the silence timeout.
-func (c *connection) received() { c.lastReceived.Store(int64(time.Since(c.pool.began))) }
+func (c *connection) markReceived() { c.lastReceived.Store(int64(time.Since(c.pool.began))) }
 
 // silentFor returns the time since the last call to markReceived.
 func (c *connection) silentFor(now time.Time) time.Duration {
@@ -139,14 +139,14 @@ func (c *connection) watch(ctx context.Context) {
 		state := c.client.GetState()
 		now := time.Now()
 		if now.Sub(last) > silence/2 {
-			c.received() // This process was paused, so data from the peer may still be unread.
+			c.markReceived() // This process was paused, so data from the peer may still be unread.
 		}
 		last = now
-		c.note(state)
+		c.applyState(state)
 		if state == connectivity.Ready {
 			c.checkSilence(ctx, now)
 		}
-		tick, cancel := context.WithTimeout(ctx, silence/checks)
+		tick, cancel := context.WithTimeout(ctx, silence/checksPerTimeout)
 		c.client.WaitForStateChange(tick, state)
 		cancel()
 	}
@@ -155,7 +155,7 @@ func (c *connection) watch(ctx context.Context) {
 
 // applyState updates c.failing from the gRPC connectivity state. A failed connection remains
 // failing until a new TCP connection is ready.
-func (c *connection) note(state connectivity.State) {
+func (c *connection) applyState(state connectivity.State) {
 	switch state {
 	case connectivity.Ready:
 		c.mu.Lock()
@@ -173,13 +173,13 @@ func (c *connection) note(state connectivity.State) {
 	}
 }
 
-func (c *connection) setFailing(failing bool, why string) {
+func (c *connection) setFailing(failing bool, reason string) {
 	if c.failing.Swap(failing) == failing {
 		return
 	}
 	if failing {
 		c.pool.metrics.failing.Inc()
-		c.pool.log.Warn("peer unreachable", "address", c.address, "reason", why)
+		c.pool.log.Warn("peer unreachable", "address", c.address, "reason", reason)
 	} else {
 		c.pool.metrics.failing.Dec()
 		c.pool.log.Info("peer reachable again", "address", c.address)
@@ -201,7 +201,7 @@ func (c *connection) checkSilence(ctx context.Context, now time.Time) {
 	switch silent := c.silentFor(now); {
 	case silent >= silence:
 		c.abandon()
-	case silent >= silence/probes:
+	case silent >= silence/probesPerTimeout:
 		c.probe(ctx)
 	}
 }
@@ -226,15 +226,15 @@ func (c *connection) probe(ctx context.Context) {
 		return
 	}
 	if c.pending.Load() == 0 {
-		c.received() // The silence timeout starts now.
+		c.markReceived() // The silence timeout starts now.
 	}
 	c.pool.watching.Go(func() {
 		defer c.probing.Store(false)
 		// The probe must outlast the silence timeout.
 		ctx, cancel := context.WithTimeout(ctx, 2*c.pool.cfg.SilenceTimeout)
 		defer cancel()
-		var request, answer rpcframe.Frame
-		_ = c.client.Invoke(ctx, methodProbe, &request, &answer) // The expected result is an Unimplemented error.
+		var request, response rpcframe.Frame
+		_ = c.client.Invoke(ctx, methodProbe, &request, &response) // The expected result is an Unimplemented error.
 	})
 }
 

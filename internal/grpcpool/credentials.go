@@ -14,14 +14,14 @@ import (
 
 // reloadingCredentials are gRPC TLS credentials that use the current certificate files for every
 // handshake.
-type reloading struct {
+type reloadingCredentials struct {
 	files *tlsfiles.Files
 	name  string // overrides the server name if not empty
 }
 
-var _ credentials.TransportCredentials = (*reloading)(nil)
+var _ credentials.TransportCredentials = (*reloadingCredentials)(nil)
 
-func (r *reloading) now() credentials.TransportCredentials {
+func (r *reloadingCredentials) current() credentials.TransportCredentials {
 	config := r.files.Current()
 	if r.name != "" {
 		config = config.Clone()
@@ -30,23 +30,23 @@ func (r *reloading) now() credentials.TransportCredentials {
 	return credentials.NewTLS(config)
 }
 
-func (r *reloading) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (
+func (r *reloadingCredentials) ClientHandshake(ctx context.Context, authority string, conn net.Conn) (
 	net.Conn, credentials.AuthInfo, error,
 ) {
-	return r.now().ClientHandshake(ctx, authority, conn)
+	return r.current().ClientHandshake(ctx, authority, conn)
 }
 
-func (r *reloading) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return r.now().ServerHandshake(conn)
+func (r *reloadingCredentials) ServerHandshake(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return r.current().ServerHandshake(conn)
 }
 
-func (r *reloading) Info() credentials.ProtocolInfo { return r.now().Info() }
+func (r *reloadingCredentials) Info() credentials.ProtocolInfo { return r.current().Info() }
 
-func (r *reloading) Clone() credentials.TransportCredentials {
-	return &reloading{files: r.files, name: r.name}
+func (r *reloadingCredentials) Clone() credentials.TransportCredentials {
+	return &reloadingCredentials{files: r.files, name: r.name}
 }
 
-func (r *reloading) OverrideServerName(name string) error {
+func (r *reloadingCredentials) OverrideServerName(name string) error {
 	r.name = name
 	return nil
 }
@@ -59,7 +59,7 @@ func clientCredentials(c tlsfiles.ClientConfig, log *slog.Logger) (credentials.T
 	if err != nil {
 		return nil, fmt.Errorf("grpc_client.tls: %w", err)
 	}
-	return &reloading{files: f}, nil
+	return &reloadingCredentials{files: f}, nil
 }
 
 // ServerCredentials returns the transport credentials for a gRPC server. They use TLS if c enables
@@ -73,5 +73,5 @@ func ServerCredentials(c tlsfiles.ServerConfig, log *slog.Logger) (credentials.T
 	if err != nil {
 		return nil, err
 	}
-	return &reloading{files: f}, nil
+	return &reloadingCredentials{files: f}, nil
 }

@@ -15,22 +15,22 @@ import (
 // context ends when the client stops waiting, and its error is returned to the client as a gRPC
 // error.
 func RegisterExchange(
-	r grpc.ServiceRegistrar, service, name string, answer func(ctx context.Context, question []byte) ([]byte, error),
+	r grpc.ServiceRegistrar, service, name string, handle func(ctx context.Context, request []byte) ([]byte, error),
 ) {
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: service, HandlerType: (*any)(nil),
 		Streams: []grpc.StreamDesc{{
 			StreamName: name, ServerStreams: true, ClientStreams: true,
 			Handler: func(_ any, stream grpc.ServerStream) error {
-				var question rpcframe.Frame
-				if err := stream.RecvMsg(&question); err != nil {
+				var request rpcframe.Frame
+				if err := stream.RecvMsg(&request); err != nil {
 					return err
 				}
-				answered, err := answer(stream.Context(), question)
+				response, err := handle(stream.Context(), request)
 				if err != nil {
 					return err
 				}
-				frame := rpcframe.Frame(answered)
+				frame := rpcframe.Frame(response)
 				return stream.SendMsg(&frame)
 			},
 		}},
@@ -40,7 +40,7 @@ func RegisterExchange(
 // Exchange sends request to a method that the peer at address has registered with RegisterExchange,
 // and returns the response. The method has the form "/service/name". The caller owns the response.
 // An error is either from Get or a gRPC status error.
-func (p *Pool) Exchange(ctx context.Context, address, method string, question []byte) ([]byte, error) {
+func (p *Pool) Exchange(ctx context.Context, address, method string, request []byte) ([]byte, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	conn, err := p.Get(address)
@@ -53,12 +53,12 @@ func (p *Pool) Exchange(ctx context.Context, address, method string, question []
 	if err != nil {
 		return nil, err
 	}
-	frame := rpcframe.Frame(question)
+	frame := rpcframe.Frame(request)
 	if err = stream.SendMsg(&frame); err != nil && !errors.Is(err, io.EOF) { // After io.EOF, RecvMsg returns the cause.
 		return nil, err
 	}
 
-	var answer rpcframe.Frame
-	err = stream.RecvMsg(&answer)
-	return answer, err
+	var response rpcframe.Frame
+	err = stream.RecvMsg(&response)
+	return response, err
 }

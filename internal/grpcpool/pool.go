@@ -95,7 +95,7 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Pool, error)
 type Conn struct {
 	*grpc.ClientConn
 
-	of      *connection
+	shared  *connection
 	release func()
 }
 
@@ -114,7 +114,7 @@ func (p *Pool) Get(address string) (*Conn, error) {
 	c.Expect()
 	c.release = func() {
 		c.Answered()
-		p.giveBack(c.of)
+		p.release(c.shared)
 	}
 	return c, nil
 }
@@ -138,7 +138,7 @@ func (p *Pool) Open(address string) (*Conn, error) {
 		p.open[address] = c
 	}
 	c.users++
-	return &Conn{ClientConn: c.client, of: c, release: func() { p.giveBack(c) }}, nil
+	return &Conn{ClientConn: c.client, shared: c, release: func() { p.release(c) }}, nil
 }
 
 // connect creates a connection and starts its watch goroutine.
@@ -156,7 +156,7 @@ func (p *Pool) connect(address string) (*connection, error) {
 	return c, nil
 }
 
-func (p *Pool) giveBack(c *connection) {
+func (p *Pool) release(c *connection) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	c.users--
@@ -169,16 +169,16 @@ func (c *Conn) Release() { c.release() }
 // Expect records that a response from the peer is pending, which enables the silence timeout. Each
 // call must be matched by a call to Received.
 func (c *Conn) Expect() {
-	if c.of.pending.Add(1) == 1 {
-		c.of.received()
+	if c.shared.pending.Add(1) == 1 {
+		c.shared.markReceived()
 	}
 }
 
 // Received records that a response announced with Expect is no longer pending.
-func (c *Conn) Answered() { c.of.pending.Add(-1) }
+func (c *Conn) Answered() { c.shared.pending.Add(-1) }
 
 // Failing reports whether the peer of this connection is unreachable or unresponsive.
-func (c *Conn) Failing() bool { return c.of.failing.Load() }
+func (c *Conn) Failing() bool { return c.shared.failing.Load() }
 
 // Failing reports whether the last attempt to connect to address failed or the peer exceeded the
 // silence timeout. It makes no network call. It returns false for an address that has not been

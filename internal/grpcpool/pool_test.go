@@ -123,9 +123,9 @@ func exchange(stream grpc.ClientStream) error {
 	return nil
 }
 
-func eventually(t *testing.T, what string, cond func() bool) {
+func eventually(t *testing.T, description string, cond func() bool) {
 	t.Helper()
-	require.Eventually(t, cond, 10*time.Second, 5*time.Millisecond, what)
+	require.Eventually(t, cond, 10*time.Second, 5*time.Millisecond, description)
 }
 
 func TestOneConnectionServesAllCalls(t *testing.T) {
@@ -142,7 +142,7 @@ func TestOneConnectionServesAllCalls(t *testing.T) {
 	require.Positive(t, testutil.ToFloat64(p.metrics.received))
 }
 
-func TestAPeerThatIsAwayIsKnownWithoutACall(t *testing.T) {
+func TestUnreachablePeerFailsFastAndRecovers(t *testing.T) {
 	e := startEcho(t, insecure.NewCredentials())
 	p := newPool(t, Config{})
 	require.NoError(t, call(p, e.address))
@@ -160,7 +160,7 @@ func TestAPeerThatIsAwayIsKnownWithoutACall(t *testing.T) {
 	require.Zero(t, testutil.ToFloat64(p.metrics.failing))
 }
 
-func TestASilentPeerFailsAndItsCallsBreak(t *testing.T) {
+func TestUnresponsivePeerFailsOpenCalls(t *testing.T) {
 	e := startEcho(t, insecure.NewCredentials())
 	cable := faultproxy.StartCable(t, e.address)
 	p := newPool(t, Config{})
@@ -190,7 +190,7 @@ func TestASilentPeerFailsAndItsCallsBreak(t *testing.T) {
 
 // TestSlowResponseDoesNotTimeOut checks that a slow peer is not marked as failing while it responds
 // to probes.
-func TestASlowAnswerIsNoSilence(t *testing.T) {
+func TestSlowResponseDoesNotTimeOut(t *testing.T) {
 	e := startEcho(t, insecure.NewCredentials())
 	cable := faultproxy.StartCable(t, e.address)
 	p := newPool(t, Config{SilenceTimeout: 200 * time.Millisecond})
@@ -212,7 +212,7 @@ func TestASlowAnswerIsNoSilence(t *testing.T) {
 
 // TestIdlePeerIsProbedOnlyAfterReset checks that the silence timeout does not apply while no
 // response is pending.
-func TestWhoOwesNothingMayBeSilent(t *testing.T) {
+func TestIdlePeerIsProbedOnlyAfterReset(t *testing.T) {
 	e := startEcho(t, insecure.NewCredentials())
 	cable := faultproxy.StartCable(t, e.address)
 	p := newPool(t, Config{SilenceTimeout: 100 * time.Millisecond})
@@ -226,9 +226,9 @@ func TestWhoOwesNothingMayBeSilent(t *testing.T) {
 }
 
 // TestWallClockChangeDoesNotAffectSilenceTimeout checks that the timeout uses the monotonic clock.
-func TestAClockThatIsSetIsNoSilence(t *testing.T) {
+func TestWallClockChangeDoesNotAffectSilenceTimeout(t *testing.T) {
 	c := connection{pool: newPool(t, Config{})}
-	c.received()
+	c.markReceived()
 	now := time.Now()
 	set := now
 	// Advance the wall clock seconds without changing the monotonic reading.
@@ -238,7 +238,7 @@ func TestAClockThatIsSetIsNoSilence(t *testing.T) {
 	require.Less(t, c.silentFor(set), time.Minute)
 }
 
-func TestKeepClosesWhatNobodyUses(t *testing.T) {
+func TestKeepClosesUnusedConnections(t *testing.T) {
 	one, two := startEcho(t, insecure.NewCredentials()), startEcho(t, insecure.NewCredentials())
 	p := newPool(t, Config{})
 	require.NoError(t, call(p, one.address))
@@ -254,31 +254,31 @@ func TestKeepClosesWhatNobodyUses(t *testing.T) {
 	require.ErrorIs(t, call(p, one.address), ErrClosed)
 }
 
-func TestTLSBothWays(t *testing.T) {
-	ours, others := certtest.New(t), certtest.New(t)
-	cert, key := ours.Issue(t, "server")
-	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: ours.File}, slog.New(slog.DiscardHandler))
+func TestMutualTLS(t *testing.T) {
+	trusted, untrusted := certtest.New(t), certtest.New(t)
+	cert, key := trusted.Issue(t, "server")
+	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: trusted.File}, slog.New(slog.DiscardHandler))
 	require.NoError(t, err)
 	e := startEcho(t, creds)
 
-	good := tlsfiles.ClientConfig{Enabled: true, CAFile: ours.File}
-	good.CertFile, good.KeyFile = ours.Issue(t, "client")
+	good := tlsfiles.ClientConfig{Enabled: true, CAFile: trusted.File}
+	good.CertFile, good.KeyFile = trusted.Issue(t, "client")
 	p := newPool(t, Config{TLS: good})
 	require.NoError(t, call(p, e.address))
 
 	foreign := good
-	foreign.CertFile, foreign.KeyFile = others.Issue(t, "client")
+	foreign.CertFile, foreign.KeyFile = untrusted.Issue(t, "client")
 	wrongName := good
 	wrongName.ServerName = "elsewhere"
 	for name, c := range map[string]tlsfiles.ClientConfig{
-		"no certificate": {Enabled: true, CAFile: ours.File}, "a foreign certificate": foreign, "a foreign server": {Enabled: true, CAFile: others.File},
+		"no certificate": {Enabled: true, CAFile: trusted.File}, "a foreign certificate": foreign, "a foreign server": {Enabled: true, CAFile: untrusted.File},
 		"another name": wrongName, "no TLS": {},
 	} {
 		require.Error(t, call(newPool(t, Config{TLS: c}), e.address), name)
 	}
 }
 
-func TestTheNextHandshakeGoesByChangedFiles(t *testing.T) {
+func TestChangedCertificateIsUsedForNextHandshake(t *testing.T) {
 	before, after := certtest.New(t), certtest.New(t)
 	cert, key := before.Issue(t, "server")
 	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key}, slog.New(slog.DiscardHandler))
@@ -293,7 +293,7 @@ func TestTheNextHandshakeGoesByChangedFiles(t *testing.T) {
 	require.False(t, trusts(before))
 }
 
-func TestSettingsThatCannotBe(t *testing.T) {
+func TestInvalidSettingsAreRejected(t *testing.T) {
 	for name, c := range map[string]Config{
 		"zero timeout":            {},
 		"timeout too long":        {SilenceTimeout: time.Hour},

@@ -45,7 +45,7 @@ func (n *Node) Activate(ctx context.Context) error {
 
 	if n.isFirst(ctx) {
 		n.log.Info("first member of the cluster, waiting for another member before becoming ACTIVE")
-		close(n.later)
+		close(n.activationDeferred)
 		return nil
 	}
 	return n.becomeActive(ctx)
@@ -56,17 +56,17 @@ func (n *Node) Activate(ctx context.Context) error {
 // members before it accepts writes.
 func (n *Node) isFirst(ctx context.Context) bool {
 	n.mtx.Lock()
-	first := n.ingests && !n.id.Served && n.Ring().Quorum() > 1 && n.obstacle() == ""
+	first := n.isIngester && !n.id.Served && n.Ring().Quorum() > 1 && n.activationBlocker() == ""
 	n.setProblem(problemInactive, "", 0)
 	n.mtx.Unlock()
-	return first && n.size() < 2 && n.awaitsOthers(ctx)
+	return first && n.size() < 2 && n.expectsPeers(ctx)
 }
 
 // activateLater completes Activate for the first member of a cluster once a second member appears.
 // It returns when that is done or ctx ends.
 func (n *Node) activateLater(ctx context.Context) {
 	select {
-	case <-n.later:
+	case <-n.activationDeferred:
 	case <-ctx.Done():
 		return
 	}
@@ -90,7 +90,7 @@ func (n *Node) activateLater(ctx context.Context) {
 // Queriers no longer read from it, so it must introduce itself again before it accepts writes. The
 // caller holds the mutex and announces the change.
 func (n *Node) leaveActiveState() {
-	if !n.ingests || n.member.State != ring.Active {
+	if !n.isIngester || n.member.State != ring.Active {
 		return
 	}
 	n.member.State, n.id.Served = ring.Joining, false
@@ -126,9 +126,9 @@ func (n *Node) reactivate(ctx context.Context) {
 // members, and then announces ACTIVE.
 func (n *Node) becomeActive(ctx context.Context) error {
 	for introduced := false; ; {
-		reason := n.bootstrapObstacle()
+		reason := n.bootstrapBlocker()
 		n.mtx.Lock()
-		if reason = cmp.Or(reason, n.obstacle()); reason != "" {
+		if reason = cmp.Or(reason, n.activationBlocker()); reason != "" {
 			n.mtx.Unlock()
 			if err := n.postpone(ctx, reason); err != nil {
 				return err
@@ -137,7 +137,7 @@ func (n *Node) becomeActive(ctx context.Context) error {
 		}
 
 		n.setProblem(problemInactive, "", 0)
-		if introduced || !n.ingests || n.id.Served {
+		if introduced || !n.isIngester || n.id.Served {
 			err := n.activate()
 			n.mtx.Unlock()
 			return err
@@ -179,9 +179,9 @@ func (n *Node) NotActive() string {
 		return n.notAnnounced
 	}
 
-	reason := cmp.Or(n.problems[problemInactive].text, n.obstacle())
+	reason := cmp.Or(n.problems[problemInactive].text, n.activationBlocker())
 	select {
-	case <-n.later:
+	case <-n.activationDeferred:
 		// The first member reports ready while it is alone, so that an orchestrator starts the next one.
 		if len(n.nodes.all()) < 2 {
 			return reason
@@ -193,7 +193,7 @@ func (n *Node) NotActive() string {
 
 // activationBlocker returns the reason why the member must not be ACTIVE, or "" if there is none.
 // The caller must hold n.mtx.
-func (n *Node) obstacle() string {
+func (n *Node) activationBlocker() string {
 	switch {
 	case n.notAnnounced != "":
 		return n.notAnnounced
@@ -201,7 +201,7 @@ func (n *Node) obstacle() string {
 		return "checking a conflicting ring entry with the same instance ID"
 	case n.member.State == ring.Joining && n.replicationFactorProblem(n.now()) != "":
 		return n.replicationFactorProblem(n.now())
-	case !n.ingests:
+	case !n.isIngester:
 		return ""
 	case n.member.Ordinal < 0:
 		return "the ingester has not claimed an ordinal yet"
@@ -218,7 +218,7 @@ func (n *Node) obstacle() string {
 func (n *Node) saveActivated(served bool) error {
 	err := n.saveIdentity(func(id *identity) {
 		id.Activated, id.Served = true, id.Served || served
-		if ordinal := n.member.Ordinal; n.claims {
+		if ordinal := n.member.Ordinal; n.claimsOrdinal {
 			id.Claimed, id.ClaimedZone = &ordinal, n.member.Zone
 		}
 	})
@@ -246,10 +246,10 @@ const (
 	// introduceMergeIntervals is the number of gossip intervals that introduce waits for the last
 	// contacted member to merge the new entry. A member responds to a join before it merges the
 	// received state.
-	introduceSettles = 2
+	introduceMergeIntervals = 2
 	// introduceSaveDelay is the time that introduce allows other members to write the new entry to
 	// disk, so that the entry survives a crash of all processes.
-	introduceSaves = time.Second
+	introduceSaveDelay = time.Second
 )
 
 // introduce sends this member's entry to every member that gossip considers alive. It returns when
@@ -261,38 +261,38 @@ const (
 // the ring digest in query responses. Therefore introduce does not wait for unreachable members.
 // While it waited for a crashed ingester, writes would lack two replicas.
 func (n *Node) introduce(ctx context.Context) error {
-	told := map[string]string{n.address: n.instance.ID} // instance IDs by gossip address
+	informed := map[string]string{n.address: n.instance.ID} // instance IDs by gossip address
 	tried := map[string]bool{}
 	for {
 		missing, untried := map[string]string{}, false
 		for _, node := range n.nodes.all() {
-			if address := node.Address(); told[address] == "" {
+			if address := node.Address(); informed[address] == "" {
 				missing[address] = instanceOf(node.Name)
 				untried = untried || !tried[address]
 			}
 		}
-		few := n.unreachedQuorum(told)
+		noQuorumReason := n.unreachedQuorum(informed)
 		switch {
-		case few == "" && len(missing) == 0 && len(told) == 1:
+		case noQuorumReason == "" && len(missing) == 0 && len(informed) == 1:
 			return nil // There is no other member.
-		case few == "" && !untried:
+		case noQuorumReason == "" && !untried:
 			if len(missing) > 0 {
 				n.log.Warn("member becomes ACTIVE although some members could not be reached", "members", missing)
 			}
-			return service.Wait(ctx, max(introduceSettles*n.cfg.GossipInterval, introduceSaves))
+			return service.Wait(ctx, max(introduceMergeIntervals*n.cfg.GossipInterval, introduceSaveDelay))
 		}
 
-		before := len(told)
+		before := len(informed)
 		n.joinAll(ctx, slices.Collect(maps.Keys(missing)), func(address string, err error) {
 			tried[address] = true
 			if err == nil {
-				told[address] = missing[address]
+				informed[address] = missing[address]
 			}
 		})
-		if ctx.Err() == nil && (before < len(told) || few == "") {
+		if ctx.Err() == nil && (before < len(informed) || noQuorumReason == "") {
 			continue
 		}
-		if err := n.postpone(ctx, few); err != nil {
+		if err := n.postpone(ctx, noQuorumReason); err != nil {
 			return err
 		}
 	}
@@ -304,14 +304,14 @@ func (n *Node) introduce(ctx context.Context) error {
 // The condition must hold both among all ingesters and among the established ingesters alone.
 // Without the second check, new ingesters on one side of a partition could vouch for each other,
 // while queriers on the other side still reach a quorum of old ingesters that know none of them.
-func (n *Node) unreachedQuorum(told map[string]string) string {
+func (n *Node) unreachedQuorum(informed map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	n.publish()
 
-	toldIDs := slices.Collect(maps.Values(told))
+	informedIDs := slices.Collect(maps.Values(informed))
 	for _, establishedOnly := range []bool{true, false} {
-		if met, need := n.countWitnessZones(toldIDs, establishedOnly); met < need {
+		if met, need := n.countWitnessZones(informedIDs, establishedOnly); met < need {
 			return fmt.Sprintf("ingesters in %d zones know this ingester; %d zones are required so that every "+
 				"query finds it", met, need)
 		}
@@ -321,7 +321,7 @@ func (n *Node) unreachedQuorum(told map[string]string) string {
 
 // countWitnessZones returns the number of zones that have an ingester whose ID is in informed, and
 // the number of such zones that is required. The caller must hold n.mtx.
-func (n *Node) countWitnessZones(told []string, establishedOnly bool) (met, need int) {
+func (n *Node) countWitnessZones(informed []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
 	zones, witnessed := map[string]bool{}, map[string]bool{}
 	if n.id.LostEpoch > n.id.ClearedEpoch {
@@ -335,7 +335,7 @@ func (n *Node) countWitnessZones(told []string, establishedOnly bool) (met, need
 			continue
 		}
 		zones[r.ZoneOf(m)] = true
-		if slices.Contains(told, m.ID) {
+		if slices.Contains(informed, m.ID) {
 			witnessed[r.ZoneOf(m)] = true
 		}
 	}

@@ -15,15 +15,15 @@ import (
 
 // testClock is a fake Clock that records how far other clocks are ahead. Check returns skewErr.
 type testClock struct {
-	mtx   sync.Mutex
-	doubt error
-	ahead map[string]time.Duration
+	mtx     sync.Mutex
+	skewErr error
+	ahead   map[string]time.Duration
 }
 
 func (c *testClock) Check(time.Time) error {
 	c.mtx.Lock()
 	defer c.mtx.Unlock()
-	return c.doubt
+	return c.skewErr
 }
 
 func (c *testClock) Observe(name string, theirs, now time.Time, _ bool) {
@@ -35,27 +35,27 @@ func (c *testClock) Observe(name string, theirs, now time.Time, _ bool) {
 // TestClockSkewPreventsAutomaticForget checks that no member is forgotten while the local clock is
 // skewed, because the proof relies on timestamps. It also checks that heartbeats are reported to
 // the Clock.
-func TestAClockInDoubtForgetsNobody(t *testing.T) {
+func TestClockSkewPreventsAutomaticForget(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		w.at("c-0").clock.Store(-int64(time.Minute))
-		clock := &testClock{doubt: errors.New("jumped"), ahead: map[string]time.Duration{}}
+		clock := &testClock{skewErr: errors.New("jumped"), ahead: map[string]time.Duration{}}
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			w.at(name).start(func(c *Config, _ *Instance) { c.Clock = clock })
 		}
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			require.NoError(t, w.at(name).Activate(t.Context()))
 		}
-		w.pass(2 * time.Minute)
+		w.advance(2 * time.Minute)
 		w.at("a-0").kill()
 		for _, name := range []string{"b-0", "c-0"} {
 			w.at(name).Update(func(m *ring.Member) { m.ShippedUpTo = time.Now().Add(4 * time.Hour).UnixMilli() })
 		}
-		w.pass(4 * forgetInterval)
+		w.advance(4 * forgetInterval)
 		require.Len(t, w.at("b-0").Ring().Ingesters(), 3)
 		clock.mtx.Lock()
 		require.InDelta(t, -60, clock.ahead["member c-0"].Seconds(), 3)
-		clock.doubt = nil
+		clock.skewErr = nil
 		clock.mtx.Unlock()
 		w.eventually("a-0 is forgotten", func() bool { return len(w.at("b-0").Ring().Ingesters()) == 2 })
 	})
@@ -63,15 +63,15 @@ func TestAClockInDoubtForgetsNobody(t *testing.T) {
 
 // TestDeadMemberIsNotReportedAsSkewed checks that relayed old heartbeats of a dead member are not
 // used to measure clock skew.
-func TestTheDeadHaveNoClock(t *testing.T) {
+func TestDeadMemberIsNotReportedAsSkewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clock := &testClock{ahead: map[string]time.Duration{}}
-		h := newWorld(t, "a-0").at("a-0").start(func(c *Config, _ *Instance) { c.Clock = clock })
+		h := newTestNetwork(t, "a-0").at("a-0").start(func(c *Config, _ *Instance) { c.Clock = clock })
 		dead := ring.Member{ID: "b-0", RunID: "gone", Roles: []ring.Role{ring.RoleIngester}, State: ring.Active, Epoch: 1}
 		for range 3 {
 			dead.Counter++
 			dead.Heartbeat = time.Now().Add(-2 * time.Hour).UnixMilli()
-			h.MergeRemoteState(h.encode(message{Entries: []received{{Entry: ring.MemberEntry(dead)}}}))
+			h.MergeRemoteState(h.encode(message{Entries: []receivedEntry{{Entry: ring.MemberEntry(dead)}}}))
 		}
 		require.Empty(t, clock.ahead)
 		require.Zero(t, testutil.ToFloat64(h.metrics.skewed))

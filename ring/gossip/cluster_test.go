@@ -14,7 +14,7 @@ import (
 )
 
 // twelveHosts returns the names of twelve hosts in three zones.
-func twelve() []string {
+func twelveHosts() []string {
 	var names []string
 	for i := range 4 {
 		for _, zone := range []string{"a", "b", "c"} {
@@ -26,7 +26,7 @@ func twelve() []string {
 
 // agree reports whether all running nodes have the same ring version and see the given number of
 // usable ingesters.
-func (w *world) agree(active int) bool {
+func (w *testNetwork) agree(active int) bool {
 	var version uint64
 	return w.all(func(h *host) bool {
 		r := h.Ring()
@@ -38,7 +38,7 @@ func (w *world) agree(active int) bool {
 }
 
 // state reports whether all running nodes see the member in this state.
-func (w *world) state(id string, state ring.State) bool {
+func (w *testNetwork) state(id string, state ring.State) bool {
 	return w.all(func(h *host) bool {
 		m, ok := h.Ring().Get(id)
 		return ok && m.State == state
@@ -47,11 +47,11 @@ func (w *world) state(id string, state ring.State) bool {
 
 // TestNewIngesterIsKnownBeforeItIsActive checks that all ingesters know that a new ingester may
 // hold samples before any distributor can write to it.
-func TestAllKnowOfANewIngesterBeforeItIsActive(t *testing.T) {
+func TestNewIngesterIsKnownBeforeItIsActive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "a-1")
-		three(w)
-		heard := make(chan int, 1)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-1")
+		activateThreeZones(w)
+		knownBy := make(chan int, 1)
 		go func() {
 			for {
 				active, known := 0, 0
@@ -65,22 +65,22 @@ func TestAllKnowOfANewIngesterBeforeItIsActive(t *testing.T) {
 					}
 				}
 				if active > 0 {
-					heard <- known
+					knownBy <- known
 					return
 				}
 				time.Sleep(time.Millisecond)
 			}
 		}()
 		w.at("a-1").activate()
-		require.Equal(t, 3, <-heard, "members that know the new ingester when it first appears as ACTIVE")
+		require.Equal(t, 3, <-knownBy, "members that know the new ingester when it first appears as ACTIVE")
 	})
 }
 
-func TestTwelveConverge(t *testing.T) {
+func TestTwelveMembersConverge(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, twelve()...)
+		w := newTestNetwork(t, twelveHosts()...)
 		began := time.Now()
-		for _, name := range twelve() {
+		for _, name := range twelveHosts() {
 			w.at(name).activate()
 		}
 		w.eventually("the rings converge", func() bool { return w.agree(12) })
@@ -107,7 +107,7 @@ func TestTwelveConverge(t *testing.T) {
 	})
 }
 
-func (w *world) epochSeen(by, id string) uint64 {
+func (w *testNetwork) epochSeen(by, id string) uint64 {
 	m, _ := w.at(by).Ring().Get(id)
 	return m.Epoch
 }
@@ -116,8 +116,8 @@ func (w *world) epochSeen(by, id string) uint64 {
 // change the ring.
 func TestManifestVersionsReachAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, twelve()...)
-		for _, name := range twelve() {
+		w := newTestNetwork(t, twelveHosts()...)
+		for _, name := range twelveHosts() {
 			w.at(name).start()
 		}
 		w.eventually("the rings converge", func() bool { return w.all(func(h *host) bool { return len(h.Ring().Entries()) == 12 }) })
@@ -143,14 +143,14 @@ func TestManifestVersionsReachAll(t *testing.T) {
 // other side dead.
 func TestPartitionHeals(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, twelve()...)
-		for _, name := range twelve() {
+		w := newTestNetwork(t, twelveHosts()...)
+		for _, name := range twelveHosts() {
 			w.at(name).activate()
 		}
 		w.eventually("the rings converge", func() bool { return w.agree(12) })
 		// The whole join list is on the other side of the partition.
-		w.part(1, "a-2", "b-2", "c-2", "a-3", "b-3")
-		w.pass(70 * time.Second)
+		w.partition(1, "a-2", "b-2", "c-2", "a-3", "b-3")
+		w.advance(70 * time.Second)
 		// A last heartbeat may have arrived late at some members.
 		w.eventually("each side sees its own members", func() bool {
 			return len(w.at("a-0").Ring().Members(ring.RoleIngester)) == 7 && len(w.at("a-3").Ring().Members(ring.RoleIngester)) == 5
@@ -158,7 +158,7 @@ func TestPartitionHeals(t *testing.T) {
 		w.at("a-1").Update(func(m *ring.Member) { m.State = ring.ReadOnly })
 		w.at("b-3").Update(func(m *ring.Member) { m.State = ring.ReadOnly })
 		w.at("c-3").kill()
-		w.part(0, "a-2", "b-2", "c-2", "a-3", "b-3")
+		w.partition(0, "a-2", "b-2", "c-2", "a-3", "b-3")
 		w.eventually("the partition heals", func() bool {
 			return w.agree(11) && w.state("a-1", ring.ReadOnly) && w.state("b-3", ring.ReadOnly)
 		})
@@ -170,16 +170,16 @@ func TestPartitionHeals(t *testing.T) {
 // the whole join list stays down.
 func TestPeersAreFoundWithoutTheJoinList(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, twelve()...)
-		for _, name := range twelve()[:6] {
+		w := newTestNetwork(t, twelveHosts()...)
+		for _, name := range twelveHosts()[:6] {
 			w.at(name).activate()
 		}
 		w.eventually("the rings converge", func() bool { return w.agree(6) })
-		w.pass(2 * w.at("a-1").cfg.RejoinInterval) // Let the members save their peers' addresses.
-		for _, name := range twelve()[:6] {
+		w.advance(2 * w.at("a-1").cfg.RejoinInterval) // Let the members save their peers' addresses.
+		for _, name := range twelveHosts()[:6] {
 			w.at(name).kill()
 		}
-		for _, name := range twelve()[3:6] {
+		for _, name := range twelveHosts()[3:6] {
 			w.at(name).activate()
 		}
 		w.eventually("the members reconnect", func() bool { return w.agree(3) })
@@ -187,7 +187,7 @@ func TestPeersAreFoundWithoutTheJoinList(t *testing.T) {
 	})
 }
 
-func TestStrangersAreKeptOut(t *testing.T) {
+func TestForeignMembersAreRejected(t *testing.T) {
 	key := func(keys ...string) func(c *Config, _ *Instance) {
 		return func(c *Config, _ *Instance) {
 			for _, k := range keys {
@@ -208,12 +208,12 @@ func TestStrangersAreKeptOut(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, "a-0", "b-0", "c-0", "a-1")
+				w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-1")
 				for _, name := range []string{"a-0", "b-0", "c-0"} {
 					w.at(name).activate(tc.us)
 				}
 				w.at("a-1").activate(tc.them)
-				w.pass(15 * time.Second)
+				w.advance(15 * time.Second)
 				for _, name := range []string{"a-0", "b-0", "c-0"} {
 					require.Len(t, w.at(name).Ring().Entries(), 3)
 					require.Equal(t, 3, w.at(name).size())
@@ -225,7 +225,7 @@ func TestStrangersAreKeptOut(t *testing.T) {
 	}
 	t.Run("keys are rotated", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, "a-0", "b-0", "c-0")
+			w := newTestNetwork(t, "a-0", "b-0", "c-0")
 			w.at("a-0").activate(key("a"))
 			w.at("b-0").activate(key("a", "b"))
 			w.at("c-0").activate(key("a", "b"))
@@ -241,7 +241,7 @@ func TestStrangersAreKeptOut(t *testing.T) {
 // stays in it.
 func TestStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "query")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "query")
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			w.at(name).activate()
 		}
@@ -251,7 +251,7 @@ func TestStop(t *testing.T) {
 		w.at("query").stop()
 		w.eventually("the querier left", func() bool { return w.state("query", ring.Left) })
 		w.at("c-0").stop()
-		w.pass(2 * time.Minute)
+		w.advance(2 * time.Minute)
 		require.True(t, w.state("c-0", ring.Active))
 		require.Equal(t, 2, w.at("a-0").size())
 	})
@@ -261,7 +261,7 @@ func TestStop(t *testing.T) {
 // has declared a crashed member dead. During that wait, writes would lack two of three replicas.
 func TestIntroductionDoesNotWaitForCrashedMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		w.at("a-0").activate()
 		w.at("b-0").activate()
 		w.eventually("two ingesters are ACTIVE", func() bool { return w.agree(2) })
@@ -275,7 +275,7 @@ func TestIntroductionDoesNotWaitForCrashedMember(t *testing.T) {
 
 func TestFirstMemberIsNotReadyBetweenMeetingOthersAndActive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		first := w.at("a-0").activate()
 		require.Empty(t, first.NotActive(), "the first member must be ready while alone, so that the next member is started")
 

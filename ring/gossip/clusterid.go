@@ -23,7 +23,7 @@ const (
 	updateTimeout = time.Second
 	// foreignClusterPrefix precedes the cluster ID in the error for a rejected merge. The ID must
 	// be parsed from the text, because memberlist does not wrap the error.
-	belongsTo = "remote member belongs to cluster "
+	foreignClusterPrefix = "remote member belongs to cluster "
 )
 
 // Cluster returns the cluster ID, or "" if this member does not know it yet.
@@ -37,7 +37,7 @@ func (d *delegate) NotifyAlive(peer *memberlist.Node) error {
 	if peer.Name == d.n.name {
 		return nil
 	}
-	return d.n.sameCluster(string(peer.Meta))
+	return d.n.checkSameCluster(string(peer.Meta))
 }
 
 // NotifyMerge implements memberlist.MergeDelegate. It rejects a state exchange with a member of
@@ -54,12 +54,12 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 		d.n.callers[other]++
 		d.n.mtx.Unlock()
 	}
-	return d.n.sameCluster(other)
+	return d.n.checkSameCluster(other)
 }
 
 // checkSameCluster returns an error if other differs from this member's cluster ID. A member
 // without a cluster ID does not adopt the ID of an incoming connection here. See chooseCluster.
-func (n *Node) sameCluster(other string) error {
+func (n *Node) checkSameCluster(other string) error {
 	own := n.Cluster()
 	if other == own {
 		return nil
@@ -70,13 +70,13 @@ func (n *Node) sameCluster(other string) error {
 	if own != "" {
 		n.metrics.dropped.WithLabelValues(reasonCluster).Inc()
 	}
-	return errors.New(belongsTo + other)
+	return errors.New(foreignClusterPrefix + other)
 }
 
 // clusterFromJoinError extracts the remote member's cluster ID from the error of a rejected join.
 // It returns false for any other error, for example if the address was unreachable.
-func clusterInRefusal(err error) (cluster string, ok bool) {
-	_, id, ok := strings.Cut(err.Error(), belongsTo)
+func clusterFromJoinError(err error) (cluster string, ok bool) {
+	_, id, ok := strings.Cut(err.Error(), foreignClusterPrefix)
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
@@ -87,25 +87,25 @@ func clusterInRefusal(err error) (cluster string, ok bool) {
 // the bucket's. One address out of several is not enough, because another cluster may have reused
 // the address. A member keeps an existing ID, unless it took the ID from the bucket and has not met
 // another member since.
-func (n *Node) chooseCluster(ctx context.Context, met *joinResult) bool {
+func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	own, id := n.Cluster(), ""
-	for other, count := range met.byCluster {
-		if other != own && other != "" && (id == "" || count > met.byCluster[id]) {
+	for other, count := range result.byCluster {
+		if other != own && other != "" && (id == "" || count > result.byCluster[id]) {
 			id = other
 		}
 	}
-	if id == "" && own == "" && met.byCluster[""] == met.total {
+	if id == "" && own == "" && result.byCluster[""] == result.total {
 		id = n.clusterOfCallers()
 	}
 
 	// Members without a cluster ID do not count.
-	sure := 2*met.byCluster[id] >= met.total-met.byCluster[""] || met.byCluster[id] == 0
-	for other, count := range met.byCluster {
-		sure = sure && (other == id || other == "" || count < met.byCluster[id])
+	confirmed := 2*result.byCluster[id] >= result.total-result.byCluster[""] || result.byCluster[id] == 0
+	for other, count := range result.byCluster {
+		confirmed = confirmed && (other == id || other == "" || count < result.byCluster[id])
 	}
-	if id != "" && own == "" && !sure && n.cfg.NewClusterID != nil {
+	if id != "" && own == "" && !confirmed && n.cfg.NewClusterID != nil {
 		bucket, err := n.cfg.NewClusterID(ctx)
-		sure = err == nil && bucket == id
+		confirmed = err == nil && bucket == id
 	}
 
 	alone := n.size() < 2
@@ -115,18 +115,18 @@ func (n *Node) chooseCluster(ctx context.Context, met *joinResult) bool {
 		n.founder, n.unsaved = false, true
 	}
 
-	fault, found := "", false
+	problem, found := "", false
 	switch {
-	case n.Cluster() != own || id == "" || own != "" && !(sure && alone):
-	case !sure:
-		fault = fmt.Sprintf("only %d of %d addresses in -memberlist.join lead to cluster %s; at least half must do so before this member joins it", met.byCluster[id], met.total, id)
+	case n.Cluster() != own || id == "" || own != "" && !(confirmed && alone):
+	case !confirmed:
+		problem = fmt.Sprintf("only %d of %d addresses in -memberlist.join lead to cluster %s; at least half must do so before this member joins it", result.byCluster[id], result.total, id)
 	case own != "" && !n.founder:
-		fault = fmt.Sprintf("the data directory belongs to cluster %s, but -memberlist.join leads to cluster %s; correct the join list, or use an empty data directory to move this member", own, id)
+		problem = fmt.Sprintf("the data directory belongs to cluster %s, but -memberlist.join leads to cluster %s; correct the join list, or use an empty data directory to move this member", own, id)
 	default:
 		n.setCluster(id)
 		found = true
 	}
-	n.setProblem(problemCluster, fault, 0)
+	n.setProblem(problemCluster, problem, 0)
 	return found
 }
 
@@ -178,7 +178,7 @@ func (n *Node) announceCluster() {
 // another member. The first ingesters of a cluster get the same ID because they share the bucket.
 // Members with other roles learn the ID from ingesters.
 func (n *Node) takeClusterID(ctx context.Context) error {
-	if n.cfg.NewClusterID == nil || !n.ingests {
+	if n.cfg.NewClusterID == nil || !n.isIngester {
 		return nil
 	}
 	for n.Cluster() == "" {
@@ -207,31 +207,31 @@ func (n *Node) takeClusterID(ctx context.Context) error {
 // may be starting a second cluster. An ingester that claims its ordinal must wait even if it would
 // not complete the quorum. The check is repeated after the introduction. If two ingesters complete
 // a quorum at the same time, at least one of them knows of the other by then.
-func (n *Node) bootstrapObstacle() string {
+func (n *Node) bootstrapBlocker() string {
 	n.mtx.Lock()
 	r := n.Ring()
-	active, soon := map[string]bool{}, map[string]bool{r.ZoneOf(n.member): true}
+	activeZones, dataZones := map[string]bool{}, map[string]bool{r.ZoneOf(n.member): true}
 	for _, m := range r.Ingesters() {
 		if m.ID != n.instance.ID && m.State != ring.Joining {
-			active[r.ZoneOf(m)] = true
+			activeZones[r.ZoneOf(m)] = true
 		}
 		if m.HoldsData() {
-			soon[r.ZoneOf(m)] = true
+			dataZones[r.ZoneOf(m)] = true
 		}
 	}
-	free := n.cfg.NewClusterID == nil || !n.ingests || n.id.Served || len(active) >= r.Quorum() ||
-		len(soon) < r.Quorum() && !n.claims
+	exempt := n.cfg.NewClusterID == nil || !n.isIngester || n.id.Served || len(activeZones) >= r.Quorum() ||
+		len(dataZones) < r.Quorum() && !n.claimsOrdinal
 	n.mtx.Unlock()
 
-	met := n.lastJoin.Load()
+	result := n.lastJoin.Load()
 	switch {
-	case free:
+	case exempt:
 		return ""
-	case met == nil:
+	case result == nil:
 		return "trying the addresses in -memberlist.join"
-	case met.total == 0 || 2*(met.byCluster[n.Cluster()]+met.byCluster[""]) > met.total:
+	case result.total == 0 || 2*(result.byCluster[n.Cluster()]+result.byCluster[""]) > result.total:
 		return ""
 	}
 	return "a new cluster starts only when more than half of the -memberlist.join addresses are reachable, to prevent a split brain; unreachable: " +
-		strings.Join(met.missing, ", ")
+		strings.Join(result.missing, ", ")
 }

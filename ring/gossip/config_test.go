@@ -22,7 +22,7 @@ func testKey(n int, fill string) string {
 	return base64.StdEncoding.EncodeToString([]byte(strings.Repeat(fill, n)))
 }
 
-func TestConfigNamesWhatIsWrong(t *testing.T) {
+func TestValidateReportsInvalidSetting(t *testing.T) {
 	c := defaults()
 	require.NoError(t, c.Validate())
 	for name, tc := range map[string]struct {
@@ -47,7 +47,7 @@ func TestConfigNamesWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestAddresses(t *testing.T) {
+func TestSplitAddress(t *testing.T) {
 	for address, want := range map[string]struct {
 		host string
 		port int
@@ -68,7 +68,7 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-func TestKeys(t *testing.T) {
+func TestParseKeys(t *testing.T) {
 	keys, err := parseKeys("")
 	require.NoError(t, err)
 	require.Empty(t, keys)

@@ -16,9 +16,9 @@ func FuzzGossip(f *testing.F) {
 	member := ring.Member{ID: "other", Roles: []ring.Role{ring.RoleIngester}, Zone: "z", StorageID: "s", Epoch: 3, Counter: 4}
 	self := member
 	self.ID, self.Epoch = "self", 1<<40
-	grave := ring.ForgetEntry(ring.Tombstone{ID: "self", Epoch: 7, At: time.Now().UnixMilli()})
-	for _, e := range []ring.Entry{ring.MemberEntry(member), ring.MemberEntry(self), grave} {
-		for _, entries := range [][]received{{{Entry: e}}, {{Entry: e}, {Entry: ring.MemberEntry(member)}}} {
+	tombstone := ring.ForgetEntry(ring.Tombstone{ID: "self", Epoch: 7, At: time.Now().UnixMilli()})
+	for _, e := range []ring.Entry{ring.MemberEntry(member), ring.MemberEntry(self), tombstone} {
+		for _, entries := range [][]receivedEntry{{{Entry: e}}, {{Entry: e}, {Entry: ring.MemberEntry(member)}}} {
 			msg, err := json.Marshal(message{Entries: entries})
 			require.NoError(f, err)
 			f.Add(append(make([]byte, tagBytes), msg...))

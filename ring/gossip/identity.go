@@ -118,24 +118,24 @@ func (n *Node) load() error {
 		id = identity{StorageID: n.instance.StorageID, Registered: now.UnixMilli(), Epoch: id.Epoch}
 	}
 
-	kept, err := readFile[tableFile](n, tableName)
+	saved, err := readFile[tableFile](n, tableName)
 	if err != nil {
 		return err
 	}
 	n.id, n.knownEpoch = id, id.Epoch
-	ring.Merge(n.table, now, kept.Entries...)
+	ring.Merge(n.table, now, saved.Entries...)
 	n.table.Expire(now)
-	maps.Copy(n.peers, kept.Peers)
-	if kept.Cluster != "" {
-		n.clusterID.Store(&kept.Cluster)
+	maps.Copy(n.peers, saved.Peers)
+	if saved.Cluster != "" {
+		n.clusterID.Store(&saved.Cluster)
 	}
 	n.resetIfLeft(now)
 
 	ordinal := ring.NoOrdinal
-	if n.ingests {
+	if n.isIngester {
 		ordinal = OrdinalFromID(n.instance.ID)
 	}
-	if n.claims && n.id.Claimed != nil && n.id.ClaimedZone == n.instance.Zone {
+	if n.claimsOrdinal && n.id.Claimed != nil && n.id.ClaimedZone == n.instance.Zone {
 		ordinal = *n.id.Claimed
 	}
 	n.member = ring.Member{
@@ -212,19 +212,19 @@ func (n *Node) takeEpoch(above uint64) error {
 // raiseEpoch announces this member's entry with an epoch higher than the given one. The caller must
 // hold n.mtx.
 func (n *Node) raiseEpoch(epoch uint64) {
-	if n.noteDisk(n.takeEpoch(epoch)) {
+	if n.recordDiskResult(n.takeEpoch(epoch)) {
 		n.announce()
 	}
 }
 
 // recordDiskResult sets or clears the disk problem according to err, and reports whether err is
 // nil. The caller must hold n.mtx.
-func (n *Node) noteDisk(err error) bool {
-	fault := ""
+func (n *Node) recordDiskResult(err error) bool {
+	problem := ""
 	if err != nil {
-		fault = err.Error()
+		problem = err.Error()
 	}
-	n.setProblem(problemDisk, fault, 0)
+	n.setProblem(problemDisk, problem, 0)
 	return err == nil
 }
 
@@ -259,7 +259,7 @@ func (n *Node) heartbeat() {
 	n.mtx.Unlock()
 
 	var err error
-	if n.ingests {
+	if n.isIngester {
 		if err = fsutil.WriteJSON(filepath.Join(n.dir, heartbeatName), next); err != nil {
 			n.log.Error("writing the heartbeat file failed", "err", err)
 		}

@@ -46,14 +46,14 @@ func (n *Node) join(ctx context.Context) {
 	})
 
 	for {
-		met := n.joinMissing(ctx, joined)
-		if n.chooseCluster(ctx, met) {
+		result := n.joinMissing(ctx, joined)
+		if n.chooseCluster(ctx, result) {
 			n.announceCluster()
-			met = n.joinMissing(ctx, joined)
+			result = n.joinMissing(ctx, joined)
 		}
-		n.lastJoin.Store(met)
+		n.lastJoin.Store(result)
 		joined()
-		n.noteAlone(ctx)
+		n.checkAlone(ctx)
 		n.rememberPeers()
 
 		pause := n.cfg.RejoinInterval
@@ -70,17 +70,17 @@ func (n *Node) join(ctx context.Context) {
 
 // checkAlone records a problem if no other member in the join list is reachable. Either the cluster
 // is still starting, or an address, the cluster label or an encryption key is wrong.
-func (n *Node) noteAlone(ctx context.Context) {
-	fault := ""
-	if n.size() < 2 && n.awaitsOthers(ctx) {
-		fault = fmt.Sprintf("no member responds at -memberlist.join (%s); check the addresses, -memberlist.cluster-label and the encryption keys, and that the other members are running", strings.Join(n.cfg.Join, ", "))
+func (n *Node) checkAlone(ctx context.Context) {
+	problem := ""
+	if n.size() < 2 && n.expectsPeers(ctx) {
+		problem = fmt.Sprintf("no member responds at -memberlist.join (%s); check the addresses, -memberlist.cluster-label and the encryption keys, and that the other members are running", strings.Join(n.cfg.Join, ", "))
 	}
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
-	if _, strange := n.problems[problemCluster]; strange { // The cluster ID problem is more specific.
-		fault = ""
+	if _, wrongCluster := n.problems[problemCluster]; wrongCluster { // The cluster ID problem is more specific.
+		problem = ""
 	}
-	n.setProblem(problemAlone, fault, logAfter)
+	n.setProblem(problemAlone, problem, logAfter)
 }
 
 // joinResult summarizes one round of attempts to reach the addresses in the join list.
@@ -103,7 +103,7 @@ func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 	}
 
 	listed, unresolved := n.joinList(ctx)
-	met := &joinResult{total: len(listed) + len(unresolved), byCluster: map[string]int{}, missing: unresolved}
+	result := &joinResult{total: len(listed) + len(unresolved), byCluster: map[string]int{}, missing: unresolved}
 	var unseen []string
 	n.mtx.Lock()
 	former := slices.Sorted(maps.Values(n.peers)) // last known addresses of the ring members
@@ -114,32 +114,32 @@ func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 			unseen = append(unseen, address)
 			seen[address] = true
 		case i < len(listed):
-			met.byCluster[own]++
+			result.byCluster[own]++
 		}
 	}
 
 	n.joinAll(ctx, unseen, func(address string, err error) {
-		cluster, answered := own, true
+		cluster, responded := own, true
 		if err != nil {
-			cluster, answered = clusterInRefusal(err)
+			cluster, responded = clusterFromJoinError(err)
 		} else if n.size() > 1 {
 			joined()
 		}
 		switch {
 		case !slices.Contains(listed, address):
-		case answered:
-			met.byCluster[cluster]++
+		case responded:
+			result.byCluster[cluster]++
 		default:
-			met.missing = append(met.missing, address)
+			result.missing = append(result.missing, address)
 		}
 	})
-	slices.Sort(met.missing) // Keep the problem text stable, because every change is logged.
-	return met
+	slices.Sort(result.missing) // Keep the problem text stable, because every change is logged.
+	return result
 }
 
 // joinAll performs a full state exchange with each address, with limited concurrency. It calls
 // onResult for each attempt. The calls are serialized.
-func (n *Node) joinAll(ctx context.Context, addresses []string, then func(address string, err error)) {
+func (n *Node) joinAll(ctx context.Context, addresses []string, onResult func(address string, err error)) {
 	var group errgroup.Group
 	group.SetLimit(parallelJoins)
 	var mtx sync.Mutex
@@ -154,7 +154,7 @@ func (n *Node) joinAll(ctx context.Context, addresses []string, then func(addres
 			}
 			mtx.Lock()
 			defer mtx.Unlock()
-			then(address, err)
+			onResult(address, err)
 			return nil
 		})
 	}
@@ -219,7 +219,7 @@ func (n *Node) rememberPeers() {
 
 // expectsPeers reports whether the join list has an address other than this member's. A name that
 // does not resolve counts as another member.
-func (n *Node) awaitsOthers(ctx context.Context) bool {
+func (n *Node) expectsPeers(ctx context.Context) bool {
 	for _, name := range n.cfg.Join {
 		addresses, err := resolveAll(ctx, name)
 		if err != nil || slices.ContainsFunc(addresses, func(a string) bool { return !n.isSelf(a) }) {

@@ -23,7 +23,7 @@ func TestLargeClusterLiveness(t *testing.T) {
 		for i := range *largeClusterMembers {
 			names = append(names, fmt.Sprintf("%c-ingester-%d", 'a'+i%3, i/3))
 		}
-		w := newWorld(t, names...)
+		w := newTestNetwork(t, names...)
 		// The timeout is not longer than the stretched interval, as with 300 members and the defaults.
 		interval := time.Duration(len(names)) * beatPerMember
 		w.rings.HeartbeatTimeout = min(w.rings.HeartbeatTimeout, interval)
@@ -34,7 +34,7 @@ func TestLargeClusterLiveness(t *testing.T) {
 				c.GossipInterval, c.HeartbeatInterval = d.GossipInterval, d.HeartbeatInterval
 				s.Roles, s.StorageID = []ring.Role{ring.RoleQuerier, ring.RoleRuler}, fmt.Sprintf("%026d", len(hosts))
 			}))
-			w.pass(20 * time.Millisecond)
+			w.advance(20 * time.Millisecond)
 			hosts[len(hosts)-1].Update(func(m *ring.Member) { m.State = ring.Active })
 		}
 		count := func(condition func(r *ring.Ring) bool) (views int) {
@@ -47,7 +47,7 @@ func TestLargeClusterLiveness(t *testing.T) {
 		}
 		seesAll := func(r *ring.Ring) bool { return len(r.Members(ring.RoleQuerier)) == len(hosts) }
 		w.eventually("the cluster forms", func() bool {
-			w.pass(time.Second)
+			w.advance(time.Second)
 			return w.all(func(h *host) bool { return len(h.nodes.all()) == len(hosts) && seesAll(h.Ring()) })
 		})
 
@@ -61,15 +61,15 @@ func TestLargeClusterLiveness(t *testing.T) {
 			for i := range 20 {
 				hosts[(seconds+i)%len(hosts)].AnnounceManifest(fmt.Sprint("team-", (seconds*20+i)%1000), uint64(seconds))
 			}
-			w.pass(time.Second)
+			w.advance(time.Second)
 		}
-		secondsUntil := func(limit int, what string, condition func() bool) {
+		secondsUntil := func(limit int, description string, condition func() bool) {
 			begin := seconds
 			for !condition() {
-				require.Less(t, seconds-begin, limit, what)
+				require.Less(t, seconds-begin, limit, description)
 				step()
 			}
-			t.Logf("%d members: %s after %d s", len(names), what, seconds-begin)
+			t.Logf("%d members: %s after %d s", len(names), description, seconds-begin)
 		}
 
 		for range int(4 * interval / time.Second) {

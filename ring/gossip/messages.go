@@ -29,7 +29,7 @@ const (
 // message is a gossip message. On the wire, it is JSON preceded by a hash of the cluster ID.
 type message struct {
 	// Entries holds one updated ring entry, or all entries in a full state exchange.
-	Entries []received `json:"entries,omitempty"`
+	Entries []receivedEntry `json:"entries,omitempty"`
 	// Tenant and Version announce a new version of a tenant's manifest.
 	Tenant  string `json:"tenant,omitempty"`
 	Version uint64 `json:"version,omitempty"`
@@ -37,20 +37,20 @@ type message struct {
 
 // receivedEntry is a ring entry or the error from decoding it. An entry that is corrupt, or written
 // by a newer version, does not invalidate the other entries of the message.
-type received struct {
+type receivedEntry struct {
 	ring.Entry
 
 	err error
 }
 
-func (r *received) UnmarshalJSON(data []byte) error {
+func (r *receivedEntry) UnmarshalJSON(data []byte) error {
 	r.err = r.Entry.UnmarshalJSON(data)
 	return nil
 }
 
 // clusterTag returns the hash of the cluster ID that precedes each message. It is 0 while the ID is
 // unknown, so only members without a cluster ID accept the message.
-func (n *Node) tag() uint64 {
+func (n *Node) clusterTag() uint64 {
 	if id := n.Cluster(); id != "" {
 		return xxhash.Sum64String(id)
 	}
@@ -63,14 +63,14 @@ func (n *Node) encode(m message) []byte {
 		n.log.Error("encoding a gossip message failed", "err", err)
 		return nil
 	}
-	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), n.tag()), data...)
+	return append(binary.BigEndian.AppendUint64(make([]byte, 0, tagBytes+len(data)), n.clusterTag()), data...)
 }
 
 // decode parses a gossip message. If the message is malformed or from another cluster, decode
 // counts it as dropped and returns false.
 func (n *Node) decode(msg []byte) (m message, ok bool) {
 	reason := reasonCluster
-	if len(msg) >= tagBytes && binary.BigEndian.Uint64(msg) == n.tag() {
+	if len(msg) >= tagBytes && binary.BigEndian.Uint64(msg) == n.clusterTag() {
 		if json.Unmarshal(msg[tagBytes:], &m) == nil {
 			return m, true
 		}
@@ -98,7 +98,7 @@ func (d *delegate) LocalState(bool) []byte {
 	d.n.mtx.Lock()
 	entries := d.n.table.Entries()
 	d.n.mtx.Unlock()
-	m := message{Entries: make([]received, len(entries))}
+	m := message{Entries: make([]receivedEntry, len(entries))}
 	for i, e := range entries {
 		m.Entries[i].Entry = e
 	}
@@ -116,7 +116,7 @@ func (n *Node) receive(msg []byte) {
 		return
 	}
 
-	if tenant.ValidateID(m.Tenant) == nil && n.passOnManifest(m.Tenant, m.Version) && n.onManifest != nil {
+	if tenant.ValidateID(m.Tenant) == nil && n.broadcastManifest(m.Tenant, m.Version) && n.onManifest != nil {
 		n.onManifest(m.Tenant, m.Version)
 	}
 
@@ -144,7 +144,7 @@ func (n *Node) receive(msg []byte) {
 // broadcast queues a ring entry for gossip, replacing an older entry of the same instance. isChange
 // is true if the entry is more than a heartbeat. In a large cluster, such an entry has priority.
 func (n *Node) broadcast(e ring.Entry, isChange bool) {
-	msg := n.encode(message{Entries: []received{{Entry: e}}})
+	msg := n.encode(message{Entries: []receivedEntry{{Entry: e}}})
 	if len(msg) > maxPacketBytes-len(n.cfg.ClusterLabel)-packetOverhead {
 		// The entry still spreads through full state exchanges.
 		n.metrics.dropped.WithLabelValues(reasonTooLarge).Inc()
@@ -179,11 +179,13 @@ func (n *Node) OnManifest(fn func(tenantID string, version uint64)) { n.onManife
 
 // AnnounceManifest gossips that this process has written a new version of a tenant's manifest. It
 // does not block. Delivery is not guaranteed, so readers must also poll the bucket.
-func (n *Node) AnnounceManifest(tenantID string, version uint64) { n.passOnManifest(tenantID, version) }
+func (n *Node) AnnounceManifest(tenantID string, version uint64) {
+	n.broadcastManifest(tenantID, version)
+}
 
 // broadcastManifest queues a manifest announcement if version is newer than the tenant's last known
 // version. It reports whether it queued the announcement.
-func (n *Node) passOnManifest(tenantID string, version uint64) bool {
+func (n *Node) broadcastManifest(tenantID string, version uint64) bool {
 	n.manifestMtx.Lock()
 	defer n.manifestMtx.Unlock()
 	if version <= n.manifests[tenantID] {

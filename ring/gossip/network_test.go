@@ -16,9 +16,9 @@ import (
 // TestOverLoopback uses real sockets, hostnames in the join list, and a peer that accepts
 // connections but never responds.
 func TestOverLoopback(t *testing.T) {
-	mute, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	unresponsive, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	defer mute.Close()
+	defer unresponsive.Close()
 	start := func(id string, join ...string) *Node {
 		cfg := defaults()
 		cfg.BindAddress, cfg.Join, cfg.EncryptionKeys = "127.0.0.1:0", join, secret.Text(testKey(32, "k"))
@@ -34,8 +34,8 @@ func TestOverLoopback(t *testing.T) {
 		return n
 	}
 	began := time.Now()
-	alone := start("c", mute.Addr().String())
-	joining, err := mute.Accept()
+	alone := start("c", unresponsive.Addr().String())
+	joining, err := unresponsive.Accept()
 	require.NoError(t, err)
 	defer joining.Close()
 	require.NoError(t, alone.Service().Stop())
@@ -49,7 +49,7 @@ func TestOverLoopback(t *testing.T) {
 	require.NoError(t, err)
 
 	began = time.Now()
-	second := start("b", mute.Addr().String(), "localhost:"+port, "no-such-name.invalid:7946")
+	second := start("b", unresponsive.Addr().String(), "localhost:"+port, "no-such-name.invalid:7946")
 	require.NoError(t, second.Activate(t.Context()))
 	require.Less(t, time.Since(began), streamTimeout, "an unresponsive peer must not delay joining")
 	for {
@@ -85,10 +85,10 @@ func TestSeedThatJoinsItself(t *testing.T) {
 
 // TestUnreachableGRPCAddressFailsStartup checks that a member does not start gossiping if other
 // members could not reach its gRPC server.
-func TestAMemberThatOthersCannotAskDoesNotStart(t *testing.T) {
+func TestUnreachableGRPCAddressFailsStartup(t *testing.T) {
 	for _, tc := range []struct {
 		grpc, gossip string
-		refused      bool
+		rejected     bool
 	}{
 		{"127.0.0.1:9095", "10.1.2.3", true},
 		{"localhost:9095", "10.1.2.3", true},
@@ -100,7 +100,7 @@ func TestAMemberThatOthersCannotAskDoesNotStart(t *testing.T) {
 		{"", "10.1.2.3", false},
 	} {
 		err := checkReachable(tc.grpc, net.ParseIP(tc.gossip))
-		if !tc.refused {
+		if !tc.rejected {
 			require.NoError(t, err, tc.grpc)
 			continue
 		}

@@ -69,15 +69,15 @@ type Instance struct {
 // Node represents this process as a cluster member and holds its view of the ring. It is safe for
 // concurrent use.
 type Node struct {
-	cfg      Config
-	instance Instance
-	ingests  bool // true for an ingester, which needs an ordinal
-	claims   bool // true for an ingester whose instance ID does not end in an ordinal
-	dir      string
-	now      func() time.Time
-	log      *slog.Logger
-	metrics  *metrics
-	service  *service.Service
+	cfg           Config
+	instance      Instance
+	isIngester    bool // true for an ingester, which needs an ordinal
+	claimsOrdinal bool // true for an ingester whose instance ID does not end in an ordinal
+	dir           string
+	now           func() time.Time
+	log           *slog.Logger
+	metrics       *metrics
+	service       *service.Service
 	// onManifest is called with manifest versions that other members announce. It may be nil.
 	onManifest func(tenantID string, version uint64)
 	// transport replaces the network in tests. It is nil otherwise.
@@ -102,10 +102,10 @@ type Node struct {
 	port    int    // gossip listen port, set by starting
 	address string // advertised gossip address, set by starting
 	// joined is closed when another member has been reached or the first join round has finished.
-	joined    chan struct{}
-	later     chan struct{} // closed to hand activation over to activateLater
-	taskReady chan struct{} // wakes runTasks
-	rejoined  chan struct{} // wakes reactivate
+	joined             chan struct{}
+	activationDeferred chan struct{} // closed to hand activation over to activateLater
+	taskReady          chan struct{} // wakes runTasks
+	rejoined           chan struct{} // wakes reactivate
 
 	manifestMtx sync.Mutex
 	manifests   map[string]uint64 // latest broadcast manifest version per tenant
@@ -153,15 +153,15 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	n := &Node{
 		cfg: cfg, instance: self, dir: dir, now: now, log: log,
 		name:   self.ID + runSeparator + rand.Text()[:10],
-		joined: make(chan struct{}), later: make(chan struct{}), taskReady: make(chan struct{}, 1),
+		joined: make(chan struct{}), activationDeferred: make(chan struct{}), taskReady: make(chan struct{}, 1),
 		rejoined: make(chan struct{}, 1),
 		table:    ring.NewTable(), peers: map[string]string{}, callers: map[string]int{}, manifests: map[string]uint64{},
 		replaced: map[string]ring.Entry{}, problems: map[string]problem{}, changed: make(chan struct{}),
 	}
 	n.ring.Store(ring.New(rings, nil, now()))
 	n.clusterID.Store(new(string))
-	n.ingests = slices.Contains(self.Roles, ring.RoleIngester)
-	n.claims = n.ingests && OrdinalFromID(self.ID) == ring.NoOrdinal
+	n.isIngester = slices.Contains(self.Roles, ring.RoleIngester)
+	n.claimsOrdinal = n.isIngester && OrdinalFromID(self.ID) == ring.NoOrdinal
 	n.queue = newQueues(n.size)
 	n.metrics = newMetrics(reg, n)
 	n.service = service.NewService("ring", service.Phases{
@@ -256,23 +256,23 @@ func (n *Node) MergeRemoteState(state []byte) {
 // Isolated reports whether the ring has other ingesters and none of them has sent a heartbeat
 // within the heartbeat timeout.
 func (n *Node) Isolated() bool {
-	r, now, others := n.Ring(), n.now(), false
+	r, now, hasPeers := n.Ring(), n.now(), false
 	for _, m := range r.Ingesters() {
 		if m.ID == n.instance.ID {
 			continue
 		}
-		others = true
+		hasPeers = true
 		if r.HeartbeatFresh(m, now) {
 			return false
 		}
 	}
-	return others
+	return hasPeers
 }
 
 // staleHeartbeatAge is the heartbeat age above which StaleIngesters returns an ingester. It must be
 // well below 30 minutes, the minimum time without a heartbeat before an ingester can be forgotten
 // automatically.
-const longSilence = 5 * time.Minute
+const staleHeartbeatAge = 5 * time.Minute
 
 // StaleIngesters returns the writable ingesters whose last heartbeat arrived more than 5 minutes
 // ago.
@@ -280,14 +280,14 @@ const longSilence = 5 * time.Minute
 // The caller must try to exchange the ring with them. An ingester that is cut off only from gossip
 // still accepts writes. The cluster would otherwise forget it, on the assumption that it has
 // accepted nothing since its last heartbeat.
-func (n *Node) LongSilent() (silent []ring.Member) {
-	since := n.now().Add(-longSilence).UnixMilli()
+func (n *Node) LongSilent() (stale []ring.Member) {
+	since := n.now().Add(-staleHeartbeatAge).UnixMilli()
 	for _, m := range n.Ring().Ingesters() {
 		if m.ID != n.instance.ID && m.Writable() && m.Seen < since {
-			silent = append(silent, m)
+			stale = append(stale, m)
 		}
 	}
-	return silent
+	return stale
 }
 
 // starting loads the node's state files, opens the gossip listeners and announces the member as
@@ -363,13 +363,13 @@ func (n *Node) tick(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		n.due()
+		n.runDueTasks()
 	}
 }
 
 // runDueTasks sends a heartbeat, publishes the ring, forgets members and saves the table, each if
 // its interval has passed.
-func (n *Node) due() {
+func (n *Node) runDueTasks() {
 	now := n.now()
 	n.mtx.Lock()
 	beat := now.Sub(n.last.beat) >= n.beatInterval()
@@ -420,7 +420,7 @@ func (n *Node) announce() {
 	}
 
 	n.member.Counter++
-	n.member.Unintroduced = n.ingests && !n.id.Served && n.member.State == ring.Joining
+	n.member.Unintroduced = n.isIngester && !n.id.Served && n.member.State == ring.Joining
 	n.member.SavedCounter = n.savedCounter
 	n.member.Heartbeat = n.last.beat.UnixMilli()
 	n.member.Seen = n.member.Heartbeat

@@ -17,7 +17,7 @@ const (
 	claimTimeout = 5 * time.Second
 	// claimWaitIntervals is the number of gossip intervals that an ingester waits for a competing
 	// claim to its ordinal.
-	claimSettles = 5
+	claimWaitIntervals = 5
 )
 
 // OrdinalFromID returns the number after the last dash of an instance ID, such as 3 for
@@ -36,7 +36,7 @@ func OrdinalFromID(id string) int {
 }
 
 // lowestFreeOrdinal returns the lowest ordinal of the zone that no ingester other than self owns.
-func lowestFree(r *ring.Ring, zone, self string) int {
+func lowestFreeOrdinal(r *ring.Ring, zone, self string) int {
 	for ordinal := 0; ; ordinal++ {
 		if owner, taken := r.OrdinalOwner(zone, ordinal); !taken || owner.ID == self {
 			return ordinal
@@ -47,12 +47,12 @@ func lowestFree(r *ring.Ring, zone, self string) int {
 // claimOrdinal claims an ordinal for an ingester whose instance ID does not provide one. If another
 // ingester wins the ordinal before this ingester has been ACTIVE, it claims the next free ordinal.
 func (n *Node) claimOrdinal(ctx context.Context) error {
-	if !n.claims {
+	if !n.claimsOrdinal {
 		return nil
 	}
 
 	deadline := n.now().Add(claimTimeout)
-	for n.Self().Ordinal < 0 && n.size() < 2 && n.awaitsOthers(ctx) && n.now().Before(deadline) {
+	for n.Self().Ordinal < 0 && n.size() < 2 && n.expectsPeers(ctx) && n.now().Before(deadline) {
 		if err := service.Wait(ctx, n.cfg.GossipInterval); err != nil {
 			return err
 		}
@@ -66,17 +66,17 @@ func (n *Node) claimOrdinal(ctx context.Context) error {
 	for {
 		n.mtx.Lock()
 		if !n.ownsOrdinal() && !used {
-			n.member.Ordinal = lowestFree(n.Ring(), n.member.Zone, n.member.ID)
+			n.member.Ordinal = lowestFreeOrdinal(n.Ring(), n.member.Zone, n.member.ID)
 			n.log.Info("ordinal claimed", "ordinal", n.member.Ordinal)
 			n.announce()
 			n.publish()
 		}
 		n.mtx.Unlock()
 
-		if used || n.size() < 2 && !n.awaitsOthers(ctx) {
+		if used || n.size() < 2 && !n.expectsPeers(ctx) {
 			return nil // Either the ordinal is fixed and Activate reports any conflict, or no other member can compete.
 		}
-		if err := service.Wait(ctx, claimSettles*n.cfg.GossipInterval); err != nil {
+		if err := service.Wait(ctx, claimWaitIntervals*n.cfg.GossipInterval); err != nil {
 			return err
 		}
 		n.mtx.Lock()

@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-func TestOrdinalFromTheID(t *testing.T) {
+func TestOrdinalFromID(t *testing.T) {
 	for id, want := range map[string]int{
 		"ingester-zone-a-3": 3, "a-0": 0, "a-007": 7, "node-65535": 65535,
 		"node-65536": ring.NoOrdinal, "node": ring.NoOrdinal, "node-": ring.NoOrdinal, "3": ring.NoOrdinal,
@@ -22,7 +22,7 @@ func TestOrdinalFromTheID(t *testing.T) {
 }
 
 // withoutOrdinal gives a host an instance ID without an ordinal, and no zone.
-func nameless(_ *Config, s *Instance) {
+func withoutOrdinal(_ *Config, s *Instance) {
 	s.ID, s.Zone = map[byte]string{'a': "ann", 'b': "bob", 'c': "cat", 'd': "dan"}[s.ID[0]], ""
 }
 
@@ -31,10 +31,10 @@ func nameless(_ *Config, s *Instance) {
 func TestOrdinalsAreClaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		names := []string{"a-x", "b-x", "c-x", "d-x"}
-		w := newWorld(t, names...)
+		w := newTestNetwork(t, names...)
 		starts := make(chan error, len(names))
 		for _, name := range names {
-			h := w.at(name).start(nameless)
+			h := w.at(name).start(withoutOrdinal)
 			go func() { starts <- h.Activate(t.Context()) }()
 		}
 		for range names {
@@ -50,12 +50,12 @@ func TestOrdinalsAreClaimed(t *testing.T) {
 		require.Equal(t, map[string]int{"virtual-0": 2, "virtual-1": 1, "virtual-2": 1}, zones)
 		require.Empty(t, w.at("a-x").Problems())
 
-		w.pass(2 * saveInterval)
+		w.advance(2 * saveInterval)
 		for _, name := range names {
 			w.at(name).kill()
 		}
 		for i := range names {
-			w.at(names[len(names)-1-i]).activate(nameless)
+			w.at(names[len(names)-1-i]).activate(withoutOrdinal)
 		}
 		w.eventually("all are back", func() bool { return w.agree(4) })
 		for _, m := range w.at("a-x").Ring().Ingesters() {
@@ -66,11 +66,11 @@ func TestOrdinalsAreClaimed(t *testing.T) {
 
 // TestLoneMemberIsReadyPromptly covers a seed whose join list has no other member, and a seed whose
 // peers are down.
-func TestAloneIsReadyAtOnce(t *testing.T) {
+func TestLoneMemberIsReadyPromptly(t *testing.T) {
 	for name, tc := range map[string]struct {
-		join []string
-		id   string
-		most time.Duration
+		join  []string
+		id    string
+		limit time.Duration
 	}{
 		"empty join list":               {nil, "ann", time.Second},
 		"itself":                        {[]string{"127.0.0.1:1"}, "ann", time.Second},
@@ -81,10 +81,10 @@ func TestAloneIsReadyAtOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, "a", "b")
+				w := newTestNetwork(t, "a", "b")
 				began := time.Now()
 				w.at("a").activate(func(c *Config, s *Instance) { c.Join, s.ID = tc.join, tc.id })
-				require.Less(t, time.Since(began), tc.most)
+				require.Less(t, time.Since(began), tc.limit)
 				require.Equal(t, 0, w.at("a").Self().Ordinal)
 				require.Empty(t, w.at("a").NotActive())
 				require.Equal(t, len(tc.join) < 2, w.at("a").CheckWritable() == nil, "an ingester that expects peers must reject writes until they know it")
@@ -94,16 +94,16 @@ func TestAloneIsReadyAtOnce(t *testing.T) {
 }
 
 // TestClaimsMadeInIsolationAreResolved lets two partitioned ingesters claim the same ordinal.
-func TestBothWereAlone(t *testing.T) {
+func TestClaimsMadeInIsolationAreResolved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-x", "b-x", "c-x")
-		w.part(1, "a-x")
-		w.part(2, "b-x")
+		w := newTestNetwork(t, "a-x", "b-x", "c-x")
+		w.partition(1, "a-x")
+		w.partition(2, "b-x")
 		for _, name := range []string{"a-x", "b-x"} {
-			w.at(name).activate(nameless)
+			w.at(name).activate(withoutOrdinal)
 			require.Equal(t, 0, w.at(name).Self().Ordinal)
 		}
-		w.part(0, "a-x", "b-x")
+		w.partition(0, "a-x", "b-x")
 		w.eventually("both are ACTIVE", func() bool { return w.agree(2) })
 		require.Equal(t, 1, w.at("a-x").Self().Ordinal+w.at("b-x").Self().Ordinal)
 	})
@@ -113,8 +113,8 @@ func TestBothWereAlone(t *testing.T) {
 // stays JOINING and reports the conflict.
 func TestOrdinalConflict(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "another-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "another-0")
+		activateThreeZones(w)
 		late := w.at("another-0").start()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -139,16 +139,16 @@ func TestOrdinalConflict(t *testing.T) {
 func TestOrdinalIsFreeAfterLeaving(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		names := []string{"a-x", "b-x", "c-x", "d-x"}
-		w := newWorld(t, names...)
+		w := newTestNetwork(t, names...)
 		for _, name := range names[:3] {
-			w.at(name).activate(nameless)
+			w.at(name).activate(withoutOrdinal)
 		}
 		ordinal := w.at("b-x").Self().Ordinal
 		w.at("b-x").Update(func(m *ring.Member) { m.State, m.Floor = ring.Left, time.Now().UnixMilli() })
 		w.at("b-x").stop()
-		w.at("d-x").activate(nameless)
+		w.at("d-x").activate(withoutOrdinal)
 		require.Equal(t, ordinal, w.at("d-x").Self().Ordinal)
-		w.at("b-x").activate(nameless)
+		w.at("b-x").activate(withoutOrdinal)
 		w.eventually("four ingesters are ACTIVE", func() bool { return w.agree(4) })
 		require.Equal(t, 3, w.at("b-x").Self().Ordinal)
 		require.Empty(t, w.at("d-x").Problems())
@@ -159,15 +159,15 @@ func TestOrdinalIsFreeAfterLeaving(t *testing.T) {
 // before they saw each other.
 func TestOrdinalConflictIsSeenLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "another-0")
-		three(w)
-		w.part(1, "another-0")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "another-0")
+		activateThreeZones(w)
+		w.partition(1, "another-0")
 		late := w.at("another-0").start()
 		late.mtx.Lock()
 		late.id.Served = true
 		late.mtx.Unlock()
 		require.NoError(t, late.Activate(t.Context()))
-		w.part(0, "another-0")
+		w.partition(0, "another-0")
 		w.eventually("the conflict is logged", func() bool { return late.log.has("kind=inactive") })
 		require.Len(t, late.Problems(), 1)
 		require.Empty(t, w.at("a-0").Problems())
@@ -176,13 +176,13 @@ func TestOrdinalConflictIsSeenLate(t *testing.T) {
 	})
 }
 
-func TestZonesThatDoNotFit(t *testing.T) {
+func TestZoneMisconfigurationIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "a-1", "b-1")
+		w := newTestNetwork(t, "a-0", "b-0", "a-1", "b-1")
 		w.at("a-0").activate()
 		w.at("b-0").activate()
-		require.False(t, problemsOnLog(w.at("a-0")), "the problem must not be logged during the grace period")
-		w.eventually("too few zones", func() bool { return problemsOnLog(w.at("a-0")) })
+		require.False(t, zoneProblemLogged(w.at("a-0")), "the problem must not be logged during the grace period")
+		w.eventually("too few zones", func() bool { return zoneProblemLogged(w.at("a-0")) })
 		require.Contains(t, w.at("a-0").Problems()[0], "zone-a, zone-b")
 		w.at("a-1").activate(func(_ *Config, s *Instance) { s.Zone = "zone-c" })
 		w.eventually("three zones", func() bool { return len(w.at("a-0").Problems()) == 0 })
@@ -193,19 +193,19 @@ func TestZonesThatDoNotFit(t *testing.T) {
 	})
 }
 
-func problemsOnLog(h *host) bool { return h.log.has("kind=zones") }
+func zoneProblemLogged(h *host) bool { return h.log.has("kind=zones") }
 
 // TestOrdinalIsClaimedAgainInAnotherZone corrects the zone of an ingester after its first start.
 func TestOrdinalIsClaimedAgainInAnotherZone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "another")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "another")
+		activateThreeZones(w)
 		h := w.at("another").activate()
 		require.Equal(t, "zone-a", h.Self().Zone)
 		h.stop()
 
 		h.start(func(_ *Config, self *Instance) { self.Zone = "zone-b" })
-		w.eventually("it is ACTIVE", w.after(h.Activate))
+		w.eventually("it is ACTIVE", w.runAsync(h.Activate))
 		require.Equal(t, 1, h.Self().Ordinal)
 	})
 }

@@ -27,8 +27,8 @@ func get(t *testing.T, handler http.HandlerFunc, method, target string) *httptes
 // otherwise only if an operator accepts the loss.
 func TestForgetting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "a-1")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-1")
+		activateThreeZones(w)
 		w.at("a-1").activate()
 		w.eventually("four ingesters are ACTIVE", func() bool { return w.agree(4) })
 		forget := func(query string) *httptest.ResponseRecorder {
@@ -39,19 +39,19 @@ func TestForgetting(t *testing.T) {
 		require.Equal(t, http.StatusNotFound, forget("instance=a-7&data-loss=accept").Code)
 		require.Equal(t, http.StatusUnprocessableEntity, forget("instance=a-1&data-loss=accept").Code, "a live member must not be forgotten")
 
-		w.pass(10 * time.Second) // Send a heartbeat that is later than the registration of all members.
+		w.advance(10 * time.Second) // Send a heartbeat that is later than the registration of all members.
 		w.at("a-1").kill()
 		w.at("a-0").kill()
 		w.eventually("two are dead", func() bool { return w.agree(2) })
-		w.pass(2 * forgetInterval)
+		w.advance(2 * forgetInterval)
 		require.Len(t, w.at("b-0").Ring().Ingesters(), 4, "ingesters must not be forgotten without proof")
 		page := w.at("b-0").RingPage()
 		for _, m := range page.Members {
 			require.Equal(t, m.ID[0] == 'a', len(m.NotForgotten) > 0, m.ID)
 		}
-		answer := forget("instance=a-1")
-		require.Equal(t, http.StatusUnprocessableEntity, answer.Code)
-		require.Contains(t, answer.Body.String(), "data-loss=accept")
+		response := forget("instance=a-1")
+		require.Equal(t, http.StatusUnprocessableEntity, response.Code)
+		require.Contains(t, response.Body.String(), "data-loss=accept")
 		require.Equal(t, http.StatusOK, forget("instance=a-1&data-loss=accept").Code)
 		w.eventually("one is forgotten", func() bool { return w.all(func(h *host) bool { return len(h.Ring().Ingesters()) == 3 }) })
 		require.True(t, w.at("c-0").RingPage().Forgotten[0].LossAccepted)
@@ -62,7 +62,7 @@ func TestForgetting(t *testing.T) {
 		w.eventually("a-0 is forgotten automatically", func() bool {
 			return w.all(func(h *host) bool { return len(h.Ring().Ingesters()) == 2 })
 		})
-		w.pass(2 * saveInterval)
+		w.advance(2 * saveInterval)
 		for _, name := range []string{"b-0", "c-0"} {
 			w.at(name).kill()
 		}
@@ -73,22 +73,22 @@ func TestForgetting(t *testing.T) {
 
 func TestRingPage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "query")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "query")
 		w.at("c-0").clock.Store(-int64(2 * time.Minute))
 		w.at("b-0").clock.Store(int64(5 * time.Second))
-		three(w)
+		activateThreeZones(w)
 		w.at("query").activate(func(_ *Config, s *Instance) { s.Zone, s.Roles = "", []ring.Role{ring.RoleQuerier} })
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 
 		h := w.at("a-0")
-		answer := get(t, h.ServeRing, http.MethodGet, "/ring")
-		require.Equal(t, "application/json", answer.Header().Get("Content-Type"))
+		response := get(t, h.ServeRing, http.MethodGet, "/ring")
+		require.Equal(t, "application/json", response.Header().Get("Content-Type"))
 		var page RingPage
-		require.NoError(t, json.Unmarshal(answer.Body.Bytes(), &page))
+		require.NoError(t, json.Unmarshal(response.Body.Bytes(), &page))
 		require.Equal(t, "a-0", page.Self)
 		require.Equal(t, 3, page.ReplicationFactor)
 		require.Len(t, page.Members, 4)
-		require.Equal(t, 4, strings.Count(answer.Body.String(), `"zone":"`), "every member must have a zone field, even if it is empty")
+		require.Equal(t, 4, strings.Count(response.Body.String(), `"zone":"`), "every member must have a zone field, even if it is empty")
 		for _, m := range page.Members {
 			require.True(t, m.Alive, m.ID)
 			require.Less(t, m.HeartbeatAge, 15.)
@@ -107,9 +107,9 @@ func TestRingPage(t *testing.T) {
 		require.InDelta(t, 1, testutil.ToFloat64(h.metrics.skewed), 0)
 		require.InDelta(t, 3, testutil.ToFloat64(w.at("c-0").metrics.skewed), 0, "c-0 must see all other clocks as skewed")
 
-		answer = get(t, h.ServeMemberlist, http.MethodGet, "/memberlist")
+		response = get(t, h.ServeMemberlist, http.MethodGet, "/memberlist")
 		var list MemberlistPage
-		require.NoError(t, json.Unmarshal(answer.Body.Bytes(), &list))
+		require.NoError(t, json.Unmarshal(response.Body.Bytes(), &list))
 		require.Len(t, list.Members, 4)
 		require.Empty(t, list.Missing)
 

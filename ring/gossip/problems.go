@@ -42,7 +42,7 @@ type problem struct {
 
 // setProblem records a problem of the given kind, or clears it if text is "". It logs a new problem
 // once it has lasted for logDelay. The caller must hold n.mtx.
-func (n *Node) setProblem(kind, text string, lasted time.Duration) {
+func (n *Node) setProblem(kind, text string, logDelay time.Duration) {
 	p, known := n.problems[kind]
 	if text == "" {
 		delete(n.problems, kind)
@@ -52,7 +52,7 @@ func (n *Node) setProblem(kind, text string, lasted time.Duration) {
 
 	now := n.now()
 	if !known {
-		p.due = now.Add(lasted)
+		p.due = now.Add(logDelay)
 	}
 	p.text = text
 	if p.logged != text && !now.Before(p.due) {
@@ -83,7 +83,7 @@ func (n *Node) checkProblems(now time.Time) {
 	n.setProblem(problemZones, zonesProblem(n.Ring()), zonesGracePeriod)
 	// Otherwise Activate or resolveConflict handles the blocker.
 	if n.member.State != ring.Joining && n.conflicting == nil {
-		n.setProblem(problemInactive, n.obstacle(), 0)
+		n.setProblem(problemInactive, n.activationBlocker(), 0)
 	}
 }
 

@@ -15,12 +15,12 @@ import (
 
 // TestReplicationFactorMismatch checks that a member with a different replication factor stays
 // JOINING, for any role, and that both sides report it.
-func TestAnotherReplicationFactor(t *testing.T) {
+func TestReplicationFactorMismatch(t *testing.T) {
 	for _, role := range []ring.Role{ring.RoleIngester, ring.RoleDistributor} {
 		t.Run(string(role), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, "a-0", "b-0", "c-0", "c-1")
-				three(w)
+				w := newTestNetwork(t, "a-0", "b-0", "c-0", "c-1")
+				activateThreeZones(w)
 				w.rings.ReplicationFactor = 5
 				late := w.at("c-1").start(func(_ *Config, s *Instance) { s.Roles = []ring.Role{role} })
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -45,14 +45,14 @@ func TestAnotherReplicationFactor(t *testing.T) {
 // are stopped.
 func TestReplicationFactorChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
-		w.pass(2 * saveInterval)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
+		w.advance(2 * saveInterval)
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			w.at(name).stop()
 		}
 		w.rings.ReplicationFactor = 1
-		three(w)
+		activateThreeZones(w)
 		w.eventually("no problem is reported", func() bool { return len(w.at("a-0").Problems()) == 0 })
 		require.Len(t, w.at("a-0").Ring().Ingesters(), 3)
 	})
@@ -60,9 +60,9 @@ func TestReplicationFactorChanges(t *testing.T) {
 
 // TestUnreachableJoinListIsReported checks the problem of a member that reaches none of its
 // configured peers.
-func TestAloneIsSaid(t *testing.T) {
+func TestUnreachableJoinListIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		h := w.at("a-0").activate()
 		w.eventually("the problem is logged", func() bool { return h.log.has("kind=alone") })
 		require.Contains(t, h.Problems()[0], "no member responds at -memberlist.join (127.0.0.1:1, ")
@@ -74,9 +74,9 @@ func TestAloneIsSaid(t *testing.T) {
 
 // TestChangingProblemTextIsRateLimited uses a bucket error that has a new request ID several times
 // per second.
-func TestAProblemThatIsNamedAnewIsLoggedSeldom(t *testing.T) {
+func TestChangingProblemTextIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0")
+		w := newTestNetwork(t, "a-0")
 		calls := 0
 		h := w.at("a-0").start(func(c *Config, _ *Instance) {
 			c.NewClusterID = func(context.Context) (string, error) {
@@ -84,8 +84,8 @@ func TestAProblemThatIsNamedAnewIsLoggedSeldom(t *testing.T) {
 				return "", fmt.Errorf("denied, request id %d", calls)
 			}
 		})
-		w.after(h.Activate)
-		w.pass(90 * time.Second)
+		w.runAsync(h.Activate)
+		w.advance(90 * time.Second)
 		require.Greater(t, calls, 100)
 		h.log.mtx.Lock()
 		defer h.log.mtx.Unlock()
@@ -95,9 +95,9 @@ func TestAProblemThatIsNamedAnewIsLoggedSeldom(t *testing.T) {
 
 // TestBlockedUDPIsLogged checks that the operator is informed if UDP is blocked and memberlist
 // falls back to TCP.
-func TestPacketsDoNotGetThrough(t *testing.T) {
+func TestBlockedUDPIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0")
+		w := newTestNetwork(t, "a-0", "b-0")
 		w.noPackets = true
 		a := w.at("a-0").start()
 		w.at("b-0").start()
@@ -107,9 +107,9 @@ func TestPacketsDoNotGetThrough(t *testing.T) {
 
 // TestMissingAddressesAreSorted checks that the order is stable, because a problem is logged again
 // if its text changes.
-func TestWhoIsMissingIsSorted(t *testing.T) {
+func TestMissingAddressesAreSorted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newWorld(t, "a-0").at("a-0").start(func(c *Config, _ *Instance) {
+		h := newTestNetwork(t, "a-0").at("a-0").start(func(c *Config, _ *Instance) {
 			c.Join = []string{"127.0.0.1:5", "127.0.0.1:6", "127.0.0.1:7", "127.0.0.1:8"}
 		})
 		for range 20 {
@@ -120,9 +120,9 @@ func TestWhoIsMissingIsSorted(t *testing.T) {
 
 // TestJoiningOwnAliasDoesNotCountAsJoined uses a join address that leads back to the member, as
 // behind a NAT.
-func TestItselfIsNobodyElse(t *testing.T) {
+func TestJoiningOwnAliasDoesNotCountAsJoined(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newWorld(t, "a-0").at("a-0")
+		h := newTestNetwork(t, "a-0").at("a-0")
 		h.alias = "127.0.0.1:5"
 		h.start(func(c *Config, _ *Instance) { c.Join = []string{h.alias} })
 		met := h.joinMissing(t.Context(), func() { t.Error("joined was called although no other member exists") })

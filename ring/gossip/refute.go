@@ -36,28 +36,28 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 
 	n.learnProgress(&e.Member)
 	own := ring.MemberEntry(n.member)
-	beaten := ring.Newer(e, &own)
+	superseded := ring.Newer(e, &own)
 	if e.Forgotten != nil {
-		if e.Epoch() == n.member.Epoch && !beaten {
+		if e.Epoch() == n.member.Epoch && !superseded {
 			return // The tombstone is based on an outdated announcement of this member.
 		}
 		floor, cleared := n.member.Floor, n.id.ClearedEpoch
 		n.learnFromOwnEntry(e)
-		if beaten {
+		if superseded {
 			n.log.Warn("this instance was forgotten by the cluster, rejoining", "epoch", e.Epoch())
 			n.leaveActiveState()
 			n.raiseEpoch(e.Epoch())
 		} else if n.member.Floor != floor || n.id.ClearedEpoch != cleared {
 			// The member has restarted since. If it did not announce the change, an echo of its last
 			// announcement would look like another process, and would bring back a cleared loss.
-			n.noteDisk(n.saveIdentity(func(*identity) {}))
+			n.recordDiskResult(n.saveIdentity(func(*identity) {}))
 			n.announce()
 		}
 		return
 	}
 
-	held := e.Member.StorageID != n.member.StorageID && e.Epoch() > max(n.id.LostEpoch, n.id.ClearedEpoch)
-	if !beaten && !held {
+	unknownDisk := e.Member.StorageID != n.member.StorageID && e.Epoch() > max(n.id.LostEpoch, n.id.ClearedEpoch)
+	if !superseded && !unknownDisk {
 		return
 	}
 	if f := n.conflicting; f != nil && (f.Epoch > e.Epoch() || f.Epoch == e.Epoch() && f.Counter >= e.Member.Counter) {
@@ -89,11 +89,11 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 		n.member.Floor = max(n.member.Floor, e.Forgotten.Floor)
 		// The member was forgotten because all of its samples are in the bucket, or because an
 		// operator accepted the loss.
-		heardBefore := e.Epoch() <= n.id.ClearedEpoch // If so, any recorded loss happened after the tombstone.
+		alreadyApplied := e.Epoch() <= n.id.ClearedEpoch // If so, any recorded loss happened after the tombstone.
 		n.id.ClearedEpoch = max(n.id.ClearedEpoch, e.Epoch())
 		// A member that is not ACTIVE must introduce itself again like a new member.
 		n.id.Served = n.member.State == ring.Active
-		if !heardBefore && n.id.LostEpoch <= n.id.ClearedEpoch {
+		if !alreadyApplied && n.id.LostEpoch <= n.id.ClearedEpoch {
 			n.id.LostBefore, n.id.LostTailOnly = 0, false
 		}
 	case m.StorageID == n.member.StorageID:
@@ -119,9 +119,9 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 // addLossUntilNow records that this disk may be missing any sample accepted under this instance ID
 // so far, including samples with future timestamps. The caller must hold n.mtx and announce the
 // change.
-func (n *Node) addLossUntilNow(why string, args ...any) {
+func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
-	n.log.Error("disk may be missing samples, queries use the other zones until the time range is uploaded", append(args, "why", why,
+	n.log.Error("disk may be missing samples, queries use the other zones until the time range is uploaded", append(args, "why", reason,
 		"storage", n.member.StorageID, "before", time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
@@ -191,7 +191,7 @@ func (n *Node) resolveConflict() {
 	_, disputed := n.problems[problemIdentity]
 	n.mtx.Unlock()
 	if conflicting == nil {
-		if disputed && len(n.otherLives()) == 0 {
+		if disputed && len(n.otherRuns()) == 0 {
 			n.mtx.Lock()
 			defer n.mtx.Unlock()
 			if n.conflicting == nil {
@@ -216,11 +216,11 @@ func (n *Node) resolveConflict() {
 	}
 
 	n.conflicting = nil
-	fault := ""
+	problem := ""
 	if duplicate != "" {
-		fault = fmt.Sprintf("duplicate instance ID: a newer process at %s also uses %q and stays out of the ring", duplicate, n.instance.ID)
+		problem = fmt.Sprintf("duplicate instance ID: a newer process at %s also uses %q and stays out of the ring", duplicate, n.instance.ID)
 	}
-	n.setProblem(problemIdentity, fault, 0)
+	n.setProblem(problemIdentity, problem, 0)
 	n.learnFromOwnEntry(&ring.Entry{Member: *conflicting})
 	n.notAnnounced = ""
 	n.raiseEpoch(conflicting.Epoch)
@@ -240,7 +240,7 @@ const pings = 3
 // findDuplicate returns the address of another live process with this instance ID, or "" if none
 // responds.
 func (n *Node) findDuplicate() string {
-	for _, node := range n.otherLives() {
+	for _, node := range n.otherRuns() {
 		for range pings {
 			if _, err := n.list.Load().Ping(node.Name, &net.UDPAddr{IP: node.Addr, Port: int(node.Port)}); err == nil {
 				return node.Address()
@@ -253,7 +253,7 @@ func (n *Node) findDuplicate() string {
 // otherRuns returns the other memberlist nodes with this instance ID that gossip considers alive.
 // It excludes nodes at this process's own address. Such a run has ended, and a late probe response
 // must not be mistaken for a sign that it is alive.
-func (n *Node) otherLives() []memberlist.Node {
+func (n *Node) otherRuns() []memberlist.Node {
 	return slices.DeleteFunc(n.nodes.all(), func(node memberlist.Node) bool {
 		return node.Name == n.name || node.Address() == n.address || instanceOf(node.Name) != n.instance.ID
 	})
@@ -290,12 +290,12 @@ func (n *Node) sendReplaced() {
 		sent := false
 		for _, node := range n.nodes.all() {
 			if instanceOf(node.Name) == id {
-				sent = n.list.Load().SendReliable(&node, n.encode(message{Entries: []received{{Entry: e}}})) == nil || sent
+				sent = n.list.Load().SendReliable(&node, n.encode(message{Entries: []receivedEntry{{Entry: e}}})) == nil || sent
 			}
 		}
 		n.mtx.Lock()
-		_, newer := n.replaced[id]
-		if current, _ := n.table.Get(id); !sent && !newer && current.Forgotten == nil {
+		_, hasNewer := n.replaced[id]
+		if current, _ := n.table.Get(id); !sent && !hasNewer && current.Forgotten == nil {
 			n.replaced[id] = e
 		}
 		n.mtx.Unlock()
@@ -310,7 +310,7 @@ func (n *Node) clearLoss() {
 		return
 	}
 	before := n.member.LostBefore
-	if !n.noteDisk(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
+	if !n.recordDiskResult(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
 		return
 	}
 	n.log.Info("data loss cleared, the other zones have uploaded the lost time range", "before", time.UnixMilli(before).UTC())

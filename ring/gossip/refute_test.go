@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-func three(w *world) {
+func activateThreeZones(w *testNetwork) {
 	for _, name := range []string{"a-0", "b-0", "c-0"} {
 		w.at(name).activate()
 	}
@@ -24,8 +24,8 @@ func three(w *world) {
 // TestEpochIsNeverUsedTwice covers crashes, a disk rollback and corrupt state files.
 func TestEpochIsNeverUsedTwice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		h := w.at("a-0")
 		registered, before := h.Self().Registered, h.disk()
 		for epoch := uint64(2); epoch < 4; epoch++ {
@@ -55,17 +55,17 @@ func TestEpochIsNeverUsedTwice(t *testing.T) {
 
 // TestLostDiskIsAnnounced checks that a replaced disk is announced as data loss until the other
 // zones have uploaded the time range.
-func TestLostDiskIsSaid(t *testing.T) {
+func TestLostDiskIsAnnounced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		h := w.at("a-0")
 		h.kill()
 		h.wipe()
 		h.start()
 		began := time.Now()
 		require.NoError(t, h.Activate(t.Context()))
-		require.Less(t, time.Since(began), 3*time.Second+claimSettles*h.config().GossipInterval)
+		require.Less(t, time.Since(began), 3*time.Second+claimWaitIntervals*h.config().GossipInterval)
 		lost := h.Self().LostBefore
 		require.GreaterOrEqual(t, lost, began.UnixMilli(), "the loss must cover all samples that the old disk may have accepted")
 		seen := func() int64 {
@@ -81,7 +81,7 @@ func TestLostDiskIsSaid(t *testing.T) {
 		}
 		w.eventually("the loss is cleared", func() bool { return h.Self().LostBefore == 0 && seen() == 0 })
 		require.Equal(t, lost, h.Self().Floor, "the cleared loss must become the floor")
-		w.pass(2 * saveInterval)
+		w.advance(2 * saveInterval)
 		h.kill()
 		h.activate()
 		require.Zero(t, h.Self().LostBefore)
@@ -90,10 +90,10 @@ func TestLostDiskIsSaid(t *testing.T) {
 }
 
 // TestReportedLossIsAnnounced checks that ReportLoss is handled like the loss of a disk.
-func TestLostSamplesAreSaid(t *testing.T) {
+func TestReportedLossIsAnnounced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		h, lost := w.at("a-0"), time.Now().UnixMilli()
 		require.NoError(t, h.ReportLoss(lost))
 		require.NoError(t, h.ReportLoss(lost-1))
@@ -114,10 +114,10 @@ func TestLostSamplesAreSaid(t *testing.T) {
 
 // TestRulerProgressSurvivesRestart checks that a ruler keeps announcing its evaluation progress
 // after a restart, even with an empty disk.
-func TestARulerSaysHowFarItCame(t *testing.T) {
+func TestRulerProgressSurvivesRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "rules")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "rules")
+		activateThreeZones(w)
 		h := w.at("rules")
 		ruler := func(_ *Config, s *Instance) { s.Roles = []ring.Role{ring.RoleRuler} }
 		h.activate(ruler)
@@ -140,8 +140,8 @@ func TestARulerSaysHowFarItCame(t *testing.T) {
 // uploaded all of its samples.
 func TestNothingIsLostWhenAllWasShipped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		h := w.at("a-0")
 		floor := time.Now().UnixMilli()
 		h.Update(func(m *ring.Member) { m.State, m.Floor = ring.Left, floor })
@@ -150,7 +150,7 @@ func TestNothingIsLostWhenAllWasShipped(t *testing.T) {
 		for _, disk := range []func(){func() {}, h.wipe} {
 			disk()
 			h.start()
-			for done := w.after(h.Activate); !done(); w.pass(50 * time.Millisecond) {
+			for done := w.runAsync(h.Activate); !done(); w.advance(50 * time.Millisecond) {
 				require.Equal(t, floor, w.at("b-0").Ring().Floor(time.Now()), "the floor must apply throughout the rejoin")
 			}
 			w.eventually("it is back", func() bool { return w.agree(3) })
@@ -167,9 +167,9 @@ func TestNothingIsLostWhenAllWasShipped(t *testing.T) {
 // member that never saw the old disk.
 func TestLostDiskAfterPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "b-1")
-		three(w)
-		w.pass(2 * saveInterval)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "b-1")
+		activateThreeZones(w)
+		w.advance(2 * saveInterval)
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			w.at(name).kill()
 		}
@@ -193,12 +193,12 @@ func TestLostDiskAfterPowerOff(t *testing.T) {
 
 // TestReplacedDiskNotificationIsRetried covers an ingester that is unreachable when a peer notices
 // its replaced disk.
-func TestALostDiskIsToldUntilItIsHeard(t *testing.T) {
+func TestReplacedDiskNotificationIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		h, b := w.at("a-0"), w.at("b-0")
-		w.part(1, "a-0")
+		w.partition(1, "a-0")
 		b.mtx.Lock()
 		current, _ := b.table.Get("a-0")
 		m := current.Member
@@ -206,23 +206,23 @@ func TestALostDiskIsToldUntilItIsHeard(t *testing.T) {
 		lost := ring.MemberEntry(m)
 		b.noteReplaced(&lost, &current)
 		b.mtx.Unlock()
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		require.Zero(t, h.Self().LostBefore)
-		w.part(0, "a-0")
+		w.partition(0, "a-0")
 		w.eventually("the ingester learns of the loss", func() bool { return h.Self().LostBefore > 0 })
 	})
 }
 
 // TestDuplicateInstanceID checks that the process with the older data directory keeps the ID. The
 // other process stays out of the ring until the first stops.
-func TestTwoWithOneID(t *testing.T) {
+func TestDuplicateInstanceID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "a-9")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-9")
+		activateThreeZones(w)
 		twin := w.at("a-9")
 		twin.start(func(_ *Config, s *Instance) { s.ID = "a-0" })
 		w.eventually("the duplicate yields", func() bool { return twin.NotActive() != "" && twin.log.has("this process stays out of the ring") })
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		require.Equal(t, ring.Joining, twin.Self().State)
 		require.Contains(t, twin.Problems()[0], "-ring.instance-id")
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
@@ -242,48 +242,48 @@ func TestTwoWithOneID(t *testing.T) {
 
 // TestDuplicateIDProblemIsCleared checks that the problem disappears once the duplicate process is
 // gone.
-func TestTwinIsGone(t *testing.T) {
+func TestDuplicateIDProblemIsCleared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "a-9")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-9")
+		activateThreeZones(w)
 		a, twin := w.at("a-0"), w.at("a-9").start(func(_ *Config, s *Instance) { s.ID = "a-0" })
-		w.eventually("the twin is seen", func() bool { return len(a.otherLives()) > 0 })
+		w.eventually("the twin is seen", func() bool { return len(a.otherRuns()) > 0 })
 		a.mtx.Lock()
 		// The duplicate may not have announced its ring entry yet, so set the problem directly.
 		a.setProblem(problemIdentity, "another process is younger", 0)
 		a.mtx.Unlock()
 		twin.kill()
 		w.eventually("the twin is gone", func() bool { return len(a.Problems()) == 0 })
-		require.Empty(t, a.otherLives())
+		require.Empty(t, a.otherRuns())
 	})
 }
 
 // TestPreviousRunIsNotDuplicate checks that a crashed run at the same address is ignored while
 // gossip still considers it alive.
-func TestAnEarlierLifeIsNoTwin(t *testing.T) {
+func TestPreviousRunIsNotDuplicate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		w.at("a-0").kill()
 		a := w.at("a-0").start()
 		w.eventually("the previous run is visible", func() bool {
 			return slices.ContainsFunc(a.nodes.all(), func(n memberlist.Node) bool { return n.Name != a.Node.name && instanceOf(n.Name) == "a-0" })
 		})
-		require.Empty(t, a.otherLives())
+		require.Empty(t, a.otherRuns())
 	})
 }
 
 // TestForgottenMemberRejoins checks that a tombstone ends only an epoch, so the instance can
 // rejoin.
-func TestForgottenComesBack(t *testing.T) {
+func TestForgottenMemberRejoins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
-		w.part(1, "a-0")
-		w.pass(time.Minute)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
+		w.partition(1, "a-0")
+		w.advance(time.Minute)
 		require.NoError(t, w.at("b-0").Forget(t.Context(), "a-0", true))
 		w.eventually("forgotten", func() bool { return len(w.at("c-0").Ring().Ingesters()) == 2 })
-		w.part(0, "a-0")
+		w.partition(0, "a-0")
 		w.eventually("back", func() bool { return w.agree(3) })
 		require.Equal(t, uint64(2), w.at("a-0").Self().Epoch)
 		require.Equal(t, ring.Active, w.at("a-0").Self().State)
@@ -301,18 +301,18 @@ func TestForgottenComesBack(t *testing.T) {
 }
 
 // TestDiskRollbackIsDetected restores a snapshot that was taken during the previous run.
-func TestADiskIsSetBack(t *testing.T) {
+func TestDiskRollbackIsDetected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		h := w.at("a-0")
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		h.kill()
 		h.activate()
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		snapshot := h.disk()
 		require.Zero(t, h.Self().LostBefore, "a crash loses nothing")
-		w.pass(10 * time.Minute)
+		w.advance(10 * time.Minute)
 		h.stop()
 		h.restore(snapshot)
 		h.activate()
@@ -322,10 +322,10 @@ func TestADiskIsSetBack(t *testing.T) {
 
 // TestPowerFailureIsDetected checks that a reboot is announced as a loss of the WAL tail, unless
 // the process had stopped cleanly.
-func TestAPowerCut(t *testing.T) {
+func TestPowerFailureIsDetected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		h := w.at("a-0")
 		boot := func(id string) func(*Config, *Instance) { return func(_ *Config, s *Instance) { s.BootID = id } }
 		h.stop()
@@ -359,16 +359,16 @@ func TestAPowerCut(t *testing.T) {
 // TestReplacedHostReturns partitions a host, replaces it under the same instance ID, and reconnects
 // it. The original host keeps the ID because its disk is older, and reports the replacement's
 // samples as lost.
-func TestTheReplacedComesBack(t *testing.T) {
+func TestReplacedHostReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0", "c-9")
-		three(w)
-		w.part(1, "c-0")
-		w.pass(time.Minute)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0", "c-9")
+		activateThreeZones(w)
+		w.partition(1, "c-0")
+		w.advance(time.Minute)
 		replacement := w.at("c-9").activate(func(_ *Config, s *Instance) { s.ID = "c-0" })
 		require.NoError(t, replacement.CheckWritable())
-		w.pass(time.Minute)
-		w.part(0, "c-0")
+		w.advance(time.Minute)
+		w.partition(0, "c-0")
 		w.eventually("the original host owns the ID", func() bool {
 			m, _ := w.at("a-0").Ring().Get("c-0")
 			return m.StorageID == "storage-c-0" && m.LostBefore >= time.Now().UnixMilli()
@@ -379,16 +379,16 @@ func TestTheReplacedComesBack(t *testing.T) {
 
 // TestStaleIngesters checks that an ingester is contacted over gRPC long before it could be
 // forgotten.
-func TestLongSilent(t *testing.T) {
+func TestStaleIngesters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		a, b := w.at("a-0"), w.at("b-0")
-		w.part(1, "a-0")
-		w.pass(longSilence - time.Minute)
+		w.partition(1, "a-0")
+		w.advance(staleHeartbeatAge - time.Minute)
 		require.Empty(t, b.LongSilent())
 
-		w.pass(2 * time.Minute)
+		w.advance(2 * time.Minute)
 		require.Len(t, b.LongSilent(), 1)
 		require.Equal(t, "a-0", b.LongSilent()[0].ID)
 
@@ -401,20 +401,20 @@ func TestLongSilent(t *testing.T) {
 // and whose disk fails during the first attempt to become ACTIVE.
 func TestForgottenIngesterIsActivatedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		a := w.at("a-0")
 		a.Update(func(m *ring.Member) { m.State = ring.ReadOnly })
-		w.part(1, "a-0")
-		w.pass(time.Minute)
+		w.partition(1, "a-0")
+		w.advance(time.Minute)
 		require.NoError(t, w.at("b-0").Forget(t.Context(), "a-0", true))
-		w.part(0, "a-0")
+		w.partition(0, "a-0")
 		w.eventually("it has rejoined", func() bool { return a.Self().Epoch == 2 })
 
 		blocker := filepath.Join(a.dir, "."+identityName+".tmp")
 		require.NoError(t, os.Mkdir(blocker, 0o755))
 		a.Update(func(m *ring.Member) { m.State = ring.Active })
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		require.Equal(t, ring.Joining, a.Self().State)
 
 		require.NoError(t, os.Remove(blocker))
@@ -426,23 +426,23 @@ func TestForgottenIngesterIsActivatedAgain(t *testing.T) {
 // member's own announcement, which still carries the loss.
 func TestAcceptedLossStaysCleared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, "a-0", "b-0", "c-0")
-		three(w)
+		w := newTestNetwork(t, "a-0", "b-0", "c-0")
+		activateThreeZones(w)
 		a, b := w.at("a-0"), w.at("b-0")
 		require.NoError(t, a.ReportLoss(time.Now().Add(time.Minute).UnixMilli()))
 		a.stop()
-		w.pass(time.Minute)
+		w.advance(time.Minute)
 		require.NoError(t, b.Forget(t.Context(), "a-0", true))
 
-		w.part(1, "a-0")
+		w.partition(1, "a-0")
 		a.start()
-		w.pass(time.Second)
+		w.advance(time.Second)
 		echo := a.LocalState()
 		a.MergeRemoteState(b.LocalState())
 		a.MergeRemoteState(echo)
-		w.part(0, "a-0")
-		w.eventually("it is ACTIVE", w.after(a.Activate))
-		w.pass(time.Minute)
+		w.partition(0, "a-0")
+		w.eventually("it is ACTIVE", w.runAsync(a.Activate))
+		w.advance(time.Minute)
 		require.Zero(t, a.Self().LostBefore)
 	})
 }

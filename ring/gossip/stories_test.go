@@ -12,60 +12,60 @@ import (
 )
 
 // scenarioCount is the default number of random scenarios. `make chaos` runs 200.
-const stories = 8
+const scenarioCount = 8
 
 // TestStories runs random fault scenarios on one cluster or on two adjacent clusters. The faults
 // affect addresses, instance IDs, disks, clocks, gossip and zones. No query may miss an
 // acknowledged sample without a warning, or return a sample of the other cluster.
 func TestStories(t *testing.T) {
-	for seed := range testseed.Each(t, stories, 3908879822) {
+	for seed := range testseed.Each(t, scenarioCount, 3908879822) {
 		t.Run(fmt.Sprint("TEST_SEED=", seed), func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { tell(newStory(t, seed)) })
+			synctest.Test(t, func(t *testing.T) { runScenario(newScenario(t, seed)) })
 		})
 	}
 }
 
 // runScenario injects random faults and then reverts them, except for lost data. Afterwards every
 // member must be able to serve queries, unless several zones have lost data.
-func tell(s *story) {
+func runScenario(s *scenario) {
 	began := time.Now().UnixMilli()
 	defer func() {
 		for _, c := range s.clusters {
-			for _, m := range c.living() {
+			for _, m := range c.running() {
 				s.stop(m, false)
 			}
 		}
 	}()
-	s.goOn(began, 20)
-	var later []func()
+	s.runTraffic(began, 20)
+	var undos []func()
 	for range 3 + s.rnd.IntN(6) {
 		c := s.clusters[s.rnd.IntN(len(s.clusters))]
 		event := events[s.rnd.IntN(len(events))]
 		if undo := event(s, c); undo != nil {
-			later = append(later, undo)
+			undos = append(undos, undo)
 		}
-		s.goOn(began, 1+s.rnd.IntN(40))
-		if len(later) > 0 && s.rnd.IntN(2) == 0 {
-			i := s.rnd.IntN(len(later))
-			later[i]()
-			later = slices.Delete(later, i, i+1)
-			s.goOn(began, 1+s.rnd.IntN(20))
+		s.runTraffic(began, 1+s.rnd.IntN(40))
+		if len(undos) > 0 && s.rnd.IntN(2) == 0 {
+			i := s.rnd.IntN(len(undos))
+			undos[i]()
+			undos = slices.Delete(undos, i, i+1)
+			s.runTraffic(began, 1+s.rnd.IntN(20))
 		}
 	}
-	for _, undo := range later {
+	for _, undo := range undos {
 		undo()
 	}
 	s.note("all faults are reverted")
-	s.goOn(began, 20)
+	s.runTraffic(began, 20)
 	for _, c := range s.clusters {
-		if len(c.harmed) > 1 {
+		if len(c.lossyZones) > 1 {
 			continue
 		}
-		for _, m := range c.living() {
+		for _, m := range c.running() {
 			var err error
-			for deadline := time.Now().Add(5 * time.Minute); time.Now().Before(deadline); s.pass(time.Second) {
-				if err = s.ask(m, began); err == nil {
+			for deadline := time.Now().Add(5 * time.Minute); time.Now().Before(deadline); s.advance(time.Second) {
+				if err = s.query(m, began); err == nil {
 					break
 				}
 			}
@@ -76,43 +76,43 @@ func tell(s *story) {
 	}
 }
 
-func (s *story) note(format string, args ...any) {
+func (s *scenario) note(format string, args ...any) {
 	s.steps = append(s.steps, time.Now().Format("04:05 ")+fmt.Sprintf(format, args...))
 }
 
 // runTraffic writes and queries through random members for the given number of seconds.
-func (s *story) goOn(began int64, seconds int) {
+func (s *scenario) runTraffic(began int64, seconds int) {
 	for range seconds {
 		for range 2 {
 			s.write()
-			s.pass(500 * time.Millisecond)
+			s.advance(500 * time.Millisecond)
 		}
-		s.wake = slices.DeleteFunc(s.wake, func(w wake) bool {
+		s.wake = slices.DeleteFunc(s.wake, func(w networkStart) bool {
 			due := !time.Now().Before(w.at)
 			if due {
-				s.part(0, w.host.name)
-				s.callsOf(w.host.address, 0)
+				s.partition(0, w.host.name)
+				s.setRPCSide(w.host.address, 0)
 			}
 			return due
 		})
 		for _, c := range s.clusters {
-			living := c.living()
+			living := c.running()
 			for _, m := range living {
 				if m.at.Isolated() {
 					// A failed exchange is retried in the next second.
-					_ = s.exchange(m.at.Node, m.at.address, living[s.dice.IntN(len(living))].at.address)
+					_ = s.exchange(m.at.Node, m.at.address, living[s.trafficRnd.IntN(len(living))].at.address)
 				}
 			}
 			if len(living) > 0 {
-				_ = s.ask(living[s.dice.IntN(len(living))], []int64{began, time.Now().UnixMilli() - 5000}[s.dice.IntN(2)])
+				_ = s.query(living[s.trafficRnd.IntN(len(living))], []int64{began, time.Now().UnixMilli() - 5000}[s.trafficRnd.IntN(2)])
 			}
 		}
 	}
 }
 
 // pick returns a random running member of c, or nil if there is none.
-func (s *story) pick(c *cluster) *member {
-	if living := c.living(); len(living) > 0 {
+func (s *scenario) pick(c *cluster) *member {
+	if living := c.running(); len(living) > 0 {
 		return living[s.rnd.IntN(len(living))]
 	}
 	return nil
@@ -120,11 +120,11 @@ func (s *story) pick(c *cluster) *member {
 
 // events are the faults that a scenario can inject. Each returns a function that reverts it, or
 // nil.
-var events = []func(s *story, c *cluster) (undo func()){
-	restart, exchangeAddresses, moveAway, cutOff, grow, growUnheard, newDisk, setBack, firstDiskBack, replaced, powerCut, wrongClock,
+var events = []func(s *scenario, c *cluster) (undo func()){
+	restart, exchangeAddresses, moveAway, cutOff, grow, growWithoutGossip, newDisk, rollBackDisk, swapDiskTemporarily, replaceHost, powerCut, wrongClock,
 }
 
-func restart(s *story, c *cluster) func() {
+func restart(s *scenario, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil {
 		return nil
@@ -139,7 +139,7 @@ func restart(s *story, c *cluster) func() {
 }
 
 // exchangeAddresses restarts two members, each at the address of the other.
-func exchangeAddresses(s *story, c *cluster) func() {
+func exchangeAddresses(s *scenario, c *cluster) func() {
 	a, b := s.pick(c), s.pick(s.clusters[s.rnd.IntN(len(s.clusters))])
 	if a == nil || b == nil || a == b {
 		return nil
@@ -152,7 +152,7 @@ func exchangeAddresses(s *story, c *cluster) func() {
 }
 
 // moveAway restarts a member on another host and makes its old address the next one to be reused.
-func moveAway(s *story, c *cluster) func() {
+func moveAway(s *scenario, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil || len(s.spare) == 0 {
 		return nil
@@ -165,27 +165,27 @@ func moveAway(s *story, c *cluster) func() {
 }
 
 // cutOff partitions some hosts from the rest for gossip, for RPCs, or for both.
-func cutOff(s *story, c *cluster) func() {
+func cutOff(s *scenario, c *cluster) func() {
 	var hosts []*host
 	zone := []string{"a", "b", "c", ""}[s.rnd.IntN(4)] // "" is any
-	for _, m := range c.living() {
+	for _, m := range c.running() {
 		if m.zone == zone || zone == "" && s.rnd.IntN(2) == 0 {
 			hosts = append(hosts, m.at)
 		}
 	}
-	what, side := s.rnd.IntN(3), 1+s.rnd.IntN(3)
+	mode, side := s.rnd.IntN(3), 1+s.rnd.IntN(3)
 	var names []string
 	for _, h := range hosts {
 		names = append(names, h.name)
 	}
-	s.note("%v of %s are cut off, by %s", names, c.name, []string{"gossip", "calls", "both"}[what])
+	s.note("%v of %s are cut off, by %s", names, c.name, []string{"gossip", "calls", "both"}[mode])
 	set := func(side int) {
-		if what != 1 {
-			s.part(side, names...)
+		if mode != 1 {
+			s.partition(side, names...)
 		}
 		for _, h := range hosts {
-			if what != 0 {
-				s.callsOf(h.address, side)
+			if mode != 0 {
+				s.setRPCSide(h.address, side)
 			}
 		}
 	}
@@ -196,13 +196,13 @@ func cutOff(s *story, c *cluster) func() {
 	}
 }
 
-func (s *story) callsOf(address string, side int) {
+func (s *scenario) setRPCSide(address string, side int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.rpc[address] = side
 }
 
-func grow(s *story, c *cluster) func() {
+func grow(s *scenario, c *cluster) func() {
 	if len(s.spare) < 3 {
 		return nil
 	}
@@ -213,35 +213,35 @@ func grow(s *story, c *cluster) func() {
 
 // growWithoutGossip adds ingesters while one host is cut off from gossip but still reachable by
 // RPC.
-func growUnheard(s *story, c *cluster) func() {
+func growWithoutGossip(s *scenario, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil || len(s.spare) < 3 {
 		return nil
 	}
 	name := m.at.name
 	s.note("gossip does not reach %s of %s, which gets three more ingesters", m.id, c.name)
-	s.part(8, name)
-	s.goOn(time.Now().UnixMilli(), 1+s.rnd.IntN(40))
+	s.partition(8, name)
+	s.runTraffic(time.Now().UnixMilli(), 1+s.rnd.IntN(40))
 	s.grow(c)
 	return func() {
 		s.note("gossip reaches %s again", name)
-		s.part(0, name)
+		s.partition(0, name)
 	}
 }
 
 // pickForDataLoss returns an ingester whose disk may lose data, or nil. It uses only one zone per
 // cluster, because a loss in two zones is unrecoverable.
-func (s *story) harm(c *cluster) *member {
+func (s *scenario) pickForDataLoss(c *cluster) *member {
 	m := s.pick(c)
-	if m == nil || m.zone == "" || len(c.harmed) > 0 && !c.harmed[m.zone] {
+	if m == nil || m.zone == "" || len(c.lossyZones) > 0 && !c.lossyZones[m.zone] {
 		return nil
 	}
-	c.harmed[m.zone] = true
+	c.lossyZones[m.zone] = true
 	return m
 }
 
-func newDisk(s *story, c *cluster) func() {
-	m := s.harm(c)
+func newDisk(s *scenario, c *cluster) func() {
+	m := s.pickForDataLoss(c)
 	if m == nil {
 		return nil
 	}
@@ -253,8 +253,8 @@ func newDisk(s *story, c *cluster) func() {
 }
 
 // rollBackDisk takes a snapshot of an ingester's disk. The returned function restores it.
-func setBack(s *story, c *cluster) func() {
-	m := s.harm(c)
+func rollBackDisk(s *scenario, c *cluster) func() {
+	m := s.pickForDataLoss(c)
 	if m == nil {
 		return nil
 	}
@@ -285,8 +285,8 @@ func setBack(s *story, c *cluster) func() {
 
 // swapDiskTemporarily gives an ingester an empty disk. The returned function restores the original
 // disk.
-func firstDiskBack(s *story, c *cluster) func() {
-	m := s.harm(c)
+func swapDiskTemporarily(s *scenario, c *cluster) func() {
+	m := s.pickForDataLoss(c)
 	if m == nil {
 		return nil
 	}
@@ -308,27 +308,27 @@ func firstDiskBack(s *story, c *cluster) func() {
 
 // replaceHost partitions a host and starts a replacement with the same instance ID and an empty
 // disk. The returned function reconnects the original.
-func replaced(s *story, c *cluster) func() {
+func replaceHost(s *scenario, c *cluster) func() {
 	if len(s.spare) == 0 {
 		return nil
 	}
-	m := s.harm(c)
+	m := s.pickForDataLoss(c)
 	if m == nil {
 		return nil
 	}
 	name, address := m.at.name, m.at.address
 	s.note("%s of %s is cut off, and replaced under its name", m.id, c.name)
-	s.part(9, name)
-	s.callsOf(address, 9)
-	s.goOn(time.Now().UnixMilli(), 35)
+	s.partition(9, name)
+	s.setRPCSide(address, 9)
+	s.runTraffic(time.Now().UnixMilli(), 35)
 	twin := &member{s: s, c: c, id: m.id, zone: m.zone, boot: 1, disk: s.newDisk()}
 	c.members = append(c.members, twin)
 	s.start(twin, s.takeSpare())
 	return func() {
 		s.note("the replaced %s of %s is back", m.id, c.name)
-		s.part(0, name)
-		s.callsOf(address, 0)
-		s.goOn(time.Now().UnixMilli(), 40)
+		s.partition(0, name)
+		s.setRPCSide(address, 0)
+		s.runTraffic(time.Now().UnixMilli(), 40)
 		if twin.at != nil {
 			s.spare = append(s.spare, s.stop(twin, false))
 		}
@@ -336,7 +336,7 @@ func replaced(s *story, c *cluster) func() {
 }
 
 // powerCut reboots a machine and drops the samples of its last second.
-func powerCut(s *story, c *cluster) func() {
+func powerCut(s *scenario, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil {
 		return nil
@@ -353,7 +353,7 @@ func powerCut(s *story, c *cluster) func() {
 	return nil
 }
 
-func wrongClock(s *story, c *cluster) func() {
+func wrongClock(s *scenario, c *cluster) func() {
 	m := s.pick(c)
 	if m == nil {
 		return nil

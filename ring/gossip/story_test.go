@@ -26,37 +26,37 @@ import (
 
 // scenario simulates one or two clusters with random faults. Each member writes with the real
 // replicator and queries with the real fan-out. An ingester's storage is a set of numbered samples.
-type story struct {
-	*world
+type scenario struct {
+	*testNetwork
 
-	rnd      *rand.Rand // selects the faults; traffic and gossip use separate generators
-	dice     *rand.Rand
-	clusters []*cluster
-	spare    []*host // hosts without a member
-	wake     []wake
+	rnd        *rand.Rand // selects the faults; traffic and gossip use separate generators
+	trafficRnd *rand.Rand
+	clusters   []*cluster
+	spare      []*host // hosts without a member
+	wake       []networkStart
 
-	mu        sync.Mutex       // needed because abandoned RPCs keep running in the background
-	rpc       map[string]int   // like testNetwork.side, but for RPCs; guarded by mu
-	listeners map[string]*life // RPC servers by address; guarded by mu
-	samples   int              // total across all clusters
+	mu        sync.Mutex          // needed because abandoned RPCs keep running in the background
+	rpc       map[string]int      // like testNetwork.side, but for RPCs; guarded by mu
+	listeners map[string]*process // RPC servers by address; guarded by mu
+	samples   int                 // total across all clusters
 	steps     []string
 }
 
 // networkStart is the time at which a newly started host gets network access.
-type wake struct {
+type networkStart struct {
 	host *host
 	at   time.Time
 }
 
 // cluster is a set of members and the record of the samples written to them.
 type cluster struct {
-	name    string
-	join    []string
-	members []*member
-	next    int           // ordinal of the next ingesters
-	acked   map[int]int64 // acknowledgment time of each sample, in Unix milliseconds
-	sent    map[int]bool
-	harmed  map[string]bool // zones in which a disk has lost samples
+	name       string
+	join       []string
+	members    []*member
+	next       int           // ordinal of the next ingesters
+	acked      map[int]int64 // acknowledgment time of each sample, in Unix milliseconds
+	sent       map[int]bool
+	lossyZones map[string]bool // zones in which a disk has lost samples
 }
 
 // disk holds a member's ring state files and its samples with their arrival times.
@@ -69,14 +69,14 @@ type disk struct {
 func (d disk) copied() disk { return disk{d.storage, maps.Clone(d.files), maps.Clone(d.samples)} }
 
 // process is one run of a member.
-type life struct {
+type process struct {
 	*Node
 
 	m *member
 }
 
 type member struct {
-	s        *story
+	s        *scenario
 	c        *cluster
 	id, zone string // zone is "" for a member that is a distributor and querier
 	disk     disk
@@ -90,20 +90,20 @@ type member struct {
 
 var discard = slog.New(slog.DiscardHandler)
 
-func newStory(t *testing.T, seed uint64) *story {
-	s := &story{
-		rnd: rand.New(rand.NewPCG(seed, 1)), dice: rand.New(rand.NewPCG(seed, 2)), rpc: map[string]int{}, listeners: map[string]*life{},
+func newScenario(t *testing.T, seed uint64) *scenario {
+	s := &scenario{
+		rnd: rand.New(rand.NewPCG(seed, 1)), trafficRnd: rand.New(rand.NewPCG(seed, 2)), rpc: map[string]int{}, listeners: map[string]*process{},
 	}
 	var names []string
 	for i := range 20 {
 		names = append(names, fmt.Sprintf("host-%d", i+1))
 	}
-	s.world = newWorld(t, names...)
+	s.testNetwork = newTestNetwork(t, names...)
 	for _, name := range names {
-		s.spare = append(s.spare, s.world.at(name))
+		s.spare = append(s.spare, s.testNetwork.at(name))
 	}
 	for i := range 1 + s.rnd.IntN(2) {
-		c := &cluster{name: fmt.Sprintf("cluster-%d", i+1), acked: map[int]int64{}, sent: map[int]bool{}, harmed: map[string]bool{}}
+		c := &cluster{name: fmt.Sprintf("cluster-%d", i+1), acked: map[int]int64{}, sent: map[int]bool{}, lossyZones: map[string]bool{}}
 		s.clusters = append(s.clusters, c)
 		for j := range 3 {
 			c.join = append(c.join, s.spare[j].address)
@@ -117,40 +117,40 @@ func newStory(t *testing.T, seed uint64) *story {
 }
 
 // grow adds an ingester to each zone.
-func (s *story) grow(c *cluster) {
+func (s *scenario) grow(c *cluster) {
 	for _, zone := range []string{"a", "b", "c"} {
 		m := &member{s: s, c: c, id: fmt.Sprintf("%s-%d", zone, c.next), zone: zone, boot: 1}
 		m.disk = s.newDisk()
 		c.members = append(c.members, m)
 		h := s.takeSpare()
 		if c.next > 0 && s.rnd.IntN(3) == 0 { // As in a pod, the network may come up after the process.
-			s.part(7, h.name)
-			s.callsOf(h.address, 7)
-			s.wake = append(s.wake, wake{h, time.Now().Add(time.Duration(s.rnd.IntN(20)) * time.Second)})
+			s.partition(7, h.name)
+			s.setRPCSide(h.address, 7)
+			s.wake = append(s.wake, networkStart{h, time.Now().Add(time.Duration(s.rnd.IntN(20)) * time.Second)})
 		}
 		s.start(m, h)
 	}
 	c.next++
 }
 
-func (s *story) newDisk() disk {
+func (s *scenario) newDisk() disk {
 	return disk{storage: fmt.Sprintf("disk-%x", s.rnd.Uint64()), samples: map[int]int64{}}
 }
 
-func (s *story) takeSpare() *host {
+func (s *scenario) takeSpare() *host {
 	h := s.spare[0]
 	s.spare = s.spare[1:]
 	return h
 }
 
 // start runs a member on a host and does not wait until it is ACTIVE.
-func (s *story) start(m *member, h *host) {
+func (s *scenario) start(m *member, h *host) {
 	h.restore(m.disk.files)
 	bucket := m.c.name
 	if m.zone == "" {
 		bucket = "" // Only ingesters have a bucket.
 	}
-	h.start(of(bucket, s.joinList(m.c)...), func(_ *Config, self *Instance) {
+	h.start(withBucket(bucket, s.joinList(m.c)...), func(_ *Config, self *Instance) {
 		self.ID, self.StorageID = m.id, m.disk.storage
 		if m.zone == "" {
 			self.Zone, self.Roles = "", []ring.Role{ring.RoleDistributor, ring.RoleQuerier}
@@ -167,7 +167,7 @@ func (s *story) start(m *member, h *host) {
 	m.reads.QuorumWait = time.Second
 	m.at = h
 	s.mu.Lock()
-	s.listeners[h.address] = &life{h.Node, m}
+	s.listeners[h.address] = &process{h.Node, m}
 	s.mu.Unlock()
 	ctx, cancel := context.WithCancel(s.t.Context())
 	m.cancel, m.active = cancel, make(chan struct{})
@@ -179,8 +179,8 @@ func (s *story) start(m *member, h *host) {
 
 // joinList returns the addresses of up to three running members. It sometimes adds the original
 // seed addresses, which may be stale.
-func (s *story) joinList(c *cluster) (join []string) {
-	for _, m := range c.living() {
+func (s *scenario) joinList(c *cluster) (join []string) {
+	for _, m := range c.running() {
 		if m.at != nil && len(join) < 3 {
 			join = append(join, m.at.address)
 		}
@@ -192,7 +192,7 @@ func (s *story) joinList(c *cluster) (join []string) {
 }
 
 // stop stops or kills a member and returns its host.
-func (s *story) stop(m *member, sudden bool) *host {
+func (s *scenario) stop(m *member, sudden bool) *host {
 	h := m.at
 	s.mu.Lock()
 	delete(s.listeners, h.address)
@@ -215,7 +215,7 @@ func (s *story) stop(m *member, sudden bool) *host {
 }
 
 // running returns the members of the cluster that are running.
-func (c *cluster) living() (all []*member) {
+func (c *cluster) running() (all []*member) {
 	for _, m := range c.members {
 		if m.at != nil {
 			all = append(all, m)
@@ -226,7 +226,7 @@ func (c *cluster) living() (all []*member) {
 
 // call returns the process that serves RPCs at address, or nil if none is reachable from the
 // address from.
-func (s *story) call(from, address string) *life {
+func (s *scenario) call(from, address string) *process {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.rpc[from] != s.rpc[address] {
@@ -236,7 +236,7 @@ func (s *story) call(from, address string) *life {
 }
 
 // exchange simulates the RPC with which two processes exchange their ring tables.
-func (s *story) exchange(n *Node, from, address string) error {
+func (s *scenario) exchange(n *Node, from, address string) error {
 	other := s.call(from, address)
 	if other == nil {
 		return ingesterapi.ErrUnreachable
@@ -250,7 +250,7 @@ func (s *story) exchange(n *Node, from, address string) error {
 type view struct {
 	*Node
 
-	s       *story
+	s       *scenario
 	address string
 }
 
@@ -278,7 +278,7 @@ type call struct {
 
 // target returns the process at the ingester's address if it is reachable and has the expected
 // identity.
-func (c call) answerer() (*life, error) {
+func (c call) target() (*process, error) {
 	other := c.from.s.call(c.from.address, c.to.Address)
 	if other == nil || other.Identity() != c.to.Identity() {
 		return nil, errkind.Wrap(errkind.Unavailable, ingesterapi.ErrUnreachable)
@@ -288,7 +288,7 @@ func (c call) answerer() (*life, error) {
 
 // Send implements replication.Peer.
 func (c call) Send(_ context.Context, _ string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
-	other, err := c.answerer()
+	other, err := c.target()
 	if err == nil {
 		err = other.CheckWritable()
 	}
@@ -316,7 +316,7 @@ func (m *member) store(series []ingesterapi.Series) {
 }
 
 func (c call) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
-	other, err := c.answerer()
+	other, err := c.target()
 	if err != nil {
 		return ingesterapi.Held{}, err
 	}
@@ -326,7 +326,7 @@ func (c call) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, i
 func (c call) LabelValues(
 	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, _ int64, _ string, _ *storage.LabelHints, _ ...*labels.Matcher,
 ) (values []string, held ingesterapi.Held, err error) {
-	other, err := c.answerer()
+	other, err := c.target()
 	if err != nil {
 		return nil, held, err
 	}
@@ -341,9 +341,9 @@ func (c call) LabelValues(
 }
 
 // write sends a sample through a member of each cluster.
-func (s *story) write() {
+func (s *scenario) write() {
 	for _, c := range s.clusters {
-		living := c.living()
+		living := c.running()
 		if len(living) == 0 {
 			continue
 		}
@@ -355,7 +355,7 @@ func (s *story) write() {
 			Series: []ingesterapi.Series{{Labels: labels.FromStrings("i", strconv.Itoa(i)), FloatsEnd: 1}},
 		}
 		var r ingesterapi.PushResult
-		if err := living[s.dice.IntN(len(living))].writes.Push(s.t.Context(), "t", b, &r); err == nil {
+		if err := living[s.trafficRnd.IntN(len(living))].writes.Push(s.t.Context(), "t", b, &r); err == nil {
 			c.acked[i] = now
 		}
 	}
@@ -363,27 +363,27 @@ func (s *story) write() {
 
 // query reads all samples since from through member m. It fails the test if a sample is missing
 // without a warning or belongs to another cluster.
-func (s *story) ask(m *member, from int64) error {
+func (s *scenario) query(m *member, from int64) error {
 	q, _, err := m.reads.ChunkQuerier(s.t.Context(), "t", ingesterapi.PinnedManifest{Cut: math.MinInt64}, from, math.MaxInt64)
 	if err != nil {
 		return err
 	}
 	defer q.Close()
-	must := maps.Clone(m.c.acked)
+	missing := maps.Clone(m.c.acked)
 	values, warnings, err := q.LabelValues(s.t.Context(), "i", nil)
 	if err != nil {
 		return err
 	}
 	for _, v := range values {
 		i, _ := strconv.Atoi(v)
-		delete(must, i)
+		delete(missing, i)
 		if !m.c.sent[i] {
 			s.t.Fatalf("%s of %s has sample %d of another cluster, after:\n%s", m.id, m.c.name, i, strings.Join(s.steps, "\n"))
 		}
 	}
-	maps.DeleteFunc(must, func(_ int, at int64) bool { return at < from })
-	if len(must) > 0 && len(warnings) == 0 {
-		s.t.Fatalf("%s of %s lacks %v, after:\n%s", m.id, m.c.name, slices.Sorted(maps.Keys(must)), strings.Join(s.steps, "\n"))
+	maps.DeleteFunc(missing, func(_ int, at int64) bool { return at < from })
+	if len(missing) > 0 && len(warnings) == 0 {
+		s.t.Fatalf("%s of %s lacks %v, after:\n%s", m.id, m.c.name, slices.Sorted(maps.Keys(missing)), strings.Join(s.steps, "\n"))
 	}
 	return nil
 }

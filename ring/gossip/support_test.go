@@ -28,7 +28,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // testNetwork is an in-memory network of hosts. It runs in a synctest bubble, where time advances
 // when all goroutines are blocked.
-type world struct {
+type testNetwork struct {
 	t     *testing.T
 	rings ring.Config
 	mtx   sync.Mutex
@@ -42,7 +42,7 @@ type world struct {
 }
 
 // all reports whether fn returns true for every running host.
-func (w *world) all(fn func(h *host) bool) bool {
+func (w *testNetwork) all(fn func(h *host) bool) bool {
 	for _, h := range w.host {
 		if h.Node != nil && !fn(h) {
 			return false
@@ -53,7 +53,7 @@ func (w *world) all(fn func(h *host) bool) bool {
 
 // host is an address and a data directory on which successive nodes run.
 type host struct {
-	w         *world
+	w         *testNetwork
 	name      string
 	address   string
 	alias     string // another address that leads back to it
@@ -70,8 +70,8 @@ type host struct {
 }
 
 // newTestNetwork creates a network with the named hosts. Hosts cannot be added later.
-func newWorld(t *testing.T, names ...string) *world {
-	w := &world{
+func newTestNetwork(t *testing.T, names ...string) *testNetwork {
+	w := &testNetwork{
 		t: t, rings: ring.Config{ReplicationFactor: 3, HeartbeatTimeout: 30 * time.Second}, up: map[string]bool{},
 		side: map[string]int{}, host: map[string]*host{},
 	}
@@ -82,7 +82,7 @@ func newWorld(t *testing.T, names ...string) *world {
 			dir: t.TempDir(), storage: "storage-" + name, log: &logs{t: t, name: name},
 		}
 		w.host[h.address] = h
-		h.shut()
+		h.disconnect()
 	}
 	t.Cleanup(func() {
 		for _, h := range w.host {
@@ -90,16 +90,16 @@ func newWorld(t *testing.T, names ...string) *world {
 				h.kill()
 			}
 		}
-		w.pass(30 * time.Second) // Let memberlist's goroutines finish.
+		w.advance(30 * time.Second) // Let memberlist's goroutines finish.
 		for _, h := range w.host {
-			h.open()
+			h.stopDraining()
 		}
 	})
 	return w
 }
 
 // at returns the host with the given name.
-func (w *world) at(name string) *host {
+func (w *testNetwork) at(name string) *host {
 	for _, h := range w.host {
 		if h.name == name {
 			return h
@@ -110,14 +110,14 @@ func (w *world) at(name string) *host {
 }
 
 // reach reports whether one host can send to another.
-func (w *world) reach(from, to string) bool {
+func (w *testNetwork) reach(from, to string) bool {
 	w.mtx.Lock()
 	defer w.mtx.Unlock()
 	return w.up[from] && w.up[to] && w.side[from] == w.side[to]
 }
 
 // partition moves the named hosts to the given side of the network. Side 0 is the default.
-func (w *world) part(side int, names ...string) {
+func (w *testNetwork) partition(side int, names ...string) {
 	w.mtx.Lock()
 	defer w.mtx.Unlock()
 	for _, h := range w.host {
@@ -131,7 +131,7 @@ func (w *world) part(side int, names ...string) {
 
 // disconnect takes the host off the network. Messages in flight to it are discarded, so that their
 // senders do not block forever.
-func (h *host) shut() {
+func (h *host) disconnect() {
 	h.w.mtx.Lock()
 	h.w.up[h.address] = false
 	h.w.mtx.Unlock()
@@ -150,7 +150,7 @@ func (h *host) shut() {
 }
 
 // stopDraining stops the goroutine that disconnect started to discard messages.
-func (h *host) open() {
+func (h *host) stopDraining() {
 	if h.drain == nil {
 		return
 	}
@@ -185,14 +185,14 @@ func (h *host) start(change ...func(c *Config, s *Instance)) *host {
 	now := func() time.Time { return time.Now().Add(time.Duration(h.clock.Load())) }
 	n, err := New(cfg, h.w.rings, self, h.dir, now, slog.New(h.log), prometheus.NewPedanticRegistry())
 	require.NoError(h.w.t, err)
-	n.transport = &cable{MockTransport: h.transport, h: h}
+	n.transport = &hostTransport{MockTransport: h.transport, h: h}
 	if cfg.NewClusterID == nil {
 		id := "cluster"
 		n.clusterID.Store(&id)
 	}
 	n.OnManifest(func(tenantID string, version uint64) { h.manifests.Store(tenantID, version) })
 	h.Node = n
-	h.open()
+	h.stopDraining()
 	h.w.mtx.Lock()
 	h.w.up[h.address] = true
 	h.w.mtx.Unlock()
@@ -210,7 +210,7 @@ func (h *host) activate(change ...func(c *Config, s *Instance)) *host {
 
 // kill stops the node with the same effect on peers and the disk as SIGKILL.
 func (h *host) kill() {
-	h.shut()
+	h.disconnect()
 	n := h.Node
 	n.mtx.Lock()
 	n.stopped = true // Open connections must not announce state that is newer than the saved disk.
@@ -254,11 +254,11 @@ func (h *host) stop() {
 	h.w.t.Helper()
 	require.NoError(h.w.t, h.Service().Stop())
 	h.Node = nil
-	h.shut()
+	h.disconnect()
 }
 
 // hostTransport is a memberlist transport that applies the partitions of the test network.
-type cable struct {
+type hostTransport struct {
 	*memberlist.MockTransport
 
 	h *host
@@ -266,11 +266,11 @@ type cable struct {
 
 var errUnreachable = errors.New("host is unreachable")
 
-func (c *cable) WriteTo(b []byte, address string) (time.Time, error) {
+func (c *hostTransport) WriteTo(b []byte, address string) (time.Time, error) {
 	return c.WriteToAddress(b, memberlist.Address{Addr: address})
 }
 
-func (c *cable) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
+func (c *hostTransport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
 	if c.h.w.noPackets || !c.h.w.reach(c.h.address, a.Addr) {
 		return time.Now(), nil // Like UDP, drop the packet without an error.
 	}
@@ -280,11 +280,11 @@ func (c *cable) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error
 	return time.Now(), nil
 }
 
-func (c *cable) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
+func (c *hostTransport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
 	return c.DialAddressTimeout(memberlist.Address{Addr: address}, timeout)
 }
 
-func (c *cable) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (c *hostTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if a.Addr == c.h.alias {
 		a.Addr = c.h.address
 	}
@@ -295,18 +295,18 @@ func (c *cable) DialAddressTimeout(a memberlist.Address, timeout time.Duration) 
 }
 
 // eventually advances time until condition holds, and fails the test after five simulated minutes.
-func (w *world) eventually(what string, condition func() bool) {
+func (w *testNetwork) eventually(description string, condition func() bool) {
 	w.t.Helper()
 	for deadline := time.Now().Add(5 * time.Minute); !condition(); {
 		if time.Now().After(deadline) {
-			w.t.Fatalf("timed out waiting until %s", what)
+			w.t.Fatalf("timed out waiting until %s", description)
 		}
-		w.pass(50 * time.Millisecond)
+		w.advance(50 * time.Millisecond)
 	}
 }
 
 // runAsync runs fn in a goroutine. The returned function returns true once, after fn has finished.
-func (w *world) after(fn func(context.Context) error) (done func() bool) {
+func (w *testNetwork) runAsync(fn func(context.Context) error) (done func() bool) {
 	end := make(chan error, 1)
 	go func() { end <- fn(w.t.Context()) }()
 	return func() bool {
@@ -323,7 +323,7 @@ func (w *world) after(fn func(context.Context) error) (done func() bool) {
 }
 
 // advance advances simulated time by d and waits until all goroutines are blocked.
-func (w *world) pass(d time.Duration) {
+func (w *testNetwork) advance(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
