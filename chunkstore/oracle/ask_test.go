@@ -10,23 +10,23 @@ import (
 	"github.com/prometheus/prometheus/storage"
 )
 
-// ask is a random query.
+// testQuery is a randomly generated query.
 type ask struct {
 	seed       uint64
 	mint, maxt int64
 	matchers   []*labels.Matcher
 	hints      *storage.SelectHints
 	sorted     bool
-	// reading is how the series are read, see read.
+	// readMode is the order in which the series are read. See testQuery.read.
 	reading int
 }
 
-// The ways to read series.
+// The modes for reading the series of a result.
 const (
-	asTheyCome = iota // samples of each series before the next series
-	expanded          // all series, then their samples in order, as the engine does
-	shuffled          // all series, then their samples in random order
-	seeking           // all series, then their samples by a mix of Next and Seek
+	asTheyCome = iota // Samples of each series before the next series.
+	expanded          // All series, then their samples in order, like the PromQL engine.
+	shuffled          // All series, then their samples in random series order.
+	seeking           // All series, then their samples with a mix of Next and Seek.
 	numReadings
 )
 
@@ -38,10 +38,11 @@ func (a ask) String() string {
 	return fmt.Sprintf("%v in [%d, %d], sorted %t, read %d, hints %s", a.matchers, a.mint, a.maxt, a.sorted, a.reading, h)
 }
 
-// copied returns the matchers for one call: Prometheus sorts them in place.
+// cloneMatchers returns a copy of the matchers for one call, because Prometheus sorts them in
+// place.
 func (a ask) copied() []*labels.Matcher { return slices.Clone(a.matchers) }
 
-// selectHints returns the hints for one call.
+// selectHints returns a copy of the hints for one call.
 func (a ask) selectHints() *storage.SelectHints {
 	if a.hints == nil {
 		return nil
@@ -78,7 +79,8 @@ func (w *world) randomAsk(r *rand.Rand) ask {
 	return a
 }
 
-// randomMatcher is of any kind, with names and values that occur and some that do not.
+// randomMatcher returns a matcher of any type. Its name and value may or may not occur in the
+// blocks.
 func (w *world) randomMatcher(r *rand.Rand) *labels.Matcher {
 	if r.IntN(4) == 0 {
 		return labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")

@@ -17,8 +17,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 )
 
-// TestDeletionsAreThoseOfPrometheus: with deletions that concern some of the blocks, samples and chunks are those of
-// Prometheus' own blocks on which the same was deleted.
+// With deletions that apply to some of the blocks, the samples and chunks must match those of
+// Prometheus blocks on which the same deletions were made.
 func TestDeletionsAreThoseOfPrometheus(t *testing.T) {
 	eachSeed(t, 8, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed)
@@ -37,7 +37,8 @@ func TestDeletionsAreThoseOfPrometheus(t *testing.T) {
 	})
 }
 
-// compareVisible reads the reference whole: Prometheus panics when it trims a chunk behind two deletions.
+// compareVisible compares the samples that remain after deletions. It reads the reference without a
+// time range, because Prometheus panics when it trims a chunk after two deletions.
 func (w *world) compareVisible(t *testing.T, st store, hidden *tombstone.Set, a ask, seed uint64) {
 	t.Helper()
 	reference := w.reference(t, math.MinInt64, math.MaxInt64)
@@ -62,14 +63,15 @@ func (w *world) compareVisibleChunks(t *testing.T, st store, hidden *tombstone.S
 	require.Equal(t, want, got, "seed %d: chunks: %s", seed, a)
 }
 
-// deleteSome makes deletions, and deletes from the reference what they mean of each block that they concern.
+// deleteSome creates random deletions and applies each one to the reference copies of the blocks
+// that it affects.
 func (w *world) deleteSome(t testing.TB, r *rand.Rand) *tombstone.Set {
 	t.Helper()
 	var ds []manifest.Deletion
 	for id := range uint64(1 + r.IntN(4)) {
 		d := manifest.Deletion{ID: id + 1, MinTime: w.MinTime + r.Int64N(w.MaxTime-w.MinTime)}
 		d.MaxTime = d.MinTime + r.Int64N(3000)
-		d.CreatedAt = 1000 + r.Int64N(1e12) // as the blocks' ULIDs
+		d.CreatedAt = 1000 + r.Int64N(1e12) // Same range as the timestamps in the block ULIDs.
 		for range 1 + r.IntN(2) {
 			lset := w.Labels[r.IntN(len(w.Labels))]
 			matchers := []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, "__name__", lset.Get("__name__"))}
@@ -114,8 +116,8 @@ func selectorOf(matchers []*labels.Matcher) string {
 	return "{" + strings.Join(parts, ",") + "}"
 }
 
-// visible returns the samples in range of each series that has any. Hints about counter resets behind a gap are not Prometheus':
-// it keeps those that spoke of a sample that was deleted.
+// visible returns the samples in the query range for each series that has any. It ignores counter
+// reset hints, because Prometheus keeps hints that refer to a deleted sample.
 func visible(t testing.TB, a ask, set storage.SeriesSet) map[string]string {
 	t.Helper()
 	out := map[string]string{}
@@ -136,7 +138,8 @@ func visible(t testing.TB, a ask, set storage.SeriesSet) map[string]string {
 	return out
 }
 
-// visibleChunks is visible for chunks, which tell their times truly.
+// visibleChunks is like visible for a chunk series set. It also verifies the time range of each
+// chunk.
 func visibleChunks(t testing.TB, a ask, set storage.ChunkSeriesSet) map[string]string {
 	t.Helper()
 	out := map[string]string{}

@@ -1,6 +1,7 @@
-// Package oracle compares what the store answers with what Prometheus' own block reader answers over the same blocks, for
-// random blocks, matchers and ranges, whole and damaged. It holds tests only; a seed that fails is repeated with
-// TEST_SEED=SEED go test ./chunkstore/oracle. Read package blockgen for the blocks.
+// Package oracle tests the block reader against Prometheus' block reader over the same blocks. It
+// uses random blocks from package blockgen, random matchers and time ranges, and both intact and
+// corrupt data. The package contains only tests. To reproduce a failure, run TEST_SEED=SEED go test
+// ./chunkstore/oracle.
 package oracle
 
 import (
@@ -15,7 +16,8 @@ import (
 
 var nopLog = slog.New(slog.DiscardHandler)
 
-// memoryDir is where the reference's blocks lie for a moment; empty means the usual place.
+// memoryDir is an in-memory directory for the reference blocks. If it is empty, the default
+// temporary directory is used.
 var memoryDir = func() string {
 	const dir = "/dev/shm"
 	if f, err := os.CreateTemp(dir, ""); err == nil && f.Close() == nil && os.Remove(f.Name()) == nil {
@@ -28,7 +30,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// eachSeed runs fn for n seeds, or more in the long forms, divided among some goroutines.
+// eachSeed calls fn for n seeds, or more in long test runs. It distributes the seeds over parallel
+// subtests.
 func eachSeed(t *testing.T, n int, fn func(t *testing.T, seed uint64)) {
 	t.Helper()
 	const workers = 4

@@ -15,7 +15,7 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 )
 
-// read returns all that can be seen of a series set, one part for each series, and the first error.
+// read returns a text dump of each series in set, and the first error.
 func (a ask) read(set storage.SeriesSet) (parts [][]byte, err error) {
 	var all []storage.Series
 	var it chunkenc.Iterator
@@ -51,10 +51,11 @@ func (a ask) read(set storage.SeriesSet) (parts [][]byte, err error) {
 	return parts, nil
 }
 
-// samples appends the samples of an iterator, when seeking those that a mix of calls sees.
+// samples appends a dump of the iterator's samples to b. In seeking mode, it visits them with a
+// random mix of Next and Seek.
 func (a ask) samples(b []byte, it chunkenc.Iterator, mint, maxt int64) ([]byte, error) {
 	r := rand.New(rand.NewPCG(a.seed, 3))
-	var before *histogram.FloatHistogram // directly
+	var before *histogram.FloatHistogram // The directly preceding histogram, if any.
 	for {
 		var typ chunkenc.ValueType
 		if a.reading == seeking && r.IntN(3) == 0 {
@@ -78,7 +79,8 @@ func (a ask) samples(b []byte, it chunkenc.Iterator, mint, maxt int64) ([]byte, 
 	}
 }
 
-// checkHint returns an error when h says that there was no counter reset since the sample before, and there was one.
+// checkHint returns an error if h has the hint NotCounterReset although a counter reset occurred
+// since prev.
 func checkHint(before, h *histogram.FloatHistogram) error {
 	if before == nil || h.CounterResetHint != histogram.NotCounterReset || value.IsStaleNaN(h.Sum) {
 		return nil
@@ -89,8 +91,8 @@ func checkHint(before, h *histogram.FloatHistogram) error {
 	return nil
 }
 
-// appendSample appends the sample to the bit, with the hint that there was a counter reset when that is wanted. Whether another
-// hint is that there was none depends on who looked.
+// appendSample appends a bit-exact dump of the current sample. If hint is true, it includes a
+// CounterReset hint. It never includes NotCounterReset, because readers differ in when they set it.
 func appendSample(b []byte, it chunkenc.Iterator, typ chunkenc.ValueType, hint bool) []byte {
 	switch typ {
 	case chunkenc.ValHistogram:
@@ -150,7 +152,8 @@ func appendFloats(b []byte, floats ...float64) []byte {
 	return append(b, ';')
 }
 
-// readChunks is read for chunks: their bytes, or the samples in [mint, maxt] that they hold.
+// readChunks is like read for a chunk series set. If exact is true, it dumps the chunk bytes.
+// Otherwise it dumps the samples in the query range.
 func (a ask) readChunks(set storage.ChunkSeriesSet, exact bool) (parts [][]byte, err error) {
 	var it chunks.Iterator
 	for set.Next() {
@@ -181,7 +184,7 @@ func (a ask) appendWithin(b []byte, it chunkenc.Iterator) []byte {
 	return b
 }
 
-// requireEqual fails the test with the first difference.
+// requireEqual fails the test and reports the first difference if the dumps differ.
 func requireEqual(t testing.TB, want, got [][]byte, format string, args ...any) {
 	t.Helper()
 	for i := range max(len(want), len(got)) {
@@ -196,7 +199,7 @@ func requireEqual(t testing.TB, want, got [][]byte, format string, args ...any) 
 	}
 }
 
-// difference shows the first lines that differ.
+// difference describes the first line in which two dumps differ.
 func difference(want, got []byte) string {
 	w, g := bytes.Split(want, []byte("\n")), bytes.Split(got, []byte("\n"))
 	for i := range max(len(w), len(g)) {

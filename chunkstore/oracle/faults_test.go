@@ -17,12 +17,12 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// readFaults are those that a reader meets.
+// readFaults are the bucket faults that can affect a read.
 var readFaults = []faultbucket.Fault{
 	faultbucket.Before, faultbucket.Stall, faultbucket.Truncate, faultbucket.BreakOff, faultbucket.Flip, faultbucket.Missing,
 }
 
-// everything is the query for all samples of a world.
+// queryAll returns a query for all samples of the fixture.
 func (w *world) everything(reading int) ask {
 	return ask{
 		mint: w.MinTime, maxt: w.MaxTime, sorted: true, reading: reading,
@@ -30,7 +30,7 @@ func (w *world) everything(reading int) ask {
 	}
 }
 
-// answer asks the store.
+// queryStore runs a query against the store under test.
 func (w *world) answer(ctx context.Context, t testing.TB, st store, a ask) ([][]byte, error) {
 	t.Helper()
 	q, err := st.Querier(tenantID, w.blocks, nil, a.mint, a.maxt)
@@ -39,7 +39,7 @@ func (w *world) answer(ctx context.Context, t testing.TB, st store, a ask) ([][]
 	return a.read(q.Select(ctx, a.sorted, a.selectHints(), a.copied()...))
 }
 
-// want asks the reference.
+// queryReference runs a query against Prometheus' block reader.
 func (w *world) want(t testing.TB, a ask) [][]byte {
 	t.Helper()
 	reference := w.reference(t, a.mint, a.maxt)
@@ -49,7 +49,8 @@ func (w *world) want(t testing.TB, a ask) [][]byte {
 	return want
 }
 
-// multiBlockWorld is a world with several blocks of some size.
+// multiBlockFixture returns the first fixture from seed onwards that has several blocks and a
+// moderate number of series.
 func multiBlockWorld(t testing.TB, seed uint64) *world {
 	t.Helper()
 	for ; ; seed++ {
@@ -61,8 +62,9 @@ func multiBlockWorld(t testing.TB, seed uint64) *world {
 	}
 }
 
-// TestAFaultOnceGivesTheAnswerOrAnError strikes each operation of a query in turn. The next query finds a healthy bucket:
-// whatever the fault left in the caches, it is right.
+// TestTransientFault injects a fault into each bucket operation of a query in turn. The query must
+// return the correct result or an error. The next query runs against a healthy bucket and must be
+// correct, even with the caches left by the failed one.
 func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 	for _, fault := range readFaults {
 		t.Run(fault.String(), func(t *testing.T) {
@@ -78,7 +80,7 @@ func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 						return faultbucket.None
 					}
 					if fault == faultbucket.Stall {
-						cancel() // the time of the query is up
+						cancel() // Simulate the query timeout.
 					}
 					return fault
 				})
@@ -111,9 +113,9 @@ func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 				}
 			}
 			switch fault {
-			case faultbucket.Truncate, faultbucket.Flip: // what arrives damaged is read again
+			case faultbucket.Truncate, faultbucket.Flip: // Data corrupted in transit is read again.
 				require.Zero(t, failures)
-			case faultbucket.BreakOff: // the same, where the reader knows how much is missing
+			case faultbucket.BreakOff: // Also read again, but only if the reader knows how much is missing.
 			default:
 				require.Positive(t, failures)
 			}
@@ -121,7 +123,7 @@ func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 	}
 }
 
-// requireNamed: an error names the tenant and one of the blocks.
+// requireNamed asserts that err names the tenant and one of the blocks.
 func requireNamed(t testing.TB, w *world, err error) {
 	t.Helper()
 	require.ErrorContains(t, err, tenantID)
@@ -133,7 +135,7 @@ func requireNamed(t testing.TB, w *world, err error) {
 	t.Fatalf("the error names no block: %v", err)
 }
 
-// TestAFaultThatStays strikes all reads of one object.
+// TestPersistentFault injects a fault into every read of one object.
 func TestAFaultThatStays(t *testing.T) {
 	kinds := map[faultbucket.Fault]errkind.Kind{
 		faultbucket.Before: errkind.Unavailable, faultbucket.Truncate: errkind.Unavailable,
@@ -155,7 +157,7 @@ func TestAFaultThatStays(t *testing.T) {
 			st, closeStore := newStore(t, faulty, setup{})
 			got, err := w.answer(t.Context(), t, st, a)
 			if err == nil {
-				// A series index that cannot be read is built again and read from where it was built.
+				// An unreadable series index is rebuilt and read from the local disk.
 				require.Equal(t, "duramen.idx", object, "%s", fault)
 				requireEqual(t, want, got, "%s of %s", fault, object)
 			} else {
@@ -174,7 +176,8 @@ func TestAFaultThatStays(t *testing.T) {
 	}
 }
 
-// TestSeededFaults: many queries of a bucket of which one operation in ten fails somehow.
+// TestSeededFaults runs many queries against a bucket in which 10% of the operations fail in random
+// ways.
 func TestSeededFaults(t *testing.T) {
 	seed := testseed.New(t)
 	failed, right := 0, 0
@@ -203,8 +206,8 @@ func TestSeededFaults(t *testing.T) {
 	require.Positive(t, right)
 }
 
-// TestABlockDeletedBetweenPlanAndRead deletes a block's objects when the n-th operation of a query begins. What is gone
-// says so, by name.
+// TestBlockDeletedDuringQuery deletes a block's objects when the nth bucket operation of a query
+// starts. A resulting error must wrap ErrGone and name the block.
 func TestABlockDeletedBetweenPlanAndRead(t *testing.T) {
 	gone := 0
 	for n := range 40 {
@@ -250,8 +253,8 @@ func deleteBlock(t testing.TB, bkt bucket.Bucket, id string) {
 	require.NoError(t, bkt.Delete(context.Background(), keys...))
 }
 
-// TestLateListings: a block of a peer has no series index, and the listing that tells its files lags behind. A series index that
-// knows a part of the files would answer short.
+// TestDelayedListings uses blocks without a series index in a bucket whose listings lag behind. A
+// series index built from an incomplete list of chunk files must not cause a partial result.
 func TestLateListings(t *testing.T) {
 	for seed := range testseed.Each(t, 6) {
 		w := multiBlockWorld(t, seed)

@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestAnswersAreThoseOfPrometheus asks one store several things about each world, so that some of it comes from caches.
+// TestResultsMatchPrometheus runs several queries per fixture against one store, so that some data
+// comes from the caches.
 func TestAnswersAreThoseOfPrometheus(t *testing.T) {
 	eachSeed(t, 40, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed)
@@ -34,7 +35,8 @@ func TestAnswersAreThoseOfPrometheus(t *testing.T) {
 	})
 }
 
-// closed closes what a test used, also when it failed: a block waits for its readers.
+// requireClose closes c and asserts that this succeeds. Tests defer it so that it also runs after a
+// failure, because closing a block waits for its readers.
 func closed(t testing.TB, c io.Closer) {
 	t.Helper()
 	require.NoError(t, c.Close())
@@ -61,7 +63,8 @@ func (w *world) compareSamples(t *testing.T, st store, a ask, seed uint64) {
 	}
 }
 
-// compareLimit: with a limit the answer is the begin of the whole one, as long as the limit or longer.
+// compareLimit verifies that a query with a limit returns a prefix of the full result that is at
+// least as long as the limit.
 func (w *world) compareLimit(t *testing.T, q storage.Querier, a ask, all [][]byte, seed uint64) {
 	t.Helper()
 	a.reading = asTheyCome

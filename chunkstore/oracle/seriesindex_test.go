@@ -18,8 +18,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestDamagedSeriesIndexes: whatever befalls the bytes of series indexes, the answer is that of the reference. The blocks themselves
-// are whole, so a series index can always be built again; an error is a failure here.
+// Results must match the reference however the series indexes are corrupted. The blocks are intact,
+// so the indexes can be rebuilt and no query may fail.
 func TestDamagedSeriesIndexes(t *testing.T) {
 	eachSeed(t, 12, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed)
@@ -42,7 +42,7 @@ func TestDamagedSeriesIndexes(t *testing.T) {
 	})
 }
 
-// TestDamagedChunks: the answer is right as far as nothing damaged was read, else an error of kind Corrupt.
+// A query must return the correct result if it reads no corrupt chunk, and an error otherwise.
 func TestDamagedChunks(t *testing.T) {
 	failed := 0
 	for seed := range testseed.Each(t, 20) {
@@ -83,7 +83,7 @@ func readObject(t testing.TB, bkt bucket.Bucket, key string) []byte {
 	return data
 }
 
-// damageObject flips, cuts, moves or replaces bytes of an object.
+// corruptObject randomly flips, truncates, duplicates, replaces or removes bytes of an object.
 func damageObject(t testing.TB, r *rand.Rand, bkt bucket.Bucket, key string) {
 	t.Helper()
 	data := readObject(t, bkt, key)
@@ -106,9 +106,9 @@ func damageObject(t testing.TB, r *rand.Rand, bkt bucket.Bucket, key string) {
 	require.NoError(t, bkt.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
 }
 
-// TestCraftedSeriesIndexes changes what the compressed sections of a series index hold and sets all checksums right, as somebody
-// would who may write to the bucket. No check can tell such a series index from one of another block, so the answer may be
-// wrong; the process has to survive it, in bounded memory.
+// TestCraftedSeriesIndexes modifies the directory of each series index and fixes up the checksums,
+// as an attacker with write access to the bucket could. No check can distinguish such an index from
+// that of another block, so results may be wrong. The process must survive with bounded memory.
 func TestCraftedSeriesIndexes(t *testing.T) {
 	eachSeed(t, 12, func(t *testing.T, seed uint64) {
 		w := newWorld(t, seed)
@@ -134,7 +134,8 @@ func TestCraftedSeriesIndexes(t *testing.T) {
 	})
 }
 
-// craft changes the core of the directory of a series index and packs it again.
+// craft randomly modifies the directory core of a series index and encodes it again with valid
+// checksums.
 func craft(t testing.TB, r *rand.Rand, object []byte) (out []byte, directory int64) {
 	t.Helper()
 	castagnoli := crc32.MakeTable(crc32.Castagnoli)

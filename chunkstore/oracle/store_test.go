@@ -17,20 +17,21 @@ import (
 	"github.com/duramendb/duramen/test/samples"
 )
 
-// store is what is tested.
+// store is the block reader under test.
 type store struct{ *reader.Reader }
 
-// Querier shows the chunks as samples.
+// Querier returns a sample querier on top of ChunkQuerier.
 func (s store) Querier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.Querier, error) {
 	q, err := s.ChunkQuerier(tenant, blocks, hidden, mint, maxt)
 	return samples.Of(q, mint, maxt), err
 }
 
-// setup is how a store is made; the zero value has small caches in memory and none on disk.
+// storeOptions configures a test store. The zero value has small in-memory caches and no disk
+// cache.
 type setup struct {
-	// noMemory leaves nothing cached in memory, small gives little memory for chunks.
+	// noMemory disables the in-memory caches. small reduces the memory available to queries.
 	noMemory, small bool
-	// disk is the folder of a disk cache; empty means none.
+	// disk is the directory of the disk cache. If it is empty, there is no disk cache.
 	disk string
 }
 
@@ -39,7 +40,7 @@ type noLimits struct{}
 func (noLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
 func (noLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 
-// newStore returns a store over a bucket and what ends it.
+// newStore returns a store that reads from bkt, and a function that closes it.
 func newStore(t testing.TB, bkt bucket.Bucket, s setup) (st store, closeStore func()) {
 	t.Helper()
 	indexes := indexbuild.New(indexbuild.Config{Dir: t.TempDir()}, bkt, nil, time.Now, nopLog, nil)

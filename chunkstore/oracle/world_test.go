@@ -20,7 +20,8 @@ import (
 
 const tenantID = "t1"
 
-// world is a set of random blocks: in a bucket for the store, on local disk for the reference.
+// fixture is a set of random blocks, stored in a bucket for the store under test and on the local
+// disk for the reference.
 type world struct {
 	*blockgen.Random
 
@@ -30,7 +31,7 @@ type world struct {
 	blocks []manifest.Block
 }
 
-// newWorld makes the world of a seed. close has to be called.
+// newFixture generates the fixture for a seed. The caller must call close.
 func newWorld(t testing.TB, seed uint64) *world {
 	t.Helper()
 	random, err := blockgen.NewRandom(rand.New(rand.NewPCG(seed, 1)))
@@ -56,13 +57,15 @@ func newWorld(t testing.TB, seed uint64) *world {
 	return w
 }
 
-// addExternal gives a block external labels and returns it as it would be with these labels on each of its series.
+// addExternal gives block i random external labels. It returns an equivalent block that stores
+// these labels on each series.
 func (w *world) addExternal(t testing.TB, r *rand.Rand, i int) *blockgen.Block {
 	t.Helper()
 	b := w.Blocks[i]
 	b.Entry.Labels = map[string]string{}
 	for name, values := range map[string][]string{
-		"replica": {"a", "b"}, "Cluster": {"eu", "us"}, "mod": {"1", "x"}, // before the name, behind, and one that series have
+		// These names sort before and after __name__, and series already have mod.
+		"replica": {"a", "b"}, "Cluster": {"eu", "us"}, "mod": {"1", "x"},
 	} {
 		if v := r.IntN(2 * len(values)); v < len(values) {
 			b.Entry.Labels[name] = values[v]
@@ -93,7 +96,8 @@ func (w *world) close(t testing.TB) {
 	require.NoError(t, os.RemoveAll(w.dir))
 }
 
-// reference reads the blocks from local disk with Prometheus' own reader.
+// reference returns a querier that reads the blocks from the local disk with Prometheus' block
+// reader.
 func (w *world) reference(t testing.TB, mint, maxt int64) storage.Querier {
 	t.Helper()
 	var qs []storage.Querier
@@ -107,7 +111,7 @@ func (w *world) reference(t testing.TB, mint, maxt int64) storage.Querier {
 	return storage.NewMergeQuerier(qs, nil, samplemerge.Series)
 }
 
-// chunkReference is reference for chunks.
+// chunkReference is like reference but returns a chunk querier.
 func (w *world) chunkReference(t testing.TB, mint, maxt int64) storage.ChunkQuerier {
 	t.Helper()
 	var qs []storage.ChunkQuerier

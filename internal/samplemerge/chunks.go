@@ -15,18 +15,20 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// Run is a part of a series that overlaps no other. It is a chunk that all sources which overlap it hold to the byte, or, when
-// Chunk is nil, what several sources hold between them.
+// Run is a time range of a merged series that overlaps no other Run. If Chunk is not nil, all
+// sources with data in the range hold this identical chunk. If Chunk is nil, the samples must be
+// merged or trimmed from the source chunks when they are read.
 type Run struct {
 	chunks.Meta
 	sources []storage.Series
-	bytes   int // of the sources' chunks
-	samples int // in them
-	// follows says that the run before is also the one before it in a source: only then its first sample can know of a reset.
+	bytes   int // Total size of the source chunks.
+	samples int // Total number of samples in the source chunks.
+	// follows is true if the previous Run also directly precedes this Run in one of its sources.
+	// Only then is the counter reset hint of the first sample valid.
 	follows bool
 }
 
-// Held is how many bytes the run's chunks have.
+// ChunkBytes returns the total size in bytes of the chunks that the Run references.
 func (r *Run) Held() int {
 	if r.Chunk != nil {
 		return len(r.Chunk.Bytes())
@@ -34,7 +36,7 @@ func (r *Run) Held() int {
 	return r.bytes
 }
 
-// samplesRead is how many samples the run's chunks have.
+// samplesRead returns the total number of samples in the chunks that the Run references.
 func (r *Run) samplesRead() int {
 	if r.Chunk != nil {
 		return r.Chunk.NumSamples()
@@ -42,7 +44,7 @@ func (r *Run) samplesRead() int {
 	return r.samples
 }
 
-// Iterator returns the samples.
+// Iterator returns an iterator over the samples of the Run.
 func (r *Run) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	if r.Chunk != nil {
 		return r.Chunk.Iterator(reuse)
@@ -50,11 +52,13 @@ func (r *Run) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return Series(r.sources...).Iterator(reuse)
 }
 
-// ChunkSeries merges the chunks of one series from distinct sources. It is a storage.VerticalChunkSeriesMergeFunc.
+// ChunkSeries merges the chunks of one series from distinct sources. It is a
+// storage.VerticalChunkSeriesMergeFunc.
 //
-// Overlapping chunks that differ are decoded, merged as Series merges them, and encoded again; Samples and a Lister do without
-// the last. Unlike Prometheus' compacting merger it drops no duplicate before the vote: two equal chunks outvote a third here as
-// well.
+// Overlapping chunks that differ are decoded, merged by the rules of Series and encoded again.
+// Reading the result through Samples or a Lister avoids the encoding step. Unlike Prometheus'
+// compacting merger, ChunkSeries does not drop duplicate chunks before it resolves conflicts, so
+// two identical chunks outvote a third.
 func ChunkSeries(sources ...storage.ChunkSeries) storage.ChunkSeries {
 	switch len(sources) {
 	case 0:
@@ -65,7 +69,7 @@ func ChunkSeries(sources ...storage.ChunkSeries) storage.ChunkSeries {
 	return copies(sources)
 }
 
-// copies is a series of several sources.
+// mergedChunkSeries is one series with chunks from several sources.
 type copies []storage.ChunkSeries
 
 func (c copies) Labels() labels.Labels { return c[0].Labels() }
@@ -73,7 +77,7 @@ func (c copies) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(c, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost is that of the sources.
+// Cost returns the sum of the costs of all sources. See the function Cost.
 func (c copies) Cost() (sources, held int) {
 	for _, s := range c {
 		n, bytes := Cost(s)
@@ -82,7 +86,8 @@ func (c copies) Cost() (sources, held int) {
 	return sources, held
 }
 
-// Cost returns how many sources a series has, and the bytes of chunks that it keeps in memory.
+// Cost returns the number of sources of s and the bytes of chunk data that s holds in memory. A
+// series without a Cost method counts as one source with no chunk data.
 func Cost(s storage.ChunkSeries) (sources, held int) {
 	if s, ok := s.(interface{ Cost() (sources, held int) }); ok {
 		return s.Cost()
@@ -90,12 +95,15 @@ func Cost(s storage.ChunkSeries) (sources, held int) {
 	return 1, 0
 }
 
-// List is ChunkSeries for sources in memory. It keeps what they come to and lets go of the rest, as of all but one of equal chunks.
+// List merges sources like ChunkSeries, but reads their chunks immediately. It is meant for sources
+// that are already in memory. The result keeps only one copy of identical chunks, so the duplicates
+// can be garbage collected.
 func List(sources ...storage.ChunkSeries) (storage.ChunkSeries, error) {
 	runs, err := new(Lister).Append(nil, copies(sources))
 	return &listed{sources[0].Labels(), runs}, err
 }
 
+// runSeries is a series that is stored as a list of Runs.
 type listed struct {
 	labels labels.Labels
 	runs   []Run
@@ -107,7 +115,7 @@ func (l *listed) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(l, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost is one source, and the bytes of all chunks.
+// Cost returns one source and the total size of the series' chunks. See the function Cost.
 func (l *listed) Cost() (sources, held int) {
 	for i := range l.runs {
 		held += l.runs[i].Held()
@@ -115,16 +123,18 @@ func (l *listed) Cost() (sources, held int) {
 	return 1, held
 }
 
-// Lister lists the runs of series. The zero value is ready; one goroutine uses it.
+// Lister splits chunk series into non-overlapping Runs and reuses its buffers between series. The
+// zero value is ready to use. A Lister is not safe for concurrent use.
 type Lister struct {
-	Cost *readcost.Cost // that samples are added to; may be nil
+	Cost *readcost.Cost // Receives the number of samples read. May be nil.
 
-	sources merger // of the last series
-	runs    []Run  // of them
+	sources merger // Sources of the current series.
+	runs    []Run  // Backing storage for the runs of all sources.
 	its     []chunks.Iterator
 }
 
-// Append appends the runs of a series in the order of time. They are valid for as long as the series' chunks are.
+// Append appends the Runs of s to dst in time order. The Runs are valid as long as the chunks of s
+// are.
 func (l *Lister) Append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 	from := len(dst)
 	dst, err := l.append(dst, s)
@@ -143,7 +153,9 @@ func (l *Lister) append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 	if err := l.read(s, math.MinInt64, math.MaxInt64); err != nil {
 		return dst, err
 	}
-	// Most often the sources are blocks, each with times of its own.
+
+	// Fast path: the sources are usually blocks that do not overlap, so their runs can be
+	// concatenated.
 	slices.SortFunc(l.sources, func(a, b chunkSource) int { return cmp.Compare(a.runs[0].MinTime, b.runs[0].MinTime) })
 	from := len(dst)
 	for _, source := range l.sources {
@@ -160,7 +172,7 @@ func (l *Lister) append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 	return dst, nil
 }
 
-// read reads the chunks of all sources of a series, without what is outside of mint ≤ t ≤ maxt.
+// read adds the chunks of all sources of s to l.sources, trimmed to [mint, maxt].
 func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 	from := len(l.runs)
 	add := func(r Run) {
@@ -168,6 +180,7 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 			l.runs = append(l.runs, r.trim(mint, maxt))
 		}
 	}
+
 	switch s := s.(type) {
 	case copies:
 		for _, source := range s {
@@ -195,23 +208,26 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 			return err
 		}
 	}
+
 	if len(l.runs) > from {
 		l.sources = append(l.sources, chunkSource{runs: l.runs[from:]})
 	}
 	return nil
 }
 
-// chunkSource is the runs of one source that are left. The first ones of them are taken.
+// chunkSource holds the remaining runs of one source. The first taken runs belong to the current
+// group of overlapping runs.
 type chunkSource struct {
 	runs  []Run
 	taken int
-	gave  bool // the run before this overlap, alone or as others did
+	gave  bool // True if the previous output Run was a run of this source, or identical to one.
 }
 
-// merger goes through the runs of several sources.
+// merger merges the runs of several sources in time order.
 type merger []chunkSource
 
-// append appends all runs, those that overlap as one.
+// append appends all remaining runs to dst, and combines each group of overlapping runs into one
+// Run.
 func (m merger) append(dst []Run) []Run {
 	for m.next() {
 		dst = append(dst, m.run())
@@ -219,7 +235,8 @@ func (m merger) append(dst []Run) []Run {
 	return dst
 }
 
-// next takes the earliest run of all sources and, transitively, those that overlap it.
+// next selects the next group: the earliest remaining run and all runs that overlap it
+// transitively. It returns false if no runs remain.
 func (m merger) next() bool {
 	maxt, found := int64(math.MaxInt64), false
 	for i := range m {
@@ -229,6 +246,7 @@ func (m merger) next() bool {
 			maxt, found = min(maxt, s.runs[0].MinTime), true
 		}
 	}
+
 	for grown := found; grown; {
 		grown = false
 		for i := range m {
@@ -240,7 +258,7 @@ func (m merger) next() bool {
 	return found
 }
 
-// run returns what was taken as one run.
+// run combines the current group of overlapping runs into one Run.
 func (m merger) run() Run {
 	r, same := m.same()
 	r.follows = false
@@ -252,6 +270,7 @@ func (m merger) run() Run {
 	if same {
 		return r
 	}
+
 	r = Run{Meta: chunks.Meta{MinTime: math.MaxInt64, MaxTime: math.MinInt64}}
 	for _, s := range m {
 		taken := slices.Clone(s.runs[:s.taken])
@@ -264,7 +283,8 @@ func (m merger) run() Run {
 	return r
 }
 
-// same returns the run that all sources of the overlap hold, if it is one and the same.
+// identicalRun returns the current group's run if the group has only one run, or if its sources
+// each hold one identical chunk. Otherwise it returns false.
 func (m merger) same() (r Run, same bool) {
 	found := false
 	for _, s := range m {
@@ -277,6 +297,7 @@ func (m merger) same() (r Run, same bool) {
 			r, found = taken[0], true
 			continue
 		}
+
 		a, b := r.Meta, s.runs[0].Meta
 		if a.Chunk == nil || b.Chunk == nil || a.MinTime != b.MinTime || a.MaxTime != b.MaxTime ||
 			a.Chunk.Encoding() != b.Chunk.Encoding() || !bytes.Equal(a.Chunk.Bytes(), b.Chunk.Bytes()) {
@@ -286,8 +307,9 @@ func (m merger) same() (r Run, same bool) {
 	return r, true
 }
 
-// appendDecoders appends the samples of one source's runs as one series, so that a source has one vote. Chunks of one
-// source that overlap each other, which no stored block has, count as sources of their own.
+// appendDecoders appends the runs of one source to dst as a single series, so that the source has
+// one vote in a conflict. Runs of the same source that overlap each other count as separate
+// sources. Stored blocks never contain such runs.
 func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	for start := 0; start < len(taken); {
 		end := start + 1
@@ -304,8 +326,8 @@ func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	return dst
 }
 
-// Trim returns a series without the samples outside of mint ≤ t ≤ maxt. Chunks that reach beyond are encoded again; Samples and a Lister
-// do without.
+// Trim returns a view of s with only the samples in [mint, maxt]. Its iterator re-encodes chunks
+// that cross a boundary. Reading the result through Samples or a Lister avoids the encoding step.
 func Trim(s storage.ChunkSeries, mint, maxt int64) storage.ChunkSeries {
 	return &trimmed{s, mint, maxt}
 }
@@ -319,10 +341,10 @@ func (t *trimmed) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(t.ChunkSeries, t.mint, t.maxt, reuse)
 }
 
-// Cost is that of the series with all its samples.
+// Cost returns the cost of the untrimmed series. See the function Cost.
 func (t *trimmed) Cost() (sources, held int) { return Cost(t.ChunkSeries) }
 
-// trim returns the part of a run with mint ≤ t ≤ maxt, with which it has some time in common.
+// trim returns the part of r that lies in [mint, maxt]. r must overlap that range.
 func (r Run) trim(mint, maxt int64) Run {
 	if mint <= r.MinTime && r.MaxTime <= maxt {
 		return r
@@ -336,7 +358,7 @@ func (r Run) trim(mint, maxt int64) Run {
 	}
 }
 
-// encode returns the samples with mint ≤ t ≤ maxt as chunks.
+// encode returns an iterator over non-overlapping chunks with the samples of s in [mint, maxt].
 func encode(s storage.ChunkSeries, mint, maxt int64, reuse chunks.Iterator) chunks.Iterator {
 	e, ok := reuse.(*encoder)
 	if !ok {
@@ -347,14 +369,15 @@ func encode(s storage.ChunkSeries, mint, maxt int64, reuse chunks.Iterator) chun
 	return e
 }
 
-// encoder makes chunks of runs that have none, or have samples outside of mint ≤ t ≤ maxt. Who reads them takes them for those of one
-// source, so that it does the same where a chunk tells of a reset behind the sample of another.
+// encoder is a chunks.Iterator over Runs. It encodes new chunks for Runs that have no chunk or that
+// extend beyond [mint, maxt]. Consumers treat its output as one source, so it also re-encodes a
+// chunk whose counter reset hint refers to a different preceding sample than the one in the output.
 type encoder struct {
 	lister     Lister
 	runs       []Run
-	next       int // of runs
+	next       int // Index of the next run.
 	mint, maxt int64
-	encoded    chunks.Iterator // what is left of a run that was encoded
+	encoded    chunks.Iterator // Remaining chunks of a re-encoded run.
 	current    chunks.Meta
 	err        error
 }
@@ -362,10 +385,10 @@ type encoder struct {
 // At returns the current chunk.
 func (e *encoder) At() chunks.Meta { return e.current }
 
-// Err returns the first error of any source or of the encoding.
+// Err returns the first error from any source or from encoding.
 func (e *encoder) Err() error { return e.err }
 
-// Next advances to the next chunk. Chunks come in order of time and do not overlap.
+// Next advances to the next chunk. Chunks are returned in time order and do not overlap.
 func (e *encoder) Next() bool {
 	for e.err == nil {
 		if e.encoded != nil {
@@ -376,6 +399,7 @@ func (e *encoder) Next() bool {
 			e.err, e.encoded = e.encoded.Err(), nil
 			continue
 		}
+
 		if e.next == len(e.runs) {
 			return false
 		}
@@ -395,11 +419,12 @@ func (e *encoder) Next() bool {
 	return false
 }
 
-// tellsReset reports whether a chunk says that a counter was reset before its first sample.
+// startsWithReset reports whether the first sample of c is a histogram with the hint CounterReset.
 func tellsReset(c chunkenc.Chunk) bool {
 	if c.Encoding() == chunkenc.EncXOR || c.Encoding() == chunkenc.EncXOR2 {
 		return false
 	}
+
 	it := c.Iterator(nil)
 	if it.Next() == chunkenc.ValNone {
 		return false

@@ -12,7 +12,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// chunkSeries cuts samples into chunks of at most n samples of one type.
+// chunkSeries encodes samples into chunks that each hold at most n samples of one type.
 func chunkSeries(t *testing.T, samples []sample, n int) storage.ChunkSeries {
 	t.Helper()
 	var metas []chunks.Meta

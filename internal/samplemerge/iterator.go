@@ -11,62 +11,71 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 )
 
-// source is one input of the merge, standing at its current sample.
+// source is one input of a sample merge, positioned at its current sample.
 type source struct {
 	it  chunkenc.Iterator
 	t   int64
 	typ chunkenc.ValueType
-	// won is the number of the last output whose value this source held. An input sample continues the output without a
-	// gap when the sample before it won the output before.
+	// won is the number of the last output sample whose value this source held. If it is the number
+	// of the previous output sample, the source's current sample directly continues the output.
 	won uint64
-	// value is the current histogram, loaded for a comparison, and empty for a float. It may belong to the source; the scratch
-	// space, which a source may fill, is ours.
+	// value is the current histogram, loaded for comparison. It is empty for a float sample. It may
+	// alias memory of the source's iterator. The scratch histograms belong to the merge, and the
+	// iterator may decode into them.
 	value     content
 	scratchH  *histogram.Histogram
 	scratchFH *histogram.FloatHistogram
 }
 
-// milliseconds since the Unix epoch. (As an alias it also keeps vet from taking Seek for an io.Seeker's.)
+// milliseconds is a timestamp in milliseconds since the Unix epoch. The alias also stops go vet
+// from mistaking Seek for io.Seeker's method.
 type milliseconds = int64
 
-// iterator merges its sources by time. BenchmarkSeries measures it; floats cost no allocation.
+// iterator merges the samples of several sources in time order. It does not allocate for float
+// samples. BenchmarkSeries measures it.
 type iterator struct {
 	sources []source
-	// ahead holds the sources that are ahead of the current sample, the earliest last.
+	// ahead holds the sources that are positioned after the current sample, in descending time
+	// order.
 	ahead []*source
-	// group holds the sources that stand at the current sample's time. The first one holds the value that won.
+	// group holds the sources that are positioned at the current timestamp. The first source holds
+	// the winning value.
 	group []*source
 
 	started bool
-	// output numbers the samples returned; a jump breaks the chain of counter resets.
+	// output is the sequence number of the current sample. Seek skips a number to invalidate the
+	// next counter reset hint.
 	output uint64
 	t      int64
 	typ    chunkenc.ValueType
 	st     int64
-	// follows says that the current sample, of a single source, directly follows the one before it in that source.
+	// follows is true if the previous output sample is also the previous sample in the current
+	// source. It applies only if the group has one source.
 	follows bool
-	// hint is the counter reset hint of the current sample when several sources hold it.
+	// hint is the counter reset hint of the current sample if the group has several sources.
 	hint histogram.CounterResetHint
 	err  error
 }
 
-// reset prepares it for the given sources and reuses the iterators that it already has.
+// reset prepares the iterator to merge the given sources. It reuses the existing source iterators.
 func (it *iterator) reset(sources []storage.Series) {
 	if cap(it.sources) < len(sources) {
 		grown := make([]source, len(sources))
 		copy(grown, it.sources[:cap(it.sources)])
 		it.sources = grown
 	}
+
 	it.sources = it.sources[:len(sources)]
 	for i, s := range sources {
 		src := &it.sources[i]
 		src.it, src.t, src.typ, src.won = s.Iterator(src.it), math.MinInt64, chunkenc.ValNone, 0
 	}
+
 	it.ahead, it.group = it.ahead[:0], it.group[:0]
 	it.started, it.output, it.typ, it.err = false, 1, chunkenc.ValNone, nil
 }
 
-// Next advances to the next distinct time.
+// Next advances to the next distinct timestamp.
 func (it *iterator) Next() chunkenc.ValueType {
 	if it.err != nil {
 		return chunkenc.ValNone
@@ -77,8 +86,10 @@ func (it *iterator) Next() chunkenc.ValueType {
 	if it.typ == chunkenc.ValNone {
 		return chunkenc.ValNone
 	}
+
 	if len(it.group) == 1 {
-		// The common case: one source for a while, the others far ahead or done.
+		// Fast path: one source supplies many consecutive samples while the other sources are ahead
+		// or exhausted.
 		src := it.group[0]
 		if typ := it.advance(src); typ != chunkenc.ValNone && (len(it.ahead) == 0 || src.t < it.earliest().t) {
 			return it.single(src)
@@ -88,6 +99,7 @@ func (it *iterator) Next() chunkenc.ValueType {
 			it.advance(src)
 		}
 	}
+
 	for _, src := range it.group {
 		it.push(src, src.typ)
 	}
@@ -95,7 +107,8 @@ func (it *iterator) Next() chunkenc.ValueType {
 	return it.gather()
 }
 
-// Seek advances to the first sample at or after t. It stays where it is when the current sample qualifies.
+// Seek advances to the first sample at or after t. It does nothing if the current sample is already
+// at or after t.
 func (it *iterator) Seek(t milliseconds) chunkenc.ValueType {
 	if it.err != nil {
 		return chunkenc.ValNone
@@ -125,7 +138,8 @@ func (it *iterator) Seek(t milliseconds) chunkenc.ValueType {
 	return it.gather()
 }
 
-// start moves each source to its first sample, and sorts them once: there may be hundreds.
+// start advances each source to its first sample. It sorts the sources once instead of on each
+// insert, because there may be hundreds.
 func (it *iterator) start() chunkenc.ValueType {
 	for i := range it.sources {
 		it.push(&it.sources[i], it.sources[i].it.Next())
@@ -135,7 +149,7 @@ func (it *iterator) start() chunkenc.ValueType {
 	return it.gather()
 }
 
-// advance moves src to its next sample behind the current time and returns its type.
+// advance moves src to its first sample after the current timestamp and returns the sample's type.
 func (it *iterator) advance(src *source) chunkenc.ValueType {
 	for {
 		src.typ = src.it.Next()
@@ -148,8 +162,8 @@ func (it *iterator) advance(src *source) chunkenc.ValueType {
 	}
 }
 
-// push puts a source that stands at a sample of the given type into the list. A source that is done is left out; one
-// that failed fails the merge.
+// push inserts src, whose current sample has type typ, into it.ahead. It drops an exhausted source.
+// If the source failed, it records the error, which stops the merge.
 func (it *iterator) push(src *source, typ chunkenc.ValueType) {
 	src.typ = typ
 	if typ == chunkenc.ValNone {
@@ -158,14 +172,16 @@ func (it *iterator) push(src *source, typ chunkenc.ValueType) {
 		}
 		return
 	}
+
 	src.t = src.it.AtT()
 	it.ahead = append(it.ahead, src)
-	for i := len(it.ahead) - 1; it.started && i > 0 && it.ahead[i-1].t < src.t; i-- { // mostly few are earlier
+	// Insertion sort, because few sources are usually earlier.
+	for i := len(it.ahead) - 1; it.started && i > 0 && it.ahead[i-1].t < src.t; i-- {
 		it.ahead[i-1], it.ahead[i] = src, it.ahead[i-1]
 	}
 }
 
-// earliest returns the source that is next, nil when there is none.
+// earliest returns the source in it.ahead with the lowest timestamp, or nil if there is none.
 func (it *iterator) earliest() *source {
 	if len(it.ahead) == 0 {
 		return nil
@@ -173,13 +189,15 @@ func (it *iterator) earliest() *source {
 	return it.ahead[len(it.ahead)-1]
 }
 
-// gather moves all sources with the earliest time from the list to the group and decides the current sample.
+// gather moves all sources with the lowest timestamp from it.ahead to it.group and determines the
+// current sample.
 func (it *iterator) gather() chunkenc.ValueType {
 	src := it.earliest()
 	if it.err != nil || src == nil {
 		it.typ = chunkenc.ValNone
 		return chunkenc.ValNone
 	}
+
 	for next := src; next != nil && next.t == src.t; next = it.earliest() {
 		it.group, it.ahead = append(it.group, next), it.ahead[:len(it.ahead)-1]
 	}
@@ -193,7 +211,7 @@ func (it *iterator) gather() chunkenc.ValueType {
 	}
 }
 
-// single makes the sample of the only source in the group the current one.
+// single makes the sample of src, the only source in the group, the current sample.
 func (it *iterator) single(src *source) chunkenc.ValueType {
 	it.follows = src.won == it.output
 	it.output++
@@ -202,12 +220,14 @@ func (it *iterator) single(src *source) chunkenc.ValueType {
 	return src.typ
 }
 
-// unanimous is the short way through elect for the most common overlap, equal floats: it halves the cost of a sample.
+// unanimous is the fast path of elect for the most common overlap, in which all sources hold the
+// same float. It halves the cost per sample. It returns false if the fast path does not apply.
 func (it *iterator) unanimous() bool {
 	first := it.group[0]
 	if first.typ != chunkenc.ValFloat {
 		return false
 	}
+
 	_, v := first.it.At()
 	st, differs := first.it.AtST(), false
 	for _, src := range it.group[1:] {
@@ -219,6 +239,7 @@ func (it *iterator) unanimous() bool {
 		}
 		differs = differs || src.it.AtST() != st
 	}
+
 	it.output++
 	for _, src := range it.group {
 		src.won = it.output
@@ -230,11 +251,13 @@ func (it *iterator) unanimous() bool {
 	return true
 }
 
-// elect makes the winner among the group's values the current sample and moves a source that holds it to the front.
+// elect picks the winning value among the group's sources and makes it the current sample. It moves
+// a source with that value to the front of the group.
 func (it *iterator) elect() chunkenc.ValueType {
 	for _, src := range it.group {
 		src.load()
 	}
+
 	best, bestVotes := it.group[0], it.votes(it.group[0])
 	if bestVotes < len(it.group) {
 		for _, src := range it.group[1:] {
@@ -245,8 +268,8 @@ func (it *iterator) elect() chunkenc.ValueType {
 		}
 	}
 
-	// Sources that hold the winning value may differ in what is not the value: layout of empty buckets, start timestamp
-	// and hint. Each is chosen without regard to the order of the sources.
+	// Sources with the winning value can still differ in empty bucket layout, start timestamp and
+	// counter reset hint. Each of these is chosen independently of the order of the sources.
 	it.hint = histogram.UnknownCounterReset
 	front, hinted, gauge := -1, false, false
 	for i, src := range it.group {
@@ -269,6 +292,7 @@ func (it *iterator) elect() chunkenc.ValueType {
 	if gauge {
 		it.hint = histogram.GaugeType
 	}
+
 	it.output++
 	it.st = startOf(it.group, it.output)
 	it.group[0], it.group[front] = it.group[front], it.group[0]
@@ -276,7 +300,7 @@ func (it *iterator) elect() chunkenc.ValueType {
 	return it.typ
 }
 
-// votes counts the sources of the group that hold the value of src, itself included.
+// votes returns the number of sources in the group that hold the same value as src, including src.
 func (it *iterator) votes(src *source) int {
 	n := 0
 	for _, other := range it.group {
@@ -306,7 +330,7 @@ func (s *source) load() {
 	}
 }
 
-// stale reports whether the source's current value is a stale marker.
+// stale reports whether the source's current value is a staleness marker.
 func (s *source) stale() bool {
 	if s.typ != chunkenc.ValFloat {
 		return value.IsStaleNaN(s.value.sum)
@@ -315,16 +339,17 @@ func (s *source) stale() bool {
 	return value.IsStaleNaN(v)
 }
 
-// compare orders the current values of two sources: stale markers before all else, then by type, then by bits. Zero means that they
-// are the same value.
+// compare orders the current values of two sources. Staleness markers sort first, and values are
+// then ordered by type and by bits. It returns zero if the values are identical.
 func (s *source) compare(other *source) int {
 	if s.typ == chunkenc.ValFloat && other.typ == chunkenc.ValFloat {
 		_, a := s.it.At()
 		_, b := other.it.At()
 		if c := compareFloats(a, b); c == 0 || !value.IsStaleNaN(a) && !value.IsStaleNaN(b) {
-			return c // nearly always 0
+			return c // Almost always 0.
 		}
 	}
+
 	stale := s.stale()
 	switch {
 	case stale != other.stale():
@@ -342,8 +367,9 @@ func (s *source) compare(other *source) int {
 // At returns the current float sample.
 func (it *iterator) At() (int64, float64) { return it.group[0].it.At() }
 
-// AtHistogram returns the current integer histogram. A counter's reset hint is kept only when the sample before it in
-// the output is also the sample before it in the source: elsewhere it would speak of another sample.
+// AtHistogram returns the current integer histogram. The counter reset hint is kept only if the
+// previous output sample is also the previous sample in the source. Otherwise the hint would refer
+// to a different sample.
 func (it *iterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogram.Histogram) {
 	t, h := it.group[0].it.AtHistogram(reuse)
 	if want := it.hintFor(h.CounterResetHint); h.CounterResetHint != want {
@@ -353,7 +379,8 @@ func (it *iterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogram.H
 	return t, h
 }
 
-// AtFloatHistogram is AtHistogram for float histograms; integer histograms are converted.
+// AtFloatHistogram is like AtHistogram but returns a float histogram. It converts integer
+// histograms.
 func (it *iterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
 	t, fh := it.group[0].it.AtFloatHistogram(reuse)
 	if want := it.hintFor(fh.CounterResetHint); fh.CounterResetHint != want {
@@ -363,7 +390,8 @@ func (it *iterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64, *h
 	return t, fh
 }
 
-// owned returns a histogram whose hint may be changed. A source may own the one that it returns, unless that is the caller's.
+// owned returns a version of h whose hint is safe to modify. Unless h is the caller's reuse buffer,
+// the source may own it, so owned returns a shallow copy.
 func owned[H histogram.Histogram | histogram.FloatHistogram](h, reuse *H) *H {
 	if h == reuse {
 		return h
@@ -372,7 +400,8 @@ func owned[H histogram.Histogram | histogram.FloatHistogram](h, reuse *H) *H {
 	return &shallow
 }
 
-// hintFor returns the hint that the current histogram is returned with, given the one that its source has.
+// hintFor returns the counter reset hint to report for the current histogram, given the hint in its
+// source.
 func (it *iterator) hintFor(own histogram.CounterResetHint) histogram.CounterResetHint {
 	switch {
 	case len(it.group) > 1:
@@ -384,10 +413,11 @@ func (it *iterator) hintFor(own histogram.CounterResetHint) histogram.CounterRes
 	}
 }
 
-// AtT returns the current time in milliseconds.
+// AtT returns the current timestamp in milliseconds.
 func (it *iterator) AtT() int64 { return it.t }
 
-// AtST returns the current start timestamp, as startOf chooses it when several sources hold the sample.
+// AtST returns the start timestamp of the current sample. If several sources hold the sample,
+// electStartTimestamp chooses it.
 func (it *iterator) AtST() int64 {
 	if len(it.group) == 1 {
 		return it.group[0].it.AtST()
@@ -395,12 +425,14 @@ func (it *iterator) AtST() int64 {
 	return it.st
 }
 
-// Err returns the first error of any source. The merge ends there: the samples of the others are not returned alone.
+// Err returns the first error of any source. The merge stops at that error instead of continuing
+// with the remaining sources.
 func (it *iterator) Err() error { return it.err }
 
-// startOf returns the start timestamp for a sample that several sources hold with the same value, those of the group
-// whose won is the given number: of the known ones the one that most of these sources have, then the latest. A source
-// that has none, which is 0, says nothing about it: the sample may have come by a way that drops start timestamps.
+// electStartTimestamp chooses the start timestamp of a sample among the sources that hold its
+// winning value, identified by their won field. The most common start timestamp wins, and the
+// latest breaks a tie. A zero start timestamp means unknown and has no vote, because some ingestion
+// paths drop start timestamps.
 func startOf(group []*source, won uint64) (best int64) {
 	bestVotes := 0
 	for _, src := range group {

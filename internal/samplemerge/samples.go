@@ -9,7 +9,8 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// SampleSet shows the chunks of each series as Samples does. The samples in them are added to cost, which may be nil.
+// SampleSet converts a chunk series set into a sample series set, applying Samples to each series.
+// It adds the number of samples in the chunks read to cost, which may be nil.
 func SampleSet(set storage.ChunkSeriesSet, mint, maxt int64, cost *readcost.Cost) storage.SeriesSet {
 	return &sampleSet{set, mint, maxt, cost}
 }
@@ -24,7 +25,8 @@ func (s *sampleSet) At() storage.Series {
 	return &chunkSamples{s.ChunkSeriesSet.At(), s.mint, s.maxt, s.cost}
 }
 
-// Samples shows the chunks of a series as its samples with mint ≤ t ≤ maxt. They are listed when an iterator is made.
+// Samples returns a series with the samples of the chunk series s that lie in [mint, maxt]. The
+// chunks are read when an iterator is created.
 func Samples(s storage.ChunkSeries, mint, maxt int64) storage.Series {
 	return &chunkSamples{s, mint, maxt, nil}
 }
@@ -45,14 +47,15 @@ func (s *chunkSamples) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return it
 }
 
-// SamplesOfRuns returns what an iterator of Samples goes through, of a series whose runs have been listed.
+// SamplesOfRuns returns an iterator over the samples of runs that lie in [mint, maxt]. It is the
+// equivalent of Samples for a series that a Lister has already split into Runs.
 func SamplesOfRuns(runs []Run, mint, maxt int64, reuse chunkenc.Iterator) chunkenc.Iterator {
 	it := newRunIterator(reuse, mint, maxt)
 	it.runs = append(it.runs, runs...)
 	return it
 }
 
-// newRunIterator returns an iterator without runs.
+// newRunIterator returns an empty runIterator, reusing reuse if possible.
 func newRunIterator(reuse chunkenc.Iterator, mint, maxt int64) *runIterator {
 	it, ok := reuse.(*runIterator)
 	if !ok {
@@ -62,17 +65,17 @@ func newRunIterator(reuse chunkenc.Iterator, mint, maxt int64) *runIterator {
 	return it
 }
 
-// runIterator reads one run after the other.
+// runIterator iterates over the samples of consecutive Runs.
 type runIterator struct {
 	lister     Lister
 	runs       []Run
 	mint, maxt int64
-	next       int               // run that follows the current one
-	at         chunkenc.Iterator // of the current run; nil before the first and behind the last
+	next       int               // Index of the next run.
+	at         chunkenc.Iterator // Iterator of the current run. Nil before the first run and after the last.
 	typ        chunkenc.ValueType
 	err        error
 
-	single, merged chunkenc.Iterator // to be used again
+	single, merged chunkenc.Iterator // Reused iterators for runs with and without a chunk.
 }
 
 var _ chunkenc.Iterator = (*runIterator)(nil)
@@ -88,7 +91,8 @@ func (it *runIterator) Next() chunkenc.ValueType {
 	return it.open(it.mint)
 }
 
-// Seek advances to the first sample at or after t. It stays where it is when the current sample qualifies.
+// Seek advances to the first sample at or after t. It does nothing if the current sample is already
+// at or after t.
 func (it *runIterator) Seek(t milliseconds) chunkenc.ValueType {
 	t = max(t, it.mint)
 	if it.at != nil {
@@ -104,7 +108,7 @@ func (it *runIterator) Seek(t milliseconds) chunkenc.ValueType {
 	return it.open(t)
 }
 
-// open advances to the first sample at or after t of the runs that follow.
+// open advances to the first sample at or after t in the remaining runs.
 func (it *runIterator) open(t int64) chunkenc.ValueType {
 	it.typ = chunkenc.ValNone
 	for it.err == nil {
@@ -116,11 +120,13 @@ func (it *runIterator) open(t int64) chunkenc.ValueType {
 		if it.next == len(it.runs) {
 			break
 		}
+
 		r := &it.runs[it.next]
 		it.next++
 		if it.at = nil; r.MaxTime < t {
 			continue
 		}
+
 		reuse := &it.single
 		if r.Chunk == nil {
 			reuse = &it.merged
@@ -135,11 +141,12 @@ func (it *runIterator) open(t int64) chunkenc.ValueType {
 			return it.bound()
 		}
 	}
+
 	it.at, it.next = nil, len(it.runs)
 	return chunkenc.ValNone
 }
 
-// bound ends the series behind its last time.
+// bound returns the type of the current sample. It ends the iteration if the sample is after maxt.
 func (it *runIterator) bound() chunkenc.ValueType {
 	if it.at.AtT() > it.maxt {
 		it.typ, it.at, it.next = chunkenc.ValNone, nil, len(it.runs)
@@ -159,7 +166,8 @@ func (it *runIterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogra
 	return t, h
 }
 
-// AtFloatHistogram is AtHistogram for float histograms; integer histograms are converted.
+// AtFloatHistogram is like AtHistogram but returns a float histogram. It converts integer
+// histograms.
 func (it *runIterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
 	t, fh := it.at.AtFloatHistogram(reuse)
 	if it.doubts(t, fh.CounterResetHint) {
@@ -169,8 +177,9 @@ func (it *runIterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64,
 	return t, fh
 }
 
-// doubts reports whether a histogram cannot know what it says about a reset: the first one of a run means the sample before it in its
-// source. Another source, or a deletion, may have made another the one before.
+// hintUnreliable reports whether the counter reset hint of the histogram at t must be treated as
+// unknown. The hint of a run's first sample refers to the previous sample in its source. After a
+// merge or a deletion, a different sample may precede it.
 func (it *runIterator) doubts(t int64, hint histogram.CounterResetHint) bool {
 	r := &it.runs[it.next-1]
 	return t == r.MinTime && (hint == histogram.NotCounterReset || hint == histogram.CounterReset && !r.follows)

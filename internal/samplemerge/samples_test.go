@@ -21,7 +21,7 @@ func TestSamplesOfChunksAreWhatSeriesReturns(t *testing.T) {
 	for seed := range testseed.Each(t, 100) {
 		r := rand.New(rand.NewPCG(seed, 9))
 		sources := randomSources(r)
-		sources = append(sources, sources[r.IntN(len(sources))]) // a replica that is equal
+		sources = append(sources, sources[r.IntN(len(sources))]) // Add an identical replica.
 		var in []storage.ChunkSeries
 		n := 1 + r.IntN(6)
 		for i := range sources {
@@ -48,7 +48,7 @@ func TestSamplesOfChunksAreWhatSeriesReturns(t *testing.T) {
 			require.Equal(t, within[i].st, got[i].st, "seed %d, time %d", seed, got[i].t)
 		}
 
-		// The same with jumps.
+		// Repeat with a mix of Next and Seek.
 		it, next := series.Iterator(nil), 0
 		for {
 			var typ chunkenc.ValueType
@@ -108,7 +108,7 @@ func TestEqualChunksAreKeptAndDecodedOnce(t *testing.T) {
 	require.Equal(t, 2, n)
 }
 
-// sharedChunk returns its own histograms.
+// sharedChunk is a chunk whose iterator returns its stored histograms without copying them.
 type sharedChunk struct {
 	*chunkenc.HistogramChunk
 	samples []sample
@@ -118,7 +118,8 @@ func (c sharedChunk) Iterator(chunkenc.Iterator) chunkenc.Iterator {
 	return series(c.samples).Iterator(nil)
 }
 
-// TestHintOfAChunksFirstHistogram speaks of the sample before it in its source, which may not be the one before it here.
+// The hint of a chunk's first histogram refers to the previous sample in its source, which may not
+// be the previous sample in the output.
 func TestHintOfAChunksFirstHistogram(t *testing.T) {
 	const unknown, not, reset = histogram.UnknownCounterReset, histogram.NotCounterReset, histogram.CounterReset
 	var metas []chunks.Meta
@@ -145,7 +146,7 @@ func TestHintOfAChunksFirstHistogram(t *testing.T) {
 	require.Equal(t, not, own.fh.CounterResetHint)
 }
 
-// A reset that one source knows of may be one that another has shown already.
+// A counter reset that one source reports may already be visible in the samples of another source.
 func TestHintBehindAnotherSource(t *testing.T) {
 	of := func(at int64) storage.ChunkSeries {
 		h := tsdbutil.GenerateTestHistogramWithHint(int(at), histogram.CounterReset)
@@ -198,7 +199,8 @@ func BenchmarkSamples(b *testing.B) {
 	}
 }
 
-// A part of a chunk is read without encoding it again, alone and beside what another source has of the rest.
+// A trimmed chunk is read without being encoded again, both alone and merged with another trimmed
+// source.
 func TestPartsOfChunks(t *testing.T) {
 	var samples []sample
 	for i := range int64(10) {

@@ -1,7 +1,10 @@
-// Package samplemerge owns the merge of one series' samples from several sources, with the one tie-break that the
-// ingester, the store and the compactor share. It refuses to prefer a source for its age, name or place: what is
-// returned depends on the samples alone, never on the order in which the sources were given. Read package
-// chunkstore/reader next for a caller.
+// Package samplemerge merges the samples of a series that is stored in several sources, such as
+// replicas or overlapping blocks. Ingesters, queriers and compactors all use it, so they resolve
+// conflicting samples in the same way. The result depends only on the samples, and never on the
+// order, age or name of the sources.
+//
+// Series merges sample series and defines the conflict rules. ChunkSeries merges chunk series, and
+// Sets merges series sets. Samples and Lister read merged chunks without encoding them again.
 package samplemerge
 
 import (
@@ -10,19 +13,22 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 )
 
-// Series merges the samples of one series from distinct sources into one stream in ascending order of time. It is a
-// storage.VerticalSeriesMergeFunc.
+// Series merges the samples of one series from distinct sources in ascending time order. It is a
+// storage.VerticalSeriesMergeFunc. All sources must have the same labels. A single source is
+// returned unchanged.
 //
-// Samples of equal time and equal value become one. When values differ at one time, the value that most sources hold
-// wins, then one that is no stale marker, then the larger by (value type, bits), as compareFloats and content.compare define it. Values
-// are compared to the bit: a stale marker, another NaN, 0 and -0 are four values.
+// Samples with the same timestamp and value are deduplicated. Values are compared bit by bit, so a
+// staleness marker, another NaN, 0 and -0 are four different values. If values conflict at one
+// timestamp, these rules pick the winner, in order:
+//   - The value that most sources hold.
+//   - A value that is not a staleness marker. A replica that was down and missed the real sample
+//     may hold a marker, which must not end a series that continues.
+//   - The larger value by type and then by bits, as defined by compareFloats and
+//     histogramValue.compare.
 //
-// So a marker that only a source took which lacked the sample, since it was away, does not end a series that goes on.
-//
-// A start timestamp is no part of the value. Among the sources that hold the value that won, the start timestamp that
-// most of them have wins, then the latest; sources that have none are not counted.
-//
-// The sources keep their own labels, which must be equal; a single source is returned as it is.
+// The start timestamp is not part of the value. Among the sources with the winning value, the most
+// common start timestamp wins, and the latest breaks a tie. Sources without a start timestamp are
+// not counted.
 func Series(sources ...storage.Series) storage.Series {
 	switch len(sources) {
 	case 0:
@@ -33,7 +39,7 @@ func Series(sources ...storage.Series) storage.Series {
 	return &mergedSeries{sources}
 }
 
-// mergedSeries is a series of more than one source.
+// mergedSeries is one series with samples from two or more sources.
 type mergedSeries struct{ sources []storage.Series }
 
 func (m *mergedSeries) Labels() labels.Labels { return m.sources[0].Labels() }

@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// sample is a chunks.Sample.
+// sample implements chunks.Sample.
 type sample struct {
 	t, st int64
 	f     float64
@@ -58,7 +58,7 @@ func (s sample) Type() chunkenc.ValueType {
 	return chunkenc.ValFloat
 }
 
-// key is the content of the sample as text, written without the code under test.
+// key returns the value of the sample as text. It does not use the code under test.
 func (s sample) key() string {
 	bits := math.Float64bits
 	switch {
@@ -80,7 +80,7 @@ func (s sample) key() string {
 	return fmt.Sprintf("f %016x", bits(s.f))
 }
 
-// exact is everything that a reader can see of the sample.
+// exact returns all observable fields of the sample as text.
 func (s sample) exact() string {
 	h := fmt.Sprintf("%v %v", s.h, s.fh)
 	if s.h != nil {
@@ -142,11 +142,12 @@ func dump(samples []sample) string {
 	return b.String()
 }
 
-// pool has values that are easily mistaken for each other.
+// pool returns sample values that differ only in subtle ways.
 func pool() []sample {
 	stretched := tsdbutil.GenerateTestHistogram(1)
 	stretched.PositiveSpans = append(stretched.PositiveSpans, histogram.Span{Offset: 3, Length: 1})
-	stretched.PositiveBuckets = append(stretched.PositiveBuckets, -last(stretched.PositiveBuckets)) // an empty bucket
+	// Add an empty bucket.
+	stretched.PositiveBuckets = append(stretched.PositiveBuckets, -last(stretched.PositiveBuckets))
 	other := tsdbutil.GenerateTestHistogram(1)
 	other.PositiveSpans[0].Offset++
 	return []sample{
@@ -190,7 +191,7 @@ func last(deltas []int64) (count int64) {
 
 func randomSources(r *rand.Rand) [][]sample {
 	values := pool()
-	few := make([]sample, 1+r.IntN(4)) // few values, so that sources agree often
+	few := make([]sample, 1+r.IntN(4)) // Use few values, so that sources often agree.
 	for i := range few {
 		few[i] = values[r.IntN(len(values))]
 	}
@@ -207,7 +208,8 @@ func randomSources(r *rand.Rand) [][]sample {
 	return sources
 }
 
-// model merges by the definition: a map from time to votes.
+// model is the reference implementation of the merge. It counts the votes for each timestamp in a
+// map.
 func model(sources [][]sample) []sample {
 	byTime := map[int64]map[int]int{} // time → source → position
 	for i, src := range sources {
@@ -219,7 +221,7 @@ func model(sources [][]sample) []sample {
 		}
 	}
 	var out []sample
-	before := map[int]int{} // the winners of the output before: source → position
+	before := map[int]int{} // Winners of the previous output sample: source → position.
 	for t := range int64(300) {
 		if byTime[t] == nil {
 			continue
@@ -294,7 +296,7 @@ func layout(s sample) []histogram.Span {
 	return nil
 }
 
-// larger is the published order of values, on samples.
+// larger reports whether a sorts after b in the documented order of values.
 func larger(a, b sample) bool {
 	x := &source{it: storage.NewListSeriesIterator(chunks.SampleSlice{a}), typ: a.Type()}
 	y := &source{it: storage.NewListSeriesIterator(chunks.SampleSlice{b}), typ: b.Type()}
@@ -467,7 +469,8 @@ func BenchmarkSeries(b *testing.B) {
 		"equal":       Series(floatSeries(n, 0, 10), floatSeries(n, 0, 10)),
 		"interleaved": Series(floatSeries(n, 0, 10), floatSeries(n, 5, 10)),
 		"behind":      Series(floatSeries(n, 0, 10), floatSeries(n, n*10, 10)),
-		"chained":     storage.ChainedSeriesMerge(floatSeries(n, 0, 10), floatSeries(n, n*10, 10)), // Prometheus' own
+		// Prometheus' merge, for comparison.
+		"chained": storage.ChainedSeriesMerge(floatSeries(n, 0, 10), floatSeries(n, n*10, 10)),
 	} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
@@ -483,7 +486,7 @@ func BenchmarkSeries(b *testing.B) {
 	}
 }
 
-// counted counts the calls that move an iterator or ask for its time.
+// countingIterator counts the calls to Next, Seek and AtT.
 type counted struct {
 	chunkenc.Iterator
 	calls *int
@@ -493,7 +496,8 @@ func (c counted) Next() chunkenc.ValueType               { *c.calls++; return c.
 func (c counted) Seek(t milliseconds) chunkenc.ValueType { *c.calls++; return c.Iterator.Seek(t) }
 func (c counted) AtT() int64                             { *c.calls++; return c.Iterator.AtT() }
 
-// TestSeekLeavesAloneWhatIsAhead: a series of a year has a source for each day.
+// A series that spans a year has one source per day. Seek must not touch the sources that are
+// already ahead.
 func TestSeekLeavesAloneWhatIsAhead(t *testing.T) {
 	calls := 0
 	var days []storage.Series
@@ -513,7 +517,7 @@ func TestSeekLeavesAloneWhatIsAhead(t *testing.T) {
 	require.Less(t, calls, 10_000)
 }
 
-// BenchmarkSeek has the steps of a query over a year of blocks.
+// BenchmarkSeek seeks to each step of a range query over a year of daily blocks.
 func BenchmarkSeek(b *testing.B) {
 	var days []storage.Series
 	for i := range 365 {

@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// Sets merges sets of which each has its series in the order of labels. Of series with equal labels it makes one, as ChunkSeries
-// does. It ends with the first error, and after limit series unless that is 0.
+// Sets merges chunk series sets that are each sorted by labels. Series with equal labels are merged
+// with ChunkSeries. The result stops at the first error, and after limit series unless limit is 0.
 func Sets(sets []storage.ChunkSeriesSet, limit int) storage.ChunkSeriesSet {
 	if len(sets) == 1 && limit == 0 {
 		return sets[0]
@@ -21,18 +21,18 @@ func Sets(sets []storage.ChunkSeriesSet, limit int) storage.ChunkSeriesSet {
 	return m
 }
 
-// mergedSets is a merge of sets.
+// mergedSets is the storage.ChunkSeriesSet that Sets returns.
 type mergedSets struct {
 	sets    []storage.ChunkSeriesSet
-	at      []*standing // at the current series
-	ahead   []*standing // at later ones, the next of them last
+	at      []*standing // Sets positioned at the current series.
+	ahead   []*standing // Sets positioned at later series, in descending label order.
 	current storage.ChunkSeries
 	limit   int
 	given   int
 	err     error
 }
 
-// standing is a set at one of its series.
+// setCursor is an input set together with its current series.
 type standing struct {
 	set    storage.ChunkSeriesSet
 	series storage.ChunkSeries
@@ -43,6 +43,7 @@ func (m *mergedSets) Next() bool {
 	if m.err != nil || m.limit > 0 && m.given == m.limit {
 		return false
 	}
+
 	for _, s := range m.at {
 		if !s.set.Next() {
 			if m.err = s.set.Err(); m.err != nil {
@@ -54,6 +55,7 @@ func (m *mergedSets) Next() bool {
 		s.labels = s.series.Labels()
 		m.add(s)
 	}
+
 	first := len(m.ahead) - 1
 	if first < 0 {
 		return false
@@ -63,6 +65,7 @@ func (m *mergedSets) Next() bool {
 	}
 	m.at = append(m.at[:0], m.ahead[first:]...)
 	m.ahead = m.ahead[:first]
+
 	m.given++
 	if m.current = m.at[0].series; len(m.at) > 1 {
 		sources := make([]storage.ChunkSeries, len(m.at))
@@ -74,7 +77,8 @@ func (m *mergedSets) Next() bool {
 	return true
 }
 
-// add puts a set in its place among those ahead. Most often that is beside the one that was added before.
+// add inserts a set into m.ahead in sorted order. The fast path handles the common case that the
+// set has the same labels as the last entry.
 func (m *mergedSets) add(s *standing) {
 	n := len(m.ahead)
 	if n == 0 || labels.Equal(m.ahead[n-1].labels, s.labels) {

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// numberedSet has a series without chunks for each number, and then err. The labels are its own.
+// numberedSet returns one series without chunks for each number, and then fails with err if it is
+// set. Each call to At allocates new labels.
 type numberedSet struct {
 	numbers []int
 	next    int
@@ -42,7 +43,7 @@ func (s *numberedSet) Warnings() annotations.Annotations {
 	return annotations.New().Add(fmt.Errorf("%d series", len(s.numbers)))
 }
 
-// drawSets draws k sets which have most of n series.
+// randomSets returns k sets that each hold a random majority of the same n series.
 func drawSets(r *rand.Rand, k, n int) (sets []storage.ChunkSeriesSet) {
 	for range k {
 		s := &numberedSet{}
@@ -98,7 +99,8 @@ func TestSetsEndWithTheFirstError(t *testing.T) {
 	require.False(t, one.Next())
 }
 
-// BenchmarkSets merges the series of a query's blocks: half a day of an ingester, and a year of the store.
+// BenchmarkSets merges one set per block, for block counts ranging from half a day in an ingester
+// to a year in object storage.
 func BenchmarkSets(b *testing.B) {
 	for _, k := range []int{2, 7, 365} {
 		series := make([]storage.ChunkSeries, 1000)

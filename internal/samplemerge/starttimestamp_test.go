@@ -43,13 +43,14 @@ func TestWhichStartTimestampWins(t *testing.T) {
 	}
 }
 
-// TestTheStartTimestampOfALoserDoesNotCount: it belongs to another value.
+// The start timestamp of a source with a losing value belongs to that value and must be ignored.
 func TestTheStartTimestampOfALoserDoesNotCount(t *testing.T) {
 	got := drain(t, merged([][]sample{{{t: 1, f: 2, st: 9}}, {{t: 1, f: 1, st: 3}}, {{t: 1, f: 1}}}).Iterator(nil))
 	require.Equal(t, dump([]sample{{t: 1, f: 1, st: 3}}), dump(got))
 }
 
-// TestChunksWithoutStartTimestampsStayAsTheyAre: what peers can read is not encoded in what they cannot.
+// Chunks without start timestamps must keep the XOR encoding, because Cortex, Mimir and Thanos
+// cannot read XOR2.
 func TestChunksWithoutStartTimestampsStayAsTheyAre(t *testing.T) {
 	with := []sample{{t: 1, f: 1, st: 1}, {t: 3, f: 1, st: 1}}
 	without := []sample{{t: 2, f: 1}, {t: 4, f: 1}}

@@ -9,10 +9,11 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 )
 
-// compareFloats orders floats by their bits, so that each NaN is a value of its own.
+// compareFloats orders floats by their bit patterns, so that different NaNs are different values.
 func compareFloats(a, b float64) int { return cmp.Compare(math.Float64bits(a), math.Float64bits(b)) }
 
-// content is what is compared of a histogram. Counts are those of an integer histogram, or the bits of floats.
+// histogramValue holds the comparable fields of an integer or float histogram. For a float
+// histogram, zeroCount and count hold the bits of the floats.
 type content struct {
 	hint               histogram.CounterResetHint
 	schema             int32
@@ -38,10 +39,12 @@ func contentOfFloats(h *histogram.FloatHistogram) content {
 	}
 }
 
-// compare orders histograms of one type by their content: gauge or counter, schema, zero bucket, count, sum, custom
-// bounds, then the buckets that are not empty. Empty buckets and the cutting into spans are no content, because a chunk
-// adds empty buckets to a sample when its neighbours have them; neither is the counter reset hint, which speaks of the
-// neighbours too. Of a stale marker only the sum counts, for nothing else of it is stored.
+// compare orders two histograms of the same type. It compares gauge or counter, schema, zero
+// bucket, count, sum, custom bounds and then the non-empty buckets.
+//
+// It ignores empty buckets and the span layout, because a chunk adds empty buckets to a sample if
+// neighboring samples have these buckets. It ignores the counter reset hint, which also depends on
+// the neighbors. All staleness markers are equal, because only their sum is stored.
 func (a *content) compare(b *content) int {
 	if value.IsStaleNaN(a.sum) && value.IsStaleNaN(b.sum) {
 		return 0
@@ -59,7 +62,7 @@ func (a *content) compare(b *content) int {
 	)
 }
 
-// compareLayout orders histograms of equal content by their spans.
+// compareLayout orders histograms with equal values by their spans.
 func (a *content) compareLayout(b *content) int {
 	spans := func(a, b histogram.Span) int {
 		return cmp.Or(cmp.Compare(a.Offset, b.Offset), cmp.Compare(a.Length, b.Length))
@@ -81,19 +84,20 @@ func compareGauge(a, b histogram.CounterResetHint) int {
 	}
 }
 
-// buckets walks one side of a histogram bucket by bucket, integer ones by their deltas, float ones by their counts.
+// buckets iterates over the positive or negative buckets of a histogram. Integer histograms set
+// deltas, and float histograms set counts.
 type buckets struct {
 	spans  []histogram.Span
 	deltas []int64
 	counts []float64
 
-	index int64  // of the bucket that comes next
-	left  uint32 // in the current span
-	pos   int    // in deltas or counts
-	count int64  // sum of the deltas so far
+	index int64  // Index of the next bucket.
+	left  uint32 // Buckets remaining in the current span.
+	pos   int    // Position in deltas or counts.
+	count int64  // Sum of the deltas so far.
 }
 
-// next returns the next bucket that is not empty: its index and the bits of its count.
+// next returns the index and the count bits of the next non-empty bucket.
 func (b *buckets) next() (index int64, bits uint64, ok bool) {
 	for {
 		for b.left == 0 {
@@ -105,16 +109,18 @@ func (b *buckets) next() (index int64, bits uint64, ok bool) {
 			b.spans = b.spans[1:]
 		}
 		if b.pos >= max(len(b.deltas), len(b.counts)) {
-			return 0, 0, false // Spans that promise more than there is: an invalid histogram.
+			return 0, 0, false // Invalid histogram: the spans describe more buckets than exist.
 		}
+
 		if b.deltas != nil {
 			b.count += b.deltas[b.pos]
 			bits = uint64(b.count)
 		} else if count := b.counts[b.pos]; count != 0 {
 			bits = math.Float64bits(count)
 		} else {
-			bits = 0 // An empty bucket, also when it is -0.
+			bits = 0 // Both 0 and -0 mean an empty bucket.
 		}
+
 		index = b.index
 		b.index++
 		b.left--
@@ -125,7 +131,7 @@ func (b *buckets) next() (index int64, bits uint64, ok bool) {
 	}
 }
 
-// compareBuckets orders two sides by their first different bucket that is not empty.
+// compareBuckets orders two bucket lists by the first non-empty bucket in which they differ.
 func compareBuckets(a, b buckets) int {
 	for {
 		indexA, bitsA, okA := a.next()
