@@ -86,7 +86,7 @@ func checkHint(before, h *histogram.FloatHistogram) error {
 		return nil
 	}
 	if h.CounterResetHint = histogram.UnknownCounterReset; h.DetectReset(before) {
-		return fmt.Errorf("no counter reset from %s to %s", before, h)
+		return fmt.Errorf("hint is NotCounterReset, but there is a reset from %s to %s", before, h)
 	}
 	return nil
 }
@@ -190,9 +190,9 @@ func requireEqual(t testing.TB, want, got [][]byte, format string, args ...any) 
 	for i := range max(len(want), len(got)) {
 		switch {
 		case i >= len(got):
-			t.Fatalf("%s: %d of %d series; the first that is missing: %s", fmt.Sprintf(format, args...), len(got), len(want), want[i])
+			t.Fatalf("%s: got %d of %d series; first missing series: %s", fmt.Sprintf(format, args...), len(got), len(want), want[i])
 		case i >= len(want):
-			t.Fatalf("%s: %d series instead of %d; the first too many: %s", fmt.Sprintf(format, args...), len(got), len(want), got[i])
+			t.Fatalf("%s: got %d series, want %d; first extra series: %s", fmt.Sprintf(format, args...), len(got), len(want), got[i])
 		case !bytes.Equal(want[i], got[i]):
 			t.Fatalf("%s: series %d differs: %s", fmt.Sprintf(format, args...), i, difference(want[i], got[i]))
 		}
@@ -214,5 +214,5 @@ func difference(want, got []byte) string {
 			return fmt.Sprintf("%s\nline %d of %d and %d\nwant %s\ngot  %s", w[0], i, len(w), len(g), a, b)
 		}
 	}
-	return "not at all"
+	return "no difference"
 }

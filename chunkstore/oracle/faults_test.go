@@ -108,7 +108,7 @@ func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 				closeStore()
 				cancel()
 				if !struck {
-					require.Greater(t, n, 2*len(w.blocks), "a directory and chunks of each block at least")
+					require.Greater(t, n, 2*len(w.blocks), "each block needs at least a directory read and a chunk read")
 					break
 				}
 			}
@@ -169,8 +169,8 @@ func TestAFaultThatStays(t *testing.T) {
 			}
 			faulty.SetPlan(nil)
 			got, err = w.answer(t.Context(), t, st, a)
-			require.NoError(t, err, "%s of %s: the bucket is well again", fault, object)
-			requireEqual(t, want, got, "%s of %s: the bucket is well again", fault, object)
+			require.NoError(t, err, "%s of %s: after the bucket recovered", fault, object)
+			requireEqual(t, want, got, "%s of %s: after the bucket recovered", fault, object)
 			closeStore()
 		}
 	}
@@ -197,12 +197,12 @@ func TestSeededFaults(t *testing.T) {
 				continue
 			}
 			right++
-			requireEqual(t, w.want(t, a), got, "world %d: %s", seed%1000+i, a)
+			requireEqual(t, w.want(t, a), got, "fixture %d: %s", seed%1000+i, a)
 		}
 		closeStore()
 		w.close(t)
 	}
-	t.Logf("%d queries failed, %d were right", failed, right)
+	t.Logf("%d queries failed, %d succeeded", failed, right)
 	require.Positive(t, right)
 }
 

@@ -37,7 +37,7 @@ func newWorld(t testing.TB, seed uint64) *world {
 	random, err := blockgen.NewRandom(rand.New(rand.NewPCG(seed, 1)))
 	require.NoError(t, err, "seed %d", seed)
 	w := &world{Random: random, bkt: bucket.NewInMemory()}
-	dir, err := os.MkdirTemp(memoryDir, "") //nolint:usetesting // in memory where that is possible: it is many small files
+	dir, err := os.MkdirTemp(memoryDir, "") //nolint:usetesting // Many small files, so use memory if possible.
 	require.NoError(t, err)
 	w.dir = dir
 	r := rand.New(rand.NewPCG(seed, 8))

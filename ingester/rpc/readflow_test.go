@@ -139,7 +139,7 @@ func TestASlowReaderHoldsNoMemoryAndIsEnded(t *testing.T) {
 		n++
 	}
 	require.Less(t, n, all)
-	require.ErrorContains(t, s.Series.Err(), "the client asks for nothing more")
+	require.ErrorContains(t, s.Series.Err(), "client stopped reading the response")
 	require.Equal(t, errkind.Unavailable, errkind.Of(s.Series.Err()))
 }
 

@@ -61,7 +61,9 @@ func newRunIterator(reuse chunkenc.Iterator, mint, maxt int64) *runIterator {
 	if !ok {
 		it = &runIterator{}
 	}
-	it.runs, it.mint, it.maxt, it.next, it.at, it.typ, it.err = it.runs[:0], mint, maxt, 0, nil, chunkenc.ValNone, nil
+	it.mint, it.maxt = mint, maxt
+	it.runs, it.next = it.runs[:0], 0
+	it.at, it.typ, it.err = nil, chunkenc.ValNone, nil
 	return it
 }
 

@@ -95,7 +95,7 @@ func TestEqualChunksAreKeptAndDecodedOnce(t *testing.T) {
 	require.Positive(t, held)
 	require.Equal(t, cost(one), cost(three))
 	require.Equal(t, []int{2, 2 * held}, cost(ChunkSeries(one, three)))
-	require.Equal(t, []int{1, 0}, cost(chunkSeries(t, a, 2)), "chunks of others are not in memory")
+	require.Equal(t, []int{1, 0}, cost(chunkSeries(t, a, 2)), "a series without a Cost method holds no chunk data")
 	for _, r := range three.runs {
 		require.NotNil(t, r.Chunk)
 	}
@@ -142,7 +142,7 @@ func TestHintOfAChunksFirstHistogram(t *testing.T) {
 		require.Equal(t, want, fh.CounterResetHint)
 	}
 	own := metas[0].Chunk.(sharedChunk).samples[0]
-	require.Equal(t, not, own.h.CounterResetHint, "the source's own histogram is not changed")
+	require.Equal(t, not, own.h.CounterResetHint, "the source's histogram must not be modified")
 	require.Equal(t, not, own.fh.CounterResetHint)
 }
 

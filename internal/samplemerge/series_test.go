@@ -130,7 +130,7 @@ func drain(t *testing.T, it chunkenc.Iterator) []sample {
 		out = append(out, at(it, typ))
 	}
 	require.NoError(t, it.Err())
-	require.Equal(t, chunkenc.ValNone, it.Next(), "done stays done")
+	require.Equal(t, chunkenc.ValNone, it.Next(), "an exhausted iterator must stay exhausted")
 	return out
 }
 
@@ -393,7 +393,7 @@ func TestSeekKeepsCounterResetHint(t *testing.T) {
 	require.Equal(t, histogram.NotCounterReset, at(it, chunkenc.ValHistogram).hint())
 	require.Equal(t, chunkenc.ValHistogram, it.Seek(3))
 	require.Equal(t, histogram.NotCounterReset, at(it, chunkenc.ValHistogram).hint())
-	require.Equal(t, histogram.NotCounterReset, a[0].h.CounterResetHint, "the source's own histogram is not changed")
+	require.Equal(t, histogram.NotCounterReset, a[0].h.CounterResetHint, "the source's histogram must not be modified")
 	require.Equal(t, chunkenc.ValHistogram, it.Seek(3))
 	require.Equal(t, chunkenc.ValHistogram, it.Next())
 	require.Equal(t, histogram.NotCounterReset, at(it, chunkenc.ValHistogram).hint())
@@ -431,7 +431,7 @@ func TestErrorOfOneSourceEndsTheMerge(t *testing.T) {
 		require.Equal(t, chunkenc.ValFloat, it.Next())
 		require.Equal(t, chunkenc.ValFloat, it.Next())
 		if seek {
-			require.Equal(t, chunkenc.ValNone, it.Seek(5), "never the rest of the others alone")
+			require.Equal(t, chunkenc.ValNone, it.Seek(5), "the merge must not continue with the remaining source")
 		} else {
 			require.Equal(t, chunkenc.ValNone, it.Next())
 		}

@@ -15,13 +15,13 @@ func TestWhichStartTimestampWins(t *testing.T) {
 		starts []int64
 		want   int64
 	}{
-		"none knows":                      {[]int64{0, 0, 0}, 0},
-		"one knows":                       {[]int64{0, 5, 0}, 5},
-		"most":                            {[]int64{9, 5, 5}, 5},
-		"as many: the latest":             {[]int64{9, 5, 0}, 9},
-		"before the epoch, known":         {[]int64{0, -5, 0}, -5},
-		"before the epoch, most":          {[]int64{-5, 9, -5}, -5},
-		"before the epoch, the latest is": {[]int64{-5, -9}, -5},
+		"all unknown":                            {[]int64{0, 0, 0}, 0},
+		"one known":                              {[]int64{0, 5, 0}, 5},
+		"majority":                               {[]int64{9, 5, 5}, 5},
+		"tie picks the latest":                   {[]int64{9, 5, 0}, 9},
+		"before the epoch, known":                {[]int64{0, -5, 0}, -5},
+		"before the epoch, majority":             {[]int64{-5, 9, -5}, -5},
+		"before the epoch, tie picks the latest": {[]int64{-5, -9}, -5},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, s := range []sample{
@@ -69,5 +69,5 @@ func TestChunksWithoutStartTimestampsStayAsTheyAre(t *testing.T) {
 	require.Equal(t, []chunkenc.Encoding{chunkenc.EncXOR}, encodings(without, []sample{{t: 3, f: 1}}))
 	require.Equal(t, []chunkenc.Encoding{chunkenc.EncXOR2}, encodings(with, without))
 	require.Equal(t, []chunkenc.Encoding{chunkenc.EncXOR2}, encodings(with, []sample{{t: 1, f: 1}, {t: 3, f: 1}}),
-		"the copy that knows more")
+		"the replica with start timestamps must win")
 }
