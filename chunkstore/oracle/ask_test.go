@@ -11,39 +11,39 @@ import (
 )
 
 // testQuery is a randomly generated query.
-type ask struct {
+type testQuery struct {
 	seed       uint64
 	mint, maxt int64
 	matchers   []*labels.Matcher
 	hints      *storage.SelectHints
 	sorted     bool
 	// readMode is the order in which the series are read. See testQuery.read.
-	reading int
+	readMode int
 }
 
 // The modes for reading the series of a result.
 const (
-	asTheyCome = iota // Samples of each series before the next series.
-	expanded          // All series, then their samples in order, like the PromQL engine.
-	shuffled          // All series, then their samples in random series order.
-	seeking           // All series, then their samples with a mix of Next and Seek.
-	numReadings
+	streaming = iota // Samples of each series before the next series.
+	expanded         // All series, then their samples in order, like the PromQL engine.
+	shuffled         // All series, then their samples in random series order.
+	seeking          // All series, then their samples with a mix of Next and Seek.
+	numReadModes
 )
 
-func (a ask) String() string {
+func (a testQuery) String() string {
 	h := "none"
 	if a.hints != nil {
 		h = fmt.Sprintf("%+v", *a.hints)
 	}
-	return fmt.Sprintf("%v in [%d, %d], sorted %t, read %d, hints %s", a.matchers, a.mint, a.maxt, a.sorted, a.reading, h)
+	return fmt.Sprintf("%v in [%d, %d], sorted %t, read %d, hints %s", a.matchers, a.mint, a.maxt, a.sorted, a.readMode, h)
 }
 
 // cloneMatchers returns a copy of the matchers for one call, because Prometheus sorts them in
 // place.
-func (a ask) copied() []*labels.Matcher { return slices.Clone(a.matchers) }
+func (a testQuery) cloneMatchers() []*labels.Matcher { return slices.Clone(a.matchers) }
 
 // selectHints returns a copy of the hints for one call.
-func (a ask) selectHints() *storage.SelectHints {
+func (a testQuery) selectHints() *storage.SelectHints {
 	if a.hints == nil {
 		return nil
 	}
@@ -51,8 +51,8 @@ func (a ask) selectHints() *storage.SelectHints {
 	return &h
 }
 
-func (w *world) randomAsk(r *rand.Rand) ask {
-	a := ask{seed: r.Uint64(), sorted: r.IntN(3) > 0, reading: r.IntN(numReadings)}
+func (w *fixture) randomQuery(r *rand.Rand) testQuery {
+	a := testQuery{seed: r.Uint64(), sorted: r.IntN(3) > 0, readMode: r.IntN(numReadModes)}
 	length := w.MaxTime - w.MinTime
 	a.mint = w.MinTime - 500 + r.Int64N(length+1000)
 	switch r.IntN(4) {
@@ -81,7 +81,7 @@ func (w *world) randomAsk(r *rand.Rand) ask {
 
 // randomMatcher returns a matcher of any type. Its name and value may or may not occur in the
 // blocks.
-func (w *world) randomMatcher(r *rand.Rand) *labels.Matcher {
+func (w *fixture) randomMatcher(r *rand.Rand) *labels.Matcher {
 	if r.IntN(4) == 0 {
 		return labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 	}

@@ -19,16 +19,16 @@ import (
 
 // With deletions that apply to some of the blocks, the samples and chunks must match those of
 // Prometheus blocks on which the same deletions were made.
-func TestDeletionsAreThoseOfPrometheus(t *testing.T) {
+func TestDeletionsMatchPrometheus(t *testing.T) {
 	eachSeed(t, 8, func(t *testing.T, seed uint64) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		defer w.close(t)
 		r := rand.New(rand.NewPCG(seed, 44))
 		hidden := w.deleteSome(t, r)
-		st, closeStore := newStore(t, w.bkt, setup{small: r.IntN(4) == 0})
+		st, closeStore := newStore(t, w.bkt, storeOptions{small: r.IntN(4) == 0})
 		defer closeStore()
 		for range 3 {
-			a := w.randomAsk(r)
+			a := w.randomQuery(r)
 			a.hints = &storage.SelectHints{Start: a.mint, End: a.maxt}
 
 			w.compareVisible(t, st, hidden, a, seed)
@@ -39,33 +39,33 @@ func TestDeletionsAreThoseOfPrometheus(t *testing.T) {
 
 // compareVisible compares the samples that remain after deletions. It reads the reference without a
 // time range, because Prometheus panics when it trims a chunk after two deletions.
-func (w *world) compareVisible(t *testing.T, st store, hidden *tombstone.Set, a ask, seed uint64) {
+func (w *fixture) compareVisible(t *testing.T, st store, hidden *tombstone.Set, a testQuery, seed uint64) {
 	t.Helper()
 	reference := w.reference(t, math.MinInt64, math.MaxInt64)
-	defer closed(t, reference)
+	defer requireClose(t, reference)
 	q, err := st.Querier(tenantID, w.blocks, hidden, a.mint, a.maxt)
 	require.NoError(t, err)
-	defer closed(t, q)
-	want := visible(t, a, reference.Select(t.Context(), true, nil, a.copied()...))
-	got := visible(t, a, q.Select(t.Context(), true, a.selectHints(), a.copied()...))
+	defer requireClose(t, q)
+	want := visible(t, a, reference.Select(t.Context(), true, nil, a.cloneMatchers()...))
+	got := visible(t, a, q.Select(t.Context(), true, a.selectHints(), a.cloneMatchers()...))
 	require.Equal(t, want, got, "seed %d: %s", seed, a)
 }
 
-func (w *world) compareVisibleChunks(t *testing.T, st store, hidden *tombstone.Set, a ask, seed uint64) {
+func (w *fixture) compareVisibleChunks(t *testing.T, st store, hidden *tombstone.Set, a testQuery, seed uint64) {
 	t.Helper()
 	chunked := w.chunkReference(t, math.MinInt64, math.MaxInt64)
-	defer closed(t, chunked)
+	defer requireClose(t, chunked)
 	cq, err := st.ChunkQuerier(tenantID, w.blocks, hidden, a.mint, a.maxt)
 	require.NoError(t, err)
-	defer closed(t, cq)
-	want := visibleChunks(t, a, chunked.Select(t.Context(), true, nil, a.copied()...))
-	got := visibleChunks(t, a, cq.Select(t.Context(), true, a.selectHints(), a.copied()...))
+	defer requireClose(t, cq)
+	want := visibleChunks(t, a, chunked.Select(t.Context(), true, nil, a.cloneMatchers()...))
+	got := visibleChunks(t, a, cq.Select(t.Context(), true, a.selectHints(), a.cloneMatchers()...))
 	require.Equal(t, want, got, "seed %d: chunks: %s", seed, a)
 }
 
 // deleteSome creates random deletions and applies each one to the reference copies of the blocks
 // that it affects.
-func (w *world) deleteSome(t testing.TB, r *rand.Rand) *tombstone.Set {
+func (w *fixture) deleteSome(t testing.TB, r *rand.Rand) *tombstone.Set {
 	t.Helper()
 	var ds []manifest.Deletion
 	for id := range uint64(1 + r.IntN(4)) {
@@ -118,7 +118,7 @@ func selectorOf(matchers []*labels.Matcher) string {
 
 // visible returns the samples in the query range for each series that has any. It ignores counter
 // reset hints, because Prometheus keeps hints that refer to a deleted sample.
-func visible(t testing.TB, a ask, set storage.SeriesSet) map[string]string {
+func visible(t testing.TB, a testQuery, set storage.SeriesSet) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	for set.Next() {
@@ -140,7 +140,7 @@ func visible(t testing.TB, a ask, set storage.SeriesSet) map[string]string {
 
 // visibleChunks is like visible for a chunk series set. It also verifies the time range of each
 // chunk.
-func visibleChunks(t testing.TB, a ask, set storage.ChunkSeriesSet) map[string]string {
+func visibleChunks(t testing.TB, a testQuery, set storage.ChunkSeriesSet) map[string]string {
 	t.Helper()
 	out := map[string]string{}
 	for set.Next() {

@@ -16,13 +16,13 @@ import (
 )
 
 // read returns a text dump of each series in set, and the first error.
-func (a ask) read(set storage.SeriesSet) (parts [][]byte, err error) {
+func (a testQuery) read(set storage.SeriesSet) (parts [][]byte, err error) {
 	var all []storage.Series
 	var it chunkenc.Iterator
 	for set.Next() {
 		s := set.At()
 		parts = append(parts, fmt.Appendln(nil, s.Labels()))
-		if a.reading != asTheyCome {
+		if a.readMode != streaming {
 			all = append(all, s)
 			continue
 		}
@@ -39,7 +39,7 @@ func (a ask) read(set storage.SeriesSet) (parts [][]byte, err error) {
 		order[i] = i
 	}
 	r := rand.New(rand.NewPCG(a.seed, 2))
-	if a.reading == shuffled {
+	if a.readMode == shuffled {
 		r.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
 	}
 	for _, i := range order {
@@ -53,13 +53,13 @@ func (a ask) read(set storage.SeriesSet) (parts [][]byte, err error) {
 
 // samples appends a dump of the iterator's samples to b. In seeking mode, it visits them with a
 // random mix of Next and Seek.
-func (a ask) samples(b []byte, it chunkenc.Iterator, mint, maxt int64) ([]byte, error) {
+func (a testQuery) samples(b []byte, it chunkenc.Iterator, mint, maxt int64) ([]byte, error) {
 	r := rand.New(rand.NewPCG(a.seed, 3))
-	var before *histogram.FloatHistogram // The directly preceding histogram, if any.
+	var prev *histogram.FloatHistogram // The directly preceding histogram, if any.
 	for {
 		var typ chunkenc.ValueType
-		if a.reading == seeking && r.IntN(3) == 0 {
-			typ, before = it.Seek(mint-10+r.Int64N(maxt-mint+20)), nil
+		if a.readMode == seeking && r.IntN(3) == 0 {
+			typ, prev = it.Seek(mint-10+r.Int64N(maxt-mint+20)), nil
 		} else {
 			typ = it.Next()
 		}
@@ -67,13 +67,13 @@ func (a ask) samples(b []byte, it chunkenc.Iterator, mint, maxt int64) ([]byte, 
 		case chunkenc.ValNone:
 			return b, it.Err()
 		case chunkenc.ValFloat:
-			before = nil
+			prev = nil
 		default:
 			_, h := it.AtFloatHistogram(nil)
-			if err := checkHint(before, h.Copy()); err != nil {
+			if err := checkHint(prev, h.Copy()); err != nil {
 				return b, fmt.Errorf("sample at %d: %w", it.AtT(), err)
 			}
-			before = h
+			prev = h
 		}
 		b = appendSample(b, it, typ, true)
 	}
@@ -81,12 +81,12 @@ func (a ask) samples(b []byte, it chunkenc.Iterator, mint, maxt int64) ([]byte, 
 
 // checkHint returns an error if h has the hint NotCounterReset although a counter reset occurred
 // since prev.
-func checkHint(before, h *histogram.FloatHistogram) error {
-	if before == nil || h.CounterResetHint != histogram.NotCounterReset || value.IsStaleNaN(h.Sum) {
+func checkHint(prev, h *histogram.FloatHistogram) error {
+	if prev == nil || h.CounterResetHint != histogram.NotCounterReset || value.IsStaleNaN(h.Sum) {
 		return nil
 	}
-	if h.CounterResetHint = histogram.UnknownCounterReset; h.DetectReset(before) {
-		return fmt.Errorf("hint is NotCounterReset, but there is a reset from %s to %s", before, h)
+	if h.CounterResetHint = histogram.UnknownCounterReset; h.DetectReset(prev) {
+		return fmt.Errorf("hint is NotCounterReset, but there is a reset from %s to %s", prev, h)
 	}
 	return nil
 }
@@ -154,7 +154,7 @@ func appendFloats(b []byte, floats ...float64) []byte {
 
 // readChunks is like read for a chunk series set. If exact is true, it dumps the chunk bytes.
 // Otherwise it dumps the samples in the query range.
-func (a ask) readChunks(set storage.ChunkSeriesSet, exact bool) (parts [][]byte, err error) {
+func (a testQuery) readChunks(set storage.ChunkSeriesSet, exact bool) (parts [][]byte, err error) {
 	var it chunks.Iterator
 	for set.Next() {
 		s := set.At()
@@ -175,7 +175,7 @@ func (a ask) readChunks(set storage.ChunkSeriesSet, exact bool) (parts [][]byte,
 	return parts, set.Err()
 }
 
-func (a ask) appendWithin(b []byte, it chunkenc.Iterator) []byte {
+func (a testQuery) appendWithin(b []byte, it chunkenc.Iterator) []byte {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		if t := it.AtT(); t >= a.mint && t <= a.maxt {
 			b = appendSample(b, it, typ, false)

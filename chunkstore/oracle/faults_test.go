@@ -23,41 +23,41 @@ var readFaults = []faultbucket.Fault{
 }
 
 // queryAll returns a query for all samples of the fixture.
-func (w *world) everything(reading int) ask {
-	return ask{
-		mint: w.MinTime, maxt: w.MaxTime, sorted: true, reading: reading,
+func (w *fixture) queryAll(readMode int) testQuery {
+	return testQuery{
+		mint: w.MinTime, maxt: w.MaxTime, sorted: true, readMode: readMode,
 		matchers: []*labels.Matcher{labels.MustNewMatcher(labels.MatchRegexp, "z", ".+")},
 	}
 }
 
 // queryStore runs a query against the store under test.
-func (w *world) answer(ctx context.Context, t testing.TB, st store, a ask) ([][]byte, error) {
+func (w *fixture) queryStore(ctx context.Context, t testing.TB, st store, a testQuery) ([][]byte, error) {
 	t.Helper()
 	q, err := st.Querier(tenantID, w.blocks, nil, a.mint, a.maxt)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, q.Close()) }()
-	return a.read(q.Select(ctx, a.sorted, a.selectHints(), a.copied()...))
+	return a.read(q.Select(ctx, a.sorted, a.selectHints(), a.cloneMatchers()...))
 }
 
 // queryReference runs a query against Prometheus' block reader.
-func (w *world) want(t testing.TB, a ask) [][]byte {
+func (w *fixture) queryReference(t testing.TB, a testQuery) [][]byte {
 	t.Helper()
 	reference := w.reference(t, a.mint, a.maxt)
 	defer func() { require.NoError(t, reference.Close()) }()
-	want, err := a.read(reference.Select(t.Context(), a.sorted, a.selectHints(), a.copied()...))
+	want, err := a.read(reference.Select(t.Context(), a.sorted, a.selectHints(), a.cloneMatchers()...))
 	require.NoError(t, err)
 	return want
 }
 
 // multiBlockFixture returns the first fixture from seed onwards that has several blocks and a
 // moderate number of series.
-func multiBlockWorld(t testing.TB, seed uint64) *world {
+func multiBlockFixture(t testing.TB, seed uint64) *fixture {
 	t.Helper()
 	for ; ; seed++ {
 		random, err := blockgen.NewRandom(rand.New(rand.NewPCG(seed, 1)))
 		require.NoError(t, err)
 		if n := len(random.Labels); len(random.Blocks) > 1 && n > 10 && n < 300 {
-			return newWorld(t, seed)
+			return newFixture(t, seed)
 		}
 	}
 }
@@ -65,14 +65,14 @@ func multiBlockWorld(t testing.TB, seed uint64) *world {
 // TestTransientFault injects a fault into each bucket operation of a query in turn. The query must
 // return the correct result or an error. The next query runs against a healthy bucket and must be
 // correct, even with the caches left by the failed one.
-func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
+func TestTransientFault(t *testing.T) {
 	for _, fault := range readFaults {
 		t.Run(fault.String(), func(t *testing.T) {
 			t.Parallel()
-			w := multiBlockWorld(t, uint64(fault))
+			w := multiBlockFixture(t, uint64(fault))
 			defer w.close(t)
-			a := w.everything(expanded)
-			want, failures := w.want(t, a), 0
+			a := w.queryAll(expanded)
+			want, failures := w.queryReference(t, a), 0
 			for n := 0; ; n++ {
 				ctx, cancel := context.WithCancel(t.Context())
 				faulty := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
@@ -88,8 +88,8 @@ func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 				if n%2 == 0 {
 					disk = t.TempDir()
 				}
-				st, closeStore := newStore(t, faulty, setup{disk: disk})
-				got, err := w.answer(ctx, t, st, a)
+				st, closeStore := newStore(t, faulty, storeOptions{disk: disk})
+				got, err := w.queryStore(ctx, t, st, a)
 				if err == nil {
 					requireEqual(t, want, got, "%s at operation %d", fault, n)
 				} else {
@@ -100,14 +100,14 @@ func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 						requireNamed(t, w, err)
 					}
 				}
-				struck := len(faulty.Ops()) > n
+				injected := len(faulty.Ops()) > n
 				faulty.SetPlan(nil)
-				got, err = w.answer(t.Context(), t, st, a)
+				got, err = w.queryStore(t.Context(), t, st, a)
 				require.NoError(t, err, "%s at operation %d: the next query", fault, n)
 				requireEqual(t, want, got, "%s at operation %d: the next query", fault, n)
 				closeStore()
 				cancel()
-				if !struck {
+				if !injected {
 					require.Greater(t, n, 2*len(w.blocks), "each block needs at least a directory read and a chunk read")
 					break
 				}
@@ -124,7 +124,7 @@ func TestAFaultOnceGivesTheAnswerOrAnError(t *testing.T) {
 }
 
 // requireNamed asserts that err names the tenant and one of the blocks.
-func requireNamed(t testing.TB, w *world, err error) {
+func requireNamed(t testing.TB, w *fixture, err error) {
 	t.Helper()
 	require.ErrorContains(t, err, tenantID)
 	for _, b := range w.blocks {
@@ -136,15 +136,15 @@ func requireNamed(t testing.TB, w *world, err error) {
 }
 
 // TestPersistentFault injects a fault into every read of one object.
-func TestAFaultThatStays(t *testing.T) {
+func TestPersistentFault(t *testing.T) {
 	kinds := map[faultbucket.Fault]errkind.Kind{
 		faultbucket.Before: errkind.Unavailable, faultbucket.Truncate: errkind.Unavailable,
 		faultbucket.BreakOff: errkind.Unavailable, faultbucket.Flip: errkind.Corrupt, faultbucket.Missing: errkind.Unavailable,
 	}
-	w := multiBlockWorld(t, 77)
+	w := multiBlockFixture(t, 77)
 	defer w.close(t)
-	a := w.everything(asTheyCome)
-	want := w.want(t, a)
+	a := w.queryAll(streaming)
+	want := w.queryReference(t, a)
 	block := w.blocks[len(w.blocks)/2].ULID.String()
 	for fault, kind := range kinds {
 		for _, object := range []string{"duramen.idx", "chunks/000001"} {
@@ -154,8 +154,8 @@ func TestAFaultThatStays(t *testing.T) {
 				}
 				return faultbucket.None
 			})
-			st, closeStore := newStore(t, faulty, setup{})
-			got, err := w.answer(t.Context(), t, st, a)
+			st, closeStore := newStore(t, faulty, storeOptions{})
+			got, err := w.queryStore(t.Context(), t, st, a)
 			if err == nil {
 				// An unreadable series index is rebuilt and read from the local disk.
 				require.Equal(t, "duramen.idx", object, "%s", fault)
@@ -168,7 +168,7 @@ func TestAFaultThatStays(t *testing.T) {
 				}
 			}
 			faulty.SetPlan(nil)
-			got, err = w.answer(t.Context(), t, st, a)
+			got, err = w.queryStore(t.Context(), t, st, a)
 			require.NoError(t, err, "%s of %s: after the bucket recovered", fault, object)
 			requireEqual(t, want, got, "%s of %s: after the bucket recovered", fault, object)
 			closeStore()
@@ -180,38 +180,38 @@ func TestAFaultThatStays(t *testing.T) {
 // ways.
 func TestSeededFaults(t *testing.T) {
 	seed := testseed.New(t)
-	failed, right := 0, 0
+	failed, succeeded := 0, 0
 	for i := range uint64(12) {
-		w := newWorld(t, seed%1000+i)
+		w := newFixture(t, seed%1000+i)
 		faulty := faultbucket.New(w.bkt, faultbucket.Seeded(seed+i, 0.1,
 			faultbucket.Before, faultbucket.Truncate, faultbucket.BreakOff, faultbucket.Flip, faultbucket.Missing))
-		st, closeStore := newStore(t, faulty, setup{noMemory: i%2 == 0})
+		st, closeStore := newStore(t, faulty, storeOptions{noMemory: i%2 == 0})
 		r := rand.New(rand.NewPCG(seed, i))
 		for range 10 {
-			a := w.randomAsk(r)
+			a := w.randomQuery(r)
 			a.sorted = true
-			got, err := w.answer(t.Context(), t, st, a)
+			got, err := w.queryStore(t.Context(), t, st, a)
 			if err != nil {
 				failed++
 				requireNamed(t, w, err)
 				continue
 			}
-			right++
-			requireEqual(t, w.want(t, a), got, "fixture %d: %s", seed%1000+i, a)
+			succeeded++
+			requireEqual(t, w.queryReference(t, a), got, "fixture %d: %s", seed%1000+i, a)
 		}
 		closeStore()
 		w.close(t)
 	}
-	t.Logf("%d queries failed, %d succeeded", failed, right)
-	require.Positive(t, right)
+	t.Logf("%d queries failed, %d succeeded", failed, succeeded)
+	require.Positive(t, succeeded)
 }
 
 // TestBlockDeletedDuringQuery deletes a block's objects when the nth bucket operation of a query
 // starts. A resulting error must wrap ErrGone and name the block.
-func TestABlockDeletedBetweenPlanAndRead(t *testing.T) {
+func TestBlockDeletedDuringQuery(t *testing.T) {
 	gone := 0
 	for n := range 40 {
-		w := multiBlockWorld(t, uint64(n%3))
+		w := multiBlockFixture(t, uint64(n%3))
 		victim := w.blocks[n%len(w.blocks)].ULID.String()
 		deleted := false
 		faulty := faultbucket.New(w.bkt, func(op faultbucket.Op) faultbucket.Fault {
@@ -221,10 +221,10 @@ func TestABlockDeletedBetweenPlanAndRead(t *testing.T) {
 			}
 			return faultbucket.None
 		})
-		a := w.everything(asTheyCome)
-		want := w.want(t, a)
-		st, closeStore := newStore(t, faulty, setup{noMemory: true})
-		got, err := w.answer(t.Context(), t, st, a)
+		a := w.queryAll(streaming)
+		want := w.queryReference(t, a)
+		st, closeStore := newStore(t, faulty, storeOptions{noMemory: true})
+		got, err := w.queryStore(t.Context(), t, st, a)
 		if err == nil {
 			requireEqual(t, want, got, "deleted at operation %d", n)
 		} else {
@@ -255,9 +255,9 @@ func deleteBlock(t testing.TB, bkt bucket.Bucket, id string) {
 
 // TestDelayedListings uses blocks without a series index in a bucket whose listings lag behind. A
 // series index built from an incomplete list of chunk files must not cause a partial result.
-func TestLateListings(t *testing.T) {
+func TestDelayedListings(t *testing.T) {
 	for seed := range testseed.Each(t, 6) {
-		w := multiBlockWorld(t, seed)
+		w := multiBlockFixture(t, seed)
 		inner := bucket.NewInMemory()
 		faulty := faultbucket.New(inner, nil)
 		for i, b := range w.Blocks {
@@ -275,11 +275,11 @@ func TestLateListings(t *testing.T) {
 				require.NoError(t, faulty.Put(t.Context(), key, strings.NewReader(string(f.Data)), int64(len(f.Data))))
 			}
 		}
-		st, closeStore := newStore(t, faulty, setup{})
-		a := w.everything(asTheyCome)
-		want := w.want(t, a)
+		st, closeStore := newStore(t, faulty, storeOptions{})
+		a := w.queryAll(streaming)
+		want := w.queryReference(t, a)
 		for range 3 {
-			got, err := w.answer(t.Context(), t, st, a)
+			got, err := w.queryStore(t.Context(), t, st, a)
 			if err != nil {
 				requireNamed(t, w, err)
 				continue

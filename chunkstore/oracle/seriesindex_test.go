@@ -20,52 +20,52 @@ import (
 
 // Results must match the reference however the series indexes are corrupted. The blocks are intact,
 // so the indexes can be rebuilt and no query may fail.
-func TestDamagedSeriesIndexes(t *testing.T) {
+func TestCorruptSeriesIndexes(t *testing.T) {
 	eachSeed(t, 12, func(t *testing.T, seed uint64) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		defer w.close(t)
 		r := rand.New(rand.NewPCG(seed, 5))
 		for _, b := range w.blocks {
 			if r.IntN(3) > 0 {
-				damageObject(t, r, w.bkt, block.Key(tenantID, b.ULID, "duramen.idx"))
+				corruptObject(t, r, w.bkt, block.Key(tenantID, b.ULID, "duramen.idx"))
 			}
 		}
-		st, closeStore := newStore(t, w.bkt, setup{})
+		st, closeStore := newStore(t, w.bkt, storeOptions{})
 		defer closeStore()
 		for range 3 {
-			a := w.randomAsk(r)
+			a := w.randomQuery(r)
 			a.sorted = true
-			got, err := w.answer(t.Context(), t, st, a)
+			got, err := w.queryStore(t.Context(), t, st, a)
 			require.NoError(t, err, "seed %d: %s", seed, a)
-			requireEqual(t, w.want(t, a), got, "seed %d: %s", seed, a)
+			requireEqual(t, w.queryReference(t, a), got, "seed %d: %s", seed, a)
 		}
 	})
 }
 
 // A query must return the correct result if it reads no corrupt chunk, and an error otherwise.
-func TestDamagedChunks(t *testing.T) {
+func TestCorruptChunks(t *testing.T) {
 	failed := 0
 	for seed := range testseed.Each(t, 20) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		r := rand.New(rand.NewPCG(seed, 6))
 		b := w.blocks[r.IntN(len(w.blocks))]
 		if b.Chunks == 0 {
 			w.close(t)
 			continue
 		}
-		damageObject(t, r, w.bkt, block.Key(tenantID, b.ULID, block.SegmentName(1)))
-		st, closeStore := newStore(t, w.bkt, setup{})
+		corruptObject(t, r, w.bkt, block.Key(tenantID, b.ULID, block.SegmentName(1)))
+		st, closeStore := newStore(t, w.bkt, storeOptions{})
 		for range 4 {
-			a := w.randomAsk(r)
+			a := w.randomQuery(r)
 			a.sorted = true
-			got, err := w.answer(t.Context(), t, st, a)
+			got, err := w.queryStore(t.Context(), t, st, a)
 			if err != nil {
 				failed++
 				requireNamed(t, w, err)
 				require.Contains(t, []errkind.Kind{errkind.Corrupt, errkind.Unavailable}, errkind.Of(err), "seed %d: %v", seed, err)
 				continue
 			}
-			requireEqual(t, w.want(t, a), got, "seed %d: %s", seed, a)
+			requireEqual(t, w.queryReference(t, a), got, "seed %d: %s", seed, a)
 		}
 		closeStore()
 		w.close(t)
@@ -84,7 +84,7 @@ func readObject(t testing.TB, bkt bucket.Bucket, key string) []byte {
 }
 
 // corruptObject randomly flips, truncates, duplicates, replaces or removes bytes of an object.
-func damageObject(t testing.TB, r *rand.Rand, bkt bucket.Bucket, key string) {
+func corruptObject(t testing.TB, r *rand.Rand, bkt bucket.Bucket, key string) {
 	t.Helper()
 	data := readObject(t, bkt, key)
 	at := r.IntN(len(data))
@@ -111,7 +111,7 @@ func damageObject(t testing.TB, r *rand.Rand, bkt bucket.Bucket, key string) {
 // that of another block, so results may be wrong. The process must survive with bounded memory.
 func TestCraftedSeriesIndexes(t *testing.T) {
 	eachSeed(t, 12, func(t *testing.T, seed uint64) {
-		w := newWorld(t, seed)
+		w := newFixture(t, seed)
 		defer w.close(t)
 		r := rand.New(rand.NewPCG(seed, 7))
 		for i, b := range w.blocks {
@@ -120,15 +120,15 @@ func TestCraftedSeriesIndexes(t *testing.T) {
 			require.NoError(t, w.bkt.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
 			w.blocks[i].SeriesIndexBytes, w.blocks[i].DirectoryBytes = int64(len(data)), directory
 		}
-		st, closeStore := newStore(t, w.bkt, setup{small: r.IntN(2) == 0})
+		st, closeStore := newStore(t, w.bkt, storeOptions{small: r.IntN(2) == 0})
 		defer closeStore()
 		for range 3 {
-			a := w.randomAsk(r)
+			a := w.randomQuery(r)
 			q, err := st.Querier(tenantID, w.blocks, nil, a.mint, a.maxt)
 			require.NoError(t, err)
-			_, _ = a.read(q.Select(t.Context(), a.sorted, a.selectHints(), a.copied()...))
-			_, _, _ = q.LabelValues(t.Context(), "pod", nil, a.copied()...)
-			_, _, _ = q.LabelNames(t.Context(), nil, a.copied()...)
+			_, _ = a.read(q.Select(t.Context(), a.sorted, a.selectHints(), a.cloneMatchers()...))
+			_, _, _ = q.LabelValues(t.Context(), "pod", nil, a.cloneMatchers()...)
+			_, _, _ = q.LabelNames(t.Context(), nil, a.cloneMatchers()...)
 			require.NoError(t, q.Close())
 		}
 	})
@@ -140,9 +140,9 @@ func craft(t testing.TB, r *rand.Rand, object []byte) (out []byte, directory int
 	t.Helper()
 	castagnoli := crc32.MakeTable(crc32.Castagnoli)
 	footer := object[len(object)-28:]
-	word := func(i int) int { return int(binary.LittleEndian.Uint32(footer[4*i:])) }
-	begin := len(object) - word(3)
-	packed, sections := object[begin:begin+word(0)], object[begin+word(0):len(object)-28]
+	field := func(i int) int { return int(binary.LittleEndian.Uint32(footer[4*i:])) }
+	begin := len(object) - field(3)
+	packed, sections := object[begin:begin+field(0)], object[begin+field(0):len(object)-28]
 	z, err := zstd.NewReader(nil)
 	require.NoError(t, err)
 	defer z.Close()

@@ -28,7 +28,7 @@ func (s store) Querier(tenant string, blocks []manifest.Block, hidden *tombstone
 
 // storeOptions configures a test store. The zero value has small in-memory caches and no disk
 // cache.
-type setup struct {
+type storeOptions struct {
 	// noMemory disables the in-memory caches. small reduces the memory available to queries.
 	noMemory, small bool
 	// disk is the directory of the disk cache. If it is empty, there is no disk cache.
@@ -41,7 +41,7 @@ func (noLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
 func (noLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 
 // newStore returns a store that reads from bkt, and a function that closes it.
-func newStore(t testing.TB, bkt bucket.Bucket, s setup) (st store, closeStore func()) {
+func newStore(t testing.TB, bkt bucket.Bucket, s storeOptions) (st store, closeStore func()) {
 	t.Helper()
 	indexes := indexbuild.New(indexbuild.Config{Dir: t.TempDir()}, bkt, nil, time.Now, nopLog, nil)
 	cfg := reader.Config{ParallelBlocks: 4, DirectoryCacheBytes: 1 << 20, PageCacheBytes: 1 << 20}

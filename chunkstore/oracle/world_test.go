@@ -22,7 +22,7 @@ const tenantID = "t1"
 
 // fixture is a set of random blocks, stored in a bucket for the store under test and on the local
 // disk for the reference.
-type world struct {
+type fixture struct {
 	*blockgen.Random
 
 	bkt    *bucket.InMemory
@@ -32,11 +32,11 @@ type world struct {
 }
 
 // newFixture generates the fixture for a seed. The caller must call close.
-func newWorld(t testing.TB, seed uint64) *world {
+func newFixture(t testing.TB, seed uint64) *fixture {
 	t.Helper()
 	random, err := blockgen.NewRandom(rand.New(rand.NewPCG(seed, 1)))
 	require.NoError(t, err, "seed %d", seed)
-	w := &world{Random: random, bkt: bucket.NewInMemory()}
+	w := &fixture{Random: random, bkt: bucket.NewInMemory()}
 	dir, err := os.MkdirTemp(memoryDir, "") //nolint:usetesting // Many small files, so use memory if possible.
 	require.NoError(t, err)
 	w.dir = dir
@@ -59,7 +59,7 @@ func newWorld(t testing.TB, seed uint64) *world {
 
 // addExternal gives block i random external labels. It returns an equivalent block that stores
 // these labels on each series.
-func (w *world) addExternal(t testing.TB, r *rand.Rand, i int) *blockgen.Block {
+func (w *fixture) addExternal(t testing.TB, r *rand.Rand, i int) *blockgen.Block {
 	t.Helper()
 	b := w.Blocks[i]
 	b.Entry.Labels = map[string]string{}
@@ -88,7 +88,7 @@ func (w *world) addExternal(t testing.TB, r *rand.Rand, i int) *blockgen.Block {
 	return whole
 }
 
-func (w *world) close(t testing.TB) {
+func (w *fixture) close(t testing.TB) {
 	t.Helper()
 	for _, b := range w.local {
 		require.NoError(t, b.Close())
@@ -98,7 +98,7 @@ func (w *world) close(t testing.TB) {
 
 // reference returns a querier that reads the blocks from the local disk with Prometheus' block
 // reader.
-func (w *world) reference(t testing.TB, mint, maxt int64) storage.Querier {
+func (w *fixture) reference(t testing.TB, mint, maxt int64) storage.Querier {
 	t.Helper()
 	var qs []storage.Querier
 	for _, b := range w.local {
@@ -112,7 +112,7 @@ func (w *world) reference(t testing.TB, mint, maxt int64) storage.Querier {
 }
 
 // chunkReference is like reference but returns a chunk querier.
-func (w *world) chunkReference(t testing.TB, mint, maxt int64) storage.ChunkQuerier {
+func (w *fixture) chunkReference(t testing.TB, mint, maxt int64) storage.ChunkQuerier {
 	t.Helper()
 	var qs []storage.ChunkQuerier
 	for _, b := range w.local {

@@ -66,19 +66,19 @@ func ChunkSeries(sources ...storage.ChunkSeries) storage.ChunkSeries {
 	case 1:
 		return sources[0]
 	}
-	return copies(sources)
+	return mergedChunkSeries(sources)
 }
 
 // mergedChunkSeries is one series with chunks from several sources.
-type copies []storage.ChunkSeries
+type mergedChunkSeries []storage.ChunkSeries
 
-func (c copies) Labels() labels.Labels { return c[0].Labels() }
-func (c copies) Iterator(reuse chunks.Iterator) chunks.Iterator {
+func (c mergedChunkSeries) Labels() labels.Labels { return c[0].Labels() }
+func (c mergedChunkSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(c, math.MinInt64, math.MaxInt64, reuse)
 }
 
 // Cost returns the sum of the costs of all sources. See the function Cost.
-func (c copies) Cost() (sources, held int) {
+func (c mergedChunkSeries) Cost() (sources, held int) {
 	for _, s := range c {
 		n, bytes := Cost(s)
 		sources, held = sources+n, held+bytes
@@ -99,24 +99,24 @@ func Cost(s storage.ChunkSeries) (sources, held int) {
 // that are already in memory. The result keeps only one copy of identical chunks, so the duplicates
 // can be garbage collected.
 func List(sources ...storage.ChunkSeries) (storage.ChunkSeries, error) {
-	runs, err := new(Lister).Append(nil, copies(sources))
-	return &listed{sources[0].Labels(), runs}, err
+	runs, err := new(Lister).Append(nil, mergedChunkSeries(sources))
+	return &runSeries{sources[0].Labels(), runs}, err
 }
 
 // runSeries is a series that is stored as a list of Runs.
-type listed struct {
+type runSeries struct {
 	labels labels.Labels
 	runs   []Run
 }
 
-func (l *listed) Labels() labels.Labels { return l.labels }
+func (l *runSeries) Labels() labels.Labels { return l.labels }
 
-func (l *listed) Iterator(reuse chunks.Iterator) chunks.Iterator {
+func (l *runSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(l, math.MinInt64, math.MaxInt64, reuse)
 }
 
 // Cost returns one source and the total size of the series' chunks. See the function Cost.
-func (l *listed) Cost() (sources, held int) {
+func (l *runSeries) Cost() (sources, held int) {
 	for i := range l.runs {
 		held += l.runs[i].Held()
 	}
@@ -182,7 +182,7 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 	}
 
 	switch s := s.(type) {
-	case copies:
+	case mergedChunkSeries:
 		for _, source := range s {
 			if err := l.read(source, mint, maxt); err != nil {
 				return err
@@ -191,7 +191,7 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 		return nil
 	case *trimmed:
 		return l.read(s.ChunkSeries, max(mint, s.mint), min(maxt, s.maxt))
-	case *listed:
+	case *runSeries:
 		for _, r := range s.runs {
 			add(r)
 		}
@@ -218,9 +218,9 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 // chunkSource holds the remaining runs of one source. The first taken runs belong to the current
 // group of overlapping runs.
 type chunkSource struct {
-	runs  []Run
-	taken int
-	gave  bool // True if the previous output Run was a run of this source, or identical to one.
+	runs         []Run
+	taken        int
+	providedLast bool // True if the previous output Run was a run of this source, or identical to one.
 }
 
 // merger merges the runs of several sources in time order.
@@ -260,12 +260,12 @@ func (m merger) next() bool {
 
 // run combines the current group of overlapping runs into one Run.
 func (m merger) run() Run {
-	r, same := m.same()
+	r, same := m.identicalRun()
 	r.follows = false
 	for i := range m {
 		s := &m[i]
-		r.follows = r.follows || same && s.gave && s.taken == 1 && s.runs[0].follows
-		s.gave = same && s.taken == 1
+		r.follows = r.follows || same && s.providedLast && s.taken == 1 && s.runs[0].follows
+		s.providedLast = same && s.taken == 1
 	}
 	if same {
 		return r
@@ -285,7 +285,7 @@ func (m merger) run() Run {
 
 // identicalRun returns the current group's run if the group has only one run, or if its sources
 // each hold one identical chunk. Otherwise it returns false.
-func (m merger) same() (r Run, same bool) {
+func (m merger) identicalRun() (r Run, same bool) {
 	found := false
 	for _, s := range m {
 		switch taken := s.runs[:s.taken]; {
@@ -407,7 +407,7 @@ func (e *encoder) Next() bool {
 		e.next++
 		switch {
 		case r.MaxTime < e.mint || r.MinTime > e.maxt:
-		case r.Chunk != nil && e.mint <= r.MinTime && r.MaxTime <= e.maxt && (r.follows || !tellsReset(r.Chunk)):
+		case r.Chunk != nil && e.mint <= r.MinTime && r.MaxTime <= e.maxt && (r.follows || !startsWithReset(r.Chunk)):
 			e.current = r.Meta
 			return true
 		default:
@@ -420,7 +420,7 @@ func (e *encoder) Next() bool {
 }
 
 // startsWithReset reports whether the first sample of c is a histogram with the hint CounterReset.
-func tellsReset(c chunkenc.Chunk) bool {
+func startsWithReset(c chunkenc.Chunk) bool {
 	if c.Encoding() == chunkenc.EncXOR || c.Encoding() == chunkenc.EncXOR2 {
 		return false
 	}

@@ -56,7 +56,7 @@ func decode(t *testing.T, s storage.ChunkSeries) (out []sample, n int) {
 	return out, n
 }
 
-func TestChunksHoldWhatSeriesReturns(t *testing.T) {
+func TestChunkSeriesMatchesModel(t *testing.T) {
 	for seed := range testseed.Each(t, 50) {
 		r := rand.New(rand.NewPCG(seed, 4))
 		sources := randomSources(r)
@@ -75,7 +75,7 @@ func TestChunksHoldWhatSeriesReturns(t *testing.T) {
 	}
 }
 
-func TestEqualChunksPassAndStillVote(t *testing.T) {
+func TestIdenticalChunksAreDeduplicatedButVote(t *testing.T) {
 	a := []sample{{t: 1, f: 1}, {t: 2, f: 1}, {t: 11, f: 1}, {t: 12, f: 1}}
 	_, n := decode(t, ChunkSeries(chunkSeries(t, a, 2), chunkSeries(t, a, 2), chunkSeries(t, a, 2)))
 	require.Equal(t, 2, n)
@@ -91,7 +91,7 @@ func TestEqualChunksPassAndStillVote(t *testing.T) {
 	}
 }
 
-func TestErrorOfOneSourceEndsTheChunks(t *testing.T) {
+func TestChunkSeriesStopsOnSourceError(t *testing.T) {
 	broken := &storage.ChunkSeriesEntry{Lset: lset, ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
 		return failingChunks{storage.NewListChunkSeriesIterator()}
 	}}

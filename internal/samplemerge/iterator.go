@@ -22,7 +22,7 @@ type source struct {
 	// value is the current histogram, loaded for comparison. It is empty for a float sample. It may
 	// alias memory of the source's iterator. The scratch histograms belong to the merge, and the
 	// iterator may decode into them.
-	value     content
+	value     histogramValue
 	scratchH  *histogram.Histogram
 	scratchFH *histogram.FloatHistogram
 }
@@ -245,7 +245,7 @@ func (it *iterator) unanimous() bool {
 		src.won = it.output
 	}
 	if differs {
-		st = startOf(it.group, it.output)
+		st = electStartTimestamp(it.group, it.output)
 	}
 	it.t, it.typ, it.st = first.t, chunkenc.ValFloat, st
 	return true
@@ -294,7 +294,7 @@ func (it *iterator) elect() chunkenc.ValueType {
 	}
 
 	it.output++
-	it.st = startOf(it.group, it.output)
+	it.st = electStartTimestamp(it.group, it.output)
 	it.group[0], it.group[front] = it.group[front], it.group[0]
 	it.t, it.typ = it.group[0].t, it.group[0].typ
 	return it.typ
@@ -313,20 +313,20 @@ func (it *iterator) votes(src *source) int {
 
 // load decodes the source's current histogram into its scratch space.
 func (s *source) load() {
-	s.value = content{}
+	s.value = histogramValue{}
 	switch s.typ {
 	case chunkenc.ValHistogram:
 		if s.scratchH == nil {
 			s.scratchH = &histogram.Histogram{}
 		}
 		_, h := s.it.AtHistogram(s.scratchH)
-		s.value = contentOf(h)
+		s.value = valueOfHistogram(h)
 	case chunkenc.ValFloatHistogram:
 		if s.scratchFH == nil {
 			s.scratchFH = &histogram.FloatHistogram{}
 		}
 		_, h := s.it.AtFloatHistogram(s.scratchFH)
-		s.value = contentOfFloats(h)
+		s.value = valueOfFloatHistogram(h)
 	}
 }
 
@@ -402,12 +402,12 @@ func owned[H histogram.Histogram | histogram.FloatHistogram](h, reuse *H) *H {
 
 // hintFor returns the counter reset hint to report for the current histogram, given the hint in its
 // source.
-func (it *iterator) hintFor(own histogram.CounterResetHint) histogram.CounterResetHint {
+func (it *iterator) hintFor(sourceHint histogram.CounterResetHint) histogram.CounterResetHint {
 	switch {
 	case len(it.group) > 1:
 		return it.hint
-	case it.follows || own == histogram.GaugeType:
-		return own
+	case it.follows || sourceHint == histogram.GaugeType:
+		return sourceHint
 	default:
 		return histogram.UnknownCounterReset
 	}
@@ -433,7 +433,7 @@ func (it *iterator) Err() error { return it.err }
 // winning value, identified by their won field. The most common start timestamp wins, and the
 // latest breaks a tie. A zero start timestamp means unknown and has no vote, because some ingestion
 // paths drop start timestamps.
-func startOf(group []*source, won uint64) (best int64) {
+func electStartTimestamp(group []*source, won uint64) (best int64) {
 	bestVotes := 0
 	for _, src := range group {
 		st := src.it.AtST()

@@ -161,7 +161,7 @@ func (it *runIterator) At() (int64, float64) { return it.at.At() }
 // AtHistogram returns the current integer histogram.
 func (it *runIterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogram.Histogram) {
 	t, h := it.at.AtHistogram(reuse)
-	if it.doubts(t, h.CounterResetHint) {
+	if it.hintUnreliable(t, h.CounterResetHint) {
 		h = owned(h, reuse)
 		h.CounterResetHint = histogram.UnknownCounterReset
 	}
@@ -172,7 +172,7 @@ func (it *runIterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogra
 // histograms.
 func (it *runIterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
 	t, fh := it.at.AtFloatHistogram(reuse)
-	if it.doubts(t, fh.CounterResetHint) {
+	if it.hintUnreliable(t, fh.CounterResetHint) {
 		fh = owned(fh, reuse)
 		fh.CounterResetHint = histogram.UnknownCounterReset
 	}
@@ -182,7 +182,7 @@ func (it *runIterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64,
 // hintUnreliable reports whether the counter reset hint of the histogram at t must be treated as
 // unknown. The hint of a run's first sample refers to the previous sample in its source. After a
 // merge or a deletion, a different sample may precede it.
-func (it *runIterator) doubts(t int64, hint histogram.CounterResetHint) bool {
+func (it *runIterator) hintUnreliable(t int64, hint histogram.CounterResetHint) bool {
 	r := &it.runs[it.next-1]
 	return t == r.MinTime && (hint == histogram.NotCounterReset || hint == histogram.CounterReset && !r.follows)
 }

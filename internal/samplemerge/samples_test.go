@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-func TestSamplesOfChunksAreWhatSeriesReturns(t *testing.T) {
+func TestSamplesMatchesModel(t *testing.T) {
 	var reuse chunkenc.Iterator
 	for seed := range testseed.Each(t, 100) {
 		r := rand.New(rand.NewPCG(seed, 9))
@@ -78,12 +78,12 @@ func TestSamplesOfChunksAreWhatSeriesReturns(t *testing.T) {
 	}
 }
 
-func TestEqualChunksAreKeptAndDecodedOnce(t *testing.T) {
+func TestListDeduplicatesIdenticalChunks(t *testing.T) {
 	a := []sample{{t: 1, f: 1}, {t: 2, f: 1}, {t: 11, f: 1}, {t: 12, f: 1}}
-	list := func(sources ...storage.ChunkSeries) *listed {
+	list := func(sources ...storage.ChunkSeries) *runSeries {
 		l, err := List(sources...)
 		require.NoError(t, err)
-		return l.(*listed)
+		return l.(*runSeries)
 	}
 	one := list(chunkSeries(t, a, 2))
 	three := list(chunkSeries(t, a, 2), chunkSeries(t, a, 2), chunkSeries(t, a, 2))
@@ -120,7 +120,7 @@ func (c sharedChunk) Iterator(chunkenc.Iterator) chunkenc.Iterator {
 
 // The hint of a chunk's first histogram refers to the previous sample in its source, which may not
 // be the previous sample in the output.
-func TestHintOfAChunksFirstHistogram(t *testing.T) {
+func TestFirstHistogramHintInChunk(t *testing.T) {
 	const unknown, not, reset = histogram.UnknownCounterReset, histogram.NotCounterReset, histogram.CounterReset
 	var metas []chunks.Meta
 	for i, first := range []histogram.CounterResetHint{not, reset, histogram.GaugeType} {
@@ -147,7 +147,7 @@ func TestHintOfAChunksFirstHistogram(t *testing.T) {
 }
 
 // A counter reset that one source reports may already be visible in the samples of another source.
-func TestHintBehindAnotherSource(t *testing.T) {
+func TestResetHintIsDroppedAfterOtherSource(t *testing.T) {
 	of := func(at int64) storage.ChunkSeries {
 		h := tsdbutil.GenerateTestHistogramWithHint(int(at), histogram.CounterReset)
 		c := sharedChunk{HistogramChunk: chunkenc.NewHistogramChunk(), samples: []sample{{t: at, h: h, fh: h.ToFloat(nil)}}}
@@ -167,7 +167,7 @@ func TestHintBehindAnotherSource(t *testing.T) {
 	}
 }
 
-func TestErrorOfOneSourceEndsTheSamples(t *testing.T) {
+func TestSamplesStopsOnSourceError(t *testing.T) {
 	broken := &storage.ChunkSeriesEntry{Lset: lset, ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
 		return failingChunks{storage.NewListChunkSeriesIterator()}
 	}}
@@ -201,7 +201,7 @@ func BenchmarkSamples(b *testing.B) {
 
 // A trimmed chunk is read without being encoded again, both alone and merged with another trimmed
 // source.
-func TestPartsOfChunks(t *testing.T) {
+func TestSamplesOfTrimmedChunks(t *testing.T) {
 	var samples []sample
 	for i := range int64(10) {
 		samples = append(samples, sample{t: i, f: float64(i)})

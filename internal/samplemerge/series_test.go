@@ -320,7 +320,7 @@ func permutations(n int) [][]int {
 	return out
 }
 
-func TestEqualsTheModelInEveryOrderOfSources(t *testing.T) {
+func TestSeriesMatchesModelInAnySourceOrder(t *testing.T) {
 	for seed := range testseed.Each(t, 50) {
 		sources := randomSources(rand.New(rand.NewPCG(seed, 1)))
 		want := dump(model(sources))
@@ -408,7 +408,7 @@ func TestIteratorIsReused(t *testing.T) {
 	}
 }
 
-func TestOneSourceIsReturnedAsItIs(t *testing.T) {
+func TestSingleSourceIsReturnedUnchanged(t *testing.T) {
 	s := series([]sample{{t: 1, f: 1}})
 	require.Same(t, s, Series(s))
 	require.Nil(t, Series())
@@ -422,7 +422,7 @@ var errBroken = errors.New("broken chunk")
 
 func (f failing) Err() error { return errBroken }
 
-func TestErrorOfOneSourceEndsTheMerge(t *testing.T) {
+func TestSeriesStopsOnSourceError(t *testing.T) {
 	for _, seek := range []bool{false, true} {
 		broken := &storage.SeriesEntry{Lset: lset, SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
 			return failing{series([]sample{{t: 1, f: 1}, {t: 2, f: 1}}).Iterator(nil)}
@@ -487,24 +487,27 @@ func BenchmarkSeries(b *testing.B) {
 }
 
 // countingIterator counts the calls to Next, Seek and AtT.
-type counted struct {
+type countingIterator struct {
 	chunkenc.Iterator
 	calls *int
 }
 
-func (c counted) Next() chunkenc.ValueType               { *c.calls++; return c.Iterator.Next() }
-func (c counted) Seek(t milliseconds) chunkenc.ValueType { *c.calls++; return c.Iterator.Seek(t) }
-func (c counted) AtT() int64                             { *c.calls++; return c.Iterator.AtT() }
+func (c countingIterator) Next() chunkenc.ValueType { *c.calls++; return c.Iterator.Next() }
+func (c countingIterator) Seek(t milliseconds) chunkenc.ValueType {
+	*c.calls++
+	return c.Iterator.Seek(t)
+}
+func (c countingIterator) AtT() int64 { *c.calls++; return c.Iterator.AtT() }
 
 // A series that spans a year has one source per day. Seek must not touch the sources that are
 // already ahead.
-func TestSeekLeavesAloneWhatIsAhead(t *testing.T) {
+func TestSeekSkipsSourcesThatAreAhead(t *testing.T) {
 	calls := 0
 	var days []storage.Series
 	for i := range 365 {
 		s := floatSeries(10, int64(i*100), 10)
 		days = append(days, &storage.SeriesEntry{Lset: lset, SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-			return counted{s.Iterator(nil), &calls}
+			return countingIterator{s.Iterator(nil), &calls}
 		}})
 	}
 	it := Series(days...).Iterator(nil)

@@ -16,31 +16,31 @@ func Sets(sets []storage.ChunkSeriesSet, limit int) storage.ChunkSeriesSet {
 	}
 	m := &mergedSets{sets: sets, limit: limit}
 	for _, s := range sets {
-		m.at = append(m.at, &standing{set: s})
+		m.at = append(m.at, &setCursor{set: s})
 	}
 	return m
 }
 
 // mergedSets is the storage.ChunkSeriesSet that Sets returns.
 type mergedSets struct {
-	sets    []storage.ChunkSeriesSet
-	at      []*standing // Sets positioned at the current series.
-	ahead   []*standing // Sets positioned at later series, in descending label order.
-	current storage.ChunkSeries
-	limit   int
-	given   int
-	err     error
+	sets     []storage.ChunkSeriesSet
+	at       []*setCursor // Sets positioned at the current series.
+	ahead    []*setCursor // Sets positioned at later series, in descending label order.
+	current  storage.ChunkSeries
+	limit    int
+	returned int
+	err      error
 }
 
 // setCursor is an input set together with its current series.
-type standing struct {
+type setCursor struct {
 	set    storage.ChunkSeriesSet
 	series storage.ChunkSeries
 	labels labels.Labels
 }
 
 func (m *mergedSets) Next() bool {
-	if m.err != nil || m.limit > 0 && m.given == m.limit {
+	if m.err != nil || m.limit > 0 && m.returned == m.limit {
 		return false
 	}
 
@@ -66,7 +66,7 @@ func (m *mergedSets) Next() bool {
 	m.at = append(m.at[:0], m.ahead[first:]...)
 	m.ahead = m.ahead[:first]
 
-	m.given++
+	m.returned++
 	if m.current = m.at[0].series; len(m.at) > 1 {
 		sources := make([]storage.ChunkSeries, len(m.at))
 		for i, s := range m.at {
@@ -79,13 +79,13 @@ func (m *mergedSets) Next() bool {
 
 // add inserts a set into m.ahead in sorted order. The fast path handles the common case that the
 // set has the same labels as the last entry.
-func (m *mergedSets) add(s *standing) {
+func (m *mergedSets) add(s *setCursor) {
 	n := len(m.ahead)
 	if n == 0 || labels.Equal(m.ahead[n-1].labels, s.labels) {
 		m.ahead = append(m.ahead, s)
 		return
 	}
-	at, _ := slices.BinarySearchFunc(m.ahead, s, func(a, b *standing) int { return labels.Compare(b.labels, a.labels) })
+	at, _ := slices.BinarySearchFunc(m.ahead, s, func(a, b *setCursor) int { return labels.Compare(b.labels, a.labels) })
 	m.ahead = slices.Insert(m.ahead, at, s)
 }
 

@@ -44,7 +44,7 @@ func (s *numberedSet) Warnings() annotations.Annotations {
 }
 
 // randomSets returns k sets that each hold a random majority of the same n series.
-func drawSets(r *rand.Rand, k, n int) (sets []storage.ChunkSeriesSet) {
+func randomSets(r *rand.Rand, k, n int) (sets []storage.ChunkSeriesSet) {
 	for range k {
 		s := &numberedSet{}
 		for i := range n {
@@ -66,7 +66,7 @@ func TestSetsAreMergedInOrder(t *testing.T) {
 		read := func(merge func([]storage.ChunkSeriesSet, int) storage.ChunkSeriesSet) (out []found) {
 			r := rand.New(rand.NewPCG(seed, 5))
 			k, n, limit := r.IntN(8), r.IntN(30), r.IntN(3)*r.IntN(20)
-			set := merge(append(drawSets(r, k, n), drawSets(r, 2, 1+n/2)...), limit)
+			set := merge(append(randomSets(r, k, n), randomSets(r, 2, 1+n/2)...), limit)
 			for set.Next() {
 				sources, _ := Cost(set.At())
 				out = append(out, found{set.At().Labels().String(), sources})
@@ -81,7 +81,7 @@ func TestSetsAreMergedInOrder(t *testing.T) {
 	}
 }
 
-func TestSetsEndWithTheFirstError(t *testing.T) {
+func TestSetsStopsOnFirstError(t *testing.T) {
 	broken := errors.New("broken")
 	for _, sets := range [][]storage.ChunkSeriesSet{
 		{&numberedSet{numbers: []int{1}, err: broken}, &numberedSet{numbers: []int{1, 2, 3}}},

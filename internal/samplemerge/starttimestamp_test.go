@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestWhichStartTimestampWins(t *testing.T) {
+func TestStartTimestampConflictResolution(t *testing.T) {
 	for name, tc := range map[string]struct {
 		starts []int64
 		want   int64
@@ -44,14 +44,14 @@ func TestWhichStartTimestampWins(t *testing.T) {
 }
 
 // The start timestamp of a source with a losing value belongs to that value and must be ignored.
-func TestTheStartTimestampOfALoserDoesNotCount(t *testing.T) {
+func TestStartTimestampOfLosingValueIsIgnored(t *testing.T) {
 	got := drain(t, merged([][]sample{{{t: 1, f: 2, st: 9}}, {{t: 1, f: 1, st: 3}}, {{t: 1, f: 1}}}).Iterator(nil))
 	require.Equal(t, dump([]sample{{t: 1, f: 1, st: 3}}), dump(got))
 }
 
 // Chunks without start timestamps must keep the XOR encoding, because Cortex, Mimir and Thanos
 // cannot read XOR2.
-func TestChunksWithoutStartTimestampsStayAsTheyAre(t *testing.T) {
+func TestChunksWithoutStartTimestampsKeepXOREncoding(t *testing.T) {
 	with := []sample{{t: 1, f: 1, st: 1}, {t: 3, f: 1, st: 1}}
 	without := []sample{{t: 2, f: 1}, {t: 4, f: 1}}
 	encodings := func(sources ...[]sample) (out []chunkenc.Encoding) {

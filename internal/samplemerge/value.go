@@ -14,7 +14,7 @@ func compareFloats(a, b float64) int { return cmp.Compare(math.Float64bits(a), m
 
 // histogramValue holds the comparable fields of an integer or float histogram. For a float
 // histogram, zeroCount and count hold the bits of the floats.
-type content struct {
+type histogramValue struct {
 	hint               histogram.CounterResetHint
 	schema             int32
 	zeroThreshold, sum float64
@@ -23,16 +23,16 @@ type content struct {
 	positive, negative buckets
 }
 
-func contentOf(h *histogram.Histogram) content {
-	return content{
+func valueOfHistogram(h *histogram.Histogram) histogramValue {
+	return histogramValue{
 		h.CounterResetHint, h.Schema, h.ZeroThreshold, h.Sum, h.ZeroCount, h.Count, h.CustomValues,
 		buckets{spans: h.PositiveSpans, deltas: h.PositiveBuckets},
 		buckets{spans: h.NegativeSpans, deltas: h.NegativeBuckets},
 	}
 }
 
-func contentOfFloats(h *histogram.FloatHistogram) content {
-	return content{
+func valueOfFloatHistogram(h *histogram.FloatHistogram) histogramValue {
+	return histogramValue{
 		h.CounterResetHint, h.Schema, h.ZeroThreshold, h.Sum, math.Float64bits(h.ZeroCount), math.Float64bits(h.Count), h.CustomValues,
 		buckets{spans: h.PositiveSpans, counts: h.PositiveBuckets},
 		buckets{spans: h.NegativeSpans, counts: h.NegativeBuckets},
@@ -45,7 +45,7 @@ func contentOfFloats(h *histogram.FloatHistogram) content {
 // It ignores empty buckets and the span layout, because a chunk adds empty buckets to a sample if
 // neighboring samples have these buckets. It ignores the counter reset hint, which also depends on
 // the neighbors. All staleness markers are equal, because only their sum is stored.
-func (a *content) compare(b *content) int {
+func (a *histogramValue) compare(b *histogramValue) int {
 	if value.IsStaleNaN(a.sum) && value.IsStaleNaN(b.sum) {
 		return 0
 	}
@@ -63,7 +63,7 @@ func (a *content) compare(b *content) int {
 }
 
 // compareLayout orders histograms with equal values by their spans.
-func (a *content) compareLayout(b *content) int {
+func (a *histogramValue) compareLayout(b *histogramValue) int {
 	spans := func(a, b histogram.Span) int {
 		return cmp.Or(cmp.Compare(a.Offset, b.Offset), cmp.Compare(a.Length, b.Length))
 	}
