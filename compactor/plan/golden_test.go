@@ -126,7 +126,7 @@ func TestPrintedPlans(t *testing.T) {
 				w.replicas(30, func(b *manifest.Block) { b.Chunks = 2 << 30 })
 			},
 			limits: func(w *fixture, l *Limits) {
-				l.Excluded = map[ulid.ULID]string{w.m.Blocks[3].ULID: "it is damaged, and repair waits for the bucket"}
+				l.Excluded = map[ulid.ULID]string{w.m.Blocks[3].ULID: "block is corrupt; repair is waiting for the bucket"}
 				l.Refused = map[string]string{w.at(33, 32).Jobs[2].ID: "samples would have been lost"}
 			},
 		},

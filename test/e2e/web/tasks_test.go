@@ -57,7 +57,7 @@ func TestWhichBlocksHoldMarch(t *testing.T) {
 	p.enter("2026-03")
 	p.reads("2 blocks of 2026-03")
 	p.click("tbody tr", "12 Mar 2026")
-	p.await("why it is as it is", `all("[aria-label='The chosen block']", "no other block of the same day").length`)
+	p.await("why it is as it is", `all("[aria-label='The chosen block']", "the day has no other block").length`)
 	p.picture("task-march")
 }
 
