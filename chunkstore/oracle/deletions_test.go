@@ -17,8 +17,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 )
 
-// With deletions that apply to some of the blocks, the samples and chunks must match those of
-// Prometheus blocks on which the same deletions were made.
+// With deletions that apply to some of the blocks, the samples and chunks must match the result of
+// making the same deletions on Prometheus blocks.
 func TestDeletionsMatchPrometheus(t *testing.T) {
 	eachSeed(t, 8, func(t *testing.T, seed uint64) {
 		w := newFixture(t, seed)

@@ -156,7 +156,7 @@ type directory struct {
 	object cache.Object // The series index object.
 	size   int64        // Size of the directory in bytes.
 	// version is the footer of the series index. Its checksums cover the whole index, so it
-	// distinguishes the pages of a rebuilt index from those of the previous one.
+	// distinguishes the pages of a rebuilt index from the pages of the previous index.
 	version [seriesindex.FooterSize]byte
 }
 

@@ -1,7 +1,7 @@
-// Package reader answers queries from TSDB blocks in object storage. It selects the series index
-// pages and chunks that a query needs, fetches them within a memory budget, and merges the series
-// of all blocks. A result is never partial: if a block cannot be read, the query fails with an
-// error that names the tenant, block and object.
+// Package reader reads TSDB blocks in object storage for queries. It selects the series index pages
+// and chunks that a query needs, fetches them within a memory budget, and merges the series of all
+// blocks. A result is never partial: if a block cannot be read, the query fails with an error that
+// names the tenant, block and object.
 //
 // Reader.ChunkQuerier is the entry point. It reads from a Source, which is either a BucketSource or
 // a store-gateway client. Package querier combines the result with recent data from ingesters.

@@ -201,7 +201,7 @@ func (s *Set) read(target *series) ([]chunks.Meta, error) {
 func (s *Set) isBehind() bool { return s.seen < s.received }
 
 // addSeries records a series received from the current call. It verifies the order, and compares
-// repeated series with those of the previous call.
+// repeated series with the series that the previous call sent.
 func (s *Set) addSeries(lset labels.Labels) error {
 	if s.seen > 0 && labels.Compare(s.newest, lset) >= 0 {
 		return fmt.Errorf("received series %s out of order after %s", lset, s.newest)
