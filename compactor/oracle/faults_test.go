@@ -206,8 +206,7 @@ func withFault(t *testing.T, n int, f faultbucket.Fault) (operations []faultbuck
 	return operations
 }
 
-// requireNoOrphans checks that the bucket contains no block objects other than those of the
-// manifest's blocks.
+// requireNoOrphans checks that every block object in the bucket belongs to a block in the manifest.
 func (w *fixture) requireNoOrphans(t testing.TB, m *manifest.Manifest, desc string) {
 	t.Helper()
 	require.NoError(t, w.bkt.List(t.Context(), tenantID+"/", true, func(o bucket.Object) error {
