@@ -75,7 +75,7 @@ type Compactor struct {
 	// Tests replace these functions.
 	plan   func(*manifest.Manifest, time.Time, plan.Limits) *plan.Plan
 	merge  func(ctx context.Context, tenantID string, job merge.Job, progress *merge.Progress) (*merge.Result, error)
-	repair func(ctx context.Context, m *manifest.Manifest, damaged manifest.Block, cause error) error
+	repair func(ctx context.Context, m *manifest.Manifest, corrupt manifest.Block, cause error) error
 
 	damageSource DamageSource // may be nil
 	scanWakeup   chan struct{}

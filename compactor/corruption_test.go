@@ -227,7 +227,7 @@ func verifySamples(t *testing.T, want, got ledger, m *manifest.Manifest, reports
 		require.Equal(t, r.Lossless, len(r.Ranges) == 0, "%+v", r)
 	}
 	require.Positive(t, lost)
-	require.Greater(t, reportedLost, lost, "replicas have some of what a block has lost")
+	require.Greater(t, reportedLost, lost, "replicas must cover some of the samples that a block lost")
 	t.Logf("%d reports, %d samples lost, %d of them in all replicas", len(reports), reportedLost, lost)
 }
 

@@ -88,7 +88,7 @@ func (s *simulation) randomLimits() Limits {
 	}
 	for i := range s.m.Blocks {
 		if r.IntN(30) == 0 {
-			l.Excluded[s.m.Blocks[i].ULID] = "it is damaged"
+			l.Excluded[s.m.Blocks[i].ULID] = "block is corrupt"
 		}
 	}
 	return l

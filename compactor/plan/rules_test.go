@@ -209,7 +209,7 @@ func TestExpiringBlocksAreSkipped(t *testing.T) {
 func TestExcludedBlockDoesNotBlockRange(t *testing.T) {
 	w := new(fixture)
 	corrupt := w.add(0, 2)
-	except := func(l *Limits) { l.Excluded = map[ulid.ULID]string{corrupt: "its index is damaged"} }
+	except := func(l *Limits) { l.Excluded = map[ulid.ULID]string{corrupt: "index is corrupt"} }
 	(&simulation{m: &w.m, now: t0.UnixMilli()}).delete(0, t0.UnixMilli())
 	require.Equal(t, []Kind{KindRewrite}, kinds(w.at(8, 8)))
 	p := w.at(8, 8, except)
@@ -221,7 +221,7 @@ func TestExcludedBlockDoesNotBlockRange(t *testing.T) {
 	require.Equal(t, []Kind{KindRange}, kinds(p))
 	require.NotContains(t, p.Jobs[0].Blocks, corrupt)
 	require.Equal(t, []Reason{SkipExcluded}, reasons(p))
-	require.Equal(t, "its index is damaged", p.Skips[0].Detail)
+	require.Equal(t, "index is corrupt", p.Skips[0].Detail)
 	require.True(t, p.Skips[0].Blocking)
 }
 

@@ -125,7 +125,7 @@ func TestStatus(t *testing.T) {
 	changed.TenantDeletion = &manifest.TenantDeletion{RequestedAt: day.UnixMilli(), GraceUntil: day.Add(24 * time.Hour).UnixMilli()}
 	gone := ulid.MustNew(7, nil)
 	changed.Removed = []manifest.RemovedBlock{{ULID: gone, RemovedAt: 1, KeepUntil: day.Add(time.Hour).UnixMilli()}}
-	changed.Lost = []manifest.LostRange{{MinTime: 0, MaxTime: 1000, Reason: "its index was damaged"}}
+	changed.Lost = []manifest.LostRange{{MinTime: 0, MaxTime: 1000, Reason: "index was corrupt"}}
 	data, err := manifest.Encode(&changed)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("team-a", changed.Version))), data, 0o600))
@@ -141,7 +141,7 @@ func TestStatus(t *testing.T) {
 		"deletions applied to all blocks: 1",
 		"quarantined corrupt block: " + gone.String() + ", kept until 2026-07-07 01:00",
 		"repair report of block " + gone.String() + ": team-a/duramen/quarantine/" + gone.String() + ".json",
-		"lost: samples from 1970-01-01 00:00 to 1970-01-01 00:00: its index was damaged",
+		"lost: samples from 1970-01-01 00:00 to 1970-01-01 00:00: index was corrupt",
 	} {
 		require.Contains(t, out, line+"\n")
 	}
