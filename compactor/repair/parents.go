@@ -126,10 +126,10 @@ func (j *job) write(ctx context.Context, res *Result) error {
 		}
 
 		made, err := j.merge(ctx, id, parents)
-		var damaged *merge.DamagedInput
+		var corrupt *merge.DamagedInput
 		switch {
-		case errors.As(err, &damaged) && !damaged.Unconfirmed && damaged.ULID != j.Damaged.ULID:
-			parents = slices.DeleteFunc(slices.Clone(parents), func(b manifest.Block) bool { return b.ULID == damaged.ULID })
+		case errors.As(err, &corrupt) && !corrupt.Unconfirmed && corrupt.ULID != j.Damaged.ULID:
+			parents = slices.DeleteFunc(slices.Clone(parents), func(b manifest.Block) bool { return b.ULID == corrupt.ULID })
 			continue
 		case err != nil && len(parents) > 0 && j.AcceptLoss && ctx.Err() == nil && errkind.Of(err) != errkind.Unavailable:
 			parents = nil // The merge may be too large. Keep at least the readable data.
