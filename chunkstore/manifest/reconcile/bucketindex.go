@@ -17,22 +17,27 @@ import (
 )
 
 const (
-	// indexName is the peers' index of a tenant's blocks.
+	// indexName is the object name of the bucket index, from which Cortex and Mimir read a tenant's
+	// block list.
 	indexName = "bucket-index.json.gz"
 
-	// indexRefresh is how old an index may become. By default peers take one that is older than an hour for broken.
+	// indexRefresh is the maximum age of an active tenant's bucket index. By default, Cortex and
+	// Mimir reject an index that is older than one hour.
 	indexRefresh = 20 * time.Minute
 
-	// idleAfter is after how long without new blocks a tenant's index is refreshed less often.
+	// idleAfter is the time without new blocks after which a tenant's bucket index is refreshed at
+	// Config.IdleBucketIndexInterval.
 	idleAfter = 24 * time.Hour
 
-	// publishDelay gathers changes of a manifest before the index is written, publishRetry is the pause after a failure.
+	// publishDelay is how long manifest changes are collected before the bucket index is written.
+	// publishRetry is the delay after a failed write.
 	publishDelay = 15 * time.Second
 	publishRetry = time.Minute
 )
 
-// bucketIndex is the index as Cortex and Mimir read it. Times beside the blocks' ranges are in seconds since the Unix
-// epoch. The optional number of each block's files of chunks is left out: a peer lists them when it opens the block.
+// bucketIndex is the JSON format of the Cortex and Mimir bucket index. Block time ranges are in
+// milliseconds since the Unix epoch, and all other times are in seconds. The optional number of
+// chunk segments is omitted, because readers list the segments when they open a block.
 type bucketIndex struct {
 	Version       int          `json:"version"`
 	Blocks        []indexBlock `json:"blocks"`
@@ -52,7 +57,8 @@ type indexMark struct {
 	DeletionTime int64     `json:"deletion_time"`
 }
 
-// makeIndex describes a manifest, without the blocks beyond the retention: peers do not know that of each tenant.
+// makeIndex builds the bucket index for a manifest. It omits expired blocks, because Cortex and
+// Mimir do not know the tenant's retention in Duramen.
 func makeIndex(m *manifest.Manifest, now time.Time) *bucketIndex {
 	x := &bucketIndex{Version: 1, Blocks: []indexBlock{}, DeletionMarks: []indexMark{}, UpdatedAt: now.Unix()}
 	for i := range m.Blocks {
@@ -73,7 +79,8 @@ func (x *bucketIndex) encode() ([]byte, error) {
 	return packed.Bytes(), err
 }
 
-// wantIndex has the index of a tenant written whose manifest this process has changed. It does not block.
+// scheduleIndexWrite queues a write of the tenant's bucket index after this process has changed the
+// manifest. It does not block.
 func (r *Reconciler) wantIndex(tenantID string, _ uint64) {
 	r.mu.Lock()
 	r.changed[tenantID] = struct{}{}
@@ -84,7 +91,7 @@ func (r *Reconciler) wantIndex(tenantID string, _ uint64) {
 	}
 }
 
-// publishLoop writes the indexes of tenants whose manifests change.
+// publishLoop writes the bucket indexes that scheduleIndexWrite has queued, until ctx is done.
 func (r *Reconciler) publishLoop(ctx context.Context) error {
 	pause := publishDelay
 	for {
@@ -96,10 +103,12 @@ func (r *Reconciler) publishLoop(ctx context.Context) error {
 		if err := service.Wait(ctx, pause); err != nil {
 			return err
 		}
+
 		r.mu.Lock()
 		changed := r.changed
 		r.changed = map[string]struct{}{}
 		r.mu.Unlock()
+
 		pause = publishDelay
 		for id := range changed {
 			if err := r.publish(ctx, id); err != nil && ctx.Err() == nil {
@@ -111,7 +120,7 @@ func (r *Reconciler) publishLoop(ctx context.Context) error {
 	}
 }
 
-// publish writes a tenant's index unless it is current.
+// publish refreshes the tenant's manifest and writes the bucket index if it is out of date.
 func (r *Reconciler) publish(ctx context.Context, tenantID string) error {
 	t := r.state(tenantID)
 	t.mu.Lock()
@@ -123,8 +132,8 @@ func (r *Reconciler) publish(ctx context.Context, tenantID string) error {
 	return r.writeIndex(ctx, t, m)
 }
 
-// writeIndex writes the index when it is behind the manifest, or so old: after a day without new blocks the setting for idle
-// tenants is what counts for old. The caller holds t.mu.
+// writeIndex writes the tenant's bucket index if the manifest has changed since the last write, or
+// if the index is due for a refresh. The caller must hold t.mu.
 func (r *Reconciler) writeIndex(ctx context.Context, t *tenantState, m *manifest.Manifest) error {
 	now, refresh := r.now(), indexRefresh
 	if now.Sub(time.UnixMilli(m.LastAddedAt())) >= idleAfter {
@@ -134,6 +143,7 @@ func (r *Reconciler) writeIndex(ctx context.Context, t *tenantState, m *manifest
 	if !r.cfg.BucketIndex || m.Version == 0 || deleted || t.indexVersion == m.Version && now.Sub(t.indexWritten) < refresh {
 		return nil
 	}
+
 	data, err := makeIndex(m, now).encode()
 	if err == nil {
 		err = errkind.Transient(r.bkt.Put(ctx, m.Tenant+"/"+indexName, bytes.NewReader(data), int64(len(data))))

@@ -20,7 +20,7 @@ import (
 
 const indexKey = testTenant + "/bucket-index.json.gz"
 
-// readIndex returns the index as JSON.
+// readIndex returns the decompressed bucket index of the test tenant.
 func readIndex(t *testing.T, bkt bucket.Bucket) string {
 	t.Helper()
 	z, err := gzip.NewReader(bytes.NewReader([]byte(mustGet(t, bkt, indexKey))))
@@ -41,7 +41,7 @@ func indexed(t *testing.T, bkt bucket.Bucket) []ulid.ULID {
 	return out
 }
 
-// TestBucketIndexIsThatOfThePeers spells out what Cortex and Mimir decode.
+// TestBucketIndexFormat checks the JSON that Cortex and Mimir expect.
 func TestBucketIndexIsThatOfThePeers(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1})
@@ -83,14 +83,15 @@ func TestBucketIndexIsWrittenWhenDue(t *testing.T) {
 	require.Equal(t, 3, written())
 }
 
-// TestChangesArePublished: with neither a pass nor a listing of the tenant, what this process changes is in the index.
+// TestManifestChangesUpdateBucketIndex checks that local manifest changes reach the bucket index
+// without a scan.
 func TestChangesArePublished(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.r.cfg.ReconcileInterval = 24 * time.Hour
 		s := f.r.Service()
 		require.NoError(t, s.Start(t.Context()))
-		time.Sleep(time.Minute) // the first pass is over
+		time.Sleep(time.Minute) // Wait for the first scan.
 		f.add(spec{n: 0}, spec{n: 1})
 		synctest.Wait()
 		require.Empty(t, there(t, f.bkt, indexKey), "changes are gathered")

@@ -14,42 +14,49 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// verdict is what a block in the bucket that the manifest does not know turns out to be.
+// verdict classifies a block that is in the bucket but not in the manifest.
 type verdict string
 
 const (
-	// verdictWhole is a block that is complete, as far as can be told without reading it.
+	// verdictComplete means that the block appears complete, judging by its meta.json and object
+	// sizes.
 	verdictWhole verdict = "whole"
-	// verdictIncomplete has no meta.json, or objects are missing or have another size than meta.json says.
+	// verdictIncomplete means that meta.json or another object is missing, or that an object's size
+	// differs from meta.json.
 	verdictIncomplete verdict = "incomplete"
-	// verdictDoubtful has a meta.json that cannot be read or cannot be true.
+	// verdictInvalidMeta means that the block's meta.json is corrupt or implausible.
 	verdictDoubtful verdict = "doubtful"
-	// verdictDownsampled is a block that Thanos has thinned out: it does not hold the samples that were sent.
+	// verdictDownsampled means that Thanos downsampled the block, so it does not contain the
+	// original samples.
 	verdictDownsampled verdict = "downsampled"
 )
 
-// candidate is a block in the bucket that the manifest does not know.
+// candidate is a block that is in the bucket, but is neither listed in the manifest nor recorded as
+// removed.
 type candidate struct {
 	verdict verdict
-	reason  string // for people, when it is not whole
+	reason  string // Human-readable reason why the block is not adopted.
 	block   manifest.Block
-	// listed is set when meta.json names the block's objects with their sizes. Only then a meta.json was certainly
-	// written last.
+	// hasFileList is true if meta.json lists the block's files and their sizes. Only in that case
+	// is meta.json known to be the last object of the upload.
 	listed bool
-	by     fingerprint // what it was judged by
+	by     fingerprint // The state of the directory when the block was inspected.
 }
 
-// futureTolerance is how far a block may reach beyond the time when it was written. Samples are accepted that are half
-// an hour ahead at most, by a clock that may be wrong.
+// futureTolerance is how far a block's time range may extend past the time at which the block was
+// written. Samples are accepted at most 30 minutes into the future, but the writer's clock may be
+// wrong.
 const futureTolerance = 24 * time.Hour
 
-// judge reads the meta.json of a block and compares it with the objects in its folder. An error is one of the bucket.
+// inspectBlock classifies a block by comparing its meta.json with the objects in its directory. It
+// returns an error only if the bucket fails.
 func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID, f *folder) (*candidate, error) {
 	c := &candidate{verdict: verdictWhole, by: f.fingerprint()}
 	object, ok := f.files[block.MetaName]
 	if !ok {
 		return c.reject(verdictIncomplete, "it has no meta.json"), nil
 	}
+
 	m, err := block.FetchMeta(ctx, bkt, tenantID, id)
 	switch {
 	case errors.Is(err, block.ErrNoMeta):
@@ -59,8 +66,9 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 	case err != nil:
 		return nil, err
 	}
+
 	c.block = m.ManifestBlock(object.Size)
-	if f.noCompact != "" { // so that it is not compacted before the next pass
+	if f.noCompact != "" { // Read the mark now, so that the block is not compacted before the next scan.
 		if c.block.NoCompact, err = noCompactReason(ctx, bkt, f.noCompact); err != nil {
 			return nil, err
 		}
@@ -68,6 +76,7 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 	if m.Thanos != nil && m.Thanos.Downsample.Resolution > 0 {
 		return c.reject(verdictDownsampled, "its resolution is %d ms", m.Thanos.Downsample.Resolution), nil
 	}
+
 	files, complete := m.Files()
 	if c.listed = complete; !complete {
 		c.lookForFiles(f)
@@ -80,19 +89,21 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 			c.reject(verdictIncomplete, "%s has %d bytes instead of %d", file.Name, o.Size, file.SizeBytes)
 		}
 	}
+
 	if c.verdict == verdictWhole {
 		c.checkPlausible(tenantID, m, object.LastModified)
 	}
 	return c, nil
 }
 
+// reject sets the candidate's verdict and reason, and returns c.
 func (c *candidate) reject(v verdict, reason string, args ...any) *candidate {
 	c.verdict, c.reason = v, fmt.Sprintf(reason, args...)
 	return c
 }
 
-// lookForFiles checks for the files that every block has, when meta.json has no list. The size of the block is that of its
-// objects.
+// checkRequiredFiles verifies that the index and the chunk segments exist, for a block whose
+// meta.json has no file list. It also takes the block's size from the listing.
 func (c *candidate) lookForFiles(f *folder) {
 	segments, whole := f.segments()
 	if f.files[block.IndexName].Size == 0 {
@@ -100,10 +111,11 @@ func (c *candidate) lookForFiles(f *folder) {
 	} else if !whole || segments == 0 && c.block.Chunks > 0 {
 		c.reject(verdictIncomplete, "it has %d files of chunks, with gaps", segments)
 	}
-	c.block.SizeBytes += f.dataBytes() // which is meta.json only so far
+	c.block.SizeBytes += f.dataBytes() // So far, SizeBytes counts only meta.json.
 }
 
-// checkPlausible rejects contradictions, because a meta.json has no checksum.
+// checkPlausible rejects a block whose meta.json is inconsistent, has tombstones or names another
+// tenant. meta.json has no checksum, so corruption can only be detected this way.
 func (c *candidate) checkPlausible(tenantID string, m *block.Meta, written time.Time) {
 	b, s := &c.block, m.Stats
 	writtenAt := max(written.UnixMilli(), ulid.Time(b.ULID.Time()).UnixMilli())

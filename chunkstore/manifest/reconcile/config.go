@@ -11,18 +11,22 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 )
 
-// Config is about manifests and what is kept in step with them.
+// Config configures the Reconciler. The function fields are set by the application, not by the
+// operator.
 type Config struct {
-	// Owns says whether this process compares a tenant, nil that it compares all. It is asked at the begin of each pass and
-	// should be true in one process at a time; in none or in two of them, for a while, does no harm. The app sets it.
+	// Owns reports whether this process reconciles the tenant. If it is nil, this process
+	// reconciles all tenants. Owns is called at the start of each scan. A tenant should have one
+	// owner, but having none or two for a while is harmless.
 	Owns func(tenantID string) bool `yaml:"-"`
-	// Stop has this process write nothing more for a tenant whose time of grace is over, and reports whether nothing is being
-	// written; until then the tenant is not purged. nil when nothing else writes. The app sets it.
+	// Stop stops this process' writes for a tenant whose deletion grace period has ended, and
+	// reports whether all of them have stopped. The tenant is not purged until Stop returns true.
+	// Stop may be nil if the process has no other writers.
 	Stop func(tenantID string) (stopped bool) `yaml:"-"`
-	// PurgeOthers deletes what a deleted tenant has outside of its folder. nil when there is nothing. The app sets it.
+	// PurgeOthers deletes the objects of a deleted tenant that are outside its directory, such as
+	// rules. It may be nil.
 	PurgeOthers func(ctx context.Context, tenantID string) error `yaml:"-"`
-	// ClockCheck is asked at the begin of each pass; one with a clock that is in doubt deletes and forgets nothing. The app
-	// sets it.
+	// ClockCheck is called at the start of each scan. If it detects clock skew, the scan deletes no
+	// objects and forgets no removed blocks.
 	ClockCheck wallclock.Check `yaml:"-"`
 
 	ReconcileInterval       time.Duration `yaml:"reconcile_interval"`
@@ -57,7 +61,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"everything of it is kept. A change concerns requests from then on, and marks of peers that are found from then on.")
 }
 
-// Validate returns all faults.
+// Validate checks the settings and returns all problems as one joined error.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.ReconcileInterval != 0 && c.ReconcileInterval < time.Second {

@@ -26,17 +26,18 @@ func TestCoverage(t *testing.T) {
 		{made(30, "", 0, 3), false, false},
 		{made(30, "1_of_2", 2), true, true},
 		{made(30, "2_of_2", 2), false, false},
-		{made(2, "", 2), false, true}, // one shard proves nothing, but a mark and a shard do
+		{made(2, "", 2), false, true}, // One shard does not cover a source, but it can replace a marked block.
 		{made(30, "", 0, 7), true, false},
-		{made(30, "", 0, 8), false, false}, // removed, but not to get rid of its samples
-		{made(20, "", 3), true, false},     // something was made of it, whatever it says of itself
+		{made(30, "", 0, 8), false, false}, // Source 8 was removed, but not dropped.
+		// The block is a source of a tracked block, so its own sources do not matter.
+		{made(20, "", 3), true, false},
 	} {
 		require.Equal(t, x.covered, c.covers(x.block), "covers %v", x.block)
 		require.Equal(t, x.replaced, c.replaced(x.block), "replaced %v", x.block)
 	}
 }
 
-// TestWhatHoldsMostComesFirst, in whatever order a map yields the candidates.
+// TestPlanPrefersBlocksWithMostSources repeats the plan to cover different map iteration orders.
 func TestWhatHoldsMostComesFirst(t *testing.T) {
 	for range 50 {
 		s := &planInput{

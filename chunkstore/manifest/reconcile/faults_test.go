@@ -15,10 +15,13 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestReconcilersOnAFaultyBucket is the property that all of this is for. Ingesters lose announcements, our compactor
-// loses swaps and drops blocks, a peer's compactor marks and deletes, listings are late, the bucket fails, and two
-// reconcilers do what they do for weeks. At no time is an object of a listed block missing that the peer has not deleted,
-// no sample comes back that was dropped, and in the end each sample that was uploaded is listed.
+// TestReconcilersOnAFaultyBucket checks the package invariant over weeks of simulated time, with
+// two Reconcilers, bucket faults and stale listings. Ingesters fail to add uploaded blocks,
+// Duramen's compactor fails swaps and drops blocks, and a foreign compactor marks and deletes
+// blocks.
+//
+// A listed block must never lose objects unless the foreign compactor deleted it. Dropped samples
+// must never return. At the end, all other uploaded samples must be listed.
 func TestReconcilersOnAFaultyBucket(t *testing.T) {
 	seed := testseed.New(t)
 	for round := range uint64(3) {
@@ -43,15 +46,16 @@ func TestReconcilersOnAFaultyBucket(t *testing.T) {
 	}
 }
 
+// simulation drives random writers against one tenant and records the expected state.
 type world struct {
 	*fixture
 	rand        *rand.Rand
 	reconcilers []*Reconciler
 	next        int
-	uploaded    map[int]bool       // sources that are somewhere, by number
-	dropped     map[ulid.ULID]bool // sources
-	peers       map[ulid.ULID]bool // sources that the peer has compacted
-	marked      []int              // by the peer, with a replacement
+	uploaded    map[int]bool       // Uploaded source blocks, by number.
+	dropped     map[ulid.ULID]bool // Dropped source blocks.
+	peers       map[ulid.ULID]bool // Source blocks that the foreign compactor has compacted.
+	marked      []int              // Blocks that the foreign compactor has replaced and marked.
 }
 
 func newWorld(t *testing.T, r *rand.Rand) *world {
@@ -62,7 +66,7 @@ func newWorld(t *testing.T, r *rand.Rand) *world {
 	}
 }
 
-// act has somebody else do something.
+// step performs one random action of an ingester, a compactor or a foreign compactor.
 func (w *world) act() {
 	m, err := w.o.Refresh(w.t.Context(), testTenant)
 	require.NoError(w.t, err)
@@ -75,7 +79,7 @@ func (w *world) act() {
 	switch w.rand.IntN(8) {
 	case 0, 1, 2:
 		w.upload()
-	case 3: // an upload that breaks off
+	case 3: // An interrupted upload.
 		w.put(spec{n: w.number(), writer: ingester})
 		require.NoError(w.t, w.bkt.Delete(w.t.Context(), block.Key(testTenant, id(w.next-1), block.MetaName)))
 	case 4, 5:
@@ -85,7 +89,8 @@ func (w *world) act() {
 			w.compact(a, b)
 		}
 	case 6:
-		// What a peer has compacted nobody else may drop: only one family's compactor works on a bucket.
+		// Do not drop blocks that the foreign compactor has compacted. Only one product may compact
+		// a bucket.
 		if b, ok := pick(); ok && w.rand.IntN(2) == 0 && !slices.ContainsFunc(b.Sources, w.isPeers) {
 			if _, err := w.o.Swap(w.t.Context(), testTenant, manifest.Change{Drop: []ulid.ULID{b.ULID}}); err == nil {
 				for _, source := range b.Sources {
@@ -102,7 +107,7 @@ func (w *world) isPeers(source ulid.ULID) bool { return w.peers[source] }
 
 func (w *world) number() int { w.next++; return w.next - 1 }
 
-// upload puts a block that may or may not be announced, and may be a peer's.
+// upload uploads an ingester block or a foreign block, and sometimes adds it to the manifest.
 func (w *world) upload() {
 	s := spec{n: w.number(), writer: ingester}
 	if w.rand.IntN(3) == 0 {
@@ -116,7 +121,8 @@ func (w *world) upload() {
 	}
 }
 
-// compact merges two blocks: as our compactor, whose swap may be lost, or as a peer's, which marks them.
+// compact compacts two blocks. It simulates either Duramen's compactor, which sometimes skips the
+// swap, or a foreign compactor, which marks the inputs for deletion.
 func (w *world) compact(a, b manifest.Block) {
 	s := spec{n: w.number(), writer: compactor, change: func(m *block.Meta) {
 		m.Compaction.Sources = slices.Concat(a.Sources, b.Sources)
@@ -146,7 +152,7 @@ func (w *world) compact(a, b manifest.Block) {
 	}
 }
 
-// peerDeletes deletes what the peer has marked before.
+// peerDeletes deletes the blocks that the foreign compactor has marked.
 func (w *world) peerDeletes() {
 	for _, n := range w.marked {
 		require.NoError(w.t, block.Delete(w.t.Context(), w.bkt, testTenant, id(n)))
@@ -154,7 +160,8 @@ func (w *world) peerDeletes() {
 	w.marked = nil
 }
 
-// checkWhole checks that all listed blocks are there, but those that the peer has deleted since.
+// checkListedBlocks checks that no listed block has a dropped source, and that all listed blocks
+// are intact unless the foreign compactor deleted them.
 func (w *world) checkWhole() {
 	w.t.Helper()
 	m := newest(w.t, w.bkt, w.clock)
@@ -164,13 +171,14 @@ func (w *world) checkWhole() {
 		}
 		folder := block.Prefix(testTenant, m.Blocks[i].ULID)
 		if f, err := list(w.t.Context(), w.bkt, testTenant, folder); err == nil && f.folders[m.Blocks[i].ULID] == nil {
-			continue // deleted as a whole, which only the peer does
+			continue // Only the foreign compactor deletes a listed block entirely.
 		}
 		require.NoError(w.t, block.Verify(w.t.Context(), w.bkt, testTenant, m.Blocks[i].ULID))
 	}
 }
 
-// checkAll checks that nothing is missing and nothing is left over.
+// checkFinalState checks that every uploaded source is listed or dropped, and that no incomplete
+// block remains.
 func (w *world) checkAll() {
 	w.t.Helper()
 	m := newest(w.t, w.bkt, w.clock)

@@ -19,8 +19,8 @@ func (f *fixture) requireForeign(ns ...int) {
 	require.ElementsMatch(f.t, ns, found)
 }
 
-// TestSomebodyElseMarksOurs: a block of ours stays listed whatever a peer's mark says, unless its samples are elsewhere, and
-// the compactor is told for a day.
+// TestForeignMarkOnOwnBlock checks that a Duramen block with a foreign deletion mark stays listed
+// until another block has its samples. ForeignDeletions must report it for a day.
 func TestSomebodyElseMarksOurs(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, sources: []int{1, 2}, writer: compactor}, spec{n: 3})
@@ -28,9 +28,9 @@ func TestSomebodyElseMarksOurs(t *testing.T) {
 	f.requireForeign()
 	mark(t, f.bkt, 0)
 	markGlobally(t, f.bkt, 1)
-	mark(t, f.bkt, 3) // its own
+	mark(t, f.bkt, 3) // A foreign block.
 	f.requireListed(0, 1, 3)
-	f.requireForeign() // it may be about to list what it has made
+	f.requireForeign() // The other system's compaction output may not be visible yet.
 	f.advance(settleTime)
 	f.requireListed(0, 1, 3)
 	f.requireForeign(0, 1)
@@ -46,23 +46,26 @@ func TestSomebodyElseMarksOurs(t *testing.T) {
 	f.requireListed(0, 1)
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.foreign), "somebody still has to look")
 
-	f.put(spec{n: 10, sources: []int{1, 2}}) // what the peer has made of it
+	f.put(spec{n: 10, sources: []int{1, 2}}) // The other system's compaction output.
 	f.requireListed(0, 10)
 	require.Zero(t, testutil.ToFloat64(f.r.metrics.foreign))
 }
 
-// TestSomebodyElseDeletesOurs: so it is when meta.json is gone, whether the rest is there or not.
+// TestForeignDeletionOfOwnBlock checks that a meta.json that disappears counts as a foreign
+// deletion, even if the other objects remain.
 func TestSomebodyElseDeletesOurs(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester}, spec{n: 3, writer: ingester})
-	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(3))) // before anybody looked: damage, and no deletion
+	// A loss before the first scan counts only as corruption.
+	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(3)))
 	f.requireListed(0, 1, 2, 3)
 	f.requireForeign()
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.damaged))
 	meta := block.Key(testTenant, id(0), block.MetaName)
 	content := mustGet(t, f.bkt, meta)
 	require.NoError(t, f.bkt.Delete(t.Context(), meta))
-	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(2), block.IndexName))) // damage, and no deletion
+	// A missing index counts only as corruption.
+	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(2), block.IndexName)))
 	f.requireListed(0, 1, 2, 3)
 	f.requireForeign(0)
 	require.EqualValues(t, 3, testutil.ToFloat64(f.r.metrics.damaged))

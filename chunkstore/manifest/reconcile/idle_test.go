@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/test/countbucket"
 )
 
-// listPage is how many entries a store returns for one request of a listing.
+// listPage is the number of entries that an object store returns per list request.
 const listPage = 1000
 
 func defaults() Config {
@@ -24,7 +24,7 @@ func defaults() Config {
 	return c
 }
 
-// quietTenants is a bucket with a block for each of many tenants, none of which has changed for a month.
+// idleTenantBucket returns a bucket with n tenants, each with one block that is a month old.
 func quietTenants(t *testing.T, n int) *countbucket.Bucket {
 	t.Helper()
 	ago := 30 * 24 * time.Hour
@@ -40,8 +40,9 @@ func quietTenants(t *testing.T, n int) *countbucket.Bucket {
 	return countbucket.New(inner)
 }
 
-// TestIdleTenantsCostLittle is the bar for 10,000 tenants to which nothing happens: 0.2 million requests a day, of which
-// the first day of a process has the listing of each. All tenants cost the same, so a few of them are run.
+// TestIdleTenantRequestBudget checks that 10,000 idle tenants cost at most 200,000 requests per
+// day. This includes the first day, on which every tenant is listed. The test extrapolates from 50
+// tenants.
 func TestIdleTenantsCostLittle(t *testing.T) {
 	const tenants, run, most = 10_000, 50, 200_000
 	synctest.Test(t, func(t *testing.T) {
@@ -75,7 +76,8 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 	})
 }
 
-// resting is a fixture with the settings as they come.
+// newDefaultFixture returns a fixture with the default settings, and a bucket that counts the
+// Reconciler's requests.
 func resting(t *testing.T) (*fixture, *countbucket.Bucket) {
 	t.Helper()
 	f := newFixture(t)
@@ -87,7 +89,8 @@ func resting(t *testing.T) (*fixture, *countbucket.Bucket) {
 	return f, counted
 }
 
-// listings lets time pass, ten minutes at a time, and returns how often the tenant's folder was listed.
+// listings advances the clock by d with a scan every ten minutes, and returns how often the
+// tenant's directory was listed.
 func (f *fixture) listings(bkt *countbucket.Bucket, d time.Duration) int {
 	f.t.Helper()
 	bkt.Reset()
@@ -104,7 +107,8 @@ func (f *fixture) listings(bkt *countbucket.Bucket, d time.Duration) int {
 	return n
 }
 
-// TestBusyTenantsKeepTheirRhythm: who gets blocks is listed every time, and again as soon as another process adds one.
+// TestScanIntervalFollowsTenantActivity checks that an active tenant is listed in every scan, that
+// an idle tenant backs off, and that a new block ends the backoff.
 func TestBusyTenantsKeepTheirRhythm(t *testing.T) {
 	f, bkt := resting(t)
 	f.add(spec{n: 0, writer: ingester})
@@ -122,7 +126,7 @@ func TestBusyTenantsKeepTheirRhythm(t *testing.T) {
 	require.Equal(t, 1, f.listings(bkt, 10*time.Minute), "an own change is seen at once")
 }
 
-// TestWhatWaitsIsDoneInTime: an idle tenant is looked at when something in it comes of age.
+// TestIdleTenantIsScannedWhenActionIsDue checks that the backoff does not delay deletions.
 func TestWhatWaitsIsDoneInTime(t *testing.T) {
 	f, bkt := resting(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
@@ -131,7 +135,8 @@ func TestWhatWaitsIsDoneInTime(t *testing.T) {
 	require.NoError(t, err)
 	put(t, f.bkt, strings.Replace(testTenant+"/ID/index", "ID", id(9).String(), 1), "half an upload")
 	f.listings(bkt, 10*time.Minute)
-	f.r.tenants[testTenant].nextScan = time.Time{} // or a day later: nothing tells of a lost upload
+	// Force a scan. An abandoned upload would otherwise be found up to a day later.
+	f.r.tenants[testTenant].nextScan = time.Time{}
 	f.listings(bkt, 100*time.Minute)
 	require.NotEmpty(t, f.objects(0))
 	f.listings(bkt, 30*time.Minute)
@@ -146,7 +151,8 @@ func TestWhatWaitsIsDoneInTime(t *testing.T) {
 	require.Empty(t, newest(t, f.bkt, f.clock).Removed)
 }
 
-// TestIndexOfIdleTenants: peers' index is kept fresh for a day, and then as the setting says.
+// TestBucketIndexRefreshForIdleTenant checks that the index is refreshed every 20 minutes for a
+// day, and then at IdleBucketIndexInterval.
 func TestIndexOfIdleTenants(t *testing.T) {
 	indexes := func(f *fixture, bkt *countbucket.Bucket, d time.Duration) int {
 		f.listings(bkt, d)

@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// TestKeptBlockStaysAsLongAsItIsKept: the objects of a damaged block that was replaced stay, without a mark that makes a
-// peer delete them, and go the usual way when the time is over.
+// TestKeepUntilDelaysDeletion checks that a removed block keeps its objects and gets no deletion
+// mark until KeepUntil, and is then deleted normally.
 func TestKeptBlockStaysAsLongAsItIsKept(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 1}, spec{n: 2})
@@ -40,7 +40,7 @@ func TestKeptBlockStaysAsLongAsItIsKept(t *testing.T) {
 	require.Zero(t, f.left(excludedKept))
 }
 
-// TestKeptBlockWithoutObjects: a block of which nothing was left is no reason for a pass to fail.
+// TestKeptBlockWithoutObjects checks that a scan succeeds if a kept block has no objects.
 func TestKeptBlockWithoutObjects(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 1}, spec{n: 2})
@@ -71,7 +71,8 @@ func TestDamagedAreNamed(t *testing.T) {
 	require.Nil(t, f.r.DamagedBlocks("nobody"), "nobody has looked")
 }
 
-// TestSourcesStayWhileTheirOutputIsDamaged: what was merged is deleted when the block made of it is whole, and not before.
+// TestInputsAreKeptWhileOutputIsCorrupt checks that compaction inputs are deleted only while their
+// output is intact.
 func TestSourcesStayWhileTheirOutputIsDamaged(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2})
@@ -102,7 +103,8 @@ func TestSourcesStayWhileTheirOutputIsDamaged(t *testing.T) {
 	require.Zero(t, f.left(excludedKept))
 }
 
-// TestMarkedBlockIsAdoptedWithItsMark: a compactor must not see it without.
+// TestBlockIsAdoptedWithNoCompactMark checks that a compactor never sees an adopted block without
+// its no-compact reason.
 func TestMarkedBlockIsAdoptedWithItsMark(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 0})
@@ -114,7 +116,8 @@ func TestMarkedBlockIsAdoptedWithItsMark(t *testing.T) {
 	require.Equal(t, m.Version, m.Blocks[0].AddedVersion, "no version lists it without")
 }
 
-// TestMarkThatComesWhileABlockSettles: what an earlier pass made of the block does not stand in the mark's way.
+// TestNoCompactMarkAddedWhileBlockSettles checks that the cached result of an earlier scan does not
+// hide a new mark.
 func TestMarkThatComesWhileABlockSettles(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 0, noList: true})

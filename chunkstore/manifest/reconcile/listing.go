@@ -19,41 +19,46 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// listing is what a tenant has in the bucket, by one walk over its keys.
+// listing is the result of one recursive listing of a tenant's directory, grouped by block.
 type listing struct {
 	folders map[ulid.ULID]*folder
-	// tenantMark is set when a peer has marked the tenant for deletion.
+	// tenantMark is true if the tenant's directory contains a tenant deletion mark, as older Cortex
+	// releases write it.
 	tenantMark bool
-	// isBlock is set when this is no tenant but a block at the top of the bucket.
+	// isBlock is true if the directory belongs to no tenant, but is a block at the root of the
+	// bucket.
 	isBlock bool
 
-	current ulid.ULID // the folder that is being listed; zero between folders
+	current ulid.ULID // The block directory being listed. Zero between directories.
 }
 
-// folder is what lies in the folder of a block, and the marks of that block elsewhere. Times are the store's.
+// blockDir describes the objects in a block's directory, and the block's marks in the tenant's
+// markers directory. Times come from the object store.
 type folder struct {
-	files  map[string]bucket.Object // by name, marks left out
-	newest time.Time                // when the youngest of files was written
+	files  map[string]bucket.Object // Keyed by name. Excludes marks.
+	newest time.Time                // Latest modification time in files.
 
-	markedAt  time.Time // when the block was first marked for deletion, the zero time when it is not
-	noCompact string    // the key of a mark against compaction, empty when there is none
-	ownMark   bool      // a mark lies in the folder itself
-	isBlock   bool      // a mark or an object has a name as those of blocks have
+	markedAt  time.Time // Time of the earliest deletion mark, or zero if there is none.
+	noCompact string    // Key of a no-compact mark, or empty if there is none.
+	ownMark   bool      // True if a mark is inside the block's directory.
+	isBlock   bool      // True if there is a mark or an object named like a block file.
 }
 
-// fingerprint is what a folder was judged by: nothing else of it was read.
+// fingerprint summarizes the state of a block directory. If it is unchanged between scans, the
+// block does not need to be inspected again.
 type fingerprint struct {
 	meta      bucket.Object
 	files     int
 	bytes     int64
-	noCompact string // which may come while the block waits to be adopted
+	noCompact string // A no-compact mark may appear while the block waits to be adopted.
 }
 
 func (f *folder) fingerprint() fingerprint {
 	return fingerprint{f.files[block.MetaName], len(f.files), f.dataBytes(), f.noCompact}
 }
 
-// segments returns how many files of chunks there are, and whether they are numbered from 1 without a gap.
+// segments returns the number of chunk segment files, and whether they are numbered from 1 without
+// gaps.
 func (f *folder) segments() (n int, whole bool) {
 	highest := 0
 	for name := range f.files {
@@ -64,7 +69,7 @@ func (f *folder) segments() (n int, whole bool) {
 	return n, n == highest
 }
 
-// dataBytes returns the size of the index and of all chunks.
+// dataBytes returns the total size of the index and the chunk segments.
 func (f *folder) dataBytes() (sum int64) {
 	for name, o := range f.files {
 		if _, isSegment := block.ParseSegmentName(name); isSegment || name == block.IndexName {
@@ -74,7 +79,9 @@ func (f *folder) dataBytes() (sum int64) {
 	return sum
 }
 
-// list lists a tenant's folder, or one block without its marks elsewhere when prefix is that block's.
+// listBlocks lists the objects under prefix and groups them by block. prefix is either the tenant's
+// directory or the directory of one block. A listing of one block does not include its marks in the
+// tenant's markers directory.
 func list(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*listing, error) {
 	l := &listing{folders: map[ulid.ULID]*folder{}}
 	err := bkt.List(ctx, prefix, true, func(o bucket.Object) error {
@@ -88,8 +95,9 @@ func list(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*lis
 	return l, nil
 }
 
-// enter notes that the objects of another folder follow. The one before is forgotten when it is no block: other programs name folders
-// by ULIDs as well, and may have millions.
+// enter records that the listing has moved on to the directory id. It discards the previous
+// directory if that is not a block. Other programs also name directories by ULID, and may have
+// millions of them.
 func (l *listing) enter(id ulid.ULID) {
 	if f := l.folders[l.current]; f != nil && !f.isBlock {
 		delete(l.folders, l.current)
@@ -97,14 +105,18 @@ func (l *listing) enter(id ulid.ULID) {
 	l.current = id
 }
 
-// blockNames are the names of a block's objects besides those of chunks.
+// blockNames are the object names that identify a block directory, in addition to chunk segment
+// names.
 var blockNames = []string{block.MetaName, block.IndexName, block.SeriesIndexName, block.DeletionMarkName, block.NoCompactMarkName}
 
+// add records one listed object. It ignores objects that belong to no block, except for the tenant
+// deletion mark.
 func (l *listing) add(tenantID string, o bucket.Object) {
 	_, id, name, inFolder := block.ParseKey(o.Key)
 	if id != l.current {
 		l.enter(id)
 	}
+
 	if !inFolder {
 		rest := strings.TrimPrefix(o.Key, tenantID+"/")
 		if rest == block.MetaName {
@@ -120,6 +132,7 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 		}
 		name = kind
 	}
+
 	f := l.folder(id)
 	_, isSegment := block.ParseSegmentName(name)
 	f.isBlock = f.isBlock || isSegment || !inFolder || slices.Contains(blockNames, name)
@@ -140,6 +153,7 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 	f.ownMark = f.ownMark || inFolder
 }
 
+// dir returns the entry for a block and creates it if necessary.
 func (l *listing) folder(id ulid.ULID) *folder {
 	f := l.folders[id]
 	if f == nil {
@@ -149,8 +163,9 @@ func (l *listing) folder(id ulid.ULID) *folder {
 	return f
 }
 
-// markDeleted writes the marks of a block that left the manifest: for all kinds of readers, and for those with a bucket index.
-// A mark that is there stays as it is.
+// markDeleted writes deletion marks for a removed block, so that Cortex, Mimir and Thanos stop
+// reading it. One mark goes into the block's directory, and one into the markers directory that
+// bucket indexes are built from. Existing marks are not overwritten.
 func markDeleted(ctx context.Context, bkt bucket.Bucket, tenantID string, r manifest.RemovedBlock) error {
 	data, err := json.Marshal(map[string]any{
 		"id": r.ULID.String(), "version": 1, "details": "no longer in Duramen's manifest", "deletion_time": r.RemovedAt / 1000,
@@ -166,13 +181,15 @@ func markDeleted(ctx context.Context, bkt bucket.Bucket, tenantID string, r mani
 	return nil
 }
 
-// maxMarkBytes bounds what is read of a mark, maxReasonBytes what of it goes into the manifest.
+// maxMarkBytes limits how much of a no-compact mark is read. maxReasonBytes limits the length of
+// the reason that is stored in the manifest.
 const (
 	maxMarkBytes   = 64 << 10
 	maxReasonBytes = 200
 )
 
-// noCompactReason reads why a peer does not want a block to be compacted. A mark that cannot be read is a reason too.
+// noCompactReason returns the value for Block.NoCompact from the no-compact mark at key. If the
+// mark is missing or malformed, it returns a generic reason.
 func noCompactReason(ctx context.Context, bkt bucket.Bucket, key string) (string, error) {
 	reason := "marked by a peer"
 	body, err := bkt.Get(ctx, key)
@@ -187,12 +204,14 @@ func noCompactReason(ctx context.Context, bkt bucket.Bucket, key string) (string
 	if err != nil {
 		return "", fmt.Errorf("read no-compact mark: %w", errkind.Transient(err))
 	}
+
 	var m struct{ Reason, Details string }
-	_ = json.Unmarshal(data, &m) // that the mark is there says enough
+	_ = json.Unmarshal(data, &m) // A malformed mark still prevents compaction.
 	for _, said := range []string{m.Reason, m.Details} {
 		if said != "" {
 			reason += ": " + said
 		}
 	}
-	return strings.ToValidUTF8(reason[:min(len(reason), maxReasonBytes)], ""), nil // a character that was cut goes
+	// Drop a character that the truncation split.
+	return strings.ToValidUTF8(reason[:min(len(reason), maxReasonBytes)], ""), nil
 }

@@ -5,13 +5,13 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Outcomes of a tenant's pass, as in the label of passes.
+// Values of the outcome label of duramen_reconcile_tenant_scans_total.
 const (
 	scanDone   = "done"
 	scanFailed = "failed"
 )
 
-// Why objects are deleted, as in the label of deleted.
+// Label values of duramen_reconcile_deleted_blocks_total.
 const (
 	deletedRemoved = "removed"
 	deletedOrphan  = "orphan"
@@ -34,7 +34,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	counters := func(name, help, label string, values ...string) *prometheus.CounterVec {
 		vec := f.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, []string{label})
-		for _, value := range values { // so that a first one is an increase
+		for _, value := range values { // Export each series at 0, so that its first increment is visible.
 			vec.WithLabelValues(value)
 		}
 		return vec

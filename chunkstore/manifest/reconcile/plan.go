@@ -13,42 +13,48 @@ import (
 )
 
 const (
-	// settleTime is how long what has no sure end has to be unchanged: a block whose meta.json lists no objects, because
-	// it may still be copied, and a mark, because a listing is not of one moment and may miss what the marked block was
-	// made into.
+	// settleTime is how long the reconciler waits before it acts on a change that may be
+	// incomplete. A block whose meta.json has no file list may still be uploading. A new deletion
+	// mark may belong to a compaction whose output the listing missed, because listings are not
+	// atomic.
 	settleTime = 10 * time.Minute
 
-	// unreplacedWait is how long a marked block of a peer stays whose samples are in no other block, as when the peer
-	// deletes by age. Peers keep the objects of a marked block for twelve hours at least.
+	// unreplacedWait is how long a foreign block stays listed after it was marked for deletion, if
+	// no other block has its samples. This happens when another system applies retention. Cortex,
+	// Mimir and Thanos keep the objects of a marked block for at least 12 hours.
 	unreplacedWait = time.Hour
 
-	// orphanAge is how old the youngest object of a folder is that is taken for an upload that was given up, or for the
-	// output of a swap that was lost. An ingester that cannot upload tries again every few minutes, and a compactor writes
-	// one file after the other.
+	// orphanAge is how long a block directory must be unchanged before it is deleted as an
+	// abandoned upload or as the output of a failed swap. Active uploads change it much more often.
+	// An ingester retries every few minutes, and a compactor uploads files one after another.
 	orphanAge = 24 * time.Hour
 
-	// peerDeleteWait is how long the objects of a block that a peer has marked are left to the peer. It is the longest of
-	// the peers' own defaults.
+	// peerDeleteWait is how long the reconciler waits for Cortex, Mimir or Thanos to delete a block
+	// that they have marked. It is the longest of their default deletion delays.
 	peerDeleteWait = 48 * time.Hour
 
-	// markLead is how long before its objects a block's mark is there, for peers to see it. It is longer than any query.
+	// markLead is the minimum time between writing a block's deletion mark and deleting its
+	// objects. It lets other readers of the bucket see the mark, and it is longer than any query.
 	markLead = time.Hour
 
-	// foreignQuiet is how long another system counts as active after its last deletion: peers look for work every few minutes
-	// to an hour, and a tenant has some every two hours.
+	// foreignActiveFor is how long another system's compactor is assumed to be running after it
+	// last deleted or marked a Duramen block. Such compactors plan every few minutes to an hour,
+	// and an active tenant has new work every two hours.
 	foreignQuiet = 24 * time.Hour
 )
 
-// Reasons to leave a block alone that is in the bucket and not in the manifest, as in the label of the metric. Verdicts
-// but verdictWhole are reasons as well.
+// Reasons why a block in the bucket is not listed in the manifest. They are values of the reason
+// label of duramen_reconcile_excluded_blocks, as are all verdicts except verdictComplete.
 const (
-	excludedCovered    = "covered"     // its samples are in listed blocks, or were dropped, alone or with their tenant
-	excludedMarked     = "marked"      // a peer has marked it, or its tenant, for deletion
-	excludedSettling   = "settling"    // it may still be copied
-	excludedLostOutput = "lost_output" // of a compactor of ours, whose swap was lost or is not done yet
-	excludedUncovered  = "uncovered_output"
-	excludedRemoved    = "removed" // it left the manifest and its objects are not deleted yet
-	// excludedKept left the manifest, and its objects stay: for people to look at, or because what took its place is not whole.
+	excludedCovered    = "covered"     // Its samples are in listed blocks, were dropped, or belong to a deleted tenant.
+	excludedMarked     = "marked"      // The block or its tenant is marked for deletion.
+	excludedSettling   = "settling"    // The block may still be uploading.
+	excludedLostOutput = "lost_output" // A compactor output whose swap failed or has not happened yet.
+	// excludedUncovered is an unlisted compactor output with samples that no listed block has.
+	excludedUncovered = "uncovered_output"
+	excludedRemoved   = "removed" // The block was removed, and its objects await deletion.
+	// excludedKept is a removed block whose objects are kept, either for inspection or because its
+	// replacement has missing objects.
 	excludedKept = "kept"
 )
 
@@ -57,69 +63,79 @@ var excludedReasons = []string{
 	excludedCovered, excludedMarked, excludedSettling, excludedLostOutput, excludedUncovered, excludedRemoved, excludedKept,
 }
 
-// planInput is all that a plan is made of.
+// planInput is the state of one tenant from which makePlan computes a plan.
 type planInput struct {
 	manifest   *manifest.Manifest
 	listing    *listing
-	candidates map[ulid.ULID]*candidate // of the folders that are neither listed nor removed
-	// gone are listed blocks without a meta.json, as asked one by one: a listing alone proves nothing. The value is since when
-	// each was missed: the zero time for one that this process has never seen whole, of which nobody knows that somebody deletes.
+	candidates map[ulid.ULID]*candidate // The blocks that are neither listed nor removed.
+	// gone holds the listed blocks whose meta.json is missing. Each was confirmed by a direct
+	// request, because a listing can omit objects. The value is when the file was first found
+	// missing. It is the zero time if this process never saw the block intact, so that there is no
+	// evidence of an ongoing deletion.
 	gone map[ulid.ULID]time.Time
-	// now is not after the present by the store's clock, nor by ours.
+	// now is the earlier of the local time and the object store's time.
 	now         time.Time
-	doubted     bool // our clock is in doubt
+	doubted     bool // True if clock skew is detected.
 	deleteDelay time.Duration
 }
 
-// plan is what one pass wants to do.
+// plan holds the manifest changes and bucket operations that one scan of a tenant must perform.
 type plan struct {
 	*planInput
 
 	change manifest.Change
-	// noCompact are listed blocks that a peer has marked.
+	// noCompact holds the listed blocks that have a no-compact mark that the manifest does not
+	// record yet.
 	noCompact []ulid.ULID
-	// suspects are listed blocks of which the listing misses objects.
+	// suspects holds the listed blocks that have missing objects according to the listing.
 	suspects []ulid.ULID
-	// unmarked are removed blocks whose objects are there, for which peers have no mark.
+	// unmarked holds the removed blocks that still have objects and need a deletion mark.
 	unmarked []manifest.RemovedBlock
-	// obsolete are removed blocks whose objects have to go, orphans folders that no manifest has ever named.
+	// obsolete holds the removed blocks whose objects are due for deletion. orphans holds the block
+	// directories to delete that no manifest has listed.
 	obsolete, orphans []ulid.ULID
-	withheld          bool // some of these wait for a clock that is trusted
-	// nextDue is when the first of what is too young for the plan is old enough, the zero time when nothing waits.
+	withheld          bool // True if deletions were postponed because of clock skew.
+	// nextDue is the earliest time at which a postponed action reaches its minimum age. It is zero
+	// if no action is waiting.
 	nextDue time.Time
 
 	findings
 }
 
-// findings are what a pass tells of a tenant.
+// findings holds the results of a tenant's scan that are reported in metrics and logs.
 type findings struct {
-	excluded map[string]int // blocks in the bucket that are left alone, by reason
-	// named are those of them that an operator should check, and why; damaged are listed blocks that lack objects.
+	excluded map[string]int // Number of unlisted blocks in the bucket, by reason.
+	// needsReview holds the excluded blocks that an operator should check. corrupt holds the listed
+	// blocks that have missing objects. The values are the reasons.
 	named, damaged map[ulid.ULID]string
-	// foreign are deletions of our blocks by somebody else.
+	// foreign holds the listed Duramen blocks that another system has deleted or marked for
+	// deletion.
 	foreign map[ulid.ULID]foreignDeletion
 }
 
-// foreignDeletion is a deletion, by another system, of a listed block of ours. Our own deletions leave the manifest first.
+// foreignDeletion records that another system has deleted a listed Duramen block or marked it for
+// deletion. Duramen cannot be the cause, because it removes a block from the manifest before it
+// marks or deletes the block.
 type foreignDeletion struct {
-	since time.Time // when the block was marked, or when it was missed first
+	since time.Time // When the block was marked or first found missing.
 	what  string
 }
 
-// makePlan computes a plan. It sends no request.
+// makePlan computes the plan for one tenant. It sends no requests.
 func makePlan(s *planInput) *plan {
 	p := &plan{planInput: s}
 	p.excluded, p.named, p.foreign = map[string]int{}, map[ulid.ULID]string{}, map[ulid.ULID]foreignDeletion{}
 	p.exchange()
 	p.sweep()
-	if s.doubted { // what cannot be undone rests on an age
+	if s.doubted { // These actions are irreversible and depend on ages, which are unreliable under clock skew.
 		p.withheld = len(p.obsolete)+len(p.orphans)+len(p.change.Forget)+len(p.change.Unlist) > 0
 		p.obsolete, p.orphans, p.change.Forget, p.change.Unlist = nil, nil, nil, nil
 	}
 	return p
 }
 
-// old reports whether a moment is so long ago, and notes when it will be.
+// reachedAge reports whether at least age has passed since t. If not, it updates p.nextDue with the
+// time at which that will be the case.
 func (p *plan) old(t time.Time, age time.Duration) bool {
 	if p.now.Sub(t) >= age {
 		return true
@@ -130,13 +146,14 @@ func (p *plan) old(t time.Time, age time.Duration) bool {
 	return false
 }
 
-// marked reports whether a block bears a mark for deletion for so long.
+// markedFor reports whether the block has had a deletion mark for at least age.
 func (p *plan) marked(id ulid.ULID, age time.Duration) bool {
 	f := p.listing.folders[id]
 	return f != nil && !f.markedAt.IsZero() && p.old(f.markedAt, age)
 }
 
-// misses reports whether objects of a listed block are not there, or smaller.
+// lacksObjects reports whether objects of the listed block b are missing from the directory or are
+// smaller than the manifest records. f may be nil.
 func (f *folder) misses(b *manifest.Block) bool {
 	if f == nil {
 		return true
@@ -146,11 +163,12 @@ func (f *folder) misses(b *manifest.Block) bool {
 	return !ok || !whole || segments == 0 && b.Chunks > 0 || meta.Size+f.dataBytes() < b.SizeBytes
 }
 
-// coverage are the samples in some blocks, and those that are gone on purpose.
+// coverage tracks the source blocks that are accounted for, because a set of blocks contains them
+// or because they were dropped.
 type coverage struct {
 	manifest.Coverage
 
-	dropped map[ulid.ULID]struct{} // sources
+	dropped map[ulid.ULID]struct{} // The blocks that were removed together with their samples.
 }
 
 func newCoverage(removed []manifest.RemovedBlock, blocks ...manifest.Block) coverage {
@@ -166,7 +184,7 @@ func newCoverage(removed []manifest.RemovedBlock, blocks ...manifest.Block) cove
 	return c
 }
 
-// covers reports whether all samples of b are in the blocks, or gone on purpose.
+// covers reports whether all samples of b are in the tracked blocks or were dropped.
 func (c coverage) covers(b *manifest.Block) bool {
 	return c.Holds(b.ULID, b.Shard) || !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool {
 		_, gone := c.dropped[source]
@@ -174,11 +192,13 @@ func (c coverage) covers(b *manifest.Block) bool {
 	})
 }
 
-// replaced reports whether the samples of a block that is marked for deletion are in the blocks, as far as can be told.
+// replaced reports whether the tracked blocks contain all sources of b, so that b can be removed. A
+// single shard of a source counts as the whole source.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt adds those of some blocks that are not covered, and returns them and the others. What holds most comes first, and of
-// equal blocks the youngest.
+// adopt splits blocks into adopted blocks, which it adds to the coverage, and blocks that are
+// already covered. It prefers blocks with more sources, then blocks of a higher level, then newer
+// blocks. It sorts the argument in place.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	slices.SortFunc(blocks, func(a, b manifest.Block) int {
 		return cmp.Or(cmp.Compare(len(b.Sources), len(a.Sources)), cmp.Compare(b.Level, a.Level), b.ULID.Compare(a.ULID))
@@ -194,7 +214,7 @@ func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Bl
 	return adopted, covered
 }
 
-// exchange decides on what enters and leaves the manifest.
+// planManifestChange selects the blocks to add to and remove from the manifest.
 func (p *plan) exchange() {
 	covered := newCoverage(p.manifest.Removed)
 	var going []*manifest.Block
@@ -213,6 +233,7 @@ func (p *plan) exchange() {
 			covered.Add(b)
 		}
 	}
+
 	var whole []manifest.Block
 	for id, c := range p.candidates {
 		if reason := p.ineligible(c, p.listing.folders[id], covered); reason != "" {
@@ -227,11 +248,14 @@ func (p *plan) exchange() {
 	adopted, others := covered.adopt(whole)
 	p.change.Add = adopted
 	p.excluded[excludedCovered] += len(others)
+
 	for _, b := range going {
 		switch {
 		case covered.replaced(b):
 			p.change.Replace = append(p.change.Replace, b.ULID)
-		case b.Writer != "": // of ours: its samples are nowhere else and nobody else may delete it, so it stays listed
+		// Only Duramen may delete its own blocks. No other block has these samples, so keep it
+		// listed.
+		case b.Writer != "":
 			p.noteForeign(b.ULID)
 		case p.marked(b.ULID, unreplacedWait):
 			p.change.Unlist = append(p.change.Unlist, b.ULID)
@@ -239,7 +263,7 @@ func (p *plan) exchange() {
 	}
 }
 
-// noteForeign records that another system deletes a listed block of ours.
+// recordForeignDeletion records that another system has deleted or marked a listed Duramen block.
 func (p *plan) noteForeign(id ulid.ULID) {
 	since, gone := p.gone[id]
 	d := foreignDeletion{since, "its meta.json is gone, which peers delete first"}
@@ -248,13 +272,14 @@ func (p *plan) noteForeign(id ulid.ULID) {
 		d = foreignDeletion{since, fmt.Sprintf("it bears %s since %s, which no program of ours has written",
 			block.DeletionMarkName, since.UTC().Format(time.RFC3339))}
 	}
-	if !since.IsZero() { // else it is damage, as far as this process can tell
-		p.old(since, foreignQuiet) // for the pass that sees its end
+	if !since.IsZero() { // Otherwise, this process cannot distinguish a deletion from earlier corruption.
+		p.old(since, foreignQuiet) // Schedule a scan for the end of this period.
 		p.foreign[id] = d
 	}
 }
 
-// ineligible returns why a block may not be adopted, whatever else there is; empty when it may.
+// exclusionReason returns why the candidate must not be adopted, or "" if it is eligible. The
+// caller must still check an eligible block for redundancy with coverage.adopt.
 func (p *plan) ineligible(c *candidate, f *folder, covered coverage) string {
 	marked := !f.markedAt.IsZero()
 	switch {
@@ -276,9 +301,11 @@ func (p *plan) ineligible(c *candidate, f *folder, covered coverage) string {
 	}
 }
 
-// sweep selects the objects to delete.
+// sweep selects the orphaned and removed blocks whose objects can be deleted.
 func (p *plan) sweep() {
-	needed := map[ulid.ULID]struct{}{} // as long as a block made of it lies unlisted, it has to be remembered that a source was dropped
+	// The sources of unlisted blocks. If such a source was dropped, its removal record must stay,
+	// or the block could be adopted.
+	needed := map[ulid.ULID]struct{}{}
 	live := newCoverage(p.manifest.Removed, p.manifest.Blocks...)
 	for id, c := range p.candidates {
 		for _, source := range c.block.Sources {
@@ -289,7 +316,9 @@ func (p *plan) sweep() {
 		orphan, age := c.verdict == verdictIncomplete && !hasMeta, orphanAge
 		if c.verdict == verdictWhole {
 			orphan = c.block.FromCompactor() && p.manifest.Version > 0 && live.covers(&c.block)
-			if p.manifest.BeforeDeletion(&c.block) { // whoever put it late is told that nobody wants it
+			// A late upload for a deleted tenant. Owner.Add reports it as covered, so its writer
+			// does not need it.
+			if p.manifest.BeforeDeletion(&c.block) {
 				orphan, age = true, settleTime
 			}
 		}
@@ -297,18 +326,20 @@ func (p *plan) sweep() {
 			p.orphans = append(p.orphans, id)
 		}
 	}
+
 	slices.SortFunc(p.orphans, ulid.ULID.Compare)
 	for _, r := range p.manifest.Removed {
 		p.sweepRemoved(r, p.listing.folders[r.ULID], needed)
 	}
 }
 
-// sweepRemoved decides on one block that left the manifest. f is nil when nothing of it was listed.
+// sweepRemoved plans the next step for a removed block: write its deletion mark, delete its
+// objects, or forget it. f is nil if the listing shows no object of the block.
 func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *folder, needed map[ulid.ULID]struct{}) {
 	removed := time.UnixMilli(r.RemovedAt)
 	_, isSource := needed[r.ULID]
 	switch {
-	case p.now.UnixMilli() < r.KeepUntil: // no mark either: a peer that reads it would delete the objects
+	case p.now.UnixMilli() < r.KeepUntil: // Write no deletion mark either, because another system could act on it.
 		if f != nil && len(f.files) > 0 {
 			p.excluded[excludedKept]++
 		}
@@ -323,15 +354,16 @@ func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *folder, needed map[ulid.
 		switch since := f.markedAt; {
 		case since.IsZero():
 			p.unmarked = append(p.unmarked, r)
-		case since.Before(removed) && !p.old(since, peerDeleteWait): // the peer's mark, and the peer's to delete
+		// Another system marked the block, so give it time to delete the block.
+		case since.Before(removed) && !p.old(since, peerDeleteWait):
 		case p.old(removed, p.deleteDelay) && p.old(since, markLead):
 			p.obsolete = append(p.obsolete, r.ULID)
 		}
 	}
 }
 
-// lastCopy reports whether objects are missing of the block that took a removed one's place: of its samples the removed
-// block may be all that there is.
+// mayBeLastCopy reports whether the block that replaced r has missing objects. In that case, r may
+// be the only intact copy of its samples.
 func (p *plan) lastCopy(r manifest.RemovedBlock) bool {
 	return !r.Dropped && slices.ContainsFunc(p.suspects, func(id ulid.ULID) bool {
 		b, listed := p.manifest.Find(id)
@@ -339,13 +371,14 @@ func (p *plan) lastCopy(r manifest.RemovedBlock) bool {
 	})
 }
 
-// changes reports whether the manifest has to change.
+// changesManifest reports whether the plan modifies the manifest.
 func (p *plan) changes() bool {
 	c := &p.change
 	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0
 }
 
-// pending reports whether the next pass has something to do, or to see, whenever it comes.
+// needsRescan reports whether the plan has actions or corrupt blocks that the next scan must follow
+// up, even if the tenant is idle.
 func (p *plan) pending() bool {
 	return p.withheld || p.changes() || len(p.damaged)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0
 }

@@ -15,48 +15,52 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// metaFetches is how many meta.json are read at a time for one tenant.
+// metaFetches limits the concurrent requests per tenant that read meta.json files or write deletion
+// marks.
 const metaFetches = 8
 
-// RebuildOptions say what the operator accepts.
+// RebuildOptions controls whether Rebuild writes a new manifest version.
 type RebuildOptions struct {
-	// AcceptLostTombstones accepts that the new manifest forgets which blocks were removed and what was deleted since the last
-	// version that can be read. Unless it is set nothing is written.
+	// AcceptLostTombstones confirms that block removals and series deletions made after the last
+	// readable version will be lost. If it is false, Rebuild performs a dry run.
 	AcceptLostTombstones bool
-	// Force rebuilds although the newest version can be read.
+	// Force rebuilds the manifest even if its newest version is readable.
 	Force bool
 }
 
-// RebuildResult is what a rebuild found.
+// RebuildResult describes the outcome of Rebuild.
 type RebuildResult struct {
-	// Manifest is what was written; its Version is 0 when nothing was.
+	// Manifest is the rebuilt manifest. Its Version is 0 after a dry run.
 	Manifest *manifest.Manifest `json:"manifest"`
-	// Readable is the newest version that could be read, whose memory of removals, losses and deletions and whose annotations
-	// were taken over; version 0 when there is none: then what was deleted and is in a block is visible again.
+	// Readable is the newest readable version before the rebuild. Its removed blocks, lost ranges,
+	// deletions and block annotations are carried over. If no version was readable, its Version is
+	// 0, and deleted samples that are still in a block become visible again.
 	Readable *manifest.Manifest `json:"-"`
-	// Newest is the highest version there was, 0 when there was none.
+	// Newest is the highest version number before the rebuild, or 0 if there was no version.
 	Newest uint64 `json:"newest"`
-	// Excluded are blocks that are not in the manifest, in the order of their ULIDs.
+	// Excluded lists the blocks that were left out of the rebuilt manifest, sorted by ULID.
 	Excluded []ExcludedBlock `json:"left_out"`
 }
 
-// ExcludedBlock is a block that a rebuild left out.
+// ExcludedBlock is a block that Rebuild left out of the manifest, with the reason.
 type ExcludedBlock struct {
 	ULID   ulid.ULID `json:"ulid"`
 	Reason string    `json:"reason"`
-	// Missing is set when the last readable version lists the block and its objects are not there, nor any block that
-	// was made of it: its samples are lost unless somebody has them.
+	// Missing is true if the last readable version lists the block, but the bucket has neither the
+	// block nor a block compacted from it. Its samples are lost unless a backup exists.
 	Missing bool `json:"missing"`
 }
 
-// Rebuild makes a manifest for a tenant from what lies in the bucket: every block that is complete, is not marked for
-// deletion, is not thinned out, was not removed as far as a readable version remembers, and of which nothing was made
-// that is complete itself, as compaction.sources tell. Compacted blocks win over their sources. It costs one listing and
-// one small read a block.
+// Rebuild reconstructs a tenant's manifest from the blocks in the bucket. It is used if the newest
+// manifest version is corrupt or all versions are lost.
 //
-// It is the way out when the newest version cannot be read, or when all versions are gone. Stop nothing for it: whoever
-// announces a block meanwhile fails until it is done, and tries again. What a block holds is not read: run a check of
-// the blocks afterwards.
+// The new manifest lists every complete block, except blocks that are marked for deletion,
+// downsampled, or recorded as removed in the last readable version. A compacted block takes
+// precedence over its sources. Rebuild costs one listing and one small read per block. It does not
+// read block contents, so the blocks should be checked afterwards.
+//
+// The cluster can keep running. Attempts to add a block fail until the rebuild is done, and are
+// retried.
 func Rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, o RebuildOptions) (*RebuildResult, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
@@ -76,6 +80,7 @@ func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 	if newest > 0 && last.Version == newest && !last.LacksSources() && !o.Force {
 		return nil, errkind.New(errkind.Invalid, "version %d: %w", newest, manifest.ErrReadable)
 	}
+
 	l, err := list(ctx, bkt, tenantID, tenantID+"/")
 	if err != nil {
 		return nil, err
@@ -84,7 +89,8 @@ func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 	if err != nil {
 		return nil, err
 	}
-	next := *last // what it remembers of removals, losses and deletions is kept
+
+	next := *last // Keep the removed blocks, lost ranges and deletions.
 	next.Version = 0
 	r := &RebuildResult{Manifest: &next, Readable: last, Newest: newest, Excluded: []ExcludedBlock{}}
 	next.Blocks = r.choose(l, candidates)
@@ -94,7 +100,7 @@ func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 	return r, err
 }
 
-// judgeAll judges folders of blocks.
+// inspectBlocks calls inspectBlock concurrently for each block directory.
 func judgeAll(ctx context.Context, bkt bucket.Bucket, tenantID string, folders map[ulid.ULID]*folder) (map[ulid.ULID]*candidate, error) {
 	candidates := make(map[ulid.ULID]*candidate, len(folders))
 	var mu sync.Mutex
@@ -115,11 +121,13 @@ func judgeAll(ctx context.Context, bkt bucket.Bucket, tenantID string, folders m
 	return candidates, g.Wait()
 }
 
-// choose returns the blocks of the new manifest, and notes those that it leaves out.
+// selectBlocks returns the blocks of the rebuilt manifest, and records the other blocks in
+// r.Excluded.
 func (r *RebuildResult) choose(l *listing, candidates map[ulid.ULID]*candidate) []manifest.Block {
 	exclude := func(id ulid.ULID, missing bool, reason string, args ...any) {
 		r.Excluded = append(r.Excluded, ExcludedBlock{id, fmt.Sprintf(reason, args...), missing})
 	}
+
 	last := r.Readable
 	var whole []manifest.Block
 	for id, c := range candidates {
@@ -134,10 +142,12 @@ func (r *RebuildResult) choose(l *listing, candidates map[ulid.ULID]*candidate) 
 			whole = append(whole, c.block)
 		}
 	}
+
 	blocks, covered := newCoverage(last.Removed).adopt(whole)
 	for i := range covered {
 		exclude(covered[i].ULID, false, "its samples are in other blocks, or were removed")
 	}
+
 	for i := range blocks {
 		b := &blocks[i]
 		if known, ok := last.Find(b.ULID); ok {
@@ -146,6 +156,7 @@ func (r *RebuildResult) choose(l *listing, candidates map[ulid.ULID]*candidate) 
 			b.DeletedThrough = known.DeletedThrough
 		}
 	}
+
 	live := newCoverage(nil, blocks...)
 	for i := range last.Blocks {
 		if b := &last.Blocks[i]; candidates[b.ULID] == nil && !live.replaced(b) {

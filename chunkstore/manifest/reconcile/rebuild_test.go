@@ -15,7 +15,7 @@ import (
 
 const compactor = manifest.CompactorWriter + "0"
 
-// ruin makes the newest version unreadable.
+// corruptVersion overwrites a manifest version with invalid data.
 func ruin(t *testing.T, bkt bucket.Bucket, version uint64) {
 	t.Helper()
 	put(t, bkt, manifest.Key(testTenant, version), "ruined")
@@ -31,7 +31,8 @@ func reasons(r *RebuildResult) map[ulid.ULID]string {
 	return out
 }
 
-// TestRebuildWithoutTheVersionThatHasSources: they are in each meta.json, and what was removed is remembered.
+// TestRebuildRecoversSourcesFromMeta deletes the manifest version that stores the block sources.
+// Rebuild must read them from meta.json and keep the removed blocks.
 func TestRebuildWithoutTheVersionThatHasSources(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester, change: func(m *block.Meta) {
@@ -70,7 +71,7 @@ func TestRebuildFromNothing(t *testing.T) {
 		{n: 5},
 		{n: 6},
 		{n: 10, sources: []int{0, 1}, writer: compactor},
-		{n: 11, sources: []int{0, 1}, writer: compactor}, // of two rivals the older
+		{n: 11, sources: []int{0, 1}, writer: compactor}, // A duplicate output. The newer block wins.
 		{n: 12, sources: []int{0, 1, 2}, change: func(m *block.Meta) { m.Thanos.Downsample.Resolution = 300_000 }},
 		{n: 13, sources: []int{4}, labels: map[string]string{"__compactor_shard_id__": "1_of_2"}},
 		{n: 14, sources: []int{4}, labels: map[string]string{"__compactor_shard_id__": "2_of_2"}},
@@ -113,7 +114,7 @@ func TestRebuildTakesOverWhatCanBeRead(t *testing.T) {
 	require.NoError(t, err)
 	before := newest(t, bkt, c)
 	require.NoError(t, block.Delete(t.Context(), bkt, testTenant, id(4)))
-	// Versions 9 and 10 were written and are ruined: block 5 was added.
+	// Versions 9 and 10 added block 5 and are now corrupt.
 	putBlock(t, bkt, spec{n: 5, writer: "ingester/x"})
 	ruin(t, bkt, 9)
 	ruin(t, bkt, 10)
@@ -185,8 +186,8 @@ func TestRebuildGuessesNothing(t *testing.T) {
 	require.Empty(t, there(t, inner, manifest.Prefix(testTenant)))
 }
 
-// TestRebuildPrefersWhatWasRepaired: a repaired block and the damaged one that is kept hold the same samples. One of them is
-// listed, and that is the repaired one, whatever else was made of what.
+// TestRebuildPrefersRepairedBlock checks that Rebuild lists a repaired block, or its later
+// compaction, instead of the corrupt original that is kept in the bucket.
 func TestRebuildPrefersWhatWasRepaired(t *testing.T) {
 	level := func(n int) func(*block.Meta) { return func(m *block.Meta) { m.Compaction.Level = n } }
 	for name, tt := range map[string]struct {

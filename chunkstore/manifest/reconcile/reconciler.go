@@ -1,7 +1,22 @@
-// Package reconcile owns what keeps a tenant's manifest and the objects in its folder in step: blocks whose announcement was
-// lost, blocks and marks of peers, objects that nobody needs any more, and the files that tell peers what there is. What it
-// cannot verify it counts and leaves as it is. Read package manifest for the changes that it makes, and docs/manifest.md
-// there, "Reconciliation", for the rules.
+// Package reconcile keeps each tenant's manifest consistent with the objects in the bucket.
+//
+// Uploading a block and listing it in the manifest are separate writes, so the two can diverge. An
+// ingester can fail between them, which leaves samples that no query reads. An interrupted upload
+// or compaction leaves objects that are never deleted. Cortex, Mimir or Thanos can add, compact or
+// delete blocks without updating the manifest.
+//
+// The Reconciler periodically lists each tenant's directory and repairs these faults. It adopts
+// complete unlisted blocks, which means that it adds them to the manifest. It deletes removed and
+// orphaned blocks after a delay, and purges deleted tenants. It also writes the bucket index and
+// the deletion marks that Cortex, Mimir and Thanos read. The code calls these systems peers.
+//
+// The invariant is that reconciliation never deletes a listed block and never brings dropped
+// samples back. An object's absence from a listing is not taken as proof that it is gone. An age
+// must be reached on both the local clock and the object store's clock. A block that cannot be
+// verified is reported and left in place.
+//
+// New creates a Reconciler. Rebuild reconstructs a corrupt or lost manifest from the blocks in the
+// bucket.
 package reconcile
 
 import (
@@ -28,21 +43,24 @@ import (
 )
 
 const (
-	// tenantsAtOnce is how many tenants are compared at a time; a comparison is mostly waiting.
+	// tenantConcurrency is the number of tenants that are scanned concurrently. A scan mostly waits
+	// for the bucket.
 	tenantsAtOnce = 4
 
-	// firstScan is when after the start the first pass begins at the latest, so that it disturbs no start.
+	// firstScanDelay postpones the first scan, so that it does not slow down startup.
 	firstScan = 10 * time.Second
 
-	// clockKey is an object at the top of the bucket, where no tenant can be, that is written to learn the store's time.
+	// clockKey is the key of an empty object that each scan writes to read the object store's time.
+	// Its prefix is not a valid tenant ID.
 	clockKey = "~duramen/clock"
 
-	// maxNamed is how many blocks one pass names in the log for each tenant.
+	// maxLoggedBlocks limits the number of problem blocks that are logged per tenant and scan.
 	maxNamed = 10
 )
 
-// Reconciler compares all tenants' folders with their manifests, over and over. Several of them, in any processes, may
-// work on one bucket: a manifest changes by swaps, and what is deleted is deleted by all of them.
+// Reconciler periodically compares each tenant's bucket directory with its manifest and repairs
+// differences. Several Reconcilers can work on one bucket at the same time, because manifest
+// changes are atomic and all Reconcilers select the same objects for deletion.
 type Reconciler struct {
 	cfg     Config
 	bkt     bucket.Bucket
@@ -54,33 +72,36 @@ type Reconciler struct {
 
 	mu      sync.Mutex
 	tenants map[string]*tenantState
-	changed map[string]struct{} // tenants whose manifest this process has changed since their index was written
+	changed map[string]struct{} // Tenants whose bucket index must be rewritten after a local manifest change.
 	wakeup  chan struct{}
 }
 
-// tenantState is what is known of a tenant from one pass to the next.
+// tenantState holds the Reconciler's state for one tenant between scans.
 type tenantState struct {
-	mu sync.Mutex // held by a pass and by a write of the index
-	// These are used by the holder of mu.
-	candidates map[ulid.ULID]*candidate // as the last pass has judged them
-	gone       map[ulid.ULID]time.Time  // as in planInput; nil before the first pass
-	// nextScan is when to list the folder again, unless the manifest has a block that is younger than lastAdded.
+	mu sync.Mutex // Held during a scan and during a bucket index write.
+	// The following fields are guarded by mu.
+	candidates map[ulid.ULID]*candidate // Cached results of the last scan.
+	gone       map[ulid.ULID]time.Time  // See planInput.gone. Nil before the first scan.
+	// nextScan is when the tenant's directory must be listed again. It is listed earlier if the
+	// manifest's LastAddedAt no longer equals lastAdded.
 	nextScan  time.Time
 	lastAdded int64
-	// indexVersion is the version of the manifest whose index was written last, and indexWritten when; 0 when none was by this
-	// process.
+	// indexVersion and indexWritten are the manifest version and the time of the last bucket index
+	// that this process wrote. Both are zero before the first write.
 	indexVersion uint64
 	indexWritten time.Time
-	// markMissing is set when the tenant was to be deleted and had no mark, receiptWritten when all but its receipt is gone.
+	// markMissing is true if the last scan found the tenant being deleted without a deletion mark.
+	// purgeFinished is true once this process has completed the tenant's purge.
 	markMissing, receiptWritten bool
 
-	// Guarded by Reconciler.mu: how the last pass ended.
+	// The result of the last scan. Guarded by Reconciler.mu.
 	findings
 	failed, deleting, isBlock bool
 }
 
-// New returns a reconciler that does nothing yet. owner has to be the one by whom this process changes manifests, so
-// that its changes are published.
+// New returns a Reconciler, which does nothing until its Service is started. owner must be the
+// Owner through which this process changes manifests, so that these changes trigger bucket index
+// writes.
 func New(
 	cfg Config, bkt bucket.Bucket, owner *manifest.Owner, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Reconciler, error) {
@@ -98,7 +119,8 @@ func New(
 	return r, nil
 }
 
-// Service returns the service that compares and publishes. It is ready at once.
+// Service returns the service that runs periodic scans and writes bucket indexes. It is ready
+// without waiting for the first scan.
 func (r *Reconciler) Service() *service.Service {
 	return service.NewService("reconciler", service.Phases{Running: r.running})
 }
@@ -114,7 +136,8 @@ func (r *Reconciler) running(ctx context.Context) error {
 	return g.Wait()
 }
 
-// scanLoop makes passes. The pauses between them vary by a fifth, so that processes that start together drift apart.
+// scanLoop calls Scan periodically until ctx is done. The pauses have 20% jitter, so that processes
+// that start together do not stay synchronized.
 func (r *Reconciler) scanLoop(ctx context.Context) error {
 	pause, spread := min(r.cfg.ReconcileInterval, firstScan), time.Duration(0)
 	for {
@@ -129,8 +152,9 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 	}
 }
 
-// Scan compares the tenants of this process that are due, their begins spread over the given time, a few at a time. An error
-// of one tenant is logged and counted and stops no other; one that Scan returns concerns all.
+// Scan reconciles the tenants that this process owns and that are due. It distributes their start
+// times evenly over spread. An error in one tenant is logged and counted, and does not stop the
+// scan. Scan returns only errors that affect all tenants.
 func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 	now, err := r.storeTime(ctx)
 	if err != nil {
@@ -144,11 +168,13 @@ func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 	if err != nil {
 		return err
 	}
+
 	if r.cfg.Owns != nil {
 		tenants = slices.DeleteFunc(tenants, func(id string) bool { return !r.cfg.Owns(id) })
 	}
 	r.forgetAllBut(tenants)
 	rand.Shuffle(len(tenants), func(i, j int) { tenants[i], tenants[j] = tenants[j], tenants[i] })
+
 	var g errgroup.Group
 	g.SetLimit(tenantsAtOnce)
 	for _, id := range tenants {
@@ -164,15 +190,15 @@ func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 	return nil
 }
 
-// scanTime is the time of a pass.
+// scanTime is the time against which a scan measures the age of objects.
 type scanTime struct {
 	time.Time
 
-	doubted bool // nothing is deleted for its age
+	doubted bool // If true, nothing is deleted based on its age.
 }
 
-// storeTime returns a time that is not after the present, neither by the store's clock nor by ours. What is deleted for
-// its age is so by both.
+// currentScanTime returns the earlier of the local time and the object store's time. An object is
+// therefore deleted only if it is old enough according to both clocks.
 func (r *Reconciler) storeTime(ctx context.Context) (scanTime, error) {
 	now := r.now()
 	doubted := !r.cfg.ClockCheck.Trusts(now)
@@ -190,14 +216,15 @@ func (r *Reconciler) storeTime(ctx context.Context) (scanTime, error) {
 	return scanTime{now, doubted}, nil
 }
 
-// scanTenant compares one tenant and notes how it went.
+// scanTenant reconciles one tenant if it is due, and records the result.
 func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTime, marks map[string]tenantdeletion.Mark) {
 	t := r.state(tenantID)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.isBlock { // written by the holder of t.mu alone
+	if t.isBlock { // Safe without r.mu, because only the holder of t.mu writes this field.
 		return
 	}
+
 	deleting, err := r.scanDeletedTenant(ctx, tenantID, t, now, marks)
 	if ctx.Err() != nil {
 		return
@@ -206,9 +233,10 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 		r.note(tenantID, t, nil, err)
 		return
 	}
+
 	listed := r.now()
 	if m, err := r.owner.Poll(ctx, tenantID); err == nil && listed.Before(t.nextScan) && (m == nil || m.LastAddedAt() == t.lastAdded) {
-		if m == nil { // not in memory, and not due
+		if m == nil { // The manifest is not cached, and no scan is due.
 			return
 		}
 		if err := r.writeIndex(ctx, t, m); err != nil && ctx.Err() == nil {
@@ -216,12 +244,14 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 		}
 		return
 	}
-	t.nextScan = time.Time{} // one that fails is repeated
+
+	t.nextScan = time.Time{} // If this scan fails, the next one is due immediately.
 	p, err := (&scan{r, tenantID, now, t}).run(ctx)
 	if ctx.Err() != nil {
 		return
 	}
-	if p != nil && p.excluded[excludedSettling] == 0 { // what settles is not left out on purpose
+	// A settling block is not excluded on purpose, because it may be adopted later.
+	if p != nil && p.excluded[excludedSettling] == 0 {
 		r.owner.MarkCompared(tenantID)
 	}
 	if err == nil && !p.listing.isBlock {
@@ -237,8 +267,9 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 	r.note(tenantID, t, p, err)
 }
 
-// nextScan returns when a folder that was listed is worth a listing again: the more seldom the longer nothing was added, and when
-// something in it is old enough to be acted on.
+// nextScan returns when the tenant's directory must be listed again, or the zero time for the next
+// scan. The interval grows with the time since the last block was added. It ends early if a
+// postponed action becomes due.
 func (r *Reconciler) nextScan(listed time.Time, p *plan) time.Time {
 	if p.pending() {
 		return time.Time{}
@@ -251,7 +282,7 @@ func (r *Reconciler) nextScan(listed time.Time, p *plan) time.Time {
 	}
 	next := listed
 	if pause := manifest.PollInterval(listed.Sub(grown), busy, r.cfg.IdleReconcileInterval); pause > busy {
-		next = listed.Add(pause - busy/2) // passes come at about that distance
+		next = listed.Add(pause - busy/2) // Scans run about every busy interval, so round to the nearest scan.
 	}
 	if !p.nextDue.IsZero() && p.nextDue.Before(next) {
 		return p.nextDue
@@ -259,6 +290,7 @@ func (r *Reconciler) nextScan(listed time.Time, p *plan) time.Time {
 	return next
 }
 
+// state returns the tenant's state and creates it if necessary.
 func (r *Reconciler) state(tenantID string) *tenantState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -270,8 +302,8 @@ func (r *Reconciler) state(tenantID string) *tenantState {
 	return t
 }
 
-// forgetAllBut forgets tenants that are no longer in the bucket, or no longer this process' own. It sorts the list: that of a
-// bucket is sorted by keys, which have a slash behind the name.
+// retainTenants discards the state of all tenants that are not in the given list. It sorts the list
+// in place. A bucket listing is not sorted by tenant ID, because its keys end in a slash.
 func (r *Reconciler) forgetAllBut(tenants []string) {
 	slices.Sort(tenants)
 	r.mu.Lock()
@@ -283,8 +315,8 @@ func (r *Reconciler) forgetAllBut(tenants []string) {
 	r.sum()
 }
 
-// note records how a tenant's pass ended, in the metrics and in the log. p is nil when the tenant is being deleted, or when the
-// pass has failed early.
+// recordResult stores the result of a tenant's scan and reports it in metrics and logs. p is nil if
+// the tenant is being deleted or if the scan failed before it had a plan.
 func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -299,6 +331,7 @@ func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
 		t.findings = p.findings
 	}
 	r.sum()
+
 	if err == nil {
 		r.metrics.scans.WithLabelValues(scanDone).Inc()
 		return
@@ -311,7 +344,8 @@ func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
 	r.log.Log(context.Background(), level, "tenant not fully reconciled", "tenant", tenantID, "err", err)
 }
 
-// name logs blocks that an operator should check; deletions by other systems once.
+// logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the foreign
+// deletions in known, which the previous scan found.
 func (r *Reconciler) name(tenantID string, known map[ulid.ULID]foreignDeletion, p *findings) {
 	n := 0
 	few := func() bool { n++; return n <= maxNamed }
@@ -332,7 +366,7 @@ func (r *Reconciler) name(tenantID string, known map[ulid.ULID]foreignDeletion, 
 	}
 }
 
-// sum sets the gauges. The caller holds r.mu.
+// updateGauges sets the gauges to the totals over all tenants. The caller must hold r.mu.
 func (r *Reconciler) sum() {
 	excluded, damaged, foreign, failing, deleting := map[string]int{}, 0, 0, 0, 0
 	for _, t := range r.tenants {
@@ -348,6 +382,7 @@ func (r *Reconciler) sum() {
 			deleting++
 		}
 	}
+
 	for _, reason := range excludedReasons {
 		r.metrics.excluded.WithLabelValues(reason).Set(float64(excluded[reason]))
 	}
@@ -357,7 +392,7 @@ func (r *Reconciler) sum() {
 	r.metrics.deleting.Set(float64(deleting))
 }
 
-// findings returns those of a tenant's last pass. They are not changed any more.
+// findings returns the findings of the tenant's last scan. The returned maps are immutable.
 func (r *Reconciler) findings(tenantID string) findings {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -367,14 +402,16 @@ func (r *Reconciler) findings(tenantID string) findings {
 	return findings{}
 }
 
-// DamagedBlocks returns the listed blocks of a tenant of which objects are missing, and why each is one, as the last pass has
-// seen them. It is nil before the first.
+// DamagedBlocks returns the tenant's listed blocks that had missing objects in the last scan, each
+// with a description of the problem. It returns nil before the first scan.
 func (r *Reconciler) DamagedBlocks(tenantID string) map[ulid.ULID]string {
 	return r.findings(tenantID).damaged
 }
 
-// ForeignDeletions returns the listed blocks of ours that somebody else has marked for deletion or deleted within the last 24
-// hours, and what was seen, as of the last pass: nothing may be merged meanwhile. The blocks stay listed.
+// ForeignDeletions returns the tenant's listed Duramen blocks that another system has deleted or
+// marked for deletion within the last 24 hours, according to the last scan. The values describe the
+// evidence. The blocks stay listed, and the tenant must not be compacted while the result is not
+// empty.
 func (r *Reconciler) ForeignDeletions(tenantID string) map[ulid.ULID]string {
 	now, found := r.now(), map[ulid.ULID]string{}
 	for id, d := range r.findings(tenantID).foreign {

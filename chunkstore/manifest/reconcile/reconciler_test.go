@@ -44,7 +44,8 @@ func TestServicePassesOverAndOver(t *testing.T) {
 	})
 }
 
-// compared reports whether the owner takes the test's tenant for compared: it asks the bucket nothing about it.
+// isCompared reports whether MarkCompared was called for the test tenant. In that case, looking for
+// unlisted blocks sends no request.
 func compared(t *testing.T, f *fixture) bool {
 	t.Helper()
 	before := len(f.bkt.Ops())
@@ -65,7 +66,8 @@ func TestServiceThatIsOff(t *testing.T) {
 	})
 }
 
-// TestOneTenantsTroubleIsItsOwn: a manifest that cannot be read leaves everything of that tenant as it is.
+// TestCorruptManifestAffectsOnlyItsTenant checks that a tenant with a corrupt manifest is left
+// untouched while other tenants are reconciled.
 func TestOneTenantsTroubleIsItsOwn(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0})
@@ -97,7 +99,8 @@ func TestABucketThatFails(t *testing.T) {
 	f.requireListed(0)
 }
 
-// TestTheEarlierOfTwoClocksCounts: what is deleted for its age has that age by the store's clock and by ours.
+// TestDeletionUsesEarlierOfTwoClocks checks that a block is deleted only when it is old enough
+// according to both the local clock and the object store's clock.
 func TestTheEarlierOfTwoClocksCounts(t *testing.T) {
 	for name, skew := range map[string]time.Duration{"ours is ahead": time.Hour, "ours is behind": -time.Hour} {
 		t.Run(name, func(t *testing.T) {
@@ -143,7 +146,8 @@ func TestConfig(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestAnothersTenantsAreLeftAlone: of several processes each compares its own, and counts nothing of the others'.
+// TestScanSkipsTenantsOwnedElsewhere checks that a process scans and counts only the tenants that
+// it owns.
 func TestAnothersTenantsAreLeftAlone(t *testing.T) {
 	f := newFixture(t)
 	owned := "mine"
@@ -160,7 +164,8 @@ func TestAnothersTenantsAreLeftAlone(t *testing.T) {
 	require.Equal(t, 2, f.left(excludedUncovered))
 }
 
-// TestNamesThatBeginAlike: a bucket lists "a-b/" before "a/".
+// TestRetainTenantsHandlesListingOrder covers tenant IDs with a common prefix. A bucket lists
+// "a-b/" before "a/".
 func TestNamesThatBeginAlike(t *testing.T) {
 	r := newFixture(t).r
 	r.state("a").failed = true

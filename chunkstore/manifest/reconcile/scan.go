@@ -17,14 +17,16 @@ import (
 )
 
 const (
-	// planAttempts is how often a pass plans again when the manifest has changed meanwhile.
+	// planAttempts limits how often a scan makes a plan if concurrent manifest changes cause
+	// conflicts.
 	planAttempts = 3
 
-	// deletionsPerScan bounds how long one tenant keeps the others waiting.
+	// deletionsPerScan limits the removed blocks, and separately the orphans, that one scan deletes
+	// per tenant. It keeps one tenant from delaying the rest.
 	deletionsPerScan = 1000
 )
 
-// scan is one comparison of a tenant's folder with its manifest. The caller holds t.mu.
+// scan is a single reconciliation of one tenant. The caller must hold t.mu while it runs.
 type scan struct {
 	*Reconciler
 
@@ -33,13 +35,14 @@ type scan struct {
 	t      *tenantState
 }
 
-// run compares, changes the manifest, and cleans up. The plan that it returns has the manifest in force afterwards.
+// run updates the tenant's manifest and then cleans up the bucket. The returned plan holds the
+// updated manifest.
 func (s *scan) run(ctx context.Context) (*plan, error) {
 	p, err := s.updateManifest(ctx)
 	if err != nil || p.listing.isBlock {
 		return p, err
 	}
-	// Each of these is repeated by the next pass, and none is worth losing the others.
+	// Run all steps even if one fails. The next scan retries failed steps.
 	return p, errors.Join(
 		s.annotate(ctx, p),
 		s.mark(ctx, p.unmarked),
@@ -48,7 +51,8 @@ func (s *scan) run(ctx context.Context) (*plan, error) {
 	)
 }
 
-// updateManifest brings the manifest in step with what is in the bucket.
+// updateManifest makes a plan and applies its manifest change. After a conflict, it starts again
+// with a new listing.
 func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 	for attempt := 1; ; attempt++ {
 		in, err := s.gather(ctx)
@@ -58,6 +62,7 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 		if in.listing.isBlock {
 			return &plan{planInput: in}, nil
 		}
+
 		p, err := s.makePlan(ctx, in)
 		if err != nil || !p.changes() {
 			return p, err
@@ -72,13 +77,16 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		s.report(&p.change)
 		p.manifest, err = s.owner.Current(ctx, s.tenant)
 		return p, err
 	}
 }
 
-// gather gathers what there is. The listing comes first: a block that the manifest lists afterwards was complete before.
+// gather lists the tenant's directory, refreshes the manifest and inspects the unknown blocks. The
+// listing must come first. Otherwise, a block that was added in between would appear in the listing
+// and be unknown to the manifest.
 func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	l, err := list(ctx, s.bkt, s.tenant, s.tenant+"/")
 	if err != nil {
@@ -91,7 +99,9 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	if in.manifest, err = s.owner.Refresh(ctx, s.tenant); err != nil {
 		return nil, err
 	}
-	// The folders that the manifest neither lists nor remembers are judged, again only when they have changed.
+
+	// Inspect the blocks that are neither listed nor removed. Reuse the previous result for
+	// unchanged directories.
 	known := map[ulid.ULID]struct{}{}
 	for i := range in.manifest.Blocks {
 		known[in.manifest.Blocks[i].ULID] = struct{}{}
@@ -99,6 +109,7 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	for _, r := range in.manifest.Removed {
 		known[r.ULID] = struct{}{}
 	}
+
 	before, changed := map[ulid.ULID]*candidate{}, map[ulid.ULID]*folder{}
 	for id, f := range l.folders {
 		if _, ok := known[id]; ok {
@@ -110,6 +121,7 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 			changed[id] = f
 		}
 	}
+
 	if in.candidates, err = judgeAll(ctx, s.bkt, s.tenant, changed); err != nil {
 		return nil, err
 	}
@@ -118,7 +130,9 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	return in, nil
 }
 
-// makePlan makes a plan. Blocks that the listing misses are asked for by name, and when some are gone, it thinks again.
+// makePlan computes the tenant's plan. It verifies each listed block that has missing objects in
+// the listing with direct requests. If a meta.json is really missing, it plans again with that
+// information.
 func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	p := makePlan(in)
 	in.gone = map[ulid.ULID]time.Time{}
@@ -128,7 +142,7 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 		switch {
 		case errors.Is(err, block.ErrNoMeta):
 			since, known := s.t.gone[id]
-			if !known && s.t.gone != nil { // it was there when this process looked last
+			if !known && s.t.gone != nil { // The file existed during this process' previous scan.
 				since = s.now.Time
 			}
 			in.gone[id] = since
@@ -139,6 +153,7 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 			damaged[id] = err.Error()
 		}
 	}
+
 	s.t.gone = in.gone
 	if len(in.gone) > 0 {
 		p = makePlan(in)
@@ -150,7 +165,8 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	return p, nil
 }
 
-// confirmGone takes blocks out of what is to be forgotten whose meta.json is there after all.
+// confirmGone removes from c.Forget the blocks whose meta.json still exists. For the remaining
+// blocks, it deletes the marks in the tenant's markers directory.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {
@@ -164,7 +180,7 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	}
 	c.Forget = forget
 	for _, id := range forget {
-		// Without its block the marks would stay for ever.
+		// Once the block is forgotten, nothing else would delete its marks.
 		err := s.bkt.Delete(ctx, block.MarkKey(s.tenant, id, block.DeletionMarkName), block.MarkKey(s.tenant, id, block.NoCompactMarkName))
 		if err != nil {
 			return fmt.Errorf("delete marks of block %s: %w", id, errkind.Transient(err))
@@ -173,7 +189,7 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	return nil
 }
 
-// report says what changed.
+// report counts the adopted blocks and logs the applied manifest change.
 func (s *scan) report(c *manifest.Change) {
 	for i := range c.Add {
 		b := &c.Add[i]
@@ -193,7 +209,7 @@ func (s *scan) report(c *manifest.Change) {
 	}
 }
 
-// annotate takes peers' marks against compaction in.
+// annotate records new no-compact marks in the manifest.
 func (s *scan) annotate(ctx context.Context, p *plan) error {
 	var notes []manifest.Annotation
 	for _, id := range p.noCompact {
@@ -207,7 +223,8 @@ func (s *scan) annotate(ctx context.Context, p *plan) error {
 	return s.owner.Annotate(ctx, s.tenant, notes...)
 }
 
-// mark tells peers which blocks are about to go.
+// writeDeletionMarks writes deletion marks for removed blocks, so that other readers of the bucket
+// stop using them.
 func (s *scan) mark(ctx context.Context, removed []manifest.RemovedBlock) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(metaFetches)
@@ -223,14 +240,16 @@ func (s *scan) mark(ctx context.Context, removed []manifest.RemovedBlock) error 
 	return g.Wait()
 }
 
-// deleteRemoved deletes the objects of blocks that left the manifest, unless the newest version says otherwise.
+// deleteRemoved deletes the objects of the blocks that the newest manifest still records as
+// removed.
 func (s *scan) deleteRemoved(ctx context.Context, ids []ulid.ULID) error {
 	return s.deleteBlocks(ctx, ids, deletedRemoved, func(m *manifest.Manifest, id ulid.ULID) (bool, error) {
 		return slices.ContainsFunc(m.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == id }), nil
 	})
 }
 
-// deleteOrphans deletes folders that no manifest has named, unless they have changed since they were listed.
+// deleteOrphans deletes orphaned block directories. It lists and inspects each directory again
+// first, in case an upload has resumed.
 func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 	return s.deleteBlocks(ctx, ids, deletedOrphan, func(m *manifest.Manifest, id ulid.ULID) (bool, error) {
 		l, err := list(ctx, s.bkt, s.tenant, block.Prefix(s.tenant, id))
@@ -243,7 +262,9 @@ func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 	})
 }
 
-// deleteBlocks deletes the objects of blocks that the newest manifest does not list, each after may has agreed.
+// deleteBlocks deletes the objects of up to deletionsPerScan blocks. It refreshes the manifest
+// before each deletion, and skips the block if it is listed or if canDelete returns false. reason
+// is used in the metric and the log.
 func (s *scan) deleteBlocks(
 	ctx context.Context, ids []ulid.ULID, what string, may func(*manifest.Manifest, ulid.ULID) (bool, error),
 ) error {
@@ -260,6 +281,7 @@ func (s *scan) deleteBlocks(
 		} else if !ok {
 			continue
 		}
+
 		if err := block.Delete(ctx, s.bkt, s.tenant, id); err != nil {
 			return err
 		}

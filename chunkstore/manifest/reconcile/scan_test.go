@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// fixture is a bucket, an owner and a reconciler under one clock.
+// fixture holds a bucket, a manifest Owner and a Reconciler that share a fake clock.
 type fixture struct {
 	*clock
 	t   *testing.T
@@ -42,7 +42,7 @@ func (f *fixture) reconciler(o *manifest.Owner) *Reconciler {
 	return r
 }
 
-// pass compares all tenants and returns the newest manifest.
+// scan runs one scan of all tenants and returns the test tenant's newest manifest.
 func (f *fixture) pass() *manifest.Manifest {
 	f.t.Helper()
 	require.NoError(f.t, f.r.Scan(f.t.Context(), 0))
@@ -56,7 +56,7 @@ func (f *fixture) left(reason string) int {
 
 func (f *fixture) put(s spec) manifest.Block { f.t.Helper(); return putBlock(f.t, f.bkt, s) }
 
-// add puts blocks into the bucket and the manifest.
+// add uploads blocks and adds them to the manifest.
 func (f *fixture) add(specs ...spec) {
 	f.t.Helper()
 	for _, s := range specs {
@@ -65,7 +65,7 @@ func (f *fixture) add(specs ...spec) {
 	}
 }
 
-// announce has a block listed whose objects are not there, for a bucket that takes none.
+// addWithoutUpload adds a block to the manifest without uploading it, for tests in which Put fails.
 func (f *fixture) announce(n int) {
 	f.t.Helper()
 	_, err := f.o.Add(f.t.Context(), testTenant, spec{n: n}.meta().ManifestBlock(100))
@@ -74,13 +74,13 @@ func (f *fixture) announce(n int) {
 
 func (f *fixture) requireListed(ns ...int) {
 	f.t.Helper()
-	for range 2 { // once more changes nothing
+	for range 2 { // A second scan must change nothing.
 		m := f.pass()
 		require.ElementsMatch(f.t, ids(ns...), listed(m))
 	}
 }
 
-// objects returns the keys of a block's objects without marks and index.
+// objects returns the keys of all objects in the directory of the n-th block.
 func (f *fixture) objects(n int) []string {
 	f.t.Helper()
 	return there(f.t, f.bkt, block.Prefix(testTenant, id(n)))
@@ -112,10 +112,10 @@ func TestNothingIsResurrected(t *testing.T) {
 	f.requireListed(10)
 	require.Equal(t, 3, f.left(excludedRemoved))
 
-	// A peer has made something of a dropped block before it was gone.
+	// Another system compacted a dropped block before its objects were deleted.
 	f.put(spec{n: 11, sources: []int{1, 2}})
 	f.requireListed(10)
-	// The memory of the removal ends, and a sidecar of Thanos sends its local block again.
+	// The removal records expire, and a Thanos sidecar uploads its local block again.
 	for range 60 {
 		f.advance(time.Hour)
 		f.pass()
@@ -149,7 +149,7 @@ func TestForeignBlocks(t *testing.T) {
 	require.Equal(t, 2, f.left(string(verdictIncomplete)))
 	require.Equal(t, 1, f.left(excludedCovered))
 
-	// What becomes whole is taken in.
+	// A block is adopted once it is complete.
 	before := f.put(spec{n: 6})
 	m = f.pass()
 	got, ok := m.Find(before.ULID)
@@ -205,7 +205,7 @@ func TestPeerCompacts(t *testing.T) {
 			f := newFixture(t)
 			f.add(spec{n: 0}, spec{n: 1}, spec{n: 2})
 			f.put(spec{n: 10, sources: []int{0, 1}})
-			f.requireListed(0, 1, 2) // the peer is between upload and mark
+			f.requireListed(0, 1, 2) // The other system has uploaded its output, but not marked the inputs yet.
 			before := f.pass().Version
 			markBlock(t, f.bkt, 0)
 			markBlock(t, f.bkt, 1)
@@ -226,7 +226,7 @@ func TestPeerCompacts(t *testing.T) {
 	}
 }
 
-// TestPeerMarksOneByOne: one of two sources is marked, the other not yet.
+// TestPeerMarksOneByOne scans while only one of two compaction inputs is marked for deletion.
 func TestPeerMarksOneByOne(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0}, spec{n: 1})
@@ -274,7 +274,8 @@ func TestPeerSplitsAndMergesShards(t *testing.T) {
 	require.Equal(t, "1_of_2", f.pass().Blocks[1].Shard)
 }
 
-// TestBlocksThatAPeerHasDeleted: this process slept through a compaction and the deletion of its sources.
+// TestPeerDeletesInputsBetweenScans covers a foreign compaction whose inputs are deleted before the
+// Reconciler sees their marks.
 func TestBlocksThatAPeerHasDeleted(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0}, spec{n: 1}, spec{n: 2})
@@ -286,7 +287,8 @@ func TestBlocksThatAPeerHasDeleted(t *testing.T) {
 	require.Equal(t, ids(10, 2), listed(m))
 	require.Zero(t, testutil.ToFloat64(f.r.metrics.damaged))
 
-	// Without a replacement the block stays listed, and queries over it fail rather than be short.
+	// Without a replacement, the block stays listed, so that queries fail instead of returning
+	// partial results.
 	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(2)))
 	f.requireListed(10, 2)
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.damaged))
@@ -295,7 +297,8 @@ func TestBlocksThatAPeerHasDeleted(t *testing.T) {
 	require.EqualValues(t, 2, testutil.ToFloat64(f.r.metrics.damaged))
 }
 
-// TestAListingThatMissesABlock proves nothing.
+// TestStaleListingDoesNotRemoveBlocks checks that a block that is missing only from the listing is
+// neither removed nor reported as corrupt.
 func TestAListingThatMissesABlock(t *testing.T) {
 	f := newFixture(t)
 	f.bkt.DelayListings(3)
@@ -366,7 +369,8 @@ func TestRemovedBlocksAreSwept(t *testing.T) {
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.deleted.WithLabelValues(deletedRemoved)))
 }
 
-// TestInputsGoInTimeWhenTheirOutputIsDropped: they are marked since they were replaced, and the mark is no peer's.
+// TestDroppingOutputDoesNotDelayInputDeletion checks that Duramen's own marks on compaction inputs
+// are not mistaken for foreign marks after the output is dropped.
 func TestInputsGoInTimeWhenTheirOutputIsDropped(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
@@ -388,7 +392,7 @@ func TestInputsGoInTimeWhenTheirOutputIsDropped(t *testing.T) {
 	require.Empty(t, f.objects(10))
 }
 
-// TestExpiredBlocksAreNotForPeers, and their objects stay.
+// TestBucketIndexOmitsExpiredBlocks also checks that the objects of an expired block are kept.
 func TestExpiredBlocksAreNotForPeers(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
@@ -404,7 +408,8 @@ func TestExpiredBlocksAreNotForPeers(t *testing.T) {
 	require.Len(t, f.objects(0), 3)
 }
 
-// TestMarksComeLongBeforeDeletion: a block left the manifest while nobody could mark it.
+// TestDeletionWaitsForMarkLead covers a block that is marked long after its removal from the
+// manifest.
 func TestMarksComeLongBeforeDeletion(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0}, spec{n: 1})
@@ -427,11 +432,15 @@ func TestOrphans(t *testing.T) {
 	winner := f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Add: []manifest.Block{winner}, Replace: ids(0, 1)})
 	require.NoError(t, err)
-	f.put(spec{n: 11, sources: []int{0, 1}, writer: compactor})                         // lost the race
-	f.put(spec{n: 12, sources: []int{2, 3}, writer: compactor})                         // holds what nothing else does
-	put(t, f.bkt, block.Key(testTenant, id(13), "index"), "x")                          // an upload that broke off
-	f.put(spec{n: 14, change: func(m *block.Meta) { m.Version = 2 }})                   // unreadable: left alone for ever
-	f.put(spec{n: 15, change: func(m *block.Meta) { m.Thanos.Files[1].SizeBytes = 8 }}) // incomplete in spite of a meta.json
+	// A duplicate output whose swap failed.
+	f.put(spec{n: 11, sources: []int{0, 1}, writer: compactor})
+	// Has a source that no listed block has.
+	f.put(spec{n: 12, sources: []int{2, 3}, writer: compactor})
+	put(t, f.bkt, block.Key(testTenant, id(13), "index"), "x") // An interrupted upload.
+	// Unreadable, so it is never deleted.
+	f.put(spec{n: 14, change: func(m *block.Meta) { m.Version = 2 }})
+	// Incomplete, but has a meta.json.
+	f.put(spec{n: 15, change: func(m *block.Meta) { m.Thanos.Files[1].SizeBytes = 8 }})
 	f.put(spec{n: 16, writer: ingester})
 	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(16), block.MetaName)))
 
@@ -439,7 +448,7 @@ func TestOrphans(t *testing.T) {
 	require.Equal(t, 1, f.left(excludedLostOutput))
 	require.Equal(t, 1, f.left(excludedUncovered))
 	f.advance(orphanAge - time.Second)
-	put(t, f.bkt, block.Key(testTenant, id(16), "chunks/000002"), "x") // somebody goes on with this one
+	put(t, f.bkt, block.Key(testTenant, id(16), "chunks/000002"), "x") // This upload resumes.
 	f.requireListed(2, 10)
 	require.NotEmpty(t, f.objects(11))
 	require.NotEmpty(t, f.objects(13))
@@ -453,7 +462,8 @@ func TestOrphans(t *testing.T) {
 	require.EqualValues(t, 2, testutil.ToFloat64(f.r.metrics.deleted.WithLabelValues(deletedOrphan)))
 }
 
-// TestObjectsOfOtherProgramsStay: somebody else names folders by ULIDs as well, in a bucket that is not ours alone.
+// TestObjectsOfOtherProgramsAreKept covers a shared bucket in which another program also names
+// directories by ULID.
 func TestObjectsOfOtherProgramsStay(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester})
@@ -470,7 +480,8 @@ func TestObjectsOfOtherProgramsStay(t *testing.T) {
 	}
 }
 
-// TestOutputsOfALostManifestAreNoOrphans: all versions of the manifest were deleted, and an ingester has begun a new one.
+// TestCompactedBlocksSurviveManifestLoss checks that compactor outputs are not deleted as orphans
+// after all manifest versions were lost and an ingester started a new manifest.
 func TestOutputsOfALostManifestAreNoOrphans(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
@@ -481,7 +492,7 @@ func TestOutputsOfALostManifestAreNoOrphans(t *testing.T) {
 	require.NotEmpty(t, f.objects(10))
 }
 
-// TestAnUploadGoesOnUnderTheSweep: between the listing and the deletion meta.json arrives.
+// TestOrphanIsKeptIfUploadCompletes uploads meta.json between the tenant listing and the deletion.
 func TestAnUploadGoesOnUnderTheSweep(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester})
@@ -504,7 +515,8 @@ func TestAnUploadGoesOnUnderTheSweep(t *testing.T) {
 	f.requireListed(0, 1)
 }
 
-// TestTwoReconcilersAndAnAnnouncement race for the same blocks.
+// TestScanRacesWithAddAndOtherScan lets an Add and a second Reconciler list blocks that the scan is
+// about to adopt.
 func TestTwoReconcilersAndAnAnnouncement(t *testing.T) {
 	for name, both := range map[string]bool{"all that is wanted happens meanwhile": true, "a part of it": false} {
 		t.Run(name, func(t *testing.T) {
@@ -531,7 +543,8 @@ func TestTwoReconcilersAndAnAnnouncement(t *testing.T) {
 	}
 }
 
-// TestAFileThatIsNeitherIndexNorChunks is waited for as well when meta.json names it.
+// TestAdoptionWaitsForAllListedFiles covers a meta.json that lists a file other than the index and
+// the chunks.
 func TestAFileThatIsNeitherIndexNorChunks(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 0, change: func(m *block.Meta) {

@@ -23,10 +23,10 @@ const (
 	hour       = int64(time.Hour / time.Millisecond)
 )
 
-// start is when the tests' clocks begin: 100 days after the first block's samples.
+// start is the initial time of the test clocks, 100 days after the first block's samples.
 var start = time.UnixMilli(100 * 24 * hour)
 
-// clock is one for the store and for us.
+// clock is a fake clock that the bucket and the code under test share.
 type clock struct{ t time.Time }
 
 func (c *clock) now() time.Time          { return c.t }
@@ -53,11 +53,11 @@ func ids(ns ...int) []ulid.ULID {
 // spec describes a block for putBlock.
 type spec struct {
 	n       int
-	sources []int  // empty: itself
-	writer  string // empty: a peer's
+	sources []int  // Defaults to the block itself.
+	writer  string // Empty for a foreign block.
 	labels  map[string]string
 	change  func(m *block.Meta)
-	noList  bool // meta.json does not list the objects
+	noList  bool // If true, meta.json has no file list.
 	tenant  string
 }
 
@@ -89,7 +89,8 @@ func (s spec) meta() *block.Meta {
 	return m
 }
 
-// putBlock puts a block of 11 bytes of chunks and 7 of index into the bucket and returns its entry.
+// putBlock uploads a block with an 11-byte chunk segment and a 7-byte index, and returns its
+// manifest entry.
 func putBlock(t *testing.T, bkt bucket.Bucket, s spec) manifest.Block {
 	t.Helper()
 	m := s.meta()
@@ -125,7 +126,7 @@ func markGlobally(t *testing.T, bkt bucket.Bucket, n int) {
 	put(t, bkt, block.MarkKey(testTenant, id(n), block.DeletionMarkName), `{}`)
 }
 
-// there returns the keys of the tenant's objects.
+// listKeys returns the keys of all objects under prefix.
 func there(t *testing.T, bkt bucket.Bucket, prefix string) []string {
 	t.Helper()
 	var keys []string

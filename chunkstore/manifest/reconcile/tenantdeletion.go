@@ -8,9 +8,10 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 )
 
-// scanDeletedTenant does what a pass has to do for a tenant that is to be deleted, and reports whether it is one: its folder is
-// not compared then, because nothing may be lost by it in the time of grace, and nothing is left afterwards. It brings mark
-// and manifest in step. The caller holds t.mu.
+// scanDeletedTenant synchronizes the tenant's deletion mark with its manifest and advances a
+// pending deletion. It reports whether the tenant is being deleted. The regular scan must then be
+// skipped, because no data may be deleted during the grace period, and the purge deletes everything
+// afterwards. The caller must hold t.mu.
 func (r *Reconciler) scanDeletedTenant(
 	ctx context.Context, tenantID string, t *tenantState, now scanTime, marks map[string]tenantdeletion.Mark,
 ) (bool, error) {
@@ -18,11 +19,12 @@ func (r *Reconciler) scanDeletedTenant(
 	if err != nil {
 		return false, nil //nolint:nilerr // the comparison meets it again, and says so
 	}
+
 	mark, marked := marks[tenantID]
-	pending := marked && !mark.Finished() // a peer's that is finished is about what is gone
+	pending := marked && !mark.Finished() // A finished mark refers to data that is already deleted.
 	if pending || m != nil && m.Deleting() {
-		// The manifest is asked after the mark was seen, so that it has what whoever put the mark wrote before, or that another
-		// process has taken it back.
+		// Refresh the manifest after reading the mark. It then includes any deletion request that
+		// was recorded before the mark, and any cancellation by another process.
 		if m, err = r.owner.Refresh(ctx, tenantID); err == nil && pending && !m.Deleting() {
 			m, err = r.followMark(ctx, tenantID, m, mark)
 		}
@@ -30,6 +32,7 @@ func (r *Reconciler) scanDeletedTenant(
 			return false, err
 		}
 	}
+
 	switch {
 	case m == nil || m.TenantDeletion == nil:
 		t.receiptWritten = false
@@ -43,14 +46,15 @@ func (r *Reconciler) scanDeletedTenant(
 	return false, err
 }
 
-// followMark has the manifest of a tenant that is not being deleted follow an unfinished mark. One of ours is what a
-// withdrawal has left, or what is to be finished; one of a peer is a request.
+// resolveMark handles an unfinished deletion mark of a tenant whose manifest records no pending
+// deletion. A Duramen mark is left over from a cancelled or finished deletion. A mark from Cortex
+// or Mimir is a new deletion request. resolveMark returns the resulting manifest.
 func (r *Reconciler) followMark(
 	ctx context.Context, tenantID string, m *manifest.Manifest, mark tenantdeletion.Mark,
 ) (*manifest.Manifest, error) {
 	switch {
 	case m.TenantDeletion != nil && m.TenantDeletion.FinishedAt >= mark.DeletionTime*1000:
-		return m, nil // the receipt is written anew
+		return m, nil // The deletion has finished. Purge updates the mark.
 	case mark.Duramen != nil:
 		return m, tenantdeletion.RemoveMark(ctx, r.bkt, tenantID)
 	}
@@ -62,19 +66,22 @@ func (r *Reconciler) followMark(
 	return r.owner.Current(ctx, tenantID)
 }
 
-// advanceDeletion brings a tenant that is to be deleted one step further.
+// advanceDeletion restores a missing deletion mark, and purges the tenant once the grace period has
+// ended and its writers have stopped.
 func (r *Reconciler) advanceDeletion(
 	ctx context.Context, tenantID string, t *tenantState, m *manifest.Manifest, marked bool, now scanTime,
 ) error {
-	r.owner.MarkCompared(tenantID) // what lies there is left out on purpose
+	r.owner.MarkCompared(tenantID) // Unlisted blocks of this tenant are excluded on purpose.
 	t.nextScan = time.Time{}
 	if !marked && t.markMissing {
-		// Not before the second time: whoever takes the request back removes the mark after the manifest has it.
+		// Restore the mark only if two consecutive scans found it missing. A single miss may be a
+		// race with a request or a cancellation.
 		if err := tenantdeletion.WriteMark(ctx, r.bkt, tenantID, tenantdeletion.NewMark(*m.TenantDeletion)); err != nil {
 			return err
 		}
 	}
 	t.markMissing = !marked
+
 	if now.doubted || now.UnixMilli() < m.TenantDeletion.GraceUntil {
 		return nil
 	}

@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 )
 
-// TestTenantsThatPeersDelete: a peer's mark, in either place, is a request; nothing is lost in the time of grace, and after
-// it a receipt is left.
+// TestPeerTenantMarkRequestsDeletion checks that a foreign tenant deletion mark in either location
+// starts a deletion. All data is kept during the grace period, and only the last manifest version
+// remains afterwards.
 func TestTenantsThatPeersDelete(t *testing.T) {
 	for _, key := range []string{tenantdeletion.LegacyMarkKey(testTenant), tenantdeletion.MarkKey(testTenant)} {
 		f := newFixture(t)
@@ -34,7 +35,7 @@ func TestTenantsThatPeersDelete(t *testing.T) {
 		require.NotZero(t, m.TenantDeletion.FinishedAt)
 		require.Equal(t, 1, m.TenantDeletion.Blocks)
 		require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.purged))
-		for range 3 { // and nothing grows on it again
+		for range 3 { // Later scans must not create new objects.
 			f.advance(25 * time.Hour)
 			f.pass()
 			require.Equal(t, []string{manifest.Key(testTenant, m.Version)}, there(t, f.bkt, testTenant+"/"))
@@ -44,12 +45,13 @@ func TestTenantsThatPeersDelete(t *testing.T) {
 	}
 }
 
-// requests takes those of another process.
+// requests returns a tenant deletion API that uses its own Owner, like another process.
 func (f *fixture) requests() *tenantdeletion.Requests {
 	return tenantdeletion.NewRequests(f.bkt, newOwner(f.bkt, f.clock), 24*time.Hour, nil)
 }
 
-// TestDeletionThatIsTakenBack: by another process, whatever this one remembers; nothing is lost and the mark stays away.
+// TestTenantDeletionCancelledByOtherProcess checks that a Reconciler with an outdated manifest
+// neither deletes data nor restores the mark.
 func TestDeletionThatIsTakenBack(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0}, spec{n: 1})
@@ -66,7 +68,8 @@ func TestDeletionThatIsTakenBack(t *testing.T) {
 	require.Empty(t, there(t, f.bkt, tenantdeletion.MarkPrefix))
 }
 
-// TestPurgeWaitsForWriters: as long as this process writes something for a tenant, its receipt does not say that nothing is left.
+// TestPurgeWaitsForWriters checks that a tenant is not purged while this process still writes its
+// data.
 func TestPurgeWaitsForWriters(t *testing.T) {
 	f := newFixture(t)
 	writing, asked := true, 0
@@ -85,7 +88,7 @@ func TestPurgeWaitsForWriters(t *testing.T) {
 	require.NotZero(t, m.TenantDeletion.FinishedAt)
 	require.Equal(t, []string{manifest.Key(testTenant, m.Version)}, there(t, f.bkt, testTenant+"/"))
 
-	// What another process has uploaded meanwhile goes soon.
+	// A block that another process uploads late is deleted after settleTime.
 	f.put(spec{n: 2, writer: ingester})
 	f.pass()
 	require.NotEmpty(t, f.objects(2))
@@ -94,7 +97,8 @@ func TestPurgeWaitsForWriters(t *testing.T) {
 	require.Empty(t, f.objects(2))
 }
 
-// TestMarkAndManifestAreBroughtInStep: the manifest decides when one of the two was written alone.
+// TestScanSyncsTenantMarkWithManifest checks that the manifest is authoritative if it disagrees
+// with the deletion mark.
 func TestMarkAndManifestAreBroughtInStep(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0})
@@ -107,7 +111,7 @@ func TestMarkAndManifestAreBroughtInStep(t *testing.T) {
 	f.pass()
 	require.Len(t, there(t, f.bkt, tenantdeletion.MarkPrefix), 1)
 
-	// Taken back, and cut off before the mark was removed.
+	// Simulate a cancellation that was interrupted before it removed the mark.
 	require.NoError(t, newOwner(f.bkt, f.clock).UndeleteTenant(t.Context(), testTenant))
 	f.advance(3 * time.Hour)
 	f.pass()
@@ -115,8 +119,8 @@ func TestMarkAndManifestAreBroughtInStep(t *testing.T) {
 	f.requireListed(0)
 }
 
-// TestADeletedTenantDoesNotComeBack: what an ingester that was away for long puts into the bucket is no adoption, and a new
-// block is.
+// TestLateBlockOfDeletedTenantIsNotAdopted covers an ingester that uploads an old block after the
+// tenant was purged.
 func TestADeletedTenantDoesNotComeBack(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester})
@@ -131,7 +135,8 @@ func TestADeletedTenantDoesNotComeBack(t *testing.T) {
 	require.Empty(t, f.objects(1))
 }
 
-// TestNothingIsDeletedWhileTheClockIsInDoubt: it is 400 days ahead, and then right again.
+// TestNothingIsDeletedDuringClockSkew moves the clock 400 days ahead, and checks that deletions
+// wait until the clock is trusted.
 func TestNothingIsDeletedWhileTheClockIsInDoubt(t *testing.T) {
 	const jump = 400 * 24 * time.Hour
 	f := newFixture(t)
@@ -144,7 +149,7 @@ func TestNothingIsDeletedWhileTheClockIsInDoubt(t *testing.T) {
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
 	require.NoError(t, err)
-	put(t, f.bkt, block.Key(testTenant, id(13), "index"), "x") // an upload that goes on
+	put(t, f.bkt, block.Key(testTenant, id(13), "index"), "x") // An upload in progress.
 	f.advance(time.Second)
 	f.pass()
 	f.advance(jump)
@@ -158,6 +163,6 @@ func TestNothingIsDeletedWhileTheClockIsInDoubt(t *testing.T) {
 	f.pass()
 	f.requireListed(1)
 
-	f.r.cfg.ClockCheck = nil // it was right
+	f.r.cfg.ClockCheck = nil // Trust the clock again.
 	require.NotZero(t, f.pass().TenantDeletion.FinishedAt)
 }
