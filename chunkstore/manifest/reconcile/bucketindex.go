@@ -114,7 +114,7 @@ func (r *Reconciler) publishLoop(ctx context.Context) error {
 			if err := r.publish(ctx, id); err != nil && ctx.Err() == nil {
 				pause = publishRetry
 				r.wantIndex(id, 0)
-				r.log.Warn("bucket index not written", "tenant", id, "err", err)
+				r.log.Warn("failed to write bucket index", "tenant", id, "err", err)
 			}
 		}
 	}
@@ -139,8 +139,9 @@ func (r *Reconciler) writeIndex(ctx context.Context, t *tenantState, m *manifest
 	if now.Sub(time.UnixMilli(m.LastAddedAt())) >= idleAfter {
 		refresh = max(indexRefresh, r.cfg.IdleBucketIndexInterval)
 	}
-	deleted := m.TenantDeletion != nil && len(m.Blocks) == 0 // of which the receipt alone stays
-	if !r.cfg.BucketIndex || m.Version == 0 || deleted || t.indexVersion == m.Version && now.Sub(t.indexWritten) < refresh {
+	deleted := m.TenantDeletion != nil && len(m.Blocks) == 0 // A deleted tenant keeps only its last manifest version.
+	upToDate := t.indexVersion == m.Version && now.Sub(t.indexWritten) < refresh
+	if !r.cfg.BucketIndex || m.Version == 0 || deleted || upToDate {
 		return nil
 	}
 

@@ -74,7 +74,7 @@ func TestBucketIndexIsWrittenWhenDue(t *testing.T) {
 	require.Equal(t, 2, written())
 	f.advance(indexRefresh)
 	f.pass()
-	require.Equal(t, 3, written(), "peers refuse an index that is old")
+	require.Equal(t, 3, written(), "an old index must be refreshed")
 	require.Contains(t, readIndex(t, f.bkt), `"updated_at":8641200`)
 
 	f.r.cfg.BucketIndex = false
@@ -94,7 +94,7 @@ func TestChangesArePublished(t *testing.T) {
 		time.Sleep(time.Minute) // Wait for the first scan.
 		f.add(spec{n: 0}, spec{n: 1})
 		synctest.Wait()
-		require.Empty(t, there(t, f.bkt, indexKey), "changes are gathered")
+		require.Empty(t, there(t, f.bkt, indexKey), "the write must be delayed to batch changes")
 		time.Sleep(publishDelay)
 		synctest.Wait()
 		require.Equal(t, ids(0, 1), indexed(t, f.bkt))
@@ -109,7 +109,7 @@ func TestChangesArePublished(t *testing.T) {
 		require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.peerFailures))
 		time.Sleep(publishRetry)
 		synctest.Wait()
-		require.Equal(t, ids(0, 1, 2), indexed(t, f.bkt), "tried again")
+		require.Equal(t, ids(0, 1, 2), indexed(t, f.bkt), "the failed write must be retried")
 		require.NoError(t, s.Stop())
 	})
 }

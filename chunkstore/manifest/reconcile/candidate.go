@@ -54,13 +54,13 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 	c := &candidate{verdict: verdictWhole, by: f.fingerprint()}
 	object, ok := f.files[block.MetaName]
 	if !ok {
-		return c.reject(verdictIncomplete, "it has no meta.json"), nil
+		return c.reject(verdictIncomplete, "meta.json is missing"), nil
 	}
 
 	m, err := block.FetchMeta(ctx, bkt, tenantID, id)
 	switch {
 	case errors.Is(err, block.ErrNoMeta):
-		return c.reject(verdictIncomplete, "its meta.json went away"), nil
+		return c.reject(verdictIncomplete, "meta.json disappeared after it was listed"), nil
 	case errkind.Of(err) == errkind.Corrupt:
 		return c.reject(verdictDoubtful, "%s", err.Error()), nil
 	case err != nil:
@@ -74,7 +74,7 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 		}
 	}
 	if m.Thanos != nil && m.Thanos.Downsample.Resolution > 0 {
-		return c.reject(verdictDownsampled, "its resolution is %d ms", m.Thanos.Downsample.Resolution), nil
+		return c.reject(verdictDownsampled, "resolution is %d ms", m.Thanos.Downsample.Resolution), nil
 	}
 
 	files, complete := m.Files()
@@ -107,9 +107,9 @@ func (c *candidate) reject(v verdict, reason string, args ...any) *candidate {
 func (c *candidate) lookForFiles(f *folder) {
 	segments, whole := f.segments()
 	if f.files[block.IndexName].Size == 0 {
-		c.reject(verdictIncomplete, "its index is missing")
+		c.reject(verdictIncomplete, "index is missing")
 	} else if !whole || segments == 0 && c.block.Chunks > 0 {
-		c.reject(verdictIncomplete, "it has %d files of chunks, with gaps", segments)
+		c.reject(verdictIncomplete, "chunk segments are missing, found %d", segments)
 	}
 	c.block.SizeBytes += f.dataBytes() // So far, SizeBytes counts only meta.json.
 }
@@ -121,17 +121,17 @@ func (c *candidate) checkPlausible(tenantID string, m *block.Meta, written time.
 	writtenAt := max(written.UnixMilli(), ulid.Time(b.ULID.Time()).UnixMilli())
 	switch {
 	case b.MinTime == b.MaxTime && b.Samples > 0:
-		c.reject(verdictDoubtful, "its time range is empty")
+		c.reject(verdictDoubtful, "block has samples but an empty time range")
 	case b.MaxTime > writtenAt+futureTolerance.Milliseconds():
-		c.reject(verdictDoubtful, "it reaches to %d and was written at %d", b.MaxTime, writtenAt)
+		c.reject(verdictDoubtful, "max time %d is too far after the write time %d", b.MaxTime, writtenAt)
 	case s.NumSamples > 0 && (s.NumChunks > s.NumSamples || s.NumChunks == 0 || s.NumSeries > s.NumChunks):
-		c.reject(verdictDoubtful, "it counts %d samples in %d chunks of %d series", s.NumSamples, s.NumChunks, s.NumSeries)
+		c.reject(verdictDoubtful, "inconsistent counts: %d samples, %d chunks, %d series", s.NumSamples, s.NumChunks, s.NumSeries)
 	case s.NumFloatSamples+s.NumHistogramSamples > 0 && s.NumFloatSamples+s.NumHistogramSamples != s.NumSamples:
-		c.reject(verdictDoubtful, "it counts %d floats and %d histograms, together %d samples", s.NumFloatSamples, s.NumHistogramSamples,
+		c.reject(verdictDoubtful, "inconsistent counts: %d floats and %d histograms, but %d samples in total", s.NumFloatSamples, s.NumHistogramSamples,
 			s.NumSamples)
 	case s.NumTombstones > 0:
-		c.reject(verdictDoubtful, "it has %d tombstones, which nothing here reads", s.NumTombstones)
+		c.reject(verdictDoubtful, "block has %d tombstones, which are not supported", s.NumTombstones)
 	case m.TenantLabel() != "" && m.TenantLabel() != tenantID:
-		c.reject(verdictDoubtful, "it was written for tenant %q", m.TenantLabel())
+		c.reject(verdictDoubtful, "block belongs to tenant %q", m.TenantLabel())
 	}
 }

@@ -40,42 +40,34 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.ReconcileInterval, "manifest.reconcile-interval", 10*time.Minute,
-		"How often the folder in the bucket is listed and compared with its manifest of each tenant to which blocks were added "+
-			"lately: blocks whose announcement was lost and blocks of Cortex, Mimir and Thanos are taken in, objects that nobody "+
-			"needs any more are deleted. 0 means never, for all tenants.")
+		"Interval at which the bucket directory of each active tenant is compared with its manifest. A scan adds blocks that are missing from the manifest, including blocks from Cortex, Mimir and Thanos, and deletes objects that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
-		"How often the same is done at least for a tenant to which nothing is added. The pauses grow up to this, a twelfth of "+
-			"the time since the last block each. Set it to 0, which means as above, when Cortex, Mimir or Thanos write blocks now "+
-			"and then; each listing is a request or more.")
+		"Maximum interval between bucket scans for an idle tenant. The interval is a twelfth of the time since the tenant's last block was added, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket. Each scan costs at least one request.")
 	duration.Var(f, &c.DeleteDelay, "manifest.delete-delay", 2*time.Hour,
-		"How long the objects of a block stay after it left the manifest; an hour at least, whatever is set. Raise it above "+
-			"the time after which readers of Cortex, Mimir or Thanos on the same bucket look for deletion marks.")
+		"Delay between the removal of a block from the manifest and the deletion of its objects. The effective minimum is 1h. If Cortex, Mimir or Thanos read the same bucket, set it higher than the time they take to act on deletion marks.")
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
-		"Keep bucket-index.json.gz current in each tenant's folder, from which Cortex and Mimir learn what blocks there are.")
+		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,
-		"How old bucket-index.json.gz may become of a tenant to which nothing was added for a day; others' is written every 20m. "+
-			"Queriers of Cortex and Mimir refuse one that is older than an hour: set it to 0 while they read this bucket, which means as "+
-			"for others and costs 72 requests a day for each tenant.")
+		"Interval at which bucket-index.json.gz is rewritten for a tenant that has had no new blocks for a day. The index of an active tenant is rewritten every 20m. 0 uses that interval for idle tenants too, which costs 72 requests per tenant and day. Use 0 while Cortex or Mimir queriers read this bucket, because they reject an index that is older than 1h.")
 	duration.Var(f, &c.TenantDeletionGrace, "manifest.tenant-deletion-grace", 24*time.Hour,
-		"How long the request to delete a tenant can be taken back. Writes and queries of the tenant are refused meanwhile, and "+
-			"everything of it is kept. A change concerns requests from then on, and marks of peers that are found from then on.")
+		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and queries are rejected and its data is kept. A change applies only to later deletion requests, and to deletion marks from Cortex or Mimir that are found later.")
 }
 
 // Validate checks the settings and returns all problems as one joined error.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.ReconcileInterval != 0 && c.ReconcileInterval < time.Second {
-		errs = append(errs, fmt.Errorf("reconcile_interval is %v; use at least 1s, or 0 for never", duration.Text(c.ReconcileInterval)))
+		errs = append(errs, fmt.Errorf("reconcile_interval is %v, must be at least 1s, or 0 to disable scans", duration.Text(c.ReconcileInterval)))
 	}
 	if c.DeleteDelay <= 0 {
-		errs = append(errs, fmt.Errorf("delete_delay is %v; use a positive duration such as 2h", duration.Text(c.DeleteDelay)))
+		errs = append(errs, fmt.Errorf("delete_delay is %v, must be positive", duration.Text(c.DeleteDelay)))
 	}
 	for name, d := range map[string]time.Duration{
 		"idle_reconcile_interval": c.IdleReconcileInterval, "idle_bucket_index_interval": c.IdleBucketIndexInterval,
 		"tenant_deletion_grace": c.TenantDeletionGrace,
 	} {
 		if d < 0 {
-			errs = append(errs, fmt.Errorf("%s is %v; use a duration such as 24h, or 0", name, duration.Text(d)))
+			errs = append(errs, fmt.Errorf("%s is %v, must not be negative", name, duration.Text(d)))
 		}
 	}
 	return errors.Join(errs...)

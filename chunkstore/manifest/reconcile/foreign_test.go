@@ -44,7 +44,7 @@ func TestSomebodyElseMarksOurs(t *testing.T) {
 	f.advance(foreignQuiet)
 	f.requireForeign()
 	f.requireListed(0, 1)
-	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.foreign), "somebody still has to look")
+	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.foreign), "the gauge must still report the block")
 
 	f.put(spec{n: 10, sources: []int{1, 2}}) // The other system's compaction output.
 	f.requireListed(0, 10)

@@ -68,9 +68,9 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 				}
 			}
 			total := fixed + each*tenants/run
-			t.Logf("day %d: %.1f requests a tenant and %d beside, %d for %d", day+1, float64(each)/run, fixed, total, tenants)
+			t.Logf("day %d: %.1f requests per tenant, %d fixed, %d in total for %d tenants", day+1, float64(each)/run, fixed, total, tenants)
 			require.LessOrEqual(t, total, most)
-			require.GreaterOrEqual(t, each, 3*run, "it is not asleep")
+			require.GreaterOrEqual(t, each, 3*run, "idle tenants must still be polled")
 		}
 		require.NoError(t, s.Stop())
 	})
@@ -115,15 +115,15 @@ func TestBusyTenantsKeepTheirRhythm(t *testing.T) {
 	require.Equal(t, 12, f.listings(bkt, 2*time.Hour))
 	require.Less(t, f.listings(bkt, 24*time.Hour), 48)
 	f.listings(bkt, 30*24*time.Hour)
-	require.LessOrEqual(t, f.listings(bkt, 10*24*time.Hour), 11, "once a day in the end")
+	require.LessOrEqual(t, f.listings(bkt, 10*24*time.Hour), 11, "the interval must grow to one day")
 
 	other := newOwner(f.bkt, f.clock)
 	_, err := other.Add(t.Context(), testTenant, f.put(spec{n: 1, writer: ingester}))
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, f.listings(bkt, 4*time.Hour), 11, "seen after two hours at most")
+	require.GreaterOrEqual(t, f.listings(bkt, 4*time.Hour), 11, "another process' change must be found within two hours")
 	f.listings(bkt, 30*24*time.Hour)
 	f.add(spec{n: 2, writer: ingester})
-	require.Equal(t, 1, f.listings(bkt, 10*time.Minute), "an own change is seen at once")
+	require.Equal(t, 1, f.listings(bkt, 10*time.Minute), "a local change must trigger the next scan")
 }
 
 // TestIdleTenantIsScannedWhenActionIsDue checks that the backoff does not delay deletions.
@@ -145,7 +145,7 @@ func TestWhatWaitsIsDoneInTime(t *testing.T) {
 	f.listings(bkt, 21*time.Hour+20*time.Minute)
 	require.NotEmpty(t, f.objects(9))
 	f.listings(bkt, 30*time.Minute)
-	require.Empty(t, f.objects(9), "an upload that was given up goes after a day")
+	require.Empty(t, f.objects(9), "an abandoned upload must be deleted after a day")
 	require.Len(t, newest(t, f.bkt, f.clock).Removed, 1)
 	f.listings(bkt, 24*time.Hour+30*time.Minute)
 	require.Empty(t, newest(t, f.bkt, f.clock).Removed)

@@ -35,7 +35,7 @@ func TestKeptBlockStaysAsLongAsItIsKept(t *testing.T) {
 		f.pass()
 	}
 	require.Empty(t, there(t, f.bkt, block.Prefix(testTenant, id(1))))
-	require.Empty(t, there(t, f.bkt, testTenant+"/markers/"), "marks of a block that is forgotten go, too")
+	require.Empty(t, there(t, f.bkt, testTenant+"/markers/"), "the marks of a forgotten block must be deleted")
 	require.Empty(t, f.pass().Removed)
 	require.Zero(t, f.left(excludedKept))
 }
@@ -68,7 +68,7 @@ func TestDamagedAreNamed(t *testing.T) {
 	damaged := f.r.DamagedBlocks(testTenant)
 	require.Len(t, damaged, 1)
 	require.Contains(t, damaged, id(2))
-	require.Nil(t, f.r.DamagedBlocks("nobody"), "nobody has looked")
+	require.Nil(t, f.r.DamagedBlocks("nobody"), "the tenant was never scanned")
 }
 
 // TestInputsAreKeptWhileOutputIsCorrupt checks that compaction inputs are deleted only while their
@@ -92,7 +92,7 @@ func TestSourcesStayWhileTheirOutputIsDamaged(t *testing.T) {
 	}
 	require.NotEmpty(t, f.objects(0))
 	require.NotEmpty(t, f.objects(1))
-	require.Empty(t, f.objects(2), "it has nothing to do with the damage")
+	require.Empty(t, f.objects(2), "an unrelated block must be deleted")
 	require.Equal(t, 2, f.left(excludedKept))
 
 	put(t, f.bkt, index, content)
@@ -113,7 +113,7 @@ func TestMarkedBlockIsAdoptedWithItsMark(t *testing.T) {
 	f.requireListed(0)
 	m := f.pass()
 	require.Equal(t, "marked by a peer: large", m.Blocks[0].NoCompact)
-	require.Equal(t, m.Version, m.Blocks[0].AddedVersion, "no version lists it without")
+	require.Equal(t, m.Version, m.Blocks[0].AddedVersion, "the block must be added with the reason already set")
 }
 
 // TestNoCompactMarkAddedWhileBlockSettles checks that the cached result of an earlier scan does not
@@ -127,5 +127,5 @@ func TestMarkThatComesWhileABlockSettles(t *testing.T) {
 	f.advance(settleTime)
 	m := f.pass()
 	require.Equal(t, "marked by a peer: manual", m.Blocks[0].NoCompact)
-	require.Equal(t, m.Version, m.Blocks[0].AddedVersion, "no version lists it without")
+	require.Equal(t, m.Version, m.Blocks[0].AddedVersion, "the block must be added with the reason already set")
 }

@@ -41,38 +41,31 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		scans: counters("duramen_reconcile_tenant_scans_total",
-			"Comparisons of a tenant's folder with its manifest, by outcome. A rise of failed means that the bucket fails "+
-				"or that a manifest cannot be read: the log names the tenant.", "outcome", scanDone, scanFailed),
+			"Total number of scans that compared a tenant's bucket directory with its manifest, by outcome. failed: object storage failed or the manifest is unreadable. The log identifies the tenant.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
-			"Blocks that were found in the bucket and listed, by whose they are. A rise of own means that announcements "+
-				"are lost, of peer that another system writes to the bucket.", "writer", "own", "peer"),
+			"Total number of blocks that were found in the bucket and added to a manifest, by writer. own: Duramen uploaded the block but did not add it to the manifest. peer: another system wrote the block.", "writer", "own", "peer"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",
-			"Blocks whose objects were deleted: removed from the manifest before, or orphans that no manifest has named. "+
-				"A rise of orphan means uploads or compactions that break off.", "what", deletedRemoved, deletedOrphan),
+			"Total number of blocks whose objects were deleted from the bucket. removed: the block had been removed from the manifest. orphan: the block was never in a manifest, for example because an upload or a compaction was interrupted.", "what", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Blocks in the bucket that no manifest lists and that are left alone, by reason. A lasting rise of " +
-				"uncovered_output or doubtful means samples that queries do not see: the log names the blocks.",
+			Help: "Number of blocks in the bucket that no manifest lists and that were not adopted, by reason. Blocks with reason uncovered_output or doubtful may contain samples that queries do not return. The log identifies these blocks.",
 		}, []string{"reason"}),
 		damaged: gauge("duramen_reconcile_damaged_blocks",
-			"Listed blocks of which objects are missing. Anything above 0 means that queries over them fail."),
+			"Number of blocks in manifests that have missing objects. Queries that read these blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Listed blocks of ours that somebody else has marked for deletion or deleted, and whose samples are in no other "+
-				"block. Anything above 0 means that the compactor or the retention of a peer works on the bucket: stop it."),
+			"Number of listed Duramen blocks that another system has deleted or marked for deletion, and whose samples are in no other block. A value above 0 means that a Cortex, Mimir or Thanos compactor is running on the bucket and must be stopped."),
 		failing: gauge("duramen_reconcile_failing_tenants",
-			"Tenants whose last comparison failed; a lasting value above 0 means that their blocks drift from the manifest."),
+			"Number of tenants whose last bucket scan failed. While scans fail, a tenant's manifest is not reconciled with the bucket."),
 		deleting: gauge("duramen_reconcile_deleting_tenants",
-			"Tenants that are to be deleted and are not yet. A rise means that somebody has asked for it, or that a peer's "+
-				"mark was found; until the time of grace is over it can be taken back."),
+			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by Cortex or Mimir. A deletion can be cancelled until its grace period ends."),
 		purged: counter("duramen_reconcile_deleted_tenants_total",
-			"Tenants of which all objects were deleted, on request. A rise means that this cannot be taken back."),
+			"Total number of tenants whose data was permanently deleted from the bucket on request."),
 		lastScan: gauge("duramen_reconcile_last_scan_timestamp_seconds",
-			"When all tenants had been compared last, in Unix time; falling behind the clock means that it does not happen."),
+			"Unix timestamp of the last completed scan of all tenants owned by this process."),
 		peerFiles: counter("duramen_reconcile_bucket_indexes_written_total",
-			"Indexes of blocks written for Cortex and Mimir; no rise for an hour means that their queries find them too old."),
+			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index that is older than one hour."),
 		peerFailures: counter("duramen_reconcile_peer_file_failures_total",
-			"Files for peers that could not be written and are tried again; a steady rise means that readers of Cortex, "+
-				"Mimir or Thanos see an old state. Nothing else suffers."),
+			"Total number of failed writes of bucket indexes and block deletion marks. The writes are retried. Failures affect only Cortex, Mimir and Thanos readers, which see outdated blocks."),
 	}
 	for _, reason := range excludedReasons {
 		m.excluded.WithLabelValues(reason)

@@ -266,10 +266,10 @@ func (p *plan) exchange() {
 // recordForeignDeletion records that another system has deleted or marked a listed Duramen block.
 func (p *plan) noteForeign(id ulid.ULID) {
 	since, gone := p.gone[id]
-	d := foreignDeletion{since, "its meta.json is gone, which peers delete first"}
+	d := foreignDeletion{since, "meta.json is missing, which is the first file that Cortex, Mimir and Thanos delete"}
 	if !gone {
 		since = p.listing.folders[id].markedAt
-		d = foreignDeletion{since, fmt.Sprintf("it bears %s since %s, which no program of ours has written",
+		d = foreignDeletion{since, fmt.Sprintf("another system wrote %s at %s",
 			block.DeletionMarkName, since.UTC().Format(time.RFC3339))}
 	}
 	if !since.IsZero() { // Otherwise, this process cannot distinguish a deletion from earlier corruption.
@@ -290,7 +290,7 @@ func (p *plan) ineligible(c *candidate, f *folder, covered coverage) string {
 	case c.block.FromCompactor() && covered.covers(&c.block):
 		return excludedLostOutput
 	case c.block.FromCompactor() && !marked:
-		c.reason = "a compactor has made it, no swap has listed it, and it holds samples that no listed block has"
+		c.reason = "compactor output was never added to the manifest, and has samples that no listed block has"
 		return excludedUncovered
 	case marked || p.listing.tenantMark:
 		return excludedMarked

@@ -133,11 +133,11 @@ func (r *RebuildResult) choose(l *listing, candidates map[ulid.ULID]*candidate) 
 	for id, c := range candidates {
 		switch {
 		case slices.ContainsFunc(last.Removed, func(b manifest.RemovedBlock) bool { return b.ULID == id }):
-			exclude(id, false, "version %d remembers its removal", last.Version)
+			exclude(id, false, "recorded as removed in version %d", last.Version)
 		case !l.folders[id].markedAt.IsZero():
-			exclude(id, false, "it is marked for deletion")
+			exclude(id, false, "marked for deletion")
 		case c.verdict != verdictWhole:
-			exclude(id, false, "it is %s: %s", c.verdict, c.reason)
+			exclude(id, false, "%s: %s", c.verdict, c.reason)
 		default:
 			whole = append(whole, c.block)
 		}
@@ -145,7 +145,7 @@ func (r *RebuildResult) choose(l *listing, candidates map[ulid.ULID]*candidate) 
 
 	blocks, covered := newCoverage(last.Removed).adopt(whole)
 	for i := range covered {
-		exclude(covered[i].ULID, false, "its samples are in other blocks, or were removed")
+		exclude(covered[i].ULID, false, "its samples are in other blocks or were dropped")
 	}
 
 	for i := range blocks {
@@ -160,7 +160,7 @@ func (r *RebuildResult) choose(l *listing, candidates map[ulid.ULID]*candidate) 
 	live := newCoverage(nil, blocks...)
 	for i := range last.Blocks {
 		if b := &last.Blocks[i]; candidates[b.ULID] == nil && !live.replaced(b) {
-			exclude(b.ULID, true, "version %d lists it and it is not in the bucket", last.Version)
+			exclude(b.ULID, true, "listed in version %d, but not in the bucket", last.Version)
 		}
 	}
 	slices.SortFunc(r.Excluded, func(a, b ExcludedBlock) int { return a.ULID.Compare(b.ULID) })

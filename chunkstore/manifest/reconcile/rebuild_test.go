@@ -93,7 +93,7 @@ func TestRebuildFromNothing(t *testing.T) {
 	left := reasons(r)
 	for n, want := range map[int]string{
 		0: "in other blocks", 1: "in other blocks", 10: "in other blocks", 3: "marked for deletion", 4: "marked for deletion",
-		12: "downsampled", 15: "incomplete: chunks/000001 has 11 bytes instead of 12", 6: "no meta.json", 16: "doubtful: it reaches",
+		12: "downsampled", 15: "incomplete: chunks/000001 has 11 bytes instead of 12", 6: "meta.json is missing", 16: "doubtful: max time",
 	} {
 		require.Contains(t, left[id(n)], want, "block %d", n)
 	}
@@ -123,7 +123,7 @@ func TestRebuildTakesOverWhatCanBeRead(t *testing.T) {
 	require.NoError(t, err)
 	require.Zero(t, dry.Manifest.Version)
 	_, err = newOwner(bkt, c).Current(t.Context(), testTenant)
-	require.Equal(t, errkind.Corrupt, errkind.Of(err), "nothing is written unless the loss is accepted")
+	require.Equal(t, errkind.Corrupt, errkind.Of(err), "a dry run must not write a version")
 
 	r, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, accepted())
 	require.NoError(t, err)
@@ -142,12 +142,12 @@ func TestRebuildTakesOverWhatCanBeRead(t *testing.T) {
 	}
 	require.EqualValues(t, 11, r.Manifest.Blocks[3].AddedVersion)
 	require.Len(t, r.Excluded, 2)
-	require.Contains(t, reasons(r)[id(1)], "remembers its removal")
+	require.Contains(t, reasons(r)[id(1)], "recorded as removed")
 	require.Contains(t, reasons(r)[id(4)], "not in the bucket")
 	require.True(t, r.Excluded[1].Missing)
 
 	_, err = Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, accepted())
-	require.ErrorIs(t, err, manifest.ErrReadable, "once is enough")
+	require.ErrorIs(t, err, manifest.ErrReadable, "a second rebuild must be rejected")
 	again, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, RebuildOptions{AcceptLostTombstones: true, Force: true})
 	require.NoError(t, err)
 	require.Equal(t, listed(r.Manifest), listed(again.Manifest))
@@ -178,7 +178,7 @@ func TestRebuildGuessesNothing(t *testing.T) {
 				require.Equal(t, errkind.Unavailable, errkind.Of(err), "%v", err)
 				continue
 			}
-			require.Len(t, r.Manifest.Blocks, 3, "%s at %d: all or an error", fault, k)
+			require.Len(t, r.Manifest.Blocks, 3, "%s at %d: expected all blocks or an error", fault, k)
 		}
 	}
 	_, err := Rebuild(t.Context(), inner, newOwner(inner, c), "../x", accepted())
@@ -195,12 +195,12 @@ func TestRebuildPrefersWhatWasRepaired(t *testing.T) {
 		listed []int
 		left   []int
 	}{
-		"of an ingester": {
+		"ingester block": {
 			[]spec{{n: 0, writer: ingester}, {n: 20, sources: []int{0}, writer: compactor, change: level(1)}},
 			[]int{20},
 			[]int{0},
 		},
-		"merged": {
+		"compacted block": {
 			[]spec{
 				{n: 0, writer: ingester},
 				{n: 1, writer: ingester},
@@ -210,12 +210,12 @@ func TestRebuildPrefersWhatWasRepaired(t *testing.T) {
 			[]int{20},
 			[]int{0, 1, 10},
 		},
-		"of a peer": {
+		"foreign block": {
 			[]spec{{n: 10, sources: []int{0, 1}}, {n: 20, sources: []int{0, 1}, writer: compactor}},
 			[]int{20},
 			[]int{10},
 		},
-		"merged later": {
+		"compacted after the repair": {
 			[]spec{
 				{n: 0, writer: ingester},
 				{n: 20, sources: []int{0}, writer: compactor, change: level(1)},
@@ -225,7 +225,7 @@ func TestRebuildPrefersWhatWasRepaired(t *testing.T) {
 			[]int{30},
 			[]int{0, 1, 20},
 		},
-		"beside another": {
+		"next to an unrelated block": {
 			[]spec{
 				{n: 0, writer: ingester},
 				{n: 1, writer: ingester},

@@ -145,7 +145,7 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 			return err
 		}
 		if err := r.Scan(ctx, spread); err != nil && ctx.Err() == nil {
-			r.log.Warn("tenants not reconciled", "err", err)
+			r.log.Warn("reconciliation failed", "err", err)
 		}
 		pause = r.cfg.ReconcileInterval - spread
 		spread = r.cfg.ReconcileInterval / 2
@@ -208,7 +208,7 @@ func (r *Reconciler) storeTime(ctx context.Context) (scanTime, error) {
 		o, err = r.bkt.Stat(ctx, clockKey)
 	}
 	if err != nil {
-		return scanTime{}, fmt.Errorf("ask for the store's time: %w", errkind.Transient(err))
+		return scanTime{}, fmt.Errorf("read object storage time: %w", errkind.Transient(err))
 	}
 	if o.LastModified.Before(now) {
 		now = o.LastModified
@@ -240,7 +240,7 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 			return
 		}
 		if err := r.writeIndex(ctx, t, m); err != nil && ctx.Err() == nil {
-			r.log.Warn("bucket index not written", "tenant", tenantID, "err", err)
+			r.log.Warn("failed to write bucket index", "tenant", tenantID, "err", err)
 		}
 		return
 	}
@@ -324,7 +324,7 @@ func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
 	if p != nil {
 		if p.listing.isBlock {
 			t.isBlock = true
-			r.log.Warn("block at the root of the bucket belongs to no tenant and is ignored; bucket.root_tenant assigns it to one",
+			r.log.Warn("ignoring block at the root of the bucket, set bucket.root_tenant to assign it to a tenant",
 				"block", tenantID)
 		}
 		r.name(tenantID, t.foreign, &p.findings)
@@ -341,7 +341,7 @@ func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
 	if errkind.Of(err) == errkind.Corrupt {
 		level = slog.LevelError
 	}
-	r.log.Log(context.Background(), level, "tenant not fully reconciled", "tenant", tenantID, "err", err)
+	r.log.Log(context.Background(), level, "tenant reconciliation failed", "tenant", tenantID, "err", err)
 }
 
 // logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the foreign
@@ -351,7 +351,7 @@ func (r *Reconciler) name(tenantID string, known map[ulid.ULID]foreignDeletion, 
 	few := func() bool { n++; return n <= maxNamed }
 	for id, d := range p.foreign {
 		if _, again := known[id]; !again && few() {
-			r.log.Error("another system deletes a listed block, compaction of the tenant is paused", "tenant", tenantID, "block", id, "what", d.what)
+			r.log.Error("another system is deleting a listed block, compaction of the tenant is paused", "tenant", tenantID, "block", id, "what", d.what)
 		}
 	}
 	for id, reason := range p.damaged {

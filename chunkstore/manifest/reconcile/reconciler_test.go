@@ -23,13 +23,13 @@ func TestServicePassesOverAndOver(t *testing.T) {
 		}
 		require.False(t, compared(t, f))
 		s, before := f.r.Service(), len(f.bkt.Ops())
-		require.NoError(t, s.Start(t.Context()), "ready before the first pass")
+		require.NoError(t, s.Start(t.Context()), "the service must be ready before the first scan")
 		require.Len(t, f.bkt.Ops(), before)
 		time.Sleep(2 * firstScan)
 		synctest.Wait()
 		m := newest(t, f.bkt, f.clock)
-		require.Len(t, m.Blocks, 1, "the first pass comes soon")
-		require.True(t, compared(t, f), "what is left out from now on is left out on purpose")
+		require.Len(t, m.Blocks, 1, "the first scan must run shortly after startup")
+		require.True(t, compared(t, f), "the scan must mark the tenant as compared")
 		require.EqualValues(t, 6, testutil.ToFloat64(f.r.metrics.scans.WithLabelValues(scanDone)))
 		require.EqualValues(t, start.Unix(), testutil.ToFloat64(f.r.metrics.lastScan))
 		f.put(spec{n: 1})
@@ -102,7 +102,7 @@ func TestABucketThatFails(t *testing.T) {
 // TestDeletionUsesEarlierOfTwoClocks checks that a block is deleted only when it is old enough
 // according to both the local clock and the object store's clock.
 func TestTheEarlierOfTwoClocksCounts(t *testing.T) {
-	for name, skew := range map[string]time.Duration{"ours is ahead": time.Hour, "ours is behind": -time.Hour} {
+	for name, skew := range map[string]time.Duration{"local clock ahead": time.Hour, "local clock behind": -time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.add(spec{n: 0}, spec{n: 1})

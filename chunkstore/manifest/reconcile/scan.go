@@ -286,7 +286,7 @@ func (s *scan) deleteBlocks(
 			return err
 		}
 		s.metrics.deleted.WithLabelValues(what).Inc()
-		s.log.Info("objects of block deleted", "tenant", s.tenant, "block", id, "why", what)
+		s.log.Info("block deleted from the bucket", "tenant", s.tenant, "block", id, "why", what)
 	}
 	return nil
 }

@@ -95,11 +95,11 @@ func TestAnnouncementThatWasLost(t *testing.T) {
 	m := f.pass()
 	require.Equal(t, ids(0, 1), listed(m))
 	b.AddedAt, b.AddedVersion = f.now().UnixMilli(), 2
-	require.Equal(t, b, m.Blocks[1], "as the ingester would have announced it")
+	require.Equal(t, b, m.Blocks[1], "the entry must equal the one that the ingester would add")
 	added, err := newOwner(f.bkt, f.clock).Add(t.Context(), testTenant, b)
 	require.NoError(t, err)
-	require.Equal(t, manifest.Added{Version: 2}, added, "and when it does, it is told so")
-	require.EqualValues(t, 2, f.pass().Version, "a pass without news makes no version")
+	require.Equal(t, manifest.Added{Version: 2}, added, "a late Add must return the version that adopted the block")
+	require.EqualValues(t, 2, f.pass().Version, "a scan without changes must not write a version")
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.adopted.WithLabelValues("own")))
 }
 
@@ -122,7 +122,7 @@ func TestNothingIsResurrected(t *testing.T) {
 	}
 	m := f.pass()
 	require.Len(t, m.Removed, 1)
-	require.Equal(t, id(2), m.Removed[0].ULID, "what lies there and is made of it keeps its memory")
+	require.Equal(t, id(2), m.Removed[0].ULID, "a dropped source must stay recorded while a block compacted from it exists")
 	f.put(spec{n: 0})
 	f.requireListed(10)
 	require.Positive(t, f.left(excludedCovered))
@@ -172,7 +172,7 @@ func TestMetaIsReadOnce(t *testing.T) {
 			lists++
 		}
 	}
-	require.Equal(t, 1, lists, "one listing a pass")
+	require.Equal(t, 1, lists, "a scan must list the directory once")
 }
 
 func TestBlockWithoutAListOfItsFiles(t *testing.T) {
@@ -180,7 +180,7 @@ func TestBlockWithoutAListOfItsFiles(t *testing.T) {
 	f.put(spec{n: 0, noList: true})
 	f.requireListed()
 	require.Equal(t, 1, f.left(excludedSettling))
-	require.False(t, compared(t, f), "without a manifest queries are refused until it is listed")
+	require.False(t, compared(t, f), "the tenant must not be marked as compared while a block settles")
 	f.advance(settleTime)
 	f.requireListed(0)
 	require.True(t, compared(t, f))
@@ -213,15 +213,15 @@ func TestPeerCompacts(t *testing.T) {
 			f.advance(settleTime)
 			m := f.pass()
 			require.Equal(t, ids(10, 2), listed(m))
-			require.Equal(t, before+1, m.Version, "the replacement comes with the same version")
+			require.Equal(t, before+1, m.Version, "the replacement must be added in the same version")
 			require.Len(t, m.Removed, 2)
 			require.False(t, m.Removed[0].Dropped)
 			f.advance(20 * time.Hour)
 			f.requireListed(10, 2)
-			require.NotEmpty(t, f.objects(0), "the peer deletes what it has marked")
+			require.NotEmpty(t, f.objects(0), "the other system gets time to delete the blocks that it marked")
 			f.advance(peerDeleteWait)
 			f.requireListed(10, 2)
-			require.Empty(t, f.objects(0), "unless it is gone itself")
+			require.Empty(t, f.objects(0), "the objects must be deleted after peerDeleteWait")
 		})
 	}
 }
@@ -335,7 +335,7 @@ func TestBlockAtTheTopOfTheBucket(t *testing.T) {
 	from := len(f.bkt.Ops())
 	f.pass()
 	for _, op := range f.bkt.Ops()[from:] {
-		require.NotContains(t, op.Key, root, "asked once")
+		require.NotContains(t, op.Key, root, "the block must not be scanned again")
 	}
 	require.Len(t, there(t, f.bkt, root), 3)
 }
@@ -472,7 +472,7 @@ func TestObjectsOfOtherProgramsStay(t *testing.T) {
 		put(t, f.bkt, block.Key(testTenant, id(10+n), "chunks/1"), "x")
 	}
 	f.requireListed(0)
-	require.Empty(t, f.r.state(testTenant).candidates, "nothing is remembered of them")
+	require.Empty(t, f.r.state(testTenant).candidates, "directories that are not blocks must not be cached")
 	f.advance(2 * orphanAge)
 	f.requireListed(0)
 	for n := range 9 {
@@ -518,7 +518,7 @@ func TestAnUploadGoesOnUnderTheSweep(t *testing.T) {
 // TestScanRacesWithAddAndOtherScan lets an Add and a second Reconciler list blocks that the scan is
 // about to adopt.
 func TestTwoReconcilersAndAnAnnouncement(t *testing.T) {
-	for name, both := range map[string]bool{"all that is wanted happens meanwhile": true, "a part of it": false} {
+	for name, both := range map[string]bool{"both blocks added concurrently": true, "one block added concurrently": false} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			a, b := f.put(spec{n: 0, writer: ingester}), f.put(spec{n: 1})

@@ -17,7 +17,7 @@ func (r *Reconciler) scanDeletedTenant(
 ) (bool, error) {
 	m, err := r.owner.Poll(ctx, tenantID)
 	if err != nil {
-		return false, nil //nolint:nilerr // the comparison meets it again, and says so
+		return false, nil //nolint:nilerr // The regular scan hits the same error and reports it.
 	}
 
 	mark, marked := marks[tenantID]
@@ -86,7 +86,7 @@ func (r *Reconciler) advanceDeletion(
 		return nil
 	}
 	if r.cfg.Stop != nil && !r.cfg.Stop(tenantID) {
-		r.log.Info("tenant is purged once its writes have stopped", "tenant", tenantID)
+		r.log.Info("tenant purge is waiting for writes to stop", "tenant", tenantID)
 		return nil
 	}
 	finished, err := tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeOthers, r.log)

@@ -141,10 +141,10 @@ func TestShowSaysWhatIsWrong(t *testing.T) {
 	other, err := os.ReadFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("b", 1))))
 	require.NoError(t, err)
 	for text, data := range map[string][]byte{
-		"checksum does not match":      flipped,
-		"instead of":                   whole[:len(whole)-7],
-		"no valid header":              {},
-		"it holds version 1 of tenant": other,
+		"checksum does not match":             flipped,
+		"instead of":                          whole[:len(whole)-7],
+		"invalid header":                      {},
+		"object contains version 1 of tenant": other,
 	} {
 		require.NoError(t, os.WriteFile(newest, data, 0o600))
 		for _, args := range [][]string{{"show", "a"}, {"diff", "a"}, {"diff", "a", "1"}} {
@@ -322,7 +322,7 @@ func TestRebuild(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", ids[0].String())))
 	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-force", "a")
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, out, "lost: "+ids[0].String()+": version 4 lists it and it is not in the bucket\n")
+	require.Contains(t, out, "lost: "+ids[0].String()+": listed in version 4, but not in the bucket\n")
 	require.Contains(t, out, "written: version 5 with 1 blocks\n")
 	require.Contains(t, errs, "block "+ids[0].String())
 
