@@ -81,7 +81,7 @@ func (x *bucketIndex) encode() ([]byte, error) {
 
 // scheduleIndexWrite queues a write of the tenant's bucket index after this process has changed the
 // manifest. It does not block.
-func (r *Reconciler) wantIndex(tenantID string, _ uint64) {
+func (r *Reconciler) scheduleIndexWrite(tenantID string, _ uint64) {
 	r.mu.Lock()
 	r.changed[tenantID] = struct{}{}
 	r.mu.Unlock()
@@ -113,7 +113,7 @@ func (r *Reconciler) publishLoop(ctx context.Context) error {
 		for id := range changed {
 			if err := r.publish(ctx, id); err != nil && ctx.Err() == nil {
 				pause = publishRetry
-				r.wantIndex(id, 0)
+				r.scheduleIndexWrite(id, 0)
 				r.log.Warn("failed to write bucket index", "tenant", id, "err", err)
 			}
 		}

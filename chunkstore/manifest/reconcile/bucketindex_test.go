@@ -42,13 +42,13 @@ func indexed(t *testing.T, bkt bucket.Bucket) []ulid.ULID {
 }
 
 // TestBucketIndexFormat checks the JSON that Cortex and Mimir expect.
-func TestBucketIndexIsThatOfThePeers(t *testing.T) {
+func TestBucketIndexFormat(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1})
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
 	require.NoError(t, err)
 	f.add(spec{n: 2})
-	f.pass()
+	f.scan()
 	require.JSONEq(t, `{
 		"version": 1,
 		"blocks": [
@@ -63,29 +63,29 @@ func TestBucketIndexIsThatOfThePeers(t *testing.T) {
 func TestBucketIndexIsWrittenWhenDue(t *testing.T) {
 	f := newFixture(t)
 	written := func() int { return int(testutil.ToFloat64(f.r.metrics.peerFiles)) }
-	f.pass()
+	f.scan()
 	require.Zero(t, written(), "a bucket without tenants")
 	f.add(spec{n: 0})
-	f.pass()
-	f.pass()
+	f.scan()
+	f.scan()
 	require.Equal(t, 1, written())
 	f.add(spec{n: 1})
-	f.pass()
+	f.scan()
 	require.Equal(t, 2, written())
 	f.advance(indexRefresh)
-	f.pass()
+	f.scan()
 	require.Equal(t, 3, written(), "an old index must be refreshed")
 	require.Contains(t, readIndex(t, f.bkt), `"updated_at":8641200`)
 
 	f.r.cfg.BucketIndex = false
 	f.advance(indexRefresh)
-	f.pass()
+	f.scan()
 	require.Equal(t, 3, written())
 }
 
 // TestManifestChangesUpdateBucketIndex checks that local manifest changes reach the bucket index
 // without a scan.
-func TestChangesArePublished(t *testing.T) {
+func TestManifestChangesUpdateBucketIndex(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.r.cfg.ReconcileInterval = 24 * time.Hour
@@ -94,14 +94,14 @@ func TestChangesArePublished(t *testing.T) {
 		time.Sleep(time.Minute) // Wait for the first scan.
 		f.add(spec{n: 0}, spec{n: 1})
 		synctest.Wait()
-		require.Empty(t, there(t, f.bkt, indexKey), "the write must be delayed to batch changes")
+		require.Empty(t, listKeys(t, f.bkt, indexKey), "the write must be delayed to batch changes")
 		time.Sleep(publishDelay)
 		synctest.Wait()
 		require.Equal(t, ids(0, 1), indexed(t, f.bkt))
 		require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.peerFiles))
 
 		f.bkt.SetPlan(faultbucket.On("Put", faultbucket.Before))
-		f.announce(2)
+		f.addWithoutUpload(2)
 		time.Sleep(publishDelay)
 		synctest.Wait()
 		f.bkt.SetPlan(nil)

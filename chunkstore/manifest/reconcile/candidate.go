@@ -20,12 +20,12 @@ type verdict string
 const (
 	// verdictComplete means that the block appears complete, judging by its meta.json and object
 	// sizes.
-	verdictWhole verdict = "whole"
+	verdictComplete verdict = "whole"
 	// verdictIncomplete means that meta.json or another object is missing, or that an object's size
 	// differs from meta.json.
 	verdictIncomplete verdict = "incomplete"
 	// verdictInvalidMeta means that the block's meta.json is corrupt or implausible.
-	verdictDoubtful verdict = "doubtful"
+	verdictInvalidMeta verdict = "doubtful"
 	// verdictDownsampled means that Thanos downsampled the block, so it does not contain the
 	// original samples.
 	verdictDownsampled verdict = "downsampled"
@@ -39,8 +39,8 @@ type candidate struct {
 	block   manifest.Block
 	// hasFileList is true if meta.json lists the block's files and their sizes. Only in that case
 	// is meta.json known to be the last object of the upload.
-	listed bool
-	by     fingerprint // The state of the directory when the block was inspected.
+	hasFileList bool
+	inspectedAs fingerprint // The state of the directory when the block was inspected.
 }
 
 // futureTolerance is how far a block's time range may extend past the time at which the block was
@@ -50,8 +50,8 @@ const futureTolerance = 24 * time.Hour
 
 // inspectBlock classifies a block by comparing its meta.json with the objects in its directory. It
 // returns an error only if the bucket fails.
-func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID, f *folder) (*candidate, error) {
-	c := &candidate{verdict: verdictWhole, by: f.fingerprint()}
+func inspectBlock(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID, f *blockDir) (*candidate, error) {
+	c := &candidate{verdict: verdictComplete, inspectedAs: f.fingerprint()}
 	object, ok := f.files[block.MetaName]
 	if !ok {
 		return c.reject(verdictIncomplete, "meta.json is missing"), nil
@@ -62,7 +62,7 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 	case errors.Is(err, block.ErrNoMeta):
 		return c.reject(verdictIncomplete, "meta.json disappeared after it was listed"), nil
 	case errkind.Of(err) == errkind.Corrupt:
-		return c.reject(verdictDoubtful, "%s", err.Error()), nil
+		return c.reject(verdictInvalidMeta, "%s", err.Error()), nil
 	case err != nil:
 		return nil, err
 	}
@@ -78,8 +78,8 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 	}
 
 	files, complete := m.Files()
-	if c.listed = complete; !complete {
-		c.lookForFiles(f)
+	if c.hasFileList = complete; !complete {
+		c.checkRequiredFiles(f)
 		files = nil
 	}
 	for _, file := range files {
@@ -90,7 +90,7 @@ func judge(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID
 		}
 	}
 
-	if c.verdict == verdictWhole {
+	if c.verdict == verdictComplete {
 		c.checkPlausible(tenantID, m, object.LastModified)
 	}
 	return c, nil
@@ -104,11 +104,11 @@ func (c *candidate) reject(v verdict, reason string, args ...any) *candidate {
 
 // checkRequiredFiles verifies that the index and the chunk segments exist, for a block whose
 // meta.json has no file list. It also takes the block's size from the listing.
-func (c *candidate) lookForFiles(f *folder) {
-	segments, whole := f.segments()
+func (c *candidate) checkRequiredFiles(f *blockDir) {
+	segments, contiguous := f.segments()
 	if f.files[block.IndexName].Size == 0 {
 		c.reject(verdictIncomplete, "index is missing")
-	} else if !whole || segments == 0 && c.block.Chunks > 0 {
+	} else if !contiguous || segments == 0 && c.block.Chunks > 0 {
 		c.reject(verdictIncomplete, "chunk segments are missing, found %d", segments)
 	}
 	c.block.SizeBytes += f.dataBytes() // So far, SizeBytes counts only meta.json.
@@ -121,17 +121,17 @@ func (c *candidate) checkPlausible(tenantID string, m *block.Meta, written time.
 	writtenAt := max(written.UnixMilli(), ulid.Time(b.ULID.Time()).UnixMilli())
 	switch {
 	case b.MinTime == b.MaxTime && b.Samples > 0:
-		c.reject(verdictDoubtful, "block has samples but an empty time range")
+		c.reject(verdictInvalidMeta, "block has samples but an empty time range")
 	case b.MaxTime > writtenAt+futureTolerance.Milliseconds():
-		c.reject(verdictDoubtful, "max time %d is too far after the write time %d", b.MaxTime, writtenAt)
+		c.reject(verdictInvalidMeta, "max time %d is too far after the write time %d", b.MaxTime, writtenAt)
 	case s.NumSamples > 0 && (s.NumChunks > s.NumSamples || s.NumChunks == 0 || s.NumSeries > s.NumChunks):
-		c.reject(verdictDoubtful, "inconsistent counts: %d samples, %d chunks, %d series", s.NumSamples, s.NumChunks, s.NumSeries)
+		c.reject(verdictInvalidMeta, "inconsistent counts: %d samples, %d chunks, %d series", s.NumSamples, s.NumChunks, s.NumSeries)
 	case s.NumFloatSamples+s.NumHistogramSamples > 0 && s.NumFloatSamples+s.NumHistogramSamples != s.NumSamples:
-		c.reject(verdictDoubtful, "inconsistent counts: %d floats and %d histograms, but %d samples in total", s.NumFloatSamples, s.NumHistogramSamples,
+		c.reject(verdictInvalidMeta, "inconsistent counts: %d floats and %d histograms, but %d samples in total", s.NumFloatSamples, s.NumHistogramSamples,
 			s.NumSamples)
 	case s.NumTombstones > 0:
-		c.reject(verdictDoubtful, "block has %d tombstones, which are not supported", s.NumTombstones)
+		c.reject(verdictInvalidMeta, "block has %d tombstones, which are not supported", s.NumTombstones)
 	case m.TenantLabel() != "" && m.TenantLabel() != tenantID:
-		c.reject(verdictDoubtful, "block belongs to tenant %q", m.TenantLabel())
+		c.reject(verdictInvalidMeta, "block belongs to tenant %q", m.TenantLabel())
 	}
 }

@@ -10,27 +10,27 @@ import (
 )
 
 func TestCoverage(t *testing.T) {
-	made := func(n int, shard string, sources ...int) *manifest.Block {
+	newBlock := func(n int, shard string, sources ...int) *manifest.Block {
 		return &manifest.Block{ULID: id(n), Shard: shard, Sources: ids(sources...)}
 	}
 	c := newCoverage([]manifest.RemovedBlock{{ULID: id(7), Dropped: true}, {ULID: id(8)}})
-	c.Add(made(10, "", 0, 1, 20))
-	c.Add(made(11, "1_of_2", 2))
+	c.Add(newBlock(10, "", 0, 1, 20))
+	c.Add(newBlock(11, "1_of_2", 2))
 	for _, x := range []struct {
 		block             *manifest.Block
 		covered, replaced bool
 	}{
-		{made(0, "", 0), true, true},
-		{made(30, "", 0, 1), true, true},
-		{made(30, "1_of_2", 0, 1), true, true},
-		{made(30, "", 0, 3), false, false},
-		{made(30, "1_of_2", 2), true, true},
-		{made(30, "2_of_2", 2), false, false},
-		{made(2, "", 2), false, true}, // One shard does not cover a source, but it can replace a marked block.
-		{made(30, "", 0, 7), true, false},
-		{made(30, "", 0, 8), false, false}, // Source 8 was removed, but not dropped.
+		{newBlock(0, "", 0), true, true},
+		{newBlock(30, "", 0, 1), true, true},
+		{newBlock(30, "1_of_2", 0, 1), true, true},
+		{newBlock(30, "", 0, 3), false, false},
+		{newBlock(30, "1_of_2", 2), true, true},
+		{newBlock(30, "2_of_2", 2), false, false},
+		{newBlock(2, "", 2), false, true}, // One shard does not cover a source, but it can replace a marked block.
+		{newBlock(30, "", 0, 7), true, false},
+		{newBlock(30, "", 0, 8), false, false}, // Source 8 was removed, but not dropped.
 		// The block is a source of a tracked block, so its own sources do not matter.
-		{made(20, "", 3), true, false},
+		{newBlock(20, "", 3), true, false},
 	} {
 		require.Equal(t, x.covered, c.covers(x.block), "covers %v", x.block)
 		require.Equal(t, x.replaced, c.replaced(x.block), "replaced %v", x.block)
@@ -38,16 +38,16 @@ func TestCoverage(t *testing.T) {
 }
 
 // TestPlanPrefersBlocksWithMostSources repeats the plan to cover different map iteration orders.
-func TestWhatHoldsMostComesFirst(t *testing.T) {
+func TestPlanPrefersBlocksWithMostSources(t *testing.T) {
 	for range 50 {
 		s := &planInput{
 			manifest: &manifest.Manifest{Tenant: testTenant}, now: start,
-			listing: &listing{folders: map[ulid.ULID]*folder{}}, candidates: map[ulid.ULID]*candidate{},
+			listing: &listing{dirs: map[ulid.ULID]*blockDir{}}, candidates: map[ulid.ULID]*candidate{},
 		}
 		for n, sources := range map[int][]int{0: {0}, 1: {1}, 2: {0, 1}, 3: {0, 1, 4}, 4: {4}, 5: {5}} {
-			s.listing.folder(id(n))
+			s.listing.dir(id(n))
 			s.candidates[id(n)] = &candidate{
-				verdict: verdictWhole, listed: true, block: manifest.Block{ULID: id(n), Level: 1, Sources: ids(sources...)},
+				verdict: verdictComplete, hasFileList: true, block: manifest.Block{ULID: id(n), Level: 1, Sources: ids(sources...)},
 			}
 		}
 		p := makePlan(s)

@@ -25,9 +25,9 @@ import (
 func TestReconcilersOnAFaultyBucket(t *testing.T) {
 	seed := testseed.New(t)
 	for round := range uint64(3) {
-		w := newWorld(t, rand.New(rand.NewPCG(seed, round)))
+		w := newSimulation(t, rand.New(rand.NewPCG(seed, round)))
 		for range 60 {
-			w.act()
+			w.step()
 			w.bkt.SetPlan(faultbucket.Seeded(w.rand.Uint64(), 0.05, faultbucket.Before, faultbucket.After, faultbucket.Truncate))
 			w.bkt.DelayListings(w.rand.IntN(3))
 			for _, r := range w.reconcilers {
@@ -35,19 +35,19 @@ func TestReconcilersOnAFaultyBucket(t *testing.T) {
 			}
 			w.bkt.SetPlan(nil)
 			w.bkt.DelayListings(0)
-			w.checkWhole()
+			w.checkListedBlocks()
 			w.advance(time.Duration(w.rand.Int64N(int64(6 * time.Hour))))
 		}
 		for range 3 {
-			w.pass()
+			w.scan()
 			w.advance(49 * time.Hour)
 		}
-		w.checkAll()
+		w.checkFinalState()
 	}
 }
 
 // simulation drives random writers against one tenant and records the expected state.
-type world struct {
+type simulation struct {
 	*fixture
 	rand        *rand.Rand
 	reconcilers []*Reconciler
@@ -58,16 +58,16 @@ type world struct {
 	marked      []int              // Blocks that the foreign compactor has replaced and marked.
 }
 
-func newWorld(t *testing.T, r *rand.Rand) *world {
+func newSimulation(t *testing.T, r *rand.Rand) *simulation {
 	f := newFixture(t)
-	return &world{
+	return &simulation{
 		fixture: f, rand: r, uploaded: map[int]bool{}, dropped: map[ulid.ULID]bool{}, peers: map[ulid.ULID]bool{},
 		reconcilers: []*Reconciler{f.r, f.reconciler(newOwner(f.bkt, f.clock))},
 	}
 }
 
 // step performs one random action of an ingester, a compactor or a foreign compactor.
-func (w *world) act() {
+func (w *simulation) step() {
 	m, err := w.o.Refresh(w.t.Context(), testTenant)
 	require.NoError(w.t, err)
 	pick := func() (manifest.Block, bool) {
@@ -80,7 +80,7 @@ func (w *world) act() {
 	case 0, 1, 2:
 		w.upload()
 	case 3: // An interrupted upload.
-		w.put(spec{n: w.number(), writer: ingester})
+		w.put(spec{n: w.nextNumber(), writer: ingester})
 		require.NoError(w.t, w.bkt.Delete(w.t.Context(), block.Key(testTenant, id(w.next-1), block.MetaName)))
 	case 4, 5:
 		a, ok := pick()
@@ -91,7 +91,7 @@ func (w *world) act() {
 	case 6:
 		// Do not drop blocks that the foreign compactor has compacted. Only one product may compact
 		// a bucket.
-		if b, ok := pick(); ok && w.rand.IntN(2) == 0 && !slices.ContainsFunc(b.Sources, w.isPeers) {
+		if b, ok := pick(); ok && w.rand.IntN(2) == 0 && !slices.ContainsFunc(b.Sources, w.compactedByPeer) {
 			if _, err := w.o.Swap(w.t.Context(), testTenant, manifest.Change{Drop: []ulid.ULID{b.ULID}}); err == nil {
 				for _, source := range b.Sources {
 					w.dropped[source] = true
@@ -103,13 +103,13 @@ func (w *world) act() {
 	}
 }
 
-func (w *world) isPeers(source ulid.ULID) bool { return w.peers[source] }
+func (w *simulation) compactedByPeer(source ulid.ULID) bool { return w.peers[source] }
 
-func (w *world) number() int { w.next++; return w.next - 1 }
+func (w *simulation) nextNumber() int { w.next++; return w.next - 1 }
 
 // upload uploads an ingester block or a foreign block, and sometimes adds it to the manifest.
-func (w *world) upload() {
-	s := spec{n: w.number(), writer: ingester}
+func (w *simulation) upload() {
+	s := spec{n: w.nextNumber(), writer: ingester}
 	if w.rand.IntN(3) == 0 {
 		s.writer = ""
 	}
@@ -123,8 +123,8 @@ func (w *world) upload() {
 
 // compact compacts two blocks. It simulates either Duramen's compactor, which sometimes skips the
 // swap, or a foreign compactor, which marks the inputs for deletion.
-func (w *world) compact(a, b manifest.Block) {
-	s := spec{n: w.number(), writer: compactor, change: func(m *block.Meta) {
+func (w *simulation) compact(a, b manifest.Block) {
+	s := spec{n: w.nextNumber(), writer: compactor, change: func(m *block.Meta) {
 		m.Compaction.Sources = slices.Concat(a.Sources, b.Sources)
 		m.Compaction.Level = 2
 		m.MinTime, m.MaxTime = min(a.MinTime, b.MinTime), max(a.MaxTime, b.MaxTime)
@@ -153,7 +153,7 @@ func (w *world) compact(a, b manifest.Block) {
 }
 
 // peerDeletes deletes the blocks that the foreign compactor has marked.
-func (w *world) peerDeletes() {
+func (w *simulation) peerDeletes() {
 	for _, n := range w.marked {
 		require.NoError(w.t, block.Delete(w.t.Context(), w.bkt, testTenant, id(n)))
 	}
@@ -162,7 +162,7 @@ func (w *world) peerDeletes() {
 
 // checkListedBlocks checks that no listed block has a dropped source, and that all listed blocks
 // are intact unless the foreign compactor deleted them.
-func (w *world) checkWhole() {
+func (w *simulation) checkListedBlocks() {
 	w.t.Helper()
 	m := newest(w.t, w.bkt, w.clock)
 	for i := range m.Blocks {
@@ -170,7 +170,7 @@ func (w *world) checkWhole() {
 			require.False(w.t, w.dropped[source], "source %s came back in block %s", source, m.Blocks[i].ULID)
 		}
 		folder := block.Prefix(testTenant, m.Blocks[i].ULID)
-		if f, err := list(w.t.Context(), w.bkt, testTenant, folder); err == nil && f.folders[m.Blocks[i].ULID] == nil {
+		if f, err := listBlocks(w.t.Context(), w.bkt, testTenant, folder); err == nil && f.dirs[m.Blocks[i].ULID] == nil {
 			continue // Only the foreign compactor deletes a listed block entirely.
 		}
 		require.NoError(w.t, block.Verify(w.t.Context(), w.bkt, testTenant, m.Blocks[i].ULID))
@@ -179,7 +179,7 @@ func (w *world) checkWhole() {
 
 // checkFinalState checks that every uploaded source is listed or dropped, and that no incomplete
 // block remains.
-func (w *world) checkAll() {
+func (w *simulation) checkFinalState() {
 	w.t.Helper()
 	m := newest(w.t, w.bkt, w.clock)
 	covered := newCoverage(nil)
@@ -190,11 +190,11 @@ func (w *world) checkAll() {
 	for n := range w.uploaded {
 		require.True(w.t, w.dropped[id(n)] || covered.Holds(id(n), ""), "source %d", n)
 	}
-	l, err := list(w.t.Context(), w.bkt, testTenant, testTenant+"/")
+	l, err := listBlocks(w.t.Context(), w.bkt, testTenant, testTenant+"/")
 	require.NoError(w.t, err)
-	for folder := range l.folders {
+	for folder := range l.dirs {
 		_, isListed := m.Find(folder)
-		_, isWhole := l.folders[folder].files[block.MetaName]
+		_, isWhole := l.dirs[folder].files[block.MetaName]
 		require.True(w.t, isListed || isWhole, "folder %s is left over", folder)
 	}
 }

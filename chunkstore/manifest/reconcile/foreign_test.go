@@ -21,7 +21,7 @@ func (f *fixture) requireForeign(ns ...int) {
 
 // TestForeignMarkOnOwnBlock checks that a Duramen block with a foreign deletion mark stays listed
 // until another block has its samples. ForeignDeletions must report it for a day.
-func TestSomebodyElseMarksOurs(t *testing.T) {
+func TestForeignMarkOnOwnBlock(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, sources: []int{1, 2}, writer: compactor}, spec{n: 3})
 	f.requireListed(0, 1, 3)
@@ -41,7 +41,7 @@ func TestSomebodyElseMarksOurs(t *testing.T) {
 	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(0), block.DeletionMarkName)))
 	f.requireListed(0, 1)
 	f.requireForeign(1)
-	f.advance(foreignQuiet)
+	f.advance(foreignActiveFor)
 	f.requireForeign()
 	f.requireListed(0, 1)
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.foreign), "the gauge must still report the block")
@@ -53,14 +53,14 @@ func TestSomebodyElseMarksOurs(t *testing.T) {
 
 // TestForeignDeletionOfOwnBlock checks that a meta.json that disappears counts as a foreign
 // deletion, even if the other objects remain.
-func TestSomebodyElseDeletesOurs(t *testing.T) {
+func TestForeignDeletionOfOwnBlock(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester}, spec{n: 3, writer: ingester})
 	// A loss before the first scan counts only as corruption.
 	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(3)))
 	f.requireListed(0, 1, 2, 3)
 	f.requireForeign()
-	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.damaged))
+	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.corrupt))
 	meta := block.Key(testTenant, id(0), block.MetaName)
 	content := mustGet(t, f.bkt, meta)
 	require.NoError(t, f.bkt.Delete(t.Context(), meta))
@@ -68,7 +68,7 @@ func TestSomebodyElseDeletesOurs(t *testing.T) {
 	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(2), block.IndexName)))
 	f.requireListed(0, 1, 2, 3)
 	f.requireForeign(0)
-	require.EqualValues(t, 3, testutil.ToFloat64(f.r.metrics.damaged))
+	require.EqualValues(t, 3, testutil.ToFloat64(f.r.metrics.corrupt))
 	f.advance(20 * time.Hour)
 	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(1)))
 	f.requireListed(0, 1, 2, 3)

@@ -18,14 +18,14 @@ import (
 // listPage is the number of entries that an object store returns per list request.
 const listPage = 1000
 
-func defaults() Config {
+func defaultConfig() Config {
 	var c Config
 	c.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	return c
 }
 
 // idleTenantBucket returns a bucket with n tenants, each with one block that is a month old.
-func quietTenants(t *testing.T, n int) *countbucket.Bucket {
+func idleTenantBucket(t *testing.T, n int) *countbucket.Bucket {
 	t.Helper()
 	ago := 30 * 24 * time.Hour
 	inner := bucket.NewInMemoryWithClock(func() time.Time { return time.Now().Add(-ago) })
@@ -43,12 +43,12 @@ func quietTenants(t *testing.T, n int) *countbucket.Bucket {
 // TestIdleTenantRequestBudget checks that 10,000 idle tenants cost at most 200,000 requests per
 // day. This includes the first day, on which every tenant is listed. The test extrapolates from 50
 // tenants.
-func TestIdleTenantsCostLittle(t *testing.T) {
-	const tenants, run, most = 10_000, 50, 200_000
+func TestIdleTenantRequestBudget(t *testing.T) {
+	const tenants, simulated, limit = 10_000, 50, 200_000
 	synctest.Test(t, func(t *testing.T) {
-		bkt := quietTenants(t, run)
-		owner := manifest.NewOwner(bkt, time.Now, discard(), nil)
-		r, err := New(defaults(), bkt, owner, time.Now, discard(), nil)
+		bkt := idleTenantBucket(t, simulated)
+		owner := manifest.NewOwner(bkt, time.Now, discardLogger(), nil)
+		r, err := New(defaultConfig(), bkt, owner, time.Now, discardLogger(), nil)
 		require.NoError(t, err)
 		s := r.Service()
 		require.NoError(t, s.Start(t.Context()))
@@ -67,10 +67,10 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 					fixed++
 				}
 			}
-			total := fixed + each*tenants/run
-			t.Logf("day %d: %.1f requests per tenant, %d fixed, %d in total for %d tenants", day+1, float64(each)/run, fixed, total, tenants)
-			require.LessOrEqual(t, total, most)
-			require.GreaterOrEqual(t, each, 3*run, "idle tenants must still be polled")
+			total := fixed + each*tenants/simulated
+			t.Logf("day %d: %.1f requests per tenant, %d fixed, %d in total for %d tenants", day+1, float64(each)/simulated, fixed, total, tenants)
+			require.LessOrEqual(t, total, limit)
+			require.GreaterOrEqual(t, each, 3*simulated, "idle tenants must still be polled")
 		}
 		require.NoError(t, s.Stop())
 	})
@@ -78,12 +78,12 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 
 // newDefaultFixture returns a fixture with the default settings, and a bucket that counts the
 // Reconciler's requests.
-func resting(t *testing.T) (*fixture, *countbucket.Bucket) {
+func newDefaultFixture(t *testing.T) (*fixture, *countbucket.Bucket) {
 	t.Helper()
 	f := newFixture(t)
 	counted := countbucket.New(f.bkt)
 	o := newOwner(counted, f.clock)
-	r, err := New(defaults(), counted, o, f.now, discard(), nil)
+	r, err := New(defaultConfig(), counted, o, f.now, discardLogger(), nil)
 	require.NoError(t, err)
 	f.o, f.r = o, r
 	return f, counted
@@ -109,8 +109,8 @@ func (f *fixture) listings(bkt *countbucket.Bucket, d time.Duration) int {
 
 // TestScanIntervalFollowsTenantActivity checks that an active tenant is listed in every scan, that
 // an idle tenant backs off, and that a new block ends the backoff.
-func TestBusyTenantsKeepTheirRhythm(t *testing.T) {
-	f, bkt := resting(t)
+func TestScanIntervalFollowsTenantActivity(t *testing.T) {
+	f, bkt := newDefaultFixture(t)
 	f.add(spec{n: 0, writer: ingester})
 	require.Equal(t, 12, f.listings(bkt, 2*time.Hour))
 	require.Less(t, f.listings(bkt, 24*time.Hour), 48)
@@ -127,8 +127,8 @@ func TestBusyTenantsKeepTheirRhythm(t *testing.T) {
 }
 
 // TestIdleTenantIsScannedWhenActionIsDue checks that the backoff does not delay deletions.
-func TestWhatWaitsIsDoneInTime(t *testing.T) {
-	f, bkt := resting(t)
+func TestIdleTenantIsScannedWhenActionIsDue(t *testing.T) {
+	f, bkt := newDefaultFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
 	f.listings(bkt, 60*24*time.Hour)
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
@@ -153,7 +153,7 @@ func TestWhatWaitsIsDoneInTime(t *testing.T) {
 
 // TestBucketIndexRefreshForIdleTenant checks that the index is refreshed every 20 minutes for a
 // day, and then at IdleBucketIndexInterval.
-func TestIndexOfIdleTenants(t *testing.T) {
+func TestBucketIndexRefreshForIdleTenant(t *testing.T) {
 	indexes := func(f *fixture, bkt *countbucket.Bucket, d time.Duration) int {
 		f.listings(bkt, d)
 		n := 0
@@ -164,7 +164,7 @@ func TestIndexOfIdleTenants(t *testing.T) {
 		}
 		return n
 	}
-	f, bkt := resting(t)
+	f, bkt := newDefaultFixture(t)
 	f.add(spec{n: 0, writer: ingester})
 	require.Equal(t, 72, indexes(f, bkt, 24*time.Hour))
 	require.LessOrEqual(t, indexes(f, bkt, 10*24*time.Hour), 11)

@@ -21,7 +21,7 @@ import (
 
 // listing is the result of one recursive listing of a tenant's directory, grouped by block.
 type listing struct {
-	folders map[ulid.ULID]*folder
+	dirs map[ulid.ULID]*blockDir
 	// tenantMark is true if the tenant's directory contains a tenant deletion mark, as older Cortex
 	// releases write it.
 	tenantMark bool
@@ -34,14 +34,14 @@ type listing struct {
 
 // blockDir describes the objects in a block's directory, and the block's marks in the tenant's
 // markers directory. Times come from the object store.
-type folder struct {
+type blockDir struct {
 	files  map[string]bucket.Object // Keyed by name. Excludes marks.
 	newest time.Time                // Latest modification time in files.
 
-	markedAt  time.Time // Time of the earliest deletion mark, or zero if there is none.
-	noCompact string    // Key of a no-compact mark, or empty if there is none.
-	ownMark   bool      // True if a mark is inside the block's directory.
-	isBlock   bool      // True if there is a mark or an object named like a block file.
+	markedAt     time.Time // Time of the earliest deletion mark, or zero if there is none.
+	noCompact    string    // Key of a no-compact mark, or empty if there is none.
+	hasLocalMark bool      // True if a mark is inside the block's directory.
+	isBlock      bool      // True if there is a mark or an object named like a block file.
 }
 
 // fingerprint summarizes the state of a block directory. If it is unchanged between scans, the
@@ -53,13 +53,13 @@ type fingerprint struct {
 	noCompact string // A no-compact mark may appear while the block waits to be adopted.
 }
 
-func (f *folder) fingerprint() fingerprint {
+func (f *blockDir) fingerprint() fingerprint {
 	return fingerprint{f.files[block.MetaName], len(f.files), f.dataBytes(), f.noCompact}
 }
 
 // segments returns the number of chunk segment files, and whether they are numbered from 1 without
 // gaps.
-func (f *folder) segments() (n int, whole bool) {
+func (f *blockDir) segments() (n int, contiguous bool) {
 	highest := 0
 	for name := range f.files {
 		if i, ok := block.ParseSegmentName(name); ok {
@@ -70,7 +70,7 @@ func (f *folder) segments() (n int, whole bool) {
 }
 
 // dataBytes returns the total size of the index and the chunk segments.
-func (f *folder) dataBytes() (sum int64) {
+func (f *blockDir) dataBytes() (sum int64) {
 	for name, o := range f.files {
 		if _, isSegment := block.ParseSegmentName(name); isSegment || name == block.IndexName {
 			sum += o.Size
@@ -82,8 +82,8 @@ func (f *folder) dataBytes() (sum int64) {
 // listBlocks lists the objects under prefix and groups them by block. prefix is either the tenant's
 // directory or the directory of one block. A listing of one block does not include its marks in the
 // tenant's markers directory.
-func list(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*listing, error) {
-	l := &listing{folders: map[ulid.ULID]*folder{}}
+func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*listing, error) {
+	l := &listing{dirs: map[ulid.ULID]*blockDir{}}
 	err := bkt.List(ctx, prefix, true, func(o bucket.Object) error {
 		l.add(tenantID, o)
 		return nil
@@ -99,8 +99,8 @@ func list(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*lis
 // directory if that is not a block. Other programs also name directories by ULID, and may have
 // millions of them.
 func (l *listing) enter(id ulid.ULID) {
-	if f := l.folders[l.current]; f != nil && !f.isBlock {
-		delete(l.folders, l.current)
+	if f := l.dirs[l.current]; f != nil && !f.isBlock {
+		delete(l.dirs, l.current)
 	}
 	l.current = id
 }
@@ -133,7 +133,7 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 		name = kind
 	}
 
-	f := l.folder(id)
+	f := l.dir(id)
 	_, isSegment := block.ParseSegmentName(name)
 	f.isBlock = f.isBlock || isSegment || !inFolder || slices.Contains(blockNames, name)
 	switch name {
@@ -150,15 +150,15 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 		}
 		return
 	}
-	f.ownMark = f.ownMark || inFolder
+	f.hasLocalMark = f.hasLocalMark || inFolder
 }
 
 // dir returns the entry for a block and creates it if necessary.
-func (l *listing) folder(id ulid.ULID) *folder {
-	f := l.folders[id]
+func (l *listing) dir(id ulid.ULID) *blockDir {
+	f := l.dirs[id]
 	if f == nil {
-		f = &folder{files: map[string]bucket.Object{}}
-		l.folders[id] = f
+		f = &blockDir{files: map[string]bucket.Object{}}
+		l.dirs[id] = f
 	}
 	return f
 }
@@ -207,9 +207,9 @@ func noCompactReason(ctx context.Context, bkt bucket.Bucket, key string) (string
 
 	var m struct{ Reason, Details string }
 	_ = json.Unmarshal(data, &m) // A malformed mark still prevents compaction.
-	for _, said := range []string{m.Reason, m.Details} {
-		if said != "" {
-			reason += ": " + said
+	for _, text := range []string{m.Reason, m.Details} {
+		if text != "" {
+			reason += ": " + text
 		}
 	}
 	// Drop a character that the truncation split.

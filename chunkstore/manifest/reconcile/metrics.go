@@ -21,7 +21,7 @@ type metrics struct {
 	scans, adopted, deleted                       *prometheus.CounterVec
 	purged, peerFiles, peerFailures               prometheus.Counter
 	excluded                                      *prometheus.GaugeVec
-	damaged, foreign, failing, deleting, lastScan prometheus.Gauge
+	corrupt, foreign, failing, deleting, lastScan prometheus.Gauge
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -50,7 +50,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_reconcile_excluded_blocks",
 			Help: "Number of blocks in the bucket that no manifest lists and that were not adopted, by reason. Blocks with reason uncovered_output or doubtful may contain samples that queries do not return. The log identifies these blocks.",
 		}, []string{"reason"}),
-		damaged: gauge("duramen_reconcile_damaged_blocks",
+		corrupt: gauge("duramen_reconcile_damaged_blocks",
 			"Number of blocks in manifests that have missing objects. Queries that read these blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
 			"Number of listed Duramen blocks that another system has deleted or marked for deletion, and whose samples are in no other block. A value above 0 means that a Cortex, Mimir or Thanos compactor is running on the bucket and must be stopped."),

@@ -40,7 +40,7 @@ const (
 	// foreignActiveFor is how long another system's compactor is assumed to be running after it
 	// last deleted or marked a Duramen block. Such compactors plan every few minutes to an hour,
 	// and an active tenant has new work every two hours.
-	foreignQuiet = 24 * time.Hour
+	foreignActiveFor = 24 * time.Hour
 )
 
 // Reasons why a block in the bucket is not listed in the manifest. They are values of the reason
@@ -59,7 +59,7 @@ const (
 )
 
 var excludedReasons = []string{
-	string(verdictIncomplete), string(verdictDoubtful), string(verdictDownsampled),
+	string(verdictIncomplete), string(verdictInvalidMeta), string(verdictDownsampled),
 	excludedCovered, excludedMarked, excludedSettling, excludedLostOutput, excludedUncovered, excludedRemoved, excludedKept,
 }
 
@@ -75,7 +75,7 @@ type planInput struct {
 	gone map[ulid.ULID]time.Time
 	// now is the earlier of the local time and the object store's time.
 	now         time.Time
-	doubted     bool // True if clock skew is detected.
+	clockSkewed bool // True if clock skew is detected.
 	deleteDelay time.Duration
 }
 
@@ -107,7 +107,7 @@ type findings struct {
 	excluded map[string]int // Number of unlisted blocks in the bucket, by reason.
 	// needsReview holds the excluded blocks that an operator should check. corrupt holds the listed
 	// blocks that have missing objects. The values are the reasons.
-	named, damaged map[ulid.ULID]string
+	needsReview, corrupt map[ulid.ULID]string
 	// foreign holds the listed Duramen blocks that another system has deleted or marked for
 	// deletion.
 	foreign map[ulid.ULID]foreignDeletion
@@ -117,17 +117,17 @@ type findings struct {
 // deletion. Duramen cannot be the cause, because it removes a block from the manifest before it
 // marks or deletes the block.
 type foreignDeletion struct {
-	since time.Time // When the block was marked or first found missing.
-	what  string
+	since    time.Time // When the block was marked or first found missing.
+	evidence string
 }
 
 // makePlan computes the plan for one tenant. It sends no requests.
 func makePlan(s *planInput) *plan {
 	p := &plan{planInput: s}
-	p.excluded, p.named, p.foreign = map[string]int{}, map[ulid.ULID]string{}, map[ulid.ULID]foreignDeletion{}
-	p.exchange()
+	p.excluded, p.needsReview, p.foreign = map[string]int{}, map[ulid.ULID]string{}, map[ulid.ULID]foreignDeletion{}
+	p.planManifestChange()
 	p.sweep()
-	if s.doubted { // These actions are irreversible and depend on ages, which are unreliable under clock skew.
+	if s.clockSkewed { // These actions are irreversible and depend on ages, which are unreliable under clock skew.
 		p.withheld = len(p.obsolete)+len(p.orphans)+len(p.change.Forget)+len(p.change.Unlist) > 0
 		p.obsolete, p.orphans, p.change.Forget, p.change.Unlist = nil, nil, nil, nil
 	}
@@ -136,7 +136,7 @@ func makePlan(s *planInput) *plan {
 
 // reachedAge reports whether at least age has passed since t. If not, it updates p.nextDue with the
 // time at which that will be the case.
-func (p *plan) old(t time.Time, age time.Duration) bool {
+func (p *plan) reachedAge(t time.Time, age time.Duration) bool {
 	if p.now.Sub(t) >= age {
 		return true
 	}
@@ -147,20 +147,20 @@ func (p *plan) old(t time.Time, age time.Duration) bool {
 }
 
 // markedFor reports whether the block has had a deletion mark for at least age.
-func (p *plan) marked(id ulid.ULID, age time.Duration) bool {
-	f := p.listing.folders[id]
-	return f != nil && !f.markedAt.IsZero() && p.old(f.markedAt, age)
+func (p *plan) markedFor(id ulid.ULID, age time.Duration) bool {
+	f := p.listing.dirs[id]
+	return f != nil && !f.markedAt.IsZero() && p.reachedAge(f.markedAt, age)
 }
 
 // lacksObjects reports whether objects of the listed block b are missing from the directory or are
 // smaller than the manifest records. f may be nil.
-func (f *folder) misses(b *manifest.Block) bool {
+func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	if f == nil {
 		return true
 	}
 	meta, ok := f.files[block.MetaName]
-	segments, whole := f.segments()
-	return !ok || !whole || segments == 0 && b.Chunks > 0 || meta.Size+f.dataBytes() < b.SizeBytes
+	segments, contiguous := f.segments()
+	return !ok || !contiguous || segments == 0 && b.Chunks > 0 || meta.Size+f.dataBytes() < b.SizeBytes
 }
 
 // coverage tracks the source blocks that are accounted for, because a set of blocks contains them
@@ -215,75 +215,75 @@ func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Bl
 }
 
 // planManifestChange selects the blocks to add to and remove from the manifest.
-func (p *plan) exchange() {
+func (p *plan) planManifestChange() {
 	covered := newCoverage(p.manifest.Removed)
-	var going []*manifest.Block
+	var leaving []*manifest.Block
 	for i := range p.manifest.Blocks {
 		b := &p.manifest.Blocks[i]
-		f := p.listing.folders[b.ULID]
-		if f.misses(b) {
+		f := p.listing.dirs[b.ULID]
+		if f.lacksObjects(b) {
 			p.suspects = append(p.suspects, b.ULID)
 		}
 		if f != nil && f.noCompact != "" && b.NoCompact == "" {
 			p.noCompact = append(p.noCompact, b.ULID)
 		}
-		if _, gone := p.gone[b.ULID]; p.marked(b.ULID, settleTime) || gone {
-			going = append(going, b)
+		if _, gone := p.gone[b.ULID]; p.markedFor(b.ULID, settleTime) || gone {
+			leaving = append(leaving, b)
 		} else {
 			covered.Add(b)
 		}
 	}
 
-	var whole []manifest.Block
+	var eligible []manifest.Block
 	for id, c := range p.candidates {
-		if reason := p.ineligible(c, p.listing.folders[id], covered); reason != "" {
+		if reason := p.exclusionReason(c, p.listing.dirs[id], covered); reason != "" {
 			p.excluded[reason]++
-			if reason == string(verdictDoubtful) || reason == excludedUncovered {
-				p.named[id] = c.reason
+			if reason == string(verdictInvalidMeta) || reason == excludedUncovered {
+				p.needsReview[id] = c.reason
 			}
 			continue
 		}
-		whole = append(whole, c.block)
+		eligible = append(eligible, c.block)
 	}
-	adopted, others := covered.adopt(whole)
+	adopted, redundant := covered.adopt(eligible)
 	p.change.Add = adopted
-	p.excluded[excludedCovered] += len(others)
+	p.excluded[excludedCovered] += len(redundant)
 
-	for _, b := range going {
+	for _, b := range leaving {
 		switch {
 		case covered.replaced(b):
 			p.change.Replace = append(p.change.Replace, b.ULID)
 		// Only Duramen may delete its own blocks. No other block has these samples, so keep it
 		// listed.
 		case b.Writer != "":
-			p.noteForeign(b.ULID)
-		case p.marked(b.ULID, unreplacedWait):
+			p.recordForeignDeletion(b.ULID)
+		case p.markedFor(b.ULID, unreplacedWait):
 			p.change.Unlist = append(p.change.Unlist, b.ULID)
 		}
 	}
 }
 
 // recordForeignDeletion records that another system has deleted or marked a listed Duramen block.
-func (p *plan) noteForeign(id ulid.ULID) {
+func (p *plan) recordForeignDeletion(id ulid.ULID) {
 	since, gone := p.gone[id]
 	d := foreignDeletion{since, "meta.json is missing, which is the first file that Cortex, Mimir and Thanos delete"}
 	if !gone {
-		since = p.listing.folders[id].markedAt
+		since = p.listing.dirs[id].markedAt
 		d = foreignDeletion{since, fmt.Sprintf("another system wrote %s at %s",
 			block.DeletionMarkName, since.UTC().Format(time.RFC3339))}
 	}
 	if !since.IsZero() { // Otherwise, this process cannot distinguish a deletion from earlier corruption.
-		p.old(since, foreignQuiet) // Schedule a scan for the end of this period.
+		p.reachedAge(since, foreignActiveFor) // Schedule a scan for the end of this period.
 		p.foreign[id] = d
 	}
 }
 
 // exclusionReason returns why the candidate must not be adopted, or "" if it is eligible. The
 // caller must still check an eligible block for redundancy with coverage.adopt.
-func (p *plan) ineligible(c *candidate, f *folder, covered coverage) string {
+func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) string {
 	marked := !f.markedAt.IsZero()
 	switch {
-	case c.verdict != verdictWhole:
+	case c.verdict != verdictComplete:
 		return string(c.verdict)
 	case p.manifest.BeforeDeletion(&c.block):
 		return excludedCovered
@@ -294,7 +294,7 @@ func (p *plan) ineligible(c *candidate, f *folder, covered coverage) string {
 		return excludedUncovered
 	case marked || p.listing.tenantMark:
 		return excludedMarked
-	case !c.listed && !p.old(f.newest, settleTime):
+	case !c.hasFileList && !p.reachedAge(f.newest, settleTime):
 		return excludedSettling
 	default:
 		return ""
@@ -311,10 +311,10 @@ func (p *plan) sweep() {
 		for _, source := range c.block.Sources {
 			needed[source] = struct{}{}
 		}
-		f := p.listing.folders[id]
+		f := p.listing.dirs[id]
 		_, hasMeta := f.files[block.MetaName]
 		orphan, age := c.verdict == verdictIncomplete && !hasMeta, orphanAge
-		if c.verdict == verdictWhole {
+		if c.verdict == verdictComplete {
 			orphan = c.block.FromCompactor() && p.manifest.Version > 0 && live.covers(&c.block)
 			// A late upload for a deleted tenant. Owner.Add reports it as covered, so its writer
 			// does not need it.
@@ -322,20 +322,20 @@ func (p *plan) sweep() {
 				orphan, age = true, settleTime
 			}
 		}
-		if orphan && len(f.files) > 0 && p.old(f.newest, age) {
+		if orphan && len(f.files) > 0 && p.reachedAge(f.newest, age) {
 			p.orphans = append(p.orphans, id)
 		}
 	}
 
 	slices.SortFunc(p.orphans, ulid.ULID.Compare)
 	for _, r := range p.manifest.Removed {
-		p.sweepRemoved(r, p.listing.folders[r.ULID], needed)
+		p.sweepRemoved(r, p.listing.dirs[r.ULID], needed)
 	}
 }
 
 // sweepRemoved plans the next step for a removed block: write its deletion mark, delete its
 // objects, or forget it. f is nil if the listing shows no object of the block.
-func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *folder, needed map[ulid.ULID]struct{}) {
+func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *blockDir, needed map[ulid.ULID]struct{}) {
 	removed := time.UnixMilli(r.RemovedAt)
 	_, isSource := needed[r.ULID]
 	switch {
@@ -343,11 +343,11 @@ func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *folder, needed map[ulid.
 		if f != nil && len(f.files) > 0 {
 			p.excluded[excludedKept]++
 		}
-	case f == nil || len(f.files) == 0 && !f.ownMark:
-		if !(isSource && r.Dropped) && p.old(removed, manifest.RememberRemoved) {
+	case f == nil || len(f.files) == 0 && !f.hasLocalMark:
+		if !(isSource && r.Dropped) && p.reachedAge(removed, manifest.RememberRemoved) {
 			p.change.Forget = append(p.change.Forget, r.ULID)
 		}
-	case p.lastCopy(r):
+	case p.mayBeLastCopy(r):
 		p.excluded[excludedKept]++
 	default:
 		p.excluded[excludedRemoved]++
@@ -355,8 +355,8 @@ func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *folder, needed map[ulid.
 		case since.IsZero():
 			p.unmarked = append(p.unmarked, r)
 		// Another system marked the block, so give it time to delete the block.
-		case since.Before(removed) && !p.old(since, peerDeleteWait):
-		case p.old(removed, p.deleteDelay) && p.old(since, markLead):
+		case since.Before(removed) && !p.reachedAge(since, peerDeleteWait):
+		case p.reachedAge(removed, p.deleteDelay) && p.reachedAge(since, markLead):
 			p.obsolete = append(p.obsolete, r.ULID)
 		}
 	}
@@ -364,7 +364,7 @@ func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *folder, needed map[ulid.
 
 // mayBeLastCopy reports whether the block that replaced r has missing objects. In that case, r may
 // be the only intact copy of its samples.
-func (p *plan) lastCopy(r manifest.RemovedBlock) bool {
+func (p *plan) mayBeLastCopy(r manifest.RemovedBlock) bool {
 	return !r.Dropped && slices.ContainsFunc(p.suspects, func(id ulid.ULID) bool {
 		b, listed := p.manifest.Find(id)
 		return listed && (b.AddedAt == r.RemovedAt || slices.Contains(b.Sources, r.ULID))
@@ -372,13 +372,13 @@ func (p *plan) lastCopy(r manifest.RemovedBlock) bool {
 }
 
 // changesManifest reports whether the plan modifies the manifest.
-func (p *plan) changes() bool {
+func (p *plan) changesManifest() bool {
 	c := &p.change
 	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0
 }
 
 // needsRescan reports whether the plan has actions or corrupt blocks that the next scan must follow
 // up, even if the tenant is idle.
-func (p *plan) pending() bool {
-	return p.withheld || p.changes() || len(p.damaged)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0
+func (p *plan) needsRescan() bool {
+	return p.withheld || p.changesManifest() || len(p.corrupt)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0
 }

@@ -81,11 +81,11 @@ func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 		return nil, errkind.New(errkind.Invalid, "version %d: %w", newest, manifest.ErrReadable)
 	}
 
-	l, err := list(ctx, bkt, tenantID, tenantID+"/")
+	l, err := listBlocks(ctx, bkt, tenantID, tenantID+"/")
 	if err != nil {
 		return nil, err
 	}
-	candidates, err := judgeAll(ctx, bkt, tenantID, l.folders)
+	candidates, err := inspectBlocks(ctx, bkt, tenantID, l.dirs)
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +93,7 @@ func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 	next := *last // Keep the removed blocks, lost ranges and deletions.
 	next.Version = 0
 	r := &RebuildResult{Manifest: &next, Readable: last, Newest: newest, Excluded: []ExcludedBlock{}}
-	next.Blocks = r.choose(l, candidates)
+	next.Blocks = r.selectBlocks(l, candidates)
 	if o.AcceptLostTombstones {
 		r.Manifest, err = owner.Restore(ctx, tenantID, next, o.Force)
 	}
@@ -101,14 +101,14 @@ func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 }
 
 // inspectBlocks calls inspectBlock concurrently for each block directory.
-func judgeAll(ctx context.Context, bkt bucket.Bucket, tenantID string, folders map[ulid.ULID]*folder) (map[ulid.ULID]*candidate, error) {
-	candidates := make(map[ulid.ULID]*candidate, len(folders))
+func inspectBlocks(ctx context.Context, bkt bucket.Bucket, tenantID string, dirs map[ulid.ULID]*blockDir) (map[ulid.ULID]*candidate, error) {
+	candidates := make(map[ulid.ULID]*candidate, len(dirs))
 	var mu sync.Mutex
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(metaFetches)
-	for id, f := range folders {
+	for id, f := range dirs {
 		g.Go(func() error {
-			c, err := judge(ctx, bkt, tenantID, id, f)
+			c, err := inspectBlock(ctx, bkt, tenantID, id, f)
 			if err != nil {
 				return err
 			}
@@ -123,27 +123,27 @@ func judgeAll(ctx context.Context, bkt bucket.Bucket, tenantID string, folders m
 
 // selectBlocks returns the blocks of the rebuilt manifest, and records the other blocks in
 // r.Excluded.
-func (r *RebuildResult) choose(l *listing, candidates map[ulid.ULID]*candidate) []manifest.Block {
+func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candidate) []manifest.Block {
 	exclude := func(id ulid.ULID, missing bool, reason string, args ...any) {
 		r.Excluded = append(r.Excluded, ExcludedBlock{id, fmt.Sprintf(reason, args...), missing})
 	}
 
 	last := r.Readable
-	var whole []manifest.Block
+	var complete []manifest.Block
 	for id, c := range candidates {
 		switch {
 		case slices.ContainsFunc(last.Removed, func(b manifest.RemovedBlock) bool { return b.ULID == id }):
 			exclude(id, false, "recorded as removed in version %d", last.Version)
-		case !l.folders[id].markedAt.IsZero():
+		case !l.dirs[id].markedAt.IsZero():
 			exclude(id, false, "marked for deletion")
-		case c.verdict != verdictWhole:
+		case c.verdict != verdictComplete:
 			exclude(id, false, "%s: %s", c.verdict, c.reason)
 		default:
-			whole = append(whole, c.block)
+			complete = append(complete, c.block)
 		}
 	}
 
-	blocks, covered := newCoverage(last.Removed).adopt(whole)
+	blocks, covered := newCoverage(last.Removed).adopt(complete)
 	for i := range covered {
 		exclude(covered[i].ULID, false, "its samples are in other blocks or were dropped")
 	}

@@ -16,7 +16,7 @@ import (
 const compactor = manifest.CompactorWriter + "0"
 
 // corruptVersion overwrites a manifest version with invalid data.
-func ruin(t *testing.T, bkt bucket.Bucket, version uint64) {
+func corruptVersion(t *testing.T, bkt bucket.Bucket, version uint64) {
 	t.Helper()
 	put(t, bkt, manifest.Key(testTenant, version), "ruined")
 }
@@ -33,7 +33,7 @@ func reasons(r *RebuildResult) map[ulid.ULID]string {
 
 // TestRebuildRecoversSourcesFromMeta deletes the manifest version that stores the block sources.
 // Rebuild must read them from meta.json and keep the removed blocks.
-func TestRebuildWithoutTheVersionThatHasSources(t *testing.T) {
+func TestRebuildRecoversSourcesFromMeta(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester, change: func(m *block.Meta) {
 		for n := range 2000 {
@@ -59,7 +59,7 @@ func TestRebuildWithoutTheVersionThatHasSources(t *testing.T) {
 	require.Len(t, r.Excluded, 1)
 }
 
-func TestRebuildFromNothing(t *testing.T) {
+func TestRebuildWithoutManifest(t *testing.T) {
 	c := &clock{start}
 	bkt := bucket.NewInMemoryWithClock(c.now)
 	for _, s := range []spec{
@@ -100,7 +100,7 @@ func TestRebuildFromNothing(t *testing.T) {
 	require.Len(t, left, 9)
 }
 
-func TestRebuildTakesOverWhatCanBeRead(t *testing.T) {
+func TestRebuildKeepsStateOfLastReadableVersion(t *testing.T) {
 	c := &clock{start}
 	bkt := bucket.NewInMemoryWithClock(c.now)
 	o := newOwner(bkt, c)
@@ -116,8 +116,8 @@ func TestRebuildTakesOverWhatCanBeRead(t *testing.T) {
 	require.NoError(t, block.Delete(t.Context(), bkt, testTenant, id(4)))
 	// Versions 9 and 10 added block 5 and are now corrupt.
 	putBlock(t, bkt, spec{n: 5, writer: "ingester/x"})
-	ruin(t, bkt, 9)
-	ruin(t, bkt, 10)
+	corruptVersion(t, bkt, 9)
+	corruptVersion(t, bkt, 10)
 
 	dry, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, RebuildOptions{})
 	require.NoError(t, err)
@@ -153,7 +153,7 @@ func TestRebuildTakesOverWhatCanBeRead(t *testing.T) {
 	require.Equal(t, listed(r.Manifest), listed(again.Manifest))
 }
 
-func TestRebuildGuessesNothing(t *testing.T) {
+func TestRebuildNeverReturnsPartialResult(t *testing.T) {
 	c := &clock{start}
 	inner := bucket.NewInMemoryWithClock(c.now)
 	for n := range 3 {
@@ -183,12 +183,12 @@ func TestRebuildGuessesNothing(t *testing.T) {
 	}
 	_, err := Rebuild(t.Context(), inner, newOwner(inner, c), "../x", accepted())
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
-	require.Empty(t, there(t, inner, manifest.Prefix(testTenant)))
+	require.Empty(t, listKeys(t, inner, manifest.Prefix(testTenant)))
 }
 
 // TestRebuildPrefersRepairedBlock checks that Rebuild lists a repaired block, or its later
 // compaction, instead of the corrupt original that is kept in the bucket.
-func TestRebuildPrefersWhatWasRepaired(t *testing.T) {
+func TestRebuildPrefersRepairedBlock(t *testing.T) {
 	level := func(n int) func(*block.Meta) { return func(m *block.Meta) { m.Compaction.Level = n } }
 	for name, tt := range map[string]struct {
 		put    []spec

@@ -45,17 +45,17 @@ import (
 const (
 	// tenantConcurrency is the number of tenants that are scanned concurrently. A scan mostly waits
 	// for the bucket.
-	tenantsAtOnce = 4
+	tenantConcurrency = 4
 
 	// firstScanDelay postpones the first scan, so that it does not slow down startup.
-	firstScan = 10 * time.Second
+	firstScanDelay = 10 * time.Second
 
 	// clockKey is the key of an empty object that each scan writes to read the object store's time.
 	// Its prefix is not a valid tenant ID.
 	clockKey = "~duramen/clock"
 
 	// maxLoggedBlocks limits the number of problem blocks that are logged per tenant and scan.
-	maxNamed = 10
+	maxLoggedBlocks = 10
 )
 
 // Reconciler periodically compares each tenant's bucket directory with its manifest and repairs
@@ -92,7 +92,7 @@ type tenantState struct {
 	indexWritten time.Time
 	// markMissing is true if the last scan found the tenant being deleted without a deletion mark.
 	// purgeFinished is true once this process has completed the tenant's purge.
-	markMissing, receiptWritten bool
+	markMissing, purgeFinished bool
 
 	// The result of the last scan. Guarded by Reconciler.mu.
 	findings
@@ -114,7 +114,7 @@ func New(
 		tenants: map[string]*tenantState{}, changed: map[string]struct{}{}, wakeup: make(chan struct{}, 1),
 	}
 	if cfg.BucketIndex && cfg.ReconcileInterval > 0 {
-		owner.OnChange(r.wantIndex)
+		owner.OnChange(r.scheduleIndexWrite)
 	}
 	return r, nil
 }
@@ -139,7 +139,7 @@ func (r *Reconciler) running(ctx context.Context) error {
 // scanLoop calls Scan periodically until ctx is done. The pauses have 20% jitter, so that processes
 // that start together do not stay synchronized.
 func (r *Reconciler) scanLoop(ctx context.Context) error {
-	pause, spread := min(r.cfg.ReconcileInterval, firstScan), time.Duration(0)
+	pause, spread := min(r.cfg.ReconcileInterval, firstScanDelay), time.Duration(0)
 	for {
 		if err := service.Wait(ctx, pause*4/5+rand.N(pause*2/5+1)); err != nil {
 			return err
@@ -156,7 +156,7 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 // times evenly over spread. An error in one tenant is logged and counted, and does not stop the
 // scan. Scan returns only errors that affect all tenants.
 func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
-	now, err := r.storeTime(ctx)
+	now, err := r.currentScanTime(ctx)
 	if err != nil {
 		return err
 	}
@@ -172,11 +172,11 @@ func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 	if r.cfg.Owns != nil {
 		tenants = slices.DeleteFunc(tenants, func(id string) bool { return !r.cfg.Owns(id) })
 	}
-	r.forgetAllBut(tenants)
+	r.retainTenants(tenants)
 	rand.Shuffle(len(tenants), func(i, j int) { tenants[i], tenants[j] = tenants[j], tenants[i] })
 
 	var g errgroup.Group
-	g.SetLimit(tenantsAtOnce)
+	g.SetLimit(tenantConcurrency)
 	for _, id := range tenants {
 		if err := service.Wait(ctx, spread/time.Duration(len(tenants))); err != nil {
 			break
@@ -194,14 +194,14 @@ func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 type scanTime struct {
 	time.Time
 
-	doubted bool // If true, nothing is deleted based on its age.
+	clockSkewed bool // If true, nothing is deleted based on its age.
 }
 
 // currentScanTime returns the earlier of the local time and the object store's time. An object is
 // therefore deleted only if it is old enough according to both clocks.
-func (r *Reconciler) storeTime(ctx context.Context) (scanTime, error) {
+func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 	now := r.now()
-	doubted := !r.cfg.ClockCheck.Trusts(now)
+	skewed := !r.cfg.ClockCheck.Trusts(now)
 	err := r.bkt.Put(ctx, clockKey, bytes.NewReader(nil), 0)
 	var o bucket.Object
 	if err == nil {
@@ -213,7 +213,7 @@ func (r *Reconciler) storeTime(ctx context.Context) (scanTime, error) {
 	if o.LastModified.Before(now) {
 		now = o.LastModified
 	}
-	return scanTime{now, doubted}, nil
+	return scanTime{now, skewed}, nil
 }
 
 // scanTenant reconciles one tenant if it is due, and records the result.
@@ -230,12 +230,12 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 		return
 	}
 	if deleting || err != nil {
-		r.note(tenantID, t, nil, err)
+		r.recordResult(tenantID, t, nil, err)
 		return
 	}
 
-	listed := r.now()
-	if m, err := r.owner.Poll(ctx, tenantID); err == nil && listed.Before(t.nextScan) && (m == nil || m.LastAddedAt() == t.lastAdded) {
+	started := r.now()
+	if m, err := r.owner.Poll(ctx, tenantID); err == nil && started.Before(t.nextScan) && (m == nil || m.LastAddedAt() == t.lastAdded) {
 		if m == nil { // The manifest is not cached, and no scan is due.
 			return
 		}
@@ -255,7 +255,7 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 		r.owner.MarkCompared(tenantID)
 	}
 	if err == nil && !p.listing.isBlock {
-		t.nextScan, t.lastAdded = r.nextScan(listed, p), p.manifest.LastAddedAt()
+		t.nextScan, t.lastAdded = r.nextScan(started, p), p.manifest.LastAddedAt()
 		if p.listing.tenantMark && !p.manifest.Deleting() {
 			t.nextScan = time.Time{}
 			_, err = r.owner.MarkTenantDeleted(ctx, tenantID, r.cfg.TenantDeletionGrace)
@@ -264,25 +264,25 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 			err = r.writeIndex(ctx, t, p.manifest)
 		}
 	}
-	r.note(tenantID, t, p, err)
+	r.recordResult(tenantID, t, p, err)
 }
 
 // nextScan returns when the tenant's directory must be listed again, or the zero time for the next
 // scan. The interval grows with the time since the last block was added. It ends early if a
 // postponed action becomes due.
-func (r *Reconciler) nextScan(listed time.Time, p *plan) time.Time {
-	if p.pending() {
+func (r *Reconciler) nextScan(listedAt time.Time, p *plan) time.Time {
+	if p.needsRescan() {
 		return time.Time{}
 	}
-	grown, busy := time.UnixMilli(p.manifest.LastAddedAt()), r.cfg.ReconcileInterval
-	for _, f := range p.listing.folders {
-		if f.newest.After(grown) {
-			grown = f.newest
+	lastChange, busy := time.UnixMilli(p.manifest.LastAddedAt()), r.cfg.ReconcileInterval
+	for _, f := range p.listing.dirs {
+		if f.newest.After(lastChange) {
+			lastChange = f.newest
 		}
 	}
-	next := listed
-	if pause := manifest.PollInterval(listed.Sub(grown), busy, r.cfg.IdleReconcileInterval); pause > busy {
-		next = listed.Add(pause - busy/2) // Scans run about every busy interval, so round to the nearest scan.
+	next := listedAt
+	if pause := manifest.PollInterval(listedAt.Sub(lastChange), busy, r.cfg.IdleReconcileInterval); pause > busy {
+		next = listedAt.Add(pause - busy/2) // Scans run about every busy interval, so round to the nearest scan.
 	}
 	if !p.nextDue.IsZero() && p.nextDue.Before(next) {
 		return p.nextDue
@@ -304,20 +304,20 @@ func (r *Reconciler) state(tenantID string) *tenantState {
 
 // retainTenants discards the state of all tenants that are not in the given list. It sorts the list
 // in place. A bucket listing is not sorted by tenant ID, because its keys end in a slash.
-func (r *Reconciler) forgetAllBut(tenants []string) {
+func (r *Reconciler) retainTenants(tenants []string) {
 	slices.Sort(tenants)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.tenants, func(id string, _ *tenantState) bool {
-		_, there := slices.BinarySearch(tenants, id)
-		return !there
+		_, found := slices.BinarySearch(tenants, id)
+		return !found
 	})
-	r.sum()
+	r.updateGauges()
 }
 
 // recordResult stores the result of a tenant's scan and reports it in metrics and logs. p is nil if
 // the tenant is being deleted or if the scan failed before it had a plan.
-func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
+func (r *Reconciler) recordResult(tenantID string, t *tenantState, p *plan, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	t.failed, t.deleting = err != nil, p == nil && err == nil
@@ -327,10 +327,10 @@ func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
 			r.log.Warn("ignoring block at the root of the bucket, set bucket.root_tenant to assign it to a tenant",
 				"block", tenantID)
 		}
-		r.name(tenantID, t.foreign, &p.findings)
+		r.logFindings(tenantID, t.foreign, &p.findings)
 		t.findings = p.findings
 	}
-	r.sum()
+	r.updateGauges()
 
 	if err == nil {
 		r.metrics.scans.WithLabelValues(scanDone).Inc()
@@ -346,34 +346,34 @@ func (r *Reconciler) note(tenantID string, t *tenantState, p *plan, err error) {
 
 // logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the foreign
 // deletions in known, which the previous scan found.
-func (r *Reconciler) name(tenantID string, known map[ulid.ULID]foreignDeletion, p *findings) {
+func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDeletion, p *findings) {
 	n := 0
-	few := func() bool { n++; return n <= maxNamed }
+	withinLimit := func() bool { n++; return n <= maxLoggedBlocks }
 	for id, d := range p.foreign {
-		if _, again := known[id]; !again && few() {
-			r.log.Error("another system is deleting a listed block, compaction of the tenant is paused", "tenant", tenantID, "block", id, "what", d.what)
+		if _, again := known[id]; !again && withinLimit() {
+			r.log.Error("another system is deleting a listed block, compaction of the tenant is paused", "tenant", tenantID, "block", id, "what", d.evidence)
 		}
 	}
-	for id, reason := range p.damaged {
-		if few() {
+	for id, reason := range p.corrupt {
+		if withinLimit() {
 			r.log.Error("objects of a listed block are missing", "tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
-	for id, reason := range p.named {
-		if few() {
+	for id, reason := range p.needsReview {
+		if withinLimit() {
 			r.log.Warn("block in the bucket not adopted", "tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 }
 
 // updateGauges sets the gauges to the totals over all tenants. The caller must hold r.mu.
-func (r *Reconciler) sum() {
-	excluded, damaged, foreign, failing, deleting := map[string]int{}, 0, 0, 0, 0
+func (r *Reconciler) updateGauges() {
+	excluded, corrupt, foreign, failing, deleting := map[string]int{}, 0, 0, 0, 0
 	for _, t := range r.tenants {
 		for reason, n := range t.excluded {
 			excluded[reason] += n
 		}
-		damaged += len(t.damaged)
+		corrupt += len(t.corrupt)
 		foreign += len(t.foreign)
 		if t.failed {
 			failing++
@@ -386,7 +386,7 @@ func (r *Reconciler) sum() {
 	for _, reason := range excludedReasons {
 		r.metrics.excluded.WithLabelValues(reason).Set(float64(excluded[reason]))
 	}
-	r.metrics.damaged.Set(float64(damaged))
+	r.metrics.corrupt.Set(float64(corrupt))
 	r.metrics.foreign.Set(float64(foreign))
 	r.metrics.failing.Set(float64(failing))
 	r.metrics.deleting.Set(float64(deleting))
@@ -405,7 +405,7 @@ func (r *Reconciler) findings(tenantID string) findings {
 // DamagedBlocks returns the tenant's listed blocks that had missing objects in the last scan, each
 // with a description of the problem. It returns nil before the first scan.
 func (r *Reconciler) DamagedBlocks(tenantID string) map[ulid.ULID]string {
-	return r.findings(tenantID).damaged
+	return r.findings(tenantID).corrupt
 }
 
 // ForeignDeletions returns the tenant's listed Duramen blocks that another system has deleted or
@@ -415,8 +415,8 @@ func (r *Reconciler) DamagedBlocks(tenantID string) map[ulid.ULID]string {
 func (r *Reconciler) ForeignDeletions(tenantID string) map[ulid.ULID]string {
 	now, found := r.now(), map[ulid.ULID]string{}
 	for id, d := range r.findings(tenantID).foreign {
-		if now.Sub(d.since) < foreignQuiet {
-			found[id] = d.what
+		if now.Sub(d.since) < foreignActiveFor {
+			found[id] = d.evidence
 		}
 	}
 	return found

@@ -14,22 +14,22 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-func TestServicePassesOverAndOver(t *testing.T) {
+func TestServiceScansPeriodically(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.r.cfg.ReconcileInterval = 10 * time.Minute
 		for _, tenantID := range []string{"a", "b", "c", "d", "e", testTenant} {
 			f.put(spec{n: 0, tenant: tenantID})
 		}
-		require.False(t, compared(t, f))
+		require.False(t, isCompared(t, f))
 		s, before := f.r.Service(), len(f.bkt.Ops())
 		require.NoError(t, s.Start(t.Context()), "the service must be ready before the first scan")
 		require.Len(t, f.bkt.Ops(), before)
-		time.Sleep(2 * firstScan)
+		time.Sleep(2 * firstScanDelay)
 		synctest.Wait()
 		m := newest(t, f.bkt, f.clock)
 		require.Len(t, m.Blocks, 1, "the first scan must run shortly after startup")
-		require.True(t, compared(t, f), "the scan must mark the tenant as compared")
+		require.True(t, isCompared(t, f), "the scan must mark the tenant as compared")
 		require.EqualValues(t, 6, testutil.ToFloat64(f.r.metrics.scans.WithLabelValues(scanDone)))
 		require.EqualValues(t, start.Unix(), testutil.ToFloat64(f.r.metrics.lastScan))
 		f.put(spec{n: 1})
@@ -46,7 +46,7 @@ func TestServicePassesOverAndOver(t *testing.T) {
 
 // isCompared reports whether MarkCompared was called for the test tenant. In that case, looking for
 // unlisted blocks sends no request.
-func compared(t *testing.T, f *fixture) bool {
+func isCompared(t *testing.T, f *fixture) bool {
 	t.Helper()
 	before := len(f.bkt.Ops())
 	_, err := f.r.owner.Unlisted(t.Context(), testTenant)
@@ -54,7 +54,7 @@ func compared(t *testing.T, f *fixture) bool {
 	return len(f.bkt.Ops()) == before
 }
 
-func TestServiceThatIsOff(t *testing.T) {
+func TestDisabledServiceSendsNoRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		f.r.cfg.ReconcileInterval = 0
@@ -68,17 +68,17 @@ func TestServiceThatIsOff(t *testing.T) {
 
 // TestCorruptManifestAffectsOnlyItsTenant checks that a tenant with a corrupt manifest is left
 // untouched while other tenants are reconciled.
-func TestOneTenantsTroubleIsItsOwn(t *testing.T) {
+func TestCorruptManifestAffectsOnlyItsTenant(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0})
 	f.put(spec{n: 1})
 	f.put(spec{n: 0, tenant: "other"})
 	put(t, f.bkt, manifest.Key(testTenant, 2), "damaged")
-	before := there(t, f.bkt, testTenant)
+	before := listKeys(t, f.bkt, testTenant)
 	f.advance(100 * time.Hour)
 	require.NoError(t, f.r.Scan(t.Context(), 0))
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.failing))
-	require.Equal(t, before, there(t, f.bkt, testTenant))
+	require.Equal(t, before, listKeys(t, f.bkt, testTenant))
 	m, err := newOwner(f.bkt, f.clock).Current(t.Context(), "other")
 	require.NoError(t, err)
 	require.Equal(t, ids(0), listed(m))
@@ -87,7 +87,7 @@ func TestOneTenantsTroubleIsItsOwn(t *testing.T) {
 	f.requireListed(0, 1)
 }
 
-func TestABucketThatFails(t *testing.T) {
+func TestScanReturnsBucketErrors(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0})
 	for _, method := range []string{"Put", "Stat", "List"} {
@@ -101,23 +101,23 @@ func TestABucketThatFails(t *testing.T) {
 
 // TestDeletionUsesEarlierOfTwoClocks checks that a block is deleted only when it is old enough
 // according to both the local clock and the object store's clock.
-func TestTheEarlierOfTwoClocksCounts(t *testing.T) {
+func TestDeletionUsesEarlierOfTwoClocks(t *testing.T) {
 	for name, skew := range map[string]time.Duration{"local clock ahead": time.Hour, "local clock behind": -time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.add(spec{n: 0}, spec{n: 1})
 			_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
 			require.NoError(t, err)
-			f.pass()
+			f.scan()
 			f.r.now = func() time.Time { return f.now().Add(skew) }
 			f.advance(2 * time.Hour)
 			if skew > 0 {
 				f.advance(-time.Second)
 			}
-			f.pass()
+			f.scan()
 			require.NotEmpty(t, f.objects(0))
 			f.advance(time.Hour)
-			f.pass()
+			f.scan()
 			require.Empty(t, f.objects(0))
 		})
 	}
@@ -126,12 +126,12 @@ func TestTheEarlierOfTwoClocksCounts(t *testing.T) {
 func TestGaugesForgetTenants(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 0, tenant: "gone", writer: compactor})
-	f.pass()
-	require.Equal(t, 1, f.left(excludedUncovered))
-	require.NoError(t, f.bkt.Delete(t.Context(), there(t, f.bkt, "gone")...))
+	f.scan()
+	require.Equal(t, 1, f.excludedCount(excludedUncovered))
+	require.NoError(t, f.bkt.Delete(t.Context(), listKeys(t, f.bkt, "gone")...))
 	f.add(spec{n: 0})
-	f.pass()
-	require.Zero(t, f.left(excludedUncovered))
+	f.scan()
+	require.Zero(t, f.excludedCount(excludedUncovered))
 }
 
 func TestConfig(t *testing.T) {
@@ -148,30 +148,30 @@ func TestConfig(t *testing.T) {
 
 // TestScanSkipsTenantsOwnedElsewhere checks that a process scans and counts only the tenants that
 // it owns.
-func TestAnothersTenantsAreLeftAlone(t *testing.T) {
+func TestScanSkipsTenantsOwnedElsewhere(t *testing.T) {
 	f := newFixture(t)
 	owned := "mine"
 	f.r.cfg.Owns = func(tenantID string) bool { return tenantID == owned }
 	f.put(spec{n: 0, tenant: "mine", writer: compactor})
 	f.put(spec{n: 0, tenant: "theirs", writer: compactor})
-	f.pass()
-	require.Equal(t, 1, f.left(excludedUncovered))
+	f.scan()
+	require.Equal(t, 1, f.excludedCount(excludedUncovered))
 	owned = "nobody's"
-	f.pass()
-	require.Zero(t, f.left(excludedUncovered))
+	f.scan()
+	require.Zero(t, f.excludedCount(excludedUncovered))
 	f.r.cfg.Owns = nil
-	f.pass()
-	require.Equal(t, 2, f.left(excludedUncovered))
+	f.scan()
+	require.Equal(t, 2, f.excludedCount(excludedUncovered))
 }
 
 // TestRetainTenantsHandlesListingOrder covers tenant IDs with a common prefix. A bucket lists
 // "a-b/" before "a/".
-func TestNamesThatBeginAlike(t *testing.T) {
+func TestRetainTenantsHandlesListingOrder(t *testing.T) {
 	r := newFixture(t).r
 	r.state("a").failed = true
 	r.state("a-b").failed = true
 	r.state("b")
-	r.forgetAllBut([]string{"a-b", "a"})
+	r.retainTenants([]string{"a-b", "a"})
 	require.Len(t, r.tenants, 2)
 	require.True(t, r.state("a").failed)
 }

@@ -45,7 +45,7 @@ func (s *scan) run(ctx context.Context) (*plan, error) {
 	// Run all steps even if one fails. The next scan retries failed steps.
 	return p, errors.Join(
 		s.annotate(ctx, p),
-		s.mark(ctx, p.unmarked),
+		s.writeDeletionMarks(ctx, p.unmarked),
 		s.deleteRemoved(ctx, p.obsolete),
 		s.deleteOrphans(ctx, p.orphans),
 	)
@@ -64,7 +64,7 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 		}
 
 		p, err := s.makePlan(ctx, in)
-		if err != nil || !p.changes() {
+		if err != nil || !p.changesManifest() {
 			return p, err
 		}
 		if err := s.confirmGone(ctx, &p.change); err != nil {
@@ -88,11 +88,11 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 // listing must come first. Otherwise, a block that was added in between would appear in the listing
 // and be unknown to the manifest.
 func (s *scan) gather(ctx context.Context) (*planInput, error) {
-	l, err := list(ctx, s.bkt, s.tenant, s.tenant+"/")
+	l, err := listBlocks(ctx, s.bkt, s.tenant, s.tenant+"/")
 	if err != nil {
 		return nil, err
 	}
-	in := &planInput{listing: l, now: s.now.Time, doubted: s.now.doubted, deleteDelay: s.cfg.DeleteDelay}
+	in := &planInput{listing: l, now: s.now.Time, clockSkewed: s.now.clockSkewed, deleteDelay: s.cfg.DeleteDelay}
 	if l.isBlock {
 		return in, nil
 	}
@@ -110,22 +110,22 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 		known[r.ULID] = struct{}{}
 	}
 
-	before, changed := map[ulid.ULID]*candidate{}, map[ulid.ULID]*folder{}
-	for id, f := range l.folders {
+	unchanged, changed := map[ulid.ULID]*candidate{}, map[ulid.ULID]*blockDir{}
+	for id, f := range l.dirs {
 		if _, ok := known[id]; ok {
 			continue
 		}
-		if c := s.t.candidates[id]; c != nil && c.by == f.fingerprint() {
-			before[id] = c
+		if c := s.t.candidates[id]; c != nil && c.inspectedAs == f.fingerprint() {
+			unchanged[id] = c
 		} else {
 			changed[id] = f
 		}
 	}
 
-	if in.candidates, err = judgeAll(ctx, s.bkt, s.tenant, changed); err != nil {
+	if in.candidates, err = inspectBlocks(ctx, s.bkt, s.tenant, changed); err != nil {
 		return nil, err
 	}
-	maps.Copy(in.candidates, before)
+	maps.Copy(in.candidates, unchanged)
 	s.t.candidates = in.candidates
 	return in, nil
 }
@@ -136,7 +136,7 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	p := makePlan(in)
 	in.gone = map[ulid.ULID]time.Time{}
-	damaged := map[ulid.ULID]string{}
+	corrupt := map[ulid.ULID]string{}
 	for _, id := range p.suspects {
 		err := block.Verify(ctx, s.bkt, s.tenant, id)
 		switch {
@@ -150,7 +150,7 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 			return nil, err
 		}
 		if err != nil {
-			damaged[id] = err.Error()
+			corrupt[id] = err.Error()
 		}
 	}
 
@@ -159,9 +159,9 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 		p = makePlan(in)
 	}
 	for _, id := range p.change.Replace {
-		delete(damaged, id)
+		delete(corrupt, id)
 	}
-	p.damaged = damaged
+	p.corrupt = corrupt
 	return p, nil
 }
 
@@ -211,21 +211,21 @@ func (s *scan) report(c *manifest.Change) {
 
 // annotate records new no-compact marks in the manifest.
 func (s *scan) annotate(ctx context.Context, p *plan) error {
-	var notes []manifest.Annotation
+	var annotations []manifest.Annotation
 	for _, id := range p.noCompact {
-		reason, err := noCompactReason(ctx, s.bkt, p.listing.folders[id].noCompact)
+		reason, err := noCompactReason(ctx, s.bkt, p.listing.dirs[id].noCompact)
 		if err != nil {
 			return err
 		}
-		notes = append(notes, manifest.Annotation{ULID: id, NoCompact: &reason})
+		annotations = append(annotations, manifest.Annotation{ULID: id, NoCompact: &reason})
 		s.log.Info("block excluded from compaction", "tenant", s.tenant, "block", id, "reason", reason)
 	}
-	return s.owner.Annotate(ctx, s.tenant, notes...)
+	return s.owner.Annotate(ctx, s.tenant, annotations...)
 }
 
 // writeDeletionMarks writes deletion marks for removed blocks, so that other readers of the bucket
 // stop using them.
-func (s *scan) mark(ctx context.Context, removed []manifest.RemovedBlock) error {
+func (s *scan) writeDeletionMarks(ctx context.Context, removed []manifest.RemovedBlock) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(metaFetches)
 	for _, r := range removed {
@@ -252,12 +252,12 @@ func (s *scan) deleteRemoved(ctx context.Context, ids []ulid.ULID) error {
 // first, in case an upload has resumed.
 func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 	return s.deleteBlocks(ctx, ids, deletedOrphan, func(m *manifest.Manifest, id ulid.ULID) (bool, error) {
-		l, err := list(ctx, s.bkt, s.tenant, block.Prefix(s.tenant, id))
+		l, err := listBlocks(ctx, s.bkt, s.tenant, block.Prefix(s.tenant, id))
 		if err != nil {
 			return false, err
 		}
 		in := &planInput{manifest: m, listing: l, now: s.now.Time}
-		in.candidates, err = judgeAll(ctx, s.bkt, s.tenant, l.folders)
+		in.candidates, err = inspectBlocks(ctx, s.bkt, s.tenant, l.dirs)
 		return err == nil && slices.Contains(makePlan(in).orphans, id), err
 	})
 }
@@ -266,7 +266,7 @@ func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 // before each deletion, and skips the block if it is listed or if canDelete returns false. reason
 // is used in the metric and the log.
 func (s *scan) deleteBlocks(
-	ctx context.Context, ids []ulid.ULID, what string, may func(*manifest.Manifest, ulid.ULID) (bool, error),
+	ctx context.Context, ids []ulid.ULID, reason string, canDelete func(*manifest.Manifest, ulid.ULID) (bool, error),
 ) error {
 	for _, id := range ids[:min(len(ids), deletionsPerScan)] {
 		m, err := s.owner.Refresh(ctx, s.tenant)
@@ -276,7 +276,7 @@ func (s *scan) deleteBlocks(
 		if _, isListed := m.Find(id); isListed {
 			continue
 		}
-		if ok, err := may(m, id); err != nil {
+		if ok, err := canDelete(m, id); err != nil {
 			return err
 		} else if !ok {
 			continue
@@ -285,8 +285,8 @@ func (s *scan) deleteBlocks(
 		if err := block.Delete(ctx, s.bkt, s.tenant, id); err != nil {
 			return err
 		}
-		s.metrics.deleted.WithLabelValues(what).Inc()
-		s.log.Info("block deleted from the bucket", "tenant", s.tenant, "block", id, "why", what)
+		s.metrics.deleted.WithLabelValues(reason).Inc()
+		s.log.Info("block deleted from the bucket", "tenant", s.tenant, "block", id, "why", reason)
 	}
 	return nil
 }

@@ -37,20 +37,20 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) reconciler(o *manifest.Owner) *Reconciler {
 	f.t.Helper()
 	cfg := Config{ReconcileInterval: time.Minute, IdleReconcileInterval: time.Minute, TenantDeletionGrace: 24 * time.Hour, DeleteDelay: 2 * time.Hour, BucketIndex: true}
-	r, err := New(cfg, f.bkt, o, f.now, discard(), nil)
+	r, err := New(cfg, f.bkt, o, f.now, discardLogger(), nil)
 	require.NoError(f.t, err)
 	return r
 }
 
 // scan runs one scan of all tenants and returns the test tenant's newest manifest.
-func (f *fixture) pass() *manifest.Manifest {
+func (f *fixture) scan() *manifest.Manifest {
 	f.t.Helper()
 	require.NoError(f.t, f.r.Scan(f.t.Context(), 0))
 	require.Zero(f.t, testutil.ToFloat64(f.r.metrics.failing))
 	return newest(f.t, f.bkt, f.clock)
 }
 
-func (f *fixture) left(reason string) int {
+func (f *fixture) excludedCount(reason string) int {
 	return int(testutil.ToFloat64(f.r.metrics.excluded.WithLabelValues(reason)))
 }
 
@@ -66,7 +66,7 @@ func (f *fixture) add(specs ...spec) {
 }
 
 // addWithoutUpload adds a block to the manifest without uploading it, for tests in which Put fails.
-func (f *fixture) announce(n int) {
+func (f *fixture) addWithoutUpload(n int) {
 	f.t.Helper()
 	_, err := f.o.Add(f.t.Context(), testTenant, spec{n: n}.meta().ManifestBlock(100))
 	require.NoError(f.t, err)
@@ -75,7 +75,7 @@ func (f *fixture) announce(n int) {
 func (f *fixture) requireListed(ns ...int) {
 	f.t.Helper()
 	for range 2 { // A second scan must change nothing.
-		m := f.pass()
+		m := f.scan()
 		require.ElementsMatch(f.t, ids(ns...), listed(m))
 	}
 }
@@ -83,34 +83,34 @@ func (f *fixture) requireListed(ns ...int) {
 // objects returns the keys of all objects in the directory of the n-th block.
 func (f *fixture) objects(n int) []string {
 	f.t.Helper()
-	return there(f.t, f.bkt, block.Prefix(testTenant, id(n)))
+	return listKeys(f.t, f.bkt, block.Prefix(testTenant, id(n)))
 }
 
 const ingester = "ingester/abc"
 
-func TestAnnouncementThatWasLost(t *testing.T) {
+func TestScanAdoptsUnlistedIngesterBlock(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester})
 	b := f.put(spec{n: 1, writer: ingester})
-	m := f.pass()
+	m := f.scan()
 	require.Equal(t, ids(0, 1), listed(m))
 	b.AddedAt, b.AddedVersion = f.now().UnixMilli(), 2
 	require.Equal(t, b, m.Blocks[1], "the entry must equal the one that the ingester would add")
 	added, err := newOwner(f.bkt, f.clock).Add(t.Context(), testTenant, b)
 	require.NoError(t, err)
 	require.Equal(t, manifest.Added{Version: 2}, added, "a late Add must return the version that adopted the block")
-	require.EqualValues(t, 2, f.pass().Version, "a scan without changes must not write a version")
+	require.EqualValues(t, 2, f.scan().Version, "a scan without changes must not write a version")
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.adopted.WithLabelValues("own")))
 }
 
-func TestNothingIsResurrected(t *testing.T) {
+func TestScanDoesNotAdoptRemovedSamples(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester})
 	merged := f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Add: []manifest.Block{merged}, Replace: ids(0, 1), Drop: ids(2)})
 	require.NoError(t, err)
 	f.requireListed(10)
-	require.Equal(t, 3, f.left(excludedRemoved))
+	require.Equal(t, 3, f.excludedCount(excludedRemoved))
 
 	// Another system compacted a dropped block before its objects were deleted.
 	f.put(spec{n: 11, sources: []int{1, 2}})
@@ -118,14 +118,14 @@ func TestNothingIsResurrected(t *testing.T) {
 	// The removal records expire, and a Thanos sidecar uploads its local block again.
 	for range 60 {
 		f.advance(time.Hour)
-		f.pass()
+		f.scan()
 	}
-	m := f.pass()
+	m := f.scan()
 	require.Len(t, m.Removed, 1)
 	require.Equal(t, id(2), m.Removed[0].ULID, "a dropped source must stay recorded while a block compacted from it exists")
 	f.put(spec{n: 0})
 	f.requireListed(10)
-	require.Positive(t, f.left(excludedCovered))
+	require.Positive(t, f.excludedCount(excludedCovered))
 }
 
 func TestForeignBlocks(t *testing.T) {
@@ -141,17 +141,17 @@ func TestForeignBlocks(t *testing.T) {
 	f.put(spec{n: 7, sources: []int{7, 8, 9}})
 	f.put(spec{n: 8})
 	f.requireListed(0, 1, 7)
-	m := f.pass()
+	m := f.scan()
 	require.EqualValues(t, 1, m.Version, "all in one version")
 	require.Equal(t, map[string]string{"cluster": "eu"}, m.Blocks[1].Labels)
-	require.Equal(t, 2, f.left(string(verdictDoubtful)))
-	require.Equal(t, 1, f.left(string(verdictDownsampled)))
-	require.Equal(t, 2, f.left(string(verdictIncomplete)))
-	require.Equal(t, 1, f.left(excludedCovered))
+	require.Equal(t, 2, f.excludedCount(string(verdictInvalidMeta)))
+	require.Equal(t, 1, f.excludedCount(string(verdictDownsampled)))
+	require.Equal(t, 2, f.excludedCount(string(verdictIncomplete)))
+	require.Equal(t, 1, f.excludedCount(excludedCovered))
 
 	// A block is adopted once it is complete.
 	before := f.put(spec{n: 6})
-	m = f.pass()
+	m = f.scan()
 	got, ok := m.Find(before.ULID)
 	require.True(t, ok)
 	require.Equal(t, before.Samples, got.Samples)
@@ -162,9 +162,9 @@ func TestMetaIsReadOnce(t *testing.T) {
 	f.put(spec{n: 3, change: func(m *block.Meta) { m.Thanos.Downsample.Resolution = 300_000 }})
 	f.put(spec{n: 4})
 	f.put(spec{n: 5, writer: compactor})
-	f.pass()
+	f.scan()
 	from := len(f.bkt.Ops())
-	f.pass()
+	f.scan()
 	lists := 0
 	for _, op := range f.bkt.Ops()[from:] {
 		require.NotContains(t, op.Key, "meta.json")
@@ -175,17 +175,17 @@ func TestMetaIsReadOnce(t *testing.T) {
 	require.Equal(t, 1, lists, "a scan must list the directory once")
 }
 
-func TestBlockWithoutAListOfItsFiles(t *testing.T) {
+func TestBlockWithoutFileListMustSettle(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 0, noList: true})
 	f.requireListed()
-	require.Equal(t, 1, f.left(excludedSettling))
-	require.False(t, compared(t, f), "the tenant must not be marked as compared while a block settles")
+	require.Equal(t, 1, f.excludedCount(excludedSettling))
+	require.False(t, isCompared(t, f), "the tenant must not be marked as compared while a block settles")
 	f.advance(settleTime)
 	f.requireListed(0)
-	require.True(t, compared(t, f))
+	require.True(t, isCompared(t, f))
 	require.EqualValues(t, 11+7+len(mustGet(t, f.bkt, block.Key(testTenant, id(0), block.MetaName))),
-		f.pass().Blocks[0].SizeBytes)
+		f.scan().Blocks[0].SizeBytes)
 
 	f.put(spec{n: 1, noList: true})
 	put(t, f.bkt, block.Key(testTenant, id(1), "chunks/000003"), "x")
@@ -206,12 +206,12 @@ func TestPeerCompacts(t *testing.T) {
 			f.add(spec{n: 0}, spec{n: 1}, spec{n: 2})
 			f.put(spec{n: 10, sources: []int{0, 1}})
 			f.requireListed(0, 1, 2) // The other system has uploaded its output, but not marked the inputs yet.
-			before := f.pass().Version
+			before := f.scan().Version
 			markBlock(t, f.bkt, 0)
 			markBlock(t, f.bkt, 1)
 			f.requireListed(0, 1, 2)
 			f.advance(settleTime)
-			m := f.pass()
+			m := f.scan()
 			require.Equal(t, ids(10, 2), listed(m))
 			require.Equal(t, before+1, m.Version, "the replacement must be added in the same version")
 			require.Len(t, m.Removed, 2)
@@ -247,7 +247,7 @@ func TestPeerDeletesByAge(t *testing.T) {
 	mark(t, f.bkt, 2)
 	f.advance(settleTime)
 	f.requireListed(0, 1)
-	require.Equal(t, 1, f.left(excludedMarked))
+	require.Equal(t, 1, f.excludedCount(excludedMarked))
 	f.advance(unreplacedWait)
 	f.requireListed(1)
 }
@@ -271,42 +271,42 @@ func TestPeerSplitsAndMergesShards(t *testing.T) {
 	}
 	f.advance(settleTime)
 	f.requireListed(11, 13, 14)
-	require.Equal(t, "1_of_2", f.pass().Blocks[1].Shard)
+	require.Equal(t, "1_of_2", f.scan().Blocks[1].Shard)
 }
 
 // TestPeerDeletesInputsBetweenScans covers a foreign compaction whose inputs are deleted before the
 // Reconciler sees their marks.
-func TestBlocksThatAPeerHasDeleted(t *testing.T) {
+func TestPeerDeletesInputsBetweenScans(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0}, spec{n: 1}, spec{n: 2})
 	f.put(spec{n: 10, sources: []int{0, 1}})
 	for n := range 2 {
 		require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(n)))
 	}
-	m := f.pass()
+	m := f.scan()
 	require.Equal(t, ids(10, 2), listed(m))
-	require.Zero(t, testutil.ToFloat64(f.r.metrics.damaged))
+	require.Zero(t, testutil.ToFloat64(f.r.metrics.corrupt))
 
 	// Without a replacement, the block stays listed, so that queries fail instead of returning
 	// partial results.
 	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(2)))
 	f.requireListed(10, 2)
-	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.damaged))
+	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.corrupt))
 	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(10), "index")))
 	f.requireListed(10, 2)
-	require.EqualValues(t, 2, testutil.ToFloat64(f.r.metrics.damaged))
+	require.EqualValues(t, 2, testutil.ToFloat64(f.r.metrics.corrupt))
 }
 
 // TestStaleListingDoesNotRemoveBlocks checks that a block that is missing only from the listing is
 // neither removed nor reported as corrupt.
-func TestAListingThatMissesABlock(t *testing.T) {
+func TestStaleListingDoesNotRemoveBlocks(t *testing.T) {
 	f := newFixture(t)
 	f.bkt.DelayListings(3)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1})
 	f.bkt.DelayListings(0)
 	f.put(spec{n: 10, sources: []int{0, 1}})
 	require.NoError(t, f.r.Scan(t.Context(), 0))
-	require.Zero(t, testutil.ToFloat64(f.r.metrics.damaged))
+	require.Zero(t, testutil.ToFloat64(f.r.metrics.corrupt))
 	f.requireListed(0, 1)
 }
 
@@ -317,7 +317,7 @@ func TestNoCompactMarks(t *testing.T) {
 		`{"id":"x","version":1,"reason":"index-size-exceeding","details":"`+strings.Repeat("ä", 300)+`","no_compact_time":1}`)
 	put(t, f.bkt, block.MarkKey(testTenant, id(1), block.NoCompactMarkName), `no json`)
 	f.requireListed(0, 1, 2)
-	m := f.pass()
+	m := f.scan()
 	require.True(t, strings.HasPrefix(m.Blocks[0].NoCompact, "marked by a peer: index-size-exceeding: ä"))
 	require.LessOrEqual(t, len(m.Blocks[0].NoCompact), maxReasonBytes)
 	require.True(t, strings.HasSuffix(m.Blocks[0].NoCompact, "ä"))
@@ -325,45 +325,45 @@ func TestNoCompactMarks(t *testing.T) {
 	require.Empty(t, m.Blocks[2].NoCompact)
 }
 
-func TestBlockAtTheTopOfTheBucket(t *testing.T) {
+func TestBlockAtBucketRootIsIgnored(t *testing.T) {
 	f := newFixture(t)
 	root := id(5).String()
 	for _, name := range []string{"chunks/000001", "index", "meta.json"} {
 		put(t, f.bkt, root+"/"+name, "x")
 	}
-	f.pass()
+	f.scan()
 	from := len(f.bkt.Ops())
-	f.pass()
+	f.scan()
 	for _, op := range f.bkt.Ops()[from:] {
 		require.NotContains(t, op.Key, root, "the block must not be scanned again")
 	}
-	require.Len(t, there(t, f.bkt, root), 3)
+	require.Len(t, listKeys(t, f.bkt, root), 3)
 }
 
 func TestRemovedBlocksAreSwept(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
-	f.pass()
+	f.scan()
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
 	require.NoError(t, err)
-	f.pass()
+	f.scan()
 	for _, key := range []string{block.Key(testTenant, id(0), block.DeletionMarkName), block.MarkKey(testTenant, id(0), block.DeletionMarkName)} {
 		require.JSONEq(t, `{"id":"`+id(0).String()+`","version":1,"details":"no longer in Duramen's manifest","deletion_time":`+
 			"8640000}", mustGet(t, f.bkt, key))
 	}
 	f.advance(2*time.Hour - time.Second)
-	f.pass()
+	f.scan()
 	require.Len(t, f.objects(0), 4, "three objects and the mark")
 	f.advance(time.Second)
-	m := f.pass()
+	m := f.scan()
 	require.Empty(t, f.objects(0))
 	require.Len(t, m.Removed, 1)
-	require.Len(t, there(t, f.bkt, testTenant+"/markers/"), 1)
+	require.Len(t, listKeys(t, f.bkt, testTenant+"/markers/"), 1)
 	f.advance(46*time.Hour - time.Second)
-	require.Len(t, f.pass().Removed, 1)
+	require.Len(t, f.scan().Removed, 1)
 	f.advance(time.Second)
-	require.Empty(t, f.pass().Removed)
-	require.Empty(t, there(t, f.bkt, testTenant+"/markers/"))
+	require.Empty(t, f.scan().Removed)
+	require.Empty(t, listKeys(t, f.bkt, testTenant+"/markers/"))
 	f.requireListed(1)
 	require.Len(t, f.objects(1), 3)
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.deleted.WithLabelValues(deletedRemoved)))
@@ -371,35 +371,35 @@ func TestRemovedBlocksAreSwept(t *testing.T) {
 
 // TestDroppingOutputDoesNotDelayInputDeletion checks that Duramen's own marks on compaction inputs
 // are not mistaken for foreign marks after the output is dropped.
-func TestInputsGoInTimeWhenTheirOutputIsDropped(t *testing.T) {
+func TestDroppingOutputDoesNotDelayInputDeletion(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
 	merged := f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Add: []manifest.Block{merged}, Replace: ids(0, 1)})
 	require.NoError(t, err)
-	f.pass()
+	f.scan()
 	f.advance(time.Hour)
 	_, err = f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(10)})
 	require.NoError(t, err)
-	f.pass()
+	f.scan()
 	f.advance(time.Hour)
-	f.pass()
+	f.scan()
 	require.Empty(t, f.objects(0))
 	require.Empty(t, f.objects(1))
 	require.NotEmpty(t, f.objects(10))
 	f.advance(time.Hour)
-	f.pass()
+	f.scan()
 	require.Empty(t, f.objects(10))
 }
 
 // TestBucketIndexOmitsExpiredBlocks also checks that the objects of an expired block are kept.
-func TestExpiredBlocksAreNotForPeers(t *testing.T) {
+func TestBucketIndexOmitsExpiredBlocks(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester})
 	require.NoError(t, f.o.Annotate(t.Context(), testTenant, manifest.Annotation{ULID: id(0), ExpiredFor: 1}))
 	for range 5 {
 		f.advance(24 * time.Hour)
-		m := f.pass()
+		m := f.scan()
 		x := makeIndex(m, f.now())
 		require.Len(t, x.Blocks, 1)
 		require.Equal(t, id(1), x.Blocks[0].ID)
@@ -410,19 +410,19 @@ func TestExpiredBlocksAreNotForPeers(t *testing.T) {
 
 // TestDeletionWaitsForMarkLead covers a block that is marked long after its removal from the
 // manifest.
-func TestMarksComeLongBeforeDeletion(t *testing.T) {
+func TestDeletionWaitsForMarkLead(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0}, spec{n: 1})
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
 	require.NoError(t, err)
 	f.advance(10 * time.Hour)
-	f.pass()
+	f.scan()
 	require.NotEmpty(t, f.objects(0))
 	f.advance(markLead - time.Second)
-	f.pass()
+	f.scan()
 	require.NotEmpty(t, f.objects(0))
 	f.advance(time.Second)
-	f.pass()
+	f.scan()
 	require.Empty(t, f.objects(0))
 }
 
@@ -445,8 +445,8 @@ func TestOrphans(t *testing.T) {
 	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(16), block.MetaName)))
 
 	f.requireListed(2, 10)
-	require.Equal(t, 1, f.left(excludedLostOutput))
-	require.Equal(t, 1, f.left(excludedUncovered))
+	require.Equal(t, 1, f.excludedCount(excludedLostOutput))
+	require.Equal(t, 1, f.excludedCount(excludedUncovered))
 	f.advance(orphanAge - time.Second)
 	put(t, f.bkt, block.Key(testTenant, id(16), "chunks/000002"), "x") // This upload resumes.
 	f.requireListed(2, 10)
@@ -464,7 +464,7 @@ func TestOrphans(t *testing.T) {
 
 // TestObjectsOfOtherProgramsAreKept covers a shared bucket in which another program also names
 // directories by ULID.
-func TestObjectsOfOtherProgramsStay(t *testing.T) {
+func TestObjectsOfOtherProgramsAreKept(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester})
 	for n := range 9 {
@@ -482,18 +482,18 @@ func TestObjectsOfOtherProgramsStay(t *testing.T) {
 
 // TestCompactedBlocksSurviveManifestLoss checks that compactor outputs are not deleted as orphans
 // after all manifest versions were lost and an ingester started a new manifest.
-func TestOutputsOfALostManifestAreNoOrphans(t *testing.T) {
+func TestCompactedBlocksSurviveManifestLoss(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
 	f.advance(100 * 24 * time.Hour)
 	f.add(spec{n: 5, writer: ingester})
 	f.requireListed(5)
-	require.Equal(t, 1, f.left(excludedUncovered))
+	require.Equal(t, 1, f.excludedCount(excludedUncovered))
 	require.NotEmpty(t, f.objects(10))
 }
 
 // TestOrphanIsKeptIfUploadCompletes uploads meta.json between the tenant listing and the deletion.
-func TestAnUploadGoesOnUnderTheSweep(t *testing.T) {
+func TestOrphanIsKeptIfUploadCompletes(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester})
 	f.put(spec{n: 1, writer: ingester})
@@ -508,7 +508,7 @@ func TestAnUploadGoesOnUnderTheSweep(t *testing.T) {
 		}
 		return faultbucket.None
 	})
-	f.pass()
+	f.scan()
 	require.True(t, done)
 	f.bkt.SetPlan(nil)
 	require.Len(t, f.objects(1), 3)
@@ -517,7 +517,7 @@ func TestAnUploadGoesOnUnderTheSweep(t *testing.T) {
 
 // TestScanRacesWithAddAndOtherScan lets an Add and a second Reconciler list blocks that the scan is
 // about to adopt.
-func TestTwoReconcilersAndAnAnnouncement(t *testing.T) {
+func TestScanRacesWithAddAndOtherScan(t *testing.T) {
 	for name, both := range map[string]bool{"both blocks added concurrently": true, "one block added concurrently": false} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -535,7 +535,7 @@ func TestTwoReconcilersAndAnAnnouncement(t *testing.T) {
 				}
 				return faultbucket.None
 			})
-			m := f.pass()
+			m := f.scan()
 			f.bkt.SetPlan(nil)
 			require.Equal(t, []ulid.ULID{a.ULID, b.ULID}, listed(m))
 			require.EqualValues(t, 2, m.Version)
@@ -545,7 +545,7 @@ func TestTwoReconcilersAndAnAnnouncement(t *testing.T) {
 
 // TestAdoptionWaitsForAllListedFiles covers a meta.json that lists a file other than the index and
 // the chunks.
-func TestAFileThatIsNeitherIndexNorChunks(t *testing.T) {
+func TestAdoptionWaitsForAllListedFiles(t *testing.T) {
 	f := newFixture(t)
 	f.put(spec{n: 0, change: func(m *block.Meta) {
 		m.Thanos.Files = append(m.Thanos.Files, block.File{Name: "extra", SizeBytes: 1})

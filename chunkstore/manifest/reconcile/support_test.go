@@ -127,7 +127,7 @@ func markGlobally(t *testing.T, bkt bucket.Bucket, n int) {
 }
 
 // listKeys returns the keys of all objects under prefix.
-func there(t *testing.T, bkt bucket.Bucket, prefix string) []string {
+func listKeys(t *testing.T, bkt bucket.Bucket, prefix string) []string {
 	t.Helper()
 	var keys []string
 	require.NoError(t, bkt.List(t.Context(), prefix, true, func(o bucket.Object) error {
@@ -145,10 +145,10 @@ func listed(m *manifest.Manifest) []ulid.ULID {
 	return out
 }
 
-func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 func newOwner(bkt bucket.Bucket, c *clock) *manifest.Owner {
-	return manifest.NewOwner(bkt, c.now, discard(), nil)
+	return manifest.NewOwner(bkt, c.now, discardLogger(), nil)
 }
 
 func newest(t *testing.T, bkt bucket.Bucket, c *clock) *manifest.Manifest {

@@ -26,7 +26,7 @@ func (r *Reconciler) scanDeletedTenant(
 		// Refresh the manifest after reading the mark. It then includes any deletion request that
 		// was recorded before the mark, and any cancellation by another process.
 		if m, err = r.owner.Refresh(ctx, tenantID); err == nil && pending && !m.Deleting() {
-			m, err = r.followMark(ctx, tenantID, m, mark)
+			m, err = r.resolveMark(ctx, tenantID, m, mark)
 		}
 		if err != nil {
 			return false, err
@@ -35,13 +35,13 @@ func (r *Reconciler) scanDeletedTenant(
 
 	switch {
 	case m == nil || m.TenantDeletion == nil:
-		t.receiptWritten = false
+		t.purgeFinished = false
 	case m.Deleting():
-		t.receiptWritten = false
+		t.purgeFinished = false
 		return true, r.advanceDeletion(ctx, tenantID, t, m, pending, now)
-	case !t.receiptWritten:
+	case !t.purgeFinished:
 		_, err = tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeOthers, r.log)
-		t.receiptWritten = err == nil
+		t.purgeFinished = err == nil
 	}
 	return false, err
 }
@@ -49,7 +49,7 @@ func (r *Reconciler) scanDeletedTenant(
 // resolveMark handles an unfinished deletion mark of a tenant whose manifest records no pending
 // deletion. A Duramen mark is left over from a cancelled or finished deletion. A mark from Cortex
 // or Mimir is a new deletion request. resolveMark returns the resulting manifest.
-func (r *Reconciler) followMark(
+func (r *Reconciler) resolveMark(
 	ctx context.Context, tenantID string, m *manifest.Manifest, mark tenantdeletion.Mark,
 ) (*manifest.Manifest, error) {
 	switch {
@@ -82,7 +82,7 @@ func (r *Reconciler) advanceDeletion(
 	}
 	t.markMissing = !marked
 
-	if now.doubted || now.UnixMilli() < m.TenantDeletion.GraceUntil {
+	if now.clockSkewed || now.UnixMilli() < m.TenantDeletion.GraceUntil {
 		return nil
 	}
 	if r.cfg.Stop != nil && !r.cfg.Stop(tenantID) {
@@ -91,7 +91,7 @@ func (r *Reconciler) advanceDeletion(
 	}
 	finished, err := tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeOthers, r.log)
 	if finished {
-		t.receiptWritten = true
+		t.purgeFinished = true
 		r.metrics.purged.Inc()
 	}
 	return err
