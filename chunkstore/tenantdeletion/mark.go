@@ -1,7 +1,13 @@
-// Package tenantdeletion owns the deletion of whole tenants: the marks that tell everybody, in the place and form of the
-// peers; how processes learn of them; asking for a deletion and taking it back; and deleting all that a tenant has in the
-// bucket, never before the time of grace is over. Read package manifest for what a deletion is there, and docs/manifest.md
-// beside it, "Deletion of a tenant", for the order of the steps.
+// Package tenantdeletion deletes all data of a tenant from the bucket on request.
+//
+// A deletion is recorded in the tenant's manifest, which is authoritative. It is also published as
+// a deletion mark, an object in the format that Cortex and Mimir use, from which ingesters and
+// these systems learn of it. No data is deleted before the grace period ends, and until then the
+// request can be cancelled.
+//
+// Requests implements the API that starts, cancels and inspects a deletion. MarkCache tracks the
+// marks of all tenants. Purge deletes the data after the grace period. Every step is idempotent and
+// can be retried after a failure.
 package tenantdeletion
 
 import (
@@ -24,35 +30,39 @@ import (
 )
 
 const (
-	// MarkPrefix is where the marks are, <tenant>/tenant-deletion-mark.json each. No tenant can have the name.
+	// MarkPrefix is the key prefix of all tenant deletion marks. It is not a valid tenant ID.
 	MarkPrefix = "__markers__/"
-	// MarkName is the last part of a mark's key.
+	// MarkName is the file name of a tenant deletion mark.
 	MarkName = "tenant-deletion-mark.json"
 
-	// maxBytes bounds what is read of a mark, marksAtOnce how many are read at a time.
+	// maxMarkBytes limits how much of a mark is read. readConcurrency limits how many marks are
+	// read at the same time.
 	maxBytes    = 64 << 10
 	marksAtOnce = 8
 )
 
-// MarkKey returns where the mark of a tenant is.
+// MarkKey returns the object key of a tenant's deletion mark.
 func MarkKey(tenantID string) string { return MarkPrefix + tenantID + "/" + MarkName }
 
-// LegacyMarkKey returns where older peers put the mark of a tenant: into its own folder.
+// LegacyMarkKey returns the key at which older Cortex and Mimir releases store a tenant's deletion
+// mark, inside the tenant's directory.
 func LegacyMarkKey(tenantID string) string { return tenantID + "/markers/" + MarkName }
 
-// Mark says that a tenant is to be deleted, or was.
+// Mark is a tenant deletion mark, an object in the bucket that records a requested or finished
+// deletion of a tenant. Its JSON format is compatible with Cortex and Mimir.
 type Mark struct {
-	// DeletionTime is when that was asked for, FinishedTime when nothing was left, 0 before. They are in seconds since the
-	// Unix epoch, and the peers' fields.
+	// DeletionTime is when the deletion was requested. FinishedTime is when it finished, or 0 until
+	// then. Both are in seconds since the Unix epoch, as in Cortex and Mimir.
 	DeletionTime int64 `json:"deletion_time"`
 	FinishedTime int64 `json:"finished_time,omitempty"`
-	// Duramen is set in marks of ours.
+	// Duramen holds additional fields. It is nil if another system wrote the mark.
 	Duramen *Section `json:"duramen,omitempty"`
 
-	object bucket.Object // that a MarkCache has read it from
+	object bucket.Object // The listing entry from which a MarkCache read the mark.
 }
 
-// Section is what peers do not have. Times are in milliseconds since the Unix epoch.
+// MarkDetails holds the Duramen-specific fields of a Mark, which mirror manifest.TenantDeletion.
+// Times are in milliseconds since the Unix epoch.
 type Section struct {
 	GraceUntil int64 `json:"grace_until"`
 	FinishedAt int64 `json:"finished_at,omitempty"`
@@ -60,7 +70,7 @@ type Section struct {
 	Bytes      int64 `json:"bytes,omitempty"`
 }
 
-// NewMark returns the mark for what a manifest says.
+// NewMark returns the deletion mark that corresponds to a manifest's deletion record.
 func NewMark(d manifest.TenantDeletion) Mark {
 	return Mark{
 		DeletionTime: d.RequestedAt / 1000, FinishedTime: (d.FinishedAt + 999) / 1000,
@@ -68,10 +78,11 @@ func NewMark(d manifest.TenantDeletion) Mark {
 	}
 }
 
-// Finished reports whether nothing is left of the tenant that was marked.
+// Finished reports whether the deletion of the tenant has finished.
 func (m *Mark) Finished() bool { return m.FinishedTime != 0 }
 
-// FinishedAt returns when nothing was left, in milliseconds since the Unix epoch.
+// FinishedAt returns when the deletion finished, in milliseconds since the Unix epoch, or 0 if it
+// has not finished.
 func (m *Mark) FinishedAt() int64 {
 	if m.Duramen != nil && m.Duramen.FinishedAt != 0 {
 		return m.Duramen.FinishedAt
@@ -79,8 +90,9 @@ func (m *Mark) FinishedAt() int64 {
 	return m.FinishedTime * 1000
 }
 
-// DecodeMark reads a mark of ours or of a peer. One that cannot be read is a mark of which nothing more is known: that it is
-// there says enough.
+// DecodeMark parses a deletion mark written by Duramen, Cortex or Mimir. For invalid data, it
+// returns the zero Mark. That counts as an unfinished deletion, because the existence of the object
+// is enough to request one.
 func DecodeMark(data []byte) Mark {
 	var m Mark
 	if json.Unmarshal(data, &m) != nil || m.DeletionTime < 0 || m.FinishedTime < 0 {
@@ -89,7 +101,8 @@ func DecodeMark(data []byte) Mark {
 	return m
 }
 
-// read returns the mark with a key, and whether there is one. An error is of kind Unavailable.
+// readMark reads the deletion mark at key and reports whether it exists. Errors are of kind
+// Unavailable.
 func read(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, error) {
 	body, err := bkt.Get(ctx, key)
 	if errors.Is(err, bucket.ErrNotFound) {
@@ -105,7 +118,7 @@ func read(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, error
 	return DecodeMark(data), true, nil
 }
 
-// WriteMark puts the mark of a tenant where peers look for it.
+// WriteMark stores the tenant's deletion mark at MarkKey, replacing any existing mark.
 func WriteMark(ctx context.Context, bkt bucket.Bucket, tenantID string, m Mark) error {
 	data, err := json.Marshal(m)
 	if err == nil {
@@ -117,7 +130,7 @@ func WriteMark(ctx context.Context, bkt bucket.Bucket, tenantID string, m Mark) 
 	return nil
 }
 
-// RemoveMark deletes the marks of a tenant, in both places.
+// RemoveMark deletes the tenant's deletion mark from both MarkKey and LegacyMarkKey.
 func RemoveMark(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	if err := bkt.Delete(ctx, MarkKey(tenantID), LegacyMarkKey(tenantID)); err != nil {
 		return fmt.Errorf("remove mark of tenant %s: %w", tenantID, errkind.Transient(err))
@@ -125,14 +138,15 @@ func RemoveMark(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	return nil
 }
 
-// Gone is the error of whoever asks for a tenant that is being deleted.
+// Gone returns the error of kind Gone that rejects requests for a tenant that is being deleted.
+// since is the time of the deletion request.
 func Gone(tenantID string, since time.Time) error {
 	return errkind.New(errkind.Gone, "tenant %s is being deleted, by a request of %s", tenantID,
 		since.UTC().Format(time.RFC3339))
 }
 
-// Refuse returns an error of kind Gone when the tenant is being deleted. It costs a request; that the bucket fails is an error of
-// kind Unavailable.
+// CheckNotDeleting returns an error of kind Gone if the tenant has an unfinished deletion mark. It
+// sends one request to the bucket. If that fails, the error is of kind Unavailable.
 func Refuse(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	mark, found, err := read(ctx, bkt, MarkKey(tenantID))
 	if err == nil && found && !mark.Finished() {
@@ -141,7 +155,8 @@ func Refuse(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	return err
 }
 
-// MarkCache knows the marks of all tenants as of its last refresh. One goroutine at a time uses it.
+// MarkCache caches the deletion marks of all tenants, so that unchanged marks are not read again.
+// It is not safe for concurrent use.
 type MarkCache struct {
 	bkt   bucket.Bucket
 	known map[string]Mark
@@ -150,8 +165,9 @@ type MarkCache struct {
 // NewMarkCache returns an empty cache.
 func NewMarkCache(bkt bucket.Bucket) *MarkCache { return &MarkCache{bkt: bkt} }
 
-// Refresh returns all marks at the top of the bucket, by tenant; the map must not be changed. It costs one listing, and a read for
-// each mark that is new or another one. After an error, of kind Unavailable, what was known stays known.
+// Refresh returns all deletion marks under MarkPrefix, keyed by tenant ID. The caller must not
+// modify the map. Refresh costs one listing, plus one read for each new or changed mark. Errors are
+// of kind Unavailable and leave the cache unchanged.
 func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 	known, unread := map[string]Mark{}, map[string]bucket.Object{}
 	err := c.bkt.List(ctx, MarkPrefix, true, func(o bucket.Object) error {
@@ -166,6 +182,7 @@ func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list marks of tenants: %w", errkind.Transient(err))
 	}
+
 	var mu sync.Mutex
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(marksAtOnce)
@@ -184,6 +201,7 @@ func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
+
 	c.known = known
 	return known, nil
 }

@@ -13,20 +13,27 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxSweeps is how often one purge lists a tenant anew because something has come meanwhile.
+// maxSweeps limits how often one purge lists and deletes the tenant's objects if new objects keep
+// appearing.
 const maxSweeps = 4
 
-// errBusy means that objects keep coming. It is of kind Unavailable: the next pass goes on.
+// errBusy indicates that the tenant still had objects after maxSweeps attempts. It is of kind
+// Unavailable, because the next purge continues the work.
 var errBusy = errkind.New(errkind.Unavailable, "objects keep coming")
 
-// Purge deletes everything of a tenant in the bucket but a receipt, when its time of grace is over by now: the newest
-// version of its manifest, which says when it was finished and how much was deleted, and its mark, which says so to others.
-// It may be cut off anywhere and called again, also by several at a time; of a tenant that is finished it deletes what came
-// back. finished says whether there is nothing left to do. Errors are those of the bucket and of the manifest.
+// Purge deletes a tenant's data from the bucket if its deletion grace period has ended at now. Only
+// the newest manifest version and the deletion mark remain, as a record of the time and size of the
+// deletion. finished reports whether the deletion is complete. Errors come from the bucket, the
+// manifest or purgeOthers.
 //
-// The order: blocks leave the manifest, for good; then their meta.json, so that nobody takes the rest for a block; then
-// everything else, and what purgeOthers deletes outside of the tenant's folder, nil for nothing; then the manifest says that it is
-// finished, the mark says it, and older versions go.
+// Purge is idempotent, may be interrupted at any point, and may run in several processes at once.
+// If the deletion has already finished, Purge only repeats the last step. The steps are:
+//  1. Drop all blocks from the manifest.
+//  2. Delete all meta.json files, so that no reader mistakes the remaining objects for blocks.
+//  3. Delete the other objects in the tenant's directory, except manifest versions.
+//  4. Call purgeOthers, if it is not nil, to delete objects outside that directory.
+//  5. Record in the manifest that the deletion has finished.
+//  6. Update the deletion mark and delete the older manifest versions.
 func Purge(
 	ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, now time.Time,
 	purgeOthers func(ctx context.Context, tenantID string) error, log *slog.Logger,
@@ -35,6 +42,7 @@ func Purge(
 	if err != nil {
 		return false, err
 	}
+
 	p := purge{bkt: bkt, owner: owner, tenant: tenantID, purgeOthers: purgeOthers, log: log}
 	switch {
 	case m.Deleting() && now.UnixMilli() >= m.TenantDeletion.GraceUntil:
@@ -52,6 +60,7 @@ func Purge(
 	return true, nil
 }
 
+// purge holds the arguments of one call of Purge.
 type purge struct {
 	bkt    bucket.Bucket
 	owner  *manifest.Owner
@@ -61,9 +70,11 @@ type purge struct {
 	purgeOthers func(ctx context.Context, tenantID string) error
 }
 
-// run deletes all but manifests and has the manifest say so.
+// run deletes all of the tenant's objects except manifest versions, and then records in the
+// manifest that the deletion has finished.
 func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
-	// The mark at the top keeps everybody away when the one in the folder goes.
+	// The sweep deletes a legacy mark in the tenant's directory. Write the global mark first, so
+	// that requests stay rejected.
 	if err := WriteMark(ctx, p.bkt, p.tenant, NewMark(*m.TenantDeletion)); err != nil {
 		return err
 	}
@@ -79,20 +90,23 @@ func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 			p.log.Info("objects of deleted tenant deleted", "tenant", p.tenant, "objects", n)
 			continue
 		}
+
 		if p.purgeOthers != nil {
 			if err := p.purgeOthers(ctx, p.tenant); err != nil {
 				return err
 			}
 		}
 		err = p.owner.FinishTenantDeletion(ctx, p.tenant)
-		if !errors.Is(err, manifest.ErrConflict) { // then an ingester has announced a block since
+		// A conflict means that an ingester has added a block since the sweep.
+		if !errors.Is(err, manifest.ErrConflict) {
 			return err
 		}
 	}
 	return errBusy
 }
 
-// sweep deletes all objects but manifests once, and returns how many there were.
+// sweep lists and deletes the tenant's objects except manifest versions, starting with the
+// meta.json files. It returns the number of deleted objects.
 func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 	var metas, others []string
 	err := p.bkt.List(ctx, p.tenant+"/", true, func(o bucket.Object) error {
@@ -108,6 +122,7 @@ func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 	if err != nil {
 		return 0, errkind.Transient(err)
 	}
+
 	for _, keys := range [][]string{metas, others} {
 		if len(keys) == 0 {
 			continue
@@ -120,12 +135,14 @@ func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 	return n, nil
 }
 
-// leaveReceipt has the mark say that the tenant is finished, and deletes all versions of its manifest but the newest.
+// finalize updates the deletion mark to show that the deletion has finished, and deletes all
+// manifest versions except the newest.
 func (p *purge) leaveReceipt(ctx context.Context) error {
 	m, err := p.owner.Refresh(ctx, p.tenant)
 	if err != nil || m.TenantDeletion == nil || m.TenantDeletion.FinishedAt == 0 {
-		return err // somebody has asked for it anew meanwhile
+		return err // The refresh failed, or a new deletion has been requested.
 	}
+
 	mark, found, err := read(ctx, p.bkt, MarkKey(p.tenant))
 	if err != nil {
 		return err
@@ -136,8 +153,9 @@ func (p *purge) leaveReceipt(ctx context.Context) error {
 		}
 		p.log.Info("tenant deleted", "tenant", p.tenant, "blocks", m.TenantDeletion.Blocks, "bytes", m.TenantDeletion.Bytes)
 	}
+
 	if len(m.Blocks) > 0 {
-		return nil // it has begun anew, and its versions are kept as anybody's
+		return nil // The tenant ID is in use again, so its versions are pruned normally.
 	}
 	var old []string
 	err = p.bkt.List(ctx, manifest.Prefix(p.tenant), false, func(o bucket.Object) error {

@@ -19,7 +19,8 @@ import (
 
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// requireReceipt checks that all that is left of tenant a is the receipt, and that nobody else has lost anything.
+// requirePurged checks that only the last manifest version and the finished mark of tenant "a"
+// remain, and that tenant "ab" still has otherKeys.
 func requireReceipt(w *world, others []string) {
 	w.t.Helper()
 	m := w.manifest("a")
@@ -79,8 +80,8 @@ func TestPurgeLeavesAReceipt(t *testing.T) {
 	require.Equal(t, others, w.keys("ab/"))
 }
 
-// TestPurgeThatIsCutOff kills a purge at each of its operations, before it and after it had its effect, and has another
-// process go on.
+// TestInterruptedPurgeCanBeResumed fails a purge before and after each bucket operation, and then
+// completes it with another Owner.
 func TestPurgeThatIsCutOff(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After} {
 		for n, done := 1, false; !done; n++ {
@@ -96,7 +97,7 @@ func TestPurgeThatIsCutOff(t *testing.T) {
 			w.at = w.at.Add(time.Minute)
 			calls := 0
 			faulty.SetPlan(func(faultbucket.Op) faultbucket.Fault {
-				if calls++; calls >= n { // the process is dead from here on
+				if calls++; calls >= n { // Simulate a crash by failing all later operations.
 					if calls == n {
 						return fault
 					}
@@ -118,7 +119,8 @@ func TestPurgeThatIsCutOff(t *testing.T) {
 	}
 }
 
-// TestRequestThatIsCutOff: a request, or its withdrawal, that broke off at any operation is repeated with success.
+// TestInterruptedRequestCanBeRetried fails Delete and Undelete at each bucket operation and retries
+// them.
 func TestRequestThatIsCutOff(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After} {
 		for n, done := 1, false; !done; n++ {
@@ -153,7 +155,8 @@ func TestRequestThatIsCutOff(t *testing.T) {
 	}
 }
 
-// TestBlocksThatComeMeanwhile: what an ingester ships in the middle of a purge goes, too.
+// TestPurgeDeletesConcurrentUploads checks that a block that an ingester uploads during the purge
+// is also deleted.
 func TestBlocksThatComeMeanwhile(t *testing.T) {
 	w := newWorld(t)
 	w.fill("a")
@@ -167,7 +170,7 @@ func TestBlocksThatComeMeanwhile(t *testing.T) {
 	require.Equal(t, 3, w.manifest("a").TenantDeletion.Blocks)
 }
 
-// lateShipper has a block shipped after the first deletion.
+// lateShipper is a bucket that uploads a block after the first listing.
 type lateShipper struct {
 	bucket.Bucket
 	w    *world
@@ -281,7 +284,8 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// TestPurgeOfWhatIsElsewhere comes behind the blocks and before the end, and is repeated until it succeeds.
+// TestPurgeCallsPurgeOthers checks that purgeOthers runs after the blocks are dropped and before
+// the deletion finishes, and that it is retried until it succeeds.
 func TestPurgeOfWhatIsElsewhere(t *testing.T) {
 	w := newWorld(t)
 	w.fill("a")

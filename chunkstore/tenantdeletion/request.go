@@ -12,16 +12,18 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Requests takes requests to delete tenants, in any process. Safe for concurrent use.
+// Requests starts, cancels and reports on tenant deletions. It can run in any process and is safe
+// for concurrent use.
 type Requests struct {
 	bkt   bucket.Bucket
 	owner *manifest.Owner
 	grace time.Duration
-	// onChange is called after marks have changed, for those in this process who follow them.
+	// onChange notifies other components of this process that a deletion mark may have changed.
 	onChange func()
 }
 
-// NewRequests returns what takes requests. onChange is called after marks have changed; it must not block, and may be nil.
+// NewRequests returns a Requests that gives each new deletion the grace period grace. onChange is
+// called after a deletion mark may have changed. It must not block and may be nil.
 func NewRequests(bkt bucket.Bucket, owner *manifest.Owner, grace time.Duration, onChange func()) *Requests {
 	if onChange == nil {
 		onChange = func() {}
@@ -29,11 +31,12 @@ func NewRequests(bkt bucket.Bucket, owner *manifest.Owner, grace time.Duration, 
 	return &Requests{bkt: bkt, owner: owner, grace: grace, onChange: onChange}
 }
 
-// Status is what is known of a tenant's deletion, as peers answer it and beyond. Times are in milliseconds since the Unix
-// epoch, 0 where there is none.
+// Status describes the progress of a tenant's deletion. It extends the status response of Cortex
+// and Mimir. Times are in milliseconds since the Unix epoch, and 0 if unset.
 type Status struct {
 	TenantID string `json:"tenant_id"`
-	// BlocksDeleted is the peers' field: the tenant has no block in the bucket, and none is on its way.
+	// BlocksDeleted is true if the tenant's manifest lists no blocks and no deletion is in
+	// progress. Cortex and Mimir have the same field.
 	BlocksDeleted bool   `json:"blocks_deleted"`
 	State         string `json:"state"`
 	RequestedAt   int64  `json:"requested_at,omitempty"`
@@ -44,18 +47,19 @@ type Status struct {
 	Blocks        int    `json:"blocks"`
 }
 
-// The states of a deletion.
+// Values of Status.State.
 const (
-	StateNone     = "none"     // nobody has asked for it
-	StateGrace    = "grace"    // it can be taken back
-	StateDeleting = "deleting" // it cannot
-	StateDeleted  = "deleted"  // nothing was left; what is there now is new
+	StateNone     = "none"     // No deletion was requested.
+	StateGrace    = "grace"    // The deletion can still be cancelled.
+	StateDeleting = "deleting" // The deletion can no longer be cancelled.
+	StateDeleted  = "deleted"  // The deletion has finished. Any remaining data is new.
 )
 
-// Delete asks for a tenant to be deleted. It may be repeated, and has to be after an error, when it may or may not be noted.
-// Errors are those of the bucket and of the manifest.
+// Delete requests the deletion of a tenant and returns the new status. It is idempotent. After a
+// bucket or manifest error, the request may be partly recorded, and the caller must retry.
 func (r *Requests) Delete(ctx context.Context, tenantID string) (Status, error) {
-	// The manifest first: a mark of ours without it is what a withdrawal left.
+	// Update the manifest before the mark. The reconciler treats a Duramen mark without a manifest
+	// record as left over from a cancellation.
 	if _, err := r.owner.Refresh(ctx, tenantID); err != nil {
 		return Status{}, err
 	}
@@ -70,10 +74,11 @@ func (r *Requests) Delete(ctx context.Context, tenantID string) (Status, error) 
 	return r.Status(ctx, tenantID)
 }
 
-// Undelete takes a request back. It is an error of kind Gone when blocks are being deleted, or were. It may be repeated, and
-// has to be after another error.
+// Undelete cancels the deletion of a tenant and returns the new status. The error is of kind Gone
+// if the purge has started or finished. Undelete is idempotent, and the caller must retry after any
+// other error.
 func (r *Requests) Undelete(ctx context.Context, tenantID string) (Status, error) {
-	_, err := r.owner.Refresh(ctx, tenantID) // another process may have asked for it
+	_, err := r.owner.Refresh(ctx, tenantID) // Another process may have requested the deletion.
 	if err == nil {
 		err = r.owner.UndeleteTenant(ctx, tenantID)
 	}
@@ -90,7 +95,7 @@ func (r *Requests) Undelete(ctx context.Context, tenantID string) (Status, error
 	return r.Status(ctx, tenantID)
 }
 
-// Status says how far the deletion of a tenant is.
+// Status returns the progress of the tenant's deletion, according to the newest manifest.
 func (r *Requests) Status(ctx context.Context, tenantID string) (Status, error) {
 	m, err := r.owner.Refresh(ctx, tenantID)
 	if err != nil {
@@ -112,14 +117,16 @@ func (r *Requests) Status(ctx context.Context, tenantID string) (Status, error) 
 	return s, nil
 }
 
-// DeleteHandler answers POST /compactor/delete_tenant: the tenant of the request is to be deleted. As at the peers it is 200
-// when that is noted; the body is a Status.
+// DeleteHandler serves POST /compactor/delete_tenant, which requests the deletion of the calling
+// tenant. Like Cortex and Mimir, it responds with 200 once the request is recorded. The response
+// body is a Status.
 func (r *Requests) DeleteHandler() http.Handler { return handler(r.Delete) }
 
-// UndeleteHandler answers POST /compactor/undelete_tenant: 200 when the request was taken back, 410 when it is too late.
+// UndeleteHandler serves POST /compactor/undelete_tenant. It responds with 200 if the deletion was
+// cancelled, and with 410 if it can no longer be cancelled.
 func (r *Requests) UndeleteHandler() http.Handler { return handler(r.Undelete) }
 
-// StatusHandler answers GET /compactor/delete_tenant_status with a Status.
+// StatusHandler serves GET /compactor/delete_tenant_status. The response body is a Status.
 func (r *Requests) StatusHandler() http.Handler { return handler(r.Status) }
 
 func handler(do func(context.Context, string) (Status, error)) http.Handler {
@@ -134,6 +141,6 @@ func handler(do func(context.Context, string) (Status, error)) http.Handler {
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(s) // the client is gone when this fails
+		_ = json.NewEncoder(w).Encode(s) // A write error means that the client has disconnected.
 	})
 }

@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// world is a bucket with an owner under one clock.
+// fixture holds a bucket and a manifest Owner that share a fake clock.
 type world struct {
 	t     *testing.T
 	at    time.Time
@@ -45,7 +45,7 @@ func (w *world) put(keys ...string) {
 	}
 }
 
-// ship puts a block of a tenant into the bucket and announces it.
+// ship uploads a block for the tenant and adds it to the manifest.
 func (w *world) ship(tenantID string, n byte) {
 	w.t.Helper()
 	id := w.id(n)
@@ -81,7 +81,7 @@ func (w *world) manifest(tenantID string) *manifest.Manifest {
 	return m
 }
 
-// fill gives a tenant all kinds of objects that one can have.
+// fill creates every kind of object that a tenant's directory can contain.
 func (w *world) fill(tenantID string) {
 	w.t.Helper()
 	w.ship(tenantID, 1)

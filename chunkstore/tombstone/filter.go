@@ -11,9 +11,9 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// FilterChunks returns the set without deleted samples. A chunk without any passes unchanged, one that is deleted whole is
-// left out, and one that is deleted in part is encoded again. A series of which all samples are deleted stays, without
-// chunks.
+// FilterChunks returns a view of set without the deleted samples. It passes unaffected chunks
+// through, omits fully deleted chunks, and re-encodes partly deleted chunks. A series whose samples
+// are all deleted is still returned, with no chunks.
 func (s *Set) FilterChunks(set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 	if s == nil {
 		return set
@@ -21,6 +21,7 @@ func (s *Set) FilterChunks(set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 	return &chunkSeriesSet{set, s}
 }
 
+// chunkSeriesSet removes the samples that a Set deletes from each series.
 type chunkSeriesSet struct {
 	storage.ChunkSeriesSet
 
@@ -36,6 +37,7 @@ func (s *chunkSeriesSet) At() storage.ChunkSeries {
 	return at
 }
 
+// chunkSeries is a series without the samples in the deleted intervals.
 type chunkSeries struct {
 	storage.ChunkSeries
 
@@ -52,14 +54,15 @@ func (s *chunkSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return it
 }
 
-// Cost is that of the series with all its samples.
+// Cost returns samplemerge.Cost of the underlying series, including its deleted samples.
 func (s *chunkSeries) Cost() (sources, held int) { return samplemerge.Cost(s.ChunkSeries) }
 
-// chunkIterator leaves out what is in some gaps.
+// chunkIterator iterates over the chunks of a series and omits the samples in the deleted
+// intervals.
 type chunkIterator struct {
 	chunks  chunks.Iterator
 	gaps    tombstones.Intervals
-	encoded chunks.Iterator // what is left of a chunk that was encoded again
+	encoded chunks.Iterator // The re-encoded remainder of a partly deleted chunk.
 	current chunks.Meta
 	err     error
 }
@@ -83,6 +86,7 @@ func (it *chunkIterator) Next() bool {
 			}
 			it.encoded = nil
 		}
+
 		if !it.chunks.Next() {
 			it.err = it.chunks.Err()
 			return false
@@ -99,7 +103,8 @@ func (it *chunkIterator) Next() bool {
 	return false
 }
 
-// without returns the samples of a chunk outside of some gaps as chunks.
+// reencodeWithout encodes the samples of a chunk that are outside the deleted intervals into new
+// chunks.
 func without(meta chunks.Meta, gaps tombstones.Intervals) chunks.Iterator {
 	encoding := chunkenc.EncXOR
 	if meta.Chunk.Encoding() == chunkenc.EncXOR2 {
@@ -111,11 +116,13 @@ func without(meta chunks.Meta, gaps tombstones.Intervals) chunks.Iterator {
 	return storage.NewSeriesToChunkEncoderWithFloatEncoding(visible, encoding).Iterator(nil)
 }
 
-// iterator leaves out the samples in some gaps. It is for an encoder, which calls Next only and looks for counter resets itself.
+// sampleFilter is a sample iterator that skips the deleted intervals. Only Next is filtered, and
+// counter reset hints are not adjusted. This is sufficient for the chunk encoder, which never seeks
+// and detects counter resets itself.
 type iterator struct {
 	chunkenc.Iterator
 
-	gaps tombstones.Intervals // that the current sample is not behind
+	gaps tombstones.Intervals // Sorted. Intervals that end before the current sample are removed.
 }
 
 // Next implements chunkenc.Iterator.

@@ -38,7 +38,8 @@ func (s sample) Type() chunkenc.ValueType {
 	return chunkenc.ValFloat
 }
 
-// randomSamples has times from 0 on, floats and histograms in runs.
+// randomSamples returns n samples with increasing timestamps, in alternating runs of seven floats
+// and seven histograms.
 func randomSamples(r *rand.Rand, n int) (out []chunks.Sample) {
 	t := int64(0)
 	for i := range n {
@@ -61,7 +62,8 @@ func times(t *testing.T, it chunkenc.Iterator) (out []int64) {
 	return out
 }
 
-// TestHiddenSamples: what is shown is what a naive filter leaves, and chunks tell their times truly.
+// TestFilterChunksMatchesNaiveFilter also checks that each returned chunk has the correct time
+// range.
 func TestHiddenSamples(t *testing.T) {
 	lset := labels.FromStrings("__name__", "up")
 	for seed := range testseed.Each(t, 60) {
@@ -88,7 +90,7 @@ func TestHiddenSamples(t *testing.T) {
 		}
 		var parts [][]chunks.Sample
 		for rest := samples; len(rest) > 0; {
-			n := min(len(rest), 7) // as many as there are of one type
+			n := min(len(rest), 7) // Each run of seven samples has one value type.
 			parts, rest = append(parts, rest[:n]), rest[n:]
 		}
 		shown := s.FilterChunks(&chunksOf{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
@@ -106,7 +108,7 @@ func TestHiddenSamples(t *testing.T) {
 	}
 }
 
-// chunksOf is a set of one series of chunks.
+// singleSeriesSet is a ChunkSeriesSet with one series.
 type chunksOf struct {
 	storage.ChunkSeriesSet
 	storage.ChunkSeries
@@ -117,7 +119,8 @@ type chunksOf struct {
 func (s *chunksOf) Next() bool              { s.given = !s.given; return s.given }
 func (s *chunksOf) At() storage.ChunkSeries { return s.ChunkSeries }
 
-// TestChunksOutsidePassUntouched: not a byte is written anew of what is not hidden.
+// TestUnaffectedChunksAreNotReencoded checks that chunks and series without deleted samples are
+// returned as they are.
 func TestChunksOutsidePassUntouched(t *testing.T) {
 	lset := labels.FromStrings("__name__", "up")
 	var metas []chunks.Meta
@@ -149,11 +152,12 @@ func TestChunksOutsidePassUntouched(t *testing.T) {
 	require.Same(t, entry, other.At(), "a series that is not meant passes as it is")
 }
 
-// TestHintsBehindAGap: "no reset since the sample before" is no longer said when that sample is hidden.
+// TestCounterResetHintsAfterDeletedSamples checks that a histogram loses its NotCounterReset hint
+// if the deleted samples before it include a reset.
 func TestHintsBehindAGap(t *testing.T) {
 	lset := labels.FromStrings("__name__", "up")
 	var parts [][]chunks.Sample
-	for i, values := range [][]int64{{9}, {1, 3, 5, 7}} { // a reset, so that another chunk begins
+	for i, values := range [][]int64{{9}, {1, 3, 5, 7}} { // The counter reset starts a new chunk.
 		var part []chunks.Sample
 		for j, v := range values {
 			part = append(part, sample{t: int64(10*i + j), h: tsdbutil.GenerateTestHistogram(v)})

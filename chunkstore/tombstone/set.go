@@ -1,6 +1,10 @@
-// Package tombstone owns what the deletions of a manifest mean for the samples of one series, and hides it from what is
-// read. It refuses to guess: a deletion whose selectors cannot be read is an error, never one that hides nothing. Read
-// package manifest next for which deletions concern which block, and package reader for who asks.
+// Package tombstone applies the series deletions in a manifest to the data that is read from blocks
+// and ingesters.
+//
+// New parses the selectors of the deletions into a Set. Set.ForBlock and Set.InRange narrow it to
+// the relevant deletions. Set.Intervals returns the deleted time ranges of one series, and
+// Set.FilterChunks removes the deleted samples from a series set. A selector that cannot be parsed
+// is an error, because ignoring it would expose deleted samples.
 package tombstone
 
 import (
@@ -15,25 +19,28 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Set is some deletions, ready to be asked about series. It is immutable and safe for concurrent use; nil is the empty
-// set.
+// Set is a collection of series deletions, indexed for matching against label sets. It is immutable
+// and safe for concurrent use. A nil *Set is the empty set.
 type Set struct {
 	deletions []manifest.Deletion
-	selectors []selector // of deletions[i] those with deletion i, in the order of the deletions
-	// byValue are the numbers of selectors that demand a label to have a value, or one of some values, by both; others are
-	// all the rest. A series is compared with the few that it can match, however many metrics were deleted.
+	selectors []selector // The selectors of the deletions in the set, in deletion order.
+	// byValue indexes the selectors that require a label to have one of a few values. It maps each
+	// such label pair to indexes into selectors. A series is thus compared only with the selectors
+	// that it can match, even if many metrics were deleted.
 	byValue map[labels.Label][]int
-	names   []string // of the labels in byValue
+	names   []string // The label names in byValue.
 	others  []int
 }
 
+// selector is a parsed series selector of a deletion.
 type selector struct {
+	// deletion is an index into Set.deletions.
 	deletion int
 	matchers []*labels.Matcher
 }
 
-// New returns the set of deletions, nil when there are none. A selector that cannot be read is an error of kind Corrupt: what is
-// recorded was read before.
+// New returns a Set of the given deletions, or nil if there are none. A selector that cannot be
+// parsed is an error of kind Corrupt, because selectors are validated before they are stored.
 func New(deletions []manifest.Deletion) (*Set, error) {
 	if len(deletions) == 0 {
 		return nil, nil
@@ -71,11 +78,12 @@ func newSet(deletions []manifest.Deletion, selectors []selector) *Set {
 	return s
 }
 
-// maxValues bounds the places at which one selector is noted.
+// maxValues limits the number of Set.byValue entries for one selector.
 const maxValues = 1000
 
-// requiredLabel returns a label of which all series that satisfy the matchers have one of some values, which are distinct: the
-// name of the metric, if possible. There are no values when nothing is demanded.
+// requiredLabel returns a label name and a list of distinct values, such that every series that
+// satisfies the matchers has one of these values. It prefers the metric name. It returns no values
+// if no matcher restricts a label in this way.
 func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 	for _, m := range matchers {
 		var of []string
@@ -85,7 +93,8 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 		case labels.MatchRegexp:
 			of = slices.Compact(slices.Sorted(slices.Values(m.SetMatches())))
 		}
-		if len(of) == 0 || len(of) > maxValues || slices.Contains(of, "") { // a label that is not there is empty
+		// The empty value also matches series without the label.
+		if len(of) == 0 || len(of) > maxValues || slices.Contains(of, "") {
 			continue
 		}
 		if len(values) == 0 || m.Name == labels.MetricName && name != labels.MetricName || m.Name == name && len(of) < len(values) {
@@ -95,12 +104,13 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 	return name, values
 }
 
-// ForBlock returns the deletions that concern a block.
+// ForBlock returns the subset of deletions that affect block b, or nil if there are none.
 func (s *Set) ForBlock(b *manifest.Block) *Set {
 	return s.where(func(d *manifest.Deletion) bool { return d.Concerns(b) })
 }
 
-// InRange returns the deletions of times that touch mint ≤ t ≤ maxt, in milliseconds since the Unix epoch.
+// InRange returns the subset of deletions that overlap the closed interval [mint, maxt], or nil if
+// there are none. Times are in milliseconds since the Unix epoch.
 func (s *Set) InRange(mint, maxt int64) *Set {
 	return s.where(func(d *manifest.Deletion) bool { return d.MinTime <= maxt && mint <= d.MaxTime })
 }
@@ -125,11 +135,11 @@ func (s *Set) where(wanted func(*manifest.Deletion) bool) *Set {
 	}
 }
 
-// Empty reports whether the set hides nothing.
+// Empty reports whether the set contains no deletions.
 func (s *Set) Empty() bool { return s == nil }
 
-// SelectorsOf returns the matchers of the selectors that one of some series matches, each once as far as they are written
-// alike. They are the set's.
+// SelectorsOf returns the matchers of each deletion selector that matches at least one of the
+// series. Identical selectors are returned once. The caller must not modify the matchers.
 func (s *Set) SelectorsOf(series []labels.Labels) (out [][]*labels.Matcher) {
 	seen := map[int]bool{}
 	for _, lset := range series {
@@ -150,18 +160,20 @@ func equal(a, b []*labels.Matcher) bool {
 	})
 }
 
-// Intervals returns the times of which a series' samples are hidden, both ends inclusive, in order and apart from one
-// another. BenchmarkIntervals measures it.
+// Intervals returns the deleted time ranges of the series lset. The intervals are inclusive, sorted
+// and disjoint.
 func (s *Set) Intervals(lset labels.Labels) (out tombstones.Intervals) {
 	s.each(lset, func(i int) {
 		d := &s.deletions[s.selectors[i].deletion]
-		out = out.Add(tombstones.Interval{Mint: d.MinTime, Maxt: min(d.MaxTime, math.MaxInt64-1)}) // which Add could not take
+		// Intervals.Add cannot handle a Maxt of math.MaxInt64.
+		out = out.Add(tombstones.Interval{Mint: d.MinTime, Maxt: min(d.MaxTime, math.MaxInt64-1)})
 	})
 	return out
 }
 
-// Matching appends the numbers of the deletions that mean a series, whatever the times, as they were given to New; each once
-// and in order. BenchmarkMatching measures it.
+// Matching appends to dst the indexes of the deletions whose selectors match lset, regardless of
+// their time ranges. The indexes refer to the slice passed to New. The appended indexes are sorted
+// and unique.
 func (s *Set) Matching(lset labels.Labels, dst []int) []int {
 	first := len(dst)
 	s.each(lset, func(i int) { dst = append(dst, s.selectors[i].deletion) })
@@ -173,7 +185,7 @@ func (s *Set) Matching(lset labels.Labels, dst []int) []int {
 	return dst[:first+len(found)]
 }
 
-// each calls fn with the number of each selector that a series matches.
+// forEachMatch calls fn with the index of each selector that matches lset.
 func (s *Set) each(lset labels.Labels, fn func(int)) {
 	if s == nil {
 		return

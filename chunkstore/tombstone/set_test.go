@@ -85,7 +85,8 @@ func TestWhatCannotBeReadHidesNothingInSilence(t *testing.T) {
 	require.ErrorContains(t, err, `selector "sum(up)" of deletion 7`)
 }
 
-// TestIntervalsAreThoseOfEachSelector compares with a walk over all selectors.
+// TestIndexedMatchingEqualsLinearScan compares Matching and Intervals with a check of every
+// selector.
 func TestIntervalsAreThoseOfEachSelector(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	values := []string{"", "a", "b", "c"}
@@ -124,7 +125,7 @@ func TestIntervalsAreThoseOfEachSelector(t *testing.T) {
 	}
 }
 
-// thousand is a thousand deletions of other metrics than lset's.
+// unrelatedDeletions returns a set of 1,000 deletions and a series that matches none of them.
 func thousand(t testing.TB) (s *Set, lset labels.Labels) {
 	t.Helper()
 	var ds []manifest.Deletion
@@ -134,7 +135,7 @@ func thousand(t testing.TB) (s *Set, lset labels.Labels) {
 	return set(t, ds...), labels.FromStrings("__name__", "other", "job", "a", "instance", "x")
 }
 
-// BenchmarkMatching asks about a series among a thousand deletions of other metrics.
+// BenchmarkMatching looks up a series in a set of 1,000 deletions of other metrics.
 func BenchmarkMatching(b *testing.B) {
 	s, lset := thousand(b)
 	var numbers []int
@@ -146,7 +147,7 @@ func BenchmarkMatching(b *testing.B) {
 	}
 }
 
-// BenchmarkIntervals asks about a series among a thousand deletions of other metrics.
+// BenchmarkIntervals looks up a series in a set of 1,000 deletions of other metrics.
 func BenchmarkIntervals(b *testing.B) {
 	s, lset := thousand(b)
 	b.ReportAllocs()

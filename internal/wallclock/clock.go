@@ -1,6 +1,16 @@
-// Package wallclock owns the question whether this process' clock is right. It asks no time server and sets no clock; it
-// compares what the clock says with its history and with the clocks of others. Whoever deletes something for its age asks it
-// before. Read cmd/duramen/app/datadir.go next, which feeds it.
+// Package wallclock detects that the local wall clock is wrong, so that a clock error cannot cause
+// data loss.
+//
+// Retention, grace periods and bucket cleanup delete data based on its age. If the clock jumps far
+// ahead, for example after a hardware fault or a bad time server, all data appears to be expired at
+// once. A clock that is behind produces timestamps that appear old as soon as it is corrected. The
+// invariant is that nothing is deleted based on its age while the clock is not trusted. Code that
+// deletes by age must call a Check first.
+//
+// Clock implements the check. It compares each reading with the monotonic clock, with the History
+// stored by earlier processes, and with the build time of the binary. It also compares it with the
+// clocks of cluster members and object storage, and with sample timestamps. Judge contains the
+// decision as a pure function. The package neither queries a time server nor sets the clock.
 package wallclock
 
 import (
@@ -17,20 +27,21 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Check says why a reading of the clock, by time.Now, is not to be trusted, nil when it is. Whoever is about to do what
-// cannot be undone passes the reading by which things are old enough, and leaves them alone after an error. A nil Check
-// trusts every reading.
+// Check returns an error if the clock reading now, taken with time.Now, must not be trusted. Before
+// an irreversible action that depends on an age, the caller must pass the reading that it used to
+// compute the age. After an error, it must skip the action. A nil Check trusts every reading.
 type Check func(now time.Time) error
 
-// Trusts reports whether there is no doubt.
+// Trusts reports whether the check accepts the clock reading now. It may be called on a nil Check.
 func (d Check) Trusts(now time.Time) bool { return d == nil || d(now) == nil }
 
-// maxObservationAge is how long another clock's word counts.
+// maxObservationAge is how long an observation of another clock stays valid.
 const maxObservationAge = time.Hour
 
-// Clock judges the readings of this process. Safe for concurrent use.
+// Clock decides whether the wall clock of this process can be trusted. It holds the clock's history
+// and recent observations of other clocks. It is safe for concurrent use.
 type Clock struct {
-	began time.Time // with a reading of the monotonic clock
+	began time.Time // Process start time, including a monotonic clock reading.
 	built time.Time
 	log   *slog.Logger
 	gauge prometheus.Gauge
@@ -38,11 +49,11 @@ type Clock struct {
 	mu           sync.Mutex
 	history      History
 	observations map[string]Observation
-	reason       string // of the last judgement
+	reason       string // Why the last reading was not trusted, or "" if it was.
 }
 
-// New returns a Clock for a process that begins now, with the history that an earlier one has left. built is when the program
-// was built, zero when unknown. A nil reg works.
+// New returns a Clock for a process that starts at now. h is the history that the previous process
+// stored. built is the build time of the binary, or zero if it is unknown. reg may be nil.
 func New(h History, now, built time.Time, log *slog.Logger, reg prometheus.Registerer) *Clock {
 	return &Clock{
 		began: now, built: built, log: log, history: h, observations: map[string]Observation{},
@@ -53,13 +64,17 @@ func New(h History, now, built time.Time, log *slog.Logger, reg prometheus.Regis
 	}
 }
 
-// reading splits what time.Now returns: Round takes the monotonic clock away.
+// reading splits a result of time.Now into wall clock time and process uptime. Round(0) strips the
+// monotonic clock.
 func (c *Clock) reading(now time.Time) Reading {
 	return Reading{Wall: now.Round(0), Up: now.Sub(c.began)}
 }
 
-// Observe takes the word of another clock, which said theirs when ours said now. A later word of the same name replaces it, but
-// that of a sample which is further from our clock than what was heard within the hour.
+// Observe records that the clock called name showed the time theirs when the local clock showed
+// now. sample must be true if theirs is a sample timestamp.
+//
+// An observation replaces the previous observation with the same name. As an exception, a sample
+// timestamp does not replace an observation from the last hour that is closer to the local clock.
 func (c *Clock) Observe(name string, theirs, now time.Time, sample bool) {
 	r := c.reading(now)
 	w := Observation{Name: name, Reading: Reading{Wall: theirs.Round(0), Up: r.Up}, Sample: sample}
@@ -71,15 +86,19 @@ func (c *Clock) Observe(name string, theirs, now time.Time, sample bool) {
 	}
 }
 
-// Check is a Check. It also notes the reading, so that it has to be asked now and then.
+// Check returns an error if the clock reading now must not be trusted. It has the signature of the
+// type Check. It also updates the history, the metric and the log, so it must be called
+// periodically.
 func (c *Clock) Check(now time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	r := c.reading(now)
 	maps.DeleteFunc(c.observations, func(_ string, w Observation) bool { return r.Up-w.Up > maxObservationAge })
 	others := slices.SortedFunc(maps.Values(c.observations), func(a, b Observation) int { return strings.Compare(a.Name, b.Name) })
 	h, reason := Judge(c.history, r, c.built, others)
 	c.history = h
+
 	switch {
 	case reason != "" && c.reason == "":
 		c.log.Error("clock not trusted, nothing is deleted for its age", "reason", reason)
@@ -94,15 +113,18 @@ func (c *Clock) Check(now time.Time) error {
 	return nil
 }
 
-// Ahead reports that the clock has run ahead of what it said when it was trusted: a doubt is not that it is behind.
+// Ahead reports whether the clock is more than ten minutes ahead of the time that its last trusted
+// reading predicts. After Check fails, it distinguishes a clock that is ahead from a clock that is
+// behind.
 func (c *Clock) Ahead(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.history.Trusted.Wall.IsZero() && c.reading(now).ahead(c.history.Trusted) > maxSkew
 }
 
-// Confirmed reports whether another clock, which is no sample's, has agreed with this one within the hour, or that none has
-// contradicted it for so long that there is none.
+// Confirmed reports whether another clock has agreed with the local clock within the last hour. It
+// also returns true if no other clock was observed in that time and the process has run for at
+// least ten minutes. Sample timestamps do not count as clocks.
 func (c *Clock) Confirmed(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -118,7 +140,7 @@ func (c *Clock) Confirmed(now time.Time) bool {
 	return !others && r.Up >= maxSkew
 }
 
-// History is what the next process has to know.
+// History returns the state that the caller must store and pass to New after a restart.
 func (c *Clock) History() History {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -126,28 +148,33 @@ func (c *Clock) History() History {
 }
 
 const (
-	// maxSkew is how far apart two clocks that agree may be: the default of limits.future_tolerance.
+	// maxSkew is the largest difference at which two clocks are considered to agree. It equals the
+	// default of limits.future_tolerance.
 	maxSkew = 10 * time.Minute
-	// day is how far the clock may run ahead of its history without a doubt: what a night with the machine off or asleep
-	// looks like. It is also the longest time for which a clock has to run steadily to be believed without another one.
+	// day is the largest forward jump of the clock that is trusted immediately, because a machine
+	// may be off or suspended overnight. It is also the longest time for which a suspect clock must
+	// run steadily to be trusted without confirmation by another clock.
 	day = 24 * time.Hour
 )
 
-// Reading is what a clock said at a moment.
+// Reading is a wall clock time together with the process uptime at which it was read.
 type Reading struct {
 	Wall time.Time `json:"wall"`
-	// Up is for how long this process had run, by the monotonic clock; 0 for a reading of an earlier process.
+	// Up is the uptime of this process, according to the monotonic clock. It is 0 for a reading
+	// taken by an earlier process.
 	Up time.Duration `json:"-"`
 }
 
-// ahead is how far r is ahead of where old would be by now.
+// ahead returns how far r is ahead of the time predicted by old plus the uptime that has elapsed
+// since old. The result is negative if r is behind.
 func (r Reading) ahead(old Reading) time.Duration { return r.Wall.Sub(old.Wall) - (r.Up - old.Up) }
 
-// History is what this data directory knows of the clock. The zero value is that of a new one.
+// History is the record of past clock readings that is stored in the data directory across
+// restarts. The zero value is the history of a new data directory.
 type History struct {
-	Trusted Reading `json:"trusted"` // the newest reading that was trusted
-	Latest  Reading `json:"latest"`  // the newest reading
-	// Steady is for how long processes have run since the clock has jumped, in nanoseconds.
+	Trusted Reading `json:"trusted"` // The newest reading that was trusted.
+	Latest  Reading `json:"latest"`  // The newest reading, trusted or not.
+	// Steady is the total process uptime since the last suspicious clock jump, in nanoseconds.
 	Steady time.Duration `json:"steady"`
 	// Jump is the size of the last forward jump that was trusted, in nanoseconds, and JumpedAt is the
 	// time after it. The jump may have been downtime, or an error of less than a day.
@@ -174,23 +201,34 @@ func (h History) trust(now Reading) History {
 	return h
 }
 
-// Observation is another clock: a reading of it, with the time of this process at which it came.
+// Observation is a reading of another clock, such as that of a cluster member or of object storage.
+// Its Up field is the local uptime at which the reading was received.
 type Observation struct {
 	Name string
 	Reading
-	// Sample is set when the reading is the time of a sample. It may have waited, an exporter may have invented it, and its
-	// sender may go by our clock: it never raises a doubt nor ends one, and only keeps one from ending.
+	// Sample is true if the reading is a sample timestamp. This is weak evidence, because the
+	// sample may have been delayed, have an arbitrary timestamp, or come from a client that shares
+	// the local clock. A sample can keep an untrusted clock untrusted, but it can neither start nor
+	// end that state.
 	Sample bool
 }
 
-// Judge says why a reading is not to be trusted, "" when it is, and returns the history with it. built is when the program
-// was built, zero when unknown.
+// Judge decides whether the clock reading now can be trusted. It returns the updated history and
+// the reason for distrust, which is "" for a trusted reading. built is the build time of the
+// binary, or zero if it is unknown.
 //
-// A clock is suspected when its history does not lead to it, or when two other clocks contradict it and fewer agree. One
-// witness proves nothing: the suspicion ends when another clock agrees for some minutes, or when nobody contradicts a clock
-// that has been steady for as long as it is off, a day at most. Samples that are a little late contradict nobody.
+// A reading is suspect if it conflicts with the history or the build time. It is also rejected
+// while at least two other clocks disagree with it and fewer agree. A suspect clock becomes trusted
+// in either of two cases:
+//   - It has run steadily for ten minutes, at least one other clock agrees, and no more clocks
+//     disagree than agree.
+//   - Nothing contradicts it, and it has run steadily for as long as its suspected error, between
+//     ten minutes and one day.
+//
+// A sample timestamp contradicts the clock only if it differs by more than half of the suspected
+// error, so slightly delayed samples are ignored.
 func Judge(h History, now Reading, built time.Time, others []Observation) (History, string) {
-	if now.Up >= h.Latest.Up { // else somebody asks late about an earlier reading
+	if now.Up >= h.Latest.Up { // Otherwise, this is a late call with an older reading.
 		if jump := now.ahead(h.Latest); jump > day || jump < -maxSkew {
 			h.Steady = 0
 		} else {
@@ -198,6 +236,7 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 		}
 		h.Latest = now
 	}
+
 	reason, suspected := suspicion(h, now, built)
 	agree, against, contradict := 0, 0, 0
 	var said []string
@@ -218,6 +257,7 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 		}
 		said = append(said, fmt.Sprintf("%s is %s", w.Name, apart(off)))
 	}
+
 	switch {
 	case reason == "" && against >= 2 && against > agree:
 		reason = "other clocks contradict it"
@@ -226,13 +266,15 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 		contradict == 0 && h.Steady >= max(maxSkew, min(suspected.Abs(), day)):
 		return h.trust(now), ""
 	}
+
 	if len(said) == 0 {
 		said = []string{"no other clock is known"}
 	}
 	return h, fmt.Sprintf("the clock says %s: %s; %s", now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(said, ", "))
 }
 
-// suspicion says what of the history speaks against a reading, and how far the clock would be off.
+// checkHistory compares a reading with the build time and the last trusted reading. If they
+// conflict, it returns the reason and the suspected clock error.
 func suspicion(h History, now Reading, built time.Time) (reason string, off time.Duration) {
 	if off = now.Wall.Sub(built); !built.IsZero() && off < -maxSkew {
 		return "this program was built later", off
@@ -246,7 +288,8 @@ func suspicion(h History, now Reading, built time.Time) (reason string, off time
 	return "", 0
 }
 
-// apart is how far a clock is ahead, in words.
+// formatOffset describes a clock offset for an operator, for example "3 days ahead" or "1h0m0s
+// behind".
 func apart(d time.Duration) string {
 	word := "ahead"
 	if d < 0 {

@@ -26,7 +26,7 @@ func TestDoubtIsSaidOnce(t *testing.T) {
 		require.True(t, c.Ahead(time.Now()))
 
 		c.Observe("senders", time.Now(), time.Now(), true)
-		c.Observe("senders", time.Now().Add(-300*day), time.Now(), true) // another one, that catches up
+		c.Observe("senders", time.Now().Add(-300*day), time.Now(), true) // A second client that is sending a backlog.
 		time.Sleep(day)
 		require.NoError(t, c.Check(time.Now()))
 		require.False(t, c.Ahead(time.Now()))

@@ -7,12 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// moment is one look at the clock of a server, and whether it is to be trusted then.
+// step is one clock reading in a test scenario, with the expected decision.
 type moment struct {
-	up    time.Duration // since the start of the process
-	off   time.Duration // how far the clock is ahead of the true time
-	away  time.Duration // for how long the server was off or asleep right before
-	heard []Observation // Up is how far each clock is ahead of the true time
+	up    time.Duration // Process uptime.
+	off   time.Duration // How far the clock is ahead of the true time.
+	away  time.Duration // How long the machine was off or suspended just before the reading.
+	heard []Observation // Other clocks. Up holds each clock's offset from the true time.
 	trust bool
 }
 
@@ -32,7 +32,7 @@ func TestSituations(t *testing.T) {
 
 	for _, s := range []struct {
 		name    string
-		fresh   bool // the data directory is new
+		fresh   bool // True for a new data directory.
 		moments []moment
 	}{
 		{"an ordinary restart", false, []moment{{away: time.Minute, trust: true}}},
@@ -40,7 +40,7 @@ func TestSituations(t *testing.T) {
 		{"started 400 days ahead, nobody writes", false, []moment{
 			{off: years},
 			{up: time.Hour, off: years},
-			{up: 2 * time.Hour, trust: true}, // set right
+			{up: 2 * time.Hour, trust: true}, // The clock is corrected.
 		}},
 		{"started 400 days ahead, senders are right", false, []moment{
 			{off: years, heard: right},
@@ -69,7 +69,7 @@ func TestSituations(t *testing.T) {
 		}},
 		{"the first start believes it is 1970", true, []moment{
 			{off: since1970},
-			{up: 2 * day, off: since1970, heard: right}, // senders contradict it
+			{up: 2 * day, off: since1970, heard: right}, // Sample timestamps contradict the clock.
 			{up: 2*day + time.Minute, trust: true},
 		}},
 		{"an hour behind until NTP corrects it, as where another system keeps local time", false, []moment{
@@ -114,7 +114,7 @@ func TestSituations(t *testing.T) {
 		}},
 		{"a laptop that was off for 400 days, its bucket a folder, with a sender elsewhere", false, []moment{
 			{away: years},
-			{up: 10 * time.Minute, heard: right}, // which may have the same clock
+			{up: 10 * time.Minute, heard: right}, // The client may share the local clock.
 			{up: day, heard: right, trust: true},
 		}},
 		{"all senders stopped a month ago", false, []moment{
@@ -132,10 +132,10 @@ func TestSituations(t *testing.T) {
 			{up: time.Minute, heard: []Observation{says("b", years), says("c", 0)}, trust: true},
 		}},
 		{"the member that is wrong", true, []moment{
-			{off: years, trust: true}, // a new disk: nothing is known
+			{off: years, trust: true}, // A new disk has no history.
 			{up: time.Second, off: years, heard: []Observation{says("b", 0), says("c", 0)}},
 			{up: 3 * day, off: years, heard: []Observation{says("b", 0), says("c", 0)}},
-			{up: 3*day + time.Second, heard: []Observation{says("b", 0), says("c", 0)}}, // set right
+			{up: 3*day + time.Second, heard: []Observation{says("b", 0), says("c", 0)}}, // The clock is corrected.
 			{up: 3*day + 11*time.Minute, heard: []Observation{says("b", 0), says("c", 0)}, trust: true},
 		}},
 		{"the whole cluster is restarted", false, []moment{
@@ -154,7 +154,8 @@ func TestSituations(t *testing.T) {
 			{up: time.Hour, away: month},
 			{up: time.Hour + 10*time.Minute, heard: rightBucket, trust: true},
 		}},
-		{"summer time begins", false, []moment{{trust: true}, {up: time.Hour, trust: true}}}, // zones are for people
+		// Time zones do not affect the readings.
+		{"summer time begins", false, []moment{{trust: true}, {up: time.Hour, trust: true}}},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			start := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)

@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// TestAReaderFollowsItsCluster: a process without a memory takes the word of the ingesters, also when that changes.
+// TestStatelessProcessFollowsCluster checks that a process without a stored identity expects the
+// identity that ingesters announce, even if it changes.
 func TestAReaderFollowsItsCluster(t *testing.T) {
 	b := bucket.NewInMemory()
 	var word string
@@ -32,14 +33,15 @@ func TestAReaderFollowsItsCluster(t *testing.T) {
 	require.NoError(t, err)
 	requireRefused(t, g.Verify(t.Context()), "its identity is "+id)
 	word = ""
-	requireRefused(t, g.Verify(t.Context()), "X") // the word is not forgotten with who gave it
+	requireRefused(t, g.Verify(t.Context()), "X") // The identity is still expected after the announcement ends.
 	word = id
 	require.NoError(t, g.Verify(t.Context()))
 	require.False(t, g.due(0))
 }
 
-// TestAnIngesterOnAnotherBucketThanItsCluster: a new one forgets it, so that the right bucket is no other one; one that
-// remembers keeps to what it has.
+// TestIngesterBucketDiffersFromCluster checks that a new ingester discards the identity of a wrong
+// bucket, so that it can then use the right bucket. An ingester with a previously stored identity
+// keeps it.
 func TestAnIngesterOnAnotherBucketThanItsCluster(t *testing.T) {
 	right, wrong := bucket.NewInMemory(), bucket.NewInMemory()
 	rightID, err := Create(t.Context(), right, time.Now())
@@ -67,13 +69,15 @@ func TestAnIngesterOnAnotherBucketThanItsCluster(t *testing.T) {
 		"that of the bucket before is "+rightID)
 	require.Equal(t, rightID, p.kept)
 
-	// And one that has nothing yet does not give the wrong bucket an identity when it can know better.
+	// A new ingester must not write an identity to an empty bucket if the cluster announces an
+	// identity.
 	fresh, empty := newProcess(), bucket.NewInMemory()
 	fresh.Cluster = p.Cluster
 	requireRefused(t, fresh.guard(empty, time.Now).Verify(t.Context()), "it has no identity")
 }
 
-// TestAMemberThatBeginsWhileAllAreRefused: no ingester has its bucket, and the empty one in its place answers nobody.
+// TestNewMemberRejectsEmptyBucketDuringOutage checks that an ingester announces its stored identity
+// while it cannot use the bucket, so that a starting member rejects an empty bucket.
 func TestAMemberThatBeginsWhileAllAreRefused(t *testing.T) {
 	inner := bucket.NewInMemory()
 	ingester := newProcess()
@@ -89,11 +93,11 @@ func TestAMemberThatBeginsWhileAllAreRefused(t *testing.T) {
 	}
 }
 
-// TestRun: how often the bucket is asked, in fake time, and that the cluster is told.
+// TestRun checks how often Run reads the bucket and which identity it announces.
 func TestRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ops := faultbucket.New(bucket.NewInMemory(), nil)
-		var told atomic.Value // Run goes on while it is looked at
+		var told atomic.Value // Atomic, because Run writes it concurrently.
 		p := newProcess()
 		p.Announce = func(id string) { told.Store(id) }
 		g := p.guard(ops, time.Now)

@@ -1,6 +1,17 @@
-// Package identity keeps a process from using another bucket than before. Each bucket has a small object with a random ID, and
-// Guard rejects a bucket with another ID or with none. Where a process stores the ID, and which one its cluster uses, is passed
-// in. Read package bucket next for what a bucket is.
+// Package identity detects that a process is connected to the wrong bucket.
+//
+// An unmounted volume, an emptied bucket and a mistyped bucket name all look like a valid bucket
+// without data. Queries would then succeed with incomplete results. Ingesters would start new
+// manifests in the wrong place, and would later delete the local copies of the blocks that they
+// uploaded there.
+//
+// To prevent this, each bucket holds a small object with a random ID, its identity. A process
+// stores the identity on its local disk at first use, or learns it from other cluster members. The
+// invariant is that a process that knows an identity does not use a bucket that has a different
+// identity or none, unless an operator accepts the change.
+//
+// Guard wraps a bucket and enforces the invariant. Its Config connects it to the local disk and to
+// the cluster. Find, Create and Copy access the identity object directly.
 package identity
 
 import (
@@ -21,43 +32,51 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// checkTimeout ends a check of the identity, so that one that hangs does not keep others from checking.
+// checkTimeout limits the duration of an identity check, so that a hanging request does not block
+// later checks.
 const checkTimeout = 10 * time.Second
 
-// ErrRefused means that the bucket is not the one that this process, or its cluster, has used before. Nothing was asked of it
-// but its identity. The text says what to do.
+// ErrMismatch indicates that the bucket is not the one that this process or its cluster has used
+// before. The rejected operation had no effect. The error that wraps ErrMismatch describes how to
+// resolve the problem.
 var ErrRefused = errors.New("this is not the bucket that was used before")
 
-// Config says what a process knows of its bucket.
+// Config provides a Guard with the expected bucket identity and the means to store and share it.
 type Config struct {
-	// Known is the identity that this process has stored before it was restarted, "" for none.
+	// Known is the identity that this process stored before its last restart, or "" if there is
+	// none.
 	Known string
-	// Remember stores an identity durably; "" removes it. nil: this process stores none, and follows its cluster.
+	// Remember durably stores an identity, or removes the stored identity if id is "". If Remember
+	// is nil, the process stores no identity and expects the identity of its cluster.
 	Remember func(id string) error
 	// Used means that the data directory may have been used with a bucket whose identity was not recorded. The
 	// process then writes no identity to an empty bucket, because a volume that is not mounted looks the same.
 	Used bool
-	// Create says that this process gives a bucket that has none an identity. The others take it for a bucket of a release
-	// before this one.
+	// Create allows this process to write an identity to a bucket that has none. If it is false and
+	// no identity is expected, such a bucket is accepted as one that predates identities.
 	Create bool
-	// Former is the identity of a bucket that any other may replace, once.
+	// Former is an identity that the operator allows to be replaced. If the expected identity
+	// equals Former, the Guard accepts a different bucket and expects that bucket from then on.
 	Former string
-	// Cluster returns the identity that the cluster uses and the member that announced it, "" for none. nil: there is no cluster.
+	// Cluster returns the identity that the cluster uses and the member that announced it. id is ""
+	// if none was announced. Cluster is nil if the process is not part of a cluster.
 	Cluster func() (id, by string)
-	// Announce tells the cluster which bucket is the right one here, also while another one is in its place; "" when that is
-	// not known. It is called again and again. May be nil.
+	// Announce publishes the identity that this process expects to the cluster, or "" if it is
+	// unknown. Guard.Run calls it periodically, even while the bucket is rejected. It may be nil.
 	Announce func(id string)
-	// Setting names what an operator sets to choose the bucket.
+	// Setting is the name of the setting that selects the bucket, for use in error messages.
 	Setting string
 }
 
-// Guard rejects all operations unless the bucket has the identity that was recorded at first use. It checks the identity before
-// the first operation, before an object is created on a condition, when a listing finds nothing, and at most once a minute when
-// an object is not found. A check that fails decides nothing, once one has succeeded. Safe for concurrent use.
+// Guard is a bucket.Bucket that rejects all operations unless the underlying bucket has the
+// expected identity. A rejection is an error of kind Unavailable that wraps ErrMismatch.
 //
-// An error of kind Unavailable that wraps ErrRefused says that the bucket is another one.
+// Guard checks the identity before the first operation, before a conditional put, and after an
+// empty listing. It also checks at most once a minute if an object is not found. If a check cannot
+// read the identity, the result of the last completed check is kept. Guard is safe for concurrent
+// use.
 type Guard struct {
-	bucket.Bucket // with each operation guarded
+	bucket.Bucket // Wraps inner with the identity check.
 
 	inner   bucket.Bucket
 	cfg     Config
@@ -65,33 +84,34 @@ type Guard struct {
 	log     *slog.Logger
 	refused prometheus.Gauge
 
-	state atomic.Pointer[state] // nil until a check has succeeded
+	state atomic.Pointer[state] // Nil until the first check has completed.
 
-	checking *semaphore.Weighted // held during a check; it guards the fields up to empty
+	checking *semaphore.Weighted // Held during a check. Guards the fields from known to empty.
 	known    string
-	fresh    bool // nothing was remembered when this process began
-	saved    bool // known is remembered
-	warned   bool // it was logged that the bucket has no identity
-	empty    bool // the bucket was found empty, and that was no reason to give it an identity
+	fresh    bool // True if no identity was stored when the process started.
+	saved    bool // True if known is stored on disk.
+	warned   bool // True if the failure to write an identity was logged.
+	empty    bool // True if the bucket was found empty and therefore got no identity.
 
-	failed atomic.Pointer[failure] // the last check, nil when that succeeded
+	failed atomic.Pointer[failure] // The error of the last check, or nil if it completed.
 }
 
-// failure is a check that failed.
+// checkFailure records an identity check that could not be completed, for example because the
+// bucket was unreachable.
 type failure struct {
 	ended time.Time
 	err   error
 }
 
-// state is the result of the last check that succeeded.
+// checkResult is the result of a completed identity check.
 type state struct {
-	id    string    // "" for none
-	known string    // what is remembered since
-	began time.Time // when that check began
-	err   error     // why the bucket is refused, nil when it is not
+	id    string    // The bucket's identity, or "" if it has none.
+	known string    // The expected identity after the check.
+	began time.Time // Start time of the check.
+	err   error     // Why the bucket is rejected, or nil if it is accepted.
 }
 
-// New returns a guard in front of b that has checked nothing yet.
+// New returns a Guard that wraps b. It sends no request until the first operation or check.
 func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Guard {
 	g := &Guard{
 		inner: b, cfg: cfg, now: now, log: log,
@@ -106,19 +126,22 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 	return g
 }
 
-// Verify checks the bucket's identity with one request, which concurrent calls share.
+// Verify checks the bucket's identity now. The error wraps ErrMismatch if the identity is wrong. A
+// check usually costs one request, and concurrent calls share checks.
 func (g *Guard) Verify(ctx context.Context) error {
 	called := g.now()
 	if err := g.checking.Acquire(ctx, 1); err != nil {
 		return fmt.Errorf("check the identity of %s: %w", g.Name(), err)
 	}
 	defer g.checking.Release(1)
+
 	if s := g.state.Load(); s != nil && s.began.After(called) {
 		return s.err
 	}
 	if f := g.failed.Load(); f != nil && f.ended.After(called) {
 		return f.err
 	}
+
 	began := g.now()
 	checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
@@ -130,12 +153,14 @@ func (g *Guard) Verify(ctx context.Context) error {
 		}
 		return err
 	}
+
 	g.failed.Store(nil)
 	g.setState(&state{id: id, known: g.known, began: began, err: refused})
 	return refused
 }
 
-// setState stores the result of a check, and logs a change.
+// setState stores the result of a check. If the bucket changes between accepted and rejected, it
+// updates the gauge and logs the change.
 func (g *Guard) setState(s *state) {
 	before := g.state.Swap(s)
 	switch was := before != nil && before.err != nil; {
@@ -148,7 +173,8 @@ func (g *Guard) setState(s *state) {
 	}
 }
 
-// admit says whether an operation may go on: see bucket.Admit.
+// admit implements bucket.Admit. It reuses the last result if that is a rejection or is at most
+// maxAge old. Otherwise, it checks the identity again.
 func (g *Guard) admit(ctx context.Context, maxAge time.Duration) error {
 	if s := g.state.Load(); s != nil && (s.err != nil || g.now().Sub(s.began) <= maxAge) {
 		return s.err
@@ -157,26 +183,28 @@ func (g *Guard) admit(ctx context.Context, maxAge time.Duration) error {
 }
 
 const (
-	// announceInterval is how often the cluster is told and heard, which asks nothing of the bucket.
+	// announceInterval is how often Run exchanges the bucket identity with the cluster. This needs
+	// no bucket request.
 	announceInterval = time.Second
-	// checkInterval is how often a bucket without an identity is checked for one.
+	// checkInterval is how often Run checks whether a bucket without an identity has received one.
 	checkInterval = time.Minute
-	// retryInterval is how often a bucket is checked that is refused or could not be checked.
+	// retryInterval is how often Run rechecks a bucket that was rejected or could not be checked.
 	retryInterval = 5 * time.Second
 )
 
-// Run tells the cluster which bucket is used, and checks one that is not as it should be, until ctx ends.
+// Run announces the expected bucket identity to the cluster until ctx is done. It also rechecks the
+// bucket while it is rejected, is unreachable or has no identity.
 func (g *Guard) Run(ctx context.Context) error {
 	tick := time.NewTicker(announceInterval)
 	defer tick.Stop()
 	var checked time.Time
 	for {
 		if s := g.state.Load(); s != nil && s.began.After(checked) {
-			checked = s.began // others check as well
+			checked = s.began // Bucket operations trigger checks too.
 		}
 		if now := g.now(); g.due(now.Sub(checked)) {
 			checked = now
-			_ = g.Verify(ctx) // stored for the next operation
+			_ = g.Verify(ctx) // The result is stored for the next operation.
 		}
 		if g.cfg.Announce != nil {
 			g.cfg.Announce(g.announcedID())
@@ -189,9 +217,10 @@ func (g *Guard) Run(ctx context.Context) error {
 	}
 }
 
-// due reports whether Run checks the bucket, ago after it did last: while the bucket is refused or could not be checked, while
-// it has no identity, and at once when the cluster names another one. A process that has not used the bucket yet and gives it
-// no identity leaves it alone.
+// checkDue reports whether Run must check the bucket now, given the time since the last check.
+// Checks repeat while the bucket is rejected, is unreachable or has no identity. A check is due
+// immediately if the cluster announces a different identity. A process that cannot create an
+// identity does not check the bucket before it first uses it.
 func (g *Guard) due(ago time.Duration) bool {
 	s, failed := g.state.Load(), g.failed.Load() != nil
 	clusterID, _ := g.clusterID()
@@ -201,15 +230,16 @@ func (g *Guard) due(ago time.Duration) bool {
 	case s == nil || s.err != nil || failed:
 		return ago >= retryInterval
 	case clusterID != "" && clusterID != s.id:
-		return true // either it is refused, or another member has just created it
+		return true // Either the bucket is wrong, or another member has just created its identity.
 	default:
 		return s.id == "" && ago >= checkInterval
 	}
 }
 
-// announcedID returns the identity to announce to the cluster. A stored one is announced also while the bucket is refused or
-// away, so that a member that starts meanwhile does not accept an empty bucket. One found since the start gives way to that of
-// the cluster.
+// announcedID returns the identity to announce to the cluster. A stored identity is announced even
+// while the bucket is rejected or unreachable, so that a member that starts in the meantime does
+// not accept an empty bucket. An identity that was first seen after startup is withheld if the
+// cluster announces a different identity.
 func (g *Guard) announcedID() string {
 	if g.cfg.Remember == nil {
 		id, refused := g.State()
@@ -228,17 +258,20 @@ func (g *Guard) announcedID() string {
 	return id
 }
 
-// check finds the bucket's identity and compares it with what is known. refused says why the bucket is not to be used; err
-// that the check failed. The caller holds checking.
+// check reads the bucket's identity, creates it if necessary, and compares it with the expected
+// identity. mismatch is the reason why the bucket must be rejected. err means that the check could
+// not be completed. The caller must hold g.checking.
 func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 	id, err = Find(ctx, g.inner)
 	if err != nil {
 		return "", nil, err
 	}
+
 	clusterID, by := g.clusterID()
 	if clusterID != "" && g.cfg.Remember == nil {
 		g.known = clusterID
 	}
+
 	replacing := g.cfg.Former != "" && g.known == g.cfg.Former && id != g.known
 	if id == "" {
 		if g.known != "" && !replacing || clusterID != "" {
@@ -248,7 +281,10 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 			return "", nil, err
 		}
 	}
-	if id != g.known { // A bit that was flipped on the way must neither refuse the bucket nor be remembered.
+
+	// Read an unexpected identity twice, so that corruption in transit is neither stored nor
+	// reported as a mismatch.
+	if id != g.known {
 		second, err := Find(ctx, g.inner)
 		if err == nil && second != id {
 			err = fmt.Errorf("the bucket's identity was read as %s and then as %q", id, second)
@@ -257,9 +293,10 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 			return "", nil, err
 		}
 	}
+
 	if g.known != "" && id != g.known && !replacing {
 		if clusterID == id {
-			clusterID = "" // what is remembered speaks against it
+			clusterID = "" // The cluster agrees with the bucket, so report the conflict with the stored identity.
 		}
 		return id, g.refusal("its identity is "+id, clusterID, by), nil
 	}
@@ -267,6 +304,7 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 		g.forget()
 		return id, g.refusal("its identity is "+id, clusterID, by), nil
 	}
+
 	g.remember(id)
 	return id, nil, nil
 }
@@ -278,9 +316,12 @@ func (g *Guard) clusterID() (id, by string) {
 	return g.cfg.Cluster()
 }
 
-// create gives the bucket an identity, if that is for this process to do. A bucket that takes none, because it is full for
-// example, is used as one of a release before this one, and asked again; but not in the place of one that is known. So is one
-// that was empty although this process was used before there were identities: it may be the wrong one.
+// create writes a new identity to the bucket if Config.Create allows it, and returns the identity.
+//
+// If the write fails, for example because the bucket is full, create logs a warning and returns "".
+// The bucket is then used without an identity, and a later check retries. The same applies to an
+// empty bucket if Config.Used is set, because it may be the wrong bucket. If the bucket is
+// replacing a known bucket, a failure is returned as an error instead.
 func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if !g.cfg.Create {
 		return "", nil
@@ -293,6 +334,7 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if err == nil {
 		id, err = Create(ctx, g.inner, g.now())
 	}
+
 	if err != nil && !replacing {
 		if !g.warned {
 			g.log.Warn("bucket identity not written yet", "bucket", g.Name(), "err", err)
@@ -311,8 +353,8 @@ var (
 	errFound = errors.New("found")
 )
 
-// wasNotEmpty returns errEmpty when a check since the start has found no tenant in the bucket. What is there later this process
-// may have shipped itself.
+// checkNotEmpty returns errEmpty if this or an earlier call has found no tenant in the bucket. The
+// result is sticky, because this process may have uploaded any later objects itself.
 func (g *Guard) wasNotEmpty(ctx context.Context) error {
 	if g.empty {
 		return errEmpty
@@ -333,7 +375,8 @@ func (g *Guard) wasNotEmpty(ctx context.Context) error {
 	return err
 }
 
-// remember stores the identity that is in use, also on disk if that is possible.
+// remember makes id the expected identity and stores it on disk. If storing fails, the error is
+// logged and the next check retries.
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
 		g.log.Warn("accepted another bucket in place of the previous one", "bucket", g.Name(), "identity", id,
@@ -351,7 +394,8 @@ func (g *Guard) remember(id string) {
 	g.saved = true
 }
 
-// forget drops an identity that this process has met before its cluster told it the right one.
+// forget discards an identity that this process adopted after startup, before it learned the
+// cluster's identity. It keeps an identity that was stored before startup.
 func (g *Guard) forget() {
 	if !g.fresh || g.cfg.Remember == nil || g.known == "" {
 		return
@@ -363,7 +407,9 @@ func (g *Guard) forget() {
 	g.known, g.saved = "", false
 }
 
-// refusal says what the bucket is, what it should be, and what to do.
+// mismatchError returns the error that rejects the bucket. found describes the identity in the
+// bucket. If clusterID is not empty, it is the identity that the member by announced. Otherwise,
+// the expected identity is g.known.
 func (g *Guard) refusal(is, clusterID, by string) error {
 	const causes = "a volume that is not mounted, a bucket that was emptied, and a wrong name look like this. Look at %s"
 	if clusterID != "" {
@@ -375,7 +421,9 @@ func (g *Guard) refusal(is, clusterID, by string) error {
 		g.known, g.cfg.Setting, g.known)
 }
 
-// State says what is known of the bucket, without asking: the identity in use, "" when it has none, and why it is refused.
+// State returns the result of the last completed check without sending a request. id is the
+// bucket's identity, or "" if it has none or was not checked yet. mismatch is nil unless the bucket
+// is rejected.
 func (g *Guard) State() (id string, refused error) {
 	s := g.state.Load()
 	if s == nil {

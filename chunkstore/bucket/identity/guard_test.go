@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// process is a process with a memory, for as many lives as guards are made of it.
+// process simulates a process whose stored identity survives restarts.
 type process struct {
 	Config
 
@@ -38,7 +38,7 @@ func newProcess() *process {
 	return p
 }
 
-// guard begins a life.
+// guard simulates a start of the process and returns its Guard.
 func (p *process) guard(b bucket.Bucket, now func() time.Time) *Guard {
 	p.Known = p.kept
 	return New(p.Config, b, now, slog.New(slog.NewTextHandler(&p.log, nil)), nil)
@@ -54,7 +54,7 @@ func requireRefused(t *testing.T, err error, texts ...string) {
 	}
 }
 
-// everything returns the errors of all operations.
+// tryAllOperations calls every bucket operation and returns the errors.
 func everything(ctx context.Context, b bucket.Bucket) (errs []error) {
 	_, err := b.Get(ctx, "t/a")
 	errs = append(errs, err)
@@ -72,7 +72,8 @@ func TestAcceptance(t *testing.T) {
 	})
 }
 
-// hidden leaves the identity out of listings, which the suite does not expect.
+// identityHidingBucket omits the identity object from listings, because the acceptance suite does
+// not expect it.
 type hidden struct{ bucket.Bucket }
 
 func (h hidden) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
@@ -84,7 +85,8 @@ func (h hidden) List(ctx context.Context, prefix string, recursive bool, fn func
 	})
 }
 
-// TestAnotherBucketIsRefused: one without an identity, and one with another; nothing is asked of either but its identity.
+// TestGuardRejectsDifferentBucket covers a bucket without an identity and a bucket with a different
+// identity. The Guard must read only the identity object.
 func TestAnotherBucketIsRefused(t *testing.T) {
 	first, empty, other := bucket.NewInMemory(), bucket.NewInMemory(), bucket.NewInMemory()
 	buckettest.Put(t, first, "t/a", "x")
@@ -110,7 +112,8 @@ func TestAnotherBucketIsRefused(t *testing.T) {
 	require.Equal(t, "x", buckettest.Get(t, p.guard(first, time.Now), "t/a"))
 }
 
-// TestAnotherBucketIsAcceptedOnce: the former one's name opens for one other bucket, with or without an identity.
+// TestFormerAcceptsOneNewBucket checks that Config.Former accepts exactly one different bucket,
+// with or without an identity.
 func TestAnotherBucketIsAcceptedOnce(t *testing.T) {
 	p := newProcess()
 	require.NoError(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()))
@@ -132,7 +135,8 @@ func TestAnotherBucketIsAcceptedOnce(t *testing.T) {
 	require.Equal(t, otherID, p.kept)
 }
 
-// TestABucketThatIsAwayIsLookedAtWhenItIsBack, before anything else is asked of it.
+// TestUnreachableBucketIsCheckedOnRecovery checks that the identity is verified before any other
+// operation once the bucket is reachable.
 func TestABucketThatIsAwayIsLookedAtWhenItIsBack(t *testing.T) {
 	p := newProcess()
 	require.NoError(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()))
@@ -148,7 +152,8 @@ func TestABucketThatIsAwayIsLookedAtWhenItIsBack(t *testing.T) {
 	}
 }
 
-// TestABucketThatIsEmptiedMeanwhile: no listing answers that there is nothing, and no manifest is made anew.
+// TestGuardDetectsEmptiedBucket checks that empty listings and conditional puts fail after the
+// bucket is emptied, so that no new manifest is started.
 func TestABucketThatIsEmptiedMeanwhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, inner := newProcess(), bucket.NewInMemory()
@@ -171,7 +176,8 @@ func TestABucketThatIsEmptiedMeanwhile(t *testing.T) {
 	})
 }
 
-// TestABlockThatIsMissedInAnotherBucket is not lost.
+// TestMissingObjectInEmptiedBucketIsMismatch checks that reads return a mismatch instead of
+// ErrNotFound, so that blocks are not treated as lost.
 func TestABlockThatIsMissedInAnotherBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, inner := newProcess(), bucket.NewInMemory()
@@ -191,7 +197,8 @@ func TestABlockThatIsMissedInAnotherBucket(t *testing.T) {
 	})
 }
 
-// TestAFullBucketIsUsed: it takes no identity and has been used before there was one.
+// TestFullBucketIsUsedWithoutIdentity covers an existing bucket that has no identity and rejects
+// the write of one.
 func TestAFullBucketIsUsed(t *testing.T) {
 	p, inner := newProcess(), bucket.NewInMemory()
 	buckettest.Put(t, inner, "t/a", "x")
@@ -208,8 +215,9 @@ func TestAFullBucketIsUsed(t *testing.T) {
 	require.NotEmpty(t, p.kept)
 }
 
-// TestAnEmptyBucketOfAUsedProcess: who comes from a release without identities over a volume that is not mounted is not bound
-// to what is there instead; who has not shipped anything yet goes on, and gives an identity when it finds its blocks there.
+// TestUsedProcessWritesNoIdentityToEmptyBucket covers an upgrade from a release without identities
+// while the bucket's volume may be unmounted. The process can use the empty bucket, but writes an
+// identity only if it finds data there after a restart.
 func TestAnEmptyBucketOfAUsedProcess(t *testing.T) {
 	p, inner := newProcess(), bucket.NewInMemory()
 	p.Used = true
@@ -226,7 +234,7 @@ func TestAnEmptyBucketOfAUsedProcess(t *testing.T) {
 	require.Empty(t, p.kept, "it has put that there itself")
 	require.NoError(t, p.guard(inner, time.Now).Verify(t.Context()))
 	require.NotEmpty(t, p.kept)
-	p.Former = p.kept // chosen, not met by chance
+	p.Former = p.kept // An empty bucket that the operator accepted gets an identity.
 	require.NoError(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()))
 	require.NotEqual(t, p.Former, p.kept)
 
@@ -237,7 +245,8 @@ func TestAnEmptyBucketOfAUsedProcess(t *testing.T) {
 	require.Empty(t, p.kept, "not known to have something")
 }
 
-// TestAMemoryThatFails: the bucket is used, and remembered with the next look.
+// TestFailureToStoreIdentityIsRetried checks that the bucket stays usable and that the next check
+// stores the identity.
 func TestAMemoryThatFails(t *testing.T) {
 	p := newProcess()
 	keep := p.Remember
@@ -250,7 +259,8 @@ func TestAMemoryThatFails(t *testing.T) {
 	require.NotEmpty(t, p.kept)
 }
 
-// TestAFlippedBitIsNoOtherBucket, neither for a process that meets the bucket nor for one that knows it.
+// TestCorruptReadIsNotMismatch corrupts one read of the identity, both for a new process and for a
+// process with a stored identity.
 func TestAFlippedBitIsNoOtherBucket(t *testing.T) {
 	inner := bucket.NewInMemory()
 	id, err := Create(t.Context(), inner, time.Now())
@@ -266,7 +276,7 @@ func TestAFlippedBitIsNoOtherBucket(t *testing.T) {
 	}
 }
 
-// flipping answers the first Get with something else.
+// corruptingBucket replaces from with to in the response to the first Get.
 type flipping struct {
 	bucket.Bucket
 
@@ -284,7 +294,8 @@ func (f *flipping) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	return io.NopCloser(bytes.NewReader(data)), errors.Join(err, body.Close())
 }
 
-// TestOneLookForAll: whoever comes while a look goes on shares the next one.
+// TestConcurrentVerifyCallsShareChecks checks that all calls that arrive during a check share at
+// most one further check.
 func TestOneLookForAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &slowBucket{Bucket: bucket.NewInMemory()}
@@ -307,7 +318,7 @@ func TestOneLookForAll(t *testing.T) {
 	})
 }
 
-// slowBucket takes a second for a Get.
+// slowBucket delays each Get by one second.
 type slowBucket struct {
 	bucket.Bucket
 

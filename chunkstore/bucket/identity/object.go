@@ -13,27 +13,29 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Key is where a bucket's identity lies: in the folder of what belongs to no tenant, whose name no tenant can have.
+// Key is the object key of a bucket's identity. Its prefix is not a valid tenant ID.
 const Key = "~duramen/identity.json"
 
-// maxObjectBytes bounds what is read. What is written has about 80 bytes, 26 of them the ID.
+// maxObjectBytes limits how much of the identity object is read. The object normally has about 80
+// bytes.
 const maxObjectBytes = 4 << 10
 
 var validID = regexp.MustCompile(`^[a-zA-Z0-9-]{1,64}$`)
 
-// object is what lies under Key. Fields that are not known are passed over.
+// object is the JSON format of the identity object. Unknown fields are ignored.
 type object struct {
 	ID string `json:"id"`
-	// CreatedAt is for people, in milliseconds since the Unix epoch.
+	// CreatedAt is in milliseconds since the Unix epoch. It is informational only.
 	CreatedAt int64 `json:"created_at"`
 }
 
 func encode(id string, at time.Time) []byte {
-	data, _ := json.Marshal(object{ID: id, CreatedAt: at.UnixMilli()}) // of a string and a number, which cannot fail
+	data, _ := json.Marshal(object{ID: id, CreatedAt: at.UnixMilli()}) // Marshaling a string and a number cannot fail.
 	return append(data, '\n')
 }
 
-// decode returns the ID that an object holds. It is letters, digits and dashes.
+// decode parses an identity object and returns its ID, which consists of letters, digits and
+// dashes.
 func decode(data []byte) (string, error) {
 	var o object
 	if err := json.Unmarshal(data, &o); err != nil {
@@ -46,7 +48,7 @@ func decode(data []byte) (string, error) {
 	return o.ID, nil
 }
 
-// Find returns the identity of a bucket, "" when it has none. It costs one request.
+// Find returns the identity of a bucket, or "" if it has none. It sends one request.
 func Find(ctx context.Context, bkt bucket.Bucket) (string, error) {
 	data, err := read(ctx, bkt)
 	if errors.Is(err, bucket.ErrNotFound) {
@@ -70,14 +72,16 @@ func read(ctx context.Context, bkt bucket.Bucket) ([]byte, error) {
 	return data, nil
 }
 
-// Create gives a bucket an identity and returns it: a new one, or the one that somebody else has given it first.
+// Create writes a random identity to a bucket and returns it. If the bucket already has an
+// identity, Create returns the existing identity.
 func Create(ctx context.Context, bkt bucket.Bucket, now time.Time) (string, error) {
 	id := rand.Text()
 	put := bkt.PutIfAbsent(ctx, Key, encode(id, now))
 	if put == nil {
 		return id, nil
 	}
-	// Whatever the answer was, the object decides: it may be this one.
+	// The put may have succeeded despite the error, or another process may have been first. Read
+	// the object to find out.
 	found, err := Find(ctx, bkt)
 	if err == nil && found == "" {
 		return "", put
@@ -88,8 +92,9 @@ func Create(ctx context.Context, bkt bucket.Bucket, now time.Time) (string, erro
 	return found, nil
 }
 
-// Copy gives dst the identity of src, byte by byte, so that it can take its place. One that dst has already stays. It
-// returns both; they are equal, or src has none, or dst is a bucket of its own.
+// Copy copies the identity object of src to dst, so that dst can replace src. It never overwrites
+// an existing identity in dst. It returns the resulting identities of both buckets. They differ if
+// dst already had its own identity, and from is "" if src has none.
 func Copy(ctx context.Context, src, dst bucket.Bucket) (from, to string, err error) {
 	data, err := read(ctx, src)
 	if errors.Is(err, bucket.ErrNotFound) {

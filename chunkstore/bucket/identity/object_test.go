@@ -29,7 +29,8 @@ func TestCreate(t *testing.T) {
 	require.Equal(t, first, id)
 }
 
-// TestCreateWhoseAnswerIsLost: the object decides.
+// TestCreateRecoversFromLostResponse checks that Create succeeds if the put returns an error but
+// the object was written.
 func TestCreateWhoseAnswerIsLost(t *testing.T) {
 	b := faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
 	id, err := Create(t.Context(), b, time.Now())
@@ -51,7 +52,7 @@ func TestCopy(t *testing.T) {
 
 	id, err := Create(t.Context(), src, time.Now())
 	require.NoError(t, err)
-	for range 2 { // it can be repeated
+	for range 2 { // Copy is idempotent.
 		from, to, err = Copy(t.Context(), src, dst)
 		require.NoError(t, err)
 		require.Equal(t, []string{id, id}, []string{from, to})

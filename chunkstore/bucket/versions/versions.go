@@ -1,5 +1,9 @@
-// Package versions owns the names of objects that are versions of one thing: immutable, numbered from 1 on, each created by a put that
-// fails when the number is taken. It neither reads nor writes them. Read packages manifest and rulestore next, which do.
+// Package versions defines the object keys and the pruning rule for versioned data in a bucket.
+//
+// Each version is an immutable object with a number that starts at 1. A writer creates the next
+// version with a conditional put that fails if the number is taken. Key and ParseKey convert
+// between numbers and keys, List finds the existing versions, and Replaced decides whether a
+// version can be deleted. The contents are read and written by the packages manifest and rulestore.
 package versions
 
 import (
@@ -12,21 +16,23 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// digits makes the order of the keys that of the versions; 20 digits hold any uint64.
+// digits is the zero-padded width of a version number in a key, which makes keys sort in version
+// order. 20 digits can hold any uint64.
 const digits = 20
 
-// Version is one that a listing shows.
+// Version describes one version object in a bucket listing.
 type Version struct {
 	Number uint64 `json:"version"`
-	// Written is by the store's clock.
+	// Written is the object's modification time, according to the object store's clock.
 	Written time.Time `json:"written"`
 	Bytes   int64     `json:"bytes"`
 }
 
-// Key returns the key of a version. The prefix ends in a slash.
+// Key returns the object key of the version with the given number. prefix must end in a slash.
 func Key(prefix string, number uint64) string { return fmt.Sprintf("%s%0*d", prefix, digits, number) }
 
-// ParseKey returns the version whose key this is; false for anything else that lies there.
+// ParseKey returns the version number in an object key. It returns false if key is not a valid
+// version key under prefix.
 func ParseKey(prefix, key string) (uint64, bool) {
 	if len(key) != len(prefix)+digits {
 		return 0, false
@@ -35,7 +41,8 @@ func ParseKey(prefix, key string) (uint64, bool) {
 	return number, err == nil && number > 0 && Key(prefix, number) == key
 }
 
-// List returns the versions below a prefix, ascending. Errors are of kind Unavailable.
+// List returns the versions under prefix in ascending order, and ignores other objects. Errors are
+// of kind Unavailable.
 func List(ctx context.Context, bkt bucket.Bucket, prefix string) (list []Version, _ error) {
 	err := bkt.List(ctx, prefix, false, func(o bucket.Object) error {
 		if n, ok := ParseKey(prefix, o.Key); ok {
@@ -46,12 +53,14 @@ func List(ctx context.Context, bkt bucket.Bucket, prefix string) (list []Version
 	return list, errkind.Transient(err)
 }
 
-// ReplaceableAfter is how long a version stays after the next one has replaced it, for those who have just listed it.
+// ReplaceableAfter is how long a version is kept after its successor was written, so that readers
+// that have just listed it can still read it.
 const ReplaceableAfter = 2 * time.Hour
 
-// Replaced reports whether nobody needs the i-th version of an ascending listing any more: it is none of the last few, and the next
-// one was there for long when the newest was written. All times compared are the store's, so that no process with a wrong clock
-// deletes too early.
+// Replaced reports whether list[i] can be deleted. list must be in ascending order. The newest keep
+// versions are always retained. An older version can be deleted if its successor was written at
+// least ReplaceableAfter before the newest version. Only the object store's timestamps are
+// compared, so a wrong local clock cannot cause an early deletion.
 func Replaced(list []Version, i, keep int) bool {
 	return i < len(list)-keep && list[len(list)-1].Written.Sub(list[i+1].Written) >= ReplaceableAfter
 }
