@@ -133,7 +133,7 @@ func WriteMark(ctx context.Context, bkt bucket.Bucket, tenantID string, m Mark) 
 // RemoveMark deletes the tenant's deletion mark from both MarkKey and LegacyMarkKey.
 func RemoveMark(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	if err := bkt.Delete(ctx, MarkKey(tenantID), LegacyMarkKey(tenantID)); err != nil {
-		return fmt.Errorf("remove mark of tenant %s: %w", tenantID, errkind.Transient(err))
+		return fmt.Errorf("remove deletion mark of tenant %s: %w", tenantID, errkind.Transient(err))
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func RemoveMark(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 // Gone returns the error of kind Gone that rejects requests for a tenant that is being deleted.
 // since is the time of the deletion request.
 func Gone(tenantID string, since time.Time) error {
-	return errkind.New(errkind.Gone, "tenant %s is being deleted, by a request of %s", tenantID,
+	return errkind.New(errkind.Gone, "tenant %s is being deleted, as requested at %s", tenantID,
 		since.UTC().Format(time.RFC3339))
 }
 
@@ -180,7 +180,7 @@ func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 		return nil
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list marks of tenants: %w", errkind.Transient(err))
+		return nil, fmt.Errorf("list tenant deletion marks: %w", errkind.Transient(err))
 	}
 
 	var mu sync.Mutex

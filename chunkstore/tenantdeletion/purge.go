@@ -19,7 +19,7 @@ const maxSweeps = 4
 
 // errBusy indicates that the tenant still had objects after maxSweeps attempts. It is of kind
 // Unavailable, because the next purge continues the work.
-var errBusy = errkind.New(errkind.Unavailable, "objects keep coming")
+var errBusy = errkind.New(errkind.Unavailable, "new objects are still being written for the tenant")
 
 // Purge deletes a tenant's data from the bucket if its deletion grace period has ended at now. Only
 // the newest manifest version and the deletion mark remain, as a record of the time and size of the
@@ -87,7 +87,7 @@ func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 			return err
 		}
 		if n > 0 {
-			p.log.Info("objects of deleted tenant deleted", "tenant", p.tenant, "objects", n)
+			p.log.Info("purged objects of deleted tenant", "tenant", p.tenant, "objects", n)
 			continue
 		}
 

@@ -51,7 +51,7 @@ func TestPurgeLeavesAReceipt(t *testing.T) {
 	finished, err := Purge(t.Context(), counted, owner, "a", w.at, nil, quiet())
 	require.NoError(t, err)
 	require.False(t, finished)
-	require.Equal(t, before, w.keys(""), "nothing is touched in the time of grace")
+	require.Equal(t, before, w.keys(""), "nothing may be deleted during the grace period")
 
 	w.at = w.at.Add(time.Minute)
 	counted.Reset()
@@ -67,16 +67,16 @@ func TestPurgeLeavesAReceipt(t *testing.T) {
 			require.Equal(t, deletes == 1, metas, "meta.json first: %s", op.Key)
 		}
 	}
-	require.Equal(t, 3, deletes, "in batches: meta.json, the others, old versions")
+	require.Equal(t, 3, deletes, "expected three batches: meta.json files, other objects, old versions")
 
 	version := w.manifest("a").Version
 	finished, err = Purge(t.Context(), counted, owner, "a", w.at, nil, quiet())
 	require.NoError(t, err)
 	require.True(t, finished)
-	require.Equal(t, version, w.manifest("a").Version, "once more changes nothing")
+	require.Equal(t, version, w.manifest("a").Version, "a repeated purge must change nothing")
 	finished, err = Purge(t.Context(), counted, owner, "ab", w.at, nil, quiet())
 	require.NoError(t, err)
-	require.False(t, finished, "nobody has asked for it")
+	require.False(t, finished, "no deletion was requested for this tenant")
 	require.Equal(t, others, w.keys("ab/"))
 }
 
@@ -213,7 +213,7 @@ func TestStatus(t *testing.T) {
 	require.Equal(t, StateDeleting, s.State)
 	require.False(t, s.BlocksDeleted)
 	_, err = r.Undelete(ctx, "a")
-	require.Equal(t, errkind.Gone, errkind.Of(err), "too late")
+	require.Equal(t, errkind.Gone, errkind.Of(err), "the purge has started")
 	_, err = Purge(ctx, w.inner, w.owner, "a", w.at, nil, quiet())
 	require.NoError(t, err)
 	s, err = r.Status(ctx, "a")
@@ -254,14 +254,14 @@ func TestMarksOfPeers(t *testing.T) {
 	watch.bkt = counted
 	_, err = watch.Refresh(ctx)
 	require.NoError(t, err)
-	require.Len(t, counted.Ops(), 1, "what is known is not read again")
+	require.Len(t, counted.Ops(), 1, "unchanged marks must not be read again")
 	w.at = w.at.Add(time.Second)
 	require.NoError(t, WriteMark(ctx, w.inner, "a", NewMark(manifest.TenantDeletion{RequestedAt: 5000, FinishedAt: 6500})))
 	marks, err = watch.Refresh(ctx)
 	require.NoError(t, err)
 	a := marks["a"]
 	require.EqualValues(t, 6500, a.FinishedAt())
-	require.EqualValues(t, 7, a.FinishedTime, "whole seconds, not before the end")
+	require.EqualValues(t, 7, a.FinishedTime, "the finish time must be rounded up to whole seconds")
 	require.NoError(t, RemoveMark(ctx, w.inner, "a"))
 	marks, err = watch.Refresh(ctx)
 	require.NoError(t, err)
@@ -302,7 +302,7 @@ func TestPurgeOfWhatIsElsewhere(t *testing.T) {
 	}
 	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, others, quiet())
 	require.NoError(t, err)
-	require.Zero(t, calls, "nothing is touched in the time of grace")
+	require.Zero(t, calls, "nothing may be deleted during the grace period")
 	w.at = w.at.Add(time.Hour)
 	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, others, quiet())
 	require.ErrorIs(t, err, failure)
@@ -311,6 +311,6 @@ func TestPurgeOfWhatIsElsewhere(t *testing.T) {
 		finished, err := Purge(t.Context(), w.inner, w.owner, "a", w.at, others, quiet())
 		require.NoError(t, err)
 		require.True(t, finished)
-		require.Equal(t, 2, calls, "never once it may have begun anew")
+		require.Equal(t, 2, calls, "purgeOthers must not run after the deletion has finished")
 	}
 }

@@ -149,7 +149,7 @@ func TestChunksOutsidePassUntouched(t *testing.T) {
 
 	other := set(t, deletion(1, 0, 99, "down")).FilterChunks(&chunksOf{ChunkSeries: entry})
 	require.True(t, other.Next())
-	require.Same(t, entry, other.At(), "a series that is not meant passes as it is")
+	require.Same(t, entry, other.At(), "a series that matches no deletion must be returned unchanged")
 }
 
 // TestCounterResetHintsAfterDeletedSamples checks that a histogram loses its NotCounterReset hint
@@ -177,7 +177,7 @@ func TestHintsBehindAGap(t *testing.T) {
 	}
 	const not, unknown = histogram.NotCounterReset, histogram.UnknownCounterReset
 	require.Equal(t, []histogram.CounterResetHint{unknown, unknown, not}, hints(deletion(1, 10, 11, "up")))
-	require.Equal(t, []histogram.CounterResetHint{unknown, unknown, not, not}, hints(deletion(1, 12, 12, "up")), "there was none")
+	require.Equal(t, []histogram.CounterResetHint{unknown, unknown, not, not}, hints(deletion(1, 12, 12, "up")), "the deleted sample was not a counter reset")
 }
 
 func TestCostIsThatOfAllSamples(t *testing.T) {

@@ -51,7 +51,7 @@ func New(deletions []manifest.Deletion) (*Set, error) {
 		for _, text := range deletions[i].Selectors {
 			matchers, err := p.ParseMetricSelector(text)
 			if err != nil {
-				return nil, errkind.New(errkind.Corrupt, "selector %q of deletion %d: %w", text, deletions[i].ID, err)
+				return nil, errkind.New(errkind.Corrupt, "parse selector %q of deletion %d: %w", text, deletions[i].ID, err)
 			}
 			selectors = append(selectors, selector{i, matchers})
 		}
@@ -97,7 +97,9 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 		if len(of) == 0 || len(of) > maxValues || slices.Contains(of, "") {
 			continue
 		}
-		if len(values) == 0 || m.Name == labels.MetricName && name != labels.MetricName || m.Name == name && len(of) < len(values) {
+		firstMetricName := m.Name == labels.MetricName && name != labels.MetricName
+		narrower := m.Name == name && len(of) < len(values)
+		if len(values) == 0 || firstMetricName || narrower {
 			name, values = m.Name, of
 		}
 	}

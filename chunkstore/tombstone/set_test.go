@@ -59,7 +59,7 @@ func TestPartsOfASet(t *testing.T) {
 	require.Nil(t, s.InRange(21, 29))
 	lset := labels.FromStrings("__name__", "a")
 	require.Len(t, s.InRange(20, 20).SelectorsOf([]labels.Labels{lset}), 1)
-	require.Len(t, s.SelectorsOf([]labels.Labels{lset, labels.FromStrings("__name__", "c")}), 2, "a once")
+	require.Len(t, s.SelectorsOf([]labels.Labels{lset, labels.FromStrings("__name__", "c")}), 2, "the duplicate selector must be returned once")
 	require.Equal(t, tombstones.Intervals{{Mint: 30, Maxt: 40}}, s.InRange(21, 30).Intervals(lset))
 
 	id := ulid.ULID{0, 0, 0, 0, 0, 1}
@@ -113,7 +113,7 @@ func TestIntervalsAreThoseOfEachSelector(t *testing.T) {
 			require.Equal(t, meant[i], slices.Contains(s.Matching(lset, nil), i), "%v of %v", lset, ds[i])
 		}
 		numbers := s.Matching(lset, []int{9})
-		require.Equal(t, 9, numbers[0], "what was there stays")
+		require.Equal(t, 9, numbers[0], "existing elements of dst must be preserved")
 		require.IsIncreasing(t, append([]int{-1}, numbers[1:]...))
 		for at := range int64(70) {
 			want := false
@@ -142,7 +142,7 @@ func BenchmarkMatching(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		if numbers = s.Matching(lset, numbers[:0]); len(numbers) > 0 {
-			b.Fatal("meant")
+			b.Fatal("unexpected match")
 		}
 	}
 }
@@ -153,7 +153,7 @@ func BenchmarkIntervals(b *testing.B) {
 	b.ReportAllocs()
 	for b.Loop() {
 		if s.Intervals(lset) != nil {
-			b.Fatal("hidden")
+			b.Fatal("unexpected deleted interval")
 		}
 	}
 }

@@ -59,7 +59,7 @@ func New(h History, now, built time.Time, log *slog.Logger, reg prometheus.Regis
 		began: now, built: built, log: log, history: h, observations: map[string]Observation{},
 		gauge: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_clock_untrusted",
-			Help: "1 while this process does not trust its own clock: nothing is deleted for its age. /healthz says why.",
+			Help: "1 if clock skew is detected on this instance, 0 otherwise. While it is 1, no data is deleted based on its age. See /healthz for details.",
 		}),
 	}
 }
@@ -101,7 +101,7 @@ func (c *Clock) Check(now time.Time) error {
 
 	switch {
 	case reason != "" && c.reason == "":
-		c.log.Error("clock not trusted, nothing is deleted for its age", "reason", reason)
+		c.log.Error("clock skew detected, age-based deletion is paused", "reason", reason)
 		c.gauge.Set(1)
 	case reason == "" && c.reason != "":
 		c.log.Info("clock trusted again", "doubted_for", c.reason)
@@ -260,7 +260,7 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 
 	switch {
 	case reason == "" && against >= 2 && against > agree:
-		reason = "other clocks contradict it"
+		reason = "other clocks disagree with it"
 	case reason == "",
 		agree > 0 && agree >= against && h.Steady >= maxSkew,
 		contradict == 0 && h.Steady >= max(maxSkew, min(suspected.Abs(), day)):
@@ -268,22 +268,22 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 	}
 
 	if len(said) == 0 {
-		said = []string{"no other clock is known"}
+		said = []string{"no other clock is available for comparison"}
 	}
-	return h, fmt.Sprintf("the clock says %s: %s; %s", now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(said, ", "))
+	return h, fmt.Sprintf("local clock reads %s and is not trusted: %s; %s", now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(said, ", "))
 }
 
 // checkHistory compares a reading with the build time and the last trusted reading. If they
 // conflict, it returns the reason and the suspected clock error.
 func suspicion(h History, now Reading, built time.Time) (reason string, off time.Duration) {
 	if off = now.Wall.Sub(built); !built.IsZero() && off < -maxSkew {
-		return "this program was built later", off
+		return "it is earlier than the build time of this binary", off
 	}
 	if h.Trusted.Wall.IsZero() {
 		return "", 0
 	}
 	if off = now.ahead(h.Trusted); off > day || off < -maxSkew && !h.undoesJump(off) {
-		return "by its history it is " + apart(off), off
+		return "compared with its last trusted reading it is " + apart(off), off
 	}
 	return "", 0
 }

@@ -18,10 +18,10 @@ func TestDoubtIsSaidOnce(t *testing.T) {
 		h := History{Trusted: Reading{Wall: start.Add(-400 * day)}, Latest: Reading{Wall: start.Add(-400 * day)}}
 		c := New(h, start, time.Time{}, slog.New(slog.NewTextHandler(&log, nil)), nil)
 		for range 3 {
-			require.ErrorContains(t, c.Check(time.Now()), "400 days ahead; no other clock is known")
+			require.ErrorContains(t, c.Check(time.Now()), "400 days ahead; no other clock is available")
 		}
 		require.False(t, Check(c.Check).Trusts(time.Now()))
-		require.Equal(t, 1, strings.Count(log.String(), "not trusted"))
+		require.Equal(t, 1, strings.Count(log.String(), "clock skew detected"))
 
 		require.True(t, c.Ahead(time.Now()))
 

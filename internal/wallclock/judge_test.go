@@ -36,13 +36,13 @@ func TestSituations(t *testing.T) {
 		moments []moment
 	}{
 		{"an ordinary restart", false, []moment{{away: time.Minute, trust: true}}},
-		{"the first start of all", true, []moment{{trust: true}, {up: time.Hour, trust: true}}},
-		{"started 400 days ahead, nobody writes", false, []moment{
+		{"first start", true, []moment{{trust: true}, {up: time.Hour, trust: true}}},
+		{"started 400 days ahead, no writes", false, []moment{
 			{off: years},
 			{up: time.Hour, off: years},
 			{up: 2 * time.Hour, trust: true}, // The clock is corrected.
 		}},
-		{"started 400 days ahead, senders are right", false, []moment{
+		{"started 400 days ahead, sample timestamps are correct", false, []moment{
 			{off: years, heard: right},
 			{up: time.Hour, off: years, heard: right},
 			{up: 3 * day, off: years, heard: right},
@@ -52,27 +52,27 @@ func TestSituations(t *testing.T) {
 			{up: time.Hour, off: years},
 			{up: time.Hour + 20*time.Second, trust: true},
 		}},
-		{"jumps 400 days ahead, as does a sender on a machine with the same clock", false, []moment{
+		{"jumps 400 days ahead together with a client that shares the clock", false, []moment{
 			{trust: true},
 			{up: time.Hour, off: years, heard: []Observation{sample(years)}},
 			{up: time.Hour + 20*time.Second, off: years, heard: []Observation{sample(years)}},
 		}},
-		{"jumps 400 days ahead with all senders, and the bucket contradicts", false, []moment{
+		{"jumps 400 days ahead together with all clients, but the bucket disagrees", false, []moment{
 			{trust: true},
 			{up: time.Hour, off: years, heard: []Observation{sample(years), says("bucket", 0)}},
 			{up: 3 * day, off: years, heard: []Observation{sample(years), says("bucket", 0)}},
 		}},
-		{"believes it is 1970, until NTP corrects it", false, []moment{
+		{"starts in 1970 until NTP corrects it", false, []moment{
 			{off: since1970},
 			{up: time.Minute, off: since1970, heard: right},
 			{up: 2 * time.Minute, heard: right, trust: true},
 		}},
-		{"the first start believes it is 1970", true, []moment{
+		{"first start is in 1970", true, []moment{
 			{off: since1970},
 			{up: 2 * day, off: since1970, heard: right}, // Sample timestamps contradict the clock.
 			{up: 2*day + time.Minute, trust: true},
 		}},
-		{"an hour behind until NTP corrects it, as where another system keeps local time", false, []moment{
+		{"an hour behind until NTP corrects it, as with a hardware clock in local time", false, []moment{
 			{off: -time.Hour},
 			{up: time.Minute, trust: true},
 		}},
@@ -91,19 +91,19 @@ func TestSituations(t *testing.T) {
 			{up: time.Minute},
 			{up: 2 * time.Hour, trust: true},
 		}},
-		{"falls behind by the length of a downtime of long ago", false, []moment{
+		{"falls behind by the length of an old downtime", false, []moment{
 			{away: time.Hour, trust: true},
 			{up: 2 * day, trust: true},
 			{up: 2*day + time.Minute, off: -time.Hour},
 		}},
 		{"a laptop that was off for a night", false, []moment{{away: 16 * time.Hour, trust: true}}},
-		{"a laptop that was off for a month, its bucket a folder", false, []moment{
+		{"a laptop that was off for a month, with a filesystem bucket", false, []moment{
 			{away: month},
 			{up: time.Hour},
 			{up: day, trust: true},
 			{up: day + time.Minute, trust: true},
 		}},
-		{"a laptop that was off for a month, with a sender that is a quarter of an hour late", false, []moment{
+		{"a laptop that was off for a month, with samples that are 15 minutes late", false, []moment{
 			{away: month, heard: []Observation{sample(-15 * time.Minute)}},
 			{up: time.Hour, heard: []Observation{sample(-15 * time.Minute)}},
 			{up: day, heard: []Observation{sample(-15 * time.Minute)}, trust: true},
@@ -112,26 +112,26 @@ func TestSituations(t *testing.T) {
 			{away: month, heard: rightBucket},
 			{up: 10 * time.Minute, heard: rightBucket, trust: true},
 		}},
-		{"a laptop that was off for 400 days, its bucket a folder, with a sender elsewhere", false, []moment{
+		{"a laptop that was off for 400 days, with a filesystem bucket and a remote client", false, []moment{
 			{away: years},
 			{up: 10 * time.Minute, heard: right}, // The client may share the local clock.
 			{up: day, heard: right, trust: true},
 		}},
-		{"all senders stopped a month ago", false, []moment{
+		{"all clients stopped a month ago", false, []moment{
 			{trust: true},
 			{up: month, trust: true},
 			{up: month, heard: []Observation{sample(-month)}, trust: true},
 		}},
-		{"one sender is wrong", false, []moment{
+		{"one client has a wrong clock", false, []moment{
 			{trust: true},
 			{up: time.Minute, heard: []Observation{sample(years)}, trust: true},
 			{up: time.Hour, heard: []Observation{sample(-years)}, trust: true},
 		}},
-		{"one other member is wrong", false, []moment{
+		{"another member has a wrong clock", false, []moment{
 			{heard: []Observation{says("b", years)}, trust: true},
 			{up: time.Minute, heard: []Observation{says("b", years), says("c", 0)}, trust: true},
 		}},
-		{"the member that is wrong", true, []moment{
+		{"this member has a wrong clock", true, []moment{
 			{off: years, trust: true}, // A new disk has no history.
 			{up: time.Second, off: years, heard: []Observation{says("b", 0), says("c", 0)}},
 			{up: 3 * day, off: years, heard: []Observation{says("b", 0), says("c", 0)}},
@@ -155,7 +155,7 @@ func TestSituations(t *testing.T) {
 			{up: time.Hour + 10*time.Minute, heard: rightBucket, trust: true},
 		}},
 		// Time zones do not affect the readings.
-		{"summer time begins", false, []moment{{trust: true}, {up: time.Hour, trust: true}}},
+		{"daylight saving time begins", false, []moment{{trust: true}, {up: time.Hour, trust: true}}},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			start := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
@@ -174,7 +174,7 @@ func TestSituations(t *testing.T) {
 				}
 				var reason string
 				h, reason = Judge(h, Reading{Wall: truth.Add(m.off), Up: m.up}, built, heard)
-				require.Equal(t, m.trust, reason == "", "moment %d: %s", i, reason)
+				require.Equal(t, m.trust, reason == "", "step %d: %s", i, reason)
 			}
 		})
 	}
@@ -184,6 +184,6 @@ func TestReasonNamesWhatWitnessesSay(t *testing.T) {
 	at := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	_, reason := Judge(History{Trusted: Reading{Wall: at}, Latest: Reading{Wall: at}}, Reading{Wall: at.Add(400 * day)}, at,
 		[]Observation{{Name: "bucket", Reading: Reading{Wall: at}}, {Name: "member b", Reading: Reading{Wall: at.Add(400 * day)}}})
-	require.Equal(t, "the clock says 2027-04-05T00:00:00Z: by its history it is 400 days ahead; "+
+	require.Equal(t, "local clock reads 2027-04-05T00:00:00Z and is not trusted: compared with its last trusted reading it is 400 days ahead; "+
 		"bucket is 400 days behind, member b agrees", reason)
 }

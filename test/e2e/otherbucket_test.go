@@ -45,7 +45,7 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 
 	// All objects go while it runs, before it has read anything.
 	move(t, bucket, aside)
-	requireHealth(t, c, http.StatusServiceUnavailable, "it has no identity")
+	requireHealth(t, c, http.StatusServiceUnavailable, "found no identity")
 	var result []any
 	err := c.Query(t.Context(), "old", old, &result)
 	var answer *client.QueryError

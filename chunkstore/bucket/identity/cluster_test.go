@@ -22,16 +22,16 @@ func TestAReaderFollowsItsCluster(t *testing.T) {
 	var word string
 	cfg := Config{Setting: "bucket.s3.bucket_name", Cluster: func() (string, string) { return word, "ingester a" }}
 	g := New(cfg, b, time.Now, slog.New(slog.DiscardHandler), nil)
-	require.NoError(t, g.Verify(t.Context()), "nobody knows anything: as before there were identities")
+	require.NoError(t, g.Verify(t.Context()), "a bucket without an identity is accepted if none is expected")
 	require.Empty(t, g.known)
 
 	word = "X"
-	require.False(t, New(cfg, b, time.Now, slog.New(slog.DiscardHandler), nil).due(time.Hour), "who uses it not asks it nothing")
+	require.False(t, New(cfg, b, time.Now, slog.New(slog.DiscardHandler), nil).due(time.Hour), "a process that has not used the bucket must not check it")
 	require.True(t, g.due(0))
-	requireRefused(t, g.Verify(t.Context()), "it has no identity", "ingester a is X", "bucket.s3.bucket_name")
+	requireRefused(t, g.Verify(t.Context()), "found no identity", "ingester a uses identity X", "bucket.s3.bucket_name")
 	id, err := Create(t.Context(), b, time.Now())
 	require.NoError(t, err)
-	requireRefused(t, g.Verify(t.Context()), "its identity is "+id)
+	requireRefused(t, g.Verify(t.Context()), "found identity "+id)
 	word = ""
 	requireRefused(t, g.Verify(t.Context()), "X") // The identity is still expected after the announcement ends.
 	word = id
@@ -54,8 +54,8 @@ func TestAnIngesterOnAnotherBucketThanItsCluster(t *testing.T) {
 	wrongID := p.kept
 	require.NotEmpty(t, wrongID)
 	word = rightID
-	require.Empty(t, g.announcedID(), "the cluster contradicts")
-	requireRefused(t, g.Verify(t.Context()), "ingester a is "+rightID)
+	require.Empty(t, g.announcedID(), "a new identity must not be announced against the cluster's")
+	requireRefused(t, g.Verify(t.Context()), "ingester a uses identity "+rightID)
 	require.Empty(t, g.announcedID())
 	require.Empty(t, p.kept)
 	require.NoError(t, p.guard(right, time.Now).Verify(t.Context()))
@@ -63,17 +63,17 @@ func TestAnIngesterOnAnotherBucketThanItsCluster(t *testing.T) {
 
 	word = wrongID
 	g = p.guard(right, time.Now)
-	requireRefused(t, g.Verify(t.Context()), "ingester a is "+wrongID)
-	require.Equal(t, rightID, g.announcedID(), "it is remembered")
-	requireRefused(t, p.guard(wrong, time.Now).Verify(t.Context()), "its identity is "+wrongID,
-		"that of the bucket before is "+rightID)
+	requireRefused(t, g.Verify(t.Context()), "ingester a uses identity "+wrongID)
+	require.Equal(t, rightID, g.announcedID(), "a stored identity must still be announced")
+	requireRefused(t, p.guard(wrong, time.Now).Verify(t.Context()), "found identity "+wrongID,
+		"the previously used identity is "+rightID)
 	require.Equal(t, rightID, p.kept)
 
 	// A new ingester must not write an identity to an empty bucket if the cluster announces an
 	// identity.
 	fresh, empty := newProcess(), bucket.NewInMemory()
 	fresh.Cluster = p.Cluster
-	requireRefused(t, fresh.guard(empty, time.Now).Verify(t.Context()), "it has no identity")
+	requireRefused(t, fresh.guard(empty, time.Now).Verify(t.Context()), "found no identity")
 }
 
 // TestNewMemberRejectsEmptyBucketDuringOutage checks that an ingester announces its stored identity
@@ -84,12 +84,12 @@ func TestAMemberThatBeginsWhileAllAreRefused(t *testing.T) {
 	require.NoError(t, ingester.guard(inner, time.Now).Verify(t.Context()))
 	empty := bucket.NewInMemory()
 	away := faultbucket.New(inner, faultbucket.On("Get", faultbucket.Before))
-	for name, b := range map[string]bucket.Bucket{"refused": empty, "away since the start": away} {
+	for name, b := range map[string]bucket.Bucket{"rejected": empty, "unreachable since startup": away} {
 		g := ingester.guard(b, time.Now)
 		require.Error(t, g.Verify(t.Context()), name)
 		reader := Config{Cluster: func() (string, string) { return g.announcedID(), "ingester a" }}
 		err := New(reader, empty, time.Now, slog.New(slog.DiscardHandler), nil).Verify(t.Context())
-		requireRefused(t, err, "ingester a is "+ingester.kept)
+		requireRefused(t, err, "ingester a uses identity "+ingester.kept)
 	}
 }
 
@@ -109,14 +109,14 @@ func TestRun(t *testing.T) {
 		before := len(ops.Ops())
 		time.Sleep(24 * time.Hour)
 		synctest.Wait()
-		require.Len(t, ops.Ops(), before, "the right bucket is left alone")
+		require.Len(t, ops.Ops(), before, "an accepted bucket must not be polled")
 
 		identity := buckettest.Get(t, ops, Key)
 		require.NoError(t, ops.Delete(t.Context(), Key))
 		requireRefused(t, g.List(t.Context(), "t/", true, nil))
 		time.Sleep(announceInterval)
 		synctest.Wait()
-		require.Equal(t, p.kept, told.Load(), "who begins now has to hear it")
+		require.Equal(t, p.kept, told.Load(), "the stored identity must still be announced")
 		_, refused := g.State()
 		requireRefused(t, refused)
 		buckettest.Put(t, ops, Key, identity)

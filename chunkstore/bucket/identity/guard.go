@@ -39,7 +39,7 @@ const checkTimeout = 10 * time.Second
 // ErrMismatch indicates that the bucket is not the one that this process or its cluster has used
 // before. The rejected operation had no effect. The error that wraps ErrMismatch describes how to
 // resolve the problem.
-var ErrRefused = errors.New("this is not the bucket that was used before")
+var ErrRefused = errors.New("bucket identity mismatch")
 
 // Config provides a Guard with the expected bucket identity and the means to store and share it.
 type Config struct {
@@ -117,8 +117,7 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 		inner: b, cfg: cfg, now: now, log: log,
 		refused: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_bucket_identity_mismatch",
-			Help: "Whether the bucket is not the one that was used before: a volume that is not mounted, a bucket that was emptied, a " +
-				"wrong name. 1 means that queries of older samples are 503 and nothing is shipped; /healthz says why.",
+			Help: "1 if the bucket is not the one that was used before, 0 otherwise. Typical causes are an unmounted volume, an emptied bucket or a wrong bucket name. While it is 1, queries that need object storage fail with status 503 and no blocks are uploaded. See /healthz for details.",
 		}),
 		checking: semaphore.NewWeighted(1), known: cfg.Known, fresh: cfg.Known == "", saved: cfg.Known != "",
 	}
@@ -131,7 +130,7 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 func (g *Guard) Verify(ctx context.Context) error {
 	called := g.now()
 	if err := g.checking.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("check the identity of %s: %w", g.Name(), err)
+		return fmt.Errorf("check bucket identity of %s: %w", g.Name(), err)
 	}
 	defer g.checking.Release(1)
 
@@ -147,7 +146,7 @@ func (g *Guard) Verify(ctx context.Context) error {
 	defer cancel()
 	id, refused, err := g.check(checkCtx)
 	if err != nil {
-		err = fmt.Errorf("check the identity of %s: %w", g.Name(), err)
+		err = fmt.Errorf("check bucket identity of %s: %w", g.Name(), err)
 		if ctx.Err() == nil {
 			g.failed.Store(&failure{g.now(), err})
 		}
@@ -166,10 +165,10 @@ func (g *Guard) setState(s *state) {
 	switch was := before != nil && before.err != nil; {
 	case s.err != nil && !was:
 		g.refused.Set(1)
-		g.log.Error("bucket rejected, it is not the one used before: nothing is read or shipped", "bucket", g.Name(), "err", s.err)
+		g.log.Error("bucket identity mismatch, all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
 	case s.err == nil && was:
 		g.refused.Set(0)
-		g.log.Info("bucket accepted: it is again the one used before", "bucket", g.Name(), "identity", s.id)
+		g.log.Info("bucket identity matches again", "bucket", g.Name(), "identity", s.id)
 	}
 }
 
@@ -275,7 +274,7 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 	replacing := g.cfg.Former != "" && g.known == g.cfg.Former && id != g.known
 	if id == "" {
 		if g.known != "" && !replacing || clusterID != "" {
-			return "", g.refusal("it has no identity", clusterID, by), nil
+			return "", g.refusal("found no identity", clusterID, by), nil
 		}
 		if id, err = g.create(ctx, replacing); err != nil || id == "" {
 			return "", nil, err
@@ -287,7 +286,7 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 	if id != g.known {
 		second, err := Find(ctx, g.inner)
 		if err == nil && second != id {
-			err = fmt.Errorf("the bucket's identity was read as %s and then as %q", id, second)
+			err = fmt.Errorf("two reads returned different identities, %s and %q", id, second)
 		}
 		if err != nil {
 			return "", nil, err
@@ -298,11 +297,11 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 		if clusterID == id {
 			clusterID = "" // The cluster agrees with the bucket, so report the conflict with the stored identity.
 		}
-		return id, g.refusal("its identity is "+id, clusterID, by), nil
+		return id, g.refusal("found identity "+id, clusterID, by), nil
 	}
 	if clusterID != "" && id != clusterID {
 		g.forget()
-		return id, g.refusal("its identity is "+id, clusterID, by), nil
+		return id, g.refusal("found identity "+id, clusterID, by), nil
 	}
 
 	g.remember(id)
@@ -349,7 +348,7 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 }
 
 var (
-	errEmpty = errors.New("it was empty although this node has been used before: is it the right one?")
+	errEmpty = errors.New("bucket is empty although this instance has been used before, check that it is the correct bucket")
 	errFound = errors.New("found")
 )
 
@@ -379,7 +378,7 @@ func (g *Guard) wasNotEmpty(ctx context.Context) error {
 // logged and the next check retries.
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
-		g.log.Warn("accepted another bucket in place of the previous one", "bucket", g.Name(), "identity", id,
+		g.log.Warn("accepted a new bucket identity in place of the previous identity", "bucket", g.Name(), "identity", id,
 			"former", g.known)
 	}
 	g.saved = g.saved && g.known == id
@@ -388,7 +387,7 @@ func (g *Guard) remember(id string) {
 		return
 	}
 	if err := g.cfg.Remember(id); err != nil {
-		g.log.Error("bucket identity not saved on disk", "bucket", g.Name(), "identity", id, "err", err)
+		g.log.Error("failed to store bucket identity on disk", "bucket", g.Name(), "identity", id, "err", err)
 		return
 	}
 	g.saved = true
@@ -401,7 +400,7 @@ func (g *Guard) forget() {
 		return
 	}
 	if err := g.cfg.Remember(""); err != nil {
-		g.log.Error("identity of the previous bucket not removed from disk", "bucket", g.Name(), "err", err)
+		g.log.Error("failed to remove previous bucket identity from disk", "bucket", g.Name(), "err", err)
 		return
 	}
 	g.known, g.saved = "", false
@@ -411,13 +410,13 @@ func (g *Guard) forget() {
 // bucket. If clusterID is not empty, it is the identity that the member by announced. Otherwise,
 // the expected identity is g.known.
 func (g *Guard) refusal(is, clusterID, by string) error {
-	const causes = "a volume that is not mounted, a bucket that was emptied, and a wrong name look like this. Look at %s"
+	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
-		return errkind.New(errkind.Unavailable, "%w: %s: %s, and that of the bucket of %s is %s: "+causes, ErrRefused, g.Name(), is,
+		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrRefused, g.Name(), is,
 			by, clusterID, g.cfg.Setting)
 	}
-	return errkind.New(errkind.Unavailable, "%w: %s: %s, and that of the bucket before is %s: "+causes+
-		" and bring the former bucket back, or accept this one with bucket.accept_new_identity=%s", ErrRefused, g.Name(), is,
+	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used identity is %s; "+causes+
+		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s", ErrRefused, g.Name(), is,
 		g.known, g.cfg.Setting, g.known)
 }
 

@@ -97,7 +97,7 @@ func TestAnotherBucketIsRefused(t *testing.T) {
 	id := p.kept
 	require.NotEmpty(t, id)
 
-	for b, text := range map[bucket.Bucket]string{empty: "it has no identity", other: "its identity is " + otherID} {
+	for b, text := range map[bucket.Bucket]string{empty: "found no identity", other: "found identity " + otherID} {
 		ops := faultbucket.New(b, nil)
 		g := p.guard(ops, time.Now)
 		for _, err := range everything(t.Context(), g) {
@@ -170,7 +170,7 @@ func TestABucketThatIsEmptiedMeanwhile(t *testing.T) {
 
 		buckettest.Put(t, inner, Key, identity)
 		require.NoError(t, g.Verify(t.Context()))
-		require.NoError(t, g.List(t.Context(), "t/", false, nil), "nothing is an answer of the right bucket")
+		require.NoError(t, g.List(t.Context(), "t/", false, nil), "an empty listing of the correct bucket must succeed")
 		require.NoError(t, inner.Delete(t.Context(), Key))
 		requireRefused(t, list())
 	})
@@ -207,7 +207,7 @@ func TestAFullBucketIsUsed(t *testing.T) {
 	require.Equal(t, "x", buckettest.Get(t, g, "t/a"))
 	require.NoError(t, g.Verify(t.Context()))
 	require.Empty(t, p.kept)
-	require.Equal(t, 1, strings.Count(p.log.String(), "identity not written yet"), "said once")
+	require.Equal(t, 1, strings.Count(p.log.String(), "the warning must be logged once"), "said once")
 	full.SetPlan(nil)
 	require.False(t, g.due(retryInterval))
 	require.True(t, g.due(checkInterval))
@@ -227,11 +227,11 @@ func TestAnEmptyBucketOfAUsedProcess(t *testing.T) {
 	require.NoError(t, g.List(t.Context(), "t/", true, nil))
 	require.Empty(t, p.kept)
 	require.Equal(t, []string{"~duramen/probe/a"}, buckettest.Keys(t, inner, "", true))
-	require.Contains(t, p.log.String(), "it was empty although")
+	require.Contains(t, p.log.String(), "bucket is empty although")
 
 	require.NoError(t, g.Put(t.Context(), "t/a", strings.NewReader("x"), 1))
 	require.NoError(t, g.Verify(t.Context()))
-	require.Empty(t, p.kept, "it has put that there itself")
+	require.Empty(t, p.kept, "objects that the process wrote itself must not count")
 	require.NoError(t, p.guard(inner, time.Now).Verify(t.Context()))
 	require.NotEmpty(t, p.kept)
 	p.Former = p.kept // An empty bucket that the operator accepted gets an identity.
@@ -242,7 +242,7 @@ func TestAnEmptyBucketOfAUsedProcess(t *testing.T) {
 	p.Used = true
 	unlisted := faultbucket.New(bucket.NewInMemory(), faultbucket.On("List", faultbucket.Before))
 	require.NoError(t, p.guard(unlisted, time.Now).Verify(t.Context()))
-	require.Empty(t, p.kept, "not known to have something")
+	require.Empty(t, p.kept, "no identity may be written if the listing fails")
 }
 
 // TestFailureToStoreIdentityIsRetried checks that the bucket stays usable and that the next check
@@ -253,7 +253,7 @@ func TestAMemoryThatFails(t *testing.T) {
 	p.Remember = func(string) error { return errors.New("disk full") }
 	g := p.guard(bucket.NewInMemory(), time.Now)
 	require.NoError(t, g.Verify(t.Context()))
-	require.Contains(t, p.log.String(), "not saved on disk")
+	require.Contains(t, p.log.String(), "failed to store bucket identity on disk")
 	g.cfg.Remember = keep
 	require.NoError(t, g.Verify(t.Context()))
 	require.NotEmpty(t, p.kept)
@@ -269,7 +269,7 @@ func TestAFlippedBitIsNoOtherBucket(t *testing.T) {
 	for range 2 {
 		g := p.guard(&flipping{Bucket: inner, from: id, to: id[:25] + "-"}, time.Now)
 		err := g.Verify(t.Context())
-		require.ErrorContains(t, err, "and then as")
+		require.ErrorContains(t, err, "returned different identities")
 		require.NotErrorIs(t, err, ErrRefused)
 		require.NoError(t, g.Verify(t.Context()))
 		require.Equal(t, id, p.kept)
@@ -313,7 +313,7 @@ func TestOneLookForAll(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			require.LessOrEqual(t, slow.looks, 3, "two looks, and an identity that is new to a process is read twice")
+			require.LessOrEqual(t, slow.looks, 3, "expected at most two checks, plus a second read of the new identity")
 		}
 	})
 }
@@ -330,7 +330,7 @@ func (b *slowBucket) Get(ctx context.Context, key string) (io.ReadCloser, error)
 	time.Sleep(time.Second)
 	b.looks++
 	if b.fails {
-		return nil, errors.New("away")
+		return nil, errors.New("unreachable")
 	}
 	return b.Bucket.Get(ctx, key)
 }

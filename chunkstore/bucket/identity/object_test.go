@@ -22,7 +22,7 @@ func TestCreate(t *testing.T) {
 	require.NoError(t, err)
 	second, err := Create(t.Context(), b, time.UnixMilli(8))
 	require.NoError(t, err)
-	require.Equal(t, first, second, "who comes first gives it")
+	require.Equal(t, first, second, "the first identity must be kept")
 	require.Equal(t, `{"id":"`+first+`","created_at":7}`+"\n", buckettest.Get(t, b, Key))
 	id, err = Find(t.Context(), b)
 	require.NoError(t, err)
@@ -48,7 +48,7 @@ func TestCopy(t *testing.T) {
 	src, dst := bucket.NewInMemory(), bucket.NewInMemory()
 	from, to, err := Copy(t.Context(), src, dst)
 	require.NoError(t, err)
-	require.Empty(t, from+to, "of a release before this one")
+	require.Empty(t, from+to, "neither bucket has an identity")
 
 	id, err := Create(t.Context(), src, time.Now())
 	require.NoError(t, err)
@@ -64,7 +64,7 @@ func TestCopy(t *testing.T) {
 	require.NoError(t, err)
 	from, to, err = Copy(t.Context(), src, own)
 	require.NoError(t, err)
-	require.Equal(t, []string{id, other}, []string{from, to}, "it stays what it is")
+	require.Equal(t, []string{id, other}, []string{from, to}, "an existing identity must not be overwritten")
 
 	_, _, err = Copy(t.Context(), src, faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.Before)))
 	require.ErrorIs(t, err, faultbucket.ErrInjected)

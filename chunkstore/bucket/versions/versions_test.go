@@ -58,6 +58,6 @@ func TestReplaced(t *testing.T) {
 			replaced = append(replaced, i)
 		}
 	}
-	require.Equal(t, []int{0, 1, 2}, replaced, "the successor of the next one is an hour old")
-	require.False(t, Replaced(list, 2, 4), "four are kept")
+	require.Equal(t, []int{0, 1, 2}, replaced, "the successor of list[3] is only an hour old")
+	require.False(t, Replaced(list, 2, 4), "the four newest versions must be kept")
 }

@@ -101,13 +101,13 @@ func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
 	require.Equal(t, http.StatusOK, res.status, res.body)
 
 	require.Eventually(t, func() bool { // the word of the ingester is on its way
-		return strings.Contains(reader.do(http.MethodGet, "/healthz", nil).body, "it has no identity")
+		return strings.Contains(reader.do(http.MethodGet, "/healthz", nil).body, "found no identity")
 	}, 20*time.Second, 10*time.Millisecond)
 	res = reader.do(http.MethodGet, "/prometheus/api/v1/query?query=m&time="+old.UTC().Format(time.RFC3339Nano), nil,
 		tenant.HeaderName, "team-a")
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
 	require.Contains(t, res.body, "ingester node-a-0")
-	require.Contains(t, reader.do(http.MethodGet, "/healthz", nil).body, "it has no identity, and that of the bucket of ingester")
+	require.Contains(t, reader.do(http.MethodGet, "/healthz", nil).body, "found no identity, but ingester")
 	require.Equal(t, http.StatusOK, reader.do(http.MethodGet, "/ready", nil).status)
 	require.Equal(t, "7", all.query("team-a", "m", old))
 	stored, _, err := reader.dataDir.bucketID(reader.logger("bucket"))

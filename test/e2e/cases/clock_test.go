@@ -39,7 +39,7 @@ func TestAServerThatMayBeBehind(t *testing.T) {
 	require.Contains(t, a.Body, "behind")
 	health, err := c.Get(t.Context(), "/healthz")
 	require.NoError(t, err)
-	require.Contains(t, health.Body, "by its history it is")
+	require.Contains(t, health.Body, "compared with its last trusted reading it is")
 	require.NoError(t, p.Terminate(time.Minute))
 
 	trust(now)
