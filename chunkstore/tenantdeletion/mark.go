@@ -37,8 +37,8 @@ const (
 
 	// maxMarkBytes limits how much of a mark is read. readConcurrency limits how many marks are
 	// read at the same time.
-	maxBytes    = 64 << 10
-	marksAtOnce = 8
+	maxMarkBytes    = 64 << 10
+	readConcurrency = 8
 )
 
 // MarkKey returns the object key of a tenant's deletion mark.
@@ -103,7 +103,7 @@ func DecodeMark(data []byte) Mark {
 
 // readMark reads the deletion mark at key and reports whether it exists. Errors are of kind
 // Unavailable.
-func read(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, error) {
+func readMark(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, error) {
 	body, err := bkt.Get(ctx, key)
 	if errors.Is(err, bucket.ErrNotFound) {
 		return Mark{}, false, nil
@@ -111,7 +111,7 @@ func read(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, error
 	if err != nil {
 		return Mark{}, false, errkind.Transient(err)
 	}
-	data, err := io.ReadAll(io.LimitReader(body, maxBytes))
+	data, err := io.ReadAll(io.LimitReader(body, maxMarkBytes))
 	if err := errors.Join(err, body.Close()); err != nil {
 		return Mark{}, false, errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 	}
@@ -148,7 +148,7 @@ func Gone(tenantID string, since time.Time) error {
 // CheckNotDeleting returns an error of kind Gone if the tenant has an unfinished deletion mark. It
 // sends one request to the bucket. If that fails, the error is of kind Unavailable.
 func Refuse(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
-	mark, found, err := read(ctx, bkt, MarkKey(tenantID))
+	mark, found, err := readMark(ctx, bkt, MarkKey(tenantID))
 	if err == nil && found && !mark.Finished() {
 		err = Gone(tenantID, time.Unix(mark.DeletionTime, 0))
 	}
@@ -185,10 +185,10 @@ func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 
 	var mu sync.Mutex
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(marksAtOnce)
+	g.SetLimit(readConcurrency)
 	for id, o := range unread {
 		g.Go(func() error {
-			m, found, err := read(ctx, c.bkt, o.Key)
+			m, found, err := readMark(ctx, c.bkt, o.Key)
 			mu.Lock()
 			defer mu.Unlock()
 			if found {

@@ -52,7 +52,7 @@ func Purge(
 		return false, nil
 	}
 	if err == nil {
-		err = p.leaveReceipt(ctx)
+		err = p.finalize(ctx)
 	}
 	if err != nil {
 		return false, fmt.Errorf("delete tenant %s: %w", tenantID, err)
@@ -137,13 +137,13 @@ func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 
 // finalize updates the deletion mark to show that the deletion has finished, and deletes all
 // manifest versions except the newest.
-func (p *purge) leaveReceipt(ctx context.Context) error {
+func (p *purge) finalize(ctx context.Context) error {
 	m, err := p.owner.Refresh(ctx, p.tenant)
 	if err != nil || m.TenantDeletion == nil || m.TenantDeletion.FinishedAt == 0 {
 		return err // The refresh failed, or a new deletion has been requested.
 	}
 
-	mark, found, err := read(ctx, p.bkt, MarkKey(p.tenant))
+	mark, found, err := readMark(ctx, p.bkt, MarkKey(p.tenant))
 	if err != nil {
 		return err
 	}

@@ -17,11 +17,11 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 // requirePurged checks that only the last manifest version and the finished mark of tenant "a"
 // remain, and that tenant "ab" still has otherKeys.
-func requireReceipt(w *world, others []string) {
+func requirePurged(w *fixture, otherKeys []string) {
 	w.t.Helper()
 	m := w.manifest("a")
 	require.Empty(w.t, m.Blocks)
@@ -29,16 +29,16 @@ func requireReceipt(w *world, others []string) {
 	require.Equal(w.t, 2, m.TenantDeletion.Blocks)
 	require.EqualValues(w.t, 20, m.TenantDeletion.Bytes)
 	require.Equal(w.t, []string{manifest.Key("a", m.Version)}, w.keys("a/"))
-	mark, found, err := read(w.t.Context(), w.inner, MarkKey("a"))
+	mark, found, err := readMark(w.t.Context(), w.inner, MarkKey("a"))
 	require.NoError(w.t, err)
 	require.True(w.t, found)
 	require.True(w.t, mark.Finished())
 	require.Equal(w.t, m.TenantDeletion.FinishedAt, mark.FinishedAt())
-	require.Equal(w.t, others, w.keys("ab/"))
+	require.Equal(w.t, otherKeys, w.keys("ab/"))
 }
 
-func TestPurgeLeavesAReceipt(t *testing.T) {
-	w := newWorld(t)
+func TestPurgeKeepsOnlyDeletionRecord(t *testing.T) {
+	w := newFixture(t)
 	w.fill("a")
 	w.fill("ab")
 	others := w.keys("ab/")
@@ -48,17 +48,17 @@ func TestPurgeLeavesAReceipt(t *testing.T) {
 	require.NoError(t, err)
 	before := w.keys("")
 	w.at = w.at.Add(59 * time.Minute)
-	finished, err := Purge(t.Context(), counted, owner, "a", w.at, nil, quiet())
+	finished, err := Purge(t.Context(), counted, owner, "a", w.at, nil, discardLogger())
 	require.NoError(t, err)
 	require.False(t, finished)
 	require.Equal(t, before, w.keys(""), "nothing may be deleted during the grace period")
 
 	w.at = w.at.Add(time.Minute)
 	counted.Reset()
-	finished, err = Purge(t.Context(), counted, owner, "a", w.at, nil, quiet())
+	finished, err = Purge(t.Context(), counted, owner, "a", w.at, nil, discardLogger())
 	require.NoError(t, err)
 	require.True(t, finished)
-	requireReceipt(w, others)
+	requirePurged(w, others)
 	deletes := 0
 	for _, op := range counted.Ops() {
 		if op.Method == "Delete" {
@@ -70,11 +70,11 @@ func TestPurgeLeavesAReceipt(t *testing.T) {
 	require.Equal(t, 3, deletes, "expected three batches: meta.json files, other objects, old versions")
 
 	version := w.manifest("a").Version
-	finished, err = Purge(t.Context(), counted, owner, "a", w.at, nil, quiet())
+	finished, err = Purge(t.Context(), counted, owner, "a", w.at, nil, discardLogger())
 	require.NoError(t, err)
 	require.True(t, finished)
 	require.Equal(t, version, w.manifest("a").Version, "a repeated purge must change nothing")
-	finished, err = Purge(t.Context(), counted, owner, "ab", w.at, nil, quiet())
+	finished, err = Purge(t.Context(), counted, owner, "ab", w.at, nil, discardLogger())
 	require.NoError(t, err)
 	require.False(t, finished, "no deletion was requested for this tenant")
 	require.Equal(t, others, w.keys("ab/"))
@@ -82,11 +82,11 @@ func TestPurgeLeavesAReceipt(t *testing.T) {
 
 // TestInterruptedPurgeCanBeResumed fails a purge before and after each bucket operation, and then
 // completes it with another Owner.
-func TestPurgeThatIsCutOff(t *testing.T) {
+func TestInterruptedPurgeCanBeResumed(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After} {
 		for n, done := 1, false; !done; n++ {
 			require.Less(t, n, 200)
-			w := newWorld(t)
+			w := newFixture(t)
 			w.fill("a")
 			w.fill("ab")
 			others := w.keys("ab/")
@@ -105,26 +105,26 @@ func TestPurgeThatIsCutOff(t *testing.T) {
 				}
 				return faultbucket.None
 			})
-			_, err = Purge(t.Context(), faulty, owner, "a", w.at, nil, quiet())
+			_, err = Purge(t.Context(), faulty, owner, "a", w.at, nil, discardLogger())
 			done = calls < n
 			if done {
 				require.NoError(t, err)
 			}
 			w.at = w.at.Add(time.Minute)
-			finished, err := Purge(t.Context(), w.inner, w.newOwner(w.inner), "a", w.at, nil, quiet())
+			finished, err := Purge(t.Context(), w.inner, w.newOwner(w.inner), "a", w.at, nil, discardLogger())
 			require.NoError(t, err, "operation %d", n)
 			require.True(t, finished, "operation %d", n)
-			requireReceipt(w, others)
+			requirePurged(w, others)
 		}
 	}
 }
 
 // TestInterruptedRequestCanBeRetried fails Delete and Undelete at each bucket operation and retries
 // them.
-func TestRequestThatIsCutOff(t *testing.T) {
+func TestInterruptedRequestCanBeRetried(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After} {
 		for n, done := 1, false; !done; n++ {
-			w := newWorld(t)
+			w := newFixture(t)
 			w.fill("a")
 			require.NoError(t, w.inner.Delete(t.Context(), LegacyMarkKey("a")))
 			before := w.keys("a/0")
@@ -157,13 +157,13 @@ func TestRequestThatIsCutOff(t *testing.T) {
 
 // TestPurgeDeletesConcurrentUploads checks that a block that an ingester uploads during the purge
 // is also deleted.
-func TestBlocksThatComeMeanwhile(t *testing.T) {
-	w := newWorld(t)
+func TestPurgeDeletesConcurrentUploads(t *testing.T) {
+	w := newFixture(t)
 	w.fill("a")
 	_, err := NewRequests(w.inner, w.owner, 0, nil).Delete(t.Context(), "a")
 	require.NoError(t, err)
 	late := &lateShipper{Bucket: w.inner, w: w}
-	finished, err := Purge(t.Context(), late, w.newOwner(w.inner), "a", w.at.Add(time.Second), nil, quiet())
+	finished, err := Purge(t.Context(), late, w.newOwner(w.inner), "a", w.at.Add(time.Second), nil, discardLogger())
 	require.NoError(t, err)
 	require.True(t, finished)
 	require.Len(t, w.keys("a/"), 1)
@@ -173,7 +173,7 @@ func TestBlocksThatComeMeanwhile(t *testing.T) {
 // lateShipper is a bucket that uploads a block after the first listing.
 type lateShipper struct {
 	bucket.Bucket
-	w    *world
+	w    *fixture
 	done bool
 }
 
@@ -187,10 +187,10 @@ func (b *lateShipper) List(ctx context.Context, prefix string, recursive bool, f
 }
 
 func TestStatus(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	w.fill("a")
-	told := 0
-	r := NewRequests(w.inner, w.owner, time.Hour, func() { told++ })
+	notifications := 0
+	r := NewRequests(w.inner, w.owner, time.Hour, func() { notifications++ })
 	ctx := t.Context()
 	s, err := r.Status(ctx, "a")
 	require.NoError(t, err)
@@ -199,11 +199,11 @@ func TestStatus(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, StateGrace, s.State)
 	require.Equal(t, w.at.Add(time.Hour).UnixMilli(), s.GraceUntil)
-	require.Equal(t, 1, told)
+	require.Equal(t, 1, notifications)
 	s, err = r.Undelete(ctx, "a")
 	require.NoError(t, err)
 	require.Equal(t, StateNone, s.State)
-	require.Equal(t, 2, told)
+	require.Equal(t, 2, notifications)
 	_, err = r.Delete(ctx, "a")
 	require.NoError(t, err)
 	w.at = w.at.Add(time.Hour)
@@ -214,7 +214,7 @@ func TestStatus(t *testing.T) {
 	require.False(t, s.BlocksDeleted)
 	_, err = r.Undelete(ctx, "a")
 	require.Equal(t, errkind.Gone, errkind.Of(err), "the purge has started")
-	_, err = Purge(ctx, w.inner, w.owner, "a", w.at, nil, quiet())
+	_, err = Purge(ctx, w.inner, w.owner, "a", w.at, nil, discardLogger())
 	require.NoError(t, err)
 	s, err = r.Status(ctx, "a")
 	require.NoError(t, err)
@@ -225,8 +225,8 @@ func TestStatus(t *testing.T) {
 	require.Equal(t, errkind.Gone, errkind.Of(err))
 }
 
-func TestMarksOfPeers(t *testing.T) {
-	w := newWorld(t)
+func TestReadForeignMarks(t *testing.T) {
+	w := newFixture(t)
 	ctx := t.Context()
 	w.put("a/x")
 	put := func(key, content string) {
@@ -236,34 +236,34 @@ func TestMarksOfPeers(t *testing.T) {
 	put(LegacyMarkKey("b"), `{"deletion_time":1700000001,"finished_time":1700000002,"something":"new"}`)
 	put(MarkPrefix+"c/else.json", `{}`)
 	put(MarkKey("d"), `no JSON`)
-	watch := NewMarkCache(w.inner)
-	marks, err := watch.Refresh(ctx)
+	cache := NewMarkCache(w.inner)
+	marks, err := cache.Refresh(ctx)
 	require.NoError(t, err)
 	require.Len(t, marks, 2)
 	require.EqualValues(t, 1700000000, marks["a"].DeletionTime)
 	require.Zero(t, marks["d"].DeletionTime)
-	b, found, err := read(ctx, w.inner, LegacyMarkKey("b"))
+	b, found, err := readMark(ctx, w.inner, LegacyMarkKey("b"))
 	require.NoError(t, err)
 	require.True(t, found)
 	require.EqualValues(t, 1700000002000, b.FinishedAt())
-	_, found, err = read(ctx, w.inner, MarkKey("c"))
+	_, found, err = readMark(ctx, w.inner, MarkKey("c"))
 	require.NoError(t, err)
 	require.False(t, found)
 
 	counted := countbucket.New(w.inner)
-	watch.bkt = counted
-	_, err = watch.Refresh(ctx)
+	cache.bkt = counted
+	_, err = cache.Refresh(ctx)
 	require.NoError(t, err)
 	require.Len(t, counted.Ops(), 1, "unchanged marks must not be read again")
 	w.at = w.at.Add(time.Second)
 	require.NoError(t, WriteMark(ctx, w.inner, "a", NewMark(manifest.TenantDeletion{RequestedAt: 5000, FinishedAt: 6500})))
-	marks, err = watch.Refresh(ctx)
+	marks, err = cache.Refresh(ctx)
 	require.NoError(t, err)
 	a := marks["a"]
 	require.EqualValues(t, 6500, a.FinishedAt())
 	require.EqualValues(t, 7, a.FinishedTime, "the finish time must be rounded up to whole seconds")
 	require.NoError(t, RemoveMark(ctx, w.inner, "a"))
-	marks, err = watch.Refresh(ctx)
+	marks, err = cache.Refresh(ctx)
 	require.NoError(t, err)
 	require.NotContains(t, marks, "a")
 }
@@ -286,13 +286,13 @@ func FuzzDecode(f *testing.F) {
 
 // TestPurgeCallsPurgeOthers checks that purgeOthers runs after the blocks are dropped and before
 // the deletion finishes, and that it is retried until it succeeds.
-func TestPurgeOfWhatIsElsewhere(t *testing.T) {
-	w := newWorld(t)
+func TestPurgeCallsPurgeOthers(t *testing.T) {
+	w := newFixture(t)
 	w.fill("a")
 	_, err := NewRequests(w.inner, w.owner, time.Hour, nil).Delete(t.Context(), "a")
 	require.NoError(t, err)
 	calls, failure := 0, errkind.New(errkind.Unavailable, "not now")
-	others := func(_ context.Context, tenantID string) error {
+	purgeOthers := func(_ context.Context, tenantID string) error {
 		calls++
 		require.Equal(t, "a", tenantID)
 		m := w.manifest("a")
@@ -300,15 +300,15 @@ func TestPurgeOfWhatIsElsewhere(t *testing.T) {
 		require.Zero(t, m.TenantDeletion.FinishedAt)
 		return failure
 	}
-	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, others, quiet())
+	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeOthers, discardLogger())
 	require.NoError(t, err)
 	require.Zero(t, calls, "nothing may be deleted during the grace period")
 	w.at = w.at.Add(time.Hour)
-	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, others, quiet())
+	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeOthers, discardLogger())
 	require.ErrorIs(t, err, failure)
 	failure = nil
 	for range 2 {
-		finished, err := Purge(t.Context(), w.inner, w.owner, "a", w.at, others, quiet())
+		finished, err := Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeOthers, discardLogger())
 		require.NoError(t, err)
 		require.True(t, finished)
 		require.Equal(t, 2, calls, "purgeOthers must not run after the deletion has finished")

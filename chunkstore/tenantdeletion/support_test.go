@@ -17,28 +17,28 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fixture holds a bucket and a manifest Owner that share a fake clock.
-type world struct {
+type fixture struct {
 	t     *testing.T
 	at    time.Time
 	inner bucket.Bucket
 	owner *manifest.Owner
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := &world{t: t, at: time.UnixMilli(1_700_000_000_000)}
+	w := &fixture{t: t, at: time.UnixMilli(1_700_000_000_000)}
 	w.inner = bucket.NewInMemoryWithClock(w.now)
 	w.owner = w.newOwner(w.inner)
 	return w
 }
 
-func (w *world) now() time.Time { return w.at }
+func (w *fixture) now() time.Time { return w.at }
 
-func (w *world) newOwner(bkt bucket.Bucket) *manifest.Owner {
+func (w *fixture) newOwner(bkt bucket.Bucket) *manifest.Owner {
 	return manifest.NewOwner(bkt, w.now, slog.New(slog.DiscardHandler), nil)
 }
 
-func (w *world) put(keys ...string) {
+func (w *fixture) put(keys ...string) {
 	w.t.Helper()
 	for _, key := range keys {
 		require.NoError(w.t, w.inner.Put(w.t.Context(), key, strings.NewReader("x"), 1))
@@ -46,7 +46,7 @@ func (w *world) put(keys ...string) {
 }
 
 // ship uploads a block for the tenant and adds it to the manifest.
-func (w *world) ship(tenantID string, n byte) {
+func (w *fixture) ship(tenantID string, n byte) {
 	w.t.Helper()
 	id := w.id(n)
 	prefix := tenantID + "/" + id.String() + "/"
@@ -57,14 +57,14 @@ func (w *world) ship(tenantID string, n byte) {
 	require.NoError(w.t, err)
 }
 
-func (w *world) id(n byte) ulid.ULID {
+func (w *fixture) id(n byte) ulid.ULID {
 	var id ulid.ULID
 	require.NoError(w.t, id.SetTime(uint64(w.at.UnixMilli()))) //nolint:gosec // positive
 	id[15] = n
 	return id
 }
 
-func (w *world) keys(prefix string) []string {
+func (w *fixture) keys(prefix string) []string {
 	w.t.Helper()
 	var keys []string
 	require.NoError(w.t, w.inner.List(w.t.Context(), prefix, true, func(o bucket.Object) error {
@@ -74,7 +74,7 @@ func (w *world) keys(prefix string) []string {
 	return keys
 }
 
-func (w *world) manifest(tenantID string) *manifest.Manifest {
+func (w *fixture) manifest(tenantID string) *manifest.Manifest {
 	w.t.Helper()
 	m, err := w.newOwner(w.inner).Current(w.t.Context(), tenantID)
 	require.NoError(w.t, err)
@@ -82,7 +82,7 @@ func (w *world) manifest(tenantID string) *manifest.Manifest {
 }
 
 // fill creates every kind of object that a tenant's directory can contain.
-func (w *world) fill(tenantID string) {
+func (w *fixture) fill(tenantID string) {
 	w.t.Helper()
 	w.ship(tenantID, 1)
 	w.ship(tenantID, 2)

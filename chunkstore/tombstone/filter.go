@@ -41,7 +41,7 @@ func (s *chunkSeriesSet) At() storage.ChunkSeries {
 type chunkSeries struct {
 	storage.ChunkSeries
 
-	gaps tombstones.Intervals
+	deleted tombstones.Intervals
 }
 
 // Iterator implements storage.ChunkSeries.
@@ -50,7 +50,7 @@ func (s *chunkSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	if !ok {
 		it = &chunkIterator{}
 	}
-	*it = chunkIterator{chunks: s.ChunkSeries.Iterator(it.chunks), gaps: s.gaps}
+	*it = chunkIterator{chunks: s.ChunkSeries.Iterator(it.chunks), deleted: s.deleted}
 	return it
 }
 
@@ -61,7 +61,7 @@ func (s *chunkSeries) Cost() (sources, held int) { return samplemerge.Cost(s.Chu
 // intervals.
 type chunkIterator struct {
 	chunks  chunks.Iterator
-	gaps    tombstones.Intervals
+	deleted tombstones.Intervals
 	encoded chunks.Iterator // The re-encoded remainder of a partly deleted chunk.
 	current chunks.Meta
 	err     error
@@ -94,10 +94,10 @@ func (it *chunkIterator) Next() bool {
 		it.current = it.chunks.At()
 		span := tombstones.Interval{Mint: it.current.MinTime, Maxt: it.current.MaxTime}
 		switch {
-		case !slices.ContainsFunc(it.gaps, func(gap tombstones.Interval) bool { return gap.Mint <= span.Maxt && span.Mint <= gap.Maxt }):
+		case !slices.ContainsFunc(it.deleted, func(gap tombstones.Interval) bool { return gap.Mint <= span.Maxt && span.Mint <= gap.Maxt }):
 			return true
-		case !span.IsSubrange(it.gaps):
-			it.encoded = without(it.current, it.gaps)
+		case !span.IsSubrange(it.deleted):
+			it.encoded = reencodeWithout(it.current, it.deleted)
 		}
 	}
 	return false
@@ -105,13 +105,13 @@ func (it *chunkIterator) Next() bool {
 
 // reencodeWithout encodes the samples of a chunk that are outside the deleted intervals into new
 // chunks.
-func without(meta chunks.Meta, gaps tombstones.Intervals) chunks.Iterator {
+func reencodeWithout(meta chunks.Meta, deleted tombstones.Intervals) chunks.Iterator {
 	encoding := chunkenc.EncXOR
 	if meta.Chunk.Encoding() == chunkenc.EncXOR2 {
 		encoding = chunkenc.EncXOR2
 	}
 	visible := &storage.SeriesEntry{SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-		return &iterator{meta.Chunk.Iterator(nil), gaps}
+		return &sampleFilter{meta.Chunk.Iterator(nil), deleted}
 	}}
 	return storage.NewSeriesToChunkEncoderWithFloatEncoding(visible, encoding).Iterator(nil)
 }
@@ -119,24 +119,24 @@ func without(meta chunks.Meta, gaps tombstones.Intervals) chunks.Iterator {
 // sampleFilter is a sample iterator that skips the deleted intervals. Only Next is filtered, and
 // counter reset hints are not adjusted. This is sufficient for the chunk encoder, which never seeks
 // and detects counter resets itself.
-type iterator struct {
+type sampleFilter struct {
 	chunkenc.Iterator
 
-	gaps tombstones.Intervals // Sorted. Intervals that end before the current sample are removed.
+	deleted tombstones.Intervals // Sorted. Intervals that end before the current sample are removed.
 }
 
 // Next implements chunkenc.Iterator.
-func (it *iterator) Next() chunkenc.ValueType {
+func (it *sampleFilter) Next() chunkenc.ValueType {
 	for {
 		typ := it.Iterator.Next()
 		if typ == chunkenc.ValNone {
 			return typ
 		}
 		t := it.AtT()
-		for len(it.gaps) > 0 && it.gaps[0].Maxt < t {
-			it.gaps = it.gaps[1:]
+		for len(it.deleted) > 0 && it.deleted[0].Maxt < t {
+			it.deleted = it.deleted[1:]
 		}
-		if len(it.gaps) == 0 || t < it.gaps[0].Mint {
+		if len(it.deleted) == 0 || t < it.deleted[0].Mint {
 			return typ
 		}
 	}

@@ -64,7 +64,7 @@ func times(t *testing.T, it chunkenc.Iterator) (out []int64) {
 
 // TestFilterChunksMatchesNaiveFilter also checks that each returned chunk has the correct time
 // range.
-func TestHiddenSamples(t *testing.T) {
+func TestFilterChunksMatchesNaiveFilter(t *testing.T) {
 	lset := labels.FromStrings("__name__", "up")
 	for seed := range testseed.Each(t, 60) {
 		r := rand.New(rand.NewPCG(seed, 5))
@@ -93,7 +93,7 @@ func TestHiddenSamples(t *testing.T) {
 			n := min(len(rest), 7) // Each run of seven samples has one value type.
 			parts, rest = append(parts, rest[:n]), rest[n:]
 		}
-		shown := s.FilterChunks(&chunksOf{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
+		shown := s.FilterChunks(&singleSeriesSet{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
 		require.True(t, shown.Next())
 		var got []int64
 		metas := shown.At().Iterator(nil)
@@ -109,19 +109,19 @@ func TestHiddenSamples(t *testing.T) {
 }
 
 // singleSeriesSet is a ChunkSeriesSet with one series.
-type chunksOf struct {
+type singleSeriesSet struct {
 	storage.ChunkSeriesSet
 	storage.ChunkSeries
 
 	given bool
 }
 
-func (s *chunksOf) Next() bool              { s.given = !s.given; return s.given }
-func (s *chunksOf) At() storage.ChunkSeries { return s.ChunkSeries }
+func (s *singleSeriesSet) Next() bool              { s.given = !s.given; return s.given }
+func (s *singleSeriesSet) At() storage.ChunkSeries { return s.ChunkSeries }
 
 // TestUnaffectedChunksAreNotReencoded checks that chunks and series without deleted samples are
 // returned as they are.
-func TestChunksOutsidePassUntouched(t *testing.T) {
+func TestUnaffectedChunksAreNotReencoded(t *testing.T) {
 	lset := labels.FromStrings("__name__", "up")
 	var metas []chunks.Meta
 	for i := range int64(4) {
@@ -147,14 +147,14 @@ func TestChunksOutsidePassUntouched(t *testing.T) {
 	require.EqualValues(t, 20, got[1].MaxTime)
 	require.Same(t, metas[3].Chunk, got[2].Chunk)
 
-	other := set(t, deletion(1, 0, 99, "down")).FilterChunks(&chunksOf{ChunkSeries: entry})
+	other := set(t, deletion(1, 0, 99, "down")).FilterChunks(&singleSeriesSet{ChunkSeries: entry})
 	require.True(t, other.Next())
 	require.Same(t, entry, other.At(), "a series that matches no deletion must be returned unchanged")
 }
 
 // TestCounterResetHintsAfterDeletedSamples checks that a histogram loses its NotCounterReset hint
 // if the deleted samples before it include a reset.
-func TestHintsBehindAGap(t *testing.T) {
+func TestCounterResetHintsAfterDeletedSamples(t *testing.T) {
 	lset := labels.FromStrings("__name__", "up")
 	var parts [][]chunks.Sample
 	for i, values := range [][]int64{{9}, {1, 3, 5, 7}} { // The counter reset starts a new chunk.
@@ -165,7 +165,7 @@ func TestHintsBehindAGap(t *testing.T) {
 		parts = append(parts, part)
 	}
 	hints := func(ds ...manifest.Deletion) (out []histogram.CounterResetHint) {
-		set := set(t, ds...).FilterChunks(&chunksOf{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
+		set := set(t, ds...).FilterChunks(&singleSeriesSet{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
 		require.True(t, set.Next())
 		it := samplemerge.Samples(set.At(), 0, 99).Iterator(nil)
 		for it.Next() != chunkenc.ValNone {
@@ -180,11 +180,11 @@ func TestHintsBehindAGap(t *testing.T) {
 	require.Equal(t, []histogram.CounterResetHint{unknown, unknown, not, not}, hints(deletion(1, 12, 12, "up")), "the deleted sample was not a counter reset")
 }
 
-func TestCostIsThatOfAllSamples(t *testing.T) {
-	sources, held := samplemerge.Cost(&chunkSeries{ChunkSeries: costly{}})
+func TestCostIncludesDeletedSamples(t *testing.T) {
+	sources, held := samplemerge.Cost(&chunkSeries{ChunkSeries: fixedCostSeries{}})
 	require.Equal(t, []int{3, 70}, []int{sources, held})
 }
 
-type costly struct{ storage.ChunkSeries }
+type fixedCostSeries struct{ storage.ChunkSeries }
 
-func (costly) Cost() (sources, held int) { return 3, 70 }
+func (fixedCostSeries) Cost() (sources, held int) { return 3, 70 }

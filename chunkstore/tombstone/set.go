@@ -27,9 +27,9 @@ type Set struct {
 	// byValue indexes the selectors that require a label to have one of a few values. It maps each
 	// such label pair to indexes into selectors. A series is thus compared only with the selectors
 	// that it can match, even if many metrics were deleted.
-	byValue map[labels.Label][]int
-	names   []string // The label names in byValue.
-	others  []int
+	byValue   map[labels.Label][]int
+	names     []string // The label names in byValue.
+	unindexed []int
 }
 
 // selector is a parsed series selector of a deletion.
@@ -64,7 +64,7 @@ func newSet(deletions []manifest.Deletion, selectors []selector) *Set {
 	for i := range selectors {
 		name, values := requiredLabel(selectors[i].matchers)
 		if len(values) == 0 {
-			s.others = append(s.others, i)
+			s.unindexed = append(s.unindexed, i)
 			continue
 		}
 		for _, value := range values {
@@ -86,21 +86,21 @@ const maxValues = 1000
 // if no matcher restricts a label in this way.
 func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 	for _, m := range matchers {
-		var of []string
+		var allowed []string
 		switch m.Type {
 		case labels.MatchEqual:
-			of = []string{m.Value}
+			allowed = []string{m.Value}
 		case labels.MatchRegexp:
-			of = slices.Compact(slices.Sorted(slices.Values(m.SetMatches())))
+			allowed = slices.Compact(slices.Sorted(slices.Values(m.SetMatches())))
 		}
 		// The empty value also matches series without the label.
-		if len(of) == 0 || len(of) > maxValues || slices.Contains(of, "") {
+		if len(allowed) == 0 || len(allowed) > maxValues || slices.Contains(allowed, "") {
 			continue
 		}
 		firstMetricName := m.Name == labels.MetricName && name != labels.MetricName
-		narrower := m.Name == name && len(of) < len(values)
+		narrower := m.Name == name && len(allowed) < len(values)
 		if len(values) == 0 || firstMetricName || narrower {
-			name, values = m.Name, of
+			name, values = m.Name, allowed
 		}
 	}
 	return name, values
@@ -108,16 +108,16 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 
 // ForBlock returns the subset of deletions that affect block b, or nil if there are none.
 func (s *Set) ForBlock(b *manifest.Block) *Set {
-	return s.where(func(d *manifest.Deletion) bool { return d.Concerns(b) })
+	return s.filter(func(d *manifest.Deletion) bool { return d.Concerns(b) })
 }
 
 // InRange returns the subset of deletions that overlap the closed interval [mint, maxt], or nil if
 // there are none. Times are in milliseconds since the Unix epoch.
 func (s *Set) InRange(mint, maxt int64) *Set {
-	return s.where(func(d *manifest.Deletion) bool { return d.MinTime <= maxt && mint <= d.MaxTime })
+	return s.filter(func(d *manifest.Deletion) bool { return d.MinTime <= maxt && mint <= d.MaxTime })
 }
 
-func (s *Set) where(wanted func(*manifest.Deletion) bool) *Set {
+func (s *Set) filter(wanted func(*manifest.Deletion) bool) *Set {
 	if s == nil {
 		return nil
 	}
@@ -145,7 +145,7 @@ func (s *Set) Empty() bool { return s == nil }
 func (s *Set) SelectorsOf(series []labels.Labels) (out [][]*labels.Matcher) {
 	seen := map[int]bool{}
 	for _, lset := range series {
-		s.each(lset, func(i int) {
+		s.forEachMatch(lset, func(i int) {
 			matchers := s.selectors[i].matchers
 			if !seen[i] && !slices.ContainsFunc(out, func(other []*labels.Matcher) bool { return equal(matchers, other) }) {
 				out = append(out, matchers)
@@ -165,7 +165,7 @@ func equal(a, b []*labels.Matcher) bool {
 // Intervals returns the deleted time ranges of the series lset. The intervals are inclusive, sorted
 // and disjoint.
 func (s *Set) Intervals(lset labels.Labels) (out tombstones.Intervals) {
-	s.each(lset, func(i int) {
+	s.forEachMatch(lset, func(i int) {
 		d := &s.deletions[s.selectors[i].deletion]
 		// Intervals.Add cannot handle a Maxt of math.MaxInt64.
 		out = out.Add(tombstones.Interval{Mint: d.MinTime, Maxt: min(d.MaxTime, math.MaxInt64-1)})
@@ -178,7 +178,7 @@ func (s *Set) Intervals(lset labels.Labels) (out tombstones.Intervals) {
 // and unique.
 func (s *Set) Matching(lset labels.Labels, dst []int) []int {
 	first := len(dst)
-	s.each(lset, func(i int) { dst = append(dst, s.selectors[i].deletion) })
+	s.forEachMatch(lset, func(i int) { dst = append(dst, s.selectors[i].deletion) })
 	found := dst[first:]
 	if len(found) > 1 {
 		slices.Sort(found)
@@ -188,11 +188,11 @@ func (s *Set) Matching(lset labels.Labels, dst []int) []int {
 }
 
 // forEachMatch calls fn with the index of each selector that matches lset.
-func (s *Set) each(lset labels.Labels, fn func(int)) {
+func (s *Set) forEachMatch(lset labels.Labels, fn func(int)) {
 	if s == nil {
 		return
 	}
-	among := func(selectors []int) {
+	visit := func(selectors []int) {
 		for _, i := range selectors {
 			if matches(s.selectors[i].matchers, lset) {
 				fn(i)
@@ -201,10 +201,10 @@ func (s *Set) each(lset labels.Labels, fn func(int)) {
 	}
 	for _, name := range s.names {
 		if value := lset.Get(name); value != "" {
-			among(s.byValue[labels.Label{Name: name, Value: value}])
+			visit(s.byValue[labels.Label{Name: name, Value: value}])
 		}
 	}
-	among(s.others)
+	visit(s.unindexed)
 }
 
 func matches(matchers []*labels.Matcher, lset labels.Labels) bool {

@@ -53,7 +53,7 @@ func TestIntervals(t *testing.T) {
 	require.Equal(t, tombstones.Intervals{{Mint: 60, Maxt: 60}}, s.InRange(60, 70).Intervals(labels.FromStrings("job", "a", "instance", "2")))
 }
 
-func TestPartsOfASet(t *testing.T) {
+func TestSubsets(t *testing.T) {
 	s := set(t, deletion(1, 10, 20, "a", "b"), deletion(2, 30, 40, "a"), deletion(3, 30, 90, "c"))
 	require.Same(t, s, s.InRange(0, 100))
 	require.Nil(t, s.InRange(21, 29))
@@ -79,7 +79,7 @@ func TestPartsOfASet(t *testing.T) {
 	require.Nil(t, none.Intervals(lset))
 }
 
-func TestWhatCannotBeReadHidesNothingInSilence(t *testing.T) {
+func TestNewRejectsInvalidSelector(t *testing.T) {
 	_, err := New([]manifest.Deletion{deletion(1, 0, 1, "up"), deletion(7, 0, 1, "up", "sum(up)")})
 	require.Equal(t, errkind.Corrupt, errkind.Of(err))
 	require.ErrorContains(t, err, `selector "sum(up)" of deletion 7`)
@@ -87,7 +87,7 @@ func TestWhatCannotBeReadHidesNothingInSilence(t *testing.T) {
 
 // TestIndexedMatchingEqualsLinearScan compares Matching and Intervals with a check of every
 // selector.
-func TestIntervalsAreThoseOfEachSelector(t *testing.T) {
+func TestIndexedMatchingEqualsLinearScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	values := []string{"", "a", "b", "c"}
 	for range 100 {
@@ -105,12 +105,12 @@ func TestIntervalsAreThoseOfEachSelector(t *testing.T) {
 		s := set(t, ds...)
 		lset := labels.FromStrings("__name__", values[1+r.IntN(3)], "x", values[r.IntN(4)])
 		gaps := s.Intervals(lset)
-		meant := make([]bool, len(ds))
+		matched := make([]bool, len(ds))
 		for i := range ds {
 			for _, each := range s.selectors {
-				meant[i] = meant[i] || each.deletion == i && matches(each.matchers, lset)
+				matched[i] = matched[i] || each.deletion == i && matches(each.matchers, lset)
 			}
-			require.Equal(t, meant[i], slices.Contains(s.Matching(lset, nil), i), "%v of %v", lset, ds[i])
+			require.Equal(t, matched[i], slices.Contains(s.Matching(lset, nil), i), "%v of %v", lset, ds[i])
 		}
 		numbers := s.Matching(lset, []int{9})
 		require.Equal(t, 9, numbers[0], "existing elements of dst must be preserved")
@@ -118,7 +118,7 @@ func TestIntervalsAreThoseOfEachSelector(t *testing.T) {
 		for at := range int64(70) {
 			want := false
 			for i := range ds {
-				want = want || meant[i] && ds[i].MinTime <= at && at <= ds[i].MaxTime
+				want = want || matched[i] && ds[i].MinTime <= at && at <= ds[i].MaxTime
 			}
 			require.Equal(t, want, tombstones.Interval{Mint: at, Maxt: at}.IsSubrange(gaps), "%v at %d of %v", lset, at, ds)
 		}
@@ -126,7 +126,7 @@ func TestIntervalsAreThoseOfEachSelector(t *testing.T) {
 }
 
 // unrelatedDeletions returns a set of 1,000 deletions and a series that matches none of them.
-func thousand(t testing.TB) (s *Set, lset labels.Labels) {
+func unrelatedDeletions(t testing.TB) (s *Set, lset labels.Labels) {
 	t.Helper()
 	var ds []manifest.Deletion
 	for id := range uint64(1000) {
@@ -137,7 +137,7 @@ func thousand(t testing.TB) (s *Set, lset labels.Labels) {
 
 // BenchmarkMatching looks up a series in a set of 1,000 deletions of other metrics.
 func BenchmarkMatching(b *testing.B) {
-	s, lset := thousand(b)
+	s, lset := unrelatedDeletions(b)
 	var numbers []int
 	b.ReportAllocs()
 	for b.Loop() {
@@ -149,7 +149,7 @@ func BenchmarkMatching(b *testing.B) {
 
 // BenchmarkIntervals looks up a series in a set of 1,000 deletions of other metrics.
 func BenchmarkIntervals(b *testing.B) {
-	s, lset := thousand(b)
+	s, lset := unrelatedDeletions(b)
 	b.ReportAllocs()
 	for b.Loop() {
 		if s.Intervals(lset) != nil {

@@ -77,12 +77,12 @@ func (c *Clock) reading(now time.Time) Reading {
 // timestamp does not replace an observation from the last hour that is closer to the local clock.
 func (c *Clock) Observe(name string, theirs, now time.Time, sample bool) {
 	r := c.reading(now)
-	w := Observation{Name: name, Reading: Reading{Wall: theirs.Round(0), Up: r.Up}, Sample: sample}
+	obs := Observation{Name: name, Reading: Reading{Wall: theirs.Round(0), Up: r.Up}, Sample: sample}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old, known := c.observations[name]
-	if !sample || !known || r.Up-old.Up > maxObservationAge || r.ahead(w.Reading).Abs() <= r.ahead(old.Reading).Abs() {
-		c.observations[name] = w
+	if !sample || !known || r.Up-old.Up > maxObservationAge || r.ahead(obs.Reading).Abs() <= r.ahead(old.Reading).Abs() {
+		c.observations[name] = obs
 	}
 }
 
@@ -95,8 +95,8 @@ func (c *Clock) Check(now time.Time) error {
 
 	r := c.reading(now)
 	maps.DeleteFunc(c.observations, func(_ string, w Observation) bool { return r.Up-w.Up > maxObservationAge })
-	others := slices.SortedFunc(maps.Values(c.observations), func(a, b Observation) int { return strings.Compare(a.Name, b.Name) })
-	h, reason := Judge(c.history, r, c.built, others)
+	observations := slices.SortedFunc(maps.Values(c.observations), func(a, b Observation) int { return strings.Compare(a.Name, b.Name) })
+	h, reason := Judge(c.history, r, c.built, observations)
 	c.history = h
 
 	switch {
@@ -128,16 +128,16 @@ func (c *Clock) Ahead(now time.Time) bool {
 func (c *Clock) Confirmed(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r, others := c.reading(now), false
+	r, observed := c.reading(now), false
 	for _, w := range c.observations {
 		if !w.Sample && r.Up-w.Up <= maxObservationAge {
-			others = true
+			observed = true
 			if r.ahead(w.Reading).Abs() <= maxSkew {
 				return true
 			}
 		}
 	}
-	return !others && r.Up >= maxSkew
+	return !observed && r.Up >= maxSkew
 }
 
 // History returns the state that the caller must store and pass to New after a restart.
@@ -227,7 +227,7 @@ type Observation struct {
 //
 // A sample timestamp contradicts the clock only if it differs by more than half of the suspected
 // error, so slightly delayed samples are ignored.
-func Judge(h History, now Reading, built time.Time, others []Observation) (History, string) {
+func Judge(h History, now Reading, built time.Time, observations []Observation) (History, string) {
 	if now.Up >= h.Latest.Up { // Otherwise, this is a late call with an older reading.
 		if jump := now.ahead(h.Latest); jump > day || jump < -maxSkew {
 			h.Steady = 0
@@ -237,17 +237,17 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 		h.Latest = now
 	}
 
-	reason, suspected := suspicion(h, now, built)
+	reason, suspected := checkHistory(h, now, built)
 	agree, against, contradict := 0, 0, 0
-	var said []string
-	for _, w := range others {
+	var details []string
+	for _, w := range observations {
 		off := -now.ahead(w.Reading)
 		switch {
 		case off.Abs() <= maxSkew:
 			if !w.Sample {
 				agree++
 			}
-			said = append(said, w.Name+" agrees")
+			details = append(details, w.Name+" agrees")
 			continue
 		case !w.Sample:
 			against++
@@ -255,7 +255,7 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 		case off.Abs() > suspected.Abs()/2:
 			contradict++
 		}
-		said = append(said, fmt.Sprintf("%s is %s", w.Name, apart(off)))
+		details = append(details, fmt.Sprintf("%s is %s", w.Name, formatOffset(off)))
 	}
 
 	switch {
@@ -267,15 +267,15 @@ func Judge(h History, now Reading, built time.Time, others []Observation) (Histo
 		return h.trust(now), ""
 	}
 
-	if len(said) == 0 {
-		said = []string{"no other clock is available for comparison"}
+	if len(details) == 0 {
+		details = []string{"no other clock is available for comparison"}
 	}
-	return h, fmt.Sprintf("local clock reads %s and is not trusted: %s; %s", now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(said, ", "))
+	return h, fmt.Sprintf("local clock reads %s and is not trusted: %s; %s", now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(details, ", "))
 }
 
 // checkHistory compares a reading with the build time and the last trusted reading. If they
 // conflict, it returns the reason and the suspected clock error.
-func suspicion(h History, now Reading, built time.Time) (reason string, off time.Duration) {
+func checkHistory(h History, now Reading, built time.Time) (reason string, off time.Duration) {
 	if off = now.Wall.Sub(built); !built.IsZero() && off < -maxSkew {
 		return "it is earlier than the build time of this binary", off
 	}
@@ -283,20 +283,20 @@ func suspicion(h History, now Reading, built time.Time) (reason string, off time
 		return "", 0
 	}
 	if off = now.ahead(h.Trusted); off > day || off < -maxSkew && !h.undoesJump(off) {
-		return "compared with its last trusted reading it is " + apart(off), off
+		return "compared with its last trusted reading it is " + formatOffset(off), off
 	}
 	return "", 0
 }
 
 // formatOffset describes a clock offset for an operator, for example "3 days ahead" or "1h0m0s
 // behind".
-func apart(d time.Duration) string {
-	word := "ahead"
+func formatOffset(d time.Duration) string {
+	direction := "ahead"
 	if d < 0 {
-		d, word = d.Abs(), "behind"
+		d, direction = d.Abs(), "behind"
 	}
 	if d >= 2*day {
-		return fmt.Sprintf("%d days %s", d/day, word)
+		return fmt.Sprintf("%d days %s", d/day, direction)
 	}
-	return fmt.Sprintf("%s %s", d.Round(time.Second), word)
+	return fmt.Sprintf("%s %s", d.Round(time.Second), direction)
 }

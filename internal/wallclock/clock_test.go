@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestDoubtIsSaidOnce(t *testing.T) {
+func TestTrustChangesAreLoggedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var log bytes.Buffer
 		start := time.Now()
@@ -35,6 +35,6 @@ func TestDoubtIsSaidOnce(t *testing.T) {
 	})
 }
 
-func TestNoDoubtWithoutAClock(t *testing.T) {
+func TestNilCheckTrustsEveryReading(t *testing.T) {
 	require.True(t, Check(nil).Trusts(time.Now()))
 }

@@ -78,13 +78,13 @@ type Config struct {
 type Guard struct {
 	bucket.Bucket // Wraps inner with the identity check.
 
-	inner   bucket.Bucket
-	cfg     Config
-	now     func() time.Time
-	log     *slog.Logger
-	refused prometheus.Gauge
+	inner    bucket.Bucket
+	cfg      Config
+	now      func() time.Time
+	log      *slog.Logger
+	mismatch prometheus.Gauge
 
-	state atomic.Pointer[state] // Nil until the first check has completed.
+	state atomic.Pointer[checkResult] // Nil until the first check has completed.
 
 	checking *semaphore.Weighted // Held during a check. Guards the fields from known to empty.
 	known    string
@@ -93,18 +93,18 @@ type Guard struct {
 	warned   bool // True if the failure to write an identity was logged.
 	empty    bool // True if the bucket was found empty and therefore got no identity.
 
-	failed atomic.Pointer[failure] // The error of the last check, or nil if it completed.
+	failed atomic.Pointer[checkFailure] // The error of the last check, or nil if it completed.
 }
 
 // checkFailure records an identity check that could not be completed, for example because the
 // bucket was unreachable.
-type failure struct {
+type checkFailure struct {
 	ended time.Time
 	err   error
 }
 
 // checkResult is the result of a completed identity check.
-type state struct {
+type checkResult struct {
 	id    string    // The bucket's identity, or "" if it has none.
 	known string    // The expected identity after the check.
 	began time.Time // Start time of the check.
@@ -115,7 +115,7 @@ type state struct {
 func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Guard {
 	g := &Guard{
 		inner: b, cfg: cfg, now: now, log: log,
-		refused: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+		mismatch: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_bucket_identity_mismatch",
 			Help: "1 if the bucket is not the one that was used before, 0 otherwise. Typical causes are an unmounted volume, an emptied bucket or a wrong bucket name. While it is 1, queries that need object storage fail with status 503 and no blocks are uploaded. See /healthz for details.",
 		}),
@@ -144,30 +144,30 @@ func (g *Guard) Verify(ctx context.Context) error {
 	began := g.now()
 	checkCtx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	id, refused, err := g.check(checkCtx)
+	id, mismatch, err := g.check(checkCtx)
 	if err != nil {
 		err = fmt.Errorf("check bucket identity of %s: %w", g.Name(), err)
 		if ctx.Err() == nil {
-			g.failed.Store(&failure{g.now(), err})
+			g.failed.Store(&checkFailure{g.now(), err})
 		}
 		return err
 	}
 
 	g.failed.Store(nil)
-	g.setState(&state{id: id, known: g.known, began: began, err: refused})
-	return refused
+	g.setState(&checkResult{id: id, known: g.known, began: began, err: mismatch})
+	return mismatch
 }
 
 // setState stores the result of a check. If the bucket changes between accepted and rejected, it
 // updates the gauge and logs the change.
-func (g *Guard) setState(s *state) {
+func (g *Guard) setState(s *checkResult) {
 	before := g.state.Swap(s)
-	switch was := before != nil && before.err != nil; {
-	case s.err != nil && !was:
-		g.refused.Set(1)
+	switch wasRejected := before != nil && before.err != nil; {
+	case s.err != nil && !wasRejected:
+		g.mismatch.Set(1)
 		g.log.Error("bucket identity mismatch, all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
-	case s.err == nil && was:
-		g.refused.Set(0)
+	case s.err == nil && wasRejected:
+		g.mismatch.Set(0)
 		g.log.Info("bucket identity matches again", "bucket", g.Name(), "identity", s.id)
 	}
 }
@@ -201,7 +201,7 @@ func (g *Guard) Run(ctx context.Context) error {
 		if s := g.state.Load(); s != nil && s.began.After(checked) {
 			checked = s.began // Bucket operations trigger checks too.
 		}
-		if now := g.now(); g.due(now.Sub(checked)) {
+		if now := g.now(); g.checkDue(now.Sub(checked)) {
 			checked = now
 			_ = g.Verify(ctx) // The result is stored for the next operation.
 		}
@@ -220,18 +220,18 @@ func (g *Guard) Run(ctx context.Context) error {
 // Checks repeat while the bucket is rejected, is unreachable or has no identity. A check is due
 // immediately if the cluster announces a different identity. A process that cannot create an
 // identity does not check the bucket before it first uses it.
-func (g *Guard) due(ago time.Duration) bool {
+func (g *Guard) checkDue(sinceLastCheck time.Duration) bool {
 	s, failed := g.state.Load(), g.failed.Load() != nil
 	clusterID, _ := g.clusterID()
 	switch {
 	case s == nil && !g.cfg.Create && !failed:
 		return false
 	case s == nil || s.err != nil || failed:
-		return ago >= retryInterval
+		return sinceLastCheck >= retryInterval
 	case clusterID != "" && clusterID != s.id:
 		return true // Either the bucket is wrong, or another member has just created its identity.
 	default:
-		return s.id == "" && ago >= checkInterval
+		return s.id == "" && sinceLastCheck >= checkInterval
 	}
 }
 
@@ -241,8 +241,8 @@ func (g *Guard) due(ago time.Duration) bool {
 // cluster announces a different identity.
 func (g *Guard) announcedID() string {
 	if g.cfg.Remember == nil {
-		id, refused := g.State()
-		if refused != nil {
+		id, mismatch := g.State()
+		if mismatch != nil {
 			return ""
 		}
 		return id
@@ -260,7 +260,7 @@ func (g *Guard) announcedID() string {
 // check reads the bucket's identity, creates it if necessary, and compares it with the expected
 // identity. mismatch is the reason why the bucket must be rejected. err means that the check could
 // not be completed. The caller must hold g.checking.
-func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
+func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	id, err = Find(ctx, g.inner)
 	if err != nil {
 		return "", nil, err
@@ -274,7 +274,7 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 	replacing := g.cfg.Former != "" && g.known == g.cfg.Former && id != g.known
 	if id == "" {
 		if g.known != "" && !replacing || clusterID != "" {
-			return "", g.refusal("found no identity", clusterID, by), nil
+			return "", g.mismatchError("found no identity", clusterID, by), nil
 		}
 		if id, err = g.create(ctx, replacing); err != nil || id == "" {
 			return "", nil, err
@@ -297,11 +297,11 @@ func (g *Guard) check(ctx context.Context) (id string, refused, err error) {
 		if clusterID == id {
 			clusterID = "" // The cluster agrees with the bucket, so report the conflict with the stored identity.
 		}
-		return id, g.refusal("found identity "+id, clusterID, by), nil
+		return id, g.mismatchError("found identity "+id, clusterID, by), nil
 	}
 	if clusterID != "" && id != clusterID {
 		g.forget()
-		return id, g.refusal("found identity "+id, clusterID, by), nil
+		return id, g.mismatchError("found identity "+id, clusterID, by), nil
 	}
 
 	g.remember(id)
@@ -328,7 +328,7 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	var id string
 	var err error
 	if g.cfg.Used && g.known == "" {
-		err = g.wasNotEmpty(ctx)
+		err = g.checkNotEmpty(ctx)
 	}
 	if err == nil {
 		id, err = Create(ctx, g.inner, g.now())
@@ -354,7 +354,7 @@ var (
 
 // checkNotEmpty returns errEmpty if this or an earlier call has found no tenant in the bucket. The
 // result is sticky, because this process may have uploaded any later objects itself.
-func (g *Guard) wasNotEmpty(ctx context.Context) error {
+func (g *Guard) checkNotEmpty(ctx context.Context) error {
 	if g.empty {
 		return errEmpty
 	}
@@ -409,21 +409,21 @@ func (g *Guard) forget() {
 // mismatchError returns the error that rejects the bucket. found describes the identity in the
 // bucket. If clusterID is not empty, it is the identity that the member by announced. Otherwise,
 // the expected identity is g.known.
-func (g *Guard) refusal(is, clusterID, by string) error {
+func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
-		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrRefused, g.Name(), is,
+		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrRefused, g.Name(), found,
 			by, clusterID, g.cfg.Setting)
 	}
 	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used identity is %s; "+causes+
-		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s", ErrRefused, g.Name(), is,
+		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s", ErrRefused, g.Name(), found,
 		g.known, g.cfg.Setting, g.known)
 }
 
 // State returns the result of the last completed check without sending a request. id is the
 // bucket's identity, or "" if it has none or was not checked yet. mismatch is nil unless the bucket
 // is rejected.
-func (g *Guard) State() (id string, refused error) {
+func (g *Guard) State() (id string, mismatch error) {
 	s := g.state.Load()
 	if s == nil {
 		return "", nil

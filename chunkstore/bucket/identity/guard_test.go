@@ -28,23 +28,23 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type process struct {
 	Config
 
-	kept string
-	log  bytes.Buffer
+	storedID string
+	log      bytes.Buffer
 }
 
 func newProcess() *process {
 	p := &process{Config: Config{Create: true, Setting: "bucket.filesystem.directory"}}
-	p.Remember = func(id string) error { p.kept = id; return nil }
+	p.Remember = func(id string) error { p.storedID = id; return nil }
 	return p
 }
 
 // guard simulates a start of the process and returns its Guard.
 func (p *process) guard(b bucket.Bucket, now func() time.Time) *Guard {
-	p.Known = p.kept
+	p.Known = p.storedID
 	return New(p.Config, b, now, slog.New(slog.NewTextHandler(&p.log, nil)), nil)
 }
 
-func requireRefused(t *testing.T, err error, texts ...string) {
+func requireMismatch(t *testing.T, err error, texts ...string) {
 	t.Helper()
 	require.ErrorIs(t, err, ErrRefused)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
@@ -55,7 +55,7 @@ func requireRefused(t *testing.T, err error, texts ...string) {
 }
 
 // tryAllOperations calls every bucket operation and returns the errors.
-func everything(ctx context.Context, b bucket.Bucket) (errs []error) {
+func tryAllOperations(ctx context.Context, b bucket.Bucket) (errs []error) {
 	_, err := b.Get(ctx, "t/a")
 	errs = append(errs, err)
 	_, err = b.GetRange(ctx, "t/a", 0, 1)
@@ -68,15 +68,15 @@ func everything(ctx context.Context, b bucket.Bucket) (errs []error) {
 func TestAcceptance(t *testing.T) {
 	buckettest.RunAcceptance(t, func(t *testing.T) bucket.Bucket {
 		inner := bucket.NewInMemory()
-		return hidden{newProcess().guard(inner, time.Now)}
+		return identityHidingBucket{newProcess().guard(inner, time.Now)}
 	})
 }
 
 // identityHidingBucket omits the identity object from listings, because the acceptance suite does
 // not expect it.
-type hidden struct{ bucket.Bucket }
+type identityHidingBucket struct{ bucket.Bucket }
 
-func (h hidden) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
+func (h identityHidingBucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	return h.Bucket.List(ctx, prefix, recursive, func(o bucket.Object) error {
 		if o.Key == Key || o.Key == "~duramen/" {
 			return nil
@@ -87,74 +87,74 @@ func (h hidden) List(ctx context.Context, prefix string, recursive bool, fn func
 
 // TestGuardRejectsDifferentBucket covers a bucket without an identity and a bucket with a different
 // identity. The Guard must read only the identity object.
-func TestAnotherBucketIsRefused(t *testing.T) {
+func TestGuardRejectsDifferentBucket(t *testing.T) {
 	first, empty, other := bucket.NewInMemory(), bucket.NewInMemory(), bucket.NewInMemory()
 	buckettest.Put(t, first, "t/a", "x")
 	otherID, err := Create(t.Context(), other, time.Now())
 	require.NoError(t, err)
 	p := newProcess()
 	require.NoError(t, p.guard(first, time.Now).Verify(t.Context()))
-	id := p.kept
+	id := p.storedID
 	require.NotEmpty(t, id)
 
 	for b, text := range map[bucket.Bucket]string{empty: "found no identity", other: "found identity " + otherID} {
 		ops := faultbucket.New(b, nil)
 		g := p.guard(ops, time.Now)
-		for _, err := range everything(t.Context(), g) {
-			requireRefused(t, err, text, "bucket.filesystem.directory", "bucket.accept_new_identity="+id)
+		for _, err := range tryAllOperations(t.Context(), g) {
+			requireMismatch(t, err, text, "bucket.filesystem.directory", "bucket.accept_new_identity="+id)
 		}
 		for _, op := range ops.Ops() {
 			require.Equal(t, "Get "+Key, op.Method+" "+op.Key)
 		}
-		require.InDelta(t, 1, testutil.ToFloat64(g.refused), 0)
-		require.Equal(t, id, p.kept)
+		require.InDelta(t, 1, testutil.ToFloat64(g.mismatch), 0)
+		require.Equal(t, id, p.storedID)
 	}
 	require.Equal(t, "x", buckettest.Get(t, p.guard(first, time.Now), "t/a"))
 }
 
 // TestFormerAcceptsOneNewBucket checks that Config.Former accepts exactly one different bucket,
 // with or without an identity.
-func TestAnotherBucketIsAcceptedOnce(t *testing.T) {
+func TestFormerAcceptsOneNewBucket(t *testing.T) {
 	p := newProcess()
 	require.NoError(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()))
-	p.Former = p.kept
+	p.Former = p.storedID
 	empty := bucket.NewInMemory()
 	require.NoError(t, p.guard(empty, time.Now).Verify(t.Context()))
 	id, err := Find(t.Context(), empty)
 	require.NoError(t, err)
-	require.Equal(t, id, p.kept)
+	require.Equal(t, id, p.storedID)
 	require.NotEqual(t, p.Former, id)
 	require.NoError(t, p.guard(empty, time.Now).Verify(t.Context()))
-	requireRefused(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()), "bucket.accept_new_identity="+id)
+	requireMismatch(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()), "bucket.accept_new_identity="+id)
 
 	other := bucket.NewInMemory()
 	otherID, err := Create(t.Context(), other, time.Now())
 	require.NoError(t, err)
 	p.Former = id
 	require.NoError(t, p.guard(other, time.Now).Verify(t.Context()))
-	require.Equal(t, otherID, p.kept)
+	require.Equal(t, otherID, p.storedID)
 }
 
 // TestUnreachableBucketIsCheckedOnRecovery checks that the identity is verified before any other
 // operation once the bucket is reachable.
-func TestABucketThatIsAwayIsLookedAtWhenItIsBack(t *testing.T) {
+func TestUnreachableBucketIsCheckedOnRecovery(t *testing.T) {
 	p := newProcess()
 	require.NoError(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()))
-	away := faultbucket.New(bucket.NewInMemory(), faultbucket.On("Get", faultbucket.Before))
-	g := p.guard(away, time.Now)
+	unreachable := faultbucket.New(bucket.NewInMemory(), faultbucket.On("Get", faultbucket.Before))
+	g := p.guard(unreachable, time.Now)
 	require.ErrorIs(t, g.Verify(t.Context()), faultbucket.ErrInjected)
-	for _, err := range everything(t.Context(), g) {
+	for _, err := range tryAllOperations(t.Context(), g) {
 		require.ErrorIs(t, err, faultbucket.ErrInjected)
 	}
-	away.SetPlan(nil)
-	for _, err := range everything(t.Context(), g) {
-		requireRefused(t, err)
+	unreachable.SetPlan(nil)
+	for _, err := range tryAllOperations(t.Context(), g) {
+		requireMismatch(t, err)
 	}
 }
 
 // TestGuardDetectsEmptiedBucket checks that empty listings and conditional puts fail after the
 // bucket is emptied, so that no new manifest is started.
-func TestABucketThatIsEmptiedMeanwhile(t *testing.T) {
+func TestGuardDetectsEmptiedBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, inner := newProcess(), bucket.NewInMemory()
 		g := p.guard(inner, time.Now)
@@ -165,20 +165,20 @@ func TestABucketThatIsEmptiedMeanwhile(t *testing.T) {
 
 		require.NoError(t, inner.Delete(t.Context(), Key, "t/a"))
 		time.Sleep(bucket.MaxAdmissionAge + 1)
-		requireRefused(t, g.PutIfAbsent(t.Context(), "t/b", nil))
+		requireMismatch(t, g.PutIfAbsent(t.Context(), "t/b", nil))
 		require.Empty(t, buckettest.Keys(t, inner, "", true))
 
 		buckettest.Put(t, inner, Key, identity)
 		require.NoError(t, g.Verify(t.Context()))
 		require.NoError(t, g.List(t.Context(), "t/", false, nil), "an empty listing of the correct bucket must succeed")
 		require.NoError(t, inner.Delete(t.Context(), Key))
-		requireRefused(t, list())
+		requireMismatch(t, list())
 	})
 }
 
 // TestMissingObjectInEmptiedBucketIsMismatch checks that reads return a mismatch instead of
 // ErrNotFound, so that blocks are not treated as lost.
-func TestABlockThatIsMissedInAnotherBucket(t *testing.T) {
+func TestMissingObjectInEmptiedBucketIsMismatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, inner := newProcess(), bucket.NewInMemory()
 		g := p.guard(inner, time.Now)
@@ -192,62 +192,62 @@ func TestABlockThatIsMissedInAnotherBucket(t *testing.T) {
 			func() error { _, err := g.GetRange(t.Context(), "t/a", 0, 1); return err },
 			func() error { _, err := g.Stat(t.Context(), "t/a"); return err },
 		} {
-			requireRefused(t, read())
+			requireMismatch(t, read())
 		}
 	})
 }
 
 // TestFullBucketIsUsedWithoutIdentity covers an existing bucket that has no identity and rejects
 // the write of one.
-func TestAFullBucketIsUsed(t *testing.T) {
+func TestFullBucketIsUsedWithoutIdentity(t *testing.T) {
 	p, inner := newProcess(), bucket.NewInMemory()
 	buckettest.Put(t, inner, "t/a", "x")
 	full := faultbucket.New(inner, faultbucket.On("PutIfAbsent", faultbucket.Before))
 	g := p.guard(full, time.Now)
 	require.Equal(t, "x", buckettest.Get(t, g, "t/a"))
 	require.NoError(t, g.Verify(t.Context()))
-	require.Empty(t, p.kept)
+	require.Empty(t, p.storedID)
 	require.Equal(t, 1, strings.Count(p.log.String(), "the warning must be logged once"), "said once")
 	full.SetPlan(nil)
-	require.False(t, g.due(retryInterval))
-	require.True(t, g.due(checkInterval))
+	require.False(t, g.checkDue(retryInterval))
+	require.True(t, g.checkDue(checkInterval))
 	require.NoError(t, g.Verify(t.Context()))
-	require.NotEmpty(t, p.kept)
+	require.NotEmpty(t, p.storedID)
 }
 
 // TestUsedProcessWritesNoIdentityToEmptyBucket covers an upgrade from a release without identities
 // while the bucket's volume may be unmounted. The process can use the empty bucket, but writes an
 // identity only if it finds data there after a restart.
-func TestAnEmptyBucketOfAUsedProcess(t *testing.T) {
+func TestUsedProcessWritesNoIdentityToEmptyBucket(t *testing.T) {
 	p, inner := newProcess(), bucket.NewInMemory()
 	p.Used = true
 	buckettest.Put(t, inner, "~duramen/probe/a", "")
 	g := p.guard(inner, time.Now)
 	require.NoError(t, g.Verify(t.Context()))
 	require.NoError(t, g.List(t.Context(), "t/", true, nil))
-	require.Empty(t, p.kept)
+	require.Empty(t, p.storedID)
 	require.Equal(t, []string{"~duramen/probe/a"}, buckettest.Keys(t, inner, "", true))
 	require.Contains(t, p.log.String(), "bucket is empty although")
 
 	require.NoError(t, g.Put(t.Context(), "t/a", strings.NewReader("x"), 1))
 	require.NoError(t, g.Verify(t.Context()))
-	require.Empty(t, p.kept, "objects that the process wrote itself must not count")
+	require.Empty(t, p.storedID, "objects that the process wrote itself must not count")
 	require.NoError(t, p.guard(inner, time.Now).Verify(t.Context()))
-	require.NotEmpty(t, p.kept)
-	p.Former = p.kept // An empty bucket that the operator accepted gets an identity.
+	require.NotEmpty(t, p.storedID)
+	p.Former = p.storedID // An empty bucket that the operator accepted gets an identity.
 	require.NoError(t, p.guard(bucket.NewInMemory(), time.Now).Verify(t.Context()))
-	require.NotEqual(t, p.Former, p.kept)
+	require.NotEqual(t, p.Former, p.storedID)
 
 	p = newProcess()
 	p.Used = true
 	unlisted := faultbucket.New(bucket.NewInMemory(), faultbucket.On("List", faultbucket.Before))
 	require.NoError(t, p.guard(unlisted, time.Now).Verify(t.Context()))
-	require.Empty(t, p.kept, "no identity may be written if the listing fails")
+	require.Empty(t, p.storedID, "no identity may be written if the listing fails")
 }
 
 // TestFailureToStoreIdentityIsRetried checks that the bucket stays usable and that the next check
 // stores the identity.
-func TestAMemoryThatFails(t *testing.T) {
+func TestFailureToStoreIdentityIsRetried(t *testing.T) {
 	p := newProcess()
 	keep := p.Remember
 	p.Remember = func(string) error { return errors.New("disk full") }
@@ -256,34 +256,34 @@ func TestAMemoryThatFails(t *testing.T) {
 	require.Contains(t, p.log.String(), "failed to store bucket identity on disk")
 	g.cfg.Remember = keep
 	require.NoError(t, g.Verify(t.Context()))
-	require.NotEmpty(t, p.kept)
+	require.NotEmpty(t, p.storedID)
 }
 
 // TestCorruptReadIsNotMismatch corrupts one read of the identity, both for a new process and for a
 // process with a stored identity.
-func TestAFlippedBitIsNoOtherBucket(t *testing.T) {
+func TestCorruptReadIsNotMismatch(t *testing.T) {
 	inner := bucket.NewInMemory()
 	id, err := Create(t.Context(), inner, time.Now())
 	require.NoError(t, err)
 	p := newProcess()
 	for range 2 {
-		g := p.guard(&flipping{Bucket: inner, from: id, to: id[:25] + "-"}, time.Now)
+		g := p.guard(&corruptingBucket{Bucket: inner, from: id, to: id[:25] + "-"}, time.Now)
 		err := g.Verify(t.Context())
 		require.ErrorContains(t, err, "returned different identities")
 		require.NotErrorIs(t, err, ErrRefused)
 		require.NoError(t, g.Verify(t.Context()))
-		require.Equal(t, id, p.kept)
+		require.Equal(t, id, p.storedID)
 	}
 }
 
 // corruptingBucket replaces from with to in the response to the first Get.
-type flipping struct {
+type corruptingBucket struct {
 	bucket.Bucket
 
 	from, to string
 }
 
-func (f *flipping) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+func (f *corruptingBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	body, err := f.Bucket.Get(ctx, key)
 	if err != nil {
 		return nil, err
@@ -296,14 +296,14 @@ func (f *flipping) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 
 // TestConcurrentVerifyCallsShareChecks checks that all calls that arrive during a check share at
 // most one further check.
-func TestOneLookForAll(t *testing.T) {
+func TestConcurrentVerifyCallsShareChecks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &slowBucket{Bucket: bucket.NewInMemory()}
 		_, err := Create(t.Context(), slow.Bucket, time.Now())
 		require.NoError(t, err)
 		for _, fails := range []bool{true, false} {
 			g := newProcess().guard(slow, time.Now)
-			slow.looks, slow.fails = 0, fails
+			slow.gets, slow.fails = 0, fails
 			var wg sync.WaitGroup
 			for range 20 {
 				wg.Go(func() {
@@ -313,7 +313,7 @@ func TestOneLookForAll(t *testing.T) {
 				})
 			}
 			wg.Wait()
-			require.LessOrEqual(t, slow.looks, 3, "expected at most two checks, plus a second read of the new identity")
+			require.LessOrEqual(t, slow.gets, 3, "expected at most two checks, plus a second read of the new identity")
 		}
 	})
 }
@@ -322,13 +322,13 @@ func TestOneLookForAll(t *testing.T) {
 type slowBucket struct {
 	bucket.Bucket
 
-	looks int
+	gets  int
 	fails bool
 }
 
 func (b *slowBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	time.Sleep(time.Second)
-	b.looks++
+	b.gets++
 	if b.fails {
 		return nil, errors.New("unreachable")
 	}

@@ -76,18 +76,18 @@ func read(ctx context.Context, bkt bucket.Bucket) ([]byte, error) {
 // identity, Create returns the existing identity.
 func Create(ctx context.Context, bkt bucket.Bucket, now time.Time) (string, error) {
 	id := rand.Text()
-	put := bkt.PutIfAbsent(ctx, Key, encode(id, now))
-	if put == nil {
+	putErr := bkt.PutIfAbsent(ctx, Key, encode(id, now))
+	if putErr == nil {
 		return id, nil
 	}
 	// The put may have succeeded despite the error, or another process may have been first. Read
 	// the object to find out.
 	found, err := Find(ctx, bkt)
 	if err == nil && found == "" {
-		return "", put
+		return "", putErr
 	}
 	if err != nil {
-		return "", errors.Join(put, err)
+		return "", errors.Join(putErr, err)
 	}
 	return found, nil
 }
@@ -107,9 +107,9 @@ func Copy(ctx context.Context, src, dst bucket.Bucket) (from, to string, err err
 	if err != nil {
 		return "", "", fmt.Errorf("source: %w", err)
 	}
-	put := dst.PutIfAbsent(ctx, Key, data)
+	putErr := dst.PutIfAbsent(ctx, Key, data)
 	if to, err = Find(ctx, dst); err != nil || to == "" {
-		return from, "", fmt.Errorf("destination: %w", errors.Join(put, err))
+		return from, "", fmt.Errorf("destination: %w", errors.Join(putErr, err))
 	}
 	return from, to, nil
 }

@@ -31,7 +31,7 @@ func TestCreate(t *testing.T) {
 
 // TestCreateRecoversFromLostResponse checks that Create succeeds if the put returns an error but
 // the object was written.
-func TestCreateWhoseAnswerIsLost(t *testing.T) {
+func TestCreateRecoversFromLostResponse(t *testing.T) {
 	b := faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.After))
 	id, err := Create(t.Context(), b, time.Now())
 	require.NoError(t, err)
