@@ -21,7 +21,8 @@ const (
 	diskChildOut  = "DURAMEN_TEST_DISK_CHILD_OUT"
 )
 
-// TestDiskChild is the body of the processes that other tests start, measure and let die.
+// TestDiskChild runs in the child processes that other tests start, in order to measure them or to
+// let them crash.
 func TestDiskChild(t *testing.T) {
 	task := strings.Split(os.Getenv(diskChildTask), "\n")
 	var result string
@@ -43,10 +44,11 @@ func TestDiskChild(t *testing.T) {
 		t.Fatalf("unknown task %q", task)
 	}
 	require.NoError(t, os.WriteFile(os.Getenv(diskChildOut), []byte(result), 0o666))
-	os.Exit(0) // like a kill: nothing is closed
+	os.Exit(0) // Exit without closing anything, as in a crash.
 }
 
-// runDiskChild runs a task in a process of its own and returns its result, or what it printed when it failed.
+// runDiskChild runs a task of TestDiskChild in a child process and returns its result. If the
+// process fails, it returns the first line of its output.
 func runDiskChild(t *testing.T, task ...string) (string, error) {
 	t.Helper()
 	out := filepath.Join(t.TempDir(), "result")

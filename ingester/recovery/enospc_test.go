@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// fullVolumeBatch is the i-th commit of a run with that seed.
+// fullVolumeBatch returns the samples of commit number i. They depend only on i and the state of r.
 func fullVolumeBatch(r *rand.Rand, i int) (batch []tsdbtest.Sample) {
 	for s := range 20 + r.IntN(60) {
 		batch = append(batch, tsdbtest.Sample{Series: fmt.Sprintf("series_%d", s), T: tsdbtest.Start + int64(i)*1000, V: r.Float64()})
@@ -25,7 +25,8 @@ func fullVolumeBatch(r *rand.Rand, i int) (batch []tsdbtest.Sample) {
 	return batch
 }
 
-// fillVolume appends until a write fails, and reports how many commits were acknowledged.
+// fillVolume appends samples until the volume is full, and returns the number of successful
+// commits.
 func fillVolume(t *testing.T, dir string, seed uint64) string {
 	o := tsdbtest.Open(t, dir)
 	r := rand.New(rand.NewPCG(seed, 1))
@@ -43,9 +44,9 @@ func fillVolume(t *testing.T, dir string, seed uint64) string {
 	}
 }
 
-// A volume fills up in the middle of a record and the process dies of it: Prometheus panics when it cannot write head
-// chunks. An open on the full volume must fail as an error, and all that was acknowledged must be there once there is
-// room.
+// TestOpenAfterVolumeWasFull fills a volume in the middle of a WAL record, and lets the process
+// exit. Open must return an error while the volume is full, because Prometheus panics if it cannot
+// write head chunks. After space is freed, all acknowledged samples must be present.
 func TestFullVolume(t *testing.T) {
 	for seed := range testseed.Each(t, 1) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -1,7 +1,7 @@
 package recovery
 
-// This file exposes internals to the tests in package recovery_test. Those tests use package tsdbtest,
-// which imports this package.
+// This file exposes internals to the tests in package recovery_test. These tests use package
+// tsdbtest, which imports this package.
 
 const OpenMarkName = openMarkName
 

@@ -1,7 +1,8 @@
-// Package recovery opens the Prometheus TSDB of one tenant without losing data that is still readable.
-// Before Prometheus sees the directory, Open quarantines unreadable blocks and repairs the write-ahead
-// logs with package wal. It reports everything that may have been lost, and leaves the reaction to the
-// caller. See ../docs/disk.md for the files and the failure cases.
+// Package recovery opens the Prometheus TSDB of one tenant without losing data that is still
+// readable. Before Prometheus reads the directory, Open quarantines unreadable blocks and repairs
+// the write-ahead logs with package wal. Open reports all data that may be lost, and leaves the
+// reaction to the caller. MarkClean records a clean shutdown, which lets the next Open skip the
+// expensive checks.
 package recovery
 
 import (
@@ -23,58 +24,66 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// openMarkName is a file that exists while a TSDB is open; found at an open, it tells an unclean stop.
+// openMarkerName is a file that exists while a TSDB is open. If Open finds it, the previous
+// shutdown was unclean.
 const openMarkName = "duramen.open"
 
 // Options configure Open.
 type Options struct {
-	// Dir is the tenant's folder; it is created when missing.
+	// Dir is the tenant's directory. Open creates it if necessary.
 	Dir string
-	// TSDB are the options for Prometheus's Open.
+	// TSDB holds the options for tsdb.Open.
 	TSDB *tsdb.Options
 	Log  *slog.Logger
-	// SyncFailed is set when wal.Syncer named the tenant to onError: the newest segments are written anew.
+	// SyncFailed must be set if a wal.Syncer has reported a failed sync for the tenant. Open then
+	// rewrites the newest WAL segments.
 	SyncFailed bool
 }
 
-// Result is an open TSDB and what was found while opening it. The caller closes DB.
+// Result is an open TSDB together with the findings of Open. The caller must close DB.
 type Result struct {
 	DB *tsdb.DB
-	// Epoch is random, never zero and another one at each open: series references live no longer than it.
+	// Epoch is a random, non-zero number that identifies this open. Series references are valid
+	// only within one epoch.
 	Epoch uint64
-	// Registry is private to this open; Prometheus's counters of this tenant are read from it.
+	// Registry holds the Prometheus metrics of DB, and no other metrics.
 	Registry *prometheus.Registry
-	// Exemplars is set when the logs hold some. Otherwise DB has no ring for them, whatever the options say.
+	// Exemplars is true if the WAL contains exemplars. Otherwise DB has no exemplar storage,
+	// regardless of Options.TSDB.
 	Exemplars bool
 	Report    Report
 }
 
-// Report says what Open found in a tenant's folder and what it did about it.
+// Report describes the corruption that Open found in a tenant's directory.
 type Report struct {
-	// Unclean is set when the last use of the folder did not end with MarkClean: a kill, a crash or a power cut.
+	// Unclean is true if the previous use of the directory did not end with MarkClean, for example
+	// because of a crash or a power failure.
 	Unclean bool
-	// TornTails are logs whose last record was incomplete, as a kill leaves them. Nothing acknowledged was in it.
+	// TornTails are incomplete records at the end of a log, which are normal after a crash. They
+	// held no acknowledged samples.
 	TornTails []wal.Damage
-	// LostWAL is damage that no kill explains. Acknowledged samples may be gone: the replica is like one with a lost disk
-	// until an operator removes the folder named in Backup. It includes damage found by earlier opens and not yet removed.
+	// LostWAL is WAL corruption that a crash cannot explain, so acknowledged samples may be lost.
+	// The replica must be treated as if it had lost its disk until an operator removes the Backup
+	// directory. LostWAL includes the findings of earlier opens whose backups still exist.
 	LostWAL []wal.Damage
-	// Quarantined are all blocks set aside, by this open or an earlier one. A query over their range must fail by name
-	// unless the manifest lists the block.
+	// Quarantined lists all blocks in quarantine, including blocks from earlier opens. A query over
+	// the time range of such a block must fail, unless the manifest lists the block.
 	Quarantined []QuarantinedBlock
 }
 
-// Damaged reports whether an operator has something to look at.
+// HasCorruption reports whether the tenant has a corrupt WAL or a quarantined block. Both need the
+// attention of an operator.
 func (r *Report) Damaged() bool { return len(r.LostWAL) > 0 || len(r.Quarantined) > 0 }
 
-// Open brings a tenant's folder into a state that Prometheus does not have to repair, opens it and reports what was
-// found.
+// Open repairs a tenant's directory, opens the TSDB in it, and reports any corruption.
 //
-// Prometheus repairs a log by deleting all that follows the first record it cannot read, and a torn end is such a record.
-// It then runs without the log of out-of-order samples, which it did not get to replay and deletes at the next
-// compaction. It repairs a torn checkpoint by deleting the log. So nothing is left for it to repair: the scan finds
-// what it would stumble over, and the repair takes out just that. See docs/disk.md.
+// Open repairs the logs itself because Prometheus' own repair loses data. Prometheus deletes all
+// records after the first unreadable one, even if that is only a torn tail. It then skips the
+// replay of the WBL, and deletes the WBL at the next compaction. If a checkpoint is corrupt, it
+// deletes the whole WAL. Open removes only the unreadable records, so that Prometheus finds nothing
+// to repair.
 //
-// ctx is asked between steps; replay itself cannot be stopped.
+// Open checks ctx between its steps. The WAL replay itself cannot be canceled.
 func Open(ctx context.Context, o Options) (*Result, error) {
 	t := &Result{Epoch: rand.Uint64() | 1}
 	if err := t.open(ctx, o); err != nil {
@@ -93,18 +102,22 @@ func (t *Result) open(ctx context.Context, o Options) error {
 			return err
 		}
 	}
+
 	deep := t.Report.Unclean || o.SyncFailed
 	if err := quarantineBadBlocks(ctx, o.Dir, o.TSDB.MaxBlockDuration, deep, o.Log); err != nil {
 		return err
 	}
+
 	logs, err := wal.Repair(ctx, o.Dir, wal.RepairOptions{Deep: deep, SyncFailed: o.SyncFailed, Log: o.Log})
 	if err != nil {
 		return err
 	}
 	t.Exemplars = logs.HasExemplars
+
 	if err := t.replay(ctx, o, logs); err != nil {
 		return err
 	}
+
 	t.Report.TornTails, t.Report.LostWAL = logs.TornTails, logs.Lost
 	if err := t.finish(o, logs.Backup); err != nil {
 		return errors.Join(err, t.DB.Close())
@@ -112,13 +125,15 @@ func (t *Result) open(ctx context.Context, o Options) error {
 	return nil
 }
 
-// replay opens Prometheus's TSDB. Should Prometheus find something to repair all the same, the logs as found are kept, and the
-// TSDB is opened once more, because after a repair the log of out-of-order samples was not replayed.
+// replay opens the Prometheus TSDB. If Prometheus still repairs the WAL, replay makes the backup
+// permanent and opens the TSDB a second time, because Prometheus does not replay the WBL after a
+// repair.
 func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error {
 	options := *o.TSDB
 	if !t.Exemplars {
-		options.MaxExemplars = 0 // most tenants have none: the first that arrives makes the ring
+		options.MaxExemplars = 0 // Most tenants have no exemplars. The storage is allocated when the first one arrives.
 	}
+
 	for attempt := 1; ; attempt++ {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -128,6 +143,7 @@ func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 		if t.DB, err = tsdb.Open(o.Dir, o.Log, t.Registry, &options, nil); err != nil {
 			return err
 		}
+
 		repairs, err := tsdbmetrics.Find(t.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "prometheus_tsdb_wal_corruptions_total", Help: "Total number of WAL corruptions.",
 		}))
@@ -142,6 +158,7 @@ func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 				Log: wal.DirName, Reason: "replay repaired the log by deleting what it could not read",
 			})
 		}
+
 		if err = errors.Join(err, t.DB.Close()); err != nil {
 			return err
 		}
@@ -151,8 +168,9 @@ func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 	}
 }
 
-// finish checks that no block was left out, makes all of it durable and drops the linked logs unless they are kept. Samples of
-// before a kill may be in the kernel's memory only, and a sender that repeats them is told that they are held.
+// finish checks that the TSDB has loaded every block, syncs the volume, and releases the WAL
+// backup. The sync is necessary because samples written before a crash may exist only in the page
+// cache. If a client retries these samples, the ingester acknowledges them as duplicates.
 func (t *Result) finish(o Options, backup string) error {
 	missing, err := BlockDirs(o.Dir)
 	if err != nil {
@@ -164,6 +182,7 @@ func (t *Result) finish(o Options, backup string) error {
 	for id := range missing {
 		return errkind.New(errkind.Corrupt, "block %s and %d others were checked but not opened", id, len(missing)-1)
 	}
+
 	if t.Report.Quarantined, err = quarantined(o.Dir); err != nil {
 		return err
 	}
@@ -173,8 +192,8 @@ func (t *Result) finish(o Options, backup string) error {
 	return wal.ReleaseBackup(backup)
 }
 
-// MarkClean records durably that the TSDB in dir was closed in order, after all of its writes succeeded. Call it
-// after a Close that returned nil, and never after a write or sync of this open failed.
+// MarkClean durably records that the TSDB in dir was shut down cleanly. The caller must call it
+// only after DB.Close has succeeded, and only if no write or sync has failed since Open.
 func MarkClean(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, openMarkName)); err != nil {
 		return fmt.Errorf("mark %s as closed: %w", dir, err)

@@ -48,8 +48,9 @@ func TestCleanStopIsTold(t *testing.T) {
 	require.Empty(t, tsdbtest.Backups(t, dir))
 }
 
-// A kill in the middle of a write may leave the last record incomplete at any byte. Whatever was acknowledged before it
-// must be there after the next open, out-of-order samples included, and after the one behind that.
+// TestTornTailLosesNoAcknowledgedSample truncates the last WAL record at many offsets, as a crash
+// during a write can. All earlier samples, including out-of-order samples, must be present after
+// the next two opens.
 func TestTornTailLosesNothingAcknowledged(t *testing.T) {
 	origin := t.TempDir()
 	acked, all := tsdbtest.Ledger{}, tsdbtest.Ledger{}
@@ -95,13 +96,14 @@ func TestTornTailLosesNothingAcknowledged(t *testing.T) {
 	}
 }
 
-// compactLate cuts blocks of the out-of-order samples, which drops the log of them up to then.
+// compactOutOfOrder compacts the out-of-order samples into blocks, which truncates the WBL.
 func compactLate(t *testing.T, db *tsdb.DB) {
 	t.Helper()
 	require.NoError(t, db.CompactOOOHead(context.Background()))
 }
 
-// The reason for all this: what Prometheus does by itself after a kill in the middle of a write.
+// TestPrometheusLosesOutOfOrderSamplesAfterTornTail shows why this package exists: Prometheus' own
+// repair loses samples after a crash during a write.
 func TestStockLosesOutOfOrderSamplesAfterATornTail(t *testing.T) {
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
@@ -183,8 +185,9 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 	}
 }
 
-// A write failure leaves a torn record; the reopen begins a new segment. Had the tail not been cut first, it would
-// sit in the middle from then on and the next repair would delete all behind it.
+// TestTornTailNeverMovesToTheMiddle checks that Open truncates a torn tail before Prometheus starts
+// a new segment. Otherwise the torn record would be in the middle of the WAL, and Prometheus' next
+// repair would delete all later records.
 func TestTornTailNeverMovesToTheMiddle(t *testing.T) {
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
@@ -202,11 +205,12 @@ func TestTornTailNeverMovesToTheMiddle(t *testing.T) {
 		require.Empty(t, b.Report.LostWAL)
 		tsdbtest.Fill(t, b.DB, ledger, 20, 20*round, 20)
 		require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, b.DB)))
-		tsdbtest.Fill(t, b.DB, tsdbtest.Ledger{}, 20, 20*round+20, 1) // the one to be torn
+		tsdbtest.Fill(t, b.DB, tsdbtest.Ledger{}, 20, 20*round+20, 1) // The next round tears this record.
 	}
 }
 
-// If one is there all the same, for an older version left it, what follows must be kept and the damage reported.
+// TestTornRecordInTheMiddleKeepsLaterRecords covers a WAL that an older version has left with a
+// torn record in the middle. Open must keep the later records and report the corruption.
 func TestTornTailInTheMiddleKeepsWhatFollows(t *testing.T) {
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
@@ -282,16 +286,17 @@ func TestMissingSegmentsAreReportedAndTheRestKept(t *testing.T) {
 	checkpoint, _, err := wlog.LastCheckpoint(filepath.Join(dir, wal.DirName))
 	require.NoError(t, err)
 	require.NoError(t, os.RemoveAll(checkpoint))
-	tsdbtest.Open(t, dir) // without series nothing replays, but the tenant opens and says so
+	tsdbtest.Open(t, dir) // Without the series records no sample is replayed, but Open must succeed.
 }
 
-// logWithCheckpoint returns the image of a TSDB that cut a block and a checkpoint.
+// walWithCheckpoint returns a crash image of a TSDB that has one block and a WAL checkpoint, and
+// the ledger of its samples.
 func logWithCheckpoint(t *testing.T) (string, tsdbtest.Ledger) {
 	t.Helper()
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)
-	for i := range 100 { // a record for each series
+	for i := range 100 { // Write a separate record for each series.
 		tsdbtest.Commit(t, a.DB, ledger, tsdbtest.Sample{Series: fmt.Sprintf("series_%d", i), T: tsdbtest.Start - 1, V: 0})
 	}
 	tsdbtest.Fill(t, a.DB, ledger, 100, 0, 700) // almost 3 h
@@ -303,8 +308,9 @@ func logWithCheckpoint(t *testing.T) (string, tsdbtest.Ledger) {
 	return tsdbtest.CrashImage(t, dir), ledger
 }
 
-// A power cut may take the record that defines a series and leave samples that name it. Prometheus would give the reference
-// to the next new series, and the replay after that would add the old samples to it.
+// TestReferencesOfLostSeriesAreNotReused simulates a power failure that destroys the definition of
+// a series, but not its samples. Prometheus alone assigns the reference to the next new series, and
+// the following replay adds the old samples to that series.
 func TestReferencesOfLostSeriesAreNotGivenAway(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		t.Run(fmt.Sprintf("guarded=%v", guarded), func(t *testing.T) {
@@ -313,7 +319,8 @@ func TestReferencesOfLostSeriesAreNotGivenAway(t *testing.T) {
 			a := tsdbtest.Open(t, dir)
 			tsdbtest.Fill(t, a.DB, ledger, 3, 0, 3)
 			require.NoError(t, a.DB.Close())
-			// The log of out-of-order samples reached the disk with a sample of series 4; its definition did not.
+			// The WBL reached the disk with a sample of series 4, but the definition of that series
+			// did not.
 			w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, filepath.Join(dir, wlog.WblDirName), tsdbtest.SegmentSize, compression.None)
 			require.NoError(t, err)
 			var enc record.Encoder
@@ -344,9 +351,10 @@ func TestReferencesOfLostSeriesAreNotGivenAway(t *testing.T) {
 	}
 }
 
-// A full out-of-order chunk is marked in the log as written while it is still in a buffer. After a kill Prometheus ignores
-// the mark, for there is no chunk at that place; replay writes other chunks there, and after a second kill Prometheus
-// believes the mark and drops the samples before it.
+// TestStaleMarkersOfHeadChunksAreIgnored covers a full out-of-order chunk that the WBL marks as
+// written while it is still buffered. After a crash, Prometheus ignores the marker because no chunk
+// is at that position, and the replay writes other chunks there. After a second crash, Prometheus
+// alone trusts the marker and drops the samples before it.
 func TestMarksOfLostHeadChunksAreDropped(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		t.Run(fmt.Sprintf("guarded=%v", guarded), func(t *testing.T) {
@@ -363,7 +371,7 @@ func TestMarksOfLostHeadChunksAreDropped(t *testing.T) {
 			}
 			db := open()
 			tsdbtest.Fill(t, db, ledger, 500, 0, 200)
-			for i := range 33 { // 32 fill a chunk, the next one has it written
+			for i := range 33 { // 32 samples fill a chunk, and the next sample causes it to be written.
 				tsdbtest.Commit(t, db, ledger, tsdbtest.Sample{Series: "series_0", T: tsdbtest.Start + int64(i)*15_000 + 1, V: 1})
 			}
 			dir = tsdbtest.CrashImage(t, dir)
@@ -386,7 +394,7 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 	tsdbtest.Fill(t, a.DB, ledger, 50, 0, 300)
 	a.DB.ForceHeadMMap()
 	require.NoError(t, a.DB.Close())
-	b := tsdbtest.Open(t, origin) // a second file
+	b := tsdbtest.Open(t, origin) // This open creates a second head chunk file.
 	tsdbtest.Fill(t, b.DB, ledger, 50, 300, 300)
 	tsdbtest.FillOutOfOrder(t, b.DB, ledger, 5, 250, 100)
 	b.DB.ForceHeadMMap()
@@ -430,7 +438,8 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 	}
 }
 
-// Whatever bytes of whatever file are damaged, the tenant opens, invents nothing, and reports or holds everything.
+// TestRandomWALCorruptionIsRecoveredOrReported corrupts a random byte of a random file. Open must
+// succeed, must not invent samples, and must report any loss.
 func TestAnyDamageToTheLogsIsHeldOrReported(t *testing.T) {
 	image, ledger := logWithCheckpoint(t)
 	r := rand.New(rand.NewPCG(11, uint64(len(image))))

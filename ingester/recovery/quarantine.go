@@ -25,15 +25,17 @@ const (
 	quarantineSuffix  = ".json"
 )
 
-// QuarantinedBlock is a local block that could not be read and was moved to the quarantine folder.
+// QuarantinedBlock describes a local block that was moved to the quarantine directory because it is
+// unreadable.
 type QuarantinedBlock struct {
 	ULID ulid.ULID `json:"ulid"`
-	// MinTime and MaxTime bound the samples, half-open, in milliseconds; the whole int64 range when that is not known.
+	// MinTime and MaxTime bound the samples of the block, in milliseconds. MaxTime is exclusive. If
+	// the time range is unknown, they span all int64 values.
 	MinTime int64 `json:"min_time"`
 	MaxTime int64 `json:"max_time"`
-	// Reason is the error that the block was refused with.
+	// Reason is the error that caused the quarantine.
 	Reason string `json:"reason"`
-	// Dir is where the block is now.
+	// Dir is the path of the block in the quarantine directory.
 	Dir string `json:"-"`
 }
 
@@ -52,21 +54,26 @@ func BlockDirs(dir string) (map[ulid.ULID]string, error) {
 	return out, nil
 }
 
-// quarantineBadBlocks checks each block folder by itself and moves those that cannot be read to the quarantine folder.
-// Prometheus would refuse to open the tenant for one of them, or skip a block without a sound meta.json in silence.
+// quarantineCorruptBlocks checks each block in dir, and moves unreadable blocks to the quarantine
+// directory. Otherwise one corrupt block would prevent Prometheus from opening the TSDB, and
+// Prometheus would silently skip a block without a valid meta.json. blockRange is the duration of a
+// local block in milliseconds.
 func quarantineBadBlocks(ctx context.Context, dir string, blockRange int64, deep bool, log *slog.Logger) error {
 	blocks, err := BlockDirs(dir)
 	if err != nil {
 		return err
 	}
+
 	for id, blockDir := range blocks {
 		reason := checkBlock(ctx, blockDir, id, deep, log)
 		switch {
 		case reason == nil:
 			continue
 		case errors.Is(reason, errMetaNotWritten), errors.Is(reason, unix.EMFILE), errors.Is(reason, unix.ENFILE):
-			return fmt.Errorf("check block %s: %w", id, reason) // the block may be sound: the open is tried again
+			// The block may be intact, so the open fails and is retried.
+			return fmt.Errorf("check block %s: %w", id, reason)
 		}
+
 		if err := quarantine(ctx, dir, id, blockDir, blockRange, reason); err != nil {
 			return fmt.Errorf("quarantine block %s: %w", id, err)
 		}
@@ -75,14 +82,15 @@ func quarantineBadBlocks(ctx context.Context, dir string, blockRange int64, deep
 	return nil
 }
 
-// quarantine moves one block. The reason is on disk before the block moves, so that no crash leaves a block without
-// one.
+// quarantine moves one block to the quarantine directory. It writes the reason to disk first, so
+// that a crash cannot leave a quarantined block without a reason.
 func quarantine(ctx context.Context, dir string, id ulid.ULID, blockDir string, blockRange int64, reason error) error {
 	q := QuarantinedBlock{ULID: id, Reason: reason.Error()}
 	q.MinTime, q.MaxTime = readBlockRange(ctx, blockDir, id, blockRange)
-	if ctx.Err() != nil { // it was not read to its end: it may be sound, and its times are not known
+	if ctx.Err() != nil { // The block was not read completely. It may be intact, and its time range is unknown.
 		return ctx.Err()
 	}
+
 	to := filepath.Join(dir, QuarantineDirName)
 	if err := os.MkdirAll(to, 0o777); err != nil {
 		return err
@@ -96,7 +104,7 @@ func quarantine(ctx context.Context, dir string, id ulid.ULID, blockDir string, 
 	return errors.Join(fsutil.SyncDir(to), fsutil.SyncDir(dir))
 }
 
-// quarantined lists all blocks in the quarantine folder, of this open and of earlier ones.
+// listQuarantined returns all blocks in the quarantine directory of the tenant in dir.
 func quarantined(dir string) ([]QuarantinedBlock, error) {
 	dir = filepath.Join(dir, QuarantineDirName)
 	blocks, err := BlockDirs(dir)
@@ -106,6 +114,7 @@ func quarantined(dir string) ([]QuarantinedBlock, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	out := make([]QuarantinedBlock, 0, len(blocks))
 	for id, blockDir := range blocks {
 		q := QuarantinedBlock{MinTime: math.MinInt64, MaxTime: math.MaxInt64, Reason: "reason unknown"}
@@ -118,18 +127,22 @@ func quarantined(dir string) ([]QuarantinedBlock, error) {
 	return out, nil
 }
 
-// errMetaNotWritten says nothing against the block: the open is tried again.
+// errMetaNotWritten means that a rebuilt meta.json could not be written. The block is intact, so it
+// must not be quarantined.
 var errMetaNotWritten = errors.New("meta.json of a sound block not written")
 
-// checkBlock opens a block as Prometheus does; with deep it also reads all of it. A meta.json that is missing or damaged is
-// written anew when the rest is sound: all that matters of it can be read from index and chunks.
+// checkBlock returns an error if Prometheus cannot open the block in blockDir. If deep is set, it
+// also verifies the whole content. If only meta.json is missing or corrupt, checkBlock rebuilds it
+// from the index and the chunks.
 func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, log *slog.Logger) (err error) {
 	defer fsutil.RecoverFault(&err)()
+
 	name := filepath.Join(blockDir, block.MetaName)
 	noMeta := fsutil.ReadJSON(name, &tsdb.BlockMeta{})
 	if !errors.Is(noMeta, fs.ErrNotExist) && !errors.Is(noMeta, fsutil.ErrDamaged) {
-		noMeta = nil // sound, or on a disk that fails: OpenBlock will say so
+		noMeta = nil // The file is valid, or OpenBlock will report the I/O error below.
 	}
+
 	if deep || noMeta != nil {
 		faults, sum, err := blockcheck.Gather(ctx, blockcheck.InDirectory(blockDir), id, 2)
 		switch {
@@ -144,6 +157,7 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 			return errors.New(faults[0].String())
 		}
 	}
+
 	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), blockDir, nil, nil)
 	if err != nil {
 		return err
@@ -152,6 +166,7 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 	if err := b.Close(); err != nil {
 		return err
 	}
+
 	if meta.ULID != id {
 		return fmt.Errorf("%s names block %s", block.MetaName, meta.ULID)
 	}
@@ -161,6 +176,7 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 	return nil
 }
 
+// newBlockMeta builds the meta.json of a block from a summary of its content.
 func newBlockMeta(id ulid.ULID, sum *blockcheck.Summary) *tsdb.BlockMeta {
 	meta := &tsdb.BlockMeta{
 		ULID: id, MinTime: sum.MinTime, MaxTime: sum.MaxTime + 1, Version: 1,
@@ -170,19 +186,22 @@ func newBlockMeta(id ulid.ULID, sum *blockcheck.Summary) *tsdb.BlockMeta {
 		},
 		Compaction: tsdb.BlockMetaCompaction{Level: 1, Sources: []ulid.ULID{id}},
 	}
-	// Nobody knows whether it was so. If not, replay brings back some samples that the block has; the other way round it would
-	// leave out what the log has before the block's end.
+	// It is unknown whether the block came from out-of-order samples, and marking it is the safe
+	// choice. A wrong mark only makes the replay restore some samples that the block also has. A
+	// missing mark would make the replay skip all WAL samples before the end of the block.
 	meta.Compaction.SetOutOfOrder()
 	return meta
 }
 
-// readBlockRange returns the time range of a block that may be broken: that of its meta.json, else the block range that its
-// readable samples lie in, else all times.
+// readBlockRange returns the time range of a possibly corrupt block. It prefers the range in
+// meta.json. Otherwise it returns the aligned block range that contains the oldest readable sample.
+// If no sample is readable, the range spans all int64 values.
 func readBlockRange(ctx context.Context, blockDir string, id ulid.ULID, blockRange int64) (mint, maxt int64) {
 	var meta tsdb.BlockMeta
 	if fsutil.ReadJSON(filepath.Join(blockDir, block.MetaName), &meta) == nil && meta.MinTime < meta.MaxTime {
 		return meta.MinTime, meta.MaxTime
 	}
+
 	_, sum, err := blockcheck.Gather(ctx, blockcheck.InDirectory(blockDir), id, 0)
 	if err != nil || sum.Samples() == 0 {
 		return math.MinInt64, math.MaxInt64

@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// Each kind of damage to one block sets that block aside alone; the tenant opens with all the others.
+// TestOnlyCorruptBlockIsQuarantined corrupts one block in many ways. Open must quarantine that
+// block and load the remaining blocks.
 func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	origin, ledger := tsdbtest.WriteBlocks(t, 3)
 	dirs, err := recovery.BlockDirs(origin)
@@ -27,7 +28,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	var victim string
 	for id := range dirs {
 		if victim == "" || id.String() < victim {
-			victim = id.String() // the first block: [tsdbtest.Start, tsdbtest.Start+2h)
+			victim = id.String() // The first block covers the two hours from tsdbtest.Start.
 		}
 	}
 	write := func(t *testing.T, path, text string) {
@@ -55,7 +56,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	for _, tc := range []struct {
 		name, file string
 		damage     func(*testing.T, string)
-		unknown    bool // the range cannot be told
+		unknown    bool // true if the block's time range cannot be determined
 	}{
 		{"meta and chunk file", "", func(t *testing.T, path string) {
 			remove(t, filepath.Join(path, "meta.json"))
@@ -87,7 +88,8 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			dir := tsdbtest.CrashImage(t, origin)
-			write(t, filepath.Join(dir, recovery.OpenMarkName), "") // after an unclean stop all of a block is read
+			// After an unclean shutdown, Open verifies the whole block.
+			write(t, filepath.Join(dir, recovery.OpenMarkName), "")
 			tc.damage(t, filepath.Join(dir, victim, tc.file))
 			o := tsdbtest.Open(t, dir)
 			require.Len(t, o.DB.Blocks(), 2)
@@ -140,14 +142,16 @@ func TestAnyDamageToABlockIsHeldOrQuarantined(t *testing.T) {
 		o := tsdbtest.Open(t, dir)
 		lost := ledger.Missing(t, tsdbtest.ReadAll(t, o.DB))
 		what := fmt.Sprintf("%s at %d", path, off)
-		// Samples of a block that is set aside may still be in the log, which replays what is behind the newest block.
+		// The WAL may still hold the samples of a quarantined block. Prometheus replays all samples
+		// after the newest block.
 		require.False(t, lost > 0 && len(o.Report.Quarantined) == 0, what)
 		require.Len(t, o.DB.Blocks(), 2-len(o.Report.Quarantined), what)
 		require.NoError(t, o.DB.Close())
 	}
 }
 
-// TestStopWhileABlockIsQuarantined: its times are not known in full then, and what is written down of them stays.
+// TestCanceledQuarantineLeavesBlockInPlace checks that a canceled context aborts the quarantine.
+// The block's time range is incomplete then, and a recorded range is never corrected.
 func TestStopWhileABlockIsQuarantined(t *testing.T) {
 	dir, _ := tsdbtest.WriteBlocks(t, 1)
 	blocks, err := recovery.BlockDirs(dir)
@@ -173,7 +177,8 @@ func TestBlocksLeftInCreationAreNotBlocks(t *testing.T) {
 	require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 }
 
-// TestMetaIsRestored: all that matters of it can be read from index and chunks.
+// TestMetaIsRebuilt checks that Open rebuilds a missing or corrupt meta.json from the index and the
+// chunks.
 func TestMetaIsRestored(t *testing.T) {
 	origin, ledger := tsdbtest.WriteBlocks(t, 3)
 	dirs, err := recovery.BlockDirs(origin)

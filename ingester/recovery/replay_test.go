@@ -22,8 +22,8 @@ import (
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// The load of the replay test: 3 h of scrapes each 30 s, and 30 % of the series replaced each hour, as in a cluster
-// that rolls its deployments.
+// These constants describe the load of the replay test: 3 hours of scrapes at an interval of 30
+// seconds. Each hour, 30% of the series are replaced, as in a cluster with rolling deployments.
 const (
 	churnSeries     = 20_000
 	churnRounds     = 3 * 120
@@ -32,7 +32,7 @@ const (
 	churnHourRounds = 120
 )
 
-// churn runs the load and returns the peak of the process's memory.
+// churn writes the load to a TSDB in dir, and returns the memory usage of the process as JSON.
 func churn(t *testing.T, dir string) string {
 	o := openForReplay(t, dir)
 	lsets := make([]labels.Labels, churnSeries)
@@ -60,16 +60,17 @@ func churn(t *testing.T, dir string) string {
 		}
 		require.NoError(t, app.Commit())
 		if round%2 == 0 {
-			o.DB.ForceHeadMMap() // Prometheus does it once a minute
+			o.DB.ForceHeadMMap() // Prometheus does this once per minute.
 		}
 	}
-	// The first block is cut when the second is half full; the kill comes right then, when the log is longest.
+	// The first block is compacted when the second block range is half full. The process exits at
+	// this point, when the WAL is longest.
 	head := o.DB.Head()
 	require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), tsdbtest.Start+7_200_000-1)))
 	return peakMemory(t)
 }
 
-// replayAndMeasure opens the folder and returns the peak of the process's memory.
+// replayAndMeasure opens the TSDB in dir, and returns the memory usage of the process as JSON.
 func replayAndMeasure(t *testing.T, dir string) string {
 	o := openForReplay(t, dir)
 	require.True(t, o.Report.Unclean)
@@ -79,17 +80,17 @@ func replayAndMeasure(t *testing.T, dir string) string {
 
 func openForReplay(t *testing.T, dir string) *recovery.Result {
 	options := tsdbtest.Options()
-	options.WALSegmentSize = 0 // Prometheus's size, as in production
+	options.WALSegmentSize = 0 // Use Prometheus' default size, as in production.
 	o, err := recovery.Open(context.Background(), recovery.Options{Dir: dir, TSDB: options, Log: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	o.DB.DisableCompactions()
 	return o
 }
 
-// memoryFigures are in KiB.
+// memoryUsage holds the peak, the current and the file-mapped resident memory of a process, in KiB.
 type memoryFigures struct{ Peak, Now, Mapped int64 }
 
-// peakMemory returns the highest resident memory so far, and the present one with the part mapped from files.
+// peakMemory returns the memoryUsage of the current process as JSON.
 func peakMemory(t *testing.T) string {
 	debug.FreeOSMemory()
 	f, err := os.Open("/proc/self/status")

@@ -9,8 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestFloorOfANewFolder: who has lost its disk says that it does not have what it shipped before, also when the first open
-// of the tenant was cut off after it had made the folder.
+// TestFloorOfNewDirectoryIsCreationTime checks that an ingester with a replaced disk does not claim
+// to hold the blocks that it shipped earlier. That also applies if the first open was interrupted
+// after it created the tenant's directory.
 func TestFloorOfANewFolder(t *testing.T) {
 	now := time.Now()
 	floor := func(dir string) int64 {

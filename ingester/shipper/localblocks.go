@@ -20,68 +20,84 @@ import (
 )
 
 const (
-	// StateFileName is where a tenant's folder keeps what must outlive the blocks that were deleted.
+	// StateFileName is the file in a tenant's directory that stores the State.
 	StateFileName = "duramen.json"
 
-	// listedBeforeDelete is how long the manifest must have listed a block before the local copy may go: queries that
-	// pinned an older manifest, and queriers that learn of versions late, are over by then.
+	// minListedDuration is how long the manifest must have listed a block before the local copy may
+	// be deleted. By then, queries that use an older manifest version have finished, and all
+	// queriers know the new version.
 	listedBeforeDelete = time.Hour
 
-	// maxReleased is how many released blocks are remembered besides those of the last deletion.
+	// maxReleased is the number of deleted blocks that WasReleased remembers, in addition to the
+	// blocks of the most recent deletion.
 	maxReleased = 64
 )
 
-// LocalBlocks knows which of a tenant's local blocks the manifest lists, decides which may be deleted, and remembers
-// for ever what was: the floor that its answers to queriers carry. Safe for concurrent use.
+// LocalBlocks tracks which local blocks of one tenant are listed in the manifest, and decides which
+// of them may be deleted. It durably records the deletions as a State, which tells queriers the
+// time range that they must read from the bucket. It is safe for concurrent use.
 type LocalBlocks struct {
 	path      string
 	now       func() time.Time
 	clock     wallclock.Check
 	retention time.Duration
 
-	damaged error // why state was not read and is a guess; set once
+	damaged error // reason why the state file could not be decoded; set only by OpenLocalBlocks
 
-	mu      sync.Mutex
-	state   State
-	failure error // of the last attempt to write state; blocks stay until one succeeds
+	mu    sync.Mutex
+	state State
+	// writeErr is the error of the last attempt to write the state. No block is deleted until a
+	// write succeeds.
+	failure error
 	listed  map[ulid.ULID]listing
-	// shipDelay is the pause after a ship that failed, 0 when the last one did not, and nextAttempt when it is over.
+	// backoff is the delay after the last failed Ship, or 0 if the last Ship succeeded. nextAttempt
+	// is the end of that delay.
 	shipDelay   time.Duration
 	nextAttempt time.Time
-	// quarantined blocks that are listed are to queries like blocks that were deleted here.
+	// quarantined holds the tenant's quarantined blocks. If the manifest lists such a block,
+	// queries treat it like a deleted block.
 	quarantined []recovery.QuarantinedBlock
-	// released are the blocks that deletable has recently allowed to be deleted.
+	// released holds the blocks that Deletable has recently returned.
 	released []ulid.ULID
 }
 
 // State describes the local blocks that were deleted. It is the content of the state file.
 type State struct {
-	// Floor is the highest end of a deleted block, in milliseconds.
+	// Floor is the highest end time of any deleted block, in milliseconds. Samples before it may
+	// exist only in the bucket.
 	Floor int64 `json:"floor"`
-	// DeletedVersion is the highest manifest version that was the first to list a deleted block.
+	// DeletedVersion is a manifest version by which all deleted blocks had been added to the
+	// manifest. A query that uses an older version may miss them.
 	DeletedVersion uint64 `json:"deleted_version"`
 }
 
-// listing is what is known of a block in the manifest.
+// listing records since when the manifest lists a block.
 type listing struct {
+	// version is the first manifest version that is known to list the block.
 	version uint64
-	// at is the owner's clock, zero when unknown; seen is our clock when we first saw it in this process.
+	// at is the time of that version by the clock of the manifest's writer, or zero if unknown.
+	// seen is the local time at which this process first saw the listing.
 	at, seen time.Time
 }
 
-// OpenLocalBlocks reads <dir>/duramen.json. retention is how old a block's newest sample must be before it may go.
+// OpenLocalBlocks reads the state file of the tenant in dir. retention is the minimum age of a
+// block's newest sample before the block may be deleted. No block is deleted while clock reports
+// clock skew.
 //
-// Where the file is missing or damaged the floor is the present, so that queries ask the bucket for all that came before: a
-// disk may have been lost, and the bucket has blocks then that this ingester does not know. What the bucket does not have is
-// answered from here all the same.
+// If the file is missing or corrupt, the floor becomes the current time, so that queries read all
+// earlier samples from the bucket. The disk may have been replaced, and the bucket may then hold
+// blocks that are unknown to this ingester. The ingester still returns local samples that are not
+// in the bucket.
 func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, retention time.Duration) (*LocalBlocks, error) {
 	l := &LocalBlocks{
 		path: filepath.Join(dir, StateFileName), now: now, clock: clock, retention: retention, listed: map[ulid.ULID]listing{},
 	}
+
 	err := fsutil.ReadJSON(l.path, &l.state)
 	if err == nil {
 		return l, nil
 	}
+
 	if errors.Is(err, fsutil.ErrDamaged) {
 		l.damaged = err
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -94,9 +110,12 @@ func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, re
 // If it is not nil, the file was replaced and the floor is the time of that call.
 func (l *LocalBlocks) Corruption() error { return l.damaged }
 
-// Deletable is a tsdb.BlocksToDeleteFunc: Prometheus deletes the blocks it names. Their traces are on disk before it
-// returns; a crash before Prometheus deleted them leaves a floor that is too high, which costs queriers a detour to the
-// bucket and nothing else. When the traces cannot be written it names no block, and err says why.
+// Deletable is a tsdb.BlocksToDeleteFunc. It returns the blocks that are older than the retention
+// and have been listed in the manifest for at least an hour. Prometheus then deletes them.
+//
+// Deletable writes the new State to disk before it returns. A crash before the deletion leaves the
+// floor too high, which only causes unnecessary bucket reads. If the State cannot be written,
+// Deletable returns no blocks, and the next Ship returns the error.
 func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -104,6 +123,7 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	if !l.clock.Trusts(now) {
 		return nil
 	}
+
 	out := map[ulid.ULID]struct{}{}
 	for _, b := range blocks {
 		meta := b.Meta()
@@ -118,6 +138,7 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	if len(out) == 0 {
 		return nil
 	}
+
 	if next != l.state || l.failure != nil {
 		if l.failure = l.write(next); l.failure != nil {
 			return nil
@@ -127,25 +148,29 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	return out
 }
 
-// WasReleased reports whether deletable has recently allowed the deletion of a block.
+// WasReleased reports whether Deletable has recently allowed the deletion of a block.
 func (l *LocalBlocks) WasReleased(id ulid.ULID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Contains(l.released, id)
 }
 
-// longEnough asks both clocks. The owner's may be ahead or behind ours; ours began when we first saw the listing.
+// oldEnough reports whether the block has been listed for minListedDuration by both clocks. The
+// clock of the manifest's writer may be ahead of or behind the local clock, so neither is
+// sufficient alone.
 func (g listing) longEnough(now time.Time) bool {
 	return now.Sub(g.seen) >= listedBeforeDelete && (g.at.IsZero() || now.Sub(g.at) >= listedBeforeDelete)
 }
 
-// write changes the state, then the file. After an error the file may hold either, and the higher one counts.
+// write updates the state in memory, and then the file. After an error, the file may hold the old
+// or the new state, so memory keeps the new state, which has the higher floor.
 func (l *LocalBlocks) write(next State) error {
 	l.state = next
 	return fsutil.WriteJSON(l.path, next)
 }
 
-// RaiseFloor durably raises the floor, for blocks that are missing from this disk.
+// RaiseFloor durably raises State.Floor to at least floor. The ingester calls it if shipped blocks
+// are missing from the local disk.
 func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,15 +180,16 @@ func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	return l.write(State{Floor: floor, DeletedVersion: l.state.DeletedVersion})
 }
 
-// err returns why the last attempt to delete blocks could not begin, nil when it could.
+// err returns the error of the last attempt to write the state before a deletion, or nil.
 func (l *LocalBlocks) err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.failure
 }
 
-// setListed notes that manifest version lists the block since at, the owner's clock; the zero time is unknown. A block
-// known as listed keeps its lower version and its earlier time.
+// setListed records that the given manifest version lists a block. at is the time of that version
+// by the clock of its writer, or zero if unknown. If the block is already listed by the same or an
+// earlier version, nothing changes.
 func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -173,8 +199,11 @@ func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.listed[id] = listing{version: version, at: at, seen: l.now()}
 }
 
-// relist notes which of the local blocks a manifest lists, by name or as a source of another, and forgets all others. A block in
-// quarantine counts as listed once its traces are on disk, like those of a deleted one: its folder may be removed by hand.
+// updateListings replaces the listings with the local blocks that m contains, either directly, as
+// removed blocks, or as sources of compacted blocks.
+//
+// A quarantined block counts as listed only after the State on disk covers it, like a deleted
+// block. An operator may remove its directory at any time.
 func (l *LocalBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 	known := make(map[ulid.ULID]listing, len(m.Blocks))
 	note := func(id ulid.ULID, version uint64, at int64) {
@@ -192,6 +221,7 @@ func (l *LocalBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 			note(source, b.AddedVersion, b.AddedAt)
 		}
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	listed := make(map[ulid.ULID]listing, len(blocks))
@@ -206,6 +236,7 @@ func (l *LocalBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 		}
 		listed[id] = g
 	}
+
 	for _, q := range l.quarantined {
 		end := q.MaxTime
 		if b, ok := m.Find(q.ULID); ok {
@@ -223,10 +254,12 @@ func (l *LocalBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 			listed[q.ULID] = g
 		}
 	}
+
 	l.listed = listed
 }
 
-// SetQuarantined notes which blocks an open found in quarantine. They are lost until relist has raised the floor above them.
+// SetQuarantined records the tenant's quarantined blocks. Lost returns each of them until Ship
+// finds the block in the manifest and raises the floor above it.
 func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -236,7 +269,7 @@ func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	}
 }
 
-// Lost returns the blocks in quarantine that the bucket is not known to have.
+// Lost returns the quarantined blocks that are not known to be in the bucket.
 func (l *LocalBlocks) Lost() []recovery.QuarantinedBlock {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -246,7 +279,8 @@ func (l *LocalBlocks) Lost() []recovery.QuarantinedBlock {
 	})
 }
 
-// ListedVersion returns the first manifest version known to list the block or what covers it.
+// ListedVersion returns the first manifest version that is known to list the block or a block
+// compacted from it. It returns false if there is no such version.
 func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -254,9 +288,12 @@ func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	return g.version, ok
 }
 
-// Deleted returns what was deleted here: every sample accepted with t ≥ Floor is still held, and no block is gone that a later
-// manifest than DeletedVersion was the first to list. Ask after the querier was opened: both are on disk before the first block
-// goes.
+// Deleted returns the State that describes all local deletions. Every accepted sample at or after
+// Floor is still stored locally. No block that was added to the manifest after DeletedVersion has
+// been deleted.
+//
+// The caller must call Deleted after it has opened its querier. The State is written before a block
+// is deleted, so the result then covers every block that the querier cannot see.
 func (l *LocalBlocks) Deleted() State {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -276,6 +313,7 @@ func (l *LocalBlocks) Unshipped(blocks []*tsdb.Block) []*tsdb.Block {
 	return out
 }
 
+// updateBackoff resets the backoff after a successful Ship, and doubles it after a failed one.
 func (l *LocalBlocks) noteShip(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -287,7 +325,8 @@ func (l *LocalBlocks) noteShip(err error) {
 	l.nextAttempt = l.now().Add(l.shipDelay)
 }
 
-// NextShip returns when a tenant whose last ship failed should be tried again, the zero time for now.
+// NextShip returns the earliest time at which a failed Ship should be retried. It returns the zero
+// time if the last Ship succeeded.
 func (l *LocalBlocks) NextShip() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()

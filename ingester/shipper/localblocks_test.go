@@ -28,7 +28,7 @@ func newTenantDir(t *testing.T, n int) (dir string, ledger tsdbtest.Ledger) {
 	return dir, ledger
 }
 
-// openLocal opens dir with a TSDB that asks l what to delete.
+// openLocal opens the TSDB in dir, with a new LocalBlocks that controls the deletion of its blocks.
 func openLocal(t *testing.T, dir string, now func() time.Time) (*tsdb.DB, *LocalBlocks) {
 	t.Helper()
 	l, err := OpenLocalBlocks(dir, now, nil, 12*time.Hour)
@@ -98,7 +98,8 @@ func TestFloorIsOnDiskBeforeABlockIsDeleted(t *testing.T) {
 	require.Len(t, l.Deletable(blocks), 2)
 	want := blocks[1].Meta().MaxTime
 
-	// A crash here, before Prometheus removed anything: the floor is too high, never too low.
+	// Simulate a crash before Prometheus deletes the blocks. The floor may be too high, but never
+	// too low.
 	again, err := OpenLocalBlocks(dir, clock, nil, 12*time.Hour)
 	require.NoError(t, err)
 	require.Equal(t, want, again.Deleted().Floor)
@@ -137,7 +138,8 @@ func TestStockDeletesWhatItIsTold(t *testing.T) {
 	}
 	now = now.Add(time.Hour)
 	tsdbtest.Fill(t, db, ledger, 1, 1440, 1)
-	// A cut makes Prometheus reload its blocks; so does its own minute.
+	// A head compaction makes Prometheus reload its blocks, which it otherwise does once per
+	// minute.
 	head := db.Head()
 	require.NoError(t, db.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), head.MaxTime())))
 	require.Len(t, db.Blocks(), 2)
@@ -187,7 +189,8 @@ func TestDeletableIsSafeForConcurrentUse(t *testing.T) {
 	<-done
 }
 
-// A deletion of blocks whose traces find no room on the volume does not begin.
+// TestWriteStateFailsOnFullVolume checks that writing the state fails without leaving a temporary
+// file if the volume is full. That error prevents the deletion of blocks.
 func TestFloorOnAFullVolume(t *testing.T) {
 	root := tsdbtest.SmallVolume(t, 1<<20)
 	l, err := OpenLocalBlocks(root, time.Now, nil, time.Hour)

@@ -1,6 +1,7 @@
-// Package shipper uploads the local blocks of an ingester to the bucket and adds them to the tenant's
-// manifest. It also decides when a local block may be deleted, and durably records which time range
-// the deleted blocks covered, so that queries read that range from the bucket.
+// Package shipper uploads the local blocks of an ingester to the bucket, and decides when the local
+// copies may be deleted. Shipper uploads the blocks and adds them to the tenant's manifest.
+// LocalBlocks tracks the uploaded blocks of one tenant. It durably records the time range of
+// deleted blocks, so that queries read that range from the bucket.
 package shipper
 
 import (
@@ -23,20 +24,22 @@ import (
 )
 
 const (
-	// MinBackoff and MaxBackoff bound the pause after a failed ship; it doubles in between. Five minutes is short
-	// beside the 12 h for which blocks are kept, and thousands of tenants at that pace do not keep a store down.
+	// MinBackoff and MaxBackoff bound the delay after a failed Ship, which doubles with each
+	// failure. Five minutes is short compared with the local retention of 12 hours, and long enough
+	// that thousands of tenants do not overload a recovering object store.
 	MinBackoff = 5 * time.Second
 	MaxBackoff = 5 * time.Minute
 )
 
-// Catalog reads and extends the manifests of tenants. *manifest.Owner implements it.
+// Catalog reads the manifests of tenants and adds blocks to them. *manifest.Owner implements it.
 type Catalog interface {
 	Current(ctx context.Context, tenant string) (*manifest.Manifest, error)
 	Add(ctx context.Context, tenant string, b manifest.Block) (manifest.Added, error)
 }
 
-// Shipper copies local blocks to the bucket and has them listed. It keeps no record of its own: the manifest alone says
-// what is shipped, so a restart at any point repeats at most one upload. Safe for concurrent use by several tenants.
+// Shipper uploads local blocks to the bucket and adds them to the manifest. It stores no state on
+// disk, because the manifest alone records which blocks are shipped. A restart at any point
+// therefore repeats at most one upload. It is safe for concurrent use with different tenants.
 type Shipper struct {
 	// Upload copies the block in dir to the bucket, meta.json last. It must be idempotent. New sets it
 	// to block.Upload, and tests replace it.
@@ -45,13 +48,14 @@ type Shipper struct {
 	bkt               bucket.Bucket
 	catalog           Catalog
 	writer            string
-	tracing           *tracing.Provider // nil: none
+	tracing           *tracing.Provider // nil disables tracing
 	now               func() time.Time
 	log               *slog.Logger
 	shipped, failures prometheus.Counter
 }
 
-// New starts nothing. writer goes into duramen.writer of each block's meta.json.
+// New returns a Shipper. writer identifies the ingester in the meta.json of each uploaded block.
+// tracer may be nil.
 func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Provider, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) *Shipper {
@@ -70,9 +74,12 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 	}
 }
 
-// Ship brings l up to date with the tenant's manifest, uploads every block that it does not list, oldest first, and
-// adds it. An error of one block does not stop the others; all are returned. Repeat it for ever, not before
-// l.NextShip. One call a tenant at a time; blocks must not be closed meanwhile.
+// Ship updates l from the tenant's manifest. It then uploads every block that the manifest does not
+// list, oldest first, and adds it to the manifest. A failed block does not stop the remaining
+// blocks, and the returned error joins all failures.
+//
+// The caller should retry after an error, but not before l.NextShip. Calls for the same tenant must
+// not overlap, and the blocks must stay open until Ship returns.
 func (s *Shipper) Ship(ctx context.Context, tenantID string, l *LocalBlocks, blocks []*tsdb.Block) error {
 	err := errors.Join(s.shipAll(ctx, tenantID, l, blocks), l.err())
 	l.noteShip(err)
@@ -87,11 +94,13 @@ func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, 
 	if len(blocks) == 0 && len(l.Lost()) == 0 {
 		return nil
 	}
+
 	m, err := s.catalog.Current(ctx, tenantID)
 	if err != nil {
 		return err
 	}
 	l.relist(m, blocks)
+
 	todo := l.Unshipped(blocks)
 	slices.SortFunc(todo, func(a, b *tsdb.Block) int { return cmp.Compare(a.MinTime(), b.MinTime()) })
 	var errs []error
@@ -106,6 +115,7 @@ func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, 
 	return errors.Join(errs...)
 }
 
+// shipOne uploads one block, adds it to the manifest, and records the listing in l.
 func (s *Shipper) shipOne(ctx context.Context, tenantID string, l *LocalBlocks, b *tsdb.Block) (err error) {
 	begin, id := s.now(), b.Meta().ULID
 	ctx, span := s.tracing.Task(ctx, "ingester.ship")
@@ -118,10 +128,12 @@ func (s *Shipper) shipOne(ctx context.Context, tenantID string, l *LocalBlocks, 
 		span.Fail(err)
 		span.End()
 	}()
+
 	entry, err := s.Upload(ctx, s.bkt, tenantID, b.Dir(), s.writer)
 	if err != nil {
 		return err
 	}
+
 	addCtx, addSpan := tracing.Start(ctx, "manifest.add")
 	added, err := s.catalog.Add(addCtx, tenantID, entry)
 	addSpan.Int("version", int64(added.Version))
@@ -130,6 +142,7 @@ func (s *Shipper) shipOne(ctx context.Context, tenantID string, l *LocalBlocks, 
 	if err != nil {
 		return err
 	}
+
 	l.setListed(id, added.Version, time.Time{})
 	s.shipped.Inc()
 	s.log.Info("block shipped", "tenant", tenantID, "block", id, "mint", entry.MinTime, "maxt", entry.MaxTime,

@@ -26,7 +26,8 @@ func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
 var errBucketDown = errors.New("bucket is down")
 
-// failingBucket fails the operation with the given number, counted from 0, before or after it is applied.
+// failingBucket injects errors. fail receives the number of each call, starting at 0, and decides
+// whether the call fails before or after it takes effect.
 type failingBucket struct {
 	bucket.Bucket
 	mu    sync.Mutex
@@ -77,13 +78,15 @@ func (b *failingBucket) Delete(ctx context.Context, keys ...string) error {
 
 const shipTenant = "team-a"
 
-// shipWith makes a shipper as a new process would: with a manifest owner that has to read the bucket first.
+// newTestShipper returns a Shipper as in a new process. Its manifest owner has no cached state and
+// must read the bucket first.
 func shipWith(bkt bucket.Bucket, now func() time.Time) (*Shipper, *manifest.Owner) {
 	owner := manifest.NewOwner(bkt, now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	return New(bkt, owner, "ingester-1", nil, now, slog.New(slog.DiscardHandler), prometheus.NewRegistry()), owner
 }
 
-// requireShipped checks that the manifest, read anew, lists each block once and that the bucket holds them whole.
+// requireShipped checks that a freshly read manifest lists each block once, and that each block is
+// complete in the bucket.
 func requireShipped(t *testing.T, bkt bucket.Bucket, l *LocalBlocks, blocks []*tsdb.Block) {
 	t.Helper()
 	_, owner := shipWith(bkt, time.Now)
@@ -123,7 +126,7 @@ func TestShip(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, before.Version, after.Version, "shipping again changes nothing")
 
-	// A restart knows nothing and learns it from the manifest, without an upload.
+	// After a restart, Ship reads the listings from the manifest and uploads nothing.
 	again, err := OpenLocalBlocks(dir, time.Now, nil, 12*time.Hour)
 	require.NoError(t, err)
 	s, _ = shipWith(bkt, time.Now)
@@ -134,8 +137,9 @@ func TestShip(t *testing.T) {
 	requireShipped(t, bkt, again, db.Blocks())
 }
 
-// Each operation of the bucket fails once, without and with effect; the next attempt is made by the same process or by
-// a new one. Every time all blocks must end up listed once and whole, and none may be deletable before.
+// TestShipSurvivesEveryFailedOperation fails each bucket operation once, before or after it takes
+// effect. The same process or a new process then retries. All blocks must end up complete and
+// listed once, and no block may be deletable earlier.
 func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 	dir, _ := newTenantDir(t, 2)
 	now := time.UnixMilli(tsdbtest.Start).Add(100 * time.Hour)
@@ -163,7 +167,8 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 					l, err := OpenLocalBlocks(state, clock, nil, 12*time.Hour)
 					require.NoError(t, err)
 					err = s.Ship(t.Context(), shipTenant, l, blocks)
-					// The failed call may have been one that can be done without, or one that was settled by reading.
+					// Ship may succeed if the failed call was optional, or if a later read showed
+					// that it took effect.
 					if err != nil {
 						require.ErrorContains(t, err, shipTenant)
 						require.Equal(t, clock().Add(MinBackoff), l.NextShip())

@@ -11,21 +11,25 @@ import (
 	dto "github.com/prometheus/client_model/go"
 )
 
-// Metrics are the metrics of one open TSDB that say what Prometheus does not return: how many samples a Commit kept, and
-// whether it lost an out-of-order log record.
+// Metrics reads the metrics of one open TSDB. They reveal results that Commit does not return, such
+// as the number of stored samples and failed writes to the WBL, the log for out-of-order samples.
+//
+// Except for HeadChunks, the methods are not safe for concurrent use. The ingester calls them while
+// it holds the tenant's append lock.
 type Metrics struct {
 	// Registry is the registry that the TSDB was opened with.
 	Registry *prometheus.Registry
 
 	floats, histograms prometheus.Metric
-	wblFailed          prometheus.Metric // nil until the out-of-order log exists
-	oldExemplars       prometheus.Metric // those that Commit found too old
+	wblFailed          prometheus.Metric // nil until the WBL exists
+	oldExemplars       prometheus.Metric // exemplars that Commit dropped as out of order
 	headChunks         prometheus.Metric
-	buf                dto.Metric // of those that each push reads; the append lock guards it
+	buf                dto.Metric // reused to avoid allocations in each push
 }
 
-// New finds the metrics in the registry that the TSDB was opened with. It fails when this version of the
-// TSDB has none of that name: without them a silent loss would go unseen.
+// New looks up the metrics in reg, which must be the registry that the TSDB was opened with. It
+// returns an error if this version of Prometheus lacks one of the metrics, because data loss would
+// then go undetected.
 func New(reg *prometheus.Registry) (*Metrics, error) {
 	samples := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "prometheus_tsdb_head_samples_appended_total", Help: "Total number of appended samples.",
@@ -38,6 +42,7 @@ func New(reg *prometheus.Registry) (*Metrics, error) {
 	if !ok {
 		return nil, fmt.Errorf("metric of appended samples is a %T", c)
 	}
+
 	m := &Metrics{Registry: reg, floats: samples.WithLabelValues("float"), histograms: samples.WithLabelValues("histogram")}
 	var noExemplars, noChunks error
 	m.oldExemplars, noExemplars = Find(reg, prometheus.NewCounter(prometheus.CounterOpts{
@@ -50,11 +55,13 @@ func New(reg *prometheus.Registry) (*Metrics, error) {
 	return m, errors.Join(noExemplars, noChunks, m.FindWBL(false))
 }
 
-// FindWBL looks for the counter of the out-of-order log, which exists once the tenant has an out-of-order window.
+// FindWBL looks up the counter of failed WBL writes, which exists only after the TSDB has had an
+// out-of-order window. If required is false, a missing counter is not an error.
 func (m *Metrics) FindWBL(must bool) error {
 	if m.wblFailed != nil {
 		return nil
 	}
+
 	c, err := Find(m.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "prometheus_tsdb_out_of_order_wbl_writes_failed_total", Help: "Total number of write log writes that failed.",
 	}))
@@ -65,12 +72,13 @@ func (m *Metrics) FindWBL(must bool) error {
 	return err
 }
 
-// Appended is how many samples Commits kept since the open.
+// Appended returns the number of samples that commits have stored since the TSDB was opened.
 func (m *Metrics) Appended() int64 {
 	return Value(m.floats, &m.buf) + Value(m.histograms, &m.buf)
 }
 
-// DroppedExemplars is how many exemplars Commits dropped since the open because newer ones of their series were there.
+// DroppedExemplars returns the number of exemplars that commits have dropped since the TSDB was
+// opened, because their series had newer exemplars.
 func (m *Metrics) DroppedExemplars() int64 { return Value(m.oldExemplars, &m.buf) }
 
 // WBLFailures returns the number of failed writes to the out-of-order WAL.
@@ -84,19 +92,21 @@ func (m *Metrics) WBLFailures() int64 {
 // HeadChunks returns the number of chunks in the head. It is safe for concurrent use.
 func (m *Metrics) HeadChunks() int64 { return Value(m.headChunks, &dto.Metric{}) }
 
-// Value reads a counter or a gauge into buf, which it may reuse.
+// Value returns the value of a counter or a gauge, or -1 if the metric cannot be read. It
+// overwrites buf.
 func Value(m prometheus.Metric, buf *dto.Metric) int64 {
 	buf.Reset()
 	if err := m.Write(buf); err != nil {
-		return -1 // differs from every count: the caller looks closer
+		return -1 // No count is negative, so the caller sees a mismatch and takes its slow path.
 	}
 	return int64(buf.GetCounter().GetValue() + buf.GetGauge().GetValue())
 }
 
 var errNoSuchMetric = errors.New("no such metric")
 
-// findCollector returns the collector that already stands in reg where probe would. A registry answers a second
-// registration with the first collector, which spares a Gather of the whole registry for each read.
+// findCollector returns the collector in reg that has the same descriptor as probe. It relies on
+// the registry returning the existing collector for a duplicate registration. That avoids a Gather
+// of the whole registry for each read.
 func findCollector(reg *prometheus.Registry, probe prometheus.Collector) (prometheus.Collector, error) {
 	err := reg.Register(probe)
 	if are, ok := errors.AsType[prometheus.AlreadyRegisteredError](err); ok {

@@ -20,16 +20,18 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// blockFiles are the files of one local block, mapped. Prometheus' reader of them walks past 16 strings on average to find one of
-// a label; here each is found at once, for four bytes of memory.
+// blockFiles holds the memory-mapped index and chunk files of one local block. It keeps the offset
+// of every symbol, at a cost of four bytes each, so that a label lookup takes constant time.
+// Prometheus' reader skips 16 symbols per lookup on average.
 type blockFiles struct {
 	index    []byte
-	symbols  []uint32 // where the strings of the index begin
-	segments [][]byte // the files of chunks
+	symbols  []uint32 // offset of each symbol in index
+	segments [][]byte // chunk segment files
 	mapped   []*fileutil.MmapFile
 }
 
-// openBlockFiles maps the files of the block in dir. The TSDB has opened it, and checked its symbols.
+// openBlockFiles maps the files of the block in dir. The TSDB must have opened the block already,
+// which verifies the checksum of its symbol table.
 func openBlockFiles(dir string) (f *blockFiles, err error) {
 	f = &blockFiles{}
 	defer func() {
@@ -37,6 +39,7 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 			err = errors.Join(err, f.close())
 		}
 	}()
+
 	if f.index, err = f.open(filepath.Join(dir, block.IndexName)); err != nil {
 		return nil, err
 	}
@@ -50,11 +53,13 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 		}
 		f.segments = append(f.segments, segment)
 	}
+
 	toc := blockreader.Cursor{B: f.index[max(0, len(f.index)-blockreader.TOCBytes):]}
 	at := toc.Uint64() + blockreader.LengthBytes
 	if toc.Err != nil || at+4 > uint64(len(f.index)) {
 		return nil, blockreader.ErrEnd
 	}
+
 	c := blockreader.Cursor{B: f.index[at+4:]}
 	for range binary.BigEndian.Uint32(f.index[at:]) {
 		f.symbols = append(f.symbols, uint32(len(f.index)-len(c.B))) //nolint:gosec // they come first, in less than 4 GiB
@@ -67,6 +72,7 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 	return f, nil
 }
 
+// mmap maps a file until close is called.
 func (f *blockFiles) open(path string) ([]byte, error) {
 	m, err := fileutil.OpenMmapFile(path)
 	if err != nil {
@@ -84,12 +90,14 @@ func (f *blockFiles) close() error {
 	return err
 }
 
-// series puts the labels of a series into b, and returns what follows them: the list of its chunks.
+// readSeries reads the labels of a series into b. It returns a cursor at the list of the series'
+// chunks.
 func (f *blockFiles) series(ref storage.SeriesRef, b *labels.ScratchBuilder) (blockreader.Cursor, error) {
 	entry, err := intact(f.index, uint64(ref)*blockreader.SeriesAlign, 0)
 	if err != nil {
 		return blockreader.Cursor{}, err
 	}
+
 	c := blockreader.Cursor{B: entry}
 	b.Reset()
 	for range c.Uvarint() {
@@ -102,15 +110,17 @@ func (f *blockFiles) series(ref storage.SeriesRef, b *labels.ScratchBuilder) (bl
 	return c, nil
 }
 
-// symbol returns a string of the index. It is valid as long as the file is mapped.
+// symbol returns symbol n of the index without copying it. The string is valid only while the file
+// is mapped.
 func (f *blockFiles) symbol(n uint64) string {
 	b := f.index[f.symbols[n]:]
 	length, used := binary.Uvarint(b)
 	return unsafe.String(unsafe.SliceData(b[used:]), int(length)) //nolint:gosec // openBlockFiles has looked
 }
 
-// intact returns the entry at off of a file: behind its length, which does not count the first more bytes of it, and in front of
-// its checksum.
+// readEntry returns the data of the entry at offset off in file, after verifying its checksum. An
+// entry consists of a length, the data and a checksum. prefix is the number of leading data bytes
+// that the length does not count.
 func intact(file []byte, off, more uint64) ([]byte, error) {
 	if off >= uint64(len(file)) {
 		return nil, blockreader.ErrEnd
@@ -119,6 +129,7 @@ func intact(file []byte, off, more uint64) ([]byte, error) {
 	if used <= 0 {
 		return nil, blockreader.ErrEnd
 	}
+
 	rest := file[off+uint64(used):]
 	if n > uint64(len(rest)) || n+more+crc32.Size > uint64(len(rest)) {
 		return nil, blockreader.ErrEnd
@@ -130,14 +141,14 @@ func intact(file []byte, off, more uint64) ([]byte, error) {
 	return rest[:n:n], nil
 }
 
-// mappedBlocks are the files of the blocks that were queried. They are unmapped when the TSDB has let go of the block, and with it
-// all queries have.
+// mappedBlocks caches the mapped files of the blocks that were queried. The garbage collector
+// unmaps the files of a block after the TSDB and all queries have released it.
 type mappedBlocks struct {
 	mu    sync.Mutex
 	files map[weak.Pointer[tsdb.Block]]*blockFiles
 }
 
-// of returns the files of a block. They are valid as long as the caller holds b.
+// get returns the mapped files of a block. They stay valid while the caller holds a reference to b.
 func (m *mappedBlocks) of(b *tsdb.Block) (*blockFiles, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -145,6 +156,7 @@ func (m *mappedBlocks) of(b *tsdb.Block) (*blockFiles, error) {
 	if f := m.files[key]; f != nil {
 		return f, nil
 	}
+
 	f, err := openBlockFiles(b.Dir())
 	if err != nil {
 		return nil, err
@@ -153,11 +165,12 @@ func (m *mappedBlocks) of(b *tsdb.Block) (*blockFiles, error) {
 		m.files = map[weak.Pointer[tsdb.Block]]*blockFiles{}
 	}
 	m.files[key] = f
+
 	runtime.AddCleanup(b, func(f *blockFiles) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		delete(m.files, key)
-		_ = f.close() // they were only read
+		_ = f.close() // The files are read-only, so an error loses no data.
 	}, f)
 	return f, nil
 }

@@ -54,7 +54,8 @@ func writeBlock(t *testing.T) *tsdb.Block {
 	return block
 }
 
-// TestDamageIsAnError of what is read, or has no effect on it.
+// TestCorruptionIsDetected corrupts the index and the chunks of a block at random. Each read must
+// either fail or return the original data.
 func TestDamageIsAnError(t *testing.T) {
 	block := writeBlock(t)
 	files, err := openBlockFiles(block.Dir())
@@ -87,9 +88,9 @@ func TestDamageIsAnError(t *testing.T) {
 		}
 		return found, damaged
 	}
-	all, holes := read(files) // most numbers are of no series
+	all, holes := read(files) // Most references do not point to a series, so they fail.
 	require.Greater(t, len(all), 64)
-	strings := int(files.symbols[len(files.symbols)-1]) + 100 // the TSDB has checked these
+	strings := int(files.symbols[len(files.symbols)-1]) + 100 // The TSDB verifies the symbol table, so it stays intact.
 	for n := range 100 {
 		damaged := *files
 		if n%2 == 0 {

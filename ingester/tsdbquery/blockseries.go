@@ -16,22 +16,25 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// blockQuerier is Prometheus' querier of a local block, and what is read without it.
+// blockQuerier reads series and chunks directly from the files of a local block. The embedded
+// Prometheus querier serves label names and values, and blocks with tombstones.
 type blockQuerier struct {
 	storage.ChunkQuerier
 	block *tsdb.Block
-	index tsdb.IndexReader // for postings
-	files *blockFiles      // nil for a block with deleted samples, which Prometheus leaves out
+	index tsdb.IndexReader // used only for postings
+	files *blockFiles      // nil if the block has tombstones, which only Prometheus' querier applies
 }
 
 func (q *blockQuerier) Close() error { return errors.Join(q.index.Close(), q.ChunkQuerier.Close()) }
 
-// list returns the series with the chunks that overlap the times of the hints, in the order of labels.
+// selectSeries returns the matching series, sorted by labels, with their chunks that overlap the
+// time range of hints. See blockSeriesSet for lastLabels.
 func (q *blockQuerier) list(ctx context.Context, hints *storage.SelectHints, given *labels.Labels, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	if q.files == nil {
 		return q.Select(ctx, true, hints, matchers...)
 	}
+
 	p, err := tsdb.PostingsForMatchers(ctx, q.index, matchers...)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
@@ -42,19 +45,19 @@ func (q *blockQuerier) list(ctx context.Context, hints *storage.SelectHints, giv
 	return &blockSet{of: q, postings: p, mint: hints.Start, maxt: hints.End, given: given}
 }
 
-// blockSet is the series of a local block.
+// blockSeriesSet is a storage.ChunkSeriesSet over the series of one local block.
 type blockSet struct {
 	of         *blockQuerier
 	postings   index.Postings
 	mint, maxt int64
 
-	// given are the labels that this set or another of the same Select gave last: most often they are those of the next series, and
-	// it needs no copy of its own.
+	// lastLabels holds the labels that any set of the same Select returned last. The next series
+	// usually has the same labels, and then shares them instead of allocating a copy.
 	given   *labels.Labels
 	scratch labels.ScratchBuilder
-	built   labels.Labels // in memory of scratch
+	built   labels.Labels // shares memory with scratch
 	chunks  []blockreader.Chunk
-	free    []blockSeries // allocated together
+	free    []blockSeries // unused series, allocated in batches
 	current *blockSeries
 	err     error
 }
@@ -74,9 +77,11 @@ func (s *blockSet) Next() bool {
 		if len(s.chunks) == 0 {
 			continue
 		}
+
 		if s.scratch.Overwrite(&s.built); !labels.Equal(s.built, *s.given) {
 			*s.given = s.built.Copy()
 		}
+
 		if len(s.free) == 0 {
 			s.free = make([]blockSeries, 32)
 		}
@@ -87,7 +92,8 @@ func (s *blockSet) Next() bool {
 	return false
 }
 
-// overlapping reads a list of chunks, and returns those that overlap the times asked for in the memory of buf.
+// overlapping decodes the chunk list at c, and returns the chunks that overlap the queried time
+// range. It reuses buf for the result.
 func (s *blockSet) overlapping(buf []blockreader.Chunk, c blockreader.Cursor) ([]blockreader.Chunk, error) {
 	all, ok := c.Chunks(buf[:0])
 	if !ok {
@@ -106,11 +112,12 @@ func (s *blockSet) At() storage.ChunkSeries           { return s.current }
 func (s *blockSet) Err() error                        { return errors.Join(s.err, s.postings.Err()) }
 func (s *blockSet) Warnings() annotations.Annotations { return nil }
 
-// blockSeries is a series of a local block. Its chunks are found again when they are read: that takes less than to keep them.
+// blockSeries is one series of a local block. Iterator decodes the chunk list a second time, which
+// is cheaper than storing the decoded list.
 type blockSeries struct {
 	set    *blockSet
 	labels labels.Labels
-	list   []byte // of chunks, in the index
+	list   []byte // encoded chunk list in the mapped index
 }
 
 func (s *blockSeries) Labels() labels.Labels { return s.labels }
@@ -126,12 +133,12 @@ func (s *blockSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return it
 }
 
-// blockChunks are chunks of a series of a local block.
+// blockChunkIterator iterates over the chunks of one series in a local block.
 type blockChunks struct {
 	block   *blockQuerier
 	chunks  []blockreader.Chunk
 	next    int
-	floats  []chunkenc.XORChunk // nearly all are such, and they are allocated together
+	floats  []chunkenc.XORChunk // one allocation for all XOR chunks, the most common encoding
 	current chunks.Meta
 	err     error
 }
@@ -144,6 +151,7 @@ func (c *blockChunks) Next() bool {
 	if c.err != nil || c.next == len(c.chunks) {
 		return false
 	}
+
 	at := &c.chunks[c.next]
 	c.current = chunks.Meta{
 		Ref:     chunks.ChunkRef(chunks.NewBlockChunkRef(uint64(at.Segment-1), uint64(at.Offset))), //nolint:gosec // read as 32 bits each
@@ -156,6 +164,7 @@ func (c *blockChunks) Next() bool {
 	return c.err == nil
 }
 
+// read returns a chunk that refers to the mapped segment file, after verifying its checksum.
 func (c *blockChunks) read(at *blockreader.Chunk) (chunkenc.Chunk, error) {
 	if at.Segment > len(c.block.files.segments) {
 		return nil, blockreader.ErrEnd
@@ -164,6 +173,7 @@ func (c *blockChunks) read(at *blockreader.Chunk) (chunkenc.Chunk, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	enc, data := chunkenc.Encoding(record[0]), record[chunks.ChunkEncodingSize:]
 	if enc != chunkenc.EncXOR {
 		return chunkenc.FromData(enc, data)

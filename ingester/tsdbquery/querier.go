@@ -1,6 +1,6 @@
 // Package tsdbquery selects series and chunks from the head and the local blocks of one Prometheus
 // TSDB. It returns the same data as tsdb.DB.ChunkQuerier, but reads the blocks about three times as
-// fast because it decodes their memory-mapped files directly.
+// fast because it decodes their memory-mapped files directly. The entry point is Opener.
 package tsdbquery
 
 import (
@@ -17,23 +17,30 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// Opener opens queriers over a TSDB. The TSDB says what a query reads, for only it knows what it is about to cut or to delete, and
-// reads its head. The blocks are read here: Prometheus takes three times as long for these and for the merge.
+// Opener opens queriers for one TSDB. The TSDB must use OpenBlock as its BlockChunkQuerierFunc. The
+// zero value is ready to use.
+//
+// The TSDB chooses the blocks for a query and reads the head, because only the TSDB knows about
+// running compactions and deletions. This package reads the blocks and merges the series, for which
+// Prometheus needs three times as long.
 type Opener struct {
 	mapped mappedBlocks
 
-	// mu is held while a querier is opened, because Prometheus does not say for which one it opens a block.
+	// mu is held during Open, because Prometheus does not pass the query to OpenBlock.
 	mu      sync.Mutex
-	opening *tsdbQuerier // nil when the TSDB is asked by another
+	opening *tsdbQuerier // the querier that Open is building; nil for other callers of the TSDB
 }
 
-// OpenBlock is a tsdb.BlockChunkQuerierFunc.
+// OpenBlock is a tsdb.BlockChunkQuerierFunc. During Open, it adds the block to the new querier and
+// returns an empty querier to Prometheus. For the head, and outside of Open, it returns Prometheus'
+// own querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
 	block, ok := b.(*tsdb.Block)
 	if err != nil || !ok || o.opening == nil {
 		return q, err
 	}
+
 	ours := &blockQuerier{ChunkQuerier: q, block: block}
 	if ours.index, err = block.Index(); err != nil {
 		return nil, errors.Join(err, q.Close())
@@ -47,7 +54,8 @@ func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQ
 	return storage.NoopChunkedQuerier(), nil
 }
 
-// Open returns a querier for mint ≤ t ≤ maxt in milliseconds.
+// Open returns a querier over the head and the blocks of db. mint and maxt are inclusive, in
+// milliseconds. The caller must close the querier.
 func (o *Opener) Open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -55,6 +63,7 @@ func (o *Opener) Open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, erro
 	o.opening = q
 	head, err := db.ChunkQuerier(mint, maxt)
 	o.opening = nil
+
 	var all []storage.ChunkQuerier
 	for _, b := range q.blocks {
 		all = append(all, b)
@@ -76,15 +85,17 @@ func (o *Opener) MappedBlocks() int {
 	return len(o.mapped.files)
 }
 
-// tsdbQuerier is a querier over the head and the blocks of a TSDB. Names and values of labels are Prometheus' business.
+// tsdbQuerier is a storage.ChunkQuerier over the head and the blocks of a TSDB. The embedded
+// Prometheus querier serves label names and values.
 type tsdbQuerier struct {
 	storage.ChunkQuerier
-	head       storage.ChunkQuerier // which does nothing when the times are before it
+	head       storage.ChunkQuerier // empty if the time range ends before the head
 	blocks     []*blockQuerier
 	mint, maxt int64
 }
 
-// Select returns chunks whole.
+// Select implements storage.ChunkQuerier. It returns whole chunks, which may contain samples
+// outside the time range.
 func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	wanted := storage.SelectHints{Start: q.mint, End: q.maxt}
@@ -92,6 +103,7 @@ func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.Se
 		wanted = *hints
 	}
 	wanted.DisableTrimming = true
+
 	head := &headSet{ChunkSeriesSet: q.head.Select(ctx, sorted || len(q.blocks) > 0, &wanted, slices.Clone(matchers)...)}
 	sets := []storage.ChunkSeriesSet{head}
 	for _, b := range q.blocks {
@@ -100,7 +112,8 @@ func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.Se
 	return samplemerge.Sets(sets, wanted.Limit)
 }
 
-// headSet makes each series once, however often it is asked for, and notes its labels for the blocks.
+// headSeriesSet wraps the series set of the head. It calls At only once per series, and stores the
+// labels for reuse by the blockSeriesSets of the same Select.
 type headSet struct {
 	storage.ChunkSeriesSet
 	current storage.ChunkSeries

@@ -15,14 +15,16 @@ import (
 )
 
 const (
-	// BackupPrefix starts the name of each backup in a tenant's directory.
+	// BackupPrefix starts the name of each WAL backup directory within a tenant's directory.
 	BackupPrefix = "wal-aside-"
-	// reportName is written into a folder that is kept, before anything is repaired.
+	// reportName is the file that lists the corruption in a backup. It is written before any
+	// repair, and its presence makes the backup permanent.
 	reportName = "report.json"
 )
 
-// NewBackup links the logs into a new folder beside them, so that what a repair deletes stays readable. It takes no
-// room.
+// NewBackup hard-links the WAL and the WBL of the tenant in dir into a new subdirectory, and
+// returns its path. The backup preserves the data that a repair removes. It needs no disk space of
+// its own.
 func NewBackup(dir string) (backup string, err error) {
 	backup = filepath.Join(dir, fmt.Sprintf("%s%d", BackupPrefix, time.Now().UnixNano()))
 	if err := os.Mkdir(backup, 0o777); err != nil {
@@ -36,8 +38,8 @@ func NewBackup(dir string) (backup string, err error) {
 	return backup, nil
 }
 
-// KeepBackup makes a backup permanent by durably writing a report of the damage into it. Every later
-// call of Repair returns this damage until an operator removes the backup.
+// KeepBackup makes a backup permanent by durably writing a report of the corruption into it. Every
+// later call of Repair returns this corruption until an operator removes the backup.
 func KeepBackup(backup string, damage []Damage) error {
 	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, reportName), damage), SyncVolume(backup))
 }
@@ -50,7 +52,8 @@ func ReleaseBackup(backup string) error {
 	return os.RemoveAll(backup)
 }
 
-// linkTree recreates the folders of from in to and links the files. No from is no error.
+// linkTree recreates the directory tree from at the path to, and hard-links its files. It does
+// nothing if from does not exist.
 func linkTree(from, to string) error {
 	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		switch {
@@ -65,18 +68,22 @@ func linkTree(from, to string) error {
 	})
 }
 
-// keptBackups returns the damage of all aside folders that were kept, and removes those that no report made permanent:
-// leftovers of an open that was interrupted. If such a leftover has segments that the logs no longer have, the open was
-// interrupted while Prometheus repaired, and the leftover is kept after all.
+// loadBackups returns the corruption that the permanent backups in dir report.
+//
+// A backup without a report stems from an interrupted open, and loadBackups removes it. There is
+// one exception: if the backup has a segment that the logs no longer have, Prometheus was repairing
+// the logs when the open was interrupted. Such a backup gets a report and becomes permanent.
 func keptBackups(dir string) (out []Damage, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
+
 	for _, e := range entries {
 		if !strings.HasPrefix(e.Name(), BackupPrefix) {
 			continue
 		}
+
 		backup := filepath.Join(dir, e.Name())
 		report := filepath.Join(backup, reportName)
 		var damages []Damage
@@ -96,6 +103,7 @@ func keptBackups(dir string) (out []Damage, err error) {
 		} else if err != nil {
 			damages = []Damage{{Reason: err.Error()}}
 		}
+
 		for i := range damages {
 			damages[i].Backup = backup
 		}
@@ -104,7 +112,8 @@ func keptBackups(dir string) (out []Damage, err error) {
 	return out, nil
 }
 
-// vanishedSegments names the first segment of each log that only the backup has.
+// findDeletedSegments returns, for each log, the first segment that exists in the backup but no
+// longer in the tenant's directory.
 func vanishedSegments(dir, backup string) (lost []Damage, err error) {
 	for _, log := range []string{DirName, wlog.WblDirName} {
 		had, err := SegmentNumbers(filepath.Join(backup, log))

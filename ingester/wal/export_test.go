@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// This file exposes internals to the tests in package wal_test. Those tests open a TSDB with package
-// recovery, which imports this package.
+// This file exposes internals to the tests in package wal_test. These tests open a TSDB with
+// package recovery, which imports this package.
 
 const ReportName = reportName
 

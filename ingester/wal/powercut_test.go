@@ -21,8 +21,8 @@ import (
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// powerRecorder notes what the syncs of wal.Syncer made durable: sizes of files and names in folders, as they were when
-// the sync began. What it did not see synced may be lost in a power cut.
+// syncRecorder records the file sizes and directory entries that a wal.Syncer has made durable, as
+// of the start of each sync. A simulated power failure may destroy everything else.
 type powerRecorder struct {
 	mu    sync.Mutex
 	sizes map[string]int64
@@ -31,16 +31,17 @@ type powerRecorder struct {
 
 func newPowerRecorder(t *testing.T, root string) *powerRecorder {
 	p := &powerRecorder{sizes: map[string]int64{}, names: map[string]map[string]bool{}}
-	p.everything(t, root)() // recovery.Open has synced what it leaves
+	p.everything(t, root)() // recovery.Open has synced the initial state.
 	return p
 }
 
-// everything returns a function that enters the present state as durable.
+// snapshot captures the current state of root, and returns a function that records this state as
+// durable.
 func (p *powerRecorder) everything(t *testing.T, root string) func() {
 	sizes, names := map[string]int64{}, map[string]map[string]bool{}
 	_ = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
-			return nil // removed meanwhile
+			return nil // The file was removed concurrently.
 		}
 		if path != root {
 			names[filepath.Dir(path)][e.Name()] = true
@@ -62,7 +63,7 @@ func (p *powerRecorder) everything(t *testing.T, root string) func() {
 	}
 }
 
-// syncfs makes the volume durable, and enters what was there when that began.
+// syncfs returns a sync function that also records the state at the start of each sync as durable.
 func (p *powerRecorder) syncfs(t *testing.T, root string) func(*os.File) error {
 	return func(f *os.File) error {
 		enter := p.everything(t, root)
@@ -72,8 +73,9 @@ func (p *powerRecorder) syncfs(t *testing.T, root string) func(*os.File) error {
 	}
 }
 
-// cut copies root as a power cut could leave it. With lucky, some of what was not synced is there too: longer files
-// with pages of zeros in them, and names. Blocks and checkpoints are whole: Prometheus syncs them before it renames them.
+// cutPower returns a copy of root as a power failure could leave it. If partial is set, some
+// unsynced data survives: directory entries, and file tails with zeroed pages. Blocks and
+// checkpoints are always complete, because Prometheus syncs them before it renames them.
 func (p *powerRecorder) cut(t *testing.T, root string, r *rand.Rand, lucky bool) string {
 	t.Helper()
 	p.mu.Lock()
@@ -109,6 +111,7 @@ func (p *powerRecorder) cut(t *testing.T, root string, r *rand.Rand, lucky bool)
 	return to
 }
 
+// syncedByPrometheus reports whether the relative path belongs to a block or a checkpoint.
 func stockSyncs(rel string) bool {
 	for part := range strings.SplitSeq(rel, string(filepath.Separator)) {
 		if _, err := ulid.ParseStrict(part); err == nil || strings.HasPrefix(part, "checkpoint.") {
@@ -118,7 +121,8 @@ func stockSyncs(rel string) bool {
 	return false
 }
 
-// surviving returns the synced part of a file and, with lucky, some pages behind it.
+// survivingBytes returns the synced prefix of a file. If partial is set, it adds a random part of
+// the rest, with some pages zeroed.
 func surviving(data []byte, synced int64, r *rand.Rand, lucky bool) []byte {
 	if !lucky {
 		return data[:synced]
@@ -133,7 +137,7 @@ func surviving(data []byte, synced int64, r *rand.Rand, lucky bool) []byte {
 	return data
 }
 
-// powerLoad appends rounds of in-order samples, late ones and new series, each in one commit.
+// workload generates commits that contain in-order samples, out-of-order samples and new series.
 type powerLoad struct {
 	r      *rand.Rand
 	db     *tsdb.DB
@@ -159,8 +163,9 @@ func (l *powerLoad) next(t *testing.T, into tsdbtest.Ledger) {
 	tsdbtest.Commit(t, l.db, into, batch...)
 }
 
-// checkCut opens what a power cut left and requires all of acked. No sample may be there that was not sent, also not
-// after new series were created and everything was replayed once more.
+// checkRecovery opens the TSDB in dir after a power failure. It requires that all samples in acked
+// are present, and that every present sample is in sent. It then creates new series and reopens the
+// TSDB, to check that no old samples are attributed to the new series.
 func checkCut(t *testing.T, dir string, acked, sent tsdbtest.Ledger) {
 	t.Helper()
 	o := tsdbtest.Open(t, dir)
@@ -209,7 +214,7 @@ func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
 			for i := range commits {
 				flying := tsdbtest.Ledger{}
 				load.next(t, flying)
-				if i%67 == 13 { // the answer is not given yet
+				if i%67 == 13 { // The commit is not acknowledged yet.
 					checkCut(t, filepath.Join(p.cut(t, root, r, lucky), "tenant"), acked, merge(acked, flying))
 				}
 				require.NoError(t, w.Committed(context.Background(), dir))
@@ -217,7 +222,7 @@ func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
 				if i%67 == 31 || i == commits-1 {
 					checkCut(t, filepath.Join(p.cut(t, root, r, lucky), "tenant"), acked, acked)
 				}
-				if i == commits*3/4 { // a block, head chunks, new segments
+				if i == commits*3/4 { // Create a block, head chunks and new segments.
 					o.DB.ForceHeadMMap()
 					head := o.DB.Head()
 					require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), tsdbtest.Start+3_600_000-1)))
@@ -264,9 +269,9 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 					checkCut(t, cut, synced, merge(synced, since))
 					lost += len(since)
 				}
-				if i%10 == 5 { // a second has passed
+				if i%10 == 5 { // Simulate the passing of one second.
 					ticks <- time.Time{}
-					ticks <- time.Time{} // accepted when the sync is over
+					ticks <- time.Time{} // The second tick is received after the sync has finished.
 					synced, since = mergeInto(synced, since), tsdbtest.Ledger{}
 				}
 			}
@@ -275,7 +280,8 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 	}
 }
 
-// Without the syncs the same cut does lose samples: the harness can fail.
+// TestPowerCutWithoutSyncLosesSamples checks the test harness: without syncs, a simulated power
+// failure must lose samples.
 func TestPowerCutWithoutSyncLoses(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "tenant")

@@ -20,20 +20,26 @@ import (
 )
 
 const (
-	// rewriteDirName holds a segment while it is written anew; a leftover is removed at the next open.
+	// rewriteDirName is the temporary directory for a segment that is being rewritten. The next
+	// Repair removes it if a crash leaves it behind.
 	rewriteDirName = ".duramen-rewrite"
 
-	// rewriteSegmentSize is above any size that a segment can have after decompression, so that one stays one.
+	// rewriteSegmentSize exceeds the decompressed size of any segment, so that a rewrite never
+	// splits a segment into two.
 	rewriteSegmentSize = 1 << 40
 )
 
-// repair makes the logs such that Prometheus replays them without repairing: it cuts off torn tails, writes segments anew
-// without their bad stretches, and puts empty files in place of missing segments. It keeps every record that can be read, where
-// Prometheus deletes all that follow the first that cannot. A crash before it is durable has it repeated.
+// repair fixes the logs so that Prometheus can replay them. It truncates torn tails, rewrites
+// segments without their corrupt ranges, and creates empty files for missing segments. It keeps
+// every readable record, whereas Prometheus deletes all records after the first unreadable one. If
+// the process crashes before the repair is durable, the next open repeats it.
 //
-// Torn tails are cut in place, which needs no room on a full disk, unless keep is set: then the backup, which has hard links,
-// must keep the old content. syncFailed has the newest two segments of each log written anew, too: after a failed sync the old
-// files look whole while their pages are cached, though the disk may not have them and no further sync would say so.
+// A torn tail is normally truncated in place, which works on a full disk. If keepBackup is set, the
+// segment is rewritten instead, because truncation would also change the hard link in the backup.
+//
+// If syncFailed is set, repair also rewrites the newest two segments of each log. After a failed
+// sync, these files look complete while their pages are cached. The disk may not have the data, and
+// no later sync would report that.
 func (t *tenantLogs) repair(keep, syncFailed bool) error {
 	for i, s := range t.segments {
 		renew := syncFailed && !s.missing && (i+2 >= len(t.segments) || t.segments[i+2].log != s.log)
@@ -54,14 +60,15 @@ func (t *tenantLogs) repair(keep, syncFailed bool) error {
 	return nil
 }
 
-// rewrite replaces a segment by one with its readable records.
+// rewrite atomically replaces a segment with a copy that contains only its readable records.
 func (t *tenantLogs) rewrite(path string) error {
 	tmp := filepath.Join(t.dir, rewriteDirName)
 	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, tmp, rewriteSegmentSize, compression.None)
 	if err != nil {
 		return err
 	}
-	var failure error // of writing; it must not pass for a record that cannot be read
+
+	var failure error // A write error must not be mistaken for an unreadable record.
 	_, _, err = scanSegment(path, func(rec []byte) error {
 		if err := t.refs.read(rec); err != nil {
 			return err
@@ -71,7 +78,9 @@ func (t *tenantLogs) rewrite(path string) error {
 		}
 		return nil
 	})
-	if err := errors.Join(err, failure, w.Close(), SyncVolume(tmp)); err != nil { // Close syncs, and only logs what that returned
+
+	// Close syncs the file but only logs a sync error, so the volume is synced again.
+	if err := errors.Join(err, failure, w.Close(), SyncVolume(tmp)); err != nil {
 		return err
 	}
 	if err := os.Rename(wlog.SegmentName(tmp, 0), path); err != nil {
@@ -80,21 +89,26 @@ func (t *tenantLogs) rewrite(path string) error {
 	return os.RemoveAll(tmp)
 }
 
-// reserveRefs keeps references that outlived their series from being given to another one. When a power cut takes the
-// record that defines a series but leaves samples or head chunks that name it, Prometheus skips those, counts new
-// series from the highest reference that is defined, and at the next replay adds the old samples to the new series. A
-// record of a series without samples, with a reference above all others, moves the count; the head drops that series at
-// the end of its replay.
+// reserveRefs prevents Prometheus from reusing the reference of a series whose definition was lost.
+// inHeadChunks is the highest reference in the head chunk files.
+//
+// A power failure can destroy the record that defines a series, and leave samples or head chunks
+// that refer to it. Prometheus skips these samples, and numbers new series from the highest defined
+// reference. The next replay then adds the old samples to an unrelated new series. To prevent that,
+// reserveRefs logs a guard series without samples, whose reference is above all used references.
+// The head drops the guard series at the end of the replay.
 func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	used := max(t.refs.used, inHeadChunks)
 	if used <= t.refs.defined {
 		return nil
 	}
+
 	dir := filepath.Join(t.dir, DirName)
 	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, dir, wlog.DefaultSegmentSize, compression.None)
 	if err != nil {
 		return err
 	}
+
 	var enc record.Encoder
 	ref := chunks.HeadSeriesRef(used + 1)
 	guard := record.RefSeries{Ref: ref, Labels: labels.FromStrings("__duramen_guard__", fmt.Sprint(ref))}
@@ -104,25 +118,29 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	return nil
 }
 
-// HeadChunksDirName is where Prometheus keeps the head's finished chunks. They are a copy: the logs hold the same samples until a
-// block does.
+// HeadChunksDirName is the directory in which Prometheus stores the completed chunks of the head.
+// These chunks are redundant, because the logs hold the same samples until they are in a block.
 const HeadChunksDirName = "chunks_head"
 
-// checkHeadChunks takes all head chunks away unless Prometheus can use them as they are; replay makes them anew. It returns the
-// highest reference of a series in those that stay.
+// checkHeadChunks removes all head chunk files unless Prometheus can use them safely. The replay
+// then recreates them. It returns the highest series reference in the remaining files.
 //
-// They go when one cannot be read, as a kill may leave the last: replay skips all samples of a series up to its newest chunk,
-// so one that is missing before that would be a hole. And they go when any holds out-of-order samples, or the log of such
-// samples is not empty. Left in place Prometheus would lose them from sight, and for good at the next compaction, in three
-// ways:
-//   - The log marks chunks as written while they are in a buffer. After a kill replay writes others at their place, and after
-//     another one the mark is believed.
-//   - A series that left the head and came back has two references in the log. After a replay it goes on under the first; at the
-//     next one the record of the second replaces its out-of-order chunks, while the markers in the log say that they are there.
-//   - Once all files of an earlier instance are gone their numbers start again at 1, and new chunks count as compacted already,
-//     because their numbers are below those of the last out-of-order compaction.
+// The files are removed if any chunk is unreadable, which a crash can cause. Replay skips all
+// samples of a series up to its newest chunk, so a missing earlier chunk would leave a gap.
 //
-// With keep they stay in the backup: a log that lost a stretch does not hold all that they do.
+// The files are also removed if any chunk holds out-of-order samples, or if the WBL is not empty.
+// Otherwise Prometheus could hide these samples from queries, and drop them at the next compaction,
+// in three ways:
+//   - The WBL marks a chunk as written while the chunk is still buffered. After a crash, replay
+//     writes other chunks at that position. After a second crash, replay trusts the stale marker.
+//   - A series that left the head and returned has two references in the log. After a replay, it
+//     continues under the first reference. In the next replay, the record of the second reference
+//     replaces its out-of-order chunks, although the markers in the WBL declare them present.
+//   - After all earlier files are gone, file numbers restart at 1. New chunks then count as already
+//     compacted, because their numbers are below the numbers of the last out-of-order compaction.
+//
+// If keepBackup is set, the removed files stay in the backup, because they may hold samples that a
+// corrupt log has lost.
 func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64, err error) {
 	dir := filepath.Join(tenantDir, HeadChunksDirName)
 	late, err := fileutil.DirSize(filepath.Join(tenantDir, wlog.WblDirName))
@@ -135,7 +153,9 @@ func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64,
 			return highestSeries, nil
 		}
 	}
-	gone := filepath.Join(backup, HeadChunksDirName) // file by file a kill could leave a part
+
+	// The rename is atomic. A crash during a file-by-file removal could leave some of the files.
+	gone := filepath.Join(backup, HeadChunksDirName)
 	if err := os.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
@@ -145,8 +165,8 @@ func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64,
 	return 0, os.RemoveAll(gone)
 }
 
-// readHeadChunks reads all chunks as Prometheus does. The error is the first fault, or says that a chunk holds out-of-order
-// samples.
+// readHeadChunks reads all head chunks in dir as Prometheus does, and returns the highest series
+// reference. It returns an error if a chunk is corrupt or holds out-of-order samples.
 func readHeadChunks(dir string) (highestSeries uint64, err error) {
 	defer fsutil.RecoverFault(&err)()
 	m, err := chunks.NewChunkDiskMapper(nil, dir, nil, chunks.MinWriteBufferSize, 0)
@@ -154,6 +174,7 @@ func readHeadChunks(dir string) (highestSeries uint64, err error) {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, m.Close()) }()
+
 	err = m.IterateAllChunks(func(series chunks.HeadSeriesRef, _ chunks.ChunkDiskMapperRef, _, _ int64, _ uint16,
 		_ chunkenc.Encoding, outOfOrder bool,
 	) error {

@@ -23,37 +23,44 @@ import (
 	"github.com/prometheus/prometheus/tsdb/wlog"
 )
 
-// DirName is where Prometheus keeps the write log of samples in order; wlog.WblDirName is that of samples out of order.
+// DirName is the directory in which Prometheus stores the WAL for in-order samples. The log for
+// out-of-order samples is in wlog.WblDirName.
 const DirName = "wal"
 
-// maxMissingSegments bounds how many empty files replace missing segments: 8,192 segments are 1 TiB of log.
+// maxMissingSegments limits the number of consecutive missing segments that a repair replaces with
+// empty files. 8,192 segments correspond to 1 TiB of WAL.
 const maxMissingSegments = 8192
 
-// tenantLogs is what a scan found in the write logs of one tenant: the newest checkpoint, "wal" and "wbl", the order of replay.
+// tenantLogs is the result of scanning the logs of one tenant. Its segments are in replay order:
+// the newest checkpoint, the WAL, and the WBL.
 type tenantLogs struct {
 	dir       string
 	segments  []segmentScan
 	refs      refReader
-	exemplars bool // a record holds some
+	exemplars bool // true if any record contains exemplars
 }
 
+// segmentScan is the result of scanning one segment file.
 type segmentScan struct {
-	log     string // its folder relative to the tenant's, with slashes
-	index   int
-	path    string
-	size    int64
-	missing bool // there is no file, though others follow; Prometheus refuses to open such a log
+	log   string // directory of the log, relative to the tenant's directory, with slashes
+	index int
+	path  string
+	size  int64
+	// missing is true if the file does not exist although later segments do. Prometheus cannot open
+	// a log with such a gap.
+	missing bool
 	bad     []badStretch
 }
 
-// badStretch is a part of a segment that no record can be read from.
+// corruptRange is a byte range [off, end) of a segment that contains no readable record.
 type badStretch struct {
 	off, end int64
 	reason   error
-	tail     bool // no readable record follows in the segment
+	tail     bool // true if no readable record follows in the segment
 }
 
-// scanLogs reads all logs of the tenant and changes nothing. With deep it also decodes each record, as replay will.
+// scanLogs reads all logs of the tenant in dir without changing them. It always verifies the
+// checksums. If deep is set, it also decodes each record as the replay will.
 func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 	t := &tenantLogs{dir: dir, refs: newRefReader()}
 	first := 0
@@ -67,23 +74,27 @@ func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 	case !errors.Is(err, record.ErrNotFound) && !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	}
+
 	if err := t.scan(ctx, DirName, first, deep); err != nil {
 		return nil, err
 	}
 	return t, t.scan(ctx, wlog.WblDirName, -1, deep)
 }
 
-// scan reads the segments of one log from number first on; -1 begins with the lowest there is.
+// scan appends the segments of one log to t, starting with the segment numbered first. If first is
+// -1, it starts with the lowest existing segment.
 func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool) error {
 	dir := filepath.Join(t.dir, log)
 	numbers, err := SegmentNumbers(dir)
 	if err != nil || len(numbers) == 0 {
 		return err
 	}
+
 	next := min(first, numbers[0])
 	if first < 0 {
 		next = numbers[0]
 	}
+
 	for _, n := range numbers {
 		if n-next > maxMissingSegments {
 			return fmt.Errorf("%s lacks %d segments from %d on", log, n-next, next)
@@ -94,13 +105,15 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 				bad: []badStretch{{reason: errors.New("segment file is missing")}},
 			})
 		}
+
 		next = n + 1
 		if n < first {
-			continue // a leftover that the checkpoint replaces
+			continue // The checkpoint replaces this segment.
 		}
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+
 		s := segmentScan{log: log, index: n, path: wlog.SegmentName(dir, n)}
 		s.bad, s.size, err = scanSegment(s.path, func(rec []byte) error {
 			t.exemplars = t.exemplars || t.refs.dec.Type(rec) == record.Exemplars
@@ -117,12 +130,14 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 	return nil
 }
 
-// SegmentNumbers lists the segment files of a log in ascending order; other names are ignored as Prometheus does.
+// SegmentNumbers returns the numbers of the segment files in dir, in ascending order. Like
+// Prometheus, it ignores files with other names. A missing directory has no segments.
 func SegmentNumbers(dir string) ([]int, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	var numbers []int
 	for _, e := range entries {
 		if n, err := strconv.ParseUint(e.Name(), 10, 31); err == nil && !e.IsDir() {
@@ -133,6 +148,7 @@ func SegmentNumbers(dir string) ([]int, error) {
 	return numbers, nil
 }
 
+// size returns the total size of all scanned segments in bytes.
 func (t *tenantLogs) bytes() (n int64) {
 	for _, s := range t.segments {
 		n += s.size
@@ -140,13 +156,16 @@ func (t *tenantLogs) bytes() (n int64) {
 	return n
 }
 
-// damages splits what the scan found into torn tails of the newest segments, which a kill leaves, and the rest.
+// classify divides the corrupt ranges into two groups. torn holds incomplete records at the end of
+// the WAL or the WBL, which are normal after a crash. lost holds all other corruption, which may
+// have destroyed acknowledged samples.
 func (t *tenantLogs) damages() (torn, lost []Damage) {
 	for i, s := range t.segments {
 		for _, b := range s.bad {
 			d := Damage{Log: s.log, Segment: s.index, Offset: b.off, Bytes: b.end - b.off, Reason: b.reason.Error()}
-			// A crash while opening leaves empty segments behind the newest. Checkpoints are synced before they get their name: no
-			// kill tears them.
+			// A crash during an open leaves empty segments after the newest one, so these are
+			// ignored. A crash cannot tear a checkpoint, because Prometheus syncs it before it
+			// renames it.
 			newest := !slices.ContainsFunc(t.segments[i+1:], func(n segmentScan) bool { return n.log == s.log && n.size > 0 })
 			if b.tail && newest && !strings.Contains(s.log, "/") {
 				torn = append(torn, d)
@@ -158,8 +177,9 @@ func (t *tenantLogs) damages() (torn, lost []Damage) {
 	return torn, lost
 }
 
-// Prometheus writes logs in pages of fragments: type (1 byte), length (2, big endian), CRC-32C (4), data. A record is one
-// fragment or several. Zeros fill up a page.
+// These constants describe the format of a Prometheus WAL segment. A segment consists of pages,
+// which hold fragments and are padded with zeros. A fragment consists of a type (1 byte), a length
+// (2 bytes, big-endian), a CRC-32C (4 bytes) and data. A record consists of one or more fragments.
 const (
 	logPageSize     = 32 << 10
 	logHeaderSize   = 7
@@ -167,8 +187,10 @@ const (
 	logFullRecord   = 1
 )
 
-// scanSegment calls visit with each record that can be read, in order, and returns the stretches between them. The record is
-// valid until visit returns; an error of visit makes it part of a bad stretch. err means that the file could not be read.
+// scanSegment calls visit for each readable record of a segment file, in order. It returns the
+// corrupt ranges between the records, and the size of the file. A record is valid only until visit
+// returns. If visit returns an error, the record counts as corrupt. scanSegment returns an error
+// only if it cannot read the file.
 func scanSegment(path string, visit func(rec []byte) error) (bad []badStretch, size int64, err error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -183,22 +205,23 @@ func scanSegment(path string, visit func(rec []byte) error) (bad []badStretch, s
 	return bad, info.Size(), err
 }
 
-// scanRecords reads a segment with Prometheus' reader, which stops at the first fault, and goes on behind the fragment that the
-// broken record began with.
+// scanRecords implements scanSegment. It uses Prometheus' WAL reader, which stops at the first
+// corrupt record. scanRecords then starts a new reader after the first fragment of that record.
 func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (bad []badStretch, err error) {
-	damaged := false // the last stretch of bad has no end yet
+	damaged := false // true while the end of the last corrupt range is unknown
 	fault := func(off int64, reason error) {
 		if !damaged {
 			damaged, bad = true, append(bad, badStretch{off: off, end: size, reason: reason, tail: true})
 		}
 	}
+
 	for pos := int64(0); pos < size; {
 		page := pos - pos%logPageSize
 		r := newRecordReader(f, pos, size)
 		for r.Next() {
 			end := page + r.Offset()
 			if end == pos {
-				continue // the placeholder
+				continue // This is the placeholder record from newRecordReader.
 			}
 			if err := visit(r.Record()); err != nil {
 				fault(pos, err)
@@ -207,10 +230,12 @@ func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (bad [
 			}
 			pos = end
 		}
+
 		reason := r.Err()
 		if _, failed := errors.AsType[*fs.PathError](reason); failed {
 			return nil, reason
 		}
+
 		next, padding, err := skipFragment(f, pos)
 		for ; reason == nil && padding && err == nil && pos < size; next, padding, err = skipFragment(f, pos) {
 			pos = next
@@ -218,9 +243,11 @@ func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (bad [
 		if err != nil {
 			return nil, err
 		}
+
 		if pos < size {
 			if reason == nil {
-				reason = errors.New("last record is torn") // Prometheus overlooks that when zeros follow
+				// Prometheus does not detect a torn record that is followed by zeros.
+				reason = errors.New("last record is torn")
 			}
 			fault(pos, reason)
 			pos = next
@@ -229,8 +256,8 @@ func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (bad [
 	return bad, nil
 }
 
-// newRecordReader returns Prometheus' reader from pos on. The reader has to begin with a page, so that a record without meaning
-// stands for what is before pos.
+// newRecordReader returns a Prometheus WAL reader that starts at offset pos. That reader must start
+// at a page boundary, so a placeholder record replaces the bytes between the boundary and pos.
 func newRecordReader(f io.ReaderAt, pos, size int64) *wlog.Reader {
 	var placeholder []byte
 	if n := pos % logPageSize; n > 0 {
@@ -239,17 +266,20 @@ func newRecordReader(f io.ReaderAt, pos, size int64) *wlog.Reader {
 		binary.BigEndian.PutUint16(placeholder[1:], uint16(n-logHeaderSize))
 		binary.BigEndian.PutUint32(placeholder[3:], crc32.Checksum(placeholder[logHeaderSize:], crc32.MakeTable(crc32.Castagnoli)))
 	}
+
 	padding := make([]byte, (logPageSize-size%logPageSize)%logPageSize)
 	return wlog.NewReader(io.MultiReader(bytes.NewReader(placeholder),
 		bufio.NewReaderSize(io.NewSectionReader(f, pos, size-pos), 4*logPageSize), bytes.NewReader(padding)))
 }
 
-// skipFragment returns where the fragment at pos ends. That is the next page for padding and for a length that cannot be right.
+// skipFragment returns the end offset of the fragment at pos, and whether it is padding. Padding,
+// and a fragment with an impossible length, end at the next page boundary.
 func skipFragment(f io.ReaderAt, pos int64) (end int64, padding bool, err error) {
 	var header [logHeaderSize]byte
 	if _, err := f.ReadAt(header[:], pos); err != nil && !errors.Is(err, io.EOF) {
 		return 0, false, err
 	}
+
 	nextPage := pos - pos%logPageSize + logPageSize
 	padding = header[0]&logFragmentType == 0
 	end = pos + logHeaderSize + int64(binary.BigEndian.Uint16(header[1:]))
@@ -259,9 +289,10 @@ func skipFragment(f io.ReaderAt, pos int64) (end int64, padding bool, err error)
 	return end, padding, nil
 }
 
-// refReader decodes the records of logs and knows the highest references in them: of the records that define series, and of all
-// others.
+// refReader decodes WAL records and tracks the highest series references in them.
 type refReader struct {
+	// defined is the highest reference in a series record. used is the highest reference in a
+	// record of samples, exemplars or chunk markers.
 	defined, used uint64
 
 	dec       record.Decoder
@@ -277,8 +308,8 @@ func newRefReader() refReader {
 	return refReader{dec: record.NewDecoder(labels.NewSymbolTable(), slog.New(slog.DiscardHandler))}
 }
 
-// read decodes rec as replay does; an error is one that replay would stop at. Replay skips records of a kind that it does not
-// know.
+// read decodes rec as Prometheus' replay does. It returns an error if the replay would stop at this
+// record. Like the replay, it skips records of unknown types.
 func (r *refReader) read(rec []byte) (err error) {
 	switch r.dec.Type(rec) {
 	case record.Series:
@@ -309,6 +340,7 @@ func (r *refReader) read(rec []byte) (err error) {
 	return err
 }
 
+// updateMaxRef raises highest to the largest series reference in items.
 func raise[T any](highest *uint64, items []T, ref func(*T) chunks.HeadSeriesRef) {
 	for i := range items {
 		*highest = max(*highest, uint64(ref(&items[i])))

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// writeSegment returns the bytes of one segment with the records.
+// writeSegment returns the bytes of a WAL segment that contains the given records.
 func writeSegment(t testing.TB, how compression.Type, records [][]byte) []byte {
 	t.Helper()
 	dir := t.TempDir()
@@ -68,8 +68,9 @@ func TestScanReadsWhatStockWrites(t *testing.T) {
 	}
 }
 
-// FuzzScan compares with Prometheus's reader: up to the first fault both see the same records, and the scan sees a fault
-// whenever Prometheus does. Behind it the scan must go on without inventing records.
+// FuzzScan compares scanRecords with Prometheus' WAL reader. Both must return the same records up
+// to the first corruption, and scanRecords must detect every corruption that Prometheus detects.
+// After a corruption, scanRecords must continue without inventing records.
 func FuzzScan(f *testing.F) {
 	for seed := range uint64(4) {
 		for _, how := range compression.Types() {
@@ -128,14 +129,15 @@ func TestScanLosesOneRecordForOneFlippedByte(t *testing.T) {
 		broken[off] ^= byte(1 + r.IntN(255))
 		got, bad := scanBytes(t, broken)
 		if len(bad) == 0 {
-			// The first byte of padding may hold flags; Prometheus does not mind either.
+			// The first byte of padding may contain flags. Prometheus ignores them too.
 			require.Equal(t, want, got)
 			continue
 		}
 		require.Len(t, bad, 1)
 		require.LessOrEqual(t, bad[0].off, int64(off))
 		require.Less(t, int64(off), bad[0].end)
-		// All records but those of the stretch are read, in order. A broken length costs the rest of its page.
+		// All records outside the corrupt range are read in order. A corrupt length loses the rest
+		// of its page.
 		lost := len(want) - len(got)
 		require.Positive(t, lost)
 		require.LessOrEqual(t, bad[0].end-bad[0].off, int64(2*logPageSize))

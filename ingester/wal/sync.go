@@ -36,30 +36,34 @@ type SyncerOptions struct {
 	Observe func() (tenantDirs []string, synced func())
 }
 
-// Syncer makes the tenants' write logs durable, for Prometheus offers no hook to do so: it syncs their volume. A sync that
-// failed is never repeated: the kernel drops the pages it could not write and reports that once, so the next call would
-// succeed and prove nothing. The tenants concerned are named to OnError instead. Safe for concurrent use.
+// Syncer makes the WALs of all tenants durable. Prometheus has no API to sync a WAL after a commit,
+// so Syncer syncs the whole volume. It is safe for concurrent use.
+//
+// A failed sync is never retried. The kernel drops the pages that it could not write and reports
+// the error only once, so a retry would succeed although data is lost. Instead, Syncer passes the
+// affected tenants to SyncerOptions.OnError.
 type Syncer struct {
 	opts     SyncerOptions
 	log      *slog.Logger
-	syncfs   func(*os.File) error // a test records what it made durable
-	ticks    <-chan time.Time     // nil: a ticker of syncPeriod; tests put theirs here
+	syncfs   func(*os.File) error // replaced by tests
+	ticks    <-chan time.Time     // set by tests; if nil, Run uses a ticker of syncPeriod
 	seconds  prometheus.Histogram
 	failures prometheus.Counter
 
-	// running is held through a sync, and guards volume. It is a channel because waiting for it ends with the context.
+	// syncLock is held during a sync, and guards volume. It is a channel so that a canceled context
+	// can end the wait.
 	running chan struct{}
-	volume  *os.File // root, from open until close
+	volume  *os.File // SyncerOptions.Dir; open between Open and Close
 
 	mu     sync.Mutex
 	next   *syncRound
-	failed map[string]error // tenants whose logs cannot be trusted, until forget
+	failed map[string]error // sync errors by tenant directory, kept until Forget
 }
 
-// syncRound is a sync that has not begun.
+// syncRound is a group of commits that one sync makes durable.
 type syncRound struct {
-	tenants map[string]struct{} // with a Commit since the last sync began
-	over    bool                // guarded by running
+	tenants map[string]struct{} // directories of the tenants that committed since the previous sync started
+	over    bool                // true once a sync has taken this round; guarded by Syncer.syncLock
 }
 
 func newSyncRound() *syncRound { return &syncRound{tenants: map[string]struct{}{}} }
@@ -82,12 +86,15 @@ func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) 
 	}
 }
 
-// Committed is called after each successful Commit of the tenant in tenantDir, before its samples are acknowledged,
-// and also before a batch is acknowledged because all of it was held already: the first copy may not be on disk yet.
+// Committed notifies the Syncer that the tenant in tenantDir has committed samples. The caller must
+// call it before it acknowledges the samples. That also applies if all samples were duplicates,
+// because the first copy may not be on disk yet.
 //
-// In mode interval it notes that there is something to sync. In mode commit it returns when the data of that Commit
-// is on disk, sharing one sync with others that wait. An error is of kind Unavailable and means that the data may
-// not be on disk: do not acknowledge. Unless ctx ended, OnError has been told.
+// If SyncerOptions.OnCommit is set, Committed returns when the commit is on disk. Concurrent
+// callers share one sync. Otherwise it only schedules the next periodic sync.
+//
+// An error is of kind Unavailable. It means that the samples may not be on disk and must not be
+// acknowledged. Unless ctx was canceled, OnError has been called.
 func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	w.mu.Lock()
 	round := w.next
@@ -96,6 +103,7 @@ func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	if !w.opts.OnCommit {
 		return nil
 	}
+
 	_, span := tracing.Start(ctx, "ingester.wal_sync")
 	defer span.End()
 	select {
@@ -103,28 +111,33 @@ func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	case <-ctx.Done():
 		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("sync write log of %s: %w", tenantDir, context.Cause(ctx)))
 	}
-	if !round.over { // the first of those who wait syncs for all
+	if !round.over { // The first waiter syncs for the whole round.
 		w.sync()
 	}
 	<-w.running
+
 	w.mu.Lock()
 	err := w.failed[tenantDir]
 	w.mu.Unlock()
 	if err != nil {
-		w.opts.OnError([]string{tenantDir}, err) // once more, for it may have been reopening when the sync failed
+		// Report the failure again, because the tenant may have been reopening when the sync
+		// failed.
+		w.opts.OnError([]string{tenantDir}, err)
 	}
 	return errkind.Wrap(errkind.Unavailable, err)
 }
 
-// Forget drops the failure of a tenant's logs. Call it before the first Commit after an open.
+// Forget clears the sync error of a tenant. The caller must call it before the first commit after
+// it has reopened the tenant.
 func (w *Syncer) Forget(tenantDir string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.failed, tenantDir)
 }
 
-// Open opens the volume, before the first Commit: the kernel reports each failed write-back of the volume once to every open
-// file, and to none that is opened later.
+// Open opens the directory that Syncer uses to sync the volume. It must be called before the first
+// commit. The kernel reports a failed write-back once to each open file, but not to files that are
+// opened later.
 func (w *Syncer) Open() (err error) {
 	if w.volume, err = os.Open(w.opts.Dir); err != nil {
 		return fmt.Errorf("open volume of the write logs: %w", err)
@@ -132,7 +145,7 @@ func (w *Syncer) Open() (err error) {
 	return nil
 }
 
-// Close closes the volume. No call of committed may follow.
+// Close closes the directory that Open has opened. Committed must not be called afterwards.
 func (w *Syncer) Close() error {
 	if w.volume == nil {
 		return nil
@@ -140,7 +153,8 @@ func (w *Syncer) Close() error {
 	return w.volume.Close()
 }
 
-// Run syncs once a second until ctx ends, and once more then. In mode commit these syncs serve only observe.
+// Run syncs the volume once per second until ctx is canceled, and then a last time. If
+// SyncerOptions.OnCommit is set, these syncs only serve SyncerOptions.Observe.
 func (w *Syncer) Run(ctx context.Context) error {
 	ticks := w.ticks
 	if ticks == nil {
@@ -148,6 +162,7 @@ func (w *Syncer) Run(ctx context.Context) error {
 		defer ticker.Stop()
 		ticks = ticker.C
 	}
+
 	for ended := false; !ended; {
 		select {
 		case <-ctx.Done():
@@ -159,6 +174,7 @@ func (w *Syncer) Run(ctx context.Context) error {
 	return nil
 }
 
+// periodicSync runs one sync that includes the directories returned by SyncerOptions.Observe.
 func (w *Syncer) periodicSync() {
 	var dirs []string
 	synced := func() {}
@@ -180,8 +196,8 @@ func (w *Syncer) periodicSync() {
 	}
 }
 
-// sync makes everything committed before it durable. If that fails, it reports the tenants that may
-// have lost samples to OnError and returns false. The caller holds running.
+// sync makes all earlier commits durable. If that fails, it passes the tenants that may have lost
+// samples to OnError and returns false. The caller must hold syncLock.
 func (w *Syncer) sync() (ok bool) {
 	w.mu.Lock()
 	round := w.next
@@ -191,27 +207,31 @@ func (w *Syncer) sync() (ok bool) {
 	if len(round.tenants) == 0 {
 		return true
 	}
+
 	begin := time.Now()
 	err := w.syncfs(w.volume)
 	w.seconds.Observe(time.Since(begin).Seconds())
 	if err == nil {
 		return true
 	}
+
 	err = fmt.Errorf("sync volume of %s: %w", w.opts.Dir, err)
 	w.mu.Lock()
-	maps.Copy(round.tenants, w.next.tenants) // pages of these may have been among the lost ones already
+	maps.Copy(round.tenants, w.next.tenants) // The lost pages may include commits that arrived during the sync.
 	tenants := slices.Sorted(maps.Keys(round.tenants))
 	for _, dir := range tenants {
 		w.failed[dir] = err
 	}
 	w.mu.Unlock()
+
 	w.failures.Inc()
 	w.log.Error("WALs not synced", "tenants", len(tenants), "err", err)
 	w.opts.OnError(tenants, err)
 	return false
 }
 
-// syncfs makes the whole volume of f durable, names included. It waits for data of others on the volume, too.
+// syncfs makes all files and directory entries on the volume of f durable. It also waits for data
+// that other programs have written to the volume.
 func syncfs(f *os.File) error {
 	for {
 		if err := unix.Syncfs(int(f.Fd())); !errors.Is(err, unix.EINTR) {
@@ -220,7 +240,7 @@ func syncfs(f *os.File) error {
 	}
 }
 
-// SyncVolume makes all data and names on the volume of dir durable.
+// SyncVolume makes all files and directory entries on the volume of dir durable.
 func SyncVolume(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {

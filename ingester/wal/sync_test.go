@@ -24,7 +24,7 @@ const (
 	syncPeriodically = false
 )
 
-// openSyncer returns one that is open until the test is over.
+// openSyncer returns a Syncer that stays open until the end of the test.
 func openSyncer(t *testing.T, onCommit bool, root string, onError func([]string, error)) *Syncer {
 	t.Helper()
 	w := NewSyncer(SyncerOptions{Dir: root, OnCommit: onCommit, OnError: onError}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
@@ -46,7 +46,7 @@ func TestCommitsShareASync(t *testing.T) {
 		})
 	}
 	commit("first")
-	<-began // what is committed from here on may come too late for this sync
+	<-began // Later commits may be too late for this sync.
 	for _, tenant := range []string{"a", "b", "c", "a", "b", "c"} {
 		commit(tenant)
 	}
@@ -62,7 +62,7 @@ func TestCommitsShareASync(t *testing.T) {
 	finish <- struct{}{}
 	done := make(chan struct{})
 	go func() { wg.Wait(); close(done) }()
-	for { // whoever had not yet said that it waits takes one more
+	for { // A commit that had not joined the second round needs another sync.
 		select {
 		case <-began:
 			finish <- struct{}{}
@@ -96,7 +96,7 @@ func TestFailedSyncIsNeverRepeated(t *testing.T) {
 	w.syncfs = func(*os.File) error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.next.tenants["meanwhile"] = struct{}{} // its pages may be among those that were not written
+		w.next.tenants["meanwhile"] = struct{}{} // The pages of a concurrent commit may also be lost.
 		return failure
 	}
 	err := w.Committed(context.Background(), "a")
@@ -115,7 +115,7 @@ func TestFailedSyncIsNeverRepeated(t *testing.T) {
 
 func TestCommitEndsWithItsContext(t *testing.T) {
 	w := openSyncer(t, syncOnCommit, t.TempDir(), nil)
-	w.running <- struct{}{} // another one syncs
+	w.running <- struct{}{} // Simulate a sync in progress.
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	err := w.Committed(ctx, "a")
@@ -128,7 +128,7 @@ func TestIntervalSyncsTheVolumeWhileDirty(t *testing.T) { synctest.Test(t, testI
 
 func testInterval(t *testing.T) {
 	ticks := make(chan time.Time)
-	tick := func() { ticks <- time.Time{}; synctest.Wait() } // what it begins is over
+	tick := func() { ticks <- time.Time{}; synctest.Wait() } // tick returns after the triggered sync has finished.
 	synced := make(chan struct{}, 10)
 	results := make(chan error, 10)
 	var mu sync.Mutex
@@ -144,7 +144,7 @@ func testInterval(t *testing.T) {
 	done := make(chan error)
 	go func() { done <- w.Run(ctx) }()
 
-	tick() // clean: no sync
+	tick() // Nothing was committed, so there is no sync.
 	require.NoError(t, w.Committed(ctx, "a"))
 	require.NoError(t, w.Committed(ctx, "a"))
 	require.NoError(t, w.Committed(ctx, "b"))
@@ -159,7 +159,7 @@ func testInterval(t *testing.T) {
 	results <- errors.New("input/output error")
 	tick()
 	<-synced
-	tick() // not repeated
+	tick() // The failed sync is not retried.
 	mu.Lock()
 	require.Equal(t, []string{"a", "c"}, told, "b was synced before")
 	mu.Unlock()
@@ -189,7 +189,8 @@ func TestEndDuringASyncIsFollowedByTheLast(t *testing.T) {
 	require.Equal(t, 2, syncs)
 }
 
-// TestTheVolumeIsOpenBeforeItIsNeeded: a folder that vanishes behind a start that has succeeded does not end the process.
+// TestSyncSucceedsAfterDirectoryIsRemoved checks that removing the directory after a successful
+// Open does not make Run fail, which would stop the process.
 func TestTheVolumeIsOpenBeforeItIsNeeded(t *testing.T) {
 	root := filepath.Join(t.TempDir(), "ingester")
 	require.Error(t, NewSyncer(SyncerOptions{Dir: root}, slog.New(slog.DiscardHandler), nil).Open())

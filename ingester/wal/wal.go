@@ -1,9 +1,11 @@
 // Package wal keeps the write-ahead logs of a Prometheus TSDB durable and replayable. Prometheus
-// writes and replays the logs. This package adds the two steps that Prometheus does not offer: Repair
-// removes only the unreadable parts of the logs before a replay, and Syncer syncs them after a commit.
+// writes and replays the logs. This package adds two steps that Prometheus does not offer. Repair
+// removes only the unreadable parts of the logs before a replay, and Syncer syncs the logs to disk
+// after a commit.
 //
 // A tenant has two logs: the WAL for in-order samples, including its newest checkpoint, and the WBL
-// for out-of-order samples. See ../docs/disk.md for the files and the failure cases.
+// for out-of-order samples. A torn tail is an incomplete record at the end of a log, which is
+// normal after a crash.
 package wal
 
 import (
@@ -18,16 +20,17 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// replayReserve is room for what replay writes besides chunks: new segments and a preallocated head chunk file.
+// replayReserve is the disk space in bytes that a replay needs in addition to the chunks, for new
+// segments and a preallocated head chunk file.
 const replayReserve = 1 << 20
 
 // RepairOptions configure Repair.
 type RepairOptions struct {
-	// Deep also decodes every record, and protects the references of series whose definition was
-	// lost. It must be set after an unclean shutdown or a failed sync.
+	// Deep makes Repair decode every record, and reserve the references of series whose definition
+	// was lost. It must be set after an unclean shutdown or a failed sync.
 	Deep bool
-	// SyncFailed also rewrites the newest segments. It must be set after a Syncer has reported the
-	// tenant to SyncerOptions.OnError.
+	// SyncFailed makes Repair rewrite the newest segments. It must be set after a Syncer has passed
+	// the tenant to SyncerOptions.OnError.
 	SyncFailed bool
 	Log        *slog.Logger
 }
@@ -39,8 +42,8 @@ type Result struct {
 	Backup string
 	// TornTails are incomplete records at the end of a log. They held no acknowledged samples.
 	TornTails []Damage
-	// Lost is damage that may have destroyed acknowledged samples. It includes the damage of all
-	// permanent backups.
+	// Lost is the corruption that may have destroyed acknowledged samples. It includes the reports
+	// of all permanent backups.
 	Lost []Damage
 	// HasExemplars is true if the logs contain exemplars.
 	HasExemplars bool
@@ -64,6 +67,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	if r.Backup, err = NewBackup(dir); err != nil {
 		return nil, err
 	}
+
 	logs, err := scanLogs(ctx, dir, o.Deep)
 	if err != nil {
 		return nil, err
@@ -78,6 +82,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	if err := r.RecordLoss(lost...); err != nil {
 		return nil, err
 	}
+
 	inHeadChunks, err := checkHeadChunks(dir, r.Backup, len(lost) > 0)
 	if err != nil {
 		return nil, err
@@ -85,8 +90,10 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	if err := logs.repair(len(lost) > 0, o.SyncFailed); err != nil {
 		return nil, err
 	}
-	// Prometheus panics when it cannot write a head chunk, and then no tenant of the process is served. Replay writes the finished
-	// chunks that are not in chunks_head, which take a quarter of the log's size at most unless the values are noise.
+
+	// Prometheus panics if it cannot write a head chunk, which would stop all tenants of the
+	// process. The replay writes the completed chunks that are missing from chunks_head. Unless the
+	// values are random, the chunks take at most a quarter of the size of the logs.
 	inUse, err := fileutil.DirSize(filepath.Join(dir, HeadChunksDirName))
 	if err == nil {
 		err = fsutil.RequireSpace(dir, max(0, logs.bytes()/4-inUse), replayReserve)
@@ -94,17 +101,20 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	if err != nil {
 		return nil, fmt.Errorf("replay needs space: %w", err)
 	}
+
 	if !o.Deep {
 		return r, nil
 	}
 	return r, logs.reserveRefs(inHeadChunks)
 }
 
-// RecordLoss reports damage and keeps the logs as found: a folder with a report is permanent. Without damage it does nothing.
+// RecordLoss logs the given corruption, adds it to r.Lost, and makes the backup permanent. It does
+// nothing if lost is empty.
 func (r *Result) RecordLoss(lost ...Damage) error {
 	if len(lost) == 0 {
 		return nil
 	}
+
 	for i := range lost {
 		d := &lost[i]
 		d.Backup = r.Backup

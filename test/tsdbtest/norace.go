@@ -2,5 +2,6 @@
 
 package tsdbtest
 
-// RaceDetector tells tests that measure.
+// RaceDetector is true if the race detector is enabled. Tests that measure memory skip themselves
+// then.
 const RaceDetector = false

@@ -37,10 +37,11 @@ const (
 	headerSize = 7
 )
 
-// SegmentSize is small, so that a few thousand samples make many segments.
+// SegmentSize is the size of a WAL segment in tests. It is small, so that a few thousand samples
+// fill many segments.
 const SegmentSize = 4 * PageSize
 
-// Ledger is what a TSDB must hold: series → time → value.
+// Ledger is a set of float samples. It maps a metric name and a timestamp to a value.
 type Ledger map[string]map[int64]float64
 
 // Add records a sample.
@@ -59,12 +60,14 @@ func (l Ledger) Size() (n int) {
 	return n
 }
 
-// Missing returns how many samples of l are not in held, and fails the test for a sample of held that l does not have.
+// Missing returns the number of samples in l that are not in stored. It fails the test if stored
+// contains a sample that is not in l.
 func (l Ledger) Missing(t testing.TB, held Ledger) (n int) {
 	t.Helper()
 	for series, samples := range held {
 		for ts, v := range samples {
-			if want, ok := l[series][ts]; !ok || want != v { // an assertion for each sample takes most of the time
+			// A testify assertion per sample would dominate the run time.
+			if want, ok := l[series][ts]; !ok || want != v {
 				t.Fatalf("%s has %v at %d, sent was %v (%v)", series, v, ts, want, ok)
 			}
 		}
@@ -93,7 +96,7 @@ func Options() *tsdb.Options {
 	return o
 }
 
-// Open opens dir as the ingester does and closes it at the end of the test unless it is closed before.
+// Open opens the TSDB in dir as the ingester does, and closes it at the end of the test.
 func Open(t testing.TB, dir string) *recovery.Result {
 	t.Helper()
 	o, err := recovery.Open(context.Background(), recovery.Options{Dir: dir, TSDB: Options(), Log: slog.New(slog.DiscardHandler)})
@@ -103,14 +106,15 @@ func Open(t testing.TB, dir string) *recovery.Result {
 	return o
 }
 
-// Sample is one sample to append.
+// Sample is a float sample of the series with the metric name Series. T is in milliseconds.
 type Sample struct {
 	Series string
 	T      int64
 	V      float64
 }
 
-// Commit appends in one transaction and enters the samples into the ledger once Commit returned.
+// Commit appends the samples in one transaction. After the commit has succeeded, it adds them to
+// the ledger.
 func Commit(t testing.TB, db *tsdb.DB, ledger Ledger, samples ...Sample) {
 	t.Helper()
 	app := db.Appender(context.Background())
@@ -125,10 +129,12 @@ func Commit(t testing.TB, db *tsdb.DB, ledger Ledger, samples ...Sample) {
 	}
 }
 
-// Start is a round time; tests count from it.
+// Start is the timestamp of the first generated sample, in milliseconds. It is aligned to a
+// two-hour block range.
 const Start = int64(1_700_000_000_000) / 7_200_000 * 7_200_000
 
-// Fill commits n rounds of one sample for each of series, 15 s apart, beginning with round from.
+// Fill commits n rounds of samples, starting with round number from. Each round has one sample for
+// each of the given number of series. Rounds are 15 seconds apart.
 func Fill(t testing.TB, db *tsdb.DB, ledger Ledger, series, from, n int) {
 	t.Helper()
 	for i := from; i < from+n; i++ {
@@ -140,7 +146,8 @@ func Fill(t testing.TB, db *tsdb.DB, ledger Ledger, series, from, n int) {
 	}
 }
 
-// FillOutOfOrder commits n samples out of order for each of series: the same times as fill, 1 ms later.
+// FillOutOfOrder is like Fill, but its timestamps are 1 ms later. The samples are out of order if
+// Fill has already written later rounds.
 func FillOutOfOrder(t testing.TB, db *tsdb.DB, ledger Ledger, series, from, n int) {
 	t.Helper()
 	for i := from; i < from+n; i++ {
@@ -153,7 +160,7 @@ func FillOutOfOrder(t testing.TB, db *tsdb.DB, ledger Ledger, series, from, n in
 	}
 }
 
-// ReadAll reads everything.
+// ReadAll returns all samples in q.
 func ReadAll(t testing.TB, q storage.Queryable) Ledger {
 	t.Helper()
 	querier, err := q.Querier(math.MinInt64, math.MaxInt64)
@@ -176,7 +183,8 @@ func ReadAll(t testing.TB, q storage.Queryable) Ledger {
 	return out
 }
 
-// CrashImage copies a folder as a kill would leave it: what was written is there, what was buffered is not.
+// CrashImage copies dir to a temporary directory, and returns the path of the copy. As after a
+// crash of the process, the copy contains all written data, but no data that is still buffered.
 func CrashImage(t testing.TB, dir string) string {
 	t.Helper()
 	to := t.TempDir()
@@ -200,7 +208,8 @@ func CrashImage(t testing.TB, dir string) string {
 	return to
 }
 
-// Segments lists the segment files of a log, oldest first, without empty ones at the end.
+// Segments returns the paths of the segment files of a log in the tenant's directory, oldest first.
+// It omits empty segments at the end.
 func Segments(t testing.TB, dir, log string) []string {
 	t.Helper()
 	numbers, err := wal.SegmentNumbers(filepath.Join(dir, log))
@@ -223,7 +232,7 @@ func FileSize(t testing.TB, path string) int64 {
 	return st.Size()
 }
 
-// FlipBit changes one bit of a file.
+// FlipBit inverts one bit of the byte at offset off in a file.
 func FlipBit(t testing.TB, path string, off int64) {
 	t.Helper()
 	data, err := os.ReadFile(path)
@@ -232,7 +241,8 @@ func FlipBit(t testing.TB, path string, off int64) {
 	require.NoError(t, os.WriteFile(path, data, 0o666))
 }
 
-// RecordOffsets returns where the records of a segment begin, and where the last one ends.
+// RecordOffsets returns the start offset of each record in a WAL segment, and the end offset of the
+// last record.
 func RecordOffsets(t testing.TB, path string) (begins []int64, end int64) {
 	t.Helper()
 	data, err := os.ReadFile(path)
@@ -257,7 +267,7 @@ func Backups(t testing.TB, dir string) []string {
 	return found
 }
 
-// Intersect returns the part of got that want speaks of.
+// Intersect returns the samples of got whose series and timestamp also occur in want.
 func Intersect(got, want Ledger) Ledger {
 	out := Ledger{}
 	for series, samples := range want {
@@ -270,7 +280,8 @@ func Intersect(got, want Ledger) Ledger {
 	return out
 }
 
-// WriteBlocks writes n blocks of 2 h from Start on and returns the TSDB's folder, closed.
+// WriteBlocks creates a TSDB with n blocks of two hours each, starting at Start. It closes the
+// TSDB, and returns its directory and its samples.
 func WriteBlocks(t *testing.T, n int) (dir string, ledger Ledger) {
 	t.Helper()
 	dir, ledger = t.TempDir(), Ledger{}
@@ -286,7 +297,8 @@ func WriteBlocks(t *testing.T, n int) (dir string, ledger Ledger) {
 	return dir, ledger
 }
 
-// SmallVolume mounts a volume of size bytes for the test.
+// SmallVolume mounts a tmpfs of size bytes for the duration of the test, and returns its path. It
+// skips the test if mounting is not permitted.
 func SmallVolume(t *testing.T, size int) string {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -300,7 +312,8 @@ func SmallVolume(t *testing.T, size int) string {
 	return dir
 }
 
-// Rounds is how often a test of random damage repeats itself, in the long form and in the short one.
+// Rounds returns the number of iterations for a randomized test: long in the long form of the
+// tests, and short otherwise.
 func Rounds(long, short int) int {
 	if testseed.Long() {
 		return long
