@@ -28,7 +28,7 @@ func TestDiskChild(t *testing.T) {
 	var result string
 	switch task[0] {
 	case "":
-		t.Skip("runs in a process of its own, started by other tests")
+		t.Skip("runs only as a child process of other tests")
 	case "fill":
 		seed, err := strconv.ParseUint(task[2], 10, 64)
 		require.NoError(t, err)

@@ -70,8 +70,8 @@ func TestFullVolume(t *testing.T) {
 				}
 			}
 			out, err = runDiskChild(t, "open", dir)
-			require.NoError(t, err, "the process must not die of it: %s", out)
-			require.Contains(t, out, "replay needs")
+			require.NoError(t, err, "Open must not crash the process: %s", out)
+			require.Contains(t, out, "check disk space for WAL replay")
 
 			require.NoError(t, os.Remove(ballast))
 			b := tsdbtest.Open(t, dir)

@@ -152,10 +152,10 @@ func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 		case tsdbmetrics.Value(repairs, &dto.Metric{}) == 0:
 			return nil
 		case attempt > 1:
-			err = errkind.New(errkind.Corrupt, "write log does not replay after a repair")
+			err = errkind.New(errkind.Corrupt, "WAL replay failed after a repair")
 		default:
 			err = logs.RecordLoss(wal.Damage{
-				Log: wal.DirName, Reason: "replay repaired the log by deleting what it could not read",
+				Log: wal.DirName, Reason: "Prometheus repaired the WAL during replay and deleted unreadable data",
 			})
 		}
 
@@ -180,7 +180,7 @@ func (t *Result) finish(o Options, backup string) error {
 		delete(missing, b.Meta().ULID)
 	}
 	for id := range missing {
-		return errkind.New(errkind.Corrupt, "block %s and %d others were checked but not opened", id, len(missing)-1)
+		return errkind.New(errkind.Corrupt, "block %s and %d more blocks passed the check, but the TSDB did not load them", id, len(missing)-1)
 	}
 
 	if t.Report.Quarantined, err = quarantined(o.Dir); err != nil {
@@ -196,7 +196,7 @@ func (t *Result) finish(o Options, backup string) error {
 // only after DB.Close has succeeded, and only if no write or sync has failed since Open.
 func MarkClean(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, openMarkName)); err != nil {
-		return fmt.Errorf("mark %s as closed: %w", dir, err)
+		return fmt.Errorf("mark %s as cleanly closed: %w", dir, err)
 	}
 	return nil
 }

@@ -30,11 +30,11 @@ func TestCleanStopIsTold(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tenant")
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)
-	require.False(t, a.Report.Unclean, "a new folder was never open")
+	require.False(t, a.Report.Unclean, "a new directory must count as clean")
 	tsdbtest.Fill(t, a.DB, ledger, 3, 0, 5)
 	require.NoError(t, a.DB.Close())
 	require.NoError(t, recovery.MarkClean(dir))
-	require.NoError(t, recovery.MarkClean(dir), "twice is no error")
+	require.NoError(t, recovery.MarkClean(dir), "MarkClean must be idempotent")
 
 	b := tsdbtest.Open(t, dir)
 	require.False(t, b.Report.Unclean)
@@ -43,7 +43,7 @@ func TestCleanStopIsTold(t *testing.T) {
 	require.NoError(t, b.DB.Close())
 
 	c := tsdbtest.Open(t, dir)
-	require.True(t, c.Report.Unclean, "closed, but nobody said that all writes went well")
+	require.True(t, c.Report.Unclean, "a Close without MarkClean must count as unclean")
 	require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, c.DB)))
 	require.Empty(t, tsdbtest.Backups(t, dir))
 }
@@ -127,7 +127,7 @@ func TestStockLosesOutOfOrderSamplesAfterATornTail(t *testing.T) {
 			return
 		}
 	}
-	t.Fatal("stock kept everything: openTSDB may have become simpler than it is")
+	t.Fatal("Prometheus no longer loses samples after a torn tail, so Open may be simplified")
 }
 
 func TestFlippedBitInEarlierSegment(t *testing.T) {
@@ -159,22 +159,22 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 				Log: wal.DirName, Segment: which, Offset: begin, Bytes: next - begin, Reason: got.Reason, Backup: folders[0],
 			}, got)
 			lost := ledger.Missing(t, tsdbtest.ReadAll(t, b.DB))
-			require.LessOrEqual(t, lost, 200, "one record of 200 samples was broken")
+			require.LessOrEqual(t, lost, 200, "only one record of 200 samples was corrupt")
 
 			kept, err := os.ReadFile(filepath.Join(folders[0], wal.DirName, filepath.Base(path)))
 			require.NoError(t, err)
 			flipped, err := os.ReadFile(filepath.Join(image, wal.DirName, filepath.Base(path)))
 			require.NoError(t, err)
 			flipped[begin+100] ^= 0x10
-			require.Equal(t, flipped, kept, "aside is the log as it was found")
-			require.FileExists(t, filepath.Join(folders[0], wal.HeadChunksDirName, "000001"), "they may hold what the log lost")
+			require.Equal(t, flipped, kept, "the backup must hold the WAL as it was before the repair")
+			require.FileExists(t, filepath.Join(folders[0], wal.HeadChunksDirName, "000001"), "the backup must keep the head chunks, which may hold the lost samples")
 
 			more := tsdbtest.Ledger{}
 			tsdbtest.Fill(t, b.DB, more, 200, 200, 2)
 			require.NoError(t, b.DB.Close())
 			require.NoError(t, recovery.MarkClean(dir))
 			c := tsdbtest.Open(t, dir)
-			require.Equal(t, b.Report.LostWAL, c.Report.LostWAL, "the loss is told until the folder is removed")
+			require.Equal(t, b.Report.LostWAL, c.Report.LostWAL, "the loss must be reported until the backup is removed")
 			tsdbtest.Fill(t, c.DB, more, 200, 202, 1)
 			again := tsdbtest.ReadAll(t, c.DB)
 			require.Zero(t, more.Missing(t, tsdbtest.Intersect(again, more)))
@@ -269,7 +269,7 @@ func TestDamagedCheckpointKeepsTheLog(t *testing.T) {
 	require.Equal(t, wal.DirName+"/"+filepath.Base(checkpoint), b.Report.LostWAL[0].Log)
 	require.Equal(t, begins[last], b.Report.LostWAL[0].Offset)
 	lost := ledger.Missing(t, tsdbtest.ReadAll(t, b.DB))
-	require.LessOrEqual(t, lost, 900, "one series is lost; stock deletes the whole log")
+	require.LessOrEqual(t, lost, 900, "only one series may be lost, although Prometheus would delete the whole WAL")
 }
 
 func TestMissingSegmentsAreReportedAndTheRestKept(t *testing.T) {
@@ -346,7 +346,7 @@ func TestReferencesOfLostSeriesAreNotGivenAway(t *testing.T) {
 				require.Zero(t, ledger.Missing(t, got))
 				return
 			}
-			require.Equal(t, 666.0, got["another"][tsdbtest.Start-1], "stock no longer invents: the guard may go")
+			require.Equal(t, 666.0, got["another"][tsdbtest.Start-1], "Prometheus no longer reuses the reference, so the guard series can be removed")
 		})
 	}
 }
@@ -382,7 +382,7 @@ func TestMarksOfLostHeadChunksAreDropped(t *testing.T) {
 				require.Zero(t, lost)
 				return
 			}
-			require.Positive(t, lost, "stock keeps them now: the filter may go")
+			require.Positive(t, lost, "Prometheus now keeps the samples, so the workaround can be removed")
 		})
 	}
 }
@@ -407,30 +407,30 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 	}
 
 	cases := map[string]func(dir string){
-		"bad magic":      func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 0) },
-		"gap":            func(dir string) { require.NoError(t, os.Rename(name(dir, 2), name(dir, 4))) },
-		"empty last":     func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), nil, 0o666)) },
-		"zeros last":     func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), make([]byte, 4096), 0o666)) },
-		"torn last":      func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5000)) },
-		"torn header":    func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5)) },
-		"flipped chunk":  func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 3000) },
-		"no files":       func(dir string) { require.NoError(t, os.RemoveAll(filepath.Join(dir, wal.HeadChunksDirName))) },
-		"broken length":  func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), chunks.HeadChunkFileHeaderSize+25) },
-		"broken at last": func(dir string) { tsdbtest.FlipBit(t, name(dir, 2), 4000) },
+		"bad magic":         func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 0) },
+		"gap":               func(dir string) { require.NoError(t, os.Rename(name(dir, 2), name(dir, 4))) },
+		"empty last":        func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), nil, 0o666)) },
+		"zeros last":        func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), make([]byte, 4096), 0o666)) },
+		"torn last":         func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5000)) },
+		"torn header":       func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5)) },
+		"flipped chunk":     func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 3000) },
+		"no files":          func(dir string) { require.NoError(t, os.RemoveAll(filepath.Join(dir, wal.HeadChunksDirName))) },
+		"corrupt length":    func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), chunks.HeadChunkFileHeaderSize+25) },
+		"corrupt last file": func(dir string) { tsdbtest.FlipBit(t, name(dir, 2), 4000) },
 	}
 	for what, breakIt := range cases {
 		t.Run(what, func(t *testing.T) {
 			dir := tsdbtest.CrashImage(t, origin)
 			breakIt(dir)
 			o := tsdbtest.Open(t, dir)
-			require.Empty(t, o.Report.LostWAL, "the logs hold it all")
+			require.Empty(t, o.Report.LostWAL, "the logs hold all samples")
 			require.Empty(t, tsdbtest.Backups(t, dir))
 			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 			corruptions, err := tsdbmetrics.Find(o.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 				Name: "prometheus_tsdb_mmap_chunk_corruptions_total", Help: "Total number of memory-mapped chunk corruptions.",
 			}))
 			require.NoError(t, err)
-			require.Zero(t, testutil.ToFloat64(corruptions.(prometheus.Counter)), "nothing was left for stock to repair")
+			require.Zero(t, testutil.ToFloat64(corruptions.(prometheus.Counter)), "Prometheus must find nothing to repair")
 			compactLate(t, o.DB)
 			require.NoError(t, o.DB.Close())
 			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, tsdbtest.Open(t, dir).DB)))
@@ -465,11 +465,11 @@ func TestAnyDamageToTheLogsIsHeldOrReported(t *testing.T) {
 		o := tsdbtest.Open(t, dir)
 		lost := ledger.Missing(t, tsdbtest.ReadAll(t, o.DB))
 		if lost > 0 && len(o.Report.LostWAL) == 0 {
-			require.NotEmpty(t, o.Report.TornTails, "%s at %d: %d samples lost in silence", path, off, lost)
+			require.NotEmpty(t, o.Report.TornTails, "%s at %d: %d samples were lost without a report", path, off, lost)
 		}
 		require.NoError(t, o.DB.Close())
 		o = tsdbtest.Open(t, dir)
-		require.LessOrEqual(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), lost, "%s at %d: a restart lost more", path, off)
+		require.LessOrEqual(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), lost, "%s at %d: a restart lost more samples", path, off)
 		require.NoError(t, o.DB.Close())
 	}
 }
@@ -491,6 +491,6 @@ func TestSyncFailedRenewsTheNewestSegments(t *testing.T) {
 	defer func() { require.NoError(t, o.DB.Close()) }()
 	after, err := os.Stat(last)
 	require.NoError(t, err)
-	require.False(t, os.SameFile(before, after), "the pages of the old file are not to be trusted")
+	require.False(t, os.SameFile(before, after), "the segment must be rewritten, because its cached pages may not be on disk")
 	require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 }

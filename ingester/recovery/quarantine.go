@@ -129,7 +129,7 @@ func quarantined(dir string) ([]QuarantinedBlock, error) {
 
 // errMetaNotWritten means that a rebuilt meta.json could not be written. The block is intact, so it
 // must not be quarantined.
-var errMetaNotWritten = errors.New("meta.json of a sound block not written")
+var errMetaNotWritten = errors.New("write rebuilt meta.json")
 
 // checkBlock returns an error if Prometheus cannot open the block in blockDir. If deep is set, it
 // also verifies the whole content. If only meta.json is missing or corrupt, checkBlock rebuilds it
@@ -149,7 +149,7 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 		case err != nil:
 			return err
 		case noMeta != nil && len(faults) == 1 && faults[0].File == block.MetaName && sum.Samples() > 0:
-			log.Warn("meta.json of a block rebuilt from its index and chunks", "dir", blockDir, "err", noMeta)
+			log.Warn("rebuilding meta.json from the block's index and chunks", "dir", blockDir, "err", noMeta)
 			if err := fsutil.WriteJSON(name, newBlockMeta(id, sum)); err != nil {
 				return fmt.Errorf("%w: %w", errMetaNotWritten, err)
 			}
@@ -168,10 +168,10 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 	}
 
 	if meta.ULID != id {
-		return fmt.Errorf("%s names block %s", block.MetaName, meta.ULID)
+		return fmt.Errorf("%s belongs to another block, %s", block.MetaName, meta.ULID)
 	}
 	if meta.MinTime >= meta.MaxTime {
-		return fmt.Errorf("%s says that the block ends at %d and begins at %d", block.MetaName, meta.MaxTime, meta.MinTime)
+		return fmt.Errorf("%s has an invalid time range: maxTime %d must be greater than minTime %d", block.MetaName, meta.MaxTime, meta.MinTime)
 	}
 	return nil
 }

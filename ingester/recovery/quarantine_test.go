@@ -62,7 +62,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 			remove(t, filepath.Join(path, "meta.json"))
 			flip(0.5)(t, filepath.Join(path, "chunks/000001"))
 		}, false},
-		{"meta that the disk does not read", "meta.json", func(t *testing.T, path string) {
+		{"unreadable meta", "meta.json", func(t *testing.T, path string) {
 			remove(t, path)
 			require.NoError(t, os.Mkdir(path, 0o777))
 		}, false},
@@ -81,7 +81,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 		{"chunk file flipped", "chunks/000001", flip(0.5), false},
 		{"chunk file magic", "chunks/000001", flip(0), false},
 		{"tombstones garbage", "tombstones", func(t *testing.T, path string) { write(t, path, "not tombstones") }, false},
-		{"nothing left", "", func(t *testing.T, path string) {
+		{"empty directory", "", func(t *testing.T, path string) {
 			remove(t, path)
 			require.NoError(t, os.Mkdir(path, 0o777))
 		}, true},
@@ -89,7 +89,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			dir := tsdbtest.CrashImage(t, origin)
 			// After an unclean shutdown, Open verifies the whole block.
-			write(t, filepath.Join(dir, recovery.OpenMarkName), "")
+			write(t, filepath.Join(dir, recovery.OpenMarkerName), "")
 			tc.damage(t, filepath.Join(dir, victim, tc.file))
 			o := tsdbtest.Open(t, dir)
 			require.Len(t, o.DB.Blocks(), 2)
@@ -107,12 +107,12 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 				require.Greater(t, q.MaxTime, tsdbtest.Start+7_100_000)
 				require.LessOrEqual(t, q.MaxTime, tsdbtest.Start+7_200_000)
 			}
-			require.Equal(t, 5*480, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), "the other blocks are served whole")
+			require.Equal(t, 5*480, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), "the intact blocks must be complete")
 			require.NoError(t, o.DB.Close())
 			require.NoError(t, recovery.MarkClean(dir))
 
 			again := tsdbtest.Open(t, dir)
-			require.Equal(t, o.Report.Quarantined, again.Report.Quarantined, "told at each open until it is removed")
+			require.Equal(t, o.Report.Quarantined, again.Report.Quarantined, "every open must report the block until it is removed")
 			require.NoError(t, again.DB.Close())
 			require.NoError(t, os.RemoveAll(filepath.Join(dir, recovery.QuarantineDirName)))
 			require.Empty(t, tsdbtest.Open(t, dir).Report.Quarantined)
@@ -125,7 +125,7 @@ func TestAnyDamageToABlockIsHeldOrQuarantined(t *testing.T) {
 	r := rand.New(rand.NewPCG(8, 8))
 	for range tsdbtest.Rounds(40, 15) {
 		dir := tsdbtest.CrashImage(t, origin)
-		require.NoError(t, os.WriteFile(filepath.Join(dir, recovery.OpenMarkName), nil, 0o666))
+		require.NoError(t, os.WriteFile(filepath.Join(dir, recovery.OpenMarkerName), nil, 0o666))
 		files, err := filepath.Glob(filepath.Join(dir, "01*", "*"))
 		require.NoError(t, err)
 		chunkFiles, err := filepath.Glob(filepath.Join(dir, "01*", "chunks", "*"))
@@ -160,7 +160,7 @@ func TestStopWhileABlockIsQuarantined(t *testing.T) {
 	cancel()
 	for id, blockDir := range blocks {
 		require.NoError(t, os.Remove(filepath.Join(blockDir, block.MetaName)))
-		require.ErrorIs(t, recovery.Quarantine(ctx, dir, id, blockDir, tsdb.DefaultBlockDuration, errors.New("damaged")), context.Canceled)
+		require.ErrorIs(t, recovery.Quarantine(ctx, dir, id, blockDir, tsdb.DefaultBlockDuration, errors.New("corrupt")), context.Canceled)
 		require.DirExists(t, blockDir)
 	}
 }

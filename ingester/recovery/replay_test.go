@@ -119,10 +119,10 @@ func peakMemory(t *testing.T) string {
 
 func TestReplayNeedsNoMoreThanHalfAgainOfTheMemory(t *testing.T) {
 	if !testseed.Long() || tsdbtest.RaceDetector {
-		t.Skip("`make thorough` runs it: it takes half a minute, and the race detector's own memory would be measured")
+		t.Skip("runs only in `make thorough`: it takes 30s, and the race detector would distort the memory usage")
 	}
 	if _, err := os.Stat("/proc/self/status"); err != nil {
-		t.Skip("memory is read from /proc")
+		t.Skip("needs /proc to measure memory")
 	}
 	dir := filepath.Join(t.TempDir(), "tenant")
 	measure := func(task string) (m memoryFigures) {
@@ -133,7 +133,7 @@ func TestReplayNeedsNoMoreThanHalfAgainOfTheMemory(t *testing.T) {
 	}
 	before := measure("churn")
 	after := measure("replay")
-	t.Logf("peak before the kill %d KiB, during replay %d KiB, ratio %.2f (after: %+v, before: %+v)", before.Peak,
+	t.Logf("peak before the crash %d KiB, during replay %d KiB, ratio %.2f (after: %+v, before: %+v)", before.Peak,
 		after.Peak, float64(after.Peak)/float64(before.Peak), after, before)
 	require.LessOrEqual(t, float64(after.Peak), 1.5*float64(before.Peak))
 }

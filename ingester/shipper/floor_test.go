@@ -20,13 +20,13 @@ func TestFloorOfANewFolder(t *testing.T) {
 		return l.Deleted().Floor
 	}
 	for what, file := range map[string]string{
-		"noted": "since", "cut off": ".since.tmp-17", "of a version that noted no floor": "wal",
+		"creation time written": "since", "open interrupted": ".since.tmp-17", "older version without a floor": "wal",
 	} {
 		dir := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(dir, file), nil, 0o600))
 		at := now.UnixMilli()
 		require.Equal(t, at, floor(dir), what)
 		now = now.Add(time.Hour)
-		require.Equal(t, at, floor(dir), "it is no new folder any more")
+		require.Equal(t, at, floor(dir), "a second open must not change the floor")
 	}
 }

@@ -57,28 +57,28 @@ func TestBlocksAreDeletedOnlyWhenOldAndListedForAnHour(t *testing.T) {
 			return
 		}
 		require.Empty(t, l.Deletable(blocks), why)
-		require.Equal(t, before, l.Deleted().Floor, "what is not deleted moves no floor")
+		require.Equal(t, before, l.Deleted().Floor, "the floor must not change without a deletion")
 	}
 	now = end.Add(48 * time.Hour)
 	may(false, "not listed")
 	l.setListed(id, 7, now.Add(-30*time.Minute))
-	may(false, "listed, but we saw it just now")
+	may(false, "the listing was seen just now")
 	now = now.Add(29 * time.Minute)
-	may(false, "listed for an hour by the owner's clock, for 29 minutes by ours")
+	may(false, "listed for 59 minutes by the writer's clock, and for 29 minutes by the local clock")
 	now = now.Add(31 * time.Minute)
 	delete(l.listed, id)
-	may(false, "the manifest lost it")
+	may(false, "the manifest no longer lists the block")
 	l.setListed(id, 9, now.Add(2*time.Hour))
 	now = now.Add(time.Hour)
-	may(false, "the owner's clock says it is not yet an hour")
+	may(false, "listed for less than an hour by the writer's clock")
 	now = now.Add(2 * time.Hour)
 	l.setListed(id, 12, now)
 	v, ok := l.ListedVersion(id)
 	require.True(t, ok)
-	require.EqualValues(t, 9, v, "the first version counts")
-	may(true, "an hour by both clocks")
+	require.EqualValues(t, 9, v, "the first version must be kept")
+	may(true, "listed for an hour by both clocks")
 	l.clock = func(time.Time) error { return errors.New("jumped") }
-	may(false, "the clock is in doubt")
+	may(false, "clock skew was detected")
 	l.clock = nil
 	now = end.Add(12*time.Hour - time.Millisecond)
 	may(false, "younger than 12 h")
@@ -105,10 +105,10 @@ func TestFloorIsOnDiskBeforeABlockIsDeleted(t *testing.T) {
 	require.Equal(t, want, again.Deleted().Floor)
 	require.EqualValues(t, 3, again.Deleted().DeletedVersion)
 	_, ok := again.ListedVersion(blocks[0].Meta().ULID)
-	require.False(t, ok, "a new process has to see the listing itself")
+	require.False(t, ok, "a new process must read the listing from the manifest")
 	require.Len(t, again.Unshipped(blocks), 3)
 	require.Empty(t, again.Deletable(blocks))
-	require.Equal(t, want, again.Deleted().Floor, "and the floor never falls")
+	require.Equal(t, want, again.Deleted().Floor, "the floor must never decrease")
 }
 
 func TestNothingIsDeletedWhenTheFloorCannotBeWritten(t *testing.T) {
@@ -155,7 +155,7 @@ func TestStockDeletesWhatItIsTold(t *testing.T) {
 	}
 	for _, samples := range ledger {
 		for ts := range samples {
-			require.Less(t, ts, l.Deleted().Floor, "everything at or above the floor is held")
+			require.Less(t, ts, l.Deleted().Floor, "all samples at or after the floor must still be stored")
 		}
 	}
 	l.relist(&manifest.Manifest{}, db.Blocks())

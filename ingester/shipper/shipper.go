@@ -63,13 +63,11 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 		bkt: bkt, catalog: catalog, Upload: block.Upload, writer: writer, tracing: tracer, now: now, log: log,
 		shipped: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_blocks_shipped_total",
-			Help: "Local blocks that were uploaded and are listed by the manifest. No rise for hours under load means that " +
-				"blocks stay on this disk.",
+			Help: "Total number of local blocks that were uploaded and added to the manifest.",
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_block_ship_failures_total",
-			Help: "Attempts to ship a tenant's blocks that failed at least in part and will be repeated. A steady rise " +
-				"means that the bucket is unreachable: local blocks pile up.",
+			Help: "Total number of attempts to upload the blocks of a tenant that failed for at least one block. Failed attempts are retried. A steady increase usually means that the bucket is unreachable.",
 		}),
 	}
 }

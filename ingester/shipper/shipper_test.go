@@ -124,14 +124,14 @@ func TestShip(t *testing.T) {
 	require.NoError(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()))
 	after, err := owner.Current(t.Context(), shipTenant)
 	require.NoError(t, err)
-	require.Equal(t, before.Version, after.Version, "shipping again changes nothing")
+	require.Equal(t, before.Version, after.Version, "a second Ship must not change the manifest")
 
 	// After a restart, Ship reads the listings from the manifest and uploads nothing.
 	again, err := OpenLocalBlocks(dir, time.Now, nil, 12*time.Hour)
 	require.NoError(t, err)
 	s, _ = shipWith(bkt, time.Now)
 	s.Upload = func(context.Context, bucket.Bucket, string, string, string) (manifest.Block, error) {
-		return manifest.Block{}, errors.New("uploaded what the manifest lists")
+		return manifest.Block{}, errors.New("uploaded a block that the manifest lists")
 	}
 	require.NoError(t, s.Ship(t.Context(), shipTenant, again, db.Blocks()))
 	requireShipped(t, bkt, again, db.Blocks())
@@ -267,5 +267,5 @@ func TestRelistKnowsBlocksInsideOthers(t *testing.T) {
 	}
 	require.Len(t, l.Unshipped(db.Blocks()), 1)
 	l.relist(&manifest.Manifest{Version: 10}, db.Blocks())
-	require.Len(t, l.Unshipped(db.Blocks()), 4, "a manifest that lost them gets them again")
+	require.Len(t, l.Unshipped(db.Blocks()), 4, "blocks that the manifest no longer lists must be shipped again")
 }

@@ -40,7 +40,7 @@ func New(reg *prometheus.Registry) (*Metrics, error) {
 	}
 	samples, ok := c.(*prometheus.CounterVec)
 	if !ok {
-		return nil, fmt.Errorf("metric of appended samples is a %T", c)
+		return nil, fmt.Errorf("metric of appended samples has unexpected type %T", c)
 	}
 
 	m := &Metrics{Registry: reg, floats: samples.WithLabelValues("float"), histograms: samples.WithLabelValues("histogram")}
@@ -102,7 +102,7 @@ func Value(m prometheus.Metric, buf *dto.Metric) int64 {
 	return int64(buf.GetCounter().GetValue() + buf.GetGauge().GetValue())
 }
 
-var errNoSuchMetric = errors.New("no such metric")
+var errNoSuchMetric = errors.New("metric is not registered")
 
 // findCollector returns the collector in reg that has the same descriptor as probe. It relies on
 // the registry returning the existing collector for a duplicate registration. That avoids a Gather
@@ -113,7 +113,7 @@ func findCollector(reg *prometheus.Registry, probe prometheus.Collector) (promet
 		return are.ExistingCollector, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("find stock metric: %w", err)
+		return nil, fmt.Errorf("find TSDB metric: %w", err)
 	}
 	reg.Unregister(probe)
 	return nil, errNoSuchMetric

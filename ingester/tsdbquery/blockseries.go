@@ -154,11 +154,11 @@ func (c *blockChunks) Next() bool {
 
 	at := &c.chunks[c.next]
 	c.current = chunks.Meta{
-		Ref:     chunks.ChunkRef(chunks.NewBlockChunkRef(uint64(at.Segment-1), uint64(at.Offset))), //nolint:gosec // read as 32 bits each
+		Ref:     chunks.ChunkRef(chunks.NewBlockChunkRef(uint64(at.Segment-1), uint64(at.Offset))), //nolint:gosec // Both were read as 32-bit values.
 		MinTime: at.MinTime, MaxTime: at.MaxTime,
 	}
 	if c.current.Chunk, c.err = c.read(at); c.err != nil {
-		c.err = fmt.Errorf("read chunk at byte %d of file %d of block %s: %w", at.Offset, at.Segment, c.block.block, c.err)
+		c.err = fmt.Errorf("read chunk at offset %d in segment %d of block %s: %w", at.Offset, at.Segment, c.block.block, c.err)
 	}
 	c.next++
 	return c.err == nil
@@ -169,7 +169,7 @@ func (c *blockChunks) read(at *blockreader.Chunk) (chunkenc.Chunk, error) {
 	if at.Segment > len(c.block.files.segments) {
 		return nil, blockreader.ErrEnd
 	}
-	record, err := intact(c.block.files.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize) //nolint:gosec // read as 32 bits
+	record, err := intact(c.block.files.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize) //nolint:gosec // It was read as a 32-bit value.
 	if err != nil {
 		return nil, err
 	}

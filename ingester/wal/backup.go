@@ -32,7 +32,7 @@ func NewBackup(dir string) (backup string, err error) {
 	}
 	for _, name := range []string{DirName, wlog.WblDirName} {
 		if err := linkTree(filepath.Join(dir, name), filepath.Join(backup, name)); err != nil {
-			return "", fmt.Errorf("set %s aside: %w", name, err)
+			return "", fmt.Errorf("back up %s: %w", name, err)
 		}
 	}
 	return backup, nil
@@ -122,7 +122,7 @@ func vanishedSegments(dir, backup string) (lost []Damage, err error) {
 		}
 		for _, n := range had {
 			if !fsutil.Exists(wlog.SegmentName(filepath.Join(dir, log), n)) {
-				lost = append(lost, Damage{Log: log, Segment: n, Reason: "segment went missing while an open was interrupted"})
+				lost = append(lost, Damage{Log: log, Segment: n, Reason: "segment was deleted during an interrupted open"})
 				break
 			}
 		}

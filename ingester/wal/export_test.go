@@ -12,7 +12,7 @@ import (
 const ReportName = reportName
 
 var (
-	KeptBackups = keptBackups
+	LoadBackups = keptBackups
 	LinkTree    = linkTree
 	Syncfs      = syncfs
 )

@@ -180,10 +180,10 @@ func checkCut(t *testing.T, dir string, acked, sent tsdbtest.Ledger) {
 	o = tsdbtest.Open(t, dir)
 	again := tsdbtest.ReadAll(t, o.DB)
 	for series, samples := range more {
-		require.Equal(t, samples, again[series], "samples of another series")
+		require.Equal(t, samples, again[series], "a new series must not inherit samples of another series")
 		delete(again, series)
 	}
-	require.Equal(t, got, again, "a restart changed what is held")
+	require.Equal(t, got, again, "a restart must not change the stored samples")
 	require.NoError(t, o.DB.Close())
 }
 
@@ -201,7 +201,7 @@ func merge(ledgers ...tsdbtest.Ledger) tsdbtest.Ledger {
 
 func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
 	for _, lucky := range []bool{false, true} {
-		t.Run(fmt.Sprintf("lucky=%v", lucky), func(t *testing.T) {
+		t.Run(fmt.Sprintf("partial=%v", lucky), func(t *testing.T) {
 			root := t.TempDir()
 			dir := filepath.Join(root, "tenant")
 			o := tsdbtest.Open(t, dir)
@@ -244,7 +244,7 @@ func mergeInto(to, from tsdbtest.Ledger) tsdbtest.Ledger {
 
 func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 	for _, lucky := range []bool{false, true} {
-		t.Run(fmt.Sprintf("lucky=%v", lucky), func(t *testing.T) {
+		t.Run(fmt.Sprintf("partial=%v", lucky), func(t *testing.T) {
 			root := t.TempDir()
 			dir := filepath.Join(root, "tenant")
 			o := tsdbtest.Open(t, dir)
@@ -275,7 +275,7 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 					synced, since = mergeInto(synced, since), tsdbtest.Ledger{}
 				}
 			}
-			require.Positive(t, lost, "the test must cut between two syncs")
+			require.Positive(t, lost, "the power must fail between two syncs")
 		})
 	}
 }

@@ -113,7 +113,7 @@ func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	ref := chunks.HeadSeriesRef(used + 1)
 	guard := record.RefSeries{Ref: ref, Labels: labels.FromStrings("__duramen_guard__", fmt.Sprint(ref))}
 	if err := errors.Join(w.Log(enc.Series([]record.RefSeries{guard}, nil)), w.Close()); err != nil {
-		return fmt.Errorf("guard series references: %w", err)
+		return fmt.Errorf("reserve series references: %w", err)
 	}
 	return nil
 }
@@ -180,7 +180,7 @@ func readHeadChunks(dir string) (highestSeries uint64, err error) {
 	) error {
 		highestSeries = max(highestSeries, uint64(series))
 		if outOfOrder {
-			return errors.New("out-of-order samples")
+			return errors.New("head chunk contains out-of-order samples")
 		}
 		return nil
 	})

@@ -99,11 +99,11 @@ func FuzzScan(f *testing.F) {
 		}
 		if r.Err() == nil {
 			for _, b := range bad {
-				require.ErrorContains(t, b.reason, "torn", "stock overlooks only a torn record that zeros follow")
+				require.ErrorContains(t, b.reason, "torn", "Prometheus may miss only a torn record that is followed by zeros")
 			}
 			require.True(t, len(bad) > 0 || len(got) == len(want))
 		} else {
-			require.NotEmpty(t, bad, "stock stops: %v", r.Err())
+			require.NotEmpty(t, bad, "Prometheus detected a corruption: %v", r.Err())
 		}
 		require.GreaterOrEqual(t, len(got), len(want))
 		for i := range want {

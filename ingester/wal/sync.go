@@ -73,14 +73,13 @@ func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) 
 	return &Syncer{
 		opts: opts, log: log, syncfs: syncfs,
 		seconds: promauto.With(reg).NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_ingester_wal_sync_seconds",
-			Help: "Time to make the write logs durable: once a second with sync interval, before each answer with sync " +
-				"commit. A rise means that the disk is slow; with sync commit writes wait for it.",
+			Name:    "duramen_ingester_wal_sync_seconds",
+			Help:    "Duration of WAL syncs in seconds. With -ingester.wal-sync=interval, a sync runs once per second. With -ingester.wal-sync=commit, every write waits for a sync.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_wal_sync_failures_total",
-			Help: "Syncs of write logs that failed. Any rise means that the disk loses data: replace it.",
+			Help: "Total number of failed WAL syncs. Any increase means that the disk is losing data and must be replaced.",
 		}),
 		running: make(chan struct{}, 1), next: newSyncRound(), failed: map[string]error{},
 	}
@@ -109,7 +108,7 @@ func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	select {
 	case w.running <- struct{}{}:
 	case <-ctx.Done():
-		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("sync write log of %s: %w", tenantDir, context.Cause(ctx)))
+		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("sync WAL of %s: %w", tenantDir, context.Cause(ctx)))
 	}
 	if !round.over { // The first waiter syncs for the whole round.
 		w.sync()
@@ -140,7 +139,7 @@ func (w *Syncer) Forget(tenantDir string) {
 // opened later.
 func (w *Syncer) Open() (err error) {
 	if w.volume, err = os.Open(w.opts.Dir); err != nil {
-		return fmt.Errorf("open volume of the write logs: %w", err)
+		return fmt.Errorf("open WAL volume: %w", err)
 	}
 	return nil
 }
@@ -225,7 +224,7 @@ func (w *Syncer) sync() (ok bool) {
 	w.mu.Unlock()
 
 	w.failures.Inc()
-	w.log.Error("WALs not synced", "tenants", len(tenants), "err", err)
+	w.log.Error("WAL sync failed", "tenants", len(tenants), "err", err)
 	w.opts.OnError(tenants, err)
 	return false
 }

@@ -55,7 +55,7 @@ func TestCommitsShareASync(t *testing.T) {
 		defer w.mu.Unlock()
 		return len(w.next.tenants) == 3
 	}, time.Minute, time.Millisecond)
-	require.Zero(t, answered.Load(), "answered without a sync")
+	require.Zero(t, answered.Load(), "a commit was acknowledged before a sync")
 	finish <- struct{}{}
 	<-began
 	require.LessOrEqual(t, answered.Load(), int32(1))
@@ -105,7 +105,7 @@ func TestFailedSyncIsNeverRepeated(t *testing.T) {
 
 	w.syncfs = func(*os.File) error { return nil }
 	for _, tenant := range []string{"a", "meanwhile"} {
-		require.ErrorIs(t, w.Committed(context.Background(), tenant), failure, "a second sync would succeed and prove nothing")
+		require.ErrorIs(t, w.Committed(context.Background(), tenant), failure, "a later successful sync must not clear the error")
 	}
 	require.NoError(t, w.Committed(context.Background(), "other"))
 	require.Equal(t, []string{"a", "meanwhile"}, told[0])
@@ -152,7 +152,7 @@ func testInterval(t *testing.T) {
 	tick()
 	<-synced
 	tick()
-	require.Empty(t, synced, "clean again")
+	require.Empty(t, synced, "no sync is expected without a new commit")
 
 	require.NoError(t, w.Committed(ctx, "c"))
 	require.NoError(t, w.Committed(ctx, "a"))
@@ -161,14 +161,14 @@ func testInterval(t *testing.T) {
 	<-synced
 	tick() // The failed sync is not retried.
 	mu.Lock()
-	require.Equal(t, []string{"a", "c"}, told, "b was synced before")
+	require.Equal(t, []string{"a", "c"}, told, "tenant b was synced before the failure")
 	mu.Unlock()
 
 	require.NoError(t, w.Committed(ctx, "d"))
 	results <- nil
 	cancel()
 	require.NoError(t, <-done)
-	require.Len(t, synced, 1, "the last second is synced on the way out")
+	require.Len(t, synced, 1, "Run must sync a last time before it returns")
 }
 
 func TestEndDuringASyncIsFollowedByTheLast(t *testing.T) {

@@ -76,7 +76,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	torn, lost := logs.damages()
 	r.TornTails = torn
 	for _, d := range torn {
-		o.Log.Warn("torn end of WAL truncated", "dir", dir, "log", d.Log, "segment", d.Segment, "offset", d.Offset,
+		o.Log.Warn("truncating torn record at the end of the WAL", "dir", dir, "log", d.Log, "segment", d.Segment, "offset", d.Offset,
 			"bytes", d.Bytes, "reason", d.Reason)
 	}
 	if err := r.RecordLoss(lost...); err != nil {
@@ -99,7 +99,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 		err = fsutil.RequireSpace(dir, max(0, logs.bytes()/4-inUse), replayReserve)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("replay needs space: %w", err)
+		return nil, fmt.Errorf("check disk space for WAL replay: %w", err)
 	}
 
 	if !o.Deep {
@@ -118,7 +118,7 @@ func (r *Result) RecordLoss(lost ...Damage) error {
 	for i := range lost {
 		d := &lost[i]
 		d.Backup = r.Backup
-		r.log.Error("WAL damaged: acknowledged samples may be lost", "dir", r.dir, "log", d.Log,
+		r.log.Error("WAL corruption detected, acknowledged samples may be lost", "dir", r.dir, "log", d.Log,
 			"segment", d.Segment, "offset", d.Offset, "bytes", d.Bytes, "reason", d.Reason, "kept", d.Backup)
 	}
 	r.Lost = append(r.Lost, lost...)

@@ -68,7 +68,7 @@ func (l Ledger) Missing(t testing.TB, held Ledger) (n int) {
 		for ts, v := range samples {
 			// A testify assertion per sample would dominate the run time.
 			if want, ok := l[series][ts]; !ok || want != v {
-				t.Fatalf("%s has %v at %d, sent was %v (%v)", series, v, ts, want, ok)
+				t.Fatalf("series %s has value %v at %d, want %v (sample was sent: %v)", series, v, ts, want, ok)
 			}
 		}
 	}
@@ -171,7 +171,7 @@ func ReadAll(t testing.TB, q storage.Queryable) Ledger {
 	set := querier.Select(context.Background(), true, nil, all)
 	for set.Next() {
 		name := set.At().Labels().Get(labels.MetricName)
-		require.NotEmpty(t, name, "a series that nobody sent: %s", set.At().Labels())
+		require.NotEmpty(t, name, "unexpected series without a metric name: %s", set.At().Labels())
 		it := set.At().Iterator(nil)
 		for it.Next() != chunkenc.ValNone {
 			ts, v := it.At()
@@ -306,7 +306,7 @@ func SmallVolume(t *testing.T, size int) string {
 	}
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", size)); err != nil {
-		t.Skipf("no small volume here: %v", err)
+		t.Skipf("cannot mount a tmpfs: %v", err)
 	}
 	t.Cleanup(func() { require.NoError(t, unix.Unmount(dir, unix.MNT_DETACH)) })
 	return dir
