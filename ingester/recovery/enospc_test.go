@@ -47,7 +47,7 @@ func fillVolume(t *testing.T, dir string, seed uint64) string {
 // TestOpenAfterVolumeWasFull fills a volume in the middle of a WAL record, and lets the process
 // exit. Open must return an error while the volume is full, because Prometheus panics if it cannot
 // write head chunks. After space is freed, all acknowledged samples must be present.
-func TestFullVolume(t *testing.T) {
+func TestOpenAfterVolumeWasFull(t *testing.T) {
 	for seed := range testseed.Each(t, 1) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			root := tsdbtest.SmallVolume(t, 8<<20)

@@ -26,7 +26,7 @@ import (
 
 // openMarkerName is a file that exists while a TSDB is open. If Open finds it, the previous
 // shutdown was unclean.
-const openMarkName = "duramen.open"
+const openMarkerName = "duramen.open"
 
 // Options configure Open.
 type Options struct {
@@ -85,26 +85,26 @@ func (r *Report) Damaged() bool { return len(r.LostWAL) > 0 || len(r.Quarantined
 //
 // Open checks ctx between its steps. The WAL replay itself cannot be canceled.
 func Open(ctx context.Context, o Options) (*Result, error) {
-	t := &Result{Epoch: rand.Uint64() | 1}
-	if err := t.open(ctx, o); err != nil {
+	r := &Result{Epoch: rand.Uint64() | 1}
+	if err := r.open(ctx, o); err != nil {
 		return nil, fmt.Errorf("open tsdb %s: %w", o.Dir, err)
 	}
-	return t, nil
+	return r, nil
 }
 
-func (t *Result) open(ctx context.Context, o Options) error {
+func (r *Result) open(ctx context.Context, o Options) error {
 	if err := os.MkdirAll(o.Dir, 0o777); err != nil {
 		return err
 	}
-	if t.Report.Unclean = IsUnclean(o.Dir); !t.Report.Unclean {
-		mark := filepath.Join(o.Dir, openMarkName)
-		if err := fsutil.WriteFile(mark, []byte("This folder is in use, or was when its process ended.\n")); err != nil {
+	if r.Report.Unclean = IsUnclean(o.Dir); !r.Report.Unclean {
+		marker := filepath.Join(o.Dir, openMarkerName)
+		if err := fsutil.WriteFile(marker, []byte("This folder is in use, or was when its process ended.\n")); err != nil {
 			return err
 		}
 	}
 
-	deep := t.Report.Unclean || o.SyncFailed
-	if err := quarantineBadBlocks(ctx, o.Dir, o.TSDB.MaxBlockDuration, deep, o.Log); err != nil {
+	deep := r.Report.Unclean || o.SyncFailed
+	if err := quarantineCorruptBlocks(ctx, o.Dir, o.TSDB.MaxBlockDuration, deep, o.Log); err != nil {
 		return err
 	}
 
@@ -112,15 +112,15 @@ func (t *Result) open(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
-	t.Exemplars = logs.HasExemplars
+	r.Exemplars = logs.HasExemplars
 
-	if err := t.replay(ctx, o, logs); err != nil {
+	if err := r.replay(ctx, o, logs); err != nil {
 		return err
 	}
 
-	t.Report.TornTails, t.Report.LostWAL = logs.TornTails, logs.Lost
-	if err := t.finish(o, logs.Backup); err != nil {
-		return errors.Join(err, t.DB.Close())
+	r.Report.TornTails, r.Report.LostWAL = logs.TornTails, logs.Lost
+	if err := r.finish(o, logs.Backup); err != nil {
+		return errors.Join(err, r.DB.Close())
 	}
 	return nil
 }
@@ -128,9 +128,9 @@ func (t *Result) open(ctx context.Context, o Options) error {
 // replay opens the Prometheus TSDB. If Prometheus still repairs the WAL, replay makes the backup
 // permanent and opens the TSDB a second time, because Prometheus does not replay the WBL after a
 // repair.
-func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error {
+func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error {
 	options := *o.TSDB
-	if !t.Exemplars {
+	if !r.Exemplars {
 		options.MaxExemplars = 0 // Most tenants have no exemplars. The storage is allocated when the first one arrives.
 	}
 
@@ -138,13 +138,13 @@ func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		t.Registry = prometheus.NewRegistry()
+		r.Registry = prometheus.NewRegistry()
 		var err error
-		if t.DB, err = tsdb.Open(o.Dir, o.Log, t.Registry, &options, nil); err != nil {
+		if r.DB, err = tsdb.Open(o.Dir, o.Log, r.Registry, &options, nil); err != nil {
 			return err
 		}
 
-		repairs, err := tsdbmetrics.Find(t.Registry, prometheus.NewCounter(prometheus.CounterOpts{
+		repairs, err := tsdbmetrics.Find(r.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "prometheus_tsdb_wal_corruptions_total", Help: "Total number of WAL corruptions.",
 		}))
 		switch {
@@ -159,7 +159,7 @@ func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 			})
 		}
 
-		if err = errors.Join(err, t.DB.Close()); err != nil {
+		if err = errors.Join(err, r.DB.Close()); err != nil {
 			return err
 		}
 		if logs.Backup, err = wal.NewBackup(o.Dir); err != nil {
@@ -171,19 +171,19 @@ func (t *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 // finish checks that the TSDB has loaded every block, syncs the volume, and releases the WAL
 // backup. The sync is necessary because samples written before a crash may exist only in the page
 // cache. If a client retries these samples, the ingester acknowledges them as duplicates.
-func (t *Result) finish(o Options, backup string) error {
+func (r *Result) finish(o Options, backup string) error {
 	missing, err := BlockDirs(o.Dir)
 	if err != nil {
 		return err
 	}
-	for _, b := range t.DB.Blocks() {
+	for _, b := range r.DB.Blocks() {
 		delete(missing, b.Meta().ULID)
 	}
 	for id := range missing {
 		return errkind.New(errkind.Corrupt, "block %s and %d more blocks passed the check, but the TSDB did not load them", id, len(missing)-1)
 	}
 
-	if t.Report.Quarantined, err = quarantined(o.Dir); err != nil {
+	if r.Report.Quarantined, err = listQuarantined(o.Dir); err != nil {
 		return err
 	}
 	if err := wal.SyncVolume(o.Dir); err != nil {
@@ -195,11 +195,11 @@ func (t *Result) finish(o Options, backup string) error {
 // MarkClean durably records that the TSDB in dir was shut down cleanly. The caller must call it
 // only after DB.Close has succeeded, and only if no write or sync has failed since Open.
 func MarkClean(dir string) error {
-	if err := fsutil.Remove(filepath.Join(dir, openMarkName)); err != nil {
+	if err := fsutil.Remove(filepath.Join(dir, openMarkerName)); err != nil {
 		return fmt.Errorf("mark %s as cleanly closed: %w", dir, err)
 	}
 	return nil
 }
 
 // IsUnclean reports whether the TSDB in dir was opened and MarkClean has not been called since.
-func IsUnclean(dir string) bool { return fsutil.Exists(filepath.Join(dir, openMarkName)) }
+func IsUnclean(dir string) bool { return fsutil.Exists(filepath.Join(dir, openMarkerName)) }

@@ -26,7 +26,7 @@ import (
 
 func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
-func TestCleanStopIsTold(t *testing.T) {
+func TestOpenDetectsUncleanShutdown(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tenant")
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)
@@ -51,7 +51,7 @@ func TestCleanStopIsTold(t *testing.T) {
 // TestTornTailLosesNoAcknowledgedSample truncates the last WAL record at many offsets, as a crash
 // during a write can. All earlier samples, including out-of-order samples, must be present after
 // the next two opens.
-func TestTornTailLosesNothingAcknowledged(t *testing.T) {
+func TestTornTailLosesNoAcknowledgedSample(t *testing.T) {
 	origin := t.TempDir()
 	acked, all := tsdbtest.Ledger{}, tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, origin)
@@ -86,7 +86,7 @@ func TestTornTailLosesNothingAcknowledged(t *testing.T) {
 				require.Equal(t, off-begin, d.Bytes)
 			}
 			require.Empty(t, tsdbtest.Backups(t, dir))
-			compactLate(t, b.DB)
+			compactOutOfOrder(t, b.DB)
 			require.NoError(t, b.DB.Close())
 			c := tsdbtest.Open(t, dir)
 			require.Empty(t, c.Report.TornTails)
@@ -97,14 +97,14 @@ func TestTornTailLosesNothingAcknowledged(t *testing.T) {
 }
 
 // compactOutOfOrder compacts the out-of-order samples into blocks, which truncates the WBL.
-func compactLate(t *testing.T, db *tsdb.DB) {
+func compactOutOfOrder(t *testing.T, db *tsdb.DB) {
 	t.Helper()
 	require.NoError(t, db.CompactOOOHead(context.Background()))
 }
 
 // TestPrometheusLosesOutOfOrderSamplesAfterTornTail shows why this package exists: Prometheus' own
 // repair loses samples after a crash during a write.
-func TestStockLosesOutOfOrderSamplesAfterATornTail(t *testing.T) {
+func TestPrometheusLosesOutOfOrderSamplesAfterTornTail(t *testing.T) {
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)
@@ -141,10 +141,10 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 	segments := tsdbtest.Segments(t, image, wal.DirName)
 	require.Greater(t, len(segments), 3)
 
-	for _, which := range []int{1, len(segments) / 2} {
-		t.Run(fmt.Sprint(which), func(t *testing.T) {
+	for _, segment := range []int{1, len(segments) / 2} {
+		t.Run(fmt.Sprint(segment), func(t *testing.T) {
 			dir := tsdbtest.CrashImage(t, image)
-			path := filepath.Join(dir, wal.DirName, filepath.Base(segments[which]))
+			path := filepath.Join(dir, wal.DirName, filepath.Base(segments[segment]))
 			begins, _ := tsdbtest.RecordOffsets(t, path)
 			begin, next := begins[len(begins)/2], begins[len(begins)/2+1]
 			tsdbtest.FlipBit(t, path, begin+100)
@@ -153,21 +153,21 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 			require.Empty(t, b.Report.TornTails)
 			require.Len(t, b.Report.LostWAL, 1)
 			got := b.Report.LostWAL[0]
-			folders := tsdbtest.Backups(t, dir)
-			require.Len(t, folders, 1)
+			backups := tsdbtest.Backups(t, dir)
+			require.Len(t, backups, 1)
 			require.Equal(t, wal.Damage{
-				Log: wal.DirName, Segment: which, Offset: begin, Bytes: next - begin, Reason: got.Reason, Backup: folders[0],
+				Log: wal.DirName, Segment: segment, Offset: begin, Bytes: next - begin, Reason: got.Reason, Backup: backups[0],
 			}, got)
 			lost := ledger.Missing(t, tsdbtest.ReadAll(t, b.DB))
 			require.LessOrEqual(t, lost, 200, "only one record of 200 samples was corrupt")
 
-			kept, err := os.ReadFile(filepath.Join(folders[0], wal.DirName, filepath.Base(path)))
+			kept, err := os.ReadFile(filepath.Join(backups[0], wal.DirName, filepath.Base(path)))
 			require.NoError(t, err)
 			flipped, err := os.ReadFile(filepath.Join(image, wal.DirName, filepath.Base(path)))
 			require.NoError(t, err)
 			flipped[begin+100] ^= 0x10
 			require.Equal(t, flipped, kept, "the backup must hold the WAL as it was before the repair")
-			require.FileExists(t, filepath.Join(folders[0], wal.HeadChunksDirName, "000001"), "the backup must keep the head chunks, which may hold the lost samples")
+			require.FileExists(t, filepath.Join(backups[0], wal.HeadChunksDirName, "000001"), "the backup must keep the head chunks, which may hold the lost samples")
 
 			more := tsdbtest.Ledger{}
 			tsdbtest.Fill(t, b.DB, more, 200, 200, 2)
@@ -179,7 +179,7 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 			again := tsdbtest.ReadAll(t, c.DB)
 			require.Zero(t, more.Missing(t, tsdbtest.Intersect(again, more)))
 			require.NoError(t, c.DB.Close())
-			require.NoError(t, os.RemoveAll(folders[0]))
+			require.NoError(t, os.RemoveAll(backups[0]))
 			require.Empty(t, tsdbtest.Open(t, dir).Report.LostWAL)
 		})
 	}
@@ -211,7 +211,7 @@ func TestTornTailNeverMovesToTheMiddle(t *testing.T) {
 
 // TestTornRecordInTheMiddleKeepsLaterRecords covers a WAL that an older version has left with a
 // torn record in the middle. Open must keep the later records and report the corruption.
-func TestTornTailInTheMiddleKeepsWhatFollows(t *testing.T) {
+func TestTornRecordInTheMiddleKeepsLaterRecords(t *testing.T) {
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)
@@ -228,7 +228,7 @@ func TestTornTailInTheMiddleKeepsWhatFollows(t *testing.T) {
 	require.Len(t, tsdbtest.Backups(t, dir), 1)
 }
 
-func TestDamagedOutOfOrderLog(t *testing.T) {
+func TestCorruptWBL(t *testing.T) {
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)
@@ -256,8 +256,8 @@ func TestDamagedOutOfOrderLog(t *testing.T) {
 	before.Missing(t, tsdbtest.ReadAll(t, c.DB))
 }
 
-func TestDamagedCheckpointKeepsTheLog(t *testing.T) {
-	dir, ledger := logWithCheckpoint(t)
+func TestCorruptCheckpointKeepsWAL(t *testing.T) {
+	dir, ledger := walWithCheckpoint(t)
 	checkpoint, _, err := wlog.LastCheckpoint(filepath.Join(dir, wal.DirName))
 	require.NoError(t, err)
 	path := filepath.Join(checkpoint, "00000000")
@@ -272,8 +272,8 @@ func TestDamagedCheckpointKeepsTheLog(t *testing.T) {
 	require.LessOrEqual(t, lost, 900, "only one series may be lost, although Prometheus would delete the whole WAL")
 }
 
-func TestMissingSegmentsAreReportedAndTheRestKept(t *testing.T) {
-	dir, ledger := logWithCheckpoint(t)
+func TestMissingSegmentIsReportedAndOtherSegmentsAreKept(t *testing.T) {
+	dir, ledger := walWithCheckpoint(t)
 	segments := tsdbtest.Segments(t, dir, wal.DirName)
 	require.Greater(t, len(segments), 2)
 	require.NoError(t, os.Remove(segments[1]))
@@ -291,7 +291,7 @@ func TestMissingSegmentsAreReportedAndTheRestKept(t *testing.T) {
 
 // walWithCheckpoint returns a crash image of a TSDB that has one block and a WAL checkpoint, and
 // the ledger of its samples.
-func logWithCheckpoint(t *testing.T) (string, tsdbtest.Ledger) {
+func walWithCheckpoint(t *testing.T) (string, tsdbtest.Ledger) {
 	t.Helper()
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
@@ -311,7 +311,7 @@ func logWithCheckpoint(t *testing.T) (string, tsdbtest.Ledger) {
 // TestReferencesOfLostSeriesAreNotReused simulates a power failure that destroys the definition of
 // a series, but not its samples. Prometheus alone assigns the reference to the next new series, and
 // the following replay adds the old samples to that series.
-func TestReferencesOfLostSeriesAreNotGivenAway(t *testing.T) {
+func TestReferencesOfLostSeriesAreNotReused(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		t.Run(fmt.Sprintf("guarded=%v", guarded), func(t *testing.T) {
 			dir := t.TempDir()
@@ -355,7 +355,7 @@ func TestReferencesOfLostSeriesAreNotGivenAway(t *testing.T) {
 // written while it is still buffered. After a crash, Prometheus ignores the marker because no chunk
 // is at that position, and the replay writes other chunks there. After a second crash, Prometheus
 // alone trusts the marker and drops the samples before it.
-func TestMarksOfLostHeadChunksAreDropped(t *testing.T) {
+func TestStaleMarkersOfHeadChunksAreIgnored(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		t.Run(fmt.Sprintf("guarded=%v", guarded), func(t *testing.T) {
 			dir := t.TempDir()
@@ -387,7 +387,7 @@ func TestMarksOfLostHeadChunksAreDropped(t *testing.T) {
 	}
 }
 
-func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
+func TestCorruptHeadChunkFilesLoseNoSamples(t *testing.T) {
 	origin := t.TempDir()
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, origin)
@@ -418,10 +418,10 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 		"corrupt length":    func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), chunks.HeadChunkFileHeaderSize+25) },
 		"corrupt last file": func(dir string) { tsdbtest.FlipBit(t, name(dir, 2), 4000) },
 	}
-	for what, breakIt := range cases {
-		t.Run(what, func(t *testing.T) {
+	for caseName, corrupt := range cases {
+		t.Run(caseName, func(t *testing.T) {
 			dir := tsdbtest.CrashImage(t, origin)
-			breakIt(dir)
+			corrupt(dir)
 			o := tsdbtest.Open(t, dir)
 			require.Empty(t, o.Report.LostWAL, "the logs hold all samples")
 			require.Empty(t, tsdbtest.Backups(t, dir))
@@ -431,7 +431,7 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 			}))
 			require.NoError(t, err)
 			require.Zero(t, testutil.ToFloat64(corruptions.(prometheus.Counter)), "Prometheus must find nothing to repair")
-			compactLate(t, o.DB)
+			compactOutOfOrder(t, o.DB)
 			require.NoError(t, o.DB.Close())
 			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, tsdbtest.Open(t, dir).DB)))
 		})
@@ -440,8 +440,8 @@ func TestHeadChunkFilesThatStockRefuses(t *testing.T) {
 
 // TestRandomWALCorruptionIsRecoveredOrReported corrupts a random byte of a random file. Open must
 // succeed, must not invent samples, and must report any loss.
-func TestAnyDamageToTheLogsIsHeldOrReported(t *testing.T) {
-	image, ledger := logWithCheckpoint(t)
+func TestRandomWALCorruptionIsRecoveredOrReported(t *testing.T) {
+	image, ledger := walWithCheckpoint(t)
 	r := rand.New(rand.NewPCG(11, uint64(len(image))))
 	for range tsdbtest.Rounds(25, 8) {
 		dir := tsdbtest.CrashImage(t, image)
@@ -474,7 +474,7 @@ func TestAnyDamageToTheLogsIsHeldOrReported(t *testing.T) {
 	}
 }
 
-func TestSyncFailedRenewsTheNewestSegments(t *testing.T) {
+func TestFailedSyncRewritesNewestSegments(t *testing.T) {
 	dir := t.TempDir()
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)

@@ -58,7 +58,7 @@ func BlockDirs(dir string) (map[ulid.ULID]string, error) {
 // directory. Otherwise one corrupt block would prevent Prometheus from opening the TSDB, and
 // Prometheus would silently skip a block without a valid meta.json. blockRange is the duration of a
 // local block in milliseconds.
-func quarantineBadBlocks(ctx context.Context, dir string, blockRange int64, deep bool, log *slog.Logger) error {
+func quarantineCorruptBlocks(ctx context.Context, dir string, blockRange int64, deep bool, log *slog.Logger) error {
 	blocks, err := BlockDirs(dir)
 	if err != nil {
 		return err
@@ -105,7 +105,7 @@ func quarantine(ctx context.Context, dir string, id ulid.ULID, blockDir string, 
 }
 
 // listQuarantined returns all blocks in the quarantine directory of the tenant in dir.
-func quarantined(dir string) ([]QuarantinedBlock, error) {
+func listQuarantined(dir string) ([]QuarantinedBlock, error) {
 	dir = filepath.Join(dir, QuarantineDirName)
 	blocks, err := BlockDirs(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -138,18 +138,18 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 	defer fsutil.RecoverFault(&err)()
 
 	name := filepath.Join(blockDir, block.MetaName)
-	noMeta := fsutil.ReadJSON(name, &tsdb.BlockMeta{})
-	if !errors.Is(noMeta, fs.ErrNotExist) && !errors.Is(noMeta, fsutil.ErrDamaged) {
-		noMeta = nil // The file is valid, or OpenBlock will report the I/O error below.
+	metaErr := fsutil.ReadJSON(name, &tsdb.BlockMeta{})
+	if !errors.Is(metaErr, fs.ErrNotExist) && !errors.Is(metaErr, fsutil.ErrDamaged) {
+		metaErr = nil // The file is valid, or OpenBlock will report the I/O error below.
 	}
 
-	if deep || noMeta != nil {
+	if deep || metaErr != nil {
 		faults, sum, err := blockcheck.Gather(ctx, blockcheck.InDirectory(blockDir), id, 2)
 		switch {
 		case err != nil:
 			return err
-		case noMeta != nil && len(faults) == 1 && faults[0].File == block.MetaName && sum.Samples() > 0:
-			log.Warn("rebuilding meta.json from the block's index and chunks", "dir", blockDir, "err", noMeta)
+		case metaErr != nil && len(faults) == 1 && faults[0].File == block.MetaName && sum.Samples() > 0:
+			log.Warn("rebuilding meta.json from the block's index and chunks", "dir", blockDir, "err", metaErr)
 			if err := fsutil.WriteJSON(name, newBlockMeta(id, sum)); err != nil {
 				return fmt.Errorf("%w: %w", errMetaNotWritten, err)
 			}

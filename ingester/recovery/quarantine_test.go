@@ -21,7 +21,7 @@ import (
 
 // TestOnlyCorruptBlockIsQuarantined corrupts one block in many ways. Open must quarantine that
 // block and load the remaining blocks.
-func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
+func TestOnlyCorruptBlockIsQuarantined(t *testing.T) {
 	origin, ledger := tsdbtest.WriteBlocks(t, 3)
 	dirs, err := recovery.BlockDirs(origin)
 	require.NoError(t, err)
@@ -34,14 +34,14 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	write := func(t *testing.T, path, text string) {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o666))
 	}
-	cut := func(share float64) func(*testing.T, string) {
+	truncate := func(fraction float64) func(*testing.T, string) {
 		return func(t *testing.T, path string) {
-			require.NoError(t, os.Truncate(path, int64(share*float64(tsdbtest.FileSize(t, path)))))
+			require.NoError(t, os.Truncate(path, int64(fraction*float64(tsdbtest.FileSize(t, path)))))
 		}
 	}
-	flip := func(share float64) func(*testing.T, string) {
+	flip := func(fraction float64) func(*testing.T, string) {
 		return func(t *testing.T, path string) {
-			tsdbtest.FlipBit(t, path, int64(share*float64(tsdbtest.FileSize(t, path)-1)))
+			tsdbtest.FlipBit(t, path, int64(fraction*float64(tsdbtest.FileSize(t, path)-1)))
 		}
 	}
 	remove := func(t *testing.T, path string) { require.NoError(t, os.RemoveAll(path)) }
@@ -55,7 +55,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	}
 	for _, tc := range []struct {
 		name, file string
-		damage     func(*testing.T, string)
+		corrupt    func(*testing.T, string)
 		unknown    bool // true if the block's time range cannot be determined
 	}{
 		{"meta and chunk file", "", func(t *testing.T, path string) {
@@ -70,14 +70,14 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 		{"meta of another block", "meta.json", swap(victim, "01BX5ZZKBKACTAV9WEVGEMMVS0"), false},
 		{"meta counts", "meta.json", swap(`"numSamples": `, `"numSamples": 1`), false},
 		{"index missing", "index", remove, false},
-		{"index empty", "index", cut(0), false},
-		{"index truncated", "index", cut(0.5), false},
+		{"index empty", "index", truncate(0), false},
+		{"index truncated", "index", truncate(0.5), false},
 		{"index flipped at its end", "index", flip(0.99), false},
 		{"index flipped in series", "index", flip(0.3), false},
 		{"chunks missing", "chunks", remove, false},
 		{"chunk file missing", "chunks/000001", remove, false},
-		{"chunk file empty", "chunks/000001", cut(0), false},
-		{"chunk file truncated", "chunks/000001", cut(0.7), false},
+		{"chunk file empty", "chunks/000001", truncate(0), false},
+		{"chunk file truncated", "chunks/000001", truncate(0.7), false},
 		{"chunk file flipped", "chunks/000001", flip(0.5), false},
 		{"chunk file magic", "chunks/000001", flip(0), false},
 		{"tombstones garbage", "tombstones", func(t *testing.T, path string) { write(t, path, "not tombstones") }, false},
@@ -90,7 +90,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 			dir := tsdbtest.CrashImage(t, origin)
 			// After an unclean shutdown, Open verifies the whole block.
 			write(t, filepath.Join(dir, recovery.OpenMarkerName), "")
-			tc.damage(t, filepath.Join(dir, victim, tc.file))
+			tc.corrupt(t, filepath.Join(dir, victim, tc.file))
 			o := tsdbtest.Open(t, dir)
 			require.Len(t, o.DB.Blocks(), 2)
 			require.Len(t, o.Report.Quarantined, 1)
@@ -120,7 +120,7 @@ func TestBrokenBlockIsQuarantinedAlone(t *testing.T) {
 	}
 }
 
-func TestAnyDamageToABlockIsHeldOrQuarantined(t *testing.T) {
+func TestRandomBlockCorruptionIsHarmlessOrQuarantined(t *testing.T) {
 	origin, ledger := tsdbtest.WriteBlocks(t, 2)
 	r := rand.New(rand.NewPCG(8, 8))
 	for range tsdbtest.Rounds(40, 15) {
@@ -141,18 +141,18 @@ func TestAnyDamageToABlockIsHeldOrQuarantined(t *testing.T) {
 		tsdbtest.FlipBit(t, path, off)
 		o := tsdbtest.Open(t, dir)
 		lost := ledger.Missing(t, tsdbtest.ReadAll(t, o.DB))
-		what := fmt.Sprintf("%s at %d", path, off)
+		position := fmt.Sprintf("%s at %d", path, off)
 		// The WAL may still hold the samples of a quarantined block. Prometheus replays all samples
 		// after the newest block.
-		require.False(t, lost > 0 && len(o.Report.Quarantined) == 0, what)
-		require.Len(t, o.DB.Blocks(), 2-len(o.Report.Quarantined), what)
+		require.False(t, lost > 0 && len(o.Report.Quarantined) == 0, position)
+		require.Len(t, o.DB.Blocks(), 2-len(o.Report.Quarantined), position)
 		require.NoError(t, o.DB.Close())
 	}
 }
 
 // TestCanceledQuarantineLeavesBlockInPlace checks that a canceled context aborts the quarantine.
 // The block's time range is incomplete then, and a recorded range is never corrected.
-func TestStopWhileABlockIsQuarantined(t *testing.T) {
+func TestCanceledQuarantineLeavesBlockInPlace(t *testing.T) {
 	dir, _ := tsdbtest.WriteBlocks(t, 1)
 	blocks, err := recovery.BlockDirs(dir)
 	require.NoError(t, err)
@@ -165,7 +165,7 @@ func TestStopWhileABlockIsQuarantined(t *testing.T) {
 	}
 }
 
-func TestBlocksLeftInCreationAreNotBlocks(t *testing.T) {
+func TestTemporaryBlockDirectoriesAreIgnored(t *testing.T) {
 	dir, ledger := tsdbtest.WriteBlocks(t, 1)
 	for _, name := range []string{
 		"01BX5ZZKBKACTAV9WEVGEMMVS0.tmp-for-creation", "01BX5ZZKBKACTAV9WEVGEMMVS1.tmp-for-deletion",
@@ -179,7 +179,7 @@ func TestBlocksLeftInCreationAreNotBlocks(t *testing.T) {
 
 // TestMetaIsRebuilt checks that Open rebuilds a missing or corrupt meta.json from the index and the
 // chunks.
-func TestMetaIsRestored(t *testing.T) {
+func TestMetaIsRebuilt(t *testing.T) {
 	origin, ledger := tsdbtest.WriteBlocks(t, 3)
 	dirs, err := recovery.BlockDirs(origin)
 	require.NoError(t, err)

@@ -27,7 +27,7 @@ import (
 const (
 	churnSeries     = 20_000
 	churnRounds     = 3 * 120
-	churnShare      = 0.3
+	churnFraction   = 0.3
 	churnRoundMs    = 30_000
 	churnHourRounds = 120
 )
@@ -36,17 +36,17 @@ const (
 func churn(t *testing.T, dir string) string {
 	o := openForReplay(t, dir)
 	lsets := make([]labels.Labels, churnSeries)
-	made := 0
+	created := 0
 	newSeries := func() labels.Labels {
-		made++
+		created++
 		return labels.FromStrings(labels.MetricName, "http_requests_total", "cluster", "eu-1", "namespace", "shop",
-			"pod", fmt.Sprintf("frontend-%08x-%05d", made*2654435761, made%100_000), "instance", fmt.Sprintf("10.0.%d.%d:8080",
-				made/250%250, made%250), "code", strconv.Itoa(200+made%5), "method", "GET", "job", "frontend")
+			"pod", fmt.Sprintf("frontend-%08x-%05d", created*2654435761, created%100_000), "instance", fmt.Sprintf("10.0.%d.%d:8080",
+				created/250%250, created%250), "code", strconv.Itoa(200+created%5), "method", "GET", "job", "frontend")
 	}
 	for i := range lsets {
 		lsets[i] = newSeries()
 	}
-	perRound := int(churnShare * churnSeries / churnHourRounds)
+	perRound := int(churnFraction * churnSeries / churnHourRounds)
 	oldest := 0
 	for round := range churnRounds {
 		for range perRound {
@@ -88,7 +88,7 @@ func openForReplay(t *testing.T, dir string) *recovery.Result {
 }
 
 // memoryUsage holds the peak, the current and the file-mapped resident memory of a process, in KiB.
-type memoryFigures struct{ Peak, Now, Mapped int64 }
+type memoryUsage struct{ Peak, Now, Mapped int64 }
 
 // peakMemory returns the memoryUsage of the current process as JSON.
 func peakMemory(t *testing.T) string {
@@ -96,7 +96,7 @@ func peakMemory(t *testing.T) string {
 	f, err := os.Open("/proc/self/status")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, f.Close()) }()
-	var m memoryFigures
+	var m memoryUsage
 	for s := bufio.NewScanner(f); s.Scan(); {
 		fields := strings.Fields(s.Text())
 		if len(fields) < 2 {
@@ -117,7 +117,7 @@ func peakMemory(t *testing.T) string {
 	return string(out)
 }
 
-func TestReplayNeedsNoMoreThanHalfAgainOfTheMemory(t *testing.T) {
+func TestReplayUsesAtMost150PercentOfMemoryBeforeCrash(t *testing.T) {
 	if !testseed.Long() || tsdbtest.RaceDetector {
 		t.Skip("runs only in `make thorough`: it takes 30s, and the race detector would distort the memory usage")
 	}
@@ -125,7 +125,7 @@ func TestReplayNeedsNoMoreThanHalfAgainOfTheMemory(t *testing.T) {
 		t.Skip("needs /proc to measure memory")
 	}
 	dir := filepath.Join(t.TempDir(), "tenant")
-	measure := func(task string) (m memoryFigures) {
+	measure := func(task string) (m memoryUsage) {
 		out, err := runDiskChild(t, task, dir)
 		require.NoError(t, err, out)
 		require.NoError(t, json.Unmarshal([]byte(out), &m))

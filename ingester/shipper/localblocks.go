@@ -26,7 +26,7 @@ const (
 	// minListedDuration is how long the manifest must have listed a block before the local copy may
 	// be deleted. By then, queries that use an older manifest version have finished, and all
 	// queriers know the new version.
-	listedBeforeDelete = time.Hour
+	minListedDuration = time.Hour
 
 	// maxReleased is the number of deleted blocks that WasReleased remembers, in addition to the
 	// blocks of the most recent deletion.
@@ -42,17 +42,17 @@ type LocalBlocks struct {
 	clock     wallclock.Check
 	retention time.Duration
 
-	damaged error // reason why the state file could not be decoded; set only by OpenLocalBlocks
+	corruption error // reason why the state file could not be decoded; set only by OpenLocalBlocks
 
 	mu    sync.Mutex
 	state State
 	// writeErr is the error of the last attempt to write the state. No block is deleted until a
 	// write succeeds.
-	failure error
-	listed  map[ulid.ULID]listing
+	writeErr error
+	listed   map[ulid.ULID]listing
 	// backoff is the delay after the last failed Ship, or 0 if the last Ship succeeded. nextAttempt
 	// is the end of that delay.
-	shipDelay   time.Duration
+	backoff     time.Duration
 	nextAttempt time.Time
 	// quarantined holds the tenant's quarantined blocks. If the manifest lists such a block,
 	// queries treat it like a deleted block.
@@ -99,7 +99,7 @@ func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, re
 	}
 
 	if errors.Is(err, fsutil.ErrDamaged) {
-		l.damaged = err
+		l.corruption = err
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, re
 
 // Corruption returns the reason why OpenLocalBlocks could not decode the state file, or nil.
 // If it is not nil, the file was replaced and the floor is the time of that call.
-func (l *LocalBlocks) Corruption() error { return l.damaged }
+func (l *LocalBlocks) Corruption() error { return l.corruption }
 
 // Deletable is a tsdb.BlocksToDeleteFunc. It returns the blocks that are older than the retention
 // and have been listed in the manifest for at least an hour. Prometheus then deletes them.
@@ -128,7 +128,7 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	for _, b := range blocks {
 		meta := b.Meta()
 		listed, ok := l.listed[meta.ULID]
-		if !ok || now.Sub(time.UnixMilli(meta.MaxTime)) < l.retention || !listed.longEnough(now) {
+		if !ok || now.Sub(time.UnixMilli(meta.MaxTime)) < l.retention || !listed.oldEnough(now) {
 			continue
 		}
 		out[meta.ULID] = struct{}{}
@@ -139,8 +139,8 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 		return nil
 	}
 
-	if next != l.state || l.failure != nil {
-		if l.failure = l.write(next); l.failure != nil {
+	if next != l.state || l.writeErr != nil {
+		if l.writeErr = l.write(next); l.writeErr != nil {
 			return nil
 		}
 	}
@@ -158,8 +158,8 @@ func (l *LocalBlocks) WasReleased(id ulid.ULID) bool {
 // oldEnough reports whether the block has been listed for minListedDuration by both clocks. The
 // clock of the manifest's writer may be ahead of or behind the local clock, so neither is
 // sufficient alone.
-func (g listing) longEnough(now time.Time) bool {
-	return now.Sub(g.seen) >= listedBeforeDelete && (g.at.IsZero() || now.Sub(g.at) >= listedBeforeDelete)
+func (g listing) oldEnough(now time.Time) bool {
+	return now.Sub(g.seen) >= minListedDuration && (g.at.IsZero() || now.Sub(g.at) >= minListedDuration)
 }
 
 // write updates the state in memory, and then the file. After an error, the file may hold the old
@@ -184,7 +184,7 @@ func (l *LocalBlocks) RaiseFloor(floor int64) error {
 func (l *LocalBlocks) err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.failure
+	return l.writeErr
 }
 
 // setListed records that the given manifest version lists a block. at is the time of that version
@@ -204,21 +204,21 @@ func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 //
 // A quarantined block counts as listed only after the State on disk covers it, like a deleted
 // block. An operator may remove its directory at any time.
-func (l *LocalBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
+func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block) {
 	known := make(map[ulid.ULID]listing, len(m.Blocks))
-	note := func(id ulid.ULID, version uint64, at int64) {
+	record := func(id ulid.ULID, version uint64, at int64) {
 		if old, ok := known[id]; !ok || version < old.version {
 			known[id] = listing{version: version, at: time.UnixMilli(at), seen: l.now()}
 		}
 	}
 	for i := range m.Removed {
-		note(m.Removed[i].ULID, m.Version, m.Removed[i].RemovedAt)
+		record(m.Removed[i].ULID, m.Version, m.Removed[i].RemovedAt)
 	}
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
-		note(b.ULID, b.AddedVersion, b.AddedAt)
+		record(b.ULID, b.AddedVersion, b.AddedAt)
 		for _, source := range b.Sources {
-			note(source, b.AddedVersion, b.AddedAt)
+			record(source, b.AddedVersion, b.AddedAt)
 		}
 	}
 
@@ -245,10 +245,10 @@ func (l *LocalBlocks) relist(m *manifest.Manifest, blocks []*tsdb.Block) {
 		g, ok := l.listed[q.ULID]
 		if !ok && m.Knows(q.ULID) && end != math.MaxInt64 {
 			g = known[q.ULID]
-			l.failure = l.write(State{
+			l.writeErr = l.write(State{
 				Floor: max(l.state.Floor, end), DeletedVersion: max(l.state.DeletedVersion, g.version),
 			})
-			ok = l.failure == nil
+			ok = l.writeErr == nil
 		}
 		if ok {
 			listed[q.ULID] = g
@@ -314,15 +314,15 @@ func (l *LocalBlocks) Unshipped(blocks []*tsdb.Block) []*tsdb.Block {
 }
 
 // updateBackoff resets the backoff after a successful Ship, and doubles it after a failed one.
-func (l *LocalBlocks) noteShip(err error) {
+func (l *LocalBlocks) updateBackoff(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil {
-		l.shipDelay, l.nextAttempt = 0, time.Time{}
+		l.backoff, l.nextAttempt = 0, time.Time{}
 		return
 	}
-	l.shipDelay = min(max(2*l.shipDelay, MinBackoff), MaxBackoff)
-	l.nextAttempt = l.now().Add(l.shipDelay)
+	l.backoff = min(max(2*l.backoff, MinBackoff), MaxBackoff)
+	l.nextAttempt = l.now().Add(l.backoff)
 }
 
 // NextShip returns the earliest time at which a failed Ship should be retried. It returns the zero

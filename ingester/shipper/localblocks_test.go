@@ -49,7 +49,7 @@ func TestBlocksAreDeletedOnlyWhenOldAndListedForAnHour(t *testing.T) {
 	db, l := openLocal(t, dir, func() time.Time { return now })
 	b := db.Blocks()[0]
 	blocks, id := db.Blocks(), b.Meta().ULID
-	may := func(want bool, why string) {
+	requireDeletable := func(want bool, why string) {
 		t.Helper()
 		before := l.Deleted().Floor
 		if want {
@@ -60,28 +60,28 @@ func TestBlocksAreDeletedOnlyWhenOldAndListedForAnHour(t *testing.T) {
 		require.Equal(t, before, l.Deleted().Floor, "the floor must not change without a deletion")
 	}
 	now = end.Add(48 * time.Hour)
-	may(false, "not listed")
+	requireDeletable(false, "not listed")
 	l.setListed(id, 7, now.Add(-30*time.Minute))
-	may(false, "the listing was seen just now")
+	requireDeletable(false, "the listing was seen just now")
 	now = now.Add(29 * time.Minute)
-	may(false, "listed for 59 minutes by the writer's clock, and for 29 minutes by the local clock")
+	requireDeletable(false, "listed for 59 minutes by the writer's clock, and for 29 minutes by the local clock")
 	now = now.Add(31 * time.Minute)
 	delete(l.listed, id)
-	may(false, "the manifest no longer lists the block")
+	requireDeletable(false, "the manifest no longer lists the block")
 	l.setListed(id, 9, now.Add(2*time.Hour))
 	now = now.Add(time.Hour)
-	may(false, "listed for less than an hour by the writer's clock")
+	requireDeletable(false, "listed for less than an hour by the writer's clock")
 	now = now.Add(2 * time.Hour)
 	l.setListed(id, 12, now)
 	v, ok := l.ListedVersion(id)
 	require.True(t, ok)
 	require.EqualValues(t, 9, v, "the first version must be kept")
-	may(true, "listed for an hour by both clocks")
+	requireDeletable(true, "listed for an hour by both clocks")
 	l.clock = func(time.Time) error { return errors.New("jumped") }
-	may(false, "clock skew was detected")
+	requireDeletable(false, "clock skew was detected")
 	l.clock = nil
 	now = end.Add(12*time.Hour - time.Millisecond)
-	may(false, "younger than 12 h")
+	requireDeletable(false, "younger than 12 h")
 }
 
 func TestFloorIsOnDiskBeforeABlockIsDeleted(t *testing.T) {
@@ -129,7 +129,7 @@ func TestNothingIsDeletedWhenTheFloorCannotBeWritten(t *testing.T) {
 	require.Equal(t, l.Deleted().Floor, again.Deleted().Floor)
 }
 
-func TestStockDeletesWhatItIsTold(t *testing.T) {
+func TestPrometheusDeletesDeletableBlocks(t *testing.T) {
 	dir, ledger := newTenantDir(t, 3)
 	now := time.UnixMilli(tsdbtest.Start).Add(100 * time.Hour)
 	db, l := openLocal(t, dir, func() time.Time { return now })
@@ -158,11 +158,11 @@ func TestStockDeletesWhatItIsTold(t *testing.T) {
 			require.Less(t, ts, l.Deleted().Floor, "all samples at or after the floor must still be stored")
 		}
 	}
-	l.relist(&manifest.Manifest{}, db.Blocks())
+	l.updateListings(&manifest.Manifest{}, db.Blocks())
 	require.Empty(t, l.listed)
 }
 
-func TestDamagedStateFileIsNotTakenForNone(t *testing.T) {
+func TestCorruptStateFileSetsFloorToCurrentTime(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, StateFileName), nil, 0o666))
 	l, err := OpenLocalBlocks(dir, func() time.Time { return time.UnixMilli(7) }, nil, time.Hour)
@@ -191,7 +191,7 @@ func TestDeletableIsSafeForConcurrentUse(t *testing.T) {
 
 // TestWriteStateFailsOnFullVolume checks that writing the state fails without leaving a temporary
 // file if the volume is full. That error prevents the deletion of blocks.
-func TestFloorOnAFullVolume(t *testing.T) {
+func TestWriteStateFailsOnFullVolume(t *testing.T) {
 	root := tsdbtest.SmallVolume(t, 1<<20)
 	l, err := OpenLocalBlocks(root, time.Now, nil, time.Hour)
 	require.NoError(t, err)

@@ -80,7 +80,7 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 // not overlap, and the blocks must stay open until Ship returns.
 func (s *Shipper) Ship(ctx context.Context, tenantID string, l *LocalBlocks, blocks []*tsdb.Block) error {
 	err := errors.Join(s.shipAll(ctx, tenantID, l, blocks), l.err())
-	l.noteShip(err)
+	l.updateBackoff(err)
 	if err != nil {
 		s.failures.Inc()
 		return fmt.Errorf("ship blocks of tenant %s: %w", tenantID, err)
@@ -97,7 +97,7 @@ func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, 
 	if err != nil {
 		return err
 	}
-	l.relist(m, blocks)
+	l.updateListings(m, blocks)
 
 	todo := l.Unshipped(blocks)
 	slices.SortFunc(todo, func(a, b *tsdb.Block) int { return cmp.Compare(a.MinTime(), b.MinTime()) })

@@ -80,7 +80,7 @@ const shipTenant = "team-a"
 
 // newTestShipper returns a Shipper as in a new process. Its manifest owner has no cached state and
 // must read the bucket first.
-func shipWith(bkt bucket.Bucket, now func() time.Time) (*Shipper, *manifest.Owner) {
+func newTestShipper(bkt bucket.Bucket, now func() time.Time) (*Shipper, *manifest.Owner) {
 	owner := manifest.NewOwner(bkt, now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	return New(bkt, owner, "ingester-1", nil, now, slog.New(slog.DiscardHandler), prometheus.NewRegistry()), owner
 }
@@ -89,7 +89,7 @@ func shipWith(bkt bucket.Bucket, now func() time.Time) (*Shipper, *manifest.Owne
 // complete in the bucket.
 func requireShipped(t *testing.T, bkt bucket.Bucket, l *LocalBlocks, blocks []*tsdb.Block) {
 	t.Helper()
-	_, owner := shipWith(bkt, time.Now)
+	_, owner := newTestShipper(bkt, time.Now)
 	m, err := owner.Current(t.Context(), shipTenant)
 	require.NoError(t, err)
 	require.Len(t, m.Blocks, len(blocks))
@@ -114,7 +114,7 @@ func TestShip(t *testing.T) {
 	dir, _ := newTenantDir(t, 3)
 	db, l := openLocal(t, dir, time.Now)
 	bkt := bucket.NewInMemory()
-	s, owner := shipWith(bkt, time.Now)
+	s, owner := newTestShipper(bkt, time.Now)
 	require.Len(t, l.Unshipped(db.Blocks()), 3)
 	require.NoError(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()))
 	requireShipped(t, bkt, l, db.Blocks())
@@ -129,7 +129,7 @@ func TestShip(t *testing.T) {
 	// After a restart, Ship reads the listings from the manifest and uploads nothing.
 	again, err := OpenLocalBlocks(dir, time.Now, nil, 12*time.Hour)
 	require.NoError(t, err)
-	s, _ = shipWith(bkt, time.Now)
+	s, _ = newTestShipper(bkt, time.Now)
 	s.Upload = func(context.Context, bucket.Bucket, string, string, string) (manifest.Block, error) {
 		return manifest.Block{}, errors.New("uploaded a block that the manifest lists")
 	}
@@ -149,7 +149,7 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 	never := func(int) (bool, bool) { return false, false }
 
 	count := &failingBucket{Bucket: bucket.NewInMemory(), fail: never}
-	s, _ := shipWith(count, clock)
+	s, _ := newTestShipper(count, clock)
 	l, err := OpenLocalBlocks(t.TempDir(), clock, nil, 12*time.Hour)
 	require.NoError(t, err)
 	require.NoError(t, s.Ship(t.Context(), shipTenant, l, blocks))
@@ -162,7 +162,7 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 					bkt := &failingBucket{Bucket: bucket.NewInMemory(), fail: func(call int) (bool, bool) {
 						return call == n && !applied, call == n && applied
 					}}
-					s, _ := shipWith(bkt, clock)
+					s, _ := newTestShipper(bkt, clock)
 					state := t.TempDir()
 					l, err := OpenLocalBlocks(state, clock, nil, 12*time.Hour)
 					require.NoError(t, err)
@@ -176,7 +176,7 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 					}
 					require.Empty(t, l.Deletable(blocks), "not listed for an hour")
 					if restart {
-						s, _ = shipWith(bkt, clock)
+						s, _ = newTestShipper(bkt, clock)
 						l, err = OpenLocalBlocks(state, clock, nil, 12*time.Hour)
 						require.NoError(t, err)
 					}
@@ -190,11 +190,11 @@ func TestShipSurvivesEveryFailedOperation(t *testing.T) {
 	}
 }
 
-func TestOneBadBlockDoesNotStopTheOthers(t *testing.T) {
+func TestFailedBlockDoesNotStopOtherBlocks(t *testing.T) {
 	dir, _ := newTenantDir(t, 3)
 	db, l := openLocal(t, dir, time.Now)
 	bkt := bucket.NewInMemory()
-	s, _ := shipWith(bkt, time.Now)
+	s, _ := newTestShipper(bkt, time.Now)
 	bad := db.Blocks()[0].Meta().ULID
 	upload := s.Upload
 	s.Upload = func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
@@ -211,13 +211,13 @@ func TestOneBadBlockDoesNotStopTheOthers(t *testing.T) {
 	require.Equal(t, bad, left[0].Meta().ULID)
 }
 
-func TestShipPausesLongerEachTime(t *testing.T) {
+func TestShipBacksOffExponentially(t *testing.T) {
 	dir, _ := newTenantDir(t, 1)
 	now := time.Unix(1_800_000_000, 0)
 	clock := func() time.Time { return now }
 	db, l := openLocal(t, dir, clock)
 	down := func(int) (before, after bool) { return true, false }
-	s, _ := shipWith(&failingBucket{Bucket: bucket.NewInMemory(), fail: down}, clock)
+	s, _ := newTestShipper(&failingBucket{Bucket: bucket.NewInMemory(), fail: down}, clock)
 	var pauses []time.Duration
 	for range 10 {
 		require.Error(t, s.Ship(t.Context(), shipTenant, l, db.Blocks()))
@@ -226,14 +226,14 @@ func TestShipPausesLongerEachTime(t *testing.T) {
 	require.Equal(t, MinBackoff, pauses[0])
 	require.Equal(t, 2*MinBackoff, pauses[1])
 	require.Equal(t, MaxBackoff, pauses[9])
-	l.noteShip(nil)
+	l.updateBackoff(nil)
 	require.Zero(t, l.NextShip())
 }
 
-func TestCancelledShipStops(t *testing.T) {
+func TestShipStopsWhenCanceled(t *testing.T) {
 	dir, _ := newTenantDir(t, 2)
 	db, l := openLocal(t, dir, time.Now)
-	s, _ := shipWith(bucket.NewInMemory(), time.Now)
+	s, _ := newTestShipper(bucket.NewInMemory(), time.Now)
 	ctx, cancel := context.WithCancel(t.Context())
 	upload := s.Upload
 	s.Upload = func(ctx context.Context, bkt bucket.Bucket, tenant, dir, writer string) (manifest.Block, error) {
@@ -244,7 +244,7 @@ func TestCancelledShipStops(t *testing.T) {
 	require.NotEmpty(t, l.Unshipped(db.Blocks()))
 }
 
-func TestRelistKnowsBlocksInsideOthers(t *testing.T) {
+func TestUpdateListingsFindsCompactedAndRemovedBlocks(t *testing.T) {
 	dir, _ := newTenantDir(t, 4)
 	db, l := openLocal(t, dir, time.Now)
 	var ids []ulid.ULID
@@ -259,13 +259,13 @@ func TestRelistKnowsBlocksInsideOthers(t *testing.T) {
 		},
 		Removed: []manifest.RemovedBlock{{ULID: ids[1], RemovedAt: 2000}, {ULID: ids[2], RemovedAt: 3000}},
 	}
-	l.relist(m, db.Blocks())
+	l.updateListings(m, db.Blocks())
 	for i, want := range []uint64{4, 6, 9} {
 		got, ok := l.ListedVersion(ids[i])
 		require.True(t, ok)
 		require.Equal(t, want, got)
 	}
 	require.Len(t, l.Unshipped(db.Blocks()), 1)
-	l.relist(&manifest.Manifest{Version: 10}, db.Blocks())
+	l.updateListings(&manifest.Manifest{Version: 10}, db.Blocks())
 	require.Len(t, l.Unshipped(db.Blocks()), 4, "blocks that the manifest no longer lists must be shipped again")
 }

@@ -44,20 +44,20 @@ func New(reg *prometheus.Registry) (*Metrics, error) {
 	}
 
 	m := &Metrics{Registry: reg, floats: samples.WithLabelValues("float"), histograms: samples.WithLabelValues("histogram")}
-	var noExemplars, noChunks error
-	m.oldExemplars, noExemplars = Find(reg, prometheus.NewCounter(prometheus.CounterOpts{
+	var exemplarsErr, chunksErr error
+	m.oldExemplars, exemplarsErr = Find(reg, prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "prometheus_tsdb_exemplar_out_of_order_exemplars_total",
 		Help: "Total number of out of order exemplar ingestion failed attempts.",
 	}))
-	m.headChunks, noChunks = Find(reg, prometheus.NewGauge(prometheus.GaugeOpts{
+	m.headChunks, chunksErr = Find(reg, prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "prometheus_tsdb_head_chunks", Help: "Total number of chunks in the head block.",
 	}))
-	return m, errors.Join(noExemplars, noChunks, m.FindWBL(false))
+	return m, errors.Join(exemplarsErr, chunksErr, m.FindWBL(false))
 }
 
 // FindWBL looks up the counter of failed WBL writes, which exists only after the TSDB has had an
 // out-of-order window. If required is false, a missing counter is not an error.
-func (m *Metrics) FindWBL(must bool) error {
+func (m *Metrics) FindWBL(required bool) error {
 	if m.wblFailed != nil {
 		return nil
 	}
@@ -65,7 +65,7 @@ func (m *Metrics) FindWBL(must bool) error {
 	c, err := Find(m.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "prometheus_tsdb_out_of_order_wbl_writes_failed_total", Help: "Total number of write log writes that failed.",
 	}))
-	if errors.Is(err, errNoSuchMetric) && !must {
+	if errors.Is(err, errNoSuchMetric) && !required {
 		return nil
 	}
 	m.wblFailed = c

@@ -40,11 +40,11 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 		}
 	}()
 
-	if f.index, err = f.open(filepath.Join(dir, block.IndexName)); err != nil {
+	if f.index, err = f.mmap(filepath.Join(dir, block.IndexName)); err != nil {
 		return nil, err
 	}
 	for n := 1; ; n++ {
-		segment, err := f.open(filepath.Join(dir, block.SegmentName(n)))
+		segment, err := f.mmap(filepath.Join(dir, block.SegmentName(n)))
 		if errors.Is(err, fs.ErrNotExist) {
 			break
 		}
@@ -73,7 +73,7 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 }
 
 // mmap maps a file until close is called.
-func (f *blockFiles) open(path string) ([]byte, error) {
+func (f *blockFiles) mmap(path string) ([]byte, error) {
 	m, err := fileutil.OpenMmapFile(path)
 	if err != nil {
 		return nil, err
@@ -92,8 +92,8 @@ func (f *blockFiles) close() error {
 
 // readSeries reads the labels of a series into b. It returns a cursor at the list of the series'
 // chunks.
-func (f *blockFiles) series(ref storage.SeriesRef, b *labels.ScratchBuilder) (blockreader.Cursor, error) {
-	entry, err := intact(f.index, uint64(ref)*blockreader.SeriesAlign, 0)
+func (f *blockFiles) readSeries(ref storage.SeriesRef, b *labels.ScratchBuilder) (blockreader.Cursor, error) {
+	entry, err := readEntry(f.index, uint64(ref)*blockreader.SeriesAlign, 0)
 	if err != nil {
 		return blockreader.Cursor{}, err
 	}
@@ -121,7 +121,7 @@ func (f *blockFiles) symbol(n uint64) string {
 // readEntry returns the data of the entry at offset off in file, after verifying its checksum. An
 // entry consists of a length, the data and a checksum. prefix is the number of leading data bytes
 // that the length does not count.
-func intact(file []byte, off, more uint64) ([]byte, error) {
+func readEntry(file []byte, off, prefix uint64) ([]byte, error) {
 	if off >= uint64(len(file)) {
 		return nil, blockreader.ErrEnd
 	}
@@ -131,10 +131,10 @@ func intact(file []byte, off, more uint64) ([]byte, error) {
 	}
 
 	rest := file[off+uint64(used):]
-	if n > uint64(len(rest)) || n+more+crc32.Size > uint64(len(rest)) {
+	if n > uint64(len(rest)) || n+prefix+crc32.Size > uint64(len(rest)) {
 		return nil, blockreader.ErrEnd
 	}
-	n += more
+	n += prefix
 	if !blockreader.Intact(rest[:n], rest[n:]) {
 		return nil, blockreader.ErrChecksum
 	}
@@ -149,7 +149,7 @@ type mappedBlocks struct {
 }
 
 // get returns the mapped files of a block. They stay valid while the caller holds a reference to b.
-func (m *mappedBlocks) of(b *tsdb.Block) (*blockFiles, error) {
+func (m *mappedBlocks) get(b *tsdb.Block) (*blockFiles, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	key := weak.Make(b)

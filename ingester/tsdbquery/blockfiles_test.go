@@ -56,50 +56,50 @@ func writeBlock(t *testing.T) *tsdb.Block {
 
 // TestCorruptionIsDetected corrupts the index and the chunks of a block at random. Each read must
 // either fail or return the original data.
-func TestDamageIsAnError(t *testing.T) {
+func TestCorruptionIsDetected(t *testing.T) {
 	block := writeBlock(t)
 	files, err := openBlockFiles(block.Dir())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, files.close()) }()
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
-	damage := func(file []byte) []byte {
+	corrupt := func(file []byte) []byte {
 		file = slices.Clone(file)
 		for range 1 + rnd.IntN(20) {
 			file[rnd.IntN(len(file))] ^= 1 << rnd.IntN(8)
 		}
 		return file[:len(file)-rnd.IntN(2)*rnd.IntN(len(file))]
 	}
-	read := func(files *blockFiles) (found []string, damaged int) {
+	read := func(files *blockFiles) (found []string, failures int) {
 		var scratch labels.ScratchBuilder
 		for ref := range storage.SeriesRef(len(files.index)/16 + 10) {
-			list, err := files.series(ref, &scratch)
+			list, err := files.readSeries(ref, &scratch)
 			if err != nil {
-				damaged++
+				failures++
 				continue
 			}
-			set := &blockSet{of: &blockQuerier{block: block, files: files}, mint: math.MinInt64, maxt: math.MaxInt64}
-			it := (&blockSeries{set: set, list: list.B}).Iterator(nil)
+			set := &blockSeriesSet{querier: &blockQuerier{block: block, files: files}, mint: math.MinInt64, maxt: math.MaxInt64}
+			it := (&blockSeries{set: set, chunkList: list.B}).Iterator(nil)
 			for it.Next() {
 				found = append(found, fmt.Sprintf("%s %d %x", scratch.Labels(), it.At().MinTime, it.At().Chunk.Bytes()))
 			}
 			if it.Err() != nil {
-				damaged++
+				failures++
 			}
 		}
-		return found, damaged
+		return found, failures
 	}
-	all, holes := read(files) // Most references do not point to a series, so they fail.
+	all, baseFailures := read(files) // Most references do not point to a series, so they fail.
 	require.Greater(t, len(all), 64)
-	strings := int(files.symbols[len(files.symbols)-1]) + 100 // The TSDB verifies the symbol table, so it stays intact.
+	symbolsEnd := int(files.symbols[len(files.symbols)-1]) + 100 // The TSDB verifies the symbol table, so it stays intact.
 	for n := range 100 {
-		damaged := *files
+		corrupted := *files
 		if n%2 == 0 {
-			damaged.index = slices.Concat(files.index[:strings], damage(files.index[strings:]))
+			corrupted.index = slices.Concat(files.index[:symbolsEnd], corrupt(files.index[symbolsEnd:]))
 		} else {
-			damaged.segments = [][]byte{damage(files.segments[0])}
+			corrupted.segments = [][]byte{corrupt(files.segments[0])}
 		}
-		found, errors := read(&damaged)
+		found, failures := read(&corrupted)
 		require.Subset(t, all, found)
-		require.True(t, errors > holes || len(found) == len(all) || n%2 == 0 && len(damaged.index) < len(files.index))
+		require.True(t, failures > baseFailures || len(found) == len(all) || n%2 == 0 && len(corrupted.index) < len(files.index))
 	}
 }

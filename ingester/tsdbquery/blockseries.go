@@ -29,7 +29,7 @@ func (q *blockQuerier) Close() error { return errors.Join(q.index.Close(), q.Chu
 
 // selectSeries returns the matching series, sorted by labels, with their chunks that overlap the
 // time range of hints. See blockSeriesSet for lastLabels.
-func (q *blockQuerier) list(ctx context.Context, hints *storage.SelectHints, given *labels.Labels, matchers []*labels.Matcher,
+func (q *blockQuerier) selectSeries(ctx context.Context, hints *storage.SelectHints, lastLabels *labels.Labels, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	if q.files == nil {
 		return q.Select(ctx, true, hints, matchers...)
@@ -42,51 +42,51 @@ func (q *blockQuerier) list(ctx context.Context, hints *storage.SelectHints, giv
 	if hints.ShardCount > 0 {
 		p = q.index.ShardedPostings(p, hints.ShardIndex, hints.ShardCount)
 	}
-	return &blockSet{of: q, postings: p, mint: hints.Start, maxt: hints.End, given: given}
+	return &blockSeriesSet{querier: q, postings: p, mint: hints.Start, maxt: hints.End, lastLabels: lastLabels}
 }
 
 // blockSeriesSet is a storage.ChunkSeriesSet over the series of one local block.
-type blockSet struct {
-	of         *blockQuerier
+type blockSeriesSet struct {
+	querier    *blockQuerier
 	postings   index.Postings
 	mint, maxt int64
 
 	// lastLabels holds the labels that any set of the same Select returned last. The next series
 	// usually has the same labels, and then shares them instead of allocating a copy.
-	given   *labels.Labels
-	scratch labels.ScratchBuilder
-	built   labels.Labels // shares memory with scratch
-	chunks  []blockreader.Chunk
-	free    []blockSeries // unused series, allocated in batches
-	current *blockSeries
-	err     error
+	lastLabels *labels.Labels
+	scratch    labels.ScratchBuilder
+	built      labels.Labels // shares memory with scratch
+	chunks     []blockreader.Chunk
+	free       []blockSeries // unused series, allocated in batches
+	current    *blockSeries
+	err        error
 }
 
 // Next implements storage.ChunkSeriesSet.
-func (s *blockSet) Next() bool {
+func (s *blockSeriesSet) Next() bool {
 	for s.err == nil && s.postings.Next() {
-		c, err := s.of.files.series(s.postings.At(), &s.scratch)
+		c, err := s.querier.files.readSeries(s.postings.At(), &s.scratch)
 		list := c.B
 		if err == nil {
 			s.chunks, err = s.overlapping(s.chunks, c)
 		}
 		if err != nil {
-			s.err = fmt.Errorf("read series %d of block %s: %w", s.postings.At(), s.of.block, err)
+			s.err = fmt.Errorf("read series %d of block %s: %w", s.postings.At(), s.querier.block, err)
 			return false
 		}
 		if len(s.chunks) == 0 {
 			continue
 		}
 
-		if s.scratch.Overwrite(&s.built); !labels.Equal(s.built, *s.given) {
-			*s.given = s.built.Copy()
+		if s.scratch.Overwrite(&s.built); !labels.Equal(s.built, *s.lastLabels) {
+			*s.lastLabels = s.built.Copy()
 		}
 
 		if len(s.free) == 0 {
 			s.free = make([]blockSeries, 32)
 		}
 		s.current, s.free = &s.free[0], s.free[1:]
-		*s.current = blockSeries{s, *s.given, list}
+		*s.current = blockSeries{s, *s.lastLabels, list}
 		return true
 	}
 	return false
@@ -94,7 +94,7 @@ func (s *blockSet) Next() bool {
 
 // overlapping decodes the chunk list at c, and returns the chunks that overlap the queried time
 // range. It reuses buf for the result.
-func (s *blockSet) overlapping(buf []blockreader.Chunk, c blockreader.Cursor) ([]blockreader.Chunk, error) {
+func (s *blockSeriesSet) overlapping(buf []blockreader.Chunk, c blockreader.Cursor) ([]blockreader.Chunk, error) {
 	all, ok := c.Chunks(buf[:0])
 	if !ok {
 		return nil, c.Err
@@ -108,33 +108,33 @@ func (s *blockSet) overlapping(buf []blockreader.Chunk, c blockreader.Cursor) ([
 	return kept, nil
 }
 
-func (s *blockSet) At() storage.ChunkSeries           { return s.current }
-func (s *blockSet) Err() error                        { return errors.Join(s.err, s.postings.Err()) }
-func (s *blockSet) Warnings() annotations.Annotations { return nil }
+func (s *blockSeriesSet) At() storage.ChunkSeries           { return s.current }
+func (s *blockSeriesSet) Err() error                        { return errors.Join(s.err, s.postings.Err()) }
+func (s *blockSeriesSet) Warnings() annotations.Annotations { return nil }
 
 // blockSeries is one series of a local block. Iterator decodes the chunk list a second time, which
 // is cheaper than storing the decoded list.
 type blockSeries struct {
-	set    *blockSet
-	labels labels.Labels
-	list   []byte // encoded chunk list in the mapped index
+	set       *blockSeriesSet
+	labels    labels.Labels
+	chunkList []byte // encoded chunk list in the mapped index
 }
 
 func (s *blockSeries) Labels() labels.Labels { return s.labels }
 
 func (s *blockSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
-	it, ok := reuse.(*blockChunks)
+	it, ok := reuse.(*blockChunkIterator)
 	if !ok {
-		it = &blockChunks{}
+		it = &blockChunkIterator{}
 	}
-	it.block, it.next = s.set.of, 0
-	it.chunks, it.err = s.set.overlapping(it.chunks, blockreader.Cursor{B: s.list})
+	it.block, it.next = s.set.querier, 0
+	it.chunks, it.err = s.set.overlapping(it.chunks, blockreader.Cursor{B: s.chunkList})
 	it.floats = make([]chunkenc.XORChunk, len(it.chunks))
 	return it
 }
 
 // blockChunkIterator iterates over the chunks of one series in a local block.
-type blockChunks struct {
+type blockChunkIterator struct {
 	block   *blockQuerier
 	chunks  []blockreader.Chunk
 	next    int
@@ -143,11 +143,11 @@ type blockChunks struct {
 	err     error
 }
 
-func (c *blockChunks) At() chunks.Meta { return c.current }
-func (c *blockChunks) Err() error      { return c.err }
+func (c *blockChunkIterator) At() chunks.Meta { return c.current }
+func (c *blockChunkIterator) Err() error      { return c.err }
 
 // Next implements chunks.Iterator.
-func (c *blockChunks) Next() bool {
+func (c *blockChunkIterator) Next() bool {
 	if c.err != nil || c.next == len(c.chunks) {
 		return false
 	}
@@ -165,11 +165,11 @@ func (c *blockChunks) Next() bool {
 }
 
 // read returns a chunk that refers to the mapped segment file, after verifying its checksum.
-func (c *blockChunks) read(at *blockreader.Chunk) (chunkenc.Chunk, error) {
+func (c *blockChunkIterator) read(at *blockreader.Chunk) (chunkenc.Chunk, error) {
 	if at.Segment > len(c.block.files.segments) {
 		return nil, blockreader.ErrEnd
 	}
-	record, err := intact(c.block.files.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize) //nolint:gosec // It was read as a 32-bit value.
+	record, err := readEntry(c.block.files.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize) //nolint:gosec // It was read as a 32-bit value.
 	if err != nil {
 		return nil, err
 	}

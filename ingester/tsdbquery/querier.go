@@ -41,13 +41,13 @@ func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQ
 		return q, err
 	}
 
-	ours := &blockQuerier{ChunkQuerier: q, block: block}
-	if ours.index, err = block.Index(); err != nil {
+	direct := &blockQuerier{ChunkQuerier: q, block: block}
+	if direct.index, err = block.Index(); err != nil {
 		return nil, errors.Join(err, q.Close())
 	}
-	o.opening.blocks = append(o.opening.blocks, ours)
+	o.opening.blocks = append(o.opening.blocks, direct)
 	if block.Meta().Stats.NumTombstones == 0 {
-		if ours.files, err = o.mapped.of(block); err != nil {
+		if direct.files, err = o.mapped.get(block); err != nil {
 			return nil, fmt.Errorf("map block %s: %w", block, err)
 		}
 	}
@@ -98,35 +98,35 @@ type tsdbQuerier struct {
 // outside the time range.
 func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
-	wanted := storage.SelectHints{Start: q.mint, End: q.maxt}
+	selectHints := storage.SelectHints{Start: q.mint, End: q.maxt}
 	if hints != nil {
-		wanted = *hints
+		selectHints = *hints
 	}
-	wanted.DisableTrimming = true
+	selectHints.DisableTrimming = true
 
-	head := &headSet{ChunkSeriesSet: q.head.Select(ctx, sorted || len(q.blocks) > 0, &wanted, slices.Clone(matchers)...)}
+	head := &headSeriesSet{ChunkSeriesSet: q.head.Select(ctx, sorted || len(q.blocks) > 0, &selectHints, slices.Clone(matchers)...)}
 	sets := []storage.ChunkSeriesSet{head}
 	for _, b := range q.blocks {
-		sets = append(sets, b.list(ctx, &wanted, &head.given, slices.Clone(matchers)))
+		sets = append(sets, b.selectSeries(ctx, &selectHints, &head.lastLabels, slices.Clone(matchers)))
 	}
-	return samplemerge.Sets(sets, wanted.Limit)
+	return samplemerge.Sets(sets, selectHints.Limit)
 }
 
 // headSeriesSet wraps the series set of the head. It calls At only once per series, and stores the
 // labels for reuse by the blockSeriesSets of the same Select.
-type headSet struct {
+type headSeriesSet struct {
 	storage.ChunkSeriesSet
-	current storage.ChunkSeries
-	given   labels.Labels
+	current    storage.ChunkSeries
+	lastLabels labels.Labels
 }
 
-func (s *headSet) At() storage.ChunkSeries { return s.current }
+func (s *headSeriesSet) At() storage.ChunkSeries { return s.current }
 
-func (s *headSet) Next() bool {
+func (s *headSeriesSet) Next() bool {
 	if !s.ChunkSeriesSet.Next() {
 		return false
 	}
 	s.current = s.ChunkSeriesSet.At()
-	s.given = s.current.Labels()
+	s.lastLabels = s.current.Labels()
 	return true
 }

@@ -40,8 +40,8 @@ func NewBackup(dir string) (backup string, err error) {
 
 // KeepBackup makes a backup permanent by durably writing a report of the corruption into it. Every
 // later call of Repair returns this corruption until an operator removes the backup.
-func KeepBackup(backup string, damage []Damage) error {
-	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, reportName), damage), SyncVolume(backup))
+func KeepBackup(backup string, corruptions []Damage) error {
+	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, reportName), corruptions), SyncVolume(backup))
 }
 
 // ReleaseBackup removes a backup unless KeepBackup has made it permanent.
@@ -73,7 +73,7 @@ func linkTree(from, to string) error {
 // A backup without a report stems from an interrupted open, and loadBackups removes it. There is
 // one exception: if the backup has a segment that the logs no longer have, Prometheus was repairing
 // the logs when the open was interrupted. Such a backup gets a report and becomes permanent.
-func keptBackups(dir string) (out []Damage, err error) {
+func loadBackups(dir string) (out []Damage, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
@@ -86,14 +86,14 @@ func keptBackups(dir string) (out []Damage, err error) {
 
 		backup := filepath.Join(dir, e.Name())
 		report := filepath.Join(backup, reportName)
-		var damages []Damage
-		err := fsutil.ReadJSON(report, &damages)
+		var corruptions []Damage
+		err := fsutil.ReadJSON(report, &corruptions)
 		if errors.Is(err, fs.ErrNotExist) {
-			if damages, err = vanishedSegments(dir, backup); err != nil {
+			if corruptions, err = findDeletedSegments(dir, backup); err != nil {
 				return nil, err
 			}
-			if len(damages) > 0 {
-				err = fsutil.WriteJSON(report, damages)
+			if len(corruptions) > 0 {
+				err = fsutil.WriteJSON(report, corruptions)
 			} else {
 				err = os.RemoveAll(backup)
 			}
@@ -101,26 +101,26 @@ func keptBackups(dir string) (out []Damage, err error) {
 				return nil, err
 			}
 		} else if err != nil {
-			damages = []Damage{{Reason: err.Error()}}
+			corruptions = []Damage{{Reason: err.Error()}}
 		}
 
-		for i := range damages {
-			damages[i].Backup = backup
+		for i := range corruptions {
+			corruptions[i].Backup = backup
 		}
-		out = append(out, damages...)
+		out = append(out, corruptions...)
 	}
 	return out, nil
 }
 
 // findDeletedSegments returns, for each log, the first segment that exists in the backup but no
 // longer in the tenant's directory.
-func vanishedSegments(dir, backup string) (lost []Damage, err error) {
+func findDeletedSegments(dir, backup string) (lost []Damage, err error) {
 	for _, log := range []string{DirName, wlog.WblDirName} {
-		had, err := SegmentNumbers(filepath.Join(backup, log))
+		numbers, err := SegmentNumbers(filepath.Join(backup, log))
 		if err != nil {
 			return nil, err
 		}
-		for _, n := range had {
+		for _, n := range numbers {
 			if !fsutil.Exists(wlog.SegmentName(filepath.Join(dir, log), n)) {
 				lost = append(lost, Damage{Log: log, Segment: n, Reason: "segment was deleted during an interrupted open"})
 				break

@@ -12,7 +12,7 @@ import (
 const ReportName = reportName
 
 var (
-	LoadBackups = keptBackups
+	LoadBackups = loadBackups
 	LinkTree    = linkTree
 	Syncfs      = syncfs
 )

@@ -23,21 +23,21 @@ import (
 
 // syncRecorder records the file sizes and directory entries that a wal.Syncer has made durable, as
 // of the start of each sync. A simulated power failure may destroy everything else.
-type powerRecorder struct {
+type syncRecorder struct {
 	mu    sync.Mutex
 	sizes map[string]int64
 	names map[string]map[string]bool
 }
 
-func newPowerRecorder(t *testing.T, root string) *powerRecorder {
-	p := &powerRecorder{sizes: map[string]int64{}, names: map[string]map[string]bool{}}
-	p.everything(t, root)() // recovery.Open has synced the initial state.
+func newSyncRecorder(t *testing.T, root string) *syncRecorder {
+	p := &syncRecorder{sizes: map[string]int64{}, names: map[string]map[string]bool{}}
+	p.snapshot(t, root)() // recovery.Open has synced the initial state.
 	return p
 }
 
 // snapshot captures the current state of root, and returns a function that records this state as
 // durable.
-func (p *powerRecorder) everything(t *testing.T, root string) func() {
+func (p *syncRecorder) snapshot(t *testing.T, root string) func() {
 	sizes, names := map[string]int64{}, map[string]map[string]bool{}
 	_ = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -64,11 +64,11 @@ func (p *powerRecorder) everything(t *testing.T, root string) func() {
 }
 
 // syncfs returns a sync function that also records the state at the start of each sync as durable.
-func (p *powerRecorder) syncfs(t *testing.T, root string) func(*os.File) error {
+func (p *syncRecorder) syncfs(t *testing.T, root string) func(*os.File) error {
 	return func(f *os.File) error {
-		enter := p.everything(t, root)
+		record := p.snapshot(t, root)
 		err := wal.Syncfs(f)
-		enter()
+		record()
 		return err
 	}
 }
@@ -76,7 +76,7 @@ func (p *powerRecorder) syncfs(t *testing.T, root string) func(*os.File) error {
 // cutPower returns a copy of root as a power failure could leave it. If partial is set, some
 // unsynced data survives: directory entries, and file tails with zeroed pages. Blocks and
 // checkpoints are always complete, because Prometheus syncs them before it renames them.
-func (p *powerRecorder) cut(t *testing.T, root string, r *rand.Rand, lucky bool) string {
+func (p *syncRecorder) cutPower(t *testing.T, root string, r *rand.Rand, partial bool) string {
 	t.Helper()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -89,8 +89,8 @@ func (p *powerRecorder) cut(t *testing.T, root string, r *rand.Rand, lucky bool)
 		if err != nil {
 			return err
 		}
-		whole := stockSyncs(rel)
-		if !whole && !p.names[filepath.Dir(path)][e.Name()] && (!lucky || r.IntN(2) == 0) {
+		whole := syncedByPrometheus(rel)
+		if !whole && !p.names[filepath.Dir(path)][e.Name()] && (!partial || r.IntN(2) == 0) {
 			if e.IsDir() {
 				return fs.SkipDir
 			}
@@ -104,7 +104,7 @@ func (p *powerRecorder) cut(t *testing.T, root string, r *rand.Rand, lucky bool)
 			return err
 		}
 		if !whole {
-			data = surviving(data, min(p.sizes[path], int64(len(data))), r, lucky)
+			data = survivingBytes(data, min(p.sizes[path], int64(len(data))), r, partial)
 		}
 		return os.WriteFile(filepath.Join(to, rel), data, 0o666)
 	}))
@@ -112,7 +112,7 @@ func (p *powerRecorder) cut(t *testing.T, root string, r *rand.Rand, lucky bool)
 }
 
 // syncedByPrometheus reports whether the relative path belongs to a block or a checkpoint.
-func stockSyncs(rel string) bool {
+func syncedByPrometheus(rel string) bool {
 	for part := range strings.SplitSeq(rel, string(filepath.Separator)) {
 		if _, err := ulid.ParseStrict(part); err == nil || strings.HasPrefix(part, "checkpoint.") {
 			return true
@@ -123,8 +123,8 @@ func stockSyncs(rel string) bool {
 
 // survivingBytes returns the synced prefix of a file. If partial is set, it adds a random part of
 // the rest, with some pages zeroed.
-func surviving(data []byte, synced int64, r *rand.Rand, lucky bool) []byte {
-	if !lucky {
+func survivingBytes(data []byte, synced int64, r *rand.Rand, partial bool) []byte {
+	if !partial {
 		return data[:synced]
 	}
 	data = data[:synced+r.Int64N(int64(len(data))-synced+1)]
@@ -138,14 +138,14 @@ func surviving(data []byte, synced int64, r *rand.Rand, lucky bool) []byte {
 }
 
 // workload generates commits that contain in-order samples, out-of-order samples and new series.
-type powerLoad struct {
+type workload struct {
 	r      *rand.Rand
 	db     *tsdb.DB
 	round  int
 	series int
 }
 
-func (l *powerLoad) next(t *testing.T, into tsdbtest.Ledger) {
+func (l *workload) next(t *testing.T, into tsdbtest.Ledger) {
 	t.Helper()
 	l.round++
 	if l.round%7 == 0 {
@@ -166,7 +166,7 @@ func (l *powerLoad) next(t *testing.T, into tsdbtest.Ledger) {
 // checkRecovery opens the TSDB in dir after a power failure. It requires that all samples in acked
 // are present, and that every present sample is in sent. It then creates new series and reopens the
 // TSDB, to check that no old samples are attributed to the new series.
-func checkCut(t *testing.T, dir string, acked, sent tsdbtest.Ledger) {
+func checkRecovery(t *testing.T, dir string, acked, sent tsdbtest.Ledger) {
 	t.Helper()
 	o := tsdbtest.Open(t, dir)
 	got := tsdbtest.ReadAll(t, o.DB)
@@ -200,27 +200,27 @@ func merge(ledgers ...tsdbtest.Ledger) tsdbtest.Ledger {
 }
 
 func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
-	for _, lucky := range []bool{false, true} {
-		t.Run(fmt.Sprintf("partial=%v", lucky), func(t *testing.T) {
+	for _, partial := range []bool{false, true} {
+		t.Run(fmt.Sprintf("partial=%v", partial), func(t *testing.T) {
 			root := t.TempDir()
 			dir := filepath.Join(root, "tenant")
 			o := tsdbtest.Open(t, dir)
 			r := rand.New(rand.NewPCG(17, 18))
-			p := newPowerRecorder(t, root)
+			p := newSyncRecorder(t, root)
 			w := wal.OpenTestSyncer(t, wal.SyncerOptions{Dir: root, OnCommit: true}, nil, p.syncfs(t, root))
 			acked := tsdbtest.Ledger{}
-			load := powerLoad{r: r, db: o.DB, series: 30}
+			load := workload{r: r, db: o.DB, series: 30}
 			commits := tsdbtest.Rounds(400, 200)
 			for i := range commits {
-				flying := tsdbtest.Ledger{}
-				load.next(t, flying)
+				inFlight := tsdbtest.Ledger{}
+				load.next(t, inFlight)
 				if i%67 == 13 { // The commit is not acknowledged yet.
-					checkCut(t, filepath.Join(p.cut(t, root, r, lucky), "tenant"), acked, merge(acked, flying))
+					checkRecovery(t, filepath.Join(p.cutPower(t, root, r, partial), "tenant"), acked, merge(acked, inFlight))
 				}
 				require.NoError(t, w.Committed(context.Background(), dir))
-				acked = mergeInto(acked, flying)
+				acked = mergeInto(acked, inFlight)
 				if i%67 == 31 || i == commits-1 {
-					checkCut(t, filepath.Join(p.cut(t, root, r, lucky), "tenant"), acked, acked)
+					checkRecovery(t, filepath.Join(p.cutPower(t, root, r, partial), "tenant"), acked, acked)
 				}
 				if i == commits*3/4 { // Create a block, head chunks and new segments.
 					o.DB.ForceHeadMMap()
@@ -243,13 +243,13 @@ func mergeInto(to, from tsdbtest.Ledger) tsdbtest.Ledger {
 }
 
 func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
-	for _, lucky := range []bool{false, true} {
-		t.Run(fmt.Sprintf("partial=%v", lucky), func(t *testing.T) {
+	for _, partial := range []bool{false, true} {
+		t.Run(fmt.Sprintf("partial=%v", partial), func(t *testing.T) {
 			root := t.TempDir()
 			dir := filepath.Join(root, "tenant")
 			o := tsdbtest.Open(t, dir)
 			r := rand.New(rand.NewPCG(27, 28))
-			p := newPowerRecorder(t, root)
+			p := newSyncRecorder(t, root)
 			ticks := make(chan time.Time)
 			w := wal.OpenTestSyncer(t, wal.SyncerOptions{Dir: root}, ticks, p.syncfs(t, root))
 			ctx, cancel := context.WithCancel(context.Background())
@@ -258,15 +258,15 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 			defer func() { cancel(); require.NoError(t, <-done) }()
 
 			synced, since := tsdbtest.Ledger{}, tsdbtest.Ledger{}
-			load := powerLoad{r: r, db: o.DB, series: 30}
+			load := workload{r: r, db: o.DB, series: 30}
 			lost := 0
 			commits := tsdbtest.Rounds(300, 180)
 			for i := range commits {
 				load.next(t, since)
 				require.NoError(t, w.Committed(ctx, dir))
 				if i%67 == 31 || i == commits-1 {
-					cut := filepath.Join(p.cut(t, root, r, lucky), "tenant")
-					checkCut(t, cut, synced, merge(synced, since))
+					cut := filepath.Join(p.cutPower(t, root, r, partial), "tenant")
+					checkRecovery(t, cut, synced, merge(synced, since))
 					lost += len(since)
 				}
 				if i%10 == 5 { // Simulate the passing of one second.
@@ -282,17 +282,17 @@ func TestPowerCutWithSyncIntervalLosesAtMostTheLastInterval(t *testing.T) {
 
 // TestPowerCutWithoutSyncLosesSamples checks the test harness: without syncs, a simulated power
 // failure must lose samples.
-func TestPowerCutWithoutSyncLoses(t *testing.T) {
+func TestPowerCutWithoutSyncLosesSamples(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "tenant")
 	o := tsdbtest.Open(t, dir)
 	r := rand.New(rand.NewPCG(37, 38))
-	p := newPowerRecorder(t, root)
+	p := newSyncRecorder(t, root)
 	sent := tsdbtest.Ledger{}
-	load := powerLoad{r: r, db: o.DB, series: 30}
+	load := workload{r: r, db: o.DB, series: 30}
 	for range 50 {
 		load.next(t, sent)
 	}
-	cut := tsdbtest.Open(t, filepath.Join(p.cut(t, root, r, false), "tenant"))
+	cut := tsdbtest.Open(t, filepath.Join(p.cutPower(t, root, r, false), "tenant"))
 	require.Equal(t, sent.Size(), sent.Missing(t, tsdbtest.ReadAll(t, cut.DB)))
 }

@@ -40,16 +40,16 @@ const (
 // If syncFailed is set, repair also rewrites the newest two segments of each log. After a failed
 // sync, these files look complete while their pages are cached. The disk may not have the data, and
 // no later sync would report that.
-func (t *tenantLogs) repair(keep, syncFailed bool) error {
+func (t *tenantLogs) repair(keepBackup, syncFailed bool) error {
 	for i, s := range t.segments {
-		renew := syncFailed && !s.missing && (i+2 >= len(t.segments) || t.segments[i+2].log != s.log)
+		forceRewrite := syncFailed && !s.missing && (i+2 >= len(t.segments) || t.segments[i+2].log != s.log)
 		var err error
 		switch {
-		case len(s.bad) == 0 && !renew:
+		case len(s.corrupt) == 0 && !forceRewrite:
 		case s.missing:
 			err = os.WriteFile(s.path, nil, 0o666)
-		case len(s.bad) == 1 && s.bad[0].tail && !renew && !keep:
-			err = os.Truncate(s.path, s.bad[0].off)
+		case len(s.corrupt) == 1 && s.corrupt[0].tail && !forceRewrite && !keepBackup:
+			err = os.Truncate(s.path, s.corrupt[0].off)
 		default:
 			err = t.rewrite(s.path)
 		}
@@ -68,19 +68,19 @@ func (t *tenantLogs) rewrite(path string) error {
 		return err
 	}
 
-	var failure error // A write error must not be mistaken for an unreadable record.
+	var writeErr error // A write error must not be mistaken for an unreadable record.
 	_, _, err = scanSegment(path, func(rec []byte) error {
 		if err := t.refs.read(rec); err != nil {
 			return err
 		}
-		if failure == nil {
-			failure = w.Log(rec)
+		if writeErr == nil {
+			writeErr = w.Log(rec)
 		}
 		return nil
 	})
 
 	// Close syncs the file but only logs a sync error, so the volume is synced again.
-	if err := errors.Join(err, failure, w.Close(), SyncVolume(tmp)); err != nil {
+	if err := errors.Join(err, writeErr, w.Close(), SyncVolume(tmp)); err != nil {
 		return err
 	}
 	if err := os.Rename(wlog.SegmentName(tmp, 0), path); err != nil {
@@ -141,13 +141,13 @@ const HeadChunksDirName = "chunks_head"
 //
 // If keepBackup is set, the removed files stay in the backup, because they may hold samples that a
 // corrupt log has lost.
-func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64, err error) {
+func checkHeadChunks(tenantDir, backup string, keepBackup bool) (highestSeries uint64, err error) {
 	dir := filepath.Join(tenantDir, HeadChunksDirName)
-	late, err := fileutil.DirSize(filepath.Join(tenantDir, wlog.WblDirName))
+	wblSize, err := fileutil.DirSize(filepath.Join(tenantDir, wlog.WblDirName))
 	if err != nil {
 		return 0, err
 	}
-	if late == 0 {
+	if wblSize == 0 {
 		highestSeries, err = readHeadChunks(dir)
 		if err == nil {
 			return highestSeries, nil
@@ -155,14 +155,14 @@ func checkHeadChunks(tenantDir, backup string, keep bool) (highestSeries uint64,
 	}
 
 	// The rename is atomic. A crash during a file-by-file removal could leave some of the files.
-	gone := filepath.Join(backup, HeadChunksDirName)
-	if err := os.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	moved := filepath.Join(backup, HeadChunksDirName)
+	if err := os.Rename(dir, moved); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
-	if keep {
+	if keepBackup {
 		return 0, nil
 	}
-	return 0, os.RemoveAll(gone)
+	return 0, os.RemoveAll(moved)
 }
 
 // readHeadChunks reads all head chunks in dir as Prometheus does, and returns the highest series

@@ -16,27 +16,27 @@ import (
 
 func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
-func TestInterruptedOpen(t *testing.T) {
+func TestBackupOfInterruptedOpenIsKeptOnlyIfSegmentsWereDeleted(t *testing.T) {
 	dir := t.TempDir()
 	a := tsdbtest.Open(t, dir)
 	tsdbtest.Fill(t, a.DB, tsdbtest.Ledger{}, 10, 0, 10)
 	require.NoError(t, a.DB.Close())
 
-	aside := filepath.Join(dir, wal.BackupPrefix+"1")
-	require.NoError(t, os.Mkdir(aside, 0o777))
-	require.NoError(t, wal.LinkTree(filepath.Join(dir, wal.DirName), filepath.Join(aside, wal.DirName)))
+	backup := filepath.Join(dir, wal.BackupPrefix+"1")
+	require.NoError(t, os.Mkdir(backup, 0o777))
+	require.NoError(t, wal.LinkTree(filepath.Join(dir, wal.DirName), filepath.Join(backup, wal.DirName)))
 	lost, err := wal.LoadBackups(dir)
 	require.NoError(t, err)
 	require.Empty(t, lost)
-	require.NoDirExists(t, aside, "the backup must be removed if nothing was repaired")
+	require.NoDirExists(t, backup, "the backup must be removed if nothing was repaired")
 
-	require.NoError(t, os.Mkdir(aside, 0o777))
-	require.NoError(t, wal.LinkTree(filepath.Join(dir, wal.DirName), filepath.Join(aside, wal.DirName)))
+	require.NoError(t, os.Mkdir(backup, 0o777))
+	require.NoError(t, wal.LinkTree(filepath.Join(dir, wal.DirName), filepath.Join(backup, wal.DirName)))
 	require.NoError(t, os.Remove(filepath.Join(dir, wal.DirName, "00000000")))
 	lost, err = wal.LoadBackups(dir)
 	require.NoError(t, err)
 	require.Len(t, lost, 1)
-	require.FileExists(t, filepath.Join(aside, wal.ReportName))
+	require.FileExists(t, filepath.Join(backup, wal.ReportName))
 	again, err := wal.LoadBackups(dir)
 	require.NoError(t, err)
 	require.Equal(t, lost, again)

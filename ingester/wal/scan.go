@@ -34,10 +34,10 @@ const maxMissingSegments = 8192
 // tenantLogs is the result of scanning the logs of one tenant. Its segments are in replay order:
 // the newest checkpoint, the WAL, and the WBL.
 type tenantLogs struct {
-	dir       string
-	segments  []segmentScan
-	refs      refReader
-	exemplars bool // true if any record contains exemplars
+	dir          string
+	segments     []segmentScan
+	refs         refReader
+	hasExemplars bool // true if any record contains exemplars
 }
 
 // segmentScan is the result of scanning one segment file.
@@ -49,11 +49,11 @@ type segmentScan struct {
 	// missing is true if the file does not exist although later segments do. Prometheus cannot open
 	// a log with such a gap.
 	missing bool
-	bad     []badStretch
+	corrupt []corruptRange
 }
 
 // corruptRange is a byte range [off, end) of a segment that contains no readable record.
-type badStretch struct {
+type corruptRange struct {
 	off, end int64
 	reason   error
 	tail     bool // true if no readable record follows in the segment
@@ -102,7 +102,7 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 		for ; next < n; next++ {
 			t.segments = append(t.segments, segmentScan{
 				log: log, index: next, path: wlog.SegmentName(dir, next), missing: true,
-				bad: []badStretch{{reason: errors.New("segment file is missing")}},
+				corrupt: []corruptRange{{reason: errors.New("segment file is missing")}},
 			})
 		}
 
@@ -115,8 +115,8 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 		}
 
 		s := segmentScan{log: log, index: n, path: wlog.SegmentName(dir, n)}
-		s.bad, s.size, err = scanSegment(s.path, func(rec []byte) error {
-			t.exemplars = t.exemplars || t.refs.dec.Type(rec) == record.Exemplars
+		s.corrupt, s.size, err = scanSegment(s.path, func(rec []byte) error {
+			t.hasExemplars = t.hasExemplars || t.refs.dec.Type(rec) == record.Exemplars
 			if !deep {
 				return nil
 			}
@@ -149,7 +149,7 @@ func SegmentNumbers(dir string) ([]int, error) {
 }
 
 // size returns the total size of all scanned segments in bytes.
-func (t *tenantLogs) bytes() (n int64) {
+func (t *tenantLogs) size() (n int64) {
 	for _, s := range t.segments {
 		n += s.size
 	}
@@ -159,9 +159,9 @@ func (t *tenantLogs) bytes() (n int64) {
 // classify divides the corrupt ranges into two groups. torn holds incomplete records at the end of
 // the WAL or the WBL, which are normal after a crash. lost holds all other corruption, which may
 // have destroyed acknowledged samples.
-func (t *tenantLogs) damages() (torn, lost []Damage) {
+func (t *tenantLogs) classify() (torn, lost []Damage) {
 	for i, s := range t.segments {
-		for _, b := range s.bad {
+		for _, b := range s.corrupt {
 			d := Damage{Log: s.log, Segment: s.index, Offset: b.off, Bytes: b.end - b.off, Reason: b.reason.Error()}
 			// A crash during an open leaves empty segments after the newest one, so these are
 			// ignored. A crash cannot tear a checkpoint, because Prometheus syncs it before it
@@ -191,7 +191,7 @@ const (
 // corrupt ranges between the records, and the size of the file. A record is valid only until visit
 // returns. If visit returns an error, the record counts as corrupt. scanSegment returns an error
 // only if it cannot read the file.
-func scanSegment(path string, visit func(rec []byte) error) (bad []badStretch, size int64, err error) {
+func scanSegment(path string, visit func(rec []byte) error) (corrupt []corruptRange, size int64, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, 0, err
@@ -201,17 +201,17 @@ func scanSegment(path string, visit func(rec []byte) error) (bad []badStretch, s
 	if err != nil {
 		return nil, 0, err
 	}
-	bad, err = scanRecords(f, info.Size(), visit)
-	return bad, info.Size(), err
+	corrupt, err = scanRecords(f, info.Size(), visit)
+	return corrupt, info.Size(), err
 }
 
 // scanRecords implements scanSegment. It uses Prometheus' WAL reader, which stops at the first
 // corrupt record. scanRecords then starts a new reader after the first fragment of that record.
-func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (bad []badStretch, err error) {
-	damaged := false // true while the end of the last corrupt range is unknown
-	fault := func(off int64, reason error) {
-		if !damaged {
-			damaged, bad = true, append(bad, badStretch{off: off, end: size, reason: reason, tail: true})
+func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (corrupt []corruptRange, err error) {
+	inCorruptRange := false // true while the end of the last corrupt range is unknown
+	markCorrupt := func(off int64, reason error) {
+		if !inCorruptRange {
+			inCorruptRange, corrupt = true, append(corrupt, corruptRange{off: off, end: size, reason: reason, tail: true})
 		}
 	}
 
@@ -224,9 +224,9 @@ func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (bad [
 				continue // This is the placeholder record from newRecordReader.
 			}
 			if err := visit(r.Record()); err != nil {
-				fault(pos, err)
-			} else if damaged {
-				damaged, bad[len(bad)-1].end, bad[len(bad)-1].tail = false, pos, false
+				markCorrupt(pos, err)
+			} else if inCorruptRange {
+				inCorruptRange, corrupt[len(corrupt)-1].end, corrupt[len(corrupt)-1].tail = false, pos, false
 			}
 			pos = end
 		}
@@ -249,11 +249,11 @@ func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (bad [
 				// Prometheus does not detect a torn record that is followed by zeros.
 				reason = errors.New("last record is torn")
 			}
-			fault(pos, reason)
+			markCorrupt(pos, reason)
 			pos = next
 		}
 	}
-	return bad, nil
+	return corrupt, nil
 }
 
 // newRecordReader returns a Prometheus WAL reader that starts at offset pos. That reader must start
@@ -314,24 +314,24 @@ func (r *refReader) read(rec []byte) (err error) {
 	switch r.dec.Type(rec) {
 	case record.Series:
 		r.series, err = r.dec.Series(rec, r.series[:0])
-		raise(&r.defined, r.series, func(s *record.RefSeries) chunks.HeadSeriesRef { return s.Ref })
+		updateMaxRef(&r.defined, r.series, func(s *record.RefSeries) chunks.HeadSeriesRef { return s.Ref })
 	case record.Samples, record.SamplesV2:
 		r.samples, err = r.dec.Samples(rec, r.samples[:0])
-		raise(&r.used, r.samples, func(s *record.RefSample) chunks.HeadSeriesRef { return s.Ref })
+		updateMaxRef(&r.used, r.samples, func(s *record.RefSample) chunks.HeadSeriesRef { return s.Ref })
 	case record.HistogramSamples, record.CustomBucketsHistogramSamples, record.HistogramSamplesV2:
 		r.hists, err = r.dec.HistogramSamples(rec, r.hists[:0])
-		raise(&r.used, r.hists, func(s *record.RefHistogramSample) chunks.HeadSeriesRef { return s.Ref })
+		updateMaxRef(&r.used, r.hists, func(s *record.RefHistogramSample) chunks.HeadSeriesRef { return s.Ref })
 		clear(r.hists)
 	case record.FloatHistogramSamples, record.CustomBucketsFloatHistogramSamples, record.FloatHistogramSamplesV2:
 		r.fhists, err = r.dec.FloatHistogramSamples(rec, r.fhists[:0])
-		raise(&r.used, r.fhists, func(s *record.RefFloatHistogramSample) chunks.HeadSeriesRef { return s.Ref })
+		updateMaxRef(&r.used, r.fhists, func(s *record.RefFloatHistogramSample) chunks.HeadSeriesRef { return s.Ref })
 		clear(r.fhists)
 	case record.Exemplars:
 		r.exemplars, err = r.dec.Exemplars(rec, r.exemplars[:0])
-		raise(&r.used, r.exemplars, func(s *record.RefExemplar) chunks.HeadSeriesRef { return s.Ref })
+		updateMaxRef(&r.used, r.exemplars, func(s *record.RefExemplar) chunks.HeadSeriesRef { return s.Ref })
 	case record.MmapMarkers:
 		r.markers, err = r.dec.MmapMarkers(rec, r.markers[:0])
-		raise(&r.used, r.markers, func(s *record.RefMmapMarker) chunks.HeadSeriesRef { return s.Ref })
+		updateMaxRef(&r.used, r.markers, func(s *record.RefMmapMarker) chunks.HeadSeriesRef { return s.Ref })
 	case record.Tombstones:
 		_, err = r.dec.Tombstones(rec, nil)
 	case record.Metadata:
@@ -341,7 +341,7 @@ func (r *refReader) read(rec []byte) (err error) {
 }
 
 // updateMaxRef raises highest to the largest series reference in items.
-func raise[T any](highest *uint64, items []T, ref func(*T) chunks.HeadSeriesRef) {
+func updateMaxRef[T any](highest *uint64, items []T, ref func(*T) chunks.HeadSeriesRef) {
 	for i := range items {
 		*highest = max(*highest, uint64(ref(&items[i])))
 	}

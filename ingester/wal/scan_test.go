@@ -15,10 +15,10 @@ import (
 )
 
 // writeSegment returns the bytes of a WAL segment that contains the given records.
-func writeSegment(t testing.TB, how compression.Type, records [][]byte) []byte {
+func writeSegment(t testing.TB, codec compression.Type, records [][]byte) []byte {
 	t.Helper()
 	dir := t.TempDir()
-	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, dir, 1<<30, how)
+	w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, dir, 1<<30, codec)
 	require.NoError(t, err)
 	for _, r := range records {
 		require.NoError(t, w.Log(r))
@@ -29,10 +29,10 @@ func writeSegment(t testing.TB, how compression.Type, records [][]byte) []byte {
 	return data
 }
 
-func randomRecords(r *rand.Rand, n, most int) [][]byte {
+func randomRecords(r *rand.Rand, n, maxSize int) [][]byte {
 	out := make([][]byte, n)
 	for i := range out {
-		out[i] = bytes.Repeat([]byte{byte(1 + r.IntN(255))}, r.IntN(most))
+		out[i] = bytes.Repeat([]byte{byte(1 + r.IntN(255))}, r.IntN(maxSize))
 		for j := range out[i] {
 			if j%3 == 0 {
 				out[i][j] = byte(r.IntN(256))
@@ -42,22 +42,22 @@ func randomRecords(r *rand.Rand, n, most int) [][]byte {
 	return out
 }
 
-func scanBytes(t testing.TB, data []byte) (records [][]byte, bad []badStretch) {
+func scanBytes(t testing.TB, data []byte) (records [][]byte, corrupt []corruptRange) {
 	t.Helper()
-	bad, err := scanRecords(bytes.NewReader(data), int64(len(data)), func(rec []byte) error {
+	corrupt, err := scanRecords(bytes.NewReader(data), int64(len(data)), func(rec []byte) error {
 		records = append(records, bytes.Clone(rec))
 		return nil
 	})
 	require.NoError(t, err)
-	return records, bad
+	return records, corrupt
 }
 
-func TestScanReadsWhatStockWrites(t *testing.T) {
-	for _, how := range compression.Types() {
-		for _, most := range []int{1, 100, 5000, 100_000} {
-			t.Run(fmt.Sprintf("%s/%d", how, most), func(t *testing.T) {
-				want := randomRecords(rand.New(rand.NewPCG(1, 2)), 60, most)
-				got, bad := scanBytes(t, writeSegment(t, how, want))
+func TestScanReadsAllRecordsWrittenByPrometheus(t *testing.T) {
+	for _, codec := range compression.Types() {
+		for _, maxSize := range []int{1, 100, 5000, 100_000} {
+			t.Run(fmt.Sprintf("%s/%d", codec, maxSize), func(t *testing.T) {
+				want := randomRecords(rand.New(rand.NewPCG(1, 2)), 60, maxSize)
+				got, bad := scanBytes(t, writeSegment(t, codec, want))
 				require.Empty(t, bad)
 				require.Len(t, got, len(want))
 				for i := range want {
@@ -73,8 +73,8 @@ func TestScanReadsWhatStockWrites(t *testing.T) {
 // After a corruption, scanRecords must continue without inventing records.
 func FuzzScan(f *testing.F) {
 	for seed := range uint64(4) {
-		for _, how := range compression.Types() {
-			data := writeSegment(f, how, randomRecords(rand.New(rand.NewPCG(seed, 7)), 20, 8000))
+		for _, codec := range compression.Types() {
+			data := writeSegment(f, codec, randomRecords(rand.New(rand.NewPCG(seed, 7)), 20, 8000))
 			f.Add(data, 0, byte(0))
 			f.Add(data, len(data)/2, byte(1))
 			f.Add(data[:len(data)*2/3], len(data)/3, byte(0x80))
@@ -125,9 +125,9 @@ func TestScanLosesOneRecordForOneFlippedByte(t *testing.T) {
 	data := writeSegment(t, compression.None, want)
 	for range 300 {
 		off := r.IntN(len(data) - 1)
-		broken := bytes.Clone(data)
-		broken[off] ^= byte(1 + r.IntN(255))
-		got, bad := scanBytes(t, broken)
+		flipped := bytes.Clone(data)
+		flipped[off] ^= byte(1 + r.IntN(255))
+		got, bad := scanBytes(t, flipped)
 		if len(bad) == 0 {
 			// The first byte of padding may contain flags. Prometheus ignores them too.
 			require.Equal(t, want, got)

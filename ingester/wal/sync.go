@@ -52,8 +52,8 @@ type Syncer struct {
 
 	// syncLock is held during a sync, and guards volume. It is a channel so that a canceled context
 	// can end the wait.
-	running chan struct{}
-	volume  *os.File // SyncerOptions.Dir; open between Open and Close
+	syncLock chan struct{}
+	volume   *os.File // SyncerOptions.Dir; open between Open and Close
 
 	mu     sync.Mutex
 	next   *syncRound
@@ -63,7 +63,7 @@ type Syncer struct {
 // syncRound is a group of commits that one sync makes durable.
 type syncRound struct {
 	tenants map[string]struct{} // directories of the tenants that committed since the previous sync started
-	over    bool                // true once a sync has taken this round; guarded by Syncer.syncLock
+	done    bool                // true once a sync has taken this round; guarded by Syncer.syncLock
 }
 
 func newSyncRound() *syncRound { return &syncRound{tenants: map[string]struct{}{}} }
@@ -81,7 +81,7 @@ func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) 
 			Name: "duramen_ingester_wal_sync_failures_total",
 			Help: "Total number of failed WAL syncs. Any increase means that the disk is losing data and must be replaced.",
 		}),
-		running: make(chan struct{}, 1), next: newSyncRound(), failed: map[string]error{},
+		syncLock: make(chan struct{}, 1), next: newSyncRound(), failed: map[string]error{},
 	}
 }
 
@@ -106,14 +106,14 @@ func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	_, span := tracing.Start(ctx, "ingester.wal_sync")
 	defer span.End()
 	select {
-	case w.running <- struct{}{}:
+	case w.syncLock <- struct{}{}:
 	case <-ctx.Done():
 		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("sync WAL of %s: %w", tenantDir, context.Cause(ctx)))
 	}
-	if !round.over { // The first waiter syncs for the whole round.
+	if !round.done { // The first waiter syncs for the whole round.
 		w.sync()
 	}
-	<-w.running
+	<-w.syncLock
 
 	w.mu.Lock()
 	err := w.failed[tenantDir]
@@ -181,14 +181,14 @@ func (w *Syncer) periodicSync() {
 		dirs, synced = w.opts.Observe()
 	}
 
-	w.running <- struct{}{}
+	w.syncLock <- struct{}{}
 	w.mu.Lock()
 	for _, dir := range dirs {
 		w.next.tenants[dir] = struct{}{}
 	}
 	w.mu.Unlock()
 	ok := w.sync()
-	<-w.running
+	<-w.syncLock
 
 	if ok {
 		synced()
@@ -202,7 +202,7 @@ func (w *Syncer) sync() (ok bool) {
 	round := w.next
 	w.next = newSyncRound()
 	w.mu.Unlock()
-	round.over = true
+	round.done = true
 	if len(round.tenants) == 0 {
 		return true
 	}

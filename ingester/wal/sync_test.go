@@ -38,11 +38,11 @@ func TestCommitsShareASync(t *testing.T) {
 	began, finish := make(chan struct{}), make(chan struct{})
 	w.syncfs = func(*os.File) error { began <- struct{}{}; <-finish; return nil }
 	var wg sync.WaitGroup
-	var answered atomic.Int32
+	var acked atomic.Int32
 	commit := func(tenant string) {
 		wg.Go(func() {
 			require.NoError(t, w.Committed(context.Background(), tenant))
-			answered.Add(1)
+			acked.Add(1)
 		})
 	}
 	commit("first")
@@ -55,10 +55,10 @@ func TestCommitsShareASync(t *testing.T) {
 		defer w.mu.Unlock()
 		return len(w.next.tenants) == 3
 	}, time.Minute, time.Millisecond)
-	require.Zero(t, answered.Load(), "a commit was acknowledged before a sync")
+	require.Zero(t, acked.Load(), "a commit was acknowledged before a sync")
 	finish <- struct{}{}
 	<-began
-	require.LessOrEqual(t, answered.Load(), int32(1))
+	require.LessOrEqual(t, acked.Load(), int32(1))
 	finish <- struct{}{}
 	done := make(chan struct{})
 	go func() { wg.Wait(); close(done) }()
@@ -67,7 +67,7 @@ func TestCommitsShareASync(t *testing.T) {
 		case <-began:
 			finish <- struct{}{}
 		case <-done:
-			require.EqualValues(t, 7, answered.Load())
+			require.EqualValues(t, 7, acked.Load())
 			return
 		}
 	}
@@ -86,12 +86,12 @@ func TestConcurrentCommits(t *testing.T) {
 	wg.Wait()
 }
 
-func TestFailedSyncIsNeverRepeated(t *testing.T) {
+func TestFailedSyncIsNeverRetried(t *testing.T) {
 	failure := errors.New("input/output error")
-	var told [][]string
+	var reported [][]string
 	w := openSyncer(t, syncOnCommit, t.TempDir(), func(dirs []string, err error) {
 		require.ErrorIs(t, err, failure)
-		told = append(told, dirs)
+		reported = append(reported, dirs)
 	})
 	w.syncfs = func(*os.File) error {
 		w.mu.Lock()
@@ -108,35 +108,35 @@ func TestFailedSyncIsNeverRepeated(t *testing.T) {
 		require.ErrorIs(t, w.Committed(context.Background(), tenant), failure, "a later successful sync must not clear the error")
 	}
 	require.NoError(t, w.Committed(context.Background(), "other"))
-	require.Equal(t, []string{"a", "meanwhile"}, told[0])
+	require.Equal(t, []string{"a", "meanwhile"}, reported[0])
 	w.Forget("a")
 	require.NoError(t, w.Committed(context.Background(), "a"))
 }
 
-func TestCommitEndsWithItsContext(t *testing.T) {
+func TestCommittedReturnsWhenContextIsCanceled(t *testing.T) {
 	w := openSyncer(t, syncOnCommit, t.TempDir(), nil)
-	w.running <- struct{}{} // Simulate a sync in progress.
+	w.syncLock <- struct{}{} // Simulate a sync in progress.
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	err := w.Committed(ctx, "a")
 	require.ErrorIs(t, err, context.Canceled)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	<-w.running
+	<-w.syncLock
 }
 
-func TestIntervalSyncsTheVolumeWhileDirty(t *testing.T) { synctest.Test(t, testInterval) }
+func TestPeriodicSyncRunsOnlyAfterCommits(t *testing.T) { synctest.Test(t, testPeriodicSync) }
 
-func testInterval(t *testing.T) {
+func testPeriodicSync(t *testing.T) {
 	ticks := make(chan time.Time)
 	tick := func() { ticks <- time.Time{}; synctest.Wait() } // tick returns after the triggered sync has finished.
 	synced := make(chan struct{}, 10)
 	results := make(chan error, 10)
 	var mu sync.Mutex
-	var told []string
+	var reported []string
 	w := openSyncer(t, syncPeriodically, t.TempDir(), func(dirs []string, _ error) {
 		mu.Lock()
 		defer mu.Unlock()
-		told = append(told, dirs...)
+		reported = append(reported, dirs...)
 	})
 	w.ticks = ticks
 	w.syncfs = func(*os.File) error { err := <-results; synced <- struct{}{}; return err }
@@ -161,7 +161,7 @@ func testInterval(t *testing.T) {
 	<-synced
 	tick() // The failed sync is not retried.
 	mu.Lock()
-	require.Equal(t, []string{"a", "c"}, told, "tenant b was synced before the failure")
+	require.Equal(t, []string{"a", "c"}, reported, "tenant b was synced before the failure")
 	mu.Unlock()
 
 	require.NoError(t, w.Committed(ctx, "d"))
@@ -171,7 +171,7 @@ func testInterval(t *testing.T) {
 	require.Len(t, synced, 1, "Run must sync a last time before it returns")
 }
 
-func TestEndDuringASyncIsFollowedByTheLast(t *testing.T) {
+func TestCancelDuringSyncTriggersFinalSync(t *testing.T) {
 	w := openSyncer(t, syncPeriodically, t.TempDir(), nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	ticks, syncs := make(chan time.Time, 1), 0
@@ -191,7 +191,7 @@ func TestEndDuringASyncIsFollowedByTheLast(t *testing.T) {
 
 // TestSyncSucceedsAfterDirectoryIsRemoved checks that removing the directory after a successful
 // Open does not make Run fail, which would stop the process.
-func TestTheVolumeIsOpenBeforeItIsNeeded(t *testing.T) {
+func TestSyncSucceedsAfterDirectoryIsRemoved(t *testing.T) {
 	root := filepath.Join(t.TempDir(), "ingester")
 	require.Error(t, NewSyncer(SyncerOptions{Dir: root}, slog.New(slog.DiscardHandler), nil).Open())
 	require.NoError(t, os.Mkdir(root, 0o755))

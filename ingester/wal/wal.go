@@ -61,7 +61,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	if err := os.RemoveAll(filepath.Join(dir, rewriteDirName)); err != nil {
 		return nil, err
 	}
-	if r.Lost, err = keptBackups(dir); err != nil {
+	if r.Lost, err = loadBackups(dir); err != nil {
 		return nil, err
 	}
 	if r.Backup, err = NewBackup(dir); err != nil {
@@ -72,8 +72,8 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	if err != nil {
 		return nil, err
 	}
-	r.HasExemplars = logs.exemplars
-	torn, lost := logs.damages()
+	r.HasExemplars = logs.hasExemplars
+	torn, lost := logs.classify()
 	r.TornTails = torn
 	for _, d := range torn {
 		o.Log.Warn("truncating torn record at the end of the WAL", "dir", dir, "log", d.Log, "segment", d.Segment, "offset", d.Offset,
@@ -96,7 +96,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	// values are random, the chunks take at most a quarter of the size of the logs.
 	inUse, err := fileutil.DirSize(filepath.Join(dir, HeadChunksDirName))
 	if err == nil {
-		err = fsutil.RequireSpace(dir, max(0, logs.bytes()/4-inUse), replayReserve)
+		err = fsutil.RequireSpace(dir, max(0, logs.size()/4-inUse), replayReserve)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("check disk space for WAL replay: %w", err)

@@ -62,9 +62,9 @@ func (l Ledger) Size() (n int) {
 
 // Missing returns the number of samples in l that are not in stored. It fails the test if stored
 // contains a sample that is not in l.
-func (l Ledger) Missing(t testing.TB, held Ledger) (n int) {
+func (l Ledger) Missing(t testing.TB, stored Ledger) (n int) {
 	t.Helper()
-	for series, samples := range held {
+	for series, samples := range stored {
 		for ts, v := range samples {
 			// A testify assertion per sample would dominate the run time.
 			if want, ok := l[series][ts]; !ok || want != v {
@@ -74,7 +74,7 @@ func (l Ledger) Missing(t testing.TB, held Ledger) (n int) {
 	}
 	for series, samples := range l {
 		for ts := range samples {
-			if _, ok := held[series][ts]; !ok {
+			if _, ok := stored[series][ts]; !ok {
 				n++
 			}
 		}
