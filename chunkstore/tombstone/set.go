@@ -27,8 +27,9 @@ type Set struct {
 	// byValue indexes the selectors that require a label to have one of a few values. It maps each
 	// such label pair to indexes into selectors. A series is thus compared only with the selectors
 	// that it can match, even if many metrics were deleted.
-	byValue   map[labels.Label][]int
-	names     []string // The label names in byValue.
+	byValue map[labels.Label][]int
+	names   []string // The label names in byValue.
+	// unindexed holds the indexes of the selectors that are not in byValue.
 	unindexed []int
 }
 

@@ -87,11 +87,12 @@ type Guard struct {
 	state atomic.Pointer[checkResult] // Nil until the first check has completed.
 
 	checking *semaphore.Weighted // Held during a check. Guards the fields from known to empty.
-	known    string
-	fresh    bool // True if no identity was stored when the process started.
-	saved    bool // True if known is stored on disk.
-	warned   bool // True if the failure to write an identity was logged.
-	empty    bool // True if the bucket was found empty and therefore got no identity.
+	// known is the expected identity, or "" if there is none.
+	known  string
+	fresh  bool // True if no identity was stored when the process started.
+	saved  bool // True if known is stored on disk.
+	warned bool // True if the failure to write an identity was logged.
+	empty  bool // True if the bucket was found empty and therefore got no identity.
 
 	failed atomic.Pointer[checkFailure] // The error of the last check, or nil if it completed.
 }
