@@ -80,7 +80,8 @@ func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	}
 }
 
-// mergeIntervals sorts intervals in place, and merges those that overlap or are at most maxErasedGap apart.
+// mergeIntervals sorts intervals in place, and merges intervals that overlap or are at most
+// maxErasedGap apart.
 func mergeIntervals(intervals []Interval) (merged []Interval) {
 	slices.SortFunc(intervals, func(a, b Interval) int { return cmp.Compare(a.MinTime, b.MinTime) })
 	for _, next := range intervals {
