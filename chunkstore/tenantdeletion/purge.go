@@ -108,14 +108,14 @@ func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 // sweep lists and deletes the tenant's objects except manifest versions, starting with the
 // meta.json files. It returns the number of deleted objects.
 func (p *purge) sweep(ctx context.Context) (n int, _ error) {
-	var metas, others []string
+	var metas, rest []string
 	err := p.bkt.List(ctx, p.tenant+"/", true, func(o bucket.Object) error {
 		switch {
 		case strings.HasPrefix(o.Key, manifest.Prefix(p.tenant)):
 		case strings.HasSuffix(o.Key, "/meta.json"):
 			metas = append(metas, o.Key)
 		default:
-			others = append(others, o.Key)
+			rest = append(rest, o.Key)
 		}
 		return nil
 	})
@@ -123,7 +123,7 @@ func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 		return 0, errkind.Transient(err)
 	}
 
-	for _, keys := range [][]string{metas, others} {
+	for _, keys := range [][]string{metas, rest} {
 		if len(keys) == 0 {
 			continue
 		}

@@ -41,7 +41,7 @@ func TestPurgeKeepsOnlyDeletionRecord(t *testing.T) {
 	w := newFixture(t)
 	w.fill("a")
 	w.fill("ab")
-	others := w.keys("ab/")
+	otherKeys := w.keys("ab/")
 	counted := countbucket.New(w.inner)
 	owner := w.newOwner(counted)
 	_, err := NewRequests(counted, owner, time.Hour, nil).Delete(t.Context(), "a")
@@ -58,7 +58,7 @@ func TestPurgeKeepsOnlyDeletionRecord(t *testing.T) {
 	finished, err = Purge(t.Context(), counted, owner, "a", w.at, nil, discardLogger())
 	require.NoError(t, err)
 	require.True(t, finished)
-	requirePurged(w, others)
+	requirePurged(w, otherKeys)
 	deletes := 0
 	for _, op := range counted.Ops() {
 		if op.Method == "Delete" {
@@ -77,7 +77,7 @@ func TestPurgeKeepsOnlyDeletionRecord(t *testing.T) {
 	finished, err = Purge(t.Context(), counted, owner, "ab", w.at, nil, discardLogger())
 	require.NoError(t, err)
 	require.False(t, finished, "no deletion was requested for this tenant")
-	require.Equal(t, others, w.keys("ab/"))
+	require.Equal(t, otherKeys, w.keys("ab/"))
 }
 
 // TestInterruptedPurgeCanBeResumed fails a purge before and after each bucket operation, and then
@@ -89,7 +89,7 @@ func TestInterruptedPurgeCanBeResumed(t *testing.T) {
 			w := newFixture(t)
 			w.fill("a")
 			w.fill("ab")
-			others := w.keys("ab/")
+			otherKeys := w.keys("ab/")
 			faulty := faultbucket.New(w.inner, nil)
 			owner := w.newOwner(faulty)
 			_, err := NewRequests(w.inner, owner, time.Minute, nil).Delete(t.Context(), "a")
@@ -114,7 +114,7 @@ func TestInterruptedPurgeCanBeResumed(t *testing.T) {
 			finished, err := Purge(t.Context(), w.inner, w.newOwner(w.inner), "a", w.at, nil, discardLogger())
 			require.NoError(t, err, "operation %d", n)
 			require.True(t, finished, "operation %d", n)
-			requirePurged(w, others)
+			requirePurged(w, otherKeys)
 		}
 	}
 }
