@@ -26,41 +26,48 @@ import (
 )
 
 const (
-	// autoDiskBytes is the most that the disk cache takes by default, and autoDiskShare, one in so many, the part of the free
-	// space of its volume at start.
+	// By default, the disk cache size is the smaller of autoDiskBytes and 1/autoDiskDivisor of the
+	// volume's free space at startup.
 	autoDiskBytes = 10 << 30
 	autoDiskShare = 5
-	// minDiskBytes is the least disk cache: below it nothing stays long enough to be found again.
+	// minDiskBytes is the minimum disk cache size. A smaller cache would evict data before it is
+	// read again.
 	minDiskBytes = 16 << 20
-	// defaultMinFreeBytes, or minFreeShare of a small volume, one in so many, is what the cache leaves free. It gives way
-	// before an ingester on the same volume stops writing.
+	// The disk cache leaves defaultMinFreeBytes of its volume free, or 1/minFreeDivisor of the
+	// volume if that is less. It thereby releases space before an ingester on the same volume has
+	// to stop writing.
 	defaultMinFreeBytes = 5 << 30
 	minFreeShare        = 16
 	// watchInterval is how often the free space of the volume is checked.
 	watchInterval = time.Minute
-	// maxFailures in a row turn the cache off for offTime: a dying disk often takes long to say no.
+	// After maxFailures consecutive disk errors, the cache is disabled for disableDuration. A
+	// failing disk often takes a long time to return each error.
 	maxFailures = 3
 	offTime     = time.Minute
-	// patience is how long a query waits for the disk, and Close. One that is merely busy needs less.
+	// diskTimeout is how long a query or Close waits for the disk before treating it as hung. A
+	// disk that is only busy responds faster.
 	patience = 5 * time.Second
 )
 
-// AutoDiskBytes as MaxBytes means a share of the volume.
+// AutoDiskBytes is the value of DiskConfig.MaxBytes that derives the cache size from the free space
+// of the volume.
 const AutoDiskBytes = -1
 
-// DiskConfig holds what an operator may set of the disk cache.
+// DiskConfig configures the disk cache.
 type DiskConfig struct {
-	// Dir is where it lies; empty means a place that the process chooses.
+	// Dir is the cache directory. If it is empty, the process uses a default location.
 	Dir string `yaml:"dir"`
-	// MaxBytes is the most it takes; 0 is no disk cache, AutoDiskBytes a share of the volume.
+	// MaxBytes is the maximum size of the cache. 0 disables the cache, and AutoDiskBytes derives
+	// the size from the volume's free space.
 	MaxBytes int64 `yaml:"max_bytes"`
 
-	// MinFreeBytes is what others on the volume need free; it is not for operators. The cache leaves at least 5 GiB, or a
-	// sixteenth of a volume that is smaller than 80 GiB.
+	// MinFreeBytes is the free space that other users of the volume need. Operators cannot set it.
+	// Regardless of this value, the cache leaves 5 GiB free, or 1/16 of a volume smaller than 80
+	// GiB.
 	MinFreeBytes int64 `yaml:"-"`
 }
 
-// RegisterFlags adds the settings to f with their defaults.
+// RegisterFlags registers the flags and sets the defaults.
 func (c *DiskConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Dir, "chunkstore.disk-cache.dir", "",
 		"Directory on a local disk for ranges of objects that were read from the bucket. Empty means chunkstore/cache in "+
@@ -71,7 +78,7 @@ func (c *DiskConfig) RegisterFlags(f *flag.FlagSet) {
 			"the volume runs full.")
 }
 
-// Validate says which setting is wrong and what would be right.
+// Validate returns an error if MaxBytes is invalid.
 func (c *DiskConfig) Validate() error {
 	if c.MaxBytes < AutoDiskBytes || c.MaxBytes > 0 && c.MaxBytes < minDiskBytes {
 		return fmt.Errorf("chunkstore.disk_cache.max_bytes is %d: set 0 (none), %d (a share of the volume), or at least %d",
@@ -80,12 +87,16 @@ func (c *DiskConfig) Validate() error {
 	return nil
 }
 
-// Disk keeps ranges of objects on local disk, within a number of bytes, over restarts and crashes. What lies there is
-// checked by its CRC whenever it is read. It never fails a caller: a disk that is full, slow to open, damaged or gone
-// means that bytes are not found. Its methods wait for the disk; Ranges bounds that by inTime. Safe for concurrent use.
+// Disk is a size-limited cache of object byte ranges on a local disk. Its content survives restarts
+// and crashes, and every read verifies a checksum. Disk is safe for concurrent use.
 //
-// Each part of an object has a file, to which its extents are appended. Files leave as values of a Memory do, so that a large
-// scan does not push out what is read often. docs/decisions/0022 has the hit rates.
+// Reads and writes never return errors. If the disk is full, corrupt or missing, or the cache is
+// still loading, reads are cache misses. The methods block on disk I/O, so Ranges calls them
+// through runWithTimeout.
+//
+// Objects are divided into parts of partBytes. Each cached part has one file, to which byte ranges
+// (extents) are appended. Files are evicted with the same policy as in Memory, so a large scan does
+// not evict frequently read data. See docs/decisions/0022 for measured hit rates.
 type Disk struct {
 	dir     string
 	minFree int64
@@ -96,29 +107,29 @@ type Disk struct {
 
 	lock   *os.File
 	cancel context.CancelFunc
-	loaded chan struct{}  // closed when files is there
-	wg     sync.WaitGroup // of the goroutine that OpenDisk starts; Close waits for it
+	loaded chan struct{}  // closed once files is populated
+	wg     sync.WaitGroup // tracks the goroutine started by OpenDisk; Close waits for it
 
 	files *Memory[fileKey, *partFile]
 
-	failures atomic.Int32 // in a row
-	offUntil atomic.Int64 // Unix time in nanoseconds
-	hanging  atomic.Int32 // uses of the disk that have not ended within patience
+	failures atomic.Int32 // number of consecutive disk errors
+	offUntil atomic.Int64 // end of the period in which the cache is disabled, in Unix nanoseconds
+	hanging  atomic.Int32 // number of running disk operations that have exceeded diskTimeout
 
-	writing sync.Mutex  // held while files are written to, created or evicted; it is taken before other locks
-	evicted []*partFile // that are still to be removed
-	full    bool        // the volume was, when a file was to be created
+	writing sync.Mutex  // held while files are written, created or evicted; must be acquired before other locks
+	evicted []*partFile // evicted files that are not yet removed from disk
+	full    bool        // true if the volume was full at the last attempt to create a file
 	closed  bool
 }
 
-// diskEnv is the disk, for tests that need bad ones.
+// diskEnv abstracts file system access so that tests can simulate faulty disks.
 type diskEnv struct {
 	open func(path string, flag int) (fileHandle, error)
-	// volume returns the bytes that may still be written to the volume of dir, and its size.
+	// volume returns the free space and total size, in bytes, of the volume that holds dir.
 	volume func(dir string) (free, size int64, err error)
 }
 
-// fileHandle is what the cache does with an open file.
+// fileHandle is the subset of *os.File that the disk cache uses.
 type fileHandle interface {
 	io.ReaderAt
 	io.WriterAt
@@ -131,10 +142,12 @@ func realDisk() diskEnv {
 	return diskEnv{open: open, volume: fsutil.Space}
 }
 
-// OpenDisk locks cfg.Dir, which it creates when missing, and returns the cache that lies there. The names of its files are read
-// in the background; until then nothing is found or kept. cfg.MaxBytes is not 0. Close the cache.
+// OpenDisk opens the disk cache in cfg.Dir, creating the directory if necessary. It returns
+// ErrLocked if another process uses the directory. cfg.MaxBytes must not be 0, and the caller must
+// close the cache.
 //
-// ErrLocked when another process uses the directory.
+// Existing cache files are listed in the background. Until that has finished, reads miss and writes
+// are dropped.
 func OpenDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer) (*Disk, error) {
 	return openDisk(cfg, log, reg, realDisk())
 }
@@ -146,6 +159,7 @@ func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env d
 	if cfg.MaxBytes == 0 {
 		return nil, errors.New("open disk cache: it has no bytes")
 	}
+
 	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
 		return nil, fmt.Errorf("open disk cache: %w", err)
 	}
@@ -157,6 +171,7 @@ func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env d
 	if err != nil {
 		return nil, fmt.Errorf("open disk cache: %w", err)
 	}
+
 	d := &Disk{
 		dir: cfg.Dir, minFree: cfg.MinFreeBytes, env: env, log: log, lock: lock, loaded: make(chan struct{}),
 		buffers: sync.Pool{New: func() any { return new([recordHeader + granule]byte) }},
@@ -168,7 +183,8 @@ func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env d
 	return d, nil
 }
 
-// lockDir locks the directory for as long as the file is open. The lock ends with the process, however that ends.
+// lockDir takes an exclusive lock on dir. The lock is released when the returned file is closed or
+// the process exits.
 func lockDir(dir string) (*os.File, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o644)
 	if err != nil {
@@ -184,11 +200,12 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// Loaded is closed when what was there at the start can be found.
+// Loaded returns a channel that is closed once the files from earlier runs are available for
+// reading.
 func (d *Disk) Loaded() <-chan struct{} { return d.loaded }
 
-// Close ends the use of the directory. Reads that run meanwhile, and later ones, find nothing. It is an error when the disk hangs; then
-// the directory is in use until the process ends.
+// Close releases the cache directory. Concurrent and later reads are cache misses. If the disk
+// hangs, Close returns an error, and the directory may stay locked until the process exits.
 func (d *Disk) Close() error {
 	d.cancel()
 	d.offUntil.Store(math.MaxInt64)
@@ -210,9 +227,11 @@ func (d *Disk) close() error {
 	return d.lock.Close()
 }
 
-// run finds what is there, then watches the volume until the cache is closed.
+// run loads the existing files and then checks the volume's free space periodically until ctx is
+// canceled.
 func (d *Disk) run(ctx context.Context, maxBytes, free int64) {
 	d.load(ctx, maxBytes, free)
+
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
 	for {
@@ -225,16 +244,19 @@ func (d *Disk) run(ctx context.Context, maxBytes, free int64) {
 	}
 }
 
-// load lists the files, those that were written last as the most recently used, and removes what is too much for a cache that was
-// made smaller, and the files of former formats. When ctx ends it finds nothing, and removes nothing more.
+// load adds the existing cache files to the index, using their modification times as the order of
+// use. It removes files in obsolete formats and files that exceed maxBytes. If ctx is canceled,
+// load stops removing files and leaves the index empty.
 func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
 	d.writing.Lock()
 	defer d.writing.Unlock()
 	defer close(d.loaded)
+
 	entries, err := os.ReadDir(d.dir)
 	if err != nil {
 		d.failed("list", err)
 	}
+
 	var found []fs.FileInfo
 	for _, e := range entries {
 		if ctx.Err() != nil {
@@ -255,6 +277,7 @@ func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
 		}
 		free += info.Size()
 	}
+
 	slices.SortFunc(found, func(a, b fs.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
 	if maxBytes == AutoDiskBytes {
 		maxBytes = max(min(autoDiskBytes, free/autoDiskShare), minDiskBytes)
@@ -262,22 +285,24 @@ func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
 	d.metrics.limit.Set(float64(maxBytes))
 	d.files = NewMemory[fileKey]("disk", maxBytes, func(f *partFile) int64 { return f.weight(maxBytes) }, nil)
 	d.files.dropped = func(f *partFile) { d.evicted = append(d.evicted, f) }
+
 	for _, info := range found {
 		var key fileKey
-		_, _ = hex.Decode(key[:], []byte(info.Name()[:2*len(key)])) // isPartFile has seen that it can
+		_, _ = hex.Decode(key[:], []byte(info.Name()[:2*len(key)])) // isPartFile has validated the name.
 		d.files.put(key, &partFile{key: key, size: info.Size()})
 	}
 	d.clean()
 }
 
-// shrink makes the cache smaller when the volume runs full.
+// shrink evicts files if the volume is low on free space.
 func (d *Disk) shrink() {
 	d.writing.Lock()
 	defer d.writing.Unlock()
 	d.makeRoom(0)
 }
 
-// makeRoom removes files until n bytes may be written, and reports whether they may. writing is held.
+// makeRoom evicts files until the volume has room for n more bytes, and reports whether it
+// succeeded. The caller must hold writeMu.
 func (d *Disk) makeRoom(n int64) bool {
 	for {
 		free, size, err := d.env.volume(d.dir)
@@ -291,7 +316,7 @@ func (d *Disk) makeRoom(n int64) bool {
 	}
 }
 
-// clean removes the files that were evicted. writing is held.
+// removeEvicted deletes the evicted files from disk. The caller must hold writeMu.
 func (d *Disk) clean() {
 	for _, f := range d.evicted {
 		d.metrics.evicted.Inc()
@@ -303,20 +328,25 @@ func (d *Disk) clean() {
 	d.metrics.used.Set(float64(d.files.Bytes()))
 }
 
-// off reports whether the disk is left alone at the moment.
+// disabled reports whether the cache is bypassed because the disk hangs, has failed recently, or
+// the cache is closed.
 func (d *Disk) off() bool { return d.hanging.Load() > 0 || time.Now().UnixNano() < d.offUntil.Load() }
 
-// rest leaves the disk alone for offTime.
+// disableTemporarily bypasses the cache for disableDuration.
 func (d *Disk) rest() {
 	old, until := d.offUntil.Load(), time.Now().Add(offTime).UnixNano()
-	if old < until { // else the cache is closed
+	if old < until { // A later deadline means that the cache is closed.
 		d.offUntil.CompareAndSwap(old, until)
 	}
 }
 
-// inTime calls use, which waits for the disk, and reports whether it has ended within patience, counted anew whenever it calls
-// goesOn. If not, use keeps what it was given until the disk answers, and the disk is left alone until then and for offTime more.
-// A panic of use is logged, and passed on to a caller who still waits.
+// runWithTimeout runs the disk operation op in a goroutine and reports whether it finished within
+// diskTimeout. Each call of progress by op restarts the timeout.
+//
+// After a timeout, op keeps running, so the caller must not reuse the memory that op accesses. The
+// cache stays disabled until op returns and for disableDuration afterwards.
+//
+// A panic in op is logged. It is also raised again in the caller, unless the timeout has expired.
 func (d *Disk) inTime(use func(goesOn func())) bool {
 	done, late := make(chan struct{}), make(chan struct{})
 	timer := time.AfterFunc(patience, func() {
@@ -325,6 +355,7 @@ func (d *Disk) inTime(use func(goesOn func())) bool {
 			d.log.Warn("the disk of the disk cache does not answer, reading from the bucket until it does", "dir", d.dir)
 		}
 	})
+
 	var panicked any
 	go func() {
 		defer close(done)
@@ -344,6 +375,7 @@ func (d *Disk) inTime(use func(goesOn func())) bool {
 			}
 		})
 	}()
+
 	select {
 	case <-done:
 		if panicked != nil {
@@ -355,7 +387,8 @@ func (d *Disk) inTime(use func(goesOn func())) bool {
 	}
 }
 
-// failed notes that the disk refused an operation.
+// recordFailure counts a failed disk operation. After maxFailures consecutive failures, it
+// temporarily disables the cache.
 func (d *Disk) failed(operation string, err error) {
 	d.metrics.failures.WithLabelValues(operation).Inc()
 	if d.failures.Add(1) >= maxFailures {
@@ -364,7 +397,7 @@ func (d *Disk) failed(operation string, err error) {
 	}
 }
 
-// ready reports whether the cache can be used at the moment.
+// ready reports whether the cache is loaded and not disabled.
 func (d *Disk) ready() bool {
 	select {
 	case <-d.loaded:
@@ -374,12 +407,14 @@ func (d *Disk) ready() bool {
 	}
 }
 
-// Write keeps data, the bytes of obj at offset off, or does not. Writers take turns; it calls goesOn after each of its own.
+// Write caches data, the bytes of obj at offset off, on a best-effort basis. Concurrent writes are
+// serialized one part at a time. Write calls progress after each part.
 func (d *Disk) Write(obj Object, off int64, data []byte, goesOn func()) {
 	if !d.ready() {
 		d.metrics.dropped.Add(float64(len(data)))
 		return
 	}
+
 	for len(data) > 0 {
 		n := min(int64(len(data)), partBytes-off%partBytes)
 		if !d.writePart(obj, off, data[:n]) {
@@ -391,13 +426,15 @@ func (d *Disk) Write(obj Object, off int64, data []byte, goesOn func()) {
 	}
 }
 
-// writePart is Write for bytes of one part. It reports whether there is room for more.
+// writePart caches data, which must lie within one part of obj. It returns false if the cache is
+// disabled or the volume is full.
 func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	d.writing.Lock()
 	defer d.writing.Unlock()
 	if d.off() {
 		return false
 	}
+
 	key, flags, operation := newFileKey(obj, off), os.O_RDWR, "open"
 	f, ok := d.files.find(key)
 	if ok && f.weight(0) > maxFileWeight {
@@ -416,6 +453,7 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 		f = &partFile{key: key, extents: []extent{}}
 		flags, operation = os.O_RDWR|os.O_CREATE|os.O_TRUNC, "create"
 	}
+
 	file, err := d.env.open(d.path(f), flags)
 	if err != nil {
 		d.failed(operation, err)
@@ -423,10 +461,12 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	}
 	defer file.Close()
 	if err := d.append(file, f, off%partBytes, data); err != nil {
-		d.failed("write", errors.Join(err, file.Truncate(f.size))) // the next record takes the place of what was half written
+		// Truncate the partial record so that the next record replaces it.
+		d.failed("write", errors.Join(err, file.Truncate(f.size)))
 	} else {
 		d.failures.Store(0)
 	}
+
 	if ok {
 		d.files.UpdateSize(key)
 	} else {
@@ -436,10 +476,12 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	return true
 }
 
-// append writes what f lacks of data, which begins at off in the part. writing is held.
+// append adds the ranges of data that f does not hold yet to the part file. off is the offset of
+// data within the part. The caller must hold writeMu.
 func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) error {
 	buf := d.buffers.Get().(*[recordHeader + granule]byte) //nolint:forcetypeassert // the pool holds nothing else
 	defer d.buffers.Put(buf)
+
 	extents := f.known(file)
 	for len(data) > 0 {
 		n := min(int64(len(data)), granule-off%granule)
@@ -460,11 +502,13 @@ func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) erro
 	return nil
 }
 
-// Drop forgets the bytes of obj in s, and some around them, which did not pass the reader's checks.
+// Drop removes all cached parts of obj that overlap s. Callers use it if the cached bytes failed
+// validation.
 func (d *Disk) Drop(obj Object, s Span) {
 	if !d.ready() {
 		return
 	}
+
 	d.writing.Lock()
 	defer d.writing.Unlock()
 	for at := s.Offset - s.Offset%partBytes; at < s.end() && !d.closed; at += partBytes {

@@ -19,7 +19,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// roomy is the real disk of a volume that is never full.
+// largeVolume returns a diskEnv that uses real files but always reports plenty of free space.
 func roomy() diskEnv {
 	env := realDisk()
 	env.volume = func(string) (free, size int64, err error) { return 1 << 40, 2 << 40, nil }
@@ -35,14 +35,15 @@ func mustOpen(t testing.TB, dir string, maxBytes int64, env diskEnv) *Disk {
 	return d
 }
 
-// pattern is what all test objects are cut from. Its length has no divisor in common with granules and parts.
+// pattern is the source of the content of all test objects. Its length is coprime to the extent and
+// part sizes.
 var pattern = func() []byte {
 	p := make([]byte, 1_000_003)
 	rand.NewChaCha8([32]byte{9}).Read(p)
 	return p
 }()
 
-// content is an object whose bytes can be made up anywhere.
+// content returns n deterministic bytes at offset off of obj.
 func content(obj Object, off, n int64) []byte {
 	from := obj.Size * 7
 	for _, c := range []byte(obj.Key) {
@@ -63,7 +64,8 @@ func readDisk(d *Disk, obj Object, off int64, dst []byte) (missing []Span) {
 	return r.read(off, dst)
 }
 
-// found returns how many of the bytes are on disk, after comparing them.
+// cachedBytes returns how many of the n bytes at off are in the disk cache. It fails the test if
+// any cached byte is wrong.
 func found(t testing.TB, d *Disk, obj Object, off, n int64) int64 {
 	t.Helper()
 	dst := make([]byte, n)
@@ -128,8 +130,8 @@ func TestDiskFindsWhatItHas(t *testing.T) {
 	d.Write(obj, 0, nil, nil)
 }
 
-// TestDiskAgainstAModel: whatever is written, dropped and lost by restarts, what is found is right, and nothing is found
-// that was never written.
+// TestDiskMatchesModel runs random writes, drops and restarts. Reads must return only correct bytes
+// that were written before.
 func TestDiskAgainstAModel(t *testing.T) {
 	for seed := range testseed.Each(t, 3) {
 		rnd := rand.New(rand.NewPCG(11, seed))
@@ -178,7 +180,7 @@ func TestDiskSurvivesARestart(t *testing.T) {
 	for _, o := range objs {
 		keep(d, o, 0, o.Size)
 	}
-	for range 5 { // and another one, and what is written then goes into the same file
+	for range 5 { // Restart repeatedly and add an object each time.
 		require.NoError(t, d.Close())
 		require.NoError(t, d.Close(), "again: nothing")
 		require.Zero(t, found(t, d, objs[0], 0, 100), "closed")
@@ -224,7 +226,7 @@ func TestDiskDropsATornTail(t *testing.T) {
 		require.Zero(t, found(t, d, o, 1000, 1000))
 		require.NoError(t, d.Close())
 	}
-	// What is appended then is found after another restart.
+	// A record appended after the truncation must survive another restart.
 	d = mustOpen(t, dir, 64<<20, roomy())
 	keep(d, o, 1000, 1000)
 	require.NoError(t, d.Close())
@@ -258,7 +260,7 @@ func TestDiskFindsFlippedBits(t *testing.T) {
 	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
 }
 
-// TestDiskAfterAnyChange: a byte is changed anywhere while the cache is closed; it is wrong nowhere.
+// TestDiskNeverReturnsCorruptBytes flips random bits in a cache file while the cache is closed.
 func TestDiskAfterAnyChange(t *testing.T) {
 	dir := t.TempDir()
 	d := mustOpen(t, dir, 64<<20, roomy())
@@ -301,14 +303,15 @@ func TestDiskKeepsItsBytes(t *testing.T) {
 	paths, size := partFiles(t, dir)
 	require.Greater(t, size, int64(most/2), "and uses them")
 
-	// What is known is what there is.
+	// The index must match the files on disk.
 	require.Len(t, paths, len(d.files.entries))
 	for _, e := range d.files.entries {
 		require.Contains(t, paths, d.path(e.value))
 	}
 }
 
-// TestDiskBoundsWhatItKnows: with the smallest extents the number of them is what is full.
+// TestDiskLimitsExtentCount checks that tiny extents fill the cache by their number rather than
+// their size.
 func TestDiskBoundsWhatItKnows(t *testing.T) {
 	d := mustOpen(t, t.TempDir(), minDiskBytes, roomy())
 	obj := Object{"o", 1 << 40}
@@ -359,7 +362,7 @@ func TestDiskTakesBackWhatReturns(t *testing.T) {
 	for there := true; there; _, there = d.files.find(newFileKey(obj, 0)) {
 		push(1)
 	}
-	keep(d, obj, 0, obj.Size) // it comes back soon after it left
+	keep(d, obj, 0, obj.Size) // Write the object again soon after its eviction.
 	push(300)
 	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
 }
@@ -418,7 +421,8 @@ func TestDiskLeavesOtherFilesAlone(t *testing.T) {
 	require.Len(t, entries, 5+1+1, "the lock came")
 }
 
-// TestDiskUnderConcurrency: reads, writes, drops and evictions together; run with -race.
+// TestDiskUnderConcurrency runs reads, writes, drops and evictions concurrently, for the race
+// detector.
 func TestDiskUnderConcurrency(t *testing.T) {
 	dir := t.TempDir()
 	d := mustOpen(t, dir, minDiskBytes, roomy())
@@ -481,7 +485,8 @@ func TestDiskRemovesFilesOfFormerFormats(t *testing.T) {
 	}
 }
 
-// TestDiskIsClosedWhileItLoads: files are not looked at any more, and stay.
+// TestDiskCanceledLoadKeepsFiles checks that a canceled load neither indexes nor deletes the cache
+// files.
 func TestDiskIsClosedWhileItLoads(t *testing.T) {
 	dir, obj := t.TempDir(), Object{"o", 1 << 20}
 	d := mustOpen(t, dir, 16<<20, roomy())
@@ -495,7 +500,8 @@ func TestDiskIsClosedWhileItLoads(t *testing.T) {
 	require.Len(t, paths, 4)
 }
 
-// TestDiskWeighsFilesAgain: after a restart the extents of a file are counted once they are known.
+// TestDiskUpdatesWeightAfterLoadingExtents checks that after a restart, a file's extents count
+// against the cache size once the file is read.
 func TestDiskWeighsFilesAgain(t *testing.T) {
 	dir, obj := t.TempDir(), Object{"o", partBytes}
 	d := mustOpen(t, dir, 16<<20, roomy())
@@ -510,7 +516,8 @@ func TestDiskWeighsFilesAgain(t *testing.T) {
 	require.Equal(t, before, d.files.Bytes())
 }
 
-// TestLargeDisksKnowNoMore: files and extents are bounded by number, whatever the size of the cache.
+// TestDiskIndexIsBoundedForLargeCaches checks that the number of files and extents has a fixed
+// limit regardless of the cache size.
 func TestLargeDisksKnowNoMore(t *testing.T) {
 	for _, gib := range []int64{10, 19, 20, 100, 1000, 100_000} {
 		d := mustOpen(t, t.TempDir(), gib<<30, roomy())

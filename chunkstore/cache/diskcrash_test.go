@@ -13,7 +13,8 @@ import (
 	"go.uber.org/goleak"
 )
 
-// crashDir in the environment makes this test binary a process that fills a cache there until it is killed.
+// crashDirEnv is an environment variable that makes the test binary fill a disk cache in the given
+// directory until it is killed.
 const crashDir = "DURAMEN_TEST_CACHE_DIR"
 
 func TestMain(m *testing.M) {
@@ -23,7 +24,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// crashed is the i-th object that the process writes.
+// crashObject returns the i-th object that the child process writes.
 func crashed(i int) Object { return Object{fmt.Sprint("tenant/block/", i), int64(1000 + i*37%200_000)} }
 
 func fillUntilKilled(dir string) {
@@ -40,7 +41,8 @@ func fillUntilKilled(dir string) {
 	}
 }
 
-// TestDiskSurvivesSIGKILL: what was kept before the process was killed is found by the next one.
+// TestDiskSurvivesSIGKILL checks that data written before a process was killed is still cached
+// after a restart.
 func TestDiskSurvivesSIGKILL(t *testing.T) {
 	dir := t.TempDir()
 	for round := range 3 {

@@ -18,7 +18,7 @@ import (
 
 func TestDiskGivesWayOnAVolumeThatFillsUp(t *testing.T) {
 	env := roomy()
-	free, dir := int64(50<<30), t.TempDir() // free without the cache
+	free, dir := int64(50<<30), t.TempDir() // free space excluding the cache's files
 	env.volume = func(string) (int64, int64, error) {
 		_, size := partFiles(t, dir)
 		return free - size, 100 << 30, nil
@@ -28,7 +28,7 @@ func TestDiskGivesWayOnAVolumeThatFillsUp(t *testing.T) {
 	keep(d, obj, 0, obj.Size)
 	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
 
-	free = 5<<30 + 7<<20 // somebody else took the rest
+	free = 5<<30 + 7<<20 // Another process has used up the space.
 	d.shrink()
 	have := found(t, d, obj, 0, obj.Size)
 	require.Less(t, have, 8<<20+int64(0))
@@ -45,7 +45,8 @@ func TestDiskGivesWayOnAVolumeThatFillsUp(t *testing.T) {
 	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
 }
 
-// brokenFile fails when it is told to.
+// brokenFile returns *fail from reads and writes while it is not nil. A failed write stores half of
+// its data.
 type brokenFile struct {
 	fileHandle
 
@@ -106,19 +107,20 @@ func testDiskThatFails(t *testing.T) {
 	require.Equal(t, 2, strings.Count(logged.String(), "\n"), logged.String())
 	require.EqualValues(t, 1000, found(t, d, obj, 0, 1000))
 
-	fail = unix.EIO // reads fail as well
+	fail = unix.EIO // Make reads fail too.
 	require.Zero(t, found(t, d, obj, 0, 1000))
 	fail = nil
 	require.Zero(t, found(t, d, obj, 0, 1000), "it is not known any more")
 
-	// Behind what was half written lies what a restart still finds.
+	// Data written after a partial write must survive a restart.
 	keep(d, obj, 5000, 1000)
 	require.NoError(t, d.Close())
 	d = mustOpen(t, dir, 16<<20, roomy())
 	require.EqualValues(t, 1000, found(t, d, obj, 5000, 1000))
 }
 
-// TestAReadLeavesADiskThatFails: each try may take long.
+// TestReadStopsUsingFailingDisk checks that one Read stops accessing the disk after maxFailures
+// errors, because each attempt may be slow.
 func TestAReadLeavesADiskThatFails(t *testing.T) {
 	env, tries := roomy(), 0
 	env.open = func(path string, flag int) (fileHandle, error) {
@@ -171,11 +173,11 @@ func TestDiskIsWatched(t *testing.T) {
 	})
 }
 
-// hangingFile waits for the end of a hang before each use.
+// hangingFile blocks each read and write until the current hang channel is closed.
 type hangingFile struct {
 	fileHandle
 
-	hang *atomic.Pointer[chan struct{}] // closed when there is none
+	hang *atomic.Pointer[chan struct{}] // points to a closed channel while the disk is healthy
 }
 
 func (f hangingFile) ReadAt(p []byte, off int64) (int, error) {
@@ -188,7 +190,7 @@ func (f hangingFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.fileHandle.WriteAt(p, off)
 }
 
-// TestReadsDoNotWaitForADiskThatHangs: neither while it is read nor while it is written to.
+// TestReadBypassesHangingDisk covers hangs during both disk reads and disk writes.
 func TestReadsDoNotWaitForADiskThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, well := roomy(), make(chan struct{})
@@ -212,7 +214,7 @@ func TestReadsDoNotWaitForADiskThatHangs(t *testing.T) {
 		}
 		there, others := Span{0, 1000}, Span{partBytes, 1000}
 		require.Zero(t, took(there))
-		for _, first := range []Span{there, others} { // one is read from disk, the other written
+		for _, first := range []Span{there, others} { // The first span hangs in a read, the second in a write.
 			answer := make(chan struct{})
 			hang.Store(&answer)
 			require.Equal(t, patience, took(first))
@@ -242,7 +244,8 @@ func TestReadsDoNotWaitForADiskThatHangs(t *testing.T) {
 	})
 }
 
-// TestAPanicIsTheCallers: it fails one request and not the process.
+// TestDiskPanicPropagatesToCaller checks that a panic in a disk operation is raised in the caller,
+// so that it fails one request instead of crashing the process.
 func TestAPanicIsTheCallers(t *testing.T) {
 	env, broken := roomy(), true
 	env.open = func(path string, flag int) (fileHandle, error) {
@@ -262,7 +265,7 @@ func TestAPanicIsTheCallers(t *testing.T) {
 	require.Empty(t, s.asked(), "the disk is used again")
 }
 
-// slowFile takes long for each part.
+// slowFile delays reads and writes so that each part takes two thirds of diskTimeout.
 type slowFile struct{ fileHandle }
 
 func (f slowFile) WriteAt(p []byte, off int64) (int, error) {
@@ -275,7 +278,8 @@ func (f slowFile) ReadAt(p []byte, off int64) (int, error) {
 	return f.fileHandle.ReadAt(p, off)
 }
 
-// TestASlowDiskIsNoneThatHangs: much is read at a time.
+// TestSlowDiskIsNotTreatedAsHanging checks that a large operation may exceed diskTimeout as long as
+// it makes progress.
 func TestASlowDiskIsNoneThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env := roomy()
@@ -289,7 +293,8 @@ func TestASlowDiskIsNoneThatHangs(t *testing.T) {
 		<-d.Loaded()
 		s := newStore()
 		obj, data := s.put(t, "o", 3*partBytes)
-		for _, spans := range [][]Span{{{0, obj.Size}}, {{0, 100}, {partBytes, 100}, {2 * partBytes, 100}}} { // written, and read
+		// The first read fills the cache, and the second reads from it.
+		for _, spans := range [][]Span{{{0, obj.Size}}, {{0, 100}, {partBytes, 100}, {2 * partBytes, 100}}} {
 			begin := time.Now()
 			mustRead(t, newRanges(s, d), obj, data, spans...)
 			require.Greater(t, time.Since(begin), patience)
@@ -299,7 +304,7 @@ func TestASlowDiskIsNoneThatHangs(t *testing.T) {
 	})
 }
 
-// TestCloseDoesNotWaitForADiskThatHangs: here while its free space is asked for.
+// TestCloseTimesOutOnHangingDisk closes the cache while the free space check hangs.
 func TestCloseDoesNotWaitForADiskThatHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		env, answer, asked := roomy(), make(chan struct{}), 0

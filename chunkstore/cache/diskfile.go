@@ -14,23 +14,28 @@ import (
 )
 
 const (
-	// partBytes is the part of an object that shares a file, and leaves as a whole. Smaller parts are more files; of larger ones
-	// more is kept that nobody reads.
+	// partBytes is the size of an object part, which the disk cache stores in one file and evicts
+	// as a unit. Smaller parts would need more files, and larger parts would retain more unused
+	// data.
 	partBytes = 256 << 10
-	// granule bounds an extent: a few bytes of it cost reading and checking all of it. 64 KiB take about 20 us from a
-	// warm page cache; larger ones would save nothing but memory.
+	// maxExtentBytes is the maximum size of an extent, a checksummed byte range in a cache file.
+	// Reading any byte requires reading and verifying the whole extent, which takes about 20
+	// microseconds for 64 KiB in the page cache. Larger extents would only save memory.
 	granule = 64 << 10
-	// minFileWeight and extentWeight are the least bytes of disk that a file, and each extent in it, count for. They bound the
-	// memory that is needed to know what lies there, to about 1 %. In a cache of more than maxKnownBytes they count for more, in
-	// proportion to its size, so that it takes no more than 300 MiB.
+	// minFileWeight and extentWeight are the minimum sizes that a file and each of its extents
+	// count against the cache size. They limit the in-memory index to about 1% of the cache size.
+	// In a cache larger than maxIndexedBytes, the weights grow with the cache size, so that the
+	// index stays below 300 MiB.
 	minFileWeight = 32 << 10
 	extentWeight  = 4 << 10
 	maxKnownBytes = 20 << 30
-	// maxFileWeight is when a file begins anew, which has very many small extents, or some that overlap.
+	// maxFileWeight is the weight above which a cache file is discarded and started again. Only
+	// files with many small or overlapping extents reach it.
 	maxFileWeight = 8 * partBytes
 )
 
-// fileKey names a part of an object: a hash of key, size and number of the part. It is the name of the part's file.
+// fileKey identifies one part of an object and names its cache file. It is a hash of the object's
+// key and size and the part number.
 type fileKey [16]byte
 
 func newFileKey(obj Object, off int64) fileKey {
@@ -53,34 +58,36 @@ func isPartFile(name string) bool {
 	return ok && err == nil && len(name) == 2*len(fileKey{})
 }
 
-// isFormerFile reports whether an earlier release has written a file, which is of no use any more: 20 digits and a suffix.
+// isLegacyFile reports whether name belongs to an obsolete cache format of an earlier release. Such
+// names consist of 20 digits and a suffix.
 func isFormerFile(name string) bool {
 	number, suffix, _ := strings.Cut(name, ".")
 	_, err := strconv.ParseUint(number, 10, 64)
 	return err == nil && len(number) == 20 && slices.Contains([]string{"data", "small", "main"}, suffix)
 }
 
-// partFile is a file of the disk cache: records one behind another, each an extent of the part.
+// partFile describes one file of the disk cache. The file is a sequence of records, each of which
+// holds one extent of an object part.
 type partFile struct {
 	key fileKey
 
 	mu sync.Mutex
-	// size changes under Disk.writing, too. Extents are appended only; they may overlap.
+	// Writers of size also hold Disk.writeMu. extents is append-only, and its ranges may overlap.
 	size    int64
 	extents []extent // nil until the file is read for the first time
 }
 
-// extent is where some bytes of a part lie in its file.
+// extent locates a checksummed byte range of an object part in its cache file.
 type extent struct {
-	at     int64  // in the file
-	offset uint32 // in the part
+	at     int64  // offset of the data in the file
+	offset uint32 // offset of the data in the part
 	length uint32
 	crc    uint32
 }
 
 func (x *extent) end() int64 { return int64(x.offset) + int64(x.length) }
 
-// weight is how many bytes the file takes of a cache of so many.
+// weight returns the number of bytes that the file counts against a cache of size cacheBytes.
 func (f *partFile) weight(cacheBytes int64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -88,7 +95,7 @@ func (f *partFile) weight(cacheBytes int64) int64 {
 	return max((f.size+4095)&^4095, known*(1+cacheBytes/maxKnownBytes))
 }
 
-// known returns the extents of the file.
+// loadExtents returns the file's extents, scanning the file on first use.
 func (f *partFile) known(file io.ReaderAt) []extent {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -98,8 +105,9 @@ func (f *partFile) known(file io.ReaderAt) []extent {
 	return f.extents
 }
 
-// covering returns the extent that has the byte at off and reaches farthest behind it, and how many of the next length bytes it
-// has. When there is none it returns nil, and how many bytes are lacking before the next extent.
+// covering returns the extent that contains offset off and extends farthest, and how many of the
+// next length bytes it holds. If no extent contains off, covering returns nil and the number of
+// missing bytes before the next extent, at most length.
 func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	next := off + length
 	for i := range extents {
@@ -116,21 +124,22 @@ func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	return x, next - off
 }
 
-// recordHeader is the size of what stands before the data of a record: checksum, offset in the part, length; each a little
-// endian u32. An extent does not cross a multiple of granule.
+// recordHeader is the size of the header of a cache file record. The header holds the checksum, the
+// offset in the part and the data length, each as a little-endian uint32. A record's data never
+// crosses a multiple of maxExtentBytes.
 const recordHeader = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// checksum is the CRC-32C of an extent's offset and data.
+// checksum returns the CRC-32C of an extent's offset and data.
 func checksum(offset uint32, data []byte) uint32 {
 	var b [4]byte
 	binary.LittleEndian.PutUint32(b[:], offset)
 	return crc32.Update(crc32.Checksum(b[:], castagnoli), castagnoli, data)
 }
 
-// appendRecord appends the record of data, the bytes of a part from off on, to dst. It returns its extent, with at counted from
-// the beginning of the record.
+// appendRecord appends a record to dst that holds data, the bytes of a part at offset off. In the
+// returned extent, the field at is relative to the start of the record.
 func appendRecord(dst []byte, off int64, data []byte) ([]byte, extent) {
 	x := extent{at: recordHeader, offset: uint32(off), length: uint32(len(data)), crc: checksum(uint32(off), data)}
 	for _, v := range []uint32{x.crc, x.offset, x.length} {
@@ -139,8 +148,9 @@ func appendRecord(dst []byte, off int64, data []byte) ([]byte, extent) {
 	return append(dst, data...), x
 }
 
-// scanPartFile returns the extents of a file of size bytes, reading headers only, and where the last whole record ends: what
-// follows was being written when the process died. What the file holds is not trusted: data may differ from its checksum.
+// scanPartFile reads the record headers of a cache file of size bytes. It returns the extents and
+// the end offset of the last complete record. Any data after that offset is a partial write from a
+// crash. scanPartFile does not verify checksums.
 func scanPartFile(file io.ReaderAt, size int64) (extents []extent, end int64) {
 	extents = []extent{}
 	var header [recordHeader]byte

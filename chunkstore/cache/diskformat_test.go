@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// FuzzPartFile scans a file of any bytes: what it takes for records lie in the file one behind another, and are what would be
-// written for them.
+// FuzzPartFile scans arbitrary bytes as a cache file. The records found must be contiguous, lie
+// within the file, and encode back to the same bytes.
 func FuzzPartFile(f *testing.F) {
 	var file []byte
 	for i := range int64(3) {

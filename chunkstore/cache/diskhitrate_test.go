@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// traceLoad is who reads while hit rates are measured.
+// traceLoad describes a simulated query workload for measuring hit rates.
 type traceLoad struct {
 	name string
-	// hot is what dashboards read, as a part of the cache.
+	// hot is the size of the data that dashboards read, as a fraction of the cache size.
 	hot float64
-	// passes is how often the report reads each of its extents, one query after another.
+	// passes is the number of consecutive times that a long-range report reads each of its extents.
 	passes int
 }
 
@@ -26,9 +26,12 @@ var traceLoads = []traceLoad{
 	{"hot=120%/report=year", 1.20, 1},
 }
 
-// replay calls read for each extent that is read in some minutes from a cache of a number of extents. Forty dashboards are
-// refreshed every 1 to 10 minutes, and a hundredth of what they show is new every other time. A tenth as many reads are of people
-// who look around in the last month. The report reads ten times what the cache holds.
+// replay calls read for each extent that the workload reads in the given number of minutes. cached
+// is the cache size in extents.
+//
+// Forty dashboards refresh every 1 to 10 minutes, and 1% of their data is replaced every other
+// minute. Ad hoc queries over the last month add a tenth as many reads. The report reads ten times
+// the cache size.
 func (l traceLoad) replay(cached, minutes int, read func(object string, extent int, dashboard bool)) {
 	rnd := rand.New(rand.NewPCG(18, 1))
 	const dashboards = 40
@@ -55,7 +58,8 @@ func (l traceLoad) replay(cached, minutes int, read func(object string, extent i
 	}
 }
 
-// hitRate replays the load against a disk cache and returns which parts of the reads of dashboards, and of all, it had.
+// hitRate replays the workload against a disk cache. It returns the hit rates of dashboard reads
+// and of all reads.
 func (l traceLoad) hitRate(t testing.TB, cached, minutes int) (dashboards, all float64) {
 	d := mustOpen(t, t.TempDir(), int64(cached)*granule, roomy())
 	buf := make([]byte, granule)
@@ -75,14 +79,14 @@ func (l traceLoad) hitRate(t testing.TB, cached, minutes int) (dashboards, all f
 	return hits[1] / reads[1], (hits[0] + hits[1]) / (reads[0] + reads[1])
 }
 
-// TestDiskHitRate: a report over a year leaves dashboards what they read.
+// TestDiskHitRate checks that a report over one year does not evict the data that dashboards read.
 func TestDiskHitRate(t *testing.T) {
 	dashboards, all := traceLoads[2].hitRate(t, 512, 200)
 	t.Logf("dashboards %.3f, all %.3f", dashboards, all)
 	require.Greater(t, dashboards, 0.9)
 }
 
-// BenchmarkDiskHitRate is where the figures of docs/decisions/0022 come from; run it with -benchtime=1x.
+// BenchmarkDiskHitRate produces the figures in docs/decisions/0022. Run it with -benchtime=1x.
 func BenchmarkDiskHitRate(b *testing.B) {
 	for _, l := range traceLoads {
 		b.Run(l.name, func(b *testing.B) {

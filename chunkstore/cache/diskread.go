@@ -7,23 +7,24 @@ import (
 	"os"
 )
 
-// errDamaged means that an extent has other bytes than were written.
+// errChecksum indicates that the data of a cached extent does not match its checksum.
 var errDamaged = errors.New("checksum differs")
 
-// diskReader reads several ranges of an object. It keeps the file of the last part open, and the extent that was checked last, for
-// the next range mostly lies there. One goroutine uses it and closes it.
+// diskReader reads several ranges of one object from the disk cache. It keeps the last part file
+// open and the last verified extent buffered, because the next range is usually nearby. A
+// diskReader is not safe for concurrent use and must be closed.
 type diskReader struct {
 	d   *Disk
 	obj Object
 
-	part    *partFile // of the last range, nil for none
-	number  int64     // of the part in the object
+	part    *partFile // currently open part, or nil
+	number  int64     // index of the open part within the object
 	file    fileHandle
 	extents []extent
-	hit     bool // it was read
+	hit     bool // true if data was read from the open part
 
 	buf     *[recordHeader + granule]byte
-	checked *extent // whose bytes are in buf
+	checked *extent // verified extent whose data is in buf
 }
 
 func (d *Disk) reader(obj Object) *diskReader { return &diskReader{d: d, obj: obj} }
@@ -35,8 +36,8 @@ func (r *diskReader) close() {
 	}
 }
 
-// read fills dst with the bytes of the object at offset off as far as they are on disk, and returns the spans that it lacks, in
-// order. What dst holds there is undefined.
+// read copies the cached bytes at offset off of the object into dst. It returns the spans that are
+// not cached, in order. The content of dst in those spans is undefined.
 func (r *diskReader) read(off int64, dst []byte) (missing []Span) {
 	lacking := int64(0)
 	for at, end := off, off+int64(len(dst)); at < end; {
@@ -51,16 +52,18 @@ func (r *diskReader) read(off int64, dst []byte) (missing []Span) {
 		}
 		at = s.end()
 	}
+
 	r.d.metrics.hitBytes.Add(float64(int64(len(dst)) - lacking))
 	r.d.metrics.missBytes.Add(float64(lacking))
 	return missing
 }
 
-// readPart is read for bytes of one part.
+// readPart is like read for a span that lies within one part.
 func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
 	if !r.enter(s.Offset) {
 		return []Span{s}
 	}
+
 	for at := s.Offset; at < s.end(); {
 		x, length := covering(r.extents, at%partBytes, s.end()-at)
 		if x == nil {
@@ -76,21 +79,24 @@ func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
 	return missing
 }
 
-// enter opens the part that has off, unless it is open. It reports false when there is none, and when the disk has failed too
-// often by now.
+// openPart opens the cache file of the part that contains offset off, unless it is already open. It
+// returns false if the part is not cached or the cache is unavailable.
 func (r *diskReader) enter(off int64) bool {
 	if r.part != nil && r.number == off/partBytes {
 		return true
 	}
+
 	r.leave()
 	if !r.d.ready() {
 		return false
 	}
+
 	key := newFileKey(r.obj, off)
 	f, ok := r.d.files.find(key)
 	if !ok {
 		return false
 	}
+
 	file, err := r.d.env.open(r.d.path(f), os.O_RDONLY)
 	if err != nil {
 		r.d.forget(f, err)
@@ -98,13 +104,14 @@ func (r *diskReader) enter(off int64) bool {
 	}
 	before := f.weight(0)
 	r.part, r.number, r.file, r.extents = f, off/partBytes, file, f.known(file)
-	if f.weight(0) != before { // they were not known since the start
+	if f.weight(0) != before { // The extents were loaded for the first time since startup.
 		r.d.weighAgain(key)
 	}
 	return true
 }
 
-// leave closes the part that is open.
+// closePart closes the open part file, if any. If data was read from it, the access counts for the
+// eviction policy.
 func (r *diskReader) leave() {
 	if r.part == nil {
 		return
@@ -112,15 +119,16 @@ func (r *diskReader) leave() {
 	if r.hit {
 		r.d.files.Peek(r.part.key)
 	}
-	_ = r.file.Close() // nothing was written
+	_ = r.file.Close() // The file is read-only.
 	r.part, r.file, r.extents, r.hit, r.checked = nil, nil, nil, false, nil
 }
 
-// fill copies the bytes of x from off on into dst, after checking all of x.
+// fill verifies extent x and copies its bytes, starting at part offset off, into dst.
 func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	if len(dst) == int(x.length) {
 		return r.check(x, dst)
 	}
+
 	if r.buf == nil {
 		r.buf = r.d.buffers.Get().(*[recordHeader + granule]byte) //nolint:forcetypeassert // the pool holds nothing else
 	}
@@ -135,7 +143,7 @@ func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	return nil
 }
 
-// check reads all bytes of x.
+// readExtent reads all of x into whole and verifies its checksum.
 func (r *diskReader) check(x *extent, whole []byte) error {
 	if n, err := r.file.ReadAt(whole, x.at); n < len(whole) && !errors.Is(err, io.EOF) {
 		return err
@@ -146,7 +154,8 @@ func (r *diskReader) check(x *extent, whole []byte) error {
 	return nil
 }
 
-// weighAgain makes room for a file of which more is known.
+// updateWeight recalculates a file's weight after its extents were loaded, and evicts files if
+// necessary.
 func (d *Disk) weighAgain(key fileKey) {
 	d.writing.Lock()
 	defer d.writing.Unlock()
@@ -156,7 +165,8 @@ func (d *Disk) weighAgain(key fileKey) {
 	}
 }
 
-// forget removes a file that could not be read. One that was evicted meanwhile is no fault.
+// discardUnreadable removes a cache file that could not be read and records the error. It does
+// nothing if the file was evicted concurrently.
 func (d *Disk) forget(f *partFile, err error) {
 	d.writing.Lock()
 	defer d.writing.Unlock()

@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/budget"
 )
 
-// heapGrowth returns how many bytes more are in use after fill, whose result stays alive.
+// heapGrowth returns the increase in heap usage caused by fill, whose result is kept alive during
+// the measurement.
 func heapGrowth(fill func() any) int64 {
 	var before, after runtime.MemStats
 	runtime.GC()
@@ -26,7 +27,7 @@ func heapGrowth(fill func() any) int64 {
 	return int64(after.HeapAlloc) - int64(before.HeapAlloc)
 }
 
-// requireHonest fails when the heap holds more than a fifth above what the gauge says.
+// requireHeapWithinGauge asserts that the heap usage exceeds the gauge's value by at most 20%.
 func requireHonest(t *testing.T, heap int64, gauge prometheus.Gauge) {
 	t.Helper()
 	used := testutil.ToFloat64(gauge)
@@ -34,7 +35,8 @@ func requireHonest(t *testing.T, heap int64, gauge prometheus.Gauge) {
 	require.LessOrEqual(t, float64(heap), 1.2*used)
 }
 
-// TestMemoryTakesWhatItSays: a full cache of values of any size takes its budget of heap, keys that left included.
+// TestMemoryHeapUsageMatchesGauge checks the actual heap usage of a full cache, including evicted
+// keys, for several value sizes.
 func TestMemoryTakesWhatItSays(t *testing.T) {
 	const most = 2 << 20
 	for _, size := range []int{100, 1000, 100_000} {
@@ -53,7 +55,7 @@ func TestMemoryTakesWhatItSays(t *testing.T) {
 	}
 }
 
-// TestDiskTakesLittleMemory: what knowing the contents of a full disk cache costs.
+// TestDiskIndexUsesLittleMemory measures the in-memory index of a full disk cache.
 func TestDiskTakesLittleMemory(t *testing.T) {
 	for _, size := range []int64{3000, granule} {
 		dir := t.TempDir()
@@ -72,8 +74,8 @@ func TestDiskTakesLittleMemory(t *testing.T) {
 	}
 }
 
-// TestReadsTakeWhatTheyReserve: queries that fill the pool, each holding the chunks of many series with gaps between them,
-// take no more heap than they reserved.
+// TestReadHeapUsageMatchesReservation fills the chunk buffer pool with reads of many spans
+// separated by gaps. Their heap usage must stay close to the reserved bytes.
 func TestReadsTakeWhatTheyReserve(t *testing.T) {
 	const most = 4 << 20
 	s := newStore()
@@ -114,7 +116,7 @@ func TestReadsTakeWhatTheyReserve(t *testing.T) {
 	require.Zero(t, gathered(t, reg, "duramen_chunk_pool_used_bytes"))
 }
 
-// gathered returns the value of a gauge.
+// gaugeValue returns the value of the named gauge.
 func gathered(t *testing.T, reg *prometheus.Registry, name string) float64 {
 	t.Helper()
 	families, err := reg.Gather()

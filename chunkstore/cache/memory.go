@@ -10,47 +10,55 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// entryOverhead is what an entry takes besides its value: the entry, its place in the map and the memory of a key that
-// left, measured with keys of two words.
+// entryOverhead is the memory in bytes that a cache entry uses in addition to its value. It covers
+// the entry, its map slot and the record of an evicted key, measured with 16-byte keys.
 const entryOverhead = 256
 
-// protectedShare is the part of the budget, in percent, for values that were asked for again. The rest is for values
-// that have to prove themselves, so that one large scan pushes out other scans only.
+// protectedPercent is the percentage of the budget available to entries that were accessed more
+// than once. New entries compete for the remainder, so a large scan does not evict frequently used
+// entries.
 const protectedShare = 80
 
-// Memory keeps values within a budget of bytes. Values that were asked for only once leave first, then the least
-// recently used; the keys of those that left are remembered for a while, and one that comes back counts as asked for
-// again. Values are shared and never changed. Safe for concurrent use; it runs no goroutine.
+// Memory is a size-limited in-memory cache with segmented LRU eviction. Entries that were accessed
+// only once are evicted first, followed by the least recently used entries. If a recently evicted
+// key is added again, it counts as accessed more than once.
+//
+// Values are shared between callers and must not be modified. Memory is safe for concurrent use and
+// starts no goroutines.
 type Memory[K comparable, V any] struct {
 	name    string
 	budget  int64
 	size    func(V) int64
 	metrics *memoryMetrics
-	dropped func(V) // called with each value that leaves, with the lock held; may be nil
+	dropped func(V) // if not nil, called with mu held for each removed value
 
 	mu      sync.Mutex
 	entries map[K]*entry[K, V]
 	loads   map[K]*load[V]
-	// probation and protected hold all entries, those asked for once and those asked for again; most recently used first.
+	// probation holds the entries accessed once, and protected holds the entries accessed
+	// repeatedly. Both lists start with the most recently used entry.
 	probation, protected list[K, V]
 	evicted              evictedKeys[K]
 }
 
-// load is a value on its way. Its fields are set before done is closed.
+// load is an in-flight load of a value, shared by concurrent Get calls. Its fields are set before
+// done is closed.
 type load[V any] struct {
 	done  chan struct{}
 	value V
 	err   error
-	// abandoned: the owner's context ended, which says nothing about the value.
+	// abandoned is true if the load failed after the loading caller's context was canceled. Waiters
+	// then retry instead of sharing the error.
 	abandoned bool
 }
 
-// errNoAnswer is what waiters get when a loader panics.
+// errLoadPanicked is returned to the waiters of a load whose function panicked.
 var errNoAnswer = errors.New("the load ended without an answer")
 
-// NewMemory returns an empty cache of at most budget bytes by size, which says how many bytes of heap a value keeps
-// alive; a small constant for each entry is added. The name tells caches apart in metrics. With a budget of 0 nothing is
-// kept, and concurrent loads are still shared.
+// NewMemory returns an empty cache that holds at most budget bytes. size must return the heap bytes
+// that a value retains, and the cache adds a fixed overhead per entry. name is the value of the
+// "cache" metric label. With a budget of 0, nothing is cached, but concurrent loads are still
+// deduplicated.
 func NewMemory[K comparable, V any](
 	name string, budget int64, size func(V) int64, reg prometheus.Registerer,
 ) *Memory[K, V] {
@@ -64,11 +72,14 @@ func NewMemory[K comparable, V any](
 	return m
 }
 
-// Get returns the value of key, calling load when it is not in memory. Callers that come meanwhile wait for that load
-// and share its value or its error, which is not kept; when the context of the load's owner ends, the next caller loads
-// with its own context. A caller whose ctx ends leaves at once. A value larger than the budget is returned and not kept.
+// Get returns the cached value for key, or calls load and caches the result. Errors and values
+// larger than the budget are not cached.
 //
-// Hot: a hit takes one lock and allocates nothing.
+// Concurrent calls for the same key wait for one load and share its value or error. If the context
+// of the loading caller is canceled, a waiter loads the value with its own context. A waiter whose
+// ctx is canceled returns immediately.
+//
+// Get is on the hot path. A hit takes one lock and does not allocate.
 func (m *Memory[K, V]) Get(ctx context.Context, key K, load func(context.Context) (V, error)) (V, error) {
 	for {
 		v, l, own := m.join(key)
@@ -78,6 +89,7 @@ func (m *Memory[K, V]) Get(ctx context.Context, key K, load func(context.Context
 		case own:
 			return m.load(ctx, key, l, load)
 		}
+
 		select {
 		case <-l.done:
 		case <-ctx.Done():
@@ -94,21 +106,23 @@ func (m *Memory[K, V]) Get(ctx context.Context, key K, load func(context.Context
 	}
 }
 
-// Peek returns the value of key when it is in memory, which counts as asking for it. It waits for nothing.
+// Peek returns the cached value for key without loading it or waiting for a load. A hit counts as
+// an access for the eviction policy.
 func (m *Memory[K, V]) Peek(key K) (v V, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.lookup(key, true)
 }
 
-// find is Peek without the asking.
+// find is like Peek but does not count as an access.
 func (m *Memory[K, V]) find(key K) (v V, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.lookup(key, false)
 }
 
-// lookup is Peek and find with the lock held.
+// lookup returns the cached value for key, and records an access if recordAccess is true. The
+// caller must hold mu.
 func (m *Memory[K, V]) lookup(key K, asked bool) (v V, ok bool) {
 	e, ok := m.entries[key]
 	if !ok {
@@ -121,21 +135,22 @@ func (m *Memory[K, V]) lookup(key K, asked bool) (v V, ok bool) {
 	return e.value, true
 }
 
-// put keeps the value of a key that is not there.
+// put caches v under key, which must not be in the cache.
 func (m *Memory[K, V]) put(key K, v V) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.add(key, v)
 }
 
-// evictOne drops the value that is the next to leave, and reports whether there was one.
+// evictOne evicts the next entry in eviction order. It returns false if the cache is empty.
 func (m *Memory[K, V]) evictOne() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.evict()
 }
 
-// Discard makes the next Get of key load again: its value turned out to be bad. A load that runs is not kept.
+// Discard removes key from the cache, for example because its value is corrupt. The result of a
+// load in progress for key is not cached either.
 func (m *Memory[K, V]) Discard(key K) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -145,7 +160,8 @@ func (m *Memory[K, V]) Discard(key K) {
 	}
 }
 
-// UpdateSize asks for the size of key's value again, which has grown in use, and makes room for it.
+// UpdateSize recalculates the size of a cached value that has grown, and evicts entries to stay
+// within the budget.
 func (m *Memory[K, V]) UpdateSize(key K) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -153,6 +169,7 @@ func (m *Memory[K, V]) UpdateSize(key K) {
 	if !ok {
 		return
 	}
+
 	n := m.size(e.value) + entryOverhead
 	if n == e.bytes {
 		return
@@ -165,14 +182,14 @@ func (m *Memory[K, V]) UpdateSize(key K) {
 	m.setGauges()
 }
 
-// Bytes returns what the cache holds, as its gauge does.
+// Bytes returns the current size of the cache, including the per-entry overhead.
 func (m *Memory[K, V]) Bytes() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.probation.bytes + m.protected.bytes
 }
 
-// Purge drops all values.
+// Purge removes all entries.
 func (m *Memory[K, V]) Purge() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -182,13 +199,15 @@ func (m *Memory[K, V]) Purge() {
 	m.evicted = evictedKeys[K]{}
 }
 
-// join returns the value of key, or its load and whether that is the caller's to do.
+// join returns the cached value for key and a nil load on a hit. On a miss, it returns the
+// in-flight load for key, creating it if necessary. own is true if the caller must run the load.
 func (m *Memory[K, V]) join(key K) (v V, l *load[V], own bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if v, ok := m.lookup(key, true); ok {
 		return v, nil, false
 	}
+
 	m.metrics.misses.Inc()
 	if l, ok := m.loads[key]; ok {
 		return v, l, false
@@ -198,7 +217,7 @@ func (m *Memory[K, V]) join(key K) (v V, l *load[V], own bool) {
 	return v, l, true
 }
 
-// load calls fn for l and wakes the waiters.
+// load runs fn, caches a successful result, and wakes the callers that wait for l.
 func (m *Memory[K, V]) load(ctx context.Context, key K, l *load[V], fn func(context.Context) (V, error)) (V, error) {
 	defer func() {
 		l.abandoned = l.err != nil && ctx.Err() != nil
@@ -216,12 +235,14 @@ func (m *Memory[K, V]) load(ctx context.Context, key K, l *load[V], fn func(cont
 	return l.value, l.err
 }
 
-// add keeps v, making room for it. The lock is held and key is not there.
+// add caches v and evicts entries to make room. The caller must hold mu, and key must not be in the
+// cache.
 func (m *Memory[K, V]) add(key K, v V) {
 	n := m.size(v) + entryOverhead
 	if n > m.budget {
 		return
 	}
+
 	m.trim(n)
 	e := &entry[K, V]{key: key, value: v, bytes: n}
 	m.entries[key] = e
@@ -232,33 +253,37 @@ func (m *Memory[K, V]) add(key K, v V) {
 	m.setGauges()
 }
 
-// trim evicts until n more bytes, at most the budget, fit. The lock is held.
+// trim evicts entries until n more bytes fit. n must not exceed the budget, and the caller must
+// hold mu.
 func (m *Memory[K, V]) trim(n int64) {
 	for m.probation.bytes+m.protected.bytes+n > m.budget {
 		m.evict()
 	}
 }
 
-// evict drops the value that is the next to leave, and reports whether there was one. The lock is held.
+// evict removes the next entry in eviction order. It returns false if the cache is empty. The
+// caller must hold mu.
 func (m *Memory[K, V]) evict() bool {
 	victim := cmp.Or(m.probation.last(), m.protected.last())
 	if victim == nil {
 		return false
 	}
+
 	m.evicted.add(victim.key, len(m.entries)/2)
 	m.drop(victim)
 	m.metrics.evicted.Inc()
 	return true
 }
 
-// touch notes that e was asked for again. The lock is held.
+// touch moves e to the front of the protected list and demotes the oldest protected entries if the
+// list is too large. The caller must hold mu.
 func (m *Memory[K, V]) touch(e *entry[K, V]) {
 	e.list.remove(e)
 	m.protected.push(e)
 	for limit := m.budget / 100 * protectedShare; m.protected.bytes > limit; {
 		oldest := m.protected.last()
 		if oldest == e {
-			return // larger than the share by itself
+			return // e alone exceeds the protected limit.
 		}
 		m.protected.remove(oldest)
 		m.probation.push(oldest)
@@ -278,7 +303,7 @@ func (m *Memory[K, V]) setGauges() {
 	m.metrics.used.Set(float64(m.probation.bytes + m.protected.bytes))
 }
 
-// entry is a value in memory and its place in a list.
+// entry is a cached value and its node in an LRU list.
 type entry[K comparable, V any] struct {
 	key        K
 	value      V
@@ -287,7 +312,8 @@ type entry[K comparable, V any] struct {
 	prev, next *entry[K, V]
 }
 
-// list is a ring of entries around a root; push and remove allocate nothing.
+// list is a circular doubly linked list of entries with a sentinel root. push and remove do not
+// allocate.
 type list[K comparable, V any] struct {
 	root  entry[K, V]
 	bytes int64
@@ -295,21 +321,21 @@ type list[K comparable, V any] struct {
 
 func (l *list[K, V]) init() { l.root.prev, l.root.next = &l.root, &l.root }
 
-// push puts e, which is in no list, first.
+// push inserts e at the front of l. e must not be in any list.
 func (l *list[K, V]) push(e *entry[K, V]) {
 	e.list, e.prev, e.next = l, &l.root, l.root.next
 	e.prev.next, e.next.prev = e, e
 	l.bytes += e.bytes
 }
 
-// remove takes e, which is in l, out.
+// remove unlinks e, which must be in l.
 func (l *list[K, V]) remove(e *entry[K, V]) {
 	e.prev.next, e.next.prev = e.next, e.prev
 	e.list, e.prev, e.next = nil, nil, nil
 	l.bytes -= e.bytes
 }
 
-// last returns the entry at the end, or nil.
+// last returns the least recently used entry, or nil if l is empty.
 func (l *list[K, V]) last() *entry[K, V] {
 	if l.root.prev == &l.root {
 		return nil
@@ -317,10 +343,11 @@ func (l *list[K, V]) last() *entry[K, V] {
 	return l.root.prev
 }
 
-// evictedKeys remembers keys that were evicted, in two generations so that it forgets. The lock is the caller's.
+// evictedKeys is a bounded set of recently evicted keys. It keeps two generations and drops the
+// older one when the recent one is full. The caller must synchronize access.
 type evictedKeys[K comparable] struct{ recent, older map[K]struct{} }
 
-// add remembers a key in a generation of at most so many.
+// add records key as evicted. limit is the maximum size of a generation.
 func (e *evictedKeys[K]) add(key K, most int) {
 	if e.recent == nil || len(e.recent) >= max(most, 1) {
 		e.older, e.recent = e.recent, map[K]struct{}{}
@@ -328,7 +355,7 @@ func (e *evictedKeys[K]) add(key K, most int) {
 	e.recent[key] = struct{}{}
 }
 
-// take reports whether a key was evicted not long ago, and forgets that.
+// take removes key from the set and reports whether it was present.
 func (e *evictedKeys[K]) take(key K) bool {
 	_, recently := e.recent[key]
 	_, before := e.older[key]

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// sized is a cache of numbers that stand for their own size, for room entries of size n.
+// newTestMemory returns a cache that fits room entries of size n. Each value is its own size.
 func sized(room, n int64) *Memory[string, int64] {
 	return NewMemory[string]("test", room*(n+entryOverhead), func(v int64) int64 { return v }, nil)
 }
@@ -24,7 +24,7 @@ func give[V any](v V) func(context.Context) (V, error) {
 	return func(context.Context) (V, error) { return v, nil }
 }
 
-// asked puts key into the cache, or finds it there, and reports whether it was there.
+// getHit calls Get with a loader that returns v, and reports whether it was a cache hit.
 func asked(t *testing.T, m *Memory[string, int64], key string, v int64) (hit bool) {
 	t.Helper()
 	hit = true
@@ -85,7 +85,7 @@ func TestMemoryPassesWhatIsTooLarge(t *testing.T) {
 	require.False(t, asked(t, m, "large", 1000))
 	require.False(t, asked(t, m, "large", 1000))
 	require.True(t, asked(t, m, "small", 100))
-	// One that takes nearly everything is kept and found again, alone.
+	// A value that fills most of the cache is still cached.
 	require.False(t, asked(t, m, "nearly", 200))
 	require.True(t, asked(t, m, "nearly", 200))
 	require.True(t, asked(t, m, "nearly", 200))
@@ -175,7 +175,7 @@ func TestMemoryDiscard(t *testing.T) {
 	m.Discard("never there")
 	require.False(t, asked(t, m, "key", 2))
 
-	// A load that began before is not kept either: it may have read what is bad.
+	// A load that started before Discard must not be cached, because it may have read corrupt data.
 	_, err := m.Get(t.Context(), "other", func(context.Context) (int64, error) {
 		m.Discard("other")
 		return 1, nil

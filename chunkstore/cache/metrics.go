@@ -12,7 +12,8 @@ type memoryMetrics struct {
 	hits, misses, evicted prometheus.Counter
 }
 
-// newMemoryMetrics registers the metrics of the cache called name; others with other names may be there.
+// newMemoryMetrics registers the metrics of an in-memory cache. Caches with different names can
+// share a registry.
 func newMemoryMetrics(name string, reg prometheus.Registerer) *memoryMetrics {
 	f, labels := promauto.With(reg), prometheus.Labels{"cache": name}
 	return &memoryMetrics{

@@ -1,6 +1,7 @@
-// Package cache owns what reading keeps between queries: values in memory (Memory), bytes of objects on local disk
-// (Disk), and the ranges of objects that are read through it from the bucket (Ranges). A caller that
-// finds bytes damaged fetches them again from the bucket. Read package reader next for what is kept.
+// Package cache provides the caches that speed up reading blocks from object storage. Memory is a
+// generic in-memory cache, and Disk caches byte ranges of objects on a local disk. Ranges reads
+// byte ranges from a bucket through a Disk. A caller that detects corrupt bytes bypasses the cache
+// with Ranges.Refetch. Package reader decides which data to cache.
 package cache
 
 import (
@@ -20,43 +21,46 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// ErrShort means that the bucket gave fewer or more bytes of an object than it was asked for: the body was cut off on
-// its way, or the object is not the one whose size the caller knows. Read again; when that fails too, the object is
-// damaged.
+// ErrShort indicates that the bucket returned fewer or more bytes than requested. Either the
+// response was truncated, or the object does not have the expected size. The caller should retry,
+// and treat the object as corrupt if the error persists.
 var ErrShort = errors.New("object has another size than expected")
 
-// ErrSpan means that a caller asked for bytes outside of an object. Whatever made the span is damaged or wrong.
+// ErrSpan indicates that a requested span lies outside of the object. The data from which the span
+// was derived is corrupt or wrong.
 var ErrSpan = errors.New("span is outside of the object")
 
-// ErrLocked means that another process uses the directory of a Disk.
+// ErrLocked is returned by OpenDisk if another process uses the cache directory.
 var ErrLocked = errors.New("directory is in use by another process")
 
 const (
-	// maxRequestsPerRead bounds the requests of one Read, which are for one object.
+	// maxRequestsPerRead limits the concurrent bucket requests of one Ranges.Read call.
 	maxRequestsPerRead = 16
-	// maxRequests bounds the requests of all Reads together: connections to a store are not free.
+	// maxRequests limits the concurrent bucket requests of all Ranges.Read calls, and thereby the
+	// number of connections to the object store.
 	maxRequests = 256
 )
 
-// Ranges reads parts of objects from the local disk where it has them and from the bucket otherwise. Objects never
-// change. Safe for concurrent use; goroutines that a Read starts end with it.
+// Ranges reads byte ranges of immutable objects from the disk cache, and from the bucket on a miss.
+// It is safe for concurrent use. The requests that a Read starts finish before it returns.
 type Ranges struct {
 	bkt     bucket.Bucket
-	disk    *Disk // nil: none
+	disk    *Disk // nil if there is no disk cache
 	metrics *rangesMetrics
 	gets    *semaphore.Weighted
 
-	flights *Memory[flightKey, fetch] // keeps nothing: it has concurrent reads share a request
+	flights *Memory[flightKey, fetch] // has a budget of 0 and only deduplicates concurrent requests
 }
 
-// flightKey names the requests that may share an answer.
+// flightKey identifies identical bucket requests, which can share one response.
 type flightKey struct {
 	obj   Object
 	span  Span
-	parts string // the wanted parts, encoded
+	parts string // encoded offsets and lengths of the requested parts
 }
 
-// NewRanges returns a reader of bkt that keeps what it reads on disk; a nil disk keeps nothing.
+// NewRanges returns a Ranges that reads from bkt and caches the data in disk. If disk is nil,
+// nothing is cached.
 func NewRanges(bkt bucket.Bucket, disk *Disk, reg prometheus.Registerer) *Ranges {
 	return &Ranges{
 		bkt: bkt, disk: disk, metrics: newRangesMetrics(reg),
@@ -65,22 +69,24 @@ func NewRanges(bkt bucket.Bucket, disk *Disk, reg prometheus.Registerer) *Ranges
 	}
 }
 
-// Read returns the bytes of each span of obj, in the order of spans, which may overlap and repeat. What has to be
-// fetched is fetched at once: requests are joined over gaps of up to 256 KiB, cut at 8 MiB and made in parallel, and none
-// needs the answer to another, so a Read costs one round trip. Requests for the same bytes that are on their way for
-// another Read are shared.
+// Read returns the bytes of each span of obj, in the order of spans. Spans may overlap or repeat.
 //
-// The slices may share memory with one another and are not to be written to; together they hold at most an eighth more
-// bytes than the spans. They live as long as anybody keeps one of them.
+// Uncached ranges are merged across gaps of up to 256 KiB, split at 8 MiB, and requested in
+// parallel, so a Read typically takes one round trip. Identical requests of concurrent Read calls
+// are sent only once.
 //
-// An error says the key and the range: ErrSpan for a span outside of obj, ErrShort when the object turns out to be
-// shorter or the body was cut off, bucket.ErrNotFound when it is gone, or what the bucket said. Then nothing is
-// returned.
+// The returned slices may share memory and must not be modified. They remain valid indefinitely and
+// together retain at most 1/8 more bytes than requested.
+//
+// On failure, Read returns no data, and the error includes the key and range. The error is ErrSpan
+// if a span is outside of obj, ErrShort if the object or response is truncated, bucket.ErrNotFound
+// if the object does not exist, or another bucket error.
 func (r *Ranges) Read(ctx context.Context, obj Object, spans []Span) ([][]byte, error) {
 	return r.read(ctx, obj, spans, false)
 }
 
-// Refetch is Read past all caches: the bytes that they gave did not pass the caller's checks. What comes replaces them.
+// Refetch is like Read but always reads from the bucket and replaces the cached bytes. Callers use
+// it if the bytes returned by Read failed validation.
 func (r *Ranges) Refetch(ctx context.Context, obj Object, spans []Span) ([][]byte, error) {
 	return r.read(ctx, obj, spans, true)
 }
@@ -91,6 +97,7 @@ func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, fresh bool)
 			return nil, fmt.Errorf("read %s, offset %d, length %d: %w of %d bytes", obj.Key, s.Offset, s.Length, ErrSpan, obj.Size)
 		}
 	}
+
 	into, missing := r.fromDisk(obj, spans, fresh)
 	if cost := readcost.Of(ctx); cost != nil {
 		for _, to := range into {
@@ -100,6 +107,7 @@ func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, fresh bool)
 			cost.Add(readcost.CachedBytes, -p.Length)
 		}
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxRequestsPerRead)
 	for _, f := range fetches(missing) {
@@ -108,6 +116,7 @@ func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, fresh bool)
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
+
 	out := cutSpans(into, spans)
 	for _, data := range out {
 		r.metrics.asked.Add(float64(len(data)))
@@ -115,7 +124,8 @@ func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, fresh bool)
 	return out, nil
 }
 
-// fromDisk returns memory for the spans, and the parts of it that the disk has not filled.
+// fromDisk allocates buffers for the spans and fills them from the disk cache. It returns the
+// buffers and the parts that must still be fetched from the bucket.
 func (r *Ranges) fromDisk(obj Object, spans []Span, fresh bool) (into []region, missing []part) {
 	if r.disk != nil {
 		filled := regions(spans)
@@ -124,15 +134,17 @@ func (r *Ranges) fromDisk(obj Object, spans []Span, fresh bool) (into []region, 
 			return filled, lacking
 		}
 	}
-	into = regions(spans) // a disk that hangs may write to the others when it answers
+
+	into = regions(spans) // Use new buffers, because a timed-out disk read may still write to the old ones.
 	for _, to := range into {
 		missing = append(missing, part{Span{to.offset, int64(len(to.data))}, to.data})
 	}
 	return into, missing
 }
 
-// fill fills the regions from disk and returns what it does not have. Fresh means that it has them no more. It calls goesOn after each:
-// all of them may be hundreds of megabytes.
+// fill copies cached bytes into the regions and returns the parts that are not cached. If refetch
+// is true, it drops the regions from the cache instead. It calls progress after each region,
+// because the regions can total hundreds of megabytes.
 func (r *Ranges) fill(obj Object, into []region, fresh bool, goesOn func()) (missing []part) {
 	disk := r.disk.reader(obj)
 	defer disk.close()
@@ -144,6 +156,7 @@ func (r *Ranges) fill(obj Object, into []region, fresh bool, goesOn func()) (mis
 		} else {
 			lacking = disk.read(to.offset, to.data)
 		}
+
 		found := whole.Length
 		for _, s := range lacking {
 			found -= s.Length
@@ -155,11 +168,13 @@ func (r *Ranges) fill(obj Object, into []region, fresh bool, goesOn func()) (mis
 	return missing
 }
 
-// fetch fills the parts of f, by a request of its own or from one that is on its way.
+// fetch fills the parts of f from the bucket. Unless refetch is true, it shares an identical
+// request that is already in flight.
 func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, fresh bool) error {
 	if fresh {
 		return r.get(ctx, obj, f)
 	}
+
 	var parts []byte
 	for _, p := range f.parts {
 		parts = binary.AppendVarint(binary.AppendVarint(parts, p.Offset), p.Length)
@@ -172,6 +187,7 @@ func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, fresh bool) err
 	if err != nil || own {
 		return err
 	}
+
 	r.metrics.shared.Inc()
 	for i, p := range f.parts {
 		copy(p.data, done.parts[i].data)
@@ -179,7 +195,7 @@ func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, fresh bool) err
 	return nil
 }
 
-// get makes the request and keeps what came on disk.
+// get sends the bucket request for f and writes the received parts to the disk cache.
 func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	err := r.gets.Acquire(ctx, 1)
 	if err == nil {
@@ -189,6 +205,7 @@ func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	if err != nil {
 		return fmt.Errorf("read %s, offset %d, length %d: %w", obj.Key, f.Offset, f.Length, err)
 	}
+
 	if r.disk != nil {
 		r.disk.inTime(func(goesOn func()) {
 			for _, p := range f.parts {
@@ -199,13 +216,15 @@ func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	return nil
 }
 
-// receive reads the body of the request into the parts and throws the gaps away.
+// receive requests the span of f from the bucket, copies the response into the parts, and discards
+// the gaps between them.
 func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 	body, err := r.bkt.GetRange(ctx, obj.Key, f.Offset, f.Length)
 	if err != nil {
 		return err
 	}
 	defer body.Close()
+
 	at := f.Offset
 	defer func() { r.metrics.fetched.Add(float64(at - f.Offset)) }()
 	for _, p := range f.parts {
@@ -223,7 +242,8 @@ func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 			return err
 		}
 	}
-	// The end is read as well: it shows an object that is longer than its size, and lets the connection be used again.
+
+	// Read to EOF to detect an oversized response and to allow the connection to be reused.
 	switch n, err := io.CopyN(io.Discard, body, 1); {
 	case n > 0:
 		return fmt.Errorf("%w: more bytes than asked for", ErrShort)
@@ -234,61 +254,67 @@ func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 }
 
 const (
-	// maxGap is how many unwanted bytes are read to save a request: what a connection carries in the time
-	// of a short round trip. They are thrown away as they come and take no memory.
+	// maxGap is the largest gap between two ranges that is downloaded to save a request. A
+	// connection transfers about this many bytes during a short round trip. The gap is discarded
+	// while reading and uses no memory.
 	maxGap = 256 << 10
-	// maxFetch bounds one request, so that a long range comes over several connections at once.
+	// maxFetch is the maximum size of one request, so that a long range is downloaded over several
+	// connections in parallel.
 	maxFetch = 8 << 20
-	// smallGap is the part of a region, one in so many, that may be gaps kept for the sake of fewer, larger regions.
+	// gapDivisor limits the gaps in a region to 1/gapDivisor of its requested bytes. Keeping small
+	// gaps results in fewer, larger regions.
 	smallGap = 8
 )
 
-// Object names an immutable object of the bucket and says how long it is. Objects of one key and different sizes are
-// different ones.
+// Object identifies an immutable bucket object by key and size. Objects with the same key but
+// different sizes are cached separately.
 type Object struct {
 	Key  string
 	Size int64
 }
 
-// Span is the bytes [Offset, Offset+Length) of an object.
+// Span is the byte range [Offset, Offset+Length) of an object.
 type Span struct{ Offset, Length int64 }
 
 func (s Span) end() int64 { return s.Offset + s.Length }
 
-// region is a part of an object in memory. Regions of one read are in order and share no byte.
+// region is a buffer for a contiguous byte range of an object. The regions of one read are sorted
+// and do not overlap.
 type region struct {
 	offset int64
 	data   []byte
 }
 
-// bytes returns the bytes of s, which lies in r.
+// bytes returns the buffer for s, which must lie within r.
 func (r region) bytes(s Span) []byte {
 	from := s.Offset - r.offset
 	return r.data[from : from+s.Length : from+s.Length]
 }
 
-// part is a span of an object and where its bytes go.
+// part is a span of an object and the buffer that receives its bytes.
 type part struct {
 	Span
 
 	data []byte
 }
 
-// fetch is one request: a span of an object and its parts that are wanted, in order.
+// fetch describes one bucket request. It covers a span, of which only the listed parts are kept.
+// The parts are sorted by offset.
 type fetch struct {
 	Span
 
 	parts []part
 }
 
-// regions returns the memory for spans: each span lies in one region. What overlaps, touches or is separated by a gap
-// that is small beside it shares one, up to about maxFetch, so that what a region takes is at most an eighth more than
-// what was asked for.
+// allocRegions allocates buffers such that each span lies within one region. Overlapping spans
+// always share a region. Adjacent spans and spans separated by a small gap share a region until it
+// reaches about maxFetch bytes. A region is at most 1/8 larger than its requested bytes.
 func regions(spans []Span) []region {
 	order := slices.Clone(spans)
 	slices.SortFunc(order, func(a, b Span) int { return cmp.Compare(a.Offset, b.Offset) })
+
 	var merged []Span
-	wanted := int64(0) // bytes of the last merged span without its gaps
+	wanted := int64(0) // requested bytes of the last merged span, excluding gaps
 	for _, s := range order {
 		if s.Length == 0 {
 			continue
@@ -306,6 +332,7 @@ func regions(spans []Span) []region {
 		merged = append(merged, s)
 		wanted = s.Length
 	}
+
 	out := make([]region, len(merged))
 	for i, s := range merged {
 		out[i] = region{offset: s.Offset, data: make([]byte, s.Length)}
@@ -313,7 +340,8 @@ func regions(spans []Span) []region {
 	return out
 }
 
-// cutSpans returns the bytes of each span from the regions that were made for them.
+// sliceSpans returns the bytes of each span from the regions that allocRegions created for the
+// spans.
 func cutSpans(in []region, spans []Span) [][]byte {
 	out := make([][]byte, len(spans))
 	for i, s := range spans {
@@ -323,14 +351,14 @@ func cutSpans(in []region, spans []Span) [][]byte {
 		}
 		at, found := slices.BinarySearchFunc(in, s.Offset, func(r region, at int64) int { return cmp.Compare(r.offset, at) })
 		if !found {
-			at-- // the last one that begins before
+			at-- // Use the last region that starts before the span.
 		}
 		out[i] = in[at].bytes(s)
 	}
 	return out
 }
 
-// fetches returns the requests for parts, which are in order and share no byte.
+// planFetches groups parts into bucket requests. The parts must be sorted and must not overlap.
 func fetches(parts []part) []fetch {
 	var out []fetch
 	for _, p := range parts {

@@ -18,19 +18,19 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// store is a bucket with objects of seeded bytes that notes the ranges it is asked for and can be told to misbehave.
+// store is an in-memory bucket that records the requested ranges and supports fault injection.
 type store struct {
 	*bucket.InMemory
 
 	mu     sync.Mutex
 	ranges []Span
-	before func(ctx context.Context) error                // of each GetRange, when set
-	body   func(off int64, r io.ReadCloser) io.ReadCloser // wraps bodies, when set
+	before func(ctx context.Context) error                // if set, called before each GetRange
+	body   func(off int64, r io.ReadCloser) io.ReadCloser // if set, wraps each response body
 }
 
 func newStore() *store { return &store{InMemory: bucket.NewInMemory()} }
 
-// put makes an object of n bytes.
+// put creates an object of n deterministic bytes.
 func (s *store) put(t testing.TB, key string, n int) (Object, []byte) {
 	t.Helper()
 	obj := Object{key, int64(n)}
@@ -55,7 +55,7 @@ func (s *store) GetRange(ctx context.Context, key string, off, length int64) (io
 	return r, err
 }
 
-// asked returns the ranges since the last call.
+// takeRequests returns the ranges requested since the last call.
 func (s *store) asked() []Span {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -147,7 +147,7 @@ func TestRangesNeverReturnShort(t *testing.T) {
 	obj, _ := s.put(t, "some/key", 1000)
 	r := newRanges(s, nil)
 
-	obj.Size = 2000 // the object is shorter than its size says
+	obj.Size = 2000 // The object is shorter than the expected size.
 	for _, spans := range [][]Span{{{900, 200}}, {{1500, 10}}, {{0, 10}, {1990, 10}}} {
 		_, err := r.Read(t.Context(), obj, spans)
 		require.ErrorIs(t, err, ErrShort)
@@ -205,7 +205,8 @@ func TestRangesShareRequests(t *testing.T) {
 				return ctx.Err()
 			}
 		}
-		// The first goes away while the others wait for its request; one of those makes it then.
+		// The first reader is canceled while other readers wait for its request. One of them then
+		// repeats the request.
 		ctx, cancel := context.WithCancel(t.Context())
 		first := make(chan error, 1)
 		go func() { _, err := r.Read(ctx, obj, []Span{{0, 100}, {110, 50}}); first <- err }()
@@ -214,7 +215,7 @@ func TestRangesShareRequests(t *testing.T) {
 		for range 20 {
 			wg.Go(func() { mustRead(t, r, obj, data, Span{0, 100}, Span{110, 50}) })
 		}
-		// Another one has the same range and other parts.
+		// This reader needs different parts of the same range, so it sends its own request.
 		wg.Go(func() { mustRead(t, r, obj, data, Span{0, 1}, Span{150, 10}) })
 		synctest.Wait()
 		cancel()

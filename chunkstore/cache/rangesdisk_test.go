@@ -22,13 +22,13 @@ func TestRangesAreReadOnce(t *testing.T) {
 	mustRead(t, r, obj, data, Span{500, 5}, Span{1 << 20, 1 << 20})
 	require.Empty(t, s.asked(), "the bucket is not asked again")
 
-	// Of a longer range only the rest is fetched.
+	// Only the uncached parts of a longer range are fetched.
 	mustRead(t, r, obj, data, Span{0, 2000})
 	require.Equal(t, []Span{{0, 2000}}, s.asked(), "two small rests are one request")
 	mustRead(t, r, obj, data, Span{299_990, 3<<20 + 20})
 	require.ElementsMatch(t, []Span{{299_990, 10}, {300_000 + 3<<20, 10}}, s.asked())
 
-	// The same after a restart.
+	// The ranges are still cached after a restart.
 	require.NoError(t, d.Close())
 	d = mustOpen(t, dir, 64<<20, roomy())
 	r = newRanges(s, d)
@@ -42,7 +42,7 @@ func TestRangesRefetchPastTheDisk(t *testing.T) {
 	obj, data := s.put(t, "o", 100_000)
 	d := mustOpen(t, t.TempDir(), 64<<20, roomy())
 	r := newRanges(s, d)
-	// What the disk has is whole and wrong: it came so from the bucket.
+	// Cache wrong bytes with a valid checksum, as if the bucket had returned them.
 	wrong := make([]byte, 1000)
 	d.Write(obj, 500, wrong, func() {})
 	got, err := r.Read(t.Context(), obj, []Span{{600, 100}})
@@ -75,7 +75,8 @@ func TestRangesGoOnWithDamageOnDisk(t *testing.T) {
 	require.Empty(t, s.asked())
 }
 
-// TestRangesUnderConcurrency: readers of overlapping spans through a disk cache that evicts all the time.
+// TestRangesUnderConcurrency reads overlapping spans concurrently through a disk cache that
+// constantly evicts.
 func TestRangesUnderConcurrency(t *testing.T) {
 	s := newStore()
 	var objs []Object
@@ -185,7 +186,8 @@ func BenchmarkRanges(b *testing.B) {
 	}
 }
 
-// A query over a short time reads a few bytes of each series. They lie in few files, each of which is opened and checked once.
+// TestManyShortRangesOpenFewFiles simulates a query over a short time range, which reads a few
+// bytes per series. Each cache file must be opened only once.
 func TestManyShortRangesOpenFewFiles(t *testing.T) {
 	s, env := newStore(), roomy()
 	opened, open := 0, env.open
