@@ -254,7 +254,7 @@ func (c *checker) checkCounts() {
 		compare("histogram samples", m.Stats.NumHistogramSamples, c.sum.HistogramSamples)
 	}
 	if len(wrong) > 0 {
-		c.fault(block.MetaName, -1, "", "it says %s", strings.Join(wrong, ", "))
+		c.fault(block.MetaName, -1, "", "stats list %s", strings.Join(wrong, ", "))
 	}
 }
 

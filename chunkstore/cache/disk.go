@@ -70,18 +70,15 @@ type DiskConfig struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *DiskConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Dir, "chunkstore.disk-cache.dir", "",
-		"Directory on a local disk for ranges of objects that were read from the bucket. Empty means chunkstore/cache in "+
-			"-data-dir. One process at a time uses it; it may be deleted while none does.")
+		"Directory on a local disk for caching byte ranges read from the bucket. If empty, chunkstore/cache in -data-dir is used. Only one process can use the directory at a time. It is safe to delete while no process uses it.")
 	bytesize.Var(f, &c.MaxBytes, "chunkstore.disk-cache.max-bytes", AutoDiskBytes,
-		"Most bytes that the disk cache takes. 0 means no disk cache. -1 means 10 GiB or a fifth of what is free on the "+
-			"volume at start, whichever is less, and none when the bucket is on the filesystem itself. It gives way when "+
-			"the volume runs full.")
+		"Maximum size of the disk cache in bytes. 0 disables the cache. -1 uses 10 GiB or 20% of the volume's free space at startup, whichever is less, and disables the cache for the filesystem backend. The cache shrinks if the volume is nearly full.")
 }
 
 // Validate returns an error if MaxBytes is invalid.
 func (c *DiskConfig) Validate() error {
 	if c.MaxBytes < AutoDiskBytes || c.MaxBytes > 0 && c.MaxBytes < minDiskBytes {
-		return fmt.Errorf("chunkstore.disk_cache.max_bytes is %d: set 0 (none), %d (a share of the volume), or at least %d",
+		return fmt.Errorf("chunkstore.disk_cache.max_bytes is %d: must be 0 (disabled), %d (automatic), or at least %d",
 			c.MaxBytes, AutoDiskBytes, minDiskBytes)
 	}
 	return nil
@@ -157,7 +154,7 @@ func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env d
 		return nil, err
 	}
 	if cfg.MaxBytes == 0 {
-		return nil, errors.New("open disk cache: it has no bytes")
+		return nil, errors.New("open disk cache: max_bytes must not be 0")
 	}
 
 	if err := os.MkdirAll(cfg.Dir, 0o755); err != nil {
@@ -165,7 +162,7 @@ func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env d
 	}
 	free, _, err := env.volume(cfg.Dir)
 	if err != nil {
-		return nil, fmt.Errorf("open disk cache: free space of %s: %w", cfg.Dir, err)
+		return nil, fmt.Errorf("open disk cache: get free space of %s: %w", cfg.Dir, err)
 	}
 	lock, err := lockDir(cfg.Dir)
 	if err != nil {
@@ -193,7 +190,7 @@ func lockDir(dir string) (*os.File, error) {
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%s: %w: stop it, or set another -chunkstore.disk-cache.dir", dir, ErrLocked)
+			return nil, fmt.Errorf("%s: %w: stop that process or set a different -chunkstore.disk-cache.dir", dir, ErrLocked)
 		}
 		return nil, fmt.Errorf("lock %s: %w", dir, err)
 	}
@@ -211,7 +208,7 @@ func (d *Disk) Close() error {
 	d.offUntil.Store(math.MaxInt64)
 	var err error
 	if d.hanging.Load() > 0 || !d.inTime(func(func()) { err = d.close() }) {
-		return fmt.Errorf("close disk cache %s: the disk does not answer", d.dir)
+		return fmt.Errorf("close disk cache %s: the disk is not responding", d.dir)
 	}
 	return err
 }
@@ -352,7 +349,7 @@ func (d *Disk) inTime(use func(goesOn func())) bool {
 	timer := time.AfterFunc(patience, func() {
 		defer close(late)
 		if d.hanging.Add(1) == 1 {
-			d.log.Warn("the disk of the disk cache does not answer, reading from the bucket until it does", "dir", d.dir)
+			d.log.Warn("disk cache is not responding; reading from the bucket until it recovers", "dir", d.dir)
 		}
 	})
 
@@ -361,7 +358,7 @@ func (d *Disk) inTime(use func(goesOn func())) bool {
 		defer close(done)
 		defer func() {
 			if panicked = recover(); panicked != nil {
-				d.log.Error("use of the disk cache panicked", "dir", d.dir, "panic", panicked, "stack", string(debug.Stack()))
+				d.log.Error("disk cache operation panicked", "dir", d.dir, "panic", panicked, "stack", string(debug.Stack()))
 			}
 			if !timer.Stop() {
 				<-late
@@ -393,7 +390,7 @@ func (d *Disk) failed(operation string, err error) {
 	d.metrics.failures.WithLabelValues(operation).Inc()
 	if d.failures.Add(1) >= maxFailures {
 		d.rest()
-		d.log.Warn("disk cache fails again and again, reading from the bucket for a minute", "operation", operation, "err", err)
+		d.log.Warn("disk cache disabled for one minute after repeated failures; reading from the bucket", "operation", operation, "err", err)
 	}
 }
 
@@ -446,7 +443,7 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 		full := d.full
 		if d.full = !d.makeRoom(partBytes); d.full {
 			if !full {
-				d.log.Warn("the volume of the disk cache is nearly full; nothing more is kept there", "dir", d.dir)
+				d.log.Warn("disk cache volume is nearly full; new data is not cached", "dir", d.dir)
 			}
 			return false
 		}

@@ -72,9 +72,9 @@ func found(t testing.TB, d *Disk, obj Object, off, n int64) int64 {
 	missing := readDisk(d, obj, off, dst)
 	want, at, have := content(obj, off, n), off, int64(0)
 	for _, m := range append(missing, Span{off + n, 0}) {
-		require.LessOrEqual(t, at, m.Offset, "in order")
+		require.LessOrEqual(t, at, m.Offset, "missing spans must be sorted")
 		if !bytes.Equal(want[at-off:m.Offset-off], dst[at-off:m.Offset-off]) {
-			t.Fatalf("%s, offset %d, length %d: other bytes", obj.Key, at, m.Offset-at)
+			t.Fatalf("%s, offset %d, length %d: wrong content", obj.Key, at, m.Offset-at)
 		}
 		have += m.Offset - at
 		at = m.end()
@@ -106,27 +106,27 @@ func TestDiskFindsWhatItHas(t *testing.T) {
 	require.Zero(t, found(t, d, obj, 0, 100))
 
 	keep(d, obj, 1000, 100)
-	require.EqualValues(t, 100, found(t, d, obj, 1000, 100), "itself")
+	require.EqualValues(t, 100, found(t, d, obj, 1000, 100), "exact range")
 	require.EqualValues(t, 10, found(t, d, obj, 1050, 10), "inside")
-	require.EqualValues(t, 50, found(t, d, obj, 950, 100), "its beginning")
-	require.EqualValues(t, 100, found(t, d, obj, 0, 1<<20), "around it")
-	require.Zero(t, found(t, d, obj, 1100, 10), "behind it")
+	require.EqualValues(t, 50, found(t, d, obj, 950, 100), "overlapping the start")
+	require.EqualValues(t, 100, found(t, d, obj, 0, 1<<20), "enclosing range")
+	require.Zero(t, found(t, d, obj, 1100, 10), "after the range")
 	keep(d, obj, 1100, 100)
-	require.EqualValues(t, 200, found(t, d, obj, 1000, 200), "two that touch")
+	require.EqualValues(t, 200, found(t, d, obj, 1000, 200), "adjacent ranges")
 	keep(d, obj, 1050, 100)
 	keep(d, obj, 900, 1000)
-	require.EqualValues(t, 1000, found(t, d, obj, 0, 5000), "one over all of them")
+	require.EqualValues(t, 1000, found(t, d, obj, 0, 5000), "range covering earlier writes")
 
 	keep(d, obj, 100_000, 5<<20)
-	require.EqualValues(t, 5<<20, found(t, d, obj, 100_000, 5<<20), "over many granules")
+	require.EqualValues(t, 5<<20, found(t, d, obj, 100_000, 5<<20), "range spanning many extents")
 	require.EqualValues(t, 1<<20, found(t, d, obj, 3<<20+7, 1<<20))
 
-	require.Zero(t, found(t, d, Object{obj.Key, obj.Size + 1}, 1000, 100), "another size is another object")
+	require.Zero(t, found(t, d, Object{obj.Key, obj.Size + 1}, 1000, 100), "a different size must identify a different object")
 	require.Zero(t, found(t, d, Object{"other", obj.Size}, 1000, 100))
 
 	d.Drop(obj, Span{1150, 1})
 	require.Zero(t, found(t, d, obj, 1100, 100))
-	require.EqualValues(t, 1<<20, found(t, d, obj, 3<<20, 1<<20), "the rest stays")
+	require.EqualValues(t, 1<<20, found(t, d, obj, 3<<20, 1<<20), "other parts must remain cached")
 	d.Write(obj, 0, nil, nil)
 }
 
@@ -156,7 +156,7 @@ func TestDiskAgainstAModel(t *testing.T) {
 				d = mustOpen(t, dir, 16<<20, roomy())
 			case 2, 3, 4, 5, 6, 7, 8:
 				keep(d, obj, off, n)
-				require.Equal(t, n, found(t, d, obj, off, n), "there is room for it")
+				require.Equal(t, n, found(t, d, obj, off, n), "a written range must be cached")
 				for i := off; i < off+n; i++ {
 					written[obj][i] = true
 				}
@@ -182,7 +182,7 @@ func TestDiskSurvivesARestart(t *testing.T) {
 	}
 	for range 5 { // Restart repeatedly and add an object each time.
 		require.NoError(t, d.Close())
-		require.NoError(t, d.Close(), "again: nothing")
+		require.NoError(t, d.Close(), "a second Close must be a no-op")
 		require.Zero(t, found(t, d, objs[0], 0, 100), "closed")
 		keep(d, objs[0], 0, 100)
 
@@ -252,9 +252,9 @@ func TestDiskFindsFlippedBits(t *testing.T) {
 	_, err = f.WriteAt([]byte{b[0] ^ 0x10}, at)
 	require.NoError(t, err)
 
-	require.EqualValues(t, partBytes, found(t, d, obj, 0, obj.Size), "the other part")
+	require.EqualValues(t, partBytes, found(t, d, obj, 0, obj.Size), "the intact part must remain cached")
 	require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.damaged))
-	require.EqualValues(t, partBytes, found(t, d, obj, 0, obj.Size), "it is no longer known")
+	require.EqualValues(t, partBytes, found(t, d, obj, 0, obj.Size), "the corrupt part must have been discarded")
 	require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.damaged))
 	keep(d, obj, 0, obj.Size)
 	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
@@ -301,7 +301,7 @@ func TestDiskKeepsItsBytes(t *testing.T) {
 	require.Positive(t, testutil.ToFloat64(d.metrics.evicted))
 	require.Zero(t, testutil.ToFloat64(d.metrics.dropped))
 	paths, size := partFiles(t, dir)
-	require.Greater(t, size, int64(most/2), "and uses them")
+	require.Greater(t, size, int64(most/2), "the cache must use most of its limit")
 
 	// The index must match the files on disk.
 	require.Len(t, paths, len(d.files.entries))
@@ -391,7 +391,7 @@ func TestDiskTakesAShareOfTheVolume(t *testing.T) {
 	_, size := partFiles(t, dir)
 	free -= size
 	d = mustOpen(t, dir, AutoDiskBytes, env)
-	require.EqualValues(t, 2<<30, d.files.budget, "what it has counts as free")
+	require.EqualValues(t, 2<<30, d.files.budget, "existing cache files must count as free space")
 	d = mustOpen(t, t.TempDir(), AutoDiskBytes, roomy())
 	require.EqualValues(t, 10<<30, d.files.budget)
 }
@@ -418,7 +418,7 @@ func TestDiskLeavesOtherFilesAlone(t *testing.T) {
 	}
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
-	require.Len(t, entries, 5+1+1, "the lock came")
+	require.Len(t, entries, 5+1+1, "only the lock file must have been added")
 }
 
 // TestDiskUnderConcurrency runs reads, writes, drops and evictions concurrently, for the race
@@ -479,7 +479,7 @@ func TestDiskRemovesFilesOfFormerFormats(t *testing.T) {
 	mustOpen(t, dir, 16<<20, roomy())
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
-	require.Len(t, entries, len(others)+1, "and the lock")
+	require.Len(t, entries, len(others)+1, "only the unrelated files and the lock file must remain")
 	for _, name := range others {
 		require.FileExists(t, filepath.Join(dir, name))
 	}

@@ -32,14 +32,14 @@ func TestDiskGivesWayOnAVolumeThatFillsUp(t *testing.T) {
 	d.shrink()
 	have := found(t, d, obj, 0, obj.Size)
 	require.Less(t, have, 8<<20+int64(0))
-	require.Greater(t, have, int64(4<<20), "no more than needed")
+	require.Greater(t, have, int64(4<<20), "the cache must not evict more than necessary")
 
 	free = 0
 	keep(d, Object{"other", 10 << 20}, 0, 5<<20)
 	paths, _ := partFiles(t, dir)
 	require.Empty(t, paths)
 	require.Positive(t, testutil.ToFloat64(d.metrics.dropped))
-	require.Zero(t, testutil.ToFloat64(d.metrics.off), "a full volume is no broken disk")
+	require.Zero(t, testutil.ToFloat64(d.metrics.off), "a full volume must not disable the cache")
 	free = 50 << 30
 	keep(d, obj, 0, obj.Size)
 	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
@@ -96,7 +96,7 @@ func testDiskThatFails(t *testing.T) {
 			require.Zero(t, found(t, d, obj, off, 1000))
 		}
 		require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off))
-		require.Zero(t, found(t, d, obj, 0, 1000), "it is not even asked")
+		require.Zero(t, found(t, d, obj, 0, 1000), "a disabled cache must not be read")
 
 		fail = nil
 		time.Sleep(offTime)
@@ -110,7 +110,7 @@ func testDiskThatFails(t *testing.T) {
 	fail = unix.EIO // Make reads fail too.
 	require.Zero(t, found(t, d, obj, 0, 1000))
 	fail = nil
-	require.Zero(t, found(t, d, obj, 0, 1000), "it is not known any more")
+	require.Zero(t, found(t, d, obj, 0, 1000), "the unreadable file must have been discarded")
 
 	// Data written after a partial write must survive a restart.
 	keep(d, obj, 5000, 1000)
@@ -219,27 +219,27 @@ func TestReadsDoNotWaitForADiskThatHangs(t *testing.T) {
 			hang.Store(&answer)
 			require.Equal(t, patience, took(first))
 			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off))
-			require.Zero(t, took(there, others), "it is left alone")
+			require.Zero(t, took(there, others), "a hanging disk must be bypassed")
 			hang.Store(&well)
 			close(answer)
 			synctest.Wait()
 			require.Zero(t, took(there, others))
-			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off), "for a while more")
+			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off), "the cache must stay disabled after the disk recovers")
 			time.Sleep(offTime)
 			s.asked()
 			require.Zero(t, took(there))
-			require.Empty(t, s.asked(), "it is used again")
+			require.Empty(t, s.asked(), "the cache must be used again")
 		}
 
 		answer := make(chan struct{})
 		hang.Store(&answer)
 		require.Equal(t, patience, took(Span{2 * partBytes, 1000}))
-		require.ErrorContains(t, d.Close(), "does not answer")
+		require.ErrorContains(t, d.Close(), "is not responding")
 		hang.Store(&well)
 		close(answer)
 		synctest.Wait()
 		time.Sleep(2 * offTime)
-		require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off), "it is closed")
+		require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off), "a closed cache must stay disabled")
 		require.NoError(t, d.Close())
 	})
 }
@@ -262,7 +262,7 @@ func TestAPanicIsTheCallers(t *testing.T) {
 	require.PanicsWithValue(t, "a bug", func() { _, _ = r.Read(t.Context(), obj, []Span{{0, 100}}) })
 	broken = false
 	mustRead(t, r, obj, data, Span{0, 100})
-	require.Empty(t, s.asked(), "the disk is used again")
+	require.Empty(t, s.asked(), "the cache must be used again")
 }
 
 // slowFile delays reads and writes so that each part takes two thirds of diskTimeout.
@@ -319,7 +319,7 @@ func TestCloseDoesNotWaitForADiskThatHangs(t *testing.T) {
 		time.Sleep(watchInterval)
 		synctest.Wait()
 		begin := time.Now()
-		require.ErrorContains(t, d.Close(), "does not answer")
+		require.ErrorContains(t, d.Close(), "is not responding")
 		require.Equal(t, patience, time.Since(begin))
 		close(answer)
 		synctest.Wait()

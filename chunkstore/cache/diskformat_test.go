@@ -26,7 +26,7 @@ func FuzzPartFile(f *testing.F) {
 			next := x.at + int64(x.length)
 			require.LessOrEqual(t, next, int64(len(data)))
 			again, _ := appendRecord(nil, int64(x.offset), data[x.at:next])
-			require.Equal(t, again[4:], data[at+4:next], "but for the checksum")
+			require.Equal(t, again[4:], data[at+4:next], "the record must round-trip, apart from its checksum")
 			at = next
 		}
 		require.Equal(t, at, end)
@@ -38,9 +38,9 @@ func TestRecordsThatAreRefused(t *testing.T) {
 		off int64
 		n   int
 	}{
-		"behind the part's end": {partBytes - 50, 51},
-		"empty":                 {0, 0},
-		"too long":              {0, granule + 1},
+		"past the end of the part": {partBytes - 50, 51},
+		"empty":                    {0, 0},
+		"too long":                 {0, granule + 1},
 	} {
 		file, _ := appendRecord(nil, r.off, make([]byte, r.n))
 		extents, end := scanPartFile(bytes.NewReader(file), int64(len(file)))

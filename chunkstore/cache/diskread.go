@@ -8,7 +8,7 @@ import (
 )
 
 // errChecksum indicates that the data of a cached extent does not match its checksum.
-var errDamaged = errors.New("checksum differs")
+var errDamaged = errors.New("checksum mismatch")
 
 // diskReader reads several ranges of one object from the disk cache. It keeps the last part file
 // open and the last verified extent buffered, because the next range is usually nearby. A

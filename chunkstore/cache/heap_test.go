@@ -70,7 +70,7 @@ func TestDiskTakesLittleMemory(t *testing.T) {
 		// A few structures do not depend on the size of the cache.
 		const fixed = 256 << 10
 		t.Logf("%d files, heap %d", len(d.files.entries), heap)
-		require.LessOrEqual(t, heap-fixed, int64(32<<20)/50, "of what is on disk")
+		require.LessOrEqual(t, heap-fixed, int64(32<<20)/50, "the index must use at most 2 percent of the cache size")
 	}
 }
 

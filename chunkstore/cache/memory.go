@@ -53,7 +53,7 @@ type load[V any] struct {
 }
 
 // errLoadPanicked is returned to the waiters of a load whose function panicked.
-var errNoAnswer = errors.New("the load ended without an answer")
+var errNoAnswer = errors.New("concurrent cache load panicked")
 
 // NewMemory returns an empty cache that holds at most budget bytes. size must return the heap bytes
 // that a value retains, and the cache adds a fixed overhead per entry. name is the value of the
@@ -94,7 +94,7 @@ func (m *Memory[K, V]) Get(ctx context.Context, key K, load func(context.Context
 		case <-l.done:
 		case <-ctx.Done():
 			var none V
-			return none, fmt.Errorf("wait for %s that another query reads: %w", m.name, ctx.Err())
+			return none, fmt.Errorf("wait for a concurrent query to load %s: %w", m.name, ctx.Err())
 		}
 		if !l.abandoned {
 			return l.value, l.err

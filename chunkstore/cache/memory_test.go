@@ -128,8 +128,8 @@ func TestMemoryLoadThatFails(t *testing.T) {
 		synctest.Wait()
 		close(begin)
 		wg.Wait()
-		require.Equal(t, 1, loads, "those who waited share the error")
-		require.False(t, asked(t, m, "key", 5), "and it is not kept")
+		require.Equal(t, 1, loads, "waiters must share the error")
+		require.False(t, asked(t, m, "key", 5), "the error must not be cached")
 		require.True(t, asked(t, m, "key", 5))
 	})
 }
@@ -158,7 +158,7 @@ func TestMemoryLoaderThatGoesAwayFailsNobodyElse(t *testing.T) {
 		}()
 		synctest.Wait()
 		leave()
-		require.ErrorIs(t, <-gone, context.Canceled, "who waits leaves at once")
+		require.ErrorIs(t, <-gone, context.Canceled, "a canceled waiter must return immediately")
 		require.Empty(t, leader)
 
 		cancel()
@@ -197,12 +197,12 @@ func TestMemoryMeasuresAgain(t *testing.T) {
 	grown["9"] = 3 * (100 + entryOverhead)
 	m.UpdateSize("9")
 	m.UpdateSize("never there")
-	require.Len(t, m.entries, 7, "others left for it")
+	require.Len(t, m.entries, 7, "other entries must be evicted to make room")
 	require.Contains(t, m.entries, "9")
 	require.Equal(t, float64(m.budget), testutil.ToFloat64(m.metrics.used))
 	grown["9"] = m.budget
 	m.UpdateSize("9")
-	require.Empty(t, m.entries, "larger than everything")
+	require.Empty(t, m.entries, "an entry larger than the budget must be evicted")
 	require.Zero(t, m.probation.bytes+m.protected.bytes)
 }
 

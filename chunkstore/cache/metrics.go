@@ -19,23 +19,23 @@ func newMemoryMetrics(name string, reg prometheus.Registerer) *memoryMetrics {
 	return &memoryMetrics{
 		used: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_cache_memory_used_bytes", ConstLabels: labels,
-			Help: "Bytes of memory that the cache holds. It rises to the limit and stays there.",
+			Help: "Current size of the in-memory cache in bytes.",
 		}),
 		limit: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_cache_memory_limit_bytes", ConstLabels: labels,
-			Help: "Bytes of memory that the cache may hold. It changes with the memory limit at start.",
+			Help: "Maximum size of the in-memory cache in bytes. Calculated from the memory limit at startup.",
 		}),
 		hits: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_memory_hits_total", ConstLabels: labels,
-			Help: "Values that were in memory. A rise means that queries ask for the same again.",
+			Help: "Total number of lookups that found the value in the in-memory cache.",
 		}),
 		misses: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_memory_misses_total", ConstLabels: labels,
-			Help: "Values that were not in memory. Many against hits, with evictions, mean that the cache is too small.",
+			Help: "Total number of lookups that did not find the value in the in-memory cache.",
 		}),
 		evicted: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_memory_evictions_total", ConstLabels: labels,
-			Help: "Values that left to make room. A rise means that more is in use than fits.",
+			Help: "Total number of values evicted from the in-memory cache to make room.",
 		}),
 	}
 }
@@ -50,21 +50,19 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 	return &rangesMetrics{
 		shared: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_coalesced_requests_total",
-			Help: "Requests that were not made because another read waited for the same bytes. A rise means queries that ask " +
-				"for the same at the same time.",
+			Help: "Total number of bucket range requests avoided because a concurrent read was already fetching the same bytes.",
 		}),
 		asked: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_requested_bytes_total",
-			Help: "Bytes that reads asked for. A rise means that queries read more data.",
+			Help: "Total number of object bytes that queries requested from the disk cache or the bucket.",
 		}),
 		fetched: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_fetched_bytes_total",
-			Help: "Bytes that came from the bucket, gaps between wanted ones too. A rise at steady asked bytes means colder " +
-				"caches.",
+			Help: "Total number of bytes fetched from the bucket by range reads, including the gaps between merged ranges.",
 		}),
 		fromDisk: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_disk_bytes_total",
-			Help: "Bytes that came from the local disk in place of the bucket. A rise means a warm cache.",
+			Help: "Total number of bytes that range reads got from the disk cache instead of the bucket.",
 		}),
 	}
 }
@@ -83,15 +81,15 @@ func newDiskMetrics(reg prometheus.Registerer, off func() bool) *diskMetrics {
 	return &diskMetrics{
 		used: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_used_bytes",
-			Help: "Bytes that the disk cache takes. It rises to the limit and stays near it; it falls when the volume runs full.",
+			Help: "Current size of the disk cache in bytes. The cache shrinks if its volume is nearly full.",
 		}),
 		limit: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_limit_bytes",
-			Help: "Most bytes that the disk cache takes. It changes at start only.",
+			Help: "Maximum size of the disk cache in bytes. Determined at startup.",
 		}),
 		off: gaugefunc.Register(reg, prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_disabled",
-			Help: "Whether the disk cache is not used for a while, 1 or 0. 1 means that the disk failed several times in a row, or hangs.",
+			Help: "Whether the disk cache is temporarily disabled (1) because the disk failed repeatedly or is not responding, or in use (0).",
 		}, func() float64 {
 			if off() {
 				return 1
@@ -100,34 +98,31 @@ func newDiskMetrics(reg prometheus.Registerer, off func() bool) *diskMetrics {
 		}),
 		hitBytes: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_hit_bytes_total",
-			Help: "Bytes that were on disk. A rise means a warm cache.",
+			Help: "Total number of requested bytes found in the disk cache.",
 		}),
 		missBytes: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_miss_bytes_total",
-			Help: "Bytes that were not on disk. Many against hits, with evictions, mean that the disk cache is too small.",
+			Help: "Total number of requested bytes not found in the disk cache.",
 		}),
 		written: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_written_bytes_total",
-			Help: "Bytes written to the disk cache. A rise means that new data is read.",
+			Help: "Total number of bytes written to the disk cache.",
 		}),
 		dropped: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_dropped_bytes_total",
-			Help: "Bytes that were not kept because the disk failed or its volume is full. A rise means that a repeated query " +
-				"goes to the bucket again.",
+			Help: "Total number of bytes not written to the disk cache because the disk failed or its volume was full.",
 		}),
 		evicted: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_evicted_files_total",
-			Help: "Files of the disk cache that left to make room. A rise means that more is read than fits.",
+			Help: "Total number of files evicted from the disk cache to make room.",
 		}),
 		damaged: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_damaged_total",
-			Help: "Ranges on disk whose bytes were not those that were written. They were read from the bucket. A rise " +
-				"without a crash before it means a bad disk.",
+			Help: "Total number of disk cache ranges that failed checksum verification and were read from the bucket instead. Corruption is expected only after a crash or on a faulty disk.",
 		}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_failures_total",
-			Help: "Operations that the disk of the cache refused. A rise means a bad, full or removed disk; queries are slower " +
-				"and go on.",
+			Help: "Total number of failed disk cache operations, by operation. Queries fall back to the bucket if the disk is faulty, full or missing.",
 		}, []string{"operation"}),
 	}
 }

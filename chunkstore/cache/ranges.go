@@ -24,7 +24,7 @@ import (
 // ErrShort indicates that the bucket returned fewer or more bytes than requested. Either the
 // response was truncated, or the object does not have the expected size. The caller should retry,
 // and treat the object as corrupt if the error persists.
-var ErrShort = errors.New("object has another size than expected")
+var ErrShort = errors.New("object has an unexpected size")
 
 // ErrSpan indicates that a requested span lies outside of the object. The data from which the span
 // was derived is corrupt or wrong.
@@ -236,7 +236,7 @@ func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 			at += int64(n)
 		}
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return fmt.Errorf("%w: the body ends after %d bytes", ErrShort, at-f.Offset)
+			return fmt.Errorf("%w: response ended after %d bytes", ErrShort, at-f.Offset)
 		}
 		if err != nil {
 			return err
@@ -246,7 +246,7 @@ func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 	// Read to EOF to detect an oversized response and to allow the connection to be reused.
 	switch n, err := io.CopyN(io.Discard, body, 1); {
 	case n > 0:
-		return fmt.Errorf("%w: more bytes than asked for", ErrShort)
+		return fmt.Errorf("%w: response is longer than requested", ErrShort)
 	case !errors.Is(err, io.EOF):
 		return err
 	}

@@ -74,7 +74,7 @@ func mustRead(t testing.TB, r *Ranges, obj Object, data []byte, spans ...Span) {
 	require.Len(t, got, len(spans))
 	for i, s := range spans {
 		if !bytes.Equal(data[s.Offset:s.end()], got[i]) {
-			t.Fatalf("span %d, offset %d, length %d: other bytes", i, s.Offset, s.Length)
+			t.Fatalf("span %d, offset %d, length %d: wrong content", i, s.Offset, s.Length)
 		}
 	}
 }
@@ -127,7 +127,7 @@ func TestRangesOfRandomSpans(t *testing.T) {
 		for _, g := range regions(spans) {
 			held += int64(len(g.data))
 		}
-		require.LessOrEqual(t, held, wanted+wanted/smallGap, "seed %d: memory for what nobody asked for", seed)
+		require.LessOrEqual(t, held, wanted+wanted/smallGap, "seed %d: too much memory allocated for gaps", seed)
 	}
 }
 
@@ -169,7 +169,7 @@ func TestRangesNeverReturnShort(t *testing.T) {
 		}{io.MultiReader(b, bytes.NewReader([]byte{1})), b}
 	}
 	_, err = r.Read(t.Context(), obj, []Span{{0, 100}})
-	require.ErrorIs(t, err, ErrShort, "more than asked for")
+	require.ErrorIs(t, err, ErrShort, "an oversized response must be rejected")
 
 	_, err = r.Read(t.Context(), Object{"other/key", 10}, []Span{{0, 1}})
 	require.ErrorIs(t, err, bucket.ErrNotFound)
@@ -243,7 +243,7 @@ func TestRangesAreReadAtOnce(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { mustRead(t, r, obj, data, spans...) })
 		synctest.Wait()
-		require.Len(t, s.asked(), 8, "no request waits for the answer to another")
+		require.Len(t, s.asked(), 8, "no request may wait for the response to another")
 		close(begin)
 		wg.Wait()
 	})
@@ -257,8 +257,8 @@ func TestRangesCount(t *testing.T) {
 	_, err := r.Refetch(t.Context(), obj, []Span{{0, 100}})
 	require.NoError(t, err)
 	for want, c := range map[string]float64{
-		"300 asked":   testutil.ToFloat64(r.metrics.asked),
-		"400 fetched": testutil.ToFloat64(r.metrics.fetched),
+		"300 requested": testutil.ToFloat64(r.metrics.asked),
+		"400 fetched":   testutil.ToFloat64(r.metrics.fetched),
 	} {
 		var n float64
 		_, err := fmt.Sscan(want, &n)

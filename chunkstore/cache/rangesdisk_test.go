@@ -20,11 +20,11 @@ func TestRangesAreReadOnce(t *testing.T) {
 	require.NotEmpty(t, s.asked())
 	mustRead(t, r, obj, data, spans...)
 	mustRead(t, r, obj, data, Span{500, 5}, Span{1 << 20, 1 << 20})
-	require.Empty(t, s.asked(), "the bucket is not asked again")
+	require.Empty(t, s.asked(), "cached ranges must not be requested again")
 
 	// Only the uncached parts of a longer range are fetched.
 	mustRead(t, r, obj, data, Span{0, 2000})
-	require.Equal(t, []Span{{0, 2000}}, s.asked(), "two small rests are one request")
+	require.Equal(t, []Span{{0, 2000}}, s.asked(), "two nearby uncached parts must share one request")
 	mustRead(t, r, obj, data, Span{299_990, 3<<20 + 20})
 	require.ElementsMatch(t, []Span{{299_990, 10}, {300_000 + 3<<20, 10}}, s.asked())
 
@@ -54,7 +54,7 @@ func TestRangesRefetchPastTheDisk(t *testing.T) {
 	require.Equal(t, data[600:700], got[0])
 	require.Equal(t, []Span{{600, 100}}, s.asked())
 	mustRead(t, r, obj, data, Span{600, 100})
-	require.Empty(t, s.asked(), "what came has taken its place")
+	require.Empty(t, s.asked(), "the refetched bytes must replace the cached ones")
 	mustRead(t, r, obj, data, Span{500, 1000})
 }
 

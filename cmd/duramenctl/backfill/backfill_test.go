@@ -124,7 +124,7 @@ func TestUploadOfAFolderAndAgain(t *testing.T) {
 
 	code, _, errs = invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, "it is there with external labels map[cluster:eu n:1]")
+	require.Contains(t, errs, "the block in the bucket has external labels map[cluster:eu n:1]")
 }
 
 // TestBlocksThatAreNotSent are named, and the others are sent.

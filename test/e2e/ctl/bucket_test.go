@@ -108,7 +108,7 @@ func TestTenantsAndBlocks(t *testing.T) {
 			s = ctl(t, awsEnv(), "blocks", "check", "-bucket="+tt.bucket)
 			require.Equal(t, 3, s.code)
 			require.Contains(t, s.out, "/chunks/000001 at byte ")
-			require.Contains(t, s.out, "checksum of the chunk differs")
+			require.Contains(t, s.out, "chunk checksum mismatch")
 			s = ctl(t, awsEnv(), "blocks", "check", "-bucket="+tt.bucket, "team-a")
 			require.Zero(t, s.code, s.out)
 		})
