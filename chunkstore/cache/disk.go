@@ -28,8 +28,8 @@ import (
 const (
 	// By default, the disk cache size is the smaller of autoDiskBytes and 1/autoDiskDivisor of the
 	// volume's free space at startup.
-	autoDiskBytes = 10 << 30
-	autoDiskShare = 5
+	autoDiskBytes   = 10 << 30
+	autoDiskDivisor = 5
 	// minDiskBytes is the minimum disk cache size. A smaller cache would evict data before it is
 	// read again.
 	minDiskBytes = 16 << 20
@@ -37,16 +37,16 @@ const (
 	// volume if that is less. It thereby releases space before an ingester on the same volume has
 	// to stop writing.
 	defaultMinFreeBytes = 5 << 30
-	minFreeShare        = 16
+	minFreeDivisor      = 16
 	// watchInterval is how often the free space of the volume is checked.
 	watchInterval = time.Minute
 	// After maxFailures consecutive disk errors, the cache is disabled for disableDuration. A
 	// failing disk often takes a long time to return each error.
-	maxFailures = 3
-	offTime     = time.Minute
+	maxFailures     = 3
+	disableDuration = time.Minute
 	// diskTimeout is how long a query or Close waits for the disk before treating it as hung. A
 	// disk that is only busy responds faster.
-	patience = 5 * time.Second
+	diskTimeout = 5 * time.Second
 )
 
 // AutoDiskBytes is the value of DiskConfig.MaxBytes that derives the cache size from the free space
@@ -109,11 +109,11 @@ type Disk struct {
 
 	files *Memory[fileKey, *partFile]
 
-	failures atomic.Int32 // number of consecutive disk errors
-	offUntil atomic.Int64 // end of the period in which the cache is disabled, in Unix nanoseconds
-	hanging  atomic.Int32 // number of running disk operations that have exceeded diskTimeout
+	failures      atomic.Int32 // number of consecutive disk errors
+	disabledUntil atomic.Int64 // end of the period in which the cache is disabled, in Unix nanoseconds
+	hanging       atomic.Int32 // number of running disk operations that have exceeded diskTimeout
 
-	writing sync.Mutex  // held while files are written, created or evicted; must be acquired before other locks
+	writeMu sync.Mutex  // held while files are written, created or evicted; must be acquired before other locks
 	evicted []*partFile // evicted files that are not yet removed from disk
 	full    bool        // true if the volume was full at the last attempt to create a file
 	closed  bool
@@ -171,9 +171,9 @@ func openDisk(cfg DiskConfig, log *slog.Logger, reg prometheus.Registerer, env d
 
 	d := &Disk{
 		dir: cfg.Dir, minFree: cfg.MinFreeBytes, env: env, log: log, lock: lock, loaded: make(chan struct{}),
-		buffers: sync.Pool{New: func() any { return new([recordHeader + granule]byte) }},
+		buffers: sync.Pool{New: func() any { return new([recordHeader + maxExtentBytes]byte) }},
 	}
-	d.metrics = newDiskMetrics(reg, d.off)
+	d.metrics = newDiskMetrics(reg, d.disabled)
 	ctx, cancel := context.WithCancel(context.Background())
 	d.cancel = cancel
 	d.wg.Go(func() { d.run(ctx, cfg.MaxBytes, free) })
@@ -205,9 +205,9 @@ func (d *Disk) Loaded() <-chan struct{} { return d.loaded }
 // hangs, Close returns an error, and the directory may stay locked until the process exits.
 func (d *Disk) Close() error {
 	d.cancel()
-	d.offUntil.Store(math.MaxInt64)
+	d.disabledUntil.Store(math.MaxInt64)
 	var err error
-	if d.hanging.Load() > 0 || !d.inTime(func(func()) { err = d.close() }) {
+	if d.hanging.Load() > 0 || !d.runWithTimeout(func(func()) { err = d.close() }) {
 		return fmt.Errorf("close disk cache %s: the disk is not responding", d.dir)
 	}
 	return err
@@ -215,8 +215,8 @@ func (d *Disk) Close() error {
 
 func (d *Disk) close() error {
 	d.wg.Wait()
-	d.writing.Lock()
-	defer d.writing.Unlock()
+	d.writeMu.Lock()
+	defer d.writeMu.Unlock()
 	if d.closed {
 		return nil
 	}
@@ -245,13 +245,13 @@ func (d *Disk) run(ctx context.Context, maxBytes, free int64) {
 // use. It removes files in obsolete formats and files that exceed maxBytes. If ctx is canceled,
 // load stops removing files and leaves the index empty.
 func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
-	d.writing.Lock()
-	defer d.writing.Unlock()
+	d.writeMu.Lock()
+	defer d.writeMu.Unlock()
 	defer close(d.loaded)
 
 	entries, err := os.ReadDir(d.dir)
 	if err != nil {
-		d.failed("list", err)
+		d.recordFailure("list", err)
 	}
 
 	var found []fs.FileInfo
@@ -266,10 +266,10 @@ func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
 		}
 		if isPartFile(e.Name()) {
 			found = append(found, info)
-		} else if !isFormerFile(e.Name()) {
+		} else if !isLegacyFile(e.Name()) {
 			continue
 		} else if err := os.Remove(filepath.Join(d.dir, e.Name())); err != nil {
-			d.failed("remove", err)
+			d.recordFailure("remove", err)
 			continue
 		}
 		free += info.Size()
@@ -277,24 +277,24 @@ func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
 
 	slices.SortFunc(found, func(a, b fs.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
 	if maxBytes == AutoDiskBytes {
-		maxBytes = max(min(autoDiskBytes, free/autoDiskShare), minDiskBytes)
+		maxBytes = max(min(autoDiskBytes, free/autoDiskDivisor), minDiskBytes)
 	}
 	d.metrics.limit.Set(float64(maxBytes))
 	d.files = NewMemory[fileKey]("disk", maxBytes, func(f *partFile) int64 { return f.weight(maxBytes) }, nil)
-	d.files.dropped = func(f *partFile) { d.evicted = append(d.evicted, f) }
+	d.files.onRemove = func(f *partFile) { d.evicted = append(d.evicted, f) }
 
 	for _, info := range found {
 		var key fileKey
 		_, _ = hex.Decode(key[:], []byte(info.Name()[:2*len(key)])) // isPartFile has validated the name.
 		d.files.put(key, &partFile{key: key, size: info.Size()})
 	}
-	d.clean()
+	d.removeEvicted()
 }
 
 // shrink evicts files if the volume is low on free space.
 func (d *Disk) shrink() {
-	d.writing.Lock()
-	defer d.writing.Unlock()
+	d.writeMu.Lock()
+	defer d.writeMu.Unlock()
 	d.makeRoom(0)
 }
 
@@ -303,22 +303,22 @@ func (d *Disk) shrink() {
 func (d *Disk) makeRoom(n int64) bool {
 	for {
 		free, size, err := d.env.volume(d.dir)
-		if err != nil || free-n >= max(d.minFree, min(defaultMinFreeBytes, size/minFreeShare)) {
+		if err != nil || free-n >= max(d.minFree, min(defaultMinFreeBytes, size/minFreeDivisor)) {
 			return true
 		}
 		if !d.files.evictOne() {
 			return false
 		}
-		d.clean()
+		d.removeEvicted()
 	}
 }
 
 // removeEvicted deletes the evicted files from disk. The caller must hold writeMu.
-func (d *Disk) clean() {
+func (d *Disk) removeEvicted() {
 	for _, f := range d.evicted {
 		d.metrics.evicted.Inc()
 		if err := os.Remove(d.path(f)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			d.failed("remove", err)
+			d.recordFailure("remove", err)
 		}
 	}
 	d.evicted = d.evicted[:0]
@@ -327,13 +327,15 @@ func (d *Disk) clean() {
 
 // disabled reports whether the cache is bypassed because the disk hangs, has failed recently, or
 // the cache is closed.
-func (d *Disk) off() bool { return d.hanging.Load() > 0 || time.Now().UnixNano() < d.offUntil.Load() }
+func (d *Disk) disabled() bool {
+	return d.hanging.Load() > 0 || time.Now().UnixNano() < d.disabledUntil.Load()
+}
 
 // disableTemporarily bypasses the cache for disableDuration.
-func (d *Disk) rest() {
-	old, until := d.offUntil.Load(), time.Now().Add(offTime).UnixNano()
+func (d *Disk) disableTemporarily() {
+	old, until := d.disabledUntil.Load(), time.Now().Add(disableDuration).UnixNano()
 	if old < until { // A later deadline means that the cache is closed.
-		d.offUntil.CompareAndSwap(old, until)
+		d.disabledUntil.CompareAndSwap(old, until)
 	}
 }
 
@@ -344,9 +346,9 @@ func (d *Disk) rest() {
 // cache stays disabled until op returns and for disableDuration afterwards.
 //
 // A panic in op is logged. It is also raised again in the caller, unless the timeout has expired.
-func (d *Disk) inTime(use func(goesOn func())) bool {
+func (d *Disk) runWithTimeout(op func(progress func())) bool {
 	done, late := make(chan struct{}), make(chan struct{})
-	timer := time.AfterFunc(patience, func() {
+	timer := time.AfterFunc(diskTimeout, func() {
 		defer close(late)
 		if d.hanging.Add(1) == 1 {
 			d.log.Warn("disk cache is not responding; reading from the bucket until it recovers", "dir", d.dir)
@@ -362,13 +364,13 @@ func (d *Disk) inTime(use func(goesOn func())) bool {
 			}
 			if !timer.Stop() {
 				<-late
-				d.rest()
+				d.disableTemporarily()
 				d.hanging.Add(-1)
 			}
 		}()
-		use(func() {
+		op(func() {
 			if timer.Stop() {
-				timer.Reset(patience)
+				timer.Reset(diskTimeout)
 			}
 		})
 	}()
@@ -386,10 +388,10 @@ func (d *Disk) inTime(use func(goesOn func())) bool {
 
 // recordFailure counts a failed disk operation. After maxFailures consecutive failures, it
 // temporarily disables the cache.
-func (d *Disk) failed(operation string, err error) {
+func (d *Disk) recordFailure(operation string, err error) {
 	d.metrics.failures.WithLabelValues(operation).Inc()
 	if d.failures.Add(1) >= maxFailures {
-		d.rest()
+		d.disableTemporarily()
 		d.log.Warn("disk cache disabled for one minute after repeated failures; reading from the bucket", "operation", operation, "err", err)
 	}
 }
@@ -398,7 +400,7 @@ func (d *Disk) failed(operation string, err error) {
 func (d *Disk) ready() bool {
 	select {
 	case <-d.loaded:
-		return !d.off()
+		return !d.disabled()
 	default:
 		return false
 	}
@@ -406,7 +408,7 @@ func (d *Disk) ready() bool {
 
 // Write caches data, the bytes of obj at offset off, on a best-effort basis. Concurrent writes are
 // serialized one part at a time. Write calls progress after each part.
-func (d *Disk) Write(obj Object, off int64, data []byte, goesOn func()) {
+func (d *Disk) Write(obj Object, off int64, data []byte, progress func()) {
 	if !d.ready() {
 		d.metrics.dropped.Add(float64(len(data)))
 		return
@@ -419,16 +421,16 @@ func (d *Disk) Write(obj Object, off int64, data []byte, goesOn func()) {
 			return
 		}
 		off, data = off+n, data[n:]
-		goesOn()
+		progress()
 	}
 }
 
 // writePart caches data, which must lie within one part of obj. It returns false if the cache is
 // disabled or the volume is full.
 func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
-	d.writing.Lock()
-	defer d.writing.Unlock()
-	if d.off() {
+	d.writeMu.Lock()
+	defer d.writeMu.Unlock()
+	if d.disabled() {
 		return false
 	}
 
@@ -436,7 +438,7 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	f, ok := d.files.find(key)
 	if ok && f.weight(0) > maxFileWeight {
 		d.files.Discard(key)
-		d.clean()
+		d.removeEvicted()
 		ok = false
 	}
 	if !ok {
@@ -453,13 +455,13 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 
 	file, err := d.env.open(d.path(f), flags)
 	if err != nil {
-		d.failed(operation, err)
+		d.recordFailure(operation, err)
 		return true
 	}
 	defer file.Close()
 	if err := d.append(file, f, off%partBytes, data); err != nil {
 		// Truncate the partial record so that the next record replaces it.
-		d.failed("write", errors.Join(err, file.Truncate(f.size)))
+		d.recordFailure("write", errors.Join(err, file.Truncate(f.size)))
 	} else {
 		d.failures.Store(0)
 	}
@@ -469,19 +471,19 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	} else {
 		d.files.put(key, f)
 	}
-	d.clean()
+	d.removeEvicted()
 	return true
 }
 
 // append adds the ranges of data that f does not hold yet to the part file. off is the offset of
 // data within the part. The caller must hold writeMu.
 func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) error {
-	buf := d.buffers.Get().(*[recordHeader + granule]byte) //nolint:forcetypeassert // the pool holds nothing else
+	buf := d.buffers.Get().(*[recordHeader + maxExtentBytes]byte) //nolint:forcetypeassert // the pool holds nothing else
 	defer d.buffers.Put(buf)
 
-	extents := f.known(file)
+	extents := f.loadExtents(file)
 	for len(data) > 0 {
-		n := min(int64(len(data)), granule-off%granule)
+		n := min(int64(len(data)), maxExtentBytes-off%maxExtentBytes)
 		if x, length := covering(extents, off, n); x == nil || length < n {
 			packed, x := appendRecord(buf[:0], off, data[:n])
 			if _, err := file.WriteAt(packed, f.size); err != nil {
@@ -506,10 +508,10 @@ func (d *Disk) Drop(obj Object, s Span) {
 		return
 	}
 
-	d.writing.Lock()
-	defer d.writing.Unlock()
+	d.writeMu.Lock()
+	defer d.writeMu.Unlock()
 	for at := s.Offset - s.Offset%partBytes; at < s.end() && !d.closed; at += partBytes {
 		d.files.Discard(newFileKey(obj, at))
 	}
-	d.clean()
+	d.removeEvicted()
 }

@@ -20,7 +20,7 @@ import (
 )
 
 // largeVolume returns a diskEnv that uses real files but always reports plenty of free space.
-func roomy() diskEnv {
+func largeVolume() diskEnv {
 	env := realDisk()
 	env.volume = func(string) (free, size int64, err error) { return 1 << 40, 2 << 40, nil }
 	return env
@@ -66,7 +66,7 @@ func readDisk(d *Disk, obj Object, off int64, dst []byte) (missing []Span) {
 
 // cachedBytes returns how many of the n bytes at off are in the disk cache. It fails the test if
 // any cached byte is wrong.
-func found(t testing.TB, d *Disk, obj Object, off, n int64) int64 {
+func cachedBytes(t testing.TB, d *Disk, obj Object, off, n int64) int64 {
 	t.Helper()
 	dst := make([]byte, n)
 	missing := readDisk(d, obj, off, dst)
@@ -83,7 +83,9 @@ func found(t testing.TB, d *Disk, obj Object, off, n int64) int64 {
 	return have
 }
 
-func keep(d *Disk, obj Object, off, n int64) { d.Write(obj, off, content(obj, off, n), func() {}) }
+func writeRange(d *Disk, obj Object, off, n int64) {
+	d.Write(obj, off, content(obj, off, n), func() {})
+}
 
 // partFiles returns the paths of the cache's files and the sum of their sizes.
 func partFiles(t testing.TB, dir string) (paths []string, size int64) {
@@ -100,43 +102,43 @@ func partFiles(t testing.TB, dir string) (paths []string, size int64) {
 	return paths, size
 }
 
-func TestDiskFindsWhatItHas(t *testing.T) {
-	d := mustOpen(t, t.TempDir(), 64<<20, roomy())
+func TestDiskReturnsCachedRanges(t *testing.T) {
+	d := mustOpen(t, t.TempDir(), 64<<20, largeVolume())
 	obj := Object{"tenant/block/chunks/000001", 10 << 20}
-	require.Zero(t, found(t, d, obj, 0, 100))
+	require.Zero(t, cachedBytes(t, d, obj, 0, 100))
 
-	keep(d, obj, 1000, 100)
-	require.EqualValues(t, 100, found(t, d, obj, 1000, 100), "exact range")
-	require.EqualValues(t, 10, found(t, d, obj, 1050, 10), "inside")
-	require.EqualValues(t, 50, found(t, d, obj, 950, 100), "overlapping the start")
-	require.EqualValues(t, 100, found(t, d, obj, 0, 1<<20), "enclosing range")
-	require.Zero(t, found(t, d, obj, 1100, 10), "after the range")
-	keep(d, obj, 1100, 100)
-	require.EqualValues(t, 200, found(t, d, obj, 1000, 200), "adjacent ranges")
-	keep(d, obj, 1050, 100)
-	keep(d, obj, 900, 1000)
-	require.EqualValues(t, 1000, found(t, d, obj, 0, 5000), "range covering earlier writes")
+	writeRange(d, obj, 1000, 100)
+	require.EqualValues(t, 100, cachedBytes(t, d, obj, 1000, 100), "exact range")
+	require.EqualValues(t, 10, cachedBytes(t, d, obj, 1050, 10), "inside")
+	require.EqualValues(t, 50, cachedBytes(t, d, obj, 950, 100), "overlapping the start")
+	require.EqualValues(t, 100, cachedBytes(t, d, obj, 0, 1<<20), "enclosing range")
+	require.Zero(t, cachedBytes(t, d, obj, 1100, 10), "after the range")
+	writeRange(d, obj, 1100, 100)
+	require.EqualValues(t, 200, cachedBytes(t, d, obj, 1000, 200), "adjacent ranges")
+	writeRange(d, obj, 1050, 100)
+	writeRange(d, obj, 900, 1000)
+	require.EqualValues(t, 1000, cachedBytes(t, d, obj, 0, 5000), "range covering earlier writes")
 
-	keep(d, obj, 100_000, 5<<20)
-	require.EqualValues(t, 5<<20, found(t, d, obj, 100_000, 5<<20), "range spanning many extents")
-	require.EqualValues(t, 1<<20, found(t, d, obj, 3<<20+7, 1<<20))
+	writeRange(d, obj, 100_000, 5<<20)
+	require.EqualValues(t, 5<<20, cachedBytes(t, d, obj, 100_000, 5<<20), "range spanning many extents")
+	require.EqualValues(t, 1<<20, cachedBytes(t, d, obj, 3<<20+7, 1<<20))
 
-	require.Zero(t, found(t, d, Object{obj.Key, obj.Size + 1}, 1000, 100), "a different size must identify a different object")
-	require.Zero(t, found(t, d, Object{"other", obj.Size}, 1000, 100))
+	require.Zero(t, cachedBytes(t, d, Object{obj.Key, obj.Size + 1}, 1000, 100), "a different size must identify a different object")
+	require.Zero(t, cachedBytes(t, d, Object{"other", obj.Size}, 1000, 100))
 
 	d.Drop(obj, Span{1150, 1})
-	require.Zero(t, found(t, d, obj, 1100, 100))
-	require.EqualValues(t, 1<<20, found(t, d, obj, 3<<20, 1<<20), "other parts must remain cached")
+	require.Zero(t, cachedBytes(t, d, obj, 1100, 100))
+	require.EqualValues(t, 1<<20, cachedBytes(t, d, obj, 3<<20, 1<<20), "other parts must remain cached")
 	d.Write(obj, 0, nil, nil)
 }
 
 // TestDiskMatchesModel runs random writes, drops and restarts. Reads must return only correct bytes
 // that were written before.
-func TestDiskAgainstAModel(t *testing.T) {
+func TestDiskMatchesModel(t *testing.T) {
 	for seed := range testseed.Each(t, 3) {
 		rnd := rand.New(rand.NewPCG(11, seed))
 		dir := t.TempDir()
-		d := mustOpen(t, dir, 16<<20, roomy())
+		d := mustOpen(t, dir, 16<<20, largeVolume())
 		objs := make([]Object, 5)
 		written := map[Object][]bool{}
 		for i := range objs {
@@ -150,13 +152,13 @@ func TestDiskAgainstAModel(t *testing.T) {
 			switch rnd.IntN(20) {
 			case 0:
 				d.Drop(obj, Span{off, n})
-				require.Zero(t, found(t, d, obj, off, n))
+				require.Zero(t, cachedBytes(t, d, obj, off, n))
 			case 1:
 				require.NoError(t, d.Close())
-				d = mustOpen(t, dir, 16<<20, roomy())
+				d = mustOpen(t, dir, 16<<20, largeVolume())
 			case 2, 3, 4, 5, 6, 7, 8:
-				keep(d, obj, off, n)
-				require.Equal(t, n, found(t, d, obj, off, n), "a written range must be cached")
+				writeRange(d, obj, off, n)
+				require.Equal(t, n, cachedBytes(t, d, obj, off, n), "a written range must be cached")
 				for i := off; i < off+n; i++ {
 					written[obj][i] = true
 				}
@@ -167,106 +169,106 @@ func TestDiskAgainstAModel(t *testing.T) {
 						possible++
 					}
 				}
-				require.LessOrEqual(t, found(t, d, obj, off, n), possible)
+				require.LessOrEqual(t, cachedBytes(t, d, obj, off, n), possible)
 			}
 		}
 	}
 }
 
-func TestDiskSurvivesARestart(t *testing.T) {
+func TestDiskSurvivesRestart(t *testing.T) {
 	dir := t.TempDir()
-	d := mustOpen(t, dir, 64<<20, roomy())
+	d := mustOpen(t, dir, 64<<20, largeVolume())
 	objs := []Object{{"a", 5 << 20}, {"b", 100}, {"a", 200}}
 	for _, o := range objs {
-		keep(d, o, 0, o.Size)
+		writeRange(d, o, 0, o.Size)
 	}
 	for range 5 { // Restart repeatedly and add an object each time.
 		require.NoError(t, d.Close())
 		require.NoError(t, d.Close(), "a second Close must be a no-op")
-		require.Zero(t, found(t, d, objs[0], 0, 100), "closed")
-		keep(d, objs[0], 0, 100)
+		require.Zero(t, cachedBytes(t, d, objs[0], 0, 100), "closed")
+		writeRange(d, objs[0], 0, 100)
 
-		d = mustOpen(t, dir, 64<<20, roomy())
+		d = mustOpen(t, dir, 64<<20, largeVolume())
 		for _, o := range objs {
-			require.Equal(t, o.Size, found(t, d, o, 0, o.Size))
+			require.Equal(t, o.Size, cachedBytes(t, d, o, 0, o.Size))
 		}
 		another := Object{fmt.Sprint("new ", len(objs)), 1000}
-		keep(d, another, 0, 1000)
+		writeRange(d, another, 0, 1000)
 		objs = append(objs, another)
 	}
 }
 
-func TestDiskAfterItsDirectoryWasDeleted(t *testing.T) {
+func TestDiskRecreatesDeletedDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "deep", "cache")
-	d := mustOpen(t, dir, 64<<20, roomy())
+	d := mustOpen(t, dir, 64<<20, largeVolume())
 	obj := Object{"o", 1000}
-	keep(d, obj, 0, 1000)
+	writeRange(d, obj, 0, 1000)
 	require.NoError(t, d.Close())
 	require.NoError(t, os.RemoveAll(dir))
-	d = mustOpen(t, dir, 64<<20, roomy())
-	require.Zero(t, found(t, d, obj, 0, 1000))
-	keep(d, obj, 0, 1000)
-	require.EqualValues(t, 1000, found(t, d, obj, 0, 1000))
+	d = mustOpen(t, dir, 64<<20, largeVolume())
+	require.Zero(t, cachedBytes(t, d, obj, 0, 1000))
+	writeRange(d, obj, 0, 1000)
+	require.EqualValues(t, 1000, cachedBytes(t, d, obj, 0, 1000))
 }
 
-func TestDiskDropsATornTail(t *testing.T) {
+func TestDiskIgnoresTruncatedRecord(t *testing.T) {
 	dir := t.TempDir()
-	d := mustOpen(t, dir, 64<<20, roomy())
+	d := mustOpen(t, dir, 64<<20, largeVolume())
 	o := Object{"o", 2000}
-	keep(d, o, 0, 1000)
-	keep(d, o, 1000, 1000)
+	writeRange(d, o, 0, 1000)
+	writeRange(d, o, 1000, 1000)
 	require.NoError(t, d.Close())
 	paths, size := partFiles(t, dir)
 	require.Len(t, paths, 1)
 	second := size - recordHeader - 1000
 	for cut := size - 1; cut >= second; cut -= 97 {
 		require.NoError(t, os.Truncate(paths[0], cut))
-		d = mustOpen(t, dir, 64<<20, roomy())
-		require.EqualValues(t, 1000, found(t, d, o, 0, 1000))
-		require.Zero(t, found(t, d, o, 1000, 1000))
+		d = mustOpen(t, dir, 64<<20, largeVolume())
+		require.EqualValues(t, 1000, cachedBytes(t, d, o, 0, 1000))
+		require.Zero(t, cachedBytes(t, d, o, 1000, 1000))
 		require.NoError(t, d.Close())
 	}
 	// A record appended after the truncation must survive another restart.
-	d = mustOpen(t, dir, 64<<20, roomy())
-	keep(d, o, 1000, 1000)
+	d = mustOpen(t, dir, 64<<20, largeVolume())
+	writeRange(d, o, 1000, 1000)
 	require.NoError(t, d.Close())
-	d = mustOpen(t, dir, 64<<20, roomy())
-	require.EqualValues(t, 1000, found(t, d, o, 0, 1000))
-	require.EqualValues(t, 1000, found(t, d, o, 1000, 1000))
+	d = mustOpen(t, dir, 64<<20, largeVolume())
+	require.EqualValues(t, 1000, cachedBytes(t, d, o, 0, 1000))
+	require.EqualValues(t, 1000, cachedBytes(t, d, o, 1000, 1000))
 }
 
-func TestDiskFindsFlippedBits(t *testing.T) {
+func TestDiskDetectsBitFlip(t *testing.T) {
 	dir := t.TempDir()
-	d := mustOpen(t, dir, 64<<20, roomy())
+	d := mustOpen(t, dir, 64<<20, largeVolume())
 	obj := Object{"o", 2 * partBytes}
-	keep(d, obj, 0, obj.Size)
+	writeRange(d, obj, 0, obj.Size)
 	paths, _ := partFiles(t, dir)
 	require.Len(t, paths, 2)
 	f, err := os.OpenFile(paths[0], os.O_RDWR, 0)
 	require.NoError(t, err)
 	defer f.Close()
 	b := make([]byte, 1)
-	at := int64(partBytes - granule/2) // in the last extent
+	at := int64(partBytes - maxExtentBytes/2) // in the last extent
 	_, err = f.ReadAt(b, at)
 	require.NoError(t, err)
 	_, err = f.WriteAt([]byte{b[0] ^ 0x10}, at)
 	require.NoError(t, err)
 
-	require.EqualValues(t, partBytes, found(t, d, obj, 0, obj.Size), "the intact part must remain cached")
-	require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.damaged))
-	require.EqualValues(t, partBytes, found(t, d, obj, 0, obj.Size), "the corrupt part must have been discarded")
-	require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.damaged))
-	keep(d, obj, 0, obj.Size)
-	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
+	require.EqualValues(t, partBytes, cachedBytes(t, d, obj, 0, obj.Size), "the intact part must remain cached")
+	require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.corrupt))
+	require.EqualValues(t, partBytes, cachedBytes(t, d, obj, 0, obj.Size), "the corrupt part must have been discarded")
+	require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.corrupt))
+	writeRange(d, obj, 0, obj.Size)
+	require.Equal(t, obj.Size, cachedBytes(t, d, obj, 0, obj.Size))
 }
 
 // TestDiskNeverReturnsCorruptBytes flips random bits in a cache file while the cache is closed.
-func TestDiskAfterAnyChange(t *testing.T) {
+func TestDiskNeverReturnsCorruptBytes(t *testing.T) {
 	dir := t.TempDir()
-	d := mustOpen(t, dir, 64<<20, roomy())
+	d := mustOpen(t, dir, 64<<20, largeVolume())
 	obj := Object{"key", 4000}
 	for off := int64(0); off < obj.Size; off += 400 {
-		keep(d, obj, off, 400)
+		writeRange(d, obj, off, 400)
 	}
 	require.NoError(t, d.Close())
 	paths, _ := partFiles(t, dir)
@@ -277,31 +279,31 @@ func TestDiskAfterAnyChange(t *testing.T) {
 		bad := bytes.Clone(good)
 		bad[rnd.IntN(len(bad))] ^= 1 << rnd.IntN(8)
 		require.NoError(t, os.WriteFile(paths[0], bad, 0o644))
-		d := mustOpen(t, dir, 64<<20, roomy())
-		require.Less(t, found(t, d, obj, 0, obj.Size), obj.Size)
+		d := mustOpen(t, dir, 64<<20, largeVolume())
+		require.Less(t, cachedBytes(t, d, obj, 0, obj.Size), obj.Size)
 		require.NoError(t, d.Close())
 	}
 }
 
-func TestDiskKeepsItsBytes(t *testing.T) {
+func TestDiskStaysWithinSizeLimit(t *testing.T) {
 	dir := t.TempDir()
-	const most = 16 << 20
-	d := mustOpen(t, dir, most, roomy())
+	const limit = 16 << 20
+	d := mustOpen(t, dir, limit, largeVolume())
 	rnd := rand.New(rand.NewPCG(1, 1))
 	for i := range 200 {
 		obj := Object{fmt.Sprint("object ", i%97), 1 << 20}
 		off := rnd.Int64N(obj.Size / 2)
-		keep(d, obj, off, rnd.Int64N(obj.Size/2))
-		found(t, d, obj, off, 100)
-		if _, size := partFiles(t, dir); size > most {
-			t.Fatalf("%d bytes of %d", size, most)
+		writeRange(d, obj, off, rnd.Int64N(obj.Size/2))
+		cachedBytes(t, d, obj, off, 100)
+		if _, size := partFiles(t, dir); size > limit {
+			t.Fatalf("%d bytes of %d", size, limit)
 		}
-		require.LessOrEqual(t, d.files.Bytes(), int64(most))
+		require.LessOrEqual(t, d.files.Bytes(), int64(limit))
 	}
 	require.Positive(t, testutil.ToFloat64(d.metrics.evicted))
 	require.Zero(t, testutil.ToFloat64(d.metrics.dropped))
 	paths, size := partFiles(t, dir)
-	require.Greater(t, size, int64(most/2), "the cache must use most of its limit")
+	require.Greater(t, size, int64(limit/2), "the cache must use most of its limit")
 
 	// The index must match the files on disk.
 	require.Len(t, paths, len(d.files.entries))
@@ -312,107 +314,107 @@ func TestDiskKeepsItsBytes(t *testing.T) {
 
 // TestDiskLimitsExtentCount checks that tiny extents fill the cache by their number rather than
 // their size.
-func TestDiskBoundsWhatItKnows(t *testing.T) {
-	d := mustOpen(t, t.TempDir(), minDiskBytes, roomy())
+func TestDiskLimitsExtentCount(t *testing.T) {
+	d := mustOpen(t, t.TempDir(), minDiskBytes, largeVolume())
 	obj := Object{"o", 1 << 40}
 	for i := range int64(6_000) {
-		keep(d, obj, i*1000, 10)
+		writeRange(d, obj, i*1000, 10)
 	}
 	extents := 0
 	for _, e := range d.files.entries {
 		extents += len(e.value.extents)
 	}
-	const most = minDiskBytes / extentWeight
-	require.LessOrEqual(t, extents, most)
-	require.Greater(t, extents, most/2)
+	const limit = minDiskBytes / extentWeight
+	require.LessOrEqual(t, extents, limit)
+	require.Greater(t, extents, limit/2)
 	require.Equal(t, 6_000.0*10, testutil.ToFloat64(d.metrics.written))
 }
 
-func TestDiskKeepsWhatIsAskedForAgainThroughAScan(t *testing.T) {
-	d := mustOpen(t, t.TempDir(), 16<<20, roomy())
+func TestDiskKeepsHotDataDuringScan(t *testing.T) {
+	d := mustOpen(t, t.TempDir(), 16<<20, largeVolume())
 	hot := make([]Object, 40) // 4 MiB, a quarter
 	for i := range hot {
 		hot[i] = Object{fmt.Sprint("hot ", i), 100 << 10}
-		keep(d, hot[i], 0, hot[i].Size)
-		found(t, d, hot[i], 0, hot[i].Size)
+		writeRange(d, hot[i], 0, hot[i].Size)
+		cachedBytes(t, d, hot[i], 0, hot[i].Size)
 	}
 	for i := range 400 { // 40 MiB
 		o := Object{fmt.Sprint("scan ", i), 100 << 10}
-		keep(d, o, 0, o.Size)
+		writeRange(d, o, 0, o.Size)
 	}
 	have := int64(0)
 	for _, o := range hot {
-		have += found(t, d, o, 0, o.Size)
+		have += cachedBytes(t, d, o, 0, o.Size)
 	}
 	require.Greater(t, have, int64(len(hot))*(100<<10)*9/10)
 }
 
-func TestDiskTakesBackWhatReturns(t *testing.T) {
-	d := mustOpen(t, t.TempDir(), 16<<20, roomy())
+func TestDiskProtectsRecentlyEvictedData(t *testing.T) {
+	d := mustOpen(t, t.TempDir(), 16<<20, largeVolume())
 	obj := Object{"o", 100 << 10}
 	scan := 0
 	push := func(n int) {
 		for range n {
 			scan++
 			o := Object{fmt.Sprint("scan ", scan), 100 << 10}
-			keep(d, o, 0, o.Size)
+			writeRange(d, o, 0, o.Size)
 		}
 	}
-	keep(d, obj, 0, obj.Size)
-	for there := true; there; _, there = d.files.find(newFileKey(obj, 0)) {
+	writeRange(d, obj, 0, obj.Size)
+	for cached := true; cached; _, cached = d.files.find(newFileKey(obj, 0)) {
 		push(1)
 	}
-	keep(d, obj, 0, obj.Size) // Write the object again soon after its eviction.
+	writeRange(d, obj, 0, obj.Size) // Write the object again soon after its eviction.
 	push(300)
-	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
+	require.Equal(t, obj.Size, cachedBytes(t, d, obj, 0, obj.Size))
 }
 
-func TestDiskShrinks(t *testing.T) {
+func TestDiskShrinksToLowerLimitOnOpen(t *testing.T) {
 	dir := t.TempDir()
-	d := mustOpen(t, dir, 32<<20, roomy())
+	d := mustOpen(t, dir, 32<<20, largeVolume())
 	obj := Object{"o", 30 << 20}
-	keep(d, obj, 0, obj.Size)
+	writeRange(d, obj, 0, obj.Size)
 	require.NoError(t, d.Close())
-	d = mustOpen(t, dir, 16<<20, roomy())
+	d = mustOpen(t, dir, 16<<20, largeVolume())
 	_, size := partFiles(t, dir)
 	require.LessOrEqual(t, size, int64(16<<20))
-	require.Greater(t, found(t, d, obj, 0, obj.Size), int64(12<<20))
+	require.Greater(t, cachedBytes(t, d, obj, 0, obj.Size), int64(12<<20))
 }
 
-func TestDiskTakesAShareOfTheVolume(t *testing.T) {
-	env := roomy()
+func TestDiskDerivesSizeFromFreeSpace(t *testing.T) {
+	env := largeVolume()
 	dir, obj := t.TempDir(), Object{"o", 10 << 20}
 	free := int64(10 << 30)
 	env.volume = func(string) (int64, int64, error) { return free, 100 << 30, nil }
 	d := mustOpen(t, dir, AutoDiskBytes, env)
 	require.EqualValues(t, 2<<30, d.files.budget)
-	keep(d, obj, 0, obj.Size)
+	writeRange(d, obj, 0, obj.Size)
 	require.NoError(t, d.Close())
 	_, size := partFiles(t, dir)
 	free -= size
 	d = mustOpen(t, dir, AutoDiskBytes, env)
 	require.EqualValues(t, 2<<30, d.files.budget, "existing cache files must count as free space")
-	d = mustOpen(t, t.TempDir(), AutoDiskBytes, roomy())
+	d = mustOpen(t, t.TempDir(), AutoDiskBytes, largeVolume())
 	require.EqualValues(t, 10<<30, d.files.budget)
 }
 
-func TestDiskIsLocked(t *testing.T) {
+func TestOpenDiskRejectsLockedDirectory(t *testing.T) {
 	dir := t.TempDir()
-	d := mustOpen(t, dir, 16<<20, roomy())
+	d := mustOpen(t, dir, 16<<20, largeVolume())
 	_, err := OpenDisk(DiskConfig{Dir: dir, MaxBytes: 16 << 20}, slog.New(slog.DiscardHandler), nil)
 	require.ErrorIs(t, err, ErrLocked)
 	require.NoError(t, d.Close())
-	mustOpen(t, dir, 16<<20, roomy())
+	mustOpen(t, dir, 16<<20, largeVolume())
 }
 
-func TestDiskLeavesOtherFilesAlone(t *testing.T) {
+func TestDiskIgnoresUnrelatedFiles(t *testing.T) {
 	dir := t.TempDir()
 	name := strings.Repeat("0a", len(fileKey{}))
 	for _, other := range []string{"readme", "0a.part", name, name + "0a.part", name[2:] + "0x.part"} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, other), []byte("mine"), 0o644))
 	}
 	require.NoError(t, os.Mkdir(filepath.Join(dir, name+partSuffix), 0o755))
-	d := mustOpen(t, dir, 16<<20, roomy())
+	d := mustOpen(t, dir, 16<<20, largeVolume())
 	require.Empty(t, d.files.entries)
 	for d.files.evictOne() {
 	}
@@ -425,7 +427,7 @@ func TestDiskLeavesOtherFilesAlone(t *testing.T) {
 // detector.
 func TestDiskUnderConcurrency(t *testing.T) {
 	dir := t.TempDir()
-	d := mustOpen(t, dir, minDiskBytes, roomy())
+	d := mustOpen(t, dir, minDiskBytes, largeVolume())
 	var wg sync.WaitGroup
 	for seed := range uint64(6) {
 		wg.Go(func() {
@@ -439,8 +441,8 @@ func TestDiskUnderConcurrency(t *testing.T) {
 				case 1:
 					d.shrink()
 				default:
-					if found(t, d, obj, off, n) < n {
-						keep(d, obj, off, n)
+					if cachedBytes(t, d, obj, off, n) < n {
+						writeRange(d, obj, off, n)
 					}
 				}
 			}
@@ -451,7 +453,7 @@ func TestDiskUnderConcurrency(t *testing.T) {
 	require.LessOrEqual(t, size, int64(minDiskBytes))
 	require.Positive(t, testutil.ToFloat64(d.metrics.evicted))
 	require.NoError(t, d.Close())
-	d = mustOpen(t, dir, minDiskBytes, roomy())
+	d = mustOpen(t, dir, minDiskBytes, largeVolume())
 	require.NotEmpty(t, d.files.entries)
 }
 
@@ -464,65 +466,65 @@ func TestDiskConfig(t *testing.T) {
 	}
 	_, err := OpenDisk(DiskConfig{Dir: t.TempDir()}, slog.New(slog.DiscardHandler), nil)
 	require.Error(t, err)
-	env := roomy()
+	env := largeVolume()
 	env.volume = func(string) (int64, int64, error) { return 0, 0, errors.New("no volume") }
 	_, err = openDisk(DiskConfig{Dir: t.TempDir(), MaxBytes: AutoDiskBytes}, slog.New(slog.DiscardHandler), nil, env)
 	require.ErrorContains(t, err, "no volume")
 }
 
-func TestDiskRemovesFilesOfFormerFormats(t *testing.T) {
+func TestDiskRemovesLegacyFiles(t *testing.T) {
 	dir := t.TempDir()
-	others := []string{"1.data", "0000000000000000000x.data", "00000000000000000001.txt", "00000000000000000001"}
-	for _, name := range append(others, "00000000000000000001.data", "00000000000000000002.small", "00000000000000000003.main") {
+	unrelated := []string{"1.data", "0000000000000000000x.data", "00000000000000000001.txt", "00000000000000000001"}
+	for _, name := range append(unrelated, "00000000000000000001.data", "00000000000000000002.small", "00000000000000000003.main") {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o644))
 	}
-	mustOpen(t, dir, 16<<20, roomy())
+	mustOpen(t, dir, 16<<20, largeVolume())
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
-	require.Len(t, entries, len(others)+1, "only the unrelated files and the lock file must remain")
-	for _, name := range others {
+	require.Len(t, entries, len(unrelated)+1, "only the unrelated files and the lock file must remain")
+	for _, name := range unrelated {
 		require.FileExists(t, filepath.Join(dir, name))
 	}
 }
 
 // TestDiskCanceledLoadKeepsFiles checks that a canceled load neither indexes nor deletes the cache
 // files.
-func TestDiskIsClosedWhileItLoads(t *testing.T) {
+func TestDiskCanceledLoadKeepsFiles(t *testing.T) {
 	dir, obj := t.TempDir(), Object{"o", 1 << 20}
-	d := mustOpen(t, dir, 16<<20, roomy())
-	keep(d, obj, 0, obj.Size)
+	d := mustOpen(t, dir, 16<<20, largeVolume())
+	writeRange(d, obj, 0, obj.Size)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	d.loaded = make(chan struct{})
 	d.load(ctx, 16<<20, 0)
-	require.Zero(t, found(t, d, obj, 0, obj.Size))
+	require.Zero(t, cachedBytes(t, d, obj, 0, obj.Size))
 	paths, _ := partFiles(t, dir)
 	require.Len(t, paths, 4)
 }
 
 // TestDiskUpdatesWeightAfterLoadingExtents checks that after a restart, a file's extents count
 // against the cache size once the file is read.
-func TestDiskWeighsFilesAgain(t *testing.T) {
+func TestDiskUpdatesWeightAfterLoadingExtents(t *testing.T) {
 	dir, obj := t.TempDir(), Object{"o", partBytes}
-	d := mustOpen(t, dir, 16<<20, roomy())
+	d := mustOpen(t, dir, 16<<20, largeVolume())
 	for i := range int64(100) {
-		keep(d, obj, i*1000, 10)
+		writeRange(d, obj, i*1000, 10)
 	}
 	before := d.files.Bytes()
 	require.NoError(t, d.Close())
-	d = mustOpen(t, dir, 16<<20, roomy())
+	d = mustOpen(t, dir, 16<<20, largeVolume())
 	require.Less(t, d.files.Bytes(), before)
-	require.EqualValues(t, 10, found(t, d, obj, 0, 10))
+	require.EqualValues(t, 10, cachedBytes(t, d, obj, 0, 10))
 	require.Equal(t, before, d.files.Bytes())
 }
 
 // TestDiskIndexIsBoundedForLargeCaches checks that the number of files and extents has a fixed
 // limit regardless of the cache size.
-func TestLargeDisksKnowNoMore(t *testing.T) {
+func TestDiskIndexIsBoundedForLargeCaches(t *testing.T) {
 	for _, gib := range []int64{10, 19, 20, 100, 1000, 100_000} {
-		d := mustOpen(t, t.TempDir(), gib<<30, roomy())
-		require.LessOrEqual(t, d.files.budget/d.files.size(&partFile{}), int64(maxKnownBytes/minFileWeight), gib)
+		d := mustOpen(t, t.TempDir(), gib<<30, largeVolume())
+		require.LessOrEqual(t, d.files.budget/d.files.size(&partFile{}), int64(maxIndexedBytes/minFileWeight), gib)
 		many := &partFile{extents: make([]extent, 500)}
-		require.LessOrEqual(t, d.files.budget/d.files.size(many)*500, int64(maxKnownBytes/extentWeight), gib)
+		require.LessOrEqual(t, d.files.budget/d.files.size(many)*500, int64(maxIndexedBytes/extentWeight), gib)
 	}
 }

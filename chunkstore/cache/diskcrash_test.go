@@ -15,28 +15,30 @@ import (
 
 // crashDirEnv is an environment variable that makes the test binary fill a disk cache in the given
 // directory until it is killed.
-const crashDir = "DURAMEN_TEST_CACHE_DIR"
+const crashDirEnv = "DURAMEN_TEST_CACHE_DIR"
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(crashDir); dir != "" {
+	if dir := os.Getenv(crashDirEnv); dir != "" {
 		fillUntilKilled(dir)
 	}
 	goleak.VerifyTestMain(m)
 }
 
 // crashObject returns the i-th object that the child process writes.
-func crashed(i int) Object { return Object{fmt.Sprint("tenant/block/", i), int64(1000 + i*37%200_000)} }
+func crashObject(i int) Object {
+	return Object{fmt.Sprint("tenant/block/", i), int64(1000 + i*37%200_000)}
+}
 
 func fillUntilKilled(dir string) {
-	d, err := openDisk(DiskConfig{Dir: dir, MaxBytes: 64 << 20}, slog.New(slog.DiscardHandler), nil, roomy())
+	d, err := openDisk(DiskConfig{Dir: dir, MaxBytes: 64 << 20}, slog.New(slog.DiscardHandler), nil, largeVolume())
 	if err != nil {
 		fmt.Println(err)
 		os.Exit(1)
 	}
 	<-d.Loaded()
 	for i := 0; ; i++ {
-		o := crashed(i)
-		keep(d, o, 0, o.Size)
+		o := crashObject(i)
+		writeRange(d, o, 0, o.Size)
 		fmt.Println("kept", i)
 	}
 }
@@ -47,7 +49,7 @@ func TestDiskSurvivesSIGKILL(t *testing.T) {
 	dir := t.TempDir()
 	for round := range 3 {
 		cmd := exec.CommandContext(t.Context(), os.Args[0])
-		cmd.Env = append(os.Environ(), crashDir+"="+dir)
+		cmd.Env = append(os.Environ(), crashDirEnv+"="+dir)
 		out, err := cmd.StdoutPipe()
 		require.NoError(t, err)
 		require.NoError(t, cmd.Start())
@@ -60,10 +62,10 @@ func TestDiskSurvivesSIGKILL(t *testing.T) {
 		require.NoError(t, cmd.Process.Kill())
 		require.Error(t, cmd.Wait())
 
-		d := mustOpen(t, dir, 64<<20, roomy())
+		d := mustOpen(t, dir, 64<<20, largeVolume())
 		for i := range last + 1 {
-			o := crashed(i)
-			require.Equal(t, o.Size, found(t, d, o, 0, o.Size), "object %d of %d", i, last)
+			o := crashObject(i)
+			require.Equal(t, o.Size, cachedBytes(t, d, o, 0, o.Size), "object %d of %d", i, last)
 		}
 		require.NoError(t, d.Close())
 	}

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestDiskGivesWayOnAVolumeThatFillsUp(t *testing.T) {
-	env := roomy()
+func TestDiskShrinksWhenVolumeFillsUp(t *testing.T) {
+	env := largeVolume()
 	free, dir := int64(50<<30), t.TempDir() // free space excluding the cache's files
 	env.volume = func(string) (int64, int64, error) {
 		_, size := partFiles(t, dir)
@@ -25,24 +25,24 @@ func TestDiskGivesWayOnAVolumeThatFillsUp(t *testing.T) {
 	}
 	d := mustOpen(t, dir, 16<<20, env)
 	obj := Object{"o", 10 << 20}
-	keep(d, obj, 0, obj.Size)
-	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
+	writeRange(d, obj, 0, obj.Size)
+	require.Equal(t, obj.Size, cachedBytes(t, d, obj, 0, obj.Size))
 
 	free = 5<<30 + 7<<20 // Another process has used up the space.
 	d.shrink()
-	have := found(t, d, obj, 0, obj.Size)
+	have := cachedBytes(t, d, obj, 0, obj.Size)
 	require.Less(t, have, 8<<20+int64(0))
 	require.Greater(t, have, int64(4<<20), "the cache must not evict more than necessary")
 
 	free = 0
-	keep(d, Object{"other", 10 << 20}, 0, 5<<20)
+	writeRange(d, Object{"other", 10 << 20}, 0, 5<<20)
 	paths, _ := partFiles(t, dir)
 	require.Empty(t, paths)
 	require.Positive(t, testutil.ToFloat64(d.metrics.dropped))
-	require.Zero(t, testutil.ToFloat64(d.metrics.off), "a full volume must not disable the cache")
+	require.Zero(t, testutil.ToFloat64(d.metrics.disabled), "a full volume must not disable the cache")
 	free = 50 << 30
-	keep(d, obj, 0, obj.Size)
-	require.Equal(t, obj.Size, found(t, d, obj, 0, obj.Size))
+	writeRange(d, obj, 0, obj.Size)
+	require.Equal(t, obj.Size, cachedBytes(t, d, obj, 0, obj.Size))
 }
 
 // brokenFile returns *fail from reads and writes while it is not nil. A failed write stores half of
@@ -68,15 +68,15 @@ func (f brokenFile) WriteAt(p []byte, off int64) (int, error) {
 	return f.fileHandle.WriteAt(p, off)
 }
 
-func TestDiskThatFailsIsLeftAlone(t *testing.T) {
-	synctest.Test(t, testDiskThatFails)
+func TestDiskIsDisabledAfterRepeatedFailures(t *testing.T) {
+	synctest.Test(t, testDiskIsDisabledAfterRepeatedFailures)
 }
 
-func testDiskThatFails(t *testing.T) {
+func testDiskIsDisabledAfterRepeatedFailures(t *testing.T) {
 	var fail error
-	env := roomy()
+	env := largeVolume()
 	env.open = func(path string, flag int) (fileHandle, error) {
-		f, err := roomy().open(path, flag)
+		f, err := largeVolume().open(path, flag)
 		return brokenFile{f, &fail}, err
 	}
 	dir := t.TempDir()
@@ -86,54 +86,54 @@ func testDiskThatFails(t *testing.T) {
 	defer d.Close()
 	<-d.Loaded()
 	obj := Object{"o", 1 << 20}
-	keep(d, obj, 0, 1000)
+	writeRange(d, obj, 0, 1000)
 
 	for i, err := range []error{unix.ENOSPC, unix.EIO} {
 		fail = err
 		off := 5000 * int64(i+1)
 		for range 10 {
-			keep(d, obj, off, 1000)
-			require.Zero(t, found(t, d, obj, off, 1000))
+			writeRange(d, obj, off, 1000)
+			require.Zero(t, cachedBytes(t, d, obj, off, 1000))
 		}
-		require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off))
-		require.Zero(t, found(t, d, obj, 0, 1000), "a disabled cache must not be read")
+		require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.disabled))
+		require.Zero(t, cachedBytes(t, d, obj, 0, 1000), "a disabled cache must not be read")
 
 		fail = nil
-		time.Sleep(offTime)
-		keep(d, obj, off, 1000)
-		require.EqualValues(t, 1000, found(t, d, obj, off, 1000))
-		require.Zero(t, testutil.ToFloat64(d.metrics.off))
+		time.Sleep(disableDuration)
+		writeRange(d, obj, off, 1000)
+		require.EqualValues(t, 1000, cachedBytes(t, d, obj, off, 1000))
+		require.Zero(t, testutil.ToFloat64(d.metrics.disabled))
 	}
 	require.Equal(t, 2, strings.Count(logged.String(), "\n"), logged.String())
-	require.EqualValues(t, 1000, found(t, d, obj, 0, 1000))
+	require.EqualValues(t, 1000, cachedBytes(t, d, obj, 0, 1000))
 
 	fail = unix.EIO // Make reads fail too.
-	require.Zero(t, found(t, d, obj, 0, 1000))
+	require.Zero(t, cachedBytes(t, d, obj, 0, 1000))
 	fail = nil
-	require.Zero(t, found(t, d, obj, 0, 1000), "the unreadable file must have been discarded")
+	require.Zero(t, cachedBytes(t, d, obj, 0, 1000), "the unreadable file must have been discarded")
 
 	// Data written after a partial write must survive a restart.
-	keep(d, obj, 5000, 1000)
+	writeRange(d, obj, 5000, 1000)
 	require.NoError(t, d.Close())
-	d = mustOpen(t, dir, 16<<20, roomy())
-	require.EqualValues(t, 1000, found(t, d, obj, 5000, 1000))
+	d = mustOpen(t, dir, 16<<20, largeVolume())
+	require.EqualValues(t, 1000, cachedBytes(t, d, obj, 5000, 1000))
 }
 
 // TestReadStopsUsingFailingDisk checks that one Read stops accessing the disk after maxFailures
 // errors, because each attempt may be slow.
-func TestAReadLeavesADiskThatFails(t *testing.T) {
-	env, tries := roomy(), 0
+func TestReadStopsUsingFailingDisk(t *testing.T) {
+	env, tries := largeVolume(), 0
 	env.open = func(path string, flag int) (fileHandle, error) {
 		if flag == os.O_RDONLY {
 			tries++
 			return nil, unix.EIO
 		}
-		return roomy().open(path, flag)
+		return largeVolume().open(path, flag)
 	}
 	s := newStore()
 	obj, data := s.put(t, "o", 20*partBytes)
 	d := mustOpen(t, t.TempDir(), 64<<20, env)
-	keep(d, obj, 0, obj.Size)
+	writeRange(d, obj, 0, obj.Size)
 	var spans []Span
 	for off := int64(0); off < obj.Size; off += partBytes {
 		spans = append(spans, Span{off, 100})
@@ -142,20 +142,20 @@ func TestAReadLeavesADiskThatFails(t *testing.T) {
 	require.Equal(t, maxFailures, tries)
 }
 
-func TestDiskWhoseDirectoryGoesAway(t *testing.T) {
+func TestDiskToleratesDirectoryRemoval(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "cache")
-	d := mustOpen(t, dir, 16<<20, roomy())
+	d := mustOpen(t, dir, 16<<20, largeVolume())
 	require.NoError(t, os.RemoveAll(dir))
 	for i := range 10 {
-		keep(d, Object{"o", 1 << 20}, int64(i)*1000, 1000)
+		writeRange(d, Object{"o", 1 << 20}, int64(i)*1000, 1000)
 	}
-	require.Zero(t, found(t, d, Object{"o", 1 << 20}, 0, 1000))
+	require.Zero(t, cachedBytes(t, d, Object{"o", 1 << 20}, 0, 1000))
 	require.Equal(t, 3.0, testutil.ToFloat64(d.metrics.failures.WithLabelValues("create")))
 }
 
-func TestDiskIsWatched(t *testing.T) {
+func TestDiskChecksFreeSpacePeriodically(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := roomy()
+		env := largeVolume()
 		var free atomic.Int64
 		free.Store(50 << 30)
 		env.volume = func(string) (int64, int64, error) { return free.Load(), 100 << 30, nil }
@@ -164,11 +164,11 @@ func TestDiskIsWatched(t *testing.T) {
 		require.NoError(t, err)
 		defer d.Close()
 		<-d.Loaded()
-		keep(d, Object{"o", 1000}, 0, 1000)
+		writeRange(d, Object{"o", 1000}, 0, 1000)
 		free.Store(1)
 		time.Sleep(watchInterval + time.Second)
 		synctest.Wait()
-		require.Zero(t, found(t, d, Object{"o", 1000}, 0, 1000))
+		require.Zero(t, cachedBytes(t, d, Object{"o", 1000}, 0, 1000))
 		require.Zero(t, d.files.Bytes())
 	})
 }
@@ -191,14 +191,14 @@ func (f hangingFile) WriteAt(p []byte, off int64) (int, error) {
 }
 
 // TestReadBypassesHangingDisk covers hangs during both disk reads and disk writes.
-func TestReadsDoNotWaitForADiskThatHangs(t *testing.T) {
+func TestReadBypassesHangingDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env, well := roomy(), make(chan struct{})
-		close(well)
+		env, healthy := largeVolume(), make(chan struct{})
+		close(healthy)
 		var hang atomic.Pointer[chan struct{}]
-		hang.Store(&well)
+		hang.Store(&healthy)
 		env.open = func(path string, flag int) (fileHandle, error) {
-			f, err := roomy().open(path, flag)
+			f, err := largeVolume().open(path, flag)
 			return hangingFile{f, &hang}, err
 		}
 		d, err := openDisk(DiskConfig{Dir: t.TempDir(), MaxBytes: 16 << 20}, slog.New(slog.DiscardHandler), nil, env)
@@ -212,79 +212,79 @@ func TestReadsDoNotWaitForADiskThatHangs(t *testing.T) {
 			mustRead(t, r, obj, data, spans...)
 			return time.Since(begin)
 		}
-		there, others := Span{0, 1000}, Span{partBytes, 1000}
-		require.Zero(t, took(there))
-		for _, first := range []Span{there, others} { // The first span hangs in a read, the second in a write.
-			answer := make(chan struct{})
-			hang.Store(&answer)
-			require.Equal(t, patience, took(first))
-			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off))
-			require.Zero(t, took(there, others), "a hanging disk must be bypassed")
-			hang.Store(&well)
-			close(answer)
+		cached, uncached := Span{0, 1000}, Span{partBytes, 1000}
+		require.Zero(t, took(cached))
+		for _, first := range []Span{cached, uncached} { // The first span hangs in a read, the second in a write.
+			unblock := make(chan struct{})
+			hang.Store(&unblock)
+			require.Equal(t, diskTimeout, took(first))
+			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.disabled))
+			require.Zero(t, took(cached, uncached), "a hanging disk must be bypassed")
+			hang.Store(&healthy)
+			close(unblock)
 			synctest.Wait()
-			require.Zero(t, took(there, others))
-			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off), "the cache must stay disabled after the disk recovers")
-			time.Sleep(offTime)
-			s.asked()
-			require.Zero(t, took(there))
-			require.Empty(t, s.asked(), "the cache must be used again")
+			require.Zero(t, took(cached, uncached))
+			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.disabled), "the cache must stay disabled after the disk recovers")
+			time.Sleep(disableDuration)
+			s.takeRequests()
+			require.Zero(t, took(cached))
+			require.Empty(t, s.takeRequests(), "the cache must be used again")
 		}
 
-		answer := make(chan struct{})
-		hang.Store(&answer)
-		require.Equal(t, patience, took(Span{2 * partBytes, 1000}))
+		unblock := make(chan struct{})
+		hang.Store(&unblock)
+		require.Equal(t, diskTimeout, took(Span{2 * partBytes, 1000}))
 		require.ErrorContains(t, d.Close(), "is not responding")
-		hang.Store(&well)
-		close(answer)
+		hang.Store(&healthy)
+		close(unblock)
 		synctest.Wait()
-		time.Sleep(2 * offTime)
-		require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.off), "a closed cache must stay disabled")
+		time.Sleep(2 * disableDuration)
+		require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.disabled), "a closed cache must stay disabled")
 		require.NoError(t, d.Close())
 	})
 }
 
 // TestDiskPanicPropagatesToCaller checks that a panic in a disk operation is raised in the caller,
 // so that it fails one request instead of crashing the process.
-func TestAPanicIsTheCallers(t *testing.T) {
-	env, broken := roomy(), true
+func TestDiskPanicPropagatesToCaller(t *testing.T) {
+	env, broken := largeVolume(), true
 	env.open = func(path string, flag int) (fileHandle, error) {
 		if broken && flag == os.O_RDONLY {
 			panic("a bug")
 		}
-		return roomy().open(path, flag)
+		return largeVolume().open(path, flag)
 	}
 	s := newStore()
 	obj, data := s.put(t, "o", 1000)
 	d := mustOpen(t, t.TempDir(), 16<<20, env)
-	keep(d, obj, 0, obj.Size)
+	writeRange(d, obj, 0, obj.Size)
 	r := newRanges(s, d)
 	require.PanicsWithValue(t, "a bug", func() { _, _ = r.Read(t.Context(), obj, []Span{{0, 100}}) })
 	broken = false
 	mustRead(t, r, obj, data, Span{0, 100})
-	require.Empty(t, s.asked(), "the cache must be used again")
+	require.Empty(t, s.takeRequests(), "the cache must be used again")
 }
 
 // slowFile delays reads and writes so that each part takes two thirds of diskTimeout.
 type slowFile struct{ fileHandle }
 
 func (f slowFile) WriteAt(p []byte, off int64) (int, error) {
-	time.Sleep(patience * 2 / 3 * granule / partBytes)
+	time.Sleep(diskTimeout * 2 / 3 * maxExtentBytes / partBytes)
 	return f.fileHandle.WriteAt(p, off)
 }
 
 func (f slowFile) ReadAt(p []byte, off int64) (int, error) {
-	time.Sleep(patience * 2 / 3)
+	time.Sleep(diskTimeout * 2 / 3)
 	return f.fileHandle.ReadAt(p, off)
 }
 
 // TestSlowDiskIsNotTreatedAsHanging checks that a large operation may exceed diskTimeout as long as
 // it makes progress.
-func TestASlowDiskIsNoneThatHangs(t *testing.T) {
+func TestSlowDiskIsNotTreatedAsHanging(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env := roomy()
+		env := largeVolume()
 		env.open = func(path string, flag int) (fileHandle, error) {
-			f, err := roomy().open(path, flag)
+			f, err := largeVolume().open(path, flag)
 			return slowFile{f}, err
 		}
 		d, err := openDisk(DiskConfig{Dir: t.TempDir(), MaxBytes: 16 << 20}, slog.New(slog.DiscardHandler), nil, env)
@@ -297,22 +297,22 @@ func TestASlowDiskIsNoneThatHangs(t *testing.T) {
 		for _, spans := range [][]Span{{{0, obj.Size}}, {{0, 100}, {partBytes, 100}, {2 * partBytes, 100}}} {
 			begin := time.Now()
 			mustRead(t, newRanges(s, d), obj, data, spans...)
-			require.Greater(t, time.Since(begin), patience)
+			require.Greater(t, time.Since(begin), diskTimeout)
 		}
-		require.Len(t, s.asked(), 1)
-		require.Zero(t, testutil.ToFloat64(d.metrics.off))
+		require.Len(t, s.takeRequests(), 1)
+		require.Zero(t, testutil.ToFloat64(d.metrics.disabled))
 	})
 }
 
 // TestCloseTimesOutOnHangingDisk closes the cache while the free space check hangs.
-func TestCloseDoesNotWaitForADiskThatHangs(t *testing.T) {
+func TestCloseTimesOutOnHangingDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		env, answer, asked := roomy(), make(chan struct{}), 0
+		env, unblock, calls := largeVolume(), make(chan struct{}), 0
 		env.volume = func(dir string) (free, size int64, err error) {
-			if asked++; asked > 1 {
-				<-answer
+			if calls++; calls > 1 {
+				<-unblock
 			}
-			return roomy().volume(dir)
+			return largeVolume().volume(dir)
 		}
 		d, err := openDisk(DiskConfig{Dir: t.TempDir(), MaxBytes: 16 << 20}, slog.New(slog.DiscardHandler), nil, env)
 		require.NoError(t, err)
@@ -320,8 +320,8 @@ func TestCloseDoesNotWaitForADiskThatHangs(t *testing.T) {
 		synctest.Wait()
 		begin := time.Now()
 		require.ErrorContains(t, d.Close(), "is not responding")
-		require.Equal(t, patience, time.Since(begin))
-		close(answer)
+		require.Equal(t, diskTimeout, time.Since(begin))
+		close(unblock)
 		synctest.Wait()
 		require.NoError(t, d.Close())
 	})

@@ -21,14 +21,14 @@ const (
 	// maxExtentBytes is the maximum size of an extent, a checksummed byte range in a cache file.
 	// Reading any byte requires reading and verifying the whole extent, which takes about 20
 	// microseconds for 64 KiB in the page cache. Larger extents would only save memory.
-	granule = 64 << 10
+	maxExtentBytes = 64 << 10
 	// minFileWeight and extentWeight are the minimum sizes that a file and each of its extents
 	// count against the cache size. They limit the in-memory index to about 1% of the cache size.
 	// In a cache larger than maxIndexedBytes, the weights grow with the cache size, so that the
 	// index stays below 300 MiB.
-	minFileWeight = 32 << 10
-	extentWeight  = 4 << 10
-	maxKnownBytes = 20 << 30
+	minFileWeight   = 32 << 10
+	extentWeight    = 4 << 10
+	maxIndexedBytes = 20 << 30
 	// maxFileWeight is the weight above which a cache file is discarded and started again. Only
 	// files with many small or overlapping extents reach it.
 	maxFileWeight = 8 * partBytes
@@ -60,7 +60,7 @@ func isPartFile(name string) bool {
 
 // isLegacyFile reports whether name belongs to an obsolete cache format of an earlier release. Such
 // names consist of 20 digits and a suffix.
-func isFormerFile(name string) bool {
+func isLegacyFile(name string) bool {
 	number, suffix, _ := strings.Cut(name, ".")
 	_, err := strconv.ParseUint(number, 10, 64)
 	return err == nil && len(number) == 20 && slices.Contains([]string{"data", "small", "main"}, suffix)
@@ -91,12 +91,12 @@ func (x *extent) end() int64 { return int64(x.offset) + int64(x.length) }
 func (f *partFile) weight(cacheBytes int64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	known := max(minFileWeight, extentWeight*int64(len(f.extents)))
-	return max((f.size+4095)&^4095, known*(1+cacheBytes/maxKnownBytes))
+	indexWeight := max(minFileWeight, extentWeight*int64(len(f.extents)))
+	return max((f.size+4095)&^4095, indexWeight*(1+cacheBytes/maxIndexedBytes))
 }
 
 // loadExtents returns the file's extents, scanning the file on first use.
-func (f *partFile) known(file io.ReaderAt) []extent {
+func (f *partFile) loadExtents(file io.ReaderAt) []extent {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.extents == nil {
@@ -158,9 +158,9 @@ func scanPartFile(file io.ReaderAt, size int64) (extents []extent, end int64) {
 		if n, _ := file.ReadAt(header[:], end); n < len(header) {
 			return extents, end
 		}
-		word := func(i int) uint32 { return binary.LittleEndian.Uint32(header[4*i:]) }
-		x := extent{at: end + recordHeader, crc: word(0), offset: word(1), length: word(2)}
-		if x.length == 0 || x.length > granule || x.end() > partBytes || x.at+int64(x.length) > size {
+		field := func(i int) uint32 { return binary.LittleEndian.Uint32(header[4*i:]) }
+		x := extent{at: end + recordHeader, crc: field(0), offset: field(1), length: field(2)}
+		if x.length == 0 || x.length > maxExtentBytes || x.end() > partBytes || x.at+int64(x.length) > size {
 			return extents, end
 		}
 		extents = append(extents, x)

@@ -12,7 +12,7 @@ import (
 func FuzzPartFile(f *testing.F) {
 	var file []byte
 	for i := range int64(3) {
-		file, _ = appendRecord(file, i*granule, pattern[:50+i])
+		file, _ = appendRecord(file, i*maxExtentBytes, pattern[:50+i])
 	}
 	f.Add(file)
 	f.Add(file[:len(file)-1])
@@ -33,14 +33,14 @@ func FuzzPartFile(f *testing.F) {
 	})
 }
 
-func TestRecordsThatAreRefused(t *testing.T) {
+func TestScanPartFileRejectsInvalidRecords(t *testing.T) {
 	for name, r := range map[string]struct {
 		off int64
 		n   int
 	}{
 		"past the end of the part": {partBytes - 50, 51},
 		"empty":                    {0, 0},
-		"too long":                 {0, granule + 1},
+		"too long":                 {0, maxExtentBytes + 1},
 	} {
 		file, _ := appendRecord(nil, r.off, make([]byte, r.n))
 		extents, end := scanPartFile(bytes.NewReader(file), int64(len(file)))

@@ -61,17 +61,17 @@ func (l traceLoad) replay(cached, minutes int, read func(object string, extent i
 // hitRate replays the workload against a disk cache. It returns the hit rates of dashboard reads
 // and of all reads.
 func (l traceLoad) hitRate(t testing.TB, cached, minutes int) (dashboards, all float64) {
-	d := mustOpen(t, t.TempDir(), int64(cached)*granule, roomy())
-	buf := make([]byte, granule)
+	d := mustOpen(t, t.TempDir(), int64(cached)*maxExtentBytes, largeVolume())
+	buf := make([]byte, maxExtentBytes)
 	var hits, reads [2]float64
 	l.replay(cached, minutes, func(object string, extent int, dashboard bool) {
-		who, obj, off := 0, Object{object, 1 << 40}, int64(extent)*granule
+		class, obj, off := 0, Object{object, 1 << 40}, int64(extent)*maxExtentBytes
 		if dashboard {
-			who = 1
+			class = 1
 		}
-		reads[who]++
+		reads[class]++
 		if len(readDisk(d, obj, off, buf)) == 0 {
-			hits[who]++
+			hits[class]++
 		} else {
 			d.Write(obj, off, buf, func() {})
 		}

@@ -8,7 +8,7 @@ import (
 )
 
 // errChecksum indicates that the data of a cached extent does not match its checksum.
-var errDamaged = errors.New("checksum mismatch")
+var errChecksum = errors.New("checksum mismatch")
 
 // diskReader reads several ranges of one object from the disk cache. It keeps the last part file
 // open and the last verified extent buffered, because the next range is usually nearby. A
@@ -23,14 +23,14 @@ type diskReader struct {
 	extents []extent
 	hit     bool // true if data was read from the open part
 
-	buf     *[recordHeader + granule]byte
+	buf     *[recordHeader + maxExtentBytes]byte
 	checked *extent // verified extent whose data is in buf
 }
 
 func (d *Disk) reader(obj Object) *diskReader { return &diskReader{d: d, obj: obj} }
 
 func (r *diskReader) close() {
-	r.leave()
+	r.closePart()
 	if r.buf != nil {
 		r.d.buffers.Put(r.buf)
 	}
@@ -39,11 +39,11 @@ func (r *diskReader) close() {
 // read copies the cached bytes at offset off of the object into dst. It returns the spans that are
 // not cached, in order. The content of dst in those spans is undefined.
 func (r *diskReader) read(off int64, dst []byte) (missing []Span) {
-	lacking := int64(0)
+	missingBytes := int64(0)
 	for at, end := off, off+int64(len(dst)); at < end; {
 		s := Span{at, min(end, at-at%partBytes+partBytes) - at}
 		for _, p := range r.readPart(s, dst[at-off:][:s.Length]) {
-			lacking += p.Length
+			missingBytes += p.Length
 			if n := len(missing); n > 0 && missing[n-1].end() == p.Offset {
 				missing[n-1].Length += p.Length
 			} else {
@@ -53,14 +53,14 @@ func (r *diskReader) read(off int64, dst []byte) (missing []Span) {
 		at = s.end()
 	}
 
-	r.d.metrics.hitBytes.Add(float64(int64(len(dst)) - lacking))
-	r.d.metrics.missBytes.Add(float64(lacking))
+	r.d.metrics.hitBytes.Add(float64(int64(len(dst)) - missingBytes))
+	r.d.metrics.missBytes.Add(float64(missingBytes))
 	return missing
 }
 
 // readPart is like read for a span that lies within one part.
 func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
-	if !r.enter(s.Offset) {
+	if !r.openPart(s.Offset) {
 		return []Span{s}
 	}
 
@@ -69,8 +69,8 @@ func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
 		if x == nil {
 			missing = append(missing, Span{at, length})
 		} else if err := r.fill(x, at%partBytes, dst[at-s.Offset:][:length]); err != nil {
-			r.d.forget(r.part, err)
-			r.leave()
+			r.d.discardUnreadable(r.part, err)
+			r.closePart()
 			return []Span{s}
 		}
 		r.hit = r.hit || x != nil
@@ -81,12 +81,12 @@ func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
 
 // openPart opens the cache file of the part that contains offset off, unless it is already open. It
 // returns false if the part is not cached or the cache is unavailable.
-func (r *diskReader) enter(off int64) bool {
+func (r *diskReader) openPart(off int64) bool {
 	if r.part != nil && r.number == off/partBytes {
 		return true
 	}
 
-	r.leave()
+	r.closePart()
 	if !r.d.ready() {
 		return false
 	}
@@ -99,20 +99,20 @@ func (r *diskReader) enter(off int64) bool {
 
 	file, err := r.d.env.open(r.d.path(f), os.O_RDONLY)
 	if err != nil {
-		r.d.forget(f, err)
+		r.d.discardUnreadable(f, err)
 		return false
 	}
 	before := f.weight(0)
-	r.part, r.number, r.file, r.extents = f, off/partBytes, file, f.known(file)
+	r.part, r.number, r.file, r.extents = f, off/partBytes, file, f.loadExtents(file)
 	if f.weight(0) != before { // The extents were loaded for the first time since startup.
-		r.d.weighAgain(key)
+		r.d.updateWeight(key)
 	}
 	return true
 }
 
 // closePart closes the open part file, if any. If data was read from it, the access counts for the
 // eviction policy.
-func (r *diskReader) leave() {
+func (r *diskReader) closePart() {
 	if r.part == nil {
 		return
 	}
@@ -126,15 +126,15 @@ func (r *diskReader) leave() {
 // fill verifies extent x and copies its bytes, starting at part offset off, into dst.
 func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	if len(dst) == int(x.length) {
-		return r.check(x, dst)
+		return r.readExtent(x, dst)
 	}
 
 	if r.buf == nil {
-		r.buf = r.d.buffers.Get().(*[recordHeader + granule]byte) //nolint:forcetypeassert // the pool holds nothing else
+		r.buf = r.d.buffers.Get().(*[recordHeader + maxExtentBytes]byte) //nolint:forcetypeassert // the pool holds nothing else
 	}
 	if r.checked != x {
 		r.checked = nil
-		if err := r.check(x, r.buf[:x.length]); err != nil {
+		if err := r.readExtent(x, r.buf[:x.length]); err != nil {
 			return err
 		}
 		r.checked = x
@@ -144,40 +144,40 @@ func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 }
 
 // readExtent reads all of x into whole and verifies its checksum.
-func (r *diskReader) check(x *extent, whole []byte) error {
+func (r *diskReader) readExtent(x *extent, whole []byte) error {
 	if n, err := r.file.ReadAt(whole, x.at); n < len(whole) && !errors.Is(err, io.EOF) {
 		return err
 	}
 	if checksum(x.offset, whole) != x.crc {
-		return errDamaged
+		return errChecksum
 	}
 	return nil
 }
 
 // updateWeight recalculates a file's weight after its extents were loaded, and evicts files if
 // necessary.
-func (d *Disk) weighAgain(key fileKey) {
-	d.writing.Lock()
-	defer d.writing.Unlock()
+func (d *Disk) updateWeight(key fileKey) {
+	d.writeMu.Lock()
+	defer d.writeMu.Unlock()
 	if !d.closed {
 		d.files.UpdateSize(key)
-		d.clean()
+		d.removeEvicted()
 	}
 }
 
 // discardUnreadable removes a cache file that could not be read and records the error. It does
 // nothing if the file was evicted concurrently.
-func (d *Disk) forget(f *partFile, err error) {
-	d.writing.Lock()
-	defer d.writing.Unlock()
-	if now, ok := d.files.find(f.key); !ok || now != f || d.closed {
+func (d *Disk) discardUnreadable(f *partFile, err error) {
+	d.writeMu.Lock()
+	defer d.writeMu.Unlock()
+	if current, ok := d.files.find(f.key); !ok || current != f || d.closed {
 		return
 	}
-	if errors.Is(err, errDamaged) {
-		d.metrics.damaged.Inc()
+	if errors.Is(err, errChecksum) {
+		d.metrics.corrupt.Inc()
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		d.failed("read", err)
+		d.recordFailure("read", err)
 	}
 	d.files.Discard(f.key)
-	d.clean()
+	d.removeEvicted()
 }

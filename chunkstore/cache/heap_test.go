@@ -28,7 +28,7 @@ func heapGrowth(fill func() any) int64 {
 }
 
 // requireHeapWithinGauge asserts that the heap usage exceeds the gauge's value by at most 20%.
-func requireHonest(t *testing.T, heap int64, gauge prometheus.Gauge) {
+func requireHeapWithinGauge(t *testing.T, heap int64, gauge prometheus.Gauge) {
 	t.Helper()
 	used := testutil.ToFloat64(gauge)
 	t.Logf("heap %d bytes, gauge %.0f: %.2f times", heap, used, float64(heap)/used)
@@ -37,33 +37,33 @@ func requireHonest(t *testing.T, heap int64, gauge prometheus.Gauge) {
 
 // TestMemoryHeapUsageMatchesGauge checks the actual heap usage of a full cache, including evicted
 // keys, for several value sizes.
-func TestMemoryTakesWhatItSays(t *testing.T) {
-	const most = 2 << 20
+func TestMemoryHeapUsageMatchesGauge(t *testing.T) {
+	const limit = 2 << 20
 	for _, size := range []int{100, 1000, 100_000} {
 		var m *Memory[string, []byte]
 		heap := heapGrowth(func() any {
-			m = NewMemory[string]("test", most, func(v []byte) int64 { return int64(cap(v)) }, nil)
-			for i := range 2 * most / size {
+			m = NewMemory[string]("test", limit, func(v []byte) int64 { return int64(cap(v)) }, nil)
+			for i := range 2 * limit / size {
 				key := fmt.Sprintf("tenant-%d/01K000000000000000000000000/%d", i%10, i)
-				_, err := m.Get(t.Context(), key, give(make([]byte, size)))
+				_, err := m.Get(t.Context(), key, constLoader(make([]byte, size)))
 				require.NoError(t, err)
 			}
 			return m
 		})
-		require.Greater(t, testutil.ToFloat64(m.metrics.used), 0.9*most)
-		requireHonest(t, heap, m.metrics.used)
+		require.Greater(t, testutil.ToFloat64(m.metrics.used), 0.9*limit)
+		requireHeapWithinGauge(t, heap, m.metrics.used)
 	}
 }
 
 // TestDiskIndexUsesLittleMemory measures the in-memory index of a full disk cache.
-func TestDiskTakesLittleMemory(t *testing.T) {
-	for _, size := range []int64{3000, granule} {
+func TestDiskIndexUsesLittleMemory(t *testing.T) {
+	for _, size := range []int64{3000, maxExtentBytes} {
 		dir := t.TempDir()
 		var d *Disk
 		heap := heapGrowth(func() any {
-			d = mustOpen(t, dir, 32<<20, roomy())
+			d = mustOpen(t, dir, 32<<20, largeVolume())
 			for i := range 32 << 20 / size {
-				d.Write(Object{fmt.Sprint("tenant/01K000000000000000000000000/chunks/", i/100), 1 << 30}, i%100*granule, pattern[:size], func() {})
+				d.Write(Object{fmt.Sprint("tenant/01K000000000000000000000000/chunks/", i/100), 1 << 30}, i%100*maxExtentBytes, pattern[:size], func() {})
 			}
 			return d
 		})
@@ -76,13 +76,13 @@ func TestDiskTakesLittleMemory(t *testing.T) {
 
 // TestReadHeapUsageMatchesReservation fills the chunk buffer pool with reads of many spans
 // separated by gaps. Their heap usage must stay close to the reserved bytes.
-func TestReadsTakeWhatTheyReserve(t *testing.T) {
-	const most = 4 << 20
+func TestReadHeapUsageMatchesReservation(t *testing.T) {
+	const limit = 4 << 20
 	s := newStore()
 	obj, _ := s.put(t, "tenant/block/chunks/000001", 12<<20)
-	r := NewRanges(s, mustOpen(t, t.TempDir(), 64<<20, roomy()), nil)
+	r := NewRanges(s, mustOpen(t, t.TempDir(), 64<<20, largeVolume()), nil)
 	reg := prometheus.NewRegistry()
-	pool := budget.NewPool(budget.PoolConfig{Bytes: most}, reg)
+	pool := budget.NewPool(budget.PoolConfig{Bytes: limit}, reg)
 	for _, warm := range []bool{false, true} { // from the bucket, then from disk
 		var releases []func()
 		heap := heapGrowth(func() any {
@@ -94,7 +94,7 @@ func TestReadsTakeWhatTheyReserve(t *testing.T) {
 					spans[j] = Span{(i*200+int64(j))*7000%(obj.Size-7000) + i*13, 1000 + int64(j)*10}
 					n += spans[j].Length
 				}
-				if int64(len(releases)+1)*n > most {
+				if int64(len(releases)+1)*n > limit {
 					return kept
 				}
 				release, err := pool.Acquire(t.Context(), "tenant", n)
@@ -105,19 +105,19 @@ func TestReadsTakeWhatTheyReserve(t *testing.T) {
 				kept = append(kept, data)
 			}
 		})
-		used := gathered(t, reg, "duramen_chunk_pool_used_bytes")
+		used := gaugeValue(t, reg, "duramen_chunk_pool_used_bytes")
 		t.Logf("from disk %v: heap %d bytes, reserved %.0f: %.2f times", warm, heap, used, float64(heap)/used)
-		require.Greater(t, used, 0.9*most)
+		require.Greater(t, used, 0.9*limit)
 		require.LessOrEqual(t, float64(heap), 1.2*used)
 		for _, release := range releases {
 			release()
 		}
 	}
-	require.Zero(t, gathered(t, reg, "duramen_chunk_pool_used_bytes"))
+	require.Zero(t, gaugeValue(t, reg, "duramen_chunk_pool_used_bytes"))
 }
 
 // gaugeValue returns the value of the named gauge.
-func gathered(t *testing.T, reg *prometheus.Registry, name string) float64 {
+func gaugeValue(t *testing.T, reg *prometheus.Registry, name string) float64 {
 	t.Helper()
 	families, err := reg.Gather()
 	require.NoError(t, err)

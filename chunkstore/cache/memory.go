@@ -17,7 +17,7 @@ const entryOverhead = 256
 // protectedPercent is the percentage of the budget available to entries that were accessed more
 // than once. New entries compete for the remainder, so a large scan does not evict frequently used
 // entries.
-const protectedShare = 80
+const protectedPercent = 80
 
 // Memory is a size-limited in-memory cache with segmented LRU eviction. Entries that were accessed
 // only once are evicted first, followed by the least recently used entries. If a recently evicted
@@ -26,11 +26,11 @@ const protectedShare = 80
 // Values are shared between callers and must not be modified. Memory is safe for concurrent use and
 // starts no goroutines.
 type Memory[K comparable, V any] struct {
-	name    string
-	budget  int64
-	size    func(V) int64
-	metrics *memoryMetrics
-	dropped func(V) // if not nil, called with mu held for each removed value
+	name     string
+	budget   int64
+	size     func(V) int64
+	metrics  *memoryMetrics
+	onRemove func(V) // if not nil, called with mu held for each removed value
 
 	mu      sync.Mutex
 	entries map[K]*entry[K, V]
@@ -53,7 +53,7 @@ type load[V any] struct {
 }
 
 // errLoadPanicked is returned to the waiters of a load whose function panicked.
-var errNoAnswer = errors.New("concurrent cache load panicked")
+var errLoadPanicked = errors.New("concurrent cache load panicked")
 
 // NewMemory returns an empty cache that holds at most budget bytes. size must return the heap bytes
 // that a value retains, and the cache adds a fixed overhead per entry. name is the value of the
@@ -93,15 +93,15 @@ func (m *Memory[K, V]) Get(ctx context.Context, key K, load func(context.Context
 		select {
 		case <-l.done:
 		case <-ctx.Done():
-			var none V
-			return none, fmt.Errorf("wait for a concurrent query to load %s: %w", m.name, ctx.Err())
+			var zero V
+			return zero, fmt.Errorf("wait for a concurrent query to load %s: %w", m.name, ctx.Err())
 		}
 		if !l.abandoned {
 			return l.value, l.err
 		}
 		if err := ctx.Err(); err != nil {
-			var none V
-			return none, err
+			var zero V
+			return zero, err
 		}
 	}
 }
@@ -123,12 +123,12 @@ func (m *Memory[K, V]) find(key K) (v V, ok bool) {
 
 // lookup returns the cached value for key, and records an access if recordAccess is true. The
 // caller must hold mu.
-func (m *Memory[K, V]) lookup(key K, asked bool) (v V, ok bool) {
+func (m *Memory[K, V]) lookup(key K, recordAccess bool) (v V, ok bool) {
 	e, ok := m.entries[key]
 	if !ok {
 		return v, false
 	}
-	if asked {
+	if recordAccess {
 		m.metrics.hits.Inc()
 		m.touch(e)
 	}
@@ -212,7 +212,7 @@ func (m *Memory[K, V]) join(key K) (v V, l *load[V], own bool) {
 	if l, ok := m.loads[key]; ok {
 		return v, l, false
 	}
-	l = &load[V]{done: make(chan struct{}), err: errNoAnswer}
+	l = &load[V]{done: make(chan struct{}), err: errLoadPanicked}
 	m.loads[key] = l
 	return v, l, true
 }
@@ -280,7 +280,7 @@ func (m *Memory[K, V]) evict() bool {
 func (m *Memory[K, V]) touch(e *entry[K, V]) {
 	e.list.remove(e)
 	m.protected.push(e)
-	for limit := m.budget / 100 * protectedShare; m.protected.bytes > limit; {
+	for limit := m.budget / 100 * protectedPercent; m.protected.bytes > limit; {
 		oldest := m.protected.last()
 		if oldest == e {
 			return // e alone exceeds the protected limit.
@@ -293,8 +293,8 @@ func (m *Memory[K, V]) touch(e *entry[K, V]) {
 func (m *Memory[K, V]) drop(e *entry[K, V]) {
 	e.list.remove(e)
 	delete(m.entries, e.key)
-	if m.dropped != nil {
-		m.dropped(e.value)
+	if m.onRemove != nil {
+		m.onRemove(e.value)
 	}
 	m.setGauges()
 }
@@ -348,8 +348,8 @@ func (l *list[K, V]) last() *entry[K, V] {
 type evictedKeys[K comparable] struct{ recent, older map[K]struct{} }
 
 // add records key as evicted. limit is the maximum size of a generation.
-func (e *evictedKeys[K]) add(key K, most int) {
-	if e.recent == nil || len(e.recent) >= max(most, 1) {
+func (e *evictedKeys[K]) add(key K, limit int) {
+	if e.recent == nil || len(e.recent) >= max(limit, 1) {
 		e.older, e.recent = e.recent, map[K]struct{}{}
 	}
 	e.recent[key] = struct{}{}

@@ -16,16 +16,16 @@ import (
 )
 
 // newTestMemory returns a cache that fits room entries of size n. Each value is its own size.
-func sized(room, n int64) *Memory[string, int64] {
+func newTestMemory(room, n int64) *Memory[string, int64] {
 	return NewMemory[string]("test", room*(n+entryOverhead), func(v int64) int64 { return v }, nil)
 }
 
-func give[V any](v V) func(context.Context) (V, error) {
+func constLoader[V any](v V) func(context.Context) (V, error) {
 	return func(context.Context) (V, error) { return v, nil }
 }
 
 // getHit calls Get with a loader that returns v, and reports whether it was a cache hit.
-func asked(t *testing.T, m *Memory[string, int64], key string, v int64) (hit bool) {
+func getHit(t *testing.T, m *Memory[string, int64], key string, v int64) (hit bool) {
 	t.Helper()
 	hit = true
 	got, err := m.Get(t.Context(), key, func(context.Context) (int64, error) { hit = false; return v, nil })
@@ -34,66 +34,66 @@ func asked(t *testing.T, m *Memory[string, int64], key string, v int64) (hit boo
 	return hit
 }
 
-func TestMemoryKeepsItsBudget(t *testing.T) {
-	m := sized(10, 100)
+func TestMemoryStaysWithinBudget(t *testing.T) {
+	m := newTestMemory(10, 100)
 	for i := range 100 {
-		require.False(t, asked(t, m, fmt.Sprint(i), 100))
+		require.False(t, getHit(t, m, fmt.Sprint(i), 100))
 		require.LessOrEqual(t, m.probation.bytes+m.protected.bytes, m.budget)
 	}
 	require.Len(t, m.entries, 10)
 	require.Equal(t, float64(m.budget), testutil.ToFloat64(m.metrics.used))
 	require.Equal(t, 90.0, testutil.ToFloat64(m.metrics.evicted))
-	require.True(t, asked(t, m, "99", 100))
-	require.False(t, asked(t, m, "0", 100))
+	require.True(t, getHit(t, m, "99", 100))
+	require.False(t, getHit(t, m, "0", 100))
 
 	m.Purge()
 	require.Empty(t, m.entries)
 	require.Zero(t, m.probation.bytes+m.protected.bytes)
 }
 
-func TestMemoryKeepsWhatIsAskedForAgainThroughAScan(t *testing.T) {
-	m := sized(100, 100)
+func TestMemoryKeepsHotEntriesDuringScan(t *testing.T) {
+	m := newTestMemory(100, 100)
 	for range 2 {
 		for i := range 50 {
-			asked(t, m, fmt.Sprint("hot ", i), 100)
+			getHit(t, m, fmt.Sprint("hot ", i), 100)
 		}
 	}
 	for i := range 10_000 {
-		asked(t, m, fmt.Sprint("scan ", i), 100)
+		getHit(t, m, fmt.Sprint("scan ", i), 100)
 	}
 	for i := range 50 {
-		require.True(t, asked(t, m, fmt.Sprint("hot ", i), 100), i)
+		require.True(t, getHit(t, m, fmt.Sprint("hot ", i), 100), i)
 	}
 }
 
-func TestMemoryForgetsWhatWasAskedForAgainLongAgo(t *testing.T) {
-	m := sized(100, 100)
+func TestMemoryEvictsStaleProtectedEntries(t *testing.T) {
+	m := newTestMemory(100, 100)
 	for round := range 10 {
 		for range 4 {
 			for i := range 50 {
-				asked(t, m, fmt.Sprint(round, i), 100)
+				getHit(t, m, fmt.Sprint(round, i), 100)
 			}
 		}
 	}
-	require.True(t, asked(t, m, fmt.Sprint(9, 0), 100))
-	require.False(t, asked(t, m, fmt.Sprint(0, 0), 100))
+	require.True(t, getHit(t, m, fmt.Sprint(9, 0), 100))
+	require.False(t, getHit(t, m, fmt.Sprint(0, 0), 100))
 }
 
-func TestMemoryPassesWhatIsTooLarge(t *testing.T) {
-	m := sized(2, 100)
-	asked(t, m, "small", 100)
-	require.False(t, asked(t, m, "large", 1000))
-	require.False(t, asked(t, m, "large", 1000))
-	require.True(t, asked(t, m, "small", 100))
+func TestMemoryDoesNotCacheOversizedValue(t *testing.T) {
+	m := newTestMemory(2, 100)
+	getHit(t, m, "small", 100)
+	require.False(t, getHit(t, m, "large", 1000))
+	require.False(t, getHit(t, m, "large", 1000))
+	require.True(t, getHit(t, m, "small", 100))
 	// A value that fills most of the cache is still cached.
-	require.False(t, asked(t, m, "nearly", 200))
-	require.True(t, asked(t, m, "nearly", 200))
-	require.True(t, asked(t, m, "nearly", 200))
+	require.False(t, getHit(t, m, "nearly", 200))
+	require.True(t, getHit(t, m, "nearly", 200))
+	require.True(t, getHit(t, m, "nearly", 200))
 }
 
-func TestMemoryLoadsOnceForAll(t *testing.T) {
+func TestMemoryDeduplicatesConcurrentLoads(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := sized(10, 100)
+		m := newTestMemory(10, 100)
 		loads, begin := 0, make(chan struct{})
 		var wg sync.WaitGroup
 		for range 50 {
@@ -111,9 +111,9 @@ func TestMemoryLoadsOnceForAll(t *testing.T) {
 	})
 }
 
-func TestMemoryLoadThatFails(t *testing.T) {
+func TestMemorySharesLoadErrorWithoutCaching(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := sized(10, 100)
+		m := newTestMemory(10, 100)
 		broken := errors.New("broken")
 		loads, begin := 0, make(chan struct{})
 		var wg sync.WaitGroup
@@ -129,14 +129,14 @@ func TestMemoryLoadThatFails(t *testing.T) {
 		close(begin)
 		wg.Wait()
 		require.Equal(t, 1, loads, "waiters must share the error")
-		require.False(t, asked(t, m, "key", 5), "the error must not be cached")
-		require.True(t, asked(t, m, "key", 5))
+		require.False(t, getHit(t, m, "key", 5), "the error must not be cached")
+		require.True(t, getHit(t, m, "key", 5))
 	})
 }
 
-func TestMemoryLoaderThatGoesAwayFailsNobodyElse(t *testing.T) {
+func TestMemoryCanceledLoaderDoesNotFailWaiters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := sized(10, 100)
+		m := newTestMemory(10, 100)
 		ctx, cancel := context.WithCancel(t.Context())
 		leader, follower, gone := make(chan error, 1), make(chan error, 1), make(chan error, 1)
 		go func() {
@@ -145,7 +145,7 @@ func TestMemoryLoaderThatGoesAwayFailsNobodyElse(t *testing.T) {
 		}()
 		synctest.Wait()
 		go func() {
-			v, err := m.Get(t.Context(), "key", give[int64](7))
+			v, err := m.Get(t.Context(), "key", constLoader[int64](7))
 			if v != 7 {
 				t.Errorf("got %d", v)
 			}
@@ -153,7 +153,7 @@ func TestMemoryLoaderThatGoesAwayFailsNobodyElse(t *testing.T) {
 		}()
 		impatient, leave := context.WithCancel(t.Context())
 		go func() {
-			_, err := m.Get(impatient, "key", give[int64](8))
+			_, err := m.Get(impatient, "key", constLoader[int64](8))
 			gone <- err
 		}()
 		synctest.Wait()
@@ -164,16 +164,16 @@ func TestMemoryLoaderThatGoesAwayFailsNobodyElse(t *testing.T) {
 		cancel()
 		require.ErrorIs(t, <-leader, context.Canceled)
 		require.NoError(t, <-follower)
-		require.True(t, asked(t, m, "key", 7))
+		require.True(t, getHit(t, m, "key", 7))
 	})
 }
 
 func TestMemoryDiscard(t *testing.T) {
-	m := sized(10, 100)
-	asked(t, m, "key", 1)
+	m := newTestMemory(10, 100)
+	getHit(t, m, "key", 1)
 	m.Discard("key")
 	m.Discard("never there")
-	require.False(t, asked(t, m, "key", 2))
+	require.False(t, getHit(t, m, "key", 2))
 
 	// A load that started before Discard must not be cached, because it may have read corrupt data.
 	_, err := m.Get(t.Context(), "other", func(context.Context) (int64, error) {
@@ -181,16 +181,16 @@ func TestMemoryDiscard(t *testing.T) {
 		return 1, nil
 	})
 	require.NoError(t, err)
-	require.False(t, asked(t, m, "other", 2))
-	require.True(t, asked(t, m, "other", 2))
+	require.False(t, getHit(t, m, "other", 2))
+	require.True(t, getHit(t, m, "other", 2))
 }
 
-func TestMemoryMeasuresAgain(t *testing.T) {
+func TestMemoryUpdateSize(t *testing.T) {
 	grown := map[string]int64{}
 	m := NewMemory[string]("test", 10*(100+entryOverhead), func(key string) int64 { return 100 + grown[key] }, nil)
 	for i := range 10 {
 		key := fmt.Sprint(i)
-		_, err := m.Get(t.Context(), key, give(key))
+		_, err := m.Get(t.Context(), key, constLoader(key))
 		require.NoError(t, err)
 	}
 	require.Len(t, m.entries, 10)
@@ -206,12 +206,12 @@ func TestMemoryMeasuresAgain(t *testing.T) {
 	require.Zero(t, m.probation.bytes+m.protected.bytes)
 }
 
-func TestMemoryLoaderThatPanics(t *testing.T) {
-	m := sized(10, 100)
+func TestMemoryIsUsableAfterLoaderPanic(t *testing.T) {
+	m := newTestMemory(10, 100)
 	require.Panics(t, func() {
 		_, _ = m.Get(t.Context(), "key", func(context.Context) (int64, error) { panic("loader") })
 	})
-	require.False(t, asked(t, m, "key", 1))
+	require.False(t, getHit(t, m, "key", 1))
 }
 
 func TestMemoryUnderConcurrency(t *testing.T) {
@@ -243,11 +243,11 @@ func TestMemoryUnderConcurrency(t *testing.T) {
 	require.Positive(t, loads.Load())
 }
 
-func TestMemoriesShareARegistry(t *testing.T) {
+func TestMemoryCachesShareRegistry(t *testing.T) {
 	reg := prometheus.NewPedanticRegistry()
 	for _, name := range []string{"directories", "pages"} {
 		m := NewMemory[int](name, 1000, func(int) int64 { return 1 }, reg)
-		_, err := m.Get(t.Context(), 1, give(1))
+		_, err := m.Get(t.Context(), 1, constLoader(1))
 		require.NoError(t, err)
 	}
 	n, err := testutil.GatherAndCount(reg, "duramen_cache_memory_used_bytes", "duramen_cache_memory_misses_total")
@@ -256,9 +256,9 @@ func TestMemoriesShareARegistry(t *testing.T) {
 }
 
 func TestMemoryHitAllocatesNothing(t *testing.T) {
-	m := sized(10, 100)
-	asked(t, m, "key", 1)
-	ctx, load := t.Context(), give[int64](1)
+	m := newTestMemory(10, 100)
+	getHit(t, m, "key", 1)
+	ctx, load := t.Context(), constLoader[int64](1)
 	require.Zero(t, testing.AllocsPerRun(100, func() { _, _ = m.Get(ctx, "key", load) }))
 }
 
@@ -267,9 +267,9 @@ func BenchmarkMemoryHit(b *testing.B) {
 	keys := make([]string, 10_000)
 	for i := range keys {
 		keys[i] = fmt.Sprintf("tenant/01HZZZZZZZZZZZZZZZZZZZZZZZ/%d", i)
-		_, _ = m.Get(b.Context(), keys[i], give(i))
+		_, _ = m.Get(b.Context(), keys[i], constLoader(i))
 	}
-	ctx, load, i := b.Context(), give(1), 0
+	ctx, load, i := b.Context(), constLoader(1), 0
 	b.ReportAllocs()
 	for b.Loop() {
 		_, _ = m.Get(ctx, keys[i%len(keys)], load)

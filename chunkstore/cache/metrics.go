@@ -41,18 +41,18 @@ func newMemoryMetrics(name string, reg prometheus.Registerer) *memoryMetrics {
 }
 
 type rangesMetrics struct {
-	shared                   prometheus.Counter
-	asked, fetched, fromDisk prometheus.Counter
+	coalesced                    prometheus.Counter
+	requested, fetched, fromDisk prometheus.Counter
 }
 
 func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 	f := promauto.With(reg)
 	return &rangesMetrics{
-		shared: f.NewCounter(prometheus.CounterOpts{
+		coalesced: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_coalesced_requests_total",
 			Help: "Total number of bucket range requests avoided because a concurrent read was already fetching the same bytes.",
 		}),
-		asked: f.NewCounter(prometheus.CounterOpts{
+		requested: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_requested_bytes_total",
 			Help: "Total number of object bytes that queries requested from the disk cache or the bucket.",
 		}),
@@ -69,14 +69,14 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 
 type diskMetrics struct {
 	used, limit         prometheus.Gauge
-	off                 prometheus.Collector
+	disabled            prometheus.Collector
 	hitBytes, missBytes prometheus.Counter
 	written, dropped    prometheus.Counter
-	evicted, damaged    prometheus.Counter
+	evicted, corrupt    prometheus.Counter
 	failures            *prometheus.CounterVec
 }
 
-func newDiskMetrics(reg prometheus.Registerer, off func() bool) *diskMetrics {
+func newDiskMetrics(reg prometheus.Registerer, disabled func() bool) *diskMetrics {
 	f := promauto.With(reg)
 	return &diskMetrics{
 		used: f.NewGauge(prometheus.GaugeOpts{
@@ -87,11 +87,11 @@ func newDiskMetrics(reg prometheus.Registerer, off func() bool) *diskMetrics {
 			Name: "duramen_cache_disk_limit_bytes",
 			Help: "Maximum size of the disk cache in bytes. Determined at startup.",
 		}),
-		off: gaugefunc.Register(reg, prometheus.GaugeOpts{
+		disabled: gaugefunc.Register(reg, prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_disabled",
 			Help: "Whether the disk cache is temporarily disabled (1) because the disk failed repeatedly or is not responding, or in use (0).",
 		}, func() float64 {
-			if off() {
+			if disabled() {
 				return 1
 			}
 			return 0
@@ -116,7 +116,7 @@ func newDiskMetrics(reg prometheus.Registerer, off func() bool) *diskMetrics {
 			Name: "duramen_cache_disk_evicted_files_total",
 			Help: "Total number of files evicted from the disk cache to make room.",
 		}),
-		damaged: f.NewCounter(prometheus.CounterOpts{
+		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_damaged_total",
 			Help: "Total number of disk cache ranges that failed checksum verification and were read from the bucket instead. Corruption is expected only after a crash or on a faulty disk.",
 		}),

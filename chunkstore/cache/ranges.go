@@ -91,14 +91,14 @@ func (r *Ranges) Refetch(ctx context.Context, obj Object, spans []Span) ([][]byt
 	return r.read(ctx, obj, spans, true)
 }
 
-func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, fresh bool) ([][]byte, error) {
+func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, refetch bool) ([][]byte, error) {
 	for _, s := range spans {
 		if s.Offset < 0 || s.Length < 0 || s.Offset > obj.Size || s.Length > obj.Size-s.Offset {
 			return nil, fmt.Errorf("read %s, offset %d, length %d: %w of %d bytes", obj.Key, s.Offset, s.Length, ErrSpan, obj.Size)
 		}
 	}
 
-	into, missing := r.fromDisk(obj, spans, fresh)
+	into, missing := r.fromDisk(obj, spans, refetch)
 	if cost := readcost.Of(ctx); cost != nil {
 		for _, to := range into {
 			cost.Add(readcost.CachedBytes, int64(len(to.data)))
@@ -110,32 +110,32 @@ func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, fresh bool)
 
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(maxRequestsPerRead)
-	for _, f := range fetches(missing) {
-		g.Go(func() error { return r.fetch(ctx, obj, f, fresh) })
+	for _, f := range planFetches(missing) {
+		g.Go(func() error { return r.fetch(ctx, obj, f, refetch) })
 	}
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
 
-	out := cutSpans(into, spans)
+	out := sliceSpans(into, spans)
 	for _, data := range out {
-		r.metrics.asked.Add(float64(len(data)))
+		r.metrics.requested.Add(float64(len(data)))
 	}
 	return out, nil
 }
 
 // fromDisk allocates buffers for the spans and fills them from the disk cache. It returns the
 // buffers and the parts that must still be fetched from the bucket.
-func (r *Ranges) fromDisk(obj Object, spans []Span, fresh bool) (into []region, missing []part) {
+func (r *Ranges) fromDisk(obj Object, spans []Span, refetch bool) (into []region, missing []part) {
 	if r.disk != nil {
-		filled := regions(spans)
-		var lacking []part
-		if r.disk.inTime(func(goesOn func()) { lacking = r.fill(obj, filled, fresh, goesOn) }) {
-			return filled, lacking
+		filled := allocRegions(spans)
+		var uncached []part
+		if r.disk.runWithTimeout(func(progress func()) { uncached = r.fill(obj, filled, refetch, progress) }) {
+			return filled, uncached
 		}
 	}
 
-	into = regions(spans) // Use new buffers, because a timed-out disk read may still write to the old ones.
+	into = allocRegions(spans) // Use new buffers, because a timed-out disk read may still write to the old ones.
 	for _, to := range into {
 		missing = append(missing, part{Span{to.offset, int64(len(to.data))}, to.data})
 	}
@@ -145,33 +145,33 @@ func (r *Ranges) fromDisk(obj Object, spans []Span, fresh bool) (into []region, 
 // fill copies cached bytes into the regions and returns the parts that are not cached. If refetch
 // is true, it drops the regions from the cache instead. It calls progress after each region,
 // because the regions can total hundreds of megabytes.
-func (r *Ranges) fill(obj Object, into []region, fresh bool, goesOn func()) (missing []part) {
+func (r *Ranges) fill(obj Object, into []region, refetch bool, progress func()) (missing []part) {
 	disk := r.disk.reader(obj)
 	defer disk.close()
 	for _, to := range into {
 		whole := Span{to.offset, int64(len(to.data))}
-		lacking := []Span{whole}
-		if fresh {
+		uncached := []Span{whole}
+		if refetch {
 			r.disk.Drop(obj, whole)
 		} else {
-			lacking = disk.read(to.offset, to.data)
+			uncached = disk.read(to.offset, to.data)
 		}
 
 		found := whole.Length
-		for _, s := range lacking {
+		for _, s := range uncached {
 			found -= s.Length
 			missing = append(missing, part{s, to.bytes(s)})
 		}
 		r.metrics.fromDisk.Add(float64(found))
-		goesOn()
+		progress()
 	}
 	return missing
 }
 
 // fetch fills the parts of f from the bucket. Unless refetch is true, it shares an identical
 // request that is already in flight.
-func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, fresh bool) error {
-	if fresh {
+func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, refetch bool) error {
+	if refetch {
 		return r.get(ctx, obj, f)
 	}
 
@@ -188,7 +188,7 @@ func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, fresh bool) err
 		return err
 	}
 
-	r.metrics.shared.Inc()
+	r.metrics.coalesced.Inc()
 	for i, p := range f.parts {
 		copy(p.data, done.parts[i].data)
 	}
@@ -207,9 +207,9 @@ func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	}
 
 	if r.disk != nil {
-		r.disk.inTime(func(goesOn func()) {
+		r.disk.runWithTimeout(func(progress func()) {
 			for _, p := range f.parts {
-				r.disk.Write(obj, p.Offset, p.data, goesOn)
+				r.disk.Write(obj, p.Offset, p.data, progress)
 			}
 		})
 	}
@@ -263,7 +263,7 @@ const (
 	maxFetch = 8 << 20
 	// gapDivisor limits the gaps in a region to 1/gapDivisor of its requested bytes. Keeping small
 	// gaps results in fewer, larger regions.
-	smallGap = 8
+	gapDivisor = 8
 )
 
 // Object identifies an immutable bucket object by key and size. Objects with the same key but
@@ -309,7 +309,7 @@ type fetch struct {
 // allocRegions allocates buffers such that each span lies within one region. Overlapping spans
 // always share a region. Adjacent spans and spans separated by a small gap share a region until it
 // reaches about maxFetch bytes. A region is at most 1/8 larger than its requested bytes.
-func regions(spans []Span) []region {
+func allocRegions(spans []Span) []region {
 	order := slices.Clone(spans)
 	slices.SortFunc(order, func(a, b Span) int { return cmp.Compare(a.Offset, b.Offset) })
 
@@ -323,7 +323,7 @@ func regions(spans []Span) []region {
 			last := &merged[len(merged)-1]
 			gap := s.Offset - last.end()
 			kept := last.Length - wanted
-			if gap < 0 || last.Length < maxFetch && kept+gap <= wanted/smallGap {
+			if gap < 0 || last.Length < maxFetch && kept+gap <= wanted/gapDivisor {
 				wanted += max(0, s.end()-max(last.end(), s.Offset))
 				last.Length = max(last.end(), s.end()) - last.Offset
 				continue
@@ -342,7 +342,7 @@ func regions(spans []Span) []region {
 
 // sliceSpans returns the bytes of each span from the regions that allocRegions created for the
 // spans.
-func cutSpans(in []region, spans []Span) [][]byte {
+func sliceSpans(in []region, spans []Span) [][]byte {
 	out := make([][]byte, len(spans))
 	for i, s := range spans {
 		if s.Length == 0 {
@@ -359,7 +359,7 @@ func cutSpans(in []region, spans []Span) [][]byte {
 }
 
 // planFetches groups parts into bucket requests. The parts must be sorted and must not overlap.
-func fetches(parts []part) []fetch {
+func planFetches(parts []part) []fetch {
 	var out []fetch
 	for _, p := range parts {
 		for p.Length > 0 {

@@ -56,7 +56,7 @@ func (s *store) GetRange(ctx context.Context, key string, off, length int64) (io
 }
 
 // takeRequests returns the ranges requested since the last call.
-func (s *store) asked() []Span {
+func (s *store) takeRequests() []Span {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	out := s.ranges
@@ -79,7 +79,7 @@ func mustRead(t testing.TB, r *Ranges, obj Object, data []byte, spans ...Span) {
 	}
 }
 
-func TestRangesJoinAndCut(t *testing.T) {
+func TestRangesMergeAndSplitRequests(t *testing.T) {
 	s := newStore()
 	obj, data := s.put(t, "tenant/block/chunks/000001", 20<<20)
 	r := newRanges(s, nil)
@@ -104,12 +104,12 @@ func TestRangesJoinAndCut(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			mustRead(t, r, obj, data, c.spans...)
-			require.ElementsMatch(t, c.want, s.asked())
+			require.ElementsMatch(t, c.want, s.takeRequests())
 		})
 	}
 }
 
-func TestRangesOfRandomSpans(t *testing.T) {
+func TestRangesReadRandomSpans(t *testing.T) {
 	s := newStore()
 	obj, data := s.put(t, "o", 3<<20)
 	r := newRanges(s, nil)
@@ -124,14 +124,14 @@ func TestRangesOfRandomSpans(t *testing.T) {
 		}
 		mustRead(t, r, obj, data, spans...)
 		held := int64(0)
-		for _, g := range regions(spans) {
+		for _, g := range allocRegions(spans) {
 			held += int64(len(g.data))
 		}
-		require.LessOrEqual(t, held, wanted+wanted/smallGap, "seed %d: too much memory allocated for gaps", seed)
+		require.LessOrEqual(t, held, wanted+wanted/gapDivisor, "seed %d: too much memory allocated for gaps", seed)
 	}
 }
 
-func TestRangesRefuseWhatIsNotInTheObject(t *testing.T) {
+func TestRangesRejectSpanOutsideObject(t *testing.T) {
 	s := newStore()
 	obj, _ := s.put(t, "o", 100)
 	r := newRanges(s, nil)
@@ -139,10 +139,10 @@ func TestRangesRefuseWhatIsNotInTheObject(t *testing.T) {
 		_, err := r.Read(t.Context(), obj, []Span{{0, 1}, span})
 		require.ErrorIs(t, err, ErrSpan, "%v", span)
 	}
-	require.Empty(t, s.asked())
+	require.Empty(t, s.takeRequests())
 }
 
-func TestRangesNeverReturnShort(t *testing.T) {
+func TestRangesRejectWrongResponseLength(t *testing.T) {
 	s := newStore()
 	obj, _ := s.put(t, "some/key", 1000)
 	r := newRanges(s, nil)
@@ -176,7 +176,7 @@ func TestRangesNeverReturnShort(t *testing.T) {
 	require.Empty(t, r.flights.loads)
 }
 
-func TestRangesFailAsTheBucketDoes(t *testing.T) {
+func TestRangesPropagateBucketErrors(t *testing.T) {
 	s := newStore()
 	obj, _ := s.put(t, "o", 9<<20)
 	r := newRanges(s, nil)
@@ -223,13 +223,13 @@ func TestRangesShareRequests(t *testing.T) {
 		synctest.Wait()
 		close(begin)
 		wg.Wait()
-		require.Len(t, s.asked(), 3)
-		require.Equal(t, 19.0, testutil.ToFloat64(r.metrics.shared))
+		require.Len(t, s.takeRequests(), 3)
+		require.Equal(t, 19.0, testutil.ToFloat64(r.metrics.coalesced))
 		require.Empty(t, r.flights.loads)
 	})
 }
 
-func TestRangesAreReadAtOnce(t *testing.T) {
+func TestRangesSendRequestsInParallel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newStore()
 		obj, data := s.put(t, "o", 8<<20)
@@ -243,13 +243,13 @@ func TestRangesAreReadAtOnce(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { mustRead(t, r, obj, data, spans...) })
 		synctest.Wait()
-		require.Len(t, s.asked(), 8, "no request may wait for the response to another")
+		require.Len(t, s.takeRequests(), 8, "no request may wait for the response to another")
 		close(begin)
 		wg.Wait()
 	})
 }
 
-func TestRangesCount(t *testing.T) {
+func TestRangesMetrics(t *testing.T) {
 	s := newStore()
 	obj, data := s.put(t, "o", 10_000)
 	r := newRanges(s, nil)
@@ -257,7 +257,7 @@ func TestRangesCount(t *testing.T) {
 	_, err := r.Refetch(t.Context(), obj, []Span{{0, 100}})
 	require.NoError(t, err)
 	for want, c := range map[string]float64{
-		"300 requested": testutil.ToFloat64(r.metrics.asked),
+		"300 requested": testutil.ToFloat64(r.metrics.requested),
 		"400 fetched":   testutil.ToFloat64(r.metrics.fetched),
 	} {
 		var n float64

@@ -10,37 +10,37 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRangesAreReadOnce(t *testing.T) {
+func TestRangesServeRepeatedReadsFromDisk(t *testing.T) {
 	s, dir := newStore(), t.TempDir()
 	obj, data := s.put(t, "tenant/block/chunks/000001", 10<<20)
-	d := mustOpen(t, dir, 64<<20, roomy())
+	d := mustOpen(t, dir, 64<<20, largeVolume())
 	r := newRanges(s, d)
 	spans := []Span{{100, 1000}, {300_000, 3 << 20}, {9 << 20, 1 << 20}}
 	mustRead(t, r, obj, data, spans...)
-	require.NotEmpty(t, s.asked())
+	require.NotEmpty(t, s.takeRequests())
 	mustRead(t, r, obj, data, spans...)
 	mustRead(t, r, obj, data, Span{500, 5}, Span{1 << 20, 1 << 20})
-	require.Empty(t, s.asked(), "cached ranges must not be requested again")
+	require.Empty(t, s.takeRequests(), "cached ranges must not be requested again")
 
 	// Only the uncached parts of a longer range are fetched.
 	mustRead(t, r, obj, data, Span{0, 2000})
-	require.Equal(t, []Span{{0, 2000}}, s.asked(), "two nearby uncached parts must share one request")
+	require.Equal(t, []Span{{0, 2000}}, s.takeRequests(), "two nearby uncached parts must share one request")
 	mustRead(t, r, obj, data, Span{299_990, 3<<20 + 20})
-	require.ElementsMatch(t, []Span{{299_990, 10}, {300_000 + 3<<20, 10}}, s.asked())
+	require.ElementsMatch(t, []Span{{299_990, 10}, {300_000 + 3<<20, 10}}, s.takeRequests())
 
 	// The ranges are still cached after a restart.
 	require.NoError(t, d.Close())
-	d = mustOpen(t, dir, 64<<20, roomy())
+	d = mustOpen(t, dir, 64<<20, largeVolume())
 	r = newRanges(s, d)
 	mustRead(t, r, obj, data, spans...)
-	require.Empty(t, s.asked())
+	require.Empty(t, s.takeRequests())
 	require.Equal(t, 1000.0+3<<20+1<<20, testutil.ToFloat64(r.metrics.fromDisk))
 }
 
-func TestRangesRefetchPastTheDisk(t *testing.T) {
+func TestRefetchBypassesDiskCache(t *testing.T) {
 	s := newStore()
 	obj, data := s.put(t, "o", 100_000)
-	d := mustOpen(t, t.TempDir(), 64<<20, roomy())
+	d := mustOpen(t, t.TempDir(), 64<<20, largeVolume())
 	r := newRanges(s, d)
 	// Cache wrong bytes with a valid checksum, as if the bucket had returned them.
 	wrong := make([]byte, 1000)
@@ -52,27 +52,27 @@ func TestRangesRefetchPastTheDisk(t *testing.T) {
 	got, err = r.Refetch(t.Context(), obj, []Span{{600, 100}})
 	require.NoError(t, err)
 	require.Equal(t, data[600:700], got[0])
-	require.Equal(t, []Span{{600, 100}}, s.asked())
+	require.Equal(t, []Span{{600, 100}}, s.takeRequests())
 	mustRead(t, r, obj, data, Span{600, 100})
-	require.Empty(t, s.asked(), "the refetched bytes must replace the cached ones")
+	require.Empty(t, s.takeRequests(), "the refetched bytes must replace the cached ones")
 	mustRead(t, r, obj, data, Span{500, 1000})
 }
 
-func TestRangesGoOnWithDamageOnDisk(t *testing.T) {
+func TestRangesRecoverFromCorruptDiskCache(t *testing.T) {
 	s, dir := newStore(), t.TempDir()
 	obj, data := s.put(t, "o", 5<<20)
-	d := mustOpen(t, dir, 64<<20, roomy())
+	d := mustOpen(t, dir, 64<<20, largeVolume())
 	r := newRanges(s, d)
 	mustRead(t, r, obj, data, Span{0, obj.Size})
-	s.asked()
+	s.takeRequests()
 	paths, _ := partFiles(t, dir)
 	for i, path := range paths {
 		require.NoError(t, os.Truncate(path, 1<<17-int64(i)))
 	}
 	mustRead(t, r, obj, data, Span{0, obj.Size})
-	require.NotEmpty(t, s.asked())
+	require.NotEmpty(t, s.takeRequests())
 	mustRead(t, r, obj, data, Span{0, obj.Size})
-	require.Empty(t, s.asked())
+	require.Empty(t, s.takeRequests())
 }
 
 // TestRangesUnderConcurrency reads overlapping spans concurrently through a disk cache that
@@ -85,7 +85,7 @@ func TestRangesUnderConcurrency(t *testing.T) {
 		obj, data := s.put(t, key, 6<<20)
 		objs, contents[obj] = append(objs, obj), data
 	}
-	d := mustOpen(t, t.TempDir(), minDiskBytes, roomy())
+	d := mustOpen(t, t.TempDir(), minDiskBytes, largeVolume())
 	r := newRanges(s, d)
 	var wg sync.WaitGroup
 	for seed := range uint64(8) {
@@ -109,9 +109,9 @@ func TestRangesUnderConcurrency(t *testing.T) {
 }
 
 func BenchmarkDiskHit(b *testing.B) {
-	d := mustOpen(b, b.TempDir(), 256<<20, roomy())
+	d := mustOpen(b, b.TempDir(), 256<<20, largeVolume())
 	obj := Object{"tenant/block/chunks/000001", 64 << 20}
-	keep(d, obj, 0, obj.Size)
+	writeRange(d, obj, 0, obj.Size)
 	for _, c := range []struct {
 		name string
 		n    int64
@@ -132,7 +132,7 @@ func BenchmarkDiskHit(b *testing.B) {
 }
 
 func BenchmarkDiskWrite(b *testing.B) {
-	d := mustOpen(b, b.TempDir(), 256<<20, roomy())
+	d := mustOpen(b, b.TempDir(), 256<<20, largeVolume())
 	data := make([]byte, 8<<20)
 	b.SetBytes(8 << 20)
 	off := int64(0)
@@ -144,16 +144,16 @@ func BenchmarkDiskWrite(b *testing.B) {
 
 func BenchmarkDiskOpen(b *testing.B) {
 	dir := b.TempDir()
-	d := mustOpen(b, dir, 1<<30, roomy())
+	d := mustOpen(b, dir, 1<<30, largeVolume())
 	for i := range int64(100_000) { // 10 KiB each
-		keep(d, Object{"tenant/block/chunks/000001", 1 << 50}, i*20<<10, 10<<10)
+		writeRange(d, Object{"tenant/block/chunks/000001", 1 << 50}, i*20<<10, 10<<10)
 	}
 	n := len(d.files.entries)
 	if err := d.Close(); err != nil {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		d := mustOpen(b, dir, 1<<30, roomy())
+		d := mustOpen(b, dir, 1<<30, largeVolume())
 		b.StopTimer()
 		if len(d.files.entries) != n {
 			b.Fatal(len(d.files.entries))
@@ -167,7 +167,7 @@ func BenchmarkDiskOpen(b *testing.B) {
 func BenchmarkRanges(b *testing.B) {
 	s := newStore()
 	obj, _ := s.put(b, "tenant/block/chunks/000001", 64<<20)
-	d := mustOpen(b, b.TempDir(), 256<<20, roomy())
+	d := mustOpen(b, b.TempDir(), 256<<20, largeVolume())
 	spans := make([]Span, 1000) // a metric of 1,000 series
 	for i := range spans {
 		spans[i] = Span{int64(i) * 4 << 10, 4 << 10}
@@ -181,7 +181,7 @@ func BenchmarkRanges(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			s.asked()
+			s.takeRequests()
 		})
 	}
 }
@@ -189,7 +189,7 @@ func BenchmarkRanges(b *testing.B) {
 // TestManyShortRangesOpenFewFiles simulates a query over a short time range, which reads a few
 // bytes per series. Each cache file must be opened only once.
 func TestManyShortRangesOpenFewFiles(t *testing.T) {
-	s, env := newStore(), roomy()
+	s, env := newStore(), largeVolume()
 	opened, open := 0, env.open
 	env.open = func(path string, flag int) (fileHandle, error) {
 		opened++
@@ -198,7 +198,7 @@ func TestManyShortRangesOpenFewFiles(t *testing.T) {
 	obj, data := s.put(t, "tenant/block/chunks/000001", 1<<20)
 	r := newRanges(s, mustOpen(t, t.TempDir(), 64<<20, env))
 	mustRead(t, r, obj, data, Span{0, obj.Size})
-	s.asked()
+	s.takeRequests()
 
 	var spans []Span
 	for off := int64(0); off < obj.Size-300; off += 3000 {
@@ -206,6 +206,6 @@ func TestManyShortRangesOpenFewFiles(t *testing.T) {
 	}
 	opened = 0
 	mustRead(t, r, obj, data, spans...)
-	require.Empty(t, s.asked())
+	require.Empty(t, s.takeRequests())
 	require.EqualValues(t, obj.Size/partBytes, opened)
 }
