@@ -37,7 +37,7 @@ func (r *diskReader) close() {
 }
 
 // read copies the cached bytes at offset off of the object into dst. It returns the spans that are
-// not cached, in order. The content of dst in those spans is undefined.
+// not cached, in order. The content of dst in these spans is undefined.
 func (r *diskReader) read(off int64, dst []byte) (missing []Span) {
 	missingBytes := int64(0)
 	for at, end := off, off+int64(len(dst)); at < end; {

@@ -153,7 +153,8 @@ type responseChecker struct {
 
 func (a *responseChecker) RoundTrip(req *http.Request) (*http.Response, error) {
 	if !strings.HasPrefix(req.Header.Get("Authorization"), "AWS4-HMAC-SHA256") {
-		return a.base.RoundTrip(req) // Unsigned requests, such as those for IAM credentials, are not S3 requests.
+		// Requests without an S3 signature, such as IAM credential lookups, pass through unchecked.
+		return a.base.RoundTrip(req)
 	}
 
 	kind := requestKind(req)

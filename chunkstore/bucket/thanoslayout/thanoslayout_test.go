@@ -144,7 +144,7 @@ func TestStoredBlockKeysAreInaccessible(t *testing.T) {
 	require.Equal(t, []string{"acme/" + blockB + "/index"}, buckettest.Keys(t, inner, "", true))
 }
 
-// TestListMatchesPlainBucket compares listings with those of an in-memory bucket for random keys
+// TestListMatchesPlainBucket checks that listings match a plain in-memory bucket for random keys
 // and prefixes.
 func TestListMatchesPlainBucket(t *testing.T) {
 	parts := []string{
