@@ -15,43 +15,50 @@ import (
 )
 
 const (
-	// maxBatchBytes bounds what is pushed at once: beyond it the cost of a push is nothing beside that of its samples.
+	// maxBatchBytes limits the size of a combined push. Above this size, the fixed cost of a push
+	// is negligible compared with the cost of its samples.
 	maxBatchBytes = 1 << 20
-	// maxConcurrentPushes bounds the pushes that run. Those of one tenant follow one another anyway; a push that waits for the
-	// tenant's disk must not hold up others.
+	// maxConcurrentPushes limits the number of concurrent pushes. The pushes of one queue always
+	// run sequentially. The concurrency keeps a push that waits for one tenant's disk I/O from
+	// delaying other tenants.
 	maxConcurrentPushes = 32
-	// sampleBytes is about what a sample takes that is not encoded: in the batch with its series, and as much in the ingester
-	// during the push. Pushes much larger than the processor's caches cost more for each sample.
+	// sampleBytes is the approximate memory use of a decoded sample, counting both the batch and
+	// the ingester during the push. Pushes that are much larger than the CPU caches cost more per
+	// sample.
 	sampleBytes = 144
-	// keptFloats is how large a batch may become and yet be kept for the next one.
+	// maxPooledFloats is the largest capacity, in floats or series, of a batch that is returned to
+	// the pool.
 	keptFloats = 256 << 10
 )
 
-// Pusher stores batches: an ingester.
+// Pusher stores a batch of samples for a tenant. It is implemented by the ingester.
 type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
-// queue is whose sections are pushed together, and how they are stored.
+// queueKey identifies the sections that can be combined into one push, because they have the same
+// tenant and ordering mode.
 type queue struct {
 	tenant      string
 	inOrderOnly bool
 }
 
-// queuedSection is a section that waits to be stored.
+// queuedSection is a section, one client's batch of samples, that is waiting to be pushed to the
+// ingester.
 type queuedSection struct {
 	queue
 
-	data      []byte             // encoded; or
-	batch     *ingesterapi.Batch // of a sender in this process
+	data      []byte             // the encoded section, if it came over the network
+	batch     *ingesterapi.Batch // the batch itself, if the client is in this process
 	tsdbEpoch uint64
 	deadline  time.Time
-	span      tracing.Span // from the arrival to the answer
+	span      tracing.Span // lasts from arrival to response
 	result    ingesterapi.PushResult
-	done      func(*ingesterapi.PushResult, error) // the verdict is valid during the call
+	done      func(*ingesterapi.PushResult, error) // the result is valid only during the call
 }
 
-// size is about how many bytes the section takes.
+// size returns the encoded size of the section, or the estimated memory size of a local batch, in
+// bytes.
 func (s *queuedSection) size() int {
 	if s.batch == nil {
 		return len(s.data)
@@ -59,7 +66,8 @@ func (s *queuedSection) size() int {
 	return sampleBytes * (len(s.batch.Floats) + len(s.batch.Histograms) + len(s.batch.Exemplars))
 }
 
-// expired answers a section whose sender does not wait any more.
+// failIfExpired completes the section with a timeout error if its deadline has passed, and reports
+// whether it did.
 func (s *queuedSection) expired() bool {
 	if time.Now().Before(s.deadline) {
 		return false
@@ -68,6 +76,7 @@ func (s *queuedSection) expired() bool {
 	return true
 }
 
+// complete ends the section's span and delivers the result or error to its client.
 func (s *queuedSection) answer(r *ingesterapi.PushResult, err error) {
 	if s.span.Recording() {
 		s.span.String("tenant", s.tenant)
@@ -77,14 +86,15 @@ func (s *queuedSection) answer(r *ingesterapi.PushResult, err error) {
 	s.done(r, err)
 }
 
-// batcher pushes the sections of a tenant that arrived while a push of it ran together: one append lock, one commit and one
-// record in the log for all of them. Tenants are served side by side, and what is stored in order only by itself.
+// batcher combines the sections that arrive for a tenant while a push for that tenant is running.
+// The combined push needs only one append lock, one commit and one WAL record. Tenants are served
+// concurrently, and in-order-only sections have their own queue.
 type batcher struct {
 	pusher  Pusher
 	log     *slog.Logger
 	permits chan struct{}
 	pool    sync.Pool      // of *combinedPush
-	working sync.WaitGroup // a goroutine for each queue in waiting
+	working sync.WaitGroup // tracks one goroutine per queue in waiting
 
 	mu      sync.Mutex
 	waiting map[queue][]*queuedSection
@@ -97,7 +107,8 @@ func newBatcher(pusher Pusher, log *slog.Logger) *batcher {
 	}
 }
 
-// put takes a section over. It never waits; who calls bounds what is put.
+// put queues a section and takes ownership of it. It never blocks, so the caller must limit the
+// amount of queued data.
 func (c *batcher) put(s *queuedSection) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,10 +122,12 @@ func (c *batcher) put(s *queuedSection) {
 	}
 }
 
-// pushWaiting pushes what waits in a queue; false when that is nothing.
+// pushWaiting pushes all sections that are waiting in queue q. If there are none, it removes the
+// queue and returns false.
 func (c *batcher) pushWaiting(q queue) bool {
 	c.permits <- struct{}{}
 	defer func() { <-c.permits }()
+
 	c.mu.Lock()
 	sections := c.waiting[q]
 	if len(sections) > 0 {
@@ -126,6 +139,7 @@ func (c *batcher) pushWaiting(q queue) bool {
 	if len(sections) == 0 {
 		return false
 	}
+
 	for {
 		sections = slices.DeleteFunc(sections, (*queuedSection).expired)
 		if len(sections) == 0 {
@@ -137,7 +151,8 @@ func (c *batcher) pushWaiting(q queue) bool {
 	}
 }
 
-// fitting returns how many of the first sections fit into one batch, by size and by the epoch of their references.
+// countCombinable returns how many leading sections can be combined into one batch. They must fit
+// into maxBatchBytes and must not have references from different TSDB epochs.
 func fitting(sections []*queuedSection) int {
 	size, epoch := 0, uint64(0)
 	for i, s := range sections {
@@ -150,8 +165,9 @@ func fitting(sections []*queuedSection) int {
 	return len(sections)
 }
 
-// push stores sections of a queue together and answers each. When one of them may be to blame for an error, they are stored one
-// by one.
+// push stores sections of one queue as a single batch and completes each of them. If the batch
+// fails with a non-retryable error, push retries the sections one by one, so that a bad section
+// does not fail the rest.
 func (c *batcher) push(sections []*queuedSection) {
 	w, _ := c.pool.Get().(*combinedPush)
 	err := c.store(w, sections)
@@ -161,6 +177,7 @@ func (c *batcher) push(sections []*queuedSection) {
 		}
 		return
 	}
+
 	for _, s := range sections {
 		if err != nil {
 			s.answer(nil, err)
@@ -168,6 +185,7 @@ func (c *batcher) push(sections []*queuedSection) {
 			s.answer(&s.result, nil)
 		}
 	}
+
 	if cap(w.batch.Floats) <= keptFloats && cap(w.batch.Series) <= keptFloats && err == nil {
 		w.batch.Reset()
 		w.result.Reset()
@@ -175,16 +193,17 @@ func (c *batcher) push(sections []*queuedSection) {
 	}
 }
 
-// combinedPush is the memory of a push.
+// combinedPush holds the reusable buffers for pushing several sections as one batch.
 type combinedPush struct {
 	decoder ingesterapi.SectionDecoder
 	batch   ingesterapi.Batch
-	ends    []int // where the series of each section end
+	ends    []int // end index in batch.Series of each section
 	result  ingesterapi.PushResult
 }
 
-// store pushes sections as one batch and fills their results. The last deadline of them holds for it. A panic is an error: it
-// must not end the process, nor fail other tenants.
+// store pushes sections as one batch and fills in their results. The push uses the latest of their
+// deadlines. store converts a panic into an error, so that it does not crash the process or affect
+// other tenants.
 func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) {
 	tenantID := sections[0].tenant
 	defer func() {
@@ -193,26 +212,29 @@ func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) 
 			err = errkind.New(errkind.Internal, "internal error: a push panicked; the log of the ingester has the details")
 		}
 	}()
+
 	b, latest := &w.batch, time.Time{}
 	b.InOrderOnly, w.ends = sections[0].inOrderOnly, w.ends[:0]
 	for _, s := range sections {
 		if err := w.add(s); err != nil {
 			return err
 		}
-		b.TSDBEpoch = max(b.TSDBEpoch, s.tsdbEpoch) // one of them is 0, or they are equal
+		b.TSDBEpoch = max(b.TSDBEpoch, s.tsdbEpoch) // The epochs are equal, or one of them is 0.
 		w.ends = append(w.ends, len(b.Series))
 		if s.deadline.After(latest) {
 			latest = s.deadline
 		}
 	}
+
 	ctx, cancel := context.WithDeadline(traceContext(sections), latest)
 	defer cancel()
 	if err := c.pusher.Push(ctx, tenantID, b, &w.result); err != nil {
 		return err
 	}
-	if err := w.result.Check(b); err != nil { // a section's part counts as stored what is not named
+	if err := w.result.Check(b); err != nil { // Part would count samples without an outcome as stored.
 		return err
 	}
+
 	from := 0
 	for i, s := range sections {
 		s.result = w.result.Part(b, from, w.ends[i])
@@ -221,12 +243,14 @@ func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) 
 	return nil
 }
 
-// add adds a section to the batch. Histograms of a sender in this process are copied: the TSDB changes spans and buckets of
-// one that it appends, and keeps it, while the sender's are encoded for other replicas.
+// add appends a section to the combined batch. It copies the histograms of a local batch, because
+// the TSDB modifies and retains appended histograms while the client may still be encoding them for
+// other replicas.
 func (w *combinedPush) add(s *queuedSection) error {
 	if s.batch == nil {
 		return w.decoder.Decode(s.data, &w.batch)
 	}
+
 	before := len(w.batch.Histograms)
 	for i := range s.batch.Series {
 		f, h, x := s.batch.Start(i)
@@ -235,6 +259,7 @@ func (w *combinedPush) add(s *queuedSection) error {
 			s.batch.Exemplars[x:in.ExemplarsEnd])
 	}
 	w.batch.Metadata = append(w.batch.Metadata, s.batch.Metadata...)
+
 	for i := range w.batch.Histograms[before:] {
 		h := &w.batch.Histograms[before+i]
 		if h.H != nil {
@@ -246,8 +271,9 @@ func (w *combinedPush) add(s *queuedSection) error {
 	return nil
 }
 
-// traceContext returns a context of the trace that a push belongs to: that of the first section which is traced. Each other one
-// says in its span where the push is to be found.
+// traceContext returns a context with the span of the first traced section, so that the push
+// appears in that trace. The spans of the other traced sections get the ID of that trace as an
+// attribute.
 func traceContext(sections []*queuedSection) context.Context {
 	var first tracing.Span
 	for _, s := range sections {
@@ -264,14 +290,16 @@ func traceContext(sections []*queuedSection) context.Context {
 	return first.Context(context.Background())
 }
 
-// Local is the ingester of this process behind the same method as a Peer: it gets batches without their being encoded. What
-// waits for a tenant is pushed together. Safe for concurrent use.
+// Local sends batches to the ingester in this process, without encoding them. It has the same Send
+// method as Peer. Batches that are waiting for the same tenant are combined into one push. Local is
+// safe for concurrent use.
 type Local struct{ batcher *batcher }
 
-// NewLocal returns a peer that pushes into pusher. It starts nothing.
+// NewLocal returns a Local that pushes to pusher. It starts no goroutines.
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
-// Send is as Peer.Send. After the deadline of ctx the push is not begun any more; one that has begun is waited for.
+// Send is like Peer.Send, but for the local ingester. The push is not started after the deadline of
+// ctx. Once it has started, done is called only when it finishes.
 func (l *Local) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	err := tenant.ValidateID(tenantID)
 	if ctx.Err() != nil {
@@ -281,12 +309,13 @@ func (l *Local) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch,
 		done(nil, err)
 		return
 	}
+
 	s := &queuedSection{batch: b, queue: queue{tenantID, b.InOrderOnly}, tsdbEpoch: b.TSDBEpoch, deadline: deadlineOf(ctx), done: done}
 	_, s.span = tracing.Start(ctx, "ingester.section")
 	l.batcher.put(s)
 }
 
-// Close waits until every batch has its answer. Nothing may be sent any more.
+// Close waits until all batches have completed. Send must not be called afterwards.
 func (l *Local) Close() error {
 	l.batcher.working.Wait()
 	return nil

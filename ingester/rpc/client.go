@@ -1,6 +1,10 @@
-// Package rpc owns how ingesters are reached: what is pushed to them and what is read of them, over gRPC or in this
-// process. It refuses to choose among ingesters and to repeat what one of them refused. Read package ingester next for
-// what stands behind it, and ../docs/push-protocol.md and the docs of internal/seriesrpc for the bytes.
+// Package rpc implements the write and read paths to ingesters, both over gRPC and within one
+// process. Choosing ingesters and retrying failed requests are left to the callers.
+//
+// For writes, [Client] sends sections (encoded batches of one tenant's samples) over a long-lived
+// stream to a [Server], and [Local] does the same in process. For reads, [ReadClient] queries a
+// [ReadServer] through package internal/seriesrpc, and [LocalReader] does the same in process.
+// [ExchangeMembers] exchanges ring tables with a member that gossip does not reach.
 package rpc
 
 import (
@@ -29,17 +33,20 @@ import (
 )
 
 const (
-	// pushService has the version of the protocol in its name: a server of another version does not know the call.
+	// pushService includes the protocol version, so a server of another version rejects the call as
+	// unimplemented.
 	pushService, pushName, pushInOrderName = "duramen.v4.IngesterPush", "Push", "PushInOrder"
-	// PushMethod is the full name of the call that carries sections. One stream carries those of many tenants, each named and
-	// validated by itself: an interceptor that wants a tenant in the metadata has to let this call pass.
+	// PushMethod is the full gRPC method name of the push stream. One stream carries the sections
+	// of many tenants, and each section has its own tenant ID, which the server validates. An
+	// interceptor that requires a tenant in the metadata must exempt this method.
 	PushMethod = "/" + pushService + "/" + pushName
-	// PushInOrderMethod is PushMethod for batches that are InOrderOnly.
+	// PushInOrderMethod is like PushMethod, but for batches that have InOrderOnly set.
 	PushInOrderMethod = "/" + pushService + "/" + pushInOrderName
 
-	// maxTimeout bounds the time that a section may be given; it is as good as none.
+	// maxTimeout is the timeout of a push whose context has no earlier deadline. It is effectively
+	// unlimited.
 	maxTimeout = time.Hour
-	// idleTimeout is after how long without a section a stream ends.
+	// idleTimeout is the time without a section after which the client closes a push stream.
 	idleTimeout = time.Minute
 
 	// With more than collectAbove ingesters, a stream collects the sections that arrive within
@@ -51,44 +58,46 @@ const (
 )
 
 var (
-	// errTimeout means that the time which the sender waits for an answer was over before there was one.
+	// errTimeout means that the client's deadline passed before the push completed.
 	errTimeout = errors.New("the ingester did not answer in time")
-	// errUnreachable means that the connection to the ingester fails.
+	// errUnreachable means that the connection to the ingester is failing.
 	errUnreachable = errors.New("the ingester cannot be reached")
-	// errWrongIngester means that another ingester has the address by now.
+	// errWrongIngester means that the address now belongs to a different ingester.
 	errWrongIngester = errors.New("another ingester answers there")
-	// errClientClosed means that this process stops.
+	// errClientClosed means that this process is shutting down.
 	errClientClosed = errors.New("the client of the ingesters is closed")
-	// errDraining means that the ingester's process stops.
+	// errDraining means that the ingester's process is shutting down.
 	errDraining = errors.New("the ingester is shutting down")
 )
 
-// Client sends sections to ingesters by their addresses. Safe for concurrent use.
+// Client pushes batches of samples to ingesters over gRPC. It is safe for concurrent use.
 type Client struct {
 	conns         *grpcpool.Pool
 	idleTimeout   time.Duration
 	collectAbove  int64
 	ingesters     atomic.Int64  // open streams of PushMethod, one per ingester in use
-	wrongIngester chan struct{} // holds one when a stranger has answered
+	wrongIngester chan struct{} // signaled if a push reached the wrong ingester
 
 	ctx     context.Context //nolint:containedctx // of all streams
 	cancel  context.CancelFunc
-	mu      sync.Mutex     // held while a stream begins or cancel is called
-	working sync.WaitGroup // streams, and sections without an answer
+	mu      sync.Mutex     // serializes opening a stream with cancel
+	working sync.WaitGroup // tracks streams and pending sections
 }
 
-// NewClient returns a client over the connections of conns, which it does not close. It starts nothing.
+// NewClient returns a Client that uses the connections in conns. The client does not close the
+// pool, and starts no goroutines until it is used.
 func NewClient(conns *grpcpool.Pool) *Client {
 	c := &Client{conns: conns, idleTimeout: idleTimeout, collectAbove: collectAbove, wrongIngester: make(chan struct{}, 1)}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
 
-// WrongIngester says that another ingester than the one that was meant has answered at its address: the ring that says so is old.
+// WrongIngester returns a channel that is signaled when a push reaches a different ingester than
+// intended. This means that the local ring is stale.
 func (c *Client) WrongIngester() <-chan struct{} { return c.wrongIngester }
 
-// Close ends all streams and waits: every section that was sent has had its answer then, at last Unavailable. Sections that
-// are sent later are refused.
+// Close closes all streams and waits until the callback of every pending push has been called.
+// Unfinished pushes, and all later pushes, fail with errkind.Unavailable.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	c.cancel()
@@ -97,32 +106,38 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// Peer returns the ingester at address whose samples have that identity, as ReadClient.Reader does. Whoever else answers there is
-// sent nothing, and counts as away.
+// Peer returns a handle for pushing to the ingester at address. identity is the expected
+// ring.Member.Identity. If a different ingester has the address, it stores nothing and the push
+// fails as unavailable.
 func (c *Client) Peer(address, identity string) *Peer {
 	inOrder := &Peer{client: c, address: address, identity: identity, method: PushInOrderMethod}
 	return &Peer{client: c, address: address, identity: identity, method: PushMethod, inOrder: inOrder}
 }
 
-// Peer is an ingester in another process. It has one stream for each method, so that the sections of a tenant arrive in order.
+// Peer pushes batches to an ingester in another process. It uses one stream per gRPC method, so
+// that a tenant's batches arrive in order.
 type Peer struct {
 	client            *Client
 	address, identity string
 	method            string
-	inOrder           *Peer // takes what is stored in order only; nil when this one does
+	inOrder           *Peer // handles InOrderOnly batches; nil in the Peer that handles them
 
 	mu      sync.Mutex
 	encoder ingesterapi.SectionEncoder
-	stream  *clientStream // takes the next section; nil when none does
+	stream  *clientStream // stream for the next section, or nil if none is open
 }
 
-// Send sends a batch of tenantID and calls done once with the ingester's verdict or an error: maybe before Send returns, else
-// from a goroutine that other answers wait for. done may send. The verdict is valid in done only.
+// Send pushes a batch for tenantID and calls done exactly once with the result or an error. The
+// result is valid only during the call. done may run before Send returns. Otherwise it runs on a
+// goroutine that also delivers other responses, so it delays them while it runs. done may call
+// Send.
 //
-// Send never waits. It refuses at once with Unavailable when the peer fails or ctx is over. When ctx ends later, done is
-// called with an error, and whether the batch is stored is unknown. Errors of the ingester have its kind; those of the way
-// are Unavailable. A batch that takes more than ingesterapi.MaxSectionBytes is TooLarge. Whoever calls bounds what is on its
-// way.
+// Send never blocks, so the caller must limit the amount of data in flight. If the peer is failing
+// or ctx has ended, the push fails immediately. If ctx ends later, done receives an error and the
+// batch may or may not have been stored.
+//
+// Errors from the ingester keep their errkind. Transport errors are errkind.Unavailable. A batch
+// whose encoding exceeds ingesterapi.MaxSectionBytes fails with errkind.TooLarge.
 func (p *Peer) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	if err := p.send(ctx, tenantID, b, done); err != nil {
 		done(nil, err)
@@ -136,6 +151,7 @@ func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, 
 	if b.InOrderOnly && p.inOrder != nil {
 		return p.inOrder.send(ctx, tenantID, b, done)
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.stream == nil {
@@ -147,10 +163,12 @@ func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, 
 	if s.conn.Failing() {
 		return p.unreachable(errUnreachable)
 	}
+
 	frame := appendHeader(ctx, make([]byte, 0, 256+16*len(b.Floats)), s.next, tenantID, b.TSDBEpoch)
 	if frame = p.encoder.Append(frame, b); len(frame) > ingesterapi.MaxSectionBytes {
 		return errkind.New(errkind.TooLarge, "a section of %d bytes is larger than %d", len(frame), ingesterapi.MaxSectionBytes)
 	}
+
 	number := s.next
 	s.next++
 	s.conn.Expect()
@@ -163,7 +181,7 @@ func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, 
 	return nil
 }
 
-// open begins a stream. The caller holds the lock.
+// open starts a new push stream. The caller must hold p.mu.
 func (p *Peer) open() error {
 	conn, err := p.client.conns.Open(p.address)
 	if err != nil {
@@ -173,6 +191,7 @@ func (p *Peer) open() error {
 		conn.Release()
 		return errUnreachable
 	}
+
 	s := &clientStream{peer: p, conn: conn, wake: make(chan struct{}, 1), pending: map[uint64]*sentSection{}}
 	p.client.mu.Lock()
 	defer p.client.mu.Unlock()
@@ -185,13 +204,15 @@ func (p *Peer) open() error {
 	return nil
 }
 
-// unreachable is an error of the way to an ingester: what became of the section is unknown, and to send it again is safe.
+// unreachable wraps a transport error as errkind.Unavailable. The section may or may not have been
+// stored, and it is safe to retry.
 func (p *Peer) unreachable(err error) error {
 	return errkind.New(errkind.Unavailable, "ingester %s: %w", p.address, err)
 }
 
-// appendHeader appends what stands before a section: its number in the stream, four bytes for setTimeout, the epoch of its
-// references, the span that sends it, if that is recorded, and its tenant.
+// appendHeader appends the header that precedes a section in a push frame. The header has the
+// section's sequence number, four bytes reserved for setTimeout, the TSDB epoch, the parent span if
+// it is sampled, and the tenant ID.
 func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID string, tsdbEpoch uint64) []byte {
 	frame = append(binary.AppendUvarint(frame, number), 0, 0, 0, 0)
 	frame = binary.LittleEndian.AppendUint64(frame, tsdbEpoch)
@@ -203,13 +224,13 @@ func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID str
 	return rpcframe.AppendText(frame, tenantID)
 }
 
-// setTimeout writes into a frame for how many milliseconds its sender still waits.
+// setTimeout writes the milliseconds that remain until deadline into the header of a push frame.
 func setTimeout(frame rpcframe.Frame, deadline time.Time) {
 	_, at := binary.Uvarint(frame)
 	binary.LittleEndian.PutUint32(frame[at:], uint32(max(0, time.Until(deadline).Milliseconds())+1))
 }
 
-// deadlineOf is until when a push under ctx waits for its answer.
+// deadlineOf returns the deadline of ctx, but at most maxTimeout from now.
 func deadlineOf(ctx context.Context) time.Time {
 	latest := time.Now().Add(maxTimeout)
 	if at, ok := ctx.Deadline(); ok && at.Before(latest) {
@@ -218,26 +239,28 @@ func deadlineOf(ctx context.Context) time.Time {
 	return latest
 }
 
-// clientStream is a stream to a peer until it breaks, the ingester stops, or nothing was sent for long.
+// clientStream is the client side of a push stream. It lasts until the connection breaks, the
+// ingester shuts down, or the idle timeout expires.
 type clientStream struct {
 	peer *Peer
 	conn *grpcpool.Conn
-	wake chan struct{} // holds one when there is something to do
+	wake chan struct{} // signaled when there is a section to send or the stream is ending
 
 	lastWrite time.Time // when collect last returned
 
-	// The peer's lock guards these.
-	next    uint64                  // number of the next section
-	pending map[uint64]*sentSection // without an answer
-	unsent  []uint64                // in order; those that are pending no more are not sent
-	ending  bool                    // nothing more is put
+	// peer.mu guards the following fields.
+	next    uint64                  // sequence number of the next section
+	pending map[uint64]*sentSection // sections without a response, by sequence number
+	unsent  []uint64                // send queue; sections that are no longer pending are skipped
+	ending  bool                    // true once the stream accepts no more sections
 }
 
-// sentSection is a section without an answer. Whoever takes it out of pending calls done.
+// sentSection is a section that awaits a response. The goroutine that removes it from
+// clientStream.pending must call done.
 type sentSection struct {
 	frame    rpcframe.Frame
 	deadline time.Time
-	stop     func() bool // of the wait for its deadline
+	stop     func() bool // stops watching the section's context
 	done     func(*ingesterapi.PushResult, error)
 }
 
@@ -248,7 +271,8 @@ func (s *clientStream) signal() {
 	}
 }
 
-// end has the next section begin another stream, and this one end once everything is answered.
+// end detaches the stream from its peer, so that the next section opens a new stream. This stream
+// closes after all of its pending sections have a response.
 func (s *clientStream) end() {
 	s.peer.mu.Lock()
 	defer s.peer.mu.Unlock()
@@ -259,7 +283,8 @@ func (s *clientStream) end() {
 	s.signal()
 }
 
-// run sends and receives until the stream ends. Sections without an answer fail then.
+// run sends sections and receives responses until the stream ends. It then fails all sections that
+// are still pending.
 func (s *clientStream) run() {
 	defer s.conn.Release()
 	c := s.peer.client
@@ -267,6 +292,7 @@ func (s *clientStream) run() {
 		c.ingesters.Add(1)
 		defer c.ingesters.Add(-1)
 	}
+
 	err := s.exchange()
 	s.end()
 	if errors.Is(err, errWrongIngester) {
@@ -278,6 +304,7 @@ func (s *clientStream) run() {
 	if c.ctx.Err() != nil {
 		err = errClientClosed
 	}
+
 	s.peer.mu.Lock()
 	left := slices.Collect(maps.Keys(s.pending))
 	s.peer.mu.Unlock()
@@ -286,6 +313,8 @@ func (s *clientStream) run() {
 	}
 }
 
+// exchange opens the gRPC stream and sends queued sections until the stream ends. It returns the
+// cause.
 func (s *clientStream) exchange() error {
 	ctx, cancel := context.WithCancel(s.peer.client.ctx)
 	defer cancel()
@@ -294,6 +323,7 @@ func (s *clientStream) exchange() error {
 	if err != nil {
 		return plain(err)
 	}
+
 	received := make(chan error, 1)
 	go func() { received <- s.receive(stream) }()
 	for {
@@ -301,12 +331,12 @@ func (s *clientStream) exchange() error {
 		if frame != nil {
 			if err := stream.SendMsg(&frame); err != nil {
 				cancel()
-				return <-received // which tells the reason
+				return <-received // The receiving side has the cause.
 			}
 			continue
 		}
 		if ending {
-			_ = stream.CloseSend() // it never fails
+			_ = stream.CloseSend() // CloseSend never fails.
 			return <-received
 		}
 		select {
@@ -342,7 +372,8 @@ func (s *clientStream) collect(ctx context.Context) {
 	}
 }
 
-// nextFrame returns the next section to be sent, nil when there is none, and whether none can come any more.
+// nextFrame returns the frame of the next section to send, or nil if the queue is empty. The
+// boolean is true if the queue is empty and the stream is ending.
 func (s *clientStream) nextFrame() (rpcframe.Frame, bool) {
 	s.peer.mu.Lock()
 	defer s.peer.mu.Unlock()
@@ -352,14 +383,16 @@ func (s *clientStream) nextFrame() (rpcframe.Frame, bool) {
 		if next != nil {
 			frame := next.frame
 			next.frame = nil
-			setTimeout(frame, next.deadline) // it may have waited for long
+			// Compute the timeout now, because the section may have been queued for a while.
+			setTimeout(frame, next.deadline)
 			return frame, false
 		}
 	}
 	return nil, s.ending
 }
 
-// receive gives each section its answer until the stream ends, and returns why.
+// receive delivers responses to their pending sections until the stream ends, and returns the
+// cause.
 func (s *clientStream) receive(stream grpc.ClientStream) error {
 	var r ingesterapi.PushResult
 	var forgotten []string
@@ -371,10 +404,11 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 			return errors.New("it ended the stream")
 		case err != nil:
 			return plain(err)
-		case len(f) == 0: // the ingester stops
+		case len(f) == 0: // An empty frame means that the ingester is shutting down.
 			s.end()
 			continue
 		}
+
 		d := rpcframe.NewDecoder(f)
 		number, kind := d.Uvarint(), d.Text()
 		if kind == forgottenKind {
@@ -392,7 +426,8 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 	}
 }
 
-// answer gives a section its answer, unless it has one.
+// complete delivers a result or error to the pending section with the given number. It does nothing
+// if the section has already completed.
 func (s *clientStream) answer(number uint64, r *ingesterapi.PushResult, err error) {
 	s.peer.mu.Lock()
 	sent := s.pending[number]
@@ -406,7 +441,8 @@ func (s *clientStream) answer(number uint64, r *ingesterapi.PushResult, err erro
 	}
 }
 
-// plain is the text of an error of gRPC without what only gRPC's developers need.
+// simplifyGRPCError reduces a gRPC status error to its code and message. It maps FailedPrecondition
+// to errWrongIngester.
 func plain(err error) error {
 	s, ok := status.FromError(err)
 	switch {

@@ -16,25 +16,29 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// Self is this process as a member of its cluster; *gossip.Node is one. Safe for concurrent use.
+// Self is this process's membership in the ring, as implemented by *gossip.Node. Implementations
+// must be safe for concurrent use.
 type Self interface {
-	// Identity names whose samples are here: ring.Member.Identity.
+	// Identity returns the ring.Member.Identity of this ingester.
 	Identity() string
-	// CheckWritable says why no samples are taken, nil when they are.
+	// CheckWritable returns an error if this ingester must not accept writes.
 	CheckWritable() error
 	// Forgotten returns the IDs of the forgotten members of the ring, as ring.Ring.Forgotten does.
 	Forgotten() []string
-	// Digest is that of the ring, and LocalState all that is known of the members. MergeRemoteState takes the LocalState of
-	// another member.
+	// Digest returns the ring.Ring.Digest of the current ring.
 	Digest() uint64
+	// LocalState returns the encoded ring table.
 	LocalState() []byte
+	// MergeRemoteState merges the LocalState of another member.
 	MergeRemoteState(state []byte)
 }
 
-// targetKey is the metadata in which a caller names whose samples it means.
+// targetKey is the gRPC metadata key under which a client sends the identity of the ingester that
+// it expects.
 const targetKey = "duramen-meant"
 
-// withTarget adds to the metadata of a call whom it is for; "" is whoever answers.
+// withTarget adds the expected ingester identity to the outgoing metadata. An empty identity
+// matches any ingester.
 func withTarget(ctx context.Context, identity string) context.Context {
 	if identity == "" {
 		return ctx
@@ -42,9 +46,10 @@ func withTarget(ctx context.Context, identity string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, targetKey, identity)
 }
 
-// checkTarget refuses a caller who takes this ingester for another one, or for itself with another disk or in another zone.
-// Addresses pass from one member to another: an answer would lack what only the other one has, and a sample would be in a
-// zone that has a copy already. The status is one that clients take for "away".
+// checkTarget rejects a call that expects a different instance ID, disk or zone than this ingester
+// has. Addresses can move between ingesters. A misdirected query would miss samples, and a
+// misdirected write could put two replicas in one zone. Clients treat the returned status as an
+// unreachable ingester.
 func checkTarget(ctx context.Context, self Self) error {
 	if self == nil {
 		return nil
@@ -56,8 +61,8 @@ func checkTarget(ctx context.Context, self Self) error {
 }
 
 const (
-	// forgottenKind marks a frame of a push stream that lists the forgotten members. The list
-	// applies to all following responses. See ../docs/push-protocol.md.
+	// forgottenKind marks a frame of a push stream that lists the members that were forgotten
+	// (removed from the ring). The list applies to all following responses.
 	forgottenKind = "forgotten"
 	// forgottenSeparator separates the IDs. An instance ID contains no control characters.
 	forgottenSeparator = '\n'
@@ -71,20 +76,21 @@ func forgottenFrame(ids []string) rpcframe.Frame {
 
 const membersService, exchangeName = "duramen.Members", "Exchange"
 
-// MembersMethod is the full name of the call by which two members exchange what they know of all: a frame each way. It
-// belongs to no tenant.
+// MembersMethod is the full name of the gRPC method with which two members exchange their ring
+// tables. The call has one frame in each direction and no tenant.
 const MembersMethod = "/" + membersService + "/" + exchangeName
 
-// RegisterMembers serves the call for a member.
+// RegisterMembers registers the handler for MembersMethod, which exchanges ring tables with self.
 func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 	grpcpool.RegisterExchange(r, membersService, exchangeName, func(_ context.Context, theirs []byte) ([]byte, error) {
-		self.MergeRemoteState(theirs) // first: it may say something of this member that it does not know
+		self.MergeRemoteState(theirs) // Merge first, because the remote table may change this member's own entry.
 		return self.LocalState(), nil
 	})
 }
 
-// ExchangeMembers gives the member at address what is known here of all members, and returns what it knows: both as
-// Self.LocalState. It may be any member, for what it says is checked to be of the same cluster.
+// ExchangeMembers sends the local ring table to the member at address and returns that member's
+// table. Both are in the format of Self.LocalState. The call does not check the member's identity,
+// because merging verifies the cluster ID.
 func ExchangeMembers(ctx context.Context, conns *grpcpool.Pool, address string, ours []byte) ([]byte, error) {
 	theirs, err := conns.Exchange(ctx, address, MembersMethod, ours)
 	if err != nil {

@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// bothWays runs a test against an ingester over the network and against one in the same process.
+// runRemoteAndLocal runs a test against an ingester over gRPC and against an ingester in the same
+// process.
 func bothWays(t *testing.T, test func(t *testing.T, s sender, gate *pushGate)) {
 	t.Run("remote", func(t *testing.T) {
 		server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
@@ -37,7 +38,8 @@ func bothWays(t *testing.T, test func(t *testing.T, s sender, gate *pushGate)) {
 
 func testStartMillis() int64 { return testStart.UnixMilli() }
 
-// randomWrite makes a batch over few series and times, so that samples are refused too.
+// randomWrite returns a batch with few distinct series and timestamps, so that some samples are
+// rejected.
 func randomWrite(r *rand.Rand, known map[string]uint64, incarnation uint64) (*ingesterapi.Batch, []string) {
 	b, names := &batch{}, []string(nil)
 	b.TSDBEpoch = incarnation
@@ -65,7 +67,8 @@ func randomWrite(r *rand.Rand, known map[string]uint64, incarnation uint64) (*in
 	return &b.Batch, names
 }
 
-// TestAWriteOverTheWireIsTheSameWrite: what a batch does to an ingester and what is answered is the same as in a call.
+// TestSendMatchesDirectPush checks that Send has the same effect and result as calling the
+// ingester's Push directly.
 func TestAWriteOverTheWireIsTheSameWrite(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
 		direct := newIngester(t, false)
@@ -131,7 +134,8 @@ func TestTenantsSeriesExemplarsAndMetadataArrive(t *testing.T) {
 	})
 }
 
-// TestSectionsThatComeTogetherArePushedTogether, and each gets its own part of the verdict.
+// TestQueuedSectionsAreCombined checks that waiting sections are pushed as one batch and that each
+// gets its own part of the result.
 func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
 		at := testStartMillis()
@@ -146,10 +150,10 @@ func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
 		var all []*verdict
 		for n := range 10 {
 			b := references(first, at+2+int64(n))
-			if n%2 == 1 { // of another value at a time that is held
+			if n%2 == 1 { // A different value for an existing timestamp.
 				b.Floats[2].T, b.Floats[2].V = at, -1
 			}
-			if n == 4 { // of an earlier epoch
+			if n == 4 { // References from another TSDB epoch.
 				b.TSDBEpoch++
 			}
 			all = append(all, sendBatch(t.Context(), s, "a", b))
@@ -180,8 +184,9 @@ func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
 	})
 }
 
-// TestHistogramsStayTheSenders: the TSDB recodes a gauge histogram that lacks buckets of the one before it, while the same histogram
-// is sent to other replicas. The race detector sees it too.
+// TestPushDoesNotModifyCallerHistograms checks that the local ingester gets copies of histograms.
+// The TSDB recodes a gauge histogram that lacks buckets of its predecessor, while the same
+// histogram is being sent to other replicas. The race detector would also report this.
 func TestHistogramsStayTheSenders(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	remote := pushClient(t).Peer(server.address, "")
@@ -273,7 +278,7 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 	})
 }
 
-// rawStream is a stream to p's ingester for frames that a test makes itself.
+// rawStream opens a push stream to the peer's ingester, on which a test can send arbitrary frames.
 func rawStream(t *testing.T, p *Peer) grpc.ClientStream {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -286,14 +291,15 @@ func rawStream(t *testing.T, p *Peer) grpc.ClientStream {
 	return s
 }
 
-// rawFrame is a section of tenant a whose sender waits for a minute.
+// rawFrame returns a push frame for tenant "a" with a timeout of one minute.
 func rawFrame(ctx context.Context, number uint64, b *ingesterapi.Batch) rpcframe.Frame {
 	frame := new(ingesterapi.SectionEncoder).Append(appendHeader(ctx, nil, number, "a", 0), b)
 	setTimeout(frame, time.Now().Add(time.Minute))
 	return frame
 }
 
-// TestSectionsThatCannotBeReadAreAnswered, and their neighbours are stored.
+// TestMalformedSectionGetsErrorResponse checks that a malformed section fails alone and that the
+// next section is stored.
 func TestSectionsThatCannotBeReadAreAnswered(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	p := pushClient(t).Peer(server.address, "")
@@ -310,8 +316,9 @@ func TestSectionsThatCannotBeReadAreAnswered(t *testing.T) {
 	}
 }
 
-// TestTimeThatASectionWaitsCounts, here before it is sent and there for room, so that an ingester does not work for senders that have
-// gone.
+// TestQueueTimeCountsAgainstDeadline checks that the timeout includes time spent in the client's
+// queue and waiting for the server's buffer. Otherwise the ingester would work for clients that
+// have given up.
 func TestTimeThatASectionWaitsCounts(t *testing.T) {
 	s := &clientStream{peer: &Peer{}, unsent: []uint64{300}, pending: map[uint64]*sentSection{
 		300: {frame: rawFrame(t.Context(), 300, labelled("m", 1, testStartMillis())), deadline: time.Now().Add(time.Second)},
@@ -332,7 +339,7 @@ func TestTimeThatASectionWaitsCounts(t *testing.T) {
 	require.LessOrEqual(t, (<-until).Sub(waited), time.Minute)
 }
 
-// deadlines is a Pusher that tells until when each push may take.
+// deadlineRecorder is a Pusher that sends the deadline of each push to the channel.
 type deadlines chan time.Time
 
 func (d deadlines) Push(ctx context.Context, _ string, _ *ingesterapi.Batch, _ *ingesterapi.PushResult) error {

@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// scrapes encodes one batch after another of the same series by reference, each a scrape later than the one before.
+// scrapes generates successive scrapes of the same series as batches that use series references.
 type scrapes struct {
 	first  ingesterapi.PushResult
 	values []float64
@@ -45,8 +45,8 @@ func (s *scrapes) next() *ingesterapi.Batch {
 	return &s.batch
 }
 
-// BenchmarkPushOverLoopback sends sections of floats by reference to an ingester, from samples to answer, and reports the
-// processor's time of both ends together and the bytes on the wire.
+// BenchmarkPushOverLoopback measures pushing floats by reference, from encoding to response. It
+// reports the combined CPU time of client and server, and the bytes on the wire.
 func BenchmarkPushOverLoopback(bench *testing.B) {
 	for _, senders := range []int{1, 8} {
 		for _, samples := range []int{100, 2000} {

@@ -24,7 +24,8 @@ import (
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
-// TestABrokenConnectionFailsWhatIsOwedOnce, and the next section goes over a new one.
+// TestBrokenConnectionFailsPendingSectionsOnce also checks that the next section uses a new
+// connection.
 func TestABrokenConnectionFailsWhatIsOwedOnce(t *testing.T) {
 	i := newIngester(t, false)
 	server := servePushes(t, i, 0, "127.0.0.1:0")
@@ -56,12 +57,13 @@ func TestABrokenConnectionFailsWhatIsOwedOnce(t *testing.T) {
 			return err == nil
 		})
 		for _, v := range all {
-			_, _ = v.wait(t) // still answered once
+			_, _ = v.wait(t) // wait checks that the callback still ran only once.
 		}
 	}
 }
 
-// TestAHangingPeerIsFoundOut, and no section waits for it longer than its sender does.
+// TestUnresponsivePeerIsDetected also checks that a section does not wait for the peer beyond its
+// deadline.
 func TestAHangingPeerIsFoundOut(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	cable := faultproxy.StartCable(t, server.address)
@@ -102,7 +104,8 @@ func TestAHangingPeerIsFoundOut(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// TestASlowIngesterIsNotBuriedInMemory: beyond its buffer the server reads nothing more.
+// TestSlowIngesterAppliesBackpressure checks that the server stops reading while its buffer is
+// full.
 func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 	i := newIngester(t, false)
 	server := servePushes(t, i, 1<<20, "127.0.0.1:0")
@@ -130,7 +133,8 @@ func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 	soon(t, "all is given back", func() bool { return testutil.ToFloat64(server.server.buffered) == 0 })
 }
 
-// TestAClientThatDoesNotReadHoldsUpNobody: others push into the same tenant, and of that client itself the server reads no more.
+// TestStalledClientDoesNotBlockOtherClients checks that the server stops reading from a client that
+// does not read its responses, while other clients can still push to the same tenant.
 func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	var refused atomic.Int64
@@ -138,12 +142,13 @@ func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 		if b.Series[0].Labels.Get(labels.MetricName) != "unread" {
 			return nil
 		}
-		for _, each := range b.Series { // those of others may have come along
+		for _, each := range b.Series { // The batch may include sections of other clients.
 			if each.Labels.Get(labels.MetricName) == "unread" {
 				refused.Add(1)
 			}
 		}
-		return errkind.New(errkind.Unavailable, "%s", strings.Repeat("x", 2*maxUnread)) // as much as may be unread, twice
+		// The response is twice the limit for unread responses.
+		return errkind.New(errkind.Unavailable, "%s", strings.Repeat("x", 2*maxUnread))
 	})
 	p := pushClient(t).Peer(server.address, "")
 	s := rawStream(t, p)
@@ -153,11 +158,11 @@ func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 	}
 	for n := range int64(10) {
 		send()
-		if n < 2 { // gRPC takes the first answer whole, however long it is, and has the second one wait
+		if n < 2 { // gRPC accepts the first response regardless of its size and blocks on the second.
 			soon(t, "it is answered", func() bool { return refused.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0 })
 		}
 	}
-	soon(t, "others push", func() bool { // unless theirs was pushed together with what is refused
+	soon(t, "others push", func() bool { // A push fails if it is combined with a rejected section.
 		_, err := sendBatch(t.Context(), p, "a", labelled("m", 1, testStartMillis())).wait(t)
 		return err == nil
 	})
@@ -167,8 +172,8 @@ func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 	}
 }
 
-// TestWhatNobodyWaitsForIsNotSent: an ingester that is slower than its senders neither has memory grow here, nor gets what its
-// senders have given up, so that it catches up at once.
+// TestExpiredSectionsAreNotSent checks that the client drops sections whose context has ended. This
+// bounds its memory and lets a slow ingester catch up quickly.
 func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
 	i := newIngester(t, false)
 	server := servePushes(t, i, 1<<20, "127.0.0.1:0")
@@ -198,9 +203,9 @@ func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
 	require.Zero(t, pending, "what has expired takes no memory")
 	require.False(t, p.client.conns.Failing(p.address), "slow is not silent")
 
-	// Of sections that wait only some expire.
+	// Only some of the queued sections expire.
 	for range 40 {
-		sendBatch(t.Context(), p, "a", large("full")) // more than buffer and connection take
+		sendBatch(t.Context(), p, "a", large("full")) // Exceed the server's buffer and the connection's window.
 	}
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
@@ -216,7 +221,7 @@ func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
 	require.Contains(t, stored, labelled("stays", 1, 0).Series[0].Labels.String())
 }
 
-// TestOnePoisonedSectionDoesNotFailItsNeighbours in the same push.
+// TestBadSectionDoesNotFailCombinedPush checks that the other sections of a combined push succeed.
 func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
 		open := gate.close()
@@ -255,7 +260,7 @@ func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
 	})
 }
 
-// TestSamplesThatAreNotAccountedForAreAnError, and not stored.
+// TestUnaccountedSamplesFailPush checks that samples without an outcome are not reported as stored.
 func TestSamplesThatAreNotAccountedForAreAnError(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
 		gate.Pusher = pusherFunc(func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
@@ -267,13 +272,14 @@ func TestSamplesThatAreNotAccountedForAreAnError(t *testing.T) {
 	})
 }
 
-// TestPanicsAreErrorsOfTheirSection, whether it is decoded or answered: the process goes on, and so do its neighbours.
+// TestPanicFailsOnlyItsSection covers panics while decoding a section and while building its
+// result.
 func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
 		stored := gate.Pusher
 		gate.Pusher = pusherFunc(func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			r.Floats = len(b.Floats)
-			return nil // without references: there is nothing to answer with
+			return nil // The missing references cause a panic in PushResult.Part.
 		})
 		_, err := sendBatch(t.Context(), s, "a", labelled("m", 1, testStartMillis())).wait(t)
 		require.Equal(t, errkind.Internal, errkind.Of(err))
@@ -285,7 +291,7 @@ func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 	l := NewLocal(newIngester(t, false), slog.New(slog.DiscardHandler))
 	defer func() { require.NoError(t, l.Close()) }()
 	good := new(ingesterapi.SectionEncoder).Append(nil, labelled("m", 1, testStartMillis()))
-	// No section is known to make the decoder panic. Memory at address 0 does.
+	// No known input makes the decoder panic, so use a slice that points to address 0.
 	bad := *(*[]byte)(unsafe.Pointer(&struct {
 		data     unsafe.Pointer
 		len, cap int
@@ -303,14 +309,15 @@ func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 	require.NoError(t, errs[2])
 }
 
-// pusherFunc is a Pusher without a tenant.
+// pusherFunc adapts a function to Pusher and ignores the tenant.
 type pusherFunc func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 
 func (f pusherFunc) Push(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	return f(b, r)
 }
 
-// TestADrainedServerAnswersWhatItHas before its streams end, so that a restart loses no answer.
+// TestDrainCompletesReceivedSections checks that a draining server responds to all received
+// sections before it ends its streams.
 func TestADrainedServerAnswersWhatItHas(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	p := pushClient(t).Peer(server.address, "")
@@ -372,7 +379,7 @@ func TestClosingAnswersEverything(t *testing.T) {
 	}
 }
 
-// TestAnIdleStreamEnds, and the next section begins another one.
+// TestIdleStreamIsClosed also checks that the next section opens a new stream.
 func TestAnIdleStreamEnds(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	c := pushClient(t)
@@ -391,7 +398,8 @@ func TestAnIdleStreamEnds(t *testing.T) {
 	c.working.Wait()
 }
 
-// TestAnswersMaySend: whoever learns that references are stale sends labels at once.
+// TestCallbackMayCallSend covers a client that resends stale series with labels from within the
+// callback.
 func TestAnswersMaySend(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, _ *pushGate) {
 		at := testStartMillis()
@@ -409,7 +417,8 @@ func TestAnswersMaySend(t *testing.T) {
 	})
 }
 
-// TestSectionsWhoseSenderHasGoneAreNotStored when their turn comes after the deadline.
+// TestExpiredSectionsAreNotStored checks that the server skips a section whose deadline passed
+// while it was queued.
 func TestSectionsWhoseSenderHasGoneAreNotStored(t *testing.T) {
 	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
 		open := gate.close()
@@ -436,7 +445,8 @@ func TestSectionsWhoseSenderHasGoneAreNotStored(t *testing.T) {
 	})
 }
 
-// A peer of another version, as in the middle of an update, does not know the call. Its sender has to send again.
+// TestIncompatiblePeerIsUnavailable checks that a push to a server with another protocol version,
+// as during an upgrade, fails with a retryable error.
 func TestAPeerOfAnotherVersionIsAway(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

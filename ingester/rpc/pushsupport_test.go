@@ -24,18 +24,18 @@ import (
 	"github.com/duramendb/duramen/test/samples"
 )
 
-// pushGate is a Pusher before another one, which a test can close, and which can fail.
+// pushGate wraps a Pusher so that a test can block pushes or make them fail.
 type pushGate struct {
 	Pusher
 
-	waiting func() int // how many sections have arrived and are in no push yet
+	waiting func() int // returns the number of queued sections
 
 	mu     sync.Mutex
-	shut   chan struct{} // nil: open
+	shut   chan struct{} // pushes block until it is closed; nil if the gate is open
 	fail   func(tenantID string, b *ingesterapi.Batch) error
 	pushes int
 	inside int
-	series []int // of each push
+	series []int // number of series in each push
 }
 
 // Push implements Pusher.
@@ -63,7 +63,7 @@ func (g *pushGate) Push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 	return g.Pusher.Push(ctx, tenantID, b, r)
 }
 
-// close holds pushes back until the returned function is called.
+// close blocks pushes until the returned function is called.
 func (g *pushGate) close() (open func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -77,7 +77,7 @@ func (g *pushGate) close() (open func()) {
 	})
 }
 
-// waitingIn counts what waits in a queue.
+// waitingIn returns a function that counts the sections queued in a batcher.
 func waitingIn(q *batcher) func() int {
 	return func() (n int) {
 		q.mu.Lock()
@@ -101,7 +101,7 @@ func (g *pushGate) counts() (pushes, inside int) {
 	return g.pushes, g.inside
 }
 
-// pushed is a server of pushes in front of an ingester, with a gate between them.
+// pushFixture is a running push server with a pushGate in front of its Pusher.
 type pushed struct {
 	t       testing.TB
 	gate    *pushGate
@@ -134,7 +134,7 @@ func serveAs(t testing.TB, self Self, pusher Pusher, buffer int64, address strin
 	return p
 }
 
-// stop is sudden: connections break.
+// stop stops the server abruptly and breaks its connections.
 func (p *pushed) stop() {
 	p.grpc.Stop()
 	p.serving.Wait()
@@ -143,7 +143,7 @@ func (p *pushed) stop() {
 
 func pushClient(t testing.TB) *Client {
 	t.Helper()
-	return patientClient(t, 20*time.Second) // a busy machine may leave a peer without a word for long
+	return patientClient(t, 20*time.Second) // On a busy machine, a peer can be unresponsive for a long time.
 }
 
 func patientClient(t testing.TB, silence time.Duration) *Client {
@@ -158,7 +158,8 @@ func patientClient(t testing.TB, silence time.Duration) *Client {
 	return c
 }
 
-// unsent counts the sections of a peer that wait to be sent, and those without an answer.
+// unsent returns the numbers of the peer's sections that are waiting to be sent and that have no
+// response yet.
 func unsent(p *Peer) (waiting, pending int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -173,12 +174,12 @@ func unsent(p *Peer) (waiting, pending int) {
 	return waiting, len(p.stream.pending)
 }
 
-// sender is what Peer and Local have in common.
+// sender is the interface that Peer and Local share.
 type sender interface {
 	Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error))
 }
 
-// verdict is a copy of what done was given, and how often it was called.
+// sendResult records the arguments and the number of calls of a Send callback.
 type verdict struct {
 	mu     sync.Mutex
 	result ingesterapi.PushResult
@@ -225,14 +226,14 @@ func (v *verdict) isDone() bool {
 	}
 }
 
-// sendBatch sends a batch and returns where its answer comes.
+// sendBatch sends a batch and returns the sendResult that receives its outcome.
 func sendBatch(ctx context.Context, s sender, tenantID string, b *ingesterapi.Batch) *verdict {
 	v := &verdict{came: make(chan struct{})}
 	s.Send(ctx, tenantID, b, v.done)
 	return v
 }
 
-// labelled is a batch of one float in each of n new series of a metric.
+// labeledBatch returns a batch of n series of a metric, sent with labels and with one float each.
 func labelled(metric string, n int, at int64) *ingesterapi.Batch {
 	b := &batch{}
 	for i := range n {
@@ -241,7 +242,7 @@ func labelled(metric string, n int, at int64) *ingesterapi.Batch {
 	return &b.Batch
 }
 
-// references is a batch of one float in each series of refs.
+// refBatch returns a batch with one float for each series reference in r.
 func references(r *ingesterapi.PushResult, at int64) *ingesterapi.Batch {
 	b := &batch{}
 	b.TSDBEpoch = r.TSDBEpoch
@@ -252,7 +253,7 @@ func references(r *ingesterapi.PushResult, at int64) *ingesterapi.Batch {
 	return &b.Batch
 }
 
-// contents returns all samples of a tenant by series, in text.
+// contents returns all samples of a tenant as text, keyed by series.
 func contents(t testing.TB, i *ingester.Ingester, tenantID string) map[string][]string {
 	t.Helper()
 	q, _, err := i.ChunkQuerier(t.Context(), tenantID, everything, math.MinInt64, math.MaxInt64)
@@ -284,7 +285,7 @@ func contents(t testing.TB, i *ingester.Ingester, tenantID string) map[string][]
 	return out
 }
 
-// soon waits for a condition.
+// waitFor fails the test unless cond becomes true within 20 seconds.
 func soon(t testing.TB, what string, cond func() bool) {
 	t.Helper()
 	require.Eventually(t, cond, 20*time.Second, 2*time.Millisecond, what)

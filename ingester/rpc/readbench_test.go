@@ -19,10 +19,10 @@ import (
 
 const (
 	benchSeries  = 20_000
-	benchSamples = 240 // of each, one a quarter of a minute: an hour
+	benchSamples = 240 // per series: one hour at a 15s interval
 )
 
-// fillBench pushes series with ten labels and an hour of gauges.
+// fillBench returns an ingester with one hour of gauge samples for series with ten labels.
 func fillBench(b *testing.B) *ingester.Ingester {
 	i := newIngester(b, false)
 	lsets := make([]labels.Labels, benchSeries)
@@ -48,8 +48,8 @@ func fillBench(b *testing.B) *ingester.Ingester {
 	return i
 }
 
-// BenchmarkSelect reads all series with their chunks: as the ingester gives them, and over loopback with both sides in this
-// process. The CPU is that of all goroutines, the collector's included.
+// BenchmarkSelect reads all series, both in process and over loopback. The reported CPU time covers
+// all goroutines, including the garbage collector.
 func BenchmarkSelect(b *testing.B) {
 	i := fillBench(b)
 	w := startWire(b, i, nil)
@@ -100,7 +100,7 @@ func benchRead(b *testing.B, r interface {
 	return n, samples
 }
 
-// BenchmarkPlan is the price of a call.
+// BenchmarkPlan measures the overhead of one read call.
 func BenchmarkPlan(b *testing.B) {
 	i := newIngester(b, false)
 	push(b, i, new(batch).floats(labels.FromStrings("__name__", "x"), 1, testStart.UnixMilli()))

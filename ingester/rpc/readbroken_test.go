@@ -27,19 +27,19 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// away demands the error of an ingester that did not answer.
+// requireUnreachable asserts that err reports an unreachable ingester.
 func away(t testing.TB, err error) {
 	t.Helper()
 	require.ErrorIs(t, err, ingesterapi.ErrUnreachable)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }
 
-// relay is a server between a client and a wire. What it passes on is up to the test.
+// relay is a gRPC proxy in front of a read server that lets a test alter the response frames.
 type relay struct {
 	to       *wire
 	commands sync.WaitGroup
-	// frame is called with each frame of an answer and its number, from 0. It returns what to send in its place; an error
-	// ends the call, errCleanEnd as if all were well.
+	// frame is called with each response frame and its index. It returns the frames to send
+	// instead. An error ends the call, and errCleanEnd ends it with status OK.
 	frame func(ctx context.Context, n int, frame []byte) ([][]byte, error)
 }
 
@@ -60,7 +60,7 @@ func (r *relay) handle(_ any, in grpc.ServerStream) error {
 	if err != nil {
 		return err
 	}
-	r.commands.Go(func() { // the request is one of them
+	r.commands.Go(func() { // Forward the client's frames, starting with the request.
 		for {
 			var f rpcframe.Frame
 			if in.RecvMsg(&f) != nil || out.SendMsg(&f) != nil {
@@ -90,7 +90,7 @@ func (r *relay) handle(_ any, in grpc.ServerStream) error {
 	}
 }
 
-// startRelay returns a reader behind a relay.
+// startRelay starts the relay and returns a Reader that connects through it.
 func startRelay(t *testing.T, r *relay) *Reader {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -108,10 +108,10 @@ func startRelay(t *testing.T, r *relay) *Reader {
 	return reader
 }
 
-// smallFrames makes answers of many frames.
+// smallFrames makes the server split its responses into many frames.
 func smallFrames(s *ReadServer) { s.rpc.FrameBytes = 500 }
 
-// question is one of the calls, and what it answered as a text.
+// readMethod calls one method of a Reader and formats the response as text.
 type question struct {
 	name string
 	ask  func(ctx context.Context, r *Reader) (string, error)
@@ -166,7 +166,7 @@ func questions() []question {
 	}
 }
 
-// fillExtras pushes exemplars and metadata to what is there.
+// fillExtras pushes series with exemplars and metadata to the ingester.
 func fillExtras(t testing.TB, i *ingester.Ingester) {
 	t.Helper()
 	b, t0 := &batch{}, testStart.UnixMilli()
@@ -182,19 +182,19 @@ func fillExtras(t testing.TB, i *ingester.Ingester) {
 			Family: fmt.Sprintf("x%d", n), Type: "counter", Help: "help of \xff", Unit: "seconds",
 		})
 	}
-	require.Eventually(t, func() bool { // the first ones have no place while a cut goes on
+	require.Eventually(t, func() bool { // Exemplars can be dropped during a head compaction.
 		return push(t, i, b).Exemplars == 120
 	}, 10*time.Second, time.Millisecond)
 }
 
-// TestEachCallSaysWhatTheIngesterSays compares all calls but Select with the reader in this process.
+// TestRemoteReadsMatchLocalReads compares all read methods except Select with LocalReader.
 func TestEachCallSaysWhatTheIngesterSays(t *testing.T) {
 	i := newIngester(t, false)
 	fillExtras(t, i)
 	w := startWire(t, i, smallFrames)
 	l := NewLocalReader(i)
 	ctx, from, to := t.Context(), int64(0), testStart.UnixMilli()
-	for range 2 { // of a tenant with data, and of one without
+	for range 2 { // Run before and after a flush.
 		for _, id := range []string{"a", "nobody"} {
 			view := ingesterapi.PinnedManifest{Version: 3, Cut: to}
 			held, err := w.Plan(ctx, id, view, from, to)
@@ -262,13 +262,14 @@ func TestEachCallSaysWhatTheIngesterSays(t *testing.T) {
 	}
 }
 
-// TestAnAnswerThatIsCutIsAnError cuts each call's answer behind each frame, in four ways, and leaves out each frame.
+// TestTruncatedResponseIsAnError ends the response early, or drops, truncates or duplicates a
+// frame, for each read method.
 func TestAnAnswerThatIsCutIsAnError(t *testing.T) {
 	i := newIngester(t, false)
 	fill(t, i, seeded(t), 5, false)
 	fillExtras(t, i)
 	w := startWire(t, i, smallFrames)
-	var cut atomic.Pointer[damage] // a call that was left may go on behind the relay for a while
+	var cut atomic.Pointer[damage] // Atomic, because an abandoned call may still be running in the relay.
 	var frames atomic.Int64
 	reader := startRelay(t, &relay{to: w, frame: func(_ context.Context, n int, frame []byte) ([][]byte, error) {
 		frames.Store(int64(n) + 1)
@@ -286,7 +287,7 @@ func TestAnAnswerThatIsCutIsAnError(t *testing.T) {
 		for at := 0; at < whole; at += max(1, min(whole/10, whole-1-at)) {
 			for _, how := range []string{"success", "status", "left out", "half of it", "twice"} {
 				if how == "twice" && at == whole-1 {
-					continue // nobody reads behind the end
+					continue // The client does not read past the last frame.
 				}
 				cut.Store(&damage{at, how})
 				_, err := q.ask(t.Context(), reader)
@@ -297,7 +298,7 @@ func TestAnAnswerThatIsCutIsAnError(t *testing.T) {
 	}
 }
 
-// damage is what happens to one frame of an answer.
+// frameFault describes a fault to inject into one response frame.
 type damage struct {
 	at  int
 	how string
@@ -344,7 +345,7 @@ func TestErrorsKeepTheirKinds(t *testing.T) {
 	require.NotErrorIs(t, err, ingesterapi.ErrUnreachable)
 }
 
-// failingIngester answers all with an error.
+// failingIngester returns err from every read method.
 type failingIngester struct {
 	Readable
 	err error
@@ -382,7 +383,8 @@ func (f *failingIngester) Cardinality(context.Context, string, []string, int, ..
 	return ingesterapi.Cardinality{}, f.err
 }
 
-// TestAnErrorInTheMiddleIsTheAnswers: series that came before it are no answer.
+// TestMidStreamErrorFailsSelect checks that an error after the first series fails the whole
+// selection with that error.
 func TestAnErrorInTheMiddleIsTheAnswers(t *testing.T) {
 	i := newIngester(t, false)
 	fill(t, i, seeded(t), 5, false)
@@ -396,7 +398,7 @@ func TestAnErrorInTheMiddleIsTheAnswers(t *testing.T) {
 	require.NotErrorIs(t, err, ingesterapi.ErrUnreachable)
 }
 
-// brokenChunks fails at the third series.
+// brokenChunks is an ingester whose series sets fail at the third series.
 type brokenChunks struct{ *ingester.Ingester }
 
 func (b *brokenChunks) ChunkQuerier(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (

@@ -19,45 +19,51 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// readService is what is read of ingesters.
+// readService describes the gRPC service for reading from ingesters.
 func readService() seriesrpc.Service {
 	return seriesrpc.Service{Name: "duramen.v3.IngesterRead", Unreachable: ingesterapi.ErrUnreachable, Tier: readcost.Ingesters}
 }
 
-// listsSeries is the Func of hints for series whose chunks nobody reads.
+// seriesHintFunc is the value of storage.SelectHints.Func for queries that need only labels and no
+// chunks.
 const listsSeries = "series"
 
-// ReadClient reads from ingesters of other processes. Safe for concurrent use.
+// ReadClient queries ingesters in other processes over gRPC. It is safe for concurrent use.
 type ReadClient struct{ rpc *seriesrpc.Client }
 
-// NewReadClient returns a client that calls over connections of conns. It starts nothing, and nothing is to be closed.
+// NewReadClient returns a ReadClient that uses the connections in conns. It starts no goroutines
+// and does not need to be closed.
 func NewReadClient(conns *grpcpool.Pool, reg prometheus.Registerer) *ReadClient {
 	return &ReadClient{seriesrpc.NewClient(readService(), conns, "duramen_ingester_client_read_", reg)}
 }
 
-// Reader returns the ingester at address whose samples have that identity (ring.Member.Identity). It connects when it is
-// asked. Whoever else answers at the address counts as unreachable: an ingester that came back with another disk holds nothing
-// of what is asked, and may be asked before the ring tells of it. An empty identity is anyone's.
+// Reader returns a Reader for the ingester at address. It connects on first use.
+//
+// identity is the expected ring.Member.Identity, or "" to accept any ingester. An ingester with a
+// different identity is treated as unreachable. For example, an ingester that restarted with an
+// empty disk can be queried before the ring shows the change, and would return incomplete results.
 func (c *ReadClient) Reader(address, identity string) *Reader {
 	return &Reader{c.rpc, address, identity}
 }
 
-// Reader reads from an ingester of another process, as LocalReader does from one of this. Safe for concurrent use.
+// Reader queries one ingester in another process. LocalReader is its in-process counterpart. Reader
+// is safe for concurrent use.
 //
-// An error that is ingesterapi.ErrUnreachable, of kind Unavailable, says that the ingester did not answer, or not to the end.
-// Others are the ingester's and have its kind, or are those of the context. Nothing is ever returned in part.
+// An error that wraps ingesterapi.ErrUnreachable means that the ingester did not deliver a complete
+// response. Other errors come from the context, or from the ingester and keep their errkind.
+// Partial results are never reported as success.
 type Reader struct {
 	rpc      *seriesrpc.Client
 	address  string
 	identity string
 }
 
-// outgoing names the tenant and the ingester in the metadata of a call.
+// outgoing adds the tenant ID and the expected ingester identity to the outgoing gRPC metadata.
 func (r *Reader) outgoing(ctx context.Context, tenantID string) context.Context {
 	return withTarget(metadata.AppendToOutgoingContext(ctx, tenant.MetadataKey, tenantID), r.identity)
 }
 
-// fetch asks for an answer of one value.
+// fetch calls a read method whose response is a single value of type T.
 func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, request *readRequest) (
 	v T, held ingesterapi.Held, err error,
 ) {
@@ -72,7 +78,8 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 	return v, held, nil
 }
 
-// Plan says what a Select would say beside its answer, and keeps nothing open.
+// Plan returns the coverage that the ingester has for a query, without reading series. It leaves no
+// querier open on the ingester.
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Held, error,
 ) {
@@ -86,11 +93,12 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select returns the series that match all matchers, and what the ingester owes of them to pinned. hints may be nil; its
-// times, which may be narrower than mint and maxt, decide then. With the Func "series" they come without chunks.
+// Select returns the series that match all matchers, with the samples that the pinned manifest
+// leaves to the ingester. hints may be nil. If it is set, its time range applies, which may be
+// narrower than [mint, maxt]. If hints.Func is "series", the series have no chunks.
 //
-// The ingester holds back head compactions of the tenant while the series come. The labels are copies; chunks hold the memory
-// of the frames in which they came.
+// The ingester delays the tenant's head compactions while it streams the series. Labels are copied,
+// but chunks reference the frames in which they were received.
 func (r *Reader) Select(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 	matchers ...*labels.Matcher,
@@ -101,6 +109,7 @@ func (r *Reader) Select(
 	if hints != nil && hints.Func == listsSeries {
 		chunks = seriesrpc.NoChunks
 	}
+
 	selection, ctx := seriesrpc.NewSelect(r.outgoing(ctx, tenantID), 1, chunks)
 	opened, err := selection.Open(ctx, r.rpc, r.address, methodSelect, request, []int{0}, nil)
 	if err != nil {
@@ -110,7 +119,8 @@ func (r *Reader) Select(
 	return ingesterapi.Selection{Held: opened.Held, Series: selection.Sets()[0], Close: selection.Close}, nil
 }
 
-// LabelValues returns the values of a label of series that match all matchers, in order. hints may be nil.
+// LabelValues returns the sorted values of a label among the series that match all matchers. hints
+// may be nil.
 func (r *Reader) LabelValues(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
@@ -120,7 +130,8 @@ func (r *Reader) LabelValues(
 	return fetch[[]string](ctx, r, methodLabelValues, tenantID, request)
 }
 
-// LabelNames is LabelValues for the names of labels.
+// LabelNames returns the sorted label names of the series that match all matchers. hints may be
+// nil.
 func (r *Reader) LabelNames(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
@@ -130,8 +141,8 @@ func (r *Reader) LabelNames(
 	return fetch[[]string](ctx, r, methodLabelNames, tenantID, request)
 }
 
-// Exemplars returns those with mint ≤ t ≤ maxt, in milliseconds, of the series that match all matchers of one of the
-// sets, by series.
+// Exemplars returns the exemplars with mint ≤ t ≤ maxt, in milliseconds, grouped by series. A
+// series is included if it matches any of the matcher sets.
 func (r *Reader) Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher) (
 	[]exemplar.QueryResult, error,
 ) {
@@ -143,20 +154,21 @@ func (r *Reader) Exemplars(ctx context.Context, tenantID string, mint, maxt int6
 	return readExemplars(found), nil
 }
 
-// Metadata returns that of one metric family or, when it is empty, of all of them by name; of each family the one that
-// was told last comes first.
+// Metadata returns the metadata of a metric family, or of all families sorted by name if family is
+// empty. Within a family, the most recently received entry comes first.
 func (r *Reader) Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
 	found, _, err := fetch[[]ingesterapi.Metadata](ctx, r, methodMetadata, tenantID, &readRequest{Name: []byte(family)})
 	return found, err
 }
 
-// HeadStats says what the series in memory consist of, with the limit largest of each list.
+// HeadStats returns statistics about the tenant's in-memory series. Each list has at most limit
+// elements.
 func (r *Reader) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
 	stats, _, err := fetch[ingesterapi.HeadStats](ctx, r, methodHeadStats, tenantID, &readRequest{Limit: limit})
 	return stats, err
 }
 
-// UserStats says how much the tenant writes there.
+// UserStats returns the tenant's series count and ingestion rates on the ingester.
 func (r *Reader) UserStats(ctx context.Context, tenantID string) (ingesterapi.UserStats, error) {
 	stats, _, err := fetch[ingesterapi.UserStats](ctx, r, methodUserStats, tenantID, &readRequest{})
 	return stats, err
@@ -172,7 +184,7 @@ func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []strin
 	return found, err
 }
 
-// Readable is what is read of an ingester; *ingester.Ingester is one.
+// Readable is the query interface of an ingester. It is implemented by *ingester.Ingester.
 type Readable interface {
 	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Held, error)
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
@@ -186,13 +198,15 @@ type Readable interface {
 		ingesterapi.Cardinality, error)
 }
 
-// LocalReader reads from an ingester of this process, as Reader does from one of another. Safe for concurrent use.
+// LocalReader queries the ingester in this process. It has the same methods as Reader and is safe
+// for concurrent use.
 type LocalReader struct{ Readable }
 
-// NewLocalReader returns a reader of what ingester has.
+// NewLocalReader returns a LocalReader for ingester.
 func NewLocalReader(ingester Readable) *LocalReader { return &LocalReader{ingester} }
 
-// Select is as Reader.Select. Until Close the ingester holds back head compactions of the tenant.
+// Select is like Reader.Select. The ingester delays the tenant's head compactions until the
+// selection is closed.
 func (l *LocalReader) Select(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 	matchers ...*labels.Matcher,
@@ -201,18 +215,19 @@ func (l *LocalReader) Select(
 	if err != nil {
 		return ingesterapi.Selection{Held: held}, err
 	}
+
 	untrimmed := storage.SelectHints{Start: mint, End: maxt}
 	if hints != nil {
 		untrimmed = *hints
 	}
-	held.Stored = nil                // which a plan says
-	untrimmed.DisableTrimming = true // to cut chunks at the borders would mean to encode two of each series anew
+	held.Stored = nil                // Only Plan returns commit counts.
+	untrimmed.DisableTrimming = true // Trimming would re-encode up to two chunks per series.
 	return ingesterapi.Selection{
 		Held: held, Series: q.Select(ctx, true, &untrimmed, slices.Clone(matchers)...), Close: func() { _ = q.Close() },
 	}, nil
 }
 
-// LabelValues is as Reader.LabelValues.
+// LabelValues is like Reader.LabelValues, but queries the local ingester.
 func (l *LocalReader) LabelValues(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
@@ -223,7 +238,7 @@ func (l *LocalReader) LabelValues(
 	})
 }
 
-// LabelNames is as Reader.LabelNames.
+// LabelNames is like Reader.LabelNames, but queries the local ingester.
 func (l *LocalReader) LabelNames(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
@@ -234,7 +249,8 @@ func (l *LocalReader) LabelNames(
 	})
 }
 
-// labels asks a querier that is open for this one question, and copies the answer, which may lie in a mapped file.
+// labels runs query on a temporary querier. It copies the returned strings, because they may point
+// into a memory-mapped file.
 func (l *LocalReader) labels(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	ask func(q storage.ChunkQuerier) ([]string, error),
@@ -244,7 +260,8 @@ func (l *LocalReader) labels(
 		return nil, held, err
 	}
 	defer func() { err = errors.Join(err, q.Close()) }()
-	held.Stored = nil // which a plan says
+
+	held.Stored = nil // Only Plan returns commit counts.
 	found, err := ask(q)
 	values = make([]string, len(found))
 	for i, v := range found {

@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestAClosedSelectionEndsTheCall: the ingester's querier is closed soon, and a reader gets no short answer.
+// TestClosingSelectionEndsCall checks that the ingester's querier is closed and that the client
+// sees an error instead of a truncated result.
 func TestAClosedSelectionEndsTheCall(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	fillWide(t, counted.Ingester)
@@ -45,7 +46,7 @@ func TestAClosedSelectionEndsTheCall(t *testing.T) {
 	require.Eventually(t, func() bool { return counted.open() == 0 }, 10*time.Second, time.Millisecond)
 }
 
-// countedIngester counts queriers that are open, and chunks that were read.
+// countedIngester counts open queriers and the series that were read.
 type countedIngester struct {
 	*ingester.Ingester
 
@@ -106,7 +107,7 @@ func (s *countedSet) Next() bool {
 	return s.ChunkSeriesSet.Next()
 }
 
-// manySeries are 800 KB on the wire: more than windows and queues hold.
+// manySeries series take 800 KB on the wire, more than the flow control windows and queues hold.
 const manySeries = 12_000
 
 func fillWide(t testing.TB, i *ingester.Ingester) {
@@ -119,8 +120,8 @@ func fillWide(t testing.TB, i *ingester.Ingester) {
 	push(t, i, b)
 }
 
-// TestASlowReaderHoldsNoMemoryAndIsEnded: the ingester reads no further than what the wire takes, and ends the answer when
-// nobody reads on. The reader gets an error.
+// TestStalledReaderIsDisconnected checks that the ingester reads ahead only as far as flow control
+// allows, and fails the call after the stall timeout.
 func TestASlowReaderHoldsNoMemoryAndIsEnded(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	const all = manySeries
@@ -143,7 +144,7 @@ func TestASlowReaderHoldsNoMemoryAndIsEnded(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(s.Series.Err()))
 }
 
-// TestTheNumberOfReadsIsBounded: in all, and by tenant so that others find a place.
+// TestConcurrentReadsAreLimited checks the overall and the per-tenant limit.
 func TestTheNumberOfReadsIsBounded(t *testing.T) {
 	permits := newReadPermits(8, nil)
 	acquire := func(tenantID string) bool {
@@ -183,7 +184,8 @@ func TestTheNumberOfReadsIsBounded(t *testing.T) {
 	require.GreaterOrEqual(t, testutil.ToFloat64(w.server.refused), 1.0)
 }
 
-// TestHeldIsWhatTheQuerierHad: floor and versions pass through each call that has them, and say that a view does not fit.
+// TestCoverageIsReturnedByAllReads checks that the ingester's floor and manifest versions reach the
+// client unchanged.
 func TestHeldIsWhatTheQuerierHad(t *testing.T) {
 	i := newIngester(t, false)
 	want := ingesterapi.Held{Floor: -17, DeletedVersion: math.MaxUint64}
@@ -223,7 +225,7 @@ func (h *heldAs) ChunkQuerier(_ context.Context, _ string, view ingesterapi.Pinn
 	return storage.NoopChunkedQuerier(), h.held, nil
 }
 
-// TestSeriesWithoutChunks: who lists series gets their labels only.
+// TestSeriesWithoutChunks checks that a series listing returns only labels.
 func TestSeriesWithoutChunks(t *testing.T) {
 	i := newIngester(t, false)
 	fill(t, i, seeded(t), 5, false)

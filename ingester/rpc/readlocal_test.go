@@ -25,10 +25,10 @@ func TestLocalReaderAnswersFromTheIngester(t *testing.T) {
 
 	s, err := l.Select(t.Context(), "a", everything, t0+1, t0+1, nil, anyName())
 	require.NoError(t, err)
-	held.Stored = nil // which a plan alone says
+	held.Stored = nil // Only Plan returns commit counts.
 	require.Equal(t, held, s.Held)
 	require.Equal(t, map[string][]int64{
-		`{__name__="x", i="1"}`: {t0, t0 + 1, t0 + 2}, // chunks come as they are
+		`{__name__="x", i="1"}`: {t0, t0 + 1, t0 + 2}, // Chunks are not trimmed.
 		`{__name__="x", i="2"}`: {t0 + 1},
 	}, timesOf(t, s.Series))
 	s.Close()

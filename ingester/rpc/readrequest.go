@@ -9,7 +9,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// The methods of the service.
+// Method names of the ingester read service.
 const (
 	methodPlan        = "Plan"
 	methodSelect      = "Select"
@@ -22,21 +22,23 @@ const (
 	methodCardinality = "Cardinality"
 )
 
-// readRequest is what a call asks; its tenant is in the metadata.
+// readRequest holds the arguments of a read call to an ingester. The tenant ID is sent in the gRPC
+// metadata.
 type readRequest struct {
 	Pinned ingesterapi.PinnedManifest `json:"pinned"`
 	// MinTime and MaxTime are both inclusive, in milliseconds since the Unix epoch.
 	MinTime int64 `json:"min_time,omitempty"`
 	MaxTime int64 `json:"max_time,omitempty"`
-	// Matchers are one set, but for exemplars, of which each that any set matches is wanted.
+	// Matchers has a single set of matchers, except in an exemplar query, which selects the union
+	// of several sets.
 	Matchers    [][]ingesterapi.Matcher `json:"matchers,omitempty"`
 	SelectHints *storage.SelectHints    `json:"select_hints,omitempty"`
 	LabelHints  *storage.LabelHints     `json:"label_hints,omitempty"`
-	// Name is that of a label or of a metric family.
+	// Name is the label name for LabelValues, or the metric family for Metadata.
 	Name []byte `json:"name,omitempty"`
-	// Names are those of labels.
+	// Names are the label names for Cardinality.
 	Names []string `json:"names,omitempty"`
-	// Limit is how long lists of statistics may be.
+	// Limit is the maximum length of each list of statistics.
 	Limit int `json:"limit,omitempty"`
 }
 
@@ -48,7 +50,8 @@ func newReadRequest(pinned ingesterapi.PinnedManifest, mint, maxt int64, sets ..
 	return r
 }
 
-// matchers returns the sets of matchers, and the first of them, which is the only one of most calls.
+// matchers parses the request's matcher sets. It also returns the first set, which is the only one
+// for most methods.
 func (r *readRequest) matchers() (sets [][]*labels.Matcher, first []*labels.Matcher, err error) {
 	for _, set := range r.Matchers {
 		matchers, err := ingesterapi.ParseMatchers(set)
@@ -63,7 +66,8 @@ func (r *readRequest) matchers() (sets [][]*labels.Matcher, first []*labels.Matc
 	return sets, first, nil
 }
 
-// exemplarSeries is an exemplar.QueryResult on its way: label sets have no fields that could be encoded.
+// exemplarSeries is the wire form of an exemplar.QueryResult. It is needed because labels.Labels
+// has no exported fields to encode.
 type exemplarSeries struct {
 	Labels    []labels.Label
 	Exemplars []wireExemplar

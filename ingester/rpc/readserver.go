@@ -20,25 +20,27 @@ import (
 )
 
 const (
-	// maxReads bounds the reads of other processes that are answered at a time. Each takes up to half a MiB.
+	// maxReads limits the number of concurrent reads from other processes. Each read uses up to 512
+	// KiB of memory.
 	maxReads = 512
-	// stallTimeout is how long a querier may leave what was sent to it unread before the answer is ended with an error: while it
-	// goes on, the tenant's head is not compacted.
+	// stallTimeout is how long a querier may stop reading a response before the call fails. The
+	// limit is needed because an open call blocks the tenant's head compaction.
 	stallTimeout = time.Minute
 )
 
-// ReadServer answers what other processes read of an ingester. Safe for concurrent use.
+// ReadServer serves queries from other processes against an ingester. It is safe for concurrent
+// use.
 type ReadServer struct {
 	rpc      *seriesrpc.Server
 	ingester *LocalReader
 	permits  *admission.Semaphore
-	self     Self // nil for one without a cluster
+	self     Self // nil if the ingester is not in a cluster
 	refused  prometheus.Counter
 }
 
-// NewReadServer returns a server of what ingester has. self, which may be nil, refuses callers who mean another one. It
-// starts nothing: register it at a gRPC server that passes frames of package rpcframe, and whose interceptor puts the tenant
-// into the context.
+// NewReadServer returns a ReadServer for ingester. If self is not nil, the server rejects calls
+// that are meant for a different ingester. It starts no goroutines. Register it with a gRPC server
+// that uses the rpcframe codec and has an interceptor that puts the tenant ID into the context.
 func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheus.Registerer) *ReadServer {
 	const prefix = "duramen_ingester_server_read_"
 	s := &ReadServer{
@@ -59,30 +61,33 @@ func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheu
 	return s
 }
 
-// readRetryAfter is what a refused reader is told to wait: reads end within seconds as a rule.
+// readRetryAfter is the retry delay suggested for a read that exceeds the concurrency limit. Reads
+// usually finish within seconds.
 const readRetryAfter = time.Second
 
 var errTooManyReads = errors.New("the ingester answers as many reads as it may, or as it may of this tenant")
 
-// newReadPermits bounds the reads that are answered at a time, and those of one tenant.
+// newReadSlots returns a semaphore that allows limit concurrent reads, of which one tenant may use
+// three quarters.
 func newReadPermits(most int, held prometheus.Gauge) *admission.Semaphore {
 	return admission.New(admission.Config{Capacity: int64(most), TenantCapacity: int64(most - most/4), Held: held})
 }
 
-// Wait returns when everything that calls have begun has ended. Call it after the gRPC server has stopped.
+// Wait blocks until all goroutines started by read calls have finished. Call it after the gRPC
+// server has stopped.
 func (s *ReadServer) Wait() { s.rpc.Wait() }
 
-// read is a call that is being answered.
+// readCall holds the state of a read call that is being served.
 type read struct {
 	*seriesrpc.Answer
 	readRequest
 
 	tenant string
 	sets   [][]*labels.Matcher
-	first  []*labels.Matcher // of sets
+	first  []*labels.Matcher // the first element of sets, if any
 }
 
-// Register adds the service to r.
+// Register registers the ingester read service with r.
 func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 	l := s.ingester
 	s.rpc.Register(r, map[string]seriesrpc.Handler{
@@ -133,7 +138,8 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 	})
 }
 
-// answer does the work of a call if it is meant for this ingester, and if there is a place for it.
+// handler wraps work with the steps common to all read methods. It checks the tenant and the target
+// identity, acquires a concurrency slot, and decodes the request.
 func (s *ReadServer) answer(work func(context.Context, *read) error) seriesrpc.Handler {
 	return func(ctx context.Context, a *seriesrpc.Answer) (err error) {
 		r := &read{Answer: a}
@@ -143,12 +149,14 @@ func (s *ReadServer) answer(work func(context.Context, *read) error) seriesrpc.H
 		if err := checkTarget(ctx, s.self); err != nil {
 			return err
 		}
+
 		release, ok := s.permits.TryAcquire(admission.Request{Tenant: r.tenant, Weight: 1})
 		if !ok {
 			s.refused.Inc()
 			return &errkind.Error{Kind: errkind.Limited, RetryAfter: readRetryAfter, Err: errTooManyReads}
 		}
 		defer release()
+
 		if err := a.Request(&r.readRequest); err != nil {
 			return err
 		}
@@ -159,7 +167,7 @@ func (s *ReadServer) answer(work func(context.Context, *read) error) seriesrpc.H
 	}
 }
 
-// opened adds the digest of this member's ring to what the ingester holds.
+// opened returns the response header for the given coverage, with this member's ring digest added.
 func (s *ReadServer) opened(held ingesterapi.Held) seriesrpc.Opened {
 	if s.self != nil {
 		held.RingDigest = s.self.Digest()
@@ -167,7 +175,7 @@ func (s *ReadServer) opened(held ingesterapi.Held) seriesrpc.Opened {
 	return seriesrpc.Opened{Held: held}
 }
 
-// reply answers with a value, unless there is an error.
+// reply sends value as the response if err is nil. Otherwise it returns err.
 func (s *ReadServer) reply(r *read, held ingesterapi.Held, value any, err error) error {
 	if err != nil {
 		return err

@@ -23,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// noLimits are the limits of every tenant.
+// noLimits provides the same generous limits for every tenant.
 type noLimits struct{}
 
 func (noLimits) Epoch(string) uint64                   { return 0 }
@@ -32,7 +32,7 @@ func (noLimits) MaxMetadata(string) int                { return 10_000 }
 func (noLimits) MaxExemplars(string) int               { return 10_000 }
 func (noLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
 
-// listing is a manifest in memory.
+// memoryManifests stores the manifests of tenants in memory.
 type listing struct {
 	mu sync.Mutex
 	m  map[string]*manifest.Manifest
@@ -64,10 +64,10 @@ func (c *listing) Add(_ context.Context, tenant string, b manifest.Block) (manif
 	return manifest.Added{Version: next.Version}, nil
 }
 
-// testStart is where a block of two hours begins.
+// testStart is aligned to the start of a two-hour block.
 var testStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// newIngester returns one that serves, whose clock stands at testStart.
+// newIngester returns a running ingester whose clock is fixed at testStart.
 func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 	t.Helper()
 	i, err := ingester.New(ingester.Config{
@@ -84,7 +84,7 @@ func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 	return i
 }
 
-// everything is a view that leaves all to the ingester.
+// everything is a pinned manifest that makes the ingester return all samples.
 var everything = ingesterapi.PinnedManifest{Cut: math.MinInt64}
 
 // batch builds a Batch.
@@ -104,7 +104,8 @@ func (b *batch) end(s ingesterapi.Series) *batch {
 	return b
 }
 
-// push sends a batch for the tenant "a", as often as a sender would: a cut may keep it out for a while.
+// push stores a batch for tenant "a". Like a remote-write client, it retries while the ingester is
+// unavailable, for example during a head compaction.
 func push(t testing.TB, i *ingester.Ingester, b *batch) *ingesterapi.PushResult {
 	t.Helper()
 	r := &ingesterapi.PushResult{}
@@ -120,7 +121,7 @@ func anyName() *labels.Matcher {
 	return labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 }
 
-// timesOf reads a set to its end and returns the times of the samples by series.
+// timesOf drains a series set and returns the sample timestamps by series.
 func timesOf(t testing.TB, set storage.ChunkSeriesSet) map[string][]int64 {
 	t.Helper()
 	out := map[string][]int64{}

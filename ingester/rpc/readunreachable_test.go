@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
-// TestAPeerThatIsGoneIsAway: nobody listens, or the server stops in the middle.
+// TestStoppedServerIsUnreachable covers a server that stops during a response, and later calls to
+// its address.
 func TestAPeerThatIsGoneIsAway(t *testing.T) {
 	i := newIngester(t, false)
 	fillWide(t, i)
@@ -32,8 +33,8 @@ func TestAPeerThatIsGoneIsAway(t *testing.T) {
 	}
 }
 
-// TestAnotherDiskAtTheAddressIsAway: an ingester that lost its disk comes back at its address, empty, and is asked before
-// the ring says so. Its answers would lack everything and be taken for whole.
+// TestDifferentStorageIsUnreachable covers an ingester that restarts with an empty disk and is
+// queried before the ring shows the change. Its empty responses must not be taken as complete.
 func TestAnotherDiskAtTheAddressIsAway(t *testing.T) {
 	i := newIngester(t, false)
 	fillExtras(t, i)
@@ -46,7 +47,8 @@ func TestAnotherDiskAtTheAddressIsAway(t *testing.T) {
 	}
 }
 
-// TestASilentIngesterIsAway: its process or its machine stands still, before a call or in the middle of an answer.
+// TestUnresponsiveIngesterIsUnreachable covers an ingester that freezes during a response or before
+// a call.
 func TestASilentIngesterIsAway(t *testing.T) {
 	i := newIngester(t, false)
 	fillWide(t, i)
@@ -70,7 +72,8 @@ func TestASilentIngesterIsAway(t *testing.T) {
 	}, 10*time.Second, time.Millisecond)
 }
 
-// TestAnIngesterAtWorkIsNotAway: its process answers probes. The caller's own end is not the ingester's fault.
+// TestBusyIngesterIsNotUnreachable checks that a slow ingester that responds to probes is not
+// reported as unreachable, even if the caller's deadline expires.
 func TestAnIngesterAtWorkIsNotAway(t *testing.T) {
 	held := &heldIngester{Ingester: newIngester(t, false), enter: make(chan struct{}), leave: make(chan struct{})}
 	w := startWire(t, held, nil)
@@ -82,7 +85,7 @@ func TestAnIngesterAtWorkIsNotAway(t *testing.T) {
 	}
 	go plan(t.Context())
 	<-held.enter
-	time.Sleep(time.Second) // five times the silence that the client bears
+	time.Sleep(time.Second) // Five times the client's silence timeout.
 	held.leave <- struct{}{}
 	require.NoError(t, <-result)
 
@@ -96,7 +99,7 @@ func TestAnIngesterAtWorkIsNotAway(t *testing.T) {
 	held.leave <- struct{}{}
 }
 
-// heldIngester holds a Plan until it may leave.
+// blockingIngester signals enter in Plan and then blocks until it receives from leave.
 type heldIngester struct {
 	*ingester.Ingester
 	enter, leave chan struct{}

@@ -32,7 +32,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// wire is a server of an ingester on a port of loopback, and a client of it.
+// wire is a read server for an ingester on a loopback port, together with a client for it.
 type wire struct {
 	*Reader
 
@@ -41,18 +41,18 @@ type wire struct {
 	server  *ReadServer
 	grpc    *grpc.Server
 	address string
-	metrics *prometheus.Registry // of both
+	metrics *prometheus.Registry // shared by client and server
 }
 
 // wireStorage is the identity of the storage that tests read from.
 const wireStorage = "01M7Z96N6BCPS2611PX6YJJ3ZH"
 
-// startWire serves i; change, which may be nil, changes the server before it serves.
+// startWire starts a read server for i. If change is not nil, it is applied to the server first.
 func startWire(t testing.TB, i Readable, change func(s *ReadServer)) *wire {
 	t.Helper()
 	w := &wire{metrics: prometheus.NewRegistry()}
 	w.server = NewReadServer(i, member(wireStorage), slog.New(slog.DiscardHandler), w.metrics)
-	w.server.rpc.StallTimeout = 20 * time.Second // a call that hangs fails a test soon
+	w.server.rpc.StallTimeout = 20 * time.Second // Make a hanging call fail the test quickly.
 	if change != nil {
 		change(w.server)
 	}
@@ -75,7 +75,7 @@ func startWire(t testing.TB, i Readable, change func(s *ReadServer)) *wire {
 	return w
 }
 
-// counted is the sum of a counter, whatever its labels.
+// counterSum returns the sum of a counter over all of its label values.
 func (w *wire) counted(t testing.TB, name string) (sum float64) {
 	t.Helper()
 	families, err := w.metrics.Gather()
@@ -90,7 +90,8 @@ func (w *wire) counted(t testing.TB, name string) (sum float64) {
 	return sum
 }
 
-// tenantButOfMembers demands a tenant as the process does.
+// requireTenantInterceptor requires a tenant for all methods except MembersMethod, as the real
+// server does.
 func tenantButOfMembers(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if info.FullMethod == MembersMethod {
 		return next(srv, stream)
@@ -98,7 +99,7 @@ func tenantButOfMembers(srv any, stream grpc.ServerStream, info *grpc.StreamServ
 	return tenant.StreamInterceptor(srv, stream, info, next)
 }
 
-// dialWire returns a client whose connection ends with the test.
+// dialWire returns a read client whose connection is closed when the test ends.
 func dialWire(t testing.TB, address string, silence time.Duration, reg prometheus.Registerer) (
 	*grpcpool.Pool, *ReadClient, *Reader,
 ) {
@@ -115,7 +116,7 @@ func seeded(t testing.TB) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 1))
 }
 
-// receivedSet is what a Select gave.
+// receivedSet holds the series that a Select returned.
 type receivedSet []series
 
 type series struct {
@@ -123,7 +124,7 @@ type series struct {
 	chunks []chunks.Meta
 }
 
-// readSet reads a set to its end, and the chunks only then, as an engine does.
+// readSet drains a series set and reads the chunks only afterwards, as the query engine does.
 func readSet(set storage.ChunkSeriesSet) (receivedSet, error) {
 	var all []storage.ChunkSeries
 	for set.Next() {
@@ -148,7 +149,7 @@ func readSet(set storage.ChunkSeriesSet) (receivedSet, error) {
 	return out, nil
 }
 
-// selectAll does a Select and closes it.
+// selectAll runs a Select, reads all series and closes the selection.
 func selectAll(ctx context.Context, r interface {
 	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
@@ -213,7 +214,8 @@ func samplesOf(t testing.TB, it chunkenc.Iterator, mint, maxt int64) (all []poin
 	return all
 }
 
-// mergedSamples returns, by series, the samples of a set as samplemerge makes them of the chunks.
+// mergedSamples merges the chunks of each series with samplemerge and returns the samples by
+// series.
 func (r receivedSet) mergedSamples(t testing.TB, mint, maxt int64) map[string][]point {
 	t.Helper()
 	out := map[string][]point{}
@@ -235,7 +237,7 @@ func (r receivedSet) mergedSamples(t testing.TB, mint, maxt int64) map[string][]
 	return out
 }
 
-// direct returns, by series, the samples that the ingester's own querier gives.
+// direct returns the samples from the ingester's own querier, by series.
 func direct(t testing.TB, i *ingester.Ingester, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher) (
 	map[string][]point, ingesterapi.Held,
 ) {
@@ -251,12 +253,12 @@ func direct(t testing.TB, i *ingester.Ingester, view ingesterapi.PinnedManifest,
 		}
 	}
 	require.NoError(t, set.Err())
-	held.Stored = nil // which others learn from a plan
+	held.Stored = nil // Only Plan returns commit counts.
 	return out, held
 }
 
-// fill pushes random samples of all kinds into the tenant "a": some hours in blocks, some of them out of order, the rest in
-// the head.
+// fill pushes random samples of all types for tenant "a". Several hours end up in blocks and the
+// rest in the head. Some samples are out of order.
 func fill(t testing.TB, i *ingester.Ingester, r *rand.Rand, seriesCount int, startTimes bool) {
 	t.Helper()
 	end := testStart.UnixMilli()
@@ -268,14 +270,14 @@ func fill(t testing.TB, i *ingester.Ingester, r *rand.Rand, seriesCount int, sta
 	}
 	const step = 20 * time.Minute
 	for at := begin; at < end; at += step.Milliseconds() {
-		if at+step.Milliseconds() >= end { // what is listed and what is not stands still from now on
+		if at+step.Milliseconds() >= end { // After this flush, the manifest no longer changes.
 			_, err := i.Flush(context.Background(), "a", true)
 			require.NoError(t, err)
 		}
 		b := &batch{}
 		for n, lset := range lsets {
 			from := at
-			if r.IntN(8) == 0 { // late
+			if r.IntN(8) == 0 { // out of order
 				from = max(begin, at-int64(r.IntN(int((2*time.Hour).Milliseconds()))))
 			}
 			addSamples(b, r, n, from, startTimes)
@@ -289,7 +291,7 @@ func fill(t testing.TB, i *ingester.Ingester, r *rand.Rand, seriesCount int, sta
 	}
 }
 
-// addSamples adds some samples of the kind of series n.
+// addSamples adds a random number of samples to b. The series number n selects the sample type.
 func addSamples(b *batch, r *rand.Rand, n int, from int64, startTimes bool) {
 	st := int64(0)
 	if startTimes {
@@ -313,7 +315,7 @@ func addSamples(b *batch, r *rand.Rand, n int, from int64, startTimes bool) {
 	}
 }
 
-// randomMatchers are of series that fill makes.
+// randomMatchers returns random matchers for the series that fill creates.
 func randomMatchers(r *rand.Rand) []*labels.Matcher {
 	all := []*labels.Matcher{
 		labels.MustNewMatcher(labels.MatchRegexp, "__name__", "m.*"),
@@ -327,8 +329,8 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 	return append(all[:1+r.IntN(2)], anyName())
 }
 
-// TestASelectIsWhatTheIngesterHas compares the wire with the ingester: chunks with those of the reader in this process, and
-// samples with those of the ingester's own querier.
+// TestRemoteSelectMatchesIngester compares the chunks of a remote Select with those of LocalReader,
+// and its samples with those of the ingester's own querier.
 func TestASelectIsWhatTheIngesterHas(t *testing.T) {
 	for _, startTimes := range []bool{false, true} {
 		t.Run(fmt.Sprintf("start times %t", startTimes), func(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// member is an ingester by its identity.
+// member is a fake Self whose value is its identity.
 type member string
 
 func (m member) Identity() string        { return string(m) }
@@ -19,19 +19,20 @@ func (m member) Digest() uint64          { return 0 }
 func (m member) LocalState() []byte      { return []byte("all that " + m + " knows") }
 func (m member) MergeRemoteState([]byte) {}
 
-// joining is a member that takes no samples yet.
+// joining is a member that does not accept writes yet.
 type joining struct{ member }
 
 func (joining) CheckWritable() error {
 	return errkind.New(errkind.Unavailable, "this ingester is JOINING")
 }
 
-// knowing is a member that knows others.
+// memberWithDigest is a member with a non-zero ring digest.
 type knowing struct{ member }
 
 func (knowing) Digest() uint64 { return 7 }
 
-// TestPushesSayWhomTheyMean: an address has passed to another ingester, which may be in a zone that has a copy already.
+// TestPushChecksTargetIdentity checks that a push fails if the address belongs to a different
+// ingester, or if the ingester is not writable.
 func TestPushesSayWhomTheyMean(t *testing.T) {
 	push := func(self Self, meant string) error {
 		server := serveAs(t, self, newIngester(t, false), 0, "127.0.0.1:0", nil)
@@ -48,7 +49,7 @@ func TestPushesSayWhomTheyMean(t *testing.T) {
 	}
 }
 
-// TestMembersAreExchanged beside the digest that each answer carries.
+// TestMembersAreExchanged checks the ring table exchange and the ring digest in read responses.
 func TestMembersAreExchanged(t *testing.T) {
 	w := startWire(t, newIngester(t, false), func(s *ReadServer) { s.self = knowing{wireStorage} })
 	theirs, err := ExchangeMembers(t.Context(), w.conns, w.address, []byte("what we know"))

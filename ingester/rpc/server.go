@@ -23,31 +23,38 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// bufferBytes bounds the sections that have arrived and wait for the ingester, of all streams together.
+// bufferBytes limits the total size of received sections that are waiting to be stored, across all
+// push streams.
 const bufferBytes = 64 << 20
 
-// maxUnread is how many bytes of answers may wait for a client to read them. Beyond it nothing more is read of that client.
+// maxUnread limits the bytes of responses queued for one client. Above the limit, the server stops
+// reading from that client's stream.
 const maxUnread = 1 << 20
 
-// Server answers push streams from an ingester. When bufferBytes have arrived and wait for the ingester, nothing more is
-// read, and the senders notice. Safe for concurrent use.
+// Server receives push streams and stores their batches in an ingester. If bufferBytes of received
+// data are waiting for the ingester, it stops reading, which applies backpressure to the clients.
+// It is safe for concurrent use.
 type Server struct {
-	self     Self // nil for one without a cluster
+	self     Self // nil if the ingester is not in a cluster
 	batcher  *batcher
 	buffer   *semaphore.Weighted // bytes of sections that wait for the ingester
 	most     int64
 	buffered prometheus.Gauge
 	traces   *tracing.Provider
 
-	// Drain has all streams end once what has arrived on them is answered, and refuses new ones. It does not wait. Call it
-	// before GracefulStop: a stream does not end by itself as long as its client lives.
+	// Drain rejects new streams and makes open streams end once their received sections have a
+	// response. It does not block. Call it before GracefulStop, because a stream otherwise stays
+	// open as long as its client uses it.
 	Drain    func()
 	draining chan struct{} // closed by Drain
 }
 
-// NewServer returns a server that pushes into pusher. self, which may be nil, refuses callers who mean another ingester, and
-// says whether samples are taken. It starts nothing: Register it at a gRPC server that passes frames of
-// package rpcframe. Sections that belong to a trace go on with it by traces, which may be nil.
+// NewServer returns a Server that pushes to pusher. If self is not nil, the server rejects streams
+// that are meant for a different ingester, and rejects writes while self is not writable. If traces
+// is not nil, it continues the traces of sampled sections.
+//
+// NewServer starts no goroutines. Register the server with a gRPC server that uses the rpcframe
+// codec.
 func NewServer(pusher Pusher, self Self, traces *tracing.Provider, log *slog.Logger, reg prometheus.Registerer) *Server {
 	s := &Server{
 		self: self, batcher: newBatcher(pusher, log), buffer: semaphore.NewWeighted(bufferBytes), most: bufferBytes, traces: traces,
@@ -61,7 +68,7 @@ func NewServer(pusher Pusher, self Self, traces *tracing.Provider, log *slog.Log
 	return s
 }
 
-// Register adds the service to r.
+// Register registers the ingester push service with r.
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	r.RegisterService(&grpc.ServiceDesc{
 		ServiceName: pushService,
@@ -77,13 +84,16 @@ func (s *Server) stream(name string, inOrderOnly bool) grpc.StreamDesc {
 	}
 }
 
-// Wait returns when nothing runs any more that a call began. Call it after the gRPC server has stopped.
+// Wait blocks until all pushes have finished. Call it after the gRPC server has stopped.
 func (s *Server) Wait() { s.batcher.working.Wait() }
 
+// serve handles one push stream. It returns after the client has stopped sending and all responses
+// have been sent.
 func (s *Server) serve(stream grpc.ServerStream, inOrderOnly bool) error {
 	if err := checkTarget(stream.Context(), s.self); err != nil {
 		return err
 	}
+
 	p := &serverStream{server: s, stream: stream, inOrderOnly: inOrderOnly, sent: sync.NewCond(&sync.Mutex{})}
 	received := make(chan error, 1)
 	select {
@@ -92,32 +102,34 @@ func (s *Server) serve(stream grpc.ServerStream, inOrderOnly bool) error {
 	default:
 		go func() { received <- p.receive() }()
 	}
+
 	var err error
 	select {
 	case err = <-received:
 	case <-s.draining:
-		p.send(nil) // has the client send no more
+		p.send(nil) // An empty frame makes the client stop sending on this stream.
 		err = <-received
 	}
 	p.pending.Wait()
 	return err
 }
 
-// serverStream is the server's side of a stream.
+// serverStream is the server side of a push stream.
 type serverStream struct {
 	server      *Server
 	stream      grpc.ServerStream
 	inOrderOnly bool
-	pending     sync.WaitGroup // sections without an answer, and sendAnswers
+	pending     sync.WaitGroup // tracks sections without a response, and sendResponses
 
-	sent    *sync.Cond // an answer was; its lock guards these
+	sent    *sync.Cond // signaled after each sent response; its lock guards the following fields
 	answers []rpcframe.Frame
-	unread  int // bytes of answers
+	unread  int // total bytes in responses
 	// forgotten is the list of forgotten members that was last sent to the client.
 	forgotten []string
 }
 
-// send never waits: a client that does not read its answers must not hold up the pushes of others.
+// send queues a response frame. It never blocks, so a client that does not read its responses
+// cannot delay the pushes of other clients.
 func (p *serverStream) send(f rpcframe.Frame) {
 	var forgotten []string
 	if p.server.self != nil {
@@ -133,7 +145,7 @@ func (p *serverStream) send(f rpcframe.Frame) {
 	p.enqueue(f)
 }
 
-// enqueue appends a frame to the send queue. The caller holds the lock.
+// enqueue appends a frame to the send queue. The caller must hold p.sent.L.
 func (p *serverStream) enqueue(f rpcframe.Frame) {
 	p.unread += len(f)
 	if p.answers = append(p.answers, f); len(p.answers) == 1 {
@@ -141,14 +153,14 @@ func (p *serverStream) enqueue(f rpcframe.Frame) {
 	}
 }
 
-// sendAnswers runs while there are any.
+// sendResponses sends the queued responses and returns when the queue is empty.
 func (p *serverStream) sendAnswers() {
 	p.sent.L.Lock()
 	defer p.sent.L.Unlock()
 	for len(p.answers) > 0 {
 		f := p.answers[0]
 		p.sent.L.Unlock()
-		_ = p.stream.SendMsg(&f) // a client that has gone needs no answer
+		_ = p.stream.SendMsg(&f) // An error means that the client is gone.
 		p.sent.L.Lock()
 		p.answers[0], p.answers = nil, p.answers[1:]
 		p.unread -= len(f)
@@ -156,7 +168,8 @@ func (p *serverStream) sendAnswers() {
 	}
 }
 
-// receive takes sections, each once there is room for it, until the client wants nothing more.
+// receive reads sections from the stream and queues them for the ingester, until the client closes
+// the stream. It blocks while the server's buffer is full.
 func (p *serverStream) receive() error {
 	s, ctx := p.server, p.stream.Context()
 	for {
@@ -165,19 +178,22 @@ func (p *serverStream) receive() error {
 			p.sent.Wait()
 		}
 		p.sent.L.Unlock()
+
 		var f rpcframe.Frame
 		if err := p.stream.RecvMsg(&f); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err
 		}
+
 		arrived := time.Now()
-		weight := min(int64(len(f)), s.most) // none waits for ever
+		weight := min(int64(len(f)), s.most) // Cap the weight, so that an oversized frame does not block forever.
 		if err := s.buffer.Acquire(ctx, weight); err != nil {
 			return err
 		}
 		s.buffered.Add(float64(weight))
 		p.pending.Add(1)
+
 		d := rpcframe.NewDecoder(f)
 		number := d.Uvarint()
 		section := &queuedSection{queue: queue{inOrderOnly: p.inOrderOnly}}
@@ -191,11 +207,13 @@ func (p *serverStream) receive() error {
 			s.buffered.Sub(float64(weight))
 			p.pending.Done()
 		}
+
 		var parent tracing.Parent
 		copy(parent[:], d.Text())
 		_, section.span = s.traces.Continue(ctx, parent, "ingester.section")
 		section.tenant = d.Text()
 		section.data = d.Rest()
+
 		if err := p.check(section, d.Err()); err != nil {
 			section.answer(nil, err)
 		} else {
@@ -204,6 +222,8 @@ func (p *serverStream) receive() error {
 	}
 }
 
+// check returns err, the error from decoding the header, or else any reason why the section must be
+// rejected.
 func (p *serverStream) check(section *queuedSection, err error) error {
 	if err != nil {
 		return err
@@ -214,8 +234,9 @@ func (p *serverStream) check(section *queuedSection, err error) error {
 	return p.server.self.CheckWritable()
 }
 
-// appendAnswer returns a frame of a section's number and the name of an error's kind. An error goes on with how many milliseconds
-// to wait, and its text; without one the name is empty, and the verdict follows.
+// encodeResponse returns the response frame for the section with the given number. The number is
+// followed by the name of the error kind, the retry delay in milliseconds and the error text. On
+// success, the name is empty and the encoded result follows.
 func appendAnswer(number uint64, r *ingesterapi.PushResult, err error) (frame rpcframe.Frame) {
 	frame = binary.AppendUvarint(nil, number)
 	if err == nil {

@@ -43,14 +43,14 @@ func newRecorder(t *testing.T) *recorder {
 	return &recorder{Provider: p, t: t, collector: c}
 }
 
-// begin begins another trace.
+// begin starts a new trace and returns its root span.
 func (r *recorder) begin() (context.Context, tracing.Span) {
 	r.n++
 	parent := fmt.Sprintf("00-%032x-%016x-01", r.n, 7)
 	return r.Request(r.t.Context(), http.Header{"Traceparent": {parent}}, "request")
 }
 
-// spans waits for a trace of n spans and returns them by name.
+// spans waits until the trace has n spans and returns them by name.
 func (r *recorder) spans(of tracing.Span, n int) map[string]tracecollector.Span {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Minute)
@@ -65,8 +65,9 @@ func (r *recorder) spans(of tracing.Span, n int) map[string]tracecollector.Span 
 	return byName
 }
 
-// TestTracesCrossToIngesters: the spans of an ingester are below the span that sends, over a stream and in process. Of
-// sections that are pushed together one has the push below it, and the others name its trace.
+// TestTracesCrossToIngesters checks that the ingester's spans are children of the client's span,
+// over gRPC and in process. In a combined push, the push span belongs to the first traced section,
+// and the other sections refer to its trace.
 func TestTracesCrossToIngesters(t *testing.T) {
 	r := newRecorder(t)
 	for _, way := range []string{"stream", "local"} {
@@ -85,7 +86,7 @@ func TestTracesCrossToIngesters(t *testing.T) {
 			send := func(ctx context.Context, metric string) *verdict {
 				return sendBatch(ctx, s, "a", labelled(metric, 2, testStartMillis()))
 			}
-			_, err := send(t.Context(), "untraced").wait(t) // with its answer comes what the server speaks
+			_, err := send(t.Context(), "untraced").wait(t) // Open the stream with an untraced push.
 			require.NoError(t, err)
 
 			open := gate.close()
@@ -129,7 +130,8 @@ func TestTracesCrossToIngesters(t *testing.T) {
 	}
 }
 
-// TestUntracedSectionsCostNothing: what traces need is asked for each section.
+// TestUntracedSectionsCostNothing checks that the per-section tracing calls do not allocate if
+// tracing is off.
 func TestUntracedSectionsCostNothing(t *testing.T) {
 	r := newRecorder(t)
 	ctx := t.Context()

@@ -9,7 +9,8 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// appendHistogram appends a histogram without its times. Counts of buckets are deltas of integers, or floats, as in memory.
+// appendHistogram appends the encoding of a histogram, without its timestamps. As in memory, bucket
+// counts are integer deltas or floats.
 func appendHistogram(dst []byte, s *Histogram) []byte {
 	if h := s.H; h != nil {
 		dst = appendLayout(dst, h.CounterResetHint, h.Schema, h.Sum, h.ZeroThreshold, h.PositiveSpans, h.NegativeSpans, h.CustomValues)
@@ -22,7 +23,7 @@ func appendHistogram(dst []byte, s *Histogram) []byte {
 	return appendList(appendList(dst, h.PositiveBuckets, appendFloat), h.NegativeBuckets, appendFloat)
 }
 
-// appendLayout appends what histograms of integers and of floats have in common.
+// appendLayout appends the fields that integer and float histograms have in common.
 func appendLayout(
 	dst []byte, hint histogram.CounterResetHint, schema int32, sum, zeroThreshold float64, positive, negative []histogram.Span,
 	custom []float64,
@@ -55,7 +56,8 @@ func appendList[T any](dst []byte, list []T, appendOne func([]byte, T) []byte) [
 	return dst
 }
 
-// readHistogram reads what appendHistogram wrote into memory of its own.
+// readHistogram decodes a histogram written by appendHistogram. The result does not reference the
+// decoder's buffer.
 func readHistogram(d *rpcframe.Decoder, ofFloats bool) Histogram {
 	h := &histogram.FloatHistogram{
 		CounterResetHint: histogram.CounterResetHint(d.Byte()), Schema: int32(d.Varint()), Sum: readFloat(d), ZeroThreshold: readFloat(d),
@@ -79,7 +81,8 @@ func readSpan(d *rpcframe.Decoder) histogram.Span {
 	return histogram.Span{Offset: int32(d.Varint()), Length: uint32(d.Uvarint())}
 }
 
-// readList reads a list whose entries take size bytes at least, so that no count has it allocate more than is there.
+// readList decodes a list whose elements take at least size bytes each. It rejects a length that
+// the remaining input cannot hold, so corrupt input cannot cause a large allocation.
 func readList[T any](d *rpcframe.Decoder, size int, readOne func(*rpcframe.Decoder) T) []T {
 	n := d.Number(len(d.Rest()) / size)
 	if n == 0 {

@@ -1,6 +1,11 @@
-// Package ingesterapi holds the messages that services exchange: one tenant's batch of samples on its way to an
-// ingester, the ingester's verdict, and the bounds of a read of recent data. Of ours it imports internal/rpcframe alone, and it knows no
-// transport. Read package distributor next for who builds a Batch, and package ingester for who stores it.
+// Package ingesterapi defines the data types that distributors, queriers and ingesters exchange. On
+// the write path, a [Batch] holds one tenant's samples and a [PushResult] reports the outcome for
+// each of them. [SectionEncoder] and [SectionDecoder] convert a batch to and from its wire format,
+// which is called a section.
+//
+// On the read path, [PinnedManifest] and [Coverage] let a querier verify that the ingesters and the
+// bucket together cover a query's time range. The package is independent of the transport, which
+// package ingester/rpc implements.
 package ingesterapi
 
 import (
@@ -11,22 +16,25 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Batch is a part of one tenant's remote write, decoded: series with the samples that belong to them.
+// Batch holds decoded series and samples from a remote-write request of one tenant.
 //
-// The samples of all series lie in shared slices, each series' after those of the one before it; a Series says where
-// its own end. The receiver may keep label sets and histograms and nothing else: the slices are reused by their owner,
-// the distributor, once Push returned.
+// The samples of all series are stored in shared slices, in series order. Each Series records where
+// its samples end. A receiver may retain only the label sets and histograms, because the
+// distributor reuses the slices after Push returns.
 type Batch struct {
-	// TSDBEpoch is the epoch of the tenant's TSDB to which the Refs belong; 0 when there are none.
+	// TSDBEpoch is the epoch of the tenant's TSDB for which the series references are valid. It is
+	// 0 if the batch has no references.
 	TSDBEpoch  uint64
 	Series     []Series
 	Floats     []Float
 	Histograms []Histogram
 	Exemplars  []Exemplar
-	// Metadata is per metric family and belongs to no series. It is kept in bounded memory only.
+	// Metadata describes metric families and belongs to no series. Ingesters keep it only in
+	// memory, up to a limit.
 	Metadata []Metadata
-	// InOrderOnly stores only samples that are newer than all samples of their series. Of the rest, equal
-	// samples and stale markers count as stored. Others are rejected with ReasonDuplicate or ReasonOutOfOrder.
+	// InOrderOnly stores only samples that are newer than all samples of their series. Among the
+	// remaining samples, exact duplicates and stale markers count as stored. The rest are rejected
+	// with ReasonDuplicate or ReasonOutOfOrder.
 	InOrderOnly bool
 	// Previous is set if the batch resends stale series with their labels. It is not encoded.
 	Previous PreviousRefs
@@ -39,7 +47,7 @@ type PreviousRefs struct {
 	Refs      []uint64 // one per series of the batch, or none
 }
 
-// Reset empties b and keeps its memory.
+// Reset empties b and keeps its allocated slices for reuse.
 func (b *Batch) Reset() {
 	clear(b.Series) // Labels and histograms must not outlive the batch in a pool.
 	clear(b.Histograms)
@@ -51,8 +59,9 @@ func (b *Batch) Reset() {
 	}
 }
 
-// Add appends a series, by ref or with lset, and copies of its samples. Label sets and histograms are shared. Hot: nearly all
-// series have one float and nothing else.
+// Add appends a series, identified by ref or by lset, and copies its samples. Label sets and
+// histograms are shared, not copied. Add is on the hot path and is optimized for a series with a
+// single float sample.
 func (b *Batch) Add(ref uint64, lset labels.Labels, floats []Float, histograms []Histogram, exemplars []Exemplar) {
 	if len(floats) == 1 {
 		b.Floats = append(b.Floats, floats[0])
@@ -63,17 +72,19 @@ func (b *Batch) Add(ref uint64, lset labels.Labels, floats []Float, histograms [
 		b.Histograms = append(b.Histograms, histograms...)
 		b.Exemplars = append(b.Exemplars, exemplars...)
 	}
+
 	n := len(b.Series)
 	if n == cap(b.Series) {
 		b.Series = slices.Grow(b.Series, 1)
 	}
 	b.Series = b.Series[:n+1]
-	s := &b.Series[n] // in place, without a copy of the whole
+	s := &b.Series[n] // Assign the fields in place to avoid copying the struct.
 	s.Ref, s.Labels = ref, lset
 	s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd = len(b.Floats), len(b.Histograms), len(b.Exemplars)
 }
 
-// Start returns the indexes of the first float, histogram and exemplar of series i.
+// Start returns the indexes of the first float, histogram and exemplar of series i in the batch's
+// slices.
 func (b *Batch) Start(i int) (float, histogram, exemplar int) {
 	if i == 0 {
 		return 0, 0, 0
@@ -82,30 +93,35 @@ func (b *Batch) Start(i int) (float, histogram, exemplar int) {
 	return s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd
 }
 
-// Series is one occurrence of a series in a Batch. A series may occur more than once.
+// Series identifies a series in a Batch and marks the end of its samples. The same series may occur
+// more than once in a batch.
 type Series struct {
-	// Ref is the reference that an earlier push to the same tsdbEpoch returned. 0 means: see Labels.
+	// Ref is the series reference that an earlier push returned for the same TSDBEpoch. If it is 0,
+	// Labels identifies the series.
 	Ref uint64
-	// Labels is the label set, valid and sorted. Empty when Ref is set.
+	// Labels is the validated, sorted label set. It is empty if Ref is set.
 	Labels labels.Labels
-	// FloatsEnd, HistogramsEnd and ExemplarsEnd are the indexes behind this series' last entry in the Batch's slices.
+	// FloatsEnd, HistogramsEnd and ExemplarsEnd are the exclusive end indexes of this series'
+	// elements in the Batch's slices.
 	FloatsEnd, HistogramsEnd, ExemplarsEnd int
 }
 
-// Float is a float sample. T and ST are milliseconds since the Unix epoch; ST is the start timestamp, 0 when unknown.
+// Float is a float sample. The timestamp T and the start timestamp ST are in milliseconds since the
+// Unix epoch. ST is 0 if unknown.
 type Float struct {
 	T, ST int64
 	V     float64
 }
 
-// Histogram is a native histogram sample: H is set for integer histograms, FH for float ones, never both.
+// Histogram is a native histogram sample. Either H is set, for an integer histogram, or FH, for a
+// float histogram.
 type Histogram struct {
 	T, ST int64
 	H     *histogram.Histogram
 	FH    *histogram.FloatHistogram
 }
 
-// Bytes is about how much memory h takes.
+// Bytes returns the approximate memory size of h in bytes.
 func (h *Histogram) Bytes() int {
 	n := 256
 	if h.H != nil {
@@ -118,7 +134,7 @@ func (h *Histogram) Bytes() int {
 	return n
 }
 
-// Exemplar is an example behind a sample of its series. T is in milliseconds since the Unix epoch.
+// Exemplar is an exemplar of a series in a Batch. T is in milliseconds since the Unix epoch.
 type Exemplar struct {
 	T      int64
 	V      float64
@@ -130,24 +146,29 @@ type Metadata struct {
 	Family, Type, Help, Unit string
 }
 
-// PushResult is an ingester's verdict on a Batch, complete when Push returned no error: every sample is either stored,
-// or refused by name in Refused, or belongs to a series in Stale.
+// PushResult is the outcome of pushing a Batch to an ingester. If Push returned no error, every
+// sample is either stored, listed in Rejected, or part of a series listed in Stale.
 type PushResult struct {
-	// TSDBEpoch names the TSDB's present epoch; references hold until it changes.
+	// TSDBEpoch is the current epoch of the tenant's TSDB. Series references are valid until it
+	// changes.
 	TSDBEpoch uint64
-	// Restarts counts how often a TSDB among the replicas began a epoch, as far as this process has seen: metadata that was
-	// passed on before may be known to nobody any more. It is of the process that answers, and does not travel.
+	// Restarts is the number of TSDB epoch changes that this process has observed on the replicas.
+	// After a change, the replicas may have lost metadata that was sent earlier. The field is local
+	// to the process and is not encoded.
 	Restarts uint64
-	// Refs has one reference for each Series of the Batch, in order; 0 where the ingester holds no such series. An answer
-	// that came through ingester/rpc tells references of series that went with labels only: it has 0 for the others, and no
-	// Refs at all when there are no such series.
+	// Refs has one reference for each series of the Batch, in order, or 0 if the ingester does not
+	// have the series. A result from package ingester/rpc has references only for the series that
+	// were sent with labels, and 0 for the rest. If no series was sent with labels, its Refs is
+	// empty.
 	Refs []uint64
-	// Stale lists the indexes of series that came by reference and are unknown. Nothing of them was applied: send them
-	// again with labels.
+	// Stale lists the indexes of the series whose reference the ingester does not know. None of
+	// their samples were stored, and the client must resend them with labels.
 	Stale []int
-	// Refused lists what can never be stored as it was sent, at most one entry for each series and reason.
+	// Rejected lists the permanently rejected samples, with at most one entry per series and
+	// reason.
 	Refused []Refusal
-	// Floats, Histograms and Exemplars count what is stored now, equal samples that were already held included.
+	// Floats, Histograms and Exemplars are the numbers stored, including exact duplicates that the
+	// ingester already had.
 	Floats, Histograms, Exemplars int
 	// UnconfirmedExemplars counts the exemplars for which too few replicas responded. They may or may not
 	// be stored. Only a replicator sets it.
@@ -157,16 +178,18 @@ type PushResult struct {
 	Forgotten []string
 }
 
-// Reset empties r and keeps its memory.
+// Reset empties r and keeps its allocated slices for reuse.
 func (r *PushResult) Reset() {
 	*r = PushResult{Refs: r.Refs[:0], Stale: r.Stale[:0], Refused: r.Refused[:0]}
 }
 
-// ErrUnaccounted means that a verdict does not account for each sample of its batch once.
+// ErrUnaccounted means that a PushResult does not report exactly one outcome for each sample of its
+// batch.
 var ErrUnaccounted = errors.New("the ingester's verdict does not account for every sample")
 
-// Check returns ErrUnaccounted unless each sample of b is stored, refused by name, or of a series in Stale that came by
-// reference, and only one of these. It sorts Stale.
+// Check returns ErrUnaccounted unless r reports exactly one outcome for each sample of b. A sample
+// must be stored, rejected, or part of a stale series that was sent by reference. Check sorts
+// r.Stale.
 func (r *PushResult) Check(b *Batch) error {
 	floats, histograms := r.Floats, r.Histograms
 	slices.Sort(r.Stale)
@@ -178,7 +201,8 @@ func (r *PushResult) Check(b *Batch) error {
 		floats += b.Series[i].FloatsEnd - f
 		histograms += b.Series[i].HistogramsEnd - h
 	}
-	var seen map[int32]struct{} // samples that are refused
+
+	var seen map[int32]struct{} // rejected samples
 	if len(r.Refused) > 0 {
 		seen = map[int32]struct{}{}
 	}
@@ -189,13 +213,15 @@ func (r *PushResult) Check(b *Batch) error {
 		floats += r.Refused[i].Floats
 		histograms += r.Refused[i].Histograms
 	}
+
 	if floats != len(b.Floats) || histograms != len(b.Histograms) {
 		return ErrUnaccounted
 	}
 	return nil
 }
 
-// check reports whether f names samples of its own series, which is not stale, and none that were seen before.
+// check reports whether f lists only samples of its own series, the series is not stale, and none
+// of the samples is in seen. It adds the samples to seen.
 func (f *Refusal) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	if f.Series < 0 || f.Series >= len(b.Series) || len(f.Samples) != f.Floats+f.Histograms {
 		return false
@@ -203,6 +229,7 @@ func (f *Refusal) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	if _, ok := slices.BinarySearch(stale, f.Series); ok {
 		return false
 	}
+
 	float, histogram, _ := b.Start(f.Series)
 	s, floats := &b.Series[f.Series], 0
 	for _, n := range f.Samples {
@@ -220,26 +247,29 @@ func (f *Refusal) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	return floats == f.Floats
 }
 
-// Refusal is a permanent refusal of samples of one series.
+// Rejection describes samples of one series that were permanently rejected for the same reason.
 type Refusal struct {
-	// Series is the index into the Batch's Series.
+	// Series is the index of the series in Batch.Series.
 	Series int
 	Reason Reason
-	// Floats and Histograms count the samples refused for this reason.
+	// Floats and Histograms are the numbers of rejected samples.
 	Floats, Histograms int
-	// Samples names them: a float by its index in the Batch's Floats, a histogram by the complement (^) of its index in
-	// Histograms. In no order.
+	// Samples lists the rejected samples in no particular order. A float is given by its index in
+	// Batch.Floats, and a histogram by the bitwise complement of its index in Batch.Histograms.
 	Samples []int32
-	// Timestamp is the first refused sample's, in milliseconds since the Unix epoch.
+	// Timestamp is the timestamp of the first rejected sample, in milliseconds since the Unix
+	// epoch.
 	Timestamp int64
-	// Detail says what was wrong, with the limit and the present value; it ends up in the answer to the sender.
+	// Detail describes the problem, including the value and the limit. It is returned to the
+	// remote-write client.
 	Detail string
 }
 
-// Reason is why samples were refused for good. It is a label value of a metric: the set is closed.
+// Reason is the cause of a permanent sample rejection. It is used as a metric label value, so only
+// the constants of this package are allowed.
 type Reason string
 
-// Reasons that the distributor finds.
+// Reasons for which the distributor rejects samples.
 const (
 	ReasonMissingName       Reason = "missing_metric_name"
 	ReasonInvalidLabelName  Reason = "invalid_label_name"
@@ -253,7 +283,7 @@ const (
 	ReasonHistogramTooLarge Reason = "histogram_too_many_buckets"
 )
 
-// Reasons that the ingester finds.
+// Reasons for which the ingester rejects samples.
 const (
 	ReasonTooOld      Reason = "too_old"
 	ReasonOutOfOrder  Reason = "out_of_order"

@@ -8,60 +8,76 @@ import (
 	"github.com/prometheus/prometheus/storage"
 )
 
-// ErrUnreachable says that an ingester did not answer: its address refuses connections, the connection broke, the answer ended
-// in its middle, or nothing came for too long. Its kind is Unavailable. Whoever asks several may go on without that one
-// as far as replication allows. An error without it is the ingester's own answer.
+// ErrUnreachable means that an ingester did not deliver a complete response. The connection was
+// refused or broke, the response was truncated, or the ingester was unresponsive. Errors that wrap
+// it have the kind errkind.Unavailable. A querier may continue without that ingester if enough
+// replicas remain. Any other error is the ingester's own response.
 var ErrUnreachable = errors.New("ingester is unreachable")
 
-// PinnedManifest is what a query pinned before it reads recent data: the long-term store answers t < Cut from manifest Version,
-// so the ingester owes everything with t ≥ Cut and, at any t, what Version does not list.
+// PinnedManifest describes how a query is split between the bucket and the ingesters. The query
+// reads samples with t < Cut from the blocks listed in version Version of the tenant's manifest. An
+// ingester must return all samples with t ≥ Cut, and all earlier samples that this manifest version
+// does not list.
 type PinnedManifest struct {
-	// Version is the pinned manifest version; 0 means that none could be had, and the ingester owes everything.
+	// Version is the manifest version that the query uses. 0 means that no manifest is available,
+	// so the ingester must return all samples.
 	Version uint64
-	// Cut is in milliseconds since the Unix epoch.
+	// Cut is the boundary between bucket and ingesters, in milliseconds since the Unix epoch.
 	Cut int64
 }
 
-// Held is what an ingester says beside its answer, so that the query knows whether its PinnedManifest still fits.
+// Coverage describes which data an ingester still has. It accompanies each read response, so that
+// the querier can check with Fits that no samples are missing from both its PinnedManifest and the
+// ingester.
 type Held struct {
-	// Floor: the ingester still holds everything that it accepted with t ≥ Floor (milliseconds since the Unix epoch).
+	// Floor is the time, in milliseconds since the Unix epoch, from which the ingester still has
+	// every sample that it accepted.
 	Floor int64
-	// DeletedVersion is the highest manifest version that lists a block which the ingester has deleted locally.
+	// DeletedVersion is the highest manifest version that lists a block that the ingester has
+	// deleted locally.
 	DeletedVersion uint64
-	// NewestVersion is the newest manifest version of the tenant that the ingester knows of, 0 when it knows of none.
+	// NewestVersion is the newest manifest version of the tenant that the ingester knows, or 0 if
+	// it knows none.
 	NewestVersion uint64
-	// RingDigest is that of the ingester's ring (ring.Ring.Digest), 0 when it does not say.
+	// RingDigest is the ring.Ring.Digest of the ingester's ring, or 0 if it is not reported.
 	RingDigest uint64
-	// Departures is said by who asks several ingesters: a number that names those that have left for good, as far as it knows.
-	// What those held is in the bucket, and a manifest that was looked at before the last of them was known to have left need not
-	// list it. It is 0 in what one ingester says.
+	// Departures identifies the set of ingesters that are known to have left the ring. Their
+	// samples are in the bucket, but a manifest that was loaded before the last departure became
+	// known may not list them. The querier sets the field when it combines responses. It is 0 in
+	// the response of a single ingester.
 	Departures uint64
-	// Stored says what samples the answer consists of, for each TSDB that takes part in it. It is nil when nobody has counted, as in
-	// what an ingester of an earlier version says.
+	// Stored has the commit counts of each TSDB that contributes to the response. It is nil if
+	// counts are not available, for example from an ingester of an earlier version.
 	Stored []Stored
 }
 
-// Stored tells whether samples were stored in a TSDB between two answers: those with equal numbers for an interval have the
-// same samples there. Before From the TSDB has nothing for the answer.
+// CommitCounts counts the commits to an ingester's TSDB per time interval of the committed samples.
+// If two responses have the same count for an interval, the TSDB's samples in that interval did not
+// change in between. The TSDB contributes no samples before interval From.
 type Stored struct {
-	// Life is random, and another one after each start.
+	// Life is the TSDB's epoch, a random number that changes at every start.
 	Life uint64
-	// From is the first interval. Counts has a number for each from there on, and begins anew when there are more.
+	// From is the number of the first interval, as returned by StoredInterval. Counts has one
+	// element per interval from there on, and wraps around if there are more intervals than
+	// elements.
 	From   int64
 	Counts []uint32
 }
 
-// StoredInterval returns the number of the interval in which a time lies, in milliseconds: each is 2^18 ms long, or 4 min 22 s.
-// What comes late makes a query look anew at so much.
+// StoredInterval returns the number of the CommitCounts interval that contains the timestamp t in
+// milliseconds. An interval is 2^18 ms long, about 4 min 22 s. A late sample invalidates cached
+// query results for its whole interval.
 func StoredInterval(t int64) int64 { return t >> storedBits }
 
-// StoredFrom returns when an interval begins.
+// StoredFrom returns the start of a CommitCounts interval in milliseconds. It is the inverse of
+// StoredInterval.
 func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18
 
-// Fits reports whether an answer given with h completes pinned for a query that begins at mint. When it does not, the
-// query has to plan again on a fresh manifest with a higher cut.
+// Fits reports whether an ingester response with coverage h, together with the pinned manifest, has
+// all samples for a query that starts at mint. If not, the query must be planned again with a newer
+// manifest and a later cut.
 func (h Held) Fits(pinned PinnedManifest, mint int64) bool {
 	if mint >= pinned.Cut {
 		return h.Floor <= mint
@@ -69,45 +85,52 @@ func (h Held) Fits(pinned PinnedManifest, mint int64) bool {
 	return h.Floor <= pinned.Cut && h.DeletedVersion <= pinned.Version
 }
 
-// Selection is an ingester's answer to a Select.
+// Selection is the result of a Select call to an ingester.
 //
-// One goroutine reads Series and calls Close, which may be called again; the end of the context that the Select was
-// given interrupts a reader from elsewhere. Series are valid until Close.
+// A single goroutine must read Series and call Close. Close may be called more than once. To
+// interrupt the reader from another goroutine, cancel the context that was passed to Select. The
+// series are valid until Close.
 type Selection struct {
-	// Held was read when the ingester's querier was open, so it speaks of all that Series gives.
+	// Held is the ingester's coverage. It was read after the querier was opened, so it applies to
+	// all of Series.
 	Held Held
-	// Series are in the order of labels, each once. Its chunks are in order of time, do not overlap, and may hold samples
-	// outside of the times that were asked for. Err is nil only when everything has come.
+	// Series yields each series once, sorted by labels. Chunks are sorted by time, do not overlap,
+	// and may contain samples outside the requested range. Err returns nil only if the response is
+	// complete.
 	Series storage.ChunkSeriesSet
 	Close  func()
 }
 
-// UserStats says how much a tenant writes.
+// UserStats holds a tenant's series count and ingestion rates on an ingester.
 type UserStats struct {
-	// Series are those in memory.
+	// Series is the number of in-memory series.
 	Series uint64
-	// SamplesPerSecond are those of senders over the last whole minute, ResultsPerSecond those of rules.
+	// SamplesPerSecond is the rate of remote-write samples in the last full minute.
+	// ResultsPerSecond is the rate of samples written by rules.
 	SamplesPerSecond, ResultsPerSecond float64
 }
 
-// HeadStats says what a tenant's series in memory consist of. All of it is zero for a tenant without any.
+// HeadStats holds statistics about a tenant's in-memory series. All fields are zero if the tenant
+// has none.
 type HeadStats struct {
 	Series     uint64
 	LabelPairs int
 	Chunks     int64
-	// MinTime and MaxTime bound the samples in memory, in milliseconds since the Unix epoch.
+	// MinTime and MaxTime are the time range of the in-memory samples, in milliseconds since the
+	// Unix epoch.
 	MinTime, MaxTime int64
 
-	// The largest of each, in falling order: series by metric name and by "name=value", values by label name, and bytes
-	// by label name, which count a label once for each series that has it.
+	// These lists hold the largest counts in descending order. They count series per metric name,
+	// series per "name=value" pair, values per label name, and bytes per label name. The byte count
+	// includes a label once for each series that has it.
 	SeriesByMetric, SeriesByPair, ValuesByLabel, BytesByLabel []Count
 }
 
-// Cardinality says how many values the labels of series in memory have.
+// Cardinality describes the label cardinality of a tenant's in-memory series.
 type Cardinality struct {
-	// Series are those that match.
+	// Series is the number of series that match the request.
 	Series uint64
-	// Labels are in the order of their names.
+	// Labels is sorted by label name.
 	Labels []LabelCardinality
 }
 
@@ -117,8 +140,8 @@ type LabelCardinality struct {
 	Name string
 	// ValueCount is the number of distinct values.
 	ValueCount uint64
-	// Hashes are the smallest XXH64 hashes of the values. The querier uses them to count a value once
-	// that several ingesters have.
+	// Hashes are the smallest XXH64 hashes of the values. The querier uses them to avoid counting a
+	// value twice if several ingesters have it.
 	Hashes []uint64
 	// Series is the number of series with the label, and Values are the values with the most series.
 	// Both are set only if the request names the label.
@@ -128,21 +151,21 @@ type LabelCardinality struct {
 	Approximate bool
 }
 
-// Count is a number of what Name names.
+// Count is a named count in a list of statistics, such as the number of series of one metric.
 type Count struct {
 	Name  string
 	Value uint64
 }
 
-// Matcher is a label matcher in a request's JSON. It has bytes in place of strings: a text that is not UTF-8 would be
-// another one behind JSON.
+// Matcher is the JSON form of a label matcher in a read request. Name and Value are byte slices,
+// because JSON encoding would alter strings that are not valid UTF-8.
 type Matcher struct {
 	Type  labels.MatchType `json:"type"`
 	Name  []byte           `json:"name"`
 	Value []byte           `json:"value"`
 }
 
-// Matchers returns the messages for ms.
+// Matchers converts label matchers to their JSON form.
 func Matchers(ms []*labels.Matcher) []Matcher {
 	out := make([]Matcher, len(ms))
 	for i, m := range ms {
@@ -151,7 +174,7 @@ func Matchers(ms []*labels.Matcher) []Matcher {
 	return out
 }
 
-// ParseMatchers returns the matchers that Matchers was given. An error is the sender's fault.
+// ParseMatchers is the inverse of Matchers. An error means that the request is invalid.
 func ParseMatchers(ms []Matcher) ([]*labels.Matcher, error) {
 	out := make([]*labels.Matcher, len(ms))
 	for i, m := range ms {

@@ -10,12 +10,15 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// maxSeries is more than the series of any section, and maxSamples more than the samples.
+// maxSeries and maxSamples are upper bounds for the numbers of series and samples in a section.
 const maxSeries, maxSamples = MaxSectionBytes / 2, MaxSectionBytes
 
-// Part returns what r, the verdict on b, says of the series from one index to before another, with the indexes of that part. It
-// shares memory with r, and takes the references of series out of it that came by reference. Of the exemplars, which are counted
-// for all of b, the part gets what it can have, and r keeps the rest.
+// Part returns the result for the series b.Series[from:to], given that r is the result for all of
+// b. Indexes in the returned result are relative to that range.
+//
+// The result shares memory with r, and Part modifies r. It zeroes the references of series that
+// were sent by reference. Stored exemplars are counted only for the whole batch, so Part moves as
+// many from r to the result as the range can account for.
 func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 	floats, histograms, exemplars := b.Start(from)
 	endFloats, endHistograms, endExemplars := b.Start(to)
@@ -24,6 +27,7 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 		Exemplars: min(r.Exemplars, endExemplars-exemplars),
 	}
 	r.Exemplars -= p.Exemplars
+
 	for i := from; i < to; i++ {
 		if b.Series[i].Ref != 0 {
 			r.Refs[i] = 0
@@ -31,6 +35,7 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 			p.Refs = r.Refs[from:to]
 		}
 	}
+
 	for _, i := range r.Stale {
 		if i >= from && i < to {
 			p.Stale = append(p.Stale, i-from)
@@ -39,6 +44,7 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 			p.Histograms -= b.Series[i].HistogramsEnd - h
 		}
 	}
+
 	for _, f := range r.Refused {
 		if f.Series < from || f.Series >= to {
 			continue
@@ -59,12 +65,14 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 	return p
 }
 
-// AppendResult appends r. Refused samples are rare, and described as package gob does.
+// AppendResult appends the wire encoding of r to dst. Rejections are rare, so they are encoded with
+// package gob.
 func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	dst = binary.LittleEndian.AppendUint64(dst, r.TSDBEpoch)
 	for _, n := range [...]int{r.Floats, r.Histograms, r.Exemplars, len(r.Refs)} {
 		dst = binary.AppendUvarint(dst, uint64(n))
 	}
+
 	before := -1
 	for i, ref := range r.Refs {
 		if ref != 0 {
@@ -72,7 +80,8 @@ func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 			before = i
 		}
 	}
-	dst = append(dst, 0) // no further reference
+	dst = append(dst, 0) // Terminate the list of references.
+
 	dst = appendList(dst, r.Stale, func(dst []byte, i int) []byte { return binary.AppendUvarint(dst, uint64(i)) })
 	if len(r.Refused) == 0 {
 		return dst, nil
@@ -82,8 +91,9 @@ func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	return w.Bytes(), err
 }
 
-// DecodeResult reads what AppendResult wrote into r, whose memory is used again. What it allocates is bounded by the length of
-// data, but for Refs, of which there are at most as many as a section can have series.
+// DecodeResult decodes data written by AppendResult into r, reusing the slices of r. Allocations
+// are bounded by the length of data, except for Refs, which is bounded by the maximum number of
+// series in a section.
 func DecodeResult(data []byte, r *PushResult) error {
 	r.Reset()
 	d := rpcframe.NewDecoder(data)
@@ -91,6 +101,7 @@ func DecodeResult(data []byte, r *PushResult) error {
 		r.TSDBEpoch = binary.LittleEndian.Uint64(epoch)
 	}
 	r.Floats, r.Histograms, r.Exemplars = d.Number(maxSamples), d.Number(maxSamples), d.Number(maxSamples)
+
 	n := d.Number(maxSeries)
 	r.Refs = slices.Grow(r.Refs, n)[:n]
 	clear(r.Refs)
@@ -101,12 +112,14 @@ func DecodeResult(data []byte, r *PushResult) error {
 		}
 		r.Refs[at] = d.Uvarint()
 	}
+
 	for range d.Number(len(d.Rest())) {
 		r.Stale = append(r.Stale, d.Number(maxSeries))
 	}
+
 	err := d.Err()
 	if err == nil && d.More() {
-		r.Refused = nil // gob leaves fields alone that it has no value for
+		r.Refused = nil // gob does not reset fields that are absent from the input.
 		err = gob.NewDecoder(bytes.NewReader(d.Rest())).Decode(&r.Refused)
 	}
 	if err != nil {

@@ -12,50 +12,53 @@ import (
 )
 
 const (
-	// MaxSectionBytes is what a section may be at most.
+	// MaxSectionBytes is the maximum size of a section, the wire encoding of a Batch.
 	MaxSectionBytes = 12 << 20
-	// maxSectionLabels bounds the label sets that a decoder builds of one section, in bytes: symbols let a few bytes stand
-	// for many.
+	// maxSectionLabels limits the total bytes of label strings decoded from one section. The limit
+	// is needed because a short symbol reference can expand to a long string.
 	maxSectionLabels = 256 << 20
-	// keptSymbols is how large a symbol table may be and yet be kept for the next section.
+	// maxRetainedSymbols is the size of the largest symbol table that is reused for the next
+	// section.
 	keptSymbols = 64 << 10
 )
 
-// A section is a Batch in bytes: its entries one after another, as ingester/docs/push-protocol.md has them. The low three bits of
-// an entry's first byte are its kind.
+// Entry kinds. A section, the wire encoding of a Batch, is a sequence of entries. The low three
+// bits of an entry's first byte hold its kind.
 const (
 	entryRef       = iota // a series by reference
 	entryRefFloat         // a series by reference, and its first float
 	entryLabels           // a series with labels
-	entryFloat            // one more float of the present series
-	entryHistogram        // a histogram of the present series
-	entryExemplar         // an exemplar of the present series
+	entryFloat            // another float of the current series
+	entryHistogram        // a histogram of the current series
+	entryExemplar         // an exemplar of the current series
 	entryMetadata         // metadata of a metric family
 
 	kindMask = 7
 )
 
-// The other bits of a sample's first byte.
+// The remaining bits of the first byte of a sample entry.
 const (
-	flagTime    = 1 << 3 // the timestamp differs from that of the sample before
-	flagStart   = 1 << 4 // the start timestamp does
-	flagFloat   = 1 << 5 // of a histogram: it is one of floats
-	lengthShift = 5      // of a float: how many bytes the value has, less one; 0 for a uvarint
+	flagTime    = 1 << 3 // the timestamp differs from that of the previous sample
+	flagStart   = 1 << 4 // the start timestamp differs from that of the previous sample
+	flagFloat   = 1 << 5 // histograms only: a float histogram
+	lengthShift = 5      // floats only: position of the value's byte length minus one, which is 0 for a uvarint
 
-	// maxWhole is where a uvarint stops being shorter than eight bytes.
+	// maxVarintValue is the smallest integer whose uvarint encoding takes eight bytes. Only smaller
+	// sample values are encoded as uvarints.
 	maxWhole = 1 << 49
 )
 
-// SectionEncoder writes batches as sections. The zero value is ready; it keeps its memory from one section to the next.
+// SectionEncoder encodes batches in their wire format, called a section. The zero value is ready to
+// use. It reuses its symbol table across sections and is not safe for concurrent use.
 type SectionEncoder struct {
 	buf     []byte
-	t, st   int64 // of the sample before
+	t, st   int64 // timestamps of the previous sample
 	symbols map[string]int
 }
 
-// Append appends b, but for its epoch, to dst as a section.
+// Append encodes b as a section and appends it to dst. The section does not include b.TSDBEpoch.
 //
-// Hot: it allocates nothing but what dst lacks.
+// Append is on the hot path. Once its symbol table is warm, it allocates only to grow dst.
 func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	e.buf, e.t, e.st = dst, 0, 0
 	f, h, x, ref := 0, 0, 0, uint64(0)
@@ -72,6 +75,7 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 			e.buf = binary.AppendVarint(append(e.buf, entryRef), int64(s.Ref-ref))
 			ref = s.Ref
 		}
+
 		for ; f < s.FloatsEnd; f++ {
 			e.float(entryFloat, 0, &b.Floats[f])
 		}
@@ -90,12 +94,14 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 			e.labels(b.Exemplars[x].Labels)
 		}
 	}
+
 	for _, m := range b.Metadata {
 		e.buf = append(e.buf, entryMetadata)
 		for _, s := range [...]string{m.Family, m.Type, m.Help, m.Unit} {
 			e.symbol(s)
 		}
 	}
+
 	if len(e.symbols) > keptSymbols {
 		e.symbols = nil
 	}
@@ -104,21 +110,25 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	return dst
 }
 
-// float appends a sample; one of entryRefFloat begins its series, by what its reference adds to the one before. Values are
-// exact: a whole number from zero on is a uvarint as long as that is short, of others the bytes at the end that are zero are
-// left out.
+// float appends a float sample entry. An entryRefFloat entry also starts a series, and refDelta is
+// the difference from the previous series reference.
+//
+// The value encoding is lossless. A small non-negative integer is written as a uvarint. Any other
+// value is written without the low-order zero bytes of its IEEE 754 representation.
 func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	v, whole, n := math.Float64bits(f.V), int64(f.V), 0
 	if f.V >= maxWhole || whole < 0 || float64(whole) != f.V || whole == 0 && v != 0 {
 		n = 8 - min(6, bits.TrailingZeros64(v)/8)
 		entry |= byte(n-1) << lengthShift
 	}
+
 	at := len(e.buf)
 	e.buf = append(e.buf, entry)
 	if entry&kindMask == entryRefFloat {
 		e.buf = binary.AppendVarint(e.buf, refDelta)
 	}
 	e.times(at, f.T, f.ST)
+
 	if n == 0 {
 		e.buf = binary.AppendUvarint(e.buf, uint64(whole))
 		return
@@ -127,7 +137,8 @@ func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	e.buf = binary.LittleEndian.AppendUint64(e.buf, v>>(64-8*n))[:at+n]
 }
 
-// times appends what differs from the sample before, and says so in the byte at.
+// timestamps appends the deltas of the timestamps that differ from the previous sample, and sets
+// the matching flags in e.buf[at].
 func (e *SectionEncoder) times(at int, t, st int64) {
 	if t != e.t {
 		e.buf[at] |= flagTime
@@ -149,7 +160,8 @@ func (e *SectionEncoder) labels(lset labels.Labels) {
 	})
 }
 
-// symbol writes a string in full where it occurs first, and its number, from 1, from then on.
+// symbol appends the first occurrence of a string in full, and later occurrences as its 1-based
+// symbol number.
 func (e *SectionEncoder) symbol(s string) {
 	if n, ok := e.symbols[s]; ok {
 		e.buf = binary.AppendUvarint(e.buf, uint64(n))
@@ -162,27 +174,31 @@ func (e *SectionEncoder) symbol(s string) {
 	e.buf = rpcframe.AppendText(append(e.buf, 0), s)
 }
 
-// SectionDecoder reads sections into batches. The zero value is ready; it keeps its memory from one section to the next.
-// Not safe for concurrent use.
+// SectionDecoder decodes sections, the wire format of batches. The zero value is ready to use. It
+// reuses its buffers across sections and is not safe for concurrent use.
 type SectionDecoder struct {
 	rpcframe.Decoder
 	t, st      int64
-	symbols    []string // views of the section
+	symbols    []string // strings that point into the section's bytes
 	builder    labels.ScratchBuilder
 	labelBytes int
 }
 
-// Decode appends the series, samples, exemplars and metadata of a section to b. What it appends owns its memory: the section may
-// be reused at once. After an error b holds some of the section.
+// Decode appends the series, samples, exemplars and metadata of a section to b. The appended data
+// does not reference section, so the caller may reuse it immediately. After an error, b may contain
+// part of the section.
 //
-// It allocates for label sets, histograms and metadata alone, at most some ten times the section's size and 256 MiB of
-// label sets; more is an error.
+// Decode allocates only for label sets, histograms and metadata. It allocates at most about ten
+// times the section's size plus 256 MiB of label sets, and returns an error if the label sets are
+// larger.
 //
-// Hot: floats by reference cost a few nanoseconds each and allocate nothing.
+// Decode is on the hot path. A float sample sent by reference takes a few nanoseconds and no
+// allocation.
 func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	d.Decoder = rpcframe.NewDecoder(section)
 	d.t, d.st, d.labelBytes = 0, 0, 0
 	d.builder.SetUnsafeAdd(true)
+
 	before, ref := len(b.Series), uint64(0)
 	for d.More() {
 		first := d.Byte()
@@ -198,8 +214,9 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 			}
 			b.Series = append(b.Series, s)
 		} else if len(b.Series) == before && kind != entryMetadata {
-			d.Fail() // a sample of no series
+			d.Fail() // The sample has no preceding series.
 		}
+
 		switch kind {
 		case entryRefFloat, entryFloat:
 			d.times(first)
@@ -215,11 +232,13 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 		case kindMask:
 			d.Fail()
 		}
+
 		if len(b.Series) > before {
 			s := &b.Series[len(b.Series)-1]
 			s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd = len(b.Floats), len(b.Histograms), len(b.Exemplars)
 		}
 	}
+
 	err := d.Err()
 	if clear(d.symbols); cap(d.symbols) > keptSymbols {
 		d.symbols = nil
@@ -241,7 +260,8 @@ func (d *SectionDecoder) times(first byte) {
 	}
 }
 
-// value reads a whole number, or the highest bytes of a float, the others of which are zero.
+// value decodes a float sample's value. If length is 0, the value is a uvarint. Otherwise it
+// consists of the length+1 high-order bytes of a float64 whose remaining bytes are zero.
 func (d *SectionDecoder) value(length byte) float64 {
 	if length == 0 {
 		return float64(d.Uvarint())
@@ -257,14 +277,14 @@ func (d *SectionDecoder) value(length byte) float64 {
 	return math.Float64frombits(binary.LittleEndian.Uint64(b[:8]) << (64 - 8*n))
 }
 
-// labels builds a label set that owns its memory.
+// labels decodes a label set that does not reference the section's bytes.
 func (d *SectionDecoder) labels() labels.Labels {
 	d.builder.Reset()
 	last := ""
 	for range d.Number(len(d.Rest()) / 2) {
 		name, value := d.symbol(), d.symbol()
 		if name < last {
-			d.Fail() // out of order
+			d.Fail() // Label names must be sorted.
 		}
 		if d.Err() != nil {
 			return labels.EmptyLabels()
@@ -275,10 +295,10 @@ func (d *SectionDecoder) labels() labels.Labels {
 	return d.builder.Labels()
 }
 
-// text returns a symbol that owns its memory.
+// text decodes a symbol and returns a copy of it.
 func (d *SectionDecoder) text() string { return string([]byte(d.symbol())) }
 
-// symbol returns a string as a view of the section.
+// symbol decodes a symbol. The returned string points into the section's bytes.
 func (d *SectionDecoder) symbol() (s string) {
 	n := d.Number(len(d.symbols))
 	if n > 0 {

@@ -12,7 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// bitwise makes values comparable: NaNs of different bits differ, and zeros of different signs.
+// bitwise formats a batch for exact comparison. It distinguishes NaNs with different bits, and
+// positive from negative zero.
 func bitwise(b *Batch) string {
 	text := fmt.Sprintln(b.TSDBEpoch)
 	for _, s := range b.Series {
@@ -44,7 +45,7 @@ func bitwise(b *Batch) string {
 	return text + fmt.Sprintln(b.Metadata)
 }
 
-// oddValues are those whose bytes have borders.
+// edgeValues are the edge cases of the value encoding.
 var oddValues = []float64{
 	0, math.Copysign(0, -1), 1, -1, 0.1, -0.1, 0.001, 123.456, 0.5, -2.25, 1e9, 1 << 49, 1<<49 - 1, -(1<<49 - 1), -(1 << 49),
 	1 << 53, 1 << 62, 1 << 63, 1 << 64, -(1 << 63), 1e15, 1e18, 1e300, -1e300, math.Pi, float64(float32(math.Pi)), math.MaxFloat64,
@@ -156,7 +157,8 @@ func randomBatch(r *rand.Rand) *Batch {
 	return b
 }
 
-// TestSectionsArriveAsTheyWereSent, one after another into the same batch, whose memory is not that of the frame.
+// TestSectionRoundTrip decodes two sections into the same batch and checks that the batch does not
+// reference the encoded bytes.
 func TestSectionsArriveAsTheyWereSent(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	var e SectionEncoder

@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// steady is what a scrape looks like on the wire once its series are known: references in order with gaps, one time, and
-// values of the usual mix: counters, sizes, sums of seconds, zeros.
+// steadyBatch returns a typical scrape of n known series. The references ascend with gaps,
+// timestamps are mostly equal, and the values are a mix of counters, sizes, durations and zeros.
 func steady(n int) *Batch {
 	r := rand.New(rand.NewPCG(7, 8))
 	b := &Batch{TSDBEpoch: r.Uint64()}
@@ -25,7 +25,7 @@ func steady(n int) *Batch {
 		case 0, 1, 2:
 			v = float64(r.Int64N(1e9))
 		case 3, 4:
-			v = float64(r.Int64N(1e12)) * 1.37 // as fine as floats are
+			v = float64(r.Int64N(1e12)) * 1.37 // uses the full float precision
 		case 5, 6, 7:
 			v = float64(r.Int64N(1e4))
 		case 8:
@@ -38,7 +38,8 @@ func steady(n int) *Batch {
 	return b
 }
 
-// cold is what a scrape of n new series looks like: few names, labels of the target, and one of the series' own.
+// coldBatch returns a typical scrape of n new series, with few metric names, target labels and some
+// per-series labels.
 func cold(n int) *Batch {
 	b := &Batch{}
 	for i := range n {
@@ -51,7 +52,8 @@ func cold(n int) *Batch {
 	return b
 }
 
-// TestSectionsAreSmall: the bar of a sample by reference, and of a series with labels.
+// TestSectionsAreSmall checks the encoded size per sample for series sent by reference and with
+// labels.
 func TestSectionsAreSmall(t *testing.T) {
 	var e SectionEncoder
 	perSample := func(b *Batch) float64 {
@@ -110,7 +112,7 @@ func TestWarmCodecsAllocateNothing(t *testing.T) {
 	require.Zero(t, allocs)
 }
 
-// TestWhatIsNoSectionIsAnError, in each of its parts.
+// TestDecodeRejectsMalformedSection covers invalid input for each part of a section.
 func TestWhatIsNoSectionIsAnError(t *testing.T) {
 	for name, section := range map[string][]byte{
 		"a sample of no series":        {entryFloat, 5},
@@ -134,7 +136,8 @@ func TestWhatIsNoSectionIsAnError(t *testing.T) {
 	}
 }
 
-// TestSymbolsCannotBlowUp: a few bytes stand for labels of many, but not of any number.
+// TestDecodeLimitsSymbolExpansion checks that repeated references to a large symbol cannot exceed
+// the label size limit.
 func TestSymbolsCannotBlowUp(t *testing.T) {
 	var e SectionEncoder
 	b := &Batch{}
@@ -145,7 +148,8 @@ func TestSymbolsCannotBlowUp(t *testing.T) {
 	require.ErrorIs(t, d.Decode(e.Append(nil, b), &Batch{}), rpcframe.ErrCut)
 }
 
-// TestAnswersArePutApartByTheirSections, with indexes of each section's own.
+// TestResultIsSplitBySection checks that Part returns each section's result with indexes relative
+// to that section, and that the result round-trips.
 func TestAnswersArePutApartByTheirSections(t *testing.T) {
 	r := rand.New(rand.NewPCG(11, 12))
 	for range 500 {
@@ -227,7 +231,7 @@ func TestAnswersArePutApartByTheirSections(t *testing.T) {
 	}
 }
 
-// FuzzSection: whatever comes, there is an error or a batch that is the same once it is sent on.
+// FuzzSection checks that any input either fails to decode or yields a batch that round-trips.
 func FuzzSection(f *testing.F) {
 	r := rand.New(rand.NewPCG(13, 14))
 	var e SectionEncoder

@@ -2,20 +2,21 @@ package ingesterapi
 
 import "github.com/oklog/ulid/v2"
 
-// Unshipped is what an ingester holds of a tenant and the bucket is not known to have. Ranges are half-open, in milliseconds
-// since the Unix epoch.
+// Unshipped describes a tenant's data on an ingester that is not known to be in the bucket.
 type Unshipped struct {
-	// Memory bounds the samples that are in no block yet; both are 0 when there are none.
+	// Memory is the time range of the samples that are not in a block yet. It is zero if there are
+	// none.
 	Memory TimeRange `json:"memory"`
-	// Series are those in memory, be their samples shipped or not.
+	// Series is the number of in-memory series, whether or not their samples have been uploaded.
 	Series uint64 `json:"series"`
-	// Blocks are on the ingester's disk only, by time.
+	// Blocks are the blocks that exist only on the ingester's disk, sorted by time.
 	Blocks []LocalBlock `json:"blocks"`
-	// Damaged are blocks that it could not read and has set aside, while they were in no manifest.
+	// Corrupt lists the unreadable blocks that the ingester quarantined before any manifest listed
+	// them.
 	Damaged []LocalBlock `json:"damaged"`
 }
 
-// TimeRange is half-open, in milliseconds since the Unix epoch.
+// TimeRange is the half-open interval [MinTime, MaxTime), in milliseconds since the Unix epoch.
 type TimeRange struct {
 	MinTime int64 `json:"min_time"`
 	MaxTime int64 `json:"max_time"`
@@ -29,6 +30,6 @@ type LocalBlock struct {
 	Series  uint64    `json:"series"`
 	Samples uint64    `json:"samples"`
 	Bytes   int64     `json:"bytes"`
-	// Reason is why it was set aside.
+	// Reason is the cause of the quarantine if the block is corrupt.
 	Reason string `json:"reason,omitempty"`
 }
