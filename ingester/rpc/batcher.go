@@ -209,7 +209,7 @@ func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) 
 	defer func() {
 		if p := recover(); p != nil {
 			c.log.Error("push panicked", "tenant", tenantID, "panic", p, "stack", string(debug.Stack()))
-			err = errkind.New(errkind.Internal, "internal error: a push panicked; the log of the ingester has the details")
+			err = errkind.New(errkind.Internal, "internal error: push panicked, see the ingester's log for details")
 		}
 	}()
 

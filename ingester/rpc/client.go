@@ -59,15 +59,15 @@ const (
 
 var (
 	// errTimeout means that the client's deadline passed before the push completed.
-	errTimeout = errors.New("the ingester did not answer in time")
+	errTimeout = errors.New("push to ingester timed out")
 	// errUnreachable means that the connection to the ingester is failing.
-	errUnreachable = errors.New("the ingester cannot be reached")
+	errUnreachable = errors.New("connection to ingester is down")
 	// errWrongIngester means that the address now belongs to a different ingester.
-	errWrongIngester = errors.New("another ingester answers there")
+	errWrongIngester = errors.New("address belongs to a different ingester")
 	// errClientClosed means that this process is shutting down.
-	errClientClosed = errors.New("the client of the ingesters is closed")
+	errClientClosed = errors.New("ingester client is closed")
 	// errDraining means that the ingester's process is shutting down.
-	errDraining = errors.New("the ingester is shutting down")
+	errDraining = errors.New("ingester is shutting down")
 )
 
 // Client pushes batches of samples to ingesters over gRPC. It is safe for concurrent use.
@@ -78,7 +78,7 @@ type Client struct {
 	ingesters     atomic.Int64  // open streams of PushMethod, one per ingester in use
 	wrongIngester chan struct{} // signaled if a push reached the wrong ingester
 
-	ctx     context.Context //nolint:containedctx // of all streams
+	ctx     context.Context //nolint:containedctx // parent context of all streams
 	cancel  context.CancelFunc
 	mu      sync.Mutex     // serializes opening a stream with cancel
 	working sync.WaitGroup // tracks streams and pending sections
@@ -166,7 +166,7 @@ func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, 
 
 	frame := appendHeader(ctx, make([]byte, 0, 256+16*len(b.Floats)), s.next, tenantID, b.TSDBEpoch)
 	if frame = p.encoder.Append(frame, b); len(frame) > ingesterapi.MaxSectionBytes {
-		return errkind.New(errkind.TooLarge, "a section of %d bytes is larger than %d", len(frame), ingesterapi.MaxSectionBytes)
+		return errkind.New(errkind.TooLarge, "push to ingester: encoded batch of %d bytes exceeds the limit of %d bytes", len(frame), ingesterapi.MaxSectionBytes)
 	}
 
 	number := s.next
@@ -401,7 +401,7 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 		err := stream.RecvMsg(&f)
 		switch {
 		case errors.Is(err, io.EOF):
-			return errors.New("it ended the stream")
+			return errors.New("ingester closed the push stream")
 		case err != nil:
 			return plain(err)
 		case len(f) == 0: // An empty frame means that the ingester is shutting down.

@@ -55,7 +55,7 @@ func checkTarget(ctx context.Context, self Self) error {
 		return nil
 	}
 	if meant := metadata.ValueFromIncomingContext(ctx, targetKey); len(meant) > 0 && meant[0] != self.Identity() {
-		return status.Errorf(codes.FailedPrecondition, "here is storage %s, not %s", self.Identity(), meant[0])
+		return status.Errorf(codes.FailedPrecondition, "wrong ingester: this is storage %s, but the request is for storage %s", self.Identity(), meant[0])
 	}
 	return nil
 }

@@ -145,7 +145,7 @@ func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
 		defer open()
 		before, _ := gate.counts()
 		held := sendBatch(t.Context(), s, "a", references(first, at+1))
-		soon(t, "it is inside", func() bool { _, inside := gate.counts(); return inside == 1 })
+		soon(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
 
 		var all []*verdict
 		for n := range 10 {
@@ -180,7 +180,7 @@ func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
 			require.Equal(t, first.TSDBEpoch, r.TSDBEpoch)
 		}
 		after, _ := gate.counts()
-		require.Equal(t, 4, after-before, "what was held, what came before the other life, that, and what came after it")
+		require.Equal(t, 4, after-before, "expected pushes: the blocked one, the sections before the other epoch, that section, and the sections after it")
 	})
 }
 
@@ -226,7 +226,7 @@ func TestReferencesOfAnotherEpochAreStale(t *testing.T) {
 	r, err := sendBatch(t.Context(), p, "a", labelled("m", 3, at)).wait(t)
 	require.NoError(t, err)
 	first.stop()
-	soon(t, "the peer is seen to be away", func() bool {
+	soon(t, "the peer is marked as failing", func() bool {
 		_, err := sendBatch(t.Context(), p, "a", references(r, at+1)).wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		return p.client.conns.Failing(p.address)
@@ -333,7 +333,7 @@ func TestTimeThatASectionWaitsCounts(t *testing.T) {
 	require.NoError(t, server.server.buffer.Acquire(t.Context(), 1<<20))
 	frame = rawFrame(t.Context(), 0, labelled("m", 1, testStartMillis()))
 	require.NoError(t, rawStream(t, pushClient(t).Peer(server.address, "")).SendMsg(&frame))
-	soon(t, "it waits for room", func() bool { return !server.server.buffer.TryAcquire(0) })
+	soon(t, "the section waits for buffer space", func() bool { return !server.server.buffer.TryAcquire(0) })
 	waited := time.Now()
 	server.server.buffer.Release(1 << 20)
 	require.LessOrEqual(t, (<-until).Sub(waited), time.Minute)

@@ -40,7 +40,7 @@ func TestABrokenConnectionFailsWhatIsOwedOnce(t *testing.T) {
 		for n := range 50 {
 			all = append(all, sendBatch(t.Context(), p, fmt.Sprint("t", n%5), labelled("m", 5, at+int64(100*round+n))))
 		}
-		soon(t, "all are on their way, and some inside", func() bool {
+		soon(t, "all sections are sent and a push is running", func() bool {
 			_, inside := server.gate.counts()
 			waiting, _ := unsent(p)
 			return inside > 0 && waiting == 0
@@ -94,12 +94,12 @@ func TestAHangingPeerIsFoundOut(t *testing.T) {
 	_, pending := unsent(p)
 	require.Zero(t, pending)
 	v := sendBatch(t.Context(), p, "a", labelled("m", 1, at+1))
-	require.True(t, v.isDone(), "refused at once")
+	require.True(t, v.isDone(), "the push must fail immediately")
 	_, err = v.wait(t)
 	require.ErrorIs(t, err, errUnreachable)
 
 	cable.Resume()
-	soon(t, "it is back without being asked", func() bool { return !p.client.conns.Failing(p.address) })
+	soon(t, "the peer recovers without a push", func() bool { return !p.client.conns.Failing(p.address) })
 	_, err = sendBatch(t.Context(), p, "a", labelled("m", 1, at+2)).wait(t)
 	require.NoError(t, err)
 }
@@ -121,7 +121,7 @@ func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 	soon(t, "the buffer fills", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
 	require.Never(t, func() bool { return testutil.ToFloat64(server.server.buffered) > 1<<20 },
 		50*time.Millisecond, 5*time.Millisecond)
-	require.False(t, p.client.conns.Failing(p.address), "slow is not silent")
+	require.False(t, p.client.conns.Failing(p.address), "a slow peer must not be marked as failing")
 	open()
 	for _, v := range all {
 		_, err := v.wait(t)
@@ -130,7 +130,7 @@ func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 	metadata, err := i.Metadata(t.Context(), "a", "m")
 	require.NoError(t, err)
 	require.Len(t, metadata, 1)
-	soon(t, "all is given back", func() bool { return testutil.ToFloat64(server.server.buffered) == 0 })
+	soon(t, "the buffer is released", func() bool { return testutil.ToFloat64(server.server.buffered) == 0 })
 }
 
 // TestStalledClientDoesNotBlockOtherClients checks that the server stops reading from a client that
@@ -159,10 +159,10 @@ func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 	for n := range int64(10) {
 		send()
 		if n < 2 { // gRPC accepts the first response regardless of its size and blocks on the second.
-			soon(t, "it is answered", func() bool { return refused.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0 })
+			soon(t, "the response is queued", func() bool { return refused.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0 })
 		}
 	}
-	soon(t, "others push", func() bool { // A push fails if it is combined with a rejected section.
+	soon(t, "another client can push", func() bool { // A push fails if it is combined with a rejected section.
 		_, err := sendBatch(t.Context(), p, "a", labelled("m", 1, testStartMillis())).wait(t)
 		return err == nil
 	})
@@ -191,7 +191,7 @@ func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
 	for range 100 {
 		late = append(late, sendBatch(ctx, p, "a", large("late")))
 	}
-	soon(t, "the ingester takes no more", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
+	soon(t, "the server's buffer is full", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
 	waiting, _ := unsent(p)
 	require.Positive(t, waiting)
 	cancel()
@@ -200,8 +200,8 @@ func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
 		require.ErrorIs(t, err, errTimeout)
 	}
 	_, pending := unsent(p)
-	require.Zero(t, pending, "what has expired takes no memory")
-	require.False(t, p.client.conns.Failing(p.address), "slow is not silent")
+	require.Zero(t, pending, "expired sections must be released")
+	require.False(t, p.client.conns.Failing(p.address), "a slow peer must not be marked as failing")
 
 	// Only some of the queued sections expire.
 	for range 40 {
@@ -228,7 +228,7 @@ func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
 		defer open()
 		at := testStartMillis()
 		held := sendBatch(t.Context(), s, "a", labelled("first", 1, at))
-		soon(t, "it is inside", func() bool { _, inside := gate.counts(); return inside == 1 })
+		soon(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
 		gate.failing(func(_ string, b *ingesterapi.Batch) error {
 			for i := range b.Series {
 				if b.Series[i].Labels.Get("poison") != "" {
@@ -338,7 +338,7 @@ func TestADrainedServerAnswersWhatItHas(t *testing.T) {
 		_, err := v.wait(t)
 		require.NoError(t, err)
 	}
-	soon(t, "further ones are refused", func() bool {
+	soon(t, "new sections are rejected", func() bool {
 		_, err := sendBatch(t.Context(), p, "b", labelled("m", 2, at)).wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		return strings.Contains(err.Error(), "shutting down")
@@ -389,7 +389,7 @@ func TestAnIdleStreamEnds(t *testing.T) {
 	for range 3 {
 		_, err := sendBatch(t.Context(), p, "a", labelled("m", 2, at)).wait(t)
 		require.NoError(t, err)
-		soon(t, "it ends", func() bool {
+		soon(t, "the stream is closed", func() bool {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			return p.stream == nil
@@ -425,7 +425,7 @@ func TestSectionsWhoseSenderHasGoneAreNotStored(t *testing.T) {
 		defer open()
 		at := testStartMillis()
 		held := sendBatch(t.Context(), s, "a", labelled("m", 1, at))
-		soon(t, "it is inside", func() bool { _, inside := gate.counts(); return inside == 1 })
+		soon(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
 		defer cancel()
 		late := sendBatch(ctx, s, "a", labelled("late", 1, at))

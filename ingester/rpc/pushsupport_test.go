@@ -209,7 +209,7 @@ func (v *verdict) wait(t testing.TB) (*ingesterapi.PushResult, error) {
 	select {
 	case <-v.came:
 	case <-time.After(20 * time.Second):
-		t.Fatal("no answer")
+		t.Fatal("timed out waiting for the push result")
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -195,7 +195,7 @@ func TestEachCallSaysWhatTheIngesterSays(t *testing.T) {
 	l := NewLocalReader(i)
 	ctx, from, to := t.Context(), int64(0), testStart.UnixMilli()
 	for range 2 { // Run before and after a flush.
-		for _, id := range []string{"a", "nobody"} {
+		for _, id := range []string{"a", "empty"} {
 			view := ingesterapi.PinnedManifest{Version: 3, Cut: to}
 			held, err := w.Plan(ctx, id, view, from, to)
 			require.NoError(t, err)
@@ -325,7 +325,7 @@ func TestErrorsKeepTheirKinds(t *testing.T) {
 	for _, want := range []error{
 		errkind.New(errkind.Unavailable, "starting"),
 		&errkind.Error{Kind: errkind.Limited, RetryAfter: 3 * time.Second, Err: errors.New("too many")},
-		errkind.New(errkind.Corrupt, "block is damaged"),
+		errkind.New(errkind.Corrupt, "block is corrupt"),
 		errkind.New(errkind.Invalid, "no"),
 		errkind.New(errkind.Unprocessable, "too much"),
 		errors.New("internal"),
@@ -336,7 +336,7 @@ func TestErrorsKeepTheirKinds(t *testing.T) {
 			require.Equal(t, errkind.Of(want), errkind.Of(err), "%s: %v", q.name, err)
 			require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err), q.name)
 			require.ErrorContains(t, err, want.Error(), q.name)
-			require.NotErrorIs(t, err, ingesterapi.ErrUnreachable, "it is the ingester's own answer")
+			require.NotErrorIs(t, err, ingesterapi.ErrUnreachable, "an error from the ingester must not be reported as unreachable")
 		}
 		require.InDelta(t, len(questions()), w.counted(t, "duramen_ingester_client_read_calls_total"), 0)
 	}
@@ -394,7 +394,7 @@ func TestAnErrorInTheMiddleIsTheAnswers(t *testing.T) {
 	defer s.Close()
 	_, err = readSet(s.Series)
 	require.Equal(t, errkind.Corrupt, errkind.Of(err))
-	require.ErrorContains(t, err, "chunk is damaged")
+	require.ErrorContains(t, err, "chunk is corrupt")
 	require.NotErrorIs(t, err, ingesterapi.ErrUnreachable)
 }
 
@@ -426,4 +426,4 @@ func (b *brokenSet) Next() bool {
 	return b.n < 3 && b.ChunkSeriesSet.Next()
 }
 
-func (b *brokenSet) Err() error { return errkind.New(errkind.Corrupt, "chunk is damaged") }
+func (b *brokenSet) Err() error { return errkind.New(errkind.Corrupt, "chunk is corrupt") }

@@ -132,7 +132,7 @@ func TestASlowReaderHoldsNoMemoryAndIsEnded(t *testing.T) {
 	defer s.Close()
 	require.True(t, s.Series.Next())
 	require.Eventually(t, func() bool { return counted.open() == 0 }, 20*time.Second, time.Millisecond,
-		"nothing holds back cuts any more")
+		"the querier must be closed so that head compaction can proceed")
 	require.Less(t, counted.read(), all*3/4)
 	require.InDelta(t, 1, w.counted(t, "duramen_ingester_server_read_stalled_total"), 0)
 	n := 1
@@ -154,7 +154,7 @@ func TestTheNumberOfReadsIsBounded(t *testing.T) {
 	for range 6 {
 		require.True(t, acquire("a"))
 	}
-	require.False(t, acquire("a"), "the rest is for others")
+	require.False(t, acquire("a"), "the remaining slots are reserved for other tenants")
 	require.True(t, acquire("b"))
 	require.True(t, acquire("c"))
 	require.False(t, acquire("d"))
@@ -220,7 +220,7 @@ func (h *heldAs) ChunkQuerier(_ context.Context, _ string, view ingesterapi.Pinn
 	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	if view != (ingesterapi.PinnedManifest{Version: 5, Cut: 9}) || mint != 0 || maxt != 10 {
-		return nil, h.held, errors.New("the view is another")
+		return nil, h.held, errors.New("unexpected pinned manifest or time range")
 	}
 	return storage.NoopChunkedQuerier(), h.held, nil
 }

@@ -17,7 +17,7 @@ func TestLocalReaderAnswersFromTheIngester(t *testing.T) {
 	t0 := testStart.UnixMilli()
 	held, err := l.Plan(t.Context(), "a", everything, 0, t0)
 	require.NoError(t, err)
-	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "what came before the disk did is in the bucket or nowhere")
+	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "the floor must be the time of the disk's first use")
 
 	b := new(batch).floats(labels.FromStrings("__name__", "x", "i", "1"), 1, t0, t0+1, t0+2)
 	b.floats(labels.FromStrings("__name__", "x", "i", "2"), 1, t0+1)

@@ -47,14 +47,12 @@ func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheu
 		rpc: seriesrpc.NewServer(readService(), log, prefix, reg), ingester: NewLocalReader(ingester),
 		permits: newReadPermits(maxReads, promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: prefix + "calls_in_flight",
-			Help: "Reads of other processes that are being answered. A rise that lasts means that queries come faster than " +
-				"they are done, or that queriers are slow to read.",
+			Help: "Number of read requests from other processes that the ingester is serving. A lasting increase means that queries arrive faster than they complete, or that queriers read slowly.",
 		})),
 		self: self,
 		refused: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: prefix + "refused_total",
-			Help: "Reads refused because too many were being answered, altogether or of one tenant. A rise means that queries " +
-				"come faster than they are done.",
+			Help: "Total number of read requests rejected because the ingester reached its overall or per-tenant concurrency limit. An increase means that queries arrive faster than they complete.",
 		}),
 	}
 	s.rpc.StallTimeout = stallTimeout
@@ -65,7 +63,7 @@ func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheu
 // usually finish within seconds.
 const readRetryAfter = time.Second
 
-var errTooManyReads = errors.New("the ingester answers as many reads as it may, or as it may of this tenant")
+var errTooManyReads = errors.New("too many concurrent reads on the ingester, overall or for this tenant")
 
 // newReadSlots returns a semaphore that allows limit concurrent reads, of which one tenant may use
 // three quarters.
@@ -122,7 +120,7 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 		}),
 		methodHeadStats: s.answer(func(ctx context.Context, r *read) error {
 			if r.Limit < 0 {
-				return errkind.New(errkind.Invalid, "the request wants lists of %d entries", r.Limit)
+				return errkind.New(errkind.Invalid, "invalid head stats limit %d: must not be negative", r.Limit)
 			}
 			stats, err := l.HeadStats(ctx, r.tenant, r.Limit)
 			return s.reply(r, ingesterapi.Held{}, stats, err)

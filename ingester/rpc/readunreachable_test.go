@@ -43,7 +43,7 @@ func TestAnotherDiskAtTheAddressIsAway(t *testing.T) {
 		_, err := q.ask(t.Context(), w.client.Reader(w.address, "01M7Z9759AK7JYD4D4ER2V57AK"))
 		away(t, err)
 		_, err = q.ask(t.Context(), w.client.Reader(w.address, ""))
-		require.NoError(t, err, "anyone's")
+		require.NoError(t, err, "an empty identity must match any ingester")
 	}
 }
 

@@ -361,7 +361,7 @@ func TestASelectIsWhatTheIngesterHas(t *testing.T) {
 					chunkCount += len(s.chunks)
 				}
 			}
-			require.Greater(t, chunkCount, 50, "the queries find something")
+			require.Greater(t, chunkCount, 50, "the queries must return data")
 		})
 	}
 }

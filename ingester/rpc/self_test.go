@@ -16,7 +16,7 @@ func (m member) Identity() string        { return string(m) }
 func (m member) CheckWritable() error    { return nil }
 func (m member) Forgotten() []string     { return nil }
 func (m member) Digest() uint64          { return 0 }
-func (m member) LocalState() []byte      { return []byte("all that " + m + " knows") }
+func (m member) LocalState() []byte      { return []byte("ring table of " + m) }
 func (m member) MergeRemoteState([]byte) {}
 
 // joining is a member that does not accept writes yet.
@@ -42,19 +42,19 @@ func TestPushesSayWhomTheyMean(t *testing.T) {
 	}
 	require.NoError(t, push(member("a"), "a"))
 	for text, err := range map[string]error{
-		"here is storage a, not b": push(member("a"), "b"), "JOINING": push(joining{"a"}, "a"),
+		"this is storage a, but the request is for storage b": push(member("a"), "b"), "JOINING": push(joining{"a"}, "a"),
 	} {
 		require.ErrorContains(t, err, text)
-		require.Equal(t, errkind.Unavailable, errkind.Of(err), "to be sent elsewhere")
+		require.Equal(t, errkind.Unavailable, errkind.Of(err), "the error must be retryable")
 	}
 }
 
 // TestMembersAreExchanged checks the ring table exchange and the ring digest in read responses.
 func TestMembersAreExchanged(t *testing.T) {
 	w := startWire(t, newIngester(t, false), func(s *ReadServer) { s.self = knowing{wireStorage} })
-	theirs, err := ExchangeMembers(t.Context(), w.conns, w.address, []byte("what we know"))
+	theirs, err := ExchangeMembers(t.Context(), w.conns, w.address, []byte("local ring table"))
 	require.NoError(t, err)
-	require.Equal(t, "all that "+wireStorage+" knows", string(theirs))
+	require.Equal(t, "ring table of "+wireStorage, string(theirs))
 	held, err := w.Plan(t.Context(), "t", ingesterapi.PinnedManifest{}, 0, 1)
 	require.NoError(t, err)
 	require.Equal(t, uint64(7), held.RingDigest)

@@ -60,7 +60,7 @@ func NewServer(pusher Pusher, self Self, traces *tracing.Provider, log *slog.Log
 		self: self, batcher: newBatcher(pusher, log), buffer: semaphore.NewWeighted(bufferBytes), most: bufferBytes, traces: traces,
 		buffered: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_server_buffered_bytes",
-			Help: "Bytes of sections that wait to be stored. A rise that lasts means that the ingester is too slow for its load.",
+			Help: "Bytes of received write requests that are waiting to be stored. A lasting increase means that the ingester cannot keep up with its load.",
 		}),
 		draining: make(chan struct{}),
 	}

@@ -120,7 +120,7 @@ func TestTracesCrossToIngesters(t *testing.T) {
 
 			gate.failing(func(string, *ingesterapi.Batch) error { return errkind.New(errkind.Unavailable, "no room") })
 			ctx, three := r.begin()
-			_, err = send(ctx, "refused").wait(t)
+			_, err = send(ctx, "rejected").wait(t)
 			require.ErrorContains(t, err, "no room")
 			three.End()
 			section = r.spans(three, 2)["ingester.section"]

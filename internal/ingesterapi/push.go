@@ -185,7 +185,7 @@ func (r *PushResult) Reset() {
 
 // ErrUnaccounted means that a PushResult does not report exactly one outcome for each sample of its
 // batch.
-var ErrUnaccounted = errors.New("the ingester's verdict does not account for every sample")
+var ErrUnaccounted = errors.New("push result does not account for every sample")
 
 // Check returns ErrUnaccounted unless r reports exactly one outcome for each sample of b. A sample
 // must be stored, rejected, or part of a stale series that was sent by reference. Check sorts
@@ -194,7 +194,8 @@ func (r *PushResult) Check(b *Batch) error {
 	floats, histograms := r.Floats, r.Histograms
 	slices.Sort(r.Stale)
 	for n, i := range r.Stale {
-		if i < 0 || i >= len(b.Series) || n > 0 && i == r.Stale[n-1] || b.Series[i].Ref == 0 {
+		repeated := n > 0 && i == r.Stale[n-1]
+		if i < 0 || i >= len(b.Series) || repeated || b.Series[i].Ref == 0 {
 			return ErrUnaccounted
 		}
 		f, h, _ := b.Start(i)

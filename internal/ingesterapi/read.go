@@ -179,11 +179,11 @@ func ParseMatchers(ms []Matcher) ([]*labels.Matcher, error) {
 	out := make([]*labels.Matcher, len(ms))
 	for i, m := range ms {
 		if m.Type < labels.MatchEqual || m.Type > labels.MatchNotRegexp {
-			return nil, fmt.Errorf("matcher type %d is not known", m.Type)
+			return nil, fmt.Errorf("unknown matcher type %d", m.Type)
 		}
 		var err error
 		if out[i], err = labels.NewMatcher(m.Type, string(m.Name), string(m.Value)); err != nil {
-			return nil, fmt.Errorf("matcher on %q: %w", m.Name, err)
+			return nil, fmt.Errorf("parse matcher on %q: %w", m.Name, err)
 		}
 	}
 	return out, nil

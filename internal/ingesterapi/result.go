@@ -124,7 +124,7 @@ func DecodeResult(data []byte, r *PushResult) error {
 	}
 	if err != nil {
 		r.Reset()
-		return fmt.Errorf("push answer: %w", err)
+		return fmt.Errorf("decode push result: %w", err)
 	}
 	return nil
 }

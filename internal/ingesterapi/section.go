@@ -246,7 +246,7 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	d.Decoder, d.symbols = rpcframe.Decoder{}, d.symbols[:0]
 	d.builder.Reset()
 	if err != nil {
-		return fmt.Errorf("push section: %w", err)
+		return fmt.Errorf("decode push section: %w", err)
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func TestSectionsAreSmall(t *testing.T) {
 	for i := range random.Floats {
 		random.Floats[i].V = r.NormFloat64()
 	}
-	require.Less(t, perSample(random), 14.0, "also when no value has a short form")
+	require.Less(t, perSample(random), 14.0, "the bound must also hold if no value has a short encoding")
 }
 
 func TestWarmCodecsAllocateNothing(t *testing.T) {
@@ -91,14 +91,14 @@ func TestWarmCodecsAllocateNothing(t *testing.T) {
 	c := cold(500)
 	buf = e.Append(buf[:0], c)
 	allocs = testing.AllocsPerRun(50, func() { buf = e.Append(buf[:0], c) })
-	require.Zero(t, allocs, "of an encoder, labels included")
+	require.Zero(t, allocs, "the encoder must not allocate, even for labels")
 	allocs = testing.AllocsPerRun(50, func() {
 		got.Series, got.Floats = got.Series[:0], got.Floats[:0]
 		if err := d.Decode(buf, got); err != nil {
 			t.Error(err)
 		}
 	})
-	require.LessOrEqual(t, allocs, 500.0, "one for each label set, which the receiver keeps")
+	require.LessOrEqual(t, allocs, 500.0, "the decoder may allocate once per label set")
 
 	var r PushResult
 	verdict, err := AppendResult(nil, &PushResult{TSDBEpoch: 1, Floats: 500})
@@ -115,22 +115,22 @@ func TestWarmCodecsAllocateNothing(t *testing.T) {
 // TestDecodeRejectsMalformedSection covers invalid input for each part of a section.
 func TestWhatIsNoSectionIsAnError(t *testing.T) {
 	for name, section := range map[string][]byte{
-		"a sample of no series":        {entryFloat, 5},
-		"a histogram of no series":     {entryHistogram},
-		"an exemplar of no series":     {entryExemplar},
+		"sample without series":        {entryFloat, 5},
+		"histogram without series":     {entryHistogram},
+		"exemplar without series":      {entryExemplar},
 		"an unknown entry":             {entryRef, 2, 7},
 		"a reference of zero":          {entryRef, 0},
 		"no reference":                 {entryRef},
-		"a number without end":         {entryRef, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
-		"a value that is cut":          {entryRefFloat | 7<<lengthShift, 2, 1, 2, 3},
+		"overlong varint":              {entryRef, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
+		"truncated value":              {entryRefFloat | 7<<lengthShift, 2, 1, 2, 3},
 		"more labels than bytes":       {entryLabels, 200, 1},
-		"a symbol that is not there":   {entryLabels, 1, 1, 1},
-		"a symbol that is cut":         {entryLabels, 1, 0, 9, 'a'},
+		"undefined symbol":             {entryLabels, 1, 1, 1},
+		"truncated symbol":             {entryLabels, 1, 0, 9, 'a'},
 		"labels out of order":          {entryLabels, 2, 0, 1, 'b', 0, 1, 'v', 0, 1, 'a', 2},
 		"more spans than bytes":        slices.Concat([]byte{entryRef, 2, entryHistogram}, make([]byte, 18), []byte{0xff, 0xff, 0xff, 0xff, 1}),
 		"a length that would overflow": {entryLabels, 1, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
-		"metadata that is cut":         {entryMetadata, 0, 1, 'f', 0, 1},
-		"a histogram that is cut":      {entryRef, 2, entryHistogram | flagFloat, 0, 0, 1, 1},
+		"truncated metadata":           {entryMetadata, 0, 1, 'f', 0, 1},
+		"truncated histogram":          {entryRef, 2, entryHistogram | flagFloat, 0, 0, 1, 1},
 	} {
 		require.ErrorIs(t, new(SectionDecoder).Decode(section, &Batch{}), rpcframe.ErrCut, name)
 	}
@@ -224,7 +224,7 @@ func TestAnswersArePutApartByTheirSections(t *testing.T) {
 			require.Equal(t, fmt.Sprintf("%+v", *want[n]), fmt.Sprintf("%+v", got))
 			for cut := range len(data) - 6 {
 				if err := DecodeResult(data[6:6+cut], &got); err == nil {
-					require.Empty(t, got.Refused, "only what is refused can be missing")
+					require.Empty(t, got.Refused, "a truncated result may decode only without its rejections")
 				}
 			}
 		}
