@@ -28,7 +28,7 @@ const (
 	sampleBytes = 144
 	// maxPooledFloats is the largest capacity, in floats or series, of a batch that is returned to
 	// the pool.
-	keptFloats = 256 << 10
+	maxPooledFloats = 256 << 10
 )
 
 // Pusher stores a batch of samples for a tenant. It is implemented by the ingester.
@@ -38,7 +38,7 @@ type Pusher interface {
 
 // queueKey identifies the sections that can be combined into one push, because they have the same
 // tenant and ordering mode.
-type queue struct {
+type queueKey struct {
 	tenant      string
 	inOrderOnly bool
 }
@@ -46,7 +46,7 @@ type queue struct {
 // queuedSection is a section, one client's batch of samples, that is waiting to be pushed to the
 // ingester.
 type queuedSection struct {
-	queue
+	queueKey
 
 	data      []byte             // the encoded section, if it came over the network
 	batch     *ingesterapi.Batch // the batch itself, if the client is in this process
@@ -68,16 +68,16 @@ func (s *queuedSection) size() int {
 
 // failIfExpired completes the section with a timeout error if its deadline has passed, and reports
 // whether it did.
-func (s *queuedSection) expired() bool {
+func (s *queuedSection) failIfExpired() bool {
 	if time.Now().Before(s.deadline) {
 		return false
 	}
-	s.answer(nil, errkind.Wrap(errkind.Unavailable, errTimeout))
+	s.complete(nil, errkind.Wrap(errkind.Unavailable, errTimeout))
 	return true
 }
 
 // complete ends the section's span and delivers the result or error to its client.
-func (s *queuedSection) answer(r *ingesterapi.PushResult, err error) {
+func (s *queuedSection) complete(r *ingesterapi.PushResult, err error) {
 	if s.span.Recording() {
 		s.span.String("tenant", s.tenant)
 		s.span.Fail(err)
@@ -90,19 +90,19 @@ func (s *queuedSection) answer(r *ingesterapi.PushResult, err error) {
 // The combined push needs only one append lock, one commit and one WAL record. Tenants are served
 // concurrently, and in-order-only sections have their own queue.
 type batcher struct {
-	pusher  Pusher
-	log     *slog.Logger
-	permits chan struct{}
-	pool    sync.Pool      // of *combinedPush
-	working sync.WaitGroup // tracks one goroutine per queue in waiting
+	pusher    Pusher
+	log       *slog.Logger
+	pushSlots chan struct{}
+	pool      sync.Pool      // of *combinedPush
+	working   sync.WaitGroup // tracks one goroutine per queue in waiting
 
 	mu      sync.Mutex
-	waiting map[queue][]*queuedSection
+	waiting map[queueKey][]*queuedSection
 }
 
 func newBatcher(pusher Pusher, log *slog.Logger) *batcher {
 	return &batcher{
-		pusher: pusher, log: log, permits: make(chan struct{}, maxConcurrentPushes), waiting: map[queue][]*queuedSection{},
+		pusher: pusher, log: log, pushSlots: make(chan struct{}, maxConcurrentPushes), waiting: map[queueKey][]*queuedSection{},
 		pool: sync.Pool{New: func() any { return &combinedPush{} }},
 	}
 }
@@ -112,11 +112,11 @@ func newBatcher(pusher Pusher, log *slog.Logger) *batcher {
 func (c *batcher) put(s *queuedSection) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	waiting, running := c.waiting[s.queue]
-	c.waiting[s.queue] = append(waiting, s)
+	waiting, running := c.waiting[s.queueKey]
+	c.waiting[s.queueKey] = append(waiting, s)
 	if !running {
 		c.working.Go(func() {
-			for c.pushWaiting(s.queue) {
+			for c.pushWaiting(s.queueKey) {
 			}
 		})
 	}
@@ -124,9 +124,9 @@ func (c *batcher) put(s *queuedSection) {
 
 // pushWaiting pushes all sections that are waiting in queue q. If there are none, it removes the
 // queue and returns false.
-func (c *batcher) pushWaiting(q queue) bool {
-	c.permits <- struct{}{}
-	defer func() { <-c.permits }()
+func (c *batcher) pushWaiting(q queueKey) bool {
+	c.pushSlots <- struct{}{}
+	defer func() { <-c.pushSlots }()
 
 	c.mu.Lock()
 	sections := c.waiting[q]
@@ -141,11 +141,11 @@ func (c *batcher) pushWaiting(q queue) bool {
 	}
 
 	for {
-		sections = slices.DeleteFunc(sections, (*queuedSection).expired)
+		sections = slices.DeleteFunc(sections, (*queuedSection).failIfExpired)
 		if len(sections) == 0 {
 			return true
 		}
-		n := fitting(sections)
+		n := countCombinable(sections)
 		c.push(sections[:n])
 		sections = sections[n:]
 	}
@@ -153,7 +153,7 @@ func (c *batcher) pushWaiting(q queue) bool {
 
 // countCombinable returns how many leading sections can be combined into one batch. They must fit
 // into maxBatchBytes and must not have references from different TSDB epochs.
-func fitting(sections []*queuedSection) int {
+func countCombinable(sections []*queuedSection) int {
 	size, epoch := 0, uint64(0)
 	for i, s := range sections {
 		size += s.size()
@@ -180,13 +180,13 @@ func (c *batcher) push(sections []*queuedSection) {
 
 	for _, s := range sections {
 		if err != nil {
-			s.answer(nil, err)
+			s.complete(nil, err)
 		} else {
-			s.answer(&s.result, nil)
+			s.complete(&s.result, nil)
 		}
 	}
 
-	if cap(w.batch.Floats) <= keptFloats && cap(w.batch.Series) <= keptFloats && err == nil {
+	if cap(w.batch.Floats) <= maxPooledFloats && cap(w.batch.Series) <= maxPooledFloats && err == nil {
 		w.batch.Reset()
 		w.result.Reset()
 		c.pool.Put(w)
@@ -310,7 +310,7 @@ func (l *Local) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch,
 		return
 	}
 
-	s := &queuedSection{batch: b, queue: queue{tenantID, b.InOrderOnly}, tsdbEpoch: b.TSDBEpoch, deadline: deadlineOf(ctx), done: done}
+	s := &queuedSection{batch: b, queueKey: queueKey{tenantID, b.InOrderOnly}, tsdbEpoch: b.TSDBEpoch, deadline: deadlineOf(ctx), done: done}
 	_, s.span = tracing.Start(ctx, "ingester.section")
 	l.batcher.put(s)
 }

@@ -174,7 +174,7 @@ func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, 
 	s.conn.Expect()
 	p.client.working.Add(1)
 	s.pending[number] = &sentSection{frame: frame, deadline: deadlineOf(ctx), done: done, stop: context.AfterFunc(ctx, func() {
-		s.answer(number, nil, p.unreachable(errTimeout))
+		s.complete(number, nil, p.unreachable(errTimeout))
 	})}
 	s.unsent = append(s.unsent, number)
 	s.signal()
@@ -306,10 +306,10 @@ func (s *clientStream) run() {
 	}
 
 	s.peer.mu.Lock()
-	left := slices.Collect(maps.Keys(s.pending))
+	unfinished := slices.Collect(maps.Keys(s.pending))
 	s.peer.mu.Unlock()
-	for _, number := range left {
-		s.answer(number, nil, s.peer.unreachable(err))
+	for _, number := range unfinished {
+		s.complete(number, nil, s.peer.unreachable(err))
 	}
 }
 
@@ -321,7 +321,7 @@ func (s *clientStream) exchange() error {
 	desc := &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}
 	stream, err := s.conn.NewStream(withTarget(ctx, s.peer.identity), desc, s.peer.method)
 	if err != nil {
-		return plain(err)
+		return simplifyGRPCError(err)
 	}
 
 	received := make(chan error, 1)
@@ -403,7 +403,7 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 		case errors.Is(err, io.EOF):
 			return errors.New("ingester closed the push stream")
 		case err != nil:
-			return plain(err)
+			return simplifyGRPCError(err)
 		case len(f) == 0: // An empty frame means that the ingester is shutting down.
 			s.end()
 			continue
@@ -416,19 +416,19 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 		} else if kind != "" {
 			e := &errkind.Error{Kind: errkind.Named(kind), RetryAfter: time.Duration(d.Number(math.MaxInt32)) * time.Millisecond}
 			e.Err = errors.New(string(d.Rest()))
-			s.answer(number, nil, e)
+			s.complete(number, nil, e)
 		} else if err := ingesterapi.DecodeResult(d.Rest(), &r); err != nil {
 			return err
 		} else {
 			r.Forgotten = forgotten
-			s.answer(number, &r, nil)
+			s.complete(number, &r, nil)
 		}
 	}
 }
 
 // complete delivers a result or error to the pending section with the given number. It does nothing
 // if the section has already completed.
-func (s *clientStream) answer(number uint64, r *ingesterapi.PushResult, err error) {
+func (s *clientStream) complete(number uint64, r *ingesterapi.PushResult, err error) {
 	s.peer.mu.Lock()
 	sent := s.pending[number]
 	delete(s.pending, number)
@@ -443,7 +443,7 @@ func (s *clientStream) answer(number uint64, r *ingesterapi.PushResult, err erro
 
 // simplifyGRPCError reduces a gRPC status error to its code and message. It maps FailedPrecondition
 // to errWrongIngester.
-func plain(err error) error {
+func simplifyGRPCError(err error) error {
 	s, ok := status.FromError(err)
 	switch {
 	case !ok:

@@ -33,7 +33,7 @@ func TestCollectedSectionsAreDelivered(t *testing.T) {
 	c.collectAbove = 0
 	p := c.Peer(servePushes(t, newIngester(t, false), 0, "127.0.0.1:0").address, "")
 	for i := range int64(5) {
-		res, err := sendBatch(t.Context(), p, "a", labelled("m", 3, testStartMillis()+i)).wait(t)
+		res, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 3, testStartMillis()+i)).wait(t)
 		require.NoError(t, err)
 		require.Equal(t, 3, res.Floats)
 	}

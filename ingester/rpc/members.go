@@ -54,8 +54,8 @@ func checkTarget(ctx context.Context, self Self) error {
 	if self == nil {
 		return nil
 	}
-	if meant := metadata.ValueFromIncomingContext(ctx, targetKey); len(meant) > 0 && meant[0] != self.Identity() {
-		return status.Errorf(codes.FailedPrecondition, "wrong ingester: this is storage %s, but the request is for storage %s", self.Identity(), meant[0])
+	if target := metadata.ValueFromIncomingContext(ctx, targetKey); len(target) > 0 && target[0] != self.Identity() {
+		return status.Errorf(codes.FailedPrecondition, "wrong ingester: this is storage %s, but the request is for storage %s", self.Identity(), target[0])
 	}
 	return nil
 }
@@ -82,8 +82,8 @@ const MembersMethod = "/" + membersService + "/" + exchangeName
 
 // RegisterMembers registers the handler for MembersMethod, which exchanges ring tables with self.
 func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
-	grpcpool.RegisterExchange(r, membersService, exchangeName, func(_ context.Context, theirs []byte) ([]byte, error) {
-		self.MergeRemoteState(theirs) // Merge first, because the remote table may change this member's own entry.
+	grpcpool.RegisterExchange(r, membersService, exchangeName, func(_ context.Context, remote []byte) ([]byte, error) {
+		self.MergeRemoteState(remote) // Merge first, because the remote table may change this member's own entry.
 		return self.LocalState(), nil
 	})
 }
@@ -91,10 +91,10 @@ func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 // ExchangeMembers sends the local ring table to the member at address and returns that member's
 // table. Both are in the format of Self.LocalState. The call does not check the member's identity,
 // because merging verifies the cluster ID.
-func ExchangeMembers(ctx context.Context, conns *grpcpool.Pool, address string, ours []byte) ([]byte, error) {
-	theirs, err := conns.Exchange(ctx, address, MembersMethod, ours)
+func ExchangeMembers(ctx context.Context, conns *grpcpool.Pool, address string, local []byte) ([]byte, error) {
+	remote, err := conns.Exchange(ctx, address, MembersMethod, local)
 	if err != nil {
-		return nil, fmt.Errorf("exchange members with %s: %w", address, plain(err))
+		return nil, fmt.Errorf("exchange members with %s: %w", address, simplifyGRPCError(err))
 	}
-	return theirs, nil
+	return remote, nil
 }

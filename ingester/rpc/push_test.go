@@ -22,7 +22,7 @@ import (
 
 // runRemoteAndLocal runs a test against an ingester over gRPC and against an ingester in the same
 // process.
-func bothWays(t *testing.T, test func(t *testing.T, s sender, gate *pushGate)) {
+func runRemoteAndLocal(t *testing.T, test func(t *testing.T, s sender, gate *pushGate)) {
 	t.Run("remote", func(t *testing.T) {
 		server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 		test(t, pushClient(t).Peer(server.address, ""), server.gate)
@@ -69,16 +69,16 @@ func randomWrite(r *rand.Rand, known map[string]uint64, incarnation uint64) (*in
 
 // TestSendMatchesDirectPush checks that Send has the same effect and result as calling the
 // ingester's Push directly.
-func TestAWriteOverTheWireIsTheSameWrite(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+func TestSendMatchesDirectPush(t *testing.T) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		direct := newIngester(t, false)
 		r := rand.New(rand.NewPCG(5, 6))
 		known, knownDirect := map[string]uint64{}, map[string]uint64{}
-		var life, lifeDirect uint64
+		var epoch, epochDirect uint64
 		for range 200 {
 			seed := r.Uint64()
-			b, names := randomWrite(rand.New(rand.NewPCG(seed, 0)), known, life)
-			bd, _ := randomWrite(rand.New(rand.NewPCG(seed, 0)), knownDirect, lifeDirect)
+			b, names := randomWrite(rand.New(rand.NewPCG(seed, 0)), known, epoch)
+			bd, _ := randomWrite(rand.New(rand.NewPCG(seed, 0)), knownDirect, epochDirect)
 			var want ingesterapi.PushResult
 			require.NoError(t, direct.Push(t.Context(), "a", bd, &want))
 			got, err := sendBatch(t.Context(), s, "a", b).wait(t)
@@ -89,7 +89,7 @@ func TestAWriteOverTheWireIsTheSameWrite(t *testing.T) {
 			for i := range want.Refused {
 				require.Equal(t, want.Refused[i], got.Refused[i])
 			}
-			life, lifeDirect = got.TSDBEpoch, want.TSDBEpoch
+			epoch, epochDirect = got.TSDBEpoch, want.TSDBEpoch
 			for i := range b.Series {
 				if b.Series[i].Ref == 0 {
 					require.Equal(t, want.Refs[i] == 0, got.Refs[i] == 0)
@@ -103,11 +103,11 @@ func TestAWriteOverTheWireIsTheSameWrite(t *testing.T) {
 }
 
 func TestTenantsSeriesExemplarsAndMetadataArrive(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		at := testStartMillis()
-		var all []*verdict
+		var all []*sendResult
 		for n := range 20 {
-			b := labelled("m", 3+n, at)
+			b := labeledBatch("m", 3+n, at)
 			b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{T: at, V: 1.5, Labels: labels.FromStrings("trace", fmt.Sprint(n))})
 			b.Series[len(b.Series)-1].ExemplarsEnd = 1
 			b.Metadata = []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: "help", Unit: "s"}}
@@ -136,20 +136,20 @@ func TestTenantsSeriesExemplarsAndMetadataArrive(t *testing.T) {
 
 // TestQueuedSectionsAreCombined checks that waiting sections are pushed as one batch and that each
 // gets its own part of the result.
-func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+func TestQueuedSectionsAreCombined(t *testing.T) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		at := testStartMillis()
-		first, err := sendBatch(t.Context(), s, "a", labelled("m", 4, at)).wait(t)
+		first, err := sendBatch(t.Context(), s, "a", labeledBatch("m", 4, at)).wait(t)
 		require.NoError(t, err)
 		open := gate.close()
 		defer open()
 		before, _ := gate.counts()
-		held := sendBatch(t.Context(), s, "a", references(first, at+1))
-		soon(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
+		held := sendBatch(t.Context(), s, "a", refBatch(first, at+1))
+		waitFor(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
 
-		var all []*verdict
+		var all []*sendResult
 		for n := range 10 {
-			b := references(first, at+2+int64(n))
+			b := refBatch(first, at+2+int64(n))
 			if n%2 == 1 { // A different value for an existing timestamp.
 				b.Floats[2].T, b.Floats[2].V = at, -1
 			}
@@ -159,7 +159,7 @@ func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
 			all = append(all, sendBatch(t.Context(), s, "a", b))
 		}
 		require.False(t, held.isDone())
-		soon(t, "all have arrived", func() bool { return gate.waiting() == 10 })
+		waitFor(t, "all have arrived", func() bool { return gate.waiting() == 10 })
 		open()
 		for n, v := range all {
 			r, err := v.wait(t)
@@ -187,7 +187,7 @@ func TestSectionsThatComeTogetherArePushedTogether(t *testing.T) {
 // TestPushDoesNotModifyCallerHistograms checks that the local ingester gets copies of histograms.
 // The TSDB recodes a gauge histogram that lacks buckets of its predecessor, while the same
 // histogram is being sent to other replicas. The race detector would also report this.
-func TestHistogramsStayTheSenders(t *testing.T) {
+func TestPushDoesNotModifyCallerHistograms(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	remote := pushClient(t).Peer(server.address, "")
 	local := NewLocal(newIngester(t, false), slog.New(slog.DiscardHandler))
@@ -205,7 +205,7 @@ func TestHistogramsStayTheSenders(t *testing.T) {
 			b.Histograms = append(b.Histograms, sample)
 			b.end(ingesterapi.Series{Labels: labels.FromStrings(labels.MetricName, "m", "i", fmt.Sprint(i))})
 		}
-		var all []*verdict
+		var all []*sendResult
 		for _, to := range []sender{local, remote, remote} {
 			all = append(all, sendBatch(t.Context(), to, "a", &b.Batch))
 		}
@@ -223,31 +223,31 @@ func TestReferencesOfAnotherEpochAreStale(t *testing.T) {
 	first := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	p := pushClient(t).Peer(first.address, "")
 	at := testStartMillis()
-	r, err := sendBatch(t.Context(), p, "a", labelled("m", 3, at)).wait(t)
+	r, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 3, at)).wait(t)
 	require.NoError(t, err)
 	first.stop()
-	soon(t, "the peer is marked as failing", func() bool {
-		_, err := sendBatch(t.Context(), p, "a", references(r, at+1)).wait(t)
+	waitFor(t, "the peer is marked as failing", func() bool {
+		_, err := sendBatch(t.Context(), p, "a", refBatch(r, at+1)).wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		return p.client.conns.Failing(p.address)
 	})
 
 	again := newIngester(t, false)
 	servePushes(t, again, 0, first.address)
-	soon(t, "the peer is back", func() bool { return !p.client.conns.Failing(p.address) })
-	stale, err := sendBatch(t.Context(), p, "a", references(r, at+1)).wait(t)
+	waitFor(t, "the peer is back", func() bool { return !p.client.conns.Failing(p.address) })
+	stale, err := sendBatch(t.Context(), p, "a", refBatch(r, at+1)).wait(t)
 	require.NoError(t, err)
 	require.Equal(t, []int{0, 1, 2}, stale.Stale)
 	require.Zero(t, stale.Floats)
 	require.Empty(t, contents(t, again, "a"))
-	fresh, err := sendBatch(t.Context(), p, "a", labelled("m", 3, at+1)).wait(t)
+	fresh, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 3, at+1)).wait(t)
 	require.NoError(t, err)
 	require.NotEqual(t, r.TSDBEpoch, fresh.TSDBEpoch)
 	require.Equal(t, 3, fresh.Floats)
 }
 
 func TestErrorsKeepTheirKind(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		gate.failing(func(id string, _ *ingesterapi.Batch) error {
 			switch id {
 			case "limited":
@@ -257,23 +257,23 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 			}
 			return fmt.Errorf("push: %w", errkind.New(errkind.Unavailable, "no disk"))
 		})
-		_, err := sendBatch(t.Context(), s, "limited", labelled("m", 1, 1)).wait(t)
+		_, err := sendBatch(t.Context(), s, "limited", labeledBatch("m", 1, 1)).wait(t)
 		require.Equal(t, errkind.Limited, errkind.Of(err))
 		require.Equal(t, 1500*time.Millisecond, errkind.RetryAfter(err))
 		require.ErrorContains(t, err, "too fast")
-		_, err = sendBatch(t.Context(), s, "other", labelled("m", 1, 1)).wait(t)
+		_, err = sendBatch(t.Context(), s, "other", labeledBatch("m", 1, 1)).wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		require.ErrorContains(t, err, "push: no disk")
-		_, err = sendBatch(t.Context(), s, "panic", labelled("m", 1, 1)).wait(t)
+		_, err = sendBatch(t.Context(), s, "panic", labeledBatch("m", 1, 1)).wait(t)
 		require.Equal(t, errkind.Internal, errkind.Of(err))
-		_, err = sendBatch(t.Context(), s, "..", labelled("m", 1, 1)).wait(t)
+		_, err = sendBatch(t.Context(), s, "..", labeledBatch("m", 1, 1)).wait(t)
 		require.Equal(t, errkind.Invalid, errkind.Of(err))
 
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		over := sendBatch(ctx, s, "other", labelled("m", 1, 1))
-		require.True(t, over.isDone())
-		_, err = over.wait(t)
+		canceled := sendBatch(ctx, s, "other", labeledBatch("m", 1, 1))
+		require.True(t, canceled.isDone())
+		_, err = canceled.wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	})
 }
@@ -300,17 +300,17 @@ func rawFrame(ctx context.Context, number uint64, b *ingesterapi.Batch) rpcframe
 
 // TestMalformedSectionGetsErrorResponse checks that a malformed section fails alone and that the
 // next section is stored.
-func TestSectionsThatCannotBeReadAreAnswered(t *testing.T) {
+func TestMalformedSectionGetsErrorResponse(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	p := pushClient(t).Peer(server.address, "")
 	ctx, s := t.Context(), rawStream(t, p)
-	b := labelled("m", 1, testStartMillis())
+	b := labeledBatch("m", 1, testStartMillis())
 	cut := rawFrame(ctx, 0, b)
 	for number, frame := range []rpcframe.Frame{cut[:len(cut)-1], {1, 7}, rawFrame(ctx, 2, b)} {
 		require.NoError(t, s.SendMsg(&frame))
-		var answer rpcframe.Frame
-		require.NoError(t, s.RecvMsg(&answer))
-		d := rpcframe.NewDecoder(answer)
+		var response rpcframe.Frame
+		require.NoError(t, s.RecvMsg(&response))
+		d := rpcframe.NewDecoder(response)
 		require.Equal(t, number, d.Number(2))
 		require.Equal(t, []string{"internal", "internal", ""}[number], d.Text())
 	}
@@ -319,9 +319,9 @@ func TestSectionsThatCannotBeReadAreAnswered(t *testing.T) {
 // TestQueueTimeCountsAgainstDeadline checks that the timeout includes time spent in the client's
 // queue and waiting for the server's buffer. Otherwise the ingester would work for clients that
 // have given up.
-func TestTimeThatASectionWaitsCounts(t *testing.T) {
+func TestQueueTimeCountsAgainstDeadline(t *testing.T) {
 	s := &clientStream{peer: &Peer{}, unsent: []uint64{300}, pending: map[uint64]*sentSection{
-		300: {frame: rawFrame(t.Context(), 300, labelled("m", 1, testStartMillis())), deadline: time.Now().Add(time.Second)},
+		300: {frame: rawFrame(t.Context(), 300, labeledBatch("m", 1, testStartMillis())), deadline: time.Now().Add(time.Second)},
 	}}
 	frame, _ := s.nextFrame()
 	d := rpcframe.NewDecoder(frame)
@@ -329,20 +329,20 @@ func TestTimeThatASectionWaitsCounts(t *testing.T) {
 	require.LessOrEqual(t, binary.LittleEndian.Uint32(d.Bytes(4)), uint32(1001))
 
 	until := make(chan time.Time, 1)
-	server := servePushes(t, deadlines(until), 1<<20, "127.0.0.1:0")
+	server := servePushes(t, deadlineRecorder(until), 1<<20, "127.0.0.1:0")
 	require.NoError(t, server.server.buffer.Acquire(t.Context(), 1<<20))
-	frame = rawFrame(t.Context(), 0, labelled("m", 1, testStartMillis()))
+	frame = rawFrame(t.Context(), 0, labeledBatch("m", 1, testStartMillis()))
 	require.NoError(t, rawStream(t, pushClient(t).Peer(server.address, "")).SendMsg(&frame))
-	soon(t, "the section waits for buffer space", func() bool { return !server.server.buffer.TryAcquire(0) })
+	waitFor(t, "the section waits for buffer space", func() bool { return !server.server.buffer.TryAcquire(0) })
 	waited := time.Now()
 	server.server.buffer.Release(1 << 20)
 	require.LessOrEqual(t, (<-until).Sub(waited), time.Minute)
 }
 
 // deadlineRecorder is a Pusher that sends the deadline of each push to the channel.
-type deadlines chan time.Time
+type deadlineRecorder chan time.Time
 
-func (d deadlines) Push(ctx context.Context, _ string, _ *ingesterapi.Batch, _ *ingesterapi.PushResult) error {
+func (d deadlineRecorder) Push(ctx context.Context, _ string, _ *ingesterapi.Batch, _ *ingesterapi.PushResult) error {
 	until, _ := ctx.Deadline()
 	d <- until
 	return errors.New("nothing is stored")

@@ -68,7 +68,7 @@ func benchmarkPush(bench *testing.B, senders, samples int) {
 	p := c.Peer(server.address, "")
 	loads := make([]*scrapes, senders)
 	for i := range loads {
-		first, err := sendBatch(bench.Context(), p, "a", labelled(fmt.Sprint("m", i), samples, testStartMillis())).wait(bench)
+		first, err := sendBatch(bench.Context(), p, "a", labeledBatch(fmt.Sprint("m", i), samples, testStartMillis())).wait(bench)
 		require.NoError(bench, err)
 		loads[i] = newScrapes(first)
 	}
@@ -130,7 +130,7 @@ func benchmarkSmallSections(bench *testing.B, interval, delay time.Duration) {
 	peers, loads := make([]*Peer, ingesters), make([]*scrapes, ingesters)
 	for i := range peers {
 		peers[i] = c.Peer(servePushes(bench, newIngester(bench, false), 0, "127.0.0.1:0").address, "")
-		first, err := sendBatch(bench.Context(), peers[i], "a", labelled("m", samples, testStartMillis())).wait(bench)
+		first, err := sendBatch(bench.Context(), peers[i], "a", labeledBatch("m", samples, testStartMillis())).wait(bench)
 		require.NoError(bench, err)
 		loads[i] = newScrapes(first)
 	}

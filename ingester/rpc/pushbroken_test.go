@@ -26,21 +26,21 @@ import (
 
 // TestBrokenConnectionFailsPendingSectionsOnce also checks that the next section uses a new
 // connection.
-func TestABrokenConnectionFailsWhatIsOwedOnce(t *testing.T) {
+func TestBrokenConnectionFailsPendingSectionsOnce(t *testing.T) {
 	i := newIngester(t, false)
 	server := servePushes(t, i, 0, "127.0.0.1:0")
 	cable := faultproxy.StartCable(t, server.address)
 	p := pushClient(t).Peer(cable.Address(), "")
 	at := testStartMillis()
-	_, err := sendBatch(t.Context(), p, "a", labelled("m", 1, at)).wait(t)
+	_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at)).wait(t)
 	require.NoError(t, err)
 	for round := range 3 {
 		open := server.gate.close()
-		var all []*verdict
+		var all []*sendResult
 		for n := range 50 {
-			all = append(all, sendBatch(t.Context(), p, fmt.Sprint("t", n%5), labelled("m", 5, at+int64(100*round+n))))
+			all = append(all, sendBatch(t.Context(), p, fmt.Sprint("t", n%5), labeledBatch("m", 5, at+int64(100*round+n))))
 		}
-		soon(t, "all sections are sent and a push is running", func() bool {
+		waitFor(t, "all sections are sent and a push is running", func() bool {
 			_, inside := server.gate.counts()
 			waiting, _ := unsent(p)
 			return inside > 0 && waiting == 0
@@ -52,8 +52,8 @@ func TestABrokenConnectionFailsWhatIsOwedOnce(t *testing.T) {
 			require.ErrorContains(t, err, cable.Address())
 		}
 		open()
-		soon(t, "a section passes again", func() bool {
-			_, err := sendBatch(t.Context(), p, "a", labelled("m", 1, at+int64(round)+1)).wait(t)
+		waitFor(t, "a section passes again", func() bool {
+			_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at+int64(round)+1)).wait(t)
 			return err == nil
 		})
 		for _, v := range all {
@@ -64,26 +64,26 @@ func TestABrokenConnectionFailsWhatIsOwedOnce(t *testing.T) {
 
 // TestUnresponsivePeerIsDetected also checks that a section does not wait for the peer beyond its
 // deadline.
-func TestAHangingPeerIsFoundOut(t *testing.T) {
+func TestUnresponsivePeerIsDetected(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	cable := faultproxy.StartCable(t, server.address)
-	p := patientClient(t, time.Second).Peer(cable.Address(), "")
+	p := pushClientWithTimeout(t, time.Second).Peer(cable.Address(), "")
 	at := testStartMillis()
-	_, err := sendBatch(t.Context(), p, "a", labelled("m", 1, at)).wait(t)
+	_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at)).wait(t)
 	require.NoError(t, err)
 
 	cable.Silence()
 	ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
 	defer cancel()
 	began := time.Now()
-	_, err = sendBatch(ctx, p, "a", labelled("m", 1, at+1)).wait(t)
+	_, err = sendBatch(ctx, p, "a", labeledBatch("m", 1, at+1)).wait(t)
 	require.ErrorIs(t, err, errTimeout)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.GreaterOrEqual(t, time.Since(began), 150*time.Millisecond)
 
-	var all []*verdict
+	var all []*sendResult
 	for range 100 {
-		all = append(all, sendBatch(t.Context(), p, "a", labelled("m", 100, at)))
+		all = append(all, sendBatch(t.Context(), p, "a", labeledBatch("m", 100, at)))
 	}
 	for _, v := range all {
 		_, err := v.wait(t)
@@ -93,20 +93,20 @@ func TestAHangingPeerIsFoundOut(t *testing.T) {
 	require.True(t, p.client.conns.Failing(p.address))
 	_, pending := unsent(p)
 	require.Zero(t, pending)
-	v := sendBatch(t.Context(), p, "a", labelled("m", 1, at+1))
+	v := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at+1))
 	require.True(t, v.isDone(), "the push must fail immediately")
 	_, err = v.wait(t)
 	require.ErrorIs(t, err, errUnreachable)
 
 	cable.Resume()
-	soon(t, "the peer recovers without a push", func() bool { return !p.client.conns.Failing(p.address) })
-	_, err = sendBatch(t.Context(), p, "a", labelled("m", 1, at+2)).wait(t)
+	waitFor(t, "the peer recovers without a push", func() bool { return !p.client.conns.Failing(p.address) })
+	_, err = sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at+2)).wait(t)
 	require.NoError(t, err)
 }
 
 // TestSlowIngesterAppliesBackpressure checks that the server stops reading while its buffer is
 // full.
-func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
+func TestSlowIngesterAppliesBackpressure(t *testing.T) {
 	i := newIngester(t, false)
 	server := servePushes(t, i, 1<<20, "127.0.0.1:0")
 	c := pushClient(t)
@@ -114,11 +114,11 @@ func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 	open := server.gate.close()
 	defer open()
 	large := &ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}}}
-	var all []*verdict
+	var all []*sendResult
 	for range 60 {
 		all = append(all, sendBatch(t.Context(), p, "a", large))
 	}
-	soon(t, "the buffer fills", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
+	waitFor(t, "the buffer fills", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
 	require.Never(t, func() bool { return testutil.ToFloat64(server.server.buffered) > 1<<20 },
 		50*time.Millisecond, 5*time.Millisecond)
 	require.False(t, p.client.conns.Failing(p.address), "a slow peer must not be marked as failing")
@@ -130,21 +130,21 @@ func TestASlowIngesterIsNotBuriedInMemory(t *testing.T) {
 	metadata, err := i.Metadata(t.Context(), "a", "m")
 	require.NoError(t, err)
 	require.Len(t, metadata, 1)
-	soon(t, "the buffer is released", func() bool { return testutil.ToFloat64(server.server.buffered) == 0 })
+	waitFor(t, "the buffer is released", func() bool { return testutil.ToFloat64(server.server.buffered) == 0 })
 }
 
 // TestStalledClientDoesNotBlockOtherClients checks that the server stops reading from a client that
 // does not read its responses, while other clients can still push to the same tenant.
-func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
+func TestStalledClientDoesNotBlockOtherClients(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
-	var refused atomic.Int64
+	var rejected atomic.Int64
 	server.gate.failing(func(_ string, b *ingesterapi.Batch) error {
 		if b.Series[0].Labels.Get(labels.MetricName) != "unread" {
 			return nil
 		}
 		for _, each := range b.Series { // The batch may include sections of other clients.
 			if each.Labels.Get(labels.MetricName) == "unread" {
-				refused.Add(1)
+				rejected.Add(1)
 			}
 		}
 		// The response is twice the limit for unread responses.
@@ -153,20 +153,20 @@ func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 	p := pushClient(t).Peer(server.address, "")
 	s := rawStream(t, p)
 	send := func() {
-		frame := rawFrame(t.Context(), 0, labelled("unread", 1, testStartMillis()))
+		frame := rawFrame(t.Context(), 0, labeledBatch("unread", 1, testStartMillis()))
 		require.NoError(t, s.SendMsg(&frame))
 	}
 	for n := range int64(10) {
 		send()
 		if n < 2 { // gRPC accepts the first response regardless of its size and blocks on the second.
-			soon(t, "the response is queued", func() bool { return refused.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0 })
+			waitFor(t, "the response is queued", func() bool { return rejected.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0 })
 		}
 	}
-	soon(t, "another client can push", func() bool { // A push fails if it is combined with a rejected section.
-		_, err := sendBatch(t.Context(), p, "a", labelled("m", 1, testStartMillis())).wait(t)
+	waitFor(t, "another client can push", func() bool { // A push fails if it is combined with a rejected section.
+		_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, testStartMillis())).wait(t)
 		return err == nil
 	})
-	require.Never(t, func() bool { return refused.Load() > 3 }, 50*time.Millisecond, 5*time.Millisecond)
+	require.Never(t, func() bool { return rejected.Load() > 3 }, 50*time.Millisecond, 5*time.Millisecond)
 	for range 10 {
 		require.NoError(t, s.RecvMsg(new(rpcframe.Frame)))
 	}
@@ -174,24 +174,24 @@ func TestAClientThatDoesNotReadHoldsUpNobody(t *testing.T) {
 
 // TestExpiredSectionsAreNotSent checks that the client drops sections whose context has ended. This
 // bounds its memory and lets a slow ingester catch up quickly.
-func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
+func TestExpiredSectionsAreNotSent(t *testing.T) {
 	i := newIngester(t, false)
 	server := servePushes(t, i, 1<<20, "127.0.0.1:0")
 	p := pushClient(t).Peer(server.address, "")
 	open := server.gate.close()
 	defer open()
 	large := func(metric string) *ingesterapi.Batch {
-		b := labelled(metric, 1, testStartMillis())
+		b := labeledBatch(metric, 1, testStartMillis())
 		b.Metadata = []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}}
 		return b
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var late []*verdict
+	var late []*sendResult
 	for range 100 {
 		late = append(late, sendBatch(ctx, p, "a", large("late")))
 	}
-	soon(t, "the server's buffer is full", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
+	waitFor(t, "the server's buffer is full", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
 	waiting, _ := unsent(p)
 	require.Positive(t, waiting)
 	cancel()
@@ -209,26 +209,26 @@ func TestWhatNobodyWaitsForIsNotSent(t *testing.T) {
 	}
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	gone := sendBatch(short, p, "a", labelled("gone", 1, testStartMillis()))
-	stays := sendBatch(t.Context(), p, "a", labelled("stays", 1, testStartMillis()))
+	gone := sendBatch(short, p, "a", labeledBatch("gone", 1, testStartMillis()))
+	stays := sendBatch(t.Context(), p, "a", labeledBatch("stays", 1, testStartMillis()))
 	_, err := gone.wait(t)
 	require.ErrorIs(t, err, errTimeout)
 	open()
 	_, err = stays.wait(t)
 	require.NoError(t, err)
 	stored := contents(t, i, "a")
-	require.NotContains(t, stored, labelled("gone", 1, 0).Series[0].Labels.String())
-	require.Contains(t, stored, labelled("stays", 1, 0).Series[0].Labels.String())
+	require.NotContains(t, stored, labeledBatch("gone", 1, 0).Series[0].Labels.String())
+	require.Contains(t, stored, labeledBatch("stays", 1, 0).Series[0].Labels.String())
 }
 
 // TestBadSectionDoesNotFailCombinedPush checks that the other sections of a combined push succeed.
-func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+func TestBadSectionDoesNotFailCombinedPush(t *testing.T) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		open := gate.close()
 		defer open()
 		at := testStartMillis()
-		held := sendBatch(t.Context(), s, "a", labelled("first", 1, at))
-		soon(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
+		held := sendBatch(t.Context(), s, "a", labeledBatch("first", 1, at))
+		waitFor(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
 		gate.failing(func(_ string, b *ingesterapi.Batch) error {
 			for i := range b.Series {
 				if b.Series[i].Labels.Get("poison") != "" {
@@ -237,9 +237,9 @@ func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
 			}
 			return nil
 		})
-		var all []*verdict
+		var all []*sendResult
 		for n := range 5 {
-			b := labelled("m", 2, at+int64(n))
+			b := labeledBatch("m", 2, at+int64(n))
 			if n == 2 {
 				b.Series[0].Labels = labels.FromStrings(labels.MetricName, "m", "poison", "x")
 			}
@@ -261,36 +261,36 @@ func TestOnePoisonedSectionDoesNotFailItsNeighbours(t *testing.T) {
 }
 
 // TestUnaccountedSamplesFailPush checks that samples without an outcome are not reported as stored.
-func TestSamplesThatAreNotAccountedForAreAnError(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+func TestUnaccountedSamplesFailPush(t *testing.T) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		gate.Pusher = pusherFunc(func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			r.Refs, r.Floats = make([]uint64, len(b.Series)), len(b.Floats)-1
 			return nil
 		})
-		_, err := sendBatch(t.Context(), s, "a", labelled("m", 2, testStartMillis())).wait(t)
+		_, err := sendBatch(t.Context(), s, "a", labeledBatch("m", 2, testStartMillis())).wait(t)
 		require.ErrorContains(t, err, ingesterapi.ErrUnaccounted.Error())
 	})
 }
 
 // TestPanicFailsOnlyItsSection covers panics while decoding a section and while building its
 // result.
-func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+func TestPanicFailsOnlyItsSection(t *testing.T) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		stored := gate.Pusher
 		gate.Pusher = pusherFunc(func(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 			r.Floats = len(b.Floats)
 			return nil // The missing references cause a panic in PushResult.Part.
 		})
-		_, err := sendBatch(t.Context(), s, "a", labelled("m", 1, testStartMillis())).wait(t)
+		_, err := sendBatch(t.Context(), s, "a", labeledBatch("m", 1, testStartMillis())).wait(t)
 		require.Equal(t, errkind.Internal, errkind.Of(err))
 		gate.Pusher = stored
-		_, err = sendBatch(t.Context(), s, "a", labelled("m", 1, testStartMillis())).wait(t)
+		_, err = sendBatch(t.Context(), s, "a", labeledBatch("m", 1, testStartMillis())).wait(t)
 		require.NoError(t, err)
 	})
 
 	l := NewLocal(newIngester(t, false), slog.New(slog.DiscardHandler))
 	defer func() { require.NoError(t, l.Close()) }()
-	good := new(ingesterapi.SectionEncoder).Append(nil, labelled("m", 1, testStartMillis()))
+	good := new(ingesterapi.SectionEncoder).Append(nil, labeledBatch("m", 1, testStartMillis()))
 	// No known input makes the decoder panic, so use a slice that points to address 0.
 	bad := *(*[]byte)(unsafe.Pointer(&struct {
 		data     unsafe.Pointer
@@ -300,7 +300,7 @@ func TestPanicsAreErrorsOfTheirSection(t *testing.T) {
 	var sections []*queuedSection
 	for n, section := range [][]byte{good, bad, good} {
 		sections = append(sections, &queuedSection{
-			data: section, queue: queue{tenant: "a"}, deadline: time.Now().Add(time.Minute), done: func(_ *ingesterapi.PushResult, err error) { errs[n] = err },
+			data: section, queueKey: queueKey{tenant: "a"}, deadline: time.Now().Add(time.Minute), done: func(_ *ingesterapi.PushResult, err error) { errs[n] = err },
 		})
 	}
 	l.batcher.push(sections)
@@ -318,17 +318,17 @@ func (f pusherFunc) Push(_ context.Context, _ string, b *ingesterapi.Batch, r *i
 
 // TestDrainCompletesReceivedSections checks that a draining server responds to all received
 // sections before it ends its streams.
-func TestADrainedServerAnswersWhatItHas(t *testing.T) {
+func TestDrainCompletesReceivedSections(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	p := pushClient(t).Peer(server.address, "")
 	open := server.gate.close()
 	defer open()
 	at := testStartMillis()
-	var all []*verdict
+	var all []*sendResult
 	for n := range 10 {
-		all = append(all, sendBatch(t.Context(), p, "a", labelled("m", 2, at+int64(n))))
+		all = append(all, sendBatch(t.Context(), p, "a", labeledBatch("m", 2, at+int64(n))))
 	}
-	soon(t, "all have arrived", func() bool {
+	waitFor(t, "all have arrived", func() bool {
 		_, inside := server.gate.counts()
 		return inside == 1 && server.gate.series[0]/2+server.gate.waiting() == 10
 	})
@@ -338,8 +338,8 @@ func TestADrainedServerAnswersWhatItHas(t *testing.T) {
 		_, err := v.wait(t)
 		require.NoError(t, err)
 	}
-	soon(t, "new sections are rejected", func() bool {
-		_, err := sendBatch(t.Context(), p, "b", labelled("m", 2, at)).wait(t)
+	waitFor(t, "new sections are rejected", func() bool {
+		_, err := sendBatch(t.Context(), p, "b", labeledBatch("m", 2, at)).wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		return strings.Contains(err.Error(), "shutting down")
 	})
@@ -355,15 +355,15 @@ func TestADrainedServerAnswersWhatItHas(t *testing.T) {
 	}
 }
 
-func TestClosingAnswersEverything(t *testing.T) {
+func TestCloseFailsAllPendingSections(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	c := pushClient(t)
 	p := c.Peer(server.address, "")
 	open := server.gate.close()
 	defer open()
-	var all []*verdict
+	var all []*sendResult
 	for n := range 10 {
-		all = append(all, sendBatch(t.Context(), p, fmt.Sprint("t", n), labelled("m", 2, testStartMillis())))
+		all = append(all, sendBatch(t.Context(), p, fmt.Sprint("t", n), labeledBatch("m", 2, testStartMillis())))
 	}
 	require.NoError(t, c.Close())
 	for _, v := range all {
@@ -372,7 +372,7 @@ func TestClosingAnswersEverything(t *testing.T) {
 		require.ErrorIs(t, err, errClientClosed)
 	}
 	for _, p := range []*Peer{p, c.Peer("127.0.0.1:1", "")} {
-		v := sendBatch(t.Context(), p, "a", labelled("m", 2, 1))
+		v := sendBatch(t.Context(), p, "a", labeledBatch("m", 2, 1))
 		require.True(t, v.isDone())
 		_, err := v.wait(t)
 		require.ErrorIs(t, err, errClientClosed)
@@ -380,16 +380,16 @@ func TestClosingAnswersEverything(t *testing.T) {
 }
 
 // TestIdleStreamIsClosed also checks that the next section opens a new stream.
-func TestAnIdleStreamEnds(t *testing.T) {
+func TestIdleStreamIsClosed(t *testing.T) {
 	server := servePushes(t, newIngester(t, false), 0, "127.0.0.1:0")
 	c := pushClient(t)
 	c.idleTimeout = 10 * time.Millisecond
 	p := c.Peer(server.address, "")
 	at := testStartMillis()
 	for range 3 {
-		_, err := sendBatch(t.Context(), p, "a", labelled("m", 2, at)).wait(t)
+		_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 2, at)).wait(t)
 		require.NoError(t, err)
-		soon(t, "the stream is closed", func() bool {
+		waitFor(t, "the stream is closed", func() bool {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			return p.stream == nil
@@ -400,16 +400,16 @@ func TestAnIdleStreamEnds(t *testing.T) {
 
 // TestCallbackMayCallSend covers a client that resends stale series with labels from within the
 // callback.
-func TestAnswersMaySend(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, _ *pushGate) {
+func TestCallbackMayCallSend(t *testing.T) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, _ *pushGate) {
 		at := testStartMillis()
-		last := &verdict{came: make(chan struct{})}
-		b := references(&ingesterapi.PushResult{TSDBEpoch: 77, Refs: []uint64{5}}, at)
+		last := &sendResult{completed: make(chan struct{})}
+		b := refBatch(&ingesterapi.PushResult{TSDBEpoch: 77, Refs: []uint64{5}}, at)
 		s.Send(t.Context(), "a", b, func(r *ingesterapi.PushResult, err error) {
 			if err != nil || len(r.Stale) != 1 {
 				t.Errorf("%v %v", r, err)
 			}
-			s.Send(t.Context(), "a", labelled("m", 1, at), last.done)
+			s.Send(t.Context(), "a", labeledBatch("m", 1, at), last.done)
 		})
 		r, err := last.wait(t)
 		require.NoError(t, err)
@@ -419,16 +419,16 @@ func TestAnswersMaySend(t *testing.T) {
 
 // TestExpiredSectionsAreNotStored checks that the server skips a section whose deadline passed
 // while it was queued.
-func TestSectionsWhoseSenderHasGoneAreNotStored(t *testing.T) {
-	bothWays(t, func(t *testing.T, s sender, gate *pushGate) {
+func TestExpiredSectionsAreNotStored(t *testing.T) {
+	runRemoteAndLocal(t, func(t *testing.T, s sender, gate *pushGate) {
 		open := gate.close()
 		defer open()
 		at := testStartMillis()
-		held := sendBatch(t.Context(), s, "a", labelled("m", 1, at))
-		soon(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
+		held := sendBatch(t.Context(), s, "a", labeledBatch("m", 1, at))
+		waitFor(t, "the push is blocked in the gate", func() bool { _, inside := gate.counts(); return inside == 1 })
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Millisecond)
 		defer cancel()
-		late := sendBatch(ctx, s, "a", labelled("late", 1, at))
+		late := sendBatch(ctx, s, "a", labeledBatch("late", 1, at))
 		<-ctx.Done()
 		if _, local := s.(*Local); !local {
 			_, err := late.wait(t)
@@ -439,7 +439,7 @@ func TestSectionsWhoseSenderHasGoneAreNotStored(t *testing.T) {
 		require.NoError(t, err)
 		_, err = late.wait(t)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		_, err = sendBatch(t.Context(), s, "a", labelled("last", 1, at)).wait(t)
+		_, err = sendBatch(t.Context(), s, "a", labeledBatch("last", 1, at)).wait(t)
 		require.NoError(t, err)
 		require.Len(t, contents(t, ingesterOf(t, gate), "a"), 2)
 	})
@@ -447,7 +447,7 @@ func TestSectionsWhoseSenderHasGoneAreNotStored(t *testing.T) {
 
 // TestIncompatiblePeerIsUnavailable checks that a push to a server with another protocol version,
 // as during an upgrade, fails with a retryable error.
-func TestAPeerOfAnotherVersionIsAway(t *testing.T) {
+func TestIncompatiblePeerIsUnavailable(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	server := grpc.NewServer()
@@ -455,6 +455,6 @@ func TestAPeerOfAnotherVersionIsAway(t *testing.T) {
 	served.Go(func() { _ = server.Serve(listener) }) // ends with Stop
 	defer served.Wait()
 	defer server.Stop()
-	_, err = sendBatch(t.Context(), pushClient(t).Peer(listener.Addr().String(), ""), "a", labelled("m", 1, testStartMillis())).wait(t)
+	_, err = sendBatch(t.Context(), pushClient(t).Peer(listener.Addr().String(), ""), "a", labeledBatch("m", 1, testStartMillis())).wait(t)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), err)
 }

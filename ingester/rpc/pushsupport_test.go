@@ -102,7 +102,7 @@ func (g *pushGate) counts() (pushes, inside int) {
 }
 
 // pushFixture is a running push server with a pushGate in front of its Pusher.
-type pushed struct {
+type pushFixture struct {
 	t       testing.TB
 	gate    *pushGate
 	server  *Server
@@ -111,17 +111,17 @@ type pushed struct {
 	serving sync.WaitGroup
 }
 
-func servePushes(t testing.TB, pusher Pusher, buffer int64, address string) *pushed {
+func servePushes(t testing.TB, pusher Pusher, buffer int64, address string) *pushFixture {
 	t.Helper()
 	return serveAs(t, nil, pusher, buffer, address, nil)
 }
 
-func serveAs(t testing.TB, self Self, pusher Pusher, buffer int64, address string, traces *tracing.Provider) *pushed {
+func serveAs(t testing.TB, self Self, pusher Pusher, buffer int64, address string, traces *tracing.Provider) *pushFixture {
 	t.Helper()
-	p := &pushed{t: t, gate: &pushGate{Pusher: pusher}}
+	p := &pushFixture{t: t, gate: &pushGate{Pusher: pusher}}
 	p.server = NewServer(p.gate, self, traces, slog.New(slog.DiscardHandler), nil)
 	if buffer > 0 {
-		p.server.buffer, p.server.most = semaphore.NewWeighted(buffer), buffer
+		p.server.buffer, p.server.bufferLimit = semaphore.NewWeighted(buffer), buffer
 	}
 	p.gate.waiting = waitingIn(p.server.batcher)
 	p.grpc = grpc.NewServer(grpcpool.ServerOptions(insecure.NewCredentials())...)
@@ -135,7 +135,7 @@ func serveAs(t testing.TB, self Self, pusher Pusher, buffer int64, address strin
 }
 
 // stop stops the server abruptly and breaks its connections.
-func (p *pushed) stop() {
+func (p *pushFixture) stop() {
 	p.grpc.Stop()
 	p.serving.Wait()
 	p.server.Wait()
@@ -143,10 +143,10 @@ func (p *pushed) stop() {
 
 func pushClient(t testing.TB) *Client {
 	t.Helper()
-	return patientClient(t, 20*time.Second) // On a busy machine, a peer can be unresponsive for a long time.
+	return pushClientWithTimeout(t, 20*time.Second) // On a busy machine, a peer can be unresponsive for a long time.
 }
 
-func patientClient(t testing.TB, silence time.Duration) *Client {
+func pushClientWithTimeout(t testing.TB, silence time.Duration) *Client {
 	t.Helper()
 	conns, err := grpcpool.New(grpcpool.Config{SilenceTimeout: silence}, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
@@ -180,15 +180,15 @@ type sender interface {
 }
 
 // sendResult records the arguments and the number of calls of a Send callback.
-type verdict struct {
-	mu     sync.Mutex
-	result ingesterapi.PushResult
-	err    error
-	calls  int
-	came   chan struct{}
+type sendResult struct {
+	mu        sync.Mutex
+	result    ingesterapi.PushResult
+	err       error
+	calls     int
+	completed chan struct{}
 }
 
-func (v *verdict) done(r *ingesterapi.PushResult, err error) {
+func (v *sendResult) done(r *ingesterapi.PushResult, err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.calls++
@@ -200,14 +200,14 @@ func (v *verdict) done(r *ingesterapi.PushResult, err error) {
 		v.result.Refused = append([]ingesterapi.Refusal(nil), r.Refused...)
 	}
 	if v.calls == 1 {
-		close(v.came)
+		close(v.completed)
 	}
 }
 
-func (v *verdict) wait(t testing.TB) (*ingesterapi.PushResult, error) {
+func (v *sendResult) wait(t testing.TB) (*ingesterapi.PushResult, error) {
 	t.Helper()
 	select {
-	case <-v.came:
+	case <-v.completed:
 	case <-time.After(20 * time.Second):
 		t.Fatal("timed out waiting for the push result")
 	}
@@ -217,9 +217,9 @@ func (v *verdict) wait(t testing.TB) (*ingesterapi.PushResult, error) {
 	return &v.result, v.err
 }
 
-func (v *verdict) isDone() bool {
+func (v *sendResult) isDone() bool {
 	select {
-	case <-v.came:
+	case <-v.completed:
 		return true
 	default:
 		return false
@@ -227,14 +227,14 @@ func (v *verdict) isDone() bool {
 }
 
 // sendBatch sends a batch and returns the sendResult that receives its outcome.
-func sendBatch(ctx context.Context, s sender, tenantID string, b *ingesterapi.Batch) *verdict {
-	v := &verdict{came: make(chan struct{})}
+func sendBatch(ctx context.Context, s sender, tenantID string, b *ingesterapi.Batch) *sendResult {
+	v := &sendResult{completed: make(chan struct{})}
 	s.Send(ctx, tenantID, b, v.done)
 	return v
 }
 
 // labeledBatch returns a batch of n series of a metric, sent with labels and with one float each.
-func labelled(metric string, n int, at int64) *ingesterapi.Batch {
+func labeledBatch(metric string, n int, at int64) *ingesterapi.Batch {
 	b := &batch{}
 	for i := range n {
 		b.floats(labels.FromStrings(labels.MetricName, metric, "i", fmt.Sprint(i)), float64(at+int64(i)), at)
@@ -243,7 +243,7 @@ func labelled(metric string, n int, at int64) *ingesterapi.Batch {
 }
 
 // refBatch returns a batch with one float for each series reference in r.
-func references(r *ingesterapi.PushResult, at int64) *ingesterapi.Batch {
+func refBatch(r *ingesterapi.PushResult, at int64) *ingesterapi.Batch {
 	b := &batch{}
 	b.TSDBEpoch = r.TSDBEpoch
 	for i, ref := range r.Refs {
@@ -286,9 +286,9 @@ func contents(t testing.TB, i *ingester.Ingester, tenantID string) map[string][]
 }
 
 // waitFor fails the test unless cond becomes true within 20 seconds.
-func soon(t testing.TB, what string, cond func() bool) {
+func waitFor(t testing.TB, description string, cond func() bool) {
 	t.Helper()
-	require.Eventually(t, cond, 20*time.Second, 2*time.Millisecond, what)
+	require.Eventually(t, cond, 20*time.Second, 2*time.Millisecond, description)
 }
 
 func ingesterOf(t testing.TB, gate *pushGate) *ingester.Ingester {

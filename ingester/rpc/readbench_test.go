@@ -58,7 +58,7 @@ func BenchmarkSelect(b *testing.B) {
 			matchers ...*labels.Matcher) (ingesterapi.Selection, error)
 	}{"local": NewLocalReader(i), "wire": w}
 	for _, name := range []string{"local", "wire"} {
-		for _, fn := range []string{"", listsSeries} {
+		for _, fn := range []string{"", seriesHintFunc} {
 			b.Run(name+fn, func(b *testing.B) {
 				b.ReportAllocs()
 				before, samples := cputime.Used(), 0
@@ -89,7 +89,7 @@ func benchRead(b *testing.B, r interface {
 	var it chunks.Iterator
 	for s.Series.Next() {
 		n++
-		if fn == listsSeries {
+		if fn == seriesHintFunc {
 			continue
 		}
 		for it = s.Series.At().Iterator(it); it.Next(); {

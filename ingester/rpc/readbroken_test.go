@@ -28,7 +28,7 @@ import (
 )
 
 // requireUnreachable asserts that err reports an unreachable ingester.
-func away(t testing.TB, err error) {
+func requireUnreachable(t testing.TB, err error) {
 	t.Helper()
 	require.ErrorIs(t, err, ingesterapi.ErrUnreachable)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
@@ -112,14 +112,14 @@ func startRelay(t *testing.T, r *relay) *Reader {
 func smallFrames(s *ReadServer) { s.rpc.FrameBytes = 500 }
 
 // readMethod calls one method of a Reader and formats the response as text.
-type question struct {
+type readMethod struct {
 	name string
-	ask  func(ctx context.Context, r *Reader) (string, error)
+	call func(ctx context.Context, r *Reader) (string, error)
 }
 
-func questions() []question {
+func readMethods() []readMethod {
 	from, to := int64(0), testStart.UnixMilli()+1e9
-	return []question{
+	return []readMethod{
 		{"Plan", func(ctx context.Context, r *Reader) (string, error) {
 			held, err := r.Plan(ctx, "a", everything, from, to)
 			return fmt.Sprint(held), err
@@ -188,7 +188,7 @@ func fillExtras(t testing.TB, i *ingester.Ingester) {
 }
 
 // TestRemoteReadsMatchLocalReads compares all read methods except Select with LocalReader.
-func TestEachCallSaysWhatTheIngesterSays(t *testing.T) {
+func TestRemoteReadsMatchLocalReads(t *testing.T) {
 	i := newIngester(t, false)
 	fillExtras(t, i)
 	w := startWire(t, i, smallFrames)
@@ -264,24 +264,24 @@ func TestEachCallSaysWhatTheIngesterSays(t *testing.T) {
 
 // TestTruncatedResponseIsAnError ends the response early, or drops, truncates or duplicates a
 // frame, for each read method.
-func TestAnAnswerThatIsCutIsAnError(t *testing.T) {
+func TestTruncatedResponseIsAnError(t *testing.T) {
 	i := newIngester(t, false)
 	fill(t, i, seeded(t), 5, false)
 	fillExtras(t, i)
 	w := startWire(t, i, smallFrames)
-	var cut atomic.Pointer[damage] // Atomic, because an abandoned call may still be running in the relay.
+	var fault atomic.Pointer[frameFault] // Atomic, because an abandoned call may still be running in the relay.
 	var frames atomic.Int64
 	reader := startRelay(t, &relay{to: w, frame: func(_ context.Context, n int, frame []byte) ([][]byte, error) {
 		frames.Store(int64(n) + 1)
-		return cut.Load().frame(n, frame)
+		return fault.Load().frame(n, frame)
 	}})
-	for _, q := range questions() {
-		cut.Store(&damage{at: -1})
-		want, err := q.ask(t.Context(), reader)
+	for _, q := range readMethods() {
+		fault.Store(&frameFault{at: -1})
+		want, err := q.call(t.Context(), reader)
 		require.NoError(t, err, q.name)
 		whole := int(frames.Load())
 		require.Positive(t, whole, q.name)
-		got, err := q.ask(t.Context(), w.Reader)
+		got, err := q.call(t.Context(), w.Reader)
 		require.NoError(t, err)
 		require.Equal(t, want, got, q.name)
 		for at := 0; at < whole; at += max(1, min(whole/10, whole-1-at)) {
@@ -289,8 +289,8 @@ func TestAnAnswerThatIsCutIsAnError(t *testing.T) {
 				if how == "twice" && at == whole-1 {
 					continue // The client does not read past the last frame.
 				}
-				cut.Store(&damage{at, how})
-				_, err := q.ask(t.Context(), reader)
+				fault.Store(&frameFault{at, how})
+				_, err := q.call(t.Context(), reader)
 				require.ErrorIs(t, err, ingesterapi.ErrUnreachable, "%s, frame %d of %d: %s", q.name, at, whole, how)
 				require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			}
@@ -299,12 +299,12 @@ func TestAnAnswerThatIsCutIsAnError(t *testing.T) {
 }
 
 // frameFault describes a fault to inject into one response frame.
-type damage struct {
+type frameFault struct {
 	at  int
 	how string
 }
 
-func (d *damage) frame(n int, frame []byte) ([][]byte, error) {
+func (d *frameFault) frame(n int, frame []byte) ([][]byte, error) {
 	switch {
 	case n != d.at:
 		return [][]byte{frame}, nil
@@ -320,7 +320,7 @@ func (d *damage) frame(n int, frame []byte) ([][]byte, error) {
 	return nil, nil
 }
 
-func TestErrorsKeepTheirKinds(t *testing.T) {
+func TestReadErrorsKeepTheirKind(t *testing.T) {
 	i := newIngester(t, false)
 	for _, want := range []error{
 		errkind.New(errkind.Unavailable, "starting"),
@@ -331,14 +331,14 @@ func TestErrorsKeepTheirKinds(t *testing.T) {
 		errors.New("internal"),
 	} {
 		w := startWire(t, &failingIngester{Readable: i, err: want}, nil)
-		for _, q := range questions() {
-			_, err := q.ask(t.Context(), w.Reader)
+		for _, q := range readMethods() {
+			_, err := q.call(t.Context(), w.Reader)
 			require.Equal(t, errkind.Of(want), errkind.Of(err), "%s: %v", q.name, err)
 			require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err), q.name)
 			require.ErrorContains(t, err, want.Error(), q.name)
 			require.NotErrorIs(t, err, ingesterapi.ErrUnreachable, "an error from the ingester must not be reported as unreachable")
 		}
-		require.InDelta(t, len(questions()), w.counted(t, "duramen_ingester_client_read_calls_total"), 0)
+		require.InDelta(t, len(readMethods()), w.counterSum(t, "duramen_ingester_client_read_calls_total"), 0)
 	}
 	_, err := startWire(t, i, nil).Plan(t.Context(), "no/tenant", everything, 0, 1)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
@@ -385,7 +385,7 @@ func (f *failingIngester) Cardinality(context.Context, string, []string, int, ..
 
 // TestMidStreamErrorFailsSelect checks that an error after the first series fails the whole
 // selection with that error.
-func TestAnErrorInTheMiddleIsTheAnswers(t *testing.T) {
+func TestMidStreamErrorFailsSelect(t *testing.T) {
 	i := newIngester(t, false)
 	fill(t, i, seeded(t), 5, false)
 	w := startWire(t, &brokenChunks{i}, smallFrames)

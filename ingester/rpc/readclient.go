@@ -26,7 +26,7 @@ func readService() seriesrpc.Service {
 
 // seriesHintFunc is the value of storage.SelectHints.Func for queries that need only labels and no
 // chunks.
-const listsSeries = "series"
+const seriesHintFunc = "series"
 
 // ReadClient queries ingesters in other processes over gRPC. It is safe for concurrent use.
 type ReadClient struct{ rpc *seriesrpc.Client }
@@ -106,7 +106,7 @@ func (r *Reader) Select(
 	request := newReadRequest(pinned, mint, maxt, matchers)
 	request.SelectHints = hints
 	chunks := seriesrpc.ChunksAtOnce
-	if hints != nil && hints.Func == listsSeries {
+	if hints != nil && hints.Func == seriesHintFunc {
 		chunks = seriesrpc.NoChunks
 	}
 
@@ -151,7 +151,7 @@ func (r *Reader) Exemplars(ctx context.Context, tenantID string, mint, maxt int6
 	if err != nil {
 		return nil, err
 	}
-	return readExemplars(found), nil
+	return exemplarsFromWire(found), nil
 }
 
 // Metadata returns the metadata of a metric family, or of all families sorted by name if family is
@@ -253,7 +253,7 @@ func (l *LocalReader) LabelNames(
 // into a memory-mapped file.
 func (l *LocalReader) labels(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
-	ask func(q storage.ChunkQuerier) ([]string, error),
+	query func(q storage.ChunkQuerier) ([]string, error),
 ) (values []string, held ingesterapi.Held, err error) {
 	q, held, err := l.ChunkQuerier(ctx, tenantID, pinned, mint, maxt)
 	if err != nil {
@@ -262,7 +262,7 @@ func (l *LocalReader) labels(
 	defer func() { err = errors.Join(err, q.Close()) }()
 
 	held.Stored = nil // Only Plan returns commit counts.
-	found, err := ask(q)
+	found, err := query(q)
 	values = make([]string, len(found))
 	for i, v := range found {
 		values[i] = strings.Clone(v)

@@ -22,7 +22,7 @@ import (
 
 // TestClosingSelectionEndsCall checks that the ingester's querier is closed and that the client
 // sees an error instead of a truncated result.
-func TestAClosedSelectionEndsTheCall(t *testing.T) {
+func TestClosingSelectionEndsCall(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	fillWide(t, counted.Ingester)
 	w := startWire(t, counted, nil)
@@ -122,7 +122,7 @@ func fillWide(t testing.TB, i *ingester.Ingester) {
 
 // TestStalledReaderIsDisconnected checks that the ingester reads ahead only as far as flow control
 // allows, and fails the call after the stall timeout.
-func TestASlowReaderHoldsNoMemoryAndIsEnded(t *testing.T) {
+func TestStalledReaderIsDisconnected(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	const all = manySeries
 	fillWide(t, counted.Ingester)
@@ -134,7 +134,7 @@ func TestASlowReaderHoldsNoMemoryAndIsEnded(t *testing.T) {
 	require.Eventually(t, func() bool { return counted.open() == 0 }, 20*time.Second, time.Millisecond,
 		"the querier must be closed so that head compaction can proceed")
 	require.Less(t, counted.read(), all*3/4)
-	require.InDelta(t, 1, w.counted(t, "duramen_ingester_server_read_stalled_total"), 0)
+	require.InDelta(t, 1, w.counterSum(t, "duramen_ingester_server_read_stalled_total"), 0)
 	n := 1
 	for s.Series.Next() {
 		n++
@@ -145,10 +145,10 @@ func TestASlowReaderHoldsNoMemoryAndIsEnded(t *testing.T) {
 }
 
 // TestConcurrentReadsAreLimited checks the overall and the per-tenant limit.
-func TestTheNumberOfReadsIsBounded(t *testing.T) {
-	permits := newReadPermits(8, nil)
+func TestConcurrentReadsAreLimited(t *testing.T) {
+	slots := newReadSlots(8, nil)
 	acquire := func(tenantID string) bool {
-		_, ok := permits.TryAcquire(admission.Request{Tenant: tenantID, Weight: 1})
+		_, ok := slots.TryAcquire(admission.Request{Tenant: tenantID, Weight: 1})
 		return ok
 	}
 	for range 6 {
@@ -159,15 +159,15 @@ func TestTheNumberOfReadsIsBounded(t *testing.T) {
 	require.True(t, acquire("c"))
 	require.False(t, acquire("d"))
 
-	permits = newReadPermits(8, nil)
+	slots = newReadSlots(8, nil)
 	for range 4 {
 		require.True(t, acquire("a"))
 		require.True(t, acquire("b"), "two busy tenants use them all")
 	}
 	require.False(t, acquire("c"))
 
-	held := &heldIngester{Ingester: newIngester(t, false), enter: make(chan struct{}), leave: make(chan struct{})}
-	w := startWire(t, held, func(s *ReadServer) { s.permits = newReadPermits(1, nil) })
+	held := &blockingIngester{Ingester: newIngester(t, false), enter: make(chan struct{}), leave: make(chan struct{})}
+	w := startWire(t, held, func(s *ReadServer) { s.readSlots = newReadSlots(1, nil) })
 	var work sync.WaitGroup
 	work.Go(func() { _, _ = w.Plan(t.Context(), "a", everything, 0, 1) })
 	<-held.enter
@@ -181,15 +181,15 @@ func TestTheNumberOfReadsIsBounded(t *testing.T) {
 		_, err := w.UserStats(t.Context(), "b")
 		return err == nil
 	}, 10*time.Second, time.Millisecond)
-	require.GreaterOrEqual(t, testutil.ToFloat64(w.server.refused), 1.0)
+	require.GreaterOrEqual(t, testutil.ToFloat64(w.server.rejected), 1.0)
 }
 
 // TestCoverageIsReturnedByAllReads checks that the ingester's floor and manifest versions reach the
 // client unchanged.
-func TestHeldIsWhatTheQuerierHad(t *testing.T) {
+func TestCoverageIsReturnedByAllReads(t *testing.T) {
 	i := newIngester(t, false)
 	want := ingesterapi.Held{Floor: -17, DeletedVersion: math.MaxUint64}
-	w := startWire(t, &heldAs{i, want}, nil)
+	w := startWire(t, &fixedCoverageIngester{i, want}, nil)
 	view := ingesterapi.PinnedManifest{Version: 5, Cut: 9}
 	held, err := w.Plan(t.Context(), "a", view, 0, 10)
 	require.NoError(t, err)
@@ -207,16 +207,16 @@ func TestHeldIsWhatTheQuerierHad(t *testing.T) {
 	require.Equal(t, want, held)
 }
 
-type heldAs struct {
+type fixedCoverageIngester struct {
 	*ingester.Ingester
 	held ingesterapi.Held
 }
 
-func (h *heldAs) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
+func (h *fixedCoverageIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
 	return h.held, nil
 }
 
-func (h *heldAs) ChunkQuerier(_ context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+func (h *fixedCoverageIngester) ChunkQuerier(_ context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
 	if view != (ingesterapi.PinnedManifest{Version: 5, Cut: 9}) || mint != 0 || maxt != 10 {
@@ -231,7 +231,7 @@ func TestSeriesWithoutChunks(t *testing.T) {
 	fill(t, i, seeded(t), 5, false)
 	w := startWire(t, i, nil)
 	s, err := w.Select(t.Context(), "a", everything, 0, math.MaxInt64,
-		&storage.SelectHints{Start: 0, End: math.MaxInt64, Func: listsSeries}, anyName())
+		&storage.SelectHints{Start: 0, End: math.MaxInt64, Func: seriesHintFunc}, anyName())
 	require.NoError(t, err)
 	defer s.Close()
 	set, err := readSet(s.Series)

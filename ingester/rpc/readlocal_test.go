@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-func TestLocalReaderAnswersFromTheIngester(t *testing.T) {
+func TestLocalReaderReadsFromIngester(t *testing.T) {
 	i := newIngester(t, false)
 	l := NewLocalReader(i)
 	t0 := testStart.UnixMilli()

@@ -80,7 +80,7 @@ type wireExemplar struct {
 	HasTs  bool
 }
 
-func writeExemplars(found []exemplar.QueryResult) []exemplarSeries {
+func exemplarsToWire(found []exemplar.QueryResult) []exemplarSeries {
 	out := make([]exemplarSeries, len(found))
 	for i, r := range found {
 		out[i].Labels = labelList(r.SeriesLabels)
@@ -91,7 +91,7 @@ func writeExemplars(found []exemplar.QueryResult) []exemplarSeries {
 	return out
 }
 
-func readExemplars(found []exemplarSeries) []exemplar.QueryResult {
+func exemplarsFromWire(found []exemplarSeries) []exemplar.QueryResult {
 	out := make([]exemplar.QueryResult, len(found))
 	for i, r := range found {
 		out[i].SeriesLabels = labels.New(r.Labels...)

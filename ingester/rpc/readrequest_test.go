@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-func TestARequestArrivesAsItWasMade(t *testing.T) {
+func TestReadRequestRoundTrip(t *testing.T) {
 	view := ingesterapi.PinnedManifest{Version: math.MaxUint64, Cut: math.MinInt64}
 	m := labels.MustNewMatcher(labels.MatchNotEqual, "\xfe", "\xff.*")
 	r := newReadRequest(view, math.MinInt64, math.MaxInt64, []*labels.Matcher{m}, []*labels.Matcher{m, m})
@@ -32,7 +32,7 @@ func TestARequestArrivesAsItWasMade(t *testing.T) {
 	require.Equal(t, m.String(), sets[1][1].String())
 }
 
-func TestWrongMatchersAreRefused(t *testing.T) {
+func TestInvalidMatchersAreRejected(t *testing.T) {
 	for _, bad := range []ingesterapi.Matcher{{Type: 9}, {Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}} {
 		_, _, err := (&readRequest{Matchers: [][]ingesterapi.Matcher{{bad}}}).matchers()
 		require.Equal(t, errkind.Invalid, errkind.Of(err))

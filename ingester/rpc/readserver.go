@@ -31,11 +31,11 @@ const (
 // ReadServer serves queries from other processes against an ingester. It is safe for concurrent
 // use.
 type ReadServer struct {
-	rpc      *seriesrpc.Server
-	ingester *LocalReader
-	permits  *admission.Semaphore
-	self     Self // nil if the ingester is not in a cluster
-	refused  prometheus.Counter
+	rpc       *seriesrpc.Server
+	ingester  *LocalReader
+	readSlots *admission.Semaphore
+	self      Self // nil if the ingester is not in a cluster
+	rejected  prometheus.Counter
 }
 
 // NewReadServer returns a ReadServer for ingester. If self is not nil, the server rejects calls
@@ -45,12 +45,12 @@ func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheu
 	const prefix = "duramen_ingester_server_read_"
 	s := &ReadServer{
 		rpc: seriesrpc.NewServer(readService(), log, prefix, reg), ingester: NewLocalReader(ingester),
-		permits: newReadPermits(maxReads, promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+		readSlots: newReadSlots(maxReads, promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: prefix + "calls_in_flight",
 			Help: "Number of read requests from other processes that the ingester is serving. A lasting increase means that queries arrive faster than they complete, or that queriers read slowly.",
 		})),
 		self: self,
-		refused: promauto.With(reg).NewCounter(prometheus.CounterOpts{
+		rejected: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: prefix + "refused_total",
 			Help: "Total number of read requests rejected because the ingester reached its overall or per-tenant concurrency limit. An increase means that queries arrive faster than they complete.",
 		}),
@@ -67,8 +67,8 @@ var errTooManyReads = errors.New("too many concurrent reads on the ingester, ove
 
 // newReadSlots returns a semaphore that allows limit concurrent reads, of which one tenant may use
 // three quarters.
-func newReadPermits(most int, held prometheus.Gauge) *admission.Semaphore {
-	return admission.New(admission.Config{Capacity: int64(most), TenantCapacity: int64(most - most/4), Held: held})
+func newReadSlots(limit int, held prometheus.Gauge) *admission.Semaphore {
+	return admission.New(admission.Config{Capacity: int64(limit), TenantCapacity: int64(limit - limit/4), Held: held})
 }
 
 // Wait blocks until all goroutines started by read calls have finished. Call it after the gRPC
@@ -76,7 +76,7 @@ func newReadPermits(most int, held prometheus.Gauge) *admission.Semaphore {
 func (s *ReadServer) Wait() { s.rpc.Wait() }
 
 // readCall holds the state of a read call that is being served.
-type read struct {
+type readCall struct {
 	*seriesrpc.Answer
 	readRequest
 
@@ -89,11 +89,11 @@ type read struct {
 func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 	l := s.ingester
 	s.rpc.Register(r, map[string]seriesrpc.Handler{
-		methodPlan: s.answer(func(ctx context.Context, r *read) error {
+		methodPlan: s.handler(func(ctx context.Context, r *readCall) error {
 			held, err := l.Plan(ctx, r.tenant, r.Pinned, r.MinTime, r.MaxTime)
 			return s.reply(r, held, nil, err)
 		}),
-		methodSelect: s.answer(func(ctx context.Context, r *read) error {
+		methodSelect: s.handler(func(ctx context.Context, r *readCall) error {
 			found, err := l.Select(ctx, r.tenant, r.Pinned, r.MinTime, r.MaxTime, r.SelectHints, r.first...)
 			if err != nil {
 				return err
@@ -101,35 +101,35 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 			defer found.Close()
 			return r.Series(ctx, s.opened(found.Held), []storage.ChunkSeriesSet{found.Series}, nil)
 		}),
-		methodLabelValues: s.answer(func(ctx context.Context, r *read) error {
+		methodLabelValues: s.handler(func(ctx context.Context, r *readCall) error {
 			values, held, err := l.LabelValues(
 				ctx, r.tenant, r.Pinned, r.MinTime, r.MaxTime, string(r.Name), r.LabelHints, r.first...)
 			return s.reply(r, held, values, err)
 		}),
-		methodLabelNames: s.answer(func(ctx context.Context, r *read) error {
+		methodLabelNames: s.handler(func(ctx context.Context, r *readCall) error {
 			names, held, err := l.LabelNames(ctx, r.tenant, r.Pinned, r.MinTime, r.MaxTime, r.LabelHints, r.first...)
 			return s.reply(r, held, names, err)
 		}),
-		methodExemplars: s.answer(func(ctx context.Context, r *read) error {
+		methodExemplars: s.handler(func(ctx context.Context, r *readCall) error {
 			found, err := l.Exemplars(ctx, r.tenant, r.MinTime, r.MaxTime, r.sets...)
-			return s.reply(r, ingesterapi.Held{}, writeExemplars(found), err)
+			return s.reply(r, ingesterapi.Held{}, exemplarsToWire(found), err)
 		}),
-		methodMetadata: s.answer(func(ctx context.Context, r *read) error {
+		methodMetadata: s.handler(func(ctx context.Context, r *readCall) error {
 			found, err := l.Metadata(ctx, r.tenant, string(r.Name))
 			return s.reply(r, ingesterapi.Held{}, found, err)
 		}),
-		methodHeadStats: s.answer(func(ctx context.Context, r *read) error {
+		methodHeadStats: s.handler(func(ctx context.Context, r *readCall) error {
 			if r.Limit < 0 {
 				return errkind.New(errkind.Invalid, "invalid head stats limit %d: must not be negative", r.Limit)
 			}
 			stats, err := l.HeadStats(ctx, r.tenant, r.Limit)
 			return s.reply(r, ingesterapi.Held{}, stats, err)
 		}),
-		methodUserStats: s.answer(func(ctx context.Context, r *read) error {
+		methodUserStats: s.handler(func(ctx context.Context, r *readCall) error {
 			stats, err := l.UserStats(ctx, r.tenant)
 			return s.reply(r, ingesterapi.Held{}, stats, err)
 		}),
-		methodCardinality: s.answer(func(ctx context.Context, r *read) error {
+		methodCardinality: s.handler(func(ctx context.Context, r *readCall) error {
 			found, err := l.Cardinality(ctx, r.tenant, r.Names, r.Limit, r.first...)
 			return s.reply(r, ingesterapi.Held{}, found, err)
 		}),
@@ -138,9 +138,9 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 
 // handler wraps work with the steps common to all read methods. It checks the tenant and the target
 // identity, acquires a concurrency slot, and decodes the request.
-func (s *ReadServer) answer(work func(context.Context, *read) error) seriesrpc.Handler {
+func (s *ReadServer) handler(work func(context.Context, *readCall) error) seriesrpc.Handler {
 	return func(ctx context.Context, a *seriesrpc.Answer) (err error) {
-		r := &read{Answer: a}
+		r := &readCall{Answer: a}
 		if r.tenant, err = tenant.FromContext(ctx); err != nil {
 			return err
 		}
@@ -148,9 +148,9 @@ func (s *ReadServer) answer(work func(context.Context, *read) error) seriesrpc.H
 			return err
 		}
 
-		release, ok := s.permits.TryAcquire(admission.Request{Tenant: r.tenant, Weight: 1})
+		release, ok := s.readSlots.TryAcquire(admission.Request{Tenant: r.tenant, Weight: 1})
 		if !ok {
-			s.refused.Inc()
+			s.rejected.Inc()
 			return &errkind.Error{Kind: errkind.Limited, RetryAfter: readRetryAfter, Err: errTooManyReads}
 		}
 		defer release()
@@ -174,7 +174,7 @@ func (s *ReadServer) opened(held ingesterapi.Held) seriesrpc.Opened {
 }
 
 // reply sends value as the response if err is nil. Otherwise it returns err.
-func (s *ReadServer) reply(r *read, held ingesterapi.Held, value any, err error) error {
+func (s *ReadServer) reply(r *readCall, held ingesterapi.Held, value any, err error) error {
 	if err != nil {
 		return err
 	}

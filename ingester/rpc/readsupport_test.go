@@ -33,14 +33,16 @@ func (noLimits) MaxExemplars(string) int               { return 10_000 }
 func (noLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
 
 // memoryManifests stores the manifests of tenants in memory.
-type listing struct {
+type memoryManifests struct {
 	mu sync.Mutex
 	m  map[string]*manifest.Manifest
 }
 
-func (*listing) RecordLostRange(context.Context, string, manifest.LostRange) error { return nil }
+func (*memoryManifests) RecordLostRange(context.Context, string, manifest.LostRange) error {
+	return nil
+}
 
-func (c *listing) Current(_ context.Context, tenant string) (*manifest.Manifest, error) {
+func (c *memoryManifests) Current(_ context.Context, tenant string) (*manifest.Manifest, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if m := c.m[tenant]; m != nil {
@@ -49,9 +51,9 @@ func (c *listing) Current(_ context.Context, tenant string) (*manifest.Manifest,
 	return &manifest.Manifest{Tenant: tenant}, nil
 }
 
-func (*listing) NewestVersion(string) uint64 { return 0 }
+func (*memoryManifests) NewestVersion(string) uint64 { return 0 }
 
-func (c *listing) Add(_ context.Context, tenant string, b manifest.Block) (manifest.Added, error) {
+func (c *memoryManifests) Add(_ context.Context, tenant string, b manifest.Block) (manifest.Added, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	next := &manifest.Manifest{Tenant: tenant, Version: 1}
@@ -75,7 +77,7 @@ func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
 		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
 		StartTimestamps: startTimestamps,
-	}, bucket.NewInMemory(), &listing{m: map[string]*manifest.Manifest{}}, noLimits{},
+	}, bucket.NewInMemory(), &memoryManifests{m: map[string]*manifest.Manifest{}}, noLimits{},
 		func() time.Time { return testStart }, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()

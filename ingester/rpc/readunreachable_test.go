@@ -15,7 +15,7 @@ import (
 
 // TestStoppedServerIsUnreachable covers a server that stops during a response, and later calls to
 // its address.
-func TestAPeerThatIsGoneIsAway(t *testing.T) {
+func TestStoppedServerIsUnreachable(t *testing.T) {
 	i := newIngester(t, false)
 	fillWide(t, i)
 	w := startWire(t, i, nil)
@@ -26,30 +26,30 @@ func TestAPeerThatIsGoneIsAway(t *testing.T) {
 	w.grpc.Stop()
 	for s.Series.Next() {
 	}
-	away(t, s.Series.Err())
-	for _, q := range questions() {
-		_, err := q.ask(t.Context(), w.Reader)
-		away(t, err)
+	requireUnreachable(t, s.Series.Err())
+	for _, q := range readMethods() {
+		_, err := q.call(t.Context(), w.Reader)
+		requireUnreachable(t, err)
 	}
 }
 
 // TestDifferentStorageIsUnreachable covers an ingester that restarts with an empty disk and is
 // queried before the ring shows the change. Its empty responses must not be taken as complete.
-func TestAnotherDiskAtTheAddressIsAway(t *testing.T) {
+func TestDifferentStorageIsUnreachable(t *testing.T) {
 	i := newIngester(t, false)
 	fillExtras(t, i)
 	w := startWire(t, i, nil)
-	for _, q := range questions() {
-		_, err := q.ask(t.Context(), w.client.Reader(w.address, "01M7Z9759AK7JYD4D4ER2V57AK"))
-		away(t, err)
-		_, err = q.ask(t.Context(), w.client.Reader(w.address, ""))
+	for _, q := range readMethods() {
+		_, err := q.call(t.Context(), w.client.Reader(w.address, "01M7Z9759AK7JYD4D4ER2V57AK"))
+		requireUnreachable(t, err)
+		_, err = q.call(t.Context(), w.client.Reader(w.address, ""))
 		require.NoError(t, err, "an empty identity must match any ingester")
 	}
 }
 
 // TestUnresponsiveIngesterIsUnreachable covers an ingester that freezes during a response or before
 // a call.
-func TestASilentIngesterIsAway(t *testing.T) {
+func TestUnresponsiveIngesterIsUnreachable(t *testing.T) {
 	i := newIngester(t, false)
 	fillWide(t, i)
 	w := startWire(t, i, nil)
@@ -62,9 +62,9 @@ func TestASilentIngesterIsAway(t *testing.T) {
 	cable.Silence()
 	for s.Series.Next() {
 	}
-	away(t, s.Series.Err())
+	requireUnreachable(t, s.Series.Err())
 	_, err = r.Plan(t.Context(), "a", everything, 0, 1)
-	away(t, err)
+	requireUnreachable(t, err)
 	cable.Resume()
 	require.Eventually(t, func() bool {
 		_, err = r.Plan(t.Context(), "a", everything, 0, 1)
@@ -74,8 +74,8 @@ func TestASilentIngesterIsAway(t *testing.T) {
 
 // TestBusyIngesterIsNotUnreachable checks that a slow ingester that responds to probes is not
 // reported as unreachable, even if the caller's deadline expires.
-func TestAnIngesterAtWorkIsNotAway(t *testing.T) {
-	held := &heldIngester{Ingester: newIngester(t, false), enter: make(chan struct{}), leave: make(chan struct{})}
+func TestBusyIngesterIsNotUnreachable(t *testing.T) {
+	held := &blockingIngester{Ingester: newIngester(t, false), enter: make(chan struct{}), leave: make(chan struct{})}
 	w := startWire(t, held, nil)
 	_, _, r := dialWire(t, w.address, 200*time.Millisecond, nil)
 	result := make(chan error)
@@ -100,12 +100,12 @@ func TestAnIngesterAtWorkIsNotAway(t *testing.T) {
 }
 
 // blockingIngester signals enter in Plan and then blocks until it receives from leave.
-type heldIngester struct {
+type blockingIngester struct {
 	*ingester.Ingester
 	enter, leave chan struct{}
 }
 
-func (h *heldIngester) Plan(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+func (h *blockingIngester) Plan(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Held, error,
 ) {
 	h.enter <- struct{}{}

@@ -60,7 +60,7 @@ func startWire(t testing.TB, i Readable, change func(s *ReadServer)) *wire {
 	require.NoError(t, err)
 	w.address = l.Addr().String()
 	w.grpc = grpc.NewServer(
-		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenantButOfMembers), grpc.WaitForHandlers(true),
+		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(requireTenantInterceptor), grpc.WaitForHandlers(true),
 	)
 	w.server.Register(w.grpc)
 	RegisterMembers(w.grpc, member(wireStorage))
@@ -76,7 +76,7 @@ func startWire(t testing.TB, i Readable, change func(s *ReadServer)) *wire {
 }
 
 // counterSum returns the sum of a counter over all of its label values.
-func (w *wire) counted(t testing.TB, name string) (sum float64) {
+func (w *wire) counterSum(t testing.TB, name string) (sum float64) {
 	t.Helper()
 	families, err := w.metrics.Gather()
 	require.NoError(t, err)
@@ -92,7 +92,7 @@ func (w *wire) counted(t testing.TB, name string) (sum float64) {
 
 // requireTenantInterceptor requires a tenant for all methods except MembersMethod, as the real
 // server does.
-func tenantButOfMembers(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func requireTenantInterceptor(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	if info.FullMethod == MembersMethod {
 		return next(srv, stream)
 	}
@@ -331,7 +331,7 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 
 // TestRemoteSelectMatchesIngester compares the chunks of a remote Select with those of LocalReader,
 // and its samples with those of the ingester's own querier.
-func TestASelectIsWhatTheIngesterHas(t *testing.T) {
+func TestRemoteSelectMatchesIngester(t *testing.T) {
 	for _, startTimes := range []bool{false, true} {
 		t.Run(fmt.Sprintf("start times %t", startTimes), func(t *testing.T) {
 			r := seeded(t)

@@ -27,17 +27,17 @@ func (joining) CheckWritable() error {
 }
 
 // memberWithDigest is a member with a non-zero ring digest.
-type knowing struct{ member }
+type memberWithDigest struct{ member }
 
-func (knowing) Digest() uint64 { return 7 }
+func (memberWithDigest) Digest() uint64 { return 7 }
 
 // TestPushChecksTargetIdentity checks that a push fails if the address belongs to a different
 // ingester, or if the ingester is not writable.
-func TestPushesSayWhomTheyMean(t *testing.T) {
-	push := func(self Self, meant string) error {
+func TestPushChecksTargetIdentity(t *testing.T) {
+	push := func(self Self, target string) error {
 		server := serveAs(t, self, newIngester(t, false), 0, "127.0.0.1:0", nil)
-		p := pushClient(t).Peer(server.address, meant)
-		_, err := sendBatch(t.Context(), p, "t", labelled("m", 1, testStartMillis())).wait(t)
+		p := pushClient(t).Peer(server.address, target)
+		_, err := sendBatch(t.Context(), p, "t", labeledBatch("m", 1, testStartMillis())).wait(t)
 		return err
 	}
 	require.NoError(t, push(member("a"), "a"))
@@ -51,7 +51,7 @@ func TestPushesSayWhomTheyMean(t *testing.T) {
 
 // TestMembersAreExchanged checks the ring table exchange and the ring digest in read responses.
 func TestMembersAreExchanged(t *testing.T) {
-	w := startWire(t, newIngester(t, false), func(s *ReadServer) { s.self = knowing{wireStorage} })
+	w := startWire(t, newIngester(t, false), func(s *ReadServer) { s.self = memberWithDigest{wireStorage} })
 	theirs, err := ExchangeMembers(t.Context(), w.conns, w.address, []byte("local ring table"))
 	require.NoError(t, err)
 	require.Equal(t, "ring table of "+wireStorage, string(theirs))

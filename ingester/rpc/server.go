@@ -35,12 +35,12 @@ const maxUnread = 1 << 20
 // data are waiting for the ingester, it stops reading, which applies backpressure to the clients.
 // It is safe for concurrent use.
 type Server struct {
-	self     Self // nil if the ingester is not in a cluster
-	batcher  *batcher
-	buffer   *semaphore.Weighted // bytes of sections that wait for the ingester
-	most     int64
-	buffered prometheus.Gauge
-	traces   *tracing.Provider
+	self        Self // nil if the ingester is not in a cluster
+	batcher     *batcher
+	buffer      *semaphore.Weighted // bytes of sections that wait for the ingester
+	bufferLimit int64
+	buffered    prometheus.Gauge
+	traces      *tracing.Provider
 
 	// Drain rejects new streams and makes open streams end once their received sections have a
 	// response. It does not block. Call it before GracefulStop, because a stream otherwise stays
@@ -57,7 +57,7 @@ type Server struct {
 // codec.
 func NewServer(pusher Pusher, self Self, traces *tracing.Provider, log *slog.Logger, reg prometheus.Registerer) *Server {
 	s := &Server{
-		self: self, batcher: newBatcher(pusher, log), buffer: semaphore.NewWeighted(bufferBytes), most: bufferBytes, traces: traces,
+		self: self, batcher: newBatcher(pusher, log), buffer: semaphore.NewWeighted(bufferBytes), bufferLimit: bufferBytes, traces: traces,
 		buffered: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_server_buffered_bytes",
 			Help: "Bytes of received write requests that are waiting to be stored. A lasting increase means that the ingester cannot keep up with its load.",
@@ -121,9 +121,9 @@ type serverStream struct {
 	inOrderOnly bool
 	pending     sync.WaitGroup // tracks sections without a response, and sendResponses
 
-	sent    *sync.Cond // signaled after each sent response; its lock guards the following fields
-	answers []rpcframe.Frame
-	unread  int // total bytes in responses
+	sent      *sync.Cond // signaled after each sent response; its lock guards the following fields
+	responses []rpcframe.Frame
+	unread    int // total bytes in responses
 	// forgotten is the list of forgotten members that was last sent to the client.
 	forgotten []string
 }
@@ -148,21 +148,21 @@ func (p *serverStream) send(f rpcframe.Frame) {
 // enqueue appends a frame to the send queue. The caller must hold p.sent.L.
 func (p *serverStream) enqueue(f rpcframe.Frame) {
 	p.unread += len(f)
-	if p.answers = append(p.answers, f); len(p.answers) == 1 {
-		p.pending.Go(p.sendAnswers)
+	if p.responses = append(p.responses, f); len(p.responses) == 1 {
+		p.pending.Go(p.sendResponses)
 	}
 }
 
 // sendResponses sends the queued responses and returns when the queue is empty.
-func (p *serverStream) sendAnswers() {
+func (p *serverStream) sendResponses() {
 	p.sent.L.Lock()
 	defer p.sent.L.Unlock()
-	for len(p.answers) > 0 {
-		f := p.answers[0]
+	for len(p.responses) > 0 {
+		f := p.responses[0]
 		p.sent.L.Unlock()
 		_ = p.stream.SendMsg(&f) // An error means that the client is gone.
 		p.sent.L.Lock()
-		p.answers[0], p.answers = nil, p.answers[1:]
+		p.responses[0], p.responses = nil, p.responses[1:]
 		p.unread -= len(f)
 		p.sent.Signal()
 	}
@@ -187,7 +187,7 @@ func (p *serverStream) receive() error {
 		}
 
 		arrived := time.Now()
-		weight := min(int64(len(f)), s.most) // Cap the weight, so that an oversized frame does not block forever.
+		weight := min(int64(len(f)), s.bufferLimit) // Cap the weight, so that an oversized frame does not block forever.
 		if err := s.buffer.Acquire(ctx, weight); err != nil {
 			return err
 		}
@@ -196,13 +196,13 @@ func (p *serverStream) receive() error {
 
 		d := rpcframe.NewDecoder(f)
 		number := d.Uvarint()
-		section := &queuedSection{queue: queue{inOrderOnly: p.inOrderOnly}}
+		section := &queuedSection{queueKey: queueKey{inOrderOnly: p.inOrderOnly}}
 		if fixed := d.Bytes(12); fixed != nil {
 			section.deadline = arrived.Add(time.Duration(binary.LittleEndian.Uint32(fixed)) * time.Millisecond)
 			section.tsdbEpoch = binary.LittleEndian.Uint64(fixed[4:])
 		}
 		section.done = func(r *ingesterapi.PushResult, err error) {
-			p.send(appendAnswer(number, r, err))
+			p.send(encodeResponse(number, r, err))
 			s.buffer.Release(weight)
 			s.buffered.Sub(float64(weight))
 			p.pending.Done()
@@ -215,7 +215,7 @@ func (p *serverStream) receive() error {
 		section.data = d.Rest()
 
 		if err := p.check(section, d.Err()); err != nil {
-			section.answer(nil, err)
+			section.complete(nil, err)
 		} else {
 			s.batcher.put(section)
 		}
@@ -237,12 +237,12 @@ func (p *serverStream) check(section *queuedSection, err error) error {
 // encodeResponse returns the response frame for the section with the given number. The number is
 // followed by the name of the error kind, the retry delay in milliseconds and the error text. On
 // success, the name is empty and the encoded result follows.
-func appendAnswer(number uint64, r *ingesterapi.PushResult, err error) (frame rpcframe.Frame) {
+func encodeResponse(number uint64, r *ingesterapi.PushResult, err error) (frame rpcframe.Frame) {
 	frame = binary.AppendUvarint(nil, number)
 	if err == nil {
-		var answer []byte
-		if answer, err = ingesterapi.AppendResult(append(frame, 0), r); err == nil {
-			return answer
+		var encoded []byte
+		if encoded, err = ingesterapi.AppendResult(append(frame, 0), r); err == nil {
+			return encoded
 		}
 	}
 	frame = rpcframe.AppendText(frame, errkind.Of(err).String())

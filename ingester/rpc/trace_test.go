@@ -83,23 +83,23 @@ func TestTracesCrossToIngesters(t *testing.T) {
 				t.Cleanup(func() { require.NoError(t, l.Close()) })
 				s, gate.waiting = l, waitingIn(l.batcher)
 			}
-			send := func(ctx context.Context, metric string) *verdict {
-				return sendBatch(ctx, s, "a", labelled(metric, 2, testStartMillis()))
+			send := func(ctx context.Context, metric string) *sendResult {
+				return sendBatch(ctx, s, "a", labeledBatch(metric, 2, testStartMillis()))
 			}
 			_, err := send(t.Context(), "untraced").wait(t) // Open the stream with an untraced push.
 			require.NoError(t, err)
 
 			open := gate.close()
 			waits := send(t.Context(), "first")
-			soon(t, "a push waits", func() bool { _, inside := gate.counts(); return inside == 1 })
+			waitFor(t, "a push waits", func() bool { _, inside := gate.counts(); return inside == 1 })
 			ctx, one := r.begin()
 			v1 := send(ctx, "one")
 			ctx, two := r.begin()
 			v2 := send(ctx, "two")
 			v3 := send(t.Context(), "three")
-			soon(t, "sections wait together", func() bool { return gate.waiting() == 3 })
+			waitFor(t, "sections wait together", func() bool { return gate.waiting() == 3 })
 			open()
-			for _, v := range []*verdict{waits, v1, v2, v3} {
+			for _, v := range []*sendResult{waits, v1, v2, v3} {
 				_, err := v.wait(t)
 				require.NoError(t, err)
 			}
@@ -143,6 +143,6 @@ func TestUntracedSectionsCostNothing(t *testing.T) {
 		if parent != (tracing.Parent{}) || traceContext(sections) != context.Background() {
 			t.Error("something is traced")
 		}
-		section.answer(nil, nil)
+		section.complete(nil, nil)
 	}))
 }

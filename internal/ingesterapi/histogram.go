@@ -58,13 +58,13 @@ func appendList[T any](dst []byte, list []T, appendOne func([]byte, T) []byte) [
 
 // readHistogram decodes a histogram written by appendHistogram. The result does not reference the
 // decoder's buffer.
-func readHistogram(d *rpcframe.Decoder, ofFloats bool) Histogram {
+func readHistogram(d *rpcframe.Decoder, isFloat bool) Histogram {
 	h := &histogram.FloatHistogram{
 		CounterResetHint: histogram.CounterResetHint(d.Byte()), Schema: int32(d.Varint()), Sum: readFloat(d), ZeroThreshold: readFloat(d),
 		PositiveSpans: readList(d, 2, readSpan), NegativeSpans: readList(d, 2, readSpan),
 		CustomValues: readList(d, 8, readFloat),
 	}
-	if ofFloats {
+	if isFloat {
 		h.Count, h.ZeroCount = readFloat(d), readFloat(d)
 		h.PositiveBuckets, h.NegativeBuckets = readList(d, 8, readFloat), readList(d, 8, readFloat)
 		return Histogram{FH: h}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestMatchersSurviveTheirJSON(t *testing.T) {
+func TestMatchersJSONRoundTrip(t *testing.T) {
 	want := []*labels.Matcher{
 		labels.MustNewMatcher(labels.MatchEqual, "a", "\xff not UTF-8"),
 		labels.MustNewMatcher(labels.MatchNotEqual, "\xfe", ""),
@@ -27,7 +27,7 @@ func TestMatchersSurviveTheirJSON(t *testing.T) {
 	}
 }
 
-func TestMatchersThatAreNoneAreAnError(t *testing.T) {
+func TestParseMatchersRejectsInvalidMatchers(t *testing.T) {
 	_, err := ParseMatchers([]Matcher{{Type: 17}})
 	require.ErrorContains(t, err, "matcher type 17")
 	_, err = ParseMatchers([]Matcher{{Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}})

@@ -19,7 +19,7 @@ const (
 	maxSectionLabels = 256 << 20
 	// maxRetainedSymbols is the size of the largest symbol table that is reused for the next
 	// section.
-	keptSymbols = 64 << 10
+	maxRetainedSymbols = 64 << 10
 )
 
 // Entry kinds. A section, the wire encoding of a Batch, is a sequence of entries. The low three
@@ -45,7 +45,7 @@ const (
 
 	// maxVarintValue is the smallest integer whose uvarint encoding takes eight bytes. Only smaller
 	// sample values are encoded as uvarints.
-	maxWhole = 1 << 49
+	maxVarintValue = 1 << 49
 )
 
 // SectionEncoder encodes batches in their wire format, called a section. The zero value is ready to
@@ -82,7 +82,7 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 		for ; h < s.HistogramsEnd; h++ {
 			at := len(e.buf)
 			e.buf = append(e.buf, entryHistogram)
-			e.times(at, b.Histograms[h].T, b.Histograms[h].ST)
+			e.timestamps(at, b.Histograms[h].T, b.Histograms[h].ST)
 			if b.Histograms[h].FH != nil {
 				e.buf[at] |= flagFloat
 			}
@@ -102,7 +102,7 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 		}
 	}
 
-	if len(e.symbols) > keptSymbols {
+	if len(e.symbols) > maxRetainedSymbols {
 		e.symbols = nil
 	}
 	clear(e.symbols)
@@ -117,7 +117,7 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 // value is written without the low-order zero bytes of its IEEE 754 representation.
 func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	v, whole, n := math.Float64bits(f.V), int64(f.V), 0
-	if f.V >= maxWhole || whole < 0 || float64(whole) != f.V || whole == 0 && v != 0 {
+	if f.V >= maxVarintValue || whole < 0 || float64(whole) != f.V || whole == 0 && v != 0 {
 		n = 8 - min(6, bits.TrailingZeros64(v)/8)
 		entry |= byte(n-1) << lengthShift
 	}
@@ -127,7 +127,7 @@ func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	if entry&kindMask == entryRefFloat {
 		e.buf = binary.AppendVarint(e.buf, refDelta)
 	}
-	e.times(at, f.T, f.ST)
+	e.timestamps(at, f.T, f.ST)
 
 	if n == 0 {
 		e.buf = binary.AppendUvarint(e.buf, uint64(whole))
@@ -139,7 +139,7 @@ func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 
 // timestamps appends the deltas of the timestamps that differ from the previous sample, and sets
 // the matching flags in e.buf[at].
-func (e *SectionEncoder) times(at int, t, st int64) {
+func (e *SectionEncoder) timestamps(at int, t, st int64) {
 	if t != e.t {
 		e.buf[at] |= flagTime
 		e.buf = binary.AppendVarint(e.buf, t-e.t)
@@ -219,10 +219,10 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 
 		switch kind {
 		case entryRefFloat, entryFloat:
-			d.times(first)
+			d.timestamps(first)
 			b.Floats = append(b.Floats, Float{T: d.t, ST: d.st, V: d.value(first >> lengthShift)})
 		case entryHistogram:
-			d.times(first)
+			d.timestamps(first)
 			b.Histograms = append(b.Histograms, readHistogram(&d.Decoder, first&flagFloat != 0))
 			b.Histograms[len(b.Histograms)-1].T, b.Histograms[len(b.Histograms)-1].ST = d.t, d.st
 		case entryExemplar:
@@ -240,7 +240,7 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	}
 
 	err := d.Err()
-	if clear(d.symbols); cap(d.symbols) > keptSymbols {
+	if clear(d.symbols); cap(d.symbols) > maxRetainedSymbols {
 		d.symbols = nil
 	}
 	d.Decoder, d.symbols = rpcframe.Decoder{}, d.symbols[:0]
@@ -251,7 +251,7 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	return nil
 }
 
-func (d *SectionDecoder) times(first byte) {
+func (d *SectionDecoder) timestamps(first byte) {
 	if first&flagTime != 0 {
 		d.t += d.Varint()
 	}

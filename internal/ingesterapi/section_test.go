@@ -46,7 +46,7 @@ func bitwise(b *Batch) string {
 }
 
 // edgeValues are the edge cases of the value encoding.
-var oddValues = []float64{
+var edgeValues = []float64{
 	0, math.Copysign(0, -1), 1, -1, 0.1, -0.1, 0.001, 123.456, 0.5, -2.25, 1e9, 1 << 49, 1<<49 - 1, -(1<<49 - 1), -(1 << 49),
 	1 << 53, 1 << 62, 1 << 63, 1 << 64, -(1 << 63), 1e15, 1e18, 1e300, -1e300, math.Pi, float64(float32(math.Pi)), math.MaxFloat64,
 	math.SmallestNonzeroFloat64, math.Inf(1), math.Inf(-1), math.NaN(), math.Float64frombits(value.StaleNaN),
@@ -57,7 +57,7 @@ var oddValues = []float64{
 func randomValue(r *rand.Rand) float64 {
 	switch r.IntN(5) {
 	case 0:
-		return oddValues[r.IntN(len(oddValues))]
+		return edgeValues[r.IntN(len(edgeValues))]
 	case 1:
 		return float64(r.Int64() >> r.IntN(64))
 	case 2:
@@ -159,7 +159,7 @@ func randomBatch(r *rand.Rand) *Batch {
 
 // TestSectionRoundTrip decodes two sections into the same batch and checks that the batch does not
 // reference the encoded bytes.
-func TestSectionsArriveAsTheyWereSent(t *testing.T) {
+func TestSectionRoundTrip(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	var e SectionEncoder
 	var d SectionDecoder
@@ -201,7 +201,7 @@ func TestValuesAreExact(t *testing.T) {
 		require.NoError(t, d.Decode(e.Append(nil, &Batch{Series: []Series{{Ref: 1, FloatsEnd: 1}}, Floats: []Float{{V: v}}}), &got))
 		require.Equal(t, math.Float64bits(v), math.Float64bits(got.Floats[0].V), "%v", v)
 	}
-	for _, v := range oddValues {
+	for _, v := range edgeValues {
 		check(v)
 	}
 	for range 100_000 {

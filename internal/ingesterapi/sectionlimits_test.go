@@ -15,7 +15,7 @@ import (
 
 // steadyBatch returns a typical scrape of n known series. The references ascend with gaps,
 // timestamps are mostly equal, and the values are a mix of counters, sizes, durations and zeros.
-func steady(n int) *Batch {
+func steadyBatch(n int) *Batch {
 	r := rand.New(rand.NewPCG(7, 8))
 	b := &Batch{TSDBEpoch: r.Uint64()}
 	ref := uint64(1_000_000)
@@ -40,7 +40,7 @@ func steady(n int) *Batch {
 
 // coldBatch returns a typical scrape of n new series, with few metric names, target labels and some
 // per-series labels.
-func cold(n int) *Batch {
+func coldBatch(n int) *Batch {
 	b := &Batch{}
 	for i := range n {
 		b.Floats = append(b.Floats, Float{T: 1_700_000_000_000, V: float64(i)})
@@ -59,11 +59,11 @@ func TestSectionsAreSmall(t *testing.T) {
 	perSample := func(b *Batch) float64 {
 		return float64(len(e.Append(nil, b))) / float64(len(b.Floats))
 	}
-	warm, labelled := perSample(steady(2000)), perSample(cold(2000))
+	warm, labelled := perSample(steadyBatch(2000)), perSample(coldBatch(2000))
 	t.Logf("%.1f bytes by reference, %.1f with labels", warm, labelled)
 	require.Less(t, warm, 14.0)
 	require.Less(t, labelled, 40.0)
-	random := steady(2000)
+	random := steadyBatch(2000)
 	r := rand.New(rand.NewPCG(9, 9))
 	for i := range random.Floats {
 		random.Floats[i].V = r.NormFloat64()
@@ -74,7 +74,7 @@ func TestSectionsAreSmall(t *testing.T) {
 func TestWarmCodecsAllocateNothing(t *testing.T) {
 	var e SectionEncoder
 	var d SectionDecoder
-	b := steady(500)
+	b := steadyBatch(500)
 	buf := make([]byte, 0, 64<<10)
 	section := e.Append(nil, b)
 	got := &Batch{}
@@ -88,7 +88,7 @@ func TestWarmCodecsAllocateNothing(t *testing.T) {
 	require.Zero(t, allocs)
 	require.Equal(t, section, buf)
 
-	c := cold(500)
+	c := coldBatch(500)
 	buf = e.Append(buf[:0], c)
 	allocs = testing.AllocsPerRun(50, func() { buf = e.Append(buf[:0], c) })
 	require.Zero(t, allocs, "the encoder must not allocate, even for labels")
@@ -101,11 +101,11 @@ func TestWarmCodecsAllocateNothing(t *testing.T) {
 	require.LessOrEqual(t, allocs, 500.0, "the decoder may allocate once per label set")
 
 	var r PushResult
-	verdict, err := AppendResult(nil, &PushResult{TSDBEpoch: 1, Floats: 500})
+	encoded, err := AppendResult(nil, &PushResult{TSDBEpoch: 1, Floats: 500})
 	require.NoError(t, err)
-	require.Less(t, len(verdict), 20)
+	require.Less(t, len(encoded), 20)
 	allocs = testing.AllocsPerRun(50, func() {
-		if err := DecodeResult(verdict, &r); err != nil {
+		if err := DecodeResult(encoded, &r); err != nil {
 			t.Error(err)
 		}
 	})
@@ -113,7 +113,7 @@ func TestWarmCodecsAllocateNothing(t *testing.T) {
 }
 
 // TestDecodeRejectsMalformedSection covers invalid input for each part of a section.
-func TestWhatIsNoSectionIsAnError(t *testing.T) {
+func TestDecodeRejectsMalformedSection(t *testing.T) {
 	for name, section := range map[string][]byte{
 		"sample without series":        {entryFloat, 5},
 		"histogram without series":     {entryHistogram},
@@ -138,7 +138,7 @@ func TestWhatIsNoSectionIsAnError(t *testing.T) {
 
 // TestDecodeLimitsSymbolExpansion checks that repeated references to a large symbol cannot exceed
 // the label size limit.
-func TestSymbolsCannotBlowUp(t *testing.T) {
+func TestDecodeLimitsSymbolExpansion(t *testing.T) {
 	var e SectionEncoder
 	b := &Batch{}
 	for range 100 {
@@ -150,7 +150,7 @@ func TestSymbolsCannotBlowUp(t *testing.T) {
 
 // TestResultIsSplitBySection checks that Part returns each section's result with indexes relative
 // to that section, and that the result round-trips.
-func TestAnswersArePutApartByTheirSections(t *testing.T) {
+func TestResultIsSplitBySection(t *testing.T) {
 	r := rand.New(rand.NewPCG(11, 12))
 	for range 500 {
 		b := &Batch{}
@@ -274,7 +274,7 @@ func BenchmarkSection(bench *testing.B) {
 	for _, c := range []struct {
 		name string
 		b    *Batch
-	}{{"references", steady(2000)}, {"labels", cold(2000)}} {
+	}{{"references", steadyBatch(2000)}, {"labels", coldBatch(2000)}} {
 		var e SectionEncoder
 		var d SectionDecoder
 		section := e.Append(nil, c.b)
