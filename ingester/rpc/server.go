@@ -35,9 +35,10 @@ const maxUnread = 1 << 20
 // data are waiting for the ingester, it stops reading, which applies backpressure to the clients.
 // It is safe for concurrent use.
 type Server struct {
-	self        Self // nil if the ingester is not in a cluster
-	batcher     *batcher
-	buffer      *semaphore.Weighted // bytes of sections that wait for the ingester
+	self    Self // nil if the ingester is not in a cluster
+	batcher *batcher
+	buffer  *semaphore.Weighted // bytes of sections that wait for the ingester
+	// bufferLimit is the capacity of buffer in bytes.
 	bufferLimit int64
 	buffered    prometheus.Gauge
 	traces      *tracing.Provider
