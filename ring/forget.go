@@ -29,7 +29,7 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	}
 	switch {
 	case m.State == Left:
-		return t, []string{"the member left after uploading all samples, and its entry is kept so that queries read those samples from the bucket"}
+		return t, []string{"the member left after uploading all samples, and its entry is kept so that queries read them from the bucket"}
 	case r.Alive(m, now):
 		return t, []string{"the member is alive"}
 	case !m.Has(RoleIngester):
