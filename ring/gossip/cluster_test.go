@@ -273,7 +273,7 @@ func TestIntroductionDoesNotWaitForCrashedMember(t *testing.T) {
 	})
 }
 
-func TestFirstMemberIsNotReadyBetweenMeetingOthersAndActive(t *testing.T) {
+func TestFirstMemberIsNotReadyWhileActivating(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		first := w.at("a-0").activate()
