@@ -19,16 +19,22 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// truncationWait bounds how long a push waits for the end of a cut. What waits behind it fills a buffer that all tenants share.
+// truncationWait limits how long a push waits for a head compaction to finish. The requests queued
+// behind that push fill a buffer that all tenants share.
 const truncationWait = time.Second
 
-// Push stores a batch of one tenant and fills r, which is complete when the error is nil. With an error nothing of the
-// batch counts as stored, though parts of it may be: sending it again is safe at any time, for a sample that is held
-// already is a success. The batch is read until Push returns; label sets and histograms are kept.
+// Push stores a batch of samples for one tenant, and writes the outcome to r. r is valid only if
+// Push returns nil.
 //
-// Kinds of errors: Unavailable while starting, stopping, out of disk space or after a failed write of the tenant; Invalid for
-// an ID that cannot name a tenant; Gone for a tenant that is to be deleted. Safe for concurrent use; pushes of one tenant
-// follow one another.
+// After an error, the caller must treat the whole batch as not stored, although some samples may be
+// stored. A retry is always safe, because a sample that is already stored counts as a success. Push
+// reads b only until it returns, but it retains the label sets and histograms.
+//
+// The error is of kind Unavailable while the ingester is starting, stopping or out of disk space,
+// and after a failed WAL write of the tenant. It is of kind Invalid for an invalid tenant ID, and
+// of kind Gone for a tenant that is marked for deletion.
+//
+// Push is safe for concurrent use. Pushes for the same tenant are serialized.
 func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	ctx, span := tracing.Start(ctx, "ingester.push")
 	err := i.push(ctx, tenantID, b, r)
@@ -42,12 +48,17 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 	if err := i.serving(); err != nil {
 		return err
 	}
-	i.pushing.Add(1) // before readOnly is asked: once that is set and no push is counted, there will be none
+
+	// Count the push before reading readOnly. If readOnly is set and the count is zero, no further
+	// push can then succeed.
+	i.pushing.Add(1)
 	defer i.pushing.Add(-1)
 	if i.readOnly.Load() {
 		return unavailable(errReadOnly, time.Second)
 	}
-	write := i.writes.Begin() // Only now: starting, stopping and draining are not faults.
+
+	// Track the write only from here on, because starting, stopping and draining are not faults.
+	write := i.writes.Begin()
 	defer func() { write.End(tenantID, err) }()
 	if err := i.free.check(); err != nil {
 		return err
@@ -55,6 +66,7 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 	if err := i.tenantDeletions.refuse(tenantID); err != nil {
 		return err
 	}
+
 	t, err := i.tenants.getOrCreate(tenantID)
 	if err != nil {
 		return err
@@ -67,6 +79,7 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 	if err != nil {
 		return err
 	}
+
 	rate := &t.rate
 	if b.InOrderOnly {
 		rate = &t.ruleRate
@@ -77,22 +90,27 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 	return nil
 }
 
+// pushTo appends a batch to the TSDB of t, and waits until it is as durable as Config.WALSync
+// requires.
 func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	l, err := t.acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer l.release()
+
 	if n := t.metadata.put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
 		i.metrics.metadataFull.Add(float64(n))
 	}
+
 	err = l.append(ctx, b, r)
 	if errors.Is(err, errTruncating) {
-		// Parts of the batch may be committed. To append it again is as safe as for a sender: what is held already is a success.
+		// Part of the batch may be committed. Appending it again is safe, because stored samples
+		// count as a success.
 		wait, cancel := context.WithTimeout(ctx, truncationWait)
 		defer cancel()
 		select {
-		case l.compactLock <- struct{}{}: // the truncation is over
+		case l.compactLock <- struct{}{}: // The head compaction has finished.
 			err = l.append(ctx, b, r)
 			<-l.compactLock
 		case <-wait.Done():
@@ -102,16 +120,20 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	if err != nil {
 		return err
 	}
-	// In order to be acknowledged a sample must be durable, and one that was held before may still be on its way.
+
+	// Sync even if all samples were duplicates, because their first copies may not be on disk yet.
 	if err := i.wal.Committed(ctx, t.dir); err != nil {
 		return err
 	}
+
 	if l.needsCompaction() && l.compactionWanted.CompareAndSwap(false, true) {
 		wake(i.compactionWake)
 	}
 	return nil
 }
 
+// observePush updates the metrics for a successful push. storesST is true if start timestamps are
+// stored.
 func (m *metrics) count(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesST bool) {
 	m.samples.WithLabelValues("float").Add(float64(r.Floats))
 	m.samples.WithLabelValues("histogram").Add(float64(r.Histograms))
@@ -119,6 +141,7 @@ func (m *metrics) count(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesS
 	for i := range r.Refused {
 		m.refused.WithLabelValues(string(r.Refused[i].Reason)).Add(float64(r.Refused[i].Floats + r.Refused[i].Histograms))
 	}
+
 	if storesST {
 		return
 	}
@@ -136,12 +159,14 @@ func (m *metrics) count(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesS
 	m.startTimes.Add(float64(n))
 }
 
-// append runs the batch under the tenant's append lock, from the first AppenderV2 to the last Commit.
+// append appends a batch to the TSDB. It holds appendMu from the first AppenderV2 to the last
+// Commit.
 func (l *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	l.lockAppend(ctx)
 	defer l.appendMu.Unlock()
 	_, span := tracing.Start(ctx, "ingester.append")
 	defer span.End()
+
 	if l.broken != nil {
 		return unavailable(errReopening, time.Second)
 	}
@@ -153,6 +178,7 @@ func (l *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *inge
 			return l.fail(fmt.Errorf("update inventory: %w", err))
 		}
 	}
+
 	p := &l.push
 	p.begin(b, r)
 	defer p.end()
@@ -161,6 +187,7 @@ func (l *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *inge
 		l.lastAppend.Store(l.tenant.ing.now().UnixMilli())
 		return nil
 	}
+
 	r.Reset()
 	if errors.Is(err, errFutureSamples) {
 		l.tenant.emptyHead(l)
@@ -168,45 +195,53 @@ func (l *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *inge
 	return err
 }
 
-// fail ends the instance for a failed write: what follows in the log cannot be trusted. The caller holds appendMu.
+// fail marks the instance as broken after a failed WAL write, and reopens the tenant. Later writes
+// to the same WAL could not be trusted. The caller must hold appendMu.
 func (l *tsdbInstance) fail(err error) error {
 	l.broken = err
 	l.tenant.fail(l, err)
 	return unavailable(err, time.Second)
 }
 
-// sampleIndex names a sample of a batch: the series' index, and the sample's in Floats or, when histogram is set, Histograms.
+// sampleIndex identifies a sample in a batch. series is an index into Batch.Series. index is an
+// index into Batch.Floats, or into Batch.Histograms if histogram is set.
 type sampleIndex struct {
 	series, index int32
 	histogram     bool
-	appended      bool // Append took it before
+	appended      bool // true if an earlier Append has accepted the sample
 }
 
-// pusher is the state of one push. It belongs to the instance and keeps its memory: a push of floats by reference allocates
-// nothing per sample (BenchmarkPush).
+// pusher holds the state of one push. Each tsdbInstance reuses one pusher and its buffers, so that
+// a push of floats by reference allocates nothing per sample. See BenchmarkPush.
 type pusher struct {
 	instance *tsdbInstance
 	b        *ingesterapi.Batch
 	r        *ingesterapi.PushResult
 
-	app    storage.AppenderV2 // open between the first sample and a commit, else nil
-	seen   seenTable          // what the open appender holds, by series
-	queued []sampleIndex      // the samples that the open appender holds
-	ooo    []sampleIndex      // samples that are not newest in their series: settled after the last commit
-	// lowest and highest are the timestamps that the open appender took in order.
+	app    storage.AppenderV2 // open from the first sample until the commit, otherwise nil
+	seen   seenTable          // last timestamp of each series in the open appender
+	queued []sampleIndex      // samples in the open appender
+	// ooo holds the samples that are not the newest of their series. handleOOO processes them after
+	// the last commit.
+	ooo []sampleIndex
+	// lowest and highest bound the in-order timestamps in the open appender.
 	lowest, highest int64
 
 	refusals map[refusalKey]int // index into r.Refused
-	// keptBefore and wblBefore are Prometheus's counts before the open appender: samples kept, out-of-order log writes failed.
+	// appendedBefore and wblFailuresBefore are the values of the TSDB's counters when the appender
+	// was opened.
 	keptBefore, wblBefore int64
-	futureLimit           int64 // no sample may be newer
+	futureLimit           int64 // later timestamps are too far in the future
 }
 
+// rejectionKey identifies an entry of the push result. Each entry holds the samples of one series
+// that were rejected for one reason.
 type refusalKey struct {
 	series int32
 	reason ingesterapi.Reason
 }
 
+// begin prepares the pusher for a new batch.
 func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	p.b, p.r = b, r
 	p.futureLimit = p.instance.tenant.ing.now().Add(maxClockSkew).UnixMilli()
@@ -216,17 +251,19 @@ func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 	clear(r.Refs)
 }
 
-// maxKeptSamples is for how many samples a tenant keeps room between batches.
+// maxPooledSamples limits the capacity of the buffers that a pusher keeps between batches.
 const maxKeptSamples = 256 << 10
 
-// end drops references into the batch and whatever an oversized batch made large.
+// end rolls back an open appender, drops all references to the batch, and releases oversized
+// buffers.
 func (p *pusher) end() {
 	if p.app != nil {
 		if err := p.app.Rollback(); err != nil && p.instance.broken == nil {
-			_ = p.instance.fail(err) // Rollback logs the series that the appender created: the log is torn
+			_ = p.instance.fail(err) // Rollback writes new series to the WAL, so the WAL may now have a torn record.
 		}
 		p.app = nil
 	}
+
 	p.b, p.r = nil, nil
 	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxKeptSamples {
 		p.queued, p.ooo = nil, nil
@@ -234,6 +271,8 @@ func (p *pusher) end() {
 	clear(p.refusals)
 }
 
+// run appends the in-order samples of the batch, then the out-of-order samples, and then the
+// exemplars.
 func (p *pusher) run() error {
 	floats, histograms := 0, 0
 	for i := range p.b.Series {
@@ -243,6 +282,7 @@ func (p *pusher) run() error {
 		}
 		floats, histograms = s.FloatsEnd, s.HistogramsEnd
 	}
+
 	if err := p.commit(); err != nil {
 		return err
 	}
@@ -254,6 +294,8 @@ func (p *pusher) run() error {
 	return p.storeExemplars()
 }
 
+// openAppender starts a new appender, and records the TSDB's counters so that commit can detect
+// dropped samples.
 func (p *pusher) open() {
 	p.app = p.instance.db.AppenderV2(context.Background())
 	p.seen.clear()
@@ -261,27 +303,30 @@ func (p *pusher) open() {
 	p.keptBefore, p.wblBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
 }
 
-// series appends the samples of one occurrence of a series in the order of their timestamps. floats and histograms are
-// where they begin in the batch.
+// appendSeries appends the samples of entry i of the batch, merging floats and histograms by
+// timestamp. floats and histograms are the indexes of the entry's first samples.
 func (p *pusher) series(i, floats, histograms int) error {
 	s := &p.b.Series[i]
 	if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch {
 		p.r.Stale = append(p.r.Stale, i)
 		return nil
 	}
+
 	if p.app == nil {
 		p.open()
 	}
 	ref := storage.SeriesRef(s.Ref)
 	if ref == 0 {
-		// The reference tells whether the series occurred before in this batch. Append by reference then hashes no labels.
+		// The reference shows whether the series occurred earlier in this batch. It also saves
+		// Append from hashing the labels.
 		if g, ok := p.app.(storage.GetRef); ok {
 			ref, _ = g.GetRef(s.Labels, s.Labels.Hash())
 		}
 	}
+
 	lateBefore, appliedAny := len(p.ooo), false
 	for floats < s.FloatsEnd || histograms < s.HistogramsEnd {
-		// First every sample is tried as the newest of its series.
+		// Try to append every sample in order first.
 		at := sampleIndex{series: int32(i)}
 		if histograms == s.HistogramsEnd ||
 			(floats < s.FloatsEnd && p.b.Floats[floats].T <= p.b.Histograms[histograms].T) {
@@ -291,13 +336,15 @@ func (p *pusher) series(i, floats, histograms int) error {
 			at.index, at.histogram = int32(histograms), true
 			histograms++
 		}
+
 		newRef, err := p.sample(ref, s.Labels, at)
 		if err == nil {
 			ref, appliedAny = newRef, true
 			continue
 		}
 		if errors.Is(err, tsdb.ErrInvalidSample) && s.Ref != 0 {
-			// The reference is unknown. Nothing of the series may count, so that all of it can be sent again.
+			// The reference is unknown. The client will resend the whole series with labels, so
+			// none of its samples may be counted.
 			if appliedAny {
 				return errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 			}
@@ -314,18 +361,21 @@ func (p *pusher) series(i, floats, histograms int) error {
 	return nil
 }
 
-// sample appends one sample and returns the series' reference, or Prometheus's error, or an error that ends the push.
+// appendSample appends one sample in order, and returns the reference of its series. The error is
+// either Prometheus' reason for not accepting the sample, or a failure of the whole push.
 func (p *pusher) sample(ref storage.SeriesRef, lset labels.Labels, at sampleIndex) (storage.SeriesRef, error) {
 	t, st, v, h, fh := p.at(at)
 	if err := p.checkFuture(t); err != nil {
 		return 0, err
 	}
+
 	var known *seenEntry
 	if ref != 0 {
 		if known = p.seen.find(ref); known.epoch == p.seen.epoch && (t <= known.t || known.stale) {
-			// Prometheus judges each sample against what is committed, and Commit drops in silence what then does not fit: the
-			// second of two samples that do not ascend. A stale marker may become a histogram in Commit and then lands
-			// behind the others. So what came before is committed first.
+			// Append checks a sample only against committed data, and Commit silently drops a
+			// sample that is not newer than its predecessor in the same appender. Commit may also
+			// convert a stale marker into a histogram, which moves it behind the other samples. In
+			// both cases, commit the earlier samples first.
 			if err := p.commit(); err != nil {
 				return 0, err
 			}
@@ -333,6 +383,7 @@ func (p *pusher) sample(ref storage.SeriesRef, lset labels.Labels, at sampleInde
 			known = p.seen.find(ref)
 		}
 	}
+
 	newRef, err := p.app.Append(ref, lset, st, t, v, h, fh, storage.AOptions{RejectOutOfOrder: true})
 	if err == nil && newRef == 0 {
 		err = errors.New("append returned no reference")
@@ -340,6 +391,7 @@ func (p *pusher) sample(ref storage.SeriesRef, lset labels.Labels, at sampleInde
 	if err != nil {
 		return 0, err
 	}
+
 	if newRef != ref || known == nil {
 		known = p.seen.find(newRef)
 	}
@@ -354,6 +406,7 @@ func (p *pusher) sampleAt(at sampleIndex) sample {
 	return sample{t: t, v: v, h: h, fh: fh}
 }
 
+// sampleFields returns the timestamp, the start timestamp and the value of a sample of the batch.
 func (p *pusher) at(at sampleIndex) (t, st int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram) {
 	if at.histogram {
 		s := &p.b.Histograms[at.index]
@@ -363,13 +416,15 @@ func (p *pusher) at(at sampleIndex) (t, st int64, v float64, h *histogram.Histog
 	return s.T, s.ST, s.V, nil, nil
 }
 
-// classify decides what an error of Append means for the sample: late, refused, or the end of the push.
+// handleAppendError defers a sample to the out-of-order path or rejects it, depending on the error
+// of Append. It returns the error if the whole push must fail.
 func (p *pusher) classify(at sampleIndex, err error) error {
 	if errors.Is(err, storage.ErrOutOfOrderSample) || errors.Is(err, storage.ErrTooOldSample) ||
 		errors.Is(err, storage.ErrOutOfBounds) || errors.Is(err, storage.ErrDuplicateSampleForTimestamp) {
 		p.ooo = append(p.ooo, at)
 		return nil
 	}
+
 	t, _, _, _, _ := p.at(at)
 	reason, detail := p.refusalReason(t, err)
 	if reason == "" {
@@ -379,27 +434,32 @@ func (p *pusher) classify(at sampleIndex, err error) error {
 	return nil
 }
 
-// commit ends the open appender and counts what it held as stored. When Prometheus kept fewer than it took, all of them are
-// looked up: equal samples that were held already are fine, others were dropped.
+// commit commits the open appender and counts its samples as stored. If Prometheus stored fewer
+// samples than it accepted, commit defers all of them to handleOOO. That function distinguishes
+// harmless duplicates from dropped samples.
 func (p *pusher) commit() error {
 	if p.app == nil {
 		return nil
 	}
+
 	l := p.instance
 	if err := l.checkTruncation(p.lowest, p.highest); err != nil {
 		return err
 	}
+
 	err := p.app.Commit()
 	p.app = nil
-	p.count() // whatever became of it
+	p.count() // Even a failed Commit may have stored samples.
 	if err != nil {
 		return l.fail(fmt.Errorf("commit: %w", err))
 	}
 	if l.counters.WBLFailures() != p.wblBefore {
 		return l.fail(errWBL)
 	}
+
 	l.lowestSinceCut = min(l.lowestSinceCut, p.lowest)
 	l.maxTime.Store(max(l.maxTime.Load(), p.highest))
+
 	kept := l.counters.Appended() - p.keptBefore
 	if int(kept) != len(p.queued) {
 		for _, at := range p.queued {
@@ -409,6 +469,7 @@ func (p *pusher) commit() error {
 		p.queued = p.queued[:0]
 		return nil
 	}
+
 	for _, at := range p.queued {
 		p.stored(at)
 	}
@@ -416,6 +477,7 @@ func (p *pusher) commit() error {
 	return nil
 }
 
+// markStored counts a sample as stored in the push result.
 func (p *pusher) stored(at sampleIndex) {
 	if at.histogram {
 		p.r.Histograms++
@@ -424,6 +486,8 @@ func (p *pusher) stored(at sampleIndex) {
 	}
 }
 
+// reject records in the push result that a sample was rejected. The first detail for each series
+// and reason is kept.
 func (p *pusher) refuse(at sampleIndex, reason ingesterapi.Reason, detail string) {
 	key := refusalKey{at.series, reason}
 	i, ok := p.refusals[key]
@@ -438,6 +502,7 @@ func (p *pusher) refuse(at sampleIndex, reason ingesterapi.Reason, detail string
 			Series: int(at.series), Reason: reason, Timestamp: t, Detail: detail,
 		})
 	}
+
 	ref := &p.r.Refused[i]
 	ref.Timestamp = min(ref.Timestamp, t)
 	if at.histogram {
@@ -449,7 +514,8 @@ func (p *pusher) refuse(at sampleIndex, reason ingesterapi.Reason, detail string
 	}
 }
 
-// forgetRefusals takes back the refusals of the series that is being appended: they are the newest.
+// undoRejections removes the rejections of the series that is being appended. They are the last
+// entries of the push result.
 func (p *pusher) forgetRefusals(series int) {
 	for n := len(p.r.Refused); n > 0 && p.r.Refused[n-1].Series == series; n-- {
 		delete(p.refusals, refusalKey{int32(series), p.r.Refused[n-1].Reason})
@@ -457,20 +523,22 @@ func (p *pusher) forgetRefusals(series int) {
 	}
 }
 
-// seenTable remembers the last timestamp of each series that the open appender holds. It is an open-addressing table that
-// is emptied by counting the epoch up, so that it costs neither an allocation nor a sweep per push.
+// seenTable maps each series in the open appender to its last timestamp. It is an open-addressing
+// hash table. Incrementing the epoch clears it, so a push neither allocates nor scans the table.
 type seenTable struct {
-	entries []seenEntry // a power of two, at most half full
+	entries []seenEntry // length is a power of two; at most half full
 	epoch   uint32
 }
 
+// seenEntry is an entry of a seenTable. It is in use only if its epoch equals the table's epoch.
 type seenEntry struct {
 	ref   storage.SeriesRef
 	t     int64
 	epoch uint32
-	stale bool // the last sample is a float stale marker
+	stale bool // true if the last sample is a float stale marker
 }
 
+// reserve clears the table and sizes it for n series.
 func (s *seenTable) reserve(n int) {
 	size := 64
 	for size < 2*n {
@@ -489,7 +557,8 @@ func (s *seenTable) clear() {
 	}
 }
 
-// find returns the entry of ref, or a free one, of another epoch, to fill for it. It holds until another one is filled.
+// find returns the entry for ref. If there is none, it returns a free entry, which has an old epoch
+// and which the caller may fill. A free entry is valid only until another entry is filled.
 func (s *seenTable) find(ref storage.SeriesRef) *seenEntry {
 	mask := uint64(len(s.entries) - 1)
 	for i := uint64(ref) * 0x9E3779B97F4A7C15 >> 20 & mask; ; i = (i + 1) & mask {

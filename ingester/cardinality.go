@@ -18,14 +18,16 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// checkEvery is after how many series or values a count looks whether it is still wanted.
+// cancelCheckInterval is the number of series or label values between two checks of the context.
 const checkEvery = 4096
 
-// Cardinality describes the labels of the series in the head that match. If names is empty, it counts
-// the values of all labels. Otherwise it counts the series of each value of the named labels. The lists
-// of a label are truncated to limit elements, unless limit is 0. Its totals are always exact.
+// Cardinality returns statistics about the labels of the matching series in a tenant's head. If
+// names is empty, it counts the values of all labels. Otherwise it counts the series for each value
+// of the named labels. The lists of each label are truncated to limit elements, unless limit is 0.
+// The totals are always exact.
 //
-// The error is of kind Unavailable while the ingester is starting, stopping or reopening the tenant.
+// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
+// tenant.
 func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterapi.Cardinality, err error,
 ) {
@@ -34,11 +36,13 @@ func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []str
 		return out, err
 	}
 	defer l.release()
+
 	head, err := l.db.Head().Index()
 	if err != nil {
 		return out, errkind.Wrap(errkind.Unavailable, err)
 	}
 	defer func() { err = errors.Join(err, head.Close()) }()
+
 	c := &cardinality{ctx: ctx, head: head, limit: limit}
 	out.Series = l.db.Head().NumSeries()
 	if len(matchers) > 0 {
@@ -49,7 +53,7 @@ func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []str
 	return out, err
 }
 
-// cardinality counts in the index of a head.
+// cardinalityCounter holds the state of one call of Cardinality.
 type cardinality struct {
 	ctx     context.Context //nolint:containedctx // of the one call
 	head    tsdb.IndexReader
@@ -57,7 +61,8 @@ type cardinality struct {
 	counted int
 }
 
-// checkCancelled is called for each series or value, and now and then returns the context's error.
+// checkCanceled must be called for each series or label value. Every cancelCheckInterval calls, it
+// returns the context's error.
 func (c *cardinality) checkCancelled() error {
 	if c.counted++; c.counted%checkEvery == 0 {
 		return c.ctx.Err()
@@ -65,7 +70,8 @@ func (c *cardinality) checkCancelled() error {
 	return nil
 }
 
-// ofAll counts the series of each value by the length of its postings.
+// countAll computes the statistics for all series. It uses the lengths of the postings lists, and
+// reads no series.
 func (c *cardinality) ofAll(names []string) (out []ingesterapi.LabelCardinality, err error) {
 	named := len(names) > 0
 	if !named {
@@ -73,6 +79,7 @@ func (c *cardinality) ofAll(names []string) (out []ingesterapi.LabelCardinality,
 			return nil, err
 		}
 	}
+
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		values, err := c.head.LabelValues(c.ctx, name, nil)
 		if err != nil {
@@ -121,7 +128,8 @@ func (c *cardinality) summarize(label ingesterapi.LabelCardinality) ingesterapi.
 	return label
 }
 
-// postingsLength is known for the list of one value, as the head has it.
+// postingsLength returns the number of series in p. That takes constant time for the head's
+// postings of one label value.
 func postingsLength(p index.Postings) (n uint64) {
 	if list, ok := p.(interface{ Len() int }); ok {
 		return uint64(list.Len())
@@ -132,16 +140,17 @@ func postingsLength(p index.Postings) (n uint64) {
 	return n
 }
 
-// ofMatching looks at the labels of each series that matches.
+// countMatching computes the statistics by reading the labels of each matching series.
 func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (out []ingesterapi.LabelCardinality, err error) {
 	p, err := tsdb.PostingsForMatchers(c.ctx, c.head, slices.Clone(matchers)...)
 	if err != nil {
 		return out, err
 	}
-	// Values are counted by their hash. Only those of named labels are kept as strings.
+
+	// Values are counted by their hash. Only the values of the named labels are stored as strings.
 	type tally struct {
 		label   ingesterapi.LabelCardinality
-		indexOf map[uint64]int // into label.Values
+		indexOf map[uint64]int // value hash to index in label.Values
 	}
 	found := map[string]*tally{}
 	add := func(l labels.Label) {
@@ -180,6 +189,7 @@ func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (ou
 		}
 		builder.Labels().Range(add)
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(found)) {
 		out = append(out, c.summarize(found[name].label))
 	}

@@ -23,48 +23,60 @@ import (
 )
 
 const (
-	// blockRange is the length of every local block: the peers', which their readers and compactors expect.
+	// blockRange is the duration of a local block. The readers and compactors of Cortex, Mimir and
+	// Thanos expect the same value.
 	blockRange = 2 * time.Hour
-	// stripeSize is the size of each head's series table. An empty head takes 3 MB at Prometheus's 16,384 and 0.2 MB at this;
-	// 100,000 series make chains of 100 under 1,024 locks, which one appender at a time does not contend for.
+	// stripeSize is the number of stripes in each head's series table. An empty head takes 3 MB
+	// with Prometheus' default of 16,384, and 0.2 MB with this value. With 100,000 series, about
+	// 100 series share a lock. That causes no contention, because a tenant has only one appender at
+	// a time.
 	stripeSize = 1024
-	// headChunksWriteBuffer is allocated for every open head; Prometheus's default of 4 MiB is meant for one head a process.
+	// headChunksWriteBuffer is the size of the write buffer that each open head allocates.
+	// Prometheus' default of 4 MiB assumes one head per process.
 	headChunksWriteBuffer = 64 << 10
-	// chunkSegmentSize bounds the chunk files of a block. One is allocated whole while a block is cut, so Prometheus's 512 MiB
-	// keep a disk with less room from ever being relieved; this is half of the reserve.
+	// chunkSegmentSize is the maximum size of a block's chunk file. Head compaction preallocates
+	// the whole file, so Prometheus' default of 512 MiB could never free space on a nearly full
+	// disk. This value is half of the default of -ingester.min-free-bytes.
 	chunkSegmentSize = 32 << 20
-	// openConcurrency is how many TSDBs replay at a time at start, and after failed writes: it bounds the memory of a replay.
+	// openConcurrency is the number of TSDBs that replay their WAL concurrently, at startup and
+	// after failed writes. It limits the memory used by replays.
 	openConcurrency = 2
 )
 
-// SyncMode says when acknowledged samples survive a power cut. A crash of the process loses nothing in either mode.
+// SyncMode selects when the WAL is synced to disk, and thus which acknowledged samples survive a
+// power failure. A crash of the process loses no samples in either mode.
 type SyncMode string
 
 const (
-	// SyncInterval syncs once a second: a power cut loses at most the last second of this replica, and whatever the sync
-	// that it interrupts had not yet written.
+	// SyncInterval syncs the WAL once per second. A power failure loses at most the last second of
+	// this replica, plus the data of an interrupted sync.
 	SyncInterval SyncMode = "interval"
-	// SyncCommit syncs before the answer: a power cut loses nothing acknowledged.
+	// SyncCommit syncs the WAL before each write is acknowledged. A power failure loses no
+	// acknowledged samples.
 	SyncCommit SyncMode = "commit"
 )
 
-// Config holds what an operator may set.
+// Config configures an Ingester. Operators set the fields that have a YAML name. The application
+// sets the remaining fields.
 type Config struct {
-	// Dir is where the tenants' folders lie. The app derives it from the data directory.
+	// Dir holds one subdirectory per tenant. The application derives it from the data directory.
 	Dir string `yaml:"-"`
-	// InventoryDir holds the records with which lost data in Dir is detected. It must be outside of Dir.
+	// InventoryDir holds the records that are used to detect missing data in Dir. It must be
+	// outside of Dir.
 	InventoryDir string `yaml:"-"`
-	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples have
-	// timestamps below before, in milliseconds since the Unix epoch. It is nil outside of a cluster.
+	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples are
+	// older than the timestamp before, in milliseconds since the Unix epoch. It is nil outside of a
+	// cluster.
 	ReportLoss func(before int64) error `yaml:"-"`
-	// Replicated means that other ingesters hold copies of all acknowledged samples. Otherwise a loss
-	// is also recorded in the manifest, so that queries carry a warning.
+	// Replicated means that other ingesters hold replicas of all acknowledged samples. Otherwise a
+	// loss is also recorded in the manifest, so that queries return a warning.
 	Replicated bool `yaml:"-"`
-	// Writer names this ingester in the meta.json of its blocks. The app sets it.
+	// Writer identifies this ingester in the meta.json of its blocks.
 	Writer string `yaml:"-"`
-	// Tracing begins the traces of cuts and uploads; nil means none. The app sets it.
+	// Tracing starts the traces of head compactions and uploads. It may be nil.
 	Tracing *tracing.Provider `yaml:"-"`
-	// ClockCheck is asked before a local block is deleted for its age. The app sets it.
+	// ClockCheck detects clock skew. While it fails, local blocks are not deleted, and samples far
+	// in the future are accepted.
 	ClockCheck wallclock.Check `yaml:"-"`
 	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
 	VolumeSpace func(dir string) (free, size int64, err error) `yaml:"-"`
@@ -78,7 +90,7 @@ type Config struct {
 	StartTimestamps bool          `yaml:"start_timestamps"`
 }
 
-// RegisterFlags registers the flags and sets the defaults.
+// RegisterFlags registers the ingester's flags with f, and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.WALSync, c.WALCompression = SyncInterval, compression.None
 	f.Func("ingester.wal-sync", "When the write log reaches the disk: \"interval\" (once a second; a power cut loses up to "+
@@ -102,7 +114,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"dropped.")
 }
 
-// Validate says which field is wrong and what would be right.
+// Validate returns an error that lists every invalid setting and its valid values.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.WALSync != SyncInterval && c.WALSync != SyncCommit {
@@ -124,8 +136,9 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// tsdbOptions returns the options of one tenant's TSDB. Prometheus's own block retention, block compaction and head cut are
-// off: local deletion is ours (package shipper), merging is the compactor's, cutting is ours (flush.go).
+// tsdbOptions returns the options for the TSDB of one tenant. They disable Prometheus' retention
+// and block compaction. Package shipper decides when to delete local blocks, the compactor merges
+// blocks, and compactHead compacts the head.
 func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete tsdb.BlocksToDeleteFunc,
 	series tsdb.SeriesLifecycleCallback,
 ) *tsdb.Options {
@@ -138,8 +151,10 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 	o.StripeSize = stripeSize
 	o.HeadChunksWriteBufferSize = headChunksWriteBuffer
 	o.MaxBlockChunkSegmentSize = chunkSegmentSize
-	o.HeadChunksWriteQueueSize = 0 // a queue per head holds memory and hides write errors
-	o.IsolationDisabled = true     // 64 bytes a series; appends and cuts of a tenant exclude one another by appendMu
+	o.HeadChunksWriteQueueSize = 0 // A queue per head would use memory and hide write errors.
+	// Isolation costs 64 bytes per series, and appendMu already separates appends from head
+	// compactions.
+	o.IsolationDisabled = true
 	o.EnableOverlappingCompaction = false
 	o.StaleSeriesCompactionThreshold = 0
 	o.EnableSharding = true
@@ -156,20 +171,25 @@ func (c *Config) tsdbOptions(window time.Duration, exemplars int, blocksToDelete
 	return o
 }
 
-// Limits are asked for a tenant each time and never copied. Epoch changes whenever one of the tenant's limits does.
+// Limits provides the per-tenant limits. The ingester reads them whenever it needs them, so they
+// may change at run time.
 type Limits interface {
+	// Epoch returns a number that changes whenever any limit of the tenant changes.
 	Epoch(tenant string) uint64
-	// MaxSeries is how many series the tenant may have in memory; 0 means no limit.
+	// MaxSeries returns the maximum number of active series, or 0 for no limit.
 	MaxSeries(tenant string) int
-	// MaxMetadata is how many metric families' metadata are kept, MaxExemplars the size of the tenant's ring.
+	// MaxMetadata returns the maximum number of metric families for which metadata is stored.
 	MaxMetadata(tenant string) int
+	// MaxExemplars returns the capacity of the tenant's exemplar storage.
 	MaxExemplars(tenant string) int
-	// OutOfOrderWindow is how much older than the tenant's newest sample a sample may be.
+	// OutOfOrderWindow returns how much older than the tenant's newest sample an accepted sample
+	// may be.
 	OutOfOrderWindow(tenant string) time.Duration
 }
 
-// seriesGate refuses the creation of series over the tenant's limit. Prometheus calls it for each new series, in a replay too:
-// until head is set it lets everything pass, for what was accepted stays accepted when the limit falls.
+// seriesLimiter rejects new series that would exceed the tenant's limit. Prometheus calls it for
+// each new series, including during WAL replay. It allows all series until head is set after the
+// replay, so that a lowered limit never drops accepted samples.
 type seriesGate struct {
 	tenant string
 	limits Limits
@@ -182,6 +202,7 @@ func (g *seriesGate) PreCreation(labels.Labels) error {
 	if h == nil {
 		return nil
 	}
+
 	limit := g.limits.MaxSeries(g.tenant)
 	if have := h.NumSeries(); limit > 0 && have >= uint64(limit) {
 		return fmt.Errorf("%w is %d, tenant has %d series in memory", errSeriesLimit, limit, have)
@@ -195,9 +216,11 @@ func (g *seriesGate) PostCreation(labels.Labels) {}
 // PostDeletion implements tsdb.SeriesLifecycleCallback.
 func (g *seriesGate) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
 
-// applyLimits brings the TSDB in line with the tenant's limits when they changed since the last call, or when the first
-// exemplar asks for the ring. The caller holds appendMu. While a cut runs it is put off to the next push: Prometheus swaps its
-// out-of-order log without a lock.
+// applyLimits reconfigures the TSDB if the tenant's limits have changed, or if the first exemplar
+// requires the exemplar storage. The caller must hold appendMu.
+//
+// During a head compaction, the change is deferred to a later push, because Prometheus replaces its
+// WBL without a lock.
 func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
 	limits := l.tenant.ing.limits
 	epoch := limits.Epoch(l.tenant.id)
@@ -205,12 +228,14 @@ func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
 	if epoch == l.limitsEpoch && !ring {
 		return nil
 	}
+
 	select {
 	case l.compactLock <- struct{}{}:
 		defer func() { <-l.compactLock }()
 	default:
 		return nil
 	}
+
 	window, exemplars := limits.OutOfOrderWindow(l.tenant.id).Milliseconds(), 0
 	if l.hasExemplarRing || ring {
 		exemplars = limits.MaxExemplars(l.tenant.id)
@@ -221,6 +246,7 @@ func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
 	}}); err != nil {
 		return fmt.Errorf("apply limits of tenant %s: %w", l.tenant.id, err)
 	}
+
 	l.limitsEpoch, l.hasExemplarRing = epoch, exemplars > 0
 	return l.counters.FindWBL(window > 0)
 }

@@ -13,13 +13,13 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// discardedDir is where logs lie until they are deleted.
+// discardedDir returns the directory that holds a tenant's discarded WAL until it is deleted.
 func discardedDir(dir string) string { return filepath.Join(dir, "discarded") }
 
-// discardLogs removes the logs from the tenant's inventory record, and then discards them.
+// discardWAL removes the logs from the tenant's inventory record, and then discards them.
 func (t *tenantDB) discardLogs() error {
 	r, err := t.inventory.read()
-	if err == nil && len(r.Logs) > 0 { // closeClean has usually removed them.
+	if err == nil && len(r.Logs) > 0 { // Usually, closeClean has removed them already.
 		r.Logs, r.Segments = nil, nil
 		err = fsutil.WriteJSON(t.inventory.path, r)
 	}
@@ -29,15 +29,19 @@ func (t *tenantDB) discardLogs() error {
 	return discardLogs(t.dir)
 }
 
-// discardLogs moves the write logs and head chunks of a closed tenant away that has everything in blocks. Left in place they
-// would be replayed once the blocks are deleted, for Prometheus knows from them alone what the logs repeat, and be cut and
-// shipped again. A crash leaves each of them whole or gone.
+// discardWALDirs moves the WAL, the WBL and the head chunks of a tenant to discardedDir. The TSDB
+// must be closed, and all of its samples must be in blocks. Each directory is moved atomically.
+//
+// Prometheus uses the local blocks to decide which WAL samples to skip. If the WAL stayed after the
+// blocks were deleted, its samples would be replayed, compacted and uploaded again.
 func discardLogs(dir string) error {
 	to := discardedDir(dir)
 	if err := os.Mkdir(to, 0o777); err != nil {
 		return fmt.Errorf("discard logs: %w", err)
 	}
-	// The order matters: logs without their head chunks replay in full, head chunks without their logs are ignored.
+
+	// The order matters after a crash. Logs without head chunks are replayed in full, and head
+	// chunks without logs are ignored.
 	for _, name := range []string{wal.HeadChunksDirName, wlog.WblDirName, wal.DirName} {
 		err := os.Rename(filepath.Join(dir, name), filepath.Join(to, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -47,18 +51,20 @@ func discardLogs(dir string) error {
 	return fsutil.SyncDir(dir)
 }
 
-// beginLogs ends what discardLogs began. From then on the tenant is not idle. The file by which earlier builds tell goes, too.
+// createWALDir creates the tenant's WAL directory and deletes any discarded WAL. The tenant is then
+// no longer idle. It also removes the "idle" marker file of earlier versions.
 func beginLogs(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, "idle")); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(filepath.Join(dir, wal.DirName), 0o777); err != nil {
-		return err // what was discarded stays: without it the folder would count as idle
+		return err // Keep the discarded WAL, because the tenant would count as idle without it.
 	}
 	return os.RemoveAll(discardedDir(dir))
 }
 
-// isIdle reports whether the bucket has everything of a tenant, so that a start need not open it: it has no logs then.
+// isIdle reports whether the tenant in dir has no WAL. All of its samples are in the bucket then,
+// so the ingester need not open it at startup.
 func isIdle(dir string) bool {
 	return !fsutil.Exists(filepath.Join(dir, wal.DirName)) && !fsutil.Exists(discardedDir(dir))
 }

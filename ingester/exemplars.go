@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// Why an exemplar is dropped: label values of a metric. A push never fails for it.
+// These are the values of the reason label for dropped exemplars. A dropped exemplar never fails a
+// push.
 const (
 	dropUnknownSeries = "unknown_series"
 	dropOutOfOrder    = "out_of_order"
@@ -22,11 +23,12 @@ const (
 	dropNotKept       = "not_kept"
 )
 
-// storeExemplars appends the exemplars of the batch once all of its samples are committed.
+// storeExemplars appends the exemplars of the batch. All samples of the batch must be committed.
 //
-// Senders put exemplars into entries of their own, without samples. AppenderV2 takes exemplars only beside a sample that
-// it accepts; so they go through the older interface, which looks their series up and never creates one. It keeps the
-// order that the log needs, too: the record of a series before what refers to it.
+// Remote-write clients send exemplars in separate entries without samples, but AppenderV2 accepts
+// an exemplar only together with an accepted sample. storeExemplars therefore uses the older
+// Appender, which looks up the series and never creates it. That also ensures that the WAL has the
+// series record before the exemplar.
 func (p *pusher) storeExemplars() error {
 	if len(p.b.Exemplars) == 0 {
 		return nil
@@ -36,10 +38,12 @@ func (p *pusher) storeExemplars() error {
 		return nil
 	}
 	if p.instance.db.Head().MinTime() == math.MaxInt64 {
-		// Prometheus would take the time of the first exemplar for that of a first sample. There are no series yet.
+		// The head has no series yet. Prometheus would initialize the head's time range from the
+		// first exemplar.
 		p.dropExemplars(dropUnknownSeries, len(p.b.Exemplars))
 		return nil
 	}
+
 	before := p.instance.counters.DroppedExemplars()
 	app := p.instance.db.Appender(context.Background())
 	floats, histograms, exemplars, taken := 0, 0, 0, 0
@@ -49,22 +53,26 @@ func (p *pusher) storeExemplars() error {
 		es := p.b.Exemplars[exemplars:s.ExemplarsEnd]
 		floats, histograms, exemplars = s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd
 		if s.Ref != 0 && p.r.Refs[i] == 0 {
-			continue // stale: all of it comes again
+			continue // The reference is stale, so the client resends the whole entry.
 		}
 		taken += p.seriesExemplars(app, i, es, bare)
 	}
+
 	if err := app.Commit(); err != nil {
 		return p.instance.fail(fmt.Errorf("commit exemplars: %w", err))
 	}
-	// Commit looks at each again, in the order of the batch, and drops in silence what has become too old.
+
+	// Commit checks the exemplars again in batch order, and silently drops the ones that have
+	// become too old.
 	late := int(p.instance.counters.DroppedExemplars() - before)
 	p.dropExemplars(dropOutOfOrder, late)
 	p.r.Exemplars += taken - late
 	return nil
 }
 
-// seriesExemplars appends the exemplars of series i and returns how many are held then. bare says that the entry has no
-// sample, so that it may still be asked for again by name.
+// appendExemplars appends the exemplars of entry i of the batch, and returns how many were
+// accepted. If noSamples is set, an unknown reference is reported as stale, so that the client
+// resends the entry with labels.
 func (p *pusher) seriesExemplars(app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, bare bool) (taken int) {
 	s := &p.b.Series[i]
 	for n := range es {
@@ -72,13 +80,13 @@ func (p *pusher) seriesExemplars(app storage.ExemplarAppender, i int, es []inges
 			Labels: es[n].Labels, Value: es[n].V, Ts: es[n].T, HasTs: true,
 		})
 		switch {
-		case err == nil: // a repeated one included
+		case err == nil: // This includes duplicates.
 			taken++
 		case errors.Is(err, storage.ErrOutOfOrderExemplar):
 			p.dropExemplars(dropOutOfOrder, 1)
 		case errors.Is(err, storage.ErrExemplarLabelLength):
 			p.dropExemplars(dropInvalid, 1)
-		case bare && s.Ref != 0: // The series is gone, or has another reference by now.
+		case bare && s.Ref != 0: // The series has left the head, or has a new reference.
 			p.r.Refs[i] = 0
 			p.r.Stale = append(p.r.Stale, i)
 			return taken
@@ -94,11 +102,13 @@ func (p *pusher) dropExemplars(reason string, n int) {
 	p.instance.tenant.ing.metrics.exemplarsDropped.WithLabelValues(reason).Add(float64(n))
 }
 
-// Exemplars returns the exemplars with mint ≤ t ≤ maxt, in milliseconds, of the series that match all matchers of one of
-// the sets, by series. They are the newest that the tenant's ring has room for; a tenant without data here has none.
-// The result stays valid.
+// Exemplars returns the exemplars of all series that match at least one of the matcher sets,
+// grouped by series. mint and maxt are inclusive, in milliseconds. Only the newest exemplars are
+// stored, up to the tenant's limit. The result is empty for an unknown tenant, and stays valid
+// indefinitely.
 //
-// Kinds of errors: Unavailable while starting, stopping or reopening.
+// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
+// tenant.
 func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
 	l, err := i.find(ctx, tenantID)
@@ -106,6 +116,7 @@ func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt in
 		return []exemplar.QueryResult{}, err
 	}
 	defer l.release()
+
 	var found []exemplar.QueryResult
 	q, err := l.db.ExemplarQuerier(ctx)
 	if err == nil {
@@ -114,5 +125,5 @@ func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt in
 	if err != nil {
 		return nil, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query exemplars of %s: %w", tenantID, err))
 	}
-	return found, nil // strings and all lie in the process' memory, not in a mapped file
+	return found, nil // The result does not refer to memory-mapped files.
 }

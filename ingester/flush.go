@@ -16,25 +16,28 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// FlushResult says what a flush of one tenant did.
+// FlushResult describes the flush of one tenant.
 type FlushResult struct {
 	Tenant string `json:"tenant"`
-	// FlushedUpToMs: everything accepted before the flush with a timestamp up to this, in milliseconds since the Unix
-	// epoch, is in blocks. What is newer, that is a little ahead of the clock, stays in memory. 0 when there was never a sample.
+	// FlushedUpToMs is the timestamp up to which all previously accepted samples are in blocks, in
+	// milliseconds since the Unix epoch. Samples slightly in the future stay in the head. It is 0
+	// if the tenant never had a sample.
 	FlushedUpToMs int64 `json:"flushed_up_to_ms"`
-	// Blocks were cut by this flush.
+	// Blocks lists the blocks that the flush created.
 	Blocks []ulid.ULID `json:"blocks"`
 }
 
-// Flush cuts all that a tenant has in memory into blocks, up to now. With wait it returns when every local block is in
-// the bucket and listed in the manifest; without, shipping follows soon. It may be repeated.
+// Flush compacts a tenant's head into blocks, up to the current time. If wait is set, it returns
+// after all local blocks are uploaded and listed in the manifest. Otherwise the upload starts in
+// the background. It is safe to retry Flush.
 //
-// Errors are NotFound for a tenant that this ingester does not know, Unavailable when the bucket cannot be reached.
+// The error is of kind NotFound for an unknown tenant, and of kind Unavailable if the upload fails.
 func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (FlushResult, error) {
 	res := FlushResult{Tenant: tenantID, Blocks: []ulid.ULID{}}
 	if err := i.serving(); err != nil {
 		return res, err
 	}
+
 	t := i.tenants.get(tenantID)
 	if t == nil {
 		return res, errkind.New(errkind.NotFound, "tenant %q has no data here", tenantID)
@@ -45,20 +48,23 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 	}
 	defer l.release()
 	defer l.recordFlush()
+
 	upTo := l.flushEnd(i.now())
 	cut, err := l.compactHead(ctx, upTo)
-	res.Blocks = append(res.Blocks, cut...) // none is [] in JSON
+	res.Blocks = append(res.Blocks, cut...) // Appending keeps the slice non-nil, so that JSON shows [].
 	if err != nil {
 		return res, fmt.Errorf("flush tenant %s: %w", tenantID, err)
 	}
 	if upTo != math.MinInt64 {
 		res.FlushedUpToMs = upTo
 	}
+
 	if !wait {
 		wake(i.shipWake)
 		return res, nil
 	}
-	err = i.ship(ctx, l) // here and not in the loop, so that the request's trace shows it
+
+	err = i.ship(ctx, l) // Upload here instead of in the background loop, so that the request's trace includes it.
 	if n := len(l.blocks.Unshipped(l.db.Blocks())); err == nil && n > 0 {
 		err = fmt.Errorf("%d blocks are not in the bucket yet", n)
 	}
@@ -68,9 +74,12 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 	return res, nil
 }
 
-// FlushHandler answers POST /ingester/flush. The parameter tenant names one tenant, all are flushed without it; wait=true
-// answers when the blocks are in the bucket and listed. The body is {"results": [FlushResult…]}, with "errors" by tenant
-// for those that failed; the status is then the worst of theirs.
+// FlushHandler returns the handler for POST /ingester/flush. The parameter tenant selects one
+// tenant, and the default is all tenants. With wait=true, the handler responds after the blocks are
+// uploaded and listed in the manifest.
+//
+// The response is {"results": [FlushResult, ...]}. If some tenants fail, "errors" maps them to
+// their errors, and the status is the highest of their status codes.
 func (i *Ingester) FlushHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tenantID, text := r.FormValue("tenant"), cmp.Or(r.FormValue("wait"), "false")
@@ -83,16 +92,19 @@ func (i *Ingester) FlushHandler() http.Handler {
 			errkind.WriteError(w, err)
 			return
 		}
+
 		ids := []string{tenantID}
 		if tenantID == "" {
 			ids = nil
 			for _, t := range i.tenants.all() {
-				if t.currentState() != tenantClosed || !isIdle(t.dir) { // of all others the bucket has everything
+				// All other tenants are completely in the bucket.
+				if t.currentState() != tenantClosed || !isIdle(t.dir) {
 					ids = append(ids, t.id)
 				}
 			}
 			slices.Sort(ids)
 		}
+
 		status, answer := http.StatusOK, flushAnswer{Results: []FlushResult{}, Errors: map[string]string{}}
 		for _, id := range ids {
 			res, err := i.Flush(r.Context(), id, wait)
@@ -116,37 +128,45 @@ type flushAnswer struct {
 	Errors  map[string]string `json:"errors,omitempty"`
 }
 
-// ship uploads and lists all local blocks of the tenant, one call at a time. It ends with the tenant's instance.
+// ship uploads all local blocks of a tenant and adds them to the manifest. Calls for the same
+// tenant are serialized. Closing the TSDB cancels the upload.
 func (i *Ingester) ship(ctx context.Context, l *tsdbInstance) error {
 	if err := i.mayShip(ctx, l.tenant); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.ending, cancel)()
+
 	select {
 	case l.shipLock <- struct{}{}:
 		defer func() { <-l.shipLock }()
 	case <-ctx.Done():
 		return fmt.Errorf("wait for an earlier ship: %w", ctx.Err())
 	}
+
 	if len(l.blocks.Unshipped(l.db.Blocks())) > 0 {
 		defer l.tenant.ing.gc.begin()()
 	}
 	return errors.Join(i.shipper.Ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()), i.recordLossOf(ctx, l))
 }
 
-// needsCompaction reports whether the head spans three hours: the oldest two are then cut. The hour between is for samples that
-// come late, which would otherwise all go the slower way of out-of-order ones.
+// needsCompaction reports whether the head spans more than three hours. Its oldest two-hour range
+// is then compacted. The extra hour lets delayed samples be appended in order, which is faster than
+// the out-of-order path.
 func (l *tsdbInstance) needsCompaction() bool {
 	h := l.db.Head()
 	mint, maxt := h.MinTime(), h.MaxTime()
 	return mint != math.MaxInt64 && maxt-mint > blockRange.Milliseconds()*3/2
 }
 
-// compactHead turns everything in order with t ≤ upTo and everything out of order into blocks. A block never crosses a border
-// between block ranges. It returns the new blocks. Pushes go on meanwhile; queries that began before
-// and touch the span are waited for.
+// compactHead compacts all in-order samples up to and including upTo, and all out-of-order samples,
+// into blocks. It returns the IDs of the new blocks. No block crosses the boundary of a block
+// range.
+//
+// Pushes continue during the compaction. compactHead waits for running queries that overlap the
+// compacted time range.
 func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (cut []ulid.ULID, err error) {
 	ctx, span := l.tenant.ing.cfg.Tracing.Task(ctx, "ingester.compact_head")
 	defer func() {
@@ -156,11 +176,13 @@ func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (cut []ulid.
 		span.Fail(err)
 		span.End()
 	}()
+
 	l.compactLock <- struct{}{}
 	defer func() { <-l.compactLock }()
 	l.compacting.Store(true)
 	defer l.compacting.Store(false)
 	defer l.tenant.ing.gc.begin()()
+
 	m := l.tenant.ing.metrics
 	before := l.db.Blocks()
 	defer func() {
@@ -194,14 +216,16 @@ func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (cut []ulid.
 	return cut, nil
 }
 
-// compactRange turns what is in order up to the end of the head's first block range, but not beyond upTo, into one block. It
-// reports whether there may be more.
+// compactRange compacts the in-order samples of the head's oldest block range into one block, but
+// no samples after upTo. It reports whether more ranges may need compaction.
 //
-// No sample may enter that span in order once the block is read from it. So under appendMu, when no appender is open, the span
-// is chosen and the head is told that nothing in it or before is valid any more. What arrives for the span from then on goes
-// out of order, into its own log and a block of its own: within the out-of-order window nothing is refused. The lower end is
-// read under the lock, too: a push that is under way lowers it when it commits. The read needs no isolation, for all that is in
-// the span is committed.
+// No in-order sample may enter the range once the compaction has started to read it. compactRange
+// therefore chooses the range and raises the head's minimum valid time under appendMu, while no
+// appender is open. Later samples for the range go to the WBL and into a separate block, so they
+// are still accepted within the out-of-order window.
+//
+// The start of the range is also read under the lock, because a running push may lower it when it
+// commits. The compaction needs no isolation, because all samples in the range are committed.
 func (l *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 	head := l.db.Head()
 	l.appendMu.Lock()
@@ -221,29 +245,30 @@ func (l *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 
 	l.appendMu.Lock()
 	defer l.appendMu.Unlock()
-	l.setMinValidTime(maxt + 1) // truncation sets the bound, too, and may have set it lower
+	l.setMinValidTime(maxt + 1) // Truncation also sets this bound, and may have lowered it.
 	if head.MinTime() <= mint {
 		return false, fmt.Errorf("cut of [%d, %d] moved nothing", mint, maxt)
 	}
 	return true, nil
 }
 
-// setMinValidTime raises the time below which nothing enters in order. The caller holds appendMu.
+// setMinValidTime raises the minimum timestamp for in-order samples. The caller must hold appendMu.
 func (l *tsdbInstance) setMinValidTime(t int64) {
 	l.minValidTime = max(l.minValidTime, t)
 	l.db.Head().SetMinValidTime(l.minValidTime)
 }
 
-// checkTruncation returns errTruncating when a commit of samples from lowest to highest could leave some out of sight. A
-// truncation raises the head's lower bound to the oldest chunk that its sweep saw, but not beyond an hour behind the newest
-// sample. So what is committed behind the sweep has to lie within an hour.
+// checkTruncation returns errTruncating if committing samples with timestamps from lowest to
+// highest could hide some of them from queries. The caller must hold appendMu.
 //
-// The caller holds appendMu.
+// A head truncation first collects garbage. It then raises the head's minimum time to the oldest
+// chunk that it saw, but at most to one hour before the newest sample. All samples that are
+// committed after the garbage collection must therefore lie within one hour.
 func (l *tsdbInstance) checkTruncation(lowest, highest int64) error {
 	if !l.compacting.Load() || lowest > highest {
 		return nil
 	}
-	if l.db.Head().MinTime() >= l.minValidTime { // the sweep has begun
+	if l.db.Head().MinTime() >= l.minValidTime { // The truncation has started.
 		lowest, highest = min(lowest, l.lowestSinceCut), max(highest, l.maxTime.Load())
 	}
 	if highest-lowest <= blockRange.Milliseconds()/2 {
@@ -252,14 +277,15 @@ func (l *tsdbInstance) checkTruncation(lowest, highest int64) error {
 	return errTruncating
 }
 
-// rangeEnd returns the last millisecond of the block range that t lies in.
+// rangeEnd returns the last millisecond of the block range that contains t.
 func rangeEnd(t int64) int64 {
 	width := blockRange.Milliseconds()
-	return t - (t%width+width)%width + width - 1 // the remainder of a negative t is negative
+	return t - (t%width+width)%width + width - 1 // The remainder of a negative t is negative.
 }
 
-// takeOOOPending reports whether something is stored out of order, and clears the mark. Under appendMu, because a push sets
-// the mark before its Commit: cleared in between, it would hide what is then committed.
+// takeOOOPending reports whether the head has out-of-order samples to compact, and clears that
+// flag. It takes appendMu because a push sets the flag before it commits. Clearing the flag in
+// between would hide the samples of that commit.
 func (l *tsdbInstance) takeOOOPending() bool {
 	l.appendMu.Lock()
 	defer l.appendMu.Unlock()

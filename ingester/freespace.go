@@ -9,22 +9,26 @@ import (
 )
 
 const (
-	// autoMinFreeBytes and autoMinFreeShare are the default floor of a volume: the larger of 2 GiB and 5 %. It leaves room
-	// for what goes on while writes are refused: one head cut of a big tenant, a checkpoint, a rewritten segment.
+	// autoMinFreeBytes and autoMinFreeFraction define the minimum free space if
+	// -ingester.min-free-bytes is 0: 2 GiB or 5% of the volume, whichever is larger. That leaves
+	// room for the work that continues while writes are rejected: a head compaction of a large
+	// tenant, a checkpoint, and a rewritten WAL segment.
 	autoMinFreeBytes = 2 << 30
 	autoMinFreeShare = 0.05
 
-	// freeSpaceAge is how long one look at the volume counts. At 1 GB/s a volume loses 1 GB in it, half the default.
+	// freeSpaceCacheTTL is how long the result of a check is reused. At 1 GB/s, a volume loses half
+	// of autoMinFreeBytes in this time.
 	freeSpaceAge = time.Second
 
 	freeSpaceRetryAfter = 10 * time.Second
 )
 
-// freeSpace refuses writes before the volume is full, so that a log never meets ENOSPC in the middle of a record. Reads
-// and shipping do not ask it: shipping is what makes room. Safe for concurrent use.
+// freeSpaceGuard rejects writes before the volume is full, so that a WAL write never fails with
+// ENOSPC in the middle of a record. Queries and uploads are not affected, because uploads are
+// needed to free space. It is safe for concurrent use.
 type freeSpace struct {
 	root    string
-	minFree int64 // 0: the larger of autoMinFreeBytes and autoMinFreeShare of the volume
+	minFree int64 // in bytes; 0 selects autoMinFreeBytes and autoMinFreeFraction
 	now     func() time.Time
 	space   func(dir string) (free, size int64, err error)
 
@@ -33,13 +37,14 @@ type freeSpace struct {
 	err    error
 }
 
-// newFreeSpace watches the volume of root. minFree is in bytes; 0 means the larger of 2 GiB and 5 % of the volume.
+// newFreeSpaceGuard returns a guard for the volume of root. minFree is in bytes. If it is 0, the
+// minimum is 2 GiB or 5% of the volume, whichever is larger.
 func newFreeSpace(root string, minFree uint64, now func() time.Time) *freeSpace {
 	return &freeSpace{root: root, minFree: int64(minFree), now: now, space: fsutil.Space}
 }
 
-// check returns nil while the volume has room, else an error of kind Unavailable that names the free and the least
-// number of bytes. It looks at the volume at most once a second.
+// check returns an error of kind Unavailable if the volume has too little free space. It queries
+// the file system at most once per second.
 func (f *freeSpace) check() error {
 	now := f.now()
 	f.mu.Lock()
@@ -47,6 +52,7 @@ func (f *freeSpace) check() error {
 	if now.Sub(f.looked).Abs() < freeSpaceAge {
 		return f.err
 	}
+
 	free, size, err := f.space(f.root)
 	if least := f.least(size); err == nil && free < least {
 		err = unavailable(fmt.Errorf("volume of %s has %d bytes free, writes need at least %d (-ingester.min-free-bytes)",
@@ -56,6 +62,7 @@ func (f *freeSpace) check() error {
 	return err
 }
 
+// requiredFree returns the minimum free space in bytes for a volume of the given size.
 func (f *freeSpace) least(size int64) int64 {
 	if f.minFree != 0 {
 		return f.minFree

@@ -17,17 +17,21 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// maxClockSkew is how far ahead of the clock no sample can be unless a clock was wrong: the most that limits.future_tolerance
-// allows, and ten minutes between the clocks of two machines.
+// maxClockSkew is how far in the future a sample can be if all clocks are correct. It is the
+// maximum of limits.future_tolerance, plus ten minutes of skew between two machines.
 const maxClockSkew = tenant.MaxFutureTolerance + 10*time.Minute
 
-// farFutureQuiet is the time without samples far ahead of the clock after which they count as stopped.
+// farFutureQuietPeriod is the time after the last far-future sample at which the ingester assumes
+// that no more will arrive.
 const farFutureQuiet = 2 * time.Minute
 
+// isFarFuture reports whether the timestamp t is more than maxClockSkew after now.
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
 
-// flushEnd returns up to where a flush cuts. What is a little ahead of the clock stays in memory, for others of its time are
-// yet to come; what is far ahead would stay there for long.
+// flushEnd returns the timestamp up to which a flush compacts the head. Samples slightly in the
+// future stay in the head, because more samples for that time will arrive. If there are far-future
+// samples, the flush includes everything, because they would otherwise stay in memory for a long
+// time.
 func (l *tsdbInstance) flushEnd(now time.Time) int64 {
 	if highest := l.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
 		return highest
@@ -35,12 +39,13 @@ func (l *tsdbInstance) flushEnd(now time.Time) int64 {
 	return now.UnixMilli()
 }
 
-// checkFuture returns an error when a sample is far ahead of a clock that is trusted: whoever let it pass has a wrong one. While
-// ours is in doubt, all samples are taken.
+// checkFuture returns an error if t is far in the future, which means that the distributor's clock
+// is wrong. If the ingester has detected skew in its own clock, it accepts all timestamps.
 func (p *pusher) checkFuture(t int64) error {
 	if t <= p.futureLimit {
 		return nil
 	}
+
 	ing := p.instance.tenant.ing
 	now := ing.now()
 	if !ing.cfg.ClockCheck.Trusts(now) {
@@ -52,28 +57,32 @@ func (p *pusher) checkFuture(t int64) error {
 		time.UnixMilli(t).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339)), time.Minute)
 }
 
-// blockedByFutureSamples reports whether Prometheus refused a sample only because others are far ahead of the clock: it
-// measures age from the newest one. The caller holds appendMu.
+// blockedByFutureSamples reports whether Prometheus rejected a sample at t only because the head
+// contains far-future samples. Prometheus measures the age of a sample from the newest sample. The
+// caller must hold appendMu.
 func (l *tsdbInstance) blockedByFutureSamples(t int64, refusal error) bool {
 	if !errors.Is(refusal, storage.ErrTooOldSample) && !errors.Is(refusal, storage.ErrOutOfBounds) &&
 		!errors.Is(refusal, storage.ErrOutOfOrderSample) {
 		return false
 	}
+
 	now, window := l.tenant.ing.now(), l.tenant.ing.limits.OutOfOrderWindow(l.tenant.id)
 	return isFarFuture(max(l.maxTime.Load(), l.minValidTime), now) && t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 
-// emptyHead compacts the head into blocks and reopens the tenant with an empty head, because the
-// maximum time of a head never decreases. The caller holds appendMu.
+// resetHead compacts the head into blocks and reopens the tenant with an empty head, because the
+// maximum time of a head never decreases. The caller must hold appendMu.
 //
-// It deletes no sample, so it does not need a trusted clock. After a correction, a single node may
-// distrust its clock for hours. There is one exception: if samples far ahead of an untrusted clock
-// are still arriving, the clock may be behind, and the next such sample would block the head again.
+// resetHead deletes no samples, so it also runs while the clock is untrusted. That state can last
+// for hours after a clock correction on a single node. There is one exception: if the clock is
+// untrusted and far-future samples are still arriving, resetHead does nothing. The clock may then
+// be behind, and the next such sample would block the head again.
 func (t *tenantDB) emptyHead(l *tsdbInstance) {
 	now := t.ing.now()
 	if now.Sub(l.lastFarFuture).Abs() < farFutureQuiet && !t.ing.cfg.ClockCheck.Trusts(now) {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.restart(l, l.flushAndClose) {
@@ -82,9 +91,10 @@ func (t *tenantDB) emptyHead(l *tsdbInstance) {
 	}
 }
 
-// flushAndClose cuts all that is held and closes the TSDB so that the next one begins at the clock, or an hour before, as a
-// head does. After an error, or a crash at any point, the logs or the blocks have everything, and the next sample that is kept
-// out leads here again.
+// flushAndClose compacts the whole head, closes the TSDB and discards its WAL. The next head
+// accepts in-order samples from one hour before the current time. After an error or a crash at any
+// step, all samples are still in the WAL or in blocks, and the next blocked sample triggers another
+// attempt.
 func (l *tsdbInstance) flushAndClose(ctx context.Context) error {
 	_, err := l.compactHead(ctx, l.maxTime.Load())
 	if err = errors.Join(err, l.closeClean()); err != nil {
@@ -96,13 +106,15 @@ func (l *tsdbInstance) flushAndClose(ctx context.Context) error {
 	return l.tenant.discardLogs()
 }
 
-// markOutOfOrder has Prometheus take samples in order from a time on, whatever blocks reach beyond: it begins at the end of
-// the newest block that is not marked as one of late samples.
+// markOutOfOrder marks all blocks in dir that end after the timestamp from as out-of-order blocks.
+// Prometheus accepts in-order samples only after the end of the newest unmarked block, so this lets
+// it accept samples from that timestamp on.
 func markOutOfOrder(dir string, from int64) error {
 	blocks, err := recovery.BlockDirs(dir)
 	if err != nil {
 		return err
 	}
+
 	for id, blockDir := range blocks {
 		name := filepath.Join(blockDir, block.MetaName)
 		var meta tsdb.BlockMeta

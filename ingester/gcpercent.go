@@ -8,21 +8,25 @@ import (
 )
 
 const (
-	// gcPercent is how much garbage there may be beside what is in use while blocks are cut and shipped. Go lets it grow to 100 %,
-	// and a flush makes enough for that: 2.7 KB a series.
+	// gcPercent is the GOGC value during head compactions and uploads. A flush produces 2.7 KB of
+	// garbage per series, which would double the heap with Go's default of 100.
 	gcPercent = 35
-	// gcMinHeap is the heap in use from which that matters. On a small one it would cost queries more than it saves.
+	// gcMinHeap is the minimum live heap for which gcPercent applies. On a smaller heap, the extra
+	// collections would slow down queries for little gain.
 	gcMinHeap = 256 << 20
 )
 
-// gcLimiter bounds the memory that cuts and uploads take, by more work for the garbage collector, unless GOGC is set.
+// gcLimiter reduces the peak memory of head compactions and uploads by running the garbage
+// collector more often. It does nothing if the GOGC environment variable is set. It is safe for
+// concurrent use.
 type gcLimiter struct {
 	mu     sync.Mutex
 	users  int
-	before int // the percentage to go back to, 0 for none
+	before int // GC percentage to restore, or 0 if it is unchanged
 }
 
-// begin bounds garbage until end is called, once.
+// begin lowers the GC percentage until every caller has called its end function. Each end function
+// must be called exactly once.
 func (t *gcLimiter) begin() (end func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,17 +11,21 @@ import (
 )
 
 const (
-	// tidyInterval is how often heads are compacted and idle tenants closed. A push that fills a head wakes the loop earlier.
+	// housekeepingInterval is the interval between checks for heads to compact and idle tenants to
+	// close. A push that fills a head triggers an earlier check.
 	tidyInterval = time.Minute
-	// compactionRetry is the pause after a head compaction that failed, by a full disk for example.
+	// compactionRetryDelay is the delay after a failed head compaction, for example on a full disk.
 	compactionRetry = time.Minute
-	// shipConcurrency is how many tenants ship at a time; an upload is mostly waiting.
+	// shipConcurrency is the number of tenants that upload blocks concurrently. An upload mostly
+	// waits for the network.
 	shipConcurrency = 4
-	// firstRetentionCheck is when after a start a tenant that was closed before is opened to look for old blocks.
+	// firstRetentionCheck is the delay after startup at which an idle tenant is opened to delete
+	// its expired local blocks.
 	firstRetentionCheck = time.Hour
 )
 
-// every calls work at each tick, and when wake asks for it, until ctx ends.
+// runPeriodically calls work at every interval and after every signal on wake, until ctx is
+// canceled.
 func every(ctx context.Context, interval time.Duration, wake <-chan struct{}, work func(context.Context)) error {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
@@ -36,14 +40,16 @@ func every(ctx context.Context, interval time.Duration, wake <-chan struct{}, wo
 	}
 }
 
-// tidy notes how many series there are, compacts heads that are due and closes idle tenants, one after the other, so that a thousand
-// tenants do not take all cores at the same full hour.
+// housekeep records the series counts, compacts the heads that are due, and closes idle tenants. It
+// handles one tenant at a time, so that a thousand tenants do not use all cores at the same block
+// boundary.
 func (i *Ingester) tidy(ctx context.Context) {
 	i.noteSeries()
 	for _, t := range i.tenants.all() {
 		if ctx.Err() != nil {
 			return
 		}
+
 		i.openForRetention(ctx, t)
 		l := t.tryAcquire()
 		if l == nil {
@@ -51,13 +57,15 @@ func (i *Ingester) tidy(ctx context.Context) {
 		}
 		i.compactDue(ctx, l)
 		l.release()
+
 		if err := t.closeIdle(l, func() bool { return i.closable(l) }); err != nil {
 			i.log.Error("idle tenant not closed", "tenant", t.id, "err", err)
 		}
 	}
 }
 
-// compactDue compacts the regular ranges, or everything when the tenant idles.
+// compactIfDue compacts the oldest block ranges of a full head, or the whole head of an idle
+// tenant.
 func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 	now := i.now()
 	idle := i.idle(l, now) && l.oldestInMemory() != everythingShipped
@@ -68,7 +76,9 @@ func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 	if now.UnixMilli() < l.compactionRetryAt.Load() {
 		return
 	}
-	l.compactionWanted.Store(false) // before, for a push may fill the head anew
+
+	// Clear the flag first, because a push may fill the head again during the compaction.
+	l.compactionWanted.Store(false)
 	var err error
 	if idle {
 		_, err = l.compactHead(ctx, l.flushEnd(now))
@@ -76,6 +86,7 @@ func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 	for err == nil && !idle && l.needsCompaction() {
 		_, err = l.compactHead(ctx, rangeEnd(l.db.Head().MinTime()))
 	}
+
 	if err == nil {
 		l.compactionRetryAt.Store(0)
 		wake(i.shipWake)
@@ -87,49 +98,53 @@ func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 	}
 }
 
-// idle reports whether nothing was pushed for the idle timeout. A tenant that was opened for a query counts as pushed to
-// at that time, so that a dashboard does not open and close it all the time. A push in the future was before the clock was set.
+// idle reports whether the tenant has received no push for Config.IdleTimeout. Opening the TSDB
+// counts as a push, so that dashboard queries do not cause it to be opened and closed repeatedly.
+// The comparison uses the absolute difference, because the clock may have been set back.
 func (i *Ingester) idle(l *tsdbInstance, now time.Time) bool {
 	return now.Sub(time.UnixMilli(l.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout
 }
 
-// closable reports whether nothing needs the open TSDB: all is in blocks, all blocks are in the bucket and none is about
-// to be deleted. It is asked when no handle is out, so no push is under way. It notes when to open the tenant again, to
-// delete the oldest block.
+// canClose reports whether a TSDB can be closed: it is idle, all samples are in uploaded blocks,
+// and no block is due for deletion. If so, canClose records when the tenant must be reopened to
+// delete its oldest block. It is called while the TSDB has no handles, so no push is running.
 func (i *Ingester) closable(l *tsdbInstance) bool {
 	blocks := l.db.Blocks()
 	now := i.now()
 	if !i.idle(l, now) || l.oldestInMemory() != everythingShipped || len(l.blocks.Unshipped(blocks)) > 0 {
 		return false
 	}
+
 	due := int64(math.MaxInt64)
 	for _, b := range blocks {
 		due = min(due, b.MaxTime()+i.cfg.BlockRetention.Milliseconds())
 	}
 	if due <= now.UnixMilli() {
-		return false // the block goes as soon as it is listed for an hour
+		return false // The block will be deleted once the manifest has listed it for an hour.
 	}
 	l.tenant.retentionAt.Store(due)
 	return true
 }
 
-// openForRetention opens a closed tenant whose oldest local block has become old enough to go. Prometheus deletes at its next
-// reload; then the tenant idles and is closed again.
+// openForRetention opens a closed tenant whose oldest local block has expired. Prometheus deletes
+// the block at its next reload. The tenant then becomes idle and is closed again.
 func (i *Ingester) openForRetention(ctx context.Context, t *tenantDB) {
 	at := t.retentionAt.Load()
 	if at == 0 || i.now().UnixMilli() < at {
 		return
 	}
+
 	l, err := t.acquire(ctx)
 	if err != nil {
-		return // tried again at the next tick
+		return // The next housekeeping run retries.
 	}
 	t.retentionAt.Store(0)
 	l.release()
 }
 
-// shipAll ships the tenants that are open and not in the pause after a failure. The shipper asks the manifest about every
-// local block, which also tells which of them may be deleted; Prometheus deletes them at its next reload, within a minute.
+// shipAll uploads the blocks of all open tenants that are not backing off after a failure. The
+// shipper also looks up each local block in the manifest, which determines the blocks that may be
+// deleted. Prometheus deletes them at its next reload, within a minute.
 func (i *Ingester) shipAll(ctx context.Context) {
 	var g errgroup.Group
 	g.SetLimit(shipConcurrency)
@@ -152,5 +167,5 @@ func (i *Ingester) shipAll(ctx context.Context) {
 			return nil
 		})
 	}
-	_ = g.Wait() // each has logged its error
+	_ = g.Wait() // The goroutines log their errors and return nil.
 }

@@ -1,7 +1,18 @@
-// Package ingester owns the recent data of all tenants: one Prometheus TSDB each, from the append of a sample over the
-// block cut from it to the local deletion of that block once the bucket has it. It refuses to acknowledge what it does
-// not hold and to answer with a part of what it holds. Read package querier next for how its answers are merged with
-// those of the bucket, and the README for what it promises, keeps on disk and does when something fails.
+// Package ingester stores the recent samples of all tenants, in one Prometheus TSDB per tenant. It
+// appends samples, compacts the head into blocks, uploads the blocks to the bucket, and deletes the
+// local copies after their retention. It never acknowledges a sample that it has not stored, and it
+// fails a query instead of returning partial data.
+//
+// New creates an Ingester, and Ingester.Service runs it. Ingester.Push is the write path, and
+// Ingester.ChunkQuerier is the read path. Package querier merges the results with the blocks in the
+// bucket.
+//
+// The subpackages contain the parts that do not depend on the tenant lifecycle: recovery opens a
+// TSDB after a crash, wal repairs and syncs the WAL, shipper uploads blocks, tsdbquery reads
+// series, and tsdbmetrics reads the TSDB's counters.
+//
+// Locks must be acquired in this order: tsdbInstance.compactLock, tsdbInstance.appendMu,
+// tenantDB.mu. A holder of appendMu may only try to acquire compactLock.
 package ingester
 
 import (
@@ -26,16 +37,19 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// Catalog says which blocks a tenant has in the bucket, takes new ones in, and remembers for queries what was lost: a
-// manifest.Owner.
+// Catalog provides access to the manifests, which list each tenant's blocks in the bucket.
+// *manifest.Owner implements it.
 type Catalog interface {
 	shipper.Catalog
+	// RecordLostRange records a time range with lost samples, so that queries over it return a
+	// warning.
 	RecordLostRange(ctx context.Context, tenant string, l manifest.LostRange) error
-	// NewestVersion returns the newest version that is known without asking the bucket, 0 for none.
+	// NewestVersion returns the newest manifest version that is known without reading the bucket,
+	// or 0.
 	NewestVersion(tenant string) uint64
 }
 
-// Ingester holds the recent data of all tenants. Safe for concurrent use.
+// Ingester stores the recent samples of all tenants. It is safe for concurrent use.
 type Ingester struct {
 	cfg     Config
 	catalog Catalog
@@ -51,17 +65,18 @@ type Ingester struct {
 	tenantDeletions *tenantDeletions
 	gc              gcLimiter
 	history         seriesHistory
-	refusal         atomic.Pointer[error] // of all requests while the ingester does not serve, else nil
+	refusal         atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 
 	readOnly atomic.Bool
-	pushing  atomic.Int64 // pushes under way
+	pushing  atomic.Int64 // number of running pushes
 	writes   health.WriteTracker
 
-	// These wake the loops early.
+	// These channels wake the background loops before their next tick.
 	compactionWake, shipWake, deletionWake chan struct{}
 }
 
-// New checks cfg and allocates. It starts nothing: Service does.
+// New validates cfg and returns an Ingester. The Ingester rejects all requests until its Service is
+// running.
 func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (*Ingester, error) {
@@ -71,6 +86,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	if cfg.Dir == "" || cfg.InventoryDir == "" {
 		return nil, errors.New("ingester: no directory for the tenants or the inventory")
 	}
+
 	i := &Ingester{
 		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
 		free:            newFreeSpace(cfg.Dir, cfg.MinFreeBytes, now),
@@ -81,11 +97,13 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	if cfg.VolumeSpace != nil {
 		i.free.space = cfg.VolumeSpace
 	}
+
 	i.refuse(errStarting)
 	i.tenants = newTenants(i)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
 		Dir: cfg.Dir, OnCommit: cfg.WALSync == SyncCommit, OnError: i.syncFailed, Observe: i.tenants.observeTenants,
 	}, log, reg)
+
 	if reg != nil {
 		if err := reg.Register(newCollector(i)); err != nil {
 			return nil, fmt.Errorf("ingester: %w", err)
@@ -94,7 +112,8 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	return i, nil
 }
 
-// Service returns the ingester's instance: it replays what is not in blocks, serves and keeps house, and closes all TSDBs.
+// Service returns the service that runs the ingester. It replays the WALs when it starts, runs the
+// background loops, and closes all TSDBs when it stops.
 func (i *Ingester) Service() *service.Service {
 	return service.NewService("ingester", service.Phases{
 		Starting: i.starting, Running: i.running, Stopping: i.stopping,
@@ -123,14 +142,15 @@ func (i *Ingester) running(ctx context.Context) error {
 	return g.Wait()
 }
 
-// stopping refuses writes, waits for queries and closes. It flushes nothing: the logs keep what is not in a block, and a
-// restart is the common reason to stop.
+// stopping rejects new requests, waits for running requests, and closes all TSDBs. It does not
+// flush, because most stops are restarts and the WAL holds all samples that are not in a block.
 func (i *Ingester) stopping(error) error {
 	i.refuse(errStopping)
 	return errors.Join(i.tenants.stop(), i.wal.Close())
 }
 
-// tenantToRead returns the tenant of a read, nil when it has no data here.
+// tenantForRead returns the tenant for a read request, or nil if the tenant is unknown. It returns
+// an error if the ingester is not serving or the tenant is marked for deletion.
 func (i *Ingester) tenantToRead(tenantID string) (*tenantDB, error) {
 	if err := i.serving(); err != nil {
 		return nil, err
@@ -141,7 +161,7 @@ func (i *Ingester) tenantToRead(tenantID string) (*tenantDB, error) {
 	return i.tenants.get(tenantID), nil
 }
 
-// serving returns an error of kind Unavailable unless the ingester serves.
+// checkServing returns an error of kind Unavailable while the ingester is starting or stopping.
 func (i *Ingester) serving() error {
 	if err := i.refusal.Load(); err != nil {
 		return *err
@@ -149,12 +169,14 @@ func (i *Ingester) serving() error {
 	return nil
 }
 
+// setUnavailable makes all requests fail with the given reason.
 func (i *Ingester) refuse(why error) {
 	err := unavailable(why, time.Second)
 	i.refusal.Store(&err)
 }
 
-// syncFailed reopens the tenants whose logs could not be synced.
+// syncFailed reopens the tenants whose WAL could not be synced. It is the OnError callback of the
+// wal.Syncer.
 func (i *Ingester) syncFailed(dirs []string, err error) {
 	for _, dir := range dirs {
 		t := i.tenants.get(filepath.Base(dir))
@@ -169,6 +191,7 @@ func (i *Ingester) syncFailed(dirs []string, err error) {
 	}
 }
 
+// wake signals a background loop without blocking.
 func wake(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -176,8 +199,9 @@ func wake(c chan struct{}) {
 	}
 }
 
-// Check returns nil when the logs are replayed and their disk can be written. The state of single tenants, of the bucket
-// and of other processes does not matter.
+// Check is the readiness check. It returns nil if the WAL replay has finished and the data
+// directory is writable. It ignores the state of individual tenants, the bucket and other
+// processes.
 func (i *Ingester) Check(context.Context) error {
 	if err := i.serving(); err != nil {
 		return err
@@ -190,27 +214,34 @@ func (i *Ingester) Check(context.Context) error {
 }
 
 var (
-	// errStarting means that logs are still being replayed: ask again.
+	// errStarting means that the WALs are still being replayed. The client should retry.
 	errStarting = errors.New("ingester is replaying its write logs")
-	// errStopping means that the process shuts down: ask another ingester, or this one after its restart.
+	// errStopping means that the process is shutting down. The client should use another ingester,
+	// or retry after the restart.
 	errStopping = errors.New("ingester is shutting down")
-	// errReadOnly means that the ingester brings what it has to the bucket and takes nothing more: ask another one.
+	// errReadOnly means that the ingester is uploading its data and accepts no more writes. The
+	// client should use another ingester.
 	errReadOnly = errors.New("ingester is read-only: it is being drained")
-	// errReopening means that the tenant's write log failed or its head is emptied, and its TSDB is being opened again: ask again.
+	// errReopening means that the tenant's TSDB is being reopened after a failed WAL write or to
+	// reset its head. The client should retry.
 	errReopening = errors.New("tenant is being reopened")
-	// errTruncating means that a batch must wait for the end of a cut, see checkTruncation.
+	// errTruncating means that a batch must wait until a head compaction has finished. See
+	// checkTruncation.
 	errTruncating = errors.New("samples span more than an hour while the head is truncated")
-	// errFutureSamples means that samples far ahead of the clock kept others out: the tenant goes on without them in memory,
-	// ask again.
+	// errFutureSamples means that far-future samples in the head blocked current samples. The
+	// tenant is reopened with an empty head, and the client should retry.
 	errFutureSamples = errors.New("samples far in the future are being moved out of the head")
-	// errWBL means that Prometheus could not write to the out-of-order log, which it only logs.
+	// errWBL means that Prometheus failed to write to the WBL, the log for out-of-order samples.
+	// Prometheus only logs that failure.
 	errWBL = errors.New("out-of-order write log: a write failed")
-	// errSeriesCollected means that a by-reference series was collected between two of its samples: send again.
+	// errSeriesCollected means that a series left the head while a push appended to it by
+	// reference. The client should retry.
 	errSeriesCollected = errors.New("series was collected while it was written")
-	// errSeriesLimit refuses the creation of a series.
+	// errSeriesLimit means that a new series would exceed the tenant's limit of active series.
 	errSeriesLimit = errors.New("series limit")
 )
 
+// unavailable wraps err in an error of kind Unavailable with a retry delay.
 func unavailable(err error, retryAfter time.Duration) error {
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: err}
 }

@@ -22,18 +22,19 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// The inventory records what each tenant's directory must contain. It is stored outside of the
-// ingester's directory, so it survives when an operator removes a WAL or a tenant, or restores the
-// directory from a backup. A directory that holds less than its record has lost samples: see
-// inventorycheck.go.
+// The inventory records which files each tenant's directory must contain. It is stored outside of
+// the ingester's directory, so it survives if an operator removes a WAL or a tenant, or restores
+// the directory from a backup. A directory that contains less than its record has lost samples. See
+// checkInventory.
 //
-// A record may lag behind the directory, which only delays the detection. It must never be ahead:
-// data is synced before it is recorded, and the record is lowered before data is removed on purpose.
+// A record may lag behind the directory, which only delays the detection. It must never be ahead.
+// Data is therefore synced before it is recorded, and the record is updated before data is removed
+// on purpose.
 
 const (
 	inventorySuffix = ".json"
-	// maxRefreshes is the number of tenants whose record is refreshed with each sync of the WAL. It
-	// bounds the cost on an ingester with thousands of tenants.
+	// maxRefreshes is the number of tenants whose inventory record is refreshed with each WAL sync.
+	// It limits the cost on an ingester with thousands of tenants.
 	maxRefreshes = 32
 	// logIDName is the file in the WAL directory that holds inventoryRecord.LogID.
 	logIDName = "duramen-id"
@@ -53,10 +54,10 @@ type inventoryRecord struct {
 	// LogID identifies the WAL directory. Segment numbers start at 0 again after the logs were discarded,
 	// so positions are comparable only within one directory.
 	LogID string `json:"log_id,omitempty"`
-	// OldestInMemory is the lowest timestamp that may be in no block.
+	// OldestInMemory is the lowest timestamp that may not be in a block yet.
 	OldestInMemory int64            `json:"oldest_in_memory"`
 	Blocks         []inventoryBlock `json:"blocks,omitempty"`
-	// Floor is shipper.State.Floor.
+	// Floor is a copy of shipper.State.Floor. Samples before it may exist only in the bucket.
 	Floor int64 `json:"floor"`
 	// RecordedAt is the time of the last change.
 	RecordedAt int64 `json:"recorded_at"`
@@ -68,7 +69,7 @@ type logPosition struct {
 	Bytes   int64 `json:"bytes"`
 }
 
-// inventoryBlock is a local block. MaxTime is exclusive.
+// inventoryBlock describes a local block in an inventory record. MaxTime is exclusive.
 type inventoryBlock struct {
 	ULID    ulid.ULID `json:"ulid"`
 	MinTime int64     `json:"min_time"`
@@ -101,8 +102,8 @@ func logEnd(dir string) (logPosition, error) {
 	return logPosition{Segment: last, Bytes: info.Size()}, nil
 }
 
-// logID returns the ID of a tenant's WAL directory. If the directory has none, it writes a new one,
-// which the open then syncs. The ID is empty if a power cut has emptied the file.
+// logID returns the ID of a tenant's WAL directory. If the directory has no ID, logID writes a new
+// one, which recovery.Open then syncs. The ID is empty if a power failure has truncated the file.
 func logID(tenantDir string) (string, error) {
 	path := filepath.Join(tenantDir, wal.DirName, logIDName)
 	id, err := os.ReadFile(path)
@@ -130,18 +131,19 @@ func inventoryTenants(dir string) (ids []string, err error) {
 	return ids, nil
 }
 
-// inventoryFile is the record of one tenant. It is safe for concurrent use.
+// inventoryFile manages the inventory record of one tenant. It is safe for concurrent use.
 type inventoryFile struct {
 	path string
 
 	mu sync.Mutex
-	// instance is the open TSDB that the record follows, or nil.
+	// instance is the open TSDB from which the record is refreshed, or nil.
 	instance *tsdbInstance
 	// written is the content of the file while instance is set. It is replaced, never modified.
 	written *inventoryRecord
 }
 
-// read returns the record. A tenant without a record gets the zero record, which demands nothing.
+// read returns the record on disk. If there is none, it returns the zero record, which requires no
+// files.
 func (f *inventoryFile) read() (r inventoryRecord, err error) {
 	if err := fsutil.ReadJSON(f.path, &r); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return inventoryRecord{}, err
@@ -170,7 +172,7 @@ func (f *inventoryFile) current() *inventoryRecord {
 	return cmp.Or(f.written, &inventoryRecord{})
 }
 
-// unfollow ends the refreshes, and returns the last record.
+// detach stops refreshing the record from the open TSDB, and returns the last record.
 func (f *inventoryFile) unfollow() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -179,9 +181,10 @@ func (f *inventoryFile) unfollow() *inventoryRecord {
 	return last
 }
 
-// observe looks at the open TSDB. If the record is out of date, it writes the new record to a temporary
-// file and returns a function that puts it in place. The caller must sync the volume before it calls
-// that function, so that a power cut leaves a complete record that is not ahead of the logs.
+// prepareRefresh compares the record with the open TSDB. If the record is out of date, it writes
+// the new record to a temporary file and returns a function that renames the file. The caller must
+// sync the volume before it calls that function, so that a power failure leaves a complete record
+// that is not ahead of the WAL.
 func (f *inventoryFile) observe() (replace func() error, err error) {
 	f.mu.Lock()
 	l, written := f.instance, f.written
@@ -228,14 +231,15 @@ func (f *inventoryFile) observe() (replace func() error, err error) {
 	}, nil
 }
 
-// inventoryRecord describes the tenant's directory, without the positions of its logs.
+// inventoryRecord builds a record of the tenant's directory, without the positions of its logs.
 //
-// A block of the previous record stays in the result if it has vanished without being deleted by
-// retention, so that the next open detects it. vanished reports whether there is such a block.
+// If a block of the previous record has disappeared although retention did not delete it, the block
+// stays in the result, so that the next open detects the loss. vanished reports whether there is
+// such a block.
 func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
 	r = &inventoryRecord{
 		LogID:          l.logID,
-		OldestInMemory: l.oldestInMemory(), // It must be read before the blocks: see oldestUnshipped.
+		OldestInMemory: l.oldestInMemory(), // Read the head before the blocks. See oldestUnshipped.
 		Floor:          l.blocks.Deleted().Floor,
 		RecordedAt:     l.tenant.ing.now().UnixMilli(),
 	}
@@ -258,7 +262,8 @@ func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryR
 	return r, vanished
 }
 
-// addLogs adds the ends of the logs and the sizes of their segments to r. No size is below the previous one.
+// addLogs adds the ends of the logs and the sizes of their segments to r. It never records a
+// smaller size than the previous record.
 func (l *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	if r.Logs, err = l.logEnds(previous.Logs); err != nil {
 		return err
@@ -279,8 +284,8 @@ func (l *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	return nil
 }
 
-// logEnds returns the ends of the tenant's logs. No end lies before the recorded one: if a log is
-// removed under a running TSDB, the next open must detect the loss.
+// logEnds returns the ends of the tenant's logs, but never an end before the recorded one. If a log
+// is removed while the TSDB is open, the next open must detect the loss.
 func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)
@@ -296,7 +301,7 @@ func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logP
 	return ends, nil
 }
 
-// recordOpen stores the record of a TSDB that was just opened and synced.
+// recordOpen stores the inventory record of a TSDB that was just opened and synced.
 func (l *tsdbInstance) recordOpen() (err error) {
 	r, _ := l.inventoryRecord(&inventoryRecord{})
 	if l.logsRecorded = r.OldestInMemory != everythingShipped; l.logsRecorded {
@@ -307,8 +312,8 @@ func (l *tsdbInstance) recordOpen() (err error) {
 	return l.tenant.inventory.store(l, r)
 }
 
-// recordLogs adds the logs to the record before the first sample enters an empty head. The caller
-// holds appendMu.
+// recordLogs adds the logs to the inventory record before the first sample enters an empty head.
+// The caller must hold appendMu.
 func (l *tsdbInstance) recordLogs() (err error) {
 	r, _ := l.inventoryRecord(l.tenant.inventory.current())
 	if r.Logs, err = l.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
@@ -326,8 +331,8 @@ func (l *tsdbInstance) recordLogs() (err error) {
 	return err
 }
 
-// recordFlush removes the logs from the record if a flush has moved all samples into blocks. An
-// operator may then remove the WAL, even after a crash, without causing a loss.
+// recordFlush removes the logs from the inventory record if a flush has moved all samples into
+// blocks. An operator may then remove the WAL, even after a crash, without causing a loss.
 func (l *tsdbInstance) recordFlush() {
 	l.appendMu.Lock()
 	defer l.appendMu.Unlock()
@@ -339,8 +344,8 @@ func (l *tsdbInstance) recordFlush() {
 	l.tenant.logRefreshFailure(l.tenant.inventory.store(l, r))
 }
 
-// finalRecord returns the record for a TSDB that is about to be closed in order. If all samples are
-// in blocks, the record demands no logs, so that they can be discarded.
+// finalRecord returns the inventory record for a TSDB that is about to be closed cleanly. If all
+// samples are in blocks, the record requires no logs, so that they can be discarded.
 func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 	last := l.tenant.inventory.unfollow()
 	if r, _ = l.inventoryRecord(last); r.OldestInMemory != everythingShipped {
@@ -349,7 +354,7 @@ func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 	return r, err
 }
 
-// logRefreshFailure logs an error that leaves the previous record in place. That record stays valid,
+// logRefreshFailure logs a failed update of the inventory record. The previous record stays valid,
 // so the operation does not fail.
 func (t *tenantDB) logRefreshFailure(err error) {
 	if err != nil {
@@ -357,9 +362,10 @@ func (t *tenantDB) logRefreshFailure(err error) {
 	}
 }
 
-// observeTenants is the first half of a refresh of the inventory. It looks at the next tenants in
-// turn, and returns the directories that must be synced and a function that then writes their
-// records. Only the goroutine that syncs the WAL may call it.
+// prepareInventoryRefresh is the Observe callback of the wal.Syncer. It prepares new inventory
+// records for the next maxRefreshes open tenants, in rotation. It returns their directories, which
+// must be synced, and a function that then installs the records. Only the Syncer's goroutine may
+// call it.
 func (s *tenants) observeTenants() (dirs []string, write func()) {
 	if len(s.toObserve) == 0 {
 		s.toObserve = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })
@@ -381,7 +387,7 @@ func (s *tenants) observeTenants() (dirs []string, write func()) {
 		for _, write := range writes {
 			errs = append(errs, write())
 		}
-		// A full disk fails every refresh, so only the first failure of a series is logged.
+		// A full disk fails every refresh, so only the first of consecutive failures is logged.
 		err := errors.Join(errs...)
 		if err != nil && !s.refreshFailing {
 			s.ing.log.Warn("inventory not refreshed", "err", err)

@@ -15,23 +15,25 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// matchesInventory reports whether the directory of a tenant without a WAL holds all that its record
-// demands. Such a tenant need not be opened at the start.
+// matchesInventory reports whether the directory of a tenant without a WAL contains all files that
+// its inventory record requires. Such a tenant need not be opened at startup.
 func (t *tenantDB) matchesInventory() bool {
 	r, err := t.inventory.read()
 	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)
 }
 
+// lacksBlock reports whether a block is neither in the tenant's directory nor in quarantine.
 func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 	name := b.ULID.String()
 	return !fsutil.Exists(filepath.Join(t.dir, name)) && !fsutil.Exists(filepath.Join(t.dir, recovery.QuarantineDirName, name))
 }
 
-// checkInventory compares the tenant's directory with its record, before the TSDB is opened.
+// checkInventory compares the tenant's directory with its inventory record before the TSDB is
+// opened. It returns the blocks of the record.
 //
-// Missing blocks that were shipped only raise the floor, so that queries read them from the bucket.
-// Any other missing data gets a report like that of a corrupt WAL, which the open then picks up.
-// checkInventory returns the blocks of the record.
+// A missing block that was uploaded only raises the floor, so that queries read the block from the
+// bucket. For any other missing data, checkInventory writes the same kind of report as for a
+// corrupt WAL, which recovery.Open then returns.
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrDamaged) {
@@ -53,7 +55,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 		}
 	}
 	if len(losses) > 0 {
-		floor = max(floor, t.ing.now().UnixMilli()) // Blocks may have been shipped after the record was written.
+		floor = max(floor, t.ing.now().UnixMilli()) // More blocks may have been uploaded after the record was written.
 	}
 	if err := t.blocks.RaiseFloor(floor); err != nil {
 		return nil, err
@@ -65,7 +67,8 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 			err = fsutil.Remove(t.inventory.path) // A failed open must not report the same loss again.
 		}
 	case len(r.Logs) > 0 && recovery.IsUnclean(t.dir):
-		// After an unclean stop, the open may truncate a torn record that the sizes include.
+		// After an unclean shutdown, the WAL repair may truncate a torn record that the recorded
+		// sizes include.
 		for name, end := range r.Logs {
 			r.Logs[name] = logPosition{Segment: end.Segment}
 		}
@@ -76,7 +79,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 }
 
 // findLosses returns the logs that end before their recorded position, and the missing blocks that
-// were not shipped.
+// were not uploaded.
 func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Damage, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
 	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderWindow(t.id)).Milliseconds())
@@ -106,8 +109,8 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Da
 	return losses, nil
 }
 
-// hasShrunkSegment reports whether a segment of a log is shorter than recorded. Missing segments are
-// left to the open, which knows whether a checkpoint has replaced them.
+// hasShrunkSegment reports whether a segment of a log is shorter than recorded. It ignores missing
+// segments, because only the WAL repair knows whether a checkpoint has replaced them.
 func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	for path, size := range r.Segments {
 		if filepath.Dir(path) != log {
@@ -120,9 +123,9 @@ func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	return false
 }
 
-// rescueHead handles a WAL that was removed under a running TSDB, which would go on writing to the
-// removed files. It moves the head into blocks and reopens the tenant with a new WAL. If that fails, the
-// open reports the loss.
+// rescueHead handles a WAL that was removed while the TSDB is open. The TSDB would otherwise
+// continue to write to the removed files. rescueHead compacts the head into blocks and reopens the
+// tenant with a new WAL. If the compaction fails, the next open reports the loss.
 func (t *tenantDB) rescueHead(l *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -135,7 +138,8 @@ func (t *tenantDB) rescueHead(l *tsdbInstance) {
 	}
 }
 
-// writeLossReport keeps the logs as they were found, together with a report of the losses.
+// writeLossReport creates a permanent backup of the tenant's logs that contains a report of the
+// losses.
 func (t *tenantDB) writeLossReport(losses []wal.Damage) error {
 	backup, err := wal.NewBackup(t.dir)
 	if err != nil {

@@ -15,18 +15,20 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// headSpan is how far behind the clock samples are that go into a log, beside those that are out of order: a head spans
-// three hours until it is cut.
+// headSpan is the maximum age of an in-order sample when it is written to the WAL. A head spans
+// three hours before it is compacted.
 const headSpan = 3 * time.Hour
 
-// lossRecorded is a file beside the report: the manifest knows of the loss.
+// lossRecordedFile is a marker file in a WAL backup. It exists once the manifest has recorded the
+// loss.
 const lossRecorded = "recorded"
 
-// recordLossTimeout bounds how long the start waits for the bucket to record one tenant's loss.
+// recordLossTimeout limits how long startup waits for the manifest to record one tenant's loss.
 const recordLossTimeout = 5 * time.Second
 
-// reportLoss handles the losses that the open has found, before the tenant serves queries. In a
-// cluster, the ingester then counts as one that has lost its disk.
+// reportLoss passes the data loss that recovery.Open has found to Config.ReportLoss, before the
+// tenant serves queries. A cluster then treats the ingester as if it had lost its disk. Without
+// replication, reportLoss also schedules recording the loss in the manifest.
 func (l *tsdbInstance) reportLoss() error {
 	cfg := &l.tenant.ing.cfg
 	var before int64
@@ -51,12 +53,13 @@ func (l *tsdbInstance) reportLoss() error {
 	return nil
 }
 
-// recordLossAtStart records a tenant's loss in the manifest before the ingester serves queries. After
-// a failure, each attempt to ship retries it.
+// recordLossAtStart records a tenant's loss in the manifest before the ingester serves queries.
+// After a failure, each upload attempt retries it.
 func (i *Ingester) recordLossAtStart(ctx context.Context, l *tsdbInstance) {
 	if !l.lossUnrecorded.Load() {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, recordLossTimeout)
 	defer cancel()
 	err := i.mayShip(ctx, l.tenant)
@@ -68,7 +71,8 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, l *tsdbInstance) {
 	}
 }
 
-// recordLossOf records the tenant's losses in the manifest, unless other replicas have the samples.
+// recordPendingLoss records the tenant's losses in the manifest. It does nothing if they are
+// already recorded, or if other replicas have the samples.
 func (i *Ingester) recordLossOf(ctx context.Context, l *tsdbInstance) error {
 	if !l.lossUnrecorded.Load() {
 		return nil
@@ -79,7 +83,8 @@ func (i *Ingester) recordLossOf(ctx context.Context, l *tsdbInstance) error {
 	return err
 }
 
-// checkUnrecordedLoss rejects a query over lost samples until the manifest can supply the warning.
+// checkUnrecordedLoss rejects a query over lost samples until the manifest has recorded the loss.
+// Without that record, the query would return incomplete data without a warning.
 func (l *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	if !l.lossUnrecorded.Load() {
 		return nil
@@ -95,8 +100,9 @@ func (l *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	return nil
 }
 
-// recordLoss has the manifest say which times the damaged stretches of a tenant's logs can have held, once for each folder
-// that was set aside. mint and maxt, both inclusive, are what the head holds now; above one another when that is nothing.
+// recordLoss adds the time range of each corruption to the tenant's manifest. It marks each WAL
+// backup as recorded, and skips backups that are already marked. window is the out-of-order window.
+// mint and maxt are the inclusive bounds of the head, and mint exceeds maxt if the head is empty.
 func recordLoss(
 	ctx context.Context, to Catalog, tenantID string, damages []wal.Damage, window time.Duration, mint, maxt int64,
 ) error {
@@ -113,6 +119,7 @@ func recordLoss(
 		}
 		backups[d.Backup] = errors.Join(backups[d.Backup], err)
 	}
+
 	for backup, err := range backups {
 		if err == nil {
 			err = fsutil.WriteFile(filepath.Join(backup, lossRecorded), []byte("The manifest says which times are concerned.\n"))
@@ -125,17 +132,20 @@ func recordLoss(
 	return nil
 }
 
-// lostRange bounds the samples that the stretch can have held: those that were in order or within window behind the clock
-// while the segment was written, and those around what else the log held. When it was written, the
-// times of the files that were set aside tell.
+// lostRange returns a time range that contains all samples that a corrupt WAL range may have held.
+// It covers all timestamps that were acceptable while the segment was written, given the
+// out-of-order window. It also covers the head's current range from mint to maxt, because a client
+// may have been sending old samples.
 func lostRange(d *wal.Damage, window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
 	if d.MaxTime != 0 {
 		return manifest.LostRange{MinTime: d.MinTime, MaxTime: d.MaxTime, Reason: d.Reason}, nil
 	}
+
 	begin, end, err := d.WritePeriod()
 	if err != nil {
 		return manifest.LostRange{}, fmt.Errorf("damage of %s segment %d: %w", d.Log, d.Segment, err)
 	}
+
 	l := manifest.LostRange{
 		MinTime: begin.Add(-headSpan - window).UnixMilli(),
 		MaxTime: end.Add(tenant.MaxFutureTolerance).UnixMilli() + 1,

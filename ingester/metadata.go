@@ -11,38 +11,45 @@ import (
 )
 
 const (
-	// descriptionsPerFamily bounds what one metric family may be described as at a time. Targets of several versions
-	// describe it differently; Prometheus returns each, so a few are kept.
+	// maxEntriesPerFamily limits the number of different metadata entries per metric family.
+	// Targets with different versions may expose different metadata, and Prometheus returns all
+	// variants.
 	descriptionsPerFamily = 4
-	// descriptionTTL is how long a description that nobody repeats stands beside one that came later. Remote write 1.0
-	// repeats everything every minute; 2.0 does not, and its latest stays for as long as nothing else comes.
+	// metadataTTL is the age at which a metadata entry is dropped when a different entry for the
+	// same family arrives. Remote write 1.0 resends all metadata every minute. Remote write 2.0
+	// does not, so the latest entry of a family never expires.
 	descriptionTTL = time.Hour
 )
 
-// metadataStore keeps the latest metadata of a tenant's metric families, in memory only: it is not covered by the promise
-// that what was acknowledged is kept. A restart or the closing of the tenant forgets it until senders repeat it, which
-// they do every minute or, in remote write 2.0, with the next sample of each series.
+// metadataStore holds the latest metadata of a tenant's metric families. Unlike samples, metadata
+// is stored only in memory. It is lost on a restart or when the tenant is closed, until clients
+// resend it. They do that every minute or, with remote write 2.0, with the next sample of each
+// series.
 type metadataStore struct {
 	mu       sync.Mutex
 	families map[string][]description
 }
 
+// metadataEntry is one variant of the metadata of a metric family.
 type description struct {
 	ingesterapi.Metadata
-	seenAt int64 // when it was told last, in milliseconds since the Unix epoch
+	seenAt int64 // time when it was last received, in milliseconds since the Unix epoch
 }
 
-// put remembers ms and returns how many found no room because limit families are known. Strings are kept, so they must
-// not view a request's buffer.
+// put stores the metadata in ms. It returns the number of entries that it dropped because the store
+// already has limit families. put retains the strings, so they must not point into a request
+// buffer.
 func (s *metadataStore) put(ms []ingesterapi.Metadata, limit int, now time.Time) (dropped int) {
 	if len(ms) == 0 {
 		return 0
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.families == nil {
 		s.families = make(map[string][]description, min(len(ms), limit))
 	}
+
 	for _, m := range ms {
 		known := s.families[m.Family]
 		if known == nil && len(s.families) >= limit {
@@ -54,12 +61,14 @@ func (s *metadataStore) put(ms []ingesterapi.Metadata, limit int, now time.Time)
 	return dropped
 }
 
-// addDescription puts d in front of what is known of its family and drops what is repeated no more.
+// addMetadataEntry inserts d at the front of the entries of its family, and removes expired
+// entries.
 func addDescription(known []description, d description) []description {
-	if len(known) == 1 && known[0].Metadata == d.Metadata { // nearly always
+	if len(known) == 1 && known[0].Metadata == d.Metadata { // This is by far the most common case.
 		known[0].seenAt = d.seenAt
 		return known
 	}
+
 	known = slices.DeleteFunc(known, func(old description) bool {
 		return old.Metadata == d.Metadata || old.seenAt < d.seenAt-descriptionTTL.Milliseconds()
 	})
@@ -67,10 +76,12 @@ func addDescription(known []description, d description) []description {
 	return known[:min(len(known), descriptionsPerFamily)]
 }
 
-// list returns what is known of one family or, when it is empty, of all of them by name; of each the latest first.
+// list returns the metadata of one family or, if family is empty, of all families sorted by name.
+// Within a family, the latest entry comes first.
 func (s *metadataStore) list(family string) []ingesterapi.Metadata {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	names := []string{family}
 	if family == "" {
 		names = make([]string, 0, len(s.families))
@@ -79,6 +90,7 @@ func (s *metadataStore) list(family string) []ingesterapi.Metadata {
 		}
 		slices.SortFunc(names, cmp.Compare)
 	}
+
 	out := make([]ingesterapi.Metadata, 0, len(names))
 	for _, name := range names {
 		for _, d := range s.families[name] {
@@ -94,10 +106,11 @@ func (s *metadataStore) forget() {
 	s.families = nil
 }
 
-// Metadata returns the metadata of a tenant's metric family or, when it is empty, of all of them by name. Of each family
-// the one that was told last comes first. It is what senders told since the tenant was opened, and opens no tenant.
+// Metadata returns the metadata of one metric family or, if family is empty, of all of a tenant's
+// families sorted by name. Within a family, the latest entry comes first. The result contains only
+// metadata received since the tenant was opened. Metadata does not open a closed tenant.
 //
-// Kinds of errors: Unavailable while starting or stopping.
+// The error is of kind Unavailable while the ingester is starting or stopping.
 func (i *Ingester) Metadata(_ context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
 	t, err := i.tenantToRead(tenantID)
 	if err != nil || t == nil {

@@ -12,6 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
+// metrics holds the metrics that the ingester updates as events occur. See collector for the
+// remaining metrics.
 type metrics struct {
 	samples          *prometheus.CounterVec // type
 	refused          *prometheus.CounterVec // reason
@@ -35,6 +37,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	vec := func(name, help, label string) *prometheus.CounterVec {
 		return f.NewCounterVec(prometheus.CounterOpts{Name: "duramen_ingester_" + name, Help: help}, []string{label})
 	}
+
 	m := &metrics{
 		samples: vec("samples_total", "Samples stored or held already, by type. Its rate is the load; a fall means that "+
 			"senders stopped or are refused.", "type"),
@@ -68,6 +71,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Tenants whose write log or blocks were found damaged and set aside. Anything above 0 needs an operator.",
 		}),
 	}
+
 	for _, r := range []ingesterapi.Reason{
 		ingesterapi.ReasonTooOld, ingesterapi.ReasonOutOfOrder, ingesterapi.ReasonDuplicate, ingesterapi.ReasonSeriesLimit,
 		ingesterapi.ReasonInvalidHistogram, ingesterapi.ReasonDuplicateLabel,
@@ -80,6 +84,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return m
 }
 
+// endPushSpan adds the outcome of a push to its span, and ends the span.
 func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, err error) {
 	if !span.Recording() {
 		return
@@ -96,7 +101,8 @@ func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, 
 	span.End()
 }
 
-// lockAppend takes appendMu. A push that has to wait for another one of its tenant, or for a cut, says so in its trace.
+// lockAppend acquires appendMu. If it must wait for another push or for a head compaction, it
+// records the wait as a span.
 func (l *tsdbInstance) lockAppend(ctx context.Context) {
 	if l.appendMu.TryLock() {
 		return
@@ -106,8 +112,8 @@ func (l *tsdbInstance) lockAppend(ctx context.Context) {
 	span.End()
 }
 
-// collector looks at what the ingester holds when it is asked: what would have to be counted at every turn costs nothing
-// between two scrapes.
+// collector computes gauges from the state of the ingester at scrape time, so that they cost
+// nothing between scrapes.
 type collector struct {
 	ing *Ingester
 
@@ -149,10 +155,11 @@ func (c *collector) Describe(ch chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect implements prometheus.Collector. A volume that does not answer is left out. Of tenants that are closed the bucket has
-// everything.
+// Collect implements prometheus.Collector. It skips closed tenants, whose data is completely in the
+// bucket. It omits the volume metrics if the file system returns an error.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	send := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }
+
 	var series, blocks, unshipped, logBytes, longest int64
 	var age time.Duration
 	for l := range c.ing.tenants.open() {
@@ -168,12 +175,14 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			age = max(age, c.ing.now().Sub(b.Meta().ULID.Timestamp()))
 		}
 	}
+
 	send(c.series, float64(series))
 	send(c.head, float64(longest)/1000)
 	send(c.blocks, float64(blocks))
 	send(c.unshipped, float64(unshipped))
 	send(c.age, age.Seconds())
 	send(c.logs, float64(logBytes))
+
 	free, size, err := c.ing.free.space(c.ing.cfg.Dir)
 	if err != nil {
 		return

@@ -22,23 +22,26 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
+// oooSample is a sample of the batch that could not be appended in order. ref is 0 if its series is
+// not in the head.
 type oooSample struct {
 	sampleIndex
 	ref storage.SeriesRef
 	t   int64
 }
 
-// maxOOORounds bounds how often samples that Prometheus took are looked for. The first round finds them; more are needed only
-// when Commit drops what Append took.
+// maxOOORounds limits how often handleOOO tries to append a sample. One round is normally enough.
+// More are needed only if Commit drops a sample that Append has accepted.
 const maxOOORounds = 3
 
-// settleOOO decides on the late samples once all others are committed: one that is held already is a success, one at
-// whose timestamp another value is held is refused, and the rest is appended out of order.
+// handleOOO processes the samples that could not be appended in order, after all other samples are
+// committed. A sample that is already stored counts as a success. A sample is rejected if a
+// different value is stored at its timestamp. The remaining samples are appended out of order.
 //
-// In a batch that is InOrderOnly, a sample is not stored if its series holds a sample at its time or
-// later. It is a success if it equals the held sample or is a stale marker, and is rejected otherwise.
-// The remaining samples are newer than their series but too old for the head's in-order window, such as
-// the results of a rule that is hours behind.
+// In a batch with InOrderOnly, a sample is not stored if its series has a sample at the same or a
+// later time. It counts as a success if it equals the stored sample or is a stale marker, and is
+// rejected otherwise. The remaining samples are the newest of their series but too old for the
+// head's in-order window, such as the results of a rule that is hours behind.
 func (p *pusher) settleOOO() error {
 	var retry []oooSample
 	for round := 0; len(p.ooo) > 0 || len(retry) > 0; round++ {
@@ -63,8 +66,9 @@ func (p *pusher) settleOOO() error {
 	return nil
 }
 
-// resolveOOORefs gives each late sample its series' reference and sorts all by series and time, keeping the batch's order
-// among equals. By-reference series that are not there any more become stale.
+// resolveOOORefs looks up the series reference of each sample in p.ooo, and returns these samples
+// together with retry. The result is sorted by series and time, and keeps the batch order of equal
+// samples. A series that was sent by reference and has left the head is marked as stale.
 func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	index, err := p.instance.db.Head().Index()
 	if err != nil {
@@ -72,7 +76,7 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	}
 	defer func() { _ = index.Close() }()
 	app := p.instance.db.AppenderV2(context.Background())
-	defer func() { _ = app.Rollback() }() // it holds nothing, so it logs nothing
+	defer func() { _ = app.Rollback() }() // The appender is empty, so the rollback writes nothing to the WAL.
 	refOf, _ := app.(storage.GetRef)
 
 	var (
@@ -96,14 +100,16 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 			p.r.Refs[at.series], known[at.series] = uint64(ref), ref
 		}
 		if ref == 0 && p.b.Series[at.series].Ref != 0 {
-			continue // stale as a whole
+			continue // The whole series is stale.
 		}
 		t, _, _, _, _ := p.at(at)
 		out = append(out, oooSample{sampleIndex: at, ref: ref, t: t})
 	}
+
 	slices.SortStableFunc(out, func(a, b oooSample) int {
 		place := 0
-		if a.ref == 0 && b.ref == 0 { // series that are not in the head are told apart by their place
+		// Series that are not in the head are distinguished by their position in the batch.
+		if a.ref == 0 && b.ref == 0 {
 			place = cmp.Compare(a.series, b.series)
 		}
 		return cmp.Or(cmp.Compare(a.ref, b.ref), place, cmp.Compare(a.t, b.t))
@@ -111,8 +117,9 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	return out, nil
 }
 
-// markCollected makes a series stale whose reference is unknown though no Append said so. That is right only when nothing of
-// it was stored.
+// markCollected marks a series as stale because its reference is unknown, although Append did not
+// report that. If any sample of the series was already handled, it fails the push instead, because
+// the client must be able to resend the whole series.
 func (p *pusher) markCollected(series int) error {
 	unsettled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
 	if series > 0 {
@@ -123,6 +130,7 @@ func (p *pusher) markCollected(series int) error {
 			unsettled--
 		}
 	}
+
 	if unsettled != 0 {
 		return errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 	}
@@ -130,11 +138,13 @@ func (p *pusher) markCollected(series int) error {
 	return nil
 }
 
-// lookUp settles what is held already and returns the rest.
+// filterStored looks up the given samples in the TSDB. It counts duplicates as stored and rejects
+// conflicting samples. It returns the samples that still need to be appended.
 func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 	if len(late) == 0 {
 		return nil, nil
 	}
+
 	lo, hi := int64(math.MaxInt64), int64(math.MinInt64)
 	for i := range late {
 		lo, hi = min(lo, late[i].t), max(hi, late[i].t)
@@ -142,12 +152,14 @@ func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 	if p.b.InOrderOnly {
 		hi = math.MaxInt64
 	}
+
 	look, err := p.instance.openLookup(lo, hi)
 	if err != nil {
 		return nil, err
 	}
 	look.orNewer = p.b.InOrderOnly
 	defer look.close()
+
 	for _, s := range late {
 		if n := len(missing); n > 0 && sameTime(missing[n-1], s) {
 			missing = append(missing, s)
@@ -174,16 +186,19 @@ func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 	return missing, nil
 }
 
+// sameSeriesAndTime reports whether two samples have the same series and timestamp.
 func sameTime(a, b oooSample) bool {
 	return a.ref == b.ref && a.t == b.t && (a.ref != 0 || a.series == b.series)
 }
 
-// appendOOO appends late samples out of order and commits. Of those at one series and timestamp the first of the batch is
-// tried. It returns the others when that was taken, to be judged against it.
+// appendOOO appends the given samples out of order and commits them. If several samples have the
+// same series and timestamp, it appends only the first. If that succeeds, it returns the remaining
+// ones, so that the next round compares them with the stored value.
 func (p *pusher) appendOOO(late []oooSample) (retry []oooSample, err error) {
 	if len(late) == 0 {
 		return nil, nil
 	}
+
 	p.open()
 	for len(late) > 0 {
 		first, n := late[0], 1
@@ -192,15 +207,17 @@ func (p *pusher) appendOOO(late []oooSample) (retry []oooSample, err error) {
 		}
 		same := late[:n]
 		late = late[n:]
+
 		t, st, v, h, fh := p.at(first.sampleIndex)
 		ref, err := p.app.Append(first.ref, p.b.Series[first.series].Labels, st, t, v, h, fh, storage.AOptions{})
 		if ref != 0 {
 			p.r.Refs[first.series] = uint64(ref)
 			p.queued = append(p.queued, first.sampleIndex)
-			p.highest = max(p.highest, t) // one that Commit dropped may be the newest
+			p.highest = max(p.highest, t) // A sample that an earlier Commit dropped may be the newest sample.
 			retry = append(retry, same[1:]...)
 			continue
 		}
+
 		if errors.Is(err, tsdb.ErrInvalidSample) && p.b.Series[first.series].Ref != 0 {
 			return nil, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 		}
@@ -215,13 +232,15 @@ func (p *pusher) appendOOO(late []oooSample) (retry []oooSample, err error) {
 			p.refuse(s.sampleIndex, reason, detail)
 		}
 	}
+
 	p.instance.oooPending.Store(true)
 	return retry, p.commit()
 }
 
 const detailDuplicate = "another value is held at this timestamp"
 
-// refusalReason turns Prometheus's last word on a sample into the reason of a refusal, empty when it is none.
+// rejectionReason converts Prometheus' error for a sample at t into a rejection reason and a
+// message for the client. The reason is empty if the error is not specific to the sample.
 func (p *pusher) refusalReason(t int64, err error) (ingesterapi.Reason, string) {
 	newest := p.instance.db.Head().MaxTime()
 	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderWindow(p.instance.tenant.id))
@@ -243,15 +262,17 @@ func (p *pusher) refusalReason(t int64, err error) (ingesterapi.Reason, string) 
 	return "", ""
 }
 
+// lookupResult is the result of comparing a sample with the stored samples of its series.
 type verdict uint8
 
 const (
 	heldNot verdict = iota
 	heldEqual
 	heldOther
-	heldNewer // only with lookup.orNewer
+	heldNewer // only if sampleLookup.orNewer is set
 )
 
+// sample is a float, histogram or float histogram sample. At most one of h and fh is set.
 type sample struct {
 	t  int64
 	v  float64
@@ -259,17 +280,20 @@ type sample struct {
 	fh *histogram.FloatHistogram
 }
 
-// lookup finds single samples in everything that a tenant's TSDB holds. It sees what is committed, so the caller commits
-// first and holds appendMu until it has acted on the answers.
+// sampleLookup finds individual samples in the head and the blocks of a TSDB. It sees only
+// committed samples. The caller must therefore commit first, and must hold appendMu until it has
+// acted on the results.
 //
-// A series that is in the head is read by its reference, about 2 µs a sample: a retried request is 2,000 of them. That
-// takes readers of the head that no one tracks, while Prometheus frees chunks under whoever is not tracked. Two things make it
-// safe: the tracked querier, which any truncation that begins later waits for, and that no cut was under way once it was
-// open. During a cut, and for what is in blocks, the tracked querier itself selects by labels, at about 30 µs.
+// A retried request causes about 2,000 lookups, so a series in the head is read by its reference,
+// in about 2 µs per sample. That requires head readers that Prometheus does not track, and
+// Prometheus may free chunks under such readers. Two conditions make it safe. First, any later
+// truncation waits for the tracked querier. Second, no head compaction was running when that
+// querier was opened. During a head compaction, and for samples in blocks, the tracked querier
+// selects the series by labels, in about 30 µs.
 type lookup struct {
 	tracked storage.Querier
-	direct  bool // no cut was under way: the head may be read by reference
-	orNewer bool // newer samples of the series are found too
+	direct  bool // true if the head may be read by reference, because no head compaction was running
+	orNewer bool // true if newer samples of the series also count as a match
 	index   tsdb.IndexReader
 	chunks  tsdb.ChunkReader
 	blocks  []*tsdb.Block
@@ -279,7 +303,8 @@ type lookup struct {
 	it      chunkenc.Iterator
 }
 
-// openLookup begins lookups of samples with lo ≤ t ≤ hi. Close it soon: cuts wait for it.
+// openLookup returns a sampleLookup for timestamps from lo to hi, inclusive. The caller must close
+// it promptly, because head compactions wait for it.
 func (l *tsdbInstance) openLookup(lo, hi int64) (*lookup, error) {
 	q, err := l.db.Querier(lo, hi)
 	if err != nil {
@@ -296,12 +321,14 @@ func (l *tsdbInstance) openLookup(lo, hi int64) (*lookup, error) {
 
 func (k *lookup) close() { _ = k.tracked.Close() }
 
-// find says what is held at s.t in the series with the reference or, when ref is 0, the label set. lset may be empty when
-// there is a reference; errSeriesCollected then says that the series left the head.
+// find compares s with the stored sample at the same timestamp. It identifies the series by ref or,
+// if ref is 0, by lset. lset may be empty if ref is set. In that case, find returns
+// errSeriesCollected if the series has left the head.
 func (k *lookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (verdict, error) {
 	if ref == 0 {
 		return k.selectSeries(lset, s)
 	}
+
 	err := k.index.Series(ref, &k.builder, &k.metas)
 	if errors.Is(err, storage.ErrNotFound) {
 		return k.selectSeries(lset, s)
@@ -309,6 +336,7 @@ func (k *lookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (verd
 	if err != nil {
 		return heldNot, err
 	}
+
 	inBlocks := func(b *tsdb.Block) bool { return (b.MinTime() <= s.t || k.orNewer) && s.t < b.MaxTime() }
 	for _, m := range k.metas {
 		if !k.direct || s.t < m.MinTime && !k.orNewer || s.t > m.MaxTime {
@@ -318,16 +346,18 @@ func (k *lookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (verd
 			return found, err
 		}
 	}
+
 	if k.direct && !slices.ContainsFunc(k.blocks, inBlocks) {
 		return heldNot, nil
 	}
 	return k.selectSeries(k.builder.Labels(), s)
 }
 
+// findInChunk compares s with the samples of one head chunk.
 func (k *lookup) inChunk(m chunks.Meta, s sample) (verdict, error) {
 	chunk, iterable, err := k.chunks.ChunkOrIterable(m)
 	if errors.Is(err, storage.ErrNotFound) {
-		return heldNot, nil // outside of the span
+		return heldNot, nil // The chunk is outside of the lookup's time range.
 	}
 	if err != nil {
 		return heldNot, err
@@ -340,11 +370,13 @@ func (k *lookup) inChunk(m chunks.Meta, s sample) (verdict, error) {
 	return k.compareAt(k.it, s)
 }
 
-// selectSeries asks the tracked querier, which covers head and blocks.
+// findByLabels compares s with the stored samples by using the tracked querier, which covers the
+// head and the blocks.
 func (k *lookup) selectSeries(lset labels.Labels, s sample) (verdict, error) {
 	if lset.IsEmpty() {
 		return heldNot, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 	}
+
 	matchers := make([]*labels.Matcher, 0, lset.Len())
 	lset.Range(func(l labels.Label) {
 		matchers = append(matchers, &labels.Matcher{Type: labels.MatchEqual, Name: l.Name, Value: l.Value})
@@ -353,11 +385,12 @@ func (k *lookup) selectSeries(lset labels.Labels, s sample) (verdict, error) {
 	if k.orNewer {
 		hints.End = math.MaxInt64
 	}
+
 	set := k.tracked.Select(context.Background(), false, hints, matchers...)
 	for set.Next() {
 		series := set.At()
 		if !labels.Equal(series.Labels(), lset) {
-			continue // it has more labels
+			continue // The series has additional labels.
 		}
 		k.it = series.Iterator(k.it)
 		if found, err := k.compareAt(k.it, s); found != heldNot || err != nil {
@@ -367,7 +400,7 @@ func (k *lookup) selectSeries(lset labels.Labels, s sample) (verdict, error) {
 	return heldNot, set.Err()
 }
 
-// compareAt says whether it has a sample at s.t and whether it equals s.
+// compareAt advances the iterator to s.t, and compares the sample there with s.
 func (k *lookup) compareAt(it chunkenc.Iterator, s sample) (verdict, error) {
 	kind := it.Seek(s.t)
 	if kind == chunkenc.ValNone {
@@ -388,7 +421,7 @@ func (k *lookup) compareAt(it chunkenc.Iterator, s sample) (verdict, error) {
 	return heldOther, nil
 }
 
-// sampleOf returns the sample that it stands at, of the kind that Next or Seek said.
+// sampleOf returns the current sample of an iterator. kind is the result of its last Next or Seek.
 func sampleOf(it chunkenc.Iterator, kind chunkenc.ValueType) (s sample) {
 	switch kind {
 	case chunkenc.ValHistogram:
@@ -401,8 +434,10 @@ func sampleOf(it chunkenc.Iterator, kind chunkenc.ValueType) (s sample) {
 	return s
 }
 
-// equalSamples compares by type and bits. Stale markers are equal whatever their type, because Prometheus gives a marker the
-// type of the series. Buckets that hold nothing do not count, because Prometheus adds them when the layout of a chunk grows.
+// equalSamples reports whether two samples have the same type and a bitwise equal value. Stale
+// markers of all types are equal, because Prometheus converts a marker to the type of its series.
+// Empty histogram buckets are ignored, because Prometheus adds them when the layout of a chunk
+// grows.
 func equalSamples(a, b sample) bool {
 	if a.stale() || b.stale() {
 		return a.stale() && b.stale()
@@ -417,6 +452,7 @@ func equalSamples(a, b sample) bool {
 	}
 }
 
+// isStale reports whether s is a stale marker.
 func (s sample) stale() bool {
 	switch {
 	case s.h != nil:

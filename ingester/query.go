@@ -13,16 +13,21 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// ChunkQuerier returns a querier over what this ingester owes to a query with this pinned manifest: all of its own with
-// t ≥ pinned.Cut, and at any t what manifest pinned.Version does not list. It may return more of its own. mint and maxt are
-// inclusive, in milliseconds. Held says whether the view still fits; ask it before reading on. A tenant without data here gets an
-// empty querier.
+// ChunkQuerier returns a querier for the samples that a query cannot read from the bucket. These
+// are all local samples at or after pinned.Cut, and all earlier local samples that manifest version
+// pinned.Version does not list. The querier may return additional local samples. mint and maxt are
+// inclusive, in milliseconds. An unknown tenant gets an empty querier.
 //
-// The querier must be closed, and until then it holds back cuts, deletions and the closing of the TSDB. One goroutine
-// may use it at a time; strings and chunks are valid until Close, and several goroutines may decode these.
+// The second result describes which blocks the ingester has deleted locally. Before it uses the
+// querier, the caller must check that this result is compatible with pinned.
 //
-// Kinds of errors: Unavailable while starting, stopping or reopening, Gone for a tenant that is to be deleted, Corrupt when
-// a local block could not be read, was set aside, and is not known to be in the bucket.
+// The caller must close the querier. Until then, it blocks head compactions, block deletions and
+// the closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be
+// decoded concurrently. Strings and chunks are valid until Close.
+//
+// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
+// tenant. It is of kind Gone for a tenant that is marked for deletion. It is of kind Corrupt if the
+// time range overlaps a quarantined block that is not known to be in the bucket.
 func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Held, error) {
 	none := storage.NoopChunkedQuerier()
@@ -34,11 +39,13 @@ func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ing
 		l.release()
 		return none, held, nil
 	}
+
 	q, err := l.queriers.Open(l.db, mint, maxt)
 	if err != nil {
 		l.release()
 		return none, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent data of %s: %w", tenantID, err))
 	}
+
 	now := l.heldNow()
 	now.Stored = held.Stored
 	return &heldQuerier{q, sync.OnceValue(func() error {
@@ -47,7 +54,8 @@ func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ing
 	})}, now, nil
 }
 
-// heldQuerier releases the TSDB when it is closed. Further calls of Close do nothing.
+// releasingQuerier releases its handle on the TSDB when it is closed. Further calls of Close have
+// no effect.
 type heldQuerier struct {
 	storage.ChunkQuerier
 	closeOnce func() error
@@ -55,9 +63,8 @@ type heldQuerier struct {
 
 func (q *heldQuerier) Close() error { return q.closeOnce() }
 
-// Plan says what ChunkQuerier would say beside its answer, and keeps nothing open.
-//
-// Kinds of errors: those of ChunkQuerier.
+// Plan returns the same description of the local data as ChunkQuerier, without opening a querier.
+// It returns the same errors.
 func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Held, error,
 ) {
@@ -68,7 +75,8 @@ func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi
 	return held, err
 }
 
-// find takes a handle on a tenant's instance for a read; nil when the tenant has no data here. The caller releases it.
+// acquireForRead acquires a handle on a tenant's TSDB, and opens the TSDB if necessary. It returns
+// nil for an unknown tenant. The caller must release the handle.
 func (i *Ingester) find(ctx context.Context, tenantID string) (*tsdbInstance, error) {
 	t, err := i.tenantToRead(tenantID)
 	if err != nil || t == nil {
@@ -77,7 +85,9 @@ func (i *Ingester) find(ctx context.Context, tenantID string) (*tsdbInstance, er
 	return t.acquire(ctx)
 }
 
-// planRead takes a handle, unless there is nothing to read here, and finds the lowest time that the view leaves to this ingester.
+// planRead acquires a handle on a tenant's TSDB, and returns the lowest timestamp that this
+// ingester must serve for the pinned manifest. The instance is nil for an unknown tenant and after
+// an error.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	l *tsdbInstance, from int64, held ingesterapi.Held, err error,
 ) {
@@ -85,32 +95,38 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	if err := i.serving(); err != nil {
 		return nil, 0, held, err
 	}
+
 	held.Floor, held.Stored = i.tenants.firstUse, []ingesterapi.Stored{}
 	if l, err = i.find(ctx, tenantID); err != nil || l == nil {
 		return nil, 0, held, err
 	}
+
 	if err := cmp.Or(l.checkQuarantine(mint, maxt), l.checkUnrecordedLoss(mint, maxt)); err != nil {
 		l.release()
 		return nil, 0, held, err
 	}
+
 	from = max(mint, min(pinned.Cut, l.lowestUnlisted(pinned.Version)))
 	held = l.heldNow()
-	held.Stored = l.stored(from, maxt) // before the querier is opened
+	held.Stored = l.stored(from, maxt) // The counts must be read before the querier is opened.
 	return l, from, held, nil
 }
 
-// lowestUnlisted returns the lowest time at which this TSDB may hold what manifest version does not list.
+// lowestUnlisted returns the lowest timestamp of any local sample that the given manifest version
+// may not list.
 //
-// The order of the steps decides. Data moves from the head into a block, and the block is loaded before the head's lower
-// bound rises; so the head is read first, the blocks after it. What moves before the head is read is found in the blocks,
-// what moves later was counted in the head. The querier is opened only after that, from the bound found here, and takes
-// whatever then holds the data. A sample that enters below the bound meanwhile was not acknowledged before the query
-// began. A block that is deleted before the querier opens is not missed in silence: shipper.LocalBlocks raises its floor and
-// version, durably, before the block goes, and Held is read once the querier is open, so that it tells of every deletion
-// the querier could have suffered.
+// The order of the steps matters. A head compaction loads the new block before it raises the head's
+// minimum time, so lowestUnlisted reads the head first and the blocks second. Samples that moved
+// before the head was read are found in the blocks, and samples that move later were seen in the
+// head. The caller opens the querier afterwards, so it finds the samples in either place. A sample
+// that arrives below the result in the meantime was not acknowledged before the query started.
+//
+// A block that is deleted before the querier opens is also detected. shipper.LocalBlocks durably
+// raises its floor and version before the deletion, and ChunkQuerier reads them after it has opened
+// the querier.
 func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	head := l.db.Head()
-	lowest := head.MinTime() // the largest int64 while nothing was stored
+	lowest := head.MinTime() // math.MaxInt64 if the head is empty
 	if head.MaxOOOTime() != math.MinInt64 {
 		lowest = min(lowest, head.MinOOOTime())
 	}
@@ -122,6 +138,8 @@ func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	return lowest
 }
 
+// localState returns the current floor and manifest versions, which a querier needs to validate its
+// pinned manifest.
 func (l *tsdbInstance) heldNow() ingesterapi.Held {
 	deleted := l.blocks.Deleted()
 	return ingesterapi.Held{
@@ -130,7 +148,8 @@ func (l *tsdbInstance) heldNow() ingesterapi.Held {
 	}
 }
 
-// checkQuarantine fails a query that touches a block which could not be read and was set aside, unless the bucket has it.
+// checkQuarantine returns an error if the time range overlaps a quarantined block that is not known
+// to be in the bucket.
 func (l *tsdbInstance) checkQuarantine(mint, maxt int64) error {
 	for _, q := range l.blocks.Lost() {
 		if maxt >= q.MinTime && mint < q.MaxTime {

@@ -7,26 +7,30 @@ import (
 )
 
 const (
-	// HistoryStep is how often series are counted, and historyLength how many counts are kept: a day, in 400 bytes a tenant.
+	// HistoryStep is the interval at which the active series of each tenant are counted.
+	// historyLength is the number of stored counts, which cover one day in 400 bytes per tenant.
 	HistoryStep   = 15 * time.Minute
 	historyLength = 24*4 + 1
 )
 
-// seriesHistory knows how many series each tenant had in memory during the last day. A restart forgets it. Safe for concurrent use.
+// seriesHistory records the number of active series of each tenant over the last day. It is stored
+// only in memory. It is safe for concurrent use.
 type seriesHistory struct {
 	mu    sync.Mutex
-	times []time.Time // of the counts, rising
-	// counts are each tenant's at the last of times; a tenant that is younger has fewer, and one without series for a day none.
+	times []time.Time // times of the counts, in ascending order
+	// counts holds the counts of each tenant, aligned with the end of times. A new tenant has fewer
+	// counts. A tenant without series for a whole day has no entry.
 	counts map[string][]uint32
 }
 
-// note keeps what count says of each tenant with series, unless the last time is less than a step ago.
+// record calls count and stores the result, unless the last record is less than HistoryStep old.
 func (h *seriesHistory) note(now time.Time, count func() map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if n := len(h.times); n > 0 && now.Sub(h.times[n-1]).Abs() < HistoryStep {
 		return
 	}
+
 	series := count()
 	if h.counts == nil {
 		h.counts = map[string][]uint32{}
@@ -34,6 +38,7 @@ func (h *seriesHistory) note(now time.Time, count func() map[string]uint32) {
 	if h.times = append(h.times, now); len(h.times) > historyLength {
 		h.times = append(h.times[:0], h.times[1:]...)
 	}
+
 	for id, n := range series {
 		if h.counts[id] == nil && n > 0 {
 			h.counts[id] = []uint32{}
@@ -51,17 +56,20 @@ func (h *seriesHistory) note(now time.Time, count func() map[string]uint32) {
 	}
 }
 
-// before returns the series of all tenants that had some at a time: the latest that is so long ago, or the oldest that is known.
+// countsAgo returns the newest counts that are at least ago old, or the oldest counts if there are
+// none, together with their time. It omits tenants that had no series at that time.
 func (h *seriesHistory) before(now time.Time, ago time.Duration) (at time.Time, series map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.times) == 0 {
 		return now, nil
 	}
+
 	i := len(h.times) - 1
 	for i > 0 && now.Sub(h.times[i]) < ago {
 		i--
 	}
+
 	series = make(map[string]uint32, len(h.counts))
 	for id, counts := range h.counts {
 		if at := len(counts) - (len(h.times) - i); at >= 0 && counts[at] > 0 {
@@ -71,20 +79,23 @@ func (h *seriesHistory) before(now time.Time, ago time.Duration) (at time.Time, 
 	return h.times[i], series
 }
 
-// TenantUse says how much a tenant writes to this ingester.
+// TenantUsage describes the write load of one tenant on this ingester.
 type TenantUse struct {
 	Tenant string `json:"tenant"`
-	// Series are in memory now, SeriesBefore were at the time that was compared with.
+	// Series is the current number of active series. SeriesBefore is the number at the time that
+	// Usage returns.
 	Series       uint64 `json:"series"`
 	SeriesBefore uint64 `json:"series_before"`
-	// SamplesPerSecond is over the last whole minute, without results of rules.
+	// SamplesPerSecond is the ingestion rate during the last full minute, excluding rule results.
 	SamplesPerSecond float64 `json:"samples_per_second"`
-	// LastWrite, by a sender, is in milliseconds since the Unix epoch, 0 when unknown: a restart forgets it.
+	// LastWrite is the time of the last write by a client, in milliseconds since the Unix epoch. It
+	// is 0 if there was no write since the ingester started.
 	LastWrite int64 `json:"last_write"`
 }
 
-// Use says how much each tenant writes, and since when SeriesBefore is: ago or up to a quarter of an hour longer, less after a
-// start. It opens no tenant and leaves out those that hold nothing in memory, held nothing then, and have not written since the start.
+// Usage returns the write load of each tenant, and the time to which TenantUsage.SeriesBefore
+// refers. That time lies between ago and ago plus HistoryStep in the past, or is more recent
+// shortly after startup. Usage opens no tenant. It omits tenants for which all values are zero.
 func (i *Ingester) Use(ago time.Duration) (since time.Time, all []TenantUse) {
 	now := i.now()
 	since, before := i.history.before(now, ago)
@@ -101,7 +112,7 @@ func (i *Ingester) Use(ago time.Duration) (since time.Time, all []TenantUse) {
 	return since, all
 }
 
-// series returns how many series the tenant has in memory. One that is closed has none.
+// activeSeries returns the number of series in the tenant's head, or 0 if the tenant is not open.
 func (t *tenantDB) series() uint64 {
 	l := t.tryAcquire()
 	if l == nil {
@@ -111,7 +122,7 @@ func (t *tenantDB) series() uint64 {
 	return l.db.Head().NumSeries()
 }
 
-// noteSeries counts the series of all tenants for later.
+// recordSeriesCounts adds the current number of active series of all tenants to the history.
 func (i *Ingester) noteSeries() {
 	i.history.note(i.now(), func() map[string]uint32 {
 		series := map[string]uint32{}

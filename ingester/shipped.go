@@ -11,15 +11,17 @@ import (
 	"slices"
 )
 
-// everythingShipped is the ShippedUpTo of a tenant of which the bucket has everything.
+// everythingShipped is the oldest unshipped timestamp of a tenant whose samples are all in the
+// bucket.
 const everythingShipped = math.MaxInt64
 
-// ShippedUpTo returns a time in milliseconds since the Unix epoch: of all samples that were accepted so far, none with an
-// earlier timestamp is outside the bucket. It is the present when the bucket has everything, and 0 while a tenant of an
-// earlier instance is yet to be opened. A sample that arrives late makes it fall again.
+// ShippedUpTo returns a timestamp before which all accepted samples are in the bucket, in
+// milliseconds since the Unix epoch. It returns the current time if all samples are in the bucket,
+// and 0 while a tenant with a WAL from an earlier run is not open yet. The result decreases if an
+// old sample arrives.
 //
-// What a tenant holds is looked at anew when its TSDB is open, and else is what was known last. The tick of a cluster
-// asks, every few seconds; it costs about a microsecond a tenant.
+// ShippedUpTo inspects open tenants, and uses the last known value for all other tenants. It takes
+// about one microsecond per tenant, so a cluster member can call it every few seconds.
 func (i *Ingester) ShippedUpTo() int64 {
 	if errors.Is(i.serving(), errStarting) {
 		return 0
@@ -31,11 +33,13 @@ func (i *Ingester) ShippedUpTo() int64 {
 	return max(0, lowest)
 }
 
+// refreshShippedUpTo returns the tenant's oldest unshipped timestamp. It recomputes the value if
+// the TSDB is open.
 func (t *tenantDB) refreshShippedUpTo() int64 {
 	if l := t.tryAcquire(); l != nil {
 		oldest := l.oldestUnshipped()
 		t.mu.Lock()
-		if t.state == tenantOpen { // else a write has failed meanwhile, see fail
+		if t.state == tenantOpen { // Otherwise a write has failed in the meantime, and restart has reset the value.
 			t.shippedUpTo.Store(oldest)
 		}
 		t.mu.Unlock()
@@ -44,8 +48,9 @@ func (t *tenantDB) refreshShippedUpTo() int64 {
 	return t.shippedUpTo.Load()
 }
 
-// oldestUnshipped is the lowest timestamp that the bucket is not known to have. Memory is looked at before blocks: a cut
-// that runs meanwhile adds its block before memory lets go, so that nothing is missed.
+// oldestUnshipped returns the lowest timestamp that is not known to be in the bucket. It reads the
+// head before the blocks. A concurrent head compaction adds its block before it truncates the head,
+// so no sample is missed.
 func (l *tsdbInstance) oldestUnshipped() int64 {
 	oldest := l.oldestInMemory()
 	for _, b := range l.blocks.Unshipped(l.db.Blocks()) {
@@ -57,10 +62,12 @@ func (l *tsdbInstance) oldestUnshipped() int64 {
 	return oldest
 }
 
-// oldestInMemory is the lowest timestamp that may be in no block, everythingShipped when there is none.
+// oldestInMemory returns the lowest timestamp that may not be in a block yet, or everythingShipped
+// if there is none.
 func (l *tsdbInstance) oldestInMemory() int64 {
 	head, oldest := l.db.Head(), int64(everythingShipped)
-	// A cut takes the mark of what is out of order before its block is there, and puts it back when it fails.
+	// A head compaction clears oooPending before its block exists, and sets it again if it fails.
+	// The second load catches a compaction that fails between the first two loads.
 	if l.oooPending.Load() || l.compacting.Load() || l.oooPending.Load() {
 		oldest = head.MinOOOTime()
 	}
@@ -70,8 +77,8 @@ func (l *tsdbInstance) oldestInMemory() int64 {
 	return oldest
 }
 
-// UnshippedOnDisk names the tenants in an ingester's folder of which the bucket is not known to have everything, for
-// those who have to decide before an ingester runs. A folder that does not exist holds none.
+// UnshippedOnDisk returns the tenants in an ingester's directory whose samples may not all be in
+// the bucket. It works without a running Ingester. A missing directory has no such tenants.
 func UnshippedOnDisk(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -83,14 +90,16 @@ func UnshippedOnDisk(dir string) ([]string, error) {
 	return slices.DeleteFunc(tenantFolders(entries), func(id string) bool { return isIdle(filepath.Join(dir, id)) }), nil
 }
 
-// SetReadOnly makes every later push fail with Unavailable, or ends that. Queries, compaction and shipping go on. A push that is
-// under way may still succeed; Unshipped counts it.
+// SetReadOnly controls whether new pushes fail with an error of kind Unavailable. Queries, head
+// compactions and uploads continue. A running push may still succeed, and Unshipped counts it.
 func (i *Ingester) SetReadOnly(readOnly bool) { i.readOnly.Store(readOnly) }
 
-// Unshipped names the tenants of which the bucket is not known to have everything, in order. While pushes are under way
-// it may miss what they store; pushes is their number.
+// Unshipped returns the sorted IDs of the tenants whose samples may not all be in the bucket, and
+// the number of running pushes. The list may miss the samples of these pushes.
 func (i *Ingester) Unshipped() (tenants []string, pushes int) {
-	pushes = int(i.pushing.Load()) // before the tenants: a push that is over by then is seen in its tenant
+	// Read the count first. The samples of a push that has finished by then are visible in its
+	// tenant.
+	pushes = int(i.pushing.Load())
 	for _, t := range i.tenants.all() {
 		if t.refreshShippedUpTo() != everythingShipped {
 			tenants = append(tenants, t.id)
@@ -100,8 +109,9 @@ func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 	return tenants, pushes
 }
 
-// FlushAll cuts and ships once everything that the bucket has not, up to the present. What is a little ahead of the clock stays
-// for later; Unshipped says whether something is left. The error joins those of single tenants, which do not stop the others.
+// FlushAll flushes and uploads all tenants that have unshipped samples, up to the current time.
+// Samples slightly in the future stay in the head, and Unshipped reports their tenants. A failed
+// tenant does not stop the remaining tenants, and the returned error joins all failures.
 func (i *Ingester) FlushAll(ctx context.Context) error {
 	var errs []error
 	tenants, _ := i.Unshipped()
@@ -116,9 +126,10 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// LeaveFloor returns a time in milliseconds that is above the timestamp of every sample that this ingester holds, and not before
-// the present: it is the floor of one that leaves. Tenants that were closed because they idled are older than that. Samples far
-// ahead of a trusted clock do not count: leaving cannot wait for their time.
+// LeaveFloor returns the floor that an ingester announces when it leaves the ring, in milliseconds.
+// The floor is later than all samples on this ingester, and not earlier than the current time.
+// Closed tenants are skipped, because they have only older samples. If the clock is trusted,
+// far-future samples are ignored, because leaving cannot wait until their time.
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)

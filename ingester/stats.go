@@ -16,29 +16,32 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TenantStats is one entry of GET /ingester/tenants.
+// TenantStats describes one tenant in the response of GET /ingester/tenants.
 type TenantStats struct {
 	Tenant string `json:"tenant"`
 	// State is closed, opening, open, reopening or closing.
 	State string `json:"state"`
-	// Damaged is set when a log or a block was found damaged and set aside; see the log and the folder.
+	// Corrupt is true if the tenant has a corrupt WAL or a quarantined block. The log and the
+	// tenant's directory have the details.
 	Damaged bool `json:"damaged"`
-	// Series is how many series are in memory.
+	// Series is the number of active series.
 	Series uint64 `json:"series"`
-	// SamplesPerSecond is over the last whole minute, without results of rules.
+	// SamplesPerSecond is the ingestion rate during the last full minute, excluding rule results.
 	SamplesPerSecond float64 `json:"samples_per_second"`
-	// LastAppend and LastFlush are zero when unknown: a restart forgets them.
+	// LastAppend and LastFlush are the times of the last write and the last head compaction. They
+	// are zero if unknown, such as after a restart.
 	LastAppend time.Time `json:"last_append,omitzero"`
 	LastFlush  time.Time `json:"last_flush,omitzero"`
-	// OldestInMemory is the time of the oldest sample that is in no block yet, zero when there is none or when it is
-	// unknown, for the tenant is not open.
+	// OldestInMemory is the time of the oldest sample that is not in a block yet. It is zero if
+	// there is no such sample, or if the tenant is not open.
 	OldestInMemory time.Time `json:"oldest_in_memory,omitzero"`
-	// LocalBlocks are on this disk, UnshippedBlocks of them not in the bucket.
+	// LocalBlocks is the number of blocks on the local disk. UnshippedBlocks is the number of these
+	// blocks that are not in the bucket.
 	LocalBlocks     int `json:"local_blocks"`
 	UnshippedBlocks int `json:"unshipped_blocks"`
 }
 
-// TenantStats returns all tenants by name. It opens none.
+// TenantStats returns the statistics of all tenants, sorted by ID. It opens no tenant.
 func (i *Ingester) TenantStats() []TenantStats {
 	all := i.tenants.all()
 	out := make([]TenantStats, 0, len(all))
@@ -49,9 +52,11 @@ func (i *Ingester) TenantStats() []TenantStats {
 	return out
 }
 
-// UserStats returns how much a tenant writes. It opens no tenant: a closed one has no series in memory.
+// UserStats returns the number of active series and the ingestion rates of a tenant. It does not
+// open a closed tenant, which has no active series.
 //
-// Kinds of errors: Unavailable while starting or stopping, Gone for a tenant that is to be deleted.
+// The error is of kind Unavailable while the ingester is starting or stopping, and of kind Gone for
+// a tenant that is marked for deletion.
 func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterapi.UserStats, error) {
 	t, err := i.tenantToRead(tenantID)
 	if err != nil || t == nil {
@@ -70,6 +75,7 @@ func (t *tenantDB) stats(now time.Time) TenantStats {
 		return s
 	}
 	defer l.release()
+
 	blocks := l.db.Blocks()
 	s.Series = l.db.Head().NumSeries()
 	s.LocalBlocks, s.UnshippedBlocks = len(blocks), len(l.blocks.Unshipped(blocks))
@@ -89,17 +95,19 @@ func (t *tenantDB) currentState() tenantState {
 	return t.state
 }
 
-// HeadStats says what the tenant's series in memory consist of, with the limit largest of each list. A tenant without
-// data here has zeros. The numbers are up to half a minute old: they take a pass over all label values, which the TSDB
-// does not repeat more often for the same limit.
+// HeadStats returns cardinality statistics of a tenant's head. Each list contains the limit largest
+// entries. All values are zero for an unknown tenant. The values may be up to 30 seconds old,
+// because the TSDB caches them for the same limit.
 //
-// Kinds of errors: Unavailable while starting, stopping or reopening.
+// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
+// tenant.
 func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
 	l, err := i.find(ctx, tenantID)
 	if err != nil || l == nil {
 		return ingesterapi.HeadStats{}, err
 	}
 	defer l.release()
+
 	s := l.db.Head().Stats(labels.MetricName, limit)
 	out := ingesterapi.HeadStats{
 		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: l.counters.HeadChunks(),
@@ -108,13 +116,14 @@ func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (i
 		ValuesByLabel:  counts(s.IndexPostingStats.CardinalityLabelStats),
 		BytesByLabel:   counts(s.IndexPostingStats.LabelValueStats),
 	}
-	if s.MinTime <= s.MaxTime && s.MinTime != math.MaxInt64 { // else nothing was appended yet
+	if s.MinTime <= s.MaxTime && s.MinTime != math.MaxInt64 { // An empty head has no time range.
 		out.MinTime, out.MaxTime = s.MinTime, s.MaxTime
 	}
 	return out, nil
 }
 
-// counts copies the names, which are parts of labels that may be dropped from memory.
+// toCounts converts the TSDB's statistics. It copies the names, because they point into labels that
+// the head may release.
 func counts(stats []index.Stat) []ingesterapi.Count {
 	out := make([]ingesterapi.Count, len(stats))
 	for n, s := range stats {
@@ -123,7 +132,8 @@ func counts(stats []index.Stat) []ingesterapi.Count {
 	return out
 }
 
-// TenantsHandler answers GET /ingester/tenants with {"tenants": [TenantStats…]}, by name. It opens none.
+// TenantsHandler returns the handler for GET /ingester/tenants. The response is {"tenants":
+// [TenantStats, ...]}, sorted by tenant ID. The handler opens no tenant.
 func (i *Ingester) TenantsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		errkind.WriteJSON(w, http.StatusOK, map[string][]TenantStats{"tenants": i.TenantStats()})

@@ -7,22 +7,26 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// storedCounts counts commits by the interval in which their samples lie (ingesterapi.Stored). Intervals that are 18 hours apart share
-// a number: a sample of one of them makes queriers look at both, and that is all. It is written with appendMu held, and read
-// without.
+// storedCounts counts commits by the time interval of their samples. Queriers compare the counts to
+// detect new samples in a cached time range. See ingesterapi.Stored.
+//
+// Intervals that are about 18 hours apart share a counter, which only causes unnecessary cache
+// misses. Writers must hold appendMu. Readers need no lock.
 type storedCounts [256]atomic.Uint32
 
 func (c *storedCounts) of(interval int64) *atomic.Uint32 { return &c[uint64(interval)%uint64(len(c))] }
 
-// count notes what has just been committed. It comes after the samples can be read and before they are acknowledged. So whoever
-// reads the numbers first and the samples then lacks none that was counted, and none is acknowledged that was not.
+// countCommit increments the counters for the samples of the last commit. It runs after the samples
+// have become visible, and before they are acknowledged. A query that reads the counts first and
+// the samples second therefore sees every counted sample, and every acknowledged sample is counted.
 func (p *pusher) count() {
 	counts := &p.instance.storedCounts
 	if first := ingesterapi.StoredInterval(p.lowest); first == ingesterapi.StoredInterval(p.highest) {
 		counts.of(first).Add(1)
 		return
 	}
-	last := int64(math.MinInt64) // no interval
+
+	last := int64(math.MinInt64) // This value matches no interval.
 	for _, at := range p.queued {
 		t, _, _, _, _ := p.at(at)
 		if n := ingesterapi.StoredInterval(t); n != last {
@@ -32,11 +36,12 @@ func (p *pusher) count() {
 	}
 }
 
-// stored returns the numbers for mint ≤ t ≤ maxt.
+// commitCounts returns the commit counts for the intervals from mint to maxt, inclusive.
 func (l *tsdbInstance) stored(mint, maxt int64) []ingesterapi.Stored {
 	if mint > maxt {
 		return []ingesterapi.Stored{}
 	}
+
 	s := ingesterapi.Stored{Life: l.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
 	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(l.storedCounts))))
 	for i := range s.Counts {

@@ -22,13 +22,14 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
+// tenantState is the lifecycle state of a tenant's TSDB.
 type tenantState uint8
 
 const (
 	tenantClosed tenantState = iota
 	tenantOpening
 	tenantOpen
-	tenantReopening // neither written nor read until the logs are replayed: a write failed, or the head has to be emptied
+	tenantReopening // rejects writes and queries; follows a failed write or a reset of the head
 	tenantClosing
 )
 
@@ -37,40 +38,46 @@ var tenantStateNames = [...]string{"closed", "opening", "open", "reopening", "cl
 func (s tenantState) String() string { return tenantStateNames[s] }
 
 const (
-	// openRetry is how long a failed open stands before a request may try again.
+	// openRetryDelay is the time after a failed open during which requests fail without another
+	// attempt.
 	openRetry = 5 * time.Second
-	// reopenBackoffMax bounds the pause between attempts to reopen after a failed write.
+	// reopenBackoffMax is the maximum delay between attempts to reopen a TSDB after a failed write.
 	reopenBackoffMax = 30 * time.Second
 )
 
-// tenantDB is a tenant. Its TSDB is opened on demand, closed when it idles and reopened after a failed write. Each open begins an
-// instance with an epoch of its own.
+// tenantDB manages the TSDB of one tenant. It opens the TSDB on demand, closes it when the tenant
+// is idle, and reopens it after a failed write. Each open creates a new tsdbInstance with a new
+// epoch.
 type tenantDB struct {
-	id, dir     string
-	ing         *Ingester
-	metadata    metadataStore
-	rate        perminute.Counter // of samples that senders write
-	ruleRate    perminute.Counter // of results of rules
-	retentionAt atomic.Int64      // when a closed tenant is opened to delete old blocks, ms; 0: never
-	// shippedUpTo is the last result of oldestUnshipped: everythingShipped for a new tenant, 0 for one that was found on disk, and 0
-	// from a failed write until the next open.
+	id, dir  string
+	ing      *Ingester
+	metadata metadataStore
+	rate     perminute.Counter // samples from remote-write clients
+	ruleRate perminute.Counter // samples from rule evaluations
+	// retentionAt is the time at which the closed tenant is opened to delete expired blocks, in
+	// milliseconds, or 0 for never.
+	retentionAt atomic.Int64
+	// shippedUpTo caches the last result of oldestUnshipped. It is everythingShipped for a new
+	// tenant. It is 0 for a tenant with a WAL on disk, and after a failed write, until the TSDB is
+	// open.
 	shippedUpTo atomic.Int64
-	blocks      *shipper.LocalBlocks // what is known of its blocks; only opens, of which there is one at a time, set it
+	blocks      *shipper.LocalBlocks // set by the first open; opens never run concurrently
 	inventory   inventoryFile
-	// unsynced is set when a sync of the logs failed, until an open wrote their newest segments anew.
+	// unsynced is set after a failed WAL sync, until an open has rewritten the newest segments.
 	unsynced atomic.Bool
 
 	mu       sync.Mutex
-	changed  chan struct{} // closed when what follows changes; nil while nobody waits for that
+	changed  chan struct{} // closed when the fields below change; nil without waiters
 	state    tenantState
-	instance *tsdbInstance // set while open
-	handles  int           // users of instance; it is closed when there are none
-	openErr  error         // why the last open failed
-	retryAt  time.Time     // no request tries to open before
-	stopped  bool          // the ingester stops: no new handle, no new open
+	instance *tsdbInstance // set while the TSDB is open
+	handles  int           // number of users of instance; it must be 0 to close the TSDB
+	openErr  error         // error of the last open
+	retryAt  time.Time     // earliest time at which a request may retry the open
+	stopped  bool          // true if no new handles or opens are allowed
 }
 
-// tsdbInstance is a tenant's TSDB from an open to its close. Its users hold a handle.
+// tsdbInstance is a tenant's TSDB between one open and the following close. Each user must hold a
+// handle from tenantDB.acquire or tenantDB.tryAcquire.
 type tsdbInstance struct {
 	tenant    *tenantDB
 	db        *tsdb.DB
@@ -78,51 +85,65 @@ type tsdbInstance struct {
 	queriers  *tsdbquery.Opener
 	blocks    *shipper.LocalBlocks
 	report    recovery.Report
-	// blocksAtOpen are the blocks in the inventory record that the open has found. It knows which of them
-	// were shipped before the manifest has been read.
+	// blocksAtOpen holds the blocks of the inventory record at the time of the open. It identifies
+	// the uploaded blocks until the manifest has been read.
 	blocksAtOpen []inventoryBlock
 	logID        string // see inventoryRecord.LogID
 
-	// ending is cancelled by end when the TSDB has to close, so that uploads release their handles and writes can go on.
+	// closing is canceled by beginClose when the TSDB must close. That aborts uploads, so that they
+	// release their handles and writes can resume.
 	ending context.Context //nolint:containedctx // it is the instance's own
 	end    context.CancelFunc
 
-	// lastAppend is when a push last stored something, in milliseconds since the Unix epoch; at first when it was opened.
+	// lastAppend is the time of the last successful push, in milliseconds since the Unix epoch.
+	// Initially, it is the time of the open.
 	lastAppend atomic.Int64
 	lastFlush  atomic.Int64
 	storedCounts
-	// maxTime is the largest timestamp stored in order. The head's own maximum moves by truncation, too.
+	// maxTime is the highest timestamp that was appended in order. The head's own maximum time is
+	// not suitable, because truncation also raises it.
 	maxTime atomic.Int64
-	// lossUnrecorded is set while a loss is known neither to the manifest nor to other replicas.
+	// lossUnrecorded is set while lost samples are neither recorded in the manifest nor covered by
+	// other replicas.
 	lossUnrecorded atomic.Bool
-	// oooPending is set when something was stored out of order since the last out-of-order cut.
+	// oooPending is set if samples were appended out of order since the last out-of-order
+	// compaction.
 	oooPending        atomic.Bool
 	compactionWanted  atomic.Bool
 	compactionRetryAt atomic.Int64
 
-	// compactLock is held through a cut and while limits change. compacting says that it is a cut.
+	// compactLock is held during a head compaction and while limits are applied. compacting is set
+	// only during a head compaction.
 	compactLock chan struct{}
 	compacting  atomic.Bool
-	// shipLock is held while blocks are shipped. Both locks are channels because waiting for them ends with the context.
+	// shipLock is held while blocks are uploaded. Both locks are channels, so that a canceled
+	// context can end the wait.
 	shipLock chan struct{}
 
-	// appendMu is held from AppenderV2 to Commit: two appenders at a time could make Commit drop what Append took.
+	// appendMu is held from AppenderV2 until Commit, and guards the fields below. With two
+	// concurrent appenders, Commit could drop samples that Append has accepted.
 	appendMu        sync.Mutex
-	broken          error // a write failed: nothing more is written in this instance
+	broken          error // error of a failed write; the instance then accepts no more writes
 	push            pusher
 	counters        *tsdbmetrics.Metrics
 	limitsEpoch     uint64
-	hasExemplarRing bool  // the exemplar ring is allocated
-	minValidTime    int64 // below this everything is out of order; the head's own value can fall
-	lowestSinceCut  int64 // the smallest timestamp stored in order since a cut last held appendMu
-	// logsRecorded is set while the inventory record demands the logs.
+	hasExemplarRing bool // true if the exemplar storage is allocated
+	// minValidTime is the minimum timestamp for in-order samples. Unlike the head's own value, it
+	// never decreases.
+	minValidTime int64
+	// lowestSinceCompaction is the lowest in-order timestamp since a head compaction last held
+	// appendMu.
+	lowestSinceCut int64
+	// logsRecorded is set while the inventory record requires the logs.
 	logsRecorded bool
-	// lastFarFuture is when a sample far ahead of the clock was last accepted because the clock is untrusted.
+	// lastFarFuture is the last time that a far-future sample was accepted because the clock was
+	// untrusted.
 	lastFarFuture time.Time
 }
 
-// acquire returns the tenant's present instance and takes a handle on it; release gives it back. It opens the TSDB when it
-// is closed and waits for that, until ctx ends. An error is of kind Unavailable unless the TSDB cannot be opened.
+// acquire returns the tenant's open TSDB with a handle, which the caller must release. If the TSDB
+// is closed, acquire opens it and waits until it is open or ctx is canceled. Errors are of kind
+// Unavailable.
 func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -142,7 +163,8 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 			t.state = tenantOpening
 			t.ing.tenants.spawn(t.open)
 		}
-		_, span := tracing.Start(ctx, "ingester.wait_for_tenant") // its log is replayed
+
+		_, span := tracing.Start(ctx, "ingester.wait_for_tenant") // The wait is usually a WAL replay.
 		err := t.await(ctx, func() bool { return t.state != tenantOpening && t.state != tenantClosing })
 		span.End()
 		if err != nil {
@@ -151,7 +173,8 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 	}
 }
 
-// tryAcquire takes a handle only when the TSDB is open.
+// tryAcquire returns the tenant's TSDB with a handle if it is open, and nil otherwise. It never
+// opens the TSDB.
 func (t *tenantDB) tryAcquire() *tsdbInstance {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -162,7 +185,8 @@ func (t *tenantDB) tryAcquire() *tsdbInstance {
 	return t.instance
 }
 
-// release gives a handle back. Call it once for each acquire.
+// release returns a handle. It must be called exactly once for each successful acquire or
+// tryAcquire.
 func (l *tsdbInstance) release() {
 	t := l.tenant
 	t.mu.Lock()
@@ -171,7 +195,8 @@ func (l *tsdbInstance) release() {
 	t.wakeWaiting()
 }
 
-// await returns when condition holds, or with an error when ctx ends before. The caller holds mu, which is free meanwhile.
+// await blocks until condition returns true, or returns an error if ctx is canceled first. The
+// caller must hold mu, which await releases while it waits.
 func (t *tenantDB) await(ctx context.Context, condition func() bool) error {
 	for !condition() {
 		if t.changed == nil {
@@ -191,7 +216,7 @@ func (t *tenantDB) await(ctx context.Context, condition func() bool) error {
 	return nil
 }
 
-// wakeWaiting has all calls of await look again. The caller holds mu.
+// broadcast makes all callers of await check their condition again. The caller must hold mu.
 func (t *tenantDB) wakeWaiting() {
 	if t.changed != nil {
 		close(t.changed)
@@ -199,6 +224,8 @@ func (t *tenantDB) wakeWaiting() {
 	}
 }
 
+// endTransition sets the state that results from opening or closing the TSDB, and wakes all
+// waiters.
 func (t *tenantDB) endTransition(s tenantState, l *tsdbInstance, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -207,14 +234,15 @@ func (t *tenantDB) endTransition(s tenantState, l *tsdbInstance, err error) {
 		t.retryAt = t.ing.now().Add(openRetry)
 	}
 	t.wakeWaiting()
-	if l != nil && t.unsynced.Load() { // a sync failed while there was no instance to end
+
+	if l != nil && t.unsynced.Load() { // A sync failed while there was no instance to restart.
 		t.restart(l, func(context.Context) error { return l.close() })
 	}
 }
 
-// open is the work behind tenantOpening.
+// open opens the TSDB in the background while the state is tenantOpening.
 func (t *tenantDB) open(ctx context.Context) {
-	// An open TSDB holds its descriptors for hours, so it must not take the last ones.
+	// An open TSDB holds its file descriptors for hours, so it must not use up the last ones.
 	var l *tsdbInstance
 	err := fsutil.RequireDescriptors()
 	if err == nil {
@@ -226,9 +254,10 @@ func (t *tenantDB) open(ctx context.Context) {
 		return
 	}
 	t.endTransition(tenantOpen, l, nil)
-	wake(t.ing.shipWake) // to learn which of its blocks are listed
+	wake(t.ing.shipWake) // The shipper finds out which local blocks the manifest lists.
 }
 
+// openTSDB prepares the tenant's directory, checks it for lost data, and opens the TSDB.
 func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	ing, limits := t.ing, t.ing.limits
 	if err := t.createFolder(); err != nil {
@@ -237,6 +266,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	if err := beginLogs(t.dir); err != nil {
 		return nil, err
 	}
+
 	if t.blocks == nil {
 		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.cfg.ClockCheck, ing.cfg.BlockRetention)
 		if err != nil {
@@ -248,6 +278,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 		t.blocks = blocks
 	}
+
 	walID, err := logID(t.dir)
 	if err != nil {
 		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
@@ -256,10 +287,14 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	if err != nil {
 		return nil, fmt.Errorf("check inventory of tenant %s: %w", t.id, err)
 	}
+
 	gate, unsynced := &seriesGate{tenant: t.id, limits: limits}, t.unsynced.Swap(false)
 	if unsynced {
-		ing.wal.Forget(t.dir) // before the open, for a sync that fails meanwhile counts
+		// Clear the error before the open, so that a sync that fails during the open is not
+		// forgotten.
+		ing.wal.Forget(t.dir)
 	}
+
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
 	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.Deletable, gate)
@@ -273,14 +308,18 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 	}
-	// Cuts are ours: they need a barrier, and a thousand tenants must not cut at the same full hour.
+
+	// The ingester schedules head compactions itself. They must be coordinated with appends, and a
+	// thousand tenants must not compact at the same time.
 	opened.DB.DisableCompactions()
 	counters, err := tsdbmetrics.New(opened.Registry)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
+
 	gate.head.Store(opened.DB.Head())
 	t.blocks.SetQuarantined(opened.Report.Quarantined)
+
 	l := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
 		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID,
@@ -288,6 +327,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		minValidTime: math.MinInt64, lowestSinceCut: math.MaxInt64,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
 	}
+
 	l.ending, l.end = context.WithCancel(context.Background())
 	l.lastAppend.Store(ing.now().UnixMilli())
 	l.maxTime.Store(opened.DB.Head().MaxTime())
@@ -298,11 +338,13 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 	}
 	l.push.instance = l
+
 	if err := errors.Join(l.reportLoss(), l.recordOpen()); err != nil {
 		t.inventory.unfollow()
 		l.end()
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
+
 	ing.metrics.openTenants.Inc()
 	if l.report.Damaged() {
 		ing.metrics.damagedTenants.Inc()
@@ -310,7 +352,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	return l, nil
 }
 
-// fail ends the present instance because a write or a sync failed, and another begins by replay.
+// fail reopens the TSDB after a failed WAL write or sync. The new instance recovers its state by
+// WAL replay.
 func (t *tenantDB) fail(l *tsdbInstance, cause error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -320,34 +363,42 @@ func (t *tenantDB) fail(l *tsdbInstance, cause error) {
 	}
 }
 
-// restart has the TSDB closed by closeOld once all handles are released, and opened again. It returns at once, false when the
-// instance is over already. The caller holds mu.
+// restart closes the TSDB with closeOld after all handles are released, and then opens it again. It
+// does not wait for these steps. It returns false if the instance is already closed or closing. The
+// caller must hold mu.
 func (t *tenantDB) restart(l *tsdbInstance, closeOld func(context.Context) error) bool {
 	if t.instance != l || t.state != tenantOpen || t.stopped {
 		return false
 	}
+
 	t.state = tenantReopening
-	t.shippedUpTo.Store(0) // the last look may be older than what was acknowledged since, and nobody can look now
+	// The cached value may predate acknowledged samples, and cannot be refreshed until the TSDB is
+	// open again.
+	t.shippedUpTo.Store(0)
 	l.end()
 	t.ing.tenants.spawn(func(ctx context.Context) { t.reopen(ctx, closeOld) })
 	return true
 }
 
-// waitReopened returns when the tenant is not being reopened, or ctx ends. The caller has no handle.
+// waitReopened blocks while the tenant is being reopened, or until ctx is canceled. The caller must
+// not hold a handle.
 func (t *tenantDB) waitReopened(ctx context.Context) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	_ = t.await(ctx, func() bool { return t.state != tenantReopening }) // the next acquire says what is wrong
+	_ = t.await(ctx, func() bool { return t.state != tenantReopening }) // The next acquire reports any error.
 }
 
-// reopen is the work behind tenantReopening. It tries until it succeeds or the ingester stops.
+// reopen runs in the background while the state is tenantReopening. It closes the old TSDB, and
+// then retries the open until it succeeds or the ingester stops.
 func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) error) {
 	t.mu.Lock()
 	_ = t.await(context.Background(), func() bool { return t.handles == 0 })
 	t.mu.Unlock()
+
 	if err := closeOld(ctx); err != nil {
 		t.ing.log.Warn("tenant closed with errors before reopening", "tenant", t.id, "err", err)
 	}
+
 	for pause := time.Second; ; pause = min(2*pause, reopenBackoffMax) {
 		t.ing.tenants.replays <- struct{}{}
 		l, err := t.openTSDB(ctx)
@@ -355,9 +406,10 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		if err == nil {
 			t.ing.log.Info("tenant reopened", "tenant", t.id)
 			t.endTransition(tenantOpen, l, nil)
-			wake(t.ing.shipWake) // as after open
+			wake(t.ing.shipWake) // As in open, let the shipper read the manifest.
 			return
 		}
+
 		t.ing.log.Error("tenant not reopened", "tenant", t.id, "err", err)
 		select {
 		case <-time.After(pause):
@@ -368,7 +420,8 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 	}
 }
 
-// closeIdle closes the TSDB when idle says so and nobody uses it. Nothing of it needs the next start's replay.
+// closeIdle closes the TSDB and deletes its WAL if it has no handles and idle returns true. The
+// next startup then need not open the tenant.
 func (t *tenantDB) closeIdle(l *tsdbInstance, idle func() bool) error {
 	t.mu.Lock()
 	if t.instance != l || t.state != tenantOpen || t.handles > 0 || t.stopped || !idle() {
@@ -377,6 +430,7 @@ func (t *tenantDB) closeIdle(l *tsdbInstance, idle func() bool) error {
 	}
 	t.state = tenantClosing
 	t.mu.Unlock()
+
 	t.metadata.forget()
 	err := l.closeClean()
 	if err == nil {
@@ -385,13 +439,14 @@ func (t *tenantDB) closeIdle(l *tsdbInstance, idle func() bool) error {
 	if err == nil {
 		err = os.RemoveAll(discardedDir(t.dir))
 	}
+
 	t.shippedUpTo.Store(everythingShipped)
 	t.endTransition(tenantClosed, nil, nil)
 	return err
 }
 
-// stop ends the tenant's part in the process: it waits for what is under way and for all handles, then closes the TSDB.
-// The logs keep what is not in a block.
+// stop prevents new handles, waits for running opens and for all handles, and closes the TSDB.
+// Samples that are not in a block remain in the WAL.
 func (t *tenantDB) stop() error {
 	t.mu.Lock()
 	t.stopped = true
@@ -400,6 +455,7 @@ func (t *tenantDB) stop() error {
 	})
 	l := t.instance
 	t.mu.Unlock()
+
 	if l == nil {
 		return nil
 	}
@@ -407,6 +463,7 @@ func (t *tenantDB) stop() error {
 	return l.closeClean()
 }
 
+// close closes the TSDB without marking the shutdown as clean, so the next open runs all checks.
 func (l *tsdbInstance) close() error {
 	l.tenant.inventory.unfollow()
 	l.end()
@@ -417,7 +474,8 @@ func (l *tsdbInstance) close() error {
 	return l.db.Close()
 }
 
-// closeClean closes the TSDB and records that nothing is to be repaired, if so.
+// closeClean closes the TSDB. Unless a write or sync has failed, it marks the shutdown as clean and
+// writes the final inventory record.
 func (l *tsdbInstance) closeClean() error {
 	record, recordErr := l.finalRecord()
 	err := l.close()
@@ -427,6 +485,7 @@ func (l *tsdbInstance) closeClean() error {
 			recordErr = fsutil.WriteJSON(l.tenant.inventory.path, record)
 		}
 	}
+
 	l.tenant.logRefreshFailure(recordErr)
 	if err != nil {
 		return fmt.Errorf("close tenant %s: %w", l.tenant.id, err)

@@ -17,34 +17,42 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// A tenant is deleted by a mark in the bucket. From then on this ingester refuses its reads and writes, and ships what it holds,
-// so that the deletion can be taken back without loss. When the compactor has deleted all blocks it finishes the mark, and the
-// ingester deletes the tenant's folder, unless that was made later, for a new tenant of the same name.
+// A deletion mark in the bucket starts the deletion of a tenant. The ingester then rejects the
+// tenant's writes and queries. It still uploads the tenant's samples, so that the deletion can be
+// canceled without data loss. After the compactor has deleted all blocks, it marks the deletion as
+// finished. The ingester then removes the tenant's directory, unless the directory was created
+// later for a new tenant with the same ID.
 
 const (
-	// marksInterval is how often the marks are read while there are none. Each time lists them and checks the bucket's identity.
+	// marksInterval is the interval between reads of the deletion marks while no deletion is
+	// pending. Each read lists the marks and checks the bucket's identity.
 	marksInterval = time.Minute
-	// pendingInterval is how often they are read while there are some, so that an undeletion shows soon.
+	// pendingInterval is the interval between reads while a deletion is pending, so that a canceled
+	// deletion takes effect quickly.
 	pendingInterval = 15 * time.Second
 
-	// deletedPrefix begins the names of tenants' folders that are being deleted. No tenant can have such a name.
+	// deletedPrefix starts the name of a tenant directory that is being removed. No valid tenant ID
+	// has this prefix.
 	deletedPrefix = "~deleted~"
 )
 
-// deletionMarker is a file that says that the tenant is marked for deletion, for a start without the bucket.
+// deletionMarker returns the path of the file that marks the tenant in dir for deletion. It lets
+// the ingester reject the tenant after a restart while the bucket is unavailable.
 func deletionMarker(dir string) string { return filepath.Join(dir, "doomed") }
 
-// createdAtFile holds when the folder of a tenant was made, in milliseconds since the Unix epoch.
+// createdAtFile returns the path of the file that holds the creation time of the tenant's
+// directory, in milliseconds since the Unix epoch.
 func createdAtFile(dir string) string { return filepath.Join(dir, "since") }
 
-// tenantDeletions knows the marks. Safe for concurrent use.
+// tenantDeletions caches the tenant deletion marks. It is safe for concurrent use.
 type tenantDeletions struct {
-	watch *tenantdeletion.MarkCache // nil: there is no bucket
+	watch *tenantdeletion.MarkCache // nil if there is no bucket
 
-	// marks are those in the bucket, nil until they were read; pending is by tenant that is refused. No map is ever changed.
+	// marks holds the marks in the bucket, and is nil until they have been read. pending holds the
+	// marks of the tenants whose requests are rejected. Both maps are replaced, never modified.
 	marks, pending atomic.Pointer[map[string]tenantdeletion.Mark]
 
-	mu sync.Mutex // held while the marks are read
+	mu sync.Mutex // serializes reads of the marks
 }
 
 func newTenantDeletions(bkt bucket.Bucket) *tenantDeletions {
@@ -56,7 +64,7 @@ func newTenantDeletions(bkt bucket.Bucket) *tenantDeletions {
 	return d
 }
 
-// refuse returns an error of kind Gone for a tenant that is to be deleted.
+// checkNotDeleted returns an error of kind Gone if the tenant is marked for deletion.
 func (d *tenantDeletions) refuse(tenantID string) error {
 	if m, ok := (*d.pending.Load())[tenantID]; ok {
 		return tenantdeletion.Gone(tenantID, time.Unix(m.DeletionTime, 0))
@@ -64,7 +72,8 @@ func (d *tenantDeletions) refuse(tenantID string) error {
 	return nil
 }
 
-// finishedAt returns when the deletion of an earlier tenant of the name was finished, 0 when there was none.
+// finishedAt returns the time at which the deletion of a tenant finished, in milliseconds, or 0 if
+// there is no finished deletion.
 func (d *tenantDeletions) finishedAt(tenantID string) int64 {
 	marks := d.marks.Load()
 	if marks == nil {
@@ -74,8 +83,9 @@ func (d *tenantDeletions) finishedAt(tenantID string) int64 {
 	return m.FinishedAt()
 }
 
-// predatesDeletion reports whether the folder of a tenant was made before its name was deleted. That of a new tenant of the
-// name says so only once it is open.
+// predatesDeletion reports whether a tenant's directory was created before the deletion of that
+// tenant ID finished. It returns false while the tenant is being opened, because a new directory
+// may not have its creation time yet.
 func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 	at := d.finishedAt(t.id)
 	t.mu.Lock()
@@ -83,10 +93,11 @@ func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 	return at != 0 && t.state != tenantOpening && fsutil.Exists(t.dir) && createdAt(t.dir) <= at
 }
 
-// CheckTenantDeletions has the marks read now.
+// CheckTenantDeletions triggers an immediate read of the deletion marks in the background.
 func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }
 
-// loadDeletionMarkers refuses tenants that are marked on disk, until the marks in the bucket were read.
+// loadDeletionMarkers rejects the requests of tenants that have a deletion marker on disk, until
+// the marks in the bucket have been read.
 func (i *Ingester) loadDeletionMarkers() {
 	pending := map[string]tenantdeletion.Mark{}
 	for _, t := range i.tenants.all() {
@@ -97,7 +108,8 @@ func (i *Ingester) loadDeletionMarkers() {
 	i.tenantDeletions.pending.Store(&pending)
 }
 
-// tenantDeletionLoop follows the marks. While the bucket is unavailable nothing changes.
+// tenantDeletionLoop periodically reads the deletion marks and applies them. While the bucket is
+// unavailable, the last known marks stay in effect.
 func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 	if i.tenantDeletions.watch == nil {
 		return nil
@@ -108,6 +120,7 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 		}
 		i.removeDeletedTenants()
 		i.flushDeletedTenants(ctx)
+
 		pause := marksInterval
 		if len(*i.tenantDeletions.pending.Load()) > 0 {
 			pause = pendingInterval
@@ -121,8 +134,8 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 	}
 }
 
-// mayShip returns an error when the tenant was deleted, or the marks cannot be read for the first time: its blocks must not go
-// into the bucket.
+// checkUploadAllowed returns an error if the tenant's blocks must not be uploaded. That is the case
+// if the tenant was deleted, or if the deletion marks have never been read successfully.
 func (i *Ingester) mayShip(ctx context.Context, t *tenantDB) error {
 	if i.tenantDeletions.watch == nil {
 		return nil
@@ -138,32 +151,36 @@ func (i *Ingester) mayShip(ctx context.Context, t *tenantDB) error {
 	return nil
 }
 
-// readDeletionMarks reads the marks and refuses the tenants that have one. Their folders say so, too, for a start without the
-// bucket.
+// readDeletionMarks reads the deletion marks from the bucket, and rejects the requests of the
+// marked tenants from then on. It also updates the marker files on disk, for a restart while the
+// bucket is unavailable.
 func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 	d := i.tenantDeletions
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	marks, err := d.watch.Refresh(ctx)
 	if err != nil {
 		return err
 	}
+
 	before := *d.pending.Load()
 	d.marks.Store(&marks)
 	pending := maps.Clone(marks)
 	maps.DeleteFunc(pending, func(_ string, m tenantdeletion.Mark) bool { return m.Finished() })
 	for _, t := range i.tenants.all() {
 		if m, marked := marks[t.id]; marked && d.predatesDeletion(t) {
-			pending[t.id] = m // until its folder is gone
+			pending[t.id] = m // The tenant stays pending until its directory is removed.
 		}
 		_, marked := pending[t.id]
 		if err := t.setDeletionMarker(marked); err != nil {
 			i.log.Error("tenant deletion mark not changed on disk", "tenant", t.id, "marked", marked, "err", err)
 			if !marked {
-				pending[t.id] = before[t.id] // tried again at the next look
+				pending[t.id] = before[t.id] // The next read of the marks retries.
 			}
 		}
 	}
+
 	for id, m := range pending {
 		if _, known := before[id]; !known {
 			i.log.Warn("tenant marked for deletion: its writes and queries are refused", "tenant", id,
@@ -179,7 +196,8 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 	return nil
 }
 
-// setDeletionMarker has the tenant's folder say whether the tenant is marked. One that does not exist says nothing.
+// setDeletionMarker creates or removes the tenant's deletion marker file. It does nothing if the
+// tenant has no directory.
 func (t *tenantDB) setDeletionMarker(marked bool) error {
 	name := deletionMarker(t.dir)
 	switch {
@@ -192,7 +210,8 @@ func (t *tenantDB) setDeletionMarker(marked bool) error {
 	}
 }
 
-// flushDeletedTenants ships what pending tenants hold, so that an undeletion finds all of it in the bucket.
+// flushDeletedTenants uploads the samples of all tenants that are marked for deletion, so that they
+// are complete in the bucket if the deletion is canceled.
 func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 	for id := range *i.tenantDeletions.pending.Load() {
 		t := i.tenants.get(id)
@@ -205,7 +224,8 @@ func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 	}
 }
 
-// removeDeletedTenants deletes the folders of tenants that were deleted, unless they were made later.
+// removeDeletedTenants removes the directories of tenants whose deletion has finished, unless a
+// directory was created afterwards.
 func (i *Ingester) removeDeletedTenants() {
 	for _, t := range i.tenants.all() {
 		if !i.tenantDeletions.predatesDeletion(t) {
@@ -216,22 +236,25 @@ func (i *Ingester) removeDeletedTenants() {
 			continue
 		}
 		i.log.Info("directory of a deleted tenant removed", "tenant", t.id)
-		wake(i.deletionWake) // a tenant of the name may begin anew
+		wake(i.deletionWake) // Read the marks again, so that a new tenant with this ID is accepted.
 	}
 }
 
-// remove waits for the users of a tenant, closes it and deletes its folder durably.
+// remove waits for all handles of a tenant, closes its TSDB, and durably removes its directory.
 func (s *tenants) remove(t *tenantDB) error {
 	t.mu.Lock()
 	if t.instance != nil {
-		t.instance.end() // a ship that waits for the bucket must not keep it
+		t.instance.end() // Abort uploads that wait for the bucket.
 	}
 	t.mu.Unlock()
+
 	if err := t.stop(); err != nil {
 		s.ing.log.Warn("deleted tenant closed with errors", "tenant", t.id, "err", err)
 	}
+
 	to := filepath.Join(s.ing.cfg.Dir, deletedPrefix+t.id)
-	err := errors.Join(fsutil.Remove(t.inventory.path), os.RemoveAll(to)) // A deletion is no loss.
+	// Remove the inventory record first, so that the deletion is not reported as data loss.
+	err := errors.Join(fsutil.Remove(t.inventory.path), os.RemoveAll(to))
 	if err == nil {
 		err = os.Rename(t.dir, to)
 	}
@@ -241,30 +264,36 @@ func (s *tenants) remove(t *tenantDB) error {
 	if err := fsutil.SyncDir(s.ing.cfg.Dir); err != nil {
 		return err
 	}
+
 	s.mu.Lock()
 	delete(s.byID, t.id)
 	s.mu.Unlock()
 	return os.RemoveAll(to)
 }
 
-// createFolder makes the folder of a tenant and writes down when, unless it holds something: a crash may have left it empty. A
-// folder without that time counts as older than any deletion.
+// createDir creates the tenant's directory and records its creation time. It does nothing if the
+// directory already has files. An empty directory, which a crash may leave, counts as new. A
+// directory without a creation time counts as older than any deletion.
 func (t *tenantDB) createFolder() error {
 	entries, err := os.ReadDir(t.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name()[0] != '.' }) { // as files are that were not finished
+	// Names with a leading dot are unfinished temporary files.
+	if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name()[0] != '.' }) {
 		return nil
 	}
+
 	if err := os.MkdirAll(t.dir, 0o777); err != nil {
 		return err
 	}
-	at := max(t.ing.now().UnixMilli(), t.ing.tenantDeletions.finishedAt(t.id)+1) // whatever the clocks say
+	// The time must be after the last deletion, even if the clocks disagree.
+	at := max(t.ing.now().UnixMilli(), t.ing.tenantDeletions.finishedAt(t.id)+1)
 	return fsutil.WriteJSON(createdAtFile(t.dir), at)
 }
 
-// createdAt returns when a tenant's folder was made, 0 when that is unknown.
+// createdAt returns the creation time of a tenant's directory in milliseconds, or 0 if it is
+// unknown.
 func createdAt(dir string) (at int64) {
 	if fsutil.ReadJSON(createdAtFile(dir), &at) != nil {
 		return 0

@@ -19,20 +19,24 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// tenants holds all tenants of which this ingester has a folder or got a write.
+// tenantSet holds all tenants that have a directory on this ingester or have received a write. It
+// is safe for concurrent use.
 type tenants struct {
 	ing *Ingester
 
-	// ctx ends when the ingester stops; work holds the goroutines that open and reopen TSDBs, and stop waits for them.
+	// ctx is canceled when the ingester stops. work tracks the goroutines that open and reopen
+	// TSDBs, and stop waits for them.
 	ctx    context.Context //nolint:containedctx // the instance of the goroutines, not of a request
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
-	replays chan struct{} // held while a tenant is opened again: a failed sync closes all that write at once
+	// replays is a semaphore that limits concurrent reopens. A failed sync reopens all writing
+	// tenants at once.
+	replays chan struct{}
 
-	firstUse int64 // when the folder was first used, ms; set by start
+	firstUse int64 // result of readFirstUse; set by start
 
-	// toObserve and refreshFailing belong to observeTenants.
+	// toRefresh and refreshFailing are used only by prepareInventoryRefresh.
 	toObserve      []*tenantDB
 	refreshFailing bool
 
@@ -46,7 +50,8 @@ func newTenants(ing *Ingester) *tenants {
 	return &tenants{ing: ing, ctx: ctx, cancel: cancel, byID: map[string]*tenantDB{}, replays: make(chan struct{}, openConcurrency)}
 }
 
-// spawn runs f until it returns; stop waits for it. The caller holds a tenant's lock and knows that it is not stopped.
+// spawn runs f in a goroutine that stop waits for. The caller must hold a tenant's lock, and must
+// have checked that this tenant is not stopped.
 func (s *tenants) spawn(f func(ctx context.Context)) { s.work.Go(func() { f(s.ctx) }) }
 
 func (s *tenants) get(id string) *tenantDB {
@@ -55,7 +60,8 @@ func (s *tenants) get(id string) *tenantDB {
 	return s.byID[id]
 }
 
-// getOrCreate returns the tenant. Its folder is made when it is opened.
+// getOrCreate returns the tenant with the given ID, and adds it if it is new. Its directory is
+// created when it is first opened.
 func (s *tenants) getOrCreate(id string) (*tenantDB, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -65,7 +71,8 @@ func (s *tenants) getOrCreate(id string) (*tenantDB, error) {
 	if s.stopped {
 		return nil, unavailable(errStopping, 0)
 	}
-	// The ID becomes a folder: whoever forgot to check it must not write elsewhere.
+
+	// The ID becomes a directory name, so it is validated again to prevent path traversal.
 	if err := tenant.ValidateID(id); err != nil {
 		return nil, err
 	}
@@ -86,7 +93,8 @@ func (s *tenants) all() []*tenantDB {
 	return slices.Collect(maps.Values(s.byID))
 }
 
-// open yields the instances of all tenants that are open. Each has a handle until its turn is over.
+// openInstances iterates over the TSDBs of all open tenants. It holds a handle on each TSDB until
+// the loop body returns.
 func (s *tenants) open() iter.Seq[*tsdbInstance] {
 	return func(yield func(*tsdbInstance) bool) {
 		for _, t := range s.all() {
@@ -103,8 +111,9 @@ func (s *tenants) open() iter.Seq[*tsdbInstance] {
 	}
 }
 
-// start learns which tenants have a folder and opens those that hold data not yet in a block. A tenant that cannot be
-// opened is logged and tried again when it is asked for: it must not keep the others from starting.
+// start finds the tenants on disk, and opens each tenant that has a WAL or does not match its
+// inventory record. A tenant that fails to open does not fail the startup. The error is logged, and
+// the next request for that tenant retries the open.
 func (s *tenants) start(ctx context.Context) error {
 	if err := os.MkdirAll(s.ing.cfg.Dir, 0o777); err != nil {
 		return fmt.Errorf("create folder of the tenants: %w", err)
@@ -113,14 +122,16 @@ func (s *tenants) start(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("list tenants: %w", err)
 	}
+
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), deletedPrefix) { // a crash has left it
+		if strings.HasPrefix(e.Name(), deletedPrefix) { // A crash has interrupted the removal.
 			err = errors.Join(err, os.RemoveAll(filepath.Join(s.ing.cfg.Dir, e.Name())))
 		}
 	}
 	if err != nil {
 		return fmt.Errorf("delete folders of deleted tenants: %w", err)
 	}
+
 	recorded, err := inventoryTenants(s.ing.cfg.InventoryDir)
 	if err != nil {
 		return err
@@ -129,6 +140,7 @@ func (s *tenants) start(ctx context.Context) error {
 	if s.firstUse, err = s.readFirstUse(); err != nil {
 		return err
 	}
+
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(openConcurrency)
 	for _, id := range ids {
@@ -152,7 +164,8 @@ func (s *tenants) start(ctx context.Context) error {
 	return g.Wait()
 }
 
-// tenantFolders returns the folders of tenants: the top of a volume has others.
+// tenantDirs returns the names of the entries that are tenant directories. The root of a volume may
+// contain other directories.
 func tenantFolders(entries []fs.DirEntry) (ids []string) {
 	for _, e := range entries {
 		if e.IsDir() && tenant.ValidateID(e.Name()) == nil {
@@ -162,11 +175,13 @@ func tenantFolders(entries []fs.DirEntry) (ids []string) {
 	return ids
 }
 
+// stop closes all tenants, and waits for the goroutines that open them.
 func (s *tenants) stop() error {
 	s.mu.Lock()
 	s.stopped = true
 	s.mu.Unlock()
 	s.cancel()
+
 	all := s.all()
 	errs := make([]error, len(all))
 	var closing errgroup.Group
@@ -178,17 +193,22 @@ func (s *tenants) stop() error {
 		})
 	}
 	_ = closing.Wait()
+
 	s.work.Wait()
 	return errors.Join(errs...)
 }
 
-// firstUseFileName is where the folder of all tenants keeps when it was first used.
+// firstUseFileName is the file in the ingester's directory that records when the directory was
+// first used.
 const firstUseFileName = "born.json"
 
-// readFirstUse returns when the folder was first used, in milliseconds since the Unix epoch, and notes it on first use. What
-// this ingester accepted since is here or was deleted with a floor of its own; what it accepted on a disk that it had before is
-// not, so this time is the floor of tenants without a folder. One whose file is damaged counts as new: then the bucket is asked for
-// more than it has to be.
+// readFirstUse returns the time at which the ingester's directory was first used, in milliseconds
+// since the Unix epoch. On first use, it records the current time.
+//
+// This time is the floor for tenants without a directory: queries must read all earlier samples
+// from the bucket. The ingester may have accepted such samples on a previous disk. Later samples
+// are either still stored, or covered by the floor of their tenant. If the file is corrupt, the
+// directory counts as new, which only causes unnecessary bucket reads.
 func (s *tenants) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`
@@ -203,6 +223,7 @@ func (s *tenants) readFirstUse() (int64, error) {
 	case !errors.Is(err, fs.ErrNotExist):
 		s.ing.log.Warn("time of this disk's first use was damaged, rewritten with the current time", "file", path, "err", err)
 	}
+
 	state.BornMs = s.ing.now().UnixMilli()
 	return state.BornMs, fsutil.WriteJSON(path, state)
 }

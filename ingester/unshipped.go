@@ -8,17 +8,19 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TenantUnshipped returns what this ingester holds of a tenant and the bucket is not known to have. It opens none: a closed one
-// has nothing of that kind.
+// TenantUnshipped describes the samples and blocks of a tenant that are not known to be in the
+// bucket. It does not open a closed tenant, because all samples of a closed tenant are in the
+// bucket.
 //
-// Kinds of errors: Unavailable while starting or stopping, and while the tenant is being opened; Gone for one that is to be
-// deleted.
+// The error is of kind Unavailable while the ingester is starting or stopping, or while the tenant
+// is being opened. It is of kind Gone for a tenant that is marked for deletion.
 func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, error) {
 	u := ingesterapi.Unshipped{Blocks: []ingesterapi.LocalBlock{}, Damaged: []ingesterapi.LocalBlock{}}
 	t, err := i.tenantToRead(tenantID)
 	if err != nil || t == nil {
 		return u, err
 	}
+
 	l := t.tryAcquire()
 	if l == nil {
 		if t.shippedUpTo.Load() != everythingShipped {
@@ -27,12 +29,14 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 		return u, nil
 	}
 	defer l.release()
+
 	u.Series = l.db.Head().NumSeries()
-	// Memory comes before the blocks: see oldestUnshipped. A head that was opened without samples says that it begins where the last
-	// block ends.
+	// Read the head before the blocks, as in oldestUnshipped. The series count is checked because
+	// an empty head reports the end of the last block as its minimum time.
 	if oldest := l.oldestInMemory(); oldest != everythingShipped && u.Series > 0 {
 		u.Memory = ingesterapi.TimeRange{MinTime: oldest, MaxTime: max(oldest, l.maxTime.Load(), l.db.Head().MaxOOOTime()) + 1}
 	}
+
 	for _, b := range l.blocks.Unshipped(l.db.Blocks()) {
 		m := b.Meta()
 		u.Blocks = append(u.Blocks, ingesterapi.LocalBlock{
@@ -43,6 +47,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	slices.SortFunc(u.Blocks, func(a, b ingesterapi.LocalBlock) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
+
 	for _, q := range l.blocks.Lost() {
 		u.Damaged = append(u.Damaged, ingesterapi.LocalBlock{
 			TimeRange: ingesterapi.TimeRange{MinTime: q.MinTime, MaxTime: q.MaxTime}, ULID: q.ULID, Reason: q.Reason,

@@ -6,8 +6,9 @@ import (
 	"runtime/debug"
 )
 
-// RecoverFault turns a panic of Prometheus's readers over broken bytes, or a fault in a mapped file that the disk refuses
-// to read, into an error. It is called at the start of a function, and what it returns is deferred.
+// RecoverFault converts a panic, or an I/O fault in a memory-mapped file, into an error that it
+// joins to *err. It protects calls to Prometheus' readers, which may panic on corrupt data. Call it
+// at the start of a function as `defer RecoverFault(&err)()`.
 func RecoverFault(err *error) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {
