@@ -386,7 +386,7 @@ func (p *pusher) sample(ref storage.SeriesRef, lset labels.Labels, at sampleInde
 
 	newRef, err := p.app.Append(ref, lset, st, t, v, h, fh, storage.AOptions{RejectOutOfOrder: true})
 	if err == nil && newRef == 0 {
-		err = errors.New("append returned no reference")
+		err = errors.New("TSDB append returned no series reference")
 	}
 	if err != nil {
 		return 0, err

@@ -55,7 +55,7 @@ func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []str
 
 // cardinalityCounter holds the state of one call of Cardinality.
 type cardinality struct {
-	ctx     context.Context //nolint:containedctx // of the one call
+	ctx     context.Context //nolint:containedctx // The struct lives for one call.
 	head    tsdb.IndexReader
 	limit   int
 	counted int

@@ -24,7 +24,7 @@ func (t *tenantDB) discardLogs() error {
 		err = fsutil.WriteJSON(t.inventory.path, r)
 	}
 	if err != nil {
-		return fmt.Errorf("discard logs: %w", err)
+		return fmt.Errorf("discard WAL: %w", err)
 	}
 	return discardLogs(t.dir)
 }
@@ -37,7 +37,7 @@ func (t *tenantDB) discardLogs() error {
 func discardLogs(dir string) error {
 	to := discardedDir(dir)
 	if err := os.Mkdir(to, 0o777); err != nil {
-		return fmt.Errorf("discard logs: %w", err)
+		return fmt.Errorf("discard WAL: %w", err)
 	}
 
 	// The order matters after a crash. Logs without head chunks are replayed in full, and head
@@ -45,7 +45,7 @@ func discardLogs(dir string) error {
 	for _, name := range []string{wal.HeadChunksDirName, wlog.WblDirName, wal.DirName} {
 		err := os.Rename(filepath.Join(dir, name), filepath.Join(to, name))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("discard logs: %w", err)
+			return fmt.Errorf("discard WAL: %w", err)
 		}
 	}
 	return fsutil.SyncDir(dir)

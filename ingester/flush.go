@@ -40,7 +40,7 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 
 	t := i.tenants.get(tenantID)
 	if t == nil {
-		return res, errkind.New(errkind.NotFound, "tenant %q has no data here", tenantID)
+		return res, errkind.New(errkind.NotFound, "tenant %q has no data on this ingester", tenantID)
 	}
 	l, err := t.acquire(ctx)
 	if err != nil {
@@ -66,7 +66,7 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 
 	err = i.ship(ctx, l) // Upload here instead of in the background loop, so that the request's trace includes it.
 	if n := len(l.blocks.Unshipped(l.db.Blocks())); err == nil && n > 0 {
-		err = fmt.Errorf("%d blocks are not in the bucket yet", n)
+		err = fmt.Errorf("%d blocks are not uploaded yet", n)
 	}
 	if err != nil {
 		return res, errkind.Wrap(errkind.Unavailable, fmt.Errorf("flush tenant %s: %w", tenantID, err))
@@ -85,7 +85,7 @@ func (i *Ingester) FlushHandler() http.Handler {
 		tenantID, text := r.FormValue("tenant"), cmp.Or(r.FormValue("wait"), "false")
 		wait, err := strconv.ParseBool(text)
 		if err != nil {
-			errkind.WriteError(w, errkind.New(errkind.Invalid, "parameter wait is %q; use true or false", text))
+			errkind.WriteError(w, errkind.New(errkind.Invalid, "parameter wait is %q, must be true or false", text))
 			return
 		}
 		if err := i.serving(); err != nil {
@@ -143,7 +143,7 @@ func (i *Ingester) ship(ctx context.Context, l *tsdbInstance) error {
 	case l.shipLock <- struct{}{}:
 		defer func() { <-l.shipLock }()
 	case <-ctx.Done():
-		return fmt.Errorf("wait for an earlier ship: %w", ctx.Err())
+		return fmt.Errorf("wait for a running upload: %w", ctx.Err())
 	}
 
 	if len(l.blocks.Unshipped(l.db.Blocks())) > 0 {
@@ -247,7 +247,7 @@ func (l *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 	defer l.appendMu.Unlock()
 	l.setMinValidTime(maxt + 1) // Truncation also sets this bound, and may have lowered it.
 	if head.MinTime() <= mint {
-		return false, fmt.Errorf("cut of [%d, %d] moved nothing", mint, maxt)
+		return false, fmt.Errorf("head compaction of [%d, %d] did not advance the head's minimum time", mint, maxt)
 	}
 	return true, nil
 }

@@ -53,7 +53,7 @@ func (p *pusher) checkFuture(t int64) error {
 		p.instance.lastFarFuture = now
 		return nil
 	}
-	return unavailable(fmt.Errorf("a sample of %s is far ahead of this ingester's clock, which says %s: is the distributor's right?",
+	return unavailable(fmt.Errorf("sample timestamp %s is far ahead of this ingester's clock (%s); check the distributor's clock",
 		time.UnixMilli(t).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339)), time.Minute)
 }
 
@@ -124,7 +124,7 @@ func markOutOfOrder(dir string, from int64) error {
 			err = fsutil.WriteJSON(name, meta)
 		}
 		if err != nil {
-			return fmt.Errorf("mark block %s as ahead of the clock: %w", id, err)
+			return fmt.Errorf("mark future block %s as out of order: %w", id, err)
 		}
 	}
 	return nil

@@ -59,7 +59,7 @@ func (i *Ingester) tidy(ctx context.Context) {
 		l.release()
 
 		if err := t.closeIdle(l, func() bool { return i.closable(l) }); err != nil {
-			i.log.Error("idle tenant not closed", "tenant", t.id, "err", err)
+			i.log.Error("closing idle tenant failed", "tenant", t.id, "err", err)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 	}
 	l.compactionRetryAt.Store(now.Add(compactionRetry).UnixMilli())
 	if ctx.Err() == nil {
-		i.log.Error("head not compacted", "tenant", l.tenant.id, "err", err)
+		i.log.Error("head compaction failed", "tenant", l.tenant.id, "err", err)
 	}
 }
 
@@ -162,7 +162,7 @@ func (i *Ingester) shipAll(ctx context.Context) {
 				return nil
 			}
 			if err := i.ship(ctx, l); err != nil && ctx.Err() == nil {
-				i.log.Warn("blocks not shipped", "tenant", t.id, "err", err, "kind", errkind.Of(err).String())
+				i.log.Warn("block upload failed", "tenant", t.id, "err", err, "kind", errkind.Of(err).String())
 			}
 			return nil
 		})

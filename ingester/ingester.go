@@ -84,7 +84,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		return nil, err
 	}
 	if cfg.Dir == "" || cfg.InventoryDir == "" {
-		return nil, errors.New("ingester: no directory for the tenants or the inventory")
+		return nil, errors.New("ingester: Dir and InventoryDir must be set")
 	}
 
 	i := &Ingester{
@@ -208,37 +208,37 @@ func (i *Ingester) Check(context.Context) error {
 	}
 	probe := filepath.Join(i.cfg.Dir, ".check")
 	if err := os.WriteFile(probe, []byte("writable\n"), 0o666); err != nil {
-		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("write to the folder of the tenants: %w", err))
+		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("write to the ingester directory: %w", err))
 	}
 	return nil
 }
 
 var (
 	// errStarting means that the WALs are still being replayed. The client should retry.
-	errStarting = errors.New("ingester is replaying its write logs")
+	errStarting = errors.New("ingester is replaying the WAL")
 	// errStopping means that the process is shutting down. The client should use another ingester,
 	// or retry after the restart.
 	errStopping = errors.New("ingester is shutting down")
 	// errReadOnly means that the ingester is uploading its data and accepts no more writes. The
 	// client should use another ingester.
-	errReadOnly = errors.New("ingester is read-only: it is being drained")
+	errReadOnly = errors.New("ingester is read-only because it is being drained")
 	// errReopening means that the tenant's TSDB is being reopened after a failed WAL write or to
 	// reset its head. The client should retry.
 	errReopening = errors.New("tenant is being reopened")
 	// errTruncating means that a batch must wait until a head compaction has finished. See
 	// checkTruncation.
-	errTruncating = errors.New("samples span more than an hour while the head is truncated")
+	errTruncating = errors.New("samples span more than one hour during head truncation")
 	// errFutureSamples means that far-future samples in the head blocked current samples. The
 	// tenant is reopened with an empty head, and the client should retry.
 	errFutureSamples = errors.New("samples far in the future are being moved out of the head")
 	// errWBL means that Prometheus failed to write to the WBL, the log for out-of-order samples.
 	// Prometheus only logs that failure.
-	errWBL = errors.New("out-of-order write log: a write failed")
+	errWBL = errors.New("write to the out-of-order WAL failed")
 	// errSeriesCollected means that a series left the head while a push appended to it by
 	// reference. The client should retry.
-	errSeriesCollected = errors.New("series was collected while it was written")
+	errSeriesCollected = errors.New("series was removed from the head during the write")
 	// errSeriesLimit means that a new series would exceed the tenant's limit of active series.
-	errSeriesLimit = errors.New("series limit")
+	errSeriesLimit = errors.New("series limit exceeded")
 )
 
 // unavailable wraps err in an error of kind Unavailable with a retry delay.

@@ -358,7 +358,7 @@ func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 // so the operation does not fail.
 func (t *tenantDB) logRefreshFailure(err error) {
 	if err != nil {
-		t.ing.log.Warn("inventory not refreshed", "tenant", t.id, "err", err)
+		t.ing.log.Warn("inventory refresh failed", "tenant", t.id, "err", err)
 	}
 }
 
@@ -390,7 +390,7 @@ func (s *tenants) observeTenants() (dirs []string, write func()) {
 		// A full disk fails every refresh, so only the first of consecutive failures is logged.
 		err := errors.Join(errs...)
 		if err != nil && !s.refreshFailing {
-			s.ing.log.Warn("inventory not refreshed", "err", err)
+			s.ing.log.Warn("inventory refresh failed", "err", err)
 		}
 		s.refreshFailing = err != nil
 	}

@@ -37,7 +37,7 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrDamaged) {
-		t.ing.log.Warn("inventory record corrupt, directory not checked for lost samples", "tenant", t.id, "err", err)
+		t.ing.log.Warn("inventory record is corrupt, skipping the check for lost samples", "tenant", t.id, "err", err)
 		return nil, nil
 	}
 	if err != nil {
@@ -91,7 +91,9 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Da
 		if err != nil {
 			return nil, err
 		}
-		if recorded := r.Logs[name]; end.before(recorded) || name == wal.DirName && otherWAL || t.hasShrunkSegment(r, name) {
+		recorded := r.Logs[name]
+		replaced := name == wal.DirName && otherWAL
+		if end.before(recorded) || replaced || t.hasShrunkSegment(r, name) {
 			losses = append(losses, wal.Damage{
 				Log: name, Segment: recorded.Segment, MinTime: oldest, MaxTime: newest + 1,
 				Reason: fmt.Sprintf("directory %s was removed or replaced by an older copy", name),
@@ -146,7 +148,7 @@ func (t *tenantDB) writeLossReport(losses []wal.Damage) error {
 		return err
 	}
 	for _, loss := range losses {
-		t.ing.log.Error("ingester data missing: acknowledged samples may be lost", "tenant", t.id,
+		t.ing.log.Error("ingester data is missing, acknowledged samples may be lost", "tenant", t.id,
 			"reason", loss.Reason, "report", backup)
 	}
 	return wal.KeepBackup(backup, losses)

@@ -67,7 +67,7 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, l *tsdbInstance) {
 		err = i.recordLossOf(ctx, l)
 	}
 	if err != nil {
-		i.log.Error("lost samples not recorded in the manifest, retrying", "tenant", l.tenant.id, "err", err)
+		i.log.Error("recording lost samples in the manifest failed, will retry", "tenant", l.tenant.id, "err", err)
 	}
 }
 
@@ -127,7 +127,7 @@ func recordLoss(
 		errs = append(errs, err)
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("record what was lost: %w", err)
+		return fmt.Errorf("record lost samples in the manifest: %w", err)
 	}
 	return nil
 }
@@ -143,13 +143,13 @@ func lostRange(d *wal.Damage, window time.Duration, mint, maxt int64) (manifest.
 
 	begin, end, err := d.WritePeriod()
 	if err != nil {
-		return manifest.LostRange{}, fmt.Errorf("damage of %s segment %d: %w", d.Log, d.Segment, err)
+		return manifest.LostRange{}, fmt.Errorf("find the time range of corrupt %s segment %d: %w", d.Log, d.Segment, err)
 	}
 
 	l := manifest.LostRange{
 		MinTime: begin.Add(-headSpan - window).UnixMilli(),
 		MaxTime: end.Add(tenant.MaxFutureTolerance).UnixMilli() + 1,
-		Reason: fmt.Sprintf("%d bytes of the write log %s could not be read, segment %d, kept in %s",
+		Reason: fmt.Sprintf("%d bytes of WAL directory %s are unreadable in segment %d, backup in %s",
 			d.Bytes, d.Log, d.Segment, filepath.Base(d.Backup)),
 	}
 	if mint <= maxt {

@@ -39,36 +39,26 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 
 	m := &metrics{
-		samples: vec("samples_total", "Samples stored or held already, by type. Its rate is the load; a fall means that "+
-			"senders stopped or are refused.", "type"),
-		refused: vec("samples_refused_total", "Samples refused for good, by reason. A rise means that senders lose data: the "+
-			"reason says which limit or clock to look at.", "reason"),
-		silentDrops: counter("silent_drops_total", "Samples that the TSDB took and then did not keep, found by counting and "+
-			"stored after all or refused by name. A rise is a fault to report."),
-		exemplars: counter("exemplars_total", "Exemplars stored, or held already. A rise above the ring's size within a "+
-			"query's range means that older ones are forgotten."),
-		exemplarsDropped: vec("exemplars_dropped_total", "Exemplars dropped, by reason; writes do not fail for them. A rise "+
-			"means that queries miss exemplars: of series without samples, older than the tenant's newer ones allow, with too "+
-			"long labels, or because the tenant's limit keeps none.", "reason"),
-		startTimes: counter("start_timestamps_dropped_total", "Samples whose start timestamp was dropped because "+
-			"-ingester.start-timestamps is off. A rise means that senders send what is not kept."),
-		metadataFull: counter("metadata_dropped_total", "Metadata of metric families dropped because the tenant's limit is "+
-			"reached. A rise means that the metadata API misses families."),
+		samples:          vec("samples_total", "Total number of ingested samples by type, including duplicates of stored samples.", "type"),
+		refused:          vec("samples_refused_total", "Total number of samples that were permanently rejected, by reason. An increase means that clients are losing data.", "reason"),
+		silentDrops:      counter("silent_drops_total", "Total number of samples that the TSDB accepted and then silently dropped. The ingester stores these samples again or rejects them. Any increase is a bug and should be reported."),
+		exemplars:        counter("exemplars_total", "Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar storage is full, new exemplars replace the oldest."),
+		exemplarsDropped: vec("exemplars_dropped_total", "Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and not_kept (the tenant's limit is 0).", "reason"),
+		startTimes:       counter("start_timestamps_dropped_total", "Total number of samples whose start timestamp was dropped because -ingester.start-timestamps is disabled."),
+		metadataFull:     counter("metadata_dropped_total", "Total number of metadata entries that were dropped because the tenant's limit of metric families was reached. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ingester_push_seconds",
-			Help:    "Time to append one batch, log sync included. A rise means that the disk or a tenant's lock is slow.",
+			Help:    "Duration of appending one batch in seconds, including the WAL sync. An increase means a slow disk or contention for a tenant's append lock.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		openTenants: f.NewGauge(prometheus.GaugeOpts{
-			Name: "duramen_ingester_open_tenants", Help: "TSDBs in memory. A rise takes memory.",
+			Name: "duramen_ingester_open_tenants", Help: "Number of tenants with an open TSDB.",
 		}),
-		reopens: counter("reopens_total", "TSDBs closed and opened again because a write failed. Any rise means that a disk "+
-			"is failing or full."),
-		headCompactions: vec("head_compactions_total", "Cuts of blocks from the head, by outcome. A rise of \"failed\" "+
-			"means that memory and logs will grow.", "outcome"),
+		reopens:         counter("reopens_total", "Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk is failing or full."),
+		headCompactions: vec("head_compactions_total", "Total number of head compactions, by outcome. While compactions fail, memory usage and the WAL grow.", "outcome"),
 		damagedTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_damaged_tenants",
-			Help: "Tenants whose write log or blocks were found damaged and set aside. Anything above 0 needs an operator.",
+			Help: "Number of open tenants with a corrupt WAL or a quarantined block. Any value above 0 requires operator action.",
 		}),
 	}
 
@@ -125,24 +115,16 @@ func newCollector(ing *Ingester) *collector {
 		return prometheus.NewDesc("duramen_ingester_"+name, help, nil, nil)
 	}
 	return &collector{
-		ing:    ing,
-		series: desc("series", "Series in memory, all tenants together. A rise takes memory."),
-		head: desc("longest_head_seconds", "Time between the oldest and the newest sample in memory, of the tenant where it "+
-			"is longest. A rise above 3 h that lasts means that blocks are not cut."),
-		blocks: desc("local_blocks", "Blocks on the local disk, of tenants that are open: 6 for each, and up to 20 when samples come "+
-			"late, which have blocks of their own. A rise beyond that means that they cannot be deleted, most likely because the "+
-			"bucket does not have them."),
-		unshipped: desc("unshipped_blocks", "Local blocks that the bucket is not known to have. A rise that lasts means that "+
-			"the bucket is unreachable."),
-		age: desc("oldest_unshipped_block_age_seconds", "Time since the oldest block was cut that the bucket is not known to "+
-			"have, 0 without one. A rise above some minutes means that shipping fails."),
-		logs: desc("wal_bytes", "Bytes of the write logs of all tenants that are open, and of the chunks made of them. A rise "+
-			"beyond what three hours of load take means that blocks are not cut."),
-		volumeFree: desc("volume_free_bytes", "Bytes free on the volume of the tenants' folders. A fall to "+
-			"duramen_ingester_volume_min_free_bytes means that writes are refused."),
-		volume: desc("volume_size_bytes", "Size of the volume of the tenants' folders. A change means another disk."),
-		minFree: desc("volume_min_free_bytes", "Free bytes below which writes are refused. A change means another disk or "+
-			"setting."),
+		ing:        ing,
+		series:     desc("series", "Number of active series of all tenants."),
+		head:       desc("longest_head_seconds", "Largest time range of any tenant's head in seconds. A lasting value above 3 hours means that head compaction is not running."),
+		blocks:     desc("local_blocks", "Number of local blocks of all open tenants. A tenant normally has 6, or up to 20 with out-of-order samples. A higher value means that blocks cannot be deleted, usually because they are not uploaded."),
+		unshipped:  desc("unshipped_blocks", "Number of local blocks that are not known to be in the bucket. A lasting increase means that the bucket is unreachable."),
+		age:        desc("oldest_unshipped_block_age_seconds", "Age in seconds of the oldest local block that is not known to be in the bucket, or 0 if there is none. A value above a few minutes means that uploads are failing."),
+		logs:       desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenants. More than three hours of data means that head compaction is not running."),
+		volumeFree: desc("volume_free_bytes", "Free space on the ingester's volume in bytes. Writes are rejected below duramen_ingester_volume_min_free_bytes."),
+		volume:     desc("volume_size_bytes", "Size of the ingester's volume in bytes."),
+		minFree:    desc("volume_min_free_bytes", "Free space in bytes below which the ingester rejects writes."),
 	}
 }
 

@@ -55,7 +55,7 @@ func (p *pusher) settleOOO() error {
 		}
 		if round == maxOOORounds {
 			for _, s := range late {
-				p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the TSDB took the sample and did not keep it")
+				p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the TSDB accepted the sample but repeatedly dropped it")
 			}
 			return nil
 		}
@@ -167,7 +167,7 @@ func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 		}
 		found, err := look.find(s.ref, p.b.Series[s.series].Labels, p.sampleAt(s.sampleIndex))
 		if err != nil {
-			return nil, fmt.Errorf("look up late sample: %w", err)
+			return nil, fmt.Errorf("look up out-of-order sample: %w", err)
 		}
 		switch found {
 		case heldEqual:
@@ -175,7 +175,7 @@ func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 		case heldOther:
 			p.refuse(s.sampleIndex, ingesterapi.ReasonDuplicate, detailDuplicate)
 		case heldNewer:
-			p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the series has a newer sample")
+			p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the series already has a newer sample")
 		default:
 			if s.appended {
 				p.instance.tenant.ing.metrics.silentDrops.Inc()
@@ -237,7 +237,7 @@ func (p *pusher) appendOOO(late []oooSample) (retry []oooSample, err error) {
 	return retry, p.commit()
 }
 
-const detailDuplicate = "another value is held at this timestamp"
+const detailDuplicate = "a different value is already stored at this timestamp"
 
 // rejectionReason converts Prometheus' error for a sample at t into a rejection reason and a
 // message for the client. The reason is empty if the error is not specific to the sample.
@@ -248,10 +248,9 @@ func (p *pusher) refusalReason(t int64, err error) (ingesterapi.Reason, string) 
 	case errors.Is(err, errSeriesLimit):
 		return ingesterapi.ReasonSeriesLimit, err.Error()
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
-		return ingesterapi.ReasonTooOld, fmt.Sprintf("sample is %s older than the tenant's newest, at %d ms; the out-of-order "+
-			"window is %s", duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
+		return ingesterapi.ReasonTooOld, fmt.Sprintf("sample is %s older than the tenant's newest sample (timestamp %d); the out-of-order window is %s", duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
 	case errors.Is(err, storage.ErrOutOfOrderSample):
-		return ingesterapi.ReasonOutOfOrder, "sample is older than the series' newest; the out-of-order window is " + window
+		return ingesterapi.ReasonOutOfOrder, "sample is older than the newest sample of its series; the out-of-order window is " + window
 	case errors.Is(err, storage.ErrDuplicateSampleForTimestamp):
 		return ingesterapi.ReasonDuplicate, detailDuplicate
 	case errors.Is(err, tsdb.ErrInvalidSample):

@@ -43,7 +43,7 @@ func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ing
 	q, err := l.queriers.Open(l.db, mint, maxt)
 	if err != nil {
 		l.release()
-		return none, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent data of %s: %w", tenantID, err))
+		return none, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err))
 	}
 
 	now := l.heldNow()
@@ -153,8 +153,7 @@ func (l *tsdbInstance) heldNow() ingesterapi.Held {
 func (l *tsdbInstance) checkQuarantine(mint, maxt int64) error {
 	for _, q := range l.blocks.Lost() {
 		if maxt >= q.MinTime && mint < q.MaxTime {
-			return errkind.New(errkind.Corrupt, "local block %s of tenant %s cannot be read and is not known to be in the bucket: "+
-				"%s", q.ULID, l.tenant.id, q.Reason)
+			return errkind.New(errkind.Corrupt, "local block %s of tenant %s is corrupt and is not known to be in the bucket: %s", q.ULID, l.tenant.id, q.Reason)
 		}
 	}
 	return nil

@@ -92,7 +92,7 @@ type tsdbInstance struct {
 
 	// closing is canceled by beginClose when the TSDB must close. That aborts uploads, so that they
 	// release their handles and writes can resume.
-	ending context.Context //nolint:containedctx // it is the instance's own
+	ending context.Context //nolint:containedctx // It has the lifetime of the instance.
 	end    context.CancelFunc
 
 	// lastAppend is the time of the last successful push, in milliseconds since the Unix epoch.
@@ -158,7 +158,7 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 			return nil, unavailable(errReopening, time.Second)
 		case t.state == tenantClosed:
 			if wait := t.retryAt.Sub(t.ing.now()); t.openErr != nil && wait > 0 {
-				return nil, unavailable(fmt.Errorf("tenant cannot be opened: %w", t.openErr), wait)
+				return nil, unavailable(fmt.Errorf("open tenant: %w", t.openErr), wait)
 			}
 			t.state = tenantOpening
 			t.ing.tenants.spawn(t.open)
@@ -249,7 +249,7 @@ func (t *tenantDB) open(ctx context.Context) {
 		l, err = t.openTSDB(ctx)
 	}
 	if err != nil {
-		t.ing.log.Error("tenant not opened", "tenant", t.id, "err", err)
+		t.ing.log.Error("opening tenant failed", "tenant", t.id, "err", err)
 		t.endTransition(tenantClosed, nil, err)
 		return
 	}
@@ -273,7 +273,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 			return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 		}
 		if err := blocks.Corruption(); err != nil {
-			ing.log.Warn("record of deleted local blocks lost: older samples are read from the bucket", "tenant", t.id,
+			ing.log.Warn("state of deleted local blocks is corrupt, older samples will be read from the bucket", "tenant", t.id,
 				"err", err)
 		}
 		t.blocks = blocks
@@ -288,7 +288,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, fmt.Errorf("check inventory of tenant %s: %w", t.id, err)
 	}
 
-	gate, unsynced := &seriesGate{tenant: t.id, limits: limits}, t.unsynced.Swap(false)
+	limiter := &seriesGate{tenant: t.id, limits: limits}
+	unsynced := t.unsynced.Swap(false)
 	if unsynced {
 		// Clear the error before the open, so that a sync that fails during the open is not
 		// forgotten.
@@ -297,7 +298,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
-	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.Deletable, gate)
+	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.Deletable, limiter)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,
@@ -317,7 +318,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
-	gate.head.Store(opened.DB.Head())
+	limiter.head.Store(opened.DB.Head())
 	t.blocks.SetQuarantined(opened.Report.Quarantined)
 
 	l := &tsdbInstance{
@@ -358,7 +359,7 @@ func (t *tenantDB) fail(l *tsdbInstance, cause error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.restart(l, func(context.Context) error { return l.close() }) {
-		t.ing.log.Error("write failed, reopening tenant", "tenant", t.id, "err", cause)
+		t.ing.log.Error("WAL write failed, reopening tenant", "tenant", t.id, "err", cause)
 		t.ing.metrics.reopens.Inc()
 	}
 }
@@ -396,7 +397,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 	t.mu.Unlock()
 
 	if err := closeOld(ctx); err != nil {
-		t.ing.log.Warn("tenant closed with errors before reopening", "tenant", t.id, "err", err)
+		t.ing.log.Warn("closing tenant before reopening failed", "tenant", t.id, "err", err)
 	}
 
 	for pause := time.Second; ; pause = min(2*pause, reopenBackoffMax) {
@@ -410,7 +411,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 			return
 		}
 
-		t.ing.log.Error("tenant not reopened", "tenant", t.id, "err", err)
+		t.ing.log.Error("reopening tenant failed", "tenant", t.id, "err", err)
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():

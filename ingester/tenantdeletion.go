@@ -116,7 +116,7 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 	}
 	for {
 		if err := i.readDeletionMarks(ctx); err != nil && ctx.Err() == nil {
-			i.log.Error("tenant deletion marks not read, all tenants stay as they are", "err", err)
+			i.log.Error("reading tenant deletion marks failed, keeping the previous state", "err", err)
 		}
 		i.removeDeletedTenants()
 		i.flushDeletedTenants(ctx)
@@ -174,7 +174,7 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 		}
 		_, marked := pending[t.id]
 		if err := t.setDeletionMarker(marked); err != nil {
-			i.log.Error("tenant deletion mark not changed on disk", "tenant", t.id, "marked", marked, "err", err)
+			i.log.Error("updating tenant deletion marker on disk failed", "tenant", t.id, "marked", marked, "err", err)
 			if !marked {
 				pending[t.id] = before[t.id] // The next read of the marks retries.
 			}
@@ -183,13 +183,13 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 
 	for id, m := range pending {
 		if _, known := before[id]; !known {
-			i.log.Warn("tenant marked for deletion: its writes and queries are refused", "tenant", id,
+			i.log.Warn("tenant marked for deletion, rejecting its writes and queries", "tenant", id,
 				"requested_at", time.Unix(m.DeletionTime, 0).UTC())
 		}
 	}
 	for id := range before {
 		if _, still := pending[id]; !still {
-			i.log.Info("tenant no longer marked for deletion: its writes and queries are accepted", "tenant", id)
+			i.log.Info("tenant no longer marked for deletion, accepting its writes and queries", "tenant", id)
 		}
 	}
 	d.pending.Store(&pending)
@@ -219,7 +219,7 @@ func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 			continue
 		}
 		if _, err := i.Flush(ctx, id, true); err != nil && ctx.Err() == nil {
-			i.log.Warn("tenant marked for deletion not shipped yet", "tenant", id, "err", err)
+			i.log.Warn("flushing tenant marked for deletion failed", "tenant", id, "err", err)
 		}
 	}
 }
@@ -232,10 +232,10 @@ func (i *Ingester) removeDeletedTenants() {
 			continue
 		}
 		if err := i.tenants.remove(t); err != nil {
-			i.log.Error("directory of a deleted tenant not removed", "tenant", t.id, "err", err)
+			i.log.Error("removing directory of deleted tenant failed", "tenant", t.id, "err", err)
 			continue
 		}
-		i.log.Info("directory of a deleted tenant removed", "tenant", t.id)
+		i.log.Info("removed directory of deleted tenant", "tenant", t.id)
 		wake(i.deletionWake) // Read the marks again, so that a new tenant with this ID is accepted.
 	}
 }
@@ -249,7 +249,7 @@ func (s *tenants) remove(t *tenantDB) error {
 	t.mu.Unlock()
 
 	if err := t.stop(); err != nil {
-		s.ing.log.Warn("deleted tenant closed with errors", "tenant", t.id, "err", err)
+		s.ing.log.Warn("closing deleted tenant failed", "tenant", t.id, "err", err)
 	}
 
 	to := filepath.Join(s.ing.cfg.Dir, deletedPrefix+t.id)

@@ -26,7 +26,7 @@ type tenants struct {
 
 	// ctx is canceled when the ingester stops. work tracks the goroutines that open and reopen
 	// TSDBs, and stop waits for them.
-	ctx    context.Context //nolint:containedctx // the instance of the goroutines, not of a request
+	ctx    context.Context //nolint:containedctx // It has the lifetime of the ingester, not of a request.
 	cancel context.CancelFunc
 	work   sync.WaitGroup
 
@@ -116,7 +116,7 @@ func (s *tenants) open() iter.Seq[*tsdbInstance] {
 // the next request for that tenant retries the open.
 func (s *tenants) start(ctx context.Context) error {
 	if err := os.MkdirAll(s.ing.cfg.Dir, 0o777); err != nil {
-		return fmt.Errorf("create folder of the tenants: %w", err)
+		return fmt.Errorf("create ingester directory: %w", err)
 	}
 	entries, err := os.ReadDir(s.ing.cfg.Dir)
 	if err != nil {
@@ -129,7 +129,7 @@ func (s *tenants) start(ctx context.Context) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("delete folders of deleted tenants: %w", err)
+		return fmt.Errorf("remove directories of deleted tenants: %w", err)
 	}
 
 	recorded, err := inventoryTenants(s.ing.cfg.InventoryDir)
@@ -219,9 +219,9 @@ func (s *tenants) readFirstUse() (int64, error) {
 	case err == nil && state.BornMs != 0:
 		return state.BornMs, nil
 	case err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrDamaged):
-		return 0, fmt.Errorf("since when this disk is used: %w", err)
+		return 0, fmt.Errorf("read first-use time of the ingester directory: %w", err)
 	case !errors.Is(err, fs.ErrNotExist):
-		s.ing.log.Warn("time of this disk's first use was damaged, rewritten with the current time", "file", path, "err", err)
+		s.ing.log.Warn("first-use time of the ingester directory is corrupt, resetting it to the current time", "file", path, "err", err)
 	}
 
 	state.BornMs = s.ing.now().UnixMilli()

@@ -24,7 +24,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	l := t.tryAcquire()
 	if l == nil {
 		if t.shippedUpTo.Load() != everythingShipped {
-			return u, errkind.New(errkind.Unavailable, "the tenant is being opened, and may have samples that are nowhere else")
+			return u, errkind.New(errkind.Unavailable, "tenant is being opened and may have samples that are not uploaded yet")
 		}
 		return u, nil
 	}

@@ -40,7 +40,7 @@ func TestDamagedLog(t *testing.T) {
 	flip(t, filepath.Join(s.work, "data", "ingester", "team-a", "wal", "00000000"))
 	s.node("")
 	require.EqualValues(t, 1, s.metric("duramen_ingester_damaged_tenants"))
-	require.Contains(t, s.duramen.LogTail(1<<20), "WAL damaged: acknowledged samples may be lost")
+	require.Contains(t, s.duramen.LogTail(1<<20), "WAL corruption detected, acknowledged samples may be lost")
 	warning := ""
 	s.warned = func(text string) { warning = text }
 	have := s.values()
