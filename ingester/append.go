@@ -45,7 +45,7 @@ func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) (err error) {
 	r.Reset()
 	begin := time.Now()
-	if err := i.serving(); err != nil {
+	if err := i.checkServing(); err != nil {
 		return err
 	}
 
@@ -63,7 +63,7 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 	if err := i.free.check(); err != nil {
 		return err
 	}
-	if err := i.tenantDeletions.refuse(tenantID); err != nil {
+	if err := i.tenantDeletions.checkNotDeleted(tenantID); err != nil {
 		return err
 	}
 
@@ -85,7 +85,7 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 		rate = &t.ruleRate
 	}
 	rate.Add(r.Floats+r.Histograms, i.now())
-	i.metrics.count(b, r, i.cfg.StartTimestamps)
+	i.metrics.observePush(b, r, i.cfg.StartTimestamps)
 	i.metrics.pushSeconds.Observe(time.Since(begin).Seconds())
 	return nil
 }
@@ -100,7 +100,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 	defer l.release()
 
 	if n := t.metadata.put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
-		i.metrics.metadataFull.Add(float64(n))
+		i.metrics.metadataDropped.Add(float64(n))
 	}
 
 	err = l.append(ctx, b, r)
@@ -134,12 +134,12 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 
 // observePush updates the metrics for a successful push. storesST is true if start timestamps are
 // stored.
-func (m *metrics) count(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesST bool) {
+func (m *metrics) observePush(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesST bool) {
 	m.samples.WithLabelValues("float").Add(float64(r.Floats))
 	m.samples.WithLabelValues("histogram").Add(float64(r.Histograms))
 	m.exemplars.Add(float64(r.Exemplars))
 	for i := range r.Refused {
-		m.refused.WithLabelValues(string(r.Refused[i].Reason)).Add(float64(r.Refused[i].Floats + r.Refused[i].Histograms))
+		m.rejected.WithLabelValues(string(r.Refused[i].Reason)).Add(float64(r.Refused[i].Floats + r.Refused[i].Histograms))
 	}
 
 	if storesST {
@@ -156,7 +156,7 @@ func (m *metrics) count(b *ingesterapi.Batch, r *ingesterapi.PushResult, storesS
 			n++
 		}
 	}
-	m.startTimes.Add(float64(n))
+	m.startTimestampsDropped.Add(float64(n))
 }
 
 // append appends a batch to the TSDB. It holds appendMu from the first AppenderV2 to the last
@@ -190,7 +190,7 @@ func (l *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *inge
 
 	r.Reset()
 	if errors.Is(err, errFutureSamples) {
-		l.tenant.emptyHead(l)
+		l.tenant.resetHead(l)
 	}
 	return err
 }
@@ -227,16 +227,16 @@ type pusher struct {
 	// lowest and highest bound the in-order timestamps in the open appender.
 	lowest, highest int64
 
-	refusals map[refusalKey]int // index into r.Refused
+	rejections map[rejectionKey]int // index into r.Refused
 	// appendedBefore and wblFailuresBefore are the values of the TSDB's counters when the appender
 	// was opened.
-	keptBefore, wblBefore int64
-	futureLimit           int64 // later timestamps are too far in the future
+	appendedBefore, wblFailuresBefore int64
+	futureLimit                       int64 // later timestamps are too far in the future
 }
 
 // rejectionKey identifies an entry of the push result. Each entry holds the samples of one series
 // that were rejected for one reason.
-type refusalKey struct {
+type rejectionKey struct {
 	series int32
 	reason ingesterapi.Reason
 }
@@ -252,7 +252,7 @@ func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 }
 
 // maxPooledSamples limits the capacity of the buffers that a pusher keeps between batches.
-const maxKeptSamples = 256 << 10
+const maxPooledSamples = 256 << 10
 
 // end rolls back an open appender, drops all references to the batch, and releases oversized
 // buffers.
@@ -265,10 +265,10 @@ func (p *pusher) end() {
 	}
 
 	p.b, p.r = nil, nil
-	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxKeptSamples {
+	if p.queued, p.ooo = p.queued[:0], p.ooo[:0]; cap(p.queued)+cap(p.ooo) > maxPooledSamples {
 		p.queued, p.ooo = nil, nil
 	}
-	clear(p.refusals)
+	clear(p.rejections)
 }
 
 // run appends the in-order samples of the batch, then the out-of-order samples, and then the
@@ -277,7 +277,7 @@ func (p *pusher) run() error {
 	floats, histograms := 0, 0
 	for i := range p.b.Series {
 		s := &p.b.Series[i]
-		if err := p.series(i, floats, histograms); err != nil {
+		if err := p.appendSeries(i, floats, histograms); err != nil {
 			return err
 		}
 		floats, histograms = s.FloatsEnd, s.HistogramsEnd
@@ -287,7 +287,7 @@ func (p *pusher) run() error {
 		return err
 	}
 	if len(p.ooo) > 0 {
-		if err := p.settleOOO(); err != nil {
+		if err := p.handleOOO(); err != nil {
 			return err
 		}
 	}
@@ -296,16 +296,16 @@ func (p *pusher) run() error {
 
 // openAppender starts a new appender, and records the TSDB's counters so that commit can detect
 // dropped samples.
-func (p *pusher) open() {
+func (p *pusher) openAppender() {
 	p.app = p.instance.db.AppenderV2(context.Background())
 	p.seen.clear()
 	p.lowest, p.highest = math.MaxInt64, math.MinInt64
-	p.keptBefore, p.wblBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
+	p.appendedBefore, p.wblFailuresBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
 }
 
 // appendSeries appends the samples of entry i of the batch, merging floats and histograms by
 // timestamp. floats and histograms are the indexes of the entry's first samples.
-func (p *pusher) series(i, floats, histograms int) error {
+func (p *pusher) appendSeries(i, floats, histograms int) error {
 	s := &p.b.Series[i]
 	if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch {
 		p.r.Stale = append(p.r.Stale, i)
@@ -313,7 +313,7 @@ func (p *pusher) series(i, floats, histograms int) error {
 	}
 
 	if p.app == nil {
-		p.open()
+		p.openAppender()
 	}
 	ref := storage.SeriesRef(s.Ref)
 	if ref == 0 {
@@ -324,7 +324,7 @@ func (p *pusher) series(i, floats, histograms int) error {
 		}
 	}
 
-	lateBefore, appliedAny := len(p.ooo), false
+	oooBefore, appliedAny := len(p.ooo), false
 	for floats < s.FloatsEnd || histograms < s.HistogramsEnd {
 		// Try to append every sample in order first.
 		at := sampleIndex{series: int32(i)}
@@ -337,7 +337,7 @@ func (p *pusher) series(i, floats, histograms int) error {
 			histograms++
 		}
 
-		newRef, err := p.sample(ref, s.Labels, at)
+		newRef, err := p.appendSample(ref, s.Labels, at)
 		if err == nil {
 			ref, appliedAny = newRef, true
 			continue
@@ -348,12 +348,12 @@ func (p *pusher) series(i, floats, histograms int) error {
 			if appliedAny {
 				return errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 			}
-			p.ooo = p.ooo[:lateBefore]
-			p.forgetRefusals(i)
+			p.ooo = p.ooo[:oooBefore]
+			p.undoRejections(i)
 			p.r.Stale = append(p.r.Stale, i)
 			return nil
 		}
-		if err := p.classify(at, err); err != nil {
+		if err := p.handleAppendError(at, err); err != nil {
 			return err
 		}
 	}
@@ -363,8 +363,8 @@ func (p *pusher) series(i, floats, histograms int) error {
 
 // appendSample appends one sample in order, and returns the reference of its series. The error is
 // either Prometheus' reason for not accepting the sample, or a failure of the whole push.
-func (p *pusher) sample(ref storage.SeriesRef, lset labels.Labels, at sampleIndex) (storage.SeriesRef, error) {
-	t, st, v, h, fh := p.at(at)
+func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at sampleIndex) (storage.SeriesRef, error) {
+	t, st, v, h, fh := p.sampleFields(at)
 	if err := p.checkFuture(t); err != nil {
 		return 0, err
 	}
@@ -379,7 +379,7 @@ func (p *pusher) sample(ref storage.SeriesRef, lset labels.Labels, at sampleInde
 			if err := p.commit(); err != nil {
 				return 0, err
 			}
-			p.open()
+			p.openAppender()
 			known = p.seen.find(ref)
 		}
 	}
@@ -402,12 +402,12 @@ func (p *pusher) sample(ref storage.SeriesRef, lset labels.Labels, at sampleInde
 }
 
 func (p *pusher) sampleAt(at sampleIndex) sample {
-	t, _, v, h, fh := p.at(at)
+	t, _, v, h, fh := p.sampleFields(at)
 	return sample{t: t, v: v, h: h, fh: fh}
 }
 
 // sampleFields returns the timestamp, the start timestamp and the value of a sample of the batch.
-func (p *pusher) at(at sampleIndex) (t, st int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram) {
+func (p *pusher) sampleFields(at sampleIndex) (t, st int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram) {
 	if at.histogram {
 		s := &p.b.Histograms[at.index]
 		return s.T, s.ST, 0, s.H, s.FH
@@ -418,19 +418,19 @@ func (p *pusher) at(at sampleIndex) (t, st int64, v float64, h *histogram.Histog
 
 // handleAppendError defers a sample to the out-of-order path or rejects it, depending on the error
 // of Append. It returns the error if the whole push must fail.
-func (p *pusher) classify(at sampleIndex, err error) error {
+func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 	if errors.Is(err, storage.ErrOutOfOrderSample) || errors.Is(err, storage.ErrTooOldSample) ||
 		errors.Is(err, storage.ErrOutOfBounds) || errors.Is(err, storage.ErrDuplicateSampleForTimestamp) {
 		p.ooo = append(p.ooo, at)
 		return nil
 	}
 
-	t, _, _, _, _ := p.at(at)
-	reason, detail := p.refusalReason(t, err)
+	t, _, _, _, _ := p.sampleFields(at)
+	reason, detail := p.rejectionReason(t, err)
 	if reason == "" {
 		return err
 	}
-	p.refuse(at, reason, detail)
+	p.reject(at, reason, detail)
 	return nil
 }
 
@@ -449,18 +449,18 @@ func (p *pusher) commit() error {
 
 	err := p.app.Commit()
 	p.app = nil
-	p.count() // Even a failed Commit may have stored samples.
+	p.countCommit() // Even a failed Commit may have stored samples.
 	if err != nil {
 		return l.fail(fmt.Errorf("commit: %w", err))
 	}
-	if l.counters.WBLFailures() != p.wblBefore {
+	if l.counters.WBLFailures() != p.wblFailuresBefore {
 		return l.fail(errWBL)
 	}
 
-	l.lowestSinceCut = min(l.lowestSinceCut, p.lowest)
+	l.lowestSinceCompaction = min(l.lowestSinceCompaction, p.lowest)
 	l.maxTime.Store(max(l.maxTime.Load(), p.highest))
 
-	kept := l.counters.Appended() - p.keptBefore
+	kept := l.counters.Appended() - p.appendedBefore
 	if int(kept) != len(p.queued) {
 		for _, at := range p.queued {
 			at.appended = true
@@ -471,14 +471,14 @@ func (p *pusher) commit() error {
 	}
 
 	for _, at := range p.queued {
-		p.stored(at)
+		p.markStored(at)
 	}
 	p.queued = p.queued[:0]
 	return nil
 }
 
 // markStored counts a sample as stored in the push result.
-func (p *pusher) stored(at sampleIndex) {
+func (p *pusher) markStored(at sampleIndex) {
 	if at.histogram {
 		p.r.Histograms++
 	} else {
@@ -488,37 +488,37 @@ func (p *pusher) stored(at sampleIndex) {
 
 // reject records in the push result that a sample was rejected. The first detail for each series
 // and reason is kept.
-func (p *pusher) refuse(at sampleIndex, reason ingesterapi.Reason, detail string) {
-	key := refusalKey{at.series, reason}
-	i, ok := p.refusals[key]
-	t, _, _, _, _ := p.at(at)
+func (p *pusher) reject(at sampleIndex, reason ingesterapi.Reason, detail string) {
+	key := rejectionKey{at.series, reason}
+	i, ok := p.rejections[key]
+	t, _, _, _, _ := p.sampleFields(at)
 	if !ok {
-		if p.refusals == nil {
-			p.refusals = map[refusalKey]int{}
+		if p.rejections == nil {
+			p.rejections = map[rejectionKey]int{}
 		}
 		i = len(p.r.Refused)
-		p.refusals[key] = i
+		p.rejections[key] = i
 		p.r.Refused = append(p.r.Refused, ingesterapi.Refusal{
 			Series: int(at.series), Reason: reason, Timestamp: t, Detail: detail,
 		})
 	}
 
-	ref := &p.r.Refused[i]
-	ref.Timestamp = min(ref.Timestamp, t)
+	entry := &p.r.Refused[i]
+	entry.Timestamp = min(entry.Timestamp, t)
 	if at.histogram {
-		ref.Histograms++
-		ref.Samples = append(ref.Samples, ^at.index)
+		entry.Histograms++
+		entry.Samples = append(entry.Samples, ^at.index)
 	} else {
-		ref.Floats++
-		ref.Samples = append(ref.Samples, at.index)
+		entry.Floats++
+		entry.Samples = append(entry.Samples, at.index)
 	}
 }
 
 // undoRejections removes the rejections of the series that is being appended. They are the last
 // entries of the push result.
-func (p *pusher) forgetRefusals(series int) {
+func (p *pusher) undoRejections(series int) {
 	for n := len(p.r.Refused); n > 0 && p.r.Refused[n-1].Series == series; n-- {
-		delete(p.refusals, refusalKey{int32(series), p.r.Refused[n-1].Reason})
+		delete(p.rejections, rejectionKey{int32(series), p.r.Refused[n-1].Reason})
 		p.r.Refused = p.r.Refused[:n-1]
 	}
 }

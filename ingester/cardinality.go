@@ -19,7 +19,7 @@ import (
 )
 
 // cancelCheckInterval is the number of series or label values between two checks of the context.
-const checkEvery = 4096
+const cancelCheckInterval = 4096
 
 // Cardinality returns statistics about the labels of the matching series in a tenant's head. If
 // names is empty, it counts the values of all labels. Otherwise it counts the series for each value
@@ -31,7 +31,7 @@ const checkEvery = 4096
 func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterapi.Cardinality, err error,
 ) {
-	l, err := i.find(ctx, tenantID)
+	l, err := i.acquireForRead(ctx, tenantID)
 	if err != nil || l == nil {
 		return out, err
 	}
@@ -43,18 +43,18 @@ func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []str
 	}
 	defer func() { err = errors.Join(err, head.Close()) }()
 
-	c := &cardinality{ctx: ctx, head: head, limit: limit}
+	c := &cardinalityCounter{ctx: ctx, head: head, limit: limit}
 	out.Series = l.db.Head().NumSeries()
 	if len(matchers) > 0 {
-		out.Labels, err = c.ofMatching(names, matchers)
+		out.Labels, err = c.countMatching(names, matchers)
 	} else {
-		out.Labels, err = c.ofAll(names)
+		out.Labels, err = c.countAll(names)
 	}
 	return out, err
 }
 
 // cardinalityCounter holds the state of one call of Cardinality.
-type cardinality struct {
+type cardinalityCounter struct {
 	ctx     context.Context //nolint:containedctx // The struct lives for one call.
 	head    tsdb.IndexReader
 	limit   int
@@ -63,8 +63,8 @@ type cardinality struct {
 
 // checkCanceled must be called for each series or label value. Every cancelCheckInterval calls, it
 // returns the context's error.
-func (c *cardinality) checkCancelled() error {
-	if c.counted++; c.counted%checkEvery == 0 {
+func (c *cardinalityCounter) checkCanceled() error {
+	if c.counted++; c.counted%cancelCheckInterval == 0 {
 		return c.ctx.Err()
 	}
 	return nil
@@ -72,7 +72,7 @@ func (c *cardinality) checkCancelled() error {
 
 // countAll computes the statistics for all series. It uses the lengths of the postings lists, and
 // reads no series.
-func (c *cardinality) ofAll(names []string) (out []ingesterapi.LabelCardinality, err error) {
+func (c *cardinalityCounter) countAll(names []string) (out []ingesterapi.LabelCardinality, err error) {
 	named := len(names) > 0
 	if !named {
 		if names, err = c.head.LabelNames(c.ctx); err != nil {
@@ -87,7 +87,7 @@ func (c *cardinality) ofAll(names []string) (out []ingesterapi.LabelCardinality,
 		}
 		label := ingesterapi.LabelCardinality{Name: name}
 		for _, value := range values {
-			if err := c.checkCancelled(); err != nil {
+			if err := c.checkCanceled(); err != nil {
 				return nil, err
 			}
 			if named {
@@ -109,7 +109,7 @@ func (c *cardinality) ofAll(names []string) (out []ingesterapi.LabelCardinality,
 }
 
 // summarize computes the totals of a label from its complete lists, and then truncates the lists.
-func (c *cardinality) summarize(label ingesterapi.LabelCardinality) ingesterapi.LabelCardinality {
+func (c *cardinalityCounter) summarize(label ingesterapi.LabelCardinality) ingesterapi.LabelCardinality {
 	label.ValueCount = uint64(len(label.Hashes))
 	for _, v := range label.Values {
 		label.Series += v.Value
@@ -141,7 +141,7 @@ func postingsLength(p index.Postings) (n uint64) {
 }
 
 // countMatching computes the statistics by reading the labels of each matching series.
-func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (out []ingesterapi.LabelCardinality, err error) {
+func (c *cardinalityCounter) countMatching(names []string, matchers []*labels.Matcher) (out []ingesterapi.LabelCardinality, err error) {
 	p, err := tsdb.PostingsForMatchers(c.ctx, c.head, slices.Clone(matchers)...)
 	if err != nil {
 		return out, err
@@ -179,7 +179,7 @@ func (c *cardinality) ofMatching(names []string, matchers []*labels.Matcher) (ou
 
 	var builder labels.ScratchBuilder
 	for p.Next() {
-		if err := c.checkCancelled(); err != nil {
+		if err := c.checkCanceled(); err != nil {
 			return out, err
 		}
 		if err := c.head.Series(p.At(), &builder, nil); errors.Is(err, storage.ErrNotFound) {

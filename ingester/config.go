@@ -184,14 +184,14 @@ type Limits interface {
 // seriesLimiter rejects new series that would exceed the tenant's limit. Prometheus calls it for
 // each new series, including during WAL replay. It allows all series until head is set after the
 // replay, so that a lowered limit never drops accepted samples.
-type seriesGate struct {
+type seriesLimiter struct {
 	tenant string
 	limits Limits
 	head   atomic.Pointer[tsdb.Head]
 }
 
 // PreCreation implements tsdb.SeriesLifecycleCallback.
-func (g *seriesGate) PreCreation(labels.Labels) error {
+func (g *seriesLimiter) PreCreation(labels.Labels) error {
 	h := g.head.Load()
 	if h == nil {
 		return nil
@@ -205,10 +205,10 @@ func (g *seriesGate) PreCreation(labels.Labels) error {
 }
 
 // PostCreation implements tsdb.SeriesLifecycleCallback.
-func (g *seriesGate) PostCreation(labels.Labels) {}
+func (g *seriesLimiter) PostCreation(labels.Labels) {}
 
 // PostDeletion implements tsdb.SeriesLifecycleCallback.
-func (g *seriesGate) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
+func (g *seriesLimiter) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
 
 // applyLimits reconfigures the TSDB if the tenant's limits have changed, or if the first exemplar
 // requires the exemplar storage. The caller must hold appendMu.
@@ -218,8 +218,8 @@ func (g *seriesGate) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
 func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
 	limits := l.tenant.ing.limits
 	epoch := limits.Epoch(l.tenant.id)
-	ring := hasExemplars && !l.hasExemplarRing && limits.MaxExemplars(l.tenant.id) > 0
-	if epoch == l.limitsEpoch && !ring {
+	needsExemplarStorage := hasExemplars && !l.hasExemplarStorage && limits.MaxExemplars(l.tenant.id) > 0
+	if epoch == l.limitsEpoch && !needsExemplarStorage {
 		return nil
 	}
 
@@ -231,7 +231,7 @@ func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
 	}
 
 	window, exemplars := limits.OutOfOrderWindow(l.tenant.id).Milliseconds(), 0
-	if l.hasExemplarRing || ring {
+	if l.hasExemplarStorage || needsExemplarStorage {
 		exemplars = limits.MaxExemplars(l.tenant.id)
 	}
 	if err := l.db.ApplyConfig(&config.Config{StorageConfig: config.StorageConfig{
@@ -241,6 +241,6 @@ func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
 		return fmt.Errorf("apply limits of tenant %s: %w", l.tenant.id, err)
 	}
 
-	l.limitsEpoch, l.hasExemplarRing = epoch, exemplars > 0
+	l.limitsEpoch, l.hasExemplarStorage = epoch, exemplars > 0
 	return l.counters.FindWBL(window > 0)
 }

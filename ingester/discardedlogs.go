@@ -17,7 +17,7 @@ import (
 func discardedDir(dir string) string { return filepath.Join(dir, "discarded") }
 
 // discardWAL removes the logs from the tenant's inventory record, and then discards them.
-func (t *tenantDB) discardLogs() error {
+func (t *tenantDB) discardWAL() error {
 	r, err := t.inventory.read()
 	if err == nil && len(r.Logs) > 0 { // Usually, closeClean has removed them already.
 		r.Logs, r.Segments = nil, nil
@@ -26,7 +26,7 @@ func (t *tenantDB) discardLogs() error {
 	if err != nil {
 		return fmt.Errorf("discard WAL: %w", err)
 	}
-	return discardLogs(t.dir)
+	return discardWALDirs(t.dir)
 }
 
 // discardWALDirs moves the WAL, the WBL and the head chunks of a tenant to discardedDir. The TSDB
@@ -34,7 +34,7 @@ func (t *tenantDB) discardLogs() error {
 //
 // Prometheus uses the local blocks to decide which WAL samples to skip. If the WAL stayed after the
 // blocks were deleted, its samples would be replayed, compacted and uploaded again.
-func discardLogs(dir string) error {
+func discardWALDirs(dir string) error {
 	to := discardedDir(dir)
 	if err := os.Mkdir(to, 0o777); err != nil {
 		return fmt.Errorf("discard WAL: %w", err)
@@ -53,7 +53,7 @@ func discardLogs(dir string) error {
 
 // createWALDir creates the tenant's WAL directory and deletes any discarded WAL. The tenant is then
 // no longer idle. It also removes the "idle" marker file of earlier versions.
-func beginLogs(dir string) error {
+func createWALDir(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, "idle")); err != nil {
 		return err
 	}

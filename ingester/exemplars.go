@@ -33,7 +33,7 @@ func (p *pusher) storeExemplars() error {
 	if len(p.b.Exemplars) == 0 {
 		return nil
 	}
-	if !p.instance.hasExemplarRing {
+	if !p.instance.hasExemplarStorage {
 		p.dropExemplars(dropNotKept, len(p.b.Exemplars))
 		return nil
 	}
@@ -46,16 +46,16 @@ func (p *pusher) storeExemplars() error {
 
 	before := p.instance.counters.DroppedExemplars()
 	app := p.instance.db.Appender(context.Background())
-	floats, histograms, exemplars, taken := 0, 0, 0, 0
+	floats, histograms, exemplars, accepted := 0, 0, 0, 0
 	for i := range p.b.Series {
 		s := &p.b.Series[i]
-		bare := floats == s.FloatsEnd && histograms == s.HistogramsEnd
+		noSamples := floats == s.FloatsEnd && histograms == s.HistogramsEnd
 		es := p.b.Exemplars[exemplars:s.ExemplarsEnd]
 		floats, histograms, exemplars = s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd
 		if s.Ref != 0 && p.r.Refs[i] == 0 {
 			continue // The reference is stale, so the client resends the whole entry.
 		}
-		taken += p.seriesExemplars(app, i, es, bare)
+		accepted += p.appendExemplars(app, i, es, noSamples)
 	}
 
 	if err := app.Commit(); err != nil {
@@ -64,16 +64,16 @@ func (p *pusher) storeExemplars() error {
 
 	// Commit checks the exemplars again in batch order, and silently drops the ones that have
 	// become too old.
-	late := int(p.instance.counters.DroppedExemplars() - before)
-	p.dropExemplars(dropOutOfOrder, late)
-	p.r.Exemplars += taken - late
+	dropped := int(p.instance.counters.DroppedExemplars() - before)
+	p.dropExemplars(dropOutOfOrder, dropped)
+	p.r.Exemplars += accepted - dropped
 	return nil
 }
 
 // appendExemplars appends the exemplars of entry i of the batch, and returns how many were
 // accepted. If noSamples is set, an unknown reference is reported as stale, so that the client
 // resends the entry with labels.
-func (p *pusher) seriesExemplars(app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, bare bool) (taken int) {
+func (p *pusher) appendExemplars(app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, noSamples bool) (accepted int) {
 	s := &p.b.Series[i]
 	for n := range es {
 		_, err := app.AppendExemplar(storage.SeriesRef(p.r.Refs[i]), s.Labels, exemplar.Exemplar{
@@ -81,21 +81,21 @@ func (p *pusher) seriesExemplars(app storage.ExemplarAppender, i int, es []inges
 		})
 		switch {
 		case err == nil: // This includes duplicates.
-			taken++
+			accepted++
 		case errors.Is(err, storage.ErrOutOfOrderExemplar):
 			p.dropExemplars(dropOutOfOrder, 1)
 		case errors.Is(err, storage.ErrExemplarLabelLength):
 			p.dropExemplars(dropInvalid, 1)
-		case bare && s.Ref != 0: // The series has left the head, or has a new reference.
+		case noSamples && s.Ref != 0: // The series has left the head, or has a new reference.
 			p.r.Refs[i] = 0
 			p.r.Stale = append(p.r.Stale, i)
-			return taken
+			return accepted
 		default:
 			p.dropExemplars(dropUnknownSeries, len(es)-n)
-			return taken
+			return accepted
 		}
 	}
-	return taken
+	return accepted
 }
 
 func (p *pusher) dropExemplars(reason string, n int) {
@@ -111,7 +111,7 @@ func (p *pusher) dropExemplars(reason string, n int) {
 // tenant.
 func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
-	l, err := i.find(ctx, tenantID)
+	l, err := i.acquireForRead(ctx, tenantID)
 	if err != nil || l == nil {
 		return []exemplar.QueryResult{}, err
 	}

@@ -164,7 +164,7 @@ func TestExemplarsSurvive(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.restart()
 	l := f.life()
-	require.False(t, l.hasExemplarRing)
+	require.False(t, l.hasExemplarStorage)
 	room, err := tsdbmetrics.Find(l.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "prometheus_tsdb_exemplar_max_exemplars",
 		Help: "Total number of exemplars the exemplar storage can store, resizeable.",
@@ -174,10 +174,10 @@ func TestExemplarsSurvive(t *testing.T) {
 	require.NoError(t, room.Write(&m))
 	require.Zero(t, m.GetGauge().GetValue(), "no memory is spent on exemplars that are not there")
 	f.push(new(batch).exemplars(labelled(named("x")), t0, t0+1, t0+2))
-	require.True(t, l.hasExemplarRing)
+	require.True(t, l.hasExemplarStorage)
 	f.restart()
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
-	require.True(t, f.life().hasExemplarRing)
+	require.True(t, f.life().hasExemplarStorage)
 
 	f.limits.change(func(l *testLimits) { l.exemplars = 2 })
 	f.restart()

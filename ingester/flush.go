@@ -34,7 +34,7 @@ type FlushResult struct {
 // The error is of kind NotFound for an unknown tenant, and of kind Unavailable if the upload fails.
 func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (FlushResult, error) {
 	res := FlushResult{Tenant: tenantID, Blocks: []ulid.ULID{}}
-	if err := i.serving(); err != nil {
+	if err := i.checkServing(); err != nil {
 		return res, err
 	}
 
@@ -50,8 +50,8 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 	defer l.recordFlush()
 
 	upTo := l.flushEnd(i.now())
-	cut, err := l.compactHead(ctx, upTo)
-	res.Blocks = append(res.Blocks, cut...) // Appending keeps the slice non-nil, so that JSON shows [].
+	created, err := l.compactHead(ctx, upTo)
+	res.Blocks = append(res.Blocks, created...) // Appending keeps the slice non-nil, so that JSON shows [].
 	if err != nil {
 		return res, fmt.Errorf("flush tenant %s: %w", tenantID, err)
 	}
@@ -88,7 +88,7 @@ func (i *Ingester) FlushHandler() http.Handler {
 			errkind.WriteError(w, errkind.New(errkind.Invalid, "parameter wait is %q, must be true or false", text))
 			return
 		}
-		if err := i.serving(); err != nil {
+		if err := i.checkServing(); err != nil {
 			errkind.WriteError(w, err)
 			return
 		}
@@ -105,25 +105,25 @@ func (i *Ingester) FlushHandler() http.Handler {
 			slices.Sort(ids)
 		}
 
-		status, answer := http.StatusOK, flushAnswer{Results: []FlushResult{}, Errors: map[string]string{}}
+		status, resp := http.StatusOK, flushResponse{Results: []FlushResult{}, Errors: map[string]string{}}
 		for _, id := range ids {
 			res, err := i.Flush(r.Context(), id, wait)
 			switch {
 			case err == nil:
-				answer.Results = append(answer.Results, res)
+				resp.Results = append(resp.Results, res)
 			case tenantID != "":
 				errkind.WriteError(w, err)
 				return
 			default:
 				status = max(status, errkind.Of(err).HTTPStatus())
-				answer.Errors[id] = err.Error()
+				resp.Errors[id] = err.Error()
 			}
 		}
-		errkind.WriteJSON(w, status, answer)
+		errkind.WriteJSON(w, status, resp)
 	})
 }
 
-type flushAnswer struct {
+type flushResponse struct {
 	Results []FlushResult     `json:"results"`
 	Errors  map[string]string `json:"errors,omitempty"`
 }
@@ -131,13 +131,13 @@ type flushAnswer struct {
 // ship uploads all local blocks of a tenant and adds them to the manifest. Calls for the same
 // tenant are serialized. Closing the TSDB cancels the upload.
 func (i *Ingester) ship(ctx context.Context, l *tsdbInstance) error {
-	if err := i.mayShip(ctx, l.tenant); err != nil {
+	if err := i.checkUploadAllowed(ctx, l.tenant); err != nil {
 		return err
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(l.ending, cancel)()
+	defer context.AfterFunc(l.closing, cancel)()
 
 	select {
 	case l.shipLock <- struct{}{}:
@@ -149,7 +149,7 @@ func (i *Ingester) ship(ctx context.Context, l *tsdbInstance) error {
 	if len(l.blocks.Unshipped(l.db.Blocks())) > 0 {
 		defer l.tenant.ing.gc.begin()()
 	}
-	return errors.Join(i.shipper.Ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()), i.recordLossOf(ctx, l))
+	return errors.Join(i.shipper.Ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()), i.recordPendingLoss(ctx, l))
 }
 
 // needsCompaction reports whether the head spans more than three hours. Its oldest two-hour range
@@ -167,12 +167,12 @@ func (l *tsdbInstance) needsCompaction() bool {
 //
 // Pushes continue during the compaction. compactHead waits for running queries that overlap the
 // compacted time range.
-func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (cut []ulid.ULID, err error) {
+func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []ulid.ULID, err error) {
 	ctx, span := l.tenant.ing.cfg.Tracing.Task(ctx, "ingester.compact_head")
 	defer func() {
 		span.String("tenant", l.tenant.id)
 		span.Int("up_to_ms", upTo)
-		span.Int("blocks", int64(len(cut)))
+		span.Int("blocks", int64(len(created)))
 		span.Fail(err)
 		span.End()
 	}()
@@ -188,7 +188,7 @@ func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (cut []ulid.
 	defer func() {
 		for _, b := range l.db.Blocks() {
 			if !slices.ContainsFunc(before, func(old *tsdb.Block) bool { return old.Meta().ULID == b.Meta().ULID }) {
-				cut = append(cut, b.Meta().ULID)
+				created = append(created, b.Meta().ULID)
 			}
 		}
 		if err != nil {
@@ -201,19 +201,19 @@ func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (cut []ulid.
 
 	for more := true; more; {
 		if err := ctx.Err(); err != nil {
-			return cut, err
+			return created, err
 		}
 		if more, err = l.compactRange(upTo); err != nil {
-			return cut, err
+			return created, err
 		}
 	}
 	if l.takeOOOPending() {
 		if err := l.db.CompactOOOHead(ctx); err != nil {
 			l.oooPending.Store(true)
-			return cut, err
+			return created, err
 		}
 	}
-	return cut, nil
+	return created, nil
 }
 
 // compactRange compacts the in-order samples of the head's oldest block range into one block, but
@@ -236,7 +236,7 @@ func (l *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 		return false, l.broken
 	}
 	l.setMinValidTime(maxt + 1)
-	l.lowestSinceCut = math.MaxInt64
+	l.lowestSinceCompaction = math.MaxInt64
 	l.appendMu.Unlock()
 
 	if err := l.db.CompactHead(tsdb.NewRangeHeadWithIsolationDisabled(head, mint, maxt)); err != nil {
@@ -269,7 +269,7 @@ func (l *tsdbInstance) checkTruncation(lowest, highest int64) error {
 		return nil
 	}
 	if l.db.Head().MinTime() >= l.minValidTime { // The truncation has started.
-		lowest, highest = min(lowest, l.lowestSinceCut), max(highest, l.maxTime.Load())
+		lowest, highest = min(lowest, l.lowestSinceCompaction), max(highest, l.maxTime.Load())
 	}
 	if highest-lowest <= blockRange.Milliseconds()/2 {
 		return nil
@@ -289,6 +289,6 @@ func rangeEnd(t int64) int64 {
 func (l *tsdbInstance) takeOOOPending() bool {
 	l.appendMu.Lock()
 	defer l.appendMu.Unlock()
-	l.lowestSinceCut = math.MaxInt64
+	l.lowestSinceCompaction = math.MaxInt64
 	return l.oooPending.Swap(false)
 }

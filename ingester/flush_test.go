@@ -243,10 +243,10 @@ func TestStaleMarkerBeforeHistogramInOneBatch(t *testing.T) {
 func TestFlushHandler(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
-	ask := func(method, target string) (int, flushAnswer) {
+	ask := func(method, target string) (int, flushResponse) {
 		w := httptest.NewRecorder()
 		f.FlushHandler().ServeHTTP(w, httptest.NewRequest(method, target, nil))
-		var a flushAnswer
+		var a flushResponse
 		if w.Header().Get("Content-Type") == "application/json" {
 			require.NoError(t, json.Unmarshal(w.Body.Bytes(), &a))
 		}

@@ -27,7 +27,7 @@ func TestFreeSpace(t *testing.T) {
 		"set, room":                 {64 << 20, 64 << 20, 1000 * gib, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFreeSpace("/data", uint64(tc.minFree), time.Now)
+			f := newFreeSpaceGuard("/data", uint64(tc.minFree), time.Now)
 			f.space = func(string) (int64, int64, error) { return tc.free, tc.size, nil }
 			err := f.check()
 			if !tc.refused {
@@ -44,7 +44,7 @@ func TestFreeSpace(t *testing.T) {
 func TestFreeSpaceLooksOnceASecond(t *testing.T) {
 	now, looks := time.Unix(1000, 0), 0
 	var fault error
-	f := newFreeSpace("/data", 1, func() time.Time { return now })
+	f := newFreeSpaceGuard("/data", 1, func() time.Time { return now })
 	f.space = func(string) (int64, int64, error) { looks++; return 0, 0, fault }
 	require.Error(t, f.check())
 	require.Error(t, f.check())
@@ -60,15 +60,15 @@ func TestFreeSpaceLooksOnceASecond(t *testing.T) {
 }
 
 func TestFreeSpaceOfARealVolume(t *testing.T) {
-	require.NoError(t, newFreeSpace(t.TempDir(), 1, time.Now).check())
-	require.Error(t, newFreeSpace(t.TempDir(), 1<<62, time.Now).check())
-	require.Error(t, newFreeSpace(t.TempDir()+"/none", 1, time.Now).check())
+	require.NoError(t, newFreeSpaceGuard(t.TempDir(), 1, time.Now).check())
+	require.Error(t, newFreeSpaceGuard(t.TempDir(), 1<<62, time.Now).check())
+	require.Error(t, newFreeSpaceGuard(t.TempDir()+"/none", 1, time.Now).check())
 }
 
 func TestWritesAreRefusedBeforeTheVolumeIsFull(t *testing.T) {
 	root := tsdbtest.SmallVolume(t, 4<<20)
 	now := time.Unix(1000, 0)
-	f := newFreeSpace(root, 1<<20, func() time.Time { return now })
+	f := newFreeSpaceGuard(root, 1<<20, func() time.Time { return now })
 	require.NoError(t, f.check())
 	require.NoError(t, os.WriteFile(filepath.Join(root, "x"), make([]byte, 3<<20+1), 0o666))
 	require.NoError(t, f.check(), "one look counts for a second")

@@ -23,7 +23,7 @@ const maxClockSkew = tenant.MaxFutureTolerance + 10*time.Minute
 
 // farFutureQuietPeriod is the time after the last far-future sample at which the ingester assumes
 // that no more will arrive.
-const farFutureQuiet = 2 * time.Minute
+const farFutureQuietPeriod = 2 * time.Minute
 
 // isFarFuture reports whether the timestamp t is more than maxClockSkew after now.
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
@@ -60,9 +60,9 @@ func (p *pusher) checkFuture(t int64) error {
 // blockedByFutureSamples reports whether Prometheus rejected a sample at t only because the head
 // contains far-future samples. Prometheus measures the age of a sample from the newest sample. The
 // caller must hold appendMu.
-func (l *tsdbInstance) blockedByFutureSamples(t int64, refusal error) bool {
-	if !errors.Is(refusal, storage.ErrTooOldSample) && !errors.Is(refusal, storage.ErrOutOfBounds) &&
-		!errors.Is(refusal, storage.ErrOutOfOrderSample) {
+func (l *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool {
+	if !errors.Is(appendErr, storage.ErrTooOldSample) && !errors.Is(appendErr, storage.ErrOutOfBounds) &&
+		!errors.Is(appendErr, storage.ErrOutOfOrderSample) {
 		return false
 	}
 
@@ -77,9 +77,9 @@ func (l *tsdbInstance) blockedByFutureSamples(t int64, refusal error) bool {
 // for hours after a clock correction on a single node. There is one exception: if the clock is
 // untrusted and far-future samples are still arriving, resetHead does nothing. The clock may then
 // be behind, and the next such sample would block the head again.
-func (t *tenantDB) emptyHead(l *tsdbInstance) {
+func (t *tenantDB) resetHead(l *tsdbInstance) {
 	now := t.ing.now()
-	if now.Sub(l.lastFarFuture).Abs() < farFutureQuiet && !t.ing.cfg.ClockCheck.Trusts(now) {
+	if now.Sub(l.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.cfg.ClockCheck.Trusts(now) {
 		return
 	}
 
@@ -103,7 +103,7 @@ func (l *tsdbInstance) flushAndClose(ctx context.Context) error {
 	if err := markOutOfOrder(l.tenant.dir, l.tenant.ing.now().Add(-blockRange/2).UnixMilli()); err != nil {
 		return err
 	}
-	return l.tenant.discardLogs()
+	return l.tenant.discardWAL()
 }
 
 // markOutOfOrder marks all blocks in dir that end after the timestamp from as out-of-order blocks.

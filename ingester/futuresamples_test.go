@@ -41,7 +41,7 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 		"idle hour": func(f *fixture) {
 			f.clock.advance(time.Hour)
 			require.Eventually(f.t, func() bool {
-				f.tidy(f.t.Context())
+				f.housekeep(f.t.Context())
 				f.shipAll(f.t.Context())
 				return f.tenants.byID["a"].currentState() == tenantClosed
 			}, time.Minute, time.Millisecond)
@@ -159,7 +159,7 @@ func TestClockInDoubt(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState())
 
-	f.clock.advance(farFutureQuiet)
+	f.clock.advance(farFutureQuietPeriod)
 	f.push(new(batch).floats(x, 2, now))
 	doubted.Store(false)
 	require.Equal(t, append(floatsOf(2, now), floatsOf(1, now+day)...), f.read()[x.String()])

@@ -20,9 +20,9 @@ const (
 // collector more often. It does nothing if the GOGC environment variable is set. It is safe for
 // concurrent use.
 type gcLimiter struct {
-	mu     sync.Mutex
-	users  int
-	before int // GC percentage to restore, or 0 if it is unchanged
+	mu       sync.Mutex
+	users    int
+	previous int // GC percentage to restore, or 0 if it is unchanged
 }
 
 // begin lowers the GC percentage until every caller has called its end function. Each end function
@@ -33,7 +33,7 @@ func (t *gcLimiter) begin() (end func()) {
 	if t.users++; t.users == 1 && os.Getenv("GOGC") == "" {
 		live := []runtimemetrics.Sample{{Name: "/gc/heap/live:bytes"}}
 		if runtimemetrics.Read(live); live[0].Value.Uint64() >= gcMinHeap {
-			t.before = debug.SetGCPercent(gcPercent)
+			t.previous = debug.SetGCPercent(gcPercent)
 		}
 	}
 	return t.end
@@ -42,8 +42,8 @@ func (t *gcLimiter) begin() (end func()) {
 func (t *gcLimiter) end() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.users--; t.users == 0 && t.before != 0 {
-		debug.SetGCPercent(t.before)
-		t.before = 0
+	if t.users--; t.users == 0 && t.previous != 0 {
+		debug.SetGCPercent(t.previous)
+		t.previous = 0
 	}
 }

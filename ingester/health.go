@@ -22,7 +22,7 @@ func (i *Ingester) CheckSpace() error {
 	if err != nil {
 		return err
 	}
-	if reserve := i.free.least(size); float64(free-reserve) < lowSpaceFraction*float64(size) {
+	if reserve := i.free.requiredFree(size); float64(free-reserve) < lowSpaceFraction*float64(size) {
 		return health.AsWarning(fmt.Errorf(
 			"volume of %s has %d of %d bytes free; writes are rejected below %d (-ingester.min-free-bytes)",
 			i.cfg.Dir, free, size, reserve))
@@ -38,7 +38,7 @@ func (i *Ingester) CheckWrites() error { return i.writes.Check() }
 // report their usual cause.
 func (i *Ingester) CheckBlocks() error {
 	var uncompacted, unshipped, corrupt int
-	for l := range i.tenants.open() {
+	for l := range i.tenants.openInstances() {
 		if l.compactionRetryAt.Load() != 0 {
 			uncompacted++
 		}

@@ -30,7 +30,7 @@ func TestCheckSpaceIsRelativeToTheVolumeSize(t *testing.T) {
 		{free: 40 * gib, size: 1000 * gib, want: health.Failing},
 		{free: 40 * gib, size: 1000 * gib, minFree: gib, want: health.Warning},
 	} {
-		i := &Ingester{free: newFreeSpace("/data", uint64(tc.minFree), time.Now)}
+		i := &Ingester{free: newFreeSpaceGuard("/data", uint64(tc.minFree), time.Now)}
 		i.free.space = func(string) (int64, int64, error) { return tc.free, tc.size, nil }
 		require.Equal(t, tc.want, health.StateOf(i.CheckSpace()), "%+v", tc)
 	}
@@ -53,13 +53,13 @@ func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 	require.NoError(t, os.Rename(f.folder(), moved))
 	require.NoError(t, os.WriteFile(f.folder(), nil, 0o600))
 	f.clock.advance(2 * time.Hour)
-	f.tidy(t.Context())
+	f.housekeep(t.Context())
 	require.Equal(t, health.Failing, health.StateOf(f.CheckBlocks()))
 
 	require.NoError(t, os.Remove(f.folder()))
 	require.NoError(t, os.Rename(moved, f.folder()))
-	f.clock.advance(compactionRetry)
-	f.tidy(t.Context())
+	f.clock.advance(compactionRetryDelay)
+	f.housekeep(t.Context())
 	f.shipAll(t.Context())
 	require.Equal(t, health.Warning, health.StateOf(f.CheckBlocks()))
 
@@ -73,7 +73,7 @@ func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 
 func TestCheckWritesCountsRejectionsButNotDraining(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &Ingester{free: newFreeSpace("/data", 1, time.Now)}
+		i := &Ingester{free: newFreeSpaceGuard("/data", 1, time.Now)}
 		i.free.space = func(string) (int64, int64, error) { return 0, 1 << 30, nil }
 		pushForAMinute := func() {
 			for range 12 {

@@ -13,9 +13,9 @@ import (
 const (
 	// housekeepingInterval is the interval between checks for heads to compact and idle tenants to
 	// close. A push that fills a head triggers an earlier check.
-	tidyInterval = time.Minute
+	housekeepingInterval = time.Minute
 	// compactionRetryDelay is the delay after a failed head compaction, for example on a full disk.
-	compactionRetry = time.Minute
+	compactionRetryDelay = time.Minute
 	// shipConcurrency is the number of tenants that upload blocks concurrently. An upload mostly
 	// waits for the network.
 	shipConcurrency = 4
@@ -26,7 +26,7 @@ const (
 
 // runPeriodically calls work at every interval and after every signal on wake, until ctx is
 // canceled.
-func every(ctx context.Context, interval time.Duration, wake <-chan struct{}, work func(context.Context)) error {
+func runPeriodically(ctx context.Context, interval time.Duration, wake <-chan struct{}, work func(context.Context)) error {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
@@ -43,8 +43,8 @@ func every(ctx context.Context, interval time.Duration, wake <-chan struct{}, wo
 // housekeep records the series counts, compacts the heads that are due, and closes idle tenants. It
 // handles one tenant at a time, so that a thousand tenants do not use all cores at the same block
 // boundary.
-func (i *Ingester) tidy(ctx context.Context) {
-	i.noteSeries()
+func (i *Ingester) housekeep(ctx context.Context) {
+	i.recordSeriesCounts()
 	for _, t := range i.tenants.all() {
 		if ctx.Err() != nil {
 			return
@@ -55,10 +55,10 @@ func (i *Ingester) tidy(ctx context.Context) {
 		if l == nil {
 			continue
 		}
-		i.compactDue(ctx, l)
+		i.compactIfDue(ctx, l)
 		l.release()
 
-		if err := t.closeIdle(l, func() bool { return i.closable(l) }); err != nil {
+		if err := t.closeIdle(l, func() bool { return i.canClose(l) }); err != nil {
 			i.log.Error("closing idle tenant failed", "tenant", t.id, "err", err)
 		}
 	}
@@ -66,7 +66,7 @@ func (i *Ingester) tidy(ctx context.Context) {
 
 // compactIfDue compacts the oldest block ranges of a full head, or the whole head of an idle
 // tenant.
-func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
+func (i *Ingester) compactIfDue(ctx context.Context, l *tsdbInstance) {
 	now := i.now()
 	idle := i.idle(l, now) && l.oldestInMemory() != everythingShipped
 	if !idle && !l.needsCompaction() {
@@ -92,7 +92,7 @@ func (i *Ingester) compactDue(ctx context.Context, l *tsdbInstance) {
 		wake(i.shipWake)
 		return
 	}
-	l.compactionRetryAt.Store(now.Add(compactionRetry).UnixMilli())
+	l.compactionRetryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
 	if ctx.Err() == nil {
 		i.log.Error("head compaction failed", "tenant", l.tenant.id, "err", err)
 	}
@@ -108,7 +108,7 @@ func (i *Ingester) idle(l *tsdbInstance, now time.Time) bool {
 // canClose reports whether a TSDB can be closed: it is idle, all samples are in uploaded blocks,
 // and no block is due for deletion. If so, canClose records when the tenant must be reopened to
 // delete its oldest block. It is called while the TSDB has no handles, so no push is running.
-func (i *Ingester) closable(l *tsdbInstance) bool {
+func (i *Ingester) canClose(l *tsdbInstance) bool {
 	blocks := l.db.Blocks()
 	now := i.now()
 	if !i.idle(l, now) || l.oldestInMemory() != everythingShipped || len(l.blocks.Unshipped(blocks)) > 0 {

@@ -58,14 +58,14 @@ type Ingester struct {
 	log     *slog.Logger
 	metrics *metrics
 
-	tenants         *tenants
+	tenants         *tenantSet
 	wal             *wal.Syncer
-	free            *freeSpace
+	free            *freeSpaceGuard
 	shipper         *shipper.Shipper
 	tenantDeletions *tenantDeletions
 	gc              gcLimiter
 	history         seriesHistory
-	refusal         atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
+	unavailableErr  atomic.Pointer[error] // returned for all requests; nil while the ingester is serving
 
 	readOnly atomic.Bool
 	pushing  atomic.Int64 // number of running pushes
@@ -89,7 +89,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 
 	i := &Ingester{
 		cfg: cfg, catalog: catalog, limits: limits, now: now, log: log, metrics: newMetrics(reg),
-		free:            newFreeSpace(cfg.Dir, cfg.MinFreeBytes, now),
+		free:            newFreeSpaceGuard(cfg.Dir, cfg.MinFreeBytes, now),
 		shipper:         shipper.New(bkt, catalog, cfg.Writer, cfg.Tracing, now, log, reg),
 		tenantDeletions: newTenantDeletions(bkt),
 		compactionWake:  make(chan struct{}, 1), shipWake: make(chan struct{}, 1), deletionWake: make(chan struct{}, 1),
@@ -98,10 +98,10 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		i.free.space = cfg.VolumeSpace
 	}
 
-	i.refuse(errStarting)
-	i.tenants = newTenants(i)
+	i.setUnavailable(errStarting)
+	i.tenants = newTenantSet(i)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
-		Dir: cfg.Dir, OnCommit: cfg.WALSync == SyncCommit, OnError: i.syncFailed, Observe: i.tenants.observeTenants,
+		Dir: cfg.Dir, OnCommit: cfg.WALSync == SyncCommit, OnError: i.syncFailed, Observe: i.tenants.prepareInventoryRefresh,
 	}, log, reg)
 
 	if reg != nil {
@@ -128,16 +128,16 @@ func (i *Ingester) starting(ctx context.Context) error {
 		return err
 	}
 	i.loadDeletionMarkers()
-	i.noteSeries()
-	i.refusal.Store(nil)
+	i.recordSeriesCounts()
+	i.unavailableErr.Store(nil)
 	return nil
 }
 
 func (i *Ingester) running(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return i.wal.Run(ctx) })
-	g.Go(func() error { return every(ctx, tidyInterval, i.compactionWake, i.tidy) })
-	g.Go(func() error { return every(ctx, i.cfg.ShipInterval, i.shipWake, i.shipAll) })
+	g.Go(func() error { return runPeriodically(ctx, housekeepingInterval, i.compactionWake, i.housekeep) })
+	g.Go(func() error { return runPeriodically(ctx, i.cfg.ShipInterval, i.shipWake, i.shipAll) })
 	g.Go(func() error { return i.tenantDeletionLoop(ctx) })
 	return g.Wait()
 }
@@ -145,34 +145,34 @@ func (i *Ingester) running(ctx context.Context) error {
 // stopping rejects new requests, waits for running requests, and closes all TSDBs. It does not
 // flush, because most stops are restarts and the WAL holds all samples that are not in a block.
 func (i *Ingester) stopping(error) error {
-	i.refuse(errStopping)
+	i.setUnavailable(errStopping)
 	return errors.Join(i.tenants.stop(), i.wal.Close())
 }
 
 // tenantForRead returns the tenant for a read request, or nil if the tenant is unknown. It returns
 // an error if the ingester is not serving or the tenant is marked for deletion.
-func (i *Ingester) tenantToRead(tenantID string) (*tenantDB, error) {
-	if err := i.serving(); err != nil {
+func (i *Ingester) tenantForRead(tenantID string) (*tenantDB, error) {
+	if err := i.checkServing(); err != nil {
 		return nil, err
 	}
-	if err := i.tenantDeletions.refuse(tenantID); err != nil {
+	if err := i.tenantDeletions.checkNotDeleted(tenantID); err != nil {
 		return nil, err
 	}
 	return i.tenants.get(tenantID), nil
 }
 
 // checkServing returns an error of kind Unavailable while the ingester is starting or stopping.
-func (i *Ingester) serving() error {
-	if err := i.refusal.Load(); err != nil {
+func (i *Ingester) checkServing() error {
+	if err := i.unavailableErr.Load(); err != nil {
 		return *err
 	}
 	return nil
 }
 
 // setUnavailable makes all requests fail with the given reason.
-func (i *Ingester) refuse(why error) {
-	err := unavailable(why, time.Second)
-	i.refusal.Store(&err)
+func (i *Ingester) setUnavailable(reason error) {
+	err := unavailable(reason, time.Second)
+	i.unavailableErr.Store(&err)
 }
 
 // syncFailed reopens the tenants whose WAL could not be synced. It is the OnError callback of the
@@ -203,7 +203,7 @@ func wake(c chan struct{}) {
 // directory is writable. It ignores the state of individual tenants, the bucket and other
 // processes.
 func (i *Ingester) Check(context.Context) error {
-	if err := i.serving(); err != nil {
+	if err := i.checkServing(); err != nil {
 		return err
 	}
 	probe := filepath.Join(i.cfg.Dir, ".check")

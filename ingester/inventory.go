@@ -173,7 +173,7 @@ func (f *inventoryFile) current() *inventoryRecord {
 }
 
 // detach stops refreshing the record from the open TSDB, and returns the last record.
-func (f *inventoryFile) unfollow() *inventoryRecord {
+func (f *inventoryFile) detach() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	last := cmp.Or(f.written, &inventoryRecord{})
@@ -185,7 +185,7 @@ func (f *inventoryFile) unfollow() *inventoryRecord {
 // the new record to a temporary file and returns a function that renames the file. The caller must
 // sync the volume before it calls that function, so that a power failure leaves a complete record
 // that is not ahead of the WAL.
-func (f *inventoryFile) observe() (replace func() error, err error) {
+func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	f.mu.Lock()
 	l, written := f.instance, f.written
 	f.mu.Unlock()
@@ -347,7 +347,7 @@ func (l *tsdbInstance) recordFlush() {
 // finalRecord returns the inventory record for a TSDB that is about to be closed cleanly. If all
 // samples are in blocks, the record requires no logs, so that they can be discarded.
 func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
-	last := l.tenant.inventory.unfollow()
+	last := l.tenant.inventory.detach()
 	if r, _ = l.inventoryRecord(last); r.OldestInMemory != everythingShipped {
 		err = l.addLogs(r, last)
 	}
@@ -366,17 +366,17 @@ func (t *tenantDB) logRefreshFailure(err error) {
 // records for the next maxRefreshes open tenants, in rotation. It returns their directories, which
 // must be synced, and a function that then installs the records. Only the Syncer's goroutine may
 // call it.
-func (s *tenants) observeTenants() (dirs []string, write func()) {
-	if len(s.toObserve) == 0 {
-		s.toObserve = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })
+func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
+	if len(s.toRefresh) == 0 {
+		s.toRefresh = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })
 	}
-	batch := s.toObserve[:min(len(s.toObserve), maxRefreshes)]
-	s.toObserve = s.toObserve[len(batch):]
+	batch := s.toRefresh[:min(len(s.toRefresh), maxRefreshes)]
+	s.toRefresh = s.toRefresh[len(batch):]
 
 	var writes []func() error
 	var errs []error
 	for _, t := range batch {
-		write, err := t.inventory.observe()
+		write, err := t.inventory.prepareRefresh()
 		errs = append(errs, err)
 		if write != nil {
 			dirs, writes = append(dirs, t.dir), append(writes, write)

@@ -30,7 +30,7 @@ func (f *fixture) backUp() (restore func()) {
 // crash stops the ingester and leaves its directory and its inventory as a SIGKILL would.
 func (f *fixture) crash() {
 	inventory := testConfig(f.dir).InventoryDir
-	f.tenants.get("a").inventory.unfollow() // No refresh changes the inventory while it is copied.
+	f.tenants.get("a").inventory.detach() // No refresh changes the inventory while it is copied.
 	records := tsdbtest.CrashImage(f.t, inventory)
 	restore := f.backUp()
 
@@ -164,7 +164,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 		"idle flush": func(f *fixture) {
 			f.clock.advance(time.Hour)
 			require.Eventually(f.t, func() bool {
-				f.tidy(f.t.Context())
+				f.housekeep(f.t.Context())
 				f.shipAll(f.t.Context())
 				return f.tenants.get("a").currentState() == tenantClosed
 			}, time.Minute, time.Millisecond)

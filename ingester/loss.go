@@ -21,7 +21,7 @@ const headSpan = 3 * time.Hour
 
 // lossRecordedFile is a marker file in a WAL backup. It exists once the manifest has recorded the
 // loss.
-const lossRecorded = "recorded"
+const lossRecordedFile = "recorded"
 
 // recordLossTimeout limits how long startup waits for the manifest to record one tenant's loss.
 const recordLossTimeout = 5 * time.Second
@@ -39,7 +39,7 @@ func (l *tsdbInstance) reportLoss() error {
 			return err
 		}
 		before = max(before, lost.MaxTime)
-		if !cfg.Replicated && !fsutil.Exists(filepath.Join(d.Backup, lossRecorded)) {
+		if !cfg.Replicated && !fsutil.Exists(filepath.Join(d.Backup, lossRecordedFile)) {
 			l.lossUnrecorded.Store(true)
 		}
 	}
@@ -62,9 +62,9 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, l *tsdbInstance) {
 
 	ctx, cancel := context.WithTimeout(ctx, recordLossTimeout)
 	defer cancel()
-	err := i.mayShip(ctx, l.tenant)
+	err := i.checkUploadAllowed(ctx, l.tenant)
 	if err == nil {
-		err = i.recordLossOf(ctx, l)
+		err = i.recordPendingLoss(ctx, l)
 	}
 	if err != nil {
 		i.log.Error("recording lost samples in the manifest failed, will retry", "tenant", l.tenant.id, "err", err)
@@ -73,7 +73,7 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, l *tsdbInstance) {
 
 // recordPendingLoss records the tenant's losses in the manifest. It does nothing if they are
 // already recorded, or if other replicas have the samples.
-func (i *Ingester) recordLossOf(ctx context.Context, l *tsdbInstance) error {
+func (i *Ingester) recordPendingLoss(ctx context.Context, l *tsdbInstance) error {
 	if !l.lossUnrecorded.Load() {
 		return nil
 	}
@@ -104,25 +104,25 @@ func (l *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 // backup as recorded, and skips backups that are already marked. window is the out-of-order window.
 // mint and maxt are the inclusive bounds of the head, and mint exceeds maxt if the head is empty.
 func recordLoss(
-	ctx context.Context, to Catalog, tenantID string, damages []wal.Damage, window time.Duration, mint, maxt int64,
+	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Damage, window time.Duration, mint, maxt int64,
 ) error {
 	var errs []error
 	backups := map[string]error{}
-	for i := range damages {
-		d := &damages[i]
-		if _, err := os.Stat(filepath.Join(d.Backup, lossRecorded)); err == nil {
+	for i := range corruptions {
+		d := &corruptions[i]
+		if _, err := os.Stat(filepath.Join(d.Backup, lossRecordedFile)); err == nil {
 			continue
 		}
 		l, err := lostRange(d, window, mint, maxt)
 		if err == nil {
-			err = to.RecordLostRange(ctx, tenantID, l)
+			err = catalog.RecordLostRange(ctx, tenantID, l)
 		}
 		backups[d.Backup] = errors.Join(backups[d.Backup], err)
 	}
 
 	for backup, err := range backups {
 		if err == nil {
-			err = fsutil.WriteFile(filepath.Join(backup, lossRecorded), []byte("The manifest says which times are concerned.\n"))
+			err = fsutil.WriteFile(filepath.Join(backup, lossRecordedFile), []byte("The manifest says which times are concerned.\n"))
 		}
 		errs = append(errs, err)
 	}

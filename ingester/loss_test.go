@@ -51,7 +51,7 @@ func TestLossIsRecorded(t *testing.T) {
 	require.Len(t, catalog.lost, 1, "once")
 
 	// A sender that caught up: what the log holds beside the damage says more than the clock.
-	require.NoError(t, os.Remove(filepath.Join(b.Report.LostWAL[0].Backup, lossRecorded)))
+	require.NoError(t, os.Remove(filepath.Join(b.Report.LostWAL[0].Backup, lossRecordedFile)))
 	require.NoError(t, record(0, 5))
 	require.Equal(t, -window.Milliseconds(), catalog.lost[1].MinTime)
 	require.Equal(t, catalog.lost[0].MaxTime, catalog.lost[1].MaxTime)

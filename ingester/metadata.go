@@ -14,11 +14,11 @@ const (
 	// maxEntriesPerFamily limits the number of different metadata entries per metric family.
 	// Targets with different versions may expose different metadata, and Prometheus returns all
 	// variants.
-	descriptionsPerFamily = 4
+	maxEntriesPerFamily = 4
 	// metadataTTL is the age at which a metadata entry is dropped when a different entry for the
 	// same family arrives. Remote write 1.0 resends all metadata every minute. Remote write 2.0
 	// does not, so the latest entry of a family never expires.
-	descriptionTTL = time.Hour
+	metadataTTL = time.Hour
 )
 
 // metadataStore holds the latest metadata of a tenant's metric families. Unlike samples, metadata
@@ -27,11 +27,11 @@ const (
 // series.
 type metadataStore struct {
 	mu       sync.Mutex
-	families map[string][]description
+	families map[string][]metadataEntry
 }
 
 // metadataEntry is one variant of the metadata of a metric family.
-type description struct {
+type metadataEntry struct {
 	ingesterapi.Metadata
 	seenAt int64 // time when it was last received, in milliseconds since the Unix epoch
 }
@@ -47,7 +47,7 @@ func (s *metadataStore) put(ms []ingesterapi.Metadata, limit int, now time.Time)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.families == nil {
-		s.families = make(map[string][]description, min(len(ms), limit))
+		s.families = make(map[string][]metadataEntry, min(len(ms), limit))
 	}
 
 	for _, m := range ms {
@@ -56,24 +56,24 @@ func (s *metadataStore) put(ms []ingesterapi.Metadata, limit int, now time.Time)
 			dropped++
 			continue
 		}
-		s.families[m.Family] = addDescription(known, description{m, now.UnixMilli()})
+		s.families[m.Family] = addMetadataEntry(known, metadataEntry{m, now.UnixMilli()})
 	}
 	return dropped
 }
 
 // addMetadataEntry inserts d at the front of the entries of its family, and removes expired
 // entries.
-func addDescription(known []description, d description) []description {
+func addMetadataEntry(known []metadataEntry, d metadataEntry) []metadataEntry {
 	if len(known) == 1 && known[0].Metadata == d.Metadata { // This is by far the most common case.
 		known[0].seenAt = d.seenAt
 		return known
 	}
 
-	known = slices.DeleteFunc(known, func(old description) bool {
-		return old.Metadata == d.Metadata || old.seenAt < d.seenAt-descriptionTTL.Milliseconds()
+	known = slices.DeleteFunc(known, func(old metadataEntry) bool {
+		return old.Metadata == d.Metadata || old.seenAt < d.seenAt-metadataTTL.Milliseconds()
 	})
 	known = slices.Insert(known, 0, d)
-	return known[:min(len(known), descriptionsPerFamily)]
+	return known[:min(len(known), maxEntriesPerFamily)]
 }
 
 // list returns the metadata of one family or, if family is empty, of all families sorted by name.
@@ -100,7 +100,7 @@ func (s *metadataStore) list(family string) []ingesterapi.Metadata {
 	return out
 }
 
-func (s *metadataStore) forget() {
+func (s *metadataStore) reset() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.families = nil
@@ -112,7 +112,7 @@ func (s *metadataStore) forget() {
 //
 // The error is of kind Unavailable while the ingester is starting or stopping.
 func (i *Ingester) Metadata(_ context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
-	t, err := i.tenantToRead(tenantID)
+	t, err := i.tenantForRead(tenantID)
 	if err != nil || t == nil {
 		return nil, err
 	}

@@ -45,13 +45,13 @@ func TestMetadata(t *testing.T) {
 	require.Equal(t, []string{"x one", "x two"}, f.told("x"))
 	require.Empty(t, f.told("z"))
 
-	f.clock.advance(descriptionTTL)
+	f.clock.advance(metadataTTL)
 	f.tell("x", "two", "x", "three")
 	f.clock.advance(time.Millisecond)
 	f.tell("x", "three")
 	require.Equal(t, []string{"x three", "x two", "y one"}, f.told(""), "what stands alone stays")
 
-	for i := range 2 * descriptionsPerFamily {
+	for i := range 2 * maxEntriesPerFamily {
 		f.tell("x", fmt.Sprint(i))
 	}
 	require.Equal(t, []string{"x 7", "x 6", "x 5", "x 4"}, f.told("x"))
@@ -63,7 +63,7 @@ func TestMetadataLimit(t *testing.T) {
 	f.limits.change(func(l *testLimits) { l.metadata = 1 })
 	f.tell("x", "two", "y", "one")
 	require.Equal(t, []string{"x two", "x one"}, f.told(""))
-	require.Equal(t, 1.0, testutil.ToFloat64(f.metrics.metadataFull))
+	require.Equal(t, 1.0, testutil.ToFloat64(f.metrics.metadataDropped))
 }
 
 func TestMetadataIsTheTenantsOwnAndGoesWithIt(t *testing.T) {

@@ -15,18 +15,18 @@ import (
 // metrics holds the metrics that the ingester updates as events occur. See collector for the
 // remaining metrics.
 type metrics struct {
-	samples          *prometheus.CounterVec // type
-	refused          *prometheus.CounterVec // reason
-	silentDrops      prometheus.Counter
-	exemplars        prometheus.Counter
-	exemplarsDropped *prometheus.CounterVec // reason
-	startTimes       prometheus.Counter
-	metadataFull     prometheus.Counter
-	pushSeconds      prometheus.Histogram
-	openTenants      prometheus.Gauge
-	reopens          prometheus.Counter
-	headCompactions  *prometheus.CounterVec // outcome
-	damagedTenants   prometheus.Gauge
+	samples                *prometheus.CounterVec // type
+	rejected               *prometheus.CounterVec // reason
+	silentDrops            prometheus.Counter
+	exemplars              prometheus.Counter
+	exemplarsDropped       *prometheus.CounterVec // reason
+	startTimestampsDropped prometheus.Counter
+	metadataDropped        prometheus.Counter
+	pushSeconds            prometheus.Histogram
+	openTenants            prometheus.Gauge
+	reopens                prometheus.Counter
+	headCompactions        *prometheus.CounterVec // outcome
+	corruptTenants         prometheus.Gauge
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -39,13 +39,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 
 	m := &metrics{
-		samples:          vec("samples_total", "Total number of ingested samples by type, including duplicates of stored samples.", "type"),
-		refused:          vec("samples_refused_total", "Total number of samples that were permanently rejected, by reason. An increase means that clients are losing data.", "reason"),
-		silentDrops:      counter("silent_drops_total", "Total number of samples that the TSDB accepted and then silently dropped. The ingester stores these samples again or rejects them. Any increase is a bug and should be reported."),
-		exemplars:        counter("exemplars_total", "Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar storage is full, new exemplars replace the oldest."),
-		exemplarsDropped: vec("exemplars_dropped_total", "Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and not_kept (the tenant's limit is 0).", "reason"),
-		startTimes:       counter("start_timestamps_dropped_total", "Total number of samples whose start timestamp was dropped because -ingester.start-timestamps is disabled."),
-		metadataFull:     counter("metadata_dropped_total", "Total number of metadata entries that were dropped because the tenant's limit of metric families was reached. The metadata API does not return these families."),
+		samples:                vec("samples_total", "Total number of ingested samples by type, including duplicates of stored samples.", "type"),
+		rejected:               vec("samples_refused_total", "Total number of samples that were permanently rejected, by reason. An increase means that clients are losing data.", "reason"),
+		silentDrops:            counter("silent_drops_total", "Total number of samples that the TSDB accepted and then silently dropped. The ingester stores these samples again or rejects them. Any increase is a bug and should be reported."),
+		exemplars:              counter("exemplars_total", "Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar storage is full, new exemplars replace the oldest."),
+		exemplarsDropped:       vec("exemplars_dropped_total", "Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and not_kept (the tenant's limit is 0).", "reason"),
+		startTimestampsDropped: counter("start_timestamps_dropped_total", "Total number of samples whose start timestamp was dropped because -ingester.start-timestamps is disabled."),
+		metadataDropped:        counter("metadata_dropped_total", "Total number of metadata entries that were dropped because the tenant's limit of metric families was reached. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ingester_push_seconds",
 			Help:    "Duration of appending one batch in seconds, including the WAL sync. An increase means a slow disk or contention for a tenant's append lock.",
@@ -56,7 +56,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		reopens:         counter("reopens_total", "Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk is failing or full."),
 		headCompactions: vec("head_compactions_total", "Total number of head compactions, by outcome. While compactions fail, memory usage and the WAL grow.", "outcome"),
-		damagedTenants: f.NewGauge(prometheus.GaugeOpts{
+		corruptTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_damaged_tenants",
 			Help: "Number of open tenants with a corrupt WAL or a quarantined block. Any value above 0 requires operator action.",
 		}),
@@ -66,7 +66,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		ingesterapi.ReasonTooOld, ingesterapi.ReasonOutOfOrder, ingesterapi.ReasonDuplicate, ingesterapi.ReasonSeriesLimit,
 		ingesterapi.ReasonInvalidHistogram, ingesterapi.ReasonDuplicateLabel,
 	} {
-		m.refused.WithLabelValues(string(r))
+		m.rejected.WithLabelValues(string(r))
 	}
 	for _, reason := range []string{dropUnknownSeries, dropOutOfOrder, dropInvalid, dropNotKept} {
 		m.exemplarsDropped.WithLabelValues(reason)
@@ -79,13 +79,13 @@ func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, 
 	if !span.Recording() {
 		return
 	}
-	refused := 0
+	rejected := 0
 	for i := range r.Refused {
-		refused += r.Refused[i].Floats + r.Refused[i].Histograms
+		rejected += r.Refused[i].Floats + r.Refused[i].Histograms
 	}
 	span.String("tenant", tenantID)
 	span.Int("samples.stored", int64(r.Floats+r.Histograms))
-	span.Int("samples.refused", int64(refused))
+	span.Int("samples.refused", int64(rejected))
 	span.Int("series.stale", int64(len(r.Stale)))
 	span.Fail(err)
 	span.End()
@@ -144,7 +144,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 
 	var series, blocks, unshipped, logBytes, longest int64
 	var age time.Duration
-	for l := range c.ing.tenants.open() {
+	for l := range c.ing.tenants.openInstances() {
 		head, local := l.db.Head(), l.db.Blocks()
 		series += int64(head.NumSeries())
 		logBytes += head.Size()
@@ -171,5 +171,5 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	send(c.volumeFree, float64(free))
 	send(c.volume, float64(size))
-	send(c.minFree, float64(c.ing.free.least(size)))
+	send(c.minFree, float64(c.ing.free.requiredFree(size)))
 }

@@ -42,24 +42,24 @@ const maxOOORounds = 3
 // later time. It counts as a success if it equals the stored sample or is a stale marker, and is
 // rejected otherwise. The remaining samples are the newest of their series but too old for the
 // head's in-order window, such as the results of a rule that is hours behind.
-func (p *pusher) settleOOO() error {
+func (p *pusher) handleOOO() error {
 	var retry []oooSample
 	for round := 0; len(p.ooo) > 0 || len(retry) > 0; round++ {
-		late, err := p.resolveOOORefs(retry)
+		pending, err := p.resolveOOORefs(retry)
 		if err != nil {
 			return err
 		}
 		p.ooo = p.ooo[:0]
-		if late, err = p.lookUp(late); err != nil {
+		if pending, err = p.filterStored(pending); err != nil {
 			return err
 		}
 		if round == maxOOORounds {
-			for _, s := range late {
-				p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the TSDB accepted the sample but repeatedly dropped it")
+			for _, s := range pending {
+				p.reject(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the TSDB accepted the sample but repeatedly dropped it")
 			}
 			return nil
 		}
-		if retry, err = p.appendOOO(late); err != nil {
+		if retry, err = p.appendOOO(pending); err != nil {
 			return err
 		}
 	}
@@ -77,7 +77,7 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	defer func() { _ = index.Close() }()
 	app := p.instance.db.AppenderV2(context.Background())
 	defer func() { _ = app.Rollback() }() // The appender is empty, so the rollback writes nothing to the WAL.
-	refOf, _ := app.(storage.GetRef)
+	refGetter, _ := app.(storage.GetRef)
 
 	var (
 		builder labels.ScratchBuilder
@@ -88,8 +88,8 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 		ref, ok := known[at.series]
 		if !ok {
 			s := &p.b.Series[at.series]
-			if ref = storage.SeriesRef(p.r.Refs[at.series]); ref == 0 && refOf != nil {
-				ref, _ = refOf.GetRef(s.Labels, s.Labels.Hash())
+			if ref = storage.SeriesRef(p.r.Refs[at.series]); ref == 0 && refGetter != nil {
+				ref, _ = refGetter.GetRef(s.Labels, s.Labels.Hash())
 			}
 			if s.Ref != 0 && errors.Is(index.Series(ref, &builder, nil), storage.ErrNotFound) {
 				ref = 0
@@ -102,17 +102,17 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 		if ref == 0 && p.b.Series[at.series].Ref != 0 {
 			continue // The whole series is stale.
 		}
-		t, _, _, _, _ := p.at(at)
+		t, _, _, _, _ := p.sampleFields(at)
 		out = append(out, oooSample{sampleIndex: at, ref: ref, t: t})
 	}
 
 	slices.SortStableFunc(out, func(a, b oooSample) int {
-		place := 0
+		byEntry := 0
 		// Series that are not in the head are distinguished by their position in the batch.
 		if a.ref == 0 && b.ref == 0 {
-			place = cmp.Compare(a.series, b.series)
+			byEntry = cmp.Compare(a.series, b.series)
 		}
-		return cmp.Or(cmp.Compare(a.ref, b.ref), place, cmp.Compare(a.t, b.t))
+		return cmp.Or(cmp.Compare(a.ref, b.ref), byEntry, cmp.Compare(a.t, b.t))
 	})
 	return out, nil
 }
@@ -121,17 +121,17 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 // report that. If any sample of the series was already handled, it fails the push instead, because
 // the client must be able to resend the whole series.
 func (p *pusher) markCollected(series int) error {
-	unsettled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
+	handled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
 	if series > 0 {
-		unsettled -= p.b.Series[series-1].FloatsEnd + p.b.Series[series-1].HistogramsEnd
+		handled -= p.b.Series[series-1].FloatsEnd + p.b.Series[series-1].HistogramsEnd
 	}
 	for _, at := range p.ooo {
 		if int(at.series) == series {
-			unsettled--
+			handled--
 		}
 	}
 
-	if unsettled != 0 {
+	if handled != 0 {
 		return errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 	}
 	p.r.Stale = append(p.r.Stale, series)
@@ -140,42 +140,42 @@ func (p *pusher) markCollected(series int) error {
 
 // filterStored looks up the given samples in the TSDB. It counts duplicates as stored and rejects
 // conflicting samples. It returns the samples that still need to be appended.
-func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
-	if len(late) == 0 {
+func (p *pusher) filterStored(pending []oooSample) (missing []oooSample, err error) {
+	if len(pending) == 0 {
 		return nil, nil
 	}
 
 	lo, hi := int64(math.MaxInt64), int64(math.MinInt64)
-	for i := range late {
-		lo, hi = min(lo, late[i].t), max(hi, late[i].t)
+	for i := range pending {
+		lo, hi = min(lo, pending[i].t), max(hi, pending[i].t)
 	}
 	if p.b.InOrderOnly {
 		hi = math.MaxInt64
 	}
 
-	look, err := p.instance.openLookup(lo, hi)
+	lookup, err := p.instance.openLookup(lo, hi)
 	if err != nil {
 		return nil, err
 	}
-	look.orNewer = p.b.InOrderOnly
-	defer look.close()
+	lookup.orNewer = p.b.InOrderOnly
+	defer lookup.close()
 
-	for _, s := range late {
-		if n := len(missing); n > 0 && sameTime(missing[n-1], s) {
+	for _, s := range pending {
+		if n := len(missing); n > 0 && sameSeriesAndTime(missing[n-1], s) {
 			missing = append(missing, s)
 			continue
 		}
-		found, err := look.find(s.ref, p.b.Series[s.series].Labels, p.sampleAt(s.sampleIndex))
+		found, err := lookup.find(s.ref, p.b.Series[s.series].Labels, p.sampleAt(s.sampleIndex))
 		if err != nil {
 			return nil, fmt.Errorf("look up out-of-order sample: %w", err)
 		}
 		switch found {
-		case heldEqual:
-			p.stored(s.sampleIndex)
-		case heldOther:
-			p.refuse(s.sampleIndex, ingesterapi.ReasonDuplicate, detailDuplicate)
-		case heldNewer:
-			p.refuse(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the series already has a newer sample")
+		case foundEqual:
+			p.markStored(s.sampleIndex)
+		case foundDifferent:
+			p.reject(s.sampleIndex, ingesterapi.ReasonDuplicate, detailDuplicate)
+		case foundNewer:
+			p.reject(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the series already has a newer sample")
 		default:
 			if s.appended {
 				p.instance.tenant.ing.metrics.silentDrops.Inc()
@@ -187,28 +187,28 @@ func (p *pusher) lookUp(late []oooSample) (missing []oooSample, err error) {
 }
 
 // sameSeriesAndTime reports whether two samples have the same series and timestamp.
-func sameTime(a, b oooSample) bool {
+func sameSeriesAndTime(a, b oooSample) bool {
 	return a.ref == b.ref && a.t == b.t && (a.ref != 0 || a.series == b.series)
 }
 
 // appendOOO appends the given samples out of order and commits them. If several samples have the
 // same series and timestamp, it appends only the first. If that succeeds, it returns the remaining
 // ones, so that the next round compares them with the stored value.
-func (p *pusher) appendOOO(late []oooSample) (retry []oooSample, err error) {
-	if len(late) == 0 {
+func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
+	if len(pending) == 0 {
 		return nil, nil
 	}
 
-	p.open()
-	for len(late) > 0 {
-		first, n := late[0], 1
-		for n < len(late) && sameTime(first, late[n]) {
+	p.openAppender()
+	for len(pending) > 0 {
+		first, n := pending[0], 1
+		for n < len(pending) && sameSeriesAndTime(first, pending[n]) {
 			n++
 		}
-		same := late[:n]
-		late = late[n:]
+		same := pending[:n]
+		pending = pending[n:]
 
-		t, st, v, h, fh := p.at(first.sampleIndex)
+		t, st, v, h, fh := p.sampleFields(first.sampleIndex)
 		ref, err := p.app.Append(first.ref, p.b.Series[first.series].Labels, st, t, v, h, fh, storage.AOptions{})
 		if ref != 0 {
 			p.r.Refs[first.series] = uint64(ref)
@@ -224,12 +224,12 @@ func (p *pusher) appendOOO(late []oooSample) (retry []oooSample, err error) {
 		if p.instance.blockedByFutureSamples(t, err) {
 			return nil, unavailable(errFutureSamples, time.Second)
 		}
-		reason, detail := p.refusalReason(t, err)
+		reason, detail := p.rejectionReason(t, err)
 		if reason == "" {
 			return nil, err
 		}
 		for _, s := range same {
-			p.refuse(s.sampleIndex, reason, detail)
+			p.reject(s.sampleIndex, reason, detail)
 		}
 	}
 
@@ -241,7 +241,7 @@ const detailDuplicate = "a different value is already stored at this timestamp"
 
 // rejectionReason converts Prometheus' error for a sample at t into a rejection reason and a
 // message for the client. The reason is empty if the error is not specific to the sample.
-func (p *pusher) refusalReason(t int64, err error) (ingesterapi.Reason, string) {
+func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string) {
 	newest := p.instance.db.Head().MaxTime()
 	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderWindow(p.instance.tenant.id))
 	switch {
@@ -262,13 +262,13 @@ func (p *pusher) refusalReason(t int64, err error) (ingesterapi.Reason, string) 
 }
 
 // lookupResult is the result of comparing a sample with the stored samples of its series.
-type verdict uint8
+type lookupResult uint8
 
 const (
-	heldNot verdict = iota
-	heldEqual
-	heldOther
-	heldNewer // only if sampleLookup.orNewer is set
+	foundNone lookupResult = iota
+	foundEqual
+	foundDifferent
+	foundNewer // only if sampleLookup.orNewer is set
 )
 
 // sample is a float, histogram or float histogram sample. At most one of h and fh is set.
@@ -289,7 +289,7 @@ type sample struct {
 // truncation waits for the tracked querier. Second, no head compaction was running when that
 // querier was opened. During a head compaction, and for samples in blocks, the tracked querier
 // selects the series by labels, in about 30 µs.
-type lookup struct {
+type sampleLookup struct {
 	tracked storage.Querier
 	direct  bool // true if the head may be read by reference, because no head compaction was running
 	orNewer bool // true if newer samples of the series also count as a match
@@ -304,12 +304,12 @@ type lookup struct {
 
 // openLookup returns a sampleLookup for timestamps from lo to hi, inclusive. The caller must close
 // it promptly, because head compactions wait for it.
-func (l *tsdbInstance) openLookup(lo, hi int64) (*lookup, error) {
+func (l *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
 	q, err := l.db.Querier(lo, hi)
 	if err != nil {
 		return nil, err
 	}
-	return &lookup{
+	return &sampleLookup{
 		tracked: q,
 		direct:  !l.compacting.Load(),
 		index:   tsdb.NewHeadAndOOOIndexReader(l.db.Head(), lo, lo, hi, 0),
@@ -318,22 +318,22 @@ func (l *tsdbInstance) openLookup(lo, hi int64) (*lookup, error) {
 	}, nil
 }
 
-func (k *lookup) close() { _ = k.tracked.Close() }
+func (k *sampleLookup) close() { _ = k.tracked.Close() }
 
 // find compares s with the stored sample at the same timestamp. It identifies the series by ref or,
 // if ref is 0, by lset. lset may be empty if ref is set. In that case, find returns
 // errSeriesCollected if the series has left the head.
-func (k *lookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (verdict, error) {
+func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (lookupResult, error) {
 	if ref == 0 {
-		return k.selectSeries(lset, s)
+		return k.findByLabels(lset, s)
 	}
 
 	err := k.index.Series(ref, &k.builder, &k.metas)
 	if errors.Is(err, storage.ErrNotFound) {
-		return k.selectSeries(lset, s)
+		return k.findByLabels(lset, s)
 	}
 	if err != nil {
-		return heldNot, err
+		return foundNone, err
 	}
 
 	inBlocks := func(b *tsdb.Block) bool { return (b.MinTime() <= s.t || k.orNewer) && s.t < b.MaxTime() }
@@ -341,25 +341,25 @@ func (k *lookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (verd
 		if !k.direct || s.t < m.MinTime && !k.orNewer || s.t > m.MaxTime {
 			continue
 		}
-		if found, err := k.inChunk(m, s); found != heldNot || err != nil {
+		if found, err := k.findInChunk(m, s); found != foundNone || err != nil {
 			return found, err
 		}
 	}
 
 	if k.direct && !slices.ContainsFunc(k.blocks, inBlocks) {
-		return heldNot, nil
+		return foundNone, nil
 	}
-	return k.selectSeries(k.builder.Labels(), s)
+	return k.findByLabels(k.builder.Labels(), s)
 }
 
 // findInChunk compares s with the samples of one head chunk.
-func (k *lookup) inChunk(m chunks.Meta, s sample) (verdict, error) {
+func (k *sampleLookup) findInChunk(m chunks.Meta, s sample) (lookupResult, error) {
 	chunk, iterable, err := k.chunks.ChunkOrIterable(m)
 	if errors.Is(err, storage.ErrNotFound) {
-		return heldNot, nil // The chunk is outside of the lookup's time range.
+		return foundNone, nil // The chunk is outside of the lookup's time range.
 	}
 	if err != nil {
-		return heldNot, err
+		return foundNone, err
 	}
 	if chunk != nil {
 		k.it = chunk.Iterator(k.it)
@@ -371,9 +371,9 @@ func (k *lookup) inChunk(m chunks.Meta, s sample) (verdict, error) {
 
 // findByLabels compares s with the stored samples by using the tracked querier, which covers the
 // head and the blocks.
-func (k *lookup) selectSeries(lset labels.Labels, s sample) (verdict, error) {
+func (k *sampleLookup) findByLabels(lset labels.Labels, s sample) (lookupResult, error) {
 	if lset.IsEmpty() {
-		return heldNot, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
+		return foundNone, errkind.Wrap(errkind.Unavailable, errSeriesCollected)
 	}
 
 	matchers := make([]*labels.Matcher, 0, lset.Len())
@@ -392,32 +392,32 @@ func (k *lookup) selectSeries(lset labels.Labels, s sample) (verdict, error) {
 			continue // The series has additional labels.
 		}
 		k.it = series.Iterator(k.it)
-		if found, err := k.compareAt(k.it, s); found != heldNot || err != nil {
+		if found, err := k.compareAt(k.it, s); found != foundNone || err != nil {
 			return found, err
 		}
 	}
-	return heldNot, set.Err()
+	return foundNone, set.Err()
 }
 
 // compareAt advances the iterator to s.t, and compares the sample there with s.
-func (k *lookup) compareAt(it chunkenc.Iterator, s sample) (verdict, error) {
+func (k *sampleLookup) compareAt(it chunkenc.Iterator, s sample) (lookupResult, error) {
 	kind := it.Seek(s.t)
 	if kind == chunkenc.ValNone {
-		return heldNot, it.Err()
+		return foundNone, it.Err()
 	}
-	if k.orNewer && s.stale() {
-		return heldEqual, nil // Another rule continues the series.
+	if k.orNewer && s.isStale() {
+		return foundEqual, nil // Another rule continues the series.
 	}
 	if k.orNewer && it.AtT() != s.t {
-		return heldNewer, nil
+		return foundNewer, nil
 	}
 	if it.AtT() != s.t {
-		return heldNot, nil
+		return foundNone, nil
 	}
 	if equalSamples(sampleOf(it, kind), s) {
-		return heldEqual, nil
+		return foundEqual, nil
 	}
-	return heldOther, nil
+	return foundDifferent, nil
 }
 
 // sampleOf returns the current sample of an iterator. kind is the result of its last Next or Seek.
@@ -438,8 +438,8 @@ func sampleOf(it chunkenc.Iterator, kind chunkenc.ValueType) (s sample) {
 // Empty histogram buckets are ignored, because Prometheus adds them when the layout of a chunk
 // grows.
 func equalSamples(a, b sample) bool {
-	if a.stale() || b.stale() {
-		return a.stale() && b.stale()
+	if a.isStale() || b.isStale() {
+		return a.isStale() && b.isStale()
 	}
 	switch {
 	case a.h != nil && b.h != nil:
@@ -452,7 +452,7 @@ func equalSamples(a, b sample) bool {
 }
 
 // isStale reports whether s is a stale marker.
-func (s sample) stale() bool {
+func (s sample) isStale() bool {
 	switch {
 	case s.h != nil:
 		return value.IsStaleNaN(s.h.Sum)

@@ -30,38 +30,38 @@ import (
 // time range overlaps a quarantined block that is not known to be in the bucket.
 func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	none := storage.NoopChunkedQuerier()
+	empty := storage.NoopChunkedQuerier()
 	l, mint, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
 	if err != nil || l == nil {
-		return none, held, err
+		return empty, held, err
 	}
 	if mint > maxt {
 		l.release()
-		return none, held, nil
+		return empty, held, nil
 	}
 
 	q, err := l.queriers.Open(l.db, mint, maxt)
 	if err != nil {
 		l.release()
-		return none, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err))
+		return empty, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err))
 	}
 
-	now := l.heldNow()
-	now.Stored = held.Stored
-	return &heldQuerier{q, sync.OnceValue(func() error {
+	current := l.localState()
+	current.Stored = held.Stored
+	return &releasingQuerier{q, sync.OnceValue(func() error {
 		defer l.release()
 		return q.Close()
-	})}, now, nil
+	})}, current, nil
 }
 
 // releasingQuerier releases its handle on the TSDB when it is closed. Further calls of Close have
 // no effect.
-type heldQuerier struct {
+type releasingQuerier struct {
 	storage.ChunkQuerier
 	closeOnce func() error
 }
 
-func (q *heldQuerier) Close() error { return q.closeOnce() }
+func (q *releasingQuerier) Close() error { return q.closeOnce() }
 
 // Plan returns the same description of the local data as ChunkQuerier, without opening a querier.
 // It returns the same errors.
@@ -77,8 +77,8 @@ func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi
 
 // acquireForRead acquires a handle on a tenant's TSDB, and opens the TSDB if necessary. It returns
 // nil for an unknown tenant. The caller must release the handle.
-func (i *Ingester) find(ctx context.Context, tenantID string) (*tsdbInstance, error) {
-	t, err := i.tenantToRead(tenantID)
+func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbInstance, error) {
+	t, err := i.tenantForRead(tenantID)
 	if err != nil || t == nil {
 		return nil, err
 	}
@@ -92,12 +92,12 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	l *tsdbInstance, from int64, held ingesterapi.Held, err error,
 ) {
 	held.Floor = math.MinInt64
-	if err := i.serving(); err != nil {
+	if err := i.checkServing(); err != nil {
 		return nil, 0, held, err
 	}
 
 	held.Floor, held.Stored = i.tenants.firstUse, []ingesterapi.Stored{}
-	if l, err = i.find(ctx, tenantID); err != nil || l == nil {
+	if l, err = i.acquireForRead(ctx, tenantID); err != nil || l == nil {
 		return nil, 0, held, err
 	}
 
@@ -107,8 +107,8 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	}
 
 	from = max(mint, min(pinned.Cut, l.lowestUnlisted(pinned.Version)))
-	held = l.heldNow()
-	held.Stored = l.stored(from, maxt) // The counts must be read before the querier is opened.
+	held = l.localState()
+	held.Stored = l.commitCounts(from, maxt) // The counts must be read before the querier is opened.
 	return l, from, held, nil
 }
 
@@ -140,7 +140,7 @@ func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
 
 // localState returns the current floor and manifest versions, which a querier needs to validate its
 // pinned manifest.
-func (l *tsdbInstance) heldNow() ingesterapi.Held {
+func (l *tsdbInstance) localState() ingesterapi.Held {
 	deleted := l.blocks.Deleted()
 	return ingesterapi.Held{
 		Floor: deleted.Floor, DeletedVersion: deleted.DeletedVersion,

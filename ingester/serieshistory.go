@@ -24,7 +24,7 @@ type seriesHistory struct {
 }
 
 // record calls count and stores the result, unless the last record is less than HistoryStep old.
-func (h *seriesHistory) note(now time.Time, count func() map[string]uint32) {
+func (h *seriesHistory) record(now time.Time, count func() map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if n := len(h.times); n > 0 && now.Sub(h.times[n-1]).Abs() < HistoryStep {
@@ -58,7 +58,7 @@ func (h *seriesHistory) note(now time.Time, count func() map[string]uint32) {
 
 // countsAgo returns the newest counts that are at least ago old, or the oldest counts if there are
 // none, together with their time. It omits tenants that had no series at that time.
-func (h *seriesHistory) before(now time.Time, ago time.Duration) (at time.Time, series map[string]uint32) {
+func (h *seriesHistory) countsAgo(now time.Time, ago time.Duration) (at time.Time, series map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.times) == 0 {
@@ -98,22 +98,22 @@ type TenantUse struct {
 // shortly after startup. Usage opens no tenant. It omits tenants for which all values are zero.
 func (i *Ingester) Use(ago time.Duration) (since time.Time, all []TenantUse) {
 	now := i.now()
-	since, before := i.history.before(now, ago)
+	since, before := i.history.countsAgo(now, ago)
 	for _, t := range i.tenants.all() {
-		use := TenantUse{Tenant: t.id, Series: t.series(), SeriesBefore: uint64(before[t.id])}
+		usage := TenantUse{Tenant: t.id, Series: t.activeSeries(), SeriesBefore: uint64(before[t.id])}
 		rate, last := t.rate.Add(0, now)
 		if !last.IsZero() {
-			use.SamplesPerSecond, use.LastWrite = rate, last.UnixMilli()
+			usage.SamplesPerSecond, usage.LastWrite = rate, last.UnixMilli()
 		}
-		if use != (TenantUse{Tenant: t.id}) {
-			all = append(all, use)
+		if usage != (TenantUse{Tenant: t.id}) {
+			all = append(all, usage)
 		}
 	}
 	return since, all
 }
 
 // activeSeries returns the number of series in the tenant's head, or 0 if the tenant is not open.
-func (t *tenantDB) series() uint64 {
+func (t *tenantDB) activeSeries() uint64 {
 	l := t.tryAcquire()
 	if l == nil {
 		return 0
@@ -123,11 +123,11 @@ func (t *tenantDB) series() uint64 {
 }
 
 // recordSeriesCounts adds the current number of active series of all tenants to the history.
-func (i *Ingester) noteSeries() {
-	i.history.note(i.now(), func() map[string]uint32 {
+func (i *Ingester) recordSeriesCounts() {
+	i.history.record(i.now(), func() map[string]uint32 {
 		series := map[string]uint32{}
 		for _, t := range i.tenants.all() {
-			series[t.id] = uint32(t.series())
+			series[t.id] = uint32(t.activeSeries())
 		}
 		return series
 	})

@@ -14,10 +14,10 @@ func TestSeriesHistory(t *testing.T) {
 	var h seriesHistory
 	begin := time.Unix(1_000_000, 0)
 	step := func(n int) time.Time { return begin.Add(time.Duration(n) * HistoryStep) }
-	_, series := h.before(begin, time.Hour)
+	_, series := h.countsAgo(begin, time.Hour)
 	require.Empty(t, series)
 	for n := range 2 * historyLength {
-		h.note(step(n), func() map[string]uint32 {
+		h.record(step(n), func() map[string]uint32 {
 			counts := map[string]uint32{"steady": 7, "idle": 0}
 			if n >= historyLength {
 				counts["late"] = uint32(n)
@@ -27,18 +27,18 @@ func TestSeriesHistory(t *testing.T) {
 			}
 			return counts
 		})
-		h.note(step(n).Add(time.Minute), func() map[string]uint32 { panic("it is too early") })
+		h.record(step(n).Add(time.Minute), func() map[string]uint32 { panic("it is too early") })
 		if n == 3 {
-			at, series := h.before(step(n), time.Hour)
+			at, series := h.countsAgo(step(n), time.Hour)
 			require.Equal(t, begin, at)
 			require.Equal(t, map[string]uint32{"steady": 7}, series)
 		}
 	}
 	last := 2*historyLength - 1
-	at, series := h.before(step(last), time.Hour)
+	at, series := h.countsAgo(step(last), time.Hour)
 	require.Equal(t, step(last-4), at)
 	require.Equal(t, map[string]uint32{"steady": 7, "late": uint32(last - 4)}, series)
-	at, series = h.before(step(last), 48*time.Hour)
+	at, series = h.countsAgo(step(last), 48*time.Hour)
 	require.Equal(t, step(historyLength), at)
 	require.Equal(t, map[string]uint32{"steady": 7, "late": historyLength}, series)
 	require.Len(t, h.counts, 2, "who had nothing for a day is forgotten")

@@ -23,7 +23,7 @@ const everythingShipped = math.MaxInt64
 // ShippedUpTo inspects open tenants, and uses the last known value for all other tenants. It takes
 // about one microsecond per tenant, so a cluster member can call it every few seconds.
 func (i *Ingester) ShippedUpTo() int64 {
-	if errors.Is(i.serving(), errStarting) {
+	if errors.Is(i.checkServing(), errStarting) {
 		return 0
 	}
 	lowest := i.now().UnixMilli()
@@ -87,7 +87,7 @@ func UnshippedOnDisk(dir string) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list tenants: %w", err)
 	}
-	return slices.DeleteFunc(tenantFolders(entries), func(id string) bool { return isIdle(filepath.Join(dir, id)) }), nil
+	return slices.DeleteFunc(tenantDirs(entries), func(id string) bool { return isIdle(filepath.Join(dir, id)) }), nil
 }
 
 // SetReadOnly controls whether new pushes fail with an error of kind Unavailable. Queries, head
@@ -133,7 +133,7 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)
-	for l := range i.tenants.open() {
+	for l := range i.tenants.openInstances() {
 		for _, t := range []int64{l.maxTime.Load(), l.db.Head().MaxOOOTime()} {
 			if !trusted || !isFarFuture(t, now) {
 				end = max(end, t+1)

@@ -93,7 +93,7 @@ func TestShippedUpToOverRestarts(t *testing.T) {
 
 	f.clock.advance(2 * time.Hour)
 	require.Eventually(t, func() bool { // for shipping may look at it at the moment
-		f.tidy(t.Context())
+		f.housekeep(t.Context())
 		return f.tenants.all()[0].currentState() == tenantClosed
 	}, 20*time.Second, time.Millisecond)
 	require.Equal(t, ms(f.clock.now()), f.ShippedUpTo())

@@ -129,7 +129,7 @@ func TestStartTimestampsAreKept(t *testing.T) {
 	f.requireStarts(want, "in local blocks")
 	f.kill()
 	f.requireStarts(want, "in local blocks, after a kill")
-	require.Zero(t, testutil.ToFloat64(f.metrics.startTimes))
+	require.Zero(t, testutil.ToFloat64(f.metrics.startTimestampsDropped))
 }
 
 // TestStartTimestampsAreDroppedByDefault: taken, counted, and nothing is written that peers cannot read.
@@ -140,7 +140,7 @@ func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 		b, _ := started(at)
 		require.Empty(t, f.push(b).Refused)
 	}
-	require.InDelta(t, 60, testutil.ToFloat64(f.metrics.startTimes), 0)
+	require.InDelta(t, 60, testutil.ToFloat64(f.metrics.startTimestampsDropped), 0)
 	none := func(when string) {
 		t.Helper()
 		starts, encodings := f.readStarts()

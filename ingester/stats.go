@@ -58,13 +58,13 @@ func (i *Ingester) TenantStats() []TenantStats {
 // The error is of kind Unavailable while the ingester is starting or stopping, and of kind Gone for
 // a tenant that is marked for deletion.
 func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterapi.UserStats, error) {
-	t, err := i.tenantToRead(tenantID)
+	t, err := i.tenantForRead(tenantID)
 	if err != nil || t == nil {
 		return ingesterapi.UserStats{}, err
 	}
 	s := t.stats(i.now())
-	ofRules, _ := t.ruleRate.Add(0, i.now())
-	return ingesterapi.UserStats{Series: s.Series, SamplesPerSecond: s.SamplesPerSecond, ResultsPerSecond: ofRules}, nil
+	ruleRate, _ := t.ruleRate.Add(0, i.now())
+	return ingesterapi.UserStats{Series: s.Series, SamplesPerSecond: s.SamplesPerSecond, ResultsPerSecond: ruleRate}, nil
 }
 
 func (t *tenantDB) stats(now time.Time) TenantStats {
@@ -102,7 +102,7 @@ func (t *tenantDB) currentState() tenantState {
 // The error is of kind Unavailable while the ingester is starting, stopping or reopening the
 // tenant.
 func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
-	l, err := i.find(ctx, tenantID)
+	l, err := i.acquireForRead(ctx, tenantID)
 	if err != nil || l == nil {
 		return ingesterapi.HeadStats{}, err
 	}
@@ -111,10 +111,10 @@ func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (i
 	s := l.db.Head().Stats(labels.MetricName, limit)
 	out := ingesterapi.HeadStats{
 		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: l.counters.HeadChunks(),
-		SeriesByMetric: counts(s.IndexPostingStats.CardinalityMetricsStats),
-		SeriesByPair:   counts(s.IndexPostingStats.LabelValuePairsStats),
-		ValuesByLabel:  counts(s.IndexPostingStats.CardinalityLabelStats),
-		BytesByLabel:   counts(s.IndexPostingStats.LabelValueStats),
+		SeriesByMetric: toCounts(s.IndexPostingStats.CardinalityMetricsStats),
+		SeriesByPair:   toCounts(s.IndexPostingStats.LabelValuePairsStats),
+		ValuesByLabel:  toCounts(s.IndexPostingStats.CardinalityLabelStats),
+		BytesByLabel:   toCounts(s.IndexPostingStats.LabelValueStats),
 	}
 	if s.MinTime <= s.MaxTime && s.MinTime != math.MaxInt64 { // An empty head has no time range.
 		out.MinTime, out.MaxTime = s.MinTime, s.MaxTime
@@ -124,7 +124,7 @@ func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (i
 
 // toCounts converts the TSDB's statistics. It copies the names, because they point into labels that
 // the head may release.
-func counts(stats []index.Stat) []ingesterapi.Count {
+func toCounts(stats []index.Stat) []ingesterapi.Count {
 	out := make([]ingesterapi.Count, len(stats))
 	for n, s := range stats {
 		out[n] = ingesterapi.Count{Name: strings.Clone(s.Name), Value: s.Count}

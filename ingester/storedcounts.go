@@ -14,30 +14,32 @@ import (
 // misses. Writers must hold appendMu. Readers need no lock.
 type storedCounts [256]atomic.Uint32
 
-func (c *storedCounts) of(interval int64) *atomic.Uint32 { return &c[uint64(interval)%uint64(len(c))] }
+func (c *storedCounts) counter(interval int64) *atomic.Uint32 {
+	return &c[uint64(interval)%uint64(len(c))]
+}
 
 // countCommit increments the counters for the samples of the last commit. It runs after the samples
 // have become visible, and before they are acknowledged. A query that reads the counts first and
 // the samples second therefore sees every counted sample, and every acknowledged sample is counted.
-func (p *pusher) count() {
+func (p *pusher) countCommit() {
 	counts := &p.instance.storedCounts
 	if first := ingesterapi.StoredInterval(p.lowest); first == ingesterapi.StoredInterval(p.highest) {
-		counts.of(first).Add(1)
+		counts.counter(first).Add(1)
 		return
 	}
 
 	last := int64(math.MinInt64) // This value matches no interval.
 	for _, at := range p.queued {
-		t, _, _, _, _ := p.at(at)
+		t, _, _, _, _ := p.sampleFields(at)
 		if n := ingesterapi.StoredInterval(t); n != last {
 			last = n
-			counts.of(n).Add(1)
+			counts.counter(n).Add(1)
 		}
 	}
 }
 
 // commitCounts returns the commit counts for the intervals from mint to maxt, inclusive.
-func (l *tsdbInstance) stored(mint, maxt int64) []ingesterapi.Stored {
+func (l *tsdbInstance) commitCounts(mint, maxt int64) []ingesterapi.Stored {
 	if mint > maxt {
 		return []ingesterapi.Stored{}
 	}
@@ -45,7 +47,7 @@ func (l *tsdbInstance) stored(mint, maxt int64) []ingesterapi.Stored {
 	s := ingesterapi.Stored{Life: l.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
 	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(l.storedCounts))))
 	for i := range s.Counts {
-		s.Counts[i] = l.storedCounts.of(s.From + int64(i)).Load()
+		s.Counts[i] = l.storedCounts.counter(s.From + int64(i)).Load()
 	}
 	return []ingesterapi.Stored{s}
 }

@@ -59,10 +59,10 @@ func TestAFolderThatACrashLeftEmptyIsNew(t *testing.T) {
 	if tenant == nil {
 		tenant = &tenantDB{ing: f.Ingester, id: "a", dir: filepath.Join(f.cfg.Dir, "a")}
 	}
-	require.NoError(t, tenant.createFolder())
+	require.NoError(t, tenant.createDir())
 	at := createdAt(tenant.dir)
 	require.Positive(t, at)
 	require.NoError(t, os.Remove(createdAtFile(tenant.dir)))
-	require.NoError(t, tenant.createFolder())
+	require.NoError(t, tenant.createDir())
 	require.Equal(t, at, createdAt(tenant.dir))
 }

@@ -40,7 +40,7 @@ func (s tenantState) String() string { return tenantStateNames[s] }
 const (
 	// openRetryDelay is the time after a failed open during which requests fail without another
 	// attempt.
-	openRetry = 5 * time.Second
+	openRetryDelay = 5 * time.Second
 	// reopenBackoffMax is the maximum delay between attempts to reopen a TSDB after a failed write.
 	reopenBackoffMax = 30 * time.Second
 )
@@ -92,8 +92,8 @@ type tsdbInstance struct {
 
 	// closing is canceled by beginClose when the TSDB must close. That aborts uploads, so that they
 	// release their handles and writes can resume.
-	ending context.Context //nolint:containedctx // It has the lifetime of the instance.
-	end    context.CancelFunc
+	closing    context.Context //nolint:containedctx // It has the lifetime of the instance.
+	beginClose context.CancelFunc
 
 	// lastAppend is the time of the last successful push, in milliseconds since the Unix epoch.
 	// Initially, it is the time of the open.
@@ -122,18 +122,18 @@ type tsdbInstance struct {
 
 	// appendMu is held from AppenderV2 until Commit, and guards the fields below. With two
 	// concurrent appenders, Commit could drop samples that Append has accepted.
-	appendMu        sync.Mutex
-	broken          error // error of a failed write; the instance then accepts no more writes
-	push            pusher
-	counters        *tsdbmetrics.Metrics
-	limitsEpoch     uint64
-	hasExemplarRing bool // true if the exemplar storage is allocated
+	appendMu           sync.Mutex
+	broken             error // error of a failed write; the instance then accepts no more writes
+	push               pusher
+	counters           *tsdbmetrics.Metrics
+	limitsEpoch        uint64
+	hasExemplarStorage bool // true if the exemplar storage is allocated
 	// minValidTime is the minimum timestamp for in-order samples. Unlike the head's own value, it
 	// never decreases.
 	minValidTime int64
 	// lowestSinceCompaction is the lowest in-order timestamp since a head compaction last held
 	// appendMu.
-	lowestSinceCut int64
+	lowestSinceCompaction int64
 	// logsRecorded is set while the inventory record requires the logs.
 	logsRecorded bool
 	// lastFarFuture is the last time that a far-future sample was accepted because the clock was
@@ -192,7 +192,7 @@ func (l *tsdbInstance) release() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.handles--
-	t.wakeWaiting()
+	t.broadcast()
 }
 
 // await blocks until condition returns true, or returns an error if ctx is canceled first. The
@@ -217,7 +217,7 @@ func (t *tenantDB) await(ctx context.Context, condition func() bool) error {
 }
 
 // broadcast makes all callers of await check their condition again. The caller must hold mu.
-func (t *tenantDB) wakeWaiting() {
+func (t *tenantDB) broadcast() {
 	if t.changed != nil {
 		close(t.changed)
 		t.changed = nil
@@ -231,9 +231,9 @@ func (t *tenantDB) endTransition(s tenantState, l *tsdbInstance, err error) {
 	defer t.mu.Unlock()
 	t.state, t.instance, t.openErr = s, l, err
 	if err != nil {
-		t.retryAt = t.ing.now().Add(openRetry)
+		t.retryAt = t.ing.now().Add(openRetryDelay)
 	}
-	t.wakeWaiting()
+	t.broadcast()
 
 	if l != nil && t.unsynced.Load() { // A sync failed while there was no instance to restart.
 		t.restart(l, func(context.Context) error { return l.close() })
@@ -260,10 +260,10 @@ func (t *tenantDB) open(ctx context.Context) {
 // openTSDB prepares the tenant's directory, checks it for lost data, and opens the TSDB.
 func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	ing, limits := t.ing, t.ing.limits
-	if err := t.createFolder(); err != nil {
+	if err := t.createDir(); err != nil {
 		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 	}
-	if err := beginLogs(t.dir); err != nil {
+	if err := createWALDir(t.dir); err != nil {
 		return nil, err
 	}
 
@@ -288,7 +288,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		return nil, fmt.Errorf("check inventory of tenant %s: %w", t.id, err)
 	}
 
-	limiter := &seriesGate{tenant: t.id, limits: limits}
+	limiter := &seriesLimiter{tenant: t.id, limits: limits}
 	unsynced := t.unsynced.Swap(false)
 	if unsynced {
 		// Clear the error before the open, so that a sync that fails during the open is not
@@ -324,12 +324,12 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	l := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
 		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID,
-		counters: counters, limitsEpoch: epoch, hasExemplarRing: opened.Exemplars && exemplars > 0,
-		minValidTime: math.MinInt64, lowestSinceCut: math.MaxInt64,
+		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
+		minValidTime: math.MinInt64, lowestSinceCompaction: math.MaxInt64,
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
 	}
 
-	l.ending, l.end = context.WithCancel(context.Background())
+	l.closing, l.beginClose = context.WithCancel(context.Background())
 	l.lastAppend.Store(ing.now().UnixMilli())
 	l.maxTime.Store(opened.DB.Head().MaxTime())
 	l.oooPending.Store(opened.DB.Head().MaxOOOTime() != math.MinInt64)
@@ -341,14 +341,14 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	l.push.instance = l
 
 	if err := errors.Join(l.reportLoss(), l.recordOpen()); err != nil {
-		t.inventory.unfollow()
-		l.end()
+		t.inventory.detach()
+		l.beginClose()
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
 	ing.metrics.openTenants.Inc()
 	if l.report.Damaged() {
-		ing.metrics.damagedTenants.Inc()
+		ing.metrics.corruptTenants.Inc()
 	}
 	return l, nil
 }
@@ -376,7 +376,7 @@ func (t *tenantDB) restart(l *tsdbInstance, closeOld func(context.Context) error
 	// The cached value may predate acknowledged samples, and cannot be refreshed until the TSDB is
 	// open again.
 	t.shippedUpTo.Store(0)
-	l.end()
+	l.beginClose()
 	t.ing.tenants.spawn(func(ctx context.Context) { t.reopen(ctx, closeOld) })
 	return true
 }
@@ -400,7 +400,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		t.ing.log.Warn("closing tenant before reopening failed", "tenant", t.id, "err", err)
 	}
 
-	for pause := time.Second; ; pause = min(2*pause, reopenBackoffMax) {
+	for backoff := time.Second; ; backoff = min(2*backoff, reopenBackoffMax) {
 		t.ing.tenants.replays <- struct{}{}
 		l, err := t.openTSDB(ctx)
 		<-t.ing.tenants.replays
@@ -413,7 +413,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 
 		t.ing.log.Error("reopening tenant failed", "tenant", t.id, "err", err)
 		select {
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		case <-ctx.Done():
 			t.endTransition(tenantClosed, nil, err)
 			return
@@ -432,10 +432,10 @@ func (t *tenantDB) closeIdle(l *tsdbInstance, idle func() bool) error {
 	t.state = tenantClosing
 	t.mu.Unlock()
 
-	t.metadata.forget()
+	t.metadata.reset()
 	err := l.closeClean()
 	if err == nil {
-		err = t.discardLogs()
+		err = t.discardWAL()
 	}
 	if err == nil {
 		err = os.RemoveAll(discardedDir(t.dir))
@@ -466,11 +466,11 @@ func (t *tenantDB) stop() error {
 
 // close closes the TSDB without marking the shutdown as clean, so the next open runs all checks.
 func (l *tsdbInstance) close() error {
-	l.tenant.inventory.unfollow()
-	l.end()
+	l.tenant.inventory.detach()
+	l.beginClose()
 	l.tenant.ing.metrics.openTenants.Dec()
 	if l.report.Damaged() {
-		l.tenant.ing.metrics.damagedTenants.Dec()
+		l.tenant.ing.metrics.corruptTenants.Dec()
 	}
 	return l.db.Close()
 }

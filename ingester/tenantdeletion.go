@@ -46,7 +46,7 @@ func createdAtFile(dir string) string { return filepath.Join(dir, "since") }
 
 // tenantDeletions caches the tenant deletion marks. It is safe for concurrent use.
 type tenantDeletions struct {
-	watch *tenantdeletion.MarkCache // nil if there is no bucket
+	cache *tenantdeletion.MarkCache // nil if there is no bucket
 
 	// marks holds the marks in the bucket, and is nil until they have been read. pending holds the
 	// marks of the tenants whose requests are rejected. Both maps are replaced, never modified.
@@ -58,14 +58,14 @@ type tenantDeletions struct {
 func newTenantDeletions(bkt bucket.Bucket) *tenantDeletions {
 	d := &tenantDeletions{}
 	if bkt != nil {
-		d.watch = tenantdeletion.NewMarkCache(bkt)
+		d.cache = tenantdeletion.NewMarkCache(bkt)
 	}
 	d.pending.Store(&map[string]tenantdeletion.Mark{})
 	return d
 }
 
 // checkNotDeleted returns an error of kind Gone if the tenant is marked for deletion.
-func (d *tenantDeletions) refuse(tenantID string) error {
+func (d *tenantDeletions) checkNotDeleted(tenantID string) error {
 	if m, ok := (*d.pending.Load())[tenantID]; ok {
 		return tenantdeletion.Gone(tenantID, time.Unix(m.DeletionTime, 0))
 	}
@@ -111,7 +111,7 @@ func (i *Ingester) loadDeletionMarkers() {
 // tenantDeletionLoop periodically reads the deletion marks and applies them. While the bucket is
 // unavailable, the last known marks stay in effect.
 func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
-	if i.tenantDeletions.watch == nil {
+	if i.tenantDeletions.cache == nil {
 		return nil
 	}
 	for {
@@ -121,14 +121,14 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 		i.removeDeletedTenants()
 		i.flushDeletedTenants(ctx)
 
-		pause := marksInterval
+		interval := marksInterval
 		if len(*i.tenantDeletions.pending.Load()) > 0 {
-			pause = pendingInterval
+			interval = pendingInterval
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(pause):
+		case <-time.After(interval):
 		case <-i.deletionWake:
 		}
 	}
@@ -136,8 +136,8 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 
 // checkUploadAllowed returns an error if the tenant's blocks must not be uploaded. That is the case
 // if the tenant was deleted, or if the deletion marks have never been read successfully.
-func (i *Ingester) mayShip(ctx context.Context, t *tenantDB) error {
-	if i.tenantDeletions.watch == nil {
+func (i *Ingester) checkUploadAllowed(ctx context.Context, t *tenantDB) error {
+	if i.tenantDeletions.cache == nil {
 		return nil
 	}
 	if i.tenantDeletions.marks.Load() == nil {
@@ -159,7 +159,7 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	marks, err := d.watch.Refresh(ctx)
+	marks, err := d.cache.Refresh(ctx)
 	if err != nil {
 		return err
 	}
@@ -241,10 +241,10 @@ func (i *Ingester) removeDeletedTenants() {
 }
 
 // remove waits for all handles of a tenant, closes its TSDB, and durably removes its directory.
-func (s *tenants) remove(t *tenantDB) error {
+func (s *tenantSet) remove(t *tenantDB) error {
 	t.mu.Lock()
 	if t.instance != nil {
-		t.instance.end() // Abort uploads that wait for the bucket.
+		t.instance.beginClose() // Abort uploads that wait for the bucket.
 	}
 	t.mu.Unlock()
 
@@ -274,7 +274,7 @@ func (s *tenants) remove(t *tenantDB) error {
 // createDir creates the tenant's directory and records its creation time. It does nothing if the
 // directory already has files. An empty directory, which a crash may leave, counts as new. A
 // directory without a creation time counts as older than any deletion.
-func (t *tenantDB) createFolder() error {
+func (t *tenantDB) createDir() error {
 	entries, err := os.ReadDir(t.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -36,10 +36,10 @@ func (f *fixture) unmark() {
 	f.t.Helper()
 	require.NoError(f.t, tenantdeletion.RemoveMark(f.t.Context(), f.bkt, "a"))
 	f.CheckTenantDeletions()
-	require.Eventually(f.t, func() bool { return f.tenantDeletions.refuse("a") == nil }, 30*time.Second, time.Millisecond)
+	require.Eventually(f.t, func() bool { return f.tenantDeletions.checkNotDeleted("a") == nil }, 30*time.Second, time.Millisecond)
 }
 
-func (f *fixture) refused() bool { return f.tenantDeletions.refuse("a") != nil }
+func (f *fixture) refused() bool { return f.tenantDeletions.checkNotDeleted("a") != nil }
 
 func (f *fixture) listed() int {
 	m, err := f.catalog.Current(f.t.Context(), "a")

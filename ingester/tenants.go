@@ -21,7 +21,7 @@ import (
 
 // tenantSet holds all tenants that have a directory on this ingester or have received a write. It
 // is safe for concurrent use.
-type tenants struct {
+type tenantSet struct {
 	ing *Ingester
 
 	// ctx is canceled when the ingester stops. work tracks the goroutines that open and reopen
@@ -37,7 +37,7 @@ type tenants struct {
 	firstUse int64 // result of readFirstUse; set by start
 
 	// toRefresh and refreshFailing are used only by prepareInventoryRefresh.
-	toObserve      []*tenantDB
+	toRefresh      []*tenantDB
 	refreshFailing bool
 
 	mu      sync.Mutex
@@ -45,16 +45,16 @@ type tenants struct {
 	stopped bool
 }
 
-func newTenants(ing *Ingester) *tenants {
+func newTenantSet(ing *Ingester) *tenantSet {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &tenants{ing: ing, ctx: ctx, cancel: cancel, byID: map[string]*tenantDB{}, replays: make(chan struct{}, openConcurrency)}
+	return &tenantSet{ing: ing, ctx: ctx, cancel: cancel, byID: map[string]*tenantDB{}, replays: make(chan struct{}, openConcurrency)}
 }
 
 // spawn runs f in a goroutine that stop waits for. The caller must hold a tenant's lock, and must
 // have checked that this tenant is not stopped.
-func (s *tenants) spawn(f func(ctx context.Context)) { s.work.Go(func() { f(s.ctx) }) }
+func (s *tenantSet) spawn(f func(ctx context.Context)) { s.work.Go(func() { f(s.ctx) }) }
 
-func (s *tenants) get(id string) *tenantDB {
+func (s *tenantSet) get(id string) *tenantDB {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.byID[id]
@@ -62,7 +62,7 @@ func (s *tenants) get(id string) *tenantDB {
 
 // getOrCreate returns the tenant with the given ID, and adds it if it is new. Its directory is
 // created when it is first opened.
-func (s *tenants) getOrCreate(id string) (*tenantDB, error) {
+func (s *tenantSet) getOrCreate(id string) (*tenantDB, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if t, ok := s.byID[id]; ok {
@@ -79,7 +79,7 @@ func (s *tenants) getOrCreate(id string) (*tenantDB, error) {
 	return s.addLocked(id), nil
 }
 
-func (s *tenants) addLocked(id string) *tenantDB {
+func (s *tenantSet) addLocked(id string) *tenantDB {
 	t := &tenantDB{id: id, dir: filepath.Join(s.ing.cfg.Dir, id), ing: s.ing}
 	t.inventory.path = filepath.Join(s.ing.cfg.InventoryDir, id+inventorySuffix)
 	t.shippedUpTo.Store(everythingShipped)
@@ -87,7 +87,7 @@ func (s *tenants) addLocked(id string) *tenantDB {
 	return t
 }
 
-func (s *tenants) all() []*tenantDB {
+func (s *tenantSet) all() []*tenantDB {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Collect(maps.Values(s.byID))
@@ -95,7 +95,7 @@ func (s *tenants) all() []*tenantDB {
 
 // openInstances iterates over the TSDBs of all open tenants. It holds a handle on each TSDB until
 // the loop body returns.
-func (s *tenants) open() iter.Seq[*tsdbInstance] {
+func (s *tenantSet) openInstances() iter.Seq[*tsdbInstance] {
 	return func(yield func(*tsdbInstance) bool) {
 		for _, t := range s.all() {
 			l := t.tryAcquire()
@@ -114,7 +114,7 @@ func (s *tenants) open() iter.Seq[*tsdbInstance] {
 // start finds the tenants on disk, and opens each tenant that has a WAL or does not match its
 // inventory record. A tenant that fails to open does not fail the startup. The error is logged, and
 // the next request for that tenant retries the open.
-func (s *tenants) start(ctx context.Context) error {
+func (s *tenantSet) start(ctx context.Context) error {
 	if err := os.MkdirAll(s.ing.cfg.Dir, 0o777); err != nil {
 		return fmt.Errorf("create ingester directory: %w", err)
 	}
@@ -136,7 +136,7 @@ func (s *tenants) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ids := slices.Compact(slices.Sorted(slices.Values(append(tenantFolders(entries), recorded...))))
+	ids := slices.Compact(slices.Sorted(slices.Values(append(tenantDirs(entries), recorded...))))
 	if s.firstUse, err = s.readFirstUse(); err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func (s *tenants) start(ctx context.Context) error {
 
 // tenantDirs returns the names of the entries that are tenant directories. The root of a volume may
 // contain other directories.
-func tenantFolders(entries []fs.DirEntry) (ids []string) {
+func tenantDirs(entries []fs.DirEntry) (ids []string) {
 	for _, e := range entries {
 		if e.IsDir() && tenant.ValidateID(e.Name()) == nil {
 			ids = append(ids, e.Name())
@@ -176,7 +176,7 @@ func tenantFolders(entries []fs.DirEntry) (ids []string) {
 }
 
 // stop closes all tenants, and waits for the goroutines that open them.
-func (s *tenants) stop() error {
+func (s *tenantSet) stop() error {
 	s.mu.Lock()
 	s.stopped = true
 	s.mu.Unlock()
@@ -209,7 +209,7 @@ const firstUseFileName = "born.json"
 // from the bucket. The ingester may have accepted such samples on a previous disk. Later samples
 // are either still stored, or covered by the floor of their tenant. If the file is corrupt, the
 // directory counts as new, which only causes unnecessary bucket reads.
-func (s *tenants) readFirstUse() (int64, error) {
+func (s *tenantSet) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`
 	}

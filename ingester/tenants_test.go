@@ -168,16 +168,16 @@ func TestIdleTenantIsFlushedShippedAndClosed(t *testing.T) {
 	before := f.push(new(batch).floats(named("x"), 1, t0))
 	f.push(new(batch).floats(named("x"), 1, t0-1000))
 	a := f.tenants.byID["a"]
-	f.tidy(t.Context())
+	f.housekeep(t.Context())
 	require.Equal(t, tenantOpen, a.currentState())
 	f.clock.advance(time.Hour)
 
 	q, _, err := f.ChunkQuerier(t.Context(), "a", all, 0, math.MaxInt64)
 	require.NoError(t, err)
 	require.NoError(t, q.Close())
-	f.tidy(t.Context())
+	f.housekeep(t.Context())
 	require.Eventually(t, func() bool {
-		f.tidy(t.Context())
+		f.housekeep(t.Context())
 		return a.currentState() == tenantClosed
 	}, 20*time.Second, 10*time.Millisecond)
 	m, err := f.catalog.Current(t.Context(), "a")
@@ -200,12 +200,12 @@ func TestTenantIsNotIdleUntilItsLogsBegin(t *testing.T) {
 	walDir, idle := filepath.Join(dir, wal.DirName), filepath.Join(dir, "idle")
 	require.NoError(t, os.Mkdir(discardedDir(dir), 0o777))
 	require.NoError(t, os.WriteFile(walDir, nil, 0o666)) // no folder can be made
-	require.Error(t, beginLogs(dir))
+	require.Error(t, createWALDir(dir))
 	require.DirExists(t, discardedDir(dir))
 	require.NoError(t, os.Remove(walDir))
 	require.False(t, isIdle(dir))
 	require.NoError(t, os.WriteFile(idle, nil, 0o666))
-	require.NoError(t, beginLogs(dir))
+	require.NoError(t, createWALDir(dir))
 	require.NoFileExists(t, idle)
 	require.NoDirExists(t, discardedDir(dir))
 	require.False(t, isIdle(dir))
@@ -218,15 +218,15 @@ func TestOldBlocksOfAnIdleTenantGo(t *testing.T) {
 	f.clock.advance(time.Hour)
 	a := f.tenants.byID["a"]
 	closed := func() bool {
-		f.tidy(t.Context())
+		f.housekeep(t.Context())
 		return a.currentState() == tenantClosed
 	}
 	require.Eventually(t, closed, 20*time.Second, 10*time.Millisecond)
 	f.clock.advance(10 * time.Hour)
-	f.tidy(t.Context())
+	f.housekeep(t.Context())
 	require.Equal(t, tenantClosed, a.currentState(), "nothing is due")
 	f.clock.advance(2 * time.Hour)
-	require.Eventually(t, func() bool { f.tidy(t.Context()); return a.currentState() == tenantOpen }, 20*time.Second,
+	require.Eventually(t, func() bool { f.housekeep(t.Context()); return a.currentState() == tenantOpen }, 20*time.Second,
 		10*time.Millisecond, "the block is old enough to go")
 	f.shipAll(t.Context())
 	require.NoError(t, f.tenants.byID["a"].instance.db.CompactOOOHead(t.Context())) // stands for Prometheus's reload every minute

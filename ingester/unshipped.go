@@ -16,7 +16,7 @@ import (
 // is being opened. It is of kind Gone for a tenant that is marked for deletion.
 func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, error) {
 	u := ingesterapi.Unshipped{Blocks: []ingesterapi.LocalBlock{}, Damaged: []ingesterapi.LocalBlock{}}
-	t, err := i.tenantToRead(tenantID)
+	t, err := i.tenantForRead(tenantID)
 	if err != nil || t == nil {
 		return u, err
 	}

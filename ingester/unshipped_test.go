@@ -49,7 +49,7 @@ func TestTenantUnshipped(t *testing.T) {
 	u = unshipped()
 	require.Zero(t, u.Memory, "a restart brings nothing back: %+v", u)
 
-	f.refuse(errStopping)
+	f.setUnavailable(errStopping)
 	_, err = f.TenantUnshipped("a")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }
