@@ -9,6 +9,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
@@ -36,13 +37,13 @@ func (a *App) activityAnswerers() map[question]answerer {
 }
 
 // activityRoutes are about queries. They need no tenant of whoever may see all.
-func (a *App) activityRoutes() []route {
+func (a *App) activityRoutes() []httpserver.Route {
 	get := []string{http.MethodGet}
-	return []route{
-		{path: "/api/v1/queries", methods: get, needsStart: true, handler: a.overTenants(a.serveRunning)},
-		{path: "/api/v1/queries/heavy", methods: get, needsStart: true, handler: a.overTenants(a.serveHeavy)},
-		{path: "/api/v1/estimate", methods: get, tenanted: true, handler: page(a.serveEstimate)},
-		{path: "/api/v1/queries/{id}", methods: []string{http.MethodDelete}, needsStart: true, handler: a.overTenants(a.serveStop)},
+	return []httpserver.Route{
+		{Path: "/api/v1/queries", Methods: get, NeedsStart: true, Handler: a.overTenants(a.serveRunning)},
+		{Path: "/api/v1/queries/heavy", Methods: get, NeedsStart: true, Handler: a.overTenants(a.serveHeavy)},
+		{Path: "/api/v1/estimate", Methods: get, Tenanted: true, Handler: page(a.serveEstimate)},
+		{Path: "/api/v1/queries/{id}", Methods: []string{http.MethodDelete}, NeedsStart: true, Handler: a.overTenants(a.serveStop)},
 	}
 }
 

@@ -36,7 +36,9 @@ import (
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/wallclock"
@@ -65,7 +67,7 @@ type App struct {
 	dataDir            *dataDir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider
-	http               *httpServer
+	http               *httpserver.Server
 	bucket             *backend.Store
 	guardedBucket      *identity.Guard // the bucket, for all who use it
 	manifests          *manifest.Owner
@@ -88,7 +90,7 @@ type App struct {
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client
 	storeGatewayServer *storegateway.Server
-	grpc               *grpcServer
+	grpc               *grpcserver.Server
 
 	monitor       *health.Monitor
 	healthMetrics *prometheus.Registry // only the metric of monitor, so gathering it cannot block
@@ -105,7 +107,7 @@ type App struct {
 	lastChecks lastChecks     // of the parts
 	telling    sync.WaitGroup // others of new rules
 	closers    []func() error
-	routeTable []route
+	routeTable []httpserver.Route
 	started    atomic.Bool // all parts run, or ran
 	draining   atomic.Bool
 }
@@ -150,7 +152,7 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))
 	a.reg.MustRegister(a.monitor.Collector())
 	a.healthMetrics.MustRegister(a.monitor.Collector())
-	a.http.handler = a.serve()
+	a.http.Handler = a.newRouter()
 	return a, nil
 }
 
@@ -183,7 +185,7 @@ func (a *App) start(ctx context.Context) error {
 		a.log.Debug("part started", "part", r.name, "duration", time.Since(began))
 	}
 	a.started.Store(true)
-	a.log.Info("ready", "address", a.http.address(), "duration", time.Since(a.began))
+	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.began))
 	return nil
 }
 
@@ -211,7 +213,7 @@ func (a *App) stop(cause error) error {
 	began := time.Now()
 	a.draining.Store(true)
 	a.log.Info("stopping")
-	a.http.drain()
+	a.http.Drain()
 	var errs []error
 	for _, r := range slices.Backward(a.parts) {
 		if err := r.service.Stop(); !errors.Is(cause, err) { // a failed start is the end of its part as well

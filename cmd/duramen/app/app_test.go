@@ -86,8 +86,8 @@ func startNode(t *testing.T, cfg Config) *node {
 			t.Log(log.String())
 		}
 	})
-	require.Eventually(t, func() bool { return a.http.address() != "" }, 10*time.Second, time.Millisecond)
-	n.url = "http://" + a.http.address()
+	require.Eventually(t, func() bool { return a.http.Address() != "" }, 10*time.Second, time.Millisecond)
+	n.url = "http://" + a.http.Address()
 	require.Eventually(t, func() bool { return n.do(http.MethodGet, "/ready", nil).status == http.StatusOK },
 		10*time.Second, time.Millisecond)
 	return n
@@ -216,7 +216,7 @@ func TestTheDataDirectoryIsForOneProcess(t *testing.T) {
 func TestStartFails(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir()))
 	cfg := testConfig(t.TempDir())
-	cfg.Server.HTTPListenAddress = n.http.address()
+	cfg.Server.HTTPListenAddress = n.http.Address()
 	second, err := New(cfg, io.Discard)
 	require.NoError(t, err)
 	err = second.Run(t.Context())
@@ -249,7 +249,7 @@ func TestStoppedDuringTheStart(t *testing.T) {
 	defer cancel()
 	ended := make(chan error, 1)
 	go func() { ended <- a.Run(ctx) }()
-	require.Eventually(t, func() bool { return a.http.address() != "" && a.ring.NotActive() != "" }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return a.http.Address() != "" && a.ring.NotActive() != "" }, time.Minute, time.Millisecond)
 	cancel()
 	require.NoError(t, <-ended)
 	require.NotContains(t, log.String(), "level=error")
@@ -282,7 +282,7 @@ func TestEveryTargetIsBuilt(t *testing.T) {
 
 func TestAPartThatEndsStopsTheProcess(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir()))
-	require.NoError(t, n.http.server.Close(), "as if the listener broke")
+	n.http.Drain() // The listener closes while the process is running.
 	for _, r := range n.parts {
 		if r.name == "limits" {
 			require.NoError(t, r.service.Stop())

@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/distributor/replication"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring"
@@ -146,7 +147,7 @@ func (a *App) serveStoreGatewayStatus(w http.ResponseWriter, _ *http.Request) {
 		answer.Members = a.storeGatewayClient.States()
 	}
 	answer.Local = a.storeGatewayClient == nil && a.cfg.hasRole(roleQuerier)
-	writeIndented(w, http.StatusOK, answer)
+	httpserver.WriteIndentedJSON(w, http.StatusOK, answer)
 }
 
 // ringSource is where the newest view of the cluster is had.

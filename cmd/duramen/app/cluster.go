@@ -65,11 +65,11 @@ func buildRing(a *App) (*service.Service, error) {
 // addresses returns the addresses of both listeners as other members reach them, by the ports of the settings until they listen: the
 // system may choose others.
 func (a *App) addresses() (address, httpAddress string) {
-	httpAddress = advertised("", a.cfg.Server.HTTPListenAddress, portOf(cmp.Or(a.http.address(), a.cfg.Server.HTTPListenAddress)))
+	httpAddress = advertised("", a.cfg.Server.HTTPListenAddress, portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
 	listen := a.cfg.Server.GRPCListenAddress
 	port := portOf(listen)
 	if a.grpc != nil {
-		port = portOf(a.grpc.address())
+		port = portOf(a.grpc.Address())
 	}
 	address = advertised(a.cfg.Ring.InstanceAddr, listen, port)
 	if host, _, _ := net.SplitHostPort(address); a.cfg.Ring.InstanceAddr != "" {

@@ -103,7 +103,7 @@ func TestThreeProcessesAreACluster(t *testing.T) {
 	require.EqualValues(t, 50, first.tenants("tenant=team-a").Tenants[0].Series)
 	require.Equal(t, http.StatusOK, first.do("POST", "/ingester/flush?tenant=team-a&wait=true", nil).status)
 	for name, n := range c.nodes {
-		run := n.do("POST", "/compactor/run?tenant=team-a&wait=true", nil, "Origin", "http://"+n.http.address())
+		run := n.do("POST", "/compactor/run?tenant=team-a&wait=true", nil, "Origin", "http://"+n.http.Address())
 		require.Equal(t, http.StatusOK, run.status, "%s passes it on to the tenant's owner: %s", name, run.body)
 		form := n.do("POST", "/compactor/run", strings.NewReader("tenant=team-a"), "Content-Type", "application/x-www-form-urlencoded")
 		require.Equal(t, http.StatusAccepted, form.status, "%s: %s", name, form.body)

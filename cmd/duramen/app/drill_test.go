@@ -240,7 +240,7 @@ func (d *drill) start() {
 	require.NoError(d.t, err)
 	listener := slices.IndexFunc(d.parts, func(p builtPart) bool { return p.name == "http server" })
 	d.parts[listener].service = service.NewService("http server", service.Phases{})
-	d.client = &http.Client{Transport: handlerTransport{d.http.handler}}
+	d.client = &http.Client{Transport: handlerTransport{d.http.Handler}}
 
 	t, ended := d.t, make(chan error)
 	go func() { ended <- d.Run(t.Context()) }()

@@ -7,6 +7,7 @@ import (
 	"net/http"
 
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
 )
 
@@ -86,5 +87,5 @@ func (a *App) serveHealth(w http.ResponseWriter, r *http.Request) {
 			response.Status = "warning"
 		}
 	}
-	writeIndented(w, code, response)
+	httpserver.WriteIndentedJSON(w, code, response)
 }

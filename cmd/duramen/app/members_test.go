@@ -94,7 +94,7 @@ func TestOwnersAnswerBehindPasswords(t *testing.T) {
 
 	transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: authority.ClientConfig(t)}
 	run := func() (status int, body string) {
-		address := "https://" + b.http.address() + "/compactor/run?wait=true&tenant=" + tenantID
+		address := "https://" + b.http.Address() + "/compactor/run?wait=true&tenant=" + tenantID
 		req, err := http.NewRequestWithContext(context.WithoutCancel(t.Context()), http.MethodPost, address, nil)
 		require.NoError(t, err)
 		req.SetBasicAuth("prom", "secret")

@@ -68,7 +68,7 @@ func (a *App) firingOwnAlerts() (names []string) {
 // ownInstance names this process in its own metrics as a Prometheus that scrapes it would: host and port of the HTTP server. When it
 // listens on all addresses, the host is the machine's name, which tells nodes apart whose metrics come together later.
 func (a *App) ownInstance() string {
-	host, port, _ := net.SplitHostPort(a.http.address()) // it listens
+	host, port, _ := net.SplitHostPort(a.http.Address()) // it listens
 	if name, err := os.Hostname(); err == nil && net.ParseIP(host).IsUnspecified() {
 		host = name
 	}

@@ -4,12 +4,12 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/url"
 	"os"
 	"slices"
 	"strings"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/secret"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/web"
@@ -17,31 +17,22 @@ import (
 
 // pageRoutes are those of the web pages. The script behind them looks at the URL, and all its links are relative, so that a proxy may
 // serve them below any path. Other servers' URLs for graphs lead here, too.
-func (a *App) pageRoutes() (table []route) {
+func (a *App) pageRoutes() (table []httpserver.Route) {
 	get := []string{http.MethodGet}
 	if !a.cfg.hasRole(roleQuerier) {
-		return []route{{path: "/{$}", methods: get, handler: page(a.serveAbout)}}
+		return []httpserver.Route{{Path: "/{$}", Methods: get, Handler: page(a.serveAbout)}}
 	}
-	table = append(table, route{path: "/{$}", methods: get, handler: web.StartPage()})
+	table = append(table, httpserver.Route{Path: "/{$}", Methods: get, Handler: web.StartPage()})
 	document := web.Page()
 	for _, path := range []string{"/graph", "/alerts", "/tenants", "/activity", "/storage", "/cluster"} {
-		table = append(table, route{path: path, methods: get, handler: document})
+		table = append(table, httpserver.Route{Path: path, Methods: get, Handler: document})
 	}
 	return append(table,
-		route{path: "/assets/", methods: get, handler: web.Assets()},
-		route{path: "/query", methods: get, handler: redirect("graph")},
-		route{path: apiPrefix + "/graph", methods: get, handler: redirect("../graph")},
-		route{path: apiPrefix + "/query", methods: get, handler: redirect("../graph")},
+		httpserver.Route{Path: "/assets/", Methods: get, Handler: web.Assets()},
+		httpserver.Route{Path: "/query", Methods: get, Handler: httpserver.Redirect("graph")},
+		httpserver.Route{Path: apiPrefix + "/graph", Methods: get, Handler: httpserver.Redirect("../graph")},
+		httpserver.Route{Path: apiPrefix + "/query", Methods: get, Handler: httpserver.Redirect("../graph")},
 	)
-}
-
-// redirect leads to a page by a relative URL, which holds behind a proxy, and keeps the query.
-func redirect(to string) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		target := url.URL{Path: to, RawQuery: r.URL.RawQuery}
-		w.Header().Set("Location", target.String()) // http.Redirect would make it absolute
-		w.WriteHeader(http.StatusFound)
-	})
 }
 
 // serveAbout answers / of a process without pages: what it is, and who has them.
@@ -66,7 +57,7 @@ func serveBaseURL(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/") {
 			to = "../"
 		}
-		redirect(to).ServeHTTP(w, r)
+		httpserver.Redirect(to).ServeHTTP(w, r)
 		return
 	}
 	_, _ = io.WriteString(w, "This is the base URL of a Prometheus API, for a datasource of Grafana for instance. Queries are at "+

@@ -2,80 +2,71 @@ package app
 
 import (
 	"context"
-	"encoding/json"
 	"io"
 	"net/http"
 	"net/http/pprof"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/tenant"
 )
 
 // apiPrefix is where the Prometheus HTTP API stands, as at the peers.
 const apiPrefix = "/prometheus"
 
-// bodyTimeout bounds the time in which a write's body must have arrived.
-const bodyTimeout = 2 * time.Minute
-
-// route is one line of the table of everything that is served. Its path is a pattern of http.ServeMux, and the value of
-// the label route in metrics.
-type route struct {
-	path    string
-	methods []string
-	// tenanted routes need the services: they answer 503 until all run, and know their tenant.
-	tenanted bool
-	// needsStart routes need the services, too, but no tenant.
-	needsStart bool
-	// destroys tells the requests that destroy data, which are answered only with server.enable_admin_api; nil: none does.
-	destroys func(*http.Request) bool
-	// readOnly routes change nothing by POST either: pages of other origins may send it, as Grafana does that asks from the
-	// browser. Other routes refuse that to them, and change nothing by GET, which is never refused.
-	readOnly bool
-	handler  http.Handler
-}
-
 // page is a function as a handler.
 type page = http.HandlerFunc
 
-// serve returns the handler of all routes.
-func (a *App) serve() http.Handler {
-	a.routeTable = a.routes()
-	for i := range a.routeTable {
-		r := &a.routeTable[i]
-		if r.tenanted {
-			r.handler = a.withTenant(r.handler)
-		}
-		if r.tenanted || r.needsStart {
-			r.handler = a.whenStarted(r.handler)
-		}
-		if r.destroys != nil {
-			r.handler = a.requireAdminAPI("this destroys data", r.destroys, r.handler)
-		}
-		if onLoopback(a.cfg.Server.HTTPListenAddress) {
-			r.handler = a.refuseForeignNames(r.handler)
-		}
+func buildHTTP(a *App) (*service.Service, error) {
+	cfg := &a.cfg.Server
+	if err := cfg.checkWebConfig(); err != nil {
+		return nil, err
 	}
-	return newRouter(a.routeTable, a.notFound, a.tracing, a.logger("http"), a.reg)
+	a.http = httpserver.New(httpserver.Config{
+		ListenAddress: cfg.HTTPListenAddress, WebConfigFile: cfg.WebConfigFile,
+		ShutdownDelay: cfg.ShutdownDelay, ShutdownTimeout: cfg.ShutdownTimeout,
+	}, a.logger("http"))
+	return a.http.Service(), nil
+}
+
+// newRouter returns the handler of all routes.
+func (a *App) newRouter() http.Handler {
+	opts := httpserver.RouterOptions{
+		Started:       a.started.Load,
+		ResolveTenant: a.withTenant,
+		GuardDestructive: func(destroys func(*http.Request) bool, next http.Handler) http.Handler {
+			return a.requireAdminAPI("this destroys data", destroys, next)
+		},
+		NotFound: a.notFound,
+		Tracing:  a.tracing,
+	}
+	if httpserver.IsLoopback(a.cfg.Server.HTTPListenAddress) {
+		allowed, _ := a.cfg.Server.corsOrigin() // Validate has checked the pattern.
+		opts.CheckHost = func(next http.Handler) http.Handler { return a.http.RejectDNSRebinding(allowed, next) }
+	}
+	a.routeTable = a.routes()
+	return httpserver.NewRouter(a.routeTable, opts, a.logger("http"), a.reg)
 }
 
 // routes is the table. docs/api.md describes each; a test compares. Routes about the cluster are answered from the start on: that
 // others cannot be seen may be why this process does not become ready.
-func (a *App) routes() (table []route) {
+func (a *App) routes() (table []httpserver.Route) {
 	get, post, getPost := []string{http.MethodGet}, []string{http.MethodPost}, []string{http.MethodGet, http.MethodPost}
-	add := func(routes ...route) { table = append(table, routes...) }
+	add := func(routes ...httpserver.Route) { table = append(table, routes...) }
 	always := func(*http.Request) bool { return true }
 	const showsAll = "this shows all tenants"
 	queries := a.cfg.hasRole(roleQuerier)
 	if a.cfg.hasRole(roleDistributor) {
-		push := tellSenders(readBodyInTime(a.distributor.Handler()))
+		push := tellSenders(httpserver.WithBodyTimeout(a.distributor.Handler()))
 		for _, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix + "/api/v1/write"} {
-			add(route{path: path, methods: []string{http.MethodPost, http.MethodGet}, tenanted: true, handler: push})
+			add(httpserver.Route{Path: path, Methods: []string{http.MethodPost, http.MethodGet}, Tenanted: true, Handler: push})
 		}
 	}
 	if queries {
@@ -85,18 +76,18 @@ func (a *App) routes() (table []route) {
 		add(a.ruleRoutes(showsAll)...)
 	}
 	if queries || a.compactor != nil {
-		add(route{path: "/api/v1/blocks", methods: get, tenanted: true, handler: page(a.serveBlocks)})
+		add(httpserver.Route{Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: page(a.serveBlocks)})
 	}
 	if a.membership != nil {
-		add(route{
-			path: "/ingester/prepare-shutdown", methods: append(getPost, http.MethodDelete), needsStart: true, handler: a.membership,
+		add(httpserver.Route{
+			Path: "/ingester/prepare-shutdown", Methods: append(getPost, http.MethodDelete), NeedsStart: true, Handler: a.membership,
 		})
 	}
 	if a.ingester != nil {
 		add(
-			route{path: "/ingester/flush", methods: post, needsStart: true, handler: a.ingester.FlushHandler()},
-			route{
-				path: "/ingester/tenants", methods: get, needsStart: true, handler: a.requireAdminAPI(showsAll, always, a.ingester.TenantsHandler()),
+			httpserver.Route{Path: "/ingester/flush", Methods: post, NeedsStart: true, Handler: a.ingester.FlushHandler()},
+			httpserver.Route{
+				Path: "/ingester/tenants", Methods: get, NeedsStart: true, Handler: a.requireAdminAPI(showsAll, always, a.ingester.TenantsHandler()),
 			},
 		)
 	}
@@ -104,53 +95,53 @@ func (a *App) routes() (table []route) {
 		namesNone := func(r *http.Request) bool { return r.FormValue("tenant") == "" }
 		status := a.requireAdminAPI(showsAll, namesNone, a.askOwner(compactorStatus, a.compactor.ServeStatus))
 		add(
-			route{path: "/compactor", methods: get, handler: status},
-			route{path: "/compactor/run", methods: post, needsStart: true, handler: a.askOwner(compactorRun, a.compactor.ServeRun)},
+			httpserver.Route{Path: "/compactor", Methods: get, Handler: status},
+			httpserver.Route{Path: "/compactor/run", Methods: post, NeedsStart: true, Handler: a.askOwner(compactorRun, a.compactor.ServeRun)},
 		)
 	}
 	if d := a.tenantDeletions; d != nil { // any process of the role answers them, whoever does the work
 		for _, prefix := range []string{"/compactor", "/purger"} {
 			add(
-				route{path: prefix + "/delete_tenant", methods: post, tenanted: true, handler: d.DeleteHandler(), destroys: always},
-				route{path: prefix + "/delete_tenant_status", methods: get, tenanted: true, handler: d.StatusHandler()},
+				httpserver.Route{Path: prefix + "/delete_tenant", Methods: post, Tenanted: true, Handler: d.DeleteHandler(), Destroys: always},
+				httpserver.Route{Path: prefix + "/delete_tenant_status", Methods: get, Tenanted: true, Handler: d.StatusHandler()},
 			)
 		}
-		add(route{path: "/compactor/undelete_tenant", methods: post, tenanted: true, handler: d.UndeleteHandler()})
+		add(httpserver.Route{Path: "/compactor/undelete_tenant", Methods: post, Tenanted: true, Handler: d.UndeleteHandler()})
 	}
 	if a.storeGatewayServer != nil || a.storeGatewayClient != nil {
-		add(route{path: "/store-gateway/status", methods: get, handler: page(a.serveStoreGatewayStatus)})
+		add(httpserver.Route{Path: "/store-gateway/status", Methods: get, Handler: page(a.serveStoreGatewayStatus)})
 	}
 	if a.ring != nil {
 		losesData := func(r *http.Request) bool { return r.FormValue("data-loss") != "" }
 		add(
-			route{path: "/ring", methods: get, handler: page(a.ring.ServeRing)},
-			route{path: "/ring/forget", methods: post, handler: page(a.ring.ServeForget), destroys: losesData},
-			route{path: "/memberlist", methods: get, handler: page(a.ring.ServeMemberlist)},
+			httpserver.Route{Path: "/ring", Methods: get, Handler: page(a.ring.ServeRing)},
+			httpserver.Route{Path: "/ring/forget", Methods: post, Handler: page(a.ring.ServeForget), Destroys: losesData},
+			httpserver.Route{Path: "/memberlist", Methods: get, Handler: page(a.ring.ServeMemberlist)},
 		)
 	}
 	metrics := promhttp.HandlerFor(a.reg, promhttp.HandlerOpts{Registry: a.reg, EnableOpenMetrics: true})
 	add(
-		route{path: "/ready", methods: get, handler: page(a.serveReady)},
-		route{path: "/healthz", methods: get, handler: page(a.serveHealth)},
-		route{path: "/api/v1/cluster", methods: get, handler: page(a.serveCluster)},
-		route{path: "/api/v1/whoami", methods: get, handler: page(a.serveWhoami)},
-		route{path: "/metrics", methods: get, handler: metrics},
-		route{path: "/config", methods: get, handler: page(a.serveConfig)},
-		route{path: "/log-level", methods: append(getPost, http.MethodPut), handler: page(a.serveLogLevel)},
-		route{path: "/debug/pprof/", methods: getPost, handler: page(pprof.Index)},
-		route{path: "/debug/pprof/cmdline", methods: get, handler: page(serveCmdline)},
-		route{path: "/debug/pprof/profile", methods: getPost, handler: page(pprof.Profile)},
-		route{path: "/debug/pprof/symbol", methods: getPost, handler: page(pprof.Symbol)},
-		route{path: "/debug/pprof/trace", methods: getPost, handler: page(pprof.Trace)},
-		route{path: apiPrefix, methods: get, handler: page(serveBaseURL)},
-		route{path: apiPrefix + "/{$}", methods: get, handler: page(serveBaseURL)},
+		httpserver.Route{Path: "/ready", Methods: get, Handler: page(a.serveReady)},
+		httpserver.Route{Path: "/healthz", Methods: get, Handler: page(a.serveHealth)},
+		httpserver.Route{Path: "/api/v1/cluster", Methods: get, Handler: page(a.serveCluster)},
+		httpserver.Route{Path: "/api/v1/whoami", Methods: get, Handler: page(a.serveWhoami)},
+		httpserver.Route{Path: "/metrics", Methods: get, Handler: metrics},
+		httpserver.Route{Path: "/config", Methods: get, Handler: page(a.serveConfig)},
+		httpserver.Route{Path: "/log-level", Methods: append(getPost, http.MethodPut), Handler: page(a.serveLogLevel)},
+		httpserver.Route{Path: "/debug/pprof/", Methods: getPost, Handler: page(pprof.Index)},
+		httpserver.Route{Path: "/debug/pprof/cmdline", Methods: get, Handler: page(serveCmdline)},
+		httpserver.Route{Path: "/debug/pprof/profile", Methods: getPost, Handler: page(pprof.Profile)},
+		httpserver.Route{Path: "/debug/pprof/symbol", Methods: getPost, Handler: page(pprof.Symbol)},
+		httpserver.Route{Path: "/debug/pprof/trace", Methods: getPost, Handler: page(pprof.Trace)},
+		httpserver.Route{Path: apiPrefix, Methods: get, Handler: page(serveBaseURL)},
+		httpserver.Route{Path: apiPrefix + "/{$}", Methods: get, Handler: page(serveBaseURL)},
 	)
 	add(a.pageRoutes()...)
 	for _, prefix := range []string{apiPrefix, ""} { // what clients and promtool ask of a Prometheus
 		add(
-			route{path: prefix + "/-/ready", methods: get, handler: page(a.serveReady)},
-			route{path: prefix + "/-/healthy", methods: get, handler: page(serveAlive)},
-			route{path: prefix + "/version", methods: get, handler: page(a.serveVersion)},
+			httpserver.Route{Path: prefix + "/-/ready", Methods: get, Handler: page(a.serveReady)},
+			httpserver.Route{Path: prefix + "/-/healthy", Methods: get, Handler: page(serveAlive)},
+			httpserver.Route{Path: prefix + "/version", Methods: get, Handler: page(a.serveVersion)},
 		)
 	}
 	return table
@@ -158,7 +149,7 @@ func (a *App) routes() (table []route) {
 
 // queryRoutes are the querier's. The Prometheus API is below apiPrefix, and at the root of the port for clients that were
 // given that URL.
-func (a *App) queryRoutes() []route {
+func (a *App) queryRoutes() []httpserver.Route {
 	get, getPost := []string{http.MethodGet}, []string{http.MethodGet, http.MethodPost, http.MethodOptions}
 	var stats statsSource = a.ingester
 	if a.fanout != nil {
@@ -166,10 +157,10 @@ func (a *App) queryRoutes() []route {
 	}
 	// All but to list deletions and to take them back.
 	deletes := func(r *http.Request) bool { return !strings.Contains(r.URL.Path, "/admin/tsdb/deletions") }
-	table := []route{
-		{path: "/api/v1/user_stats", methods: get, tenanted: true, handler: userStatsHandler(stats)},
-		{path: "/api/v1/user_limits", methods: get, tenanted: true, handler: page(a.serveUserLimits)},
-		{path: "/api/v1/tenants", methods: get, needsStart: true, handler: a.overTenants(a.serveTenants)},
+	table := []httpserver.Route{
+		{Path: "/api/v1/user_stats", Methods: get, Tenanted: true, Handler: userStatsHandler(stats)},
+		{Path: "/api/v1/user_limits", Methods: get, Tenanted: true, Handler: page(a.serveUserLimits)},
+		{Path: "/api/v1/tenants", Methods: get, NeedsStart: true, Handler: a.overTenants(a.serveTenants)},
 	}
 	table = append(table, a.activityRoutes()...)
 	for _, prefix := range []string{apiPrefix, ""} {
@@ -178,12 +169,12 @@ func (a *App) queryRoutes() []route {
 			api = a.withoutAlerts(api)
 		}
 		table = append(table,
-			route{path: prefix + "/api/v1/", methods: getPost, tenanted: true, readOnly: true, handler: api},
-			route{
-				path: prefix + "/api/v1/admin/tsdb/", methods: append(getPost, http.MethodPut, http.MethodDelete), tenanted: true,
-				handler: api, destroys: deletes,
+			httpserver.Route{Path: prefix + "/api/v1/", Methods: getPost, Tenanted: true, ReadOnly: true, Handler: api},
+			httpserver.Route{
+				Path: prefix + "/api/v1/admin/tsdb/", Methods: append(getPost, http.MethodPut, http.MethodDelete), Tenanted: true,
+				Handler: api, Destroys: deletes,
 			},
-			route{path: prefix + "/federate", methods: get, tenanted: true, handler: a.querier.Federate()},
+			httpserver.Route{Path: prefix + "/federate", Methods: get, Tenanted: true, Handler: a.querier.Federate()},
 		)
 	}
 	return table
@@ -210,27 +201,6 @@ func (a *App) withoutAlerts(api http.Handler) http.Handler {
 			return
 		}
 		api.ServeHTTP(w, r)
-	})
-}
-
-// readBodyInTime ends requests whose body does not arrive, so that slow senders do not hold memory.
-func readBodyInTime(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The server resets the deadline before the next request. Only a test's writer does not support it.
-		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
-		next.ServeHTTP(w, r)
-	})
-}
-
-// whenStarted answers 503 until all parts run. Senders repeat the request.
-func (a *App) whenStarted(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !a.started.Load() {
-			w.Header().Set("Retry-After", "1")
-			http.Error(w, "starting: see /ready", http.StatusServiceUnavailable)
-			return
-		}
-		next.ServeHTTP(w, r)
 	})
 }
 
@@ -304,11 +274,14 @@ func userStatsHandler(source statsSource) http.Handler {
 	})
 }
 
-// writeIndented is errkind.WriteJSON for answers that people read.
-func writeIndented(w http.ResponseWriter, status int, answer any) {
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(status)
-	e := json.NewEncoder(w)
-	e.SetIndent("", "  ")
-	_ = e.Encode(answer) // the client is gone when this fails
+// traceTenant adds the tenant to the request's span.
+func traceTenant(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if span := tracing.Current(r.Context()); span.Recording() {
+			if id, err := tenant.FromContext(r.Context()); err == nil {
+				span.String("tenant", id)
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
 }

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -16,10 +15,10 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -131,7 +130,7 @@ func TestRoutes(t *testing.T) {
 	} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
 		r.Header.Set("Accept", "text/html,*/*")
-		n.http.handler.ServeHTTP(w, r)
+		n.http.Handler.ServeHTTP(w, r)
 		require.Equal(t, http.StatusFound, w.Code, path)
 		require.Equal(t, want, w.Header().Get("Location"), path)
 	}
@@ -177,7 +176,7 @@ func TestDestroyingDataIsASetting(t *testing.T) {
 				if tc.allowed {
 					r.Host = tc.address
 				}
-				a.http.handler.ServeHTTP(w, r)
+				a.http.Handler.ServeHTTP(w, r)
 				require.Equal(t, destroys && !tc.allowed, w.Code == http.StatusForbidden, "%s: %d %s", path, w.Code, w.Body)
 				if w.Code == http.StatusForbidden {
 					require.Contains(t, w.Body.String(), "server.enable_admin_api is "+tc.setting)
@@ -194,9 +193,10 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	defer func() { require.NoError(t, a.close()) }()
 	table := slices.Clone(a.routeTable)
 	for i := range table {
-		table[i].handler = http.NotFoundHandler() // who gets there is not refused
+		table[i].Handler = http.NotFoundHandler()                                     // who gets there is not refused
+		table[i].Tenanted, table[i].NeedsStart, table[i].Destroys = false, false, nil // Only the origin check may reject.
 	}
-	h := newRouter(table, http.NotFound, nil, a.log, prometheus.NewRegistry())
+	h := httpserver.NewRouter(table, httpserver.RouterOptions{NotFound: http.NotFound}, a.log, prometheus.NewRegistry())
 	refused := func(method, path string, header ...string) bool {
 		r := httptest.NewRequest(method, path, nil)
 		for i := 0; i < len(header); i += 2 {
@@ -208,10 +208,10 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	}
 	const page, own = "https://page.example", "http://duramen.example:9009"
 	for _, route := range table {
-		path := own + strings.TrimSuffix(route.path, "{$}")
-		for _, method := range route.methods {
-			changes := !slices.Contains([]string{http.MethodGet, http.MethodOptions}, method) && !strings.HasSuffix(route.path, "/api/v1/")
-			name := method + " " + route.path
+		path := own + strings.TrimSuffix(route.Path, "{$}")
+		for _, method := range route.Methods {
+			changes := !slices.Contains([]string{http.MethodGet, http.MethodOptions}, method) && !strings.HasSuffix(route.Path, "/api/v1/")
+			name := method + " " + route.Path
 			require.Equal(t, changes, refused(method, path, "Sec-Fetch-Site", "cross-site", "Origin", page), name)
 			require.Equal(t, changes, refused(method, path, "Sec-Fetch-Site", "same-site", "Origin", page), name)
 			require.Equal(t, changes, refused(method, path, "Origin", page), "%s: without TLS browsers send the origin only", name)
@@ -243,7 +243,7 @@ func TestPagesOfOtherOriginsReadWhenAllowed(t *testing.T) {
 // TestNamesThatPointHere: a web page may let its own name point to a server on loopback, and would be of the same origin.
 func TestNamesThatPointHere(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), `-server.cors-origin=http://mine\.example:.*`))
-	_, port, err := net.SplitHostPort(n.http.address())
+	_, port, err := net.SplitHostPort(n.http.Address())
 	require.NoError(t, err)
 	machine, err := os.Hostname()
 	require.NoError(t, err)
@@ -304,7 +304,7 @@ func TestEveryRouteIsDocumented(t *testing.T) {
 	defer func() { require.NoError(t, member.close()) }()
 	paths := map[string]bool{}
 	for _, r := range slices.Concat(a.routeTable, gateway.routeTable, member.routeTable) {
-		path := strings.TrimSuffix(r.path, "{$}")
+		path := strings.TrimSuffix(r.Path, "{$}")
 		paths[path] = true
 		require.Contains(t, string(doc), "`"+path+"`", "docs/api.md does not describe it")
 	}
@@ -329,13 +329,13 @@ func TestBeforeTheStartIsOver(t *testing.T) {
 		"/healthz":                         `"error": "ingester is new"`,
 	} {
 		w := httptest.NewRecorder()
-		a.http.handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+		a.http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, path)
 		require.Contains(t, w.Body.String(), want, path)
 	}
 	for _, path := range []string{"/api/v1/push", "/ingester/flush"} {
 		w := httptest.NewRecorder()
-		a.http.handler.ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, nil))
+		a.http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, nil))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, path)
 		require.Equal(t, "1", w.Header().Get("Retry-After"))
 	}
@@ -378,39 +378,6 @@ func TestReadinessIsOfTheOwnDiskOnly(t *testing.T) {
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status)
 	n.draining.Store(true)
 	require.Contains(t, n.do("GET", "/ready", nil).body, "stopping")
-}
-
-func TestRouterCountsAndSurvivesPanics(t *testing.T) {
-	reg, log := prometheus.NewRegistry(), &logBuffer{}
-	routes := []route{
-		{path: "/panic", methods: []string{"GET"}, handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-			panic("boom")
-		})},
-		{path: "/half", methods: []string{"GET"}, handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			_, _ = io.WriteString(w, "half")
-			panic("boom")
-		})},
-	}
-	notFound := func(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) }
-	h := newRouter(routes, notFound, nil, slog.New(slog.NewTextHandler(log, nil)), reg)
-	w := httptest.NewRecorder()
-	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/panic", nil))
-	require.Equal(t, http.StatusInternalServerError, w.Code)
-	require.Contains(t, log.String(), "boom")
-	require.PanicsWithValue(t, http.ErrAbortHandler, func() {
-		h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/half", nil))
-	}, "half an answer must not look whole")
-	h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("BREW", "/teapot", nil))
-	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
-# HELP duramen_http_panics_total Handlers that panicked. Any rise is a bug; the log has the stack.
-# TYPE duramen_http_panics_total counter
-duramen_http_panics_total 2
-# HELP duramen_http_requests_total Requests answered, by code. A rise of 5xx, Unavailable, Internal or DataLoss means failing work; Canceled is usual, for a querier ends a call when it has read enough.
-# TYPE duramen_http_requests_total counter
-duramen_http_requests_total{code="200",method="GET",route="/half"} 1
-duramen_http_requests_total{code="404",method="other",route="other"} 1
-duramen_http_requests_total{code="500",method="GET",route="/panic"} 1
-`), "duramen_http_panics_total", "duramen_http_requests_total"))
 }
 
 func TestHealthNamesABucketThatVanished(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ownmetrics"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ruler"
@@ -138,29 +139,29 @@ func (a *App) askRulers(ctx context.Context, tenantID string) (states []ruler.Gr
 
 // ruleRoutes are those about rules: of a querier, and of a ruler without one. The definitions are where mimirtool, cortextool and Grafana
 // look for them; what Prometheus' API says about rules is below apiPrefix alone.
-func (a *App) ruleRoutes(showsAll string) (table []route) {
+func (a *App) ruleRoutes(showsAll string) (table []httpserver.Route) {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
 	for _, path := range []string{apiPrefix + "/config/v1/rules", apiPrefix + "/rules", "/api/prom/rules", "/api/v1/rules"} {
 		definitions := a.ruleStore.Handler(path)
 		for _, path := range []string{path, path + "/"} {
 			methods := []string{http.MethodGet, http.MethodPost, http.MethodDelete}
-			table = append(table, route{path: path, methods: methods, tenanted: true, handler: definitions})
+			table = append(table, httpserver.Route{Path: path, Methods: methods, Tenanted: true, Handler: definitions})
 		}
 	}
 	if !a.cfg.hasRole(roleQuerier) {
 		answers := a.querier.Handler(apiPrefix)
 		for name := range a.rulesAPI.Answers() {
 			methods := []string{http.MethodGet, http.MethodOptions}
-			table = append(table, route{path: apiPrefix + "/api/v1/" + name, methods: methods, tenanted: true, readOnly: true, handler: answers})
+			table = append(table, httpserver.Route{Path: apiPrefix + "/api/v1/" + name, Methods: methods, Tenanted: true, ReadOnly: true, Handler: answers})
 		}
 	}
 	always := func(*http.Request) bool { return true }
 	return append(table,
-		route{path: "/api/v1/rule_groups", methods: get, tenanted: true, handler: page(a.rulesAPI.ServeGroups)},
-		route{
-			path: "/ruler/rule_groups", methods: get, needsStart: true,
-			handler: a.requireAdminAPI(showsAll, always, a.ruleStore.AllGroupsHandler()),
+		httpserver.Route{Path: "/api/v1/rule_groups", Methods: get, Tenanted: true, Handler: page(a.rulesAPI.ServeGroups)},
+		httpserver.Route{
+			Path: "/ruler/rule_groups", Methods: get, NeedsStart: true,
+			Handler: a.requireAdminAPI(showsAll, always, a.ruleStore.AllGroupsHandler()),
 		},
-		route{path: "/ruler/delete_tenant_config", methods: post, tenanted: true, handler: a.ruleStore.DeleteTenantHandler(), destroys: always},
+		httpserver.Route{Path: "/ruler/delete_tenant_config", Methods: post, Tenanted: true, Handler: a.ruleStore.DeleteTenantHandler(), Destroys: always},
 	)
 }

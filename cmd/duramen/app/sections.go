@@ -10,7 +10,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/grafana/regexp"
+
 	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/tlsfiles"
 	"github.com/duramendb/duramen/querier"
@@ -91,15 +94,7 @@ func (c *serverConfig) Validate() error {
 // adminEnabled reports whether requests to an address that destroy data are answered. The address is that of the client: by a
 // name of its own a web page could reach a server that listens on loopback.
 func (c *serverConfig) adminEnabled(address string) bool {
-	return c.EnableAdminAPI.or(onLoopback(c.HTTPListenAddress) && onLoopback(address))
-}
-
-func onLoopback(address string) bool {
-	host, _, err := net.SplitHostPort(address)
-	if err != nil { // no port
-		host = strings.Trim(address, "[]")
-	}
-	return host == "localhost" || net.ParseIP(host).IsLoopback()
+	return c.EnableAdminAPI.or(httpserver.IsLoopback(c.HTTPListenAddress) && httpserver.IsLoopback(address))
 }
 
 func validateAddress(address string) error {
@@ -310,3 +305,8 @@ func (*autoBool) IsBoolFlag() bool { return true }
 
 // Expected says what Set takes.
 func (*autoBool) Expected() string { return "true, false or auto" }
+
+// corsOrigin returns the pattern of the origins whose pages may read answers besides our own; it matches an origin as a whole.
+func (c *serverConfig) corsOrigin() (*regexp.Regexp, error) {
+	return regexp.Compile("^(?s:" + c.CORSOrigin + ")$")
+}

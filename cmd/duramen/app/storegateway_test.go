@@ -22,7 +22,7 @@ func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
 	bucket, old := filepath.Join(t.TempDir(), "bucket"), time.Now().Add(-20*time.Hour)
 	gateway := startGateway(t, bucket)
 	n := startNode(t, testConfig(t.TempDir(), "-bucket.filesystem.directory="+bucket,
-		"-querier.store-gateway-addresses="+gateway.grpc.address()))
+		"-querier.store-gateway-addresses="+gateway.grpc.Address()))
 	require.Less(t, n.push("/api/v1/push", "team-a", "up", 7, old).status, 300)
 	require.Equal(t, http.StatusOK, n.do("POST", "/ingester/flush?wait=true", nil).status)
 	require.Equal(t, "7", n.query("team-a", "up", old))
@@ -36,7 +36,7 @@ func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
 	require.Contains(t, n.do("GET", "/store-gateway/status", nil).body, `"connection": "ready"`)
 	require.Equal(t, "{}\n", gateway.do("GET", "/store-gateway/status", nil).body)
 
-	address := gateway.grpc.address()
+	address := gateway.grpc.Address()
 	gateway.stop()
 	res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339), nil, "X-Scope-OrgID", "team-a")
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
@@ -70,7 +70,7 @@ func TestAllWithAGateway(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-target=all,store-gateway", "-server.grpc-listen-address=127.0.0.1:0",
 		"-bucket.filesystem.directory="+bucket))
 	other := startNode(t, testConfig(t.TempDir(), "-bucket.filesystem.directory="+bucket,
-		"-querier.store-gateway-addresses="+n.grpc.address()))
+		"-querier.store-gateway-addresses="+n.grpc.Address()))
 	require.Less(t, n.push("/api/v1/push", "", "up", 7, old).status, 300)
 	require.Equal(t, http.StatusOK, n.do("POST", "/ingester/flush?wait=true", nil).status)
 	require.Equal(t, "7", n.query("", "up", old))

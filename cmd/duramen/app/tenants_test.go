@@ -69,7 +69,7 @@ func TestOthersTenantsTakeAPermission(t *testing.T) {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/api/v1/tenants?"+params, nil)
 		r.Header.Set(tenant.HeaderName, "a")
 		w := httptest.NewRecorder()
-		n.http.handler.ServeHTTP(w, r)
+		n.http.Handler.ServeHTTP(w, r)
 		return w
 	}
 	var list tenantList

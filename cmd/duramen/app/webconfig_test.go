@@ -29,7 +29,7 @@ func TestAWebConfigFileGuardsEveryPath(t *testing.T) {
 
 	get := func(path, user, password string) (int, http.Header) {
 		transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: authority.ClientConfig(t)}
-		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+a.http.address()+path, nil)
+		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+a.http.Address()+path, nil)
 		require.NoError(t, err)
 		if user != "" {
 			req.SetBasicAuth(user, password)
@@ -60,7 +60,7 @@ func TestAWebConfigFileGuardsEveryPath(t *testing.T) {
 	require.Equal(t, http.StatusUnauthorized, status, "the file is read anew")
 	status, _ = get("/ready", "other", "secret")
 	require.Equal(t, http.StatusOK, status)
-	plain, err := tls.Dial("tcp", a.http.address(), &tls.Config{MinVersion: tls.VersionTLS12})
+	plain, err := tls.Dial("tcp", a.http.Address(), &tls.Config{MinVersion: tls.VersionTLS12})
 	if err == nil {
 		_ = plain.Close()
 	}
@@ -79,7 +79,7 @@ func runGuarded(t *testing.T, cfg Config) *App {
 		require.NoError(t, <-ended)
 	})
 	go func() { ended <- a.Run(ctx) }()
-	require.Eventually(t, func() bool { return a.http.address() != "" }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return a.http.Address() != "" }, 30*time.Second, time.Millisecond)
 	return a
 }
 

@@ -5,9 +5,13 @@ import (
 	"errors"
 	"net/netip"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
@@ -19,7 +23,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
+	"github.com/duramendb/duramen/internal/buildinfo"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ruler/rulestore"
@@ -265,4 +271,23 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 	}
 	a.distributor.SetClock(a.clock, a.ring != nil)
 	return service.NewService("distributor", service.Phases{Running: a.watchReadiness}), nil
+}
+
+func registerBuildInfo(reg prometheus.Registerer, b buildinfo.Info) {
+	promauto.With(reg).NewGauge(prometheus.GaugeOpts{
+		Name: "duramen_build_info",
+		Help: "Always 1; the labels say what runs. A change is a deployment.",
+		ConstLabels: prometheus.Labels{
+			"version": b.Version, "revision": b.Revision, "goversion": runtime.Version(), "prometheus": b.Prometheus,
+		},
+	}).Set(1)
+}
+
+// buildTracing comes early so that it stops late: the parts above it may begin spans until they have stopped.
+func buildTracing(a *App) (_ *service.Service, err error) {
+	id := tracing.Identity{Version: a.build.Version, Instance: a.dataDir.instance.StorageID}
+	if a.tracing, err = tracing.New(a.cfg.Tracing, id, time.Now, a.logger("tracing"), a.reg); err != nil {
+		return nil, err
+	}
+	return a.tracing.Service(), nil
 }

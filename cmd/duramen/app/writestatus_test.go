@@ -24,7 +24,7 @@ func startWithoutListener(t *testing.T, cfg Config) (*node, func()) {
 	require.NoError(t, err)
 	listener := slices.IndexFunc(n.parts, func(p builtPart) bool { return p.name == "http server" })
 	n.parts[listener].service = service.NewService("http server", service.Phases{})
-	n.client = &http.Client{Transport: handlerTransport{n.http.handler}}
+	n.client = &http.Client{Transport: handlerTransport{n.http.Handler}}
 
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)

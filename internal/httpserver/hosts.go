@@ -1,4 +1,4 @@
-package app
+package httpserver
 
 import (
 	"fmt"
@@ -11,22 +11,16 @@ import (
 	"github.com/grafana/regexp"
 )
 
-// corsOrigin returns the pattern of the origins whose pages may read answers besides our own; it matches an origin as a whole.
-func (c *serverConfig) corsOrigin() (*regexp.Regexp, error) {
-	return regexp.Compile("^(?s:" + c.CORSOrigin + ")$")
-}
-
-// refuseForeignNames answers 403 to what a web page asks that has let its own name point to this machine: to the browser we are
+// RejectDNSRebinding answers 403 to what a web page asks that has let its own name point to this machine: to the browser we are
 // that page's own server, and it may read everything. Its URL has the port of our listener, as the browser connects to it directly.
 // A proxy on this machine that passes the Host of its clients on is reached at another port, and is served.
-func (a *App) refuseForeignNames(next http.Handler) http.Handler {
-	allowed, _ := a.cfg.Server.corsOrigin() // it is validated
+func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host, port, err := net.SplitHostPort(r.Host)
 		if err != nil {
 			host, port = r.Host, "80"
 		}
-		_, own, _ := net.SplitHostPort(a.http.address())
+		_, own, _ := net.SplitHostPort(s.Address())
 		// With TLS the certificate vouches for the name.
 		if port == own && r.TLS == nil && foreignName(host) && !allowed.MatchString("http://"+r.Host) {
 			http.Error(w, fmt.Sprintf("this server is for its own machine, and anybody may have let the name %s point here: "+
@@ -47,4 +41,13 @@ func foreignName(host string) bool {
 	}
 	machine, err := os.Hostname()
 	return err != nil || !strings.EqualFold(host, machine)
+}
+
+// IsLoopback reports whether an address, with or without a port, is localhost or a loopback IP.
+func IsLoopback(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil { // no port
+		host = strings.Trim(address, "[]")
+	}
+	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }

@@ -1,0 +1,154 @@
+// Package grpcserver provides the gRPC listener of a Duramen process, with metrics, panic recovery
+// and a graceful shutdown. It defines no services. See internal/grpcpool for the client side.
+package grpcserver
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"runtime/debug"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/servermetrics"
+	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/tlsfiles"
+)
+
+// maxStreams bounds the calls that one client has open.
+const maxStreams = 10_000
+
+// Config holds the settings of a Server.
+type Config struct {
+	ListenAddress string
+	TLS           tlsfiles.ServerConfig
+	// ShutdownTimeout is how long open calls may continue after the service begins to stop.
+	ShutdownTimeout time.Duration
+	// LongLivedMethods are the full names of streams that last as long as their connection. Their
+	// duration is not recorded.
+	LongLivedMethods []string
+	// Interceptors run in order on every call, after metrics and panic recovery.
+	Interceptors []grpc.StreamServerInterceptor
+}
+
+// Server is a gRPC server with a graceful shutdown.
+type Server struct {
+	cfg      Config
+	log      *slog.Logger
+	server   *grpc.Server
+	listener atomic.Pointer[net.Listener] // nil until the service starts
+	drains   []func()
+	waits    []func()
+}
+
+// New returns a server that starts to listen when its Service starts.
+func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Server, error) {
+	creds, err := grpcpool.ServerCredentials(cfg.TLS, log)
+	if err != nil {
+		return nil, fmt.Errorf("server.grpc_tls: %w", err)
+	}
+	observe := observeStream(servermetrics.New(reg, "grpc", "method"), cfg.LongLivedMethods, log)
+	options := append(grpcpool.ServerOptions(creds), grpc.MaxConcurrentStreams(maxStreams),
+		grpc.ChainStreamInterceptor(observe), grpc.ChainStreamInterceptor(cfg.Interceptors...))
+	return &Server{cfg: cfg, log: log, server: grpc.NewServer(options...)}, nil
+}
+
+// GRPC returns the underlying server. Services must register with it before the start.
+func (s *Server) GRPC() *grpc.Server { return s.server }
+
+// OnDrain registers a function that ends long-lived streams when the shutdown begins.
+func (s *Server) OnDrain(drain func()) { s.drains = append(s.drains, drain) }
+
+// OnStopped registers a function that waits for background work of calls after the server has stopped.
+func (s *Server) OnStopped(wait func()) { s.waits = append(s.waits, wait) }
+
+// Service returns the service that runs the server. It must be called only once.
+func (s *Server) Service() *service.Service {
+	return service.NewService("grpc server", service.Phases{
+		Starting: s.listen,
+		Running:  s.running,
+		Stopping: func(error) error {
+			for _, wait := range s.waits {
+				wait()
+			}
+			return nil
+		},
+	})
+}
+
+// Address returns the address that the server listens on, or "" before it has started.
+func (s *Server) Address() string {
+	if l := s.listener.Load(); l != nil {
+		return (*l).Addr().String()
+	}
+	return ""
+}
+
+func (s *Server) listen(ctx context.Context) error {
+	l, err := new(net.ListenConfig).Listen(ctx, "tcp", s.cfg.ListenAddress)
+	if err != nil {
+		return fmt.Errorf("server.grpc_listen_address: %w", err)
+	}
+	s.listener.Store(&l)
+	s.log.Info("listening", "address", l.Addr().String())
+	return nil
+}
+
+// running serves until ctx ends; then calls that are open have the shutdown timeout to end.
+func (s *Server) running(ctx context.Context) error {
+	ended := make(chan error, 1)
+	go func() { ended <- s.server.Serve(*s.listener.Load()) }()
+	select {
+	case <-ctx.Done():
+	case err := <-ended:
+		return err
+	}
+	drained := make(chan struct{})
+	go func() {
+		for _, drain := range s.drains {
+			drain()
+		}
+		s.server.GracefulStop()
+		close(drained)
+	}()
+	timer := time.NewTimer(s.cfg.ShutdownTimeout)
+	defer timer.Stop()
+	select {
+	case <-drained:
+	case <-timer.C:
+		s.log.Warn("calls did not end in time, closing their connections", "timeout", s.cfg.ShutdownTimeout)
+		s.server.Stop()
+		<-drained
+	}
+	return <-ended
+}
+
+// observeStream counts and times calls, and turns a panic into an error.
+func observeStream(m *servermetrics.Metrics, longLived []string, log *slog.Logger) grpc.StreamServerInterceptor {
+	return func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
+		m.InFlight.Inc()
+		began := time.Now()
+		defer func() {
+			if p := recover(); p != nil {
+				m.Panics.Inc()
+				log.ErrorContext(stream.Context(), "handler panicked", "method", info.FullMethod, "panic", p,
+					"stack", string(debug.Stack()))
+				err = status.Error(codes.Internal, "internal error: a handler panicked; the log has the details")
+			}
+			m.InFlight.Dec()
+			if !slices.Contains(longLived, info.FullMethod) {
+				m.Duration.WithLabelValues(info.FullMethod).Observe(time.Since(began).Seconds())
+			}
+			m.Requests.WithLabelValues(info.FullMethod, status.Code(err).String()).Inc()
+		}()
+		return next(srv, stream)
+	}
+}

@@ -1,0 +1,107 @@
+package httpserver
+
+import (
+	"errors"
+	"log/slog"
+	"net/http"
+	"runtime/debug"
+	"strconv"
+	"time"
+
+	"github.com/duramendb/duramen/internal/servermetrics"
+	"github.com/duramendb/duramen/internal/tracing"
+)
+
+// observe counts, times and traces the requests of a route. A panic becomes a 500, a log line with the stack, and a count, or ends
+// the connection when half an answer is on its way, so that it is seen. A handler may also abort on purpose.
+func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *tracing.Provider, log *slog.Logger) http.Handler {
+	seconds := m.Duration.WithLabelValues(route)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		m.InFlight.Inc()
+		began, s, span := time.Now(), &statusWriter{ResponseWriter: w}, tracing.Span{}
+		if traces.Enabled() {
+			r, span = traceRequest(traces, r, route)
+		}
+		defer func() {
+			p := recover()
+			cause, _ := p.(error)
+			aborted := errors.Is(cause, http.ErrAbortHandler)
+			if p != nil && !aborted {
+				m.Panics.Inc()
+				log.ErrorContext(r.Context(), "handler panicked", "route", route, "panic", p, "stack", string(debug.Stack()))
+				if aborted = s.status != 0; !aborted {
+					http.Error(s, "internal error: a handler panicked; the log has the details", http.StatusInternalServerError)
+				}
+			}
+			m.InFlight.Dec()
+			seconds.Observe(time.Since(began).Seconds())
+			m.Requests.WithLabelValues(route, methodLabel(r.Method), strconv.Itoa(s.code())).Inc()
+			span.Int("http.response.status_code", int64(s.code()))
+			switch {
+			case aborted: // the status says nothing of an answer that ended in its middle
+				span.FailBecause("the answer broke off")
+			case s.code() >= http.StatusInternalServerError:
+				span.FailBecause(http.StatusText(s.code()))
+			}
+			span.End()
+			if aborted {
+				panic(http.ErrAbortHandler)
+			}
+		}()
+		next.ServeHTTP(s, r)
+	})
+}
+
+// traceRequest begins the span of a request, if it is traced.
+func traceRequest(traces *tracing.Provider, r *http.Request, route string) (*http.Request, tracing.Span) {
+	ctx, span := traces.Request(r.Context(), r.Header, methodLabel(r.Method)+" "+route)
+	if !span.Recording() {
+		return r, span
+	}
+	span.String("http.request.method", r.Method)
+	span.String("http.route", route)
+	span.String("url.path", r.URL.Path)
+	span.String("user_agent.original", r.UserAgent())
+	return r.WithContext(ctx), span
+}
+
+// methodLabel keeps the label's values a closed set, whatever clients invent.
+func methodLabel(method string) string {
+	switch method {
+	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodOptions:
+		return method
+	default:
+		return "other"
+	}
+}
+
+// statusWriter remembers the status of an answer.
+type statusWriter struct {
+	http.ResponseWriter
+
+	status int // 0 until the header is written
+}
+
+func (w *statusWriter) WriteHeader(status int) {
+	if w.status == 0 && status >= 200 {
+		w.status = status
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *statusWriter) Write(p []byte) (int, error) {
+	if w.status == 0 {
+		w.status = http.StatusOK
+	}
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap lets http.ResponseController reach what the server's writer can do besides.
+func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w *statusWriter) code() int {
+	if w.status == 0 {
+		return http.StatusOK // what the server sends for a handler that wrote nothing
+	}
+	return w.status
+}

@@ -1,0 +1,91 @@
+package httpserver
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/test/tracecollector"
+)
+
+func TestRouterCountsAndSurvivesPanics(t *testing.T) {
+	reg, log := prometheus.NewRegistry(), &bytes.Buffer{}
+	routes := []Route{
+		{Path: "/panic", Methods: []string{"GET"}, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+			panic("boom")
+		})},
+		{Path: "/half", Methods: []string{"GET"}, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, "half")
+			panic("boom")
+		})},
+	}
+	notFound := func(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) }
+	h := NewRouter(routes, RouterOptions{NotFound: notFound}, slog.New(slog.NewTextHandler(log, nil)), reg)
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/panic", nil))
+	require.Equal(t, http.StatusInternalServerError, w.Code)
+	require.Contains(t, log.String(), "boom")
+	require.PanicsWithValue(t, http.ErrAbortHandler, func() {
+		h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/half", nil))
+	}, "half an answer must not look whole")
+	h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("BREW", "/teapot", nil))
+	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
+# HELP duramen_http_panics_total Handlers that panicked. Any rise is a bug; the log has the stack.
+# TYPE duramen_http_panics_total counter
+duramen_http_panics_total 2
+# HELP duramen_http_requests_total Requests answered, by code. A rise of 5xx, Unavailable, Internal or DataLoss means failing work; Canceled is usual, for a querier ends a call when it has read enough.
+# TYPE duramen_http_requests_total counter
+duramen_http_requests_total{code="200",method="GET",route="/half"} 1
+duramen_http_requests_total{code="404",method="other",route="other"} 1
+duramen_http_requests_total{code="500",method="GET",route="/panic"} 1
+`), "duramen_http_panics_total", "duramen_http_requests_total"))
+}
+
+// TestAnAnswerThatBreaksOffFailsItsSpan: its status was sent long before.
+func TestAnAnswerThatBreaksOffFailsItsSpan(t *testing.T) {
+	c, err := tracecollector.Start(nil)
+	require.NoError(t, err)
+	t.Cleanup(c.Stop)
+	var cfg tracing.Config
+	f := flag.NewFlagSet("", flag.ContinueOnError)
+	cfg.RegisterFlags(f)
+	require.NoError(t, f.Parse([]string{
+		"-tracing.otlp-endpoint=" + c.Address(), "-tracing.otlp-insecure", "-tracing.sample-ratio=1",
+	}))
+	p, err := tracing.New(cfg, tracing.Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
+	require.NoError(t, err)
+	s := p.Service()
+	require.NoError(t, s.Start(context.WithoutCancel(t.Context())))
+	abort := Route{Path: "/read", Methods: []string{http.MethodGet}, Tenanted: true, Handler: http.HandlerFunc(
+		func(w http.ResponseWriter, _ *http.Request) {
+			w.WriteHeader(http.StatusOK)
+			panic(http.ErrAbortHandler)
+		})}
+	opts := RouterOptions{
+		Started:       func() bool { return true },
+		ResolveTenant: func(next http.Handler) http.Handler { return next },
+		NotFound:      http.NotFound,
+		Tracing:       p,
+	}
+	h := NewRouter([]Route{abort}, opts, slog.New(slog.DiscardHandler), nil)
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/read", nil)
+	require.PanicsWithValue(t, http.ErrAbortHandler, func() { h.ServeHTTP(httptest.NewRecorder(), r) })
+	require.NoError(t, s.Stop())
+	spans := c.Spans()
+	require.Len(t, spans, 1)
+	require.True(t, spans[0].Failed)
+	require.Equal(t, "the answer broke off", spans[0].Message)
+	require.Equal(t, "200", spans[0].Attributes["http.response.status_code"])
+}

@@ -1,0 +1,42 @@
+// Package servermetrics defines the request metrics of a server: count, duration, requests in
+// flight and panics. The HTTP and gRPC servers both use it, so their metrics have the same shape.
+package servermetrics
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+)
+
+// Metrics count and time what a server answers.
+type Metrics struct {
+	Requests *prometheus.CounterVec
+	Duration *prometheus.HistogramVec
+	InFlight prometheus.Gauge
+	Panics   prometheus.Counter
+}
+
+// New takes the server's name, the label by which times are told apart, and what else requests are counted by.
+func New(reg prometheus.Registerer, name string, labels ...string) *Metrics {
+	f := promauto.With(reg)
+	return &Metrics{
+		Requests: f.NewCounterVec(prometheus.CounterOpts{
+			Name: "duramen_" + name + "_requests_total",
+			Help: "Requests answered, by code. A rise of 5xx, Unavailable, Internal or DataLoss means failing work; Canceled is usual, " +
+				"for a querier ends a call when it has read enough.",
+		}, append(labels, "code")),
+		Duration: f.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "duramen_" + name + "_request_duration_seconds",
+			Help: "Time from a request's header to the end of its answer, with the time in which the client reads. A rise means that " +
+				"clients wait longer.",
+			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 120},
+		}, labels[:1]),
+		InFlight: f.NewGauge(prometheus.GaugeOpts{
+			Name: "duramen_" + name + "_requests_in_flight",
+			Help: "Requests that are being answered. A rise that lasts means that they come faster than they are done.",
+		}),
+		Panics: f.NewCounter(prometheus.CounterOpts{
+			Name: "duramen_" + name + "_panics_total",
+			Help: "Handlers that panicked. Any rise is a bug; the log has the stack.",
+		}),
+	}
+}
