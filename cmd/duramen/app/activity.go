@@ -12,28 +12,29 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 )
 
 // What queriers, and rulers, are asked about their queries. The parameter id narrows the answer to queries with this ID.
 const (
-	runningQueries question = "running-queries" // []activity.Running
-	heavyQueries   question = "heavy-queries"   // []activity.Heavy
-	stopQueries    question = "stop-queries"    // how many were stopped
+	runningQueries memberrpc.Method[[]activity.Running] = "running-queries"
+	heavyQueries   memberrpc.Method[[]activity.Heavy]   = "heavy-queries" // []activity.Heavy
+	stopQueries    memberrpc.Method[int]                = "stop-queries"  // how many were stopped
 )
 
-// activityAnswerers are those of a querier.
-func (a *App) activityAnswerers() map[question]answerer {
+// registerQueryHandlers serves the requests of other members about the queries of this instance.
+func (a *App) registerQueryHandlers() {
 	queries := a.querier.Activity()
-	return map[question]answerer{
-		runningQueries: func(_ context.Context, p url.Values) (any, error) {
-			return queries.Running(p.Get("tenant"), p.Get("id")), nil
-		},
-		heavyQueries: func(_ context.Context, p url.Values) (any, error) { return queries.Heavy(p.Get("tenant")), nil },
-		stopQueries: func(_ context.Context, p url.Values) (any, error) {
-			return queries.Stop(p.Get("tenant"), p.Get("id")), nil
-		},
-	}
+	memberrpc.Handle(a.members, runningQueries, func(_ context.Context, p url.Values) ([]activity.Running, error) {
+		return queries.Running(p.Get("tenant"), p.Get("id")), nil
+	})
+	memberrpc.Handle(a.members, heavyQueries, func(_ context.Context, p url.Values) ([]activity.Heavy, error) {
+		return queries.Heavy(p.Get("tenant")), nil
+	})
+	memberrpc.Handle(a.members, stopQueries, func(_ context.Context, p url.Values) (int, error) {
+		return queries.Stop(p.Get("tenant"), p.Get("id")), nil
+	})
 }
 
 // activityRoutes are about queries. They need no tenant of whoever may see all.
@@ -95,27 +96,27 @@ func (a *App) serveEstimate(w http.ResponseWriter, r *http.Request) {
 
 // runningAnswer is the answer to GET /api/v1/queries.
 type runningAnswer struct {
-	Queries []activity.Running `json:"queries"`
-	Missing []silent           `json:"missing,omitempty"`
+	Queries []activity.Running      `json:"queries"`
+	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
 func (a *App) serveRunning(ctx context.Context, r *http.Request, only string) (any, error) {
 	params := url.Values{"tenant": {only}, "id": {r.FormValue("id")}}
-	answers, missing := askMembers[[]activity.Running](ctx, a, runningQueries, params, ring.RoleQuerier, ring.RoleRuler)
+	answers, missing := memberrpc.CallAll(ctx, a.members, runningQueries, params, ring.RoleQuerier, ring.RoleRuler)
 	lists := make([][]activity.Running, len(answers))
 	for i, said := range answers {
-		for j := range said.Answer {
-			said.Answer[j].Member = said.Member
+		for j := range said.Value {
+			said.Value[j].Member = said.Member
 		}
-		lists[i] = said.Answer
+		lists[i] = said.Value
 	}
 	return runningAnswer{activity.Merge(lists...), missing}, nil
 }
 
 // heavyAnswer is the answer to GET /api/v1/queries/heavy.
 type heavyAnswer struct {
-	Queries []activity.Heavy `json:"queries"`
-	Missing []silent         `json:"missing,omitempty"`
+	Queries []activity.Heavy        `json:"queries"`
+	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
 // defaultHeavy is how many heavy queries one answer lists.
@@ -129,10 +130,10 @@ func (a *App) serveHeavy(ctx context.Context, r *http.Request, only string) (any
 			return nil, errkind.New(errkind.Invalid, "parameter limit is %q; use a number from 1 on", text)
 		}
 	}
-	answers, missing := askMembers[[]activity.Heavy](ctx, a, heavyQueries, url.Values{"tenant": {only}}, ring.RoleQuerier, ring.RoleRuler)
+	answers, missing := memberrpc.CallAll(ctx, a.members, heavyQueries, url.Values{"tenant": {only}}, ring.RoleQuerier, ring.RoleRuler)
 	lists := make([][]activity.Heavy, len(answers))
 	for i, said := range answers {
-		lists[i] = said.Answer
+		lists[i] = said.Value
 	}
 	all, err := activity.MergeHeavy(r.FormValue("sort"), limit, lists...)
 	return heavyAnswer{all, missing}, err
@@ -141,10 +142,10 @@ func (a *App) serveHeavy(ctx context.Context, r *http.Request, only string) (any
 // serveStop stops a query wherever it runs.
 func (a *App) serveStop(ctx context.Context, r *http.Request, only string) (any, error) {
 	id := r.PathValue("id")
-	answers, missing := askMembers[int](ctx, a, stopQueries, url.Values{"tenant": {only}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
+	answers, missing := memberrpc.CallAll(ctx, a.members, stopQueries, url.Values{"tenant": {only}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
 	stopped := 0
 	for _, said := range answers {
-		stopped += said.Answer
+		stopped += said.Value
 	}
 	switch {
 	case stopped > 0:

@@ -45,6 +45,7 @@ import (
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulesapi"
@@ -92,6 +93,7 @@ type App struct {
 	storeGatewayServer *storegateway.Server
 	grpc               *grpcserver.Server
 
+	members       *memberrpc.Node // standalone until buildPeers replaces it
 	monitor       *health.Monitor
 	healthMetrics *prometheus.Registry // only the metric of monitor, so gathering it cannot block
 
@@ -139,6 +141,7 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
 	a.healthMetrics = prometheus.NewRegistry()
+	a.members = memberrpc.NewStandalone()
 	for _, p := range wiring(cfg) {
 		s, err := p.build(a)
 		if err != nil {
@@ -152,6 +155,7 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))
 	a.reg.MustRegister(a.monitor.Collector())
 	a.healthMetrics.MustRegister(a.monitor.Collector())
+	a.registerMemberHandlers()
 	a.http.Handler = a.newRouter()
 	return a, nil
 }

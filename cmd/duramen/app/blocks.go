@@ -13,20 +13,21 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 )
 
 // What an inventory of a tenant's blocks asks: ingesters for an ingesterapi.Unshipped, compactors for a compactor.View.
 const (
-	unshippedQuestion  question = "unshipped"
-	compactionQuestion question = "compaction"
+	unshippedQuestion  memberrpc.Method[ingesterapi.Unshipped] = "unshipped"
+	compactionQuestion memberrpc.Method[*compactor.View]       = "compaction"
 )
 
-func (a *App) answerUnshipped(_ context.Context, params url.Values) (any, error) {
+func (a *App) answerUnshipped(_ context.Context, params url.Values) (ingesterapi.Unshipped, error) {
 	return a.ingester.TenantUnshipped(params.Get("tenant"))
 }
 
-func (a *App) answerCompaction(_ context.Context, params url.Values) (any, error) {
+func (a *App) answerCompaction(_ context.Context, params url.Values) (*compactor.View, error) {
 	return a.compactor.View(params.Get("tenant")), nil
 }
 
@@ -35,7 +36,7 @@ type inventory struct {
 	*compactor.Inventory
 
 	// Missing are the members that did not answer.
-	Missing []silent `json:"missing"`
+	Missing []memberrpc.Unreachable `json:"missing"`
 }
 
 // serveBlocks answers GET /api/v1/blocks?from=&to= with what there is of the request's tenant.
@@ -70,20 +71,20 @@ func (a *App) inventory(r *http.Request) (*inventory, error) {
 }
 
 // whatIsKnown asks ingesters and compactors about a tenant. Of the compactors one looks after it, and no other is missed.
-func (a *App) whatIsKnown(ctx context.Context, id string) (compactor.Known, []silent) {
+func (a *App) whatIsKnown(ctx context.Context, id string) (compactor.Known, []memberrpc.Unreachable) {
 	cluster, about := compactorCluster{a}, url.Values{"tenant": {id}}
 	known := compactor.Known{DeleteDelay: a.cfg.Manifest.DeleteDelay, Limits: plan.Limits{
 		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.limits.OutOfOrderWindow(id), Retention: a.limits.RetentionPeriod(id),
 		ExpiryGrace: a.limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
 	}}
-	held, missing := askMembers[ingesterapi.Unshipped](ctx, a, unshippedQuestion, about, ring.RoleIngester)
+	held, missing := memberrpc.CallAll(ctx, a.members, unshippedQuestion, about, ring.RoleIngester)
 	for _, h := range held {
-		known.Unshipped = append(known.Unshipped, compactor.Holding{Member: h.Member, Unshipped: h.Answer})
+		known.Unshipped = append(known.Unshipped, compactor.Holding{Member: h.Member, Unshipped: h.Value})
 	}
-	views, others := askMembers[*compactor.View](ctx, a, compactionQuestion, about, ring.RoleCompactor)
+	views, others := memberrpc.CallAll(ctx, a.members, compactionQuestion, about, ring.RoleCompactor)
 	for _, v := range views {
-		if v.Answer != nil {
-			known.View = v.Answer
+		if v.Value != nil {
+			known.View = v.Value
 		}
 	}
 	if known.View == nil {
@@ -92,15 +93,15 @@ func (a *App) whatIsKnown(ctx context.Context, id string) (compactor.Known, []si
 	if a.ring != nil {
 		missing = append(missing, givenUp(a.ring.Ring().Entries())...)
 	}
-	return known, append([]silent{}, missing...)
+	return known, append([]memberrpc.Unreachable{}, missing...)
 }
 
 // givenUp returns the ingesters that an operator had forgotten although samples may have been theirs alone. The ring remembers them for
 // a week.
-func givenUp(entries []ring.Entry) (missing []silent) {
+func givenUp(entries []ring.Entry) (missing []memberrpc.Unreachable) {
 	for _, e := range entries {
 		if f := e.Forgotten; f != nil && f.LossAccepted {
-			missing = append(missing, silent{Member: e.ID(), Zone: f.Zone, Reason: "it was forgotten, with what it alone may have had"})
+			missing = append(missing, memberrpc.Unreachable{Member: e.ID(), Zone: f.Zone, Reason: "it was forgotten, with what it alone may have had"})
 		}
 	}
 	return missing

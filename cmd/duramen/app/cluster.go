@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
 // buildRing makes this process a member of the cluster. From its start it is seen as JOINING; see buildMembership.
@@ -154,6 +155,7 @@ func buildPeers(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.onClose(a.peers.Close)
+	a.members = memberrpc.New(a.instanceID, a.ring, a.peers)
 	return service.NewService("peers", service.Phases{Running: func(ctx context.Context) error {
 		var learning sync.WaitGroup
 		defer learning.Wait()

@@ -18,10 +18,11 @@ import (
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
 // memberHealth is the question how a process is: its answer is a processHealth.
-const memberHealth question = "health"
+const memberHealth memberrpc.Method[processHealth] = "health"
 
 // processHealth is what a process says about itself. Times are milliseconds since the Unix epoch, sizes are bytes.
 type processHealth struct {
@@ -43,7 +44,7 @@ type processHealth struct {
 const askedAt = "now"
 
 // reportHealth handles the memberHealth request.
-func (a *App) reportHealth(ctx context.Context, params url.Values) (any, error) {
+func (a *App) reportHealth(ctx context.Context, params url.Values) (processHealth, error) {
 	h := processHealth{Started: a.began.UnixMilli()}
 	if theirs, err := strconv.ParseInt(params.Get(askedAt), 10, 64); err == nil {
 		h.ClockAhead = time.Now().UnixMilli() - theirs
@@ -112,11 +113,11 @@ type clusterHealth struct {
 	ring.Health
 
 	// Self is the member that answers; "" when there is no cluster.
-	Self              string          `json:"self"`
-	ReplicationFactor int             `json:"replication_factor"`
-	Quorum            int             `json:"quorum"`
-	Members           []clusterMember `json:"members"`
-	Missing           []silent        `json:"missing,omitempty"`
+	Self              string                  `json:"self"`
+	ReplicationFactor int                     `json:"replication_factor"`
+	Quorum            int                     `json:"quorum"`
+	Members           []clusterMember         `json:"members"`
+	Missing           []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
 // clusterMember is a process as the ring knows it, and what it says about itself.
@@ -169,7 +170,7 @@ func (a *App) serveCluster(w http.ResponseWriter, r *http.Request) {
 
 // askHealth asks all members how they are. The ring is as it was when they were asked, nil without a cluster; what follows from it is
 // not in the page yet.
-func (a *App) askHealth(ctx context.Context) (page clusterHealth, members *ring.Ring, answers []said[processHealth]) {
+func (a *App) askHealth(ctx context.Context) (page clusterHealth, members *ring.Ring, answers []memberrpc.Response[processHealth]) {
 	page = clusterHealth{ReplicationFactor: 1, Quorum: 1}
 	if a.ring == nil {
 		page.Members = []clusterMember{a.onlyMember()}
@@ -177,16 +178,16 @@ func (a *App) askHealth(ctx context.Context) (page clusterHealth, members *ring.
 		known := a.ring.RingPage()
 		members = a.ring.Ring()
 		page.Self, page.ReplicationFactor, page.Quorum = known.Self, known.ReplicationFactor, known.Quorum
-		page.Members = membersOf(known.Members, a.membersWith(nil))
+		page.Members = membersOf(known.Members, memberrpc.Recipients(a.ring.Ring()))
 	}
 	now := strconv.FormatInt(time.Now().UnixMilli(), 10)
-	answers, page.Missing = askMembers[processHealth](ctx, a, memberHealth, url.Values{askedAt: {now}})
+	answers, page.Missing = memberrpc.CallAll(ctx, a.members, memberHealth, url.Values{askedAt: {now}})
 	for i := range page.Members {
 		m := &page.Members[i]
-		if at := slices.IndexFunc(answers, func(s said[processHealth]) bool { return s.Member == m.Member }); at >= 0 {
-			m.Health = &answers[at].Answer
+		if at := slices.IndexFunc(answers, func(s memberrpc.Response[processHealth]) bool { return s.Member == m.Member }); at >= 0 {
+			m.Health = &answers[at].Value
 		}
-		if at := slices.IndexFunc(page.Missing, func(s silent) bool { return s.Member == m.Member }); at >= 0 {
+		if at := slices.IndexFunc(page.Missing, func(s memberrpc.Unreachable) bool { return s.Member == m.Member }); at >= 0 {
 			m.Silent = page.Missing[at].Reason
 		}
 	}
@@ -195,14 +196,14 @@ func (a *App) askHealth(ctx context.Context) (page clusterHealth, members *ring.
 
 // learnMembers exchanges members with ingesters that know others than this process does, which gossip may not reach: then it has not
 // heard of a disk that was lost either. It reports whether there was news.
-func (a *App) learnMembers(ctx context.Context, answers []said[processHealth]) bool {
+func (a *App) learnMembers(ctx context.Context, answers []memberrpc.Response[processHealth]) bool {
 	if a.ring == nil {
 		return false
 	}
 	before := a.ring.Digest()
 	for _, s := range answers {
 		m, _ := a.ring.Ring().Get(s.Member)
-		theirs := cmp.Or(s.Answer.RingDigest, digestText(a.ring)) // an older version does not say
+		theirs := cmp.Or(s.Value.RingDigest, digestText(a.ring)) // an older version does not say
 		if m.Has(ring.RoleIngester) && m.ID != a.instanceID && theirs != digestText(a.ring) {
 			_ = memberExchange{a.ring, a.peers}.Exchange(ctx, m) // who is away by now is asked again, when others have news
 		}

@@ -2,12 +2,8 @@ package app
 
 import (
 	"cmp"
-	"context"
-	"io"
-	"maps"
 	"math"
 	"net/http"
-	"net/url"
 	"path/filepath"
 	"time"
 
@@ -18,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -102,13 +99,13 @@ func (o compactorCluster) Replicas() int {
 
 // The questions about a tenant that its compactor answers.
 const (
-	compactorStatus question = "compactor status"
-	compactorRun    question = "compactor run"
+	compactorStatus memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
+	compactorRun    memberrpc.Method[memberrpc.HTTPResponse] = "compactor run"
 )
 
 // askOwner has requests about a tenant answered by the compactor that owns it, so that clients may ask any of them: the question is
 // what its page answers.
-func (a *App) askOwner(q question, page http.HandlerFunc) http.Handler {
+func (a *App) askOwner(q memberrpc.Method[memberrpc.HTTPResponse], page http.HandlerFunc) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id := r.FormValue("tenant")
 		if a.ring == nil || tenant.ValidateID(id) != nil {
@@ -120,46 +117,11 @@ func (a *App) askOwner(q question, page http.HandlerFunc) http.Handler {
 			page(w, r)
 			return
 		}
-		answer, err := askMember[pageAnswer](r.Context(), a, owner, q, r.Form)
+		answer, err := memberrpc.Call(r.Context(), a.members, owner, q, r.Form)
 		if err != nil {
 			errkind.WriteError(w, errkind.New(errkind.Unavailable, "tenant %s is looked after by %s, which does not answer: %w", id, owner.ID, err))
 			return
 		}
-		maps.Copy(w.Header(), answer.Headers)
-		w.WriteHeader(answer.Status)
-		_, _ = io.WriteString(w, answer.Body) // the client is gone when this fails
+		answer.CopyTo(w)
 	})
-}
-
-// pageAnswer is what a page of another process answers. It is the http.ResponseWriter that takes it there.
-type pageAnswer struct {
-	Status  int         `json:"status"`
-	Headers http.Header `json:"headers"`
-	Body    string      `json:"body"`
-}
-
-// Header implements http.ResponseWriter.
-func (p *pageAnswer) Header() http.Header { return p.Headers }
-
-// WriteHeader implements http.ResponseWriter.
-func (p *pageAnswer) WriteHeader(status int) { p.Status = status }
-
-// Write implements http.ResponseWriter.
-func (p *pageAnswer) Write(text []byte) (int, error) {
-	p.Body += string(text)
-	return len(text), nil
-}
-
-// answerPage makes a page what another process may ask for; the parameters are its form.
-func answerPage(method string, page http.HandlerFunc) answerer {
-	return func(ctx context.Context, params url.Values) (any, error) {
-		r, err := http.NewRequestWithContext(ctx, method, "/", http.NoBody)
-		if err != nil {
-			return nil, err
-		}
-		r.Form = params
-		answer := &pageAnswer{Status: http.StatusOK, Headers: http.Header{}}
-		page(answer, r)
-		return answer, nil
-	}
 }

@@ -8,10 +8,10 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/duramendb/duramen/ingester/rpc"
-	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -35,7 +35,7 @@ func buildGRPC(a *App) (*service.Service, error) {
 		s.OnStopped(a.storeGatewayServer.Wait)
 	}
 	if a.ring != nil {
-		grpcpool.RegisterExchange(s.GRPC(), askService, askName, a.answerPeer)
+		a.members.Register(s.GRPC())
 	}
 	if a.ring != nil && a.ingester != nil {
 		push := rpc.NewServer(a.ingester, a.ring, a.tracing, a.logger("push"), a.reg)
@@ -54,7 +54,7 @@ func buildGRPC(a *App) (*service.Service, error) {
 // ask one another.
 func requireStreamTenant(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	switch info.FullMethod {
-	case rpc.PushMethod, rpc.PushInOrderMethod, rpc.MembersMethod, askMethod:
+	case rpc.PushMethod, rpc.PushInOrderMethod, rpc.MembersMethod, memberrpc.GRPCMethod:
 		return next(srv, stream)
 	}
 	return tenant.StreamInterceptor(srv, stream, info, next)

@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
 // Names of the checks that other code selects.
@@ -114,7 +115,7 @@ func checkDescriptors(context.Context) error {
 func (a *App) checkPeers(context.Context) error {
 	var errs []error
 	snapshot := a.ring.Ring()
-	for _, m := range a.membersWith(nil) {
+	for _, m := range memberrpc.Recipients(a.ring.Ring()) {
 		if reason := a.unreachable(snapshot, m); reason != "" {
 			errs = append(errs, fmt.Errorf("%s (%s, %s) %s", m.ID, m.Address, m.State, reason))
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/test/certtest"
 )
 
@@ -26,10 +27,10 @@ func TestMembersAskOneAnother(t *testing.T) {
 	}
 	second := c.start("second", "", roleCompactor)
 	c.meet()
-	ask := func(of *node, roles ...ring.Role) (who []string, missing []silent) {
-		answers, missing := askMembers[pageAnswer](t.Context(), of.App, compactorStatus, url.Values{"format": {"json"}}, roles...)
+	ask := func(of *node, roles ...ring.Role) (who []string, missing []memberrpc.Unreachable) {
+		answers, missing := memberrpc.CallAll(t.Context(), of.members, compactorStatus, url.Values{"format": {"json"}}, roles...)
 		for _, said := range answers {
-			require.Contains(t, said.Answer.Body, `"tenants":[]`)
+			require.Contains(t, said.Value.Body, `"tenants":[]`)
 			who = append(who, said.Member)
 		}
 		return who, missing
@@ -38,7 +39,7 @@ func TestMembersAskOneAnother(t *testing.T) {
 	for _, n := range c.nodes {
 		who, missing := ask(n)
 		require.Equal(t, []string{"compactor", "second"}, who, n.instanceID)
-		require.Equal(t, []silent{{Member: "distributor", Reason: silence}, {Member: "querier", Reason: silence}}, missing, n.instanceID)
+		require.Equal(t, []memberrpc.Unreachable{{Member: "distributor", Reason: silence}, {Member: "querier", Reason: silence}}, missing, n.instanceID)
 		who, missing = ask(n, ring.RoleCompactor)
 		require.Len(t, who, 2)
 		require.Empty(t, missing)
@@ -48,10 +49,10 @@ func TestMembersAskOneAnother(t *testing.T) {
 	other, ok := querier.ring.Ring().Get("second")
 	require.True(t, ok)
 	other.ID = "third"
-	_, err := askMember[pageAnswer](t.Context(), querier.App, other, compactorStatus, nil)
+	_, err := memberrpc.Call(t.Context(), querier.members, other, compactorStatus, nil)
 	require.EqualError(t, err, "at its address is second")
 	other.Address = ""
-	_, err = askMember[pageAnswer](t.Context(), querier.App, other, compactorStatus, nil)
+	_, err = memberrpc.Call(t.Context(), querier.members, other, compactorStatus, nil)
 	require.ErrorContains(t, err, "older version")
 
 	second.stop()
@@ -59,16 +60,6 @@ func TestMembersAskOneAnother(t *testing.T) {
 		who, missing := ask(querier, ring.RoleCompactor)
 		return len(who) == 1 && len(missing) == 0
 	}, 20*time.Second, 5*time.Millisecond, "one that has said goodbye is not missed")
-}
-
-// TestAnAnswerHasABound, and an error says so.
-func TestAnAnswerHasABound(t *testing.T) {
-	answer := func(size int) error {
-		_, err := encodeAnswer("bytes", string(make([]byte, size)))
-		return err
-	}
-	require.NoError(t, answer(1))
-	require.ErrorContains(t, answer(maxAnswer), "above the limit")
 }
 
 // TestOwnersAnswerBehindPasswords: a tenant's compactor is asked by the member that got the request, and needs no password of its
@@ -213,7 +204,7 @@ func TestWhomOthersDoNotReach(t *testing.T) {
 	require.Equal(t, ring.LevelWarn, page.Level)
 	require.Contains(t, page.Sentence, "Needs attention: peers.")
 	require.Equal(t, []string{"b: peers: c cannot be reached"}, page.Reasons)
-	page = clusterHealth{Missing: []silent{{Member: "c"}}, Members: page.Members}
+	page = clusterHealth{Missing: []memberrpc.Unreachable{{Member: "c"}}, Members: page.Members}
 	page.addFailingChecks()
 	require.Empty(t, page.Reasons, "the ring's sentence is about c")
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulesapi"
@@ -24,9 +25,9 @@ import (
 // What members ask one another about rules.
 const (
 	// rulesChanged tells that a version of a tenant's rules was stored; the answer says nothing.
-	rulesChanged question = "rules changed"
+	rulesChanged memberrpc.Method[struct{}] = "rules changed"
 	// ruleGroups asks rulers for the state of a tenant's groups, or of all tenants': []ruler.GroupState.
-	ruleGroups question = "rule groups"
+	ruleGroups memberrpc.Method[[]ruler.GroupState] = "rule groups"
 )
 
 // buildRules opens what rules there are, for their API, and for a ruler if this process is one. They are read as the querier reads queries.
@@ -96,14 +97,14 @@ func (a *App) ruleAnswers() map[string]func(r *http.Request, tenantID string) (v
 func (a *App) tellRulesChanged(tenantID string, version uint64) {
 	about := url.Values{"tenant": {tenantID}, "version": {strconv.FormatUint(version, 10)}}
 	a.telling.Go(func() {
-		askMembers[struct{}](context.Background(), a, rulesChanged, about, ring.RoleRuler, ring.RoleQuerier) // for askTimeout at most
+		memberrpc.CallAll(context.Background(), a.members, rulesChanged, about, ring.RoleRuler, ring.RoleQuerier)
 	})
 }
 
-func (a *App) answerRulesChanged(_ context.Context, params url.Values) (any, error) {
+func (a *App) answerRulesChanged(_ context.Context, params url.Values) (struct{}, error) {
 	version, err := strconv.ParseUint(params.Get("version"), 10, 64)
 	if err != nil {
-		return nil, err
+		return struct{}{}, err
 	}
 	a.ruleStore.NoteVersion(params.Get("tenant"), version)
 	if a.ruler != nil {
@@ -112,18 +113,18 @@ func (a *App) answerRulesChanged(_ context.Context, params url.Values) (any, err
 	return struct{}{}, nil
 }
 
-func (a *App) answerRuleGroups(_ context.Context, params url.Values) (any, error) {
+func (a *App) answerRuleGroups(_ context.Context, params url.Values) ([]ruler.GroupState, error) {
 	return a.ruler.Groups(params.Get("tenant")), nil
 }
 
 // askRulers returns what all rulers say of a tenant's groups, and who is silent although groups may be its own.
 func (a *App) askRulers(ctx context.Context, tenantID string) (states []ruler.GroupState, silent []string) {
-	answers, missing := askMembers[[]ruler.GroupState](ctx, a, ruleGroups, url.Values{"tenant": {tenantID}}, ring.RoleRuler)
+	answers, missing := memberrpc.CallAll(ctx, a.members, ruleGroups, url.Values{"tenant": {tenantID}}, ring.RoleRuler)
 	for _, said := range answers {
-		for i := range said.Answer {
-			said.Answer[i].Ruler = said.Member
+		for i := range said.Value {
+			said.Value[i].Ruler = said.Member
 		}
-		states = append(states, said.Answer...)
+		states = append(states, said.Value...)
 	}
 	for _, m := range missing {
 		if a.ring != nil {

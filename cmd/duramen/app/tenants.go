@@ -17,16 +17,17 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/tenant"
 )
 
 // tenantUse asks a process for its usage.Report. The parameter since says how long ago the series were that it compares with.
-const tenantUse question = "tenant-use"
+const tenantUse memberrpc.Method[usage.Report] = "tenant-use"
 
-func (a *App) answerTenantUse(_ context.Context, params url.Values) (any, error) {
+func (a *App) answerTenantUse(_ context.Context, params url.Values) (usage.Report, error) {
 	ago, err := sinceOf(params)
 	if err != nil {
-		return nil, err
+		return usage.Report{}, err
 	}
 	var report usage.Report
 	if a.ingester != nil {
@@ -68,7 +69,7 @@ type tenantList struct {
 	// Since is when the series were counted that growth is told from, in milliseconds since the Unix epoch.
 	Since int64 `json:"since"`
 	// Missing are processes that did not answer: what only they know is left out.
-	Missing []silent `json:"missing,omitempty"`
+	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
 // defaultTenants and maxTenants are how many tenants one answer lists, and may list.
@@ -94,10 +95,10 @@ func (a *App) serveTenants(ctx context.Context, r *http.Request, only string) (a
 	}
 	params := url.Values{"since": r.Form["since"], "tenant": {only}}
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
-	answers, missing := askMembers[usage.Report](ctx, a, tenantUse, params, roles...)
+	answers, missing := memberrpc.CallAll(ctx, a.members, tenantUse, params, roles...)
 	reports := map[string]usage.Report{}
 	for _, said := range answers {
-		reports[said.Member] = said.Answer
+		reports[said.Member] = said.Value
 	}
 	var members *ring.Ring
 	if a.ring != nil {

@@ -11,14 +11,15 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/writestatus"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
 // Requests with which rulers follow a write outage and the catch-up after it.
 const (
 	// writeStatusRequest goes to distributors and returns a writestatus.Report.
-	writeStatusRequest question = "write status"
+	writeStatusRequest memberrpc.Method[writestatus.Report] = "write status"
 	// ruleProgressRequest goes to rulers and returns the result of ruler.Ruler.Progress.
-	ruleProgressRequest question = "rule progress"
+	ruleProgressRequest memberrpc.Method[map[string]time.Time] = "rule progress"
 )
 
 // watchReadiness measures the distributor's uptime until ctx ends. A process that is not ready gets no
@@ -36,11 +37,11 @@ func (a *App) watchReadiness(ctx context.Context) error {
 	}
 }
 
-func (a *App) serveWriteStatus(_ context.Context, params url.Values) (any, error) {
+func (a *App) serveWriteStatus(_ context.Context, params url.Values) (writestatus.Report, error) {
 	return a.distributor.WriteStatus(params.Get("tenants") == "true"), nil
 }
 
-func (a *App) serveRuleProgress(context.Context, url.Values) (any, error) {
+func (a *App) serveRuleProgress(context.Context, url.Values) (map[string]time.Time, error) {
 	return a.ruler.Progress(), nil
 }
 
@@ -51,9 +52,9 @@ func (a *App) serveRuleProgress(context.Context, url.Values) (any, error) {
 // otherwise wait forever.
 func (c *rulerCluster) WriteStatus(ctx context.Context, withTenants bool) (reports []writestatus.Report) {
 	params := url.Values{"tenants": {strconv.FormatBool(withTenants)}}
-	responses, _ := askMembers[writestatus.Report](ctx, c.a, writeStatusRequest, params, ring.RoleDistributor)
+	responses, _ := memberrpc.CallAll(ctx, c.a.members, writeStatusRequest, params, ring.RoleDistributor)
 	for _, response := range responses {
-		reports = append(reports, response.Answer)
+		reports = append(reports, response.Value)
 	}
 
 	switch {
@@ -69,10 +70,10 @@ func (c *rulerCluster) WriteStatus(ctx context.Context, withTenants bool) (repor
 
 // GroupProgress implements ruler.Cluster.
 func (c *rulerCluster) GroupProgress(ctx context.Context) map[string]time.Time {
-	responses, _ := askMembers[map[string]time.Time](ctx, c.a, ruleProgressRequest, nil, ring.RoleRuler)
+	responses, _ := memberrpc.CallAll(ctx, c.a.members, ruleProgressRequest, nil, ring.RoleRuler)
 	progress := map[string]time.Time{}
 	for _, response := range responses {
-		maps.Copy(progress, response.Answer)
+		maps.Copy(progress, response.Value)
 	}
 	return progress
 }

@@ -1,0 +1,127 @@
+package memberrpc
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/duramendb/duramen/ring"
+)
+
+const (
+	// callAllTimeout is how long CallAll waits for the slowest member. A call to an address whose
+	// connection has already failed returns immediately.
+	callAllTimeout = 5 * time.Second
+	// newMemberGrace is how long a new member that is still JOINING gets no requests. A member that takes
+	// longer is stuck, and its health checks report why.
+	newMemberGrace = time.Minute
+)
+
+// Response is the result of a call to one member.
+type Response[T any] struct {
+	Member string // instance ID, or "" on a single node
+	Value  T
+}
+
+// Unreachable describes a member that returned no response. HTTP APIs include it in partial results.
+type Unreachable struct {
+	Member string `json:"member"`
+	Zone   string `json:"zone,omitempty"`
+	Reason string `json:"reason"`
+}
+
+// CallAll concurrently calls the members that Recipients selects, including this instance, and waits
+// up to 5 seconds. On a single node it calls only this instance. Both results are sorted by
+// instance ID.
+func CallAll[T any](
+	ctx context.Context, n *Node, method Method[T], params url.Values, roles ...ring.Role,
+) (responses []Response[T], missing []Unreachable) {
+	ctx, cancel := context.WithTimeout(ctx, callAllTimeout)
+	defer cancel()
+
+	members := []ring.Member{{ID: n.self}}
+	if r := n.Ring(); r != nil {
+		members = Recipients(r, roles...)
+	}
+	values, errs := make([]T, len(members)), make([]error, len(members))
+	var calls sync.WaitGroup
+	for i, m := range members {
+		calls.Go(func() { values[i], errs[i] = Call(ctx, n, m, method, params) })
+	}
+	calls.Wait()
+
+	for i, m := range members {
+		if errs[i] != nil {
+			missing = append(missing, Unreachable{Member: m.ID, Zone: m.Zone, Reason: errs[i].Error()})
+		} else {
+			responses = append(responses, Response[T]{Member: m.ID, Value: values[i]})
+		}
+	}
+	return responses, missing
+}
+
+// Recipients returns the members that have one of the roles, or all members if roles is empty.
+//
+// It omits members that have left or were forgotten. It includes a LEAVING member only if that
+// member is an ingester, which may still hold samples that are not in the bucket.
+func Recipients(r *ring.Ring, roles ...ring.Role) []ring.Member {
+	var members []ring.Member
+	for _, e := range r.Entries() {
+		m := e.Member
+		gone := e.Forgotten != nil || m.State == ring.Left || m.State == ring.Leaving && !m.Has(ring.RoleIngester)
+		if !gone && (len(roles) == 0 || slices.ContainsFunc(roles, m.Has)) {
+			members = append(members, m)
+		}
+	}
+	return members
+}
+
+// Call calls one member. It has no timeout other than that of ctx.
+func Call[T any](ctx context.Context, n *Node, m ring.Member, method Method[T], params url.Values) (value T, err error) {
+	var body []byte
+	if m.ID == n.self {
+		body, err = n.serve(ctx, string(method), params)
+	} else {
+		body, err = n.callRemote(ctx, m, string(method), params)
+	}
+	if err == nil {
+		err = json.Unmarshal(body, &value)
+	}
+	return value, err
+}
+
+// callRemote sends a request to another process. The error gives the reason, but not the member ID.
+func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, params url.Values) ([]byte, error) {
+	if m.Address == "" {
+		return nil, errors.New("it is of an older version, which cannot be asked")
+	}
+	// A new member does not listen yet. A failed call would put the shared connection into backoff, and
+	// queries would then fail fast on a member that has become ready.
+	if m.State == ring.Joining && m.Fresh && time.Since(time.UnixMilli(m.Registered)).Abs() < newMemberGrace {
+		return nil, errors.New("the member is starting")
+	}
+	text, err := json.Marshal(Request{Member: m.ID, Method: method, Params: params})
+	if err != nil {
+		return nil, err
+	}
+	answer, err := n.conns.Exchange(ctx, m.Address, GRPCMethod, text)
+	switch s, ok := status.FromError(err); {
+	case err == nil:
+		return answer, nil
+	case !ok:
+		return nil, err
+	case s.Code() == codes.Unimplemented:
+		return nil, errors.New("it is of an older version, which cannot be asked")
+	case s.Code() == codes.DeadlineExceeded:
+		return nil, errors.New("it did not answer in time")
+	default:
+		return nil, errors.New(s.Message())
+	}
+}

@@ -1,0 +1,50 @@
+package memberrpc
+
+import (
+	"context"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+)
+
+// HTTPResponse is the recorded response of an HTTP handler on another member.
+type HTTPResponse struct {
+	Status  int         `json:"status"`
+	Headers http.Header `json:"headers"`
+	Body    string      `json:"body"`
+}
+
+// Header implements http.ResponseWriter.
+func (r *HTTPResponse) Header() http.Header { return r.Headers }
+
+// WriteHeader implements http.ResponseWriter.
+func (r *HTTPResponse) WriteHeader(status int) { r.Status = status }
+
+// Write implements http.ResponseWriter.
+func (r *HTTPResponse) Write(text []byte) (int, error) {
+	r.Body += string(text)
+	return len(text), nil
+}
+
+// CopyTo sends the recorded response to a client.
+func (r *HTTPResponse) CopyTo(w http.ResponseWriter) {
+	maps.Copy(w.Header(), r.Headers)
+	w.WriteHeader(r.Status)
+	_, _ = io.WriteString(w, r.Body) // A write error means that the client has disconnected.
+}
+
+// HTTPHandler adapts an HTTP handler to a Handler. The parameters of the call become the form values
+// of a request with the given HTTP method.
+func HTTPHandler(httpMethod string, handler http.HandlerFunc) Handler[HTTPResponse] {
+	return func(ctx context.Context, params url.Values) (HTTPResponse, error) {
+		r, err := http.NewRequestWithContext(ctx, httpMethod, "/", http.NoBody)
+		if err != nil {
+			return HTTPResponse{}, err
+		}
+		r.Form = params
+		response := HTTPResponse{Status: http.StatusOK, Headers: http.Header{}}
+		handler(&response, r)
+		return response, nil
+	}
+}

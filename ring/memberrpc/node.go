@@ -1,0 +1,127 @@
+// Package memberrpc calls one ring member, or all members that have a role. It carries small
+// control requests, such as health reports, as JSON over a single gRPC method. It is not meant for
+// samples; see ingester/rpc for the write and read paths.
+//
+// A call to the own instance does not use the network. Callers therefore work unchanged on a single
+// node, which has no ring.
+package memberrpc
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/url"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/ring"
+)
+
+const (
+	// GRPCMethod is the full name of the gRPC method that carries all requests.
+	GRPCMethod = "/" + grpcService + "/" + grpcName
+
+	grpcService = "duramen.Questions"
+	grpcName    = "Ask"
+
+	// maxResponseBytes is far above the size of a response about 10,000 tenants.
+	maxResponseBytes = 16 << 20
+)
+
+// Method names a call whose response has type T. The name is part of the wire format.
+type Method[T any] string
+
+// Handler serves a Method on this instance.
+//
+// By convention, the parameter "tenant" restricts the response to one tenant, and an empty value
+// selects all tenants. Handlers do not check permissions. The calling instance must do that.
+type Handler[T any] func(ctx context.Context, params url.Values) (T, error)
+
+// Request is the wire format of a call.
+type Request struct {
+	// Member is the ID of the intended recipient. The recipient verifies it, because an address can
+	// be reassigned to another member.
+	Member string     `json:"member"`
+	Method string     `json:"question"`
+	Params url.Values `json:"params,omitempty"`
+}
+
+// RingSource returns the current snapshot of the ring.
+type RingSource interface{ Ring() *ring.Ring }
+
+// Node is the endpoint of this instance. It sends requests to members and serves their requests.
+// It is safe for concurrent use once all handlers are registered.
+type Node struct {
+	self     string
+	rings    RingSource // nil on a single node
+	conns    *grpcpool.Pool
+	handlers map[string]Handler[any]
+}
+
+// New returns the endpoint of the cluster member with the instance ID self.
+func New(self string, rings RingSource, conns *grpcpool.Pool) *Node {
+	return &Node{self: self, rings: rings, conns: conns, handlers: map[string]Handler[any]{}}
+}
+
+// NewStandalone returns the endpoint of a single node. Its instance ID is empty, and it serves
+// every call itself.
+func NewStandalone() *Node { return New("", nil, nil) }
+
+// Self returns the instance ID, or "" on a single node.
+func (n *Node) Self() string { return n.self }
+
+// Ring returns the current snapshot of the ring, or nil on a single node.
+func (n *Node) Ring() *ring.Ring {
+	if n.rings == nil {
+		return nil
+	}
+	return n.rings.Ring()
+}
+
+// Handle registers the handler of a method. It must be called before n sends or serves a request.
+func Handle[T any](n *Node, method Method[T], handler Handler[T]) {
+	n.handlers[string(method)] = func(ctx context.Context, params url.Values) (any, error) {
+		return handler(ctx, params)
+	}
+}
+
+// Register makes the handlers available to other members through a gRPC server.
+func (n *Node) Register(server grpc.ServiceRegistrar) {
+	grpcpool.RegisterExchange(server, grpcService, grpcName, n.serveRemote)
+}
+
+// serveRemote decodes and serves the request of another member.
+func (n *Node) serveRemote(ctx context.Context, body []byte) ([]byte, error) {
+	var req Request
+	if err := json.Unmarshal(body, &req); err != nil {
+		return nil, status.Errorf(codes.InvalidArgument, "question of another member: %s", err)
+	}
+	if req.Member != n.self {
+		return nil, status.Errorf(codes.FailedPrecondition, "at its address is %s", n.self)
+	}
+	return n.serve(ctx, req.Method, req.Params)
+}
+
+// serve runs the local handler of a method and returns its response as JSON.
+func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]byte, error) {
+	handler, ok := n.handlers[method]
+	if !ok {
+		return nil, fmt.Errorf("this process cannot say anything about %s", method)
+	}
+	value, err := handler(ctx, params)
+	if err != nil {
+		return nil, err
+	}
+	return encodeResponse(method, value)
+}
+
+func encodeResponse(method string, value any) ([]byte, error) {
+	body, err := json.Marshal(value)
+	if err == nil && len(body) > maxResponseBytes {
+		err = fmt.Errorf("its answer about %s has %d bytes, which is above the limit of %d", method, len(body), maxResponseBytes)
+	}
+	return body, err
+}
