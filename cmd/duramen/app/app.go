@@ -46,6 +46,7 @@ import (
 	"github.com/duramendb/duramen/querier/fanout"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/ring/peersync"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/notify"
 	"github.com/duramendb/duramen/ruler/rulesapi"
@@ -101,6 +102,7 @@ type App struct {
 	ring       *gossip.Node
 	instanceID string
 	peers      *grpcpool.Pool
+	peerSync   *peersync.Syncer
 	pushClient *rpc.Client // to other ingesters
 	replicator *replication.Replicator
 	fanout     *fanout.Fanout

@@ -57,7 +57,7 @@ func buildFanout(a *App) (*service.Service, error) {
 	if a.ingester != nil {
 		members.local = rpc.NewLocalReader(a.ingester)
 	}
-	a.fanout = fanout.New(memberExchange{a.ring, a.peers}, members, a.cfg.Ring.InstanceZone, time.Now, a.logger("fanout"), a.reg)
+	a.fanout = fanout.New(a.peerSync, members, a.cfg.Ring.InstanceZone, time.Now, a.logger("fanout"), a.reg)
 	a.onClose(a.fanout.Close)
 	return nil, nil
 }

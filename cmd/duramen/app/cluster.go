@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/storegateway"
@@ -21,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/ring/peersync"
 )
 
 // buildRing makes this process a member of the cluster. From its start it is seen as JOINING; see buildMembership.
@@ -155,118 +154,15 @@ func buildPeers(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.onClose(a.peers.Close)
+	a.peerSync = peersync.New(a.instanceID, a.ring, a.peers, rpc.ExchangeMembers)
 	a.members = memberrpc.New(a.instanceID, a.ring, a.peers)
 	return service.NewService("peers", service.Phases{Running: func(ctx context.Context) error {
-		var learning sync.WaitGroup
-		defer learning.Wait()
-		learning.Go(func() { a.refreshMembers(ctx) })
-		return a.syncConnections(ctx)
+		var misdirected, stale <-chan struct{}
+		if a.pushClient != nil {
+			misdirected, stale = a.pushClient.WrongIngester(), a.replicator.StaleRing()
+		}
+		return a.peerSync.Run(ctx, misdirected, stale)
 	}}), nil
-}
-
-// exchangeTimeout bounds how long one member may take to return its ring.
-const exchangeTimeout = 2 * time.Second
-
-// memberExchange asks other members for the ring when this process finds its own out of date.
-type memberExchange struct {
-	*gossip.Node
-
-	conns *grpcpool.Pool
-}
-
-func (c memberExchange) Exchange(ctx context.Context, m ring.Member) error {
-	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
-	defer cancel()
-	theirs, err := rpc.ExchangeMembers(ctx, c.conns, m.Address, c.LocalState())
-	if err == nil {
-		c.MergeRemoteState(theirs)
-	}
-	return err
-}
-
-// exchangeWith exchanges the ring with reachable ingesters, in random order, until as many as a
-// quorum have responded.
-func (c memberExchange) exchangeWith(ctx context.Context, ingesters []ring.Member) {
-	answers := 0
-	ingesters = slices.DeleteFunc(slices.Clone(ingesters), func(m ring.Member) bool { return c.conns.Failing(m.Address) })
-	rand.Shuffle(len(ingesters), func(i, j int) { ingesters[i], ingesters[j] = ingesters[j], ingesters[i] })
-	for _, m := range ingesters {
-		if m.Identity() != c.Identity() && c.Exchange(ctx, m) == nil {
-			answers++
-		}
-		if answers == c.Ring().Quorum() || ctx.Err() != nil {
-			return
-		}
-	}
-}
-
-// syncInterval is how often the members are looked at, when none of the ingesters has changed.
-const syncInterval = time.Second
-
-// syncConnections closes connections to processes that are no longer members, and reconnects at once to members that have
-// restarted.
-func (a *App) syncConnections(ctx context.Context) error {
-	tick := time.NewTicker(syncInterval)
-	defer tick.Stop()
-	epochs := map[string]uint64{}
-	for {
-		changed := a.ring.Changed()
-		addresses := map[string]bool{}
-		for _, e := range a.ring.Ring().Entries() {
-			m := e.Member
-			if e.Forgotten != nil || m.State == ring.Left || m.Address == "" {
-				continue
-			}
-			addresses[m.Address] = true
-			if known, ok := epochs[m.ID]; ok && known != m.Epoch {
-				a.peers.Reset(m.Address)
-			}
-			epochs[m.ID] = m.Epoch
-		}
-		a.peers.Keep(func(address string) bool { return addresses[address] })
-		select {
-		case <-changed: // of ingesters
-		case <-tick.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-}
-
-// silenceInterval is how often it is asked whether gossip is silent.
-const silenceInterval = 30 * time.Second
-
-// refreshMembers exchanges the ring with ingesters over gRPC when there are signs that gossip does
-// not deliver it: the wrong ingester responded to a write, the replicator reports a stale ring, or
-// ingesters have been silent.
-func (a *App) refreshMembers(ctx context.Context) {
-	var misdirected, stale <-chan struct{}
-	if a.pushClient != nil {
-		misdirected, stale = a.pushClient.WrongIngester(), a.replicator.StaleRing()
-	}
-	exchange := memberExchange{a.ring, a.peers}
-	silence := time.NewTicker(silenceInterval)
-	defer silence.Stop()
-
-	for {
-		select {
-		case <-misdirected:
-		case <-stale:
-		case <-silence.C:
-			exchange.exchangeWith(ctx, a.ring.LongSilent())
-			if !a.ring.Isolated() {
-				continue
-			}
-		case <-ctx.Done():
-			return
-		}
-		exchange.exchangeWith(ctx, a.ring.Ring().Ingesters())
-
-		// Writes that were routed by the old ring would trigger another exchange.
-		if service.Wait(ctx, syncInterval) != nil {
-			return
-		}
-	}
 }
 
 // ringGateways are the store-gateways of the ring.

@@ -205,7 +205,7 @@ func (a *App) learnMembers(ctx context.Context, answers []memberrpc.Response[pro
 		m, _ := a.ring.Ring().Get(s.Member)
 		theirs := cmp.Or(s.Value.RingDigest, digestText(a.ring)) // an older version does not say
 		if m.Has(ring.RoleIngester) && m.ID != a.instanceID && theirs != digestText(a.ring) {
-			_ = memberExchange{a.ring, a.peers}.Exchange(ctx, m) // who is away by now is asked again, when others have news
+			_ = a.peerSync.Exchange(ctx, m) // who is away by now is asked again, when others have news
 		}
 	}
 	return a.ring.Digest() != before

@@ -3,18 +3,13 @@ package app
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ring"
-	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
 // Names of the checks that other code selects.
@@ -62,7 +57,7 @@ func (a *App) healthChecks() []health.Check {
 				checks = append(checks, health.Check{Name: "bucket writes", Run: p.whileRunning(run)})
 			}
 		case "peers":
-			add(checkZones, a.checkZones)
+			add(checkZones, a.peerSync.CheckZones)
 		case "ingester":
 			add(checkDiskSpace, a.ingester.CheckSpace)
 			add("local blocks", a.ingester.CheckBlocks)
@@ -109,57 +104,4 @@ func checkDescriptors(context.Context) error {
 			open, limit))
 	}
 	return nil
-}
-
-// checkPeers warns of members that this process cannot reach.
-func (a *App) checkPeers(context.Context) error {
-	var errs []error
-	snapshot := a.ring.Ring()
-	for _, m := range memberrpc.Recipients(a.ring.Ring()) {
-		if reason := a.unreachable(snapshot, m); reason != "" {
-			errs = append(errs, fmt.Errorf("%s (%s, %s) %s", m.ID, m.Address, m.State, reason))
-		}
-	}
-	return health.AsWarning(errors.Join(errs...))
-}
-
-// checkZones warns of zones that queries cannot use. A query needs all ingesters of a zone, so one
-// unreachable ingester makes its zone unavailable.
-func (a *App) checkZones() error {
-	snapshot := a.ring.Ring()
-	var down []string
-	known := 0
-	for _, z := range snapshot.ReadZones() {
-		if len(z.Members) > 0 {
-			known++
-		}
-		if slices.ContainsFunc(z.Members, func(m ring.Member) bool { return a.unreachable(snapshot, m) != "" }) {
-			down = append(down, z.Name)
-		}
-	}
-
-	switch {
-	case len(down) > 0:
-		return health.AsWarning(fmt.Errorf("ingesters are unreachable in zone %s", strings.Join(down, ", zone ")))
-	case known < snapshot.RF(): // A lost zone stays lost after its ingesters were forgotten.
-		return health.AsWarning(fmt.Errorf("only %d of %d zones have ingesters", known, snapshot.RF()))
-	default:
-		return nil
-	}
-}
-
-// unreachable returns why this process cannot reach a member, or "". A starting member does not
-// listen yet, so it counts as unreachable only if its heartbeats stop.
-func (a *App) unreachable(snapshot *ring.Ring, m ring.Member) string {
-	now := time.Now()
-	switch {
-	case m.ID == a.instanceID:
-		return ""
-	case !snapshot.Alive(m, now):
-		return fmt.Sprintf("has sent no heartbeat for %s", now.Sub(time.UnixMilli(m.Seen)).Round(time.Second))
-	case m.State != ring.Joining && a.peers.Failing(m.Address):
-		return "cannot be reached"
-	default:
-		return ""
-	}
 }

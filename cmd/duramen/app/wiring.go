@@ -62,7 +62,7 @@ func wiring(cfg Config) []part {
 		{"bucket", cfg.usesBucket(), buildBucket, (*App).checkBucket},
 		{"manifests", cfg.usesBucket(), buildManifests, func(a *App, _ context.Context) error { return a.manifests.Check() }},
 		{"ring", clustered, buildRing, (*App).checkRing},
-		{"peers", clustered, buildPeers, (*App).checkPeers},
+		{"peers", clustered, buildPeers, func(a *App, _ context.Context) error { return a.peerSync.CheckPeers() }},
 		{"reconciler", compacts, buildReconciler, nil},
 		{"limits", true, buildLimits, func(a *App, ctx context.Context) error { return a.limits.Check(ctx) }},
 		{"ingester", ingests, buildIngester, func(a *App, ctx context.Context) error { return a.ingester.Check(ctx) }},

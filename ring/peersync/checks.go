@@ -1,0 +1,66 @@
+package peersync
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
+)
+
+// CheckPeers warns of members that this process cannot reach.
+func (s *Syncer) CheckPeers() error {
+	var errs []error
+	snapshot := s.node.Ring()
+	for _, m := range memberrpc.Recipients(s.node.Ring()) {
+		if reason := s.unreachable(snapshot, m); reason != "" {
+			errs = append(errs, fmt.Errorf("%s (%s, %s) %s", m.ID, m.Address, m.State, reason))
+		}
+	}
+	return health.AsWarning(errors.Join(errs...))
+}
+
+// CheckZones warns of zones that queries cannot use. A query needs all ingesters of a zone, so one
+// unreachable ingester makes its zone unavailable.
+func (s *Syncer) CheckZones() error {
+	snapshot := s.node.Ring()
+	var down []string
+	known := 0
+	for _, z := range snapshot.ReadZones() {
+		if len(z.Members) > 0 {
+			known++
+		}
+		if slices.ContainsFunc(z.Members, func(m ring.Member) bool { return s.unreachable(snapshot, m) != "" }) {
+			down = append(down, z.Name)
+		}
+	}
+
+	switch {
+	case len(down) > 0:
+		return health.AsWarning(fmt.Errorf("ingesters are unreachable in zone %s", strings.Join(down, ", zone ")))
+	case known < snapshot.RF(): // A lost zone stays lost after its ingesters were forgotten.
+		return health.AsWarning(fmt.Errorf("only %d of %d zones have ingesters", known, snapshot.RF()))
+	default:
+		return nil
+	}
+}
+
+// unreachable returns why this process cannot reach a member, or "". A starting member does not
+// listen yet, so it counts as unreachable only if its heartbeats stop.
+func (s *Syncer) unreachable(snapshot *ring.Ring, m ring.Member) string {
+	now := time.Now()
+	switch {
+	case m.ID == s.self:
+		return ""
+	case !snapshot.Alive(m, now):
+		return fmt.Sprintf("has sent no heartbeat for %s", now.Sub(time.UnixMilli(m.Seen)).Round(time.Second))
+	case m.State != ring.Joining && s.conns.Failing(m.Address):
+		return "cannot be reached"
+	default:
+		return ""
+	}
+}

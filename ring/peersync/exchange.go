@@ -1,0 +1,72 @@
+package peersync
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/ring"
+)
+
+// exchangeTimeout bounds how long one member may take to return its ring.
+const exchangeTimeout = 2 * time.Second
+
+// Exchange sends the local ring to a member and merges the ring that the member returns.
+func (s *Syncer) Exchange(ctx context.Context, m ring.Member) error {
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
+	defer cancel()
+	theirs, err := s.exchange(ctx, s.conns, m.Address, s.node.LocalState())
+	if err == nil {
+		s.node.MergeRemoteState(theirs)
+	}
+	return err
+}
+
+// exchangeWith exchanges the ring with reachable ingesters, in random order, until as many as a
+// quorum have responded.
+func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
+	answers := 0
+	ingesters = slices.DeleteFunc(slices.Clone(ingesters), func(m ring.Member) bool { return s.conns.Failing(m.Address) })
+	rand.Shuffle(len(ingesters), func(i, j int) { ingesters[i], ingesters[j] = ingesters[j], ingesters[i] })
+	for _, m := range ingesters {
+		if m.Identity() != s.node.Identity() && s.Exchange(ctx, m) == nil {
+			answers++
+		}
+		if answers == s.node.Ring().Quorum() || ctx.Err() != nil {
+			return
+		}
+	}
+}
+
+// silenceInterval is how often it is asked whether gossip is silent.
+const silenceInterval = 30 * time.Second
+
+// refreshMembers exchanges the ring with ingesters over gRPC when there are signs that gossip does
+// not deliver it: the wrong ingester responded to a write, the replicator reports a stale ring, or
+// ingesters have been silent.
+func (s *Syncer) refreshMembers(ctx context.Context, misdirected, stale <-chan struct{}) {
+	silence := time.NewTicker(silenceInterval)
+	defer silence.Stop()
+
+	for {
+		select {
+		case <-misdirected:
+		case <-stale:
+		case <-silence.C:
+			s.exchangeWith(ctx, s.node.LongSilent())
+			if !s.node.Isolated() {
+				continue
+			}
+		case <-ctx.Done():
+			return
+		}
+		s.exchangeWith(ctx, s.node.Ring().Ingesters())
+
+		// Writes that were routed by the old ring would trigger another exchange.
+		if service.Wait(ctx, syncInterval) != nil {
+			return
+		}
+	}
+}

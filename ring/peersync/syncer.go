@@ -1,0 +1,78 @@
+// Package peersync keeps a member in touch with the rest of the cluster over gRPC. It updates the
+// connection pool when members restart or leave, fetches the ring from ingesters when gossip fails
+// to deliver it, and reports unreachable members as health checks. See ring/gossip for the normal
+// way in which the ring spreads.
+package peersync
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/gossip"
+)
+
+// ExchangeFunc sends the encoded local ring to the member at an address and returns that member's ring.
+type ExchangeFunc func(ctx context.Context, conns *grpcpool.Pool, address string, local []byte) ([]byte, error)
+
+// Syncer keeps the connection pool and the local ring up to date. It is safe for concurrent use.
+type Syncer struct {
+	self     string
+	node     *gossip.Node
+	conns    *grpcpool.Pool
+	exchange ExchangeFunc
+}
+
+// New returns the Syncer of the member with the instance ID self.
+func New(self string, node *gossip.Node, conns *grpcpool.Pool, exchange ExchangeFunc) *Syncer {
+	return &Syncer{self: self, node: node, conns: conns, exchange: exchange}
+}
+
+// Run maintains the connections and the ring until ctx is done.
+//
+// A value on misdirected means that a write reached the wrong ingester. A value on stale means that
+// an ingester has a different ring. Both trigger a ring exchange, and both channels may be nil.
+func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) error {
+	var refresh sync.WaitGroup
+	defer refresh.Wait()
+	refresh.Go(func() { s.refreshMembers(ctx, misdirected, stale) })
+	return s.syncConnections(ctx)
+}
+
+// Ring returns the current snapshot of the ring.
+func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
+
+// syncInterval is how often the members are looked at, when none of the ingesters has changed.
+const syncInterval = time.Second
+
+// syncConnections closes connections to processes that are no longer members, and reconnects at once to members that have
+// restarted.
+func (s *Syncer) syncConnections(ctx context.Context) error {
+	tick := time.NewTicker(syncInterval)
+	defer tick.Stop()
+	epochs := map[string]uint64{}
+	for {
+		changed := s.node.Changed()
+		addresses := map[string]bool{}
+		for _, e := range s.node.Ring().Entries() {
+			m := e.Member
+			if e.Forgotten != nil || m.State == ring.Left || m.Address == "" {
+				continue
+			}
+			addresses[m.Address] = true
+			if known, ok := epochs[m.ID]; ok && known != m.Epoch {
+				s.conns.Reset(m.Address)
+			}
+			epochs[m.ID] = m.Epoch
+		}
+		s.conns.Keep(func(address string) bool { return addresses[address] })
+		select {
+		case <-changed: // of ingesters
+		case <-tick.C:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
