@@ -106,6 +106,7 @@ var layers = [][]string{
 	{"test"},
 	{"cmd"},
 	{"loadtest"},
+	{"admin"},
 	services,
 	{"ring", "chunkstore", "web", "deploy/prometheus"},
 	{"tenant"},

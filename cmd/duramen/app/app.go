@@ -19,6 +19,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
@@ -95,6 +96,8 @@ type App struct {
 	grpc               *grpcserver.Server
 
 	members       *memberrpc.Node // standalone until buildPeers replaces it
+	admin         *admin.API
+	access        admin.Access
 	monitor       *health.Monitor
 	healthMetrics *prometheus.Registry // only the metric of monitor, so gathering it cannot block
 
@@ -108,7 +111,6 @@ type App struct {
 	fanout     *fanout.Fanout
 
 	parts      []builtPart    // in the order of start
-	lastChecks lastChecks     // of the parts
 	telling    sync.WaitGroup // others of new rules
 	closers    []func() error
 	routeTable []httpserver.Route
@@ -158,6 +160,8 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	a.reg.MustRegister(a.monitor.Collector())
 	a.healthMetrics.MustRegister(a.monitor.Collector())
 	a.registerMemberHandlers()
+	a.admin = a.newAdminAPI()
+	a.access = admin.Access{IsOperator: a.mayOperate, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String()}
 	a.http.Handler = a.newRouter()
 	return a, nil
 }

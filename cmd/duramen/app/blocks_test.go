@@ -9,13 +9,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/admin"
 )
 
 // TestInventory: a tenant sees where its samples are, and that nothing is lost once that is known.
 func TestInventory(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-manifest.reconcile-interval=1s"))
-	blocks := func(parameters string) (v inventory) {
+	blocks := func(parameters string) (v admin.Inventory) {
 		res := n.do("GET", "/api/v1/blocks"+parameters, nil, "X-Scope-OrgID", "acme")
 		require.Equal(t, http.StatusOK, res.status, res.body)
 		require.NoError(t, json.Unmarshal([]byte(res.body), &v))
@@ -43,15 +43,4 @@ func TestInventory(t *testing.T) {
 	res := n.do("GET", "/api/v1/blocks?from=yesterday", nil)
 	require.Equal(t, http.StatusBadRequest, res.status)
 	require.Contains(t, res.body, `use milliseconds since 1970`)
-}
-
-// TestWhoWasGivenUpIsMissed: what a forgotten ingester alone had is lost, and nobody can say what that was.
-func TestWhoWasGivenUpIsMissed(t *testing.T) {
-	missing := givenUp([]ring.Entry{
-		ring.MemberEntry(ring.Member{ID: "a-0"}),
-		ring.ForgetEntry(ring.Tombstone{ID: "b-0"}), // the bucket has everything
-		ring.ForgetEntry(ring.Tombstone{ID: "c-0", Zone: "c", LossAccepted: true}),
-	})
-	require.Len(t, missing, 1)
-	require.Equal(t, []string{"c-0", "c"}, []string{missing[0].Member, missing[0].Zone})
 }

@@ -39,9 +39,7 @@ func buildRing(a *App) (*service.Service, error) {
 		ID: id, Zone: a.cfg.Ring.InstanceZone, StorageID: a.dataDir.instance.StorageID, Version: a.build.Version,
 	}
 	self.Address, self.HTTPAddress = a.addresses()
-	for _, role := range a.cfg.roles() {
-		self.Roles = append(self.Roles, ring.Role(role))
-	}
+	self.Roles = a.cfg.ringRoles()
 	cfg := a.cfg.Memberlist
 	cfg.Clock = a.clock
 	if a.cfg.hasRole(roleIngester) {

@@ -3,19 +3,15 @@ package app
 import (
 	"cmp"
 	"math"
-	"net/http"
 	"path/filepath"
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/compactor"
-	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
-	"github.com/duramendb/duramen/ring/memberrpc"
-	"github.com/duramendb/duramen/tenant"
 )
 
 // buildCompactor merges blocks in the bucket, beside the reconciler. An ingester of the same process stands further up in
@@ -95,33 +91,4 @@ func (o compactorCluster) Replicas() int {
 		return 1
 	}
 	return o.a.ring.Ring().RF()
-}
-
-// The questions about a tenant that its compactor answers.
-const (
-	compactorStatus memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
-	compactorRun    memberrpc.Method[memberrpc.HTTPResponse] = "compactor run"
-)
-
-// askOwner has requests about a tenant answered by the compactor that owns it, so that clients may ask any of them: the question is
-// what its page answers.
-func (a *App) askOwner(q memberrpc.Method[memberrpc.HTTPResponse], page http.HandlerFunc) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id := r.FormValue("tenant")
-		if a.ring == nil || tenant.ValidateID(id) != nil {
-			page(w, r)
-			return
-		}
-		owner, ok := a.ring.Ring().Owner(ring.RoleCompactor, id)
-		if !ok || owner.ID == a.instanceID {
-			page(w, r)
-			return
-		}
-		answer, err := memberrpc.Call(r.Context(), a.members, owner, q, r.Form)
-		if err != nil {
-			errkind.WriteError(w, errkind.New(errkind.Unavailable, "tenant %s is looked after by %s, which does not answer: %w", id, owner.ID, err))
-			return
-		}
-		answer.CopyTo(w)
-	})
 }

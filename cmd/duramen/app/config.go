@@ -16,6 +16,7 @@ import (
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -202,6 +203,14 @@ func (c *Config) roles() []string {
 		named = append(named, roles...)
 	}
 	return slices.DeleteFunc(everyRole(), func(role string) bool { return !slices.Contains(named, role) })
+}
+
+// ringRoles returns the roles of this process as the ring represents them.
+func (c *Config) ringRoles() (roles []ring.Role) {
+	for _, role := range c.roles() {
+		roles = append(roles, ring.Role(role))
+	}
+	return roles
 }
 
 // hasRole reports whether this process plays the role.

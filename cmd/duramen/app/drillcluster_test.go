@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/prometheus/rules"
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/admin"
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
 	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/internal/health"
@@ -49,7 +50,7 @@ func TestFaultDrillLostZone(t *testing.T) {
 	awaitHealth("warning")
 	awaitPage(ring.LevelWarn, "unreachable in zone c")
 	n.requireSymptoms(fault{
-		check: checkZones, logged: "unreachable in zone c", healthz: http.StatusOK, level: ring.LevelWarn,
+		check: admin.CheckZones, logged: "unreachable in zone c", healthz: http.StatusOK, level: ring.LevelWarn,
 	})
 	require.Equal(t, []string{"DuramenZoneDown"}, monitor.advance(drillLimit))
 

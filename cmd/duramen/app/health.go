@@ -6,8 +6,7 @@ import (
 	"fmt"
 	"net/http"
 
-	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/internal/service"
 )
 
@@ -18,7 +17,7 @@ func (a *App) notReady(ctx context.Context) error {
 		return err
 	}
 	if a.ingester != nil {
-		if c := a.monitor.CheckOne(ctx, checkIngester); !c.Healthy() {
+		if c := a.monitor.CheckOne(ctx, admin.CheckIngester); !c.Healthy() {
 			return errors.New("ingester: " + c.Error)
 		}
 	}
@@ -68,24 +67,4 @@ func serveAlive(w http.ResponseWriter, _ *http.Request) {
 func buildHealth(a *App) (*service.Service, error) {
 	run := func(ctx context.Context) error { return a.monitor.Run(ctx) }
 	return service.NewService("health", service.Phases{Running: run}), nil
-}
-
-// serveHealth runs all checks. It must not be used as a probe: a restart cures neither a full disk nor
-// a bucket outage, and a shared fault would take all processes out of a load balancer.
-func (a *App) serveHealth(w http.ResponseWriter, r *http.Request) {
-	response := struct {
-		Status string          `json:"status"` // ok, warning or degraded
-		Checks []health.Result `json:"checks"`
-	}{"ok", a.monitor.CheckAll(r.Context())}
-
-	code := http.StatusOK
-	for _, c := range response.Checks {
-		switch {
-		case !c.Healthy():
-			code, response.Status = http.StatusServiceUnavailable, "degraded"
-		case c.State == health.Warning && code == http.StatusOK:
-			response.Status = "warning"
-		}
-	}
-	httpserver.WriteIndentedJSON(w, code, response)
 }

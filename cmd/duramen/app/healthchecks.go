@@ -6,20 +6,11 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/internal/fsutil"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/service"
-)
-
-// Names of the checks that other code selects.
-const (
-	checkIngester       = "ingester"
-	checkDiskSpace      = "disk space"
-	checkWrites         = "writes"
-	checkIngesterWrites = "ingester writes"
-	checkPeers          = "peers"
-	checkZones          = "zones"
 )
 
 const (
@@ -57,15 +48,15 @@ func (a *App) healthChecks() []health.Check {
 				checks = append(checks, health.Check{Name: "bucket writes", Run: p.whileRunning(run)})
 			}
 		case "peers":
-			add(checkZones, a.peerSync.CheckZones)
+			add(admin.CheckZones, a.peerSync.CheckZones)
 		case "ingester":
-			add(checkDiskSpace, a.ingester.CheckSpace)
+			add(admin.CheckDiskSpace, a.ingester.CheckSpace)
 			add("local blocks", a.ingester.CheckBlocks)
 			if a.ring != nil { // On a single node, the distributor's check covers the ingester.
-				add(checkIngesterWrites, a.ingester.CheckWrites)
+				add(admin.CheckIngesterWrites, a.ingester.CheckWrites)
 			}
 		case "distributor":
-			add(checkWrites, a.distributor.CheckWrites)
+			add(admin.CheckWrites, a.distributor.CheckWrites)
 			add("tenant limits", a.distributor.CheckLimits)
 		case "ruler":
 			checks = append(checks, health.Check{Name: "alertmanager", Run: p.whileRunning(a.notifier.HealthCheck())})

@@ -11,8 +11,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	alerts "github.com/duramendb/duramen/deploy/prometheus"
-	"github.com/duramendb/duramen/internal/health"
-	"github.com/duramendb/duramen/ring"
 )
 
 // TestEveryHealthCheckHasAnAlertAndIsDocumented also fails if an alert selects a check that does not exist.
@@ -53,23 +51,4 @@ func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
 		require.True(t, covered[c.Name], "no alert covers the check %q", c.Name)
 		require.Regexp(t, "(?m)^\\| [^|]*`"+c.Name+"`", string(docs), "docs/operations.md lacks the check")
 	}
-}
-
-func TestFailingWritesOfADistributorMakeTheClusterBad(t *testing.T) {
-	checks := []health.Result{{Name: checkWrites, State: health.Failing, Error: "the write path is stalled"}}
-	page := clusterHealth{
-		Health:  ring.Health{Level: ring.LevelOK, Spare: 1},
-		Members: []clusterMember{{Member: "d", Health: &processHealth{Checks: checks}}},
-	}
-	page.addFailingChecks()
-	require.Equal(t, ring.LevelBad, page.Level)
-	require.Zero(t, page.Spare)
-	require.Equal(t, []string{"d: writes: the write path is stalled"}, page.Reasons)
-}
-
-func TestFiringBuiltInAlertRaisesTheLevel(t *testing.T) {
-	page := clusterHealth{Health: ring.Health{Level: ring.LevelOK}}
-	page.addFiringAlerts([]string{"DuramenBlockMissing"})
-	require.Equal(t, ring.LevelWarn, page.Level)
-	require.Contains(t, page.Reasons[0], "DuramenBlockMissing")
 }

@@ -1,25 +1,32 @@
 package app
 
 import (
-	"net/http"
-
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// registerMemberHandlers registers the requests of other members that this process serves.
-func (a *App) registerMemberHandlers() {
-	memberrpc.Handle(a.members, memberHealth, a.reportHealth)
-	memberrpc.Handle(a.members, tenantUse, a.answerTenantUse)
-	if a.ingester != nil {
-		memberrpc.Handle(a.members, unshippedQuestion, a.answerUnshipped)
+// newAdminAPI returns the status API. All parts and the health monitor must have been built.
+func (a *App) newAdminAPI() *admin.API {
+	p := admin.Process{
+		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.began, DataDir: a.dataDir.path,
+		DeleteDelay: a.cfg.Manifest.DeleteDelay, FiringAlerts: a.firingOwnAlerts, QueryLog: a.logger("querier"),
+		Members: a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
+		Gossip: a.ring, Peers: a.peerSync,
+		Manifests: a.manifests, Ingester: a.ingester, Distributor: a.distributor, Compactor: a.compactor,
 	}
-	if a.compactor != nil {
-		memberrpc.Handle(a.members, compactionQuestion, a.answerCompaction)
-		memberrpc.Handle(a.members, compactorStatus, memberrpc.HTTPHandler(http.MethodGet, a.compactor.ServeStatus))
-		memberrpc.Handle(a.members, compactorRun, memberrpc.HTTPHandler(http.MethodPost, a.compactor.ServeRun))
+	p.HTTPAddress = func() string {
+		_, address := a.addresses()
+		return address
 	}
 	if a.querier != nil {
-		a.registerQueryHandlers()
+		p.Queries = a.querier.Activity()
+	}
+	return admin.New(p)
+}
+
+// registerMemberHandlers registers the requests about rules that this process serves.
+func (a *App) registerMemberHandlers() {
+	if a.querier != nil {
 		memberrpc.Handle(a.members, rulesChanged, a.answerRulesChanged)
 	}
 	if a.ruler != nil {

@@ -8,12 +8,11 @@ import (
 	"net/http"
 	"net/url"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/test/certtest"
@@ -27,6 +26,7 @@ func TestMembersAskOneAnother(t *testing.T) {
 	}
 	second := c.start("second", "", roleCompactor)
 	c.meet()
+	const compactorStatus memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
 	ask := func(of *node, roles ...ring.Role) (who []string, missing []memberrpc.Unreachable) {
 		answers, missing := memberrpc.CallAll(t.Context(), of.members, compactorStatus, url.Values{"format": {"json"}}, roles...)
 		for _, said := range answers {
@@ -115,14 +115,14 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 		c.start(zone+"-0", zone, roleAll)
 	}
 	c.meet()
-	ask := func(n *node) (page clusterHealth) {
+	ask := func(n *node) (page admin.ClusterHealth) {
 		res := n.do(http.MethodGet, "/api/v1/cluster", nil)
 		require.Equal(t, http.StatusOK, res.status, res.body)
 		require.NoError(t, json.Unmarshal([]byte(res.body), &page))
 		return page
 	}
 	for name, n := range c.nodes {
-		var page clusterHealth
+		var page admin.ClusterHealth
 		require.Eventually(t, func() bool { // one that was asked before it listened is reached a moment later
 			page = ask(n)
 			return page.Level == ring.LevelOK
@@ -169,51 +169,11 @@ func TestTheSentenceIsNotOfAnOldRing(t *testing.T) {
 	require.EqualValues(t, 123, floorAt("a"))
 }
 
-// TestManyPagesAreOneCheck: who gives up does not spoil the answer of the others.
-func TestManyPagesAreOneCheck(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var last lastChecks
-		runs := 0
-		get := func() {
-			ctx, cancel := context.WithCancel(t.Context())
-			cancel()
-			results := last.get(ctx, func(ctx context.Context) []health.Result {
-				runs++
-				require.NoError(t, ctx.Err())
-				return []health.Result{{Name: "bucket"}}
-			})
-			require.Len(t, results, 1)
-		}
-		for range 3 {
-			get()
-		}
-		require.Equal(t, 1, runs)
-		time.Sleep(checksAge + 1)
-		get()
-		require.Equal(t, 2, runs)
-	})
-}
-
-// TestWhomOthersDoNotReach is a reason to wait, though all answer here: a write that one of them takes may find no quorum.
-func TestWhomOthersDoNotReach(t *testing.T) {
-	peers := []health.Result{{Name: "peers", State: health.Warning, Error: "c cannot be reached"}}
-	page := clusterHealth{Health: ring.Health{Level: ring.LevelOK}, Members: []clusterMember{
-		{Member: "a", Health: &processHealth{}}, {Member: "b", Health: &processHealth{Checks: peers}},
-	}}
-	page.addFailingChecks()
-	require.Equal(t, ring.LevelWarn, page.Level)
-	require.Contains(t, page.Sentence, "Needs attention: peers.")
-	require.Equal(t, []string{"b: peers: c cannot be reached"}, page.Reasons)
-	page = clusterHealth{Missing: []memberrpc.Unreachable{{Member: "c"}}, Members: page.Members}
-	page.addFailingChecks()
-	require.Empty(t, page.Reasons, "the ring's sentence is about c")
-}
-
 func TestOneProcessSaysHowItIs(t *testing.T) {
-	var page clusterHealth
+	var page admin.ClusterHealth
 	ask := func(args ...string) {
 		n := startNode(t, testConfig(t.TempDir(), args...))
-		page = clusterHealth{}
+		page = admin.ClusterHealth{}
 		require.NoError(t, json.Unmarshal([]byte(n.do(http.MethodGet, "/api/v1/cluster", nil).body), &page))
 	}
 	ask()
@@ -225,7 +185,6 @@ func TestOneProcessSaysHowItIs(t *testing.T) {
 	require.Equal(t, ring.LevelBad, page.Level)
 	require.Contains(t, page.Sentence, "Writes are failing.")
 	require.Contains(t, page.Reasons[0], "disk space: volume of")
-	require.Equal(t, ring.LevelBad, aloneHealth(clusterMember{Silent: "its disk hangs"}).Level)
 }
 
 func TestWhoami(t *testing.T) {

@@ -1,7 +1,6 @@
 package app
 
 import (
-	"context"
 	"io"
 	"net/http"
 	"net/http/pprof"
@@ -10,9 +9,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/duramendb/duramen/admin"
+	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/tenant"
@@ -42,7 +42,7 @@ func (a *App) newRouter() http.Handler {
 		Started:       a.started.Load,
 		ResolveTenant: a.withTenant,
 		GuardDestructive: func(destroys func(*http.Request) bool, next http.Handler) http.Handler {
-			return a.requireAdminAPI("this destroys data", destroys, next)
+			return a.access.Require("this destroys data", destroys, next)
 		},
 		NotFound: a.notFound,
 		Tracing:  a.tracing,
@@ -76,7 +76,7 @@ func (a *App) routes() (table []httpserver.Route) {
 		add(a.ruleRoutes(showsAll)...)
 	}
 	if queries || a.compactor != nil {
-		add(httpserver.Route{Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: page(a.serveBlocks)})
+		add(httpserver.Route{Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: page(a.admin.ServeBlocks)})
 	}
 	if a.membership != nil {
 		add(httpserver.Route{
@@ -87,16 +87,16 @@ func (a *App) routes() (table []httpserver.Route) {
 		add(
 			httpserver.Route{Path: "/ingester/flush", Methods: post, NeedsStart: true, Handler: a.ingester.FlushHandler()},
 			httpserver.Route{
-				Path: "/ingester/tenants", Methods: get, NeedsStart: true, Handler: a.requireAdminAPI(showsAll, always, a.ingester.TenantsHandler()),
+				Path: "/ingester/tenants", Methods: get, NeedsStart: true, Handler: a.access.Require(showsAll, always, a.ingester.TenantsHandler()),
 			},
 		)
 	}
 	if a.compactor != nil {
 		namesNone := func(r *http.Request) bool { return r.FormValue("tenant") == "" }
-		status := a.requireAdminAPI(showsAll, namesNone, a.askOwner(compactorStatus, a.compactor.ServeStatus))
+		status := a.access.Require(showsAll, namesNone, page(a.admin.ServeCompactorStatus))
 		add(
 			httpserver.Route{Path: "/compactor", Methods: get, Handler: status},
-			httpserver.Route{Path: "/compactor/run", Methods: post, NeedsStart: true, Handler: a.askOwner(compactorRun, a.compactor.ServeRun)},
+			httpserver.Route{Path: "/compactor/run", Methods: post, NeedsStart: true, Handler: page(a.admin.ServeCompactorRun)},
 		)
 	}
 	if d := a.tenantDeletions; d != nil { // any process of the role answers them, whoever does the work
@@ -122,8 +122,8 @@ func (a *App) routes() (table []httpserver.Route) {
 	metrics := promhttp.HandlerFor(a.reg, promhttp.HandlerOpts{Registry: a.reg, EnableOpenMetrics: true})
 	add(
 		httpserver.Route{Path: "/ready", Methods: get, Handler: page(a.serveReady)},
-		httpserver.Route{Path: "/healthz", Methods: get, Handler: page(a.serveHealth)},
-		httpserver.Route{Path: "/api/v1/cluster", Methods: get, Handler: page(a.serveCluster)},
+		httpserver.Route{Path: "/healthz", Methods: get, Handler: page(a.admin.ServeHealth)},
+		httpserver.Route{Path: "/api/v1/cluster", Methods: get, Handler: page(a.admin.ServeCluster)},
 		httpserver.Route{Path: "/api/v1/whoami", Methods: get, Handler: page(a.serveWhoami)},
 		httpserver.Route{Path: "/metrics", Methods: get, Handler: metrics},
 		httpserver.Route{Path: "/config", Methods: get, Handler: page(a.serveConfig)},
@@ -151,16 +151,16 @@ func (a *App) routes() (table []httpserver.Route) {
 // given that URL.
 func (a *App) queryRoutes() []httpserver.Route {
 	get, getPost := []string{http.MethodGet}, []string{http.MethodGet, http.MethodPost, http.MethodOptions}
-	var stats statsSource = a.ingester
+	var stats admin.StatsSource = a.ingester
 	if a.fanout != nil {
 		stats = a.fanout
 	}
 	// All but to list deletions and to take them back.
 	deletes := func(r *http.Request) bool { return !strings.Contains(r.URL.Path, "/admin/tsdb/deletions") }
 	table := []httpserver.Route{
-		{Path: "/api/v1/user_stats", Methods: get, Tenanted: true, Handler: userStatsHandler(stats)},
-		{Path: "/api/v1/user_limits", Methods: get, Tenanted: true, Handler: page(a.serveUserLimits)},
-		{Path: "/api/v1/tenants", Methods: get, NeedsStart: true, Handler: a.overTenants(a.serveTenants)},
+		{Path: "/api/v1/user_stats", Methods: get, Tenanted: true, Handler: admin.UserStatsHandler(stats)},
+		{Path: "/api/v1/user_limits", Methods: get, Tenanted: true, Handler: page(a.admin.ServeUserLimits)},
+		{Path: "/api/v1/tenants", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.Tenants)},
 	}
 	table = append(table, a.activityRoutes()...)
 	for _, prefix := range []string{apiPrefix, ""} {
@@ -204,18 +204,6 @@ func (a *App) withoutAlerts(api http.Handler) http.Handler {
 	})
 }
 
-// requireAdminAPI answers 403 to those requests that need the permission, unless they have it: what says what they do.
-func (a *App) requireAdminAPI(what string, needs func(*http.Request) bool, next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !a.mayOperate(r) && needs(r) {
-			http.Error(w, what+", which is not allowed here: server.enable_admin_api is "+
-				a.cfg.Server.EnableAdminAPI.String()+"; auto allows it where server and URL are on loopback, true everywhere", http.StatusForbidden)
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
 // withTenant finds the request's tenant. A browser asks with OPTIONS, without our header, before it sends it.
 func (a *App) withTenant(next http.Handler) http.Handler {
 	tenanted := tenant.Middleware(a.cfg.defaultTenant(), traceTenant(next))
@@ -242,38 +230,6 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, "404: nothing at "+r.URL.Path+"; "+hint, http.StatusNotFound)
 }
 
-// statsSource knows how much a tenant writes: the ingester, or all of a cluster.
-type statsSource interface {
-	UserStats(ctx context.Context, tenantID string) (ingesterapi.UserStats, error)
-}
-
-// userStats is what Cortex and its descendants tell a tenant about itself, with their names.
-type userStats struct {
-	IngestionRate     float64 `json:"ingestionRate"`
-	NumSeries         uint64  `json:"numSeries"`
-	APIIngestionRate  float64 `json:"APIIngestionRate"`
-	RuleIngestionRate float64 `json:"RuleIngestionRate"`
-}
-
-// userStatsHandler tells the tenant in the request's context its series in memory and its samples per second.
-func userStatsHandler(source statsSource) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		id, err := tenant.FromContext(r.Context())
-		var s ingesterapi.UserStats
-		if err == nil {
-			s, err = source.UserStats(r.Context(), id)
-		}
-		if err != nil {
-			errkind.WriteError(w, err)
-			return
-		}
-		errkind.WriteJSON(w, http.StatusOK, userStats{
-			IngestionRate: s.SamplesPerSecond + s.ResultsPerSecond, NumSeries: s.Series,
-			APIIngestionRate: s.SamplesPerSecond, RuleIngestionRate: s.ResultsPerSecond,
-		})
-	})
-}
-
 // traceTenant adds the tenant to the request's span.
 func traceTenant(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -284,4 +240,30 @@ func traceTenant(next http.Handler) http.Handler {
 		}
 		next.ServeHTTP(w, r)
 	})
+}
+
+// activityRoutes are about queries. They need no tenant of whoever may see all.
+func (a *App) activityRoutes() []httpserver.Route {
+	get := []string{http.MethodGet}
+	return []httpserver.Route{
+		{Path: "/api/v1/queries", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.RunningQueries)},
+		{Path: "/api/v1/queries/heavy", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.TopQueries)},
+		{Path: "/api/v1/estimate", Methods: get, Tenanted: true, Handler: page(a.serveEstimate)},
+		{Path: "/api/v1/queries/{id}", Methods: []string{http.MethodDelete}, NeedsStart: true, Handler: a.access.Scope(a.admin.StopQuery)},
+	}
+}
+
+// serveEstimate says what a query would read of blocks.
+func (a *App) serveEstimate(w http.ResponseWriter, r *http.Request) {
+	id, err := tenant.FromContext(r.Context())
+	var estimate reader.Estimate
+	if err == nil {
+		_ = r.ParseForm() // what cannot be read is missing
+		estimate, err = a.querier.Estimate(r, id)
+	}
+	if err != nil {
+		errkind.WriteError(w, err)
+		return
+	}
+	errkind.WriteJSON(w, http.StatusOK, estimate)
 }

@@ -161,7 +161,7 @@ func (a *App) ruleRoutes(showsAll string) (table []httpserver.Route) {
 		httpserver.Route{Path: "/api/v1/rule_groups", Methods: get, Tenanted: true, Handler: page(a.rulesAPI.ServeGroups)},
 		httpserver.Route{
 			Path: "/ruler/rule_groups", Methods: get, NeedsStart: true,
-			Handler: a.requireAdminAPI(showsAll, always, a.ruleStore.AllGroupsHandler()),
+			Handler: a.access.Require(showsAll, always, a.ruleStore.AllGroupsHandler()),
 		},
 		httpserver.Route{Path: "/ruler/delete_tenant_config", Methods: post, Tenanted: true, Handler: a.ruleStore.DeleteTenantHandler(), Destroys: always},
 	)

@@ -9,11 +9,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/ring"
 )
 
 // clusterPage returns the response of /api/v1/cluster.
-func (n *node) clusterPage() (page clusterHealth) {
+func (n *node) clusterPage() (page admin.ClusterHealth) {
 	n.t.Helper()
 	res := n.do(http.MethodGet, "/api/v1/cluster", nil)
 	require.Equal(n.t, http.StatusOK, res.status, res.body)

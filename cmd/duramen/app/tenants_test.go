@@ -10,14 +10,15 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/tenant"
 )
 
-func (n *node) tenants(params string) tenantList {
+func (n *node) tenants(params string) admin.TenantList {
 	n.t.Helper()
 	res := n.do("GET", "/api/v1/tenants?"+params, nil)
 	require.Equal(n.t, http.StatusOK, res.status, res.body)
-	var list tenantList
+	var list admin.TenantList
 	require.NoError(n.t, json.Unmarshal([]byte(res.body), &list))
 	return list
 }
@@ -72,7 +73,7 @@ func TestOthersTenantsTakeAPermission(t *testing.T) {
 		n.http.Handler.ServeHTTP(w, r)
 		return w
 	}
-	var list tenantList
+	var list admin.TenantList
 	require.NoError(t, json.Unmarshal(ask("").Body.Bytes(), &list))
 	require.Len(t, list.Tenants, 1)
 	require.Equal(t, "a", list.Tenants[0].Tenant)

@@ -1,4 +1,4 @@
-package app
+package admin
 
 import (
 	"net/http"
@@ -34,16 +34,16 @@ type userLimits struct {
 	RuleQueryOffsetSeconds  int64 `json:"rule_query_offset_seconds"`
 }
 
-// serveUserLimits tells the tenant in the request's context its limits.
-func (a *App) serveUserLimits(w http.ResponseWriter, r *http.Request) {
+// ServeUserLimits tells the tenant in the request's context its limits.
+func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 	id, err := tenant.FromContext(r.Context())
 	if err != nil {
 		errkind.WriteError(w, err)
 		return
 	}
-	v := a.limits.Values(id)
+	v := a.proc.Limits.Values(id)
 	errkind.WriteJSON(w, http.StatusOK, userLimits{
-		RetentionSeconds: int64(v.RetentionPeriod.Seconds()), IngestionRate: v.IngestionRate, IngestionBurst: a.limits.IngestionBurst(id),
+		RetentionSeconds: int64(v.RetentionPeriod.Seconds()), IngestionRate: v.IngestionRate, IngestionBurst: a.proc.Limits.IngestionBurst(id),
 		MaxSeries: v.MaxSeries, MaxExemplars: v.MaxExemplars, MaxFetchedSeries: v.MaxFetchedSeriesPerQuery,
 		MaxFetchedBytes: v.MaxFetchedChunkBytesPerQuery, MaxRuleGroups: v.MaxRuleGroups, MaxRulesPerGroup: v.MaxRulesPerGroup,
 

@@ -1,5 +1,5 @@
 // Package usage owns what tenants use of the service, over all its processes: it adds up what each of them says so that a series counts
-// once, however many replicas it has. It asks nobody; package app does. Read ring.Zone next for when a zone has answered in full.
+// once, however many replicas it has. It asks nobody; package admin does. Read ring.Zone next for when a zone has answered in full.
 package usage
 
 import (

@@ -1,4 +1,4 @@
-package app
+package admin
 
 import (
 	"cmp"
@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/duramendb/duramen/cmd/duramen/usage"
+	"github.com/duramendb/duramen/admin/usage"
 	"github.com/duramendb/duramen/compactor"
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
@@ -21,27 +21,27 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// tenantUse asks a process for its usage.Report. The parameter since says how long ago the series were that it compares with.
-const tenantUse memberrpc.Method[usage.Report] = "tenant-use"
+// tenantUsageMethod asks a process for its usage.Report. The parameter since says how long ago the series were that it compares with.
+const tenantUsageMethod memberrpc.Method[usage.Report] = "tenant-use"
 
-func (a *App) answerTenantUse(_ context.Context, params url.Values) (usage.Report, error) {
+func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Report, error) {
 	ago, err := sinceOf(params)
 	if err != nil {
 		return usage.Report{}, err
 	}
 	var report usage.Report
-	if a.ingester != nil {
-		since, written := a.ingester.Use(ago)
+	if a.proc.Ingester != nil {
+		since, written := a.proc.Ingester.Use(ago)
 		report.Since, report.Written = since.UnixMilli(), written
 	}
-	if a.distributor != nil {
-		report.Refused = a.distributor.Refusals()
+	if a.proc.Distributor != nil {
+		report.Refused = a.proc.Distributor.Refusals()
 	}
-	if a.compactor != nil {
-		report.Stored = a.compactor.Sizes()
+	if a.proc.Compactor != nil {
+		report.Stored = a.proc.Compactor.Sizes()
 	}
-	if a.querier != nil {
-		report.Queries = a.querier.Activity().Tenants(params.Get("tenant"))
+	if a.proc.Queries != nil {
+		report.Queries = a.proc.Queries.Tenants(params.Get("tenant"))
 	}
 	if only := params.Get("tenant"); only != "" {
 		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUse) bool { return u.Tenant != only })
@@ -60,8 +60,8 @@ func sinceOf(params url.Values) (time.Duration, error) {
 	return ago, nil
 }
 
-// tenantList is the answer to GET /api/v1/tenants.
-type tenantList struct {
+// TenantList is the answer to GET /api/v1/tenants.
+type TenantList struct {
 	// Total is over all tenants, Found counts those that match, Tenants are the first of them.
 	Total   usage.Totals    `json:"total"`
 	Found   int             `json:"found"`
@@ -75,8 +75,8 @@ type tenantList struct {
 // defaultTenants and maxTenants are how many tenants one answer lists, and may list.
 const defaultTenants, maxTenants = 100, 10_000
 
-// serveTenants says what all tenants use, or the one that is named.
-func (a *App) serveTenants(ctx context.Context, r *http.Request, only string) (any, error) {
+// Tenants says what all tenants use, or the one that is named.
+func (a *API) Tenants(ctx context.Context, r *http.Request, only string) (any, error) {
 	order := cmp.Or(r.FormValue("sort"), "series")
 	limit, err := strconv.Atoi(cmp.Or(r.FormValue("limit"), strconv.Itoa(defaultTenants)))
 	switch {
@@ -95,23 +95,23 @@ func (a *App) serveTenants(ctx context.Context, r *http.Request, only string) (a
 	}
 	params := url.Values{"since": r.Form["since"], "tenant": {only}}
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
-	answers, missing := memberrpc.CallAll(ctx, a.members, tenantUse, params, roles...)
+	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
 	reports := map[string]usage.Report{}
 	for _, said := range answers {
 		reports[said.Member] = said.Value
 	}
 	var members *ring.Ring
-	if a.ring != nil {
-		members = a.ring.Ring()
+	if a.proc.Gossip != nil {
+		members = a.proc.Gossip.Ring()
 	}
 	var named []string
 	if only != "" {
 		named = []string{only}
 	}
-	all, since := usage.Add(members, reports, a.limits, named...)
+	all, since := usage.Add(members, reports, a.proc.Limits, named...)
 	found := usage.Find(all, r.FormValue("find"))
 	usage.Sort(found, order)
-	return tenantList{
+	return TenantList{
 		Total: usage.Sum(all), Found: len(found), Tenants: found[:min(limit, len(found))], Since: since, Missing: missing,
 	}, nil
 }

@@ -1,4 +1,4 @@
-package app
+package admin
 
 import (
 	"context"
@@ -19,28 +19,28 @@ import (
 
 // What an inventory of a tenant's blocks asks: ingesters for an ingesterapi.Unshipped, compactors for a compactor.View.
 const (
-	unshippedQuestion  memberrpc.Method[ingesterapi.Unshipped] = "unshipped"
-	compactionQuestion memberrpc.Method[*compactor.View]       = "compaction"
+	unshippedMethod  memberrpc.Method[ingesterapi.Unshipped] = "unshipped"
+	compactionMethod memberrpc.Method[*compactor.View]       = "compaction"
 )
 
-func (a *App) answerUnshipped(_ context.Context, params url.Values) (ingesterapi.Unshipped, error) {
-	return a.ingester.TenantUnshipped(params.Get("tenant"))
+func (a *API) answerUnshipped(_ context.Context, params url.Values) (ingesterapi.Unshipped, error) {
+	return a.proc.Ingester.TenantUnshipped(params.Get("tenant"))
 }
 
-func (a *App) answerCompaction(_ context.Context, params url.Values) (*compactor.View, error) {
-	return a.compactor.View(params.Get("tenant")), nil
+func (a *API) answerCompaction(_ context.Context, params url.Values) (*compactor.View, error) {
+	return a.proc.Compactor.View(params.Get("tenant")), nil
 }
 
-// inventory is the answer of GET /api/v1/blocks.
-type inventory struct {
+// Inventory is the answer of GET /api/v1/blocks.
+type Inventory struct {
 	*compactor.Inventory
 
 	// Missing are the members that did not answer.
 	Missing []memberrpc.Unreachable `json:"missing"`
 }
 
-// serveBlocks answers GET /api/v1/blocks?from=&to= with what there is of the request's tenant.
-func (a *App) serveBlocks(w http.ResponseWriter, r *http.Request) {
+// ServeBlocks answers GET /api/v1/blocks?from=&to= with what there is of the request's tenant.
+func (a *API) ServeBlocks(w http.ResponseWriter, r *http.Request) {
 	answer, err := a.inventory(r)
 	if err != nil {
 		errkind.WriteError(w, err)
@@ -49,7 +49,7 @@ func (a *App) serveBlocks(w http.ResponseWriter, r *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, answer)
 }
 
-func (a *App) inventory(r *http.Request) (*inventory, error) {
+func (a *API) inventory(r *http.Request) (*Inventory, error) {
 	id, err := tenant.FromContext(r.Context())
 	if err != nil {
 		return nil, err
@@ -63,25 +63,25 @@ func (a *App) inventory(r *http.Request) (*inventory, error) {
 		return nil, err
 	}
 	known, missing := a.whatIsKnown(r.Context(), id)
-	if known.Manifest, err = a.manifests.Refresh(r.Context(), id); err != nil {
+	if known.Manifest, err = a.proc.Manifests.Refresh(r.Context(), id); err != nil {
 		return nil, err
 	}
 	known.Now = time.Now()
-	return &inventory{Inventory: compactor.NewInventory(known, from, to), Missing: missing}, nil
+	return &Inventory{Inventory: compactor.NewInventory(known, from, to), Missing: missing}, nil
 }
 
 // whatIsKnown asks ingesters and compactors about a tenant. Of the compactors one looks after it, and no other is missed.
-func (a *App) whatIsKnown(ctx context.Context, id string) (compactor.Known, []memberrpc.Unreachable) {
-	cluster, about := compactorCluster{a}, url.Values{"tenant": {id}}
-	known := compactor.Known{DeleteDelay: a.cfg.Manifest.DeleteDelay, Limits: plan.Limits{
-		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.limits.OutOfOrderWindow(id), Retention: a.limits.RetentionPeriod(id),
-		ExpiryGrace: a.limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
+func (a *API) whatIsKnown(ctx context.Context, id string) (compactor.Known, []memberrpc.Unreachable) {
+	cluster, about := a.proc.Cluster, url.Values{"tenant": {id}}
+	known := compactor.Known{DeleteDelay: a.proc.DeleteDelay, Limits: plan.Limits{
+		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.proc.Limits.OutOfOrderWindow(id), Retention: a.proc.Limits.RetentionPeriod(id),
+		ExpiryGrace: a.proc.Limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
 	}}
-	held, missing := memberrpc.CallAll(ctx, a.members, unshippedQuestion, about, ring.RoleIngester)
+	held, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, about, ring.RoleIngester)
 	for _, h := range held {
 		known.Unshipped = append(known.Unshipped, compactor.Holding{Member: h.Member, Unshipped: h.Value})
 	}
-	views, others := memberrpc.CallAll(ctx, a.members, compactionQuestion, about, ring.RoleCompactor)
+	views, others := memberrpc.CallAll(ctx, a.proc.Members, compactionMethod, about, ring.RoleCompactor)
 	for _, v := range views {
 		if v.Value != nil {
 			known.View = v.Value
@@ -90,8 +90,8 @@ func (a *App) whatIsKnown(ctx context.Context, id string) (compactor.Known, []me
 	if known.View == nil {
 		missing = append(missing, others...)
 	}
-	if a.ring != nil {
-		missing = append(missing, givenUp(a.ring.Ring().Entries())...)
+	if a.proc.Gossip != nil {
+		missing = append(missing, givenUp(a.proc.Gossip.Ring().Entries())...)
 	}
 	return known, append([]memberrpc.Unreachable{}, missing...)
 }

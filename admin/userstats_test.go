@@ -1,4 +1,4 @@
-package app
+package admin
 
 import (
 	"context"
@@ -22,7 +22,7 @@ func (f statsFunc) UserStats(_ context.Context, tenantID string) (ingesterapi.Us
 
 // TestUserStats: a tenant sees its own numbers under the names that Cortex' clients know, or why it does not.
 func TestUserStats(t *testing.T) {
-	h := userStatsHandler(statsFunc(func(id string) (ingesterapi.UserStats, error) {
+	h := UserStatsHandler(statsFunc(func(id string) (ingesterapi.UserStats, error) {
 		if id == "b" {
 			return ingesterapi.UserStats{}, &errkind.Error{
 				Kind: errkind.Unavailable, RetryAfter: 3 * time.Second, Err: context.DeadlineExceeded,

@@ -1,0 +1,66 @@
+package admin
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Access decides which requests may see all tenants or destroy data.
+type Access struct {
+	// IsOperator reports whether the admin API is enabled for a request.
+	IsOperator func(*http.Request) bool
+	// ResolveTenant is the middleware that adds the tenant to the request context.
+	ResolveTenant func(http.Handler) http.Handler
+	// Setting is the value of server.enable_admin_api. Error messages include it.
+	Setting string
+}
+
+// ScopedHandler returns the JSON response to a request about one tenant, or about all tenants if
+// tenantID is empty. The caller has checked the permission.
+type ScopedHandler func(ctx context.Context, r *http.Request, tenantID string) (any, error)
+
+// Scope passes a request on with the tenant that it is about: the one that the parameter tenant names, or all when it is empty, for
+// whoever may see all, and the request's own for others. These get 403 when they name another one.
+func (a Access) Scope(answer ScopedHandler) http.Handler {
+	serve := func(w http.ResponseWriter, r *http.Request, only string) {
+		value, err := answer(r.Context(), r, only)
+		if err != nil {
+			errkind.WriteError(w, err)
+			return
+		}
+		errkind.WriteJSON(w, http.StatusOK, value)
+	}
+	own := a.ResolveTenant(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		id, err := tenant.FromContext(r.Context())
+		if asked := r.FormValue("tenant"); err == nil && asked != "" && asked != id {
+			err = errkind.New(errkind.Forbidden, "other tenants are not shown here: server.enable_admin_api is %s", a.Setting)
+		}
+		if err != nil {
+			errkind.WriteError(w, err)
+			return
+		}
+		serve(w, r, id)
+	}))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if a.IsOperator(r) {
+			serve(w, r, r.FormValue("tenant"))
+			return
+		}
+		own.ServeHTTP(w, r)
+	})
+}
+
+// Require answers 403 to those requests that need the permission, unless they have it: what says what they do.
+func (a Access) Require(what string, needs func(*http.Request) bool, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !a.IsOperator(r) && needs(r) {
+			http.Error(w, what+", which is not allowed here: server.enable_admin_api is "+
+				a.Setting+"; auto allows it where server and URL are on loopback, true everywhere", http.StatusForbidden)
+			return
+		}
+		next.ServeHTTP(w, r)
+	})
+}

@@ -1,0 +1,81 @@
+// Package admin serves the cluster-wide status APIs: health, tenant usage, blocks and running
+// queries. A request to any instance collects the status of all relevant members through
+// ring/memberrpc. A member that does not respond is listed in the response and does not fail it.
+//
+// The package reads from the services, and no service imports it. The route table in
+// cmd/duramen/app assigns the paths. See docs/api.md for the response formats.
+package admin
+
+import (
+	"log/slog"
+	"net/http"
+	"time"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/compactor"
+	"github.com/duramendb/duramen/distributor"
+	"github.com/duramendb/duramen/ingester"
+	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/memberrpc"
+	"github.com/duramendb/duramen/ring/peersync"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Process describes this process to the API. A component is nil if the process does not run it.
+type Process struct {
+	Version   string
+	Roles     []ring.Role
+	StartTime time.Time
+	DataDir   string
+	// DeleteDelay is how long a block stays in the bucket after its removal from the manifest.
+	DeleteDelay time.Duration
+	// HTTPAddress returns the advertised address of the HTTP server.
+	HTTPAddress func() string
+	// FiringAlerts returns the names of the self-monitoring alerts that are firing.
+	FiringAlerts func() []string
+
+	Members *memberrpc.Node
+	Monitor *health.Monitor
+	Limits  *tenant.Limits
+	Cluster compactor.Cluster
+	// Gossip and Peers are nil on a single node.
+	Gossip *gossip.Node
+	Peers  *peersync.Syncer
+
+	Manifests   *manifest.Owner
+	Ingester    *ingester.Ingester
+	Distributor *distributor.Distributor
+	Compactor   *compactor.Compactor
+	Queries     *activity.Queries
+	// QueryLog records the queries that a request has stopped.
+	QueryLog *slog.Logger
+}
+
+// API serves the status endpoints of one process. It is safe for concurrent use.
+type API struct {
+	proc       Process
+	lastChecks lastChecks
+}
+
+// New returns the API of a process. It also registers handlers with p.Members, through which other
+// members collect the status of this process.
+func New(p Process) *API {
+	a := &API{proc: p}
+	memberrpc.Handle(p.Members, healthMethod, a.reportHealth)
+	memberrpc.Handle(p.Members, tenantUsageMethod, a.answerTenantUse)
+	if p.Ingester != nil {
+		memberrpc.Handle(p.Members, unshippedMethod, a.answerUnshipped)
+	}
+	if p.Compactor != nil {
+		memberrpc.Handle(p.Members, compactionMethod, a.answerCompaction)
+		memberrpc.Handle(p.Members, compactorStatusMethod, memberrpc.HTTPHandler(http.MethodGet, p.Compactor.ServeStatus))
+		memberrpc.Handle(p.Members, compactorRunMethod, memberrpc.HTTPHandler(http.MethodPost, p.Compactor.ServeRun))
+	}
+	if p.Queries != nil {
+		a.registerQueryHandlers()
+	}
+	return a
+}

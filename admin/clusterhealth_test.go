@@ -1,0 +1,77 @@
+package admin
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/health"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
+)
+
+// TestManyPagesAreOneCheck: who gives up does not spoil the answer of the others.
+func TestManyPagesAreOneCheck(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var last lastChecks
+		runs := 0
+		get := func() {
+			ctx, cancel := context.WithCancel(t.Context())
+			cancel()
+			results := last.get(ctx, func(ctx context.Context) []health.Result {
+				runs++
+				require.NoError(t, ctx.Err())
+				return []health.Result{{Name: "bucket"}}
+			})
+			require.Len(t, results, 1)
+		}
+		for range 3 {
+			get()
+		}
+		require.Equal(t, 1, runs)
+		time.Sleep(checksAge + 1)
+		get()
+		require.Equal(t, 2, runs)
+	})
+}
+
+// TestWhomOthersDoNotReach is a reason to wait, though all answer here: a write that one of them takes may find no quorum.
+func TestWhomOthersDoNotReach(t *testing.T) {
+	peers := []health.Result{{Name: "peers", State: health.Warning, Error: "c cannot be reached"}}
+	page := ClusterHealth{Health: ring.Health{Level: ring.LevelOK}, Members: []ClusterMember{
+		{Member: "a", Health: &ProcessHealth{}}, {Member: "b", Health: &ProcessHealth{Checks: peers}},
+	}}
+	page.addFailingChecks()
+	require.Equal(t, ring.LevelWarn, page.Level)
+	require.Contains(t, page.Sentence, "Needs attention: peers.")
+	require.Equal(t, []string{"b: peers: c cannot be reached"}, page.Reasons)
+	page = ClusterHealth{Missing: []memberrpc.Unreachable{{Member: "c"}}, Members: page.Members}
+	page.addFailingChecks()
+	require.Empty(t, page.Reasons, "the ring's sentence is about c")
+}
+
+func TestFailingWritesOfADistributorMakeTheClusterBad(t *testing.T) {
+	checks := []health.Result{{Name: CheckWrites, State: health.Failing, Error: "the write path is stalled"}}
+	page := ClusterHealth{
+		Health:  ring.Health{Level: ring.LevelOK, Spare: 1},
+		Members: []ClusterMember{{Member: "d", Health: &ProcessHealth{Checks: checks}}},
+	}
+	page.addFailingChecks()
+	require.Equal(t, ring.LevelBad, page.Level)
+	require.Zero(t, page.Spare)
+	require.Equal(t, []string{"d: writes: the write path is stalled"}, page.Reasons)
+}
+
+func TestFiringBuiltInAlertRaisesTheLevel(t *testing.T) {
+	page := ClusterHealth{Health: ring.Health{Level: ring.LevelOK}}
+	page.addFiringAlerts([]string{"DuramenBlockMissing"})
+	require.Equal(t, ring.LevelWarn, page.Level)
+	require.Contains(t, page.Reasons[0], "DuramenBlockMissing")
+}
+
+func TestSingleNodeWithoutHealthReportIsBad(t *testing.T) {
+	require.Equal(t, ring.LevelBad, aloneHealth(ClusterMember{Silent: "its disk hangs"}).Level)
+}

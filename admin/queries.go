@@ -1,0 +1,103 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"strconv"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
+)
+
+// What queriers, and rulers, are asked about their queries. The parameter id narrows the answer to queries with this ID.
+const (
+	runningQueriesMethod memberrpc.Method[[]activity.Running] = "running-queries"
+	topQueriesMethod     memberrpc.Method[[]activity.Heavy]   = "heavy-queries" // []activity.Heavy
+	stopQueriesMethod    memberrpc.Method[int]                = "stop-queries"  // how many were stopped
+)
+
+// registerQueryHandlers serves the requests of other members about the queries of this instance.
+func (a *API) registerQueryHandlers() {
+	queries := a.proc.Queries
+	memberrpc.Handle(a.proc.Members, runningQueriesMethod, func(_ context.Context, p url.Values) ([]activity.Running, error) {
+		return queries.Running(p.Get("tenant"), p.Get("id")), nil
+	})
+	memberrpc.Handle(a.proc.Members, topQueriesMethod, func(_ context.Context, p url.Values) ([]activity.Heavy, error) {
+		return queries.Heavy(p.Get("tenant")), nil
+	})
+	memberrpc.Handle(a.proc.Members, stopQueriesMethod, func(_ context.Context, p url.Values) (int, error) {
+		return queries.Stop(p.Get("tenant"), p.Get("id")), nil
+	})
+}
+
+// runningAnswer is the answer to GET /api/v1/queries.
+type runningAnswer struct {
+	Queries []activity.Running      `json:"queries"`
+	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
+}
+
+func (a *API) RunningQueries(ctx context.Context, r *http.Request, only string) (any, error) {
+	params := url.Values{"tenant": {only}, "id": {r.FormValue("id")}}
+	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, runningQueriesMethod, params, ring.RoleQuerier, ring.RoleRuler)
+	lists := make([][]activity.Running, len(answers))
+	for i, said := range answers {
+		for j := range said.Value {
+			said.Value[j].Member = said.Member
+		}
+		lists[i] = said.Value
+	}
+	return runningAnswer{activity.Merge(lists...), missing}, nil
+}
+
+// heavyAnswer is the answer to GET /api/v1/queries/heavy.
+type heavyAnswer struct {
+	Queries []activity.Heavy        `json:"queries"`
+	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
+}
+
+// defaultHeavy is how many heavy queries one answer lists.
+const defaultHeavy = 50
+
+func (a *API) TopQueries(ctx context.Context, r *http.Request, only string) (any, error) {
+	limit := defaultHeavy
+	if text := r.FormValue("limit"); text != "" {
+		var err error
+		if limit, err = strconv.Atoi(text); err != nil || limit < 1 {
+			return nil, errkind.New(errkind.Invalid, "parameter limit is %q; use a number from 1 on", text)
+		}
+	}
+	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, topQueriesMethod, url.Values{"tenant": {only}}, ring.RoleQuerier, ring.RoleRuler)
+	lists := make([][]activity.Heavy, len(answers))
+	for i, said := range answers {
+		lists[i] = said.Value
+	}
+	all, err := activity.MergeHeavy(r.FormValue("sort"), limit, lists...)
+	return heavyAnswer{all, missing}, err
+}
+
+// StopQuery stops a query wherever it runs.
+func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any, error) {
+	id := r.PathValue("id")
+	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, stopQueriesMethod, url.Values{"tenant": {only}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
+	stopped := 0
+	for _, said := range answers {
+		stopped += said.Value
+	}
+	switch {
+	case stopped > 0:
+		a.proc.QueryLog.Info("query stopped by request", "id", id, "queries", stopped)
+		return map[string]int{"stopped": stopped}, nil
+	case len(missing) > 0:
+		return nil, errkind.New(errkind.Unavailable, "query %q runs on none of the queriers that answer; %s does not: %s", id,
+			missing[0].Member, missing[0].Reason)
+	}
+	whose := ""
+	if only != "" {
+		whose = fmt.Sprintf(" of tenant %s", only)
+	}
+	return nil, errkind.New(errkind.NotFound, "no query%s with the ID %q runs; it may have ended", whose, id)
+}
