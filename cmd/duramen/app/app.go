@@ -36,6 +36,7 @@ import (
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
 	"github.com/duramendb/duramen/internal/buildinfo"
+	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/health"
@@ -67,7 +68,7 @@ type App struct {
 	began time.Time
 
 	// Built by the wiring table; nil where the roles do not need it. A ruler has a querier and a distributor for itself.
-	dataDir            *dataDir
+	dataDir            *datadir.Dir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider
 	http               *httpserver.Server

@@ -198,19 +198,19 @@ func TestTheDataDirectoryIsForOneProcess(t *testing.T) {
 	n := startNode(t, testConfig(dir))
 	_, err := New(testConfig(dir), io.Discard)
 	require.ErrorContains(t, err, fmt.Sprintf("in use by another process (pid %d", os.Getpid()))
-	first := n.dataDir.instance
+	first := n.dataDir.StorageID()
 	n.stop()
 	n = startNode(t, testConfig(dir))
-	require.Equal(t, first, n.dataDir.instance, "the disk keeps its identity")
+	require.Equal(t, first, n.dataDir.StorageID(), "the disk keeps its identity")
 	n.stop()
 
-	require.NoError(t, os.Remove(filepath.Join(dir, instanceName)))
-	require.NoError(t, os.Mkdir(filepath.Join(dir, instanceName), 0o700))
+	require.NoError(t, os.Remove(filepath.Join(dir, "instance.json")))
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "instance.json"), 0o700))
 	_, err = New(testConfig(dir), io.Discard)
 	require.ErrorContains(t, err, "who this node is")
-	require.NoError(t, os.Remove(filepath.Join(dir, instanceName)))
+	require.NoError(t, os.Remove(filepath.Join(dir, "instance.json")))
 	n = startNode(t, testConfig(dir))
-	require.NotEqual(t, first, n.dataDir.instance, "the failed start released the lock")
+	require.NotEqual(t, first, n.dataDir.StorageID(), "the failed start released the lock")
 }
 
 func TestStartFails(t *testing.T) {

@@ -21,8 +21,10 @@ import (
 func TestAnotherBucketIsAccepted(t *testing.T) {
 	dir := t.TempDir()
 	startNode(t, testConfig(dir)).stop()
-	var kept bucketFile
-	data, err := os.ReadFile(filepath.Join(dir, bucketFileName))
+	var kept struct {
+		ID string `json:"id"`
+	}
+	data, err := os.ReadFile(filepath.Join(dir, "bucket.json"))
 	require.NoError(t, err)
 	require.NoError(t, json.Unmarshal(data, &kept))
 
@@ -41,9 +43,9 @@ func TestAnotherBucketIsAccepted(t *testing.T) {
 	refused(accept) // back again is another change
 	refused("-bucket.filesystem.directory="+filepath.Join(dir, "third"), accept)
 
-	require.NoError(t, os.WriteFile(filepath.Join(dir, bucketFileName), []byte("{"), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "bucket.json"), []byte("{"), 0o600))
 	startNode(t, testConfig(dir)).stop()
-	again, err := os.ReadFile(filepath.Join(dir, bucketFileName))
+	again, err := os.ReadFile(filepath.Join(dir, "bucket.json"))
 	require.NoError(t, err)
 	require.Equal(t, string(data), string(again), "the bucket knows it")
 }
@@ -52,7 +54,7 @@ func TestAnotherBucketIsAccepted(t *testing.T) {
 // of its bucket, nor kept from work by it, and takes its bucket when that is back.
 func TestAnUpgradeWithoutTheVolume(t *testing.T) {
 	dir := t.TempDir()
-	bucketDir, aside, kept := filepath.Join(dir, "bucket"), filepath.Join(dir, "aside"), filepath.Join(dir, bucketFileName)
+	bucketDir, aside, kept := filepath.Join(dir, "bucket"), filepath.Join(dir, "aside"), filepath.Join(dir, "bucket.json")
 	old := time.Now().Add(-20 * time.Hour)
 	n := startNode(t, testConfig(dir))
 	require.Less(t, n.push("/api/v1/push", "", "m", 7, old).status, 300)
@@ -110,7 +112,7 @@ func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
 	require.Contains(t, reader.do(http.MethodGet, "/healthz", nil).body, "found no identity, but ingester")
 	require.Equal(t, http.StatusOK, reader.do(http.MethodGet, "/ready", nil).status)
 	require.Equal(t, "7", all.query("team-a", "m", old))
-	stored, _, err := reader.dataDir.bucketID(reader.logger("bucket"))
+	stored, _, err := reader.dataDir.BucketID(reader.logger("bucket"))
 	require.NoError(t, err)
 	require.Empty(t, stored)
 }

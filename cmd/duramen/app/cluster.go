@@ -12,8 +12,10 @@ import (
 	"time"
 
 	"github.com/duramendb/duramen/chunkstore/storegateway"
+	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/ingester/membership"
 	"github.com/duramendb/duramen/ingester/rpc"
+	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
@@ -26,17 +28,17 @@ import (
 func buildRing(a *App) (*service.Service, error) {
 	hostname, _ := os.Hostname() // without one the setting is asked for
 	listen := a.cfg.Server.GRPCListenAddress
-	id, err := instanceID(a.cfg.Ring.InstanceID, hostname, listen, a.dataDir.instance.StorageID)
+	id, err := instanceID(a.cfg.Ring.InstanceID, hostname, listen, a.dataDir.StorageID())
 	if err != nil {
 		return nil, err
 	}
 	if a.cfg.hasRole(roleIngester) {
-		if err := a.dataDir.checkZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id)); err != nil {
+		if err := a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id), ingester.UnshippedOnDisk); err != nil {
 			return nil, err
 		}
 	}
 	self := gossip.Instance{
-		ID: id, Zone: a.cfg.Ring.InstanceZone, StorageID: a.dataDir.instance.StorageID, Version: a.build.Version,
+		ID: id, Zone: a.cfg.Ring.InstanceZone, StorageID: a.dataDir.StorageID(), Version: a.build.Version,
 	}
 	self.Address, self.HTTPAddress = a.addresses()
 	self.Roles = a.cfg.ringRoles()
@@ -47,7 +49,7 @@ func buildRing(a *App) (*service.Service, error) {
 	}
 	rings := a.cfg.Ring.Config
 	rings.OutOfOrderWindow = a.cfg.Limits.OutOfOrderWindow
-	a.ring, err = gossip.New(cfg, rings, self, filepath.Join(a.dataDir.path, "ring"), time.Now,
+	a.ring, err = gossip.New(cfg, rings, self, filepath.Join(a.dataDir.Path(), "ring"), time.Now,
 		a.logger("ring"), a.reg)
 	if err != nil {
 		return nil, err
@@ -109,7 +111,7 @@ func buildMembership(a *App) (*service.Service, error) {
 // buildIngesterMembership makes an ingester say how far it has shipped, and leave when it is told to. It starts when the
 // member is ACTIVE and stops first of all.
 func buildIngesterMembership(a *App) (*service.Service, error) {
-	a.membership = membership.New(a.dataDir.path, a.ingester, a.ring, func() error { return a.dataDir.setZoneOrdinal(nil) }, time.Now,
+	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, func() error { return a.dataDir.SetZoneOrdinal(nil) }, time.Now,
 		a.logger("membership"))
 	if err := a.membership.LoadPrepared(); err != nil {
 		return nil, err
@@ -126,7 +128,7 @@ func (a *App) join(ctx context.Context) error {
 	}
 	self := a.ring.Self()
 	if self.Has(ring.RoleIngester) {
-		if err := a.dataDir.setZoneOrdinal(&zoneOrdinal{self.Zone, self.Ordinal}); err != nil {
+		if err := a.dataDir.SetZoneOrdinal(&datadir.ZoneOrdinal{Zone: self.Zone, Ordinal: self.Ordinal}); err != nil {
 			return err
 		}
 	}
@@ -212,4 +214,14 @@ func advertised(set, listen, port string) string {
 		host = ""
 	}
 	return net.JoinHostPort(cmp.Or(strings.Trim(set, "[]"), host), port)
+}
+
+// bootID names the run of this machine, "" where the system does not tell, or when every sample is on disk before it is
+// acknowledged. With it the ring knows at the next start whether the machine has stopped without writing what came last.
+func (a *App) bootID() string {
+	if a.cfg.Ingester.WALSync == ingester.SyncCommit {
+		return ""
+	}
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // on Linux alone
+	return strings.TrimSpace(string(id))
 }

@@ -18,14 +18,14 @@ import (
 // the table.
 func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Compactor
-	cfg.Dir = filepath.Join(a.dataDir.path, "compactor")
-	cfg.Writer = manifest.CompactorWriter + a.dataDir.instance.StorageID
+	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")
+	cfg.Writer = manifest.CompactorWriter + a.dataDir.StorageID()
 	cfg.ClockCheck, cfg.ObjectsStay = a.clock.Check, a.cfg.Manifest.DeleteDelay+time.Hour
 	if a.cfg.Bucket.Backend == backend.Filesystem {
 		cfg.BucketDir = cmp.Or(a.cfg.Bucket.Filesystem.Directory, a.cfg.bucketDir())
 		cfg.BucketMinFreeBytes = reserve(cfg.BucketDir, a.cfg.Ingester.MinFreeBytes)
 	}
-	cfg.MinFreeBytes = reserve(a.dataDir.path, a.cfg.Ingester.MinFreeBytes)
+	cfg.MinFreeBytes = reserve(a.dataDir.Path(), a.cfg.Ingester.MinFreeBytes)
 	a.compactor, err = compactor.New(
 		cfg, a.guardedBucket, a.manifests, a.limits, compactorCluster{a}, time.Now, a.logger("compactor"), a.reg)
 	if err != nil {

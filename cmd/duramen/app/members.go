@@ -8,7 +8,7 @@ import (
 // newAdminAPI returns the status API. All parts and the health monitor must have been built.
 func (a *App) newAdminAPI() *admin.API {
 	p := admin.Process{
-		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.began, DataDir: a.dataDir.path,
+		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.began, DataDir: a.dataDir.Path(),
 		DeleteDelay: a.cfg.Manifest.DeleteDelay, FiringAlerts: a.firingOwnAlerts, QueryLog: a.logger("querier"),
 		Members: a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
 		Gossip: a.ring, Peers: a.peerSync,

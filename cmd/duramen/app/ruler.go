@@ -20,7 +20,7 @@ import (
 // buildRuler evaluates the rules of all tenants; in a cluster those groups that are this process' own.
 func buildRuler(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Ruler.Evaluation
-	cfg.Dir, cfg.Parser = filepath.Join(a.dataDir.path, "ruler"), a.querier.Parser()
+	cfg.Dir, cfg.Parser = filepath.Join(a.dataDir.Path(), "ruler"), a.querier.Parser()
 	cfg.ExternalURL, cfg.SelfMonitoringTenant = a.notifier.ExternalURL, ownmetrics.Tenant
 	store := rulerStore{a.querier, ruleresults.New(a.distributor), a.recentMetrics, ownmetrics.NewCommitGate()}
 	a.onClose(func() error { store.ownCommits.Wait(); return nil })
@@ -71,7 +71,7 @@ type rulerCluster struct {
 // CreatedAt implements ruler.Cluster. It returns the creation time of the oldest ingester disk.
 func (c *rulerCluster) CreatedAt() (created time.Time) {
 	if c.a.ring == nil {
-		if id, err := ulid.Parse(c.a.dataDir.instance.StorageID); err == nil {
+		if id, err := ulid.Parse(c.a.dataDir.StorageID()); err == nil {
 			created = id.Timestamp()
 		}
 		return created

@@ -37,7 +37,7 @@ func buildRules(a *App) (*service.Service, error) {
 	a.onClose(func() error { a.telling.Wait(); return nil })
 	a.ruleStore.OnChange(a.tellRulesChanged)
 	if a.cfg.hasRole(roleRuler) {
-		a.ruleStore.KeepCopies(filepath.Join(a.dataDir.path, "ruler"))
+		a.ruleStore.KeepCopies(filepath.Join(a.dataDir.Path(), "ruler"))
 	}
 	sources := []rulestore.Source{a.ruleStore}
 	var life *service.Service

@@ -2,20 +2,15 @@ package app
 
 import (
 	"context"
-	"errors"
-	"net/netip"
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/duramendb/duramen/chunkstore/bucket"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
-	"github.com/duramendb/duramen/chunkstore/bucket/identity"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/chunkstore/cache"
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -24,8 +19,10 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/buildinfo"
+	"github.com/duramendb/duramen/internal/datadir"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ruler/rulestore"
@@ -86,71 +83,11 @@ func wiring(cfg Config) []part {
 }
 
 func buildDataDir(a *App) (_ *service.Service, err error) {
-	if a.dataDir, err = openDataDir(a.cfg.DataDir, a.logger("data directory")); err != nil {
+	if a.dataDir, err = datadir.Open(a.cfg.DataDir, a.logger("data directory")); err != nil {
 		return nil, err
 	}
-	a.onClose(a.dataDir.close)
+	a.onClose(a.dataDir.Close)
 	return nil, nil
-}
-
-// buildBucket opens the object store. Its start refuses another one than was used before, and probes what all manifests rest
-// on; a store that does not honour put-if-absent is refused, unless the operator vouches for a single writer. One that does
-// not answer, be it full or away, is no reason to refuse writes and queries that need no bucket: it is looked at before the
-// first operation, and probed again before the first manifest is written.
-func buildBucket(a *App) (_ *service.Service, err error) {
-	used, err := a.bucketIdentity()
-	if err != nil {
-		return nil, err
-	}
-	cfg := a.cfg.Bucket
-	address, _ := netip.ParseAddrPort(cfg.S3.Endpoint)
-	if !address.Addr().IsLoopback() && !strings.HasPrefix(cfg.S3.Endpoint, "localhost") { // else its clock is ours
-		cfg.S3.Date = func(date time.Time) { a.clock.Observe("the bucket", date, time.Now(), false) }
-	}
-	a.bucket, err = backend.New(cfg, a.cfg.bucketDir(), a.logger("bucket"), a.reg)
-	if err != nil {
-		return nil, err
-	}
-	a.onClose(a.bucket.Close)
-	a.guardedBucket = identity.New(used, a.bucket, time.Now, a.logger("bucket"), a.reg)
-	phases := service.Phases{Running: a.guardedBucket.Run}
-	if a.listsBlocks() { // the others are ready at once
-		phases.Starting = a.probeBucket
-	}
-	return service.NewService("bucket", phases), nil
-}
-
-// listsBlocks reports whether this process writes manifests.
-func (a *App) listsBlocks() bool { return a.cfg.hasRole(roleIngester) || a.cfg.hasRole(roleCompactor) }
-
-// probeTimeout is how long the start waits for a bucket that does not answer.
-const probeTimeout = 10 * time.Second
-
-func (a *App) probeBucket(ctx context.Context) error {
-	probe, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	err := a.verifyBucket(probe)
-	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrRefused) || ctx.Err() != nil {
-		return err
-	}
-	a.logger("bucket").Error("bucket unavailable, starting without it: blocks stay local until it is back",
-		"bucket", a.bucket.Name(), "err", err)
-	return nil
-}
-
-func (a *App) checkBucket(ctx context.Context) error {
-	if err := a.bucket.Check(); err != nil {
-		return err
-	}
-	return a.verifyBucket(ctx)
-}
-
-func (a *App) verifyBucket(ctx context.Context) error {
-	err := a.guardedBucket.Verify(ctx)
-	if err == nil && a.listsBlocks() {
-		err = a.bucket.Probe(ctx)
-	}
-	return err
 }
 
 func buildManifests(a *App) (*service.Service, error) {
@@ -191,8 +128,8 @@ func buildLimits(a *App) (_ *service.Service, err error) {
 
 func buildIngester(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Ingester
-	cfg.Dir, cfg.InventoryDir = a.dataDir.ingester(), filepath.Join(a.dataDir.path, "inventory")
-	cfg.Writer = "ingester/" + a.dataDir.instance.StorageID
+	cfg.Dir, cfg.InventoryDir = a.dataDir.IngesterDir(), filepath.Join(a.dataDir.Path(), "inventory")
+	cfg.Writer = "ingester/" + a.dataDir.StorageID()
 	cfg.Tracing, cfg.ClockCheck = a.tracing, a.clock.Check
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
@@ -207,7 +144,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 }
 
 func buildStore(a *App) (_ *service.Service, err error) {
-	cfg, dir := a.cfg.Chunkstore, filepath.Join(a.dataDir.path, "chunkstore")
+	cfg, dir := a.cfg.Chunkstore, filepath.Join(a.dataDir.Path(), "chunkstore")
 	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && a.cfg.Bucket.Backend != backend.S3 {
 		cfg.DiskCache.MaxBytes = 0 // the bucket is on a local disk itself
 	}
@@ -285,9 +222,18 @@ func registerBuildInfo(reg prometheus.Registerer, b buildinfo.Info) {
 
 // buildTracing comes early so that it stops late: the parts above it may begin spans until they have stopped.
 func buildTracing(a *App) (_ *service.Service, err error) {
-	id := tracing.Identity{Version: a.build.Version, Instance: a.dataDir.instance.StorageID}
+	id := tracing.Identity{Version: a.build.Version, Instance: a.dataDir.StorageID()}
 	if a.tracing, err = tracing.New(a.cfg.Tracing, id, time.Now, a.logger("tracing"), a.reg); err != nil {
 		return nil, err
 	}
 	return a.tracing.Service(), nil
+}
+
+// buildClock reads what is known of the clock: with that it is judged before anything is deleted for its age.
+func buildClock(a *App) (*service.Service, error) {
+	built, _ := time.Parse(time.RFC3339, a.build.Date) // a build without a date has the zero time
+	log := a.logger("clock")
+	a.clock = wallclock.New(a.dataDir.ClockHistory(), time.Now(), built, log, a.reg)
+	run := func(ctx context.Context) error { return a.dataDir.RecordClock(ctx, a.clock, log) }
+	return service.NewService("clock", service.Phases{Running: run}), nil
 }

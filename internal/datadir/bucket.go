@@ -1,0 +1,45 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+
+	"github.com/duramendb/duramen/internal/fsutil"
+)
+
+// bucketFileName is the file of the data directory that says which bucket it was used with.
+const bucketFileName = "bucket.json"
+
+// bucketFile is what it holds.
+type bucketFile struct {
+	ID string `json:"id"`
+}
+
+// initBucketFile records that a new data directory has not been used with any bucket. If the first
+// start cannot reach its bucket, the record lets the next start initialize an empty one.
+func (d *Dir) initBucketFile() error {
+	if _, err := os.Stat(filepath.Join(d.path, bucketFileName)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return d.write(bucketFileName, bucketFile{})
+}
+
+// BucketID returns the identity of the bucket that this directory was used with, or "" if there is
+// none. lost reports that the record is missing or corrupt, so the directory may have been used with
+// a bucket of unknown identity.
+func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
+	var b bucketFile
+	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)
+	if errors.Is(err, fsutil.ErrDamaged) {
+		log.Warn("record of the bucket's identity damaged, reading it from the bucket", "err", err)
+	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return "", false, fmt.Errorf("what bucket this node uses: %w", err)
+	}
+	return b.ID, err != nil, nil
+}
+
+// SetBucketID durably records the identity of the bucket that this directory is used with.
+func (d *Dir) SetBucketID(id string) error { return d.write(bucketFileName, bucketFile{id}) }

@@ -1,0 +1,58 @@
+package datadir
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/duramendb/duramen/internal/fsutil"
+	"github.com/duramendb/duramen/internal/wallclock"
+)
+
+const (
+	clockName = "clock.json"
+	// clockInterval is how often the clock is judged at least, and the file written.
+	clockInterval = time.Minute
+)
+
+// ClockHistory reads the file. Where it is missing or damaged, the newest file or folder of a tenant stands for it.
+func (d *Dir) ClockHistory() (h wallclock.History) {
+	name := filepath.Join(d.path, clockName)
+	if fsutil.ReadJSON(name, &h) == nil {
+		return h
+	}
+	h = wallclock.History{}
+	paths, _ := filepath.Glob(filepath.Join(d.path, "*/*/*")) // the pattern is good
+	for _, path := range paths {
+		if info, err := os.Stat(path); err == nil && info.ModTime().After(h.Trusted.Wall) {
+			h.Trusted.Wall = info.ModTime()
+		}
+	}
+	h.Latest = h.Trusted
+	return h
+}
+
+// RecordClock checks the clock and saves its history for the next start. It does so immediately,
+// once a minute, and a last time when ctx is done.
+func (d *Dir) RecordClock(ctx context.Context, clock *wallclock.Clock, log *slog.Logger) error {
+	record := func() {
+		_ = clock.Check(time.Now()) // Check logs the error.
+		if err := d.write(clockName, clock.History()); err != nil {
+			log.Warn("clock history not written", "err", err)
+		}
+	}
+
+	tick := time.NewTicker(clockInterval)
+	defer tick.Stop()
+	for {
+		record()
+		select {
+		case <-ctx.Done():
+			record()
+			return ctx.Err()
+		case <-tick.C:
+		}
+	}
+}

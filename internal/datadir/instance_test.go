@@ -1,0 +1,67 @@
+package datadir
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ingester"
+	"github.com/duramendb/duramen/ring"
+)
+
+// TestAnInstanceWhoseFileIsEmpty, by a power cut, is the one that its cluster knows.
+func TestAnInstanceWhoseFileIsEmpty(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "ring"), 0o755))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "ring", "member.json"), []byte(`{"storage_id":"A","epoch":7}`), 0o644))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, instanceName), nil, 0o644))
+	for range 2 {
+		d, err := Open(dir, slog.New(slog.DiscardHandler))
+		require.NoError(t, err)
+		require.Equal(t, instance{StorageID: "A"}, d.instance)
+		require.NoError(t, d.Close())
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, "ring")))
+	}
+}
+
+// TestPlaceOfADataDirectory: an ingester with samples that the bucket may not have begins nowhere else than where it was.
+func TestPlaceOfADataDirectory(t *testing.T) {
+	path := t.TempDir()
+	open := func() *Dir {
+		d, err := Open(path, slog.New(slog.DiscardHandler))
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = d.Close() })
+		return d
+	}
+	d := open()
+	id := d.instance.StorageID
+	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk), "a new one")
+	require.NoError(t, d.SetZoneOrdinal(&ZoneOrdinal{"a", 1}))
+	log := filepath.Join(d.IngesterDir(), "team-a", "wal")
+	require.NoError(t, os.MkdirAll(log, 0o755))
+	require.NoError(t, d.Close())
+
+	d = open()
+	require.Equal(t, id, d.instance.StorageID)
+	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk))
+	require.NoError(t, d.CheckZoneOrdinal("a", ring.NoOrdinal, ingester.UnshippedOnDisk), "it will be found where it was claimed")
+	for _, at := range []ZoneOrdinal{{"b", 1}, {"a", 2}, {"", 1}, {"b", ring.NoOrdinal}} {
+		err := d.CheckZoneOrdinal(at.Zone, at.Ordinal, ingester.UnshippedOnDisk)
+		require.ErrorContains(t, err, "ordinal 1 of zone a")
+		require.ErrorContains(t, err, "team-a")
+		require.ErrorContains(t, err, "prepare-shutdown")
+	}
+	require.NoError(t, os.Remove(log))
+	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "the bucket has everything")
+	require.NoError(t, os.Mkdir(log, 0o755))
+	require.Error(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk))
+
+	require.NoError(t, d.SetZoneOrdinal(nil))
+	require.NoError(t, d.Close())
+	d = open()
+	require.Equal(t, id, d.instance.StorageID)
+	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "it left with everything in the bucket")
+}
