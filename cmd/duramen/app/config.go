@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
@@ -111,7 +112,7 @@ func (c *Config) Validate() error {
 		errs = append(errs, errors.New("data_dir is empty; use a directory on a local disk such as ./data"))
 	}
 	for _, s := range c.sections() {
-		errs = append(errs, inSection(s.name, s.config.Validate()))
+		errs = append(errs, settings.InSection(s.name, s.config.Validate()))
 	}
 	return errors.Join(errs...)
 }
@@ -127,7 +128,7 @@ func (c *Config) validateSharedBucket() error {
 
 // defaultTenant is the tenant of requests that name none, empty where they have to.
 func (c *Config) defaultTenant() string {
-	if c.Tenancy.HeaderRequired.or(c.clustered()) {
+	if c.Tenancy.HeaderRequired.Or(c.clustered()) {
 		return ""
 	}
 	return c.Tenancy.DefaultTenant
@@ -135,25 +136,6 @@ func (c *Config) defaultTenant() string {
 
 // bucketDir is where a filesystem bucket lies when the settings do not say.
 func (c *Config) bucketDir() string { return filepath.Join(c.DataDir, "bucket") }
-
-// inSection puts the section's name before each of the joined errors of a package that does not say it itself.
-func inSection(section string, err error) error {
-	var joined interface{ Unwrap() []error }
-	switch {
-	case err == nil:
-		return nil
-	case errors.As(err, &joined):
-		var errs []error
-		for _, e := range joined.Unwrap() {
-			errs = append(errs, inSection(section, e))
-		}
-		return errors.Join(errs...)
-	case strings.HasPrefix(err.Error(), section+"."):
-		return err
-	default:
-		return fmt.Errorf("%s.%w", section, err)
-	}
-}
 
 // The roles that a process can play.
 const (

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/settings"
 )
 
 func writeFile(t *testing.T, content string) string {
@@ -130,7 +132,7 @@ func TestEveryFlagIsASetting(t *testing.T) {
 	for _, s := range allSettings(t) {
 		flags[s.Flag] = true
 	}
-	newLayers().flags.VisitAll(func(f *flag.Flag) {
+	newLayers().Settings.VisitAll(func(f *flag.Flag) {
 		require.True(t, flags[f.Name], "-%s has no place in the configuration file", f.Name)
 	})
 }
@@ -144,7 +146,7 @@ func TestNamesThatScriptsRelyOn(t *testing.T) {
 		"bucket.backend", "bucket.filesystem.directory", "bucket.single-writer", "bucket.s3.bucket-name",
 		"bucket.s3.endpoint", "bucket.s3.access-key-id", "bucket.s3.secret-access-key", "log.level",
 	} {
-		require.NotNil(t, l.flags.Lookup(name), name)
+		require.NotNil(t, l.Settings.Lookup(name), name)
 	}
 }
 
@@ -306,7 +308,7 @@ func TestSettingsOfTLS(t *testing.T) {
 		}
 		for _, field := range fields {
 			name := strings.ReplaceAll(path+"."+field, "_", "-")
-			args, env = append(args, "-"+name+"="+field), append(env, envName(name)+"="+field)
+			args, env = append(args, "-"+name+"="+field), append(env, settings.EnvName(name)+"="+field)
 			content += field + ": " + field + ", "
 		}
 		fromFile, err := Parse([]string{"-config.file", writeFile(t, content+"}}")}, nil)
@@ -334,11 +336,11 @@ func TestServiceLinksOfKubernetesAreNoSettings(t *testing.T) {
 
 func TestListsAddUpWithinALayerOnly(t *testing.T) {
 	l := newLayers()
-	require.NoError(t, l.applyFile(writeFile(t, "memberlist: {join: [file]}")))
+	require.NoError(t, l.ApplyFile(writeFile(t, "memberlist: {join: [file]}")))
 	require.Equal(t, []string{"file"}, l.cfg.Memberlist.Join)
-	require.NoError(t, l.applyEnvironment([]string{"DURAMEN_MEMBERLIST_JOIN=e1, e2"}))
+	require.NoError(t, l.ApplyEnvironment([]string{"DURAMEN_MEMBERLIST_JOIN=e1, e2"}))
 	require.Equal(t, []string{"e1", "e2"}, l.cfg.Memberlist.Join)
-	require.NoError(t, l.applyArgs([]string{"-memberlist.join=f1", "-memberlist.join=f2"}))
+	require.NoError(t, l.ApplyArgs([]string{"-memberlist.join=f1", "-memberlist.join=f2"}))
 	require.Equal(t, []string{"f1", "f2"}, l.cfg.Memberlist.Join)
 }
 
@@ -368,19 +370,19 @@ func TestEveryDurationTakesDays(t *testing.T) {
 		path := strings.Split(s.Path, ".")
 		file := writeFile(t, strings.Join(path, ": {")+": 3d"+strings.Repeat("}", len(path)-1))
 		for way, apply := range map[string]func(l *layers) error{
-			"flag":        func(l *layers) error { return l.applyArgs([]string{"-" + s.Flag + "=3d"}) },
-			"environment": func(l *layers) error { return l.applyEnvironment([]string{s.Env + "=3d"}) },
-			"file":        func(l *layers) error { return l.applyFile(file) },
+			"flag":        func(l *layers) error { return l.ApplyArgs([]string{"-" + s.Flag + "=3d"}) },
+			"environment": func(l *layers) error { return l.ApplyEnvironment([]string{s.Env + "=3d"}) },
+			"file":        func(l *layers) error { return l.ApplyFile(file) },
 		} {
 			l := newLayers()
 			require.NoError(t, apply(l), "%s: %s", s.Path, way)
-			require.Equal(t, days, l.flags.Lookup(s.Flag).Value.(flag.Getter).Get(), "%s: %s", s.Path, way)
+			require.Equal(t, days, l.Settings.Lookup(s.Flag).Value.(flag.Getter).Get(), "%s: %s", s.Path, way)
 			var text strings.Builder
 			require.NoError(t, writeConfig(&text, l.cfg))
 			require.Contains(t, text.String(), path[len(path)-1]+": 3d\n", s.Path)
 		}
 		for _, bare := range []string{"24", "-24"} {
-			require.ErrorContains(t, newLayers().applyArgs([]string{"-" + s.Flag + "=" + bare}), "use a duration such as", s.Path)
+			require.ErrorContains(t, newLayers().ApplyArgs([]string{"-" + s.Flag + "=" + bare}), "use a duration such as", s.Path)
 		}
 	}
 }

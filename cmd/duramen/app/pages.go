@@ -5,12 +5,11 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
-	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/web"
 )
@@ -78,33 +77,5 @@ func (a *App) serveConfig(w http.ResponseWriter, _ *http.Request) {
 func serveCmdline(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	_, _ = io.WriteString(w, strings.Join(maskArgs(os.Args), "\x00")) // the client is gone when this fails
-}
-
-// maskArgs returns args with the value of each flag that is a secret replaced.
-func maskArgs(args []string) []string {
-	flags := newLayers().flags
-	args = slices.Clone(args)
-	for i, arg := range args {
-		name, value, hasValue := strings.Cut(arg, "=")
-		f := flags.Lookup(strings.TrimLeft(name, "-"))
-		if f == nil || !strings.HasPrefix(name, "-") {
-			continue
-		}
-		mask := func(string) string { return secret.Masked }
-		switch f.Value.(type) {
-		case *secret.Text:
-		case *secret.URLs:
-			mask = func(value string) string { return secret.URLs(value).String() }
-		default:
-			continue
-		}
-		switch {
-		case hasValue:
-			args[i] = name + "=" + mask(value)
-		case i+1 < len(args):
-			args[i+1] = mask(args[i+1])
-		}
-	}
-	return args
+	_, _ = io.WriteString(w, strings.Join(settings.MaskArgs(newLayers().Settings, os.Args), "\x00")) // the client is gone when this fails
 }

@@ -41,14 +41,14 @@ func allSettings(t *testing.T) (all []setting) {
 	t.Helper()
 	var doc yaml.Node
 	require.NoError(t, doc.Encode(DefaultConfig()))
-	eachSetting(newLayers().flags, &doc, "", func(path string, f *flag.Flag, value *yaml.Node) {
+	settings.Walk(newLayers().Settings, &doc, "", func(path string, f *flag.Flag, value *yaml.Node) {
 		kind := settings.Expected(f)
 		if _, ok := f.Value.(*secret.Text); ok {
 			kind = "a secret text"
 		}
 		kind, _, _ = strings.Cut(strings.TrimPrefix(kind, "a "), " such as ")
 		kind, _, _ = strings.Cut(kind, " that ")
-		all = append(all, setting{path, f.Name, envName(f.Name), kind, cmp.Or(f.DefValue, value.Value), f.Usage})
+		all = append(all, setting{path, f.Name, settings.EnvName(f.Name), kind, cmp.Or(f.DefValue, value.Value), f.Usage})
 	})
 	return all
 }
@@ -56,7 +56,7 @@ func allSettings(t *testing.T) (all []setting) {
 func configurationReference(t *testing.T) string {
 	var b strings.Builder
 	b.WriteString(introduction(t, "configuration.md"))
-	newLayers().others.VisitAll(func(f *flag.Flag) {
+	newLayers().Commands.VisitAll(func(f *flag.Flag) {
 		if f.Name != string(Help) { // which is -h
 			fmt.Fprintf(&b, "| `-%s` | %s |\n", f.Name, f.Usage)
 		}

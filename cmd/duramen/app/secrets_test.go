@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/settings"
 )
 
 const (
@@ -74,11 +76,11 @@ func TestTheCommandLineIsShownWithoutSecrets(t *testing.T) {
 	require.Equal(t, []string{
 		"duramen", "-data-dir=x", "--bucket.s3.secret-access-key=<secret>", "-bucket.s3.session-token", "<secret>",
 		"-log.level", "info",
-	}, maskArgs([]string{
+	}, settings.MaskArgs(newLayers().Settings, []string{
 		"duramen", "-data-dir=x", "--bucket.s3.secret-access-key=a=b", "-bucket.s3.session-token", "-c",
 		"-log.level", "info",
 	}))
 	require.Equal(t, []string{"-ruler.alertmanager-urls=http://<secret>@am:9093,http://other"},
-		maskArgs([]string{"-ruler.alertmanager-urls=http://u:p@am:9093,http://other"}))
-	require.Equal(t, []string{"-bucket.s3.session-token"}, maskArgs([]string{"-bucket.s3.session-token"}))
+		settings.MaskArgs(newLayers().Settings, []string{"-ruler.alertmanager-urls=http://u:p@am:9093,http://other"}))
+	require.Equal(t, []string{"-bucket.s3.session-token"}, settings.MaskArgs(newLayers().Settings, []string{"-bucket.s3.session-token"}))
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -30,9 +29,9 @@ type serverConfig struct {
 	ShutdownDelay     time.Duration `yaml:"shutdown_delay"`
 	ShutdownTimeout   time.Duration `yaml:"shutdown_timeout"`
 
-	WebConfigFile  string   `yaml:"web_config_file"`
-	CORSOrigin     string   `yaml:"cors_origin"`
-	EnableAdminAPI autoBool `yaml:"enable_admin_api"`
+	WebConfigFile  string            `yaml:"web_config_file"`
+	CORSOrigin     string            `yaml:"cors_origin"`
+	EnableAdminAPI settings.AutoBool `yaml:"enable_admin_api"`
 
 	GRPCTLS tlsfiles.ServerConfig `yaml:"grpc_tls"`
 }
@@ -56,7 +55,7 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 		"Web pages of which other origins may read answers of the Prometheus API, as Prometheus' --web.cors.origin: a regular "+
 			"expression for the whole origin, such as https://(grafana|perses)\\.example\\.com; .* is any. Empty: none. Where "+
 			"server.http_listen_address is on loopback, browsers may also open this server by the names that it matches.")
-	c.EnableAdminAPI = autoText
+	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
 		"Answer requests that destroy data: to delete series or a tenant, and to forget an ingester whose samples may be lost by "+
 			"it. Otherwise they get 403. auto: true when server.http_listen_address is on loopback, for URLs that name localhost or "+
@@ -70,7 +69,7 @@ func (c *serverConfig) Validate() error {
 		{"http_listen_address", c.HTTPListenAddress, ":9009"},
 		{"grpc_listen_address", c.GRPCListenAddress, ":9095"},
 	} {
-		if err := validateAddress(a.value); err != nil {
+		if err := settings.ValidateAddress(a.value); err != nil {
 			errs = append(errs, fmt.Errorf("%s is %q: %w; use host:port or :port, such as %s",
 				a.field, a.value, err, a.example))
 		}
@@ -88,28 +87,13 @@ func (c *serverConfig) Validate() error {
 	if c.ShutdownTimeout <= 0 {
 		errs = append(errs, fmt.Errorf("shutdown_timeout is %v; use a positive duration such as 30s", duration.Text(c.ShutdownTimeout)))
 	}
-	return errors.Join(append(errs, inSection("grpc_tls", c.GRPCTLS.Validate()))...)
+	return errors.Join(append(errs, settings.InSection("grpc_tls", c.GRPCTLS.Validate()))...)
 }
 
 // adminEnabled reports whether requests to an address that destroy data are answered. The address is that of the client: by a
 // name of its own a web page could reach a server that listens on loopback.
 func (c *serverConfig) adminEnabled(address string) bool {
-	return c.EnableAdminAPI.or(httpserver.IsLoopback(c.HTTPListenAddress) && httpserver.IsLoopback(address))
-}
-
-func validateAddress(address string) error {
-	_, port, err := net.SplitHostPort(address)
-	if err != nil {
-		var e *net.AddrError
-		if errors.As(err, &e) {
-			return errors.New(e.Err)
-		}
-		return err
-	}
-	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return errors.New("the port is not a number from 0 to 65535")
-	}
-	return nil
+	return c.EnableAdminAPI.Or(httpserver.IsLoopback(c.HTTPListenAddress) && httpserver.IsLoopback(address))
 }
 
 // querierConfig is the querier's own settings, and where it reads blocks.
@@ -130,7 +114,7 @@ func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 func (c *querierConfig) Validate() error {
 	errs := []error{c.Config.Validate()}
 	for i, address := range c.StoreGatewayAddresses {
-		err := validateAddress(address)
+		err := settings.ValidateAddress(address)
 		switch {
 		case err == nil && strings.HasPrefix(address, ":"):
 			err = errors.New("the host is missing")
@@ -168,12 +152,12 @@ func (c *rulerConfig) Validate() error {
 
 // tenancyConfig is about how a request names its tenant.
 type tenancyConfig struct {
-	HeaderRequired autoBool `yaml:"header_required"`
-	DefaultTenant  string   `yaml:"default_tenant"`
+	HeaderRequired settings.AutoBool `yaml:"header_required"`
+	DefaultTenant  string            `yaml:"default_tenant"`
 }
 
 func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
-	c.HeaderRequired = autoText
+	c.HeaderRequired = settings.Auto
 	f.Var(&c.HeaderRequired, "tenancy.header-required",
 		"Answer 401 to requests without the header X-Scope-OrgID. Otherwise they belong to tenancy.default_tenant. auto: "+
 			"true in a cluster, false on a single node.")
@@ -257,7 +241,7 @@ func (c *ringSettings) Validate() error {
 func validateInstanceAddr(address string) error {
 	host, _, err := net.SplitHostPort(address)
 	if err == nil {
-		err = validateAddress(address)
+		err = settings.ValidateAddress(address)
 	} else if !strings.Contains(address, ":") || net.ParseIP(address) != nil { // no port
 		host, err = address, nil
 	}
@@ -271,40 +255,6 @@ func validateInstanceAddr(address string) error {
 	}
 	return nil
 }
-
-// autoBool is a setting that is true, false, or auto: left to the rest of the settings.
-type autoBool string
-
-const autoText = "auto"
-
-// or returns what was set, and otherwise what is passed.
-func (b autoBool) or(automatic bool) bool { return b == "true" || b != "false" && automatic }
-func (b autoBool) String() string         { return string(b) }
-
-func (b *autoBool) Set(s string) error {
-	value, err := strconv.ParseBool(s)
-	if err == nil {
-		s = strconv.FormatBool(value)
-	} else if s != autoText {
-		return err
-	}
-	*b = autoBool(s)
-	return nil
-}
-
-// MarshalYAML writes a switch as one.
-func (b autoBool) MarshalYAML() (any, error) {
-	if b == autoText {
-		return autoText, nil
-	}
-	return b == "true", nil
-}
-
-// IsBoolFlag lets the flag stand alone for true.
-func (*autoBool) IsBoolFlag() bool { return true }
-
-// Expected says what Set takes.
-func (*autoBool) Expected() string { return "true, false or auto" }
 
 // corsOrigin returns the pattern of the origins whose pages may read answers besides our own; it matches an origin as a whole.
 func (c *serverConfig) corsOrigin() (*regexp.Regexp, error) {

@@ -1,0 +1,148 @@
+package settings
+
+import (
+	"cmp"
+	"errors"
+	"flag"
+	"fmt"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+const envPrefix = "DURAMEN_"
+
+// EnvName is the environment variable that stands for a flag.
+func EnvName(flagName string) string {
+	return envPrefix + strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(flagName))
+}
+
+// ConfigFileFlag is the flag that names the configuration file.
+const ConfigFileFlag = "config.file"
+
+// Layers applies a configuration file, the environment and a command line to a set of flags. A layer
+// that is applied later overrides the earlier ones.
+type Layers struct {
+	// Settings has one flag for each setting.
+	Settings *flag.FlagSet
+	// Commands has the flags that exist only on the command line, such as -version.
+	Commands *flag.FlagSet
+}
+
+// ApplyFile applies a YAML file. It does nothing if name is empty.
+func (l *Layers) ApplyFile(name string) error {
+	if name == "" {
+		return nil
+	}
+	data, err := os.ReadFile(name)
+	if err != nil {
+		return fmt.Errorf("config.file: %w", err)
+	}
+	var doc yaml.Node
+	if err = Decode(data, &doc); err == nil {
+		err = Apply(l.Settings, "", &doc, "")
+	}
+	if err != nil {
+		return fmt.Errorf("config.file %s: %w", name, err)
+	}
+	return nil
+}
+
+// serviceLink matches the variables that Kubernetes puts into the pods beside a Service named duramen or duramen-….
+var serviceLink = regexp.MustCompile(`^DURAMEN_(.+_)?(SERVICE_(HOST|PORT)|PORT)(_.+)?$`)
+
+// ApplyEnvironment applies the DURAMEN_ variables of environ, which has the format of os.Environ. It
+// ignores empty variables and rejects unknown ones.
+func (l *Layers) ApplyEnvironment(environ []string) error {
+	l.nextLayer()
+	known := map[string]string{EnvName(ConfigFileFlag): ConfigFileFlag}
+	l.Settings.VisitAll(func(f *flag.Flag) { known[EnvName(f.Name)] = f.Name })
+	var errs []error
+	for _, variable := range environ {
+		name, value, _ := strings.Cut(variable, "=")
+		flagName, ok := known[name]
+		switch {
+		case !strings.HasPrefix(name, envPrefix) || value == "" || flagName == ConfigFileFlag:
+		case ok:
+			errs = append(errs, Set(l.Settings, flagName, value, name))
+		case !serviceLink.MatchString(name):
+			errs = append(errs, fmt.Errorf("%s: unknown environment variable%s", name,
+				suggestSetting(name, slices.Sorted(maps.Keys(known)))))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// ApplyArgs applies command-line arguments, without the program name. It returns all errors, joined.
+func (l *Layers) ApplyArgs(args []string) error {
+	l.nextLayer()
+	var errs []error
+	for len(args) > 0 {
+		arg := args[0]
+		args = args[1:]
+		name, isFlag := strings.CutPrefix(arg, "-")
+		if name = strings.TrimPrefix(name, "-"); !isFlag || name == "" {
+			err := fmt.Errorf("unexpected argument %q; settings are flags, such as -data-dir=./data", arg)
+			return errors.Join(append(errs, err)...)
+		}
+		name, value, hasValue := strings.Cut(name, "=")
+		flags := l.Settings
+		if flags.Lookup(name) == nil {
+			flags = l.Commands
+		}
+		f := flags.Lookup(name)
+		switch {
+		case f == nil:
+			var names []string
+			add := func(f *flag.Flag) { names = append(names, "-"+f.Name) }
+			l.Settings.VisitAll(add)
+			l.Commands.VisitAll(add)
+			errs = append(errs, fmt.Errorf("-%s: unknown flag%s", name, suggestSetting("-"+name, names)))
+			if !hasValue && len(args) > 0 && !strings.HasPrefix(args[0], "-") {
+				args = args[1:] // most likely its value
+			}
+			continue
+		case hasValue:
+		case isBool(f):
+			value = "true"
+		case len(args) == 0:
+			errs = append(errs, fmt.Errorf("-%s: a value is missing; use %s", name, Expected(f)))
+			continue
+		default:
+			value, args = args[0], args[1:]
+		}
+		errs = append(errs, Set(flags, name, value, "-"+name))
+	}
+	return errors.Join(errs...)
+}
+
+func (l *Layers) nextLayer() {
+	l.Settings.VisitAll(func(f *flag.Flag) {
+		if v, ok := f.Value.(*List); ok {
+			v.NextLayer()
+		}
+	})
+}
+
+func suggestSetting(wrong string, names []string) string {
+	return cmp.Or(DidYouMean(wrong, names), "; duramen -h lists all settings")
+}
+
+func isBool(f *flag.Flag) bool {
+	b, ok := f.Value.(interface{ IsBoolFlag() bool })
+	return ok && b.IsBoolFlag()
+}
+
+// EnvValue returns the value of the environment variable that corresponds to a flag, or "".
+func EnvValue(environ []string, flagName string) string {
+	for _, variable := range environ {
+		if value, ok := strings.CutPrefix(variable, EnvName(flagName)+"="); ok {
+			return value
+		}
+	}
+	return ""
+}

@@ -1,0 +1,73 @@
+package settings
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/duramendb/duramen/internal/duration"
+	"github.com/duramendb/duramen/internal/secret"
+	"github.com/duramendb/duramen/internal/yamltext"
+)
+
+// WriteYAML writes cfg as a configuration file. Secrets are of a type that does not show itself.
+func WriteYAML(w io.Writer, flags *flag.FlagSet, cfg any) error {
+	doc, err := yamltext.Node(cfg)
+	if err != nil {
+		return fmt.Errorf("write the configuration: %w", err)
+	}
+	Walk(flags, doc, "", func(_ string, f *flag.Flag, value *yaml.Node) {
+		if _, ok := f.Value.(*duration.Value); ok {
+			d, _ := time.ParseDuration(value.Value) // as the encoder writes it
+			value.SetString(duration.Text(d))
+		}
+	})
+	e := yaml.NewEncoder(w)
+	e.SetIndent(2)
+	return errors.Join(e.Encode(doc), e.Close())
+}
+
+// Walk calls fn for each setting below a section of a complete configuration file, with its path, flag and value.
+func Walk(flags *flag.FlagSet, section *yaml.Node, path string, fn func(path string, f *flag.Flag, value *yaml.Node)) {
+	for i := 0; i < len(section.Content); i += 2 { // keys and values alternate
+		at, value := path+section.Content[i].Value, section.Content[i+1]
+		if f := flags.Lookup(strings.ReplaceAll(at, "_", "-")); f != nil {
+			fn(at, f, value)
+		} else {
+			Walk(flags, value, at+".", fn)
+		}
+	}
+}
+
+// MaskArgs returns args with the value of each flag that is a secret replaced.
+func MaskArgs(flags *flag.FlagSet, args []string) []string {
+	args = slices.Clone(args)
+	for i, arg := range args {
+		name, value, hasValue := strings.Cut(arg, "=")
+		f := flags.Lookup(strings.TrimLeft(name, "-"))
+		if f == nil || !strings.HasPrefix(name, "-") {
+			continue
+		}
+		mask := func(string) string { return secret.Masked }
+		switch f.Value.(type) {
+		case *secret.Text:
+		case *secret.URLs:
+			mask = func(value string) string { return secret.URLs(value).String() }
+		default:
+			continue
+		}
+		switch {
+		case hasValue:
+			args[i] = name + "=" + mask(value)
+		case i+1 < len(args):
+			args[i+1] = mask(args[i+1])
+		}
+	}
+	return args
+}
