@@ -41,6 +41,7 @@ import (
 	"github.com/duramendb/duramen/internal/grpcserver"
 	"github.com/duramendb/duramen/internal/health"
 	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/wallclock"
@@ -138,7 +139,7 @@ func New(cfg Config, logTo io.Writer) (*App, error) {
 }
 
 func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
-	log, level, err := newLogger(cfg.Log, logTo)
+	log, level, err := logging.New(cfg.Log, logTo)
 	if err != nil {
 		return nil, err
 	}

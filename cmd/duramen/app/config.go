@@ -15,6 +15,7 @@ import (
 	"github.com/duramendb/duramen/distributor"
 	"github.com/duramendb/duramen/ingester"
 	"github.com/duramendb/duramen/internal/grpcpool"
+	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/settings"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/ring"
@@ -46,7 +47,7 @@ type Config struct {
 	Tracing     tracing.Config      `yaml:"tracing"`
 	Web         webConfig           `yaml:"web"`
 	OwnMetrics  ownMetricsConfig    `yaml:"own_metrics"`
-	Log         logConfig           `yaml:"log"`
+	Log         logging.Config      `yaml:"log"`
 }
 
 // section is a part of the settings under a name of its own.

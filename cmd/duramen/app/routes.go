@@ -13,6 +13,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/httpserver"
+	"github.com/duramendb/duramen/internal/logging"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/tenant"
@@ -127,7 +128,7 @@ func (a *App) routes() (table []httpserver.Route) {
 		httpserver.Route{Path: "/api/v1/whoami", Methods: get, Handler: page(a.serveWhoami)},
 		httpserver.Route{Path: "/metrics", Methods: get, Handler: metrics},
 		httpserver.Route{Path: "/config", Methods: get, Handler: page(a.serveConfig)},
-		httpserver.Route{Path: "/log-level", Methods: append(getPost, http.MethodPut), Handler: page(a.serveLogLevel)},
+		httpserver.Route{Path: "/log-level", Methods: append(getPost, http.MethodPut), Handler: logging.LevelHandler(a.level, a.log)},
 		httpserver.Route{Path: "/debug/pprof/", Methods: getPost, Handler: page(pprof.Index)},
 		httpserver.Route{Path: "/debug/pprof/cmdline", Methods: get, Handler: page(serveCmdline)},
 		httpserver.Route{Path: "/debug/pprof/profile", Methods: getPost, Handler: page(pprof.Profile)},

@@ -173,29 +173,6 @@ func (c *tenancyConfig) Validate() error {
 	return nil
 }
 
-// logConfig is about the log on standard error.
-type logConfig struct {
-	Level  string `yaml:"level"`
-	Format string `yaml:"format"`
-}
-
-func (c *logConfig) RegisterFlags(f *flag.FlagSet) {
-	f.StringVar(&c.Level, "log.level", "info",
-		"Lowest level that is logged: debug, info, warn or error. POST /log-level changes it while running.")
-	f.StringVar(&c.Format, "log.format", formatLogfmt, "Format of the log: logfmt or json.")
-}
-
-func (c *logConfig) Validate() error {
-	var errs []error
-	if _, err := parseLevel(c.Level); err != nil {
-		errs = append(errs, fmt.Errorf("level is %w", err))
-	}
-	if c.Format != formatLogfmt && c.Format != formatJSON {
-		errs = append(errs, fmt.Errorf("format is %q; use %s or %s", c.Format, formatLogfmt, formatJSON))
-	}
-	return errors.Join(errs...)
-}
-
 // ringSettings is about this process' place among the members of a cluster.
 type ringSettings struct {
 	InstanceID   string `yaml:"instance_id"`
