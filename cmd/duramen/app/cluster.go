@@ -166,11 +166,11 @@ func buildPeers(a *App) (_ *service.Service, err error) {
 }
 
 // ringGateways are the store-gateways of the ring.
-type ringGateways struct{ rings ringSource }
+type ringGateways struct{ node *gossip.Node }
 
 func (g ringGateways) StoreGateways() []storegateway.Member {
 	var members []storegateway.Member
-	for _, m := range g.rings.Ring().Members(ring.RoleStoreGateway) {
+	for _, m := range g.node.Ring().Members(ring.RoleStoreGateway) {
 		members = append(members, storegateway.Member{ID: m.ID, Address: m.Address})
 	}
 	return members

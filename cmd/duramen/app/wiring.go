@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -133,7 +134,7 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 	cfg.Tracing, cfg.ClockCheck = a.tracing, a.clock.Check
 	var limits ingester.Limits = a.limits
 	if a.ring != nil {
-		limits = ingesterLimits{a.limits, a.ring, a.instanceID}
+		limits = locallimits.ForIngester(a.limits, a.ring, a.instanceID)
 		cfg.ReportLoss, cfg.Replicated = a.ring.ReportLoss, a.ring.Ring().Quorum() > 1
 	}
 	a.ingester, err = ingester.New(cfg, a.guardedBucket, a.manifests, limits, time.Now, a.logger("ingester"), a.reg)
@@ -198,7 +199,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		if !a.cfg.hasRole(roleDistributor) {
 			role = ring.RoleRuler
 		}
-		push, limits = a.replicator, distributorLimits{a.limits, a.ring, role}
+		push, limits = a.replicator, locallimits.ForDistributor(a.limits, a.ring, role)
 	}
 	cfg := a.cfg.Distributor
 	cfg.SeriesCacheBytes = a.seriesCacheLimit()

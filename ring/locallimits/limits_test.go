@@ -1,4 +1,4 @@
-package app
+package locallimits
 
 import (
 	"fmt"
@@ -36,7 +36,7 @@ func TestLimitsOfTheClusterAreShared(t *testing.T) {
 	v.MaxSeries, v.IngestionRate = 1000, 600
 	limits := tenant.StaticLimits(v)
 	views := &fixedRings{ringOf(3, 1)}
-	series, rate := ingesterLimits{limits, views, "i-0-0"}, distributorLimits{limits, views, ring.RoleDistributor}
+	series, rate := Ingester{limits, views, "i-0-0"}, Distributor{limits, views, ring.RoleDistributor}
 	require.Equal(t, 1000, series.MaxSeries("a"), "each zone holds each series once")
 	require.EqualValues(t, 200, rate.IngestionRate("a"))
 	before := series.Epoch("a")
@@ -65,6 +65,6 @@ func TestLimitsOfTheClusterAreShared(t *testing.T) {
 	require.Equal(t, 2, mine, "two of the zone share the tenant's series")
 
 	none := tenant.StaticLimits(tenant.DefaultValues())
-	require.Zero(t, ingesterLimits{none, views, "i-0-0"}.MaxSeries("a"))
-	require.Zero(t, distributorLimits{none, views, ring.RoleDistributor}.IngestionRate("a"))
+	require.Zero(t, Ingester{none, views, "i-0-0"}.MaxSeries("a"))
+	require.Zero(t, Distributor{none, views, ring.RoleDistributor}.IngestionRate("a"))
 }
