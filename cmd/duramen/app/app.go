@@ -11,7 +11,6 @@ import (
 	"io"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -52,6 +51,7 @@ import (
 	"github.com/duramendb/duramen/ring/peersync"
 	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/notify"
+	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/ruler/rulesapi"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
@@ -91,6 +91,7 @@ type App struct {
 	rulesAPI           *rulesapi.API
 	notifier           *notify.Notifier
 	ruler              *ruler.Ruler
+	rulerCluster       *rulercluster.Cluster
 	recentMetrics      *ownmetrics.Recent
 	reconciler         *reconcile.Reconciler
 	storeGatewayClient *storegateway.Client
@@ -112,8 +113,7 @@ type App struct {
 	replicator *replication.Replicator
 	fanout     *fanout.Fanout
 
-	parts      []builtPart    // in the order of start
-	telling    sync.WaitGroup // others of new rules
+	parts      []builtPart // in the order of start
 	closers    []func() error
 	routeTable []httpserver.Route
 	started    atomic.Bool // all parts run, or ran
@@ -161,7 +161,6 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))
 	a.reg.MustRegister(a.monitor.Collector())
 	a.healthMetrics.MustRegister(a.monitor.Collector())
-	a.registerMemberHandlers()
 	a.admin = a.newAdminAPI()
 	a.access = admin.Access{IsOperator: a.mayOperate, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String()}
 	a.http.Handler = a.newRouter()

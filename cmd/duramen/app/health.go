@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"time"
 
 	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/internal/writestatus"
 )
 
 // notReady says why this process should get no traffic, nil when it should. It looks at the own state only, not at the
@@ -67,4 +69,19 @@ func serveAlive(w http.ResponseWriter, _ *http.Request) {
 func buildHealth(a *App) (*service.Service, error) {
 	run := func(ctx context.Context) error { return a.monitor.Run(ctx) }
 	return service.NewService("health", service.Phases{Running: run}), nil
+}
+
+// watchReadiness measures the distributor's uptime until ctx ends. A process that is not ready gets no
+// requests from a load balancer, so failed writes alone would not reveal its outage.
+func (a *App) watchReadiness(ctx context.Context) error {
+	for {
+		interval := time.Second
+		if a.notReady(ctx) == nil {
+			a.distributor.ObserveReady()
+			interval = writestatus.ObserveInterval
+		}
+		if err := service.Wait(ctx, interval); err != nil {
+			return err
+		}
+	}
 }

@@ -3,9 +3,7 @@ package app
 import (
 	"context"
 	"net/http"
-	"net/url"
 	"path/filepath"
-	"strconv"
 	"time"
 
 	v1 "github.com/prometheus/prometheus/web/api/v1"
@@ -14,28 +12,28 @@ import (
 	"github.com/duramendb/duramen/distributor/ownmetrics"
 	"github.com/duramendb/duramen/internal/httpserver"
 	"github.com/duramendb/duramen/internal/service"
-	"github.com/duramendb/duramen/ring"
-	"github.com/duramendb/duramen/ring/memberrpc"
-	"github.com/duramendb/duramen/ruler"
 	"github.com/duramendb/duramen/ruler/notify"
+	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/ruler/rulesapi"
 	"github.com/duramendb/duramen/ruler/rulestore"
-)
-
-// What members ask one another about rules.
-const (
-	// rulesChanged tells that a version of a tenant's rules was stored; the answer says nothing.
-	rulesChanged memberrpc.Method[struct{}] = "rules changed"
-	// ruleGroups asks rulers for the state of a tenant's groups, or of all tenants': []ruler.GroupState.
-	ruleGroups memberrpc.Method[[]ruler.GroupState] = "rule groups"
 )
 
 // buildRules opens what rules there are, for their API, and for a ruler if this process is one. They are read as the querier reads queries.
 func buildRules(a *App) (*service.Service, error) {
 	log, expressions := a.logger("rules"), a.querier.Parser()
 	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, expressions, time.Now, log, a.reg)
-	a.onClose(func() error { a.telling.Wait(); return nil })
-	a.ruleStore.OnChange(a.tellRulesChanged)
+	a.rulerCluster = rulercluster.New(a.ring, a.members, a.dataDir.StorageID())
+	a.onClose(a.rulerCluster.Close)
+	a.ruleStore.OnChange(a.rulerCluster.BroadcastRulesChanged)
+	wakeRuler := func() {
+		if a.ruler != nil {
+			a.ruler.RulesChanged()
+		}
+	}
+	rulercluster.HandleRulesChanged(a.members, func(tenantID string, version uint64) {
+		a.ruleStore.NoteVersion(tenantID, version)
+		wakeRuler()
+	})
 	if a.cfg.hasRole(roleRuler) {
 		a.ruleStore.KeepCopies(filepath.Join(a.dataDir.Path(), "ruler"))
 	}
@@ -43,11 +41,7 @@ func buildRules(a *App) (*service.Service, error) {
 	var life *service.Service
 	a.ruleFiles = rulestore.NewFiles(a.cfg.defaultTenant(), a.cfg.Ruler.RuleFiles, expressions, log, a.reg)
 	if len(a.cfg.Ruler.RuleFiles) > 0 {
-		a.ruleFiles.OnChange(func() {
-			if a.ruler != nil {
-				a.ruler.RulesChanged()
-			}
-		})
+		a.ruleFiles.OnChange(wakeRuler)
 		life, sources = a.ruleFiles.Service(), append(sources, a.ruleFiles)
 	}
 	if a.cfg.ownMetrics() {
@@ -58,7 +52,7 @@ func buildRules(a *App) (*service.Service, error) {
 		sources = append(sources, rulestore.NewStatic(ownmetrics.Tenant, "duramen", groups))
 	}
 	a.rules = rulestore.Join(sources...)
-	a.rulesAPI = rulesapi.New(a.rules, a.askRulers, a.alertmanagers, a.cfg.Ruler.Evaluation.EvaluationInterval)
+	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.Groups, a.alertmanagers, a.cfg.Ruler.Evaluation.EvaluationInterval)
 	return life, nil
 }
 
@@ -91,51 +85,6 @@ func (a *App) ruleAnswers() map[string]func(r *http.Request, tenantID string) (v
 		}
 	}
 	return answers
-}
-
-// tellRulesChanged tells all who read rules of a version that was stored here. Who does not hear it finds it within a minute.
-func (a *App) tellRulesChanged(tenantID string, version uint64) {
-	about := url.Values{"tenant": {tenantID}, "version": {strconv.FormatUint(version, 10)}}
-	a.telling.Go(func() {
-		memberrpc.CallAll(context.Background(), a.members, rulesChanged, about, ring.RoleRuler, ring.RoleQuerier)
-	})
-}
-
-func (a *App) answerRulesChanged(_ context.Context, params url.Values) (struct{}, error) {
-	version, err := strconv.ParseUint(params.Get("version"), 10, 64)
-	if err != nil {
-		return struct{}{}, err
-	}
-	a.ruleStore.NoteVersion(params.Get("tenant"), version)
-	if a.ruler != nil {
-		a.ruler.RulesChanged()
-	}
-	return struct{}{}, nil
-}
-
-func (a *App) answerRuleGroups(_ context.Context, params url.Values) ([]ruler.GroupState, error) {
-	return a.ruler.Groups(params.Get("tenant")), nil
-}
-
-// askRulers returns what all rulers say of a tenant's groups, and who is silent although groups may be its own.
-func (a *App) askRulers(ctx context.Context, tenantID string) (states []ruler.GroupState, silent []string) {
-	answers, missing := memberrpc.CallAll(ctx, a.members, ruleGroups, url.Values{"tenant": {tenantID}}, ring.RoleRuler)
-	for _, said := range answers {
-		for i := range said.Value {
-			said.Value[i].Ruler = said.Member
-		}
-		states = append(states, said.Value...)
-	}
-	for _, m := range missing {
-		if a.ring != nil {
-			member, _ := a.ring.Ring().Get(m.Member)
-			if !a.ring.Ring().Alive(member, time.Now()) {
-				continue // others have its groups
-			}
-		}
-		silent = append(silent, m.Member)
-	}
-	return states, silent
 }
 
 // ruleRoutes are those about rules: of a querier, and of a ruler without one. The definitions are where mimirtool, cortextool and Grafana

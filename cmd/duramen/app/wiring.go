@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/duramendb/duramen/admin"
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 	"github.com/duramendb/duramen/chunkstore/bucketstore"
 	"github.com/duramendb/duramen/chunkstore/cache"
@@ -26,6 +27,7 @@ import (
 	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
+	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/ruler/rulestore"
 	"github.com/duramendb/duramen/tenant"
 )
@@ -208,6 +210,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.distributor.SetClock(a.clock, a.ring != nil)
+	rulercluster.HandleWriteStatus(a.members, a.distributor.WriteStatus)
 	return service.NewService("distributor", service.Phases{Running: a.watchReadiness}), nil
 }
 
@@ -237,4 +240,23 @@ func buildClock(a *App) (*service.Service, error) {
 	a.clock = wallclock.New(a.dataDir.ClockHistory(), time.Now(), built, log, a.reg)
 	run := func(ctx context.Context) error { return a.dataDir.RecordClock(ctx, a.clock, log) }
 	return service.NewService("clock", service.Phases{Running: run}), nil
+}
+
+// newAdminAPI returns the status API. All parts and the health monitor must have been built.
+func (a *App) newAdminAPI() *admin.API {
+	p := admin.Process{
+		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.began, DataDir: a.dataDir.Path(),
+		DeleteDelay: a.cfg.Manifest.DeleteDelay, FiringAlerts: a.firingOwnAlerts, QueryLog: a.logger("querier"),
+		Members: a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
+		Gossip: a.ring, Peers: a.peerSync,
+		Manifests: a.manifests, Ingester: a.ingester, Distributor: a.distributor, Compactor: a.compactor,
+	}
+	p.HTTPAddress = func() string {
+		_, address := a.addresses()
+		return address
+	}
+	if a.querier != nil {
+		p.Queries = a.querier.Activity()
+	}
+	return admin.New(p)
 }

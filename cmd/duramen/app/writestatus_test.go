@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/service"
+	"github.com/duramendb/duramen/ruler/rulercluster"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -96,7 +97,7 @@ func TestRulerWaitsWhileNoDistributorRuns(t *testing.T) {
 	}
 	c.meet()
 	ruler := c.nodes["ruler-0"]
-	cluster := &rulerCluster{a: ruler.App}
+	cluster := rulercluster.New(ruler.ring, ruler.members, "")
 	require.Equal(t, http.StatusOK, c.nodes["distributor-0"].push("/api/v1/push", "team-a", "up", 1, time.Now()).status)
 	require.Eventually(t, func() bool {
 		reports := cluster.WriteStatus(t.Context(), true)

@@ -1,0 +1,79 @@
+// Package rulercluster connects a ruler to the other instances. It assigns rule groups through the
+// ring, and exchanges rule changes, group states and the write status through ring/memberrpc. It
+// also works on a single node, where this instance owns every group. See ruler.Cluster for the
+// contract.
+package rulercluster
+
+import (
+	"sync"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/memberrpc"
+)
+
+// Cluster implements ruler.Cluster. It also lets the rules API reach all rulers.
+type Cluster struct {
+	node      *gossip.Node // nil on a single node
+	members   *memberrpc.Node
+	storageID string
+
+	broadcasts sync.WaitGroup // of BroadcastRulesChanged
+	// unreachableSince is when all live distributors stopped responding to WriteStatus, or zero.
+	unreachableSince time.Time
+}
+
+// New returns a Cluster. On a single node, node is nil and storageID, the ULID of the data
+// directory, provides the creation time.
+func New(node *gossip.Node, members *memberrpc.Node, storageID string) *Cluster {
+	return &Cluster{node: node, members: members, storageID: storageID}
+}
+
+// Close waits for the broadcasts that are in progress. It always returns nil.
+func (c *Cluster) Close() error {
+	c.broadcasts.Wait()
+	return nil
+}
+
+// CreatedAt implements ruler.Cluster. It returns the creation time of the oldest ingester disk.
+func (c *Cluster) CreatedAt() (created time.Time) {
+	if c.node == nil {
+		if id, err := ulid.Parse(c.storageID); err == nil {
+			created = id.Timestamp()
+		}
+		return created
+	}
+	for _, m := range c.node.Ring().Ingesters() {
+		if t := time.UnixMilli(m.Registered); m.Registered > 0 && (created.IsZero() || t.Before(created)) {
+			created = t
+		}
+	}
+	return created
+}
+
+// Owns implements ruler.Cluster. A member that has not joined yet has nothing, and a process alone has everything.
+func (c *Cluster) Owns(key string) bool {
+	if c.node == nil {
+		return true
+	}
+	owner, ok := c.node.Ring().Owner(ring.RoleRuler, key)
+	return ok && owner.ID == c.members.Self()
+}
+
+// EvaluatedUpTo implements ruler.Cluster.
+func (c *Cluster) EvaluatedUpTo() time.Time {
+	if c.node == nil {
+		return time.Time{}
+	}
+	return c.node.Ring().EvaluatedUpTo(c.members.Self())
+}
+
+// Announce implements ruler.Cluster.
+func (c *Cluster) Announce(evaluatedUpTo time.Time) {
+	if c.node != nil {
+		c.node.Update(func(m *ring.Member) { m.EvaluatedUpTo = evaluatedUpTo.UnixMilli() })
+	}
+}

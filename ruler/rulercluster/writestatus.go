@@ -1,0 +1,62 @@
+package rulercluster
+
+import (
+	"context"
+	"maps"
+	"math"
+	"net/url"
+	"strconv"
+	"time"
+
+	"github.com/duramendb/duramen/internal/writestatus"
+	"github.com/duramendb/duramen/ring"
+	"github.com/duramendb/duramen/ring/memberrpc"
+)
+
+// Requests with which rulers follow a write outage and the catch-up after it.
+const (
+	// writeStatusMethod goes to distributors and returns a writestatus.Report.
+	writeStatusMethod memberrpc.Method[writestatus.Report] = "write status"
+	// ruleProgressMethod goes to rulers and returns the result of ruler.Ruler.Progress.
+	ruleProgressMethod memberrpc.Method[map[string]time.Time] = "rule progress"
+)
+
+// WriteStatus implements ruler.Cluster.
+//
+// Distributors may be alive in the ring although this ruler cannot reach them, for example because of a
+// firewall. If that lasts too long to be a crash, they are assumed to accept writes. Rules would
+// otherwise wait forever.
+func (c *Cluster) WriteStatus(ctx context.Context, withTenants bool) (reports []writestatus.Report) {
+	params := url.Values{"tenants": {strconv.FormatBool(withTenants)}}
+	responses, _ := memberrpc.CallAll(ctx, c.members, writeStatusMethod, params, ring.RoleDistributor)
+	for _, response := range responses {
+		reports = append(reports, response.Value)
+	}
+
+	switch {
+	case len(reports) > 0 || c.node == nil || len(c.node.Ring().Members(ring.RoleDistributor)) == 0:
+		c.unreachableSince = time.Time{}
+	case c.unreachableSince.IsZero():
+		c.unreachableSince = time.Now()
+	case time.Since(c.unreachableSince) > 2*c.node.Ring().Config().HeartbeatTimeout:
+		return []writestatus.Report{{Uptime: math.MaxInt64}}
+	}
+	return reports
+}
+
+// GroupProgress implements ruler.Cluster.
+func (c *Cluster) GroupProgress(ctx context.Context) map[string]time.Time {
+	responses, _ := memberrpc.CallAll(ctx, c.members, ruleProgressMethod, nil, ring.RoleRuler)
+	progress := map[string]time.Time{}
+	for _, response := range responses {
+		maps.Copy(progress, response.Value)
+	}
+	return progress
+}
+
+// HandleWriteStatus makes the write status of a local distributor available to all rulers.
+func HandleWriteStatus(members *memberrpc.Node, report func(withTenants bool) writestatus.Report) {
+	memberrpc.Handle(members, writeStatusMethod, func(_ context.Context, params url.Values) (writestatus.Report, error) {
+		return report(params.Get("tenants") == "true"), nil
+	})
+}
