@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/ring/memberrpc"
 	"github.com/duramendb/duramen/ring/peersync"
 )
@@ -28,7 +29,7 @@ import (
 func buildRing(a *App) (*service.Service, error) {
 	hostname, _ := os.Hostname() // without one the setting is asked for
 	listen := a.cfg.Server.GRPCListenAddress
-	id, err := instanceID(a.cfg.Ring.InstanceID, hostname, listen, a.dataDir.StorageID())
+	id, err := instance.ID(a.cfg.Ring.InstanceID, hostname, listen, a.dataDir.StorageID())
 	if err != nil {
 		return nil, err
 	}
@@ -65,13 +66,13 @@ func buildRing(a *App) (*service.Service, error) {
 // addresses returns the addresses of both listeners as other members reach them, by the ports of the settings until they listen: the
 // system may choose others.
 func (a *App) addresses() (address, httpAddress string) {
-	httpAddress = advertised("", a.cfg.Server.HTTPListenAddress, portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
+	httpAddress = instance.AdvertisedAddress("", a.cfg.Server.HTTPListenAddress, portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
 	listen := a.cfg.Server.GRPCListenAddress
 	port := portOf(listen)
 	if a.grpc != nil {
 		port = portOf(a.grpc.Address())
 	}
-	address = advertised(a.cfg.Ring.InstanceAddr, listen, port)
+	address = instance.AdvertisedAddress(a.cfg.Ring.InstanceAddr, listen, port)
 	if host, _, _ := net.SplitHostPort(address); a.cfg.Ring.InstanceAddr != "" {
 		httpAddress = net.JoinHostPort(host, portOf(httpAddress))
 	}
@@ -174,46 +175,6 @@ func (g ringGateways) StoreGateways() []storegateway.Member {
 		members = append(members, storegateway.Member{ID: m.ID, Address: m.Address})
 	}
 	return members
-}
-
-// defaultGRPCPort is the port that a member has which has a machine for itself.
-const defaultGRPCPort = "9095"
-
-// instanceID is the name that this process has among the members when none is set: the machine's name, and what tells
-// processes of one machine apart, for no two of them listen on one port. A port that the system chooses says nothing; then
-// it is the data directory's own name.
-func instanceID(set, hostname, grpcListenAddress, storageID string) (string, error) {
-	if set != "" {
-		return set, nil
-	}
-	if hostname == "" {
-		return "", errors.New("ring.instance_id is empty, and this machine has no name; set one")
-	}
-	_, port, err := net.SplitHostPort(grpcListenAddress)
-	switch {
-	case err != nil:
-		return "", err
-	case port == defaultGRPCPort:
-		return hostname, nil
-	case port == "0":
-		return hostname + ":" + strings.ToLower(storageID[max(0, len(storageID)-8):]), nil
-	default:
-		return hostname + ":" + port, nil
-	}
-}
-
-// advertised is the host:port at which other members reach a listener on the address listen, whose port is known by now.
-// set is a host, a host:port, or empty. The host is empty when listen stands for every address of this machine: then the
-// one counts that is advertised for gossip.
-func advertised(set, listen, port string) string {
-	if _, _, err := net.SplitHostPort(set); err == nil {
-		return set
-	}
-	host, _, _ := net.SplitHostPort(listen) // validated
-	if net.ParseIP(host).IsUnspecified() {
-		host = ""
-	}
-	return net.JoinHostPort(cmp.Or(strings.Trim(set, "[]"), host), port)
 }
 
 // bootID names the run of this machine, "" where the system does not tell, or when every sample is on disk before it is

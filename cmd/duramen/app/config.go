@@ -20,6 +20,7 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/gossip"
+	"github.com/duramendb/duramen/ring/instance"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -41,7 +42,7 @@ type Config struct {
 	Manifest    reconcile.Config    `yaml:"manifest"`
 	Compactor   compactor.Config    `yaml:"compactor"`
 	Ruler       rulerConfig         `yaml:"ruler"`
-	Ring        ringSettings        `yaml:"ring"`
+	Ring        instance.Config     `yaml:"ring"`
 	GRPCClient  grpcpool.Config     `yaml:"grpc_client"`
 	Memberlist  gossip.Config       `yaml:"memberlist"`
 	Tracing     tracing.Config      `yaml:"tracing"`

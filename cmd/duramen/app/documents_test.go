@@ -9,6 +9,8 @@ import (
 
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/ring/instance"
 )
 
 // TestExamplesOfObjectStorage: what the document shows can be used as it stands.
@@ -52,7 +54,7 @@ func TestExamplesOfACluster(t *testing.T) {
 		cfg := cmd.Config
 		require.Equal(t, []string{"localhost:7946"}, cfg.Memberlist.Join)
 		require.Equal(t, "bucket", cfg.Bucket.Filesystem.Directory)
-		id, err := instanceID("", "box", cfg.Server.GRPCListenAddress, "")
+		id, err := instance.ID("", "box", cfg.Server.GRPCListenAddress, "")
 		require.NoError(t, err)
 		ids[id], zones[cfg.Ring.InstanceZone] = true, true
 		for _, address := range []string{

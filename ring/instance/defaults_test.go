@@ -1,4 +1,4 @@
-package app
+package instance
 
 import (
 	"testing"
@@ -14,14 +14,14 @@ func TestInstanceIDsOfOneMachineDiffer(t *testing.T) {
 		"127.0.0.1:9097": "box-3:9097",
 		"127.0.0.1:0":    "box-3:22222222",
 	} {
-		id, err := instanceID("", "box-3", listen, "0111111122222222")
+		id, err := ID("", "box-3", listen, "0111111122222222")
 		require.NoError(t, err)
 		require.Equal(t, want, id, listen)
 	}
-	id, err := instanceID("me", "box-3", ":9096", "x")
+	id, err := ID("me", "box-3", ":9096", "x")
 	require.NoError(t, err)
 	require.Equal(t, "me", id)
-	_, err = instanceID("", "", ":9096", "x")
+	_, err = ID("", "", ":9096", "x")
 	require.ErrorContains(t, err, "ring.instance_id")
 }
 
@@ -36,6 +36,6 @@ func TestAdvertisedAddress(t *testing.T) {
 		{"", "0.0.0.0:9095", ":7"},
 		{"", "[::]:9095", ":7"},
 	} {
-		require.Equal(t, c.want, advertised(c.set, c.listen, "7"), "%v", c)
+		require.Equal(t, c.want, AdvertisedAddress(c.set, c.listen, "7"), "%v", c)
 	}
 }
