@@ -65,6 +65,14 @@ func (r *Ring) ReadZones() []Zone {
 	return zones
 }
 
+// ReplicaWeight returns the factor that turns a sum over ingesters, such as a number of series, into
+// an estimate that counts each series once. The series are spread over total zones, and the sum
+// covers all ingesters of counted zones.
+func (r *Ring) ReplicaWeight(total, counted int) float64 {
+	replicas := min(max(1, total), r.RF())
+	return float64(total) / float64(max(1, counted)) / float64(replicas)
+}
+
 // RecentlyForgot reports whether an ingester of the zone was forgotten within the last 13 hours.
 // Samples that the ingester acknowledged shortly before may exist in only one other zone.
 func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {

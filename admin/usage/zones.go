@@ -42,7 +42,7 @@ func countZones(r *ring.Ring, reports map[string]Report) (now, then counted) {
 		return now, now
 	}
 	var whole, some []zone
-	all := 0.0 // zones that hold something
+	all := 0 // zones that hold something
 	for _, z := range r.ReadZones() {
 		var answered zone
 		for _, m := range z.Members {
@@ -64,7 +64,7 @@ func countZones(r *ring.Ring, reports map[string]Report) (now, then counted) {
 		some = whole
 	}
 	of := func(chosen []zone) counted {
-		return counted{chosen, all / float64(max(1, len(chosen))) / min(max(1, all), float64(r.RF()))}
+		return counted{chosen, r.ReplicaWeight(all, len(chosen))}
 	}
 	var oldest int64
 	for i, z := range some {

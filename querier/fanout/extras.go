@@ -102,8 +102,7 @@ const listSlack = 3
 
 // share is what a number of all answers is multiplied by, so that a series counts once though its replicas lie in several zones.
 func (g gathered[T]) share() float64 {
-	zones := len(g.ring.ReadZones())
-	return float64(zones) / float64(len(g.zones)) / float64(min(zones, g.ring.RF()))
+	return g.ring.ReplicaWeight(len(g.ring.ReadZones()), len(g.zones))
 }
 
 // HeadStats implements querier.Extras. A series counts once. Numbers of values and of label pairs are those of the ingester that
