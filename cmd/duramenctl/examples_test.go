@@ -15,10 +15,11 @@ import (
 
 var fenced = regexp.MustCompile("(?ms)^```sh\n(.*?)^```")
 
-// substitution is $(command), in whose place the output of the command stands.
+// substitution matches a shell command substitution, $(command).
 var substitution = regexp.MustCompile(`\$\([^)]*\)`)
 
-// TestExamplesCanBePasted reads every example of the README and of -h: the command exists, and takes its flags.
+// TestDocumentedExamplesParse checks that every example in the README and in the help names an
+// existing command and uses valid flags.
 func TestExamplesCanBePasted(t *testing.T) {
 	readme, err := os.ReadFile("README.md")
 	require.NoError(t, err)
@@ -59,7 +60,7 @@ func TestExamplesCanBePasted(t *testing.T) {
 	require.Greater(t, n, 30)
 }
 
-// without is a tree whose commands do nothing but to say that they were called.
+// withStubbedRun returns a copy of the command tree in which every command only sets *ran.
 func without(c cli.Command, ran *bool) cli.Command {
 	if c.Run != nil {
 		c.Run = func(context.Context, cli.Env, []string) error {
@@ -75,8 +76,8 @@ func without(c cli.Command, ran *bool) cli.Command {
 	return c
 }
 
-// words splits a line as a shell does, as far as the examples need it: single quotes, and an end at a comment, a pipe or a
-// redirection.
+// splitArgs splits a line into arguments like a shell. It supports only the syntax that the
+// examples use: it handles single quotes, and stops at a comment, a pipe or a redirection.
 func words(line string) (out []string) {
 	var word strings.Builder
 	quoted, began := false, false

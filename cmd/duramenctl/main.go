@@ -1,6 +1,6 @@
-// Command duramenctl is the operator's tool: it asks a server, looks into a bucket, copies and checks what is there. It
-// holds no more than the table of commands and the signals; each command is a package below this one. Read README.md
-// here next for an example of each.
+// Command duramenctl is the command-line tool for Duramen operators. It queries servers, manages
+// rules, and inspects, verifies and copies the data in a bucket. This package contains only the
+// command table (see root) and the signal handling. Each command is implemented in a subpackage.
 package main
 
 import (
@@ -23,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/buildinfo"
 )
 
-// root is the table of commands, in the order of the help.
+// root returns the command tree. The help lists the commands in this order.
 func root() cli.Command {
 	return cli.Command{
 		Name:    "duramenctl",
@@ -65,6 +65,7 @@ func main() { os.Exit(run()) }
 
 func run() int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
-	defer context.AfterFunc(ctx, stop)() // a second signal kills
+	// Restore the default signal handling, so that a second signal kills the process.
+	defer context.AfterFunc(ctx, stop)()
 	return cli.Main(ctx, root(), os.Args[1:], cli.ProcessEnv())
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
-// TestMain lets the test binary be the command: a test starts itself with this variable set.
+// TestMain runs main instead of the tests if BE_DURAMENCTL is set. This lets a test run its own
+// binary as duramenctl.
 func TestMain(m *testing.M) {
 	if os.Getenv("BE_DURAMENCTL") != "" {
 		main()
@@ -21,7 +22,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// start runs the tool as a process and returns its exit code and outputs.
+// runProcess runs duramenctl as a child process and returns its exit code and output.
 func start(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
@@ -47,7 +48,7 @@ func TestVersion(t *testing.T) {
 	require.Contains(t, errs, "did you mean version?")
 }
 
-// TestEveryCommandHasHelp walks the table: each command says what it does and shows a line that can be pasted.
+// TestEveryCommandHasHelp checks that each command has a summary and an example.
 func TestEveryCommandHasHelp(t *testing.T) {
 	var walk func(c cli.Command, path []string)
 	walk = func(c cli.Command, path []string) {

@@ -1,6 +1,7 @@
-// Package backfill is the command that brings blocks of a local disk into a bucket: from a Prometheus, or made by promtool.
-// It refuses blocks that are damaged or hold deleted samples, and ends with what queries see of them. Read package
-// chunkstore/block next for how a block is sent.
+// Package backfill implements "duramenctl blocks upload", which uploads local TSDB blocks from
+// Prometheus or promtool to a bucket. It rejects blocks that are corrupt or have tombstones. After
+// the upload, it can wait until a server returns samples from the new blocks. Command returns the
+// command, and Upload provides the same function to other commands.
 package backfill
 
 import (
@@ -26,11 +27,11 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// settings are the flags.
+// uploadFlags holds the flags of "blocks upload".
 type settings struct {
 	bucket target.Flags
-	labels map[string]string // external ones
-	server cli.Server        // with the tenant to whom the blocks will belong; its URL may be empty
+	labels map[string]string // external labels
+	server cli.Server        // The tenant is the owner of the uploaded blocks. The URL is optional.
 	wait   time.Duration
 	dryRun bool
 	show   int
@@ -64,7 +65,7 @@ func (s *settings) addLabel(text string) error {
 	return nil
 }
 
-// Command returns the command.
+// Command returns the "blocks upload" command.
 func Command() cli.Command {
 	var s settings
 	return cli.Command{
@@ -94,7 +95,7 @@ func (s *settings) run(ctx context.Context, env cli.Env, dirs []string) error {
 		return cli.Usagef("-wait: %s is not above zero", s.wait)
 	}
 	if s.server.URL != "" {
-		if _, err := s.server.Client(); err != nil { // before an upload that it could not ask for
+		if _, err := s.server.Client(); err != nil { // Report invalid server flags before the upload starts.
 			return err
 		}
 	}
@@ -116,15 +117,18 @@ func (s *settings) upload(ctx context.Context, b *target.Bucket, dirs []string) 
 	return u.end(ctx)
 }
 
-// Upload sends the blocks in a directory to the server's tenant, as the command does, and waits until the server sees them.
+// Upload uploads the blocks in dir for the tenant server.Tenant, like "blocks upload". It then
+// waits up to wait until the server returns samples from them.
 func Upload(ctx context.Context, b *target.Bucket, server *cli.Server, wait time.Duration, dir string) error {
 	return (&settings{server: *server, wait: wait}).upload(ctx, b, []string{dir})
 }
 
-// Seen returns the time before which queries see samples that are in the bucket alone. Younger ones are asked of ingesters.
+// QueryableBefore returns the time before which uploaded samples are visible to queries. Queries
+// read newer samples only from ingesters, not from the bucket.
 func Seen(now time.Time) time.Time { return now.Add(-ingesterWindow) }
 
-// maxRange is the longest range of a block that is taken without a word.
+// longBlockRange is the block duration above which the command prints a notice. Longer blocks are
+// still uploaded.
 const maxRange = 24 * time.Hour
 
 // localBlock is a block on the local disk.
@@ -134,17 +138,20 @@ type localBlock struct {
 	bytes int64
 }
 
-// localBlocks is what the directories hold.
+// localBlocks is the result of scanning the input directories for blocks.
 type localBlocks struct {
-	blocks []localBlock // by time
-	notes  []string     // what the user should know
-	wrong  []error      // blocks that cannot be sent
+	blocks []localBlock // sorted by MinTime
+	notes  []string     // notices for the user
+	wrong  []error      // one error per unreadable block
 }
 
-// find looks for blocks in directories, each of them a block itself or a folder of some.
+// findBlocks returns the blocks in dirs. Each directory is either a block or contains blocks.
+// Duplicates and blocks that Prometheus has already compacted are omitted.
 func find(dirs []string) (f localBlocks, _ error) {
 	note := func(format string, args ...any) { f.notes = append(f.notes, fmt.Sprintf(format, args...)) }
-	replaced := map[ulid.ULID]bool{} // another one was made of them that is here, too: a Prometheus deletes them soon
+	// replaced holds the parents of the blocks found. Prometheus deletes such blocks shortly after
+	// compacting them.
+	replaced := map[ulid.ULID]bool{}
 	for _, dir := range dirs {
 		folders, err := folders(dir)
 		if err != nil {
@@ -168,6 +175,7 @@ func find(dirs []string) (f localBlocks, _ error) {
 			f.blocks = append(f.blocks, l)
 		}
 	}
+
 	slices.SortFunc(f.blocks, func(a, b localBlock) int {
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
@@ -184,9 +192,10 @@ func find(dirs []string) (f localBlocks, _ error) {
 	return f, nil
 }
 
-// folders returns the folders of blocks that a directory names.
+// blockDirs returns dir itself if it is a block directory, and otherwise the block directories
+// directly inside it.
 func folders(dir string) (found []string, _ error) {
-	abs, err := filepath.Abs(dir) // for the base name of "."
+	abs, err := filepath.Abs(dir) // Abs resolves the base name of ".".
 	if err != nil {
 		return nil, err
 	}
@@ -223,7 +232,7 @@ func sizeOf(folder string) (bytes int64, _ error) {
 	return bytes, err
 }
 
-// What keeps a block from being sent, and how its samples can be saved.
+// Errors for blocks that cannot be uploaded. Each message explains how to recover the samples.
 var (
 	errFaults = errors.New("of what Prometheus still reads, floats get into a new block by promtool tsdb dump-openmetrics DATA " +
 		">all.txt, where DATA is the folder of the blocks with a folder wal in it, and promtool tsdb create-blocks-from openmetrics all.txt NEW")

@@ -31,7 +31,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// invoke runs the command as main does.
+// invoke runs the command in process and returns its exit code and output.
 func invoke(t *testing.T, args ...string) (code int, out, errs string) {
 	t.Helper()
 	var o, e strings.Builder
@@ -39,7 +39,7 @@ func invoke(t *testing.T, args ...string) (code int, out, errs string) {
 	return code, o.String(), e.String()
 }
 
-// world is a folder of local blocks and a bucket.
+// fixture holds a directory of local blocks and a filesystem bucket.
 type world struct {
 	t          *testing.T
 	local, dir string
@@ -58,7 +58,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// manifest reads what the tenant has now.
+// manifest returns the current manifest of the test tenant.
 func (w *world) manifest() *manifest.Manifest {
 	w.t.Helper()
 	m, err := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil).Current(w.t.Context(), "team-a")
@@ -66,7 +66,8 @@ func (w *world) manifest() *manifest.Manifest {
 	return m
 }
 
-// add writes a block of three series that begins at a time and returns its folder.
+// add writes a local block with three series that start at from. It returns the block's directory
+// and ID.
 func (w *world) add(from time.Time, step time.Duration) (string, ulid.ULID) {
 	w.t.Helper()
 	writer, err := tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), w.local, 1<<40)
@@ -127,7 +128,8 @@ func TestUploadOfAFolderAndAgain(t *testing.T) {
 	require.Contains(t, errs, "the block in the bucket has external labels map[cluster:eu n:1]")
 }
 
-// TestBlocksThatAreNotSent are named, and the others are sent.
+// TestUploadSkipsInvalidBlocks checks that an invalid block is reported and that the remaining
+// blocks are uploaded.
 func TestBlocksThatAreNotSent(t *testing.T) {
 	for name, tt := range map[string]struct {
 		harm func(t *testing.T, dir string)
@@ -174,7 +176,8 @@ func TestBlocksThatAreNotSent(t *testing.T) {
 	}
 }
 
-// TestBlocksThatWereReplaced: a Prometheus keeps the parents of a block for some minutes.
+// TestUploadSkipsCompactedParents covers the few minutes for which Prometheus keeps the parents of
+// a compacted block.
 func TestBlocksThatWereReplaced(t *testing.T) {
 	w := newWorld(t)
 	_, parent := w.add(longAgo, time.Minute)
@@ -200,7 +203,8 @@ func TestBlocksThatWereReplaced(t *testing.T) {
 	require.Len(t, w.manifest().Blocks, 1)
 }
 
-// TestASampleAtTheEndIsTaken: queries and merges find it, too.
+// TestUploadAcceptsSampleAtMaxTime covers a block with a sample exactly at its MaxTime. Queries and
+// compaction also read such a sample.
 func TestASampleAtTheEndIsTaken(t *testing.T) {
 	w := newWorld(t)
 	dir, _ := w.add(longAgo, time.Minute)
@@ -222,7 +226,7 @@ func TestALongBlockIsTaken(t *testing.T) {
 	require.Contains(t, errs, "block "+id.String()+" covers 2160h0m0s")
 }
 
-// TestARemovedBlockStaysAway: what was deleted does not come back by accident.
+// TestUploadRejectsRemovedBlock checks that an upload cannot restore deleted data by accident.
 func TestARemovedBlockStaysAway(t *testing.T) {
 	w := newWorld(t)
 	_, id := w.add(longAgo, time.Minute)
@@ -237,7 +241,8 @@ func TestARemovedBlockStaysAway(t *testing.T) {
 	require.Empty(t, w.manifest().Blocks)
 }
 
-// TestAMergedBlockIsThere: a compactor that runs meanwhile does not make a repeated upload fail.
+// TestUploadSkipsBlockCompactedInBucket checks that a repeated upload succeeds after the compactor
+// has compacted the block.
 func TestAMergedBlockIsThere(t *testing.T) {
 	w := newWorld(t)
 	_, id := w.add(longAgo, time.Minute)
@@ -280,7 +285,7 @@ func TestUsage(t *testing.T) {
 	require.Equal(t, cli.ExitUsage, code, "no bucket")
 }
 
-// server answers queries as told and keeps the last one.
+// fakeServer returns scripted query responses and records the last request.
 type server struct {
 	*httptest.Server
 	form   url.Values
@@ -308,7 +313,8 @@ const (
 	full  = `{"status":"success","data":{"resultType":"matrix","result":[{"metric":{},"values":[[1,"2"]]}]}}`
 )
 
-// TestQueryableIsSaidWhenItIs: after errors and answers without the sample.
+// TestUploadWaitsUntilQueryable checks that the command keeps polling after an error and after an
+// empty result.
 func TestQueryableIsSaidWhenItIs(t *testing.T) {
 	w := newWorld(t)
 	w.add(longAgo, time.Minute)
@@ -340,7 +346,8 @@ func TestNotQueryableInTime(t *testing.T) {
 	require.Contains(t, errs, "broken")
 }
 
-// TestYoungSamplesAreNotAskedFor: the store is not asked for them.
+// TestRecentSamplesAreNotPolled checks that the command does not wait for samples that are too
+// recent to be read from the bucket.
 func TestYoungSamplesAreNotAskedFor(t *testing.T) {
 	w := newWorld(t)
 	w.add(time.Now().Add(-time.Hour), time.Minute)
@@ -364,7 +371,8 @@ func TestAnInterruptedUploadGoesOn(t *testing.T) {
 	require.Len(t, w.manifest().Blocks, 1)
 }
 
-// TestAMergedBlockAfterItsParents: a Prometheus went on between two uploads. Equal samples count once.
+// TestUploadCompactedBlockAfterItsParents covers a Prometheus that compacted its blocks between two
+// uploads. Queries deduplicate the identical samples.
 func TestAMergedBlockAfterItsParents(t *testing.T) {
 	w := newWorld(t)
 	parent, parentID := w.add(longAgo, time.Minute)

@@ -28,35 +28,38 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// writer is duramen.writer of the blocks that this command sends.
+// writer is the value of duramen.writer in the meta.json of blocks that this command uploads.
 const writer = "duramenctl"
 
-// uploader is one run of the command.
+// uploader holds the state and the totals of one run of "blocks upload".
 type uploader struct {
 	*target.Bucket
 	*settings
 
 	progress *cli.Progress
 
-	listed               []localBlock // blocks that the manifest lists by their own ULID
+	listed               []localBlock // blocks that the manifest lists under their own ULID
 	sent, there, covered int
-	bytes                int64  // sent
-	version              uint64 // that lists all of them
+	bytes                int64  // bytes uploaded
+	version              uint64 // manifest version that contains all listed blocks
 	wrong                []error
 }
 
-// uploadAll sends one block after another, in the order of time. One that cannot be sent keeps no other from it.
+// uploadAll uploads the blocks in order. If a block is rejected, uploadAll records the error and
+// continues. It stops if ctx is canceled or the bucket is unavailable.
 func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	m, err := u.Manifests.Current(ctx, u.server.Tenant)
 	if err != nil {
 		return err
 	}
 	u.version = m.Version
+
 	total, done := int64(0), int64(0)
 	for _, l := range blocks {
-		total += 2 * l.bytes // it is read, and it is sent
+		total += 2 * l.bytes // Each block is read twice: for the check and for the upload.
 	}
 	u.progress = cli.NewProgress(u.Env, "upload", total, "bytes")
+
 	for _, l := range blocks {
 		what, err := u.uploadBlock(ctx, m, l)
 		done += 2 * l.bytes
@@ -79,11 +82,14 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	return nil
 }
 
-// uploadBlock sends a block, unless it is there or must not be sent, and returns what became of it.
+// uploadBlock checks and uploads one block, unless the tenant already has its samples. It returns a
+// description of the outcome for the user.
 func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l localBlock) (string, error) {
 	_, there := m.Find(l.ULID)
 	if !there {
-		// What was compacted is remembered as removed, too: its samples are there. A shard holds a part of its sources only.
+		// A compacted block is also recorded as removed, although its samples still exist, so check
+		// for compaction first. Shards do not count, because a shard holds only some series of its
+		// sources.
 		if slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.Shard == "" && slices.Contains(b.Sources, l.ULID) }) {
 			u.covered++
 			return "its samples are there in a block that was made of it", nil
@@ -96,6 +102,7 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 			return "", err
 		}
 	}
+
 	if u.dryRun && !there {
 		u.sent++
 		u.bytes += l.bytes
@@ -118,13 +125,15 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	return "is there already", nil
 }
 
+// addToManifest adds the uploaded block b to the tenant's manifest and returns a description of the
+// outcome.
 func (u *uploader) announce(ctx context.Context, l localBlock, b manifest.Block) (string, error) {
 	added, err := u.Manifests.Add(ctx, u.server.Tenant, b)
 	if err != nil {
 		return "", err
 	}
 	u.version = max(u.version, added.Version)
-	if added.Covered { // by somebody else, in this moment
+	if added.Covered { // Another writer has just added a block that contains these samples.
 		u.covered++
 		return "is covered by another block", nil
 	}
@@ -134,7 +143,7 @@ func (u *uploader) announce(ctx context.Context, l localBlock, b manifest.Block)
 	return fmt.Sprintf("sent, listed by version %d", added.Version), nil
 }
 
-// check reads a block to its last byte.
+// check reads a local block completely. It returns an error if the block has tombstones or faults.
 func (u *uploader) check(ctx context.Context, l localBlock) error {
 	stones, _, err := tombstones.ReadTombstones(l.dir)
 	if err != nil {
@@ -143,6 +152,7 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 	if stones.Total() > 0 || l.Stats.NumTombstones > 0 {
 		return fmt.Errorf("block %s: %w", l.ULID, errTombstones)
 	}
+
 	count := 0
 	report := func(f blockcheck.Fault) {
 		if count++; count <= u.show {
@@ -157,7 +167,8 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 	return err
 }
 
-// end says what is in the bucket now and what queries see of it.
+// finish prints the summary of the upload. If a server URL is set, it then waits until the blocks
+// are queryable.
 func (u *uploader) end(ctx context.Context) error {
 	did := "sent"
 	if u.dryRun {
@@ -171,6 +182,7 @@ func (u *uploader) end(ctx context.Context) error {
 	if _, err := fmt.Fprint(u.Env.Stdout, text); err != nil {
 		return err
 	}
+
 	if len(u.listed) > 0 && u.server.URL != "" {
 		err := u.awaitQueryable(ctx)
 		if err != nil && !errors.Is(err, errNotQueryable) {
@@ -184,16 +196,18 @@ func (u *uploader) end(ctx context.Context) error {
 }
 
 const (
-	// ingesterWindow is how far back queries ask ingesters alone; see package querier. The minute is for clocks.
+	// ingesterWindow is the recent period for which queriers read only from ingesters. It includes
+	// one extra minute for clock skew.
 	ingesterWindow = 11*time.Hour + time.Minute
-	// pause is between two questions for a block that was not seen.
+	// pollInterval is the delay between two queries for a block that is not queryable yet.
 	pause = 500 * time.Millisecond
 )
 
-// errNotQueryable means that the server answered, and not with a sample that is in the bucket.
+// errNotQueryable means that a query succeeded but did not return an uploaded sample.
 var errNotQueryable = errors.New("not seen by queries")
 
-// awaitQueryable asks the server for one sample of each block until it has answered, or the time is up.
+// awaitQueryable polls the server until it returns one sample from each listed block, or until the
+// -wait timeout expires. It skips blocks that have no samples older than ingesterWindow.
 func (u *uploader) awaitQueryable(ctx context.Context) error {
 	now, recent := time.Now(), 0
 	for _, l := range u.listed {
@@ -219,6 +233,7 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 			}
 		}
 	}
+
 	young := ""
 	if recent > 0 {
 		young = fmt.Sprintf("; %d have only samples of the last 11 h, which queries see when they are older", recent)
@@ -227,8 +242,9 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 	return err
 }
 
-// sampleOf returns the series and the time of a sample of a block that is older than before, and is no stale marker: queries show
-// none. The series is empty when there is none.
+// findSample returns the labels and timestamp of a sample in the block at dir that is older than
+// before. It skips stale markers, because queries do not return them. The labels are empty if there
+// is no such sample.
 func sampleOf(ctx context.Context, dir string, before int64) (series labels.Labels, at int64, err error) {
 	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), dir, nil, nil)
 	if err != nil {
@@ -240,6 +256,7 @@ func sampleOf(ctx context.Context, dir string, before int64) (series labels.Labe
 		return series, 0, err
 	}
 	defer func() { err = errors.Join(err, q.Close()) }()
+
 	set := q.Select(ctx, false, nil, labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".*"))
 	var it chunkenc.Iterator
 	for set.Next() {
@@ -263,8 +280,9 @@ func sampleOf(ctx context.Context, dir string, before int64) (series labels.Labe
 	return series, 0, set.Err()
 }
 
-// ask asks once for the sample of a series at an instant: the range holds no other one. A label that is external, too, is left
-// out: which of the two counts is not decided here.
+// querySample queries the server once for the sample of series at timestamp at. If a label is both
+// a series label and an external label, the selector omits it, so that the check does not depend on
+// which value takes precedence.
 func (u *uploader) ask(ctx context.Context, series labels.Labels, at int64) error {
 	selected := labels.NewBuilder(series)
 	for name, value := range u.labels {
@@ -274,6 +292,7 @@ func (u *uploader) ask(ctx context.Context, series labels.Labels, at int64) erro
 	}
 	var matchers []string
 	selected.Labels().Range(func(l labels.Label) { matchers = append(matchers, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value)) })
+
 	var body struct {
 		Data struct{ Result []json.RawMessage }
 	}

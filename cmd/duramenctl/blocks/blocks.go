@@ -1,5 +1,7 @@
-// Package blocks is the group of commands about the blocks of a bucket. Those that are here show what there is, and whether it is
-// sound, and change nothing; package backfill uploads blocks. Read package chunkstore/blockcheck next for what a check compares.
+// Package blocks implements the "duramenctl blocks" command group, which Command returns. The list
+// and check commands are read-only: they compare the manifests with the objects in a bucket and
+// detect corrupt blocks. CheckOptions.Verify implements "duramenctl verify TENANT". The upload
+// command is in package backfill, and the checks themselves are in package chunkstore/blockcheck.
 package blocks
 
 import (
@@ -21,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// Command returns the group.
+// Command returns the "blocks" command group.
 func Command() cli.Command {
 	return cli.Command{
 		Name: "blocks", Summary: "list, check and upload the blocks of a bucket",
@@ -54,7 +56,7 @@ duramenctl blocks list -config=duramen.yaml -format=json team-a`,
 	}
 }
 
-// The states of a block.
+// Values of Status.State. The help of "blocks list" describes them.
 const (
 	Listed     = "listed"
 	Incomplete = "incomplete"
@@ -62,19 +64,22 @@ const (
 	Removed    = "removed"
 )
 
-// Found is one block of a tenant. What only a manifest says is zero for a block that is in none.
+// Status describes one block as seen in the tenant's manifest and in the bucket. If the manifest
+// does not list the block, ULID is the only field of Block that is set.
 type Found struct {
 	Tenant string `json:"tenant"`
 	State  string `json:"state"`
-	// Note says of one that is not simply listed what it lacks, or where its samples are.
+	// Note explains any state other than Listed, for example by naming the missing objects.
 	Note string `json:"note,omitempty"`
 	manifest.Block
-	// Objects and ObjectBytes are what the bucket holds.
+	// Objects and ObjectBytes are the number and total size of the block's objects in the bucket.
 	Objects     int   `json:"objects"`
 	ObjectBytes int64 `json:"object_bytes"`
 }
 
-// Compare returns the blocks of one tenant: those of the manifest in its order, then the others by ULID.
+// Compare compares a tenant's manifest with the objects in the bucket and returns the status of
+// each block. The blocks in the manifest come first, in manifest order. The remaining blocks
+// follow, sorted by ULID.
 func Compare(inv *blockcheck.Inventory) (found []Found) {
 	add := func(state, note string, b manifest.Block) {
 		r := Found{Tenant: inv.Manifest.Tenant, State: state, Note: note, Block: b}
@@ -83,11 +88,13 @@ func Compare(inv *blockcheck.Inventory) (found []Found) {
 		}
 		found = append(found, r)
 	}
+
 	sources := map[ulid.ULID]bool{}
 	for _, b := range inv.Manifest.Blocks {
 		for _, source := range b.Sources {
 			sources[source] = true
 		}
+
 		var lacks []string
 		for _, name := range []string{block.MetaName, block.IndexName, block.SegmentName(1)} {
 			there := false
@@ -104,6 +111,7 @@ func Compare(inv *blockcheck.Inventory) (found []Found) {
 			add(Listed, "", b)
 		}
 	}
+
 	for _, id := range inv.Unlisted() {
 		state, note := Unlisted, "not known to the manifest"
 		if inv.Removed(id) {
@@ -125,13 +133,15 @@ func list(ctx context.Context, b *target.Bucket, named string) error {
 	if err != nil {
 		return err
 	}
-	blocks, others, wrong := []Found{}, map[string]int64{}, []error(nil) // others belong to no block and no manifest
+
+	// others holds the sizes of the objects that belong to neither a block nor a manifest.
+	blocks, others, wrong := []Found{}, map[string]int64{}, []error(nil)
 	for _, id := range tenants {
 		inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, id)
 		if inv == nil {
 			return err
 		}
-		if err != nil { // its blocks are shown nevertheless, as unlisted ones
+		if err != nil { // The manifest is unreadable. The tenant's blocks are still printed, as unlisted.
 			wrong = append(wrong, err)
 		}
 		found := Compare(inv)
@@ -145,6 +155,7 @@ func list(ctx context.Context, b *target.Bucket, named string) error {
 			others[o.Key] = o.Size
 		}
 	}
+
 	return b.Write(map[string]any{"blocks": blocks, "others": others}, func(w cli.Text) {
 		w.Row("TENANT", "BLOCK", "FROM", "TO", "SERIES", "SAMPLES", "SIZE", "LEVEL", "SOURCES", "WRITER", "STATE")
 		for i := range blocks {

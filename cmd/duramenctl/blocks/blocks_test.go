@@ -34,7 +34,8 @@ func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errs.String()
 }
 
-// newBucket is a filesystem bucket with n listed blocks for each tenant and returns their IDs.
+// newBucket creates a filesystem bucket with n listed blocks per tenant. It returns the directory
+// and the block IDs by tenant.
 func newBucket(t *testing.T, n int, tenants ...string) (dir string, ids map[string][]ulid.ULID) {
 	t.Helper()
 	dir, ids = t.TempDir(), map[string][]ulid.ULID{}
@@ -53,7 +54,7 @@ func newBucket(t *testing.T, n int, tenants ...string) (dir string, ids map[stri
 	return dir, ids
 }
 
-// addBlock uploads a block that no manifest lists.
+// addBlock uploads a block without adding it to the manifest.
 func addBlock(t *testing.T, bkt bucket.Bucket, tenant string, n int) manifest.Block {
 	t.Helper()
 	local := t.TempDir()
@@ -77,7 +78,7 @@ func addBlock(t *testing.T, bkt bucket.Bucket, tenant string, n int) manifest.Bl
 	return b
 }
 
-// change alters one byte of an object.
+// flipBit flips one bit of a block file at offset at. A negative offset counts from the end.
 func change(t *testing.T, dir, tenant string, id ulid.ULID, name string, at int) {
 	t.Helper()
 	path := filepath.Join(dir, tenant, id.String(), filepath.FromSlash(name))
@@ -113,7 +114,8 @@ func TestListAndCheckASoundBucket(t *testing.T) {
 	require.Contains(t, out, "not read")
 }
 
-// TestCheckAndSidecars: one that is missing is said, one that is wrong is a fault.
+// TestCheckSeriesIndex checks that a missing series index is only noted, whereas a corrupt one is a
+// fault.
 func TestCheckAndSidecars(t *testing.T) {
 	dir, ids := newBucket(t, 3, "a")
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", ids["a"][0].String(), block.SeriesIndexName)))
@@ -206,7 +208,7 @@ func TestManifestAndObjectsAreCompared(t *testing.T) {
 func TestCheckWantsSomethingToCheck(t *testing.T) {
 	empty, data := t.TempDir(), t.TempDir()
 	dir, ids := newBucket(t, 1, "a", "b")
-	require.NoError(t, os.Rename(dir, filepath.Join(data, "bucket"))) // data is the directory above a bucket
+	require.NoError(t, os.Rename(dir, filepath.Join(data, "bucket"))) // data is the parent directory of the bucket
 	for _, args := range [][]string{{}, {"-shallow"}, {"-unlisted"}, {"-format=json"}} {
 		for _, wrong := range []string{empty, data} {
 			code, out, errs := invoke(t, append([]string{"check", "-bucket=" + wrong}, args...)...)

@@ -18,13 +18,13 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// Check are the flags of a check.
+// CheckOptions holds the flags of the "blocks check" and "verify TENANT" commands.
 type Check struct {
 	target.Flags
 
-	Shallow  bool // without index and chunks
-	Unlisted bool // also blocks that no manifest lists
-	Show     int  // how many faults of one block are shown
+	Shallow  bool // skip reading the index and chunks
+	Unlisted bool // also check blocks that are not in the manifest
+	Show     int  // maximum number of faults printed per block
 }
 
 func checkCommand() cli.Command {
@@ -52,7 +52,7 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 	}
 }
 
-// checker is one run of the command.
+// checker holds the state and the totals of one run of "blocks check".
 type checker struct {
 	*target.Bucket
 
@@ -64,11 +64,14 @@ type checker struct {
 	wrong                          []error
 }
 
+// run checks the blocks with the given IDs, or all blocks if ids is empty. If tenantID is empty, it
+// checks all tenants.
 func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error {
 	tenants, err := c.Tenants(ctx, named)
 	if err != nil {
 		return err
 	}
+
 	var jobs []job
 	found, total := false, int64(0)
 	for _, id := range tenants {
@@ -83,6 +86,7 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 			c.wrong = append(c.wrong, err)
 		}
 		found = found || err != nil || inv.Manifest.Version > 0
+
 		blocks := ids
 		if len(ids) == 0 {
 			for i := range inv.Manifest.Blocks {
@@ -101,12 +105,14 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 			}
 		}
 	}
+
 	switch {
 	case !found && named != "":
 		return fmt.Errorf("tenant %s has neither a manifest nor blocks in %s", named, c.Name())
 	case !found:
 		return target.NoBucket(c.Name())
 	}
+
 	c.progress = cli.NewProgress(c.Env, "check", total, "bytes")
 	for _, j := range jobs {
 		if err := c.checkBlock(ctx, j); err != nil {
@@ -114,6 +120,7 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 		}
 	}
 	c.progress.Done()
+
 	if !c.JSON {
 		left := ""
 		if c.unchecked > 0 {
@@ -125,13 +132,14 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 			return err
 		}
 	}
+
 	if c.bad > 0 {
 		c.wrong = append(c.wrong, fmt.Errorf("%d of %d blocks have faults", c.bad, c.blocks))
 	}
 	return cli.Wrong(errors.Join(c.wrong...))
 }
 
-// job is one block to check, or to name only.
+// job is one block to check. If read is false, the block is only reported as not checked.
 type job struct {
 	tenant string
 	id     ulid.ULID
@@ -139,7 +147,7 @@ type job struct {
 	read   bool
 }
 
-// report is what is written of one block.
+// report is the result of checking one block. It is also the JSON output.
 type report struct {
 	Tenant  string             `json:"tenant"`
 	Block   ulid.ULID          `json:"block"`
@@ -151,10 +159,13 @@ type report struct {
 	Samples uint64             `json:"samples"`
 	Bytes   int64              `json:"bytes"`
 	Others  []string           `json:"other_files,omitempty"`
-	// NoSeriesIndex is no fault: the first query has it built.
+	// NoSeriesIndex is true if the block has no series index file. This is not a fault, because the
+	// first query triggers a build of the file.
 	NoSeriesIndex bool `json:"no_series_index,omitempty"`
 }
 
+// checkBlock checks one block, prints the result and updates the totals. Faults in the block are
+// not returned as errors.
 func (c *checker) checkBlock(ctx context.Context, j job) error {
 	entry, isListed := j.inv.Manifest.Find(j.id)
 	r := &report{Tenant: j.tenant, Block: j.id, Listed: isListed, Left: !j.read, Faults: []blockcheck.Fault{}}
@@ -163,6 +174,7 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 		c.unchecked++
 		return c.write(r)
 	}
+
 	add := func(f blockcheck.Fault) {
 		if r.Count++; len(r.Faults) < c.o.Show {
 			r.Faults = append(r.Faults, f)
@@ -180,8 +192,9 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 			problem = "an object vanished while it was read"
 		}
 	}
+
 	if problem != "" {
-		if isListed { // perhaps it was removed meanwhile
+		if isListed { // The block may have been removed from the manifest during the check.
 			m, err := c.Manifests.Refresh(ctx, j.tenant)
 			if err != nil {
 				return err
@@ -192,6 +205,7 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 		}
 		add(blockcheck.Fault{File: "block", Offset: -1, Text: problem})
 	}
+
 	if isListed && sum.Meta != nil {
 		for _, f := range slices.Concat(blockcheck.CompareEntry(sum.Meta, sum.MetaBytes, *entry), blockcheck.CompareSeriesIndex(sum, *entry)) {
 			add(f)
@@ -201,10 +215,11 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 	r.NoSeriesIndex = !hasSeriesIndex && j.inv.Blocks[j.id] != nil
 	r.Series, r.Samples, r.Bytes, r.Others = sum.Series, sum.Samples(), sum.Bytes, sum.Others
 	slices.Sort(r.Others)
+
 	c.blocks++
 	c.bytes += r.Bytes
 	if !c.o.Shallow {
-		c.progress.Set(c.bytes) // some was read twice
+		c.progress.Set(c.bytes) // Correct the progress, because some bytes were read twice.
 	}
 	c.faults += r.Count
 	if r.Count > 0 {
@@ -243,12 +258,14 @@ func (c *checker) write(r *report) error {
 	})
 }
 
-// onItsWay is how old a block is that should have entered its manifest: an upload announces its block within seconds, and
-// is repeated when that fails.
+// uploadGracePeriod is how long an uploaded block may be absent from the manifest before Verify
+// reports it as a problem. An upload normally adds its block to the manifest within seconds, and is
+// retried if that fails.
 const onItsWay = time.Hour
 
-// Verify checks all blocks of one tenant and accounts for samples as well: what lies in the bucket and is not listed has to be in
-// a block that is, or to be gone on purpose. What is wrong is an error marked as cli.ErrWrong.
+// Verify checks all blocks of the tenant named by arg. It also checks that the samples of each
+// block outside the manifest are either contained in a listed block or were deleted on purpose. If
+// Verify finds a problem, the error matches cli.ErrCheckFailed.
 func (o *Check) Verify(ctx context.Context, env cli.Env, arg string, now time.Time) error {
 	tenantID, err := target.OneTenant([]string{arg})
 	if err != nil {
@@ -259,24 +276,27 @@ func (o *Check) Verify(ctx context.Context, env cli.Env, arg string, now time.Ti
 		if checked != nil && !errors.Is(checked, cli.ErrWrong) {
 			return checked
 		}
+
 		inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, tenantID)
 		if inv == nil {
 			return err
 		}
 		if err != nil {
-			return checked // the manifest is damaged, which has been said
+			return checked // The manifest is corrupt, and checkErr already reports that.
 		}
 		return errors.Join(checked, account(ctx, b, inv, now))
 	})
 }
 
-// account writes where the samples of unlisted blocks are. That some are nowhere is an error marked as cli.ErrWrong.
+// reportUncovered prints the blocks outside the manifest whose samples are not in any listed block.
+// If such a block is older than uploadGracePeriod, the error matches cli.ErrCheckFailed.
 func account(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, now time.Time) error {
 	m := inv.Manifest
 	uncovered, err := inv.Uncovered(ctx, b, m.Tenant)
 	if err != nil {
 		return err
 	}
+
 	sources, nowhere := map[ulid.ULID]struct{}{}, 0
 	for i := range m.Blocks {
 		for _, source := range m.Blocks[i].Sources {
@@ -288,11 +308,13 @@ func account(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, n
 			nowhere++
 		}
 	}
+
 	twice := len(blockcheck.DuplicateSources(m))
 	var wrong []error
 	if nowhere > 0 {
 		wrong = append(wrong, fmt.Errorf("%d blocks in the bucket have samples that are in no listed block", nowhere))
 	}
+
 	return b.Write(map[string]any{
 		"tenant": m.Tenant, "version": m.Version, "sources": len(sources), "sources_twice": twice,
 		"uncovered": append([]blockcheck.Uncovered{}, uncovered...),

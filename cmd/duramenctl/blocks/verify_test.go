@@ -27,8 +27,8 @@ func verifyTenant(t *testing.T, dir, tenantID, format string, now time.Time) (ou
 	return b.String(), err
 }
 
-// TestVerifyAccountsForSamples: what was replaced or dropped is accounted for, an upload is on its way for an hour, and a
-// block whose samples are in no listed one is found.
+// TestVerifyAccountsForSamples checks that Verify accepts compacted and dropped blocks, tolerates
+// an unlisted upload for an hour, and reports a block whose samples are not in any listed block.
 func TestVerifyAccountsForSamples(t *testing.T) {
 	dir, ids := newBucket(t, 4, "a")
 	now := time.Now()
@@ -66,7 +66,8 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	require.ErrorIs(t, err, cli.ErrWrong)
 	require.Contains(t, out, "a/"+stray.String()+": it is in no manifest, and 1 of its sources are in no listed block\n")
 
-	// A block that a peer was to delete left, and what the peer made of it never came.
+	// Another system marked a block for deletion, so the block was unlisted, but its compacted
+	// replacement never appeared.
 	swap(manifest.Change{Unlist: []ulid.ULID{ids["a"][3]}})
 	out, err = verifyTenant(t, dir, "a", "json", now.Add(2*time.Hour))
 	require.ErrorContains(t, err, "2 blocks in the bucket have samples that are in no listed block")

@@ -1,6 +1,11 @@
-// Package bucket is the group of commands that work on whole buckets. A copy can be resumed at any byte, is verified, and never
-// lets a reader of the destination meet a name before what it names. It refuses a destination that has a history of its own, and
-// never overwrites what differs. Read copier.go for the order of a copy, and package chunkstore/manifest for what a history is.
+// Package bucket implements the "duramenctl bucket" command group, which Command returns. Its copy
+// command copies tenants from one bucket to another. A copy is verified and can be interrupted and
+// resumed at any point. A manifest is written only after its blocks, so the destination is always
+// consistent.
+//
+// By default, the command rejects a destination whose manifest history has diverged from the
+// source. It does not overwrite block data that differs from the source. See the copier type for
+// the order of operations.
 package bucket
 
 import (
@@ -20,7 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// Command returns the group.
+// Command returns the "bucket" command group.
 func Command() cli.Command {
 	return cli.Command{
 		Name: "bucket", Summary: "copy a bucket, between disks and S3 servers",
@@ -29,10 +34,10 @@ func Command() cli.Command {
 	}
 }
 
-// maxParallel bounds the connections and buffers of a copy.
+// maxParallel is the maximum value of -parallel. It bounds the number of connections and buffers.
 const maxParallel = 64
 
-// settings are the flags of copy.
+// copyFlags holds the flags of "bucket copy".
 type settings struct {
 	options
 
@@ -80,11 +85,13 @@ func (s *settings) validate(tenants []string) error {
 	case s.from == "" || s.to == "":
 		return cli.Usagef("give -from and -to")
 	}
+
 	for _, id := range tenants {
 		if _, err := target.OneTenant([]string{id}); err != nil {
 			return err
 		}
 	}
+
 	switch in, out := inside(s.to, s.from), inside(s.from, s.to); {
 	case s.from == s.to || in && out:
 		return cli.Usagef("-from and -to are one bucket")
@@ -96,7 +103,8 @@ func (s *settings) validate(tenants []string) error {
 	return nil
 }
 
-// inside reports whether a bucket is a directory that lies in that of another one, or is it.
+// isInside reports whether bucket and other are both directories and bucket is equal to or below
+// other.
 func inside(bucket, other string) bool {
 	var dirs [2]string
 	for i, text := range []string{bucket, other} {
@@ -110,9 +118,11 @@ func inside(bucket, other string) bool {
 	return err == nil && filepath.IsLocal(rel)
 }
 
-// resolved returns an absolute path whose links are followed as far as it exists.
+// resolvePath returns the absolute form of path, with symbolic links resolved in the part of the
+// path that exists.
 func resolved(path string) string {
-	real, err := filepath.EvalSymlinks(path) // before Abs, which takes ".." behind a link for its way back
+	// Resolve links before calling Abs, which would remove a ".." after a link lexically.
+	real, err := filepath.EvalSymlinks(path)
 	if parent := filepath.Dir(path); err != nil && parent != path {
 		return filepath.Join(resolved(parent), filepath.Base(path))
 	}
@@ -131,10 +141,11 @@ func (s *settings) run(ctx context.Context, env cli.Env, tenants []string) (err 
 		return fmt.Errorf("-from: %w", err)
 	}
 	defer func() { err = errors.Join(err, src.Close()) }()
+
 	c := &copying{settings: s, env: env, src: src}
 	dst, err := target.OpenBucket(env, s.to, !s.dryRun)
 	switch {
-	case s.dryRun && errors.Is(err, fs.ErrNotExist): // a directory that would be made counts as empty
+	case s.dryRun && errors.Is(err, fs.ErrNotExist): // A dry run treats a missing directory as empty.
 		c.dst = bucket.NewInMemory()
 	case err != nil:
 		return fmt.Errorf("-to: %w", err)
@@ -145,7 +156,7 @@ func (s *settings) run(ctx context.Context, env cli.Env, tenants []string) (err 
 	return c.all(ctx, tenants)
 }
 
-// copying is one run of copy.
+// copyRun holds the state of one run of "bucket copy".
 type copying struct {
 	*settings
 
@@ -153,16 +164,20 @@ type copying struct {
 	src, dst bucket.Bucket
 }
 
-// all copies one tenant after another. One that cannot be copied to its end keeps no other from it.
+// copyTenants copies the given tenants in order, or all tenants if the list is empty. It continues
+// with the next tenant after a contentError, and stops at any other error.
 func (c *copying) all(ctx context.Context, tenants []string) error {
-	named, found := len(tenants) > 0, false // a tenant has a manifest in the source
-	var wrong, missing []error              // what the buckets hold keeps a tenant from being copied; there is nothing to copy
+	named, found := len(tenants) > 0, false // found is true once a tenant with a manifest has been seen in the source.
+	// Problems holds errors in the bucket contents that prevent a tenant from being copied. missing
+	// holds errors about tenants that have nothing to copy.
+	var wrong, missing []error
 	if !named {
 		var err error
 		if tenants, err = newOwner(c.src).Tenants(ctx); err != nil {
 			return fmt.Errorf("-from: %w", err)
 		}
 	}
+
 	for _, id := range tenants {
 		p, err := c.tenant(ctx, id)
 		found = found || p.from > 0 || errors.Is(err, errManifest)
@@ -181,6 +196,7 @@ func (c *copying) all(ctx context.Context, tenants []string) error {
 			}
 		}
 	}
+
 	if !named && !c.newIdentity && !c.dryRun && found && len(wrong) == 0 { // the copy of a whole bucket can pass for it
 		from, to, err := identity.Copy(ctx, c.src, c.dst)
 		if err != nil {
@@ -194,16 +210,17 @@ func (c *copying) all(ctx context.Context, tenants []string) error {
 			return err
 		}
 	}
+
 	if !named && !found {
 		missing = append(missing, target.NoBucket(c.src.Name()))
 	}
-	if len(missing) > 0 { // which outweighs what was there and is wrong
+	if len(missing) > 0 { // A missing tenant takes precedence, so the exit code is 1 instead of 3.
 		return errors.Join(slices.Concat(wrong, missing)...)
 	}
 	return cli.Wrong(errors.Join(wrong...))
 }
 
-// tenant copies one tenant and shows how far it is.
+// copyTenant copies one tenant and prints the progress.
 func (c *copying) tenant(ctx context.Context, id string) (plan, error) {
 	var progress *cli.Progress
 	o := c.options
@@ -222,7 +239,7 @@ func (c *copying) tenant(ctx context.Context, id string) (plan, error) {
 	return p, err
 }
 
-// text is the line of a tenant.
+// summary returns the line of output that describes the copy of one tenant.
 func (p *plan) text(dryRun bool) string {
 	did, nothing := "copied", "copied"
 	if dryRun {

@@ -30,7 +30,7 @@ func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errs.String()
 }
 
-// add puts a listed block into a filesystem bucket.
+// addBlock writes a block to the filesystem bucket in dir and adds it to the tenant's manifest.
 func add(t *testing.T, dir, tenantID string) ulid.ULID {
 	t.Helper()
 	bkt, err := objects.NewFilesystem(dir)
@@ -74,7 +74,7 @@ func TestCopy(t *testing.T) {
 	}
 	require.DirExists(t, filepath.Join(to, "b"))
 
-	// What must not be done is told by its own code, and the other tenants are copied.
+	// A diverged tenant causes exit code 3, and the remaining tenants are still copied.
 	add(t, to, "a")
 	add(t, from, "b")
 	code, out, errs = invoke(t, "-from="+from, "-to="+to)
@@ -93,7 +93,8 @@ func TestCopy(t *testing.T) {
 	require.Equal(t, cli.ExitDone, code, errs)
 }
 
-// TestNewIdentity: a copy passes for its source unless it is for another cluster.
+// TestNewIdentity checks that a copy gets the bucket identity of its source unless -new-identity is
+// set.
 func TestNewIdentity(t *testing.T) {
 	from, same, other := t.TempDir(), t.TempDir(), t.TempDir()
 	add(t, from, "a")
@@ -114,7 +115,8 @@ func TestNewIdentity(t *testing.T) {
 	}
 }
 
-// TestADamagedManifestKeepsNoOtherTenant has tenants before and after those whose manifest cannot be read.
+// TestCorruptManifestDoesNotBlockOtherTenants checks that the tenants before and after the ones
+// with corrupt manifests are copied.
 func TestADamagedManifestKeepsNoOtherTenant(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	for _, id := range []string{"a", "b", "c", "d"} {
@@ -132,7 +134,7 @@ func TestADamagedManifestKeepsNoOtherTenant(t *testing.T) {
 	require.NotContains(t, errs, "run it again")
 	require.Regexp(t, `^a: copied version 1 .*\nd: copied version 1 `, out)
 
-	// A bucket that fails is another thing, and what was found before it is told nevertheless.
+	// A failing bucket causes exit code 1, and the problems found earlier are still reported.
 	add(t, from, "e")
 	require.NoError(t, os.WriteFile(filepath.Join(to, "e"), nil, 0o600))
 	code, _, errs = invoke(t, "-from="+from, "-to="+to)
@@ -148,7 +150,7 @@ func TestNothingToCopy(t *testing.T) {
 	require.Contains(t, errs, from+" does not look like a bucket: no tenant in it has a manifest (a data directory has its bucket in")
 	require.Empty(t, out)
 
-	data := t.TempDir() // the directory above the bucket
+	data := t.TempDir() // the parent directory of the bucket
 	add(t, filepath.Join(data, "bucket"), "a")
 	code, _, errs = invoke(t, "-from="+data, "-to="+to, "-dry-run")
 	require.Equal(t, cli.ExitFailed, code)
@@ -157,7 +159,7 @@ func TestNothingToCopy(t *testing.T) {
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, "tenant a has no manifest in filesystem "+data)
 
-	// One that is misspelt keeps no other from being copied.
+	// A misspelled tenant does not prevent the remaining tenants from being copied.
 	add(t, from, "b")
 	code, out, errs = invoke(t, "-from="+from, "-to="+to, "nosuch", "b")
 	require.Equal(t, cli.ExitFailed, code)
@@ -219,6 +221,6 @@ func TestABucketInTheOther(t *testing.T) {
 		require.Contains(t, errs, "are one bucket")
 	}
 	require.NoDirExists(t, inside)
-	code, _, errs := invoke(t, "-from="+dir, "-to="+dir+"-copy") // a name that only begins alike
+	code, _, errs := invoke(t, "-from="+dir, "-to="+dir+"-copy") // The paths share only a name prefix.
 	require.Equal(t, cli.ExitDone, code, errs)
 }

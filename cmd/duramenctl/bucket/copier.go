@@ -24,64 +24,72 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// A copy is consistent although the source is being written to: the newest manifest, V, is taken first; the blocks that it
-// lists are immutable and are copied, meta.json last; only then V itself is put. A block that leaves the source meanwhile is
-// in no newer manifest any more, and the tenant begins again with that one.
-
-// contentError is what is wrong with the contents of the buckets, and keeps a tenant from being copied to its end.
+// contentError is a problem with the data in a bucket, as opposed to a failed request. It prevents
+// one tenant from being copied completely.
 type contentError string
 
 // Error implements error.
 func (e contentError) Error() string { return string(e) }
 
 const (
-	// errDiverged means that somebody else writes to the destination. Stop that writer, and copy with replaceDiverged if the
-	// source is to win.
+	// errDiverged means that the destination has manifest versions that did not come from the
+	// source, so another process writes to it. The user must stop that writer, and can then copy
+	// with replaceDiverged.
 	errDiverged contentError = "the destination has a history of its own"
-	// errIncomplete keeps the tenant's manifest from being copied, unless acceptIncomplete is set.
+	// errIncomplete means that objects of a listed block are missing or truncated in the source.
+	// The tenant's manifest is then not copied, unless acceptIncomplete is set.
 	errIncomplete contentError = "the block is not complete in the source"
-	// errDiffers means that an object has different bytes in source and destination. One of the two is damaged: check both
-	// blocks, delete the bad object, copy again.
+	// errDiffers means that an object has different contents in the source and the destination, so
+	// one of the two is corrupt. The user must check both blocks, delete the corrupt object and
+	// copy again.
 	errDiffers contentError = "source and destination differ"
-	// errManifest stays until somebody restores or deletes the manifest; nothing of the tenant is copied when it is the newest.
+	// errCorruptManifest means that a manifest version is corrupt and must be restored or deleted.
+	// If it is the latest version, no data of the tenant is copied.
 	errManifest contentError = "the manifest is damaged"
 )
 
-// errSourceChanged means that what is being copied has left the newest manifest of the source. The tenant begins again.
+// errSourceChanged means that a block was removed from the source manifest while it was being
+// copied. The copy of the tenant then restarts.
 var errSourceChanged = errors.New("the source has changed")
 
-// How much is read again. Sizes are always compared.
+// Values of the -verify flag. Object sizes are compared in every mode.
 const (
-	verifySent  = "sent"  // what was sent; the default
-	verifySizes = "sizes" // nothing
-	verifyAll   = "all"   // also what was in the destination before, which is compared with the source
+	verifySent  = "sent"  // read back the copied objects (default)
+	verifySizes = "sizes" // read nothing back
+	verifyAll   = "all"   // also compare existing destination objects with the source
 )
 
-// options are the wishes of the user. The zero value copies one block at a time and reads back what it sends.
+// options configures a copier. The zero value copies one block at a time and reads back each copied
+// object.
 type options struct {
 	verify                                    string
-	parallel                                  int // blocks at the same time
+	parallel                                  int // number of blocks copied concurrently
 	dryRun, replaceDiverged, acceptIncomplete bool
 
-	// onPlan is called before anything is sent, onBytes with the bytes that were sent or compared, concurrently and again for
-	// bytes that have to be sent again. Both may be nil.
+	// onPlan is called before any object is copied. onBytes is called concurrently with the number
+	// of bytes copied or compared, and counts retried bytes again. Both may be nil.
 	onPlan  func(plan)
 	onBytes func(n int64)
 }
 
-// plan is what a tenant needs.
+// plan describes the work needed to copy one tenant.
 type plan struct {
-	from     uint64 // the manifest version that is copied, 0 when the source has none
+	from     uint64 // manifest version to copy, or 0 if the source has no manifest
 	blocks   int
-	objects  int // to be sent
+	objects  int // number of objects to copy
 	bytes    int64
-	unlisted int // blocks with objects in the source that its manifest does not list; they are not copied
+	unlisted int // number of source blocks that are skipped because the manifest does not list them
 
-	existingObjects int // in the destination with their size
+	existingObjects int // number of objects already in the destination with the correct size
 	existingBytes   int64
 }
 
 // copier copies tenants from one bucket to another.
+//
+// The copy is consistent even if the source receives writes. The copier first reads the tenant's
+// latest manifest. It then copies the listed blocks, which are immutable, and writes each meta.json
+// last. Finally, it writes the manifest. If a block is deleted from the source in the meantime, the
+// copier restarts the tenant with the newer manifest.
 type copier struct {
 	src, dst                   bucket.Bucket
 	srcManifests, dstManifests *manifest.Owner
@@ -103,14 +111,16 @@ func newOwner(b bucket.Bucket) *manifest.Owner {
 	return manifest.NewOwner(b, time.Now, slog.New(slog.DiscardHandler), nil)
 }
 
-// maxRestarts is how often a tenant begins again because its source has changed. Blocks stay for hours after they left the
-// manifest, so that even once is rare.
+// maxRestarts limits the attempts to copy a tenant whose source keeps changing. Restarts are rare,
+// because a block stays in the bucket for hours after its removal from the manifest.
 const maxRestarts = 3
 
-// tenant copies one tenant. After an error, or when the process died, call it again: what is there is not sent again, and the
-// destination was consistent at every moment in between.
+// copyTenant copies the blocks, manifest and rules of one tenant. After an error or a crash,
+// calling it again resumes the copy and skips existing objects. The destination is consistent at
+// all times.
 //
-// errIncomplete and errDiffers are joined, one for each block. An error that is no contentError is that of a bucket, or of ctx.
+// The error joins one errIncomplete or errDiffers per affected block. An error that is not a
+// contentError comes from a bucket or from ctx.
 func (c *copier) tenant(ctx context.Context, tenantID string) (p plan, err error) {
 	for range maxRestarts {
 		if p, err = c.once(ctx, tenantID); !errors.Is(err, errSourceChanged) {
@@ -126,7 +136,8 @@ func (c *copier) tenant(ctx context.Context, tenantID string) (p plan, err error
 	return p, nil
 }
 
-// rules copies the tenant's rules if the destination has others. That has versions of its own.
+// copyRules copies the tenant's rule groups if they differ in the destination. The destination
+// numbers its rule versions independently of the source.
 func (c *copier) rules(ctx context.Context, tenantID string) error {
 	rules := func(b bucket.Bucket) *rulestore.Store {
 		return rulestore.New(b, tenant.StaticLimits(tenant.Values{}), nil, time.Now, slog.New(slog.DiscardHandler), nil)
@@ -139,6 +150,7 @@ func (c *copier) rules(ctx context.Context, tenantID string) error {
 	return err
 }
 
+// copyOnce makes one attempt to copy the blocks and the manifest of a tenant.
 func (c *copier) once(ctx context.Context, tenantID string) (p plan, err error) {
 	from, to, err := c.histories(ctx, tenantID)
 	if from != nil {
@@ -147,6 +159,7 @@ func (c *copier) once(ctx context.Context, tenantID string) (p plan, err error) 
 	if err != nil {
 		return p, err
 	}
+
 	src, err := list(ctx, c.src, tenantID)
 	if err != nil {
 		return p, err
@@ -155,6 +168,7 @@ func (c *copier) once(ctx context.Context, tenantID string) (p plan, err error) 
 	if err != nil {
 		return p, err
 	}
+
 	var jobs []job
 	for _, b := range from.Blocks {
 		j := job{tenant: tenantID, id: b.ULID, src: src[b.ULID], dst: dst[b.ULID]}
@@ -171,6 +185,7 @@ func (c *copier) once(ctx context.Context, tenantID string) (p plan, err error) 
 		delete(src, b.ULID)
 	}
 	p.blocks, p.unlisted = len(jobs), len(src)
+
 	if c.o.onPlan(p); c.o.dryRun || p.from == 0 {
 		return p, nil
 	}
@@ -180,14 +195,15 @@ func (c *copier) once(ctx context.Context, tenantID string) (p plan, err error) 
 	return p, c.copyManifests(ctx, from, to)
 }
 
-// job is one block to copy, with what either bucket held of it when the copy was planned.
+// job is one block to copy. It records the block's objects in both buckets at the time the copy was
+// planned.
 type job struct {
 	tenant   string
 	id       ulid.ULID
-	src, dst map[string]int64 // sizes by name
+	src, dst map[string]int64 // object sizes by file name
 }
 
-// list returns the sizes of the objects of all blocks of a tenant, by name.
+// listBlockObjects returns the sizes of a tenant's block objects, by block ID and file name.
 func list(ctx context.Context, bkt bucket.Bucket, tenantID string) (map[ulid.ULID]map[string]int64, error) {
 	found := map[ulid.ULID]map[string]int64{}
 	err := bkt.List(ctx, tenantID+"/", true, func(o bucket.Object) error {
@@ -202,7 +218,8 @@ func list(ctx context.Context, bkt bucket.Bucket, tenantID string) (map[ulid.ULI
 	return found, err
 }
 
-// copyBlocks copies all blocks. One that is not as it should be keeps no other from being copied.
+// copyBlocks copies blocks concurrently. A contentError in one block does not stop the remaining
+// blocks, but any other error does.
 func (c *copier) copyBlocks(ctx context.Context, jobs []job) error {
 	var mu sync.Mutex
 	var wrong []error
@@ -230,6 +247,7 @@ func (c *copier) copyBlocks(ctx context.Context, jobs []job) error {
 	return errors.Join(wrong...)
 }
 
+// accepts reports whether err is nil or is an error that the options allow the copier to ignore.
 func (c *copier) accepts(err error) bool {
 	return err == nil || errors.Is(err, errIncomplete) && c.o.acceptIncomplete
 }
@@ -246,7 +264,7 @@ func (c *copier) copyBlock(ctx context.Context, j job) error {
 	for _, name := range names {
 		err := c.copyObject(ctx, j, name)
 		if name == block.SeriesIndexName && errors.Is(err, bucket.ErrNotFound) {
-			continue // it can be built again; that the whole block has gone, meta.json will tell
+			continue // The series index can be rebuilt. If the whole block is gone, copying meta.json fails.
 		}
 		if err != nil {
 			return c.explain(ctx, j, err)
@@ -255,7 +273,8 @@ func (c *copier) copyBlock(ctx context.Context, j job) error {
 	return nil
 }
 
-// checkSource compares the sizes that the source's meta.json names.
+// checkSource checks that every file listed in the block's meta.json exists in the source with the
+// recorded size.
 func (c *copier) checkSource(ctx context.Context, j job) error {
 	m, err := block.FetchMeta(ctx, c.src, j.tenant, j.id)
 	if errkind.Of(err) == errkind.Corrupt {
@@ -273,7 +292,9 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 	return nil
 }
 
-// explain tells an object that misses in a block of the newest manifest from one of a block that has left it.
+// classifyNotFound determines why an object of a block is missing in the source. It returns
+// errIncomplete if the latest manifest still lists the block, and errSourceChanged if not. Errors
+// other than bucket.ErrNotFound are returned unchanged.
 func (c *copier) explain(ctx context.Context, j job, err error) error {
 	if !errors.Is(err, bucket.ErrNotFound) {
 		return err
@@ -288,7 +309,8 @@ func (c *copier) explain(ctx context.Context, j job, err error) error {
 	return fmt.Errorf("%w: %w", errSourceChanged, err)
 }
 
-// copyObject sends one object, or leaves it when it is there. A meta.json that is there is always compared.
+// copyObject copies one object unless the destination already has it. An existing object is
+// compared by size. Its contents are also compared if it is meta.json or the mode is verifyAll.
 func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 	key, size := block.Key(j.tenant, j.id, name), j.src[name]
 	there, ok := j.dst[name]
@@ -311,8 +333,10 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 			return nil
 		}
 	}
-	// A series index can be built in more than one way. No put leaves a part of any other object, and the one that was cut may be
-	// the source's.
+
+	// Only a series index may be overwritten, because two valid builds of it can differ. Uploads
+	// are atomic, so a mismatch in any other object means corruption, and the corrupt object may be
+	// the one in the source.
 	if ok && name != block.SeriesIndexName {
 		return fmt.Errorf("%w: %s has %d bytes there and %d in the source, or other ones", errDiffers, key, there, size)
 	}
@@ -320,13 +344,14 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 }
 
 const (
-	// attempts is how often an object is sent. Backends repeat requests; what is left are bodies that break off.
+	// maxAttempts is the maximum number of attempts to copy an object. The bucket backends already
+	// retry failed requests, so these attempts mainly cover interrupted transfers.
 	attempts = 4
-	// firstBackoff is the pause before the second attempt; it doubles.
+	// firstBackoff is the delay before the first retry. The delay doubles with each retry.
 	firstBackoff = 200 * time.Millisecond
 )
 
-// send copies one object and verifies it.
+// send copies one object and verifies the copy. It retries failures with exponential backoff.
 func (c *copier) send(ctx context.Context, key string, size int64) error {
 	for n := 0; ; n++ {
 		err := c.sendOnce(ctx, key, size)
@@ -351,6 +376,7 @@ func (c *copier) sendOnce(ctx context.Context, key string, size int64) error {
 	if err := errors.Join(err, body.Close()); err != nil {
 		return err
 	}
+
 	if c.o.verify == verifySizes {
 		o, err := c.dst.Stat(ctx, key)
 		if err == nil && o.Size != size {
@@ -365,7 +391,8 @@ func (c *copier) sendOnce(ctx context.Context, key string, size int64) error {
 	return fromDestination(err)
 }
 
-// fromDestination tells the cause without wrapping it: nothing misses in the source.
+// fromDestination labels err as an error of the destination bucket. It deliberately does not wrap
+// err, so that callers do not mistake a bucket.ErrNotFound for a missing source object.
 func fromDestination(err error) error {
 	if err == nil {
 		return nil
@@ -373,7 +400,8 @@ func fromDestination(err error) error {
 	return fmt.Errorf("destination: %s", err.Error())
 }
 
-// counter is told of the bytes that are written to it.
+// byteCounter is an io.Writer that calls the function with the length of each write and discards
+// the data.
 type counter func(n int64)
 
 func (c counter) Write(p []byte) (int, error) {
@@ -381,7 +409,8 @@ func (c counter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// digest returns the hash of an object, all of it: a body that ends early is an error.
+// digest returns the SHA-256 hash of an object. It returns an error if the object does not have
+// exactly size bytes.
 func digest(ctx context.Context, bkt bucket.Bucket, key string, size int64) ([]byte, error) {
 	body, err := bkt.Get(ctx, key)
 	if err != nil {

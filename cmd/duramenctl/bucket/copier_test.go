@@ -28,14 +28,14 @@ import (
 
 const tenantID = "team-a"
 
-// place is a bucket in memory with the owner of its manifests.
+// testBucket is an in-memory bucket with a manifest owner.
 type place struct {
 	*bucket.InMemory
 	owner *manifest.Owner
 	t     *testing.T
 	n     uint64
 
-	sources []ulid.ULID // of the next blocks, none for themselves
+	sources []ulid.ULID // sources of the blocks added next; if empty, each block is its own source
 }
 
 func newPlace(t *testing.T) *place {
@@ -49,7 +49,7 @@ func (p *place) put(key string, data []byte) {
 	require.NoError(p.t, p.Put(p.t.Context(), key, bytes.NewReader(data), int64(len(data))))
 }
 
-// add uploads and announces a block with random-looking files. What is in them does not matter here.
+// add uploads a block with arbitrary file contents and adds it to the manifest.
 func (p *place) add() ulid.ULID {
 	p.t.Helper()
 	p.n++
@@ -91,7 +91,8 @@ func contents(t *testing.T, b bucket.Bucket) map[string]string {
 	return all
 }
 
-// requireConsistent insists that nothing in a bucket names what is not there: manifests their blocks, meta.json its files.
+// requireConsistent checks that b contains every block that a manifest lists and every file that a
+// meta.json lists.
 func requireConsistent(t *testing.T, b bucket.Bucket) {
 	t.Helper()
 	all := contents(t, b)
@@ -135,7 +136,7 @@ func TestCopyIsEqualAndResumable(t *testing.T) {
 	require.Equal(t, plans[1].bytes, sent.Load())
 	want := contents(t, src)
 	for n := range uint64(2) {
-		delete(want, manifest.Key(tenantID, n+1)) // only the last five go along
+		delete(want, manifest.Key(tenantID, n+1)) // only the last five versions are copied
 	}
 	require.Equal(t, want, contents(t, dst))
 
@@ -163,7 +164,8 @@ func TestCopyIsEqualAndResumable(t *testing.T) {
 	require.Len(t, m.Blocks, 8)
 }
 
-// TestRulesComeAlong: they are copied with their tenant, and again when they have changed.
+// TestCopyIncludesRules checks that a tenant's rules are copied, and are copied again after they
+// change.
 func TestRulesComeAlong(t *testing.T) {
 	src, dst := newPlace(t), newPlace(t)
 	src.add()
@@ -184,7 +186,8 @@ func TestRulesComeAlong(t *testing.T) {
 	}
 }
 
-// TestCopiedVersionsAreWhole, also where the source has left what never changes to a version that does not go along.
+// TestCopiedVersionsAreSelfContained covers a source manifest that stores its block sources in an
+// older version, which is not copied.
 func TestCopiedVersionsAreWhole(t *testing.T) {
 	src, dst := newPlace(t), newPlace(t)
 	for range 2000 {
@@ -209,8 +212,9 @@ func TestCopiedVersionsAreWhole(t *testing.T) {
 	}
 }
 
-// TestInterruptedAnywhere ends the copy at each operation of either bucket, in every way, and goes on: at no moment does the
-// destination name what it has not, and the end is the same.
+// TestCopyResumesAfterInterruption interrupts the copy before and after each operation on the
+// destination, and then resumes it. The destination must be consistent at all times and equal to
+// the source at the end.
 func TestInterruptedAnywhere(t *testing.T) {
 	src := newPlace(t)
 	for range 2 {
@@ -225,7 +229,7 @@ func TestInterruptedAnywhere(t *testing.T) {
 				if op.N < n {
 					return faultbucket.None
 				}
-				if op.N == n { // as when the process dies: nothing follows
+				if op.N == n { // Simulate a crash: all later operations fail.
 					cancel()
 					return fault
 				}
@@ -247,7 +251,7 @@ func TestInterruptedAnywhere(t *testing.T) {
 	}
 }
 
-// watcher looks at the bucket after each write.
+// writeHookBucket calls after at the end of each write.
 type watcher struct {
 	bucket.Bucket
 	after func()
@@ -263,7 +267,7 @@ func (w *watcher) PutIfAbsent(ctx context.Context, key string, data []byte) erro
 	return w.Bucket.PutIfAbsent(ctx, key, data)
 }
 
-// TestPassingFaultsAreGotOver: bodies that break off and puts that fail once.
+// TestCopyRetriesTransientFaults covers truncated downloads and uploads that fail once.
 func TestPassingFaultsAreGotOver(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After, faultbucket.Truncate} {
 		src, dst := newPlace(t), newPlace(t)
@@ -286,7 +290,8 @@ func TestPassingFaultsAreGotOver(t *testing.T) {
 	}
 }
 
-// TestWhatWasSentIsReadBack: a store that damages what it takes is found out by default.
+// TestCopyDetectsCorruptUpload checks that the default verification detects a destination that
+// corrupts uploaded objects.
 func TestWhatWasSentIsReadBack(t *testing.T) {
 	src, dst := newPlace(t), newPlace(t)
 	id := src.add()
@@ -298,7 +303,7 @@ func TestWhatWasSentIsReadBack(t *testing.T) {
 	_, err = newCopier(src, bad, options{verify: verifySizes}).tenant(t.Context(), tenantID)
 	require.NoError(t, err, "sizes are right")
 
-	// The damage is found by reading everything, and named; neither side is touched.
+	// verifyAll finds and reports the corrupt object without modifying it.
 	before := contents(t, dst)
 	_, err = newCopier(src, dst, options{verify: verifyAll}).tenant(t.Context(), tenantID)
 	require.ErrorIs(t, err, errDiffers)
@@ -310,7 +315,7 @@ func TestWhatWasSentIsReadBack(t *testing.T) {
 	require.Equal(t, contents(t, src), contents(t, dst))
 }
 
-// damager changes a byte of one object on its way in.
+// corruptingBucket flips one bit of the object with the given key when it is uploaded.
 type damager struct {
 	bucket.Bucket
 	key string
@@ -372,7 +377,8 @@ func TestDivergedDestinations(t *testing.T) {
 	}
 }
 
-// TestOldVersionsMayBeGone: the source has deleted the version that the destination is at.
+// TestCopyAfterSourceDeletedOldVersion covers a source that has deleted the manifest version that
+// the destination is at.
 func TestOldVersionsMayBeGone(t *testing.T) {
 	src, dst := newPlace(t), newPlace(t)
 	src.add()
@@ -385,7 +391,8 @@ func TestOldVersionsMayBeGone(t *testing.T) {
 	requireConsistent(t, dst)
 }
 
-// TestIncompleteBlocks: a block that is broken in the source keeps the manifest back, unless that is accepted.
+// TestIncompleteBlocks checks that an incomplete source block prevents the manifest from being
+// copied, unless acceptIncomplete is set.
 func TestIncompleteBlocks(t *testing.T) {
 	for _, name := range []string{block.MetaName, block.IndexName, block.SegmentName(2)} {
 		src, dst := newPlace(t), newPlace(t)
@@ -403,7 +410,8 @@ func TestIncompleteBlocks(t *testing.T) {
 	}
 }
 
-// TestSidecarsMayDiffer: they are derived, and the manifest that is copied says the sizes of the source's.
+// TestSeriesIndexIsOverwritten checks that a different series index in the destination is replaced.
+// The file is derived data, and the copied manifest records the size of the source's file.
 func TestSidecarsMayDiffer(t *testing.T) {
 	src, dst := newPlace(t), newPlace(t)
 	key := block.Key(tenantID, src.add(), block.SeriesIndexName)
@@ -423,7 +431,7 @@ func TestSidecarsMayDiffer(t *testing.T) {
 	other := newPlace(t)
 	without := faultbucket.New(src, func(op faultbucket.Op) faultbucket.Fault {
 		if op.Method == "Get" && op.Key == key {
-			require.NoError(t, src.Delete(t.Context(), key)) // after it was listed
+			require.NoError(t, src.Delete(t.Context(), key)) // The object disappears after the listing.
 		}
 		return faultbucket.None
 	})
@@ -432,8 +440,8 @@ func TestSidecarsMayDiffer(t *testing.T) {
 	require.NotContains(t, contents(t, other), key)
 }
 
-// TestADamagedSourceSpoilsNoCopy: an object that was cut in the source does not replace the whole one of an earlier copy,
-// whatever is accepted.
+// TestCorruptSourceDoesNotOverwriteCopy checks that a truncated source object never replaces the
+// intact object of an earlier copy, even with acceptIncomplete.
 func TestADamagedSourceSpoilsNoCopy(t *testing.T) {
 	src, dst := newPlace(t), newPlace(t)
 	key := block.Key(tenantID, src.add(), block.IndexName)
@@ -449,7 +457,8 @@ func TestADamagedSourceSpoilsNoCopy(t *testing.T) {
 	require.Equal(t, copied, contents(t, dst))
 }
 
-// TestWhileTheSourceChanges: blocks are added during the copy, and one is merged away and deleted under its hands.
+// TestCopyRestartsWhenSourceChanges adds a block during the copy and deletes the block that is
+// being copied.
 func TestWhileTheSourceChanges(t *testing.T) {
 	src, dst := newPlace(t), newPlace(t)
 	first := src.add()
@@ -471,7 +480,7 @@ func TestWhileTheSourceChanges(t *testing.T) {
 	requireConsistent(t, dst)
 }
 
-// replaceWithout writes a version without one block, as a compactor will.
+// replaceWithout writes a new manifest version that removes the given block, as a compactor would.
 func (p *place) replaceWithout(id ulid.ULID) {
 	p.t.Helper()
 	v, err := p.owner.Refresh(p.t.Context(), tenantID)
@@ -491,7 +500,7 @@ func (p *place) replaceWithout(id ulid.ULID) {
 	require.NoError(p.t, p.PutIfAbsent(p.t.Context(), manifest.Key(tenantID, next.Version), raw))
 }
 
-// hook calls before each Get.
+// getHookBucket calls before at the start of each Get.
 type hook struct {
 	bucket.Bucket
 	before func(key string)

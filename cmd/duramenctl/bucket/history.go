@@ -11,11 +11,13 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// keepVersions is how many of the newest versions go along: those that a manifest's owner keeps.
+// keepVersions is the maximum number of recent manifest versions to copy. It equals the number of
+// versions that manifest.Owner keeps.
 const keepVersions = 5
 
-// histories returns the newest manifests of a tenant in source and destination, with version 0 where there is none. It is
-// errDiverged unless the destination's is the beginning of the source's, or is to be replaced.
+// loadManifests returns the tenant's latest manifests in the source and the destination. A missing
+// manifest has version 0. If the destination's history is not a prefix of the source's,
+// loadManifests returns errDiverged, unless replaceDiverged is set.
 func (c *copier) histories(ctx context.Context, tenantID string) (from, to *manifest.Manifest, err error) {
 	if from, err = c.srcManifests.Refresh(ctx, tenantID); err != nil {
 		return nil, nil, fmt.Errorf("source: %w", damaged(err))
@@ -23,11 +25,13 @@ func (c *copier) histories(ctx context.Context, tenantID string) (from, to *mani
 	if to, err = c.dstManifests.Refresh(ctx, tenantID); err != nil {
 		return from, nil, fmt.Errorf("destination: %w", damaged(err))
 	}
+
 	err = c.related(ctx, from, to)
 	if errors.Is(err, errDiverged) && c.o.replaceDiverged && from.Version > 0 {
-		// The source's state becomes the next version there or, when the source is further, stays its own. A server that reads the
-		// destination counts versions up, and finds the latter only when it starts again. Blocks of the destination that the source
-		// does not list stay as objects that no manifest names.
+		// The source manifest becomes the next version in the destination, or keeps its version
+		// number if that is higher. In the second case, a server on the destination finds the
+		// manifest only after a restart, because it probes version numbers one by one. Blocks that
+		// only the destination has remain in the bucket, unlisted.
 		if next := *from; from.Version <= to.Version {
 			next.Version, next.SwapID = to.Version+1, rand.Text()
 			from = &next
@@ -37,7 +41,8 @@ func (c *copier) histories(ctx context.Context, tenantID string) (from, to *mani
 	return from, to, err
 }
 
-// damaged marks the error of a manifest that cannot be read for what is in it.
+// markCorrupt wraps err in errCorruptManifest if err reports corruption, and otherwise returns err
+// unchanged.
 func damaged(err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
 		return fmt.Errorf("%w: %w", errManifest, err)
@@ -45,7 +50,8 @@ func damaged(err error) error {
 	return err
 }
 
-// related returns errDiverged unless the destination's newest version is one that the source has had.
+// checkAncestor returns errDiverged unless the destination manifest to is the source manifest from
+// or an earlier version of it.
 func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error {
 	switch {
 	case to.Version == 0:
@@ -55,6 +61,7 @@ func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error
 	case to.Version > from.Version:
 		return fmt.Errorf("%w: it is at version %d, the source at %d", errDiverged, to.Version, from.Version)
 	}
+
 	same, err := c.srcManifests.ReadVersion(ctx, from.Tenant, to.Version)
 	switch {
 	case err == nil && same.SwapID != to.SwapID:
@@ -64,7 +71,9 @@ func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error
 	case !errors.Is(err, bucket.ErrNotFound):
 		return fmt.Errorf("source: %w", damaged(err))
 	}
-	// The source has deleted that version, as it does after some hours. What it listed, the newest one still knows.
+
+	// The source has already deleted that version, which happens after a few hours. Its latest
+	// version still has a record of every block that the deleted version listed.
 	for _, b := range to.Blocks {
 		there, listed := from.Find(b.ULID)
 		if listed && (there.AddedVersion != b.AddedVersion || there.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
@@ -75,7 +84,8 @@ func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error
 	return nil
 }
 
-// copyManifests puts the source's newest version, and before it those of the last few whose blocks were copied.
+// copyManifests writes the source's latest manifest version to the destination. It first copies the
+// recent older versions whose blocks have all been copied.
 func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest) error {
 	for n := max(from.Version-min(from.Version, keepVersions-1), to.Version+1, 1); n < from.Version; n++ {
 		m, err := c.srcManifests.ReadVersion(ctx, from.Tenant, n)
@@ -85,7 +95,7 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 		if err != nil {
 			return fmt.Errorf("source: %w", damaged(err))
 		}
-		copied := true // else it lists blocks that have been merged or removed since
+		copied := true // False if the version lists a block that has since been compacted or removed.
 		for _, b := range m.Blocks {
 			_, listed := from.Find(b.ULID)
 			copied = copied && listed
@@ -99,7 +109,9 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 	return c.putManifest(ctx, *from)
 }
 
-// putManifest creates a version, with all sources. Whatever the bucket answers, the object under the key decides.
+// putManifest writes m to the destination as a self-contained version that includes all block
+// sources. The result of a failed write is uncertain, so putManifest reads the version back to
+// decide whether the write succeeded.
 func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	m.SourcesIn = 0
 	raw, err := manifest.Encode(&m)

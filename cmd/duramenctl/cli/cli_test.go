@@ -21,7 +21,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// calls records how the commands of tree were run.
+// calls records the invocations of the commands that testCommands returns.
 type calls struct {
 	colour string
 	args   []string
@@ -52,7 +52,7 @@ func tree(c *calls) Command {
 	}
 }
 
-// invoke runs the tree and returns the exit code and what was written.
+// invoke runs the test commands and returns the exit code and the output.
 func invoke(t *testing.T, c *calls, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
@@ -216,9 +216,10 @@ func TestAccessToAServer(t *testing.T) {
 	require.ErrorContains(t, err, "-tls: ca_file")
 }
 
-// TestThePasswordIsForOneServer: where that redirects to another one, or from https to http, it is not sent along.
+// TestPasswordIsNotSentToOtherServers checks that the password is sent neither after a redirect to
+// another host, nor over HTTP if the configured URL uses HTTPS.
 func TestThePasswordIsForOneServer(t *testing.T) {
-	seen := map[string]bool{} // whether a password came, by path
+	seen := map[string]bool{} // by path: whether the request carried a password
 	note := func(_ http.ResponseWriter, r *http.Request) { _, _, seen[r.URL.Path] = r.BasicAuth() }
 	other := httptest.NewServer(http.HandlerFunc(note))
 	defer other.Close()

@@ -1,7 +1,10 @@
-// Package cli runs a tree of commands on the flag package of the standard library: usage with an example at every
-// level, exit codes that scripts can rely on, and progress of long work. It knows no command of its own and takes its
-// outputs from the caller, so that a test runs a command as a shell would. Read cmd/duramenctl next, which holds the table
-// of commands.
+// Package cli is a small framework for command-line tools with subcommands, built on the standard
+// flag package. Main runs a tree of Command values, prints help at every level, and maps errors to
+// stable exit codes. Server is the HTTP client of the commands, and Text and Progress format their
+// output.
+//
+// The package defines no commands itself. The caller supplies the output streams in Env, so that
+// tests can run a command in process.
 package cli
 
 import (
@@ -19,30 +22,32 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// Command is one node of the tree: a group with Commands and no Run, or a leaf with Run.
+// Command is a node in the command tree. A group sets Commands and leaves Run nil. A runnable
+// command sets Run.
 type Command struct {
-	Name    string // one word
-	Args    string // what follows the name, such as "[flags] EXPR"
-	Summary string // one line without a period
-	Long    string // optional: what is worth knowing, in paragraphs
-	Example string // at least one line that can be pasted
+	Name    string // single word
+	Args    string // usage text after the name, such as "[flags] EXPR"
+	Summary string // one-line description without a final period
+	Long    string // optional detailed description
+	Example string // at least one complete command line
 
-	// Flags registers the command's flags on a fresh set, with defaults that hold when a flag is not given.
+	// Flags registers the command's flags and their defaults on a new flag set.
 	Flags func(f *flag.FlagSet)
-	// Run does the work. It returns when ctx ends. args are the arguments that are no flags.
+	// Run executes the command with the positional arguments args. It must return when ctx is
+	// canceled.
 	Run func(ctx context.Context, env Env, args []string) error
 
 	Commands []Command
 }
 
-// Env is what a command may use of the process around it.
+// Env holds the output streams of a command and their terminal properties.
 type Env struct {
 	Stdout, Stderr io.Writer
-	Terminal       bool // Stderr is a terminal
-	Width          int  // columns of the terminal that Stdout is, 0 when it is none
+	Terminal       bool // true if Stderr is a terminal
+	Width          int  // width of Stdout in columns, or 0 if it is not a terminal
 }
 
-// ProcessEnv is the environment of this process.
+// ProcessEnv returns the Env of the current process.
 func ProcessEnv() Env {
 	env := Env{Stdout: os.Stdout, Stderr: os.Stderr}
 	if size, err := unix.IoctlGetWinsize(int(os.Stdout.Fd()), unix.TIOCGWINSZ); err == nil {
@@ -53,7 +58,8 @@ func ProcessEnv() Env {
 	return env
 }
 
-// Main runs the command that args name, below root, and returns the exit code. An error is written to env.Stderr.
+// Main runs the subcommand of root that args select and returns the process exit code. If the
+// command fails, Main prints the error to env.Stderr.
 func Main(ctx context.Context, root Command, args []string, env Env) int {
 	path, err := run(ctx, root, root.Name, args, env)
 	code := exitCode(err)
@@ -66,16 +72,19 @@ func Main(ctx context.Context, root Command, args []string, env Env) int {
 	return code
 }
 
-// errHelpShown is the error of a command line that stops at a group.
+// errHelpShown is returned if the command line names a group but no subcommand. Main does not print
+// it, because the group's help has already been printed.
 var errHelpShown = Usagef("which command?")
 
-// run returns the path of the command that it ran, or of the group in which there is none.
+// run resolves args to a command below c and runs that command. It returns the full name of the
+// command, or of the last group reached if no command matches.
 func run(ctx context.Context, c Command, path string, args []string, env Env) (string, error) {
 	f := flag.NewFlagSet(c.Name, flag.ContinueOnError)
 	f.SetOutput(io.Discard)
 	if c.Flags != nil {
 		c.Flags(f)
 	}
+
 	if c.Run != nil {
 		rest, err := parse(f, args)
 		switch {
@@ -87,6 +96,7 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 		}
 		return path, c.Run(ctx, env, rest)
 	}
+
 	if len(args) == 0 {
 		writeHelp(env.Stderr, c, path, f)
 		return path, errHelpShown
@@ -96,8 +106,9 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 			writeHelp(env.Stdout, c, path, f)
 			return path, nil
 		}
-		args = append(slices.Clone(args[1:]), "-h") // that of the command which the others name
+		args = append(slices.Clone(args[1:]), "-h") // Rewrite "help COMMAND" as "COMMAND -h".
 	}
+
 	name := args[0]
 	names := make([]string, len(c.Commands))
 	for i, next := range c.Commands {
@@ -106,14 +117,15 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 		}
 		names[i] = next.Name
 	}
+
 	if strings.HasPrefix(name, "-") {
 		return path, Usagef("flag %s stands before the command", name)
 	}
 	return path, Usagef("unknown command %q%s", name, settings.DidYouMean(name, names))
 }
 
-// parse sets the flags that args give and returns the other arguments. Unlike flag.Parse it takes flags behind
-// arguments too; what follows "--" is never a flag.
+// parse parses the flags in args and returns the positional arguments. Unlike flag.Parse, it also
+// accepts flags after positional arguments. All arguments after "--" are positional.
 func parse(f *flag.FlagSet, args []string) (rest []string, err error) {
 	for {
 		if err := f.Parse(args); err != nil {
@@ -127,7 +139,7 @@ func parse(f *flag.FlagSet, args []string) (rest []string, err error) {
 	}
 }
 
-// writeHelp writes what -h shows of a command, whose flags f has with their defaults.
+// writeHelp prints the help text of c to w. The flags of c must already be registered on f.
 func writeHelp(w io.Writer, c Command, path string, f *flag.FlagSet) {
 	usage := c.Args
 	if usage == "" && len(c.Commands) > 0 {
@@ -143,7 +155,7 @@ func writeHelp(w io.Writer, c Command, path string, f *flag.FlagSet) {
 		for _, next := range c.Commands {
 			list.Row("  "+next.Name, next.Summary)
 		}
-		_ = list.Flush() // as with what stands before it, nobody is told
+		_ = list.Flush() // Write errors are ignored throughout the help output.
 		fmt.Fprintf(w, "\nRun %q for the help of one.\n", path+" COMMAND -h")
 	}
 	if c.Example != "" {
@@ -156,31 +168,36 @@ func writeHelp(w io.Writer, c Command, path string, f *flag.FlagSet) {
 	}
 }
 
-// Exit codes of every command.
+// Exit codes shared by all commands.
 const (
-	// ExitDone: the work is done and what it found is right.
+	// ExitOK means that the command succeeded and found no problems.
 	ExitDone = 0
-	// ExitFailed: the work could not be done, because a server is away, a file cannot be read or the user stopped it.
+	// ExitFailed means that the command could not complete, for example because a server is
+	// unreachable, a file is unreadable or the user interrupted it.
 	ExitFailed = 1
-	// ExitUsage: the command line is wrong. Nothing was done.
+	// ExitUsage means that the command line is invalid. The command has not changed anything.
 	ExitUsage = 2
-	// ExitWrong: the work is done, and what it looked at is wrong, such as samples that miss or a bad block.
+	// ExitCheckFailed means that the command completed and found a problem in the data, such as
+	// missing samples or a corrupt block.
 	ExitWrong = 3
 )
 
-// ErrWrong marks the error of a command that did all its work and found something wrong. Main answers ExitWrong.
+// ErrCheckFailed marks the error of a command that completed and found a problem in the data. Main
+// maps it to ExitCheckFailed.
 var ErrWrong = errors.New("something is wrong")
 
-// ErrUsage marks the error of a command line that cannot be followed. Main answers ExitUsage and names the help.
+// ErrUsage marks an error caused by an invalid command line. Main maps it to ExitUsage and prints
+// how to get help.
 var ErrUsage = errors.New("wrong usage")
 
-// marked is an error with one of the marks above. Its text is the error's own.
+// markedError wraps err so that errors.Is also matches mark, which is ErrCheckFailed or ErrUsage.
+// The message of err is unchanged.
 type marked struct{ err, mark error }
 
 func (m marked) Error() string   { return m.err.Error() }
 func (m marked) Unwrap() []error { return []error{m.err, m.mark} }
 
-// Wrong marks err with ErrWrong. Wrong(nil) is nil.
+// CheckFailed wraps err so that it matches ErrCheckFailed. It returns nil if err is nil.
 func Wrong(err error) error {
 	if err == nil {
 		return nil
@@ -188,12 +205,12 @@ func Wrong(err error) error {
 	return marked{err, ErrWrong}
 }
 
-// Usagef returns an error marked with ErrUsage.
+// Usagef formats an error like fmt.Errorf and makes it match ErrUsage.
 func Usagef(format string, args ...any) error {
 	return marked{fmt.Errorf(format, args...), ErrUsage}
 }
 
-// exitCode maps the error of a command to the code that the process ends with.
+// exitCode returns the process exit code for the error that a command returned.
 func exitCode(err error) int {
 	switch {
 	case err == nil:

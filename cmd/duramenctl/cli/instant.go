@@ -10,11 +10,13 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// maxSeconds keeps milliseconds in an int64 and years in what RFC 3339 can write: about the year 9999.
+// maxSeconds is the largest accepted Unix timestamp, the end of the year 9999. Up to this limit, a
+// time fits in int64 milliseconds and can be formatted as RFC 3339.
 const maxSeconds = 253_402_300_799
 
-// Instant reads a point in time: "now", a time ago such as "-1h30m" or "now-1d", seconds since the Unix epoch, or a date
-// with or without a time of day, in UTC unless it names a zone.
+// ParseTime parses a time given on the command line. It accepts "now", an offset from now such as
+// "-1h30m" or "now-1d", a Unix timestamp in seconds, or a date with an optional time of day. A date
+// without a time zone is in UTC.
 func Instant(text string, now time.Time) (time.Time, error) {
 	if text == "now" {
 		return now, nil
@@ -27,6 +29,7 @@ func Instant(text string, now time.Time) (time.Time, error) {
 			return t.UTC(), nil
 		}
 	}
+
 	offset := strings.TrimPrefix(text, "now")
 	if d, err := duration.Parse(strings.TrimLeft(offset, "+-")); err == nil && len(offset) > 1 && offset[1] != '-' && offset[1] != '+' {
 		switch offset[0] {

@@ -11,26 +11,28 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// Text is written for people, when it is flushed: lines, and rows that follow one another in columns.
+// Text writes human-readable output that consists of plain lines and table rows. Consecutive rows
+// are aligned in columns. The caller must call Flush at the end.
 type Text struct{ *tabwriter.Writer }
 
-// NewText returns a text that goes to w.
+// NewText returns a Text that writes to w.
 func NewText(w io.Writer) Text { return Text{tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)} }
 
-// Linef adds a line.
+// Linef writes a formatted line and appends a newline.
 func (t Text) Linef(format string, args ...any) { fmt.Fprintf(t, format+"\n", args...) }
 
-// Row adds a row.
+// Row writes a table row with one column per cell.
 func (t Text) Row(cells ...any) { t.Linef(strings.Repeat("%v\t", len(cells)-1)+"%v", cells...) }
 
-// How often progress is written: as a rewritten line a person watches, or as lines of a log.
+// Minimum intervals between progress updates. On a terminal, each update overwrites the previous
+// line. Otherwise, each update is a new line.
 const (
 	everyOnTerminal = 200 * time.Millisecond
 	everyInLog      = 10 * time.Second
 )
 
-// Progress tells on Stderr how far long work is. It starts no goroutine: it writes when it is told of progress. It is
-// safe for concurrent use.
+// Progress prints the progress of a long-running operation to standard error. It prints only from
+// within its methods and starts no goroutine. It is safe for concurrent use.
 type Progress struct {
 	env        Env
 	what, unit string
@@ -42,14 +44,15 @@ type Progress struct {
 	ended, shown   bool
 }
 
-// NewProgress begins to tell of work. what names it ("copy"), total is its size, or 0 when unknown, in unit: "bytes"
-// are written in their multiples, any other unit by its name.
+// NewProgress returns a Progress for the named operation, such as "copy". total is the amount of
+// work in the given unit, or 0 if it is unknown. The unit "bytes" is formatted as KiB, MiB and so
+// on. Any other unit is printed after the count.
 func NewProgress(env Env, what string, total int64, unit string) *Progress {
 	now := time.Now()
 	return &Progress{env: env, what: what, unit: unit, total: total, started: now, wrote: now}
 }
 
-// Add tells that n more are done.
+// Add increases the amount of completed work by n.
 func (p *Progress) Add(n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -57,7 +60,7 @@ func (p *Progress) Add(n int64) {
 	p.write(false)
 }
 
-// Set tells that n are done altogether.
+// Set sets the amount of completed work to n.
 func (p *Progress) Set(n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -65,7 +68,8 @@ func (p *Progress) Set(n int64) {
 	p.write(false)
 }
 
-// Clear makes room for another line on a terminal. The next Add or Set that is due writes the progress again.
+// Clear erases the progress line from the terminal, so that the caller can print other output. A
+// later Add or Set redraws the line.
 func (p *Progress) Clear() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -75,7 +79,7 @@ func (p *Progress) Clear() {
 	}
 }
 
-// Done writes the last line. Calls after the first, and those of Add and Set after it, write nothing.
+// Done prints the final progress line. After Done, calls to Add, Set and Done print nothing.
 func (p *Progress) Done() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -83,8 +87,9 @@ func (p *Progress) Done() {
 	p.ended = true
 }
 
-// write writes a line when one is due: done of total, the mean rate since the start, and the time left at that rate. The caller
-// holds mu.
+// write prints a progress line if last is true or the update interval has passed. The line shows
+// the completed and total work, the average rate, and the estimated remaining time. The caller must
+// hold p.mu.
 func (p *Progress) write(last bool) {
 	every, format := everyInLog, "%s\n"
 	if p.env.Terminal {
@@ -93,11 +98,13 @@ func (p *Progress) write(last bool) {
 			format += "\n"
 		}
 	}
+
 	now := time.Now()
 	if p.ended || !last && now.Sub(p.wrote) < every {
 		return
 	}
 	p.wrote, p.shown = now, p.env.Terminal
+
 	amount, unit := unitfmt.Count, " "+p.unit
 	if p.unit == "bytes" {
 		amount, unit = unitfmt.Bytes, ""
@@ -106,6 +113,7 @@ func (p *Progress) write(last bool) {
 	if p.total > 0 {
 		done = fmt.Sprintf("%s/%s%s (%d%%)", amount(p.done), amount(p.total), unit, int(100*float64(p.done)/float64(p.total)))
 	}
+
 	rate := float64(p.done) / max(elapsed.Seconds(), 1e-3)
 	line := fmt.Sprintf("%s: %s, %s/s", p.what, done, amount(int64(rate)))
 	if last {

@@ -17,26 +17,27 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// DefaultURL is where a Duramen with default settings listens.
+// DefaultURL is the address of a local Duramen server with default settings.
 const DefaultURL = "http://localhost:9009"
 
-// Server is what a command knows of a server that it speaks to.
+// Server holds the address and credentials of a Duramen server, and sends HTTP requests to it.
 type Server struct {
 	URL    string
-	Tenant string // empty: no header is sent, and a single node uses its default tenant
+	Tenant string // If empty, no tenant header is sent, and a single node uses its default tenant.
 
-	// What a server that is protected asks for.
+	// Basic authentication and TLS settings.
 	Username, PasswordFile    string
 	CAFile, CertFile, KeyFile string
 }
 
-// RegisterFlags registers all flags.
+// RegisterFlags registers the -url, -tenant, basic authentication and TLS flags on f.
 func (s *Server) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterURL(f, DefaultURL, "Where Duramen listens, without a path.")
 	f.StringVar(&s.Tenant, "tenant", "", "The tenant (X-Scope-OrgID). Empty sends none: the server's default tenant.")
 }
 
-// RegisterURL registers all flags but -tenant.
+// RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
+// default and the help text of -url.
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 	f.StringVar(&s.URL, "url", value, usage)
 	f.StringVar(&s.Username, "basic-auth.username", "", "User name for the server, where it asks for one.")
@@ -46,7 +47,8 @@ func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 	f.StringVar(&s.KeyFile, "tls.key-file", "", "Key of the certificate, in PEM.")
 }
 
-// Validate checks the URL and takes a slash off its end, and checks the tenant and which files are named.
+// Validate checks the URL, the tenant ID and the combination of authentication and TLS flags. It
+// also removes trailing slashes from s.URL.
 func (s *Server) Validate() error {
 	u, err := url.Parse(s.URL)
 	if err == nil && u.Scheme != "http" && u.Scheme != "https" || err == nil && u.Host == "" {
@@ -59,6 +61,7 @@ func (s *Server) Validate() error {
 	if err != nil {
 		return Usagef("-url: %w", err)
 	}
+
 	s.URL = strings.TrimRight(s.URL, "/")
 	switch {
 	case (s.Username == "") != (s.PasswordFile == ""):
@@ -76,8 +79,9 @@ func (s *Server) Validate() error {
 	return nil
 }
 
-// Transport reads the files and returns base with what they say: base's requests to the URL's host carry the password, and its
-// connections the certificate. base must be new, and the URL valid. The error names the flag.
+// Transport loads the TLS and password files and returns a RoundTripper that uses them. The
+// password is sent only to the host in s.URL, which must be valid. Transport modifies base, so base
+// must be a new transport. Errors name the offending flag.
 func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 	to, err := url.Parse(s.URL)
 	if err != nil {
@@ -90,6 +94,7 @@ func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 		}
 		base.TLSClientConfig, base.ForceAttemptHTTP2 = config, true
 	}
+
 	if s.PasswordFile == "" {
 		return base, nil
 	}
@@ -100,7 +105,8 @@ func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 	return &authorized{base, to, s.Username, strings.TrimRight(string(data), "\r\n")}, nil
 }
 
-// authorized adds a user and a password to requests for one server, and to none for another that its answers redirect to.
+// basicAuthTransport adds basic authentication to requests for one server. It does not send the
+// credentials after a redirect to another host, or from HTTPS to HTTP.
 type authorized struct {
 	*http.Transport
 
@@ -117,7 +123,7 @@ func (t *authorized) RoundTrip(r *http.Request) (*http.Response, error) {
 	return t.Transport.RoundTrip(r)
 }
 
-// Client validates the flags and returns a client. It keeps no connection.
+// Client validates the flags and returns an HTTP client with keep-alives disabled.
 func (s *Server) Client() (*http.Client, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
@@ -126,13 +132,14 @@ func (s *Server) Client() (*http.Client, error) {
 	return &http.Client{Transport: transport}, err
 }
 
-// Response is what the server answered: its status and its whole body.
+// Response holds the status code and the complete body of an HTTP response.
 type Response struct {
 	Status int
 	Body   []byte
 }
 
-// Ask sends a form by POST, which has no limit of length as a URL has; without one it is a GET.
+// Request sends form to path in a POST request, which avoids URL length limits. If form is nil,
+// Request sends a GET request.
 func (s *Server) Ask(ctx context.Context, path string, form url.Values) (Response, error) {
 	if form == nil {
 		return s.Send(ctx, http.MethodGet, path, "", nil)
@@ -140,12 +147,14 @@ func (s *Server) Ask(ctx context.Context, path string, form url.Values) (Respons
 	return s.Send(ctx, http.MethodPost, path, "application/x-www-form-urlencoded", []byte(form.Encode()))
 }
 
-// Send sends a request with any method and body. The path is escaped.
+// Send sends an HTTP request with the given method and body to the server. The path must already be
+// URL-escaped.
 func (s *Server) Send(ctx context.Context, method, path, contentType string, body []byte) (Response, error) {
 	client, err := s.Client()
 	if err != nil {
 		return Response{}, err
 	}
+
 	req, err := http.NewRequestWithContext(ctx, method, s.URL+path, bytes.NewReader(body))
 	if err != nil {
 		return Response{}, err
@@ -157,6 +166,7 @@ func (s *Server) Send(ctx context.Context, method, path, contentType string, bod
 	if s.Tenant != "" {
 		req.Header.Set(tenant.HeaderName, s.Tenant)
 	}
+
 	res, err := client.Do(req)
 	if err != nil {
 		return Response{}, err
@@ -169,7 +179,8 @@ func (s *Server) Send(ctx context.Context, method, path, contentType string, bod
 	return Response{Status: res.StatusCode, Body: data}, nil
 }
 
-// AskJSON asks and reads the answer into v.
+// RequestJSON calls Request and decodes the JSON response into v. It returns an error if the status
+// is not 200.
 func (s *Server) AskJSON(ctx context.Context, path string, form url.Values, v any) error {
 	res, err := s.Ask(ctx, path, form)
 	if err != nil {
@@ -184,10 +195,12 @@ func (s *Server) AskJSON(ctx context.Context, path string, form url.Values, v an
 	return nil
 }
 
-// maxShown is how much of an unexpected body an error shows.
+// maxErrorBodyBytes is the maximum number of bytes of a response body that an error message
+// includes.
 const maxShown = 500
 
-// Error describes a response that is not what was asked for: its status and the beginning of its text.
+// Error returns an error that describes an unexpected response by its status and the start of its
+// body.
 func (r Response) Error() error {
 	text := strings.TrimSpace(strings.ToValidUTF8(string(r.Body[:min(len(r.Body), maxShown)]), ""))
 	return fmt.Errorf("the server answered %d %s: %s", r.Status, http.StatusText(r.Status), text)

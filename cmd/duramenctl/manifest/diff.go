@@ -50,6 +50,9 @@ duramenctl manifest diff -bucket=./data/bucket -format=json team-a 7 9`,
 	}
 }
 
+// diff prints the changes from manifest version numbers[0] to numbers[1]. If numbers[1] is 0, it
+// uses the latest version. If numbers[0] is 0, it compares the latest version with the objects in
+// the bucket.
 func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uint64) error {
 	if _, err := b.Tenants(ctx, tenantID); err != nil {
 		return err
@@ -61,6 +64,7 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 	if numbers[0] == 0 {
 		return diffBucket(ctx, b, tenantID)
 	}
+
 	from, _, err := read(ctx, b, tenantID, numbers[0])
 	if err != nil {
 		return err
@@ -73,30 +77,36 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 	})
 }
 
-// change is what differs from one version to another.
+// versionDiff describes the differences between two versions of a tenant's manifest.
 type change struct {
 	Tenant string `json:"tenant"`
 	From   uint64 `json:"from"`
 	To     uint64 `json:"to"`
-	// Entered and Left are blocks that only the second or only the first lists.
+	// Added holds the blocks that only version To lists. Removed holds the blocks that only version
+	// From lists.
 	Entered []manifest.Block `json:"entered"`
 	Left    []left           `json:"left"`
-	// Changed are the fields of blocks that both list, before and after, by their names in the manifest; null where one was absent.
+	// Changed holds the old and new value of each changed field, by block and JSON field name. A
+	// value is null if the field is absent in that version.
 	Changed map[ulid.ULID]map[string][2]json.RawMessage `json:"changed"`
-	// Remembered and Forgotten are removed blocks that only the second or only the first remembers.
+	// RemovalsAdded holds the block removal records that only version To has. RemovalsDropped holds
+	// the records that only version From has.
 	Remembered []ulid.ULID `json:"remembered"`
 	Forgotten  []ulid.ULID `json:"forgotten"`
-	// Lost are ranges of time that only the second has as lost.
+	// Lost holds the time ranges of lost samples that only version To records.
 	Lost []manifest.LostRange `json:"lost"`
 }
 
-// left is a block that is not listed any more.
+// removedBlock is a block that the first of two compared manifest versions lists and the second
+// does not.
 type left struct {
 	manifest.Block
-	// CoveredBy are the blocks that hold its samples now, none when the samples are gone.
+	// CoveredBy lists the blocks that now hold this block's samples. It is empty if the samples are
+	// gone.
 	CoveredBy []ulid.ULID `json:"covered_by,omitempty"`
 }
 
+// compare returns the changes from manifest a to manifest b.
 func compare(a, b *manifest.Manifest) change {
 	c := change{
 		Tenant: a.Tenant, From: a.Version, To: b.Version,
@@ -108,7 +118,10 @@ func compare(a, b *manifest.Manifest) change {
 			c.Lost = append(c.Lost, l)
 		}
 	}
-	madeInto := map[ulid.ULID][]ulid.ULID{} // the listed blocks by each of their sources: several when they are shards
+
+	// compactedInto maps each source block to the blocks in b that were compacted from it. Sharded
+	// compaction produces more than one such block.
+	madeInto := map[ulid.ULID][]ulid.ULID{}
 	for i := range b.Blocks {
 		now := &b.Blocks[i]
 		for _, source := range now.Sources {
@@ -120,6 +133,7 @@ func compare(a, b *manifest.Manifest) change {
 			c.Changed[now.ULID] = fields
 		}
 	}
+
 	for _, was := range a.Blocks {
 		if _, ok := b.Find(was.ULID); ok {
 			continue
@@ -137,6 +151,7 @@ func compare(a, b *manifest.Manifest) change {
 	return c
 }
 
+// removedOnlyIn returns the IDs of the blocks that have a removal record in m but not in other.
 func removedOnlyIn(m, other *manifest.Manifest) []ulid.ULID {
 	only := []ulid.ULID{}
 	for _, r := range m.Removed {
@@ -147,8 +162,9 @@ func removedOnlyIn(m, other *manifest.Manifest) []ulid.ULID {
 	return only
 }
 
-// differing returns the fields in which two descriptions of a block differ, by their names in the manifest: so a field that
-// is added to the format is compared too.
+// changedFields returns the fields that differ between two manifest entries of a block, keyed by
+// JSON name. It compares the JSON encodings, so that fields added to the format later are included
+// automatically.
 func differing(a, b *manifest.Block) map[string][2]json.RawMessage {
 	found := map[string][2]json.RawMessage{}
 	for i, block := range []*manifest.Block{a, b} {
@@ -167,12 +183,13 @@ func differing(a, b *manifest.Block) map[string][2]json.RawMessage {
 	return found
 }
 
-// write writes a line for each thing that changed.
+// write prints one line for each change.
 func (c *change) write(w cli.Text) {
 	describe := func(b *manifest.Block) string {
 		return fmt.Sprintf("%s %s to %s, level %d, %d series, %d samples, %s, %s", b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime),
 			b.Level, b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), writer(b))
 	}
+
 	for i := range c.Entered {
 		w.Linef("+ %s", describe(&c.Entered[i]))
 	}
@@ -185,6 +202,7 @@ func (c *change) write(w cli.Text) {
 		}
 		w.Linef("- %s; %s", describe(&c.Left[i].Block), where)
 	}
+
 	for _, id := range slices.SortedFunc(maps.Keys(c.Changed), ulid.ULID.Compare) {
 		var fields []string
 		for _, name := range slices.Sorted(maps.Keys(c.Changed[id])) {
@@ -193,6 +211,7 @@ func (c *change) write(w cli.Text) {
 		}
 		w.Linef("~ %s: %s", id, strings.Join(fields, ", "))
 	}
+
 	for _, id := range c.Remembered {
 		w.Linef("remembered as removed: %s", id)
 	}
@@ -202,12 +221,14 @@ func (c *change) write(w cli.Text) {
 	writeLost(w, c.Lost)
 }
 
-// diffBucket compares the newest version with the objects in the bucket.
+// diffBucket prints the differences between the tenant's latest manifest version and the objects in
+// the bucket.
 func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 	inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, tenantID)
 	if err != nil {
 		return err
 	}
+
 	found := slices.DeleteFunc(blocks.Compare(inv), func(f blocks.Found) bool { return f.State == blocks.Listed })
 	var wrong []error
 	for i := range found {
@@ -215,6 +236,7 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 			wrong = append(wrong, fmt.Errorf("block %s is listed and %s", f.ULID, f.Note))
 		}
 	}
+
 	return b.Write(map[string]any{"tenant": tenantID, "version": inv.Manifest.Version, "blocks": found}, func(w cli.Text) {
 		w.Linef("tenant %s, version %d: %d blocks listed, %d lack objects, %d in the bucket are not listed", tenantID, inv.Manifest.Version,
 			len(inv.Manifest.Blocks), len(wrong), len(found)-len(wrong))

@@ -1,6 +1,10 @@
-// Package manifest is the group of commands that look into manifests: what a version lists, what changed between two, how the
-// newest one compares with the objects in the bucket, and how to make one anew. It never takes an older version for one that
-// is damaged. Read package chunkstore/manifest next for what a manifest promises.
+// Package manifest implements the "duramenctl manifest" commands. A manifest is the versioned list
+// of a tenant's blocks in the bucket. The commands show a version, compare it with another version
+// or with the bucket, and rebuild a manifest from the blocks. They report a corrupt version as an
+// error and never silently use an older one.
+//
+// Command returns the command group, and PrintOverview prints a summary of all tenants. Package
+// chunkstore/manifest describes the guarantees of a manifest.
 package manifest
 
 import (
@@ -24,7 +28,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Command returns the group.
+// Command returns the "manifest" command group.
 func Command() cli.Command {
 	return cli.Command{
 		Name: "manifest", Summary: "show, compare and rebuild the manifests in a bucket",
@@ -33,13 +37,15 @@ func Command() cli.Command {
 	}
 }
 
-// read returns a version of a manifest, the newest for 0, and what versions the bucket has. A damaged one is an error marked as
-// cli.ErrWrong: the bucket could be read.
+// readVersion returns the given version of a tenant's manifest, or the latest version if number is
+// 0. It also returns the list of versions in the bucket. If the version is corrupt, or the tenant
+// has no latest version, the error matches cli.ErrCheckFailed.
 func read(ctx context.Context, b *target.Bucket, tenantID string, number uint64) (*manifest.Manifest, []manifest.Version, error) {
 	versions, err := b.Manifests.Versions(ctx, tenantID)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	wanted := number
 	if number == 0 {
 		if len(versions) == 0 {
@@ -47,6 +53,7 @@ func read(ctx context.Context, b *target.Bucket, tenantID string, number uint64)
 		}
 		wanted = versions[len(versions)-1].Number
 	}
+
 	m, err := b.Manifests.ReadVersion(ctx, tenantID, wanted)
 	switch {
 	case errors.Is(err, bucket.ErrNotFound):
@@ -101,10 +108,10 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 	}
 }
 
-// shown is one version as JSON.
+// showOutput is the JSON output of "manifest show" for one tenant.
 type shown struct {
 	manifest.Version
-	// Versions are all that the bucket has, ascending.
+	// Versions lists all manifest versions in the bucket in ascending order.
 	Versions []uint64           `json:"versions"`
 	Manifest *manifest.Manifest `json:"manifest"`
 }
@@ -117,6 +124,7 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 	if err != nil {
 		return err
 	}
+
 	out := shown{Manifest: m, Version: manifest.Version{Number: m.Version}}
 	for _, v := range versions {
 		out.Versions = append(out.Versions, v.Number)
@@ -124,6 +132,7 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 			out.Version = v
 		}
 	}
+
 	return b.Write(out, func(w cli.Text) {
 		w.Linef("tenant %s, version %d, written %s, %s\nversions in the bucket: %s", m.Tenant, m.Version,
 			target.Date(out.Written.UnixMilli()), unitfmt.Bytes(out.Bytes), strings.Trim(fmt.Sprint(out.Versions), "[]"))
@@ -140,6 +149,8 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 	})
 }
 
+// writerName returns the name of the instance or tool that wrote b, or a placeholder if Duramen did
+// not write the block.
 func writer(b *manifest.Block) string { return cmp.Or(b.Writer, "another program") }
 
 func writeLost(w cli.Text, lost []manifest.LostRange) {
@@ -148,7 +159,9 @@ func writeLost(w cli.Text, lost []manifest.LostRange) {
 	}
 }
 
-// notes says of a block what few blocks have, as of when the version was written.
+// blockNotes returns the NOTES column for b, which lists uncommon properties such as expiry and
+// external labels. written is the time at which the manifest version was written, and grace is the
+// tenant's expiry grace period.
 func notes(b *manifest.Block, written time.Time, grace time.Duration) string {
 	var parts []string
 	if b.ExpiredFor > 0 {
@@ -170,7 +183,7 @@ func notes(b *manifest.Block, written time.Time, grace time.Duration) string {
 	return strings.Join(parts, "; ")
 }
 
-// summary is one tenant in the overview.
+// tenantSummary is one row of the tenant overview.
 type summary struct {
 	target.Summary
 
@@ -179,7 +192,9 @@ type summary struct {
 	Error   string `json:"error,omitempty"`
 }
 
-// Overview writes a line for each tenant that has anything in the bucket. One whose manifest cannot be read does not hide the others.
+// PrintOverview prints a summary line for each tenant in the bucket. If a tenant's manifest is
+// missing or corrupt, PrintOverview still prints all tenants and then returns an error that matches
+// cli.ErrCheckFailed.
 func Overview(ctx context.Context, b *target.Bucket) error {
 	ids, err := b.Tenants(ctx, "")
 	if err != nil {
@@ -188,6 +203,7 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 	if len(ids) == 0 {
 		return target.NoBucket(b.Name())
 	}
+
 	rows, wrong := []summary{}, []error(nil)
 	for _, id := range ids {
 		row := summary{Summary: target.Summary{Tenant: id}}
@@ -206,6 +222,7 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 		}
 		rows = append(rows, row)
 	}
+
 	return b.Write(map[string][]summary{"tenants": rows}, func(w cli.Text) {
 		w.Row("TENANT", "VERSION", "BLOCKS", "SAMPLES", "SIZE", "FROM", "TO", "REMOVED", "LOST RANGES", "STATE")
 		for _, r := range rows {

@@ -36,7 +36,8 @@ func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 // id returns the n-th ULID.
 func id(n byte) ulid.ULID { return ulid.ULID{0, 0, 0, 0, 0, n} }
 
-// made returns a block of two hours, the n-th from 1970 on, made of sources or of nothing but itself.
+// testBlock returns the entry of a block that covers the n-th two-hour range since the Unix epoch.
+// Without sources, the block is its own source.
 func made(n byte, sources ...byte) manifest.Block {
 	b := manifest.Block{
 		ULID: id(n), MinTime: int64(n) * 7_200_000, MaxTime: int64(n+1) * 7_200_000, Level: 1, Series: 10, Samples: 1000, Chunks: 10,
@@ -51,7 +52,7 @@ func made(n byte, sources ...byte) manifest.Block {
 	return b
 }
 
-// put writes a file of the bucket.
+// put writes an object to the filesystem bucket in dir.
 func put(t *testing.T, dir, key string, data []byte) {
 	t.Helper()
 	name := filepath.Join(dir, filepath.FromSlash(key))
@@ -74,7 +75,8 @@ func putBlock(t *testing.T, dir string, n byte, names ...string) {
 	}
 }
 
-// story is a bucket in which tenant a merged blocks 1 and 2 into 4 and removed block 3, and tenant b has one block.
+// newTestBucket creates a filesystem bucket with two tenants. In tenant a, blocks 1 and 2 were
+// compacted into block 4, and block 3 was removed. Tenant b has one block.
 func story(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -180,7 +182,7 @@ func TestDiffOfVersions(t *testing.T) {
 	require.NotContains(t, out, id(3).String())
 	require.Contains(t, out, "remembered as removed: "+id(9).String()+"\n")
 
-	// From a newer version to an older one nothing has gone.
+	// A diff from a newer to an older version must not report samples as gone.
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3", "1")
 	require.Equal(t, cli.ExitDone, code)
 	require.Regexp(t, `(?m)^- `+id(4).String()+` .*; it entered after version 1$`, out)
@@ -264,7 +266,8 @@ func TestWrongUsageAndMissingThings(t *testing.T) {
 	}
 }
 
-// bucketOfBlocks is a filesystem bucket with n real blocks of tenant a, each with a version of its own.
+// bucketOfBlocks creates a filesystem bucket with n real blocks for tenant a. Each block is added
+// in a separate manifest version.
 func bucketOfBlocks(t *testing.T, n int) (dir string, ids []ulid.ULID) {
 	t.Helper()
 	dir = t.TempDir()

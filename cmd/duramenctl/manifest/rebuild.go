@@ -40,11 +40,11 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 	}
 }
 
-// rebuilt is what a rebuild did, or would do.
+// rebuildOutput is the result of "manifest rebuild", including that of a dry run.
 type rebuilt struct {
 	*reconcile.RebuildResult
 
-	// Change is how the new manifest differs from the newest one that can be read.
+	// Change holds the differences from the latest readable version to the rebuilt manifest.
 	Change change `json:"change"`
 }
 
@@ -59,6 +59,7 @@ func rebuild(ctx context.Context, b *target.Bucket, tenantID string, o reconcile
 	if err != nil {
 		return err
 	}
+
 	var wrong []error
 	for _, x := range r.Excluded {
 		if x.Missing {
@@ -81,6 +82,7 @@ func (r *rebuilt) write(w cli.Text) {
 	default:
 		w.Linef("tenant %s: version %d of the manifest can be read; compared with it:", tenantID, r.Newest)
 	}
+
 	r.Change.write(w)
 	for _, b := range r.Excluded {
 		what := "left out"
@@ -89,6 +91,7 @@ func (r *rebuilt) write(w cli.Text) {
 		}
 		w.Linef("%s: %s: %s", what, b.ULID, b.Reason)
 	}
+
 	if r.Manifest.Version > 0 {
 		w.Linef("written: version %d with %d blocks", r.Manifest.Version, len(r.Manifest.Blocks))
 	} else {

@@ -1,6 +1,9 @@
-// Package target owns what the commands have in common: the flags that name a bucket, the form of the output, and the
-// arguments that name tenants and blocks. It creates nothing where a bucket should be, so that a mistyped path is an error and no
-// empty bucket. Read package chunkstore/bucket/backend next, which opens buckets, and cmd/duramenctl/cli for servers and exit codes.
+// Package target provides the flags and helpers that duramenctl commands use to work on a bucket.
+// Flags.WithBucket opens the bucket given by -bucket or -config, Output prints results as a table
+// or as JSON, and ParseBlockArgs and ParseTenantArg parse positional arguments.
+//
+// A bucket directory is created only if the caller requests it. A mistyped path is therefore
+// reported as an error instead of being treated as an empty bucket.
 package target
 
 import (
@@ -27,14 +30,14 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Flags are those of a command that reads a bucket: -bucket, -config and -format.
+// Flags holds the -bucket, -config and -format flags of a command that reads a bucket.
 type Flags struct {
 	Output
 
 	Bucket, Config string
 }
 
-// RegisterFlags registers the flags.
+// RegisterFlags registers -bucket, -config and -format on f.
 func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterBucket(f)
 	f.Func("format", "The `form` of the output: table, which is the default, or json.", func(text string) error {
@@ -46,7 +49,7 @@ func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 	})
 }
 
-// RegisterBucket registers -bucket and -config alone.
+// RegisterBucket registers only -bucket and -config on f.
 func (s *Flags) RegisterBucket(f *flag.FlagSet) {
 	f.StringVar(&s.Bucket, "bucket", "", "The bucket: a `directory`, or s3://NAME/[PREFIX]?endpoint=HOST:PORT with the names of the S3 settings as further\n"+
 		"parameters, such as region=us-east-1, insecure=true or lookup=path. Keys come from the environment\n"+
@@ -54,13 +57,15 @@ func (s *Flags) RegisterBucket(f *flag.FlagSet) {
 	f.StringVar(&s.Config, "config", "", "A server's configuration `file`: the bucket is the one that it names.")
 }
 
-// Given reports whether a bucket was named.
+// HasBucket reports whether -bucket or -config is set.
 func (s *Flags) Given() bool { return s.Bucket != "" || s.Config != "" }
 
-// Output is the form of what a command writes: text for people, or JSON.
+// Output selects the output format of a command: human-readable text or JSON.
 type Output struct{ JSON bool }
 
-// Write writes v as one line of JSON, or what text makes. What is wrong about it becomes an error marked as cli.ErrWrong.
+// Write prints a command's result to env.Stdout. In JSON mode it prints v on one line, and
+// otherwise it calls text. If printing succeeds, Write returns the given problems as one error that
+// matches cli.ErrCheckFailed, or nil if there are none.
 func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), wrong ...error) error {
 	var b bytes.Buffer
 	var err error
@@ -77,7 +82,8 @@ func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), wrong ...error
 	return cmp.Or(err, cli.Wrong(errors.Join(wrong...)))
 }
 
-// Bucket is an opened bucket with its manifests, and where the command writes to.
+// Bucket bundles an open bucket with access to its manifests and the output settings of the running
+// command.
 type Bucket struct {
 	*backend.Store
 	Output
@@ -86,7 +92,7 @@ type Bucket struct {
 	Env       cli.Env
 }
 
-// With opens the bucket that the flags name, runs do and closes the bucket.
+// WithBucket opens the bucket given by -bucket or -config, calls do with it, and closes it.
 func (s *Flags) With(env cli.Env, do func(b *Bucket) error) (err error) {
 	bkt, err := s.open(env)
 	if err != nil {
@@ -113,7 +119,8 @@ func (s *Flags) open(env cli.Env) (*backend.Store, error) {
 	}
 }
 
-// OpenBucket opens the bucket that a path or URL names. create says whether a directory that does not exist is made.
+// OpenBucket opens the bucket at location, which is a directory path or a URL. A missing directory
+// is created if create is true, and is an error otherwise.
 func OpenBucket(env cli.Env, text string, create bool) (*backend.Store, error) {
 	cfg, err := backend.ParseURL(text)
 	if err != nil {
@@ -136,13 +143,14 @@ func open(env cli.Env, cfg backend.Config, defaultDir string, create bool) (*bac
 	return backend.New(cfg, defaultDir, log, nil)
 }
 
-// readConfig reads the bucket's section of a server's configuration file, and where its bucket is when that section does
-// not say. The other sections are the server's to check.
+// readConfig reads the bucket section of a server configuration file. It also returns the directory
+// that the server uses if the section does not set one. The other sections are not validated.
 func readConfig(name string) (cfg backend.Config, defaultDir string, err error) {
 	data, err := os.ReadFile(name)
 	if err != nil {
 		return cfg, "", err
 	}
+
 	flags := flag.NewFlagSet("", flag.ContinueOnError)
 	cfg.RegisterFlags(flags)
 	file := struct {
@@ -158,7 +166,8 @@ func readConfig(name string) (cfg backend.Config, defaultDir string, err error) 
 	return cfg, filepath.Join(file.DataDir, "bucket"), err
 }
 
-// Tenants returns the tenant that was named, if it has anything in the bucket, or all when none was.
+// Tenants returns the IDs of all tenants in the bucket. If only is not empty, Tenants returns just
+// that ID, or an error if the bucket has no data for that tenant.
 func (b *Bucket) Tenants(ctx context.Context, named string) ([]string, error) {
 	all, err := b.Manifests.Tenants(ctx)
 	if err != nil || named == "" {
@@ -170,26 +179,27 @@ func (b *Bucket) Tenants(ctx context.Context, named string) ([]string, error) {
 	return []string{named}, nil
 }
 
-// Write writes the output of a command to its standard output.
+// Write prints a command's result to standard output. See Output.Write for the arguments.
 func (b *Bucket) Write(v any, text func(w cli.Text), wrong ...error) error {
 	return b.Output.Write(b.Env, v, text, wrong...)
 }
 
-// Summary is what a manifest lists in all. MinTime and MaxTime are in milliseconds since the Unix epoch.
+// Summary holds the totals of all blocks in a tenant's manifest. MinTime and MaxTime are in
+// milliseconds since the Unix epoch.
 type Summary struct {
 	Tenant    string `json:"tenant"`
 	Version   uint64 `json:"version"`
 	Blocks    int    `json:"blocks"`
 	Samples   uint64 `json:"samples"`
-	SizeBytes int64  `json:"size_bytes"` // of the blocks
+	SizeBytes int64  `json:"size_bytes"` // total size of the blocks
 	MinTime   int64  `json:"min_time"`
 	MaxTime   int64  `json:"max_time"`
 }
 
-// Summarise adds the blocks of a manifest up.
+// Summarize returns the totals of all blocks in m.
 func Summarise(m *manifest.Manifest) Summary {
 	s := Summary{Tenant: m.Tenant, Version: m.Version, Blocks: len(m.Blocks)}
-	for i := range m.Blocks { // which are sorted by MinTime
+	for i := range m.Blocks { // Blocks are sorted by MinTime.
 		b := &m.Blocks[i]
 		s.Samples += b.Samples
 		s.SizeBytes += b.SizeBytes
@@ -198,13 +208,14 @@ func Summarise(m *manifest.Manifest) Summary {
 	return s
 }
 
-// NoBucket is the error of a place in which no tenant has anything: most often another directory than the bucket's.
+// NoBucketError returns the error for a location in which no tenant has a manifest. The usual cause
+// is that the user passed the wrong directory.
 func NoBucket(name string) error {
 	return fmt.Errorf("%s does not look like a bucket: no tenant in it has a manifest (a data directory has its bucket in "+
 		"its folder \"bucket\")", name)
 }
 
-// OneTenant reads the arguments of a command that takes one tenant.
+// ParseTenantArg checks that args consists of exactly one valid tenant ID and returns that ID.
 func OneTenant(args []string) (string, error) {
 	if len(args) != 1 {
 		return "", cli.Usagef("give one tenant")
@@ -213,7 +224,8 @@ func OneTenant(args []string) (string, error) {
 	return id, err
 }
 
-// Blocks reads "[TENANT [ULID…]]".
+// ParseBlockArgs parses command-line arguments of the form "[TENANT [ULID...]]". It returns an
+// empty tenant ID if there are no arguments.
 func Blocks(args []string) (tenantID string, ids []ulid.ULID, err error) {
 	if len(args) == 0 {
 		return "", nil, nil
@@ -231,8 +243,9 @@ func Blocks(args []string) (tenantID string, ids []ulid.ULID, err error) {
 	return args[0], ids, nil
 }
 
-// Date writes a time in milliseconds since the Unix epoch.
+// FormatTime formats a timestamp, given in milliseconds since the Unix epoch, as a UTC date and
+// time.
 func Date(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.DateTime) }
 
-// Minute is Date without seconds.
+// FormatMinute is like FormatTime but omits the seconds.
 func Minute(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04") }

@@ -1,6 +1,6 @@
-// Package tenants is the command that lists tenants: those that a server holds in memory and on disk, or those whose
-// blocks are in a bucket. It asks the server's own list or the manifests, and opens no block. Read package blocks next
-// for what one tenant has in the bucket.
+// Package tenants implements the "duramenctl tenants" command, which Command returns. By default,
+// the command lists the tenants that a server holds in memory and on its local disk. If a bucket is
+// given, it lists the tenants from the manifests in the bucket instead. It never opens a block.
 package tenants
 
 import (
@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/ingester"
 )
 
-// Command returns the command.
+// Command returns the "tenants" command.
 func Command() cli.Command {
 	var bucket target.Flags
 	var server cli.Server
@@ -43,7 +43,7 @@ duramenctl tenants -bucket=./data/bucket -format=json`,
 	}
 }
 
-// ofServer lists what a server says.
+// listServerTenants prints the tenant statistics that the server's ingester reports.
 func ofServer(ctx context.Context, env cli.Env, server cli.Server, out target.Output) error {
 	var list struct {
 		Tenants []ingester.TenantStats `json:"tenants"`
@@ -54,12 +54,14 @@ func ofServer(ctx context.Context, env cli.Env, server cli.Server, out target.Ou
 	if list.Tenants == nil {
 		return errors.New("the answer has no list of tenants: is the -url right?")
 	}
+
 	var wrong []error
 	for _, t := range list.Tenants {
 		if t.Damaged {
 			wrong = append(wrong, fmt.Errorf("tenant %s: a log or a block was found damaged and set aside; see the server's log", t.Tenant))
 		}
 	}
+
 	now := time.Now()
 	return out.Write(env, list, func(w cli.Text) {
 		w.Row("TENANT", "STATE", "SERIES", "SAMPLES/S", "LAST WRITE", "LAST FLUSH", "OLDEST IN MEMORY", "LOCAL BLOCKS", "NOT IN BUCKET")
@@ -74,7 +76,7 @@ func ofServer(ctx context.Context, env cli.Env, server cli.Server, out target.Ou
 	}, wrong...)
 }
 
-// ago writes how long a time is past, or a dash when it is not known.
+// formatAge formats the time from t to now, such as "1m40s ago". It returns a dash if t is zero.
 func ago(t, now time.Time) string {
 	if t.IsZero() {
 		return "–"

@@ -27,7 +27,8 @@ func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errs.String()
 }
 
-// server answers one body. The stories in test/e2e/ctl ask real servers.
+// startServer starts a fake server that returns a fixed response, and returns its URL. The tests in
+// test/e2e/ctl use real servers.
 func server(t *testing.T, status int, body string) string {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -35,7 +36,7 @@ func server(t *testing.T, status int, body string) string {
 			status = http.StatusNotFound
 		}
 		w.WriteHeader(status)
-		_, _ = w.Write([]byte(body)) // the client checks
+		_, _ = w.Write([]byte(body)) // A failed write surfaces in the client.
 	}))
 	t.Cleanup(s.Close)
 	return s.URL
