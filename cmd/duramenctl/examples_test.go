@@ -33,7 +33,7 @@ func TestExamplesCanBePasted(t *testing.T) {
 	walk = func(c cli.Command, path string) {
 		texts = append(texts, c.Example)
 		if c.Run != nil && path != "duramenctl version" {
-			require.Contains(t, shown, path+" ", "README.md shows each command")
+			require.Contains(t, shown, path+" ", "README.md must have an example of each command")
 		}
 		for _, next := range c.Commands {
 			walk(next, path+" "+next.Name)

@@ -27,9 +27,12 @@ import (
 func root() cli.Command {
 	return cli.Command{
 		Name:    "duramenctl",
-		Summary: "ask, inspect, copy and check what Duramen stores",
-		Long: `Exit codes: 0 done and right; 1 could not be done, such as a server that is away; 2 wrong usage;
-3 done, and what was looked at is wrong.`,
+		Summary: "query, inspect, copy and verify the data stored in Duramen",
+		Long: `Exit codes:
+  0  Success.
+  1  The command could not complete, for example because the server is unreachable.
+  2  Invalid command line.
+  3  The command completed and found a problem, for example a corrupt block.`,
 		Example: "duramenctl query 'up'",
 		Commands: []cli.Command{
 			query.Command(),
@@ -53,7 +56,7 @@ func version() cli.Command {
 		Name: "version", Summary: "print the version", Example: "duramenctl version",
 		Run: func(_ context.Context, env cli.Env, args []string) error {
 			if len(args) > 0 {
-				return cli.Usagef("no arguments are taken")
+				return cli.Usagef("this command takes no arguments")
 			}
 			_, err := fmt.Fprintln(env.Stdout, buildinfo.Read().Line("duramenctl"))
 			return err

@@ -42,7 +42,7 @@ func TestVersion(t *testing.T) {
 	require.Contains(t, out, "duramenctl ")
 	code, _, errs = start(t, "version", "please")
 	require.Equal(t, cli.ExitUsage, code)
-	require.Contains(t, errs, "no arguments are taken")
+	require.Contains(t, errs, "this command takes no arguments")
 	code, _, errs = start(t, "versoin")
 	require.Equal(t, cli.ExitUsage, code)
 	require.Contains(t, errs, "did you mean version?")
@@ -54,7 +54,7 @@ func TestEveryCommandHasHelp(t *testing.T) {
 	walk = func(c cli.Command, path []string) {
 		require.NotEmpty(t, c.Summary, path)
 		require.Contains(t, c.Example, "duramenctl", path)
-		require.NotEqual(t, c.Run == nil, len(c.Commands) == 0, "%q is a group or a command", path)
+		require.NotEqual(t, c.Run == nil, len(c.Commands) == 0, "%q must be either a group or a runnable command", path)
 		var out bytes.Buffer
 		args := append([]string{"help"}, path...)
 		require.Equal(t, cli.ExitDone, cli.Main(t.Context(), root(), args, cli.Env{Stdout: &out, Stderr: &out}))

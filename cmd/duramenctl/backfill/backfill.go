@@ -40,12 +40,12 @@ type settings struct {
 func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.bucket.RegisterBucket(f)
 	s.labels = map[string]string{}
-	f.StringVar(&s.server.Tenant, "tenant", "anonymous", "The tenant to whom the blocks will belong. A single node shows those of its tenancy.default-tenant.")
-	f.Func("external-label", "A `name=value` that each series gets, as the external labels of a Prometheus. Can be given again.", s.addLabel)
-	s.server.RegisterURL(f, "", "Where a Duramen on this bucket listens: it is asked for one sample of each block, until it has it.")
-	duration.Var(f, &s.wait, "wait", time.Minute, "How long -url is asked.")
-	f.BoolVar(&s.dryRun, "dry-run", false, "Check the blocks and say what would be sent, and send nothing.")
-	f.IntVar(&s.show, "show", 20, "How many faults of one block are shown; all are counted.")
+	f.StringVar(&s.server.Tenant, "tenant", "anonymous", "Tenant to upload the blocks for. For a single node, use its tenancy.default-tenant.")
+	f.Func("external-label", "External label to add to every series, as `name=value`. May be repeated.", s.addLabel)
+	s.server.RegisterURL(f, "", "Base URL of a Duramen server that uses this bucket. If set, the command waits until the\nserver returns a sample from each block.")
+	duration.Var(f, &s.wait, "wait", time.Minute, "Maximum time to wait for the blocks to become queryable at -url.")
+	f.BoolVar(&s.dryRun, "dry-run", false, "Check the blocks and print the result without uploading them.")
+	f.IntVar(&s.show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 }
 
 func (s *settings) addLabel(text string) error {
@@ -53,13 +53,13 @@ func (s *settings) addLabel(text string) error {
 	_, twice := s.labels[name]
 	switch {
 	case !ok || value == "":
-		return fmt.Errorf("%q is not name=value", text)
+		return fmt.Errorf("%q must have the form name=value", text)
 	case !model.UTF8Validation.IsValidLabelName(name) || !model.LabelValue(value).IsValid():
-		return fmt.Errorf("%q is no label", text)
+		return fmt.Errorf("%q is not a valid label", text)
 	case strings.HasPrefix(name, model.ReservedLabelPrefix):
-		return fmt.Errorf("%q: names that begin with %s are not for external labels", text, model.ReservedLabelPrefix)
+		return fmt.Errorf("%q: external label names must not start with %s", text, model.ReservedLabelPrefix)
 	case twice:
-		return fmt.Errorf("%q is given twice", name)
+		return fmt.Errorf("label %q is set more than once", name)
 	}
 	s.labels[name] = value
 	return nil
@@ -70,13 +70,17 @@ func Command() cli.Command {
 	var s settings
 	return cli.Command{
 		Name: "upload", Args: "-bucket=BUCKET [flags] DIR...",
-		Summary: "bring blocks of a Prometheus, or made by promtool, into a bucket",
-		Long: `A DIR is a block, or a folder of blocks: the data directory of a Prometheus, a snapshot of one, or what
-"promtool tsdb create-blocks-from" wrote. Each block is read to its last byte first; one with a fault, or with deleted
-samples, is named and not sent. Run it again after an interruption, or later with new blocks.
+		Summary: "upload TSDB blocks from Prometheus or promtool to a bucket",
+		Long: `Each DIR is a block or a directory of blocks, such as a Prometheus data directory, a snapshot, or
+the output of "promtool tsdb create-blocks-from". Each block is checked completely before it is
+uploaded. Blocks that are corrupt or have tombstones are reported and skipped. Run the command
+again to resume after an interruption or to upload new blocks.
 
-A running Prometheus has its newest two to three hours in no block; a snapshot (POST /api/v1/admin/tsdb/snapshot) has them.
-Samples of the last 11 hours are seen by queries when they are 11 hours old, because recent data is asked of ingesters.`,
+A running Prometheus has not yet written its last 2 to 3 hours to a block. To include them, upload
+a snapshot (POST /api/v1/admin/tsdb/snapshot).
+
+Uploaded samples become queryable once they are 11 hours old, because queries read more recent
+data only from ingesters.`,
 		Example: `duramenctl blocks upload -bucket=./data/bucket -url=http://localhost:9009 /var/lib/prometheus/data
 duramenctl blocks upload -bucket=./data/bucket -tenant=team-a -external-label=cluster=eu -external-label=replica=0 ./blocks`,
 		Flags: s.registerFlags,
@@ -86,13 +90,13 @@ duramenctl blocks upload -bucket=./data/bucket -tenant=team-a -external-label=cl
 
 func (s *settings) run(ctx context.Context, env cli.Env, dirs []string) error {
 	if len(dirs) == 0 {
-		return cli.Usagef("give at least one directory of blocks")
+		return cli.Usagef("expected at least one block directory as argument")
 	}
 	if err := tenant.ValidateID(s.server.Tenant); err != nil {
 		return cli.Usagef("-tenant: %w", err)
 	}
 	if s.wait <= 0 {
-		return cli.Usagef("-wait: %s is not above zero", s.wait)
+		return cli.Usagef("-wait must be positive, got %s", s.wait)
 	}
 	if s.server.URL != "" {
 		if _, err := s.server.Client(); err != nil { // Report invalid server flags before the upload starts.
@@ -158,7 +162,7 @@ func find(dirs []string) (f localBlocks, _ error) {
 			return f, err
 		}
 		if _, err := os.Stat(filepath.Join(dir, "wal")); err == nil {
-			note("%s is the data of a Prometheus: its newest hours are in its log and in no block yet", dir)
+			note("%s is a Prometheus data directory: its most recent samples are only in the WAL and are not uploaded", dir)
 		}
 		for _, folder := range folders {
 			l := localBlock{dir: folder}
@@ -183,9 +187,9 @@ func find(dirs []string) (f localBlocks, _ error) {
 	f.blocks = slices.DeleteFunc(f.blocks, func(b localBlock) bool {
 		gone := replaced[b.ULID] || b.Compaction.Deletable
 		if d := time.Duration(b.MaxTime-b.MinTime) * time.Millisecond; gone {
-			note("block %s is left out: another block was made of it", b.ULID)
+			note("skipping block %s: it was compacted into another block", b.ULID)
 		} else if d > maxRange {
-			note("block %s covers %s: it is taken as it is, and is never split", b.ULID, d.Round(time.Hour))
+			note("block %s covers %s: it is uploaded unchanged and will never be split", b.ULID, d.Round(time.Hour))
 		}
 		return gone
 	})
@@ -213,7 +217,7 @@ func folders(dir string) (found []string, _ error) {
 		}
 	}
 	if len(found) == 0 {
-		return nil, cli.Usagef("%s is no block and has none: a block is a folder whose name is a ULID", dir)
+		return nil, cli.Usagef("no blocks found in %s: a block is a directory whose name is a ULID", dir)
 	}
 	return found, nil
 }
@@ -234,8 +238,6 @@ func sizeOf(folder string) (bytes int64, _ error) {
 
 // Errors for blocks that cannot be uploaded. Each message explains how to recover the samples.
 var (
-	errFaults = errors.New("of what Prometheus still reads, floats get into a new block by promtool tsdb dump-openmetrics DATA " +
-		">all.txt, where DATA is the folder of the blocks with a folder wal in it, and promtool tsdb create-blocks-from openmetrics all.txt NEW")
-	errTombstones = errors.New("it has deleted samples, which would come back: have its Prometheus remove them " +
-		"(POST /api/v1/admin/tsdb/clean_tombstones, with --web.enable-admin-api), and upload the block that it makes")
+	errFaults     = errors.New("to recover the readable float samples, run promtool tsdb dump-openmetrics DATA >all.txt (DATA is the directory of the blocks and must contain a wal directory), then promtool tsdb create-blocks-from openmetrics all.txt NEW")
+	errTombstones = errors.New("block has tombstones, so deleted samples would reappear; remove the samples in Prometheus (POST /api/v1/admin/tsdb/clean_tombstones, requires --web.enable-admin-api) and upload the rewritten block")
 )

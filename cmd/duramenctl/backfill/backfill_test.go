@@ -98,15 +98,15 @@ func TestUploadOfAFolderAndAgain(t *testing.T) {
 
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-dry-run", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "2 blocks would be sent")
+	require.Contains(t, out, "2 blocks would be uploaded")
 	require.Empty(t, w.manifest().Blocks)
 
 	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Less(t, strings.Index(out, first.String()), strings.Index(out, second.String()), "by time")
+	require.Less(t, strings.Index(out, first.String()), strings.Index(out, second.String()), "blocks are uploaded in time order")
 	require.Contains(t, out, first.String()+": 2025-03-01 00:00:00 to 2025-03-01 00:09:00, 3 series, 30 samples, ")
-	require.Contains(t, out, "version 2 of the manifest lists all 2")
-	require.Contains(t, errs, "its newest hours are in its log")
+	require.Contains(t, out, "manifest version 2 lists all 2")
+	require.Contains(t, errs, "its most recent samples are only in the WAL")
 	m := w.manifest()
 	require.Len(t, m.Blocks, 2)
 	require.Equal(t, writer, m.Blocks[0].Writer)
@@ -119,8 +119,8 @@ func TestUploadOfAFolderAndAgain(t *testing.T) {
 	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1", w.local,
 		filepath.Join(w.local, third.String()))
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Equal(t, 2, strings.Count(out, ": is there already\n"))
-	require.Contains(t, out, "1 blocks sent")
+	require.Equal(t, 2, strings.Count(out, ": already uploaded\n"))
+	require.Contains(t, out, "1 blocks uploaded")
 	require.Len(t, w.manifest().Blocks, 3)
 
 	code, _, errs = invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
@@ -135,7 +135,7 @@ func TestBlocksThatAreNotSent(t *testing.T) {
 		harm func(t *testing.T, dir string)
 		want string
 	}{
-		"a damaged chunk": {func(t *testing.T, dir string) {
+		"corrupt chunk": {func(t *testing.T, dir string) {
 			name := filepath.Join(dir, "chunks", "000001")
 			data, err := os.ReadFile(name)
 			require.NoError(t, err)
@@ -167,7 +167,7 @@ func TestBlocksThatAreNotSent(t *testing.T) {
 			require.Equal(t, cli.ExitWrong, code, out)
 			require.Contains(t, errs, tt.want)
 			require.Contains(t, errs, badID.String())
-			require.Contains(t, out, "1 not sent")
+			require.Contains(t, out, "1 failed")
 			require.Len(t, w.manifest().Blocks, 1)
 			require.Equal(t, good, w.manifest().Blocks[0].ULID)
 			_, err := os.Stat(filepath.Join(w.dir, "team-a", badID.String()))
@@ -192,14 +192,14 @@ func TestBlocksThatWereReplaced(t *testing.T) {
 
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, errs, parent.String()+" is left out")
+	require.Contains(t, errs, "skipping block "+parent.String())
 	require.Len(t, w.manifest().Blocks, 1)
 	require.Equal(t, child, w.manifest().Blocks[0].ULID)
 
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", filepath.Join(w.local, parent.String()))
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "its samples are there in a block that was made of it")
-	require.Contains(t, out, "1 are covered by others")
+	require.Contains(t, out, "already compacted into another block")
+	require.Contains(t, out, "1 contained in other blocks")
 	require.Len(t, w.manifest().Blocks, 1)
 }
 
@@ -237,7 +237,7 @@ func TestARemovedBlockStaysAway(t *testing.T) {
 	require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", 1), data))
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, id.String()+": it was removed from the tenant on 2025-03-01 00:00:00")
+	require.Contains(t, errs, id.String()+" was removed from the tenant on 2025-03-01 00:00:00")
 	require.Empty(t, w.manifest().Blocks)
 }
 
@@ -258,8 +258,8 @@ func TestAMergedBlockIsThere(t *testing.T) {
 	require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", 1), data))
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "its samples are there in a block that was made of it")
-	require.Contains(t, out, "1 are covered by others")
+	require.Contains(t, out, "already compacted into another block")
+	require.Contains(t, out, "1 contained in other blocks")
 }
 
 func TestUsage(t *testing.T) {
@@ -323,7 +323,7 @@ func TestQueryableIsSaidWhenItIs(t *testing.T) {
 	})
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external", "-external-label=x y=z", "-url="+s.URL+"/", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "queryable now: "+s.URL+" answered for each of 1 blocks")
+	require.Contains(t, out, "queryable now: "+s.URL+" returned a sample from each of 1 blocks")
 	require.Equal(t, 3, s.asked)
 	require.Equal(t, "team-a", s.tenant)
 	require.Equal(t, "1740787200.000", s.form.Get("time"))
@@ -338,7 +338,7 @@ func TestNotQueryableInTime(t *testing.T) {
 	s := newServer(t, func(int) (int, string) { return 200, empty })
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, id.String()+": not seen by queries")
+	require.Contains(t, errs, id.String()+": not queryable")
 
 	s = newServer(t, func(int) (int, string) { return 500, "broken" })
 	code, _, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
@@ -354,7 +354,7 @@ func TestYoungSamplesAreNotAskedFor(t *testing.T) {
 	s := newServer(t, func(int) (int, string) { return 200, empty })
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "1 have only samples of the last 11 h")
+	require.Contains(t, out, "1 blocks become queryable once their samples are 11 hours old")
 	require.Zero(t, s.asked)
 }
 

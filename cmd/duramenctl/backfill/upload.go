@@ -73,7 +73,7 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 				return err
 			}
 		case ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable || errkind.Of(err) == errkind.Canceled:
-			return errors.Join(append(u.wrong, fmt.Errorf("%w (run it again to go on)", err))...)
+			return errors.Join(append(u.wrong, fmt.Errorf("%w (run the command again to resume)", err))...)
 		default:
 			u.wrong = append(u.wrong, err)
 		}
@@ -92,11 +92,10 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		// sources.
 		if slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.Shard == "" && slices.Contains(b.Sources, l.ULID) }) {
 			u.covered++
-			return "its samples are there in a block that was made of it", nil
+			return "already compacted into another block", nil
 		}
 		if i := slices.IndexFunc(m.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == l.ULID }); i >= 0 {
-			return "", fmt.Errorf("block %s: it was removed from the tenant on %s, and does not come back under its ULID: "+
-				"promtool can make another block of its samples", l.ULID, target.Date(m.Removed[i].RemovedAt))
+			return "", fmt.Errorf("block %s was removed from the tenant on %s and cannot be uploaded again under the same ULID; use promtool to create a new block from its samples", l.ULID, target.Date(m.Removed[i].RemovedAt))
 		}
 		if err := u.check(ctx, l); err != nil {
 			return "", err
@@ -106,12 +105,12 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 	if u.dryRun && !there {
 		u.sent++
 		u.bytes += l.bytes
-		return "would be sent", nil
+		return "would be uploaded", nil
 	}
 	if !u.dryRun {
 		b, err := block.UploadAs(ctx, u, u.server.Tenant, l.dir, block.Options{Writer: writer, Labels: u.labels, Sent: u.progress.Add})
 		if errors.Is(err, block.ErrDiffers) {
-			err = fmt.Errorf("%w: another content under the same ULID is never replaced", err)
+			err = fmt.Errorf("%w: an existing block with the same ULID is never overwritten", err)
 		}
 		if err != nil {
 			return "", err
@@ -122,7 +121,7 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		u.listed = append(u.listed, l)
 	}
 	u.there++
-	return "is there already", nil
+	return "already uploaded", nil
 }
 
 // addToManifest adds the uploaded block b to the tenant's manifest and returns a description of the
@@ -135,19 +134,19 @@ func (u *uploader) announce(ctx context.Context, l localBlock, b manifest.Block)
 	u.version = max(u.version, added.Version)
 	if added.Covered { // Another writer has just added a block that contains these samples.
 		u.covered++
-		return "is covered by another block", nil
+		return "already contained in another block", nil
 	}
 	u.sent++
 	u.bytes += b.SizeBytes + b.SeriesIndexBytes
 	u.listed = append(u.listed, l)
-	return fmt.Sprintf("sent, listed by version %d", added.Version), nil
+	return fmt.Sprintf("uploaded, added in manifest version %d", added.Version), nil
 }
 
 // check reads a local block completely. It returns an error if the block has tombstones or faults.
 func (u *uploader) check(ctx context.Context, l localBlock) error {
 	stones, _, err := tombstones.ReadTombstones(l.dir)
 	if err != nil {
-		return fmt.Errorf("block %s: read its tombstones: %w", l.ULID, err)
+		return fmt.Errorf("block %s: read tombstones: %w", l.ULID, err)
 	}
 	if stones.Total() > 0 || l.Stats.NumTombstones > 0 {
 		return fmt.Errorf("block %s: %w", l.ULID, errTombstones)
@@ -162,7 +161,7 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 	}
 	_, err = blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), l.ULID, blockcheck.Options{Read: u.progress.Add}, report)
 	if err == nil && count > 0 {
-		err = fmt.Errorf("block %s: it has %d faults and is not sent: %w", l.ULID, count, errFaults)
+		err = fmt.Errorf("block %s has %d faults and was not uploaded: %w", l.ULID, count, errFaults)
 	}
 	return err
 }
@@ -170,14 +169,14 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 // finish prints the summary of the upload. If a server URL is set, it then waits until the blocks
 // are queryable.
 func (u *uploader) end(ctx context.Context) error {
-	did := "sent"
+	did := "uploaded"
 	if u.dryRun {
-		did = "would be sent"
+		did = "would be uploaded"
 	}
-	text := fmt.Sprintf("tenant %s: %d blocks %s, %s; %d were there, %d are covered by others, %d not sent\n", u.server.Tenant, u.sent, did,
+	text := fmt.Sprintf("tenant %s: %d blocks %s, %s; %d already uploaded, %d contained in other blocks, %d failed\n", u.server.Tenant, u.sent, did,
 		unitfmt.Bytes(u.bytes), u.there, u.covered, len(u.wrong))
 	if len(u.listed) > 0 && u.server.URL == "" {
-		text += fmt.Sprintf("version %d of the manifest lists all %d: servers on this bucket see it within seconds\n", u.version, len(u.listed))
+		text += fmt.Sprintf("manifest version %d lists all %d blocks; servers that use this bucket load it within seconds\n", u.version, len(u.listed))
 	}
 	if _, err := fmt.Fprint(u.Env.Stdout, text); err != nil {
 		return err
@@ -204,7 +203,7 @@ const (
 )
 
 // errNotQueryable means that a query succeeded but did not return an uploaded sample.
-var errNotQueryable = errors.New("not seen by queries")
+var errNotQueryable = errors.New("not queryable")
 
 // awaitQueryable polls the server until it returns one sample from each listed block, or until the
 // -wait timeout expires. It skips blocks that have no samples older than ingesterWindow.
@@ -213,7 +212,7 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 	for _, l := range u.listed {
 		series, at, err := sampleOf(ctx, l.dir, now.Add(-ingesterWindow).UnixMilli())
 		if err != nil {
-			return fmt.Errorf("block %s: look for a sample: %w", l.ULID, err)
+			return fmt.Errorf("block %s: find a sample to query: %w", l.ULID, err)
 		}
 		if series.IsEmpty() {
 			recent++
@@ -236,9 +235,9 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 
 	young := ""
 	if recent > 0 {
-		young = fmt.Sprintf("; %d have only samples of the last 11 h, which queries see when they are older", recent)
+		young = fmt.Sprintf("; %d blocks become queryable once their samples are 11 hours old", recent)
 	}
-	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s answered for each of %d blocks%s\n", u.server.URL, len(u.listed)-recent, young)
+	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks%s\n", u.server.URL, len(u.listed)-recent, young)
 	return err
 }
 
@@ -303,7 +302,7 @@ func (u *uploader) ask(ctx context.Context, series labels.Labels, at int64) erro
 		return err
 	}
 	if len(body.Data.Result) == 0 {
-		return fmt.Errorf("%w: %s has no sample of %s at %s", errNotQueryable, u.server.URL, series, target.Date(at))
+		return fmt.Errorf("%w: %s returned no sample for %s at %s", errNotQueryable, u.server.URL, series, target.Date(at))
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ import (
 // Command returns the "blocks" command group.
 func Command() cli.Command {
 	return cli.Command{
-		Name: "blocks", Summary: "list, check and upload the blocks of a bucket",
+		Name: "blocks", Summary: "list, check and upload TSDB blocks",
 		Example:  "duramenctl blocks list -bucket=./data/bucket\nduramenctl blocks check -bucket=./data/bucket team-a",
 		Commands: []cli.Command{listCommand(), checkCommand(), backfill.Command()},
 	}
@@ -35,17 +35,21 @@ func Command() cli.Command {
 func listCommand() cli.Command {
 	var s target.Flags
 	return cli.Command{
-		Name: "list", Args: "[flags] [TENANT]", Summary: "list the blocks of all tenants or of one",
-		Long: `Blocks are listed from the newest manifest of each tenant, and compared with the objects in the bucket. The state
-says: "listed" is in the manifest and complete by its names; "incomplete" is in the manifest and lacks objects; "unlisted"
-has objects and is not in the manifest, because it is being uploaded, was left over, or was written by another program;
-"removed" is one that the manifest remembers as removed. Only what is listed is queried.`,
+		Name: "list", Args: "[flags] [TENANT]", Summary: "list the blocks of one tenant or of all tenants",
+		Long: `Lists the blocks in each tenant's latest manifest and compares them with the objects in the bucket.
+Queries read only the blocks in the manifest. The STATE column is one of:
+
+  listed      The block is in the manifest, and its objects exist.
+  incomplete  The block is in the manifest, but objects are missing.
+  unlisted    The block is not in the manifest. It is still being uploaded, is left over, or was
+              written by another program.
+  removed     The block was removed from the manifest, but its objects still exist.`,
 		Example: `duramenctl blocks list -bucket=./data/bucket
 duramenctl blocks list -config=duramen.yaml -format=json team-a`,
 		Flags: s.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) > 1 {
-				return cli.Usagef("give one tenant or none")
+				return cli.Usagef("expected at most one tenant ID as argument")
 			}
 			named, _, err := target.Blocks(args)
 			if err != nil {
@@ -106,22 +110,22 @@ func Compare(inv *blockcheck.Inventory) (found []Found) {
 			}
 		}
 		if len(lacks) > 0 {
-			add(Incomplete, "lacks "+strings.Join(lacks, ", "), b)
+			add(Incomplete, "missing "+strings.Join(lacks, ", "), b)
 		} else {
 			add(Listed, "", b)
 		}
 	}
 
 	for _, id := range inv.Unlisted() {
-		state, note := Unlisted, "not known to the manifest"
+		state, note := Unlisted, "not in the manifest"
 		if inv.Removed(id) {
-			state, note = Removed, "removed before"
+			state, note = Removed, "removed from the manifest"
 		}
 		if _, complete := inv.Blocks[id].Files[block.MetaName]; !complete && state == Unlisted {
-			note += ", no meta.json: being uploaded, or left over"
+			note += ", no meta.json (upload in progress or aborted)"
 		}
 		if sources[id] {
-			note = "its samples are in a listed block"
+			note = "compacted into a block in the manifest"
 		}
 		add(state, note, manifest.Block{ULID: id})
 	}
@@ -147,7 +151,7 @@ func list(ctx context.Context, b *target.Bucket, named string) error {
 		found := Compare(inv)
 		for i := range found {
 			if found[i].State == Incomplete {
-				wrong = append(wrong, fmt.Errorf("tenant %s: block %s is listed and lacks objects", id, found[i].ULID))
+				wrong = append(wrong, fmt.Errorf("tenant %s: block %s is in the manifest but has missing objects", id, found[i].ULID))
 			}
 		}
 		blocks = slices.Concat(blocks, found)
@@ -167,7 +171,7 @@ func list(ctx context.Context, b *target.Bucket, named string) error {
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(others)) {
-			w.Linef("object of no block: %s, %s", key, unitfmt.Bytes(others[key]))
+			w.Linef("object outside any block: %s, %s", key, unitfmt.Bytes(others[key]))
 		}
 	}, wrong...)
 }

@@ -100,7 +100,7 @@ func TestListAndCheckASoundBucket(t *testing.T) {
 
 	code, out, errs = invoke(t, "check", "-bucket="+dir)
 	require.Equal(t, cli.ExitDone, code, out)
-	require.Contains(t, out, "b/"+ids["b"][0].String()+": sound, 3 series, 30 samples, ")
+	require.Contains(t, out, "b/"+ids["b"][0].String()+": OK, 3 series, 30 samples, ")
 	require.Contains(t, out, "4 blocks of 2 tenants, ")
 	require.Contains(t, out, ": 0 faults in 0 blocks\n")
 	require.Contains(t, errs, "check: ")
@@ -110,8 +110,8 @@ func TestListAndCheckASoundBucket(t *testing.T) {
 	require.Contains(t, out, "1 blocks of 1 tenants")
 	code, out, _ = invoke(t, "check", "-shallow", "-bucket="+dir)
 	require.Equal(t, cli.ExitDone, code)
-	require.Contains(t, out, "sound, ")
-	require.Contains(t, out, "not read")
+	require.Contains(t, out, "OK, ")
+	require.Contains(t, out, "contents not read")
 }
 
 // TestCheckSeriesIndex checks that a missing series index is only noted, whereas a corrupt one is a
@@ -121,8 +121,8 @@ func TestCheckAndSidecars(t *testing.T) {
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", ids["a"][0].String(), block.SeriesIndexName)))
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, ids["a"][0].String()+": sound, no series index yet, 3 series")
-	require.Contains(t, out, ids["a"][1].String()+": sound, 3 series")
+	require.Contains(t, out, ids["a"][0].String()+": OK, no series index yet, 3 series")
+	require.Contains(t, out, ids["a"][1].String()+": OK, 3 series")
 
 	change(t, dir, "a", ids["a"][1], block.SeriesIndexName, 12)
 	name := filepath.Join(dir, "a", ids["a"][2].String(), block.SeriesIndexName)
@@ -145,7 +145,7 @@ func TestCheckNamesFaults(t *testing.T) {
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, out, "a/"+ids["a"][0].String()+`/chunks/000001 at byte 8, series {__name__="m", i="0"}: chunk checksum mismatch`+"\n")
 	require.Contains(t, out, "a/"+ids["a"][0].String()+": 1 faults, 3 series, ")
-	require.Contains(t, out, "a/"+ids["a"][1].String()+": sound")
+	require.Contains(t, out, "a/"+ids["a"][1].String()+": OK")
 	require.Contains(t, out, "a/"+ids["a"][2].String()+"/index at byte ")
 	require.Contains(t, errs, "2 of 3 blocks have faults")
 
@@ -159,7 +159,7 @@ func TestCheckNamesFaults(t *testing.T) {
 		require.Equal(t, r.Block != ids["a"][1], r.Count > 0)
 	}
 	code, _, _ = invoke(t, "check", "-shallow", "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code, "sizes are right")
+	require.Equal(t, cli.ExitDone, code, "the object sizes are unchanged")
 	code, _, _ = invoke(t, "check", "-bucket="+dir, "a", ids["a"][1].String())
 	require.Equal(t, cli.ExitDone, code)
 }
@@ -178,23 +178,23 @@ func TestManifestAndObjectsAreCompared(t *testing.T) {
 	require.Equal(t, cli.ExitWrong, code)
 	require.Equal(t, 2, strings.Count(out, "incomplete"), out)
 	require.Regexp(t, unlisted.String()+` .* unlisted`, out)
-	require.Contains(t, out, "object of no block: a/notes.txt, 1 B")
-	require.Contains(t, errs, "block "+ids["a"][0].String()+" is listed and lacks objects")
+	require.Contains(t, out, "object outside any block: a/notes.txt, 1 B")
+	require.Contains(t, errs, "block "+ids["a"][0].String()+" is in the manifest but has missing objects")
 
 	for _, args := range [][]string{{"check", "-bucket=" + dir}, {"check", "-shallow", "-bucket=" + dir}} {
 		code, out, _ = invoke(t, args...)
 		require.Equal(t, cli.ExitWrong, code)
-		require.Contains(t, out, "a/"+ids["a"][0].String()+"/block: it has no objects in the bucket")
+		require.Contains(t, out, "a/"+ids["a"][0].String()+"/block: no objects found in the bucket")
 		require.Contains(t, out, "a/"+ids["a"][1].String()+"/index: file is missing; meta.json lists it")
-		require.Regexp(t, `a/`+unlisted.String()+`: in no manifest, not checked, \S+ (Ki)?B\n`, out)
-		require.Contains(t, out, "faults in 2 blocks; 1 blocks in no manifest were not checked\n")
+		require.Regexp(t, `a/`+unlisted.String()+`: not in the manifest, not checked, \S+ (Ki)?B\n`, out)
+		require.Contains(t, out, "faults in 2 blocks; 1 unlisted blocks were not checked\n")
 	}
 	_, out, _ = invoke(t, "check", "-shallow", "-bucket="+dir, "a", ids["a"][1].String())
-	require.NotContains(t, out, unlisted.String(), "the wanted blocks are named")
+	require.NotContains(t, out, unlisted.String(), "only the requested blocks are reported")
 	_, out, _ = invoke(t, "check", "-shallow", "-format=json", "-bucket="+dir)
 	require.Regexp(t, `"block":"`+unlisted.String()+`","listed":false,"not_checked":true,"faults":\[\],`, out)
 	_, out, _ = invoke(t, "check", "-unlisted", "-bucket="+dir)
-	require.Contains(t, out, unlisted.String()+": sound, in no manifest, 3 series")
+	require.Contains(t, out, unlisted.String()+": OK, not in the manifest, 3 series")
 	require.NotContains(t, out, "not checked")
 
 	require.NoError(t, bkt.PutIfAbsent(t.Context(), manifest.Key("a", 3), []byte("broken")))
@@ -225,8 +225,8 @@ func TestCheckWantsSomethingToCheck(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, "tenant a has 1 blocks in the bucket and no manifest")
-	require.Contains(t, out, "b/"+ids["b"][0].String()+": sound")
+	require.Contains(t, errs, "tenant a has 1 blocks in the bucket but no manifest")
+	require.Contains(t, out, "b/"+ids["b"][0].String()+": OK")
 	code, _, errs = invoke(t, "check", "-bucket="+dir, "b")
 	require.Equal(t, cli.ExitDone, code, errs)
 }

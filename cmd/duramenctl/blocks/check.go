@@ -30,17 +30,20 @@ type Check struct {
 func checkCommand() cli.Command {
 	var o Check
 	return cli.Command{
-		Name: "check", Args: "[flags] [TENANT [ULID...]]", Summary: "read blocks to the last byte and name everything that is wrong",
-		Long: `All blocks that the manifests list are read: every checksum is compared, every sample decoded, and index, chunks,
-series index, meta.json and manifest are held against one another. Each fault is a line with file, offset and series. Other blocks are
-named and counted: they are being uploaded, were left over, or are another program's.`,
+		Name: "check", Args: "[flags] [TENANT [ULID...]]", Summary: "check blocks for corruption",
+		Long: `Reads every block in the manifests completely. Verifies all checksums, decodes all samples, and
+checks that the index, chunks, series index, meta.json and manifest are consistent. Each fault is
+printed with its file, offset and series.
+
+Blocks that are not in a manifest are reported but not checked. Such blocks are still being
+uploaded, are left over, or were written by another program.`,
 		Example: `duramenctl blocks check -bucket=./data/bucket
 duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`,
 		Flags: func(f *flag.FlagSet) {
 			o.RegisterFlags(f)
-			f.BoolVar(&o.Shallow, "shallow", false, "Compare manifest, meta.json and sizes only, without index and chunks.")
-			f.BoolVar(&o.Unlisted, "unlisted", false, "Check blocks too that no manifest lists. One that is being uploaded looks wrong.")
-			f.IntVar(&o.Show, "show", 20, "How many faults of one block are shown; all are counted.")
+			f.BoolVar(&o.Shallow, "shallow", false, "Compare only the manifest, meta.json and object sizes. Do not read the index and chunks.")
+			f.BoolVar(&o.Unlisted, "unlisted", false, "Also check blocks that are not in a manifest. A block that is still being uploaded is\nreported as faulty.")
+			f.IntVar(&o.Show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			named, ids, err := target.Blocks(args)
@@ -80,7 +83,7 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 			return err
 		}
 		if err == nil && inv.Manifest.Version == 0 && len(inv.Blocks) > 0 {
-			err = fmt.Errorf("tenant %s has %d blocks in the bucket and no manifest", id, len(inv.Blocks))
+			err = fmt.Errorf("tenant %s has %d blocks in the bucket but no manifest", id, len(inv.Blocks))
 		}
 		if err != nil {
 			c.wrong = append(c.wrong, err)
@@ -124,7 +127,7 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 	if !c.JSON {
 		left := ""
 		if c.unchecked > 0 {
-			left = fmt.Sprintf("; %d blocks in no manifest were not checked", c.unchecked)
+			left = fmt.Sprintf("; %d unlisted blocks were not checked", c.unchecked)
 		}
 		_, err := fmt.Fprintf(c.Env.Stdout, "%d blocks of %d tenants, %s: %d faults in %d blocks%s\n",
 			c.blocks, len(tenants), unitfmt.Bytes(c.bytes), c.faults, c.bad, left)
@@ -180,7 +183,7 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 			r.Faults = append(r.Faults, f)
 		}
 	}
-	sum, problem := &blockcheck.Summary{}, "it has no objects in the bucket"
+	sum, problem := &blockcheck.Summary{}, "no objects found in the bucket"
 	if j.inv.Blocks[j.id] != nil {
 		var err error
 		o := blockcheck.Options{Shallow: c.o.Shallow, Read: c.progress.Add}
@@ -189,7 +192,7 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 			return err
 		}
 		if problem = ""; err != nil {
-			problem = "an object vanished while it was read"
+			problem = "an object was deleted while it was being read"
 		}
 	}
 
@@ -231,7 +234,7 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 func (c *checker) write(r *report) error {
 	c.progress.Clear()
 	return c.Write(r, func(w cli.Text) {
-		name, verdict := r.Tenant+"/"+r.Block.String(), "sound"
+		name, verdict := r.Tenant+"/"+r.Block.String(), "OK"
 		for _, f := range r.Faults {
 			w.Linef("%s/%s", name, f)
 		}
@@ -242,16 +245,16 @@ func (c *checker) write(r *report) error {
 			verdict = fmt.Sprintf("%d faults", r.Count)
 		}
 		if !r.Listed {
-			verdict += ", in no manifest"
+			verdict += ", not in the manifest"
 		}
 		if r.NoSeriesIndex {
 			verdict += ", no series index yet"
 		}
 		switch {
 		case r.Left:
-			w.Linef("%s: in no manifest, not checked, %s", name, unitfmt.Bytes(r.Bytes))
+			w.Linef("%s: not in the manifest, not checked, %s", name, unitfmt.Bytes(r.Bytes))
 		case c.o.Shallow:
-			w.Linef("%s: %s, %s, not read", name, verdict, unitfmt.Bytes(r.Bytes))
+			w.Linef("%s: %s, %s, contents not read", name, verdict, unitfmt.Bytes(r.Bytes))
 		default:
 			w.Linef("%s: %s, %d series, %d samples, %s", name, verdict, r.Series, r.Samples, unitfmt.Bytes(r.Bytes))
 		}
@@ -312,7 +315,7 @@ func account(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, n
 	twice := len(blockcheck.DuplicateSources(m))
 	var wrong []error
 	if nowhere > 0 {
-		wrong = append(wrong, fmt.Errorf("%d blocks in the bucket have samples that are in no listed block", nowhere))
+		wrong = append(wrong, fmt.Errorf("%d blocks in the bucket have samples that are not in any listed block", nowhere))
 	}
 
 	return b.Write(map[string]any{
@@ -325,15 +328,15 @@ func account(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, n
 			switch {
 			case why != "":
 			case u.Removed:
-				why = fmt.Sprintf("it left the manifest, and %d of its sources are in no listed block", len(u.Sources))
+				why = fmt.Sprintf("removed from the manifest, but %d of its source blocks are not in any listed block", len(u.Sources))
 			case now.Sub(u.Newest) <= onItsWay:
-				why = fmt.Sprintf("written %v ago, on its way into the manifest", now.Sub(u.Newest).Round(time.Second))
+				why = fmt.Sprintf("written %v ago, not yet added to the manifest", now.Sub(u.Newest).Round(time.Second))
 			default:
-				why = fmt.Sprintf("it is in no manifest, and %d of its sources are in no listed block", len(u.Sources))
+				why = fmt.Sprintf("not in the manifest, and %d of its source blocks are not in any listed block", len(u.Sources))
 			}
 			w.Linef("%s/%s: %s", m.Tenant, u.Block, why)
 		}
-		w.Linef("version %d lists blocks of %d sources, %d of them twice; %d unlisted blocks have samples that no listed one has",
+		w.Linef("manifest version %d covers %d source blocks, %d of them more than once; %d unlisted blocks have samples that are not in any listed block",
 			m.Version, len(sources), twice, len(uncovered))
 	}, wrong...)
 }

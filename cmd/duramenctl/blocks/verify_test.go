@@ -35,7 +35,7 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	out, err := verifyTenant(t, dir, "a", "table", now)
 	require.NoError(t, err, out)
 	require.Contains(t, out, "4 blocks of 1 tenants")
-	require.Contains(t, out, "version 4 lists blocks of 4 sources, 0 of them twice; 0 unlisted blocks have samples")
+	require.Contains(t, out, "version 4 covers 4 source blocks, 0 of them more than once; 0 unlisted blocks have samples")
 
 	bkt, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)
@@ -53,24 +53,24 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	swap(manifest.Change{Add: []manifest.Block{merged}, Replace: []ulid.ULID{ids["a"][0], ids["a"][1]}})
 	swap(manifest.Change{Drop: []ulid.ULID{ids["a"][2]}})
 	out, err = verifyTenant(t, dir, "a", "table", now)
-	require.ErrorContains(t, err, "1 of 2 blocks have faults", "the entry of the block does not fit its meta.json")
-	require.Contains(t, out, "version 6 lists blocks of 3 sources, 0 of them twice; 0 unlisted blocks have samples")
+	require.ErrorContains(t, err, "1 of 2 blocks have faults", "the manifest entry does not match meta.json")
+	require.Contains(t, out, "version 6 covers 3 source blocks, 0 of them more than once; 0 unlisted blocks have samples")
 
 	stray := addBlock(t, bkt, "a", 11).ULID
 	out, err = verifyTenant(t, dir, "a", "table", now)
-	require.NotContains(t, err.Error(), "in no listed block")
+	require.NotContains(t, err.Error(), "not in any listed block")
 	require.Contains(t, out, "a/"+stray.String()+": written ")
-	require.Contains(t, out, ", on its way into the manifest\n")
+	require.Contains(t, out, ", not yet added to the manifest\n")
 	out, err = verifyTenant(t, dir, "a", "table", now.Add(2*time.Hour))
-	require.ErrorContains(t, err, "1 blocks in the bucket have samples that are in no listed block")
+	require.ErrorContains(t, err, "1 blocks in the bucket have samples that are not in any listed block")
 	require.ErrorIs(t, err, cli.ErrWrong)
-	require.Contains(t, out, "a/"+stray.String()+": it is in no manifest, and 1 of its sources are in no listed block\n")
+	require.Contains(t, out, "a/"+stray.String()+": not in the manifest, and 1 of its source blocks are not in any listed block\n")
 
 	// Another system marked a block for deletion, so the block was unlisted, but its compacted
 	// replacement never appeared.
 	swap(manifest.Change{Unlist: []ulid.ULID{ids["a"][3]}})
 	out, err = verifyTenant(t, dir, "a", "json", now.Add(2*time.Hour))
-	require.ErrorContains(t, err, "2 blocks in the bucket have samples that are in no listed block")
+	require.ErrorContains(t, err, "2 blocks in the bucket have samples that are not in any listed block")
 	require.Contains(t, out, `{"block":"`+ids["a"][3].String()+`","removed":true,"sources":["`+ids["a"][3].String()+`"],`)
 
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "a", stray.String(), block.MetaName), []byte("{"), 0o600))

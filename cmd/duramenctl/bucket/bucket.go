@@ -28,7 +28,7 @@ import (
 // Command returns the "bucket" command group.
 func Command() cli.Command {
 	return cli.Command{
-		Name: "bucket", Summary: "copy a bucket, between disks and S3 servers",
+		Name: "bucket", Summary: "copy data between filesystem and S3 buckets",
 		Example:  "duramenctl bucket copy -from=./data/bucket -to='s3://metrics/?endpoint=minio:9000&insecure=true'",
 		Commands: []cli.Command{copyCommand()},
 	}
@@ -46,29 +46,29 @@ type settings struct {
 }
 
 func (s *settings) registerFlags(f *flag.FlagSet) {
-	f.StringVar(&s.from, "from", "", "The `bucket` to copy from: a directory or an s3:// URL. One set of keys serves both buckets; for two,\n"+
-		"name a credentials_file or a profile in the URLs.")
-	f.StringVar(&s.to, "to", "", "The `bucket` to copy to. A directory is made when it is missing, an S3 bucket has to exist.")
-	f.StringVar(&s.verify, "verify", verifySent, "What is compared beside sizes: \"sent\" reads back each object that was sent; \"all\" reads also "+
-		"what was there\nbefore, in both buckets; \"sizes\" reads nothing back.")
-	f.IntVar(&s.parallel, "parallel", 4, "How many blocks are copied at the same time.")
-	f.BoolVar(&s.dryRun, "dry-run", false, "Say what would be sent, and send nothing.")
-	f.BoolVar(&s.replaceDiverged, "replace-diverged", false, "Let the source win over a destination that has a history of its own. What only the "+
-		"destination has is\nnot queried any more. Stop whatever writes there first.")
-	f.BoolVar(&s.newIdentity, "new-identity", false, "Leave the identity of the source behind: for a copy that another cluster uses, beside that of "+
-		"the source.")
-	f.BoolVar(&s.acceptIncomplete, "accept-incomplete", false, "Copy a tenant's manifest although blocks that it lists lack objects in the source.")
+	f.StringVar(&s.from, "from", "", "Source `bucket`: a directory or an s3:// URL. Both buckets use the same S3 credentials,\nunless their URLs set credentials_file or profile.")
+	f.StringVar(&s.to, "to", "", "Destination `bucket`. A missing directory is created. An S3 bucket must already exist.")
+	f.StringVar(&s.verify, "verify", verifySent, "Verification mode. Object sizes are always compared. \"sent\" also reads back each copied\nobject. \"all\" also compares the objects that already exist in the destination with the\nsource. \"sizes\" reads nothing back.")
+	f.IntVar(&s.parallel, "parallel", 4, "Number of blocks to copy concurrently.")
+	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
+	f.BoolVar(&s.replaceDiverged, "replace-diverged", false, "Replace the destination's manifest if it has diverged from the source. Blocks that exist\nonly in the destination are no longer queried. Stop all writers to the destination first.")
+	f.BoolVar(&s.newIdentity, "new-identity", false, "Do not copy the bucket identity. Set this if the copy is for a separate cluster.")
+	f.BoolVar(&s.acceptIncomplete, "accept-incomplete", false, "Copy a tenant's manifest even if some of its blocks have missing objects in the source.")
 }
 
 func copyCommand() cli.Command {
 	var s settings
 	return cli.Command{
 		Name: "copy", Args: "-from=BUCKET -to=BUCKET [flags] [TENANT...]",
-		Summary: "copy all tenants, or some, from one bucket to another",
-		Long: `Blocks that the newest manifest of a tenant lists are copied, and then the manifest: at no moment does the destination name
-what it has not. Run it again after an interruption, or to bring over what is new. The source may be written to meanwhile. The copy of
-all tenants gets the identity of the source, unless it has one: nodes of the source start on it. For a second cluster beside that of
-the source, such as one for tests, use -new-identity: two clusters with one identity would become one when their members meet.`,
+		Summary: "copy some or all tenants from one bucket to another",
+		Long: `Copies the blocks in each tenant's latest manifest and then the manifest itself, so the
+destination never references missing data. The source may receive writes during the copy.
+Run the command again to resume after an interruption or to copy new data.
+
+If all tenants are copied and the destination has no bucket identity yet, it receives the identity
+of the source, so that the nodes of the source cluster can start on it. Use -new-identity if the
+copy is for a second cluster, such as a test cluster. Two clusters with the same identity merge
+if their members contact each other.`,
 		Example: `duramenctl bucket copy -from=./data/bucket -to='s3://metrics/?endpoint=minio:9000&insecure=true'
 duramenctl bucket copy -from=./data/bucket -to=/mnt/backup/bucket -dry-run team-a team-b`,
 		Flags: s.registerFlags,
@@ -79,11 +79,11 @@ duramenctl bucket copy -from=./data/bucket -to=/mnt/backup/bucket -dry-run team-
 func (s *settings) validate(tenants []string) error {
 	switch {
 	case !slices.Contains([]string{verifySent, verifySizes, verifyAll}, s.verify):
-		return cli.Usagef("-verify: %q is none of sent, sizes and all", s.verify)
+		return cli.Usagef("-verify must be sent, sizes or all, got %q", s.verify)
 	case s.parallel < 1 || s.parallel > maxParallel:
-		return cli.Usagef("-parallel: %d is not 1 to %d", s.parallel, maxParallel)
+		return cli.Usagef("-parallel must be between 1 and %d, got %d", maxParallel, s.parallel)
 	case s.from == "" || s.to == "":
-		return cli.Usagef("give -from and -to")
+		return cli.Usagef("-from and -to are required")
 	}
 
 	for _, id := range tenants {
@@ -94,11 +94,11 @@ func (s *settings) validate(tenants []string) error {
 
 	switch in, out := inside(s.to, s.from), inside(s.from, s.to); {
 	case s.from == s.to || in && out:
-		return cli.Usagef("-from and -to are one bucket")
+		return cli.Usagef("-from and -to refer to the same bucket")
 	case in:
-		return cli.Usagef("-to lies in -from: the copy would be a tenant or a block of what is copied")
+		return cli.Usagef("-to must not be inside -from: the copy would appear as a tenant or block of the source")
 	case out:
-		return cli.Usagef("-from lies in -to: what is copied would be a tenant or a block of the copy")
+		return cli.Usagef("-from must not be inside -to: the source would appear as a tenant or block of the copy")
 	}
 	return nil
 }
@@ -185,9 +185,9 @@ func (c *copying) all(ctx context.Context, tenants []string) error {
 		case errors.As(err, new(contentError)) && ctx.Err() == nil:
 			wrong = append(wrong, err)
 		case err != nil:
-			return errors.Join(append(wrong, fmt.Errorf("%w (run it again to go on)", err))...)
+			return errors.Join(append(wrong, fmt.Errorf("%w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
-			wrong = append(wrong, fmt.Errorf("tenant %s has %d blocks and no manifest in %s: nothing of it is copied", id, p.unlisted, c.src.Name()))
+			wrong = append(wrong, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied", id, p.unlisted, c.src.Name()))
 		case p.from == 0 && named:
 			missing = append(missing, fmt.Errorf("tenant %s has no manifest in %s", id, c.src.Name()))
 		default:
@@ -197,14 +197,15 @@ func (c *copying) all(ctx context.Context, tenants []string) error {
 		}
 	}
 
-	if !named && !c.newIdentity && !c.dryRun && found && len(wrong) == 0 { // the copy of a whole bucket can pass for it
+	// Only a complete copy may take the place of the source, so only a complete copy gets its identity.
+	copiedAll := !named && found && len(wrong) == 0
+	if copiedAll && !c.newIdentity && !c.dryRun {
 		from, to, err := identity.Copy(ctx, c.src, c.dst)
 		if err != nil {
-			return fmt.Errorf("copy the identity of the bucket: %w (run it again to go on)", err)
+			return fmt.Errorf("copy bucket identity: %w (run the command again to resume)", err)
 		}
 		if from != "" && to != from {
-			_, err = fmt.Fprintf(c.env.Stdout, "the destination keeps its own identity, %s: a node of the source starts on it with "+
-				"bucket.accept_new_identity=%s\n", to, from)
+			_, err = fmt.Fprintf(c.env.Stdout, "the destination keeps its existing bucket identity %s; to start a node of the source cluster on it, set bucket.accept_new_identity=%s\n", to, from)
 		}
 		if err != nil {
 			return err
@@ -243,15 +244,15 @@ func (c *copying) tenant(ctx context.Context, id string) (plan, error) {
 func (p *plan) text(dryRun bool) string {
 	did, nothing := "copied", "copied"
 	if dryRun {
-		did, nothing = "would copy", "copy"
+		did, nothing = "would copy", "to copy"
 	}
-	text := "has no manifest, nothing " + nothing
+	text := "no manifest, nothing " + nothing
 	if p.from > 0 {
-		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, were there", did, p.from, p.blocks, p.objects,
+		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, already present", did, p.from, p.blocks, p.objects,
 			unitfmt.Bytes(p.bytes), p.existingObjects, unitfmt.Bytes(p.existingBytes))
 	}
 	if p.unlisted > 0 {
-		text += fmt.Sprintf("; %d blocks that no manifest lists are left behind", p.unlisted)
+		text += fmt.Sprintf("; skipped %d blocks that are not in the manifest", p.unlisted)
 	}
 	return text
 }

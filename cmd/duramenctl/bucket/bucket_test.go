@@ -59,7 +59,7 @@ func TestCopy(t *testing.T) {
 	add(t, from, "b")
 	code, out, errs := invoke(t, "-from="+from, "-to="+to, "-dry-run")
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Regexp(t, `^a: would copy version 1 with 1 blocks: 3 objects, \d+ B; 0 objects, 0 B, were there\nb: would`, out)
+	require.Regexp(t, `^a: would copy version 1 with 1 blocks: 3 objects, \d+ B; 0 objects, 0 B, already present\nb: would`, out)
 	require.NoDirExists(t, to)
 	code, out, errs = invoke(t, "-from="+from, "-to="+to, "a")
 	require.Equal(t, cli.ExitDone, code, errs)
@@ -79,7 +79,7 @@ func TestCopy(t *testing.T) {
 	add(t, from, "b")
 	code, out, errs = invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, "copy tenant a: the destination has a history of its own")
+	require.Contains(t, errs, "copy tenant a: the destination manifest has diverged from the source")
 	require.Contains(t, out, "b: copied version 2")
 	code, _, _ = invoke(t, "-from="+from, "-to="+to, "-replace-diverged")
 	require.Equal(t, cli.ExitDone, code)
@@ -88,7 +88,7 @@ func TestCopy(t *testing.T) {
 	require.NoError(t, os.Remove(filepath.Join(from, "c", incomplete.String(), "meta.json")))
 	code, _, errs = invoke(t, "-from="+from, "-to="+to, "c")
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, "block "+incomplete.String()+": the block is not complete in the source")
+	require.Contains(t, errs, "block "+incomplete.String()+": block is incomplete in the source")
 	code, _, errs = invoke(t, "-from="+from, "-to="+to, "-accept-incomplete", "c")
 	require.Equal(t, cli.ExitDone, code, errs)
 }
@@ -129,9 +129,9 @@ func TestADamagedManifestKeepsNoOtherTenant(t *testing.T) {
 	}
 	code, out, errs := invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, "copy tenant b: source: the manifest is damaged: refresh manifest of tenant b: read "+manifest.Key("b", 1)+": decode manifest: ")
-	require.Contains(t, errs, "copy tenant c: destination: the manifest is damaged: refresh manifest of tenant c: read "+manifest.Key("c", 1)+": decode manifest: ")
-	require.NotContains(t, errs, "run it again")
+	require.Contains(t, errs, "copy tenant b: source: corrupt manifest: refresh manifest of tenant b: read "+manifest.Key("b", 1)+": decode manifest: ")
+	require.Contains(t, errs, "copy tenant c: destination: corrupt manifest: refresh manifest of tenant c: read "+manifest.Key("c", 1)+": decode manifest: ")
+	require.NotContains(t, errs, "run the command again")
 	require.Regexp(t, `^a: copied version 1 .*\nd: copied version 1 `, out)
 
 	// A failing bucket causes exit code 1, and the problems found earlier are still reported.
@@ -139,15 +139,15 @@ func TestADamagedManifestKeepsNoOtherTenant(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(to, "e"), nil, 0o600))
 	code, _, errs = invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, "copy tenant b: source: the manifest is damaged")
-	require.Regexp(t, `copy tenant e: .* \(run it again to go on\)`, errs)
+	require.Contains(t, errs, "copy tenant b: source: corrupt manifest")
+	require.Regexp(t, `copy tenant e: .* \(run the command again to resume\)`, errs)
 }
 
 func TestNothingToCopy(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	code, out, errs := invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, from+" does not look like a bucket: no tenant in it has a manifest (a data directory has its bucket in")
+	require.Contains(t, errs, from+" does not look like a bucket: no tenant in it has a manifest (for a data directory, use its")
 	require.Empty(t, out)
 
 	data := t.TempDir() // the parent directory of the bucket
@@ -164,7 +164,7 @@ func TestNothingToCopy(t *testing.T) {
 	code, out, errs = invoke(t, "-from="+from, "-to="+to, "nosuch", "b")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, "tenant nosuch has no manifest in filesystem "+from)
-	require.NotContains(t, errs, "run it again")
+	require.NotContains(t, errs, "run the command again")
 	require.Contains(t, out, "b: copied version 1")
 
 	add(t, from, "a")
@@ -172,7 +172,7 @@ func TestNothingToCopy(t *testing.T) {
 	for _, named := range [][]string{nil, {"a", "b"}} {
 		code, out, errs = invoke(t, append([]string{"-from=" + from, "-to=" + to}, named...)...)
 		require.Equal(t, cli.ExitWrong, code)
-		require.Contains(t, errs, "tenant a has 1 blocks and no manifest in filesystem "+from)
+		require.Contains(t, errs, "tenant a has 1 blocks but no manifest in filesystem "+from)
 		require.Contains(t, out, "b: copied version 1")
 	}
 }
@@ -211,14 +211,14 @@ func TestABucketInTheOther(t *testing.T) {
 		for _, inner := range []string{inside, filepath.Join(link, "backup", "new"), "file://" + inside} {
 			code, _, errs := invoke(t, "-from="+outer, "-to="+inner)
 			require.Equal(t, cli.ExitUsage, code, "%s %s", outer, inner)
-			require.Contains(t, errs, "-to lies in -from")
+			require.Contains(t, errs, "-to must not be inside -from")
 			code, _, errs = invoke(t, "-from="+inner, "-to="+outer)
 			require.Equal(t, cli.ExitUsage, code, "%s %s", outer, inner)
-			require.Contains(t, errs, "-from lies in -to")
+			require.Contains(t, errs, "-from must not be inside -to")
 		}
 		code, _, errs := invoke(t, "-from="+outer, "-to="+link+"/../"+filepath.Base(dir))
 		require.Equal(t, cli.ExitUsage, code)
-		require.Contains(t, errs, "are one bucket")
+		require.Contains(t, errs, "refer to the same bucket")
 	}
 	require.NoDirExists(t, inside)
 	code, _, errs := invoke(t, "-from="+dir, "-to="+dir+"-copy") // The paths share only a name prefix.

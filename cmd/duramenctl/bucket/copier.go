@@ -35,22 +35,22 @@ const (
 	// errDiverged means that the destination has manifest versions that did not come from the
 	// source, so another process writes to it. The user must stop that writer, and can then copy
 	// with replaceDiverged.
-	errDiverged contentError = "the destination has a history of its own"
+	errDiverged contentError = "the destination manifest has diverged from the source"
 	// errIncomplete means that objects of a listed block are missing or truncated in the source.
 	// The tenant's manifest is then not copied, unless acceptIncomplete is set.
-	errIncomplete contentError = "the block is not complete in the source"
+	errIncomplete contentError = "block is incomplete in the source"
 	// errDiffers means that an object has different contents in the source and the destination, so
 	// one of the two is corrupt. The user must check both blocks, delete the corrupt object and
 	// copy again.
 	errDiffers contentError = "source and destination differ"
 	// errCorruptManifest means that a manifest version is corrupt and must be restored or deleted.
 	// If it is the latest version, no data of the tenant is copied.
-	errManifest contentError = "the manifest is damaged"
+	errManifest contentError = "corrupt manifest"
 )
 
 // errSourceChanged means that a block was removed from the source manifest while it was being
 // copied. The copy of the tenant then restarts.
-var errSourceChanged = errors.New("the source has changed")
+var errSourceChanged = errors.New("the source changed during the copy")
 
 // Values of the -verify flag. Object sizes are compared in every mode.
 const (
@@ -338,7 +338,7 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 	// are atomic, so a mismatch in any other object means corruption, and the corrupt object may be
 	// the one in the source.
 	if ok && name != block.SeriesIndexName {
-		return fmt.Errorf("%w: %s has %d bytes there and %d in the source, or other ones", errDiffers, key, there, size)
+		return fmt.Errorf("%w: object %s has a different size or content (%d bytes in the destination, %d in the source)", errDiffers, key, there, size)
 	}
 	return c.send(ctx, key, size)
 }
@@ -380,13 +380,13 @@ func (c *copier) sendOnce(ctx context.Context, key string, size int64) error {
 	if c.o.verify == verifySizes {
 		o, err := c.dst.Stat(ctx, key)
 		if err == nil && o.Size != size {
-			err = fmt.Errorf("%s has %d bytes after %d were sent", key, o.Size, size)
+			err = fmt.Errorf("object %s has %d bytes after uploading %d bytes", key, o.Size, size)
 		}
 		return fromDestination(err)
 	}
 	there, err := digest(ctx, c.dst, key, size)
 	if err == nil && !bytes.Equal(there, h.Sum(nil)) {
-		err = fmt.Errorf("%s reads back other than it was sent", key)
+		err = fmt.Errorf("object %s has a different checksum after the upload", key)
 	}
 	return fromDestination(err)
 }

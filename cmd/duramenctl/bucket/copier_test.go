@@ -101,7 +101,7 @@ func requireConsistent(t *testing.T, b bucket.Bucket) {
 			m, err := manifest.Decode([]byte(data))
 			require.NoError(t, err)
 			for _, e := range m.Blocks {
-				require.Contains(t, all, block.Key(tenantID, e.ULID, block.MetaName), "%s names it", key)
+				require.Contains(t, all, block.Key(tenantID, e.ULID, block.MetaName), "block is listed by %s", key)
 			}
 		}
 		if _, id, name, ok := block.ParseKey(key); ok && name == block.MetaName {
@@ -109,7 +109,7 @@ func requireConsistent(t *testing.T, b bucket.Bucket) {
 			require.NoError(t, err)
 			for _, f := range m.Thanos.Files {
 				there, ok := all[block.Key(tenantID, id, f.Name)]
-				require.True(t, ok, "%s names %s", key, f.Name)
+				require.True(t, ok, "file listed by %s is missing: %s", key, f.Name)
 				require.True(t, f.SizeBytes == 0 || f.SizeBytes == int64(len(there)))
 			}
 		}
@@ -151,12 +151,12 @@ func TestCopyIsEqualAndResumable(t *testing.T) {
 	all.verify = verifyAll
 	_, err = newCopier(src, dst, all).tenant(t.Context(), tenantID)
 	require.NoError(t, err)
-	require.Equal(t, p.existingBytes, sent.Load(), "all of it was compared")
+	require.Equal(t, p.existingBytes, sent.Load(), "all existing bytes are compared")
 
 	id := src.add()
 	p, err = newCopier(src, dst, o).tenant(t.Context(), tenantID)
 	require.NoError(t, err)
-	require.Equal(t, 5, p.objects, "the new block")
+	require.Equal(t, 5, p.objects, "only the new block is copied")
 	require.Contains(t, contents(t, dst), block.Key(tenantID, id, block.MetaName))
 	m, err := dst.owner.Refresh(t.Context(), tenantID)
 	require.NoError(t, err)
@@ -297,11 +297,11 @@ func TestWhatWasSentIsReadBack(t *testing.T) {
 	id := src.add()
 	bad := &damager{Bucket: dst, key: block.Key(tenantID, id, block.IndexName)}
 	_, err := newCopier(src, bad, options{}).tenant(t.Context(), tenantID)
-	require.ErrorContains(t, err, "reads back other than it was sent")
+	require.ErrorContains(t, err, "has a different checksum after the upload")
 	require.NotContains(t, contents(t, dst), block.Key(tenantID, id, block.MetaName))
 	require.NotContains(t, contents(t, dst), manifest.Key(tenantID, 1))
 	_, err = newCopier(src, bad, options{verify: verifySizes}).tenant(t.Context(), tenantID)
-	require.NoError(t, err, "sizes are right")
+	require.NoError(t, err, "the object sizes are unchanged")
 
 	// verifyAll finds and reports the corrupt object without modifying it.
 	before := contents(t, dst)
@@ -334,7 +334,7 @@ func (d *damager) Put(ctx context.Context, key string, r io.Reader, size int64) 
 }
 
 func TestDivergedDestinations(t *testing.T) {
-	newer, other := "the destination is ahead", "another history of the same length"
+	newer, other := "the destination is ahead", "different history of the same length"
 	for name, prepare := range map[string]func(src, dst *place){
 		newer: func(src, dst *place) {
 			src.add()
@@ -345,12 +345,12 @@ func TestDivergedDestinations(t *testing.T) {
 			src.add()
 			dst.add()
 		},
-		"an own block in between": func(src, dst *place) {
+		"destination has its own block": func(src, dst *place) {
 			src.add()
 			src.add()
 			dst.add()
 		},
-		"an own block, and the version is gone in the source": func(src, dst *place) {
+		"destination has its own block and source deleted the version": func(src, dst *place) {
 			for range 3 {
 				src.add()
 			}
@@ -402,7 +402,7 @@ func TestIncompleteBlocks(t *testing.T) {
 		require.ErrorIs(t, err, errIncomplete)
 		require.ErrorContains(t, err, bad.String())
 		got := contents(t, dst)
-		require.Contains(t, got, block.Key(tenantID, good, block.MetaName), "the others are copied")
+		require.Contains(t, got, block.Key(tenantID, good, block.MetaName), "the complete block is copied")
 		require.NotContains(t, got, manifest.Key(tenantID, 2))
 		_, err = newCopier(src, dst, options{acceptIncomplete: true}).tenant(t.Context(), tenantID)
 		require.NoError(t, err, name)
@@ -475,7 +475,7 @@ func TestWhileTheSourceChanges(t *testing.T) {
 	}}
 	p, err := newCopier(hooked, dst, options{}).tenant(t.Context(), tenantID)
 	require.NoError(t, err)
-	require.EqualValues(t, 4, p.from, "it began again with a newer version")
+	require.EqualValues(t, 4, p.from, "the copy restarts with a newer version")
 	require.Equal(t, 2, p.blocks)
 	requireConsistent(t, dst)
 }
@@ -523,14 +523,14 @@ func TestTenantWithoutManifest(t *testing.T) {
 	dst.add()
 	_, err = newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
 	require.ErrorIs(t, err, errDiverged)
-	require.ErrorContains(t, err, "it is at version 1, the source has no manifest")
+	require.ErrorContains(t, err, "the destination is at version 1, but the source has no manifest")
 }
 
 func TestDamagedManifests(t *testing.T) {
 	for name, damage := range map[string]func(src, dst *place){
 		"source":      func(src, _ *place) { src.put(manifest.Key(tenantID, 1), []byte("broken")) },
 		"destination": func(_, dst *place) { dst.put(manifest.Key(tenantID, 1), []byte("broken")) },
-		"source: the manifest is damaged: refresh manifest of tenant " + tenantID + ": read " + manifest.Key(tenantID, 2) + ": it holds version 1 of": func(src, _ *place) {
+		"source: corrupt manifest: refresh manifest of tenant " + tenantID + ": read " + manifest.Key(tenantID, 2) + ": object contains version 1 of": func(src, _ *place) {
 			src.put(manifest.Key(tenantID, 2), []byte(contents(t, src)[manifest.Key(tenantID, 1)]))
 		},
 	} {

@@ -57,15 +57,15 @@ func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error
 	case to.Version == 0:
 		return nil
 	case from.Version == 0:
-		return fmt.Errorf("%w: it is at version %d, the source has no manifest", errDiverged, to.Version)
+		return fmt.Errorf("%w: the destination is at version %d, but the source has no manifest", errDiverged, to.Version)
 	case to.Version > from.Version:
-		return fmt.Errorf("%w: it is at version %d, the source at %d", errDiverged, to.Version, from.Version)
+		return fmt.Errorf("%w: the destination is at version %d, but the source is at version %d", errDiverged, to.Version, from.Version)
 	}
 
 	same, err := c.srcManifests.ReadVersion(ctx, from.Tenant, to.Version)
 	switch {
 	case err == nil && same.SwapID != to.SwapID:
-		return fmt.Errorf("%w: version %d is another one there", errDiverged, to.Version)
+		return fmt.Errorf("%w: version %d differs between the two buckets", errDiverged, to.Version)
 	case err == nil:
 		return nil
 	case !errors.Is(err, bucket.ErrNotFound):
@@ -77,7 +77,7 @@ func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error
 	for _, b := range to.Blocks {
 		there, listed := from.Find(b.ULID)
 		if listed && (there.AddedVersion != b.AddedVersion || there.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
-			return fmt.Errorf("%w: its version %d lists block %s, which the source has never had or added at another time",
+			return fmt.Errorf("%w: destination version %d lists block %s, which the source never had or added at a different time",
 				errDiverged, to.Version, b.ULID)
 		}
 	}
@@ -129,7 +129,7 @@ func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	case readErr != nil:
 		return errors.Join(err, readErr)
 	case there.SwapID != m.SwapID:
-		return fmt.Errorf("%w: version %d was written there meanwhile", errDiverged, m.Version)
+		return fmt.Errorf("%w: another writer created version %d in the destination during the copy", errDiverged, m.Version)
 	}
 	return nil
 }

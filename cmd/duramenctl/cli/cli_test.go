@@ -115,7 +115,7 @@ func TestWrongCommandLinesRunNothing(t *testing.T) {
 		{[]string{"xyzzy"}, "tool: unknown command \"xyzzy\"\nRun \"tool -h\" for help.\n"},
 		{[]string{"wall", "lost"}, `tool wall: unknown command "lost"; did you mean list?`},
 		{[]string{"help", "pain"}, `unknown command "pain"; did you mean paint?`},
-		{[]string{"-colour=red", "paint"}, "flag -colour=red stands before the command"},
+		{[]string{"-colour=red", "paint"}, "flag -colour=red must come after the command name"},
 		{[]string{"paint", "-color=red"}, "flag provided but not defined: -color\nRun \"tool paint -h\" for help."},
 	} {
 		var c calls
@@ -182,12 +182,12 @@ func TestServerURL(t *testing.T) {
 
 func TestAccessToAServer(t *testing.T) {
 	for name, s := range map[string]Server{
-		"a user alone":         {URL: "https://a", Username: "u"},
-		"a password alone":     {URL: "https://a", PasswordFile: "f"},
-		"half a certificate":   {URL: "https://a", CertFile: "f"},
-		"authorities, no TLS":  {URL: "http://a", CAFile: "f"},
-		"a user in the URL":    {URL: "https://u:geheim@a"},
-		"certificates, no TLS": {URL: "http://a", CertFile: "f", KeyFile: "f"},
+		"username without password": {URL: "https://a", Username: "u"},
+		"password without username": {URL: "https://a", PasswordFile: "f"},
+		"certificate without key":   {URL: "https://a", CertFile: "f"},
+		"CA file without HTTPS":     {URL: "http://a", CAFile: "f"},
+		"credentials in the URL":    {URL: "https://u:geheim@a"},
+		"certificate without HTTPS": {URL: "http://a", CertFile: "f", KeyFile: "f"},
 	} {
 		err := s.Validate()
 		require.ErrorIs(t, err, ErrUsage, name)
@@ -248,7 +248,7 @@ func TestThePasswordIsForOneServer(t *testing.T) {
 	get(server.URL, server.URL+"/first")
 	require.Equal(t, map[string]bool{"/first": true, "/second": true, "/other": false}, seen)
 	get(strings.Replace(server.URL, "http:", "https:", 1), server.URL+"/plain")
-	require.False(t, seen["/plain"], "the server was to be asked by https")
+	require.False(t, seen["/plain"], "the password must not be sent over HTTP if the URL uses HTTPS")
 }
 
 func TestProgressInALog(t *testing.T) {
@@ -256,14 +256,14 @@ func TestProgressInALog(t *testing.T) {
 		var out bytes.Buffer
 		p := NewProgress(Env{Stderr: &out}, "copy", 100<<20, "bytes")
 		p.Add(10 << 20)
-		require.Empty(t, out.String(), "not due")
+		require.Empty(t, out.String(), "the update interval has not passed")
 		time.Sleep(10 * time.Second)
 		p.Add(10 << 20)
 		require.Equal(t, "copy: 20.0 MiB/100 MiB (20%), 2.00 MiB/s, 40s left\n", out.String())
 		out.Reset()
 		time.Sleep(9 * time.Second)
 		p.Set(90 << 20)
-		require.Empty(t, out.String(), "not due again")
+		require.Empty(t, out.String(), "the update interval has not passed again")
 		time.Sleep(time.Second)
 		p.Set(100 << 20)
 		require.Equal(t, "copy: 100 MiB/100 MiB (100%), 5.00 MiB/s\n", out.String())
@@ -272,7 +272,7 @@ func TestProgressInALog(t *testing.T) {
 		require.Equal(t, "copy: 100 MiB/100 MiB (100%), 5.00 MiB/s, took 20s\n", out.String())
 		p.Done()
 		p.Add(1)
-		require.Equal(t, 1, bytes.Count(out.Bytes(), []byte("\n")), "nothing after the end")
+		require.Equal(t, 1, bytes.Count(out.Bytes(), []byte("\n")), "nothing is printed after Done")
 	})
 }
 
@@ -287,7 +287,7 @@ func TestProgressOnATerminal(t *testing.T) {
 		out.Reset()
 		p.Clear()
 		p.Clear()
-		require.Equal(t, "\r\x1b[K", out.String(), "once")
+		require.Equal(t, "\r\x1b[K", out.String(), "the line is cleared only once")
 		out.Reset()
 		p.Done()
 		require.Equal(t, "\rload: 2.00k samples, 10.0k/s, took 200ms\x1b[K\n", out.String())

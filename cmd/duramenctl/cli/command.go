@@ -74,7 +74,7 @@ func Main(ctx context.Context, root Command, args []string, env Env) int {
 
 // errHelpShown is returned if the command line names a group but no subcommand. Main does not print
 // it, because the group's help has already been printed.
-var errHelpShown = Usagef("which command?")
+var errHelpShown = Usagef("missing command")
 
 // run resolves args to a command below c and runs that command. It returns the full name of the
 // command, or of the last group reached if no command matches.
@@ -119,7 +119,7 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 	}
 
 	if strings.HasPrefix(name, "-") {
-		return path, Usagef("flag %s stands before the command", name)
+		return path, Usagef("flag %s must come after the command name", name)
 	}
 	return path, Usagef("unknown command %q%s", name, settings.DidYouMean(name, names))
 }
@@ -156,7 +156,7 @@ func writeHelp(w io.Writer, c Command, path string, f *flag.FlagSet) {
 			list.Row("  "+next.Name, next.Summary)
 		}
 		_ = list.Flush() // Write errors are ignored throughout the help output.
-		fmt.Fprintf(w, "\nRun %q for the help of one.\n", path+" COMMAND -h")
+		fmt.Fprintf(w, "\nRun %q for more information about a command.\n", path+" COMMAND -h")
 	}
 	if c.Example != "" {
 		fmt.Fprintf(w, "\nExample:\n  %s\n", strings.ReplaceAll(c.Example, "\n", "\n  "))
@@ -184,11 +184,11 @@ const (
 
 // ErrCheckFailed marks the error of a command that completed and found a problem in the data. Main
 // maps it to ExitCheckFailed.
-var ErrWrong = errors.New("something is wrong")
+var ErrWrong = errors.New("check failed")
 
 // ErrUsage marks an error caused by an invalid command line. Main maps it to ExitUsage and prints
 // how to get help.
-var ErrUsage = errors.New("wrong usage")
+var ErrUsage = errors.New("invalid usage")
 
 // markedError wraps err so that errors.Is also matches mark, which is ErrCheckFailed or ErrUsage.
 // The message of err is unchanged.

@@ -39,5 +39,5 @@ func Instant(text string, now time.Time) (time.Time, error) {
 			return now.Add(d), nil
 		}
 	}
-	return time.Time{}, fmt.Errorf("%q is no time: write now, -1h, now-1d, 2026-07-30T12:00:00Z or seconds since 1970", text)
+	return time.Time{}, fmt.Errorf("invalid time %q: use a format such as now, -1h, now-1d, 2026-07-30T12:00:00Z or a Unix timestamp in seconds", text)
 }

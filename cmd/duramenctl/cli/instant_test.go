@@ -33,6 +33,6 @@ func TestInstant(t *testing.T) {
 	}
 	for _, text := range []string{"", "yesterday", "1h", "nowish", "-", "now-", "-1x", "NaN", "1e300", "2026-13-01"} {
 		_, err := Instant(text, now)
-		require.ErrorContains(t, err, "is no time", text)
+		require.ErrorContains(t, err, "invalid time", text)
 	}
 }

@@ -32,19 +32,19 @@ type Server struct {
 
 // RegisterFlags registers the -url, -tenant, basic authentication and TLS flags on f.
 func (s *Server) RegisterFlags(f *flag.FlagSet) {
-	s.RegisterURL(f, DefaultURL, "Where Duramen listens, without a path.")
-	f.StringVar(&s.Tenant, "tenant", "", "The tenant (X-Scope-OrgID). Empty sends none: the server's default tenant.")
+	s.RegisterURL(f, DefaultURL, "Base URL of the Duramen server, without an API path.")
+	f.StringVar(&s.Tenant, "tenant", "", "Tenant ID, sent in the X-Scope-OrgID header. If empty, the server uses its default tenant.")
 }
 
 // RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
 // default and the help text of -url.
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 	f.StringVar(&s.URL, "url", value, usage)
-	f.StringVar(&s.Username, "basic-auth.username", "", "User name for the server, where it asks for one.")
-	f.StringVar(&s.PasswordFile, "basic-auth.password-file", "", "File with the user's password; a new line at its end does not count.")
-	f.StringVar(&s.CAFile, "tls.ca-file", "", "Authorities to trust, in PEM, for a server with https. Empty: those of the system.")
-	f.StringVar(&s.CertFile, "tls.cert-file", "", "Certificate to show to the server, in PEM.")
-	f.StringVar(&s.KeyFile, "tls.key-file", "", "Key of the certificate, in PEM.")
+	f.StringVar(&s.Username, "basic-auth.username", "", "Username for HTTP basic authentication.")
+	f.StringVar(&s.PasswordFile, "basic-auth.password-file", "", "File with the password for HTTP basic authentication. A trailing newline is ignored.")
+	f.StringVar(&s.CAFile, "tls.ca-file", "", "PEM file with the CA certificates for verifying an HTTPS server. If empty, the system CAs are used.")
+	f.StringVar(&s.CertFile, "tls.cert-file", "", "PEM file with the TLS client certificate.")
+	f.StringVar(&s.KeyFile, "tls.key-file", "", "PEM file with the private key of the TLS client certificate.")
 }
 
 // Validate checks the URL, the tenant ID and the combination of authentication and TLS flags. It
@@ -52,11 +52,10 @@ func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 func (s *Server) Validate() error {
 	u, err := url.Parse(s.URL)
 	if err == nil && u.Scheme != "http" && u.Scheme != "https" || err == nil && u.Host == "" {
-		err = fmt.Errorf("%q is no http:// or https:// URL", s.URL)
+		err = fmt.Errorf("%q must be an http:// or https:// URL", s.URL)
 	}
 	if err == nil && u.User != nil {
-		err = fmt.Errorf("%q has a user, and others can see command lines: use -basic-auth.username and "+
-			"-basic-auth.password-file", u.Redacted())
+		err = fmt.Errorf("%q must not contain credentials, because command lines are visible to other users; use -basic-auth.username and -basic-auth.password-file", u.Redacted())
 	}
 	if err != nil {
 		return Usagef("-url: %w", err)
@@ -65,11 +64,11 @@ func (s *Server) Validate() error {
 	s.URL = strings.TrimRight(s.URL, "/")
 	switch {
 	case (s.Username == "") != (s.PasswordFile == ""):
-		return Usagef("-basic-auth.username and -basic-auth.password-file go together")
+		return Usagef("-basic-auth.username and -basic-auth.password-file must be set together")
 	case (s.CertFile == "") != (s.KeyFile == ""):
-		return Usagef("-tls.cert-file and -tls.key-file go together")
+		return Usagef("-tls.cert-file and -tls.key-file must be set together")
 	case (s.CAFile != "" || s.CertFile != "") && u.Scheme != "https":
-		return Usagef("-tls.ca-file and -tls.cert-file are for a -url with https, and it is %s", s.URL)
+		return Usagef("-tls.ca-file and -tls.cert-file require an https:// URL, but -url is %s", s.URL)
 	case s.Tenant == "":
 		return nil
 	}
@@ -174,7 +173,7 @@ func (s *Server) Send(ctx context.Context, method, path, contentType string, bod
 	defer res.Body.Close()
 	data, err := io.ReadAll(res.Body)
 	if err != nil {
-		return Response{}, fmt.Errorf("read the response of %s: %w", req.URL.Redacted(), err)
+		return Response{}, fmt.Errorf("read response from %s: %w", req.URL.Redacted(), err)
 	}
 	return Response{Status: res.StatusCode, Body: data}, nil
 }
@@ -190,7 +189,7 @@ func (s *Server) AskJSON(ctx context.Context, path string, form url.Values, v an
 		return res.Error()
 	}
 	if err := json.Unmarshal(res.Body, v); err != nil {
-		return fmt.Errorf("%s%s is not what was asked for: is the -url right? %w", s.URL, path, err)
+		return fmt.Errorf("unexpected response from %s%s (check -url): %w", s.URL, path, err)
 	}
 	return nil
 }
@@ -203,5 +202,5 @@ const maxShown = 500
 // body.
 func (r Response) Error() error {
 	text := strings.TrimSpace(strings.ToValidUTF8(string(r.Body[:min(len(r.Body), maxShown)]), ""))
-	return fmt.Errorf("the server answered %d %s: %s", r.Status, http.StatusText(r.Status), text)
+	return fmt.Errorf("server returned HTTP status %d %s: %s", r.Status, http.StatusText(r.Status), text)
 }

@@ -24,16 +24,18 @@ import (
 func diffCommand() cli.Command {
 	var s target.Flags
 	return cli.Command{
-		Name: "diff", Args: "[flags] TENANT [V1 [V2]]", Summary: "compare two versions of a manifest, or the newest with the bucket",
-		Long: `With versions, what changed from V1 to V2, or to the newest, is shown: "+" entered, "-" left, "~" is described anew.
-What left says where its samples are: in a block that was made of it, or nowhere, because it was removed. Without a version
-the newest one is compared with the objects in the bucket.`,
+		Name: "diff", Args: "[flags] TENANT [V1 [V2]]", Summary: "compare two versions of a manifest, or the latest version with the bucket",
+		Long: `Shows the changes from manifest version V1 to V2. V2 defaults to the latest version. Blocks are
+marked "+" if added, "-" if removed, and "~" if their metadata changed. For a removed block, the
+output names the compacted blocks that now hold its samples, or notes that the samples are gone.
+
+Without a version, compares the latest version with the objects in the bucket.`,
 		Example: `duramenctl manifest diff -bucket=./data/bucket team-a
 duramenctl manifest diff -bucket=./data/bucket -format=json team-a 7 9`,
 		Flags: s.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) == 0 || len(args) > 3 {
-				return cli.Usagef("give a tenant and up to two versions")
+				return cli.Usagef("expected a tenant ID and at most two manifest versions as arguments")
 			}
 			tenantID, err := target.OneTenant(args[:1])
 			if err != nil {
@@ -42,7 +44,7 @@ duramenctl manifest diff -bucket=./data/bucket -format=json team-a 7 9`,
 			var numbers [2]uint64
 			for i, arg := range args[1:] {
 				if numbers[i], err = strconv.ParseUint(arg, 10, 64); err != nil || numbers[i] == 0 {
-					return cli.Usagef("%q is no version of a manifest: they count from 1", arg)
+					return cli.Usagef("invalid manifest version %q: must be a positive integer", arg)
 				}
 			}
 			return s.With(env, func(b *target.Bucket) error { return diff(ctx, b, tenantID, numbers) })
@@ -71,7 +73,7 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 	}
 	c := compare(from, to)
 	return b.Write(c, func(w cli.Text) {
-		w.Linef("tenant %s, from version %d to %d: %d blocks entered, %d left, %d described anew", c.Tenant, c.From, c.To,
+		w.Linef("tenant %s, from version %d to %d: %d blocks added, %d removed, %d changed", c.Tenant, c.From, c.To,
 			len(c.Entered), len(c.Left), len(c.Changed))
 		c.write(w)
 	})
@@ -171,7 +173,7 @@ func differing(a, b *manifest.Block) map[string][2]json.RawMessage {
 		fields := map[string]json.RawMessage{}
 		data, err := json.Marshal(block)
 		if err = cmp.Or(err, json.Unmarshal(data, &fields)); err != nil {
-			panic(fmt.Sprintf("BUG: the entry of a block, which was JSON a moment ago, is none: %v", err))
+			panic(fmt.Sprintf("BUG: manifest block entry does not round-trip through JSON: %v", err))
 		}
 		for name, value := range fields {
 			pair := found[name]
@@ -196,7 +198,7 @@ func (c *change) write(w cli.Text) {
 	for i := range c.Left {
 		where := "its samples are gone"
 		if c.From > c.To {
-			where = fmt.Sprintf("it entered after version %d", c.To)
+			where = fmt.Sprintf("it was added after version %d", c.To)
 		} else if by := c.Left[i].CoveredBy; len(by) > 0 {
 			where = "its samples are in " + strings.Trim(strings.ReplaceAll(fmt.Sprint(by), " ", ", "), "[]")
 		}
@@ -213,10 +215,10 @@ func (c *change) write(w cli.Text) {
 	}
 
 	for _, id := range c.Remembered {
-		w.Linef("remembered as removed: %s", id)
+		w.Linef("removal record added: %s", id)
 	}
 	for _, id := range c.Forgotten {
-		w.Linef("not remembered any more: %s", id)
+		w.Linef("removal record dropped: %s", id)
 	}
 	writeLost(w, c.Lost)
 }
@@ -233,12 +235,12 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 	var wrong []error
 	for i := range found {
 		if f := &found[i]; f.State == blocks.Incomplete {
-			wrong = append(wrong, fmt.Errorf("block %s is listed and %s", f.ULID, f.Note))
+			wrong = append(wrong, fmt.Errorf("block %s is in the manifest but is %s", f.ULID, f.Note))
 		}
 	}
 
 	return b.Write(map[string]any{"tenant": tenantID, "version": inv.Manifest.Version, "blocks": found}, func(w cli.Text) {
-		w.Linef("tenant %s, version %d: %d blocks listed, %d lack objects, %d in the bucket are not listed", tenantID, inv.Manifest.Version,
+		w.Linef("tenant %s, version %d: %d blocks in the manifest, %d incomplete, %d in the bucket but not in the manifest", tenantID, inv.Manifest.Version,
 			len(inv.Manifest.Blocks), len(wrong), len(found)-len(wrong))
 		for i := range found {
 			if f := &found[i]; f.State == blocks.Incomplete {

@@ -66,9 +66,9 @@ func read(ctx context.Context, b *target.Bucket, tenantID string, number uint64)
 			return nil, nil, errors.Join(err, olderErr)
 		}
 		if older.Version == 0 {
-			err = fmt.Errorf("%w; no other version can be read", err)
+			err = fmt.Errorf("%w; no other version is readable", err)
 		} else {
-			err = fmt.Errorf("%w; the newest version that can be read is %d", err, older.Version)
+			err = fmt.Errorf("%w; the latest readable version is %d", err, older.Version)
 		}
 	}
 	return nil, versions, cli.Wrong(err)
@@ -79,17 +79,19 @@ func showCommand() cli.Command {
 	var number uint64
 	var grace time.Duration
 	return cli.Command{
-		Name: "show", Args: "[flags] [TENANT]", Summary: "show what the manifest of one tenant says, or a line for each tenant",
-		Long: `With TENANT every block that the newest version lists is a line, and what it remembers as removed or lost; -version
-takes another version that is still there. Without TENANT each tenant is a line. A version that cannot be read is named with
-what is wrong about it, and with the newest one before it that can.`,
+		Name: "show", Args: "[flags] [TENANT]", Summary: "show a tenant's manifest, or a summary of all tenants",
+		Long: `With TENANT, prints the blocks, removed blocks and lost time ranges in the tenant's latest
+manifest version. Use -version to show an older version that is still in the bucket.
+Without TENANT, prints one summary line per tenant.
+
+If the latest version is corrupt, prints the error and the number of the latest readable version.`,
 		Example: `duramenctl manifest show -bucket=./data/bucket
 duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			duration.Var(f, &grace, "expiry-grace", tenant.DefaultValues().ExpiryGrace,
-				"The tenant's limits.expiry_grace: by it the notes say until when blocks beyond the retention stay.")
-			f.Uint64Var(&number, "version", 0, "Show this version instead of the newest; 0 is the newest.")
+				"Value of the tenant's limits.expiry_grace setting. Used to show when expired blocks are removed.")
+			f.Uint64Var(&number, "version", 0, "Manifest version to show. 0 means the latest version.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			tenantID, more, err := target.Blocks(args)
@@ -97,11 +99,11 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 			case err != nil:
 				return err
 			case len(more) > 0:
-				return cli.Usagef("give one tenant or none")
+				return cli.Usagef("expected at most one tenant ID as argument")
 			case tenantID != "":
 				return s.With(env, func(b *target.Bucket) error { return show(ctx, b, tenantID, number, grace) })
 			case number != 0:
-				return cli.Usagef("-version needs a tenant")
+				return cli.Usagef("-version requires a tenant ID as argument")
 			}
 			return s.With(env, func(b *target.Bucket) error { return Overview(ctx, b) })
 		},
@@ -166,7 +168,7 @@ func notes(b *manifest.Block, written time.Time, grace time.Duration) string {
 	var parts []string
 	if b.ExpiredFor > 0 {
 		leaves := written.UnixMilli() + max(0, grace.Milliseconds()-b.ExpiredFor)
-		parts = append(parts, "beyond the retention, stays until "+target.Date(leaves))
+		parts = append(parts, "past retention, kept until "+target.Date(leaves))
 	}
 	if b.OutOfOrder {
 		parts = append(parts, "out of order")
@@ -178,7 +180,7 @@ func notes(b *manifest.Block, written time.Time, grace time.Duration) string {
 		parts = append(parts, "shard "+b.Shard)
 	}
 	if b.NoCompact != "" {
-		parts = append(parts, "not compacted: "+b.NoCompact)
+		parts = append(parts, "excluded from compaction: "+b.NoCompact)
 	}
 	return strings.Join(parts, "; ")
 }

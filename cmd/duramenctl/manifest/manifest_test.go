@@ -130,7 +130,7 @@ func TestShowSaysUntilWhenExpiredBlocksStay(t *testing.T) {
 	for grace, until := range map[string]string{"72h": "2026-05-03 23:00:00", "0s": "2026-05-01 00:00:00"} {
 		code, out, errs := invoke(t, "show", "-bucket="+dir, "-expiry-grace="+grace, "a")
 		require.Equal(t, cli.ExitDone, code, errs)
-		require.Contains(t, out, "beyond the retention, stays until "+until)
+		require.Contains(t, out, "past retention, kept until "+until)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestShowSaysWhatIsWrong(t *testing.T) {
 			require.Equal(t, cli.ExitWrong, code, args)
 			require.Contains(t, errs, manifest.Key("a", 4))
 			require.Contains(t, errs, text)
-			require.Contains(t, errs, "the newest version that can be read is 3")
+			require.Contains(t, errs, "the latest readable version is 3")
 			require.Empty(t, out)
 		}
 		code, _, _ := invoke(t, "show", "-bucket="+dir, "-version=3", "a")
@@ -176,16 +176,16 @@ func TestDiffOfVersions(t *testing.T) {
 	dir := story(t)
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a", "1", "3")
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "tenant a, from version 1 to 3: 1 blocks entered, 2 left, 0 described anew\n")
+	require.Contains(t, out, "tenant a, from version 1 to 3: 1 blocks added, 2 removed, 0 changed\n")
 	require.Contains(t, out, "+ "+id(4).String()+" 1970-01-01 08:00:00 to 1970-01-01 10:00:00, level 2, 10 series, 1000 samples, 2.00 KiB, ingester-0\n")
 	require.Regexp(t, `(?m)^- `+id(1).String()+` .*; its samples are in `+id(4).String()+`$`, out)
 	require.NotContains(t, out, id(3).String())
-	require.Contains(t, out, "remembered as removed: "+id(9).String()+"\n")
+	require.Contains(t, out, "removal record added: "+id(9).String()+"\n")
 
 	// A diff from a newer to an older version must not report samples as gone.
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3", "1")
 	require.Equal(t, cli.ExitDone, code)
-	require.Regexp(t, `(?m)^- `+id(4).String()+` .*; it entered after version 1$`, out)
+	require.Regexp(t, `(?m)^- `+id(4).String()+` .*; it was added after version 1$`, out)
 	require.NotContains(t, out, "are gone")
 
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3")
@@ -193,7 +193,7 @@ func TestDiffOfVersions(t *testing.T) {
 	require.Regexp(t, `(?m)^- `+id(3).String()+` .*; its samples are gone$`, out)
 	require.Contains(t, out, "~ "+id(4).String()+`: directory_bytes – → 100, labels – → {"replica":"x"}, sidecar_bytes – → 1024, size_bytes 2048 → 4096`+"\n")
 	require.Contains(t, out, "lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: ")
-	require.Contains(t, out, "remembered as removed: "+id(3).String()+"\nnot remembered any more: "+id(9).String()+"\n")
+	require.Contains(t, out, "removal record added: "+id(3).String()+"\nremoval record dropped: "+id(9).String()+"\n")
 
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a", "4", "1")
 	require.Equal(t, cli.ExitDone, code)
@@ -209,7 +209,7 @@ func TestDiffWithTheBucket(t *testing.T) {
 	putBlock(t, dir, 4, block.MetaName, block.IndexName, block.SegmentName(1))
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Equal(t, "tenant a, version 4: 1 blocks listed, 0 lack objects, 0 in the bucket are not listed\n", out)
+	require.Equal(t, "tenant a, version 4: 1 blocks in the manifest, 0 incomplete, 0 in the bucket but not in the manifest\n", out)
 
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", id(4).String(), "index")))
 	putBlock(t, dir, 1, block.MetaName)
@@ -218,18 +218,18 @@ func TestDiffWithTheBucket(t *testing.T) {
 	putBlock(t, dir, 8, block.IndexName)
 	code, out, errs = invoke(t, "diff", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, errs, "block "+id(4).String()+" is listed and lacks index")
-	require.Contains(t, out, "- "+id(4).String()+" lacks index\n")
-	require.Contains(t, out, "+ "+id(1).String()+" 1 objects, 1 B; its samples are in a listed block\n")
-	require.Contains(t, out, "+ "+id(3).String()+" 1 objects, 1 B; removed before\n")
-	require.Contains(t, out, "+ "+id(7).String()+" 1 objects, 1 B; not known to the manifest\n")
-	require.Contains(t, out, "+ "+id(8).String()+" 1 objects, 1 B; not known to the manifest, no meta.json: being uploaded, or left over\n")
+	require.Contains(t, errs, "block "+id(4).String()+" is in the manifest but is missing index")
+	require.Contains(t, out, "- "+id(4).String()+" missing index\n")
+	require.Contains(t, out, "+ "+id(1).String()+" 1 objects, 1 B; compacted into a block in the manifest\n")
+	require.Contains(t, out, "+ "+id(3).String()+" 1 objects, 1 B; removed from the manifest\n")
+	require.Contains(t, out, "+ "+id(7).String()+" 1 objects, 1 B; not in the manifest\n")
+	require.Contains(t, out, "+ "+id(8).String()+" 1 objects, 1 B; not in the manifest, no meta.json (upload in progress or aborted)\n")
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a")
 	require.Equal(t, cli.ExitWrong, code)
 	var d struct{ Blocks []blocks.Found }
 	require.NoError(t, json.Unmarshal([]byte(out), &d))
 	require.Len(t, d.Blocks, 5)
-	require.Equal(t, "lacks index", d.Blocks[0].Note)
+	require.Equal(t, "missing index", d.Blocks[0].Note)
 }
 
 func TestWrongUsageAndMissingThings(t *testing.T) {
@@ -305,8 +305,8 @@ func TestRebuild(t *testing.T) {
 	require.NoError(t, os.WriteFile(newest, []byte("damaged"), 0o600))
 	code, out, errs := invoke(t, "rebuild", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "version 3 of the manifest cannot be read; compared with version 2, which can:\n+ "+ids[2].String()+" ")
-	require.Contains(t, out, "nothing was written: with -accept-lost-tombstones, version 4 with 3 blocks would be\n")
+	require.Contains(t, out, "manifest version 3 is unreadable; changes since the readable version 2:\n+ "+ids[2].String()+" ")
+	require.Contains(t, out, "dry run: use -accept-lost-tombstones to write manifest version 4 with 3 blocks\n")
 	code, _, _ = invoke(t, "show", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitWrong, code, "a dry run writes nothing")
 
@@ -326,11 +326,11 @@ func TestRebuild(t *testing.T) {
 	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-force", "a")
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, out, "lost: "+ids[0].String()+": listed in version 4, but not in the bucket\n")
-	require.Contains(t, out, "written: version 5 with 1 blocks\n")
+	require.Contains(t, out, "wrote manifest version 5 with 1 blocks\n")
 	require.Contains(t, errs, "block "+ids[0].String())
 
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
 	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitDone, code, errs)
-	require.Contains(t, out, "tenant a has no version of a manifest\n+ "+ids[1].String())
+	require.Contains(t, out, "tenant a has no manifest\n+ "+ids[1].String())
 }

@@ -16,19 +16,21 @@ func rebuildCommand() cli.Command {
 	var s target.Flags
 	var o reconcile.RebuildOptions
 	return cli.Command{
-		Name: "rebuild", Args: "[flags] TENANT", Summary: "make a manifest from the blocks in the bucket, when it cannot be read",
-		Long: `Every block that is complete, is not marked for deletion and is in no other block enters the new manifest. What the newest
-version that can be read remembers of removed blocks, lost samples and deletions is taken over; what was removed or deleted after it
-can come back: that is what -accept-lost-tombstones accepts. Without that flag nothing is written, and what would be is shown.
+		Name: "rebuild", Args: "[flags] TENANT", Summary: "rebuild an unreadable manifest from the blocks in the bucket",
+		Long: `Builds a new manifest from all blocks that are complete, not marked for deletion, and not
+contained in another block. The records of removed blocks, lost samples and deletions are copied
+from the latest readable version. Data that was removed or deleted after that version can reappear.
 
-Servers may run meanwhile. Nothing that a block holds is read: run "duramenctl blocks check" afterwards.`,
+By default, the command only shows the result. Set -accept-lost-tombstones to write it.
+
+It is safe to run this command while servers are running. It does not read the contents of the
+blocks, so run "duramenctl blocks check" afterwards.`,
 		Example: `duramenctl manifest rebuild -bucket=./data/bucket team-a
 duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
-			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false, "Write the new manifest, and accept that it forgets what was "+
-				"removed, deleted or lost since the last version that can be read.")
-			f.BoolVar(&o.Force, "force", false, "Rebuild although the newest version can be read.")
+			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false, "Write the new manifest. Removals, deletions and data loss that were recorded after the\nlatest readable version are forgotten, so deleted data can reappear.")
+			f.BoolVar(&o.Force, "force", false, "Rebuild the manifest even if its latest version is readable.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			tenantID, err := target.OneTenant(args)
@@ -54,7 +56,7 @@ func rebuild(ctx context.Context, b *target.Bucket, tenantID string, o reconcile
 	}
 	r, err := reconcile.Rebuild(ctx, b, b.Manifests, tenantID, o)
 	if errors.Is(err, manifest.ErrReadable) {
-		return fmt.Errorf("%w: there is nothing to rebuild (-force does it nevertheless)", err)
+		return fmt.Errorf("%w: there is nothing to rebuild (use -force to rebuild anyway)", err)
 	}
 	if err != nil {
 		return err
@@ -74,18 +76,18 @@ func (r *rebuilt) write(w cli.Text) {
 	tenantID, readable := r.Manifest.Tenant, r.Readable.Version
 	switch {
 	case r.Newest == 0:
-		w.Linef("tenant %s has no version of a manifest", tenantID)
+		w.Linef("tenant %s has no manifest", tenantID)
 	case readable == 0:
-		w.Linef("tenant %s: no version of the manifest can be read; the newest is %d", tenantID, r.Newest)
+		w.Linef("tenant %s: no manifest version is readable; the latest version is %d", tenantID, r.Newest)
 	case readable < r.Newest:
-		w.Linef("tenant %s: version %d of the manifest cannot be read; compared with version %d, which can:", tenantID, r.Newest, readable)
+		w.Linef("tenant %s: manifest version %d is unreadable; changes since the readable version %d:", tenantID, r.Newest, readable)
 	default:
-		w.Linef("tenant %s: version %d of the manifest can be read; compared with it:", tenantID, r.Newest)
+		w.Linef("tenant %s: manifest version %d is readable; changes since that version:", tenantID, r.Newest)
 	}
 
 	r.Change.write(w)
 	for _, b := range r.Excluded {
-		what := "left out"
+		what := "excluded"
 		if b.Missing {
 			what = "lost"
 		}
@@ -93,8 +95,8 @@ func (r *rebuilt) write(w cli.Text) {
 	}
 
 	if r.Manifest.Version > 0 {
-		w.Linef("written: version %d with %d blocks", r.Manifest.Version, len(r.Manifest.Blocks))
+		w.Linef("wrote manifest version %d with %d blocks", r.Manifest.Version, len(r.Manifest.Blocks))
 	} else {
-		w.Linef("nothing was written: with -accept-lost-tombstones, version %d with %d blocks would be", r.Newest+1, len(r.Manifest.Blocks))
+		w.Linef("dry run: use -accept-lost-tombstones to write manifest version %d with %d blocks", r.Newest+1, len(r.Manifest.Blocks))
 	}
 }

@@ -40,9 +40,9 @@ type Flags struct {
 // RegisterFlags registers -bucket, -config and -format on f.
 func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterBucket(f)
-	f.Func("format", "The `form` of the output: table, which is the default, or json.", func(text string) error {
+	f.Func("format", "Output `format`: table (default) or json.", func(text string) error {
 		if text != "table" && text != "json" {
-			return fmt.Errorf("%q is neither table nor json", text)
+			return fmt.Errorf("unknown format %q: must be table or json", text)
 		}
 		s.JSON = text == "json"
 		return nil
@@ -51,10 +51,11 @@ func (s *Flags) RegisterFlags(f *flag.FlagSet) {
 
 // RegisterBucket registers only -bucket and -config on f.
 func (s *Flags) RegisterBucket(f *flag.FlagSet) {
-	f.StringVar(&s.Bucket, "bucket", "", "The bucket: a `directory`, or s3://NAME/[PREFIX]?endpoint=HOST:PORT with the names of the S3 settings as further\n"+
-		"parameters, such as region=us-east-1, insecure=true or lookup=path. Keys come from the environment\n"+
-		"(AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY), from the shared credentials file, or from credentials_file=PATH.")
-	f.StringVar(&s.Config, "config", "", "A server's configuration `file`: the bucket is the one that it names.")
+	f.StringVar(&s.Bucket, "bucket", "", "Bucket `location`: a directory, or s3://NAME/[PREFIX]?endpoint=HOST:PORT.\n"+
+		"Other S3 settings are URL parameters, such as region=us-east-1, insecure=true or lookup=path.\n"+
+		"Credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the shared\n"+
+		"credentials file, or the file given by the credentials_file=PATH parameter.")
+	f.StringVar(&s.Config, "config", "", "Duramen configuration `file` to read the bucket settings from. Alternative to -bucket.")
 }
 
 // HasBucket reports whether -bucket or -config is set.
@@ -105,7 +106,7 @@ func (s *Flags) With(env cli.Env, do func(b *Bucket) error) (err error) {
 func (s *Flags) open(env cli.Env) (*backend.Store, error) {
 	switch {
 	case s.Bucket != "" && s.Config != "":
-		return nil, cli.Usagef("-bucket and -config both name a bucket: give one")
+		return nil, cli.Usagef("-bucket and -config are mutually exclusive")
 	case s.Config != "":
 		cfg, dir, err := readConfig(s.Config)
 		if err != nil {
@@ -115,7 +116,7 @@ func (s *Flags) open(env cli.Env) (*backend.Store, error) {
 	case s.Bucket != "":
 		return OpenBucket(env, s.Bucket, false)
 	default:
-		return nil, cli.Usagef("which bucket? Give -bucket=PATH, -bucket=s3://NAME/?endpoint=HOST or -config=FILE")
+		return nil, cli.Usagef("no bucket specified: set -bucket=PATH, -bucket=s3://NAME/?endpoint=HOST or -config=FILE")
 	}
 }
 
@@ -174,7 +175,7 @@ func (b *Bucket) Tenants(ctx context.Context, named string) ([]string, error) {
 		return all, err
 	}
 	if !slices.Contains(all, named) {
-		return nil, fmt.Errorf("tenant %s has nothing in %s", named, b.Name())
+		return nil, fmt.Errorf("tenant %s not found in %s", named, b.Name())
 	}
 	return []string{named}, nil
 }
@@ -211,14 +212,13 @@ func Summarise(m *manifest.Manifest) Summary {
 // NoBucketError returns the error for a location in which no tenant has a manifest. The usual cause
 // is that the user passed the wrong directory.
 func NoBucket(name string) error {
-	return fmt.Errorf("%s does not look like a bucket: no tenant in it has a manifest (a data directory has its bucket in "+
-		"its folder \"bucket\")", name)
+	return fmt.Errorf(`%s does not look like a bucket: no tenant in it has a manifest (for a data directory, use its "bucket" subdirectory)`, name)
 }
 
 // ParseTenantArg checks that args consists of exactly one valid tenant ID and returns that ID.
 func OneTenant(args []string) (string, error) {
 	if len(args) != 1 {
-		return "", cli.Usagef("give one tenant")
+		return "", cli.Usagef("expected exactly one tenant ID as argument")
 	}
 	id, _, err := Blocks(args)
 	return id, err
@@ -236,7 +236,7 @@ func Blocks(args []string) (tenantID string, ids []ulid.ULID, err error) {
 	for _, text := range args[1:] {
 		id, err := ulid.ParseStrict(text)
 		if err != nil {
-			return "", nil, cli.Usagef("%q is no ULID: %w", text, err)
+			return "", nil, cli.Usagef("invalid block ULID %q: %w", text, err)
 		}
 		ids = append(ids, id)
 	}

@@ -21,8 +21,8 @@ func TestOpen(t *testing.T) {
 		want  string
 		usage bool
 	}{
-		{Flags{}, "which bucket?", true},
-		{Flags{Bucket: dir, Config: "x"}, "both name a bucket", true},
+		{Flags{}, "no bucket specified", true},
+		{Flags{Bucket: dir, Config: "x"}, "are mutually exclusive", true},
 		{Flags{Bucket: missing}, "no such file", false},
 		{Flags{Bucket: "gs://x"}, "unsupported URL scheme", true},
 		{Flags{Config: missing}, "no such file", false},

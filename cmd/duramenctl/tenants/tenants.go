@@ -21,19 +21,20 @@ func Command() cli.Command {
 	var bucket target.Flags
 	var server cli.Server
 	return cli.Command{
-		Name: "tenants", Args: "[flags]", Summary: "list the tenants of a server or of a bucket",
-		Long: `Without -bucket and -config the server is asked: series in memory, samples per second, what is not in the
-bucket yet. With one of them the manifests in the bucket are read, as by manifest show.`,
+		Name: "tenants", Args: "[flags]", Summary: "list the tenants on a server or in a bucket",
+		Long: `Lists the tenants on the server, with their active series, ingestion rate and the number of
+blocks that are not yet uploaded. With -bucket or -config, lists the tenants in the bucket
+instead, like "duramenctl manifest show".`,
 		Example: `duramenctl tenants
 duramenctl tenants -bucket=./data/bucket -format=json`,
 		Flags: func(f *flag.FlagSet) {
-			server.RegisterURL(f, cli.DefaultURL, "Where Duramen listens, without a path.")
+			server.RegisterURL(f, cli.DefaultURL, "Base URL of the Duramen server, without an API path.")
 			bucket.RegisterFlags(f)
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			switch {
 			case len(args) > 0:
-				return cli.Usagef("no arguments are taken")
+				return cli.Usagef("this command takes no arguments")
 			case bucket.Given():
 				return bucket.With(env, func(b *target.Bucket) error { return manifest.Overview(ctx, b) })
 			default:
@@ -52,23 +53,23 @@ func ofServer(ctx context.Context, env cli.Env, server cli.Server, out target.Ou
 		return err
 	}
 	if list.Tenants == nil {
-		return errors.New("the answer has no list of tenants: is the -url right?")
+		return errors.New("response does not contain a tenant list; check -url")
 	}
 
 	var wrong []error
 	for _, t := range list.Tenants {
 		if t.Damaged {
-			wrong = append(wrong, fmt.Errorf("tenant %s: a log or a block was found damaged and set aside; see the server's log", t.Tenant))
+			wrong = append(wrong, fmt.Errorf("tenant %s: corrupt WAL data or a corrupt block was quarantined; see the server log", t.Tenant))
 		}
 	}
 
 	now := time.Now()
 	return out.Write(env, list, func(w cli.Text) {
-		w.Row("TENANT", "STATE", "SERIES", "SAMPLES/S", "LAST WRITE", "LAST FLUSH", "OLDEST IN MEMORY", "LOCAL BLOCKS", "NOT IN BUCKET")
+		w.Row("TENANT", "STATE", "SERIES", "SAMPLES/S", "LAST WRITE", "LAST FLUSH", "OLDEST IN MEMORY", "LOCAL BLOCKS", "NOT UPLOADED")
 		for _, t := range list.Tenants {
 			state := t.State
 			if t.Damaged {
-				state += ", damaged"
+				state += ", corrupt"
 			}
 			w.Row(t.Tenant, state, t.Series, fmt.Sprintf("%.1f", t.SamplesPerSecond), ago(t.LastAppend, now), ago(t.LastFlush, now),
 				ago(t.OldestInMemory, now), t.LocalBlocks, t.UnshippedBlocks)

@@ -49,14 +49,14 @@ func TestTenantsOfAServer(t *testing.T) {
 	code, out, errs := invoke(t, "-url="+server(t, 200, body))
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Equal(t, ""+
-		"TENANT  STATE   SERIES  SAMPLES/S  LAST WRITE  LAST FLUSH  OLDEST IN MEMORY  LOCAL BLOCKS  NOT IN BUCKET\n"+
+		"TENANT  STATE   SERIES  SAMPLES/S  LAST WRITE  LAST FLUSH  OLDEST IN MEMORY  LOCAL BLOCKS  NOT UPLOADED\n"+
 		"a       open    12      0.2        –           –           –                 3             1\n"+
 		"b       closed  0       0.0        –           –           –                 0             0\n", out)
 	_, out, _ = invoke(t, "-url="+server(t, 200, body), "-format=json")
 	require.JSONEq(t, body, out)
 	code, out, errs = invoke(t, "-url="+server(t, 200, `{"tenants":[{"tenant":"a","state":"open","damaged":true}]}`))
 	require.Equal(t, cli.ExitWrong, code)
-	require.Contains(t, out, "open, damaged")
+	require.Contains(t, out, "open, corrupt")
 	require.Contains(t, errs, "tenant a:")
 	for _, url := range []string{server(t, 200, "<html>"), server(t, 200, "{}"), server(t, 503, "starting"), "http://127.0.0.1:1"} {
 		code, _, _ = invoke(t, "-url="+url)
@@ -68,7 +68,7 @@ func TestTenantsOfAServer(t *testing.T) {
 	}
 	now := time.Unix(1000, 0)
 	require.Equal(t, "1m40s ago", ago(time.Unix(900, 0), now))
-	require.Equal(t, "0s ago", ago(time.Unix(1001, 0), now), "a clock that is a little ahead")
+	require.Equal(t, "0s ago", ago(time.Unix(1001, 0), now), "a time slightly in the future counts as now")
 }
 
 func TestTenantsOfABucket(t *testing.T) {
