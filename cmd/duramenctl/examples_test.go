@@ -13,18 +13,18 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
-var fenced = regexp.MustCompile("(?ms)^```sh\n(.*?)^```")
+var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```")
 
 // substitution matches a shell command substitution, $(command).
 var substitution = regexp.MustCompile(`\$\([^)]*\)`)
 
 // TestDocumentedExamplesParse checks that every example in the README and in the help names an
 // existing command and uses valid flags.
-func TestExamplesCanBePasted(t *testing.T) {
+func TestDocumentedExamplesParse(t *testing.T) {
 	readme, err := os.ReadFile("README.md")
 	require.NoError(t, err)
 	var texts []string
-	for _, m := range fenced.FindAllStringSubmatch(string(readme), -1) {
+	for _, m := range shellBlock.FindAllStringSubmatch(string(readme), -1) {
 		texts = append(texts, m[1])
 	}
 	require.NotEmpty(t, texts)
@@ -48,10 +48,10 @@ func TestExamplesCanBePasted(t *testing.T) {
 			if !ok {
 				continue
 			}
-			args := words(substitution.ReplaceAllString(call, "1"))
+			args := splitArgs(substitution.ReplaceAllString(call, "1"))
 			ran := false
 			var errs strings.Builder
-			code := cli.Main(t.Context(), without(root(), &ran), args, cli.Env{Stdout: io.Discard, Stderr: &errs})
+			code := cli.Main(t.Context(), withStubbedRun(root(), &ran), args, cli.Env{Stdout: io.Discard, Stderr: &errs})
 			require.Equal(t, cli.ExitDone, code, "%s: %s", line, errs.String())
 			require.True(t, ran, line)
 			n++
@@ -61,7 +61,7 @@ func TestExamplesCanBePasted(t *testing.T) {
 }
 
 // withStubbedRun returns a copy of the command tree in which every command only sets *ran.
-func without(c cli.Command, ran *bool) cli.Command {
+func withStubbedRun(c cli.Command, ran *bool) cli.Command {
 	if c.Run != nil {
 		c.Run = func(context.Context, cli.Env, []string) error {
 			*ran = true
@@ -71,21 +71,21 @@ func without(c cli.Command, ran *bool) cli.Command {
 	commands := c.Commands
 	c.Commands = nil
 	for _, next := range commands {
-		c.Commands = append(c.Commands, without(next, ran))
+		c.Commands = append(c.Commands, withStubbedRun(next, ran))
 	}
 	return c
 }
 
 // splitArgs splits a line into arguments like a shell. It supports only the syntax that the
 // examples use: it handles single quotes, and stops at a comment, a pipe or a redirection.
-func words(line string) (out []string) {
-	var word strings.Builder
+func splitArgs(line string) (out []string) {
+	var arg strings.Builder
 	quoted, began := false, false
 	end := func() {
 		if began {
-			out = append(out, word.String())
+			out = append(out, arg.String())
 		}
-		word.Reset()
+		arg.Reset()
 		began = false
 	}
 	for _, r := range line {
@@ -98,7 +98,7 @@ func words(line string) (out []string) {
 			return out
 		default:
 			began = true
-			word.WriteRune(r)
+			arg.WriteRune(r)
 		}
 	}
 	end()

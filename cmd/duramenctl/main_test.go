@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 }
 
 // runProcess runs duramenctl as a child process and returns its exit code and output.
-func start(t *testing.T, args ...string) (code int, stdout, stderr string) {
+func runProcess(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], args...)
 	cmd.Env = []string{"BE_DURAMENCTL=1"}
@@ -37,13 +37,13 @@ func start(t *testing.T, args ...string) (code int, stdout, stderr string) {
 }
 
 func TestVersion(t *testing.T) {
-	code, out, errs := start(t, "version")
+	code, out, errs := runProcess(t, "version")
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Contains(t, out, "duramenctl ")
-	code, _, errs = start(t, "version", "please")
+	code, _, errs = runProcess(t, "version", "please")
 	require.Equal(t, cli.ExitUsage, code)
 	require.Contains(t, errs, "this command takes no arguments")
-	code, _, errs = start(t, "versoin")
+	code, _, errs = runProcess(t, "versoin")
 	require.Equal(t, cli.ExitUsage, code)
 	require.Contains(t, errs, "did you mean version?")
 }

@@ -28,7 +28,7 @@ import (
 )
 
 // uploadFlags holds the flags of "blocks upload".
-type settings struct {
+type uploadFlags struct {
 	bucket target.Flags
 	labels map[string]string // external labels
 	server cli.Server        // The tenant is the owner of the uploaded blocks. The URL is optional.
@@ -37,7 +37,7 @@ type settings struct {
 	show   int
 }
 
-func (s *settings) registerFlags(f *flag.FlagSet) {
+func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 	s.bucket.RegisterBucket(f)
 	s.labels = map[string]string{}
 	f.StringVar(&s.server.Tenant, "tenant", "anonymous", "Tenant to upload the blocks for. For a single node, use its tenancy.default-tenant.")
@@ -48,9 +48,9 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	f.IntVar(&s.show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 }
 
-func (s *settings) addLabel(text string) error {
+func (s *uploadFlags) addLabel(text string) error {
 	name, value, ok := strings.Cut(text, "=")
-	_, twice := s.labels[name]
+	_, duplicate := s.labels[name]
 	switch {
 	case !ok || value == "":
 		return fmt.Errorf("%q must have the form name=value", text)
@@ -58,7 +58,7 @@ func (s *settings) addLabel(text string) error {
 		return fmt.Errorf("%q is not a valid label", text)
 	case strings.HasPrefix(name, model.ReservedLabelPrefix):
 		return fmt.Errorf("%q: external label names must not start with %s", text, model.ReservedLabelPrefix)
-	case twice:
+	case duplicate:
 		return fmt.Errorf("label %q is set more than once", name)
 	}
 	s.labels[name] = value
@@ -67,7 +67,7 @@ func (s *settings) addLabel(text string) error {
 
 // Command returns the "blocks upload" command.
 func Command() cli.Command {
-	var s settings
+	var s uploadFlags
 	return cli.Command{
 		Name: "upload", Args: "-bucket=BUCKET [flags] DIR...",
 		Summary: "upload TSDB blocks from Prometheus or promtool to a bucket",
@@ -88,7 +88,7 @@ duramenctl blocks upload -bucket=./data/bucket -tenant=team-a -external-label=cl
 	}
 }
 
-func (s *settings) run(ctx context.Context, env cli.Env, dirs []string) error {
+func (s *uploadFlags) run(ctx context.Context, env cli.Env, dirs []string) error {
 	if len(dirs) == 0 {
 		return cli.Usagef("expected at least one block directory as argument")
 	}
@@ -106,25 +106,25 @@ func (s *settings) run(ctx context.Context, env cli.Env, dirs []string) error {
 	return s.bucket.With(env, func(b *target.Bucket) error { return s.upload(ctx, b, dirs) })
 }
 
-func (s *settings) upload(ctx context.Context, b *target.Bucket, dirs []string) error {
-	found, err := find(dirs)
+func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []string) error {
+	found, err := findBlocks(dirs)
 	if err != nil {
 		return err
 	}
 	for _, note := range found.notes {
 		fmt.Fprintln(b.Env.Stderr, note)
 	}
-	u := &uploader{Bucket: b, settings: s, wrong: found.wrong}
+	u := &uploader{Bucket: b, uploadFlags: s, problems: found.problems}
 	if err := u.uploadAll(ctx, found.blocks); err != nil {
 		return err
 	}
-	return u.end(ctx)
+	return u.finish(ctx)
 }
 
 // Upload uploads the blocks in dir for the tenant server.Tenant, like "blocks upload". It then
 // waits up to wait until the server returns samples from them.
 func Upload(ctx context.Context, b *target.Bucket, server *cli.Server, wait time.Duration, dir string) error {
-	return (&settings{server: *server, wait: wait}).upload(ctx, b, []string{dir})
+	return (&uploadFlags{server: *server, wait: wait}).upload(ctx, b, []string{dir})
 }
 
 // QueryableBefore returns the time before which uploaded samples are visible to queries. Queries
@@ -133,7 +133,7 @@ func Seen(now time.Time) time.Time { return now.Add(-ingesterWindow) }
 
 // longBlockRange is the block duration above which the command prints a notice. Longer blocks are
 // still uploaded.
-const maxRange = 24 * time.Hour
+const longBlockRange = 24 * time.Hour
 
 // localBlock is a block on the local disk.
 type localBlock struct {
@@ -144,20 +144,20 @@ type localBlock struct {
 
 // localBlocks is the result of scanning the input directories for blocks.
 type localBlocks struct {
-	blocks []localBlock // sorted by MinTime
-	notes  []string     // notices for the user
-	wrong  []error      // one error per unreadable block
+	blocks   []localBlock // sorted by MinTime
+	notes    []string     // notices for the user
+	problems []error      // one error per unreadable block
 }
 
 // findBlocks returns the blocks in dirs. Each directory is either a block or contains blocks.
 // Duplicates and blocks that Prometheus has already compacted are omitted.
-func find(dirs []string) (f localBlocks, _ error) {
+func findBlocks(dirs []string) (f localBlocks, _ error) {
 	note := func(format string, args ...any) { f.notes = append(f.notes, fmt.Sprintf(format, args...)) }
 	// replaced holds the parents of the blocks found. Prometheus deletes such blocks shortly after
 	// compacting them.
 	replaced := map[ulid.ULID]bool{}
 	for _, dir := range dirs {
-		folders, err := folders(dir)
+		folders, err := blockDirs(dir)
 		if err != nil {
 			return f, err
 		}
@@ -167,10 +167,10 @@ func find(dirs []string) (f localBlocks, _ error) {
 		for _, folder := range folders {
 			l := localBlock{dir: folder}
 			if l.Meta, err = block.ReadMeta(folder); err == nil {
-				l.bytes, err = sizeOf(folder)
+				l.bytes, err = dirSize(folder)
 			}
 			if err != nil {
-				f.wrong = append(f.wrong, err)
+				f.problems = append(f.problems, err)
 				continue
 			}
 			for _, parent := range l.Compaction.Parents {
@@ -185,20 +185,20 @@ func find(dirs []string) (f localBlocks, _ error) {
 	})
 	f.blocks = slices.CompactFunc(f.blocks, func(a, b localBlock) bool { return a.ULID == b.ULID })
 	f.blocks = slices.DeleteFunc(f.blocks, func(b localBlock) bool {
-		gone := replaced[b.ULID] || b.Compaction.Deletable
-		if d := time.Duration(b.MaxTime-b.MinTime) * time.Millisecond; gone {
+		obsolete := replaced[b.ULID] || b.Compaction.Deletable
+		if d := time.Duration(b.MaxTime-b.MinTime) * time.Millisecond; obsolete {
 			note("skipping block %s: it was compacted into another block", b.ULID)
-		} else if d > maxRange {
+		} else if d > longBlockRange {
 			note("block %s covers %s: it is uploaded unchanged and will never be split", b.ULID, d.Round(time.Hour))
 		}
-		return gone
+		return obsolete
 	})
 	return f, nil
 }
 
 // blockDirs returns dir itself if it is a block directory, and otherwise the block directories
 // directly inside it.
-func folders(dir string) (found []string, _ error) {
+func blockDirs(dir string) (found []string, _ error) {
 	abs, err := filepath.Abs(dir) // Abs resolves the base name of ".".
 	if err != nil {
 		return nil, err
@@ -222,7 +222,7 @@ func folders(dir string) (found []string, _ error) {
 	return found, nil
 }
 
-func sizeOf(folder string) (bytes int64, _ error) {
+func dirSize(folder string) (bytes int64, _ error) {
 	err := filepath.WalkDir(folder, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return err

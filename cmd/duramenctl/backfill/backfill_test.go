@@ -40,16 +40,16 @@ func invoke(t *testing.T, args ...string) (code int, out, errs string) {
 }
 
 // fixture holds a directory of local blocks and a filesystem bucket.
-type world struct {
+type fixture struct {
 	t          *testing.T
 	local, dir string
 	bucketFlag string
 	bkt        *bucket.Filesystem
 }
 
-func newWorld(t *testing.T) *world {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	w := &world{t: t, local: t.TempDir(), dir: t.TempDir()}
+	w := &fixture{t: t, local: t.TempDir(), dir: t.TempDir()}
 	w.bucketFlag = "-bucket=" + w.dir
 	var err error
 	w.bkt, err = bucket.NewFilesystem(w.dir)
@@ -59,7 +59,7 @@ func newWorld(t *testing.T) *world {
 }
 
 // manifest returns the current manifest of the test tenant.
-func (w *world) manifest() *manifest.Manifest {
+func (w *fixture) manifest() *manifest.Manifest {
 	w.t.Helper()
 	m, err := manifest.NewOwner(w.bkt, time.Now, slog.New(slog.DiscardHandler), nil).Current(w.t.Context(), "team-a")
 	require.NoError(w.t, err)
@@ -68,7 +68,7 @@ func (w *world) manifest() *manifest.Manifest {
 
 // add writes a local block with three series that start at from. It returns the block's directory
 // and ID.
-func (w *world) add(from time.Time, step time.Duration) (string, ulid.ULID) {
+func (w *fixture) add(from time.Time, step time.Duration) (string, ulid.ULID) {
 	w.t.Helper()
 	writer, err := tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), w.local, 1<<40)
 	require.NoError(w.t, err)
@@ -90,8 +90,8 @@ func (w *world) add(from time.Time, step time.Duration) (string, ulid.ULID) {
 
 var longAgo = time.Date(2025, 3, 1, 0, 0, 0, 0, time.UTC)
 
-func TestUploadOfAFolderAndAgain(t *testing.T) {
-	w := newWorld(t)
+func TestUploadDirectoryIsIdempotent(t *testing.T) {
+	w := newFixture(t)
 	_, second := w.add(longAgo.Add(2*time.Hour), time.Minute)
 	_, first := w.add(longAgo, time.Minute)
 	require.NoError(t, os.Mkdir(filepath.Join(w.local, "wal"), 0o755))
@@ -130,10 +130,10 @@ func TestUploadOfAFolderAndAgain(t *testing.T) {
 
 // TestUploadSkipsInvalidBlocks checks that an invalid block is reported and that the remaining
 // blocks are uploaded.
-func TestBlocksThatAreNotSent(t *testing.T) {
+func TestUploadSkipsInvalidBlocks(t *testing.T) {
 	for name, tt := range map[string]struct {
-		harm func(t *testing.T, dir string)
-		want string
+		modify func(t *testing.T, dir string)
+		want   string
 	}{
 		"corrupt chunk": {func(t *testing.T, dir string) {
 			name := filepath.Join(dir, "chunks", "000001")
@@ -159,10 +159,10 @@ func TestBlocksThatAreNotSent(t *testing.T) {
 		}, "clean_tombstones"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newFixture(t)
 			bad, badID := w.add(longAgo, time.Minute)
 			_, good := w.add(longAgo.Add(2*time.Hour), time.Minute)
-			tt.harm(t, bad)
+			tt.modify(t, bad)
 			code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 			require.Equal(t, cli.ExitWrong, code, out)
 			require.Contains(t, errs, tt.want)
@@ -178,8 +178,8 @@ func TestBlocksThatAreNotSent(t *testing.T) {
 
 // TestUploadSkipsCompactedParents covers the few minutes for which Prometheus keeps the parents of
 // a compacted block.
-func TestBlocksThatWereReplaced(t *testing.T) {
-	w := newWorld(t)
+func TestUploadSkipsCompactedParents(t *testing.T) {
+	w := newFixture(t)
 	_, parent := w.add(longAgo, time.Minute)
 	dir, child := w.add(longAgo, time.Minute)
 	meta, err := block.ReadMeta(dir)
@@ -205,8 +205,8 @@ func TestBlocksThatWereReplaced(t *testing.T) {
 
 // TestUploadAcceptsSampleAtMaxTime covers a block with a sample exactly at its MaxTime. Queries and
 // compaction also read such a sample.
-func TestASampleAtTheEndIsTaken(t *testing.T) {
-	w := newWorld(t)
+func TestUploadAcceptsSampleAtMaxTime(t *testing.T) {
+	w := newFixture(t)
 	dir, _ := w.add(longAgo, time.Minute)
 	meta, err := block.ReadMeta(dir)
 	require.NoError(t, err)
@@ -218,8 +218,8 @@ func TestASampleAtTheEndIsTaken(t *testing.T) {
 	require.Equal(t, cli.ExitDone, code, out+errs)
 }
 
-func TestALongBlockIsTaken(t *testing.T) {
-	w := newWorld(t)
+func TestUploadAcceptsLongBlock(t *testing.T) {
+	w := newFixture(t)
 	_, id := w.add(longAgo, 10*24*time.Hour)
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
@@ -227,8 +227,8 @@ func TestALongBlockIsTaken(t *testing.T) {
 }
 
 // TestUploadRejectsRemovedBlock checks that an upload cannot restore deleted data by accident.
-func TestARemovedBlockStaysAway(t *testing.T) {
-	w := newWorld(t)
+func TestUploadRejectsRemovedBlock(t *testing.T) {
+	w := newFixture(t)
 	_, id := w.add(longAgo, time.Minute)
 	data, err := manifest.Encode(&manifest.Manifest{
 		Tenant: "team-a", Version: 1, SwapID: "x", Removed: []manifest.RemovedBlock{{ULID: id, RemovedAt: longAgo.UnixMilli()}},
@@ -243,8 +243,8 @@ func TestARemovedBlockStaysAway(t *testing.T) {
 
 // TestUploadSkipsBlockCompactedInBucket checks that a repeated upload succeeds after the compactor
 // has compacted the block.
-func TestAMergedBlockIsThere(t *testing.T) {
-	w := newWorld(t)
+func TestUploadSkipsBlockCompactedInBucket(t *testing.T) {
+	w := newFixture(t)
 	_, id := w.add(longAgo, time.Minute)
 	data, err := manifest.Encode(&manifest.Manifest{
 		Tenant: "team-a", Version: 1, SwapID: "x",
@@ -263,7 +263,7 @@ func TestAMergedBlockIsThere(t *testing.T) {
 }
 
 func TestUsage(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	for _, args := range [][]string{
 		{},
 		{"-tenant=..", w.local},
@@ -286,21 +286,21 @@ func TestUsage(t *testing.T) {
 }
 
 // fakeServer returns scripted query responses and records the last request.
-type server struct {
+type fakeServer struct {
 	*httptest.Server
-	form   url.Values
-	tenant string
-	asked  int
+	form     url.Values
+	tenant   string
+	requests int
 }
 
-func newServer(t *testing.T, answer func(n int) (int, string)) *server {
+func newServer(t *testing.T, respond func(n int) (int, string)) *fakeServer {
 	t.Helper()
-	s := &server{}
+	s := &fakeServer{}
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_ = r.ParseForm()
 		s.form, s.tenant = r.PostForm, r.Header.Get(tenant.HeaderName)
-		s.asked++
-		status, body := answer(s.asked)
+		s.requests++
+		status, body := respond(s.requests)
 		w.WriteHeader(status)
 		_, _ = w.Write([]byte(body))
 	}))
@@ -315,8 +315,8 @@ const (
 
 // TestUploadWaitsUntilQueryable checks that the command keeps polling after an error and after an
 // empty result.
-func TestQueryableIsSaidWhenItIs(t *testing.T) {
-	w := newWorld(t)
+func TestUploadWaitsUntilQueryable(t *testing.T) {
+	w := newFixture(t)
 	w.add(longAgo, time.Minute)
 	s := newServer(t, func(n int) (int, string) {
 		return []int{503, 200, 200}[n-1], []string{"later", empty, full}[n-1]
@@ -324,7 +324,7 @@ func TestQueryableIsSaidWhenItIs(t *testing.T) {
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external", "-external-label=x y=z", "-url="+s.URL+"/", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Contains(t, out, "queryable now: "+s.URL+" returned a sample from each of 1 blocks")
-	require.Equal(t, 3, s.asked)
+	require.Equal(t, 3, s.requests)
 	require.Equal(t, "team-a", s.tenant)
 	require.Equal(t, "1740787200.000", s.form.Get("time"))
 	require.Equal(t, `{"__name__"="m","x y"="z"}[1ms]`, s.form.Get("query"))
@@ -333,7 +333,7 @@ func TestQueryableIsSaidWhenItIs(t *testing.T) {
 }
 
 func TestNotQueryableInTime(t *testing.T) {
-	w := newWorld(t)
+	w := newFixture(t)
 	_, id := w.add(longAgo, time.Minute)
 	s := newServer(t, func(int) (int, string) { return 200, empty })
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
@@ -348,33 +348,33 @@ func TestNotQueryableInTime(t *testing.T) {
 
 // TestRecentSamplesAreNotPolled checks that the command does not wait for samples that are too
 // recent to be read from the bucket.
-func TestYoungSamplesAreNotAskedFor(t *testing.T) {
-	w := newWorld(t)
+func TestRecentSamplesAreNotPolled(t *testing.T) {
+	w := newFixture(t)
 	w.add(time.Now().Add(-time.Hour), time.Minute)
 	s := newServer(t, func(int) (int, string) { return 200, empty })
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, w.local)
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Contains(t, out, "1 blocks become queryable once their samples are 11 hours old")
-	require.Zero(t, s.asked)
+	require.Zero(t, s.requests)
 }
 
-func TestAnInterruptedUploadGoesOn(t *testing.T) {
-	w := newWorld(t)
+func TestUploadResumesAfterInterruption(t *testing.T) {
+	w := newFixture(t)
 	w.add(longAgo, time.Minute)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var out, errs strings.Builder
 	code := cli.Main(ctx, Command(), []string{w.bucketFlag, "-tenant=team-a", w.local}, cli.Env{Stdout: &out, Stderr: &errs})
 	require.Equal(t, cli.ExitFailed, code, errs.String())
-	code, _, said := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, said)
+	code, _, stderr := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
+	require.Equal(t, cli.ExitDone, code, stderr)
 	require.Len(t, w.manifest().Blocks, 1)
 }
 
 // TestUploadCompactedBlockAfterItsParents covers a Prometheus that compacted its blocks between two
 // uploads. Queries deduplicate the identical samples.
-func TestAMergedBlockAfterItsParents(t *testing.T) {
-	w := newWorld(t)
+func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
+	w := newFixture(t)
 	parent, parentID := w.add(longAgo, time.Minute)
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitDone, code, errs)

@@ -34,15 +34,15 @@ const writer = "duramenctl"
 // uploader holds the state and the totals of one run of "blocks upload".
 type uploader struct {
 	*target.Bucket
-	*settings
+	*uploadFlags
 
 	progress *cli.Progress
 
-	listed               []localBlock // blocks that the manifest lists under their own ULID
-	sent, there, covered int
-	bytes                int64  // bytes uploaded
-	version              uint64 // manifest version that contains all listed blocks
-	wrong                []error
+	listed                  []localBlock // blocks that the manifest lists under their own ULID
+	sent, existing, covered int
+	bytes                   int64  // bytes uploaded
+	version                 uint64 // manifest version that contains all listed blocks
+	problems                []error
 }
 
 // uploadAll uploads the blocks in order. If a block is rejected, uploadAll records the error and
@@ -61,21 +61,21 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 	u.progress = cli.NewProgress(u.Env, "upload", total, "bytes")
 
 	for _, l := range blocks {
-		what, err := u.uploadBlock(ctx, m, l)
+		outcome, err := u.uploadBlock(ctx, m, l)
 		done += 2 * l.bytes
 		u.progress.Set(done)
 		u.progress.Clear()
 		switch {
 		case err == nil:
 			_, err = fmt.Fprintf(u.Env.Stdout, "%s: %s to %s, %d series, %d samples, %s: %s\n", l.ULID, target.Date(l.MinTime),
-				target.Date(l.MaxTime), l.Stats.NumSeries, l.Stats.NumSamples, unitfmt.Bytes(l.bytes), what)
+				target.Date(l.MaxTime), l.Stats.NumSeries, l.Stats.NumSamples, unitfmt.Bytes(l.bytes), outcome)
 			if err != nil {
 				return err
 			}
 		case ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable || errkind.Of(err) == errkind.Canceled:
-			return errors.Join(append(u.wrong, fmt.Errorf("%w (run the command again to resume)", err))...)
+			return errors.Join(append(u.problems, fmt.Errorf("%w (run the command again to resume)", err))...)
 		default:
-			u.wrong = append(u.wrong, err)
+			u.problems = append(u.problems, err)
 		}
 	}
 	u.progress.Done()
@@ -85,8 +85,8 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 // uploadBlock checks and uploads one block, unless the tenant already has its samples. It returns a
 // description of the outcome for the user.
 func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l localBlock) (string, error) {
-	_, there := m.Find(l.ULID)
-	if !there {
+	_, listed := m.Find(l.ULID)
+	if !listed {
 		// A compacted block is also recorded as removed, although its samples still exist, so check
 		// for compaction first. Shards do not count, because a shard holds only some series of its
 		// sources.
@@ -102,7 +102,7 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		}
 	}
 
-	if u.dryRun && !there {
+	if u.dryRun && !listed {
 		u.sent++
 		u.bytes += l.bytes
 		return "would be uploaded", nil
@@ -115,18 +115,18 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		if err != nil {
 			return "", err
 		}
-		if !there {
-			return u.announce(ctx, l, b)
+		if !listed {
+			return u.addToManifest(ctx, l, b)
 		}
 		u.listed = append(u.listed, l)
 	}
-	u.there++
+	u.existing++
 	return "already uploaded", nil
 }
 
 // addToManifest adds the uploaded block b to the tenant's manifest and returns a description of the
 // outcome.
-func (u *uploader) announce(ctx context.Context, l localBlock, b manifest.Block) (string, error) {
+func (u *uploader) addToManifest(ctx context.Context, l localBlock, b manifest.Block) (string, error) {
 	added, err := u.Manifests.Add(ctx, u.server.Tenant, b)
 	if err != nil {
 		return "", err
@@ -168,13 +168,13 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 
 // finish prints the summary of the upload. If a server URL is set, it then waits until the blocks
 // are queryable.
-func (u *uploader) end(ctx context.Context) error {
-	did := "uploaded"
+func (u *uploader) finish(ctx context.Context) error {
+	verb := "uploaded"
 	if u.dryRun {
-		did = "would be uploaded"
+		verb = "would be uploaded"
 	}
-	text := fmt.Sprintf("tenant %s: %d blocks %s, %s; %d already uploaded, %d contained in other blocks, %d failed\n", u.server.Tenant, u.sent, did,
-		unitfmt.Bytes(u.bytes), u.there, u.covered, len(u.wrong))
+	text := fmt.Sprintf("tenant %s: %d blocks %s, %s; %d already uploaded, %d contained in other blocks, %d failed\n", u.server.Tenant, u.sent, verb,
+		unitfmt.Bytes(u.bytes), u.existing, u.covered, len(u.problems))
 	if len(u.listed) > 0 && u.server.URL == "" {
 		text += fmt.Sprintf("manifest version %d lists all %d blocks; servers that use this bucket load it within seconds\n", u.version, len(u.listed))
 	}
@@ -185,13 +185,13 @@ func (u *uploader) end(ctx context.Context) error {
 	if len(u.listed) > 0 && u.server.URL != "" {
 		err := u.awaitQueryable(ctx)
 		if err != nil && !errors.Is(err, errNotQueryable) {
-			return errors.Join(append(u.wrong, err)...)
+			return errors.Join(append(u.problems, err)...)
 		}
 		if err != nil {
-			u.wrong = append(u.wrong, err)
+			u.problems = append(u.problems, err)
 		}
 	}
-	return cli.Wrong(errors.Join(u.wrong...))
+	return cli.Wrong(errors.Join(u.problems...))
 }
 
 const (
@@ -199,7 +199,7 @@ const (
 	// one extra minute for clock skew.
 	ingesterWindow = 11*time.Hour + time.Minute
 	// pollInterval is the delay between two queries for a block that is not queryable yet.
-	pause = 500 * time.Millisecond
+	pollInterval = 500 * time.Millisecond
 )
 
 // errNotQueryable means that a query succeeded but did not return an uploaded sample.
@@ -210,7 +210,7 @@ var errNotQueryable = errors.New("not queryable")
 func (u *uploader) awaitQueryable(ctx context.Context) error {
 	now, recent := time.Now(), 0
 	for _, l := range u.listed {
-		series, at, err := sampleOf(ctx, l.dir, now.Add(-ingesterWindow).UnixMilli())
+		series, at, err := findSample(ctx, l.dir, now.Add(-ingesterWindow).UnixMilli())
 		if err != nil {
 			return fmt.Errorf("block %s: find a sample to query: %w", l.ULID, err)
 		}
@@ -219,7 +219,7 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 			continue
 		}
 		for {
-			err := u.ask(ctx, series, at)
+			err := u.querySample(ctx, series, at)
 			if err == nil {
 				break
 			}
@@ -228,23 +228,23 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(pause):
+			case <-time.After(pollInterval):
 			}
 		}
 	}
 
-	young := ""
+	suffix := ""
 	if recent > 0 {
-		young = fmt.Sprintf("; %d blocks become queryable once their samples are 11 hours old", recent)
+		suffix = fmt.Sprintf("; %d blocks become queryable once their samples are 11 hours old", recent)
 	}
-	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks%s\n", u.server.URL, len(u.listed)-recent, young)
+	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks%s\n", u.server.URL, len(u.listed)-recent, suffix)
 	return err
 }
 
 // findSample returns the labels and timestamp of a sample in the block at dir that is older than
 // before. It skips stale markers, because queries do not return them. The labels are empty if there
 // is no such sample.
-func sampleOf(ctx context.Context, dir string, before int64) (series labels.Labels, at int64, err error) {
+func findSample(ctx context.Context, dir string, before int64) (series labels.Labels, at int64, err error) {
 	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), dir, nil, nil)
 	if err != nil {
 		return series, 0, err
@@ -282,7 +282,7 @@ func sampleOf(ctx context.Context, dir string, before int64) (series labels.Labe
 // querySample queries the server once for the sample of series at timestamp at. If a label is both
 // a series label and an external label, the selector omits it, so that the check does not depend on
 // which value takes precedence.
-func (u *uploader) ask(ctx context.Context, series labels.Labels, at int64) error {
+func (u *uploader) querySample(ctx context.Context, series labels.Labels, at int64) error {
 	selected := labels.NewBuilder(series)
 	for name, value := range u.labels {
 		if selected.Set(name, value); series.Has(name) {

@@ -51,11 +51,11 @@ duramenctl blocks list -config=duramen.yaml -format=json team-a`,
 			if len(args) > 1 {
 				return cli.Usagef("expected at most one tenant ID as argument")
 			}
-			named, _, err := target.Blocks(args)
+			tenantID, _, err := target.Blocks(args)
 			if err != nil {
 				return err
 			}
-			return s.With(env, func(b *target.Bucket) error { return list(ctx, b, named) })
+			return s.With(env, func(b *target.Bucket) error { return list(ctx, b, tenantID) })
 		},
 	}
 }
@@ -99,18 +99,18 @@ func Compare(inv *blockcheck.Inventory) (found []Found) {
 			sources[source] = true
 		}
 
-		var lacks []string
+		var missing []string
 		for _, name := range []string{block.MetaName, block.IndexName, block.SegmentName(1)} {
-			there := false
+			exists := false
 			if o := inv.Blocks[b.ULID]; o != nil {
-				_, there = o.Files[name]
+				_, exists = o.Files[name]
 			}
-			if !there && (name != block.SegmentName(1) || b.Chunks > 0) {
-				lacks = append(lacks, name)
+			if !exists && (name != block.SegmentName(1) || b.Chunks > 0) {
+				missing = append(missing, name)
 			}
 		}
-		if len(lacks) > 0 {
-			add(Incomplete, "missing "+strings.Join(lacks, ", "), b)
+		if len(missing) > 0 {
+			add(Incomplete, "missing "+strings.Join(missing, ", "), b)
 		} else {
 			add(Listed, "", b)
 		}
@@ -132,26 +132,26 @@ func Compare(inv *blockcheck.Inventory) (found []Found) {
 	return found
 }
 
-func list(ctx context.Context, b *target.Bucket, named string) error {
-	tenants, err := b.Tenants(ctx, named)
+func list(ctx context.Context, b *target.Bucket, tenantID string) error {
+	tenants, err := b.Tenants(ctx, tenantID)
 	if err != nil {
 		return err
 	}
 
 	// others holds the sizes of the objects that belong to neither a block nor a manifest.
-	blocks, others, wrong := []Found{}, map[string]int64{}, []error(nil)
+	blocks, others, problems := []Found{}, map[string]int64{}, []error(nil)
 	for _, id := range tenants {
 		inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, id)
 		if inv == nil {
 			return err
 		}
 		if err != nil { // The manifest is unreadable. The tenant's blocks are still printed, as unlisted.
-			wrong = append(wrong, err)
+			problems = append(problems, err)
 		}
 		found := Compare(inv)
 		for i := range found {
 			if found[i].State == Incomplete {
-				wrong = append(wrong, fmt.Errorf("tenant %s: block %s is in the manifest but has missing objects", id, found[i].ULID))
+				problems = append(problems, fmt.Errorf("tenant %s: block %s is in the manifest but has missing objects", id, found[i].ULID))
 			}
 		}
 		blocks = slices.Concat(blocks, found)
@@ -173,5 +173,5 @@ func list(ctx context.Context, b *target.Bucket, named string) error {
 		for _, key := range slices.Sorted(maps.Keys(others)) {
 			w.Linef("object outside any block: %s, %s", key, unitfmt.Bytes(others[key]))
 		}
-	}, wrong...)
+	}, problems...)
 }

@@ -79,7 +79,7 @@ func addBlock(t *testing.T, bkt bucket.Bucket, tenant string, n int) manifest.Bl
 }
 
 // flipBit flips one bit of a block file at offset at. A negative offset counts from the end.
-func change(t *testing.T, dir, tenant string, id ulid.ULID, name string, at int) {
+func flipBit(t *testing.T, dir, tenant string, id ulid.ULID, name string, at int) {
 	t.Helper()
 	path := filepath.Join(dir, tenant, id.String(), filepath.FromSlash(name))
 	data, err := os.ReadFile(path)
@@ -88,7 +88,7 @@ func change(t *testing.T, dir, tenant string, id ulid.ULID, name string, at int)
 	require.NoError(t, os.WriteFile(path, data, 0o600))
 }
 
-func TestListAndCheckASoundBucket(t *testing.T) {
+func TestListAndCheckHealthyBucket(t *testing.T) {
 	dir, ids := newBucket(t, 2, "a", "b")
 	code, out, errs := invoke(t, "list", "-bucket="+dir)
 	require.Equal(t, cli.ExitDone, code, errs)
@@ -116,7 +116,7 @@ func TestListAndCheckASoundBucket(t *testing.T) {
 
 // TestCheckSeriesIndex checks that a missing series index is only noted, whereas a corrupt one is a
 // fault.
-func TestCheckAndSidecars(t *testing.T) {
+func TestCheckSeriesIndex(t *testing.T) {
 	dir, ids := newBucket(t, 3, "a")
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", ids["a"][0].String(), block.SeriesIndexName)))
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
@@ -124,7 +124,7 @@ func TestCheckAndSidecars(t *testing.T) {
 	require.Contains(t, out, ids["a"][0].String()+": OK, no series index yet, 3 series")
 	require.Contains(t, out, ids["a"][1].String()+": OK, 3 series")
 
-	change(t, dir, "a", ids["a"][1], block.SeriesIndexName, 12)
+	flipBit(t, dir, "a", ids["a"][1], block.SeriesIndexName, 12)
 	name := filepath.Join(dir, "a", ids["a"][2].String(), block.SeriesIndexName)
 	data, err := os.ReadFile(name)
 	require.NoError(t, err)
@@ -137,10 +137,10 @@ func TestCheckAndSidecars(t *testing.T) {
 	require.Contains(t, out, ids["a"][1].String()+"/duramen.idx at byte 8: page 0: series index is corrupt")
 }
 
-func TestCheckNamesFaults(t *testing.T) {
+func TestCheckReportsFaults(t *testing.T) {
 	dir, ids := newBucket(t, 3, "a")
-	change(t, dir, "a", ids["a"][0], block.SegmentName(1), 20)
-	change(t, dir, "a", ids["a"][2], block.IndexName, -60)
+	flipBit(t, dir, "a", ids["a"][0], block.SegmentName(1), 20)
+	flipBit(t, dir, "a", ids["a"][2], block.IndexName, -60)
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, out, "a/"+ids["a"][0].String()+`/chunks/000001 at byte 8, series {__name__="m", i="0"}: chunk checksum mismatch`+"\n")
@@ -205,15 +205,15 @@ func TestManifestAndObjectsAreCompared(t *testing.T) {
 	}
 }
 
-func TestCheckWantsSomethingToCheck(t *testing.T) {
+func TestCheckFailsWithoutManifest(t *testing.T) {
 	empty, data := t.TempDir(), t.TempDir()
 	dir, ids := newBucket(t, 1, "a", "b")
 	require.NoError(t, os.Rename(dir, filepath.Join(data, "bucket"))) // data is the parent directory of the bucket
 	for _, args := range [][]string{{}, {"-shallow"}, {"-unlisted"}, {"-format=json"}} {
-		for _, wrong := range []string{empty, data} {
-			code, out, errs := invoke(t, append([]string{"check", "-bucket=" + wrong}, args...)...)
+		for _, notBucket := range []string{empty, data} {
+			code, out, errs := invoke(t, append([]string{"check", "-bucket=" + notBucket}, args...)...)
 			require.Equal(t, cli.ExitFailed, code)
-			require.Contains(t, errs, wrong+" does not look like a bucket: no tenant in it has a manifest")
+			require.Contains(t, errs, notBucket+" does not look like a bucket: no tenant in it has a manifest")
 			require.Empty(t, out)
 		}
 	}
@@ -231,7 +231,7 @@ func TestCheckWantsSomethingToCheck(t *testing.T) {
 	require.Equal(t, cli.ExitDone, code, errs)
 }
 
-func TestWrongUsageAndMissingThings(t *testing.T) {
+func TestUsageAndNotFoundErrors(t *testing.T) {
 	dir, _ := newBucket(t, 1, "a")
 	for code, lines := range map[int][][]string{
 		cli.ExitUsage: {

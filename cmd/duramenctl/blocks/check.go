@@ -46,11 +46,11 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 			f.IntVar(&o.Show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			named, ids, err := target.Blocks(args)
+			tenantID, ids, err := target.Blocks(args)
 			if err != nil {
 				return err
 			}
-			return o.With(env, func(b *target.Bucket) error { return (&checker{Bucket: b, o: &o}).run(ctx, named, ids) })
+			return o.With(env, func(b *target.Bucket) error { return (&checker{Bucket: b, o: &o}).run(ctx, tenantID, ids) })
 		},
 	}
 }
@@ -64,13 +64,13 @@ type checker struct {
 
 	blocks, bad, faults, unchecked int
 	bytes                          int64
-	wrong                          []error
+	problems                       []error
 }
 
 // run checks the blocks with the given IDs, or all blocks if ids is empty. If tenantID is empty, it
 // checks all tenants.
-func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error {
-	tenants, err := c.Tenants(ctx, named)
+func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) error {
+	tenants, err := c.Tenants(ctx, tenantID)
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 			err = fmt.Errorf("tenant %s has %d blocks in the bucket but no manifest", id, len(inv.Blocks))
 		}
 		if err != nil {
-			c.wrong = append(c.wrong, err)
+			c.problems = append(c.problems, err)
 		}
 		found = found || err != nil || inv.Manifest.Version > 0
 
@@ -110,8 +110,8 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 	}
 
 	switch {
-	case !found && named != "":
-		return fmt.Errorf("tenant %s has neither a manifest nor blocks in %s", named, c.Name())
+	case !found && tenantID != "":
+		return fmt.Errorf("tenant %s has neither a manifest nor blocks in %s", tenantID, c.Name())
 	case !found:
 		return target.NoBucket(c.Name())
 	}
@@ -125,21 +125,21 @@ func (c *checker) run(ctx context.Context, named string, ids []ulid.ULID) error 
 	c.progress.Done()
 
 	if !c.JSON {
-		left := ""
+		suffix := ""
 		if c.unchecked > 0 {
-			left = fmt.Sprintf("; %d unlisted blocks were not checked", c.unchecked)
+			suffix = fmt.Sprintf("; %d unlisted blocks were not checked", c.unchecked)
 		}
 		_, err := fmt.Fprintf(c.Env.Stdout, "%d blocks of %d tenants, %s: %d faults in %d blocks%s\n",
-			c.blocks, len(tenants), unitfmt.Bytes(c.bytes), c.faults, c.bad, left)
+			c.blocks, len(tenants), unitfmt.Bytes(c.bytes), c.faults, c.bad, suffix)
 		if err != nil {
 			return err
 		}
 	}
 
 	if c.bad > 0 {
-		c.wrong = append(c.wrong, fmt.Errorf("%d of %d blocks have faults", c.bad, c.blocks))
+		c.problems = append(c.problems, fmt.Errorf("%d of %d blocks have faults", c.bad, c.blocks))
 	}
-	return cli.Wrong(errors.Join(c.wrong...))
+	return cli.Wrong(errors.Join(c.problems...))
 }
 
 // job is one block to check. If read is false, the block is only reported as not checked.
@@ -264,7 +264,7 @@ func (c *checker) write(r *report) error {
 // uploadGracePeriod is how long an uploaded block may be absent from the manifest before Verify
 // reports it as a problem. An upload normally adds its block to the manifest within seconds, and is
 // retried if that fails.
-const onItsWay = time.Hour
+const uploadGracePeriod = time.Hour
 
 // Verify checks all blocks of the tenant named by arg. It also checks that the samples of each
 // block outside the manifest are either contained in a listed block or were deleted on purpose. If
@@ -275,9 +275,9 @@ func (o *Check) Verify(ctx context.Context, env cli.Env, arg string, now time.Ti
 		return err
 	}
 	return o.With(env, func(b *target.Bucket) error {
-		checked := (&checker{Bucket: b, o: o}).run(ctx, tenantID, nil)
-		if checked != nil && !errors.Is(checked, cli.ErrWrong) {
-			return checked
+		checkErr := (&checker{Bucket: b, o: o}).run(ctx, tenantID, nil)
+		if checkErr != nil && !errors.Is(checkErr, cli.ErrWrong) {
+			return checkErr
 		}
 
 		inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, tenantID)
@@ -285,58 +285,58 @@ func (o *Check) Verify(ctx context.Context, env cli.Env, arg string, now time.Ti
 			return err
 		}
 		if err != nil {
-			return checked // The manifest is corrupt, and checkErr already reports that.
+			return checkErr // The manifest is corrupt, and checkErr already reports that.
 		}
-		return errors.Join(checked, account(ctx, b, inv, now))
+		return errors.Join(checkErr, reportUncovered(ctx, b, inv, now))
 	})
 }
 
 // reportUncovered prints the blocks outside the manifest whose samples are not in any listed block.
 // If such a block is older than uploadGracePeriod, the error matches cli.ErrCheckFailed.
-func account(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, now time.Time) error {
+func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, now time.Time) error {
 	m := inv.Manifest
 	uncovered, err := inv.Uncovered(ctx, b, m.Tenant)
 	if err != nil {
 		return err
 	}
 
-	sources, nowhere := map[ulid.ULID]struct{}{}, 0
+	sources, overdue := map[ulid.ULID]struct{}{}, 0
 	for i := range m.Blocks {
 		for _, source := range m.Blocks[i].Sources {
 			sources[source] = struct{}{}
 		}
 	}
 	for i := range uncovered {
-		if now.Sub(uncovered[i].Newest) > onItsWay {
-			nowhere++
+		if now.Sub(uncovered[i].Newest) > uploadGracePeriod {
+			overdue++
 		}
 	}
 
-	twice := len(blockcheck.DuplicateSources(m))
-	var wrong []error
-	if nowhere > 0 {
-		wrong = append(wrong, fmt.Errorf("%d blocks in the bucket have samples that are not in any listed block", nowhere))
+	duplicates := len(blockcheck.DuplicateSources(m))
+	var problems []error
+	if overdue > 0 {
+		problems = append(problems, fmt.Errorf("%d blocks in the bucket have samples that are not in any listed block", overdue))
 	}
 
 	return b.Write(map[string]any{
-		"tenant": m.Tenant, "version": m.Version, "sources": len(sources), "sources_twice": twice,
+		"tenant": m.Tenant, "version": m.Version, "sources": len(sources), "sources_twice": duplicates,
 		"uncovered": append([]blockcheck.Uncovered{}, uncovered...),
 	}, func(w cli.Text) {
 		for i := range uncovered {
 			u := &uncovered[i]
-			why := u.Fault
+			reason := u.Fault
 			switch {
-			case why != "":
+			case reason != "":
 			case u.Removed:
-				why = fmt.Sprintf("removed from the manifest, but %d of its source blocks are not in any listed block", len(u.Sources))
-			case now.Sub(u.Newest) <= onItsWay:
-				why = fmt.Sprintf("written %v ago, not yet added to the manifest", now.Sub(u.Newest).Round(time.Second))
+				reason = fmt.Sprintf("removed from the manifest, but %d of its source blocks are not in any listed block", len(u.Sources))
+			case now.Sub(u.Newest) <= uploadGracePeriod:
+				reason = fmt.Sprintf("written %v ago, not yet added to the manifest", now.Sub(u.Newest).Round(time.Second))
 			default:
-				why = fmt.Sprintf("not in the manifest, and %d of its source blocks are not in any listed block", len(u.Sources))
+				reason = fmt.Sprintf("not in the manifest, and %d of its source blocks are not in any listed block", len(u.Sources))
 			}
-			w.Linef("%s/%s: %s", m.Tenant, u.Block, why)
+			w.Linef("%s/%s: %s", m.Tenant, u.Block, reason)
 		}
 		w.Linef("manifest version %d covers %d source blocks, %d of them more than once; %d unlisted blocks have samples that are not in any listed block",
-			m.Version, len(sources), twice, len(uncovered))
-	}, wrong...)
+			m.Version, len(sources), duplicates, len(uncovered))
+	}, problems...)
 }

@@ -38,14 +38,14 @@ func Command() cli.Command {
 const maxParallel = 64
 
 // copyFlags holds the flags of "bucket copy".
-type settings struct {
+type copyFlags struct {
 	options
 
 	from, to    string
 	newIdentity bool
 }
 
-func (s *settings) registerFlags(f *flag.FlagSet) {
+func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.from, "from", "", "Source `bucket`: a directory or an s3:// URL. Both buckets use the same S3 credentials,\nunless their URLs set credentials_file or profile.")
 	f.StringVar(&s.to, "to", "", "Destination `bucket`. A missing directory is created. An S3 bucket must already exist.")
 	f.StringVar(&s.verify, "verify", verifySent, "Verification mode. Object sizes are always compared. \"sent\" also reads back each copied\nobject. \"all\" also compares the objects that already exist in the destination with the\nsource. \"sizes\" reads nothing back.")
@@ -57,7 +57,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 }
 
 func copyCommand() cli.Command {
-	var s settings
+	var s copyFlags
 	return cli.Command{
 		Name: "copy", Args: "-from=BUCKET -to=BUCKET [flags] [TENANT...]",
 		Summary: "copy some or all tenants from one bucket to another",
@@ -76,7 +76,7 @@ duramenctl bucket copy -from=./data/bucket -to=/mnt/backup/bucket -dry-run team-
 	}
 }
 
-func (s *settings) validate(tenants []string) error {
+func (s *copyFlags) validate(tenants []string) error {
 	switch {
 	case !slices.Contains([]string{verifySent, verifySizes, verifyAll}, s.verify):
 		return cli.Usagef("-verify must be sent, sizes or all, got %q", s.verify)
@@ -92,7 +92,7 @@ func (s *settings) validate(tenants []string) error {
 		}
 	}
 
-	switch in, out := inside(s.to, s.from), inside(s.from, s.to); {
+	switch in, out := isInside(s.to, s.from), isInside(s.from, s.to); {
 	case s.from == s.to || in && out:
 		return cli.Usagef("-from and -to refer to the same bucket")
 	case in:
@@ -105,14 +105,14 @@ func (s *settings) validate(tenants []string) error {
 
 // isInside reports whether bucket and other are both directories and bucket is equal to or below
 // other.
-func inside(bucket, other string) bool {
+func isInside(bucket, other string) bool {
 	var dirs [2]string
 	for i, text := range []string{bucket, other} {
 		cfg, err := backend.ParseURL(text)
 		if err != nil || cfg.Backend != backend.Filesystem {
 			return false
 		}
-		dirs[i] = resolved(cfg.Filesystem.Directory)
+		dirs[i] = resolvePath(cfg.Filesystem.Directory)
 	}
 	rel, err := filepath.Rel(dirs[1], dirs[0])
 	return err == nil && filepath.IsLocal(rel)
@@ -120,11 +120,11 @@ func inside(bucket, other string) bool {
 
 // resolvePath returns the absolute form of path, with symbolic links resolved in the part of the
 // path that exists.
-func resolved(path string) string {
+func resolvePath(path string) string {
 	// Resolve links before calling Abs, which would remove a ".." after a link lexically.
 	real, err := filepath.EvalSymlinks(path)
 	if parent := filepath.Dir(path); err != nil && parent != path {
-		return filepath.Join(resolved(parent), filepath.Base(path))
+		return filepath.Join(resolvePath(parent), filepath.Base(path))
 	}
 	if abs, err := filepath.Abs(real); err == nil {
 		return abs
@@ -132,7 +132,7 @@ func resolved(path string) string {
 	return path
 }
 
-func (s *settings) run(ctx context.Context, env cli.Env, tenants []string) (err error) {
+func (s *copyFlags) run(ctx context.Context, env cli.Env, tenants []string) (err error) {
 	if err := s.validate(tenants); err != nil {
 		return err
 	}
@@ -142,7 +142,7 @@ func (s *settings) run(ctx context.Context, env cli.Env, tenants []string) (err 
 	}
 	defer func() { err = errors.Join(err, src.Close()) }()
 
-	c := &copying{settings: s, env: env, src: src}
+	c := &copyRun{copyFlags: s, env: env, src: src}
 	dst, err := target.OpenBucket(env, s.to, !s.dryRun)
 	switch {
 	case s.dryRun && errors.Is(err, fs.ErrNotExist): // A dry run treats a missing directory as empty.
@@ -153,12 +153,12 @@ func (s *settings) run(ctx context.Context, env cli.Env, tenants []string) (err 
 		defer func() { err = errors.Join(err, dst.Close()) }()
 		c.dst = dst
 	}
-	return c.all(ctx, tenants)
+	return c.copyTenants(ctx, tenants)
 }
 
 // copyRun holds the state of one run of "bucket copy".
-type copying struct {
-	*settings
+type copyRun struct {
+	*copyFlags
 
 	env      cli.Env
 	src, dst bucket.Bucket
@@ -166,11 +166,11 @@ type copying struct {
 
 // copyTenants copies the given tenants in order, or all tenants if the list is empty. It continues
 // with the next tenant after a contentError, and stops at any other error.
-func (c *copying) all(ctx context.Context, tenants []string) error {
+func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	named, found := len(tenants) > 0, false // found is true once a tenant with a manifest has been seen in the source.
 	// Problems holds errors in the bucket contents that prevent a tenant from being copied. missing
 	// holds errors about tenants that have nothing to copy.
-	var wrong, missing []error
+	var problems, missing []error
 	if !named {
 		var err error
 		if tenants, err = newOwner(c.src).Tenants(ctx); err != nil {
@@ -179,26 +179,26 @@ func (c *copying) all(ctx context.Context, tenants []string) error {
 	}
 
 	for _, id := range tenants {
-		p, err := c.tenant(ctx, id)
-		found = found || p.from > 0 || errors.Is(err, errManifest)
+		p, err := c.copyTenant(ctx, id)
+		found = found || p.from > 0 || errors.Is(err, errCorruptManifest)
 		switch {
 		case errors.As(err, new(contentError)) && ctx.Err() == nil:
-			wrong = append(wrong, err)
+			problems = append(problems, err)
 		case err != nil:
-			return errors.Join(append(wrong, fmt.Errorf("%w (run the command again to resume)", err))...)
+			return errors.Join(append(problems, fmt.Errorf("%w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
-			wrong = append(wrong, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied", id, p.unlisted, c.src.Name()))
+			problems = append(problems, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied", id, p.unlisted, c.src.Name()))
 		case p.from == 0 && named:
 			missing = append(missing, fmt.Errorf("tenant %s has no manifest in %s", id, c.src.Name()))
 		default:
-			if _, err := fmt.Fprintln(c.env.Stdout, id+": "+p.text(c.dryRun)); err != nil {
+			if _, err := fmt.Fprintln(c.env.Stdout, id+": "+p.summary(c.dryRun)); err != nil {
 				return err
 			}
 		}
 	}
 
 	// Only a complete copy may take the place of the source, so only a complete copy gets its identity.
-	copiedAll := !named && found && len(wrong) == 0
+	copiedAll := !named && found && len(problems) == 0
 	if copiedAll && !c.newIdentity && !c.dryRun {
 		from, to, err := identity.Copy(ctx, c.src, c.dst)
 		if err != nil {
@@ -216,13 +216,13 @@ func (c *copying) all(ctx context.Context, tenants []string) error {
 		missing = append(missing, target.NoBucket(c.src.Name()))
 	}
 	if len(missing) > 0 { // A missing tenant takes precedence, so the exit code is 1 instead of 3.
-		return errors.Join(slices.Concat(wrong, missing)...)
+		return errors.Join(slices.Concat(problems, missing)...)
 	}
-	return cli.Wrong(errors.Join(wrong...))
+	return cli.Wrong(errors.Join(problems...))
 }
 
 // copyTenant copies one tenant and prints the progress.
-func (c *copying) tenant(ctx context.Context, id string) (plan, error) {
+func (c *copyRun) copyTenant(ctx context.Context, id string) (plan, error) {
 	var progress *cli.Progress
 	o := c.options
 	o.onPlan = func(p plan) {
@@ -233,7 +233,7 @@ func (c *copying) tenant(ctx context.Context, id string) (plan, error) {
 		progress = cli.NewProgress(c.env, "copy "+id, total, "bytes")
 	}
 	o.onBytes = func(n int64) { progress.Add(n) }
-	p, err := newCopier(c.src, c.dst, o).tenant(ctx, id)
+	p, err := newCopier(c.src, c.dst, o).copyTenant(ctx, id)
 	if progress != nil && !o.dryRun && (p.bytes > 0 || o.verify == verifyAll) {
 		progress.Done()
 	}
@@ -241,14 +241,14 @@ func (c *copying) tenant(ctx context.Context, id string) (plan, error) {
 }
 
 // summary returns the line of output that describes the copy of one tenant.
-func (p *plan) text(dryRun bool) string {
-	did, nothing := "copied", "copied"
+func (p *plan) summary(dryRun bool) string {
+	verb, nothing := "copied", "copied"
 	if dryRun {
-		did, nothing = "would copy", "to copy"
+		verb, nothing = "would copy", "to copy"
 	}
 	text := "no manifest, nothing " + nothing
 	if p.from > 0 {
-		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, already present", did, p.from, p.blocks, p.objects,
+		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, already present", verb, p.from, p.blocks, p.objects,
 			unitfmt.Bytes(p.bytes), p.existingObjects, unitfmt.Bytes(p.existingBytes))
 	}
 	if p.unlisted > 0 {

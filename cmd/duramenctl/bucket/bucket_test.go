@@ -31,7 +31,7 @@ func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 }
 
 // addBlock writes a block to the filesystem bucket in dir and adds it to the tenant's manifest.
-func add(t *testing.T, dir, tenantID string) ulid.ULID {
+func addBlock(t *testing.T, dir, tenantID string) ulid.ULID {
 	t.Helper()
 	bkt, err := objects.NewFilesystem(dir)
 	require.NoError(t, err)
@@ -55,8 +55,8 @@ func add(t *testing.T, dir, tenantID string) ulid.ULID {
 
 func TestCopy(t *testing.T) {
 	from, to := t.TempDir(), filepath.Join(t.TempDir(), "new")
-	id := add(t, from, "a")
-	add(t, from, "b")
+	id := addBlock(t, from, "a")
+	addBlock(t, from, "b")
 	code, out, errs := invoke(t, "-from="+from, "-to="+to, "-dry-run")
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Regexp(t, `^a: would copy version 1 with 1 blocks: 3 objects, \d+ B; 0 objects, 0 B, already present\nb: would`, out)
@@ -75,8 +75,8 @@ func TestCopy(t *testing.T) {
 	require.DirExists(t, filepath.Join(to, "b"))
 
 	// A diverged tenant causes exit code 3, and the remaining tenants are still copied.
-	add(t, to, "a")
-	add(t, from, "b")
+	addBlock(t, to, "a")
+	addBlock(t, from, "b")
 	code, out, errs = invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, errs, "copy tenant a: the destination manifest has diverged from the source")
@@ -84,7 +84,7 @@ func TestCopy(t *testing.T) {
 	code, _, _ = invoke(t, "-from="+from, "-to="+to, "-replace-diverged")
 	require.Equal(t, cli.ExitDone, code)
 
-	incomplete := add(t, from, "c")
+	incomplete := addBlock(t, from, "c")
 	require.NoError(t, os.Remove(filepath.Join(from, "c", incomplete.String(), "meta.json")))
 	code, _, errs = invoke(t, "-from="+from, "-to="+to, "c")
 	require.Equal(t, cli.ExitWrong, code)
@@ -97,7 +97,7 @@ func TestCopy(t *testing.T) {
 // set.
 func TestNewIdentity(t *testing.T) {
 	from, same, other := t.TempDir(), t.TempDir(), t.TempDir()
-	add(t, from, "a")
+	addBlock(t, from, "a")
 	source, err := objects.NewFilesystem(from)
 	require.NoError(t, err)
 	id, err := identity.Create(t.Context(), source, time.Now())
@@ -117,10 +117,10 @@ func TestNewIdentity(t *testing.T) {
 
 // TestCorruptManifestDoesNotBlockOtherTenants checks that the tenants before and after the ones
 // with corrupt manifests are copied.
-func TestADamagedManifestKeepsNoOtherTenant(t *testing.T) {
+func TestCorruptManifestDoesNotBlockOtherTenants(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	for _, id := range []string{"a", "b", "c", "d"} {
-		add(t, from, id)
+		addBlock(t, from, id)
 	}
 	for path, text := range map[string]string{from: manifest.Key("b", 1), to: manifest.Key("c", 1)} {
 		name := filepath.Join(path, filepath.FromSlash(text))
@@ -135,7 +135,7 @@ func TestADamagedManifestKeepsNoOtherTenant(t *testing.T) {
 	require.Regexp(t, `^a: copied version 1 .*\nd: copied version 1 `, out)
 
 	// A failing bucket causes exit code 1, and the problems found earlier are still reported.
-	add(t, from, "e")
+	addBlock(t, from, "e")
 	require.NoError(t, os.WriteFile(filepath.Join(to, "e"), nil, 0o600))
 	code, _, errs = invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitFailed, code)
@@ -151,7 +151,7 @@ func TestNothingToCopy(t *testing.T) {
 	require.Empty(t, out)
 
 	data := t.TempDir() // the parent directory of the bucket
-	add(t, filepath.Join(data, "bucket"), "a")
+	addBlock(t, filepath.Join(data, "bucket"), "a")
 	code, _, errs = invoke(t, "-from="+data, "-to="+to, "-dry-run")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, data+" does not look like a bucket")
@@ -160,14 +160,14 @@ func TestNothingToCopy(t *testing.T) {
 	require.Contains(t, errs, "tenant a has no manifest in filesystem "+data)
 
 	// A misspelled tenant does not prevent the remaining tenants from being copied.
-	add(t, from, "b")
+	addBlock(t, from, "b")
 	code, out, errs = invoke(t, "-from="+from, "-to="+to, "nosuch", "b")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, "tenant nosuch has no manifest in filesystem "+from)
 	require.NotContains(t, errs, "run the command again")
 	require.Contains(t, out, "b: copied version 1")
 
-	add(t, from, "a")
+	addBlock(t, from, "a")
 	require.NoError(t, os.RemoveAll(filepath.Join(from, "a", "duramen")))
 	for _, named := range [][]string{nil, {"a", "b"}} {
 		code, out, errs = invoke(t, append([]string{"-from=" + from, "-to=" + to}, named...)...)
@@ -177,7 +177,7 @@ func TestNothingToCopy(t *testing.T) {
 	}
 }
 
-func TestWrongUsage(t *testing.T) {
+func TestUsageErrors(t *testing.T) {
 	dir := t.TempDir()
 	for code, lines := range map[int][][]string{
 		cli.ExitUsage: {
@@ -201,11 +201,11 @@ func TestWrongUsage(t *testing.T) {
 	}
 }
 
-func TestABucketInTheOther(t *testing.T) {
-	dir, beside := t.TempDir(), t.TempDir()
-	link := filepath.Join(beside, "link")
+func TestNestedBucketsAreRejected(t *testing.T) {
+	dir, linkDir := t.TempDir(), t.TempDir()
+	link := filepath.Join(linkDir, "link")
 	require.NoError(t, os.Symlink(dir, link))
-	add(t, dir, "a")
+	addBlock(t, dir, "a")
 	inside := filepath.Join(dir, "backup", "new")
 	for _, outer := range []string{dir, dir + "/.", link, "file://" + dir} {
 		for _, inner := range []string{inside, filepath.Join(link, "backup", "new"), "file://" + inside} {

@@ -45,7 +45,7 @@ const (
 	errDiffers contentError = "source and destination differ"
 	// errCorruptManifest means that a manifest version is corrupt and must be restored or deleted.
 	// If it is the latest version, no data of the tenant is copied.
-	errManifest contentError = "corrupt manifest"
+	errCorruptManifest contentError = "corrupt manifest"
 )
 
 // errSourceChanged means that a block was removed from the source manifest while it was being
@@ -121,14 +121,14 @@ const maxRestarts = 3
 //
 // The error joins one errIncomplete or errDiffers per affected block. An error that is not a
 // contentError comes from a bucket or from ctx.
-func (c *copier) tenant(ctx context.Context, tenantID string) (p plan, err error) {
+func (c *copier) copyTenant(ctx context.Context, tenantID string) (p plan, err error) {
 	for range maxRestarts {
-		if p, err = c.once(ctx, tenantID); !errors.Is(err, errSourceChanged) {
+		if p, err = c.copyOnce(ctx, tenantID); !errors.Is(err, errSourceChanged) {
 			break
 		}
 	}
 	if err == nil && !c.o.dryRun {
-		err = c.rules(ctx, tenantID)
+		err = c.copyRules(ctx, tenantID)
 	}
 	if err != nil {
 		return p, fmt.Errorf("copy tenant %s: %w", tenantID, err)
@@ -138,7 +138,7 @@ func (c *copier) tenant(ctx context.Context, tenantID string) (p plan, err error
 
 // copyRules copies the tenant's rule groups if they differ in the destination. The destination
 // numbers its rule versions independently of the source.
-func (c *copier) rules(ctx context.Context, tenantID string) error {
+func (c *copier) copyRules(ctx context.Context, tenantID string) error {
 	rules := func(b bucket.Bucket) *rulestore.Store {
 		return rulestore.New(b, tenant.StaticLimits(tenant.Values{}), nil, time.Now, slog.New(slog.DiscardHandler), nil)
 	}
@@ -151,8 +151,8 @@ func (c *copier) rules(ctx context.Context, tenantID string) error {
 }
 
 // copyOnce makes one attempt to copy the blocks and the manifest of a tenant.
-func (c *copier) once(ctx context.Context, tenantID string) (p plan, err error) {
-	from, to, err := c.histories(ctx, tenantID)
+func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err error) {
+	from, to, err := c.loadManifests(ctx, tenantID)
 	if from != nil {
 		p.from = from.Version
 	}
@@ -160,11 +160,11 @@ func (c *copier) once(ctx context.Context, tenantID string) (p plan, err error) 
 		return p, err
 	}
 
-	src, err := list(ctx, c.src, tenantID)
+	src, err := listBlockObjects(ctx, c.src, tenantID)
 	if err != nil {
 		return p, err
 	}
-	dst, err := list(ctx, c.dst, tenantID)
+	dst, err := listBlockObjects(ctx, c.dst, tenantID)
 	if err != nil {
 		return p, err
 	}
@@ -204,7 +204,7 @@ type job struct {
 }
 
 // listBlockObjects returns the sizes of a tenant's block objects, by block ID and file name.
-func list(ctx context.Context, bkt bucket.Bucket, tenantID string) (map[ulid.ULID]map[string]int64, error) {
+func listBlockObjects(ctx context.Context, bkt bucket.Bucket, tenantID string) (map[ulid.ULID]map[string]int64, error) {
 	found := map[ulid.ULID]map[string]int64{}
 	err := bkt.List(ctx, tenantID+"/", true, func(o bucket.Object) error {
 		if _, id, name, ok := block.ParseKey(o.Key); ok {
@@ -222,7 +222,7 @@ func list(ctx context.Context, bkt bucket.Bucket, tenantID string) (map[ulid.ULI
 // blocks, but any other error does.
 func (c *copier) copyBlocks(ctx context.Context, jobs []job) error {
 	var mu sync.Mutex
-	var wrong []error
+	var problems []error
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(c.o.parallel)
 	for _, j := range jobs {
@@ -237,14 +237,14 @@ func (c *copier) copyBlocks(ctx context.Context, jobs []job) error {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			wrong = append(wrong, err)
+			problems = append(problems, err)
 			return nil
 		})
 	}
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	return errors.Join(wrong...)
+	return errors.Join(problems...)
 }
 
 // accepts reports whether err is nil or is an error that the options allow the copier to ignore.
@@ -267,7 +267,7 @@ func (c *copier) copyBlock(ctx context.Context, j job) error {
 			continue // The series index can be rebuilt. If the whole block is gone, copying meta.json fails.
 		}
 		if err != nil {
-			return c.explain(ctx, j, err)
+			return c.classifyNotFound(ctx, j, err)
 		}
 	}
 	return nil
@@ -281,12 +281,12 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 		return fmt.Errorf("%w: %w", errIncomplete, err)
 	}
 	if err != nil {
-		return c.explain(ctx, j, err)
+		return c.classifyNotFound(ctx, j, err)
 	}
 	files, _ := m.Files()
 	for _, f := range files {
 		if size, ok := j.src[f.Name]; !ok || size != f.SizeBytes {
-			return c.explain(ctx, j, fmt.Errorf("%w: %s has %d bytes instead of %d", bucket.ErrNotFound, f.Name, size, f.SizeBytes))
+			return c.classifyNotFound(ctx, j, fmt.Errorf("%w: %s has %d bytes instead of %d", bucket.ErrNotFound, f.Name, size, f.SizeBytes))
 		}
 	}
 	return nil
@@ -295,7 +295,7 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 // classifyNotFound determines why an object of a block is missing in the source. It returns
 // errIncomplete if the latest manifest still lists the block, and errSourceChanged if not. Errors
 // other than bucket.ErrNotFound are returned unchanged.
-func (c *copier) explain(ctx context.Context, j job, err error) error {
+func (c *copier) classifyNotFound(ctx context.Context, j job, err error) error {
 	if !errors.Is(err, bucket.ErrNotFound) {
 		return err
 	}
@@ -313,23 +313,23 @@ func (c *copier) explain(ctx context.Context, j job, err error) error {
 // compared by size. Its contents are also compared if it is meta.json or the mode is verifyAll.
 func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 	key, size := block.Key(j.tenant, j.id, name), j.src[name]
-	there, ok := j.dst[name]
-	if ok && there == size {
+	dstSize, ok := j.dst[name]
+	if ok && dstSize == size {
 		if c.o.verify != verifyAll && name != block.MetaName {
 			return nil
 		}
-		ours, err := digest(ctx, c.src, key, size)
+		srcDigest, err := digest(ctx, c.src, key, size)
 		if err != nil {
 			return err
 		}
-		theirs, err := digest(ctx, c.dst, key, size)
+		dstDigest, err := digest(ctx, c.dst, key, size)
 		if err != nil {
 			return err
 		}
 		if c.o.verify == verifyAll {
 			c.o.onBytes(size)
 		}
-		if bytes.Equal(ours, theirs) {
+		if bytes.Equal(srcDigest, dstDigest) {
 			return nil
 		}
 	}
@@ -338,7 +338,7 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 	// are atomic, so a mismatch in any other object means corruption, and the corrupt object may be
 	// the one in the source.
 	if ok && name != block.SeriesIndexName {
-		return fmt.Errorf("%w: object %s has a different size or content (%d bytes in the destination, %d in the source)", errDiffers, key, there, size)
+		return fmt.Errorf("%w: object %s has a different size or content (%d bytes in the destination, %d in the source)", errDiffers, key, dstSize, size)
 	}
 	return c.send(ctx, key, size)
 }
@@ -346,7 +346,7 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 const (
 	// maxAttempts is the maximum number of attempts to copy an object. The bucket backends already
 	// retry failed requests, so these attempts mainly cover interrupted transfers.
-	attempts = 4
+	maxAttempts = 4
 	// firstBackoff is the delay before the first retry. The delay doubles with each retry.
 	firstBackoff = 200 * time.Millisecond
 )
@@ -355,7 +355,7 @@ const (
 func (c *copier) send(ctx context.Context, key string, size int64) error {
 	for n := 0; ; n++ {
 		err := c.sendOnce(ctx, key, size)
-		if err == nil || ctx.Err() != nil || errors.Is(err, bucket.ErrNotFound) || n+1 == attempts {
+		if err == nil || ctx.Err() != nil || errors.Is(err, bucket.ErrNotFound) || n+1 == maxAttempts {
 			return err
 		}
 		select {
@@ -372,7 +372,7 @@ func (c *copier) sendOnce(ctx context.Context, key string, size int64) error {
 		return err
 	}
 	h := sha256.New()
-	err = c.dst.Put(ctx, key, io.TeeReader(io.TeeReader(body, h), counter(c.o.onBytes)), size)
+	err = c.dst.Put(ctx, key, io.TeeReader(io.TeeReader(body, h), byteCounter(c.o.onBytes)), size)
 	if err := errors.Join(err, body.Close()); err != nil {
 		return err
 	}
@@ -384,8 +384,8 @@ func (c *copier) sendOnce(ctx context.Context, key string, size int64) error {
 		}
 		return fromDestination(err)
 	}
-	there, err := digest(ctx, c.dst, key, size)
-	if err == nil && !bytes.Equal(there, h.Sum(nil)) {
+	dstDigest, err := digest(ctx, c.dst, key, size)
+	if err == nil && !bytes.Equal(dstDigest, h.Sum(nil)) {
 		err = fmt.Errorf("object %s has a different checksum after the upload", key)
 	}
 	return fromDestination(err)
@@ -402,9 +402,9 @@ func fromDestination(err error) error {
 
 // byteCounter is an io.Writer that calls the function with the length of each write and discards
 // the data.
-type counter func(n int64)
+type byteCounter func(n int64)
 
-func (c counter) Write(p []byte) (int, error) {
+func (c byteCounter) Write(p []byte) (int, error) {
 	c(int64(len(p)))
 	return len(p), nil
 }

@@ -29,7 +29,7 @@ import (
 const tenantID = "team-a"
 
 // testBucket is an in-memory bucket with a manifest owner.
-type place struct {
+type testBucket struct {
 	*bucket.InMemory
 	owner *manifest.Owner
 	t     *testing.T
@@ -38,19 +38,19 @@ type place struct {
 	sources []ulid.ULID // sources of the blocks added next; if empty, each block is its own source
 }
 
-func newPlace(t *testing.T) *place {
+func newTestBucket(t *testing.T) *testBucket {
 	t.Helper()
 	b := bucket.NewInMemory()
-	return &place{b, manifest.NewOwner(b, time.Now, slog.New(slog.DiscardHandler), nil), t, 0, nil}
+	return &testBucket{b, manifest.NewOwner(b, time.Now, slog.New(slog.DiscardHandler), nil), t, 0, nil}
 }
 
-func (p *place) put(key string, data []byte) {
+func (p *testBucket) put(key string, data []byte) {
 	p.t.Helper()
 	require.NoError(p.t, p.Put(p.t.Context(), key, bytes.NewReader(data), int64(len(data))))
 }
 
 // add uploads a block with arbitrary file contents and adds it to the manifest.
-func (p *place) add() ulid.ULID {
+func (p *testBucket) add() ulid.ULID {
 	p.t.Helper()
 	p.n++
 	id := ulid.MustNew(ulid.Now(), ulid.DefaultEntropy())
@@ -108,16 +108,16 @@ func requireConsistent(t *testing.T, b bucket.Bucket) {
 			m, err := block.ParseMeta([]byte(data))
 			require.NoError(t, err)
 			for _, f := range m.Thanos.Files {
-				there, ok := all[block.Key(tenantID, id, f.Name)]
+				content, ok := all[block.Key(tenantID, id, f.Name)]
 				require.True(t, ok, "file listed by %s is missing: %s", key, f.Name)
-				require.True(t, f.SizeBytes == 0 || f.SizeBytes == int64(len(there)))
+				require.True(t, f.SizeBytes == 0 || f.SizeBytes == int64(len(content)))
 			}
 		}
 	}
 }
 
 func TestCopyIsEqualAndResumable(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+	src, dst := newTestBucket(t), newTestBucket(t)
 	for range 7 {
 		src.add()
 	}
@@ -126,10 +126,10 @@ func TestCopyIsEqualAndResumable(t *testing.T) {
 	o := options{parallel: 3, onPlan: func(p plan) { plans = append(plans, p) }, onBytes: func(n int64) { sent.Add(n) }}
 	dry := o
 	dry.dryRun = true
-	_, err := newCopier(src, dst, dry).tenant(t.Context(), tenantID)
+	_, err := newCopier(src, dst, dry).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Empty(t, contents(t, dst), "nothing is sent")
-	_, err = newCopier(src, dst, o).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, o).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Equal(t, plans[0], plans[1])
 	require.Equal(t, 7*5, plans[1].objects)
@@ -141,7 +141,7 @@ func TestCopyIsEqualAndResumable(t *testing.T) {
 	require.Equal(t, want, contents(t, dst))
 
 	sent.Store(0)
-	p, err := newCopier(src, dst, o).tenant(t.Context(), tenantID)
+	p, err := newCopier(src, dst, o).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Zero(t, sent.Load(), "nothing is sent again")
 	require.Zero(t, p.objects)
@@ -149,12 +149,12 @@ func TestCopyIsEqualAndResumable(t *testing.T) {
 
 	all := o
 	all.verify = verifyAll
-	_, err = newCopier(src, dst, all).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, all).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Equal(t, p.existingBytes, sent.Load(), "all existing bytes are compared")
 
 	id := src.add()
-	p, err = newCopier(src, dst, o).tenant(t.Context(), tenantID)
+	p, err = newCopier(src, dst, o).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Equal(t, 5, p.objects, "only the new block is copied")
 	require.Contains(t, contents(t, dst), block.Key(tenantID, id, block.MetaName))
@@ -166,8 +166,8 @@ func TestCopyIsEqualAndResumable(t *testing.T) {
 
 // TestCopyIncludesRules checks that a tenant's rules are copied, and are copied again after they
 // change.
-func TestRulesComeAlong(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+func TestCopyIncludesRules(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
 	src.add()
 	rules := func(b bucket.Bucket) *rulestore.Store {
 		return rulestore.New(b, tenant.StaticLimits(tenant.Values{}), nil, time.Now, slog.New(slog.DiscardHandler), nil)
@@ -177,7 +177,7 @@ func TestRulesComeAlong(t *testing.T) {
 			return []rulestore.Group{{Namespace: "n", RuleGroup: rulefmt.RuleGroup{Name: name}}}, nil
 		})
 		require.NoError(t, err)
-		_, err = newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+		_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 		require.NoError(t, err)
 		set, err := rules(dst).Get(t.Context(), tenantID)
 		require.NoError(t, err)
@@ -188,8 +188,8 @@ func TestRulesComeAlong(t *testing.T) {
 
 // TestCopiedVersionsAreSelfContained covers a source manifest that stores its block sources in an
 // older version, which is not copied.
-func TestCopiedVersionsAreWhole(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+func TestCopiedVersionsAreSelfContained(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
 	for range 2000 {
 		src.sources = append(src.sources, ulid.Make())
 	}
@@ -203,7 +203,7 @@ func TestCopiedVersionsAreWhole(t *testing.T) {
 		want, err := src.owner.Refresh(t.Context(), tenantID)
 		require.NoError(t, err)
 		require.NotZero(t, want.SourcesIn)
-		_, err = newCopier(src, dst, options{parallel: 1, verify: verifyAll}).tenant(t.Context(), tenantID)
+		_, err = newCopier(src, dst, options{parallel: 1, verify: verifyAll}).copyTenant(t.Context(), tenantID)
 		require.NoError(t, err)
 		got, err := manifest.NewOwner(dst, time.Now, slog.New(slog.DiscardHandler), nil).Current(t.Context(), tenantID)
 		require.NoError(t, err)
@@ -215,15 +215,15 @@ func TestCopiedVersionsAreWhole(t *testing.T) {
 // TestCopyResumesAfterInterruption interrupts the copy before and after each operation on the
 // destination, and then resumes it. The destination must be consistent at all times and equal to
 // the source at the end.
-func TestInterruptedAnywhere(t *testing.T) {
-	src := newPlace(t)
+func TestCopyResumesAfterInterruption(t *testing.T) {
+	src := newTestBucket(t)
 	for range 2 {
 		src.add()
 	}
 	want := contents(t, src)
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After} {
 		for n := 0; ; n++ {
-			dst := newPlace(t)
+			dst := newTestBucket(t)
 			ctx, cancel := context.WithCancel(t.Context())
 			faulty := faultbucket.New(dst, func(op faultbucket.Op) faultbucket.Fault {
 				if op.N < n {
@@ -235,13 +235,13 @@ func TestInterruptedAnywhere(t *testing.T) {
 				}
 				return faultbucket.Before
 			})
-			watched := &watcher{Bucket: faulty, after: func() { requireConsistent(t, dst) }}
-			_, err := newCopier(src, watched, options{}).tenant(ctx, tenantID)
+			watched := &writeHookBucket{Bucket: faulty, after: func() { requireConsistent(t, dst) }}
+			_, err := newCopier(src, watched, options{}).copyTenant(ctx, tenantID)
 			cancel()
 			requireConsistent(t, dst)
 			done := n >= len(faulty.Ops())
 			require.Equal(t, done, err == nil, "operation %d: %v", n, err)
-			_, err = newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+			_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 			require.NoError(t, err)
 			require.Equal(t, want, contents(t, dst))
 			if done {
@@ -252,25 +252,25 @@ func TestInterruptedAnywhere(t *testing.T) {
 }
 
 // writeHookBucket calls after at the end of each write.
-type watcher struct {
+type writeHookBucket struct {
 	bucket.Bucket
 	after func()
 }
 
-func (w *watcher) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (w *writeHookBucket) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	defer w.after()
 	return w.Bucket.Put(ctx, key, r, size)
 }
 
-func (w *watcher) PutIfAbsent(ctx context.Context, key string, data []byte) error {
+func (w *writeHookBucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	defer w.after()
 	return w.Bucket.PutIfAbsent(ctx, key, data)
 }
 
 // TestCopyRetriesTransientFaults covers truncated downloads and uploads that fail once.
-func TestPassingFaultsAreGotOver(t *testing.T) {
+func TestCopyRetriesTransientFaults(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After, faultbucket.Truncate} {
-		src, dst := newPlace(t), newPlace(t)
+		src, dst := newTestBucket(t), newTestBucket(t)
 		src.add()
 		var once sync.Map
 		first := func(side, method string) faultbucket.Plan {
@@ -284,7 +284,7 @@ func TestPassingFaultsAreGotOver(t *testing.T) {
 			}
 		}
 		c := newCopier(faultbucket.New(src, first("src", "Get")), faultbucket.New(dst, first("dst", "Put")), options{})
-		_, err := c.tenant(t.Context(), tenantID)
+		_, err := c.copyTenant(t.Context(), tenantID)
 		require.NoError(t, err, fault)
 		require.Equal(t, contents(t, src), contents(t, dst))
 	}
@@ -292,36 +292,36 @@ func TestPassingFaultsAreGotOver(t *testing.T) {
 
 // TestCopyDetectsCorruptUpload checks that the default verification detects a destination that
 // corrupts uploaded objects.
-func TestWhatWasSentIsReadBack(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+func TestCopyDetectsCorruptUpload(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
 	id := src.add()
-	bad := &damager{Bucket: dst, key: block.Key(tenantID, id, block.IndexName)}
-	_, err := newCopier(src, bad, options{}).tenant(t.Context(), tenantID)
+	bad := &corruptingBucket{Bucket: dst, key: block.Key(tenantID, id, block.IndexName)}
+	_, err := newCopier(src, bad, options{}).copyTenant(t.Context(), tenantID)
 	require.ErrorContains(t, err, "has a different checksum after the upload")
 	require.NotContains(t, contents(t, dst), block.Key(tenantID, id, block.MetaName))
 	require.NotContains(t, contents(t, dst), manifest.Key(tenantID, 1))
-	_, err = newCopier(src, bad, options{verify: verifySizes}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, bad, options{verify: verifySizes}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err, "the object sizes are unchanged")
 
 	// verifyAll finds and reports the corrupt object without modifying it.
 	before := contents(t, dst)
-	_, err = newCopier(src, dst, options{verify: verifyAll}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{verify: verifyAll}).copyTenant(t.Context(), tenantID)
 	require.ErrorIs(t, err, errDiffers)
 	require.ErrorContains(t, err, block.Key(tenantID, id, block.IndexName))
 	require.Equal(t, before, contents(t, dst))
 	require.NoError(t, dst.Delete(t.Context(), block.Key(tenantID, id, block.IndexName)))
-	_, err = newCopier(src, dst, options{verify: verifyAll}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{verify: verifyAll}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Equal(t, contents(t, src), contents(t, dst))
 }
 
 // corruptingBucket flips one bit of the object with the given key when it is uploaded.
-type damager struct {
+type corruptingBucket struct {
 	bucket.Bucket
 	key string
 }
 
-func (d *damager) Put(ctx context.Context, key string, r io.Reader, size int64) error {
+func (d *corruptingBucket) Put(ctx context.Context, key string, r io.Reader, size int64) error {
 	if key != d.key {
 		return d.Bucket.Put(ctx, key, r, size)
 	}
@@ -335,22 +335,22 @@ func (d *damager) Put(ctx context.Context, key string, r io.Reader, size int64) 
 
 func TestDivergedDestinations(t *testing.T) {
 	newer, other := "the destination is ahead", "different history of the same length"
-	for name, prepare := range map[string]func(src, dst *place){
-		newer: func(src, dst *place) {
+	for name, prepare := range map[string]func(src, dst *testBucket){
+		newer: func(src, dst *testBucket) {
 			src.add()
 			dst.add()
 			dst.add()
 		},
-		other: func(src, dst *place) {
+		other: func(src, dst *testBucket) {
 			src.add()
 			dst.add()
 		},
-		"destination has its own block": func(src, dst *place) {
+		"destination has its own block": func(src, dst *testBucket) {
 			src.add()
 			src.add()
 			dst.add()
 		},
-		"destination has its own block and source deleted the version": func(src, dst *place) {
+		"destination has its own block and source deleted the version": func(src, dst *testBucket) {
 			for range 3 {
 				src.add()
 			}
@@ -359,13 +359,13 @@ func TestDivergedDestinations(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			src, dst := newPlace(t), newPlace(t)
+			src, dst := newTestBucket(t), newTestBucket(t)
 			prepare(src, dst)
 			before := contents(t, dst)
-			_, err := newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+			_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 			require.ErrorIs(t, err, errDiverged)
 			require.Equal(t, before, contents(t, dst), "nothing is touched")
-			_, err = newCopier(src, dst, options{replaceDiverged: true}).tenant(t.Context(), tenantID)
+			_, err = newCopier(src, dst, options{replaceDiverged: true}).copyTenant(t.Context(), tenantID)
 			require.NoError(t, err)
 			requireConsistent(t, dst)
 			want, err := src.owner.Refresh(t.Context(), tenantID)
@@ -379,14 +379,14 @@ func TestDivergedDestinations(t *testing.T) {
 
 // TestCopyAfterSourceDeletedOldVersion covers a source that has deleted the manifest version that
 // the destination is at.
-func TestOldVersionsMayBeGone(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+func TestCopyAfterSourceDeletedOldVersion(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
 	src.add()
-	_, err := newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	src.add()
 	require.NoError(t, src.Delete(t.Context(), manifest.Key(tenantID, 1)))
-	_, err = newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	requireConsistent(t, dst)
 }
@@ -395,16 +395,16 @@ func TestOldVersionsMayBeGone(t *testing.T) {
 // copied, unless acceptIncomplete is set.
 func TestIncompleteBlocks(t *testing.T) {
 	for _, name := range []string{block.MetaName, block.IndexName, block.SegmentName(2)} {
-		src, dst := newPlace(t), newPlace(t)
+		src, dst := newTestBucket(t), newTestBucket(t)
 		bad, good := src.add(), src.add()
 		require.NoError(t, src.Delete(t.Context(), block.Key(tenantID, bad, name)))
-		_, err := newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+		_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 		require.ErrorIs(t, err, errIncomplete)
 		require.ErrorContains(t, err, bad.String())
 		got := contents(t, dst)
 		require.Contains(t, got, block.Key(tenantID, good, block.MetaName), "the complete block is copied")
 		require.NotContains(t, got, manifest.Key(tenantID, 2))
-		_, err = newCopier(src, dst, options{acceptIncomplete: true}).tenant(t.Context(), tenantID)
+		_, err = newCopier(src, dst, options{acceptIncomplete: true}).copyTenant(t.Context(), tenantID)
 		require.NoError(t, err, name)
 		require.Contains(t, contents(t, dst), manifest.Key(tenantID, 2))
 	}
@@ -412,46 +412,46 @@ func TestIncompleteBlocks(t *testing.T) {
 
 // TestSeriesIndexIsOverwritten checks that a different series index in the destination is replaced.
 // The file is derived data, and the copied manifest records the size of the source's file.
-func TestSidecarsMayDiffer(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+func TestSeriesIndexIsOverwritten(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
 	key := block.Key(tenantID, src.add(), block.SeriesIndexName)
-	_, err := newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	want := contents(t, src)
 
 	dst.put(key, []byte("built there"))
-	_, err = newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Equal(t, want, contents(t, dst))
 	dst.put(key, bytes.Repeat([]byte("x"), len(want[key])))
-	_, err = newCopier(src, dst, options{verify: verifyAll}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{verify: verifyAll}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Equal(t, want, contents(t, dst))
 
-	other := newPlace(t)
+	other := newTestBucket(t)
 	without := faultbucket.New(src, func(op faultbucket.Op) faultbucket.Fault {
 		if op.Method == "Get" && op.Key == key {
 			require.NoError(t, src.Delete(t.Context(), key)) // The object disappears after the listing.
 		}
 		return faultbucket.None
 	})
-	_, err = newCopier(without, other, options{}).tenant(t.Context(), tenantID)
+	_, err = newCopier(without, other, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.NotContains(t, contents(t, other), key)
 }
 
 // TestCorruptSourceDoesNotOverwriteCopy checks that a truncated source object never replaces the
 // intact object of an earlier copy, even with acceptIncomplete.
-func TestADamagedSourceSpoilsNoCopy(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+func TestCorruptSourceDoesNotOverwriteCopy(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
 	key := block.Key(tenantID, src.add(), block.IndexName)
-	_, err := newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	copied := contents(t, dst)
 	src.put(key, []byte(copied[key][:10]))
-	_, err = newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.ErrorIs(t, err, errIncomplete)
-	_, err = newCopier(src, dst, options{acceptIncomplete: true}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{acceptIncomplete: true}).copyTenant(t.Context(), tenantID)
 	require.ErrorIs(t, err, errDiffers)
 	require.ErrorContains(t, err, key)
 	require.Equal(t, copied, contents(t, dst))
@@ -459,12 +459,12 @@ func TestADamagedSourceSpoilsNoCopy(t *testing.T) {
 
 // TestCopyRestartsWhenSourceChanges adds a block during the copy and deletes the block that is
 // being copied.
-func TestWhileTheSourceChanges(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+func TestCopyRestartsWhenSourceChanges(t *testing.T) {
+	src, dst := newTestBucket(t), newTestBucket(t)
 	first := src.add()
 	src.add()
 	var once sync.Once
-	hooked := &hook{Bucket: src, before: func(key string) {
+	hooked := &getHookBucket{Bucket: src, before: func(key string) {
 		if strings.HasPrefix(key, block.Prefix(tenantID, first)) && path.Base(key) == block.IndexName {
 			once.Do(func() {
 				src.add()
@@ -473,7 +473,7 @@ func TestWhileTheSourceChanges(t *testing.T) {
 			})
 		}
 	}}
-	p, err := newCopier(hooked, dst, options{}).tenant(t.Context(), tenantID)
+	p, err := newCopier(hooked, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.EqualValues(t, 4, p.from, "the copy restarts with a newer version")
 	require.Equal(t, 2, p.blocks)
@@ -481,7 +481,7 @@ func TestWhileTheSourceChanges(t *testing.T) {
 }
 
 // replaceWithout writes a new manifest version that removes the given block, as a compactor would.
-func (p *place) replaceWithout(id ulid.ULID) {
+func (p *testBucket) replaceWithout(id ulid.ULID) {
 	p.t.Helper()
 	v, err := p.owner.Refresh(p.t.Context(), tenantID)
 	require.NoError(p.t, err)
@@ -501,46 +501,46 @@ func (p *place) replaceWithout(id ulid.ULID) {
 }
 
 // getHookBucket calls before at the start of each Get.
-type hook struct {
+type getHookBucket struct {
 	bucket.Bucket
 	before func(key string)
 }
 
-func (h *hook) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+func (h *getHookBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	h.before(key)
 	return h.Bucket.Get(ctx, key)
 }
 
 func TestTenantWithoutManifest(t *testing.T) {
-	src, dst := newPlace(t), newPlace(t)
+	src, dst := newTestBucket(t), newTestBucket(t)
 	src.add()
 	require.NoError(t, src.Delete(t.Context(), manifest.Key(tenantID, 1)))
-	p, err := newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	p, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.NoError(t, err)
 	require.Equal(t, 1, p.unlisted)
 	require.Zero(t, p.blocks)
 	require.Empty(t, contents(t, dst))
 	dst.add()
-	_, err = newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
+	_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.ErrorIs(t, err, errDiverged)
 	require.ErrorContains(t, err, "the destination is at version 1, but the source has no manifest")
 }
 
-func TestDamagedManifests(t *testing.T) {
-	for name, damage := range map[string]func(src, dst *place){
-		"source":      func(src, _ *place) { src.put(manifest.Key(tenantID, 1), []byte("broken")) },
-		"destination": func(_, dst *place) { dst.put(manifest.Key(tenantID, 1), []byte("broken")) },
-		"source: corrupt manifest: refresh manifest of tenant " + tenantID + ": read " + manifest.Key(tenantID, 2) + ": object contains version 1 of": func(src, _ *place) {
+func TestCopyRejectsCorruptManifest(t *testing.T) {
+	for name, corrupt := range map[string]func(src, dst *testBucket){
+		"source":      func(src, _ *testBucket) { src.put(manifest.Key(tenantID, 1), []byte("broken")) },
+		"destination": func(_, dst *testBucket) { dst.put(manifest.Key(tenantID, 1), []byte("broken")) },
+		"source: corrupt manifest: refresh manifest of tenant " + tenantID + ": read " + manifest.Key(tenantID, 2) + ": object contains version 1 of": func(src, _ *testBucket) {
 			src.put(manifest.Key(tenantID, 2), []byte(contents(t, src)[manifest.Key(tenantID, 1)]))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			src, dst := newPlace(t), newPlace(t)
+			src, dst := newTestBucket(t), newTestBucket(t)
 			src.add()
-			damage(src, dst)
+			corrupt(src, dst)
 			before := contents(t, dst)
-			_, err := newCopier(src, dst, options{}).tenant(t.Context(), tenantID)
-			require.ErrorIs(t, err, errManifest)
+			_, err := newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
+			require.ErrorIs(t, err, errCorruptManifest)
 			require.ErrorContains(t, err, "copy tenant "+tenantID+": "+name)
 			require.Equal(t, before, contents(t, dst), "nothing is touched")
 		})

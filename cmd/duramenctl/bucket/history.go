@@ -18,15 +18,15 @@ const keepVersions = 5
 // loadManifests returns the tenant's latest manifests in the source and the destination. A missing
 // manifest has version 0. If the destination's history is not a prefix of the source's,
 // loadManifests returns errDiverged, unless replaceDiverged is set.
-func (c *copier) histories(ctx context.Context, tenantID string) (from, to *manifest.Manifest, err error) {
+func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *manifest.Manifest, err error) {
 	if from, err = c.srcManifests.Refresh(ctx, tenantID); err != nil {
-		return nil, nil, fmt.Errorf("source: %w", damaged(err))
+		return nil, nil, fmt.Errorf("source: %w", markCorrupt(err))
 	}
 	if to, err = c.dstManifests.Refresh(ctx, tenantID); err != nil {
-		return from, nil, fmt.Errorf("destination: %w", damaged(err))
+		return from, nil, fmt.Errorf("destination: %w", markCorrupt(err))
 	}
 
-	err = c.related(ctx, from, to)
+	err = c.checkAncestor(ctx, from, to)
 	if errors.Is(err, errDiverged) && c.o.replaceDiverged && from.Version > 0 {
 		// The source manifest becomes the next version in the destination, or keeps its version
 		// number if that is higher. In the second case, a server on the destination finds the
@@ -43,16 +43,16 @@ func (c *copier) histories(ctx context.Context, tenantID string) (from, to *mani
 
 // markCorrupt wraps err in errCorruptManifest if err reports corruption, and otherwise returns err
 // unchanged.
-func damaged(err error) error {
+func markCorrupt(err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
-		return fmt.Errorf("%w: %w", errManifest, err)
+		return fmt.Errorf("%w: %w", errCorruptManifest, err)
 	}
 	return err
 }
 
 // checkAncestor returns errDiverged unless the destination manifest to is the source manifest from
 // or an earlier version of it.
-func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error {
+func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest) error {
 	switch {
 	case to.Version == 0:
 		return nil
@@ -69,14 +69,14 @@ func (c *copier) related(ctx context.Context, from, to *manifest.Manifest) error
 	case err == nil:
 		return nil
 	case !errors.Is(err, bucket.ErrNotFound):
-		return fmt.Errorf("source: %w", damaged(err))
+		return fmt.Errorf("source: %w", markCorrupt(err))
 	}
 
 	// The source has already deleted that version, which happens after a few hours. Its latest
 	// version still has a record of every block that the deleted version listed.
 	for _, b := range to.Blocks {
-		there, listed := from.Find(b.ULID)
-		if listed && (there.AddedVersion != b.AddedVersion || there.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
+		srcBlock, listed := from.Find(b.ULID)
+		if listed && (srcBlock.AddedVersion != b.AddedVersion || srcBlock.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
 			return fmt.Errorf("%w: destination version %d lists block %s, which the source never had or added at a different time",
 				errDiverged, to.Version, b.ULID)
 		}
@@ -93,7 +93,7 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("source: %w", damaged(err))
+			return fmt.Errorf("source: %w", markCorrupt(err))
 		}
 		copied := true // False if the version lists a block that has since been compacted or removed.
 		for _, b := range m.Blocks {
@@ -122,13 +122,13 @@ func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	if err == nil && c.o.verify == verifySizes {
 		return nil
 	}
-	there, readErr := c.dstManifests.ReadVersion(ctx, m.Tenant, m.Version)
+	stored, readErr := c.dstManifests.ReadVersion(ctx, m.Tenant, m.Version)
 	switch {
 	case errors.Is(readErr, bucket.ErrNotFound) && err != nil:
 		return err
 	case readErr != nil:
 		return errors.Join(err, readErr)
-	case there.SwapID != m.SwapID:
+	case stored.SwapID != m.SwapID:
 		return fmt.Errorf("%w: another writer created version %d in the destination during the copy", errDiverged, m.Version)
 	}
 	return nil

@@ -23,20 +23,20 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // calls records the invocations of the commands that testCommands returns.
 type calls struct {
-	colour string
-	args   []string
-	ran    int
-	err    error
+	color string
+	args  []string
+	ran   int
+	err   error
 }
 
-func tree(c *calls) Command {
+func testCommands(c *calls) Command {
 	return Command{
 		Name: "tool", Summary: "does things", Example: "tool paint -colour=red wall",
 		Commands: []Command{
 			{
 				Name: "paint", Args: "[flags] THING...", Summary: "paints things", Long: "Two coats.",
 				Example: "tool paint -colour=red wall\ntool paint door",
-				Flags:   func(f *flag.FlagSet) { f.StringVar(&c.colour, "colour", "white", "The `name` of a colour.") },
+				Flags:   func(f *flag.FlagSet) { f.StringVar(&c.color, "colour", "white", "The `name` of a colour.") },
 				Run: func(_ context.Context, env Env, args []string) error {
 					c.ran++
 					c.args = args
@@ -57,11 +57,11 @@ func invoke(t *testing.T, c *calls, args ...string) (code int, stdout, stderr st
 	t.Helper()
 	var out, errs bytes.Buffer
 	env := Env{Stdout: &out, Stderr: &errs}
-	code = Main(t.Context(), tree(c), args, env)
+	code = Main(t.Context(), testCommands(c), args, env)
 	return code, out.String(), errs.String()
 }
 
-func TestFlagsMayStandBehindArguments(t *testing.T) {
+func TestFlagsMayFollowArguments(t *testing.T) {
 	for _, args := range [][]string{
 		{"paint", "-colour=red", "wall", "door"},
 		{"paint", "wall", "-colour", "red", "door"},
@@ -70,22 +70,22 @@ func TestFlagsMayStandBehindArguments(t *testing.T) {
 		var c calls
 		code, out, errs := invoke(t, &c, args...)
 		require.Equal(t, ExitDone, code, errs)
-		require.Equal(t, calls{colour: "red", args: []string{"wall", "door"}, ran: 1}, c)
+		require.Equal(t, calls{color: "red", args: []string{"wall", "door"}, ran: 1}, c)
 		require.Equal(t, "painted", out)
 		require.Empty(t, errs)
 	}
 	var c calls
 	code, _, _ := invoke(t, &c, "paint", "wall", "--", "-colour=red", "--")
 	require.Equal(t, ExitDone, code)
-	require.Equal(t, calls{colour: "white", args: []string{"wall", "-colour=red", "--"}, ran: 1}, c)
+	require.Equal(t, calls{color: "white", args: []string{"wall", "-colour=red", "--"}, ran: 1}, c)
 }
 
 func TestExitCodes(t *testing.T) {
 	cause := errors.New("no paint")
 	for _, tt := range []struct {
-		err  error
-		code int
-		says string
+		err    error
+		code   int
+		stderr string
 	}{
 		{nil, ExitDone, ""},
 		{cause, ExitFailed, "tool paint: no paint\n"},
@@ -96,7 +96,7 @@ func TestExitCodes(t *testing.T) {
 	} {
 		code, _, errs := invoke(t, &calls{err: tt.err}, "paint")
 		require.Equal(t, tt.code, code, "%v", tt.err)
-		require.Equal(t, tt.says, errs)
+		require.Equal(t, tt.stderr, errs)
 	}
 	require.NoError(t, Wrong(nil))
 	require.ErrorIs(t, Wrong(cause), ErrWrong)
@@ -104,10 +104,10 @@ func TestExitCodes(t *testing.T) {
 	require.ErrorIs(t, Usagef("x: %w", cause), cause)
 }
 
-func TestWrongCommandLinesRunNothing(t *testing.T) {
+func TestInvalidCommandLineRunsNothing(t *testing.T) {
 	for _, tt := range []struct {
-		args []string
-		says string
+		args   []string
+		stderr string
 	}{
 		{nil, "Usage:\n  tool COMMAND"},
 		{[]string{"wall"}, "Usage:\n  tool wall COMMAND"},
@@ -121,7 +121,7 @@ func TestWrongCommandLinesRunNothing(t *testing.T) {
 		var c calls
 		code, out, errs := invoke(t, &c, tt.args...)
 		require.Equal(t, ExitUsage, code, "%q", tt.args)
-		require.Contains(t, errs, tt.says)
+		require.Contains(t, errs, tt.stderr)
 		require.Empty(t, out)
 		require.Zero(t, c.ran)
 	}
@@ -180,7 +180,7 @@ func TestServerURL(t *testing.T) {
 	}
 }
 
-func TestAccessToAServer(t *testing.T) {
+func TestServerAuthAndTLSFlags(t *testing.T) {
 	for name, s := range map[string]Server{
 		"username without password": {URL: "https://a", Username: "u"},
 		"password without username": {URL: "https://a", PasswordFile: "f"},
@@ -218,13 +218,13 @@ func TestAccessToAServer(t *testing.T) {
 
 // TestPasswordIsNotSentToOtherServers checks that the password is sent neither after a redirect to
 // another host, nor over HTTP if the configured URL uses HTTPS.
-func TestThePasswordIsForOneServer(t *testing.T) {
+func TestPasswordIsNotSentToOtherServers(t *testing.T) {
 	seen := map[string]bool{} // by path: whether the request carried a password
-	note := func(_ http.ResponseWriter, r *http.Request) { _, _, seen[r.URL.Path] = r.BasicAuth() }
-	other := httptest.NewServer(http.HandlerFunc(note))
+	record := func(_ http.ResponseWriter, r *http.Request) { _, _, seen[r.URL.Path] = r.BasicAuth() }
+	other := httptest.NewServer(http.HandlerFunc(record))
 	defer other.Close()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		note(w, r)
+		record(w, r)
 		switch r.URL.Path {
 		case "/first":
 			http.Redirect(w, r, "/second", http.StatusFound)
@@ -235,13 +235,13 @@ func TestThePasswordIsForOneServer(t *testing.T) {
 	defer server.Close()
 	file := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(file, []byte("secret"), 0o600))
-	get := func(to, asked string) {
-		s := Server{URL: to, Username: "u", PasswordFile: file}
+	get := func(serverURL, requestURL string) {
+		s := Server{URL: serverURL, Username: "u", PasswordFile: file}
 		transport, err := s.Transport(&http.Transport{})
 		require.NoError(t, err)
 		client := &http.Client{Transport: transport}
 		defer client.CloseIdleConnections()
-		res, err := client.Get(asked)
+		res, err := client.Get(requestURL)
 		require.NoError(t, err)
 		require.NoError(t, res.Body.Close())
 	}
@@ -251,7 +251,7 @@ func TestThePasswordIsForOneServer(t *testing.T) {
 	require.False(t, seen["/plain"], "the password must not be sent over HTTP if the URL uses HTTPS")
 }
 
-func TestProgressInALog(t *testing.T) {
+func TestProgressWithoutTerminal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
 		p := NewProgress(Env{Stderr: &out}, "copy", 100<<20, "bytes")

@@ -92,7 +92,7 @@ func run(ctx context.Context, c Command, path string, args []string, env Env) (s
 			writeHelp(env.Stdout, c, path, f)
 			return path, nil
 		case err != nil:
-			return path, marked{err, ErrUsage}
+			return path, markedError{err, ErrUsage}
 		}
 		return path, c.Run(ctx, env, rest)
 	}
@@ -192,22 +192,22 @@ var ErrUsage = errors.New("invalid usage")
 
 // markedError wraps err so that errors.Is also matches mark, which is ErrCheckFailed or ErrUsage.
 // The message of err is unchanged.
-type marked struct{ err, mark error }
+type markedError struct{ err, mark error }
 
-func (m marked) Error() string   { return m.err.Error() }
-func (m marked) Unwrap() []error { return []error{m.err, m.mark} }
+func (m markedError) Error() string   { return m.err.Error() }
+func (m markedError) Unwrap() []error { return []error{m.err, m.mark} }
 
 // CheckFailed wraps err so that it matches ErrCheckFailed. It returns nil if err is nil.
 func Wrong(err error) error {
 	if err == nil {
 		return nil
 	}
-	return marked{err, ErrWrong}
+	return markedError{err, ErrWrong}
 }
 
 // Usagef formats an error like fmt.Errorf and makes it match ErrUsage.
 func Usagef(format string, args ...any) error {
-	return marked{fmt.Errorf(format, args...), ErrUsage}
+	return markedError{fmt.Errorf(format, args...), ErrUsage}
 }
 
 // exitCode returns the process exit code for the error that a command returned.

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestInstant(t *testing.T) {
+func TestParseTime(t *testing.T) {
 	now := time.Date(2026, 7, 30, 12, 0, 0, 0, time.UTC)
 	for text, want := range map[string]time.Time{
 		"now":                       now,

@@ -27,29 +27,29 @@ func (t Text) Row(cells ...any) { t.Linef(strings.Repeat("%v\t", len(cells)-1)+"
 // Minimum intervals between progress updates. On a terminal, each update overwrites the previous
 // line. Otherwise, each update is a new line.
 const (
-	everyOnTerminal = 200 * time.Millisecond
-	everyInLog      = 10 * time.Second
+	terminalInterval = 200 * time.Millisecond
+	logInterval      = 10 * time.Second
 )
 
 // Progress prints the progress of a long-running operation to standard error. It prints only from
 // within its methods and starts no goroutine. It is safe for concurrent use.
 type Progress struct {
 	env        Env
-	what, unit string
+	name, unit string
 	total      int64
 
-	mu             sync.Mutex
-	done           int64
-	started, wrote time.Time
-	ended, shown   bool
+	mu                 sync.Mutex
+	done               int64
+	started, lastWrite time.Time
+	ended, shown       bool
 }
 
 // NewProgress returns a Progress for the named operation, such as "copy". total is the amount of
 // work in the given unit, or 0 if it is unknown. The unit "bytes" is formatted as KiB, MiB and so
 // on. Any other unit is printed after the count.
-func NewProgress(env Env, what string, total int64, unit string) *Progress {
+func NewProgress(env Env, name string, total int64, unit string) *Progress {
 	now := time.Now()
-	return &Progress{env: env, what: what, unit: unit, total: total, started: now, wrote: now}
+	return &Progress{env: env, name: name, unit: unit, total: total, started: now, lastWrite: now}
 }
 
 // Add increases the amount of completed work by n.
@@ -91,19 +91,19 @@ func (p *Progress) Done() {
 // the completed and total work, the average rate, and the estimated remaining time. The caller must
 // hold p.mu.
 func (p *Progress) write(last bool) {
-	every, format := everyInLog, "%s\n"
+	interval, format := logInterval, "%s\n"
 	if p.env.Terminal {
-		every, format = everyOnTerminal, "\r%s\x1b[K"
+		interval, format = terminalInterval, "\r%s\x1b[K"
 		if last {
 			format += "\n"
 		}
 	}
 
 	now := time.Now()
-	if p.ended || !last && now.Sub(p.wrote) < every {
+	if p.ended || !last && now.Sub(p.lastWrite) < interval {
 		return
 	}
-	p.wrote, p.shown = now, p.env.Terminal
+	p.lastWrite, p.shown = now, p.env.Terminal
 
 	amount, unit := unitfmt.Count, " "+p.unit
 	if p.unit == "bytes" {
@@ -115,7 +115,7 @@ func (p *Progress) write(last bool) {
 	}
 
 	rate := float64(p.done) / max(elapsed.Seconds(), 1e-3)
-	line := fmt.Sprintf("%s: %s, %s/s", p.what, done, amount(int64(rate)))
+	line := fmt.Sprintf("%s: %s, %s/s", p.name, done, amount(int64(rate)))
 	if last {
 		line += ", took " + elapsed.Round(time.Millisecond).String()
 	} else if p.total > p.done && rate > 0 {

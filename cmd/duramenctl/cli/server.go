@@ -101,21 +101,21 @@ func (s *Server) Transport(base *http.Transport) (http.RoundTripper, error) {
 	if err != nil {
 		return nil, fmt.Errorf("-basic-auth.password-file: %w", err)
 	}
-	return &authorized{base, to, s.Username, strings.TrimRight(string(data), "\r\n")}, nil
+	return &basicAuthTransport{base, to, s.Username, strings.TrimRight(string(data), "\r\n")}, nil
 }
 
 // basicAuthTransport adds basic authentication to requests for one server. It does not send the
 // credentials after a redirect to another host, or from HTTPS to HTTP.
-type authorized struct {
+type basicAuthTransport struct {
 	*http.Transport
 
-	to                 *url.URL
+	server             *url.URL
 	username, password string
 }
 
 // RoundTrip implements http.RoundTripper.
-func (t *authorized) RoundTrip(r *http.Request) (*http.Response, error) {
-	if strings.EqualFold(r.URL.Host, t.to.Host) && (r.URL.Scheme == "https" || t.to.Scheme != "https") {
+func (t *basicAuthTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if strings.EqualFold(r.URL.Host, t.server.Host) && (r.URL.Scheme == "https" || t.server.Scheme != "https") {
 		r = r.Clone(r.Context())
 		r.SetBasicAuth(t.username, t.password)
 	}
@@ -196,11 +196,11 @@ func (s *Server) AskJSON(ctx context.Context, path string, form url.Values, v an
 
 // maxErrorBodyBytes is the maximum number of bytes of a response body that an error message
 // includes.
-const maxShown = 500
+const maxErrorBodyBytes = 500
 
 // Error returns an error that describes an unexpected response by its status and the start of its
 // body.
 func (r Response) Error() error {
-	text := strings.TrimSpace(strings.ToValidUTF8(string(r.Body[:min(len(r.Body), maxShown)]), ""))
+	text := strings.TrimSpace(strings.ToValidUTF8(string(r.Body[:min(len(r.Body), maxErrorBodyBytes)]), ""))
 	return fmt.Errorf("server returned HTTP status %d %s: %s", r.Status, http.StatusText(r.Status), text)
 }

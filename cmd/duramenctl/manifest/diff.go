@@ -59,7 +59,7 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 	if _, err := b.Tenants(ctx, tenantID); err != nil {
 		return err
 	}
-	to, _, err := read(ctx, b, tenantID, numbers[1])
+	to, _, err := readVersion(ctx, b, tenantID, numbers[1])
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 		return diffBucket(ctx, b, tenantID)
 	}
 
-	from, _, err := read(ctx, b, tenantID, numbers[0])
+	from, _, err := readVersion(ctx, b, tenantID, numbers[0])
 	if err != nil {
 		return err
 	}
@@ -80,14 +80,14 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 }
 
 // versionDiff describes the differences between two versions of a tenant's manifest.
-type change struct {
+type versionDiff struct {
 	Tenant string `json:"tenant"`
 	From   uint64 `json:"from"`
 	To     uint64 `json:"to"`
 	// Added holds the blocks that only version To lists. Removed holds the blocks that only version
 	// From lists.
 	Entered []manifest.Block `json:"entered"`
-	Left    []left           `json:"left"`
+	Left    []removedBlock   `json:"left"`
 	// Changed holds the old and new value of each changed field, by block and JSON field name. A
 	// value is null if the field is absent in that version.
 	Changed map[ulid.ULID]map[string][2]json.RawMessage `json:"changed"`
@@ -101,7 +101,7 @@ type change struct {
 
 // removedBlock is a block that the first of two compared manifest versions lists and the second
 // does not.
-type left struct {
+type removedBlock struct {
 	manifest.Block
 	// CoveredBy lists the blocks that now hold this block's samples. It is empty if the samples are
 	// gone.
@@ -109,10 +109,10 @@ type left struct {
 }
 
 // compare returns the changes from manifest a to manifest b.
-func compare(a, b *manifest.Manifest) change {
-	c := change{
+func compare(a, b *manifest.Manifest) versionDiff {
+	c := versionDiff{
 		Tenant: a.Tenant, From: a.Version, To: b.Version,
-		Entered: []manifest.Block{}, Left: []left{}, Changed: map[ulid.ULID]map[string][2]json.RawMessage{},
+		Entered: []manifest.Block{}, Left: []removedBlock{}, Changed: map[ulid.ULID]map[string][2]json.RawMessage{},
 		Remembered: removedOnlyIn(b, a), Forgotten: removedOnlyIn(a, b), Lost: []manifest.LostRange{},
 	}
 	for _, l := range b.Lost {
@@ -123,32 +123,32 @@ func compare(a, b *manifest.Manifest) change {
 
 	// compactedInto maps each source block to the blocks in b that were compacted from it. Sharded
 	// compaction produces more than one such block.
-	madeInto := map[ulid.ULID][]ulid.ULID{}
+	compactedInto := map[ulid.ULID][]ulid.ULID{}
 	for i := range b.Blocks {
-		now := &b.Blocks[i]
-		for _, source := range now.Sources {
-			madeInto[source] = append(madeInto[source], now.ULID)
+		current := &b.Blocks[i]
+		for _, source := range current.Sources {
+			compactedInto[source] = append(compactedInto[source], current.ULID)
 		}
-		if was, ok := a.Find(now.ULID); !ok {
-			c.Entered = append(c.Entered, *now)
-		} else if fields := differing(was, now); len(fields) > 0 {
-			c.Changed[now.ULID] = fields
+		if previous, ok := a.Find(current.ULID); !ok {
+			c.Entered = append(c.Entered, *current)
+		} else if fields := changedFields(previous, current); len(fields) > 0 {
+			c.Changed[current.ULID] = fields
 		}
 	}
 
-	for _, was := range a.Blocks {
-		if _, ok := b.Find(was.ULID); ok {
+	for _, previous := range a.Blocks {
+		if _, ok := b.Find(previous.ULID); ok {
 			continue
 		}
 		var by []ulid.ULID
-		for _, source := range was.Sources {
-			by = append(by, madeInto[source]...)
+		for _, source := range previous.Sources {
+			by = append(by, compactedInto[source]...)
 		}
-		if slices.ContainsFunc(was.Sources, func(source ulid.ULID) bool { return madeInto[source] == nil }) {
+		if slices.ContainsFunc(previous.Sources, func(source ulid.ULID) bool { return compactedInto[source] == nil }) {
 			by = nil
 		}
 		slices.SortFunc(by, ulid.ULID.Compare)
-		c.Left = append(c.Left, left{was, slices.Compact(by)})
+		c.Left = append(c.Left, removedBlock{previous, slices.Compact(by)})
 	}
 	return c
 }
@@ -167,7 +167,7 @@ func removedOnlyIn(m, other *manifest.Manifest) []ulid.ULID {
 // changedFields returns the fields that differ between two manifest entries of a block, keyed by
 // JSON name. It compares the JSON encodings, so that fields added to the format later are included
 // automatically.
-func differing(a, b *manifest.Block) map[string][2]json.RawMessage {
+func changedFields(a, b *manifest.Block) map[string][2]json.RawMessage {
 	found := map[string][2]json.RawMessage{}
 	for i, block := range []*manifest.Block{a, b} {
 		fields := map[string]json.RawMessage{}
@@ -186,10 +186,10 @@ func differing(a, b *manifest.Block) map[string][2]json.RawMessage {
 }
 
 // write prints one line for each change.
-func (c *change) write(w cli.Text) {
+func (c *versionDiff) write(w cli.Text) {
 	describe := func(b *manifest.Block) string {
 		return fmt.Sprintf("%s %s to %s, level %d, %d series, %d samples, %s, %s", b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime),
-			b.Level, b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), writer(b))
+			b.Level, b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), writerName(b))
 	}
 
 	for i := range c.Entered {
@@ -232,16 +232,16 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 	}
 
 	found := slices.DeleteFunc(blocks.Compare(inv), func(f blocks.Found) bool { return f.State == blocks.Listed })
-	var wrong []error
+	var problems []error
 	for i := range found {
 		if f := &found[i]; f.State == blocks.Incomplete {
-			wrong = append(wrong, fmt.Errorf("block %s is in the manifest but is %s", f.ULID, f.Note))
+			problems = append(problems, fmt.Errorf("block %s is in the manifest but is %s", f.ULID, f.Note))
 		}
 	}
 
 	return b.Write(map[string]any{"tenant": tenantID, "version": inv.Manifest.Version, "blocks": found}, func(w cli.Text) {
 		w.Linef("tenant %s, version %d: %d blocks in the manifest, %d incomplete, %d in the bucket but not in the manifest", tenantID, inv.Manifest.Version,
-			len(inv.Manifest.Blocks), len(wrong), len(found)-len(wrong))
+			len(inv.Manifest.Blocks), len(problems), len(found)-len(problems))
 		for i := range found {
 			if f := &found[i]; f.State == blocks.Incomplete {
 				w.Linef("- %s %s", f.ULID, f.Note)
@@ -249,5 +249,5 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 				w.Linef("+ %s %d objects, %s; %s", f.ULID, f.Objects, unitfmt.Bytes(f.ObjectBytes), f.Note)
 			}
 		}
-	}, wrong...)
+	}, problems...)
 }

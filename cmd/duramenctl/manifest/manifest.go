@@ -40,7 +40,7 @@ func Command() cli.Command {
 // readVersion returns the given version of a tenant's manifest, or the latest version if number is
 // 0. It also returns the list of versions in the bucket. If the version is corrupt, or the tenant
 // has no latest version, the error matches cli.ErrCheckFailed.
-func read(ctx context.Context, b *target.Bucket, tenantID string, number uint64) (*manifest.Manifest, []manifest.Version, error) {
+func readVersion(ctx context.Context, b *target.Bucket, tenantID string, number uint64) (*manifest.Manifest, []manifest.Version, error) {
 	versions, err := b.Manifests.Versions(ctx, tenantID)
 	if err != nil {
 		return nil, nil, err
@@ -111,7 +111,7 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 }
 
 // showOutput is the JSON output of "manifest show" for one tenant.
-type shown struct {
+type showOutput struct {
 	manifest.Version
 	// Versions lists all manifest versions in the bucket in ascending order.
 	Versions []uint64           `json:"versions"`
@@ -122,12 +122,12 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 	if _, err := b.Tenants(ctx, tenantID); err != nil {
 		return err
 	}
-	m, versions, err := read(ctx, b, tenantID, number)
+	m, versions, err := readVersion(ctx, b, tenantID, number)
 	if err != nil {
 		return err
 	}
 
-	out := shown{Manifest: m, Version: manifest.Version{Number: m.Version}}
+	out := showOutput{Manifest: m, Version: manifest.Version{Number: m.Version}}
 	for _, v := range versions {
 		out.Versions = append(out.Versions, v.Number)
 		if v.Number == m.Version {
@@ -142,7 +142,7 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 		for i := range m.Blocks {
 			b := &m.Blocks[i]
 			w.Row(b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime), b.Level, len(b.Sources), b.Series, b.Samples,
-				unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writer(b), target.Date(b.AddedAt), b.AddedVersion, notes(b, out.Written, grace))
+				unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b), target.Date(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
 		}
 		for _, r := range m.Removed {
 			w.Linef("removed: %s at %s", r.ULID, target.Date(r.RemovedAt))
@@ -153,7 +153,7 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 
 // writerName returns the name of the instance or tool that wrote b, or a placeholder if Duramen did
 // not write the block.
-func writer(b *manifest.Block) string { return cmp.Or(b.Writer, "another program") }
+func writerName(b *manifest.Block) string { return cmp.Or(b.Writer, "another program") }
 
 func writeLost(w cli.Text, lost []manifest.LostRange) {
 	for _, l := range lost {
@@ -164,11 +164,11 @@ func writeLost(w cli.Text, lost []manifest.LostRange) {
 // blockNotes returns the NOTES column for b, which lists uncommon properties such as expiry and
 // external labels. written is the time at which the manifest version was written, and grace is the
 // tenant's expiry grace period.
-func notes(b *manifest.Block, written time.Time, grace time.Duration) string {
+func blockNotes(b *manifest.Block, written time.Time, grace time.Duration) string {
 	var parts []string
 	if b.ExpiredFor > 0 {
-		leaves := written.UnixMilli() + max(0, grace.Milliseconds()-b.ExpiredFor)
-		parts = append(parts, "past retention, kept until "+target.Date(leaves))
+		removeAt := written.UnixMilli() + max(0, grace.Milliseconds()-b.ExpiredFor)
+		parts = append(parts, "past retention, kept until "+target.Date(removeAt))
 	}
 	if b.OutOfOrder {
 		parts = append(parts, "out of order")
@@ -186,7 +186,7 @@ func notes(b *manifest.Block, written time.Time, grace time.Duration) string {
 }
 
 // tenantSummary is one row of the tenant overview.
-type summary struct {
+type tenantSummary struct {
 	target.Summary
 
 	Removed int    `json:"removed"`
@@ -206,17 +206,17 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 		return target.NoBucket(b.Name())
 	}
 
-	rows, wrong := []summary{}, []error(nil)
+	rows, problems := []tenantSummary{}, []error(nil)
 	for _, id := range ids {
-		row := summary{Summary: target.Summary{Tenant: id}}
-		m, versions, err := read(ctx, b, id, 0)
+		row := tenantSummary{Summary: target.Summary{Tenant: id}}
+		m, versions, err := readVersion(ctx, b, id, 0)
 		switch {
 		case errors.Is(err, cli.ErrWrong):
 			if len(versions) > 0 {
 				row.Version = versions[len(versions)-1].Number
 			}
 			row.Error = err.Error()
-			wrong = append(wrong, err)
+			problems = append(problems, err)
 		case err != nil:
 			return err
 		default:
@@ -225,7 +225,7 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 		rows = append(rows, row)
 	}
 
-	return b.Write(map[string][]summary{"tenants": rows}, func(w cli.Text) {
+	return b.Write(map[string][]tenantSummary{"tenants": rows}, func(w cli.Text) {
 		w.Row("TENANT", "VERSION", "BLOCKS", "SAMPLES", "SIZE", "FROM", "TO", "REMOVED", "LOST RANGES", "STATE")
 		for _, r := range rows {
 			switch {
@@ -238,5 +238,5 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 				w.Row(r.Tenant, r.Version, "?", "?", "?", "?", "?", "?", "?", "unreadable")
 			}
 		}
-	}, wrong...)
+	}, problems...)
 }

@@ -38,7 +38,7 @@ func id(n byte) ulid.ULID { return ulid.ULID{0, 0, 0, 0, 0, n} }
 
 // testBlock returns the entry of a block that covers the n-th two-hour range since the Unix epoch.
 // Without sources, the block is its own source.
-func made(n byte, sources ...byte) manifest.Block {
+func testBlock(n byte, sources ...byte) manifest.Block {
 	b := manifest.Block{
 		ULID: id(n), MinTime: int64(n) * 7_200_000, MaxTime: int64(n+1) * 7_200_000, Level: 1, Series: 10, Samples: 1000, Chunks: 10,
 		SizeBytes: 2048, Writer: "ingester-0", AddedAt: 1000, AddedVersion: 1, Sources: []ulid.ULID{id(n)},
@@ -77,25 +77,25 @@ func putBlock(t *testing.T, dir string, n byte, names ...string) {
 
 // newTestBucket creates a filesystem bucket with two tenants. In tenant a, blocks 1 and 2 were
 // compacted into block 4, and block 3 was removed. Tenant b has one block.
-func story(t *testing.T) (dir string) {
+func newTestBucket(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	putVersion(t, dir, &manifest.Manifest{Tenant: "a", Version: 1, Blocks: []manifest.Block{made(1), made(2), made(3)}})
+	putVersion(t, dir, &manifest.Manifest{Tenant: "a", Version: 1, Blocks: []manifest.Block{testBlock(1), testBlock(2), testBlock(3)}})
 	putVersion(t, dir, &manifest.Manifest{
-		Tenant: "a", Version: 3, Blocks: []manifest.Block{made(3), made(4, 1, 2)}, Removed: []manifest.RemovedBlock{{ULID: id(9), RemovedAt: 1}},
+		Tenant: "a", Version: 3, Blocks: []manifest.Block{testBlock(3), testBlock(4, 1, 2)}, Removed: []manifest.RemovedBlock{{ULID: id(9), RemovedAt: 1}},
 	})
-	again := made(4, 1, 2)
-	again.SizeBytes, again.SeriesIndexBytes, again.DirectoryBytes, again.Labels = 4096, 1024, 100, map[string]string{"replica": "x"}
+	updated := testBlock(4, 1, 2)
+	updated.SizeBytes, updated.SeriesIndexBytes, updated.DirectoryBytes, updated.Labels = 4096, 1024, 100, map[string]string{"replica": "x"}
 	putVersion(t, dir, &manifest.Manifest{
-		Tenant: "a", Version: 4, Blocks: []manifest.Block{again}, Removed: []manifest.RemovedBlock{{ULID: id(3), RemovedAt: 1000}},
+		Tenant: "a", Version: 4, Blocks: []manifest.Block{updated}, Removed: []manifest.RemovedBlock{{ULID: id(3), RemovedAt: 1000}},
 		Lost: []manifest.LostRange{{MinTime: 0, MaxTime: 3_600_000, Reason: "segment 7 of block x was damaged"}},
 	})
-	putVersion(t, dir, &manifest.Manifest{Tenant: "b", Version: 1, Blocks: []manifest.Block{made(1)}})
+	putVersion(t, dir, &manifest.Manifest{Tenant: "b", Version: 1, Blocks: []manifest.Block{testBlock(1)}})
 	return dir
 }
 
 func TestShow(t *testing.T) {
-	dir := story(t)
+	dir := newTestBucket(t)
 	code, out, errs := invoke(t, "show", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Regexp(t, `^tenant a, version 4, written 2\d{3}-.*, \d+ B\nversions in the bucket: 1 3 4\nBLOCK +FROM `, out)
@@ -109,7 +109,7 @@ func TestShow(t *testing.T) {
 
 	code, out, _ = invoke(t, "show", "-bucket="+dir, "-format=json", "a")
 	require.Equal(t, cli.ExitDone, code)
-	var s shown
+	var s showOutput
 	require.NoError(t, json.Unmarshal([]byte(out), &s))
 	require.Equal(t, []uint64{1, 3, 4}, s.Versions)
 	require.Equal(t, id(4), s.Manifest.Blocks[0].ULID)
@@ -120,8 +120,8 @@ func TestShow(t *testing.T) {
 	require.Regexp(t, `(?m)^a +4 +1 +1000 +4.00 KiB +1970-01-01 08:00 +1970-01-01 10:00 +1 +1 +readable\nb +1 +1 +1000 +2.00 KiB .* 0 +0 +readable$`, out)
 }
 
-func TestShowSaysUntilWhenExpiredBlocksStay(t *testing.T) {
-	dir, b := t.TempDir(), made(1)
+func TestShowPrintsRemovalTimeOfExpiredBlocks(t *testing.T) {
+	dir, b := t.TempDir(), testBlock(1)
 	b.ExpiredFor = time.Hour.Milliseconds()
 	putVersion(t, dir, &manifest.Manifest{Tenant: "a", Version: 1, Blocks: []manifest.Block{b}})
 	name := filepath.Join(dir, filepath.FromSlash(manifest.Key("a", 1)))
@@ -134,8 +134,8 @@ func TestShowSaysUntilWhenExpiredBlocksStay(t *testing.T) {
 	}
 }
 
-func TestShowSaysWhatIsWrong(t *testing.T) {
-	dir := story(t)
+func TestShowReportsCorruptManifest(t *testing.T) {
+	dir := newTestBucket(t)
 	newest := filepath.Join(dir, filepath.FromSlash(manifest.Key("a", 4)))
 	whole, err := os.ReadFile(newest)
 	require.NoError(t, err)
@@ -172,8 +172,8 @@ func TestShowSaysWhatIsWrong(t *testing.T) {
 	require.Contains(t, errs, "tenant a has no manifest in ")
 }
 
-func TestDiffOfVersions(t *testing.T) {
-	dir := story(t)
+func TestDiffBetweenVersions(t *testing.T) {
+	dir := newTestBucket(t)
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a", "1", "3")
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Contains(t, out, "tenant a, from version 1 to 3: 1 blocks added, 2 removed, 0 changed\n")
@@ -197,15 +197,15 @@ func TestDiffOfVersions(t *testing.T) {
 
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a", "4", "1")
 	require.Equal(t, cli.ExitDone, code)
-	var c change
+	var c versionDiff
 	require.NoError(t, json.Unmarshal([]byte(out), &c))
 	require.Len(t, c.Entered, 3)
 	require.Equal(t, id(4), c.Left[0].ULID)
 	require.Equal(t, []ulid.ULID{id(1), id(2)}, c.Left[0].CoveredBy)
 }
 
-func TestDiffWithTheBucket(t *testing.T) {
-	dir := story(t)
+func TestDiffAgainstBucket(t *testing.T) {
+	dir := newTestBucket(t)
 	putBlock(t, dir, 4, block.MetaName, block.IndexName, block.SegmentName(1))
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitDone, code, errs)
@@ -232,8 +232,8 @@ func TestDiffWithTheBucket(t *testing.T) {
 	require.Equal(t, "missing index", d.Blocks[0].Note)
 }
 
-func TestWrongUsageAndMissingThings(t *testing.T) {
-	dir := story(t)
+func TestUsageAndNotFoundErrors(t *testing.T) {
+	dir := newTestBucket(t)
 	for code, lines := range map[int][][]string{
 		cli.ExitUsage: {
 			{},
@@ -313,7 +313,7 @@ func TestRebuild(t *testing.T) {
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", ids[2].String(), "index")))
 	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-format=json", "a")
 	require.Equal(t, cli.ExitDone, code, errs)
-	var r rebuilt
+	var r rebuildOutput
 	require.NoError(t, json.Unmarshal([]byte(out), &r))
 	require.EqualValues(t, 4, r.Manifest.Version)
 	require.Len(t, r.Manifest.Blocks, 2)

@@ -43,11 +43,11 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 }
 
 // rebuildOutput is the result of "manifest rebuild", including that of a dry run.
-type rebuilt struct {
+type rebuildOutput struct {
 	*reconcile.RebuildResult
 
 	// Change holds the differences from the latest readable version to the rebuilt manifest.
-	Change change `json:"change"`
+	Change versionDiff `json:"change"`
 }
 
 func rebuild(ctx context.Context, b *target.Bucket, tenantID string, o reconcile.RebuildOptions) error {
@@ -62,17 +62,17 @@ func rebuild(ctx context.Context, b *target.Bucket, tenantID string, o reconcile
 		return err
 	}
 
-	var wrong []error
+	var problems []error
 	for _, x := range r.Excluded {
 		if x.Missing {
-			wrong = append(wrong, fmt.Errorf("block %s: %s", x.ULID, x.Reason))
+			problems = append(problems, fmt.Errorf("block %s: %s", x.ULID, x.Reason))
 		}
 	}
-	out := rebuilt{r, compare(r.Readable, r.Manifest)}
-	return b.Write(out, out.write, wrong...)
+	out := rebuildOutput{r, compare(r.Readable, r.Manifest)}
+	return b.Write(out, out.write, problems...)
 }
 
-func (r *rebuilt) write(w cli.Text) {
+func (r *rebuildOutput) write(w cli.Text) {
 	tenantID, readable := r.Manifest.Tenant, r.Readable.Version
 	switch {
 	case r.Newest == 0:
@@ -87,11 +87,11 @@ func (r *rebuilt) write(w cli.Text) {
 
 	r.Change.write(w)
 	for _, b := range r.Excluded {
-		what := "excluded"
+		status := "excluded"
 		if b.Missing {
-			what = "lost"
+			status = "lost"
 		}
-		w.Linef("%s: %s: %s", what, b.ULID, b.Reason)
+		w.Linef("%s: %s: %s", status, b.ULID, b.Reason)
 	}
 
 	if r.Manifest.Version > 0 {

@@ -67,7 +67,7 @@ type Output struct{ JSON bool }
 // Write prints a command's result to env.Stdout. In JSON mode it prints v on one line, and
 // otherwise it calls text. If printing succeeds, Write returns the given problems as one error that
 // matches cli.ErrCheckFailed, or nil if there are none.
-func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), wrong ...error) error {
+func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), problems ...error) error {
 	var b bytes.Buffer
 	var err error
 	if o.JSON {
@@ -80,7 +80,7 @@ func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), wrong ...error
 	if err == nil {
 		_, err = b.WriteTo(env.Stdout)
 	}
-	return cmp.Or(err, cli.Wrong(errors.Join(wrong...)))
+	return cmp.Or(err, cli.Wrong(errors.Join(problems...)))
 }
 
 // Bucket bundles an open bucket with access to its manifests and the output settings of the running
@@ -122,8 +122,8 @@ func (s *Flags) open(env cli.Env) (*backend.Store, error) {
 
 // OpenBucket opens the bucket at location, which is a directory path or a URL. A missing directory
 // is created if create is true, and is an error otherwise.
-func OpenBucket(env cli.Env, text string, create bool) (*backend.Store, error) {
-	cfg, err := backend.ParseURL(text)
+func OpenBucket(env cli.Env, location string, create bool) (*backend.Store, error) {
+	cfg, err := backend.ParseURL(location)
 	if err != nil {
 		return nil, cli.Usagef("%w", err)
 	}
@@ -169,20 +169,20 @@ func readConfig(name string) (cfg backend.Config, defaultDir string, err error) 
 
 // Tenants returns the IDs of all tenants in the bucket. If only is not empty, Tenants returns just
 // that ID, or an error if the bucket has no data for that tenant.
-func (b *Bucket) Tenants(ctx context.Context, named string) ([]string, error) {
+func (b *Bucket) Tenants(ctx context.Context, only string) ([]string, error) {
 	all, err := b.Manifests.Tenants(ctx)
-	if err != nil || named == "" {
+	if err != nil || only == "" {
 		return all, err
 	}
-	if !slices.Contains(all, named) {
-		return nil, fmt.Errorf("tenant %s not found in %s", named, b.Name())
+	if !slices.Contains(all, only) {
+		return nil, fmt.Errorf("tenant %s not found in %s", only, b.Name())
 	}
-	return []string{named}, nil
+	return []string{only}, nil
 }
 
 // Write prints a command's result to standard output. See Output.Write for the arguments.
-func (b *Bucket) Write(v any, text func(w cli.Text), wrong ...error) error {
-	return b.Output.Write(b.Env, v, text, wrong...)
+func (b *Bucket) Write(v any, text func(w cli.Text), problems ...error) error {
+	return b.Output.Write(b.Env, v, text, problems...)
 }
 
 // Summary holds the totals of all blocks in a tenant's manifest. MinTime and MaxTime are in

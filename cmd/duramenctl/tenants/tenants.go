@@ -38,14 +38,14 @@ duramenctl tenants -bucket=./data/bucket -format=json`,
 			case bucket.Given():
 				return bucket.With(env, func(b *target.Bucket) error { return manifest.Overview(ctx, b) })
 			default:
-				return ofServer(ctx, env, server, bucket.Output)
+				return listServerTenants(ctx, env, server, bucket.Output)
 			}
 		},
 	}
 }
 
 // listServerTenants prints the tenant statistics that the server's ingester reports.
-func ofServer(ctx context.Context, env cli.Env, server cli.Server, out target.Output) error {
+func listServerTenants(ctx context.Context, env cli.Env, server cli.Server, out target.Output) error {
 	var list struct {
 		Tenants []ingester.TenantStats `json:"tenants"`
 	}
@@ -56,10 +56,10 @@ func ofServer(ctx context.Context, env cli.Env, server cli.Server, out target.Ou
 		return errors.New("response does not contain a tenant list; check -url")
 	}
 
-	var wrong []error
+	var problems []error
 	for _, t := range list.Tenants {
 		if t.Damaged {
-			wrong = append(wrong, fmt.Errorf("tenant %s: corrupt WAL data or a corrupt block was quarantined; see the server log", t.Tenant))
+			problems = append(problems, fmt.Errorf("tenant %s: corrupt WAL data or a corrupt block was quarantined; see the server log", t.Tenant))
 		}
 	}
 
@@ -71,14 +71,14 @@ func ofServer(ctx context.Context, env cli.Env, server cli.Server, out target.Ou
 			if t.Damaged {
 				state += ", corrupt"
 			}
-			w.Row(t.Tenant, state, t.Series, fmt.Sprintf("%.1f", t.SamplesPerSecond), ago(t.LastAppend, now), ago(t.LastFlush, now),
-				ago(t.OldestInMemory, now), t.LocalBlocks, t.UnshippedBlocks)
+			w.Row(t.Tenant, state, t.Series, fmt.Sprintf("%.1f", t.SamplesPerSecond), formatAge(t.LastAppend, now), formatAge(t.LastFlush, now),
+				formatAge(t.OldestInMemory, now), t.LocalBlocks, t.UnshippedBlocks)
 		}
-	}, wrong...)
+	}, problems...)
 }
 
 // formatAge formats the time from t to now, such as "1m40s ago". It returns a dash if t is zero.
-func ago(t, now time.Time) string {
+func formatAge(t, now time.Time) string {
 	if t.IsZero() {
 		return "–"
 	}

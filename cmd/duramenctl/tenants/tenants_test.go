@@ -29,7 +29,7 @@ func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 
 // startServer starts a fake server that returns a fixed response, and returns its URL. The tests in
 // test/e2e/ctl use real servers.
-func server(t *testing.T, status int, body string) string {
+func startServer(t *testing.T, status int, body string) string {
 	t.Helper()
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/ingester/tenants" {
@@ -42,23 +42,23 @@ func server(t *testing.T, status int, body string) string {
 	return s.URL
 }
 
-func TestTenantsOfAServer(t *testing.T) {
+func TestListServerTenants(t *testing.T) {
 	const body = `{"tenants":[
  {"tenant":"a","state":"open","damaged":false,"series":12,"samples_per_second":0.25,"local_blocks":3,"unshipped_blocks":1},
  {"tenant":"b","state":"closed","damaged":false,"series":0,"samples_per_second":0,"local_blocks":0,"unshipped_blocks":0}]}`
-	code, out, errs := invoke(t, "-url="+server(t, 200, body))
+	code, out, errs := invoke(t, "-url="+startServer(t, 200, body))
 	require.Equal(t, cli.ExitDone, code, errs)
 	require.Equal(t, ""+
 		"TENANT  STATE   SERIES  SAMPLES/S  LAST WRITE  LAST FLUSH  OLDEST IN MEMORY  LOCAL BLOCKS  NOT UPLOADED\n"+
 		"a       open    12      0.2        –           –           –                 3             1\n"+
 		"b       closed  0       0.0        –           –           –                 0             0\n", out)
-	_, out, _ = invoke(t, "-url="+server(t, 200, body), "-format=json")
+	_, out, _ = invoke(t, "-url="+startServer(t, 200, body), "-format=json")
 	require.JSONEq(t, body, out)
-	code, out, errs = invoke(t, "-url="+server(t, 200, `{"tenants":[{"tenant":"a","state":"open","damaged":true}]}`))
+	code, out, errs = invoke(t, "-url="+startServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","damaged":true}]}`))
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, out, "open, corrupt")
 	require.Contains(t, errs, "tenant a:")
-	for _, url := range []string{server(t, 200, "<html>"), server(t, 200, "{}"), server(t, 503, "starting"), "http://127.0.0.1:1"} {
+	for _, url := range []string{startServer(t, 200, "<html>"), startServer(t, 200, "{}"), startServer(t, 503, "starting"), "http://127.0.0.1:1"} {
 		code, _, _ = invoke(t, "-url="+url)
 		require.Equal(t, cli.ExitFailed, code, url)
 	}
@@ -67,11 +67,11 @@ func TestTenantsOfAServer(t *testing.T) {
 		require.Equal(t, cli.ExitUsage, code, args)
 	}
 	now := time.Unix(1000, 0)
-	require.Equal(t, "1m40s ago", ago(time.Unix(900, 0), now))
-	require.Equal(t, "0s ago", ago(time.Unix(1001, 0), now), "a time slightly in the future counts as now")
+	require.Equal(t, "1m40s ago", formatAge(time.Unix(900, 0), now))
+	require.Equal(t, "0s ago", formatAge(time.Unix(1001, 0), now), "a time slightly in the future counts as now")
 }
 
-func TestTenantsOfABucket(t *testing.T) {
+func TestListBucketTenants(t *testing.T) {
 	dir := t.TempDir()
 	bkt, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)
@@ -93,16 +93,16 @@ func TestTenantsOfABucket(t *testing.T) {
 	code, out, errs = invoke(t, "-bucket="+dir, "-format=json")
 	require.Equal(t, cli.ExitWrong, code)
 	require.Contains(t, errs, manifest.Key("b", 1))
-	var answer struct {
+	var response struct {
 		Tenants []struct {
 			Samples int
 			Error   string
 		}
 	}
-	require.NoError(t, json.Unmarshal([]byte(out), &answer))
-	require.Len(t, answer.Tenants, 2)
-	require.Equal(t, 3000, answer.Tenants[0].Samples)
-	require.Contains(t, answer.Tenants[1].Error, "decode manifest")
+	require.NoError(t, json.Unmarshal([]byte(out), &response))
+	require.Len(t, response.Tenants, 2)
+	require.Equal(t, 3000, response.Tenants[0].Samples)
+	require.Contains(t, response.Tenants[1].Error, "decode manifest")
 	code, _, _ = invoke(t, "-bucket="+dir+"/missing")
 	require.Equal(t, cli.ExitFailed, code)
 }
