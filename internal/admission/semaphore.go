@@ -1,17 +1,21 @@
-// Package admission shares what a process has little of, such as permits to run and bytes of memory, fairly among tenants. There
-// is one Semaphore for each resource. It knows no limits by name and writes no errors for clients: whoever owns the resource
-// does. Package querier shows its use.
+// Package admission divides a scarce resource of a process, such as concurrency slots or memory,
+// fairly among tenants. New creates one Semaphore per resource, and Semaphore.Acquire reserves a
+// part of it. The owner of the resource configures the limits and builds the error messages for
+// clients.
 //
-// A request that needs several resources takes them in this order, and gives them back in any:
+// To avoid deadlocks, a request that needs several resources must acquire them in the following
+// order. It may release them in any order.
 //
-//  1. a remote read's permit
-//  2. a query's permit, or in its place a large query's: it gives the small one back before it waits for the other
-//  3. a core, while it evaluates series that it has listed and read
-//  4. a read's permit at an ingester
-//  5. memory for the chunks that it reads
+//  1. A remote read slot.
+//  2. A query slot or a large-query slot. A query releases the former before it waits for the
+//     latter.
+//  3. A CPU core, while the query evaluates series that it has already listed and read.
+//  4. A read slot of an ingester.
+//  5. Memory for the chunks that the request reads.
 //
-// A request never waits for a semaphore of which it holds something already: two such requests could wait for each other, and in
-// a process that plays all roles one for itself. TryAcquire is for that.
+// A request must never wait for a semaphore that it already holds a part of. Two such requests
+// could wait for each other, and in a process that runs all roles, a request could wait for itself.
+// Use Semaphore.TryAcquire in that case.
 package admission
 
 import (
@@ -25,50 +29,64 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// slowReserve is the part of a semaphore, one in so many, that slow requests never get.
+// slowReserve sets the fraction of the capacity, 1/slowReserve, that slow requests can never use.
 const slowReserve = 4
 
-// Config says what a semaphore gives out, and in which order.
+// Config sets the capacity of a Semaphore and the order in which it serves waiting requests.
 type Config struct {
-	// Capacity is the most that is held at a time, in whatever unit weights have. It is at least 1.
+	// Capacity is the maximum total weight that all requests may hold at the same time. It must be
+	// at least 1.
 	Capacity int64
-	// Reserve is the part of Capacity that is kept for tenants who hold nothing yet, or no more than Reserve with what they ask
-	// for. So the first request of a tenant need not wait until another's long ones end. It is below Capacity.
+	// Reserve is the part of Capacity that only light users of the semaphore may take: tenants that
+	// hold nothing yet, or that would hold at most Reserve including the new request. It keeps a
+	// tenant's first request from waiting for the long requests of another tenant. It must be less
+	// than Capacity.
 	Reserve int64
-	// TenantCapacity is the most that one tenant holds, unless it is a single request; 0 does not bound it.
+	// TenantCapacity is the maximum total weight that one tenant may hold. A tenant's only request
+	// may exceed it. Zero means no limit.
 	TenantCapacity int64
-	// LeastHeldFirst serves the tenant that holds least. It is for permits, which are equal and held for long. Without it tenants
-	// that wait get the same amount over time: it is for weights that differ.
+	// LeastHeldFirst serves the waiting tenant that currently holds the least weight first. Use it
+	// for concurrency slots, which have equal weights and are held for a long time. If it is false,
+	// waiting tenants receive the same total weight over time, which suits requests with different
+	// weights.
 	LeastHeldFirst bool
-	// MaxWaiting is how many requests of a tenant may wait; 0 does not bound them, as nil does.
+	// MaxWaiting returns the maximum number of queued requests for a tenant. A nil function or a
+	// result of 0 means no limit.
 	MaxWaiting func(tenant string) int
 
-	// Held and Waiting are what is held, by weight, and how many requests wait; WaitSeconds observes each that has got or given
-	// up what it wanted. Any may be nil.
+	// Held tracks the total weight in use, and Waiting tracks the number of queued requests.
+	// WaitSeconds observes the queue time of each request that was granted or canceled. Each of the
+	// three may be nil.
 	Held, Waiting prometheus.Gauge
 	WaitSeconds   prometheus.Observer
 }
 
-// QueueFullError means that so many requests of the tenant wait already as Config.MaxWaiting allows.
+// QueueFullError is returned by Acquire if the tenant already has as many queued requests as
+// Config.MaxWaiting allows.
 type QueueFullError struct{ Waiting, Most int }
 
 func (e *QueueFullError) Error() string {
 	return fmt.Sprintf("%d requests of the tenant wait already; %d may", e.Waiting, e.Most)
 }
 
-// Request is what somebody wants of a semaphore.
+// Request describes the capacity that a caller wants to acquire from a Semaphore.
 type Request struct {
 	Tenant string
-	// Weight is how much of the capacity it takes: 1 at least, and the capacity at most, whatever it says.
+	// Weight is the amount of capacity to acquire. It is clamped to the range from 1 to the
+	// capacity available to the request.
 	Weight int64
-	// Slow requests depend on something that may hang, such as the bucket. They get three quarters of the capacity at most, so
-	// that the others go on.
+	// Slow marks a request that depends on a service that may hang, such as object storage. Slow
+	// requests together hold at most 75% of the capacity, so that other requests can still proceed.
 	Slow bool
 }
 
-// Semaphore gives out a capacity. Those who find too little wait, and tenants take turns: however many requests of one wait, they
-// delay another's first by a turn, not by all of them. Within a tenant who came first is served first, and small requests do not
-// starve a large one. Safe for concurrent use; it runs no goroutine.
+// Semaphore is a weighted semaphore that is fair across tenants. If there is not enough free
+// capacity, requests are queued per tenant and the tenants are served in rotation. A long queue of
+// one tenant therefore delays another tenant's first request by one rotation, not by the whole
+// queue.
+//
+// Within a tenant, requests are served in arrival order, so small requests cannot starve a large
+// request. A Semaphore is safe for concurrent use and starts no goroutines.
 type Semaphore struct {
 	cfg               Config
 	capacity, reserve [classes]int64
@@ -76,39 +94,43 @@ type Semaphore struct {
 	mu       sync.Mutex
 	held     [classes]int64
 	waiting  int
-	tenants  map[string]*tenant // who hold something or wait
+	tenants  map[string]*tenant // tenants that hold capacity or have queued requests
 	arrivals uint64
-	turn     int64 // the highest at which a tenant was served
+	turn     int64 // highest tenant.virtualTime at which a request was granted
 }
 
-// The classes of requests. Each is bound by the capacity of its own class and by that of all below it.
+// Request classes. A request must fit into the capacity of its own class and of every lower class,
+// so a slow request also counts as anyRequest.
 const (
 	anyRequest = iota
 	slowRequest
 	classes
 )
 
+// tenant holds the capacity in use and the queued requests of one tenant.
 type tenant struct {
 	held    [classes]int64
-	waiting [classes][]*waiter // in the order in which they came
-	// turn is what the tenant has got by weight, counted on from the semaphore's turn when it began to wait.
+	waiting [classes][]*waiter // in arrival order
+	// virtualTime orders tenants for fair queuing: the lowest value is served first. It starts at
+	// the semaphore's virtualTime and grows by the weight of each granted request.
 	turn int64
 }
 
-// waiter is a request that waits.
+// waiter is a queued request.
 type waiter struct {
 	arrival uint64
 	weight  int64
-	granted chan struct{} // closed under the lock
+	granted chan struct{} // closed with Semaphore.mu held
 }
 
-// New returns a semaphore of which nothing is held.
+// New returns a Semaphore whose whole capacity is free.
 func New(cfg Config) *Semaphore {
 	cfg.Held = cmp.Or(cfg.Held, prometheus.NewGauge(prometheus.GaugeOpts{}))
 	cfg.Waiting = cmp.Or(cfg.Waiting, prometheus.NewGauge(prometheus.GaugeOpts{}))
 	if cfg.WaitSeconds == nil {
 		cfg.WaitSeconds = prometheus.ObserverFunc(func(float64) {})
 	}
+
 	return &Semaphore{
 		cfg: cfg, tenants: map[string]*tenant{},
 		capacity: [classes]int64{cfg.Capacity, cfg.Capacity - cfg.Capacity/slowReserve},
@@ -116,8 +138,9 @@ func New(cfg Config) *Semaphore {
 	}
 }
 
-// Acquire waits for what is requested until ctx ends. A nil error obliges to call release; further calls do nothing. Otherwise
-// the error is that of ctx or a *QueueFullError. What is free is given at once, even when ctx has ended.
+// Acquire blocks until the requested capacity is granted or ctx is done. On success, the caller
+// must call release, which is idempotent. Otherwise Acquire returns ctx.Err() or a *QueueFullError.
+// If the capacity is available immediately, Acquire succeeds even if ctx is already done.
 func (s *Semaphore) Acquire(ctx context.Context, r Request) (release func(), err error) {
 	class, weight := s.measure(r)
 	w, err := s.enter(r.Tenant, class, weight)
@@ -128,6 +151,7 @@ func (s *Semaphore) Acquire(ctx context.Context, r Request) (release func(), err
 		s.cfg.WaitSeconds.Observe(0)
 		return s.releaser(r.Tenant, class, weight), nil
 	}
+
 	start := time.Now()
 	select {
 	case <-w.granted:
@@ -136,6 +160,7 @@ func (s *Semaphore) Acquire(ctx context.Context, r Request) (release func(), err
 			err = ctx.Err()
 		}
 	}
+
 	s.cfg.WaitSeconds.Observe(time.Since(start).Seconds())
 	if err != nil {
 		return nil, err
@@ -143,8 +168,9 @@ func (s *Semaphore) Acquire(ctx context.Context, r Request) (release func(), err
 	return s.releaser(r.Tenant, class, weight), nil
 }
 
-// TryAcquire is Acquire for those who cannot wait, or must not because they hold something already. It takes nothing that
-// somebody waits for.
+// TryAcquire is like Acquire but never blocks. It fails if the capacity is not free or if any
+// request is queued. Callers that already hold a part of the semaphore must use TryAcquire to avoid
+// a deadlock.
 func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
 	class, weight := s.measure(r)
 	s.mu.Lock()
@@ -154,10 +180,12 @@ func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
 		s.forgetIdle(r.Tenant, t)
 		return nil, false
 	}
+
 	s.take(t, class, weight)
 	return s.releaser(r.Tenant, class, weight), true
 }
 
+// classify returns the class of r and its weight, clamped to the capacity of that class.
 func (s *Semaphore) measure(r Request) (class int, weight int64) {
 	if r.Slow {
 		class = slowRequest
@@ -165,6 +193,7 @@ func (s *Semaphore) measure(r Request) (class int, weight int64) {
 	return class, min(max(r.Weight, 1), s.capacity[class])
 }
 
+// releaser returns an idempotent function that releases the weight and then serves queued requests.
 func (s *Semaphore) releaser(tenantID string, class int, weight int64) func() {
 	return sync.OnceFunc(func() {
 		s.mu.Lock()
@@ -176,12 +205,14 @@ func (s *Semaphore) releaser(tenantID string, class int, weight int64) func() {
 	})
 }
 
-// enter takes what is requested, or returns the waiter that stands for it.
+// acquireOrEnqueue grants the request and returns a nil waiter if it can be served immediately.
+// Otherwise it queues the request and returns its waiter, or a *QueueFullError.
 func (s *Semaphore) enter(tenantID string, class int, weight int64) (*waiter, error) {
 	most := 0
 	if s.cfg.MaxWaiting != nil {
 		most = s.cfg.MaxWaiting(tenantID)
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.tenant(tenantID)
@@ -189,6 +220,7 @@ func (s *Semaphore) enter(tenantID string, class int, weight int64) (*waiter, er
 		s.take(t, class, weight)
 		return nil, nil
 	}
+
 	s.arrivals++
 	w := &waiter{arrival: s.arrivals, weight: weight, granted: make(chan struct{})}
 	t.waiting[class] = append(t.waiting[class], w)
@@ -199,6 +231,7 @@ func (s *Semaphore) enter(tenantID string, class int, weight int64) (*waiter, er
 		return nil, nil
 	default:
 	}
+
 	if n := t.queued(); most > 0 && n > most {
 		s.remove(t, class, w)
 		return nil, &QueueFullError{Waiting: n - 1, Most: most}
@@ -206,7 +239,8 @@ func (s *Semaphore) enter(tenantID string, class int, weight int64) (*waiter, er
 	return w, nil
 }
 
-// withdraw takes a request out of its queue, unless it has been granted meanwhile.
+// withdraw removes a request from its queue. It returns false if the request has been granted in
+// the meantime.
 func (s *Semaphore) withdraw(tenantID string, class int, w *waiter) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -215,16 +249,18 @@ func (s *Semaphore) withdraw(tenantID string, class int, w *waiter) bool {
 		return false
 	default:
 	}
+
 	t := s.tenants[tenantID]
 	s.remove(t, class, w)
 	s.forgetIdle(tenantID, t)
-	s.grant() // others may have waited behind it
+	s.grant() // w may have blocked later requests
 	return true
 }
 
-// The methods below are called with the lock held.
+// The methods below must be called with s.mu held.
 
-// tenant returns the entry of a tenant that has one more request.
+// tenant returns the entry of the tenant that makes a new request, and creates the entry if
+// necessary.
 func (s *Semaphore) tenant(id string) *tenant {
 	t, ok := s.tenants[id]
 	if !ok {
@@ -232,7 +268,7 @@ func (s *Semaphore) tenant(id string) *tenant {
 		s.tenants[id] = t
 	}
 	if t.queued() == 0 {
-		t.turn = max(t.turn, s.turn) // no turns are saved up
+		t.turn = max(t.turn, s.turn) // a tenant earns no credit while it has nothing queued
 	}
 	return t
 }
@@ -256,7 +292,8 @@ func (s *Semaphore) addWaiting(n int) {
 	s.cfg.Waiting.Add(float64(n))
 }
 
-// hold adds to what a tenant holds. A slow request counts in both classes.
+// hold adds weight, which may be negative, to the capacity in use by t. A slow request counts in
+// both classes.
 func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 	for c := range class + 1 {
 		s.held[c] += weight
@@ -265,14 +302,14 @@ func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 	s.cfg.Held.Add(float64(weight))
 }
 
-// take gives a tenant its turn.
+// take grants weight to t and advances the tenant's virtual time.
 func (s *Semaphore) take(t *tenant, class int, weight int64) {
 	s.turn = max(s.turn, t.turn)
 	t.turn += weight
 	s.hold(t, class, weight)
 }
 
-// grant serves those who wait in the order of turns, until the next one has to wait for room.
+// grant serves queued requests in fair order until no eligible request fits.
 func (s *Semaphore) grant() {
 	for s.waiting > 0 && s.held[anyRequest] < s.capacity[anyRequest] {
 		t, class := s.next()
@@ -286,10 +323,11 @@ func (s *Semaphore) grant() {
 	}
 }
 
-// next returns the tenant whose turn it is and the class of its request; nil when nobody can be served. Those who come after one
-// that waits for room get none of that room; they may have what it cannot get, such as the reserve.
+// next returns the tenant and the request class to serve next, or a nil tenant if no request can be
+// served. If a waiter does not fit yet, later waiters must not take the capacity it needs. They may
+// use capacity that it cannot use, such as the reserve.
 func (s *Semaphore) next() (next *tenant, class int) {
-	var claimed [classes]int64 // the bound below which room is kept for requests whose turn came before
+	var claimed [classes]int64 // per class, capacity up to this bound is kept for earlier waiters
 	for {
 		next = nil
 		for _, t := range s.tenants {
@@ -302,6 +340,7 @@ func (s *Semaphore) next() (next *tenant, class int) {
 		if next == nil {
 			return nil, 0
 		}
+
 		weight := next.waiting[class][0].weight
 		full := s.full(next, class, weight)
 		if full < 0 {
@@ -311,6 +350,8 @@ func (s *Semaphore) next() (next *tenant, class int) {
 	}
 }
 
+// mayPass reports whether the first queued request of t in the class may overtake the blocked
+// waiters. It may do so only if it can use capacity beyond the amount that they have claimed.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	for c := range class + 1 {
 		if s.bound(t, c, t.waiting[class][0].weight) <= claimed[c] {
@@ -320,7 +361,8 @@ func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	return true
 }
 
-// before reports whether the first request of a tenant and class is served before that of another.
+// before reports whether the first queued request of t in class must be served before the first
+// queued request of other in otherClass.
 func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) bool {
 	held := 0
 	if s.cfg.LeastHeldFirst {
@@ -330,7 +372,8 @@ func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) 
 		cmp.Compare(t.waiting[class][0].arrival, other.waiting[otherClass][0].arrival)) < 0
 }
 
-// full returns the class whose capacity does not suffice for a request, -1 for none.
+// exhaustedClass returns the first class that has too little free capacity for the request, or -1
+// if the request fits.
 func (s *Semaphore) full(t *tenant, class int, weight int64) int {
 	for c := range class + 1 {
 		if s.held[c]+weight > s.bound(t, c, weight) {
@@ -340,7 +383,9 @@ func (s *Semaphore) full(t *tenant, class int, weight int64) int {
 	return -1
 }
 
-// bound returns how much of a class may be held when a tenant has got so much more: nothing when that is above its own capacity.
+// bound returns the maximum weight that all tenants together may hold in the class after t has
+// acquired weight. It includes the reserve only if t is entitled to it. It is 0 if t would exceed
+// Config.TenantCapacity.
 func (s *Semaphore) bound(t *tenant, class int, weight int64) int64 {
 	switch held := t.held[class]; {
 	case held == 0:

@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// permits are n of them, of which an eighth is kept for other tenants.
+// newSlots returns a semaphore with n concurrency slots, an eighth of which form the reserve.
 func permits(n int64) *Semaphore {
 	return New(Config{Capacity: n, Reserve: n / 8, LeastHeldFirst: true})
 }
@@ -42,7 +42,7 @@ func TestAcquireAndRelease(t *testing.T) {
 	_, ok := s.TryAcquire(Request{Tenant: "b"})
 	require.False(t, ok)
 	release()
-	release() // does nothing
+	release() // a second call is a no-op
 	requireUnused(t, s)
 	release, err = s.Acquire(ctx, Request{Tenant: "a", Slow: true})
 	require.NoError(t, err, "what is free is given at once")
@@ -50,7 +50,8 @@ func TestAcquireAndRelease(t *testing.T) {
 	requireUnused(t, s)
 }
 
-// TestReserves fills all permits that may be filled, and finds no further one.
+// TestReserves checks how many slots slow requests and a single tenant can acquire, for several
+// capacities.
 func TestReserves(t *testing.T) {
 	for n, want := range map[int64]struct{ slow, ofOne, slowOfOne int }{
 		1: {1, 1, 1}, 2: {2, 2, 2}, 4: {3, 4, 3}, 8: {6, 7, 6}, 20: {15, 18, 14},
@@ -81,7 +82,7 @@ func TestReserves(t *testing.T) {
 	}
 }
 
-// TestATenantAtItsCapacityWaitsAlone: others get what is free meanwhile.
+// While one tenant is blocked by TenantCapacity, other tenants can still acquire the free capacity.
 func TestATenantAtItsCapacityWaitsAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{Capacity: 4, TenantCapacity: 2})
@@ -107,14 +108,14 @@ func TestATenantAtItsCapacityWaitsAlone(t *testing.T) {
 	})
 }
 
-// script has requests of tenants come, and hold what they get for a time, by a fake clock.
+// script issues timed requests under a fake clock and records when each is granted.
 type script struct {
 	t         *testing.T
 	semaphore *Semaphore
 	began     time.Time
 	wg        sync.WaitGroup
 	mu        sync.Mutex
-	log       []string // "second:tenant", when a request was granted
+	log       []string // one "second:tenant" entry per granted request
 }
 
 func (s *script) request(after time.Duration, r Request, takes time.Duration) {
@@ -133,7 +134,8 @@ func (s *script) request(after time.Duration, r Request, takes time.Duration) {
 	})
 }
 
-// granted returns when the requests of a tenant were granted.
+// granted returns the times, in seconds since the start, at which the tenant's requests were
+// granted.
 func (s *script) granted(tenantID string) (seconds []string) {
 	for _, line := range s.log {
 		if at, ok := strings.CutSuffix(line, ":"+tenantID); ok {
@@ -190,7 +192,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 				for i := range 3 {
 					s.request(time.Duration(i)*time.Millisecond, Request{Tenant: "a"}, long)
 				}
-				for i := range 4 { // b and c always have one that waits, and none more
+				for i := range 4 { // b and c each always have exactly one queued request
 					s.request(time.Second+time.Duration(i)*30*time.Second, Request{Tenant: "b"}, long)
 					s.request(2*time.Second+time.Duration(i)*30*time.Second, Request{Tenant: "c"}, long)
 				}
@@ -224,7 +226,8 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 	}
 }
 
-// line has requests come one after the other, each of which holds its weight for a second.
+// serveInOrder issues the requests in order and returns the tenants in the order in which they were
+// served. Each request holds its weight for one second.
 func line(t *testing.T, s *Semaphore, requests ...Request) (served []string) {
 	l := &script{t: t, semaphore: s, began: time.Now()}
 	for _, r := range requests {
@@ -260,7 +263,7 @@ func TestALargeRequestIsNotStarvedBySmallOnes(t *testing.T) {
 		s := New(Config{Capacity: 1000, Reserve: 125})
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		for i := range 20 { // each asks again and again, so that there is always something held
+		for i := range 20 { // each tenant acquires in a loop, so the semaphore is never idle
 			wg.Go(func() {
 				for ctx.Err() == nil {
 					release, err := s.Acquire(ctx, Request{Tenant: fmt.Sprint(i), Weight: 100})
@@ -285,7 +288,8 @@ func TestALargeRequestIsNotStarvedBySmallOnes(t *testing.T) {
 	})
 }
 
-// TestTheReserveIsForThoseWhoHoldLittle: long requests of one tenant leave a part to others, who pass what it waits with.
+// The long requests of one tenant cannot take the reserve. Another tenant can take it, and
+// overtakes the first tenant's queued request.
 func TestTheReserveIsForThoseWhoHoldLittle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{Capacity: 800, Reserve: 100})
@@ -380,7 +384,8 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 	})
 }
 
-// TestNothingIsLost: whatever comes, waits, gives up and ends, the capacities hold, and in the end nothing is held.
+// Under random arrivals, timeouts and releases, the capacities are never exceeded and all capacity
+// is free at the end.
 func TestNothingIsLost(t *testing.T) {
 	for _, leastHeldFirst := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

@@ -1,6 +1,6 @@
-// Package buildinfo owns what the Go toolchain recorded in a binary: its version, its revision and the release of
-// Prometheus that is built in. It takes no value from the linker's flags, so that every build says the same of itself.
-// Read cmd/duramen/app next, which answers it to clients.
+// Package buildinfo reports the version, the revision and the embedded Prometheus release of the
+// running binary. Read returns these values as the Go toolchain recorded them. The package uses no
+// linker flags, so the result does not depend on how the binary was built.
 package buildinfo
 
 import (
@@ -11,21 +11,22 @@ import (
 	"strings"
 )
 
-// Info is what a binary knows of itself.
+// Info describes the build of a binary.
 type Info struct {
 	Version, Revision, Date string
-	Prometheus              string // release of Prometheus that is built in, such as 3.15.0
+	Prometheus              string // embedded Prometheus release, such as 3.15.0
 }
 
 const prometheusModule = "github.com/prometheus/prometheus"
 
-// Read returns what is recorded in the running binary.
+// Read returns the build information of the running binary.
 func Read() Info {
 	b := Info{Version: "(devel)", Revision: "unknown", Date: "unknown", Prometheus: release("")}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return b
 	}
+
 	if info.Main.Version != "" {
 		b.Version = info.Main.Version
 	}
@@ -45,13 +46,14 @@ func Read() Info {
 	return b
 }
 
-// Line is what the command of that name prints as its version.
+// Line returns the one-line version text that the named command prints.
 func (b Info) Line(command string) string {
 	return fmt.Sprintf("%s %s (revision %s, %s, %s/%s, Prometheus %s)", command, b.Version, b.Revision, runtime.Version(),
 		runtime.GOOS, runtime.GOARCH, b.Prometheus)
 }
 
-// release turns the module's version into the release that it belongs to: v0.315.0 is 3.15.0.
+// release converts a version of the Prometheus Go module to the Prometheus release number, for
+// example v0.315.0 to 3.15.0. It returns 3.0.0 if it cannot parse the version.
 func release(module string) string {
 	minor, patch, _ := strings.Cut(strings.TrimPrefix(module, "v0."), ".")
 	n, err := strconv.Atoi(minor)

@@ -1,5 +1,6 @@
-// Package bytesize provides flags for sizes in bytes that accept units, such as 10GiB. It checks only
-// the syntax: the owner of a setting checks its range. Package internal/settings sets these flags from
+// Package bytesize provides flags for sizes in bytes that accept units, such as 10GiB. Var
+// registers such a flag, and Parse parses a single value. The package checks only the syntax, so
+// the owner of a setting must check its range. Package internal/settings sets these flags from
 // files and the environment.
 package bytesize
 
@@ -61,5 +62,5 @@ func (v value[T]) Set(s string) error {
 	return nil
 }
 
-// Expected describes the valid values for error messages: see settings.Expected.
+// Expected describes the valid values for use in error messages. See settings.Expected.
 func (value[T]) Expected() string { return expected }

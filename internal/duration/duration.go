@@ -1,5 +1,6 @@
-// Package duration reads and writes durations in settings and flags as Prometheus does: 30s, 12h, 90d, 1y. It also reads what
-// Go writes, such as 1.5h. A number without a unit is an error, except 0. Read internal/settings next for where settings come from.
+// Package duration parses and formats the durations in settings and flags in Prometheus' syntax,
+// such as 30s, 12h, 90d or 1y. Parse also accepts Go's syntax, such as 1.5h, and rejects any number
+// without a unit except 0. Text formats a duration, and Var registers a duration flag.
 package duration
 
 import (
@@ -10,10 +11,11 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// Expected says in words what Parse takes.
+// Expected describes the values that Parse accepts, for use in error messages.
 const Expected = "a duration such as 30s, 12h or 90d"
 
-// Parse reads a duration. A day has 24 hours, a week 7 days, a year 365 days.
+// Parse parses a duration in Prometheus' or Go's syntax. A day is 24 hours, a week is 7 days, and a
+// year is 365 days.
 func Parse(s string) (time.Duration, error) {
 	if d, err := model.ParseDurationAllowNegative(s); err == nil {
 		return time.Duration(d), nil
@@ -25,21 +27,22 @@ func Parse(s string) (time.Duration, error) {
 	return d, nil
 }
 
-// Text writes a duration so that Parse reads the same: 12h, 3d, 1d12h.
+// Text formats a duration, for example as 12h, 3d or 1d12h. Parse converts the result back to the
+// same value.
 func Text(d time.Duration) string {
 	if d%time.Millisecond != 0 {
-		return d.String() // Prometheus' units end at the millisecond
+		return d.String() // Prometheus has no unit below the millisecond
 	}
 	return model.Duration(d).String()
 }
 
-// Var registers a flag for a duration, as flag.FlagSet.DurationVar does, that is read by Parse.
+// Var registers a duration flag like flag.FlagSet.DurationVar, but the flag is parsed with Parse.
 func Var(f *flag.FlagSet, p *time.Duration, name string, value time.Duration, usage string) {
 	*p = value
 	f.Var((*Value)(p), name, usage)
 }
 
-// Value is the flag.Value of a duration.
+// Value is a duration that implements flag.Value.
 type Value time.Duration
 
 // String implements flag.Value.

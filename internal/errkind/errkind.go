@@ -1,6 +1,6 @@
-// Package errkind names the kinds of failure that cross a service boundary and maps each kind, in one table, to an
-// HTTP status, a gRPC code and the answer to "may the caller retry?". It holds no transport and no policy of its own.
-// Read package distributor next to see a kind become the answer to a remote write.
+// Package errkind classifies the errors that cross a service boundary. One table maps each Kind to
+// an HTTP status, a gRPC code, and whether the caller may retry. New and Wrap attach a kind to an
+// error, Of retrieves it, and WriteError sends the error as an HTTP response.
 package errkind
 
 import (
@@ -13,45 +13,53 @@ import (
 	"google.golang.org/grpc/codes"
 )
 
-// Kind says what sort of failure an error is. The zero value is Internal: an error that nobody classified is ours.
+// Kind is the category of an error, which determines its HTTP status and gRPC code. The zero value
+// is Internal, so an unclassified error counts as a server fault.
 type Kind uint8
 
-// The kinds. Their HTTP statuses, gRPC codes and retry answers are in the table below and nowhere else.
+// Error kinds. Only the mapping table below defines their HTTP statuses, gRPC codes and retry
+// behavior.
 const (
-	// Internal is a fault of ours that no other kind describes.
+	// Internal is a server fault that no other kind describes.
 	Internal Kind = iota
-	// Invalid is a request that can never succeed as it is.
+	// Invalid means that the request is malformed and cannot succeed unless it is changed.
 	Invalid
-	// Unprocessable is a well-formed request whose execution is refused, such as a query over a limit.
+	// Unprocessable means that the request is well-formed but cannot be executed, such as a query
+	// that exceeds a limit.
 	Unprocessable
-	// Unauthenticated is a request without a tenant or with wrong credentials.
+	// Unauthenticated means that the request has no tenant ID or has wrong credentials.
 	Unauthenticated
-	// Forbidden is a request of a known caller who lacks the permission.
+	// Forbidden means that the caller is authenticated but lacks the required permission.
 	Forbidden
-	// NotFound is a request for something that does not exist.
+	// NotFound means that the requested resource does not exist.
 	NotFound
-	// Gone is a request for something that was there and is being deleted, or has been.
+	// Gone means that the requested resource is being deleted or has been deleted.
 	Gone
-	// TooLarge is a request whose body exceeds a size limit.
+	// TooLarge means that the request body exceeds a size limit.
 	TooLarge
-	// UnsupportedMedia is a request in a content type or encoding that is not spoken here.
+	// UnsupportedMedia means that the request has an unsupported content type or encoding.
 	UnsupportedMedia
-	// Limited is a request over a rate; it may be sent again after RetryAfter.
+	// Limited means that the request exceeds a rate limit. The caller may retry after
+	// Error.RetryAfter.
 	Limited
-	// Canceled is a request whose caller went away.
+	// Canceled means that the caller canceled the request or disconnected.
 	Canceled
-	// Unavailable is a passing inability: no quorum, overload, starting up. Sending again is safe.
+	// Unavailable is a temporary failure, such as a lost quorum, overload or startup. It is safe to
+	// retry the request.
 	Unavailable
-	// Corrupt is stored data that cannot be read. It concerns one tenant and does not pass by itself.
+	// Corrupt means that stored data cannot be read. The failure affects one tenant and does not
+	// resolve by itself.
 	Corrupt
-	// Misdirected is a request that another process has to answer, which the text names.
+	// Misdirected means that the request must be sent to another instance. The error message names
+	// that instance.
 	Misdirected
 )
 
-// statusClientClosedRequest is what proxies and Prometheus log for a request whose client went away.
+// statusClientClosedRequest is the non-standard HTTP status that proxies and Prometheus log if the
+// client disconnects.
 const statusClientClosedRequest = 499
 
-// mapping is the one table: kind → name, HTTP status, gRPC code, retry.
+// mapping holds the name, HTTP status, gRPC code and retry behavior of each Kind.
 var mapping = [...]struct {
 	name  string
 	http  int
@@ -74,10 +82,11 @@ var mapping = [...]struct {
 	Misdirected:      {"misdirected", http.StatusMisdirectedRequest, codes.FailedPrecondition, false},
 }
 
-// String returns the kind's name as it stands in metrics and logs.
+// String returns the name of the kind as it appears in metrics and logs.
 func (k Kind) String() string { return mapping[k].name }
 
-// Named returns the kind whose String is name. One that this build does not know is Internal.
+// Named returns the Kind whose String method returns name. It returns Internal for an unknown name,
+// which a newer version may send.
 func Named(name string) Kind {
 	for k := range Kind(len(mapping)) {
 		if mapping[k].name == name {
@@ -87,34 +96,35 @@ func Named(name string) Kind {
 	return Internal
 }
 
-// HTTPStatus returns the status code that answers an error of this kind.
+// HTTPStatus returns the HTTP status code for an error of this kind.
 func (k Kind) HTTPStatus() int { return mapping[k].http }
 
-// GRPCCode returns the gRPC code that answers an error of this kind.
+// GRPCCode returns the gRPC status code for an error of this kind.
 func (k Kind) GRPCCode() codes.Code { return mapping[k].grpc }
 
 // Retry reports whether sending the same request again is safe and may succeed.
 func (k Kind) Retry() bool { return mapping[k].retry }
 
-// Error is an error with a kind. RetryAfter, when positive, tells the caller how long to wait.
+// Error is an error with a Kind. If RetryAfter is positive, the caller should wait that long before
+// it retries.
 type Error struct {
 	Kind       Kind
 	RetryAfter time.Duration
 	Err        error
 }
 
-// Error returns the text of the wrapped error; the kind is not part of it.
+// Error returns the message of the wrapped error, without the kind.
 func (e *Error) Error() string { return e.Err.Error() }
 
 // Unwrap returns the wrapped error.
 func (e *Error) Unwrap() error { return e.Err }
 
-// New returns an error of the given kind with a formatted text; %w works as in fmt.Errorf.
+// New returns an error of kind k. It formats the message like fmt.Errorf, including %w.
 func New(k Kind, format string, args ...any) error {
 	return &Error{Kind: k, Err: fmt.Errorf(format, args...)}
 }
 
-// Wrap gives err a kind and leaves its text alone. A nil err stays nil.
+// Wrap attaches kind k to err without changing the message. It returns nil if err is nil.
 func Wrap(k Kind, err error) error {
 	if err == nil {
 		return nil
@@ -122,8 +132,8 @@ func Wrap(k Kind, err error) error {
 	return &Error{Kind: k, Err: err}
 }
 
-// Transient returns err, the error of a bucket, a disk or a connection, as Unavailable. An error that has a kind already keeps
-// it, and so does that of a caller who went away. A nil err stays nil.
+// Transient marks an object storage, disk or network error as Unavailable, so that the caller
+// retries. It returns err unchanged if err is nil, already has a kind, or wraps context.Canceled.
 func Transient(err error) error {
 	var kinded *Error
 	if err == nil || errors.As(err, &kinded) || errors.Is(err, context.Canceled) {
@@ -132,8 +142,9 @@ func Transient(err error) error {
 	return Wrap(Unavailable, err)
 }
 
-// Of returns the kind of the outermost Error in err's chain. A cancelled context is Canceled, an expired one
-// Unavailable; anything else is Internal.
+// Of returns the kind of the outermost Error in err's chain. If there is no such Error, it returns
+// Canceled for context.Canceled, Unavailable for context.DeadlineExceeded, and Internal for all
+// other errors.
 func Of(err error) Kind {
 	var e *Error
 	switch {
@@ -148,7 +159,8 @@ func Of(err error) Kind {
 	}
 }
 
-// RetryAfter returns how long the caller should wait before it sends again; zero when err does not say.
+// RetryAfter returns how long the caller should wait before it retries, or zero if err specifies no
+// delay.
 func RetryAfter(err error) time.Duration {
 	var e *Error
 	if errors.As(err, &e) {

@@ -28,7 +28,8 @@ func TestEveryKindIsInTheTable(t *testing.T) {
 }
 
 func TestRemoteWriteSendersActOnTheStatus(t *testing.T) {
-	// Prometheus drops on 4xx, retries on 5xx and, when told to, on 429: what may be retried must not be another 4xx.
+	// Prometheus retries on 5xx and, if configured, on 429. It drops the data on any other 4xx, so
+	// a retryable kind must not use such a status.
 	for k := Internal; k <= last; k++ {
 		status := k.HTTPStatus()
 		if k.Retry() && status != http.StatusTooManyRequests && status != statusClientClosedRequest {

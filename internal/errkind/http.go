@@ -7,22 +7,24 @@ import (
 	"time"
 )
 
-// SetRetryAfter says in a header when to send again, in whole seconds, if err does.
+// SetRetryAfter sets the Retry-After header if err specifies a retry delay. The delay is rounded up
+// to whole seconds.
 func SetRetryAfter(h http.Header, err error) {
 	if after := RetryAfter(err); after > 0 {
 		h.Set("Retry-After", strconv.Itoa(int((after+time.Second-1)/time.Second)))
 	}
 }
 
-// WriteError answers a request with the status of an error's kind and {"error": text}.
+// WriteError writes an HTTP response with the status of err's kind and the JSON body {"error":
+// message}.
 func WriteError(w http.ResponseWriter, err error) {
 	SetRetryAfter(w.Header(), err)
 	WriteJSON(w, Of(err).HTTPStatus(), map[string]string{"error": err.Error()})
 }
 
-// WriteJSON answers a request with v as JSON.
+// WriteJSON writes an HTTP response with the given status and v as its JSON body.
 func WriteJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v) // the client is gone when this fails
+	_ = json.NewEncoder(w).Encode(v) // a failure means that the client has disconnected
 }

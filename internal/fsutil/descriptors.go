@@ -35,8 +35,8 @@ func Descriptors() (open, limit int, err error) {
 	return len(entries), limit, nil
 }
 
-// descriptorReserve is the number of descriptors that work which can wait must leave free. The process
-// needs them to accept connections, write blocks and send alerts.
+// descriptorReserve is the number of file descriptors that deferrable work must leave free. The
+// process needs them to accept connections, write blocks and send alerts.
 const descriptorReserve = 32
 
 // RequireDescriptors returns an error if this process has used all descriptors except a small reserve.

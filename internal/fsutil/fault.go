@@ -6,9 +6,9 @@ import (
 	"runtime/debug"
 )
 
-// RecoverFault converts a panic, or an I/O fault in a memory-mapped file, into an error that it
-// joins to *err. It protects calls to Prometheus' readers, which may panic on corrupt data. Call it
-// at the start of a function as `defer RecoverFault(&err)()`.
+// RecoverFault converts a panic or a memory fault in the calling function into an error in *err.
+// Prometheus' readers can panic on corrupt data, and a disk read error in a memory-mapped file
+// causes a fault. Call it at the start of the function as "defer RecoverFault(&err)()".
 func RecoverFault(err *error) func() {
 	before := debug.SetPanicOnFault(true)
 	return func() {

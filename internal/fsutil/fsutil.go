@@ -1,5 +1,6 @@
-// Package fsutil owns what several packages need of the local disk: small files that survive a power cut, and the free space of a
-// volume. It knows nothing of their content and reserves no space. Read cmd/duramen/app next for the files of a process.
+// Package fsutil provides local file system helpers that several packages share. WriteFile,
+// WriteJSON and Remove update small files so that the change survives a power failure. RequireSpace
+// and RequireDescriptors check for free disk space and file descriptors, but do not reserve them.
 package fsutil
 
 import (
@@ -15,14 +16,16 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// WriteFile creates or replaces a file. After a power cut the file has its old or its new content, never a part of it. Calls for
-// the same file must not overlap: all of them write .<name>.tmp first.
+// WriteFile atomically and durably creates or replaces a file. After a power failure, the file has
+// either its complete old content or its complete new content. Calls for the same file must not
+// overlap, because they share the temporary file .<name>.tmp.
 func WriteFile(name string, data []byte) error {
 	temp := filepath.Join(filepath.Dir(name), "."+filepath.Base(name)+".tmp")
 	f, err := os.Create(temp)
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(data)
 	if err == nil {
 		err = f.Sync()
@@ -33,10 +36,11 @@ func WriteFile(name string, data []byte) error {
 	if err != nil {
 		return fmt.Errorf("write %s: %w", name, errors.Join(err, os.Remove(temp)))
 	}
+
 	return SyncDir(filepath.Dir(name))
 }
 
-// WriteJSON is WriteFile of v as one line of JSON.
+// WriteJSON encodes v as one line of JSON and stores it with WriteFile.
 func WriteJSON(name string, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -45,11 +49,12 @@ func WriteJSON(name string, v any) error {
 	return WriteFile(name, append(data, '\n'))
 }
 
-// ErrDamaged means that a file is not valid JSON: some disks leave an empty file after a power cut.
+// ErrCorrupt is wrapped by ReadJSON if a file is not valid JSON. For example, some disks leave an
+// empty file after a power failure.
 var ErrDamaged = errors.New("damaged file")
 
-// ReadJSON reads a small file into v. The error wraps fs.ErrNotExist when the file is missing, and ErrDamaged when it is not valid
-// JSON; v may have been changed then.
+// ReadJSON decodes a small JSON file into v. The error wraps fs.ErrNotExist if the file is missing,
+// and ErrCorrupt if it is not valid JSON. In the latter case, v may be partially modified.
 func ReadJSON(name string, v any) error {
 	data, err := os.ReadFile(name)
 	if err != nil {
@@ -61,7 +66,7 @@ func ReadJSON(name string, v any) error {
 	return nil
 }
 
-// Remove deletes a file durably. A missing file is no error.
+// Remove durably deletes a file. It returns nil if the file does not exist.
 func Remove(name string) error {
 	err := os.Remove(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -73,7 +78,8 @@ func Remove(name string) error {
 	return SyncDir(filepath.Dir(name))
 }
 
-// SyncDir makes the names in a folder durable, after files were created, renamed or removed.
+// SyncDir fsyncs a directory, so that earlier creations, renames and removals of its files survive
+// a power failure.
 func SyncDir(name string) error {
 	dir, err := os.Open(name)
 	if err != nil {
@@ -85,8 +91,8 @@ func SyncDir(name string) error {
 	return nil
 }
 
-// Space returns the bytes that this process may still write to the volume of dir, and the size of the volume. Errors are of kind
-// Unavailable.
+// Space returns the number of bytes that this process can still write to the volume that contains
+// dir, and the total size of the volume. Errors have the kind errkind.Unavailable.
 func Space(dir string) (free, size int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -95,8 +101,8 @@ func Space(dir string) (free, size int64, err error) {
 	return int64(st.Bavail) * st.Bsize, int64(st.Blocks) * st.Bsize, nil //nolint:gosec // no volume has 2^63 bytes
 }
 
-// RequireSpace returns an error of kind Unavailable unless the volume of dir has need+reserve bytes free. The disk may still fill
-// up later: writers must expect that.
+// RequireSpace returns an errkind.Unavailable error unless the volume that contains dir has
+// need+reserve bytes free. It reserves nothing, so writers must still handle a full disk.
 func RequireSpace(dir string, need, reserve int64) error {
 	free, _, err := Space(dir)
 	if err == nil && free < need+reserve {

@@ -25,12 +25,13 @@ const (
 	Pending State = "pending"
 )
 
-// Check is one named test of a process's health.
+// Check is a named health check of one aspect of a process.
 type Check struct {
-	// Name identifies the check in responses, logs and the metric. Alerts select by it.
+	// Name identifies the check in responses, logs and the status metric. Alerting rules select
+	// checks by name.
 	Name string
-	// Interval is the time between background runs while the check passes. Set it if a run costs
-	// money. Zero means Period.
+	// Interval is the time between background runs while the check passes. Set it if a run is
+	// expensive, such as a billed bucket request. Zero means Period.
 	Interval time.Duration
 	// Run returns nil for OK. An error means Failing, unless it comes from AsWarning or AsPending.
 	Run func(ctx context.Context) error
@@ -53,7 +54,7 @@ func AsWarning(err error) error { return withState(Warning, err) }
 // AsPending marks the error of a check as Pending. It returns nil if err is nil.
 func AsPending(err error) error { return withState(Pending, err) }
 
-// StateOf returns the state that the error of a check stands for.
+// StateOf converts the error returned by a check to a State.
 func StateOf(err error) State {
 	if err == nil {
 		return OK

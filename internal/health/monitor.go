@@ -11,11 +11,13 @@ import (
 )
 
 const (
-	// Period is the time between background runs. It equals the usual scrape interval.
+	// Period is the time between background runs of a health check. It equals the usual scrape
+	// interval.
 	Period = 15 * time.Second
 	// requestTimeout bounds a check that an HTTP request waits for. It is below usual client timeouts.
 	requestTimeout = 3 * time.Second
-	// backgroundTimeout is longer, so that one slow bucket request does not log an error.
+	// backgroundTimeout bounds a background run of a check. It is longer than requestTimeout, so
+	// that one slow bucket request does not log an error.
 	backgroundTimeout = 12 * time.Second
 )
 
@@ -41,6 +43,7 @@ type checker struct {
 	state   State // the last state other than Pending; empty before the first
 }
 
+// run is one execution of a check. Concurrent callers share it.
 type run struct {
 	began time.Time
 	done  chan struct{}
@@ -64,7 +67,7 @@ func NewMonitor(checks []Check, log *slog.Logger) *Monitor {
 // Collector returns the status metric. Collecting it runs no check, so a scrape never waits for one.
 func (m *Monitor) Collector() prometheus.Collector { return m.status }
 
-// Run runs the checks in the background until ctx ends.
+// Run runs the checks in the background until ctx is done.
 func (m *Monitor) Run(ctx context.Context) error {
 	var loops sync.WaitGroup
 	for _, c := range m.checkers {

@@ -12,18 +12,22 @@ import (
 )
 
 const (
-	// stallTime is how long a write may run. It is the default timeout of Prometheus' remote write.
+	// stallTime is how long a write may run before it counts as stalled. It equals the default
+	// timeout of Prometheus' remote write.
 	stallTime = 30 * time.Second
-	// abandonTime separates a client that timed out from a client that merely disconnected.
+	// abandonTime is the minimum duration of a canceled write that counts as a client timeout, and
+	// so as a failure. A write that is canceled earlier counts as a harmless disconnect.
 	abandonTime = 5 * time.Second
 
 	// A streak of failures fails the check once it has minFailures failures and has lasted for
 	// minStreakTime. Shorter streaks are normal during restarts, and clients retry them.
 	minFailures   = 3
 	minStreakTime = 20 * time.Second
-	// maxFailureGap ends a streak. It is longer than the backoff of common clients.
+	// maxFailureGap is the time without failures after which a failure streak ends. It is longer
+	// than the backoff of common clients.
 	maxFailureGap = time.Minute
-	// recoveryTime ends a streak earlier, if the tenant that failed last can write again.
+	// recoveryTime is the time without failures after which a successful write ends a failure
+	// streak. The write must be from the tenant that failed last.
 	recoveryTime = 10 * time.Second
 )
 
@@ -53,7 +57,7 @@ type streak struct {
 	lastErr     error
 }
 
-// Write is a write in flight.
+// Write is the handle of one in-flight write request in a WriteTracker.
 type Write struct {
 	tracker    *WriteTracker
 	generation uint32

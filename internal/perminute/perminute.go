@@ -1,5 +1,6 @@
-// Package perminute owns counts of what happens now, by the minute of the clock, such as the samples of a tenant. It keeps no
-// history and runs nothing. Read package ingester next, where each tenant has one.
+// Package perminute measures the current rate of events, such as the samples that a tenant writes.
+// A Counter counts events per wall-clock minute and remembers only the current and the previous
+// minute. It needs no background goroutine, because the caller passes in the time.
 package perminute
 
 import (
@@ -7,20 +8,23 @@ import (
 	"time"
 )
 
-// Counter counts by the minute. The zero value is ready. Safe for concurrent use.
+// Counter counts events per wall-clock minute. The zero value is ready to use, and it is safe for
+// concurrent use.
 type Counter struct {
 	mu       sync.Mutex
-	minute   int64 // of current, since the Unix epoch
+	minute   int64 // the minute that current belongs to, counted from the Unix epoch
 	current  int
 	previous int
 	last     time.Time
 }
 
-// Add counts n events. It returns the rate of the minute before this one, or of this one while it is the first, and when
-// something was last counted. n may be 0, to ask.
+// Add counts n events and returns the event rate and the time of the latest event. The rate is the
+// average of the previous minute, or of the current minute so far if the previous minute had no
+// events. Pass n = 0 to read the values without counting.
 func (c *Counter) Add(n int, now time.Time) (perSecond float64, last time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
 	if minute := now.Unix() / 60; minute != c.minute {
 		c.previous = 0
 		if minute == c.minute+1 {
@@ -28,16 +32,19 @@ func (c *Counter) Add(n int, now time.Time) (perSecond float64, last time.Time) 
 		}
 		c.minute, c.current = minute, 0
 	}
+
 	if n > 0 {
 		c.current, c.last = c.current+n, now
 	}
+
 	if c.previous > 0 {
 		return float64(c.previous) / 60, c.last
 	}
 	return float64(c.current) / max(1, float64(now.Unix()%60)), c.last
 }
 
-// Minute returns how many events there were in the minute before this one, or in this one while it is the first, and when the last was.
+// Minute returns the number of events in the previous minute, or in the current minute if the
+// previous minute had none. It also returns the time of the latest event.
 func (c *Counter) Minute(now time.Time) (n int, last time.Time) {
 	c.Add(0, now)
 	c.mu.Lock()

@@ -1,6 +1,6 @@
-// Package secret owns settings that must not be seen: keys, passwords, headers with tokens. It refuses to show them in
-// logs and in a printed configuration, and does not encrypt anything. Read cmd/duramen/app next for where settings are
-// printed.
+// Package secret provides types for confidential settings, such as keys, passwords and headers with
+// tokens. Text masks its whole value in logs and in a printed configuration. URLs masks only the
+// credentials in a list of URLs. The package does not encrypt anything.
 package secret
 
 import (
@@ -8,11 +8,11 @@ import (
 	"io"
 )
 
-// Masked is what is printed in place of a secret that is set.
+// Masked is the placeholder that is printed instead of a non-empty secret.
 const Masked = "<secret>"
 
-// Text is a string that does not show itself: not in logs, not in a printed or marshalled configuration. Convert it to
-// string to read it.
+// Text is a secret string that is masked whenever it is logged, printed or marshaled. Convert it to
+// string to get the real value.
 type Text string
 
 // String implements fmt.Stringer and, with Set, flag.Value.
@@ -23,18 +23,19 @@ func (s Text) String() string {
 	return Masked
 }
 
-// Format implements fmt.Formatter, so that no verb shows more than String.
+// Format implements fmt.Formatter, so that no formatting verb reveals the secret.
 func (s Text) Format(f fmt.State, verb rune) { format(s.String(), f, verb) }
 
 func format(shown string, f fmt.State, verb rune) {
 	if verb == 'q' || verb == 'v' && f.Flag('#') {
-		_, _ = fmt.Fprintf(f, "%q", shown) // the state keeps what it is given
+		_, _ = fmt.Fprintf(f, "%q", shown) // fmt.State buffers the output, so the write cannot fail
 		return
 	}
 	_, _ = io.WriteString(f, shown)
 }
 
-// MarshalText implements encoding.TextMarshaler, which JSON, YAML and logs use.
+// MarshalText implements encoding.TextMarshaler, so that the secret is masked in JSON, YAML and
+// logs.
 func (s Text) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
 // Set implements flag.Value.

@@ -6,18 +6,21 @@ import (
 	"strings"
 )
 
-// URLs are addresses separated by commas, each of which may have a user and a password. They show themselves without these.
+// URLs is a comma-separated list of URLs that may contain user names and passwords. The credentials
+// are masked whenever the list is logged, printed or marshaled.
 type URLs string
 
-// Parse returns the addresses. Its error does not show them.
+// Parse parses the list and checks that each entry is an HTTP or HTTPS URL with a host. Errors
+// never include a URL, because it may contain a password.
 func (u URLs) Parse() ([]*url.URL, error) {
 	if strings.TrimSpace(string(u)) == "" {
 		return nil, nil
 	}
+
 	parts := strings.Split(string(u), ",")
 	parsed := make([]*url.URL, len(parts))
 	for i, part := range parts {
-		var err error // it would quote the URL
+		var err error // not returned, because it quotes the URL
 		if parsed[i], err = url.Parse(strings.TrimSpace(part)); err != nil {
 			return nil, fmt.Errorf("URL %d of %d cannot be read; in a password, write / : @ , and %% as %%2F %%3A %%40 %%2C and %%25",
 				i+1, len(parts))
@@ -35,6 +38,7 @@ func (u URLs) String() string {
 	if err != nil {
 		return Masked
 	}
+
 	shown := make([]string, len(parsed))
 	for i, p := range parsed {
 		shown[i] = Bare(p).String()
@@ -45,20 +49,22 @@ func (u URLs) String() string {
 	return strings.Join(shown, ",")
 }
 
-// Bare returns a copy of a URL without user and password.
+// WithoutCredentials returns a copy of u without the user name and password.
 func Bare(u *url.URL) *url.URL {
 	bare := *u
 	bare.User = nil
 	return &bare
 }
 
-// Format implements fmt.Formatter, so that no verb shows more than String.
+// Format implements fmt.Formatter, so that no formatting verb reveals the credentials.
 func (u URLs) Format(f fmt.State, verb rune) { format(u.String(), f, verb) }
 
-// MarshalText implements encoding.TextMarshaler, which JSON, YAML and logs use.
+// MarshalText implements encoding.TextMarshaler, so that the credentials are masked in JSON, YAML
+// and logs.
 func (u URLs) MarshalText() ([]byte, error) { return []byte(u.String()), nil }
 
-// Set implements flag.Value. It takes anything, for the answer to a wrong value would show it: Parse says what is wrong.
+// Set implements flag.Value. It accepts any value, because package flag would print an invalid
+// value, including its password. Call Parse to validate the value.
 func (u *URLs) Set(value string) error {
 	*u = URLs(value)
 	return nil

@@ -1,5 +1,7 @@
-// Package service owns the lifecycle of everything that lives as long as the process: starting, running, stopping. It
-// knows nothing of what a service does. Read cmd/duramen/app next for the table that starts services in order.
+// Package service manages the lifecycle of the long-running components of a process. A component
+// passes its starting, running and stopping functions to NewService as Phases. Service.Start and
+// Service.Stop then run these functions in order and track the State. Package cmd/duramen/app
+// decides the order in which services start.
 package service
 
 import (
@@ -10,37 +12,43 @@ import (
 	"time"
 )
 
-// State is where a service stands in its life. It is the one truth about "running".
+// State is the lifecycle state of a Service. It is the only source of truth for whether the service
+// is running.
 type State uint32
 
-// The states, in the order in which a service passes through them.
+// Service states, in the order in which a service passes through them.
 const (
 	New State = iota
 	Starting
 	Running
 	Stopping
-	// Terminated follows an orderly stop, Failed an error of any phase.
+	// Terminated is the final state after a clean stop. Failed is the final state after an error in
+	// any phase.
 	Terminated
 	Failed
 )
 
 var stateNames = [...]string{"new", "starting", "running", "stopping", "terminated", "failed"}
 
-// String returns the state in lower case, as it stands on the status page.
+// String returns the lower-case name of the state, as shown on the status page.
 func (s State) String() string { return stateNames[s] }
 
-// Phases are the three functions of a service. Each may be nil.
+// Phases holds the functions that start, run and stop a Service. Each function may be nil.
 type Phases struct {
-	// Starting replays, joins and listens; the service is ready when it returns nil. ctx ends when Stop is called.
+	// Starting prepares the service, for example by replaying the WAL, joining the ring or opening
+	// a listener. The service is ready once Starting returns nil. Stop cancels ctx.
 	Starting func(ctx context.Context) error
-	// Running blocks until ctx ends or the service fails. nil means: run until stopped.
+	// Running blocks until ctx is done or the service fails. If Running is nil, the service runs
+	// until it is stopped.
 	Running func(ctx context.Context) error
-	// Stopping drains in reverse. cause is what ended Starting or Running, nil for an orderly stop. It is called once
-	// whenever Starting was called.
+	// Stopping drains the service and undoes the work of Starting. It is called exactly once for
+	// every started service, even if Starting failed. cause is the error that ended Starting or
+	// Running, or nil after a clean stop.
 	Stopping func(cause error) error
 }
 
-// Service runs Phases in order, once. Its goroutine ends before Stop returns.
+// Service runs the functions of its Phases once and in order, in its own goroutine. Stop waits for
+// that goroutine.
 type Service struct {
 	name   string
 	phases Phases
@@ -48,13 +56,13 @@ type Service struct {
 	mu      sync.Mutex
 	state   State
 	err     error
-	failed  bool // Starting returned an error, be it that it was asked to stop
+	failed  bool // Starting returned an error, possibly because the service was stopped
 	cancel  context.CancelFunc
-	started chan struct{} // closed when Starting is over, well or not
+	started chan struct{} // closed once the start has succeeded or failed
 	done    chan struct{} // closed when the service is Terminated or Failed
 }
 
-// NewService names a service and its phases. It starts nothing.
+// NewService returns a service with the given name and phases. It does not start the service.
 func NewService(name string, phases Phases) *Service {
 	return &Service{name: name, phases: phases, started: make(chan struct{}), done: make(chan struct{})}
 }
@@ -69,8 +77,9 @@ func (s *Service) State() State {
 	return s.state
 }
 
-// Start begins the life of the service and waits until it runs. It returns the error of a failed start, wrapped in the
-// service's name. When ctx ends first, the service is stopped.
+// Start starts the service and waits until it is running. If the start fails, the returned error
+// includes the name of the service. If ctx is done first, Start stops the service. A service can be
+// started only once.
 func (s *Service) Start(ctx context.Context) error {
 	s.mu.Lock()
 	if s.state != New {
@@ -91,19 +100,21 @@ func (s *Service) Start(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return errors.Join(fmt.Errorf("start %s: %w", s.name, context.Cause(ctx)), s.Stop())
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case !s.failed:
 		return nil
-	case s.err == nil: // by Stop
+	case s.err == nil: // Stop interrupted the start
 		return fmt.Errorf("start %s: %w", s.name, context.Canceled)
 	default:
 		return s.err
 	}
 }
 
-// Stop asks the service to end and waits until it did. It is idempotent and returns what Err returns.
+// Stop stops the service and waits until it has finished. It is idempotent and returns the same
+// error as Err.
 func (s *Service) Stop() error {
 	s.mu.Lock()
 	if s.state == New {
@@ -113,6 +124,7 @@ func (s *Service) Stop() error {
 		s.mu.Unlock()
 		return nil
 	}
+
 	cancel := s.cancel
 	s.mu.Unlock()
 	if cancel != nil {
@@ -122,10 +134,11 @@ func (s *Service) Stop() error {
 	return s.Err()
 }
 
-// Done is closed when the service has ended, by Stop or by failure.
+// Done returns a channel that is closed once the service has stopped or failed.
 func (s *Service) Done() <-chan struct{} { return s.done }
 
-// Err returns why the service failed, wrapped in its name; nil while it lives and after an orderly stop.
+// Err returns the error that made the service fail, prefixed with the service name. It returns nil
+// while the service is active and after a clean stop.
 func (s *Service) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,13 +151,15 @@ func (s *Service) set(state State) {
 	s.mu.Unlock()
 }
 
-// live runs the three phases in order, and records the outcome. Start owns its goroutine; Stop waits for it.
+// run executes the three phases in order and records the outcome. Start launches it in a goroutine,
+// and Stop waits for it.
 func (s *Service) live(ctx context.Context) {
 	defer s.cancel()
 	var cause error
 	if s.phases.Starting != nil {
 		cause = s.phases.Starting(ctx)
 	}
+
 	failed := cause != nil
 	if !failed {
 		s.set(Running)
@@ -155,7 +170,8 @@ func (s *Service) live(ctx context.Context) {
 			<-ctx.Done()
 		}
 	}
-	asked := errors.Is(cause, context.Canceled) && ctx.Err() != nil // to stop, and did
+
+	asked := errors.Is(cause, context.Canceled) && ctx.Err() != nil // the phase returned because a stop was requested
 	if asked && !failed {
 		cause = nil
 	}
@@ -167,6 +183,7 @@ func (s *Service) live(ctx context.Context) {
 	if s.phases.Stopping != nil {
 		err = errors.Join(err, s.phases.Stopping(cause))
 	}
+
 	s.mu.Lock()
 	s.state, s.failed = Terminated, failed
 	if err != nil {
@@ -179,7 +196,8 @@ func (s *Service) live(ctx context.Context) {
 	}
 }
 
-// Wait returns after d, or with the cause of ctx when that ends first.
+// Wait sleeps for d or until ctx is done. It returns context.Cause(ctx), which is nil if ctx is
+// still active.
 func Wait(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -187,5 +205,5 @@ func Wait(ctx context.Context, d time.Duration) error {
 	case <-timer.C:
 	case <-ctx.Done():
 	}
-	return context.Cause(ctx) // also when both have come
+	return context.Cause(ctx) // cancellation wins if the timer has also fired
 }

@@ -68,7 +68,8 @@ func TestCancelledStartStopsTheService(t *testing.T) {
 	<-s.Done()
 }
 
-// TestStopDuringTheStart: whoever starts it hears of it, whoever stops it has no error to tell of.
+// If Stop interrupts the start, Start returns an error. Stop returns an error only if the Stopping
+// phase fails.
 func TestStopDuringTheStart(t *testing.T) {
 	begun, cleaned := make(chan struct{}), errors.New("folder is not empty")
 	for _, want := range []error{nil, cleaned} {

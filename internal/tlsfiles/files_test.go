@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// handshake reports what the two say of one another.
+// handshake performs a TLS handshake over loopback and returns the error of each side.
 func handshake(t *testing.T, client, server *tls.Config) (clientErr, serverErr error) {
 	t.Helper()
 	l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -92,7 +92,6 @@ func TestClientsShowACertificateWhereItIsDemanded(t *testing.T) {
 	}
 }
 
-// TestFilesThatCannotBeUsedAreNamed: the error says which setting and which file.
 func TestFilesThatCannotBeUsedAreNamed(t *testing.T) {
 	a := certtest.New(t)
 	cert, key := a.Issue(t, "one")

@@ -1,5 +1,6 @@
-// Package tlsfiles owns the settings of TLS that name files, and configurations that follow these files when they change.
-// Read package grpcpool next for gRPC with it.
+// Package tlsfiles builds TLS configurations from certificate and key files. ClientConfig and
+// ServerConfig hold the operator's settings. OpenClient and OpenServer return a Files value, which
+// rereads the files for each handshake, so that certificates can be rotated without a restart.
 package tlsfiles
 
 import (
@@ -13,19 +14,22 @@ import (
 	"sync/atomic"
 )
 
-// ClientConfig is what operators set of TLS to other processes.
+// ClientConfig holds the TLS settings for outgoing connections.
 type ClientConfig struct {
 	Enabled bool `yaml:"enabled"`
-	// CertFile and KeyFile are presented to servers that ask for them.
+	// CertFile and KeyFile are the client certificate and its key, for servers that require mutual
+	// TLS.
 	CertFile string `yaml:"cert_file"`
 	KeyFile  string `yaml:"key_file"`
-	// CAFile has the authorities to trust; empty: those of the system.
+	// CAFile contains the trusted CA certificates. If it is empty, the system's CA certificates are
+	// used.
 	CAFile string `yaml:"ca_file"`
-	// ServerName is what the certificates of servers must name; empty: the host of the address.
+	// ServerName is the name that a server's certificate must contain. If it is empty, the host of
+	// the server's address is used.
 	ServerName string `yaml:"server_name"`
 }
 
-// RegisterFlags registers the settings behind prefix.
+// RegisterFlags registers the client TLS flags under the given prefix.
 func (c *ClientConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
 	f.BoolVar(&c.Enabled, prefix+".enabled", false, "Speak TLS to other processes.")
 	f.StringVar(&c.CertFile, prefix+".cert-file", "",
@@ -37,7 +41,7 @@ func (c *ClientConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
 		"Name that certificates of other processes must have. Empty: the host of their address.")
 }
 
-// Validate says what cannot be.
+// Validate checks that the client TLS settings are consistent. It does not read the files.
 func (c *ClientConfig) Validate() error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		return errors.New("cert_file and key_file go together")
@@ -48,16 +52,18 @@ func (c *ClientConfig) Validate() error {
 	return nil
 }
 
-// ServerConfig is what operators set of TLS of a listener.
+// ServerConfig holds the TLS settings of a listener.
 type ServerConfig struct {
-	// CertFile and KeyFile are the server's; without them it speaks no TLS.
+	// CertFile and KeyFile are the server certificate and its key. If they are empty, TLS is
+	// disabled.
 	CertFile string `yaml:"cert_file"`
 	KeyFile  string `yaml:"key_file"`
-	// ClientCAFile has authorities; with it only clients whose certificate one of them signed are let in.
+	// ClientCAFile contains CA certificates. If it is set, clients must present a certificate
+	// signed by one of these CAs.
 	ClientCAFile string `yaml:"client_ca_file"`
 }
 
-// RegisterFlags registers the settings behind prefix.
+// RegisterFlags registers the server TLS flags under the given prefix.
 func (c *ServerConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
 	f.StringVar(&c.CertFile, prefix+".cert-file", "",
 		"Certificate of the server, in PEM; with it the listener speaks TLS only. Files of TLS are read again when they change.")
@@ -66,10 +72,10 @@ func (c *ServerConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
 		"Certificates of authorities, in PEM. With it only clients that present a certificate of one of them are let in.")
 }
 
-// Enabled reports whether the listener speaks TLS.
+// Enabled reports whether the listener uses TLS.
 func (c *ServerConfig) Enabled() bool { return c.CertFile != "" }
 
-// Validate says what cannot be.
+// Validate checks that the server TLS settings are consistent. It does not read the files.
 func (c *ServerConfig) Validate() error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
 		return errors.New("cert_file and key_file go together")
@@ -80,13 +86,14 @@ func (c *ServerConfig) Validate() error {
 	return nil
 }
 
-// OpenClient reads the files of a client's TLS. An error says what is wrong with them.
+// OpenClient loads a client's TLS files. It returns an error if a file is missing or invalid.
 func OpenClient(c ClientConfig, log *slog.Logger) (*Files, error) { return open(log, c.Read) }
 
-// OpenServer reads the files of a listener's TLS. An error says what is wrong with them.
+// OpenServer loads a listener's TLS files. It returns an error if a file is missing or invalid.
 func OpenServer(c ServerConfig, log *slog.Logger) (*Files, error) { return open(log, c.read) }
 
-// CheckFiles reads the files, as a start does, and says what is wrong with them.
+// CheckFiles loads the client's TLS files as at startup, and returns an error if a file is missing
+// or invalid. It does nothing if TLS is disabled.
 func (c *ClientConfig) CheckFiles() error {
 	if !c.Enabled {
 		return nil
@@ -95,7 +102,8 @@ func (c *ClientConfig) CheckFiles() error {
 	return err
 }
 
-// CheckFiles reads the files, as a start does, and says what is wrong with them.
+// CheckFiles loads the server's TLS files as at startup, and returns an error if a file is missing
+// or invalid. It does nothing if TLS is disabled.
 func (c *ServerConfig) CheckFiles() error {
 	if !c.Enabled() {
 		return nil
@@ -104,7 +112,8 @@ func (c *ServerConfig) CheckFiles() error {
 	return err
 }
 
-// Read reads the files once, for a client that does not live long enough to see them change.
+// Read loads the TLS files once and returns the configuration. Use it for short-lived clients,
+// which do not need to reload certificates.
 func (c *ClientConfig) Read() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName}
 	if err := addPair(config, c.CertFile, c.KeyFile); err != nil {
@@ -144,7 +153,7 @@ func addPair(config *tls.Config, cert, key string) error {
 	return nil
 }
 
-// authorities returns those of a file; none for an empty path.
+// loadCAs returns the CA certificates in a PEM file, or a nil pool if path is empty.
 func authorities(path string) (*x509.CertPool, error) {
 	if path == "" {
 		return nil, nil
@@ -160,16 +169,17 @@ func authorities(path string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// Files holds a TLS configuration that is made of files anew for each handshake. When that fails the last one that was right
-// stays: half a renewal must not cut a process off. Safe for concurrent use.
+// Files provides a TLS configuration that is rebuilt from its files for each handshake. If the
+// files are invalid, the last valid configuration stays in use, so that a partly completed
+// certificate rotation does not break connections. Files is safe for concurrent use.
 type Files struct {
 	read func() (*tls.Config, error)
 	log  *slog.Logger
 	last atomic.Pointer[tls.Config]
-	said atomic.Bool // that the files are invalid
+	said atomic.Bool // true once the current reload failure has been logged
 }
 
-// open reads the files for the first time; an error says what is wrong with them.
+// open loads the TLS files for the first time. Unlike a reload, it fails if they are invalid.
 func open(log *slog.Logger, read func() (*tls.Config, error)) (*Files, error) {
 	config, err := read()
 	if err != nil {
@@ -180,7 +190,8 @@ func open(log *slog.Logger, read func() (*tls.Config, error)) (*Files, error) {
 	return f, nil
 }
 
-// Current returns the configuration by the files of now. It must not be changed; clone it to add to it.
+// Current rereads the TLS files and returns the latest valid configuration. The caller must clone
+// the result before modifying it.
 func (f *Files) Current() *tls.Config {
 	config, err := f.read()
 	if err == nil {

@@ -15,20 +15,23 @@ import (
 	"github.com/duramendb/duramen/internal/tlsfiles"
 )
 
-// Config holds what an operator may set.
+// Config holds the tracing settings.
 type Config struct {
-	// OTLPEndpoint is the collector's host:port for OTLP over gRPC; empty means no tracing.
+	// OTLPEndpoint is the host:port of the collector for OTLP over gRPC. If it is empty, tracing is
+	// disabled.
 	OTLPEndpoint string `yaml:"otlp_endpoint"`
 	OTLPInsecure bool   `yaml:"otlp_insecure"`
 	OTLPCAFile   string `yaml:"otlp_ca_file"`
-	// OTLPHeaders goes with each export: name=value, separated by commas.
+	// OTLPHeaders is a comma-separated list of name=value headers that are sent with each export.
 	OTLPHeaders secret.Text `yaml:"otlp_headers"`
-	// SampleRatio is the share of requests without a traceparent that are traced, 0 to 1.
+	// SampleRatio is the fraction, from 0 to 1, of requests without a traceparent header that are
+	// traced.
 	SampleRatio float64 `yaml:"sample_ratio"`
 	ServiceName string  `yaml:"service_name"`
 }
 
-// defaultSampleRatio keeps the traces of a busy node readable: of 100 write requests a second it takes one.
+// defaultSampleRatio keeps the number of traces manageable on a busy instance. At 100 write
+// requests per second, it yields one trace per second.
 const defaultSampleRatio = 0.01
 
 // RegisterFlags registers the flags and sets the defaults.
@@ -47,7 +50,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.ServiceName, "tracing.service-name", "duramen", "Name of the service in traces.")
 }
 
-// Validate returns all faults.
+// Validate checks the tracing settings and returns all problems, joined into one error.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.OTLPEndpoint != "" {
@@ -62,7 +65,7 @@ func (c *Config) Validate() error {
 	if _, err := parseHeaders(string(c.OTLPHeaders)); err != nil {
 		errs = append(errs, fmt.Errorf("otlp_headers: %w", err))
 	}
-	if !(c.SampleRatio >= 0 && c.SampleRatio <= 1) { // not a number is neither
+	if !(c.SampleRatio >= 0 && c.SampleRatio <= 1) { // written this way to reject NaN too
 		errs = append(errs, fmt.Errorf("sample_ratio is %g; use 0 to 1, such as %g", c.SampleRatio, defaultSampleRatio))
 	}
 	if c.ServiceName == "" {
@@ -71,26 +74,31 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// header is an entry of OTLPHeaders. gRPC takes no other names for texts, but for those that end in -bin.
+// header matches one name=value entry of OTLPHeaders. It allows only the characters that gRPC
+// accepts in text metadata. parseHeaders also rejects names that end in -bin, which gRPC reserves
+// for binary values.
 var header = regexp.MustCompile(`^\s*([A-Za-z0-9_.-]+)\s*=\s*([ -~]*)\s*$`)
 
-// parseHeaders reads name=value pairs. Its errors show no value.
+// parseHeaders parses comma-separated name=value pairs. Its errors never include a value, which may
+// be a secret.
 func parseHeaders(s string) (map[string]string, error) {
 	headers := map[string]string{}
 	if s == "" {
 		return headers, nil
 	}
+
 	for i, pair := range strings.Split(s, ",") {
 		m := header.FindStringSubmatch(pair)
 		if m == nil || strings.HasSuffix(strings.ToLower(m[1]), "-bin") {
 			return nil, fmt.Errorf("entry %d is no header; use name=value, separated by commas", i+1)
 		}
-		headers[strings.ToLower(m[1])] = strings.TrimSpace(m[2]) // gRPC's metadata are in lower case
+		headers[strings.ToLower(m[1])] = strings.TrimSpace(m[2]) // gRPC metadata keys are lower case
 	}
 	return headers, nil
 }
 
-// CheckFiles reads the file of certificates, as a start does, and says what is wrong with it.
+// CheckFiles loads the CA file as at startup, and returns an error if it is missing or invalid. It
+// does nothing if tracing is disabled.
 func (c *Config) CheckFiles() error {
 	if c.OTLPEndpoint == "" {
 		return nil
@@ -99,11 +107,13 @@ func (c *Config) CheckFiles() error {
 	return err
 }
 
+// options returns the options of the OTLP exporter. It reads the CA file, if one is set.
 func (c *Config) options() ([]otlptracegrpc.Option, error) {
 	headers, err := parseHeaders(string(c.OTLPHeaders))
 	if err != nil {
 		return nil, fmt.Errorf("tracing.otlp_headers: %w", err)
 	}
+
 	options := []otlptracegrpc.Option{
 		otlptracegrpc.WithEndpoint(c.OTLPEndpoint),
 		otlptracegrpc.WithTimeout(exportTimeout),
@@ -111,9 +121,10 @@ func (c *Config) options() ([]otlptracegrpc.Option, error) {
 			Enabled: true, InitialInterval: retryFirst, MaxInterval: retryMost, MaxElapsedTime: exportTimeout,
 		}),
 	}
-	if len(headers) > 0 { // else those of the environment count
+	if len(headers) > 0 { // otherwise OTEL_EXPORTER_OTLP_HEADERS applies
 		options = append(options, otlptracegrpc.WithHeaders(headers))
 	}
+
 	if c.OTLPInsecure {
 		return append(options, otlptracegrpc.WithInsecure()), nil
 	}

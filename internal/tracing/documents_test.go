@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestEverySpanIsDocumented compares the names of spans in the code with docs/tracing.md.
+// TestEverySpanIsDocumented checks that the documentation lists exactly the span names that occur
+// in the code.
 func TestEverySpanIsDocumented(t *testing.T) {
 	const root = "../.."
 	name := regexp.MustCompile(`["\x60]((?:distributor|replication|ingester|querier|manifest|storegateway|bucket)\.[a-z_]+)["\x60]`)
@@ -23,7 +24,7 @@ func TestEverySpanIsDocumented(t *testing.T) {
 		require.NoError(t, err)
 		for _, file := range files {
 			if base := filepath.Base(file); base == "config.go" || strings.HasSuffix(base, "_test.go") {
-				continue // names of settings look alike
+				continue // setting names look like span names
 			}
 			data, err := os.ReadFile(file)
 			require.NoError(t, err)

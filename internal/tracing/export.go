@@ -15,21 +15,24 @@ import (
 )
 
 const (
-	// exportTimeout bounds one export with its retries: a collector that restarts is back by then.
+	// exportTimeout bounds one export, including its retries. It is long enough for a collector to
+	// restart.
 	exportTimeout = 10 * time.Second
 	retryFirst    = 500 * time.Millisecond
 	retryMost     = 2 * time.Second
-	// stopTimeout is what a stop gives the collector for the last spans; a restart must not take longer for their sake.
+	// stopTimeout bounds the export of the remaining spans at shutdown, so that a slow collector
+	// does not delay a restart.
 	stopTimeout = 2 * time.Second
-	// logPeriod bounds how often a collector that is away is logged.
+	// logPeriod is the minimum time between two log messages about failed exports.
 	logPeriod = time.Minute
-	// queueSpans bounds the spans that wait for export, about 1 KB each: what a node writes in some seconds of trouble.
+	// maxQueuedSpans limits the number of spans, about 1 KB each, that wait for export. It covers a
+	// few seconds of collector outage.
 	queueSpans = 4096
-	// batchWait bounds how long spans are collected for one export.
+	// batchWait is the maximum time for which spans are collected into one export batch.
 	batchWait = time.Second
 )
 
-// Reasons for which spans are dropped.
+// Values of the reason label of duramen_tracing_dropped_spans_total.
 const (
 	droppedQueueFull = "queue_full"
 	droppedExport    = "export_failed"
@@ -60,16 +63,17 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return m
 }
 
-// queue passes ended spans to the SDK's batch processor. It counts those that find no room: the processor drops them in silence.
+// queue passes finished spans to the batch processor of the OpenTelemetry SDK. It enforces the
+// queue limit itself in order to count dropped spans, because the processor drops them silently.
 type queue struct {
 	metrics *metrics
-	batches atomic.Pointer[sdk.SpanProcessor] // nil while nothing is exported
+	batches atomic.Pointer[sdk.SpanProcessor] // nil while the exporter is not running
 	waiting atomic.Int64
 }
 
 func (*queue) OnStart(context.Context, sdk.ReadWriteSpan) {}
 
-// OnEnd implements sdk.SpanProcessor. It never waits.
+// OnEnd implements sdk.SpanProcessor. It never blocks.
 func (q *queue) OnEnd(s sdk.ReadOnlySpan) {
 	switch batches := q.batches.Load(); {
 	case batches == nil:
@@ -82,11 +86,12 @@ func (q *queue) OnEnd(s sdk.ReadOnlySpan) {
 	}
 }
 
-// Shutdown implements sdk.SpanProcessor; the exporter ends the batches.
+// Shutdown implements sdk.SpanProcessor. It does nothing, because exporter.stopping shuts down the
+// batch processor.
 func (*queue) Shutdown(context.Context) error   { return nil }
 func (*queue) ForceFlush(context.Context) error { return nil }
 
-// exporter is the running side of a Provider: it sends the batches that the SDK's processor makes.
+// exporter sends batches of spans to the collector while the Provider's service is running.
 type exporter struct {
 	*Provider
 
@@ -96,7 +101,8 @@ type exporter struct {
 	loggedAt time.Time
 }
 
-// starting reads the certificates and makes the connection's state; it does not dial.
+// starting loads the CA certificates and starts the batch processor. It does not wait for a
+// connection to the collector.
 func (e *exporter) starting(ctx context.Context) error {
 	options, err := e.cfg.options()
 	if err != nil {
@@ -105,6 +111,7 @@ func (e *exporter) starting(ctx context.Context) error {
 	if e.otlp, err = otlptracegrpc.New(ctx, options...); err != nil {
 		return fmt.Errorf("tracing.otlp_endpoint %s: %w", e.cfg.OTLPEndpoint, err)
 	}
+
 	e.life, e.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	batches := sdk.NewBatchSpanProcessor(e, sdk.WithMaxQueueSize(queueSpans), sdk.WithBatchTimeout(batchWait))
 	e.queue.batches.Store(&batches)
@@ -112,18 +119,21 @@ func (e *exporter) starting(ctx context.Context) error {
 	return nil
 }
 
-// ExportSpans implements sdk.SpanExporter. A failure is counted, and logged once a minute: the SDK would tell a global handler.
+// ExportSpans implements sdk.SpanExporter. It counts failures and logs them at most once per
+// minute. It always returns nil, because the SDK would pass an error to its global error handler.
 func (e *exporter) ExportSpans(_ context.Context, batch []sdk.ReadOnlySpan) error {
 	defer e.queue.waiting.Add(-int64(len(batch)))
 	if e.life.Err() != nil {
 		e.metrics.dropped.WithLabelValues(droppedAtStop).Add(float64(len(batch)))
 		return nil
 	}
+
 	err := e.otlp.ExportSpans(e.life, batch)
 	if err == nil {
 		e.metrics.exported.Add(float64(len(batch)))
 		return nil
 	}
+
 	e.metrics.dropped.WithLabelValues(droppedExport).Add(float64(len(batch)))
 	if now := e.now(); e.loggedAt.IsZero() || now.Sub(e.loggedAt) >= logPeriod {
 		e.log.Warn("spans not exported", "endpoint", e.cfg.OTLPEndpoint, "spans", len(batch), "err", err)
@@ -132,23 +142,27 @@ func (e *exporter) ExportSpans(_ context.Context, batch []sdk.ReadOnlySpan) erro
 	return nil
 }
 
-// stopping exports what waits, for at most stopTimeout, and closes the connection.
+// stopping exports the queued spans, for at most stopTimeout, and closes the connection to the
+// collector.
 func (e *exporter) stopping(error) error {
 	batches := e.queue.batches.Swap(nil)
 	if batches == nil {
 		return nil
 	}
+
 	defer time.AfterFunc(stopTimeout, e.cancel).Stop()
 	defer e.cancel()
 	err := (*batches).Shutdown(context.Background())
-	e.metrics.dropped.WithLabelValues(droppedAtStop).Add(float64(e.queue.waiting.Swap(0))) // ended while the processor did
+	// Spans that ended during the processor's shutdown.
+	e.metrics.dropped.WithLabelValues(droppedAtStop).Add(float64(e.queue.waiting.Swap(0)))
 	if err != nil {
 		e.log.Warn("connection to the collector not closed", "err", err)
 	}
 	return nil
 }
 
-// Shutdown implements sdk.SpanExporter: the processor calls it when all batches are gone.
+// Shutdown implements sdk.SpanExporter. The batch processor calls it after it has exported the last
+// batch.
 func (e *exporter) Shutdown(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()

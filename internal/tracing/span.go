@@ -15,28 +15,31 @@ import (
 )
 
 const (
-	// maxSpans bounds the spans of one request or background task: a query over years reads thousands of ranges, and
-	// nobody looks at each. The root says how many were left out.
+	// maxSpans limits the number of spans of one request or background task. A query over years of
+	// data reads thousands of byte ranges, which are too many to inspect. The root span records the
+	// number of omitted spans.
 	maxSpans = 500
-	// maxText bounds a text in a span, in bytes.
+	// maxText is the maximum length in bytes of a span's name, status message or string attribute.
 	maxText = 2048
 )
 
-// Span is an operation of a trace. The zero value records nothing: whoever has one may call all methods, and pays next to
-// nothing for it. End it once. It belongs to one goroutine.
+// Span is one operation in a trace. The zero value records nothing, and all its methods are safe
+// and cheap to call. A Span must be used by only one goroutine, and End must be called once.
 type Span struct{ a *active }
 
-// active is what a context carries of a trace that is recorded.
+// active is the context value that holds the current span of a sampled trace.
 //
-// It has a context key of its own beside OpenTelemetry's, because Prometheus' engine puts spans of the global provider
-// into its contexts, which record nothing and know no tracer of ours.
+// It is stored under its own context key, in addition to OpenTelemetry's key. Prometheus' engine
+// replaces OpenTelemetry's value with spans of the global provider, which record nothing and do not
+// lead back to our tracer.
 type active struct {
 	span   trace.Span
 	tracer trace.Tracer
 	root   *root
 }
 
-// root is shared by all spans of one request or background task.
+// root holds the root span and the span count, which all spans of one request or background task
+// share.
 type root struct {
 	span    trace.Span
 	started atomic.Int64
@@ -49,8 +52,9 @@ func fromContext(ctx context.Context) *active {
 	return a
 }
 
-// Start begins a span below the one in ctx and returns a context with it. When ctx has none, because tracing is off or
-// the request is not sampled, it returns ctx and the zero Span, and allocates nothing.
+// Start starts a child of the span in ctx and returns a context that carries the child. If ctx has
+// no span, because tracing is disabled or the request is not sampled, Start returns ctx and the
+// zero Span without allocating.
 func Start(ctx context.Context, name string) (context.Context, Span) {
 	a := fromContext(ctx)
 	if a == nil || a.root.started.Add(1) > maxSpans {
@@ -70,13 +74,15 @@ func begin(ctx context.Context, tracer trace.Tracer, r *root, name string, optio
 	return context.WithValue(ctx, activeKey{}, a), Span{a}
 }
 
-// Current returns the span in ctx, to add to it. Its End is up to whoever began it.
+// Current returns the span in ctx, so that the caller can add attributes. The caller must not end
+// the span, because the code that started it does so.
 func Current(ctx context.Context) Span { return Span{fromContext(ctx)} }
 
-// Recording reports whether the span goes anywhere. Ask it before computing what only a span needs.
+// Recording reports whether the span is being recorded. Check it before computing a value that only
+// the span needs.
 func (s Span) Recording() bool { return s.a != nil }
 
-// TraceID returns the trace's ID in hexadecimal digits, empty for the zero Span.
+// TraceID returns the hexadecimal trace ID, or an empty string for the zero Span.
 func (s Span) TraceID() string {
 	if s.a == nil {
 		return ""
@@ -84,28 +90,29 @@ func (s Span) TraceID() string {
 	return s.a.span.SpanContext().TraceID().String()
 }
 
-// Int adds a number.
+// Int sets an integer attribute on the span.
 func (s Span) Int(key string, value int64) {
 	if s.a != nil {
 		s.a.span.SetAttributes(attribute.Int64(key, value))
 	}
 }
 
-// String adds a text, cut to 2 KiB.
+// String sets a string attribute on the span. The value is truncated to 2 KiB.
 func (s Span) String(key, value string) {
 	if s.a != nil {
 		s.a.span.SetAttributes(attribute.String(key, cut(value)))
 	}
 }
 
-// Rename gives the span another name.
+// Rename changes the name of the span.
 func (s Span) Rename(name string) {
 	if s.a != nil {
 		s.a.span.SetName(cut(name))
 	}
 }
 
-// Fail marks the span as failed, with the error's text and kind. A nil error does nothing.
+// Fail marks the span as failed and records the message and kind of err. It does nothing if err is
+// nil.
 func (s Span) Fail(err error) {
 	if s.a == nil || err == nil {
 		return
@@ -114,14 +121,15 @@ func (s Span) Fail(err error) {
 	s.a.span.SetStatus(codes.Error, cut(err.Error()))
 }
 
-// FailBecause marks the span as failed, for a reason that is no error value.
+// FailBecause marks the span as failed with the given reason. Use it if there is no error value to
+// pass to Fail.
 func (s Span) FailBecause(reason string) {
 	if s.a != nil {
 		s.a.span.SetStatus(codes.Error, cut(reason))
 	}
 }
 
-// End ends the span. Spans below it may end later.
+// End ends the span. Its child spans may end later.
 func (s Span) End() {
 	if s.a == nil {
 		return
@@ -134,8 +142,8 @@ func (s Span) End() {
 	s.a.span.End()
 }
 
-// cut makes a text of a client's fit for a span: of bounded size, and valid UTF-8, because one that is not fails the export
-// of the whole batch.
+// sanitize truncates a client-supplied string to about maxText bytes and replaces invalid UTF-8. A
+// single invalid string would fail the export of the whole batch.
 func cut(text string) string {
 	if len(text) <= maxText {
 		return strings.ToValidUTF8(text, "\uFFFD")
@@ -147,7 +155,8 @@ func cut(text string) string {
 	return strings.ToValidUTF8(text[:end], "\uFFFD") + "…"
 }
 
-// Context returns ctx with the span, for work that another goroutine does below it; ctx itself for the zero Span.
+// Context returns a copy of ctx that carries the span, so that another goroutine can start child
+// spans. It returns ctx itself for the zero Span.
 func (s Span) Context(ctx context.Context) context.Context {
 	if s.a == nil {
 		return ctx
@@ -155,11 +164,13 @@ func (s Span) Context(ctx context.Context) context.Context {
 	return context.WithValue(trace.ContextWithSpan(ctx, s.a.span), activeKey{}, s.a)
 }
 
-// Parent is what another process needs to go on with a trace below a span, where the W3C's text is too long: the ID of the
-// trace and that of the span. The zero Parent is none.
+// Parent holds the trace ID and span ID that another process needs to continue a trace. It is a
+// compact binary alternative to the W3C traceparent header. The zero value means that there is no
+// trace.
 type Parent [24]byte
 
-// Parent returns the span as the parent of others; the zero Parent for the zero Span.
+// Parent returns the IDs that another process needs to start a child of this span. It returns the
+// zero Parent for the zero Span.
 func (s Span) Parent() (p Parent) {
 	if s.a != nil {
 		c := s.a.span.SpanContext()
@@ -169,10 +180,11 @@ func (s Span) Parent() (p Parent) {
 	return p
 }
 
-// metadataKey is the key of gRPC's metadata that carries a Parent.
+// metadataKey is the gRPC metadata key that carries a Parent.
 const metadataKey = "duramen-trace-bin"
 
-// Outgoing returns the context of a call whose server goes on with the trace in ctx, by ContinueCall.
+// Outgoing adds the current span of ctx to the metadata of an outgoing gRPC call. The server
+// continues the trace with ContinueCall.
 func Outgoing(ctx context.Context) context.Context {
 	parent := Current(ctx).Parent()
 	if parent == (Parent{}) {
@@ -181,7 +193,8 @@ func Outgoing(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, metadataKey, string(parent[:]))
 }
 
-// ContinueCall is Continue for a call of gRPC whose context is ctx.
+// ContinueCall is like Continue, but takes the Parent from the metadata of the incoming gRPC call
+// in ctx.
 func (p *Provider) ContinueCall(ctx context.Context, name string) (context.Context, Span) {
 	var parent Parent
 	if sent := metadata.ValueFromIncomingContext(ctx, metadataKey); len(sent) == 1 && len(sent[0]) == len(parent) {

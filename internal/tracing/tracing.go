@@ -1,6 +1,7 @@
-// Package tracing owns spans: which requests are traced, how a trace crosses HTTP, and the export to an OpenTelemetry
-// collector by OTLP. It refuses to make anybody wait for a collector, and sets nothing global: who begins a trace has
-// the Provider, what is below finds the trace in its context. Read docs/tracing.md next for which spans there are.
+// Package tracing samples requests, records their spans, and exports the spans to an OpenTelemetry
+// collector via OTLP. A Provider starts a trace with Request or Task, and the code below it adds
+// spans through the context with Start. Requests never wait for the collector. The package does not
+// modify OpenTelemetry's global state.
 package tracing
 
 import (
@@ -21,26 +22,28 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// Identity says which process the spans come from.
+// Identity identifies the process that produces the spans.
 type Identity struct {
-	// Version is the program's, Instance tells processes of one service apart.
+	// Version is the version of the binary. Instance distinguishes the processes of one service.
 	Version, Instance string
 }
 
-// Provider begins traces. A nil Provider, like one without an endpoint, begins none. Safe for concurrent use.
+// Provider starts traces. A nil Provider, or a Provider without an endpoint, starts no traces. It
+// is safe for concurrent use.
 type Provider struct {
 	cfg     Config
 	log     *slog.Logger
 	now     func() time.Time
 	metrics *metrics
 	queue   *queue
-	tracer  trace.Tracer // nil when off
+	tracer  trace.Tracer // nil if tracing is disabled
 }
 
-// New checks cfg and builds the provider. It starts nothing; while the service does not run, spans are dropped.
+// New validates cfg and returns a Provider. It starts no goroutines. Spans are dropped unless the
+// service returned by Provider.Service is running.
 //
-// Attributes of the process may be added and replaced by OTEL_RESOURCE_ATTRIBUTES and OTEL_SERVICE_NAME, which
-// OpenTelemetry's SDK reads here.
+// The environment variables OTEL_RESOURCE_ATTRIBUTES and OTEL_SERVICE_NAME add or override resource
+// attributes.
 func New(
 	cfg Config, id Identity, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) (*Provider, error) {
@@ -51,6 +54,7 @@ func New(
 	if cfg.OTLPEndpoint == "" {
 		return p, nil
 	}
+
 	process, err := resource.New(context.Background(),
 		resource.WithTelemetrySDK(),
 		resource.WithHost(),
@@ -64,26 +68,29 @@ func New(
 	if err != nil {
 		return nil, fmt.Errorf("attributes of traces: %w", err)
 	}
+
 	p.queue = &queue{metrics: p.metrics}
 	p.tracer = sdk.NewTracerProvider(
 		sdk.WithResource(process),
-		sdk.WithSampler(sdk.AlwaysSample()), // Request has decided
+		sdk.WithSampler(sdk.AlwaysSample()), // Provider.Request makes the sampling decision
 		sdk.WithSpanProcessor(p.queue),
 	).Tracer("github.com/duramendb/duramen")
 	return p, nil
 }
 
-// Enabled reports whether anything is traced.
+// Enabled reports whether tracing is enabled.
 func (p *Provider) Enabled() bool { return p != nil && p.tracer != nil }
 
-// Request begins the trace of a request, or goes on with the one that its header traceparent names: then it is sampled if
-// the caller says so. It returns the zero Span when the request is not sampled.
+// Request starts the trace of an HTTP request. If the request has a valid traceparent header,
+// Request continues that trace and follows the caller's sampling decision. It returns the zero Span
+// if the request is not sampled.
 func (p *Provider) Request(ctx context.Context, header http.Header, name string) (context.Context, Span) {
 	if !p.Enabled() {
 		return ctx, Span{}
 	}
+
 	sampled := false
-	if header.Get("Traceparent") != "" { // spelt as net/http has it, which takes no allocation
+	if header.Get("Traceparent") != "" { // the canonical spelling avoids an allocation
 		ctx = propagation.TraceContext{}.Extract(ctx, propagation.HeaderCarrier(header))
 	}
 	if caller := trace.SpanContextFromContext(ctx); caller.IsValid() {
@@ -94,11 +101,13 @@ func (p *Provider) Request(ctx context.Context, header http.Header, name string)
 	if !sampled {
 		return ctx, Span{}
 	}
+
 	return p.root(ctx, name, trace.SpanKindServer)
 }
 
-// Continue goes on with a trace that another process records, by the Parent that it has sent. It returns the zero Span for
-// the zero Parent, and when tracing is off here.
+// Continue starts a span in a trace that another process began, as a child of the Parent that the
+// process sent. It returns the zero Span if parent is zero or if tracing is disabled in this
+// process.
 func (p *Provider) Continue(ctx context.Context, parent Parent, name string) (context.Context, Span) {
 	if parent == (Parent{}) || !p.Enabled() {
 		return ctx, Span{}
@@ -108,7 +117,8 @@ func (p *Provider) Continue(ctx context.Context, parent Parent, name string) (co
 	return p.root(trace.ContextWithRemoteSpanContext(ctx, trace.NewSpanContext(c)), name, trace.SpanKindServer)
 }
 
-// Task begins the trace of something that no request waits for. Below a span it begins a span like Start.
+// Task starts the trace of a background task, which is always sampled. If ctx already has a span,
+// Task starts a child span like Start.
 func (p *Provider) Task(ctx context.Context, name string) (context.Context, Span) {
 	if fromContext(ctx) != nil {
 		return Start(ctx, name)
@@ -125,8 +135,9 @@ func (p *Provider) root(ctx context.Context, name string, kind trace.SpanKind) (
 	return begin(ctx, p.tracer, r, name, trace.WithSpanKind(kind))
 }
 
-// Service returns the export's life: it connects without waiting for the collector, exports, and at the stop exports
-// what is left within two seconds. It should stop after everything that begins spans.
+// Service returns the service that exports spans. It starts without waiting for the collector. At
+// shutdown, it spends at most two seconds exporting the remaining spans. It should be stopped after
+// all components that start spans.
 func (p *Provider) Service() *service.Service {
 	if !p.Enabled() {
 		return service.NewService("tracing", service.Phases{})

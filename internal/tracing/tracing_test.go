@@ -54,7 +54,7 @@ func defaults(t testing.TB, args ...string) Config {
 	return c
 }
 
-// node is a provider that runs.
+// node is a running Provider with its log output.
 type node struct {
 	*Provider
 	log  *bytes.Buffer
@@ -107,7 +107,7 @@ func TestSpansOfARequestReachTheCollector(t *testing.T) {
 	child.Int("samples", 7)
 	child.String("long", strings.Repeat("x", 3000))
 	child.Fail(errkind.New(errkind.Unavailable, "disk is full"))
-	_, grandchild := n.Task(below, "ship") // a task within a request belongs to it
+	_, grandchild := n.Task(below, "ship") // a task within a request becomes a child span
 	grandchild.End()
 	Current(ctx).String("yes", "true")
 	child.End()
@@ -148,7 +148,6 @@ func TestHeadersOfTheEnvironment(t *testing.T) {
 	require.Equal(t, []string{"k2"}, c.Headers()[0]["x-api-key"])
 }
 
-// TestATraceGoesOnInAnotherProcess, which gets a few bytes of it.
 func TestATraceGoesOnInAnotherProcess(t *testing.T) {
 	c := startCollector(t, nil)
 	here := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
@@ -177,8 +176,8 @@ func TestATraceGoesOnInAnotherProcess(t *testing.T) {
 	}))
 }
 
-// TestTextsThatAreNotUTF8: clients choose paths and headers, and a span with one such text must not take the batch with it
-// that it is exported in.
+// Clients control paths and headers. A span that contains invalid UTF-8 from a client must not fail
+// the export of its batch.
 func TestTextsThatAreNotUTF8(t *testing.T) {
 	c := startCollector(t, nil)
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
@@ -264,7 +263,7 @@ func TestARequestWithVeryManySpansIsBounded(t *testing.T) {
 	require.Equal(t, "10", byName(spans)["r"].Attributes["spans.left_out"])
 }
 
-// freePort returns an address at which nobody listens.
+// freePort returns a loopback address that has no listener.
 func freePort(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -278,7 +277,7 @@ func TestACollectorThatIsAwayHoldsNobodyUp(t *testing.T) {
 	const requests = 3 * queueSpans
 	for range requests {
 		_, s := n.Request(t.Context(), traceparent("01"), "r")
-		s.End() // must not wait
+		s.End() // must not block
 	}
 	require.NotZero(t, n.dropped(droppedQueueFull))
 	begin := time.Now()
@@ -436,7 +435,7 @@ func FuzzHeaders(f *testing.F) {
 	})
 }
 
-// BenchmarkRequest is a request with five spans below it, as a write has.
+// BenchmarkRequest traces a request with five nested spans, like a typical write.
 func BenchmarkRequest(b *testing.B) {
 	for name, args := range map[string][]string{
 		"off":  nil,

@@ -1,8 +1,10 @@
-// Package yamltext encodes values as YAML so that every string is decoded unchanged.
+// Package yamltext encodes values as YAML so that every string is decoded unchanged. Marshal
+// returns a document, and Node returns a tree for further editing.
 //
-// The YAML library writes every multi-line string as a block scalar. If the string starts with white
-// space or a line break, that block is invalid or decodes to another string. The library's
-// Node.Encode parses its own output and has the same fault, so this package builds the nodes itself.
+// The YAML library writes every multi-line string as a block scalar. If the string starts with
+// white space or a line break, that block is invalid or decodes to another string. The library's
+// Node.Encode parses its own output and has the same fault, so this package builds the nodes
+// itself.
 package yamltext
 
 import (
@@ -33,8 +35,8 @@ func Marshal(v any) ([]byte, error) {
 	return yaml.Marshal(node)
 }
 
-// Node returns the YAML tree of v. It honours yaml.Marshaler, encoding.TextMarshaler and the struct tag
-// options "omitempty", "inline" and "-". Map keys must be strings, and are sorted.
+// Node returns the YAML tree of v. It honors yaml.Marshaler, encoding.TextMarshaler and the struct
+// tag options "omitempty", "inline" and "-". Map keys must be strings, and are sorted.
 func Node(v any) (*yaml.Node, error) {
 	value := reflect.ValueOf(v)
 	if v == nil || value.Kind() == reflect.Pointer && value.IsNil() {
@@ -78,7 +80,8 @@ func Node(v any) (*yaml.Node, error) {
 	}
 }
 
-// stringNode keeps the readable plain and block styles for strings that are safe in them.
+// stringNode returns a scalar node for s. It forces double quotes if the more readable plain and
+// block styles would not preserve s.
 func stringNode(s string) *yaml.Node {
 	node := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: s}
 	unprintable := func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }
