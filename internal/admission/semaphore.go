@@ -66,7 +66,7 @@ type Config struct {
 type QueueFullError struct{ Waiting, Most int }
 
 func (e *QueueFullError) Error() string {
-	return fmt.Sprintf("%d requests of the tenant wait already; %d may", e.Waiting, e.Most)
+	return fmt.Sprintf("queue is full: the tenant has %d queued requests (limit: %d)", e.Waiting, e.Most)
 }
 
 // Request describes the capacity that a caller wants to acquire from a Semaphore.

@@ -28,7 +28,7 @@ func requireUnused(t *testing.T, s *Semaphore) {
 	t.Helper()
 	require.Zero(t, s.held)
 	require.Zero(t, s.waiting)
-	require.Empty(t, s.tenants, "a tenant without requests is forgotten")
+	require.Empty(t, s.tenants, "idle tenants must be removed")
 }
 
 func TestAcquireAndRelease(t *testing.T) {
@@ -45,7 +45,7 @@ func TestAcquireAndRelease(t *testing.T) {
 	release() // a second call is a no-op
 	requireUnused(t, s)
 	release, err = s.Acquire(ctx, Request{Tenant: "a", Slow: true})
-	require.NoError(t, err, "what is free is given at once")
+	require.NoError(t, err, "free capacity must be granted even if the context is canceled")
 	release()
 	requireUnused(t, s)
 }
@@ -154,7 +154,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 		want map[string][]string // tenant → seconds at which its requests are granted
 	}{
 		{
-			name: "the next permit is for the tenant that holds least", n: 4,
+			name: "the tenant that holds the fewest slots is served next", n: 4,
 			run: func(s *script) {
 				for range 64 {
 					s.request(0, Request{Tenant: "loud"}, long)
@@ -164,7 +164,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 			want: map[string][]string{"small": {"10"}},
 		},
 		{
-			name: "with eight permits another need not wait at all", n: 8,
+			name: "with eight slots the reserve admits another tenant immediately", n: 8,
 			run: func(s *script) {
 				for range 64 {
 					s.request(0, Request{Tenant: "loud"}, long)
@@ -175,7 +175,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 			want: map[string][]string{"small": {"3"}, "tiny": {"4"}},
 		},
 		{
-			name: "two that wait share", n: 1,
+			name: "two waiting tenants alternate", n: 1,
 			run: func(s *script) {
 				for i := range 4 {
 					s.request(time.Duration(i)*time.Millisecond, Request{Tenant: "a"}, long)
@@ -187,7 +187,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 			want: map[string][]string{"a": {"0", "20", "40", "60"}, "b": {"10", "30", "50"}},
 		},
 		{
-			name: "tenants who come with one request at a time starve nobody", n: 1,
+			name: "tenants with one request at a time do not starve a queued tenant", n: 1,
 			run: func(s *script) {
 				for i := range 3 {
 					s.request(time.Duration(i)*time.Millisecond, Request{Tenant: "a"}, long)
@@ -200,7 +200,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 			want: map[string][]string{"a": {"0", "30", "60"}},
 		},
 		{
-			name: "slow requests that hang leave permits for others", n: 4,
+			name: "hanging slow requests leave slots for other requests", n: 4,
 			run: func(s *script) {
 				for range 10 {
 					s.request(0, Request{Tenant: "a", Slow: true}, time.Minute)
@@ -280,7 +280,7 @@ func TestALargeRequestIsNotStarvedBySmallOnes(t *testing.T) {
 		release, err := s.Acquire(t.Context(), Request{Tenant: "large", Weight: 5000})
 		require.NoError(t, err)
 		require.Less(t, time.Since(start), 30*time.Second)
-		require.Equal(t, int64(1000), s.held[anyRequest], "more than the capacity counts as all of it")
+		require.Equal(t, int64(1000), s.held[anyRequest], "a weight above the capacity must be clamped to the capacity")
 		release()
 		cancel()
 		wg.Wait()
@@ -310,7 +310,7 @@ func TestTheReserveIsForThoseWhoHoldLittle(t *testing.T) {
 		}()
 		synctest.Wait()
 		small, err := s.Acquire(ctx, Request{Tenant: "small", Weight: 150})
-		require.NoError(t, err, "the first of a tenant may have any size")
+		require.NoError(t, err, "a tenant's first request may use the reserve regardless of its weight")
 		_, err = s.Acquire(ctx, Request{Tenant: "small", Weight: 1})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.ErrorIs(t, <-large, context.DeadlineExceeded)
@@ -342,7 +342,7 @@ func TestWhoGivesUpHoldsNobodyBack(t *testing.T) {
 			second <- err
 		}()
 		synctest.Wait()
-		require.Empty(t, second, "it would fit, and came later")
+		require.Empty(t, second, "the second request fits but must not overtake the first")
 		cancel()
 		require.ErrorIs(t, <-first, context.Canceled)
 		require.NoError(t, <-second)

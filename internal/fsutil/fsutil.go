@@ -51,7 +51,7 @@ func WriteJSON(name string, v any) error {
 
 // ErrCorrupt is wrapped by ReadJSON if a file is not valid JSON. For example, some disks leave an
 // empty file after a power failure.
-var ErrDamaged = errors.New("damaged file")
+var ErrDamaged = errors.New("corrupt file")
 
 // ReadJSON decodes a small JSON file into v. The error wraps fs.ErrNotExist if the file is missing,
 // and ErrCorrupt if it is not valid JSON. In the latter case, v may be partially modified.
@@ -61,7 +61,7 @@ func ReadJSON(name string, v any) error {
 		return err
 	}
 	if err := json.Unmarshal(data, v); err != nil {
-		return fmt.Errorf("%w: %s with %d bytes: %w", ErrDamaged, name, len(data), err)
+		return fmt.Errorf("%w: %s (%d bytes): %w", ErrDamaged, name, len(data), err)
 	}
 	return nil
 }
@@ -86,7 +86,7 @@ func SyncDir(name string) error {
 		return err
 	}
 	if err := errors.Join(dir.Sync(), dir.Close()); err != nil {
-		return fmt.Errorf("sync folder %s: %w", name, err)
+		return fmt.Errorf("sync directory %s: %w", name, err)
 	}
 	return nil
 }
@@ -96,7 +96,7 @@ func SyncDir(name string) error {
 func Space(dir string) (free, size int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
-		return 0, 0, errkind.New(errkind.Unavailable, "free space of %s: %w", dir, err)
+		return 0, 0, errkind.New(errkind.Unavailable, "get free disk space of %s: %w", dir, err)
 	}
 	return int64(st.Bavail) * st.Bsize, int64(st.Blocks) * st.Bsize, nil //nolint:gosec // no volume has 2^63 bytes
 }
@@ -106,7 +106,7 @@ func Space(dir string) (free, size int64, err error) {
 func RequireSpace(dir string, need, reserve int64) error {
 	free, _, err := Space(dir)
 	if err == nil && free < need+reserve {
-		err = errkind.New(errkind.Unavailable, "volume of %s has %d bytes free; about %d are needed, and %d are to stay free",
+		err = errkind.New(errkind.Unavailable, "not enough disk space: the volume of %s has %d bytes free, but about %d are needed and %d must stay free",
 			dir, free, need, reserve)
 	}
 	return err

@@ -22,7 +22,7 @@ func TestWriteFileReplaces(t *testing.T) {
 	}
 	entries, err := os.ReadDir(dir)
 	require.NoError(t, err)
-	require.Len(t, entries, 1, "nothing else stays")
+	require.Len(t, entries, 1, "no temporary file must remain")
 	require.Error(t, WriteFile(filepath.Join(dir, "none", "state.json"), nil))
 }
 
@@ -43,7 +43,7 @@ func TestRemove(t *testing.T) {
 	require.NoError(t, WriteFile(name, nil))
 	require.NoError(t, Remove(name))
 	require.NoFileExists(t, name)
-	require.NoError(t, Remove(name), "it may be repeated")
+	require.NoError(t, Remove(name), "Remove must be idempotent")
 }
 
 func TestRequireSpace(t *testing.T) {
@@ -56,7 +56,7 @@ func TestRequireSpace(t *testing.T) {
 	for need, reserve := range map[int64]int64{1 << 60: 0, 1: 1 << 60} {
 		err := RequireSpace(dir, need, reserve)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		require.ErrorContains(t, err, "are to stay free")
+		require.ErrorContains(t, err, "must stay free")
 	}
 	require.Equal(t, errkind.Unavailable, errkind.Of(RequireSpace(filepath.Join(dir, "missing"), 1, 0)))
 }

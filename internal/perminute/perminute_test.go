@@ -14,10 +14,10 @@ func TestCounter(t *testing.T) {
 		return rate
 	}
 	require.Zero(t, at(600, 0))
-	require.InDelta(t, 3, at(610, 30), 0, "of the first minute so far")
+	require.InDelta(t, 3, at(610, 30), 0, "rate of the first minute so far")
 	n, _ := c.Minute(time.Unix(610, 0))
 	require.Equal(t, 30, n)
-	require.InDelta(t, 0.5, at(665, 600), 0, "of the last whole minute")
+	require.InDelta(t, 0.5, at(665, 600), 0, "rate of the last complete minute")
 	n, _ = c.Minute(time.Unix(670, 0))
 	require.Equal(t, 30, n)
 	require.InDelta(t, 10, at(720, 0), 0)

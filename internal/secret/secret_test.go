@@ -30,7 +30,7 @@ func TestASecretDoesNotShowItself(t *testing.T) {
 	require.NotContains(t, out.String(), "hunter2")
 	require.NotContains(t, out.String(), fmt.Sprintf("%x", "hunter2"))
 	require.Contains(t, string(y), "password: "+Masked)
-	require.Contains(t, string(y), `unset: ""`, "what is not set does not look as if it were")
+	require.Contains(t, string(y), `unset: ""`, "an empty secret must not be masked")
 }
 
 func TestURLsShowNoPassword(t *testing.T) {

@@ -33,7 +33,7 @@ func TestLifeInOrder(t *testing.T) {
 	require.NoError(t, s.Stop(), "stop is idempotent")
 	require.Equal(t, Terminated, s.State())
 	require.Equal(t, []string{"starting", "running", "stopping"}, story)
-	require.Error(t, s.Start(t.Context()), "a service lives once")
+	require.Error(t, s.Start(t.Context()), "a service must not start twice")
 }
 
 func TestFailedStartStopsAndNamesTheService(t *testing.T) {
@@ -63,7 +63,7 @@ func TestCancelledStartStopsTheService(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	s := NewService("s", Phases{Starting: func(ctx context.Context) error { cancel(); <-ctx.Done(); return ctx.Err() }})
 	require.ErrorIs(t, s.Start(ctx), context.Canceled)
-	require.NoError(t, s.Stop(), "it did what it was asked to do")
+	require.NoError(t, s.Stop(), "a requested stop is not an error")
 	require.Equal(t, Terminated, s.State())
 	<-s.Done()
 }

@@ -64,9 +64,9 @@ func TestFilesAreReadAgainWhenTheyChange(t *testing.T) {
 
 	newCert, newKey := after.Issue(t, "server")
 	certtest.Replace(t, newCert, cert)
-	require.True(t, trusts(before), "half a renewal changes nothing")
+	require.True(t, trusts(before), "a new certificate without its key must be ignored")
 	require.True(t, trusts(before))
-	require.Equal(t, 1, strings.Count(log.String(), "\n"), "it is said once, and not for each handshake")
+	require.Equal(t, 1, strings.Count(log.String(), "\n"), "the failure must be logged once, not for each handshake")
 	certtest.Replace(t, newKey, key)
 	require.True(t, trusts(after))
 	require.False(t, trusts(before))
@@ -80,7 +80,7 @@ func TestClientsShowACertificateWhereItIsDemanded(t *testing.T) {
 	for name, tc := range map[string]struct {
 		of *certtest.Authority
 		ok bool
-	}{"none": {nil, false}, "a foreign one": {others, false}, "ours": {ours, true}} {
+	}{"none": {nil, false}, "untrusted CA": {others, false}, "trusted CA": {ours, true}} {
 		c := ClientConfig{CAFile: ours.File, ServerName: "127.0.0.1"}
 		if tc.of != nil {
 			c.CertFile, c.KeyFile = tc.of.Issue(t, "client")
@@ -103,9 +103,9 @@ func TestFilesThatCannotBeUsedAreNamed(t *testing.T) {
 		want  []string
 	}{
 		"a missing certificate": {(&ClientConfig{Enabled: true, CertFile: "/nowhere", KeyFile: key}).CheckFiles, []string{"cert_file /nowhere"}},
-		"another's key":         {(&ServerConfig{CertFile: cert, KeyFile: otherKey}).CheckFiles, []string{cert, otherKey, "does not match"}},
-		"a missing authority":   {(&ClientConfig{Enabled: true, CAFile: "/nowhere"}).CheckFiles, []string{"ca_file", "/nowhere"}},
-		"an authority of words": {
+		"mismatched key":        {(&ServerConfig{CertFile: cert, KeyFile: otherKey}).CheckFiles, []string{cert, otherKey, "does not match"}},
+		"a missing CA file":     {(&ClientConfig{Enabled: true, CAFile: "/nowhere"}).CheckFiles, []string{"ca_file", "/nowhere"}},
+		"a CA file without PEM": {
 			(&ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: words}).CheckFiles, []string{"client_ca_file", words, "no certificate"},
 		},
 	} {
@@ -122,12 +122,12 @@ func TestFilesThatCannotBeUsedAreNamed(t *testing.T) {
 
 func TestSettingsThatCannotBe(t *testing.T) {
 	for name, c := range map[string]ClientConfig{
-		"half a pair": {Enabled: true, CertFile: "x"}, "files without": {CAFile: "x"},
+		"certificate without key": {Enabled: true, CertFile: "x"}, "files with TLS disabled": {CAFile: "x"},
 	} {
 		require.Error(t, c.Validate(), name)
 	}
 	for name, c := range map[string]ServerConfig{
-		"half a pair": {CertFile: "x"}, "clients only": {ClientCAFile: "x"},
+		"certificate without key": {CertFile: "x"}, "client CA without certificate": {ClientCAFile: "x"},
 	} {
 		require.Error(t, c.Validate(), name)
 	}

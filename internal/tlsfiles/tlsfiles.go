@@ -31,23 +31,23 @@ type ClientConfig struct {
 
 // RegisterFlags registers the client TLS flags under the given prefix.
 func (c *ClientConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
-	f.BoolVar(&c.Enabled, prefix+".enabled", false, "Speak TLS to other processes.")
+	f.BoolVar(&c.Enabled, prefix+".enabled", false, "Use TLS for connections to other instances.")
 	f.StringVar(&c.CertFile, prefix+".cert-file", "",
-		"Certificate to present to other processes, in PEM. Files of TLS are read again when they change.")
-	f.StringVar(&c.KeyFile, prefix+".key-file", "", "Key of the certificate, in PEM.")
+		"Path of the PEM client certificate to present to other instances. TLS files are reloaded when they change.")
+	f.StringVar(&c.KeyFile, prefix+".key-file", "", "Path of the PEM private key of the client certificate.")
 	f.StringVar(&c.CAFile, prefix+".ca-file", "",
-		"Certificates of the authorities to trust, in PEM. Empty: those of the system.")
+		"Path of the PEM CA certificates used to verify other instances. If empty, the system's CA certificates are used.")
 	f.StringVar(&c.ServerName, prefix+".server-name", "",
-		"Name that certificates of other processes must have. Empty: the host of their address.")
+		"Server name that the certificates of other instances must contain. If empty, the host of the instance's address is used.")
 }
 
 // Validate checks that the client TLS settings are consistent. It does not read the files.
 func (c *ClientConfig) Validate() error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
-		return errors.New("cert_file and key_file go together")
+		return errors.New("cert_file and key_file must be set together")
 	}
 	if !c.Enabled && (c.CertFile != "" || c.CAFile != "" || c.ServerName != "") {
-		return errors.New("files or a name are given, but enabled is false")
+		return errors.New("enabled must be true if cert_file, ca_file or server_name is set")
 	}
 	return nil
 }
@@ -66,10 +66,10 @@ type ServerConfig struct {
 // RegisterFlags registers the server TLS flags under the given prefix.
 func (c *ServerConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
 	f.StringVar(&c.CertFile, prefix+".cert-file", "",
-		"Certificate of the server, in PEM; with it the listener speaks TLS only. Files of TLS are read again when they change.")
-	f.StringVar(&c.KeyFile, prefix+".key-file", "", "Key of the certificate, in PEM.")
+		"Path of the PEM server certificate. If set, the listener accepts only TLS connections. TLS files are reloaded when they change.")
+	f.StringVar(&c.KeyFile, prefix+".key-file", "", "Path of the PEM private key of the server certificate.")
 	f.StringVar(&c.ClientCAFile, prefix+".client-ca-file", "",
-		"Certificates of authorities, in PEM. With it only clients that present a certificate of one of them are let in.")
+		"Path of the PEM CA certificates used to verify clients. If set, clients must present a certificate signed by one of these CAs (mutual TLS).")
 }
 
 // Enabled reports whether the listener uses TLS.
@@ -78,10 +78,10 @@ func (c *ServerConfig) Enabled() bool { return c.CertFile != "" }
 // Validate checks that the server TLS settings are consistent. It does not read the files.
 func (c *ServerConfig) Validate() error {
 	if (c.CertFile == "") != (c.KeyFile == "") {
-		return errors.New("cert_file and key_file go together")
+		return errors.New("cert_file and key_file must be set together")
 	}
 	if c.CertFile == "" && c.ClientCAFile != "" {
-		return errors.New("client_ca_file needs cert_file and key_file")
+		return errors.New("client_ca_file requires cert_file and key_file")
 	}
 	return nil
 }
@@ -164,7 +164,7 @@ func authorities(path string) (*x509.CertPool, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(data) {
-		return nil, fmt.Errorf("%s has no certificate in PEM", path)
+		return nil, fmt.Errorf("%s contains no certificate in PEM format", path)
 	}
 	return pool, nil
 }

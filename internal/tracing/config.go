@@ -37,17 +37,15 @@ const defaultSampleRatio = 0.01
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.OTLPEndpoint, "tracing.otlp-endpoint", "",
-		"Collector that takes traces by OTLP over gRPC, host:port such as localhost:4317. Empty: nothing is traced.")
-	f.BoolVar(&c.OTLPInsecure, "tracing.otlp-insecure", false, "Speak to the collector without TLS.")
+		"Address (host:port) of the collector that receives traces via OTLP over gRPC, such as localhost:4317. If empty, tracing is disabled.")
+	f.BoolVar(&c.OTLPInsecure, "tracing.otlp-insecure", false, "Connect to the trace collector without TLS.")
 	f.StringVar(&c.OTLPCAFile, "tracing.otlp-ca-file", "",
-		"PEM file of the authorities that may have signed the collector's certificate; empty means the system's.")
+		"Path of the PEM CA certificates used to verify the trace collector. If empty, the system's CA certificates are used.")
 	f.Var(&c.OTLPHeaders, "tracing.otlp-headers",
-		"Headers for the collector, name=value separated by commas, as for an API key. Other users of the machine can see "+
-			"flags; prefer the configuration file or the environment.")
+		"Comma-separated name=value headers to send to the trace collector, such as an API key. Flags are visible to other users of the machine, so prefer the configuration file or an environment variable.")
 	f.Float64Var(&c.SampleRatio, "tracing.sample-ratio", defaultSampleRatio,
-		"Share of requests that are traced, from 0 to 1. A request whose header traceparent says whether it is traced "+
-			"keeps to that. What runs by itself, cuts and uploads, is traced always.")
-	f.StringVar(&c.ServiceName, "tracing.service-name", "duramen", "Name of the service in traces.")
+		"Fraction of requests to trace, from 0 to 1. If a request has a traceparent header, its sampling decision applies instead. Background tasks, such as head compactions and block uploads, are always traced.")
+	f.StringVar(&c.ServiceName, "tracing.service-name", "duramen", "Service name reported in traces.")
 }
 
 // Validate checks the tracing settings and returns all problems, joined into one error.
@@ -55,21 +53,21 @@ func (c *Config) Validate() error {
 	var errs []error
 	if c.OTLPEndpoint != "" {
 		if host, port, err := net.SplitHostPort(c.OTLPEndpoint); err != nil || host == "" || port == "" {
-			errs = append(errs, fmt.Errorf("otlp_endpoint is %q; use host:port without a scheme, such as localhost:4317",
+			errs = append(errs, fmt.Errorf("otlp_endpoint is %q; must be host:port without a scheme, such as localhost:4317",
 				c.OTLPEndpoint))
 		}
 	}
 	if c.OTLPInsecure && c.OTLPCAFile != "" {
-		errs = append(errs, fmt.Errorf("otlp_ca_file is %q, but otlp_insecure turns TLS off; set one of them", c.OTLPCAFile))
+		errs = append(errs, fmt.Errorf("otlp_ca_file is %q, but otlp_insecure turns TLS off; set only one of them", c.OTLPCAFile))
 	}
 	if _, err := parseHeaders(string(c.OTLPHeaders)); err != nil {
 		errs = append(errs, fmt.Errorf("otlp_headers: %w", err))
 	}
 	if !(c.SampleRatio >= 0 && c.SampleRatio <= 1) { // written this way to reject NaN too
-		errs = append(errs, fmt.Errorf("sample_ratio is %g; use 0 to 1, such as %g", c.SampleRatio, defaultSampleRatio))
+		errs = append(errs, fmt.Errorf("sample_ratio is %g; must be between 0 and 1, such as %g", c.SampleRatio, defaultSampleRatio))
 	}
 	if c.ServiceName == "" {
-		errs = append(errs, errors.New("service_name is empty; use a name such as duramen"))
+		errs = append(errs, errors.New("service_name is empty; set a name such as duramen"))
 	}
 	return errors.Join(errs...)
 }
@@ -90,7 +88,7 @@ func parseHeaders(s string) (map[string]string, error) {
 	for i, pair := range strings.Split(s, ",") {
 		m := header.FindStringSubmatch(pair)
 		if m == nil || strings.HasSuffix(strings.ToLower(m[1]), "-bin") {
-			return nil, fmt.Errorf("entry %d is no header; use name=value, separated by commas", i+1)
+			return nil, fmt.Errorf("entry %d is not a valid header; must be name=value, with entries separated by commas", i+1)
 		}
 		headers[strings.ToLower(m[1])] = strings.TrimSpace(m[2]) // gRPC metadata keys are lower case
 	}

@@ -49,12 +49,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		exported: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_tracing_exported_spans_total",
-			Help: "Spans that the collector took. No rise while requests come means that sampling leaves them all out.",
+			Help: "Total number of spans that the trace collector accepted. It does not increase for requests that are not sampled.",
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_tracing_dropped_spans_total",
-			Help: "Spans that nobody will see, by reason. A rise means that the collector is away or slow, or that too " +
-				"much is sampled; requests do not suffer.",
+			Help: "Total number of spans dropped, by reason: queue_full (the collector is slow or too many requests are sampled), export_failed (the collector is unreachable or rejected the spans) or stopped (the exporter was not running). Requests are not affected.",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{droppedQueueFull, droppedExport, droppedAtStop} {
@@ -96,7 +95,7 @@ type exporter struct {
 	*Provider
 
 	otlp     *otlptrace.Exporter
-	life     context.Context //nolint:containedctx // ends exports stopTimeout after the stop; the SDK's own context does not
+	life     context.Context //nolint:containedctx // Unlike the SDK's context, it is canceled after stopTimeout.
 	cancel   context.CancelFunc
 	loggedAt time.Time
 }
@@ -115,7 +114,7 @@ func (e *exporter) starting(ctx context.Context) error {
 	e.life, e.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	batches := sdk.NewBatchSpanProcessor(e, sdk.WithMaxQueueSize(queueSpans), sdk.WithBatchTimeout(batchWait))
 	e.queue.batches.Store(&batches)
-	e.log.Info("tracing", "endpoint", e.cfg.OTLPEndpoint, "sample_ratio", e.cfg.SampleRatio)
+	e.log.Info("tracing enabled", "endpoint", e.cfg.OTLPEndpoint, "sample_ratio", e.cfg.SampleRatio)
 	return nil
 }
 
@@ -136,7 +135,7 @@ func (e *exporter) ExportSpans(_ context.Context, batch []sdk.ReadOnlySpan) erro
 
 	e.metrics.dropped.WithLabelValues(droppedExport).Add(float64(len(batch)))
 	if now := e.now(); e.loggedAt.IsZero() || now.Sub(e.loggedAt) >= logPeriod {
-		e.log.Warn("spans not exported", "endpoint", e.cfg.OTLPEndpoint, "spans", len(batch), "err", err)
+		e.log.Warn("span export failed", "endpoint", e.cfg.OTLPEndpoint, "spans", len(batch), "err", err)
 		e.loggedAt = now
 	}
 	return nil
@@ -156,7 +155,7 @@ func (e *exporter) stopping(error) error {
 	// Spans that ended during the processor's shutdown.
 	e.metrics.dropped.WithLabelValues(droppedAtStop).Add(float64(e.queue.waiting.Swap(0)))
 	if err != nil {
-		e.log.Warn("connection to the collector not closed", "err", err)
+		e.log.Warn("failed to close connection to trace collector", "err", err)
 	}
 	return nil
 }

@@ -66,7 +66,7 @@ func New(
 		resource.WithFromEnv(),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("attributes of traces: %w", err)
+		return nil, fmt.Errorf("build trace resource attributes: %w", err)
 	}
 
 	p.queue = &queue{metrics: p.metrics}
@@ -96,7 +96,7 @@ func (p *Provider) Request(ctx context.Context, header http.Header, name string)
 	if caller := trace.SpanContextFromContext(ctx); caller.IsValid() {
 		sampled = caller.IsSampled()
 	} else {
-		sampled = rand.Float64() < p.cfg.SampleRatio //nolint:gosec // nobody gains by guessing it
+		sampled = rand.Float64() < p.cfg.SampleRatio //nolint:gosec // Sampling is not security-sensitive.
 	}
 	if !sampled {
 		return ctx, Span{}

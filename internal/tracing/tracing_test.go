@@ -202,12 +202,12 @@ func TestWhoSamples(t *testing.T) {
 		header http.Header
 		want   bool
 	}{
-		"no request at 0":         {"0", http.Header{}, false},
-		"each request at 1":       {"1", http.Header{}, true},
-		"the caller wants it":     {"0", traceparent("01"), true},
-		"the caller does not":     {"1", traceparent("00"), false},
-		"a caller's nonsense":     {"0", http.Header{"Traceparent": {"00-zz-01"}}, false},
-		"a trace of zeros at all": {"1", http.Header{"Traceparent": {"00-" + strings.Repeat("0", 32) + "-" + callersSpan + "-01"}}, true},
+		"ratio 0":                {"0", http.Header{}, false},
+		"ratio 1":                {"1", http.Header{}, true},
+		"caller samples":         {"0", traceparent("01"), true},
+		"caller does not sample": {"1", traceparent("00"), false},
+		"malformed traceparent":  {"0", http.Header{"Traceparent": {"00-zz-01"}}, false},
+		"all-zero trace ID":      {"1", http.Header{"Traceparent": {"00-" + strings.Repeat("0", 32) + "-" + callersSpan + "-01"}}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, err := New(defaults(t, "-tracing.otlp-endpoint=localhost:1", "-tracing.sample-ratio", tc.ratio), Identity{},
@@ -218,7 +218,7 @@ func TestWhoSamples(t *testing.T) {
 			_, s = Start(ctx, "child")
 			require.Equal(t, tc.want, s.Recording())
 			_, s = p.Task(t.Context(), "cut")
-			require.True(t, s.Recording(), "tasks are few and traced always")
+			require.True(t, s.Recording(), "background tasks must always be traced")
 		})
 	}
 }
@@ -282,10 +282,10 @@ func TestACollectorThatIsAwayHoldsNobodyUp(t *testing.T) {
 	require.NotZero(t, n.dropped(droppedQueueFull))
 	begin := time.Now()
 	n.stop()
-	require.Less(t, time.Since(begin), 20*time.Second, "the stop is bounded")
+	require.Less(t, time.Since(begin), 20*time.Second, "shutdown must be bounded")
 	require.Equal(t, requests, n.dropped(droppedQueueFull)+n.dropped(droppedExport)+n.dropped(droppedAtStop))
 	require.Zero(t, testutil.ToFloat64(n.metrics.exported))
-	require.Contains(t, n.log.String(), "spans not exported")
+	require.Contains(t, n.log.String(), "span export failed")
 	_, late := n.Request(t.Context(), traceparent("01"), "r")
 	late.End()
 	require.NotZero(t, n.dropped(droppedAtStop))
@@ -342,11 +342,11 @@ func TestRefusedExportsAreCountedAndLoggedSeldom(t *testing.T) {
 	for range 10 {
 		export()
 	}
-	require.Equal(t, 1, strings.Count(log.String(), "spans not exported"))
+	require.Equal(t, 1, strings.Count(log.String(), "span export failed"))
 	require.Contains(t, log.String(), "no such key")
 	now = now.Add(logPeriod)
 	export()
-	require.Equal(t, 2, strings.Count(log.String(), "spans not exported"))
+	require.Equal(t, 2, strings.Count(log.String(), "span export failed"))
 	c.Answer(nil)
 	export()
 	export()
@@ -380,7 +380,7 @@ func TestTLSWithAnAuthorityOfOnesOwn(t *testing.T) {
 	_, s = wary.Request(t.Context(), traceparent("01"), "r")
 	s.End()
 	wary.stop()
-	require.Len(t, c.Spans(), 1, "nobody sends spans to a server that it does not trust")
+	require.Len(t, c.Spans(), 1, "spans must not be sent to an untrusted server")
 	require.Equal(t, 1, wary.dropped(droppedExport)+wary.dropped(droppedAtStop))
 
 	for name, content := range map[string]string{"missing": "", "no certificate": "hello"} {
@@ -401,14 +401,14 @@ func TestValidate(t *testing.T) {
 	ok := defaults(t)
 	require.NoError(t, ok.Validate())
 	for want, args := range map[string][]string{
-		"otlp_endpoint is \"localhost\"":     {"-tracing.otlp-endpoint=localhost"},
-		"without a scheme":                   {"-tracing.otlp-endpoint=http://localhost:4317"},
-		"otlp_insecure turns TLS off":        {"-tracing.otlp-insecure", "-tracing.otlp-ca-file=ca.pem"},
-		"otlp_headers: entry 2 is no header": {"-tracing.otlp-headers=a=b,hunter2"},
-		"entry 1 is no header":               {"-tracing.otlp-headers=grpc bin=hunter2"},
-		"sample_ratio is 1.5":                {"-tracing.sample-ratio=1.5"},
-		"sample_ratio is NaN":                {"-tracing.sample-ratio=NaN"},
-		"service_name is empty":              {"-tracing.service-name="},
+		"otlp_endpoint is \"localhost\"":              {"-tracing.otlp-endpoint=localhost"},
+		"without a scheme":                            {"-tracing.otlp-endpoint=http://localhost:4317"},
+		"otlp_insecure turns TLS off":                 {"-tracing.otlp-insecure", "-tracing.otlp-ca-file=ca.pem"},
+		"otlp_headers: entry 2 is not a valid header": {"-tracing.otlp-headers=a=b,hunter2"},
+		"entry 1 is not a valid header":               {"-tracing.otlp-headers=grpc bin=hunter2"},
+		"sample_ratio is 1.5":                         {"-tracing.sample-ratio=1.5"},
+		"sample_ratio is NaN":                         {"-tracing.sample-ratio=NaN"},
+		"service_name is empty":                       {"-tracing.service-name="},
 	} {
 		cfg := defaults(t, args...)
 		err := cfg.Validate()
