@@ -91,12 +91,12 @@ type Semaphore struct {
 	cfg               Config
 	capacity, reserve [classes]int64
 
-	mu       sync.Mutex
-	held     [classes]int64
-	waiting  int
-	tenants  map[string]*tenant // tenants that hold capacity or have queued requests
-	arrivals uint64
-	turn     int64 // highest tenant.virtualTime at which a request was granted
+	mu          sync.Mutex
+	held        [classes]int64
+	waiting     int
+	tenants     map[string]*tenant // tenants that hold capacity or have queued requests
+	arrivals    uint64
+	virtualTime int64 // highest tenant.virtualTime at which a request was granted
 }
 
 // Request classes. A request must fit into the capacity of its own class and of every lower class,
@@ -113,7 +113,7 @@ type tenant struct {
 	waiting [classes][]*waiter // in arrival order
 	// virtualTime orders tenants for fair queuing: the lowest value is served first. It starts at
 	// the semaphore's virtualTime and grows by the weight of each granted request.
-	turn int64
+	virtualTime int64
 }
 
 // waiter is a queued request.
@@ -142,8 +142,8 @@ func New(cfg Config) *Semaphore {
 // must call release, which is idempotent. Otherwise Acquire returns ctx.Err() or a *QueueFullError.
 // If the capacity is available immediately, Acquire succeeds even if ctx is already done.
 func (s *Semaphore) Acquire(ctx context.Context, r Request) (release func(), err error) {
-	class, weight := s.measure(r)
-	w, err := s.enter(r.Tenant, class, weight)
+	class, weight := s.classify(r)
+	w, err := s.acquireOrEnqueue(r.Tenant, class, weight)
 	if err != nil {
 		return nil, err
 	}
@@ -172,11 +172,11 @@ func (s *Semaphore) Acquire(ctx context.Context, r Request) (release func(), err
 // request is queued. Callers that already hold a part of the semaphore must use TryAcquire to avoid
 // a deadlock.
 func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
-	class, weight := s.measure(r)
+	class, weight := s.classify(r)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.tenant(r.Tenant)
-	if s.waiting > 0 || s.full(t, class, weight) >= 0 {
+	if s.waiting > 0 || s.exhaustedClass(t, class, weight) >= 0 {
 		s.forgetIdle(r.Tenant, t)
 		return nil, false
 	}
@@ -186,7 +186,7 @@ func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
 }
 
 // classify returns the class of r and its weight, clamped to the capacity of that class.
-func (s *Semaphore) measure(r Request) (class int, weight int64) {
+func (s *Semaphore) classify(r Request) (class int, weight int64) {
 	if r.Slow {
 		class = slowRequest
 	}
@@ -207,16 +207,16 @@ func (s *Semaphore) releaser(tenantID string, class int, weight int64) func() {
 
 // acquireOrEnqueue grants the request and returns a nil waiter if it can be served immediately.
 // Otherwise it queues the request and returns its waiter, or a *QueueFullError.
-func (s *Semaphore) enter(tenantID string, class int, weight int64) (*waiter, error) {
-	most := 0
+func (s *Semaphore) acquireOrEnqueue(tenantID string, class int, weight int64) (*waiter, error) {
+	limit := 0
 	if s.cfg.MaxWaiting != nil {
-		most = s.cfg.MaxWaiting(tenantID)
+		limit = s.cfg.MaxWaiting(tenantID)
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.tenant(tenantID)
-	if s.waiting == 0 && s.full(t, class, weight) < 0 {
+	if s.waiting == 0 && s.exhaustedClass(t, class, weight) < 0 {
 		s.take(t, class, weight)
 		return nil, nil
 	}
@@ -232,9 +232,9 @@ func (s *Semaphore) enter(tenantID string, class int, weight int64) (*waiter, er
 	default:
 	}
 
-	if n := t.queued(); most > 0 && n > most {
+	if n := t.queued(); limit > 0 && n > limit {
 		s.remove(t, class, w)
-		return nil, &QueueFullError{Waiting: n - 1, Most: most}
+		return nil, &QueueFullError{Waiting: n - 1, Most: limit}
 	}
 	return w, nil
 }
@@ -268,7 +268,7 @@ func (s *Semaphore) tenant(id string) *tenant {
 		s.tenants[id] = t
 	}
 	if t.queued() == 0 {
-		t.turn = max(t.turn, s.turn) // a tenant earns no credit while it has nothing queued
+		t.virtualTime = max(t.virtualTime, s.virtualTime) // a tenant earns no credit while it has nothing queued
 	}
 	return t
 }
@@ -304,8 +304,8 @@ func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 
 // take grants weight to t and advances the tenant's virtual time.
 func (s *Semaphore) take(t *tenant, class int, weight int64) {
-	s.turn = max(s.turn, t.turn)
-	t.turn += weight
+	s.virtualTime = max(s.virtualTime, t.virtualTime)
+	t.virtualTime += weight
 	s.hold(t, class, weight)
 }
 
@@ -342,7 +342,7 @@ func (s *Semaphore) next() (next *tenant, class int) {
 		}
 
 		weight := next.waiting[class][0].weight
-		full := s.full(next, class, weight)
+		full := s.exhaustedClass(next, class, weight)
 		if full < 0 {
 			return next, class
 		}
@@ -368,13 +368,13 @@ func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) 
 	if s.cfg.LeastHeldFirst {
 		held = cmp.Compare(t.held[anyRequest], other.held[anyRequest])
 	}
-	return cmp.Or(held, cmp.Compare(t.turn, other.turn),
+	return cmp.Or(held, cmp.Compare(t.virtualTime, other.virtualTime),
 		cmp.Compare(t.waiting[class][0].arrival, other.waiting[otherClass][0].arrival)) < 0
 }
 
 // exhaustedClass returns the first class that has too little free capacity for the request, or -1
 // if the request fits.
-func (s *Semaphore) full(t *tenant, class int, weight int64) int {
+func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	for c := range class + 1 {
 		if s.held[c]+weight > s.bound(t, c, weight) {
 			return c

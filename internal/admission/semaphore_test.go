@@ -20,7 +20,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // newSlots returns a semaphore with n concurrency slots, an eighth of which form the reserve.
-func permits(n int64) *Semaphore {
+func newSlots(n int64) *Semaphore {
 	return New(Config{Capacity: n, Reserve: n / 8, LeastHeldFirst: true})
 }
 
@@ -32,7 +32,7 @@ func requireUnused(t *testing.T, s *Semaphore) {
 }
 
 func TestAcquireAndRelease(t *testing.T) {
-	s := permits(1)
+	s := newSlots(1)
 	release, err := s.Acquire(t.Context(), Request{Tenant: "a"})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -53,7 +53,7 @@ func TestAcquireAndRelease(t *testing.T) {
 // TestReserves checks how many slots slow requests and a single tenant can acquire, for several
 // capacities.
 func TestReserves(t *testing.T) {
-	for n, want := range map[int64]struct{ slow, ofOne, slowOfOne int }{
+	for n, want := range map[int64]struct{ slow, oneTenant, slowOneTenant int }{
 		1: {1, 1, 1}, 2: {2, 2, 2}, 4: {3, 4, 3}, 8: {6, 7, 6}, 20: {15, 18, 14},
 	} {
 		fill := func(s *Semaphore, slow bool, tenants ...string) (releases []func()) {
@@ -68,7 +68,7 @@ func TestReserves(t *testing.T) {
 			}
 			return releases
 		}
-		s := permits(n)
+		s := newSlots(n)
 		taken := fill(s, true, "a", "b")
 		require.Len(t, taken, want.slow, n)
 		taken = append(taken, fill(s, false, "a", "b", "c")...)
@@ -77,13 +77,13 @@ func TestReserves(t *testing.T) {
 			release()
 		}
 		requireUnused(t, s)
-		require.Len(t, fill(permits(n), false, "a"), want.ofOne, n)
-		require.Len(t, fill(permits(n), true, "a"), want.slowOfOne, n)
+		require.Len(t, fill(newSlots(n), false, "a"), want.oneTenant, n)
+		require.Len(t, fill(newSlots(n), true, "a"), want.slowOneTenant, n)
 	}
 }
 
 // While one tenant is blocked by TenantCapacity, other tenants can still acquire the free capacity.
-func TestATenantAtItsCapacityWaitsAlone(t *testing.T) {
+func TestTenantAtCapacityDoesNotBlockOtherTenants(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{Capacity: 4, TenantCapacity: 2})
 		acquire := func(tenantID string, weight int64) (release func()) {
@@ -214,7 +214,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := &script{t: t, semaphore: permits(c.n), began: time.Now()}
+				s := &script{t: t, semaphore: newSlots(c.n), began: time.Now()}
 				c.run(s)
 				s.wg.Wait()
 				for id, want := range c.want {
@@ -228,7 +228,7 @@ func TestOneTenantDoesNotDelayAnotherBehindAllItsRequests(t *testing.T) {
 
 // serveInOrder issues the requests in order and returns the tenants in the order in which they were
 // served. Each request holds its weight for one second.
-func line(t *testing.T, s *Semaphore, requests ...Request) (served []string) {
+func serveInOrder(t *testing.T, s *Semaphore, requests ...Request) (served []string) {
 	l := &script{t: t, semaphore: s, began: time.Now()}
 	for _, r := range requests {
 		l.request(0, r, time.Second)
@@ -249,7 +249,7 @@ func TestTenantsGetEqualAmounts(t *testing.T) {
 		requests := []Request{{Tenant: "first", Weight: 800}}
 		requests = append(requests, slices.Repeat([]Request{{Tenant: "large", Weight: 800}}, 16)...)
 		requests = append(requests, slices.Repeat([]Request{{Tenant: "small", Weight: 200}}, 64)...)
-		served := line(t, New(Config{Capacity: 800}), requests...)
+		served := serveInOrder(t, New(Config{Capacity: 800}), requests...)
 		seen := map[string]int64{}
 		for i, id := range served[:60] {
 			seen[id] += weights[id]
@@ -258,7 +258,7 @@ func TestTenantsGetEqualAmounts(t *testing.T) {
 	})
 }
 
-func TestALargeRequestIsNotStarvedBySmallOnes(t *testing.T) {
+func TestLargeRequestIsNotStarvedBySmallRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{Capacity: 1000, Reserve: 125})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -290,7 +290,7 @@ func TestALargeRequestIsNotStarvedBySmallOnes(t *testing.T) {
 
 // The long requests of one tenant cannot take the reserve. Another tenant can take it, and
 // overtakes the first tenant's queued request.
-func TestTheReserveIsForThoseWhoHoldLittle(t *testing.T) {
+func TestReserveIsKeptForTenantsWithLowUsage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{Capacity: 800, Reserve: 100})
 		var held []func()
@@ -322,7 +322,7 @@ func TestTheReserveIsForThoseWhoHoldLittle(t *testing.T) {
 	})
 }
 
-func TestWhoGivesUpHoldsNobodyBack(t *testing.T) {
+func TestCanceledWaiterUnblocksLaterRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := New(Config{Capacity: 10})
 		release, err := s.Acquire(t.Context(), Request{Tenant: "a", Weight: 5})
@@ -351,7 +351,7 @@ func TestWhoGivesUpHoldsNobodyBack(t *testing.T) {
 	})
 }
 
-func TestQueueOfATenantIsBounded(t *testing.T) {
+func TestTenantQueueIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		waiting := prometheus.NewGauge(prometheus.GaugeOpts{})
 		s := New(Config{Capacity: 1, MaxWaiting: func(string) int { return 2 }, Waiting: waiting})
@@ -386,7 +386,7 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 
 // Under random arrivals, timeouts and releases, the capacities are never exceeded and all capacity
 // is free at the end.
-func TestNothingIsLost(t *testing.T) {
+func TestRandomRequestsRespectCapacityAndDoNotLeak(t *testing.T) {
 	for _, leastHeldFirst := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			s := New(Config{Capacity: 1000, Reserve: 125, LeastHeldFirst: leastHeldFirst})

@@ -12,6 +12,6 @@ func TestRelease(t *testing.T) {
 	require.Equal(t, "3.0.0", release(""), "a build without module information")
 }
 
-func TestLineNamesTheCommand(t *testing.T) {
+func TestLineStartsWithCommandName(t *testing.T) {
 	require.Regexp(t, `^thing \S+ \(revision \S+, go1\S+, \w+/\w+, Prometheus 3\.`, Read().Line("thing"))
 }

@@ -12,7 +12,7 @@ import (
 
 const day = 24 * time.Hour
 
-func TestParseTakesWhatPrometheusAndGoWrite(t *testing.T) {
+func TestParseAcceptsPrometheusAndGoSyntax(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"30s": 30 * time.Second, "24h": day, "24d": 24 * day, "2w": 14 * day, "1y": 365 * day, "1d12h": 36 * time.Hour,
 		"1.5h": 90 * time.Minute, "1m30s": 90 * time.Second, "36h0m0s": 36 * time.Hour, "250us": 250 * time.Microsecond,
@@ -28,7 +28,7 @@ func TestParseTakesWhatPrometheusAndGoWrite(t *testing.T) {
 	}
 }
 
-func TestTextIsReadAgain(t *testing.T) {
+func TestTextRoundTrip(t *testing.T) {
 	for d, want := range map[time.Duration]string{
 		12 * time.Hour: "12h", 3 * day: "3d", 36 * time.Hour: "1d12h", 400 * day: "400d", 365 * day: "1y", 0: "0s",
 		90 * time.Minute: "1h30m", 200 * time.Millisecond: "200ms", 1500 * time.Microsecond: "1.5ms", -time.Minute: "-1m",

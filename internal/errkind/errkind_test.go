@@ -27,7 +27,7 @@ func TestEveryKindIsInTheTable(t *testing.T) {
 	require.Equal(t, Internal, Named("of a newer version"))
 }
 
-func TestRemoteWriteSendersActOnTheStatus(t *testing.T) {
+func TestRetryableKindsUseStatusesThatRemoteWriteRetries(t *testing.T) {
 	// Prometheus retries on 5xx and, if configured, on 429. It drops the data on any other 4xx, so
 	// a retryable kind must not use such a status.
 	for k := Internal; k <= last; k++ {
@@ -52,14 +52,14 @@ func TestOf(t *testing.T) {
 	require.Equal(t, time.Second, RetryAfter(fmt.Errorf("x: %w", &Error{Kind: Limited, RetryAfter: time.Second, Err: cause})))
 }
 
-func TestTransientKeepsWhatIsKnown(t *testing.T) {
+func TestTransientKeepsExistingKind(t *testing.T) {
 	require.NoError(t, Transient(nil))
 	require.Equal(t, Unavailable, Of(Transient(errors.New("connection reset"))))
 	require.Equal(t, Corrupt, Of(Transient(fmt.Errorf("read: %w", New(Corrupt, "checksum")))))
 	require.Equal(t, Canceled, Of(Transient(fmt.Errorf("read: %w", context.Canceled))))
 }
 
-func TestNobodyIsToldToComeEarlier(t *testing.T) {
+func TestRetryAfterHeaderIsRoundedUp(t *testing.T) {
 	w := httptest.NewRecorder()
 	WriteError(w, &Error{Kind: Limited, RetryAfter: 1500 * time.Millisecond, Err: errors.New("too fast")})
 	require.Equal(t, http.StatusTooManyRequests, w.Code)

@@ -11,7 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-func TestASecretDoesNotShowItself(t *testing.T) {
+func TestTextIsMasked(t *testing.T) {
 	cfg := struct {
 		Password Text `yaml:"password"`
 		Unset    Text `yaml:"unset"`
@@ -33,7 +33,7 @@ func TestASecretDoesNotShowItself(t *testing.T) {
 	require.Contains(t, string(y), `unset: ""`, "an empty secret must not be masked")
 }
 
-func TestURLsShowNoPassword(t *testing.T) {
+func TestURLsMaskCredentials(t *testing.T) {
 	for _, tt := range []struct{ given, shown string }{
 		{"", ""},
 		{"http://a:9093, https://b/x", "http://a:9093,https://b/x"},

@@ -53,13 +53,13 @@ type Service struct {
 	name   string
 	phases Phases
 
-	mu      sync.Mutex
-	state   State
-	err     error
-	failed  bool // Starting returned an error, possibly because the service was stopped
-	cancel  context.CancelFunc
-	started chan struct{} // closed once the start has succeeded or failed
-	done    chan struct{} // closed when the service is Terminated or Failed
+	mu          sync.Mutex
+	state       State
+	err         error
+	startFailed bool // Starting returned an error, possibly because the service was stopped
+	cancel      context.CancelFunc
+	started     chan struct{} // closed once the start has succeeded or failed
+	done        chan struct{} // closed when the service is Terminated or Failed
 }
 
 // NewService returns a service with the given name and phases. It does not start the service.
@@ -86,11 +86,11 @@ func (s *Service) Start(ctx context.Context) error {
 		defer s.mu.Unlock()
 		return fmt.Errorf("start %s: service is %s", s.name, s.state)
 	}
-	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s.state, s.cancel = Starting, cancel
 	s.mu.Unlock()
 
-	go s.live(life)
+	go s.run(runCtx)
 	select {
 	case <-s.started:
 	case <-ctx.Done():
@@ -104,7 +104,7 @@ func (s *Service) Start(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case !s.failed:
+	case !s.startFailed:
 		return nil
 	case s.err == nil: // Stop interrupted the start
 		return fmt.Errorf("start %s: %w", s.name, context.Canceled)
@@ -145,7 +145,7 @@ func (s *Service) Err() error {
 	return s.err
 }
 
-func (s *Service) set(state State) {
+func (s *Service) setState(state State) {
 	s.mu.Lock()
 	s.state = state
 	s.mu.Unlock()
@@ -153,7 +153,7 @@ func (s *Service) set(state State) {
 
 // run executes the three phases in order and records the outcome. Start launches it in a goroutine,
 // and Stop waits for it.
-func (s *Service) live(ctx context.Context) {
+func (s *Service) run(ctx context.Context) {
 	defer s.cancel()
 	var cause error
 	if s.phases.Starting != nil {
@@ -162,7 +162,7 @@ func (s *Service) live(ctx context.Context) {
 
 	failed := cause != nil
 	if !failed {
-		s.set(Running)
+		s.setState(Running)
 		close(s.started)
 		if s.phases.Running != nil {
 			cause = s.phases.Running(ctx)
@@ -171,13 +171,13 @@ func (s *Service) live(ctx context.Context) {
 		}
 	}
 
-	asked := errors.Is(cause, context.Canceled) && ctx.Err() != nil // the phase returned because a stop was requested
-	if asked && !failed {
+	stopRequested := errors.Is(cause, context.Canceled) && ctx.Err() != nil // the phase returned because a stop was requested
+	if stopRequested && !failed {
 		cause = nil
 	}
-	s.set(Stopping)
+	s.setState(Stopping)
 	var err error
-	if !asked {
+	if !stopRequested {
 		err = cause
 	}
 	if s.phases.Stopping != nil {
@@ -185,7 +185,7 @@ func (s *Service) live(ctx context.Context) {
 	}
 
 	s.mu.Lock()
-	s.state, s.failed = Terminated, failed
+	s.state, s.startFailed = Terminated, failed
 	if err != nil {
 		s.state, s.err = Failed, fmt.Errorf("%s: %w", s.name, err)
 	}

@@ -12,18 +12,18 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestLifeInOrder(t *testing.T) {
-	var story []string
+func TestPhasesRunInOrder(t *testing.T) {
+	var calls []string
 	s := NewService("ingester", Phases{
-		Starting: func(context.Context) error { story = append(story, "starting"); return nil },
+		Starting: func(context.Context) error { calls = append(calls, "starting"); return nil },
 		Running: func(ctx context.Context) error {
-			story = append(story, "running")
+			calls = append(calls, "running")
 			<-ctx.Done()
 			return ctx.Err()
 		},
 		Stopping: func(cause error) error {
 			require.NoError(t, cause)
-			story = append(story, "stopping")
+			calls = append(calls, "stopping")
 			return nil
 		},
 	})
@@ -32,11 +32,11 @@ func TestLifeInOrder(t *testing.T) {
 	require.NoError(t, s.Stop())
 	require.NoError(t, s.Stop(), "stop is idempotent")
 	require.Equal(t, Terminated, s.State())
-	require.Equal(t, []string{"starting", "running", "stopping"}, story)
+	require.Equal(t, []string{"starting", "running", "stopping"}, calls)
 	require.Error(t, s.Start(t.Context()), "a service must not start twice")
 }
 
-func TestFailedStartStopsAndNamesTheService(t *testing.T) {
+func TestFailedStartCallsStoppingAndIncludesServiceName(t *testing.T) {
 	cause, stopped := errors.New("address in use"), false
 	s := NewService("http server", Phases{
 		Starting: func(context.Context) error { return cause },
@@ -59,7 +59,7 @@ func TestFailureWhileRunning(t *testing.T) {
 	require.ErrorIs(t, s.Stop(), cause)
 }
 
-func TestCancelledStartStopsTheService(t *testing.T) {
+func TestCanceledStartStopsService(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	s := NewService("s", Phases{Starting: func(ctx context.Context) error { cancel(); <-ctx.Done(); return ctx.Err() }})
 	require.ErrorIs(t, s.Start(ctx), context.Canceled)
@@ -70,7 +70,7 @@ func TestCancelledStartStopsTheService(t *testing.T) {
 
 // If Stop interrupts the start, Start returns an error. Stop returns an error only if the Stopping
 // phase fails.
-func TestStopDuringTheStart(t *testing.T) {
+func TestStopDuringStart(t *testing.T) {
 	begun, cleaned := make(chan struct{}), errors.New("folder is not empty")
 	for _, want := range []error{nil, cleaned} {
 		s := NewService("s", Phases{

@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 // handshake performs a TLS handshake over loopback and returns the error of each side.
 func handshake(t *testing.T, client, server *tls.Config) (clientErr, serverErr error) {
@@ -29,36 +29,36 @@ func handshake(t *testing.T, client, server *tls.Config) (clientErr, serverErr e
 	defer l.Close()
 	var serving sync.WaitGroup
 	serving.Go(func() {
-		far, err := l.Accept()
+		serverConn, err := l.Accept()
 		if err != nil {
 			serverErr = err
 			return
 		}
-		defer far.Close()
-		serverErr = tls.Server(far, server).Handshake()
+		defer serverConn.Close()
+		serverErr = tls.Server(serverConn, server).Handshake()
 	})
-	near, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", l.Addr().String())
+	clientConn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", l.Addr().String())
 	require.NoError(t, err)
-	clientErr = tls.Client(near, client).Handshake()
+	clientErr = tls.Client(clientConn, client).Handshake()
 	if clientErr != nil {
-		_ = near.Close()
+		_ = clientConn.Close()
 	}
 	serving.Wait()
-	_ = near.Close()
+	_ = clientConn.Close()
 	return clientErr, serverErr
 }
 
-func TestFilesAreReadAgainWhenTheyChange(t *testing.T) {
+func TestFilesAreReloadedAfterChange(t *testing.T) {
 	before, after := certtest.New(t), certtest.New(t)
 	cert, key := before.Issue(t, "server")
 	var log bytes.Buffer
 	f, err := OpenServer(ServerConfig{CertFile: cert, KeyFile: key}, slog.New(slog.NewTextHandler(&log, nil)))
 	require.NoError(t, err)
 	trusts := func(a *certtest.Authority) bool {
-		client, err := OpenClient(ClientConfig{CAFile: a.File, ServerName: "localhost"}, quiet())
+		client, err := OpenClient(ClientConfig{CAFile: a.File, ServerName: "localhost"}, discardLogger())
 		require.NoError(t, err)
-		refused, _ := handshake(t, client.Current(), f.Current())
-		return refused == nil
+		clientErr, _ := handshake(t, client.Current(), f.Current())
+		return clientErr == nil
 	}
 	require.True(t, trusts(before))
 
@@ -72,32 +72,32 @@ func TestFilesAreReadAgainWhenTheyChange(t *testing.T) {
 	require.False(t, trusts(before))
 }
 
-func TestClientsShowACertificateWhereItIsDemanded(t *testing.T) {
-	ours, others := certtest.New(t), certtest.New(t)
-	cert, key := ours.Issue(t, "server")
-	server, err := OpenServer(ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: ours.File}, quiet())
+func TestServerRequiresClientCertificateFromTrustedCA(t *testing.T) {
+	trusted, untrusted := certtest.New(t), certtest.New(t)
+	cert, key := trusted.Issue(t, "server")
+	server, err := OpenServer(ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: trusted.File}, discardLogger())
 	require.NoError(t, err)
 	for name, tc := range map[string]struct {
-		of *certtest.Authority
-		ok bool
-	}{"none": {nil, false}, "untrusted CA": {others, false}, "trusted CA": {ours, true}} {
-		c := ClientConfig{CAFile: ours.File, ServerName: "127.0.0.1"}
-		if tc.of != nil {
-			c.CertFile, c.KeyFile = tc.of.Issue(t, "client")
+		issuer *certtest.Authority
+		ok     bool
+	}{"none": {nil, false}, "untrusted CA": {untrusted, false}, "trusted CA": {trusted, true}} {
+		c := ClientConfig{CAFile: trusted.File, ServerName: "127.0.0.1"}
+		if tc.issuer != nil {
+			c.CertFile, c.KeyFile = tc.issuer.Issue(t, "client")
 		}
-		client, err := OpenClient(c, quiet())
+		client, err := OpenClient(c, discardLogger())
 		require.NoError(t, err)
-		_, refused := handshake(t, client.Current(), server.Current())
-		require.Equal(t, tc.ok, refused == nil, name)
+		_, serverErr := handshake(t, client.Current(), server.Current())
+		require.Equal(t, tc.ok, serverErr == nil, name)
 	}
 }
 
-func TestFilesThatCannotBeUsedAreNamed(t *testing.T) {
+func TestFileErrorsIncludeSettingAndPath(t *testing.T) {
 	a := certtest.New(t)
 	cert, key := a.Issue(t, "one")
 	_, otherKey := a.Issue(t, "two")
-	words := filepath.Join(t.TempDir(), "words")
-	require.NoError(t, os.WriteFile(words, []byte("no certificate"), 0o600))
+	plainText := filepath.Join(t.TempDir(), "words")
+	require.NoError(t, os.WriteFile(plainText, []byte("no certificate"), 0o600))
 	for name, c := range map[string]struct {
 		check func() error
 		want  []string
@@ -106,7 +106,7 @@ func TestFilesThatCannotBeUsedAreNamed(t *testing.T) {
 		"mismatched key":        {(&ServerConfig{CertFile: cert, KeyFile: otherKey}).CheckFiles, []string{cert, otherKey, "does not match"}},
 		"a missing CA file":     {(&ClientConfig{Enabled: true, CAFile: "/nowhere"}).CheckFiles, []string{"ca_file", "/nowhere"}},
 		"a CA file without PEM": {
-			(&ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: words}).CheckFiles, []string{"client_ca_file", words, "no certificate"},
+			(&ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: plainText}).CheckFiles, []string{"client_ca_file", plainText, "no certificate"},
 		},
 	} {
 		err := c.check()
@@ -114,13 +114,13 @@ func TestFilesThatCannotBeUsedAreNamed(t *testing.T) {
 			require.ErrorContains(t, err, text, name)
 		}
 	}
-	_, err := OpenServer(ServerConfig{CertFile: "/nowhere", KeyFile: key}, quiet())
+	_, err := OpenServer(ServerConfig{CertFile: "/nowhere", KeyFile: key}, discardLogger())
 	require.Error(t, err)
 	require.NoError(t, (&ServerConfig{}).CheckFiles())
 	require.NoError(t, (&ClientConfig{}).CheckFiles())
 }
 
-func TestSettingsThatCannotBe(t *testing.T) {
+func TestValidateRejectsInconsistentSettings(t *testing.T) {
 	for name, c := range map[string]ClientConfig{
 		"certificate without key": {Enabled: true, CertFile: "x"}, "files with TLS disabled": {CAFile: "x"},
 	} {

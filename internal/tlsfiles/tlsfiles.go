@@ -116,11 +116,11 @@ func (c *ServerConfig) CheckFiles() error {
 // which do not need to reload certificates.
 func (c *ClientConfig) Read() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12, ServerName: c.ServerName}
-	if err := addPair(config, c.CertFile, c.KeyFile); err != nil {
+	if err := addKeyPair(config, c.CertFile, c.KeyFile); err != nil {
 		return nil, err
 	}
 	var err error
-	if config.RootCAs, err = authorities(c.CAFile); err != nil {
+	if config.RootCAs, err = loadCAs(c.CAFile); err != nil {
 		return nil, fmt.Errorf("ca_file: %w", err)
 	}
 	return config, nil
@@ -128,10 +128,10 @@ func (c *ClientConfig) Read() (*tls.Config, error) {
 
 func (c *ServerConfig) read() (*tls.Config, error) {
 	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	if err := addPair(config, c.CertFile, c.KeyFile); err != nil {
+	if err := addKeyPair(config, c.CertFile, c.KeyFile); err != nil {
 		return nil, err
 	}
-	pool, err := authorities(c.ClientCAFile)
+	pool, err := loadCAs(c.ClientCAFile)
 	if err != nil {
 		return nil, fmt.Errorf("client_ca_file: %w", err)
 	}
@@ -141,7 +141,7 @@ func (c *ServerConfig) read() (*tls.Config, error) {
 	return config, nil
 }
 
-func addPair(config *tls.Config, cert, key string) error {
+func addKeyPair(config *tls.Config, cert, key string) error {
 	if cert == "" {
 		return nil
 	}
@@ -154,7 +154,7 @@ func addPair(config *tls.Config, cert, key string) error {
 }
 
 // loadCAs returns the CA certificates in a PEM file, or a nil pool if path is empty.
-func authorities(path string) (*x509.CertPool, error) {
+func loadCAs(path string) (*x509.CertPool, error) {
 	if path == "" {
 		return nil, nil
 	}
@@ -173,10 +173,10 @@ func authorities(path string) (*x509.CertPool, error) {
 // files are invalid, the last valid configuration stays in use, so that a partly completed
 // certificate rotation does not break connections. Files is safe for concurrent use.
 type Files struct {
-	read func() (*tls.Config, error)
-	log  *slog.Logger
-	last atomic.Pointer[tls.Config]
-	said atomic.Bool // true once the current reload failure has been logged
+	read   func() (*tls.Config, error)
+	log    *slog.Logger
+	last   atomic.Pointer[tls.Config]
+	warned atomic.Bool // true once the current reload failure has been logged
 }
 
 // open loads the TLS files for the first time. Unlike a reload, it fails if they are invalid.
@@ -196,8 +196,8 @@ func (f *Files) Current() *tls.Config {
 	config, err := f.read()
 	if err == nil {
 		f.last.Store(config)
-		f.said.Store(false)
-	} else if !f.said.Swap(true) {
+		f.warned.Store(false)
+	} else if !f.warned.Swap(true) {
 		f.log.Warn("changed TLS files are invalid, keeping the previous ones", "err", err)
 	}
 	return f.last.Load()

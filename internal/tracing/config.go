@@ -116,7 +116,7 @@ func (c *Config) options() ([]otlptracegrpc.Option, error) {
 		otlptracegrpc.WithEndpoint(c.OTLPEndpoint),
 		otlptracegrpc.WithTimeout(exportTimeout),
 		otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{
-			Enabled: true, InitialInterval: retryFirst, MaxInterval: retryMost, MaxElapsedTime: exportTimeout,
+			Enabled: true, InitialInterval: minRetryBackoff, MaxInterval: maxRetryBackoff, MaxElapsedTime: exportTimeout,
 		}),
 	}
 	if len(headers) > 0 { // otherwise OTEL_EXPORTER_OTLP_HEADERS applies

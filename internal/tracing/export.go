@@ -17,9 +17,9 @@ import (
 const (
 	// exportTimeout bounds one export, including its retries. It is long enough for a collector to
 	// restart.
-	exportTimeout = 10 * time.Second
-	retryFirst    = 500 * time.Millisecond
-	retryMost     = 2 * time.Second
+	exportTimeout   = 10 * time.Second
+	minRetryBackoff = 500 * time.Millisecond
+	maxRetryBackoff = 2 * time.Second
 	// stopTimeout bounds the export of the remaining spans at shutdown, so that a slow collector
 	// does not delay a restart.
 	stopTimeout = 2 * time.Second
@@ -27,7 +27,7 @@ const (
 	logPeriod = time.Minute
 	// maxQueuedSpans limits the number of spans, about 1 KB each, that wait for export. It covers a
 	// few seconds of collector outage.
-	queueSpans = 4096
+	maxQueuedSpans = 4096
 	// batchWait is the maximum time for which spans are collected into one export batch.
 	batchWait = time.Second
 )
@@ -77,7 +77,7 @@ func (q *queue) OnEnd(s sdk.ReadOnlySpan) {
 	switch batches := q.batches.Load(); {
 	case batches == nil:
 		q.metrics.dropped.WithLabelValues(droppedAtStop).Inc()
-	case q.waiting.Add(1) > queueSpans:
+	case q.waiting.Add(1) > maxQueuedSpans:
 		q.waiting.Add(-1)
 		q.metrics.dropped.WithLabelValues(droppedQueueFull).Inc()
 	default:
@@ -94,10 +94,10 @@ func (*queue) ForceFlush(context.Context) error { return nil }
 type exporter struct {
 	*Provider
 
-	otlp     *otlptrace.Exporter
-	life     context.Context //nolint:containedctx // Unlike the SDK's context, it is canceled after stopTimeout.
-	cancel   context.CancelFunc
-	loggedAt time.Time
+	otlp      *otlptrace.Exporter
+	exportCtx context.Context //nolint:containedctx // Unlike the SDK's context, it is canceled after stopTimeout.
+	cancel    context.CancelFunc
+	loggedAt  time.Time
 }
 
 // starting loads the CA certificates and starts the batch processor. It does not wait for a
@@ -111,8 +111,8 @@ func (e *exporter) starting(ctx context.Context) error {
 		return fmt.Errorf("tracing.otlp_endpoint %s: %w", e.cfg.OTLPEndpoint, err)
 	}
 
-	e.life, e.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	batches := sdk.NewBatchSpanProcessor(e, sdk.WithMaxQueueSize(queueSpans), sdk.WithBatchTimeout(batchWait))
+	e.exportCtx, e.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	batches := sdk.NewBatchSpanProcessor(e, sdk.WithMaxQueueSize(maxQueuedSpans), sdk.WithBatchTimeout(batchWait))
 	e.queue.batches.Store(&batches)
 	e.log.Info("tracing enabled", "endpoint", e.cfg.OTLPEndpoint, "sample_ratio", e.cfg.SampleRatio)
 	return nil
@@ -122,12 +122,12 @@ func (e *exporter) starting(ctx context.Context) error {
 // minute. It always returns nil, because the SDK would pass an error to its global error handler.
 func (e *exporter) ExportSpans(_ context.Context, batch []sdk.ReadOnlySpan) error {
 	defer e.queue.waiting.Add(-int64(len(batch)))
-	if e.life.Err() != nil {
+	if e.exportCtx.Err() != nil {
 		e.metrics.dropped.WithLabelValues(droppedAtStop).Add(float64(len(batch)))
 		return nil
 	}
 
-	err := e.otlp.ExportSpans(e.life, batch)
+	err := e.otlp.ExportSpans(e.exportCtx, batch)
 	if err == nil {
 		e.metrics.exported.Add(float64(len(batch)))
 		return nil

@@ -100,14 +100,14 @@ func (s Span) Int(key string, value int64) {
 // String sets a string attribute on the span. The value is truncated to 2 KiB.
 func (s Span) String(key, value string) {
 	if s.a != nil {
-		s.a.span.SetAttributes(attribute.String(key, cut(value)))
+		s.a.span.SetAttributes(attribute.String(key, sanitize(value)))
 	}
 }
 
 // Rename changes the name of the span.
 func (s Span) Rename(name string) {
 	if s.a != nil {
-		s.a.span.SetName(cut(name))
+		s.a.span.SetName(sanitize(name))
 	}
 }
 
@@ -118,14 +118,14 @@ func (s Span) Fail(err error) {
 		return
 	}
 	s.a.span.SetAttributes(attribute.String("error.type", errkind.Of(err).String()))
-	s.a.span.SetStatus(codes.Error, cut(err.Error()))
+	s.a.span.SetStatus(codes.Error, sanitize(err.Error()))
 }
 
 // FailBecause marks the span as failed with the given reason. Use it if there is no error value to
 // pass to Fail.
 func (s Span) FailBecause(reason string) {
 	if s.a != nil {
-		s.a.span.SetStatus(codes.Error, cut(reason))
+		s.a.span.SetStatus(codes.Error, sanitize(reason))
 	}
 }
 
@@ -135,8 +135,8 @@ func (s Span) End() {
 		return
 	}
 	if s.a.span == s.a.root.span {
-		if left := s.a.root.started.Load() - maxSpans; left > 0 {
-			s.a.span.SetAttributes(attribute.Int64("spans.left_out", left))
+		if omitted := s.a.root.started.Load() - maxSpans; omitted > 0 {
+			s.a.span.SetAttributes(attribute.Int64("spans.left_out", omitted))
 		}
 	}
 	s.a.span.End()
@@ -144,7 +144,7 @@ func (s Span) End() {
 
 // sanitize truncates a client-supplied string to about maxText bytes and replaces invalid UTF-8. A
 // single invalid string would fail the export of the whole batch.
-func cut(text string) string {
+func sanitize(text string) string {
 	if len(text) <= maxText {
 		return strings.ToValidUTF8(text, "\uFFFD")
 	}

@@ -95,7 +95,7 @@ func byName(spans []tracecollector.Span) map[string]tracecollector.Span {
 	return m
 }
 
-func TestSpansOfARequestReachTheCollector(t *testing.T) {
+func TestRequestSpansReachCollector(t *testing.T) {
 	c := startCollector(t, nil)
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure",
 		"-tracing.otlp-headers", "X-Api-Key=k1, x-scope=a=b\n"))
@@ -138,7 +138,7 @@ func TestSpansOfARequestReachTheCollector(t *testing.T) {
 	require.InDelta(t, 3, testutil.ToFloat64(n.metrics.exported), 0)
 }
 
-func TestHeadersOfTheEnvironment(t *testing.T) {
+func TestHeadersFromEnvironment(t *testing.T) {
 	t.Setenv("OTEL_EXPORTER_OTLP_HEADERS", "x-api-key=k2")
 	c := startCollector(t, nil)
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
@@ -148,7 +148,7 @@ func TestHeadersOfTheEnvironment(t *testing.T) {
 	require.Equal(t, []string{"k2"}, c.Headers()[0]["x-api-key"])
 }
 
-func TestATraceGoesOnInAnotherProcess(t *testing.T) {
+func TestTraceContinuesInAnotherProcess(t *testing.T) {
 	c := startCollector(t, nil)
 	here := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
 	there := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure", "-tracing.sample-ratio=0"))
@@ -178,7 +178,7 @@ func TestATraceGoesOnInAnotherProcess(t *testing.T) {
 
 // Clients control paths and headers. A span that contains invalid UTF-8 from a client must not fail
 // the export of its batch.
-func TestTextsThatAreNotUTF8(t *testing.T) {
+func TestInvalidUTF8IsReplaced(t *testing.T) {
 	c := startCollector(t, nil)
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
 	_, request := n.Request(t.Context(), traceparent("01"), "GET /label")
@@ -196,7 +196,7 @@ func TestTextsThatAreNotUTF8(t *testing.T) {
 	require.Equal(t, "no label \uFFFD", span.Message)
 }
 
-func TestWhoSamples(t *testing.T) {
+func TestSamplingDecision(t *testing.T) {
 	for name, tc := range map[string]struct {
 		ratio  string
 		header http.Header
@@ -223,7 +223,7 @@ func TestWhoSamples(t *testing.T) {
 	}
 }
 
-func TestOffMeansNothing(t *testing.T) {
+func TestDisabledTracingHasNoAllocations(t *testing.T) {
 	for name, p := range map[string]*Provider{"nil": nil, "no endpoint": start(t, defaults(t)).Provider} {
 		t.Run(name, func(t *testing.T) {
 			require.False(t, p.Enabled())
@@ -248,7 +248,7 @@ func TestOffMeansNothing(t *testing.T) {
 
 var errStatic = errors.New("static")
 
-func TestARequestWithVeryManySpansIsBounded(t *testing.T) {
+func TestSpansPerRequestAreLimited(t *testing.T) {
 	c := startCollector(t, nil)
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
 	ctx, request := n.Request(t.Context(), traceparent("01"), "r")
@@ -272,9 +272,9 @@ func freePort(t *testing.T) string {
 	return l.Addr().String()
 }
 
-func TestACollectorThatIsAwayHoldsNobodyUp(t *testing.T) {
+func TestUnreachableCollectorDoesNotBlockRequests(t *testing.T) {
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", freePort(t), "-tracing.otlp-insecure"))
-	const requests = 3 * queueSpans
+	const requests = 3 * maxQueuedSpans
 	for range requests {
 		_, s := n.Request(t.Context(), traceparent("01"), "r")
 		s.End() // must not block
@@ -291,11 +291,11 @@ func TestACollectorThatIsAwayHoldsNobodyUp(t *testing.T) {
 	require.NotZero(t, n.dropped(droppedAtStop))
 }
 
-func TestACollectorThatHangsEndsWithTheStop(t *testing.T) {
+func TestStopCancelsHangingExport(t *testing.T) {
 	c := startCollector(t, nil)
-	hang, asked := make(chan struct{}), make(chan struct{}, 100)
+	hang, received := make(chan struct{}), make(chan struct{}, 100)
 	c.Answer(func() error {
-		asked <- struct{}{}
+		received <- struct{}{}
 		<-hang
 		return nil
 	})
@@ -303,12 +303,12 @@ func TestACollectorThatHangsEndsWithTheStop(t *testing.T) {
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
 	_, s := n.Request(t.Context(), traceparent("01"), "r")
 	s.End()
-	<-asked
+	<-received
 	n.stop()
 	require.Equal(t, 1, n.dropped(droppedExport))
 }
 
-func TestACollectorThatComesBackGetsWhatWaited(t *testing.T) {
+func TestQueuedSpansAreExportedAfterCollectorStarts(t *testing.T) {
 	addr := freePort(t)
 	n := start(t, defaults(t, "-tracing.otlp-endpoint", addr, "-tracing.otlp-insecure"))
 	_, s := n.Request(t.Context(), traceparent("01"), "r")
@@ -323,7 +323,7 @@ func TestACollectorThatComesBackGetsWhatWaited(t *testing.T) {
 	require.Zero(t, n.dropped(droppedExport))
 }
 
-func TestRefusedExportsAreCountedAndLoggedSeldom(t *testing.T) {
+func TestRejectedExportsAreCountedAndLogIsRateLimited(t *testing.T) {
 	c := startCollector(t, nil)
 	c.Answer(func() error { return status.Error(codes.PermissionDenied, "no such key") })
 	now := time.Unix(0, 0)
@@ -354,7 +354,7 @@ func TestRefusedExportsAreCountedAndLoggedSeldom(t *testing.T) {
 	require.InDelta(t, 2, testutil.ToFloat64(p.metrics.exported), 0)
 }
 
-func TestTLSWithAnAuthorityOfOnesOwn(t *testing.T) {
+func TestTLSWithCustomCA(t *testing.T) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	template := &x509.Certificate{
@@ -376,12 +376,12 @@ func TestTLSWithAnAuthorityOfOnesOwn(t *testing.T) {
 	trusting.stop()
 	require.Len(t, c.Spans(), 1)
 
-	wary := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address()))
-	_, s = wary.Request(t.Context(), traceparent("01"), "r")
+	untrusting := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address()))
+	_, s = untrusting.Request(t.Context(), traceparent("01"), "r")
 	s.End()
-	wary.stop()
+	untrusting.stop()
 	require.Len(t, c.Spans(), 1, "spans must not be sent to an untrusted server")
-	require.Equal(t, 1, wary.dropped(droppedExport)+wary.dropped(droppedAtStop))
+	require.Equal(t, 1, untrusting.dropped(droppedExport)+untrusting.dropped(droppedAtStop))
 
 	for name, content := range map[string]string{"missing": "", "no certificate": "hello"} {
 		t.Run(name, func(t *testing.T) {

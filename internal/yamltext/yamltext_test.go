@@ -37,7 +37,7 @@ func FuzzRuleGroupRoundTrip(f *testing.F) {
 	})
 }
 
-func TestOrdinaryStringsAreEncodedAsByTheLibrary(t *testing.T) {
+func TestOrdinaryStringsMatchLibraryEncoding(t *testing.T) {
 	for _, s := range []string{"", "up == 0", "a\n  / b\n", "{{ $value }}", "true", "off", "12:30", "5m"} {
 		want, err := yaml.Marshal(groupsWith(s))
 		require.NoError(t, err)
