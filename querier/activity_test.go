@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // TestStop stops queries that wait for blocks, and one that waits for a permit. Each client learns that somebody did.
@@ -22,23 +23,23 @@ func TestStop(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.MaxConcurrent = 1
 	store := newHangingStore()
-	block := manifest.Block{ULID: blockID(1), MinTime: 0, MaxTime: usualCut}
-	listing := fixedManifest{m: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
-	q, err := New(cfg, emptyRecent{t}, nil, store, listing, noLimits, clock, nopLog, nil)
+	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: usualCut}
+	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
+	q, err := New(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	start, end := "start="+at(24*time.Hour), "end="+at(0)
+	start, end := "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0)
 	requests := []request{
-		{"query", form("query=sum(up)", "time="+at(24*time.Hour))},
-		{"query_range", form("query=sum(rate(up[5m]))", start, end, "step=1m")},
-		{"query_range", form("query=up", start, end, "step=60", "stats=all")},
-		{"series", form("match[]=up", start)},
-		{"labels", form(start)},
-		{"label/job/values", form(start)},
+		{"query", querytest.Form("query=sum(up)", "time="+querytest.Ago(24*time.Hour))},
+		{"query_range", querytest.Form("query=sum(rate(up[5m]))", start, end, "step=1m")},
+		{"query_range", querytest.Form("query=up", start, end, "step=60", "stats=all")},
+		{"series", querytest.Form("match[]=up", start)},
+		{"labels", querytest.Form(start)},
+		{"label/job/values", querytest.Form(start)},
 	}
 	for _, r := range requests {
 		ended := make(chan *httptest.ResponseRecorder, 2)
-		ask := func() { ended <- do(t, h, http.MethodGet, r.path, r.form) }
+		ask := func() { ended <- querytest.Do(t, h, http.MethodGet, r.path, r.form) }
 		go ask()
 		<-store.entered
 		running := q.Activity().Running(tenantID, "")
@@ -80,15 +81,15 @@ func TestStop(t *testing.T) {
 
 // TestStatisticsOfStorage: the answer is the same, with what it has cost.
 func TestStatisticsOfStorage(t *testing.T) {
-	db := openDB(t)
+	db := querytest.OpenDB(t)
 	fill(t, db, 0)
-	q := newQuerier(t, &tsdbRecent{db: db}, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	for _, path := range []string{"query", "query_range"} {
 		for stats, fields := range map[string]int{"true": 2, "all": 2, "storage": 1} {
-			params := form("query=sum(rate(requests_total[5m]))", "time="+at(0), "start="+at(time.Hour), "end="+at(0), "step=60", "stats="+stats)
+			params := querytest.Form("query=sum(rate(requests_total[5m]))", "time="+querytest.Ago(0), "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60", "stats="+stats)
 			for range 2 { // also with a result that was kept
-				w := do(t, h, http.MethodGet, path, params)
+				w := querytest.Do(t, h, http.MethodGet, path, params)
 				var got struct {
 					Warnings []string
 					Data     struct{ Stats map[string]json.RawMessage }
@@ -110,13 +111,13 @@ func TestStatisticsOfStorage(t *testing.T) {
 
 // TestActivityOfQueries counts what a query over recent samples takes, with leaves and without, and says who asked.
 func TestActivityOfQueries(t *testing.T) {
-	db := openDB(t)
+	db := querytest.OpenDB(t)
 	fill(t, db, 0)
-	q := newQuerier(t, &tsdbRecent{db: db}, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	for _, query := range []string{`sum(rate(requests_total[5m]))`, `requests_total + 0`} {
 		r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodGet, "/prometheus/api/v1/query_range?"+
-			form("query="+query, "start="+at(time.Hour), "end="+at(0), "step=60").Encode(), nil)
+			querytest.Form("query="+query, "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60").Encode(), nil)
 		r.Header.Set("X-Dashboard-Uid", "ab12")
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
@@ -134,15 +135,15 @@ func TestActivityOfQueries(t *testing.T) {
 
 // TestSearchFindsTheFirst: an ingester has values in the order in which they came.
 func TestSearchFindsTheFirst(t *testing.T) {
-	db := openDB(t)
+	db := querytest.OpenDB(t)
 	app := db.AppenderV2(t.Context())
 	for _, name := range []string{"c", "d", "b", "a"} {
 		_, err := app.Append(0, labels.FromStrings("__name__", name), 0, now.UnixMilli(), 1, nil, nil, storage.AOptions{})
 		require.NoError(t, err)
 	}
 	require.NoError(t, app.Commit())
-	q := newQuerier(t, &tsdbRecent{db: db}, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}})
-	w := do(t, q.Handler("/prometheus"), http.MethodGet, "search/metric_names", form("limit=1", "start="+at(time.Hour), "end="+at(0)))
+	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
+	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "search/metric_names", querytest.Form("limit=1", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0)))
 	require.Contains(t, w.Body.String(), `{"name":"a"}`)
 	require.Contains(t, w.Body.String(), `"has_more":true`)
 }

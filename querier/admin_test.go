@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // adminLimits are limits that a test changes while queries run.
@@ -38,8 +39,8 @@ func (l *adminLimits) MaxDeletions(string) int              { return l.deletions
 
 // shipped makes the blocks of a pair those of an ingester.
 func (p *pair) shipped() *pair {
-	for i := range p.manifests.current.Blocks {
-		p.manifests.current.Blocks[i].Writer = manifest.IngesterWriter + "0"
+	for i := range p.manifests.Latest.Blocks {
+		p.manifests.Latest.Blocks[i].Writer = manifest.IngesterWriter + "0"
 	}
 	return p
 }
@@ -48,7 +49,7 @@ func (p *pair) shipped() *pair {
 func (p *pair) delete(t *testing.T, start, end int64, selectors ...string) {
 	t.Helper()
 	f := url.Values{"match[]": selectors, "start": {seconds(start)}, "end": {seconds(end)}}
-	w := do(t, p.ours, http.MethodPost, "admin/tsdb/delete_series", f)
+	w := querytest.Do(t, p.ours, http.MethodPost, "admin/tsdb/delete_series", f)
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body)
 	for _, s := range selectors {
 		matchers, err := parser.NewParser(parser.Options{}).ParseMetricSelector(s)
@@ -82,7 +83,7 @@ func TestDeletedSeriesAreThoseOfPrometheus(t *testing.T) {
 		if !ok {
 			continue
 		}
-		got := do(t, p.ours, http.MethodGet, r.path, r.form)
+		got := querytest.Do(t, p.ours, http.MethodGet, r.path, r.form)
 		require.Equal(t, want.Code, got.Code, "%s %v: %s", r.path, r.form, got.Body)
 		unordered := !strings.Contains(r.form.Get("query"), "sort")
 		require.Equal(t, normal(t, want.Body.Bytes(), unordered), normal(t, got.Body.Bytes(), unordered), "%v", r.form)
@@ -95,16 +96,16 @@ func TestDeletedSeriesAreThoseOfPrometheus(t *testing.T) {
 	}{
 		{nil, `["fhist","hist","hist","only_new","requests_total","requests_total","requests_total","special","special",` +
 			`"special","special","up","up","up"]`},
-		{[]string{"start=" + at(20*time.Hour), "end=" + at(16*time.Hour)}, `["fhist","hist","hist","requests_total",` +
+		{[]string{"start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(16*time.Hour)}, `["fhist","hist","hist","requests_total",` +
 			`"requests_total","requests_total","special","special","special","special","up","up"]`},
-		{[]string{"start=" + at(150*time.Minute), "end=" + at(130*time.Minute), "limit=3"}, `["fhist","requests_total","special"]`},
-		{[]string{"start=" + at(16*time.Hour-time.Second), "end=" + at(16*time.Hour-89*time.Second), "match[]=fhist"}, `[]`},
+		{[]string{"start=" + querytest.Ago(150*time.Minute), "end=" + querytest.Ago(130*time.Minute), "limit=3"}, `["fhist","requests_total","special"]`},
+		{[]string{"start=" + querytest.Ago(16*time.Hour-time.Second), "end=" + querytest.Ago(16*time.Hour-89*time.Second), "match[]=fhist"}, `[]`},
 	} {
-		f := form(append([]string{`match[]={__name__=~".+"}`}, w.window...)...)
+		f := querytest.Form(append([]string{`match[]={__name__=~".+"}`}, w.window...)...)
 		if f.Has("match[]") && len(f["match[]"]) > 1 {
 			f["match[]"] = f["match[]"][1:]
 		}
-		require.JSONEq(t, w.want, names(t, do(t, p.ours, http.MethodGet, "series", f)), "%v", w.window)
+		require.JSONEq(t, w.want, names(t, querytest.Do(t, p.ours, http.MethodGet, "series", f)), "%v", w.window)
 	}
 }
 
@@ -113,7 +114,7 @@ func TestDeletedSeriesAreThoseOfPrometheus(t *testing.T) {
 func answered(t *testing.T, h http.Handler, r request) (w *httptest.ResponseRecorder, ok bool) {
 	t.Helper()
 	defer func() { _ = recover() }()
-	w = do(t, h, http.MethodGet, r.path, r.form)
+	w = querytest.Do(t, h, http.MethodGet, r.path, r.form)
 	return w, !strings.Contains(w.Body.String(), "index out of range") && !strings.Contains(w.Body.String(), "unexpected error")
 }
 
@@ -157,7 +158,7 @@ func remoteReadOfDeletedSeries(t *testing.T, p *pair) {
 		answers += len(got)
 	}
 	require.Greater(t, answers, 150)
-	require.Equal(t, http.StatusNoContent, do(t, p.ours, http.MethodDelete, "admin/tsdb/deletions/1", nil).Code)
+	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.ours, http.MethodDelete, "admin/tsdb/deletions/1", nil).Code)
 }
 
 // TestDeletedElsewhere shares what takes long to make.
@@ -170,94 +171,94 @@ func TestDeletedElsewhere(t *testing.T) {
 // deletionsCome and go: exemplars and samples are left out, and a cancelled deletion shows them again.
 func deletionsCome(t *testing.T, p *pair) {
 	exemplars := func() string {
-		f := form("query=requests_total", "start="+at(time.Hour), "end="+at(0))
-		return do(t, p.ours, http.MethodGet, "query_exemplars", f).Body.String()
+		f := querytest.Form("query=requests_total", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0))
+		return querytest.Do(t, p.ours, http.MethodGet, "query_exemplars", f).Body.String()
 	}
-	before, all := exemplars(), do(t, p.ours, http.MethodGet, "query", form("query=count_over_time(requests_total[20h])", "time="+at(0)))
+	before, all := exemplars(), querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
 	p.delete(t, ago(25*time.Hour), ago(5*time.Minute), `requests_total{instance="1"}`)
 	after := exemplars()
 	require.Equal(t, 11, strings.Count(before, "é<1"))
 	require.Equal(t, 5, strings.Count(after, "é<1"))
 	require.Equal(t, strings.Count(before, "é<2"), strings.Count(after, "é<2"))
-	now := do(t, p.ours, http.MethodGet, "query", form("query=count_over_time(requests_total[20h])", "time="+at(0)))
+	now := querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
 	require.NotEqual(t, all.Body.String(), now.Body.String())
 
-	list := do(t, p.ours, http.MethodGet, "admin/tsdb/deletions", nil)
+	list := querytest.Do(t, p.ours, http.MethodGet, "admin/tsdb/deletions", nil)
 	require.JSONEq(t, fmt.Sprintf(`{"status":"success","data":[{"id":2,"match":["requests_total{instance=\"1\"}"],
 		"min_time":%d,"max_time":%d,"created_at":%d,"urgent":false,"pending_blocks":%d}]}`,
-		ago(25*time.Hour), ago(5*time.Minute), ago(0), len(p.manifests.current.Blocks)), list.Body.String())
-	require.Equal(t, http.StatusNoContent, do(t, p.ours, http.MethodPut, "admin/tsdb/clean_tombstones", nil).Code)
-	require.True(t, p.manifests.current.Deletions[0].Urgent)
+		ago(25*time.Hour), ago(5*time.Minute), ago(0), len(p.manifests.Latest.Blocks)), list.Body.String())
+	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.ours, http.MethodPut, "admin/tsdb/clean_tombstones", nil).Code)
+	require.True(t, p.manifests.Latest.Deletions[0].Urgent)
 
-	require.Equal(t, http.StatusNoContent, do(t, p.ours, http.MethodDelete, "admin/tsdb/deletions/2", nil).Code)
+	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.ours, http.MethodDelete, "admin/tsdb/deletions/2", nil).Code)
 	require.Equal(t, before, exemplars())
-	again := do(t, p.ours, http.MethodGet, "query", form("query=count_over_time(requests_total[20h])", "time="+at(0)))
+	again := querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
 	require.Equal(t, all.Body.String(), again.Body.String())
 	for id, code := range map[string]int{"2": http.StatusNotFound, "x": http.StatusBadRequest} {
-		w := do(t, p.ours, http.MethodPost, "admin/tsdb/deletions/"+id, nil)
+		w := querytest.Do(t, p.ours, http.MethodPost, "admin/tsdb/deletions/"+id, nil)
 		require.Equal(t, code, w.Code, w.Body)
 	}
 }
 
 // TestDeletionsAreRefusedAsByPrometheus compares status and text of what is wrong with a request.
 func TestDeletionsAreRefusedAsByPrometheus(t *testing.T) {
-	db := openDB(t)
-	ours := administered(t, db, &fakeManifests{current: &manifest.Manifest{Version: 1}}, &adminLimits{Limits: noLimits})
+	db := querytest.OpenDB(t)
+	ours := administered(t, db, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}, &adminLimits{Limits: noLimits})
 	reference := referenceHandlerWith(db, nil, nil, true)
 	for _, f := range []url.Values{
-		nil, form("match[]="), form("match[]=up{"), form("match[]=sum(up)"), form("match[]={}"), form("match[]=up", "match[]=}"),
-		form("match[]=up", "start=x"), form("match[]=up", "end=2026-13-01T00:00:00Z"), form("match[]=up", "start=2", "end=1"),
-		form("match[]=nothing", "start="+v1.MinTime.Format(time.RFC3339Nano), "end="+v1.MaxTime.Format(time.RFC3339Nano)),
-		form("match[]=nothing", "start=-1e300", "end=1e300"), form("match[]=nothing", "start=1.5"), form("start=x"),
+		nil, querytest.Form("match[]="), querytest.Form("match[]=up{"), querytest.Form("match[]=sum(up)"), querytest.Form("match[]={}"), querytest.Form("match[]=up", "match[]=}"),
+		querytest.Form("match[]=up", "start=x"), querytest.Form("match[]=up", "end=2026-13-01T00:00:00Z"), querytest.Form("match[]=up", "start=2", "end=1"),
+		querytest.Form("match[]=nothing", "start="+v1.MinTime.Format(time.RFC3339Nano), "end="+v1.MaxTime.Format(time.RFC3339Nano)),
+		querytest.Form("match[]=nothing", "start=-1e300", "end=1e300"), querytest.Form("match[]=nothing", "start=1.5"), querytest.Form("start=x"),
 	} {
-		want := do(t, reference, http.MethodPost, "admin/tsdb/delete_series", f)
-		got := do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f)
+		want := querytest.Do(t, reference, http.MethodPost, "admin/tsdb/delete_series", f)
+		got := querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f)
 		require.Equal(t, want.Code, got.Code, "%v: %s", f, got.Body)
 		require.Equal(t, want.Body.String(), strings.TrimSpace(got.Body.String()), "%v", f)
 	}
 	for _, path := range []string{"delete_series", "clean_tombstones"} {
-		got := do(t, ours, http.MethodGet, "admin/tsdb/"+path, nil)
-		want := do(t, reference, http.MethodGet, "admin/tsdb/"+path, nil)
+		got := querytest.Do(t, ours, http.MethodGet, "admin/tsdb/"+path, nil)
+		want := querytest.Do(t, reference, http.MethodGet, "admin/tsdb/"+path, nil)
 		require.Equal(t, want.Code, got.Code)
 		require.Equal(t, "POST, PUT", got.Header().Get("Allow"))
 	}
 }
 
 func TestDeletionsAreBounded(t *testing.T) {
-	manifests, limits := &fakeManifests{current: &manifest.Manifest{Version: 1}}, &adminLimits{Limits: noLimits, deletions: 2}
-	ours := administered(t, openDB(t), manifests, limits)
+	manifests, limits := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}, &adminLimits{Limits: noLimits, deletions: 2}
+	ours := administered(t, querytest.OpenDB(t), manifests, limits)
 	for range 2 {
-		require.Equal(t, http.StatusNoContent, do(t, ours, http.MethodPost, "admin/tsdb/delete_series", form("match[]=up")).Code)
+		require.Equal(t, http.StatusNoContent, querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up")).Code)
 	}
-	w := do(t, ours, http.MethodPost, "admin/tsdb/delete_series", form("match[]=up"))
+	w := querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up"))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code)
 	require.Contains(t, w.Body.String(), "tenant t1 has 2 deletions")
 	require.Contains(t, w.Body.String(), "the limit max_deletions is 2")
 	limits.deletions = 3
-	require.Equal(t, http.StatusNoContent, do(t, ours, http.MethodPost, "admin/tsdb/delete_series", form("match[]=up")).Code)
+	require.Equal(t, http.StatusNoContent, querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up")).Code)
 
 	limits.deletions = 0
 	many := url.Values{}
 	for range maxSelectors + 1 {
 		many.Add("match[]", "up")
 	}
-	for _, f := range []url.Values{many, form("match[]=" + strings.Repeat("u", maxSelectorBytes+1))} {
-		w := do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f)
+	for _, f := range []url.Values{many, querytest.Form("match[]=" + strings.Repeat("u", maxSelectorBytes+1))} {
+		w := querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f)
 		require.Equal(t, http.StatusBadRequest, w.Code)
 		require.Contains(t, w.Body.String(), "divide it")
 	}
-	require.Len(t, manifests.current.Deletions, 3)
+	require.Len(t, manifests.Latest.Deletions, 3)
 
 	// What is yet to come is not deleted.
-	f := form("match[]=up", "start="+at(-time.Hour))
-	require.Equal(t, http.StatusNoContent, do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f).Code)
-	require.Len(t, manifests.current.Deletions, 3)
+	f := querytest.Form("match[]=up", "start="+querytest.Ago(-time.Hour))
+	require.Equal(t, http.StatusNoContent, querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f).Code)
+	require.Len(t, manifests.Latest.Deletions, 3)
 
 	// A tenant whose blocks nobody has looked at gets no manifest by it.
-	manifests.current, manifests.unlisted = nil, blockID(7)
-	w = do(t, ours, http.MethodPost, "admin/tsdb/delete_series", form("match[]=up"))
+	manifests.Latest, manifests.UnlistedBlock = nil, querytest.BlockID(7)
+	w = querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up"))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
-	require.Nil(t, manifests.current)
+	require.Nil(t, manifests.Latest)
 }
 
 // TestForeignBlocks shares what takes long to make.
@@ -273,13 +274,13 @@ func retentionIsExact(t *testing.T, p *pair) {
 	for _, oldest := range []time.Duration{20 * time.Hour, 5 * time.Hour} {
 		for _, plus := range []time.Duration{0, time.Millisecond, -time.Millisecond} {
 			p.limits.retention = oldest + plus
-			f := form("query=up{instance=\"0\"}[30h]", "time="+at(0))
+			f := querytest.Form("query=up{instance=\"0\"}[30h]", "time="+querytest.Ago(0))
 			var answer struct {
 				Data struct {
 					Result []struct{ Values [][2]any }
 				}
 			}
-			w := do(t, p.ours, http.MethodGet, "query", f)
+			w := querytest.Do(t, p.ours, http.MethodGet, "query", f)
 			require.NoError(t, json.Unmarshal(w.Body.Bytes(), &answer))
 			want := now.Add(-oldest)
 			if plus < 0 {
@@ -290,41 +291,41 @@ func retentionIsExact(t *testing.T, p *pair) {
 	}
 	p.limits.retention = 2 * time.Hour
 	for path, f := range map[string]url.Values{
-		"series":                form("match[]=only_old"),
-		"query":                 form("query=only_old", "time="+at(20*time.Hour)),
-		"label/__name__/values": form("match[]=only_old"),
-		"query_exemplars":       form("query=requests_total", "start="+at(24*time.Hour), "end="+at(3*time.Hour)),
-		"labels":                form("start="+at(24*time.Hour), "end="+at(3*time.Hour)),
-		"label/instance/values": form("start="+at(24*time.Hour), "end="+at(3*time.Hour)),
-		"query_range":           form("query=up", "start="+at(24*time.Hour), "end="+at(3*time.Hour), "step=60"),
+		"series":                querytest.Form("match[]=only_old"),
+		"query":                 querytest.Form("query=only_old", "time="+querytest.Ago(20*time.Hour)),
+		"label/__name__/values": querytest.Form("match[]=only_old"),
+		"query_exemplars":       querytest.Form("query=requests_total", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour)),
+		"labels":                querytest.Form("start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour)),
+		"label/instance/values": querytest.Form("start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour)),
+		"query_range":           querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour), "step=60"),
 	} {
-		w := do(t, p.ours, http.MethodGet, path, f)
+		w := querytest.Do(t, p.ours, http.MethodGet, path, f)
 		require.Equal(t, http.StatusOK, w.Code, path)
 		require.Regexp(t, `"(data|result)":\[\]`, w.Body.String(), path)
 	}
 	p.doubt = errors.New("the clock is ahead")
-	require.Equal(t, `["only_old"]`, names(t, do(t, p.ours, http.MethodGet, "series", form("match[]=only_old"))))
+	require.Equal(t, `["only_old"]`, names(t, querytest.Do(t, p.ours, http.MethodGet, "series", querytest.Form("match[]=only_old"))))
 	p.doubt, p.limits.retention = nil, 0
-	require.Equal(t, `["only_old"]`, names(t, do(t, p.ours, http.MethodGet, "series", form("match[]=only_old"))))
+	require.Equal(t, `["only_old"]`, names(t, querytest.Do(t, p.ours, http.MethodGet, "series", querytest.Form("match[]=only_old"))))
 }
 
 // backfilledLater: a deletion means what was there, not a block that somebody uploads after it.
 func backfilledLater(t *testing.T, p *pair) {
 	// Its blocks are somebody's, made when the test runs, long after the clock of the querier.
-	before := do(t, p.ours, http.MethodGet, "query_range", form("query=up", "start="+at(24*time.Hour), "end="+at(14*time.Hour), "step=60"))
-	f := form("match[]=up")
-	require.Equal(t, http.StatusNoContent, do(t, p.ours, http.MethodPost, "admin/tsdb/delete_series", f).Code)
-	require.Len(t, p.manifests.current.Deletions, 1)
-	after := do(t, p.ours, http.MethodGet, "query_range", form("query=up", "start="+at(24*time.Hour), "end="+at(14*time.Hour), "step=60"))
+	before := querytest.Do(t, p.ours, http.MethodGet, "query_range", querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(14*time.Hour), "step=60"))
+	f := querytest.Form("match[]=up")
+	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.ours, http.MethodPost, "admin/tsdb/delete_series", f).Code)
+	require.Len(t, p.manifests.Latest.Deletions, 1)
+	after := querytest.Do(t, p.ours, http.MethodGet, "query_range", querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(14*time.Hour), "step=60"))
 	require.Equal(t, before.Body.String(), after.Body.String())
-	recent := do(t, p.ours, http.MethodGet, "query", form("query=up", "time="+at(0)))
+	recent := querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0)))
 	require.Contains(t, recent.Body.String(), `"result":[]`)
 }
 
 // administered is our API over recent samples alone.
 func administered(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http.Handler {
 	t.Helper()
-	q, err := New(testConfig(t), &tsdbRecent{db: db}, nil, brokenStore{}, m, limits, clock, nopLog, nil)
+	q, err := New(testConfig(t), &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, m, limits, clock, nopLog, nil)
 	require.NoError(t, err)
 	return q.Handler("/prometheus")
 }
@@ -332,46 +333,46 @@ func administered(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http.Ha
 // TestNothingIsDeletedOfADeletedTenant: what would be recorded would be in force when the tenant is brought back.
 func TestNothingIsDeletedOfADeletedTenant(t *testing.T) {
 	pending := manifest.Deletion{ID: 1, Selectors: []string{"up"}, MaxTime: now.UnixMilli()}
-	m := &fakeManifests{current: &manifest.Manifest{Version: 1, NextDeletion: 2, Deletions: []manifest.Deletion{pending}}}
-	h := administered(t, openDB(t), m, &adminLimits{Limits: noLimits})
+	m := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1, NextDeletion: 2, Deletions: []manifest.Deletion{pending}}}
+	h := administered(t, querytest.OpenDB(t), m, &adminLimits{Limits: noLimits})
 	for _, c := range []struct{ method, path string }{
 		{http.MethodPost, "delete_series"},
 		{http.MethodPost, "clean_tombstones"},
 		{http.MethodGet, "deletions"},
 		{http.MethodDelete, "deletions/1"},
 	} {
-		m.change(func(m *manifest.Manifest) { m.TenantDeletion = &manifest.TenantDeletion{RequestedAt: 1, GraceUntil: 2} })
-		w := do(t, h, c.method, "admin/tsdb/"+c.path, form("match[]=up"))
+		m.Change(func(m *manifest.Manifest) { m.TenantDeletion = &manifest.TenantDeletion{RequestedAt: 1, GraceUntil: 2} })
+		w := querytest.Do(t, h, c.method, "admin/tsdb/"+c.path, querytest.Form("match[]=up"))
 		require.Equal(t, http.StatusGone, w.Code, "%s: %s", c.path, w.Body)
-		require.Equal(t, []manifest.Deletion{pending}, m.current.Deletions, c.path)
-		m.change(func(m *manifest.Manifest) { m.TenantDeletion = nil })
-		w = do(t, h, c.method, "admin/tsdb/"+c.path, form("match[]=up"))
+		require.Equal(t, []manifest.Deletion{pending}, m.Latest.Deletions, c.path)
+		m.Change(func(m *manifest.Manifest) { m.TenantDeletion = nil })
+		w = querytest.Do(t, h, c.method, "admin/tsdb/"+c.path, querytest.Form("match[]=up"))
 		require.Less(t, w.Code, 300, "%s of a tenant that is brought back: %s", c.path, w.Body)
-		m.change(func(m *manifest.Manifest) { m.Deletions = []manifest.Deletion{pending} })
+		m.Change(func(m *manifest.Manifest) { m.Deletions = []manifest.Deletion{pending} })
 	}
 }
 
 // TestRecentQueriesLearnOfDeletions: a tenant whose queries need no manifest is polled for what was deleted, and what is
 // known of that is used without asking.
 func TestRecentQueriesLearnOfDeletions(t *testing.T) {
-	recent := points(usualCut, now.UnixMilli(), hour/4)
-	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{points: recent}, ingesterapi.Held{}, nil
+	recent := querytest.Points(usualCut, now.UnixMilli(), hour/4)
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{}, nil
 	}}
-	manifests := &fakeManifests{current: &manifest.Manifest{Version: 1}}
-	q := newQuerier(t, rec, &fakeStore{t: t}, manifests)
-	require.Equal(t, dumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
+	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
+	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
+	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
 	require.Equal(t, []string{tenantID}, q.manifests.due())
 	_, err := manifests.Delete(t.Context(), tenantID, manifest.Deletion{
 		Selectors: []string{`m{i="1"}`}, MaxTime: ago(3 * time.Hour), CreatedAt: ago(0),
 	})
 	require.NoError(t, err)
-	shown := slices.DeleteFunc(slices.Clone(recent), func(p point) bool { return p.series == 1 && p.t <= ago(3*time.Hour) })
+	shown := slices.DeleteFunc(slices.Clone(recent), func(p querytest.Point) bool { return p.Series == 1 && p.Time <= ago(3*time.Hour) })
 	require.Less(t, len(shown), len(recent))
-	require.Equal(t, dumpPoints(t, shown, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
-	require.Zero(t, manifests.asked)
+	require.Equal(t, querytest.DumpPoints(t, shown, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
+	require.Zero(t, manifests.Calls)
 
 	// A deletion that cannot be read is no deletion of nothing.
-	manifests.change(func(m *manifest.Manifest) { m.Deletions[0].Selectors = []string{"sum(m)"} })
+	manifests.Change(func(m *manifest.Manifest) { m.Deletions[0].Selectors = []string{"sum(m)"} })
 	require.Equal(t, errkind.Corrupt, errkind.Of(askError(t, q, usualCut, now.UnixMilli())))
 }

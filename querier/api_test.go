@@ -36,42 +36,10 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 var build = BuildInfo{Version: "3.15.0", Revision: "abc", GoVersion: "go1.26"}
-
-// tsdbRecent is an ingester that holds a TSDB from floor on.
-type tsdbRecent struct {
-	db    *tsdb.DB
-	floor int64
-	err   error
-}
-
-func (r *tsdbRecent) ChunkQuerier(
-	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	if r.err != nil {
-		return nil, ingesterapi.Held{}, r.err
-	}
-	q, err := r.db.ChunkQuerier(mint, maxt)
-	return q, ingesterapi.Held{Floor: r.floor, DeletedVersion: 1}, err
-}
-
-func openDB(t testing.TB) *tsdb.DB { return openDBWith(t, nil) }
-
-func openDBWith(t testing.TB, reg prometheus.Registerer) *tsdb.DB {
-	t.Helper()
-	opts := tsdb.DefaultOptions()
-	opts.RetentionDuration, opts.MinBlockDuration, opts.MaxBlockDuration = 0, 2*hour, 2*hour
-	opts.EnableOverlappingCompaction = false
-	opts.BlockReloadInterval = 24 * time.Hour // a reload closes blocks that a slow test still reads
-	opts.EnableExemplarStorage, opts.MaxExemplars = true, 100
-	db, err := tsdb.Open(t.TempDir(), nopLog, reg, opts, nil)
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, db.Close()) })
-	return db
-}
 
 // fill writes the same day of samples into db, from a time on, and cuts blocks.
 func fill(t testing.TB, db *tsdb.DB, from int64) {
@@ -144,9 +112,9 @@ type pair struct {
 	reference, ours http.Handler
 	querier         *Querier
 	whole           *tsdb.DB
-	recent          *tsdbRecent
+	recent          *querytest.TSDBRecent
 	extras          *tsdbExtras
-	manifests       *fakeManifests
+	manifests       *querytest.Manifests
 	bkt             *bucket.InMemory
 	limits          *adminLimits
 	doubt           error // of the clock
@@ -154,12 +122,12 @@ type pair struct {
 
 func newPair(t testing.TB) *pair {
 	t.Helper()
-	full, part := openDB(t), openDB(t)
+	full, part := querytest.OpenDB(t), querytest.OpenDB(t)
 	floor := now.UnixMilli() - 13*hour
 	fill(t, full, math.MinInt64)
 	fill(t, part, floor)
-	p := &pair{whole: full, recent: &tsdbRecent{db: part, floor: floor}, bkt: bucket.NewInMemory()}
-	p.manifests = &fakeManifests{current: upload(t, full, p.bkt, now.UnixMilli()-9*hour)}
+	p := &pair{whole: full, recent: &querytest.TSDBRecent{DB: part, Floor: floor}, bkt: bucket.NewInMemory()}
+	p.manifests = &querytest.Manifests{Latest: upload(t, full, p.bkt, now.UnixMilli()-9*hour)}
 	memory := budget.Config{LimitBytes: 1 << 30, DirectoriesShare: 0.05, PagesShare: 0.1, ChunksShare: 0.25, QueryShare: 0.25}
 	store, err := bucketstore.Open(
 		bucketstore.Config{Memory: memory}, t.TempDir(), p.bkt, nil, noLimits, time.Now, nopLog, nil)
@@ -207,24 +175,6 @@ func referenceHandlerWith(
 	return router
 }
 
-func do(t testing.TB, h http.Handler, method, target string, form url.Values) *httptest.ResponseRecorder {
-	t.Helper()
-	target = "/prometheus/api/v1/" + target
-	var r *http.Request
-	if method == http.MethodPost {
-		r = httptest.NewRequestWithContext(t.Context(), method, target, strings.NewReader(form.Encode()))
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	} else {
-		if form != nil {
-			target += "?" + form.Encode()
-		}
-		r = httptest.NewRequestWithContext(t.Context(), method, target, nil)
-	}
-	w := httptest.NewRecorder()
-	h.ServeHTTP(w, r.WithContext(tenant.WithID(r.Context(), tenantID)))
-	return w
-}
-
 // normal removes from a body what may differ between two runs of one server: timings, and the order of warnings.
 func normal(t testing.TB, body []byte, unordered bool) string {
 	t.Helper()
@@ -253,18 +203,6 @@ func normal(t testing.TB, body []byte, unordered bool) string {
 	return string(out)
 }
 
-func at(ago time.Duration) string { return fmt.Sprint(now.Add(-ago).Unix()) }
-
-// form builds parameters from "name=value" strings.
-func form(params ...string) url.Values {
-	v := url.Values{}
-	for _, p := range params {
-		name, val, _ := strings.Cut(p, "=")
-		v.Add(name, val)
-	}
-	return v
-}
-
 type request struct {
 	path string
 	form url.Values
@@ -275,18 +213,18 @@ func requests() []request {
 	var out []request
 	instant := func(query string, more ...string) {
 		for _, ago := range []time.Duration{5 * time.Minute, 11 * time.Hour, 20 * time.Hour} {
-			out = append(out, request{"query", form(append(more, "query="+query, "time="+at(ago))...)})
+			out = append(out, request{"query", querytest.Form(append(more, "query="+query, "time="+querytest.Ago(ago))...)})
 		}
 	}
 	ranges := func(query string, more ...string) {
-		day := append([]string{"query=" + query, "start=" + at(24*time.Hour), "end=" + at(0), "step=600"}, more...)
-		cut := append([]string{"query=" + query, "start=" + at(12*time.Hour), "end=" + at(10*time.Hour), "step=1m"}, more...)
-		out = append(out, request{"query_range", form(day...)}, request{"query_range", form(cut...)})
+		day := append([]string{"query=" + query, "start=" + querytest.Ago(24*time.Hour), "end=" + querytest.Ago(0), "step=600"}, more...)
+		cut := append([]string{"query=" + query, "start=" + querytest.Ago(12*time.Hour), "end=" + querytest.Ago(10*time.Hour), "step=1m"}, more...)
+		out = append(out, request{"query_range", querytest.Form(day...)}, request{"query_range", querytest.Form(cut...)})
 	}
 	for _, query := range []string{
 		`up`, `sum by (job) (up)`, `special`, `hist`, `fhist`, `{"weird.name"}`, `{__name__=~".+_total", instance!="1"}`,
 		`rate(requests_total[5m])`, `histogram_quantile(0.9, rate(hist[10m]))`, `histogram_count(fhist)`,
-		`max_over_time(rate(requests_total[5m])[1h:])`, `up offset 3h`, `up @ ` + at(15*time.Hour), `requests_total[3m]`,
+		`max_over_time(rate(requests_total[5m])[1h:])`, `up offset 3h`, `up @ ` + querytest.Ago(15*time.Hour), `requests_total[3m]`,
 		`topk(2, requests_total)`, `count_values("v", up)`, `absent(nothing)`, `special == special`, `1 + 1`, `"text"`,
 		`sum(rate(hist{le_kind="exponential"}[30m]))`, `label_replace(up, "x", "$1", "job", "(.*)")`, `time()`,
 		`only_old`, `only_new or only_old`, `rate(only_old[2h])`, `changes(up[12h])`, `requests_total[6h:30m]`,
@@ -304,23 +242,23 @@ func requests() []request {
 	instant(`up`, "timeout=x")
 	ranges(`up`, "stats=true")
 	ranges(`up`, "limit=1")
-	add := func(path string, params ...string) { out = append(out, request{path, form(params...)}) }
+	add := func(path string, params ...string) { out = append(out, request{path, querytest.Form(params...)}) }
 	add("query")
 	add("query", "query=up", "time=yesterday")
 	add("query", "query=up", "limit=-1")
 	add("query_range", "query=up")
-	add("query_range", "query=up", "start="+at(time.Hour), "end="+at(2*time.Hour), "step=60")
-	add("query_range", "query=up", "start="+at(time.Hour), "end="+at(0), "step=0")
-	add("query_range", "query=up", "start=0", "end="+at(0), "step=1")
+	add("query_range", "query=up", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(2*time.Hour), "step=60")
+	add("query_range", "query=up", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=0")
+	add("query_range", "query=up", "start=0", "end="+querytest.Ago(0), "step=1")
 	for _, window := range [][]string{
 		nil,
-		{"start=" + at(time.Hour)},
-		{"start=" + at(20*time.Hour), "end=" + at(15*time.Hour)},
+		{"start=" + querytest.Ago(time.Hour)},
+		{"start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(15*time.Hour)},
 		{"start=x"},
 		{"limit=2"},
 		{"limit=0"},
 		{"limit=x"},
-		{"start=" + at(-48*time.Hour)},
+		{"start=" + querytest.Ago(-48*time.Hour)},
 	} {
 		add("labels", window...)
 		add("labels", append([]string{"match[]=up"}, window...)...)
@@ -344,7 +282,7 @@ func requests() []request {
 		{"fuzz_threshold=x"},
 		{"match[]=up{"},
 	} {
-		what = append(what, "start="+at(24*time.Hour), "end="+at(0))
+		what = append(what, "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0))
 		add("search/metric_names", what...)
 		add("search/label_names", what...)
 		add("search/label_values", append([]string{"label=instance"}, what...)...)
@@ -363,9 +301,9 @@ func requests() []request {
 	add("status/buildinfo")
 	for _, query := range []string{"requests_total", `rate(requests_total{code="200"}[5m]) / on() up`, "up", "1", "x{", ""} {
 		add("query_exemplars", "query="+query)
-		add("query_exemplars", "query="+query, "start="+at(3*time.Minute), "end="+at(time.Minute))
+		add("query_exemplars", "query="+query, "start="+querytest.Ago(3*time.Minute), "end="+querytest.Ago(time.Minute))
 	}
-	add("query_exemplars", "query=up", "start="+at(0), "end="+at(time.Hour))
+	add("query_exemplars", "query=up", "start="+querytest.Ago(0), "end="+querytest.Ago(time.Hour))
 	add("query_exemplars", "query=up", "start=x")
 	add("query_exemplars")
 	return out
@@ -386,7 +324,7 @@ func answersAsPrometheus(t *testing.T, p *pair) {
 			methods = append(methods, http.MethodPost)
 		}
 		for _, method := range methods {
-			want, got := do(t, p.reference, method, r.path, r.form), do(t, p.ours, method, r.path, r.form)
+			want, got := querytest.Do(t, p.reference, method, r.path, r.form), querytest.Do(t, p.ours, method, r.path, r.form)
 			name := fmt.Sprintf("%s %s %v", method, r.path, r.form)
 			require.Equal(t, want.Code, got.Code, "%s: %s", name, got.Body)
 			require.Equal(t, want.Header(), got.Header(), name)
@@ -395,7 +333,7 @@ func answersAsPrometheus(t *testing.T, p *pair) {
 			statuses[got.Code]++
 		}
 	}
-	w := do(t, p.ours, http.MethodGet, "search/metric_names", form("include_metadata=true"))
+	w := querytest.Do(t, p.ours, http.MethodGet, "search/metric_names", querytest.Form("include_metadata=true"))
 	require.Equal(t, http.StatusBadRequest, w.Code)
 	require.Contains(t, w.Body.String(), "/api/v1/metadata")
 	for _, code := range []int{200, 400, 422, 503} {
@@ -406,64 +344,64 @@ func answersAsPrometheus(t *testing.T, p *pair) {
 func experimentalFunctions(t *testing.T, p *pair) {
 	cfg := testConfig(t)
 	cfg.EnablePromQLExperimentalFunctions = true
-	q, err := New(cfg, p.recent, p.extras, brokenStore{}, p.manifests, noLimits, clock, nopLog, nil)
+	q, err := New(cfg, p.recent, p.extras, querytest.BrokenStore{}, p.manifests, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
-	f := form(`query=sort_by_label(up, "instance")`, "time="+at(time.Minute))
-	require.Equal(t, http.StatusOK, do(t, q.Handler("/prometheus"), http.MethodGet, "query", f).Code)
-	require.Equal(t, http.StatusBadRequest, do(t, p.ours, http.MethodGet, "query", f).Code)
+	f := querytest.Form(`query=sort_by_label(up, "instance")`, "time="+querytest.Ago(time.Minute))
+	require.Equal(t, http.StatusOK, querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", f).Code)
+	require.Equal(t, http.StatusBadRequest, querytest.Do(t, p.ours, http.MethodGet, "query", f).Code)
 }
 
 func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.MaxConcurrent, cfg.Timeout = 1, time.Minute
-	recent := &fakeRecent{t: t}
-	q, err := New(cfg, recent, nil, brokenStore{}, &fakeManifests{}, noLimits, clock, nopLog, nil)
+	recent := &querytest.Recent{TB: t}
+	q, err := New(cfg, recent, nil, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		// The only permit is taken by the query that asks this.
-		w := do(t, h, http.MethodGet, "query", form("query=up", "time="+at(time.Minute), "timeout=0.001"))
+		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute), "timeout=0.001"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Contains(t, w.Body.String(), "waiting for other queries")
-		return &listQuerier{}, ingesterapi.Held{}, nil
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}
-	w := do(t, h, http.MethodGet, "query", form("query=up", "time="+at(time.Minute)))
+	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute)))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
-	require.Len(t, recent.views, 1)
+	require.Len(t, recent.Views, 1)
 }
 
 func statusOfOurErrors(t *testing.T, p *pair) {
 	all := []request{
-		{"query", form("query=up", "time="+at(time.Minute))},
-		{"query_range", form("query=rate(up[5m])", "start="+at(time.Hour), "end="+at(0), "step=60")},
-		{"series", form("match[]=up", "start="+at(time.Hour))},
-		{"series", form("match[]=up", "match[]=special")},
-		{"labels", form("start=" + at(time.Hour))},
-		{"labels", form("match[]=up", "match[]=special")},
+		{"query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute))},
+		{"query_range", querytest.Form("query=rate(up[5m])", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")},
+		{"series", querytest.Form("match[]=up", "start="+querytest.Ago(time.Hour))},
+		{"series", querytest.Form("match[]=up", "match[]=special")},
+		{"labels", querytest.Form("start=" + querytest.Ago(time.Hour))},
+		{"labels", querytest.Form("match[]=up", "match[]=special")},
 		{"label/job/values", nil},
-		{"search/metric_names", form("start="+at(time.Hour), "end="+at(0))},
+		{"search/metric_names", querytest.Form("start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0))},
 	}
 	for kind, status := range map[errkind.Kind]int{
 		errkind.Unavailable: 503, errkind.Unauthenticated: 401, errkind.Unprocessable: 422, errkind.Limited: 429,
 		errkind.Corrupt: 500, errkind.Forbidden: 403,
 	} {
-		p.recent.err = errkind.New(kind, "ingester says %s", kind)
+		p.recent.Err = errkind.New(kind, "ingester says %s", kind)
 		for _, r := range all {
-			w := do(t, p.ours, http.MethodGet, r.path, r.form)
+			w := querytest.Do(t, p.ours, http.MethodGet, r.path, r.form)
 			require.Equal(t, status, w.Code, "%s: %s", r.path, w.Body)
 			require.Contains(t, w.Body.String(), `"status":"error"`)
 			require.Contains(t, w.Body.String(), "ingester says "+kind.String())
 		}
 	}
-	p.recent.err = context.DeadlineExceeded
-	require.Equal(t, http.StatusServiceUnavailable, do(t, p.ours, http.MethodGet, "labels", nil).Code)
-	p.recent.err = nil
+	p.recent.Err = context.DeadlineExceeded
+	require.Equal(t, http.StatusServiceUnavailable, querytest.Do(t, p.ours, http.MethodGet, "labels", nil).Code)
+	p.recent.Err = nil
 
 	// A block that the newest manifest lists is gone: 500 that names it, never a short answer.
-	id := p.manifests.current.Blocks[0].ULID.String()
+	id := p.manifests.Latest.Blocks[0].ULID.String()
 	require.NoError(t, p.bkt.Delete(t.Context(), tenantID+"/"+id+"/chunks/000001"))
-	day := form("query=up", "start="+at(24*time.Hour), "end="+at(0), "step=600")
-	w := do(t, p.ours, http.MethodGet, "query_range", day)
+	day := querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0), "step=600")
+	w := querytest.Do(t, p.ours, http.MethodGet, "query_range", day)
 	require.Equal(t, http.StatusInternalServerError, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"errorType":"internal"`)
 	require.Contains(t, w.Body.String(), "the newest manifest lists a block that is not in the bucket")
@@ -471,11 +409,11 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 	require.NotContains(t, w.Body.String(), `"values"`)
 
 	// A bucket that is away: recent ranges are answered, older ones are 503.
-	p.manifests.err = errkind.New(errkind.Unavailable, "filesystem bucket /b: input/output error")
-	w = do(t, p.ours, http.MethodGet, "query", form("query=up", "time="+at(20*time.Hour)))
+	p.manifests.Err = errkind.New(errkind.Unavailable, "filesystem bucket /b: input/output error")
+	w = querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), "filesystem bucket /b")
-	require.Equal(t, http.StatusOK, do(t, p.ours, http.MethodGet, "query", form("query=up", "time="+at(time.Hour))).Code)
+	require.Equal(t, http.StatusOK, querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Hour))).Code)
 
 	// A request without a tenant.
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/prometheus/api/v1/labels", nil)
@@ -504,13 +442,13 @@ var registered = map[string][]string{
 }
 
 func TestNoRouteOfPrometheusPanics(t *testing.T) {
-	q := newQuerier(t, &tsdbRecent{db: openDB(t)}, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
-	params := form("query=up", "match[]=up", "scrapePool=x", "labels={}", "limit=1", "state=any")
+	params := querytest.Form("query=up", "match[]=up", "scrapePool=x", "labels={}", "limit=1", "state=any")
 	for method, paths := range registered {
 		for _, p := range paths {
 			for _, f := range []url.Values{nil, params} {
-				w := do(t, h, method, p, f)
+				w := querytest.Do(t, h, method, p, f)
 				pattern, _ := routeOf(p)
 				known := q.answers()[pattern] != nil || slices.Contains(prometheusRoutes, pattern)
 				first, _, _ := strings.Cut(p, "/")
@@ -531,7 +469,7 @@ func TestNoRouteOfPrometheusPanics(t *testing.T) {
 			}
 		}
 	}
-	w := do(t, h, http.MethodGet, "../../other", nil)
+	w := querytest.Do(t, h, http.MethodGet, "../../other", nil)
 	require.Equal(t, http.StatusNotFound, w.Code)
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodOptions, "/prometheus/api/v1/query", nil)
 	r.Header.Set("Origin", "http://grafana.example")
@@ -541,7 +479,7 @@ func TestNoRouteOfPrometheusPanics(t *testing.T) {
 }
 
 func TestHandlersOfOneQuerierAreIndependent(t *testing.T) {
-	q := newQuerier(t, &tsdbRecent{db: openDB(t)}, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	for _, prefix := range []string{"/prometheus", "/api/prom/", ""} {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet,
 			strings.TrimSuffix(prefix, "/")+"/api/v1/status/config", nil)

@@ -11,11 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // BenchmarkQuery is a panel of a dashboard over 500 series, and the part of it that bounds what a query may cost.
 func BenchmarkQuery(b *testing.B) {
-	db := openDB(b)
+	db := querytest.OpenDB(b)
 	var all []labels.Labels
 	for i := range 500 {
 		all = append(all, labels.FromStrings("__name__", "requests_total", "instance", "10.0.0."+strconv.Itoa(i), "job", "job-"+strconv.Itoa(i%9)))
@@ -32,17 +33,17 @@ func BenchmarkQuery(b *testing.B) {
 	b.Run("whole", func(b *testing.B) {
 		cfg := testConfig(b)
 		cfg.MemoryBytes = 1 << 30
-		q, err := New(cfg, &tsdbRecent{db: db}, nil, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+		q, err := New(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
 		require.NoError(b, err)
 		h := q.Handler("/prometheus")
-		do(b, h, http.MethodGet, "query", nil) // makes the API
+		querytest.Do(b, h, http.MethodGet, "query", nil) // makes the API
 		for b.Loop() {
-			w := do(b, h, http.MethodGet, "query_range", form("query="+panel, "start="+at(time.Hour), "end="+at(0), "step=60"))
+			w := querytest.Do(b, h, http.MethodGet, "query_range", querytest.Form("query="+panel, "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60"))
 			require.Equal(b, http.StatusOK, w.Code)
 		}
 	})
 	b.Run("bounds", func(b *testing.B) {
-		q := newQuerier(b, nil, brokenStore{}, nil)
+		q := newQuerier(b, nil, querytest.BrokenStore{}, nil)
 		statement := stated(b, panel, 61)
 		for b.Loop() {
 			c := costOf(statement, time.Minute)
@@ -62,12 +63,12 @@ func BenchmarkQuery(b *testing.B) {
 
 // BenchmarkSmallQuery is a query of which only its way costs anything.
 func BenchmarkSmallQuery(b *testing.B) {
-	q, err := New(testConfig(b), &tsdbRecent{db: openDB(b)}, nil, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+	q, err := New(testConfig(b), &querytest.TSDBRecent{DB: querytest.OpenDB(b)}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
 	require.NoError(b, err)
 	h := q.Handler("/prometheus")
-	do(b, h, http.MethodGet, "query", nil) // makes the API
+	querytest.Do(b, h, http.MethodGet, "query", nil) // makes the API
 	for b.Loop() {
-		w := do(b, h, http.MethodGet, "query", form("query=up", "time="+at(0)))
+		w := querytest.Do(b, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0)))
 		require.Equal(b, http.StatusOK, w.Code)
 	}
 }

@@ -10,11 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // Each of these took from many seconds to hours, and no timeout ended it.
 func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
-	q := newQuerier(t, &tsdbRecent{db: openDB(t)}, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	const n = 400_000
 	deep := []string{
@@ -27,7 +28,7 @@ func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 	for _, path := range []string{"query", "query_range", "format_query", "parse_query", "query_exemplars"} {
 		for _, query := range deep {
 			r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
-				strings.NewReader(form("query="+query, "start=0", "end=1", "step=1").Encode()))
+				strings.NewReader(querytest.Form("query="+query, "start=0", "end=1", "step=1").Encode()))
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			w := httptest.NewRecorder()
 			begin := time.Now()
@@ -42,7 +43,7 @@ func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 
 // TestEveryCallerOfTheEngineIsBounded: rules come without HTTP.
 func TestEveryCallerOfTheEngineIsBounded(t *testing.T) {
-	q := newQuerier(t, nil, brokenStore{}, nil)
+	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 	for query, says := range map[string]string{
 		strings.Repeat("-", maxOperators+1) + "x":                                             "operators, parentheses and square brackets; at most 2000 are accepted",
 		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`, 70) + `}`: "repetitions make the regular expressions longer",
@@ -97,7 +98,7 @@ func TestOperators(t *testing.T) {
 }
 
 func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
-	q := newQuerier(t, &tsdbRecent{db: openDB(t)}, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	ask := func(contentType, path, body string) *httptest.ResponseRecorder {
 		r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,

@@ -14,21 +14,22 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // breaking is a node whose answers about recent samples break off so many times.
-func breaking(t *testing.T, times int) (*Querier, *fakeRecent) {
+func breaking(t *testing.T, times int) (*Querier, *querytest.Recent) {
 	t.Helper()
-	rec := &fakeRecent{t: t}
-	rec.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		q := &listQuerier{points: points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}
-		if len(rec.views) <= times {
-			q.err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
+	rec := &querytest.Recent{TB: t}
+	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		q := &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}
+		if len(rec.Views) <= times {
+			q.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
 		}
 		return q, ingesterapi.Held{}, nil
 	}
 	m := &manifest.Manifest{Version: 1}
-	return newQuerier(t, rec, &fakeStore{t: t}, &fakeManifests{current: m, fresh: m}), rec
+	return newQuerier(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m}), rec
 }
 
 func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
@@ -36,29 +37,29 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 	want := whole.Handler("/prometheus")
 	times := 0
 	q, rec := breaking(t, 0)
-	answer := rec.answer
-	rec.answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterapi.Held, error) {
+	answer := rec.Answer
+	rec.Answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		list, held, err := answer(v, mint, maxt)
-		if len(rec.views) <= times {
-			list.err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
+		if len(rec.Views) <= times {
+			list.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
 		}
 		return list, held, err
 	}
 	h := q.Handler("/prometheus") // one for all: Prometheus writes its OpenAPI documents for each
 	for name, request := range sweptRequests(t, false) {
 		again := func(n int) *httptest.ResponseRecorder {
-			times, rec.views, rec.opened = n, nil, nil
+			times, rec.Views, rec.Opened = n, nil, nil
 			return request(h)
 		}
 		again(0)
-		plans := len(rec.views)
+		plans := len(rec.Views)
 		for _, n := range []int{1, maxAttempts - 1} {
 			w := again(n)
 			require.Equal(t, http.StatusOK, w.Code, "%s: %s", name, w.Body)
 			require.Equal(t, request(want).Body.Bytes(), w.Body.Bytes(), name)
-			require.LessOrEqual(t, len(rec.views), plans*(n+1), name)
-			for _, o := range rec.opened {
-				require.Equal(t, 1, o.closed, name)
+			require.LessOrEqual(t, len(rec.Views), plans*(n+1), name)
+			for _, o := range rec.Opened {
+				require.Equal(t, 1, o.Closed, name)
 			}
 		}
 		w := again(1000)
@@ -72,21 +73,21 @@ func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
 	sq, err := q.Queryable().Querier(0, now.UnixMilli())
 	require.NoError(t, err)
 	for range 3 {
-		last := len(rec.views)
-		rec.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-			return &listQuerier{points: points(0, 10, 1)}, ingesterapi.Held{}, nil
+		last := len(rec.Views)
+		rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+			return &querytest.ListQuerier{Points: querytest.Points(0, 10, 1)}, ingesterapi.Held{}, nil
 		}
-		if len(rec.opened) > 0 {
-			rec.opened[len(rec.opened)-1].err = ErrRetry
+		if len(rec.Opened) > 0 {
+			rec.Opened[len(rec.Opened)-1].Err = ErrRetry
 		}
 		values, _, err := sq.LabelValues(as(t, tenantID), "i", nil)
 		require.NoError(t, err)
 		require.Len(t, values, 3)
-		require.Len(t, rec.views, last+1)
+		require.Len(t, rec.Views, last+1)
 	}
 	require.NoError(t, sq.Close())
-	for _, o := range rec.opened {
-		require.Equal(t, 1, o.closed)
+	for _, o := range rec.Opened {
+		require.Equal(t, 1, o.Closed)
 	}
 }
 

@@ -7,19 +7,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // TestCardinality: the answers are Mimir's, bare, in its order.
 func TestCardinality(t *testing.T) {
 	extras := &tsdbExtras{t: t}
-	q, err := New(testConfig(t), nil, extras, nil, &fakeManifests{}, noLimits, clock, nopLog, nil)
+	q, err := New(testConfig(t), nil, extras, nil, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	extras.cardinality = ingesterapi.Cardinality{Series: 9, Labels: []ingesterapi.LabelCardinality{
 		{Name: "a", ValueCount: 1}, {Name: "b", ValueCount: 2, Approximate: true}, {Name: "c", ValueCount: 2},
 	}}
 	for _, method := range []string{http.MethodGet, http.MethodPost} {
-		w := do(t, h, method, "cardinality/label_names", form("limit=2", `selector={job="x"}`))
+		w := querytest.Do(t, h, method, "cardinality/label_names", querytest.Form("limit=2", `selector={job="x"}`))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 		require.JSONEq(t, `{"label_values_count_total":5,"label_names_count":3,"cardinality":[
 			{"label_name":"b","label_values_count":2,"approximate":true},{"label_name":"c","label_values_count":2}]}`, w.Body.String())
@@ -35,7 +36,7 @@ func TestCardinality(t *testing.T) {
 		{Name: "b"},
 		{Name: "c", ValueCount: 1, Series: 9, Values: []ingesterapi.Count{{Name: "v", Value: 9}}},
 	}}
-	w := do(t, h, http.MethodGet, "cardinality/label_values", form("label_names[]=a", "label_names[]=c", "limit=2"))
+	w := querytest.Do(t, h, http.MethodGet, "cardinality/label_values", querytest.Form("label_names[]=a", "label_names[]=c", "limit=2"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.JSONEq(t, `{"series_count_total":9,"labels":[
 		{"label_name":"c","label_values_count":1,"series_count":9,"cardinality":[{"label_value":"v","series_count":9}]},
@@ -50,7 +51,7 @@ func TestCardinality(t *testing.T) {
 		{"label_names[]=a", "count_method=active"},
 		{"label_names[]="},
 	} {
-		w := do(t, h, http.MethodGet, "cardinality/label_values", form(wrong...))
+		w := querytest.Do(t, h, http.MethodGet, "cardinality/label_values", querytest.Form(wrong...))
 		require.Equal(t, http.StatusBadRequest, w.Code, "%v: %s", wrong, w.Body)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/querier/resultcache"
+	"github.com/duramendb/duramen/test/querytest"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
@@ -112,7 +113,7 @@ func TestTextsAreCopied(t *testing.T) {
 
 // TestRequestsShareWhatIsCached, each with a range and a limit of its own, at the same time.
 func TestRequestsShareWhatIsCached(t *testing.T) {
-	db, start := openDB(t), now.Add(-5*time.Hour)
+	db, start := querytest.OpenDB(t), now.Add(-5*time.Hour)
 	for i := range 200 {
 		app := db.AppenderV2(t.Context())
 		for n := range 5 {
@@ -122,7 +123,7 @@ func TestRequestsShareWhatIsCached(t *testing.T) {
 		}
 		require.NoError(t, app.Commit())
 	}
-	q := newCachingQuerier(t, &unchanged{tsdbRecent{db: db}}, noLimits)
+	q := newCachingQuerier(t, &unchanged{querytest.TSDBRecent{DB: db}}, noLimits)
 	api := q.Handler("")
 	get := func(from, limit int, control string) string {
 		begin := start.Add(time.Duration(from) * time.Minute)

@@ -17,6 +17,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/promql/promqltest"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // estimated returns the cost of an expression at so many steps of a minute.
@@ -159,7 +161,7 @@ func TestQueriesTooCostlyByThemselvesAreRefused(t *testing.T) {
 		doubled(20, "m"):                                                                 "bytes of memory or more",
 		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))":                           "",
 	} {
-		w := do(t, h, http.MethodGet, "query", form("query="+query, "time="+at(10*time.Hour+30*time.Minute)))
+		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+query, "time="+querytest.Ago(10*time.Hour+30*time.Minute)))
 		if says == "" {
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
 			continue

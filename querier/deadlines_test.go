@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/oklog/ulid/v2"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/prometheus/prometheus/util/annotations"
@@ -19,7 +18,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/admission"
-	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // hangingStore answers nothing. entered gets a value for each call.
@@ -65,50 +64,26 @@ func overHangingStore(t *testing.T, timeout time.Duration) (http.Handler, hangin
 	cfg := testConfig(t)
 	cfg.Timeout = timeout
 	store := newHangingStore()
-	block := manifest.Block{ULID: blockID(1), MinTime: 0, MaxTime: usualCut}
-	listing := fixedManifest{m: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
-	q, err := New(cfg, emptyRecent{t}, nil, store, listing, noLimits, clock, nopLog, nil)
+	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: usualCut}
+	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
+	q, err := New(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	return q.Handler("/prometheus"), store
 }
-
-// emptyRecent and fixedManifest are for several queries at a time.
-type (
-	emptyRecent   struct{ t *testing.T }
-	fixedManifest struct {
-		noDeletions
-
-		m *manifest.Manifest
-	}
-)
-
-func (r emptyRecent) ChunkQuerier(
-	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	return &listQuerier{t: r.t}, ingesterapi.Held{}, nil
-}
-
-func (fixedManifest) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
-
-func (f fixedManifest) Known(string) *manifest.Manifest { return f.m }
-
-func (f fixedManifest) Current(context.Context, string) (*manifest.Manifest, error) { return f.m, nil }
-
-func (f fixedManifest) Refresh(context.Context, string) (*manifest.Manifest, error) { return f.m, nil }
 
 // TestStoreThatHangsSaysWhatItWaitedFor: the answer is 503 and the store's own words, not that the time is up.
 func TestStoreThatHangsSaysWhatItWaitedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, _ := overHangingStore(t, 400*time.Millisecond)
-		do(t, h, http.MethodGet, "query", form("query=1")) // the first request builds the API, which takes a while
+		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1")) // the first request builds the API, which takes a while
 		for _, r := range []request{
-			{"query", form("query=up", "time="+at(20*time.Hour))},
-			{"query_range", form("query=up", "start="+at(20*time.Hour), "end="+at(0), "step=60")},
-			{"series", form("match[]=up", "start="+at(20*time.Hour))},
-			{"labels", form("start=" + at(20*time.Hour))},
-			{"label/job/values", form("start=" + at(20*time.Hour))},
+			{"query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour))},
+			{"query_range", querytest.Form("query=up", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=60")},
+			{"series", querytest.Form("match[]=up", "start="+querytest.Ago(20*time.Hour))},
+			{"labels", querytest.Form("start=" + querytest.Ago(20*time.Hour))},
+			{"label/job/values", querytest.Form("start=" + querytest.Ago(20*time.Hour))},
 		} {
-			w := do(t, h, http.MethodGet, r.path, r.form)
+			w := querytest.Do(t, h, http.MethodGet, r.path, r.form)
 			require.Equal(t, http.StatusServiceUnavailable, w.Code, "%s: %s", r.path, w.Body)
 			require.Contains(t, w.Body.String(), "ask the store in Hamburg", r.path)
 		}
@@ -121,12 +96,12 @@ func TestStoreThatHangsLeavesSlotsForRecentSamples(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = 2 * time.Second
 		h, store := overHangingStore(t, timeout)
-		do(t, h, http.MethodGet, "query", form("query=1")) // the first request builds the API, which takes a while
+		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1")) // the first request builds the API, which takes a while
 		var done sync.WaitGroup
 		begin := time.Now()
 		for range 12 { // and 4 permits
 			done.Go(func() {
-				w := do(t, h, http.MethodGet, "query", form("query=up", "time="+at(20*time.Hour)))
+				w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
 				if w.Code != http.StatusServiceUnavailable {
 					t.Errorf("%d: %s", w.Code, w.Body)
 				}
@@ -136,7 +111,7 @@ func TestStoreThatHangsLeavesSlotsForRecentSamples(t *testing.T) {
 			<-store.entered
 		}
 		for range 10 {
-			w := do(t, h, http.MethodGet, "query", form("query=up", "time="+at(time.Minute)))
+			w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute)))
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
 		}
 		require.Less(t, time.Since(begin), timeout, "nothing waited for the store")
@@ -154,7 +129,7 @@ func TestLeavesTimeOutAsTheEngineDoes(t *testing.T) {
 		require.NoError(t, err)
 		defer release()
 	}
-	w := do(t, h, http.MethodGet, "query", form("query=sum(m)", "time="+at(10*time.Hour), "timeout=0.1"))
+	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=sum(m)", "time="+querytest.Ago(10*time.Hour), "timeout=0.1"))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"errorType":"timeout"`)
 	require.Contains(t, w.Body.String(), "query timed out in expression evaluation")

@@ -10,17 +10,18 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/reader"
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // TestEstimate compares what a query would read of blocks with what there is: a sample a minute of each series.
 func TestEstimate(t *testing.T) {
 	p := newPair(t)
 	estimate := func(params ...string) (reader.Estimate, error) {
-		r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodGet, "/?"+form(params...).Encode(), nil)
+		r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodGet, "/?"+querytest.Form(params...).Encode(), nil)
 		require.NoError(t, r.ParseForm())
 		return p.querier.Estimate(r, tenantID)
 	}
-	start, end := "start="+at(22*time.Hour), "end="+at(18*time.Hour)
+	start, end := "start="+querytest.Ago(22*time.Hour), "end="+querytest.Ago(18*time.Hour)
 	one, err := estimate("query=sum(requests_total)", start, end, "step=60")
 	require.NoError(t, err)
 	require.Positive(t, one.Blocks)
@@ -35,11 +36,11 @@ func TestEstimate(t *testing.T) {
 	none, err := estimate("query=nothing", start, end, "step=60")
 	require.NoError(t, err)
 	require.Zero(t, none.Samples)
-	recent, err := estimate("query=requests_total", "start="+at(time.Hour), "end="+at(0), "step=60")
+	recent, err := estimate("query=requests_total", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")
 	require.NoError(t, err)
 	require.Zero(t, recent, "only ingesters are asked")
 
-	for _, wrong := range [][]string{{"query=sum(", start, end}, {"query=up", end}, {"query=up", "start=" + at(0), end}} {
+	for _, wrong := range [][]string{{"query=sum(", start, end}, {"query=up", end}, {"query=up", "start=" + querytest.Ago(0), end}} {
 		_, err := estimate(wrong...)
 		require.Equal(t, errkind.Invalid, errkind.Of(err))
 	}

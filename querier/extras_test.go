@@ -24,6 +24,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // tsdbExtras is an ingester's answer for the one tenant, from a TSDB; without one the tenant has no data there.
@@ -108,10 +109,10 @@ func (a adminOf) Stats(name string, limit int) (*tsdb.Stats, error) {
 // TestExtrasFailLoudly: what cannot be asked for is an error with its kind's status, not an empty answer.
 func TestExtrasFailLoudly(t *testing.T) {
 	extras := &tsdbExtras{t: t, err: errkind.New(errkind.Unavailable, "ingester is starting")}
-	q, err := New(testConfig(t), nil, extras, nil, &fakeManifests{}, noLimits, clock, nopLog, nil)
+	q, err := New(testConfig(t), nil, extras, nil, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	for _, path := range []string{"query_exemplars", "metadata", "status/tsdb", "cardinality/label_names"} {
-		w := do(t, q.Handler("/prometheus"), http.MethodGet, path, form("query=up"))
+		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, path, querytest.Form("query=up"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, path)
 		require.Contains(t, w.Body.String(), "ingester is starting", path)
 		require.Contains(t, w.Body.String(), `"status":"error"`, path)
@@ -189,7 +190,7 @@ func TestMetadataAnswersAsPrometheus(t *testing.T) {
 			"limit=&limit_per_metric=", "metric=a&limit=0", "metric=a&limit_per_metric=2",
 		} {
 			target := "metadata?" + params
-			want, got := do(t, reference, http.MethodGet, target, nil), do(t, ours, http.MethodGet, target, nil)
+			want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, ours, http.MethodGet, target, nil)
 			require.Equal(t, want.Code, got.Code, "%s: %s", params, got.Body)
 			require.Equal(t, want.Header(), got.Header(), params)
 			if want.Code != http.StatusOK {
@@ -205,7 +206,7 @@ func TestMetadataAnswersAsPrometheus(t *testing.T) {
 				require.Equal(t, wantFamilies, gotFamilies, params)
 			}
 		}
-		w := do(t, ours, http.MethodPost, "metadata", form("metric=a"))
+		w := querytest.Do(t, ours, http.MethodPost, "metadata", querytest.Form("metric=a"))
 		require.Equal(t, http.StatusMethodNotAllowed, w.Code, "as Prometheus")
 	}
 }
@@ -214,7 +215,7 @@ func TestMetadataAnswersAsPrometheus(t *testing.T) {
 func TestMetadataLimitsKeepTheLatest(t *testing.T) {
 	q, err := New(testConfig(t), nil, &tsdbExtras{t: t, metadata: someMetadata}, nil, nil, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
-	w := do(t, q.Handler("/prometheus"), http.MethodGet, "metadata?limit=3&limit_per_metric=2", nil)
+	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "metadata?limit=3&limit_per_metric=2", nil)
 	require.JSONEq(t, `{"status":"success","data":{`+
 		`"a":[{"type":"counter","unit":"seconds","help":"New \u003ctext\u003e, \"quoted\" \u0026 ünïcode\n."},`+
 		`{"type":"counter","unit":"","help":"Old text."}],`+
@@ -250,7 +251,7 @@ func shape(families map[string][]metadata.Metadata) map[string]int {
 // TestTSDBStatusAnswersAsPrometheus compares with Prometheus over the same head.
 func TestTSDBStatusAnswersAsPrometheus(t *testing.T) {
 	reg := prometheus.NewRegistry()
-	db := openDBWith(t, reg)
+	db := querytest.OpenDBWith(t, reg)
 	app := db.AppenderV2(t.Context())
 	for i := range 20 {
 		for j := range i {
@@ -265,7 +266,7 @@ func TestTSDBStatusAnswersAsPrometheus(t *testing.T) {
 	ours, reference := q.Handler("/prometheus"), referenceHandler(db, nil, reg)
 	for _, params := range []string{"", "limit=1", "limit=3", "limit=10000", "limit=10001", "limit=0", "limit=-1", "limit=x", "limit="} {
 		target := "status/tsdb?" + params
-		want, got := do(t, reference, http.MethodGet, target, nil), do(t, ours, http.MethodGet, target, nil)
+		want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, ours, http.MethodGet, target, nil)
 		require.Equal(t, want.Code, got.Code, "%s: %s", params, got.Body)
 		require.Equal(t, want.Header(), got.Header(), params)
 		if want.Code == http.StatusOK {
@@ -277,7 +278,7 @@ func TestTSDBStatusAnswersAsPrometheus(t *testing.T) {
 
 	q, err = New(testConfig(t), nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
-	w := do(t, q.Handler("/prometheus"), http.MethodGet, "status/tsdb", nil)
+	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "status/tsdb", nil)
 	require.JSONEq(t, `{"status":"success","data":{"headStats":{"numSeries":0,"numLabelPairs":0,"chunkCount":0,"minTime":0,`+
 		`"maxTime":0},"seriesCountByMetricName":[],"labelValueCountByLabelName":[],"memoryInBytesByLabelName":[],`+
 		`"seriesCountByLabelValuePair":[]}}`, w.Body.String(), "a tenant without data")

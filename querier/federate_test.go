@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // The answers of a real Prometheus over equal samples are compared in e2e.
@@ -41,7 +42,7 @@ func federated(
 // federatedDB holds series whose newest samples are of all kinds and ages.
 func federatedDB(t *testing.T) *tsdb.DB {
 	t.Helper()
-	db := openDB(t)
+	db := querytest.OpenDB(t)
 	app := db.AppenderV2(t.Context())
 	add := func(ago time.Duration, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram, kv ...string) {
 		_, err := app.Append(0, labels.FromStrings(kv...), 0, now.Add(-ago).UnixMilli(), v, h, fh, storage.AOptions{})
@@ -71,12 +72,12 @@ func federatedDB(t *testing.T) *tsdb.DB {
 	return db
 }
 
-func federation(t *testing.T, change func(*Config)) (http.Handler, *tsdbRecent, *Querier) {
+func federation(t *testing.T, change func(*Config)) (http.Handler, *querytest.TSDBRecent, *Querier) {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
-	recent := &tsdbRecent{db: federatedDB(t)}
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}},
+	recent := &querytest.TSDBRecent{DB: federatedDB(t)}
+	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
 		noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	return q.Federate(), recent, q
@@ -144,12 +145,12 @@ custom_count{instance=""} 9 1772366340000
 	require.Contains(t, string(plain), `edge{instance=""} 3`)
 
 	for kind, status := range map[errkind.Kind]int{errkind.Unavailable: 503, errkind.Corrupt: 500} {
-		recent.err = errkind.New(kind, "ingester says %s", kind)
+		recent.Err = errkind.New(kind, "ingester says %s", kind)
 		w := federated(t.Context(), h, nil, "up")
 		require.Equal(t, status, w.Code)
 		require.Contains(t, w.Body.String(), "ingester says "+kind.String()+"\n")
 	}
-	recent.err = nil
+	recent.Err = nil
 
 	// All permits are taken by queries.
 	var taken []func()
@@ -183,7 +184,7 @@ func TestFederationWithAFaultIsAnError(t *testing.T) {
 		if name == "the timeout" {
 			cfg.Timeout = 50 * time.Millisecond
 		}
-		q, err := New(cfg, &scriptedRecent{next: next}, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{}, noLimits,
+		q, err := New(cfg, &scriptedRecent{next: next}, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits,
 			clock, nopLog, nil)
 		require.NoError(t, err)
 		ask := func() int { return federated(t.Context(), q.Federate(), nil, `{__name__=~".+"}`).Code }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 func TestShortOfMemory(t *testing.T) {
@@ -26,7 +27,7 @@ func TestShortOfMemory(t *testing.T) {
 }
 
 func TestGuardEndsTheLargest(t *testing.T) {
-	q := newQuerier(t, nil, brokenStore{}, nil)
+	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 	q.guard.spared = 1 << 20
 	enter := func(text string, held int64) context.Context {
 		ctx, leave := q.guard.enter(as(t, tenantID), estimated(t, text, 1000), nil)
@@ -50,14 +51,14 @@ func TestGuardEndsTheLargest(t *testing.T) {
 func TestQueryEndedForMemory(t *testing.T) {
 	var q *Querier
 	selects := 0
-	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{points: recentPoints(3, 60), onSelect: func() {
+	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: querytest.RecentPoints(3, 60), OnSelect: func() {
 			selects++
 			require.True(t, q.guard.endLargest(11, 10))
 		}}, ingesterapi.Held{}, nil
 	}}
-	q = newQuerier(t, recent, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}})
-	w := do(t, q.Handler("/prometheus"), http.MethodGet, "query", form("query=sum(m)", "time="+at(time.Hour)))
+	q = newQuerier(t, recent, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
+	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=sum(m)", "time="+querytest.Ago(time.Hour)))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), "the query was ended because the process has 11 bytes of memory in use")
 	require.Equal(t, 1, selects)
@@ -68,7 +69,7 @@ func TestQueryEndedForMemory(t *testing.T) {
 func TestGuardRunsUntilItsContextEnds(t *testing.T) {
 	for _, busy := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			q := newQuerier(t, nil, brokenStore{}, nil)
+			q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 			if busy {
 				_, leave := q.guard.enter(as(t, tenantID), &cost{}, nil)
 				defer leave()
@@ -85,7 +86,7 @@ func TestLongWindowsEndWithTheirContext(t *testing.T) {
 	require.False(t, estimated(t, "quantile_over_time(0.9, up[1d])", 60).longWindow)
 	require.True(t, estimated(t, "quantile_over_time(0.9, up[1y])", 1000).longWindow)
 	ctx, cancel := context.WithCancel(t.Context())
-	set := watchedSet{&listSet{series: (&listQuerier{points: recentPoints(1, 3), maxt: now.UnixMilli()}).series()}, ctx, nil}
+	set := watchedSet{&querytest.ListSet{Series: (&querytest.ListQuerier{Points: querytest.RecentPoints(1, 3), Maxt: now.UnixMilli()}).Series()}, ctx, nil}
 	require.True(t, set.Next())
 	it := set.At().Iterator(nil)
 	require.Equal(t, chunkenc.ValFloat, it.Next())

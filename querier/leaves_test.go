@@ -7,6 +7,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // TestTheEngineAnswersWhatLeavesCannot: the query is evaluated a second time, which is counted, and what is wrong is said in its words.
@@ -21,7 +23,7 @@ func TestTheEngineAnswersWhatLeavesCannot(t *testing.T) {
 		{"avg(m * 0 + 1)", "", http.StatusOK, `"1"]`},
 	} {
 		q, h := withMemory(t, 2, 0)
-		w := do(t, h, http.MethodGet, "query", form("query="+c.query, "time="+at(10*time.Hour)))
+		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+c.query, "time="+querytest.Ago(10*time.Hour)))
 		require.Equal(t, c.status, w.Code, w.Body)
 		require.Contains(t, w.Body.String(), c.answer)
 		repeated := 0

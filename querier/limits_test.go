@@ -10,31 +10,32 @@ import (
 
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // limited is the API over three recent series of the tenant, with these limits.
 func limited(t *testing.T, v tenant.Values) (*Querier, http.Handler) {
 	t.Helper()
-	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{points: recentPoints(3, 5)}, ingesterapi.Held{}, nil
+	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: querytest.RecentPoints(3, 5)}, ingesterapi.Held{}, nil
 	}}
-	q, err := New(testConfig(t), recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{}, tenant.StaticLimits(v), clock,
+	q, err := New(testConfig(t), recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, tenant.StaticLimits(v), clock,
 		nopLog, nil)
 	require.NoError(t, err)
 	return q, q.Handler("/prometheus")
 }
 
 func TestSeriesLimitCountsAllSelectors(t *testing.T) {
-	start := at(11 * time.Hour)
-	oneSelector, twoSelectors := form(`query={__name__=~".+"}`, "time="+start), form("query=m+m offset 1ms", "time="+start)
+	start := querytest.Ago(11 * time.Hour)
+	oneSelector, twoSelectors := querytest.Form(`query={__name__=~".+"}`, "time="+start), querytest.Form("query=m+m offset 1ms", "time="+start)
 	for _, c := range []struct {
 		limit    int
 		one, two int // statuses
 	}{{0, 200, 200}, {6, 200, 200}, {5, 200, 422}, {3, 200, 422}, {2, 422, 422}} {
 		_, h := limited(t, tenant.Values{MaxFetchedSeriesPerQuery: c.limit})
-		require.Equal(t, c.one, do(t, h, http.MethodGet, "query", oneSelector).Code, c)
-		require.Equal(t, c.two, do(t, h, http.MethodGet, "query", twoSelectors).Code, c)
-		require.Equal(t, c.two, do(t, h, http.MethodGet, "series", form("match[]=m", "match[]=m", "start="+start)).Code, c)
+		require.Equal(t, c.one, querytest.Do(t, h, http.MethodGet, "query", oneSelector).Code, c)
+		require.Equal(t, c.two, querytest.Do(t, h, http.MethodGet, "query", twoSelectors).Code, c)
+		require.Equal(t, c.two, querytest.Do(t, h, http.MethodGet, "series", querytest.Form("match[]=m", "match[]=m", "start="+start)).Code, c)
 		read1 := readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))
 		require.Equal(t, c.one, read(t, h, read1).Code, c)
 		read1 = readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(usualCut, now.UnixMilli(), everything))
@@ -43,7 +44,7 @@ func TestSeriesLimitCountsAllSelectors(t *testing.T) {
 		}
 	}
 	_, h := limited(t, tenant.Values{MaxFetchedSeriesPerQuery: 2})
-	w := do(t, h, http.MethodGet, "query", oneSelector)
+	w := querytest.Do(t, h, http.MethodGet, "query", oneSelector)
 	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: the query selects 3 series or more; `+
 		`the limit max_fetched_series_per_query is 2"}`, w.Body.String())
 }
@@ -60,18 +61,18 @@ func TestLengthLimit(t *testing.T) {
 		{"query", []string{"query=rate(m[66m])"}, 422},
 		{"query", []string{"query=m - m offset 7h"}, 200}, // each selector reaches over a moment
 		{"query", []string{"query=max_over_time(m[2h:1m])"}, 422},
-		{"query_range", []string{"query=m", "start=" + at(time.Hour), "end=" + at(0), "step=60"}, 200},
-		{"query_range", []string{"query=m", "start=" + at(61*time.Minute), "end=" + at(0), "step=60"}, 422},
-		{"series", []string{"match[]=m", "start=" + at(10*time.Hour)}, 200},
-		{"labels", []string{"start=" + at(10*time.Hour)}, 200},
+		{"query_range", []string{"query=m", "start=" + querytest.Ago(time.Hour), "end=" + querytest.Ago(0), "step=60"}, 200},
+		{"query_range", []string{"query=m", "start=" + querytest.Ago(61*time.Minute), "end=" + querytest.Ago(0), "step=60"}, 422},
+		{"series", []string{"match[]=m", "start=" + querytest.Ago(10*time.Hour)}, 200},
+		{"labels", []string{"start=" + querytest.Ago(10*time.Hour)}, 200},
 	} {
 		if c.path == "query" {
-			c.form = append(c.form, "time="+at(0))
+			c.form = append(c.form, "time="+querytest.Ago(0))
 		}
-		w := do(t, h, http.MethodGet, c.path, form(c.form...))
+		w := querytest.Do(t, h, http.MethodGet, c.path, querytest.Form(c.form...))
 		require.Equal(t, c.status, w.Code, "%v: %s", c, w.Body)
 	}
-	w := do(t, h, http.MethodGet, "query", form("query=rate(m[90m])", "time="+at(0)))
+	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=rate(m[90m])", "time="+querytest.Ago(0)))
 	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: a selector of the `+
 		`query reaches over 1h30m, from 2026-03-01T10:30:00Z to 2026-03-01T12:00:00Z; the limit max_query_length is 1h"}`,
 		w.Body.String())

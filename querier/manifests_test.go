@@ -22,11 +22,12 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // moody are manifests in a bucket that a test takes away. It counts looks by tenant.
 type moody struct {
-	noDeletions
+	querytest.NoDeletions
 
 	mu     sync.Mutex
 	err    error
@@ -132,7 +133,7 @@ func TestOlderManifestThanTheNewestIsSaid(t *testing.T) {
 			require.Equal(t, version, got.Version)
 		}
 		pin(1)
-		m.told, m.newest, m.err = 2, 2, errBroken
+		m.told, m.newest, m.err = 2, 2, querytest.ErrBroken
 		pin(1)
 		require.ErrorIs(t, v.behindWarning("a"), errBehind)
 		m.err = nil
@@ -283,7 +284,7 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 	if announced {
 		writer.OnChange(reader.NoteVersion)
 	}
-	q, err := New(testConfig(t), emptyRecent{t}, nil, store, reader, noLimits, time.Now, nopLog, nil)
+	q, err := New(testConfig(t), querytest.EmptyRecent{TB: t}, nil, store, reader, noLimits, time.Now, nopLog, nil)
 	require.NoError(t, err)
 	if polled {
 		s := q.Service()
@@ -304,7 +305,7 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 		if r.IntN(20) == 0 {
 			time.Sleep(20 * time.Minute) // nobody asks
 		}
-		id := blockID(uint64(i + 1))
+		id := querytest.BlockID(uint64(i + 1))
 		uploaded := time.Now()
 		_, err := writer.Add(t.Context(), tenantID, manifest.Block{ULID: id, MinTime: old, MaxTime: old + hour, Level: 1})
 		require.NoError(t, err)
@@ -333,7 +334,7 @@ func (s *visibleStore) ChunkQuerier(
 	_ string, blocks []manifest.Block, _ *tombstone.Set, _, _ int64,
 ) (storage.ChunkQuerier, error) {
 	s.asked.Store(&blocks)
-	return &listQuerier{t: s.t}, nil
+	return &querytest.ListQuerier{TB: s.t}, nil
 }
 
 func (s *visibleStore) has(id ulid.ULID) bool {
@@ -351,20 +352,20 @@ func (s *visibleStore) has(id ulid.ULID) bool {
 
 // TestBlocksWithoutAManifest: what nobody has compared with a manifest yet is not left out in silence.
 func TestBlocksWithoutAManifest(t *testing.T) {
-	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}}
-	manifests := &fakeManifests{current: &manifest.Manifest{}, unlisted: blockID(7)}
-	q := newQuerier(t, rec, &fakeStore{t: t}, manifests)
+	manifests := &querytest.Manifests{Latest: &manifest.Manifest{}, UnlistedBlock: querytest.BlockID(7)}
+	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
 	h := q.Handler("/prometheus")
-	old, recent := form("query=m", "time="+at(20*time.Hour)), form("query=m", "time="+at(time.Hour))
+	old, recent := querytest.Form("query=m", "time="+querytest.Ago(20*time.Hour)), querytest.Form("query=m", "time="+querytest.Ago(time.Hour))
 
-	w := do(t, h, http.MethodGet, "query", old)
+	w := querytest.Do(t, h, http.MethodGet, "query", old)
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
-	require.Contains(t, w.Body.String(), "block "+blockID(7).String()+" lies in the bucket")
+	require.Contains(t, w.Body.String(), "block "+querytest.BlockID(7).String()+" lies in the bucket")
 	require.Contains(t, w.Body.String(), "manifest.reconcile_interval")
-	require.Equal(t, http.StatusOK, do(t, h, http.MethodGet, "query", recent).Code, "it needs no manifest")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", recent).Code, "it needs no manifest")
 
-	manifests.unlisted = ulid.ULID{}
-	require.Equal(t, http.StatusOK, do(t, h, http.MethodGet, "query", old).Code)
+	manifests.UnlistedBlock = ulid.ULID{}
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", old).Code)
 }

@@ -16,25 +16,26 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // withMemory is the API over recent series of 60 samples, with four permits and one large one.
 func withMemory(t *testing.T, series int, bytes int64) (*Querier, http.Handler) {
 	t.Helper()
-	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{points: recentPoints(series, 60)}, ingesterapi.Held{}, nil
+	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60)}, ingesterapi.Held{}, nil
 	}}
 	cfg := testConfig(t)
 	cfg.MemoryBytes = bytes
-	listing := fixedManifest{m: &manifest.Manifest{Version: 1}} // for several queries at a time
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, listing, noLimits, clock, nopLog, nil)
+	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}} // for several queries at a time
+	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	return q, q.Handler("/prometheus")
 }
 
 func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
-	wide := form("query=m", "start="+at(11*time.Hour), "end="+at(10*time.Hour), "step=60")
-	list := form("match[]=m", "start="+at(11*time.Hour))
+	wide := querytest.Form("query=m", "start="+querytest.Ago(11*time.Hour), "end="+querytest.Ago(10*time.Hour), "step=60")
+	list := querytest.Form("match[]=m", "start="+querytest.Ago(11*time.Hour))
 	for _, c := range []struct {
 		name     string
 		series   int
@@ -58,18 +59,18 @@ func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			q, h := withMemory(t, c.series, c.bytes)
-			w := do(t, h, http.MethodGet, "query_range", wide)
+			w := querytest.Do(t, h, http.MethodGet, "query_range", wide)
 			require.Equal(t, c.status, w.Code, w.Body)
 			require.InDelta(t, c.enlarged, testutil.ToFloat64(q.metrics.enlarged), 0)
 			if c.status == http.StatusOK {
 				_, unbounded := withMemory(t, c.series, 0)
-				require.Equal(t, do(t, unbounded, http.MethodGet, "query_range", wide).Body, w.Body)
+				require.Equal(t, querytest.Do(t, unbounded, http.MethodGet, "query_range", wide).Body, w.Body)
 			} else {
 				require.Contains(t, w.Body.String(), c.says)
 				require.Contains(t, w.Body.String(), `"errorType":"execution"`)
 				require.InDelta(t, 1, testutil.ToFloat64(q.metrics.tooLarge), 0)
 			}
-			w = do(t, h, http.MethodGet, "series", list)
+			w = querytest.Do(t, h, http.MethodGet, "series", list)
 			if strings.Contains(c.name, "series") {
 				require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
 				require.Contains(t, w.Body.String(), c.says)
@@ -91,7 +92,7 @@ func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 8 { // and four permits
 		wg.Go(func() {
-			w := do(t, h, http.MethodGet, "query_range", form("query=m", "start="+at(11*time.Hour), "end="+at(10*time.Hour), "step=60"))
+			w := querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m", "start="+querytest.Ago(11*time.Hour), "end="+querytest.Ago(10*time.Hour), "step=60"))
 			if w.Code != http.StatusOK {
 				t.Errorf("%d: %s", w.Code, w.Body)
 			}
@@ -99,7 +100,7 @@ func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return testutil.ToFloat64(q.metrics.waiting) == 8 }, time.Minute, time.Millisecond)
 	require.Zero(t, testutil.ToFloat64(q.metrics.running))
-	require.Equal(t, http.StatusOK, do(t, h, http.MethodGet, "query", form("query=1", "time="+at(0))).Code)
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1", "time="+querytest.Ago(0))).Code)
 	release()
 	wg.Wait()
 	requireNoneRunning(t, q)
@@ -107,7 +108,7 @@ func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 
 // TestHistogramsCountAsTheyAreWritten: the text of a bucket is longer than the bucket.
 func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
-	db := openDB(t)
+	db := querytest.OpenDB(t)
 	h := &histogram.FloatHistogram{PositiveSpans: []histogram.Span{{Length: 1000}}, PositiveBuckets: make([]float64, 1000)}
 	for i := range h.PositiveBuckets {
 		h.PositiveBuckets[i] = 1
@@ -120,14 +121,14 @@ func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
 	for memory, status := range map[int64]int{2 * 1100 * bucketBytes: http.StatusOK, 2 * 900 * bucketBytes: http.StatusUnprocessableEntity} {
 		cfg := testConfig(t)
 		cfg.MemoryBytes = memory
-		q, err := New(cfg, &tsdbRecent{db: db}, nil, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+		q, err := New(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
 		require.NoError(t, err)
-		w := do(t, q.Handler("/prometheus"), http.MethodGet, "query", form("query=m", "time="+at(0)))
+		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(0)))
 		require.Equal(t, status, w.Code, w.Body)
 		if status != http.StatusOK {
 			require.Contains(t, w.Body.String(), "the query needs 120000 bytes of memory or more; a query may have 108000 here")
 		}
-		w = do(t, q.Handler("/prometheus"), http.MethodGet, "query", form("query=histogram_count(m)", "time="+at(0)))
+		w = querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=histogram_count(m)", "time="+querytest.Ago(0)))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 	}
 }

@@ -17,28 +17,30 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // twoTiers is a querier over the given points in each tier.
-func twoTiers(t testing.TB, recent *listQuerier, stored []point) (*Querier, *fakeRecent, *fakeStore) {
+func twoTiers(t testing.TB, recent *querytest.ListQuerier, stored []querytest.Point) (*Querier, *querytest.Recent, *querytest.Store) {
 	t.Helper()
-	b := blockOf(blockID(1), stored)
-	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+	b := querytest.BlockOf(querytest.BlockID(1), stored)
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return recent, ingesterapi.Held{}, nil
 	}}
-	store := &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: stored}}
+	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: stored}}
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
-	return newQuerier(t, rec, store, &fakeManifests{current: m}), rec, store
+	return newQuerier(t, rec, store, &querytest.Manifests{Latest: m}), rec, store
 }
 
-func old(series int, v float64) point { return point{series: series, t: usualCut - hour, v: v} }
+func old(series int, v float64) querytest.Point {
+	return querytest.Point{Series: series, Time: usualCut - hour, Value: v}
+}
 
 func TestCloseClosesBothTiersOnce(t *testing.T) {
-	q, rec, store := twoTiers(t, &listQuerier{points: []point{old(1, 1)}}, []point{old(2, 2)})
+	q, rec, store := twoTiers(t, &querytest.ListQuerier{Points: []querytest.Point{old(1, 1)}}, []querytest.Point{old(2, 2)})
 	for _, chunks := range []bool{false, true} {
 		var lq storage.LabelQuerier
 		if chunks {
@@ -50,21 +52,21 @@ func TestCloseClosesBothTiersOnce(t *testing.T) {
 			require.NoError(t, err)
 			lq = sq
 		}
-		rec.opened, store.opened = nil, nil
+		rec.Opened, store.Opened = nil, nil
 		_, _, err := lq.LabelNames(as(t, tenantID), nil)
 		require.NoError(t, err)
 		_, _, err = lq.LabelNames(as(t, "other"), nil)
 		require.ErrorIs(t, err, errOtherTenant)
-		require.Len(t, rec.opened, 1)
-		require.Len(t, store.opened, 1)
-		rec.opened[0].closed = 0
+		require.Len(t, rec.Opened, 1)
+		require.Len(t, store.Opened, 1)
+		rec.Opened[0].Closed = 0
 		require.NoError(t, lq.Close())
 		require.NoError(t, lq.Close())
-		require.Equal(t, 1, rec.opened[0].closed)
-		require.Equal(t, 1, store.opened[0].closed)
+		require.Equal(t, 1, rec.Opened[0].Closed)
+		require.Equal(t, 1, store.Opened[0].Closed)
 		_, _, err = lq.LabelNames(as(t, tenantID), nil)
 		require.ErrorIs(t, err, ErrClosed)
-		rec.opened[0].closed = 0
+		rec.Opened[0].Closed = 0
 	}
 
 	unused, err := q.Queryable().Querier(0, 1)
@@ -76,44 +78,36 @@ func TestCloseClosesBothTiersOnce(t *testing.T) {
 }
 
 func TestStoreThatFailsToOpenClosesTheOther(t *testing.T) {
-	q, rec, _ := twoTiers(t, &listQuerier{}, []point{old(1, 1)})
-	q.store = brokenStore{}
-	require.ErrorIs(t, askError(t, q, 0, now.UnixMilli()), errBroken)
-	require.Equal(t, 1, rec.opened[0].closed)
-}
-
-var errBroken = errors.New("broken")
-
-type brokenStore struct{}
-
-func (brokenStore) ChunkQuerier(string, []manifest.Block, *tombstone.Set, int64, int64) (storage.ChunkQuerier, error) {
-	return nil, errBroken
+	q, rec, _ := twoTiers(t, &querytest.ListQuerier{}, []querytest.Point{old(1, 1)})
+	q.store = querytest.BrokenStore{}
+	require.ErrorIs(t, askError(t, q, 0, now.UnixMilli()), querytest.ErrBroken)
+	require.Equal(t, 1, rec.Opened[0].Closed)
 }
 
 func TestErrorOfEitherTierIsTheAnswer(t *testing.T) {
 	for _, where := range []string{"recent", "store"} {
-		recent := &listQuerier{points: []point{old(1, 1)}}
-		q, _, store := twoTiers(t, recent, []point{old(2, 2)})
+		recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1)}}
+		q, _, store := twoTiers(t, recent, []querytest.Point{old(2, 2)})
 		if where == "store" {
-			store.err = errBroken
+			store.Err = querytest.ErrBroken
 		} else {
-			recent.err = errBroken
+			recent.Err = querytest.ErrBroken
 		}
-		require.ErrorIs(t, askError(t, q, 0, now.UnixMilli()), errBroken)
+		require.ErrorIs(t, askError(t, q, 0, now.UnixMilli()), querytest.ErrBroken)
 		sq, err := q.Queryable().Querier(0, now.UnixMilli())
 		require.NoError(t, err)
 		_, _, err = sq.LabelNames(as(t, tenantID), nil)
-		require.ErrorIs(t, err, errBroken)
+		require.ErrorIs(t, err, querytest.ErrBroken)
 		values, _, err := sq.LabelValues(as(t, tenantID), "i", nil)
-		require.ErrorIs(t, err, errBroken)
+		require.ErrorIs(t, err, querytest.ErrBroken)
 		require.Empty(t, values)
 		require.NoError(t, sq.Close())
 	}
 }
 
 func TestPanicOverABlockFailsTheQueryAlone(t *testing.T) {
-	q, _, store := twoTiers(t, &listQuerier{}, []point{old(1, 1)})
-	store.onSelect = func() { panic("index out of range") }
+	q, _, store := twoTiers(t, &querytest.ListQuerier{}, []querytest.Point{old(1, 1)})
+	store.OnSelect = func() { panic("index out of range") }
 	require.ErrorContains(t, askError(t, q, 0, now.UnixMilli()), "index out of range")
 }
 
@@ -125,17 +119,17 @@ func goroutine() string {
 func TestRecentDataIsReadByTheCallersGoroutine(t *testing.T) {
 	var recentG, storeG string
 	met := make(chan struct{})
-	recent := &listQuerier{points: []point{old(1, 1)}, onSelect: func() { recentG = goroutine(); <-met }}
-	q, _, store := twoTiers(t, recent, []point{old(2, 2)})
-	store.onSelect = func() { storeG = goroutine(); close(met) } // hangs unless both run at the same time
+	recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1)}, OnSelect: func() { recentG = goroutine(); <-met }}
+	q, _, store := twoTiers(t, recent, []querytest.Point{old(2, 2)})
+	store.OnSelect = func() { storeG = goroutine(); close(met) } // hangs unless both run at the same time
 	ask(t, q, 0, now.UnixMilli())
 	require.Equal(t, goroutine(), recentG)
 	require.NotEqual(t, recentG, storeG)
 }
 
 func TestLabelsAreTheUnionInOrderWithinTheLimit(t *testing.T) {
-	recent := &listQuerier{points: []point{old(1, 1), old(3, 1)}, warning: errors.New("one zone is away")}
-	q, _, _ := twoTiers(t, recent, []point{old(2, 2), old(3, 3)})
+	recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1), old(3, 1)}, Warning: errors.New("one zone is away")}
+	q, _, _ := twoTiers(t, recent, []querytest.Point{old(2, 2), old(3, 3)})
 	sq, err := q.Queryable().Querier(0, now.UnixMilli())
 	require.NoError(t, err)
 	values, warnings, err := sq.LabelValues(as(t, tenantID), "i", nil)
@@ -154,7 +148,7 @@ func TestLabelsAreTheUnionInOrderWithinTheLimit(t *testing.T) {
 
 // mapped is a recent querier whose strings lie in memory that Close overwrites, as an unmapped file would.
 type mapped struct {
-	*listQuerier
+	*querytest.ListQuerier
 	memory []byte
 }
 
@@ -170,7 +164,7 @@ func (m *mapped) Close() error {
 }
 
 func TestLabelsOutliveTheQuerier(t *testing.T) {
-	q := newQuerier(t, mappedRecent{}, &fakeStore{t: t}, &fakeManifests{})
+	q := newQuerier(t, mappedRecent{}, &querytest.Store{TB: t}, &querytest.Manifests{})
 	sq, err := q.Queryable().Querier(usualCut, now.UnixMilli())
 	require.NoError(t, err)
 	names, _, err := sq.LabelNames(as(t, tenantID), nil)
@@ -184,16 +178,16 @@ type mappedRecent struct{}
 func (mappedRecent) ChunkQuerier(
 	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
 ) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	return &mapped{&listQuerier{}, []byte("abcde")}, ingesterapi.Held{}, nil
+	return &mapped{&querytest.ListQuerier{}, []byte("abcde")}, ingesterapi.Held{}, nil
 }
 
 func TestChunksOfBothTiers(t *testing.T) {
-	recent := &listQuerier{points: []point{old(1, 1), {series: 2, t: usualCut, v: 5}}}
-	q, _, _ := twoTiers(t, recent, []point{old(1, 1), old(2, 2)})
+	recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1), {Series: 2, Time: usualCut, Value: 5}}}
+	q, _, _ := twoTiers(t, recent, []querytest.Point{old(1, 1), old(2, 2)})
 	cq, err := q.Queryable().ChunkQuerier(0, now.UnixMilli())
 	require.NoError(t, err)
-	got := dump(t, storage.NewSeriesSetFromChunkSeriesSet(cq.Select(as(t, tenantID), true, nil, everything)))
-	require.Equal(t, dumpPoints(t, []point{old(1, 1), old(2, 2), {series: 2, t: usualCut, v: 5}}, 0, now.UnixMilli()), got)
+	got := querytest.Dump(t, storage.NewSeriesSetFromChunkSeriesSet(cq.Select(as(t, tenantID), true, nil, everything)))
+	require.Equal(t, querytest.DumpPoints(t, []querytest.Point{old(1, 1), old(2, 2), {Series: 2, Time: usualCut, Value: 5}}, 0, now.UnixMilli()), got)
 	require.NoError(t, cq.Close())
 }
 

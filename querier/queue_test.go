@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 func TestWaitingForAPermit(t *testing.T) {
@@ -37,15 +38,15 @@ func TestWaitingForAPermit(t *testing.T) {
 
 // TestUnavailableSaysWhenToSendAgain: also through Prometheus' API, and not when the query's own time is up.
 func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
-	away := func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+	away := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return nil, ingesterapi.Held{}, errkind.New(errkind.Unavailable, "too few ingesters answer")
 	}
-	q := newQuerier(t, &fakeRecent{t: t, answer: away}, brokenStore{}, &fakeManifests{})
+	q := newQuerier(t, &querytest.Recent{TB: t, Answer: away}, querytest.BrokenStore{}, &querytest.Manifests{})
 	h := q.Handler("/prometheus")
 	for _, w := range []*httptest.ResponseRecorder{
-		do(t, h, http.MethodGet, "query", form("query=up", "time="+at(0))),
-		do(t, h, http.MethodGet, "query", form("query=up", "time="+at(0), "timeout=1h")),
-		do(t, h, http.MethodGet, "series", form("match[]=up", "start="+at(time.Hour))),
+		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0))),
+		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0), "timeout=1h")),
+		querytest.Do(t, h, http.MethodGet, "series", querytest.Form("match[]=up", "start="+querytest.Ago(time.Hour))),
 		federated(t.Context(), q.Federate(), nil, "up"),
 		read(t, h, readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))),
 	} {
@@ -53,7 +54,7 @@ func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
 		require.Equal(t, "2", w.Header().Get("Retry-After"))
 	}
 	for _, timeout := range []string{"0", "-1", "NaN", "0s"} {
-		w := do(t, h, http.MethodGet, "query", form("query=up", "time="+at(0), "timeout="+timeout))
+		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0), "timeout="+timeout))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Empty(t, w.Header().Get("Retry-After"), timeout)
 	}
@@ -65,15 +66,15 @@ func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
 }
 
 func TestQueueOfATenantIsBounded(t *testing.T) {
-	recent := &fakeRecent{t: t}
+	recent := &querytest.Recent{TB: t}
 	cfg := testConfig(t)
 	cfg.MaxConcurrent, cfg.RemoteReadConcurrentLimit = 1, 1
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{},
+	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{},
 		tenant.StaticLimits(tenant.Values{MaxQueuedQueries: 2}), clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{}, ingesterapi.Held{}, nil
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}
 	for i, s := range []*permits{q.queries, q.reads} {
 		release, err := s.acquire(t.Context(), tenantID, false)
@@ -95,13 +96,13 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 		}, time.Minute, time.Millisecond)
 	}
 	for _, r := range []request{
-		{"query", form("query=up", "time="+at(0))},
-		{"query_range", form("query=up", "start="+at(time.Hour), "end="+at(0), "step=60")},
-		{"series", form("match[]=up", "start="+at(time.Hour))},
-		{"labels", form("start=" + at(time.Hour))},
-		{"label/job/values", form("start=" + at(time.Hour))},
+		{"query", querytest.Form("query=up", "time="+querytest.Ago(0))},
+		{"query_range", querytest.Form("query=up", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")},
+		{"series", querytest.Form("match[]=up", "start="+querytest.Ago(time.Hour))},
+		{"labels", querytest.Form("start=" + querytest.Ago(time.Hour))},
+		{"label/job/values", querytest.Form("start=" + querytest.Ago(time.Hour))},
 	} {
-		w := do(t, h, http.MethodGet, r.path, r.form)
+		w := querytest.Do(t, h, http.MethodGet, r.path, r.form)
 		require.Equal(t, http.StatusTooManyRequests, w.Code, r.path)
 		require.Equal(t, "5", w.Header().Get("Retry-After"))
 		require.JSONEq(t, `{"status":"error","errorType":"execution","error":"tenant t1 has 2 queries waiting for their turn; `+
@@ -114,5 +115,5 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
 	require.Equal(t, "5", w.Header().Get("Retry-After"))
 	require.Contains(t, w.Body.String(), "tenant t1 has 2 remote reads waiting for their turn; the limit max_queued_queries is 2")
-	require.Equal(t, http.StatusOK, do(t, h, http.MethodGet, "format_query", form("query=up")).Code, "takes no slot")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "format_query", querytest.Form("query=up")).Code, "takes no slot")
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunks"
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // TestUnstreamedReadsCount: what an answer is built of is memory of a query, of all queries of a request together. A streamed
@@ -100,13 +102,13 @@ func TestListsOfValuesCount(t *testing.T) {
 		status, enlarge int
 	}{{0, 200, 0}, {8 * one, 200, 0}, {2 * one, 200, 1}, {2 * one * 9 / 10, 422, 1}} {
 		q, h := withMemory(t, 500, c.bytes)
-		w := do(t, h, http.MethodGet, "label/i/values", form("start="+at(11*time.Hour)))
+		w := querytest.Do(t, h, http.MethodGet, "label/i/values", querytest.Form("start="+querytest.Ago(11*time.Hour)))
 		require.Equal(t, c.status, w.Code, w.Body)
 		require.InDelta(t, c.enlarge, testutil.ToFloat64(q.metrics.enlarged), 0)
 		if c.status != http.StatusOK {
 			require.Contains(t, w.Body.String(), "bytes of memory or more; a query may have 25650 here, by querier.memory_share")
 		}
-		require.Equal(t, http.StatusOK, do(t, h, http.MethodGet, "labels", form("start="+at(11*time.Hour))).Code)
+		require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "labels", querytest.Form("start="+querytest.Ago(11*time.Hour))).Code)
 		requireNoneRunning(t, q)
 	}
 

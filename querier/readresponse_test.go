@@ -28,6 +28,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // scriptedRecent is an ingester whose series a test decides one by one.
@@ -43,7 +44,7 @@ func (r *scriptedRecent) ChunkQuerier(
 }
 
 type scriptedQuerier struct {
-	listQuerier
+	querytest.ListQuerier
 	r *scriptedRecent
 }
 
@@ -61,7 +62,7 @@ func (q *scriptedQuerier) Select(
 }
 
 type scriptedSet struct {
-	listSet
+	querytest.ListSet
 	ctx context.Context //nolint:containedctx // a Select's
 	r   *scriptedRecent
 	i   int
@@ -69,9 +70,9 @@ type scriptedSet struct {
 }
 
 func (s *scriptedSet) Next() bool {
-	s.at, s.err = s.r.next(s.ctx, s.i)
+	s.Current, s.err = s.r.next(s.ctx, s.i)
 	s.i++
-	return s.at != nil
+	return s.Current != nil
 }
 
 func (s *scriptedSet) Err() error { return s.err }
@@ -80,7 +81,7 @@ func (s *scriptedSet) Err() error { return s.err }
 func longSeries(i int) storage.Series {
 	var list []chunks.Sample
 	for j := range 3000 {
-		list = append(list, point{series: i, t: usualCut + int64(j)*1000, v: 1 / float64(j*i+1)})
+		list = append(list, querytest.Point{Series: i, Time: usualCut + int64(j)*1000, Value: 1 / float64(j*i+1)})
 	}
 	return storage.NewListSeries(labels.FromStrings("__name__", "m", "i", fmt.Sprintf("%03d", i)), list)
 }
@@ -123,7 +124,7 @@ func faults() map[string]func(ctx context.Context, i int) (storage.Series, error
 		}
 	}
 	return map[string]func(context.Context, int) (storage.Series, error){
-		"a set that fails":    at(func(context.Context) (storage.Series, error) { return nil, errBroken }),
+		"a set that fails":    at(func(context.Context) (storage.Series, error) { return nil, querytest.ErrBroken }),
 		"a series that fails": at(func(context.Context) (storage.Series, error) { return badSeries(3), nil }),
 		"a panic":             at(func(context.Context) (storage.Series, error) { panic("a block is odd") }),
 		"the timeout": at(func(ctx context.Context) (storage.Series, error) {
@@ -138,7 +139,7 @@ func serveReads(t *testing.T, recent Recent, timeout time.Duration) *url.URL {
 	t.Helper()
 	cfg := testConfig(t)
 	cfg.Timeout = timeout
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{}, noLimits, clock, nopLog, nil)
+	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // TestInstructions: the estimate is about what Go makes of an expression.
@@ -45,7 +46,7 @@ func TestNamesWithDots(t *testing.T) {
 }
 
 func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
-	q := newQuerier(t, &tsdbRecent{db: openDB(t)}, brokenStore{}, &fakeManifests{current: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	long := strings.Repeat("a{1000}", 60) + "." + strings.Repeat("b{1000}", 60)
 	hosts := strings.Repeat("some-host.example.net:9100|", 10_000) + "x"
@@ -64,7 +65,7 @@ func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
 		for _, path := range []string{"query", "parse_query", "series"} {
 			parameter := map[bool]string{true: "match[]=", false: "query="}[path == "series"]
 			r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
-				strings.NewReader(form(parameter+text, start).Encode()))
+				strings.NewReader(querytest.Form(parameter+text, start).Encode()))
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, r)
@@ -76,8 +77,8 @@ func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
 			require.Contains(t, w.Body.String(), refusal, path)
 		}
 	}
-	replace := form("query=label_replace(m, `a`, `$1`, `b`, `"+long+"`)", "time="+at(0))
-	require.Equal(t, http.StatusBadRequest, do(t, h, http.MethodGet, "query", replace).Code)
+	replace := querytest.Form("query=label_replace(m, `a`, `$1`, `b`, `"+long+"`)", "time="+querytest.Ago(0))
+	require.Equal(t, http.StatusBadRequest, querytest.Do(t, h, http.MethodGet, "query", replace).Code)
 
 	matcher := &prompb.LabelMatcher{Type: prompb.LabelMatcher_RE, Name: labels.MetricName, Value: long}
 	w := read(t, h, readRequest(t, nil, &prompb.Query{EndTimestampMs: 1, Matchers: []*prompb.LabelMatcher{matcher}}))
@@ -85,7 +86,7 @@ func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
 	require.Contains(t, w.Body.String(), "at most 100000 are accepted")
 
 	r := httptest.NewRequestWithContext(tenant.WithID(t.Context(), tenantID), http.MethodGet,
-		"/federate?"+form("match[]=m{a=~`"+long+"`}").Encode(), nil)
+		"/federate?"+querytest.Form("match[]=m{a=~`"+long+"`}").Encode(), nil)
 	rec := httptest.NewRecorder()
 	q.Federate().ServeHTTP(rec, r)
 	require.Equal(t, http.StatusBadRequest, rec.Code, rec.Body)

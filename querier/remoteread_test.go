@@ -23,6 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 const (
@@ -327,7 +328,7 @@ func readRefusals(t *testing.T, p *pair) {
 	for kind, status := range map[errkind.Kind]int{
 		errkind.Unavailable: 503, errkind.Unauthenticated: 401, errkind.Limited: 429, errkind.Corrupt: 500,
 	} {
-		p.recent.err = errkind.New(kind, "ingester says %s", kind)
+		p.recent.Err = errkind.New(kind, "ingester says %s", kind)
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
 			w := read(t, p.ours, readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(0, now.UnixMilli(), up)))
 			require.Equal(t, status, w.Code, "%s", w.Body)
@@ -335,37 +336,27 @@ func readRefusals(t *testing.T, p *pair) {
 			require.Empty(t, w.Header().Get("Content-Encoding"))
 		}
 	}
-	p.recent.err = nil
+	p.recent.Err = nil
 
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(ok))
 	rec := httptest.NewRecorder()
 	p.ours.ServeHTTP(rec, r)
 	require.Equal(t, http.StatusUnauthorized, rec.Code)
-	require.Equal(t, http.StatusMethodNotAllowed, do(t, p.ours, http.MethodGet, "read", nil).Code)
-	require.Equal(t, do(t, p.reference, http.MethodGet, "read", nil).Header(), do(t, p.ours, http.MethodGet, "read", nil).Header())
+	require.Equal(t, http.StatusMethodNotAllowed, querytest.Do(t, p.ours, http.MethodGet, "read", nil).Code)
+	require.Equal(t, querytest.Do(t, p.reference, http.MethodGet, "read", nil).Header(), querytest.Do(t, p.ours, http.MethodGet, "read", nil).Header())
 }
 
 // withReads is a querier over the given points with other bounds on remote read.
-func withReads(t testing.TB, points []point, change func(*Config)) *Querier {
+func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *Querier {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
-	recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{points: points}, ingesterapi.Held{}, nil
+	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: points}, ingesterapi.Held{}, nil
 	}}
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{}, noLimits, clock, nopLog, nil)
+	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	return q
-}
-
-// recentPoints are n samples each of some series, one minute apart.
-func recentPoints(series, n int) (out []point) {
-	for i := range series {
-		for j := range n {
-			out = append(out, point{series: i, t: usualCut + int64(j)*60_000, v: float64(i)})
-		}
-	}
-	return out
 }
 
 func TestSampleLimitOfRemoteReadCountsOverAllQueries(t *testing.T) {
@@ -374,7 +365,7 @@ func TestSampleLimitOfRemoteReadCountsOverAllQueries(t *testing.T) {
 		limit, queries int
 		ok             bool
 	}{{0, 3, true}, {30, 3, true}, {29, 3, false}, {10, 1, true}, {9, 1, false}, {10, 2, false}, {1, 1, false}} {
-		h := withReads(t, recentPoints(2, 5), func(cfg *Config) { cfg.RemoteReadSampleLimit = c.limit }).Handler("/prometheus")
+		h := withReads(t, querytest.RecentPoints(2, 5), func(cfg *Config) { cfg.RemoteReadSampleLimit = c.limit }).Handler("/prometheus")
 		w := read(t, h, readRequest(t, nil, slices.Repeat([]*prompb.Query{q}, c.queries)...))
 		if c.ok {
 			require.Equal(t, http.StatusOK, w.Code, "%+v: %s", c, w.Body)
@@ -390,25 +381,25 @@ func TestSampleLimitOfRemoteReadCountsOverAllQueries(t *testing.T) {
 func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.RemoteReadConcurrentLimit = 1
-	recent := &fakeRecent{t: t}
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, &fakeManifests{}, noLimits, clock, nopLog, nil)
+	recent := &querytest.Recent{TB: t}
+	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	body := readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))
 	late, cancel := context.WithTimeout(tenant.WithID(t.Context(), tenantID), 0)
 	defer cancel()
-	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		// The only turn is taken by the read that asks this.
 		r := httptest.NewRequestWithContext(late, http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(body))
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
 		require.Equal(t, http.StatusServiceUnavailable, w.Code)
 		require.Contains(t, w.Body.String(), "waiting for other remote reads to end")
-		return &listQuerier{}, ingesterapi.Held{}, nil
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code)
-	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{}, ingesterapi.Held{}, nil
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the turn was not given back")
 }
@@ -416,7 +407,7 @@ func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 func TestSeriesAreDividedOnlyOverTheFrameSize(t *testing.T) {
 	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(0, now.UnixMilli(), everything))
 	count := func(bytes int) (int, []readSeries) {
-		q := withReads(t, recentPoints(3, 600), func(cfg *Config) { cfg.RemoteReadMaxBytesInFrame = bytes })
+		q := withReads(t, querytest.RecentPoints(3, 600), func(cfg *Config) { cfg.RemoteReadMaxBytesInFrame = bytes })
 		series, frames, err := decodeFrames(t, read(t, q.Handler("/prometheus"), body).Body)
 		require.NoError(t, err)
 		return frames, series

@@ -21,31 +21,32 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/resultcache"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 	"github.com/duramendb/duramen/test/testseed"
 )
 
 // counting is an ingester that counts what it stores.
 type counting struct {
-	fakeRecent
+	querytest.Recent
 
-	points []point
+	points []querytest.Point
 	counts [256]uint32
 }
 
 func newCounting(t *testing.T) *counting {
 	c := &counting{}
-	c.fakeRecent = fakeRecent{t: t, answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*listQuerier, ingesterapi.Held, error) {
+	c.Recent = querytest.Recent{TB: t, Answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		s := ingesterapi.Stored{Life: 1, From: ingesterapi.StoredInterval(mint)}
 		for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
 			s.Counts = append(s.Counts, c.counts[uint64(n)%256])
 		}
-		return &listQuerier{points: c.points}, ingesterapi.Held{Floor: math.MinInt64, Stored: []ingesterapi.Stored{s}}, nil
+		return &querytest.ListQuerier{Points: c.points}, ingesterapi.Held{Floor: math.MinInt64, Stored: []ingesterapi.Stored{s}}, nil
 	}}
 	return c
 }
 
 func (c *counting) store(series int, at time.Time) {
-	c.points = append(c.points, point{series, at.UnixMilli(), float64(len(c.points))})
+	c.points = append(c.points, querytest.Point{Series: series, Time: at.UnixMilli(), Value: float64(len(c.points))})
 	c.counts[uint64(ingesterapi.StoredInterval(at.UnixMilli()))%256]++
 }
 
@@ -68,7 +69,7 @@ func copied(r *promql.Result) promql.Matrix {
 func newCachingQuerier(t *testing.T, recent Recent, limits Limits) *Querier {
 	cfg := testConfig(t)
 	cfg.ResultCacheBytes = 8 << 20
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, &fakeStore{t: t}, &fakeManifests{}, limits, clock, nopLog, nil)
+	q, err := New(cfg, recent, &tsdbExtras{t: t}, &querytest.Store{TB: t}, &querytest.Manifests{}, limits, clock, nopLog, nil)
 	require.NoError(t, err)
 	looked(q, tenantID)
 	return q
@@ -113,12 +114,12 @@ func TestResultsWithALimitOnSeries(t *testing.T) {
 }
 
 // unchanged is an ingester that has stored nothing since.
-type unchanged struct{ tsdbRecent }
+type unchanged struct{ querytest.TSDBRecent }
 
 func (u *unchanged) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
-	q, held, err := u.tsdbRecent.ChunkQuerier(ctx, id, v, mint, maxt)
+	q, held, err := u.TSDBRecent.ChunkQuerier(ctx, id, v, mint, maxt)
 	held.Stored = []ingesterapi.Stored{{Life: 1, From: ingesterapi.StoredInterval(mint), Counts: []uint32{1}}}
 	return q, held, err
 }
@@ -126,7 +127,7 @@ func (u *unchanged) ChunkQuerier(ctx context.Context, id string, v ingesterapi.P
 // TestLimitsAreThoseOfTheWhole asks for a range of which most is in the cache, with limits of any size. What is refused is what a
 // querier refuses that has nothing in its cache.
 func TestLimitsAreThoseOfTheWhole(t *testing.T) {
-	db, start, end := openDB(t), now.Add(-4*time.Hour), now.Add(-4*time.Hour+126*time.Minute)
+	db, start, end := querytest.OpenDB(t), now.Add(-4*time.Hour), now.Add(-4*time.Hour+126*time.Minute)
 	h := &histogram.FloatHistogram{Count: 99, PositiveSpans: []histogram.Span{{Length: 99}}, PositiveBuckets: slices.Repeat([]float64{1}, 99)}
 	for i := range 127 {
 		app, at := db.AppenderV2(t.Context()), start.Add(time.Duration(i)*time.Minute).UnixMilli()
@@ -147,7 +148,7 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 		cfg.MemoryBytes, cfg.MaxSamples, cfg.MaxConcurrent = memory, samples, 1
 		newQuerier := func(cache int64) *Querier {
 			cfg.ResultCacheBytes = cache
-			q, err := New(cfg, &unchanged{tsdbRecent{db: db}}, nil, &fakeStore{t: t}, &fakeManifests{}, noLimits, clock, nopLog, nil)
+			q, err := New(cfg, &unchanged{querytest.TSDBRecent{DB: db}}, nil, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
 			require.NoError(t, err)
 			return q
 		}
@@ -192,7 +193,7 @@ func TestResultsWithNotesThatCount(t *testing.T) {
 			c.store(1, end)
 			c.store(0, end)
 			if rnd.IntN(every) == 0 {
-				c.points[len(c.points)-1].v = rnd.Float64()
+				c.points[len(c.points)-1].Value = rnd.Float64()
 			}
 		}
 		for range 12 * 60 {
@@ -219,7 +220,7 @@ func TestResultsThatNobodyKeeps(t *testing.T) {
 	c := newCounting(t)
 	q := newCachingQuerier(t, doubting{c}, noLimits)
 	for i := range 3 {
-		c.points = append(c.points, point{i, now.UnixMilli(), 1}) // which nobody counts
+		c.points = append(c.points, querytest.Point{Series: i, Time: now.UnixMilli(), Value: 1}) // which nobody counts
 		require.Len(t, ranged(t, q, "m", now.Add(-time.Hour), now).Value, i+1)
 	}
 }

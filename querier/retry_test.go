@@ -19,12 +19,13 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // sweptStore is a fakeStore some of whose blocks are gone from the bucket, which is found out by the Select or, late, when
 // samples are read.
 type sweptStore struct {
-	*fakeStore
+	*querytest.Store
 	gone map[ulid.ULID]bool
 	late bool
 }
@@ -32,18 +33,18 @@ type sweptStore struct {
 func (s sweptStore) ChunkQuerier(
 	id string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64,
 ) (storage.ChunkQuerier, error) {
-	q, err := s.fakeStore.ChunkQuerier(id, blocks, hidden, mint, maxt)
+	q, err := s.Store.ChunkQuerier(id, blocks, hidden, mint, maxt)
 	if err != nil {
 		return nil, err
 	}
-	list := q.(*listQuerier)
+	list := q.(*querytest.ListQuerier)
 	for _, b := range blocks {
 		if s.gone[b.ULID] {
 			err := errkind.New(errkind.Unavailable, "block %s: %w", b.ULID, reader.ErrGone)
 			if s.late {
 				return lateQuerier{list, err}, nil
 			}
-			list.err = err
+			list.Err = err
 		}
 	}
 	return list, nil
@@ -51,14 +52,14 @@ func (s sweptStore) ChunkQuerier(
 
 // lateQuerier fails when samples are read.
 type lateQuerier struct {
-	*listQuerier
+	*querytest.ListQuerier
 	err error
 }
 
 func (q lateQuerier) Select(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, m ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
-	return lateSet{q.listQuerier.Select(ctx, sorted, hints, m...), q.err}
+	return lateSet{q.ListQuerier.Select(ctx, sorted, hints, m...), q.err}
 }
 
 type lateSet struct {
@@ -82,21 +83,21 @@ func (i failingIterator) Err() error { return i.err }
 
 // swept is a node that knows a manifest whose block has left the bucket. The newest lists another with the same samples,
 // unless unchanged.
-func swept(t *testing.T, late, unchanged bool) (*Querier, *fakeManifests, *fakeStore) {
+func swept(t *testing.T, late, unchanged bool) (*Querier, *querytest.Manifests, *querytest.Store) {
 	t.Helper()
-	pts := points(usualCut-4*hour, usualCut-2*hour, hour/60)
-	merged, left := blockOf(blockID(2), pts), blockOf(blockID(1), pts)
-	manifests := &fakeManifests{
-		current: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
-		fresh:   &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
+	pts := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/60)
+	merged, left := querytest.BlockOf(querytest.BlockID(2), pts), querytest.BlockOf(querytest.BlockID(1), pts)
+	manifests := &querytest.Manifests{
+		Latest: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
+		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
 	}
 	if unchanged {
-		manifests.fresh = nil
+		manifests.Fresh = nil
 	}
-	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{points: points(usualCut, usualCut+hour, hour/60)}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(usualCut, usualCut+hour, hour/60)}, ingesterapi.Held{}, nil
 	}}
-	store := &fakeStore{t: t, blocks: map[ulid.ULID][]point{merged.ULID: pts, left.ULID: pts}}
+	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{merged.ULID: pts, left.ULID: pts}}
 	q := newQuerier(t, rec, sweptStore{store, map[ulid.ULID]bool{left.ULID: true}, late}, manifests)
 	return q, manifests, store
 }
@@ -105,16 +106,18 @@ func swept(t *testing.T, late, unchanged bool) (*Querier, *fakeManifests, *fakeS
 func sweptRequests(t *testing.T, late bool) map[string]func(h http.Handler) *httptest.ResponseRecorder {
 	t.Helper()
 	get := func(path string, kv ...string) func(h http.Handler) *httptest.ResponseRecorder {
-		return func(h http.Handler) *httptest.ResponseRecorder { return do(t, h, http.MethodGet, path, form(kv...)) }
+		return func(h http.Handler) *httptest.ResponseRecorder {
+			return querytest.Do(t, h, http.MethodGet, path, querytest.Form(kv...))
+		}
 	}
 	remote := func(accept ...prompb.ReadRequest_ResponseType) func(h http.Handler) *httptest.ResponseRecorder {
 		body := readRequest(t, accept, readQuery(0, now.UnixMilli(), everything))
 		return func(h http.Handler) *httptest.ResponseRecorder { return read(t, h, body) }
 	}
-	start := "start=" + at(16*time.Hour)
+	start := "start=" + querytest.Ago(16*time.Hour)
 	requests := map[string]func(h http.Handler) *httptest.ResponseRecorder{
-		"query":       get("query", "query=sum(m) + sum(count_over_time(m[1h]))", "time="+at(13*time.Hour)),
-		"query_range": get("query_range", "query=m", start, "end="+at(10*time.Hour), "step=600"),
+		"query":       get("query", "query=sum(m) + sum(count_over_time(m[1h]))", "time="+querytest.Ago(13*time.Hour)),
+		"query_range": get("query_range", "query=m", start, "end="+querytest.Ago(10*time.Hour), "step=600"),
 		"read":        remote(), "stream": remote(streamed),
 	}
 	if !late {
@@ -129,18 +132,18 @@ func sweptRequests(t *testing.T, late bool) map[string]func(h http.Handler) *htt
 func TestGoneBlockIsPlannedAgainOnAFreshManifest(t *testing.T) {
 	for _, late := range []bool{false, true} {
 		right, rightManifests, _ := swept(t, late, false)
-		rightManifests.current = rightManifests.fresh
+		rightManifests.Latest = rightManifests.Fresh
 		want := right.Handler("/prometheus")
 		q, manifests, store := swept(t, late, false)
-		h, old := q.Handler("/prometheus"), manifests.current
+		h, old := q.Handler("/prometheus"), manifests.Latest
 		for name, request := range sweptRequests(t, late) {
-			manifests.current = old
+			manifests.Latest = old
 			w := request(h)
 			require.Equal(t, http.StatusOK, w.Code, "%s, late %t: %s", name, late, w.Body)
 			require.Equal(t, request(want).Body.Bytes(), w.Body.Bytes(), "%s, late %t", name, late)
-			require.Equal(t, manifests.fresh, manifests.current, "%s was answered from the old manifest", name)
-			for _, o := range store.opened {
-				require.Equal(t, 1, o.closed)
+			require.Equal(t, manifests.Fresh, manifests.Latest, "%s was answered from the old manifest", name)
+			for _, o := range store.Opened {
+				require.Equal(t, 1, o.Closed)
 			}
 		}
 	}
@@ -151,15 +154,15 @@ func TestGoneBlockThatTheNewestManifestListsIsDamage(t *testing.T) {
 		q, manifests, store := swept(t, late, true)
 		h := q.Handler("/prometheus")
 		for name, request := range sweptRequests(t, late) {
-			store.opened, manifests.asked = nil, 0
+			store.Opened, manifests.Calls = nil, 0
 			w := request(h)
 			require.Equal(t, http.StatusInternalServerError, w.Code, "%s, late %t: %s", name, late, w.Body)
 			require.Contains(t, w.Body.String(), "tenant t1: the newest manifest lists a block that is not in the bucket: ", name)
-			require.Contains(t, w.Body.String(), "block "+blockID(1).String(), name)
-			require.LessOrEqual(t, len(store.opened), 2, "%s: no third attempt", name)
-			require.Equal(t, 2, manifests.asked, name)
-			for _, o := range store.opened {
-				require.Equal(t, 1, o.closed)
+			require.Contains(t, w.Body.String(), "block "+querytest.BlockID(1).String(), name)
+			require.LessOrEqual(t, len(store.Opened), 2, "%s: no third attempt", name)
+			require.Equal(t, 2, manifests.Calls, name)
+			for _, o := range store.Opened {
+				require.Equal(t, 1, o.Closed)
 			}
 		}
 	}
@@ -167,16 +170,16 @@ func TestGoneBlockThatTheNewestManifestListsIsDamage(t *testing.T) {
 
 func TestFederationPlansAgainToo(t *testing.T) {
 	q, _, _ := swept(t, false, false)
-	pts := []point{{series: 1, t: now.UnixMilli() - 60_000, v: 4}}
-	left, merged := blockOf(blockID(1), pts), blockOf(blockID(2), pts)
+	pts := []querytest.Point{{Series: 1, Time: now.UnixMilli() - 60_000, Value: 4}}
+	left, merged := querytest.BlockOf(querytest.BlockID(1), pts), querytest.BlockOf(querytest.BlockID(2), pts)
 	q.store = sweptStore{
-		&fakeStore{t: t, blocks: map[ulid.ULID][]point{left.ULID: pts, merged.ULID: pts}},
+		&querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{left.ULID: pts, merged.ULID: pts}},
 		map[ulid.ULID]bool{left.ULID: true},
 		false,
 	}
-	q.manifests.source = &fakeManifests{
-		current: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
-		fresh:   &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
+	q.manifests.source = &querytest.Manifests{
+		Latest: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
+		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
 	}
 	q.manifests.learn(tenantID, ingesterapi.Held{Floor: now.UnixMilli()}) // an ingester with a new disk
 	w := federated(t.Context(), q.Federate(), nil, "m")
@@ -197,22 +200,22 @@ func TestStreamThatHasBegunIsNotBegunAgain(t *testing.T) {
 
 // TestStreamOfSeveralQueriesPlansTheNextOneAgain: nothing has been read of it, although frames of the first are sent.
 func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
-	old, recent := points(usualCut-4*hour, usualCut-2*hour, hour/4), points(usualCut-2*hour, now.UnixMilli(), hour/4)
-	b := blockOf(blockID(1), old)
+	old, recent := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/4), querytest.Points(usualCut-2*hour, now.UnixMilli(), hour/4)
+	b := querytest.BlockOf(querytest.BlockID(1), old)
 	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
 		readQuery(usualCut, now.UnixMilli(), everything), readQuery(0, now.UnixMilli(), everything))
 	for _, deleted := range []uint64{2, 3} { // up to the newest version, and beyond it
-		manifests := &fakeManifests{
-			current: &manifest.Manifest{Version: 1},
-			fresh:   &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
+		manifests := &querytest.Manifests{
+			Latest: &manifest.Manifest{Version: 1},
+			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		}
-		rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-			return &listQuerier{points: recent}, ingesterapi.Held{Floor: usualCut - 2*hour, DeletedVersion: deleted}, nil
+		rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+			return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: usualCut - 2*hour, DeletedVersion: deleted}, nil
 		}}
-		h := newQuerier(t, rec, &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: old}}, manifests).Handler("/prometheus")
+		h := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests).Handler("/prometheus")
 		if deleted == 3 {
 			require.PanicsWithValue(t, http.ErrAbortHandler, func() { read(t, h, body) })
-			require.Len(t, rec.opened, 1+maxAttempts)
+			require.Len(t, rec.Opened, 1+maxAttempts)
 		} else {
 			series, _, err := decodeFrames(t, read(t, h, body).Body)
 			require.NoError(t, err)
@@ -221,10 +224,10 @@ func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
 				samples[s.query] += len(s.samples)
 			}
 			require.Equal(t, [2]int{int((now.UnixMilli() - usualCut) * 4 / hour), len(old) + len(recent)}, samples)
-			require.Len(t, rec.opened, 3)
+			require.Len(t, rec.Opened, 3)
 		}
-		for _, o := range rec.opened {
-			require.Equal(t, 1, o.closed)
+		for _, o := range rec.Opened {
+			require.Equal(t, 1, o.Closed)
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/querier/activity"
 	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 func TestQueryRule(t *testing.T) {
@@ -67,11 +68,11 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 				if c.change != nil {
 					c.change(&cfg, &limits)
 				}
-				recent := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-					return &listQuerier{points: []point{{0, now.UnixMilli(), 1}, {1, now.UnixMilli(), 2}}}, ingesterapi.Held{}, c.recent
+				recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+					return &querytest.ListQuerier{Points: []querytest.Point{{Series: 0, Time: now.UnixMilli(), Value: 1}, {Series: 1, Time: now.UnixMilli(), Value: 2}}}, ingesterapi.Held{}, c.recent
 				}}
-				manifests := &fakeManifests{err: errkind.New(errkind.Unavailable, "the bucket is away")}
-				q, err := New(cfg, recent, &tsdbExtras{t: t}, brokenStore{}, manifests, tenant.StaticLimits(limits), clock, nopLog, nil)
+				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is away")}
+				q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, manifests, tenant.StaticLimits(limits), clock, nopLog, nil)
 				require.NoError(t, err)
 				vector, err := q.QueryRule(t.Context(), tenantID, c.expr, now)
 				require.Error(t, err, "%v", vector)
@@ -87,7 +88,7 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.MemoryBytes = 16 << 20
-	q, err := New(cfg, &tsdbRecent{db: openDB(t)}, nil, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+	q, err := New(cfg, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
 	require.NoError(t, err)
 	for _, c := range []struct{ taken, free *lane }{{&q.lane, &q.rules}, {&q.rules, &q.lane}} {
 		var releases []func()
@@ -121,9 +122,9 @@ func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 
 // TestRunningRules: a rule is among the running queries, with its group, and can be stopped there.
 func TestRunningRules(t *testing.T) {
-	recent := &fakeRecent{t: t}
-	q := newQuerier(t, recent, brokenStore{}, &fakeManifests{})
-	recent.answer = func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
+	recent := &querytest.Recent{TB: t}
+	q := newQuerier(t, recent, querytest.BrokenStore{}, &querytest.Manifests{})
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, "rule", running[0].Kind)
@@ -146,7 +147,7 @@ func TestQueryableOf(t *testing.T) {
 		from, err := p.querier.QueryableOf(tenantID).Querier(now.Add(-time.Minute).UnixMilli(), now.UnixMilli())
 		require.NoError(t, err)
 		set := from.Select(ctx, true, nil, labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "up"))
-		require.Contains(t, dump(t, set), `instance="2"`)
+		require.Contains(t, querytest.Dump(t, set), `instance="2"`)
 		values, _, err := from.LabelValues(ctx, "job", nil)
 		require.NoError(t, err)
 		require.Equal(t, []string{"a"}, values)
@@ -158,7 +159,7 @@ func TestQueryableOf(t *testing.T) {
 }
 
 func TestParserRefusesWhatCostsTooMuch(t *testing.T) {
-	q := newQuerier(t, nil, brokenStore{}, nil)
+	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 	_, err := q.Parser().ParseExpr(`sum(rate(x[5m]))`)
 	require.NoError(t, err)
 	deep := "1"
@@ -171,7 +172,7 @@ func TestParserRefusesWhatCostsTooMuch(t *testing.T) {
 
 // BenchmarkQueryRule compares the way of a rule with that of Prometheus, which asks its engine over a TSDB.
 func BenchmarkQueryRule(b *testing.B) {
-	db := openDB(b)
+	db := querytest.OpenDB(b)
 	for minute := range 10 {
 		app := db.AppenderV2(b.Context())
 		for i := range 50 {
@@ -183,7 +184,7 @@ func BenchmarkQueryRule(b *testing.B) {
 	}
 	cfg := testConfig(b)
 	cfg.MemoryBytes = 1 << 30
-	q, err := New(cfg, &tsdbRecent{db: db}, nil, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+	q, err := New(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
 	require.NoError(b, err)
 	alone := func(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
 		query, err := q.large.NewInstantQuery(ctx, db, nil, expr, at)
@@ -194,7 +195,7 @@ func BenchmarkQueryRule(b *testing.B) {
 		return query.Exec(ctx).Vector()
 	}
 	cfg.Leaves = false
-	plain, err := New(cfg, &tsdbRecent{db: db}, nil, brokenStore{}, fixedManifest{m: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+	plain, err := New(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
 	require.NoError(b, err)
 	type ask = func(context.Context, string, string, time.Time) (promql.Vector, error)
 	for _, expr := range []string{`vector(1)`, `x{instance="1"} > 0`, `sum by (job) (rate(x[5m]))`} {

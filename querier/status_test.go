@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 // TestWhatATenantHasNot: answers about a Prometheus' own state are valid and empty; nothing of the process is in them.
@@ -38,11 +39,11 @@ func TestWhatATenantHasNot(t *testing.T) {
 		// be read and not written.
 		"status/buildinfo": `{"version":"3.15.0","revision":"abc","branch":"","buildUser":"","buildDate":"","goVersion":"go1.26"}`,
 	} {
-		w := do(t, q.Handler("/prometheus"), http.MethodGet, path, nil)
+		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, path, nil)
 		require.Equal(t, http.StatusOK, w.Code, path)
 		require.JSONEq(t, `{"status":"success","data":`+want+`}`, w.Body.String(), path)
 	}
-	w := do(t, q.Handler("/prometheus"), http.MethodGet, "notifications/live", nil)
+	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "notifications/live", nil)
 	require.Equal(t, http.StatusNoContent, w.Code, "an event source does not ask again")
 }
 
@@ -68,7 +69,7 @@ func TestRulesAreAnswered(t *testing.T) {
 		"status/buildinfo": `{"status":"success","data":{"version":"3.15.0","revision":"abc","branch":"","buildUser":"","buildDate":"",
 			"goVersion":"go1.26","features":{"ruler_config_api":"true"}}}`,
 	} {
-		require.JSONEq(t, want, do(t, q.Handler("/prometheus"), http.MethodGet, path, nil).Body.String(), path)
+		require.JSONEq(t, want, querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, path, nil).Body.String(), path)
 	}
 }
 
@@ -82,7 +83,7 @@ func TestFeatures(t *testing.T) {
 		var got struct {
 			Data map[string]map[string]bool `json:"data"`
 		}
-		w := do(t, q.Handler("/prometheus"), http.MethodGet, "features", nil)
+		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "features", nil)
 		require.NoError(t, json.Unmarshal(w.Body.Bytes(), &got))
 		require.True(t, got.Data["promql_functions"]["rate"])
 		require.Equal(t, on, got.Data["promql_functions"]["sort_by_label"])

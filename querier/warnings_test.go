@@ -14,18 +14,19 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
 )
 
 func TestLostRangesAreSaid(t *testing.T) {
-	pts := points(usualCut-9*hour, usualCut, hour/60)
-	b := blockOf(blockID(1), pts)
+	pts := querytest.Points(usualCut-9*hour, usualCut, hour/60)
+	b := querytest.BlockOf(querytest.BlockID(1), pts)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}, Lost: []manifest.LostRange{{
 		MinTime: usualCut - 4*hour, MaxTime: usualCut - 2*hour, Reason: "block 01ABC was damaged",
 	}}}
-	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}}
-	q := newQuerier(t, rec, &fakeStore{t: t, blocks: map[ulid.ULID][]point{b.ULID: pts}}, &fakeManifests{current: m})
+	q := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: pts}}, &querytest.Manifests{Latest: m})
 	var log bytes.Buffer
 	q.log = slog.New(slog.NewTextHandler(&log, nil))
 	h := q.Handler("/prometheus")
@@ -37,19 +38,19 @@ func TestLostRangesAreSaid(t *testing.T) {
 		form  []string
 		warns bool
 	}{
-		{"query", []string{"query=m", "time=" + at(14*time.Hour)}, true},
-		{"query", []string{"query=m", "time=" + at(16*time.Hour)}, false},
-		{"query", []string{"query=m", "time=" + at(13*time.Hour-time.Second)}, true}, // it looks back
-		{"query", []string{"query=m", "time=" + at(12*time.Hour)}, false},
-		{"query_range", []string{"query=m", "start=" + at(20*time.Hour), "end=" + at(0), "step=600"}, true},
-		{"query_range", []string{"query=m", "start=" + at(12*time.Hour), "end=" + at(0), "step=600"}, false},
+		{"query", []string{"query=m", "time=" + querytest.Ago(14*time.Hour)}, true},
+		{"query", []string{"query=m", "time=" + querytest.Ago(16*time.Hour)}, false},
+		{"query", []string{"query=m", "time=" + querytest.Ago(13*time.Hour-time.Second)}, true}, // it looks back
+		{"query", []string{"query=m", "time=" + querytest.Ago(12*time.Hour)}, false},
+		{"query_range", []string{"query=m", "start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(0), "step=600"}, true},
+		{"query_range", []string{"query=m", "start=" + querytest.Ago(12*time.Hour), "end=" + querytest.Ago(0), "step=600"}, false},
 		{"series", []string{"match[]=m"}, true},
-		{"series", []string{"match[]=m", "start=" + at(12*time.Hour)}, false},
+		{"series", []string{"match[]=m", "start=" + querytest.Ago(12*time.Hour)}, false},
 		{"labels", nil, true},
-		{"labels", []string{"start=" + at(12*time.Hour)}, false},
+		{"labels", []string{"start=" + querytest.Ago(12*time.Hour)}, false},
 		{"label/i/values", nil, true},
 	} {
-		w := do(t, h, http.MethodGet, c.path, form(c.form...))
+		w := querytest.Do(t, h, http.MethodGet, c.path, querytest.Form(c.form...))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 		if c.warns {
 			said++
@@ -65,11 +66,11 @@ func TestLostRangesAreSaid(t *testing.T) {
 
 // TestDeletionsWithoutTheBucket: where nothing is known of deletions the answer says so.
 func TestDeletionsWithoutTheBucket(t *testing.T) {
-	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{points: points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Held{}, nil
 	}}
 	away := &moody{err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused"), looks: map[string]int{}}
-	w := do(t, newQuerier(t, rec, brokenStore{}, away).Handler("/prometheus"), http.MethodGet, "query", form("query=count(m)"))
+	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, away).Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=count(m)"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"warnings":["samples that were deleted may be shown`)
 }
@@ -79,18 +80,18 @@ func TestLossOfRecentSamples(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Lost: []manifest.LostRange{{
 		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the write log was damaged",
 	}}}
-	rec := &fakeRecent{t: t, answer: func(ingesterapi.PinnedManifest, int64, int64) (*listQuerier, ingesterapi.Held, error) {
-		return &listQuerier{}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}}
-	manifests := &fakeManifests{current: m}
-	q := newQuerier(t, rec, &fakeStore{t: t}, manifests)
+	manifests := &querytest.Manifests{Latest: m}
+	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
 	h := q.Handler("/prometheus")
 	const warning = "they were lost: the write log was damaged"
-	w := do(t, h, http.MethodGet, "query", form("query=m", "time="+at(150*time.Minute)))
+	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(150*time.Minute)))
 	require.Contains(t, w.Body.String(), warning)
-	require.Zero(t, manifests.asked, "nobody is asked")
-	w = do(t, h, http.MethodGet, "query", form("query=m", "time="+at(time.Hour)))
+	require.Zero(t, manifests.Calls, "nobody is asked")
+	w = querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(time.Hour)))
 	require.NotContains(t, w.Body.String(), "warnings")
-	w = do(t, h, http.MethodGet, "query_range", form("query=m", "start="+at(20*time.Hour), "end="+at(0), "step=600"))
+	w = querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=600"))
 	require.Contains(t, w.Body.String(), warning)
 }

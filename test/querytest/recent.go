@@ -1,0 +1,84 @@
+package querytest
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+)
+
+// Recent is a fake ingester. It records the pinned manifests that it receives and the
+// queriers that it returns.
+type Recent struct {
+	TB     testing.TB
+	Answer func(view ingesterapi.PinnedManifest, mint, maxt int64) (*ListQuerier, ingesterapi.Held, error)
+	Views  []ingesterapi.PinnedManifest
+	Opened []*ListQuerier
+}
+
+// ChunkQuerier implements tiered.Recent.
+func (f *Recent) ChunkQuerier(
+	_ context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
+	require.Equal(f.TB, TenantID, id)
+	f.Views = append(f.Views, view)
+	q, held, err := f.Answer(view, mint, maxt)
+	if err != nil {
+		return nil, held, err
+	}
+	q.TB, q.Mint, q.Maxt = f.TB, mint, maxt
+	f.Opened = append(f.Opened, q)
+	return q, held, nil
+}
+
+// EmptyRecent is a fake ingester without samples. It is safe for concurrent use.
+type EmptyRecent struct{ TB testing.TB }
+
+// ChunkQuerier implements tiered.Recent.
+func (r EmptyRecent) ChunkQuerier(
+	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
+	return &ListQuerier{TB: r.TB}, ingesterapi.Held{}, nil
+}
+
+// TSDBRecent is a fake ingester backed by a real TSDB. It reports Floor as its floor.
+type TSDBRecent struct {
+	DB    *tsdb.DB
+	Floor int64
+	Err   error
+}
+
+// ChunkQuerier implements tiered.Recent.
+func (r *TSDBRecent) ChunkQuerier(
+	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, maxt int64,
+) (storage.ChunkQuerier, ingesterapi.Held, error) {
+	if r.Err != nil {
+		return nil, ingesterapi.Held{}, r.Err
+	}
+	q, err := r.DB.ChunkQuerier(mint, maxt)
+	return q, ingesterapi.Held{Floor: r.Floor, DeletedVersion: 1}, err
+}
+
+// OpenDB opens an empty TSDB that is closed when the test ends.
+func OpenDB(t testing.TB) *tsdb.DB { return OpenDBWith(t, nil) }
+
+// OpenDBWith is like OpenDB, but registers the TSDB metrics with reg.
+func OpenDBWith(t testing.TB, reg prometheus.Registerer) *tsdb.DB {
+	t.Helper()
+	opts := tsdb.DefaultOptions()
+	opts.RetentionDuration, opts.MinBlockDuration, opts.MaxBlockDuration = 0, 2*time.Hour.Milliseconds(), 2*time.Hour.Milliseconds()
+	opts.EnableOverlappingCompaction = false
+	opts.BlockReloadInterval = 24 * time.Hour // A reload would close blocks that a slow test is still reading.
+	opts.EnableExemplarStorage, opts.MaxExemplars = true, 100
+	db, err := tsdb.Open(t.TempDir(), slog.New(slog.DiscardHandler), reg, opts, nil)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, db.Close()) })
+	return db
+}
