@@ -6,7 +6,6 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -65,50 +64,15 @@ func TestAnswersAreWrittenAsPrometheusWritesThem(t *testing.T) {
 		}
 		want, err := v1.JSONCodec{}.Encode(response)
 		require.NoError(t, err)
-		if texts := textsOf(matrix, &resultcache.Answer{}); texts != nil {
+		if texts := resultcache.EncodePoints(matrix, &resultcache.Answer{}); texts != nil {
 			written++
-			data.Result = writtenMatrix{matrix, texts}
+			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: texts}
 		}
 		got, err := codec{}.Encode(response)
 		require.NoError(t, err)
 		require.Equal(t, string(want), string(got), "TEST_SEED=%d", seed)
 	}
 	require.NotZero(t, written)
-}
-
-// TestTextsAreCopied: an answer goes on where an earlier one ended, without some of its series and points, and with others.
-func TestTextsAreCopied(t *testing.T) {
-	for seed := range testseed.Each(t, 300) {
-		rnd := rand.New(rand.NewPCG(seed, 0))
-		grid := make(promql.Matrix, 6)
-		for i := range grid {
-			grid[i].Metric = labels.FromStrings("i", fmt.Sprint(i))
-			for at := range int64(200) {
-				if rnd.IntN(10) > 0 {
-					grid[i].Floats = append(grid[i].Floats, promql.FPoint{T: at * 500, F: rnd.NormFloat64()})
-				}
-			}
-		}
-		// some returns a part of each series, without one of them, and changes a value now and then.
-		some := func(from, to int) (m promql.Matrix) {
-			without := rnd.IntN(len(grid))
-			for i, s := range grid {
-				if i == without {
-					continue
-				}
-				s.Floats = slices.Clone(s.Floats[from:to])
-				if rnd.IntN(2) == 0 {
-					s.Floats[rnd.IntN(len(s.Floats))].F = rnd.Float64()
-				}
-				m = append(m, s)
-			}
-			return m
-		}
-		old := &resultcache.Answer{Matrix: some(rnd.IntN(50), 60+rnd.IntN(50))}
-		old.Texts = textsOf(old.Matrix, &resultcache.Answer{})
-		matrix := some(rnd.IntN(120), 140+rnd.IntN(20))
-		require.Equal(t, textsOf(matrix, &resultcache.Answer{}), textsOf(matrix, old), "TEST_SEED=%d", seed)
-	}
 }
 
 // TestRequestsShareWhatIsCached, each with a range and a limit of its own, at the same time.
@@ -171,14 +135,14 @@ func BenchmarkEncode(b *testing.B) {
 	old := &resultcache.Answer{}
 	b.Run("first", func(b *testing.B) {
 		for b.Loop() {
-			data.Result = writtenMatrix{matrix, textsOf(matrix, old)}
+			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: resultcache.EncodePoints(matrix, old)}
 			encode(b)
 		}
 	})
-	old.Matrix, old.Texts = matrix, textsOf(matrix, old)
+	old.Matrix, old.Texts = matrix, resultcache.EncodePoints(matrix, old)
 	b.Run("again", func(b *testing.B) {
 		for b.Loop() {
-			data.Result = writtenMatrix{matrix, textsOf(matrix, old)}
+			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: resultcache.EncodePoints(matrix, old)}
 			encode(b)
 		}
 	})

@@ -228,11 +228,11 @@ func (r *rangeQuery) keep(
 		answer.Notes = append(answer.Notes, text)
 	}
 	if p := r.permit; p != nil && (p.limit == 0 || len(matrix) <= p.limit) { // else the API cuts it
-		answer.Texts = textsOf(matrix, old)
+		answer.Texts = resultcache.EncodePoints(matrix, old)
 	}
 	r.q.results.Put(r.key, answer)
 	if answer.Texts != nil {
-		return writtenMatrix{matrix, answer.Texts}
+		return resultcache.EncodedMatrix{Matrix: matrix, Texts: answer.Texts}
 	}
 	return matrix
 }

@@ -1,0 +1,49 @@
+package resultcache
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/testseed"
+)
+
+// TestTextsAreCopied: an answer goes on where an earlier one ended, without some of its series and points, and with others.
+func TestTextsAreCopied(t *testing.T) {
+	for seed := range testseed.Each(t, 300) {
+		rnd := rand.New(rand.NewPCG(seed, 0))
+		grid := make(promql.Matrix, 6)
+		for i := range grid {
+			grid[i].Metric = labels.FromStrings("i", fmt.Sprint(i))
+			for at := range int64(200) {
+				if rnd.IntN(10) > 0 {
+					grid[i].Floats = append(grid[i].Floats, promql.FPoint{T: at * 500, F: rnd.NormFloat64()})
+				}
+			}
+		}
+		// some returns a part of each series, without one of them, and changes a value now and then.
+		some := func(from, to int) (m promql.Matrix) {
+			without := rnd.IntN(len(grid))
+			for i, s := range grid {
+				if i == without {
+					continue
+				}
+				s.Floats = slices.Clone(s.Floats[from:to])
+				if rnd.IntN(2) == 0 {
+					s.Floats[rnd.IntN(len(s.Floats))].F = rnd.Float64()
+				}
+				m = append(m, s)
+			}
+			return m
+		}
+		old := &Answer{Matrix: some(rnd.IntN(50), 60+rnd.IntN(50))}
+		old.Texts = EncodePoints(old.Matrix, &Answer{})
+		matrix := some(rnd.IntN(120), 140+rnd.IntN(20))
+		require.Equal(t, EncodePoints(matrix, &Answer{}), EncodePoints(matrix, old), "TEST_SEED=%d", seed)
+	}
+}
