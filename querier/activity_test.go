@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/prometheus/prometheus/model/labels"
-	"github.com/prometheus/prometheus/prompb"
 	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
@@ -25,7 +24,7 @@ func TestStop(t *testing.T) {
 	store := newHangingStore()
 	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: usualCut}
 	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
-	q, err := New(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	start, end := "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0)
@@ -146,17 +145,4 @@ func TestSearchFindsTheFirst(t *testing.T) {
 	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "search/metric_names", querytest.Form("limit=1", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0)))
 	require.Contains(t, w.Body.String(), `{"name":"a"}`)
 	require.Contains(t, w.Body.String(), `"has_more":true`)
-}
-
-func TestSelectorsOfRemoteReads(t *testing.T) {
-	matchers := []*prompb.LabelMatcher{
-		{Type: prompb.LabelMatcher_EQ, Name: "a", Value: "1"},
-		{Type: prompb.LabelMatcher_NEQ, Name: "b", Value: "2"},
-		{Type: prompb.LabelMatcher_RE, Name: "c", Value: "3"},
-		{Type: prompb.LabelMatcher_NRE, Name: "d", Value: "4"},
-	}
-	require.Equal(t, `{a="1",b!="2",c=~"3",d!~"4"} or {a="1"}`, selectors([]*prompb.Query{{Matchers: matchers}, {Matchers: matchers[:1]}}))
-	require.Empty(t, selectors([]*prompb.Query{{Matchers: []*prompb.LabelMatcher{{Type: 9}}}}))
-	long := []*prompb.Query{{Matchers: []*prompb.LabelMatcher{{Type: prompb.LabelMatcher_RE, Name: "a", Value: strings.Repeat("(a|b.)", 1000)}}}}
-	require.Less(t, testing.AllocsPerRun(5, func() { selectors(long) }), 100.0, "it is not compiled")
 }

@@ -21,8 +21,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
-	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -325,7 +323,7 @@ func backfilledLater(t *testing.T, p *pair) {
 // administered is our API over recent samples alone.
 func administered(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http.Handler {
 	t.Helper()
-	q, err := New(testConfig(t), &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, m, limits, clock, nopLog, nil)
+	q, err := newStack(testConfig(t), &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, m, limits, clock, nopLog)
 	require.NoError(t, err)
 	return q.Handler("/prometheus")
 }
@@ -350,29 +348,4 @@ func TestNothingIsDeletedOfADeletedTenant(t *testing.T) {
 		require.Less(t, w.Code, 300, "%s of a tenant that is brought back: %s", c.path, w.Body)
 		m.Change(func(m *manifest.Manifest) { m.Deletions = []manifest.Deletion{pending} })
 	}
-}
-
-// TestRecentQueriesLearnOfDeletions: a tenant whose queries need no manifest is polled for what was deleted, and what is
-// known of that is used without asking.
-func TestRecentQueriesLearnOfDeletions(t *testing.T) {
-	recent := querytest.Points(usualCut, now.UnixMilli(), hour/4)
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{}, nil
-	}}
-	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
-	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
-	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
-	require.Equal(t, []string{tenantID}, q.manifests.due())
-	_, err := manifests.Delete(t.Context(), tenantID, manifest.Deletion{
-		Selectors: []string{`m{i="1"}`}, MaxTime: ago(3 * time.Hour), CreatedAt: ago(0),
-	})
-	require.NoError(t, err)
-	shown := slices.DeleteFunc(slices.Clone(recent), func(p querytest.Point) bool { return p.Series == 1 && p.Time <= ago(3*time.Hour) })
-	require.Less(t, len(shown), len(recent))
-	require.Equal(t, querytest.DumpPoints(t, shown, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
-	require.Zero(t, manifests.Calls)
-
-	// A deletion that cannot be read is no deletion of nothing.
-	manifests.Change(func(m *manifest.Manifest) { m.Deletions[0].Selectors = []string{"sum(m)"} })
-	require.Equal(t, errkind.Corrupt, errkind.Of(askError(t, q, usualCut, now.UnixMilli())))
 }

@@ -110,7 +110,7 @@ func upload(t testing.TB, db *tsdb.DB, bkt bucket.Bucket, maxt int64) *manifest.
 // pair is Prometheus' handler over one TSDB and ours over a TSDB of 13 h and a bucket of all but the last 9 h.
 type pair struct {
 	reference, ours http.Handler
-	querier         *Querier
+	querier         *stack
 	whole           *tsdb.DB
 	recent          *querytest.TSDBRecent
 	extras          *tsdbExtras
@@ -138,7 +138,7 @@ func newPair(t testing.TB) *pair {
 	cfg.ClockCheck = func(time.Time) error { return p.doubt }
 	p.extras = &tsdbExtras{t: t, db: full}
 	p.limits = &adminLimits{Limits: noLimits}
-	q, err := New(cfg, p.recent, p.extras, store.Reader, p.manifests, p.limits, clock, nopLog, nil)
+	q, err := newStack(cfg, p.recent, p.extras, store.Reader, p.manifests, p.limits, clock, nopLog)
 	require.NoError(t, err)
 	p.querier, p.ours = q, q.Handler("/prometheus")
 
@@ -344,7 +344,7 @@ func answersAsPrometheus(t *testing.T, p *pair) {
 func experimentalFunctions(t *testing.T, p *pair) {
 	cfg := testConfig(t)
 	cfg.EnablePromQLExperimentalFunctions = true
-	q, err := New(cfg, p.recent, p.extras, querytest.BrokenStore{}, p.manifests, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, p.recent, p.extras, querytest.BrokenStore{}, p.manifests, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	f := querytest.Form(`query=sort_by_label(up, "instance")`, "time="+querytest.Ago(time.Minute))
 	require.Equal(t, http.StatusOK, querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", f).Code)
@@ -355,7 +355,7 @@ func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.MaxConcurrent, cfg.Timeout = 1, time.Minute
 	recent := &querytest.Recent{TB: t}
-	q, err := New(cfg, recent, nil, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, recent, nil, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
@@ -420,62 +420,6 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 	rec := httptest.NewRecorder()
 	p.ours.ServeHTTP(rec, r)
 	require.Equal(t, http.StatusUnauthorized, rec.Code)
-}
-
-// registered are all routes of Prometheus' API, v0.315.
-var registered = map[string][]string{
-	http.MethodGet: {
-		"query", "query_range", "query_exemplars", "format_query", "parse_query", "labels", "label/x/values", "series",
-		"scrape_pools", "scrape_pools/config", "targets", "targets/metadata", "targets/relabel_steps", "alertmanagers",
-		"metadata", "status/config", "status/runtimeinfo", "status/buildinfo", "status/flags", "status/tsdb",
-		"status/tsdb/blocks", "status/self_metrics", "features", "status/walreplay", "notifications", "notifications/live",
-		"search/metric_names", "search/label_names", "search/label_values", "alerts", "rules", "openapi.yaml",
-	},
-	http.MethodPost: {
-		"query", "query_range", "query_exemplars", "format_query", "parse_query", "labels", "series", "read", "write",
-		"otlp/v1/metrics", "search/metric_names", "admin/tsdb/delete_series", "admin/tsdb/clean_tombstones",
-		"admin/tsdb/snapshot",
-	},
-	http.MethodPut:     {"admin/tsdb/delete_series", "admin/tsdb/clean_tombstones", "admin/tsdb/snapshot"},
-	http.MethodOptions: {"query", "series", "anything"},
-	http.MethodDelete:  {"series", "query"},
-}
-
-func TestNoRouteOfPrometheusPanics(t *testing.T) {
-	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
-	h := q.Handler("/prometheus")
-	params := querytest.Form("query=up", "match[]=up", "scrapePool=x", "labels={}", "limit=1", "state=any")
-	for method, paths := range registered {
-		for _, p := range paths {
-			for _, f := range []url.Values{nil, params} {
-				w := querytest.Do(t, h, method, p, f)
-				pattern, _ := routeOf(p)
-				known := q.answers()[pattern] != nil || slices.Contains(prometheusRoutes, pattern)
-				first, _, _ := strings.Cut(p, "/")
-				switch {
-				case !known:
-					require.Equal(t, http.StatusNotFound, w.Code, "%s %s", method, p)
-					require.JSONEq(t, fmt.Sprintf(
-						`{"status":"error","errorType":"not_found","error":"no such endpoint: /prometheus/api/v1/%s"}`, p+hints[first]),
-						w.Body.String())
-				case method == http.MethodDelete:
-					require.Equal(t, http.StatusMethodNotAllowed, w.Code)
-				case w.Code == http.StatusOK:
-					require.Contains(t, w.Body.String(), `"status":"success"`, "%s %s", method, p)
-					require.NotContains(t, w.Body.String(), ":null}", "%s %s", method, p)
-				default:
-					require.Contains(t, []int{http.StatusNoContent, http.StatusBadRequest}, w.Code, "%s %s: %s", method, p, w.Body)
-				}
-			}
-		}
-	}
-	w := querytest.Do(t, h, http.MethodGet, "../../other", nil)
-	require.Equal(t, http.StatusNotFound, w.Code)
-	r := httptest.NewRequestWithContext(t.Context(), http.MethodOptions, "/prometheus/api/v1/query", nil)
-	r.Header.Set("Origin", "http://grafana.example")
-	rec := httptest.NewRecorder()
-	h.ServeHTTP(rec, r)
-	require.Equal(t, http.StatusNoContent, rec.Code)
 }
 
 func TestHandlersOfOneQuerierAreIndependent(t *testing.T) {

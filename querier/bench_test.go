@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// BenchmarkQuery is a panel of a dashboard over 500 series, and the part of it that bounds what a query may cost.
+// BenchmarkQuery is a panel of a dashboard over 500 series.
 func BenchmarkQuery(b *testing.B) {
 	db := querytest.OpenDB(b)
 	var all []labels.Labels
@@ -33,7 +33,7 @@ func BenchmarkQuery(b *testing.B) {
 	b.Run("whole", func(b *testing.B) {
 		cfg := testConfig(b)
 		cfg.MemoryBytes = 1 << 30
-		q, err := New(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+		q, err := newStack(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
 		require.NoError(b, err)
 		h := q.Handler("/prometheus")
 		querytest.Do(b, h, http.MethodGet, "query", nil) // makes the API
@@ -42,28 +42,11 @@ func BenchmarkQuery(b *testing.B) {
 			require.Equal(b, http.StatusOK, w.Code)
 		}
 	})
-	b.Run("bounds", func(b *testing.B) {
-		q := newQuerier(b, nil, querytest.BrokenStore{}, nil)
-		statement := stated(b, panel, 61)
-		for b.Loop() {
-			c := costOf(statement, time.Minute)
-			require.NoError(b, c.check(1e6))
-			require.NoError(b, c.fits(1<<30))
-			_, leave := q.guard.enter(b.Context(), c, nil)
-			h := memoryUse{most: 1 << 30, growth: newGrowth(c)}
-			for _, lset := range all {
-				if err := h.hold(&storage.ChunkSeriesEntry{Lset: lset}); err != nil {
-					b.Fatal(err)
-				}
-			}
-			leave()
-		}
-	})
 }
 
 // BenchmarkSmallQuery is a query of which only its way costs anything.
 func BenchmarkSmallQuery(b *testing.B) {
-	q, err := New(testConfig(b), &querytest.TSDBRecent{DB: querytest.OpenDB(b)}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+	q, err := newStack(testConfig(b), &querytest.TSDBRecent{DB: querytest.OpenDB(b)}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
 	require.NoError(b, err)
 	h := q.Handler("/prometheus")
 	querytest.Do(b, h, http.MethodGet, "query", nil) // makes the API

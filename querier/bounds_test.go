@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/querier/engine"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -23,7 +24,7 @@ func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 		strings.Repeat("-", n) + "x",
 		"1" + strings.Repeat("+1", n),
 		"x" + strings.Repeat("[5m:1m]", n),
-		strings.Repeat("sum(", maxOperators+1) + "x" + strings.Repeat(")", maxOperators+1),
+		strings.Repeat("sum(", engine.MaxOperators+1) + "x" + strings.Repeat(")", engine.MaxOperators+1),
 	}
 	for _, path := range []string{"query", "query_range", "format_query", "parse_query", "query_exemplars"} {
 		for _, query := range deep {
@@ -45,56 +46,18 @@ func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 func TestEveryCallerOfTheEngineIsBounded(t *testing.T) {
 	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 	for query, says := range map[string]string{
-		strings.Repeat("-", maxOperators+1) + "x":                                             "operators, parentheses and square brackets; at most 2000 are accepted",
+		strings.Repeat("-", engine.MaxOperators+1) + "x":                                      "operators, parentheses and square brackets; at most 2000 are accepted",
 		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`, 70) + `}`: "repetitions make the regular expressions longer",
 	} {
-		_, err := q.Engine().NewInstantQuery(t.Context(), q.Queryable(), nil, query, now)
+		_, err := q.NewInstantQuery(t.Context(), q.Queryable(), nil, query, now)
 		require.ErrorContains(t, err, says)
-		_, err = q.Engine().NewRangeQuery(t.Context(), q.Queryable(), nil, query, now, now, time.Minute)
+		_, err = q.NewRangeQuery(t.Context(), q.Queryable(), nil, query, now, now, time.Minute)
 		require.ErrorContains(t, err, says)
 	}
-	query, err := q.Engine().NewInstantQuery(as(t, tenantID), q.Queryable(), nil, "max_over_time(vector(1)[40d:1ms])", now)
+	query, err := q.NewInstantQuery(as(t, tenantID), q.Queryable(), nil, "max_over_time(vector(1)[40d:1ms])", now)
 	require.NoError(t, err)
 	defer query.Close()
 	require.ErrorContains(t, query.Exec(as(t, tenantID)).Err, "is evaluated at 3456000002 steps")
-}
-
-// TestASlowQueryLeavesItsConnectionToOthers: a proxy sends requests of other tenants over the same one, and they were canceled.
-func TestASlowQueryLeavesItsConnectionToOthers(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		lift := boundConnection(w, r, time.Millisecond)
-		select {
-		case <-r.Context().Done():
-			t.Error("the request is canceled")
-		case <-time.After(50 * time.Millisecond):
-		}
-		lift()
-	}))
-	defer server.Close()
-	for range 2 {
-		resp, err := server.Client().Get(server.URL)
-		require.NoError(t, err)
-		require.NoError(t, resp.Body.Close())
-	}
-}
-
-func TestOperators(t *testing.T) {
-	for query, want := range map[string]int{
-		"":                             0,
-		"up":                           0,
-		`up{a="((((", b!="+", c=~"-"}`: 0,
-		`sum by (a) (rate(x[5m]))`:     4,
-		"a + b * -c":                   3,
-		"# ((((\n1":                    0,
-		"x[5m:1m] @ 1":                 1,
-		"((":                           2,
-	} {
-		require.LessOrEqual(t, operators(query), want+1, query)
-		require.GreaterOrEqual(t, operators(query), want, query)
-	}
-	many := "x" + strings.Repeat(" or x", maxOperators-1)
-	require.Less(t, operators(many), maxOperators)
-	require.Zero(t, operators(`{__name__=~"`+strings.Repeat("a|", 100_000)+`b"}`))
 }
 
 func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
@@ -128,26 +91,32 @@ func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 }
 
-func TestParametersThatCannotBeReadArePassedOverExceptForDeletions(t *testing.T) {
-	for _, tc := range []struct {
-		method, route, query, body string
-		refused                    bool
-	}{
-		{"GET", "query", "query=up&note=100%", "", false},
-		{"GET", "query", "a;b&query=up", "", false},
-		{"POST", "query", "note=100%", "query=up&x=%zz", false},
-		{"POST", "query", "", "query=up&x=" + strings.Repeat("x", maxFormBytes), true},
-		{"POST", "delete_series", "", "match[]=up&end=100%", true},
-		{"GET", "series", "match[]=up&end=100%", "", true},
+// TestQueriesTooCostlyByThemselvesAreRefused before anything is selected or evaluated.
+func TestQueriesTooCostlyByThemselvesAreRefused(t *testing.T) {
+	q, h := withMemory(t, 50, 64<<20)
+	for query, says := range map[string]string{
+		"max_over_time(m[40d:1ms])":                                                      "m[40d:1ms] is evaluated at 3456000002 steps",
+		"sum_over_time(vector(1)[2y:1s])":                                                "vector(1)[2y:1s] is evaluated at 63072002 steps",
+		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])":                                  "max_over_time(m[1d:1s]) goes through 7465132801 steps",
+		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)", 8000) + "`)": "multiplied by its groups; the limit is 4194304",
+		doubled(40, "vector(1)"):                                                         "bytes of memory or more",
+		doubled(20, "m"):                                                                 "bytes of memory or more",
+		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))":                           "",
 	} {
-		r := httptest.NewRequestWithContext(t.Context(), tc.method, "/?"+tc.query, strings.NewReader(tc.body))
-		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		err := bounded(httptest.NewRecorder(), r, tc.route)
-		if tc.refused {
-			require.ErrorContains(t, err, "read the parameters", tc.query+tc.body[:min(len(tc.body), 50)])
+		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+query, "time="+querytest.Ago(10*time.Hour+30*time.Minute)))
+		if says == "" {
+			require.Equal(t, http.StatusOK, w.Code, w.Body)
 			continue
 		}
-		require.NoError(t, err)
-		require.Equal(t, "up", r.FormValue("query"))
+		require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
+		require.Contains(t, w.Body.String(), says)
+		require.Contains(t, w.Body.String(), `"errorType":"execution"`)
 	}
+	requireNoneRunning(t, q)
+}
+
+// doubled is an expression whose label is doubled n times.
+func doubled(n int, of string) string {
+	of = `label_replace(` + of + `, "a", "some text", "", "")`
+	return strings.Repeat("label_join(", n) + of + strings.Repeat(`, "a", "", "a", "a")`, n)
 }

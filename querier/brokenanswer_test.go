@@ -1,30 +1,27 @@
 package querier
 
 import (
-	"context"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"testing"
 
-	"github.com/prometheus/prometheus/promql"
-	"github.com/prometheus/prometheus/storage"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
 // breaking is a node whose answers about recent samples break off so many times.
-func breaking(t *testing.T, times int) (*Querier, *querytest.Recent) {
+func breaking(t *testing.T, times int) (*stack, *querytest.Recent) {
 	t.Helper()
 	rec := &querytest.Recent{TB: t}
 	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		q := &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}
 		if len(rec.Views) <= times {
-			q.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
+			q.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", tiered.ErrRetry)
 		}
 		return q, ingesterapi.Held{}, nil
 	}
@@ -41,7 +38,7 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 	rec.Answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		list, held, err := answer(v, mint, maxt)
 		if len(rec.Views) <= times {
-			list.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", ErrRetry)
+			list.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", tiered.ErrRetry)
 		}
 		return list, held, err
 	}
@@ -53,7 +50,7 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 		}
 		again(0)
 		plans := len(rec.Views)
-		for _, n := range []int{1, maxAttempts - 1} {
+		for _, n := range []int{1, tiered.MaxAttempts - 1} {
 			w := again(n)
 			require.Equal(t, http.StatusOK, w.Code, "%s: %s", name, w.Body)
 			require.Equal(t, request(want).Body.Bytes(), w.Body.Bytes(), name)
@@ -67,57 +64,3 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 		require.Contains(t, w.Body.String(), "ingester-1 does not answer any more", name)
 	}
 }
-
-func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
-	q, rec := breaking(t, 0)
-	sq, err := q.Queryable().Querier(0, now.UnixMilli())
-	require.NoError(t, err)
-	for range 3 {
-		last := len(rec.Views)
-		rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-			return &querytest.ListQuerier{Points: querytest.Points(0, 10, 1)}, ingesterapi.Held{}, nil
-		}
-		if len(rec.Opened) > 0 {
-			rec.Opened[len(rec.Opened)-1].Err = ErrRetry
-		}
-		values, _, err := sq.LabelValues(as(t, tenantID), "i", nil)
-		require.NoError(t, err)
-		require.Len(t, values, 3)
-		require.Len(t, rec.Views, last+1)
-	}
-	require.NoError(t, sq.Close())
-	for _, o := range rec.Opened {
-		require.Equal(t, 1, o.Closed)
-	}
-}
-
-func TestNothingIsBegunAnewWhenTheTimeIsUp(t *testing.T) {
-	q, _ := breaking(t, 0)
-	ctx, cancel := context.WithCancel(as(t, tenantID))
-	calls := 0
-	err := q.retry(ctx, 0, nothingSent, func(context.Context) error {
-		calls++
-		cancel()
-		return fmt.Errorf("late: %w", ErrRetry)
-	})
-	require.ErrorIs(t, err, ErrRetry)
-	require.Equal(t, 1, calls)
-}
-
-// TestQueryThatCannotBeMadeHasAResult: a query that is enlarged at once never had a result of its own.
-func TestQueryThatCannotBeMadeHasAResult(t *testing.T) {
-	q, _ := breaking(t, 0)
-	first, err := q.Engine().NewInstantQuery(t.Context(), noSeries{}, nil, "m", now)
-	require.NoError(t, err)
-	ctx := withValue(as(t, tenantID), &permit{lane: &q.lane, tenantID: tenantID, large: true})
-	r := &query{Query: first, q: q, prepare: func(*promql.Engine) (promql.Query, error) {
-		return nil, errkind.New(errkind.Unprocessable, "no such query")
-	}}
-	defer r.Close()
-	result := r.Exec(ctx)
-	require.EqualError(t, result.Err, "no such query")
-}
-
-type noSeries struct{}
-
-func (noSeries) Querier(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil }

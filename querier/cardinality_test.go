@@ -13,7 +13,7 @@ import (
 // TestCardinality: the answers are Mimir's, bare, in its order.
 func TestCardinality(t *testing.T) {
 	extras := &tsdbExtras{t: t}
-	q, err := New(testConfig(t), nil, extras, nil, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
+	q, err := newStack(testConfig(t), nil, extras, nil, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	extras.cardinality = ingesterapi.Cardinality{Series: 9, Labels: []ingesterapi.LabelCardinality{

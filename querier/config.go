@@ -13,6 +13,9 @@ import (
 
 	"github.com/duramendb/duramen/internal/duration"
 	"github.com/duramendb/duramen/internal/wallclock"
+	"github.com/duramendb/duramen/querier/api"
+	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/querier/tiered"
 )
 
 // Config holds what an operator may set; RegisterFlags says what each setting does.
@@ -64,6 +67,45 @@ type BuildInfo = v1.PrometheusVersion
 
 func (c *Config) subqueryStep() time.Duration { return cmp.Or(c.EvaluationInterval, time.Minute) }
 
+func (c *Config) tieredConfig() tiered.Config {
+	return tiered.Config{
+		LookbackDelta: c.LookbackDelta,
+		ClockCheck:    c.ClockCheck,
+	}
+}
+
+func (c *Config) engineConfig() engine.Config {
+	return engine.Config{
+		Timeout:                        c.Timeout,
+		LookbackDelta:                  c.LookbackDelta,
+		SubqueryStep:                   c.subqueryStep(),
+		MaxSamples:                     c.MaxSamples,
+		MaxConcurrent:                  c.MaxConcurrent,
+		RemoteReadConcurrentLimit:      c.RemoteReadConcurrentLimit,
+		MemoryBytes:                    c.MemoryBytes,
+		ResultCacheBytes:               c.ResultCacheBytes,
+		Leaves:                         c.Leaves,
+		EnablePromQLDelayedNameRemoval: c.EnablePromQLDelayedNameRemoval,
+		UseStartTimestamps:             c.UseStartTimestamps,
+	}
+}
+
+func (c *Config) apiConfig() api.Config {
+	return api.Config{
+		Timeout:                   c.Timeout,
+		LookbackDelta:             c.LookbackDelta,
+		EvaluationInterval:        c.subqueryStep(),
+		MaxSamples:                c.MaxSamples,
+		RemoteReadSampleLimit:     c.RemoteReadSampleLimit,
+		RemoteReadMaxBytesInFrame: c.RemoteReadMaxBytesInFrame,
+		UseStartTimestamps:        c.UseStartTimestamps,
+		AdminAPI:                  c.AdminAPI,
+		CORSOrigin:                c.CORSOrigin,
+		Rules:                     c.Rules,
+		BuildInfo:                 c.BuildInfo,
+	}
+}
+
 // newParser returns a PromQL parser with the features that the settings enable.
 func (c *Config) newParser() parser.Parser {
 	return parser.NewParser(parser.Options{
@@ -75,7 +117,7 @@ func (c *Config) newParser() parser.Parser {
 }
 
 // RuleParser returns the parser that Querier.Parser returns with these settings.
-func (c *Config) RuleParser() parser.Parser { return boundedParser{c.newParser()} }
+func (c *Config) RuleParser() parser.Parser { return engine.BoundedParser(c.newParser()) }
 
 // RegisterFlags adds the settings to f with their defaults, which are those of Prometheus.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"runtime"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -17,7 +16,6 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/chunkstore/tombstone"
-	"github.com/duramendb/duramen/internal/admission"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -66,7 +64,7 @@ func overHangingStore(t *testing.T, timeout time.Duration) (http.Handler, hangin
 	store := newHangingStore()
 	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: usualCut}
 	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
-	q, err := New(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q.Handler("/prometheus"), store
 }
@@ -119,18 +117,4 @@ func TestStoreThatHangsLeavesSlotsForRecentSamples(t *testing.T) {
 		done.Wait()
 		require.Less(t, time.Since(begin), 2*timeout)
 	})
-}
-
-// TestLeavesTimeOutAsTheEngineDoes: here because all cores are taken.
-func TestLeavesTimeOutAsTheEngineDoes(t *testing.T) {
-	q, h := withMemory(t, 2, 0)
-	for range runtime.GOMAXPROCS(0) {
-		release, err := q.cores.Acquire(t.Context(), admission.Request{Tenant: "other"})
-		require.NoError(t, err)
-		defer release()
-	}
-	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=sum(m)", "time="+querytest.Ago(10*time.Hour), "timeout=0.1"))
-	require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
-	require.Contains(t, w.Body.String(), `"errorType":"timeout"`)
-	require.Contains(t, w.Body.String(), "query timed out in expression evaluation")
 }

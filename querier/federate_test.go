@@ -72,13 +72,13 @@ func federatedDB(t *testing.T) *tsdb.DB {
 	return db
 }
 
-func federation(t *testing.T, change func(*Config)) (http.Handler, *querytest.TSDBRecent, *Querier) {
+func federation(t *testing.T, change func(*Config)) (http.Handler, *querytest.TSDBRecent, *stack) {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
 	recent := &querytest.TSDBRecent{DB: federatedDB(t)}
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
-		noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
+		noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q.Federate(), recent, q
 }
@@ -154,8 +154,8 @@ custom_count{instance=""} 9 1772366340000
 
 	// All permits are taken by queries.
 	var taken []func()
-	for range q.cfg.MaxConcurrent {
-		release, err := q.queries.acquire(t.Context(), "other", false)
+	for range testConfig(t).MaxConcurrent {
+		release, err := q.takeSlot(t.Context(), "other")
 		require.NoError(t, err)
 		taken = append(taken, release)
 	}
@@ -184,8 +184,8 @@ func TestFederationWithAFaultIsAnError(t *testing.T) {
 		if name == "the timeout" {
 			cfg.Timeout = 50 * time.Millisecond
 		}
-		q, err := New(cfg, &scriptedRecent{next: next}, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits,
-			clock, nopLog, nil)
+		q, err := newStack(cfg, &scriptedRecent{next: next}, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits,
+			clock, nopLog)
 		require.NoError(t, err)
 		ask := func() int { return federated(t.Context(), q.Federate(), nil, `{__name__=~".+"}`).Code }
 		if name == "a panic" {

@@ -7,11 +7,14 @@ import (
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/duramendb/duramen/querier/api"
+	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
@@ -23,7 +26,7 @@ const tenantID = querytest.TenantID
 var (
 	nopLog     = slog.New(slog.DiscardHandler)
 	now        = querytest.Now()
-	usualCut   = now.Add(-recentRange).UnixMilli()
+	usualCut   = now.Add(-11 * time.Hour).UnixMilli()
 	everything = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 )
 
@@ -41,26 +44,105 @@ func testConfig(t testing.TB) Config {
 	}
 }
 
-func newQuerier(t testing.TB, recent Recent, store Store, manifests Manifests) *Querier {
+// The constants that these tests take from the other layers.
+const (
+	sampleBytes, seriesBytes, sourceBytes        = 32, 200, 120
+	stringBytes, bucketBytes, readSampleBytes    = 48, 120, 100
+	maxSelectors, maxSelectorBytes, maxFormBytes = 100, 16 << 10, 10 << 20
+)
+
+// stack is a Querier with the registry of its metrics.
+type stack struct {
+	*Querier
+	reg *prometheus.Registry
+}
+
+// newStack is like New, with a new registry.
+func newStack(
+	cfg Config, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests, limits Limits,
+	now func() time.Time, log *slog.Logger,
+) (*stack, error) {
+	reg := prometheus.NewRegistry()
+	q, err := New(cfg, recent, extras, store, manifests, limits, now, log, reg)
+	return &stack{q, reg}, err
+}
+
+// newQuerier returns a stack with testConfig that considers the manifest of tenantID up to date.
+func newQuerier(t testing.TB, recent tiered.Recent, store tiered.Store, manifests Manifests) *stack {
 	t.Helper()
-	q, err := New(testConfig(t), recent, &tsdbExtras{t: t}, store, manifests, noLimits, clock, nopLog, nil)
+	q, err := newStack(testConfig(t), recent, &tsdbExtras{t: t}, store, manifests, noLimits, clock, nopLog)
 	require.NoError(t, err)
-	looked(q, tenantID)
+	if fake, ok := manifests.(*querytest.Manifests); ok {
+		fake.Prime(func() {
+			_, err := q.storage.Deletions(t.Context(), tenantID, 0, 0)
+			require.NoError(t, err)
+		})
+	}
 	return q
 }
 
-// requireNoneRunning checks that all permits have been given back.
-func requireNoneRunning(t testing.TB, q *Querier) {
+// metrics returns the series of the counter or gauge duramen_querier_<name>, keyed by the value of
+// their only label, or by "" if they have none.
+func (q *stack) metrics(t testing.TB, name string) map[string]float64 {
 	t.Helper()
-	for _, running := range []prometheus.Collector{q.metrics.running, q.metrics.large, q.metrics.reads, q.metrics.waiting, q.metrics.rules, q.metrics.waitingRules} {
-		require.Zero(t, testutil.ToFloat64(running))
+	families, err := q.reg.Gather()
+	require.NoError(t, err)
+	values := map[string]float64{}
+	for _, family := range families {
+		if family.GetName() != "duramen_querier_"+name {
+			continue
+		}
+		for _, m := range family.GetMetric() {
+			key := ""
+			for _, l := range m.GetLabel() {
+				key = l.GetValue()
+			}
+			values[key] = m.GetCounter().GetValue() + m.GetGauge().GetValue()
+		}
 	}
+	return values
 }
 
-// looked makes q believe that it has just compared the manifest of a tenant with the bucket.
-func looked(q *Querier, id string) {
-	q.manifests.query(id, q.now())
-	q.manifests.change(id, func(k *knownManifest) { k.refreshed, k.version = q.now(), 1 })
+// metric returns the value of duramen_querier_<name>, which must exist and have no labels.
+func (q *stack) metric(t testing.TB, name string) float64 {
+	t.Helper()
+	values := q.metrics(t, name)
+	require.Contains(t, values, "", name)
+	return values[""]
+}
+
+// takeSlot waits for a query slot. If the error is nil, the caller must call release.
+func (q *stack) takeSlot(ctx context.Context, id string) (release func(), err error) {
+	query := q.NewQuery(engine.Options{})
+	return query.Release, query.Admit(ctx, id)
+}
+
+// takeRemoteReadSlot is like takeSlot for a remote read of recent samples.
+func (q *stack) takeRemoteReadSlot(ctx context.Context, id string) (release func(), err error) {
+	return q.AdmitRemoteRead(ctx, id, now.UnixMilli())
+}
+
+// takeLargeSlot takes a slot for a large query by failing once with too many samples.
+func (q *stack) takeLargeSlot(ctx context.Context, id string) (release func(), err error) {
+	query := q.NewQuery(engine.Options{})
+	if err := query.Admit(ctx, id); err != nil {
+		return nil, err
+	}
+	var next error = promql.ErrTooManySamples("test")
+	return query.Release, query.Retry(ctx, now.UnixMilli(), nil, func() (err error) {
+		err, next = next, nil
+		return err
+	})
+}
+
+// requireNoneRunning checks that all permits have been given back.
+func requireNoneRunning(t testing.TB, q *stack) {
+	t.Helper()
+	for _, name := range []string{
+		"running_queries", "running_large_queries", "running_remote_reads", "waiting_queries", "running_rule_queries", "waiting_rule_queries",
+	} {
+		require.Zero(t, q.metric(t, name), name)
+	}
 }
 
 func as(t testing.TB, id string) context.Context {

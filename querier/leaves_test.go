@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/test/querytest"
@@ -29,8 +28,8 @@ func TestTheEngineAnswersWhatLeavesCannot(t *testing.T) {
 		repeated := 0
 		if c.reason != "" {
 			repeated = 1
-			require.InDelta(t, 1, testutil.ToFloat64(q.metrics.withoutLeaves.WithLabelValues(c.reason)), 0, c.query)
+			require.InDelta(t, 1, q.metrics(t, "repeated_evaluations_total")[c.reason], 0, c.query)
 		}
-		require.Equal(t, repeated, testutil.CollectAndCount(q.metrics.withoutLeaves), c.query)
+		require.Len(t, q.metrics(t, "repeated_evaluations_total"), repeated, c.query)
 	}
 }

@@ -14,13 +14,12 @@ import (
 )
 
 // limited is the API over three recent series of the tenant, with these limits.
-func limited(t *testing.T, v tenant.Values) (*Querier, http.Handler) {
+func limited(t *testing.T, v tenant.Values) (*stack, http.Handler) {
 	t.Helper()
 	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{Points: querytest.RecentPoints(3, 5)}, ingesterapi.Held{}, nil
 	}}
-	q, err := New(testConfig(t), recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, tenant.StaticLimits(v), clock,
-		nopLog, nil)
+	q, err := newStack(testConfig(t), recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, tenant.StaticLimits(v), clock, nopLog)
 	require.NoError(t, err)
 	return q, q.Handler("/prometheus")
 }
@@ -50,7 +49,7 @@ func TestSeriesLimitCountsAllSelectors(t *testing.T) {
 }
 
 func TestLengthLimit(t *testing.T) {
-	q, h := limited(t, tenant.Values{MaxQueryLength: time.Hour})
+	_, h := limited(t, tenant.Values{MaxQueryLength: time.Hour})
 	for _, c := range []struct {
 		path   string
 		form   []string
@@ -79,7 +78,4 @@ func TestLengthLimit(t *testing.T) {
 	w = read(t, h, readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything)))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), "max_query_length is 1h")
-
-	err := checkLength(q.limits, tenantID, 0, -1<<63, 1<<63-1, nil)
-	require.ErrorContains(t, err, "over more than 290 years")
 }

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/prometheus/prometheus/model/histogram"
 	"github.com/prometheus/prometheus/model/labels"
 	"github.com/prometheus/prometheus/storage"
@@ -16,11 +15,12 @@ import (
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
 // withMemory is the API over recent series of 60 samples, with four permits and one large one.
-func withMemory(t *testing.T, series int, bytes int64) (*Querier, http.Handler) {
+func withMemory(t *testing.T, series int, bytes int64) (*stack, http.Handler) {
 	t.Helper()
 	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60)}, ingesterapi.Held{}, nil
@@ -28,7 +28,7 @@ func withMemory(t *testing.T, series int, bytes int64) (*Querier, http.Handler) 
 	cfg := testConfig(t)
 	cfg.MemoryBytes = bytes
 	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}} // for several queries at a time
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, &oneAtATime{Recent: recent}, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q, q.Handler("/prometheus")
 }
@@ -61,14 +61,14 @@ func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
 			q, h := withMemory(t, c.series, c.bytes)
 			w := querytest.Do(t, h, http.MethodGet, "query_range", wide)
 			require.Equal(t, c.status, w.Code, w.Body)
-			require.InDelta(t, c.enlarged, testutil.ToFloat64(q.metrics.enlarged), 0)
+			require.InDelta(t, c.enlarged, q.metric(t, "memory_retries_total"), 0)
 			if c.status == http.StatusOK {
 				_, unbounded := withMemory(t, c.series, 0)
 				require.Equal(t, querytest.Do(t, unbounded, http.MethodGet, "query_range", wide).Body, w.Body)
 			} else {
 				require.Contains(t, w.Body.String(), c.says)
 				require.Contains(t, w.Body.String(), `"errorType":"execution"`)
-				require.InDelta(t, 1, testutil.ToFloat64(q.metrics.tooLarge), 0)
+				require.InDelta(t, 1, q.metric(t, "too_large_queries_total"), 0)
 			}
 			w = querytest.Do(t, h, http.MethodGet, "series", list)
 			if strings.Contains(c.name, "series") {
@@ -86,8 +86,7 @@ func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
 // small ones go on.
 func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 	q, h := withMemory(t, 50, 8*50*61*sampleBytes/2)
-	q.recent = &oneAtATime{Recent: q.recent}
-	release, err := q.largeQueries.acquire(t.Context(), "other", false)
+	release, err := q.takeLargeSlot(t.Context(), "other")
 	require.NoError(t, err)
 	var wg sync.WaitGroup
 	for range 8 { // and four permits
@@ -98,8 +97,8 @@ func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 			}
 		})
 	}
-	require.Eventually(t, func() bool { return testutil.ToFloat64(q.metrics.waiting) == 8 }, time.Minute, time.Millisecond)
-	require.Zero(t, testutil.ToFloat64(q.metrics.running))
+	require.Eventually(t, func() bool { return q.metric(t, "waiting_queries") == 8 }, time.Minute, time.Millisecond)
+	require.Zero(t, q.metric(t, "running_queries"))
 	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1", "time="+querytest.Ago(0))).Code)
 	release()
 	wg.Wait()
@@ -121,7 +120,7 @@ func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
 	for memory, status := range map[int64]int{2 * 1100 * bucketBytes: http.StatusOK, 2 * 900 * bucketBytes: http.StatusUnprocessableEntity} {
 		cfg := testConfig(t)
 		cfg.MemoryBytes = memory
-		q, err := New(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog, nil)
+		q, err := newStack(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
 		require.NoError(t, err)
 		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(0)))
 		require.Equal(t, status, w.Code, w.Body)
@@ -133,19 +132,9 @@ func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
 	}
 }
 
-func TestClasses(t *testing.T) {
-	require.Equal(t, memoryClasses{}, newMemoryClasses(0, 20))
-	require.Equal(t, memoryClasses{small: 8 << 20, large: 80 << 20, largePermits: 2}, newMemoryClasses(320<<20, 20))
-	require.Equal(t, memoryClasses{small: 160 << 20, large: 160 << 20, largePermits: 1}, newMemoryClasses(320<<20, 1))
-	require.Equal(t, 50, samplesIn(0, 50))
-	require.Equal(t, 50, samplesIn(1<<40, 50))
-	require.Equal(t, 2, samplesIn(2*sampleBytes, 50))
-	require.Equal(t, 1, samplesIn(1, 50))
-}
-
 // oneAtATime lets several queries ask a fake that is made for one.
 type oneAtATime struct {
-	Recent
+	tiered.Recent
 	mu sync.Mutex
 }
 
@@ -155,20 +144,4 @@ func (r *oneAtATime) ChunkQuerier(
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.Recent.ChunkQuerier(ctx, id, v, mint, maxt)
-}
-
-// heavySeries holds chunks in memory.
-type heavySeries struct {
-	storage.ChunkSeries
-	bytes int
-}
-
-func (s heavySeries) Cost() (sources, held int) { return 1, s.bytes }
-
-func TestChunksThatASeriesHoldsCount(t *testing.T) {
-	series := &storage.ChunkSeriesEntry{Lset: labels.FromStrings("__name__", "m")}
-	h := memoryUse{most: 10_000}
-	require.NoError(t, h.hold(heavySeries{series, 5000}))
-	require.ErrorAs(t, h.hold(heavySeries{series, 5000}), new(errMemory))
-	require.Greater(t, h.bytes, int64(10_000))
 }

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
@@ -16,25 +15,6 @@ import (
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
-
-func TestWaitingForAPermit(t *testing.T) {
-	m := newMetrics(nil)
-	p := newPermits("queries", 1, noLimits, m, m.running)
-	release, err := p.acquire(t.Context(), "a", false)
-	require.NoError(t, err)
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	_, err = p.acquire(ctx, "a", false)
-	require.Equal(t, errkind.Canceled, errkind.Of(err))
-	require.ErrorIs(t, err, context.Canceled)
-	ctx, cancel = context.WithDeadline(t.Context(), time.Unix(0, 0))
-	defer cancel()
-	_, err = p.acquire(ctx, "b", true)
-	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	require.ErrorContains(t, err, "timed out while waiting for other queries to end")
-	release()
-	require.Zero(t, testutil.ToFloat64(m.running))
-}
 
 // TestUnavailableSaysWhenToSendAgain: also through Prometheus' API, and not when the query's own time is up.
 func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
@@ -58,26 +38,21 @@ func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Empty(t, w.Header().Get("Retry-After"), timeout)
 	}
-	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
-	ctx, cancel := context.WithCancel(r.Context())
-	cancel()
-	retryAfterWriter{w, r.WithContext(ctx), time.Now()}.WriteHeader(http.StatusServiceUnavailable)
-	require.Empty(t, w.Header().Get("Retry-After"))
 }
 
 func TestQueueOfATenantIsBounded(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	cfg := testConfig(t)
 	cfg.MaxConcurrent, cfg.RemoteReadConcurrentLimit = 1, 1
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{},
-		tenant.StaticLimits(tenant.Values{MaxQueuedQueries: 2}), clock, nopLog, nil)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{},
+		tenant.StaticLimits(tenant.Values{MaxQueuedQueries: 2}), clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}
-	for i, s := range []*permits{q.queries, q.reads} {
-		release, err := s.acquire(t.Context(), tenantID, false)
+	for i, acquire := range []func(context.Context, string) (func(), error){q.takeSlot, q.takeRemoteReadSlot} {
+		release, err := acquire(t.Context(), tenantID)
 		require.NoError(t, err)
 		defer release()
 		ctx, cancel := context.WithCancel(t.Context())
@@ -86,13 +61,13 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 		defer cancel()
 		for range 2 {
 			wg.Go(func() {
-				if _, err := s.acquire(ctx, tenantID, false); err == nil {
+				if _, err := acquire(ctx, tenantID); err == nil {
 					t.Error("a slot too many")
 				}
 			})
 		}
 		require.Eventually(t, func() bool {
-			return testutil.ToFloat64(q.metrics.waiting) == float64(2*(i+1))
+			return q.metric(t, "waiting_queries") == float64(2*(i+1))
 		}, time.Minute, time.Millisecond)
 	}
 	for _, r := range []request{

@@ -27,6 +27,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
@@ -135,11 +136,11 @@ func faults() map[string]func(ctx context.Context, i int) (storage.Series, error
 }
 
 // serveReads is a server of remote read over scripted series.
-func serveReads(t *testing.T, recent Recent, timeout time.Duration) *url.URL {
+func serveReads(t *testing.T, recent tiered.Recent, timeout time.Duration) *url.URL {
 	t.Helper()
 	cfg := testConfig(t)
 	cfg.Timeout = timeout
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

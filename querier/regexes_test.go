@@ -1,10 +1,8 @@
 package querier
 
 import (
-	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"regexp/syntax"
 	"strconv"
 	"strings"
 	"testing"
@@ -17,33 +15,6 @@ import (
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/querytest"
 )
-
-// TestInstructions: the estimate is about what Go makes of an expression.
-func TestInstructions(t *testing.T) {
-	for _, pattern := range []string{
-		"abc", "(a|bc)*d+e?", "[a-z0-9_]{3,40}", "(a.){1000}", "((x{10}){10}y){10}", ".*foo.*", "(?i:abc)", "a{5,}", "",
-		strings.Repeat("host-1|", 1000) + "x",
-	} {
-		re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL)
-		require.NoError(t, err)
-		estimate := instructions(re)
-		prog, err := syntax.Compile(re.Simplify())
-		require.NoError(t, err)
-		require.GreaterOrEqual(t, 2*estimate+10, len(prog.Inst), pattern)
-		require.LessOrEqual(t, estimate, 2*len(prog.Inst)+10, pattern)
-	}
-}
-
-// TestNamesWithDots: the dots of names that nobody has escaped are no repetitions.
-func TestNamesWithDots(t *testing.T) {
-	var names strings.Builder // of which no two begin alike
-	for n := range 40_000 {
-		fmt.Fprintf(&names, "%s.rack.zone.example|", strconv.FormatInt(int64(n)*7919%40_000, 36))
-	}
-	var c regexCost
-	c.add(names.String())
-	require.NoError(t, c.err())
-}
 
 func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
 	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})

@@ -347,14 +347,14 @@ func readRefusals(t *testing.T, p *pair) {
 }
 
 // withReads is a querier over the given points with other bounds on remote read.
-func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *Querier {
+func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *stack {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
 	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{Points: points}, ingesterapi.Held{}, nil
 	}}
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q
 }
@@ -382,7 +382,7 @@ func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.RemoteReadConcurrentLimit = 1
 	recent := &querytest.Recent{TB: t}
-	q, err := New(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	body := readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))
@@ -417,23 +417,4 @@ func TestSeriesAreDividedOnlyOverTheFrameSize(t *testing.T) {
 	frames, got := count(1)
 	require.Equal(t, 15, frames) // chunks of 120 samples
 	require.Equal(t, want, got)
-}
-
-func FuzzDecodeReadRequest(f *testing.F) {
-	f.Add(readRequest(f, []prompb.ReadRequest_ResponseType{streamed}, readQuery(1, 2, everything)))
-	f.Add([]byte(nil))
-	f.Add(snappy.Encode(nil, make([]byte, 1<<20+1)))
-	f.Fuzz(func(t *testing.T, body []byte) {
-		req, err := decodeReadRequest(bytes.NewReader(body))
-		if err != nil {
-			require.Nil(t, req)
-			return
-		}
-		for _, q := range req.Queries {
-			if s, err := selectionOf(q); err == nil {
-				require.GreaterOrEqual(t, s.mint, q.StartTimestampMs)
-				require.LessOrEqual(t, s.maxt, q.EndTimestampMs)
-			}
-		}
-	})
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/test/querytest"
 )
 
@@ -83,7 +84,7 @@ func (i failingIterator) Err() error { return i.err }
 
 // swept is a node that knows a manifest whose block has left the bucket. The newest lists another with the same samples,
 // unless unchanged.
-func swept(t *testing.T, late, unchanged bool) (*Querier, *querytest.Manifests, *querytest.Store) {
+func swept(t *testing.T, late, unchanged bool) (*stack, *querytest.Manifests, *querytest.Store) {
 	t.Helper()
 	pts := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/60)
 	merged, left := querytest.BlockOf(querytest.BlockID(2), pts), querytest.BlockOf(querytest.BlockID(1), pts)
@@ -169,33 +170,29 @@ func TestGoneBlockThatTheNewestManifestListsIsDamage(t *testing.T) {
 }
 
 func TestFederationPlansAgainToo(t *testing.T) {
-	q, _, _ := swept(t, false, false)
 	pts := []querytest.Point{{Series: 1, Time: now.UnixMilli() - 60_000, Value: 4}}
 	left, merged := querytest.BlockOf(querytest.BlockID(1), pts), querytest.BlockOf(querytest.BlockID(2), pts)
-	q.store = sweptStore{
+	store := sweptStore{
 		&querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{left.ULID: pts, merged.ULID: pts}},
 		map[ulid.ULID]bool{left.ULID: true},
 		false,
 	}
-	q.manifests.source = &querytest.Manifests{
+	manifests := &querytest.Manifests{
 		Latest: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
 	}
-	q.manifests.learn(tenantID, ingesterapi.Held{Floor: now.UnixMilli()}) // an ingester with a new disk
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Held{Floor: now.UnixMilli()}, nil // an ingester with a new disk
+	}}
+	q := newQuerier(t, rec, store, manifests)
+	// The first request teaches the querier the floor. The second one starts with the old manifest.
+	outdated := manifests.Latest
+	require.Equal(t, http.StatusOK, federated(t.Context(), q.Federate(), nil, "m").Code)
+	manifests.Latest = outdated
 	w := federated(t.Context(), q.Federate(), nil, "m")
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `m{i="1",instance=""} 4`)
-}
-
-func TestStreamThatHasBegunIsNotBegunAgain(t *testing.T) {
-	q, _, _ := swept(t, false, false)
-	calls := 0
-	err := q.retry(as(t, tenantID), 0, func() bool { return false }, func(context.Context) error {
-		calls++
-		return reader.ErrGone
-	})
-	require.ErrorIs(t, err, reader.ErrGone)
-	require.Equal(t, 1, calls)
+	require.InDelta(t, 1, q.metric(t, "missing_blocks_total"), 0)
 }
 
 // TestStreamOfSeveralQueriesPlansTheNextOneAgain: nothing has been read of it, although frames of the first are sent.
@@ -215,7 +212,7 @@ func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
 		h := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests).Handler("/prometheus")
 		if deleted == 3 {
 			require.PanicsWithValue(t, http.ErrAbortHandler, func() { read(t, h, body) })
-			require.Len(t, rec.Opened, 1+maxAttempts)
+			require.Len(t, rec.Opened, 1+tiered.MaxAttempts)
 		} else {
 			series, _, err := decodeFrames(t, read(t, h, body).Body)
 			require.NoError(t, err)

@@ -16,7 +16,7 @@ import (
 func TestWhatATenantHasNot(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.BuildInfo = build
-	q, err := New(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	for path, want := range map[string]string{
 		"rules":                `{"groups":[]}`,
@@ -59,7 +59,7 @@ func TestRulesAreAnswered(t *testing.T) {
 			return v1.Response{Status: "success", Data: id, Warnings: []string{"a ruler is away"}}, nil
 		},
 	}
-	q, err := New(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog, nil)
+	q, err := newStack(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	for path, want := range map[string]string{
 		"rules":           `{"status":"success","data":"t1","warnings":["a ruler is away"]}`,
@@ -78,7 +78,7 @@ func TestFeatures(t *testing.T) {
 	for _, on := range []bool{false, true} {
 		cfg := testConfig(t)
 		cfg.EnablePromQLExperimentalFunctions, cfg.UseStartTimestamps, cfg.AdminAPI = on, on, on
-		q, err := New(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog, nil)
+		q, err := newStack(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog)
 		require.NoError(t, err)
 		var got struct {
 			Data map[string]map[string]bool `json:"data"`

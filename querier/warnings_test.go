@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/oklog/ulid/v2"
-	"github.com/prometheus/client_golang/prometheus/testutil"
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/chunkstore/manifest"
@@ -26,9 +25,10 @@ func TestLostRangesAreSaid(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
 	}}
-	q := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: pts}}, &querytest.Manifests{Latest: m})
 	var log bytes.Buffer
-	q.log = slog.New(slog.NewTextHandler(&log, nil))
+	q, err := newStack(testConfig(t), rec, nil, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: pts}}, &querytest.Manifests{Latest: m},
+		noLimits, clock, slog.New(slog.NewTextHandler(&log, nil)))
+	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	const warning = `"samples from 2026-02-28T21:00:00Z to 2026-02-28T23:00:00Z may be missing: they were lost: ` +
 		`block 01ABC was damaged"`
@@ -58,7 +58,7 @@ func TestLostRangesAreSaid(t *testing.T) {
 		} else {
 			require.NotContains(t, w.Body.String(), "warnings", c)
 		}
-		require.InDelta(t, said, testutil.ToFloat64(q.metrics.lost), 0)
+		require.InDelta(t, said, q.metric(t, "lost_range_warnings_total"), 0)
 	}
 	require.Equal(t, http.StatusOK, read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), everything))).Code)
 	require.Contains(t, log.String(), "block 01ABC was damaged", "remote read has no place for a warning but the log")
@@ -69,7 +69,7 @@ func TestDeletionsWithoutTheBucket(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Held{}, nil
 	}}
-	away := &moody{err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused"), looks: map[string]int{}}
+	away := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")}
 	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, away).Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=count(m)"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"warnings":["samples that were deleted may be shown`)
@@ -94,4 +94,24 @@ func TestLossOfRecentSamples(t *testing.T) {
 	require.NotContains(t, w.Body.String(), "warnings")
 	w = querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=600"))
 	require.Contains(t, w.Body.String(), warning)
+}
+
+// TestBlocksWithoutAManifest: what nobody has compared with a manifest yet is not left out in silence.
+func TestBlocksWithoutAManifest(t *testing.T) {
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+	}}
+	manifests := &querytest.Manifests{Latest: &manifest.Manifest{}, UnlistedBlock: querytest.BlockID(7)}
+	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
+	h := q.Handler("/prometheus")
+	old, recent := querytest.Form("query=m", "time="+querytest.Ago(20*time.Hour)), querytest.Form("query=m", "time="+querytest.Ago(time.Hour))
+
+	w := querytest.Do(t, h, http.MethodGet, "query", old)
+	require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
+	require.Contains(t, w.Body.String(), "block "+querytest.BlockID(7).String()+" lies in the bucket")
+	require.Contains(t, w.Body.String(), "manifest.reconcile_interval")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", recent).Code, "it needs no manifest")
+
+	manifests.UnlistedBlock = ulid.ULID{}
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", old).Code)
 }

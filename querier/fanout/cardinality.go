@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// Cardinality implements querier.Extras. A series counts once, and so does a value that several ingesters have.
+// Cardinality implements api.Extras. A series counts once, and so does a value that several ingesters have.
 func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterapi.Cardinality, err error,
 ) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -67,8 +67,8 @@ func TestAMemberRestartsBehindThePlan(t *testing.T) {
 	}
 	w.fanout.covers(0, 3) // as another query has learnt meanwhile
 	_, _, err = s.LabelNames(t.Context(), nil)
-	require.ErrorIs(t, err, querier.ErrRetry)
-	require.ErrorIs(t, s.Select(t.Context(), true, nil).Err(), querier.ErrRetry)
+	require.ErrorIs(t, err, tiered.ErrRetry)
+	require.ErrorIs(t, s.Select(t.Context(), true, nil).Err(), tiered.ErrRetry)
 }
 
 // TestAMomentWasLost: a zone whose machine stopped without writing its last moment is left out while two others answer, and

@@ -10,7 +10,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -91,6 +91,6 @@ func brokenAnswer(member string, err error) error {
 		kind = errkind.Unavailable
 	}
 	return &errkind.Error{
-		Kind: kind, RetryAfter: errkind.RetryAfter(err), Err: fmt.Errorf("%w: ingester %s: %w", querier.ErrRetry, member, err),
+		Kind: kind, RetryAfter: errkind.RetryAfter(err), Err: fmt.Errorf("%w: ingester %s: %w", tiered.ErrRetry, member, err),
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/duramendb/duramen/internal/errkind"
-	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/testseed"
@@ -32,7 +32,7 @@ func (w *world) ask(mint, maxt int64, asChunks bool) (samples, error) {
 		if got, err = w.askOnce(ctx, mint, maxt, asChunks); err == nil {
 			return got, nil
 		}
-		if !errors.Is(err, querier.ErrRetry) {
+		if !errors.Is(err, tiered.ErrRetry) {
 			break
 		}
 	}

@@ -25,7 +25,7 @@ func extra[T any](
 	return got, nil
 }
 
-// Exemplars implements querier.Extras. Those of replicas that are equal count once.
+// Exemplars implements api.Extras. Those of replicas that are equal count once.
 func (f *Fanout) Exemplars(
 	ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
@@ -60,7 +60,7 @@ func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
 	return out
 }
 
-// Metadata implements querier.Extras. Ingesters do not say when they were told: what is the latest for one of them comes first.
+// Metadata implements api.Extras. Ingesters do not say when they were told: what is the latest for one of them comes first.
 func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
 	got, err := extra(ctx, f, tenantID, "metadata", true, func(ctx context.Context, m member) ([]ingesterapi.Metadata, error) {
 		return m.Metadata(ctx, tenantID, family)
@@ -105,7 +105,7 @@ func (g gathered[T]) share() float64 {
 	return g.ring.ReplicaWeight(len(g.ring.ReadZones()), len(g.zones))
 }
 
-// HeadStats implements querier.Extras. A series counts once. Numbers of values and of label pairs are those of the ingester that
+// HeadStats implements api.Extras. A series counts once. Numbers of values and of label pairs are those of the ingester that
 // has most, since two may have the same: the truth is that or more. Lists are put together from those of the ingesters, so that
 // what is large in all and in the list of none is missing.
 func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out ingesterapi.HeadStats, err error) {

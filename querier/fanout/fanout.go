@@ -24,7 +24,8 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/api"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -98,8 +99,9 @@ type Fanout struct {
 }
 
 var (
-	_ querier.Recent = (*Fanout)(nil)
-	_ querier.Extras = (*Fanout)(nil)
+	_ tiered.Recent           = (*Fanout)(nil)
+	_ tiered.ReplicatedRecent = (*Fanout)(nil)
+	_ api.Extras              = (*Fanout)(nil)
 )
 
 // New returns a Fanout over the ingesters of the ring. zone is this process' own, "" when it has none. It asks nobody yet.
@@ -130,17 +132,27 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Held) ingestera
 	return all
 }
 
-// ChunkQuerier implements querier.Recent. It asks a quorum what it holds, and plans again when the ring has changed meanwhile, as by what
+// ChunkQuerier implements tiered.Recent. It asks a quorum what it holds, and plans again when the ring has changed meanwhile, as by what
 // an ingester knew.
 func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
+	return f.open(ctx, tenantID, view, mint, maxt, 0)
+}
+
+// StableChunkQuerier implements tiered.ReplicatedRecent. The tenant ID determines the preferred zones.
+func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+	tiered.StableQuerier, ingesterapi.Held, error,
+) {
+	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
+}
+
+// open plans a query with a quorum of ingesters. If turn is not 0, it fixes the order of the zones.
+func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, turn uint64) (
+	tiered.StableQuerier, ingesterapi.Held, error,
+) {
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
-	turn := uint64(0)
-	if querier.KeepsResult(ctx) { // it holds as long as the ingesters that are asked say the same
-		turn = xxhash.Sum64String(tenantID)
-	}
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Held]{
 			what: "plan", mint: mint, brief: true, turn: turn,
@@ -156,16 +168,14 @@ func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingeste
 			return nil, ingesterapi.Held{Floor: math.MinInt64}, fmt.Errorf("plan with ingesters: %w", err)
 		}
 		if f.rings.Ring().Digest() == got.ring.Digest() {
-			if got.tailLoss || slices.ContainsFunc(got.answers, func(h ingesterapi.Held) bool { return h.Stored == nil }) {
-				querier.KeepNoResult(ctx)
-			}
+			uncounted := slices.ContainsFunc(got.answers, func(h ingesterapi.Held) bool { return h.Stored == nil })
 			digests := []uint64{0, got.ring.Digest()} // 0 is that of the own ingester
 			for _, held := range got.answers {
 				digests = append(digests, held.RingDigest)
 			}
 			return &session{
 				f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: got.ring, digests: digests, zones: got.zones,
-				tailLoss: got.tailLoss,
+				tailLoss: got.tailLoss, uncacheable: got.tailLoss || uncounted,
 			}, f.combineHeld(got.ring, got.answers), nil
 		}
 	}

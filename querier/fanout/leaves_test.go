@@ -52,7 +52,7 @@ func TestLeavesOverReplicas(t *testing.T) {
 // evaluate returns the answer for the 16 hours before end, which are in ingesters and in the bucket.
 func (w *world) evaluate(q *querier.Querier, text string, end time.Time) (string, error) {
 	ctx := tenant.WithID(context.Background(), tenantID)
-	query, err := q.Engine().NewRangeQuery(ctx, q.Queryable(), nil, text, end.Add(-16*time.Hour), end, 7*time.Minute)
+	query, err := q.Engine.NewRangeQuery(ctx, q.Queryable(), nil, text, end.Add(-16*time.Hour), end, 7*time.Minute)
 	require.NoError(w.t, err)
 	defer query.Close()
 	result := query.Exec(ctx)

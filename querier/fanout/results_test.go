@@ -56,7 +56,7 @@ func (w *world) checkDashboard(what string) {
 	const window, step = 10 * time.Minute, 5 * time.Minute
 	end := time.Now().Truncate(step)
 	ctx := tenant.WithID(context.Background(), tenantID)
-	q, err := w.querier.Engine().NewRangeQuery(ctx, w.querier.Queryable(), nil, "count_over_time(m[10m])", end.Add(-16*time.Hour), end, step)
+	q, err := w.querier.Engine.NewRangeQuery(ctx, w.querier.Queryable(), nil, "count_over_time(m[10m])", end.Add(-16*time.Hour), end, step)
 	require.NoError(w.t, err)
 	defer q.Close()
 	result := q.Exec(ctx)

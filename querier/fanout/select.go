@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/samplemerge"
-	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 )
 
@@ -30,9 +30,13 @@ type session struct {
 	zones      []string // that planned, to be asked first
 	tailLoss   bool     // as the plan's question
 
-	open   []*selection
-	closed bool
+	open        []*selection
+	closed      bool
+	uncacheable bool
 }
+
+// Cacheable implements tiered.StableQuerier.
+func (s *session) Cacheable() bool { return !s.uncacheable }
 
 // Close ends all Selects, read or not. Their series are not valid any more. Further calls do nothing.
 func (s *session) Close() error {
@@ -84,12 +88,12 @@ func (s *session) list(
 // now, and a plan waits for those who are missing.
 func askAgain[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
 	if s.closed {
-		return got, querier.ErrClosed
+		return got, tiered.ErrClosed
 	}
 	q.mint, q.preferred, q.tailLoss = s.mint, s.zones, s.tailLoss
 	got, err = gather(ctx, s.f, s.ring, q)
 	if errors.As(err, new(*quorumError)) {
-		err = errkind.New(errkind.Of(err), "%w: %w", querier.ErrRetry, err)
+		err = errkind.New(errkind.Of(err), "%w: %w", tiered.ErrRetry, err)
 	}
 	return got, err
 }
@@ -183,7 +187,7 @@ func (s *session) start(ctx context.Context, hints *storage.SelectHints, matcher
 		return nil, err
 	}
 	if slices.ContainsFunc(got.zones, func(zone string) bool { return !slices.Contains(s.zones, zone) }) {
-		querier.KeepNoResult(ctx)
+		s.uncacheable = true // The plan has no write counts of this zone.
 	}
 	sel.streams, sel.end, sel.warnings = got.answers, got.end, tailLossWarnings(got.ring, got.zones, s.mint)
 	sets := make([]storage.ChunkSeriesSet, len(sel.streams))

@@ -144,3 +144,12 @@ func (f FixedManifest) Current(context.Context, string) (*manifest.Manifest, err
 func (f FixedManifest) Refresh(context.Context, string) (*manifest.Manifest, error) {
 	return f.Manifest, nil
 }
+
+// Prime calls refresh, which must make a querier refresh the manifest of TenantID. The querier then
+// considers its manifest up to date. The state of f, including Calls, does not change.
+func (f *Manifests) Prime(refresh func()) {
+	latest, fresh, err, calls := f.Latest, f.Fresh, f.Err, f.Calls
+	f.Latest, f.Fresh, f.Err = nil, &manifest.Manifest{Version: 1}, nil
+	refresh()
+	f.Latest, f.Fresh, f.Err, f.Calls = latest, fresh, err, calls
+}

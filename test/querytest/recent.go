@@ -82,3 +82,15 @@ func OpenDBWith(t testing.TB, reg prometheus.Registerer) *tsdb.DB {
 	t.Cleanup(func() { require.NoError(t, db.Close()) })
 	return db
 }
+
+// UnchangedRecent is a TSDBRecent whose write counts never change, so that cached results stay valid.
+type UnchangedRecent struct{ TSDBRecent }
+
+// ChunkQuerier implements tiered.Recent.
+func (u *UnchangedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+	storage.ChunkQuerier, ingesterapi.Held, error,
+) {
+	q, held, err := u.TSDBRecent.ChunkQuerier(ctx, id, v, mint, maxt)
+	held.Stored = []ingesterapi.Stored{{Life: 1, From: ingesterapi.StoredInterval(mint), Counts: []uint32{1}}}
+	return q, held, err
+}

@@ -31,8 +31,8 @@ import (
 	"github.com/duramendb/duramen/internal/grpcpool"
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/rpcframe"
-	"github.com/duramendb/duramen/querier"
 	"github.com/duramendb/duramen/querier/fanout"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/tenant"
 	"github.com/duramendb/duramen/test/cputime"
@@ -208,7 +208,7 @@ func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 	}
 	view := ingesterapi.PinnedManifest{Cut: from - 1000}
 	matcher := labels.MustNewMatcher(labels.MatchRegexp, "i", "000[01].")
-	answer := func(from querier.Recent, mint, maxt int64) string {
+	answer := func(from tiered.Recent, mint, maxt int64) string {
 		q, _, err := from.ChunkQuerier(t.Context(), "t", view, mint, maxt)
 		require.NoError(t, err)
 		got, err := everySample(samples.Of(q, mint, maxt).Select(t.Context(), true, nil, matcher))
@@ -250,7 +250,7 @@ func BenchmarkReplicas(b *testing.B) {
 	single := fanout.New(&replicas{ring: one, client: r.client}, &replicas{client: r.client}, "", time.Now,
 		slog.New(slog.DiscardHandler), nil)
 	defer func() { require.NoError(b, single.Close()) }()
-	for name, recent := range map[string]querier.Recent{"in process": r.all, "one ingester": single, "three replicas": r.fanout} {
+	for name, recent := range map[string]tiered.Recent{"in process": r.all, "one ingester": single, "three replicas": r.fanout} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			began := cputime.Used().Seconds()

@@ -25,6 +25,8 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 	"github.com/duramendb/duramen/internal/wallclock"
 	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/api"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/ring"
 	"github.com/duramendb/duramen/ring/locallimits"
 	"github.com/duramendb/duramen/ruler/rulercluster"
@@ -174,8 +176,8 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 		cfg.ResultCacheBytes = int64(cfg.ResultCacheShare * limit)
 	}
 	var recent interface {
-		querier.Recent
-		querier.Extras
+		tiered.Recent
+		api.Extras
 	} = a.ingester
 	if a.fanout != nil {
 		recent = a.fanout

@@ -20,7 +20,7 @@ import (
 
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/ingesterapi"
-	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/test/samples"
 	"github.com/duramendb/duramen/test/testseed"
 )
@@ -105,7 +105,7 @@ func (a answer) add(lset labels.Labels, it chunkenc.Iterator, mint, maxt int64) 
 }
 
 func readSamples(
-	ctx context.Context, from querier.Recent, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
+	ctx context.Context, from tiered.Recent, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
 ) (answer, error) {
 	q, _, err := from.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	if err != nil {
@@ -147,7 +147,7 @@ func (c *cluster) readChunks(
 // retry asks as the querier does: anew when an answer broke off.
 func retry(ask func() (answer, error)) (a answer, err error) {
 	for range 4 {
-		if a, err = ask(); !errors.Is(err, querier.ErrRetry) {
+		if a, err = ask(); !errors.Is(err, tiered.ErrRetry) {
 			break
 		}
 	}

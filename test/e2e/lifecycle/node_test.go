@@ -25,6 +25,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 	"github.com/duramendb/duramen/internal/service"
 	"github.com/duramendb/duramen/querier"
+	"github.com/duramendb/duramen/querier/tiered"
 	"github.com/duramendb/duramen/tenant"
 )
 
@@ -92,7 +93,7 @@ func (h *hooks) take(which func(*hooks) *func()) func() {
 
 // hookedRecent is an ingester with hooks around the opening of its queriers.
 type hookedRecent struct {
-	querier.Recent
+	tiered.Recent
 	hooks *hooks
 }
 

@@ -41,7 +41,7 @@ type dashboard struct {
 	pushes    bool // something is stored before and after a querier is opened
 }
 
-// ChunkQuerier implements querier.Recent by the node that there is now.
+// ChunkQuerier implements tiered.Recent by the node that there is now.
 func (d *dashboard) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {

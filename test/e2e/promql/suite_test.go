@@ -63,7 +63,7 @@ func runSuite(t *testing.T, startTimestamps bool, skipped map[string]string) (ra
 		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	var reads atomic.Int64
-	promqltest.RunBuiltinTestsWithStorage(suite{t, skipped, &ran}, q.Engine(), func(t testing.TB) storage.Storage {
+	promqltest.RunBuiltinTestsWithStorage(suite{t, skipped, &ran}, q.Engine, func(t testing.TB) storage.Storage {
 		return newStack(t, startTimestamps, &reads)
 	})
 	require.Positive(t, reads.Load(), "no chunk was read from the bucket: the suite saw one tier only")

@@ -1,0 +1,96 @@
+package api
+
+import (
+	"cmp"
+	"net/http"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/prompb"
+	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/activity"
+)
+
+// queryIDHeader names a query, so that its sender can ask how far it is.
+const queryIDHeader = "X-Duramen-Query"
+
+var queryID = regexp.MustCompile(`^[0-9a-f-]{16,64}$`)
+
+// asked says what a request to a route asks, whose form has been read. Times that cannot be read are for the API to refuse.
+func (a *API) asked(r *http.Request, tenantID, route string) activity.Request {
+	out := activity.Request{
+		Tenant: tenantID, Kind: route,
+		Query: cmp.Or(r.Form.Get("query"), strings.Join(r.Form["match[]"], " or "), r.Form.Get("selector")),
+		From: activity.From{
+			Dashboard: r.Header.Get("X-Dashboard-Uid"), Panel: r.Header.Get("X-Panel-Id"), UserAgent: r.UserAgent(),
+		},
+	}
+	if id := r.Header.Get(queryIDHeader); queryID.MatchString(id) {
+		out.ID = id
+	}
+	now := a.now().UnixMilli()
+	if route == "query" {
+		out.End = timeOf(r.Form.Get("time"), now)
+		out.Start = out.End
+		return out
+	}
+	out.Start, out.End = timeOf(r.Form.Get("start"), 0), timeOf(r.Form.Get("end"), now)
+	if step := r.Form.Get("step"); step != "" {
+		if seconds, err := strconv.ParseFloat(step, 64); err == nil {
+			out.Step = int64(seconds * 1000)
+		} else if d, err := model.ParseDuration(step); err == nil {
+			out.Step = time.Duration(d).Milliseconds()
+		}
+	}
+	return out
+}
+
+// selectors are the queries of a remote read as PromQL. Their regular expressions are not compiled for it, which may take seconds.
+func selectors(queries []*prompb.Query) string {
+	all := make([]string, len(queries))
+	for i, query := range queries {
+		matchers := make([]*labels.Matcher, len(query.Matchers))
+		for j, m := range query.Matchers {
+			if prompb.LabelMatcher_Type_name[int32(m.Type)] == "" {
+				return "" // it is refused
+			}
+			matchers[j] = &labels.Matcher{Type: labels.MatchType(m.Type), Name: m.Name, Value: m.Value} // numbered alike
+		}
+		all[i] = (&parser.VectorSelector{LabelMatchers: matchers}).String()
+	}
+	return strings.Join(all, " or ")
+}
+
+// timeOf reads a time as the API does, in milliseconds.
+func timeOf(text string, absent int64) int64 {
+	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
+		return int64(seconds * 1000)
+	}
+	if t, err := time.Parse(time.RFC3339Nano, text); err == nil {
+		return t.UnixMilli()
+	}
+	return absent
+}
+
+// timedWriter adds the time in which a client takes the answer to the cost of its query.
+type timedWriter struct {
+	http.ResponseWriter
+	cost *readcost.Cost
+}
+
+func (w timedWriter) Write(p []byte) (int, error) {
+	defer w.cost.Wait(readcost.Client)()
+	return w.ResponseWriter.Write(p)
+}
+
+// Flush sends what has been written. Searches ask for it.
+func (w timedWriter) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() } // the client is gone if this fails
+
+// Unwrap lets http.ResponseController reach the server's writer.
+func (w timedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

@@ -1,0 +1,94 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/querier/engine"
+)
+
+// queryKey is the context key of a request's *engine.Query.
+//
+// Prometheus' handlers are built once, with one query engine and one Queryable, and they pass on
+// nothing of a request except its context. API.admit therefore stores the query in the context, and
+// adapter takes it out again. No other code uses this key.
+type queryKey struct{}
+
+// adapter is the promql.QueryEngine and the storage.SampleAndChunkQueryable of Prometheus' handlers.
+// It directs each call to the engine.Query of the request.
+type adapter struct{ engine *engine.Engine }
+
+// query returns the query of a request. A request without a tenant was not admitted, so it gets a
+// new query, whose first read reports the missing tenant.
+func (a adapter) query(ctx context.Context) *engine.Query {
+	if query, ok := ctx.Value(queryKey{}).(*engine.Query); ok {
+		return query
+	}
+	return a.engine.NewQuery(engine.Options{})
+}
+
+func (a adapter) NewInstantQuery(
+	ctx context.Context, _ storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
+) (promql.Query, error) {
+	return a.query(ctx).NewInstantQuery(ctx, opts, qs, ts)
+}
+
+func (a adapter) NewRangeQuery(
+	ctx context.Context, _ storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
+) (promql.Query, error) {
+	return a.query(ctx).NewRangeQuery(ctx, opts, qs, start, end, step)
+}
+
+func (a adapter) Querier(mint, maxt int64) (storage.Querier, error) {
+	return &lazyQuerier{adapter: a, mint: mint, maxt: maxt}, nil
+}
+
+// ChunkQuerier is used only by Prometheus' remote read handler, which API.remoteRead replaces.
+func (adapter) ChunkQuerier(int64, int64) (storage.ChunkQuerier, error) {
+	return nil, errors.ErrUnsupported
+}
+
+// lazyQuerier opens its querier on the first read, because Queryable.Querier has no context.
+type lazyQuerier struct {
+	adapter    adapter
+	mint, maxt int64
+	querier    *engine.Querier // nil until the first read
+}
+
+func (q *lazyQuerier) open(ctx context.Context) *engine.Querier {
+	if q.querier == nil {
+		q.querier = q.adapter.query(ctx).NewQuerier(q.mint, q.maxt)
+	}
+	return q.querier
+}
+
+func (q *lazyQuerier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.SeriesSet {
+	return q.open(ctx).Select(ctx, sorted, hints, matchers...)
+}
+
+func (q *lazyQuerier) LabelValues(
+	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
+	return q.open(ctx).LabelValues(ctx, name, hints, matchers...)
+}
+
+func (q *lazyQuerier) LabelNames(
+	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
+	return q.open(ctx).LabelNames(ctx, hints, matchers...)
+}
+
+func (q *lazyQuerier) Close() error {
+	if q.querier == nil {
+		return nil
+	}
+	return q.querier.Close()
+}

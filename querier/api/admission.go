@@ -1,0 +1,54 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// selectingRoutes are the routes that select series, by their name in the metric. They take a permit.
+var selectingRoutes = map[string]bool{
+	"query": true, "query_range": true, "series": true, "labels": true, "label_values": true,
+	"metric_names": true, "label_names": true, // of search/
+}
+
+// admit notes a request to a route, whose form has been read, as a query, and waits for a permit. A nil error obliges to call release.
+// A permit is kept until the answer has been sent: until then its memory is needed.
+func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
+	id, err := tenant.FromContext(r.Context())
+	if err != nil || !selectingRoutes[route] {
+		return r, func() {}, nil //nolint:nilerr // the API says what is wrong with a request without a tenant
+	}
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, id, route))
+	wait := ctx
+	if timeout, ok := timeoutOf(r); ok {
+		var cancel context.CancelFunc
+		wait, cancel = context.WithTimeout(wait, timeout)
+		defer cancel()
+	}
+	query := a.engine.NewQuery(queryOptions(r))
+	if err := query.Admit(wait, id); err != nil {
+		end()
+		return nil, nil, err
+	}
+	return r.WithContext(context.WithValue(ctx, queryKey{}, query)), func() {
+		query.Release()
+		end()
+	}, nil
+}
+
+// queryOptions returns the options of a request whose form has been parsed.
+func queryOptions(r *http.Request) engine.Options {
+	stats := r.Form.Get("stats")
+	limit, _ := strconv.Atoi(r.Form.Get("limit")) // The Prometheus handler rejects an invalid limit.
+	return engine.Options{
+		EngineStats: stats != "" && stats != statsStorage,
+		NoCache:     strings.Contains(strings.ToLower(strings.Join(r.Header.Values("Cache-Control"), ",")), "no-store"),
+		SeriesLimit: limit,
+		Warning:     statisticsWarning(stats),
+	}
+}

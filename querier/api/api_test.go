@@ -1,0 +1,138 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/prometheus/model/exemplar"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/stretchr/testify/require"
+	"go.uber.org/goleak"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
+)
+
+// TestASlowQueryLeavesItsConnectionToOthers: a proxy sends requests of other tenants over the same one, and they were canceled.
+func TestASlowQueryLeavesItsConnectionToOthers(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		lift := boundConnection(w, r, time.Millisecond)
+		select {
+		case <-r.Context().Done():
+			t.Error("the request is canceled")
+		case <-time.After(50 * time.Millisecond):
+		}
+		lift()
+	}))
+	defer server.Close()
+	for range 2 {
+		resp, err := server.Client().Get(server.URL)
+		require.NoError(t, err)
+		require.NoError(t, resp.Body.Close())
+	}
+}
+
+// registered are all routes of Prometheus' API, v0.315.
+var registered = map[string][]string{
+	http.MethodGet: {
+		"query", "query_range", "query_exemplars", "format_query", "parse_query", "labels", "label/x/values", "series",
+		"scrape_pools", "scrape_pools/config", "targets", "targets/metadata", "targets/relabel_steps", "alertmanagers",
+		"metadata", "status/config", "status/runtimeinfo", "status/buildinfo", "status/flags", "status/tsdb",
+		"status/tsdb/blocks", "status/self_metrics", "features", "status/walreplay", "notifications", "notifications/live",
+		"search/metric_names", "search/label_names", "search/label_values", "alerts", "rules", "openapi.yaml",
+	},
+	http.MethodPost: {
+		"query", "query_range", "query_exemplars", "format_query", "parse_query", "labels", "series", "read", "write",
+		"otlp/v1/metrics", "search/metric_names", "admin/tsdb/delete_series", "admin/tsdb/clean_tombstones",
+		"admin/tsdb/snapshot",
+	},
+	http.MethodPut:     {"admin/tsdb/delete_series", "admin/tsdb/clean_tombstones", "admin/tsdb/snapshot"},
+	http.MethodOptions: {"query", "series", "anything"},
+	http.MethodDelete:  {"series", "query"},
+}
+
+func TestNoRouteOfPrometheusPanics(t *testing.T) {
+	q := newEmptyAPI(t)
+	h := q.Handler("/prometheus")
+	params := querytest.Form("query=up", "match[]=up", "scrapePool=x", "labels={}", "limit=1", "state=any")
+	for method, paths := range registered {
+		for _, p := range paths {
+			for _, f := range []url.Values{nil, params} {
+				w := querytest.Do(t, h, method, p, f)
+				pattern, _ := routeOf(p)
+				known := q.answers()[pattern] != nil || slices.Contains(prometheusRoutes, pattern)
+				first, _, _ := strings.Cut(p, "/")
+				switch {
+				case !known:
+					require.Equal(t, http.StatusNotFound, w.Code, "%s %s", method, p)
+					require.JSONEq(t, fmt.Sprintf(
+						`{"status":"error","errorType":"not_found","error":"no such endpoint: /prometheus/api/v1/%s"}`, p+hints[first]),
+						w.Body.String())
+				case method == http.MethodDelete:
+					require.Equal(t, http.StatusMethodNotAllowed, w.Code)
+				case w.Code == http.StatusOK:
+					require.Contains(t, w.Body.String(), `"status":"success"`, "%s %s", method, p)
+					require.NotContains(t, w.Body.String(), ":null}", "%s %s", method, p)
+				default:
+					require.Contains(t, []int{http.StatusNoContent, http.StatusBadRequest}, w.Code, "%s %s: %s", method, p, w.Body)
+				}
+			}
+		}
+	}
+	w := querytest.Do(t, h, http.MethodGet, "../../other", nil)
+	require.Equal(t, http.StatusNotFound, w.Code)
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodOptions, "/prometheus/api/v1/query", nil)
+	r.Header.Set("Origin", "http://grafana.example")
+	rec := httptest.NewRecorder()
+	h.ServeHTTP(rec, r)
+	require.Equal(t, http.StatusNoContent, rec.Code)
+}
+
+func TestNoRetryAfterForCanceledRequest(t *testing.T) {
+	w, r := httptest.NewRecorder(), httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
+	ctx, cancel := context.WithCancel(r.Context())
+	cancel()
+	retryAfterWriter{w, r.WithContext(ctx), time.Now()}.WriteHeader(http.StatusServiceUnavailable)
+	require.Empty(t, w.Header().Get("Retry-After"))
+}
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// newEmptyAPI returns an API over an empty TSDB. The tests of package querier cover APIs with data.
+func newEmptyAPI(t *testing.T) *API {
+	t.Helper()
+	log, limits, promQL := slog.New(slog.DiscardHandler), tenant.StaticLimits(tenant.Values{}), parser.NewParser(parser.Options{})
+	recent, manifests := &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
+	store := tiered.New(tiered.Config{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
+	cfg := engine.Config{Timeout: time.Minute, SubqueryStep: time.Minute, MaxSamples: 1000, MaxConcurrent: 4, Leaves: true}
+	e := engine.New(cfg, store, promQL, limits, querytest.Now, log, nil)
+	return New(Config{Timeout: time.Minute}, e, store, promQL, noExtras{}, manifests, limits, querytest.Now, log, nil)
+}
+
+// noExtras is an ingester without exemplars, metadata or series.
+type noExtras struct{ Extras }
+
+func (noExtras) Exemplars(context.Context, string, int64, int64, ...[]*labels.Matcher) ([]exemplar.QueryResult, error) {
+	return []exemplar.QueryResult{}, nil
+}
+
+func (noExtras) Metadata(context.Context, string, string) ([]ingesterapi.Metadata, error) {
+	return nil, nil
+}
+
+func (noExtras) HeadStats(context.Context, string, int) (ingesterapi.HeadStats, error) {
+	return ingesterapi.HeadStats{}, nil
+}

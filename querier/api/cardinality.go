@@ -1,0 +1,125 @@
+package api
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/engine"
+)
+
+// defaultCardinalityLimit and maxCardinalityLimit are Mimir's: how long the lists are, and may be.
+const defaultCardinalityLimit, maxCardinalityLimit = 20, 500
+
+// maxValuesPerLabel bounds the values of one label that an ingester returns. Beyond it, a cluster
+// estimates the number of distinct values with a standard error of 0.3%.
+const maxValuesPerLabel = 100_000
+
+// cardinality asks the ingesters for what a request of Mimir's cardinality API names, when it is its turn. A count of series that still
+// get samples would take a look at each; it is refused, and not answered with another number.
+func (a *API) cardinality(r *http.Request, tenantID string, names []string) (found ingesterapi.Cardinality, limit int, err error) {
+	limit, err = number(r, "limit", defaultCardinalityLimit)
+	var matchers []*labels.Matcher
+	if selector := r.FormValue("selector"); err == nil && selector != "" {
+		if matchers, err = a.parser.ParseMetricSelector(selector); err != nil {
+			err = invalidParameter("selector", err)
+		}
+	}
+	switch method := cmp.Or(r.FormValue("count_method"), "inmemory"); {
+	case err != nil:
+	case limit < 0 || limit > maxCardinalityLimit:
+		err = errkind.New(errkind.Invalid, "limit must be 0 to %d", maxCardinalityLimit)
+	case method != "inmemory":
+		err = errkind.New(errkind.Invalid, "count_method %q is not known here; use inmemory", method)
+	}
+	if err != nil {
+		return found, 0, err
+	}
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, tenantID, "cardinality"))
+	defer end()
+	query := a.engine.NewQuery(engine.Options{})
+	if err := query.Admit(ctx, tenantID); err != nil {
+		return found, 0, err
+	}
+	defer query.Release()
+	found, err = a.extras.Cardinality(ctx, tenantID, names, maxValuesPerLabel, matchers...)
+	return found, limit, engine.MarkStopped(ctx, err)
+}
+
+type labelCount struct {
+	Name   string `json:"label_name"`
+	Values uint64 `json:"label_values_count"`
+	// Approximate is not part of Mimir's API.
+	Approximate bool `json:"approximate,omitempty"`
+}
+
+func labelCountOf(l *ingesterapi.LabelCardinality) labelCount {
+	return labelCount{Name: l.Name, Values: l.ValueCount, Approximate: l.Approximate}
+}
+
+// labelNamesCardinality answers how many values each label has.
+func (a *API) labelNamesCardinality(r *http.Request, tenantID string) (any, error) {
+	found, limit, err := a.cardinality(r, tenantID, nil)
+	if err != nil {
+		return nil, err
+	}
+	answer := struct {
+		Total uint64       `json:"label_values_count_total"`
+		Names int          `json:"label_names_count"`
+		List  []labelCount `json:"cardinality"`
+	}{Names: len(found.Labels), List: []labelCount{}}
+	for _, l := range found.Labels {
+		answer.Total += l.ValueCount
+		answer.List = append(answer.List, labelCountOf(&l))
+	}
+	slices.SortStableFunc(answer.List, func(a, b labelCount) int { return cmp.Compare(b.Values, a.Values) }) // they are by name
+	answer.List = answer.List[:min(limit, len(answer.List))]
+	return unwrapped{answer}, nil
+}
+
+type valueCount struct {
+	Value  string `json:"label_value"`
+	Series uint64 `json:"series_count"`
+}
+
+type labelSeries struct {
+	labelCount
+
+	Series uint64       `json:"series_count"`
+	List   []valueCount `json:"cardinality"`
+}
+
+// labelValuesCardinality answers how many series each value of the named labels has.
+func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, error) {
+	names := r.Form["label_names[]"]
+	if len(names) == 0 || slices.Contains(names, "") {
+		return nil, errkind.New(errkind.Invalid, "label_names[] must name a label; it may be given more than once")
+	}
+	found, limit, err := a.cardinality(r, tenantID, names)
+	if err != nil {
+		return nil, err
+	}
+	answer := struct {
+		Total  uint64        `json:"series_count_total"`
+		Labels []labelSeries `json:"labels"`
+	}{found.Series, []labelSeries{}}
+	for _, l := range found.Labels {
+		if len(l.Values) == 0 {
+			continue
+		}
+		label := labelSeries{labelCount: labelCountOf(&l), Series: l.Series, List: []valueCount{}}
+		slices.SortFunc(l.Values, func(a, b ingesterapi.Count) int {
+			return cmp.Or(cmp.Compare(b.Value, a.Value), cmp.Compare(a.Name, b.Name))
+		})
+		for _, v := range l.Values[:min(limit, len(l.Values))] {
+			label.List = append(label.List, valueCount{v.Name, v.Value})
+		}
+		answer.Labels = append(answer.Labels, label)
+	}
+	slices.SortStableFunc(answer.Labels, func(a, b labelSeries) int { return cmp.Compare(b.Series, a.Series) }) // they are by name
+	return unwrapped{answer}, nil
+}

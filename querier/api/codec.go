@@ -1,0 +1,46 @@
+package api
+
+import (
+	"bytes"
+
+	"github.com/prometheus/prometheus/promql"
+	v1 "github.com/prometheus/prometheus/web/api/v1"
+
+	"github.com/duramendb/duramen/querier/resultcache"
+)
+
+// codec writes answers as Prometheus' own does, byte for byte. What the cache of results has of a matrix it copies: to write the
+// floats is most of what a refresh costs.
+type codec struct{ v1.JSONCodec }
+
+// Encode implements v1.Codec.
+func (c codec) Encode(r *v1.Response) ([]byte, error) {
+	data, ok := r.Data.(*v1.QueryData)
+	if !ok {
+		return c.JSONCodec.Encode(r)
+	}
+	matrix, ok := data.Result.(resultcache.EncodedMatrix)
+	if !ok {
+		return c.JSONCodec.Encode(r)
+	}
+	without, around := *data, *r
+	without.Result, around.Data = promql.Matrix{}, &without
+	text, err := c.JSONCodec.Encode(&around)
+	if err != nil {
+		return nil, err
+	}
+	before, after, _ := bytes.Cut(text, []byte(`[]`)) // the result: before it there are no lists
+	parts := [][]byte{before}
+	separator := `[`
+	for i, s := range matrix.Matrix {
+		const head, tail = `{"status":"","data":`, `}}`
+		text, err := c.JSONCodec.Encode(&v1.Response{Data: promql.Series{Metric: s.Metric}})
+		if err != nil {
+			return nil, err
+		}
+		points := bytes.TrimSuffix(matrix.Texts[i], []byte(","))
+		parts = append(parts, []byte(separator), text[len(head):len(text)-len(tail)], []byte(`,"values":[`), points)
+		separator = `]},`
+	}
+	return bytes.Join(append(parts, []byte(`]}]`), after), nil), nil
+}

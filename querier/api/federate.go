@@ -1,0 +1,233 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+
+	dto "github.com/prometheus/client_model/go"
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/model/value"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/prometheus/prometheus/util/httputil"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/querier/engine"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Federate answers GET /federate as Prometheus does: the newest sample of each series that a match[] selects, for a
+// Prometheus that scrapes it. The tenant must be in the request's context.
+func (a *API) Federate() http.Handler {
+	answer := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, format, err := a.federate(r)
+		if err != nil {
+			http.Error(w, err.Error(), a.countError(w.Header(), err).HTTPStatus())
+			return
+		}
+		w.Header().Set("Content-Type", string(format))
+		w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
+		_, _ = body.WriteTo(w) // the client is gone if this fails
+	})
+	compressed := httputil.CompressionHandler{Handler: answer}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r, done := a.accept(w, r, "federate")
+		defer done()
+		compressed.ServeHTTP(retryAfterWriter{w, r, time.Now()}, r)
+	})
+}
+
+// federate returns the whole answer, so that none is sent in part. It takes a permit like a query.
+func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Format, err error) {
+	if err := r.ParseForm(); err != nil {
+		return nil, "", errkind.New(errkind.Invalid, "error parsing form values: %w", err)
+	}
+	if err := engine.CheckExpressions("", 0, r.Form["match[]"]...); err != nil {
+		return nil, "", err
+	}
+	selectors, err := a.parser.ParseMetricSelectors(r.Form["match[]"])
+	if err != nil {
+		return nil, "", errkind.Wrap(errkind.Invalid, err)
+	}
+	format = expfmt.NegotiateAccept(r.Header, expfmt.NewFormat(expfmt.TypeProtoDelim),
+		expfmt.NewFormat(expfmt.TypeProtoText), expfmt.NewFormat(expfmt.TypeProtoCompact),
+		expfmt.NewFormat(expfmt.TypeTextPlain))
+	id, err := tenant.FromContext(r.Context())
+	if err != nil {
+		return nil, "", err
+	}
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, id, "federate"))
+	defer end()
+	query := a.engine.NewQuery(engine.Options{})
+	if err := query.Admit(ctx, id); err != nil {
+		return nil, "", err
+	}
+	defer query.Release()
+	at := a.now()
+	mint, maxt := at.Add(-a.cfg.LookbackDelta).UnixMilli(), at.UnixMilli()
+	err = query.Retry(ctx, mint, nil, func() error {
+		querier := query.NewQuerier(mint, maxt)
+		defer a.closeRead(ctx, querier)
+		samples, err := a.newest(ctx, querier, &storage.SelectHints{Start: mint, End: maxt}, selectors)
+		if err != nil {
+			return err
+		}
+		body = &bytes.Buffer{}
+		out := expfmt.NewEncoder(body, format)
+		for _, family := range exposed(samples, format.FormatType() != expfmt.TypeTextPlain) {
+			if err := out.Encode(family); err != nil {
+				return fmt.Errorf("encode %s: %w", family.GetName(), err)
+			}
+		}
+		return nil
+	})
+	return body, format, err
+}
+
+// newest returns the newest sample in the range of hints of each series that a selector matches, in the order of labels.
+// Series whose newest sample is a stale marker are left out. Labels and histograms are valid until querier closes.
+func (a *API) newest(
+	ctx context.Context, querier storage.Querier, hints *storage.SelectHints, selectors [][]*labels.Matcher,
+) ([]promql.Sample, error) {
+	sets := make([]storage.SeriesSet, len(selectors))
+	for i, matchers := range selectors {
+		sets[i] = querier.Select(ctx, true, hints, matchers...)
+	}
+	set := storage.NewMergeSeriesSet(sets, 0, storage.ChainedSeriesMerge)
+	var (
+		out []promql.Sample
+		it  chunkenc.Iterator
+	)
+	for set.Next() {
+		series := set.At()
+		it = series.Iterator(it)
+		sample, ok, err := lastSample(it)
+		if err != nil {
+			return nil, err
+		}
+		if !ok {
+			continue
+		}
+		sample.Metric = series.Labels()
+		if out = append(out, sample); len(out) > a.cfg.MaxSamples {
+			return nil, errkind.Wrap(errkind.Unprocessable, promql.ErrTooManySamples("federation"))
+		}
+	}
+	a.logWarnings(ctx, "federate", set.Warnings())
+	return out, set.Err()
+}
+
+// lastSample reads an iterator to its end. It is not ok without a sample and when the last one is a stale marker.
+func lastSample(it chunkenc.Iterator) (s promql.Sample, ok bool, err error) {
+	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
+		if typ == chunkenc.ValFloat {
+			s.T, s.F = it.At()
+			s.H, ok = nil, !value.IsStaleNaN(s.F)
+		} else {
+			s.T, s.H = it.AtFloatHistogram(s.H)
+			ok = !value.IsStaleNaN(s.H.Sum)
+		}
+	}
+	return s, ok, it.Err()
+}
+
+// exposed groups samples by metric name for the exposition of /federate, in the order of names and within one of labels.
+// Floats are untyped: a label set does not say what they are. A name that has floats and histograms gets a family for
+// each, which Prometheus' parsers take. Histograms with exponential buckets are left out unless native ones can be told.
+func exposed(samples []promql.Sample, native bool) []*dto.MetricFamily {
+	type entry struct {
+		name   string
+		typ    dto.MetricType
+		sample *promql.Sample
+	}
+	entries := make([]entry, 0, len(samples))
+	for i := range samples {
+		s := &samples[i]
+		name := s.Metric.Get(labels.MetricName)
+		if name == "" || s.H != nil && !native && !s.H.UsesCustomBuckets() {
+			continue
+		}
+		typ := dto.MetricType_HISTOGRAM
+		switch {
+		case s.H == nil:
+			typ = dto.MetricType_UNTYPED
+		case s.H.CounterResetHint == histogram.GaugeType:
+			typ = dto.MetricType_GAUGE_HISTOGRAM
+		}
+		entries = append(entries, entry{name, typ, s})
+	}
+	slices.SortStableFunc(entries, func(a, b entry) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.typ, b.typ))
+	})
+	var out []*dto.MetricFamily
+	for i, e := range entries {
+		if i == 0 || entries[i-1].name != e.name || entries[i-1].typ != e.typ {
+			out = append(out, &dto.MetricFamily{Name: new(e.name), Type: e.typ.Enum()})
+		}
+		last := out[len(out)-1]
+		last.Metric = append(last.Metric, exposedMetric(e.sample))
+	}
+	return out
+}
+
+// exposedMetric is one line of the exposition. A series without the label instance gets an empty one, so that the
+// Prometheus which scrapes it does not put the name of the server in its place.
+func exposedMetric(s *promql.Sample) *dto.Metric {
+	m := &dto.Metric{TimestampMs: new(s.T)}
+	s.Metric.Range(func(l labels.Label) {
+		if l.Name != labels.MetricName && l.Value != "" {
+			m.Label = append(m.Label, &dto.LabelPair{Name: new(l.Name), Value: new(l.Value)})
+		}
+	})
+	if !s.Metric.Has(model.InstanceLabel) {
+		m.Label = append(m.Label, &dto.LabelPair{Name: new(model.InstanceLabel), Value: new("")})
+	}
+	switch {
+	case s.H == nil:
+		m.Untyped = &dto.Untyped{Value: new(s.F)}
+	case s.H.UsesCustomBuckets():
+		m.Histogram = classicHistogram(s.H)
+	default: // with float counts, whatever was stored
+		m.Histogram = &dto.Histogram{
+			SampleCountFloat: new(s.H.Count), SampleSum: new(s.H.Sum), Schema: new(s.H.Schema),
+			ZeroThreshold: new(s.H.ZeroThreshold), ZeroCountFloat: new(s.H.ZeroCount),
+			PositiveSpan: spans(s.H.PositiveSpans), PositiveCount: s.H.PositiveBuckets,
+			NegativeSpan: spans(s.H.NegativeSpans), NegativeCount: s.H.NegativeBuckets,
+		}
+	}
+	return m
+}
+
+func spans(in []histogram.Span) []*dto.BucketSpan {
+	out := make([]*dto.BucketSpan, len(in))
+	for i, s := range in {
+		out[i] = &dto.BucketSpan{Offset: new(s.Offset), Length: new(s.Length)}
+	}
+	return out
+}
+
+// classicHistogram is a histogram with custom buckets as a classic one, which every format can tell: cumulative counts up
+// to each bound. The bucket up to infinity is the count.
+func classicHistogram(h *histogram.FloatHistogram) *dto.Histogram {
+	counts := make([]float64, len(h.CustomValues)+1)
+	for it := h.PositiveBucketIterator(); it.Next(); {
+		b := it.At()
+		counts[b.Index] = b.Count
+	}
+	out, sum := &dto.Histogram{SampleCountFloat: new(h.Count), SampleSum: new(h.Sum)}, 0.0
+	for i, bound := range h.CustomValues {
+		sum += counts[i]
+		out.Bucket = append(out.Bucket, &dto.Bucket{UpperBound: new(bound), CumulativeCountFloat: new(sum)})
+	}
+	return out
+}

@@ -1,0 +1,33 @@
+package api
+
+import (
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestParametersThatCannotBeReadArePassedOverExceptForDeletions(t *testing.T) {
+	for _, tc := range []struct {
+		method, route, query, body string
+		refused                    bool
+	}{
+		{"GET", "query", "query=up&note=100%", "", false},
+		{"GET", "query", "a;b&query=up", "", false},
+		{"POST", "query", "note=100%", "query=up&x=%zz", false},
+		{"POST", "query", "", "query=up&x=" + strings.Repeat("x", maxFormBytes), true},
+		{"POST", "delete_series", "", "match[]=up&end=100%", true},
+		{"GET", "series", "match[]=up&end=100%", "", true},
+	} {
+		r := httptest.NewRequestWithContext(t.Context(), tc.method, "/?"+tc.query, strings.NewReader(tc.body))
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		err := bounded(httptest.NewRecorder(), r, tc.route)
+		if tc.refused {
+			require.ErrorContains(t, err, "read the parameters", tc.query+tc.body[:min(len(tc.body), 50)])
+			continue
+		}
+		require.NoError(t, err)
+		require.Equal(t, "up", r.FormValue("query"))
+	}
+}

@@ -1,0 +1,160 @@
+// Package engine runs queries within the limits of the process and the tenant.
+//
+// It checks the cost of a PromQL expression, admits the query, tracks its memory, evaluates it with
+// the Prometheus engine and package leaf, caches its result and retries it if necessary. All state
+// of one query is in a Query. Package tiered provides the samples, and package api serves HTTP.
+package engine
+
+import (
+	"context"
+	"log/slog"
+	"runtime"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/features"
+
+	"github.com/duramendb/duramen/internal/admission"
+	"github.com/duramendb/duramen/querier/activity"
+	"github.com/duramendb/duramen/querier/resultcache"
+	"github.com/duramendb/duramen/querier/tiered"
+)
+
+// Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
+type Limits interface {
+	// MaxFetchedSeriesPerQuery limits the series that all selectors of a query select together.
+	MaxFetchedSeriesPerQuery(tenantID string) int
+	// MaxQueryLength is the longest time range that one selector may read.
+	MaxQueryLength(tenantID string) time.Duration
+	// MaxQueuedQueries limits the waiting queries and, separately, the waiting remote reads.
+	MaxQueuedQueries(tenantID string) int
+}
+
+// Config holds the settings of an Engine. See querier.Config for the fields of the same name.
+type Config struct {
+	Timeout, LookbackDelta time.Duration
+	// SubqueryStep is the step of subqueries that do not specify one.
+	SubqueryStep time.Duration
+
+	MaxSamples, MaxConcurrent, RemoteReadConcurrentLimit int
+	MemoryBytes, ResultCacheBytes                        int64
+
+	Leaves, EnablePromQLDelayedNameRemoval, UseStartTimestamps bool
+}
+
+// Engine holds the resources that all queries share. It is safe for concurrent use.
+type Engine struct {
+	cfg      Config
+	storage  *tiered.Storage
+	limits   Limits
+	log      *slog.Logger
+	metrics  *metrics
+	parser   parser.Parser
+	features features.Collector
+
+	lane              // of whatever is asked by HTTP
+	rules    lane     // of rules, which neither wait for the others nor delay them
+	reads    *permits // remote reads; nil does not bound them
+	guard    *guard
+	activity *activity.Queries
+	results  *resultcache.Cache   // nil when there is none
+	cores    *admission.Semaphore // for the leaves of all queries: tenants take turns
+}
+
+// New returns an Engine that reads from store. It starts no goroutine.
+func New(
+	cfg Config, store *tiered.Storage, promQL parser.Parser, limits Limits, now func() time.Time,
+	log *slog.Logger, reg prometheus.Registerer,
+) *Engine {
+	m := newMetrics(reg)
+	e := &Engine{
+		cfg: cfg, storage: store, limits: limits, log: log, metrics: m, parser: promQL,
+		features: features.NewRegistry(),
+		cores:    admission.New(admission.Config{Capacity: int64(runtime.GOMAXPROCS(0))}),
+		activity: activity.New(now),
+	}
+	promQL.RegisterFeatures(e.features)
+	if cfg.RemoteReadConcurrentLimit > 0 {
+		e.reads = newPermits("remote reads", cfg.RemoteReadConcurrentLimit, limits, m, m.reads)
+	}
+	// Names that are removed at the end make series equal over the whole range, and a block need not have the start timestamps that
+	// ingesters had.
+	if cfg.ResultCacheBytes > 0 && !cfg.EnablePromQLDelayedNameRemoval && !cfg.UseStartTimestamps {
+		e.results = resultcache.New(cfg.ResultCacheBytes, m.resultsEvicted)
+	}
+	e.lane = e.newLane(cfg.MaxConcurrent, cfg.MemoryBytes,
+		newPermits("queries", cfg.MaxConcurrent, limits, m, m.running),
+		func(n int) *permits { return newPermits("large queries", n, limits, m, m.large) })
+	rules := max(fewestRules, cfg.MaxConcurrent/rulesPart)
+	e.rules = e.newLane(rules, cfg.MemoryBytes/rulesPart, newRulePermits(rules, m), func(n int) *permits { return newRulePermits(n, m) })
+	e.guard = newGuard(e.memoryClasses.small, log, m.ended)
+	return e
+}
+
+// newPromQLEngine returns an engine whose queries hold so many bytes of samples at most; 0 leaves it to the settings.
+func (e *Engine) newPromQLEngine(bytes int64) *promql.Engine {
+	return promql.NewEngine(promql.EngineOpts{
+		Logger:                   e.log,
+		MaxSamples:               samplesIn(bytes, e.cfg.MaxSamples),
+		Timeout:                  e.cfg.Timeout,
+		LookbackDelta:            e.cfg.LookbackDelta,
+		NoStepSubqueryIntervalFn: func(int64) int64 { return e.cfg.SubqueryStep.Milliseconds() },
+		EnableAtModifier:         true,
+		EnableNegativeOffset:     true,
+		EnableDelayedNameRemoval: e.cfg.EnablePromQLDelayedNameRemoval,
+		UseStartTimestamps:       e.cfg.UseStartTimestamps,
+		Parser:                   e.parser,
+		FeatureRegistry:          e.features,
+	})
+}
+
+// Run aborts the largest query whenever the process nears its memory limit, until ctx is done.
+func (e *Engine) Run(ctx context.Context) error { return e.guard.run(ctx) }
+
+// Activity returns the tracker of this process's running and recent queries.
+func (e *Engine) Activity() *activity.Queries { return e.activity }
+
+// Features returns the registry of the enabled PromQL features.
+func (e *Engine) Features() features.Collector { return e.features }
+
+// Queryable returns the samples of all tenants, for reads outside of any Query. A querier takes the
+// tenant from the context of its first call. It takes no concurrency slot and has no memory limit.
+func (e *Engine) Queryable() storage.SampleAndChunkQueryable { return queryable{e} }
+
+// queryable creates a separate Query for each querier.
+type queryable struct{ engine *Engine }
+
+func (a queryable) Querier(mint, maxt int64) (storage.Querier, error) {
+	return a.engine.NewQuery(Options{}).Querier(mint, maxt)
+}
+
+func (a queryable) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
+	return a.engine.NewQuery(Options{}).ChunkQuerier(mint, maxt)
+}
+
+// NewInstantQuery implements promql.QueryEngine. The query takes a concurrency slot only if it turns
+// out to be large. Leaves are used only if from is e.Queryable().
+func (e *Engine) NewInstantQuery(
+	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
+) (promql.Query, error) {
+	return e.newQueryOver(from).NewInstantQuery(ctx, opts, qs, ts)
+}
+
+// NewRangeQuery implements promql.QueryEngine. It is like NewInstantQuery. The result cache is used
+// only if from is e.Queryable().
+func (e *Engine) NewRangeQuery(
+	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
+) (promql.Query, error) {
+	return e.newQueryOver(from).NewRangeQuery(ctx, opts, qs, start, end, step)
+}
+
+func (e *Engine) newQueryOver(from storage.Queryable) *Query {
+	q := e.NewQuery(Options{})
+	if from != e.Queryable() {
+		q.external = from
+	}
+	return q
+}

@@ -1,0 +1,59 @@
+package engine
+
+import (
+	"context"
+	"time"
+
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+
+	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/internal/errkind"
+)
+
+// estimateTimeout bounds the wait for directories that are not in memory: whoever asks wants to know before it is done.
+const estimateTimeout = 5 * time.Second
+
+// EstimateReads returns how much all selectors of a range query would read from blocks. It does not
+// count the samples in ingesters. It takes a concurrency slot, as the query would. A start at the
+// Unix epoch is treated as missing.
+func (e *Engine) EstimateReads(
+	ctx context.Context, tenantID, expr string, start, end time.Time, step time.Duration,
+) (all reader.Estimate, err error) {
+	state := e.NewQuery(Options{})
+	query, err := state.NewRangeQuery(ctx, nil, expr, start, end, step)
+	if err != nil {
+		return all, errkind.Wrap(errkind.Invalid, err)
+	}
+	defer query.Close()
+	statement, ok := query.Statement().(*parser.EvalStmt)
+	if !ok || start.UnixMilli() == 0 || end.Before(start) {
+		return all, errkind.New(errkind.Invalid, "parameters start and end are needed, and the end must not be before the start")
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, estimateTimeout)
+	defer cancel()
+	if err := state.Admit(ctx, tenantID); err != nil {
+		return all, err
+	}
+	defer state.Release()
+	querier := state.NewQuerier(promql.FindMinMaxTime(statement))
+	defer func() {
+		if err := querier.Close(); err != nil {
+			e.log.Warn("querier did not close", "tenant", tenantID, "err", err)
+		}
+	}()
+	if err := querier.plan(ctx); err != nil {
+		return all, err
+	}
+
+	parser.Inspect(statement.Expr, func(node parser.Node, _ []parser.Node) error {
+		if selector, ok := node.(*parser.VectorSelector); ok && err == nil {
+			var one reader.Estimate
+			one, err = querier.tiers.Estimate(ctx, selector.LabelMatchers...)
+			all.Add(one)
+		}
+		return nil
+	})
+	return all, err
+}

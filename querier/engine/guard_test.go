@@ -1,0 +1,76 @@
+package engine
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/test/querytest"
+)
+
+func TestShortOfMemory(t *testing.T) {
+	require.False(t, processMemory{used: 1001, live: 899}.nearLimit(1000), "the rest is garbage")
+	require.True(t, processMemory{used: 1100, live: 500}.nearLimit(1000), "it grows faster than garbage is collected")
+	require.True(t, processMemory{used: 1000, live: 901}.nearLimit(1000))
+	m := readProcessMemory()
+	require.Positive(t, m.live)
+	require.Greater(t, m.used, m.live)
+	require.Positive(t, processLimit())
+}
+
+func TestGuardEndsTheLargest(t *testing.T) {
+	q := newEngine(t, nil, querytest.BrokenStore{}, nil)
+	q.guard.spared = 1 << 20
+	enter := func(text string, held int64) context.Context {
+		e := &evaluation{cost: estimated(t, text, 1000)}
+		ctx, leave := q.guard.enter(as(t, tenantID), e)
+		t.Cleanup(leave)
+		e.held.Store(held)
+		return ctx
+	}
+	small, wide := enter("sum(up)", 2000), enter("sum(up)", 200_000)
+	values := enter(`count_values("v", up)`, 2000)
+	require.True(t, q.guard.endLargest(11, 10))
+	require.ErrorContains(t, context.Cause(values), "the process has 11 bytes of memory in use, its memory limit is 10")
+	require.NoError(t, wide.Err())
+	require.True(t, q.guard.endLargest(11, 10))
+	require.Error(t, wide.Err())
+	require.False(t, q.guard.endLargest(11, 10), "each query may have so little")
+	require.NoError(t, small.Err())
+	require.InDelta(t, 2, testutil.ToFloat64(q.metrics.ended), 0)
+}
+
+// TestGuardRunsUntilItsContextEnds, whether queries are evaluated or not.
+func TestGuardRunsUntilItsContextEnds(t *testing.T) {
+	for _, busy := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			q := newEngine(t, nil, querytest.BrokenStore{}, nil)
+			if busy {
+				_, leave := q.guard.enter(as(t, tenantID), &evaluation{cost: &cost{}})
+				defer leave()
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			require.ErrorIs(t, q.guard.run(ctx), context.DeadlineExceeded)
+		})
+	}
+}
+
+// TestLongWindowsEndWithTheirContext: the engine itself looks at it between two series only.
+func TestLongWindowsEndWithTheirContext(t *testing.T) {
+	require.False(t, estimated(t, "quantile_over_time(0.9, up[1d])", 60).longWindow)
+	require.True(t, estimated(t, "quantile_over_time(0.9, up[1y])", 1000).longWindow)
+	ctx, cancel := context.WithCancel(t.Context())
+	set := watchedSet{&querytest.ListSet{Series: (&querytest.ListQuerier{Points: querytest.RecentPoints(1, 3), Maxt: now.UnixMilli()}).Series()}, ctx, nil}
+	require.True(t, set.Next())
+	it := set.At().Iterator(nil)
+	require.Equal(t, chunkenc.ValFloat, it.Next())
+	cancel()
+	require.Equal(t, chunkenc.ValNone, it.Next())
+	require.ErrorIs(t, it.Err(), context.Canceled)
+}

@@ -1,0 +1,194 @@
+package engine
+
+import (
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/tracing"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// NewInstantQuery prepares a PromQL instant query that runs as part of q.
+func (q *Query) NewInstantQuery(ctx context.Context, opts promql.QueryOpts, qs string, ts time.Time) (promql.Query, error) {
+	return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) { return e.NewInstantQuery(ctx, q.source(), opts, qs, ts) })
+}
+
+// NewRangeQuery prepares a PromQL range query that runs as part of q.
+func (q *Query) NewRangeQuery(
+	ctx context.Context, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
+) (promql.Query, error) {
+	part := func(start, end time.Time) (promql.Query, error) {
+		return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
+			return e.NewRangeQuery(ctx, q.source(), opts, qs, start, end, step)
+		})
+	}
+	whole, err := part(start, end)
+	if err != nil {
+		return nil, err
+	}
+	if q.external != nil {
+		return whole, nil
+	}
+	return q.withCache(whole, part), nil
+}
+
+// source returns the storage that PromQL reads from.
+func (q *Query) source() storage.Queryable {
+	if q.external != nil {
+		return q.external
+	}
+	return q
+}
+
+func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
+	of := &q.engine.lane
+	if p := q.permit; p != nil { // the HTTP API has checked it, or whoever stored the rule
+		of = p.lane
+	} else if err := CheckExpressions(qs, MaxOperators); err != nil {
+		return nil, err
+	}
+	first, err := prepare(of.small)
+	if err != nil {
+		return nil, err
+	}
+	// With these options a value depends on more than the samples of its window, or keeps its name until the end.
+	cfg := &q.engine.cfg
+	useLeaves := q.external == nil && cfg.Leaves && !cfg.EnablePromQLDelayedNameRemoval && !cfg.UseStartTimestamps
+	return &retryingQuery{first, q, prepare, useLeaves}, nil
+}
+
+type prepareFunc func(*promql.Engine) (promql.Query, error)
+
+// retryingQuery is a PromQL query that is executed again if its plan is outdated or it needs more
+// memory. This is safe because no part of a result is sent before it is complete. The embedded
+// query belongs to the latest attempt.
+type retryingQuery struct {
+	promql.Query
+	state   *Query
+	prepare prepareFunc
+	leaves  bool // may be taken out
+}
+
+// Exec implements promql.Query. What costs too much by its expression alone is refused before anything is evaluated.
+func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
+	estimate, mint := &cost{}, int64(math.MaxInt64)
+	if s, ok := r.Statement().(*parser.EvalStmt); ok {
+		estimate = costOf(s, r.state.engine.cfg.SubqueryStep)
+		if first, last := promql.FindMinMaxTime(s); last != 0 { // both are 0 without a selector
+			mint = first
+		}
+	}
+	p := r.state.permit
+	if p == nil { // of a caller that has no permit: larger queries need one all the same
+		p = &permit{lane: &r.state.engine.lane, slow: true}
+		p.tenantID, _ = tenant.FromContext(ctx)
+		r.state.permit = p
+		defer func() {
+			p.giveBack()
+			r.state.permit = nil
+		}()
+	}
+	if err := estimate.check(int64(r.state.engine.mostSamples(p.lane))); err != nil {
+		r.state.engine.metrics.tooLarge.Inc()
+		return &promql.Result{Err: err}
+	}
+	r.leaves = r.leaves && !r.state.opts.EngineStats
+	var result *promql.Result
+	once := func() error {
+		if err := estimate.fits(p.bytes()); err != nil {
+			return err
+		}
+		if result != nil || p.large { // a query remembers the series of its first execution, and the bounds of its engine
+			of := p.lane.small
+			if p.large {
+				of = p.lane.large
+			}
+			next, err := r.prepare(of)
+			if err != nil {
+				return err
+			}
+			r.Close()
+			r.Query = next
+		}
+		result = r.evaluate(ctx, estimate)
+		return result.Err
+	}
+	err := r.state.Retry(ctx, mint, nil, func() error {
+		err := once()
+		if reason, alone := forEngineAlone(err); alone && r.leaves {
+			r.state.engine.metrics.withoutLeaves.WithLabelValues(reason).Inc()
+			r.leaves = false
+			err = once()
+		}
+		return err
+	})
+	if result == nil { // none was evaluated
+		return &promql.Result{Err: err}
+	}
+	if isGone(err) && errkind.Of(err) == errkind.Corrupt {
+		err = promql.ErrStorage{Err: err} // for the API it is the storage that failed
+	}
+	if warning := r.state.opts.Warning; warning != nil && err == nil {
+		result.Warnings.Add(warning)
+	}
+	result.Err = err
+	return result
+}
+
+// evaluate has the engine carry out the query once, on one plan.
+func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Result {
+	ctx, span := tracing.Start(ctx, "querier.eval")
+	defer span.End()
+	var l *leaves
+	if r.leaves {
+		l = takeLeaves(r.Query, r.state.engine.cfg.SubqueryStep)
+		r.leaves = l != nil
+	}
+	running := &evaluation{cost: estimate, leaves: l}
+	ctx, leave := r.state.engine.guard.enter(ctx, running)
+	defer leave()
+	r.state.evaluation = running
+	defer func() { r.state.evaluation = nil }()
+	result := r.Query.Exec(ctx)
+	if ended := (errEnded{}); errors.As(context.Cause(ctx), &ended) && result.Err != nil {
+		result.Err = errkind.Wrap(errkind.Unprocessable, ended)
+	}
+	describeQuery(span, r.Query, result.Err)
+	if result.Err == nil {
+		result.Err = answerFits(result.Value, r.state.permit.bytes())
+	}
+	return result
+}
+
+// describeQuery says in the span of an evaluation what was evaluated.
+func describeQuery(span tracing.Span, q promql.Query, err error) {
+	if !span.Recording() {
+		return
+	}
+	span.String("query", q.String())
+	if s, ok := q.Statement().(*parser.EvalStmt); ok {
+		span.Int("start_ms", s.Start.UnixMilli())
+		span.Int("end_ms", s.End.UnixMilli())
+		span.Int("step_ms", s.Interval.Milliseconds())
+	}
+	if s := q.Stats(); s != nil && s.Samples != nil {
+		span.Int("samples", s.Samples.TotalSamples)
+		span.Int("samples.peak", int64(s.Samples.PeakSamples))
+	}
+	// Errors of the PromQL engine have no kind.
+	var kinded *errkind.Error
+	switch {
+	case err == nil:
+	case errors.As(Cause(err), &kinded):
+		span.Fail(kinded)
+	default:
+		span.FailBecause(err.Error())
+	}
+}

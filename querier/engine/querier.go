@@ -1,0 +1,174 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/querier/resultcache"
+	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// Querier is the storage.Querier of a Query. It adds retries, limits and leaves to a tiered.Querier.
+type Querier struct {
+	query      *Query
+	tiers      *tiered.Querier
+	mint, maxt int64
+	use        memoryUse // of all selections
+	closed     bool
+}
+
+// NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.
+func (q *Query) NewQuerier(mint, maxt int64) *Querier {
+	if e := q.evaluation; e != nil && e.leaves != nil {
+		// The Prometheus engine does not see the selectors inside leaves, so its range is too narrow.
+		mint, maxt = e.leaves.mint, e.leaves.maxt
+	}
+	querier := &Querier{query: q, mint: mint, maxt: maxt}
+	querier.tiers = q.engine.storage.NewQuerier(mint, maxt, &querier.use, q.cache != nil)
+	return querier
+}
+
+// Querier implements storage.Queryable.
+func (q *Query) Querier(mint, maxt int64) (storage.Querier, error) {
+	return q.NewQuerier(mint, maxt), nil
+}
+
+// ChunkQuerier implements storage.ChunkQueryable.
+func (q *Query) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
+	return chunkQuerier{q.NewQuerier(mint, maxt)}, nil
+}
+
+// plan makes sure that the tiers are planned for the current attempt. Outside of Query.Retry, it
+// retries the planning on its own.
+func (q *Querier) plan(ctx context.Context) error {
+	query := q.query
+	if query.attempt == nil {
+		return query.Retry(ctx, q.mint, nil, func() error { return q.plan(ctx) })
+	}
+	isNew, err := q.tiers.Plan(ctx, query.attempt)
+	if err != nil {
+		return err
+	}
+
+	if q.use.tenantID == "" {
+		id, _ := tenant.FromContext(ctx) // Plan has checked it.
+		q.use = memoryUse{tenantID: id, mostSeries: query.engine.limits.MaxFetchedSeriesPerQuery(id), cost: readcost.Of(ctx)}
+		if e := query.evaluation; e != nil {
+			q.use.growth, q.use.total = newGrowth(e.cost), &e.held
+		}
+	}
+	q.use.most = query.permit.bytes()
+	if isNew && query.cache != nil {
+		query.cache.addPlan(q.tiers, resultcache.Times{Mint: q.mint, Maxt: q.maxt})
+	}
+	return nil
+}
+
+// planSelect is like plan, but first rejects a selection that exceeds the maximum query length.
+func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) error {
+	if err := q.tiers.CheckLength(ctx, hints); err != nil {
+		return err
+	}
+	return q.plan(ctx)
+}
+
+// readWithRetry plans and calls read, with retries. read must have read all of its data when it returns.
+func (q *Querier) readWithRetry(ctx context.Context, read func() error) error {
+	series, bytes := q.use.series, q.use.bytes
+	return q.query.Retry(ctx, q.mint, nil, func() error {
+		q.use.series, q.use.bytes = series, bytes // Do not count failed attempts.
+		if err := q.plan(ctx); err != nil {
+			return err
+		}
+		return read()
+	})
+}
+
+// Select implements storage.Querier.
+func (q *Querier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.SeriesSet {
+	if tiered.ListsSeries(hints) {
+		var set storage.SeriesSet
+		err := q.readWithRetry(ctx, func() error {
+			set = q.tiers.Select(ctx, sorted, hints, matchers...)
+			return set.Err()
+		})
+		if err != nil {
+			return storage.ErrSeriesSet(err)
+		}
+		return set
+	}
+
+	e := q.query.evaluation
+	if e != nil && e.leaves != nil {
+		if l := e.leaves.Leaf(matchers); l != nil {
+			return q.selectLeaf(ctx, l)
+		}
+	}
+	if err := q.planSelect(ctx, hints); err != nil {
+		return storage.ErrSeriesSet(err)
+	}
+	set := q.tiers.Select(ctx, sorted, hints, matchers...)
+	if e != nil && e.cost.longWindow {
+		return watchedSet{set, ctx, nil}
+	}
+	return set
+}
+
+// LabelValues implements storage.Querier. The values are sorted and stay valid after Close.
+func (q *Querier) LabelValues(
+	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) (values []string, warnings annotations.Annotations, err error) {
+	err = q.readWithRetry(ctx, func() (err error) {
+		values, warnings, err = q.tiers.LabelValues(ctx, name, hints, matchers...)
+		return err
+	})
+	return values, warnings, err
+}
+
+// LabelNames implements storage.Querier. The names are sorted and stay valid after Close.
+func (q *Querier) LabelNames(
+	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) (names []string, warnings annotations.Annotations, err error) {
+	err = q.readWithRetry(ctx, func() (err error) {
+		names, warnings, err = q.tiers.LabelNames(ctx, hints, matchers...)
+		return err
+	})
+	return names, warnings, err
+}
+
+// HasDeletions reports whether a series deletion overlaps the time range of the last selection.
+func (q *Querier) HasDeletions() bool { return q.tiers.HasDeletions() }
+
+// Close implements storage.Querier. Further calls do nothing.
+func (q *Querier) Close() error {
+	if cache := q.query.cache; cache != nil && !q.closed {
+		cache.used.Add(q.use.used())
+		cache.incomplete = cache.incomplete || !q.tiers.Cacheable()
+	}
+	q.closed = true
+	return q.tiers.Close()
+}
+
+// chunkQuerier is the storage.ChunkQuerier of a Query.
+type chunkQuerier struct{ *Querier }
+
+func (q chunkQuerier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.ChunkSeriesSet {
+	// Chunks are read whatever function the hints name, so the length limit always applies.
+	timeRange := storage.SelectHints{Start: q.mint, End: q.maxt}
+	if hints != nil {
+		timeRange.Start, timeRange.End = hints.Start, hints.End
+	}
+	if err := q.planSelect(ctx, &timeRange); err != nil {
+		return storage.ErrChunkSeriesSet(err)
+	}
+	return q.tiers.SelectChunks(ctx, sorted, hints, matchers...)
+}

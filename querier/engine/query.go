@@ -1,0 +1,62 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/querier/tiered"
+)
+
+// Options are the choices that a client makes for one query.
+type Options struct {
+	// EngineStats requests the statistics of the Prometheus engine. They are only correct if that
+	// engine evaluates the whole query, so this option disables leaves and the result cache.
+	EngineStats bool
+	// NoCache bypasses the result cache.
+	NoCache bool
+	// SeriesLimit is the number of series to which the caller truncates the result. 0 means no limit.
+	SeriesLimit int
+	// Warning, if not nil, is added to the annotations of a successful evaluation.
+	Warning error
+}
+
+// Query holds all state of one query: a PromQL evaluation, a remote read, a federation request, or a
+// listing of series or labels. It is also the storage.SampleAndChunkQueryable of that query, and its
+// queriers take their limits from it. Only one goroutine may use a Query and its queriers.
+type Query struct {
+	engine   *Engine
+	opts     Options
+	external storage.Queryable // if not nil, PromQL reads from it instead of the engine's storage
+
+	permit     *permit         // nil until the query is admitted
+	attempt    *tiered.Attempt // nil outside of Retry
+	evaluation *evaluation     // nil unless the Prometheus engine is running
+	cache      *cacheInputs    // nil unless this is a range query that qualifies for the result cache
+}
+
+// NewQuery returns a query that holds no concurrency slot yet.
+func (e *Engine) NewQuery(opts Options) *Query { return &Query{engine: e, opts: opts} }
+
+// Admit waits for a concurrency slot until ctx is done. If Admit returns nil, the caller must call
+// Release after it has sent the response, because the slot also accounts for the query's memory.
+func (q *Query) Admit(ctx context.Context, tenantID string) error {
+	return q.admit(ctx, &q.engine.lane, tenantID)
+}
+
+func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
+	q.permit = &permit{lane: l, tenantID: tenantID}
+	return q.permit.exchange(ctx, false, false)
+}
+
+// Release returns the concurrency slot of an admitted query.
+func (q *Query) Release() { q.permit.giveBack() }
+
+// AdmitRemoteRead waits for one of the slots that limit concurrent remote reads. mint is the oldest
+// timestamp of the request. If the error is nil, the caller must call release.
+func (e *Engine) AdmitRemoteRead(ctx context.Context, tenantID string, mint int64) (release func(), err error) {
+	if e.reads == nil {
+		return func() {}, nil
+	}
+	return e.reads.acquire(ctx, tenantID, e.storage.NeedsBucket(tenantID, mint))
+}

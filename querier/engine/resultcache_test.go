@@ -1,0 +1,267 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil"
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/promql/parser"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/resultcache"
+	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
+	"github.com/duramendb/duramen/test/testseed"
+)
+
+// counting is an ingester that counts what it stores.
+type counting struct {
+	querytest.Recent
+
+	points []querytest.Point
+	counts [256]uint32
+}
+
+func newCounting(t *testing.T) *counting {
+	c := &counting{}
+	c.Recent = querytest.Recent{TB: t, Answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		s := ingesterapi.Stored{Life: 1, From: ingesterapi.StoredInterval(mint)}
+		for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
+			s.Counts = append(s.Counts, c.counts[uint64(n)%256])
+		}
+		return &querytest.ListQuerier{Points: c.points}, ingesterapi.Held{Floor: math.MinInt64, Stored: []ingesterapi.Stored{s}}, nil
+	}}
+	return c
+}
+
+func (c *counting) store(series int, at time.Time) {
+	c.points = append(c.points, querytest.Point{Series: series, Time: at.UnixMilli(), Value: float64(len(c.points))})
+	c.counts[uint64(ingesterapi.StoredInterval(at.UnixMilli()))%256]++
+}
+
+// ranged evaluates a query from start to end with steps of a minute.
+func ranged(t *testing.T, q *Engine, query string, start, end time.Time) *promql.Result {
+	t.Helper()
+	r, err := q.NewRangeQuery(as(t, tenantID), q.Queryable(), nil, query, start, end, time.Minute)
+	require.NoError(t, err)
+	defer r.Close()
+	result := r.Exec(as(t, tenantID))
+	return &promql.Result{Err: result.Err, Value: parser.Value(copied(result)), Warnings: result.Warnings}
+}
+
+func copied(r *promql.Result) promql.Matrix {
+	m, _ := r.Value.(promql.Matrix)
+	return (&resultcache.Answer{}).Join(resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1},
+		[]resultcache.Piece{{Steps: resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1}, Matrix: m}})
+}
+
+func newCachingQuerier(t *testing.T, recent tiered.Recent, limits *tenant.Limits) *Engine {
+	cfg := testConfig()
+	cfg.ResultCacheBytes = 8 << 20
+	q := newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, limits)
+	return q
+}
+
+// TestResultsOfTheFuture: a querier whose clock is behind shows what ingesters store, however far ahead it is.
+func TestResultsOfTheFuture(t *testing.T) {
+	c := newCounting(t)
+	q := newCachingQuerier(t, c, noLimits)
+	for i := range 5 {
+		c.store(i, now.Add(3*time.Hour))
+		got := ranged(t, q, "count(m)", now.Add(-4*time.Hour), now.Add(4*time.Hour))
+		require.NoError(t, got.Err)
+		require.InDelta(t, i+1, got.Value.(promql.Matrix)[0].Floats[0].F, 0)
+	}
+	require.NoError(t, ranged(t, q, "count(m)", now, now.Add(time.Hour)).Err)
+}
+
+// TestResultsTakeTime: a query whose time is up is an error, also when all of its result is in the cache.
+func TestResultsTakeTime(t *testing.T) {
+	q := newCachingQuerier(t, newCounting(t), noLimits)
+	for _, timeout := range []time.Duration{time.Minute, 0} {
+		ctx, cancel := context.WithTimeout(as(t, tenantID), timeout)
+		defer cancel()
+		r, err := q.NewRangeQuery(ctx, q.Queryable(), nil, "count(m)", now.Add(-time.Hour), now, time.Minute)
+		require.NoError(t, err)
+		defer r.Close()
+		require.Equal(t, timeout == 0, r.Exec(ctx).Err != nil)
+	}
+}
+
+// TestResultsWithALimitOnSeries: of many series each range has a few, and all of them are over the limit.
+func TestResultsWithALimitOnSeries(t *testing.T) {
+	c := newCounting(t)
+	q := newCachingQuerier(t, c, tenant.StaticLimits(tenant.Values{MaxFetchedSeriesPerQuery: 6}))
+	start := now.Add(-5 * time.Hour)
+	for i := range 7 {
+		c.store(i, start.Add(time.Duration(i)*30*time.Minute))
+		got := ranged(t, q, "m", start, start.Add(4*time.Hour))
+		require.Equal(t, i == 6, got.Err != nil, "%d: %v", i, got.Err)
+	}
+}
+
+// TestLimitsAreThoseOfTheWhole asks for a range of which most is in the cache, with limits of any size. What is refused is what a
+// querier refuses that has nothing in its cache.
+func TestLimitsAreThoseOfTheWhole(t *testing.T) {
+	db, start, end := querytest.OpenDB(t), now.Add(-4*time.Hour), now.Add(-4*time.Hour+126*time.Minute)
+	h := &histogram.FloatHistogram{Count: 99, PositiveSpans: []histogram.Span{{Length: 99}}, PositiveBuckets: slices.Repeat([]float64{1}, 99)}
+	for i := range 127 {
+		app, at := db.AppenderV2(t.Context()), start.Add(time.Duration(i)*time.Minute).UnixMilli()
+		_, err := app.Append(0, labels.FromStrings("__name__", "h"), 0, at, 0, nil, h, storage.AOptions{})
+		require.NoError(t, err)
+		for n := range 10 {
+			_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", fmt.Sprint(n)), 0, at, float64(i), nil, nil, storage.AOptions{})
+			require.NoError(t, err)
+			lset := labels.FromStrings("__name__", "long", "i", fmt.Sprint(i/4+n), "text", strings.Repeat("b", 100_000)) // some end, others begin
+			_, err = app.Append(0, lset, 0, at, float64(i), nil, nil, storage.AOptions{})
+			require.NoError(t, err)
+		}
+		require.NoError(t, app.Commit())
+	}
+	cached, wholeOnly := 0.0, 0
+	ask := func(query string, memory int64, samples int) {
+		cfg := testConfig()
+		cfg.MemoryBytes, cfg.MaxSamples, cfg.MaxConcurrent = memory, samples, 1
+		newEngine := func(cache int64) *Engine {
+			cfg.ResultCacheBytes = cache
+			q := newEngineWith(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
+			return q
+		}
+		q := newEngine(8 << 20)
+		part, got := ranged(t, q, query, start, end.Add(-time.Hour)), ranged(t, q, query, start, end)
+		want := ranged(t, newEngine(0), query, start, end)
+		require.Equal(t, want.Err == nil, got.Err == nil, "%s: %d %d: %v %v", query, memory, samples, want.Err, got.Err)
+		if cached += testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)); part.Err == nil && want.Err != nil {
+			wholeOnly++
+		}
+	}
+	const many = 50_000_000
+	for _, query := range []string{
+		"m", "m > 1e9", "m * on (i) m", "max_over_time(m[30m:1m])", "timestamp(m)", "h", "histogram_count(h)", "topk by (i) (99, m)", "none",
+		`label_replace(m, "b", "$1$1$1$1$1$1$1$1$1$1", "i", "(.*)")`, `label_replace(none, "b", "` + strings.Repeat("b", 1000) + `", "i", "")`,
+	} {
+		for most := 100; most < 60_000; most += most / 8 {
+			ask(query, 0, most)
+			ask(query, 2*int64(most)*sampleBytes, many)
+		}
+	}
+	for n := 400; n < 700; n += 20 { // more and more is matched
+		ask(fmt.Sprintf(`count(label_replace(long, "b", "$1", "text", "a{0,%d}"))`, n), 0, many)
+	}
+	t.Logf("%v steps were in the cache, %d queries are refused as a whole only", cached, wholeOnly)
+	require.NotZero(t, cached)
+	require.NotZero(t, wholeOnly)
+}
+
+// TestResultsWithNotesThatCount refreshes a dashboard of 12 hours whose buckets have to be mended now and then, often or always. The
+// notes say when and how often, and most steps come from the cache all the same.
+func TestResultsWithNotesThatCount(t *testing.T) {
+	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
+	const query = `histogram_quantile(0.5, max by (le) (label_replace(label_replace(m, "le", "$1", "i", "(.*)"), "le", "+Inf", "i", "0")))`
+	for _, every := range []int{100, 30, 5, 1} {
+		c := newCounting(t)
+		q, alone := newCachingQuerier(t, c, noLimits), newCachingQuerier(t, c, noLimits)
+		alone.results = nil
+		end := now
+		scrape := func() {
+			end = end.Add(time.Minute)
+			c.store(1, end)
+			c.store(0, end)
+			if rnd.IntN(every) == 0 {
+				c.points[len(c.points)-1].Value = rnd.Float64()
+			}
+		}
+		for range 12 * 60 {
+			scrape()
+		}
+		for range 120 {
+			scrape()
+			got, want := ranged(t, q, query, end.Add(-12*time.Hour), end), ranged(t, alone, query, end.Add(-12*time.Hour), end)
+			require.NoError(t, got.Err)
+			require.Equal(t, want.Value, got.Value)
+			_, gotNotes := got.Warnings.AsStrings(query, 0, 0)
+			_, wantNotes := want.Warnings.AsStrings(query, 0, 0)
+			require.Equal(t, wantNotes, gotNotes)
+		}
+		evaluated := testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepEvaluated))
+		share := evaluated / (evaluated + testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)))
+		t.Logf("one of %d is mended: %.2f of the steps are evaluated", every, share)
+		require.Less(t, share, 0.4)
+	}
+}
+
+// TestResultsThatNobodyKeeps: what Recent doubts is evaluated each time.
+func TestResultsThatNobodyKeeps(t *testing.T) {
+	c := newCounting(t)
+	q := newCachingQuerier(t, doubting{c}, noLimits)
+	for i := range 3 {
+		c.points = append(c.points, querytest.Point{Series: i, Time: now.UnixMilli(), Value: 1}) // which nobody counts
+		require.Len(t, ranged(t, q, "m", now.Add(-time.Hour), now).Value, i+1)
+	}
+}
+
+type doubting struct{ *counting }
+
+func (d doubting) StableChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+	tiered.StableQuerier, ingesterapi.Held, error,
+) {
+	q, held, err := d.ChunkQuerier(ctx, id, v, mint, maxt)
+	return uncacheableQuerier{q}, held, err
+}
+
+type uncacheableQuerier struct{ storage.ChunkQuerier }
+
+func (uncacheableQuerier) Cacheable() bool { return false }
+
+// TestRangesThatCannotBeCounted: the API takes times that are further apart than 64 bits of milliseconds.
+func TestRangesThatCannotBeCounted(t *testing.T) {
+	q := newCachingQuerier(t, newCounting(t), noLimits)
+	whole, err := q.small.NewRangeQuery(t.Context(), q.Queryable(), nil, "m",
+		time.UnixMilli(math.MinInt64/2-1), time.UnixMilli(math.MaxInt64/2+1), time.Hour)
+	require.NoError(t, err)
+	defer whole.Close()
+	require.Same(t, whole, q.NewQuery(Options{}).withCache(whole, nil))
+}
+
+func TestEvaluatedByStep(t *testing.T) {
+	for query, want := range map[string]bool{
+		"m": true, "sum(m)": true, "topk(2, rate(m[5m]))": true, `label_replace(m, "a", "b", "c", "d")`: true, "-m": true, "1": false,
+		"m @ end()": false, "m @ 5": false, "rate(m[range()])": false,
+		`{a="b"}`: true, `rate({a="b"}[5m])`: false,
+		// Series that have become equal are in any order, also where they were not.
+		`sum(label_replace(m, "a", "b", "c", "d"))`: false, "topk(1, -m)": false, "max(-m)": true, "topk(1, sum by (a) (m))": false,
+	} {
+		e, err := parser.NewParser(parser.Options{ExperimentalDurationExpr: true}).ParseExpr(query)
+		if err != nil {
+			require.Contains(t, query, "range()", err)
+			continue
+		}
+		require.Equal(t, want, evaluatedByStep(query, e), query)
+	}
+}
+
+func TestNotesByStep(t *testing.T) {
+	for query, want := range map[string]bool{
+		"histogram_quantile(0.9, m)": true, "1 - histogram_quantiles(m, 'q', 0.5, 0.9) / 2": true, "m": false,
+		"histogram_quantile(0.9, m) / histogram_quantile(0.5, m)": false, // which of them it names depends on the steps
+		"max_over_time(histogram_quantile(0.9, m)[1h:])":          false, "m > scalar(histogram_quantile(0.9, vector(1)))": false,
+	} {
+		e, err := parser.NewParser(parser.Options{EnableExperimentalFunctions: true}).ParseExpr(query)
+		require.NoError(t, err)
+		e, err = promql.PreprocessExpr(e, now, now, time.Minute)
+		require.NoError(t, err)
+		require.Equal(t, want, notesByStep(e), query)
+	}
+}

@@ -1,0 +1,95 @@
+package engine
+
+import (
+	"context"
+	"fmt"
+	"testing"
+
+	"github.com/prometheus/prometheus/promql"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/reader"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/querier/tiered"
+	"github.com/duramendb/duramen/test/querytest"
+)
+
+func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
+	q, rec := newEngineWithRecentSamples(t)
+	sq, err := q.Queryable().Querier(0, now.UnixMilli())
+	require.NoError(t, err)
+	for range 3 {
+		last := len(rec.Views)
+		rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+			return &querytest.ListQuerier{Points: querytest.Points(0, 10, 1)}, ingesterapi.Held{}, nil
+		}
+		if len(rec.Opened) > 0 {
+			rec.Opened[len(rec.Opened)-1].Err = tiered.ErrRetry
+		}
+		values, _, err := sq.LabelValues(as(t, tenantID), "i", nil)
+		require.NoError(t, err)
+		require.Len(t, values, 3)
+		require.Len(t, rec.Views, last+1)
+	}
+	require.NoError(t, sq.Close())
+	for _, o := range rec.Opened {
+		require.Equal(t, 1, o.Closed)
+	}
+}
+
+func TestNothingIsBegunAnewWhenTheTimeIsUp(t *testing.T) {
+	q, _ := newEngineWithRecentSamples(t)
+	ctx, cancel := context.WithCancel(as(t, tenantID))
+	calls := 0
+	err := q.NewQuery(Options{}).Retry(ctx, 0, nil, func() error {
+		calls++
+		cancel()
+		return fmt.Errorf("late: %w", tiered.ErrRetry)
+	})
+	require.ErrorIs(t, err, tiered.ErrRetry)
+	require.Equal(t, 1, calls)
+}
+
+// TestQueryThatCannotBeMadeHasAResult: a query that is enlarged at once never had a result of its own.
+func TestQueryThatCannotBeMadeHasAResult(t *testing.T) {
+	q, _ := newEngineWithRecentSamples(t)
+	first, err := q.NewInstantQuery(t.Context(), noSeries{}, nil, "m", now)
+	require.NoError(t, err)
+	state := q.NewQuery(Options{})
+	state.permit = &permit{lane: &q.lane, tenantID: tenantID, large: true}
+	r := &retryingQuery{Query: first, state: state, prepare: func(*promql.Engine) (promql.Query, error) {
+		return nil, errkind.New(errkind.Unprocessable, "no such query")
+	}}
+	defer r.Close()
+	result := r.Exec(as(t, tenantID))
+	require.EqualError(t, result.Err, "no such query")
+}
+
+type noSeries struct{}
+
+func (noSeries) Querier(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil }
+
+func TestStreamThatHasBegunIsNotBegunAgain(t *testing.T) {
+	q, _ := newEngineWithRecentSamples(t)
+	calls := 0
+	err := q.NewQuery(Options{}).Retry(as(t, tenantID), 0, func() bool { return false }, func() error {
+		calls++
+		return reader.ErrGone
+	})
+	require.ErrorIs(t, err, reader.ErrGone)
+	require.Equal(t, 1, calls)
+}
+
+// newEngineWithRecentSamples returns an engine whose ingester has two hours of samples.
+func newEngineWithRecentSamples(t *testing.T) (*Engine, *querytest.Recent) {
+	t.Helper()
+	rec := &querytest.Recent{TB: t}
+	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}, ingesterapi.Held{}, nil
+	}
+	m := &manifest.Manifest{Version: 1}
+	return newEngine(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m}), rec
+}

@@ -1,0 +1,102 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/prometheus/prometheus/model/histogram"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+)
+
+// watchedSet is a set whose series end with an error, also between two samples, when their context ends or when a reader has
+// taken more samples than its memory allows. The engine looks at its context between two series only, which can take hours where
+// long windows are evaluated at many steps.
+type watchedSet struct {
+	storage.SeriesSet
+	ctx    context.Context //nolint:containedctx // lives as long as the query
+	memory *memoryUse      // nil counts nothing
+}
+
+func (s watchedSet) At() storage.Series { return watchedSeries{s.SeriesSet.At(), s.ctx, s.memory} }
+
+type watchedSeries struct {
+	storage.Series
+	ctx    context.Context //nolint:containedctx // lives as long as the query
+	memory *memoryUse
+}
+
+func (s watchedSeries) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
+	it, ok := reuse.(*watchedIterator)
+	if !ok {
+		it = &watchedIterator{}
+	}
+	*it = watchedIterator{Iterator: s.Series.Iterator(it.Iterator), ctx: s.ctx, memory: s.memory}
+	it.spend(seriesBytes + int64(s.Labels().ByteSize()))
+	return it
+}
+
+type watchedIterator struct {
+	chunkenc.Iterator
+	ctx    context.Context //nolint:containedctx // lives as long as the query
+	memory *memoryUse
+	err    error
+}
+
+func (it *watchedIterator) Next() chunkenc.ValueType {
+	if it.err == nil {
+		it.err = it.ctx.Err()
+	}
+	if it.err != nil {
+		return chunkenc.ValNone
+	}
+	typ := it.Iterator.Next()
+	if typ == chunkenc.ValFloat {
+		if it.spend(readSampleBytes); it.err != nil {
+			return chunkenc.ValNone
+		}
+	}
+	return typ
+}
+
+func (it *watchedIterator) AtHistogram(h *histogram.Histogram) (int64, *histogram.Histogram) {
+	t, h := it.Iterator.AtHistogram(h)
+	it.spendHistogram(len(h.PositiveSpans)+len(h.NegativeSpans), len(h.PositiveBuckets)+len(h.NegativeBuckets), len(h.CustomValues))
+	return t, h
+}
+
+func (it *watchedIterator) AtFloatHistogram(h *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
+	t, h := it.Iterator.AtFloatHistogram(h)
+	it.spendHistogram(len(h.PositiveSpans)+len(h.NegativeSpans), len(h.PositiveBuckets)+len(h.NegativeBuckets), len(h.CustomValues))
+	return t, h
+}
+
+func (it *watchedIterator) Err() error {
+	if it.err != nil {
+		return it.err
+	}
+	return it.Iterator.Err()
+}
+
+func (it *watchedIterator) spendHistogram(spans, buckets, bounds int) {
+	it.spend(readHistogramBytes + readBucketBytes*int64(spans+buckets+bounds))
+}
+
+func (it *watchedIterator) spend(n int64) {
+	if it.memory != nil && it.err == nil {
+		it.err = it.memory.spend(n)
+	}
+}
+
+// SampleBudget limits the memory of a response that holds all of its samples at once.
+type SampleBudget struct{ use memoryUse }
+
+// NewSampleBudget returns an unused budget of the size that the query's current slot allows.
+func (q *Query) NewSampleBudget() *SampleBudget {
+	return &SampleBudget{memoryUse{most: q.permit.bytes()}}
+}
+
+// Watch returns a set whose iterators charge each sample to the budget. They fail when the budget
+// is exhausted or ctx is done.
+func (b *SampleBudget) Watch(ctx context.Context, set storage.SeriesSet) storage.SeriesSet {
+	return watchedSet{set, ctx, &b.use}
+}

@@ -1,0 +1,76 @@
+package tiered
+
+import (
+	"testing"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/test/querytest"
+)
+
+// leaving is a cluster of which a member leaves: what it held is in a block that the manifest in memory does not list,
+// and who stays says nothing of that block.
+type leaving struct {
+	*Storage
+	manifests *querytest.Manifests
+	held      ingesterapi.Held
+	all       []querytest.Point
+}
+
+func newLeaving(t *testing.T) *leaving {
+	t.Helper()
+	old, recent := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/4), querytest.Points(usualCut, now.UnixMilli(), hour/4)
+	b := querytest.BlockOf(querytest.BlockID(1), old)
+	l := &leaving{
+		manifests: &querytest.Manifests{
+			Latest: &manifest.Manifest{Version: 1},
+			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
+		},
+		held: ingesterapi.Held{Floor: usualCut - hour}, all: append(old, recent...),
+	}
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: recent}, l.held, nil
+	}}
+	l.Storage = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, l.manifests)
+	return l
+}
+
+func TestManifestOfBeforeAMemberLeftIsNotUsed(t *testing.T) {
+	l := newLeaving(t)
+	before := querytest.DumpPoints(t, l.all, usualCut-time.Hour.Milliseconds(), now.UnixMilli())
+	require.Equal(t, before, ask(t, l.Storage, 0, now.UnixMilli()), "the member is there: its answer is not of this test")
+
+	l.held.Departures = 1 // its floor is below that of another: it alone tells nothing
+	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
+	asked := l.manifests.Calls
+	ask(t, l.Storage, 0, now.UnixMilli())
+	require.Equal(t, asked+1, l.manifests.Calls, "one plan, once it is known")
+}
+
+func TestDepartureIsLearntForAllTenantsAndAlsoWithoutTheBucket(t *testing.T) {
+	l := newLeaving(t)
+	l.held.Departures = 1
+	away := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
+	l.manifests.Err = away
+	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away)
+	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "nor by the next query, which knew of it")
+	require.NotEmpty(t, ask(t, l.Storage, usualCut, now.UnixMilli()), "recent samples need no manifest")
+	l.manifests.Err = nil
+	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
+}
+
+func TestFloorThatRoseNeedsAManifestOfLater(t *testing.T) {
+	l := newLeaving(t)
+	l.held.Floor = usualCut + hour // a new disk in the place of one that had put everything into the bucket
+	away := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
+	l.manifests.Err = away
+	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away)
+	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "nor by the next query, which knew of it")
+	l.manifests.Err = nil
+	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
+}

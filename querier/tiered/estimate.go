@@ -1,0 +1,25 @@
+package tiered
+
+import (
+	"context"
+
+	"github.com/prometheus/prometheus/model/labels"
+
+	"github.com/duramendb/duramen/chunkstore/reader"
+)
+
+// estimator is a querier over blocks that knows what a Select would read.
+type estimator interface {
+	Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error)
+}
+
+// Estimate returns how much a selection would read from blocks. It returns zero if the plan has no
+// blocks or the Store cannot estimate.
+func (q *Querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error) {
+	from, err := q.currentPlan(ctx)
+	blocks, ok := from.store.(estimator)
+	if err != nil || !ok {
+		return reader.Estimate{}, err
+	}
+	return blocks.Estimate(ctx, matchers...)
+}

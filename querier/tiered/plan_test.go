@@ -1,0 +1,300 @@
+package tiered
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/stretchr/testify/require"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/tenant"
+	"github.com/duramendb/duramen/test/querytest"
+	"github.com/duramendb/duramen/test/testseed"
+)
+
+func ask(t *testing.T, q *Storage, mint, maxt int64) string {
+	t.Helper()
+	sq, err := queryable{q}.Querier(mint, maxt)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, sq.Close()) }()
+	return querytest.Dump(t, sq.Select(as(t, tenantID), false, nil, everything))
+}
+
+func askError(t *testing.T, q *Storage, mint, maxt int64) error {
+	t.Helper()
+	sq, err := queryable{q}.Querier(mint, maxt)
+	require.NoError(t, err)
+	set := sq.Select(as(t, tenantID), false, nil, everything)
+	require.False(t, set.Next(), "an answer where none is possible")
+	require.NoError(t, sq.Close())
+	return set.Err()
+}
+
+func TestBlockDeletedBetweenPlanAndReadIsPlannedAgain(t *testing.T) {
+	old, recent := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/4), querytest.Points(usualCut-2*hour, now.UnixMilli(), hour/4)
+	b := querytest.BlockOf(querytest.BlockID(1), old)
+	manifests := &querytest.Manifests{
+		Latest: &manifest.Manifest{Version: 1},
+		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
+	}
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: usualCut - 2*hour, DeletedVersion: 2}, nil
+	}}
+	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests)
+
+	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 1, Cut: usualCut}, {Version: 2, Cut: usualCut}}, rec.Views)
+	for _, o := range rec.Opened {
+		require.Equal(t, 1, o.Closed, "each opened querier is closed once")
+	}
+}
+
+func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
+	floor := usualCut + 3*hour
+	old, recent := querytest.Points(usualCut-4*hour, floor, hour/4), querytest.Points(floor, now.UnixMilli(), hour/4)
+	b := querytest.BlockOf(querytest.BlockID(1), old)
+	m := &manifest.Manifest{Version: 7, Blocks: []manifest.Block{b}}
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: floor, DeletedVersion: 7}, nil
+	}}
+	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
+		&querytest.Manifests{Latest: m, Fresh: m})
+	for range 2 {
+		require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
+	}
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 7, Cut: usualCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor}},
+		rec.Views, "the second query knows the floor")
+
+	// A range above the usual cut but below the floor needs the store after all.
+	mint := usualCut + hour
+	q = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
+		&querytest.Manifests{Latest: m, Fresh: m})
+	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), mint, now.UnixMilli()), ask(t, q, mint, now.UnixMilli()))
+}
+
+func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
+	recent := querytest.Points(usualCut-hour, now.UnixMilli(), hour/4)
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: usualCut - hour, DeletedVersion: 99}, nil
+	}}
+	manifests := &querytest.Manifests{Err: errors.New("bucket: connection refused")}
+	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
+	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 0, Cut: usualCut}}, rec.Views)
+	require.Equal(t, 1, manifests.Calls, "what was deleted is asked for, once, and not waited for")
+	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
+	require.Equal(t, 1, manifests.Calls)
+
+	err := askError(t, q, usualCut-1, now.UnixMilli())
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
+	require.ErrorContains(t, err, "bucket: connection refused")
+	require.ErrorContains(t, err, tenantID)
+
+	manifests.Err = errkind.New(errkind.Corrupt, "manifest 3 is damaged")
+	require.Equal(t, errkind.Corrupt, errkind.Of(askError(t, q, 0, now.UnixMilli())))
+}
+
+func TestAPlanThatNeverFitsIsAnError(t *testing.T) {
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(usualCut, now.UnixMilli(), hour)}, ingesterapi.Held{DeletedVersion: 5}, nil
+	}}
+	m := &manifest.Manifest{Version: 4}
+	q := newStorage(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m})
+	err := askError(t, q, 0, now.UnixMilli())
+	require.Equal(t, errkind.Unavailable, errkind.Of(err))
+	require.Len(t, rec.Views, MaxAttempts)
+	for _, o := range rec.Opened {
+		require.Equal(t, 1, o.Closed)
+	}
+}
+
+func TestStoreKeepsBelowTheCut(t *testing.T) {
+	block := querytest.Points(usualCut-hour, usualCut+hour, hour/4)
+	b := querytest.BlockOf(querytest.BlockID(1), block)
+	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+		return &querytest.ListQuerier{Points: block}, ingesterapi.Held{}, nil // the overlap is in both tiers
+	}}
+	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: block}}
+	q := newStorage(t, rec, store, &querytest.Manifests{Latest: m})
+	require.Equal(t, querytest.DumpPoints(t, block, 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
+	require.Equal(t, usualCut-1, store.Opened[0].Maxt)
+	require.Equal(t, querytest.DumpPoints(t, block, 0, usualCut-hour/2), ask(t, q, 0, usualCut-hour/2))
+	require.Equal(t, usualCut-hour/2, store.Opened[1].Maxt)
+	ask(t, q, 0, usualCut-3*hour)
+	require.Len(t, store.Opened, 2, "a range that no block overlaps does not open the store")
+}
+
+// life is an ingester and a bucket whose blocks move on at random between any two steps of a query.
+type life struct {
+	querytest.NoDeletions
+
+	t     *testing.T
+	r     *rand.Rand
+	local map[ulid.ULID][]querytest.Point // blocks on the ingester's disk
+	head  []querytest.Point
+	all   []querytest.Point
+
+	store    *querytest.Store
+	versions []*manifest.Manifest
+	known    int // the version that Current returns; Refresh returns the newest
+	steps    int // left during the present query: fewer than it may plan
+	held     ingesterapi.Held
+}
+
+// step ships, deletes or learns at random, as the rules allow.
+func (l *life) step() {
+	if l.steps--; l.steps < 0 {
+		return
+	}
+	newest := l.versions[len(l.versions)-1]
+	ids := slices.SortedFunc(maps.Keys(l.local), ulid.ULID.Compare) // the same story for each seed
+	switch l.r.IntN(3) {
+	case 0: // ship a block and list it
+		for _, id := range ids {
+			pts := l.local[id]
+			if _, listed := newest.Find(id); !listed {
+				l.store.Blocks[id] = pts
+				b := querytest.BlockOf(id, pts)
+				b.AddedVersion = newest.Version + 1
+				l.versions = append(l.versions, &manifest.Manifest{
+					Version: b.AddedVersion, Blocks: append(slices.Clone(newest.Blocks), b),
+				})
+				return
+			}
+		}
+	case 1: // delete a block that is listed
+		for _, id := range ids {
+			pts := l.local[id]
+			if b, listed := newest.Find(id); listed {
+				delete(l.local, id)
+				for _, p := range pts {
+					l.held.Floor = max(l.held.Floor, p.Time+1)
+				}
+				l.held.DeletedVersion = max(l.held.DeletedVersion, b.AddedVersion)
+				return
+			}
+		}
+	case 2:
+		l.known = l.r.IntN(len(l.versions))
+	}
+}
+
+func (*life) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+
+func (l *life) Known(string) *manifest.Manifest { return l.versions[l.known] }
+
+func (l *life) Current(context.Context, string) (*manifest.Manifest, error) {
+	l.step()
+	return l.versions[l.known], nil
+}
+
+func (l *life) Refresh(context.Context, string) (*manifest.Manifest, error) {
+	l.step()
+	l.known = len(l.versions) - 1
+	return l.versions[l.known], nil
+}
+
+// recent answers no more than the contract asks for: t ≥ Cut, and what Version does not list.
+func (l *life) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+	l.step()
+	q := &querytest.ListQuerier{Points: slices.Clone(l.head)}
+	for id, pts := range l.local {
+		listed := false
+		if view.Version > 0 {
+			_, listed = l.versions[view.Version-1].Find(id)
+		}
+		for _, p := range pts {
+			if !listed || p.Time >= view.Cut {
+				q.Points = append(q.Points, p)
+			}
+		}
+	}
+	return q, l.held, nil
+}
+
+func TestEveryAcknowledgedSampleAtEveryMomentOfItsLife(t *testing.T) {
+	for seed := range testseed.Each(t, 80) {
+		r := rand.New(rand.NewPCG(seed, 1))
+		l := &life{
+			t: t, r: r, local: map[ulid.ULID][]querytest.Point{}, store: &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{}},
+			versions: []*manifest.Manifest{{Version: 1}},
+			held:     ingesterapi.Held{Floor: -1 << 62},
+		}
+		for n := range uint64(10) { // 20 h of blocks, some of them with late samples of any time
+			from := now.UnixMilli() - int64(22-2*n)*hour
+			pts := querytest.Points(from, from+2*hour, hour/4)
+			if r.IntN(3) == 0 {
+				pts = append(pts, querytest.Point{Series: 1, Time: from - r.Int64N(9*hour) | 1, Value: float64(n)})
+			}
+			l.local[querytest.BlockID(n+1)] = pts
+			l.all = append(l.all, pts...)
+		}
+		l.head = querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/4)
+		l.all = append(l.all, l.head...)
+
+		rec := &querytest.Recent{TB: t, Answer: l.recent}
+		q := newStorage(t, rec, l.store, l)
+		for range 20 {
+			l.steps = 10
+			for range r.IntN(4) {
+				l.step()
+			}
+			l.steps = MaxAttempts - 1
+			mint := now.UnixMilli() - r.Int64N(30*hour)
+			maxt := mint + r.Int64N(30*hour)
+			require.Equal(t, querytest.DumpPoints(t, l.all, mint, maxt), ask(t, q, mint, maxt), "seed %d, [%d, %d]", seed, mint, maxt)
+		}
+		for _, o := range append(rec.Opened, l.store.Opened...) {
+			require.Equal(t, 1, o.Closed)
+		}
+	}
+}
+
+func TestMakePlan(t *testing.T) {
+	m := &manifest.Manifest{Version: 3, Blocks: []manifest.Block{
+		{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: 100},
+		{ULID: querytest.BlockID(2), MinTime: 100, MaxTime: 200},
+		{ULID: querytest.BlockID(3), MinTime: 200, MaxTime: 300},
+	}}
+	for _, c := range []struct {
+		mint, maxt, storeMaxt int64
+		blocks                int
+	}{
+		{0, 1000, 199, 2}, {100, 1000, 199, 1}, {199, 1000, 199, 1}, {0, 50, 50, 1}, {200, 1000, 199, 0}, {50, 40, 40, 0},
+	} {
+		t.Run(fmt.Sprint(c), func(t *testing.T) {
+			p := makePlan(m, 200, c.mint, c.maxt)
+			require.Equal(t, c.storeMaxt, p.storeMaxt)
+			require.Len(t, p.blocks, c.blocks)
+			require.Equal(t, ingesterapi.PinnedManifest{Version: 3, Cut: 200}, p.view)
+		})
+	}
+}
+
+func TestTheHighestFloorRaisesTheCutForAWhile(t *testing.T) {
+	q := newStorage(t, nil, nil, nil)
+	q.manifests.learn(tenantID, ingesterapi.Held{Floor: usualCut + 1})
+	q.manifests.learn(tenantID, ingesterapi.Held{Floor: usualCut - 5, Departures: 2})
+	cut, departures, since := q.manifests.cut(tenantID, false)
+	require.Equal(t, usualCut+1, cut)
+	require.EqualValues(t, 2, departures)
+	require.EqualValues(t, 2, since)
+	q.manifests.now = func() time.Time { return now.Add(time.Hour) }
+	cut, _, _ = q.manifests.cut(tenantID, false)
+	require.Equal(t, usualCut+hour, cut)
+}
+
+func TestCheckLengthOfLargestRange(t *testing.T) {
+	err := checkLength(tenant.StaticLimits(tenant.Values{MaxQueryLength: time.Hour}), tenantID, 0, -1<<63, 1<<63-1, nil)
+	require.ErrorContains(t, err, "over more than 290 years")
+}

@@ -1,0 +1,357 @@
+package tiered
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"runtime/debug"
+	"slices"
+	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/util/annotations"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/readcost"
+	"github.com/duramendb/duramen/internal/samplemerge"
+	"github.com/duramendb/duramen/tenant"
+)
+
+// ErrClosed means that a querier was used after its Close.
+var ErrClosed = errors.New("querier is closed")
+
+// errOtherTenant means that one querier was asked for two tenants: a fault of the caller.
+var errOtherTenant = errors.New("querier belongs to another tenant")
+
+// Accountant enforces the series and memory limits of a query. If a method returns an error, the
+// read fails with that error.
+type Accountant interface {
+	// CountSeries counts a series that the caller releases before it reads the next series.
+	CountSeries(storage.ChunkSeries) error
+	// HoldSeries counts a series that the caller keeps in memory.
+	HoldSeries(storage.ChunkSeries) error
+	// LimitLabelHints lowers the limit in hints, which may be nil, according to the available memory.
+	LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints
+	// HoldStrings counts the label names or values that the two tiers returned.
+	HoldStrings(recent, store []string) error
+	// Checkpoint returns a function that resets the counts to their current values.
+	Checkpoint() (restore func())
+}
+
+// Querier is a storage.Querier over both tiers. It takes the tenant from the context of its first
+// call. Only one goroutine may use it, because a querier of a TSDB head has the same restriction.
+type Querier struct {
+	storage    *Storage
+	mint, maxt int64
+	accountant Accountant
+	cacheable  bool
+
+	tenantID   string // of the first plan; empty until there is one
+	planned    bool   // tiers is open
+	tiers      tiers
+	attempt    *Attempt        // that the plan was made for
+	olderPlans []tiers         // which what has been answered may need until Close
+	stable     []StableQuerier // all that were opened, including those of discarded plans
+	spans      []*tierSpan     // of the Selects
+	cancels    []context.CancelFunc
+	closed     bool
+}
+
+// NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.
+//
+// Set cacheable if the result may be cached. The querier then returns sorted series, moves the
+// boundary between the tiers less often, and prefers the same replicas for each query.
+func (s *Storage) NewQuerier(mint, maxt int64, accountant Accountant, cacheable bool) *Querier {
+	return &Querier{storage: s, mint: mint, maxt: maxt, accountant: accountant, cacheable: cacheable}
+}
+
+// Plan pins a manifest and opens both tiers for an attempt. It reports whether it made a new plan,
+// which it does on the first call and once for each retry. If ingesters report that the plan is
+// outdated, Plan starts over with a fresh manifest. After an error, the next call tries again.
+//
+// Reads use the latest plan. If there is none, they plan a first attempt.
+func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err error) {
+	id, err := tenant.FromContext(ctx)
+	switch {
+	case err != nil:
+		return false, err
+	case q.closed:
+		return false, ErrClosed
+	case q.tenantID != "" && q.tenantID != id:
+		return false, fmt.Errorf("query tenant %s: %w", id, errOtherTenant)
+	// A plan on a fresh manifest does not become better when it is made again because a block was gone.
+	case q.planned && (attempt.Number == 1 || attempt == q.attempt || !attempt.Interrupted && q.attempt.FreshManifest):
+		return false, nil
+	case q.planned:
+		q.olderPlans, q.planned = append(q.olderPlans, q.tiers), false
+	}
+	q.tiers, err = q.open(ctx, id, attempt.FreshManifest)
+	for errors.Is(err, errOldPlan) && attempt.Number < MaxAttempts && ctx.Err() == nil { // nothing of this plan has been read
+		attempt.Number++
+		q.storage.metrics.replans.Inc()
+		q.storage.log.DebugContext(ctx, "planning query again", "tenant", id, "attempt", attempt.Number, "err", err)
+		q.tiers, err = q.open(ctx, id, true)
+	}
+	if err != nil {
+		return false, err
+	}
+	q.tenantID, q.planned, q.attempt = id, true, attempt
+	return true, nil
+}
+
+// currentPlan returns the tiers of the latest plan, and plans a first attempt if there is none.
+func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
+	attempt := q.attempt
+	if !q.planned {
+		attempt = &Attempt{Number: 1}
+	}
+	_, err := q.Plan(ctx, attempt)
+	return q.tiers, err
+}
+
+// RetentionStart returns the oldest timestamp that the latest plan shows, or math.MinInt64.
+func (q *Querier) RetentionStart() int64 { return q.tiers.retained }
+
+// HasDeletions reports whether a series deletion overlaps the time range of the latest plan.
+func (q *Querier) HasDeletions() bool { return !q.tiers.hidden.Empty() }
+
+// Close closes both tiers. Further calls do nothing.
+func (q *Querier) Close() error {
+	if q.closed {
+		return nil
+	}
+	q.closed = true
+	for _, s := range q.spans {
+		s.end(nil)
+	}
+	for _, cancel := range q.cancels {
+		cancel()
+	}
+	var err error
+	if q.planned {
+		err = q.tiers.Close()
+	}
+	for _, o := range q.olderPlans {
+		err = errors.Join(err, o.Close())
+	}
+	return err
+}
+
+// storeContext returns the context for a call of the store, which ends before that of the query, and at Close.
+func (q *Querier) storeContext(ctx context.Context) context.Context {
+	ctx, cancel := beforeDeadline(ctx)
+	q.cancels = append(q.cancels, cancel)
+	return ctx
+}
+
+// LabelValues returns the values of a label in order. Unlike Prometheus' they stay valid after Close.
+func (q *Querier) LabelValues(
+	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
+	return q.union(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
+		[]string, annotations.Annotations, error,
+	) {
+		return querier.LabelValues(ctx, name, hints, slices.Clone(matchers)...)
+	})
+}
+
+// LabelNames returns the names of all labels in order. Unlike Prometheus' they stay valid after Close: the HTTP API
+// closes the querier before it writes them.
+func (q *Querier) LabelNames(
+	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
+	return q.union(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
+		[]string, annotations.Annotations, error,
+	) {
+		return querier.LabelNames(ctx, hints, slices.Clone(matchers)...)
+	})
+}
+
+// union asks both tiers for names or values and returns the distinct answers in order, at most as many as hints allow. Strings
+// are copied: those of an ingester may lie in a mapped file, which is unmapped some time after Close.
+func (q *Querier) union(
+	ctx context.Context, hints *storage.LabelHints,
+	ask func(context.Context, storage.ChunkQuerier, *storage.LabelHints) ([]string, annotations.Annotations, error),
+) (all []string, warnings annotations.Annotations, err error) {
+	type answer struct {
+		values   []string
+		warnings annotations.Annotations
+		err      error
+	}
+	tiers, err := q.currentPlan(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	narrowed := q.accountant.LimitLabelHints(hints)
+	contexts := [2]context.Context{ctx, q.storeContext(ctx)}
+	recent, store := askBoth(ctx, tiers, func(of tier, querier storage.ChunkQuerier) (a answer) {
+		a.values, a.warnings, a.err = ask(contexts[of], querier, narrowed)
+		return a
+	}, func(err error) answer { return answer{err: err} })
+	if err := cmp.Or(recent.err, store.err); err != nil { // the same one whoever was faster
+		return nil, nil, err
+	}
+	if err := q.accountant.HoldStrings(recent.values, store.values); err != nil {
+		return nil, nil, err
+	}
+	all = copyStrings(recent.values)
+	if tiers.both {
+		all = append(all, store.values...)
+		slices.Sort(all)
+		all = slices.Compact(all)
+	}
+	warnings = withWarnings(withWarnings(recent.warnings, store.warnings), tiers.warnings)
+	if hints != nil && hints.Limit > 0 && len(all) > hints.Limit {
+		all = all[:hints.Limit]
+	}
+	return all, warnings, nil
+}
+
+// copyStrings copies all strings into one piece of memory.
+func copyStrings(values []string) []string {
+	if values == nil {
+		return nil
+	}
+	all, out := strings.Join(values, ""), make([]string, len(values))
+	for i, v := range values {
+		out[i], all = all[:len(v)], all[len(v):]
+	}
+	return out
+}
+
+// tier numbers the two sources of a query.
+type tier int
+
+const (
+	recentTier tier = iota
+	storeTier
+)
+
+// askBoth asks the two tiers at the same time and waits for both: the store in a goroutine of its own, recent data in the
+// caller's, which is the only one that may use its querier. A panic over a block fails the query and not the process.
+func askBoth[A any](ctx context.Context, t tiers, ask func(tier, storage.ChunkQuerier) A, failed func(error) A) (recent, store A) {
+	if !t.both {
+		return ask(recentTier, t.recent), store
+	}
+	done := make(chan struct{})
+	defer func() { <-done }()
+	go func() {
+		defer close(done)
+		defer func() {
+			if p := recover(); p != nil {
+				store = failed(errkind.New(errkind.Internal, "query blocks: panic: %v\n%s", p, debug.Stack()))
+			}
+		}()
+		store = ask(storeTier, t.store)
+	}()
+	recent = ask(recentTier, t.recent)
+	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
+	<-done
+	return recent, store
+}
+
+// CheckLength returns an error if a selection with these hints would exceed the tenant's maximum
+// query length. Every selection performs this check. Call it before Plan to fail without any I/O.
+func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) error {
+	id, err := tenant.FromContext(ctx)
+	if err != nil {
+		return nil //nolint:nilerr // Plan reports the missing tenant.
+	}
+	return checkLength(q.storage.limits, id, q.storage.cfg.LookbackDelta, q.mint, q.maxt, hints)
+}
+
+// SelectUntrimmed returns the merged series of both tiers, in any order. Chunks may have samples
+// outside [mint, maxt] and before RetentionStart, which the caller must skip.
+func (q *Querier) SelectUntrimmed(ctx context.Context, mint, maxt int64, matchers []*labels.Matcher) storage.ChunkSeriesSet {
+	return q.selectBoth(ctx, false, &storage.SelectHints{Start: mint, End: maxt}, matchers, q.accountant.CountSeries)
+}
+
+// selectBoth returns the series of both tiers, merged. An error of either is the set's. One over a limit is refused before
+// anything is opened. count is asked about each series.
+func (q *Querier) selectBoth(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher, count func(storage.ChunkSeries) error,
+) storage.ChunkSeriesSet {
+	if err := q.CheckLength(ctx, hints); err != nil {
+		return storage.ErrChunkSeriesSet(err)
+	}
+	from, err := q.currentPlan(ctx)
+	if err != nil {
+		return storage.ErrChunkSeriesSet(err)
+	}
+	wanted := storage.SelectHints{Start: q.mint, End: q.maxt}
+	if hints != nil {
+		wanted = *hints
+	}
+	wanted.DisableTrimming = true                                                   // the callers bound what is read of a chunk
+	if wanted.Start = max(wanted.Start, from.retained); wanted.Start > wanted.End { // in a TSDB hints decide what is read
+		return &checkedSet{}
+	}
+	spans := q.startSelects(ctx, from.both, matchers)
+	merged, store := askBoth(ctx, from, func(of tier, querier storage.ChunkQuerier) storage.ChunkSeriesSet {
+		hints := wanted
+		return traced(ctx, spans[of], querier.Select(spans[of].ctx, sorted || from.both || q.cacheable, &hints, slices.Clone(matchers)...))
+	}, storage.ErrChunkSeriesSet)
+	merged = from.hidden.FilterChunks(merged)
+	if from.both {
+		// Chunks come whole, but from the cut on the answer is the ingesters' alone: deletions hide other samples of a block than of theirs.
+		store = &trimmedSet{store, math.MinInt64, from.storeMaxt}
+		merged = samplemerge.Sets([]storage.ChunkSeriesSet{merged, store}, wanted.Limit)
+	}
+	return &checkedSet{ChunkSeriesSet: merged, ctx: ctx, check: count, warnings: from.warnings}
+}
+
+// Select implements storage.Querier. If ListsSeries(hints) is true, Select reads all series before
+// it returns, so that the caller can check Err and retry.
+func (q *Querier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.SeriesSet {
+	if ListsSeries(hints) {
+		return q.list(ctx, sorted, hints, matchers)
+	}
+	return q.samples(ctx, sorted, hints, matchers)
+}
+
+// samples selects series that the caller keeps until it has read their samples.
+func (q *Querier) samples(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
+) storage.SeriesSet {
+	whole := storage.SelectHints{Start: q.mint, End: q.maxt}
+	if hints != nil {
+		whole = *hints
+	}
+	mint, maxt := max(q.mint, whole.Start), min(q.maxt, whole.End)
+	set := q.selectBoth(ctx, sorted, &whole, matchers, q.accountant.HoldSeries)
+	return samplemerge.SampleSet(set, max(mint, q.tiers.retained), maxt, readcost.Of(ctx))
+}
+
+// SelectChunks is the Select of a storage.ChunkQuerier. Each series is let go before the next. Chunks at the borders are cut unless hints say that
+// it is not needed.
+func (q *Querier) SelectChunks(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.ChunkSeriesSet {
+	asked := storage.SelectHints{Start: q.mint, End: q.maxt}
+	if hints != nil {
+		asked = *hints
+	}
+	asked.Func = "" // "series" asks for no samples, which here is not what it means
+	set := q.selectBoth(ctx, sorted, &asked, matchers, q.accountant.CountSeries)
+	mint, maxt := max(q.mint, asked.Start), min(q.maxt, asked.End)
+	if asked.DisableTrimming {
+		mint, maxt = math.MinInt64, math.MaxInt64
+	}
+	return &trimmedSet{set, max(mint, q.tiers.retained), maxt}
+}
+
+// trimmedSet cuts chunks.
+type trimmedSet struct {
+	storage.ChunkSeriesSet
+
+	mint, maxt int64
+}
+
+func (s *trimmedSet) At() storage.ChunkSeries {
+	return samplemerge.Trim(s.ChunkSeriesSet.At(), s.mint, s.maxt)
+}

@@ -1,0 +1,101 @@
+package tiered
+
+import (
+	"context"
+	"slices"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+	"github.com/prometheus/prometheus/tsdb/chunkenc"
+	"github.com/prometheus/prometheus/util/annotations"
+)
+
+// ListsSeries reports whether hints, which may be nil, request only the labels of series.
+func ListsSeries(hints *storage.SelectHints) bool { return hints != nil && hints.Func == "series" }
+
+// list returns the labels of the matching series, without series whose samples are all deleted.
+func (q *Querier) list(
+	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
+) storage.SeriesSet {
+	found, warnings, err := q.listOnce(ctx, sortSeries, hints, matchers)
+	if err != nil {
+		return storage.ErrSeriesSet(err)
+	}
+	if q.tiers.hidden.Empty() {
+		return &seriesList{left: found, warnings: warnings}
+	}
+	shown, err := q.withoutDeleted(ctx, found, hints, matchers)
+	if err == nil && len(shown) < len(found) && hints.Limit > 0 {
+		// The limit counted what is hidden: once more, and it is applied to what is shown.
+		every := *hints
+		every.Limit = 0
+		if found, warnings, err = q.listOnce(ctx, true, &every, matchers); err != nil {
+			return storage.ErrSeriesSet(err)
+		}
+		shown, err = q.withoutDeleted(ctx, found, &every, matchers)
+		shown = shown[:min(len(shown), hints.Limit)]
+	}
+	if err != nil {
+		return storage.ErrSeriesSet(err)
+	}
+	return &seriesList{left: shown, warnings: warnings}
+}
+
+func (q *Querier) listOnce(
+	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
+) (found []storage.Series, _ annotations.Annotations, _ error) {
+	set := q.selectBoth(ctx, sortSeries, hints, matchers, q.accountant.HoldSeries)
+	for set.Next() {
+		found = append(found, storage.NewListSeries(set.At().Labels(), nil))
+	}
+	return found, set.Warnings(), set.Err()
+}
+
+// fewSelectors is how many selectors of deletions are asked about one by one.
+const fewSelectors = 8
+
+// withoutDeleted returns the listed series without those whose samples in the range of the hints are all deleted. Lists come
+// from indexes, which do not know that. The samples of series that a deletion means are read for it, and of no others
+// unless many selectors mean some.
+func (q *Querier) withoutDeleted(
+	ctx context.Context, listed []storage.Series, hints *storage.SelectHints, matchers []*labels.Matcher,
+) ([]storage.Series, error) {
+	hidden := q.tiers.hidden
+	var meant []labels.Labels
+	for _, s := range listed {
+		if len(hidden.Intervals(s.Labels())) > 0 {
+			meant = append(meant, s.Labels())
+		}
+	}
+	if len(meant) == 0 {
+		return listed, nil
+	}
+	asked := hidden.SelectorsOf(meant)
+	if len(asked) > fewSelectors {
+		asked = [][]*labels.Matcher{nil}
+	}
+	read := *hints
+	read.Func, read.Limit = "", 0
+	shown := map[string]bool{} // by the labels of those that are meant
+	for _, also := range asked {
+		restore := q.accountant.Checkpoint() // they have been counted
+		set := q.samples(ctx, false, &read, slices.Concat(matchers, also))
+		var it chunkenc.Iterator
+		for set.Next() {
+			it = set.At().Iterator(it)
+			if it.Next() != chunkenc.ValNone {
+				shown[string(set.At().Labels().Bytes(nil))] = true
+			} else if err := it.Err(); err != nil {
+				return nil, err
+			}
+		}
+		if err := set.Err(); err != nil {
+			return nil, err
+		}
+		restore()
+	}
+	return slices.DeleteFunc(slices.Clone(listed), func(s storage.Series) bool {
+		lset := s.Labels()
+		return len(hidden.Intervals(lset)) > 0 && !shown[string(lset.Bytes(nil))]
+	}), nil
+}

@@ -1,0 +1,144 @@
+// Package tiered reads a tenant's samples from two tiers: ingesters and blocks in the bucket.
+//
+// A Querier pins one manifest version, divides its time range between the tiers and merges their
+// series. It returns every acknowledged sample exactly once, or an error. Admission, memory limits
+// and the retry of failed reads belong to package engine. See ingesterapi.PinnedManifest for the
+// contract with ingesters, and package chunkstore/reader for the blocks.
+package tiered
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/oklog/ulid/v2"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/chunkstore/manifest"
+	"github.com/duramendb/duramen/chunkstore/tombstone"
+	"github.com/duramendb/duramen/internal/ingesterapi"
+	"github.com/duramendb/duramen/internal/wallclock"
+)
+
+// Recent answers from what ingesters hold. For a view it owes every sample with t ≥ view.Cut and, at any t, every
+// sample that manifest view.Version does not list; more is welcome, the merge is exact. The querier that it returns is
+// used by one goroutine and closed by it; Held says whether the answer still completes the view.
+type Recent interface {
+	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+		storage.ChunkQuerier, ingesterapi.Held, error)
+}
+
+// ReplicatedRecent is an optional interface of a Recent that can choose between replicas. Storage
+// uses it for queries whose result will be cached.
+type ReplicatedRecent interface {
+	// StableChunkQuerier is like Recent.ChunkQuerier, but prefers the same replicas for every query of
+	// a tenant. A cached result stays valid only while the same replicas report the same write counts.
+	StableChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+		StableQuerier, ingesterapi.Held, error)
+}
+
+// StableQuerier is the querier of a ReplicatedRecent.
+type StableQuerier interface {
+	storage.ChunkQuerier
+	// Cacheable reports whether the write counts in Held.Stored describe all series returned so far.
+	// It is false if other replicas responded, if samples may be missing, or if a replica does not
+	// count its writes. It may be called after Close.
+	Cacheable() bool
+}
+
+// Store answers from exactly the given blocks, without what those of the hidden deletions mean that concern a block, or
+// with an error. It keeps to [mint, maxt] whatever the hints say.
+type Store interface {
+	ChunkQuerier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (
+		storage.ChunkQuerier, error)
+}
+
+// Manifests says which blocks a tenant has and what was deleted of them. Current is the newest version known, and asks the
+// bucket for one only when none is; Refresh asks it for newer ones.
+type Manifests interface {
+	// Known is the manifest that is in memory, or nil. It asks nobody.
+	Known(tenant string) *manifest.Manifest
+	// Unlisted names a complete block of a tenant without a manifest that nobody has looked at yet, the zero ULID for none.
+	Unlisted(ctx context.Context, tenant string) (ulid.ULID, error)
+	Current(ctx context.Context, tenant string) (*manifest.Manifest, error)
+	Refresh(ctx context.Context, tenant string) (*manifest.Manifest, error)
+	// NewestVersion is the highest version that is known or was announced since the last Refresh. NoteVersion notes one that
+	// another process has written.
+	NewestVersion(tenant string) uint64
+	NoteVersion(tenant string, version uint64)
+}
+
+// Limits provides per-tenant limits. Zero means no limit. Limits may change at run time.
+type Limits interface {
+	// MaxQueryLength is the longest time range that one selector may read.
+	MaxQueryLength(tenantID string) time.Duration
+	// RetentionPeriod is the maximum age of the samples that queries return.
+	RetentionPeriod(tenantID string) time.Duration
+}
+
+// Config holds the settings of a Storage.
+type Config struct {
+	// LookbackDelta is added to Limits.MaxQueryLength, because PromQL adds it to every selector.
+	LookbackDelta time.Duration
+	// ClockCheck must accept the current time before retention hides any samples.
+	ClockCheck wallclock.Check
+}
+
+// Storage creates queriers over both tiers and keeps the manifests of queried tenants up to date.
+// It is safe for concurrent use.
+type Storage struct {
+	cfg       Config
+	recent    Recent
+	store     Store
+	manifests *manifestTracker
+	limits    Limits
+	now       func() time.Time
+	log       *slog.Logger
+	metrics   *metrics
+}
+
+// New returns a Storage. It starts no goroutine.
+func New(
+	cfg Config, recent Recent, store Store, manifests Manifests, limits Limits, now func() time.Time,
+	log *slog.Logger, reg prometheus.Registerer,
+) *Storage {
+	m := newMetrics(reg)
+	return &Storage{
+		cfg: cfg, recent: recent, store: store, manifests: newManifestTracker(manifests, now, m), limits: limits,
+		now: now, log: log, metrics: m,
+	}
+}
+
+// Run polls the manifests of recently queried tenants until ctx is done. Without Run, queries
+// refresh the manifests themselves.
+func (s *Storage) Run(ctx context.Context) error { return s.manifests.run(ctx) }
+
+// NeedsBucket reports whether a query that starts at mint is expected to read from the bucket.
+func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
+	cut, _, _ := s.manifests.cut(tenantID, false)
+	return mint < cut
+}
+
+// Deletions returns the tenant's series deletions that overlap [mint, maxt]. If the bucket is
+// unavailable, it uses the manifest in memory.
+func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int64) (*tombstone.Set, error) {
+	m, _ := s.manifests.peek(ctx, tenantID)
+	return s.manifests.deletions(m, mint, maxt)
+}
+
+// NewestManifest reads the tenant's newest manifest from the bucket. It returns an error of kind
+// Gone if the tenant is marked for deletion: a series deletion recorded in that state would take
+// effect if the tenant were restored.
+func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
+	m, err := s.manifests.source.Refresh(ctx, tenantID)
+	if err == nil {
+		err = refuseDeleted(tenantID, m)
+	}
+	return m, err
+}
+
+// CheckUnlisted returns an error if a tenant without a manifest has blocks in the bucket.
+func (s *Storage) CheckUnlisted(ctx context.Context, tenantID string) error {
+	return s.manifests.refuseUnlisted(ctx, tenantID)
+}

@@ -1,0 +1,85 @@
+package tiered
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/prometheus/prometheus/model/labels"
+	"github.com/prometheus/prometheus/storage"
+
+	"github.com/duramendb/duramen/internal/errkind"
+	"github.com/duramendb/duramen/internal/tracing"
+)
+
+// describePlan says in the span of a plan what was decided, and ends it.
+func describePlan(span tracing.Span, tenantID string, p plan, err error) {
+	span.String("tenant", tenantID)
+	span.Int("cut_ms", p.view.Cut)
+	span.Int("version", int64(p.view.Version))
+	span.Int("blocks", int64(len(p.blocks)))
+	span.Fail(err)
+	span.End()
+}
+
+// tierSpan is the span of a Select on one tier, until its series have been listed. Samples in blocks are read later, by
+// whoever iterates over the series: spans of the bucket below this one may follow its end.
+type tierSpan struct {
+	ctx    context.Context //nolint:containedctx // it lives as long as the Select that it is made for
+	span   tracing.Span
+	series int64
+	ended  bool
+}
+
+func (s *tierSpan) end(err error) {
+	if s.ended {
+		return
+	}
+	s.ended = true
+	s.span.Int("series", s.series)
+	var kinded *errkind.Error
+	switch {
+	case err == nil:
+	case errors.As(err, &kinded):
+		s.span.Fail(kinded)
+	default:
+		s.span.FailBecause(err.Error())
+	}
+	s.span.End()
+}
+
+// startSelects makes the contexts of a Select on both tiers, and begins their spans. Close ends what was not read to its end.
+func (q *Querier) startSelects(ctx context.Context, both bool, matchers []*labels.Matcher) [2]*tierSpan {
+	spans := [2]*tierSpan{{ctx: ctx}, {ctx: ctx}}
+	if both {
+		spans[storeTier].ctx = q.storeContext(ctx)
+	}
+	if !tracing.Current(ctx).Recording() {
+		return spans
+	}
+	text := make([]string, len(matchers))
+	for i, m := range matchers {
+		text[i] = m.String()
+	}
+	for i, name := range []string{"querier.select_recent", "querier.select_store"} {
+		if i == int(storeTier) && !both {
+			break
+		}
+		s := spans[i]
+		s.ctx, s.span = tracing.Start(s.ctx, name)
+		s.span.String("matchers", strings.Join(text, ","))
+		q.spans = append(q.spans, s)
+	}
+	return spans
+}
+
+// traced counts the series of a set, and ends the span behind the last.
+func traced(ctx context.Context, s *tierSpan, from storage.ChunkSeriesSet) storage.ChunkSeriesSet {
+	if !s.span.Recording() {
+		return from
+	}
+	return &checkedSet{ChunkSeriesSet: from, ctx: ctx, end: s.end, check: func(storage.ChunkSeries) error {
+		s.series++
+		return nil
+	}}
+}
