@@ -19,7 +19,7 @@ func TestRepairKeepsMinFreeBytes(t *testing.T) {
 	before := keys(t, w.bkt)
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: dir, MinFreeBytes: 1 << 60}}, w.bkt, w.request())
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	require.ErrorContains(t, err, "are to stay free")
+	require.ErrorContains(t, err, "must stay free")
 	require.Equal(t, before, keys(t, w.bkt))
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)

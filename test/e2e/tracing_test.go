@@ -234,5 +234,5 @@ func TestACollectorThatIsAwayCostsNothingButSpans(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, dropped)
 	require.NoError(t, n.Terminate(30*time.Second), "the stop does not wait for a collector")
-	require.Equal(t, 1, strings.Count(n.LogTail(1<<20), "spans not exported"), n.LogTail(3000))
+	require.Equal(t, 1, strings.Count(n.LogTail(1<<20), "span export failed"), n.LogTail(3000))
 }

@@ -476,7 +476,7 @@ func TestEnsureRequiresFreeDiskSpace(t *testing.T) {
 	f.ensurer.cfg.ReserveBytes = 1 << 60
 	_, err := f.ensure()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	require.ErrorContains(t, err, "1152921504606846976 are to stay free")
+	require.ErrorContains(t, err, "1152921504606846976 must stay free")
 	require.Zero(t, f.reads())
 	f.ensurer.cfg.ReserveBytes = 1
 	f.requireEnsured()
