@@ -55,7 +55,8 @@ func TestUnknownReferenceIsStaleAsAWhole(t *testing.T) {
 func TestRepeatedSeriesInOneBatch(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
-	// Neither the second of two descending samples nor one of two values at one time may vanish between Append and Commit.
+	// Commit must not silently drop the second of two descending samples, or one of two values at
+	// the same timestamp.
 	r := f.push(new(batch).floats(named("x"), 1, t0+1000).floats(named("x"), 1, t0).floats(named("x"), 5, t0+1000).
 		floats(named("x"), 1, t0+1000, t0+2000, t0+1500))
 	require.Equal(t, 5, r.Floats)
@@ -128,7 +129,7 @@ func TestEqualHistogramsAreFoundInAChunkThatGrew(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	b := &batch{}
-	for i := range 3 { // each has other buckets, so Prometheus adds empty ones to the first
+	for i := range 3 { // Each histogram has different buckets, so Prometheus adds empty buckets to the earlier ones.
 		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t0 + int64(i), H: testHistogram(1, i)})
 	}
 	b.end(ingesterapi.Series{Labels: named("x")})

@@ -33,7 +33,8 @@ func benchLabels(i int) labels.Labels {
 		"pod", fmt.Sprintf("cart-%d", i/100), "container", "cart", "code", "200", "method", "GET", "path", "/cart/checkout")
 }
 
-// benchBatches are batches of 2,000 series that cover 100,000.
+// benchBatches returns batches of size series each, which together cover the given number of
+// series.
 func benchBatches(series, size int) []*batch {
 	var out []*batch
 	for i := 0; i < series; i += size {
@@ -46,14 +47,16 @@ func benchBatches(series, size int) []*batch {
 	return out
 }
 
-// stamp gives all samples the time t and a value that changes.
+// setTimestamp sets the timestamp of all float samples in b to t, and gives them values that depend
+// on t.
 func stamp(b *batch, t int64) {
 	for i := range b.Floats {
 		b.Floats[i].T, b.Floats[i].V = t, float64(t/1000+int64(i))
 	}
 }
 
-// BenchmarkPush appends floats to 100,000 series in batches of 2,000, WAL on; a time unit is a batch.
+// BenchmarkPush appends floats to 100,000 series with the WAL enabled. One operation is a batch of
+// 2,000 samples.
 func BenchmarkPush(b *testing.B) {
 	const series, size = 100_000, 2000
 	for _, mode := range []string{"ref", "labels"} {
@@ -88,8 +91,8 @@ func BenchmarkPush(b *testing.B) {
 	}
 }
 
-// BenchmarkPushRetried sends a request of 2,000 samples again that is held in full: once as the newest of each series,
-// once with newer samples behind it.
+// BenchmarkPushRetried measures the retry of a request whose 2,000 samples are all stored. In one
+// case they are the newest samples of their series, and in the other case newer samples follow.
 func BenchmarkPushRetried(b *testing.B) {
 	for _, newer := range []int{0, 100} {
 		b.Run(fmt.Sprintf("newer=%d", newer), func(b *testing.B) {
@@ -113,8 +116,8 @@ func BenchmarkPushRetried(b *testing.B) {
 	}
 }
 
-// TestPushAllocatesNothingPerSample guards the pooled state of a push: a batch of floats by reference takes a fixed number
-// of allocations, most of them Prometheus's appender.
+// TestPushAllocatesNothingPerSample checks that a batch of floats by reference needs a fixed number
+// of allocations. Most of them come from Prometheus' appender.
 func TestPushAllocatesNothingPerSample(t *testing.T) {
 	f := newFixture(t)
 	x := benchBatches(2000, 2000)[0]

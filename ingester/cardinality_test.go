@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestCardinality: with a selector that all series match the numbers are those without one, which are counted in another way.
+// TestCardinality checks that a selector that matches all series gives the same result as no
+// selector, which takes a different code path.
 func TestCardinality(t *testing.T) {
 	f := newFixture(t)
 	b := &batch{}

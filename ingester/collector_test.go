@@ -12,7 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestHoldings follows the gauges through a sample's instance: in memory, in a block that cannot be shipped, in the bucket.
+// TestCollectorGauges checks the gauges while samples are in the head, in a block that cannot be
+// uploaded, and in the bucket.
 func TestHoldings(t *testing.T) {
 	f := newFixture(t)
 	reg := prometheus.NewPedanticRegistry()
@@ -50,7 +51,7 @@ func TestHoldings(t *testing.T) {
 	f.catalog.fail(errors.New("away"))
 	_, err := f.Flush(context.Background(), "a", true)
 	require.Error(t, err)
-	f.clock.advance(max(0, time.Since(testStart)) + time.Hour) // a block is dated by the real clock
+	f.clock.advance(max(0, time.Since(testStart)) + time.Hour) // The ID of a block contains the real time.
 	got = gauges()
 	require.EqualValues(t, 2, got["local_blocks"], "before and after the border")
 	require.EqualValues(t, 2, got["unshipped_blocks"])

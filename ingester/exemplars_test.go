@@ -19,8 +19,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// exemplars adds an entry that has exemplars at the given milliseconds and no sample, as senders' queues make them. The
-// label tells them apart.
+// exemplars adds an entry with exemplars at the given timestamps and no samples, as remote-write
+// clients send it. Each exemplar has a distinct label.
 func (b *batch) exemplars(s ingesterapi.Series, ts ...int64) *batch {
 	for _, t := range ts {
 		b.Exemplars = append(b.Exemplars, exemplarAt(t))
@@ -34,7 +34,7 @@ func exemplarAt(t int64) ingesterapi.Exemplar {
 
 func labelled(lset labels.Labels) ingesterapi.Series { return ingesterapi.Series{Labels: lset} }
 
-// readExemplars returns the times of all exemplars of the tenant "a" by series.
+// readExemplars returns the timestamps of all exemplars of tenant "a", by series.
 func (f *fixture) readExemplars() map[string][]int64 {
 	f.t.Helper()
 	found, err := f.Exemplars(context.Background(), "a", math.MinInt64, math.MaxInt64, nil)
@@ -71,7 +71,8 @@ func TestExemplarsWithoutSamples(t *testing.T) {
 	require.Equal(t, 3.0, testutil.ToFloat64(f.metrics.exemplars))
 }
 
-// TestExemplarsBeforeAnySample: a head that is empty takes its bounds from samples, never from an exemplar that it drops.
+// TestExemplarsBeforeAnySample checks that a dropped exemplar does not initialize the time range of
+// an empty head.
 func TestExemplarsBeforeAnySample(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -82,7 +83,7 @@ func TestExemplarsBeforeAnySample(t *testing.T) {
 	require.False(t, f.life().needsCompaction())
 }
 
-// TestExemplarsRepeated: what a sender repeats is held and counts as written, and is not there twice.
+// TestDuplicateExemplars checks that resent exemplars count as written, and are stored only once.
 func TestExemplarsRepeated(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -96,7 +97,8 @@ func TestExemplarsRepeated(t *testing.T) {
 	require.Len(t, f.readExemplars()[`{__name__="x"}`], 3)
 }
 
-// TestExemplarsOutOfOrder: within the tenant's window an older one is taken, behind it none is.
+// TestExemplarsOutOfOrder checks that an older exemplar is accepted only within the tenant's
+// out-of-order window.
 func TestExemplarsOutOfOrder(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -106,13 +108,14 @@ func TestExemplarsOutOfOrder(t *testing.T) {
 	require.Zero(t, f.push(new(batch).exemplars(labelled(named("x")), t0-window)).Exemplars)
 	require.Equal(t, 1.0, f.dropped(dropOutOfOrder))
 
-	// The first of this batch makes the second one too old, which only Commit finds.
+	// The first exemplar of this batch makes the second one too old, which only Commit detects.
 	require.Equal(t, 1, f.push(new(batch).exemplars(labelled(named("x")), t0+window, t0-1)).Exemplars)
 	require.Equal(t, 2.0, f.dropped(dropOutOfOrder))
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0 - window + 1, t0, t0 + window}}, f.readExemplars())
 }
 
-// TestExemplarsBesideSamples: what becomes of a sample, even the last of its entry, says nothing of its exemplar.
+// TestExemplarsAreIndependentOfSamples checks that rejecting a sample does not drop the exemplar in
+// the same entry, and vice versa.
 func TestExemplarsBesideSamples(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -120,7 +123,7 @@ func TestExemplarsBesideSamples(t *testing.T) {
 	f.limits.change(func(l *testLimits) { l.series = 1 })
 	b := &batch{}
 	b.Exemplars = append(b.Exemplars, exemplarAt(t0))
-	b.floats(named("x"), 2, t0) // another value at the same time
+	b.floats(named("x"), 2, t0) // This conflicts with the stored value.
 	b.Exemplars = append(b.Exemplars, exemplarAt(t0))
 	b.floats(named("over the limit"), 1, t0)
 	r := f.push(b)
@@ -136,7 +139,8 @@ func TestExemplarsBesideSamples(t *testing.T) {
 	require.Equal(t, 1.0, f.dropped(dropInvalid))
 }
 
-// TestExemplarsByLostReference: an entry whose reference names nothing is asked for again, like one with samples.
+// TestExemplarsWithUnknownReferenceAreStale checks that an entry with only exemplars and an unknown
+// reference is reported as stale, like an entry with samples.
 func TestExemplarsByLostReference(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -157,7 +161,8 @@ func TestExemplarsByLostReference(t *testing.T) {
 	require.Zero(t, f.dropped(dropUnknownSeries))
 }
 
-// TestExemplarsSurvive: replay restores the ring up to the tenant's limit, and a ring without exemplars is given back.
+// TestExemplarsSurviveRestart checks that the WAL replay restores exemplars up to the tenant's
+// limit, and that a tenant without exemplars allocates no exemplar storage.
 func TestExemplarsSurvive(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -216,7 +221,7 @@ func TestExemplarsSelect(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }
 
-// instance returns the open instance of the tenant "a".
+// openInstance returns the open TSDB of tenant "a".
 func (f *fixture) life() *tsdbInstance {
 	t := f.tenants.byID["a"]
 	t.mu.Lock()

@@ -22,14 +22,14 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestFlushUnderLoad cuts blocks at the newest sample as fast as it can while several senders write ascending samples to
-// many series, and counts: each acknowledged sample is there exactly once, at every moment.
+// TestFlushUnderLoad flushes continuously while several clients write ascending samples to many
+// series. Every acknowledged sample must be visible exactly once at all times.
 func TestFlushUnderLoad(t *testing.T) {
 	f := newFixture(t)
-	f.clock.advance(30 * 24 * time.Hour) // nothing is ahead of the clock
+	f.clock.advance(30 * 24 * time.Hour) // No sample is in the future.
 	const senders, series = 3, 60
 	t0 := ms(testStart)
-	var sent [senders]atomic.Int64 // samples of each series that are acknowledged
+	var sent [senders]atomic.Int64 // number of acknowledged samples per series
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 	defer cancel()
 	f.push(new(batch).floats(named("first"), 1, t0))
@@ -40,7 +40,7 @@ func TestFlushUnderLoad(t *testing.T) {
 			for n := int64(0); ctx.Err() == nil; n++ {
 				b := &batch{}
 				for i := range series {
-					// A step of 20 s crosses a block border now and then.
+					// With a step of 20 seconds, the samples cross block boundaries.
 					b.floats(named(fmt.Sprintf("s%d_%d", sender, i)), float64(n), t0+n*20_000)
 				}
 				err := f.send(b, r)
@@ -49,7 +49,8 @@ func TestFlushUnderLoad(t *testing.T) {
 					return
 				}
 				sent[sender].Add(1)
-				// Senders stay within the out-of-order window of each other, as those of one site do.
+				// Keep the clients within the out-of-order window of each other, like the clients
+				// of one site.
 				for ctx.Err() == nil && n > sent[(sender+1)%senders].Load()+100 {
 					time.Sleep(time.Millisecond)
 				}
@@ -65,7 +66,8 @@ func TestFlushUnderLoad(t *testing.T) {
 			}
 		}
 	})
-	// Truncation waits for readers, half a second at a time: they stop early, so that there are many flushes.
+	// Truncation polls for readers every 500 ms. The reader stops early, so that more flushes fit
+	// into the test.
 	reading, cancel := context.WithTimeout(ctx, 1500*time.Millisecond)
 	defer cancel()
 	work.Go(func() {
@@ -121,7 +123,7 @@ func TestFlushKeepsWhatIsAheadOfTheClock(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, res.Blocks, "nothing is due twice")
 	require.NotNil(t, res.Blocks, "in JSON it is a list")
-	// What arrives behind the cut is late, not lost.
+	// Samples for the flushed time range are stored out of order.
 	r := f.push(new(batch).floats(named("x"), 2, t0-500).floats(named("y"), 2, t0-500, t0-400))
 	require.Equal(t, 3, r.Floats)
 	require.Empty(t, r.Refused)
@@ -155,7 +157,8 @@ func TestFlushWaitsForTheManifest(t *testing.T) {
 	require.Len(t, m.Blocks, 1)
 }
 
-// stallUploads has uploads stand still. entered gets a value for each.
+// stallUploads makes all uploads block until they are canceled. The channel receives a value when
+// an upload starts.
 func stallUploads(f *fixture) (entered <-chan struct{}) {
 	began := make(chan struct{}, 10)
 	f.shipper.Upload = func(ctx context.Context, _ bucket.Bucket, _, _, _ string) (manifest.Block, error) {
@@ -166,7 +169,8 @@ func stallUploads(f *fixture) (entered <-chan struct{}) {
 	return began
 }
 
-// TestFlushEndsWithItsContext although another ship has the turn and the bucket stands still.
+// TestFlushReturnsWhenContextIsCanceled checks that Flush honors its context, both during a stalled
+// upload and while it waits for one.
 func TestFlushEndsWithItsContext(t *testing.T) {
 	f := newFixture(t)
 	entered := stallUploads(f)
@@ -187,7 +191,8 @@ func TestFlushEndsWithItsContext(t *testing.T) {
 	require.ErrorIs(t, <-done, context.Canceled)
 }
 
-// TestStalledShipKeepsNoTenantClosed: a tenant is opened again after a failed write although a ship hangs on its old instance.
+// TestStalledUploadDoesNotBlockReopen checks that a tenant is reopened after a failed write,
+// although an upload of its old TSDB is stalled.
 func TestStalledShipKeepsNoTenantClosed(t *testing.T) {
 	f := newFixture(t)
 	entered := stallUploads(f)

@@ -20,8 +20,9 @@ import (
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// TestSamplesAheadCloseNoTenant: the clock was ahead for one write and is right again. From then on samples of the present are
-// taken, whatever happened in between, and all are read.
+// TestFarFutureSamplesDoNotBlockTenant lets the clock run far ahead for one write, and then
+// corrects it. After each of several intermediate events, current samples must be accepted and all
+// samples must be readable.
 func TestSamplesAheadCloseNoTenant(t *testing.T) {
 	flush := func(f *fixture) {
 		_, err := f.Flush(f.t.Context(), "a", true)
@@ -99,7 +100,8 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 	}
 }
 
-// TestQueryWhileSamplesAheadArePutAside: one that has begun is answered in full, and writes wait for it.
+// TestQueryDuringHeadReset checks that a running query returns complete results while the head is
+// reset, and that writes wait for the query.
 func TestQueryWhileSamplesAheadArePutAside(t *testing.T) {
 	f := newFixture(t)
 	x, now := named("x"), ms(testStart)
@@ -121,14 +123,15 @@ func TestQueryWhileSamplesAheadArePutAside(t *testing.T) {
 	require.Len(t, f.read()[x.String()], 3)
 }
 
-// aheadFor has the clock be wrong while act runs.
+// withClockAhead runs act while the clock is ahead by d.
 func (f *fixture) aheadFor(d time.Duration, act func()) {
 	f.clock.advance(d)
 	defer f.clock.advance(-d)
 	act()
 }
 
-// TestSamplesFarAheadOfARightClock are not taken, for each would close the tenant once more. The sender keeps them.
+// TestFarFutureSamplesAreRejectedIfClockIsTrusted checks that such samples fail with a retryable
+// error. Each accepted one would force another reset of the head.
 func TestSamplesFarAheadOfARightClock(t *testing.T) {
 	f := newFixture(t)
 	x, now := named("x"), ms(testStart)
@@ -139,10 +142,11 @@ func TestSamplesFarAheadOfARightClock(t *testing.T) {
 	require.Equal(t, floatsOf(1, now), f.read()[x.String()])
 }
 
-// TestClockInDoubt: an ingester whose clock may be wrong takes what comes, and puts nothing aside for what comes later.
+// TestFarFutureSamplesAreAcceptedIfClockIsUntrusted checks that an ingester with clock skew accepts
+// far-future samples. It does not reset the head while they are still arriving.
 func TestClockInDoubt(t *testing.T) {
 	f := idleFixture(t)
-	var doubted atomic.Bool // the ingester's own goroutines ask as well
+	var doubted atomic.Bool // The ingester's background goroutines also read this flag.
 	f.doubt = func(time.Time) error {
 		if doubted.Load() {
 			return errors.New("it says 1970")

@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestGCPercentIsRestoredByTheLastUser: garbage is bounded from the first cut or upload to the end of the last one, on a large
-// heap only.
+// TestGCPercentIsRestoredByTheLastUser checks that the GC percentage is lowered from the first
+// begin until the last end, and only on a large heap.
 func TestGCPercentIsRestoredByTheLastUser(t *testing.T) {
 	t.Setenv("GOGC", "")
 	percent := func() int {

@@ -48,7 +48,7 @@ func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	require.NoError(t, f.CheckBlocks())
 
-	// A file in place of the tenant's directory fails the compaction, also for root.
+	// A file in place of the tenant's directory makes the compaction fail, even for root.
 	moved := f.folder() + ".moved"
 	require.NoError(t, os.Rename(f.folder(), moved))
 	require.NoError(t, os.WriteFile(f.folder(), nil, 0o600))

@@ -14,14 +14,15 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// inOrder has the batch stored in order only.
+// inOrder sets InOrderOnly, as for rule results.
 func (b *batch) inOrder() *batch {
 	b.InOrderOnly = true
 	return b
 }
 
-// TestInOrderOnlyChangesNothingThatIsThere: what is not newer than its series is not stored,
-// wherever the series is held. The window for late samples is 3 hours.
+// TestInOrderOnlyKeepsExistingSamples checks that an InOrderOnly batch stores no sample unless it
+// is the newest of its series. That applies to series in the head and in blocks, although the
+// out-of-order window is 3 hours.
 func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 	f := newFixture(t)
 	t0, minute := ms(testStart), time.Minute.Milliseconds()
@@ -61,7 +62,8 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 	require.Equal(t, want, f.read(), "what is newer is stored")
 }
 
-// TestInOrderOnlyFillsWhatIsMissing also when the rest of the tenant is far ahead, which makes it late for the TSDB.
+// TestInOrderOnlyAppendsToLaggingSeries checks that a series can catch up while the tenant's other
+// series are far ahead. The TSDB treats such samples as out of order.
 func TestInOrderOnlyFillsWhatIsMissing(t *testing.T) {
 	f := newFixture(t)
 	now, hour := ms(testStart), time.Hour.Milliseconds()
@@ -79,13 +81,14 @@ func TestInOrderOnlyFillsWhatIsMissing(t *testing.T) {
 	require.Equal(t, ingesterapi.ReasonTooOld, r.Refused[0].Reason)
 }
 
-// TestInOrderOnlyEqualsTheModel mixes batches of both kinds with cuts and restarts.
+// TestInOrderOnlyMatchesModel mixes normal and InOrderOnly batches with flushes and restarts, and
+// compares the result with a simple model.
 func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		g := &generator{rnd: rnd, series: 6, refs: map[string]uint64{}}
 		f := newFixture(t)
-		held := map[string]map[int64]sample{} // the model
+		held := map[string]map[int64]sample{}
 		for range 150 {
 			now := ms(f.clock.now())
 			b, names := g.next(now - 10_000)
@@ -137,7 +140,8 @@ func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 	}
 }
 
-// results makes a batch in order only, as rules do: a sample of some series each, of one time, which is mostly that of the last ones.
+// ruleResults returns an InOrderOnly batch like a rule evaluation does. It has one sample for each
+// of several series, all at the same, usually recent, timestamp.
 func (g *generator) results(now int64) (*batch, []string) {
 	b, names := new(batch).inOrder(), []string(nil)
 	b.TSDBEpoch = g.life

@@ -40,7 +40,7 @@ func (f *fixture) crash() {
 	require.NoError(f.t, os.CopyFS(inventory, os.DirFS(records)))
 }
 
-// awaitRefresh waits until the record of tenant "a" is up to date.
+// awaitRefresh waits until the inventory record of tenant "a" is up to date.
 func (f *fixture) awaitRefresh() {
 	require.Eventually(f.t, func() bool {
 		inventory := &f.tenants.get("a").inventory
@@ -214,8 +214,8 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 	}
 }
 
-// TestMissingShippedBlockRaisesFloor checks that queries are sent to the bucket for a block that the
-// ingester no longer has. They read the last 11 hours from ingesters alone otherwise.
+// TestMissingShippedBlockRaisesFloor checks that queries are sent to the bucket for a block that
+// the ingester no longer has. Otherwise they would read the last 11 hours only from ingesters.
 func TestMissingShippedBlockRaisesFloor(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))

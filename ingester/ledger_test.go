@@ -17,26 +17,28 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// ledger remembers what was sent and what became of it, and compares that with what is read. Safe for concurrent use.
+// ledger records the outcome of each pushed sample, and compares the outcomes with query results.
+// It is safe for concurrent use.
 type ledger struct {
 	mu sync.Mutex
-	// taken holds, by series and timestamp, the values that must be there.
+	// ackedValues holds the acknowledged values by series and timestamp.
 	taken map[string]map[int64][]sample
-	// must are the samples that were acknowledged.
+	// acked holds the acknowledged samples.
 	must []ledgerEntry
-	// other are the samples refused because another value is held.
+	// conflicts holds the samples that were rejected because a different value is stored.
 	other []ledgerEntry
 }
 
 type ledgerEntry struct {
 	series string
 	s      sample
-	index  int32 // as a Refusal names it
+	index  int32 // index of the sample as it appears in a rejection
 }
 
 func newLedger() *ledger { return &ledger{taken: map[string]map[int64][]sample{}} }
 
-// entriesOf lists the samples of each series of a batch. names tells by-reference series' label sets.
+// entriesOf returns the samples of each series in a batch. names holds the label set of each
+// series, because series sent by reference have none.
 func entriesOf(b *ingesterapi.Batch, names []string) [][]ledgerEntry {
 	out := make([][]ledgerEntry, len(b.Series))
 	floats, histograms := 0, 0
@@ -54,7 +56,7 @@ func entriesOf(b *ingesterapi.Batch, names []string) [][]ledgerEntry {
 	return out
 }
 
-// acknowledged enters an answered batch and checks that each sample is accounted for.
+// recordResult adds the result of a successful push, and checks that it accounts for every sample.
 func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string, r *ingesterapi.PushResult) {
 	t.Helper()
 	entries := entriesOf(b, names)
@@ -108,7 +110,7 @@ func (l *ledger) take(e ledgerEntry) {
 	l.taken[e.series][e.s.t] = append(l.taken[e.series][e.s.t], e.s)
 }
 
-// verify compares the ledger with everything that is read.
+// verify compares the ledger with the result of a query for all samples.
 func (l *ledger) verify(t *testing.T, got map[string][]sample) {
 	t.Helper()
 	l.mu.Lock()
@@ -140,7 +142,8 @@ func (l *ledger) verify(t *testing.T, got map[string][]sample) {
 	}
 }
 
-// generator makes random batches over few series and timestamps, so that all kinds of collisions happen.
+// generator creates random batches with few distinct series and timestamps, so that all kinds of
+// collisions occur.
 type generator struct {
 	rnd    *rand.Rand
 	series int
@@ -152,7 +155,7 @@ func (g *generator) name(i int) labels.Labels {
 	return labels.FromStrings("__name__", "m", "series", fmt.Sprint(i))
 }
 
-// sample adds one random sample at t. Few values make equal ones likely.
+// sample adds a random sample at t. It uses few distinct values, so that duplicates are likely.
 func (g *generator) sample(b *batch, t int64) {
 	v := float64(g.rnd.IntN(3))
 	switch g.rnd.IntN(12) {
@@ -177,7 +180,7 @@ func testHistogram(v, layout int) *histogram.Histogram {
 	return h
 }
 
-// next makes a batch around the time at; names are its series' label sets.
+// next returns a batch with timestamps around at, and the label sets of its series.
 func (g *generator) next(at int64) (*batch, []string) {
 	b, names := &batch{}, []string(nil)
 	b.TSDBEpoch = g.life
@@ -204,6 +207,7 @@ func (g *generator) next(at int64) (*batch, []string) {
 	return b, names
 }
 
+// updateRefs caches the series references from a push result, as the distributor does.
 func (g *generator) learn(names []string, r *ingesterapi.PushResult) {
 	if g.life != r.TSDBEpoch {
 		g.life, g.refs = r.TSDBEpoch, map[string]uint64{}
@@ -218,8 +222,9 @@ func (g *generator) learn(names []string, r *ingesterapi.PushResult) {
 	}
 }
 
-// TestLedger sends random batches from several goroutines while blocks are cut, and compares all that was acknowledged or
-// refused with what is read, also after restarts. It fails when any rule about Commit's silent drops is left out.
+// TestLedger pushes random batches from several goroutines during continuous flushes. It compares
+// all acknowledged and rejected samples with the query results, before and after a restart. It
+// fails if any protection against samples that Commit silently drops is removed.
 func TestLedger(t *testing.T) {
 	seed := testseed.New(t)
 	rounds, batches := 3, 100

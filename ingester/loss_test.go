@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/test/tsdbtest"
 )
 
-// TestLossIsRecorded damages a log, has it repaired, and asks what the manifest says of it.
+// TestLossIsRecorded corrupts a WAL, repairs it, and checks the lost range in the manifest.
 func TestLossIsRecorded(t *testing.T) {
 	origin := t.TempDir()
 	ledger := tsdbtest.Ledger{}
@@ -50,7 +50,8 @@ func TestLossIsRecorded(t *testing.T) {
 	require.NoError(t, record(1, 0))
 	require.Len(t, catalog.lost, 1, "once")
 
-	// A sender that caught up: what the log holds beside the damage says more than the clock.
+	// A client was sending old samples, so the head's time range extends the range derived from the
+	// clock.
 	require.NoError(t, os.Remove(filepath.Join(b.Report.LostWAL[0].Backup, lossRecordedFile)))
 	require.NoError(t, record(0, 5))
 	require.Equal(t, -window.Milliseconds(), catalog.lost[1].MinTime)
@@ -61,7 +62,8 @@ func TestLossIsRecorded(t *testing.T) {
 	require.Len(t, tsdbtest.Open(t, dir).Report.LostWAL, 1, "the record changes nothing for the next open")
 }
 
-// TestLossOfACheckpointOrASegmentThatIsGone has less to go by.
+// TestLostRangeOfCheckpointOrMissingSegment covers the cases in which no previous segment indicates
+// the start of the lost range.
 func TestLossOfACheckpointOrASegmentThatIsGone(t *testing.T) {
 	aside := t.TempDir()
 	at := time.UnixMilli(1_700_000_000_000)
@@ -91,8 +93,8 @@ func TestLossOfACheckpointOrASegmentThatIsGone(t *testing.T) {
 
 var _ Catalog = (*manifest.Owner)(nil)
 
-// TestLostBefore: an ingester with a damaged log is one that lost what the log can have held, until an operator says that
-// this is settled.
+// TestLossIsReportedUntilBackupIsRemoved checks that an ingester with a corrupt WAL reports the
+// loss at every startup, until an operator removes the WAL backup.
 func TestLostBefore(t *testing.T) {
 	origin := t.TempDir()
 	a := tsdbtest.Open(t, origin)

@@ -19,8 +19,8 @@ import (
 
 const manyTenantsEnv = "DURAMEN_TEST_MANY_TENANTS"
 
-// TestThousandTenantsFitInAGiB opens a thousand TSDBs with two m-mapped chunks each in a process of its own, whose peak
-// memory no other test has raised.
+// TestThousandTenantsFitInAGiB opens a thousand TSDBs with two memory-mapped chunks each. It runs
+// in a child process, so that other tests do not affect the peak memory.
 func TestThousandTenantsFitInAGiB(t *testing.T) {
 	if !testseed.Long() || tsdbtest.RaceDetector {
 		t.Skip("`make thorough` runs it: it opens a thousand TSDBs and measures")
@@ -46,7 +46,7 @@ func thousandTenants(t *testing.T) {
 	f.clock.advance(24 * time.Hour)
 	b := &batch{}
 	var ts []int64
-	for n := range int64(300) { // a chunk holds about 120
+	for n := range int64(300) { // A chunk holds about 120 samples.
 		ts = append(ts, ms(testStart)+n*15_000)
 	}
 	b.floats(named("x"), 1, ts...)

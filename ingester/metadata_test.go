@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// tell pushes metadata, given as family, help, family, help and so on.
+// pushMetadata pushes metadata for tenant "a". The arguments are pairs of family name and help
+// text.
 func (f *fixture) tell(familyHelp ...string) {
 	f.t.Helper()
 	b := &batch{}
@@ -23,7 +24,7 @@ func (f *fixture) tell(familyHelp ...string) {
 	f.push(b)
 }
 
-// told returns the metadata of the tenant "a" as "family help".
+// readMetadata returns the metadata of tenant "a" as strings of the form "family help".
 func (f *fixture) told(family string) []string {
 	f.t.Helper()
 	found, err := f.Metadata(context.Background(), "a", family)
@@ -35,7 +36,8 @@ func (f *fixture) told(family string) []string {
 	return out
 }
 
-// TestMetadata: all that is told of a family is there, the latest first, until nobody repeats it.
+// TestMetadata checks that all variants of a family's metadata are returned, latest first, until
+// they expire.
 func TestMetadata(t *testing.T) {
 	f := newFixture(t)
 	f.tell("y", "one", "x", "one")
@@ -82,16 +84,16 @@ func TestMetadataIsTheTenantsOwnAndGoesWithIt(t *testing.T) {
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }
 
-// closeTenant closes the tenant "a" as if it idled, with all that is not in a block.
+// closeTenant closes tenant "a" as if it were idle. Samples that are not in a block are discarded.
 func (f *fixture) closeTenant() {
 	f.t.Helper()
-	require.Eventually(f.t, func() bool { // not while the shipper looks at it
+	require.Eventually(f.t, func() bool { // The close is skipped while the shipper holds a handle.
 		t := f.tenants.byID["a"]
 		return t.closeIdle(f.life(), func() bool { return true }) == nil && t.currentState() == tenantClosed
 	}, 20*time.Second, time.Millisecond)
 }
 
-// TestUserStats: a tenant's own numbers, and none of one that is not known.
+// TestUserStats checks the statistics of a known and an unknown tenant.
 func TestUserStats(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)).floats(named("y"), 1, ms(testStart)))
@@ -103,7 +105,8 @@ func TestUserStats(t *testing.T) {
 	}
 }
 
-// TestHeadStats: the numbers are those of the tenant's own head, and zero without one.
+// TestHeadStats checks that the statistics describe the tenant's head, and are zero for an unknown
+// tenant or an empty head.
 func TestHeadStats(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)

@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/test/samples"
 )
 
-// count returns how many samples a query with this view gets, and what is said beside it.
+// count returns the number of samples that a query with the given pinned manifest receives, and the
+// ingester's description of its local data.
 func (f *fixture) count(view ingesterapi.PinnedManifest, mint, maxt int64) (int, ingesterapi.Held) {
 	f.t.Helper()
 	q, held, err := f.ChunkQuerier(context.Background(), "a", view, mint, maxt)
@@ -33,7 +34,8 @@ func (f *fixture) count(view ingesterapi.PinnedManifest, mint, maxt int64) (int,
 	return n, held
 }
 
-// TestDamagedBlockThatTheBucketHas is like one that was deleted here: queries are told to read it there.
+// TestCorruptUploadedBlockIsReadFromBucket checks that a corrupt block that is in the bucket is
+// treated like a deleted block, so that queries read it from the bucket.
 func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 	for found, reopen := range map[string]func(f *fixture){
 		"at a start": (*fixture).restart,
@@ -46,7 +48,7 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 		t.Run(found, func(t *testing.T) {
 			f := newFixture(t)
 			f.push(new(batch).floats(named("x"), 1, ms(testStart)))
-			f.clock.advance(time.Hour) // the first floor is the time of the first push
+			f.clock.advance(time.Hour) // The initial floor is the time of the first push.
 			t0 := ms(f.clock.now())
 			f.push(new(batch).floats(named("x"), 1, t0-2000, t0-1000))
 			flushed, err := f.Flush(t.Context(), "a", true)
@@ -57,7 +59,7 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 			reopen(f)
 			view := ingesterapi.PinnedManifest{Version: 1, Cut: t0 - 3000}
 			q, held, err := f.ChunkQuerier(t.Context(), "a", view, math.MinInt64, math.MaxInt64)
-			if err == nil { // it was found in the bucket already
+			if err == nil { // The shipper has already found the block in the manifest.
 				require.NoError(t, q.Close())
 				require.False(t, held.Fits(view, math.MinInt64))
 			} else {
@@ -146,15 +148,16 @@ func TestChunkQuerierIsTheSame(t *testing.T) {
 	require.NoError(t, q.Close())
 	require.NoError(t, q.Close(), "a second close does nothing")
 	tenant := f.tenants.byID["a"]
-	require.Eventually(t, func() bool { // housekeeping may hold a handle for a moment
+	require.Eventually(t, func() bool { // Housekeeping may hold a handle briefly.
 		tenant.mu.Lock()
 		defer tenant.mu.Unlock()
 		return tenant.handles == 0
 	}, 10*time.Second, time.Millisecond)
 }
 
-// TestQueriesWhileTheTenantComesAndGoes runs queries while the tenant is closed, broken, reopened and flushed. A query gets
-// all or an error of kind Unavailable; a TSDB closed under a querier would end the test process.
+// TestQueriesDuringTenantStateChanges runs queries while the tenant is closed, failed, reopened and
+// flushed. Each query must return all samples or an error of kind Unavailable. Closing a TSDB under
+// a querier would crash the test.
 func TestQueriesWhileTheTenantComesAndGoes(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -209,7 +212,7 @@ func TestQueriesWhileTheTenantComesAndGoes(t *testing.T) {
 	require.Len(t, f.eventually(), series)
 }
 
-// eventually reads once the tenant is open again.
+// readWhenOpen waits until tenant "a" can be queried, and returns all its samples.
 func (f *fixture) eventually() map[string][]sample {
 	f.t.Helper()
 	require.Eventually(f.t, func() bool {

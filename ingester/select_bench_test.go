@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// listedLabels are twelve.
+// twelveLabels returns a realistic label set with twelve labels for series i.
 func listedLabels(i int) labels.Labels {
 	return labels.FromStrings("__name__", fmt.Sprintf("http_request_duration_seconds_%d_bucket", i/10_000), "cluster", "eu-1",
 		"code", "200", "container", "cart", "endpoint", "/cart/checkout", "instance", fmt.Sprintf("10.2.%d.%d:9090", i/10%100, i/1000%10),
@@ -23,7 +23,7 @@ func listedLabels(i int) labels.Labels {
 		"pod", fmt.Sprintf("cart-7f5b9c-%d", i/10))
 }
 
-// fill pushes a sample each step in [mint, maxt) to series of a head.
+// fill pushes one sample per step in [mint, maxt) to each of the given number of series.
 func (f *fixture) fill(series int, mint, maxt, step int64) {
 	var all []*batch
 	r := &ingesterapi.PushResult{}
@@ -48,7 +48,8 @@ func (f *fixture) fill(series int, mint, maxt, step int64) {
 	}
 }
 
-// list reads all labels and chunks, and returns how many series and chunks there are.
+// countSeriesAndChunks reads the labels and chunks of all matching series, and returns their
+// numbers.
 func list(b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ...*labels.Matcher) (series, n int) {
 	set := q.Select(context.Background(), false, hints, m...)
 	var lister samplemerge.Lister
@@ -66,8 +67,8 @@ func list(b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ..
 	return series, n
 }
 
-// listAgain opens a querier and lists all series and chunks, again and again. It reports the CPU time of the fastest turn: that of
-// others depends on what else the machine does.
+// benchmarkSelect repeatedly opens a querier and reads all series and chunks. It reports the CPU
+// time of the fastest iteration, which is least affected by other load on the machine.
 func listAgain(b *testing.B, open func() (storage.ChunkQuerier, error), hints storage.SelectHints, series int) {
 	hints.DisableTrimming = true
 	b.ReportAllocs()
@@ -85,7 +86,8 @@ func listAgain(b *testing.B, open func() (storage.ChunkQuerier, error), hints st
 	b.ReportMetric(float64(chunks)/float64(series), "chunks/series")
 }
 
-// BenchmarkList lists 20,000 series of twelve labels with their chunks, in three blocks and the head.
+// BenchmarkList reads 20,000 series with twelve labels and their chunks from three blocks and the
+// head.
 func BenchmarkList(b *testing.B) {
 	const series = 20_000
 	now := ms(testStart)
@@ -120,7 +122,7 @@ func BenchmarkList(b *testing.B) {
 	}
 }
 
-// BenchmarkListNow lists a million series of the head at one instant.
+// BenchmarkListNow reads one million series from the head, as an instant query does.
 func BenchmarkListNow(b *testing.B) {
 	const series = 1_000_000
 	f := newFixture(b)

@@ -22,7 +22,8 @@ import (
 
 const minuteMs = 60_000
 
-// named4 are the labels of series i of 64. The order of the numbers is not that of the labels.
+// seriesLabels returns the labels of series i, for i below 64. The labels sort in a different order
+// than i.
 func named4(i int) labels.Labels {
 	b := labels.NewScratchBuilder(4)
 	b.Add("__name__", fmt.Sprintf("m%d", i%3))
@@ -33,7 +34,7 @@ func named4(i int) labels.Labels {
 	return b.Labels()
 }
 
-// randomly adds a sample of series i at t; its value follows from both.
+// addSample adds a sample for series i at t. Its type and value are derived from i and t.
 func (b *batch) randomly(i int, t int64) {
 	s := ingesterapi.Series{Labels: named4(i)}
 	if (int64(i)+t/(90*minuteMs))%5 == 0 {
@@ -44,13 +45,14 @@ func (b *batch) randomly(i int, t int64) {
 	b.end(s)
 }
 
-// listed is a series with its samples.
+// seriesSamples is a series with its samples.
 type listed struct {
 	labels  string
 	samples []sample
 }
 
-// readListed returns the samples with mint ≤ t ≤ maxt of all series, in the order in which they come.
+// selectSamples returns the matching series in the querier's order, with their samples from mint to
+// maxt, inclusive.
 func readListed(
 	t testing.TB, q storage.ChunkQuerier, mint, maxt int64, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) (out []listed) {
@@ -64,7 +66,7 @@ func readListed(
 			s.samples = append(s.samples, sampleOf(it, kind))
 		}
 		require.NoError(t, it.Err())
-		if len(s.samples) > 0 { // a chunk may overlap the times, and have none in them
+		if len(s.samples) > 0 { // A chunk may overlap the time range without having a sample in it.
 			out = append(out, s)
 		}
 	}
@@ -72,7 +74,8 @@ func readListed(
 	return out
 }
 
-// TestAnswersAreThoseOfTheTSDB asks it and the ingester for the same, of samples that come in time or late, in blocks and in the head.
+// TestSelectMatchesPrometheus compares the ingester's querier with Prometheus' querier, for
+// in-order and out-of-order samples in blocks and in the head.
 func TestAnswersAreThoseOfTheTSDB(t *testing.T) {
 	for seed := range testseed.Each(t, 3) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
@@ -82,7 +85,7 @@ func TestAnswersAreThoseOfTheTSDB(t *testing.T) {
 			b := &batch{}
 			for i := range 64 {
 				if (i+int(at/(100*minuteMs)))%4 == 0 {
-					continue // series come and go
+					continue // Simulate series churn.
 				}
 				for step := range int64(10) {
 					b.randomly(i, at+step*minuteMs)
@@ -126,7 +129,7 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 		theirs, err := f.life().db.ChunkQuerier(mint, maxt)
 		require.NoError(t, err)
 		got, want := readListed(t, ours, mint, maxt, hints, matchers...), readListed(t, theirs, mint, maxt, hints, matchers...)
-		if n := hints.Limit; n > 0 { // Prometheus asks for no more of a block that is alone
+		if n := hints.Limit; n > 0 { // Prometheus does not apply the limit if it reads only one block.
 			got, want = got[:min(n, len(got))], want[:min(n, len(got), len(want))]
 		}
 		require.Len(t, got, len(want))
@@ -150,13 +153,14 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 	}
 }
 
-// TestListingWhileTheHeadIsCut: what was acknowledged before a query is in its answer, though samples arrive and move from the head
-// into blocks meanwhile. Chunks are decoded by another goroutine than that which lists them.
+// TestSelectDuringHeadCompaction checks that a query returns all previously acknowledged samples
+// while new samples arrive and the head is compacted. One goroutine selects the chunks, and another
+// decodes them.
 func TestListingWhileTheHeadIsCut(t *testing.T) {
 	f := newFixture(t)
 	const series = 20
 	begin := ms(testStart) - 9*60*minuteMs
-	var pushed atomic.Int64 // up to here
+	var pushed atomic.Int64 // timestamp of the last acknowledged push
 	push := func(at int64) {
 		b := &batch{}
 		for i := range series {
@@ -228,7 +232,8 @@ func TestListingWhileTheHeadIsCut(t *testing.T) {
 	writer.Wait()
 }
 
-// TestDeletedBlockStaysForItsQueries, and its files are unmapped after that.
+// TestDeletedBlockStaysReadableForOpenQueriers also checks that the block's files are unmapped
+// after the querier is closed.
 func TestDeletedBlockStaysForItsQueries(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
@@ -244,7 +249,7 @@ func TestDeletedBlockStaysForItsQueries(t *testing.T) {
 	f.shipAll(t.Context())
 	f.clock.advance(20 * time.Hour)
 	var cut sync.WaitGroup
-	cut.Go(func() { // ends when the querier is closed
+	cut.Go(func() { // The compaction finishes when the querier is closed.
 		if _, err := l.compactHead(context.Background(), t0); err != nil {
 			t.Error(err)
 		}

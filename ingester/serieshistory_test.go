@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestSeriesHistory: what is compared with is the count so long ago, or the first one that there is, for a day.
+// TestSeriesHistory checks that the history returns the counts from the requested time or the
+// oldest available counts, and that it covers one day.
 func TestSeriesHistory(t *testing.T) {
 	var h seriesHistory
 	begin := time.Unix(1_000_000, 0)
@@ -44,7 +45,8 @@ func TestSeriesHistory(t *testing.T) {
 	require.Len(t, h.counts, 2, "who had nothing for a day is forgotten")
 }
 
-// TestUse: growth is told over a restart as well, for the logs bring the series back.
+// TestUsageReportsGrowthAfterRestart checks that the first count after a restart includes the
+// series from the WAL.
 func TestUse(t *testing.T) {
 	f := newFixture(t)
 	began := f.clock.now().UnixMilli()

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestShippedUpTo follows samples from memory into the bucket: the time never passes one that the bucket has not.
+// TestShippedUpTo follows samples from the head to the bucket. ShippedUpTo must never be later than
+// a sample that is not in the bucket.
 func TestShippedUpTo(t *testing.T) {
 	f := newFixture(t)
 	t0, minute := ms(testStart), int64(60_000)
@@ -34,7 +35,7 @@ func TestShippedUpTo(t *testing.T) {
 	f.catalog.fail(errors.New("bucket is away"))
 	_, err := f.Flush(t.Context(), "a", true)
 	require.Error(t, err)
-	shipped := f.ShippedUpTo() // a block of what was out of order begins with its range
+	shipped := f.ShippedUpTo() // An out-of-order block starts at the beginning of its block range.
 	require.LessOrEqual(t, shipped, t0-20*minute, "in blocks, but not in the bucket")
 	require.GreaterOrEqual(t, shipped, t0-120*minute)
 	tenants, pushes := f.Unshipped()
@@ -61,10 +62,13 @@ func TestShippedUpTo(t *testing.T) {
 	require.Empty(t, tenants)
 }
 
-// TestEndOfABlockOfLateSamples: the block ends with its range, hours after its samples. Who leaves must not wait for that.
+// TestLeaveFloorIgnoresEndOfOutOfOrderBlock checks that a leaving ingester does not wait for the
+// end of an out-of-order block. Such a block ends with its block range, which may be hours after
+// its samples.
 func TestEndOfABlockOfLateSamples(t *testing.T) {
 	f := newFixture(t)
-	for _, passed := range []time.Duration{30 * time.Minute, time.Hour} { // not both at the end of a range
+	// At least one of the two times is not at the end of a block range.
+	for _, passed := range []time.Duration{30 * time.Minute, time.Hour} {
 		f.clock.advance(passed)
 		now := ms(f.clock.now())
 		f.push(new(batch).floats(named("m"), 1, now))
@@ -74,8 +78,8 @@ func TestEndOfABlockOfLateSamples(t *testing.T) {
 	}
 }
 
-// TestShippedUpToOverRestarts: what an earlier instance left counts as unshipped until the manifest says otherwise, and what
-// was closed because it idled needs no look.
+// TestShippedUpToOverRestarts checks that data from an earlier run counts as unshipped until the
+// manifest lists it, and that an idle tenant need not be opened.
 func TestShippedUpToOverRestarts(t *testing.T) {
 	f := newFixture(t)
 	f.clock.advance(time.Hour)
@@ -92,7 +96,7 @@ func TestShippedUpToOverRestarts(t *testing.T) {
 	require.Equal(t, ms(f.clock.now()), f.ShippedUpTo(), "the manifest lists it")
 
 	f.clock.advance(2 * time.Hour)
-	require.Eventually(t, func() bool { // for shipping may look at it at the moment
+	require.Eventually(t, func() bool { // The shipper may hold a handle briefly.
 		f.housekeep(t.Context())
 		return f.tenants.all()[0].currentState() == tenantClosed
 	}, 20*time.Second, time.Millisecond)
@@ -109,24 +113,25 @@ func TestShippedUpToOverRestarts(t *testing.T) {
 	require.Empty(t, unshipped)
 }
 
-// TestShippedUpToOfWhatCannotBeOpened: nothing is claimed of a tenant that is not to be read.
+// TestShippedUpToIsZeroIfTenantCannotBeOpened checks that the samples of an unreadable tenant count
+// as unshipped.
 func TestShippedUpToOfWhatCannotBeOpened(t *testing.T) {
 	f := idleFixture(t)
-	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", shipper.StateFileName), 0o777)) // a folder is no file
+	// A directory in place of the file makes the open fail.
+	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", shipper.StateFileName), 0o777))
 	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", wal.DirName), 0o777))
 	f.start()
 	require.Zero(t, f.ShippedUpTo())
 }
 
-// TestReadOnly: a draining ingester refuses pushes so that they are sent elsewhere, answers queries, and can go back.
-// TestShippedUpToAfterAFailedWrite: nobody can look into a tenant that is being reopened, and what was acknowledged since
-// the last look is only in its log.
+// TestShippedUpToAfterAFailedWrite checks that a tenant counts as unshipped while it is being
+// reopened. Its WAL may hold samples that were acknowledged after the last check.
 func TestShippedUpToAfterAFailedWrite(t *testing.T) {
 	f := newFixture(t)
 	require.Equal(t, ms(testStart), f.ShippedUpTo())
 	f.push(new(batch).floats(named("m"), 1, ms(testStart)-1))
 	tenant := f.tenants.get("a")
-	l := tenant.tryAcquire() // the reopening waits for it
+	l := tenant.tryAcquire() // The reopen waits for this handle.
 	tenant.fail(l, errors.New("disk write error"))
 	shipped := f.ShippedUpTo()
 	tenants, pushes := f.Unshipped()
@@ -138,6 +143,8 @@ func TestShippedUpToAfterAFailedWrite(t *testing.T) {
 	require.Equal(t, ms(testStart)-1, f.ShippedUpTo())
 }
 
+// TestReadOnly checks that a draining ingester rejects pushes with a retryable error, serves
+// queries, and can become writable again.
 func TestReadOnly(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("m"), 1, ms(testStart)))

@@ -19,8 +19,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// started is a batch in which every sample has a start timestamp: floats, both kinds of histograms, a stale marker, and
-// start timestamps that nobody should send. It returns the start timestamps by series and time as well.
+// batchWithStartTimestamps returns a batch with floats, both kinds of histograms and a stale
+// marker. The start timestamps include invalid values. It also returns the start timestamps by
+// series and sample timestamp.
 func started(t0 int64) (b *batch, want map[string]map[int64]int64) {
 	b, want = new(batch), map[string]map[int64]int64{}
 	for _, kind := range []string{"float", "histogram", "float histogram"} {
@@ -50,7 +51,8 @@ func started(t0 int64) (b *batch, want map[string]map[int64]int64) {
 	return b, want
 }
 
-// readStarts returns the start timestamps of the tenant "a" by series and time, and the encodings of the chunks.
+// readStarts returns the start timestamps of tenant "a" by series and sample timestamp, and the
+// encodings of the chunks.
 func (f *fixture) readStarts() (starts map[string]map[int64]int64, encodings map[chunkenc.Encoding]bool) {
 	f.t.Helper()
 	starts, encodings = map[string]map[int64]int64{}, map[chunkenc.Encoding]bool{}
@@ -82,7 +84,8 @@ func (f *fixture) requireStarts(want map[string]map[int64]int64, when string) {
 	require.Equal(f.t, want, starts, when)
 }
 
-// kill gives what a SIGKILL leaves behind: a copy of the folder while the ingester runs. It goes on from there.
+// kill simulates a SIGKILL. It copies the directory of the running ingester, and restarts the
+// ingester on the copy.
 func (f *fixture) kill() {
 	f.t.Helper()
 	left := filepath.Join(f.t.TempDir(), "ingester")
@@ -92,7 +95,8 @@ func (f *fixture) kill() {
 	f.start()
 }
 
-// TestStartTimestampsAreKept: through the log, the head, out of order, a kill, a restart, blocks and a retry.
+// TestStartTimestampsAreKept checks start timestamps in the head, out of order, after a crash,
+// after a restart, after a retry, and in blocks.
 func TestStartTimestampsAreKept(t *testing.T) {
 	f := idleFixture(t)
 	f.starts = true
@@ -132,7 +136,8 @@ func TestStartTimestampsAreKept(t *testing.T) {
 	require.Zero(t, testutil.ToFloat64(f.metrics.startTimestampsDropped))
 }
 
-// TestStartTimestampsAreDroppedByDefault: taken, counted, and nothing is written that peers cannot read.
+// TestStartTimestampsAreDroppedByDefault checks that start timestamps are counted and dropped, and
+// that only encodings are written that Cortex, Mimir and Thanos can read.
 func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart.Add(-time.Hour))
@@ -163,7 +168,8 @@ func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 	none("in local blocks")
 }
 
-// TestTheSwitchCanBeTurned: no sample is lost by it. Off, those in memory go on without their start timestamps.
+// TestTogglingStartTimestampsLosesNoSamples changes the setting between restarts. While it is
+// disabled, the samples in the head have no start timestamps.
 func TestTheSwitchCanBeTurned(t *testing.T) {
 	f := idleFixture(t)
 	f.starts = true

@@ -12,7 +12,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// storedAt returns the number that a plan tells for a time.
+// storedAt returns the TSDB epoch and the commit count that Plan reports for the timestamp t.
 func (f *fixture) storedAt(t int64) [2]uint64 {
 	f.t.Helper()
 	held, err := f.Plan(f.t.Context(), "a", all, t, t)
@@ -23,7 +23,8 @@ func (f *fixture) storedAt(t int64) [2]uint64 {
 	return [2]uint64{held.Stored[0].Life, uint64(held.Stored[0].Counts[0])}
 }
 
-// TestStoredCounts: each sample that is stored changes the number of its interval, however it is stored, and of no other in reach.
+// TestStoredCounts checks that each in-order or out-of-order sample changes the count of its
+// interval, and of no other nearby interval.
 func TestStoredCounts(t *testing.T) {
 	f, rnd := newFixture(t), rand.New(rand.NewPCG(1, 2))
 	newest := ms(testStart)
@@ -51,7 +52,7 @@ func TestStoredCounts(t *testing.T) {
 	}
 }
 
-// TestStoredCountsBefore1970: numbers of intervals are negative there.
+// TestStoredCountsBefore1970 covers negative interval numbers.
 func TestStoredCountsBefore1970(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(benchLabels(0), 1, -2))
@@ -60,7 +61,8 @@ func TestStoredCountsBefore1970(t *testing.T) {
 	require.NotEqual(t, before, f.storedAt(-1))
 }
 
-// TestStoredCountsOfAnotherLife: after a restart no number is what it was.
+// TestStoredCountsChangeAfterRestart checks that the counts from before a restart never equal the
+// counts after it.
 func TestStoredCountsOfAnotherLife(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(benchLabels(0), 1, ms(testStart)))

@@ -35,7 +35,7 @@ import (
 // TestMain checks for leaked goroutines. In addition, fixture.stop checks that every TSDB is closed.
 func TestMain(m *testing.M) { tsdbtest.Main(m) }
 
-// testLimits are the limits of every tenant.
+// testLimits implements Limits with the same values for every tenant.
 type testLimits struct {
 	mu        sync.Mutex
 	epoch     uint64
@@ -64,7 +64,7 @@ func (l *testLimits) MaxMetadata(string) int                { return ask(l, &l.m
 func (l *testLimits) MaxExemplars(string) int               { return ask(l, &l.exemplars) }
 func (l *testLimits) OutOfOrderWindow(string) time.Duration { return ask(l, &l.window) }
 
-// testCatalog is a manifest in memory.
+// testCatalog implements Catalog in memory. If err is set, its methods return that error.
 type testCatalog struct {
 	mu        sync.Mutex
 	manifests map[string]*manifest.Manifest
@@ -108,7 +108,7 @@ func (c *testCatalog) Add(_ context.Context, tenant string, b manifest.Block) (m
 	return manifest.Added{Version: next.Version}, nil
 }
 
-// testClock stands still unless it is set.
+// testClock is a clock that moves only when the test advances it.
 type testClock struct {
 	mu sync.Mutex
 	t  time.Time
@@ -126,7 +126,7 @@ func (c *testClock) advance(d time.Duration) {
 	c.t = c.t.Add(d)
 }
 
-// fixture is an ingester that serves, with everything around it that a test may want to turn.
+// fixture is a running Ingester together with its configurable dependencies.
 type fixture struct {
 	*Ingester
 	t       testing.TB
@@ -134,18 +134,19 @@ type fixture struct {
 	limits  *testLimits
 	catalog *testCatalog
 	clock   *testClock
-	bkt     bucket.Bucket // for marks; it outlives a restart
-	// starts says whether start timestamps are stored, from the next start on.
+	bkt     bucket.Bucket // holds the deletion marks; survives a restart
+	// startTimestamps is Config.StartTimestamps for the next start.
 	starts bool
-	doubt  wallclock.Check // from the next start on
-	// replicated is Config.Replicated from the next start on. lostBefore is the last loss that was reported.
+	doubt  wallclock.Check // Config.ClockCheck for the next start
+	// replicated is Config.Replicated for the next start. lostBefore is the last argument of
+	// Config.ReportLoss.
 	replicated bool
 	lostBefore atomic.Int64
 	log        slog.Handler
 	stop       func()
 }
 
-// testStart is a full block range, so that tests can tell where borders lie.
+// testStart is the initial time of the test clock. It lies on a block boundary.
 var testStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 func newFixture(t testing.TB) *fixture {
@@ -155,7 +156,7 @@ func newFixture(t testing.TB) *fixture {
 	return f
 }
 
-// idleFixture is a fixture that has not been started.
+// newStoppedFixture returns a fixture that has not been started.
 func idleFixture(t testing.TB) *fixture {
 	t.Helper()
 	f := &fixture{
@@ -201,14 +202,15 @@ func (f *fixture) start() {
 	})
 }
 
-// restart stops and starts again on the same folder.
+// restart stops the ingester and starts a new one on the same directory.
 func (f *fixture) restart() {
 	f.t.Helper()
 	f.stop()
 	f.start()
 }
 
-// fakeUpload lists a block without copying it: what the bucket holds is not this package's matter.
+// fakeUpload returns the manifest entry of a block without uploading it. Package shipper tests real
+// uploads.
 func fakeUpload(_ context.Context, _ bucket.Bucket, _, dir, writer string) (manifest.Block, error) {
 	var meta tsdb.BlockMeta
 	err := fsutil.ReadJSON(filepath.Join(dir, block.MetaName), &meta)
@@ -217,10 +219,10 @@ func fakeUpload(_ context.Context, _ bucket.Bucket, _, dir, writer string) (mani
 	}, err
 }
 
-// batch builds a Batch.
+// batch builds an ingesterapi.Batch.
 type batch struct{ ingesterapi.Batch }
 
-// floats adds a series with samples at the given milliseconds, all of value v.
+// floats adds a series with one sample of value v at each of the given timestamps.
 func (b *batch) floats(lset labels.Labels, v float64, ts ...int64) *batch {
 	for _, t := range ts {
 		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: v})
@@ -241,7 +243,8 @@ func (b *batch) end(s ingesterapi.Series) *batch {
 	return b
 }
 
-// send pushes the batch for the tenant "a", again while a cut keeps it out, as a sender does.
+// send pushes a batch for tenant "a". Like a remote-write client, it retries while a head
+// compaction blocks the batch.
 func (f *fixture) send(b *batch, r *ingesterapi.PushResult) error {
 	err := f.Push(context.Background(), "a", &b.Batch, r)
 	for errors.Is(err, errTruncating) {
@@ -250,7 +253,7 @@ func (f *fixture) send(b *batch, r *ingesterapi.PushResult) error {
 	return err
 }
 
-// push sends the batch for the tenant "a" and demands that it is taken.
+// push sends a batch for tenant "a", and fails the test on an error.
 func (f *fixture) push(b *batch) *ingesterapi.PushResult {
 	f.t.Helper()
 	r := &ingesterapi.PushResult{}
@@ -258,10 +261,10 @@ func (f *fixture) push(b *batch) *ingesterapi.PushResult {
 	return r
 }
 
-// all is a view that leaves everything to the ingester.
+// noManifest is a pinned manifest that makes the ingester return all of its samples.
 var all = ingesterapi.PinnedManifest{Version: 0, Cut: math.MinInt64}
 
-// read returns all samples of the tenant "a" by series, in time order.
+// read returns all samples of tenant "a" by series, in time order.
 func (f *fixture) read() map[string][]sample {
 	f.t.Helper()
 	q, _, err := f.ChunkQuerier(context.Background(), "a", all, math.MinInt64, math.MaxInt64)

@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// replayHook is called when Prometheus has replayed a write log.
+// replayHook is a log handler that calls replayed when Prometheus has replayed a WAL.
 type replayHook struct {
 	slog.Handler
 
@@ -33,7 +33,8 @@ func (h replayHook) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// TestASyncFailsWhileATenantOpens: there is no instance to end then, and what was not written stays so unless it opens again.
+// TestFailedSyncDuringOpenReopensTenant covers a sync that fails while the tenant has no instance
+// to restart. The tenant must be opened again, because only that rewrites the unsynced segments.
 func TestASyncFailsWhileATenantOpens(t *testing.T) {
 	f := idleFixture(t)
 	var opens atomic.Int64

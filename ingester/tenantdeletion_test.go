@@ -24,7 +24,7 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// mark marks the tenant "a" and waits until the ingester has followed.
+// mark writes a deletion mark for tenant "a", and waits until applied returns true.
 func (f *fixture) mark(d manifest.TenantDeletion, followed func() bool) {
 	f.t.Helper()
 	require.NoError(f.t, tenantdeletion.WriteMark(f.t.Context(), f.bkt, "a", tenantdeletion.NewMark(d)))
@@ -47,7 +47,7 @@ func (f *fixture) listed() int {
 	return len(m.Blocks)
 }
 
-// requireGone checks that nothing of the tenant is written or read.
+// requireGone checks that all writes and reads of tenant "a" fail with an error of kind Gone.
 func (f *fixture) requireGone() {
 	f.t.Helper()
 	ctx := f.t.Context()
@@ -76,11 +76,13 @@ func missing(path string) bool {
 
 var requested = manifest.TenantDeletion{RequestedAt: ms(testStart), GraceUntil: ms(testStart) + 86_400_000}
 
-// TestTenantMarkedForDeletionKeepsAll: from the mark on nothing is taken or told, all goes into the bucket, and the folder
-// stays, also over a restart; when the mark goes, everything is there.
+// TestTenantMarkedForDeletionKeepsItsData checks that a marked tenant rejects all requests, uploads
+// its samples, and keeps its directory across restarts. After the mark is removed, all samples must
+// be readable.
 func TestTenantMarkedForDeletionKeepsAll(t *testing.T) {
 	f := newFixture(t)
-	f.push((&batch{}).floats(named("x"), 1, ms(testStart)-2000, ms(testStart)-1000, ms(testStart)+60_000)) // one is ahead
+	// One sample is in the future.
+	f.push((&batch{}).floats(named("x"), 1, ms(testStart)-2000, ms(testStart)-1000, ms(testStart)+60_000))
 	before := f.read()
 	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)).Batch, &ingesterapi.PushResult{}))
 
@@ -89,7 +91,7 @@ func TestTenantMarkedForDeletionKeepsAll(t *testing.T) {
 	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)+1).Batch, &ingesterapi.PushResult{}),
 		"others are not touched")
 
-	// The bucket is away at a restart: what the disk says is enough.
+	// The bucket is unavailable during a restart, so the marker on disk must suffice.
 	working := f.bkt
 	f.bkt = faultbucket.New(working, faultbucket.On("List", faultbucket.Before))
 	f.restart()
@@ -103,13 +105,14 @@ func TestTenantMarkedForDeletionKeepsAll(t *testing.T) {
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)+61_000))
 }
 
-// TestDeletedTenantsFolderGoes: with the mark that says that nothing is left; and what comes then is a new instance.
+// TestFinishedDeletionRemovesDirectory checks that a finished deletion removes the tenant's
+// directory, and that later writes create a new tenant.
 func TestDeletedTenantsFolderGoes(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)))
 	f.mark(requested, func() bool { return f.refused() && f.listed() == 1 })
 	finished := requested
-	finished.FinishedAt = ms(testStart) + 90_000_000 // by a clock that is ahead
+	finished.FinishedAt = ms(testStart) + 90_000_000 // The compactor's clock is ahead.
 	f.mark(finished, func() bool { return missing(f.folder()) && !f.refused() })
 	require.Empty(t, f.read())
 
@@ -123,13 +126,14 @@ func TestDeletedTenantsFolderGoes(t *testing.T) {
 	require.False(t, missing(f.folder()))
 }
 
-// TestFolderOfADeletedTenantThatComesBack: an ingester that was away from before the request until after the end ships
-// nothing of it, and deletes its folder.
+// TestTenantDeletedWhileIngesterWasDown covers an ingester that was down during the whole deletion.
+// It must upload none of the tenant's blocks, and must remove its directory.
 func TestFolderOfADeletedTenantThatComesBack(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)))
 	f.stop()
-	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, deletedPrefix+"z"), 0o777)) // of an earlier crash
+	// This is left over from an earlier crash.
+	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, deletedPrefix+"z"), 0o777))
 	finished := requested
 	finished.FinishedAt = ms(testStart) + 90_000_000
 	require.NoError(t, tenantdeletion.WriteMark(t.Context(), f.bkt, "a", tenantdeletion.NewMark(finished)))
@@ -148,7 +152,8 @@ func TestFolderOfADeletedTenantThatComesBack(t *testing.T) {
 	require.Empty(t, f.read())
 }
 
-// TestMarksCostOneListing: that is what an ingester does while nobody is deleted.
+// TestReadingMarksTakesOneListRequest checks the cost of reading the deletion marks if there are
+// none.
 func TestMarksCostOneListing(t *testing.T) {
 	f := idleFixture(t)
 	counted := faultbucket.New(bucket.NewInMemory(), nil)
@@ -159,8 +164,9 @@ func TestMarksCostOneListing(t *testing.T) {
 	require.Len(t, counted.Ops(), 1)
 }
 
-// TestIdleProcessAsksTwiceAMinute: for the marks, and, as there are none, for the identity of the bucket, which is then not
-// looked at beside that.
+// TestIdleIngesterMakesTwoBucketRequestsPerMinute counts one request for the deletion marks and one
+// for the bucket's identity. The identity guard must not make a separate periodic check in
+// addition.
 func TestIdleProcessAsksTwiceAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := idleFixture(t)
@@ -173,7 +179,7 @@ func TestIdleProcessAsksTwiceAMinute(t *testing.T) {
 		ended := make(chan error, 2)
 		for _, loop := range []func(context.Context) error{i.tenantDeletionLoop, guard.Run} {
 			go func() { ended <- loop(ctx) }()
-			time.Sleep(time.Second / 2) // so that they never look at the same moment
+			time.Sleep(time.Second / 2) // Keep the two loops from running at the same moment.
 		}
 		before := len(counted.Ops())
 		time.Sleep(time.Hour)
@@ -185,7 +191,8 @@ func TestIdleProcessAsksTwiceAMinute(t *testing.T) {
 	})
 }
 
-// TestATenantThatBeginsAnew is not taken for the deleted one of its name: its folder, with what was just accepted, would go.
+// TestNewTenantIsNotMistakenForDeletedTenant covers a new tenant with the ID of a deleted one.
+// Removing its directory would lose acknowledged samples.
 func TestATenantThatBeginsAnew(t *testing.T) {
 	d := newTenantDeletions(nil)
 	d.marks.Store(&map[string]tenantdeletion.Mark{"a": {FinishedTime: 1}})

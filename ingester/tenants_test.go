@@ -63,8 +63,8 @@ func TestTenantIDIsNeverAPath(t *testing.T) {
 	require.Equal(t, firstUseFileName, entries[0].Name())
 }
 
-// spoil makes all further writes to the newest segment of a log fail as on a full disk, without Prometheus knowing: the open
-// file is replaced by /dev/full under its descriptor.
+// breakNewestSegment makes all further writes to the newest open segment in dir fail as on a full
+// disk. It redirects the segment's file descriptor to /dev/full.
 func spoil(t *testing.T, dir string) {
 	t.Helper()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
@@ -131,7 +131,8 @@ func TestFailedSyncReopens(t *testing.T) {
 	require.NotEqual(t, before.TSDBEpoch, f.push(new(batch).floats(named("x"), 1, ms(testStart))).TSDBEpoch)
 }
 
-// TestReopeningIsLimited: a failed sync closes all tenants that write, and each replay takes memory.
+// TestConcurrentReopensAreLimited checks the limit on concurrent WAL replays. A failed sync reopens
+// all writing tenants, and each replay needs memory.
 func TestReopeningIsLimited(t *testing.T) {
 	f := newFixture(t)
 	b := new(batch).floats(named("x"), 1, ms(testStart))
@@ -140,7 +141,7 @@ func TestReopeningIsLimited(t *testing.T) {
 		f.tenants.replays <- struct{}{}
 	}
 	f.syncFailed([]string{f.folder()}, errors.New("EIO"))
-	for _, other := range []string{"b", "c", "d", "e", "f"} { // these are opened meanwhile
+	for _, other := range []string{"b", "c", "d", "e", "f"} { // New tenants must still open.
 		require.NoError(t, f.Push(t.Context(), other, &b.Batch, &ingesterapi.PushResult{}))
 	}
 	require.Equal(t, tenantReopening, f.tenants.get("a").currentState())
@@ -199,7 +200,7 @@ func TestTenantIsNotIdleUntilItsLogsBegin(t *testing.T) {
 	dir := t.TempDir()
 	walDir, idle := filepath.Join(dir, wal.DirName), filepath.Join(dir, "idle")
 	require.NoError(t, os.Mkdir(discardedDir(dir), 0o777))
-	require.NoError(t, os.WriteFile(walDir, nil, 0o666)) // no folder can be made
+	require.NoError(t, os.WriteFile(walDir, nil, 0o666)) // A file at this path makes creating the directory fail.
 	require.Error(t, createWALDir(dir))
 	require.DirExists(t, discardedDir(dir))
 	require.NoError(t, os.Remove(walDir))
@@ -229,7 +230,8 @@ func TestOldBlocksOfAnIdleTenantGo(t *testing.T) {
 	require.Eventually(t, func() bool { f.housekeep(t.Context()); return a.currentState() == tenantOpen }, 20*time.Second,
 		10*time.Millisecond, "the block is old enough to go")
 	f.shipAll(t.Context())
-	require.NoError(t, f.tenants.byID["a"].instance.db.CompactOOOHead(t.Context())) // stands for Prometheus's reload every minute
+	// This triggers the block reload that Prometheus runs every minute.
+	require.NoError(t, f.tenants.byID["a"].instance.db.CompactOOOHead(t.Context()))
 	require.Zero(t, f.TenantStats()[0].LocalBlocks)
 	f.clock.advance(time.Hour)
 	require.Eventually(t, closed, 20*time.Second, 10*time.Millisecond)
@@ -260,7 +262,8 @@ func TestOneTenantsDamageIsItsOwn(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	f.stop()
-	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "bad", shipper.StateFileName), 0o777)) // a folder is no file
+	// A directory in place of the file makes the open fail.
+	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "bad", shipper.StateFileName), 0o777))
 	f.start()
 	require.Len(t, f.read(), 1)
 	_, _, err := f.ChunkQuerier(t.Context(), "bad", all, 0, 1)

@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// sweepHook is called when Prometheus has swept the head for a caller, before it raises the head's lower bound: it logs then.
+// headGCHook is a log handler that calls onGC when the named caller in Prometheus has collected the
+// head's garbage. At that point, Prometheus has not yet raised the head's minimum time.
 type sweepHook struct {
 	slog.Handler
 	caller string
@@ -35,8 +36,10 @@ func (h sweepHook) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// TestSamplesOfHoursDuringATruncation: Prometheus raises the head's lower bound to the oldest chunk that its sweep saw, or to
-// an hour behind the newest sample. What was appended behind the sweep and below that would be seen by no query and no cut.
+// TestSamplesSpanningHoursDuringTruncation checks that no sample is hidden by a head truncation.
+// Prometheus raises the head's minimum time to the oldest chunk that its garbage collection saw, or
+// to one hour before the newest sample. An older sample that is appended after the collection would
+// be invisible to queries and compactions.
 func TestSamplesOfHoursDuringATruncation(t *testing.T) {
 	for _, caller := range []string{"truncateMemory", "truncateOOO"} {
 		t.Run(caller, func(t *testing.T) {
@@ -55,12 +58,13 @@ func TestSamplesOfHoursDuringATruncation(t *testing.T) {
 				}()
 				select {
 				case <-pushed:
-				case <-time.After(time.Second / 5): // the second one waits for the end of the cut
+				case <-time.After(time.Second / 5): // The second push waits for the end of the compaction.
 				}
 			})}
 			f.start()
-			f.push(new(batch).floats(named("x"), 1, t0-minute, t0+30*minute)) // one is ahead and stays in the head
-			f.push(new(batch).floats(named("x"), 1, t0-2*minute))             // and one is out of order
+			// One sample is in the future and stays in the head.
+			f.push(new(batch).floats(named("x"), 1, t0-minute, t0+30*minute))
+			f.push(new(batch).floats(named("x"), 1, t0-2*minute)) // This sample is out of order.
 			_, err := f.Flush(t.Context(), "a", false)
 			require.NoError(t, err)
 			<-pushed
@@ -74,7 +78,8 @@ func TestSamplesOfHoursDuringATruncation(t *testing.T) {
 	}
 }
 
-// TestPushDoesNotWaitLongForACut: what waits fills the buffer of all tenants.
+// TestPushWaitsOnlyBrieflyForHeadCompaction checks that a blocked push fails quickly, because
+// waiting requests fill a buffer that all tenants share.
 func TestPushDoesNotWaitLongForACut(t *testing.T) {
 	f := newFixture(t)
 	t0, minute := ms(testStart), int64(60_000)
@@ -83,7 +88,8 @@ func TestPushDoesNotWaitLongForACut(t *testing.T) {
 	l := f.life()
 	l.compactLock <- struct{}{}
 	l.compacting.Store(true)
-	// The first sample of x is committed before the second, which is older; y then makes the batch span more than an hour.
+	// The first sample of x is committed before the second, older one. Series y then makes the
+	// batch span more than an hour.
 	b := new(batch).floats(named("x"), 1, t0+2*minute).floats(named("x"), 1, t0+minute).floats(named("y"), 1, t0, t0+90*minute)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()

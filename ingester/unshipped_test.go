@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestTenantUnshipped follows samples from memory to this disk, and into the bucket.
+// TestTenantUnshipped follows samples from the head into a local block, and then into the bucket.
 func TestTenantUnshipped(t *testing.T) {
 	f := newFixture(t)
 	t0, minute := ms(testStart), int64(60_000)
@@ -45,7 +45,7 @@ func TestTenantUnshipped(t *testing.T) {
 	require.Empty(t, u.Blocks)
 
 	f.restart()
-	f.push(new(batch)) // opens it
+	f.push(new(batch)) // This opens the tenant.
 	u = unshipped()
 	require.Zero(t, u.Memory, "a restart brings nothing back: %+v", u)
 
