@@ -37,7 +37,7 @@ func TestPushAndRead(t *testing.T) {
 
 	f.restart()
 	require.Len(t, f.read(), 2)
-	require.Equal(t, []int{0}, f.push(b).Stale, "another incarnation's references are unknown")
+	require.Equal(t, []int{0}, f.push(b).Stale, "references from before the restart must be stale")
 }
 
 func TestUnknownReferenceIsStaleAsAWhole(t *testing.T) {
@@ -148,10 +148,10 @@ func TestSeriesLimit(t *testing.T) {
 	require.Equal(t, 1, r.Floats)
 	require.Equal(t, []ingesterapi.Refusal{{
 		Series: 0, Reason: ingesterapi.ReasonSeriesLimit, Floats: 2, Timestamp: t0, Samples: []int32{0, 1},
-		Detail: "series limit is 2, tenant has 2 series in memory",
+		Detail: "series limit exceeded: limit is 2, tenant has 2 active series",
 	}}, r.Refused)
 	require.Zero(t, r.Refs[0])
 	f.limits.change(func(l *testLimits) { l.series = 1 })
 	f.restart()
-	require.Len(t, f.read(), 2, "a lower limit takes nothing away")
+	require.Len(t, f.read(), 2, "a lower limit must not drop existing series")
 }

@@ -53,9 +53,9 @@ func TestCardinality(t *testing.T) {
 	}
 	found, err := ask([]string{"i"}, 0, labels.MustNewMatcher(labels.MatchEqual, "__name__", "m1"))
 	require.NoError(t, err)
-	require.EqualValues(t, 30, found.Series, "of the tenant, as at Mimir")
+	require.EqualValues(t, 30, found.Series, "the total must cover the whole tenant, as in Mimir")
 	require.Len(t, found.Labels[0].Values, 10)
-	found, err = f.Cardinality(t.Context(), "nobody", nil, 0)
+	found, err = f.Cardinality(t.Context(), "unknown", nil, 0)
 	require.NoError(t, err)
 	require.Zero(t, found.Series)
 }

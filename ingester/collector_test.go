@@ -48,12 +48,12 @@ func TestHoldings(t *testing.T) {
 	require.EqualValues(t, 60, got["longest_head_seconds"])
 	require.Positive(t, got["wal_bytes"])
 
-	f.catalog.fail(errors.New("away"))
+	f.catalog.fail(errors.New("bucket unavailable"))
 	_, err := f.Flush(context.Background(), "a", true)
 	require.Error(t, err)
 	f.clock.advance(max(0, time.Since(testStart)) + time.Hour) // The ID of a block contains the real time.
 	got = gauges()
-	require.EqualValues(t, 2, got["local_blocks"], "before and after the border")
+	require.EqualValues(t, 2, got["local_blocks"], "one block on each side of the block boundary")
 	require.EqualValues(t, 2, got["unshipped_blocks"])
 	require.Positive(t, got["oldest_unshipped_block_age_seconds"])
 
@@ -66,7 +66,7 @@ func TestHoldings(t *testing.T) {
 	require.Zero(t, got["oldest_unshipped_block_age_seconds"])
 
 	f.free.space = func(string) (int64, int64, error) { return 0, 0, errors.New("no volume") }
-	require.Equal(t, 6, testutil.CollectAndCount(held), "what is known is said")
+	require.Equal(t, 6, testutil.CollectAndCount(held), "a volume error must omit only the volume metrics")
 }
 
 func (c *testCatalog) fail(err error) {

@@ -39,11 +39,11 @@ func TestTSDBOptions(t *testing.T) {
 	require.Zero(t, o.RetentionDuration)
 	require.Zero(t, o.MaxBytes)
 	require.Equal(t, o.MinBlockDuration, o.MaxBlockDuration)
-	require.False(t, o.EnableOverlappingCompaction, "merging blocks is the compactor's")
+	require.False(t, o.EnableOverlappingCompaction, "only the compactor merges blocks")
 	require.True(t, o.IsolationDisabled)
 	require.True(t, o.EnableSharding)
 	require.Equal(t, 64<<10, o.HeadChunksWriteBufferSize)
-	require.LessOrEqual(t, uint64(o.MaxBlockChunkSegmentSize), c.MinFreeBytes/2, "a block is cut while writes are refused")
+	require.LessOrEqual(t, uint64(o.MaxBlockChunkSegmentSize), c.MinFreeBytes/2, "a head compaction must fit into the space that remains when writes are rejected")
 	require.Equal(t, (3 * time.Hour).Milliseconds(), o.OutOfOrderTimeWindow)
 	require.False(t, o.EnableSTStorage)
 }

@@ -57,15 +57,15 @@ func TestExemplarsWithoutSamples(t *testing.T) {
 	t0 := ms(testStart)
 	r := f.push(new(batch).floats(named("x"), 1, t0).exemplars(labelled(named("x")), t0).
 		exemplars(labelled(named("unknown")), t0, t0+1))
-	require.Equal(t, 1, r.Exemplars, "of a series that the same batch makes")
+	require.Equal(t, 1, r.Exemplars, "an exemplar may refer to a series that the same batch creates")
 	require.Equal(t, 2.0, f.dropped(dropUnknownSeries))
-	require.Zero(t, r.Refs[2], "an exemplar makes no series")
+	require.Zero(t, r.Refs[2], "an exemplar must not create a series")
 	require.Len(t, f.read(), 1)
 
 	b := new(batch).exemplars(ingesterapi.Series{Ref: r.Refs[0]}, t0+1)
 	b.TSDBEpoch = r.TSDBEpoch
 	r = f.push(b)
-	require.Equal(t, 1, r.Exemplars, "by reference, in a batch without any sample")
+	require.Equal(t, 1, r.Exemplars, "an exemplar may use a reference in a batch without samples")
 	require.Equal(t, 1, f.push(new(batch).exemplars(labelled(named("x")), t0+2)).Exemplars)
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
 	require.Equal(t, 3.0, testutil.ToFloat64(f.metrics.exemplars))
@@ -134,7 +134,7 @@ func TestExemplarsBesideSamples(t *testing.T) {
 	b = &batch{}
 	b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{T: t0, Labels: labels.FromStrings("trace_id", strings.Repeat("x", 300))})
 	r = f.push(b.floats(named("x"), 1, t0+1))
-	require.Equal(t, 1, r.Floats, "a bad exemplar refuses no sample")
+	require.Equal(t, 1, r.Floats, "an invalid exemplar must not cause a sample to be rejected")
 	require.Zero(t, r.Exemplars)
 	require.Equal(t, 1.0, f.dropped(dropInvalid))
 }
@@ -146,11 +146,11 @@ func TestExemplarsByLostReference(t *testing.T) {
 	t0 := ms(testStart)
 	r := f.push(new(batch).floats(named("x"), 1, t0).exemplars(labelled(named("x")), t0))
 	for name, b := range map[string]*batch{
-		"of an earlier life": new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: r.Refs[0]}, t0+1),
-		"of no series":       new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: 12345}, t0+1),
+		"earlier epoch":  new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: r.Refs[0]}, t0+1),
+		"unknown series": new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: 12345}, t0+1),
 	} {
 		b.TSDBEpoch = r.TSDBEpoch + 1
-		if name == "of no series" {
+		if name == "unknown series" {
 			b.TSDBEpoch = r.TSDBEpoch
 		}
 		r := f.push(b)
@@ -177,7 +177,7 @@ func TestExemplarsSurvive(t *testing.T) {
 	require.NoError(t, err)
 	var m dto.Metric
 	require.NoError(t, room.Write(&m))
-	require.Zero(t, m.GetGauge().GetValue(), "no memory is spent on exemplars that are not there")
+	require.Zero(t, m.GetGauge().GetValue(), "a tenant without exemplars must have no exemplar storage")
 	f.push(new(batch).exemplars(labelled(named("x")), t0, t0+1, t0+2))
 	require.True(t, l.hasExemplarStorage)
 	f.restart()
@@ -212,9 +212,9 @@ func TestExemplarsSelect(t *testing.T) {
 		{SeriesLabels: named("z"), Exemplars: []exemplar.Exemplar{want}},
 	}, got)
 
-	got, err = f.Exemplars(t.Context(), "nobody", math.MinInt64, math.MaxInt64, nil)
+	got, err = f.Exemplars(t.Context(), "unknown", math.MinInt64, math.MaxInt64, nil)
 	require.NoError(t, err)
-	require.NotNil(t, got, "an empty list in JSON")
+	require.NotNil(t, got, "the result must encode as an empty JSON array")
 	require.Empty(t, got)
 	f.stop()
 	_, err = f.Exemplars(t.Context(), "a", math.MinInt64, math.MaxInt64, nil)

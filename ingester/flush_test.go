@@ -45,7 +45,7 @@ func TestFlushUnderLoad(t *testing.T) {
 				}
 				err := f.send(b, r)
 				if err != nil || r.Floats != series {
-					t.Errorf("push: %v, %d stored, refused %v", err, r.Floats, r.Refused)
+					t.Errorf("push: %v, %d stored, rejected %v", err, r.Floats, r.Refused)
 					return
 				}
 				sent[sender].Add(1)
@@ -79,7 +79,7 @@ func TestFlushUnderLoad(t *testing.T) {
 			got := f.read()
 			for i := range senders {
 				if n := len(got[named(fmt.Sprintf("s%d_0", i)).String()]); int64(n) < before[i] {
-					t.Errorf("%d samples were acknowledged, %d are read", before[i], n)
+					t.Errorf("%d samples were acknowledged, but the query returned %d", before[i], n)
 					return
 				}
 			}
@@ -101,7 +101,7 @@ func TestFlushUnderLoad(t *testing.T) {
 	}
 	check()
 	for _, b := range f.tenants.byID["a"].instance.db.Blocks() {
-		require.Equal(t, rangeEnd(b.MinTime()), rangeEnd(b.MaxTime()-1), "a block lies in one block range")
+		require.Equal(t, rangeEnd(b.MinTime()), rangeEnd(b.MaxTime()-1), "a block must lie within one block range")
 	}
 	t.Logf("%d samples in %d flushes", (sent[0].Load()+sent[1].Load()+sent[2].Load())*series, flushes)
 	f.restart()
@@ -115,14 +115,14 @@ func TestFlushKeepsWhatIsAheadOfTheClock(t *testing.T) {
 	res, err := f.Flush(t.Context(), "a", true)
 	require.NoError(t, err)
 	require.Equal(t, t0, res.FlushedUpToMs)
-	require.Len(t, res.Blocks, 2, "one on each side of the border at noon")
+	require.Len(t, res.Blocks, 2, "one block on each side of the boundary at noon")
 	require.Equal(t, t0+1, f.tenants.byID["a"].instance.db.Head().MinTime())
 	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0-1000, t0, t0+1, t0+60_000)}, f.read())
 
 	res, err = f.Flush(t.Context(), "a", true)
 	require.NoError(t, err)
-	require.Empty(t, res.Blocks, "nothing is due twice")
-	require.NotNil(t, res.Blocks, "in JSON it is a list")
+	require.Empty(t, res.Blocks, "a second flush must create no blocks")
+	require.NotNil(t, res.Blocks, "Blocks must encode as a JSON array")
 	// Samples for the flushed time range are stored out of order.
 	r := f.push(new(batch).floats(named("x"), 2, t0-500).floats(named("y"), 2, t0-500, t0-400))
 	require.Equal(t, 3, r.Floats)
@@ -142,16 +142,16 @@ func TestFlushWaitsForTheManifest(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	f.catalog.mu.Lock()
-	f.catalog.err = errors.New("bucket is away")
+	f.catalog.err = errors.New("bucket unavailable")
 	f.catalog.mu.Unlock()
 	_, err := f.Flush(t.Context(), "a", true)
-	require.ErrorContains(t, err, "bucket is away")
+	require.ErrorContains(t, err, "bucket unavailable")
 	f.catalog.mu.Lock()
 	f.catalog.err = nil
 	f.catalog.mu.Unlock()
 	res, err := f.Flush(t.Context(), "a", true)
 	require.NoError(t, err)
-	require.Empty(t, res.Blocks, "the block was cut before")
+	require.Empty(t, res.Blocks, "the first flush has created the block")
 	m, err := f.catalog.Current(t.Context(), "a")
 	require.NoError(t, err)
 	require.Len(t, m.Blocks, 1)
@@ -240,9 +240,9 @@ func TestStaleMarkerBeforeHistogramInOneBatch(t *testing.T) {
 	r := f.push(b)
 	require.Empty(t, r.Refused)
 	require.Equal(t, 2, r.Floats+r.Histograms)
-	require.Len(t, f.read()[`{__name__="x"}`], 3, "the marker becomes a histogram in Commit and must not come too late")
+	require.Len(t, f.read()[`{__name__="x"}`], 3, "Commit converts the stale marker to a histogram, and must not drop it as out of order")
 	r = f.push(b)
-	require.Empty(t, r.Refused, "a marker is equal to itself in another type")
+	require.Empty(t, r.Refused, "stale markers of different types must be equal")
 }
 
 func TestFlushHandler(t *testing.T) {
@@ -257,7 +257,7 @@ func TestFlushHandler(t *testing.T) {
 		}
 		return w.Code, a
 	}
-	code, _ := ask(http.MethodPost, "/ingester/flush?tenant=nobody")
+	code, _ := ask(http.MethodPost, "/ingester/flush?tenant=unknown")
 	require.Equal(t, http.StatusNotFound, code)
 	code, _ = ask(http.MethodPost, "/ingester/flush?wait=perhaps")
 	require.Equal(t, http.StatusBadRequest, code)

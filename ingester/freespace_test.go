@@ -19,12 +19,12 @@ func TestFreeSpace(t *testing.T) {
 		minFree, free, size int64
 		refused             bool
 	}{
-		"auto, small volume: 2 GiB": {0, 2*gib - 1, 20 * gib, true},
-		"auto, small volume, room":  {0, 2 * gib, 20 * gib, false},
-		"auto, large volume: 5 %":   {0, 49 * gib, 1000 * gib, true},
-		"auto, large volume, room":  {0, 51 * gib, 1000 * gib, false},
-		"set":                       {64 << 20, 63 << 20, 1000 * gib, true},
-		"set, room":                 {64 << 20, 64 << 20, 1000 * gib, false},
+		"auto, small volume: 2 GiB":        {0, 2*gib - 1, 20 * gib, true},
+		"auto, small volume, enough space": {0, 2 * gib, 20 * gib, false},
+		"auto, large volume: 5%":           {0, 49 * gib, 1000 * gib, true},
+		"auto, large volume, enough space": {0, 51 * gib, 1000 * gib, false},
+		"set":                              {64 << 20, 63 << 20, 1000 * gib, true},
+		"set, enough space":                {64 << 20, 64 << 20, 1000 * gib, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFreeSpaceGuard("/data", uint64(tc.minFree), time.Now)
@@ -56,7 +56,7 @@ func TestFreeSpaceLooksOnceASecond(t *testing.T) {
 	require.Equal(t, 2, looks)
 	now = now.Add(-time.Hour)
 	require.Error(t, f.check())
-	require.Equal(t, 3, looks, "a clock that went back must not freeze the answer")
+	require.Equal(t, 3, looks, "the cached result must expire if the clock goes back")
 }
 
 func TestFreeSpaceOfARealVolume(t *testing.T) {
@@ -71,7 +71,7 @@ func TestWritesAreRefusedBeforeTheVolumeIsFull(t *testing.T) {
 	f := newFreeSpaceGuard(root, 1<<20, func() time.Time { return now })
 	require.NoError(t, f.check())
 	require.NoError(t, os.WriteFile(filepath.Join(root, "x"), make([]byte, 3<<20+1), 0o666))
-	require.NoError(t, f.check(), "one look counts for a second")
+	require.NoError(t, f.check(), "the result is cached for one second")
 	now = now.Add(time.Second)
 	err := f.check()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))

@@ -32,7 +32,7 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 		"nothing": func(*fixture) {},
 		"restart": func(f *fixture) { f.restart() },
 		"flush":   flush,
-		"flush before the clock is right": func(f *fixture) {
+		"flush before the clock is corrected": func(f *fixture) {
 			ahead := f.clock.now()
 			f.clock.advance(24 * time.Hour)
 			flush(f)
@@ -47,7 +47,7 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 				return f.tenants.byID["a"].currentState() == tenantClosed
 			}, time.Minute, time.Millisecond)
 		},
-		"SIGKILL while it is put aside": func(f *fixture) {
+		"SIGKILL after the head compaction": func(f *fixture) {
 			l := f.tenants.byID["a"].instance
 			_, err := l.compactHead(f.t.Context(), l.maxTime.Load())
 			require.NoError(f.t, err)
@@ -56,7 +56,7 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 			f.dir = image
 			f.start()
 		},
-		"SIGKILL once it is put aside": func(f *fixture) {
+		"SIGKILL after the blocks are marked": func(f *fixture) {
 			l := f.tenants.byID["a"].instance
 			_, err := l.compactHead(f.t.Context(), l.maxTime.Load())
 			require.NoError(f.t, err)
@@ -94,7 +94,7 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 				f.push(new(batch).floats(x, 3, now+30_000))
 				flush(f)
 				require.Len(t, f.read()[x.String()], len(want)+1)
-				require.Less(t, f.LeaveFloor(), future, "who leaves does not wait for their time")
+				require.Less(t, f.LeaveFloor(), future, "leaving the ring must not wait for far-future samples")
 			})
 		}
 	}
@@ -116,7 +116,7 @@ func TestQueryWhileSamplesAheadArePutAside(t *testing.T) {
 	}()
 	require.Eventually(t, func() bool { return f.tenants.byID["a"].currentState() == tenantReopening }, time.Minute, time.Millisecond)
 	_, _, err = f.ChunkQuerier(t.Context(), "a", all, math.MinInt64, math.MaxInt64)
-	require.ErrorIs(t, err, errReopening, "not a part")
+	require.ErrorIs(t, err, errReopening, "a new query must fail instead of returning partial data")
 	require.Len(t, readAll(t, samples.Of(q, math.MinInt64, math.MaxInt64))[x.String()], 2)
 	require.NoError(t, q.Close())
 	require.Equal(t, 1, <-pushed)
@@ -149,7 +149,7 @@ func TestClockInDoubt(t *testing.T) {
 	var doubted atomic.Bool // The ingester's background goroutines also read this flag.
 	f.doubt = func(time.Time) error {
 		if doubted.Load() {
-			return errors.New("it says 1970")
+			return errors.New("clock reads 1970")
 		}
 		return nil
 	}
@@ -157,7 +157,7 @@ func TestClockInDoubt(t *testing.T) {
 	x, now, day := named("x"), ms(testStart), int64(24*3600_000)
 	doubted.Store(true)
 	f.push(new(batch).floats(x, 1, now+day))
-	require.Greater(t, f.LeaveFloor(), now+day, "who reads would miss it otherwise")
+	require.Greater(t, f.LeaveFloor(), now+day, "the floor must cover the sample, or queries would miss it")
 	r := &ingesterapi.PushResult{}
 	err := f.Push(t.Context(), "a", &new(batch).floats(x, 2, now).Batch, r)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))

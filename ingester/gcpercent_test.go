@@ -34,5 +34,5 @@ func TestGCPercentIsRestoredByTheLastUser(t *testing.T) {
 
 	t.Setenv("GOGC", "100")
 	defer s.begin()()
-	require.Equal(t, usual, percent(), "somebody has decided")
+	require.Equal(t, usual, percent(), "an explicit GOGC must be respected")
 }

@@ -59,7 +59,7 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, t0+4*minute).floats(named("y"), 2, t0+3*minute).inOrder())
 	want[`{__name__="x"}`] = append(want[`{__name__="x"}`], floatsOf(1, t0+4*minute)...)
 	want[`{__name__="y"}`] = append(want[`{__name__="y"}`], floatsOf(2, t0+3*minute)...)
-	require.Equal(t, want, f.read(), "what is newer is stored")
+	require.Equal(t, want, f.read(), "newer samples must be stored")
 }
 
 // TestInOrderOnlyAppendsToLaggingSeries checks that a series can catch up while the tenant's other

@@ -143,7 +143,7 @@ func TestInventoryDetectsLostSamples(t *testing.T) {
 			f.start()
 			reported := f.lostBefore.Load()
 			require.Greater(t, reported, now-1000)
-			require.NotEmpty(t, f.catalog.lost, "the manifest knows of the loss before the first query")
+			require.NotEmpty(t, f.catalog.lost, "the manifest must record the loss before the first query")
 			require.LessOrEqual(t, f.catalog.lost[0].MinTime, now-1000)
 			held, err := f.plan(math.MinInt64, math.MaxInt64)
 			require.NoError(t, err)

@@ -69,7 +69,7 @@ func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string
 		sum += x.Floats + x.Histograms
 		histograms := 0
 		for _, s := range x.Samples {
-			require.Nil(t, refused[s], "a sample is refused once")
+			require.Nil(t, refused[s], "a sample must be rejected at most once")
 			refused[s] = x
 			if s < 0 {
 				histograms++
@@ -79,12 +79,12 @@ func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string
 	}
 	for _, i := range r.Stale {
 		for _, e := range entries[i] {
-			require.Nil(t, refused[e.index], "a stale series has nothing refused")
+			require.Nil(t, refused[e.index], "a stale series must have no rejected samples")
 		}
 		sum += len(entries[i])
 		entries[i] = nil
 	}
-	require.Equal(t, len(b.Floats)+len(b.Histograms), sum, "accepted + refused + stale = sent")
+	require.Equal(t, len(b.Floats)+len(b.Histograms), sum, "accepted + rejected + stale = sent")
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -95,7 +95,7 @@ func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string
 				l.must = append(l.must, e)
 				l.take(e)
 			case x.Series != i:
-				t.Errorf("refusal of series %d names sample %d of series %d", x.Series, e.index, i)
+				t.Errorf("rejection for series %d lists sample %d of series %d", x.Series, e.index, i)
 			case x.Reason == ingesterapi.ReasonDuplicate:
 				l.other = append(l.other, e)
 			}
@@ -126,7 +126,7 @@ func (l *ledger) verify(t *testing.T, got map[string][]sample) {
 			for _, x := range l.taken[name][s.t] {
 				known = known || equalSamples(x, s)
 			}
-			require.True(t, known, "%s at %d holds %+v, which was never acknowledged", name, s.t, s)
+			require.True(t, known, "%s at %d has %+v, which was never acknowledged", name, s.t, s)
 		}
 	}
 	is := func(e ledgerEntry) bool {
@@ -138,7 +138,7 @@ func (l *ledger) verify(t *testing.T, got map[string][]sample) {
 	}
 	for _, e := range l.other {
 		_, ok := held[e.series][e.s.t]
-		require.True(t, ok, "%s at %d was refused because another value is held, but none is", e.series, e.s.t)
+		require.True(t, ok, "%s at %d was rejected as a conflict, but no value is stored", e.series, e.s.t)
 	}
 }
 

@@ -46,9 +46,9 @@ func TestLossIsRecorded(t *testing.T) {
 	require.Len(t, catalog.lost, 1)
 	require.Equal(t, written.Add(-headSpan-window).UnixMilli(), catalog.lost[0].MinTime)
 	require.Equal(t, written.Add(time.Hour+tenant.MaxFutureTolerance).UnixMilli()+1, catalog.lost[0].MaxTime)
-	require.Contains(t, catalog.lost[0].Reason, "segment 1, kept in wal-aside-")
+	require.Contains(t, catalog.lost[0].Reason, "segment 1, backup in wal-aside-")
 	require.NoError(t, record(1, 0))
-	require.Len(t, catalog.lost, 1, "once")
+	require.Len(t, catalog.lost, 1, "the loss must be recorded only once")
 
 	// A client was sending old samples, so the head's time range extends the range derived from the
 	// clock.
@@ -59,7 +59,7 @@ func TestLossIsRecorded(t *testing.T) {
 
 	require.NoError(t, b.DB.Close())
 	require.NoError(t, recovery.MarkClean(dir))
-	require.Len(t, tsdbtest.Open(t, dir).Report.LostWAL, 1, "the record changes nothing for the next open")
+	require.Len(t, tsdbtest.Open(t, dir).Report.LostWAL, 1, "recording the loss must not affect the next open")
 }
 
 // TestLostRangeOfCheckpointOrMissingSegment covers the cases in which no previous segment indicates
@@ -88,7 +88,7 @@ func TestLossOfACheckpointOrASegmentThatIsGone(t *testing.T) {
 	_, err := lostRange(&wal.Damage{Log: wal.DirName, Backup: filepath.Join(aside, "gone")}, 0, 1, 0)
 	require.ErrorIs(t, err, os.ErrNotExist)
 	require.ErrorContains(t, recordLoss(t.Context(), &testCatalog{}, "acme",
-		[]wal.Damage{{Backup: filepath.Join(aside, "gone")}}, 0, 1, 0), "record what was lost")
+		[]wal.Damage{{Backup: filepath.Join(aside, "gone")}}, 0, 1, 0), "record lost samples in the manifest")
 }
 
 var _ Catalog = (*manifest.Owner)(nil)
@@ -113,7 +113,7 @@ func TestLostBefore(t *testing.T) {
 	f.start()
 	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load())
 	f.restart()
-	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load(), "it does not grow with time")
+	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load(), "the reported time must not grow with each restart")
 	f.stop()
 	asides, err := filepath.Glob(filepath.Join(dir, "*aside*"))
 	require.NoError(t, err)

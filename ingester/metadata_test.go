@@ -51,7 +51,7 @@ func TestMetadata(t *testing.T) {
 	f.tell("x", "two", "x", "three")
 	f.clock.advance(time.Millisecond)
 	f.tell("x", "three")
-	require.Equal(t, []string{"x three", "x two", "y one"}, f.told(""), "what stands alone stays")
+	require.Equal(t, []string{"x three", "x two", "y one"}, f.told(""), "the only entry of a family must not expire")
 
 	for i := range 2 * maxEntriesPerFamily {
 		f.tell("x", fmt.Sprint(i))
@@ -77,7 +77,7 @@ func TestMetadataIsTheTenantsOwnAndGoesWithIt(t *testing.T) {
 
 	f.closeTenant()
 	require.Empty(t, f.told(""))
-	require.Equal(t, tenantClosed, f.tenants.byID["a"].currentState(), "asking opens nothing")
+	require.Equal(t, tenantClosed, f.tenants.byID["a"].currentState(), "a metadata query must not open the tenant")
 
 	f.stop()
 	_, err = f.Metadata(t.Context(), "a", "")
@@ -98,7 +98,7 @@ func TestUserStats(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)).floats(named("y"), 1, ms(testStart)))
 	f.clock.advance(time.Minute)
-	for id, want := range map[string]ingesterapi.UserStats{"a": {Series: 2, SamplesPerSecond: 2. / 60}, "nobody": {}} {
+	for id, want := range map[string]ingesterapi.UserStats{"a": {Series: 2, SamplesPerSecond: 2. / 60}, "unknown": {}} {
 		got, err := f.UserStats(t.Context(), id)
 		require.NoError(t, err)
 		require.Equal(t, want, got)
@@ -128,7 +128,7 @@ func TestHeadStats(t *testing.T) {
 	require.Equal(t, ingesterapi.Count{Name: "__name__", Value: 6}, got.ValuesByLabel[0])
 	require.Equal(t, uint64(5), got.SeriesByPair[0].Value)
 
-	got, err = f.HeadStats(t.Context(), "nobody", 10)
+	got, err = f.HeadStats(t.Context(), "unknown", 10)
 	require.NoError(t, err)
 	require.Zero(t, got)
 	f.closeTenant()

@@ -38,7 +38,7 @@ func (f *fixture) count(view ingesterapi.PinnedManifest, mint, maxt int64) (int,
 // treated like a deleted block, so that queries read it from the bucket.
 func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 	for found, reopen := range map[string]func(f *fixture){
-		"at a start": (*fixture).restart,
+		"at startup": (*fixture).restart,
 		"after a failed write": func(f *fixture) {
 			l := f.life()
 			l.tenant.fail(l, errors.New("disk write error"))
@@ -63,7 +63,7 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 				require.NoError(t, q.Close())
 				require.False(t, held.Fits(view, math.MinInt64))
 			} else {
-				require.Equal(t, errkind.Corrupt, errkind.Of(err), "nobody knows yet whether the bucket has it")
+				require.Equal(t, errkind.Corrupt, errkind.Of(err), "the query must fail until the block is known to be in the bucket")
 			}
 			f.shipAll(t.Context())
 			_, held = f.count(view, math.MinInt64, math.MaxInt64)
@@ -71,7 +71,7 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 			view.Cut = held.Floor
 			n, held := f.count(view, math.MinInt64, math.MaxInt64)
 			require.True(t, held.Fits(view, math.MinInt64))
-			require.Equal(t, 1, n, "what came later")
+			require.Equal(t, 1, n, "only the later sample is local")
 
 			f.catalog.manifests["a"] = &manifest.Manifest{
 				Tenant: "a", Version: 5, Removed: []manifest.RemovedBlock{{ULID: flushed.Blocks[0]}},
@@ -80,12 +80,12 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 			f.shipAll(t.Context())
 			_, held = f.count(view, math.MinInt64, math.MaxInt64)
 			require.Equal(t, view.Cut, held.Floor)
-			require.EqualValues(t, 5, held.DeletedVersion, "it was merged")
+			require.EqualValues(t, 5, held.DeletedVersion, "the block was compacted in version 5")
 
 			require.NoError(t, os.RemoveAll(filepath.Join(f.folder(), recovery.QuarantineDirName)))
 			f.restart()
 			_, held = f.count(view, math.MinInt64, math.MaxInt64)
-			require.Equal(t, view.Cut, held.Floor, "it is not forgotten with its folder")
+			require.Equal(t, view.Cut, held.Floor, "removing the quarantine directory must not lower the floor")
 		})
 	}
 }
@@ -98,7 +98,7 @@ func TestQuerierReturnsWhatTheViewLeavesToIt(t *testing.T) {
 	}
 	n, held := f.count(all, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n, "an unknown tenant has no data")
-	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "the disk is new: what came before is in the bucket or nowhere")
+	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "on a new disk, all earlier samples must be read from the bucket")
 
 	f.push(new(batch).floats(named("x"), 1, t0-2000, t0-1000))
 	n, _ = f.count(view(7, t0+5000), math.MinInt64, math.MaxInt64)
@@ -121,7 +121,7 @@ func TestQuerierReturnsWhatTheViewLeavesToIt(t *testing.T) {
 		{"both blocks are listed and lie below the cut", view(2, t0+1), 0},
 		{"the second is not listed in this version", view(1, t0+1), 1},
 		{"none is listed", view(0, t0+1), 3},
-		{"what lies above the cut is owed in any case, and chunks are whole", view(2, t0-1000), 3},
+		{"samples after the cut are always returned, in whole chunks", view(2, t0-1000), 3},
 	} {
 		n, _ := f.count(c.view, math.MinInt64, math.MaxInt64)
 		require.Equal(t, c.want, n, c.name)
@@ -131,7 +131,7 @@ func TestQuerierReturnsWhatTheViewLeavesToIt(t *testing.T) {
 
 	f.push(new(batch).floats(named("x"), 1, t0-1500))
 	n, _ = f.count(view(2, t0+1), t0-1600, t0-1400)
-	require.Equal(t, 1, n, "what is out of order is in no manifest")
+	require.Equal(t, 1, n, "out-of-order samples in the head are in no manifest")
 }
 
 func TestChunkQuerierIsTheSame(t *testing.T) {
@@ -146,7 +146,7 @@ func TestChunkQuerierIsTheSame(t *testing.T) {
 	require.True(t, chunks.Next())
 	require.Equal(t, 2, chunks.At().Chunk.NumSamples())
 	require.NoError(t, q.Close())
-	require.NoError(t, q.Close(), "a second close does nothing")
+	require.NoError(t, q.Close(), "a second Close must have no effect")
 	tenant := f.tenants.byID["a"]
 	require.Eventually(t, func() bool { // Housekeeping may hold a handle briefly.
 		tenant.mu.Lock()
@@ -168,7 +168,7 @@ func TestQueriesWhileTheTenantComesAndGoes(t *testing.T) {
 	}
 	f.push(b)
 	_, err := f.Flush(t.Context(), "a", false)
-	require.NoError(t, err, "a tenant that is closed because it idles has everything in blocks, and its logs go")
+	require.NoError(t, err, "closeIdle discards the WAL, so all samples must be in blocks")
 	tenant := f.tenants.byID["a"]
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()

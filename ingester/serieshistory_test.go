@@ -28,7 +28,7 @@ func TestSeriesHistory(t *testing.T) {
 			}
 			return counts
 		})
-		h.record(step(n).Add(time.Minute), func() map[string]uint32 { panic("it is too early") })
+		h.record(step(n).Add(time.Minute), func() map[string]uint32 { panic("count was called before the next step") })
 		if n == 3 {
 			at, series := h.countsAgo(step(n), time.Hour)
 			require.Equal(t, begin, at)
@@ -42,7 +42,7 @@ func TestSeriesHistory(t *testing.T) {
 	at, series = h.countsAgo(step(last), 48*time.Hour)
 	require.Equal(t, step(historyLength), at)
 	require.Equal(t, map[string]uint32{"steady": 7, "late": historyLength}, series)
-	require.Len(t, h.counts, 2, "who had nothing for a day is forgotten")
+	require.Len(t, h.counts, 2, "a tenant without series for a day must be dropped")
 }
 
 // TestUsageReportsGrowthAfterRestart checks that the first count after a restart includes the

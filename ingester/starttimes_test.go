@@ -113,7 +113,7 @@ func TestStartTimestampsAreKept(t *testing.T) {
 	for series, of := range more {
 		maps.Copy(want[series], of)
 	}
-	f.requireStarts(want, "in the head, in part out of order")
+	f.requireStarts(want, "in the head, partly out of order")
 	f.kill()
 	f.requireStarts(want, "after a kill")
 	f.restart()
@@ -124,7 +124,7 @@ func TestStartTimestampsAreKept(t *testing.T) {
 		again.Floats[i].ST++
 	}
 	r = f.push(again)
-	require.Equal(t, 33, r.Floats+r.Histograms, "a sample that is held is a success, whatever its start timestamp")
+	require.Equal(t, 33, r.Floats+r.Histograms, "a duplicate sample must count as stored, regardless of its start timestamp")
 	f.requireStarts(want, "after a retry: the first start timestamp stays")
 
 	res, err := f.Flush(context.Background(), "a", false)
@@ -203,5 +203,5 @@ func TestTheSwitchCanBeTurned(t *testing.T) {
 	require.NoError(t, err)
 	samples, withStart := count()
 	require.Equal(t, 99, samples)
-	require.GreaterOrEqual(t, withStart, 30, "what came since it is on")
+	require.GreaterOrEqual(t, withStart, 30, "samples written after enabling the setting must have start timestamps")
 }

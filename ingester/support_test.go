@@ -198,7 +198,7 @@ func (f *fixture) start() {
 	require.NoError(f.t, s.Start(context.Background()))
 	f.stop = sync.OnceFunc(func() {
 		require.NoError(f.t, s.Stop())
-		require.Zero(f.t, testutil.ToFloat64(i.metrics.openTenants), "every TSDB is closed")
+		require.Zero(f.t, testutil.ToFloat64(i.metrics.openTenants), "every TSDB must be closed")
 	})
 }
 
@@ -286,7 +286,7 @@ func readAll(t testing.TB, q storage.Querier) map[string][]sample {
 		}
 		require.NoError(t, it.Err())
 		name := s.Labels().String()
-		require.NotContains(t, out, name, "a series is returned once")
+		require.NotContains(t, out, name, "a series must be returned only once")
 		require.True(t, slices.IsSortedFunc(list, func(a, b sample) int { return cmp.Compare(a.t, b.t) }))
 		out[name] = list
 	}

@@ -40,7 +40,7 @@ func TestASyncFailsWhileATenantOpens(t *testing.T) {
 	var opens atomic.Int64
 	f.log = replayHook{slog.DiscardHandler, func() {
 		if opens.Add(1) == 1 {
-			f.syncFailed([]string{filepath.Join(f.cfg.Dir, "a")}, errors.New("the disk is broken"))
+			f.syncFailed([]string{filepath.Join(f.cfg.Dir, "a")}, errors.New("disk error"))
 		}
 	}}
 	f.start()

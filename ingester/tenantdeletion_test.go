@@ -89,7 +89,7 @@ func TestTenantMarkedForDeletionKeepsAll(t *testing.T) {
 	f.mark(requested, func() bool { return f.refused() && f.listed() == 1 && !missing(deletionMarker(f.folder())) })
 	f.requireGone()
 	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)+1).Batch, &ingesterapi.PushResult{}),
-		"others are not touched")
+		"other tenants must not be affected")
 
 	// The bucket is unavailable during a restart, so the marker on disk must suffice.
 	working := f.bkt
@@ -121,7 +121,7 @@ func TestDeletedTenantsFolderGoes(t *testing.T) {
 	f.restart()
 	f.CheckTenantDeletions()
 	_, err := f.Flush(t.Context(), "a", true)
-	require.NoError(t, err, "the new life ships")
+	require.NoError(t, err, "the new tenant must be able to upload")
 	require.Len(t, f.read(), 1)
 	require.False(t, missing(f.folder()))
 }
@@ -143,7 +143,7 @@ func TestFolderOfADeletedTenantThatComesBack(t *testing.T) {
 	f.start()
 	require.True(t, missing(filepath.Join(f.dir, deletedPrefix+"z")))
 	_, err := f.Flush(t.Context(), "a", true)
-	require.Error(t, err, "nothing is shipped while nobody knows the marks")
+	require.Error(t, err, "no block may be uploaded before the marks are known")
 	require.Zero(t, f.listed())
 	f.bkt.(*faultbucket.Bucket).SetPlan(nil)
 	f.CheckTenantDeletions()
@@ -197,10 +197,10 @@ func TestATenantThatBeginsAnew(t *testing.T) {
 	d := newTenantDeletions(nil)
 	d.marks.Store(&map[string]tenantdeletion.Mark{"a": {FinishedTime: 1}})
 	tenant := &tenantDB{id: "a", dir: filepath.Join(t.TempDir(), "a")}
-	require.False(t, d.predatesDeletion(tenant), "it has no folder yet")
+	require.False(t, d.predatesDeletion(tenant), "the tenant has no directory yet")
 	require.NoError(t, os.Mkdir(tenant.dir, 0o777))
 	tenant.state = tenantOpening
-	require.False(t, d.predatesDeletion(tenant), "the folder does not say yet when it was made")
+	require.False(t, d.predatesDeletion(tenant), "the directory has no creation time yet")
 	tenant.state = tenantClosed
-	require.True(t, d.predatesDeletion(tenant), "nor does one of an earlier build, which is older")
+	require.True(t, d.predatesDeletion(tenant), "a closed directory without a creation time is from an earlier version")
 }

@@ -98,7 +98,7 @@ func TestFailedWALWriteReopens(t *testing.T) {
 	require.ErrorIs(t, err, unix.ENOSPC)
 	require.Zero(t, r.Floats)
 
-	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0)}, f.eventually(), "nothing refused is visible")
+	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0)}, f.eventually(), "samples of the failed push must not be visible")
 	after := f.push(b)
 	require.NotEqual(t, before.TSDBEpoch, after.TSDBEpoch)
 	require.Equal(t, 1, after.Floats)
@@ -115,7 +115,7 @@ func TestFailedWBLWriteIsNotAcknowledged(t *testing.T) {
 	spoil(t, filepath.Join(f.dir, "a", "wbl"))
 	b := new(batch).floats(named("x"), 1, t0-2000)
 	err := f.Push(t.Context(), "a", &b.Batch, &ingesterapi.PushResult{})
-	require.ErrorIs(t, err, errWBL, "stock returned nil, but a restart would have lost the sample")
+	require.ErrorIs(t, err, errWBL, "Prometheus' Commit returned nil, but a restart would have lost the sample")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	f.eventually()
 	require.Equal(t, 1, f.push(b).Floats)
@@ -126,7 +126,7 @@ func TestFailedWBLWriteIsNotAcknowledged(t *testing.T) {
 func TestFailedSyncReopens(t *testing.T) {
 	f := newFixture(t)
 	before := f.push(new(batch).floats(named("x"), 1, ms(testStart)))
-	f.syncFailed([]string{filepath.Join(f.dir, "a"), filepath.Join(f.dir, "nobody")}, errors.New("EIO"))
+	f.syncFailed([]string{filepath.Join(f.dir, "a"), filepath.Join(f.dir, "unknown")}, errors.New("EIO"))
 	require.Len(t, f.eventually(), 1)
 	require.NotEqual(t, before.TSDBEpoch, f.push(new(batch).floats(named("x"), 1, ms(testStart))).TSDBEpoch)
 }
@@ -187,13 +187,13 @@ func TestIdleTenantIsFlushedShippedAndClosed(t *testing.T) {
 
 	f.restart()
 	a = f.tenants.byID["a"]
-	require.Equal(t, tenantClosed, a.currentState(), "a start leaves it closed")
-	require.Equal(t, floatsOf(1, t0-1000, t0), f.read()[`{__name__="x"}`], "a query opens it")
+	require.Equal(t, tenantClosed, a.currentState(), "startup must leave an idle tenant closed")
+	require.Equal(t, floatsOf(1, t0-1000, t0), f.read()[`{__name__="x"}`], "a query must open the tenant")
 	after := f.push(new(batch).floats(named("x"), 1, t0+1))
 	require.NotEqual(t, before.TSDBEpoch, after.TSDBEpoch)
 
 	f.restart()
-	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState(), "it has data that is in no block")
+	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState(), "startup must open a tenant with samples in its WAL")
 }
 
 func TestTenantIsNotIdleUntilItsLogsBegin(t *testing.T) {
@@ -225,10 +225,10 @@ func TestOldBlocksOfAnIdleTenantGo(t *testing.T) {
 	require.Eventually(t, closed, 20*time.Second, 10*time.Millisecond)
 	f.clock.advance(10 * time.Hour)
 	f.housekeep(t.Context())
-	require.Equal(t, tenantClosed, a.currentState(), "nothing is due")
+	require.Equal(t, tenantClosed, a.currentState(), "no block has expired yet")
 	f.clock.advance(2 * time.Hour)
 	require.Eventually(t, func() bool { f.housekeep(t.Context()); return a.currentState() == tenantOpen }, 20*time.Second,
-		10*time.Millisecond, "the block is old enough to go")
+		10*time.Millisecond, "the tenant must be opened when its block expires")
 	f.shipAll(t.Context())
 	// This triggers the block reload that Prometheus runs every minute.
 	require.NoError(t, f.tenants.byID["a"].instance.db.CompactOOOHead(t.Context()))
@@ -255,7 +255,7 @@ func TestWindowChangesLive(t *testing.T) {
 	require.Len(t, f.read()[`{__name__="x"}`], 2)
 	f.limits.change(func(l *testLimits) { l.window = 0 })
 	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(new(batch).floats(named("x"), 1, t0-500)).Refused[0].Reason)
-	require.Equal(t, 1, f.push(old).Floats, "what is held is a success at any window")
+	require.Equal(t, 1, f.push(old).Floats, "a duplicate must count as stored with any window")
 }
 
 func TestOneTenantsDamageIsItsOwn(t *testing.T) {
@@ -294,7 +294,7 @@ func TestTenantsHandler(t *testing.T) {
 	_, err := f.Flush(t.Context(), "a", true)
 	require.NoError(t, err)
 	s = ask()
-	require.Zero(t, s.OldestInMemory, "all of it is in a block")
+	require.Zero(t, s.OldestInMemory, "all samples are in a block")
 	require.False(t, s.LastFlush.IsZero())
 	require.Equal(t, 1, s.LocalBlocks)
 	require.Zero(t, s.UnshippedBlocks)

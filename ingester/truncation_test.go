@@ -73,7 +73,7 @@ func TestSamplesOfHoursDuringATruncation(t *testing.T) {
 			f.clock.advance(24 * time.Hour)
 			_, err = f.Flush(t.Context(), "a", false)
 			require.NoError(t, err)
-			require.Equal(t, floatsOf(1, t0+minute, t0+90*minute), f.read()[named("y").String()], "nor does a cut leave any out")
+			require.Equal(t, floatsOf(1, t0+minute, t0+90*minute), f.read()[named("y").String()], "a later compaction must not drop any sample")
 		})
 	}
 }
@@ -101,6 +101,6 @@ func TestPushDoesNotWaitLongForACut(t *testing.T) {
 	}
 	l.compacting.Store(false)
 	<-l.compactLock
-	require.Equal(t, 4, f.push(b).Floats, "what was committed before is held")
+	require.Equal(t, 4, f.push(b).Floats, "samples from the failed pushes must count as stored")
 	require.Equal(t, floatsOf(1, t0, t0+minute, t0+2*minute), f.read()[named("x").String()])
 }

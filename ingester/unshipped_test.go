@@ -20,7 +20,7 @@ func TestTenantUnshipped(t *testing.T) {
 		require.NoError(t, err)
 		return u
 	}
-	require.Zero(t, unshipped().Memory, "nobody of that name")
+	require.Zero(t, unshipped().Memory, "the tenant is unknown")
 
 	f.clock.advance(time.Hour)
 	f.push(new(batch).floats(named("m"), 1, t0+10*minute, t0+50*minute))
@@ -29,7 +29,7 @@ func TestTenantUnshipped(t *testing.T) {
 	require.EqualValues(t, 1, u.Series)
 	require.Empty(t, u.Blocks)
 
-	f.catalog.fail(errors.New("bucket is away"))
+	f.catalog.fail(errors.New("bucket unavailable"))
 	_, err := f.Flush(t.Context(), "a", true)
 	require.Error(t, err)
 	u = unshipped()
@@ -47,7 +47,7 @@ func TestTenantUnshipped(t *testing.T) {
 	f.restart()
 	f.push(new(batch)) // This opens the tenant.
 	u = unshipped()
-	require.Zero(t, u.Memory, "a restart brings nothing back: %+v", u)
+	require.Zero(t, u.Memory, "a restart must not make samples unshipped again: %+v", u)
 
 	f.setUnavailable(errStopping)
 	_, err = f.TenantUnshipped("a")

@@ -91,7 +91,7 @@ func (w *world) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	for {
 		r.Reset()
 		err := w.node.ingester.Push(context.Background(), tenantID, b, r)
-		if err == nil || !strings.Contains(err.Error(), "while the head is truncated") {
+		if err == nil || !strings.Contains(err.Error(), "during head truncation") {
 			return err
 		}
 	}

@@ -31,5 +31,5 @@ func TestWALRemoved(t *testing.T) {
 
 	s.pass(2 * time.Second)
 	f.whole()
-	require.Contains(t, c.LogTail(1<<20), "ingester data missing")
+	require.Contains(t, c.LogTail(1<<20), "ingester data is missing")
 }
