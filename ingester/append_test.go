@@ -40,7 +40,7 @@ func TestPushAndRead(t *testing.T) {
 	require.Equal(t, []int{0}, f.push(b).Stale, "references from before the restart must be stale")
 }
 
-func TestUnknownReferenceIsStaleAsAWhole(t *testing.T) {
+func TestUnknownReferenceMakesWholeSeriesStale(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	r := f.push(new(batch).floats(named("x"), 1, t0))
@@ -67,7 +67,7 @@ func TestRepeatedSeriesInOneBatch(t *testing.T) {
 	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0, t0+1000, t0+1500, t0+2000)}, f.read())
 }
 
-func TestEqualSamplesHeldAreASuccess(t *testing.T) {
+func TestDuplicateSamplesCountAsStored(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	b := new(batch)
@@ -75,24 +75,24 @@ func TestEqualSamplesHeldAreASuccess(t *testing.T) {
 		b.floats(named("x"), float64(i), t0+i*60_000)
 	}
 	require.Equal(t, 20, f.push(b).Floats)
-	again := func(when string) {
+	resend := func(when string) {
 		r := f.push(b)
 		require.Equal(t, 20, r.Floats, when)
 		require.Empty(t, r.Refused, when)
 		require.Len(t, f.read()[`{__name__="x"}`], 20, when)
 	}
-	again("in the head")
+	resend("in the head")
 	f.clock.advance(time.Hour)
 	_, err := f.Flush(t.Context(), "a", false)
 	require.NoError(t, err)
-	again("in a block")
+	resend("in a block")
 	other := new(batch).floats(named("x"), 77, t0+60_000)
 	require.Equal(t, ingesterapi.ReasonDuplicate, f.push(other).Refused[0].Reason)
 	f.restart()
-	again("after a restart")
+	resend("after a restart")
 }
 
-func TestTooOldNamesWindowAndNewest(t *testing.T) {
+func TestTooOldRejectionReportsAgeAndWindow(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
@@ -107,7 +107,7 @@ func TestTooOldNamesWindowAndNewest(t *testing.T) {
 	require.Contains(t, r.Refused[0].Detail, "window is 3h")
 }
 
-func TestInvalidHistogramIsRefusedAlone(t *testing.T) {
+func TestInvalidHistogramDoesNotRejectOtherSamples(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	bad := testHistogram(1, 0)
@@ -125,7 +125,7 @@ func TestInvalidHistogramIsRefusedAlone(t *testing.T) {
 	require.Equal(t, []int32{^1}, r.Refused[0].Samples)
 }
 
-func TestEqualHistogramsAreFoundInAChunkThatGrew(t *testing.T) {
+func TestDuplicateHistogramsMatchAfterChunkLayoutGrows(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	b := &batch{}

@@ -49,7 +49,7 @@ func benchBatches(series, size int) []*batch {
 
 // setTimestamp sets the timestamp of all float samples in b to t, and gives them values that depend
 // on t.
-func stamp(b *batch, t int64) {
+func setTimestamp(b *batch, t int64) {
 	for i := range b.Floats {
 		b.Floats[i].T, b.Floats[i].V = t, float64(t/1000+int64(i))
 	}
@@ -66,7 +66,7 @@ func BenchmarkPush(b *testing.B) {
 			r := &ingesterapi.PushResult{}
 			begin := time.Now().Add(-2 * time.Hour).UnixMilli()
 			for _, x := range batches {
-				stamp(x, begin)
+				setTimestamp(x, begin)
 				require.NoError(b, i.Push(context.Background(), "a", &x.Batch, r))
 				if mode == "ref" {
 					x.TSDBEpoch = r.TSDBEpoch
@@ -80,7 +80,7 @@ func BenchmarkPush(b *testing.B) {
 			for n := range b.N {
 				x := batches[n%len(batches)]
 				b.StopTimer()
-				stamp(x, begin+int64(1+n/len(batches))*15_000)
+				setTimestamp(x, begin+int64(1+n/len(batches))*15_000)
 				b.StartTimer()
 				if err := i.Push(context.Background(), "a", &x.Batch, r); err != nil || r.Floats != size {
 					b.Fatal(err, r)
@@ -101,10 +101,10 @@ func BenchmarkPushRetried(b *testing.B) {
 			r := &ingesterapi.PushResult{}
 			begin := time.Now().Add(-2 * time.Hour).UnixMilli()
 			for n := newer; n >= 0; n-- {
-				stamp(x, begin+int64(newer-n)*15_000)
+				setTimestamp(x, begin+int64(newer-n)*15_000)
 				require.NoError(b, i.Push(context.Background(), "a", &x.Batch, r))
 			}
-			stamp(x, begin)
+			setTimestamp(x, begin)
 			b.ReportAllocs()
 			b.ResetTimer()
 			for range b.N {
@@ -122,7 +122,7 @@ func TestPushAllocatesNothingPerSample(t *testing.T) {
 	f := newFixture(t)
 	x := benchBatches(2000, 2000)[0]
 	at := ms(testStart)
-	stamp(x, at)
+	setTimestamp(x, at)
 	r := f.push(x)
 	x.TSDBEpoch = r.TSDBEpoch
 	for n := range x.Series {
@@ -130,7 +130,7 @@ func TestPushAllocatesNothingPerSample(t *testing.T) {
 	}
 	perPush := testing.AllocsPerRun(20, func() {
 		at += 15_000
-		stamp(x, at)
+		setTimestamp(x, at)
 		if err := f.Push(context.Background(), "a", &x.Batch, r); err != nil || r.Floats != 2000 {
 			t.Fatal(err, r)
 		}

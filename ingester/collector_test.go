@@ -14,11 +14,11 @@ import (
 
 // TestCollectorGauges checks the gauges while samples are in the head, in a block that cannot be
 // uploaded, and in the bucket.
-func TestHoldings(t *testing.T) {
+func TestCollectorGauges(t *testing.T) {
 	f := newFixture(t)
 	reg := prometheus.NewPedanticRegistry()
-	held := newCollector(f.Ingester)
-	reg.MustRegister(held)
+	gaugeCollector := newCollector(f.Ingester)
+	reg.MustRegister(gaugeCollector)
 	gauges := func() map[string]float64 {
 		families, err := reg.Gather()
 		require.NoError(t, err)
@@ -66,7 +66,7 @@ func TestHoldings(t *testing.T) {
 	require.Zero(t, got["oldest_unshipped_block_age_seconds"])
 
 	f.free.space = func(string) (int64, int64, error) { return 0, 0, errors.New("no volume") }
-	require.Equal(t, 6, testutil.CollectAndCount(held), "a volume error must omit only the volume metrics")
+	require.Equal(t, 6, testutil.CollectAndCount(gaugeCollector), "a volume error must omit only the volume metrics")
 }
 
 func (c *testCatalog) fail(err error) {

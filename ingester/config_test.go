@@ -17,8 +17,8 @@ func TestConfigDefaultsAreValid(t *testing.T) {
 	require.Equal(t, SyncCommit, c.WALSync)
 }
 
-func TestConfigNamesWhatIsWrong(t *testing.T) {
-	for name, spoil := range map[string]func(*Config){
+func TestValidateNamesInvalidSetting(t *testing.T) {
+	for name, invalidate := range map[string]func(*Config){
 		"ingester.wal-sync":        func(c *Config) { c.WALSync = "sometimes" },
 		"ingester.wal-compression": func(c *Config) { c.WALCompression = "gzip" },
 		"ingester.idle-timeout":    func(c *Config) { c.IdleTimeout = time.Second },
@@ -27,7 +27,7 @@ func TestConfigNamesWhatIsWrong(t *testing.T) {
 	} {
 		var c Config
 		c.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
-		spoil(&c)
+		invalidate(&c)
 		require.ErrorContains(t, c.Validate(), name)
 	}
 }

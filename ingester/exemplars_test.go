@@ -32,7 +32,7 @@ func exemplarAt(t int64) ingesterapi.Exemplar {
 	return ingesterapi.Exemplar{T: t, V: float64(t), Labels: labels.FromStrings("trace_id", time.UnixMilli(t).UTC().String())}
 }
 
-func labelled(lset labels.Labels) ingesterapi.Series { return ingesterapi.Series{Labels: lset} }
+func byLabels(lset labels.Labels) ingesterapi.Series { return ingesterapi.Series{Labels: lset} }
 
 // readExemplars returns the timestamps of all exemplars of tenant "a", by series.
 func (f *fixture) readExemplars() map[string][]int64 {
@@ -55,8 +55,8 @@ func (f *fixture) dropped(reason string) float64 {
 func TestExemplarsWithoutSamples(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
-	r := f.push(new(batch).floats(named("x"), 1, t0).exemplars(labelled(named("x")), t0).
-		exemplars(labelled(named("unknown")), t0, t0+1))
+	r := f.push(new(batch).floats(named("x"), 1, t0).exemplars(byLabels(named("x")), t0).
+		exemplars(byLabels(named("unknown")), t0, t0+1))
 	require.Equal(t, 1, r.Exemplars, "an exemplar may refer to a series that the same batch creates")
 	require.Equal(t, 2.0, f.dropped(dropUnknownSeries))
 	require.Zero(t, r.Refs[2], "an exemplar must not create a series")
@@ -66,7 +66,7 @@ func TestExemplarsWithoutSamples(t *testing.T) {
 	b.TSDBEpoch = r.TSDBEpoch
 	r = f.push(b)
 	require.Equal(t, 1, r.Exemplars, "an exemplar may use a reference in a batch without samples")
-	require.Equal(t, 1, f.push(new(batch).exemplars(labelled(named("x")), t0+2)).Exemplars)
+	require.Equal(t, 1, f.push(new(batch).exemplars(byLabels(named("x")), t0+2)).Exemplars)
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
 	require.Equal(t, 3.0, testutil.ToFloat64(f.metrics.exemplars))
 }
@@ -76,18 +76,18 @@ func TestExemplarsWithoutSamples(t *testing.T) {
 func TestExemplarsBeforeAnySample(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
-	require.Zero(t, f.push(new(batch).exemplars(labelled(named("x")), 1000)).Exemplars)
+	require.Zero(t, f.push(new(batch).exemplars(byLabels(named("x")), 1000)).Exemplars)
 	require.Equal(t, 1.0, f.dropped(dropUnknownSeries))
 	f.push(new(batch).floats(named("x"), 1, t0))
-	require.Equal(t, t0, f.life().db.Head().MinTime())
-	require.False(t, f.life().needsCompaction())
+	require.Equal(t, t0, f.openInstance().db.Head().MinTime())
+	require.False(t, f.openInstance().needsCompaction())
 }
 
 // TestDuplicateExemplars checks that resent exemplars count as written, and are stored only once.
-func TestExemplarsRepeated(t *testing.T) {
+func TestDuplicateExemplars(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
-	b := new(batch).floats(named("x"), 1, t0).exemplars(labelled(named("x")), t0, t0+1, t0+2)
+	b := new(batch).floats(named("x"), 1, t0).exemplars(byLabels(named("x")), t0, t0+1, t0+2)
 	for range 3 {
 		require.Equal(t, 3, f.push(b).Exemplars)
 	}
@@ -103,20 +103,20 @@ func TestExemplarsOutOfOrder(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	window := (3 * time.Hour).Milliseconds()
-	f.push(new(batch).floats(named("x"), 1, t0).exemplars(labelled(named("x")), t0))
-	require.Equal(t, 1, f.push(new(batch).exemplars(labelled(named("x")), t0-window+1)).Exemplars)
-	require.Zero(t, f.push(new(batch).exemplars(labelled(named("x")), t0-window)).Exemplars)
+	f.push(new(batch).floats(named("x"), 1, t0).exemplars(byLabels(named("x")), t0))
+	require.Equal(t, 1, f.push(new(batch).exemplars(byLabels(named("x")), t0-window+1)).Exemplars)
+	require.Zero(t, f.push(new(batch).exemplars(byLabels(named("x")), t0-window)).Exemplars)
 	require.Equal(t, 1.0, f.dropped(dropOutOfOrder))
 
 	// The first exemplar of this batch makes the second one too old, which only Commit detects.
-	require.Equal(t, 1, f.push(new(batch).exemplars(labelled(named("x")), t0+window, t0-1)).Exemplars)
+	require.Equal(t, 1, f.push(new(batch).exemplars(byLabels(named("x")), t0+window, t0-1)).Exemplars)
 	require.Equal(t, 2.0, f.dropped(dropOutOfOrder))
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0 - window + 1, t0, t0 + window}}, f.readExemplars())
 }
 
 // TestExemplarsAreIndependentOfSamples checks that rejecting a sample does not drop the exemplar in
 // the same entry, and vice versa.
-func TestExemplarsBesideSamples(t *testing.T) {
+func TestExemplarsAreIndependentOfSamples(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
@@ -141,10 +141,10 @@ func TestExemplarsBesideSamples(t *testing.T) {
 
 // TestExemplarsWithUnknownReferenceAreStale checks that an entry with only exemplars and an unknown
 // reference is reported as stale, like an entry with samples.
-func TestExemplarsByLostReference(t *testing.T) {
+func TestExemplarsWithUnknownReferenceAreStale(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
-	r := f.push(new(batch).floats(named("x"), 1, t0).exemplars(labelled(named("x")), t0))
+	r := f.push(new(batch).floats(named("x"), 1, t0).exemplars(byLabels(named("x")), t0))
 	for name, b := range map[string]*batch{
 		"earlier epoch":  new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: r.Refs[0]}, t0+1),
 		"unknown series": new(batch).floats(named("x"), 1, t0+1).exemplars(ingesterapi.Series{Ref: 12345}, t0+1),
@@ -163,35 +163,35 @@ func TestExemplarsByLostReference(t *testing.T) {
 
 // TestExemplarsSurviveRestart checks that the WAL replay restores exemplars up to the tenant's
 // limit, and that a tenant without exemplars allocates no exemplar storage.
-func TestExemplarsSurvive(t *testing.T) {
+func TestExemplarsSurviveRestart(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.restart()
-	l := f.life()
+	l := f.openInstance()
 	require.False(t, l.hasExemplarStorage)
-	room, err := tsdbmetrics.Find(l.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
+	capacity, err := tsdbmetrics.Find(l.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "prometheus_tsdb_exemplar_max_exemplars",
 		Help: "Total number of exemplars the exemplar storage can store, resizeable.",
 	}))
 	require.NoError(t, err)
 	var m dto.Metric
-	require.NoError(t, room.Write(&m))
+	require.NoError(t, capacity.Write(&m))
 	require.Zero(t, m.GetGauge().GetValue(), "a tenant without exemplars must have no exemplar storage")
-	f.push(new(batch).exemplars(labelled(named("x")), t0, t0+1, t0+2))
+	f.push(new(batch).exemplars(byLabels(named("x")), t0, t0+1, t0+2))
 	require.True(t, l.hasExemplarStorage)
 	f.restart()
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
-	require.True(t, f.life().hasExemplarStorage)
+	require.True(t, f.openInstance().hasExemplarStorage)
 
 	f.limits.change(func(l *testLimits) { l.exemplars = 2 })
 	f.restart()
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0 + 1, t0 + 2}}, f.readExemplars())
-	require.Equal(t, 1, f.push(new(batch).exemplars(labelled(named("x")), t0+3)).Exemplars)
+	require.Equal(t, 1, f.push(new(batch).exemplars(byLabels(named("x")), t0+3)).Exemplars)
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0 + 2, t0 + 3}}, f.readExemplars())
 
 	f.limits.change(func(l *testLimits) { l.exemplars = 0 })
-	require.Zero(t, f.push(new(batch).exemplars(labelled(named("x")), t0+4)).Exemplars)
+	require.Zero(t, f.push(new(batch).exemplars(byLabels(named("x")), t0+4)).Exemplars)
 	require.Equal(t, 1.0, f.dropped(dropNotKept))
 	require.Empty(t, f.readExemplars())
 }
@@ -200,11 +200,11 @@ func TestExemplarsSelect(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0).floats(named("y"), 1, t0).floats(named("z"), 1, t0).
-		exemplars(labelled(named("z")), t0, t0+1).exemplars(labelled(named("x")), t0, t0+1).exemplars(labelled(named("y")), t0))
-	is := func(name string) []*labels.Matcher {
+		exemplars(byLabels(named("z")), t0, t0+1).exemplars(byLabels(named("x")), t0, t0+1).exemplars(byLabels(named("y")), t0))
+	matchName := func(name string) []*labels.Matcher {
 		return []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, "__name__", name)}
 	}
-	got, err := f.Exemplars(t.Context(), "a", t0+1, t0+1, is("x"), is("y"), is("z"))
+	got, err := f.Exemplars(t.Context(), "a", t0+1, t0+1, matchName("x"), matchName("y"), matchName("z"))
 	require.NoError(t, err)
 	want := exemplar.Exemplar{Labels: exemplarAt(t0 + 1).Labels, Value: float64(t0 + 1), Ts: t0 + 1, HasTs: true}
 	require.Equal(t, []exemplar.QueryResult{
@@ -222,7 +222,7 @@ func TestExemplarsSelect(t *testing.T) {
 }
 
 // openInstance returns the open TSDB of tenant "a".
-func (f *fixture) life() *tsdbInstance {
+func (f *fixture) openInstance() *tsdbInstance {
 	t := f.tenants.byID["a"]
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -27,31 +27,31 @@ import (
 func TestFlushUnderLoad(t *testing.T) {
 	f := newFixture(t)
 	f.clock.advance(30 * 24 * time.Hour) // No sample is in the future.
-	const senders, series = 3, 60
+	const clients, series = 3, 60
 	t0 := ms(testStart)
-	var sent [senders]atomic.Int64 // number of acknowledged samples per series
+	var sent [clients]atomic.Int64 // number of acknowledged samples per series
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 	defer cancel()
 	f.push(new(batch).floats(named("first"), 1, t0))
 	var work sync.WaitGroup
-	for sender := range senders {
+	for client := range clients {
 		work.Go(func() {
 			r := &ingesterapi.PushResult{}
 			for n := int64(0); ctx.Err() == nil; n++ {
 				b := &batch{}
 				for i := range series {
 					// With a step of 20 seconds, the samples cross block boundaries.
-					b.floats(named(fmt.Sprintf("s%d_%d", sender, i)), float64(n), t0+n*20_000)
+					b.floats(named(fmt.Sprintf("s%d_%d", client, i)), float64(n), t0+n*20_000)
 				}
 				err := f.send(b, r)
 				if err != nil || r.Floats != series {
 					t.Errorf("push: %v, %d stored, rejected %v", err, r.Floats, r.Refused)
 					return
 				}
-				sent[sender].Add(1)
+				sent[client].Add(1)
 				// Keep the clients within the out-of-order window of each other, like the clients
 				// of one site.
-				for ctx.Err() == nil && n > sent[(sender+1)%senders].Load()+100 {
+				for ctx.Err() == nil && n > sent[(client+1)%clients].Load()+100 {
 					time.Sleep(time.Millisecond)
 				}
 			}
@@ -72,12 +72,12 @@ func TestFlushUnderLoad(t *testing.T) {
 	defer cancel()
 	work.Go(func() {
 		for reading.Err() == nil {
-			before := [senders]int64{}
-			for i := range senders {
+			before := [clients]int64{}
+			for i := range clients {
 				before[i] = sent[i].Load()
 			}
 			got := f.read()
-			for i := range senders {
+			for i := range clients {
 				if n := len(got[named(fmt.Sprintf("s%d_0", i)).String()]); int64(n) < before[i] {
 					t.Errorf("%d samples were acknowledged, but the query returned %d", before[i], n)
 					return
@@ -89,10 +89,10 @@ func TestFlushUnderLoad(t *testing.T) {
 	require.GreaterOrEqual(t, flushes, 2)
 	check := func() {
 		got := f.read()
-		for sender := range senders {
+		for client := range clients {
 			for i := range series {
-				samples := got[named(fmt.Sprintf("s%d_%d", sender, i)).String()]
-				require.Len(t, samples, int(sent[sender].Load()))
+				samples := got[named(fmt.Sprintf("s%d_%d", client, i)).String()]
+				require.Len(t, samples, int(sent[client].Load()))
 				for n, s := range samples {
 					require.Equal(t, sample{t: t0 + int64(n)*20_000, v: float64(n)}, s)
 				}
@@ -108,7 +108,7 @@ func TestFlushUnderLoad(t *testing.T) {
 	check()
 }
 
-func TestFlushKeepsWhatIsAheadOfTheClock(t *testing.T) {
+func TestFlushKeepsFutureSamplesInHead(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0-1000, t0, t0+1, t0+60_000))
@@ -171,7 +171,7 @@ func stallUploads(f *fixture) (entered <-chan struct{}) {
 
 // TestFlushReturnsWhenContextIsCanceled checks that Flush honors its context, both during a stalled
 // upload and while it waits for one.
-func TestFlushEndsWithItsContext(t *testing.T) {
+func TestFlushReturnsWhenContextIsCanceled(t *testing.T) {
 	f := newFixture(t)
 	entered := stallUploads(f)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
@@ -183,8 +183,8 @@ func TestFlushEndsWithItsContext(t *testing.T) {
 		done <- err
 	}()
 	<-entered
-	second, giveUp := context.WithTimeout(t.Context(), 10*time.Millisecond)
-	defer giveUp()
+	second, cancelSecond := context.WithTimeout(t.Context(), 10*time.Millisecond)
+	defer cancelSecond()
 	_, err := f.Flush(second, "a", true)
 	require.ErrorIs(t, err, context.DeadlineExceeded)
 	cancel()
@@ -193,7 +193,7 @@ func TestFlushEndsWithItsContext(t *testing.T) {
 
 // TestStalledUploadDoesNotBlockReopen checks that a tenant is reopened after a failed write,
 // although an upload of its old TSDB is stalled.
-func TestStalledShipKeepsNoTenantClosed(t *testing.T) {
+func TestStalledUploadDoesNotBlockReopen(t *testing.T) {
 	f := newFixture(t)
 	entered := stallUploads(f)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
@@ -212,7 +212,7 @@ func TestStalledShipKeepsNoTenantClosed(t *testing.T) {
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)+1))
 }
 
-func TestRegularCutOfAFullHead(t *testing.T) {
+func TestFullHeadIsCompacted(t *testing.T) {
 	f := newFixture(t)
 	f.clock.advance(24 * time.Hour)
 	t0 := ms(testStart)
@@ -248,7 +248,7 @@ func TestStaleMarkerBeforeHistogramInOneBatch(t *testing.T) {
 func TestFlushHandler(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
-	ask := func(method, target string) (int, flushResponse) {
+	request := func(method, target string) (int, flushResponse) {
 		w := httptest.NewRecorder()
 		f.FlushHandler().ServeHTTP(w, httptest.NewRequest(method, target, nil))
 		var a flushResponse
@@ -257,22 +257,22 @@ func TestFlushHandler(t *testing.T) {
 		}
 		return w.Code, a
 	}
-	code, _ := ask(http.MethodPost, "/ingester/flush?tenant=unknown")
+	code, _ := request(http.MethodPost, "/ingester/flush?tenant=unknown")
 	require.Equal(t, http.StatusNotFound, code)
-	code, _ = ask(http.MethodPost, "/ingester/flush?wait=perhaps")
+	code, _ = request(http.MethodPost, "/ingester/flush?wait=perhaps")
 	require.Equal(t, http.StatusBadRequest, code)
-	code, a := ask(http.MethodPost, "/ingester/flush?tenant=a&wait=true")
+	code, a := request(http.MethodPost, "/ingester/flush?tenant=a&wait=true")
 	require.Equal(t, http.StatusOK, code)
 	require.Len(t, a.Results, 1)
 	require.Equal(t, ms(testStart), a.Results[0].FlushedUpToMs)
 	require.Len(t, a.Results[0].Blocks, 1)
-	code, a = ask(http.MethodPost, "/ingester/flush")
+	code, a = request(http.MethodPost, "/ingester/flush")
 	require.Equal(t, http.StatusOK, code)
 	require.Len(t, a.Results, 1)
 	require.Empty(t, a.Errors)
 }
 
-func TestCutTakesInWhatAPushUnderWayCommitsBelow(t *testing.T) {
+func TestHeadCompactionIncludesOlderSamplesOfRunningPush(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))

@@ -17,7 +17,7 @@ func TestFreeSpace(t *testing.T) {
 	const gib = 1 << 30
 	for name, tc := range map[string]struct {
 		minFree, free, size int64
-		refused             bool
+		rejected            bool
 	}{
 		"auto, small volume: 2 GiB":        {0, 2*gib - 1, 20 * gib, true},
 		"auto, small volume, enough space": {0, 2 * gib, 20 * gib, false},
@@ -30,7 +30,7 @@ func TestFreeSpace(t *testing.T) {
 			f := newFreeSpaceGuard("/data", uint64(tc.minFree), time.Now)
 			f.space = func(string) (int64, int64, error) { return tc.free, tc.size, nil }
 			err := f.check()
-			if !tc.refused {
+			if !tc.rejected {
 				require.NoError(t, err)
 				return
 			}
@@ -41,22 +41,22 @@ func TestFreeSpace(t *testing.T) {
 	}
 }
 
-func TestFreeSpaceLooksOnceASecond(t *testing.T) {
-	now, looks := time.Unix(1000, 0), 0
+func TestFreeSpaceIsCheckedOncePerSecond(t *testing.T) {
+	now, checks := time.Unix(1000, 0), 0
 	var fault error
 	f := newFreeSpaceGuard("/data", 1, func() time.Time { return now })
-	f.space = func(string) (int64, int64, error) { looks++; return 0, 0, fault }
+	f.space = func(string) (int64, int64, error) { checks++; return 0, 0, fault }
 	require.Error(t, f.check())
 	require.Error(t, f.check())
-	require.Equal(t, 1, looks)
+	require.Equal(t, 1, checks)
 	now = now.Add(time.Second)
 	fault = errkind.New(errkind.Unavailable, "input/output error")
 	require.ErrorIs(t, f.check(), fault)
 	require.Equal(t, errkind.Unavailable, errkind.Of(f.check()))
-	require.Equal(t, 2, looks)
+	require.Equal(t, 2, checks)
 	now = now.Add(-time.Hour)
 	require.Error(t, f.check())
-	require.Equal(t, 3, looks, "the cached result must expire if the clock goes back")
+	require.Equal(t, 3, checks, "the cached result must expire if the clock goes back")
 }
 
 func TestFreeSpaceOfARealVolume(t *testing.T) {
@@ -65,7 +65,7 @@ func TestFreeSpaceOfARealVolume(t *testing.T) {
 	require.Error(t, newFreeSpaceGuard(t.TempDir()+"/none", 1, time.Now).check())
 }
 
-func TestWritesAreRefusedBeforeTheVolumeIsFull(t *testing.T) {
+func TestWritesAreRejectedBeforeVolumeIsFull(t *testing.T) {
 	root := tsdbtest.SmallVolume(t, 4<<20)
 	now := time.Unix(1000, 0)
 	f := newFreeSpaceGuard(root, 1<<20, func() time.Time { return now })

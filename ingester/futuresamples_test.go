@@ -23,7 +23,7 @@ import (
 // TestFarFutureSamplesDoNotBlockTenant lets the clock run far ahead for one write, and then
 // corrects it. After each of several intermediate events, current samples must be accepted and all
 // samples must be readable.
-func TestSamplesAheadCloseNoTenant(t *testing.T) {
+func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 	flush := func(f *fixture) {
 		_, err := f.Flush(f.t.Context(), "a", true)
 		require.NoError(f.t, err)
@@ -71,12 +71,12 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 		for days, window := range map[int]time.Duration{1: 3 * time.Hour, 365: 0} {
 			t.Run(fmt.Sprintf("%s, %d days", name, days), func(t *testing.T) {
 				t.Parallel()
-				f := idleFixture(t)
+				f := newStoppedFixture(t)
 				f.limits.window = window
 				f.start()
 				x, future := named("x"), ms(testStart.AddDate(0, 0, days))
 				f.push(new(batch).floats(x, 1, ms(testStart)-30_000))
-				f.aheadFor(time.Duration(days)*24*time.Hour, func() {
+				f.withClockAhead(time.Duration(days)*24*time.Hour, func() {
 					f.push(new(batch).floats(x, 2, future).floats(named("y"), 2, future))
 				})
 				act(f)
@@ -102,11 +102,11 @@ func TestSamplesAheadCloseNoTenant(t *testing.T) {
 
 // TestQueryDuringHeadReset checks that a running query returns complete results while the head is
 // reset, and that writes wait for the query.
-func TestQueryWhileSamplesAheadArePutAside(t *testing.T) {
+func TestQueryDuringHeadReset(t *testing.T) {
 	f := newFixture(t)
 	x, now := named("x"), ms(testStart)
-	f.aheadFor(30*24*time.Hour, func() { f.push(new(batch).floats(x, 1, now, now+30*24*3600_000)) })
-	q, _, err := f.ChunkQuerier(t.Context(), "a", all, math.MinInt64, math.MaxInt64)
+	f.withClockAhead(30*24*time.Hour, func() { f.push(new(batch).floats(x, 1, now, now+30*24*3600_000)) })
+	q, _, err := f.ChunkQuerier(t.Context(), "a", noManifest, math.MinInt64, math.MaxInt64)
 	require.NoError(t, err)
 	pushed := make(chan int)
 	go func() {
@@ -115,7 +115,7 @@ func TestQueryWhileSamplesAheadArePutAside(t *testing.T) {
 		pushed <- r.Floats
 	}()
 	require.Eventually(t, func() bool { return f.tenants.byID["a"].currentState() == tenantReopening }, time.Minute, time.Millisecond)
-	_, _, err = f.ChunkQuerier(t.Context(), "a", all, math.MinInt64, math.MaxInt64)
+	_, _, err = f.ChunkQuerier(t.Context(), "a", noManifest, math.MinInt64, math.MaxInt64)
 	require.ErrorIs(t, err, errReopening, "a new query must fail instead of returning partial data")
 	require.Len(t, readAll(t, samples.Of(q, math.MinInt64, math.MaxInt64))[x.String()], 2)
 	require.NoError(t, q.Close())
@@ -124,7 +124,7 @@ func TestQueryWhileSamplesAheadArePutAside(t *testing.T) {
 }
 
 // withClockAhead runs act while the clock is ahead by d.
-func (f *fixture) aheadFor(d time.Duration, act func()) {
+func (f *fixture) withClockAhead(d time.Duration, act func()) {
 	f.clock.advance(d)
 	defer f.clock.advance(-d)
 	act()
@@ -132,7 +132,7 @@ func (f *fixture) aheadFor(d time.Duration, act func()) {
 
 // TestFarFutureSamplesAreRejectedIfClockIsTrusted checks that such samples fail with a retryable
 // error. Each accepted one would force another reset of the head.
-func TestSamplesFarAheadOfARightClock(t *testing.T) {
+func TestFarFutureSamplesAreRejectedIfClockIsTrusted(t *testing.T) {
 	f := newFixture(t)
 	x, now := named("x"), ms(testStart)
 	err := f.Push(t.Context(), "a", &new(batch).floats(x, 1, now, now+24*3600_000).Batch, &ingesterapi.PushResult{})
@@ -144,18 +144,18 @@ func TestSamplesFarAheadOfARightClock(t *testing.T) {
 
 // TestFarFutureSamplesAreAcceptedIfClockIsUntrusted checks that an ingester with clock skew accepts
 // far-future samples. It does not reset the head while they are still arriving.
-func TestClockInDoubt(t *testing.T) {
-	f := idleFixture(t)
-	var doubted atomic.Bool // The ingester's background goroutines also read this flag.
-	f.doubt = func(time.Time) error {
-		if doubted.Load() {
+func TestFarFutureSamplesAreAcceptedIfClockIsUntrusted(t *testing.T) {
+	f := newStoppedFixture(t)
+	var untrusted atomic.Bool // The ingester's background goroutines also read this flag.
+	f.clockCheck = func(time.Time) error {
+		if untrusted.Load() {
 			return errors.New("clock reads 1970")
 		}
 		return nil
 	}
 	f.start()
 	x, now, day := named("x"), ms(testStart), int64(24*3600_000)
-	doubted.Store(true)
+	untrusted.Store(true)
 	f.push(new(batch).floats(x, 1, now+day))
 	require.Greater(t, f.LeaveFloor(), now+day, "the floor must cover the sample, or queries would miss it")
 	r := &ingesterapi.PushResult{}
@@ -165,7 +165,7 @@ func TestClockInDoubt(t *testing.T) {
 
 	f.clock.advance(farFutureQuietPeriod)
 	f.push(new(batch).floats(x, 2, now))
-	doubted.Store(false)
+	untrusted.Store(false)
 	require.Equal(t, append(floatsOf(2, now), floatsOf(1, now+day)...), f.read()[x.String()])
 	require.Less(t, f.LeaveFloor(), now+day)
 }
@@ -175,16 +175,16 @@ func TestClockInDoubt(t *testing.T) {
 func TestWritesResumeAfterClockCorrection(t *testing.T) {
 	for _, skew := range []time.Duration{4 * time.Hour, 23 * time.Hour} {
 		t.Run(skew.String(), func(t *testing.T) {
-			f := idleFixture(t)
+			f := newStoppedFixture(t)
 			x, now := named("x"), ms(testStart)
 			f.start()
-			f.aheadFor(skew, func() { f.push(new(batch).floats(x, 1, now+skew.Milliseconds())) })
+			f.withClockAhead(skew, func() { f.push(new(batch).floats(x, 1, now+skew.Milliseconds())) })
 			f.stop()
 
 			ahead := wallclock.Reading{Wall: testStart.Add(skew)}
 			history := wallclock.History{Trusted: ahead, Latest: ahead}
-			f.doubt = wallclock.New(history, testStart, time.Time{}, slog.New(slog.DiscardHandler), nil).Check
-			require.Error(t, f.doubt(testStart))
+			f.clockCheck = wallclock.New(history, testStart, time.Time{}, slog.New(slog.DiscardHandler), nil).Check
+			require.Error(t, f.clockCheck(testStart))
 			f.start()
 
 			f.push(new(batch).floats(x, 2, now))

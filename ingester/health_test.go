@@ -49,15 +49,15 @@ func TestCheckBlocksReportsFailedCompactionsAndUploads(t *testing.T) {
 	require.NoError(t, f.CheckBlocks())
 
 	// A file in place of the tenant's directory makes the compaction fail, even for root.
-	moved := f.folder() + ".moved"
-	require.NoError(t, os.Rename(f.folder(), moved))
-	require.NoError(t, os.WriteFile(f.folder(), nil, 0o600))
+	moved := f.tenantDir() + ".moved"
+	require.NoError(t, os.Rename(f.tenantDir(), moved))
+	require.NoError(t, os.WriteFile(f.tenantDir(), nil, 0o600))
 	f.clock.advance(2 * time.Hour)
 	f.housekeep(t.Context())
 	require.Equal(t, health.Failing, health.StateOf(f.CheckBlocks()))
 
-	require.NoError(t, os.Remove(f.folder()))
-	require.NoError(t, os.Rename(moved, f.folder()))
+	require.NoError(t, os.Remove(f.tenantDir()))
+	require.NoError(t, os.Rename(moved, f.tenantDir()))
 	f.clock.advance(compactionRetryDelay)
 	f.housekeep(t.Context())
 	f.shipAll(t.Context())

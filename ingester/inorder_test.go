@@ -23,7 +23,7 @@ func (b *batch) inOrder() *batch {
 // TestInOrderOnlyKeepsExistingSamples checks that an InOrderOnly batch stores no sample unless it
 // is the newest of its series. That applies to series in the head and in blocks, although the
 // out-of-order window is 3 hours.
-func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
+func TestInOrderOnlyKeepsExistingSamples(t *testing.T) {
 	f := newFixture(t)
 	t0, minute := ms(testStart), time.Minute.Milliseconds()
 	b, late, stale := &batch{}, &batch{}, math.Float64frombits(value.StaleNaN)
@@ -37,7 +37,7 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 		late.end(ingesterapi.Series{Labels: named("y")})
 	}
 	want := f.read()
-	again := func(when string) {
+	resend := func(when string) {
 		r := f.push(late.inOrder())
 		require.Equal(t, []int{5, 0}, []int{r.Floats, r.Histograms}, "only the stale markers count as stored %s", when)
 		rejected := map[ingesterapi.Reason]int{}
@@ -48,13 +48,13 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 			rejected, when)
 		require.Equal(t, want, f.read(), when)
 	}
-	again("in the head")
+	resend("in the head")
 	f.clock.advance(time.Hour)
 	_, err := f.Flush(t.Context(), "a", false)
 	require.NoError(t, err)
-	again("in a block")
+	resend("in a block")
 	f.restart()
-	again("after a restart")
+	resend("after a restart")
 
 	f.push(new(batch).floats(named("x"), 1, t0+4*minute).floats(named("y"), 2, t0+3*minute).inOrder())
 	want[`{__name__="x"}`] = append(want[`{__name__="x"}`], floatsOf(1, t0+4*minute)...)
@@ -64,7 +64,7 @@ func TestInOrderOnlyChangesNothingThatIsThere(t *testing.T) {
 
 // TestInOrderOnlyAppendsToLaggingSeries checks that a series can catch up while the tenant's other
 // series are far ahead. The TSDB treats such samples as out of order.
-func TestInOrderOnlyFillsWhatIsMissing(t *testing.T) {
+func TestInOrderOnlyAppendsToLaggingSeries(t *testing.T) {
 	f := newFixture(t)
 	now, hour := ms(testStart), time.Hour.Milliseconds()
 	f.push(new(batch).floats(named("x"), 1, now-3*hour).floats(named("other"), 1, now))
@@ -83,43 +83,43 @@ func TestInOrderOnlyFillsWhatIsMissing(t *testing.T) {
 
 // TestInOrderOnlyMatchesModel mixes normal and InOrderOnly batches with flushes and restarts, and
 // compares the result with a simple model.
-func TestInOrderOnlyEqualsTheModel(t *testing.T) {
+func TestInOrderOnlyMatchesModel(t *testing.T) {
 	for seed := range testseed.Each(t, 4) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		g := &generator{rnd: rnd, series: 6, refs: map[string]uint64{}}
 		f := newFixture(t)
-		held := map[string]map[int64]sample{}
+		model := map[string]map[int64]sample{}
 		for range 150 {
 			now := ms(f.clock.now())
 			b, names := g.next(now - 10_000)
 			inOrder := rnd.IntN(3) > 0
 			if inOrder {
-				b, names = g.results(now)
+				b, names = g.ruleResults(now)
 			}
 			r := f.push(b)
-			refused := map[int32]ingesterapi.Reason{}
+			rejected := map[int32]ingesterapi.Reason{}
 			for _, x := range r.Refused {
 				for _, n := range x.Samples {
-					refused[n] = x.Reason
+					rejected[n] = x.Reason
 				}
 			}
 			for i, entries := range entriesOf(&b.Batch, names) {
-				if held[names[i]] == nil {
-					held[names[i]] = map[int64]sample{}
+				if model[names[i]] == nil {
+					model[names[i]] = map[int64]sample{}
 				}
 				newest := int64(math.MinInt64)
-				for at := range held[names[i]] {
+				for at := range model[names[i]] {
 					newest = max(newest, at)
 				}
 				for _, e := range entries {
-					if reason, ok := refused[e.index]; ok {
+					if reason, ok := rejected[e.index]; ok {
 						require.True(t, !inOrder || (e.s.t > newest) == (reason == ingesterapi.ReasonTooOld), reason)
 					} else if (!inOrder || e.s.t > newest) && !slices.Contains(r.Stale, i) {
-						held[e.series][e.s.t] = e.s
+						model[e.series][e.s.t] = e.s
 					}
 				}
 			}
-			g.learn(names, r)
+			g.updateRefs(names, r)
 			f.clock.advance(time.Duration(rnd.IntN(120)) * time.Second)
 			switch rnd.IntN(40) {
 			case 0, 1:
@@ -130,7 +130,7 @@ func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 			}
 		}
 		got := f.read()
-		for name, want := range held {
+		for name, want := range model {
 			require.Len(t, got[name], len(want), name)
 			for _, s := range got[name] {
 				require.True(t, equalSamples(want[s.t], s), "%s at %d is %+v, not %+v", name, s.t, s, want[s.t])
@@ -142,9 +142,9 @@ func TestInOrderOnlyEqualsTheModel(t *testing.T) {
 
 // ruleResults returns an InOrderOnly batch like a rule evaluation does. It has one sample for each
 // of several series, all at the same, usually recent, timestamp.
-func (g *generator) results(now int64) (*batch, []string) {
+func (g *generator) ruleResults(now int64) (*batch, []string) {
 	b, names := new(batch).inOrder(), []string(nil)
-	b.TSDBEpoch = g.life
+	b.TSDBEpoch = g.epoch
 	at := (now/60_000 - int64(g.rnd.IntN(3))) * 60_000
 	if g.rnd.IntN(5) == 0 {
 		at -= int64(g.rnd.IntN(200)) * 60_000

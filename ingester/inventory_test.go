@@ -45,7 +45,7 @@ func (f *fixture) awaitRefresh() {
 	require.Eventually(f.t, func() bool {
 		inventory := &f.tenants.get("a").inventory
 		written := inventory.current()
-		ends, err := f.life().logEnds(written.Logs)
+		ends, err := f.openInstance().logEnds(written.Logs)
 		return err == nil && maps.Equal(ends, written.Logs)
 	}, time.Minute, 5*time.Millisecond)
 }
@@ -61,7 +61,7 @@ func (f *fixture) remove(names ...string) {
 }
 
 func (f *fixture) plan(mint, maxt int64) (ingesterapi.Held, error) {
-	return f.Plan(f.t.Context(), "a", all, mint, maxt)
+	return f.Plan(f.t.Context(), "a", noManifest, mint, maxt)
 }
 
 func TestInventoryDetectsLostSamples(t *testing.T) {
@@ -70,7 +70,7 @@ func TestInventoryDetectsLostSamples(t *testing.T) {
 		"WAL removed after a stop":  func(f *fixture) { f.stop(); f.remove("a", wal.DirName) },
 		"WAL removed after a crash": func(f *fixture) { f.crash(); f.remove("a", wal.DirName) },
 		"backup unpacked over a newer WAL": func(f *fixture) {
-			segment := filepath.Join(f.folder(), wal.DirName, "00000000")
+			segment := filepath.Join(f.tenantDir(), wal.DirName, "00000000")
 			backup, err := os.ReadFile(segment)
 			require.NoError(f.t, err)
 			f.push(new(batch).floats(x, 1, now))
@@ -173,7 +173,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 		"tenant deletion": func(f *fixture) {
 			finished := requested
 			finished.FinishedAt = now + 1
-			f.mark(finished, func() bool { return missing(f.folder()) })
+			f.mark(finished, func() bool { return missing(f.tenantDir()) })
 			f.stop()
 		},
 		"WAL removed after a flush":                   func(f *fixture) { f.flush(true); f.stop(); f.remove("a", wal.DirName) },
@@ -185,7 +185,7 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 			f.remove()
 		},
 		"torn record truncated by an open that fails": func(f *fixture) {
-			segment := filepath.Join(f.folder(), wal.DirName, "00000000")
+			segment := filepath.Join(f.tenantDir(), wal.DirName, "00000000")
 			f.awaitRefresh()
 			f.crash()
 			_, err := f.tenants.get("a").checkInventory("")
@@ -267,8 +267,8 @@ func TestHeadIsRescuedWhenWALIsRemovedWhileRunning(t *testing.T) {
 	require.Zero(t, f.lostBefore.Load())
 }
 
-func TestLossOfReplicatedSamplesIsLeftToTheRing(t *testing.T) {
-	f := idleFixture(t)
+func TestLossOfReplicatedSamplesIsReportedOnlyToRing(t *testing.T) {
+	f := newStoppedFixture(t)
 	f.replicated = true
 	f.start()
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))

@@ -22,11 +22,11 @@ import (
 type ledger struct {
 	mu sync.Mutex
 	// ackedValues holds the acknowledged values by series and timestamp.
-	taken map[string]map[int64][]sample
+	ackedValues map[string]map[int64][]sample
 	// acked holds the acknowledged samples.
-	must []ledgerEntry
+	acked []ledgerEntry
 	// conflicts holds the samples that were rejected because a different value is stored.
-	other []ledgerEntry
+	conflicts []ledgerEntry
 }
 
 type ledgerEntry struct {
@@ -35,7 +35,7 @@ type ledgerEntry struct {
 	index  int32 // index of the sample as it appears in a rejection
 }
 
-func newLedger() *ledger { return &ledger{taken: map[string]map[int64][]sample{}} }
+func newLedger() *ledger { return &ledger{ackedValues: map[string]map[int64][]sample{}} }
 
 // entriesOf returns the samples of each series in a batch. names holds the label set of each
 // series, because series sent by reference have none.
@@ -57,11 +57,11 @@ func entriesOf(b *ingesterapi.Batch, names []string) [][]ledgerEntry {
 }
 
 // recordResult adds the result of a successful push, and checks that it accounts for every sample.
-func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string, r *ingesterapi.PushResult) {
+func (l *ledger) recordResult(t *testing.T, b *ingesterapi.Batch, names []string, r *ingesterapi.PushResult) {
 	t.Helper()
 	entries := entriesOf(b, names)
 	sum := r.Floats + r.Histograms
-	refused := map[int32]*ingesterapi.Refusal{}
+	rejected := map[int32]*ingesterapi.Refusal{}
 	for i := range r.Refused {
 		x := &r.Refused[i]
 		require.Positive(t, x.Floats+x.Histograms)
@@ -69,8 +69,8 @@ func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string
 		sum += x.Floats + x.Histograms
 		histograms := 0
 		for _, s := range x.Samples {
-			require.Nil(t, refused[s], "a sample must be rejected at most once")
-			refused[s] = x
+			require.Nil(t, rejected[s], "a sample must be rejected at most once")
+			rejected[s] = x
 			if s < 0 {
 				histograms++
 			}
@@ -79,7 +79,7 @@ func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string
 	}
 	for _, i := range r.Stale {
 		for _, e := range entries[i] {
-			require.Nil(t, refused[e.index], "a stale series must have no rejected samples")
+			require.Nil(t, rejected[e.index], "a stale series must have no rejected samples")
 		}
 		sum += len(entries[i])
 		entries[i] = nil
@@ -90,24 +90,24 @@ func (l *ledger) acknowledged(t *testing.T, b *ingesterapi.Batch, names []string
 	defer l.mu.Unlock()
 	for i, es := range entries {
 		for _, e := range es {
-			switch x := refused[e.index]; {
+			switch x := rejected[e.index]; {
 			case x == nil:
-				l.must = append(l.must, e)
-				l.take(e)
+				l.acked = append(l.acked, e)
+				l.addAckedValue(e)
 			case x.Series != i:
 				t.Errorf("rejection for series %d lists sample %d of series %d", x.Series, e.index, i)
 			case x.Reason == ingesterapi.ReasonDuplicate:
-				l.other = append(l.other, e)
+				l.conflicts = append(l.conflicts, e)
 			}
 		}
 	}
 }
 
-func (l *ledger) take(e ledgerEntry) {
-	if l.taken[e.series] == nil {
-		l.taken[e.series] = map[int64][]sample{}
+func (l *ledger) addAckedValue(e ledgerEntry) {
+	if l.ackedValues[e.series] == nil {
+		l.ackedValues[e.series] = map[int64][]sample{}
 	}
-	l.taken[e.series][e.s.t] = append(l.taken[e.series][e.s.t], e.s)
+	l.ackedValues[e.series][e.s.t] = append(l.ackedValues[e.series][e.s.t], e.s)
 }
 
 // verify compares the ledger with the result of a query for all samples.
@@ -115,29 +115,29 @@ func (l *ledger) verify(t *testing.T, got map[string][]sample) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	held := map[string]map[int64]sample{}
+	stored := map[string]map[int64]sample{}
 	for name, samples := range got {
-		held[name] = map[int64]sample{}
+		stored[name] = map[int64]sample{}
 		for _, s := range samples {
-			_, twice := held[name][s.t]
+			_, twice := stored[name][s.t]
 			require.False(t, twice, "%s has two samples at %d", name, s.t)
-			held[name][s.t] = s
+			stored[name][s.t] = s
 			known := false
-			for _, x := range l.taken[name][s.t] {
+			for _, x := range l.ackedValues[name][s.t] {
 				known = known || equalSamples(x, s)
 			}
 			require.True(t, known, "%s at %d has %+v, which was never acknowledged", name, s.t, s)
 		}
 	}
-	is := func(e ledgerEntry) bool {
-		s, ok := held[e.series][e.s.t]
+	isStored := func(e ledgerEntry) bool {
+		s, ok := stored[e.series][e.s.t]
 		return ok && equalSamples(s, e.s)
 	}
-	for _, e := range l.must {
-		require.True(t, is(e), "%s at %d was acknowledged as %+v and is %+v", e.series, e.s.t, e.s, held[e.series][e.s.t])
+	for _, e := range l.acked {
+		require.True(t, isStored(e), "%s at %d was acknowledged as %+v and is %+v", e.series, e.s.t, e.s, stored[e.series][e.s.t])
 	}
-	for _, e := range l.other {
-		_, ok := held[e.series][e.s.t]
+	for _, e := range l.conflicts {
+		_, ok := stored[e.series][e.s.t]
 		require.True(t, ok, "%s at %d was rejected as a conflict, but no value is stored", e.series, e.s.t)
 	}
 }
@@ -148,7 +148,7 @@ type generator struct {
 	rnd    *rand.Rand
 	series int
 	refs   map[string]uint64
-	life   uint64
+	epoch  uint64
 }
 
 func (g *generator) name(i int) labels.Labels {
@@ -183,7 +183,7 @@ func testHistogram(v, layout int) *histogram.Histogram {
 // next returns a batch with timestamps around at, and the label sets of its series.
 func (g *generator) next(at int64) (*batch, []string) {
 	b, names := &batch{}, []string(nil)
-	b.TSDBEpoch = g.life
+	b.TSDBEpoch = g.epoch
 	for range 1 + g.rnd.IntN(12) {
 		lset := g.name(g.rnd.IntN(g.series))
 		for range 1 + g.rnd.IntN(2)*g.rnd.IntN(3) {
@@ -208,9 +208,9 @@ func (g *generator) next(at int64) (*batch, []string) {
 }
 
 // updateRefs caches the series references from a push result, as the distributor does.
-func (g *generator) learn(names []string, r *ingesterapi.PushResult) {
-	if g.life != r.TSDBEpoch {
-		g.life, g.refs = r.TSDBEpoch, map[string]uint64{}
+func (g *generator) updateRefs(names []string, r *ingesterapi.PushResult) {
+	if g.epoch != r.TSDBEpoch {
+		g.epoch, g.refs = r.TSDBEpoch, map[string]uint64{}
 	}
 	for i, ref := range r.Refs {
 		if ref != 0 {
@@ -233,14 +233,14 @@ func TestLedger(t *testing.T) {
 	}
 	f := newFixture(t)
 	l := newLedger()
-	l.acknowledged(t, &ingesterapi.Batch{}, nil, f.push(new(batch)))
+	l.recordResult(t, &ingesterapi.Batch{}, nil, f.push(new(batch)))
 	for round := range rounds {
-		var senders sync.WaitGroup
-		for sender := range 3 {
+		var clients sync.WaitGroup
+		for client := range 3 {
 			g := &generator{
-				rnd: rand.New(rand.NewPCG(seed, uint64(round*10+sender))), series: 8, refs: map[string]uint64{},
+				rnd: rand.New(rand.NewPCG(seed, uint64(round*10+client))), series: 8, refs: map[string]uint64{},
 			}
-			senders.Go(func() {
+			clients.Go(func() {
 				r := &ingesterapi.PushResult{}
 				for range batches {
 					b, names := g.next(ms(f.clock.now()) - 10_000)
@@ -248,8 +248,8 @@ func TestLedger(t *testing.T) {
 						t.Error(err)
 						return
 					}
-					l.acknowledged(t, &b.Batch, names, r)
-					g.learn(names, r)
+					l.recordResult(t, &b.Batch, names, r)
+					g.updateRefs(names, r)
 					f.clock.advance(7_000_000_000)
 				}
 			})
@@ -269,7 +269,7 @@ func TestLedger(t *testing.T) {
 				}
 			}
 		})
-		senders.Wait()
+		clients.Wait()
 		close(done)
 		flusher.Wait()
 		l.verify(t, f.read())

@@ -64,42 +64,42 @@ func TestLossIsRecorded(t *testing.T) {
 
 // TestLostRangeOfCheckpointOrMissingSegment covers the cases in which no previous segment indicates
 // the start of the lost range.
-func TestLossOfACheckpointOrASegmentThatIsGone(t *testing.T) {
-	aside := t.TempDir()
+func TestLostRangeOfCheckpointOrMissingSegment(t *testing.T) {
+	backup := t.TempDir()
 	at := time.UnixMilli(1_700_000_000_000)
-	checkpoint := filepath.Join(aside, wal.DirName, "checkpoint.00000003")
+	checkpoint := filepath.Join(backup, wal.DirName, "checkpoint.00000003")
 	require.NoError(t, os.MkdirAll(checkpoint, 0o755))
 	require.NoError(t, os.WriteFile(wlog.SegmentName(checkpoint, 0), nil, 0o600))
 	require.NoError(t, os.Chtimes(wlog.SegmentName(checkpoint, 0), at, at))
-	set := at.Add(5 * time.Hour)
-	require.NoError(t, os.Chtimes(aside, set, set))
+	backupTime := at.Add(5 * time.Hour)
+	require.NoError(t, os.Chtimes(backup, backupTime, backupTime))
 	for _, c := range []struct {
-		damage wal.Damage
-		at     time.Time
+		corruption wal.Damage
+		at         time.Time
 	}{
-		{wal.Damage{Log: "wal/checkpoint.00000003", Backup: aside}, at},
-		{wal.Damage{Log: wal.DirName, Segment: 7, Backup: aside}, set},
+		{wal.Damage{Log: "wal/checkpoint.00000003", Backup: backup}, at},
+		{wal.Damage{Log: wal.DirName, Segment: 7, Backup: backup}, backupTime},
 	} {
-		l, err := lostRange(&c.damage, time.Hour, 1, 0)
+		l, err := lostRange(&c.corruption, time.Hour, 1, 0)
 		require.NoError(t, err)
 		require.Equal(t, c.at.Add(-4*time.Hour).UnixMilli(), l.MinTime)
 		require.Equal(t, c.at.Add(tenant.MaxFutureTolerance).UnixMilli()+1, l.MaxTime)
 	}
-	_, err := lostRange(&wal.Damage{Log: wal.DirName, Backup: filepath.Join(aside, "gone")}, 0, 1, 0)
+	_, err := lostRange(&wal.Damage{Log: wal.DirName, Backup: filepath.Join(backup, "gone")}, 0, 1, 0)
 	require.ErrorIs(t, err, os.ErrNotExist)
 	require.ErrorContains(t, recordLoss(t.Context(), &testCatalog{}, "acme",
-		[]wal.Damage{{Backup: filepath.Join(aside, "gone")}}, 0, 1, 0), "record lost samples in the manifest")
+		[]wal.Damage{{Backup: filepath.Join(backup, "gone")}}, 0, 1, 0), "record lost samples in the manifest")
 }
 
 var _ Catalog = (*manifest.Owner)(nil)
 
 // TestLossIsReportedUntilBackupIsRemoved checks that an ingester with a corrupt WAL reports the
 // loss at every startup, until an operator removes the WAL backup.
-func TestLostBefore(t *testing.T) {
+func TestLossIsReportedUntilBackupIsRemoved(t *testing.T) {
 	origin := t.TempDir()
 	a := tsdbtest.Open(t, origin)
 	tsdbtest.Fill(t, a.DB, tsdbtest.Ledger{}, 200, 0, 200)
-	f := idleFixture(t)
+	f := newStoppedFixture(t)
 	dir := filepath.Join(f.dir, "acme")
 	require.NoError(t, os.MkdirAll(f.dir, 0o777))
 	require.NoError(t, os.Rename(tsdbtest.CrashImage(t, origin), dir))
@@ -115,11 +115,11 @@ func TestLostBefore(t *testing.T) {
 	f.restart()
 	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load(), "the reported time must not grow with each restart")
 	f.stop()
-	asides, err := filepath.Glob(filepath.Join(dir, "*aside*"))
+	backups, err := filepath.Glob(filepath.Join(dir, "*aside*"))
 	require.NoError(t, err)
-	require.NotEmpty(t, asides)
-	for _, aside := range asides {
-		require.NoError(t, os.RemoveAll(aside))
+	require.NotEmpty(t, backups)
+	for _, backup := range backups {
+		require.NoError(t, os.RemoveAll(backup))
 	}
 	f.start()
 	require.Zero(t, f.lostBefore.Load())

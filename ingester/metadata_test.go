@@ -15,7 +15,7 @@ import (
 
 // pushMetadata pushes metadata for tenant "a". The arguments are pairs of family name and help
 // text.
-func (f *fixture) tell(familyHelp ...string) {
+func (f *fixture) pushMetadata(familyHelp ...string) {
 	f.t.Helper()
 	b := &batch{}
 	for i := 0; i < len(familyHelp); i += 2 {
@@ -25,7 +25,7 @@ func (f *fixture) tell(familyHelp ...string) {
 }
 
 // readMetadata returns the metadata of tenant "a" as strings of the form "family help".
-func (f *fixture) told(family string) []string {
+func (f *fixture) readMetadata(family string) []string {
 	f.t.Helper()
 	found, err := f.Metadata(context.Background(), "a", family)
 	require.NoError(f.t, err)
@@ -40,43 +40,43 @@ func (f *fixture) told(family string) []string {
 // they expire.
 func TestMetadata(t *testing.T) {
 	f := newFixture(t)
-	f.tell("y", "one", "x", "one")
-	f.tell("x", "two")
-	require.Equal(t, []string{"x two", "x one", "y one"}, f.told(""))
-	f.tell("x", "one")
-	require.Equal(t, []string{"x one", "x two"}, f.told("x"))
-	require.Empty(t, f.told("z"))
+	f.pushMetadata("y", "one", "x", "one")
+	f.pushMetadata("x", "two")
+	require.Equal(t, []string{"x two", "x one", "y one"}, f.readMetadata(""))
+	f.pushMetadata("x", "one")
+	require.Equal(t, []string{"x one", "x two"}, f.readMetadata("x"))
+	require.Empty(t, f.readMetadata("z"))
 
 	f.clock.advance(metadataTTL)
-	f.tell("x", "two", "x", "three")
+	f.pushMetadata("x", "two", "x", "three")
 	f.clock.advance(time.Millisecond)
-	f.tell("x", "three")
-	require.Equal(t, []string{"x three", "x two", "y one"}, f.told(""), "the only entry of a family must not expire")
+	f.pushMetadata("x", "three")
+	require.Equal(t, []string{"x three", "x two", "y one"}, f.readMetadata(""), "the only entry of a family must not expire")
 
 	for i := range 2 * maxEntriesPerFamily {
-		f.tell("x", fmt.Sprint(i))
+		f.pushMetadata("x", fmt.Sprint(i))
 	}
-	require.Equal(t, []string{"x 7", "x 6", "x 5", "x 4"}, f.told("x"))
+	require.Equal(t, []string{"x 7", "x 6", "x 5", "x 4"}, f.readMetadata("x"))
 }
 
 func TestMetadataLimit(t *testing.T) {
 	f := newFixture(t)
-	f.tell("x", "one")
+	f.pushMetadata("x", "one")
 	f.limits.change(func(l *testLimits) { l.metadata = 1 })
-	f.tell("x", "two", "y", "one")
-	require.Equal(t, []string{"x two", "x one"}, f.told(""))
+	f.pushMetadata("x", "two", "y", "one")
+	require.Equal(t, []string{"x two", "x one"}, f.readMetadata(""))
 	require.Equal(t, 1.0, testutil.ToFloat64(f.metrics.metadataDropped))
 }
 
-func TestMetadataIsTheTenantsOwnAndGoesWithIt(t *testing.T) {
+func TestMetadataIsPerTenantAndDroppedOnClose(t *testing.T) {
 	f := newFixture(t)
-	f.tell("x", "one")
+	f.pushMetadata("x", "one")
 	found, err := f.Metadata(t.Context(), "b", "")
 	require.NoError(t, err)
 	require.Empty(t, found)
 
 	f.closeTenant()
-	require.Empty(t, f.told(""))
+	require.Empty(t, f.readMetadata(""))
 	require.Equal(t, tenantClosed, f.tenants.byID["a"].currentState(), "a metadata query must not open the tenant")
 
 	f.stop()
@@ -89,7 +89,7 @@ func (f *fixture) closeTenant() {
 	f.t.Helper()
 	require.Eventually(f.t, func() bool { // The close is skipped while the shipper holds a handle.
 		t := f.tenants.byID["a"]
-		return t.closeIdle(f.life(), func() bool { return true }) == nil && t.currentState() == tenantClosed
+		return t.closeIdle(f.openInstance(), func() bool { return true }) == nil && t.currentState() == tenantClosed
 	}, 20*time.Second, time.Millisecond)
 }
 
@@ -117,7 +117,7 @@ func TestHeadStats(t *testing.T) {
 	f.push(b.floats(named("x"), 1, t0+7))
 	got, err := f.HeadStats(t.Context(), "a", 2)
 	require.NoError(t, err)
-	want := f.life().db.Head().Stats("__name__", 2)
+	want := f.openInstance().db.Head().Stats("__name__", 2)
 	require.Equal(t, uint64(6), got.Series)
 	require.Equal(t, int64(6), got.Chunks)
 	require.Equal(t, want.IndexPostingStats.NumLabelPairs, got.LabelPairs)

@@ -22,13 +22,13 @@ import (
 
 // count returns the number of samples that a query with the given pinned manifest receives, and the
 // ingester's description of its local data.
-func (f *fixture) count(view ingesterapi.PinnedManifest, mint, maxt int64) (int, ingesterapi.Held) {
+func (f *fixture) count(pinned ingesterapi.PinnedManifest, mint, maxt int64) (int, ingesterapi.Held) {
 	f.t.Helper()
-	q, held, err := f.ChunkQuerier(context.Background(), "a", view, mint, maxt)
+	q, held, err := f.ChunkQuerier(context.Background(), "a", pinned, mint, maxt)
 	require.NoError(f.t, err)
 	defer func() { require.NoError(f.t, q.Close()) }()
 	n := 0
-	for _, s := range readListed(f.t, q, mint, maxt, nil, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+")) {
+	for _, s := range selectSamples(f.t, q, mint, maxt, nil, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+")) {
 		n += len(s.samples)
 	}
 	return n, held
@@ -36,11 +36,11 @@ func (f *fixture) count(view ingesterapi.PinnedManifest, mint, maxt int64) (int,
 
 // TestCorruptUploadedBlockIsReadFromBucket checks that a corrupt block that is in the bucket is
 // treated like a deleted block, so that queries read it from the bucket.
-func TestDamagedBlockThatTheBucketHas(t *testing.T) {
+func TestCorruptUploadedBlockIsReadFromBucket(t *testing.T) {
 	for found, reopen := range map[string]func(f *fixture){
 		"at startup": (*fixture).restart,
 		"after a failed write": func(f *fixture) {
-			l := f.life()
+			l := f.openInstance()
 			l.tenant.fail(l, errors.New("disk write error"))
 			l.tenant.waitReopened(f.t.Context())
 		},
@@ -55,22 +55,22 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 			require.NoError(t, err)
 			f.push(new(batch).floats(named("x"), 1, t0))
 			require.Len(t, flushed.Blocks, 1)
-			require.NoError(t, os.Truncate(filepath.Join(f.folder(), flushed.Blocks[0].String(), "tombstones"), 0))
+			require.NoError(t, os.Truncate(filepath.Join(f.tenantDir(), flushed.Blocks[0].String(), "tombstones"), 0))
 			reopen(f)
-			view := ingesterapi.PinnedManifest{Version: 1, Cut: t0 - 3000}
-			q, held, err := f.ChunkQuerier(t.Context(), "a", view, math.MinInt64, math.MaxInt64)
+			pinned := ingesterapi.PinnedManifest{Version: 1, Cut: t0 - 3000}
+			q, held, err := f.ChunkQuerier(t.Context(), "a", pinned, math.MinInt64, math.MaxInt64)
 			if err == nil { // The shipper has already found the block in the manifest.
 				require.NoError(t, q.Close())
-				require.False(t, held.Fits(view, math.MinInt64))
+				require.False(t, held.Fits(pinned, math.MinInt64))
 			} else {
 				require.Equal(t, errkind.Corrupt, errkind.Of(err), "the query must fail until the block is known to be in the bucket")
 			}
 			f.shipAll(t.Context())
-			_, held = f.count(view, math.MinInt64, math.MaxInt64)
-			require.False(t, held.Fits(view, math.MinInt64))
-			view.Cut = held.Floor
-			n, held := f.count(view, math.MinInt64, math.MaxInt64)
-			require.True(t, held.Fits(view, math.MinInt64))
+			_, held = f.count(pinned, math.MinInt64, math.MaxInt64)
+			require.False(t, held.Fits(pinned, math.MinInt64))
+			pinned.Cut = held.Floor
+			n, held := f.count(pinned, math.MinInt64, math.MaxInt64)
+			require.True(t, held.Fits(pinned, math.MinInt64))
 			require.Equal(t, 1, n, "only the later sample is local")
 
 			f.catalog.manifests["a"] = &manifest.Manifest{
@@ -78,30 +78,30 @@ func TestDamagedBlockThatTheBucketHas(t *testing.T) {
 			}
 			f.restart()
 			f.shipAll(t.Context())
-			_, held = f.count(view, math.MinInt64, math.MaxInt64)
-			require.Equal(t, view.Cut, held.Floor)
+			_, held = f.count(pinned, math.MinInt64, math.MaxInt64)
+			require.Equal(t, pinned.Cut, held.Floor)
 			require.EqualValues(t, 5, held.DeletedVersion, "the block was compacted in version 5")
 
-			require.NoError(t, os.RemoveAll(filepath.Join(f.folder(), recovery.QuarantineDirName)))
+			require.NoError(t, os.RemoveAll(filepath.Join(f.tenantDir(), recovery.QuarantineDirName)))
 			f.restart()
-			_, held = f.count(view, math.MinInt64, math.MaxInt64)
-			require.Equal(t, view.Cut, held.Floor, "removing the quarantine directory must not lower the floor")
+			_, held = f.count(pinned, math.MinInt64, math.MaxInt64)
+			require.Equal(t, pinned.Cut, held.Floor, "removing the quarantine directory must not lower the floor")
 		})
 	}
 }
 
-func TestQuerierReturnsWhatTheViewLeavesToIt(t *testing.T) {
+func TestQuerierReturnsSamplesMissingFromPinnedManifest(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
-	view := func(version uint64, cut int64) ingesterapi.PinnedManifest {
+	pin := func(version uint64, cut int64) ingesterapi.PinnedManifest {
 		return ingesterapi.PinnedManifest{Version: version, Cut: cut}
 	}
-	n, held := f.count(all, math.MinInt64, math.MaxInt64)
+	n, held := f.count(noManifest, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n, "an unknown tenant has no data")
 	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "on a new disk, all earlier samples must be read from the bucket")
 
 	f.push(new(batch).floats(named("x"), 1, t0-2000, t0-1000))
-	n, _ = f.count(view(7, t0+5000), math.MinInt64, math.MaxInt64)
+	n, _ = f.count(pin(7, t0+5000), math.MinInt64, math.MaxInt64)
 	require.Equal(t, 2, n, "the head is in no manifest")
 	_, err := f.Flush(t.Context(), "a", false)
 	require.NoError(t, err)
@@ -114,31 +114,31 @@ func TestQuerierReturnsWhatTheViewLeavesToIt(t *testing.T) {
 	require.Equal(t, uint64(2), m.Version)
 	require.Len(t, m.Blocks, 2)
 	for _, c := range []struct {
-		name string
-		view ingesterapi.PinnedManifest
-		want int
+		name   string
+		pinned ingesterapi.PinnedManifest
+		want   int
 	}{
-		{"both blocks are listed and lie below the cut", view(2, t0+1), 0},
-		{"the second is not listed in this version", view(1, t0+1), 1},
-		{"none is listed", view(0, t0+1), 3},
-		{"samples after the cut are always returned, in whole chunks", view(2, t0-1000), 3},
+		{"both blocks are listed and lie below the cut", pin(2, t0+1), 0},
+		{"the second is not listed in this version", pin(1, t0+1), 1},
+		{"none is listed", pin(0, t0+1), 3},
+		{"samples after the cut are always returned, in whole chunks", pin(2, t0-1000), 3},
 	} {
-		n, _ := f.count(c.view, math.MinInt64, math.MaxInt64)
+		n, _ := f.count(c.pinned, math.MinInt64, math.MaxInt64)
 		require.Equal(t, c.want, n, c.name)
 	}
-	n, _ = f.count(all, t0-1000, t0-1000)
+	n, _ = f.count(noManifest, t0-1000, t0-1000)
 	require.Equal(t, 1, n, "bounds are inclusive")
 
 	f.push(new(batch).floats(named("x"), 1, t0-1500))
-	n, _ = f.count(view(2, t0+1), t0-1600, t0-1400)
+	n, _ = f.count(pin(2, t0+1), t0-1600, t0-1400)
 	require.Equal(t, 1, n, "out-of-order samples in the head are in no manifest")
 }
 
-func TestChunkQuerierIsTheSame(t *testing.T) {
+func TestChunkQuerierReturnsChunksAndReleasesHandle(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0, t0+1))
-	q, _, err := f.ChunkQuerier(t.Context(), "a", all, t0, t0+1)
+	q, _, err := f.ChunkQuerier(t.Context(), "a", noManifest, t0, t0+1)
 	require.NoError(t, err)
 	set := q.Select(t.Context(), true, nil, labels.MustNewMatcher(labels.MatchEqual, "__name__", "x"))
 	require.True(t, set.Next())
@@ -158,7 +158,7 @@ func TestChunkQuerierIsTheSame(t *testing.T) {
 // TestQueriesDuringTenantStateChanges runs queries while the tenant is closed, failed, reopened and
 // flushed. Each query must return all samples or an error of kind Unavailable. Closing a TSDB under
 // a querier would crash the test.
-func TestQueriesWhileTheTenantComesAndGoes(t *testing.T) {
+func TestQueriesDuringTenantStateChanges(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	var series int
@@ -176,7 +176,7 @@ func TestQueriesWhileTheTenantComesAndGoes(t *testing.T) {
 	for range 2 {
 		work.Go(func() {
 			for ctx.Err() == nil {
-				q, _, err := f.ChunkQuerier(context.Background(), "a", all, math.MinInt64, math.MaxInt64)
+				q, _, err := f.ChunkQuerier(context.Background(), "a", noManifest, math.MinInt64, math.MaxInt64)
 				if err != nil {
 					if errkind.Of(err) != errkind.Unavailable {
 						t.Error(err)
@@ -209,14 +209,14 @@ func TestQueriesWhileTheTenantComesAndGoes(t *testing.T) {
 		}
 	}
 	work.Wait()
-	require.Len(t, f.eventually(), series)
+	require.Len(t, f.readWhenOpen(), series)
 }
 
 // readWhenOpen waits until tenant "a" can be queried, and returns all its samples.
-func (f *fixture) eventually() map[string][]sample {
+func (f *fixture) readWhenOpen() map[string][]sample {
 	f.t.Helper()
 	require.Eventually(f.t, func() bool {
-		q, _, err := f.ChunkQuerier(context.Background(), "a", all, 0, 1)
+		q, _, err := f.ChunkQuerier(context.Background(), "a", noManifest, 0, 1)
 		return err == nil && q.Close() == nil
 	}, 20*time.Second, 5*time.Millisecond)
 	return f.read()

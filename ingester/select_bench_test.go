@@ -16,7 +16,7 @@ import (
 )
 
 // twelveLabels returns a realistic label set with twelve labels for series i.
-func listedLabels(i int) labels.Labels {
+func twelveLabels(i int) labels.Labels {
 	return labels.FromStrings("__name__", fmt.Sprintf("http_request_duration_seconds_%d_bucket", i/10_000), "cluster", "eu-1",
 		"code", "200", "container", "cart", "endpoint", "/cart/checkout", "instance", fmt.Sprintf("10.2.%d.%d:9090", i/10%100, i/1000%10),
 		"job", "shop/cart", "le", fmt.Sprintf("%d", i%10), "method", "GET", "namespace", "shop", "node", fmt.Sprintf("node-%d", i/10%100),
@@ -30,13 +30,13 @@ func (f *fixture) fill(series int, mint, maxt, step int64) {
 	for i := 0; i < series; i += 10_000 {
 		x := &batch{}
 		for j := i; j < min(series, i+10_000); j++ {
-			x.floats(listedLabels(j), 1, 0)
+			x.floats(twelveLabels(j), 1, 0)
 		}
 		all = append(all, x)
 	}
 	for t := mint; t < maxt; t += step {
 		for _, x := range all {
-			stamp(x, t)
+			setTimestamp(x, t)
 			require.NoError(f.t, f.send(x, r))
 			if x.TSDBEpoch == 0 {
 				x.TSDBEpoch = r.TSDBEpoch
@@ -50,7 +50,7 @@ func (f *fixture) fill(series int, mint, maxt, step int64) {
 
 // countSeriesAndChunks reads the labels and chunks of all matching series, and returns their
 // numbers.
-func list(b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ...*labels.Matcher) (series, n int) {
+func countSeriesAndChunks(b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ...*labels.Matcher) (series, n int) {
 	set := q.Select(context.Background(), false, hints, m...)
 	var lister samplemerge.Lister
 	var runs []samplemerge.Run
@@ -69,20 +69,20 @@ func list(b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ..
 
 // benchmarkSelect repeatedly opens a querier and reads all series and chunks. It reports the CPU
 // time of the fastest iteration, which is least affected by other load on the machine.
-func listAgain(b *testing.B, open func() (storage.ChunkQuerier, error), hints storage.SelectHints, series int) {
+func benchmarkSelect(b *testing.B, open func() (storage.ChunkQuerier, error), hints storage.SelectHints, series int) {
 	hints.DisableTrimming = true
 	b.ReportAllocs()
-	least, chunks := time.Hour, 0
+	fastest, chunks := time.Hour, 0
 	for b.Loop() {
 		began := cputime.Used()
 		q, err := open()
 		require.NoError(b, err)
-		n, k := list(b, q, &hints, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+"))
+		n, k := countSeriesAndChunks(b, q, &hints, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+"))
 		require.Equal(b, series, n)
 		require.NoError(b, q.Close())
-		least, chunks = min(least, cputime.Used()-began), k
+		fastest, chunks = min(fastest, cputime.Used()-began), k
 	}
-	b.ReportMetric(float64(least.Nanoseconds())/float64(series)/1000, "cpu-µs/series")
+	b.ReportMetric(float64(fastest.Nanoseconds())/float64(series)/1000, "cpu-µs/series")
 	b.ReportMetric(float64(chunks)/float64(series), "chunks/series")
 }
 
@@ -94,9 +94,9 @@ func BenchmarkList(b *testing.B) {
 	cut := now - blockRange.Milliseconds()
 	f := newFixture(b)
 	f.fill(series, now-4*blockRange.Milliseconds(), now, 15_000)
-	_, err := f.life().compactHead(context.Background(), cut-1)
+	_, err := f.openInstance().compactHead(context.Background(), cut-1)
 	require.NoError(b, err)
-	db := f.life().db
+	db := f.openInstance().db
 	require.Len(b, db.Blocks(), 3)
 	for _, c := range []struct {
 		name       string
@@ -110,13 +110,13 @@ func BenchmarkList(b *testing.B) {
 		c.hints.Start, c.hints.End = c.mint, c.maxt
 		b.Run(c.name, func(b *testing.B) {
 			b.Run("own", func(b *testing.B) {
-				listAgain(b, func() (storage.ChunkQuerier, error) {
-					q, _, err := f.ChunkQuerier(context.Background(), "a", all, c.mint, c.maxt)
+				benchmarkSelect(b, func() (storage.ChunkQuerier, error) {
+					q, _, err := f.ChunkQuerier(context.Background(), "a", noManifest, c.mint, c.maxt)
 					return q, err
 				}, c.hints, series)
 			})
 			b.Run("tsdb", func(b *testing.B) {
-				listAgain(b, func() (storage.ChunkQuerier, error) { return db.ChunkQuerier(c.mint, c.maxt) }, c.hints, series)
+				benchmarkSelect(b, func() (storage.ChunkQuerier, error) { return db.ChunkQuerier(c.mint, c.maxt) }, c.hints, series)
 			})
 		})
 	}
@@ -128,8 +128,8 @@ func BenchmarkListNow(b *testing.B) {
 	f := newFixture(b)
 	now := ms(testStart)
 	f.fill(series, now-60_000, now, 15_000)
-	listAgain(b, func() (storage.ChunkQuerier, error) {
-		q, _, err := f.ChunkQuerier(context.Background(), "a", all, now-300_000, now)
+	benchmarkSelect(b, func() (storage.ChunkQuerier, error) {
+		q, _, err := f.ChunkQuerier(context.Background(), "a", noManifest, now-300_000, now)
 		return q, err
 	}, storage.SelectHints{Start: now - 300_000, End: now}, series)
 }

@@ -24,7 +24,7 @@ const minuteMs = 60_000
 
 // seriesLabels returns the labels of series i, for i below 64. The labels sort in a different order
 // than i.
-func named4(i int) labels.Labels {
+func seriesLabels(i int) labels.Labels {
 	b := labels.NewScratchBuilder(4)
 	b.Add("__name__", fmt.Sprintf("m%d", i%3))
 	if i%2 == 0 {
@@ -35,8 +35,8 @@ func named4(i int) labels.Labels {
 }
 
 // addSample adds a sample for series i at t. Its type and value are derived from i and t.
-func (b *batch) randomly(i int, t int64) {
-	s := ingesterapi.Series{Labels: named4(i)}
+func (b *batch) addSample(i int, t int64) {
+	s := ingesterapi.Series{Labels: seriesLabels(i)}
 	if (int64(i)+t/(90*minuteMs))%5 == 0 {
 		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, H: testHistogram(i+int(t/minuteMs%1000), int(t/(40*minuteMs)%2))})
 	} else {
@@ -46,21 +46,21 @@ func (b *batch) randomly(i int, t int64) {
 }
 
 // seriesSamples is a series with its samples.
-type listed struct {
+type seriesSamples struct {
 	labels  string
 	samples []sample
 }
 
 // selectSamples returns the matching series in the querier's order, with their samples from mint to
 // maxt, inclusive.
-func readListed(
+func selectSamples(
 	t testing.TB, q storage.ChunkQuerier, mint, maxt int64, hints *storage.SelectHints, matchers ...*labels.Matcher,
-) (out []listed) {
+) (out []seriesSamples) {
 	t.Helper()
 	set := samplemerge.SampleSet(q.Select(t.Context(), true, hints, matchers...), mint, maxt, nil)
 	var it chunkenc.Iterator
 	for set.Next() {
-		s := listed{labels: set.At().Labels().String()}
+		s := seriesSamples{labels: set.At().Labels().String()}
 		it = set.At().Iterator(it)
 		for kind := it.Next(); kind != chunkenc.ValNone; kind = it.Next() {
 			s.samples = append(s.samples, sampleOf(it, kind))
@@ -76,7 +76,7 @@ func readListed(
 
 // TestSelectMatchesPrometheus compares the ingester's querier with Prometheus' querier, for
 // in-order and out-of-order samples in blocks and in the head.
-func TestAnswersAreThoseOfTheTSDB(t *testing.T) {
+func TestSelectMatchesPrometheus(t *testing.T) {
 	for seed := range testseed.Each(t, 3) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		f := newFixture(t)
@@ -88,10 +88,10 @@ func TestAnswersAreThoseOfTheTSDB(t *testing.T) {
 					continue // Simulate series churn.
 				}
 				for step := range int64(10) {
-					b.randomly(i, at+step*minuteMs)
+					b.addSample(i, at+step*minuteMs)
 				}
 				if late := at - rnd.Int64N(170)*minuteMs + 1; rnd.IntN(8) == 0 && late > begin {
-					b.randomly(i, late)
+					b.addSample(i, late)
 				}
 			}
 			f.push(b)
@@ -99,7 +99,7 @@ func TestAnswersAreThoseOfTheTSDB(t *testing.T) {
 				continue
 			}
 			if rnd.IntN(2) == 0 {
-				_, err := f.life().compactHead(t.Context(), at-rnd.Int64N(120)*minuteMs)
+				_, err := f.openInstance().compactHead(t.Context(), at-rnd.Int64N(120)*minuteMs)
 				require.NoError(t, err)
 			}
 			f.compareWithTSDB(t, rnd, begin, at)
@@ -124,11 +124,11 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 			labels.MustNewMatcher(labels.MatchRegexp, "__name__", []string{".+", "m1|m2", "m0"}[rnd.IntN(3)]),
 			labels.MustNewMatcher(labels.MatchType(rnd.IntN(2)), "even", []string{"yes", ""}[rnd.IntN(2)]),
 		}
-		ours, _, err := f.ChunkQuerier(t.Context(), "a", all, mint, maxt)
+		ours, _, err := f.ChunkQuerier(t.Context(), "a", noManifest, mint, maxt)
 		require.NoError(t, err)
-		theirs, err := f.life().db.ChunkQuerier(mint, maxt)
+		theirs, err := f.openInstance().db.ChunkQuerier(mint, maxt)
 		require.NoError(t, err)
-		got, want := readListed(t, ours, mint, maxt, hints, matchers...), readListed(t, theirs, mint, maxt, hints, matchers...)
+		got, want := selectSamples(t, ours, mint, maxt, hints, matchers...), selectSamples(t, theirs, mint, maxt, hints, matchers...)
 		if n := hints.Limit; n > 0 { // Prometheus does not apply the limit if it reads only one block.
 			got, want = got[:min(n, len(got))], want[:min(n, len(got), len(want))]
 		}
@@ -156,7 +156,7 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 // TestSelectDuringHeadCompaction checks that a query returns all previously acknowledged samples
 // while new samples arrive and the head is compacted. One goroutine selects the chunks, and another
 // decodes them.
-func TestListingWhileTheHeadIsCut(t *testing.T) {
+func TestSelectDuringHeadCompaction(t *testing.T) {
 	f := newFixture(t)
 	const series = 20
 	begin := ms(testStart) - 9*60*minuteMs
@@ -164,9 +164,9 @@ func TestListingWhileTheHeadIsCut(t *testing.T) {
 	push := func(at int64) {
 		b := &batch{}
 		for i := range series {
-			b.floats(named4(i), float64(at), at)
+			b.floats(seriesLabels(i), float64(at), at)
 			if late := at - 100*minuteMs + 1; late > begin && i%3 == 0 {
-				b.floats(named4(i), float64(late), late)
+				b.floats(seriesLabels(i), float64(late), late)
 			}
 		}
 		f.push(b)
@@ -180,7 +180,7 @@ func TestListingWhileTheHeadIsCut(t *testing.T) {
 		for at := begin + minuteMs; at <= ms(testStart); at += minuteMs {
 			push(at)
 			if at%(70*minuteMs) == 0 {
-				if _, err := f.life().compactHead(context.Background(), at-30*minuteMs); err != nil {
+				if _, err := f.openInstance().compactHead(context.Background(), at-30*minuteMs); err != nil {
 					t.Error(err)
 				}
 			}
@@ -190,14 +190,14 @@ func TestListingWhileTheHeadIsCut(t *testing.T) {
 		series int
 		run    samplemerge.Run
 	}
-	for over := false; !over; {
+	for finished := false; !finished; {
 		select {
 		case <-done:
-			over = true
+			finished = true
 		default:
 		}
 		upTo := pushed.Load()
-		q, _, err := f.ChunkQuerier(t.Context(), "a", all, begin, upTo)
+		q, _, err := f.ChunkQuerier(t.Context(), "a", noManifest, begin, upTo)
 		require.NoError(t, err)
 		parts, found := make(chan part, 100), make([]int64, series)
 		var decoder sync.WaitGroup
@@ -234,31 +234,31 @@ func TestListingWhileTheHeadIsCut(t *testing.T) {
 
 // TestDeletedBlockStaysReadableForOpenQueriers also checks that the block's files are unmapped
 // after the querier is closed.
-func TestDeletedBlockStaysForItsQueries(t *testing.T) {
+func TestDeletedBlockStaysReadableForOpenQueriers(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0-2, t0-1))
 	_, err := f.Flush(t.Context(), "a", true)
 	require.NoError(t, err)
 	f.push(new(batch).floats(named("x"), 1, t0))
-	l := f.life()
-	q, _, err := f.ChunkQuerier(t.Context(), "a", all, 0, t0)
+	l := f.openInstance()
+	q, _, err := f.ChunkQuerier(t.Context(), "a", noManifest, 0, t0)
 	require.NoError(t, err)
 	require.Equal(t, 1, l.queriers.MappedBlocks())
 	f.clock.advance(2 * time.Hour)
 	f.shipAll(t.Context())
 	f.clock.advance(20 * time.Hour)
-	var cut sync.WaitGroup
-	cut.Go(func() { // The compaction finishes when the querier is closed.
+	var compaction sync.WaitGroup
+	compaction.Go(func() { // The compaction finishes when the querier is closed.
 		if _, err := l.compactHead(context.Background(), t0); err != nil {
 			t.Error(err)
 		}
 	})
 	runtime.GC()
-	require.Equal(t, []listed{{named("x").String(), floatsOf(1, t0-2, t0-1, t0)}},
-		readListed(t, q, 0, t0, nil, labels.MustNewMatcher(labels.MatchEqual, "__name__", "x")))
+	require.Equal(t, []seriesSamples{{named("x").String(), floatsOf(1, t0-2, t0-1, t0)}},
+		selectSamples(t, q, 0, t0, nil, labels.MustNewMatcher(labels.MatchEqual, "__name__", "x")))
 	require.NoError(t, q.Close())
-	cut.Wait()
+	compaction.Wait()
 	require.Len(t, l.db.Blocks(), 1)
 	require.Eventually(t, func() bool {
 		runtime.GC()

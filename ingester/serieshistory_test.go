@@ -47,7 +47,7 @@ func TestSeriesHistory(t *testing.T) {
 
 // TestUsageReportsGrowthAfterRestart checks that the first count after a restart includes the
 // series from the WAL.
-func TestUse(t *testing.T) {
+func TestUsageReportsGrowthAfterRestart(t *testing.T) {
 	f := newFixture(t)
 	began := f.clock.now().UnixMilli()
 	grow := func(from, to int) {

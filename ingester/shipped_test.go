@@ -65,7 +65,7 @@ func TestShippedUpTo(t *testing.T) {
 // TestLeaveFloorIgnoresEndOfOutOfOrderBlock checks that a leaving ingester does not wait for the
 // end of an out-of-order block. Such a block ends with its block range, which may be hours after
 // its samples.
-func TestEndOfABlockOfLateSamples(t *testing.T) {
+func TestLeaveFloorIgnoresEndOfOutOfOrderBlock(t *testing.T) {
 	f := newFixture(t)
 	// At least one of the two times is not at the end of a block range.
 	for _, passed := range []time.Duration{30 * time.Minute, time.Hour} {
@@ -115,8 +115,8 @@ func TestShippedUpToOverRestarts(t *testing.T) {
 
 // TestShippedUpToIsZeroIfTenantCannotBeOpened checks that the samples of an unreadable tenant count
 // as unshipped.
-func TestShippedUpToOfWhatCannotBeOpened(t *testing.T) {
-	f := idleFixture(t)
+func TestShippedUpToIsZeroIfTenantCannotBeOpened(t *testing.T) {
+	f := newStoppedFixture(t)
 	// A directory in place of the file makes the open fail.
 	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", shipper.StateFileName), 0o777))
 	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "a", wal.DirName), 0o777))

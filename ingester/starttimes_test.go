@@ -22,17 +22,17 @@ import (
 // batchWithStartTimestamps returns a batch with floats, both kinds of histograms and a stale
 // marker. The start timestamps include invalid values. It also returns the start timestamps by
 // series and sample timestamp.
-func started(t0 int64) (b *batch, want map[string]map[int64]int64) {
+func batchWithStartTimestamps(t0 int64) (b *batch, want map[string]map[int64]int64) {
 	b, want = new(batch), map[string]map[int64]int64{}
 	for _, kind := range []string{"float", "histogram", "float histogram"} {
 		lset := named(kind)
-		of := map[int64]int64{}
+		byTime := map[int64]int64{}
 		starts := []int64{
 			t0 - 5000, t0 - 5000, t0 - 1, t0 + 3000, 0, -7, t0 + 999_999, math.MinInt64, math.MaxInt64, t0 + 8500, t0 + 9000,
 		}
 		for i, st := range starts {
 			t := t0 + int64(i)*1000
-			of[t] = st
+			byTime[t] = st
 			switch {
 			case kind == "histogram":
 				b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, ST: st, H: tsdbutil.GenerateTestHistogram(int64(i))})
@@ -46,7 +46,7 @@ func started(t0 int64) (b *batch, want map[string]map[int64]int64) {
 			}
 		}
 		b.end(ingesterapi.Series{Labels: lset})
-		want[lset.String()] = of
+		want[lset.String()] = byTime
 	}
 	return b, want
 }
@@ -56,22 +56,22 @@ func started(t0 int64) (b *batch, want map[string]map[int64]int64) {
 func (f *fixture) readStarts() (starts map[string]map[int64]int64, encodings map[chunkenc.Encoding]bool) {
 	f.t.Helper()
 	starts, encodings = map[string]map[int64]int64{}, map[chunkenc.Encoding]bool{}
-	q, _, err := f.ChunkQuerier(context.Background(), "a", all, math.MinInt64, math.MaxInt64)
+	q, _, err := f.ChunkQuerier(context.Background(), "a", noManifest, math.MinInt64, math.MaxInt64)
 	require.NoError(f.t, err)
 	set := q.Select(context.Background(), false, nil, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+"))
 	for set.Next() {
-		of := map[int64]int64{}
+		byTime := map[int64]int64{}
 		chunks := set.At().Iterator(nil)
 		for chunks.Next() {
 			encodings[chunks.At().Chunk.Encoding()] = true
 			it := chunks.At().Chunk.Iterator(nil)
 			for it.Next() != chunkenc.ValNone {
-				of[it.AtT()] = it.AtST()
+				byTime[it.AtT()] = it.AtST()
 			}
 			require.NoError(f.t, it.Err())
 		}
 		require.NoError(f.t, chunks.Err())
-		starts[set.At().Labels().String()] = of
+		starts[set.At().Labels().String()] = byTime
 	}
 	require.NoError(f.t, set.Err())
 	require.NoError(f.t, q.Close())
@@ -88,27 +88,27 @@ func (f *fixture) requireStarts(want map[string]map[int64]int64, when string) {
 // ingester on the copy.
 func (f *fixture) kill() {
 	f.t.Helper()
-	left := filepath.Join(f.t.TempDir(), "ingester")
-	require.NoError(f.t, os.CopyFS(left, os.DirFS(f.dir)))
+	image := filepath.Join(f.t.TempDir(), "ingester")
+	require.NoError(f.t, os.CopyFS(image, os.DirFS(f.dir)))
 	f.stop()
-	f.dir = left
+	f.dir = image
 	f.start()
 }
 
 // TestStartTimestampsAreKept checks start timestamps in the head, out of order, after a crash,
 // after a restart, after a retry, and in blocks.
 func TestStartTimestampsAreKept(t *testing.T) {
-	f := idleFixture(t)
-	f.starts = true
+	f := newStoppedFixture(t)
+	f.startTimestamps = true
 	f.start()
 	t0 := ms(testStart.Add(-time.Hour))
-	b, want := started(t0)
+	b, want := batchWithStartTimestamps(t0)
 	r := f.push(b)
 	require.Equal(t, 33, r.Floats+r.Histograms)
 	require.Empty(t, r.Refused)
 	f.requireStarts(want, "in the head")
 
-	late, more := started(t0 - time.Hour.Milliseconds())
+	late, more := batchWithStartTimestamps(t0 - time.Hour.Milliseconds())
 	require.Empty(t, f.push(late).Refused)
 	for series, of := range more {
 		maps.Copy(want[series], of)
@@ -119,7 +119,7 @@ func TestStartTimestampsAreKept(t *testing.T) {
 	f.restart()
 	f.requireStarts(want, "after a restart")
 
-	again, _ := started(t0)
+	again, _ := batchWithStartTimestamps(t0)
 	for i := range again.Floats {
 		again.Floats[i].ST++
 	}
@@ -142,11 +142,11 @@ func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart.Add(-time.Hour))
 	for _, at := range []int64{t0, t0 - time.Hour.Milliseconds()} {
-		b, _ := started(at)
+		b, _ := batchWithStartTimestamps(at)
 		require.Empty(t, f.push(b).Refused)
 	}
 	require.InDelta(t, 60, testutil.ToFloat64(f.metrics.startTimestampsDropped), 0)
-	none := func(when string) {
+	requireNoStarts := func(when string) {
 		t.Helper()
 		starts, encodings := f.readStarts()
 		require.Len(t, starts, 3, when)
@@ -160,19 +160,19 @@ func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 			chunkenc.EncXOR: true, chunkenc.EncHistogram: true, chunkenc.EncFloatHistogram: true,
 		}, encodings, when)
 	}
-	none("in the head")
+	requireNoStarts("in the head")
 	f.kill()
-	none("after a kill")
+	requireNoStarts("after a kill")
 	_, err := f.Flush(context.Background(), "a", false)
 	require.NoError(t, err)
-	none("in local blocks")
+	requireNoStarts("in local blocks")
 }
 
 // TestTogglingStartTimestampsLosesNoSamples changes the setting between restarts. While it is
 // disabled, the samples in the head have no start timestamps.
-func TestTheSwitchCanBeTurned(t *testing.T) {
-	f := idleFixture(t)
-	f.starts = true
+func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
+	f := newStoppedFixture(t)
+	f.startTimestamps = true
 	f.start()
 	t0 := ms(testStart.Add(-time.Hour))
 	count := func() (samples, withStart int) {
@@ -188,9 +188,9 @@ func TestTheSwitchCanBeTurned(t *testing.T) {
 		return samples, withStart
 	}
 	for i, starts := range []bool{true, false, true} {
-		f.starts = starts
+		f.startTimestamps = starts
 		f.restart()
-		b, _ := started(t0 + int64(i)*60_000)
+		b, _ := batchWithStartTimestamps(t0 + int64(i)*60_000)
 		require.Empty(t, f.push(b).Refused)
 		f.kill()
 		samples, withStart := count()

@@ -15,7 +15,7 @@ import (
 // storedAt returns the TSDB epoch and the commit count that Plan reports for the timestamp t.
 func (f *fixture) storedAt(t int64) [2]uint64 {
 	f.t.Helper()
-	held, err := f.Plan(f.t.Context(), "a", all, t, t)
+	held, err := f.Plan(f.t.Context(), "a", noManifest, t, t)
 	require.NoError(f.t, err)
 	require.Len(f.t, held.Stored, 1)
 	require.Equal(f.t, ingesterapi.StoredInterval(t), held.Stored[0].From)
@@ -63,14 +63,14 @@ func TestStoredCountsBefore1970(t *testing.T) {
 
 // TestStoredCountsChangeAfterRestart checks that the counts from before a restart never equal the
 // counts after it.
-func TestStoredCountsOfAnotherLife(t *testing.T) {
+func TestStoredCountsChangeAfterRestart(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(benchLabels(0), 1, ms(testStart)))
 	before := f.storedAt(ms(testStart))
 	f.restart()
 	require.NotEqual(t, before, f.storedAt(ms(testStart)))
 
-	held, err := f.Plan(t.Context(), "a", all, math.MinInt64, math.MaxInt64)
+	held, err := f.Plan(t.Context(), "a", noManifest, math.MinInt64, math.MaxInt64)
 	require.NoError(t, err)
 	require.Len(t, held.Stored[0].Counts, len(storedCounts{}))
 }

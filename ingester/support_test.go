@@ -52,17 +52,17 @@ func (l *testLimits) change(f func(l *testLimits)) {
 	l.epoch++
 }
 
-func ask[T any](l *testLimits, v *T) T {
+func readLimit[T any](l *testLimits, v *T) T {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return *v
 }
 
-func (l *testLimits) Epoch(string) uint64                   { return ask(l, &l.epoch) }
-func (l *testLimits) MaxSeries(string) int                  { return ask(l, &l.series) }
-func (l *testLimits) MaxMetadata(string) int                { return ask(l, &l.metadata) }
-func (l *testLimits) MaxExemplars(string) int               { return ask(l, &l.exemplars) }
-func (l *testLimits) OutOfOrderWindow(string) time.Duration { return ask(l, &l.window) }
+func (l *testLimits) Epoch(string) uint64                   { return readLimit(l, &l.epoch) }
+func (l *testLimits) MaxSeries(string) int                  { return readLimit(l, &l.series) }
+func (l *testLimits) MaxMetadata(string) int                { return readLimit(l, &l.metadata) }
+func (l *testLimits) MaxExemplars(string) int               { return readLimit(l, &l.exemplars) }
+func (l *testLimits) OutOfOrderWindow(string) time.Duration { return readLimit(l, &l.window) }
 
 // testCatalog implements Catalog in memory. If err is set, its methods return that error.
 type testCatalog struct {
@@ -136,8 +136,8 @@ type fixture struct {
 	clock   *testClock
 	bkt     bucket.Bucket // holds the deletion marks; survives a restart
 	// startTimestamps is Config.StartTimestamps for the next start.
-	starts bool
-	doubt  wallclock.Check // Config.ClockCheck for the next start
+	startTimestamps bool
+	clockCheck      wallclock.Check // Config.ClockCheck for the next start
 	// replicated is Config.Replicated for the next start. lostBefore is the last argument of
 	// Config.ReportLoss.
 	replicated bool
@@ -151,13 +151,13 @@ var testStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 func newFixture(t testing.TB) *fixture {
 	t.Helper()
-	f := idleFixture(t)
+	f := newStoppedFixture(t)
 	f.start()
 	return f
 }
 
 // newStoppedFixture returns a fixture that has not been started.
-func idleFixture(t testing.TB) *fixture {
+func newStoppedFixture(t testing.TB) *fixture {
 	t.Helper()
 	f := &fixture{
 		stop: func() {},
@@ -182,7 +182,7 @@ func testConfig(dir string) Config {
 func (f *fixture) start() {
 	f.t.Helper()
 	cfg := testConfig(f.dir)
-	cfg.StartTimestamps, cfg.ClockCheck = f.starts, f.doubt
+	cfg.StartTimestamps, cfg.ClockCheck = f.startTimestamps, f.clockCheck
 	f.lostBefore.Store(0)
 	cfg.Replicated = f.replicated
 	cfg.ReportLoss = func(before int64) error {
@@ -262,12 +262,12 @@ func (f *fixture) push(b *batch) *ingesterapi.PushResult {
 }
 
 // noManifest is a pinned manifest that makes the ingester return all of its samples.
-var all = ingesterapi.PinnedManifest{Version: 0, Cut: math.MinInt64}
+var noManifest = ingesterapi.PinnedManifest{Version: 0, Cut: math.MinInt64}
 
 // read returns all samples of tenant "a" by series, in time order.
 func (f *fixture) read() map[string][]sample {
 	f.t.Helper()
-	q, _, err := f.ChunkQuerier(context.Background(), "a", all, math.MinInt64, math.MaxInt64)
+	q, _, err := f.ChunkQuerier(context.Background(), "a", noManifest, math.MinInt64, math.MaxInt64)
 	require.NoError(f.t, err)
 	defer func() { require.NoError(f.t, q.Close()) }()
 	return readAll(f.t, samples.Of(q, math.MinInt64, math.MaxInt64))

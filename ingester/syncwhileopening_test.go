@@ -35,8 +35,8 @@ func (h replayHook) Handle(_ context.Context, r slog.Record) error {
 
 // TestFailedSyncDuringOpenReopensTenant covers a sync that fails while the tenant has no instance
 // to restart. The tenant must be opened again, because only that rewrites the unsynced segments.
-func TestASyncFailsWhileATenantOpens(t *testing.T) {
-	f := idleFixture(t)
+func TestFailedSyncDuringOpenReopensTenant(t *testing.T) {
+	f := newStoppedFixture(t)
 	var opens atomic.Int64
 	f.log = replayHook{slog.DiscardHandler, func() {
 		if opens.Add(1) == 1 {
@@ -53,8 +53,8 @@ func TestASyncFailsWhileATenantOpens(t *testing.T) {
 	require.Equal(t, floatsOf(1, ms(testStart)), f.read()[named("x").String()])
 }
 
-func TestAFolderThatACrashLeftEmptyIsNew(t *testing.T) {
-	f := idleFixture(t)
+func TestEmptyTenantDirectoryGetsCreationTime(t *testing.T) {
+	f := newStoppedFixture(t)
 	f.start()
 	tenant := f.tenants.get("a")
 	if tenant == nil {

@@ -25,11 +25,11 @@ import (
 )
 
 // mark writes a deletion mark for tenant "a", and waits until applied returns true.
-func (f *fixture) mark(d manifest.TenantDeletion, followed func() bool) {
+func (f *fixture) mark(d manifest.TenantDeletion, applied func() bool) {
 	f.t.Helper()
 	require.NoError(f.t, tenantdeletion.WriteMark(f.t.Context(), f.bkt, "a", tenantdeletion.NewMark(d)))
 	f.CheckTenantDeletions()
-	require.Eventually(f.t, followed, 30*time.Second, time.Millisecond)
+	require.Eventually(f.t, applied, 30*time.Second, time.Millisecond)
 }
 
 func (f *fixture) unmark() {
@@ -39,9 +39,9 @@ func (f *fixture) unmark() {
 	require.Eventually(f.t, func() bool { return f.tenantDeletions.checkNotDeleted("a") == nil }, 30*time.Second, time.Millisecond)
 }
 
-func (f *fixture) refused() bool { return f.tenantDeletions.checkNotDeleted("a") != nil }
+func (f *fixture) isRejected() bool { return f.tenantDeletions.checkNotDeleted("a") != nil }
 
-func (f *fixture) listed() int {
+func (f *fixture) manifestBlocks() int {
 	m, err := f.catalog.Current(f.t.Context(), "a")
 	require.NoError(f.t, err)
 	return len(m.Blocks)
@@ -52,9 +52,9 @@ func (f *fixture) requireGone() {
 	f.t.Helper()
 	ctx := f.t.Context()
 	errs := []error{f.Push(ctx, "a", &(&batch{}).floats(named("x"), 1, 5).Batch, &ingesterapi.PushResult{})}
-	_, _, err := f.ChunkQuerier(ctx, "a", all, math.MinInt64, math.MaxInt64)
+	_, _, err := f.ChunkQuerier(ctx, "a", noManifest, math.MinInt64, math.MaxInt64)
 	errs = append(errs, err)
-	_, err = f.Plan(ctx, "a", all, math.MinInt64, math.MaxInt64)
+	_, err = f.Plan(ctx, "a", noManifest, math.MinInt64, math.MaxInt64)
 	errs = append(errs, err)
 	_, err = f.Metadata(ctx, "a", "")
 	errs = append(errs, err)
@@ -67,7 +67,7 @@ func (f *fixture) requireGone() {
 	}
 }
 
-func (f *fixture) folder() string { return filepath.Join(f.dir, "a") }
+func (f *fixture) tenantDir() string { return filepath.Join(f.dir, "a") }
 
 func missing(path string) bool {
 	_, err := os.Stat(path)
@@ -79,14 +79,16 @@ var requested = manifest.TenantDeletion{RequestedAt: ms(testStart), GraceUntil: 
 // TestTenantMarkedForDeletionKeepsItsData checks that a marked tenant rejects all requests, uploads
 // its samples, and keeps its directory across restarts. After the mark is removed, all samples must
 // be readable.
-func TestTenantMarkedForDeletionKeepsAll(t *testing.T) {
+func TestTenantMarkedForDeletionKeepsItsData(t *testing.T) {
 	f := newFixture(t)
 	// One sample is in the future.
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)-2000, ms(testStart)-1000, ms(testStart)+60_000))
 	before := f.read()
 	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)).Batch, &ingesterapi.PushResult{}))
 
-	f.mark(requested, func() bool { return f.refused() && f.listed() == 1 && !missing(deletionMarker(f.folder())) })
+	f.mark(requested, func() bool {
+		return f.isRejected() && f.manifestBlocks() == 1 && !missing(deletionMarker(f.tenantDir()))
+	})
 	f.requireGone()
 	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)+1).Batch, &ingesterapi.PushResult{}),
 		"other tenants must not be affected")
@@ -101,19 +103,19 @@ func TestTenantMarkedForDeletionKeepsAll(t *testing.T) {
 	f.requireGone()
 	f.unmark()
 	require.Equal(t, before, f.read())
-	require.True(t, missing(deletionMarker(f.folder())))
+	require.True(t, missing(deletionMarker(f.tenantDir())))
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)+61_000))
 }
 
 // TestFinishedDeletionRemovesDirectory checks that a finished deletion removes the tenant's
 // directory, and that later writes create a new tenant.
-func TestDeletedTenantsFolderGoes(t *testing.T) {
+func TestFinishedDeletionRemovesDirectory(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)))
-	f.mark(requested, func() bool { return f.refused() && f.listed() == 1 })
+	f.mark(requested, func() bool { return f.isRejected() && f.manifestBlocks() == 1 })
 	finished := requested
 	finished.FinishedAt = ms(testStart) + 90_000_000 // The compactor's clock is ahead.
-	f.mark(finished, func() bool { return missing(f.folder()) && !f.refused() })
+	f.mark(finished, func() bool { return missing(f.tenantDir()) && !f.isRejected() })
 	require.Empty(t, f.read())
 
 	f.push((&batch{}).floats(named("y"), 2, ms(testStart)+1))
@@ -123,12 +125,12 @@ func TestDeletedTenantsFolderGoes(t *testing.T) {
 	_, err := f.Flush(t.Context(), "a", true)
 	require.NoError(t, err, "the new tenant must be able to upload")
 	require.Len(t, f.read(), 1)
-	require.False(t, missing(f.folder()))
+	require.False(t, missing(f.tenantDir()))
 }
 
 // TestTenantDeletedWhileIngesterWasDown covers an ingester that was down during the whole deletion.
 // It must upload none of the tenant's blocks, and must remove its directory.
-func TestFolderOfADeletedTenantThatComesBack(t *testing.T) {
+func TestTenantDeletedWhileIngesterWasDown(t *testing.T) {
 	f := newFixture(t)
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)))
 	f.stop()
@@ -144,18 +146,18 @@ func TestFolderOfADeletedTenantThatComesBack(t *testing.T) {
 	require.True(t, missing(filepath.Join(f.dir, deletedPrefix+"z")))
 	_, err := f.Flush(t.Context(), "a", true)
 	require.Error(t, err, "no block may be uploaded before the marks are known")
-	require.Zero(t, f.listed())
+	require.Zero(t, f.manifestBlocks())
 	f.bkt.(*faultbucket.Bucket).SetPlan(nil)
 	f.CheckTenantDeletions()
-	require.Eventually(t, func() bool { return missing(f.folder()) && !f.refused() }, 30*time.Second, time.Millisecond)
-	require.Zero(t, f.listed())
+	require.Eventually(t, func() bool { return missing(f.tenantDir()) && !f.isRejected() }, 30*time.Second, time.Millisecond)
+	require.Zero(t, f.manifestBlocks())
 	require.Empty(t, f.read())
 }
 
 // TestReadingMarksTakesOneListRequest checks the cost of reading the deletion marks if there are
 // none.
-func TestMarksCostOneListing(t *testing.T) {
-	f := idleFixture(t)
+func TestReadingMarksTakesOneListRequest(t *testing.T) {
+	f := newStoppedFixture(t)
 	counted := faultbucket.New(bucket.NewInMemory(), nil)
 	f.bkt = counted
 	f.start()
@@ -167,9 +169,9 @@ func TestMarksCostOneListing(t *testing.T) {
 // TestIdleIngesterMakesTwoBucketRequestsPerMinute counts one request for the deletion marks and one
 // for the bucket's identity. The identity guard must not make a separate periodic check in
 // addition.
-func TestIdleProcessAsksTwiceAMinute(t *testing.T) {
+func TestIdleIngesterMakesTwoBucketRequestsPerMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := idleFixture(t)
+		f := newStoppedFixture(t)
 		counted := faultbucket.New(bucket.NewInMemory(), nil)
 		log := slog.New(slog.DiscardHandler)
 		guard := identity.New(identity.Config{Create: true}, counted, time.Now, log, nil)
@@ -193,7 +195,7 @@ func TestIdleProcessAsksTwiceAMinute(t *testing.T) {
 
 // TestNewTenantIsNotMistakenForDeletedTenant covers a new tenant with the ID of a deleted one.
 // Removing its directory would lose acknowledged samples.
-func TestATenantThatBeginsAnew(t *testing.T) {
+func TestNewTenantIsNotMistakenForDeletedTenant(t *testing.T) {
 	d := newTenantDeletions(nil)
 	d.marks.Store(&map[string]tenantdeletion.Mark{"a": {FinishedTime: 1}})
 	tenant := &tenantDB{id: "a", dir: filepath.Join(t.TempDir(), "a")}

@@ -27,31 +27,31 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-func TestNothingIsServedBeforeTheStartAndAfterTheStop(t *testing.T) {
+func TestRequestsFailBeforeStartAndAfterStop(t *testing.T) {
 	clock := &testClock{t: testStart}
 	i, err := New(testConfig(t.TempDir()), bucket.NewInMemory(), &testCatalog{}, &testLimits{}, clock.now,
 		slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(t, err)
-	refuses := func(because error) {
+	requireUnavailable := func(reason error) {
 		t.Helper()
-		_, _, err := i.ChunkQuerier(t.Context(), "a", all, 0, 1)
-		require.ErrorIs(t, err, because)
+		_, _, err := i.ChunkQuerier(t.Context(), "a", noManifest, 0, 1)
+		require.ErrorIs(t, err, reason)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		err = i.Push(t.Context(), "a", &ingesterapi.Batch{}, &ingesterapi.PushResult{})
-		require.ErrorIs(t, err, because)
-		require.ErrorIs(t, i.Check(t.Context()), because)
+		require.ErrorIs(t, err, reason)
+		require.ErrorIs(t, i.Check(t.Context()), reason)
 		_, err = i.Flush(t.Context(), "a", false)
-		require.ErrorIs(t, err, because)
+		require.ErrorIs(t, err, reason)
 	}
-	refuses(errStarting)
+	requireUnavailable(errStarting)
 	s := i.Service()
 	require.NoError(t, s.Start(t.Context()))
 	require.NoError(t, i.Check(t.Context()))
 	require.NoError(t, s.Stop())
-	refuses(errStopping)
+	requireUnavailable(errStopping)
 }
 
-func TestTenantIDIsNeverAPath(t *testing.T) {
+func TestTenantIDCannotEscapeDirectory(t *testing.T) {
 	f := newFixture(t)
 	for _, id := range []string{"", "..", ".", "../x", "a/b", "/etc"} {
 		err := f.Push(t.Context(), id, &ingesterapi.Batch{}, &ingesterapi.PushResult{})
@@ -65,7 +65,7 @@ func TestTenantIDIsNeverAPath(t *testing.T) {
 
 // breakNewestSegment makes all further writes to the newest open segment in dir fail as on a full
 // disk. It redirects the segment's file descriptor to /dev/full.
-func spoil(t *testing.T, dir string) {
+func breakNewestSegment(t *testing.T, dir string) {
 	t.Helper()
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	require.NoError(t, err)
@@ -90,7 +90,7 @@ func TestFailedWALWriteReopens(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	before := f.push(new(batch).floats(named("x"), 1, t0))
-	spoil(t, filepath.Join(f.dir, "a", "wal"))
+	breakNewestSegment(t, filepath.Join(f.dir, "a", "wal"))
 	b := new(batch).floats(named("x"), 1, t0+1)
 	r := &ingesterapi.PushResult{}
 	err := f.Push(t.Context(), "a", &b.Batch, r)
@@ -98,7 +98,7 @@ func TestFailedWALWriteReopens(t *testing.T) {
 	require.ErrorIs(t, err, unix.ENOSPC)
 	require.Zero(t, r.Floats)
 
-	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0)}, f.eventually(), "samples of the failed push must not be visible")
+	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0)}, f.readWhenOpen(), "samples of the failed push must not be visible")
 	after := f.push(b)
 	require.NotEqual(t, before.TSDBEpoch, after.TSDBEpoch)
 	require.Equal(t, 1, after.Floats)
@@ -112,12 +112,12 @@ func TestFailedWBLWriteIsNotAcknowledged(t *testing.T) {
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.push(new(batch).floats(named("x"), 1, t0-1000))
-	spoil(t, filepath.Join(f.dir, "a", "wbl"))
+	breakNewestSegment(t, filepath.Join(f.dir, "a", "wbl"))
 	b := new(batch).floats(named("x"), 1, t0-2000)
 	err := f.Push(t.Context(), "a", &b.Batch, &ingesterapi.PushResult{})
 	require.ErrorIs(t, err, errWBL, "Prometheus' Commit returned nil, but a restart would have lost the sample")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	f.eventually()
+	f.readWhenOpen()
 	require.Equal(t, 1, f.push(b).Floats)
 	f.restart()
 	require.Equal(t, floatsOf(1, t0-2000, t0-1000, t0), f.read()[`{__name__="x"}`])
@@ -127,20 +127,20 @@ func TestFailedSyncReopens(t *testing.T) {
 	f := newFixture(t)
 	before := f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	f.syncFailed([]string{filepath.Join(f.dir, "a"), filepath.Join(f.dir, "unknown")}, errors.New("EIO"))
-	require.Len(t, f.eventually(), 1)
+	require.Len(t, f.readWhenOpen(), 1)
 	require.NotEqual(t, before.TSDBEpoch, f.push(new(batch).floats(named("x"), 1, ms(testStart))).TSDBEpoch)
 }
 
 // TestConcurrentReopensAreLimited checks the limit on concurrent WAL replays. A failed sync reopens
 // all writing tenants, and each replay needs memory.
-func TestReopeningIsLimited(t *testing.T) {
+func TestConcurrentReopensAreLimited(t *testing.T) {
 	f := newFixture(t)
 	b := new(batch).floats(named("x"), 1, ms(testStart))
 	f.push(b)
 	for range openConcurrency {
 		f.tenants.replays <- struct{}{}
 	}
-	f.syncFailed([]string{f.folder()}, errors.New("EIO"))
+	f.syncFailed([]string{f.tenantDir()}, errors.New("EIO"))
 	for _, other := range []string{"b", "c", "d", "e", "f"} { // New tenants must still open.
 		require.NoError(t, f.Push(t.Context(), other, &b.Batch, &ingesterapi.PushResult{}))
 	}
@@ -148,10 +148,10 @@ func TestReopeningIsLimited(t *testing.T) {
 	for range openConcurrency {
 		<-f.tenants.replays
 	}
-	require.Len(t, f.eventually(), 1)
+	require.Len(t, f.readWhenOpen(), 1)
 }
 
-func TestFullDiskRefusesWritesAndServesReads(t *testing.T) {
+func TestFullDiskRejectsWritesAndServesReads(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	f.free.space = func(string) (int64, int64, error) { return 0, 1 << 40, nil }
@@ -173,7 +173,7 @@ func TestIdleTenantIsFlushedShippedAndClosed(t *testing.T) {
 	require.Equal(t, tenantOpen, a.currentState())
 	f.clock.advance(time.Hour)
 
-	q, _, err := f.ChunkQuerier(t.Context(), "a", all, 0, math.MaxInt64)
+	q, _, err := f.ChunkQuerier(t.Context(), "a", noManifest, 0, math.MaxInt64)
 	require.NoError(t, err)
 	require.NoError(t, q.Close())
 	f.housekeep(t.Context())
@@ -196,7 +196,7 @@ func TestIdleTenantIsFlushedShippedAndClosed(t *testing.T) {
 	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState(), "startup must open a tenant with samples in its WAL")
 }
 
-func TestTenantIsNotIdleUntilItsLogsBegin(t *testing.T) {
+func TestTenantStaysNonIdleWhileWALDirIsCreated(t *testing.T) {
 	dir := t.TempDir()
 	walDir, idle := filepath.Join(dir, wal.DirName), filepath.Join(dir, "idle")
 	require.NoError(t, os.Mkdir(discardedDir(dir), 0o777))
@@ -212,7 +212,7 @@ func TestTenantIsNotIdleUntilItsLogsBegin(t *testing.T) {
 	require.False(t, isIdle(dir))
 }
 
-func TestOldBlocksOfAnIdleTenantGo(t *testing.T) {
+func TestExpiredBlocksOfIdleTenantAreDeleted(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
@@ -242,7 +242,7 @@ func TestOldBlocksOfAnIdleTenantGo(t *testing.T) {
 	require.False(t, held.Fits(ingesterapi.PinnedManifest{Version: 0, Cut: t0 + 1}, 0))
 }
 
-func TestWindowChangesLive(t *testing.T) {
+func TestOutOfOrderWindowChangesAtRunTime(t *testing.T) {
 	f := newFixture(t)
 	f.limits.change(func(l *testLimits) { l.window = 0 })
 	t0 := ms(testStart)
@@ -258,7 +258,7 @@ func TestWindowChangesLive(t *testing.T) {
 	require.Equal(t, 1, f.push(old).Floats, "a duplicate must count as stored with any window")
 }
 
-func TestOneTenantsDamageIsItsOwn(t *testing.T) {
+func TestUnreadableTenantDoesNotAffectOtherTenants(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
 	f.stop()
@@ -266,7 +266,7 @@ func TestOneTenantsDamageIsItsOwn(t *testing.T) {
 	require.NoError(t, os.MkdirAll(filepath.Join(f.dir, "bad", shipper.StateFileName), 0o777))
 	f.start()
 	require.Len(t, f.read(), 1)
-	_, _, err := f.ChunkQuerier(t.Context(), "bad", all, 0, 1)
+	_, _, err := f.ChunkQuerier(t.Context(), "bad", noManifest, 0, 1)
 	require.ErrorContains(t, err, shipper.StateFileName)
 	i := slices.IndexFunc(f.TenantStats(), func(s TenantStats) bool { return s.Tenant == "bad" })
 	require.Equal(t, "closed", f.TenantStats()[i].State)
@@ -276,16 +276,16 @@ func TestOneTenantsDamageIsItsOwn(t *testing.T) {
 func TestTenantsHandler(t *testing.T) {
 	f := newFixture(t)
 	f.push(new(batch).floats(named("x"), 1, ms(testStart)))
-	ask := func() TenantStats {
+	getStats := func() TenantStats {
 		w := httptest.NewRecorder()
 		f.TenantsHandler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/ingester/tenants", nil))
 		require.Equal(t, http.StatusOK, w.Code)
-		var answer struct{ Tenants []TenantStats }
-		require.NoError(t, json.Unmarshal(w.Body.Bytes(), &answer))
-		require.Len(t, answer.Tenants, 1)
-		return answer.Tenants[0]
+		var resp struct{ Tenants []TenantStats }
+		require.NoError(t, json.Unmarshal(w.Body.Bytes(), &resp))
+		require.Len(t, resp.Tenants, 1)
+		return resp.Tenants[0]
 	}
-	s := ask()
+	s := getStats()
 	require.Equal(t, "a", s.Tenant)
 	require.Equal(t, "open", s.State)
 	require.EqualValues(t, 1, s.Series)
@@ -293,7 +293,7 @@ func TestTenantsHandler(t *testing.T) {
 	require.Zero(t, s.LastFlush)
 	_, err := f.Flush(t.Context(), "a", true)
 	require.NoError(t, err)
-	s = ask()
+	s = getStats()
 	require.Zero(t, s.OldestInMemory, "all samples are in a block")
 	require.False(t, s.LastFlush.IsZero())
 	require.Equal(t, 1, s.LocalBlocks)

@@ -16,20 +16,20 @@ import (
 
 // headGCHook is a log handler that calls onGC when the named caller in Prometheus has collected the
 // head's garbage. At that point, Prometheus has not yet raised the head's minimum time.
-type sweepHook struct {
+type headGCHook struct {
 	slog.Handler
 	caller string
-	swept  func()
+	onGC   func()
 }
 
-func (h sweepHook) Enabled(context.Context, slog.Level) bool { return true }
-func (h sweepHook) WithAttrs([]slog.Attr) slog.Handler       { return h }
-func (h sweepHook) WithGroup(string) slog.Handler            { return h }
+func (h headGCHook) Enabled(context.Context, slog.Level) bool { return true }
+func (h headGCHook) WithAttrs([]slog.Attr) slog.Handler       { return h }
+func (h headGCHook) WithGroup(string) slog.Handler            { return h }
 
-func (h sweepHook) Handle(_ context.Context, r slog.Record) error {
+func (h headGCHook) Handle(_ context.Context, r slog.Record) error {
 	r.Attrs(func(a slog.Attr) bool {
 		if r.Message == "Head GC completed" && a.Key == "caller" && a.Value.String() == h.caller {
-			h.swept()
+			h.onGC()
 		}
 		return true
 	})
@@ -40,12 +40,12 @@ func (h sweepHook) Handle(_ context.Context, r slog.Record) error {
 // Prometheus raises the head's minimum time to the oldest chunk that its garbage collection saw, or
 // to one hour before the newest sample. An older sample that is appended after the collection would
 // be invisible to queries and compactions.
-func TestSamplesOfHoursDuringATruncation(t *testing.T) {
+func TestSamplesSpanningHoursDuringTruncation(t *testing.T) {
 	for _, caller := range []string{"truncateMemory", "truncateOOO"} {
 		t.Run(caller, func(t *testing.T) {
-			f := idleFixture(t)
+			f := newStoppedFixture(t)
 			t0, minute, pushed := ms(testStart), int64(60_000), make(chan struct{})
-			f.log = sweepHook{caller: caller, swept: sync.OnceFunc(func() {
+			f.log = headGCHook{caller: caller, onGC: sync.OnceFunc(func() {
 				f.clock.advance(2 * time.Hour)
 				go func() {
 					defer close(pushed)
@@ -80,20 +80,20 @@ func TestSamplesOfHoursDuringATruncation(t *testing.T) {
 
 // TestPushWaitsOnlyBrieflyForHeadCompaction checks that a blocked push fails quickly, because
 // waiting requests fill a buffer that all tenants share.
-func TestPushDoesNotWaitLongForACut(t *testing.T) {
+func TestPushWaitsOnlyBrieflyForHeadCompaction(t *testing.T) {
 	f := newFixture(t)
 	t0, minute := ms(testStart), int64(60_000)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.clock.advance(2 * time.Hour)
-	l := f.life()
+	l := f.openInstance()
 	l.compactLock <- struct{}{}
 	l.compacting.Store(true)
 	// The first sample of x is committed before the second, older one. Series y then makes the
 	// batch span more than an hour.
 	b := new(batch).floats(named("x"), 1, t0+2*minute).floats(named("x"), 1, t0+minute).floats(named("y"), 1, t0, t0+90*minute)
-	ended, cancel := context.WithCancel(t.Context())
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	for _, ctx := range []context.Context{ended, t.Context()} {
+	for _, ctx := range []context.Context{canceled, t.Context()} {
 		err := f.Push(ctx, "a", &b.Batch, &ingesterapi.PushResult{})
 		require.ErrorIs(t, err, errTruncating)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
