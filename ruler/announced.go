@@ -14,42 +14,53 @@ import (
 )
 
 const (
-	// saveInterval is how often the announced time is written to disk. After a crash so much is evaluated again.
+	// saveInterval is how often the announced progress is written to disk. After a crash, up to
+	// this much time is evaluated again.
 	saveInterval = 10 * time.Second
-	// holdTime is how long a group counts as our own that has moved to another process, which begins where we say that we are. Members hear
-	// of one another within seconds.
+	// holdTime is how long a rule group that has moved to another ruler still limits the progress
+	// that this ruler announces. The new owner resumes the group at the announced time. Gossip
+	// normally reaches it within seconds.
 	holdTime = 3 * time.Minute
 )
 
-// announced is what this process has told the others: all slots of its groups before upTo are evaluated.
+// announcedProgress is the evaluation progress that this ruler publishes to the other rulers. A
+// ruler that takes over a rule group uses it to decide where to resume.
 type announced struct {
-	upTo  time.Time // the zero time when nothing is known
-	own   time.Time // as far as our own groups go
+	upTo  time.Time // All evaluations before upTo are complete. It is zero if the progress is unknown.
+	own   time.Time // progress of the groups that this ruler currently owns
 	saved time.Time
 	// ingested is the last result of outages.ingestedUpTo. It is saved, but not announced.
 	ingested time.Time
-	// complete says that all rules have been known once. Before that, groups that are our own may not run yet.
+	// rulesLoaded is true once the rules of all tenants have been read without an error. Until
+	// then, groups that this ruler owns may not be running, so the progress must not advance.
 	complete bool
-	// former is what an earlier process has announced. It holds until this one has groups, which takes as long as it takes to join.
+	// previous is the progress that was saved before the last restart. It limits upTo until shortly
+	// after this ruler has been assigned groups, which requires joining the ring.
 	former held
-	moved  []held // groups that belong to others now
+	moved  []held // progress of groups that have moved to other rulers
 }
 
-// held is a time before which slots are evaluated, though none of our groups says so.
+// progressHold keeps the announced progress from advancing beyond UpTo until the time Until. It
+// represents rule groups that are not running in this process, but whose next owner still has to
+// resume them.
 type held struct {
 	UpTo  time.Time `json:"up_to"`
 	Until time.Time `json:"until"`
 }
 
-// progressFile is what is kept over restarts.
+// progressFile is the content of progress.json, which preserves the ruler's progress across
+// restarts.
 type progressFile struct {
-	EvaluatedUpTo time.Time `json:"evaluated_up_to"` // by the process' own groups
+	EvaluatedUpTo time.Time `json:"evaluated_up_to"` // progress of the groups that the ruler owned
 	IngestedUpTo  time.Time `json:"ingested_up_to,omitzero"`
 	Held          []held    `json:"held,omitempty"`
 }
 
-// takeOverFrom returns the time before which all slots of a group are evaluated that has become our own, from what the others have
-// announced. The zero time says that nothing is known: this process may have lost its disk, and with it that the group was its own before.
+// takeoverStart returns the time before which all evaluations of a newly assigned group are known
+// to be complete. peersUpTo is the earliest progress that the other rulers have announced.
+//
+// The result is zero if this ruler's own progress is unknown. The ruler may have lost its disk, and
+// may itself have been the group's previous owner.
 func (a *announced) takeOverFrom(others time.Time) time.Time {
 	if a.upTo.IsZero() || others.IsZero() {
 		return a.upTo
@@ -57,17 +68,20 @@ func (a *announced) takeOverFrom(others time.Time) time.Time {
 	return earlier(a.upTo, others)
 }
 
-// hold keeps the progress of a group that moves away, for as long as its new owner may need to ask for it.
+// hold records the progress of a group that is moving to another ruler. The progress remains part
+// of the announcement for holdTime, so that the new owner can resume from it.
 func (a *announced) hold(upTo, now time.Time) {
 	a.moved = append(a.moved, held{upTo, now.Add(holdTime)})
 }
 
-// load reads what an earlier process has announced. A file that cannot be read is as none.
+// load restores the progress that was saved in dir before the last restart. An unreadable file is
+// logged and treated as missing.
 func (a *announced) load(dir string, now time.Time, log *slog.Logger) error {
 	if dir != "" {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return fmt.Errorf("create folder of the ruler: %w", err)
 		}
+
 		var file progressFile
 		err := fsutil.ReadJSON(filepath.Join(dir, "progress.json"), &file)
 		if err == nil {
@@ -76,12 +90,14 @@ func (a *announced) load(dir string, now time.Time, log *slog.Logger) error {
 			log.Warn("the progress of rules is not known: the last slots are evaluated again", "err", err)
 		}
 	}
-	a.former = held{a.own, now.Add(catchUpTime)} // then it is too old to matter
+
+	a.former = held{a.own, now.Add(catchUpTime)} // Evaluations older than catchUpTime are skipped anyway.
 	a.upTo = a.withHeld(a.own, now)
 	return nil
 }
 
-// withHeld returns the earliest of a time and of those that still hold, and forgets the others.
+// applyHolds removes the expired holds of moved groups. It returns the earliest of upTo and the
+// times of all unexpired holds.
 func (a *announced) withHeld(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h held) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.former) {
@@ -92,6 +108,7 @@ func (a *announced) withHeld(upTo, now time.Time) time.Time {
 	return upTo
 }
 
+// save writes the progress to dir. It does nothing if dir is empty or the progress is unknown.
 func (a *announced) save(dir string) error {
 	if dir == "" || a.own.IsZero() {
 		return nil
@@ -100,10 +117,12 @@ func (a *announced) save(dir string) error {
 	return fsutil.WriteJSON(filepath.Join(dir, "progress.json"), file)
 }
 
-// announce tells the other processes how far our groups are, and has each group look after its alerts.
+// announce publishes the progress of this ruler's groups to the other rulers, and saves it every
+// saveInterval. It also updates the gauges and resends the alerts of late groups.
 func (r *Ruler) announce() {
 	now, a := r.now(), &r.announced
 	r.remind(now)
+
 	upTo := now
 	if len(r.groups) == 0 {
 		upTo = r.outages.confirmedUpTo(now) // Other rulers infer from this that there was no outage.
@@ -112,6 +131,7 @@ func (r *Ruler) announce() {
 		upTo = earlier(upTo, g.upTo(now))
 	}
 	r.updateGauges(now)
+
 	if a.complete {
 		if len(r.groups) > 0 {
 			a.former.Until = earlier(a.former.Until, now.Add(holdTime))
@@ -119,10 +139,12 @@ func (r *Ruler) announce() {
 		a.own, a.upTo = upTo, a.withHeld(upTo, now)
 		a.ingested = r.outages.ingestedUpTo(now)
 	}
+
 	if a.upTo.IsZero() {
 		return
 	}
 	r.cluster.Announce(a.upTo)
+
 	if now.Sub(a.saved) >= saveInterval {
 		a.saved = now
 		if err := a.save(r.cfg.Dir); err != nil {
@@ -131,7 +153,8 @@ func (r *Ruler) announce() {
 	}
 }
 
-// updateGauges exports how late the groups are. Waiting after an outage does not count as late.
+// updateGauges updates the metrics for the number of groups, the number of waiting groups and the
+// evaluation lag. A group that waits after a write outage does not count as lagging.
 func (r *Ruler) updateGauges(now time.Time) {
 	waiting, tenants := 0, map[string]time.Duration{}
 	for _, g := range r.groups {
@@ -142,6 +165,7 @@ func (r *Ruler) updateGauges(now time.Time) {
 		}
 		tenants[g.tenant] = max(tenants[g.tenant], behind)
 	}
+
 	var worst, second time.Duration
 	for _, behind := range tenants {
 		worst, second = max(worst, behind), max(second, min(worst, behind))
@@ -149,12 +173,14 @@ func (r *Ruler) updateGauges(now time.Time) {
 	if len(tenants) == 1 {
 		second = worst
 	}
+
 	r.metrics.groups.Set(float64(len(r.groups)))
 	r.metrics.waiting.Set(float64(waiting))
 	r.metrics.behind.Set(second.Seconds())
 }
 
-// behind returns how long the group's oldest evaluation has been due, and whether an outage holds it.
+// lag returns how long the group's oldest pending evaluation has been due, and whether the group is
+// waiting because of a write outage.
 func (g *group) behind(now time.Time) (_ time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -164,7 +190,8 @@ func (g *group) behind(now time.Time) (_ time.Duration, held bool) {
 	return max(0, now.Sub(g.slots.first(g.done))), g.hold.reason != ""
 }
 
-// upTo returns the time, at most limit, before which the results of all slots are stored or given up.
+// upTo returns the time before which the results of all of the group's evaluations are stored or
+// dropped. Broken rules are ignored. The result is at most limit.
 func (g *group) upTo(limit time.Time) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -13,17 +13,21 @@ import (
 )
 
 const (
-	// pollInterval is how often the source is asked for rules when nobody says that there are new ones; retryInterval, after an error.
+	// pollInterval is how often the rules are read from the Source if no change is signaled. After
+	// an error, retryInterval is used instead.
 	pollInterval  = time.Minute
 	retryInterval = 10 * time.Second
-	// minPollInterval is that between two changes. It bounds what a tenant costs who stores rules all the time, for each question lists
-	// those of all tenants.
+	// minPollInterval is the minimum time between two polls that are triggered by rule changes.
+	// Each poll lists the rules of all tenants, so this bounds the load caused by a tenant that
+	// changes its rules continuously.
 	minPollInterval = 2 * time.Second
-	// lookInterval is how often the ruler looks which groups are its own, and tells how far they are.
+	// syncInterval is how often the ruler checks which rule groups it owns and announces their
+	// progress.
 	lookInterval = 5 * time.Second
 )
 
-// Service evaluates until it is stopped; then it ends what runs, and announces how far it came.
+// Service returns the service that evaluates the rule groups. When it stops, it cancels the running
+// evaluations, and then announces and saves the final progress.
 func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
 		Starting: func(context.Context) error {
@@ -47,15 +51,16 @@ func (r *Ruler) Service() *service.Service {
 	})
 }
 
-// sourceAnswer is what Source.Sets has returned.
+// pollResult is the result of one call to Source.Sets.
 type sourceAnswer struct {
 	sets  map[string]*rulestore.Set
-	whole bool // there was no error
+	whole bool // true if Sets returned no error
 }
 
-// poll asks the source for rules, in a goroutine of its own: it may take long to answer.
+// poll reads the rules from the Source, periodically and after each signaled change, and sends them
+// to results. It runs in its own goroutine because a read can be slow.
 func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
-	var told time.Time // when there was a change last
+	var told time.Time // when a change was last signaled
 	for {
 		sets, err := r.source.Sets(ctx)
 		next := pollInterval
@@ -63,16 +68,18 @@ func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
 			r.log.Warn("not all rules can be read", "err", err)
 			next = retryInterval
 		}
+
 		select {
 		case answers <- sourceAnswer{sets, err == nil}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		timer := time.NewTimer(next)
 		select {
 		case <-timer.C:
 		case <-r.changed:
-			_ = service.Wait(ctx, minPollInterval-r.now().Sub(told)) // the next question asks ctx
+			_ = service.Wait(ctx, minPollInterval-r.now().Sub(told)) // The next iteration handles a canceled ctx.
 			told = r.now()
 		case <-ctx.Done():
 		}
@@ -80,7 +87,8 @@ func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
 	}
 }
 
-// assign runs the groups that belong to this process.
+// assign keeps the running rule groups in line with the polled rules and with ring ownership until
+// ctx is canceled.
 func (r *Ruler) assign(ctx context.Context, answers <-chan sourceAnswer) error {
 	tick := time.NewTicker(lookInterval)
 	defer tick.Stop()
@@ -97,7 +105,7 @@ func (r *Ruler) assign(ctx context.Context, answers <-chan sourceAnswer) error {
 	}
 }
 
-// tenantRules are the groups of a tenant, and their keys.
+// tenantRules holds the rule groups of one tenant. keys[i] is the groupKey of set.Groups[i].
 type tenantRules struct {
 	set  *rulestore.Set
 	keys []string
@@ -119,12 +127,14 @@ func newTenantRules(tenantID string, set *rulestore.Set) *tenantRules {
 	})}
 }
 
-// groupKey identifies a group in the cluster.
+// groupKey returns the key that identifies a rule group in the cluster and determines which ruler
+// owns it.
 func groupKey(tenantID string, group *rulestore.Group) string {
 	return tenantID + "\x00" + group.Namespace + "\x00" + group.Name
 }
 
-// learn takes up what the source has said.
+// updateRules stores the result of a poll. Tenants that are missing from the result are removed
+// only if the poll was complete.
 func (r *Ruler) learn(a sourceAnswer) {
 	for tenantID, set := range a.sets {
 		if known := r.rules[tenantID]; known == nil || known.set != set {
@@ -143,7 +153,9 @@ func (r *Ruler) learn(a sourceAnswer) {
 	r.outages.setIdle(idle)
 }
 
-// look starts the groups that have become our own, tells others that they have changed, and stops those that belong elsewhere now.
+// syncGroups starts the rule groups that this ruler has been assigned and passes changed
+// definitions to the running groups. It also ends deleted groups, and stops the groups that have
+// moved to another ruler.
 func (r *Ruler) look(ctx context.Context) {
 	r.outages.assumeConfirmed(r.progressBeforeStart())
 	created := r.cluster.CreatedAt()
@@ -155,6 +167,7 @@ func (r *Ruler) look(ctx context.Context) {
 	defer r.mu.Unlock()
 	others := r.cluster.EvaluatedUpTo()
 	done := r.announced.takeOverFrom(others)
+
 	seen := make(map[string]bool, len(r.groups))
 	for tenantID, known := range r.rules {
 		for i, key := range known.keys {
@@ -175,6 +188,7 @@ func (r *Ruler) look(ctx context.Context) {
 			g.set = known.set
 		}
 	}
+
 	for key, g := range r.groups {
 		switch {
 		case seen[key]:
@@ -190,7 +204,7 @@ func (r *Ruler) look(ctx context.Context) {
 	}
 }
 
-// stopGroups ends all groups, and returns when they have.
+// stopGroups stops all rule groups and waits for their workers to exit.
 func (r *Ruler) stopGroups() {
 	r.mu.Lock()
 	for _, g := range r.groups {

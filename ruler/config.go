@@ -11,23 +11,27 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// Config holds what an operator may set; RegisterFlags says what each setting does.
+// Config holds the settings of the ruler. RegisterFlags documents the settings that operators can
+// change.
 type Config struct {
 	EvaluationInterval time.Duration `yaml:"evaluation_interval"`
 
-	// Dir keeps how far this process came, over restarts. It is wiring; without it the last slots are evaluated anew.
+	// Dir is the directory in which the evaluation progress is saved across restarts. If it is
+	// empty, recent evaluations are repeated after a restart. Dir and the following fields are set
+	// by the application, not by the operator.
 	Dir string `yaml:"-"`
 	// SelfMonitoringTenant is the tenant whose rules never wait during or after a write outage, because
 	// they report the outage.
 	SelfMonitoringTenant string `yaml:"-"`
-	// Parser reads expressions as the querier does. It is wiring; nil is Prometheus' own.
+	// Parser parses rule expressions, and must accept the same syntax as the querier. If it is nil,
+	// Prometheus' default parser is used.
 	Parser parser.Parser `yaml:"-"`
-	// ExternalURL is where people find the pages, which templates have as $externalURL. It is wiring, and asked once the service has
-	// started; nil is none.
+	// ExternalURL returns the URL of the web UI, which templates read as $externalURL. It is called
+	// only after the service has started. If it is nil, the URL is empty.
 	ExternalURL func() string `yaml:"-"`
 }
 
-// externalURL is empty where none is known.
+// externalURL returns the parsed result of ExternalURL, or an empty URL if it is unset or invalid.
 func (c *Config) externalURL() *url.URL {
 	if c.ExternalURL != nil {
 		if u, err := url.Parse(c.ExternalURL()); err == nil {
@@ -37,14 +41,14 @@ func (c *Config) externalURL() *url.URL {
 	return &url.URL{}
 }
 
-// RegisterFlags adds the settings to f with their defaults.
+// RegisterFlags registers the ruler's flags with f and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.EvaluationInterval, "ruler.evaluation-interval", time.Minute,
 		"Default interval of rule groups, and default step of subqueries in rules and in other queries, like "+
 			"Prometheus' evaluation_interval. It must be the same on all rulers and queriers.")
 }
 
-// Validate says which setting is wrong and what would be right.
+// Validate returns an error if a setting is invalid.
 func (c *Config) Validate() error {
 	if c.EvaluationInterval < time.Second {
 		return fmt.Errorf("ruler.evaluation_interval is %s; it must be 1s at least", c.EvaluationInterval)

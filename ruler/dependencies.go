@@ -11,8 +11,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// maxInputs bounds the dependencies that are stored for one rule, which would otherwise need memory
-// that is quadratic in the number of rules.
+// maxInputs limits the number of dependencies that are stored for one rule. Without a limit, memory
+// usage would be quadratic in the number of rules.
 const maxInputs = 256
 
 // producers indexes rules by the metric names that they write.
@@ -25,6 +25,7 @@ type producer struct {
 	ruleIndex int
 }
 
+// add indexes all rules of group, whose groupKey is key.
 func (p producers) add(group *rulefmt.RuleGroup, key string) {
 	for i := range group.Rules {
 		names := []string{group.Rules[i].Record}
@@ -37,7 +38,7 @@ func (p producers) add(group *rulefmt.RuleGroup, key string) {
 	}
 }
 
-// readBy yields the rules whose results expr may select, possibly more than once.
+// readBy yields the rules whose results expr may select. A rule may be yielded more than once.
 func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 	return func(yield func(producer) bool) {
 		for _, selector := range parser.ExtractSelectors(expr) {
@@ -80,8 +81,8 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	return true
 }
 
-// inputRules returns the indexes of the rules that expr reads, from an index of a single group. If
-// there are more than maxInputs, it returns all as true instead.
+// inputRules returns the indexes of the rules whose results expr reads. p must index a single rule
+// group. If there are more than maxInputs such rules, it returns no indexes and sets all to true.
 func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
 	for rule := range p.readBy(expr) {
 		if i := int32(rule.ruleIndex); !slices.Contains(indexes, i) {
@@ -94,7 +95,8 @@ func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
 	return indexes, false
 }
 
-// inputGroups returns the keys of at most maxInputs groups that expr reads, except for ownKey.
+// inputGroups returns the keys of the rule groups whose results expr reads, excluding ownKey. It
+// returns at most maxInputs keys.
 func (p producers) inputGroups(expr parser.Expr, ownKey string) (keys []string) {
 	for rule := range p.readBy(expr) {
 		if rule.groupKey != ownKey && !slices.Contains(keys, rule.groupKey) {

@@ -19,8 +19,9 @@ import (
 )
 
 const (
-	// A query may take one interval of its group, but at least minQueryTimeout. The whole evaluation,
-	// with templates and the write, may take three times as long.
+	// minQueryTimeout is the lower bound of the timeout of a rule's query, which is otherwise the
+	// interval of the group. The whole evaluation, including templates and the write, may take
+	// three times the query timeout.
 	minQueryTimeout = time.Minute
 	// alertWriteTimeout bounds how long a stalled write delays the next evaluation of an alerting rule.
 	alertWriteTimeout = 10 * time.Second
@@ -28,39 +29,44 @@ const (
 
 var errTimeout = errors.New("rule evaluation timed out")
 
-// evaluation is one attempt to evaluate one rule for one slot. It runs without the group's lock.
+// evaluation is one attempt to evaluate one rule at one evaluation time. It runs without the
+// group's lock.
 type evaluation struct {
 	*deps
 
 	tenant string
 	group  *rules.Group
 	guard  *templates.Guard
-	task   *task // only its rule and its results may be used
+	task   *task // The evaluation may only access task.rule and task.results.
 	slot   time.Time
 	offset time.Duration
 
-	// writeOnly retries the unwritten results, and evaluates nothing.
+	// writeOnly is true if the attempt only retries the write of buffered results, without
+	// evaluating the rule.
 	writeOnly bool
-	// deferWrite only queues the results of an alerting rule, because writes are backing off.
+	// deferWrite is true if writes are backing off. The results of an alerting rule are then only
+	// buffered.
 	deferWrite bool
-	// oldest is the first slot whose unwritten results are kept.
+	// oldest is the earliest evaluation time whose buffered results are kept for a retry.
 	oldest time.Time
-	// quiet holds notifications back.
+	// suppressNotify is true if no notifications must be sent, because the evaluation is a replay
+	// after a takeover.
 	quiet bool
-	// repeated is true if the results may be stored already, by a previous owner or attempt.
+	// repeated is true if a previous owner or an earlier attempt may already have stored the
+	// results.
 	repeated  bool
 	throttled bool
 }
 
-// outcome is the result of an evaluation.
+// outcome describes how an evaluation attempt ended.
 type outcome struct {
-	// retry is set if the slot must be evaluated again.
+	// retry is non-nil if the evaluation must be retried. It is the cause of the failure.
 	retry error
 	// succeeded is true if the rule produced a result.
 	succeeded bool
 	// writeFailed is true if results.unwritten could not be written.
 	writeFailed bool
-	// dropped is the number of evaluations whose unwritten results were given up.
+	// dropped is the number of earlier evaluations whose buffered results were dropped.
 	dropped int
 	took    time.Duration
 }
@@ -90,12 +96,14 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 	return out
 }
 
-// evaluateAndWrite fills in out, and returns the error that the rule's health shows.
+// evaluateAndWrite evaluates the rule, sends its alerts and writes its results. It records the
+// outcome in out, and returns the error to report as the rule's last error.
 func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 	alerting, _ := e.task.rule.(*rules.AlertingRule)
 	if alerting != nil {
 		defer e.countAlerts(alerting)
 	}
+
 	samples, err := e.evaluate(ctx, e.slot)
 	if err == nil && alerting != nil && !alerting.Restored() {
 		samples, err = e.restore(ctx, alerting)
@@ -130,7 +138,8 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 	return e.writeAlertState(ctx, out)
 }
 
-// evaluate runs the rule for a slot. For an alerting rule, that updates the state of its alerts.
+// evaluate evaluates the rule at evalTime. For an alerting rule, this also updates the state of its
+// alerts.
 func (e *evaluation) evaluate(ctx context.Context, slot time.Time) (promql.Vector, error) {
 	if e.task.rule == nil {
 		return nil, nil
@@ -157,14 +166,17 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 	}
 }
 
-// notify sends the alerts that have fired or resolved since they were last sent, and repeats the
-// others after resendDelay. A firing alert is valid for four resend periods. In a late evaluation that
-// time counts from now, or Alertmanager would consider the alert resolved.
+// notify sends the alerts that have fired or resolved since they were last sent, and resends the
+// remaining non-pending alerts after resendDelay.
+//
+// A firing alert is valid for four resend periods. If the evaluation is late, the validity starts
+// at the current time. Otherwise Alertmanager would consider the alert resolved.
 func (e *evaluation) notify(rule *rules.AlertingRule) {
 	period, validFrom := max(e.group.Interval(), resendDelay), e.slot
 	if now := e.now(); now.Sub(e.slot) > period {
 		validFrom = now
 	}
+
 	var due []*rules.Alert
 	rule.ForEachActiveAlert(func(alert *rules.Alert) {
 		changed := alert.ResolvedAt.After(alert.LastSentAt)
@@ -173,13 +185,15 @@ func (e *evaluation) notify(rule *rules.AlertingRule) {
 			due = append(due, new(*alert))
 		}
 	})
+
 	if len(due) > 0 {
 		e.notifier.Notify(e.tenant, rule.Query().String(), due...)
 	}
 }
 
-// writeAlertState writes the unwritten results of an alerting rule. After a retryable error it keeps
-// them, unless they are too old or the tenant has too many.
+// writeAlertState writes the buffered ALERTS and ALERTS_FOR_STATE samples of an alerting rule.
+// After a retryable error the samples stay buffered, unless they are too old or the tenant's buffer
+// limit is exceeded.
 func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err error) {
 	state := &e.task.results
 	switch {
@@ -213,11 +227,13 @@ func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err err
 	return err
 }
 
-// write stores samples. An error that is not retryable means that samples were discarded.
+// write appends and commits samples for the tenant. A non-retryable error means that samples were
+// discarded.
 func (e *evaluation) write(ctx context.Context, samples promql.Vector) (err error) {
 	if len(samples) == 0 {
 		return nil
 	}
+
 	app := e.store.Appendable(e.tenant).Appender(ctx)
 	for _, s := range samples {
 		if s.H != nil {
@@ -232,7 +248,7 @@ func (e *evaluation) write(ctx context.Context, samples promql.Vector) (err erro
 
 	err = app.Commit()
 	if e.repeated && errors.Is(err, storage.ErrOutOfOrderSample) {
-		return nil // The first result stands.
+		return nil // The results that were stored first are kept.
 	}
 	if err != nil && !errkind.Of(err).Retry() {
 		e.metrics.discarded.Inc()
@@ -240,8 +256,8 @@ func (e *evaluation) write(ctx context.Context, samples promql.Vector) (err erro
 	return err
 }
 
-// withStaleMarkers appends a stale marker at the time at for each previous series that is missing from
-// samples. It also returns the series of the original samples.
+// withStaleMarkers appends a stale marker with the timestamp at for each series in previous that is
+// missing from samples. It also returns the label sets of the original samples.
 func withStaleMarkers(samples promql.Vector, previous []labels.Labels, at time.Time) (promql.Vector, []labels.Labels) {
 	series, present := make([]labels.Labels, len(samples)), make(map[uint64]bool, len(samples))
 	for i, s := range samples {

@@ -17,28 +17,30 @@ import (
 )
 
 const (
-	// maxQuiet bounds how long a new owner holds back notifications while it catches up. An alert that
-	// fired in a repeated evaluation may have resolved since.
+	// maxNotifyDelay bounds how long the new owner of a rule group holds back notifications while
+	// it catches up. An alert that fired in a replayed evaluation may have resolved since.
 	maxQuiet = time.Minute
-	// keptMissed bounds GroupState.Missed.
+	// maxMissedEntries is the maximum length of GroupState.Missed.
 	keptMissed = 10
-	// notRun is the reason when no evaluation has failed.
+	// reasonNotRun is the reason reported for missed or late evaluations if no evaluation has
+	// failed.
 	notRun = "the process was stopped, or had no time for it"
 )
 
-// group evaluates a rule group. Each rule evaluates every slot in order, until the slot succeeds or
-// is too old. Rules normally run one after another, but a rule that fails or is slow only holds up the
-// rules that read its results. See docs/decisions/0031-each-rule-has-its-own-progress.md.
+// group evaluates a rule group. Each rule works through the group's evaluation times in order, and
+// retries an evaluation until it succeeds or is too old. Rules normally run one after another, but
+// a failing or slow rule only delays the rules that read its results. See
+// docs/decisions/0031-each-rule-has-its-own-progress.md.
 type group struct {
 	*deps
 
 	tenant  string
 	created time.Time      // when this process took over the group
-	set     *rulestore.Set // the source of the newest definition; guarded by the ruler's mutex
+	set     *rulestore.Set // rule set that contains the newest definition; guarded by Ruler.mu
 
 	mu         sync.Mutex
 	definition definition
-	changes    []definition // take the place of definition, each at its time
+	changes    []definition // pending definitions, each effective from its ChangedAt
 
 	// Derived from definition.
 	rules          *rules.Group
@@ -49,52 +51,57 @@ type group struct {
 	watchAll       bool // see templates.Options.WatchAll
 	reload         bool // definition must be loaded again
 
-	// See workers.go and plan.go.
+	// Worker and scheduling state. See workers.go and plan.go.
 	timer      *time.Timer
 	cancel     context.CancelFunc
 	workers    int
-	busy       int  // tasks that are being evaluated
-	throttling bool // one of them is throttled
+	busy       int  // number of tasks that are being evaluated
+	throttling bool // true if a busy task is throttled
 	cursor     int  // index of the task that is considered next
 	quietUntil time.Time
-	stopped    bool // the group was stopped, or was deleted and has ended its series
+	stopped    bool // the group was stopped, or was deleted and has marked its series stale
 	exited     bool // the last worker has returned
 
 	progress
 }
 
-// progress summarizes the tasks of a group.
+// progress summarizes the evaluation progress of all tasks of a rule group.
 type progress struct {
-	done      time.Time     // all earlier slots are evaluated or skipped
-	evaluated time.Time     // the last slot that all rules have evaluated
-	at        time.Time     // when that happened; initially, when the group was created
-	pace      time.Duration // how long a slot takes
+	done      time.Time     // all evaluations before this time are complete or skipped
+	evaluated time.Time     // last evaluation time that all rules have completed
+	at        time.Time     // when evaluated last advanced; initially the group's creation time
+	pace      time.Duration // estimated duration of one evaluation of the whole group
 	reason    string        // the last error that caused a retry
 	hold      hold          // why a rule is waiting after an outage
 
-	// Start and duration of the evaluation of the current slot, and of the last complete one.
+	// Start time and duration of the current evaluation of the group, and of the last complete
+	// evaluation.
 	started, lastStarted time.Time
 	took, lastTook       time.Duration
 
 	missed      []Missed
-	skippedUpTo time.Time // the end of the last entry of missed
-	unlogged    bool      // that entry is not logged yet
+	skippedUpTo time.Time // end of the last entry of missed
+	unlogged    bool      // true if the last entry of missed has not been logged
 	loggedAt    time.Time
 	remindedAt  time.Time
 }
 
-// newGroup loads a group whose slots before done have been evaluated; see slots.takeOver. alone is
-// true if no other ruler can have evaluated the slots that are too old by now. Slots before notBefore
-// are ignored.
+// newGroup creates a rule group whose evaluations before done are complete. See schedule.takeOver
+// for where it resumes. Evaluation times before notBefore are ignored.
+//
+// alone must be true only if no other ruler can have run the evaluations that are now too old. They
+// are then recorded as missed.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
 	g := &group{deps: d, tenant: tenantID, created: now, quietUntil: now.Add(maxQuiet), progress: progress{at: now}}
 	g.load(def)
+
 	oldest := g.slots.oldest(d.outages.horizon(tenantID, now), false)
 	first, givenUp := g.slots.takeOver(done, later(def.changed(), notBefore), now, oldest)
 	if givenUp > 0 && alone {
 		g.recordSkipped(first.Add(-time.Duration(givenUp)*g.slots.interval), first, notRun)
 	}
+
 	g.done = first
 	for _, t := range g.tasks {
 		t.done, t.outdatedAt = first, now
@@ -105,9 +112,9 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	return g
 }
 
-// apply replaces the definition. A rule inherits the alerts and series of the old rule with the same
-// name and labels. The series of other old rules get stale markers at the next slot. The caller must
-// hold the lock, and no task may be busy.
+// apply replaces the group's definition. A rule inherits the alerts and series of the old rule with
+// the same name and labels. The series of the remaining old rules get stale markers at the next
+// evaluation. The caller must hold g.mu, and no task may be busy.
 func (g *group) apply(def definition) {
 	oldRules, oldTasks, oldSlots := g.rules, g.tasks, g.slots
 	g.load(def)
@@ -151,8 +158,8 @@ func ruleIdentity(rule rules.Rule) string {
 	return rule.Name() + rule.Labels().String()
 }
 
-// inherit takes over the state of old, whose definition was replaced at the time changed. If the
-// expression is the same, the task also takes over the slots that old has failed to evaluate.
+// inherit takes over the state of the task old, whose definition was replaced at the time changed.
+// If the expression is unchanged, the task also takes over the overdue evaluations of old.
 func (t *task) inherit(old *task, oldSlots slots, changed time.Time) {
 	t.taskState = old.taskState
 	overdue := oldSlots.first(old.done).Before(changed)
@@ -170,7 +177,7 @@ func (t *task) inherit(old *task, oldSlots slots, changed time.Time) {
 	}
 }
 
-// release removes a task that is no longer evaluated from the tenant's counts.
+// release subtracts the alerts and buffered samples of a removed task from the tenant's counts.
 func (g *group) release(t *task) {
 	g.alerts.add(g.tenant, -t.results.alerts)
 	for _, b := range t.results.unwritten {
@@ -178,7 +185,8 @@ func (g *group) release(t *task) {
 	}
 }
 
-// change has the group go over to another definition when all slots before it are evaluated. It reports false when the group has ended.
+// change schedules a switch to the definition def. The switch happens once the evaluations before
+// def.ChangedAt are complete. change returns false if the group has already stopped.
 func (g *group) change(def definition) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -186,12 +194,13 @@ func (g *group) change(def definition) bool {
 	if n := len(g.changes); n > 0 {
 		newest = &g.changes[n-1]
 	}
+
 	switch {
 	case g.stopped:
 		return false
 	case newest.deleted && def.deleted:
 	case !newest.deleted && !def.deleted && reflect.DeepEqual(newest.RuleGroup, def.RuleGroup):
-		*newest = def // another group of the tenant has changed
+		*newest = def // Only another group of the tenant has changed.
 	default:
 		g.changes = append(g.changes, def)
 		g.timer.Reset(0)
@@ -199,19 +208,21 @@ func (g *group) change(def definition) bool {
 	return true
 }
 
-// end returns what takes the place of a group that is deleted now.
+// deletedDefinition returns the definition that replaces the current one if the group is deleted
+// now. Its ChangedAt is one millisecond in the future, so that the stale markers are later than the
+// samples of an evaluation that has just run.
 func (g *group) end() definition {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return definition{deleted: true, Group: &rulestore.Group{
-		Namespace: g.definition.Namespace, ChangedAt: g.now().UnixMilli() + 1, // samples of a slot right before have an earlier time
+		Namespace: g.definition.Namespace, ChangedAt: g.now().UnixMilli() + 1,
 		RuleGroup: rulefmt.RuleGroup{Name: g.definition.Name, Interval: g.definition.Interval, QueryOffset: g.definition.QueryOffset},
 	}}
 }
 
-// summarize updates the group's progress from its tasks. Broken rules are left out unless all rules are
-// broken: their health shows the fault, and they must not make the whole group count as late. The
-// caller must hold the lock.
+// summarize updates the group's progress from its tasks. Broken rules are ignored unless all rules
+// are broken. Their health already shows the failure, and they must not make the whole group count
+// as late. The caller must hold g.mu.
 func (g *group) summarize() {
 	allBroken := !slices.ContainsFunc(g.tasks, func(t *task) bool { return !t.broken() })
 	var evaluated time.Time
@@ -242,14 +253,15 @@ func (g *group) summarize() {
 	g.started, g.took = time.Time{}, 0
 }
 
-// recordSkipped records that at least one rule did not evaluate the slots in [from, to). The caller
-// must hold the lock.
+// recordSkipped records that at least one rule skipped the evaluations in [from, to). The caller
+// must hold g.mu.
 func (g *group) recordSkipped(from, to time.Time, reason string) {
 	from = later(from, g.skippedUpTo)
 	n := int(to.Sub(from) / g.slots.interval)
 	if n <= 0 {
 		return
 	}
+
 	g.metrics.givenUp.Add(float64(n))
 	entry := Missed{From: from, To: to.Add(-g.slots.interval), Slots: n, Reason: cmp.Or(reason, notRun)}
 	if last := len(g.missed) - 1; last >= 0 && g.skippedUpTo.Equal(from) {
@@ -261,7 +273,7 @@ func (g *group) recordSkipped(from, to time.Time, reason string) {
 	g.skippedUpTo, g.unlogged = to, true
 }
 
-// logSkipped logs newly skipped slots, at most once in catchUpTime.
+// logSkipped logs newly skipped evaluations, at most once per catchUpTime.
 func (g *group) logSkipped(now time.Time) {
 	g.mu.Lock()
 	if !g.unlogged || now.Sub(g.loggedAt) < catchUpTime {
@@ -269,8 +281,10 @@ func (g *group) logSkipped(now time.Time) {
 		return
 	}
 	g.unlogged, g.loggedAt = false, now
+
 	m, def := g.missed[len(g.missed)-1], g.definition
 	g.mu.Unlock()
+
 	g.log.Warn("slots of a rule group were given up", "tenant", g.tenant, "namespace", def.Namespace,
 		"group", def.Name, "from", m.From, "to", m.To, "slots", m.Slots, "reason", m.Reason)
 }

@@ -9,7 +9,8 @@ import (
 	v1 "github.com/prometheus/prometheus/web/api/v1"
 )
 
-// state returns what is to be told of the group; false when it is deleted.
+// state returns a snapshot of the group's state for the API. The boolean is false if the group has
+// been deleted.
 func (g *group) state(now time.Time) (GroupState, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -24,6 +25,7 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	return state, !g.definition.deleted
 }
 
+// ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.
 func ruleState(rule rules.Rule) RuleState {
 	state := RuleState{
 		Name: rule.Name(), Query: rule.Query().String(),
@@ -32,6 +34,7 @@ func ruleState(rule rules.Rule) RuleState {
 	if err := rule.LastError(); err != nil {
 		state.LastError = err.Error()
 	}
+
 	alerting, ok := rule.(*rules.AlertingRule)
 	if !ok {
 		return state

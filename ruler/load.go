@@ -14,20 +14,23 @@ import (
 	"github.com/duramendb/duramen/ruler/templates"
 )
 
-// definition is a group as it is from its ChangedAt on. One that is deleted has no rules.
+// definition is one version of a rule group, effective from its ChangedAt. The definition of a
+// deleted group has no rules.
 type definition struct {
 	*rulestore.Group
 
 	version uint64
-	// tenantRules are all groups of the tenant at that version.
+	// tenantRules holds all rule groups of the tenant at the same version.
 	tenantRules *tenantRules
 	deleted     bool
 }
 
-// changed is when the definition begins to hold.
+// changed returns the time from which the definition is effective.
 func (d definition) changed() time.Time { return time.UnixMilli(d.ChangedAt) }
 
-// define returns the definition of a group that the source has. One that is of the future, by the clock of who stored it, holds now.
+// newDefinition returns the definition of the tenant's rule group at index i. If its ChangedAt is
+// more than a minute in the future, the clock of the instance that stored it was ahead, and the
+// definition is effective immediately.
 func define(all *tenantRules, i int, now time.Time) definition {
 	group := &all.set.Groups[i]
 	if time.UnixMilli(group.ChangedAt).After(now.Add(time.Minute)) {
@@ -37,8 +40,9 @@ func define(all *tenantRules, i int, now time.Time) definition {
 	return definition{Group: group, version: all.set.Version, tenantRules: all}
 }
 
-// load sets the group's definition and builds its rules and tasks, without any state. An expression
-// that does not parse is left to the querier, so that only this rule fails.
+// load sets the group's definition and builds its rules and tasks, without any evaluation state. An
+// expression that does not parse is passed to the querier unchanged, so that only the affected rule
+// fails.
 func (g *group) load(def definition) {
 	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
 	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
@@ -69,7 +73,7 @@ func (g *group) load(def definition) {
 		loaded[i], g.tasks[i] = t.rule, t
 	}
 	if len(g.tasks) == 0 {
-		g.tasks = []*task{{}} // It carries the group's progress.
+		g.tasks = []*task{{}} // A task without a rule tracks the progress of an empty group.
 	}
 
 	g.guard = guard
@@ -86,36 +90,39 @@ func (g *group) load(def definition) {
 	g.slots = slotsOf(g.rules)
 }
 
-// File is what Prometheus' library takes for a group's file; when a group is evaluated follows from it and the group's name. It has the
-// tenant, or equal groups of all tenants would be evaluated at the same moment.
+// File returns the file name that a rule group has in Prometheus' rules package. That package
+// derives the group's offset within its interval from the file name and the group name. The name
+// includes the tenant, so that identical groups of different tenants are not evaluated at the same
+// moment.
 func File(tenantID, namespace string) string { return tenantID + "/" + namespace }
 
-// slotsOf returns when a group is evaluated.
+// scheduleOf returns the evaluation schedule that Prometheus' rules package computes for g.
 func slotsOf(g *rules.Group) slots {
 	return slots{g.Interval(), time.Duration(g.EvalTimestamp(int64(g.Interval())).UnixNano()) % g.Interval()}
 }
 
-// text is an expression of which nothing is left but its text: rules.Group asks for no more, and trees of 100,000 rules take hundreds of
-// megabytes.
+// exprText is a parser.Expr that holds only the source text of an expression. rules.Group needs
+// nothing else, and the syntax trees of 100,000 rules would use hundreds of megabytes.
 type text string
 
-// String implements parser.Expr, as do those below.
+// String implements parser.Expr.
 func (t text) String() string { return string(t) }
 
-// Pretty returns the text as it is.
+// Pretty implements parser.Expr. It returns the text unchanged.
 func (t text) Pretty(int) string { return string(t) }
 
-// PositionRange returns none.
+// PositionRange implements parser.Expr. It returns an empty range.
 func (text) PositionRange() posrange.PositionRange { return posrange.PositionRange{} }
 
-// Type returns what rules result in.
+// Type implements parser.Expr. The result of a rule is always an instant vector.
 func (text) Type() parser.ValueType { return parser.ValueTypeVector }
 
-// PromQLExpr marks it as an expression.
+// PromQLExpr implements parser.Expr.
 func (text) PromQLExpr() {}
 
-// newLibraryMetrics returns what rules.Group wants to count. It is not exported: ten series for each group say less than metrics.go. All
-// groups share one child of each vector.
+// newLibraryMetrics returns the metrics that Prometheus' rules.Group requires. They are not
+// registered, because they would add ten series per rule group and the ruler's own metrics are more
+// useful. All groups share one child of each metric vector.
 func newLibraryMetrics() *rules.Metrics {
 	one := prometheus.ConstrainedLabels{{Name: "rule_group", Constraint: func(string) string { return "" }}}
 	counter := func() *prometheus.CounterVec {
@@ -126,6 +133,7 @@ func newLibraryMetrics() *rules.Metrics {
 	}
 	summary := prometheus.NewSummary(prometheus.SummaryOpts{Name: "s", Help: "Not exported."})
 	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "h", Help: "Not exported.", Buckets: []float64{1}})
+
 	return &rules.Metrics{
 		EvalDuration: summary, EvalDurationHistogram: histogram, IterationDuration: summary, IterationDurationHistogram: histogram,
 		IterationsMissed: counter(), IterationsScheduled: counter(), EvalTotal: counter(), EvalFailures: counter(),

@@ -12,38 +12,42 @@ import (
 )
 
 const (
-	// maxIngestionWait bounds the wait for clients after an outage. The rest of writestatus.MaxWait is
-	// for rules that wait for the results of other groups.
+	// maxIngestionWait bounds how long rules wait for remote-write clients to resend their samples
+	// after an outage. The remainder of writestatus.MaxWait is reserved for rules that wait for the
+	// results of other groups.
 	maxIngestionWait = writestatus.MaxWait - 30*time.Second
 
-	// A client that has not retried yet is invisible, so the wait lasts at least until every client
-	// must have retried. With exponential backoff, that takes about as long as the outage did. The
-	// longest default backoff of common clients is one minute.
+	// minRetryWait and maxRetryWait bound the minimum wait after a write outage. A remote-write
+	// client cannot be observed until it retries, so rules wait until every client must have
+	// retried. With exponential backoff, that takes about as long as the outage did. The longest
+	// default backoff of common clients is one minute.
 	minRetryWait = 15 * time.Second
 	maxRetryWait = time.Minute
 
-	// maxOutageReplay bounds how much of a long outage is evaluated afterwards, because the replay
-	// delays current alerts.
+	// maxOutageReplay bounds how much of a long write outage is evaluated afterwards, because the
+	// replay delays current alerts.
 	maxOutageReplay = time.Hour
 
-	// Each ruler polls every distributor, so the interval grows with their number.
+	// These constants determine how often a ruler polls the write status of the distributors. Each
+	// ruler polls every distributor, so the interval grows with the number of distributors.
 	minStatusInterval            = time.Second
 	maxStatusInterval            = 10 * time.Second
 	statusIntervalPerDistributor = 100 * time.Millisecond
-	// maxStatusAge is the age at which the last poll no longer counts. After a process was frozen, its
-	// groups wake up before the next poll.
+	// maxStatusAge is the age at which the last write status poll no longer confirms that writes
+	// are accepted. This matters after the process was suspended, because its groups wake up before
+	// the next poll.
 	maxStatusAge = 30 * time.Second
 
-	// formingTime is how long a new cluster may take to accept its first write.
+	// clusterStartupTime is how long a new cluster may take to accept its first write.
 	formingTime = 30 * time.Second
 )
 
 // outage is a period in which writes were not accepted.
 type outage struct{ start, end time.Time }
 
-// outages knows the recent write outages, and decides which evaluations must wait because their
-// samples may not have arrived. It is safe for concurrent use.
-// See docs/decisions/0030-rules-wait-for-ingestion.md.
+// outageTracker records recent write outages, and decides which rule evaluations must wait because
+// their input samples may not have arrived yet. It is safe for concurrent use. See
+// docs/decisions/0030-rules-wait-for-ingestion.md.
 type outages struct {
 	exemptTenant string
 	log          *slog.Logger
@@ -52,18 +56,20 @@ type outages struct {
 	// confirmed is the last time at which a distributor is known to have accepted writes. While it is
 	// zero, no outage is detected.
 	confirmed time.Time
-	// polled is true once confirmed comes from a poll and not from the progress before the start.
+	// polled is true once confirmed is based on a poll rather than on the progress from before the
+	// start.
 	polled bool
 	down   bool // no distributor accepted writes at the last poll
 	idle   bool // no tenant has rules that could wait
 
-	all      []outage // of all tenants, oldest first
+	all      []outage // outages that affect all tenants, oldest first
 	byTenant map[string][]outage
 	tenants  map[string]writestatus.Tenant
 	progress map[string]time.Time // by group key, see Ruler.Progress
 }
 
-// hold describes why an evaluation must wait. The zero value lets it run.
+// hold describes why an evaluation must wait during or after a write outage. The zero value means
+// that it may run.
 type hold struct {
 	reason string
 	// outageEnd is the end of the outage, or the current time while it lasts.
@@ -72,12 +78,14 @@ type hold struct {
 	suspected bool
 }
 
-// check decides whether a rule must wait before it evaluates slot, with a query at queryTime. inputs
-// returns the keys of the other groups whose results the rule reads. It is called without the lock.
+// check decides whether a rule must postpone its evaluation at evalTime, which queries samples at
+// queryTime. inputs returns the keys of the other groups whose results the rule reads. inputs is
+// called without o.mu held.
 func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs func() []string) hold {
 	if tenantID == o.exemptTenant {
 		return hold{}
 	}
+
 	o.mu.RLock()
 	unconfirmed := o.unconfirmed(now) && slot.After(o.confirmed)
 	recent := slices.Concat(o.all, o.byTenant[tenantID])
@@ -105,12 +113,13 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 	return hold{}
 }
 
-// unconfirmed reports whether an outage may be in progress. The caller must hold the lock.
+// unconfirmed reports whether a write outage may be in progress. The caller must hold o.mu.
 func (o *outages) unconfirmed(now time.Time) bool {
 	return !o.confirmed.IsZero() && (o.down || !o.polled || now.Sub(o.confirmed) > maxStatusAge)
 }
 
-// confirmedUpTo returns now, or the start of the outage that may be in progress.
+// confirmedUpTo returns the start of the write outage that may be in progress, or now if there is
+// none.
 func (o *outages) confirmedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
@@ -129,6 +138,7 @@ func (o *outages) ingestedUpTo(now time.Time) time.Time {
 	for _, known := range o.byTenant {
 		recent = append(recent, known...)
 	}
+
 	upTo := o.confirmed
 	for _, out := range recent {
 		if now.Sub(out.end) < writestatus.MaxWait {
@@ -138,9 +148,9 @@ func (o *outages) ingestedUpTo(now time.Time) time.Time {
 	return upTo
 }
 
-// horizon returns the time from which the age of a tenant's overdue evaluations is measured. It is
-// normally now. It stands still from the start of an outage until the groups have had time to catch
-// up, so that waiting does not make evaluations too old.
+// horizon returns the reference time for the age of a tenant's overdue evaluations. It is normally
+// now. From the start of a write outage until the groups have had time to catch up, the horizon
+// does not advance, so that waiting does not make evaluations too old to run.
 func (o *outages) horizon(tenantID string, now time.Time) time.Time {
 	if tenantID == o.exemptTenant {
 		return now
@@ -151,6 +161,7 @@ func (o *outages) horizon(tenantID string, now time.Time) time.Time {
 	if o.unconfirmed(now) {
 		recent = append(recent, outage{o.confirmed, now})
 	}
+
 	horizon := now
 	for _, out := range recent {
 		horizon = earlier(horizon, later(out.start, out.end.Add(catchUpTime-maxOutageReplay)))
@@ -168,7 +179,8 @@ func (o *outages) assumeConfirmed(t time.Time) {
 	}
 }
 
-// setIdle suspends polling while there are no rules that could wait.
+// setIdle suspends or resumes the polling of distributors. idle must be true only if no tenant has
+// rules that could wait.
 func (o *outages) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -185,7 +197,8 @@ func (o *outages) skipPoll() bool {
 	return o.idle
 }
 
-// update applies the reports of a poll that started at now. It reports whether rules may be waiting.
+// update applies the distributors' reports from a poll that started at now. It reports whether
+// rules may be waiting.
 func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting bool) {
 	var uptime time.Duration
 	for _, report := range reports {
@@ -214,13 +227,14 @@ func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting b
 	return waiting
 }
 
-// updateUptime records an outage of all tenants, unless a distributor has been up since the last
-// confirmation. uptime is the longest of all distributors. The caller must hold the lock.
+// updateUptime records a write outage of all tenants, unless a distributor has been up since the
+// last confirmation. uptime is the longest uptime of all distributors. The caller must hold o.mu.
 func (o *outages) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
 	o.all = dropExpired(o.all, now)
 	if o.down = uptime == 0; o.down {
 		return outage{}, false
 	}
+
 	out = outage{o.confirmed, now.Add(-uptime)}
 	o.confirmed, o.polled = now, true
 	if detected = !out.start.IsZero() && out.end.After(out.start); detected {
@@ -229,8 +243,8 @@ func (o *outages) updateUptime(now time.Time, uptime time.Duration) (out outage,
 	return out, detected
 }
 
-// updateTenants records the outages of single tenants, and returns the new ones. The caller must hold
-// the lock.
+// updateTenants records the write outages of individual tenants, and returns the newly detected
+// outages by tenant ID. The caller must hold o.mu.
 func (o *outages) updateTenants(now time.Time, tenants map[string]writestatus.Tenant) map[string]outage {
 	o.tenants = tenants
 	added := map[string]outage{}
@@ -254,8 +268,9 @@ func (o *outages) updateTenants(now time.Time, tenants map[string]writestatus.Te
 	return added
 }
 
-// dropExpired removes the outages that no longer affect check or horizon. An end in the future, which
-// a clock that was set back leaves behind, becomes now, so that the wait stays bounded.
+// dropExpired removes the outages that no longer affect check or horizon. If the clock was set
+// back, an outage may end in the future. Its end is then set to now, so that the wait stays
+// bounded.
 func dropExpired(known []outage, now time.Time) []outage {
 	for i := range known {
 		known[i].end = earlier(known[i].end, now)
@@ -269,8 +284,8 @@ func (o *outages) setProgress(progress map[string]time.Time) {
 	o.progress = progress
 }
 
-// watchWrites polls the distributors until ctx ends. While rules may be waiting, it also requests the
-// status of each tenant and the progress of all groups.
+// watchWrites polls the write status of the distributors until ctx is canceled. While rules may be
+// waiting, it also requests the status of each tenant and the progress of all rule groups.
 func (r *Ruler) watchWrites(ctx context.Context) error {
 	for waiting := false; ; {
 		var reports []writestatus.Report
@@ -282,10 +297,12 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 				return ctx.Err()
 			}
 			if !waiting && slices.ContainsFunc(reports, func(r writestatus.Report) bool { return r.HasOutage }) {
-				// These reports lack the tenants. Applying them would release the rules of a starting ruler.
+				// These reports lack the per-tenant status. Applying them would release the rules
+				// of a starting ruler.
 				waiting = true
 				continue
 			}
+
 			waiting = r.outages.update(now, reports)
 			var progress map[string]time.Time
 			if waiting {
@@ -301,14 +318,16 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 	}
 }
 
-// progressBeforeStart returns the time up to which no rule had to wait before this process started.
-// Rules do not advance during an outage, so an outage can only have begun later. The result is zero
-// for a new installation, whose first start is not the end of an outage.
+// progressBeforeStart returns the time up to which no rule had to wait for ingestion before this
+// process started. Rules do not advance during a write outage, so an outage can only have begun
+// after that time. The result is zero for a new installation, because its first start is not the
+// end of an outage.
 func (r *Ruler) progressBeforeStart() time.Time {
 	others := r.cluster.EvaluatedUpTo()
 	if !r.savedProgress.IsZero() {
 		return later(r.savedProgress, others)
 	}
+
 	if others.IsZero() {
 		others = r.now().Add(-catchUpTime) // Groups start here if no progress is known.
 	}

@@ -10,9 +10,10 @@ import (
 	"github.com/duramendb/duramen/ruler/templates"
 )
 
-// All methods in this file require the group's lock.
+// The caller of any group method in this file must hold the group's lock.
 
-// scan collects why the tasks of a group cannot run now.
+// scan holds the state of one pass over the tasks of a rule group. It collects the reasons why
+// tasks cannot run yet.
 type scan struct {
 	now, horizon time.Time
 	// changeAt is when the next definition takes effect, or zero if there is none.
@@ -20,7 +21,7 @@ type scan struct {
 
 	// wake is the earliest time at which a task may be able to run.
 	wake time.Time
-	// unfinished is true if a task still has to evaluate a slot before changeAt.
+	// unfinished is true if a task still has to run an evaluation before changeAt.
 	unfinished bool
 	hold       hold
 }
@@ -31,9 +32,9 @@ func (s *scan) wakeAt(t time.Time) {
 	}
 }
 
-// plan returns the next evaluation, and applies pending definitions on the way. If no task can run, it
-// returns nil and the time for the next call. That time is zero if only the end of a running
-// evaluation can make a task runnable.
+// plan returns the next evaluation to run, and applies pending definitions that have become
+// effective. If no task can run, plan returns nil and the time at which to call it again. That time
+// is zero if only the end of a running evaluation can make a task runnable.
 func (g *group) plan() (*evaluation, time.Time) {
 	for {
 		now := g.now()
@@ -53,6 +54,7 @@ func (g *group) plan() (*evaluation, time.Time) {
 				return e, time.Time{}
 			}
 		}
+
 		g.cursor = 0
 		g.summarize()
 		g.hold = s.hold
@@ -78,9 +80,10 @@ func (g *group) plan() (*evaluation, time.Time) {
 	}
 }
 
-// waitsForBacklog reports whether the group waits because of an outage that lasted until this process
-// took the group over, or longer. No other ruler can have evaluated its overdue slots, so their
-// notifications are new. After an older outage, the slots may be repetitions.
+// waitsForBacklog reports whether the group is waiting because of a write outage that lasted at
+// least until this ruler took the group over. No other ruler can have run the overdue evaluations
+// in that case, so their notifications are new. After an older outage, the evaluations may be
+// repetitions.
 func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }
@@ -94,6 +97,7 @@ func (g *group) planTask(i int, s *scan) *evaluation {
 	if slot, ok := g.runnableSlot(i, s); ok {
 		return g.begin(t, slot, s)
 	}
+
 	if t.unwrittenFrom.IsZero() || !s.changeAt.IsZero() {
 		return nil
 	}
@@ -106,17 +110,19 @@ func (g *group) planTask(i int, s *scan) *evaluation {
 	return e
 }
 
-// runnableSlot returns the next slot of the task at index i, and whether it can be evaluated now.
+// runnableEvalTime returns the next evaluation time of the task at index i, and whether that
+// evaluation can start now.
 func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
 	t := g.tasks[i]
 	slot, due := g.nextSlot(t, s)
 	if !s.changeAt.IsZero() {
-		// A failing rule must not hold up the next definition, which may be the one that fixes it.
+		// A failing rule must not delay the next definition, which may fix the rule.
 		failing := t.retry.failures > 0 && !s.changeAt.After(s.now)
 		if g.definition.deleted || failing || !slot.Before(s.changeAt) {
 			return slot, false
 		}
 	}
+
 	blocked, retryNow := g.checkInputs(i, slot)
 	if blocked {
 		return slot, false
@@ -130,6 +136,7 @@ func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
 		s.wakeAt(due)
 		return slot, false
 	}
+
 	if t.rule != nil {
 		inputs := func() []string { return g.inputGroups(t) }
 		if h := g.outages.check(g.tenant, slot, slot.Add(-g.rules.QueryOffset()), s.now, inputs); h.reason != "" {
@@ -139,22 +146,26 @@ func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
 			return slot, false
 		}
 	}
+
 	if t.timeouts > 0 && g.busy >= maxWorkers-1 {
-		return slot, false // The rule may hang again, so it must leave a worker for the others.
+		return slot, false // The rule may hang again, so it must leave a worker for the other rules.
 	}
 	return slot, !t.throttled || !g.throttling
 }
 
-// nextSlot skips the slots of a task that are too old. It returns the next slot and when that is due.
+// nextEvalTime skips the evaluations of a task that are too old. It returns the task's next
+// evaluation time and the time at which that evaluation is due.
 func (g *group) nextSlot(t *task, s *scan) (slot, due time.Time) {
 	if g.definition.deleted {
 		// A renamed group may continue the series within two intervals. The stale markers are then dropped.
 		return g.definition.changed(), g.definition.changed().Add(2 * g.slots.interval)
 	}
+
 	oldest, reason := g.slots.oldest(s.horizon, false), cmp.Or(g.reason, g.hold.reason)
 	if slow := max(t.pace, g.pace) > g.slots.interval*9/10; slow {
 		oldest, reason = g.slots.oldest(s.now, true), "evaluations take as long as the interval"
 	}
+
 	slot, skipped := g.slots.next(t.done, s.now, oldest)
 	if skipped > 0 {
 		g.recordSkipped(slot.Add(-time.Duration(skipped)*g.slots.interval), slot, reason)
@@ -165,18 +176,21 @@ func (g *group) nextSlot(t *task, s *scan) (slot, due time.Time) {
 	return slot, slot
 }
 
-// checkInputs reports whether the task at index i must wait for another task before it evaluates slot.
-// It needs this slot's results of the rules above it, and the previous slot's of the rules below it.
+// checkInputs reports whether the task at index i must wait for another task before its evaluation
+// at evalTime. From the rules above it, a rule needs the results of the same evaluation time. From
+// the rules below it, it needs the results of the previous evaluation time.
 //
-// A task does not wait for a broken input. If the task is failing too, the cause is probably shared, so
-// it is retried only right after the input has failed again, and retryNow is true then. Otherwise it
-// could be the first to succeed after the recovery, and would store results without its input.
+// A task does not wait for a broken input. If the task is failing too, both probably have the same
+// cause. The task is then retried only right after the input has failed again, which retryNow
+// signals. Otherwise the task could be the first to succeed after the recovery, and would store
+// results computed without its input.
 func (g *group) checkInputs(i int, slot time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)
 	if t.readsAll {
 		n = len(g.tasks)
 	}
+
 	for k := range n {
 		j := k
 		if !t.readsAll {
@@ -218,6 +232,7 @@ func (g *group) begin(t *task, slot time.Time, s *scan) *evaluation {
 	if g.started.IsZero() {
 		g.started = s.now
 	}
+
 	return &evaluation{
 		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, slot: slot,
 
@@ -230,7 +245,7 @@ func (g *group) begin(t *task, slot time.Time, s *scan) *evaluation {
 	}
 }
 
-// finish records the outcome of an evaluation.
+// finish records the outcome of an evaluation, and either advances the task or schedules a retry.
 func (g *group) finish(e *evaluation, out outcome) {
 	t, now := e.task, g.now()
 	t.busy, t.cancel = false, nil
@@ -267,6 +282,7 @@ func (g *group) finish(e *evaluation, out outcome) {
 	}
 }
 
+// finishWrite updates the task's write backoff according to the results that are still buffered.
 func (g *group) finishWrite(t *task, out outcome, now time.Time) {
 	g.metrics.givenUp.Add(float64(out.dropped))
 	t.unwrittenFrom = time.Time{}

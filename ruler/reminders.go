@@ -12,25 +12,32 @@ import (
 )
 
 const (
-	// resendDelay is how often a firing alert is sent. It counts as firing for four times that, or four intervals of its group.
+	// resendDelay is the minimum time between two notifications for an unchanged alert. A firing
+	// alert stays valid for four times resendDelay or four intervals of its group, whichever is
+	// longer.
 	resendDelay = time.Minute
 	// While a rule is not evaluated its firing alerts are sent again for maxReminders; of a whole group the tenant is told after alarmAfter.
 	maxReminders = time.Hour
 	alarmAfter   = 2 * resendDelay
 
+	// lateAlertName is the name of the alert that reports a tenant's overdue rule groups.
 	alarmName = "DuramenRulesNotEvaluated"
 )
 
-// lateGroups are those of a tenant that are not evaluated for longer than alarmAfter.
+// lateGroups summarizes the rule groups of one tenant that have been overdue for at least
+// lateAlertDelay.
 type lateGroups struct {
 	n      int
-	since  time.Time // when the first of them was due
-	reason string    // why that cannot be evaluated, with its name
+	since  time.Time // when the longest overdue group was due
+	reason string    // name of that group and the cause of its delay
 }
 
-// remind has each group look after its firing alerts, and tells the tenants of those that are late for long. There is one alert for all
-// groups of a tenant, or an outage would be thousands of messages. Every ruler sends the same one, so none can say that it is over: it ends
-// when nobody sends it any more.
+// handleLateGroups resends the firing alerts of rules that cannot be evaluated, logs skipped
+// evaluations, and alerts the tenants whose rule groups are overdue.
+//
+// One alert covers all groups of a tenant, because an outage would otherwise cause thousands of
+// notifications. Every ruler sends the same alert, so no single ruler can resolve it. The alert
+// expires once all rulers stop sending it.
 func (r *Ruler) remind(now time.Time) {
 	late := map[string]*lateGroups{}
 	for _, g := range r.groups {
@@ -49,6 +56,7 @@ func (r *Ruler) remind(now time.Time) {
 			l.since, l.reason = since, reason
 		}
 	}
+
 	if now.Sub(r.alarmedAt) < resendDelay || len(late) == 0 {
 		return
 	}
@@ -63,18 +71,20 @@ func (r *Ruler) remind(now time.Time) {
 	}
 }
 
-// lateSince returns since when and why the group has not been evaluated, if that is at least alarmAfter.
-// Otherwise it returns the zero time. The bounded wait after an outage does not count.
+// lateSince returns the time since which the group has been overdue, and the reason. It returns the
+// zero time if the group is overdue by less than lateAlertDelay. The bounded wait after a write
+// outage does not count as overdue.
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	since = g.at
 	if !g.evaluated.IsZero() {
-		since = later(since, g.slots.first(g.evaluated.Add(1))) // when the slot after it was due
+		since = later(since, g.slots.first(g.evaluated.Add(1))) // when the following evaluation was due
 	}
 	if g.hold.reason != "" {
 		now = g.hold.outageEnd
 	}
+
 	if g.definition.deleted || now.Sub(g.slots.first(g.done)) < resendDelay || now.Sub(since) < alarmAfter {
 		return time.Time{}, ""
 	}
@@ -82,8 +92,8 @@ func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 		cmp.Or(g.reason, g.hold.reason, notRun))
 }
 
-// remind resends the firing alerts of rules that fail or wait. Alertmanager would otherwise consider
-// them resolved after a few minutes.
+// resendAlerts resends the firing alerts of rules that are failing or waiting. Alertmanager would
+// otherwise consider the alerts resolved after a few minutes.
 func (g *group) remind(now time.Time) {
 	outdated, until := g.outdatedRules(now)
 	for _, rule := range outdated {
@@ -100,13 +110,15 @@ func (g *group) remind(now time.Time) {
 	}
 }
 
-// outdatedRules returns the rules whose alerts are due for a reminder, and how long reminders are valid.
+// outdatedRules returns the failing or late alerting rules whose alerts must be resent now, and the
+// time until which the resent alerts are valid.
 func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, until time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if now.Sub(g.remindedAt) < resendDelay {
 		return nil, until
 	}
+
 	for _, t := range g.tasks {
 		rule, ok := t.rule.(*rules.AlertingRule)
 		age := now.Sub(t.outdatedAt)

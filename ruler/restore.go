@@ -16,20 +16,22 @@ import (
 	"github.com/duramendb/duramen/ruler/templates"
 )
 
-// outageTolerance is how old the last sample of an alert may be that is taken up, as in Prometheus.
+// outageTolerance is the maximum age of an ALERTS_FOR_STATE sample from which the state of an alert
+// is restored. The value is Prometheus' default.
 const outageTolerance = time.Hour
 
-// restore finishes the first evaluation of an alerting rule after a restart or takeover. It gives the
-// alerts the state that ALERTS_FOR_STATE records, so that they fire and resolve when they would have
-// without the interruption. It then evaluates the slot again, and returns the samples.
+// restore finishes the first evaluation of an alerting rule after a restart or takeover. It gives
+// the alerts the state that ALERTS_FOR_STATE records, so that they fire and resolve when they would
+// have without the interruption. It then repeats the evaluation and returns the samples.
 //
-// Unlike rules.Group.RestoreForState, it returns retryable storage errors, keeps subsecond precision,
-// and restores alerts that only keep_firing_for keeps active.
+// Unlike rules.Group.RestoreForState, it returns retryable storage errors, keeps subsecond
+// precision, and restores alerts that are active only because of keep_firing_for.
 func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (promql.Vector, error) {
 	if rule.ActiveAlertsCount() == 0 && rule.KeepFiringFor() == 0 {
 		rule.SetRestored(true)
 		return nil, nil
 	}
+
 	states, err := e.readStates(ctx, rule)
 	// Self-monitoring alerts must fire while storage is unavailable, so they do not wait for their state.
 	if errkind.Of(err).Retry() && e.tenant != e.cfg.SelfMonitoringTenant {
@@ -41,7 +43,7 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	slots, hold := slotsOf(e.group), rule.HoldDuration()
 	activeAt, firing := map[string]time.Time{}, map[string]bool{}
 	for key, s := range states {
-		s.t += e.offset.Milliseconds() // The slot of the sample.
+		s.t += e.offset.Milliseconds() // Convert the sample timestamp to the evaluation time.
 		activeAt[key] = s.activeAt(slots, e.slot.UnixMilli(), hold)
 		if s.wasFiring(hold) {
 			firing[key] = true
@@ -73,12 +75,13 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	return e.evaluate(ctx, e.slot)
 }
 
-// findKeptAlerts returns the alerts among wanted that are still firing, by their labels. The rule must
-// have been evaluated for e.slot.
+// findKeptAlerts returns the alerts in wanted that are still firing, keyed by their labels. The
+// rule must already have been evaluated at e.evalTime.
 //
-// No sample records when the condition of an alert ended, nor its annotations. So earlier slots are
-// evaluated, newest first, until all alerts are found or keep_firing_for is exceeded. Evaluating is
-// also the only way to add an alert to a rules.AlertingRule. The caller must repair the alerts' state.
+// No sample records an alert's annotations or when its condition ended. The rule is therefore
+// evaluated at earlier evaluation times, newest first, until all alerts are found or
+// keep_firing_for is exceeded. Evaluating is also the only way to add an alert to a
+// rules.AlertingRule. The caller must repair the state of the alerts afterwards.
 func (e *evaluation) findKeptAlerts(
 	ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool,
 ) (map[string]rules.Alert, error) {
@@ -91,10 +94,12 @@ func (e *evaluation) findKeptAlerts(
 				return
 			}
 			if _, ok := found[key]; !ok {
-				alert.KeepFiringSince = slot.Add(e.group.Interval()) // Reset if e.slot returns the alert.
+				// Reset if the evaluation at e.evalTime returns the alert.
+				alert.KeepFiringSince = slot.Add(e.group.Interval())
 				found[key] = *alert
 			}
-			alert.State, alert.ActiveAt = rules.StateFiring, time.Time{} // Survives earlier slots.
+			// Keeps the alert during the earlier evaluations.
+			alert.State, alert.ActiveAt = rules.StateFiring, time.Time{}
 		})
 
 		if len(found) == len(wanted) || e.slot.Sub(slot) >= rule.KeepFiringFor() {
@@ -113,7 +118,9 @@ func (e *evaluation) findKeptAlerts(
 	}
 }
 
-// alertState is the last sample of an alert in ALERTS_FOR_STATE: its time in milliseconds, and since when the alert was active, in seconds.
+// alertState is the last ALERTS_FOR_STATE sample of an alert. t is the sample timestamp in
+// milliseconds. since is the sample value, which is the Unix time in seconds at which the alert
+// became active.
 type alertState struct {
 	t     int64
 	since float64
@@ -124,20 +131,23 @@ func (s alertState) wasFiring(hold time.Duration) bool {
 	return time.UnixMilli(s.t).Sub(time.Unix(int64(s.since), 0)) >= hold
 }
 
-// activeAt returns since when an alert is active that takes up the state at a time in milliseconds.
+// activeAt returns the ActiveAt time of an alert that is restored from s at the time at, in
+// milliseconds. If evaluations were missed while the alert was pending, the gap does not count
+// toward the "for" duration hold.
 func (s alertState) activeAt(slots slots, at int64, hold time.Duration) time.Time {
 	since := time.Unix(int64(s.since), 0).UTC()
 	if slot := slots.first(since); slot.Sub(since) < time.Second {
-		since = slot // as it was before it became a sample
+		since = slot // Recover the subsecond precision that the sample lost.
 	}
+
 	missed := time.Duration(at-s.t) * time.Millisecond
 	if missed <= 2*slots.interval || s.wasFiring(hold) {
-		return since // no slot is missing but for a change of the interval; or it fired already
+		return since // No evaluation was missed, allowing for a changed interval, or the alert was already firing.
 	}
-	return since.Add(missed) // nobody knows of the time between
+	return since.Add(missed)
 }
 
-// readStates returns the last state of a rule's alerts, by their labels.
+// readStates returns the last stored state of each alert of rule, keyed by the alert's labels.
 func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (map[string]alertState, error) {
 	at := e.slot.Add(-e.offset).UnixMilli()
 	q, err := e.store.Queryable(e.tenant).Querier(at-outageTolerance.Milliseconds(), at)
@@ -152,6 +162,8 @@ func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (
 	return lastStates(set)
 }
 
+// lastStates returns the last sample of each ALERTS_FOR_STATE series in set, keyed by the labels
+// without the metric name. Series that end with a stale marker are omitted.
 func lastStates(set storage.SeriesSet) (map[string]alertState, error) {
 	states := map[string]alertState{}
 	var it chunkenc.Iterator

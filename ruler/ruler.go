@@ -1,6 +1,10 @@
-// Package ruler owns the evaluation of recording and alerting rules: each slot of each group once, in order, by one process of the
-// cluster, also when the one before it died. It stores no state but what the samples themselves say. Read package rulestore for where
-// rules come from.
+// Package ruler evaluates recording and alerting rules. Each rule group is owned by one ruler in
+// the cluster, which runs the group's evaluations in order and once each. If the owner fails, the
+// next owner catches up on the missed evaluations. Alert state is restored from the
+// ALERTS_FOR_STATE series, so the ruler stores nothing but its progress.
+//
+// New creates a Ruler, Ruler.Service runs it, and Ruler.Groups returns the state of its rule
+// groups. Rule definitions come from package rulestore, and package notify sends the alerts.
 package ruler
 
 import (
@@ -24,24 +28,27 @@ import (
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// Source says which rules there are.
+// Source provides the rule definitions of all tenants.
 type Source interface {
-	// Sets returns the newest rules of all tenants that have any. A tenant whose rules have not changed has the same *Set as before. With
-	// an error the result is what is known so far, and the rules of tenants that are missing in it are unknown, not deleted.
+	// Sets returns the latest rules of all tenants that have rules, keyed by tenant ID. If a
+	// tenant's rules have not changed, Sets must return the same *Set as before. If the error is
+	// non-nil, the map holds the rules known so far, and a missing tenant must not be treated as
+	// deleted.
 	Sets(ctx context.Context) (map[string]*rulestore.Set, error)
 }
 
 // Cluster gives access to the rulers and distributors of all processes.
 type Cluster interface {
-	// Owns reports whether this process evaluates the group that the key names.
+	// Owns reports whether this ruler is responsible for the rule group with the given key.
 	Owns(key string) bool
-	// EvaluatedUpTo is the earliest that any other ruler has announced, also one that is gone: before it they have evaluated every slot of
-	// their groups. It is the zero time when there is no other.
+	// EvaluatedUpTo returns the earliest progress that any other ruler has announced, including
+	// rulers that are no longer running. All their evaluations before that time are complete. It
+	// returns the zero time if there is no other ruler.
 	EvaluatedUpTo() time.Time
-	// Announce tells the others up to when this process has evaluated all slots of its groups.
+	// Announce publishes the time before which all evaluations of this ruler's groups are complete.
 	Announce(evaluatedUpTo time.Time)
-	// CreatedAt returns when the server or cluster first started, or the zero time if that is unknown.
-	// Earlier slots are not evaluated.
+	// CreatedAt returns when the server or cluster first started, or the zero time if that is
+	// unknown. Rules are not evaluated for earlier times.
 	CreatedAt() time.Time
 	// WriteStatus returns the reports of all distributors that respond. Calls are never concurrent.
 	WriteStatus(ctx context.Context, withTenants bool) []writestatus.Report
@@ -49,56 +56,63 @@ type Cluster interface {
 	GroupProgress(ctx context.Context) map[string]time.Time
 }
 
-// Store is where rules read and write the samples of a tenant.
+// Store gives rules read and write access to the samples of a tenant.
 type Store interface {
-	// QueryRule evaluates an expression at an instant. Errors have a kind (errkind).
+	// QueryRule runs expr as an instant query at the given time. Errors carry an errkind.Kind,
+	// which determines whether the evaluation is retried.
 	QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error)
-	// Queryable reads samples, such as the state of alerts.
+	// Queryable returns the tenant's storage. The ruler uses it to restore the state of alerts.
 	Queryable(tenantID string) storage.Queryable
-	// Appendable writes results. An error of Commit that is not retryable means that results were discarded.
-	// It wraps storage.ErrOutOfOrderSample if the only reason is that the series have later or other samples.
+	// Appendable returns the storage to which rule results are written. A non-retryable error from
+	// Commit means that results were discarded. The error wraps storage.ErrOutOfOrderSample if the
+	// only cause is that the series already have later or conflicting samples.
 	Appendable(tenantID string) storage.Appendable
 }
 
-// Notifier sends alerts of a tenant to its Alertmanagers. It neither blocks nor fails: what cannot be sent now is sent later. EndsAt is
-// until when each alert counts as firing should nothing more be heard of it.
+// Notifier sends a tenant's alerts to its Alertmanagers. Notify must not block and cannot fail:
+// alerts that cannot be delivered immediately are retried later. A firing alert expires at its
+// ValidUntil time unless it is sent again.
 type Notifier interface {
 	Notify(tenantID, expr string, alerts ...*rules.Alert)
 }
 
-// Limits says what the rules of a tenant may do. A limit is asked for when it is needed: it may change while the process runs.
+// Limits provides the per-tenant settings for rule evaluation. Values are read each time they are
+// needed, because they can change at runtime.
 type Limits interface {
-	// RuleQueryOffset is how far in the past rules are evaluated, so that late samples are there.
+	// RuleQueryOffset returns how far in the past rules query samples, which allows for samples
+	// that arrive late.
 	RuleQueryOffset(tenantID string) time.Duration
-	// MaxAlertsPerRule bounds the alerts that one rule has at a time; 0 does not.
+	// MaxAlertsPerRule returns the maximum number of alerts that one rule may have at a time. Zero
+	// means no limit.
 	MaxAlertsPerRule(tenantID string) int
 	// ExternalLabels returns the value of $externalLabels in templates.
 	ExternalLabels(tenantID string) labels.Labels
 }
 
-// Ruler evaluates the groups of all tenants that belong to this process. It is safe for concurrent use.
+// Ruler evaluates the rule groups that are assigned to this process, for all tenants. It is safe
+// for concurrent use.
 type Ruler struct {
 	*deps
 
 	source  Source
 	cluster Cluster
-	changed chan struct{} // has room for one: there are new rules
+	changed chan struct{} // signals that rules have changed; capacity 1
 
 	// savedProgress is the time before which the previous process had no reason to wait for ingestion.
 	// It is constant after the start.
 	savedProgress time.Time
 
-	// Of the service's goroutine alone.
+	// These fields are accessed only by the service's goroutine.
 	rules     map[string]*tenantRules // by tenant
 	announced announced
-	alarmedAt time.Time // when alarmName was last sent
+	alarmedAt time.Time // when the alert lateAlertName was last sent
 
 	mu     sync.Mutex
-	groups map[string]*group // by key
-	wg     sync.WaitGroup    // those that have not ended
+	groups map[string]*group // by groupKey
+	wg     sync.WaitGroup    // counts the groups that have not exited
 }
 
-// deps is what all groups have in common.
+// deps holds the dependencies and state that all rule groups of a Ruler share.
 type deps struct {
 	cfg      Config
 	store    Store
@@ -109,30 +123,36 @@ type deps struct {
 	metrics  *metrics
 	outages  *outages
 
-	// Permits to evaluate a rule. Tenants take turns.
+	// evalLimiter limits the number of concurrent rule evaluations, and throttledLimiter does the
+	// same for throttled rules. Both share their capacity fairly between tenants.
 	permits, throttledPermits *admission.Semaphore
 
-	alerts    *tenantCounts // including recently resolved ones
+	alerts    *tenantCounts // number of alerts, including recently resolved alerts
 	unwritten *tenantCounts // samples in results.unwritten
 
-	externalURL func() *url.URL // one for all groups
+	externalURL func() *url.URL // computed once and shared by all groups
 
-	// The library logs each failure of each rule with its whole text, which floods the log in an outage. Users see them in the state.
+	// libraryLog is the logger for Prometheus' rules package, and discards all output. That package
+	// logs every rule failure with the full rule text, which floods the log during an outage. Users
+	// see the failures in the rule's health instead.
 	libraryLog     *slog.Logger
 	libraryMetrics *rules.Metrics
 }
 
 const (
-	// maxEvaluations run at the same time, and reservedEvaluations of them are for tenants who have none. Most of their time is waiting for
-	// queries, which have permits of their own.
+	// maxEvaluations limits the number of concurrent rule evaluations. reservedEvaluations of that
+	// capacity is reserved for tenants with no running evaluation. An evaluation mostly waits for
+	// its query, and queries have their own concurrency limit.
 	maxEvaluations      = 64
 	reservedEvaluations = 16
-	// maxThrottled bounds the retries of rules that keep failing slowly, as during a bucket outage. They
-	// would otherwise occupy all query permits, of which there may be only four.
+	// maxThrottled limits the concurrent retries of rules that keep failing slowly, as during an
+	// object storage outage. These retries would otherwise use up the query concurrency limit,
+	// which may be as low as four.
 	maxThrottled = 2
 )
 
-// New checks cfg. It starts nothing.
+// New validates cfg and returns a Ruler. No rules are evaluated until the Ruler's Service is
+// started.
 func New(
 	cfg Config, source Source, cluster Cluster, store Store, notifier Notifier, limits Limits, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
@@ -143,6 +163,7 @@ func New(
 	if cfg.Parser == nil {
 		cfg.Parser = parser.NewParser(parser.Options{})
 	}
+
 	return &Ruler{
 		deps: &deps{
 			cfg: cfg, store: store, notifier: notifier, limits: limits, now: now, log: log, metrics: newMetrics(reg),
@@ -165,7 +186,8 @@ func New(
 	}, nil
 }
 
-// RulesChanged has the ruler look for new rules at once, as another process has stored some.
+// RulesChanged makes the ruler reload the rules without waiting for the next poll. It is called
+// when rules have been changed, possibly by another process. It does not block.
 func (r *Ruler) RulesChanged() {
 	select {
 	case r.changed <- struct{}{}:
@@ -173,8 +195,8 @@ func (r *Ruler) RulesChanged() {
 	}
 }
 
-// Progress returns, for each group of this process, the time before which its results are stored.
-// The keys are only meaningful to rulers.
+// Progress returns, for each rule group of this ruler, the time before which all its results are
+// stored. The map keys are opaque outside this package.
 func (r *Ruler) Progress() map[string]time.Time {
 	r.mu.Lock()
 	groups := maps.Clone(r.groups)
@@ -186,8 +208,8 @@ func (r *Ruler) Progress() map[string]time.Time {
 	return progress
 }
 
-// Groups returns the state of the groups that this process evaluates: those of one tenant or, when it is empty, of all. They are ordered
-// by tenant, namespace and name.
+// Groups returns the state of the tenant's rule groups that this ruler evaluates. If tenantID is
+// empty, it returns the groups of all tenants. The result is sorted by tenant, namespace and name.
 func (r *Ruler) Groups(tenantID string) []GroupState {
 	r.mu.Lock()
 	keys := slices.Sorted(maps.Keys(r.groups))
@@ -198,6 +220,7 @@ func (r *Ruler) Groups(tenantID string) []GroupState {
 		}
 	}
 	r.mu.Unlock()
+
 	states := make([]GroupState, 0, len(groups))
 	for _, g := range groups {
 		if state, ok := g.state(r.now()); ok {

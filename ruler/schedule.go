@@ -3,20 +3,24 @@ package ruler
 import "time"
 
 const (
-	// A group may be behind by catchUpTime or catchUpSlots, whichever is more; older slots are skipped.
-	// A write outage extends this window; see outages.horizon.
+	// A rule group may lag by catchUpTime or by catchUpIntervals intervals, whichever is longer.
+	// Older evaluations are skipped. A write outage extends this window; see outageTracker.horizon.
 	catchUpTime  = 10 * time.Minute
 	catchUpSlots = 10
-	// One that needs more than its interval for a slot can never catch up: its alerts would be late for ever.
+	// slowCatchUpIntervals is the maximum lag, in intervals, of a rule group whose evaluation takes
+	// about as long as its interval or longer. Such a group can never catch up, so a longer backlog
+	// would delay its alerts permanently.
 	catchUpSlotsOfSlow = 2
-	// minInterval keeps one group from being evaluated all the time.
+	// minInterval is the shortest evaluation interval. It prevents a rule group from being
+	// evaluated continuously.
 	minInterval = time.Second
 )
 
-// slots are the times at which a group is evaluated: one in each interval, at the same phase on every process.
+// schedule defines the evaluation times of a rule group. There is one evaluation per interval, at
+// the offset phase within the interval. All rulers compute the same schedule for a group.
 type slots struct{ interval, phase time.Duration }
 
-// last returns the last slot that is not after t.
+// last returns the latest evaluation time that is not after t.
 func (s slots) last(t time.Time) time.Time {
 	since := (t.UnixNano() - int64(s.phase)) % int64(s.interval)
 	if since < 0 {
@@ -25,10 +29,11 @@ func (s slots) last(t time.Time) time.Time {
 	return time.Unix(0, t.UnixNano()-since).UTC()
 }
 
-// first returns the first slot that is not before t.
+// first returns the earliest evaluation time that is not before t.
 func (s slots) first(t time.Time) time.Time { return s.last(t.Add(s.interval - 1)) }
 
-// oldest returns the first slot that is worth evaluating at a time.
+// oldest returns the earliest evaluation time that is still within the catch-up window at now. slow
+// selects the shorter window for groups that cannot keep up with their interval.
 func (s slots) oldest(now time.Time, slow bool) time.Time {
 	if slow {
 		return s.first(now.Add(-catchUpSlotsOfSlow * s.interval))
@@ -36,12 +41,12 @@ func (s slots) oldest(now time.Time, slow bool) time.Time {
 	return s.first(now.Add(-max(catchUpTime, catchUpSlots*s.interval)))
 }
 
-// next returns the slot to evaluate if all slots before done are evaluated, and how many slots are
-// skipped because they lie before oldest.
+// next returns the next evaluation time, given that all evaluations before done are complete. It
+// also returns the number of evaluations that are skipped because they are before oldest.
 func (s slots) next(done, now, oldest time.Time) (slot time.Time, givenUp int) {
 	slot = s.first(done)
 	if slot.After(now.Add(s.interval)) {
-		slot = s.first(now) // the clock was ahead
+		slot = s.first(now) // done was recorded while the clock was ahead.
 	}
 	if slot.Before(oldest) {
 		return oldest, int(oldest.Sub(slot) / s.interval)
@@ -49,16 +54,19 @@ func (s slots) next(done, now, oldest time.Time) (slot time.Time, givenUp int) {
 	return slot, 0
 }
 
-// takeOver returns with which slot a process begins that takes a group over, from another or itself before a restart. The givenUp slots
-// before it were not evaluated by anybody, if nobody else could. All slots before done have been evaluated; the zero time says that nothing
-// is known. Slots before changed are those of another definition.
+// takeOver returns the evaluation time at which a ruler resumes a rule group after a change of
+// ownership or a restart. All evaluations before done are complete, and a zero done means that the
+// progress is unknown. Evaluation times before changed belong to an earlier definition of the
+// group. skipped is the number of pending evaluations that are before oldest and will not be run by
+// this ruler.
 //
-// It begins with a slot that is done: the samples of the second evaluation are dropped, and the group knows from it which series it had
-// and which alerts.
+// The ruler resumes by repeating the last completed evaluation. The duplicate samples are dropped,
+// but the repetition restores the group's set of series and alerts.
 func (s slots) takeOver(done, changed, now, oldest time.Time) (first time.Time, givenUp int) {
 	if done.After(now) {
-		done = now // by a clock that was ahead
+		done = now // done was recorded by a clock that was ahead.
 	}
+
 	first = oldest
 	if !done.IsZero() {
 		first = s.last(done.Add(-1))

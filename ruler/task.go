@@ -11,16 +11,19 @@ import (
 )
 
 const (
-	// A rule counts as broken after maxTimeouts timeouts in a row, or after it has failed for
-	// maxFailingTime. Rules that read its results then stop waiting for it, before their own overdue
-	// evaluations become too old.
+	// A rule counts as broken after maxTimeouts consecutive timeouts, or after it has failed for
+	// maxFailingTime. Rules that read its results then stop waiting for it, before their own
+	// overdue evaluations become too old.
 	maxTimeouts    = 2
 	maxFailingTime = catchUpTime * 8 / 10
-	// A rule is throttled after this many failures in a row or after maxTimeouts timeouts, if the last
-	// attempt took longer than handOffDelay. Throttling after one timeout would postpone the second
-	// one without bound, and the rule's readers wait for that.
+	// throttleAfter is the number of consecutive failures after which a rule is throttled, which
+	// subjects its retries to the maxThrottled concurrency limit. A rule is also throttled after
+	// maxTimeouts timeouts. In both cases the last attempt must have taken longer than
+	// handOffDelay. Throttling after a single timeout could postpone the second attempt
+	// indefinitely, while dependent rules wait for it.
 	throttleAfter = 3
-	// longestPause is the longest backoff between two attempts.
+	// maxBackoff is the longest delay between two attempts to evaluate a rule or to write its
+	// results.
 	longestPause = 30 * time.Second
 )
 
@@ -33,8 +36,8 @@ type task struct {
 	// inputs are the indexes of the tasks whose results the rule reads. readsAll stands for all tasks.
 	inputs   []int32
 	readsAll bool
-	// inputGroups are the keys of the other groups whose results the rule reads, according to
-	// inputGroupsOf. They are only computed after an outage.
+	// inputGroups are the keys of the other groups whose results the rule reads, computed from the
+	// rule set inputGroupsOf. They are only computed after a write outage.
 	inputGroups   []string
 	inputGroupsOf *tenantRules
 
@@ -43,32 +46,33 @@ type task struct {
 
 // taskState is the part of a task that survives a change of the group's definition.
 type taskState struct {
-	done      time.Time // all earlier slots are evaluated or skipped
-	evaluated time.Time // the last slot that was evaluated, even if the rule was invalid
+	done      time.Time // all evaluations before this time are complete or skipped
+	evaluated time.Time // last evaluation time that was run, even if the rule was invalid
 	// outdatedAt is when the evaluation after the last successful one was due.
 	outdatedAt time.Time
-	pace       time.Duration // moving average of the evaluation time
+	pace       time.Duration // moving average of the evaluation duration
 
 	busy   bool
-	cancel context.CancelFunc // of the running evaluation
+	cancel context.CancelFunc // cancels the running evaluation
 
-	retry     backoff // of the evaluation
+	retry     backoff // backoff for the evaluation
 	timeouts  int
 	throttled bool
 
-	writeRetry    backoff // of results.unwritten
+	writeRetry    backoff // backoff for writing results.unwritten
 	unwrittenFrom time.Time
 
 	results results
 }
 
-// results is what a task must remember about its earlier evaluations.
+// results holds the data that a task keeps from its earlier evaluations.
 type results struct {
-	series []labels.Labels // of the last evaluation; they get stale markers when they disappear
-	// unwritten holds the ALERTS and ALERTS_FOR_STATE samples whose write failed, oldest first.
-	// Repeating an evaluation would delay alerts, and would corrupt their state if others followed it.
+	series []labels.Labels // series of the last evaluation, which get stale markers when they disappear
+	// unwritten buffers the ALERTS and ALERTS_FOR_STATE samples whose write failed, oldest first.
+	// The evaluation itself is not repeated, because that would delay alerts, and would corrupt
+	// their state once later evaluations have run.
 	unwritten []batch
-	alerts    int // counted in deps.alerts
+	alerts    int // number of alerts counted in deps.alerts
 }
 
 // batch holds the samples of one evaluation.
@@ -82,7 +86,8 @@ func (t *task) broken() bool {
 	return t.timeouts >= maxTimeouts || t.retry.duration() >= maxFailingTime
 }
 
-// written returns the time before which the results of all slots are stored or given up.
+// written returns the time before which the results of all of the task's evaluations are stored or
+// dropped.
 func (t *task) written() time.Time {
 	if t.unwrittenFrom.IsZero() || t.writeRetry.duration() >= maxFailingTime {
 		return t.done
@@ -98,6 +103,8 @@ type backoff struct {
 	paused bool
 }
 
+// fail records a failure at now, and schedules the next attempt with exponential backoff and
+// jitter.
 func (b *backoff) fail(now time.Time) {
 	if b.failures == 0 {
 		b.first = now
@@ -105,9 +112,11 @@ func (b *backoff) fail(now time.Time) {
 		b.first = b.first.Add(now.Sub(b.last))
 	}
 	b.paused = false
+
 	longest := min(time.Second<<min(b.failures, 5), longestPause)
 	b.failures++
 	b.last, b.next = now, now.Add(longest/2+rand.N(longest/2))
 }
 
+// duration returns the time from the first to the last consecutive failure, excluding pauses.
 func (b *backoff) duration() time.Duration { return b.last.Sub(b.first) }

@@ -7,16 +7,17 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 )
 
-// A group has goroutines only while it evaluates, because the stacks of 10,000 idle goroutines would
-// take 40 MB. Its timer starts a worker when a slot is due. The timer also starts another worker if one
-// rule takes longer than handOffDelay, so that the group's other rules can continue.
+// A rule group has goroutines only while it evaluates, because the stacks of 10,000 idle goroutines
+// would use 40 MB. The group's timer starts a worker when an evaluation is due. If one rule takes
+// longer than handOffDelay, the timer starts another worker, up to maxWorkers, so that the group's
+// other rules can continue.
 const (
 	handOffDelay = time.Second
 	maxWorkers   = 4
 )
 
-// start runs the group until it is stopped or has been deleted, and then calls done once. The end of
-// ctx does not stop an idle group.
+// start runs the group in the background until it is stopped or deleted, and then calls done once.
+// Canceling ctx does not stop an idle group.
 func (g *group) start(ctx context.Context, done func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -28,7 +29,7 @@ func (g *group) start(ctx context.Context, done func()) {
 	})
 }
 
-// stop cancels the running evaluations. It does not wait for them.
+// stop stops the group and cancels its running evaluations. It does not wait for them to return.
 func (g *group) stop() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -37,7 +38,8 @@ func (g *group) stop() {
 	g.timer.Reset(0)
 }
 
-// work runs evaluations until no task is runnable. It reports whether it was the group's last worker.
+// work runs evaluations until no task is runnable. It returns true if the group has stopped and
+// this was its last worker.
 func (g *group) work(ctx context.Context) (last bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -54,6 +56,7 @@ func (g *group) work(ctx context.Context) (last bool) {
 			}
 			break
 		}
+
 		evalCtx, cancel := context.WithCancel(ctx)
 		e.task.cancel = cancel
 		g.mu.Unlock()
@@ -77,13 +80,14 @@ func (g *group) work(ctx context.Context) (last bool) {
 	return true
 }
 
-// runWithPermit runs an evaluation as soon as the process has capacity for it.
+// acquireAndRun waits until the ruler's concurrency limit admits the evaluation, and then runs it.
 func (g *group) runWithPermit(ctx context.Context, e *evaluation) outcome {
 	permits := g.permits
 	if e.throttled {
 		permits = g.throttledPermits
-		g.armHandOff() // The wait for this permit is long, and concerns no other rule.
+		g.armHandOff() // A throttled rule may wait for a long time, and must not delay the other rules.
 	}
+
 	release, err := permits.Acquire(ctx, admission.Request{Tenant: g.tenant})
 	if err != nil {
 		return outcome{retry: err}
@@ -93,6 +97,7 @@ func (g *group) runWithPermit(ctx context.Context, e *evaluation) outcome {
 	return e.run(ctx)
 }
 
+// armHandOff schedules another worker to start after handOffDelay.
 func (g *group) armHandOff() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
