@@ -52,7 +52,7 @@ func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error 
 	if more > 0 && e.alerts.add(e.tenant, more) > e.alerts.most {
 		e.alerts.add(e.tenant, -more)
 		return errkind.New(errkind.Unprocessable,
-			"the tenant's rules would have more than %d alerts; this one has %d", e.alerts.most, n)
+			"tenant would have more than %d alerts across all its rules (this rule returned %d)", e.alerts.most, n)
 	}
 
 	e.task.results.alerts += more

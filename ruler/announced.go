@@ -79,7 +79,7 @@ func (a *announced) hold(upTo, now time.Time) {
 func (a *announced) load(dir string, now time.Time, log *slog.Logger) error {
 	if dir != "" {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
-			return fmt.Errorf("create folder of the ruler: %w", err)
+			return fmt.Errorf("create ruler directory: %w", err)
 		}
 
 		var file progressFile
@@ -87,7 +87,7 @@ func (a *announced) load(dir string, now time.Time, log *slog.Logger) error {
 		if err == nil {
 			a.own, a.ingested, a.moved = file.EvaluatedUpTo, file.IngestedUpTo, file.Held
 		} else if !errors.Is(err, fs.ErrNotExist) {
-			log.Warn("the progress of rules is not known: the last slots are evaluated again", "err", err)
+			log.Warn("failed to read rule evaluation progress, recent evaluations will be repeated", "err", err)
 		}
 	}
 
@@ -148,7 +148,7 @@ func (r *Ruler) announce() {
 	if now.Sub(a.saved) >= saveInterval {
 		a.saved = now
 		if err := a.save(r.cfg.Dir); err != nil {
-			r.log.Warn("the progress of rules is not kept", "err", err)
+			r.log.Warn("failed to save rule evaluation progress", "err", err)
 		}
 	}
 }

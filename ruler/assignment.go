@@ -65,7 +65,7 @@ func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
 		sets, err := r.source.Sets(ctx)
 		next := pollInterval
 		if err != nil && ctx.Err() == nil {
-			r.log.Warn("not all rules can be read", "err", err)
+			r.log.Warn("failed to read some rules", "err", err)
 			next = retryInterval
 		}
 

@@ -44,14 +44,13 @@ func (c *Config) externalURL() *url.URL {
 // RegisterFlags registers the ruler's flags with f and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.EvaluationInterval, "ruler.evaluation-interval", time.Minute,
-		"Default interval of rule groups, and default step of subqueries in rules and in other queries, like "+
-			"Prometheus' evaluation_interval. It must be the same on all rulers and queriers.")
+		"Default evaluation interval of rule groups, like Prometheus' evaluation_interval. It is also the default step of subqueries, both in rules and in other queries. It must be the same on all rulers and queriers.")
 }
 
 // Validate returns an error if a setting is invalid.
 func (c *Config) Validate() error {
 	if c.EvaluationInterval < time.Second {
-		return fmt.Errorf("ruler.evaluation_interval is %s; it must be 1s at least", c.EvaluationInterval)
+		return fmt.Errorf("ruler.evaluation_interval is %s; must be at least 1s", c.EvaluationInterval)
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ const (
 	keptMissed = 10
 	// reasonNotRun is the reason reported for missed or late evaluations if no evaluation has
 	// failed.
-	notRun = "the process was stopped, or had no time for it"
+	notRun = "the ruler was stopped or overloaded"
 )
 
 // group evaluates a rule group. Each rule works through the group's evaluation times in order, and
@@ -285,6 +285,6 @@ func (g *group) logSkipped(now time.Time) {
 	m, def := g.missed[len(g.missed)-1], g.definition
 	g.mu.Unlock()
 
-	g.log.Warn("slots of a rule group were given up", "tenant", g.tenant, "namespace", def.Namespace,
+	g.log.Warn("rule group evaluations skipped", "tenant", g.tenant, "namespace", def.Namespace,
 		"group", def.Name, "from", m.From, "to", m.To, "slots", m.Slots, "reason", m.Reason)
 }

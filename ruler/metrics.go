@@ -22,28 +22,24 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		groups: gauge("duramen_ruler_groups",
-			"Rule groups that this process evaluates. When it falls to 0 on all rulers, nobody is told of alerts."),
+			"Number of rule groups that this ruler evaluates. If it is 0 on all rulers, no alerts are sent."),
 		waiting: gauge("duramen_ruler_waiting_groups",
-			"Rule groups that wait because writes are not accepted, or because clients are still resending "+
-				"samples after an outage. While it is above 0, their alerts are delayed."),
+			"Number of rule groups that are waiting because writes are not accepted, or because remote-write clients are still resending samples after an outage. The alerts of these groups are delayed."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
-			"Writes of rule results in which samples were discarded. A rise means gaps in recorded series; the "+
-				"rule's last error has the reason."),
+			"Total number of writes of rule results in which samples were discarded. Recorded series then have gaps, and the rule's last error gives the reason."),
 		behind: gauge("duramen_ruler_behind_seconds",
-			"How long the oldest evaluation of a rule group has been due, leaving out the tenant that is furthest behind unless it is the only "+
-				"one: that is told itself. When it rises, alerts are late; after ten minutes evaluations are given up."),
+			"Time in seconds for which the oldest pending rule group evaluation has been due. If there are several tenants, the tenant with the largest lag is excluded, because it receives its own alert. Lag delays alerts, and evaluations are skipped after 10 minutes."),
 		evaluated: counter("duramen_ruler_evaluations_total",
-			"Evaluations of rule groups that are done. When it stops to rise while there are groups, alerts are late."),
+			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, alerts are delayed."),
 		givenUp: counter("duramen_ruler_missed_evaluations_total",
-			"Evaluations that were given up, as they were too old or one of the rules had no answer: recorded series have gaps "+
-				"there. The log and the state of the group say which."),
+			"Total number of rule group evaluations that were skipped because they were overdue for too long or a rule kept failing. Recorded series then have gaps. The log and the state of the rule group list the skipped evaluations."),
 		retries: counter("duramen_ruler_retries_total",
-			"Evaluations that failed for a reason that can pass, and are tried again. When it rises, the store does not answer."),
+			"Total number of rule evaluations and result writes that failed with a temporary error and are retried. An increase indicates that queries or writes are unavailable."),
 		reminds: counter("duramen_ruler_kept_alerts_total",
-			"Firing alerts that were sent again without an evaluation, so that they are not resolved. When it rises, rules cannot be evaluated."),
+			"Total number of firing alerts that were resent without an evaluation, so that Alertmanager does not resolve them. An increase indicates that rules cannot be evaluated."),
 		seconds: with.NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ruler_evaluation_seconds",
-			Help:    "How long evaluations of rule groups take. When one takes longer than the interval of its group, its alerts are late.",
+			Help:    "Duration of rule group evaluations in seconds. If an evaluation takes longer than the interval of its group, the group's alerts are delayed.",
 			Buckets: []float64{.01, .1, 1, 10, 60},
 		}),
 	}

@@ -92,7 +92,7 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 	delivered, progress := time.UnixMilli(o.tenants[tenantID].DeliveredUpTo), o.progress
 	o.mu.RUnlock()
 	if unconfirmed {
-		return hold{"no distributor accepts writes", now, true}
+		return hold{"no distributor is accepting writes", now, true}
 	}
 
 	for _, out := range recent {
@@ -102,7 +102,7 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 		}
 		retried := elapsed >= min(max(out.end.Sub(out.start), minRetryWait), maxRetryWait)
 		if caughtUp := retried && !delivered.Before(queryTime); !caughtUp && elapsed < maxIngestionWait {
-			return hold{"writes were not accepted, and clients have not resent their samples yet", out.end, false}
+			return hold{"remote-write clients have not yet resent their samples after a write outage", out.end, false}
 		}
 		for _, key := range inputs() {
 			if progress[key].Before(slot) {
@@ -216,13 +216,13 @@ func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting b
 	o.mu.Unlock()
 
 	if wentDown {
-		o.log.Warn("no distributor accepts writes, rules are waiting")
+		o.log.Warn("no distributor is accepting writes, rule evaluation is paused")
 	}
 	if detected {
-		o.log.Info("rules wait for ingestion to catch up", "from", ended.start, "to", ended.end)
+		o.log.Info("rule evaluation is waiting for ingestion to catch up", "from", ended.start, "to", ended.end)
 	}
 	for id, out := range newOutages {
-		o.log.Warn("writes of a tenant failed, its rules are waiting", "tenant", id, "from", out.start)
+		o.log.Warn("tenant writes failed, rule evaluation is paused", "tenant", id, "from", out.start)
 	}
 	return waiting
 }

@@ -163,7 +163,7 @@ func (g *group) nextSlot(t *task, s *scan) (slot, due time.Time) {
 
 	oldest, reason := g.slots.oldest(s.horizon, false), cmp.Or(g.reason, g.hold.reason)
 	if slow := max(t.pace, g.pace) > g.slots.interval*9/10; slow {
-		oldest, reason = g.slots.oldest(s.now, true), "evaluations take as long as the interval"
+		oldest, reason = g.slots.oldest(s.now, true), "evaluations take about as long as the group's interval, or longer"
 	}
 
 	slot, skipped := g.slots.next(t.done, s.now, oldest)

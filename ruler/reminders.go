@@ -16,9 +16,10 @@ const (
 	// alert stays valid for four times resendDelay or four intervals of its group, whichever is
 	// longer.
 	resendDelay = time.Minute
-	// While a rule is not evaluated its firing alerts are sent again for maxReminders; of a whole group the tenant is told after alarmAfter.
+	// maxResendDuration bounds how long firing alerts are resent while their rule cannot be evaluated.
 	maxReminders = time.Hour
-	alarmAfter   = 2 * resendDelay
+	// lateAlertDelay is how long a rule group must be overdue before the tenant is alerted.
+	alarmAfter = 2 * resendDelay
 
 	// lateAlertName is the name of the alert that reports a tenant's overdue rule groups.
 	alarmName = "DuramenRulesNotEvaluated"

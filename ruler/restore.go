@@ -37,7 +37,7 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	if errkind.Of(err).Retry() && e.tenant != e.cfg.SelfMonitoringTenant {
 		return nil, err
 	} else if err != nil {
-		e.log.Warn("alert state not restored", "tenant", e.tenant, "alert", rule.Name(), "err", err)
+		e.log.Warn("failed to restore alert state", "tenant", e.tenant, "alert", rule.Name(), "err", err)
 	}
 
 	slots, hold := slotsOf(e.group), rule.HoldDuration()
@@ -111,7 +111,7 @@ func (e *evaluation) findKeptAlerts(
 		case errkind.Of(err).Retry(), errors.Is(err, templates.ErrWatchAll):
 			return found, err
 		case e.now().After(deadline):
-			e.log.Warn("keep_firing_for not restored in time", "tenant", e.tenant, "alert", rule.Name(),
+			e.log.Warn("timed out restoring keep_firing_for state", "tenant", e.tenant, "alert", rule.Name(),
 				"alerts", len(wanted)-len(found))
 			return found, nil
 		}
@@ -154,7 +154,7 @@ func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (
 	if err != nil {
 		return nil, err
 	}
-	defer q.Close() //nolint:errcheck // what was read is whole
+	defer q.Close() //nolint:errcheck // a close error does not affect the samples already read
 	set, err := rule.QueryForStateSeries(ctx, q)
 	if err != nil {
 		return nil, err
