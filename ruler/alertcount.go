@@ -21,10 +21,10 @@ const (
 
 // tenantCounts holds a count for each tenant. It is safe for concurrent use.
 type tenantCounts struct {
-	most int // per-tenant limit, enforced by the callers
+	limit int // per-tenant limit, enforced by the callers
 
-	mu sync.Mutex
-	of map[string]int
+	mu       sync.Mutex
+	byTenant map[string]int
 }
 
 // add adds n, which may be negative, to the tenant's count and returns the new count.
@@ -32,10 +32,10 @@ func (c *tenantCounts) add(tenantID string, n int) (sum int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	sum = c.of[tenantID] + n
-	c.of[tenantID] = sum
+	sum = c.byTenant[tenantID] + n
+	c.byTenant[tenantID] = sum
 	if sum == 0 {
-		delete(c.of, tenantID)
+		delete(c.byTenant, tenantID)
 	}
 	return sum
 }
@@ -48,14 +48,14 @@ func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error 
 		return nil
 	}
 
-	more := max(0, n-e.task.results.alerts)
-	if more > 0 && e.alerts.add(e.tenant, more) > e.alerts.most {
-		e.alerts.add(e.tenant, -more)
+	added := max(0, n-e.task.results.alerts)
+	if added > 0 && e.alerts.add(e.tenant, added) > e.alerts.limit {
+		e.alerts.add(e.tenant, -added)
 		return errkind.New(errkind.Unprocessable,
-			"tenant would have more than %d alerts across all its rules (this rule returned %d)", e.alerts.most, n)
+			"tenant would have more than %d alerts across all its rules (this rule returned %d)", e.alerts.limit, n)
 	}
 
-	e.task.results.alerts += more
+	e.task.results.alerts += added
 	return nil
 }
 
@@ -70,12 +70,12 @@ func (e *evaluation) countAlerts(rule *rules.AlertingRule) {
 	sum := e.alerts.add(e.tenant, n-e.task.results.alerts)
 	e.task.results.alerts = n
 
-	if sum <= e.alerts.most/2 {
+	if sum <= e.alerts.limit/2 {
 		return
 	}
 
 	rule.ForEachActiveAlert(func(alert *rules.Alert) {
-		if !alert.ResolvedAt.IsZero() && (e.quiet || !alert.LastSentAt.Before(alert.ResolvedAt)) {
+		if !alert.ResolvedAt.IsZero() && (e.suppressNotify || !alert.LastSentAt.Before(alert.ResolvedAt)) {
 			alert.ResolvedAt = time.Unix(0, 0) // The next evaluation removes the alert.
 		}
 	})

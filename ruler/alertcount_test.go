@@ -57,6 +57,6 @@ func TestAlertsOfATenantAreBounded(t *testing.T) {
 		require.Contains(t, rules[9].LastError, "more than 4 alerts")
 		require.Equal(t, 4, alerts)
 		m.stop()
-		require.Empty(t, m.ruler.alerts.of)
+		require.Empty(t, m.ruler.alerts.byTenant)
 	})
 }

@@ -25,25 +25,25 @@ const (
 
 // announcedProgress is the evaluation progress that this ruler publishes to the other rulers. A
 // ruler that takes over a rule group uses it to decide where to resume.
-type announced struct {
-	upTo  time.Time // All evaluations before upTo are complete. It is zero if the progress is unknown.
-	own   time.Time // progress of the groups that this ruler currently owns
-	saved time.Time
+type announcedProgress struct {
+	upTo    time.Time // All evaluations before upTo are complete. It is zero if the progress is unknown.
+	ownUpTo time.Time // progress of the groups that this ruler currently owns
+	savedAt time.Time
 	// ingested is the last result of outages.ingestedUpTo. It is saved, but not announced.
 	ingested time.Time
 	// rulesLoaded is true once the rules of all tenants have been read without an error. Until
 	// then, groups that this ruler owns may not be running, so the progress must not advance.
-	complete bool
+	rulesLoaded bool
 	// previous is the progress that was saved before the last restart. It limits upTo until shortly
 	// after this ruler has been assigned groups, which requires joining the ring.
-	former held
-	moved  []held // progress of groups that have moved to other rulers
+	previous progressHold
+	moved    []progressHold // progress of groups that have moved to other rulers
 }
 
 // progressHold keeps the announced progress from advancing beyond UpTo until the time Until. It
 // represents rule groups that are not running in this process, but whose next owner still has to
 // resume them.
-type held struct {
+type progressHold struct {
 	UpTo  time.Time `json:"up_to"`
 	Until time.Time `json:"until"`
 }
@@ -51,9 +51,9 @@ type held struct {
 // progressFile is the content of progress.json, which preserves the ruler's progress across
 // restarts.
 type progressFile struct {
-	EvaluatedUpTo time.Time `json:"evaluated_up_to"` // progress of the groups that the ruler owned
-	IngestedUpTo  time.Time `json:"ingested_up_to,omitzero"`
-	Held          []held    `json:"held,omitempty"`
+	EvaluatedUpTo time.Time      `json:"evaluated_up_to"` // progress of the groups that the ruler owned
+	IngestedUpTo  time.Time      `json:"ingested_up_to,omitzero"`
+	Held          []progressHold `json:"held,omitempty"`
 }
 
 // takeoverStart returns the time before which all evaluations of a newly assigned group are known
@@ -61,22 +61,22 @@ type progressFile struct {
 //
 // The result is zero if this ruler's own progress is unknown. The ruler may have lost its disk, and
 // may itself have been the group's previous owner.
-func (a *announced) takeOverFrom(others time.Time) time.Time {
-	if a.upTo.IsZero() || others.IsZero() {
+func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
+	if a.upTo.IsZero() || peersUpTo.IsZero() {
 		return a.upTo
 	}
-	return earlier(a.upTo, others)
+	return earlier(a.upTo, peersUpTo)
 }
 
 // hold records the progress of a group that is moving to another ruler. The progress remains part
 // of the announcement for holdTime, so that the new owner can resume from it.
-func (a *announced) hold(upTo, now time.Time) {
-	a.moved = append(a.moved, held{upTo, now.Add(holdTime)})
+func (a *announcedProgress) hold(upTo, now time.Time) {
+	a.moved = append(a.moved, progressHold{upTo, now.Add(holdTime)})
 }
 
 // load restores the progress that was saved in dir before the last restart. An unreadable file is
 // logged and treated as missing.
-func (a *announced) load(dir string, now time.Time, log *slog.Logger) error {
+func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) error {
 	if dir != "" {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return fmt.Errorf("create ruler directory: %w", err)
@@ -85,22 +85,22 @@ func (a *announced) load(dir string, now time.Time, log *slog.Logger) error {
 		var file progressFile
 		err := fsutil.ReadJSON(filepath.Join(dir, "progress.json"), &file)
 		if err == nil {
-			a.own, a.ingested, a.moved = file.EvaluatedUpTo, file.IngestedUpTo, file.Held
+			a.ownUpTo, a.ingested, a.moved = file.EvaluatedUpTo, file.IngestedUpTo, file.Held
 		} else if !errors.Is(err, fs.ErrNotExist) {
 			log.Warn("failed to read rule evaluation progress, recent evaluations will be repeated", "err", err)
 		}
 	}
 
-	a.former = held{a.own, now.Add(catchUpTime)} // Evaluations older than catchUpTime are skipped anyway.
-	a.upTo = a.withHeld(a.own, now)
+	a.previous = progressHold{a.ownUpTo, now.Add(catchUpTime)} // Evaluations older than catchUpTime are skipped anyway.
+	a.upTo = a.applyHolds(a.ownUpTo, now)
 	return nil
 }
 
 // applyHolds removes the expired holds of moved groups. It returns the earliest of upTo and the
 // times of all unexpired holds.
-func (a *announced) withHeld(upTo, now time.Time) time.Time {
-	a.moved = slices.DeleteFunc(a.moved, func(h held) bool { return !now.Before(h.Until) })
-	for _, h := range append(slices.Clone(a.moved), a.former) {
+func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
+	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
+	for _, h := range append(slices.Clone(a.moved), a.previous) {
 		if now.Before(h.Until) {
 			upTo = earlier(upTo, h.UpTo)
 		}
@@ -109,11 +109,11 @@ func (a *announced) withHeld(upTo, now time.Time) time.Time {
 }
 
 // save writes the progress to dir. It does nothing if dir is empty or the progress is unknown.
-func (a *announced) save(dir string) error {
-	if dir == "" || a.own.IsZero() {
+func (a *announcedProgress) save(dir string) error {
+	if dir == "" || a.ownUpTo.IsZero() {
 		return nil
 	}
-	file := progressFile{a.own, a.ingested, append(slices.Clone(a.moved), a.former)}
+	file := progressFile{a.ownUpTo, a.ingested, append(slices.Clone(a.moved), a.previous)}
 	return fsutil.WriteJSON(filepath.Join(dir, "progress.json"), file)
 }
 
@@ -121,7 +121,7 @@ func (a *announced) save(dir string) error {
 // saveInterval. It also updates the gauges and resends the alerts of late groups.
 func (r *Ruler) announce() {
 	now, a := r.now(), &r.announced
-	r.remind(now)
+	r.handleLateGroups(now)
 
 	upTo := now
 	if len(r.groups) == 0 {
@@ -132,11 +132,11 @@ func (r *Ruler) announce() {
 	}
 	r.updateGauges(now)
 
-	if a.complete {
+	if a.rulesLoaded {
 		if len(r.groups) > 0 {
-			a.former.Until = earlier(a.former.Until, now.Add(holdTime))
+			a.previous.Until = earlier(a.previous.Until, now.Add(holdTime))
 		}
-		a.own, a.upTo = upTo, a.withHeld(upTo, now)
+		a.ownUpTo, a.upTo = upTo, a.applyHolds(upTo, now)
 		a.ingested = r.outages.ingestedUpTo(now)
 	}
 
@@ -145,8 +145,8 @@ func (r *Ruler) announce() {
 	}
 	r.cluster.Announce(a.upTo)
 
-	if now.Sub(a.saved) >= saveInterval {
-		a.saved = now
+	if now.Sub(a.savedAt) >= saveInterval {
+		a.savedAt = now
 		if err := a.save(r.cfg.Dir); err != nil {
 			r.log.Warn("failed to save rule evaluation progress", "err", err)
 		}
@@ -158,7 +158,7 @@ func (r *Ruler) announce() {
 func (r *Ruler) updateGauges(now time.Time) {
 	waiting, tenants := 0, map[string]time.Duration{}
 	for _, g := range r.groups {
-		behind, held := g.behind(now)
+		behind, held := g.lag(now)
 		if held {
 			waiting++
 			behind = 0
@@ -181,13 +181,13 @@ func (r *Ruler) updateGauges(now time.Time) {
 
 // lag returns how long the group's oldest pending evaluation has been due, and whether the group is
 // waiting because of a write outage.
-func (g *group) behind(now time.Time) (_ time.Duration, held bool) {
+func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.definition.deleted {
 		return 0, false
 	}
-	return max(0, now.Sub(g.slots.first(g.done))), g.hold.reason != ""
+	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != ""
 }
 
 // upTo returns the time before which the results of all of the group's evaluations are stored or
@@ -204,5 +204,5 @@ func (g *group) upTo(limit time.Time) time.Time {
 			upTo = earlier(upTo, t.written())
 		}
 	}
-	return earlier(limit, g.slots.first(upTo))
+	return earlier(limit, g.schedule.first(upTo))
 }

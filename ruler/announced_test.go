@@ -12,15 +12,15 @@ import (
 func TestRestartsHoldNothingForEver(t *testing.T) {
 	dir, now := t.TempDir(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	for range 60 {
-		var a announced
+		var a announcedProgress
 		require.NoError(t, a.load(dir, now, slog.New(slog.DiscardHandler)))
 		now = now.Add(time.Minute) // it has caught up
-		a.former.Until = earlier(a.former.Until, now.Add(holdTime))
-		a.own, a.upTo = now, a.withHeld(now, now)
+		a.previous.Until = earlier(a.previous.Until, now.Add(holdTime))
+		a.ownUpTo, a.upTo = now, a.applyHolds(now, now)
 		require.NoError(t, a.save(dir))
 	}
-	var a announced
+	var a announcedProgress
 	require.NoError(t, a.load(dir, now, slog.New(slog.DiscardHandler)))
-	require.Equal(t, now, a.own)
+	require.Equal(t, now, a.ownUpTo)
 	require.LessOrEqual(t, now.Sub(a.upTo), holdTime+2*time.Minute)
 }

@@ -23,7 +23,7 @@ const (
 	minPollInterval = 2 * time.Second
 	// syncInterval is how often the ruler checks which rule groups it owns and announces their
 	// progress.
-	lookInterval = 5 * time.Second
+	syncInterval = 5 * time.Second
 )
 
 // Service returns the service that evaluates the rule groups. When it stops, it cancels the running
@@ -32,11 +32,11 @@ func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
 		Starting: func(context.Context) error {
 			err := r.announced.load(r.cfg.Dir, r.now(), r.log)
-			r.savedProgress = later(r.announced.own, r.announced.ingested)
+			r.savedProgress = later(r.announced.ownUpTo, r.announced.ingested)
 			return err
 		},
 		Running: func(ctx context.Context) error {
-			sets := make(chan sourceAnswer)
+			sets := make(chan pollResult)
 			group, ctx := errgroup.WithContext(ctx)
 			group.Go(func() error { return r.poll(ctx, sets) })
 			group.Go(func() error { return r.watchWrites(ctx) })
@@ -52,15 +52,15 @@ func (r *Ruler) Service() *service.Service {
 }
 
 // pollResult is the result of one call to Source.Sets.
-type sourceAnswer struct {
-	sets  map[string]*rulestore.Set
-	whole bool // true if Sets returned no error
+type pollResult struct {
+	sets     map[string]*rulestore.Set
+	complete bool // true if Sets returned no error
 }
 
 // poll reads the rules from the Source, periodically and after each signaled change, and sends them
 // to results. It runs in its own goroutine because a read can be slow.
-func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
-	var told time.Time // when a change was last signaled
+func (r *Ruler) poll(ctx context.Context, results chan<- pollResult) error {
+	var lastChange time.Time // when a change was last signaled
 	for {
 		sets, err := r.source.Sets(ctx)
 		next := pollInterval
@@ -70,7 +70,7 @@ func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
 		}
 
 		select {
-		case answers <- sourceAnswer{sets, err == nil}:
+		case results <- pollResult{sets, err == nil}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -79,8 +79,8 @@ func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
 		select {
 		case <-timer.C:
 		case <-r.changed:
-			_ = service.Wait(ctx, minPollInterval-r.now().Sub(told)) // The next iteration handles a canceled ctx.
-			told = r.now()
+			_ = service.Wait(ctx, minPollInterval-r.now().Sub(lastChange)) // The next iteration handles a canceled ctx.
+			lastChange = r.now()
 		case <-ctx.Done():
 		}
 		timer.Stop()
@@ -89,18 +89,18 @@ func (r *Ruler) poll(ctx context.Context, answers chan<- sourceAnswer) error {
 
 // assign keeps the running rule groups in line with the polled rules and with ring ownership until
 // ctx is canceled.
-func (r *Ruler) assign(ctx context.Context, answers <-chan sourceAnswer) error {
-	tick := time.NewTicker(lookInterval)
+func (r *Ruler) assign(ctx context.Context, results <-chan pollResult) error {
+	tick := time.NewTicker(syncInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case a := <-answers:
-			r.learn(a)
+		case result := <-results:
+			r.updateRules(result)
 		case <-tick.C:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		r.look(ctx)
+		r.syncGroups(ctx)
 		r.announce()
 	}
 }
@@ -135,18 +135,18 @@ func groupKey(tenantID string, group *rulestore.Group) string {
 
 // updateRules stores the result of a poll. Tenants that are missing from the result are removed
 // only if the poll was complete.
-func (r *Ruler) learn(a sourceAnswer) {
-	for tenantID, set := range a.sets {
+func (r *Ruler) updateRules(result pollResult) {
+	for tenantID, set := range result.sets {
 		if known := r.rules[tenantID]; known == nil || known.set != set {
 			r.rules[tenantID] = newTenantRules(tenantID, set)
 		}
 	}
-	if a.whole {
-		r.announced.complete = true
-		maps.DeleteFunc(r.rules, func(tenantID string, _ *tenantRules) bool { return a.sets[tenantID] == nil })
+	if result.complete {
+		r.announced.rulesLoaded = true
+		maps.DeleteFunc(r.rules, func(tenantID string, _ *tenantRules) bool { return result.sets[tenantID] == nil })
 	}
 
-	idle := r.announced.complete
+	idle := r.announced.rulesLoaded
 	for tenantID, known := range r.rules {
 		idle = idle && (len(known.keys) == 0 || tenantID == r.cfg.SelfMonitoringTenant)
 	}
@@ -156,7 +156,7 @@ func (r *Ruler) learn(a sourceAnswer) {
 // syncGroups starts the rule groups that this ruler has been assigned and passes changed
 // definitions to the running groups. It also ends deleted groups, and stops the groups that have
 // moved to another ruler.
-func (r *Ruler) look(ctx context.Context) {
+func (r *Ruler) syncGroups(ctx context.Context) {
 	r.outages.assumeConfirmed(r.progressBeforeStart())
 	created := r.cluster.CreatedAt()
 	if created.After(r.now()) {
@@ -165,8 +165,8 @@ func (r *Ruler) look(ctx context.Context) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	others := r.cluster.EvaluatedUpTo()
-	done := r.announced.takeOverFrom(others)
+	peersUpTo := r.cluster.EvaluatedUpTo()
+	done := r.announced.takeoverStart(peersUpTo)
 
 	seen := make(map[string]bool, len(r.groups))
 	for tenantID, known := range r.rules {
@@ -179,8 +179,8 @@ func (r *Ruler) look(ctx context.Context) {
 			if g != nil && g.set == known.set {
 				continue
 			}
-			if def := define(known, i, r.now()); g == nil || !g.change(def) {
-				g = newGroup(r.deps, tenantID, def, done, created, others.IsZero())
+			if def := newDefinition(known, i, r.now()); g == nil || !g.change(def) {
+				g = newGroup(r.deps, tenantID, def, done, created, peersUpTo.IsZero())
 				r.groups[key] = g
 				r.wg.Add(1)
 				g.start(ctx, r.wg.Done)
@@ -193,7 +193,7 @@ func (r *Ruler) look(ctx context.Context) {
 		switch {
 		case seen[key]:
 		case r.cluster.Owns(key):
-			if g.set = nil; !g.change(g.end()) {
+			if g.set = nil; !g.change(g.deletedDefinition()) {
 				delete(r.groups, key)
 			}
 		default:

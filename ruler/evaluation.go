@@ -34,12 +34,12 @@ var errTimeout = errors.New("rule evaluation timed out")
 type evaluation struct {
 	*deps
 
-	tenant string
-	group  *rules.Group
-	guard  *templates.Guard
-	task   *task // The evaluation may only access task.rule and task.results.
-	slot   time.Time
-	offset time.Duration
+	tenant   string
+	group    *rules.Group
+	guard    *templates.Guard
+	task     *task // The evaluation may only access task.rule and task.results.
+	evalTime time.Time
+	offset   time.Duration
 
 	// writeOnly is true if the attempt only retries the write of buffered results, without
 	// evaluating the rule.
@@ -51,7 +51,7 @@ type evaluation struct {
 	oldest time.Time
 	// suppressNotify is true if no notifications must be sent, because the evaluation is a replay
 	// after a takeover.
-	quiet bool
+	suppressNotify bool
 	// repeated is true if a previous owner or an earlier attempt may already have stored the
 	// results.
 	repeated  bool
@@ -104,7 +104,7 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 		defer e.countAlerts(alerting)
 	}
 
-	samples, err := e.evaluate(ctx, e.slot)
+	samples, err := e.evaluate(ctx, e.evalTime)
 	if err == nil && alerting != nil && !alerting.Restored() {
 		samples, err = e.restore(ctx, alerting)
 	}
@@ -117,7 +117,7 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 	out.succeeded = true
 
 	state := &e.task.results
-	samples, series := withStaleMarkers(samples, state.series, e.slot.Add(-e.offset))
+	samples, series := withStaleMarkers(samples, state.series, e.evalTime.Add(-e.offset))
 	if alerting == nil {
 		if err = e.write(ctx, samples); errkind.Of(err).Retry() {
 			out.retry = err
@@ -127,12 +127,12 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 		return err
 	}
 
-	if !e.quiet {
+	if !e.suppressNotify {
 		e.notify(alerting)
 	}
 	state.series = series
 	if len(samples) > 0 {
-		state.unwritten = append(state.unwritten, batch{e.slot, samples})
+		state.unwritten = append(state.unwritten, batch{e.evalTime, samples})
 		e.unwritten.add(e.tenant, len(samples))
 	}
 	return e.writeAlertState(ctx, out)
@@ -140,12 +140,12 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 
 // evaluate evaluates the rule at evalTime. For an alerting rule, this also updates the state of its
 // alerts.
-func (e *evaluation) evaluate(ctx context.Context, slot time.Time) (promql.Vector, error) {
+func (e *evaluation) evaluate(ctx context.Context, evalTime time.Time) (promql.Vector, error) {
 	if e.task.rule == nil {
 		return nil, nil
 	}
 	origin := map[string]any{"ruleGroup": map[string]string{"file": e.group.File(), "name": e.group.Name()}}
-	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, slot, e.guard.Query(e.query),
+	return e.task.rule.Eval(promql.NewOriginContext(ctx, origin), e.offset, evalTime, e.guard.Query(e.query),
 		e.externalURL(), e.group.Limit())
 }
 
@@ -172,16 +172,16 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 // A firing alert is valid for four resend periods. If the evaluation is late, the validity starts
 // at the current time. Otherwise Alertmanager would consider the alert resolved.
 func (e *evaluation) notify(rule *rules.AlertingRule) {
-	period, validFrom := max(e.group.Interval(), resendDelay), e.slot
-	if now := e.now(); now.Sub(e.slot) > period {
+	period, validFrom := max(e.group.Interval(), resendDelay), e.evalTime
+	if now := e.now(); now.Sub(e.evalTime) > period {
 		validFrom = now
 	}
 
 	var due []*rules.Alert
 	rule.ForEachActiveAlert(func(alert *rules.Alert) {
 		changed := alert.ResolvedAt.After(alert.LastSentAt)
-		if alert.State != rules.StatePending && (changed || e.slot.Sub(alert.LastSentAt) > resendDelay) {
-			alert.LastSentAt, alert.ValidUntil = e.slot, validFrom.Add(4*period)
+		if alert.State != rules.StatePending && (changed || e.evalTime.Sub(alert.LastSentAt) > resendDelay) {
+			alert.LastSentAt, alert.ValidUntil = e.evalTime, validFrom.Add(4*period)
 			due = append(due, new(*alert))
 		}
 	})
@@ -215,7 +215,7 @@ func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err err
 	keep := errkind.Of(err).Retry()
 	for len(state.unwritten) > 0 {
 		first := state.unwritten[0]
-		if keep && !first.slot.Before(e.oldest) && e.unwritten.add(e.tenant, 0) <= e.unwritten.most {
+		if keep && !first.evalTime.Before(e.oldest) && e.unwritten.add(e.tenant, 0) <= e.unwritten.limit {
 			break
 		}
 		if keep {

@@ -19,12 +19,12 @@ import (
 const (
 	// maxNotifyDelay bounds how long the new owner of a rule group holds back notifications while
 	// it catches up. An alert that fired in a replayed evaluation may have resolved since.
-	maxQuiet = time.Minute
+	maxNotifyDelay = time.Minute
 	// maxMissedEntries is the maximum length of GroupState.Missed.
-	keptMissed = 10
+	maxMissedEntries = 10
 	// reasonNotRun is the reason reported for missed or late evaluations if no evaluation has
 	// failed.
-	notRun = "the ruler was stopped or overloaded"
+	reasonNotRun = "the ruler was stopped or overloaded"
 )
 
 // group evaluates a rule group. Each rule works through the group's evaluation times in order, and
@@ -45,34 +45,34 @@ type group struct {
 	// Derived from definition.
 	rules          *rules.Group
 	guard          *templates.Guard
-	slots          slots
+	schedule       schedule
 	tasks          []*task
 	externalLabels labels.Labels
 	watchAll       bool // see templates.Options.WatchAll
 	reload         bool // definition must be loaded again
 
 	// Worker and scheduling state. See workers.go and plan.go.
-	timer      *time.Timer
-	cancel     context.CancelFunc
-	workers    int
-	busy       int  // number of tasks that are being evaluated
-	throttling bool // true if a busy task is throttled
-	cursor     int  // index of the task that is considered next
-	quietUntil time.Time
-	stopped    bool // the group was stopped, or was deleted and has marked its series stale
-	exited     bool // the last worker has returned
+	timer         *time.Timer
+	cancel        context.CancelFunc
+	workers       int
+	busy          int  // number of tasks that are being evaluated
+	throttling    bool // true if a busy task is throttled
+	cursor        int  // index of the task that is considered next
+	suppressUntil time.Time
+	stopped       bool // the group was stopped, or was deleted and has marked its series stale
+	exited        bool // the last worker has returned
 
 	progress
 }
 
 // progress summarizes the evaluation progress of all tasks of a rule group.
 type progress struct {
-	done      time.Time     // all evaluations before this time are complete or skipped
-	evaluated time.Time     // last evaluation time that all rules have completed
-	at        time.Time     // when evaluated last advanced; initially the group's creation time
-	pace      time.Duration // estimated duration of one evaluation of the whole group
-	reason    string        // the last error that caused a retry
-	hold      hold          // why a rule is waiting after an outage
+	done        time.Time     // all evaluations before this time are complete or skipped
+	evaluated   time.Time     // last evaluation time that all rules have completed
+	evaluatedAt time.Time     // when evaluated last advanced; initially the group's creation time
+	avgDuration time.Duration // estimated duration of one evaluation of the whole group
+	reason      string        // the last error that caused a retry
+	hold        hold          // why a rule is waiting after an outage
 
 	// Start time and duration of the current evaluation of the group, and of the last complete
 	// evaluation.
@@ -83,7 +83,7 @@ type progress struct {
 	skippedUpTo time.Time // end of the last entry of missed
 	unlogged    bool      // true if the last entry of missed has not been logged
 	loggedAt    time.Time
-	remindedAt  time.Time
+	resentAt    time.Time
 }
 
 // newGroup creates a rule group whose evaluations before done are complete. See schedule.takeOver
@@ -93,13 +93,13 @@ type progress struct {
 // are then recorded as missed.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
-	g := &group{deps: d, tenant: tenantID, created: now, quietUntil: now.Add(maxQuiet), progress: progress{at: now}}
+	g := &group{deps: d, tenant: tenantID, created: now, suppressUntil: now.Add(maxNotifyDelay), progress: progress{evaluatedAt: now}}
 	g.load(def)
 
-	oldest := g.slots.oldest(d.outages.horizon(tenantID, now), false)
-	first, givenUp := g.slots.takeOver(done, later(def.changed(), notBefore), now, oldest)
-	if givenUp > 0 && alone {
-		g.recordSkipped(first.Add(-time.Duration(givenUp)*g.slots.interval), first, notRun)
+	oldest := g.schedule.oldest(d.outages.horizon(tenantID, now), false)
+	first, skipped := g.schedule.takeOver(done, later(def.changed(), notBefore), now, oldest)
+	if skipped > 0 && alone {
+		g.recordSkipped(first.Add(-time.Duration(skipped)*g.schedule.interval), first, reasonNotRun)
 	}
 
 	g.done = first
@@ -116,7 +116,7 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 // the same name and labels. The series of the remaining old rules get stale markers at the next
 // evaluation. The caller must hold g.mu, and no task may be busy.
 func (g *group) apply(def definition) {
-	oldRules, oldTasks, oldSlots := g.rules, g.tasks, g.slots
+	oldRules, oldTasks, oldSchedule := g.rules, g.tasks, g.schedule
 	g.load(def)
 	g.rules.CopyState(oldRules)
 	g.cursor, g.reload = 0, false
@@ -129,7 +129,7 @@ func (g *group) apply(def definition) {
 	for _, t := range g.tasks {
 		t.done, t.outdatedAt = start, g.now()
 		if id := ruleIdentity(t.rule); t.rule != nil && len(unmatched[id]) > 0 {
-			t.inherit(unmatched[id][0], oldSlots, def.changed())
+			t.inherit(unmatched[id][0], oldSchedule, def.changed())
 			unmatched[id] = unmatched[id][1:]
 		}
 	}
@@ -160,12 +160,12 @@ func ruleIdentity(rule rules.Rule) string {
 
 // inherit takes over the state of the task old, whose definition was replaced at the time changed.
 // If the expression is unchanged, the task also takes over the overdue evaluations of old.
-func (t *task) inherit(old *task, oldSlots slots, changed time.Time) {
+func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	t.taskState = old.taskState
-	overdue := oldSlots.first(old.done).Before(changed)
+	overdue := oldSchedule.first(old.done).Before(changed)
 	if t.rule.Query() != old.rule.Query() {
 		overdue = false
-		t.retry, t.timeouts, t.throttled, t.pace = backoff{}, 0, false, 0
+		t.retry, t.timeouts, t.throttled, t.avgDuration = backoff{}, 0, false, 0
 	}
 	if !overdue {
 		t.done = later(t.done, changed)
@@ -211,7 +211,7 @@ func (g *group) change(def definition) bool {
 // deletedDefinition returns the definition that replaces the current one if the group is deleted
 // now. Its ChangedAt is one millisecond in the future, so that the stale markers are later than the
 // samples of an evaluation that has just run.
-func (g *group) end() definition {
+func (g *group) deletedDefinition() definition {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return definition{deleted: true, Group: &rulestore.Group{
@@ -227,9 +227,9 @@ func (g *group) summarize() {
 	allBroken := !slices.ContainsFunc(g.tasks, func(t *task) bool { return !t.broken() })
 	var evaluated time.Time
 	first, failing := true, false
-	g.pace = 0
+	g.avgDuration = 0
 	for _, t := range g.tasks {
-		g.pace += min(t.pace, handOffDelay)
+		g.avgDuration += min(t.avgDuration, handOffDelay)
 		failing = failing || t.retry.failures > 0
 		if t.broken() && !allBroken {
 			continue
@@ -246,9 +246,9 @@ func (g *group) summarize() {
 	if g.started.IsZero() || evaluated.IsZero() || evaluated.Equal(g.evaluated) {
 		return
 	}
-	g.evaluated, g.at, g.hold = evaluated, g.now(), hold{}
+	g.evaluated, g.evaluatedAt, g.hold = evaluated, g.now(), hold{}
 	g.metrics.evaluated.Inc()
-	g.metrics.seconds.Observe(g.took.Seconds())
+	g.metrics.duration.Observe(g.took.Seconds())
 	g.lastStarted, g.lastTook = g.started, g.took
 	g.started, g.took = time.Time{}, 0
 }
@@ -257,18 +257,18 @@ func (g *group) summarize() {
 // must hold g.mu.
 func (g *group) recordSkipped(from, to time.Time, reason string) {
 	from = later(from, g.skippedUpTo)
-	n := int(to.Sub(from) / g.slots.interval)
+	n := int(to.Sub(from) / g.schedule.interval)
 	if n <= 0 {
 		return
 	}
 
-	g.metrics.givenUp.Add(float64(n))
-	entry := Missed{From: from, To: to.Add(-g.slots.interval), Slots: n, Reason: cmp.Or(reason, notRun)}
+	g.metrics.missed.Add(float64(n))
+	entry := Missed{From: from, To: to.Add(-g.schedule.interval), Slots: n, Reason: cmp.Or(reason, reasonNotRun)}
 	if last := len(g.missed) - 1; last >= 0 && g.skippedUpTo.Equal(from) {
 		entry.From, entry.Slots = g.missed[last].From, g.missed[last].Slots+n
 		g.missed[last] = entry
 	} else {
-		g.missed = append(g.missed[max(0, len(g.missed)-keptMissed+1):], entry)
+		g.missed = append(g.missed[max(0, len(g.missed)-maxMissedEntries+1):], entry)
 	}
 	g.skippedUpTo, g.unlogged = to, true
 }

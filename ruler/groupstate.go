@@ -16,7 +16,7 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	defer g.mu.Unlock()
 	state := GroupState{
 		Tenant: g.tenant, Namespace: g.definition.Namespace, Name: g.definition.Name, Version: g.definition.version,
-		EvaluatedUpTo: g.evaluated, BehindSeconds: max(0, now.Sub(g.slots.first(g.done)).Seconds()), Missed: slices.Clone(g.missed),
+		EvaluatedUpTo: g.evaluated, BehindSeconds: max(0, now.Sub(g.schedule.first(g.done)).Seconds()), Missed: slices.Clone(g.missed),
 		LastEvaluation: g.lastStarted, EvaluationTime: g.lastTook.Seconds(), Waiting: g.hold.reason,
 	}
 	for _, rule := range g.rules.Rules() {
@@ -41,14 +41,14 @@ func ruleState(rule rules.Rule) RuleState {
 	}
 	state.State = alerting.State().String()
 	for _, alert := range alerting.ActiveAlerts() {
-		shown := &v1.Alert{
+		apiAlert := &v1.Alert{
 			Labels: alert.Labels, Annotations: alert.Annotations, State: alert.State.String(), ActiveAt: &alert.ActiveAt,
 			Value: strconv.FormatFloat(alert.Value, 'e', -1, 64),
 		}
 		if !alert.KeepFiringSince.IsZero() {
-			shown.KeepFiringSince = &alert.KeepFiringSince
+			apiAlert.KeepFiringSince = &alert.KeepFiringSince
 		}
-		state.Alerts = append(state.Alerts, shown)
+		state.Alerts = append(state.Alerts, apiAlert)
 	}
 	return state
 }

@@ -110,7 +110,7 @@ func TestLedger(t *testing.T) {
 func requireEverySlot(w *world, group string, interval, during time.Duration) {
 	w.t.Helper()
 	name := fmt.Sprintf(`{__name__="evaluated:time", group="%s"}`, group)
-	s := slotsOf(rules.NewGroup(rules.GroupOptions{
+	s := scheduleOf(rules.NewGroup(rules.GroupOptions{
 		Name: group, File: testTenant + "/ns", Interval: interval, Opts: &rules.ManagerOptions{Metrics: newLibraryMetrics()},
 	}))
 	slots, found := 0, map[string]bool{}

@@ -31,7 +31,7 @@ func (d definition) changed() time.Time { return time.UnixMilli(d.ChangedAt) }
 // newDefinition returns the definition of the tenant's rule group at index i. If its ChangedAt is
 // more than a minute in the future, the clock of the instance that stored it was ahead, and the
 // definition is effective immediately.
-func define(all *tenantRules, i int, now time.Time) definition {
+func newDefinition(all *tenantRules, i int, now time.Time) definition {
 	group := &all.set.Groups[i]
 	if time.UnixMilli(group.ChangedAt).After(now.Add(time.Minute)) {
 		group = new(*group)
@@ -56,11 +56,11 @@ func (g *group) load(def definition) {
 	loaded := make([]rules.Rule, len(group.Rules))
 	g.tasks = make([]*task, len(group.Rules))
 	for i, rule := range group.Rules {
-		t, expr := &task{}, text(rule.Expr)
+		t, expr := &task{}, exprText(rule.Expr)
 		if parsed, err := g.cfg.Parser.ParseExpr(rule.Expr); err == nil {
 			t.inputs, t.readsAll = outputs.inputRules(parsed)
 			if formatted := parsed.String(); formatted != rule.Expr {
-				expr = text(formatted)
+				expr = exprText(formatted)
 			}
 		}
 		lset := rules.FromMaps(group.Labels, rule.Labels)
@@ -87,7 +87,7 @@ func (g *group) load(def definition) {
 			DefaultRuleQueryOffset: queryOffset,
 		},
 	})
-	g.slots = slotsOf(g.rules)
+	g.schedule = scheduleOf(g.rules)
 }
 
 // File returns the file name that a rule group has in Prometheus' rules package. That package
@@ -97,39 +97,39 @@ func (g *group) load(def definition) {
 func File(tenantID, namespace string) string { return tenantID + "/" + namespace }
 
 // scheduleOf returns the evaluation schedule that Prometheus' rules package computes for g.
-func slotsOf(g *rules.Group) slots {
-	return slots{g.Interval(), time.Duration(g.EvalTimestamp(int64(g.Interval())).UnixNano()) % g.Interval()}
+func scheduleOf(g *rules.Group) schedule {
+	return schedule{g.Interval(), time.Duration(g.EvalTimestamp(int64(g.Interval())).UnixNano()) % g.Interval()}
 }
 
 // exprText is a parser.Expr that holds only the source text of an expression. rules.Group needs
 // nothing else, and the syntax trees of 100,000 rules would use hundreds of megabytes.
-type text string
+type exprText string
 
 // String implements parser.Expr.
-func (t text) String() string { return string(t) }
+func (t exprText) String() string { return string(t) }
 
 // Pretty implements parser.Expr. It returns the text unchanged.
-func (t text) Pretty(int) string { return string(t) }
+func (t exprText) Pretty(int) string { return string(t) }
 
 // PositionRange implements parser.Expr. It returns an empty range.
-func (text) PositionRange() posrange.PositionRange { return posrange.PositionRange{} }
+func (exprText) PositionRange() posrange.PositionRange { return posrange.PositionRange{} }
 
 // Type implements parser.Expr. The result of a rule is always an instant vector.
-func (text) Type() parser.ValueType { return parser.ValueTypeVector }
+func (exprText) Type() parser.ValueType { return parser.ValueTypeVector }
 
 // PromQLExpr implements parser.Expr.
-func (text) PromQLExpr() {}
+func (exprText) PromQLExpr() {}
 
 // newLibraryMetrics returns the metrics that Prometheus' rules.Group requires. They are not
 // registered, because they would add ten series per rule group and the ruler's own metrics are more
 // useful. All groups share one child of each metric vector.
 func newLibraryMetrics() *rules.Metrics {
-	one := prometheus.ConstrainedLabels{{Name: "rule_group", Constraint: func(string) string { return "" }}}
+	sharedLabel := prometheus.ConstrainedLabels{{Name: "rule_group", Constraint: func(string) string { return "" }}}
 	counter := func() *prometheus.CounterVec {
-		return prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{CounterOpts: prometheus.CounterOpts{Name: "c"}, VariableLabels: one})
+		return prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{CounterOpts: prometheus.CounterOpts{Name: "c"}, VariableLabels: sharedLabel})
 	}
 	gauge := func() *prometheus.GaugeVec {
-		return prometheus.V2.NewGaugeVec(prometheus.GaugeVecOpts{GaugeOpts: prometheus.GaugeOpts{Name: "g"}, VariableLabels: one})
+		return prometheus.V2.NewGaugeVec(prometheus.GaugeVecOpts{GaugeOpts: prometheus.GaugeOpts{Name: "g"}, VariableLabels: sharedLabel})
 	}
 	summary := prometheus.NewSummary(prometheus.SummaryOpts{Name: "s", Help: "Not exported."})
 	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "h", Help: "Not exported.", Buckets: []float64{1}})

@@ -6,10 +6,10 @@ import (
 )
 
 type metrics struct {
-	groups, waiting, behind              prometheus.Gauge
-	evaluated, givenUp, retries, reminds prometheus.Counter
-	discarded                            prometheus.Counter
-	seconds                              prometheus.Histogram
+	groups, waiting, behind                  prometheus.Gauge
+	evaluated, missed, retries, resentAlerts prometheus.Counter
+	discarded                                prometheus.Counter
+	duration                                 prometheus.Histogram
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -31,13 +31,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Time in seconds for which the oldest pending rule group evaluation has been due. If there are several tenants, the tenant with the largest lag is excluded, because it receives its own alert. Lag delays alerts, and evaluations are skipped after 10 minutes."),
 		evaluated: counter("duramen_ruler_evaluations_total",
 			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, alerts are delayed."),
-		givenUp: counter("duramen_ruler_missed_evaluations_total",
+		missed: counter("duramen_ruler_missed_evaluations_total",
 			"Total number of rule group evaluations that were skipped because they were overdue for too long or a rule kept failing. Recorded series then have gaps. The log and the state of the rule group list the skipped evaluations."),
 		retries: counter("duramen_ruler_retries_total",
 			"Total number of rule evaluations and result writes that failed with a temporary error and are retried. An increase indicates that queries or writes are unavailable."),
-		reminds: counter("duramen_ruler_kept_alerts_total",
+		resentAlerts: counter("duramen_ruler_kept_alerts_total",
 			"Total number of firing alerts that were resent without an evaluation, so that Alertmanager does not resolve them. An increase indicates that rules cannot be evaluated."),
-		seconds: with.NewHistogram(prometheus.HistogramOpts{
+		duration: with.NewHistogram(prometheus.HistogramOpts{
 			Name:    "duramen_ruler_evaluation_seconds",
 			Help:    "Duration of rule group evaluations in seconds. If an evaluation takes longer than the interval of its group, the group's alerts are delayed.",
 			Buckets: []float64{.01, .1, 1, 10, 60},

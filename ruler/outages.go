@@ -39,7 +39,7 @@ const (
 	maxStatusAge = 30 * time.Second
 
 	// clusterStartupTime is how long a new cluster may take to accept its first write.
-	formingTime = 30 * time.Second
+	clusterStartupTime = 30 * time.Second
 )
 
 // outage is a period in which writes were not accepted.
@@ -48,7 +48,7 @@ type outage struct{ start, end time.Time }
 // outageTracker records recent write outages, and decides which rule evaluations must wait because
 // their input samples may not have arrived yet. It is safe for concurrent use. See
 // docs/decisions/0030-rules-wait-for-ingestion.md.
-type outages struct {
+type outageTracker struct {
 	exemptTenant string
 	log          *slog.Logger
 
@@ -81,13 +81,13 @@ type hold struct {
 // check decides whether a rule must postpone its evaluation at evalTime, which queries samples at
 // queryTime. inputs returns the keys of the other groups whose results the rule reads. inputs is
 // called without o.mu held.
-func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs func() []string) hold {
+func (o *outageTracker) check(tenantID string, evalTime, queryTime, now time.Time, inputs func() []string) hold {
 	if tenantID == o.exemptTenant {
 		return hold{}
 	}
 
 	o.mu.RLock()
-	unconfirmed := o.unconfirmed(now) && slot.After(o.confirmed)
+	unconfirmed := o.unconfirmed(now) && evalTime.After(o.confirmed)
 	recent := slices.Concat(o.all, o.byTenant[tenantID])
 	delivered, progress := time.UnixMilli(o.tenants[tenantID].DeliveredUpTo), o.progress
 	o.mu.RUnlock()
@@ -97,7 +97,7 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 
 	for _, out := range recent {
 		elapsed := now.Sub(out.end)
-		if !slot.After(out.start) || elapsed >= writestatus.MaxWait {
+		if !evalTime.After(out.start) || elapsed >= writestatus.MaxWait {
 			continue
 		}
 		retried := elapsed >= min(max(out.end.Sub(out.start), minRetryWait), maxRetryWait)
@@ -105,7 +105,7 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 			return hold{"remote-write clients have not yet resent their samples after a write outage", out.end, false}
 		}
 		for _, key := range inputs() {
-			if progress[key].Before(slot) {
+			if progress[key].Before(evalTime) {
 				return hold{"another rule group has not caught up after a write outage", out.end, false}
 			}
 		}
@@ -114,13 +114,13 @@ func (o *outages) check(tenantID string, slot, queryTime, now time.Time, inputs 
 }
 
 // unconfirmed reports whether a write outage may be in progress. The caller must hold o.mu.
-func (o *outages) unconfirmed(now time.Time) bool {
+func (o *outageTracker) unconfirmed(now time.Time) bool {
 	return !o.confirmed.IsZero() && (o.down || !o.polled || now.Sub(o.confirmed) > maxStatusAge)
 }
 
 // confirmedUpTo returns the start of the write outage that may be in progress, or now if there is
 // none.
-func (o *outages) confirmedUpTo(now time.Time) time.Time {
+func (o *outageTracker) confirmedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	if o.unconfirmed(now) {
@@ -131,7 +131,7 @@ func (o *outages) confirmedUpTo(now time.Time) time.Time {
 
 // ingestedUpTo returns the time before which no rule of any tenant has to wait, or zero if that is
 // unknown. Unlike the progress of the groups, it does not depend on rules that fail.
-func (o *outages) ingestedUpTo(now time.Time) time.Time {
+func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	recent := slices.Clone(o.all)
@@ -151,7 +151,7 @@ func (o *outages) ingestedUpTo(now time.Time) time.Time {
 // horizon returns the reference time for the age of a tenant's overdue evaluations. It is normally
 // now. From the start of a write outage until the groups have had time to catch up, the horizon
 // does not advance, so that waiting does not make evaluations too old to run.
-func (o *outages) horizon(tenantID string, now time.Time) time.Time {
+func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	if tenantID == o.exemptTenant {
 		return now
 	}
@@ -171,7 +171,7 @@ func (o *outages) horizon(tenantID string, now time.Time) time.Time {
 
 // assumeConfirmed sets the time up to which writes were accepted before this process started. It has
 // no effect after the first successful poll.
-func (o *outages) assumeConfirmed(t time.Time) {
+func (o *outageTracker) assumeConfirmed(t time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if !o.polled {
@@ -181,14 +181,14 @@ func (o *outages) assumeConfirmed(t time.Time) {
 
 // setIdle suspends or resumes the polling of distributors. idle must be true only if no tenant has
 // rules that could wait.
-func (o *outages) setIdle(idle bool) {
+func (o *outageTracker) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.idle = idle
 }
 
 // skipPoll reports whether polling is suspended. Outages are not detected across a suspension.
-func (o *outages) skipPoll() bool {
+func (o *outageTracker) skipPoll() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.idle {
@@ -199,7 +199,7 @@ func (o *outages) skipPoll() bool {
 
 // update applies the distributors' reports from a poll that started at now. It reports whether
 // rules may be waiting.
-func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting bool) {
+func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (waiting bool) {
 	var uptime time.Duration
 	for _, report := range reports {
 		uptime = max(uptime, report.Uptime)
@@ -229,7 +229,7 @@ func (o *outages) update(now time.Time, reports []writestatus.Report) (waiting b
 
 // updateUptime records a write outage of all tenants, unless a distributor has been up since the
 // last confirmation. uptime is the longest uptime of all distributors. The caller must hold o.mu.
-func (o *outages) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
+func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
 	o.all = dropExpired(o.all, now)
 	if o.down = uptime == 0; o.down {
 		return outage{}, false
@@ -245,7 +245,7 @@ func (o *outages) updateUptime(now time.Time, uptime time.Duration) (out outage,
 
 // updateTenants records the write outages of individual tenants, and returns the newly detected
 // outages by tenant ID. The caller must hold o.mu.
-func (o *outages) updateTenants(now time.Time, tenants map[string]writestatus.Tenant) map[string]outage {
+func (o *outageTracker) updateTenants(now time.Time, tenants map[string]writestatus.Tenant) map[string]outage {
 	o.tenants = tenants
 	added := map[string]outage{}
 	for id, t := range tenants {
@@ -278,7 +278,7 @@ func dropExpired(known []outage, now time.Time) []outage {
 	return slices.DeleteFunc(known, func(out outage) bool { return now.Sub(out.end) > writestatus.MaxWait+catchUpTime })
 }
 
-func (o *outages) setProgress(progress map[string]time.Time) {
+func (o *outageTracker) setProgress(progress map[string]time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.progress = progress
@@ -323,16 +323,16 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 // after that time. The result is zero for a new installation, because its first start is not the
 // end of an outage.
 func (r *Ruler) progressBeforeStart() time.Time {
-	others := r.cluster.EvaluatedUpTo()
+	peersUpTo := r.cluster.EvaluatedUpTo()
 	if !r.savedProgress.IsZero() {
-		return later(r.savedProgress, others)
+		return later(r.savedProgress, peersUpTo)
 	}
 
-	if others.IsZero() {
-		others = r.now().Add(-catchUpTime) // Groups start here if no progress is known.
+	if peersUpTo.IsZero() {
+		peersUpTo = r.now().Add(-catchUpTime) // Groups start here if no progress is known.
 	}
-	if created := r.cluster.CreatedAt(); created.IsZero() || others.Sub(created) < formingTime {
+	if created := r.cluster.CreatedAt(); created.IsZero() || peersUpTo.Sub(created) < clusterStartupTime {
 		return time.Time{}
 	}
-	return others
+	return peersUpTo
 }

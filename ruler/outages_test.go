@@ -149,7 +149,7 @@ func episodes(w *world) string {
 	lines := map[string]bool{}
 	for _, s := range w.sent {
 		switch {
-		case s.Labels.Get(labels.AlertName) == alarmName:
+		case s.Labels.Get(labels.AlertName) == lateAlertName:
 		case s.ResolvedAt.IsZero():
 			lines[fmt.Sprintln(s.Labels, "fired", s.FiredAt.Sub(w.start))] = true
 		default:
@@ -206,7 +206,7 @@ func withoutOutage(t *testing.T, end time.Duration) (samples, notifications stri
 				Name: def.Name, File: File(testTenant, def.Namespace), Interval: time.Duration(def.Interval),
 				QueryOffset: new(queryOffset), Rules: loaded, Opts: options,
 			})
-			first := slotsOf(g).first(time.UnixMilli(def.ChangedAt))
+			first := scheduleOf(g).first(time.UnixMilli(def.ChangedAt))
 			for slot := first; slot.Sub(w.start) < end+queryOffset; slot = slot.Add(g.Interval()) {
 				g.Eval(t.Context(), slot)
 			}
@@ -300,11 +300,11 @@ func TestOutageOnlyDelaysResults(t *testing.T) {
 					require.Empty(t, differences(wantSamples, samplesBefore(w, end)))
 					require.Equal(t, wantNotifications, episodes(w))
 					for _, m := range w.members {
-						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.givenUp))
+						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.missed))
 						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.waiting))
 					}
 					killed := strings.Contains(name, "killed")
-					require.Equal(t, killed, len(w.heard(alarmName)) == 0, "only an ongoing outage raises the alarm")
+					require.Equal(t, killed, len(w.heard(lateAlertName)) == 0, "only an ongoing outage raises the alarm")
 				})
 			})
 		}
@@ -331,7 +331,7 @@ func TestAbsentFiresWithinTheBoundIfTheClientStaysDown(t *testing.T) {
 				require.Len(t, silent, 1)
 				require.Greater(t, silent[0][0], recovery+maxIngestionWait-time.Minute)
 				for _, m := range w.members {
-					require.Zero(t, testutil.ToFloat64(m.ruler.metrics.givenUp))
+					require.Zero(t, testutil.ToFloat64(m.ruler.metrics.missed))
 				}
 				always := w.heard("Always")
 				require.Less(t, always[len(always)-1][0], recovery+time.Minute,
@@ -490,7 +490,7 @@ func TestLateGroupDoesNotLengthenARestart(t *testing.T) {
 		w.sleep(2 * time.Minute)
 		m.stop()
 		for _, s := range w.sent {
-			if s.at.After(restarted) && s.Labels.Get(labels.AlertName) != alarmName {
+			if s.at.After(restarted) && s.Labels.Get(labels.AlertName) != lateAlertName {
 				require.False(t, s.ResolvedAt.IsZero(), "%s fired again", s.Labels)
 			}
 		}

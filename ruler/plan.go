@@ -59,9 +59,9 @@ func (g *group) plan() (*evaluation, time.Time) {
 		g.summarize()
 		g.hold = s.hold
 		if g.waitsForBacklog() {
-			g.quietUntil = time.Time{}
-		} else if g.hold.reason != "" && now.Before(g.quietUntil) {
-			g.quietUntil = now.Add(maxQuiet)
+			g.suppressUntil = time.Time{}
+		} else if g.hold.reason != "" && now.Before(g.suppressUntil) {
+			g.suppressUntil = now.Add(maxNotifyDelay)
 		}
 
 		switch {
@@ -94,8 +94,8 @@ func (g *group) planTask(i int, s *scan) *evaluation {
 	if t.busy {
 		return nil
 	}
-	if slot, ok := g.runnableSlot(i, s); ok {
-		return g.begin(t, slot, s)
+	if evalTime, ok := g.runnableEvalTime(i, s); ok {
+		return g.begin(t, evalTime, s)
 	}
 
 	if t.unwrittenFrom.IsZero() || !s.changeAt.IsZero() {
@@ -112,20 +112,20 @@ func (g *group) planTask(i int, s *scan) *evaluation {
 
 // runnableEvalTime returns the next evaluation time of the task at index i, and whether that
 // evaluation can start now.
-func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
+func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 	t := g.tasks[i]
-	slot, due := g.nextSlot(t, s)
+	evalTime, due := g.nextEvalTime(t, s)
 	if !s.changeAt.IsZero() {
 		// A failing rule must not delay the next definition, which may fix the rule.
 		failing := t.retry.failures > 0 && !s.changeAt.After(s.now)
-		if g.definition.deleted || failing || !slot.Before(s.changeAt) {
-			return slot, false
+		if g.definition.deleted || failing || !evalTime.Before(s.changeAt) {
+			return evalTime, false
 		}
 	}
 
-	blocked, retryNow := g.checkInputs(i, slot)
+	blocked, retryNow := g.checkInputs(i, evalTime)
 	if blocked {
-		return slot, false
+		return evalTime, false
 	}
 	s.unfinished = true
 
@@ -134,46 +134,46 @@ func (g *group) runnableSlot(i int, s *scan) (slot time.Time, ok bool) {
 	}
 	if due.After(s.now) {
 		s.wakeAt(due)
-		return slot, false
+		return evalTime, false
 	}
 
 	if t.rule != nil {
 		inputs := func() []string { return g.inputGroups(t) }
-		if h := g.outages.check(g.tenant, slot, slot.Add(-g.rules.QueryOffset()), s.now, inputs); h.reason != "" {
+		if h := g.outages.check(g.tenant, evalTime, evalTime.Add(-g.rules.QueryOffset()), s.now, inputs); h.reason != "" {
 			s.hold = h
 			t.retry.paused = true // Waiting for ingestion must not make the rule count as broken.
 			s.wakeAt(s.now.Add(minStatusInterval))
-			return slot, false
+			return evalTime, false
 		}
 	}
 
 	if t.timeouts > 0 && g.busy >= maxWorkers-1 {
-		return slot, false // The rule may hang again, so it must leave a worker for the other rules.
+		return evalTime, false // The rule may hang again, so it must leave a worker for the other rules.
 	}
-	return slot, !t.throttled || !g.throttling
+	return evalTime, !t.throttled || !g.throttling
 }
 
 // nextEvalTime skips the evaluations of a task that are too old. It returns the task's next
 // evaluation time and the time at which that evaluation is due.
-func (g *group) nextSlot(t *task, s *scan) (slot, due time.Time) {
+func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	if g.definition.deleted {
 		// A renamed group may continue the series within two intervals. The stale markers are then dropped.
-		return g.definition.changed(), g.definition.changed().Add(2 * g.slots.interval)
+		return g.definition.changed(), g.definition.changed().Add(2 * g.schedule.interval)
 	}
 
-	oldest, reason := g.slots.oldest(s.horizon, false), cmp.Or(g.reason, g.hold.reason)
-	if slow := max(t.pace, g.pace) > g.slots.interval*9/10; slow {
-		oldest, reason = g.slots.oldest(s.now, true), "evaluations take about as long as the group's interval, or longer"
+	oldest, reason := g.schedule.oldest(s.horizon, false), cmp.Or(g.reason, g.hold.reason)
+	if slow := max(t.avgDuration, g.avgDuration) > g.schedule.interval*9/10; slow {
+		oldest, reason = g.schedule.oldest(s.now, true), "evaluations take about as long as the group's interval, or longer"
 	}
 
-	slot, skipped := g.slots.next(t.done, s.now, oldest)
+	evalTime, skipped := g.schedule.next(t.done, s.now, oldest)
 	if skipped > 0 {
-		g.recordSkipped(slot.Add(-time.Duration(skipped)*g.slots.interval), slot, reason)
+		g.recordSkipped(evalTime.Add(-time.Duration(skipped)*g.schedule.interval), evalTime, reason)
 	}
-	if skipped > 0 || slot.Before(t.done) {
-		t.done = slot
+	if skipped > 0 || evalTime.Before(t.done) {
+		t.done = evalTime
 	}
-	return slot, slot
+	return evalTime, evalTime
 }
 
 // checkInputs reports whether the task at index i must wait for another task before its evaluation
@@ -184,7 +184,7 @@ func (g *group) nextSlot(t *task, s *scan) (slot, due time.Time) {
 // cause. The task is then retried only right after the input has failed again, which retryNow
 // signals. Otherwise the task could be the first to succeed after the recovery, and would store
 // results computed without its input.
-func (g *group) checkInputs(i int, slot time.Time) (blocked, retryNow bool) {
+func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)
 	if t.readsAll {
@@ -197,9 +197,9 @@ func (g *group) checkInputs(i int, slot time.Time) (blocked, retryNow bool) {
 			j = int(t.inputs[k])
 		}
 		input := g.tasks[j]
-		next := g.slots.first(input.written())
+		next := g.schedule.first(input.written())
 		switch {
-		case j == i, next.After(slot), j > i && next.Equal(slot):
+		case j == i, next.After(evalTime), j > i && next.Equal(evalTime):
 		case !input.broken():
 			return true, false
 		case t.retry.failures == 0:
@@ -225,7 +225,7 @@ func (g *group) inputGroups(t *task) []string {
 }
 
 // begin marks a task as busy and returns its evaluation. The caller must pass the outcome to finish.
-func (g *group) begin(t *task, slot time.Time, s *scan) *evaluation {
+func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 	t.busy = true
 	g.busy++
 	g.throttling = g.throttling || t.throttled
@@ -234,14 +234,14 @@ func (g *group) begin(t *task, slot time.Time, s *scan) *evaluation {
 	}
 
 	return &evaluation{
-		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, slot: slot,
+		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, evalTime: evalTime,
 
-		offset:     g.rules.QueryOffset(),
-		deferWrite: t.writeRetry.next.After(s.now),
-		oldest:     g.slots.oldest(s.horizon, false),
-		quiet:      s.now.Before(g.quietUntil) && slot.Before(g.created) && !slot.Add(g.slots.interval).After(s.now),
-		repeated:   slot.Before(g.created) || t.retry.failures > 0 || t.writeRetry.failures > 0,
-		throttled:  t.throttled,
+		offset:         g.rules.QueryOffset(),
+		deferWrite:     t.writeRetry.next.After(s.now),
+		oldest:         g.schedule.oldest(s.horizon, false),
+		suppressNotify: s.now.Before(g.suppressUntil) && evalTime.Before(g.created) && !evalTime.Add(g.schedule.interval).After(s.now),
+		repeated:       evalTime.Before(g.created) || t.retry.failures > 0 || t.writeRetry.failures > 0,
+		throttled:      t.throttled,
 	}
 }
 
@@ -270,10 +270,10 @@ func (g *group) finish(e *evaluation, out outcome) {
 		g.stopped = g.stopped || len(g.changes) == 0
 	default:
 		t.retry, t.timeouts, t.throttled = backoff{}, 0, false
-		t.done, t.evaluated = e.slot.Add(1), e.slot
-		t.pace += (min(out.took, 2*g.slots.interval) - t.pace) / 8
+		t.done, t.evaluated = e.evalTime.Add(1), e.evalTime
+		t.avgDuration += (min(out.took, 2*g.schedule.interval) - t.avgDuration) / 8
 		if out.succeeded {
-			t.outdatedAt = later(now, e.slot.Add(g.slots.interval))
+			t.outdatedAt = later(now, e.evalTime.Add(g.schedule.interval))
 		}
 		g.took += out.took
 		if t.rule == nil && len(g.tasks) > 1 {
@@ -284,13 +284,13 @@ func (g *group) finish(e *evaluation, out outcome) {
 
 // finishWrite updates the task's write backoff according to the results that are still buffered.
 func (g *group) finishWrite(t *task, out outcome, now time.Time) {
-	g.metrics.givenUp.Add(float64(out.dropped))
+	g.metrics.missed.Add(float64(out.dropped))
 	t.unwrittenFrom = time.Time{}
 	if len(t.results.unwritten) == 0 {
 		t.writeRetry = backoff{}
 		return
 	}
-	t.unwrittenFrom = t.results.unwritten[0].slot
+	t.unwrittenFrom = t.results.unwritten[0].evalTime
 	if out.writeFailed {
 		g.metrics.retries.Inc()
 		t.writeRetry.fail(now)

@@ -120,9 +120,9 @@ func TestUnwrittenAlertStateIsBounded(t *testing.T) {
 		m := w.startMember("a", w.dir())
 		w.sleep(30 * time.Minute)
 		require.InDelta(t, 2*40, m.ruler.unwritten.add(testTenant, 0), 2, "two samples for each slot of 10 minutes")
-		require.Positive(t, testutil.ToFloat64(m.ruler.metrics.givenUp))
+		require.Positive(t, testutil.ToFloat64(m.ruler.metrics.missed))
 		m.stop()
-		require.Empty(t, m.ruler.unwritten.of)
+		require.Empty(t, m.ruler.unwritten.byTenant)
 	})
 }
 

@@ -17,12 +17,12 @@ const (
 	// longer.
 	resendDelay = time.Minute
 	// maxResendDuration bounds how long firing alerts are resent while their rule cannot be evaluated.
-	maxReminders = time.Hour
+	maxResendDuration = time.Hour
 	// lateAlertDelay is how long a rule group must be overdue before the tenant is alerted.
-	alarmAfter = 2 * resendDelay
+	lateAlertDelay = 2 * resendDelay
 
 	// lateAlertName is the name of the alert that reports a tenant's overdue rule groups.
-	alarmName = "DuramenRulesNotEvaluated"
+	lateAlertName = "DuramenRulesNotEvaluated"
 )
 
 // lateGroups summarizes the rule groups of one tenant that have been overdue for at least
@@ -39,11 +39,11 @@ type lateGroups struct {
 // One alert covers all groups of a tenant, because an outage would otherwise cause thousands of
 // notifications. Every ruler sends the same alert, so no single ruler can resolve it. The alert
 // expires once all rulers stop sending it.
-func (r *Ruler) remind(now time.Time) {
+func (r *Ruler) handleLateGroups(now time.Time) {
 	late := map[string]*lateGroups{}
 	for _, g := range r.groups {
 		g.logSkipped(now)
-		g.remind(now)
+		g.resendAlerts(now)
 		since, reason := g.lateSince(now)
 		if since.IsZero() {
 			continue
@@ -58,14 +58,14 @@ func (r *Ruler) remind(now time.Time) {
 		}
 	}
 
-	if now.Sub(r.alarmedAt) < resendDelay || len(late) == 0 {
+	if now.Sub(r.lateAlertSentAt) < resendDelay || len(late) == 0 {
 		return
 	}
-	r.alarmedAt = now
+	r.lateAlertSentAt = now
 	for tenantID, l := range late {
 		r.notifier.Notify(tenantID, "", &rules.Alert{
 			State: rules.StateFiring, ActiveAt: l.since, FiredAt: now, ValidUntil: now.Add(3 * resendDelay),
-			Labels: labels.FromStrings(labels.AlertName, alarmName, "tenant", tenantID),
+			Labels: labels.FromStrings(labels.AlertName, lateAlertName, "tenant", tenantID),
 			Annotations: labels.FromStrings("summary", "Rules cannot be evaluated",
 				"description", fmt.Sprintf("%d rule groups are late, such as %s", l.n, l.reason)),
 		})
@@ -78,24 +78,24 @@ func (r *Ruler) remind(now time.Time) {
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	since = g.at
+	since = g.evaluatedAt
 	if !g.evaluated.IsZero() {
-		since = later(since, g.slots.first(g.evaluated.Add(1))) // when the following evaluation was due
+		since = later(since, g.schedule.first(g.evaluated.Add(1))) // when the following evaluation was due
 	}
 	if g.hold.reason != "" {
 		now = g.hold.outageEnd
 	}
 
-	if g.definition.deleted || now.Sub(g.slots.first(g.done)) < resendDelay || now.Sub(since) < alarmAfter {
+	if g.definition.deleted || now.Sub(g.schedule.first(g.done)) < resendDelay || now.Sub(since) < lateAlertDelay {
 		return time.Time{}, ""
 	}
 	return since, fmt.Sprintf("%q in %q: %s", g.definition.Name, g.definition.Namespace,
-		cmp.Or(g.reason, g.hold.reason, notRun))
+		cmp.Or(g.reason, g.hold.reason, reasonNotRun))
 }
 
 // resendAlerts resends the firing alerts of rules that are failing or waiting. Alertmanager would
 // otherwise consider the alerts resolved after a few minutes.
-func (g *group) remind(now time.Time) {
+func (g *group) resendAlerts(now time.Time) {
 	outdated, until := g.outdatedRules(now)
 	for _, rule := range outdated {
 		firing := slices.DeleteFunc(rule.ActiveAlerts(), func(alert *rules.Alert) bool {
@@ -105,7 +105,7 @@ func (g *group) remind(now time.Time) {
 			alert.ValidUntil = until
 		}
 		if len(firing) > 0 {
-			g.metrics.reminds.Add(float64(len(firing)))
+			g.metrics.resentAlerts.Add(float64(len(firing)))
 			g.notifier.Notify(g.tenant, rule.Query().String(), firing...)
 		}
 	}
@@ -116,23 +116,23 @@ func (g *group) remind(now time.Time) {
 func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, until time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now.Sub(g.remindedAt) < resendDelay {
+	if now.Sub(g.resentAt) < resendDelay {
 		return nil, until
 	}
 
 	for _, t := range g.tasks {
 		rule, ok := t.rule.(*rules.AlertingRule)
 		age := now.Sub(t.outdatedAt)
-		if !ok || !rule.Restored() || age < 0 || age > maxReminders {
+		if !ok || !rule.Restored() || age < 0 || age > maxResendDuration {
 			continue
 		}
-		late := now.Sub(g.slots.first(t.done)) >= resendDelay && (age >= resendDelay || g.waitsForBacklog())
+		late := now.Sub(g.schedule.first(t.done)) >= resendDelay && (age >= resendDelay || g.waitsForBacklog())
 		// The alert generator specification forbids sending the alerts of a rule with duplicate label sets.
 		failing := rule.Health() == rules.HealthBad && !errors.Is(rule.LastError(), rules.ErrDuplicateAlertLabelSet)
 		if late || failing {
 			outdated = append(outdated, rule)
-			g.remindedAt = now
+			g.resentAt = now
 		}
 	}
-	return outdated, now.Add(4 * max(resendDelay, g.slots.interval))
+	return outdated, now.Add(4 * max(resendDelay, g.schedule.interval))
 }

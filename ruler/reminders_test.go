@@ -69,7 +69,7 @@ func TestAlertsFireOnWhileTheStoreIsAway(t *testing.T) {
 		always := w.heard("Always")
 		require.Len(t, always, 1, "it was never resolved")
 		require.Greater(t, always[0][1], 35*time.Minute)
-		alarm := w.heard(alarmName)
+		alarm := w.heard(lateAlertName)
 		require.Len(t, alarm, 1)
 		require.InDelta(t, (8 * time.Minute).Seconds(), alarm[0][0].Seconds(), 90)
 		require.InDelta(t, (32 * time.Minute).Seconds(), alarm[0][1].Seconds(), 90)
@@ -94,7 +94,7 @@ func TestOneAlarmForAllGroups(t *testing.T) {
 		defer w.mu.Unlock()
 		alarms := map[string]int{}
 		for _, s := range w.sent {
-			if s.Labels.Get(labels.AlertName) == alarmName {
+			if s.Labels.Get(labels.AlertName) == lateAlertName {
 				alarms[s.Labels.String()]++
 				require.Regexp(t, `^\d+ rule groups are late, such as "g\d+" in "ns": .*no quorum`, s.Annotations.Get("description"))
 			}

@@ -40,11 +40,11 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 		e.log.Warn("failed to restore alert state", "tenant", e.tenant, "alert", rule.Name(), "err", err)
 	}
 
-	slots, hold := slotsOf(e.group), rule.HoldDuration()
+	sched, hold := scheduleOf(e.group), rule.HoldDuration()
 	activeAt, firing := map[string]time.Time{}, map[string]bool{}
 	for key, s := range states {
 		s.t += e.offset.Milliseconds() // Convert the sample timestamp to the evaluation time.
-		activeAt[key] = s.activeAt(slots, e.slot.UnixMilli(), hold)
+		activeAt[key] = s.activeAt(sched, e.evalTime.UnixMilli(), hold)
 		if s.wasFiring(hold) {
 			firing[key] = true
 		}
@@ -59,20 +59,20 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 		} else {
 			alert.KeepFiringSince = time.Time{}
 		}
-		alert.State, alert.ActiveAt = rules.StatePending, e.slot
+		alert.State, alert.ActiveAt = rules.StatePending, e.evalTime
 		alert.FiredAt, alert.ResolvedAt = time.Time{}, time.Time{}
 		if since, ok := activeAt[key]; ok {
 			alert.ActiveAt = since
 		}
 		if _, ok := kept[key]; ok && err == nil {
-			alert.State, alert.FiredAt = rules.StateFiring, earlier(e.slot, slots.first(alert.ActiveAt.Add(hold)))
+			alert.State, alert.FiredAt = rules.StateFiring, earlier(e.evalTime, sched.first(alert.ActiveAt.Add(hold)))
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
 	rule.SetRestored(true)
-	return e.evaluate(ctx, e.slot)
+	return e.evaluate(ctx, e.evalTime)
 }
 
 // findKeptAlerts returns the alerts in wanted that are still firing, keyed by their labels. The
@@ -86,7 +86,7 @@ func (e *evaluation) findKeptAlerts(
 	ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool,
 ) (map[string]rules.Alert, error) {
 	found, deadline := map[string]rules.Alert{}, e.now().Add(e.queryTimeout())
-	for slot := e.slot; ; {
+	for evalTime := e.evalTime; ; {
 		rule.ForEachActiveAlert(func(alert *rules.Alert) {
 			key := alert.Labels.String()
 			if !wanted[key] {
@@ -95,18 +95,18 @@ func (e *evaluation) findKeptAlerts(
 			}
 			if _, ok := found[key]; !ok {
 				// Reset if the evaluation at e.evalTime returns the alert.
-				alert.KeepFiringSince = slot.Add(e.group.Interval())
+				alert.KeepFiringSince = evalTime.Add(e.group.Interval())
 				found[key] = *alert
 			}
 			// Keeps the alert during the earlier evaluations.
 			alert.State, alert.ActiveAt = rules.StateFiring, time.Time{}
 		})
 
-		if len(found) == len(wanted) || e.slot.Sub(slot) >= rule.KeepFiringFor() {
+		if len(found) == len(wanted) || e.evalTime.Sub(evalTime) >= rule.KeepFiringFor() {
 			return found, nil
 		}
-		slot = slot.Add(-e.group.Interval())
-		_, err := e.evaluate(ctx, slot)
+		evalTime = evalTime.Add(-e.group.Interval())
+		_, err := e.evaluate(ctx, evalTime)
 		switch {
 		case errkind.Of(err).Retry(), errors.Is(err, templates.ErrWatchAll):
 			return found, err
@@ -134,14 +134,14 @@ func (s alertState) wasFiring(hold time.Duration) bool {
 // activeAt returns the ActiveAt time of an alert that is restored from s at the time at, in
 // milliseconds. If evaluations were missed while the alert was pending, the gap does not count
 // toward the "for" duration hold.
-func (s alertState) activeAt(slots slots, at int64, hold time.Duration) time.Time {
+func (s alertState) activeAt(sched schedule, at int64, hold time.Duration) time.Time {
 	since := time.Unix(int64(s.since), 0).UTC()
-	if slot := slots.first(since); slot.Sub(since) < time.Second {
-		since = slot // Recover the subsecond precision that the sample lost.
+	if evalTime := sched.first(since); evalTime.Sub(since) < time.Second {
+		since = evalTime // Recover the subsecond precision that the sample lost.
 	}
 
 	missed := time.Duration(at-s.t) * time.Millisecond
-	if missed <= 2*slots.interval || s.wasFiring(hold) {
+	if missed <= 2*sched.interval || s.wasFiring(hold) {
 		return since // No evaluation was missed, allowing for a changed interval, or the alert was already firing.
 	}
 	return since.Add(missed)
@@ -149,7 +149,7 @@ func (s alertState) activeAt(slots slots, at int64, hold time.Duration) time.Tim
 
 // readStates returns the last stored state of each alert of rule, keyed by the alert's labels.
 func (e *evaluation) readStates(ctx context.Context, rule *rules.AlertingRule) (map[string]alertState, error) {
-	at := e.slot.Add(-e.offset).UnixMilli()
+	at := e.evalTime.Add(-e.offset).UnixMilli()
 	q, err := e.store.Queryable(e.tenant).Querier(at-outageTolerance.Milliseconds(), at)
 	if err != nil {
 		return nil, err

@@ -103,9 +103,9 @@ type Ruler struct {
 	savedProgress time.Time
 
 	// These fields are accessed only by the service's goroutine.
-	rules     map[string]*tenantRules // by tenant
-	announced announced
-	alarmedAt time.Time // when the alert lateAlertName was last sent
+	rules           map[string]*tenantRules // by tenant
+	announced       announcedProgress
+	lateAlertSentAt time.Time // when the alert lateAlertName was last sent
 
 	mu     sync.Mutex
 	groups map[string]*group // by groupKey
@@ -121,11 +121,11 @@ type deps struct {
 	now      func() time.Time
 	log      *slog.Logger
 	metrics  *metrics
-	outages  *outages
+	outages  *outageTracker
 
 	// evalLimiter limits the number of concurrent rule evaluations, and throttledLimiter does the
 	// same for throttled rules. Both share their capacity fairly between tenants.
-	permits, throttledPermits *admission.Semaphore
+	evalLimiter, throttledLimiter *admission.Semaphore
 
 	alerts    *tenantCounts // number of alerts, including recently resolved alerts
 	unwritten *tenantCounts // samples in results.unwritten
@@ -167,17 +167,17 @@ func New(
 	return &Ruler{
 		deps: &deps{
 			cfg: cfg, store: store, notifier: notifier, limits: limits, now: now, log: log, metrics: newMetrics(reg),
-			permits: admission.New(admission.Config{
+			evalLimiter: admission.New(admission.Config{
 				Capacity: maxEvaluations, Reserve: reservedEvaluations,
 				LeastHeldFirst: true,
 			}),
-			throttledPermits: admission.New(admission.Config{Capacity: maxThrottled, Reserve: 1, LeastHeldFirst: true}),
-			outages: &outages{
+			throttledLimiter: admission.New(admission.Config{Capacity: maxThrottled, Reserve: 1, LeastHeldFirst: true}),
+			outages: &outageTracker{
 				exemptTenant: cfg.SelfMonitoringTenant, log: log,
 				byTenant: map[string][]outage{},
 			},
-			alerts:      &tenantCounts{most: maxAlerts, of: map[string]int{}},
-			unwritten:   &tenantCounts{most: maxUnwritten, of: map[string]int{}},
+			alerts:      &tenantCounts{limit: maxAlerts, byTenant: map[string]int{}},
+			unwritten:   &tenantCounts{limit: maxUnwritten, byTenant: map[string]int{}},
 			externalURL: sync.OnceValue(cfg.externalURL),
 			libraryLog:  slog.New(slog.DiscardHandler), libraryMetrics: newLibraryMetrics(),
 		},

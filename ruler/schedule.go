@@ -5,12 +5,12 @@ import "time"
 const (
 	// A rule group may lag by catchUpTime or by catchUpIntervals intervals, whichever is longer.
 	// Older evaluations are skipped. A write outage extends this window; see outageTracker.horizon.
-	catchUpTime  = 10 * time.Minute
-	catchUpSlots = 10
+	catchUpTime      = 10 * time.Minute
+	catchUpIntervals = 10
 	// slowCatchUpIntervals is the maximum lag, in intervals, of a rule group whose evaluation takes
 	// about as long as its interval or longer. Such a group can never catch up, so a longer backlog
 	// would delay its alerts permanently.
-	catchUpSlotsOfSlow = 2
+	slowCatchUpIntervals = 2
 	// minInterval is the shortest evaluation interval. It prevents a rule group from being
 	// evaluated continuously.
 	minInterval = time.Second
@@ -18,10 +18,10 @@ const (
 
 // schedule defines the evaluation times of a rule group. There is one evaluation per interval, at
 // the offset phase within the interval. All rulers compute the same schedule for a group.
-type slots struct{ interval, phase time.Duration }
+type schedule struct{ interval, phase time.Duration }
 
 // last returns the latest evaluation time that is not after t.
-func (s slots) last(t time.Time) time.Time {
+func (s schedule) last(t time.Time) time.Time {
 	since := (t.UnixNano() - int64(s.phase)) % int64(s.interval)
 	if since < 0 {
 		since += int64(s.interval)
@@ -30,28 +30,28 @@ func (s slots) last(t time.Time) time.Time {
 }
 
 // first returns the earliest evaluation time that is not before t.
-func (s slots) first(t time.Time) time.Time { return s.last(t.Add(s.interval - 1)) }
+func (s schedule) first(t time.Time) time.Time { return s.last(t.Add(s.interval - 1)) }
 
 // oldest returns the earliest evaluation time that is still within the catch-up window at now. slow
 // selects the shorter window for groups that cannot keep up with their interval.
-func (s slots) oldest(now time.Time, slow bool) time.Time {
+func (s schedule) oldest(now time.Time, slow bool) time.Time {
 	if slow {
-		return s.first(now.Add(-catchUpSlotsOfSlow * s.interval))
+		return s.first(now.Add(-slowCatchUpIntervals * s.interval))
 	}
-	return s.first(now.Add(-max(catchUpTime, catchUpSlots*s.interval)))
+	return s.first(now.Add(-max(catchUpTime, catchUpIntervals*s.interval)))
 }
 
 // next returns the next evaluation time, given that all evaluations before done are complete. It
 // also returns the number of evaluations that are skipped because they are before oldest.
-func (s slots) next(done, now, oldest time.Time) (slot time.Time, givenUp int) {
-	slot = s.first(done)
-	if slot.After(now.Add(s.interval)) {
-		slot = s.first(now) // done was recorded while the clock was ahead.
+func (s schedule) next(done, now, oldest time.Time) (evalTime time.Time, skipped int) {
+	evalTime = s.first(done)
+	if evalTime.After(now.Add(s.interval)) {
+		evalTime = s.first(now) // done was recorded while the clock was ahead.
 	}
-	if slot.Before(oldest) {
-		return oldest, int(oldest.Sub(slot) / s.interval)
+	if evalTime.Before(oldest) {
+		return oldest, int(oldest.Sub(evalTime) / s.interval)
 	}
-	return slot, 0
+	return evalTime, 0
 }
 
 // takeOver returns the evaluation time at which a ruler resumes a rule group after a change of
@@ -62,7 +62,7 @@ func (s slots) next(done, now, oldest time.Time) (slot time.Time, givenUp int) {
 //
 // The ruler resumes by repeating the last completed evaluation. The duplicate samples are dropped,
 // but the repetition restores the group's set of series and alerts.
-func (s slots) takeOver(done, changed, now, oldest time.Time) (first time.Time, givenUp int) {
+func (s schedule) takeOver(done, changed, now, oldest time.Time) (first time.Time, skipped int) {
 	if done.After(now) {
 		done = now // done was recorded by a clock that was ahead.
 	}
@@ -71,10 +71,10 @@ func (s slots) takeOver(done, changed, now, oldest time.Time) (first time.Time, 
 	if !done.IsZero() {
 		first = s.last(done.Add(-1))
 		if missed := s.first(later(done, changed)); missed.Before(oldest) {
-			givenUp = int(oldest.Sub(missed) / s.interval)
+			skipped = int(oldest.Sub(missed) / s.interval)
 		}
 	}
-	return s.first(later(first, later(oldest, changed))), givenUp
+	return s.first(later(first, later(oldest, changed))), skipped
 }
 
 func later(a, b time.Time) time.Time {

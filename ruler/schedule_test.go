@@ -14,7 +14,7 @@ import (
 // noon is a slot of everyMinute.
 var noon = time.Date(2026, 3, 1, 12, 0, 7, 0, time.UTC)
 
-func everyMinute() slots { return slots{time.Minute, 7 * time.Second} }
+func everyMinute() schedule { return schedule{time.Minute, 7 * time.Second} }
 
 func TestNextSlot(t *testing.T) {
 	for _, c := range []struct {
@@ -82,7 +82,7 @@ func TestSlotsAreThoseOfTheLibrary(t *testing.T) {
 		group := rules.NewGroup(rules.GroupOptions{
 			Name: string(rune('a' + random.IntN(26))), File: "f", Interval: interval, Opts: &rules.ManagerOptions{Metrics: newLibraryMetrics()},
 		})
-		s, now := slotsOf(group), noon.Add(time.Duration(random.Int64N(int64(24*time.Hour))))
+		s, now := scheduleOf(group), noon.Add(time.Duration(random.Int64N(int64(24*time.Hour))))
 		require.Equal(t, group.EvalTimestamp(now.UnixNano()), s.last(now))
 
 		done := now
@@ -91,7 +91,7 @@ func TestSlotsAreThoseOfTheLibrary(t *testing.T) {
 			require.False(t, slot.Before(done))
 			require.Equal(t, slot, group.EvalTimestamp(slot.UnixNano()))
 			require.Equal(t, slot, s.first(done).Add(time.Duration(givenUp)*interval))
-			require.LessOrEqual(t, now.Sub(slot), max(catchUpTime, catchUpSlots*interval))
+			require.LessOrEqual(t, now.Sub(slot), max(catchUpTime, catchUpIntervals*interval))
 			done, now = slot.Add(1), later(now, slot).Add(time.Duration(random.Int64N(int64(3*interval))))
 		}
 	}

@@ -24,7 +24,7 @@ const (
 	throttleAfter = 3
 	// maxBackoff is the longest delay between two attempts to evaluate a rule or to write its
 	// results.
-	longestPause = 30 * time.Second
+	maxBackoff = 30 * time.Second
 )
 
 // task is one rule of a group, with its own position in the schedule. A task without a rule only
@@ -49,8 +49,8 @@ type taskState struct {
 	done      time.Time // all evaluations before this time are complete or skipped
 	evaluated time.Time // last evaluation time that was run, even if the rule was invalid
 	// outdatedAt is when the evaluation after the last successful one was due.
-	outdatedAt time.Time
-	pace       time.Duration // moving average of the evaluation duration
+	outdatedAt  time.Time
+	avgDuration time.Duration // moving average of the evaluation duration
 
 	busy   bool
 	cancel context.CancelFunc // cancels the running evaluation
@@ -77,8 +77,8 @@ type results struct {
 
 // batch holds the samples of one evaluation.
 type batch struct {
-	slot    time.Time
-	samples promql.Vector
+	evalTime time.Time
+	samples  promql.Vector
 }
 
 // broken reports whether the rule has failed for so long that other rules must not wait for it.
@@ -113,7 +113,7 @@ func (b *backoff) fail(now time.Time) {
 	}
 	b.paused = false
 
-	longest := min(time.Second<<min(b.failures, 5), longestPause)
+	longest := min(time.Second<<min(b.failures, 5), maxBackoff)
 	b.failures++
 	b.last, b.next = now, now.Add(longest/2+rand.N(longest/2))
 }

@@ -60,7 +60,7 @@ func (g *group) work(ctx context.Context) (last bool) {
 		evalCtx, cancel := context.WithCancel(ctx)
 		e.task.cancel = cancel
 		g.mu.Unlock()
-		out := g.runWithPermit(evalCtx, e)
+		out := g.acquireAndRun(evalCtx, e)
 		cancel()
 		g.mu.Lock()
 		g.finish(e, out)
@@ -81,14 +81,14 @@ func (g *group) work(ctx context.Context) (last bool) {
 }
 
 // acquireAndRun waits until the ruler's concurrency limit admits the evaluation, and then runs it.
-func (g *group) runWithPermit(ctx context.Context, e *evaluation) outcome {
-	permits := g.permits
+func (g *group) acquireAndRun(ctx context.Context, e *evaluation) outcome {
+	limiter := g.evalLimiter
 	if e.throttled {
-		permits = g.throttledPermits
+		limiter = g.throttledLimiter
 		g.armHandOff() // A throttled rule may wait for a long time, and must not delay the other rules.
 	}
 
-	release, err := permits.Acquire(ctx, admission.Request{Tenant: g.tenant})
+	release, err := limiter.Acquire(ctx, admission.Request{Tenant: g.tenant})
 	if err != nil {
 		return outcome{retry: err}
 	}

@@ -179,7 +179,7 @@ func (w *world) startMember(name, dir string) *member {
 	}}
 	m.ruler, err = New(cfg, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(w.t, err)
-	m.ruler.alerts.most = cmp.Or(w.maxAlerts, maxAlerts)
+	m.ruler.alerts.limit = cmp.Or(w.maxAlerts, maxAlerts)
 	m.service = m.ruler.Service()
 	w.mu.Lock()
 	if i := slices.IndexFunc(w.members, func(old *member) bool { return old.name == name }); i >= 0 {
