@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Alerts whose labels change all the time are not kept for the minutes in which Prometheus would repeat that they are resolved.
+// Prometheus keeps resolved alerts for 15 minutes to resend them. Alerts whose labels change on
+// every evaluation must be removed sooner.
 func TestResolvedAlertsDoNotPileUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -37,7 +38,8 @@ func TestResolvedAlertsDoNotPileUp(t *testing.T) {
 	})
 }
 
-// The alerts of a tenant are bounded over all its rules. Those that are there go on.
+// The alert limit applies to the sum over all rules of a tenant. Existing alerts are not affected
+// when it is reached.
 func TestAlertsOfATenantAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)

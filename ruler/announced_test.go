@@ -8,13 +8,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRestartsHoldNothingForEver: a process that is killed each minute tells the others of no older time each time.
+// If a ruler is killed every minute, its announced progress must not fall further behind with each
+// restart.
 func TestRestartsHoldNothingForEver(t *testing.T) {
 	dir, now := t.TempDir(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	for range 60 {
 		var a announcedProgress
 		require.NoError(t, a.load(dir, now, slog.New(slog.DiscardHandler)))
-		now = now.Add(time.Minute) // it has caught up
+		now = now.Add(time.Minute) // The ruler has caught up.
 		a.previous.Until = earlier(a.previous.Until, now.Add(holdTime))
 		a.ownUpTo, a.upTo = now, a.applyHolds(now, now)
 		require.NoError(t, a.save(dir))

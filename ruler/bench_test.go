@@ -24,13 +24,14 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// emptyWorld has rules of many tenants, as JSON until they are asked for, and a store that knows one series for each query.
+// stubBackend implements all dependencies of a Ruler. It holds the rules of many tenants as JSON
+// until Sets is called, and returns at most one series per query.
 type emptyWorld struct {
 	stored [][]byte
 	sets   map[string]*rulestore.Set
 }
 
-// Queryable implements Store: no alert was active before.
+// Queryable implements Store. It returns no stored alert state.
 func (w *emptyWorld) Queryable(string) storage.Queryable {
 	return storage.QueryableFunc(func(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil })
 }
@@ -60,12 +61,13 @@ func (w *emptyWorld) CreatedAt() time.Time                               { retur
 func (w *emptyWorld) ExternalLabels(string) labels.Labels                { return labels.EmptyLabels() }
 func (w *emptyWorld) GroupProgress(context.Context) map[string]time.Time { return nil }
 
-// WriteStatus implements Cluster: there never was an outage.
+// WriteStatus implements Cluster. It never reports an outage.
 func (w *emptyWorld) WriteStatus(context.Context, bool) []writestatus.Report {
 	return []writestatus.Report{{Uptime: math.MaxInt64}}
 }
 
-// QueryRule implements Store. A tenth of the alerts is active, and each other rule has a result.
+// QueryRule implements Store. It returns one series for every recording rule and for a tenth of the
+// alerting rules.
 func (w *emptyWorld) QueryRule(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
 	if rules.FromOriginContext(ctx).Kind == rules.KindAlerting && !strings.Contains(expr, `7",tenant=`) {
 		return nil, nil
@@ -76,7 +78,7 @@ func (w *emptyWorld) QueryRule(ctx context.Context, _, expr string, at time.Time
 // Appender implements storage.Appendable.
 func (w *emptyWorld) Appender(context.Context) storage.Appender { return dropped{} }
 
-// dropped takes results and forgets them.
+// discardAppender is a storage.Appender that discards all samples.
 type dropped struct{ storage.Appender }
 
 func (dropped) SetOptions(*storage.AppendOptions) {}
@@ -85,7 +87,8 @@ func (dropped) Append(storage.SeriesRef, labels.Labels, int64, float64) (storage
 	return 0, nil
 }
 
-// newEmptyWorld has 100 tenants with the given number of groups in all, of 10 rules each, one of four an alert.
+// newStubBackend returns a backend with the given total number of rule groups, spread over 100
+// tenants. Each group has 10 rules, and every fourth rule is an alerting rule.
 func newEmptyWorld(tb testing.TB, groups int) *emptyWorld {
 	w := &emptyWorld{sets: map[string]*rulestore.Set{}}
 	for t := range 100 {
@@ -113,9 +116,10 @@ func newEmptyWorld(tb testing.TB, groups int) *emptyWorld {
 	return w
 }
 
-// BenchmarkStart starts a ruler with 10,000 groups of 10 rules. It reports the time and the CPU until all have
-// evaluated the slot that was missed meanwhile, the definitions read and the slot before it evaluated again; and the memory after that, of
-// the whole process with the definitions.
+// BenchmarkStart starts a ruler with 10,000 groups of 10 rules. It reports the wall time and CPU
+// time until all groups have caught up. That includes reading the definitions, repeating the last
+// completed evaluation and running one missed evaluation. It also reports the memory usage of the
+// whole process afterwards, including the definitions.
 func BenchmarkStart(b *testing.B) {
 	for range b.N {
 		took, cpu, heap, stacks := measureStart(b, 10_000)
@@ -126,7 +130,8 @@ func BenchmarkStart(b *testing.B) {
 	}
 }
 
-// TestMemoryOfGroups is a tenth of BenchmarkStart, with a bound.
+// TestMemoryPerGroup checks the memory usage per rule group, with a tenth of the groups of
+// BenchmarkStart.
 func TestMemoryOfGroups(t *testing.T) {
 	const groups = 1000
 	_, _, heap, stacks := measureStart(t, groups)
@@ -145,13 +150,13 @@ func measureStart(tb testing.TB, groups int) (seconds, cpu, heap, stacks float64
 	require.Eventually(tb, func() bool { return r.caughtUp(groups) }, 5*time.Minute, 10*time.Millisecond)
 	seconds, cpu = time.Since(start).Seconds(), cputime.Used().Seconds()-cpu
 	runtime.GC()
-	runtime.GC() // the first one leaves what pools hold
+	runtime.GC() // The first collection does not free objects in sync.Pools.
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	return seconds, cpu, float64(memory.HeapAlloc), float64(memory.StackInuse)
 }
 
-// caughtUp reports whether there are so many groups, and none has a slot to evaluate.
+// caughtUp reports whether the ruler runs the given number of groups and no evaluation is due.
 func (r *Ruler) caughtUp(groups int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

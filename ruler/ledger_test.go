@@ -14,10 +14,12 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// phase is a part of the story: first the rules change, then something goes wrong, or nothing does.
+// phase is the duration of one phase of the ledger scenario. Each phase changes the rules and then
+// may inject a failure.
 const phase = 10 * time.Minute
 
-// ledgerGroups are the rules of a phase: one group changes its rules, one its interval, one comes and one goes.
+// ledgerGroups returns the rule groups of the given phase. Three groups never change, one changes
+// its rules, one changes its interval, and one is replaced by a new group every other phase.
 func ledgerGroups(w *world, number int) []rulestore.Group {
 	at := w.start.Add(time.Duration(number) * phase)
 	steady := []rulestore.Group{
@@ -30,7 +32,8 @@ func ledgerGroups(w *world, number int) []rulestore.Group {
 	return append(steady, changing, pace, passing)
 }
 
-// ledgerStory lets rulers die, come back with and without what was on their disk, come new, and lose the store.
+// ledgerScenario returns a scenario that injects one random failure per phase. Rulers are killed or
+// stopped and restart with or without their disk, and the store becomes unavailable.
 func ledgerStory(t *testing.T, random *rand.Rand, phases int) func(w *world) {
 	return func(w *world) {
 		dirs := map[string]string{"a": w.dir(), "b": w.dir(), "c": w.dir()}
@@ -43,7 +46,9 @@ func ledgerStory(t *testing.T, random *rand.Rand, phases int) func(w *world) {
 			w.sleep(time.Until(w.start.Add(time.Duration(number) * phase)))
 			w.define(ledgerGroups(w, number)...)
 			if number%2 == 0 {
-				w.sleep(20 * time.Second) // a group was deleted: who dies now does not end its series
+				// A group was deleted. A ruler that is killed before this wait ends would not write
+				// the stale markers.
+				w.sleep(20 * time.Second)
 			}
 			w.sleep(time.Second + upTo(time.Minute))
 			name := string(rune('a' + random.IntN(3)))
@@ -51,24 +56,24 @@ func ledgerStory(t *testing.T, random *rand.Rand, phases int) func(w *world) {
 			event := random.IntN(5)
 			t.Logf("%s: event %d at %s", time.Since(w.start), event, name)
 			switch event {
-			case 0: // dies, and is back soon
+			case 0: // A ruler is killed and restarts quickly.
 				m.kill()
 				w.sleep(upTo(time.Minute))
 				w.startMember(name, dirs[name])
-			case 1: // dies with its disk
+			case 1: // A ruler is killed and loses its disk.
 				m.kill()
 				w.sleep(upTo(3 * time.Minute))
 				dirs[name] = w.dir()
 				w.startMember(name, dirs[name])
-			case 2: // stops in order
+			case 2: // A ruler stops gracefully.
 				m.stop()
 				w.sleep(upTo(2 * time.Minute))
 				w.startMember(name, dirs[name])
-			case 3: // the store is away
+			case 3: // The store is unavailable.
 				w.setAway(true)
 				w.sleep(upTo(5 * time.Minute))
 				w.setAway(false)
-			case 4: // the store is away, and meanwhile a ruler dies
+			case 4: // A ruler is killed while the store is unavailable.
 				w.setAway(true)
 				w.sleep(upTo(2 * time.Minute))
 				m.kill()
@@ -80,11 +85,12 @@ func ledgerStory(t *testing.T, random *rand.Rand, phases int) func(w *world) {
 		}
 		w.sleep(time.Until(w.start.Add(time.Duration(phases) * phase)))
 		w.define()
-		w.sleep(8 * time.Minute) // the series of deleted groups end
+		w.sleep(8 * time.Minute) // Wait for the stale markers of the deleted groups.
 	}
 }
 
-// Whatever happens to rulers and store, the samples are those of one ruler to which nothing happens: each slot of each group once.
+// Despite ruler and store failures, the stored samples must equal the samples of a single ruler
+// without failures. Each evaluation of each group is stored exactly once.
 func TestLedger(t *testing.T) {
 	const phases = 5
 	want := inWorld(t, func(w *world) {
@@ -106,7 +112,8 @@ func TestLedger(t *testing.T) {
 	}
 }
 
-// requireEverySlot counts the samples of a rule that always has a result: one for each slot, and the end of the series.
+// requireEveryEvaluation checks the samples of a rule that always has a result. There must be one
+// sample per evaluation, plus the final stale marker.
 func requireEverySlot(w *world, group string, interval, during time.Duration) {
 	w.t.Helper()
 	name := fmt.Sprintf(`{__name__="evaluated:time", group="%s"}`, group)

@@ -32,10 +32,10 @@ const (
 	outageStart = 6 * time.Minute
 )
 
-// testDistributor is the write path of a world. The world's mutex guards it.
+// testDistributor simulates the write path of a testEnv. It is guarded by testEnv.mu.
 type testDistributor struct {
 	upSince time.Time // zero while the process is down
-	failing bool      // it responds with 503
+	failing bool      // writes fail with status 503
 	tracker *writestatus.Tracker
 }
 
@@ -80,8 +80,8 @@ func (m *member) GroupProgress(context.Context) map[string]time.Time {
 	return progress
 }
 
-// scrape appends the sample of one client at a time. The level is high before and into the outage, twice
-// within it, and from its end on.
+// scrape appends one sample of the series "level" for a client. The level is high from before the
+// outage into its first minute, twice during the outage, and from its end on.
 func (w *world) scrape(client string, at time.Time) {
 	level := 0.
 	if minute := int(at.Sub(w.start).Minutes()); slices.Contains([]int{3, 4, 5, 6, 8, 9, 11, 12}, minute) ||
@@ -94,8 +94,9 @@ func (w *world) scrape(client string, at time.Time) {
 	require.NoError(w.t, app.Commit())
 }
 
-// startClient starts a remote-write client that runs until the time end of the world. It retries after
-// backoff, and sends its backlog at five times the real speed.
+// startClient starts a simulated remote-write client that runs until end has elapsed since the
+// start of the test. The client retries after backoff, and sends its backlog at five times the real
+// speed.
 func (w *world) startClient(name string, backoff, end time.Duration) {
 	ctx, cancel := context.WithDeadline(w.t.Context(), w.start.Add(end))
 	go func() {
@@ -116,8 +117,9 @@ func (w *world) startClient(name string, backoff, end time.Duration) {
 	}()
 }
 
-// outageGroups has alerts that missing samples would fire or resolve, and a chain of groups. The first
-// group is the slowest, so the others would overtake it in a replay.
+// outageGroups returns a chain of dependent rule groups, with alerts that missing samples would
+// wrongly fire or resolve. The first group is the slowest, so the later groups would overtake it in
+// a replay.
 func outageGroups(w *world) []rulestore.Group {
 	group := func(name string, rules ...rulefmt.Rule) rulestore.Group {
 		return rulestore.Group{Namespace: "ns", ChangedAt: time.Now().UnixMilli(), RuleGroup: rulefmt.RuleGroup{
@@ -142,7 +144,8 @@ func outageGroups(w *world) []rulestore.Group {
 	}
 }
 
-// episodes returns one line for each distinct notification, without the time at which it was sent.
+// distinctNotifications returns one line for each distinct notification, without the time at which
+// it was sent.
 func episodes(w *world) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -159,7 +162,7 @@ func episodes(w *world) string {
 	return strings.Join(slices.Sorted(maps.Keys(lines)), "")
 }
 
-// samplesBefore returns the lines of world.results that are older than end.
+// samplesBefore returns the lines of testEnv.results whose timestamps are before end.
 func samplesBefore(w *world, end time.Duration) string {
 	var kept strings.Builder
 	for line := range strings.Lines(w.results()) {
@@ -173,7 +176,8 @@ func samplesBefore(w *world, end time.Duration) string {
 	return kept.String()
 }
 
-// withoutOutage returns the samples and notifications of Prometheus' own rule groups up to the time end.
+// withoutOutage returns the expected samples and notifications up to end. It computes them with
+// Prometheus' own rule groups and without an outage.
 func withoutOutage(t *testing.T, end time.Duration) (samples, notifications string) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -216,7 +220,8 @@ func withoutOutage(t *testing.T, end time.Duration) (samples, notifications stri
 	return samples, notifications
 }
 
-// outageKinds start an outage, and return the function that ends it.
+// outageKinds returns functions that each start one kind of write outage and return a function that
+// ends it.
 func outageKinds() map[string]func(w *world) (restore func()) {
 	return map[string]func(w *world) func(){
 		"all processes are killed": func(w *world) func() {
@@ -349,7 +354,7 @@ func TestNoWaitWithoutAnOutage(t *testing.T) {
 		m := w.startMember("a", w.dir())
 		w.sleep(outageStart)
 
-		// The client dies and the ruler restarts, but writes are possible all the time.
+		// The client stops and the ruler restarts, but writes are accepted throughout.
 		m.stop()
 		w.sleep(time.Minute)
 		w.startMember("a", m.dir)
@@ -416,7 +421,8 @@ func TestNewServerDoesNotEvaluateThePast(t *testing.T) {
 	})
 }
 
-// A ruler without a disk cannot tell a recent restart of the distributor from the end of an outage.
+// A ruler that has lost its disk cannot distinguish a recent distributor restart from the end of an
+// outage.
 func TestRepeatedEvaluationsStayQuietAfterAWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)

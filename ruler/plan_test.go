@@ -17,14 +17,15 @@ import (
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// groupOf returns a group with an interval of 15 seconds that is defined from now on.
+// groupOf returns a rule group with an interval of 15 seconds that is effective from now.
 func groupOf(rules ...rulefmt.Rule) rulestore.Group {
 	return rulestore.Group{Namespace: "ns", ChangedAt: time.Now().UnixMilli(), RuleGroup: rulefmt.RuleGroup{
 		Name: "g", Interval: model.Duration(15 * time.Second), Rules: rules,
 	}}
 }
 
-// firesAfter returns an alert whose condition holds from the time d of the world on.
+// firesAfter returns an alerting rule whose condition is true once d has elapsed since the start of
+// the test.
 func firesAfter(w *world, d time.Duration) rulefmt.Rule {
 	return rulefmt.Rule{Alert: "Late", Expr: fmt.Sprintf("vector(time()) >= %d", w.start.Add(d-queryOffset).Unix())}
 }
@@ -137,7 +138,8 @@ func TestDiscardedResultsMakeTheRuleUnhealthy(t *testing.T) {
 		require.Equal(t, []string{"ok", "err"}, []string{state.Rules[0].Health, state.Rules[1].Health})
 		require.Positive(t, testutil.ToFloat64(m.ruler.metrics.discarded))
 
-		// Right after a slot, a ruler without a disk takes over and repeats all evaluations.
+		// Right after an evaluation, a ruler without saved progress takes over and repeats all
+		// evaluations.
 		w.sleep(time.Until(state.EvaluatedUpTo.Add(16 * time.Second)))
 		m.kill()
 		m = w.startMember("a", w.dir())
@@ -223,7 +225,8 @@ func TestManyHangingRulesLeaveAWorkerFree(t *testing.T) {
 		w.sleep(3*minQueryTimeout + 30*time.Second)
 		require.Len(t, w.heard("Late"), 1)
 
-		// The last rule must count as broken before the evaluations of its reader are too old.
+		// The last rule must count as broken before the evaluations of the dependent rule are too
+		// old.
 		w.sleep(time.Until(w.start.Add(catchUpTime)))
 		require.Contains(t, w.results(), `__name__="reader"`)
 	})

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// heard is what an Alertmanager makes of the alerts of a name: from when to when they fire.
+// firingSpans returns the periods in which an Alertmanager would consider the named alert firing,
+// relative to the start of the test.
 func (w *world) heard(name string) (spans [][2]time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -37,7 +38,7 @@ func (w *world) heard(name string) (spans [][2]time.Duration) {
 	return spans
 }
 
-// alwaysGroup has an alert that fires all the time.
+// alwaysGroup returns a rule group with one alert that always fires.
 func alwaysGroup(w *world) rulestore.Group {
 	return rulestore.Group{Namespace: "ns", ChangedAt: w.start.UnixMilli(), RuleGroup: rulefmt.RuleGroup{
 		Name: "always", Rules: []rulefmt.Rule{{Alert: "Always", Expr: "vector(1)"}},
@@ -76,7 +77,7 @@ func TestAlertsFireOnWhileTheStoreIsAway(t *testing.T) {
 	})
 }
 
-// An outage is one message for a tenant, however many groups it has.
+// An outage must cause one alert per tenant, regardless of the number of rule groups.
 func TestOneAlarmForAllGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -103,7 +104,7 @@ func TestOneAlarmForAllGroups(t *testing.T) {
 	})
 }
 
-// Alerts of an outage without end are left to go out after an hour.
+// During a permanent outage, firing alerts are resent for one hour and then expire.
 func TestRemindersEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -118,7 +119,7 @@ func TestRemindersEnd(t *testing.T) {
 	})
 }
 
-// A new owner evaluates old slots, too. What fired then and is over is not said again.
+// A new owner replays old evaluations. It must not send an alert as firing that has resolved since.
 func TestTakeoverSaysNothingOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -130,7 +131,7 @@ func TestTakeoverSaysNothingOld(t *testing.T) {
 		require.Len(t, w.heard("Always"), 1)
 		w.member("a").kill()
 		before := len(w.sent)
-		w.startMember("a", w.dir()) // without its disk, so that it begins ten minutes ago
+		w.startMember("a", w.dir()) // Without saved progress, the ruler starts ten minutes in the past.
 		w.sleep(5 * time.Minute)
 		for _, s := range w.sent[before:] {
 			require.False(t, s.ResolvedAt.IsZero(), "sent at %s", s.at)
@@ -139,7 +140,7 @@ func TestTakeoverSaysNothingOld(t *testing.T) {
 	})
 }
 
-// A rule that cannot be evaluated does not say that all is well.
+// An evaluation error must not resolve the rule's firing alerts.
 func TestAlertsOfARuleThatFailsFireOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)

@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// noon is a slot of everyMinute.
+// noon is an evaluation time of the everyMinute schedule.
 var noon = time.Date(2026, 3, 1, 12, 0, 7, 0, time.UTC)
 
 func everyMinute() schedule { return schedule{time.Minute, 7 * time.Second} }
@@ -46,7 +46,7 @@ func TestTakeOver(t *testing.T) {
 	never := -1000 * time.Hour
 	for _, c := range []struct {
 		name          string
-		done, changed time.Duration // since noon, which is an hour ago for this table
+		done, changed time.Duration // relative to noon; the current time is one hour after noon
 		first         time.Duration
 		givenUp       int
 		unknown       bool
@@ -74,7 +74,8 @@ func TestTakeOver(t *testing.T) {
 	}
 }
 
-// Slots are those of Prometheus' library, each is visited once, and none is older than it may be.
+// Evaluation times must match Prometheus' rules package. Each must be visited once, and none may be
+// outside the catch-up window.
 func TestSlotsAreThoseOfTheLibrary(t *testing.T) {
 	for seed := range testseed.Each(t, 200) {
 		random := rand.New(rand.NewPCG(seed, 0))

@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// testGroup has rules that read what the ones before them write, and alerts that wait.
+// testGroup returns a rule group whose rules read the results of earlier rules. It includes an
+// alert with a "for" duration.
 func testGroup(name string, interval time.Duration, changed time.Time) rulestore.Group {
 	return rulestore.Group{Namespace: "ns", ChangedAt: changed.UnixMilli(), RuleGroup: rulefmt.RuleGroup{
 		Name: name, Interval: model.Duration(interval), Labels: map[string]string{"group": name},
@@ -33,7 +34,8 @@ func testGroup(name string, interval time.Duration, changed time.Time) rulestore
 	}}
 }
 
-// inWorld runs a story in fake time, and returns what rules have written.
+// runScenario runs scenario in a new testEnv with fake time, and returns the samples that the rules
+// wrote.
 func inWorld(t *testing.T, story func(w *world)) (results string) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -44,7 +46,8 @@ func inWorld(t *testing.T, story func(w *world)) (results string) {
 	return results
 }
 
-// An alert whose ruler dies fires at the slot where it would have, and the samples of its state are those of a ruler that lives.
+// If a ruler is killed, its alerts must fire at the same evaluation and write the same state
+// samples as without the failure.
 func TestTakeoverAtAnyMoment(t *testing.T) {
 	story := func(kill time.Duration) func(*world) {
 		return func(w *world) {

@@ -18,7 +18,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// A group that waits has no goroutine, and the end of the ruler does not wait for its next slot.
+// An idle group must have no goroutine, and stopping the ruler must not wait for the group's next
+// evaluation.
 func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const groups = 100
@@ -37,8 +38,8 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 	})
 }
 
-// A group misses no change and ends at once, and once, when these come at the very moment at which its next slot is due. The race detector
-// sees whether it has one goroutine at a time.
+// If a change or a stop coincides with a due evaluation, the group must apply the change, and must
+// exit immediately and exactly once. The race detector checks the synchronization of its workers.
 func TestTurns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newEmptyWorld(t, 100)
@@ -60,7 +61,7 @@ func TestTurns(t *testing.T) {
 				for version := range 50 {
 					time.Sleep(due())
 					require.True(t, g.change(define(version+1)))
-					time.Sleep(time.Nanosecond) // all that can run has
+					time.Sleep(time.Nanosecond) // Let all runnable goroutines finish.
 					state, _ := g.state(time.Now())
 					require.Zero(t, state.BehindSeconds)
 					g.mu.Lock()

@@ -33,21 +33,23 @@ import (
 )
 
 const (
-	// joining is how long a new member owns nothing.
+	// joinDuration is how long a new member owns no rule groups.
 	joining = time.Second
-	// deathNoticed is how long the dead count as alive, and joinNoticed how long others do not know of a new member.
+	// failureDetectionDelay is how long a dead member still counts as alive. joinDetectionDelay is
+	// how long the other members take to notice a new member.
 	deathNoticed = 30 * time.Second
 	joinNoticed  = 3 * time.Second
 	testTenant   = "acme"
 	testURL      = "http://duramen.example"
 	queryOffset  = 10 * time.Second
-	// hangs is an expression that takes longer than there is time.
+	// hangingExpr is an expression whose query blocks until it times out.
 	hangs = "vector(-1)"
-	// silent is one that reads what is away.
+	// failingExpr is an expression whose query always fails with a retryable error.
 	silent = "vector(-2)"
 )
 
-// world is a cluster of rulers over one store, in fake time. Everything else in it is real: TSDB, engine, rules.
+// testEnv simulates a cluster of rulers that share one store, in fake time. The TSDB, the PromQL
+// engine and the rules are real.
 type world struct {
 	t      *testing.T
 	db     *teststorage.TestStorage
@@ -55,14 +57,14 @@ type world struct {
 	start  time.Time
 	disks  string
 
-	maxAlerts      int // of a tenant; 0 is the usual bound
+	maxAlerts      int // per-tenant alert limit; 0 selects the default
 	selfMonitoring string
 	created        time.Time
 	statesFail     bool // Queryable fails, but QueryRule works
 
 	mu              sync.Mutex
-	away            bool // the store
-	writesFail      bool // only the writes of rule results
+	away            bool // all queries and writes fail
+	writesFail      bool // only writes of rule results fail
 	unavailableExpr string
 	distributor     testDistributor
 	externalLabels  labels.Labels
@@ -76,7 +78,9 @@ type sentAlert struct {
 	*rules.Alert
 }
 
-// newWorld stores samples of an hour and a half, of which half an hour is past. Queries see nothing of the future.
+// newTestEnv returns an environment with samples of the metric "load" from 30 minutes before the
+// start to 90 minutes after it. Queries do not see samples that are later than their evaluation
+// time.
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, db: teststorage.New(t), start: time.Now(), disks: t.TempDir(), set: &rulestore.Set{Tenant: testTenant, Version: 1}}
 	w.created = w.start.Add(-time.Hour)
@@ -88,7 +92,7 @@ func newWorld(t *testing.T) *world {
 	app := w.db.Appender(t.Context())
 	for job := range 3 {
 		for s := -1800; s < 5400; s += 5 {
-			// Each job is over 50 for some minutes, and gone for some others.
+			// Each job is above 50 for some minutes and absent for other minutes.
 			minute := s/60 + 30 + 7*job
 			if minute%17 < 2 {
 				continue
@@ -103,14 +107,14 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// dir returns an empty folder.
+// dir returns a new empty directory.
 func (w *world) dir() string {
 	dir, err := os.MkdirTemp(w.disks, "")
 	require.NoError(w.t, err)
 	return dir
 }
 
-// results returns all samples that rules have written, one a line.
+// results returns all samples that rules have written, one per line.
 func (w *world) results() string {
 	q, err := w.db.Querier(0, 1<<62)
 	require.NoError(w.t, err)
@@ -129,7 +133,7 @@ func (w *world) results() string {
 	return b.String()
 }
 
-// define stores the groups, and says so to all rulers.
+// define replaces the tenant's rule groups and signals the change to all rulers.
 func (w *world) define(groups ...rulestore.Group) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -139,7 +143,7 @@ func (w *world) define(groups ...rulestore.Group) {
 	}
 }
 
-// setAway takes the store away, or brings it back.
+// setStoreDown makes the store unavailable or available.
 func (w *world) setAway(away bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -159,7 +163,8 @@ func (w *world) setUnavailableExpr(expr string) {
 	w.unavailableExpr = expr
 }
 
-// member is a ruler in a process, and its view of the world.
+// member is a simulated ruler process. It implements the Ruler's dependencies on top of the shared
+// testEnv.
 type member struct {
 	*world
 
@@ -170,7 +175,8 @@ type member struct {
 	announcedUpTo time.Time
 }
 
-// startMember starts a process. It takes the place of one with the same name in the ring, and what that has announced stays there.
+// startMember starts a ruler. It replaces the ring member with the same name, if any, and inherits
+// that member's announced progress.
 func (w *world) startMember(name, dir string) *member {
 	m := &member{world: w, name: name, dir: dir, joined: time.Now()}
 	var err error
@@ -192,7 +198,7 @@ func (w *world) startMember(name, dir string) *member {
 	return m
 }
 
-// kill ends a process that can do nothing more about it.
+// kill simulates a crash. The ruler neither announces nor saves its final progress.
 func (m *member) kill() {
 	file := filepath.Join(m.dir, "progress.json")
 	progress, err := os.ReadFile(file)
@@ -208,7 +214,7 @@ func (m *member) kill() {
 	require.NoError(m.t, os.WriteFile(file, progress, 0o600))
 }
 
-// stop ends a process in order.
+// stop shuts the ruler down gracefully.
 func (m *member) stop() {
 	require.NoError(m.t, m.service.Stop())
 	m.mu.Lock()
@@ -223,7 +229,8 @@ func (m *member) Sets(context.Context) (map[string]*rulestore.Set, error) {
 	return map[string]*rulestore.Set{testTenant: m.set}, nil
 }
 
-// Owns implements Cluster: of the members that this one takes for alive, that with the highest hash.
+// Owns implements Cluster. Among the members that m considers alive, the member with the highest
+// hash owns the key.
 func (m *member) Owns(key string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -269,7 +276,8 @@ func (m *member) Announce(upTo time.Time) {
 	}
 }
 
-// answers returns the error with which the store answers this process.
+// storeError simulates the latency of a store request, and returns the error with which the request
+// fails, if any.
 func (m *member) answers(ctx context.Context) error {
 	if err := service.Wait(ctx, 20*time.Millisecond); err != nil {
 		return err
@@ -326,7 +334,8 @@ func (m *member) Appender(ctx context.Context) storage.Appender {
 	return &inOrder{Appender: m.db.Appender(ctx), member: m, ctx: ctx}
 }
 
-// inOrder drops what is not newer than the newest sample of its series, as ingesters do for rules.
+// inOrderAppender drops samples that are not newer than the latest sample of their series, as
+// ingesters do for rule results.
 type inOrder struct {
 	storage.Appender
 
@@ -374,15 +383,15 @@ func (m *member) Notify(_, _ string, alerts ...*rules.Alert) {
 // RuleQueryOffset implements Limits.
 func (m *member) RuleQueryOffset(string) time.Duration { return queryOffset }
 
-// sleep lets time pass.
+// sleep advances the fake time by d.
 func (w *world) sleep(d time.Duration) { require.NoError(w.t, service.Wait(w.t.Context(), d)) }
 
-// member returns the process of that name.
+// member returns the member with the given name.
 func (w *world) member(name string) *member {
 	return w.members[slices.IndexFunc(w.members, func(m *member) bool { return m.name == name })]
 }
 
-// owner returns the member that evaluates a group.
+// owner returns the live member that owns the named rule group.
 func (w *world) owner(name string) *member {
 	for _, m := range w.members {
 		if m.died.IsZero() && m.Owns(testTenant+"\x00ns\x00"+name) {
@@ -393,7 +402,7 @@ func (w *world) owner(name string) *member {
 	return nil
 }
 
-// stopAll ends what still runs.
+// stopAll stops all running members.
 func (w *world) stopAll() {
 	for _, m := range slices.Clone(w.members) {
 		if m.died.IsZero() {
@@ -402,7 +411,7 @@ func (w *world) stopAll() {
 	}
 }
 
-// differences returns the lines that only one of two texts has, the first ones.
+// differences returns up to 16 lines that occur in only one of want and got.
 func differences(want, got string) string {
 	lines := func(s string) map[string]bool {
 		m := map[string]bool{}
