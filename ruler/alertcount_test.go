@@ -34,7 +34,7 @@ func TestResolvedAlertsDoNotPileUp(t *testing.T) {
 				resolved[s.Labels.Get("value")] = true
 			}
 		}
-		require.Greater(t, len(resolved), 500, "each was said to be resolved")
+		require.Greater(t, len(resolved), 500, "each alert must be sent as resolved")
 	})
 }
 

@@ -309,7 +309,7 @@ func TestOutageOnlyDelaysResults(t *testing.T) {
 						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.waiting))
 					}
 					killed := strings.Contains(name, "killed")
-					require.Equal(t, killed, len(w.heard(lateAlertName)) == 0, "only an ongoing outage raises the alarm")
+					require.Equal(t, killed, len(w.heard(lateAlertName)) == 0, "only an ongoing outage fires the late-groups alert")
 				})
 			})
 		}
@@ -416,7 +416,7 @@ func TestNewServerDoesNotEvaluateThePast(t *testing.T) {
 		w.sleep(5 * time.Second)
 		w.setDistributor(true, false)
 		w.sleep(25 * time.Second)
-		require.NotEmpty(t, w.results(), "the first start is no outage")
+		require.NotEmpty(t, w.results(), "the first start must not count as an outage")
 		require.Empty(t, samplesBefore(w, -queryOffset))
 	})
 }

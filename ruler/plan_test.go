@@ -49,7 +49,7 @@ func TestFailingRuleDoesNotDelayIndependentRules(t *testing.T) {
 			require.Empty(t, w.heard("NoMonth"), "this alert reads the failing rule")
 
 			w.sleep(time.Until(w.start.Add(20 * time.Minute)))
-			require.Len(t, w.heard("NoMonth"), 1, "it does not wait forever")
+			require.Len(t, w.heard("NoMonth"), 1, "the dependent rule must not wait forever")
 			state := m.ruler.Groups("")[0]
 			var health []string
 			for _, rule := range state.Rules {
@@ -120,7 +120,7 @@ func TestUnwrittenAlertStateIsBounded(t *testing.T) {
 		w.setWritesFail(true)
 		m := w.startMember("a", w.dir())
 		w.sleep(30 * time.Minute)
-		require.InDelta(t, 2*40, m.ruler.unwritten.add(testTenant, 0), 2, "two samples for each slot of 10 minutes")
+		require.InDelta(t, 2*40, m.ruler.unwritten.add(testTenant, 0), 2, "two samples per evaluation for 10 minutes")
 		require.Positive(t, testutil.ToFloat64(m.ruler.metrics.missed))
 		m.stop()
 		require.Empty(t, m.ruler.unwritten.byTenant)
@@ -159,7 +159,7 @@ func TestSlowGroupSkipsEvaluations(t *testing.T) {
 		w.sleep(2 * time.Minute)
 		state := m.ruler.Groups("")[0]
 		require.Less(t, state.BehindSeconds, 5.)
-		require.Contains(t, state.Missed[len(state.Missed)-1].Reason, "as long as the interval")
+		require.Contains(t, state.Missed[len(state.Missed)-1].Reason, "as long as the group's interval")
 	})
 }
 

@@ -68,7 +68,7 @@ func TestAlertsFireOnWhileTheStoreIsAway(t *testing.T) {
 		require.Equal(t, "ok", state.Rules[0].Health)
 
 		always := w.heard("Always")
-		require.Len(t, always, 1, "it was never resolved")
+		require.Len(t, always, 1, "the alert must never resolve")
 		require.Greater(t, always[0][1], 35*time.Minute)
 		alarm := w.heard(lateAlertName)
 		require.Len(t, alarm, 1)
@@ -136,7 +136,7 @@ func TestTakeoverSaysNothingOld(t *testing.T) {
 		for _, s := range w.sent[before:] {
 			require.False(t, s.ResolvedAt.IsZero(), "sent at %s", s.at)
 		}
-		require.Greater(t, len(w.sent), before, "that it is resolved is said again, as always")
+		require.Greater(t, len(w.sent), before, "the resolved alert must still be resent")
 	})
 }
 
@@ -151,7 +151,7 @@ func TestAlertsOfARuleThatFailsFireOn(t *testing.T) {
 		w.sleep(30 * time.Minute)
 		require.Contains(t, m.ruler.Groups(testTenant)[0].Rules[0].LastError, "duplicate series")
 		always := w.heard("Always")
-		require.Len(t, always, 1, "it was never resolved")
+		require.Len(t, always, 1, "the alert must never resolve")
 		require.Greater(t, always[0][1], 30*time.Minute)
 	})
 }

@@ -24,14 +24,14 @@ func TestNextSlot(t *testing.T) {
 		slot      time.Duration
 		givenUp   int
 	}{
-		{name: "at its time", done: 0, now: 0, slot: 0},
-		{name: "the one after the last", done: 1, now: 30 * time.Second, slot: time.Minute},
-		{name: "in order, however late", done: 1, now: 9 * time.Minute, slot: time.Minute},
-		{name: "the oldest that is allowed", done: 1, now: 11 * time.Minute, slot: time.Minute},
-		{name: "one too old", done: 1, now: 11*time.Minute + 1, slot: 2 * time.Minute, givenUp: 1},
-		{name: "an hour away", done: 1, now: time.Hour, slot: 50 * time.Minute, givenUp: 49},
-		{name: "a clock that was ahead", done: time.Hour, now: 30 * time.Second, slot: time.Minute},
-		{name: "cannot keep pace", done: 1, now: 10*time.Minute + 1, slow: true, slot: 9 * time.Minute, givenUp: 8},
+		{name: "on time", done: 0, now: 0, slot: 0},
+		{name: "follows the last evaluation", done: 1, now: 30 * time.Second, slot: time.Minute},
+		{name: "late evaluations run in order", done: 1, now: 9 * time.Minute, slot: time.Minute},
+		{name: "oldest evaluation in the window", done: 1, now: 11 * time.Minute, slot: time.Minute},
+		{name: "one evaluation too old", done: 1, now: 11*time.Minute + 1, slot: 2 * time.Minute, givenUp: 1},
+		{name: "one hour of downtime", done: 1, now: time.Hour, slot: 50 * time.Minute, givenUp: 49},
+		{name: "clock was ahead", done: time.Hour, now: 30 * time.Second, slot: time.Minute},
+		{name: "slow group", done: 1, now: 10*time.Minute + 1, slow: true, slot: 9 * time.Minute, givenUp: 8},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			slot, givenUp := everyMinute().next(noon.Add(c.done), noon.Add(c.now),
@@ -51,15 +51,15 @@ func TestTakeOver(t *testing.T) {
 		givenUp       int
 		unknown       bool
 	}{
-		{name: "a slot that is done comes first", done: 59*time.Minute + 1, changed: never, first: 59 * time.Minute},
-		{name: "done up to a slot", done: 59 * time.Minute, changed: never, first: 58 * time.Minute},
-		{name: "nothing is known", unknown: true, changed: never, first: 50 * time.Minute},
-		{name: "from a clock that was ahead", done: 90 * time.Minute, changed: never, first: 59 * time.Minute},
-		{name: "away for long", done: 10*time.Minute + 1, changed: never, first: 50 * time.Minute, givenUp: 39},
-		{name: "away for long, but the group is new", done: 10 * time.Minute, changed: 48*time.Minute - 1, first: 50 * time.Minute, givenUp: 2},
-		{name: "changed right after the last slot", done: 57*time.Minute + 1, changed: 57*time.Minute + 2, first: 58 * time.Minute},
-		{name: "changed, and a slot was missed", done: 56*time.Minute + 1, changed: 57*time.Minute + 2, first: 58 * time.Minute},
-		{name: "stored a moment ago", unknown: true, changed: time.Hour - 1, first: time.Hour},
+		{name: "repeats the last completed evaluation", done: 59*time.Minute + 1, changed: never, first: 59 * time.Minute},
+		{name: "done equals an evaluation time", done: 59 * time.Minute, changed: never, first: 58 * time.Minute},
+		{name: "unknown progress", unknown: true, changed: never, first: 50 * time.Minute},
+		{name: "clock was ahead", done: 90 * time.Minute, changed: never, first: 59 * time.Minute},
+		{name: "long downtime", done: 10*time.Minute + 1, changed: never, first: 50 * time.Minute, givenUp: 39},
+		{name: "long downtime with a new group", done: 10 * time.Minute, changed: 48*time.Minute - 1, first: 50 * time.Minute, givenUp: 2},
+		{name: "changed right after the last evaluation", done: 57*time.Minute + 1, changed: 57*time.Minute + 2, first: 58 * time.Minute},
+		{name: "changed after a missed evaluation", done: 56*time.Minute + 1, changed: 57*time.Minute + 2, first: 58 * time.Minute},
+		{name: "group was just stored", unknown: true, changed: time.Hour - 1, first: time.Hour},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			done := noon.Add(c.done)

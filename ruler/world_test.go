@@ -341,7 +341,7 @@ type inOrder struct {
 
 	member  *member
 	dropped bool
-	ctx     context.Context //nolint:containedctx // Commit takes none
+	ctx     context.Context //nolint:containedctx // Commit has no context parameter
 }
 
 func (a *inOrder) Append(ref storage.SeriesRef, lset labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
@@ -398,7 +398,7 @@ func (w *world) owner(name string) *member {
 			return m
 		}
 	}
-	w.t.Fatalf("nobody evaluates %s", name)
+	w.t.Fatalf("no ruler owns group %s", name)
 	return nil
 }
 
