@@ -13,9 +13,9 @@ import (
 
 // Prometheus keeps resolved alerts for 15 minutes to resend them. Alerts whose labels change on
 // every evaluation must be removed sooner.
-func TestResolvedAlertsDoNotPileUp(t *testing.T) {
+func TestResolvedAlertsDoNotAccumulate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		group := alwaysGroup(w)
 		group.Interval = model.Duration(time.Second)
 		group.Rules[0] = rulefmt.Rule{Alert: "New", Expr: "vector(time())", Labels: map[string]string{"value": "{{ $value }}"}}
@@ -40,9 +40,9 @@ func TestResolvedAlertsDoNotPileUp(t *testing.T) {
 
 // The alert limit applies to the sum over all rules of a tenant. Existing alerts are not affected
 // when it is reached.
-func TestAlertsOfATenantAreBounded(t *testing.T) {
+func TestTenantAlertLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.maxAlerts = 4
 		group := alwaysGroup(w)
 		for range 9 {

@@ -10,7 +10,7 @@ import (
 
 // If a ruler is killed every minute, its announced progress must not fall further behind with each
 // restart.
-func TestRestartsHoldNothingForEver(t *testing.T) {
+func TestRepeatedRestartsDoNotHoldBackProgress(t *testing.T) {
 	dir, now := t.TempDir(), time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
 	for range 60 {
 		var a announcedProgress

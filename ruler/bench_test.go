@@ -26,18 +26,18 @@ import (
 
 // stubBackend implements all dependencies of a Ruler. It holds the rules of many tenants as JSON
 // until Sets is called, and returns at most one series per query.
-type emptyWorld struct {
+type stubBackend struct {
 	stored [][]byte
 	sets   map[string]*rulestore.Set
 }
 
 // Queryable implements Store. It returns no stored alert state.
-func (w *emptyWorld) Queryable(string) storage.Queryable {
+func (w *stubBackend) Queryable(string) storage.Queryable {
 	return storage.QueryableFunc(func(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil })
 }
 
 // Sets implements Source.
-func (w *emptyWorld) Sets(context.Context) (map[string]*rulestore.Set, error) {
+func (w *stubBackend) Sets(context.Context) (map[string]*rulestore.Set, error) {
 	for _, data := range w.stored {
 		set := new(rulestore.Set)
 		if err := json.Unmarshal(data, set); err != nil {
@@ -49,26 +49,26 @@ func (w *emptyWorld) Sets(context.Context) (map[string]*rulestore.Set, error) {
 	return w.sets, nil
 }
 
-func (w *emptyWorld) Owns(string) bool                       { return true }
-func (w *emptyWorld) EvaluatedUpTo() time.Time               { return time.Time{} }
-func (w *emptyWorld) Announce(time.Time)                     {}
-func (w *emptyWorld) Notify(string, string, ...*rules.Alert) {}
-func (w *emptyWorld) RuleQueryOffset(string) time.Duration   { return time.Minute }
-func (w *emptyWorld) MaxAlertsPerRule(string) int            { return 1000 }
-func (w *emptyWorld) Appendable(string) storage.Appendable   { return w }
+func (w *stubBackend) Owns(string) bool                       { return true }
+func (w *stubBackend) EvaluatedUpTo() time.Time               { return time.Time{} }
+func (w *stubBackend) Announce(time.Time)                     {}
+func (w *stubBackend) Notify(string, string, ...*rules.Alert) {}
+func (w *stubBackend) RuleQueryOffset(string) time.Duration   { return time.Minute }
+func (w *stubBackend) MaxAlertsPerRule(string) int            { return 1000 }
+func (w *stubBackend) Appendable(string) storage.Appendable   { return w }
 
-func (w *emptyWorld) CreatedAt() time.Time                               { return time.Time{} }
-func (w *emptyWorld) ExternalLabels(string) labels.Labels                { return labels.EmptyLabels() }
-func (w *emptyWorld) GroupProgress(context.Context) map[string]time.Time { return nil }
+func (w *stubBackend) CreatedAt() time.Time                               { return time.Time{} }
+func (w *stubBackend) ExternalLabels(string) labels.Labels                { return labels.EmptyLabels() }
+func (w *stubBackend) GroupProgress(context.Context) map[string]time.Time { return nil }
 
 // WriteStatus implements Cluster. It never reports an outage.
-func (w *emptyWorld) WriteStatus(context.Context, bool) []writestatus.Report {
+func (w *stubBackend) WriteStatus(context.Context, bool) []writestatus.Report {
 	return []writestatus.Report{{Uptime: math.MaxInt64}}
 }
 
 // QueryRule implements Store. It returns one series for every recording rule and for a tenth of the
 // alerting rules.
-func (w *emptyWorld) QueryRule(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
+func (w *stubBackend) QueryRule(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
 	if rules.FromOriginContext(ctx).Kind == rules.KindAlerting && !strings.Contains(expr, `7",tenant=`) {
 		return nil, nil
 	}
@@ -76,21 +76,21 @@ func (w *emptyWorld) QueryRule(ctx context.Context, _, expr string, at time.Time
 }
 
 // Appender implements storage.Appendable.
-func (w *emptyWorld) Appender(context.Context) storage.Appender { return dropped{} }
+func (w *stubBackend) Appender(context.Context) storage.Appender { return discardAppender{} }
 
 // discardAppender is a storage.Appender that discards all samples.
-type dropped struct{ storage.Appender }
+type discardAppender struct{ storage.Appender }
 
-func (dropped) SetOptions(*storage.AppendOptions) {}
-func (dropped) Commit() error                     { return nil }
-func (dropped) Append(storage.SeriesRef, labels.Labels, int64, float64) (storage.SeriesRef, error) {
+func (discardAppender) SetOptions(*storage.AppendOptions) {}
+func (discardAppender) Commit() error                     { return nil }
+func (discardAppender) Append(storage.SeriesRef, labels.Labels, int64, float64) (storage.SeriesRef, error) {
 	return 0, nil
 }
 
 // newStubBackend returns a backend with the given total number of rule groups, spread over 100
 // tenants. Each group has 10 rules, and every fourth rule is an alerting rule.
-func newEmptyWorld(tb testing.TB, groups int) *emptyWorld {
-	w := &emptyWorld{sets: map[string]*rulestore.Set{}}
+func newStubBackend(tb testing.TB, groups int) *stubBackend {
+	w := &stubBackend{sets: map[string]*rulestore.Set{}}
 	for t := range 100 {
 		set := &rulestore.Set{Tenant: fmt.Sprintf("tenant-%d", t), Version: 1}
 		for g := range groups / 100 {
@@ -132,14 +132,14 @@ func BenchmarkStart(b *testing.B) {
 
 // TestMemoryPerGroup checks the memory usage per rule group, with a tenth of the groups of
 // BenchmarkStart.
-func TestMemoryOfGroups(t *testing.T) {
+func TestMemoryPerGroup(t *testing.T) {
 	const groups = 1000
 	_, _, heap, stacks := measureStart(t, groups)
 	require.Less(t, (heap+stacks)/groups, 30_000.)
 }
 
 func measureStart(tb testing.TB, groups int) (seconds, cpu, heap, stacks float64) {
-	w, dir := newEmptyWorld(tb, groups), tb.TempDir()
+	w, dir := newStubBackend(tb, groups), tb.TempDir()
 	require.NoError(tb, (&announcedProgress{ownUpTo: time.Now().Add(-time.Hour)}).save(dir))
 	start, cpu := time.Now(), cputime.Used().Seconds()
 	r, err := New(Config{EvaluationInterval: time.Hour, Dir: dir}, w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)

@@ -20,24 +20,24 @@ const phase = 10 * time.Minute
 
 // ledgerGroups returns the rule groups of the given phase. Three groups never change, one changes
 // its rules, one changes its interval, and one is replaced by a new group every other phase.
-func ledgerGroups(w *world, number int) []rulestore.Group {
+func ledgerGroups(w *testEnv, number int) []rulestore.Group {
 	at := w.start.Add(time.Duration(number) * phase)
 	steady := []rulestore.Group{
 		testGroup("fast", 10*time.Second, w.start), testGroup("normal", 15*time.Second, w.start), testGroup("slow", 3*time.Minute, w.start),
 	}
 	changing := testGroup("changing", 30*time.Second, at)
 	changing.Rules[1].Expr = fmt.Sprintf("sum by (job) (load) + %d", number)
-	pace := testGroup("pace", time.Duration(10+7*number)*time.Second, at)
-	passing := testGroup(fmt.Sprintf("passing%d", number/2), 10*time.Second, w.start.Add(time.Duration(number/2*2)*phase))
-	return append(steady, changing, pace, passing)
+	varyingInterval := testGroup("pace", time.Duration(10+7*number)*time.Second, at)
+	temporary := testGroup(fmt.Sprintf("passing%d", number/2), 10*time.Second, w.start.Add(time.Duration(number/2*2)*phase))
+	return append(steady, changing, varyingInterval, temporary)
 }
 
 // ledgerScenario returns a scenario that injects one random failure per phase. Rulers are killed or
 // stopped and restart with or without their disk, and the store becomes unavailable.
-func ledgerStory(t *testing.T, random *rand.Rand, phases int) func(w *world) {
-	return func(w *world) {
+func ledgerScenario(t *testing.T, random *rand.Rand, phases int) func(w *testEnv) {
+	return func(w *testEnv) {
 		dirs := map[string]string{"a": w.dir(), "b": w.dir(), "c": w.dir()}
-		upTo := func(most time.Duration) time.Duration { return time.Duration(random.Int64N(int64(most))) }
+		upTo := func(limit time.Duration) time.Duration { return time.Duration(random.Int64N(int64(limit))) }
 		w.define(ledgerGroups(w, 0)...)
 		for name, dir := range dirs {
 			w.startMember(name, dir)
@@ -70,17 +70,17 @@ func ledgerStory(t *testing.T, random *rand.Rand, phases int) func(w *world) {
 				w.sleep(upTo(2 * time.Minute))
 				w.startMember(name, dirs[name])
 			case 3: // The store is unavailable.
-				w.setAway(true)
+				w.setStoreDown(true)
 				w.sleep(upTo(5 * time.Minute))
-				w.setAway(false)
+				w.setStoreDown(false)
 			case 4: // A ruler is killed while the store is unavailable.
-				w.setAway(true)
+				w.setStoreDown(true)
 				w.sleep(upTo(2 * time.Minute))
 				m.kill()
 				w.sleep(upTo(2 * time.Minute))
 				w.startMember(name, dirs[name])
 				w.sleep(upTo(time.Minute))
-				w.setAway(false)
+				w.setStoreDown(false)
 			}
 		}
 		w.sleep(time.Until(w.start.Add(time.Duration(phases) * phase)))
@@ -93,7 +93,7 @@ func ledgerStory(t *testing.T, random *rand.Rand, phases int) func(w *world) {
 // without failures. Each evaluation of each group is stored exactly once.
 func TestLedger(t *testing.T) {
 	const phases = 5
-	want := inWorld(t, func(w *world) {
+	want := runScenario(t, func(w *testEnv) {
 		w.define(ledgerGroups(w, 0)...)
 		w.startMember("a", w.dir())
 		for number := range phases {
@@ -103,32 +103,32 @@ func TestLedger(t *testing.T) {
 		w.sleep(time.Until(w.start.Add(phases * phase)))
 		w.define()
 		w.sleep(8 * time.Minute)
-		requireEverySlot(w, "fast", 10*time.Second, phases*phase)
-		requireEverySlot(w, "slow", 3*time.Minute, phases*phase)
+		requireEveryEvaluation(w, "fast", 10*time.Second, phases*phase)
+		requireEveryEvaluation(w, "slow", 3*time.Minute, phases*phase)
 	})
 	for seed := range testseed.Each(t, 2) {
-		got := inWorld(t, ledgerStory(t, rand.New(rand.NewPCG(seed, 0)), phases))
+		got := runScenario(t, ledgerScenario(t, rand.New(rand.NewPCG(seed, 0)), phases))
 		require.Empty(t, differences(want, got))
 	}
 }
 
 // requireEveryEvaluation checks the samples of a rule that always has a result. There must be one
 // sample per evaluation, plus the final stale marker.
-func requireEverySlot(w *world, group string, interval, during time.Duration) {
+func requireEveryEvaluation(w *testEnv, group string, interval, during time.Duration) {
 	w.t.Helper()
 	name := fmt.Sprintf(`{__name__="evaluated:time", group="%s"}`, group)
 	s := scheduleOf(rules.NewGroup(rules.GroupOptions{
 		Name: group, File: testTenant + "/ns", Interval: interval, Opts: &rules.ManagerOptions{Metrics: newLibraryMetrics()},
 	}))
-	slots, found := 0, map[string]bool{}
+	evaluations, found := 0, map[string]bool{}
 	for line := range strings.Lines(w.results()) {
 		if rest, ok := strings.CutPrefix(line, name); ok {
 			found[strings.Fields(rest)[0]] = true
 		}
 	}
-	for slot := s.first(w.start); slot.Before(w.start.Add(during)); slot = slot.Add(interval) {
-		require.Contains(w.t, found, time.UnixMilli(slot.Add(-queryOffset).UnixMilli()).Sub(w.start).String())
-		slots++
+	for evalTime := s.first(w.start); evalTime.Before(w.start.Add(during)); evalTime = evalTime.Add(interval) {
+		require.Contains(w.t, found, time.UnixMilli(evalTime.Add(-queryOffset).UnixMilli()).Sub(w.start).String())
+		evaluations++
 	}
-	require.Len(w.t, found, slots+1)
+	require.Len(w.t, found, evaluations+1)
 }

@@ -39,7 +39,7 @@ type testDistributor struct {
 	tracker *writestatus.Tracker
 }
 
-func (w *world) setDistributor(up, failing bool) {
+func (w *testEnv) setDistributor(up, failing bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	d := &w.distributor
@@ -82,7 +82,7 @@ func (m *member) GroupProgress(context.Context) map[string]time.Time {
 
 // scrape appends one sample of the series "level" for a client. The level is high from before the
 // outage into its first minute, twice during the outage, and from its end on.
-func (w *world) scrape(client string, at time.Time) {
+func (w *testEnv) scrape(client string, at time.Time) {
 	level := 0.
 	if minute := int(at.Sub(w.start).Minutes()); slices.Contains([]int{3, 4, 5, 6, 8, 9, 11, 12}, minute) ||
 		minute >= 14 {
@@ -97,7 +97,7 @@ func (w *world) scrape(client string, at time.Time) {
 // startClient starts a simulated remote-write client that runs until end has elapsed since the
 // start of the test. The client retries after backoff, and sends its backlog at five times the real
 // speed.
-func (w *world) startClient(name string, backoff, end time.Duration) {
+func (w *testEnv) startClient(name string, backoff, end time.Duration) {
 	ctx, cancel := context.WithDeadline(w.t.Context(), w.start.Add(end))
 	go func() {
 		defer cancel()
@@ -120,7 +120,7 @@ func (w *world) startClient(name string, backoff, end time.Duration) {
 // outageGroups returns a chain of dependent rule groups, with alerts that missing samples would
 // wrongly fire or resolve. The first group is the slowest, so the later groups would overtake it in
 // a replay.
-func outageGroups(w *world) []rulestore.Group {
+func outageGroups(w *testEnv) []rulestore.Group {
 	group := func(name string, rules ...rulefmt.Rule) rulestore.Group {
 		return rulestore.Group{Namespace: "ns", ChangedAt: time.Now().UnixMilli(), RuleGroup: rulefmt.RuleGroup{
 			Name: name, Interval: model.Duration(15 * time.Second), Rules: rules,
@@ -146,7 +146,7 @@ func outageGroups(w *world) []rulestore.Group {
 
 // distinctNotifications returns one line for each distinct notification, without the time at which
 // it was sent.
-func episodes(w *world) string {
+func distinctNotifications(w *testEnv) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	lines := map[string]bool{}
@@ -163,7 +163,7 @@ func episodes(w *world) string {
 }
 
 // samplesBefore returns the lines of testEnv.results whose timestamps are before end.
-func samplesBefore(w *world, end time.Duration) string {
+func samplesBefore(w *testEnv, end time.Duration) string {
 	var kept strings.Builder
 	for line := range strings.Lines(w.results()) {
 		fields := strings.Fields(line)
@@ -180,7 +180,7 @@ func samplesBefore(w *world, end time.Duration) string {
 // Prometheus' own rule groups and without an outage.
 func withoutOutage(t *testing.T, end time.Duration) (samples, notifications string) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		for at := w.start; at.Sub(w.start) < end; at = at.Add(scrapeInterval) {
 			w.scrape("fast", at)
 			w.scrape("slow", at)
@@ -189,7 +189,7 @@ func withoutOutage(t *testing.T, end time.Duration) (samples, notifications stri
 		options := &rules.ManagerOptions{
 			QueryFunc: rules.EngineQueryFunc(w.engine, w.db), Appendable: w.db, ResendDelay: resendDelay,
 			NotifyFunc: func(_ context.Context, _ string, alerts ...*rules.Alert) {
-				(&member{world: w}).Notify("", "", alerts...)
+				(&member{testEnv: w}).Notify("", "", alerts...)
 			},
 		}
 		for _, def := range outageGroups(w) {
@@ -211,20 +211,20 @@ func withoutOutage(t *testing.T, end time.Duration) (samples, notifications stri
 				QueryOffset: new(queryOffset), Rules: loaded, Opts: options,
 			})
 			first := scheduleOf(g).first(time.UnixMilli(def.ChangedAt))
-			for slot := first; slot.Sub(w.start) < end+queryOffset; slot = slot.Add(g.Interval()) {
-				g.Eval(t.Context(), slot)
+			for evalTime := first; evalTime.Sub(w.start) < end+queryOffset; evalTime = evalTime.Add(g.Interval()) {
+				g.Eval(t.Context(), evalTime)
 			}
 		}
-		samples, notifications = samplesBefore(w, end), episodes(w)
+		samples, notifications = samplesBefore(w, end), distinctNotifications(w)
 	})
 	return samples, notifications
 }
 
 // outageKinds returns functions that each start one kind of write outage and return a function that
 // ends it.
-func outageKinds() map[string]func(w *world) (restore func()) {
-	return map[string]func(w *world) func(){
-		"all processes are killed": func(w *world) func() {
+func outageKinds() map[string]func(w *testEnv) (restore func()) {
+	return map[string]func(w *testEnv) func(){
+		"all processes are killed": func(w *testEnv) func() {
 			members := slices.Clone(w.members)
 			for _, m := range members {
 				m.kill()
@@ -238,11 +238,11 @@ func outageKinds() map[string]func(w *world) (restore func()) {
 				w.setDistributor(true, false)
 			}
 		},
-		"only the distributors are down": func(w *world) func() {
+		"only the distributors are down": func(w *testEnv) func() {
 			w.setDistributor(false, false)
 			return func() { w.setDistributor(true, false) }
 		},
-		"all writes fail": func(w *world) func() {
+		"all writes fail": func(w *testEnv) func() {
 			w.setDistributor(true, true)
 			w.setWritesFail(true)
 			return func() {
@@ -257,15 +257,15 @@ func outageKinds() map[string]func(w *world) (restore func()) {
 
 // loseQuorum returns an outage in which a distributor stays up, so the returning ruler must learn of
 // the outage from the status of the tenant.
-func loseQuorum(loseDisk bool) func(w *world) func() {
-	return func(w *world) func() {
+func loseQuorum(loseDisk bool) func(w *testEnv) func() {
+	return func(w *testEnv) func() {
 		w.setDistributor(true, true)
-		w.setAway(true)
+		w.setStoreDown(true)
 		m := w.owner("base")
 		m.kill()
 		return func() {
 			w.setDistributor(true, false)
-			w.setAway(false)
+			w.setStoreDown(false)
 			dir := m.dir
 			if loseDisk {
 				dir = w.dir()
@@ -288,7 +288,7 @@ func TestOutageOnlyDelaysResults(t *testing.T) {
 			}
 			t.Run(fmt.Sprintf("%s/%d rulers", name, len(rulers)), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					w := newWorld(t)
+					w := newTestEnv(t)
 					w.startClient("fast", time.Second, time.Hour)
 					w.startClient("slow", 50*time.Second, time.Hour)
 					w.sleep(time.Minute)
@@ -303,25 +303,25 @@ func TestOutageOnlyDelaysResults(t *testing.T) {
 					w.sleep(time.Until(w.start.Add(end + time.Minute)))
 
 					require.Empty(t, differences(wantSamples, samplesBefore(w, end)))
-					require.Equal(t, wantNotifications, episodes(w))
+					require.Equal(t, wantNotifications, distinctNotifications(w))
 					for _, m := range w.members {
 						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.missed))
 						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.waiting))
 					}
 					killed := strings.Contains(name, "killed")
-					require.Equal(t, killed, len(w.heard(lateAlertName)) == 0, "only an ongoing outage fires the late-groups alert")
+					require.Equal(t, killed, len(w.firingSpans(lateAlertName)) == 0, "only an ongoing outage fires the late-groups alert")
 				})
 			})
 		}
 	}
 }
 
-func TestAbsentFiresWithinTheBoundIfTheClientStaysDown(t *testing.T) {
+func TestAbsentAlertFiresAfterBoundedWaitIfClientStaysDown(t *testing.T) {
 	for name, begin := range outageKinds() {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				const recovery = outageStart + 8*time.Minute
-				w := newWorld(t)
+				w := newTestEnv(t)
 				w.define(append(outageGroups(w), alwaysGroup(w))...)
 				w.startClient("slow", time.Second, recovery)
 				w.startMember("a", w.dir())
@@ -332,13 +332,13 @@ func TestAbsentFiresWithinTheBoundIfTheClientStaysDown(t *testing.T) {
 				restore()
 				w.sleep(writestatus.MaxWait)
 
-				silent := w.heard("Silent")
+				silent := w.firingSpans("Silent")
 				require.Len(t, silent, 1)
 				require.Greater(t, silent[0][0], recovery+maxIngestionWait-time.Minute)
 				for _, m := range w.members {
 					require.Zero(t, testutil.ToFloat64(m.ruler.metrics.missed))
 				}
-				always := w.heard("Always")
+				always := w.firingSpans("Always")
 				require.Less(t, always[len(always)-1][0], recovery+time.Minute,
 					"firing alerts are resent during the wait")
 			})
@@ -346,9 +346,9 @@ func TestAbsentFiresWithinTheBoundIfTheClientStaysDown(t *testing.T) {
 	}
 }
 
-func TestNoWaitWithoutAnOutage(t *testing.T) {
+func TestNoWaitWithoutOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.define(outageGroups(w)...)
 		w.startClient("slow", time.Second, outageStart)
 		m := w.startMember("a", w.dir())
@@ -359,13 +359,13 @@ func TestNoWaitWithoutAnOutage(t *testing.T) {
 		w.sleep(time.Minute)
 		w.startMember("a", m.dir)
 		w.sleep(time.Minute + 5*time.Second)
-		require.Len(t, w.heard("Silent"), 1)
+		require.Len(t, w.firingSpans("Silent"), 1)
 	})
 }
 
 func TestShortOutageEndsTheWaitEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.define(outageGroups(w)[0])
 		w.startClient("slow", time.Second, time.Hour)
 		m := w.startMember("a", w.dir())
@@ -381,7 +381,7 @@ func TestShortOutageEndsTheWaitEarly(t *testing.T) {
 
 func TestSelfMonitoringNeverWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.selfMonitoring = testTenant
 		w.define(outageGroups(w)...)
 		w.startClient("slow", time.Second, time.Hour)
@@ -391,24 +391,24 @@ func TestSelfMonitoringNeverWaits(t *testing.T) {
 		w.setDistributor(true, true)
 		w.setWritesFail(true)
 		w.sleep(2*time.Minute + 5*time.Second)
-		require.Len(t, w.heard("Silent"), 1)
+		require.Len(t, w.firingSpans("Silent"), 1)
 	})
 }
 
 func TestSelfMonitoringDoesNotWaitForStoredAlertState(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.selfMonitoring, w.statesFail = testTenant, true
 		w.define(outageGroups(w)...)
 		w.startMember("a", w.dir())
 		w.sleep(3 * time.Minute)
-		require.Len(t, w.heard("Silent"), 1)
+		require.Len(t, w.firingSpans("Silent"), 1)
 	})
 }
 
 func TestNewServerDoesNotEvaluateThePast(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.created = w.start
 		w.define(testGroup("g", 15*time.Second, time.UnixMilli(0)))
 		w.setDistributor(false, false)
@@ -423,9 +423,9 @@ func TestNewServerDoesNotEvaluateThePast(t *testing.T) {
 
 // A ruler that has lost its disk cannot distinguish a recent distributor restart from the end of an
 // outage.
-func TestRepeatedEvaluationsStayQuietAfterAWait(t *testing.T) {
+func TestRepeatedEvaluationsDoNotNotifyAfterWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		group := alwaysGroup(w)
 		group.Rules[0].Expr = fmt.Sprintf("vector(time()) < %d", w.start.Add(5*time.Minute).Unix())
 		w.define(group)
@@ -448,8 +448,8 @@ func TestRepeatedEvaluationsStayQuietAfterAWait(t *testing.T) {
 
 func TestWaitingDoesNotCountAsFailing(t *testing.T) {
 	const input = "vector(time())"
-	story := func(fail bool) func(*world) {
-		return func(w *world) {
+	scenario := func(fail bool) func(*testEnv) {
+		return func(w *testEnv) {
 			w.define(groupOf(rulefmt.Rule{Record: "input", Expr: input}, rulefmt.Rule{Record: "copy", Expr: "input"}))
 			m := w.startMember("a", w.dir())
 			w.sleep(2 * time.Minute)
@@ -467,11 +467,11 @@ func TestWaitingDoesNotCountAsFailing(t *testing.T) {
 			w.sleep(2 * time.Minute)
 		}
 	}
-	require.Empty(t, differences(inWorld(t, story(false)), inWorld(t, story(true))))
+	require.Empty(t, differences(runScenario(t, scenario(false)), runScenario(t, scenario(true))))
 }
 
 // restart restarts a single node, whose distributor is down for three seconds.
-func (w *world) restart(m *member) *member {
+func (w *testEnv) restart(m *member) *member {
 	m.stop()
 	w.setDistributor(false, false)
 	w.sleep(3 * time.Second)
@@ -479,12 +479,12 @@ func (w *world) restart(m *member) *member {
 	return w.startMember(m.name, m.dir)
 }
 
-func TestLateGroupDoesNotLengthenARestart(t *testing.T) {
+func TestLateGroupDoesNotProlongRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		resolved := alwaysGroup(w)
 		resolved.Rules[0].Expr = fmt.Sprintf("vector(time()) < %d", w.start.Add(8*time.Minute).Unix())
-		w.define(resolved, groupOf(rulefmt.Rule{Record: "month", Expr: hangs}))
+		w.define(resolved, groupOf(rulefmt.Rule{Record: "month", Expr: hangingExpr}))
 		w.startClient("fast", time.Second, time.Hour)
 		m := w.startMember("a", w.dir())
 		w.sleep(12 * time.Minute)
@@ -504,9 +504,9 @@ func TestLateGroupDoesNotLengthenARestart(t *testing.T) {
 }
 
 // The restart erases the distributor's record of the outage, so only the ruler can remember its start.
-func TestRestartKeepsTheStartOfAnOutage(t *testing.T) {
+func TestRestartPreservesOutageStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.define(outageGroups(w)...)
 		w.startClient("slow", 20*time.Second, time.Hour)
 		m := w.startMember("a", w.dir())
@@ -515,6 +515,6 @@ func TestRestartKeepsTheStartOfAnOutage(t *testing.T) {
 		w.sleep(5 * time.Minute)
 		w.restart(m)
 		w.sleep(writestatus.MaxWait)
-		require.Empty(t, w.heard("Silent"))
+		require.Empty(t, w.firingSpans("Silent"))
 	})
 }

@@ -26,14 +26,14 @@ func groupOf(rules ...rulefmt.Rule) rulestore.Group {
 
 // firesAfter returns an alerting rule whose condition is true once d has elapsed since the start of
 // the test.
-func firesAfter(w *world, d time.Duration) rulefmt.Rule {
+func firesAfter(w *testEnv, d time.Duration) rulefmt.Rule {
 	return rulefmt.Rule{Alert: "Late", Expr: fmt.Sprintf("vector(time()) >= %d", w.start.Add(d-queryOffset).Unix())}
 }
 
 func TestFailingRuleDoesNotDelayIndependentRules(t *testing.T) {
-	for _, expr := range []string{silent, hangs} {
+	for _, expr := range []string{failingExpr, hangingExpr} {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t)
+			w := newTestEnv(t)
 			w.define(groupOf(
 				rulefmt.Rule{Record: "month", Expr: expr}, rulefmt.Rule{Record: "year", Expr: expr},
 				rulefmt.Rule{Record: "wrong", Expr: "sum(("},
@@ -45,11 +45,11 @@ func TestFailingRuleDoesNotDelayIndependentRules(t *testing.T) {
 			))
 			m := w.startMember("a", w.dir())
 			w.sleep(40 * time.Second)
-			require.Len(t, w.heard("Late"), 1)
-			require.Empty(t, w.heard("NoMonth"), "this alert reads the failing rule")
+			require.Len(t, w.firingSpans("Late"), 1)
+			require.Empty(t, w.firingSpans("NoMonth"), "this alert reads the failing rule")
 
 			w.sleep(time.Until(w.start.Add(20 * time.Minute)))
-			require.Len(t, w.heard("NoMonth"), 1, "the dependent rule must not wait forever")
+			require.Len(t, w.firingSpans("NoMonth"), 1, "the dependent rule must not wait forever")
 			state := m.ruler.Groups("")[0]
 			var health []string
 			for _, rule := range state.Rules {
@@ -61,14 +61,14 @@ func TestFailingRuleDoesNotDelayIndependentRules(t *testing.T) {
 
 			w.define()
 			w.sleep(time.Minute)
-			requireEverySlot(w, "g", 15*time.Second, 20*time.Minute)
+			requireEveryEvaluation(w, "g", 15*time.Second, 20*time.Minute)
 		})
 	}
 }
 
-func TestFailingRuleAndItsReadersLoseNoEvaluation(t *testing.T) {
-	story := func(fail bool) func(*world) {
-		return func(w *world) {
+func TestFailingRuleAndDependentsLoseNoEvaluation(t *testing.T) {
+	scenario := func(fail bool) func(*testEnv) {
+		return func(w *testEnv) {
 			group := testGroup("g", 15*time.Second, w.start)
 			w.define(group)
 			w.startMember("a", w.dir())
@@ -88,12 +88,12 @@ func TestFailingRuleAndItsReadersLoseNoEvaluation(t *testing.T) {
 			w.sleep(4 * time.Minute)
 		}
 	}
-	require.Empty(t, differences(inWorld(t, story(false)), inWorld(t, story(true))))
+	require.Empty(t, differences(runScenario(t, scenario(false)), runScenario(t, scenario(true))))
 }
 
 func TestFailedWriteDoesNotDelayAlerts(t *testing.T) {
-	story := func(fail bool) func(*world) {
-		return func(w *world) {
+	scenario := func(fail bool) func(*testEnv) {
+		return func(w *testEnv) {
 			alert := firesAfter(w, time.Minute)
 			alert.For = model.Duration(time.Minute)
 			w.define(groupOf(rulefmt.Rule{Record: "one", Expr: "vector(1)"}, alert,
@@ -102,7 +102,7 @@ func TestFailedWriteDoesNotDelayAlerts(t *testing.T) {
 			w.sleep(30 * time.Second)
 			w.setWritesFail(fail)
 			w.sleep(106 * time.Second)
-			require.Len(t, w.heard("Late"), 1)
+			require.Len(t, w.firingSpans("Late"), 1)
 			require.Equal(t, fail, m.ruler.Groups("")[0].Rules[1].Health == "err")
 			w.sleep(3 * time.Minute)
 			w.setWritesFail(false)
@@ -110,12 +110,12 @@ func TestFailedWriteDoesNotDelayAlerts(t *testing.T) {
 			require.Zero(t, m.ruler.unwritten.add(testTenant, 0))
 		}
 	}
-	require.Empty(t, differences(inWorld(t, story(false)), inWorld(t, story(true))), "the samples are written later")
+	require.Empty(t, differences(runScenario(t, scenario(false)), runScenario(t, scenario(true))), "the samples are written later")
 }
 
 func TestUnwrittenAlertStateIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.define(groupOf(firesAfter(w, 0)))
 		w.setWritesFail(true)
 		m := w.startMember("a", w.dir())
@@ -129,7 +129,7 @@ func TestUnwrittenAlertStateIsBounded(t *testing.T) {
 
 func TestDiscardedResultsMakeTheRuleUnhealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.define(groupOf(rulefmt.Rule{Record: "same", Expr: "vector(1)"},
 			rulefmt.Rule{Record: "same", Expr: "vector(2)"}))
 		m := w.startMember("a", w.dir())
@@ -151,7 +151,7 @@ func TestDiscardedResultsMakeTheRuleUnhealthy(t *testing.T) {
 
 func TestSlowGroupSkipsEvaluations(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		group := groupOf(slices.Repeat([]rulefmt.Rule{{Alert: "Never", Expr: "vector(1) < 0"}}, 60)...)
 		group.Interval = model.Duration(time.Second) // A query takes 20 ms.
 		w.define(group)
@@ -165,7 +165,7 @@ func TestSlowGroupSkipsEvaluations(t *testing.T) {
 
 func TestTemplatesFollowExternalLabels(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		alert := firesAfter(w, 0)
 		alert.Annotations = map[string]string{
 			"plain": "{{ $externalLabels.region }} {{ $externalURL }}",
@@ -212,10 +212,10 @@ func TestInputRules(t *testing.T) {
 
 func TestManyHangingRulesLeaveAWorkerFree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		var all []rulefmt.Rule
 		for i := range 3 * maxWorkers {
-			all = append(all, rulefmt.Rule{Record: fmt.Sprint("month", i), Expr: hangs})
+			all = append(all, rulefmt.Rule{Record: fmt.Sprint("month", i), Expr: hangingExpr})
 		}
 		reader := rulefmt.Rule{Record: "reader", Expr: fmt.Sprintf("absent(%s)", all[len(all)-1].Record)}
 		w.define(groupOf(append(all, firesAfter(w, 3*time.Minute), reader)...))
@@ -223,7 +223,7 @@ func TestManyHangingRulesLeaveAWorkerFree(t *testing.T) {
 
 		// The first attempts occupy all workers for three timeouts.
 		w.sleep(3*minQueryTimeout + 30*time.Second)
-		require.Len(t, w.heard("Late"), 1)
+		require.Len(t, w.firingSpans("Late"), 1)
 
 		// The last rule must count as broken before the evaluations of the dependent rule are too
 		// old.

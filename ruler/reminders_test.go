@@ -15,7 +15,7 @@ import (
 
 // firingSpans returns the periods in which an Alertmanager would consider the named alert firing,
 // relative to the start of the test.
-func (w *world) heard(name string) (spans [][2]time.Duration) {
+func (w *testEnv) firingSpans(name string) (spans [][2]time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, s := range w.sent {
@@ -39,19 +39,19 @@ func (w *world) heard(name string) (spans [][2]time.Duration) {
 }
 
 // alwaysGroup returns a rule group with one alert that always fires.
-func alwaysGroup(w *world) rulestore.Group {
+func alwaysGroup(w *testEnv) rulestore.Group {
 	return rulestore.Group{Namespace: "ns", ChangedAt: w.start.UnixMilli(), RuleGroup: rulefmt.RuleGroup{
 		Name: "always", Rules: []rulefmt.Rule{{Alert: "Always", Expr: "vector(1)"}},
 	}}
 }
 
-func TestAlertsFireOnWhileTheStoreIsAway(t *testing.T) {
+func TestAlertsKeepFiringWhileStoreIsUnavailable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.define(alwaysGroup(w))
 		m := w.startMember("a", w.dir())
 		w.sleep(5 * time.Minute)
-		w.setAway(true)
+		w.setStoreDown(true)
 		w.sleep(25 * time.Minute)
 		state := m.ruler.Groups(testTenant)[0]
 		require.Greater(t, state.BehindSeconds, 500.)
@@ -61,26 +61,26 @@ func TestAlertsFireOnWhileTheStoreIsAway(t *testing.T) {
 		require.Contains(t, state.Missed[0].Reason, "no quorum")
 		require.InDelta(t, 15, state.Missed[0].Slots, 1)
 
-		w.setAway(false)
+		w.setStoreDown(false)
 		w.sleep(5 * time.Minute)
 		state = m.ruler.Groups(testTenant)[0]
 		require.Zero(t, state.BehindSeconds)
 		require.Equal(t, "ok", state.Rules[0].Health)
 
-		always := w.heard("Always")
+		always := w.firingSpans("Always")
 		require.Len(t, always, 1, "the alert must never resolve")
 		require.Greater(t, always[0][1], 35*time.Minute)
-		alarm := w.heard(lateAlertName)
-		require.Len(t, alarm, 1)
-		require.InDelta(t, (8 * time.Minute).Seconds(), alarm[0][0].Seconds(), 90)
-		require.InDelta(t, (32 * time.Minute).Seconds(), alarm[0][1].Seconds(), 90)
+		lateAlert := w.firingSpans(lateAlertName)
+		require.Len(t, lateAlert, 1)
+		require.InDelta(t, (8 * time.Minute).Seconds(), lateAlert[0][0].Seconds(), 90)
+		require.InDelta(t, (32 * time.Minute).Seconds(), lateAlert[0][1].Seconds(), 90)
 	})
 }
 
 // An outage must cause one alert per tenant, regardless of the number of rule groups.
-func TestOneAlarmForAllGroups(t *testing.T) {
+func TestOneLateAlertCoversAllGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		groups := make([]rulestore.Group, 30)
 		for i := range groups {
 			groups[i] = alwaysGroup(w)
@@ -89,46 +89,46 @@ func TestOneAlarmForAllGroups(t *testing.T) {
 		w.define(groups...)
 		w.startMember("a", w.dir())
 		w.sleep(5 * time.Minute)
-		w.setAway(true)
+		w.setStoreDown(true)
 		w.sleep(10 * time.Minute)
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		alarms := map[string]int{}
+		lateAlerts := map[string]int{}
 		for _, s := range w.sent {
 			if s.Labels.Get(labels.AlertName) == lateAlertName {
-				alarms[s.Labels.String()]++
+				lateAlerts[s.Labels.String()]++
 				require.Regexp(t, `^\d+ rule groups are late, such as "g\d+" in "ns": .*no quorum`, s.Annotations.Get("description"))
 			}
 		}
-		require.Len(t, alarms, 1)
+		require.Len(t, lateAlerts, 1)
 	})
 }
 
 // During a permanent outage, firing alerts are resent for one hour and then expire.
-func TestRemindersEnd(t *testing.T) {
+func TestAlertResendingStopsAfterOneHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		w.define(alwaysGroup(w))
 		w.startMember("a", w.dir())
 		w.sleep(5 * time.Minute)
-		w.setAway(true)
+		w.setStoreDown(true)
 		w.sleep(3 * time.Hour)
-		always := w.heard("Always")
+		always := w.firingSpans("Always")
 		require.Len(t, always, 1)
 		require.InDelta(t, (70 * time.Minute).Seconds(), always[0][1].Seconds(), 120)
 	})
 }
 
 // A new owner replays old evaluations. It must not send an alert as firing that has resolved since.
-func TestTakeoverSaysNothingOld(t *testing.T) {
+func TestTakeoverDoesNotRefireResolvedAlerts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		group := alwaysGroup(w)
 		group.Rules[0].Expr = fmt.Sprintf("vector(time()) < %d", w.start.Add(5*time.Minute).Unix())
 		w.define(group)
 		w.startMember("a", w.dir())
 		w.sleep(8 * time.Minute)
-		require.Len(t, w.heard("Always"), 1)
+		require.Len(t, w.firingSpans("Always"), 1)
 		w.member("a").kill()
 		before := len(w.sent)
 		w.startMember("a", w.dir()) // Without saved progress, the ruler starts ten minutes in the past.
@@ -141,16 +141,16 @@ func TestTakeoverSaysNothingOld(t *testing.T) {
 }
 
 // An evaluation error must not resolve the rule's firing alerts.
-func TestAlertsOfARuleThatFailsFireOn(t *testing.T) {
+func TestAlertsOfFailingRuleKeepFiring(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
+		w := newTestEnv(t)
 		group := alwaysGroup(w)
 		group.Rules[0].Expr = fmt.Sprintf("vector(1) + on() (vector(0) or load and on() vector(time()) > %d)", w.start.Add(5*time.Minute).Unix())
 		w.define(group)
 		m := w.startMember("a", w.dir())
 		w.sleep(30 * time.Minute)
 		require.Contains(t, m.ruler.Groups(testTenant)[0].Rules[0].LastError, "duplicate series")
-		always := w.heard("Always")
+		always := w.firingSpans("Always")
 		require.Len(t, always, 1, "the alert must never resolve")
 		require.Greater(t, always[0][1], 30*time.Minute)
 	})

@@ -36,10 +36,10 @@ func testGroup(name string, interval time.Duration, changed time.Time) rulestore
 
 // runScenario runs scenario in a new testEnv with fake time, and returns the samples that the rules
 // wrote.
-func inWorld(t *testing.T, story func(w *world)) (results string) {
+func runScenario(t *testing.T, scenario func(w *testEnv)) (results string) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t)
-		story(w)
+		w := newTestEnv(t)
+		scenario(w)
 		w.stopAll()
 		results = w.results()
 	})
@@ -49,8 +49,8 @@ func inWorld(t *testing.T, story func(w *world)) (results string) {
 // If a ruler is killed, its alerts must fire at the same evaluation and write the same state
 // samples as without the failure.
 func TestTakeoverAtAnyMoment(t *testing.T) {
-	story := func(kill time.Duration) func(*world) {
-		return func(w *world) {
+	scenario := func(kill time.Duration) func(*testEnv) {
+		return func(w *testEnv) {
 			w.define(testGroup("g", 15*time.Second, w.start))
 			w.startMember("a", w.dir())
 			w.startMember("b", w.dir())
@@ -61,18 +61,18 @@ func TestTakeoverAtAnyMoment(t *testing.T) {
 			w.sleep(25*time.Minute - kill)
 		}
 	}
-	want := inWorld(t, story(0))
+	want := runScenario(t, scenario(0))
 	require.Contains(t, want, `alertstate="firing"`)
 	for seed := range testseed.Each(t, 3) {
 		kill := time.Duration(rand.New(rand.NewPCG(seed, 0)).Int64N(int64(20 * time.Minute)))
 		t.Logf("killed after %s", kill)
-		require.Empty(t, differences(want, inWorld(t, story(kill))))
+		require.Empty(t, differences(want, runScenario(t, scenario(kill))))
 	}
 }
 
 func TestKeepFiringForSurvivesTakeover(t *testing.T) {
-	story := func(kill time.Duration) (results, notifications string) {
-		results = inWorld(t, func(w *world) {
+	scenario := func(kill time.Duration) (results, notifications string) {
+		results = runScenario(t, func(w *testEnv) {
 			w.define(groupOf(rulefmt.Rule{
 				Alert: "Flaps", Expr: "load > 80", For: model.Duration(30 * time.Second),
 				KeepFiringFor: model.Duration(5 * time.Minute),
@@ -86,17 +86,17 @@ func TestKeepFiringForSurvivesTakeover(t *testing.T) {
 				w.owner("g").kill()
 			}
 			w.sleep(20*time.Minute - kill)
-			notifications = episodes(w)
+			notifications = distinctNotifications(w)
 			for _, s := range w.sent {
 				require.Equal(t, s.Labels.Get("job"), "of "+s.Annotations.Get("job"))
 			}
 		})
 		return results, notifications
 	}
-	wantResults, wantNotifications := story(0)
+	wantResults, wantNotifications := scenario(0)
 	require.Contains(t, wantNotifications, "resolved")
 	for kill := 3 * time.Minute; kill < 18*time.Minute; kill += 3 * time.Minute {
-		results, notifications := story(kill)
+		results, notifications := scenario(kill)
 		require.Empty(t, differences(wantResults, results), kill)
 		require.Equal(t, wantNotifications, notifications, kill)
 	}

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const groups = 100
-		before, w := runtime.NumGoroutine(), newEmptyWorld(t, groups)
+		before, w := runtime.NumGoroutine(), newStubBackend(t, groups)
 		r, err := New(Config{EvaluationInterval: time.Hour}, w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		s := r.Service()
@@ -40,9 +40,9 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 
 // If a change or a stop coincides with a due evaluation, the group must apply the change, and must
 // exit immediately and exactly once. The race detector checks the synchronization of its workers.
-func TestTurns(t *testing.T) {
+func TestChangeAndStopAtEvaluationTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newEmptyWorld(t, 100)
+		w := newStubBackend(t, 100)
 		r, err := New(Config{EvaluationInterval: time.Minute}, w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		begin := time.Now()

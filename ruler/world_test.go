@@ -34,23 +34,23 @@ import (
 
 const (
 	// joinDuration is how long a new member owns no rule groups.
-	joining = time.Second
+	joinDuration = time.Second
 	// failureDetectionDelay is how long a dead member still counts as alive. joinDetectionDelay is
 	// how long the other members take to notice a new member.
-	deathNoticed = 30 * time.Second
-	joinNoticed  = 3 * time.Second
-	testTenant   = "acme"
-	testURL      = "http://duramen.example"
-	queryOffset  = 10 * time.Second
+	failureDetectionDelay = 30 * time.Second
+	joinDetectionDelay    = 3 * time.Second
+	testTenant            = "acme"
+	testURL               = "http://duramen.example"
+	queryOffset           = 10 * time.Second
 	// hangingExpr is an expression whose query blocks until it times out.
-	hangs = "vector(-1)"
+	hangingExpr = "vector(-1)"
 	// failingExpr is an expression whose query always fails with a retryable error.
-	silent = "vector(-2)"
+	failingExpr = "vector(-2)"
 )
 
 // testEnv simulates a cluster of rulers that share one store, in fake time. The TSDB, the PromQL
 // engine and the rules are real.
-type world struct {
+type testEnv struct {
 	t      *testing.T
 	db     *teststorage.TestStorage
 	engine *promql.Engine
@@ -63,7 +63,7 @@ type world struct {
 	statesFail     bool // Queryable fails, but QueryRule works
 
 	mu              sync.Mutex
-	away            bool // all queries and writes fail
+	storeDown       bool // all queries and writes fail
 	writesFail      bool // only writes of rule results fail
 	unavailableExpr string
 	distributor     testDistributor
@@ -81,8 +81,8 @@ type sentAlert struct {
 // newTestEnv returns an environment with samples of the metric "load" from 30 minutes before the
 // start to 90 minutes after it. Queries do not see samples that are later than their evaluation
 // time.
-func newWorld(t *testing.T) *world {
-	w := &world{t: t, db: teststorage.New(t), start: time.Now(), disks: t.TempDir(), set: &rulestore.Set{Tenant: testTenant, Version: 1}}
+func newTestEnv(t *testing.T) *testEnv {
+	w := &testEnv{t: t, db: teststorage.New(t), start: time.Now(), disks: t.TempDir(), set: &rulestore.Set{Tenant: testTenant, Version: 1}}
 	w.created = w.start.Add(-time.Hour)
 	w.distributor = testDistributor{upSince: w.created, tracker: &writestatus.Tracker{}}
 	w.engine = promql.NewEngine(promql.EngineOpts{
@@ -108,14 +108,14 @@ func newWorld(t *testing.T) *world {
 }
 
 // dir returns a new empty directory.
-func (w *world) dir() string {
+func (w *testEnv) dir() string {
 	dir, err := os.MkdirTemp(w.disks, "")
 	require.NoError(w.t, err)
 	return dir
 }
 
 // results returns all samples that rules have written, one per line.
-func (w *world) results() string {
+func (w *testEnv) results() string {
 	q, err := w.db.Querier(0, 1<<62)
 	require.NoError(w.t, err)
 	defer q.Close()
@@ -134,7 +134,7 @@ func (w *world) results() string {
 }
 
 // define replaces the tenant's rule groups and signals the change to all rulers.
-func (w *world) define(groups ...rulestore.Group) {
+func (w *testEnv) define(groups ...rulestore.Group) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.set = &rulestore.Set{Tenant: testTenant, Version: w.set.Version + 1, Groups: groups}
@@ -144,20 +144,20 @@ func (w *world) define(groups ...rulestore.Group) {
 }
 
 // setStoreDown makes the store unavailable or available.
-func (w *world) setAway(away bool) {
+func (w *testEnv) setStoreDown(down bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.away = away
+	w.storeDown = down
 }
 
-func (w *world) setWritesFail(fail bool) {
+func (w *testEnv) setWritesFail(fail bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.writesFail = fail
 }
 
 // setUnavailableExpr makes the queries of one expression fail with a retryable error.
-func (w *world) setUnavailableExpr(expr string) {
+func (w *testEnv) setUnavailableExpr(expr string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.unavailableExpr = expr
@@ -166,7 +166,7 @@ func (w *world) setUnavailableExpr(expr string) {
 // member is a simulated ruler process. It implements the Ruler's dependencies on top of the shared
 // testEnv.
 type member struct {
-	*world
+	*testEnv
 
 	name, dir     string
 	ruler         *Ruler
@@ -177,8 +177,8 @@ type member struct {
 
 // startMember starts a ruler. It replaces the ring member with the same name, if any, and inherits
 // that member's announced progress.
-func (w *world) startMember(name, dir string) *member {
-	m := &member{world: w, name: name, dir: dir, joined: time.Now()}
+func (w *testEnv) startMember(name, dir string) *member {
+	m := &member{testEnv: w, name: name, dir: dir, joined: time.Now()}
 	var err error
 	cfg := Config{EvaluationInterval: time.Minute, Dir: dir, SelfMonitoringTenant: w.selfMonitoring, ExternalURL: func() string {
 		return testURL
@@ -235,12 +235,12 @@ func (m *member) Owns(key string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := time.Now()
-	if now.Sub(m.joined) < joining {
+	if now.Sub(m.joined) < joinDuration {
 		return false
 	}
 	owner := m
 	for _, other := range m.members {
-		known := now.Sub(other.joined) >= joinNoticed && (other.died.IsZero() || now.Sub(other.died) < deathNoticed)
+		known := now.Sub(other.joined) >= joinDetectionDelay && (other.died.IsZero() || now.Sub(other.died) < failureDetectionDelay)
 		if known && cmp.Compare(hashOf(other.name+key), hashOf(owner.name+key)) > 0 {
 			owner = other
 		}
@@ -258,13 +258,13 @@ func hashOf(s string) uint64 {
 func (m *member) EvaluatedUpTo() time.Time {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var least time.Time
+	var earliest time.Time
 	for _, other := range m.members {
-		if other != m && !other.announcedUpTo.IsZero() && (least.IsZero() || other.announcedUpTo.Before(least)) {
-			least = other.announcedUpTo
+		if other != m && !other.announcedUpTo.IsZero() && (earliest.IsZero() || other.announcedUpTo.Before(earliest)) {
+			earliest = other.announcedUpTo
 		}
 	}
-	return least
+	return earliest
 }
 
 // Announce implements Cluster.
@@ -278,7 +278,7 @@ func (m *member) Announce(upTo time.Time) {
 
 // storeError simulates the latency of a store request, and returns the error with which the request
 // fails, if any.
-func (m *member) answers(ctx context.Context) error {
+func (m *member) storeError(ctx context.Context) error {
 	if err := service.Wait(ctx, 20*time.Millisecond); err != nil {
 		return err
 	}
@@ -287,7 +287,7 @@ func (m *member) answers(ctx context.Context) error {
 	switch {
 	case !m.died.IsZero():
 		return errkind.New(errkind.Canceled, "dead")
-	case m.away:
+	case m.storeDown:
 		return errkind.New(errkind.Unavailable, "no quorum")
 	default:
 		return nil
@@ -296,15 +296,15 @@ func (m *member) answers(ctx context.Context) error {
 
 // QueryRule implements Store.
 func (m *member) QueryRule(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
-	if err := m.answers(ctx); err != nil {
+	if err := m.storeError(ctx); err != nil {
 		return nil, err
 	}
-	if expr == hangs {
+	if expr == hangingExpr {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
 	m.mu.Lock()
-	unavailable := expr == silent || expr == m.unavailableExpr
+	unavailable := expr == failingExpr || expr == m.unavailableExpr
 	m.mu.Unlock()
 	if unavailable {
 		return nil, errkind.New(errkind.Unavailable, "no bucket")
@@ -316,7 +316,7 @@ func (m *member) QueryRule(ctx context.Context, _, expr string, at time.Time) (p
 // Queryable implements Store.
 func (m *member) Queryable(string) storage.Queryable {
 	return storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
-		if err := m.answers(m.t.Context()); err != nil {
+		if err := m.storeError(m.t.Context()); err != nil {
 			return nil, err
 		}
 		if m.statesFail {
@@ -331,12 +331,12 @@ func (m *member) Appendable(string) storage.Appendable { return m }
 
 // Appender implements storage.Appendable.
 func (m *member) Appender(ctx context.Context) storage.Appender {
-	return &inOrder{Appender: m.db.Appender(ctx), member: m, ctx: ctx}
+	return &inOrderAppender{Appender: m.db.Appender(ctx), member: m, ctx: ctx}
 }
 
 // inOrderAppender drops samples that are not newer than the latest sample of their series, as
 // ingesters do for rule results.
-type inOrder struct {
+type inOrderAppender struct {
 	storage.Appender
 
 	member  *member
@@ -344,7 +344,7 @@ type inOrder struct {
 	ctx     context.Context //nolint:containedctx // Commit has no context parameter
 }
 
-func (a *inOrder) Append(ref storage.SeriesRef, lset labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
+func (a *inOrderAppender) Append(ref storage.SeriesRef, lset labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
 	ref, err := a.Appender.Append(ref, lset, t, v)
 	if errors.Is(err, storage.ErrOutOfOrderSample) || errors.Is(err, storage.ErrDuplicateSampleForTimestamp) {
 		a.dropped = a.dropped || !value.IsStaleNaN(v)
@@ -353,8 +353,8 @@ func (a *inOrder) Append(ref storage.SeriesRef, lset labels.Labels, t int64, v f
 	return ref, err
 }
 
-func (a *inOrder) Commit() error {
-	if err := a.member.answers(a.ctx); err != nil {
+func (a *inOrderAppender) Commit() error {
+	if err := a.member.storeError(a.ctx); err != nil {
 		return errors.Join(err, a.Rollback())
 	}
 	a.member.mu.Lock()
@@ -384,15 +384,15 @@ func (m *member) Notify(_, _ string, alerts ...*rules.Alert) {
 func (m *member) RuleQueryOffset(string) time.Duration { return queryOffset }
 
 // sleep advances the fake time by d.
-func (w *world) sleep(d time.Duration) { require.NoError(w.t, service.Wait(w.t.Context(), d)) }
+func (w *testEnv) sleep(d time.Duration) { require.NoError(w.t, service.Wait(w.t.Context(), d)) }
 
 // member returns the member with the given name.
-func (w *world) member(name string) *member {
+func (w *testEnv) member(name string) *member {
 	return w.members[slices.IndexFunc(w.members, func(m *member) bool { return m.name == name })]
 }
 
 // owner returns the live member that owns the named rule group.
-func (w *world) owner(name string) *member {
+func (w *testEnv) owner(name string) *member {
 	for _, m := range w.members {
 		if m.died.IsZero() && m.Owns(testTenant+"\x00ns\x00"+name) {
 			return m
@@ -403,7 +403,7 @@ func (w *world) owner(name string) *member {
 }
 
 // stopAll stops all running members.
-func (w *world) stopAll() {
+func (w *testEnv) stopAll() {
 	for _, m := range slices.Clone(w.members) {
 		if m.died.IsZero() {
 			m.stop()
