@@ -227,7 +227,7 @@ type pusher struct {
 	// lowest and highest bound the in-order timestamps in the open appender.
 	lowest, highest int64
 
-	rejections map[rejectionKey]int // index into r.Refused
+	rejections map[rejectionKey]int // index of each entry in the push result
 	// appendedBefore and wblFailuresBefore are the values of the TSDB's counters when the appender
 	// was opened.
 	appendedBefore, wblFailuresBefore int64

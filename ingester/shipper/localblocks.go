@@ -34,8 +34,8 @@ const (
 )
 
 // LocalBlocks tracks which local blocks of one tenant are listed in the manifest, and decides which
-// of them may be deleted. It durably records the deletions as a State, which tells queriers the
-// time range that they must read from the bucket. It is safe for concurrent use.
+// of them may be deleted. It durably records the deletions as a State, from which queriers learn
+// the time range that they must read from the bucket. It is safe for concurrent use.
 type LocalBlocks struct {
 	path      string
 	now       func() time.Time

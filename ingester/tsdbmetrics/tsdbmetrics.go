@@ -62,6 +62,7 @@ func (m *Metrics) FindWBL(required bool) error {
 		return nil
 	}
 
+	// The name and the help text must equal Prometheus' own.
 	c, err := Find(m.Registry, prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "prometheus_tsdb_out_of_order_wbl_writes_failed_total", Help: "Total number of write log writes that failed.",
 	}))
