@@ -93,26 +93,26 @@ func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 // pushTo appends a batch to the TSDB of t, and waits until it is as durable as Config.WALSync
 // requires.
 func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-	l, err := t.acquire(ctx)
+	inst, err := t.acquire(ctx)
 	if err != nil {
 		return err
 	}
-	defer l.release()
+	defer inst.release()
 
 	if n := t.metadata.put(b.Metadata, i.limits.MaxMetadata(t.id), i.now()); n > 0 {
 		i.metrics.metadataDropped.Add(float64(n))
 	}
 
-	err = l.append(ctx, b, r)
+	err = inst.append(ctx, b, r)
 	if errors.Is(err, errTruncating) {
 		// Part of the batch may be committed. Appending it again is safe, because stored samples
 		// count as a success.
 		wait, cancel := context.WithTimeout(ctx, truncationWait)
 		defer cancel()
 		select {
-		case l.compactLock <- struct{}{}: // The head compaction has finished.
-			err = l.append(ctx, b, r)
-			<-l.compactLock
+		case inst.compactLock <- struct{}{}: // The head compaction has finished.
+			err = inst.append(ctx, b, r)
+			<-inst.compactLock
 		case <-wait.Done():
 			err = unavailable(err, time.Second)
 		}
@@ -126,7 +126,7 @@ func (i *Ingester) pushTo(ctx context.Context, t *tenantDB, b *ingesterapi.Batch
 		return err
 	}
 
-	if l.needsCompaction() && l.compactionWanted.CompareAndSwap(false, true) {
+	if inst.needsCompaction() && inst.compactionWanted.CompareAndSwap(false, true) {
 		wake(i.compactionWake)
 	}
 	return nil
@@ -161,45 +161,45 @@ func (m *metrics) observePush(b *ingesterapi.Batch, r *ingesterapi.PushResult, s
 
 // append appends a batch to the TSDB. It holds appendMu from the first AppenderV2 to the last
 // Commit.
-func (l *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-	l.lockAppend(ctx)
-	defer l.appendMu.Unlock()
+func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+	inst.lockAppend(ctx)
+	defer inst.appendMu.Unlock()
 	_, span := tracing.Start(ctx, "ingester.append")
 	defer span.End()
 
-	if l.broken != nil {
+	if inst.broken != nil {
 		return unavailable(errReopening, time.Second)
 	}
-	if err := l.applyLimits(len(b.Exemplars) > 0); err != nil {
+	if err := inst.applyLimits(len(b.Exemplars) > 0); err != nil {
 		return errkind.Wrap(errkind.Unavailable, err)
 	}
-	if !l.logsRecorded {
-		if err := l.recordLogs(); err != nil {
-			return l.fail(fmt.Errorf("update inventory: %w", err))
+	if !inst.logsRecorded {
+		if err := inst.recordLogs(); err != nil {
+			return inst.fail(fmt.Errorf("update inventory: %w", err))
 		}
 	}
 
-	p := &l.push
+	p := &inst.push
 	p.begin(b, r)
 	defer p.end()
 	err := p.run()
 	if err == nil {
-		l.lastAppend.Store(l.tenant.ing.now().UnixMilli())
+		inst.lastAppend.Store(inst.tenant.ing.now().UnixMilli())
 		return nil
 	}
 
 	r.Reset()
 	if errors.Is(err, errFutureSamples) {
-		l.tenant.resetHead(l)
+		inst.tenant.resetHead(inst)
 	}
 	return err
 }
 
 // fail marks the instance as broken after a failed WAL write, and reopens the tenant. Later writes
 // to the same WAL could not be trusted. The caller must hold appendMu.
-func (l *tsdbInstance) fail(err error) error {
-	l.broken = err
-	l.tenant.fail(l, err)
+func (inst *tsdbInstance) fail(err error) error {
+	inst.broken = err
+	inst.tenant.fail(inst, err)
 	return unavailable(err, time.Second)
 }
 
@@ -442,8 +442,8 @@ func (p *pusher) commit() error {
 		return nil
 	}
 
-	l := p.instance
-	if err := l.checkTruncation(p.lowest, p.highest); err != nil {
+	inst := p.instance
+	if err := inst.checkTruncation(p.lowest, p.highest); err != nil {
 		return err
 	}
 
@@ -451,16 +451,16 @@ func (p *pusher) commit() error {
 	p.app = nil
 	p.countCommit() // Even a failed Commit may have stored samples.
 	if err != nil {
-		return l.fail(fmt.Errorf("commit: %w", err))
+		return inst.fail(fmt.Errorf("commit: %w", err))
 	}
-	if l.counters.WBLFailures() != p.wblFailuresBefore {
-		return l.fail(errWBL)
+	if inst.counters.WBLFailures() != p.wblFailuresBefore {
+		return inst.fail(errWBL)
 	}
 
-	l.lowestSinceCompaction = min(l.lowestSinceCompaction, p.lowest)
-	l.maxTime.Store(max(l.maxTime.Load(), p.highest))
+	inst.lowestSinceCompaction = min(inst.lowestSinceCompaction, p.lowest)
+	inst.maxTime.Store(max(inst.maxTime.Load(), p.highest))
 
-	kept := l.counters.Appended() - p.appendedBefore
+	kept := inst.counters.Appended() - p.appendedBefore
 	if int(kept) != len(p.queued) {
 		for _, at := range p.queued {
 			at.appended = true

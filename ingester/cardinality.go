@@ -31,20 +31,20 @@ const cancelCheckInterval = 4096
 func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterapi.Cardinality, err error,
 ) {
-	l, err := i.acquireForRead(ctx, tenantID)
-	if err != nil || l == nil {
+	inst, err := i.acquireForRead(ctx, tenantID)
+	if err != nil || inst == nil {
 		return out, err
 	}
-	defer l.release()
+	defer inst.release()
 
-	head, err := l.db.Head().Index()
+	head, err := inst.db.Head().Index()
 	if err != nil {
 		return out, errkind.Wrap(errkind.Unavailable, err)
 	}
 	defer func() { err = errors.Join(err, head.Close()) }()
 
 	c := &cardinalityCounter{ctx: ctx, head: head, limit: limit}
-	out.Series = l.db.Head().NumSeries()
+	out.Series = inst.db.Head().NumSeries()
 	if len(matchers) > 0 {
 		out.Labels, err = c.countMatching(names, matchers)
 	} else {

@@ -215,32 +215,32 @@ func (g *seriesLimiter) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
 //
 // During a head compaction, the change is deferred to a later push, because Prometheus replaces its
 // WBL without a lock.
-func (l *tsdbInstance) applyLimits(hasExemplars bool) error {
-	limits := l.tenant.ing.limits
-	epoch := limits.Epoch(l.tenant.id)
-	needsExemplarStorage := hasExemplars && !l.hasExemplarStorage && limits.MaxExemplars(l.tenant.id) > 0
-	if epoch == l.limitsEpoch && !needsExemplarStorage {
+func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
+	limits := inst.tenant.ing.limits
+	epoch := limits.Epoch(inst.tenant.id)
+	needsExemplarStorage := hasExemplars && !inst.hasExemplarStorage && limits.MaxExemplars(inst.tenant.id) > 0
+	if epoch == inst.limitsEpoch && !needsExemplarStorage {
 		return nil
 	}
 
 	select {
-	case l.compactLock <- struct{}{}:
-		defer func() { <-l.compactLock }()
+	case inst.compactLock <- struct{}{}:
+		defer func() { <-inst.compactLock }()
 	default:
 		return nil
 	}
 
-	window, exemplars := limits.OutOfOrderWindow(l.tenant.id).Milliseconds(), 0
-	if l.hasExemplarStorage || needsExemplarStorage {
-		exemplars = limits.MaxExemplars(l.tenant.id)
+	window, exemplars := limits.OutOfOrderWindow(inst.tenant.id).Milliseconds(), 0
+	if inst.hasExemplarStorage || needsExemplarStorage {
+		exemplars = limits.MaxExemplars(inst.tenant.id)
 	}
-	if err := l.db.ApplyConfig(&config.Config{StorageConfig: config.StorageConfig{
+	if err := inst.db.ApplyConfig(&config.Config{StorageConfig: config.StorageConfig{
 		TSDBConfig:      &config.TSDBConfig{OutOfOrderTimeWindow: window},
 		ExemplarsConfig: &config.ExemplarsConfig{MaxExemplars: int64(exemplars)},
 	}}); err != nil {
-		return fmt.Errorf("apply limits of tenant %s: %w", l.tenant.id, err)
+		return fmt.Errorf("apply limits of tenant %s: %w", inst.tenant.id, err)
 	}
 
-	l.limitsEpoch, l.hasExemplarStorage = epoch, exemplars > 0
-	return l.counters.FindWBL(window > 0)
+	inst.limitsEpoch, inst.hasExemplarStorage = epoch, exemplars > 0
+	return inst.counters.FindWBL(window > 0)
 }

@@ -111,14 +111,14 @@ func (p *pusher) dropExemplars(reason string, n int) {
 // tenant.
 func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
-	l, err := i.acquireForRead(ctx, tenantID)
-	if err != nil || l == nil {
+	inst, err := i.acquireForRead(ctx, tenantID)
+	if err != nil || inst == nil {
 		return []exemplar.QueryResult{}, err
 	}
-	defer l.release()
+	defer inst.release()
 
 	var found []exemplar.QueryResult
-	q, err := l.db.ExemplarQuerier(ctx)
+	q, err := inst.db.ExemplarQuerier(ctx)
 	if err == nil {
 		found, err = q.Select(mint, maxt, matchers...)
 	}

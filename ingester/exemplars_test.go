@@ -168,9 +168,9 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.restart()
-	l := f.openInstance()
-	require.False(t, l.hasExemplarStorage)
-	capacity, err := tsdbmetrics.Find(l.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
+	inst := f.openInstance()
+	require.False(t, inst.hasExemplarStorage)
+	capacity, err := tsdbmetrics.Find(inst.counters.Registry, prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "prometheus_tsdb_exemplar_max_exemplars",
 		Help: "Total number of exemplars the exemplar storage can store, resizeable.",
 	}))
@@ -179,7 +179,7 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 	require.NoError(t, capacity.Write(&m))
 	require.Zero(t, m.GetGauge().GetValue(), "a tenant without exemplars must have no exemplar storage")
 	f.push(new(batch).exemplars(byLabels(named("x")), t0, t0+1, t0+2))
-	require.True(t, l.hasExemplarStorage)
+	require.True(t, inst.hasExemplarStorage)
 	f.restart()
 	require.Equal(t, map[string][]int64{`{__name__="x"}`: {t0, t0 + 1, t0 + 2}}, f.readExemplars())
 	require.True(t, f.openInstance().hasExemplarStorage)

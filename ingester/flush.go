@@ -42,15 +42,15 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 	if t == nil {
 		return res, errkind.New(errkind.NotFound, "tenant %q has no data on this ingester", tenantID)
 	}
-	l, err := t.acquire(ctx)
+	inst, err := t.acquire(ctx)
 	if err != nil {
 		return res, err
 	}
-	defer l.release()
-	defer l.recordFlush()
+	defer inst.release()
+	defer inst.recordFlush()
 
-	upTo := l.flushEnd(i.now())
-	created, err := l.compactHead(ctx, upTo)
+	upTo := inst.flushEnd(i.now())
+	created, err := inst.compactHead(ctx, upTo)
 	res.Blocks = append(res.Blocks, created...) // Appending keeps the slice non-nil, so that JSON shows [].
 	if err != nil {
 		return res, fmt.Errorf("flush tenant %s: %w", tenantID, err)
@@ -64,8 +64,8 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 		return res, nil
 	}
 
-	err = i.ship(ctx, l) // Upload here instead of in the background loop, so that the request's trace includes it.
-	if n := len(l.blocks.Unshipped(l.db.Blocks())); err == nil && n > 0 {
+	err = i.ship(ctx, inst) // Upload here instead of in the background loop, so that the request's trace includes it.
+	if n := len(inst.blocks.Unshipped(inst.db.Blocks())); err == nil && n > 0 {
 		err = fmt.Errorf("%d blocks are not uploaded yet", n)
 	}
 	if err != nil {
@@ -130,33 +130,33 @@ type flushResponse struct {
 
 // ship uploads all local blocks of a tenant and adds them to the manifest. Calls for the same
 // tenant are serialized. Closing the TSDB cancels the upload.
-func (i *Ingester) ship(ctx context.Context, l *tsdbInstance) error {
-	if err := i.checkUploadAllowed(ctx, l.tenant); err != nil {
+func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
+	if err := i.checkUploadAllowed(ctx, inst.tenant); err != nil {
 		return err
 	}
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(l.closing, cancel)()
+	defer context.AfterFunc(inst.closing, cancel)()
 
 	select {
-	case l.shipLock <- struct{}{}:
-		defer func() { <-l.shipLock }()
+	case inst.shipLock <- struct{}{}:
+		defer func() { <-inst.shipLock }()
 	case <-ctx.Done():
 		return fmt.Errorf("wait for a running upload: %w", ctx.Err())
 	}
 
-	if len(l.blocks.Unshipped(l.db.Blocks())) > 0 {
-		defer l.tenant.ing.gc.begin()()
+	if len(inst.blocks.Unshipped(inst.db.Blocks())) > 0 {
+		defer inst.tenant.ing.gc.begin()()
 	}
-	return errors.Join(i.shipper.Ship(ctx, l.tenant.id, l.blocks, l.db.Blocks()), i.recordPendingLoss(ctx, l))
+	return errors.Join(i.shipper.Ship(ctx, inst.tenant.id, inst.blocks, inst.db.Blocks()), i.recordPendingLoss(ctx, inst))
 }
 
 // needsCompaction reports whether the head spans more than three hours. Its oldest two-hour range
 // is then compacted. The extra hour lets delayed samples be appended in order, which is faster than
 // the out-of-order path.
-func (l *tsdbInstance) needsCompaction() bool {
-	h := l.db.Head()
+func (inst *tsdbInstance) needsCompaction() bool {
+	h := inst.db.Head()
 	mint, maxt := h.MinTime(), h.MaxTime()
 	return mint != math.MaxInt64 && maxt-mint > blockRange.Milliseconds()*3/2
 }
@@ -167,26 +167,26 @@ func (l *tsdbInstance) needsCompaction() bool {
 //
 // Pushes continue during the compaction. compactHead waits for running queries that overlap the
 // compacted time range.
-func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []ulid.ULID, err error) {
-	ctx, span := l.tenant.ing.cfg.Tracing.Task(ctx, "ingester.compact_head")
+func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []ulid.ULID, err error) {
+	ctx, span := inst.tenant.ing.cfg.Tracing.Task(ctx, "ingester.compact_head")
 	defer func() {
-		span.String("tenant", l.tenant.id)
+		span.String("tenant", inst.tenant.id)
 		span.Int("up_to_ms", upTo)
 		span.Int("blocks", int64(len(created)))
 		span.Fail(err)
 		span.End()
 	}()
 
-	l.compactLock <- struct{}{}
-	defer func() { <-l.compactLock }()
-	l.compacting.Store(true)
-	defer l.compacting.Store(false)
-	defer l.tenant.ing.gc.begin()()
+	inst.compactLock <- struct{}{}
+	defer func() { <-inst.compactLock }()
+	inst.compacting.Store(true)
+	defer inst.compacting.Store(false)
+	defer inst.tenant.ing.gc.begin()()
 
-	m := l.tenant.ing.metrics
-	before := l.db.Blocks()
+	m := inst.tenant.ing.metrics
+	before := inst.db.Blocks()
 	defer func() {
-		for _, b := range l.db.Blocks() {
+		for _, b := range inst.db.Blocks() {
 			if !slices.ContainsFunc(before, func(old *tsdb.Block) bool { return old.Meta().ULID == b.Meta().ULID }) {
 				created = append(created, b.Meta().ULID)
 			}
@@ -196,20 +196,20 @@ func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []u
 			return
 		}
 		m.headCompactions.WithLabelValues("ok").Inc()
-		l.lastFlush.Store(l.tenant.ing.now().UnixMilli())
+		inst.lastFlush.Store(inst.tenant.ing.now().UnixMilli())
 	}()
 
 	for more := true; more; {
 		if err := ctx.Err(); err != nil {
 			return created, err
 		}
-		if more, err = l.compactRange(upTo); err != nil {
+		if more, err = inst.compactRange(upTo); err != nil {
 			return created, err
 		}
 	}
-	if l.takeOOOPending() {
-		if err := l.db.CompactOOOHead(ctx); err != nil {
-			l.oooPending.Store(true)
+	if inst.takeOOOPending() {
+		if err := inst.db.CompactOOOHead(ctx); err != nil {
+			inst.oooPending.Store(true)
 			return created, err
 		}
 	}
@@ -226,26 +226,26 @@ func (l *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created []u
 //
 // The start of the range is also read under the lock, because a running push may lower it when it
 // commits. The compaction needs no isolation, because all samples in the range are committed.
-func (l *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
-	head := l.db.Head()
-	l.appendMu.Lock()
+func (inst *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
+	head := inst.db.Head()
+	inst.appendMu.Lock()
 	mint := head.MinTime()
 	maxt := min(upTo, rangeEnd(mint))
-	if l.broken != nil || mint > min(upTo, l.maxTime.Load()) {
-		defer l.appendMu.Unlock()
-		return false, l.broken
+	if inst.broken != nil || mint > min(upTo, inst.maxTime.Load()) {
+		defer inst.appendMu.Unlock()
+		return false, inst.broken
 	}
-	l.setMinValidTime(maxt + 1)
-	l.lowestSinceCompaction = math.MaxInt64
-	l.appendMu.Unlock()
+	inst.setMinValidTime(maxt + 1)
+	inst.lowestSinceCompaction = math.MaxInt64
+	inst.appendMu.Unlock()
 
-	if err := l.db.CompactHead(tsdb.NewRangeHeadWithIsolationDisabled(head, mint, maxt)); err != nil {
+	if err := inst.db.CompactHead(tsdb.NewRangeHeadWithIsolationDisabled(head, mint, maxt)); err != nil {
 		return false, err
 	}
 
-	l.appendMu.Lock()
-	defer l.appendMu.Unlock()
-	l.setMinValidTime(maxt + 1) // Truncation also sets this bound, and may have lowered it.
+	inst.appendMu.Lock()
+	defer inst.appendMu.Unlock()
+	inst.setMinValidTime(maxt + 1) // Truncation also sets this bound, and may have lowered it.
 	if head.MinTime() <= mint {
 		return false, fmt.Errorf("head compaction of [%d, %d] did not advance the head's minimum time", mint, maxt)
 	}
@@ -253,9 +253,9 @@ func (l *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 }
 
 // setMinValidTime raises the minimum timestamp for in-order samples. The caller must hold appendMu.
-func (l *tsdbInstance) setMinValidTime(t int64) {
-	l.minValidTime = max(l.minValidTime, t)
-	l.db.Head().SetMinValidTime(l.minValidTime)
+func (inst *tsdbInstance) setMinValidTime(t int64) {
+	inst.minValidTime = max(inst.minValidTime, t)
+	inst.db.Head().SetMinValidTime(inst.minValidTime)
 }
 
 // checkTruncation returns errTruncating if committing samples with timestamps from lowest to
@@ -264,12 +264,12 @@ func (l *tsdbInstance) setMinValidTime(t int64) {
 // A head truncation first collects garbage. It then raises the head's minimum time to the oldest
 // chunk that it saw, but at most to one hour before the newest sample. All samples that are
 // committed after the garbage collection must therefore lie within one hour.
-func (l *tsdbInstance) checkTruncation(lowest, highest int64) error {
-	if !l.compacting.Load() || lowest > highest {
+func (inst *tsdbInstance) checkTruncation(lowest, highest int64) error {
+	if !inst.compacting.Load() || lowest > highest {
 		return nil
 	}
-	if l.db.Head().MinTime() >= l.minValidTime { // The truncation has started.
-		lowest, highest = min(lowest, l.lowestSinceCompaction), max(highest, l.maxTime.Load())
+	if inst.db.Head().MinTime() >= inst.minValidTime { // The truncation has started.
+		lowest, highest = min(lowest, inst.lowestSinceCompaction), max(highest, inst.maxTime.Load())
 	}
 	if highest-lowest <= blockRange.Milliseconds()/2 {
 		return nil
@@ -286,9 +286,9 @@ func rangeEnd(t int64) int64 {
 // takeOOOPending reports whether the head has out-of-order samples to compact, and clears that
 // flag. It takes appendMu because a push sets the flag before it commits. Clearing the flag in
 // between would hide the samples of that commit.
-func (l *tsdbInstance) takeOOOPending() bool {
-	l.appendMu.Lock()
-	defer l.appendMu.Unlock()
-	l.lowestSinceCompaction = math.MaxInt64
-	return l.oooPending.Swap(false)
+func (inst *tsdbInstance) takeOOOPending() bool {
+	inst.appendMu.Lock()
+	defer inst.appendMu.Unlock()
+	inst.lowestSinceCompaction = math.MaxInt64
+	return inst.oooPending.Swap(false)
 }

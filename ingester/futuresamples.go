@@ -32,8 +32,8 @@ func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew)
 // future stay in the head, because more samples for that time will arrive. If there are far-future
 // samples, the flush includes everything, because they would otherwise stay in memory for a long
 // time.
-func (l *tsdbInstance) flushEnd(now time.Time) int64 {
-	if highest := l.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
+func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
+	if highest := inst.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
 		return highest
 	}
 	return now.UnixMilli()
@@ -60,14 +60,14 @@ func (p *pusher) checkFuture(t int64) error {
 // blockedByFutureSamples reports whether Prometheus rejected a sample at t only because the head
 // contains far-future samples. Prometheus measures the age of a sample from the newest sample. The
 // caller must hold appendMu.
-func (l *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool {
+func (inst *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool {
 	if !errors.Is(appendErr, storage.ErrTooOldSample) && !errors.Is(appendErr, storage.ErrOutOfBounds) &&
 		!errors.Is(appendErr, storage.ErrOutOfOrderSample) {
 		return false
 	}
 
-	now, window := l.tenant.ing.now(), l.tenant.ing.limits.OutOfOrderWindow(l.tenant.id)
-	return isFarFuture(max(l.maxTime.Load(), l.minValidTime), now) && t >= now.Add(-max(window, blockRange/2)).UnixMilli()
+	now, window := inst.tenant.ing.now(), inst.tenant.ing.limits.OutOfOrderWindow(inst.tenant.id)
+	return isFarFuture(max(inst.maxTime.Load(), inst.minValidTime), now) && t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 
 // resetHead compacts the head into blocks and reopens the tenant with an empty head, because the
@@ -77,17 +77,17 @@ func (l *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool {
 // for hours after a clock correction on a single node. There is one exception: if the clock is
 // untrusted and far-future samples are still arriving, resetHead does nothing. The clock may then
 // be behind, and the next such sample would block the head again.
-func (t *tenantDB) resetHead(l *tsdbInstance) {
+func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	now := t.ing.now()
-	if now.Sub(l.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.cfg.ClockCheck.Trusts(now) {
+	if now.Sub(inst.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.cfg.ClockCheck.Trusts(now) {
 		return
 	}
 
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.restart(l, l.flushAndClose) {
+	if t.restart(inst, inst.flushAndClose) {
 		t.ing.log.Warn("samples far in the future block current ones, compacting the head", "tenant", t.id,
-			"newest", time.UnixMilli(l.maxTime.Load()).UTC())
+			"newest", time.UnixMilli(inst.maxTime.Load()).UTC())
 	}
 }
 
@@ -95,15 +95,15 @@ func (t *tenantDB) resetHead(l *tsdbInstance) {
 // accepts in-order samples from one hour before the current time. After an error or a crash at any
 // step, all samples are still in the WAL or in blocks, and the next blocked sample triggers another
 // attempt.
-func (l *tsdbInstance) flushAndClose(ctx context.Context) error {
-	_, err := l.compactHead(ctx, l.maxTime.Load())
-	if err = errors.Join(err, l.closeClean()); err != nil {
+func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
+	_, err := inst.compactHead(ctx, inst.maxTime.Load())
+	if err = errors.Join(err, inst.closeClean()); err != nil {
 		return err
 	}
-	if err := markOutOfOrder(l.tenant.dir, l.tenant.ing.now().Add(-blockRange/2).UnixMilli()); err != nil {
+	if err := markOutOfOrder(inst.tenant.dir, inst.tenant.ing.now().Add(-blockRange/2).UnixMilli()); err != nil {
 		return err
 	}
-	return l.tenant.discardWAL()
+	return inst.tenant.discardWAL()
 }
 
 // markOutOfOrder marks all blocks in dir that end after the timestamp from as out-of-order blocks.

@@ -48,8 +48,8 @@ func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 			}, time.Minute, time.Millisecond)
 		},
 		"SIGKILL after the head compaction": func(f *fixture) {
-			l := f.tenants.byID["a"].instance
-			_, err := l.compactHead(f.t.Context(), l.maxTime.Load())
+			inst := f.tenants.byID["a"].instance
+			_, err := inst.compactHead(f.t.Context(), inst.maxTime.Load())
 			require.NoError(f.t, err)
 			image := tsdbtest.CrashImage(f.t, f.dir)
 			f.stop()
@@ -57,8 +57,8 @@ func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 			f.start()
 		},
 		"SIGKILL after the blocks are marked": func(f *fixture) {
-			l := f.tenants.byID["a"].instance
-			_, err := l.compactHead(f.t.Context(), l.maxTime.Load())
+			inst := f.tenants.byID["a"].instance
+			_, err := inst.compactHead(f.t.Context(), inst.maxTime.Load())
 			require.NoError(f.t, err)
 			image := tsdbtest.CrashImage(f.t, f.dir)
 			require.NoError(f.t, markOutOfOrder(filepath.Join(image, "a"), ms(testStart)))

@@ -38,14 +38,14 @@ func (i *Ingester) CheckWrites() error { return i.writes.Check() }
 // report their usual cause.
 func (i *Ingester) CheckBlocks() error {
 	var uncompacted, unshipped, corrupt int
-	for l := range i.tenants.openInstances() {
-		if l.compactionRetryAt.Load() != 0 {
+	for inst := range i.tenants.openInstances() {
+		if inst.compactionRetryAt.Load() != 0 {
 			uncompacted++
 		}
-		if !l.blocks.NextShip().IsZero() {
+		if !inst.blocks.NextShip().IsZero() {
 			unshipped++
 		}
-		if l.report.Damaged() {
+		if inst.report.Damaged() {
 			corrupt++
 		}
 	}

@@ -51,14 +51,14 @@ func (i *Ingester) housekeep(ctx context.Context) {
 		}
 
 		i.openForRetention(ctx, t)
-		l := t.tryAcquire()
-		if l == nil {
+		inst := t.tryAcquire()
+		if inst == nil {
 			continue
 		}
-		i.compactIfDue(ctx, l)
-		l.release()
+		i.compactIfDue(ctx, inst)
+		inst.release()
 
-		if err := t.closeIdle(l, func() bool { return i.canClose(l) }); err != nil {
+		if err := t.closeIdle(inst, func() bool { return i.canClose(inst) }); err != nil {
 			i.log.Error("closing idle tenant failed", "tenant", t.id, "err", err)
 		}
 	}
@@ -66,52 +66,52 @@ func (i *Ingester) housekeep(ctx context.Context) {
 
 // compactIfDue compacts the oldest block ranges of a full head, or the whole head of an idle
 // tenant.
-func (i *Ingester) compactIfDue(ctx context.Context, l *tsdbInstance) {
+func (i *Ingester) compactIfDue(ctx context.Context, inst *tsdbInstance) {
 	now := i.now()
-	idle := i.idle(l, now) && l.oldestInMemory() != everythingShipped
-	if !idle && !l.needsCompaction() {
-		l.compactionRetryAt.Store(0) // A flush may have done the work of a failed compaction.
+	idle := i.idle(inst, now) && inst.oldestInMemory() != everythingShipped
+	if !idle && !inst.needsCompaction() {
+		inst.compactionRetryAt.Store(0) // A flush may have done the work of a failed compaction.
 		return
 	}
-	if now.UnixMilli() < l.compactionRetryAt.Load() {
+	if now.UnixMilli() < inst.compactionRetryAt.Load() {
 		return
 	}
 
 	// Clear the flag first, because a push may fill the head again during the compaction.
-	l.compactionWanted.Store(false)
+	inst.compactionWanted.Store(false)
 	var err error
 	if idle {
-		_, err = l.compactHead(ctx, l.flushEnd(now))
+		_, err = inst.compactHead(ctx, inst.flushEnd(now))
 	}
-	for err == nil && !idle && l.needsCompaction() {
-		_, err = l.compactHead(ctx, rangeEnd(l.db.Head().MinTime()))
+	for err == nil && !idle && inst.needsCompaction() {
+		_, err = inst.compactHead(ctx, rangeEnd(inst.db.Head().MinTime()))
 	}
 
 	if err == nil {
-		l.compactionRetryAt.Store(0)
+		inst.compactionRetryAt.Store(0)
 		wake(i.shipWake)
 		return
 	}
-	l.compactionRetryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
+	inst.compactionRetryAt.Store(now.Add(compactionRetryDelay).UnixMilli())
 	if ctx.Err() == nil {
-		i.log.Error("head compaction failed", "tenant", l.tenant.id, "err", err)
+		i.log.Error("head compaction failed", "tenant", inst.tenant.id, "err", err)
 	}
 }
 
 // idle reports whether the tenant has received no push for Config.IdleTimeout. Opening the TSDB
 // counts as a push, so that dashboard queries do not cause it to be opened and closed repeatedly.
 // The comparison uses the absolute difference, because the clock may have been set back.
-func (i *Ingester) idle(l *tsdbInstance, now time.Time) bool {
-	return now.Sub(time.UnixMilli(l.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout
+func (i *Ingester) idle(inst *tsdbInstance, now time.Time) bool {
+	return now.Sub(time.UnixMilli(inst.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout
 }
 
 // canClose reports whether a TSDB can be closed: it is idle, all samples are in uploaded blocks,
 // and no block is due for deletion. If so, canClose records when the tenant must be reopened to
 // delete its oldest block. It is called while the TSDB has no handles, so no push is running.
-func (i *Ingester) canClose(l *tsdbInstance) bool {
-	blocks := l.db.Blocks()
+func (i *Ingester) canClose(inst *tsdbInstance) bool {
+	blocks := inst.db.Blocks()
 	now := i.now()
-	if !i.idle(l, now) || l.oldestInMemory() != everythingShipped || len(l.blocks.Unshipped(blocks)) > 0 {
+	if !i.idle(inst, now) || inst.oldestInMemory() != everythingShipped || len(inst.blocks.Unshipped(blocks)) > 0 {
 		return false
 	}
 
@@ -122,7 +122,7 @@ func (i *Ingester) canClose(l *tsdbInstance) bool {
 	if due <= now.UnixMilli() {
 		return false // The block will be deleted once the manifest has listed it for an hour.
 	}
-	l.tenant.retentionAt.Store(due)
+	inst.tenant.retentionAt.Store(due)
 	return true
 }
 
@@ -134,12 +134,12 @@ func (i *Ingester) openForRetention(ctx context.Context, t *tenantDB) {
 		return
 	}
 
-	l, err := t.acquire(ctx)
+	inst, err := t.acquire(ctx)
 	if err != nil {
 		return // The next housekeeping run retries.
 	}
 	t.retentionAt.Store(0)
-	l.release()
+	inst.release()
 }
 
 // shipAll uploads the blocks of all open tenants that are not backing off after a failure. The
@@ -153,15 +153,15 @@ func (i *Ingester) shipAll(ctx context.Context) {
 			break
 		}
 		g.Go(func() error {
-			l := t.tryAcquire()
-			if l == nil {
+			inst := t.tryAcquire()
+			if inst == nil {
 				return nil
 			}
-			defer l.release()
-			if i.now().Before(l.blocks.NextShip()) {
+			defer inst.release()
+			if i.now().Before(inst.blocks.NextShip()) {
 				return nil
 			}
-			if err := i.ship(ctx, l); err != nil && ctx.Err() == nil {
+			if err := i.ship(ctx, inst); err != nil && ctx.Err() == nil {
 				i.log.Warn("block upload failed", "tenant", t.id, "err", err, "kind", errkind.Of(err).String())
 			}
 			return nil

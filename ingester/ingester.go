@@ -184,9 +184,9 @@ func (i *Ingester) syncFailed(dirs []string, err error) {
 			continue
 		}
 		t.unsynced.Store(true)
-		if l := t.tryAcquire(); l != nil {
-			t.fail(l, err)
-			l.release()
+		if inst := t.tryAcquire(); inst != nil {
+			t.fail(inst, err)
+			inst.release()
 		}
 	}
 }

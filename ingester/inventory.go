@@ -152,7 +152,7 @@ func (f *inventoryFile) read() (r inventoryRecord, err error) {
 }
 
 // store durably writes the record of an open TSDB, and enables its refreshes.
-func (f *inventoryFile) store(l *tsdbInstance, r *inventoryRecord) error {
+func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := os.MkdirAll(filepath.Dir(f.path), 0o777); err != nil {
@@ -161,7 +161,7 @@ func (f *inventoryFile) store(l *tsdbInstance, r *inventoryRecord) error {
 	if err := fsutil.WriteJSON(f.path, r); err != nil {
 		return err
 	}
-	f.instance, f.written = l, r
+	f.instance, f.written = inst, r
 	return nil
 }
 
@@ -187,23 +187,23 @@ func (f *inventoryFile) detach() *inventoryRecord {
 // that is not ahead of the WAL.
 func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	f.mu.Lock()
-	l, written := f.instance, f.written
+	inst, written := f.instance, f.written
 	f.mu.Unlock()
-	if l == nil {
+	if inst == nil {
 		return nil, nil
 	}
 
-	r, vanished := l.inventoryRecord(written)
+	r, vanished := inst.inventoryRecord(written)
 	if vanished {
-		l.tenant.fail(l, errBlockVanished) // The next open raises the floor or reports the loss.
+		inst.tenant.fail(inst, errBlockVanished) // The next open raises the floor or reports the loss.
 		return nil, nil
 	}
-	if !fsutil.Exists(filepath.Join(l.tenant.dir, wal.DirName, logIDName)) {
-		l.tenant.rescueHead(l)
+	if !fsutil.Exists(filepath.Join(inst.tenant.dir, wal.DirName, logIDName)) {
+		inst.tenant.rescueHead(inst)
 		return nil, nil
 	}
 	if len(written.Logs) > 0 {
-		err = l.addLogs(r, written)
+		err = inst.addLogs(r, written)
 	}
 	if err != nil || r.sameContent(written) {
 		return nil, err
@@ -236,26 +236,26 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 // If a block of the previous record has disappeared although retention did not delete it, the block
 // stays in the result, so that the next open detects the loss. vanished reports whether there is
 // such a block.
-func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
+func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
 	r = &inventoryRecord{
-		LogID:          l.logID,
-		OldestInMemory: l.oldestInMemory(), // Read the head before the blocks. See oldestUnshipped.
-		Floor:          l.blocks.Deleted().Floor,
-		RecordedAt:     l.tenant.ing.now().UnixMilli(),
+		LogID:          inst.logID,
+		OldestInMemory: inst.oldestInMemory(), // Read the head before the blocks. See oldestUnshipped.
+		Floor:          inst.blocks.Deleted().Floor,
+		RecordedAt:     inst.tenant.ing.now().UnixMilli(),
 	}
-	if l.db.Head().NumSeries() == 0 {
+	if inst.db.Head().NumSeries() == 0 {
 		r.OldestInMemory = everythingShipped // An empty head reports the end of the last block.
 	}
-	for _, b := range l.db.Blocks() {
+	for _, b := range inst.db.Blocks() {
 		meta := b.Meta()
-		_, listed := l.blocks.ListedVersion(meta.ULID)
-		shipped := listed || slices.Contains(l.blocksAtOpen, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, true})
+		_, listed := inst.blocks.ListedVersion(meta.ULID)
+		shipped := listed || slices.Contains(inst.blocksAtOpen, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, true})
 		r.Blocks = append(r.Blocks, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, shipped})
 	}
 
 	for _, old := range previous.Blocks {
 		present := slices.ContainsFunc(r.Blocks, func(b inventoryBlock) bool { return b.ULID == old.ULID })
-		if !present && !l.blocks.WasReleased(old.ULID) {
+		if !present && !inst.blocks.WasReleased(old.ULID) {
 			r.Blocks, vanished = append(r.Blocks, old), true
 		}
 	}
@@ -264,19 +264,19 @@ func (l *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryR
 
 // addLogs adds the ends of the logs and the sizes of their segments to r. It never records a
 // smaller size than the previous record.
-func (l *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
-	if r.Logs, err = l.logEnds(previous.Logs); err != nil {
+func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
+	if r.Logs, err = inst.logEnds(previous.Logs); err != nil {
 		return err
 	}
 	r.Segments = map[string]int64{}
 	for name := range r.Logs {
-		numbers, err := wal.SegmentNumbers(filepath.Join(l.tenant.dir, name))
+		numbers, err := wal.SegmentNumbers(filepath.Join(inst.tenant.dir, name))
 		if err != nil {
 			return err
 		}
 		for _, number := range numbers {
 			path := wlog.SegmentName(name, number)
-			if info, err := os.Stat(filepath.Join(l.tenant.dir, path)); err == nil { // A checkpoint may have removed it.
+			if info, err := os.Stat(filepath.Join(inst.tenant.dir, path)); err == nil { // A checkpoint may have removed it.
 				r.Segments[path] = max(info.Size(), previous.Segments[path])
 			}
 		}
@@ -286,11 +286,11 @@ func (l *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 
 // logEnds returns the ends of the tenant's logs, but never an end before the recorded one. If a log
 // is removed while the TSDB is open, the next open must detect the loss.
-func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
+func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)
 	for _, name := range []string{wal.DirName, wlog.WblDirName} {
-		end, err := logEnd(filepath.Join(l.tenant.dir, name))
+		end, err := logEnd(filepath.Join(inst.tenant.dir, name))
 		if err != nil {
 			return nil, fmt.Errorf("find the end of %s: %w", name, err)
 		}
@@ -302,54 +302,54 @@ func (l *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logP
 }
 
 // recordOpen stores the inventory record of a TSDB that was just opened and synced.
-func (l *tsdbInstance) recordOpen() (err error) {
-	r, _ := l.inventoryRecord(&inventoryRecord{})
-	if l.logsRecorded = r.OldestInMemory != everythingShipped; l.logsRecorded {
-		if err = l.addLogs(r, &inventoryRecord{}); err != nil {
+func (inst *tsdbInstance) recordOpen() (err error) {
+	r, _ := inst.inventoryRecord(&inventoryRecord{})
+	if inst.logsRecorded = r.OldestInMemory != everythingShipped; inst.logsRecorded {
+		if err = inst.addLogs(r, &inventoryRecord{}); err != nil {
 			return err
 		}
 	}
-	return l.tenant.inventory.store(l, r)
+	return inst.tenant.inventory.store(inst, r)
 }
 
 // recordLogs adds the logs to the inventory record before the first sample enters an empty head.
 // The caller must hold appendMu.
-func (l *tsdbInstance) recordLogs() (err error) {
-	r, _ := l.inventoryRecord(l.tenant.inventory.current())
-	if r.Logs, err = l.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
+func (inst *tsdbInstance) recordLogs() (err error) {
+	r, _ := inst.inventoryRecord(inst.tenant.inventory.current())
+	if r.Logs, err = inst.logEnds(map[string]logPosition{wal.DirName: {}}); err != nil {
 		return err
 	}
 	for name, end := range r.Logs {
 		// Only the name of the segment is made durable here, so its size must not be recorded.
 		r.Logs[name] = logPosition{Segment: end.Segment}
-		if err := fsutil.SyncDir(filepath.Join(l.tenant.dir, name)); err != nil {
+		if err := fsutil.SyncDir(filepath.Join(inst.tenant.dir, name)); err != nil {
 			return err
 		}
 	}
-	err = l.tenant.inventory.store(l, r)
-	l.logsRecorded = err == nil
+	err = inst.tenant.inventory.store(inst, r)
+	inst.logsRecorded = err == nil
 	return err
 }
 
 // recordFlush removes the logs from the inventory record if a flush has moved all samples into
 // blocks. An operator may then remove the WAL, even after a crash, without causing a loss.
-func (l *tsdbInstance) recordFlush() {
-	l.appendMu.Lock()
-	defer l.appendMu.Unlock()
-	r, _ := l.inventoryRecord(l.tenant.inventory.current())
-	if r.OldestInMemory != everythingShipped || l.broken != nil {
+func (inst *tsdbInstance) recordFlush() {
+	inst.appendMu.Lock()
+	defer inst.appendMu.Unlock()
+	r, _ := inst.inventoryRecord(inst.tenant.inventory.current())
+	if r.OldestInMemory != everythingShipped || inst.broken != nil {
 		return
 	}
-	l.logsRecorded = false
-	l.tenant.logRefreshFailure(l.tenant.inventory.store(l, r))
+	inst.logsRecorded = false
+	inst.tenant.logRefreshFailure(inst.tenant.inventory.store(inst, r))
 }
 
 // finalRecord returns the inventory record for a TSDB that is about to be closed cleanly. If all
 // samples are in blocks, the record requires no logs, so that they can be discarded.
-func (l *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
-	last := l.tenant.inventory.detach()
-	if r, _ = l.inventoryRecord(last); r.OldestInMemory != everythingShipped {
-		err = l.addLogs(r, last)
+func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
+	last := inst.tenant.inventory.detach()
+	if r, _ = inst.inventoryRecord(last); r.OldestInMemory != everythingShipped {
+		err = inst.addLogs(r, last)
 	}
 	return r, err
 }

@@ -128,13 +128,13 @@ func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 // rescueHead handles a WAL that was removed while the TSDB is open. The TSDB would otherwise
 // continue to write to the removed files. rescueHead compacts the head into blocks and reopens the
 // tenant with a new WAL. If the compaction fails, the next open reports the loss.
-func (t *tenantDB) rescueHead(l *tsdbInstance) {
+func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	closeOld := func(ctx context.Context) error {
-		return errors.Join(os.MkdirAll(filepath.Join(t.dir, wal.DirName), 0o777), l.flushAndClose(ctx))
+		return errors.Join(os.MkdirAll(filepath.Join(t.dir, wal.DirName), 0o777), inst.flushAndClose(ctx))
 	}
-	if t.restart(l, closeOld) {
+	if t.restart(inst, closeOld) {
 		t.ing.log.Error("WAL removed while in use, flushing the head and reopening the tenant", "tenant", t.id)
 		t.ing.metrics.reopens.Inc()
 	}

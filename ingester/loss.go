@@ -29,18 +29,18 @@ const recordLossTimeout = 5 * time.Second
 // reportLoss passes the data loss that recovery.Open has found to Config.ReportLoss, before the
 // tenant serves queries. A cluster then treats the ingester as if it had lost its disk. Without
 // replication, reportLoss also schedules recording the loss in the manifest.
-func (l *tsdbInstance) reportLoss() error {
-	cfg := &l.tenant.ing.cfg
+func (inst *tsdbInstance) reportLoss() error {
+	cfg := &inst.tenant.ing.cfg
 	var before int64
-	for i := range l.report.LostWAL {
-		d := &l.report.LostWAL[i]
+	for i := range inst.report.LostWAL {
+		d := &inst.report.LostWAL[i]
 		lost, err := lostRange(d, 0, 1, 0)
 		if err != nil {
 			return err
 		}
 		before = max(before, lost.MaxTime)
 		if !cfg.Replicated && !fsutil.Exists(filepath.Join(d.Backup, lossRecordedFile)) {
-			l.lossUnrecorded.Store(true)
+			inst.lossUnrecorded.Store(true)
 		}
 	}
 
@@ -55,46 +55,46 @@ func (l *tsdbInstance) reportLoss() error {
 
 // recordLossAtStart records a tenant's loss in the manifest before the ingester serves queries.
 // After a failure, each upload attempt retries it.
-func (i *Ingester) recordLossAtStart(ctx context.Context, l *tsdbInstance) {
-	if !l.lossUnrecorded.Load() {
+func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
+	if !inst.lossUnrecorded.Load() {
 		return
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, recordLossTimeout)
 	defer cancel()
-	err := i.checkUploadAllowed(ctx, l.tenant)
+	err := i.checkUploadAllowed(ctx, inst.tenant)
 	if err == nil {
-		err = i.recordPendingLoss(ctx, l)
+		err = i.recordPendingLoss(ctx, inst)
 	}
 	if err != nil {
-		i.log.Error("recording lost samples in the manifest failed, will retry", "tenant", l.tenant.id, "err", err)
+		i.log.Error("recording lost samples in the manifest failed, will retry", "tenant", inst.tenant.id, "err", err)
 	}
 }
 
 // recordPendingLoss records the tenant's losses in the manifest. It does nothing if they are
 // already recorded, or if other replicas have the samples.
-func (i *Ingester) recordPendingLoss(ctx context.Context, l *tsdbInstance) error {
-	if !l.lossUnrecorded.Load() {
+func (i *Ingester) recordPendingLoss(ctx context.Context, inst *tsdbInstance) error {
+	if !inst.lossUnrecorded.Load() {
 		return nil
 	}
-	id, head := l.tenant.id, l.db.Head()
-	err := recordLoss(ctx, i.catalog, id, l.report.LostWAL, i.limits.OutOfOrderWindow(id), head.MinTime(), head.MaxTime())
-	l.lossUnrecorded.Store(err != nil)
+	id, head := inst.tenant.id, inst.db.Head()
+	err := recordLoss(ctx, i.catalog, id, inst.report.LostWAL, i.limits.OutOfOrderWindow(id), head.MinTime(), head.MaxTime())
+	inst.lossUnrecorded.Store(err != nil)
 	return err
 }
 
 // checkUnrecordedLoss rejects a query over lost samples until the manifest has recorded the loss.
 // Without that record, the query would return incomplete data without a warning.
-func (l *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
-	if !l.lossUnrecorded.Load() {
+func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
+	if !inst.lossUnrecorded.Load() {
 		return nil
 	}
-	head, window := l.db.Head(), l.tenant.ing.limits.OutOfOrderWindow(l.tenant.id)
-	for i := range l.report.LostWAL {
-		lost, err := lostRange(&l.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
+	head, window := inst.db.Head(), inst.tenant.ing.limits.OutOfOrderWindow(inst.tenant.id)
+	for i := range inst.report.LostWAL {
+		lost, err := lostRange(&inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
 			return errkind.New(errkind.Unavailable, "samples of tenant %s were lost, and the loss is not recorded in the "+
-				"bucket yet: %s", l.tenant.id, lost.Reason)
+				"bucket yet: %s", inst.tenant.id, lost.Reason)
 		}
 	}
 	return nil

@@ -93,12 +93,12 @@ func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, 
 
 // lockAppend acquires appendMu. If it must wait for another push or for a head compaction, it
 // records the wait as a span.
-func (l *tsdbInstance) lockAppend(ctx context.Context) {
-	if l.appendMu.TryLock() {
+func (inst *tsdbInstance) lockAppend(ctx context.Context) {
+	if inst.appendMu.TryLock() {
 		return
 	}
 	_, span := tracing.Start(ctx, "ingester.wait_for_lock")
-	l.appendMu.Lock()
+	inst.appendMu.Lock()
 	span.End()
 }
 
@@ -144,15 +144,15 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 
 	var series, blocks, unshipped, logBytes, longest int64
 	var age time.Duration
-	for l := range c.ing.tenants.openInstances() {
-		head, local := l.db.Head(), l.db.Blocks()
+	for inst := range c.ing.tenants.openInstances() {
+		head, local := inst.db.Head(), inst.db.Blocks()
 		series += int64(head.NumSeries())
 		logBytes += head.Size()
 		if mint := head.MinTime(); mint != math.MaxInt64 {
 			longest = max(longest, head.MaxTime()-mint)
 		}
 		blocks += int64(len(local))
-		for _, b := range l.blocks.Unshipped(local) {
+		for _, b := range inst.blocks.Unshipped(local) {
 			unshipped++
 			age = max(age, c.ing.now().Sub(b.Meta().ULID.Timestamp()))
 		}

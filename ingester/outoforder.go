@@ -304,17 +304,17 @@ type sampleLookup struct {
 
 // openLookup returns a sampleLookup for timestamps from lo to hi, inclusive. The caller must close
 // it promptly, because head compactions wait for it.
-func (l *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
-	q, err := l.db.Querier(lo, hi)
+func (inst *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
+	q, err := inst.db.Querier(lo, hi)
 	if err != nil {
 		return nil, err
 	}
 	return &sampleLookup{
 		tracked: q,
-		direct:  !l.compacting.Load(),
-		index:   tsdb.NewHeadAndOOOIndexReader(l.db.Head(), lo, lo, hi, 0),
-		chunks:  tsdb.NewHeadAndOOOChunkReader(l.db.Head(), lo, hi, nil, nil, 0),
-		blocks:  l.db.Blocks(),
+		direct:  !inst.compacting.Load(),
+		index:   tsdb.NewHeadAndOOOIndexReader(inst.db.Head(), lo, lo, hi, 0),
+		chunks:  tsdb.NewHeadAndOOOChunkReader(inst.db.Head(), lo, hi, nil, nil, 0),
+		blocks:  inst.db.Blocks(),
 	}, nil
 }
 

@@ -31,25 +31,25 @@ import (
 func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Held, error) {
 	empty := storage.NoopChunkedQuerier()
-	l, mint, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
-	if err != nil || l == nil {
+	inst, mint, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
+	if err != nil || inst == nil {
 		return empty, held, err
 	}
 	if mint > maxt {
-		l.release()
+		inst.release()
 		return empty, held, nil
 	}
 
-	q, err := l.queriers.Open(l.db, mint, maxt)
+	q, err := inst.queriers.Open(inst.db, mint, maxt)
 	if err != nil {
-		l.release()
+		inst.release()
 		return empty, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err))
 	}
 
-	current := l.localState()
+	current := inst.localState()
 	current.Stored = held.Stored
 	return &releasingQuerier{q, sync.OnceValue(func() error {
-		defer l.release()
+		defer inst.release()
 		return q.Close()
 	})}, current, nil
 }
@@ -68,9 +68,9 @@ func (q *releasingQuerier) Close() error { return q.closeOnce() }
 func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Held, error,
 ) {
-	l, _, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
-	if l != nil {
-		l.release()
+	inst, _, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
+	if inst != nil {
+		inst.release()
 	}
 	return held, err
 }
@@ -89,7 +89,7 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 // ingester must serve for the pinned manifest. The instance is nil for an unknown tenant and after
 // an error.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
-	l *tsdbInstance, from int64, held ingesterapi.Held, err error,
+	inst *tsdbInstance, from int64, held ingesterapi.Held, err error,
 ) {
 	held.Floor = math.MinInt64
 	if err := i.checkServing(); err != nil {
@@ -97,19 +97,19 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	}
 
 	held.Floor, held.Stored = i.tenants.firstUse, []ingesterapi.Stored{}
-	if l, err = i.acquireForRead(ctx, tenantID); err != nil || l == nil {
+	if inst, err = i.acquireForRead(ctx, tenantID); err != nil || inst == nil {
 		return nil, 0, held, err
 	}
 
-	if err := cmp.Or(l.checkQuarantine(mint, maxt), l.checkUnrecordedLoss(mint, maxt)); err != nil {
-		l.release()
+	if err := cmp.Or(inst.checkQuarantine(mint, maxt), inst.checkUnrecordedLoss(mint, maxt)); err != nil {
+		inst.release()
 		return nil, 0, held, err
 	}
 
-	from = max(mint, min(pinned.Cut, l.lowestUnlisted(pinned.Version)))
-	held = l.localState()
-	held.Stored = l.commitCounts(from, maxt) // The counts must be read before the querier is opened.
-	return l, from, held, nil
+	from = max(mint, min(pinned.Cut, inst.lowestUnlisted(pinned.Version)))
+	held = inst.localState()
+	held.Stored = inst.commitCounts(from, maxt) // The counts must be read before the querier is opened.
+	return inst, from, held, nil
 }
 
 // lowestUnlisted returns the lowest timestamp of any local sample that the given manifest version
@@ -124,14 +124,14 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 // A block that is deleted before the querier opens is also detected. shipper.LocalBlocks durably
 // raises its floor and version before the deletion, and ChunkQuerier reads them after it has opened
 // the querier.
-func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
-	head := l.db.Head()
+func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
+	head := inst.db.Head()
 	lowest := head.MinTime() // math.MaxInt64 if the head is empty
 	if head.MaxOOOTime() != math.MinInt64 {
 		lowest = min(lowest, head.MinOOOTime())
 	}
-	for _, b := range l.db.Blocks() {
-		if v, ok := l.blocks.ListedVersion(b.Meta().ULID); !ok || v > version {
+	for _, b := range inst.db.Blocks() {
+		if v, ok := inst.blocks.ListedVersion(b.Meta().ULID); !ok || v > version {
 			lowest = min(lowest, b.MinTime())
 		}
 	}
@@ -140,20 +140,20 @@ func (l *tsdbInstance) lowestUnlisted(version uint64) int64 {
 
 // localState returns the current floor and manifest versions, which a querier needs to validate its
 // pinned manifest.
-func (l *tsdbInstance) localState() ingesterapi.Held {
-	deleted := l.blocks.Deleted()
+func (inst *tsdbInstance) localState() ingesterapi.Held {
+	deleted := inst.blocks.Deleted()
 	return ingesterapi.Held{
 		Floor: deleted.Floor, DeletedVersion: deleted.DeletedVersion,
-		NewestVersion: l.tenant.ing.catalog.NewestVersion(l.tenant.id),
+		NewestVersion: inst.tenant.ing.catalog.NewestVersion(inst.tenant.id),
 	}
 }
 
 // checkQuarantine returns an error if the time range overlaps a quarantined block that is not known
 // to be in the bucket.
-func (l *tsdbInstance) checkQuarantine(mint, maxt int64) error {
-	for _, q := range l.blocks.Lost() {
+func (inst *tsdbInstance) checkQuarantine(mint, maxt int64) error {
+	for _, q := range inst.blocks.Lost() {
 		if maxt >= q.MinTime && mint < q.MaxTime {
-			return errkind.New(errkind.Corrupt, "local block %s of tenant %s is corrupt and is not known to be in the bucket: %s", q.ULID, l.tenant.id, q.Reason)
+			return errkind.New(errkind.Corrupt, "local block %s of tenant %s is corrupt and is not known to be in the bucket: %s", q.ULID, inst.tenant.id, q.Reason)
 		}
 	}
 	return nil

@@ -40,9 +40,9 @@ func TestCorruptUploadedBlockIsReadFromBucket(t *testing.T) {
 	for found, reopen := range map[string]func(f *fixture){
 		"at startup": (*fixture).restart,
 		"after a failed write": func(f *fixture) {
-			l := f.openInstance()
-			l.tenant.fail(l, errors.New("disk write error"))
-			l.tenant.waitReopened(f.t.Context())
+			inst := f.openInstance()
+			inst.tenant.fail(inst, errors.New("disk write error"))
+			inst.tenant.waitReopened(f.t.Context())
 		},
 	} {
 		t.Run(found, func(t *testing.T) {
@@ -195,15 +195,15 @@ func TestQueriesDuringTenantStateChanges(t *testing.T) {
 	}
 	for n := 0; ctx.Err() == nil; n++ {
 		tenant.mu.Lock()
-		l := tenant.instance
+		inst := tenant.instance
 		tenant.mu.Unlock()
 		switch {
-		case l == nil:
+		case inst == nil:
 			time.Sleep(time.Millisecond)
 		case n%3 == 0:
-			tenant.fail(l, errWBL)
+			tenant.fail(inst, errWBL)
 		case n%3 == 1:
-			require.NoError(t, tenant.closeIdle(l, func() bool { return true }))
+			require.NoError(t, tenant.closeIdle(inst, func() bool { return true }))
 		default:
 			_, _ = f.Flush(ctx, "a", false)
 		}

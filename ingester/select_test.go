@@ -241,16 +241,16 @@ func TestDeletedBlockStaysReadableForOpenQueriers(t *testing.T) {
 	_, err := f.Flush(t.Context(), "a", true)
 	require.NoError(t, err)
 	f.push(new(batch).floats(named("x"), 1, t0))
-	l := f.openInstance()
+	inst := f.openInstance()
 	q, _, err := f.ChunkQuerier(t.Context(), "a", noManifest, 0, t0)
 	require.NoError(t, err)
-	require.Equal(t, 1, l.queriers.MappedBlocks())
+	require.Equal(t, 1, inst.queriers.MappedBlocks())
 	f.clock.advance(2 * time.Hour)
 	f.shipAll(t.Context())
 	f.clock.advance(20 * time.Hour)
 	var compaction sync.WaitGroup
 	compaction.Go(func() { // The compaction finishes when the querier is closed.
-		if _, err := l.compactHead(context.Background(), t0); err != nil {
+		if _, err := inst.compactHead(context.Background(), t0); err != nil {
 			t.Error(err)
 		}
 	})
@@ -259,10 +259,10 @@ func TestDeletedBlockStaysReadableForOpenQueriers(t *testing.T) {
 		selectSamples(t, q, 0, t0, nil, labels.MustNewMatcher(labels.MatchEqual, "__name__", "x")))
 	require.NoError(t, q.Close())
 	compaction.Wait()
-	require.Len(t, l.db.Blocks(), 1)
+	require.Len(t, inst.db.Blocks(), 1)
 	require.Eventually(t, func() bool {
 		runtime.GC()
-		return l.queriers.MappedBlocks() == 0
+		return inst.queriers.MappedBlocks() == 0
 	}, 10*time.Second, time.Millisecond)
 	require.Equal(t, floatsOf(1, t0), f.read()[named("x").String()])
 }

@@ -114,12 +114,12 @@ func (i *Ingester) Use(ago time.Duration) (since time.Time, all []TenantUse) {
 
 // activeSeries returns the number of series in the tenant's head, or 0 if the tenant is not open.
 func (t *tenantDB) activeSeries() uint64 {
-	l := t.tryAcquire()
-	if l == nil {
+	inst := t.tryAcquire()
+	if inst == nil {
 		return 0
 	}
-	defer l.release()
-	return l.db.Head().NumSeries()
+	defer inst.release()
+	return inst.db.Head().NumSeries()
 }
 
 // recordSeriesCounts adds the current number of active series of all tenants to the history.

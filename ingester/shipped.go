@@ -36,14 +36,14 @@ func (i *Ingester) ShippedUpTo() int64 {
 // refreshShippedUpTo returns the tenant's oldest unshipped timestamp. It recomputes the value if
 // the TSDB is open.
 func (t *tenantDB) refreshShippedUpTo() int64 {
-	if l := t.tryAcquire(); l != nil {
-		oldest := l.oldestUnshipped()
+	if inst := t.tryAcquire(); inst != nil {
+		oldest := inst.oldestUnshipped()
 		t.mu.Lock()
 		if t.state == tenantOpen { // Otherwise a write has failed in the meantime, and restart has reset the value.
 			t.shippedUpTo.Store(oldest)
 		}
 		t.mu.Unlock()
-		l.release()
+		inst.release()
 	}
 	return t.shippedUpTo.Load()
 }
@@ -51,12 +51,12 @@ func (t *tenantDB) refreshShippedUpTo() int64 {
 // oldestUnshipped returns the lowest timestamp that is not known to be in the bucket. It reads the
 // head before the blocks. A concurrent head compaction adds its block before it truncates the head,
 // so no sample is missed.
-func (l *tsdbInstance) oldestUnshipped() int64 {
-	oldest := l.oldestInMemory()
-	for _, b := range l.blocks.Unshipped(l.db.Blocks()) {
+func (inst *tsdbInstance) oldestUnshipped() int64 {
+	oldest := inst.oldestInMemory()
+	for _, b := range inst.blocks.Unshipped(inst.db.Blocks()) {
 		oldest = min(oldest, b.MinTime())
 	}
-	for _, q := range l.blocks.Lost() {
+	for _, q := range inst.blocks.Lost() {
 		oldest = min(oldest, q.MinTime)
 	}
 	return oldest
@@ -64,14 +64,14 @@ func (l *tsdbInstance) oldestUnshipped() int64 {
 
 // oldestInMemory returns the lowest timestamp that may not be in a block yet, or everythingShipped
 // if there is none.
-func (l *tsdbInstance) oldestInMemory() int64 {
-	head, oldest := l.db.Head(), int64(everythingShipped)
+func (inst *tsdbInstance) oldestInMemory() int64 {
+	head, oldest := inst.db.Head(), int64(everythingShipped)
 	// A head compaction clears oooPending before its block exists, and sets it again if it fails.
 	// The second load catches a compaction that fails between the first two loads.
-	if l.oooPending.Load() || l.compacting.Load() || l.oooPending.Load() {
+	if inst.oooPending.Load() || inst.compacting.Load() || inst.oooPending.Load() {
 		oldest = head.MinOOOTime()
 	}
-	if mint := head.MinTime(); mint <= l.maxTime.Load() {
+	if mint := head.MinTime(); mint <= inst.maxTime.Load() {
 		oldest = min(oldest, mint)
 	}
 	return oldest
@@ -133,8 +133,8 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)
-	for l := range i.tenants.openInstances() {
-		for _, t := range []int64{l.maxTime.Load(), l.db.Head().MaxOOOTime()} {
+	for inst := range i.tenants.openInstances() {
+		for _, t := range []int64{inst.maxTime.Load(), inst.db.Head().MaxOOOTime()} {
 			if !trusted || !isFarFuture(t, now) {
 				end = max(end, t+1)
 			}

@@ -131,11 +131,11 @@ func TestShippedUpToAfterAFailedWrite(t *testing.T) {
 	require.Equal(t, ms(testStart), f.ShippedUpTo())
 	f.push(new(batch).floats(named("m"), 1, ms(testStart)-1))
 	tenant := f.tenants.get("a")
-	l := tenant.tryAcquire() // The reopen waits for this handle.
-	tenant.fail(l, errors.New("disk write error"))
+	inst := tenant.tryAcquire() // The reopen waits for this handle.
+	tenant.fail(inst, errors.New("disk write error"))
 	shipped := f.ShippedUpTo()
 	tenants, pushes := f.Unshipped()
-	l.release()
+	inst.release()
 	require.Zero(t, shipped)
 	require.Equal(t, []string{"a"}, tenants, "the ingester must not leave the ring now")
 	require.Zero(t, pushes)

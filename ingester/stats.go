@@ -70,20 +70,20 @@ func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterapi.Us
 func (t *tenantDB) stats(now time.Time) TenantStats {
 	s := TenantStats{Tenant: t.id, State: t.currentState().String()}
 	s.SamplesPerSecond, s.LastAppend = t.rate.Add(0, now)
-	l := t.tryAcquire()
-	if l == nil {
+	inst := t.tryAcquire()
+	if inst == nil {
 		return s
 	}
-	defer l.release()
+	defer inst.release()
 
-	blocks := l.db.Blocks()
-	s.Series = l.db.Head().NumSeries()
-	s.LocalBlocks, s.UnshippedBlocks = len(blocks), len(l.blocks.Unshipped(blocks))
-	if oldest := l.oldestInMemory(); oldest != everythingShipped {
+	blocks := inst.db.Blocks()
+	s.Series = inst.db.Head().NumSeries()
+	s.LocalBlocks, s.UnshippedBlocks = len(blocks), len(inst.blocks.Unshipped(blocks))
+	if oldest := inst.oldestInMemory(); oldest != everythingShipped {
 		s.OldestInMemory = time.UnixMilli(oldest).UTC()
 	}
-	s.Damaged = l.report.Damaged()
-	if ms := l.lastFlush.Load(); ms != 0 {
+	s.Damaged = inst.report.Damaged()
+	if ms := inst.lastFlush.Load(); ms != 0 {
 		s.LastFlush = time.UnixMilli(ms)
 	}
 	return s
@@ -102,15 +102,15 @@ func (t *tenantDB) currentState() tenantState {
 // The error is of kind Unavailable while the ingester is starting, stopping or reopening the
 // tenant.
 func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
-	l, err := i.acquireForRead(ctx, tenantID)
-	if err != nil || l == nil {
+	inst, err := i.acquireForRead(ctx, tenantID)
+	if err != nil || inst == nil {
 		return ingesterapi.HeadStats{}, err
 	}
-	defer l.release()
+	defer inst.release()
 
-	s := l.db.Head().Stats(labels.MetricName, limit)
+	s := inst.db.Head().Stats(labels.MetricName, limit)
 	out := ingesterapi.HeadStats{
-		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: l.counters.HeadChunks(),
+		Series: s.NumSeries, LabelPairs: s.IndexPostingStats.NumLabelPairs, Chunks: inst.counters.HeadChunks(),
 		SeriesByMetric: toCounts(s.IndexPostingStats.CardinalityMetricsStats),
 		SeriesByPair:   toCounts(s.IndexPostingStats.LabelValuePairsStats),
 		ValuesByLabel:  toCounts(s.IndexPostingStats.CardinalityLabelStats),

@@ -39,15 +39,15 @@ func (p *pusher) countCommit() {
 }
 
 // commitCounts returns the commit counts for the intervals from mint to maxt, inclusive.
-func (l *tsdbInstance) commitCounts(mint, maxt int64) []ingesterapi.Stored {
+func (inst *tsdbInstance) commitCounts(mint, maxt int64) []ingesterapi.Stored {
 	if mint > maxt {
 		return []ingesterapi.Stored{}
 	}
 
-	s := ingesterapi.Stored{Life: l.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
-	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(l.storedCounts))))
+	s := ingesterapi.Stored{Life: inst.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
+	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(inst.storedCounts))))
 	for i := range s.Counts {
-		s.Counts[i] = l.storedCounts.counter(s.From + int64(i)).Load()
+		s.Counts[i] = inst.storedCounts.counter(s.From + int64(i)).Load()
 	}
 	return []ingesterapi.Stored{s}
 }

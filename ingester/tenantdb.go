@@ -187,8 +187,8 @@ func (t *tenantDB) tryAcquire() *tsdbInstance {
 
 // release returns a handle. It must be called exactly once for each successful acquire or
 // tryAcquire.
-func (l *tsdbInstance) release() {
-	t := l.tenant
+func (inst *tsdbInstance) release() {
+	t := inst.tenant
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.handles--
@@ -226,34 +226,34 @@ func (t *tenantDB) broadcast() {
 
 // endTransition sets the state that results from opening or closing the TSDB, and wakes all
 // waiters.
-func (t *tenantDB) endTransition(s tenantState, l *tsdbInstance, err error) {
+func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.state, t.instance, t.openErr = s, l, err
+	t.state, t.instance, t.openErr = s, inst, err
 	if err != nil {
 		t.retryAt = t.ing.now().Add(openRetryDelay)
 	}
 	t.broadcast()
 
-	if l != nil && t.unsynced.Load() { // A sync failed while there was no instance to restart.
-		t.restart(l, func(context.Context) error { return l.close() })
+	if inst != nil && t.unsynced.Load() { // A sync failed while there was no instance to restart.
+		t.restart(inst, func(context.Context) error { return inst.close() })
 	}
 }
 
 // open opens the TSDB in the background while the state is tenantOpening.
 func (t *tenantDB) open(ctx context.Context) {
 	// An open TSDB holds its file descriptors for hours, so it must not use up the last ones.
-	var l *tsdbInstance
+	var inst *tsdbInstance
 	err := fsutil.RequireDescriptors()
 	if err == nil {
-		l, err = t.openTSDB(ctx)
+		inst, err = t.openTSDB(ctx)
 	}
 	if err != nil {
 		t.ing.log.Error("opening tenant failed", "tenant", t.id, "err", err)
 		t.endTransition(tenantClosed, nil, err)
 		return
 	}
-	t.endTransition(tenantOpen, l, nil)
+	t.endTransition(tenantOpen, inst, nil)
 	wake(t.ing.shipWake) // The shipper finds out which local blocks the manifest lists.
 }
 
@@ -321,7 +321,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	limiter.head.Store(opened.DB.Head())
 	t.blocks.SetQuarantined(opened.Report.Quarantined)
 
-	l := &tsdbInstance{
+	inst := &tsdbInstance{
 		tenant: t, db: opened.DB, tsdbEpoch: opened.Epoch, report: opened.Report, blocks: t.blocks,
 		queriers: queriers, blocksAtOpen: recordedBlocks, logID: walID,
 		counters: counters, limitsEpoch: epoch, hasExemplarStorage: opened.Exemplars && exemplars > 0,
@@ -329,36 +329,36 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		compactLock: make(chan struct{}, 1), shipLock: make(chan struct{}, 1),
 	}
 
-	l.closing, l.beginClose = context.WithCancel(context.Background())
-	l.lastAppend.Store(ing.now().UnixMilli())
-	l.maxTime.Store(opened.DB.Head().MaxTime())
-	l.oooPending.Store(opened.DB.Head().MaxOOOTime() != math.MinInt64)
+	inst.closing, inst.beginClose = context.WithCancel(context.Background())
+	inst.lastAppend.Store(ing.now().UnixMilli())
+	inst.maxTime.Store(opened.DB.Head().MaxTime())
+	inst.oooPending.Store(opened.DB.Head().MaxOOOTime() != math.MinInt64)
 	for _, b := range opened.DB.Blocks() {
 		if m := b.Meta(); !m.Compaction.FromOutOfOrder() {
-			l.minValidTime = max(l.minValidTime, m.MaxTime)
+			inst.minValidTime = max(inst.minValidTime, m.MaxTime)
 		}
 	}
-	l.push.instance = l
+	inst.push.instance = inst
 
-	if err := errors.Join(l.reportLoss(), l.recordOpen()); err != nil {
+	if err := errors.Join(inst.reportLoss(), inst.recordOpen()); err != nil {
 		t.inventory.detach()
-		l.beginClose()
+		inst.beginClose()
 		return nil, errors.Join(fmt.Errorf("open tenant %s: %w", t.id, err), opened.DB.Close())
 	}
 
 	ing.metrics.openTenants.Inc()
-	if l.report.Damaged() {
+	if inst.report.Damaged() {
 		ing.metrics.corruptTenants.Inc()
 	}
-	return l, nil
+	return inst, nil
 }
 
 // fail reopens the TSDB after a failed WAL write or sync. The new instance recovers its state by
 // WAL replay.
-func (t *tenantDB) fail(l *tsdbInstance, cause error) {
+func (t *tenantDB) fail(inst *tsdbInstance, cause error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.restart(l, func(context.Context) error { return l.close() }) {
+	if t.restart(inst, func(context.Context) error { return inst.close() }) {
 		t.ing.log.Error("WAL write failed, reopening tenant", "tenant", t.id, "err", cause)
 		t.ing.metrics.reopens.Inc()
 	}
@@ -367,8 +367,8 @@ func (t *tenantDB) fail(l *tsdbInstance, cause error) {
 // restart closes the TSDB with closeOld after all handles are released, and then opens it again. It
 // does not wait for these steps. It returns false if the instance is already closed or closing. The
 // caller must hold mu.
-func (t *tenantDB) restart(l *tsdbInstance, closeOld func(context.Context) error) bool {
-	if t.instance != l || t.state != tenantOpen || t.stopped {
+func (t *tenantDB) restart(inst *tsdbInstance, closeOld func(context.Context) error) bool {
+	if t.instance != inst || t.state != tenantOpen || t.stopped {
 		return false
 	}
 
@@ -376,7 +376,7 @@ func (t *tenantDB) restart(l *tsdbInstance, closeOld func(context.Context) error
 	// The cached value may predate acknowledged samples, and cannot be refreshed until the TSDB is
 	// open again.
 	t.shippedUpTo.Store(0)
-	l.beginClose()
+	inst.beginClose()
 	t.ing.tenants.spawn(func(ctx context.Context) { t.reopen(ctx, closeOld) })
 	return true
 }
@@ -402,11 +402,11 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 
 	for backoff := time.Second; ; backoff = min(2*backoff, reopenBackoffMax) {
 		t.ing.tenants.replays <- struct{}{}
-		l, err := t.openTSDB(ctx)
+		inst, err := t.openTSDB(ctx)
 		<-t.ing.tenants.replays
 		if err == nil {
 			t.ing.log.Info("tenant reopened", "tenant", t.id)
-			t.endTransition(tenantOpen, l, nil)
+			t.endTransition(tenantOpen, inst, nil)
 			wake(t.ing.shipWake) // As in open, let the shipper read the manifest.
 			return
 		}
@@ -423,9 +423,9 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 
 // closeIdle closes the TSDB and deletes its WAL if it has no handles and idle returns true. The
 // next startup then need not open the tenant.
-func (t *tenantDB) closeIdle(l *tsdbInstance, idle func() bool) error {
+func (t *tenantDB) closeIdle(inst *tsdbInstance, idle func() bool) error {
 	t.mu.Lock()
-	if t.instance != l || t.state != tenantOpen || t.handles > 0 || t.stopped || !idle() {
+	if t.instance != inst || t.state != tenantOpen || t.handles > 0 || t.stopped || !idle() {
 		t.mu.Unlock()
 		return nil
 	}
@@ -433,7 +433,7 @@ func (t *tenantDB) closeIdle(l *tsdbInstance, idle func() bool) error {
 	t.mu.Unlock()
 
 	t.metadata.reset()
-	err := l.closeClean()
+	err := inst.closeClean()
 	if err == nil {
 		err = t.discardWAL()
 	}
@@ -454,42 +454,42 @@ func (t *tenantDB) stop() error {
 	_ = t.await(context.Background(), func() bool {
 		return t.handles == 0 && (t.state == tenantOpen || t.state == tenantClosed)
 	})
-	l := t.instance
+	inst := t.instance
 	t.mu.Unlock()
 
-	if l == nil {
+	if inst == nil {
 		return nil
 	}
 	defer t.endTransition(tenantClosed, nil, nil)
-	return l.closeClean()
+	return inst.closeClean()
 }
 
 // close closes the TSDB without marking the shutdown as clean, so the next open runs all checks.
-func (l *tsdbInstance) close() error {
-	l.tenant.inventory.detach()
-	l.beginClose()
-	l.tenant.ing.metrics.openTenants.Dec()
-	if l.report.Damaged() {
-		l.tenant.ing.metrics.corruptTenants.Dec()
+func (inst *tsdbInstance) close() error {
+	inst.tenant.inventory.detach()
+	inst.beginClose()
+	inst.tenant.ing.metrics.openTenants.Dec()
+	if inst.report.Damaged() {
+		inst.tenant.ing.metrics.corruptTenants.Dec()
 	}
-	return l.db.Close()
+	return inst.db.Close()
 }
 
 // closeClean closes the TSDB. Unless a write or sync has failed, it marks the shutdown as clean and
 // writes the final inventory record.
-func (l *tsdbInstance) closeClean() error {
-	record, recordErr := l.finalRecord()
-	err := l.close()
-	if err == nil && l.broken == nil && !l.tenant.unsynced.Load() {
-		err = recovery.MarkClean(l.tenant.dir)
+func (inst *tsdbInstance) closeClean() error {
+	record, recordErr := inst.finalRecord()
+	err := inst.close()
+	if err == nil && inst.broken == nil && !inst.tenant.unsynced.Load() {
+		err = recovery.MarkClean(inst.tenant.dir)
 		if recordErr == nil {
-			recordErr = fsutil.WriteJSON(l.tenant.inventory.path, record)
+			recordErr = fsutil.WriteJSON(inst.tenant.inventory.path, record)
 		}
 	}
 
-	l.tenant.logRefreshFailure(recordErr)
+	inst.tenant.logRefreshFailure(recordErr)
 	if err != nil {
-		return fmt.Errorf("close tenant %s: %w", l.tenant.id, err)
+		return fmt.Errorf("close tenant %s: %w", inst.tenant.id, err)
 	}
 	return nil
 }

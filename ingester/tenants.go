@@ -98,12 +98,12 @@ func (s *tenantSet) all() []*tenantDB {
 func (s *tenantSet) openInstances() iter.Seq[*tsdbInstance] {
 	return func(yield func(*tsdbInstance) bool) {
 		for _, t := range s.all() {
-			l := t.tryAcquire()
-			if l == nil {
+			inst := t.tryAcquire()
+			if inst == nil {
 				continue
 			}
-			more := yield(l)
-			l.release()
+			more := yield(inst)
+			inst.release()
 			if !more {
 				return
 			}
@@ -153,10 +153,10 @@ func (s *tenantSet) start(ctx context.Context) error {
 		}
 		t.shippedUpTo.Store(0)
 		g.Go(func() error {
-			l, err := t.acquire(ctx)
+			inst, err := t.acquire(ctx)
 			if err == nil {
-				s.ing.recordLossAtStart(ctx, l)
-				l.release()
+				s.ing.recordLossAtStart(ctx, inst)
+				inst.release()
 			}
 			return ctx.Err()
 		})

@@ -85,9 +85,9 @@ func TestPushWaitsOnlyBrieflyForHeadCompaction(t *testing.T) {
 	t0, minute := ms(testStart), int64(60_000)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	f.clock.advance(2 * time.Hour)
-	l := f.openInstance()
-	l.compactLock <- struct{}{}
-	l.compacting.Store(true)
+	inst := f.openInstance()
+	inst.compactLock <- struct{}{}
+	inst.compacting.Store(true)
 	// The first sample of x is committed before the second, older one. Series y then makes the
 	// batch span more than an hour.
 	b := new(batch).floats(named("x"), 1, t0+2*minute).floats(named("x"), 1, t0+minute).floats(named("y"), 1, t0, t0+90*minute)
@@ -99,8 +99,8 @@ func TestPushWaitsOnlyBrieflyForHeadCompaction(t *testing.T) {
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
 		require.NotZero(t, errkind.RetryAfter(err))
 	}
-	l.compacting.Store(false)
-	<-l.compactLock
+	inst.compacting.Store(false)
+	<-inst.compactLock
 	require.Equal(t, 4, f.push(b).Floats, "samples from the failed pushes must count as stored")
 	require.Equal(t, floatsOf(1, t0, t0+minute, t0+2*minute), f.read()[named("x").String()])
 }

@@ -21,23 +21,23 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 		return u, err
 	}
 
-	l := t.tryAcquire()
-	if l == nil {
+	inst := t.tryAcquire()
+	if inst == nil {
 		if t.shippedUpTo.Load() != everythingShipped {
 			return u, errkind.New(errkind.Unavailable, "tenant is being opened and may have samples that are not uploaded yet")
 		}
 		return u, nil
 	}
-	defer l.release()
+	defer inst.release()
 
-	u.Series = l.db.Head().NumSeries()
+	u.Series = inst.db.Head().NumSeries()
 	// Read the head before the blocks, as in oldestUnshipped. The series count is checked because
 	// an empty head reports the end of the last block as its minimum time.
-	if oldest := l.oldestInMemory(); oldest != everythingShipped && u.Series > 0 {
-		u.Memory = ingesterapi.TimeRange{MinTime: oldest, MaxTime: max(oldest, l.maxTime.Load(), l.db.Head().MaxOOOTime()) + 1}
+	if oldest := inst.oldestInMemory(); oldest != everythingShipped && u.Series > 0 {
+		u.Memory = ingesterapi.TimeRange{MinTime: oldest, MaxTime: max(oldest, inst.maxTime.Load(), inst.db.Head().MaxOOOTime()) + 1}
 	}
 
-	for _, b := range l.blocks.Unshipped(l.db.Blocks()) {
+	for _, b := range inst.blocks.Unshipped(inst.db.Blocks()) {
 		m := b.Meta()
 		u.Blocks = append(u.Blocks, ingesterapi.LocalBlock{
 			TimeRange: ingesterapi.TimeRange{MinTime: m.MinTime, MaxTime: m.MaxTime},
@@ -48,7 +48,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 		return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 	})
 
-	for _, q := range l.blocks.Lost() {
+	for _, q := range inst.blocks.Lost() {
 		u.Damaged = append(u.Damaged, ingesterapi.LocalBlock{
 			TimeRange: ingesterapi.TimeRange{MinTime: q.MinTime, MaxTime: q.MaxTime}, ULID: q.ULID, Reason: q.Reason,
 		})
