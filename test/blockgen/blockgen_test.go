@@ -34,7 +34,8 @@ func openBlock(t testing.TB, dir string) *tsdb.Block {
 	return b
 }
 
-// check reads every byte of a block in a bucket with the checker that operators use.
+// checkBlock verifies every byte of a block in bkt with package blockcheck, which the operator
+// tools also use.
 func check(t testing.TB, bkt bucket.Bucket, b *Block) {
 	t.Helper()
 	sum, err := blockcheck.Check(t.Context(), blockcheck.InBucket(bkt, "t", b.Entry.ULID), b.Entry.ULID, blockcheck.Options{},
@@ -45,7 +46,8 @@ func check(t testing.TB, bkt bucket.Bucket, b *Block) {
 	require.Equal(t, b.Entry.Samples, sum.Samples())
 }
 
-// TestGridIsWhatItsFormulaSays opens the blocks with Prometheus' own reader and compares every sample.
+// TestGridMatchesFormula opens the blocks with the Prometheus block reader and compares every
+// sample with Grid.Time and Grid.Value.
 func TestGridIsWhatItsFormulaSays(t *testing.T) {
 	g := Grid{Seed: 7, Metrics: 4, Series: 6, Interval: 600_000, Start: start, SamplesPerChunk: 50, SegmentBytes: 4000}
 	dir := t.TempDir()
@@ -118,8 +120,9 @@ func TestGridRefusesUnequalDays(t *testing.T) {
 	}
 }
 
-// TestRandomBlocks: each is one that Prometheus opens and the checker has nothing to say about, its series index is the one
-// that the block's own index gives, and equal seeds give equal bytes.
+// TestRandomBlocks checks that Prometheus can open each random block and that blockcheck finds no
+// fault in it. It also checks that the series index matches the TSDB index, and that equal seeds
+// produce equal bytes.
 func TestRandomBlocks(t *testing.T) {
 	kinds := map[chunkenc.Encoding]int{}
 	for seed := range uint64(25) {
@@ -144,7 +147,8 @@ func TestRandomBlocks(t *testing.T) {
 	require.Len(t, kinds, 3, "floats, integer and float histograms")
 }
 
-// requireSidecar compares the series index of a block with the one that is built from its index.
+// requireSeriesIndex checks that the block's series index equals a series index built from the
+// block's TSDB index. It also counts the encoding of the first chunk of each segment file in kinds.
 func requireSidecar(t *testing.T, b *Block, kinds map[chunkenc.Encoding]int) {
 	t.Helper()
 	files := map[string][]byte{}
@@ -171,6 +175,7 @@ func requireSidecar(t *testing.T, b *Block, kinds map[chunkenc.Encoding]int) {
 	}
 }
 
+// byteSlice implements the ByteSlice interface of the Prometheus index reader.
 type bytesOf []byte
 
 func (b bytesOf) Len() int                    { return len(b) }

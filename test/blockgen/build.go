@@ -1,7 +1,9 @@
-// Package blockgen owns the making of Prometheus TSDB blocks from nothing: large ones whose samples follow a formula, at
-// tens of millions of samples a second, and small random ones that hold whatever a block may hold. It refuses to take
-// samples from anybody and to be used outside tests and benchmarks: the bytes of a block lie in memory. Start reading at
-// build.go; grid.go has the large blocks, random.go the small ones.
+// Package blockgen generates Prometheus TSDB blocks for tests and benchmarks.
+//
+// Grid generates large blocks whose samples follow a formula, at tens of millions of samples per
+// second. NewRandom and NewReplicated generate small random blocks that cover the corner cases of
+// the format. Build encodes a block from given series. All bytes of a block are held in memory, so
+// the package must not be used in production code.
 package blockgen
 
 import (
@@ -27,67 +29,74 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// writerName is duramen.writer of the blocks made here.
+// writerName is the value of duramen.writer in the meta.json of generated blocks.
 const writerName = "blockgen"
 
-// seriesIndexName is the object that package seriesindex writes.
+// seriesIndexName is the object name of a block's series index, whose format package seriesindex
+// defines.
 const seriesIndexName = "duramen.idx"
 
-// DefaultSegmentBytes is how large the files of chunks of Prometheus become.
+// DefaultSegmentBytes is the maximum size of a chunk segment file in Prometheus.
 const DefaultSegmentBytes = chunks.DefaultChunkSegmentSize
 
 // Chunk is an encoded chunk.
 type Chunk struct {
-	// MinTime and MaxTime are the times of the first and last sample.
+	// MinTime and MaxTime are the timestamps of the first and the last sample.
 	MinTime, MaxTime int64
 	Encoding         chunkenc.Encoding
-	// Data is what chunkenc.Chunk.Bytes returns.
+	// Data is the encoded chunk, as returned by chunkenc.Chunk.Bytes.
 	Data    []byte
 	Samples int
 }
 
-// Series is a series of a block. Its chunks are in order of time and do not overlap.
+// Series is one series of a block. Its chunks must be sorted by time and must not overlap, unless
+// Options.Unordered is set.
 type Series struct {
 	Labels labels.Labels
 	Chunks []Chunk
 }
 
-// Options say what a block is apart from its series.
+// Options sets the metadata and the file layout of a generated block.
 type Options struct {
 	ULID ulid.ULID
-	// MinTime and MaxTime are the block's range in milliseconds, half-open.
+	// MinTime and MaxTime are the block's time range [MinTime, MaxTime) in milliseconds.
 	MinTime, MaxTime int64
-	// SeriesIndex adds the object duramen.idx.
+	// SeriesIndex adds the series index object, duramen.idx, to the block.
 	SeriesIndex bool
-	// SegmentBytes bounds a file of chunks; 0 means DefaultSegmentBytes.
+	// SegmentBytes is the maximum size of a chunk segment file. Zero means DefaultSegmentBytes.
 	SegmentBytes int64
-	// Level is the compaction level, 0 means 1. OutOfOrder marks a block as cut from out-of-order samples.
+	// Level is the compaction level. Zero means 1. OutOfOrder marks the block as compacted from
+	// out-of-order samples.
 	Level      int
 	OutOfOrder bool
-	// Unordered lets the chunks of a series overlap and come in any order, as no sound writer leaves them.
+	// Unordered allows the chunks of a series to overlap and to be in any order. A correct writer
+	// never produces such a block.
 	Unordered bool
-	// Scatter, when not 0, is the seed of the order in which chunks lie in their files; else it is that of the series.
+	// Scatter is the seed for shuffling the chunks in the segment files. If it is zero, chunks are
+	// written in series order.
 	Scatter uint64
-	// Foreign leaves out what Duramen and Thanos add to meta.json, as if Prometheus had written the block.
+	// Foreign omits the Duramen and Thanos sections from meta.json, as if Prometheus had written
+	// the block.
 	Foreign bool
 }
 
-// File is one object of a block.
+// File is the name and content of one file of a block.
 type File struct {
-	// Name is relative to the block, such as chunks/000001.
+	// Name is the path relative to the block directory, such as chunks/000001.
 	Name string
 	Data []byte
 }
 
-// Block is a block with all its bytes.
+// Block is a generated TSDB block whose files are held in memory.
 type Block struct {
-	// Entry is the block as a manifest lists it, with AddedAt and AddedVersion left open.
+	// Entry is the block's manifest entry. AddedAt and AddedVersion are not set.
 	Entry manifest.Block
-	// Files are its objects in the order of an upload, meta.json last.
+	// Files are the block's files in upload order, with meta.json last.
 	Files []File
 }
 
-// ULID returns a ULID of that time, in milliseconds, whose other bits come from the seed.
+// ULID returns a ULID with the timestamp ms, in milliseconds. Its random bits are derived from seed
+// and ms.
 func ULID(ms int64, seed uint64) ulid.ULID {
 	var entropy [16]byte
 	r := rand.New(rand.NewPCG(seed, uint64(ms)))
@@ -96,7 +105,7 @@ func ULID(ms int64, seed uint64) ulid.ULID {
 	return ulid.MustNew(uint64(ms), bytes.NewReader(entropy[:]))
 }
 
-// Build makes a block of series, which are in label order.
+// Build encodes series as a TSDB block. The series must be sorted by labels.
 func Build(o Options, series []Series) (*Block, error) {
 	if o.SegmentBytes <= 0 {
 		o.SegmentBytes = DefaultSegmentBytes
@@ -106,6 +115,7 @@ func Build(o Options, series []Series) (*Block, error) {
 	if err != nil {
 		return nil, fmt.Errorf("make block %s: %w", o.ULID, err)
 	}
+
 	b := &Block{}
 	for i, data := range segments {
 		b.Files = append(b.Files, File{block.SegmentName(i + 1), data})
@@ -116,12 +126,14 @@ func Build(o Options, series []Series) (*Block, error) {
 		meta.Duramen = &block.Duramen{Writer: writerName, Version: 1}
 		meta.Thanos = &block.Thanos{Version: 1, Source: "duramen", Files: files(b.Files)}
 	}
+
 	var size, directory int64
 	if o.SeriesIndex {
 		if size, directory, err = b.addSeriesIndex(o, series, segments, refs); err != nil {
 			return nil, fmt.Errorf("make block %s: %w", o.ULID, err)
 		}
 	}
+
 	data, err := meta.Marshal()
 	if err != nil {
 		return nil, err
@@ -132,6 +144,7 @@ func Build(o Options, series []Series) (*Block, error) {
 	return b, nil
 }
 
+// metaFiles returns the file list for the Thanos section of meta.json.
 func files(in []File) (out []block.File) {
 	for _, f := range in {
 		out = append(out, block.File{Name: f.Name, SizeBytes: int64(len(f.Data))})
@@ -161,7 +174,8 @@ func (o Options) meta(series []Series) *block.Meta {
 	return m
 }
 
-// addSeriesIndex returns the size of the series index and of the directory at its end.
+// addSeriesIndex builds the series index and appends it to b.Files. It returns the size of the
+// index and the size of the directory section at the end of the index, in bytes.
 func (b *Block) addSeriesIndex(
 	o Options, series []Series, segments [][]byte, refs [][]chunkRef,
 ) (size, directory int64, err error) {
@@ -169,11 +183,13 @@ func (b *Block) addSeriesIndex(
 	for i, s := range segments {
 		sizes[i] = int64(len(s))
 	}
+
 	var out bytes.Buffer
 	ib, err := seriesindex.NewBuilder(&out, o.MinTime, o.MaxTime)
 	if err != nil {
 		return 0, 0, err
 	}
+
 	var cs []seriesindex.Chunk
 	for i, s := range series {
 		cs = cs[:0]
@@ -187,6 +203,7 @@ func (b *Block) addSeriesIndex(
 			return 0, 0, err
 		}
 	}
+
 	if size, directory, err = ib.Finish(sizes); err != nil {
 		return 0, 0, err
 	}
@@ -194,10 +211,12 @@ func (b *Block) addSeriesIndex(
 	return size, directory, nil
 }
 
-// chunkRef is where a chunk's record lies.
+// chunkRef is the location of a chunk's record in the segment files.
 type chunkRef struct{ segment, offset, length uint32 }
 
-// layOut writes the files of chunks: a header of 8 bytes, then of each chunk its length, encoding, data and checksum.
+// encodeSegments encodes the chunks of all series as segment files. It returns the files, and the
+// location of each chunk by series. A file has an 8-byte header, followed by the length, encoding,
+// data and checksum of each chunk.
 func layOut(segmentBytes int64, series []Series, scatter uint64) (segments [][]byte, refs [][]chunkRef) {
 	const header = "\x85\xbd\x40\xdd\x01\x00\x00\x00"
 	castagnoli := crc32.MakeTable(crc32.Castagnoli)
@@ -215,6 +234,7 @@ func layOut(segmentBytes int64, series []Series, scatter uint64) (segments [][]b
 			order = append(order, &s.Chunks[j])
 		}
 	}
+
 	var out []byte
 	for _, k := range chunkOrder(n, scatter) {
 		c := order[k]
@@ -239,7 +259,8 @@ func layOut(segmentBytes int64, series []Series, scatter uint64) (segments [][]b
 	return segments, refs
 }
 
-// chunkOrder returns the numbers below n, in order or, with a seed, in a random one.
+// chunkOrder returns a permutation of the numbers in [0, n). The numbers are sorted if seed is
+// zero, and shuffled otherwise.
 func chunkOrder(n int, seed uint64) []int {
 	order := rand.New(rand.NewPCG(seed, 0)).Perm(n)
 	if seed == 0 {
@@ -248,7 +269,7 @@ func chunkOrder(n int, seed uint64) []int {
 	return order
 }
 
-// Put writes the block's objects, meta.json last.
+// Put uploads the block's files to the tenant's prefix in bkt, with meta.json last.
 func (b *Block) Put(ctx context.Context, bkt bucket.Bucket, tenant string) error {
 	for _, f := range b.Files {
 		key := block.Key(tenant, b.Entry.ULID, f.Name)
@@ -259,8 +280,9 @@ func (b *Block) Put(ctx context.Context, bkt bucket.Bucket, tenant string) error
 	return nil
 }
 
-// WriteDir writes the block into a folder of its own in dir and returns that folder's name. Below the folder of a
-// filesystem bucket, with dir named by the tenant, that is the same as Put, without the fsyncs.
+// WriteDir writes the block to a new subdirectory of dir and returns the path of that subdirectory.
+// If dir is a tenant's directory in a filesystem bucket, WriteDir is equivalent to Put without the
+// fsync calls.
 func (b *Block) WriteDir(dir string) (string, error) {
 	dir = filepath.Join(dir, b.Entry.ULID.String())
 	for _, f := range b.Files {
@@ -272,5 +294,6 @@ func (b *Block) WriteDir(dir string) (string, error) {
 			return "", err
 		}
 	}
-	return dir, os.MkdirAll(filepath.Join(dir, "chunks"), 0o777) // a block without chunks has the folder, too
+	// The directory must exist even if the block has no chunks.
+	return dir, os.MkdirAll(filepath.Join(dir, "chunks"), 0o777)
 }

@@ -13,32 +13,35 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// dayMillis is the length of a block of a Grid.
+// dayMillis is the length of a day in milliseconds. Each block of a Grid covers one day.
 const dayMillis = 24 * 3600 * 1000
 
-// Grid is a set of series with a sample in each interval, in one block for each day. Every value is a function of seed,
-// metric, series and the sample's place in its day, so that any answer can be checked without a second store.
+// Grid describes a set of series with regularly spaced samples, stored in one block per day. Each
+// value is a function of the seed, the metric, the series and the sample's position within its day.
+// A test can therefore check any query result without a reference store.
 type Grid struct {
-	// Seed decides the values.
+	// Seed determines the sample values and the time offset of each series.
 	Seed uint64
-	// Metrics is how many metrics there are, Series how many series each of them has.
+	// Metrics is the number of metrics. Series is the number of series per metric.
 	Metrics, Series int
-	// Interval is the time between two samples in milliseconds; it divides a day.
+	// Interval is the time between two samples in milliseconds. It must divide a day evenly.
 	Interval int64
-	// Start is the begin of the first day in milliseconds since the Unix epoch, a multiple of a day, after 1970.
+	// Start is the start of the first day in milliseconds since the Unix epoch. It must be a
+	// positive multiple of a day.
 	Start int64
-	// SamplesPerChunk is 120 when it is 0, as Prometheus cuts.
+	// SamplesPerChunk is the maximum number of samples in a chunk. Zero means 120, as in
+	// Prometheus.
 	SamplesPerChunk int
-	// SegmentBytes is that of Options.
+	// SegmentBytes is the maximum size of a chunk segment file. See Options.SegmentBytes.
 	SegmentBytes int64
-	// NoSeriesIndex leaves out duramen.idx.
+	// NoSeriesIndex omits the series index object, duramen.idx, from the blocks.
 	NoSeriesIndex bool
 }
 
-// Metric returns the name of a metric.
+// Metric returns the name of the metric with the given number.
 func (g Grid) Metric(metric int) string { return fmt.Sprintf("grid_metric_%03d", metric) }
 
-// Labels returns the labels of a series.
+// Labels returns the labels of the series with the given metric number and series number.
 func (g Grid) Labels(metric, series int) labels.Labels {
 	number := fmt.Sprintf("%05d", series)
 	return labels.FromStrings(
@@ -53,24 +56,26 @@ func (g Grid) Labels(metric, series int) labels.Labels {
 	)
 }
 
-// PerDay is how many samples a series has in a day.
+// PerDay returns the number of samples per series and day.
 func (g Grid) PerDay() int { return int(dayMillis / g.Interval) }
 
-// Range returns the range of a day's block, half-open.
+// Range returns the time range [mint, maxt) of the block for the given day, in milliseconds.
 func (g Grid) Range(day int) (mint, maxt int64) {
 	mint = g.Start + int64(day)*dayMillis
 	return mint, mint + dayMillis
 }
 
-// Time returns the time of sample k of a day. Each series has its own offset within the interval.
+// Time returns the timestamp of a series' k-th sample on the given day. Each series has its own
+// offset within the interval.
 func (g Grid) Time(metric, series, day, k int) int64 {
 	mint, _ := g.Range(day)
 	offset := int64(mix(g.Seed, uint64(metric), uint64(series)) % uint64(g.Interval))
 	return mint + offset + int64(k)*g.Interval
 }
 
-// Value returns the value of sample k of any day. A third of the metrics are counters, which begin anew each day, a third
-// gauges, and a third hardly change.
+// Value returns the value of a series' k-th sample, which is the same on every day. One third of
+// the metrics are counters that reset each day, one third are gauges, and one third are nearly
+// constant.
 func (g Grid) Value(metric, series, k int) float64 {
 	own := mix(g.Seed, uint64(metric), uint64(series))
 	switch metric % 3 {
@@ -84,27 +89,31 @@ func (g Grid) Value(metric, series, k int) float64 {
 	}
 }
 
-// mix is a hash of three numbers: two multiplications of 128 bits, folded.
+// mix hashes three numbers by folding the results of two 128-bit multiplications.
 func mix(a, b, c uint64) uint64 {
 	hi, lo := bits.Mul64(a^0x9e3779b97f4a7c15, b^0xd1b54a32d192ed03)
 	hi, lo = bits.Mul64(hi^lo^0x8bb84b93962eacc9, c^0x2d358dccaa6c78a5)
 	return hi ^ lo
 }
 
-// Samples is how many samples a day has.
+// Samples returns the total number of samples in the block of one day.
 func (g Grid) Samples() int { return g.Metrics * g.Series * g.PerDay() }
 
-// Days calls fn with the block of each day, one after the other. The block's bytes are fn's.
+// Days generates one block per day and calls fn with each block in time order. The callback may
+// keep the block's bytes.
 //
-// The samples are encoded once: the chunks of the following days differ in their first timestamp only.
+// The samples are encoded only once, because the chunks of later days differ only in their first
+// timestamp.
 func (g Grid) Days(days int, fn func(day int, b *Block) error) error {
 	if g.Interval <= 0 || dayMillis%g.Interval != 0 || g.Start <= 0 || g.Start%dayMillis != 0 {
 		return fmt.Errorf("grid with an interval of %d ms from %d on: days would not be equal", g.Interval, g.Start)
 	}
+
 	series, err := g.encode()
 	if err != nil {
 		return err
 	}
+
 	for day := range days {
 		mint, maxt := g.Range(day)
 		b, err := Build(Options{
@@ -126,7 +135,8 @@ func (g Grid) Days(days int, fn func(day int, b *Block) error) error {
 	return nil
 }
 
-// Write writes the blocks of that many days into folders of dir and returns them without their bytes.
+// Write writes one block per day to subdirectories of dir. The returned blocks contain only their
+// manifest entries, not their files.
 func (g Grid) Write(dir string, days int) (blocks []*Block, err error) {
 	err = g.Days(days, func(_ int, b *Block) error {
 		_, err := b.WriteDir(dir)
@@ -136,7 +146,7 @@ func (g Grid) Write(dir string, days int) (blocks []*Block, err error) {
 	return blocks, err
 }
 
-// encode encodes the series of the first day, on all cores.
+// encode encodes the series of the first day in parallel and returns them sorted by labels.
 func (g Grid) encode() ([]Series, error) {
 	out := make([]Series, g.Metrics*g.Series)
 	var group errgroup.Group
@@ -182,8 +192,9 @@ func (g Grid) encodeSeries(metric, series int) ([]Chunk, error) {
 	return out, nil
 }
 
-// shift moves all chunks in time, in place. A chunk of floats begins with the number of samples in two bytes and the first
-// timestamp; all others are differences. The timestamp must not grow by a byte.
+// shift adds by milliseconds to the timestamps of all chunks, in place. An XOR chunk starts with a
+// two-byte sample count and the first timestamp. All later timestamps are deltas, so only the first
+// timestamp is rewritten. shift fails if the encoded length of that timestamp would change.
 func shift(series []Series, by int64) error {
 	var buf [binary.MaxVarintLen64]byte
 	for _, s := range series {
@@ -200,8 +211,8 @@ func shift(series []Series, by int64) error {
 	return nil
 }
 
-// ChunkBytes is how many bytes the chunks of a series take in the files of a day, those of all series of the metric when
-// series is negative.
+// ChunkBytes returns the number of bytes that the chunks of one series occupy in the segment files
+// of one day. If series is negative, it returns the total for all series of the metric.
 func (g Grid) ChunkBytes(metric, series int) (n int64, err error) {
 	from, to := series, series+1
 	if series < 0 {

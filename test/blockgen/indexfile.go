@@ -14,17 +14,19 @@ import (
 
 var errOrder = errors.New("series are not in label order")
 
-// indexFile is an index of format 2 in the making, see tsdb/docs/format/index.md of Prometheus.
+// indexWriter builds a TSDB index file of format version 2 in memory. The Prometheus repository
+// specifies the format in tsdb/docs/format/index.md.
 type indexFile struct {
 	out        []byte
 	castagnoli *crc32.Table
 	symbols    map[string]uint32
 	postings   map[string]map[string][]uint32
 	all        []uint32
-	unordered  bool // chunks of a series may be
+	unordered  bool // allow unsorted and overlapping chunks
 }
 
-// encodeIndex returns the index of a block.
+// encodeIndex returns the content of the TSDB index file for series, whose chunks are located at
+// refs.
 func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, error) {
 	f := &indexFile{
 		unordered:  unordered,
@@ -32,9 +34,11 @@ func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, er
 		symbols:    map[string]uint32{}, postings: map[string]map[string][]uint32{},
 		out: []byte{0xba, 0xaa, 0xd7, 0x00, 2},
 	}
+
 	toc := make([]uint64, 0, 6)
 	toc = append(toc, f.position())
 	f.addSymbols(series)
+
 	toc = append(toc, f.position())
 	for i, s := range series {
 		if i > 0 && labels.Compare(series[i-1].Labels, s.Labels) >= 0 {
@@ -44,7 +48,8 @@ func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, er
 			return nil, err
 		}
 	}
-	toc = append(toc, f.position()) // of the label indices, which nobody writes any more
+
+	toc = append(toc, f.position()) // obsolete label indices, left empty
 	f.pad(4)
 	begin := f.position()
 	table := f.addPostings()
@@ -53,6 +58,7 @@ func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, er
 	if len(f.out)/16 > math.MaxUint32 {
 		return nil, errors.New("the index is too large for its references")
 	}
+
 	begin = f.position()
 	for _, x := range toc {
 		f.out = binary.BigEndian.AppendUint64(f.out, x)
@@ -69,12 +75,12 @@ func (f *indexFile) pad(size int) {
 	}
 }
 
-// sum appends the checksum of everything from begin on.
+// appendChecksum appends the CRC32 checksum of f.out[begin:].
 func (f *indexFile) sum(begin int) {
 	f.out = binary.BigEndian.AppendUint32(f.out, crc32.Checksum(f.out[begin:], f.castagnoli))
 }
 
-// section appends a length, the content and its checksum.
+// appendSection appends the length of content, content itself, and its checksum.
 func (f *indexFile) section(content []byte) {
 	f.out = binary.BigEndian.AppendUint32(f.out, uint32(len(content)))
 	begin := len(f.out)
@@ -114,6 +120,7 @@ func (f *indexFile) addSeries(s Series, refs []chunkRef) error {
 		}
 		values[l.Value] = append(values[l.Value], ref)
 	})
+
 	e = binary.AppendUvarint(e, uint64(len(refs)))
 	lastMax, lastRef := int64(0), int64(0)
 	for i, c := range s.Chunks {
@@ -132,6 +139,7 @@ func (f *indexFile) addSeries(s Series, refs []chunkRef) error {
 		}
 		lastMax, lastRef = c.MaxTime, at
 	}
+
 	f.out = binary.AppendUvarint(f.out, uint64(len(e)))
 	begin := len(f.out)
 	f.out = append(f.out, e...)
@@ -139,7 +147,7 @@ func (f *indexFile) addSeries(s Series, refs []chunkRef) error {
 	return nil
 }
 
-// addPostings appends the lists of series and returns the table that says where they are.
+// addPostings appends the postings lists and returns the content of the postings offset table.
 func (f *indexFile) addPostings() (table []byte) {
 	n := uint32(0)
 	add := func(name, value string, refs []uint32) {
@@ -157,6 +165,7 @@ func (f *indexFile) addPostings() (table []byte) {
 		f.section(list)
 		n++
 	}
+
 	table = make([]byte, 4)
 	add("", "", f.all)
 	for _, name := range slices.Sorted(maps.Keys(f.postings)) {

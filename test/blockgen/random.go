@@ -17,36 +17,40 @@ import (
 	"github.com/prometheus/prometheus/tsdb/tsdbutil"
 )
 
-// Random is a small set of blocks of one tenant as unlike one another as blocks can be: of floats, native histograms of
-// all kinds and series that change between them; with stale markers, chunks of one sample, series without a name, labels
-// that sort before the name, labels that few series have; overlapping as replicas and out-of-order blocks do, with equal
-// and with differing samples.
+// Random is a small set of randomly generated blocks of one tenant. The blocks vary as much as the
+// format allows. They can contain:
+//   - floats, all kinds of native histograms, and series that switch between these types
+//   - stale markers and chunks with a single sample
+//   - series without a metric name, labels that sort before __name__, and rare labels
+//   - overlaps like those of replicas and out-of-order blocks, with equal or conflicting samples.
 type Random struct {
 	Blocks []*Block
-	// Series are those of each block.
+	// Series[i] holds the series of Blocks[i].
 	Series [][]Series
-	// Labels are the label sets that occur, in order.
+	// Labels holds all label sets that can occur in the blocks, sorted.
 	Labels []labels.Labels
-	// MinTime and MaxTime bound the blocks, half-open.
+	// MinTime and MaxTime are the range [MinTime, MaxTime) that contains all blocks.
 	MinTime, MaxTime int64
 }
 
-// randomStep is about the time between two samples of a random series in milliseconds.
+// randomStep is the approximate time between two samples of a random series, in milliseconds.
 const randomStep = 50
 
-// NewRandom makes a set of blocks with their series indexes. What it is depends on r alone.
+// NewRandom generates a random set of blocks, each with a series index. The result depends only on
+// r.
 func NewRandom(r *rand.Rand) (*Random, error) {
 	s := &Random{}
 	base := []int64{0, 1000, -3000, 1_700_000_000_000}[r.IntN(4)]
 	many := r.IntN(25) == 0
 	n := 1 + r.IntN(30)
-	if many { // more than a page holds
+	if many { // More series than fit in one page of the series index.
 		n = 400 + r.IntN(900)
 	}
 	all := randomUniverse(r, n)
 	for _, x := range all {
 		s.Labels = append(s.Labels, x.lset)
 	}
+
 	s.MinTime, s.MaxTime = base, base
 	var ranges [][2]int64
 	for i := range 1 + r.IntN(5) {
@@ -60,7 +64,7 @@ func NewRandom(r *rand.Rand) (*Random, error) {
 		}
 		step, late := int64(randomStep), int64(0)
 		switch {
-		case i > 0 && r.IntN(3) == 0: // a replica
+		case i > 0 && r.IntN(3) == 0: // Reuse the range of an earlier block, like a replica.
 			other := ranges[r.IntN(len(ranges))]
 			from, length = other[0], other[1]-other[0]
 		case r.IntN(5) == 0:
@@ -79,14 +83,15 @@ func NewRandom(r *rand.Rand) (*Random, error) {
 	return s, nil
 }
 
-// randomSeries is a series of all blocks of a set.
+// randomSeries identifies a series that can occur in any block of a random set, and sets its sample
+// type.
 type randomSeries struct {
 	lset labels.Labels
 	id   int64
 	kind int
 }
 
-// The kinds of series.
+// The sample types of a random series. A series of kindMixed changes its type over time.
 const (
 	kindFloat = iota
 	kindHistogram
@@ -97,10 +102,11 @@ const (
 	numKinds
 )
 
+// randomUniverse returns at most n distinct random series, sorted by labels.
 func randomUniverse(r *rand.Rand, n int) []randomSeries {
 	metrics := 1 + r.IntN(8)
 	if r.IntN(8) == 0 {
-		metrics = n // hardly a metric has two series
+		metrics = n // Few metrics have more than one series.
 	}
 	style := r.IntN(5)
 	out := make([]randomSeries, 0, n)
@@ -120,7 +126,7 @@ func randomLabels(r *rand.Rand, i, metrics, style int) labels.Labels {
 		}
 		b.Add(labels.MetricName, name)
 	}
-	if style == 2 { // sorts before the name, so that metrics alternate in label order
+	if style == 2 { // "Zone" sorts before __name__, so the series of different metrics interleave.
 		b.Add("Zone", string(rune('A'+r.IntN(3))))
 	}
 	if style == 3 && r.IntN(2) == 0 {
@@ -144,11 +150,15 @@ func randomLabels(r *rand.Rand, i, metrics, style int) labels.Labels {
 	return b.Labels()
 }
 
+// randomBlock calls sampleSeries with random rates of absent series, missing samples and
+// conflicting values.
 func randomBlock(r *rand.Rand, all []randomSeries, mint, maxt, step, late int64) []Series {
 	absent, gap, other := r.IntN(3), 2+r.IntN(20), 5+r.IntN(40)
 	return someBlock(r, all, mint, maxt, step, late, absent, gap, other)
 }
 
+// sampleSeries returns the series of one block, with samples in [mint, maxt). It omits each series
+// with probability absent/4. See randomSeries.samples for the other arguments.
 func someBlock(r *rand.Rand, all []randomSeries, mint, maxt, step, late int64, absent, gap, other int) []Series {
 	var out []Series
 	for _, x := range all {
@@ -162,7 +172,9 @@ func someBlock(r *rand.Rand, all []randomSeries, mint, maxt, step, late int64, a
 	return out
 }
 
-// samples returns the samples in [mint, maxt), one of gap missing, one of other with a value of its own.
+// samples returns samples in [mint, maxt) that are step milliseconds apart and shifted by late. On
+// average, one in gap samples is omitted, and one in conflict samples gets a random value that may
+// differ between blocks.
 func (x randomSeries) samples(r *rand.Rand, mint, maxt, step, late int64, gap, other int) []chunks.Sample {
 	var out []chunks.Sample
 	from, to := mint, maxt
@@ -182,10 +194,12 @@ func (x randomSeries) samples(r *rand.Rand, mint, maxt, step, late int64, gap, o
 	return out
 }
 
-// mod is the remainder that is never negative.
+// mod returns the non-negative remainder of a divided by b.
 func mod(a, b int64) int64 { return (a%b + b) % b }
 
-// sample returns the sample at t; seed decides what all sources agree about.
+// sample returns the sample at timestamp t, with a value derived from n. The seed selects stale
+// markers and special float values. It depends only on the series and t, so all blocks make the
+// same choice.
 func (x randomSeries) sample(t, n int64, seed uint64) sample {
 	kind, stale := x.kind, seed%23 == 0
 	if kind == kindMixed {
@@ -224,7 +238,7 @@ func (x randomSeries) sample(t, n int64, seed uint64) sample {
 	return s
 }
 
-// chunks cuts samples into chunks of random sizes.
+// chunks encodes samples as chunks of random sizes.
 func (x randomSeries) chunks(r *rand.Rand, samples []chunks.Sample) (out []Chunk) {
 	most := []int{1, 5, 30, 120}[r.IntN(4)]
 	for len(samples) > 0 {
@@ -241,7 +255,7 @@ func (x randomSeries) chunks(r *rand.Rand, samples []chunks.Sample) (out []Chunk
 	return out
 }
 
-// sample is a chunks.Sample.
+// sample implements chunks.Sample.
 type sample struct {
 	t  int64
 	f  float64
@@ -267,39 +281,47 @@ func (s sample) Type() chunkenc.ValueType {
 	}
 }
 
-// BlockRange is how long a block of an ingester is at most, in milliseconds; it begins at a multiple of that.
+// BlockRange is the maximum length of a block that an ingester uploads, in milliseconds. Block
+// ranges are aligned to multiples of BlockRange.
 const BlockRange = int64(2 * time.Hour / time.Millisecond)
 
-// replicatedStep is about the time between two samples of a series of a range, in milliseconds.
+// replicatedStep is the approximate time between two samples of a series generated by
+// NewReplicated, in milliseconds.
 const replicatedStep = int64(10 * time.Minute / time.Millisecond)
 
-// ReplicatedOptions say which blocks NewReplicated makes.
+// ReplicatedOptions configures the blocks that NewReplicated generates.
 type ReplicatedOptions struct {
-	// Start is a multiple of BlockRange, in milliseconds; Count ranges follow one another from there.
+	// Start is the start of the first block range in milliseconds, and must be a multiple of
+	// BlockRange. Count is the number of consecutive ranges.
 	Start int64
 	Count int
-	// Replicas bounds the blocks of a range, those of late samples apart; at least 1.
+	// Replicas is the maximum number of blocks per range, not counting the out-of-order block. It
+	// must be at least 1.
 	Replicas int
-	// Series is how many there are, some of which each block lacks. Two sets of one Universe have the same ones.
+	// Series is the number of distinct series. A block may lack some of the series. Universe is the
+	// seed for their labels, so two sets with the same Series and Universe have the same series.
 	Series   int
 	Universe uint64
-	// Conflicts lets some blocks have another value than others at one time.
+	// Conflicts allows blocks to have different values for the same series and timestamp.
 	Conflicts bool
 }
 
-// NewReplicated makes a set of blocks as several ingesters ship them: each lies in one range, replicas have most samples and
-// many chunks in common, and some ranges have a block of samples that came late. Their ULIDs are of the hour after the range.
-// What the set is depends on r and o alone.
+// NewReplicated generates a set of blocks like the ones that several ingesters upload. Each block
+// covers one block range. The replicas of a range share most samples and many chunks, and some
+// ranges also have an out-of-order block. The ULID timestamps lie in the hour after the range. The
+// result depends only on r and o.
 func NewReplicated(r *rand.Rand, o ReplicatedOptions) (*Random, error) {
 	s := &Random{MinTime: o.Start, MaxTime: o.Start + int64(o.Count)*BlockRange}
 	all := randomUniverse(rand.New(rand.NewPCG(o.Universe, 1)), o.Series)
 	for _, x := range all {
 		s.Labels = append(s.Labels, x.lset)
 	}
+
 	other := math.MaxInt
 	if o.Conflicts {
 		other = 5 + r.IntN(40)
 	}
+
 	for number := range int64(o.Count) {
 		mint := o.Start + number*BlockRange
 		first, replicas := len(s.Blocks), 1+r.IntN(o.Replicas)
@@ -314,7 +336,7 @@ func NewReplicated(r *rand.Rand, o ReplicatedOptions) (*Random, error) {
 			case i == replicas:
 				opt.OutOfOrder = true
 				series = someBlock(r, all, mint, opt.MaxTime, replicatedStep, 1+r.Int64N(replicatedStep), 1, 3, other)
-			case len(s.Series) > first && r.IntN(2) == 0: // the same bytes
+			case len(s.Series) > first && r.IntN(2) == 0: // An identical replica.
 				series = s.Series[first+r.IntN(len(s.Series)-first)]
 			default:
 				series = someBlock(r, all, mint, opt.MaxTime, replicatedStep, 0, r.IntN(2), 2+r.IntN(20), other)

@@ -1,6 +1,7 @@
-// Package certtest owns certificate authorities for tests: each issues certificates for loopback that are good for an
-// hour. It refuses to be used outside tests, for its keys lie about in temporary folders. Read package s3test for a
-// server that speaks TLS with one.
+// Package certtest provides certificate authorities for tests. New creates an Authority, which
+// issues loopback certificates that are valid for one hour, and builds TLS configurations for
+// clients and servers. Private keys are written to temporary directories, so the package must be
+// used only in tests.
 package certtest
 
 import (
@@ -21,16 +22,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Authority is a certificate authority of one test.
+// Authority is a certificate authority that exists for the duration of one test.
 type Authority struct {
-	// File is its certificate in PEM, which clients are to trust.
+	// File is the path of the authority's PEM certificate, which clients must trust.
 	File string
 
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// New returns an authority whose files end with the test.
+// New creates a certificate authority. Its files are removed when the test ends.
 func New(t testing.TB) *Authority {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -46,6 +47,7 @@ func New(t testing.TB) *Authority {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	require.NoError(t, err)
+
 	a := &Authority{File: filepath.Join(t.TempDir(), "ca.pem"), key: key}
 	a.cert, err = x509.ParseCertificate(der)
 	require.NoError(t, err)
@@ -53,7 +55,9 @@ func New(t testing.TB) *Authority {
 	return a
 }
 
-// Issue writes a certificate for 127.0.0.1 and localhost, and its key. Servers and clients can present it.
+// Issue creates a certificate for 127.0.0.1 and localhost with the given common name, and returns
+// the paths of the certificate file and the key file. The certificate is valid for both server and
+// client authentication.
 func (a *Authority) Issue(t testing.TB, name string) (certFile, keyFile string) {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -71,6 +75,7 @@ func (a *Authority) Issue(t testing.TB, name string) (certFile, keyFile string) 
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 	}, a.cert, key.Public(), a.key)
 	require.NoError(t, err)
+
 	keyDER, err := x509.MarshalECPrivateKey(key)
 	require.NoError(t, err)
 	dir := t.TempDir()
@@ -80,7 +85,8 @@ func (a *Authority) Issue(t testing.TB, name string) (certFile, keyFile string) 
 	return certFile, keyFile
 }
 
-// ClientConfig is for a client that trusts this authority and shows a certificate of it.
+// ClientConfig returns a client TLS configuration that trusts the authority and presents a
+// certificate issued by it.
 func (a *Authority) ClientConfig(t testing.TB) *tls.Config {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(a.Issue(t, "client"))
@@ -90,7 +96,8 @@ func (a *Authority) ClientConfig(t testing.TB) *tls.Config {
 	return c
 }
 
-// Renew replaces a certificate and its key by others of this authority. The files' times tell that they have changed.
+// Renew overwrites certFile and keyFile with a newly issued certificate and key. It changes the
+// modification times of both files, so that a reloader detects the change.
 func (a *Authority) Renew(t testing.TB, certFile, keyFile string) {
 	t.Helper()
 	cert, key := a.Issue(t, "renewed")
@@ -98,7 +105,8 @@ func (a *Authority) Renew(t testing.TB, certFile, keyFile string) {
 	Replace(t, key, keyFile)
 }
 
-// Replace copies a file over another one, whose time of change is another one afterwards.
+// Replace overwrites the file to with the content of the file from. It sets the modification time
+// one minute into the future, so that a reloader detects the change.
 func Replace(t testing.TB, from, to string) {
 	t.Helper()
 	data, err := os.ReadFile(from)
@@ -108,7 +116,8 @@ func Replace(t testing.TB, from, to string) {
 	require.NoError(t, os.Chtimes(to, later, later))
 }
 
-// ServerConfig is for a server of this authority that accepts clients of this authority only when mutual is true.
+// ServerConfig returns a server TLS configuration with a certificate issued by the authority. If
+// mutual is true, clients must also present a certificate issued by the authority.
 func (a *Authority) ServerConfig(t testing.TB, mutual bool) *tls.Config {
 	t.Helper()
 	pair, err := tls.LoadX509KeyPair(a.Issue(t, "server"))

@@ -1,6 +1,10 @@
-// Package countbucket owns a bucket that writes down every operation: what it asked for, how many bytes it moved and in
-// which wave of round trips it fell, with a latency added on demand. It refuses to be used outside tests and benchmarks,
-// because it keeps what it notes. Read package faultbucket for a bucket that fails instead.
+// Package countbucket provides a bucket wrapper that records every operation, for tests and
+// benchmarks.
+//
+// New wraps a bucket, and Bucket.Ops returns the recorded operations with their keys, ranges and
+// byte counts. Ops.Waves counts sequential round trips, and Bucket.SetLatency simulates a slow
+// object store. The record grows without bound, so the package must not be used in production code.
+// To inject failures, use package faultbucket.
 package countbucket
 
 import (
@@ -15,25 +19,27 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Op is one operation.
+// Op is the record of one bucket operation.
 type Op struct {
-	// Method is the name of the method of bucket.Bucket.
+	// Method is the name of the bucket.Bucket method that was called.
 	Method string
-	// Key is the key, the prefix of a List, or the keys of a Delete joined by blanks.
+	// Key is the object key. For List it is the prefix, and for Delete it is the keys joined by
+	// spaces.
 	Key string
-	// Offset and Length are the range that a GetRange asked for.
+	// Offset and Length are the byte range requested by GetRange.
 	Offset, Length int64
-	// Bytes is what the body yielded so far, or the size of a put.
+	// Bytes is the number of body bytes read so far, or the size of an uploaded object.
 	Bytes int64
-	// Began and Ended are positions in the one order of all beginnings and ends, counted from 1. Ended is 0 while the
-	// operation runs. One that returns a body ends with the last byte that was asked for, with the end of the body, or
-	// when it is closed, whatever comes first.
+	// Began and Ended are sequence numbers, starting at 1, that order the starts and ends of all
+	// operations. Ended is 0 while the operation is in flight. An operation that returns a body
+	// ends when the last requested byte is read, the body is exhausted, or the body is closed,
+	// whichever happens first.
 	Began, Ended int
-	// Failed is set when the operation or the reading of its body gave an error.
+	// Failed is true if the operation or a read of its body returned an error.
 	Failed bool
 }
 
-// Bucket is a bucket that counts. It is safe for concurrent use.
+// Bucket wraps a bucket.Bucket and records all operations on it. It is safe for concurrent use.
 type Bucket struct {
 	bkt bucket.Bucket
 
@@ -45,18 +51,19 @@ type Bucket struct {
 	ops      []*Op
 }
 
-// New returns b with a count of all operations from now on.
+// New returns a Bucket that forwards all operations to b and records them.
 func New(b bucket.Bucket) *Bucket { return &Bucket{bkt: b} }
 
-// SetLatency makes each operation that begins from now on wait for d before it does anything. The time is that of package
-// time, so inside a bubble of testing/synctest it is fake, and the fake time that passes is the sum of dependent waits.
+// SetLatency delays the start of each subsequent operation by d. The delay uses package time, so it
+// takes no real time inside a testing/synctest bubble. There, the elapsed fake time is the sum of
+// the delays of sequential operations.
 func (b *Bucket) SetLatency(d time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.latency = d
 }
 
-// Reset forgets the operations that have ended.
+// Reset discards the records of completed operations and resets the peak concurrency.
 func (b *Bucket) Reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -64,7 +71,7 @@ func (b *Bucket) Reset() {
 	b.peak = b.inFlight
 }
 
-// Ops returns the operations since the last Reset in the order in which they began.
+// Ops returns the operations recorded since the last Reset, in the order in which they started.
 func (b *Bucket) Ops() Ops {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -75,14 +82,15 @@ func (b *Bucket) Ops() Ops {
 	return out
 }
 
-// PeakInFlight returns how many operations ran at the same time at most since the last Reset.
+// PeakInFlight returns the maximum number of concurrent operations since the last Reset.
 func (b *Bucket) PeakInFlight() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.peak
 }
 
-// begin notes an operation and waits for the latency. With an error the operation has ended.
+// begin records the start of an operation and waits for the configured latency. If it returns an
+// error, the operation is already marked as ended.
 func (b *Bucket) begin(ctx context.Context, op Op) (*Op, error) {
 	b.mu.Lock()
 	b.events++
@@ -92,6 +100,7 @@ func (b *Bucket) begin(ctx context.Context, op Op) (*Op, error) {
 	b.peak = max(b.peak, b.inFlight)
 	latency := b.latency
 	b.mu.Unlock()
+
 	if latency <= 0 {
 		return &op, nil
 	}
@@ -106,7 +115,7 @@ func (b *Bucket) begin(ctx context.Context, op Op) (*Op, error) {
 	}
 }
 
-// end notes the end of an operation, the first time that it is called for it.
+// end records the end of an operation. Repeated calls can only mark the operation as failed.
 func (b *Bucket) end(op *Op, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -146,7 +155,8 @@ func (b *Bucket) open(ctx context.Context, asked Op, fn func() (io.ReadCloser, e
 	return &body{ReadCloser: r, b: b, op: op}, nil
 }
 
-// body counts the bytes of a read.
+// countingBody counts the bytes read from an object body, and ends the operation when the read is
+// complete.
 type body struct {
 	io.ReadCloser
 
@@ -196,7 +206,8 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 		func() error { return b.bkt.PutIfAbsent(ctx, key, data) })
 }
 
-// List implements bucket.Bucket. It counts as one operation, however many pages a store would need.
+// List implements bucket.Bucket. It counts as one operation, even if an object store would need
+// several pages.
 func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	return b.do(ctx, Op{Method: "List", Key: prefix}, func() error { return b.bkt.List(ctx, prefix, recursive, fn) })
 }
@@ -216,7 +227,8 @@ func (b *Bucket) do(ctx context.Context, asked Op, fn func() error) error {
 	return err
 }
 
-// Block is the folder of the block to which the object belongs: tenant and ULID, as far as the key has them.
+// Block returns the "tenant/ULID" prefix of the block that contains the object. It returns "" if
+// the key has fewer than three path elements.
 func (op Op) Block() string {
 	if parts := strings.SplitN(op.Key, "/", 3); len(parts) == 3 {
 		return parts[0] + "/" + parts[1]
@@ -224,15 +236,16 @@ func (op Op) Block() string {
 	return ""
 }
 
-// Ops are operations in the order in which they began.
+// Ops is a list of bucket operations in the order in which they started.
 type Ops []Op
 
-// Chunks returns the operations on files of chunks.
+// Chunks returns the operations on chunk segment files.
 func (ops Ops) Chunks() Ops {
 	return slices.DeleteFunc(slices.Clone(ops), func(op Op) bool { return !strings.Contains(op.Key, "/chunks/") })
 }
 
-// ByBlock returns the operations by the block that they belong to.
+// ByBlock groups the operations by the block that they access. The map keys are the results of
+// Op.Block.
 func (ops Ops) ByBlock() map[string]Ops {
 	out := map[string]Ops{}
 	for _, op := range ops {
@@ -241,7 +254,7 @@ func (ops Ops) ByBlock() map[string]Ops {
 	return out
 }
 
-// Bytes returns how many bytes all of them moved.
+// Bytes returns the total number of bytes that the operations transferred.
 func (ops Ops) Bytes() (n int64) {
 	for _, op := range ops {
 		n += op.Bytes
@@ -249,12 +262,13 @@ func (ops Ops) Bytes() (n int64) {
 	return n
 }
 
-// Waves returns how many round trips followed one another: an operation is in the wave after the latest wave of which an
-// operation had ended before it began, so that it may have waited for that one's answer.
+// Waves returns the number of sequential round trips. A wave is a group of operations that run
+// concurrently. An operation belongs to wave n+1 if n is the highest wave among the operations that
+// ended before it started, because it may have depended on their responses.
 //
-// This is an upper bound of what depends on what. Of operations that were meant to run together, one may begin late
-// because the machine was busy; with a latency that is long beside such delays, or in the fake time of testing/synctest,
-// that does not happen.
+// The result is an upper bound on the length of the dependency chain. On a busy machine, an
+// operation that was meant to run concurrently can start late and add a wave. To avoid this, set a
+// latency that is much longer than scheduling delays, or use the fake time of testing/synctest.
 func (ops Ops) Waves() int {
 	waves := 0
 	for _, w := range ops.waves() {
@@ -263,7 +277,7 @@ func (ops Ops) Waves() int {
 	return waves
 }
 
-// waves returns the wave of each operation.
+// waves returns the wave number of each operation, starting at 1. See Waves for the definition.
 func (ops Ops) waves() []int {
 	type event struct{ at, op int }
 	events := make([]event, 0, 2*len(ops))
@@ -274,6 +288,7 @@ func (ops Ops) waves() []int {
 		}
 	}
 	slices.SortFunc(events, func(a, b event) int { return a.at - b.at })
+
 	out, ended := make([]int, len(ops)), 0
 	for _, e := range events {
 		if e.at == ops[e.op].Began {
@@ -285,7 +300,8 @@ func (ops Ops) waves() []int {
 	return out
 }
 
-// String lists the operations with their waves, one a line, for the message of a test that failed.
+// String lists the operations and their wave numbers, one per line, for use in test failure
+// messages.
 func (ops Ops) String() string {
 	var b strings.Builder
 	waves := ops.waves()

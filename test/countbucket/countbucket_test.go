@@ -41,7 +41,7 @@ func TestCountsOperationsAndBytes(t *testing.T) {
 	require.Empty(t, b.Ops())
 
 	read(t, b, object, 2, 3)
-	read(t, b, object, 8, 5) // ends early
+	read(t, b, object, 8, 5) // extends past the end of the object
 	_, err := b.Stat(t.Context(), object)
 	require.NoError(t, err)
 	_, err = b.Get(t.Context(), "t/none")
@@ -57,8 +57,8 @@ func TestCountsOperationsAndBytes(t *testing.T) {
 	require.Equal(t, 1, b.PeakInFlight())
 }
 
-// TestWavesInFakeTime: what runs together is one wave, what waits for it is the next, and the fake time that passes is
-// one latency for each.
+// TestWavesInFakeTime checks that concurrent operations form one wave, that dependent operations
+// form the next wave, and that each wave takes one latency of fake time.
 func TestWavesInFakeTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := countbucket.New(bucket.NewInMemory())
@@ -80,7 +80,8 @@ func TestWavesInFakeTime(t *testing.T) {
 	})
 }
 
-// TestABodyEndsWithItsLastByte: who has all bytes may act on them before it closes the body.
+// TestOperationEndsWithLastByte checks that a range read ends before its body is closed, because
+// the caller may act on the data as soon as it has all bytes.
 func TestABodyEndsWithItsLastByte(t *testing.T) {
 	b := countbucket.New(bucket.NewInMemory())
 	buckettest.Put(t, b, "t/a", "abc")

@@ -1,6 +1,9 @@
-// Package faultbucket owns a bucket that fails on demand: before or after the effect, by standing still, with bodies
-// that end early, and with listings that lag behind. It refuses to be used outside tests. Read package buckettest for
-// what a bucket does when it does not fail.
+// Package faultbucket provides a bucket wrapper that injects faults, for use in tests only.
+//
+// New wraps a bucket with a Plan, which selects a Fault for each operation. At, On and Seeded build
+// common plans. An operation can fail before or after it takes effect, hang, or return a truncated
+// or corrupt body. Bucket.DelayListings simulates eventually consistent listings. Package
+// buckettest defines the behavior of a bucket without faults.
 package faultbucket
 
 import (
@@ -20,32 +23,35 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// ErrInjected is in every error that a fault makes.
+// ErrInjected is wrapped by every error that an injected fault causes.
 var ErrInjected = errors.New("injected fault")
 
-// Fault is what happens to one operation.
+// Fault is a kind of failure that can be injected into one bucket operation.
 type Fault uint8
 
-// The faults.
+// The faults that a Plan can select.
 const (
-	// None lets the operation through.
+	// None runs the operation normally.
 	None Fault = iota
-	// Before fails without any effect.
+	// Before returns an error without running the operation.
 	Before
-	// After has its full effect and fails nevertheless, as when the answer is lost.
+	// After runs the operation and then returns an error, as if the response had been lost.
 	After
-	// Stall has no effect and does not return until the context ends.
+	// Stall blocks until the context is done, without running the operation.
 	Stall
-	// StallAfter has its full effect and does not return until the context ends.
+	// StallAfter runs the operation and then blocks until the context is done.
 	StallAfter
-	// Truncate gives a body that ends early, without an error: a Get yields the first half of the object, a Put stores
-	// the first half and reports success. Operations without a body are let through.
+	// Truncate silently drops the second half of a body. Get and GetRange return the first half,
+	// and Put stores the first half and reports success. Other operations run normally.
 	Truncate
-	// BreakOff gives a body that fails behind its first half. Operations without a body in the answer are let through.
+	// BreakOff makes a response body return an error after its first half. Operations without a
+	// response body run normally.
 	BreakOff
-	// Flip gives a body with one bit changed, without an error. Operations without a body in the answer are let through.
+	// Flip silently flips one bit in a response body. Operations without a response body run
+	// normally.
 	Flip
-	// Missing says that there is no such object. Operations that read no object are let through.
+	// Missing makes Get, GetRange and Stat return bucket.ErrNotFound. Other operations run
+	// normally.
 	Missing
 )
 
@@ -56,50 +62,54 @@ var faultNames = [...]string{
 // String returns the fault's name.
 func (f Fault) String() string { return faultNames[f] }
 
-// Op is one operation.
+// Op describes one bucket operation, so that a Plan can select a fault for it.
 type Op struct {
-	// N counts the operations of a bucket from 0, those before SetPlan included.
+	// N is the sequence number of the operation on its bucket, starting at 0. SetPlan does not
+	// reset it.
 	N int
-	// Method is the name of the method of bucket.Bucket.
+	// Method is the name of the bucket.Bucket method that was called.
 	Method string
-	// Key is the key, the prefix of a List, or the keys of a Delete joined by blanks.
+	// Key is the object key. For List it is the prefix, and for Delete it is the keys joined by
+	// spaces.
 	Key string
 }
 
-// Plan decides on the fault of each operation. It may be called concurrently.
+// Plan selects the fault to inject into an operation. It may be called concurrently.
 type Plan func(Op) Fault
 
-// Bucket is a bucket with a plan.
+// Bucket wraps a bucket.Bucket and injects the faults that its Plan selects.
 type Bucket struct {
 	bkt bucket.Bucket
 
 	mu   sync.Mutex
 	plan Plan
 	ops  []Op
-	lag  int            // how many listings miss a new object
-	late map[string]int // by key: how many listings still miss it
+	lag  int            // number of listings that omit a new object
+	late map[string]int // remaining number of listings that omit each key
 }
 
-// New returns b with faults as planned; a nil plan has none.
+// New returns a Bucket that forwards operations to b and injects faults according to plan. A nil
+// plan injects no faults.
 func New(b bucket.Bucket, plan Plan) *Bucket {
 	return &Bucket{bkt: b, plan: plan, late: map[string]int{}}
 }
 
-// SetPlan replaces the plan; nil ends all faults.
+// SetPlan replaces the plan. A nil plan injects no faults.
 func (b *Bucket) SetPlan(plan Plan) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.plan = plan
 }
 
-// DelayListings makes each object that is new from now on missing in the next n listings that should show it.
+// DelayListings hides each object that is written after the call from the next n listings that
+// would include it.
 func (b *Bucket) DelayListings(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.lag = n
 }
 
-// Ops returns the operations so far in the order in which they began.
+// Ops returns all operations so far, in the order in which they started.
 func (b *Bucket) Ops() []Op {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -148,13 +158,15 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 	})
 }
 
-// List implements bucket.Bucket. Objects that are late are left out, and so are common prefixes of nothing else.
+// List implements bucket.Bucket. It omits objects that DelayListings hides, and common prefixes
+// that contain only such objects.
 func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	return b.do(ctx, "List", prefix, func(Fault) error {
 		missing := b.takeLate(prefix)
 		if len(missing) == 0 {
 			return b.bkt.List(ctx, prefix, recursive, fn)
 		}
+
 		last := ""
 		return b.bkt.List(ctx, prefix, true, func(o bucket.Object) error {
 			if slices.Contains(missing, o.Key) {
@@ -184,7 +196,8 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 	})
 }
 
-// written marks the object as late before anybody can list it.
+// putDelayed calls put, and hides key from listings as configured by DelayListings. It marks the
+// key before the upload, so that a concurrent listing cannot see the object.
 func (b *Bucket) written(key string, put func() error) error {
 	b.mu.Lock()
 	if b.lag > 0 {
@@ -200,7 +213,7 @@ func (b *Bucket) written(key string, put func() error) error {
 	return err
 }
 
-// takeLate returns the objects that the listing of prefix misses, and counts that.
+// takeHidden returns the keys that a listing of prefix must omit, and decrements their counters.
 func (b *Bucket) takeLate(prefix string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -217,7 +230,7 @@ func (b *Bucket) takeLate(prefix string) []string {
 	return missing
 }
 
-// begin records an operation and decides on its fault.
+// begin records an operation and returns the fault that the plan selects for it.
 func (b *Bucket) begin(method, key string) (Op, Fault) {
 	b.mu.Lock()
 	op := Op{N: len(b.ops), Method: method, Key: key}
@@ -230,7 +243,7 @@ func (b *Bucket) begin(method, key string) (Op, Fault) {
 	return op, plan(op)
 }
 
-// do runs an operation without a body in the answer.
+// do runs an operation that has no response body, and injects the planned fault.
 func (b *Bucket) do(ctx context.Context, method, key string, fn func(Fault) error) error {
 	op, fault := b.begin(method, key)
 	switch {
@@ -244,6 +257,7 @@ func (b *Bucket) do(ctx context.Context, method, key string, fn func(Fault) erro
 	return err
 }
 
+// open runs an operation that returns a body, and injects the planned fault.
 func (b *Bucket) open(
 	ctx context.Context, method, key string, fn func() (io.ReadCloser, error),
 ) (io.ReadCloser, error) {
@@ -253,6 +267,7 @@ func (b *Bucket) open(
 	default:
 		return nil, op.fail(ctx, fault)
 	}
+
 	body, err := fn()
 	if err != nil || fault == None {
 		return body, err
@@ -261,6 +276,7 @@ func (b *Bucket) open(
 	if err := errors.Join(err, body.Close()); err != nil {
 		return nil, err
 	}
+
 	half := bytes.NewReader(data[:len(data)/2])
 	switch fault {
 	case Truncate:
@@ -269,7 +285,8 @@ func (b *Bucket) open(
 		return io.NopCloser(io.MultiReader(half, brokenReader{op.fail(ctx, fault)})), nil
 	default:
 		if len(data) > 0 {
-			// Which bit depends on the object and on how much of it was read: all places have their turn.
+			// Derive the bit from the key, the read size and the operation number, so that repeated
+			// reads corrupt different positions.
 			bit := xxhash.Sum64String(fmt.Sprint(key, len(data), op.N)) % uint64(8*len(data))
 			data[bit/8] ^= 1 << (bit % 8)
 		}
@@ -277,12 +294,12 @@ func (b *Bucket) open(
 	}
 }
 
-// brokenReader fails.
+// errReader is an io.Reader that always returns err.
 type brokenReader struct{ err error }
 
 func (r brokenReader) Read([]byte) (int, error) { return 0, r.err }
 
-// fail returns the error of an operation, at once or when ctx ends.
+// fail returns the error for fault f. For Stall and StallAfter, it first waits until ctx is done.
 func (op Op) fail(ctx context.Context, f Fault) error {
 	if f == Stall || f == StallAfter {
 		<-ctx.Done()
@@ -294,7 +311,7 @@ func (op Op) fail(ctx context.Context, f Fault) error {
 	return fmt.Errorf("%s %s: %w (%s)", op.Method, op.Key, ErrInjected, f)
 }
 
-// At gives the n-th operation a fault.
+// At returns a plan that injects f into the operation with sequence number n.
 func At(n int, f Fault) Plan {
 	return func(op Op) Fault {
 		if op.N == n {
@@ -304,7 +321,7 @@ func At(n int, f Fault) Plan {
 	}
 }
 
-// On gives every operation of a method a fault.
+// On returns a plan that injects f into every call of the named bucket method.
 func On(method string, f Fault) Plan {
 	return func(op Op) Fault {
 		if op.Method == method {
@@ -314,8 +331,8 @@ func On(method string, f Fault) Plan {
 	}
 }
 
-// Seeded gives the share p of all operations one of the faults. What befalls the n-th operation depends on the seed
-// alone.
+// Seeded returns a plan that injects a randomly chosen element of faults into the fraction p of all
+// operations. The fault for the n-th operation depends only on seed and n.
 func Seeded(seed uint64, p float64, faults ...Fault) Plan {
 	return func(op Op) Fault {
 		var b [16]byte

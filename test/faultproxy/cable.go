@@ -9,14 +9,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Cable passes the bytes of TCP connections on, and can be silent as the network before a host without power: connections
-// stay, new ones are taken, and no byte passes. It is safe for concurrent use.
+// Cable is a TCP proxy that simulates network failures. While it is paused, it behaves like the
+// network to a host that lost power: connections stay open and new connections are accepted, but no
+// bytes are forwarded. It is safe for concurrent use.
 type Cable struct {
 	listener net.Listener
 	working  sync.WaitGroup
 
 	mu     sync.Mutex
-	moved  sync.Cond // silent, closed or conns changed
+	moved  sync.Cond // signaled when paused or closed changes
 	target string
 	silent bool
 	closed bool
@@ -24,7 +25,8 @@ type Cable struct {
 	passed int64
 }
 
-// StartCable starts a cable to target, a host:port. It ends with the test.
+// StartCable starts a TCP proxy on loopback that forwards to target, a host:port address. The proxy
+// stops when the test ends.
 func StartCable(t testing.TB, target string) *Cable {
 	t.Helper()
 	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -32,6 +34,7 @@ func StartCable(t testing.TB, target string) *Cable {
 	c := &Cable{listener: l, target: target, conns: map[net.Conn]struct{}{}}
 	c.moved.L = &c.mu
 	c.working.Go(c.accept)
+
 	t.Cleanup(func() {
 		_ = l.Close()
 		c.mu.Lock()
@@ -44,20 +47,20 @@ func StartCable(t testing.TB, target string) *Cable {
 	return c
 }
 
-// Address is the cable's own host:port.
+// Address returns the host:port address on which the proxy listens.
 func (c *Cable) Address() string { return c.listener.Addr().String() }
 
-// Passed is how many bytes went through, both ways together.
+// BytesForwarded returns the number of bytes forwarded so far, summed over both directions.
 func (c *Cable) Passed() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.passed
 }
 
-// Silence holds all bytes back until Heal. Nobody is told.
+// Pause stops forwarding bytes until Resume is called. Neither side of a connection is notified.
 func (c *Cable) Silence() { c.setSilent(true) }
 
-// Resume lets the bytes that were held back and all others pass.
+// Resume forwards the bytes that were held back since Pause, and continues normal forwarding.
 func (c *Cable) Resume() { c.setSilent(false) }
 
 func (c *Cable) setSilent(silent bool) {
@@ -67,13 +70,14 @@ func (c *Cable) setSilent(silent bool) {
 	c.moved.Broadcast()
 }
 
-// Cut breaks the connections that there are.
+// Cut resets all open connections. New connections are still accepted.
 func (c *Cable) Cut() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.cut()
 }
 
+// resetConns closes all open connections with a TCP RST. The caller must hold c.mu.
 func (c *Cable) cut() {
 	for conn := range c.conns {
 		if tcp, ok := conn.(*net.TCPConn); ok {
@@ -94,15 +98,17 @@ func (c *Cable) accept() {
 	}
 }
 
+// serve connects a client to the target and forwards bytes until either side closes its connection.
 func (c *Cable) join(near net.Conn) {
 	defer func() { _ = near.Close() }()
 	if !c.wait(near) {
 		return
 	}
+
 	c.mu.Lock()
 	target := c.target
 	c.mu.Unlock()
-	far, err := new(net.Dialer).DialContext(context.Background(), "tcp", target) // on loopback: at once
+	far, err := new(net.Dialer).DialContext(context.Background(), "tcp", target) // A loopback dial needs no timeout.
 	if err != nil {
 		return
 	}
@@ -110,17 +116,20 @@ func (c *Cable) join(near net.Conn) {
 	if !c.wait(far) {
 		return
 	}
+
 	var ways sync.WaitGroup
 	ways.Go(func() { c.pass(near, far) })
 	ways.Go(func() { c.pass(far, near) })
 	ways.Wait()
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.conns, near)
 	delete(c.conns, far)
 }
 
-// wait adds conn, when it is not nil, and returns when bytes may pass; false when they never will.
+// wait registers conn, unless it is nil, and blocks while the proxy is paused. It returns false if
+// the proxy has been stopped.
 func (c *Cable) wait(conn net.Conn) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -133,7 +142,8 @@ func (c *Cable) wait(conn net.Conn) bool {
 	return !c.closed
 }
 
-// pass copies until one end is gone, and then ends the other.
+// forward copies bytes in one direction until a read or write fails, and then closes both
+// connections.
 func (c *Cable) pass(to, from net.Conn) {
 	defer func() { _ = to.Close() }()
 	defer func() { _ = from.Close() }()

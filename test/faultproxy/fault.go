@@ -14,26 +14,29 @@ import (
 	"time"
 )
 
-// Fault answers a request in place of the server. The zero value lets the request pass.
+// Fault handles an HTTP request in place of the backend server, to simulate a failure. The zero
+// value forwards the request unchanged.
 type Fault struct {
-	// Name stands in records.
+	// Name identifies the fault in Request.Fault and Proxy.Faults.
 	Name string
-	// Serve answers; forward has the server answer. It runs while the client waits and must end when r's context does.
+	// Serve handles the request, and may call forward to send it to the backend. The client waits
+	// while Serve runs. Serve must return when the context of r is done.
 	Serve func(w http.ResponseWriter, r *http.Request, forward http.Handler)
 }
 
-// Func is a fault of a test's own.
+// Func returns a custom fault that handles requests with serve.
 func Func(name string, serve func(w http.ResponseWriter, r *http.Request, forward http.Handler)) Fault {
 	return Fault{name, serve}
 }
 
-// Pass is no fault.
+// Pass returns the zero Fault, which forwards the request unchanged.
 func Pass() Fault { return Fault{} }
 
-// Times repeats a fault.
+// Times returns a slice with n copies of f, for use with Proxy.FailNext.
 func Times(n int, f Fault) []Fault { return slices.Repeat([]Fault{f}, n) }
 
-// Answer has a status and body in place of the server's. The server does not see the request.
+// Respond returns a fault that responds with the given status and body. The backend does not
+// receive the request.
 func Answer(status int, body string) Fault {
 	return Fault{fmt.Sprint("answer ", status), func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		w.WriteHeader(status)
@@ -41,7 +44,8 @@ func Answer(status int, body string) Fault {
 	}}
 }
 
-// S3Error is Answer with an error as S3 servers send it, such as 503 SlowDown.
+// S3Error returns a fault that responds with an S3 error document, such as 503 SlowDown. The
+// backend does not receive the request.
 func S3Error(status int, code string) Fault {
 	f := Answer(status, `<?xml version="1.0" encoding="UTF-8"?>
 		<Error><Code>`+code+`</Code><Message>Injected.</Message></Error>`)
@@ -49,7 +53,8 @@ func S3Error(status int, code string) Fault {
 	return f
 }
 
-// Reset reads the request and closes the connection with RST. The server does not see the request.
+// Reset returns a fault that reads the request and closes the connection with a TCP RST. The
+// backend does not receive the request.
 func Reset() Fault {
 	return Fault{"reset", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		_, _ = io.Copy(io.Discard, r.Body)
@@ -57,7 +62,8 @@ func Reset() Fault {
 	}}
 }
 
-// ResetUpload closes the connection with RST when half of the request's body is read. The server does not see the request.
+// ResetUpload returns a fault that reads half of the request body and closes the connection with a
+// TCP RST. The backend does not receive the request.
 func ResetUpload() Fault {
 	return Fault{"reset in the request", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		_, _ = io.CopyN(io.Discard, r.Body, r.ContentLength/2)
@@ -65,7 +71,8 @@ func ResetUpload() Fault {
 	}}
 }
 
-// Close reads the request and closes the connection as a server does that ends. The server does not see the request.
+// Close returns a fault that reads the request and closes the connection normally, like a server
+// that shuts down. The backend does not receive the request.
 func Close() Fault {
 	return Fault{"close", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		_, _ = io.Copy(io.Discard, r.Body)
@@ -73,6 +80,7 @@ func Close() Fault {
 	}}
 }
 
+// closeConn hijacks the client connection and closes it. If reset is true, it sends a TCP RST.
 func hangUp(w http.ResponseWriter, reset bool) {
 	c, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
@@ -88,11 +96,13 @@ func hangUp(w http.ResponseWriter, reset bool) {
 	_ = c.Close()
 }
 
-// Stall answers nothing until the client goes away, or until released is closed; then the request passes. A nil channel
-// is never closed.
+// Stall returns a fault that sends no response until the client disconnects or released is closed.
+// If released is closed, the request is forwarded to the backend. A nil channel stalls until the
+// client disconnects.
 func Stall(released <-chan struct{}) Fault {
 	return Fault{"stall", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
-		// A lost connection is noticed once the body is read. Where that fails, the context ends or has ended.
+		// net/http detects a lost connection only after the body has been read. A read error can be
+		// ignored, because it also cancels the context.
 		body, _ := io.ReadAll(r.Body)
 		select {
 		case <-r.Context().Done():
@@ -104,7 +114,8 @@ func Stall(released <-chan struct{}) Fault {
 	}}
 }
 
-// Applied has the server do what is asked, and then fails as f does: the client is told something else, or nothing.
+// Applied returns a fault that forwards the request to the backend, discards the response, and then
+// fails like f. The operation takes effect, but the client sees a failure.
 func Applied(f Fault) Fault {
 	return Fault{"applied, then " + f.Name, func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		Recorded(r, forward)
@@ -112,14 +123,14 @@ func Applied(f Fault) Fault {
 	}}
 }
 
-// Late resets the connection, and the server gets the request all the same some time after: what was given up may still
-// happen.
+// Late returns a fault that resets the connection and forwards the request to the backend after the
+// given delay. It simulates a request that takes effect after the client has abandoned it.
 func Late(after time.Duration) Fault {
 	return Fault{"late", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		body, err := io.ReadAll(r.Body)
 		hangUp(w, true)
 		if err != nil {
-			return // the client went away before all of it was here
+			return // The client disconnected before it sent the whole body.
 		}
 		time.Sleep(after)
 		r = r.WithContext(context.WithoutCancel(r.Context()))
@@ -128,11 +139,12 @@ func Late(after time.Duration) Fault {
 	}}
 }
 
-// Cut sends the share of the answer's body in [0, 1] under the length of the whole, and then fails as f does: a Reset, a
-// Close or a Stall.
+// Cut returns a fault that announces the full Content-Length, sends only the given fraction of the
+// response body, and then fails like f. The fraction must be in [0, 1]. The fault f should be
+// Reset, Close or Stall.
 func Cut(share float64, f Fault) Fault { return cut(part(share), f) }
 
-// CutAfter is Cut after n bytes.
+// CutAfter is like Cut, but sends at most n bytes of the response body.
 func CutAfter(n int, f Fault) Fault { return cut(atMost(n), f) }
 
 func cut(sent func(size int) int, f Fault) Fault {
@@ -142,28 +154,34 @@ func cut(sent func(size int) int, f Fault) Fault {
 		_, _ = w.Write(rec.Body.Bytes()[:sent(rec.Body.Len())])
 		_ = http.NewResponseController(w).Flush()
 		if rec.Body.Len() == 0 {
-			return // the client has all of it: its next request would keep the server from noticing that it goes away
+			// The response is already complete. Return now, because the client's next request on
+			// this connection would prevent net/http from detecting a disconnect.
+			return
 		}
 		f.Serve(w, r, forward)
 	}}
 }
 
-// Short sends the share of the answer's body as if that were all of it, with a length that says so.
+// Short returns a fault that sends only the given fraction of the response body with a matching
+// Content-Length, so the response appears complete.
 func Short(share float64) Fault { return short("short body", part(share), func(http.Header) {}) }
 
-// Unsized sends the share of the answer's body without a length, and ends it properly.
+// Unsized returns a fault that sends only the given fraction of the response body without a
+// Content-Length, and ends the response normally.
 func Unsized(share float64) Fault {
 	return short("short body without a length", part(share), func(h http.Header) { h.Del("Content-Length") })
 }
 
-// ShortAfter is Short after n bytes, with the header changed by f.
+// ShortAfter is like Short, but sends at most n bytes of the body, and calls f to modify the
+// response header.
 func ShortAfter(n int, f func(http.Header)) Fault { return short("short body", atMost(n), f) }
 
-// part and atMost say how much of a body is sent.
+// fractionOf returns a function that maps a body size to the given fraction of that size.
 func part(share float64) func(size int) int {
 	return func(size int) int { return int(share * float64(size)) }
 }
 
+// atMost returns a function that limits a body size to n bytes.
 func atMost(n int) func(size int) int { return func(size int) int { return min(n, size) } }
 
 func short(name string, sent func(size int) int, change func(http.Header)) Fault {
@@ -174,11 +192,12 @@ func short(name string, sent func(size int) int, change func(http.Header)) Fault
 		change(w.Header())
 		w.WriteHeader(rec.Code)
 		_, _ = w.Write(rec.Body.Bytes()[:n])
-		_ = http.NewResponseController(w).Flush() // chunked, when there is no length
+		_ = http.NewResponseController(w).Flush() // Forces chunked encoding if there is no Content-Length.
 	}}
 }
 
-// Drip sends the answer's body in pieces of n bytes with a pause before each.
+// Drip returns a fault that sends the response body in pieces of n bytes, with a pause before each
+// piece.
 func Drip(n int, pause time.Duration) Fault {
 	return Fault{"slow body", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		rec := copyHeader(w, r, forward)
@@ -199,7 +218,8 @@ func Drip(n int, pause time.Duration) Fault {
 	}}
 }
 
-// Flip changes a bit in the middle of the answer's body, as memory or a disk does that nobody checks.
+// Flip returns a fault that flips one bit in the middle of a successful response body. It simulates
+// silent corruption in memory or on disk.
 func Flip() Fault {
 	return Fault{"flipped bit", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		rec := copyHeader(w, r, forward)
@@ -212,7 +232,8 @@ func Flip() Fault {
 	}}
 }
 
-// WholeObject answers as a server does that knows no ranges.
+// WholeObject returns a fault that responds with status 200 and without Content-Range, like a
+// server that does not support range requests.
 func WholeObject() Fault {
 	return Fault{"whole object", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		rec := copyHeader(w, r, forward)
@@ -222,7 +243,8 @@ func WholeObject() Fault {
 	}}
 }
 
-// Unconditional answers a put as a server does that ignores conditions. Nothing is stored.
+// Unconditional returns a fault that reports success for a PUT, like a server that ignores
+// preconditions. Nothing is stored.
 func Unconditional() Fault {
 	return Fault{"unconditional", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		_, _ = io.Copy(io.Discard, r.Body)
@@ -230,15 +252,17 @@ func Unconditional() Fault {
 	}}
 }
 
-// Recorded has the server answer a request and returns the answer, for faults of a test's own.
+// Recorded sends r to the backend through forward and returns the recorded response. Custom faults
+// use it to inspect or modify a response.
 func Recorded(r *http.Request, forward http.Handler) *httptest.ResponseRecorder {
 	rec := httptest.NewRecorder()
 	forward.ServeHTTP(rec, r)
 	return rec
 }
 
-// copyHeader has the server answer and copies the answer's header. Its length is that of the body, which an answer to HEAD
-// does not have.
+// copyHeader sends r to the backend, copies the response header to w, and returns the recorded
+// response. It sets Content-Length to the size of the body, except for a HEAD request, whose
+// response has no body.
 func copyHeader(w http.ResponseWriter, r *http.Request, forward http.Handler) *httptest.ResponseRecorder {
 	rec := Recorded(r, forward)
 	maps.Copy(w.Header(), rec.Header())

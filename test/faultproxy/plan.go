@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Always spoils every request for one of the operations, or all requests when none is named.
+// Always returns a plan that injects f into every request for one of ops. If ops is empty, it
+// injects f into all requests.
 func Always(f Fault, ops ...Operation) Plan {
 	of := map[Operation]bool{}
 	for _, op := range ops {
@@ -21,8 +22,10 @@ func Always(f Fault, ops ...Operation) Plan {
 	}
 }
 
-// Seeded spoils a share of all requests, that of reads and that of writes, each by a fault of Any that fits it. What befalls
-// the n-th request depends on the seed and its operation alone; with concurrent clients, which one comes n-th does not.
+// Seeded returns a plan that injects a random fault from Any into a fraction of the requests. The
+// arguments reads and writes are the fractions for read and write operations. The fault for the
+// n-th request depends only on seed, n and the operation. With concurrent clients, the order of the
+// requests is not deterministic.
 func Seeded(seed uint64, reads, writes float64) Plan {
 	return func(r Request) Fault {
 		p := writes
@@ -41,21 +44,23 @@ func Seeded(seed uint64, reads, writes float64) Plan {
 const (
 	// dripPause is the time between two pieces of a slow body.
 	dripPause = 2 * time.Millisecond
-	// mostLate is at most how late a request arrives that the client has given up.
+	// maxLateDelay is the maximum delay before a Late fault forwards the abandoned request.
 	mostLate = 200 * time.Millisecond
 )
 
-// Any returns every kind of fault that a client has to cope with in an operation. Where an answer is cut depends on rnd.
-// Stalls last until the client gives up.
+// Any returns every kind of fault that an S3 client must tolerate for the operation op. It uses rnd
+// to choose sizes and delays, such as the point at which a body is truncated. Stalls last until the
+// client disconnects.
 func Any(op Operation, rnd *rand.Rand) []Fault {
 	failures := []Fault{
 		Answer(500, ""), S3Error(500, "InternalError"), S3Error(503, "SlowDown"), Answer(503, ""), Answer(504, ""),
 		Reset(), Close(), Stall(nil),
 	}
 	faults := append([]Fault{
-		// A proxy's pages.
+		// HTML pages, as an intermediate proxy would return them.
 		Answer(200, "<html><body>Maintenance</body></html>"), Answer(404, "<html><body>Not found</body></html>"),
 	}, failures...)
+
 	switch op {
 	case GetObject:
 		faults = append(faults, Short(rnd.Float64()), Unsized(rnd.Float64()), Flip(), WholeObject())
@@ -75,10 +80,10 @@ func Any(op Operation, rnd *rand.Rand) []Fault {
 	return faults
 }
 
-// Operation is what a request asks of an S3 server.
+// Operation identifies the S3 API call that an HTTP request makes.
 type Operation string
 
-// The operations.
+// The S3 operations that the proxy distinguishes.
 const (
 	GetObject      Operation = "get_object"
 	HeadObject     Operation = "head_object"
@@ -94,12 +99,13 @@ const (
 	Other          Operation = "other"
 )
 
-// isRead says whether an operation changes nothing.
+// isRead reports whether the operation is read-only.
 func (op Operation) isRead() bool {
 	return op == GetObject || op == HeadObject || op == ListObjects || op == BucketLocation
 }
 
-// operations are told by the method and, before the plain one, a parameter of the query.
+// operations maps an HTTP method and an optional query parameter to an S3 operation. The first
+// match wins, so entries with a parameter come before the entry without one.
 var operations = []struct {
 	method, parameter string
 	op                Operation
@@ -128,7 +134,8 @@ func operationOf(r *http.Request) Operation {
 	return Other
 }
 
-// keyOf returns the object's key of a request in path style, /bucket/key, and "" when it is about the bucket.
+// keyOf returns the object key of a path-style request, /bucket/key. It returns "" if the request
+// addresses the bucket itself.
 func keyOf(r *http.Request) string {
 	_, key, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/"), "/")
 	return key

@@ -1,7 +1,10 @@
-// Package faultproxy owns what stands between a client and a server in tests: an HTTP proxy on loopback before an S3 server,
-// which spoils requests as a test has planned and remembers all of them, and a cable that can fall silent or be cut. It
-// refuses to know what a client ought to do about a fault, and to be used outside tests. Read package s3test for the
-// server behind the proxy, and fault.go here for what can go wrong.
+// Package faultproxy provides loopback proxies that inject network and server faults, for use in
+// tests only.
+//
+// Start starts an HTTP proxy in front of an S3 server, such as the one from package s3test. The
+// proxy records all requests and injects the faults that the test selects with Proxy.FailNext or
+// Proxy.SetPlan. StartCable starts a TCP proxy that can pause traffic or reset connections. The
+// package does not check how a client reacts to a fault.
 package faultproxy
 
 import (
@@ -18,15 +21,16 @@ import (
 	"testing"
 )
 
-// Proxy passes requests on to a server, or spoils them. It is safe for concurrent use.
+// Proxy is an HTTP proxy in front of an S3 server that records requests and injects faults into
+// them. It is safe for concurrent use.
 type Proxy struct {
 	address string
 	forward *httputil.ReverseProxy
 
-	serving sync.WaitGroup // handlers, also those that have given their connection away
+	serving sync.WaitGroup // running handlers, including handlers that hijacked their connection
 
 	mu       sync.Mutex
-	next     int // number of the next request
+	next     int // sequence number of the next request
 	requests []Request
 	active   map[Operation]int
 	most     map[Operation]int
@@ -34,11 +38,12 @@ type Proxy struct {
 	plan     Plan
 }
 
-// Plan decides on the fault of a request. It is called for one request at a time and must not call the proxy.
+// Plan selects the fault to inject into a request. It is called with the proxy's lock held, so it
+// must not call methods of the proxy.
 type Plan func(Request) Fault
 
-// Start starts a proxy in front of target, a host:port that speaks plain HTTP. With a TLS configuration the proxy itself
-// speaks TLS. It ends with the test.
+// Start starts a proxy in front of target, the host:port address of a plain HTTP server. If config
+// is not nil, the proxy serves TLS. The proxy stops when the test ends.
 func Start(t testing.TB, target string, config *tls.Config) *Proxy {
 	t.Helper()
 	transport := &http.Transport{DisableCompression: true, MaxIdleConnsPerHost: 64}
@@ -47,17 +52,19 @@ func Start(t testing.TB, target string, config *tls.Config) *Proxy {
 			Transport: transport,
 			Rewrite: func(r *httputil.ProxyRequest) {
 				r.SetURL(&url.URL{Scheme: "http", Host: target})
-				r.Out.Host = r.In.Host // it is part of the signature
+				r.Out.Host = r.In.Host // The host is part of the S3 signature.
 			},
-			// A server that is away looks like one: no answer, and the connection is gone.
+			// If the backend is unreachable, close the connection instead of returning 502, so that
+			// the client sees an unreachable server.
 			ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 		},
 		active: map[Operation]int{}, most: map[Operation]int{}, script: map[Operation][]Fault{},
 	}
+
 	s := httptest.NewUnstartedServer(p)
 	s.Config.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		if tcp, ok := c.(*net.TCPConn); ok {
-			_ = tcp.SetReadBuffer(64 << 10) // what is slow here is slow for the client
+			_ = tcp.SetReadBuffer(64 << 10) // A small buffer makes a slow handler slow down the client.
 		}
 		return ctx
 	}
@@ -68,6 +75,7 @@ func Start(t testing.TB, target string, config *tls.Config) *Proxy {
 	} else {
 		s.Start()
 	}
+
 	t.Cleanup(func() {
 		s.CloseClientConnections()
 		s.Close()
@@ -78,25 +86,27 @@ func Start(t testing.TB, target string, config *tls.Config) *Proxy {
 	return p
 }
 
-// Address is the proxy's own host:port.
+// Address returns the host:port address on which the proxy listens.
 func (p *Proxy) Address() string { return p.address }
 
-// FailNext has the next requests for an operation fail, one fault each, in place of what it was told before. The zero Fault
-// lets one pass. The plan decides on those that follow.
+// FailNext injects faults into the next requests for op, one fault per request. It replaces any
+// faults that are still queued for op. A zero Fault forwards its request unchanged. After the queue
+// is used up, the plan applies again.
 func (p *Proxy) FailNext(op Operation, faults ...Fault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.script[op] = faults
 }
 
-// SetPlan replaces the plan; nil ends it. Requests in progress keep their faults.
+// SetPlan replaces the plan. A nil plan injects no faults. Requests in flight keep their faults.
 func (p *Proxy) SetPlan(plan Plan) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.plan = plan
 }
 
-// ClearFaults ends all faults and forgets the requests so far. Requests in progress keep their faults.
+// ClearFaults removes the plan and all queued faults, and discards the recorded requests. Requests
+// in flight keep their faults.
 func (p *Proxy) ClearFaults() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -116,6 +126,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer p.mu.Unlock()
 		p.active[op]--
 	}()
+
 	if fault.Serve == nil {
 		p.forward.ServeHTTP(w, r)
 		return
@@ -123,7 +134,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fault.Serve(w, r, p.forward)
 }
 
-// enter notes a request and decides on its fault.
+// record adds a request to the log and returns the fault to inject into it.
 func (p *Proxy) enter(r *http.Request, op Operation) (fault Fault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -133,6 +144,7 @@ func (p *Proxy) enter(r *http.Request, op Operation) (fault Fault) {
 	p.next++
 	p.active[op]++
 	p.most[op] = max(p.most[op], p.active[op])
+
 	if script := p.script[op]; len(script) > 0 {
 		fault, p.script[op] = script[0], script[1:]
 	} else if p.plan != nil {
@@ -143,31 +155,31 @@ func (p *Proxy) enter(r *http.Request, op Operation) (fault Fault) {
 	return fault
 }
 
-// Request is a request as it arrives, before anything is done about it.
+// Request describes an HTTP request as the proxy received it, before any fault was injected.
 type Request struct {
-	// N counts the requests of a proxy from 0.
+	// N is the sequence number of the request on its proxy, starting at 0.
 	N         int
 	Operation Operation
-	// Key is the object's key, where the bucket is named in the path. It is empty for lists and batches.
+	// Key is the object key of a path-style request. It is empty for listings and batch deletes.
 	Key string
 	// Query is the raw query, such as list-type=2&prefix=tenant%2F.
 	Query string
-	// Range is the header of that name, such as bytes=0-99.
+	// Range is the value of the Range header, such as bytes=0-99.
 	Range string
-	// Header must not be changed.
+	// Header is the request header. Callers must not modify it.
 	Header http.Header
-	// Fault is the name of what befell it, empty for nothing.
+	// Fault is the name of the injected fault, or empty if there was none.
 	Fault string
 }
 
-// Requests returns all requests so far in the order of their arrival.
+// Requests returns the recorded requests in order of arrival.
 func (p *Proxy) Requests() []Request {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return append([]Request(nil), p.requests...)
 }
 
-// Count is the number of requests for an operation that arrived.
+// Count returns the number of recorded requests for op.
 func (p *Proxy) Count(op Operation) (n int) {
 	for _, r := range p.Requests() {
 		if r.Operation == op {
@@ -177,10 +189,10 @@ func (p *Proxy) Count(op Operation) (n int) {
 	return n
 }
 
-// Total is the number of all requests that arrived.
+// Total returns the number of recorded requests.
 func (p *Proxy) Total() int { return len(p.Requests()) }
 
-// Faults counts the requests that were spoiled, by the name of the fault.
+// Faults returns the number of injected faults by fault name.
 func (p *Proxy) Faults() map[string]int {
 	counts := map[string]int{}
 	for _, r := range p.Requests() {
@@ -190,7 +202,7 @@ func (p *Proxy) Faults() map[string]int {
 	return counts
 }
 
-// Header returns the header of the last request for an operation, nil when there was none.
+// Header returns the header of the last request for op, or nil if there was no such request.
 func (p *Proxy) Header(op Operation) (last http.Header) {
 	for _, r := range p.Requests() {
 		if r.Operation == op {
@@ -200,14 +212,14 @@ func (p *Proxy) Header(op Operation) (last http.Header) {
 	return last
 }
 
-// MostAtOnce is how many requests for an operation were in progress at the same time.
+// PeakInFlight returns the maximum number of concurrent requests for op since the last ClearFaults.
 func (p *Proxy) MostAtOnce(op Operation) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.most[op]
 }
 
-// Active is how many requests are in progress.
+// Active returns the number of requests in flight.
 func (p *Proxy) Active() (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

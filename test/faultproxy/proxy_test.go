@@ -27,7 +27,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const content = "0123456789abcdefghij"
 
-// backend is a server that answers everything with content and counts what reaches it.
+// backend is an HTTP server that responds to every request with content and counts the requests.
 type backend struct {
 	address string
 	seen    atomic.Int64
@@ -54,13 +54,14 @@ func newClient(t *testing.T, config *tls.Config) *http.Client {
 	return &http.Client{Transport: transport}
 }
 
-// ask sends one request and returns the status, what came of the body, and the error of either.
+// send sends one request and returns the status code, the part of the body that was received, and
+// the first error.
 func ask(ctx context.Context, c *http.Client, method, url string) (int, string, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader("body of the request"))
 	if err != nil {
 		return 0, "", err
 	}
-	req.GetBody = nil // net/http repeats nothing by itself
+	req.GetBody = nil // Prevent automatic retries by net/http.
 	resp, err := c.Do(req)
 	if err != nil {
 		return 0, "", err
@@ -86,7 +87,7 @@ func TestFaults(t *testing.T) {
 		{faultproxy.Late(time.Millisecond), 0, "", true, 1},
 		{faultproxy.Applied(faultproxy.Answer(500, "")), 500, "", false, 1},
 		{faultproxy.Applied(faultproxy.Reset()), 0, "", true, 1},
-		{faultproxy.Cut(0.5, faultproxy.Reset()), 200, "", true, 1}, // what came before RST may be lost
+		{faultproxy.Cut(0.5, faultproxy.Reset()), 200, "", true, 1}, // Data sent before the RST may be lost.
 		{faultproxy.Cut(0.5, faultproxy.Close()), 200, content[:10], true, 1},
 		{faultproxy.CutAfter(3, faultproxy.Close()), 200, content[:3], true, 1},
 		{faultproxy.Short(0.5), 200, content[:10], false, 1},
@@ -145,7 +146,7 @@ func TestStall(t *testing.T) {
 		cancel()
 		require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond, "it is noticed")
 	}
-	for range 2 { // an answer without a body is whole, so that the next request comes by the same connection
+	for range 2 { // A response without a body is complete, so the second request reuses the connection.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		_, _, err := ask(ctx, client, http.MethodHead, url)
 		require.NoError(t, err)

@@ -1,5 +1,6 @@
-// Package repo owns the question where the repository is, for tests that build from it or read it. It refuses to guess
-// outside of it. Read package test/e2e/process next for what is built.
+// Package repo locates the source repository for tests that build binaries from it or read its
+// files. Root returns the top-level directory. The lookup fails if the working directory is outside
+// the repository.
 package repo
 
 import (
@@ -8,7 +9,8 @@ import (
 	"path/filepath"
 )
 
-// Root returns the repository's top folder, found from the working directory upwards.
+// Root returns the top-level directory of the repository. It searches upward from the working
+// directory for a directory that contains tools/go.mod.
 func Root() (string, error) {
 	dir, err := os.Getwd()
 	if err != nil {

@@ -1,6 +1,7 @@
-// Package s3test owns a real S3 server for tests: versitygw on a free port of loopback, whose buckets are the folders
-// of a directory. It refuses to be faulty beyond dying by SIGKILL and coming back on the same port and directory. Read
-// package faultproxy for what else can happen between it and a client.
+// Package s3test runs a real S3 server for tests. Start runs versitygw on a free loopback port, and
+// stores each bucket as a subdirectory of a temporary directory. Server.Kill and Server.Restart
+// simulate a crash and a restart on the same port and data. To inject other faults, put package
+// faultproxy between the server and the client.
 package s3test
 
 import (
@@ -19,22 +20,25 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// What clients of every server say.
+// The credentials and the region that clients must use for every test server.
 const (
 	AccessKey = "duramen-test"
 	SecretKey = "duramen-test-secret"
 	Region    = "us-east-1"
 )
 
-// Options says how a server is to be.
+// Options configures a test S3 server.
 type Options struct {
-	// TLS is the authority that issues the server's certificate; nil means plain HTTP.
+	// TLS is the authority that issues the server's certificate. If it is nil, the server uses
+	// plain HTTP.
 	TLS *certtest.Authority
-	// Args are further arguments of versitygw, before the backend's name, such as --virtual-domain.
+	// Args are additional global arguments for versitygw, such as --virtual-domain. They precede
+	// the backend name.
 	Args []string
 }
 
-// Server is a server that was started. It is safe for concurrent use.
+// Server is a versitygw S3 server that runs as a child process of the test. It is safe for
+// concurrent use.
 type Server struct {
 	binary  string
 	args    []string
@@ -43,10 +47,10 @@ type Server struct {
 	address string
 
 	mu      sync.Mutex
-	process *process.Process // nil when it does not run
+	process *process.Process // nil while the server is stopped
 }
 
-// Start starts a server with an empty directory. It ends with the test.
+// Start starts an S3 server with an empty data directory. The server is killed when the test ends.
 func Start(t testing.TB, o Options) *Server {
 	t.Helper()
 	port, err := process.FreePort()
@@ -54,6 +58,7 @@ func Start(t testing.TB, o Options) *Server {
 	s := &Server{dir: t.TempDir(), scratch: t.TempDir(), address: "127.0.0.1:" + strconv.Itoa(port)}
 	s.binary, err = process.Tool("versitygw")
 	require.NoError(t, err)
+
 	s.args = append([]string{
 		"--port", s.address, "--access", AccessKey, "--secret", SecretKey, "--region", Region, "--quiet", "--keep-alive",
 	}, o.Args...)
@@ -62,15 +67,18 @@ func Start(t testing.TB, o Options) *Server {
 		s.args = append(s.args, "--cert", cert, "--key", key)
 	}
 	s.args = append(s.args, "posix", s.dir)
+
 	require.NoError(t, s.Restart())
 	t.Cleanup(s.Kill)
 	return s
 }
 
-// startTimeout is generous: the machine may be busy with other tests.
+// startTimeout is the maximum time to wait for the server to listen. It is long because other tests
+// may load the machine.
 const startTimeout = time.Minute
 
-// Restart kills the server if it runs, starts it on the same port and directory, and returns when it listens.
+// Restart kills the server if it is running, and starts it again on the same port and data
+// directory. It returns when the server accepts connections.
 func (s *Server) Restart() error {
 	s.Kill()
 	s.mu.Lock()
@@ -80,6 +88,7 @@ func (s *Server) Restart() error {
 		return err
 	}
 	s.process = p
+
 	for deadline := time.Now().Add(startTimeout); ; {
 		if c, err := net.Dial("tcp", s.address); err == nil { //nolint:noctx // loopback
 			return c.Close()
@@ -95,7 +104,8 @@ func (s *Server) Restart() error {
 	}
 }
 
-// Kill ends the server with SIGKILL and returns when it is gone. It may have ended before.
+// Kill stops the server with SIGKILL and waits for it to exit. It does nothing if the server is
+// already stopped.
 func (s *Server) Kill() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,20 +115,22 @@ func (s *Server) Kill() {
 	s.process = nil
 }
 
-// Running reports whether the server was started and not killed since.
+// Running reports whether the server has been started and not killed since.
 func (s *Server) Running() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.process != nil
 }
 
-// Address is the server's host:port.
+// Address returns the host:port address on which the server listens.
 func (s *Server) Address() string { return s.address }
 
-// Dir is the directory in which each bucket is a folder, and each object a file.
+// Dir returns the server's data directory. Each bucket is a subdirectory, and each object is a
+// file.
 func (s *Server) Dir() string { return s.dir }
 
-// NewBucket makes an empty bucket and returns its name. The server need not run.
+// NewBucket creates an empty bucket and returns its name. It also works while the server is
+// stopped.
 func (s *Server) NewBucket(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp(s.dir, "bucket-") //nolint:usetesting // a bucket is a folder of the server
@@ -126,5 +138,5 @@ func (s *Server) NewBucket(t testing.TB) string {
 	return filepath.Base(dir)
 }
 
-// BucketDir is the folder of a bucket.
+// BucketDir returns the directory that stores the objects of the named bucket.
 func (s *Server) BucketDir(bucket string) string { return filepath.Join(s.dir, bucket) }

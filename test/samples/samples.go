@@ -1,5 +1,6 @@
-// Package samples shows the chunks that a part of the system gives as the samples in them, for tests and benchmarks. It owns what it
-// wraps, and refuses nothing itself. Read package internal/samplemerge next, which reads the chunks.
+// Package samples adapts a chunk querier to a sample querier, for tests and benchmarks. Of wraps a
+// storage.ChunkQuerier and takes ownership of it. Package internal/samplemerge decodes and merges
+// the chunks.
 package samples
 
 import (
@@ -11,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// Of returns a querier for the samples with mint ≤ t ≤ maxt, in milliseconds, in the chunks of q. Closing it closes q.
+// Of returns a querier that decodes the chunks of q and returns the samples in [mint, maxt], in
+// milliseconds. Closing the returned querier closes q.
 func Of(q storage.ChunkQuerier, mint, maxt int64) storage.Querier { return querier{q, mint, maxt} }
 
 type querier struct {

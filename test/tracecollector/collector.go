@@ -1,5 +1,7 @@
-// Package tracecollector owns a small OpenTelemetry collector for tests: an OTLP server on loopback that keeps what it is sent.
-// It refuses to be fast or bounded, so nothing but tests may import it. Read package tracing next for who sends to it.
+// Package tracecollector provides a minimal OpenTelemetry collector for tests. Start runs an OTLP
+// gRPC server on loopback, and Collector.Spans and Collector.Trace return the spans that it
+// received. The collector keeps all spans in memory without a limit, so only tests may import the
+// package.
 package tracecollector
 
 import (
@@ -20,19 +22,21 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// Span is a span as it arrived. IDs are in hexadecimal digits; numbers, too, are texts in Attributes.
+// Span is a trace span that the collector received. IDs are hexadecimal strings. All attribute
+// values, including numbers, are converted to strings.
 type Span struct {
 	TraceID, ID, Parent string
 	Name                string
-	Kind                string // such as "server"
+	Kind                string // for example "server"
 	Begin, End          time.Time
 	Failed              bool
-	Message             string // of the status
+	Message             string // status message
 	Attributes          map[string]string
 	Resource            map[string]string
 }
 
-// Collector is the server. Safe for concurrent use.
+// Collector is an OTLP gRPC server that stores the received spans in memory. It is safe for
+// concurrent use.
 type Collector struct {
 	collectorpb.UnimplementedTraceServiceServer
 
@@ -47,15 +51,17 @@ type Collector struct {
 	arrived chan struct{} // closed and replaced when spans arrive
 }
 
-// Start listens on a free port of loopback, with TLS when config is not nil. Stop it.
+// Start starts a collector on a free loopback port. If config is not nil, the collector serves TLS.
+// The caller must call Stop.
 func Start(config *tls.Config) (*Collector, error) { return StartAt("127.0.0.1:0", config) }
 
-// StartAt is Start on a given address of loopback.
+// StartAt is like Start, but listens on the given loopback address.
 func StartAt(addr string, config *tls.Config) (*Collector, error) {
 	l, err := net.Listen("tcp", addr) //nolint:noctx // it does not wait for anybody
 	if err != nil {
 		return nil, fmt.Errorf("listen for spans: %w", err)
 	}
+
 	var options []grpc.ServerOption
 	if config != nil {
 		options = append(options, grpc.Creds(credentials.NewTLS(config)))
@@ -67,28 +73,29 @@ func StartAt(addr string, config *tls.Config) (*Collector, error) {
 	collectorpb.RegisterTraceServiceServer(c.server, c)
 	go func() {
 		defer close(c.served)
-		_ = c.server.Serve(l) // it says that it was stopped
+		_ = c.server.Serve(l) // The error only reports that the server was stopped.
 	}()
 	return c, nil
 }
 
-// Address is host:port.
+// Address returns the host:port address on which the collector listens.
 func (c *Collector) Address() string { return c.addr }
 
-// Stop closes all connections and waits for the server's end.
+// Stop closes all connections and waits for the server to exit.
 func (c *Collector) Stop() {
 	c.server.Stop()
 	<-c.served
 }
 
-// Answer sets what exports are answered with from now on, after answer returned; nil takes them.
+// SetExportHook sets a function that is called at the start of each subsequent export. The export
+// waits for the hook, and fails if the hook returns an error. A nil hook accepts all exports.
 func (c *Collector) Answer(answer func() error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.answer = answer
 }
 
-// Export implements the OTLP service.
+// Export implements the OTLP trace service.
 func (c *Collector) Export(
 	ctx context.Context, req *collectorpb.ExportTraceServiceRequest,
 ) (*collectorpb.ExportTraceServiceResponse, error) {
@@ -100,6 +107,7 @@ func (c *Collector) Export(
 			return nil, err
 		}
 	}
+
 	header, _ := metadata.FromIncomingContext(ctx)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -112,27 +120,28 @@ func (c *Collector) Export(
 			}
 		}
 	}
+
 	close(c.arrived)
 	c.arrived = make(chan struct{})
 	return &collectorpb.ExportTraceServiceResponse{}, nil
 }
 
-// Spans returns what has arrived so far, in that order.
+// Spans returns all spans received so far, in order of arrival.
 func (c *Collector) Spans() []Span {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]Span(nil), c.spans...)
 }
 
-// Headers returns the metadata of the exports.
+// Headers returns the gRPC metadata of each accepted export request.
 func (c *Collector) Headers() []metadata.MD {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]metadata.MD(nil), c.headers...)
 }
 
-// Trace waits until done says that the spans of one trace are complete and returns them. When ctx ends before, it
-// returns what there is and the context's error.
+// Trace waits until done returns true for the received spans of the given trace, and returns these
+// spans. If ctx is done first, it returns the spans received so far and the context's error.
 func (c *Collector) Trace(ctx context.Context, traceID string, done func([]Span) bool) ([]Span, error) {
 	for {
 		c.mu.Lock()
@@ -166,6 +175,7 @@ func decode(s *tracepb.Span, resource map[string]string) Span {
 	}
 }
 
+// attributeStrings converts OTLP attributes to a map of strings.
 func texts(attributes []*commonpb.KeyValue) map[string]string {
 	out := map[string]string{}
 	for _, a := range attributes {
