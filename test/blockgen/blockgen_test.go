@@ -144,7 +144,7 @@ func TestRandomBlocks(t *testing.T) {
 			}
 		}
 	}
-	require.Len(t, kinds, 3, "floats, integer and float histograms")
+	require.Len(t, kinds, 3, "want chunks of floats, integer histograms and float histograms")
 }
 
 // requireSeriesIndex checks that the block's series index equals a series index built from the

@@ -113,7 +113,7 @@ func Build(o Options, series []Series) (*Block, error) {
 	segments, refs := layOut(o.SegmentBytes, series, o.Scatter)
 	ix, err := encodeIndex(series, refs, o.Unordered)
 	if err != nil {
-		return nil, fmt.Errorf("make block %s: %w", o.ULID, err)
+		return nil, fmt.Errorf("build block %s: %w", o.ULID, err)
 	}
 
 	b := &Block{}
@@ -130,7 +130,7 @@ func Build(o Options, series []Series) (*Block, error) {
 	var size, directory int64
 	if o.SeriesIndex {
 		if size, directory, err = b.addSeriesIndex(o, series, segments, refs); err != nil {
-			return nil, fmt.Errorf("make block %s: %w", o.ULID, err)
+			return nil, fmt.Errorf("build block %s: %w", o.ULID, err)
 		}
 	}
 
@@ -227,7 +227,9 @@ func layOut(segmentBytes int64, series []Series, scatter uint64) (segments [][]b
 			total += int64(len(c.Data)) + 10
 		}
 	}
-	refs, all, order := make([][]chunkRef, len(series)), make([]chunkRef, n), make([]*Chunk, 0, n)
+	refs = make([][]chunkRef, len(series))
+	all := make([]chunkRef, n)
+	order := make([]*Chunk, 0, n)
 	for i, s := range series {
 		refs[i] = all[len(order) : len(order)+len(s.Chunks)]
 		for j := range s.Chunks {

@@ -106,7 +106,7 @@ func (g Grid) Samples() int { return g.Metrics * g.Series * g.PerDay() }
 // timestamp.
 func (g Grid) Days(days int, fn func(day int, b *Block) error) error {
 	if g.Interval <= 0 || dayMillis%g.Interval != 0 || g.Start <= 0 || g.Start%dayMillis != 0 {
-		return fmt.Errorf("grid with an interval of %d ms from %d on: days would not be equal", g.Interval, g.Start)
+		return fmt.Errorf("invalid grid with interval %d ms and start %d: interval must divide a day, and start must be a positive multiple of a day", g.Interval, g.Start)
 	}
 
 	series, err := g.encode()
@@ -203,7 +203,7 @@ func shift(series []Series, by int64) error {
 			_, was := binary.Varint(c.Data[2:])
 			c.MinTime, c.MaxTime = c.MinTime+by, c.MaxTime+by
 			if n := binary.PutVarint(buf[:], c.MinTime); n != was {
-				return fmt.Errorf("a timestamp of %d bytes would take %d: choose another start", was, n)
+				return fmt.Errorf("shift chunk: timestamp length would change from %d to %d bytes; choose a different start time", was, n)
 			}
 			copy(c.Data[2:], buf[:was])
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-var errOrder = errors.New("series are not in label order")
+var errOrder = errors.New("series are not sorted by labels")
 
 // indexWriter builds a TSDB index file of format version 2 in memory. The Prometheus repository
 // specifies the format in tsdb/docs/format/index.md.
@@ -56,7 +56,7 @@ func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, er
 	toc = append(toc, f.position(), begin, f.position())
 	f.section(table)
 	if len(f.out)/16 > math.MaxUint32 {
-		return nil, errors.New("the index is too large for its references")
+		return nil, errors.New("index is too large for 32-bit series references")
 	}
 
 	begin = f.position()

@@ -53,7 +53,7 @@ func TestCountsOperationsAndBytes(t *testing.T) {
 	require.Equal(t, int64(2), ops[0].Offset)
 	require.Equal(t, int64(5), ops.Bytes())
 	require.True(t, ops[3].Failed)
-	require.Equal(t, 4, ops.Waves(), "one after the other: %s", ops)
+	require.Equal(t, 4, ops.Waves(), "sequential operations must be separate waves: %s", ops)
 	require.Equal(t, 1, b.PeakInFlight())
 }
 
@@ -105,7 +105,7 @@ func TestAnOpenBodyIsInFlight(t *testing.T) {
 	open, err := b.Get(t.Context(), "t/a")
 	require.NoError(t, err)
 	b.Reset()
-	require.Len(t, b.Ops(), 1, "what runs is not forgotten")
+	require.Len(t, b.Ops(), 1, "Reset must keep operations that are in flight")
 	read(t, b, "t/a", 0, 1)
 	require.Equal(t, 1, b.Ops().Waves())
 	require.Equal(t, 2, b.PeakInFlight())

@@ -59,7 +59,7 @@ func TestFaults(t *testing.T) {
 			} else {
 				require.Equal(t, c.stored, buckettest.Get(t, inner, "t/a"))
 			}
-			require.NoError(t, put(t.Context(), b), "the second operation is not planned to fail")
+			require.NoError(t, put(t.Context(), b), "the plan must not affect the second operation")
 			require.Equal(t, []faultbucket.Op{{0, "Put", "t/a"}, {1, "Put", "t/a"}}, b.Ops())
 		})
 	}
@@ -82,7 +82,7 @@ func TestLateListings(t *testing.T) {
 	b.DelayListings(2)
 	buckettest.Put(t, b, "t/early/2", "x")
 	buckettest.Put(t, b, "t/late/1", "x")
-	require.Equal(t, "x", buckettest.Get(t, b, "t/late/1"), "only listings are late")
+	require.Equal(t, "x", buckettest.Get(t, b, "t/late/1"), "DelayListings must not affect Get")
 	require.Equal(t, []string{"t/early/1"}, buckettest.Keys(t, b, "", true))
 	require.Equal(t, []string{"t/early/"}, buckettest.Keys(t, b, "t/", false))
 	require.Equal(t, []string{"t/early/1", "t/early/2", "t/late/1"}, buckettest.Keys(t, b, "", true))

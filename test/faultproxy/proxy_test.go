@@ -108,7 +108,7 @@ func TestFaults(t *testing.T) {
 			}
 			require.Eventually(t, func() bool { return b.seen.Load() == c.applied }, time.Minute, time.Millisecond)
 			_, body, err = ask(t.Context(), client, http.MethodPut, "http://"+p.Address()+"/bucket/t/key")
-			require.NoError(t, err, "one fault, one request")
+			require.NoError(t, err, "a queued fault must affect only one request")
 			require.Equal(t, content, body)
 
 			require.Equal(t, 2, p.Count(faultproxy.PutObject))
@@ -144,7 +144,7 @@ func TestStall(t *testing.T) {
 		_, _, err := ask(ctx, client, http.MethodGet, url)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		cancel()
-		require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond, "it is noticed")
+		require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond, "the proxy must detect the disconnect")
 	}
 	for range 2 { // A response without a body is complete, so the second request reuses the connection.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

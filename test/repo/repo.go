@@ -22,7 +22,7 @@ func Root() (string, error) {
 		}
 		parent := filepath.Dir(dir)
 		if parent == dir {
-			return "", errors.New("not inside the repository")
+			return "", errors.New("find repository root: working directory is not inside the repository")
 		}
 		dir = parent
 	}

@@ -95,10 +95,10 @@ func (s *Server) Restart() error {
 		}
 		select {
 		case <-p.Done():
-			return fmt.Errorf("versitygw ended: %s", p.LogTail(1000))
+			return fmt.Errorf("versitygw exited during startup: %s", p.LogTail(1000))
 		case <-time.After(5 * time.Millisecond):
 			if time.Now().After(deadline) {
-				return fmt.Errorf("versitygw does not listen on %s after %s", s.address, startTimeout)
+				return fmt.Errorf("versitygw is not listening on %s after %s", s.address, startTimeout)
 			}
 		}
 	}
@@ -133,7 +133,7 @@ func (s *Server) Dir() string { return s.dir }
 // stopped.
 func (s *Server) NewBucket(t testing.TB) string {
 	t.Helper()
-	dir, err := os.MkdirTemp(s.dir, "bucket-") //nolint:usetesting // a bucket is a folder of the server
+	dir, err := os.MkdirTemp(s.dir, "bucket-") //nolint:usetesting // The bucket must be inside the data directory.
 	require.NoError(t, err)
 	return filepath.Base(dir)
 }

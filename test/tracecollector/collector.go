@@ -57,7 +57,7 @@ func Start(config *tls.Config) (*Collector, error) { return StartAt("127.0.0.1:0
 
 // StartAt is like Start, but listens on the given loopback address.
 func StartAt(addr string, config *tls.Config) (*Collector, error) {
-	l, err := net.Listen("tcp", addr) //nolint:noctx // it does not wait for anybody
+	l, err := net.Listen("tcp", addr) //nolint:noctx // Listen does not block.
 	if err != nil {
 		return nil, fmt.Errorf("listen for spans: %w", err)
 	}
