@@ -36,7 +36,7 @@ func openBlock(t testing.TB, dir string) *tsdb.Block {
 
 // checkBlock verifies every byte of a block in bkt with package blockcheck, which the operator
 // tools also use.
-func check(t testing.TB, bkt bucket.Bucket, b *Block) {
+func checkBlock(t testing.TB, bkt bucket.Bucket, b *Block) {
 	t.Helper()
 	sum, err := blockcheck.Check(t.Context(), blockcheck.InBucket(bkt, "t", b.Entry.ULID), b.Entry.ULID, blockcheck.Options{},
 		func(f blockcheck.Fault) { t.Errorf("block %s: %+v", b.Entry.ULID, f) })
@@ -48,7 +48,7 @@ func check(t testing.TB, bkt bucket.Bucket, b *Block) {
 
 // TestGridMatchesFormula opens the blocks with the Prometheus block reader and compares every
 // sample with Grid.Time and Grid.Value.
-func TestGridIsWhatItsFormulaSays(t *testing.T) {
+func TestGridMatchesFormula(t *testing.T) {
 	g := Grid{Seed: 7, Metrics: 4, Series: 6, Interval: 600_000, Start: start, SamplesPerChunk: 50, SegmentBytes: 4000}
 	dir := t.TempDir()
 	blocks, err := g.Write(dir, 3)
@@ -86,7 +86,7 @@ func TestGridIsWhatItsFormulaSays(t *testing.T) {
 	}
 }
 
-func TestGridPassesTheChecker(t *testing.T) {
+func TestGridPassesBlockCheck(t *testing.T) {
 	g := Grid{Seed: 7, Metrics: 3, Series: 20, Interval: 600_000, Start: start, SegmentBytes: 9000}
 	bkt := bucket.NewInMemory()
 	chunks := int64(0)
@@ -105,12 +105,12 @@ func TestGridPassesTheChecker(t *testing.T) {
 		require.Equal(t, chunks, size)
 		require.NoError(t, b.Put(t.Context(), bkt, "t"))
 		require.NoError(t, block.Verify(t.Context(), bkt, "t", b.Entry.ULID))
-		check(t, bkt, b)
+		checkBlock(t, bkt, b)
 		return nil
 	}))
 }
 
-func TestGridRefusesUnequalDays(t *testing.T) {
+func TestGridRejectsUnalignedIntervalOrStart(t *testing.T) {
 	for _, g := range []Grid{
 		{Metrics: 1, Series: 1, Interval: 7_000, Start: start},
 		{Metrics: 1, Series: 1, Interval: 60_000, Start: start + 1},
@@ -134,13 +134,13 @@ func TestRandomBlocks(t *testing.T) {
 		bkt, dir := bucket.NewInMemory(), t.TempDir()
 		for _, b := range s.Blocks {
 			require.NoError(t, b.Put(t.Context(), bkt, "t"))
-			check(t, bkt, b)
+			checkBlock(t, bkt, b)
 			_, err := b.WriteDir(dir)
 			require.NoError(t, err)
 			tb := openBlock(t, dir+"/"+b.Entry.ULID.String())
 			require.Equal(t, b.Entry.Series, tb.Meta().Stats.NumSeries)
 			if seed < 15 {
-				requireSidecar(t, b, kinds)
+				requireSeriesIndex(t, b, kinds)
 			}
 		}
 	}
@@ -149,7 +149,7 @@ func TestRandomBlocks(t *testing.T) {
 
 // requireSeriesIndex checks that the block's series index equals a series index built from the
 // block's TSDB index. It also counts the encoding of the first chunk of each segment file in kinds.
-func requireSidecar(t *testing.T, b *Block, kinds map[chunkenc.Encoding]int) {
+func requireSeriesIndex(t *testing.T, b *Block, kinds map[chunkenc.Encoding]int) {
 	t.Helper()
 	files := map[string][]byte{}
 	var segments []int64
@@ -159,7 +159,7 @@ func requireSidecar(t *testing.T, b *Block, kinds map[chunkenc.Encoding]int) {
 			segments = append(segments, int64(len(f.Data)))
 		}
 	}
-	ix, err := tsdbindex.NewReader(bytesOf(files[block.IndexName]), tsdbindex.DecodePostingsRaw)
+	ix, err := tsdbindex.NewReader(byteSlice(files[block.IndexName]), tsdbindex.DecodePostingsRaw)
 	require.NoError(t, err)
 	var built bytes.Buffer
 	size, directory, err := seriesindex.Build(t.Context(), &built, ix, b.Entry.MinTime, b.Entry.MaxTime, segments)
@@ -176,12 +176,12 @@ func requireSidecar(t *testing.T, b *Block, kinds map[chunkenc.Encoding]int) {
 }
 
 // byteSlice implements the ByteSlice interface of the Prometheus index reader.
-type bytesOf []byte
+type byteSlice []byte
 
-func (b bytesOf) Len() int                    { return len(b) }
-func (b bytesOf) Range(start, end int) []byte { return b[start:end] }
+func (b byteSlice) Len() int                    { return len(b) }
+func (b byteSlice) Range(start, end int) []byte { return b[start:end] }
 
-func TestBuildRefusesWhatNoBlockHas(t *testing.T) {
+func TestBuildRejectsInvalidSeries(t *testing.T) {
 	a, z := labels.FromStrings("a", "1"), labels.FromStrings("z", "1")
 	for name, series := range map[string][]Series{
 		"order":    {{Labels: z}, {Labels: a}},
@@ -193,7 +193,7 @@ func TestBuildRefusesWhatNoBlockHas(t *testing.T) {
 	}
 }
 
-func TestForeignBlocksSayNothingOfUs(t *testing.T) {
+func TestForeignBlockHasNoDuramenMetadata(t *testing.T) {
 	b, err := Build(Options{ULID: ULID(1, 1), MaxTime: 10, Foreign: true}, nil)
 	require.NoError(t, err)
 	require.NotContains(t, string(b.Files[len(b.Files)-1].Data), "duramen")

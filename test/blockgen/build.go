@@ -110,7 +110,7 @@ func Build(o Options, series []Series) (*Block, error) {
 	if o.SegmentBytes <= 0 {
 		o.SegmentBytes = DefaultSegmentBytes
 	}
-	segments, refs := layOut(o.SegmentBytes, series, o.Scatter)
+	segments, refs := encodeSegments(o.SegmentBytes, series, o.Scatter)
 	ix, err := encodeIndex(series, refs, o.Unordered)
 	if err != nil {
 		return nil, fmt.Errorf("build block %s: %w", o.ULID, err)
@@ -124,7 +124,7 @@ func Build(o Options, series []Series) (*Block, error) {
 	meta := o.meta(series)
 	if !o.Foreign {
 		meta.Duramen = &block.Duramen{Writer: writerName, Version: 1}
-		meta.Thanos = &block.Thanos{Version: 1, Source: "duramen", Files: files(b.Files)}
+		meta.Thanos = &block.Thanos{Version: 1, Source: "duramen", Files: metaFiles(b.Files)}
 	}
 
 	var size, directory int64
@@ -145,7 +145,7 @@ func Build(o Options, series []Series) (*Block, error) {
 }
 
 // metaFiles returns the file list for the Thanos section of meta.json.
-func files(in []File) (out []block.File) {
+func metaFiles(in []File) (out []block.File) {
 	for _, f := range in {
 		out = append(out, block.File{Name: f.Name, SizeBytes: int64(len(f.Data))})
 	}
@@ -217,7 +217,7 @@ type chunkRef struct{ segment, offset, length uint32 }
 // encodeSegments encodes the chunks of all series as segment files. It returns the files, and the
 // location of each chunk by series. A file has an 8-byte header, followed by the length, encoding,
 // data and checksum of each chunk.
-func layOut(segmentBytes int64, series []Series, scatter uint64) (segments [][]byte, refs [][]chunkRef) {
+func encodeSegments(segmentBytes int64, series []Series, scatter uint64) (segments [][]byte, refs [][]chunkRef) {
 	const header = "\x85\xbd\x40\xdd\x01\x00\x00\x00"
 	castagnoli := crc32.MakeTable(crc32.Castagnoli)
 	total, n := int64(0), 0

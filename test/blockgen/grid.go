@@ -77,15 +77,15 @@ func (g Grid) Time(metric, series, day, k int) int64 {
 // the metrics are counters that reset each day, one third are gauges, and one third are nearly
 // constant.
 func (g Grid) Value(metric, series, k int) float64 {
-	own := mix(g.Seed, uint64(metric), uint64(series))
+	seriesHash := mix(g.Seed, uint64(metric), uint64(series))
 	switch metric % 3 {
 	case 0:
-		rate := own%97 + 3
-		return float64(uint64(k)*rate + mix(own, uint64(k), 0)%rate)
+		rate := seriesHash%97 + 3
+		return float64(uint64(k)*rate + mix(seriesHash, uint64(k), 0)%rate)
 	case 1:
-		return float64(mix(own, uint64(k), 1)%1000) / 8
+		return float64(mix(seriesHash, uint64(k), 1)%1000) / 8
 	default:
-		return float64(own%100 + uint64(k)/60)
+		return float64(seriesHash%100 + uint64(k)/60)
 	}
 }
 
@@ -200,12 +200,12 @@ func shift(series []Series, by int64) error {
 	for _, s := range series {
 		for i := range s.Chunks {
 			c := &s.Chunks[i]
-			_, was := binary.Varint(c.Data[2:])
+			_, oldLen := binary.Varint(c.Data[2:])
 			c.MinTime, c.MaxTime = c.MinTime+by, c.MaxTime+by
-			if n := binary.PutVarint(buf[:], c.MinTime); n != was {
-				return fmt.Errorf("shift chunk: timestamp length would change from %d to %d bytes; choose a different start time", was, n)
+			if n := binary.PutVarint(buf[:], c.MinTime); n != oldLen {
+				return fmt.Errorf("shift chunk: timestamp length would change from %d to %d bytes; choose a different start time", oldLen, n)
 			}
-			copy(c.Data[2:], buf[:was])
+			copy(c.Data[2:], buf[:oldLen])
 		}
 	}
 	return nil

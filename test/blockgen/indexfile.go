@@ -16,7 +16,7 @@ var errOrder = errors.New("series are not sorted by labels")
 
 // indexWriter builds a TSDB index file of format version 2 in memory. The Prometheus repository
 // specifies the format in tsdb/docs/format/index.md.
-type indexFile struct {
+type indexWriter struct {
 	out        []byte
 	castagnoli *crc32.Table
 	symbols    map[string]uint32
@@ -28,7 +28,7 @@ type indexFile struct {
 // encodeIndex returns the content of the TSDB index file for series, whose chunks are located at
 // refs.
 func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, error) {
-	f := &indexFile{
+	f := &indexWriter{
 		unordered:  unordered,
 		castagnoli: crc32.MakeTable(crc32.Castagnoli),
 		symbols:    map[string]uint32{}, postings: map[string]map[string][]uint32{},
@@ -54,7 +54,7 @@ func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, er
 	begin := f.position()
 	table := f.addPostings()
 	toc = append(toc, f.position(), begin, f.position())
-	f.section(table)
+	f.appendSection(table)
 	if len(f.out)/16 > math.MaxUint32 {
 		return nil, errors.New("index is too large for 32-bit series references")
 	}
@@ -63,32 +63,32 @@ func encodeIndex(series []Series, refs [][]chunkRef, unordered bool) ([]byte, er
 	for _, x := range toc {
 		f.out = binary.BigEndian.AppendUint64(f.out, x)
 	}
-	f.sum(int(begin))
+	f.appendChecksum(int(begin))
 	return f.out, nil
 }
 
-func (f *indexFile) position() uint64 { return uint64(len(f.out)) }
+func (f *indexWriter) position() uint64 { return uint64(len(f.out)) }
 
-func (f *indexFile) pad(size int) {
+func (f *indexWriter) pad(size int) {
 	for len(f.out)%size != 0 {
 		f.out = append(f.out, 0)
 	}
 }
 
 // appendChecksum appends the CRC32 checksum of f.out[begin:].
-func (f *indexFile) sum(begin int) {
+func (f *indexWriter) appendChecksum(begin int) {
 	f.out = binary.BigEndian.AppendUint32(f.out, crc32.Checksum(f.out[begin:], f.castagnoli))
 }
 
 // appendSection appends the length of content, content itself, and its checksum.
-func (f *indexFile) section(content []byte) {
+func (f *indexWriter) appendSection(content []byte) {
 	f.out = binary.BigEndian.AppendUint32(f.out, uint32(len(content)))
 	begin := len(f.out)
 	f.out = append(f.out, content...)
-	f.sum(begin)
+	f.appendChecksum(begin)
 }
 
-func (f *indexFile) addSymbols(series []Series) {
+func (f *indexWriter) addSymbols(series []Series) {
 	for _, s := range series {
 		s.Labels.Range(func(l labels.Label) {
 			f.symbols[l.Name] = 0
@@ -102,10 +102,10 @@ func (f *indexFile) addSymbols(series []Series) {
 		content = binary.AppendUvarint(content, uint64(len(s)))
 		content = append(content, s...)
 	}
-	f.section(content)
+	f.appendSection(content)
 }
 
-func (f *indexFile) addSeries(s Series, refs []chunkRef) error {
+func (f *indexWriter) addSeries(s Series, refs []chunkRef) error {
 	f.pad(16)
 	ref := uint32(len(f.out) / 16)
 	f.all = append(f.all, ref)
@@ -143,12 +143,12 @@ func (f *indexFile) addSeries(s Series, refs []chunkRef) error {
 	f.out = binary.AppendUvarint(f.out, uint64(len(e)))
 	begin := len(f.out)
 	f.out = append(f.out, e...)
-	f.sum(begin)
+	f.appendChecksum(begin)
 	return nil
 }
 
 // addPostings appends the postings lists and returns the content of the postings offset table.
-func (f *indexFile) addPostings() (table []byte) {
+func (f *indexWriter) addPostings() (table []byte) {
 	n := uint32(0)
 	add := func(name, value string, refs []uint32) {
 		f.pad(4)
@@ -162,7 +162,7 @@ func (f *indexFile) addPostings() (table []byte) {
 		for _, r := range refs {
 			list = binary.BigEndian.AppendUint32(list, r)
 		}
-		f.section(list)
+		f.appendSection(list)
 		n++
 	}
 

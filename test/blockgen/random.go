@@ -153,19 +153,19 @@ func randomLabels(r *rand.Rand, i, metrics, style int) labels.Labels {
 // randomBlock calls sampleSeries with random rates of absent series, missing samples and
 // conflicting values.
 func randomBlock(r *rand.Rand, all []randomSeries, mint, maxt, step, late int64) []Series {
-	absent, gap, other := r.IntN(3), 2+r.IntN(20), 5+r.IntN(40)
-	return someBlock(r, all, mint, maxt, step, late, absent, gap, other)
+	absent, gap, conflict := r.IntN(3), 2+r.IntN(20), 5+r.IntN(40)
+	return sampleSeries(r, all, mint, maxt, step, late, absent, gap, conflict)
 }
 
 // sampleSeries returns the series of one block, with samples in [mint, maxt). It omits each series
 // with probability absent/4. See randomSeries.samples for the other arguments.
-func someBlock(r *rand.Rand, all []randomSeries, mint, maxt, step, late int64, absent, gap, other int) []Series {
+func sampleSeries(r *rand.Rand, all []randomSeries, mint, maxt, step, late int64, absent, gap, conflict int) []Series {
 	var out []Series
 	for _, x := range all {
 		if absent > 0 && r.IntN(4) < absent {
 			continue
 		}
-		if cs := x.chunks(r, x.samples(r, mint, maxt, step, late, gap, other)); len(cs) > 0 {
+		if cs := x.chunks(r, x.samples(r, mint, maxt, step, late, gap, conflict)); len(cs) > 0 {
 			out = append(out, Series{x.lset, cs})
 		}
 	}
@@ -175,7 +175,7 @@ func someBlock(r *rand.Rand, all []randomSeries, mint, maxt, step, late int64, a
 // samples returns samples in [mint, maxt) that are step milliseconds apart and shifted by late. On
 // average, one in gap samples is omitted, and one in conflict samples gets a random value that may
 // differ between blocks.
-func (x randomSeries) samples(r *rand.Rand, mint, maxt, step, late int64, gap, other int) []chunks.Sample {
+func (x randomSeries) samples(r *rand.Rand, mint, maxt, step, late int64, gap, conflict int) []chunks.Sample {
 	var out []chunks.Sample
 	from, to := mint, maxt
 	if r.IntN(6) == 0 {
@@ -186,7 +186,7 @@ func (x randomSeries) samples(r *rand.Rand, mint, maxt, step, late int64, gap, o
 			continue
 		}
 		n := mod(t/step+x.id, 1000)
-		if r.IntN(other) == 0 {
+		if r.IntN(conflict) == 0 {
 			n += r.Int64N(3)
 		}
 		out = append(out, x.sample(t, n, mix(uint64(t), uint64(x.id), 7)))
@@ -240,9 +240,9 @@ func (x randomSeries) sample(t, n int64, seed uint64) sample {
 
 // chunks encodes samples as chunks of random sizes.
 func (x randomSeries) chunks(r *rand.Rand, samples []chunks.Sample) (out []Chunk) {
-	most := []int{1, 5, 30, 120}[r.IntN(4)]
+	maxSamples := []int{1, 5, 30, 120}[r.IntN(4)]
 	for len(samples) > 0 {
-		n := min(1+r.IntN(most), len(samples))
+		n := min(1+r.IntN(maxSamples), len(samples))
 		it := storage.NewSeriesToChunkEncoder(storage.NewListSeries(x.lset, samples[:n])).Iterator(nil)
 		for it.Next() {
 			m := it.At()
@@ -317,9 +317,9 @@ func NewReplicated(r *rand.Rand, o ReplicatedOptions) (*Random, error) {
 		s.Labels = append(s.Labels, x.lset)
 	}
 
-	other := math.MaxInt
+	conflict := math.MaxInt
 	if o.Conflicts {
-		other = 5 + r.IntN(40)
+		conflict = 5 + r.IntN(40)
 	}
 
 	for number := range int64(o.Count) {
@@ -335,11 +335,11 @@ func NewReplicated(r *rand.Rand, o ReplicatedOptions) (*Random, error) {
 			switch {
 			case i == replicas:
 				opt.OutOfOrder = true
-				series = someBlock(r, all, mint, opt.MaxTime, replicatedStep, 1+r.Int64N(replicatedStep), 1, 3, other)
+				series = sampleSeries(r, all, mint, opt.MaxTime, replicatedStep, 1+r.Int64N(replicatedStep), 1, 3, conflict)
 			case len(s.Series) > first && r.IntN(2) == 0: // An identical replica.
 				series = s.Series[first+r.IntN(len(s.Series)-first)]
 			default:
-				series = someBlock(r, all, mint, opt.MaxTime, replicatedStep, 0, r.IntN(2), 2+r.IntN(20), other)
+				series = sampleSeries(r, all, mint, opt.MaxTime, replicatedStep, 0, r.IntN(2), 2+r.IntN(20), conflict)
 			}
 			if len(series) == 0 {
 				continue

@@ -142,8 +142,8 @@ func (b *Bucket) GetRange(ctx context.Context, key string, off, length int64) (i
 		func() (io.ReadCloser, error) { return b.bkt.GetRange(ctx, key, off, length) })
 }
 
-func (b *Bucket) open(ctx context.Context, asked Op, fn func() (io.ReadCloser, error)) (io.ReadCloser, error) {
-	op, err := b.begin(ctx, asked)
+func (b *Bucket) open(ctx context.Context, request Op, fn func() (io.ReadCloser, error)) (io.ReadCloser, error) {
+	op, err := b.begin(ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -152,34 +152,34 @@ func (b *Bucket) open(ctx context.Context, asked Op, fn func() (io.ReadCloser, e
 		b.end(op, err)
 		return nil, err
 	}
-	return &body{ReadCloser: r, b: b, op: op}, nil
+	return &countingBody{ReadCloser: r, b: b, op: op}, nil
 }
 
 // countingBody counts the bytes read from an object body, and ends the operation when the read is
 // complete.
-type body struct {
+type countingBody struct {
 	io.ReadCloser
 
 	b  *Bucket
 	op *Op
 }
 
-func (r *body) Read(p []byte) (int, error) {
+func (r *countingBody) Read(p []byte) (int, error) {
 	n, err := r.ReadCloser.Read(p)
 	r.b.mu.Lock()
 	r.op.Bytes += int64(n)
-	all := r.op.Bytes == r.op.Length
+	complete := r.op.Bytes == r.op.Length
 	r.b.mu.Unlock()
 	switch {
 	case err == io.EOF:
 		r.b.end(r.op, nil)
-	case err != nil, all:
+	case err != nil, complete:
 		r.b.end(r.op, err)
 	}
 	return n, err
 }
 
-func (r *body) Close() error {
+func (r *countingBody) Close() error {
 	r.b.end(r.op, nil)
 	return r.ReadCloser.Close()
 }
@@ -217,8 +217,8 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 	return b.do(ctx, Op{Method: "Delete", Key: strings.Join(keys, " ")}, func() error { return b.bkt.Delete(ctx, keys...) })
 }
 
-func (b *Bucket) do(ctx context.Context, asked Op, fn func() error) error {
-	op, err := b.begin(ctx, asked)
+func (b *Bucket) do(ctx context.Context, request Op, fn func() error) error {
+	op, err := b.begin(ctx, request)
 	if err != nil {
 		return err
 	}

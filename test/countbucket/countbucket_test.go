@@ -19,7 +19,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestItIsABucket(t *testing.T) {
+func TestBucketAcceptance(t *testing.T) {
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return countbucket.New(bucket.NewInMemory()) })
 }
 
@@ -82,7 +82,7 @@ func TestWavesInFakeTime(t *testing.T) {
 
 // TestOperationEndsWithLastByte checks that a range read ends before its body is closed, because
 // the caller may act on the data as soon as it has all bytes.
-func TestABodyEndsWithItsLastByte(t *testing.T) {
+func TestOperationEndsWithLastByte(t *testing.T) {
 	b := countbucket.New(bucket.NewInMemory())
 	buckettest.Put(t, b, "t/a", "abc")
 	b.Reset()
@@ -98,7 +98,7 @@ func TestABodyEndsWithItsLastByte(t *testing.T) {
 	require.Equal(t, 2, b.Ops().Waves())
 }
 
-func TestAnOpenBodyIsInFlight(t *testing.T) {
+func TestOpenBodyCountsAsInFlight(t *testing.T) {
 	b := countbucket.New(bucket.NewInMemory())
 	buckettest.Put(t, b, "t/a", "abc")
 	b.Reset()
@@ -112,7 +112,7 @@ func TestAnOpenBodyIsInFlight(t *testing.T) {
 	require.NoError(t, open.Close())
 }
 
-func TestLatencyEndsWithTheContext(t *testing.T) {
+func TestContextCancellationInterruptsLatency(t *testing.T) {
 	b := countbucket.New(bucket.NewInMemory())
 	b.SetLatency(time.Hour)
 	ctx, cancel := context.WithCancelCause(t.Context())

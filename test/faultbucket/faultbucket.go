@@ -147,14 +147,14 @@ func (b *Bucket) Put(ctx context.Context, key string, r io.Reader, size int64) e
 		if f == Truncate {
 			r, size = io.LimitReader(r, size/2), size/2
 		}
-		return b.written(key, func() error { return b.bkt.Put(ctx, key, r, size) })
+		return b.putDelayed(key, func() error { return b.bkt.Put(ctx, key, r, size) })
 	})
 }
 
 // PutIfAbsent implements bucket.Bucket.
 func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	return b.do(ctx, "PutIfAbsent", key, func(Fault) error {
-		return b.written(key, func() error { return b.bkt.PutIfAbsent(ctx, key, data) })
+		return b.putDelayed(key, func() error { return b.bkt.PutIfAbsent(ctx, key, data) })
 	})
 }
 
@@ -162,7 +162,7 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 // that contain only such objects.
 func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	return b.do(ctx, "List", prefix, func(Fault) error {
-		missing := b.takeLate(prefix)
+		missing := b.takeHidden(prefix)
 		if len(missing) == 0 {
 			return b.bkt.List(ctx, prefix, recursive, fn)
 		}
@@ -198,7 +198,7 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 
 // putDelayed calls put, and hides key from listings as configured by DelayListings. It marks the
 // key before the upload, so that a concurrent listing cannot see the object.
-func (b *Bucket) written(key string, put func() error) error {
+func (b *Bucket) putDelayed(key string, put func() error) error {
 	b.mu.Lock()
 	if b.lag > 0 {
 		b.late[key] = b.lag
@@ -214,7 +214,7 @@ func (b *Bucket) written(key string, put func() error) error {
 }
 
 // takeHidden returns the keys that a listing of prefix must omit, and decrements their counters.
-func (b *Bucket) takeLate(prefix string) []string {
+func (b *Bucket) takeHidden(prefix string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var missing []string
@@ -282,7 +282,7 @@ func (b *Bucket) open(
 	case Truncate:
 		return io.NopCloser(half), nil
 	case BreakOff:
-		return io.NopCloser(io.MultiReader(half, brokenReader{op.fail(ctx, fault)})), nil
+		return io.NopCloser(io.MultiReader(half, errReader{op.fail(ctx, fault)})), nil
 	default:
 		if len(data) > 0 {
 			// Derive the bit from the key, the read size and the operation number, so that repeated
@@ -295,9 +295,9 @@ func (b *Bucket) open(
 }
 
 // errReader is an io.Reader that always returns err.
-type brokenReader struct{ err error }
+type errReader struct{ err error }
 
-func (r brokenReader) Read([]byte) (int, error) { return 0, r.err }
+func (r errReader) Read([]byte) (int, error) { return 0, r.err }
 
 // fail returns the error for fault f. For Stall and StallAfter, it first waits until ctx is done.
 func (op Op) fail(ctx context.Context, f Fault) error {

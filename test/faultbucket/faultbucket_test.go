@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-func TestWithoutFaultsItIsABucket(t *testing.T) {
+func TestBucketAcceptanceWithoutFaults(t *testing.T) {
 	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return faultbucket.New(bucket.NewInMemory(), nil) })
 }
 
@@ -76,7 +76,7 @@ func TestTruncatedBody(t *testing.T) {
 	require.NoError(t, r.Close())
 }
 
-func TestLateListings(t *testing.T) {
+func TestDelayListings(t *testing.T) {
 	b := faultbucket.New(bucket.NewInMemory(), nil)
 	buckettest.Put(t, b, "t/early/1", "x")
 	b.DelayListings(2)
@@ -103,7 +103,7 @@ func TestSeededIsRepeatable(t *testing.T) {
 	require.InDelta(t, 250, count[faultbucket.After], 80)
 }
 
-func TestFaultsOfReads(t *testing.T) {
+func TestReadFaults(t *testing.T) {
 	b := faultbucket.New(bucket.NewInMemory(), nil)
 	buckettest.Put(t, b, "t/a", "0123456789")
 	read := func(fault faultbucket.Fault) (string, error) {

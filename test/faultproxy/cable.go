@@ -14,15 +14,15 @@ import (
 // bytes are forwarded. It is safe for concurrent use.
 type Cable struct {
 	listener net.Listener
-	working  sync.WaitGroup
+	wg       sync.WaitGroup
 
-	mu     sync.Mutex
-	moved  sync.Cond // signaled when paused or closed changes
-	target string
-	silent bool
-	closed bool
-	conns  map[net.Conn]struct{}
-	passed int64
+	mu        sync.Mutex
+	changed   sync.Cond // signaled when paused or closed changes
+	target    string
+	paused    bool
+	closed    bool
+	conns     map[net.Conn]struct{}
+	forwarded int64
 }
 
 // StartCable starts a TCP proxy on loopback that forwards to target, a host:port address. The proxy
@@ -32,17 +32,17 @@ func StartCable(t testing.TB, target string) *Cable {
 	l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	c := &Cable{listener: l, target: target, conns: map[net.Conn]struct{}{}}
-	c.moved.L = &c.mu
-	c.working.Go(c.accept)
+	c.changed.L = &c.mu
+	c.wg.Go(c.accept)
 
 	t.Cleanup(func() {
 		_ = l.Close()
 		c.mu.Lock()
 		c.closed = true
-		c.cut()
-		c.moved.Broadcast()
+		c.resetConns()
+		c.changed.Broadcast()
 		c.mu.Unlock()
-		c.working.Wait()
+		c.wg.Wait()
 	})
 	return c
 }
@@ -54,31 +54,31 @@ func (c *Cable) Address() string { return c.listener.Addr().String() }
 func (c *Cable) Passed() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.passed
+	return c.forwarded
 }
 
 // Pause stops forwarding bytes until Resume is called. Neither side of a connection is notified.
-func (c *Cable) Silence() { c.setSilent(true) }
+func (c *Cable) Silence() { c.setPaused(true) }
 
 // Resume forwards the bytes that were held back since Pause, and continues normal forwarding.
-func (c *Cable) Resume() { c.setSilent(false) }
+func (c *Cable) Resume() { c.setPaused(false) }
 
-func (c *Cable) setSilent(silent bool) {
+func (c *Cable) setPaused(paused bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.silent = silent
-	c.moved.Broadcast()
+	c.paused = paused
+	c.changed.Broadcast()
 }
 
 // Cut resets all open connections. New connections are still accepted.
 func (c *Cable) Cut() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.cut()
+	c.resetConns()
 }
 
 // resetConns closes all open connections with a TCP RST. The caller must hold c.mu.
-func (c *Cable) cut() {
+func (c *Cable) resetConns() {
 	for conn := range c.conns {
 		if tcp, ok := conn.(*net.TCPConn); ok {
 			_ = tcp.SetLinger(0)
@@ -90,42 +90,42 @@ func (c *Cable) cut() {
 
 func (c *Cable) accept() {
 	for {
-		near, err := c.listener.Accept()
+		client, err := c.listener.Accept()
 		if err != nil {
 			return
 		}
-		c.working.Go(func() { c.join(near) })
+		c.wg.Go(func() { c.serve(client) })
 	}
 }
 
 // serve connects a client to the target and forwards bytes until either side closes its connection.
-func (c *Cable) join(near net.Conn) {
-	defer func() { _ = near.Close() }()
-	if !c.wait(near) {
+func (c *Cable) serve(client net.Conn) {
+	defer func() { _ = client.Close() }()
+	if !c.wait(client) {
 		return
 	}
 
 	c.mu.Lock()
 	target := c.target
 	c.mu.Unlock()
-	far, err := new(net.Dialer).DialContext(context.Background(), "tcp", target) // A loopback dial needs no timeout.
+	server, err := new(net.Dialer).DialContext(context.Background(), "tcp", target) // A loopback dial needs no timeout.
 	if err != nil {
 		return
 	}
-	defer func() { _ = far.Close() }()
-	if !c.wait(far) {
+	defer func() { _ = server.Close() }()
+	if !c.wait(server) {
 		return
 	}
 
-	var ways sync.WaitGroup
-	ways.Go(func() { c.pass(near, far) })
-	ways.Go(func() { c.pass(far, near) })
-	ways.Wait()
+	var directions sync.WaitGroup
+	directions.Go(func() { c.forward(client, server) })
+	directions.Go(func() { c.forward(server, client) })
+	directions.Wait()
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.conns, near)
-	delete(c.conns, far)
+	delete(c.conns, client)
+	delete(c.conns, server)
 }
 
 // wait registers conn, unless it is nil, and blocks while the proxy is paused. It returns false if
@@ -136,15 +136,15 @@ func (c *Cable) wait(conn net.Conn) bool {
 	if conn != nil && !c.closed {
 		c.conns[conn] = struct{}{}
 	}
-	for c.silent && !c.closed {
-		c.moved.Wait()
+	for c.paused && !c.closed {
+		c.changed.Wait()
 	}
 	return !c.closed
 }
 
 // forward copies bytes in one direction until a read or write fails, and then closes both
 // connections.
-func (c *Cable) pass(to, from net.Conn) {
+func (c *Cable) forward(to, from net.Conn) {
 	defer func() { _ = to.Close() }()
 	defer func() { _ = from.Close() }()
 	buf := make([]byte, 32<<10)
@@ -157,7 +157,7 @@ func (c *Cable) pass(to, from net.Conn) {
 			return
 		}
 		c.mu.Lock()
-		c.passed += int64(n)
+		c.forwarded += int64(n)
 		c.mu.Unlock()
 	}
 }

@@ -58,7 +58,7 @@ func S3Error(status int, code string) Fault {
 func Reset() Fault {
 	return Fault{"reset", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		hangUp(w, true)
+		closeConn(w, true)
 	}}
 }
 
@@ -67,7 +67,7 @@ func Reset() Fault {
 func ResetUpload() Fault {
 	return Fault{"reset in the request", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		_, _ = io.CopyN(io.Discard, r.Body, r.ContentLength/2)
-		hangUp(w, true)
+		closeConn(w, true)
 	}}
 }
 
@@ -76,12 +76,12 @@ func ResetUpload() Fault {
 func Close() Fault {
 	return Fault{"close", func(w http.ResponseWriter, r *http.Request, _ http.Handler) {
 		_, _ = io.Copy(io.Discard, r.Body)
-		hangUp(w, false)
+		closeConn(w, false)
 	}}
 }
 
 // closeConn hijacks the client connection and closes it. If reset is true, it sends a TCP RST.
-func hangUp(w http.ResponseWriter, reset bool) {
+func closeConn(w http.ResponseWriter, reset bool) {
 	c, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		panic(http.ErrAbortHandler)
@@ -128,7 +128,7 @@ func Applied(f Fault) Fault {
 func Late(after time.Duration) Fault {
 	return Fault{"late", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
 		body, err := io.ReadAll(r.Body)
-		hangUp(w, true)
+		closeConn(w, true)
 		if err != nil {
 			return // The client disconnected before it sent the whole body.
 		}
@@ -142,7 +142,7 @@ func Late(after time.Duration) Fault {
 // Cut returns a fault that announces the full Content-Length, sends only the given fraction of the
 // response body, and then fails like f. The fraction must be in [0, 1]. The fault f should be
 // Reset, Close or Stall.
-func Cut(share float64, f Fault) Fault { return cut(part(share), f) }
+func Cut(fraction float64, f Fault) Fault { return cut(fractionOf(fraction), f) }
 
 // CutAfter is like Cut, but sends at most n bytes of the response body.
 func CutAfter(n int, f Fault) Fault { return cut(atMost(n), f) }
@@ -164,12 +164,14 @@ func cut(sent func(size int) int, f Fault) Fault {
 
 // Short returns a fault that sends only the given fraction of the response body with a matching
 // Content-Length, so the response appears complete.
-func Short(share float64) Fault { return short("short body", part(share), func(http.Header) {}) }
+func Short(fraction float64) Fault {
+	return short("short body", fractionOf(fraction), func(http.Header) {})
+}
 
 // Unsized returns a fault that sends only the given fraction of the response body without a
 // Content-Length, and ends the response normally.
-func Unsized(share float64) Fault {
-	return short("short body without a length", part(share), func(h http.Header) { h.Del("Content-Length") })
+func Unsized(fraction float64) Fault {
+	return short("short body without a length", fractionOf(fraction), func(h http.Header) { h.Del("Content-Length") })
 }
 
 // ShortAfter is like Short, but sends at most n bytes of the body, and calls f to modify the
@@ -177,8 +179,8 @@ func Unsized(share float64) Fault {
 func ShortAfter(n int, f func(http.Header)) Fault { return short("short body", atMost(n), f) }
 
 // fractionOf returns a function that maps a body size to the given fraction of that size.
-func part(share float64) func(size int) int {
-	return func(size int) int { return int(share * float64(size)) }
+func fractionOf(fraction float64) func(size int) int {
+	return func(size int) int { return int(fraction * float64(size)) }
 }
 
 // atMost returns a function that limits a body size to n bytes.

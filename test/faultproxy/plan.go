@@ -10,12 +10,12 @@ import (
 // Always returns a plan that injects f into every request for one of ops. If ops is empty, it
 // injects f into all requests.
 func Always(f Fault, ops ...Operation) Plan {
-	of := map[Operation]bool{}
+	selected := map[Operation]bool{}
 	for _, op := range ops {
-		of[op] = true
+		selected[op] = true
 	}
 	return func(r Request) Fault {
-		if len(of) > 0 && !of[r.Operation] {
+		if len(selected) > 0 && !selected[r.Operation] {
 			return Fault{}
 		}
 		return f
@@ -45,7 +45,7 @@ const (
 	// dripPause is the time between two pieces of a slow body.
 	dripPause = 2 * time.Millisecond
 	// maxLateDelay is the maximum delay before a Late fault forwards the abandoned request.
-	mostLate = 200 * time.Millisecond
+	maxLateDelay = 200 * time.Millisecond
 )
 
 // Any returns every kind of fault that an S3 client must tolerate for the operation op. It uses rnd
@@ -72,7 +72,7 @@ func Any(op Operation, rnd *rand.Rand) []Fault {
 		}
 	case HeadObject, BucketLocation:
 	default:
-		faults = append(faults, ResetUpload(), Late(time.Duration(rnd.Int64N(int64(mostLate)))))
+		faults = append(faults, ResetUpload(), Late(time.Duration(rnd.Int64N(int64(maxLateDelay)))))
 		for _, f := range failures {
 			faults = append(faults, Applied(f))
 		}

@@ -33,7 +33,7 @@ type Proxy struct {
 	next     int // sequence number of the next request
 	requests []Request
 	active   map[Operation]int
-	most     map[Operation]int
+	peak     map[Operation]int
 	script   map[Operation][]Fault
 	plan     Plan
 }
@@ -58,7 +58,7 @@ func Start(t testing.TB, target string, config *tls.Config) *Proxy {
 			// the client sees an unreachable server.
 			ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 		},
-		active: map[Operation]int{}, most: map[Operation]int{}, script: map[Operation][]Fault{},
+		active: map[Operation]int{}, peak: map[Operation]int{}, script: map[Operation][]Fault{},
 	}
 
 	s := httptest.NewUnstartedServer(p)
@@ -112,7 +112,7 @@ func (p *Proxy) ClearFaults() {
 	defer p.mu.Unlock()
 	p.plan, p.requests = nil, nil
 	clear(p.script)
-	clear(p.most)
+	clear(p.peak)
 }
 
 // ServeHTTP implements http.Handler.
@@ -120,7 +120,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.serving.Add(1)
 	defer p.serving.Done()
 	op := operationOf(r)
-	fault := p.enter(r, op)
+	fault := p.record(r, op)
 	defer func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -135,7 +135,7 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // record adds a request to the log and returns the fault to inject into it.
-func (p *Proxy) enter(r *http.Request, op Operation) (fault Fault) {
+func (p *Proxy) record(r *http.Request, op Operation) (fault Fault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	req := Request{
@@ -143,7 +143,7 @@ func (p *Proxy) enter(r *http.Request, op Operation) (fault Fault) {
 	}
 	p.next++
 	p.active[op]++
-	p.most[op] = max(p.most[op], p.active[op])
+	p.peak[op] = max(p.peak[op], p.active[op])
 
 	if script := p.script[op]; len(script) > 0 {
 		fault, p.script[op] = script[0], script[1:]
@@ -216,7 +216,7 @@ func (p *Proxy) Header(op Operation) (last http.Header) {
 func (p *Proxy) MostAtOnce(op Operation) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.most[op]
+	return p.peak[op]
 }
 
 // Active returns the number of requests in flight.

@@ -56,7 +56,7 @@ func newClient(t *testing.T, config *tls.Config) *http.Client {
 
 // send sends one request and returns the status code, the part of the body that was received, and
 // the first error.
-func ask(ctx context.Context, c *http.Client, method, url string) (int, string, error) {
+func send(ctx context.Context, c *http.Client, method, url string) (int, string, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader("body of the request"))
 	if err != nil {
 		return 0, "", err
@@ -100,14 +100,14 @@ func TestFaults(t *testing.T) {
 			p := faultproxy.Start(t, b.address, nil)
 			p.FailNext(faultproxy.PutObject, c.fault)
 			client := newClient(t, nil)
-			status, body, err := ask(t.Context(), client, http.MethodPut, "http://"+p.Address()+"/bucket/t/key")
+			status, body, err := send(t.Context(), client, http.MethodPut, "http://"+p.Address()+"/bucket/t/key")
 			require.Equal(t, c.failed, err != nil, "%v", err)
 			require.Equal(t, c.status, status)
 			if c.body != "" || !c.failed {
 				require.Equal(t, c.body, body)
 			}
 			require.Eventually(t, func() bool { return b.seen.Load() == c.applied }, time.Minute, time.Millisecond)
-			_, body, err = ask(t.Context(), client, http.MethodPut, "http://"+p.Address()+"/bucket/t/key")
+			_, body, err = send(t.Context(), client, http.MethodPut, "http://"+p.Address()+"/bucket/t/key")
 			require.NoError(t, err, "a queued fault must affect only one request")
 			require.Equal(t, content, body)
 
@@ -128,36 +128,36 @@ func TestStall(t *testing.T) {
 
 	released := make(chan struct{})
 	p.SetPlan(faultproxy.Always(faultproxy.Stall(released)))
-	answered := make(chan string)
+	responses := make(chan string)
 	go func() {
-		_, body, err := ask(context.Background(), client, http.MethodGet, url)
-		answered <- fmt.Sprint(body, err)
+		_, body, err := send(context.Background(), client, http.MethodGet, url)
+		responses <- fmt.Sprint(body, err)
 	}()
 	require.Eventually(t, func() bool { return p.Active() == 1 }, time.Minute, time.Millisecond)
 	require.Zero(t, b.seen.Load())
 	close(released)
-	require.Equal(t, content+"<nil>", <-answered)
+	require.Equal(t, content+"<nil>", <-responses)
 
 	for _, f := range []faultproxy.Fault{faultproxy.Stall(nil), faultproxy.CutAfter(3, faultproxy.Stall(nil))} {
 		p.SetPlan(faultproxy.Always(f))
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-		_, _, err := ask(ctx, client, http.MethodGet, url)
+		_, _, err := send(ctx, client, http.MethodGet, url)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		cancel()
 		require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond, "the proxy must detect the disconnect")
 	}
 	for range 2 { // A response without a body is complete, so the second request reuses the connection.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-		_, _, err := ask(ctx, client, http.MethodHead, url)
+		_, _, err := send(ctx, client, http.MethodHead, url)
 		require.NoError(t, err)
 		cancel()
 	}
 	require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond)
 }
 
-func TestServerIsAway(t *testing.T) {
+func TestUnreachableBackendClosesConnection(t *testing.T) {
 	p := faultproxy.Start(t, "127.0.0.1:1", nil)
-	_, _, err := ask(t.Context(), newClient(t, nil), http.MethodGet, "http://"+p.Address()+"/bucket/key")
+	_, _, err := send(t.Context(), newClient(t, nil), http.MethodGet, "http://"+p.Address()+"/bucket/key")
 	require.ErrorIs(t, err, io.EOF)
 }
 
@@ -170,10 +170,10 @@ func TestTLS(t *testing.T) {
 	require.True(t, roots.AppendCertsFromPEM(pem))
 	client := newClient(t, &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12})
 	p.FailNext(faultproxy.GetObject, faultproxy.Pass(), faultproxy.Reset())
-	_, body, err := ask(t.Context(), client, http.MethodGet, "https://"+p.Address()+"/bucket/key")
+	_, body, err := send(t.Context(), client, http.MethodGet, "https://"+p.Address()+"/bucket/key")
 	require.NoError(t, err)
 	require.Equal(t, content, body)
-	_, _, err = ask(t.Context(), client, http.MethodGet, "https://"+p.Address()+"/bucket/key")
+	_, _, err = send(t.Context(), client, http.MethodGet, "https://"+p.Address()+"/bucket/key")
 	require.Error(t, err)
 }
 
@@ -199,7 +199,7 @@ func TestOperations(t *testing.T) {
 		{http.MethodPatch, "/b/t/k", faultproxy.Other, "t/k"},
 	} {
 		p.ClearFaults()
-		_, _, err := ask(t.Context(), client, c.method, "http://"+p.Address()+c.path)
+		_, _, err := send(t.Context(), client, c.method, "http://"+p.Address()+c.path)
 		require.NoError(t, err)
 		require.Equal(t, c.want, p.Requests()[0].Operation, c.path)
 		require.Equal(t, c.key, p.Requests()[0].Key, c.path)
@@ -207,24 +207,24 @@ func TestOperations(t *testing.T) {
 }
 
 func TestSeededIsRepeatable(t *testing.T) {
-	plan, again, spoiled := faultproxy.Seeded(7, 0, 0.2), faultproxy.Seeded(7, 0, 0.2), 0
+	plan, again, faulted := faultproxy.Seeded(7, 0, 0.2), faultproxy.Seeded(7, 0, 0.2), 0
 	names := map[string]bool{}
 	for n := range 4000 {
 		r := faultproxy.Request{N: n, Operation: faultproxy.PutObject}
 		f := plan(r)
 		require.Equal(t, f.Name, again(r).Name)
 		if f.Serve != nil {
-			spoiled++
+			faulted++
 			names[f.Name] = true
 		}
 	}
-	require.InDelta(t, 800, spoiled, 120)
+	require.InDelta(t, 800, faulted, 120)
 	for _, f := range faultproxy.Any(faultproxy.PutObject, rand.New(rand.NewPCG(1, 1))) {
 		require.True(t, names[f.Name], f.Name)
 	}
 }
 
-func TestHijackedAnswersAreErrors(t *testing.T) {
+func TestPlanSelectsFaultByRangeHeader(t *testing.T) {
 	p := faultproxy.Start(t, newBackend(t).address, nil)
 	p.SetPlan(func(r faultproxy.Request) faultproxy.Fault {
 		if r.Range != "" {

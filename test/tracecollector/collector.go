@@ -44,11 +44,11 @@ type Collector struct {
 	addr   string
 	served chan struct{}
 
-	mu      sync.Mutex
-	spans   []Span
-	headers []metadata.MD
-	answer  func() error
-	arrived chan struct{} // closed and replaced when spans arrive
+	mu         sync.Mutex
+	spans      []Span
+	headers    []metadata.MD
+	exportHook func() error
+	arrived    chan struct{} // closed and replaced when spans arrive
 }
 
 // Start starts a collector on a free loopback port. If config is not nil, the collector serves TLS.
@@ -89,10 +89,10 @@ func (c *Collector) Stop() {
 
 // SetExportHook sets a function that is called at the start of each subsequent export. The export
 // waits for the hook, and fails if the hook returns an error. A nil hook accepts all exports.
-func (c *Collector) Answer(answer func() error) {
+func (c *Collector) Answer(hook func() error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.answer = answer
+	c.exportHook = hook
 }
 
 // Export implements the OTLP trace service.
@@ -100,10 +100,10 @@ func (c *Collector) Export(
 	ctx context.Context, req *collectorpb.ExportTraceServiceRequest,
 ) (*collectorpb.ExportTraceServiceResponse, error) {
 	c.mu.Lock()
-	answer := c.answer
+	hook := c.exportHook
 	c.mu.Unlock()
-	if answer != nil {
-		if err := answer(); err != nil {
+	if hook != nil {
+		if err := hook(); err != nil {
 			return nil, err
 		}
 	}
@@ -113,7 +113,7 @@ func (c *Collector) Export(
 	defer c.mu.Unlock()
 	c.headers = append(c.headers, header)
 	for _, rs := range req.GetResourceSpans() {
-		resource := texts(rs.GetResource().GetAttributes())
+		resource := attributeStrings(rs.GetResource().GetAttributes())
 		for _, ss := range rs.GetScopeSpans() {
 			for _, s := range ss.GetSpans() {
 				c.spans = append(c.spans, decode(s, resource))
@@ -171,12 +171,12 @@ func decode(s *tracepb.Span, resource map[string]string) Span {
 		Kind:  strings.ToLower(strings.TrimPrefix(s.GetKind().String(), "SPAN_KIND_")),
 		Begin: time.Unix(0, int64(s.GetStartTimeUnixNano())), End: time.Unix(0, int64(s.GetEndTimeUnixNano())),
 		Failed:  s.GetStatus().GetCode() == tracepb.Status_STATUS_CODE_ERROR,
-		Message: s.GetStatus().GetMessage(), Attributes: texts(s.GetAttributes()), Resource: resource,
+		Message: s.GetStatus().GetMessage(), Attributes: attributeStrings(s.GetAttributes()), Resource: resource,
 	}
 }
 
 // attributeStrings converts OTLP attributes to a map of strings.
-func texts(attributes []*commonpb.KeyValue) map[string]string {
+func attributeStrings(attributes []*commonpb.KeyValue) map[string]string {
 	out := map[string]string{}
 	for _, a := range attributes {
 		v := a.GetValue().ProtoReflect()
