@@ -9,12 +9,24 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
 var printSize = flag.Bool("size", false, "Print the lines of product code, in total and by top-level directory.")
 
 // nonProductDirs hold code that only tests, benchmarks and deployment tools use.
 var nonProductDirs = []string{"test/", "loadtest/", "deploy/", "chunkstore/bucket/buckettest/"}
+
+// maxPackageLines limits the product code in the directory of one package. A larger package almost
+// always has more than one responsibility.
+const maxPackageLines = 4500
+
+// assemblyPackageLimits holds lower limits for packages that only configure and connect other packages.
+var assemblyPackageLimits = map[string]int{
+	"cmd/duramen/app": 2500,
+	"querier":         1000,
+}
 
 // productLines returns the number of lines of product code in each directory, excluding its
 // subdirectories. Blank lines and comments do not count, so that a size limit never rewards dense code.
@@ -37,6 +49,19 @@ func productLines(t *testing.T) map[string]int {
 		}
 	})
 	return lines
+}
+
+func TestPackagesStayWithinSizeLimits(t *testing.T) {
+	lines := productLines(t)
+	for dir := range assemblyPackageLimits {
+		require.Contains(t, lines, dir, "a size limit refers to a package that does not exist")
+	}
+
+	for dir, n := range lines {
+		if limit := cmp.Or(assemblyPackageLimits[dir], maxPackageLines); n > limit {
+			t.Errorf("%s has %d lines of product code, limit is %d: move a responsibility to its own package", dir, n, limit)
+		}
+	}
 }
 
 // TestPrintSize prints the report of `make size`.
