@@ -22,8 +22,12 @@ type Access struct {
 // tenantID is empty. The caller has checked the permission.
 type ScopedHandler func(ctx context.Context, r *http.Request, tenantID string) (any, error)
 
-// Scope passes a request on with the tenant that it is about: the one that the parameter tenant names, or all when it is empty, for
-// whoever may see all, and the request's own for others. These get 403 when they name another one.
+// Scope returns an HTTP handler that determines which tenants a request may see and then calls
+// handler.
+//
+// An operator selects a tenant with the "tenant" parameter, or all tenants by omitting it. Any
+// other request is restricted to its own tenant, and gets status 403 if the parameter names a
+// different tenant.
 func (a Access) Scope(answer ScopedHandler) http.Handler {
 	serve := func(w http.ResponseWriter, r *http.Request, only string) {
 		value, err := answer(r.Context(), r, only)
@@ -33,6 +37,7 @@ func (a Access) Scope(answer ScopedHandler) http.Handler {
 		}
 		errkind.WriteJSON(w, http.StatusOK, value)
 	}
+
 	own := a.ResolveTenant(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, err := tenant.FromContext(r.Context())
 		if asked := r.FormValue("tenant"); err == nil && asked != "" && asked != id {
@@ -44,6 +49,7 @@ func (a Access) Scope(answer ScopedHandler) http.Handler {
 		}
 		serve(w, r, id)
 	}))
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if a.IsOperator(r) {
 			serve(w, r, r.FormValue("tenant"))
@@ -53,7 +59,8 @@ func (a Access) Scope(answer ScopedHandler) http.Handler {
 	})
 }
 
-// Require answers 403 to those requests that need the permission, unless they have it: what says what they do.
+// Require returns a handler that responds with status 403 if needsAdmin returns true for a request
+// that is not from an operator. The error message begins with action, for example "deleting data".
 func (a Access) Require(what string, needs func(*http.Request) bool, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !a.IsOperator(r) && needs(r) {

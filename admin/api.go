@@ -1,9 +1,10 @@
 // Package admin serves the cluster-wide status APIs: health, tenant usage, blocks and running
-// queries. A request to any instance collects the status of all relevant members through
-// ring/memberrpc. A member that does not respond is listed in the response and does not fail it.
+// queries. A request to any instance collects the status of all relevant ring members through
+// ring/memberrpc. A member that does not respond is listed in the response and does not fail the
+// request.
 //
-// The package reads from the services, and no service imports it. The route table in
-// cmd/duramen/app assigns the paths. See docs/api.md for the response formats.
+// New returns the API, whose methods are the handlers. Access decides which tenants a request may
+// see. The route table in cmd/duramen/app assigns the paths.
 package admin
 
 import (
@@ -24,7 +25,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Process describes this process to the API. A component is nil if the process does not run it.
+// Process holds the identity and the components of this process, from which the API reads its
+// status. A component is nil if the process does not run it.
 type Process struct {
 	Version   string
 	Roles     []ring.Role

@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// What an inventory of a tenant's blocks asks: ingesters for an ingesterapi.Unshipped, compactors for a compactor.View.
+// Methods that collect the state of a tenant's data for the block inventory. Ingesters return the
+// data that they have not uploaded yet, and compactors return their compaction state.
 const (
 	unshippedMethod  memberrpc.Method[ingesterapi.Unshipped] = "unshipped"
 	compactionMethod memberrpc.Method[*compactor.View]       = "compaction"
@@ -31,15 +32,17 @@ func (a *API) answerCompaction(_ context.Context, params url.Values) (*compactor
 	return a.proc.Compactor.View(params.Get("tenant")), nil
 }
 
-// Inventory is the answer of GET /api/v1/blocks.
+// Inventory is the response of GET /api/v1/blocks.
 type Inventory struct {
 	*compactor.Inventory
 
-	// Missing are the members that did not answer.
+	// Missing lists the members whose data is not included, because they did not respond or were
+	// removed from the ring with data loss.
 	Missing []memberrpc.Unreachable `json:"missing"`
 }
 
-// ServeBlocks answers GET /api/v1/blocks?from=&to= with what there is of the request's tenant.
+// ServeBlocks serves GET /api/v1/blocks. It lists the blocks and the not yet uploaded data of the
+// request's tenant. The optional parameters "from" and "to" limit the time range.
 func (a *API) ServeBlocks(w http.ResponseWriter, r *http.Request) {
 	answer, err := a.inventory(r)
 	if err != nil {
@@ -62,6 +65,7 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	known, missing := a.whatIsKnown(r.Context(), id)
 	if known.Manifest, err = a.proc.Manifests.Refresh(r.Context(), id); err != nil {
 		return nil, err
@@ -70,17 +74,21 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 	return &Inventory{Inventory: compactor.NewInventory(known, from, to), Missing: missing}, nil
 }
 
-// whatIsKnown asks ingesters and compactors about a tenant. Of the compactors one looks after it, and no other is missed.
+// collectBlockState requests a tenant's state from all ingesters and compactors, and also returns
+// the members that did not respond. Only one compactor owns the tenant. If that compactor
+// responded, unreachable compactors are not reported.
 func (a *API) whatIsKnown(ctx context.Context, id string) (compactor.Known, []memberrpc.Unreachable) {
 	cluster, about := a.proc.Cluster, url.Values{"tenant": {id}}
 	known := compactor.Known{DeleteDelay: a.proc.DeleteDelay, Limits: plan.Limits{
 		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.proc.Limits.OutOfOrderWindow(id), Retention: a.proc.Limits.RetentionPeriod(id),
 		ExpiryGrace: a.proc.Limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
 	}}
+
 	held, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, about, ring.RoleIngester)
 	for _, h := range held {
 		known.Unshipped = append(known.Unshipped, compactor.Holding{Member: h.Member, Unshipped: h.Value})
 	}
+
 	views, others := memberrpc.CallAll(ctx, a.proc.Members, compactionMethod, about, ring.RoleCompactor)
 	for _, v := range views {
 		if v.Value != nil {
@@ -90,14 +98,15 @@ func (a *API) whatIsKnown(ctx context.Context, id string) (compactor.Known, []me
 	if known.View == nil {
 		missing = append(missing, others...)
 	}
+
 	if a.proc.Gossip != nil {
 		missing = append(missing, givenUp(a.proc.Gossip.Ring().Entries())...)
 	}
 	return known, append([]memberrpc.Unreachable{}, missing...)
 }
 
-// givenUp returns the ingesters that an operator had forgotten although samples may have been theirs alone. The ring remembers them for
-// a week.
+// forgottenWithDataLoss returns the ingesters that an operator removed from the ring although they
+// may have held the only replica of some samples. The ring retains these entries for a week.
 func givenUp(entries []ring.Entry) (missing []memberrpc.Unreachable) {
 	for _, e := range entries {
 		if f := e.Forgotten; f != nil && f.LossAccepted {
@@ -107,7 +116,8 @@ func givenUp(entries []ring.Entry) (missing []memberrpc.Unreachable) {
 	return missing
 }
 
-// timeParameter reads a time in milliseconds since the Unix epoch.
+// timeParameter parses a request parameter as milliseconds since the Unix epoch. It returns
+// fallback if the parameter is empty.
 func timeParameter(r *http.Request, name string, absent int64) (int64, error) {
 	text := r.FormValue(name)
 	if text == "" {

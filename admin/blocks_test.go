@@ -8,11 +8,12 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestWhoWasGivenUpIsMissed: what a forgotten ingester alone had is lost, and nobody can say what that was.
+// TestIngesterForgottenWithDataLossIsMissing checks that the inventory reports such an ingester,
+// because the extent of the loss is unknown.
 func TestWhoWasGivenUpIsMissed(t *testing.T) {
 	missing := givenUp([]ring.Entry{
 		ring.MemberEntry(ring.Member{ID: "a-0"}),
-		ring.ForgetEntry(ring.Tombstone{ID: "b-0"}), // the bucket has everything
+		ring.ForgetEntry(ring.Tombstone{ID: "b-0"}), // All its samples are in the bucket.
 		ring.ForgetEntry(ring.Tombstone{ID: "c-0", Zone: "c", LossAccepted: true}),
 	})
 	require.Len(t, missing, 1)

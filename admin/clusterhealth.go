@@ -19,11 +19,11 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// ClusterHealth is the answer of /api/v1/cluster.
+// ClusterHealth is the response of GET /api/v1/cluster.
 type ClusterHealth struct {
 	ring.Health
 
-	// Self is the member that answers; "" when there is no cluster.
+	// Self is the ID of the instance that served the request, or "" on a single node.
 	Self              string                  `json:"self"`
 	ReplicationFactor int                     `json:"replication_factor"`
 	Quorum            int                     `json:"quorum"`
@@ -31,7 +31,7 @@ type ClusterHealth struct {
 	Missing           []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
-// ClusterMember is a process as the ring knows it, and what it says about itself.
+// ClusterMember combines the ring entry of an instance with the health that the instance reports.
 type ClusterMember struct {
 	Member      string      `json:"member"`
 	Zone        string      `json:"zone"`
@@ -44,27 +44,34 @@ type ClusterMember struct {
 	// since the Unix epoch.
 	Alive     bool  `json:"alive"`
 	LastHeard int64 `json:"last_heard"`
-	// Share is the part of all series of which an ingester has a copy, from 0 to 1.
+	// Share is the fraction of all series of which the ingester holds a replica, from 0 to 1.
 	Share float64 `json:"share"`
-	// ShippedUpTo: what an ingester has accepted with older timestamps is in the bucket. 0 is nothing so far.
+	// ShippedUpTo is a time in milliseconds since the Unix epoch. The ingester has uploaded all its
+	// samples with older timestamps. It is 0 if the ingester has not reported a time yet.
 	ShippedUpTo int64 `json:"shipped_up_to,omitempty"`
-	// Kept says why a silent ingester is not forgotten by itself: what may be lost with it.
+	// Kept lists the reasons why an unreachable ingester is not removed from the ring
+	// automatically. Each reason describes data that the removal could lose.
 	Kept []string `json:"kept,omitempty"`
-	// Silent is why it did not answer; then Health is nil.
+	// Silent is the reason why the member did not respond. If it is set, Health is nil.
 	Silent string         `json:"silent,omitempty"`
 	Health *ProcessHealth `json:"health,omitempty"`
 }
 
-// away reports that the member neither answers nor says by gossip that it is starting.
+// unreachable reports whether the member did not respond. A member that is JOINING and sends
+// heartbeats does not count, because it does not listen yet.
 func (m *ClusterMember) away() bool { return m.Health == nil && (m.State != ring.Joining || !m.Alive) }
 
-// ServeCluster says how all members are, and in a sentence whether another zone may fail. Who is silent holds it up for seconds the
-// first time, and then no longer.
+// ServeCluster serves GET /api/v1/cluster. It reports the health of every member, and summarizes
+// whether the cluster can tolerate the loss of another zone.
+//
+// An unreachable member delays the first request by a few seconds. Later calls to that member fail
+// immediately.
 func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 	page, members, answers := a.askHealth(r.Context())
 	if a.learnMembers(r.Context(), answers) {
 		page, members, _ = a.askHealth(r.Context())
 	}
+
 	if members == nil {
 		page.Health = aloneHealth(page.Members[0])
 	} else {
@@ -74,13 +81,14 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 			page.Sentence += " Or " + page.Self + " is cut off: it reaches no other process."
 		}
 	}
+
 	page.addFailingChecks()
 	page.addFiringAlerts(a.proc.FiringAlerts())
 	errkind.WriteJSON(w, http.StatusOK, page)
 }
 
-// askHealth asks all members how they are. The ring is as it was when they were asked, nil without a cluster; what follows from it is
-// not in the page yet.
+// collectHealth requests the health of all members. It also returns the ring snapshot from before
+// the requests, or nil on a single node. The caller must still compute cluster.Health.
 func (a *API) askHealth(ctx context.Context) (page ClusterHealth, members *ring.Ring, answers []memberrpc.Response[ProcessHealth]) {
 	page = ClusterHealth{ReplicationFactor: 1, Quorum: 1}
 	if a.proc.Gossip == nil {
@@ -91,6 +99,7 @@ func (a *API) askHealth(ctx context.Context) (page ClusterHealth, members *ring.
 		page.Self, page.ReplicationFactor, page.Quorum = known.Self, known.ReplicationFactor, known.Quorum
 		page.Members = membersOf(known.Members, memberrpc.Recipients(a.proc.Gossip.Ring()))
 	}
+
 	now := strconv.FormatInt(time.Now().UnixMilli(), 10)
 	answers, page.Missing = memberrpc.CallAll(ctx, a.proc.Members, healthMethod, url.Values{askedAt: {now}})
 	for i := range page.Members {
@@ -105,24 +114,26 @@ func (a *API) askHealth(ctx context.Context) (page ClusterHealth, members *ring.
 	return page, members, answers
 }
 
-// learnMembers exchanges members with ingesters that know others than this process does, which gossip may not reach: then it has not
-// heard of a disk that was lost either. It reports whether there was news.
+// syncRing exchanges the ring with each ingester whose ring digest differs from the local digest,
+// and reports whether the local ring changed. Without the exchange, an instance that gossip does
+// not reach could report a healthy cluster although an ingester has lost its disk.
 func (a *API) learnMembers(ctx context.Context, answers []memberrpc.Response[ProcessHealth]) bool {
 	if a.proc.Gossip == nil {
 		return false
 	}
+
 	before := a.proc.Gossip.Digest()
 	for _, s := range answers {
 		m, _ := a.proc.Gossip.Ring().Get(s.Member)
-		theirs := cmp.Or(s.Value.RingDigest, digestText(a.proc.Gossip)) // an older version does not say
+		theirs := cmp.Or(s.Value.RingDigest, digestText(a.proc.Gossip)) // Older versions send no digest.
 		if m.Has(ring.RoleIngester) && m.ID != a.proc.Members.Self() && theirs != digestText(a.proc.Gossip) {
-			_ = a.proc.Peers.Exchange(ctx, m) // who is away by now is asked again, when others have news
+			_ = a.proc.Peers.Exchange(ctx, m) // After a failure, the next request retries the exchange.
 		}
 	}
 	return a.proc.Gossip.Digest() != before
 }
 
-// onlyMember is this process without a cluster.
+// singleNodeMember describes this process if it runs as a single node.
 func (a *API) onlyMember() ClusterMember {
 	m := ClusterMember{State: ring.Active, Version: a.proc.Version, Share: 1, Alive: true, LastHeard: time.Now().UnixMilli()}
 	m.HTTPAddress = a.proc.HTTPAddress()
@@ -130,7 +141,7 @@ func (a *API) onlyMember() ClusterMember {
 	return m
 }
 
-// aloneHealth is what ring.Health is for a process without a cluster.
+// singleNodeHealth returns the health summary of a single node, which has no ring to compute it.
 func aloneHealth(m ClusterMember) ring.Health {
 	if m.Health == nil {
 		return ring.Health{Level: ring.LevelBad, Sentence: "This process does not say how it is: " + m.Silent + ".", Reasons: []string{m.Silent}}
@@ -141,7 +152,7 @@ func aloneHealth(m ClusterMember) ring.Health {
 	return ring.Health{Level: ring.LevelOK, Sentence: "One process. While it restarts, senders wait and send again.", Reasons: []string{}}
 }
 
-// membersOf describes those members that are asked.
+// describeMembers converts the ring members that are among recipients to their API representation.
 func membersOf(known []gossip.RingMember, asked []ring.Member) (members []ClusterMember) {
 	for _, m := range known {
 		if slices.ContainsFunc(asked, func(a ring.Member) bool { return a.ID == m.ID }) {
@@ -154,7 +165,9 @@ func membersOf(known []gossip.RingMember, asked []ring.Member) (members []Cluste
 	return members
 }
 
-// conditionOf tells the ring who has answered. One that starts does not, and says so by gossip.
+// conditionOf returns a function that classifies a ring member by its health response, as input for
+// ring.Ring.Health. A member that is starting does not respond yet and is recognized by its ring
+// state.
 func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 	return func(m ring.Member) ring.Condition {
 		i := slices.IndexFunc(members, func(c ClusterMember) bool { return c.Member == m.ID })
@@ -174,14 +187,15 @@ func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 // addFailingChecks lists every check that is not OK as a reason, and raises the level to match.
 func (c *ClusterHealth) addFailingChecks() {
 	var faults, names []string
-	members := map[string][]string{} // by fault
+	members := map[string][]string{} // member IDs by fault
 	writesFail := false
 	for _, m := range c.Members {
 		if m.Health == nil {
 			continue
 		}
 		for _, check := range m.Health.Checks {
-			// The ring's sentence already covers members that are starting or did not respond.
+			// The summary from the ring already covers members that are starting or did not
+			// respond.
 			covered := len(c.Missing) > 0 && (check.Name == CheckPeers || check.Name == CheckZones)
 			if check.State == health.OK || check.State == health.Pending || covered {
 				continue
@@ -214,8 +228,8 @@ func (c *ClusterHealth) addFailingChecks() {
 	}
 }
 
-// addFiringAlerts keeps the page from reporting OK while a built-in alert fires. Some alerts are about
-// stored data or queries, and have no health check.
+// addFiringAlerts adds the firing self-monitoring alerts as a reason and raises the level to at
+// least a warning. Some alerts concern stored data or queries and have no health check.
 func (c *ClusterHealth) addFiringAlerts(names []string) {
 	if len(names) == 0 {
 		return

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// TestManyPagesAreOneCheck: who gives up does not spoil the answer of the others.
+// TestCheckCacheSharesOneRun also checks that a canceled caller does not cancel the shared run.
 func TestManyPagesAreOneCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var last lastChecks
@@ -38,7 +38,8 @@ func TestManyPagesAreOneCheck(t *testing.T) {
 	})
 }
 
-// TestWhomOthersDoNotReach is a reason to wait, though all answer here: a write that one of them takes may find no quorum.
+// TestPeerWarningRaisesTheLevel covers a member that responds to this instance but is unreachable
+// from another member. A write through that other member may fail to reach a quorum.
 func TestWhomOthersDoNotReach(t *testing.T) {
 	peers := []health.Result{{Name: "peers", State: health.Warning, Error: "c cannot be reached"}}
 	page := ClusterHealth{Health: ring.Health{Level: ring.LevelOK}, Members: []ClusterMember{

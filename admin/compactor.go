@@ -9,14 +9,15 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// The questions about a tenant that its compactor answers.
+// Methods that forward an HTTP request to the compactor that owns a tenant.
 const (
 	compactorStatusMethod memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
 	compactorRunMethod    memberrpc.Method[memberrpc.HTTPResponse] = "compactor run"
 )
 
-// askOwner has requests about a tenant answered by the compactor that owns it, so that clients may ask any of them: the question is
-// what its page answers.
+// forwardToOwner returns a handler that forwards a request to the compactor that owns the tenant in
+// the "tenant" parameter. Clients can therefore send the request to any compactor. The handler
+// local serves the request if this instance is the owner or if there is no owner.
 func (a *API) askOwner(q memberrpc.Method[memberrpc.HTTPResponse], page http.HandlerFunc) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id := r.FormValue("tenant")
@@ -29,6 +30,7 @@ func (a *API) askOwner(q memberrpc.Method[memberrpc.HTTPResponse], page http.Han
 			page(w, r)
 			return
 		}
+
 		answer, err := memberrpc.Call(r.Context(), a.proc.Members, owner, q, r.Form)
 		if err != nil {
 			errkind.WriteError(w, errkind.New(errkind.Unavailable, "tenant %s is looked after by %s, which does not answer: %w", id, owner.ID, err))

@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// Names of the checks that other code selects.
+// Names of the health checks that the cluster health summary treats specially.
 const (
 	CheckIngester       = "ingester"
 	CheckDiskSpace      = "disk space"
@@ -26,29 +26,32 @@ const (
 	CheckZones          = "zones"
 )
 
-// healthMethod is the question how a process is: its answer is a ProcessHealth.
+// healthMethod requests the health of an instance.
 const healthMethod memberrpc.Method[ProcessHealth] = "health"
 
-// ProcessHealth is what a process says about itself. Times are milliseconds since the Unix epoch, sizes are bytes.
+// ProcessHealth is the health that one instance reports about itself.
 type ProcessHealth struct {
 	Checks []health.Result `json:"checks"`
-	// Started is when the process began.
+	// Started is the start time of the process, in milliseconds since the Unix epoch.
 	Started int64 `json:"started"`
-	// ClockAhead is how far its clock is ahead of that of who asked, in milliseconds, with the time that the question took.
+	// ClockAhead is how far the instance's clock is ahead of the caller's clock, in milliseconds.
+	// It includes the latency of the request.
 	ClockAhead int64 `json:"clock_ahead_ms"`
-	// DiskFree and DiskSize are of the volume that has its data directory; 0 when the system does not say.
+	// DiskFree and DiskSize describe the volume of the data directory, in bytes. They are 0 if
+	// unknown.
 	DiskFree int64 `json:"disk_free_bytes"`
 	DiskSize int64 `json:"disk_size_bytes"`
-	// RefusesWrites says why an ingester takes no samples; "" when it does.
+	// RefusesWrites is the reason why the ingester rejects writes, or "" if it accepts them.
 	RefusesWrites string `json:"refuses_writes,omitempty"`
-	// RingDigest is that of the ring as it sees it, in hexadecimal.
+	// RingDigest is the digest of the instance's view of the ring, in hexadecimal.
 	RingDigest string `json:"ring_digest,omitempty"`
 }
 
-// askedAt is the parameter that has the time of who asks.
+// callerTimeParam is the parameter of healthMethod that carries the caller's current time, in
+// milliseconds since the Unix epoch.
 const askedAt = "now"
 
-// reportHealth handles the healthMethod request.
+// reportHealth returns the health of this instance. It is the handler of healthMethod.
 func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealth, error) {
 	h := ProcessHealth{Started: a.proc.StartTime.UnixMilli()}
 	if theirs, err := strconv.ParseInt(params.Get(askedAt), 10, 64); err == nil {
@@ -86,22 +89,26 @@ func (h *ProcessHealth) failure(names ...string) string {
 	return ""
 }
 
-// checksAge is for how long checks are shown again, and failureAge when one has failed: each open page has all members asked, and a
-// check may ask the bucket.
+// healthyTTL and failingTTL are how long the results of the health checks are cached if all checks
+// pass and if one fails. The cache is needed because every open Cluster page polls all members, and
+// a check may access the bucket.
 const checksAge, failureAge = 5 * time.Second, time.Second
 
-// lastChecks are the results of the last run of all checks.
+// checkCache caches the results of the last run of all health checks.
 type lastChecks struct {
-	mu      sync.Mutex // held while they run: who asks meanwhile gets the same
+	mu      sync.Mutex // held while the checks run, so that concurrent callers share one run
 	until   time.Time
 	results []health.Result
 }
 
+// get returns the cached results. If they have expired, it calls run first.
 func (l *lastChecks) get(ctx context.Context, run func(context.Context) []health.Result) []health.Result {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Now().After(l.until) {
-		l.results = run(context.WithoutCancel(ctx)) // not of a question: each check has a timeout of its own
+		// The results are shared, so one caller must not cancel the run. Each check has its own
+		// timeout.
+		l.results = run(context.WithoutCancel(ctx))
 		age := checksAge
 		if slices.ContainsFunc(l.results, func(c health.Result) bool { return !c.Healthy() }) {
 			age = failureAge
@@ -113,8 +120,9 @@ func (l *lastChecks) get(ctx context.Context, run func(context.Context) []health
 
 func digestText(n *gossip.Node) string { return strconv.FormatUint(n.Digest(), 16) }
 
-// ServeHealth runs all checks. It must not be used as a probe: a restart cures neither a full disk nor
-// a bucket outage, and a shared fault would take all processes out of a load balancer.
+// ServeHealth serves GET /healthz, which runs all health checks of this instance. The endpoint must
+// not be used as a Kubernetes probe. A restart fixes neither a full disk nor a bucket outage, and a
+// shared fault would remove all instances from the load balancer.
 func (a *API) ServeHealth(w http.ResponseWriter, r *http.Request) {
 	response := struct {
 		Status string          `json:"status"` // ok, warning or degraded

@@ -13,11 +13,12 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// What queriers, and rulers, are asked about their queries. The parameter id narrows the answer to queries with this ID.
+// Methods that list and stop the queries of queriers and rulers. For running queries, the parameter
+// "id" selects the queries with that ID. stopQueriesMethod returns the number of stopped queries.
 const (
 	runningQueriesMethod memberrpc.Method[[]activity.Running] = "running-queries"
-	topQueriesMethod     memberrpc.Method[[]activity.Heavy]   = "heavy-queries" // []activity.Heavy
-	stopQueriesMethod    memberrpc.Method[int]                = "stop-queries"  // how many were stopped
+	topQueriesMethod     memberrpc.Method[[]activity.Heavy]   = "heavy-queries"
+	stopQueriesMethod    memberrpc.Method[int]                = "stop-queries"
 )
 
 // registerQueryHandlers serves the requests of other members about the queries of this instance.
@@ -34,12 +35,14 @@ func (a *API) registerQueryHandlers() {
 	})
 }
 
-// runningAnswer is the answer to GET /api/v1/queries.
+// runningQueriesResponse is the response of GET /api/v1/queries.
 type runningAnswer struct {
 	Queries []activity.Running      `json:"queries"`
 	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
+// RunningQueries is the ScopedHandler of GET /api/v1/queries. It lists the queries that are running
+// on all queriers and rulers.
 func (a *API) RunningQueries(ctx context.Context, r *http.Request, only string) (any, error) {
 	params := url.Values{"tenant": {only}, "id": {r.FormValue("id")}}
 	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, runningQueriesMethod, params, ring.RoleQuerier, ring.RoleRuler)
@@ -53,15 +56,17 @@ func (a *API) RunningQueries(ctx context.Context, r *http.Request, only string) 
 	return runningAnswer{activity.Merge(lists...), missing}, nil
 }
 
-// heavyAnswer is the answer to GET /api/v1/queries/heavy.
+// topQueriesResponse is the response of GET /api/v1/queries/heavy.
 type heavyAnswer struct {
 	Queries []activity.Heavy        `json:"queries"`
 	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
-// defaultHeavy is how many heavy queries one answer lists.
+// defaultTopQueries is the default of the "limit" parameter of GET /api/v1/queries/heavy.
 const defaultHeavy = 50
 
+// TopQueries is the ScopedHandler of GET /api/v1/queries/heavy. It lists the most expensive recent
+// queries of all queriers and rulers.
 func (a *API) TopQueries(ctx context.Context, r *http.Request, only string) (any, error) {
 	limit := defaultHeavy
 	if text := r.FormValue("limit"); text != "" {
@@ -70,6 +75,7 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, only string) (any
 			return nil, errkind.New(errkind.Invalid, "parameter limit is %q; use a number from 1 on", text)
 		}
 	}
+
 	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, topQueriesMethod, url.Values{"tenant": {only}}, ring.RoleQuerier, ring.RoleRuler)
 	lists := make([][]activity.Heavy, len(answers))
 	for i, said := range answers {
@@ -79,7 +85,8 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, only string) (any
 	return heavyAnswer{all, missing}, err
 }
 
-// StopQuery stops a query wherever it runs.
+// StopQuery is the ScopedHandler of DELETE /api/v1/queries/{id}. It cancels the query on whichever
+// querier or ruler runs it.
 func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any, error) {
 	id := r.PathValue("id")
 	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, stopQueriesMethod, url.Values{"tenant": {only}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
@@ -87,6 +94,7 @@ func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any,
 	for _, said := range answers {
 		stopped += said.Value
 	}
+
 	switch {
 	case stopped > 0:
 		a.proc.QueryLog.Info("query stopped by request", "id", id, "queries", stopped)
@@ -95,6 +103,7 @@ func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any,
 		return nil, errkind.New(errkind.Unavailable, "query %q runs on none of the queriers that answer; %s does not: %s", id,
 			missing[0].Member, missing[0].Reason)
 	}
+
 	whose := ""
 	if only != "" {
 		whose = fmt.Sprintf(" of tenant %s", only)

@@ -21,7 +21,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// tenantUsageMethod asks a process for its usage.Report. The parameter since says how long ago the series were that it compares with.
+// tenantUsageMethod requests the usage report of an instance. The parameter "since" is the duration
+// over which the growth of active series is measured.
 const tenantUsageMethod memberrpc.Method[usage.Report] = "tenant-use"
 
 func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Report, error) {
@@ -29,6 +30,7 @@ func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Repor
 	if err != nil {
 		return usage.Report{}, err
 	}
+
 	var report usage.Report
 	if a.proc.Ingester != nil {
 		since, written := a.proc.Ingester.Use(ago)
@@ -43,6 +45,7 @@ func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Repor
 	if a.proc.Queries != nil {
 		report.Queries = a.proc.Queries.Tenants(params.Get("tenant"))
 	}
+
 	if only := params.Get("tenant"); only != "" {
 		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUse) bool { return u.Tenant != only })
 		report.Refused = slices.DeleteFunc(report.Refused, func(r distributor.TenantRefusals) bool { return r.Tenant != only })
@@ -51,7 +54,7 @@ func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Repor
 	return report, nil
 }
 
-// sinceOf reads the parameter since, an hour without one.
+// sinceParameter parses the "since" parameter. The default is one hour.
 func sinceOf(params url.Values) (time.Duration, error) {
 	ago, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))
 	if err != nil || ago <= 0 || ago > 24*time.Hour {
@@ -60,22 +63,27 @@ func sinceOf(params url.Values) (time.Duration, error) {
 	return ago, nil
 }
 
-// TenantList is the answer to GET /api/v1/tenants.
+// TenantList is the response of GET /api/v1/tenants.
 type TenantList struct {
-	// Total is over all tenants, Found counts those that match, Tenants are the first of them.
+	// Total sums up all tenants. Found is the number of tenants that match the "find" parameter,
+	// and Tenants holds the first of them, up to the limit.
 	Total   usage.Totals    `json:"total"`
 	Found   int             `json:"found"`
 	Tenants []*usage.Tenant `json:"tenants"`
-	// Since is when the series were counted that growth is told from, in milliseconds since the Unix epoch.
+	// Since is the time of the earlier series count from which growth is computed, in milliseconds
+	// since the Unix epoch.
 	Since int64 `json:"since"`
-	// Missing are processes that did not answer: what only they know is left out.
+	// Missing lists the instances that did not respond. The usage that only they know is not
+	// included.
 	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
-// defaultTenants and maxTenants are how many tenants one answer lists, and may list.
+// defaultTenants and maxTenants are the default and the maximum of the "limit" parameter of GET
+// /api/v1/tenants.
 const defaultTenants, maxTenants = 100, 10_000
 
-// Tenants says what all tenants use, or the one that is named.
+// Tenants is the ScopedHandler of GET /api/v1/tenants. It returns the cluster-wide usage of one
+// tenant, or of all tenants if tenantID is empty.
 func (a *API) Tenants(ctx context.Context, r *http.Request, only string) (any, error) {
 	order := cmp.Or(r.FormValue("sort"), "series")
 	limit, err := strconv.Atoi(cmp.Or(r.FormValue("limit"), strconv.Itoa(defaultTenants)))
@@ -93,6 +101,7 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, only string) (any, e
 	if err != nil {
 		return nil, err
 	}
+
 	params := url.Values{"since": r.Form["since"], "tenant": {only}}
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
 	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
@@ -100,6 +109,7 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, only string) (any, e
 	for _, said := range answers {
 		reports[said.Member] = said.Value
 	}
+
 	var members *ring.Ring
 	if a.proc.Gossip != nil {
 		members = a.proc.Gossip.Ring()

@@ -7,8 +7,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// userLimits are a tenant's limits by the names that Mimir's API has for them, and by those of our settings where it has none. Numbers
-// are 0 where there is no limit.
+// userLimits is the response of GET /api/v1/user_limits. The JSON keys are those of Mimir's API.
+// Limits that Mimir does not return use the names of Duramen's settings. A value of 0 means
+// unlimited.
 type userLimits struct {
 	RetentionSeconds int64   `json:"compactor_blocks_retention_period_seconds"`
 	IngestionRate    float64 `json:"ingestion_rate"`
@@ -34,7 +35,7 @@ type userLimits struct {
 	RuleQueryOffsetSeconds  int64 `json:"rule_query_offset_seconds"`
 }
 
-// ServeUserLimits tells the tenant in the request's context its limits.
+// ServeUserLimits serves GET /api/v1/user_limits. It returns the limits of the request's tenant.
 func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 	id, err := tenant.FromContext(r.Context())
 	if err != nil {

@@ -9,12 +9,13 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// StatsSource knows how much a tenant writes: the ingester, or all of a cluster.
+// StatsSource returns the ingestion statistics of a tenant. It is the local ingester on a single
+// node, and the fan-out to all ingesters in a cluster.
 type StatsSource interface {
 	UserStats(ctx context.Context, tenantID string) (ingesterapi.UserStats, error)
 }
 
-// userStats is what Cortex and its descendants tell a tenant about itself, with their names.
+// userStats is the response of GET /api/v1/user_stats. The JSON keys are those of Cortex and Mimir.
 type userStats struct {
 	IngestionRate     float64 `json:"ingestionRate"`
 	NumSeries         uint64  `json:"numSeries"`
@@ -22,7 +23,8 @@ type userStats struct {
 	RuleIngestionRate float64 `json:"RuleIngestionRate"`
 }
 
-// UserStatsHandler tells the tenant in the request's context its series in memory and its samples per second.
+// UserStatsHandler returns the handler of GET /api/v1/user_stats. It reports the active series and
+// the ingestion rate of the request's tenant.
 func UserStatsHandler(source StatsSource) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, err := tenant.FromContext(r.Context())

@@ -20,7 +20,7 @@ func (f statsFunc) UserStats(_ context.Context, tenantID string) (ingesterapi.Us
 	return f(tenantID)
 }
 
-// TestUserStats: a tenant sees its own numbers under the names that Cortex' clients know, or why it does not.
+// TestUserStats checks the Cortex-compatible JSON keys and the error response.
 func TestUserStats(t *testing.T) {
 	h := UserStatsHandler(statsFunc(func(id string) (ingesterapi.UserStats, error) {
 		if id == "b" {

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Totals are the sums over all tenants.
+// Totals holds the usage summed over all tenants.
 type Totals struct {
 	Tenants          int     `json:"tenants"`
 	Series           uint64  `json:"series"`
@@ -16,7 +16,7 @@ type Totals struct {
 	SizeBytes        int64   `json:"size_bytes"`
 }
 
-// Sum returns the sums over all.
+// Sum returns the total usage of the tenants.
 func Sum(all []*Tenant) (sum Totals) {
 	sum.Tenants = len(all)
 	for _, t := range all {
@@ -28,7 +28,7 @@ func Sum(all []*Tenant) (sum Totals) {
 	return sum
 }
 
-// orders are what tenants can be sorted by: the names of their fields. The largest come first.
+// orders maps each sort order to the value that it compares. Larger values sort first.
 var orders = map[string]func(t *Tenant) float64{
 	"series": func(t *Tenant) float64 { return float64(t.Series) },
 	"series_used": func(t *Tenant) float64 {
@@ -40,13 +40,14 @@ var orders = map[string]func(t *Tenant) float64{
 	"query_cpu_seconds":  func(t *Tenant) float64 { return t.QueryCPUSeconds },
 	"size_bytes":         func(t *Tenant) float64 { return float64(t.SizeBytes) },
 	"last_write":         func(t *Tenant) float64 { return float64(t.LastWrite) },
-	"tenant":             func(*Tenant) float64 { return 0 }, // by name
+	"tenant":             func(*Tenant) float64 { return 0 }, // Sort breaks ties by tenant ID.
 }
 
-// Orders names what tenants can be sorted by.
+// Orders returns the names of the sort orders that Sort accepts.
 func Orders() []string { return slices.Sorted(maps.Keys(orders)) }
 
-// Sort sorts tenants by one of Orders, and equal ones by name; with a minus before it the other way round.
+// Sort sorts tenants in descending order of the named value, and breaks ties by tenant ID. order
+// must be one of Orders. A leading "-" reverses the result.
 func Sort(all []*Tenant, order string) {
 	order, reversed := strings.CutPrefix(order, "-")
 	of := orders[order]
@@ -56,7 +57,7 @@ func Sort(all []*Tenant, order string) {
 	}
 }
 
-// Find returns the tenants whose name contains text, whatever its case.
+// Find returns the tenants whose ID contains text, ignoring case.
 func Find(all []*Tenant, text string) []*Tenant {
 	text = strings.ToLower(text)
 	return slices.DeleteFunc(slices.Clone(all), func(t *Tenant) bool { return !strings.Contains(strings.ToLower(t.Tenant), text) })

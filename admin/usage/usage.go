@@ -1,5 +1,7 @@
-// Package usage owns what tenants use of the service, over all its processes: it adds up what each of them says so that a series counts
-// once, however many replicas it has. It asks nobody; package admin does. Read ring.Zone next for when a zone has answered in full.
+// Package usage computes the cluster-wide resource usage of each tenant. Aggregate merges the
+// reports of all instances and counts each series once, regardless of its number of replicas. Sort,
+// Find and Sum prepare the result for display. The package does no I/O; package admin collects the
+// reports.
 package usage
 
 import (
@@ -14,50 +16,60 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Report is what one process says, by the roles that it has.
+// Report is the per-tenant usage that one instance reports. Each role of the instance fills in its
+// own fields.
 type Report struct {
-	// Since is when Written.SeriesBefore were counted, in milliseconds since the Unix epoch.
+	// Since is the time at which the SeriesBefore values in Written were counted, in milliseconds
+	// since the Unix epoch.
 	Since   int64                        `json:"since,omitempty"`
 	Written []ingester.TenantUse         `json:"written,omitempty"`
 	Refused []distributor.TenantRefusals `json:"refused,omitempty"`
 	Stored  []compactor.TenantSize       `json:"stored,omitempty"`
-	// Queries are those of the last hour, by tenant.
+	// Queries holds the query statistics of the last hour, by tenant ID.
 	Queries map[string]activity.TenantUse `json:"queries,omitempty"`
 }
 
-// Tenant is what one tenant uses. Limits are 0 where there is none.
+// Tenant is the cluster-wide usage of one tenant. A limit of 0 means unlimited.
 type Tenant struct {
 	Tenant string `json:"tenant"`
-	// Series are in memory now; SeriesBefore were at the time that was compared with.
+	// Series is the current number of active series. SeriesBefore is the number at the start of the
+	// compared period.
 	Series       uint64 `json:"series"`
 	SeriesBefore uint64 `json:"series_before"`
 	MaxSeries    int    `json:"max_series"`
-	// Growth is by which part of SeriesBefore, or of 100 where these were fewer, the series have become more: 1 when they doubled.
+	// Growth is the increase of active series relative to SeriesBefore, so 1 means that they
+	// doubled. The divisor is at least 100.
 	Growth float64 `json:"growth"`
-	// SamplesPerSecond is over the last whole minute.
+	// SamplesPerSecond is the ingestion rate during the last full minute.
 	SamplesPerSecond float64 `json:"samples_per_second"`
 	IngestionRate    float64 `json:"ingestion_rate"`
-	// RefusedPerMinute are samples refused for good, LimitedPerMinute are requests answered with 429.
+	// RefusedPerMinute counts discarded samples. LimitedPerMinute counts requests that were
+	// rejected with status 429.
 	RefusedPerMinute int                         `json:"refused_per_minute"`
 	LimitedPerMinute int                         `json:"limited_per_minute"`
 	Refusals         []distributor.RefusedReason `json:"refusals,omitempty"`
-	// Blocks and SizeBytes are in the bucket.
+	// Blocks and SizeBytes describe the tenant's data in the bucket.
 	Blocks    int   `json:"blocks"`
 	SizeBytes int64 `json:"size_bytes"`
-	// Queries and QueryCPUSeconds are of the last hour.
+	// Queries and QueryCPUSeconds cover the last hour.
 	Queries         int64   `json:"queries"`
 	QueryCPUSeconds float64 `json:"query_cpu_seconds"`
-	// LastWrite is in milliseconds since the Unix epoch, 0 when the ingesters have started since.
+	// LastWrite is the time of the last write, in milliseconds since the Unix epoch. It is 0 if the
+	// tenant has not written since the ingesters started.
 	LastWrite int64 `json:"last_write"`
 
-	version uint64 // of the manifest
+	version uint64 // manifest version from which Blocks and SizeBytes were taken
 }
 
-// steady is the number of series below which a tenant's growth is told as if it had had so many: from 1 to 10 is no news.
+// minGrowthBase is the smallest number of series that growth is measured against. It keeps a tenant
+// that grows from 1 to 10 series from ranking first.
 const steady = 100
 
-// Add adds up what processes say, by their instance ID. r is nil without a cluster. The tenants that are named are there in any case.
-// since is what SeriesBefore is about, in milliseconds since the Unix epoch.
+// Aggregate merges the usage reports of all instances, keyed by instance ID, into one entry per
+// tenant. r is nil on a single node. The result includes the tenants in named even if no report
+// mentions them.
+//
+// since is the time to which SeriesBefore refers, in milliseconds since the Unix epoch.
 func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string) (_ []*Tenant, since int64) {
 	byID, all := map[string]*Tenant{}, []*Tenant{}
 	of := func(id string) *Tenant {
@@ -71,16 +83,19 @@ func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named .
 	for _, id := range named {
 		of(id)
 	}
+
 	for _, report := range reports {
 		for _, refused := range report.Refused {
 			of(refused.Tenant).addRefusals(refused)
 		}
 		for _, s := range report.Stored {
-			if t := of(s.Tenant); s.Version >= t.version { // compactors may disagree for a moment on whose the tenant is
+			// While ownership moves, two compactors may report the tenant.
+			if t := of(s.Tenant); s.Version >= t.version {
 				t.version, t.Blocks, t.SizeBytes = s.Version, s.Blocks, s.Bytes
 			}
 		}
 	}
+
 	series, before := map[*Tenant]float64{}, map[*Tenant]float64{}
 	now, then := countZones(r, reports)
 	now.each(func(u ingester.TenantUse, share float64) {
@@ -90,14 +105,16 @@ func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named .
 		t.LastWrite = max(t.LastWrite, u.LastWrite)
 	})
 	then.each(func(u ingester.TenantUse, share float64) { before[of(u.Tenant)] += float64(u.SeriesBefore) * share })
+
 	for _, report := range reports {
 		for id, use := range report.Queries {
-			if t := byID[id]; t != nil { // a name that only queries have is no tenant
+			if t := byID[id]; t != nil { // A query alone does not create a tenant.
 				t.Queries += use.Times
 				t.QueryCPUSeconds += use.CPUSeconds
 			}
 		}
 	}
+
 	for _, t := range all {
 		t.Series, t.SeriesBefore = uint64(series[t]+0.5), uint64(before[t]+0.5)
 		t.Growth = (float64(t.Series) - float64(t.SeriesBefore)) / max(steady, float64(t.SeriesBefore))
@@ -107,6 +124,8 @@ func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named .
 	return all, slices.Concat(then.zones...).since()
 }
 
+// addRejections merges one distributor's rejection counts into t. For each reason it keeps the most
+// recent example.
 func (t *Tenant) addRefusals(refused distributor.TenantRefusals) {
 	t.LimitedPerMinute += refused.LimitedPerMinute
 	for _, r := range refused.Reasons {
@@ -122,6 +141,7 @@ func (t *Tenant) addRefusals(refused distributor.TenantRefusals) {
 			known.Last, known.Example = r.Last, r.Example
 		}
 	}
+
 	slices.SortFunc(t.Refusals, func(a, b distributor.RefusedReason) int {
 		return cmp.Or(cmp.Compare(b.PerMinute, a.PerMinute), cmp.Compare(b.Last, a.Last), cmp.Compare(a.Reason, b.Reason))
 	})

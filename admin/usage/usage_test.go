@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// ringOf has so many zones of so many ingesters each, named zone-number.
+// ringOf returns a ring with the given number of zones and each ingesters per zone. Instance IDs
+// have the form "zone-ordinal".
 func ringOf(zones, each int) *ring.Ring {
 	now, table := time.UnixMilli(1_000_000), ring.NewTable()
 	for z := range zones {
@@ -29,7 +30,7 @@ func ringOf(zones, each int) *ring.Ring {
 	return ring.New(ring.Config{}, table.Entries(), now)
 }
 
-// TestSeriesCountOnce: however many zones there are, and whichever process is away or has just started.
+// TestSeriesCountOnce aggregates 1 to 5 zones, with and without an unreachable ingester.
 func TestSeriesCountOnce(t *testing.T) {
 	limits := tenant.StaticLimits(tenant.DefaultValues())
 	for zones := 1; zones <= 5; zones++ {
@@ -41,7 +42,7 @@ func TestSeriesCountOnce(t *testing.T) {
 			for z := range zones {
 				for i := range 2 {
 					if id := fmt.Sprintf("%d-%d", z, i); id != away {
-						// 1200 series and their copies, spread evenly
+						// The replicas of 1200 series are spread evenly.
 						n := uint64(1200 * copies / zones / 2)
 						reports[id] = Report{Since: 5, Written: []ingester.TenantUse{{
 							Tenant: "a", Series: 2 * n, SeriesBefore: n, SamplesPerSecond: float64(n), LastWrite: int64(z),
@@ -67,7 +68,8 @@ func TestSeriesCountOnce(t *testing.T) {
 	}
 }
 
-// TestAStartIsNoGrowth: an ingester that has just started has no series to compare with, and the other zones have.
+// TestIngesterRestartIsNotGrowth checks that the earlier series count comes from the zones that did
+// not restart.
 func TestAStartIsNoGrowth(t *testing.T) {
 	hour := time.Hour.Milliseconds()
 	use := func(before uint64) []ingester.TenantUse {
@@ -116,12 +118,12 @@ func TestOrders(t *testing.T) {
 		Sort(all, order)
 		require.Equal(t, want, names(all), order)
 	}
-	Sort(all, "tenant") // the orders above come in any order
+	Sort(all, "tenant") // The map above is iterated in random order.
 	require.Equal(t, "Ab b ", names(Find(all, "B")))
 	require.Equal(t, Totals{Tenants: 4, Series: 19}, Sum(all))
 }
 
-// BenchmarkTenants adds up, sorts and lists 10,000 tenants of three zones.
+// BenchmarkTenants aggregates, filters and sorts 10,000 tenants in three zones.
 func BenchmarkTenants(b *testing.B) {
 	reports, limits := map[string]Report{}, tenant.StaticLimits(tenant.DefaultValues())
 	for z := range 3 {

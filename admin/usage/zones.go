@@ -7,10 +7,11 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// zone has the reports of its ingesters.
+// zone holds the reports of the ingesters of one zone.
 type zone []Report
 
-// since is from when on all of them know how many series there were.
+// since returns the earliest time for which all ingesters of the zone have a series count, in
+// milliseconds since the Unix epoch.
 func (z zone) since() (latest int64) {
 	for _, report := range z {
 		latest = max(latest, report.Since)
@@ -18,7 +19,8 @@ func (z zone) since() (latest int64) {
 	return latest
 }
 
-// counted are zones that are added up. Each series is in so many of them that share makes it one.
+// weightedZones is a set of zones whose usage is summed. Multiplying the sum by weight counts each
+// replicated series once.
 type counted struct {
 	zones []zone
 	share float64
@@ -32,8 +34,11 @@ func (c counted) each(fn func(u ingester.TenantUse, share float64)) {
 	}
 }
 
-// countZones returns the zones whose ingesters have all answered, or all that have answered when there is none such. then are those
-// of them that know longest how many series there were: an ingester that has just started knows of none.
+// selectZones chooses the zones whose reports are summed.
+//
+// current holds the zones in which every ingester responded. If there is no such zone, it holds all
+// zones with a response. earlier is the subset with the longest history of series counts. That
+// excludes zones with a recently started ingester, whose missing history would look like growth.
 func countZones(r *ring.Ring, reports map[string]Report) (now, then counted) {
 	if r == nil {
 		for _, report := range reports {
@@ -41,8 +46,9 @@ func countZones(r *ring.Ring, reports map[string]Report) (now, then counted) {
 		}
 		return now, now
 	}
+
 	var whole, some []zone
-	all := 0 // zones that hold something
+	all := 0 // number of zones that have ingesters
 	for _, z := range r.ReadZones() {
 		var answered zone
 		for _, m := range z.Members {
@@ -63,6 +69,7 @@ func countZones(r *ring.Ring, reports map[string]Report) (now, then counted) {
 	if len(whole) > 0 {
 		some = whole
 	}
+
 	of := func(chosen []zone) counted {
 		return counted{chosen, r.ReplicaWeight(all, len(chosen))}
 	}

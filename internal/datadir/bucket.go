@@ -10,10 +10,10 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// bucketFileName is the file of the data directory that says which bucket it was used with.
+// bucketFileName is the file that records which bucket the data directory was used with.
 const bucketFileName = "bucket.json"
 
-// bucketFile is what it holds.
+// bucketFile is the JSON content of bucket.json.
 type bucketFile struct {
 	ID string `json:"id"`
 }

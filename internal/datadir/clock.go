@@ -13,18 +13,21 @@ import (
 
 const (
 	clockName = "clock.json"
-	// clockInterval is how often the clock is judged at least, and the file written.
+	// clockInterval is how often RecordClock checks the clock and saves its history.
 	clockInterval = time.Minute
 )
 
-// ClockHistory reads the file. Where it is missing or damaged, the newest file or folder of a tenant stands for it.
+// ClockHistory returns the wall clock history that the previous run saved. If the file is missing
+// or corrupt, the newest modification time in the tenant directories serves as the last trusted
+// time.
 func (d *Dir) ClockHistory() (h wallclock.History) {
 	name := filepath.Join(d.path, clockName)
 	if fsutil.ReadJSON(name, &h) == nil {
 		return h
 	}
+
 	h = wallclock.History{}
-	paths, _ := filepath.Glob(filepath.Join(d.path, "*/*/*")) // the pattern is good
+	paths, _ := filepath.Glob(filepath.Join(d.path, "*/*/*")) // Glob fails only for an invalid pattern.
 	for _, path := range paths {
 		if info, err := os.Stat(path); err == nil && info.ModTime().After(h.Trusted.Wall) {
 			h.Trusted.Wall = info.ModTime()

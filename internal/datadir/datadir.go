@@ -1,7 +1,7 @@
-// Package datadir manages the local data directory of a process. It locks the directory against a
-// second process, and stores the small files that must survive a restart: the identity of the
-// instance, the identity of its bucket, and the clock history. Components own their subdirectories.
-// See docs/operations.md for the layout.
+// Package datadir manages the local data directory of a process. Open locks the directory against a
+// second process. Dir stores the small files that must survive a restart: the identity of the
+// instance, the identity of its bucket, and the clock history. Components manage their own
+// subdirectories.
 package datadir
 
 import (
@@ -23,15 +23,17 @@ const (
 	instanceName = "instance.json"
 )
 
-// Dir is the directory of everything on local disk, locked for this process.
+// Dir is the data directory, which holds all local state. This process has exclusive use of it
+// until Close.
 type Dir struct {
 	path     string
 	lock     *os.File
 	instance instance
 }
 
-// Open creates the directory when it is missing and locks it. A second process gets an error that says who holds
-// the lock. The lock ends with the process, however it ends.
+// Open locks the data directory and loads its identity. It creates both if they do not exist. If
+// another process holds the lock, the error includes the PID of that process. The kernel releases
+// the lock when the process exits, even after a crash.
 func Open(path string, log *slog.Logger) (*Dir, error) {
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
@@ -53,8 +55,9 @@ func lockDir(path string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("lock data directory: %w", err)
 	}
+
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		holder, _ := io.ReadAll(io.LimitReader(f, 64)) // for the message only
+		holder, _ := io.ReadAll(io.LimitReader(f, 64)) // The PID is only used in the error message.
 		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
 			return nil, fmt.Errorf("data directory %s is in use by another process (%s, lock file %s): stop it, or set "+
@@ -62,7 +65,8 @@ func lockDir(path string) (*os.File, error) {
 		}
 		return nil, fmt.Errorf("lock data directory %s: %w", path, err)
 	}
-	// What stands in the file is for people; the lock is the kernel's.
+
+	// The PID in the file is only informational. The flock provides the exclusion.
 	err = f.Truncate(0)
 	if err == nil {
 		_, err = f.WriteAt(fmt.Appendf(nil, "pid %d\n", os.Getpid()), 0)
@@ -79,10 +83,10 @@ func (d *Dir) Close() error { return d.lock.Close() }
 // Path returns the path of the directory.
 func (d *Dir) Path() string { return d.path }
 
-// IngesterDir is the folder of the ingester's tenants.
+// IngesterDir returns the directory that contains the ingester's TSDBs, one per tenant.
 func (d *Dir) IngesterDir() string { return filepath.Join(d.path, "ingester") }
 
-// write replaces a small file durably.
+// write durably replaces the named file in the data directory with v, encoded as JSON.
 func (d *Dir) write(name string, v any) error {
 	return fsutil.WriteJSON(filepath.Join(d.path, name), v)
 }

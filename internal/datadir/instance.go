@@ -14,16 +14,20 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// instance identifies the data directory. It is created once with the directory, so that a replaced disk differs from one that
-// returned.
+// instance is the JSON content of instance.json. StorageID is generated once for each data
+// directory, so the ring can distinguish an ingester with a replaced disk from one that only
+// restarted.
 type instance struct {
 	StorageID string `json:"storage_id"`
-	// ZoneOrdinal is where in a cluster an ingester with this directory takes part; nil before it did, and after it left.
+	// ZoneOrdinal is the ring position of the ingester that uses this directory. It is nil before
+	// the ingester first joins and after it has left.
 	ZoneOrdinal *ZoneOrdinal `json:"place,omitempty"`
 }
 
-// openInstance reads the file, or creates it durably. In place of one that is damaged a member of a cluster has its identity in
-// the file of the ring; for a node that is alone a new one is as good, and where it took part it notes anew.
+// openInstance loads instance.json, or creates it durably.
+//
+// If the file is corrupt, a cluster member recovers its storage ID from the ring's state file, and
+// a single node generates a new ID. The zone and ordinal are saved again when the ingester joins.
 func (d *Dir) openInstance(log *slog.Logger) error {
 	name, i := filepath.Join(d.path, instanceName), &d.instance
 	err := fsutil.ReadJSON(name, i)
@@ -38,9 +42,11 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 		return fmt.Errorf("who this node is: %w", err)
 	default:
 		*i = instance{}
-		_ = fsutil.ReadJSON(filepath.Join(d.path, "ring", "member.json"), i) // may be damaged as well, or not there
+		// This file may also be corrupt or missing.
+		_ = fsutil.ReadJSON(filepath.Join(d.path, "ring", "member.json"), i)
 		log.Warn("file with this node's identity was damaged, rewriting it", "file", name, "err", err, "storage", i.StorageID)
 	}
+
 	i.StorageID = cmp.Or(i.StorageID, ulid.Make().String())
 	return d.write(instanceName, i)
 }
@@ -48,12 +54,14 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 // StorageID returns the unique ID that the directory received when it was created.
 func (d *Dir) StorageID() string { return d.instance.StorageID }
 
-// ZoneOrdinal is which series an ingester holds: those of its ordinal, one copy in its zone.
+// ZoneOrdinal is the position of an ingester in the ring. The ordinal determines which series the
+// ingester holds, and the zone determines which replica of them.
 type ZoneOrdinal struct {
 	Zone    string `json:"zone"`
 	Ordinal int    `json:"ordinal"`
 }
 
+// String describes the position for error messages.
 func (p ZoneOrdinal) String() string {
 	if p.Zone == "" {
 		return fmt.Sprintf("ordinal %d without a zone", p.Ordinal)
@@ -61,15 +69,19 @@ func (p ZoneOrdinal) String() string {
 	return fmt.Sprintf("ordinal %d of zone %s", p.Ordinal, p.Zone)
 }
 
-// CheckZoneOrdinal returns an error when the ingester would start in another zone or with another ordinal while its disk holds
-// samples that the bucket may lack. Readers would take the old zone for complete without it, and nobody would look for these
-// samples in the new one. A negative ordinal stands for one that is claimed later.
-// listUnshipped returns the tenants in IngesterDir that have such samples.
+// CheckZoneOrdinal returns an error if the ingester would start in a different zone or with a
+// different ordinal while its disk holds samples that may not be in the bucket. Queriers would
+// consider the old zone complete without this ingester, and would not look for these samples in the
+// new position.
+//
+// A negative ordinal means that the ingester claims its ordinal later. listUnshipped must return
+// the tenants in a directory that have samples which are not uploaded yet.
 func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir string) ([]string, error)) error {
 	was := d.instance.ZoneOrdinal
 	if was == nil || was.Zone == zone && (ordinal < 0 || ordinal == was.Ordinal) {
 		return nil
 	}
+
 	unshipped, err := listUnshipped(d.IngesterDir())
 	if err != nil {
 		return fmt.Errorf("data directory %s: %w", d.path, err)
@@ -77,6 +89,7 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 	if len(unshipped) == 0 {
 		return nil
 	}
+
 	now := "another one of zone " + zone
 	if ordinal >= 0 {
 		now = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
@@ -87,7 +100,8 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 		now)
 }
 
-// SetZoneOrdinal notes where the ingester takes part; nil when everything is in the bucket, and the directory may be used anywhere.
+// SetZoneOrdinal durably records the ring position of the ingester. A nil position means that all
+// samples are in the bucket, so the directory may be reused in any position.
 func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
 	next := d.instance
 	next.ZoneOrdinal = p

@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestAnInstanceWhoseFileIsEmpty, by a power cut, is the one that its cluster knows.
+// TestOpenRecoversStorageIDFromRingState covers an instance.json that a power failure has left
+// empty.
 func TestAnInstanceWhoseFileIsEmpty(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "ring"), 0o755))
@@ -27,7 +28,8 @@ func TestAnInstanceWhoseFileIsEmpty(t *testing.T) {
 	}
 }
 
-// TestPlaceOfADataDirectory: an ingester with samples that the bucket may not have begins nowhere else than where it was.
+// TestCheckZoneOrdinal checks that an ingester cannot change its zone or ordinal while it holds
+// samples that are not uploaded.
 func TestPlaceOfADataDirectory(t *testing.T) {
 	path := t.TempDir()
 	open := func() *Dir {

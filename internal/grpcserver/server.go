@@ -1,5 +1,6 @@
 // Package grpcserver provides the gRPC listener of a Duramen process, with metrics, panic recovery
-// and a graceful shutdown. It defines no services. See internal/grpcpool for the client side.
+// and a graceful shutdown. It defines no services; they register with the server that Server.GRPC
+// returns. See internal/grpcpool for the client side.
 package grpcserver
 
 import (
@@ -23,7 +24,7 @@ import (
 	"github.com/duramendb/duramen/internal/tlsfiles"
 )
 
-// maxStreams bounds the calls that one client has open.
+// maxStreams is the maximum number of concurrent calls on one client connection.
 const maxStreams = 10_000
 
 // Config holds the settings of a Server.
@@ -102,7 +103,8 @@ func (s *Server) listen(ctx context.Context) error {
 	return nil
 }
 
-// running serves until ctx ends; then calls that are open have the shutdown timeout to end.
+// running serves until ctx is done. It then waits up to ShutdownTimeout for open calls before it
+// closes their connections.
 func (s *Server) running(ctx context.Context) error {
 	ended := make(chan error, 1)
 	go func() { ended <- s.server.Serve(*s.listener.Load()) }()
@@ -111,6 +113,7 @@ func (s *Server) running(ctx context.Context) error {
 	case err := <-ended:
 		return err
 	}
+
 	drained := make(chan struct{})
 	go func() {
 		for _, drain := range s.drains {
@@ -119,6 +122,7 @@ func (s *Server) running(ctx context.Context) error {
 		s.server.GracefulStop()
 		close(drained)
 	}()
+
 	timer := time.NewTimer(s.cfg.ShutdownTimeout)
 	defer timer.Stop()
 	select {
@@ -131,7 +135,8 @@ func (s *Server) running(ctx context.Context) error {
 	return <-ended
 }
 
-// observeStream counts and times calls, and turns a panic into an error.
+// observeStream returns an interceptor that records the metrics of each call and converts a panic
+// to an Internal error. It does not record the duration of the methods in longLived.
 func observeStream(m *servermetrics.Metrics, longLived []string, log *slog.Logger) grpc.StreamServerInterceptor {
 	return func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) (err error) {
 		m.InFlight.Inc()
@@ -143,6 +148,7 @@ func observeStream(m *servermetrics.Metrics, longLived []string, log *slog.Logge
 					"stack", string(debug.Stack()))
 				err = status.Error(codes.Internal, "internal error: a handler panicked; the log has the details")
 			}
+
 			m.InFlight.Dec()
 			if !slices.Contains(longLived, info.FullMethod) {
 				m.Duration.WithLabelValues(info.FullMethod).Observe(time.Since(began).Seconds())

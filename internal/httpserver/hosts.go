@@ -11,9 +11,13 @@ import (
 	"github.com/grafana/regexp"
 )
 
-// RejectDNSRebinding answers 403 to what a web page asks that has let its own name point to this machine: to the browser we are
-// that page's own server, and it may read everything. Its URL has the port of our listener, as the browser connects to it directly.
-// A proxy on this machine that passes the Host of its clients on is reached at another port, and is served.
+// RejectDNSRebinding returns a handler that protects a loopback listener against DNS rebinding. In
+// that attack, a web page points its own host name at 127.0.0.1, so the browser treats this server
+// as the page's origin and lets the page read every response.
+//
+// The handler responds with status 403 if the Host header has a public name and the port of this
+// listener, unless allowed matches that origin. A local reverse proxy that forwards the Host header
+// is not affected, because its clients use a different port.
 func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host, port, err := net.SplitHostPort(r.Host)
@@ -21,7 +25,7 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 			host, port = r.Host, "80"
 		}
 		_, own, _ := net.SplitHostPort(s.Address())
-		// With TLS the certificate vouches for the name.
+		// With TLS, the browser verifies the host name against the certificate.
 		if port == own && r.TLS == nil && foreignName(host) && !allowed.MatchString("http://"+r.Host) {
 			http.Error(w, fmt.Sprintf("this server is for its own machine, and anybody may have let the name %s point here: "+
 				"use localhost, or allow http://%s by server.cors_origin", host, r.Host), http.StatusForbidden)
@@ -31,8 +35,9 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 	})
 }
 
-// foreignName reports whether somebody out there may own the name of a host. Nobody owns addresses, names without a dot, and those
-// of domains that are kept for local use, such as host.docker.internal, by which containers reach their machine.
+// isPublicName reports whether a third party could control the DNS record of host. That is not the
+// case for IP addresses, names without a dot, the local host name, and domains that are reserved
+// for local use, such as host.docker.internal.
 func foreignName(host string) bool {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	dot := strings.LastIndexByte(host, '.')

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// allow answers 405 to other methods. GET stands for HEAD, too.
+// allowMethods returns a handler that responds with status 405 unless the request uses one of the
+// methods. Allowing GET also allows HEAD.
 func allow(methods []string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		method := r.Method
@@ -35,13 +36,15 @@ func requireStarted(started func() bool, next http.Handler) http.Handler {
 	})
 }
 
-// bodyTimeout bounds the time in which a write's body must have arrived.
+// bodyTimeout is the maximum time for receiving the body of a write request.
 const bodyTimeout = 2 * time.Minute
 
-// WithBodyTimeout ends requests whose body does not arrive, so that slow senders do not hold memory.
+// WithBodyTimeout returns a handler that fails reads of the request body after 2 minutes, so that
+// slow clients cannot hold memory indefinitely.
 func WithBodyTimeout(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// The server resets the deadline before the next request. Only a test's writer does not support it.
+		// The server resets the deadline before the next request. The call fails only for the
+		// response recorders of tests.
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
 		next.ServeHTTP(w, r)
 	})

@@ -12,8 +12,11 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// observe counts, times and traces the requests of a route. A panic becomes a 500, a log line with the stack, and a count, or ends
-// the connection when half an answer is on its way, so that it is seen. A handler may also abort on purpose.
+// observe returns a handler that records the metrics and the trace of each request to a route.
+//
+// If next panics, the handler logs the stack and responds with status 500. If the response has
+// already begun, it aborts the connection instead, so that the client does not mistake a partial
+// response for a complete one. A deliberate http.ErrAbortHandler is not counted as a panic.
 func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *tracing.Provider, log *slog.Logger) http.Handler {
 	seconds := m.Duration.WithLabelValues(route)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -22,6 +25,7 @@ func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *
 		if traces.Enabled() {
 			r, span = traceRequest(traces, r, route)
 		}
+
 		defer func() {
 			p := recover()
 			cause, _ := p.(error)
@@ -33,12 +37,14 @@ func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *
 					http.Error(s, "internal error: a handler panicked; the log has the details", http.StatusInternalServerError)
 				}
 			}
+
 			m.InFlight.Dec()
 			seconds.Observe(time.Since(began).Seconds())
 			m.Requests.WithLabelValues(route, methodLabel(r.Method), strconv.Itoa(s.code())).Inc()
+
 			span.Int("http.response.status_code", int64(s.code()))
 			switch {
-			case aborted: // the status says nothing of an answer that ended in its middle
+			case aborted: // The status code was sent before the failure.
 				span.FailBecause("the answer broke off")
 			case s.code() >= http.StatusInternalServerError:
 				span.FailBecause(http.StatusText(s.code()))
@@ -52,7 +58,8 @@ func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *
 	})
 }
 
-// traceRequest begins the span of a request, if it is traced.
+// traceRequest starts the span of a request. If the request is sampled, the returned request has
+// the span in its context.
 func traceRequest(traces *tracing.Provider, r *http.Request, route string) (*http.Request, tracing.Span) {
 	ctx, span := traces.Request(r.Context(), r.Header, methodLabel(r.Method)+" "+route)
 	if !span.Recording() {
@@ -65,7 +72,8 @@ func traceRequest(traces *tracing.Provider, r *http.Request, route string) (*htt
 	return r.WithContext(ctx), span
 }
 
-// methodLabel keeps the label's values a closed set, whatever clients invent.
+// methodLabel returns the value of the method label. It maps unusual methods to "other" to bound
+// the label's cardinality.
 func methodLabel(method string) string {
 	switch method {
 	case http.MethodGet, http.MethodHead, http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodOptions:
@@ -75,7 +83,7 @@ func methodLabel(method string) string {
 	}
 }
 
-// statusWriter remembers the status of an answer.
+// statusWriter is an http.ResponseWriter that records the status code.
 type statusWriter struct {
 	http.ResponseWriter
 
@@ -96,12 +104,12 @@ func (w *statusWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// Unwrap lets http.ResponseController reach what the server's writer can do besides.
+// Unwrap returns the underlying writer, for http.ResponseController.
 func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 func (w *statusWriter) code() int {
 	if w.status == 0 {
-		return http.StatusOK // what the server sends for a handler that wrote nothing
+		return http.StatusOK // net/http sends 200 if the handler writes nothing.
 	}
 	return w.status
 }

@@ -6,20 +6,22 @@ import (
 	"net/url"
 )
 
-// WriteIndentedJSON is errkind.WriteJSON for answers that people read.
+// WriteIndentedJSON writes value as an indented JSON response. It is meant for endpoints that
+// operators read in a terminal.
 func WriteIndentedJSON(w http.ResponseWriter, status int, answer any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
-	_ = e.Encode(answer) // the client is gone when this fails
+	_ = e.Encode(answer) // A write error means that the client has disconnected.
 }
 
-// Redirect leads to a page by a relative URL, which holds behind a proxy, and keeps the query.
+// Redirect returns a handler that redirects to a relative URL and preserves the query string. A
+// relative URL also works behind a reverse proxy that adds a path prefix.
 func Redirect(to string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		target := url.URL{Path: to, RawQuery: r.URL.RawQuery}
-		w.Header().Set("Location", target.String()) // http.Redirect would make it absolute
+		w.Header().Set("Location", target.String()) // http.Redirect would make the URL absolute.
 		w.WriteHeader(http.StatusFound)
 	})
 }

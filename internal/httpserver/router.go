@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// otherRoute is the label of requests to paths that do not exist.
+// otherRoute is the value of the route label for requests that match no route.
 const otherRoute = "other"
 
 // Route describes one path that the server handles.

@@ -53,7 +53,7 @@ duramen_http_requests_total{code="500",method="GET",route="/panic"} 1
 `), "duramen_http_panics_total", "duramen_http_requests_total"))
 }
 
-// TestAnAnswerThatBreaksOffFailsItsSpan: its status was sent long before.
+// TestAbortedResponseFailsSpan covers a response that is aborted after status 200 was sent.
 func TestAnAnswerThatBreaksOffFailsItsSpan(t *testing.T) {
 	c, err := tracecollector.Start(nil)
 	require.NoError(t, err)

@@ -19,12 +19,12 @@ import (
 )
 
 const (
-	// readHeaderTimeout ends connections that send headers drop by drop.
+	// readHeaderTimeout closes connections that send their request headers too slowly.
 	readHeaderTimeout = 10 * time.Second
-	// idleTimeout is longer than the five minutes of Prometheus' remote write client: when the server closes first, the
-	// client's next request meets a closed connection.
+	// idleTimeout exceeds the 5-minute idle timeout of the Prometheus remote-write client. If the
+	// server closed an idle connection first, the client's next request could fail on it.
 	idleTimeout = 6 * time.Minute
-	// maxHeaderBytes leaves room for a query in the URL.
+	// maxHeaderBytes is large enough for a long PromQL query in the URL.
 	maxHeaderBytes = 1 << 20
 )
 
@@ -99,7 +99,8 @@ func (s *Server) running(ctx context.Context) error {
 	case <-ctx.Done():
 		return errors.Join(s.server.Close(), closed(<-ended))
 	case err := <-ended:
-		// After Drain there is nothing to serve until the service is stopped, last of all.
+		// After Drain, the service keeps running until it is stopped. Otherwise the process would
+		// treat the shutdown as a failure.
 		if err = closed(err); err == nil {
 			<-ctx.Done()
 		}
@@ -109,28 +110,36 @@ func (s *Server) running(ctx context.Context) error {
 
 func (s *Server) serve() error {
 	if s.cfg.WebConfigFile != "" {
-		// It wraps the handler: passwords are asked for before anything of ours is, and the file is read anew each time.
+		// web.Serve checks basic authentication before any handler runs, and rereads the file for
+		// each request.
 		return web.Serve(*s.listener.Load(), s.server, &web.FlagConfig{WebConfigFile: &s.cfg.WebConfigFile}, s.log)
 	}
 	return s.server.Serve(*s.listener.Load())
 }
 
-// Drain goes on serving for the shutdown delay, in which load balancers learn that this process is not ready and clients are
-// asked to close their connections: a request that meets a connection which is being closed fails. Then it stops accepting
-// and waits for requests that are running, at most the shutdown timeout; then it closes their connections.
+// Drain shuts the server down gracefully, in two phases.
+//
+// During ShutdownDelay the server still serves requests, but closes each connection after its
+// response. That gives load balancers time to notice that the process is not ready, and avoids
+// closing an idle connection just as a client reuses it.
+//
+// Drain then closes the listener and waits up to ShutdownTimeout for running requests. After that
+// it closes their connections.
 func (s *Server) Drain() {
 	s.leaving.Store(true)
 	if s.cfg.ShutdownDelay > 0 {
 		time.Sleep(s.cfg.ShutdownDelay)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.ShutdownTimeout)
 	defer cancel()
 	if err := s.server.Shutdown(ctx); err != nil {
 		s.log.Warn("requests did not end in time, closing their connections", "timeout", s.cfg.ShutdownTimeout)
-		_ = s.server.Close() // what it could say has been said
+		_ = s.server.Close() // Shutdown has already closed the listener, the only source of an error.
 	}
 }
 
+// ignoreClosed returns nil if err only reports that the server or its listener was closed.
 func closed(err error) error {
 	if errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
 		return nil

@@ -1,5 +1,5 @@
-// Package logging creates the logger of a process from the log settings. The logger adds trace IDs
-// to records, and its level can be changed at run time through LevelHandler.
+// Package logging creates the logger of a process. New builds it from Config and makes it add trace
+// IDs to records. LevelHandler changes the log level at run time.
 package logging
 
 import (
@@ -20,7 +20,7 @@ const (
 	formatJSON   = "json"
 )
 
-// Config is about the log on standard error.
+// Config holds the log settings. The server logs to standard error.
 type Config struct {
 	Level  string `yaml:"level"`
 	Format string `yaml:"format"`
@@ -45,7 +45,7 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// New returns a logger to w and the handle that changes its level while it is used.
+// New returns a logger that writes to w, and the variable that controls its level.
 func New(cfg Config, w io.Writer) (*slog.Logger, *slog.LevelVar, error) {
 	level, err := parseLevel(cfg.Level)
 	if err != nil {
@@ -60,7 +60,8 @@ func New(cfg Config, w io.Writer) (*slog.Logger, *slog.LevelVar, error) {
 	return slog.New(traceIDs{slog.NewTextHandler(w, options)}), v, nil
 }
 
-// parseLevel reads one of the four names. slog's own parser also takes "info+3", which nobody means.
+// parseLevel parses one of the four level names. Unlike slog.Level.UnmarshalText, it rejects
+// offsets such as "info+3".
 func parseLevel(name string) (slog.Level, error) {
 	for _, level := range []slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError} {
 		if name == levelName(level) {
@@ -72,7 +73,7 @@ func parseLevel(name string) (slog.Level, error) {
 
 func levelName(level slog.Level) string { return strings.ToLower(level.String()) }
 
-// traceIDs is a log handler that adds the ID of the trace which a record's context carries.
+// traceIDHandler is a slog.Handler that adds the trace ID from the context to each record.
 type traceIDs struct{ slog.Handler }
 
 func (h traceIDs) Handle(ctx context.Context, r slog.Record) error {
@@ -89,7 +90,8 @@ func (h traceIDs) WithAttrs(attrs []slog.Attr) slog.Handler {
 
 func (h traceIDs) WithGroup(name string) slog.Handler { return traceIDs{h.Handler.WithGroup(name)} }
 
-// LevelHandler shows the level, or sets it to the parameter level.
+// LevelHandler returns a handler that responds with the current log level. A POST or PUT request
+// first sets the level from the "level" parameter.
 func LevelHandler(current *slog.LevelVar, log *slog.Logger) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost || r.Method == http.MethodPut {

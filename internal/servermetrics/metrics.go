@@ -1,5 +1,6 @@
 // Package servermetrics defines the request metrics of a server: count, duration, requests in
 // flight and panics. The HTTP and gRPC servers both use it, so their metrics have the same shape.
+// New registers the metrics of one server.
 package servermetrics
 
 import (
@@ -7,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Metrics count and time what a server answers.
+// Metrics holds the request metrics of one HTTP or gRPC server.
 type Metrics struct {
 	Requests *prometheus.CounterVec
 	Duration *prometheus.HistogramVec
@@ -15,7 +16,8 @@ type Metrics struct {
 	Panics   prometheus.Counter
 }
 
-// New takes the server's name, the label by which times are told apart, and what else requests are counted by.
+// New registers the metrics of a server, with the prefix duramen_<name>_. Requests has all the
+// given labels, followed by "code". Duration has only the first label.
 func New(reg prometheus.Registerer, name string, labels ...string) *Metrics {
 	f := promauto.With(reg)
 	return &Metrics{

@@ -1,6 +1,6 @@
 // Package instance determines how a process appears in the ring: its instance ID, its zone and its
-// advertised address. It owns the ring section of the configuration and derives the defaults. See
-// ring/gossip for how the process joins.
+// advertised address. Config is the ring section of the configuration. ID and AdvertisedAddress
+// derive the values that the operator has not set.
 package instance
 
 import (
@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// Config is about this process' place among the members of a cluster.
+// Config holds the ring settings: the identity of this instance and the settings that all members
+// share.
 type Config struct {
 	InstanceID   string `yaml:"instance_id"`
 	InstanceZone string `yaml:"instance_zone"`

@@ -7,12 +7,15 @@ import (
 	"strings"
 )
 
-// defaultGRPCPort is the port that a member has which has a machine for itself.
+// defaultGRPCPort is the default port of the gRPC server. It is omitted from generated instance
+// IDs.
 const defaultGRPCPort = "9095"
 
-// ID is the name that this process has among the members when none is set: the machine's name, and what tells
-// processes of one machine apart, for no two of them listen on one port. A port that the system chooses says nothing; then
-// it is the data directory's own name.
+// ID returns the instance ID of this process, which is configured unless that is empty.
+//
+// The default is the host name. A non-default gRPC port is appended, because it distinguishes
+// processes on the same host. Port 0 changes with every start, so the end of the data directory's
+// storage ID is appended instead.
 func ID(set, hostname, grpcListenAddress, storageID string) (string, error) {
 	if set != "" {
 		return set, nil
@@ -20,6 +23,7 @@ func ID(set, hostname, grpcListenAddress, storageID string) (string, error) {
 	if hostname == "" {
 		return "", errors.New("ring.instance_id is empty, and this machine has no name; set one")
 	}
+
 	_, port, err := net.SplitHostPort(grpcListenAddress)
 	switch {
 	case err != nil:
@@ -33,14 +37,16 @@ func ID(set, hostname, grpcListenAddress, storageID string) (string, error) {
 	}
 }
 
-// AdvertisedAddress is the host:port at which other members reach a listener on the address listen, whose port is known by now.
-// set is a host, a host:port, or empty. The host is empty when listen stands for every address of this machine: then the
-// one counts that is advertised for gossip.
+// AdvertisedAddress returns the host:port at which other members reach a listener. configured is a
+// host, a host:port or empty, and takes precedence over the listen address and the actual port.
+//
+// The returned host is empty if configured is empty and listen is a wildcard address. The caller
+// must then use the host that is advertised for gossip.
 func AdvertisedAddress(set, listen, port string) string {
 	if _, _, err := net.SplitHostPort(set); err == nil {
 		return set
 	}
-	host, _, _ := net.SplitHostPort(listen) // validated
+	host, _, _ := net.SplitHostPort(listen) // The configuration has been validated.
 	if net.ParseIP(host).IsUnspecified() {
 		host = ""
 	}

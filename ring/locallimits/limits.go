@@ -1,6 +1,7 @@
-// Package locallimits converts the cluster-wide limits of a tenant into the limits that one instance
-// enforces. Instances do not exchange usage counts. Each instance derives its fraction of a limit
-// from the ring. See package tenant for the limits themselves.
+// Package locallimits converts the cluster-wide limits of a tenant into the limits that one
+// instance enforces. Instances do not exchange usage counts, so each derives its fraction of a
+// limit from the ring. ForIngester divides the series limit, and ForDistributor divides the
+// ingestion rate.
 package locallimits
 
 import (
@@ -14,7 +15,8 @@ import (
 // RingSource returns the current snapshot of the ring.
 type RingSource interface{ Ring() *ring.Ring }
 
-// Ingester are a tenant's limits where one of them is this ingester's part of what the whole cluster allows.
+// Ingester provides the tenant limits of one ingester. It replaces the cluster-wide series limit
+// with this ingester's fraction of it.
 type Ingester struct {
 	*tenant.Limits
 
@@ -27,12 +29,16 @@ func ForIngester(limits *tenant.Limits, rings RingSource, self string) Ingester 
 	return Ingester{limits, rings, self}
 }
 
-// placementTolerance is by how much an ingester's part of a tenant's series may exceed an equal one: the bar of placement.
+// placementTolerance is the factor by which the series of a tenant on one ingester may exceed an
+// even distribution.
 const placementTolerance = 1.1
 
-// MaxSeries is the tenant's limit divided by the ingesters that hold its series in this one's zone, as each zone holds
-// each series once; with more zones than copies a zone holds only some. An ingester that shares with others is given a
-// tenth more, for the parts are not quite equal and the limit is to be reached before one of them is full.
+// MaxSeries returns the number of active series that the tenant may have on this ingester, or 0 for
+// unlimited.
+//
+// It scales the cluster-wide limit by the fraction of the tenant's series that the ring places on
+// this ingester. If that fraction is below 1, it adds 10%. Series are not spread perfectly evenly,
+// and the tenant should reach its cluster-wide limit before a single ingester rejects series.
 func (l Ingester) MaxSeries(tenantID string) int {
 	limit := l.Limits.MaxSeries(tenantID)
 	if limit == 0 {
@@ -48,27 +54,32 @@ func localShare(limit int, fraction float64) int {
 	return max(1, min(limit, int(math.Ceil(float64(limit)*fraction*placementTolerance))))
 }
 
+// fraction returns the fraction of the tenant's series that the ring places on this ingester.
 func (l Ingester) fraction(tenantID string) float64 {
 	shard := l.IngestionTenantShardSize(tenantID)
-	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1) // without a place few send it new series
+	// An ingester without a placement receives few new series, so it gets the full limit.
+	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1)
 }
 
-// epochsOfFractions is above the number of fractions that differ: 65,536 ordinals times few zones.
+// fractionSteps is the resolution at which Epoch encodes the fraction. It exceeds the number of
+// distinct fractions, which is 65,536 ordinals times a few zones.
 const epochsOfFractions = 1 << 20
 
-// Epoch changes with the tenant's limits, and with this ingester's part of them.
+// Epoch returns a value that changes whenever the tenant's limits or this ingester's fraction of
+// them change.
 func (l Ingester) Epoch(tenantID string) uint64 {
 	fraction := uint64(l.fraction(tenantID) * (epochsOfFractions - 1))
 	return l.Limits.Epoch(tenantID)*epochsOfFractions + fraction
 }
 
-// Distributor are a tenant's limits where the rate is this distributor's part of what the whole cluster allows. The
-// epoch does not tell when that part changes, for no verdict on a series rests on it.
+// Distributor provides the tenant limits of one distributor. It replaces the cluster-wide ingestion
+// rate with this instance's fraction of it. Epoch does not change with that fraction, because
+// cached series validation results do not depend on the rate.
 type Distributor struct {
 	*tenant.Limits
 
 	rings RingSource
-	role  ring.Role // what this process writes as
+	role  ring.Role // RoleDistributor, or RoleRuler for a ruler without a distributor role
 }
 
 // ForDistributor returns the limits of an instance that writes samples in the given role.
@@ -76,8 +87,9 @@ func ForDistributor(limits *tenant.Limits, rings RingSource, role ring.Role) Dis
 	return Distributor{limits, rings, role}
 }
 
-// IngestionRate is the tenant's rate divided by the members that live and have the role, on the assumption that senders are spread
-// over the distributors, as rules are over the rulers.
+// IngestionRate returns the tenant's rate limit divided by the number of live members that have
+// this instance's role, or 0 for unlimited. It assumes that writes are spread evenly over the
+// distributors, and rules over the rulers.
 func (l Distributor) IngestionRate(tenantID string) float64 {
 	rate := l.Limits.IngestionRate(tenantID)
 	if rate == 0 {

@@ -11,12 +11,13 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// fixedRings is a view of the cluster that a test replaces.
+// fixedRings is a RingSource whose ring a test can replace.
 type fixedRings struct{ r *ring.Ring }
 
 func (f *fixedRings) Ring() *ring.Ring { return f.r }
 
-// ringOf has so many zones of so many members each that play all roles.
+// ringOf returns a ring with the given number of zones and each members per zone. Every member is
+// an ingester and a distributor.
 func ringOf(zones, each int) *ring.Ring {
 	now := time.UnixMilli(1_000_000)
 	table := ring.NewTable()

@@ -102,11 +102,13 @@ func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, par
 	if m.Address == "" {
 		return nil, errors.New("it is of an older version, which cannot be asked")
 	}
+
 	// A new member does not listen yet. A failed call would put the shared connection into backoff, and
 	// queries would then fail fast on a member that has become ready.
 	if m.State == ring.Joining && m.Fresh && time.Since(time.UnixMilli(m.Registered)).Abs() < newMemberGrace {
 		return nil, errors.New("the member is starting")
 	}
+
 	text, err := json.Marshal(Request{Member: m.ID, Method: method, Params: params})
 	if err != nil {
 		return nil, err

@@ -2,8 +2,9 @@
 // control requests, such as health reports, as JSON over a single gRPC method. It is not meant for
 // samples; see ingester/rpc for the write and read paths.
 //
-// A call to the own instance does not use the network. Callers therefore work unchanged on a single
-// node, which has no ring.
+// Handle registers the handler of a Method, and Call and CallAll send requests. A call to the local
+// instance does not use the network. Callers therefore work unchanged on a single node, which has
+// no ring.
 package memberrpc
 
 import (

@@ -8,7 +8,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestAnAnswerHasABound, and an error says so.
 func TestAnAnswerHasABound(t *testing.T) {
 	answer := func(size int) error {
 		_, err := encodeResponse("bytes", string(make([]byte, size)))

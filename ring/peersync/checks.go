@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// CheckPeers warns of members that this process cannot reach.
+// CheckPeers is a health check that returns a warning if this instance cannot reach some ring
+// members.
 func (s *Syncer) CheckPeers() error {
 	var errs []error
 	snapshot := s.node.Ring()
@@ -24,8 +25,8 @@ func (s *Syncer) CheckPeers() error {
 	return health.AsWarning(errors.Join(errs...))
 }
 
-// CheckZones warns of zones that queries cannot use. A query needs all ingesters of a zone, so one
-// unreachable ingester makes its zone unavailable.
+// CheckZones is a health check that returns a warning if queries cannot use some zones. A query
+// needs all ingesters of a zone, so one unreachable ingester makes its zone unavailable.
 func (s *Syncer) CheckZones() error {
 	snapshot := s.node.Ring()
 	var down []string
@@ -42,7 +43,7 @@ func (s *Syncer) CheckZones() error {
 	switch {
 	case len(down) > 0:
 		return health.AsWarning(fmt.Errorf("ingesters are unreachable in zone %s", strings.Join(down, ", zone ")))
-	case known < snapshot.RF(): // A lost zone stays lost after its ingesters were forgotten.
+	case known < snapshot.RF(): // A lost zone is still missing after its ingesters were removed from the ring.
 		return health.AsWarning(fmt.Errorf("only %d of %d zones have ingesters", known, snapshot.RF()))
 	default:
 		return nil

@@ -24,8 +24,8 @@ func (s *Syncer) Exchange(ctx context.Context, m ring.Member) error {
 	return err
 }
 
-// exchangeWith exchanges the ring with reachable ingesters, in random order, until as many as a
-// quorum have responded.
+// exchangeWith exchanges the ring with reachable ingesters in random order. It stops once a quorum
+// of them has responded.
 func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
 	answers := 0
 	ingesters = slices.DeleteFunc(slices.Clone(ingesters), func(m ring.Member) bool { return s.conns.Failing(m.Address) })
@@ -40,12 +40,13 @@ func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
 	}
 }
 
-// silenceInterval is how often it is asked whether gossip is silent.
+// gossipCheckInterval is how often refreshMembers checks for ingesters from which no gossip
+// arrives.
 const silenceInterval = 30 * time.Second
 
-// refreshMembers exchanges the ring with ingesters over gRPC when there are signs that gossip does
-// not deliver it: the wrong ingester responded to a write, the replicator reports a stale ring, or
-// ingesters have been silent.
+// refreshMembers exchanges the ring with ingesters over gRPC if gossip appears not to deliver it.
+// There are three triggers: the wrong ingester responded to a write, the replicator reported a
+// stale ring, or no gossip has arrived from some ingesters for a long time.
 func (s *Syncer) refreshMembers(ctx context.Context, misdirected, stale <-chan struct{}) {
 	silence := time.NewTicker(silenceInterval)
 	defer silence.Stop()

@@ -1,7 +1,7 @@
-// Package peersync keeps a member in touch with the rest of the cluster over gRPC. It updates the
-// connection pool when members restart or leave, fetches the ring from ingesters when gossip fails
-// to deliver it, and reports unreachable members as health checks. See ring/gossip for the normal
-// way in which the ring spreads.
+// Package peersync keeps a ring member connected to the rest of the cluster over gRPC. Syncer.Run
+// updates the connection pool when members restart or leave, and fetches the ring from ingesters if
+// gossip fails to deliver it. Syncer also provides the health checks for unreachable members and
+// zones. See ring/gossip for how the ring normally spreads.
 package peersync
 
 import (
@@ -44,11 +44,13 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 // Ring returns the current snapshot of the ring.
 func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
 
-// syncInterval is how often the members are looked at, when none of the ingesters has changed.
+// syncInterval is how often the connection pool is compared with the ring if no ingester changes.
+// It is also the minimum pause between triggered ring exchanges.
 const syncInterval = time.Second
 
-// syncConnections closes connections to processes that are no longer members, and reconnects at once to members that have
-// restarted.
+// syncConnections closes the connections to instances that have left the ring, until ctx is done.
+// If a member has restarted, it resets the connection so that the reconnect does not wait for the
+// backoff.
 func (s *Syncer) syncConnections(ctx context.Context) error {
 	tick := time.NewTicker(syncInterval)
 	defer tick.Stop()
@@ -68,8 +70,9 @@ func (s *Syncer) syncConnections(ctx context.Context) error {
 			epochs[m.ID] = m.Epoch
 		}
 		s.conns.Keep(func(address string) bool { return addresses[address] })
+
 		select {
-		case <-changed: // of ingesters
+		case <-changed: // Only changes of ingesters are signaled.
 		case <-tick.C:
 		case <-ctx.Done():
 			return ctx.Err()

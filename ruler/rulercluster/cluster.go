@@ -21,7 +21,7 @@ type Cluster struct {
 	members   *memberrpc.Node
 	storageID string
 
-	broadcasts sync.WaitGroup // of BroadcastRulesChanged
+	broadcasts sync.WaitGroup // tracks the goroutines of BroadcastRulesChanged
 	// unreachableSince is when all live distributors stopped responding to WriteStatus, or zero.
 	unreachableSince time.Time
 }
@@ -54,7 +54,8 @@ func (c *Cluster) CreatedAt() (created time.Time) {
 	return created
 }
 
-// Owns implements ruler.Cluster. A member that has not joined yet has nothing, and a process alone has everything.
+// Owns implements ruler.Cluster. A single node owns every rule group. A member that has not joined
+// the ring yet owns none.
 func (c *Cluster) Owns(key string) bool {
 	if c.node == nil {
 		return true

@@ -11,15 +11,18 @@ import (
 	"github.com/duramendb/duramen/ruler"
 )
 
-// What members ask one another about rules.
+// Methods through which instances exchange the state of rules.
 const (
-	// rulesChangedMethod tells that a version of a tenant's rules was stored; the answer says nothing.
+	// rulesChangedMethod announces that a new version of a tenant's rules was stored.
 	rulesChangedMethod memberrpc.Method[struct{}] = "rules changed"
-	// ruleGroupsMethod asks rulers for the state of a tenant's groups, or of all tenants': []ruler.GroupState.
+	// ruleGroupsMethod requests the state of the rule groups that a ruler evaluates, for one tenant
+	// or for all tenants.
 	ruleGroupsMethod memberrpc.Method[[]ruler.GroupState] = "rule groups"
 )
 
-// BroadcastRulesChanged tells all who read rules of a version that was stored here. Who does not hear it finds it within a minute.
+// BroadcastRulesChanged notifies all rulers and queriers, in the background, that a new version of
+// a tenant's rules was stored. An instance that misses the notification finds the version within a
+// minute.
 func (c *Cluster) BroadcastRulesChanged(tenantID string, version uint64) {
 	about := url.Values{"tenant": {tenantID}, "version": {strconv.FormatUint(version, 10)}}
 	c.broadcasts.Go(func() {
@@ -27,7 +30,8 @@ func (c *Cluster) BroadcastRulesChanged(tenantID string, version uint64) {
 	})
 }
 
-// Groups returns what all rulers say of a tenant's groups, and who is silent although groups may be its own.
+// Groups returns the state of a tenant's rule groups from all rulers. It also returns the IDs of
+// the rulers that did not respond and may still own groups.
 func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.GroupState, silent []string) {
 	answers, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod, url.Values{"tenant": {tenantID}}, ring.RoleRuler)
 	for _, said := range answers {
@@ -36,11 +40,12 @@ func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.G
 		}
 		states = append(states, said.Value...)
 	}
+
 	for _, m := range missing {
 		if c.node != nil {
 			member, _ := c.node.Ring().Get(m.Member)
 			if !c.node.Ring().Alive(member, time.Now()) {
-				continue // others have its groups
+				continue // Other rulers have taken over its groups.
 			}
 		}
 		silent = append(silent, m.Member)
