@@ -110,7 +110,7 @@ func (a *API) whatIsKnown(ctx context.Context, id string) (compactor.Known, []me
 func givenUp(entries []ring.Entry) (missing []memberrpc.Unreachable) {
 	for _, e := range entries {
 		if f := e.Forgotten; f != nil && f.LossAccepted {
-			missing = append(missing, memberrpc.Unreachable{Member: e.ID(), Zone: f.Zone, Reason: "it was forgotten, with what it alone may have had"})
+			missing = append(missing, memberrpc.Unreachable{Member: e.ID(), Zone: f.Zone, Reason: "the ingester was removed from the ring; samples that only it held are lost"})
 		}
 	}
 	return missing
@@ -125,7 +125,7 @@ func timeParameter(r *http.Request, name string, absent int64) (int64, error) {
 	}
 	ms, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
-		return 0, errkind.New(errkind.Invalid, "parameter %s is %q; use milliseconds since 1970", name, text)
+		return 0, errkind.New(errkind.Invalid, "parameter %s is %q; must be milliseconds since the Unix epoch", name, text)
 	}
 	return ms, nil
 }

@@ -51,7 +51,7 @@ func TestWhomOthersDoNotReach(t *testing.T) {
 	require.Equal(t, []string{"b: peers: c cannot be reached"}, page.Reasons)
 	page = ClusterHealth{Missing: []memberrpc.Unreachable{{Member: "c"}}, Members: page.Members}
 	page.addFailingChecks()
-	require.Empty(t, page.Reasons, "the ring's sentence is about c")
+	require.Empty(t, page.Reasons, "the summary from the ring already covers c")
 }
 
 func TestFailingWritesOfADistributorMakeTheClusterBad(t *testing.T) {
@@ -74,5 +74,5 @@ func TestFiringBuiltInAlertRaisesTheLevel(t *testing.T) {
 }
 
 func TestSingleNodeWithoutHealthReportIsBad(t *testing.T) {
-	require.Equal(t, ring.LevelBad, aloneHealth(ClusterMember{Silent: "its disk hangs"}).Level)
+	require.Equal(t, ring.LevelBad, aloneHealth(ClusterMember{Silent: "request timed out"}).Level)
 }

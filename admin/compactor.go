@@ -33,7 +33,7 @@ func (a *API) askOwner(q memberrpc.Method[memberrpc.HTTPResponse], page http.Han
 
 		answer, err := memberrpc.Call(r.Context(), a.proc.Members, owner, q, r.Form)
 		if err != nil {
-			errkind.WriteError(w, errkind.New(errkind.Unavailable, "tenant %s is looked after by %s, which does not answer: %w", id, owner.ID, err))
+			errkind.WriteError(w, errkind.New(errkind.Unavailable, "tenant %s is owned by compactor %s, which is unreachable: %w", id, owner.ID, err))
 			return
 		}
 		answer.CopyTo(w)

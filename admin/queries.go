@@ -72,7 +72,7 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, only string) (any
 	if text := r.FormValue("limit"); text != "" {
 		var err error
 		if limit, err = strconv.Atoi(text); err != nil || limit < 1 {
-			return nil, errkind.New(errkind.Invalid, "parameter limit is %q; use a number from 1 on", text)
+			return nil, errkind.New(errkind.Invalid, "parameter limit is %q; must be a positive integer", text)
 		}
 	}
 
@@ -100,7 +100,7 @@ func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any,
 		a.proc.QueryLog.Info("query stopped by request", "id", id, "queries", stopped)
 		return map[string]int{"stopped": stopped}, nil
 	case len(missing) > 0:
-		return nil, errkind.New(errkind.Unavailable, "query %q runs on none of the queriers that answer; %s does not: %s", id,
+		return nil, errkind.New(errkind.Unavailable, "query %q not found on any reachable querier or ruler; %s is unreachable: %s", id,
 			missing[0].Member, missing[0].Reason)
 	}
 
@@ -108,5 +108,5 @@ func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any,
 	if only != "" {
 		whose = fmt.Sprintf(" of tenant %s", only)
 	}
-	return nil, errkind.New(errkind.NotFound, "no query%s with the ID %q runs; it may have ended", whose, id)
+	return nil, errkind.New(errkind.NotFound, "no running query%s has the ID %q; it may have finished", whose, id)
 }

@@ -58,7 +58,7 @@ func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Repor
 func sinceOf(params url.Values) (time.Duration, error) {
 	ago, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))
 	if err != nil || ago <= 0 || ago > 24*time.Hour {
-		return 0, errkind.New(errkind.Invalid, "parameter since is %q; use a duration up to 24h", params.Get("since"))
+		return 0, errkind.New(errkind.Invalid, "parameter since is %q; must be a positive duration of at most 24h", params.Get("since"))
 	}
 	return ago, nil
 }
@@ -89,9 +89,9 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, only string) (any, e
 	limit, err := strconv.Atoi(cmp.Or(r.FormValue("limit"), strconv.Itoa(defaultTenants)))
 	switch {
 	case err != nil || limit < 1 || limit > maxTenants:
-		err = errkind.New(errkind.Invalid, "parameter limit is %q; use 1 to %d", r.FormValue("limit"), maxTenants)
+		err = errkind.New(errkind.Invalid, "parameter limit is %q; must be between 1 and %d", r.FormValue("limit"), maxTenants)
 	case !slices.Contains(usage.Orders(), strings.TrimPrefix(order, "-")):
-		err = errkind.New(errkind.Invalid, "parameter sort is %q; use one of %s", order, strings.Join(usage.Orders(), ", "))
+		err = errkind.New(errkind.Invalid, "parameter sort is %q; must be one of %s", order, strings.Join(usage.Orders(), ", "))
 	case only != "":
 		err = tenant.ValidateID(only)
 	}

@@ -37,7 +37,7 @@ func TestSeriesCountOnce(t *testing.T) {
 		for _, away := range []string{"", "0-1"} {
 			r, copies := ringOf(zones, 2), min(zones, 3)
 			reports := map[string]Report{"querier": {Queries: map[string]activity.TenantUse{
-				"a": {Times: 3, Use: activity.Use{CPUSeconds: 1.5}}, "nobody": {Times: 1},
+				"a": {Times: 3, Use: activity.Use{CPUSeconds: 1.5}}, "query-only": {Times: 1},
 			}}}
 			for z := range zones {
 				for i := range 2 {
@@ -57,7 +57,7 @@ func TestSeriesCountOnce(t *testing.T) {
 			require.EqualValues(t, 3, all[0].Queries, name)
 			require.InDelta(t, 1.5, all[0].QueryCPUSeconds, 0, name)
 			if zones == 1 && away != "" {
-				require.EqualValues(t, 1200, all[0].Series, "what is known of it")
+				require.EqualValues(t, 1200, all[0].Series, "only the series of the reachable ingester are counted")
 				continue
 			}
 			require.EqualValues(t, 2400, all[0].Series, name)

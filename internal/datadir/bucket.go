@@ -34,9 +34,9 @@ func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)
 	if errors.Is(err, fsutil.ErrDamaged) {
-		log.Warn("record of the bucket's identity damaged, reading it from the bucket", "err", err)
+		log.Warn("bucket identity file is corrupt, reading the identity from the bucket", "err", err)
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", false, fmt.Errorf("what bucket this node uses: %w", err)
+		return "", false, fmt.Errorf("read bucket identity file: %w", err)
 	}
 	return b.ID, err != nil, nil
 }

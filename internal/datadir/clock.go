@@ -43,7 +43,7 @@ func (d *Dir) RecordClock(ctx context.Context, clock *wallclock.Clock, log *slog
 	record := func() {
 		_ = clock.Check(time.Now()) // Check logs the error.
 		if err := d.write(clockName, clock.History()); err != nil {
-			log.Warn("clock history not written", "err", err)
+			log.Warn("failed to save clock history", "err", err)
 		}
 	}
 

@@ -39,12 +39,12 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 			return err
 		}
 	case err != nil && !errors.Is(err, fsutil.ErrDamaged):
-		return fmt.Errorf("who this node is: %w", err)
+		return fmt.Errorf("read instance identity file: %w", err)
 	default:
 		*i = instance{}
 		// This file may also be corrupt or missing.
 		_ = fsutil.ReadJSON(filepath.Join(d.path, "ring", "member.json"), i)
-		log.Warn("file with this node's identity was damaged, rewriting it", "file", name, "err", err, "storage", i.StorageID)
+		log.Warn("instance identity file is corrupt, rewriting it", "file", name, "err", err, "storage", i.StorageID)
 	}
 
 	i.StorageID = cmp.Or(i.StorageID, ulid.Make().String())
@@ -90,13 +90,11 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 		return nil
 	}
 
-	now := "another one of zone " + zone
+	now := "an unassigned ordinal of zone " + zone
 	if ordinal >= 0 {
 		now = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
 	}
-	return fmt.Errorf("data directory %s is that of %s, with samples of %d tenants that may not be in the bucket (%s), and "+
-		"this ingester is to be %s: start it as what it was, POST /ingester/prepare-shutdown, and stop it when it is "+
-		"emptied; then it can be another one", d.path, was, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "),
+	return fmt.Errorf("data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as %s; start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples before you change them", d.path, was, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "),
 		now)
 }
 

@@ -40,7 +40,7 @@ func TestPlaceOfADataDirectory(t *testing.T) {
 	}
 	d := open()
 	id := d.instance.StorageID
-	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk), "a new one")
+	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk), "a new directory accepts any position")
 	require.NoError(t, d.SetZoneOrdinal(&ZoneOrdinal{"a", 1}))
 	log := filepath.Join(d.IngesterDir(), "team-a", "wal")
 	require.NoError(t, os.MkdirAll(log, 0o755))
@@ -49,7 +49,7 @@ func TestPlaceOfADataDirectory(t *testing.T) {
 	d = open()
 	require.Equal(t, id, d.instance.StorageID)
 	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk))
-	require.NoError(t, d.CheckZoneOrdinal("a", ring.NoOrdinal, ingester.UnshippedOnDisk), "it will be found where it was claimed")
+	require.NoError(t, d.CheckZoneOrdinal("a", ring.NoOrdinal, ingester.UnshippedOnDisk), "the ingester recovers its claimed ordinal later")
 	for _, at := range []ZoneOrdinal{{"b", 1}, {"a", 2}, {"", 1}, {"b", ring.NoOrdinal}} {
 		err := d.CheckZoneOrdinal(at.Zone, at.Ordinal, ingester.UnshippedOnDisk)
 		require.ErrorContains(t, err, "ordinal 1 of zone a")
@@ -57,7 +57,7 @@ func TestPlaceOfADataDirectory(t *testing.T) {
 		require.ErrorContains(t, err, "prepare-shutdown")
 	}
 	require.NoError(t, os.Remove(log))
-	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "the bucket has everything")
+	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "all samples are uploaded")
 	require.NoError(t, os.Mkdir(log, 0o755))
 	require.Error(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk))
 
@@ -65,5 +65,5 @@ func TestPlaceOfADataDirectory(t *testing.T) {
 	require.NoError(t, d.Close())
 	d = open()
 	require.Equal(t, id, d.instance.StorageID)
-	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "it left with everything in the bucket")
+	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "the ingester left after uploading all samples")
 }

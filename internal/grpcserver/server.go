@@ -128,7 +128,7 @@ func (s *Server) running(ctx context.Context) error {
 	select {
 	case <-drained:
 	case <-timer.C:
-		s.log.Warn("calls did not end in time, closing their connections", "timeout", s.cfg.ShutdownTimeout)
+		s.log.Warn("shutdown timeout exceeded, closing open gRPC connections", "timeout", s.cfg.ShutdownTimeout)
 		s.server.Stop()
 		<-drained
 	}
@@ -146,7 +146,7 @@ func observeStream(m *servermetrics.Metrics, longLived []string, log *slog.Logge
 				m.Panics.Inc()
 				log.ErrorContext(stream.Context(), "handler panicked", "method", info.FullMethod, "panic", p,
 					"stack", string(debug.Stack()))
-				err = status.Error(codes.Internal, "internal error: a handler panicked; the log has the details")
+				err = status.Error(codes.Internal, "internal error: handler panicked; see the server log")
 			}
 
 			m.InFlight.Dec()

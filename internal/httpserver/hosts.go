@@ -27,8 +27,7 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 		_, own, _ := net.SplitHostPort(s.Address())
 		// With TLS, the browser verifies the host name against the certificate.
 		if port == own && r.TLS == nil && foreignName(host) && !allowed.MatchString("http://"+r.Host) {
-			http.Error(w, fmt.Sprintf("this server is for its own machine, and anybody may have let the name %s point here: "+
-				"use localhost, or allow http://%s by server.cors_origin", host, r.Host), http.StatusForbidden)
+			http.Error(w, fmt.Sprintf("host %s is not allowed on a loopback listener (DNS rebinding protection); use localhost, or add http://%s to server.cors_origin", host, r.Host), http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r)

@@ -17,7 +17,7 @@ func allow(methods []string, next http.Handler) http.Handler {
 		}
 		if !slices.Contains(methods, method) {
 			w.Header().Set("Allow", strings.Join(methods, ", "))
-			http.Error(w, "use "+strings.Join(methods, " or "), http.StatusMethodNotAllowed)
+			http.Error(w, "method not allowed; use "+strings.Join(methods, " or "), http.StatusMethodNotAllowed)
 			return
 		}
 		next.ServeHTTP(w, r)

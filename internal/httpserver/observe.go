@@ -34,7 +34,7 @@ func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *
 				m.Panics.Inc()
 				log.ErrorContext(r.Context(), "handler panicked", "route", route, "panic", p, "stack", string(debug.Stack()))
 				if aborted = s.status != 0; !aborted {
-					http.Error(s, "internal error: a handler panicked; the log has the details", http.StatusInternalServerError)
+					http.Error(s, "internal error: handler panicked; see the server log", http.StatusInternalServerError)
 				}
 			}
 
@@ -45,7 +45,7 @@ func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *
 			span.Int("http.response.status_code", int64(s.code()))
 			switch {
 			case aborted: // The status code was sent before the failure.
-				span.FailBecause("the answer broke off")
+				span.FailBecause("response aborted")
 			case s.code() >= http.StatusInternalServerError:
 				span.FailBecause(http.StatusText(s.code()))
 			}

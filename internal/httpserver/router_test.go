@@ -39,13 +39,13 @@ func TestRouterCountsAndSurvivesPanics(t *testing.T) {
 	require.Contains(t, log.String(), "boom")
 	require.PanicsWithValue(t, http.ErrAbortHandler, func() {
 		h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/half", nil))
-	}, "half an answer must not look whole")
+	}, "a partial response must abort the connection")
 	h.ServeHTTP(httptest.NewRecorder(), httptest.NewRequest("BREW", "/teapot", nil))
 	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
-# HELP duramen_http_panics_total Handlers that panicked. Any rise is a bug; the log has the stack.
+# HELP duramen_http_panics_total Total number of request handlers that panicked. Any increase indicates a bug, and the log contains the stack trace.
 # TYPE duramen_http_panics_total counter
 duramen_http_panics_total 2
-# HELP duramen_http_requests_total Requests answered, by code. A rise of 5xx, Unavailable, Internal or DataLoss means failing work; Canceled is usual, for a querier ends a call when it has read enough.
+# HELP duramen_http_requests_total Total number of completed requests, by status code. The codes 5xx, Unavailable, Internal and DataLoss indicate failures. Canceled is normal, because a querier cancels a call once it has read enough.
 # TYPE duramen_http_requests_total counter
 duramen_http_requests_total{code="200",method="GET",route="/half"} 1
 duramen_http_requests_total{code="404",method="other",route="other"} 1
@@ -86,6 +86,6 @@ func TestAnAnswerThatBreaksOffFailsItsSpan(t *testing.T) {
 	spans := c.Spans()
 	require.Len(t, spans, 1)
 	require.True(t, spans[0].Failed)
-	require.Equal(t, "the answer broke off", spans[0].Message)
+	require.Equal(t, "response aborted", spans[0].Message)
 	require.Equal(t, "200", spans[0].Attributes["http.response.status_code"])
 }

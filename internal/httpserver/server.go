@@ -134,7 +134,7 @@ func (s *Server) Drain() {
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.ShutdownTimeout)
 	defer cancel()
 	if err := s.server.Shutdown(ctx); err != nil {
-		s.log.Warn("requests did not end in time, closing their connections", "timeout", s.cfg.ShutdownTimeout)
+		s.log.Warn("shutdown timeout exceeded, closing open HTTP connections", "timeout", s.cfg.ShutdownTimeout)
 		_ = s.server.Close() // Shutdown has already closed the listener, the only source of an error.
 	}
 }

@@ -29,8 +29,8 @@ type Config struct {
 // RegisterFlags registers the flags of the section and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Level, "log.level", "info",
-		"Lowest level that is logged: debug, info, warn or error. POST /log-level changes it while running.")
-	f.StringVar(&c.Format, "log.format", formatLogfmt, "Format of the log: logfmt or json.")
+		"Minimum level of log messages: debug, info, warn or error. POST /log-level changes it at run time.")
+	f.StringVar(&c.Format, "log.format", formatLogfmt, "Log format: logfmt or json.")
 }
 
 // Validate returns an error for each invalid setting.
@@ -40,7 +40,7 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("level is %w", err))
 	}
 	if c.Format != formatLogfmt && c.Format != formatJSON {
-		errs = append(errs, fmt.Errorf("format is %q; use %s or %s", c.Format, formatLogfmt, formatJSON))
+		errs = append(errs, fmt.Errorf("format is %q; must be %s or %s", c.Format, formatLogfmt, formatJSON))
 	}
 	return errors.Join(errs...)
 }
@@ -68,7 +68,7 @@ func parseLevel(name string) (slog.Level, error) {
 			return level, nil
 		}
 	}
-	return 0, fmt.Errorf("%q; use debug, info, warn or error", name)
+	return 0, fmt.Errorf("%q; must be debug, info, warn or error", name)
 }
 
 func levelName(level slog.Level) string { return strings.ToLower(level.String()) }

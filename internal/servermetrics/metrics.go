@@ -23,22 +23,20 @@ func New(reg prometheus.Registerer, name string, labels ...string) *Metrics {
 	return &Metrics{
 		Requests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_" + name + "_requests_total",
-			Help: "Requests answered, by code. A rise of 5xx, Unavailable, Internal or DataLoss means failing work; Canceled is usual, " +
-				"for a querier ends a call when it has read enough.",
+			Help: "Total number of completed requests, by status code. The codes 5xx, Unavailable, Internal and DataLoss indicate failures. Canceled is normal, because a querier cancels a call once it has read enough.",
 		}, append(labels, "code")),
 		Duration: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "duramen_" + name + "_request_duration_seconds",
-			Help: "Time from a request's header to the end of its answer, with the time in which the client reads. A rise means that " +
-				"clients wait longer.",
+			Name:    "duramen_" + name + "_request_duration_seconds",
+			Help:    "Time from receiving the request headers to the end of the response. It includes the time that the client takes to read the response.",
 			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 120},
 		}, labels[:1]),
 		InFlight: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_" + name + "_requests_in_flight",
-			Help: "Requests that are being answered. A rise that lasts means that they come faster than they are done.",
+			Help: "Number of requests that are currently being served. A sustained increase means that requests arrive faster than they complete.",
 		}),
 		Panics: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_" + name + "_panics_total",
-			Help: "Handlers that panicked. Any rise is a bug; the log has the stack.",
+			Help: "Total number of request handlers that panicked. Any increase indicates a bug, and the log contains the stack trace.",
 		}),
 	}
 }

@@ -27,15 +27,11 @@ type Config struct {
 // RegisterFlags registers the flags of the section and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.InstanceID, "ring.instance-id", "",
-		"Name of this member of the cluster, the same after a restart and no other's. Empty means the machine's name, with the "+
-			"port of server.grpc_listen_address behind it when that is not 9095. Of an ingester whose name ends in a dash and a "+
-			"number, as ingester-2, that is its ordinal in its zone; ingesters of equal ordinals hold equal series.")
+		"Instance ID of this ring member. It must be unique and must not change across restarts. Defaults to the host name, followed by the port of server.grpc_listen_address if that is not 9095. If an ingester's ID ends in a dash and a number, such as ingester-2, the number is its ordinal within its zone. Ingesters with the same ordinal hold the same series.")
 	f.StringVar(&c.InstanceZone, "ring.instance-zone", "",
-		"Where this member stands, such as an availability zone or a rack. The copies of a series are in different zones. "+
-			"Either all ingesters have one, of at least as many as there are copies, or none has; then the ordinal decides.")
+		"Zone of this instance, such as an availability zone or a rack. The replicas of a series are placed in different zones. Set it on all ingesters or on none. If it is set, the number of zones must be at least the replication factor. Without zones, the ordinal determines the replicas.")
 	f.StringVar(&c.InstanceAddr, "ring.instance-addr", "",
-		"Host, or host:port, at which the other members reach this one's gRPC server. Empty means the host of "+
-			"server.grpc_listen_address or, when that is none, the one that is advertised for gossip.")
+		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the host of server.grpc_listen_address or, if that has no specific host, to the host advertised for gossip.")
 	c.Config.RegisterFlags(f)
 }
 
@@ -46,13 +42,13 @@ func (c *Config) Validate() error {
 		{"instance_id", c.InstanceID}, {"instance_zone", c.InstanceZone},
 	} {
 		if strings.ContainsAny(name.value, " \t\r\n\"'/\\") || len(name.value) > 200 {
-			errs = append(errs, fmt.Errorf("%s is %q; use at most 200 characters without spaces, quotes and slashes",
+			errs = append(errs, fmt.Errorf("%s is %q; must have at most 200 characters and no spaces, quotes or slashes",
 				name.field, name.value))
 		}
 	}
 	if c.InstanceAddr != "" {
 		if err := validateInstanceAddr(c.InstanceAddr); err != nil {
-			errs = append(errs, fmt.Errorf("instance_addr is %q: %w; use a host, or host:port, that other members reach",
+			errs = append(errs, fmt.Errorf("instance_addr is %q: %w; must be a host or host:port that other members can reach",
 				c.InstanceAddr, err))
 		}
 	}
@@ -70,9 +66,9 @@ func validateInstanceAddr(address string) error {
 	case err != nil:
 		return err
 	case host == "":
-		return errors.New("the host is missing")
+		return errors.New("missing host")
 	case net.ParseIP(host).IsUnspecified():
-		return errors.New("it stands for every address of a machine")
+		return errors.New("wildcard address")
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func ID(set, hostname, grpcListenAddress, storageID string) (string, error) {
 		return set, nil
 	}
 	if hostname == "" {
-		return "", errors.New("ring.instance_id is empty, and this machine has no name; set one")
+		return "", errors.New("ring.instance_id must be set because the host name is unknown")
 	}
 
 	_, port, err := net.SplitHostPort(grpcListenAddress)

@@ -45,11 +45,11 @@ func TestLimitsOfTheClusterAreShared(t *testing.T) {
 	views.r = ringOf(3, 4)
 	require.Equal(t, 275, series.MaxSeries("a"))
 	require.EqualValues(t, 50, rate.IngestionRate("a"))
-	require.NotEqual(t, before, series.Epoch("a"), "the limit is another one")
-	require.Equal(t, limits.Epoch("a"), rate.Epoch("a"), "labels need not be looked at again")
+	require.NotEqual(t, before, series.Epoch("a"), "the local limit has changed")
+	require.Equal(t, limits.Epoch("a"), rate.Epoch("a"), "labels need no revalidation")
 
 	views.r = ringOf(5, 1)
-	require.Equal(t, 660, series.MaxSeries("a"), "of five zones each holds three fifths")
+	require.Equal(t, 660, series.MaxSeries("a"), "each of 5 zones holds 3/5 of the series")
 	views.r = ringOf(3, 1)
 	require.Equal(t, before, series.Epoch("a"))
 
@@ -63,7 +63,7 @@ func TestLimitsOfTheClusterAreShared(t *testing.T) {
 			mine++
 		}
 	}
-	require.Equal(t, 2, mine, "two of the zone share the tenant's series")
+	require.Equal(t, 2, mine, "the shard has two ingesters per zone")
 
 	none := tenant.StaticLimits(tenant.DefaultValues())
 	require.Zero(t, Ingester{none, views, "i-0-0"}.MaxSeries("a"))

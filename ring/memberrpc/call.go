@@ -100,7 +100,7 @@ func Call[T any](ctx context.Context, n *Node, m ring.Member, method Method[T], 
 // callRemote sends a request to another process. The error gives the reason, but not the member ID.
 func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, params url.Values) ([]byte, error) {
 	if m.Address == "" {
-		return nil, errors.New("it is of an older version, which cannot be asked")
+		return nil, errors.New("the member runs an older version that does not support this request")
 	}
 
 	// A new member does not listen yet. A failed call would put the shared connection into backoff, and
@@ -120,9 +120,9 @@ func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, par
 	case !ok:
 		return nil, err
 	case s.Code() == codes.Unimplemented:
-		return nil, errors.New("it is of an older version, which cannot be asked")
+		return nil, errors.New("the member runs an older version that does not support this request")
 	case s.Code() == codes.DeadlineExceeded:
-		return nil, errors.New("it did not answer in time")
+		return nil, errors.New("request timed out")
 	default:
 		return nil, errors.New(s.Message())
 	}

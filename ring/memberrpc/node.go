@@ -98,10 +98,10 @@ func (n *Node) Register(server grpc.ServiceRegistrar) {
 func (n *Node) serveRemote(ctx context.Context, body []byte) ([]byte, error) {
 	var req Request
 	if err := json.Unmarshal(body, &req); err != nil {
-		return nil, status.Errorf(codes.InvalidArgument, "question of another member: %s", err)
+		return nil, status.Errorf(codes.InvalidArgument, "decode member request: %s", err)
 	}
 	if req.Member != n.self {
-		return nil, status.Errorf(codes.FailedPrecondition, "at its address is %s", n.self)
+		return nil, status.Errorf(codes.FailedPrecondition, "the address now belongs to member %s", n.self)
 	}
 	return n.serve(ctx, req.Method, req.Params)
 }
@@ -110,7 +110,7 @@ func (n *Node) serveRemote(ctx context.Context, body []byte) ([]byte, error) {
 func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]byte, error) {
 	handler, ok := n.handlers[method]
 	if !ok {
-		return nil, fmt.Errorf("this process cannot say anything about %s", method)
+		return nil, fmt.Errorf("this instance does not serve %s requests", method)
 	}
 	value, err := handler(ctx, params)
 	if err != nil {
@@ -122,7 +122,7 @@ func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]b
 func encodeResponse(method string, value any) ([]byte, error) {
 	body, err := json.Marshal(value)
 	if err == nil && len(body) > maxResponseBytes {
-		err = fmt.Errorf("its answer about %s has %d bytes, which is above the limit of %d", method, len(body), maxResponseBytes)
+		err = fmt.Errorf("the %s response has %d bytes, which is above the limit of %d", method, len(body), maxResponseBytes)
 	}
 	return body, err
 }
