@@ -28,9 +28,9 @@ type ScopedHandler func(ctx context.Context, r *http.Request, tenantID string) (
 // An operator selects a tenant with the "tenant" parameter, or all tenants by omitting it. Any
 // other request is restricted to its own tenant, and gets status 403 if the parameter names a
 // different tenant.
-func (a Access) Scope(answer ScopedHandler) http.Handler {
-	serve := func(w http.ResponseWriter, r *http.Request, only string) {
-		value, err := answer(r.Context(), r, only)
+func (a Access) Scope(handler ScopedHandler) http.Handler {
+	serve := func(w http.ResponseWriter, r *http.Request, tenantID string) {
+		value, err := handler(r.Context(), r, tenantID)
 		if err != nil {
 			errkind.WriteError(w, err)
 			return
@@ -38,9 +38,9 @@ func (a Access) Scope(answer ScopedHandler) http.Handler {
 		errkind.WriteJSON(w, http.StatusOK, value)
 	}
 
-	own := a.ResolveTenant(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	restricted := a.ResolveTenant(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, err := tenant.FromContext(r.Context())
-		if asked := r.FormValue("tenant"); err == nil && asked != "" && asked != id {
+		if requested := r.FormValue("tenant"); err == nil && requested != "" && requested != id {
 			err = errkind.New(errkind.Forbidden, "other tenants are not shown here: server.enable_admin_api is %s", a.Setting)
 		}
 		if err != nil {
@@ -55,16 +55,16 @@ func (a Access) Scope(answer ScopedHandler) http.Handler {
 			serve(w, r, r.FormValue("tenant"))
 			return
 		}
-		own.ServeHTTP(w, r)
+		restricted.ServeHTTP(w, r)
 	})
 }
 
 // Require returns a handler that responds with status 403 if needsAdmin returns true for a request
 // that is not from an operator. The error message begins with action, for example "deleting data".
-func (a Access) Require(what string, needs func(*http.Request) bool, next http.Handler) http.Handler {
+func (a Access) Require(action string, needsAdmin func(*http.Request) bool, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !a.IsOperator(r) && needs(r) {
-			http.Error(w, what+", which is not allowed here: server.enable_admin_api is "+
+		if !a.IsOperator(r) && needsAdmin(r) {
+			http.Error(w, action+", which is not allowed here: server.enable_admin_api is "+
 				a.Setting+"; auto allows it where server and URL are on loopback, true everywhere", http.StatusForbidden)
 			return
 		}

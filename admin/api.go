@@ -58,8 +58,8 @@ type Process struct {
 
 // API serves the status endpoints of one process. It is safe for concurrent use.
 type API struct {
-	proc       Process
-	lastChecks lastChecks
+	proc   Process
+	checks checkCache
 }
 
 // New returns the API of a process. It also registers handlers with p.Members, through which other
@@ -67,12 +67,12 @@ type API struct {
 func New(p Process) *API {
 	a := &API{proc: p}
 	memberrpc.Handle(p.Members, healthMethod, a.reportHealth)
-	memberrpc.Handle(p.Members, tenantUsageMethod, a.answerTenantUse)
+	memberrpc.Handle(p.Members, tenantUsageMethod, a.reportTenantUsage)
 	if p.Ingester != nil {
-		memberrpc.Handle(p.Members, unshippedMethod, a.answerUnshipped)
+		memberrpc.Handle(p.Members, unshippedMethod, a.reportUnshipped)
 	}
 	if p.Compactor != nil {
-		memberrpc.Handle(p.Members, compactionMethod, a.answerCompaction)
+		memberrpc.Handle(p.Members, compactionMethod, a.reportCompaction)
 		memberrpc.Handle(p.Members, compactorStatusMethod, memberrpc.HTTPHandler(http.MethodGet, p.Compactor.ServeStatus))
 		memberrpc.Handle(p.Members, compactorRunMethod, memberrpc.HTTPHandler(http.MethodPost, p.Compactor.ServeRun))
 	}

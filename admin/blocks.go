@@ -24,11 +24,11 @@ const (
 	compactionMethod memberrpc.Method[*compactor.View]       = "compaction"
 )
 
-func (a *API) answerUnshipped(_ context.Context, params url.Values) (ingesterapi.Unshipped, error) {
+func (a *API) reportUnshipped(_ context.Context, params url.Values) (ingesterapi.Unshipped, error) {
 	return a.proc.Ingester.TenantUnshipped(params.Get("tenant"))
 }
 
-func (a *API) answerCompaction(_ context.Context, params url.Values) (*compactor.View, error) {
+func (a *API) reportCompaction(_ context.Context, params url.Values) (*compactor.View, error) {
 	return a.proc.Compactor.View(params.Get("tenant")), nil
 }
 
@@ -44,12 +44,12 @@ type Inventory struct {
 // ServeBlocks serves GET /api/v1/blocks. It lists the blocks and the not yet uploaded data of the
 // request's tenant. The optional parameters "from" and "to" limit the time range.
 func (a *API) ServeBlocks(w http.ResponseWriter, r *http.Request) {
-	answer, err := a.inventory(r)
+	response, err := a.inventory(r)
 	if err != nil {
 		errkind.WriteError(w, err)
 		return
 	}
-	errkind.WriteJSON(w, http.StatusOK, answer)
+	errkind.WriteJSON(w, http.StatusOK, response)
 }
 
 func (a *API) inventory(r *http.Request) (*Inventory, error) {
@@ -66,7 +66,7 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 		return nil, err
 	}
 
-	known, missing := a.whatIsKnown(r.Context(), id)
+	known, missing := a.collectBlockState(r.Context(), id)
 	if known.Manifest, err = a.proc.Manifests.Refresh(r.Context(), id); err != nil {
 		return nil, err
 	}
@@ -77,37 +77,37 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 // collectBlockState requests a tenant's state from all ingesters and compactors, and also returns
 // the members that did not respond. Only one compactor owns the tenant. If that compactor
 // responded, unreachable compactors are not reported.
-func (a *API) whatIsKnown(ctx context.Context, id string) (compactor.Known, []memberrpc.Unreachable) {
-	cluster, about := a.proc.Cluster, url.Values{"tenant": {id}}
+func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Known, []memberrpc.Unreachable) {
+	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
 	known := compactor.Known{DeleteDelay: a.proc.DeleteDelay, Limits: plan.Limits{
 		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.proc.Limits.OutOfOrderWindow(id), Retention: a.proc.Limits.RetentionPeriod(id),
 		ExpiryGrace: a.proc.Limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
 	}}
 
-	held, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, about, ring.RoleIngester)
-	for _, h := range held {
+	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)
+	for _, h := range unshipped {
 		known.Unshipped = append(known.Unshipped, compactor.Holding{Member: h.Member, Unshipped: h.Value})
 	}
 
-	views, others := memberrpc.CallAll(ctx, a.proc.Members, compactionMethod, about, ring.RoleCompactor)
+	views, missingCompactors := memberrpc.CallAll(ctx, a.proc.Members, compactionMethod, params, ring.RoleCompactor)
 	for _, v := range views {
 		if v.Value != nil {
 			known.View = v.Value
 		}
 	}
 	if known.View == nil {
-		missing = append(missing, others...)
+		missing = append(missing, missingCompactors...)
 	}
 
 	if a.proc.Gossip != nil {
-		missing = append(missing, givenUp(a.proc.Gossip.Ring().Entries())...)
+		missing = append(missing, forgottenWithDataLoss(a.proc.Gossip.Ring().Entries())...)
 	}
 	return known, append([]memberrpc.Unreachable{}, missing...)
 }
 
 // forgottenWithDataLoss returns the ingesters that an operator removed from the ring although they
 // may have held the only replica of some samples. The ring retains these entries for a week.
-func givenUp(entries []ring.Entry) (missing []memberrpc.Unreachable) {
+func forgottenWithDataLoss(entries []ring.Entry) (missing []memberrpc.Unreachable) {
 	for _, e := range entries {
 		if f := e.Forgotten; f != nil && f.LossAccepted {
 			missing = append(missing, memberrpc.Unreachable{Member: e.ID(), Zone: f.Zone, Reason: "the ingester was removed from the ring; samples that only it held are lost"})
@@ -118,10 +118,10 @@ func givenUp(entries []ring.Entry) (missing []memberrpc.Unreachable) {
 
 // timeParameter parses a request parameter as milliseconds since the Unix epoch. It returns
 // fallback if the parameter is empty.
-func timeParameter(r *http.Request, name string, absent int64) (int64, error) {
+func timeParameter(r *http.Request, name string, fallback int64) (int64, error) {
 	text := r.FormValue(name)
 	if text == "" {
-		return absent, nil
+		return fallback, nil
 	}
 	ms, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {

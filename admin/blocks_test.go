@@ -10,8 +10,8 @@ import (
 
 // TestIngesterForgottenWithDataLossIsMissing checks that the inventory reports such an ingester,
 // because the extent of the loss is unknown.
-func TestWhoWasGivenUpIsMissed(t *testing.T) {
-	missing := givenUp([]ring.Entry{
+func TestIngesterForgottenWithDataLossIsMissing(t *testing.T) {
+	missing := forgottenWithDataLoss([]ring.Entry{
 		ring.MemberEntry(ring.Member{ID: "a-0"}),
 		ring.ForgetEntry(ring.Tombstone{ID: "b-0"}), // All its samples are in the bucket.
 		ring.ForgetEntry(ring.Tombstone{ID: "c-0", Zone: "c", LossAccepted: true}),

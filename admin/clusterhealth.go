@@ -59,7 +59,9 @@ type ClusterMember struct {
 
 // unreachable reports whether the member did not respond. A member that is JOINING and sends
 // heartbeats does not count, because it does not listen yet.
-func (m *ClusterMember) away() bool { return m.Health == nil && (m.State != ring.Joining || !m.Alive) }
+func (m *ClusterMember) unreachable() bool {
+	return m.Health == nil && (m.State != ring.Joining || !m.Alive)
+}
 
 // ServeCluster serves GET /api/v1/cluster. It reports the health of every member, and summarizes
 // whether the cluster can tolerate the loss of another zone.
@@ -67,66 +69,66 @@ func (m *ClusterMember) away() bool { return m.Health == nil && (m.State != ring
 // An unreachable member delays the first request by a few seconds. Later calls to that member fail
 // immediately.
 func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
-	page, members, answers := a.askHealth(r.Context())
-	if a.learnMembers(r.Context(), answers) {
-		page, members, _ = a.askHealth(r.Context())
+	cluster, snapshot, responses := a.collectHealth(r.Context())
+	if a.syncRing(r.Context(), responses) {
+		cluster, snapshot, _ = a.collectHealth(r.Context())
 	}
 
-	if members == nil {
-		page.Health = aloneHealth(page.Members[0])
+	if snapshot == nil {
+		cluster.Health = singleNodeHealth(cluster.Members[0])
 	} else {
-		page.Health = members.Health(conditionOf(page.Members))
-		others := slices.DeleteFunc(slices.Clone(page.Members), func(m ClusterMember) bool { return m.Member == page.Self })
-		if len(others) > 0 && !slices.ContainsFunc(others, func(m ClusterMember) bool { return !m.away() }) {
-			page.Sentence += " Or " + page.Self + " is cut off: it reaches no other process."
+		cluster.Health = snapshot.Health(conditionOf(cluster.Members))
+		peers := slices.DeleteFunc(slices.Clone(cluster.Members), func(m ClusterMember) bool { return m.Member == cluster.Self })
+		if len(peers) > 0 && !slices.ContainsFunc(peers, func(m ClusterMember) bool { return !m.unreachable() }) {
+			cluster.Sentence += " Or " + cluster.Self + " is cut off: it reaches no other process."
 		}
 	}
 
-	page.addFailingChecks()
-	page.addFiringAlerts(a.proc.FiringAlerts())
-	errkind.WriteJSON(w, http.StatusOK, page)
+	cluster.addFailingChecks()
+	cluster.addFiringAlerts(a.proc.FiringAlerts())
+	errkind.WriteJSON(w, http.StatusOK, cluster)
 }
 
 // collectHealth requests the health of all members. It also returns the ring snapshot from before
 // the requests, or nil on a single node. The caller must still compute cluster.Health.
-func (a *API) askHealth(ctx context.Context) (page ClusterHealth, members *ring.Ring, answers []memberrpc.Response[ProcessHealth]) {
-	page = ClusterHealth{ReplicationFactor: 1, Quorum: 1}
+func (a *API) collectHealth(ctx context.Context) (cluster ClusterHealth, snapshot *ring.Ring, responses []memberrpc.Response[ProcessHealth]) {
+	cluster = ClusterHealth{ReplicationFactor: 1, Quorum: 1}
 	if a.proc.Gossip == nil {
-		page.Members = []ClusterMember{a.onlyMember()}
+		cluster.Members = []ClusterMember{a.singleNodeMember()}
 	} else {
 		known := a.proc.Gossip.RingPage()
-		members = a.proc.Gossip.Ring()
-		page.Self, page.ReplicationFactor, page.Quorum = known.Self, known.ReplicationFactor, known.Quorum
-		page.Members = membersOf(known.Members, memberrpc.Recipients(a.proc.Gossip.Ring()))
+		snapshot = a.proc.Gossip.Ring()
+		cluster.Self, cluster.ReplicationFactor, cluster.Quorum = known.Self, known.ReplicationFactor, known.Quorum
+		cluster.Members = describeMembers(known.Members, memberrpc.Recipients(a.proc.Gossip.Ring()))
 	}
 
 	now := strconv.FormatInt(time.Now().UnixMilli(), 10)
-	answers, page.Missing = memberrpc.CallAll(ctx, a.proc.Members, healthMethod, url.Values{askedAt: {now}})
-	for i := range page.Members {
-		m := &page.Members[i]
-		if at := slices.IndexFunc(answers, func(s memberrpc.Response[ProcessHealth]) bool { return s.Member == m.Member }); at >= 0 {
-			m.Health = &answers[at].Value
+	responses, cluster.Missing = memberrpc.CallAll(ctx, a.proc.Members, healthMethod, url.Values{callerTimeParam: {now}})
+	for i := range cluster.Members {
+		m := &cluster.Members[i]
+		if at := slices.IndexFunc(responses, func(s memberrpc.Response[ProcessHealth]) bool { return s.Member == m.Member }); at >= 0 {
+			m.Health = &responses[at].Value
 		}
-		if at := slices.IndexFunc(page.Missing, func(s memberrpc.Unreachable) bool { return s.Member == m.Member }); at >= 0 {
-			m.Silent = page.Missing[at].Reason
+		if at := slices.IndexFunc(cluster.Missing, func(s memberrpc.Unreachable) bool { return s.Member == m.Member }); at >= 0 {
+			m.Silent = cluster.Missing[at].Reason
 		}
 	}
-	return page, members, answers
+	return cluster, snapshot, responses
 }
 
 // syncRing exchanges the ring with each ingester whose ring digest differs from the local digest,
 // and reports whether the local ring changed. Without the exchange, an instance that gossip does
 // not reach could report a healthy cluster although an ingester has lost its disk.
-func (a *API) learnMembers(ctx context.Context, answers []memberrpc.Response[ProcessHealth]) bool {
+func (a *API) syncRing(ctx context.Context, responses []memberrpc.Response[ProcessHealth]) bool {
 	if a.proc.Gossip == nil {
 		return false
 	}
 
 	before := a.proc.Gossip.Digest()
-	for _, s := range answers {
+	for _, s := range responses {
 		m, _ := a.proc.Gossip.Ring().Get(s.Member)
-		theirs := cmp.Or(s.Value.RingDigest, digestText(a.proc.Gossip)) // Older versions send no digest.
-		if m.Has(ring.RoleIngester) && m.ID != a.proc.Members.Self() && theirs != digestText(a.proc.Gossip) {
+		digest := cmp.Or(s.Value.RingDigest, digestText(a.proc.Gossip)) // Older versions send no digest.
+		if m.Has(ring.RoleIngester) && m.ID != a.proc.Members.Self() && digest != digestText(a.proc.Gossip) {
 			_ = a.proc.Peers.Exchange(ctx, m) // After a failure, the next request retries the exchange.
 		}
 	}
@@ -134,7 +136,7 @@ func (a *API) learnMembers(ctx context.Context, answers []memberrpc.Response[Pro
 }
 
 // singleNodeMember describes this process if it runs as a single node.
-func (a *API) onlyMember() ClusterMember {
+func (a *API) singleNodeMember() ClusterMember {
 	m := ClusterMember{State: ring.Active, Version: a.proc.Version, Share: 1, Alive: true, LastHeard: time.Now().UnixMilli()}
 	m.HTTPAddress = a.proc.HTTPAddress()
 	m.Roles = a.proc.Roles
@@ -142,7 +144,7 @@ func (a *API) onlyMember() ClusterMember {
 }
 
 // singleNodeHealth returns the health summary of a single node, which has no ring to compute it.
-func aloneHealth(m ClusterMember) ring.Health {
+func singleNodeHealth(m ClusterMember) ring.Health {
 	if m.Health == nil {
 		return ring.Health{Level: ring.LevelBad, Sentence: "This process does not say how it is: " + m.Silent + ".", Reasons: []string{m.Silent}}
 	}
@@ -153,9 +155,9 @@ func aloneHealth(m ClusterMember) ring.Health {
 }
 
 // describeMembers converts the ring members that are among recipients to their API representation.
-func membersOf(known []gossip.RingMember, asked []ring.Member) (members []ClusterMember) {
+func describeMembers(known []gossip.RingMember, recipients []ring.Member) (members []ClusterMember) {
 	for _, m := range known {
-		if slices.ContainsFunc(asked, func(a ring.Member) bool { return a.ID == m.ID }) {
+		if slices.ContainsFunc(recipients, func(a ring.Member) bool { return a.ID == m.ID }) {
 			members = append(members, ClusterMember{
 				Member: m.ID, Zone: m.EffectiveZone, Roles: m.Roles, State: m.State, Version: m.Version, Address: m.Address,
 				HTTPAddress: m.HTTPAddress, Alive: m.Alive, LastHeard: m.Seen, Share: m.Share, ShippedUpTo: m.ShippedUpTo, Kept: m.NotForgotten,
@@ -172,7 +174,7 @@ func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 	return func(m ring.Member) ring.Condition {
 		i := slices.IndexFunc(members, func(c ClusterMember) bool { return c.Member == m.ID })
 		switch {
-		case i < 0, members[i].away():
+		case i < 0, members[i].unreachable():
 			return ring.Silent
 		case members[i].Health == nil, m.State == ring.Joining && members[i].Health.failure(CheckIngester) != "":
 			return ring.Starting

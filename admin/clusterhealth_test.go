@@ -14,14 +14,14 @@ import (
 )
 
 // TestCheckCacheSharesOneRun also checks that a canceled caller does not cancel the shared run.
-func TestManyPagesAreOneCheck(t *testing.T) {
+func TestCheckCacheSharesOneRun(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var last lastChecks
+		var cache checkCache
 		runs := 0
 		get := func() {
 			ctx, cancel := context.WithCancel(t.Context())
 			cancel()
-			results := last.get(ctx, func(ctx context.Context) []health.Result {
+			results := cache.get(ctx, func(ctx context.Context) []health.Result {
 				runs++
 				require.NoError(t, ctx.Err())
 				return []health.Result{{Name: "bucket"}}
@@ -32,7 +32,7 @@ func TestManyPagesAreOneCheck(t *testing.T) {
 			get()
 		}
 		require.Equal(t, 1, runs)
-		time.Sleep(checksAge + 1)
+		time.Sleep(healthyTTL + 1)
 		get()
 		require.Equal(t, 2, runs)
 	})
@@ -40,7 +40,7 @@ func TestManyPagesAreOneCheck(t *testing.T) {
 
 // TestPeerWarningRaisesTheLevel covers a member that responds to this instance but is unreachable
 // from another member. A write through that other member may fail to reach a quorum.
-func TestWhomOthersDoNotReach(t *testing.T) {
+func TestPeerWarningRaisesTheLevel(t *testing.T) {
 	peers := []health.Result{{Name: "peers", State: health.Warning, Error: "c cannot be reached"}}
 	page := ClusterHealth{Health: ring.Health{Level: ring.LevelOK}, Members: []ClusterMember{
 		{Member: "a", Health: &ProcessHealth{}}, {Member: "b", Health: &ProcessHealth{Checks: peers}},
@@ -74,5 +74,5 @@ func TestFiringBuiltInAlertRaisesTheLevel(t *testing.T) {
 }
 
 func TestSingleNodeWithoutHealthReportIsBad(t *testing.T) {
-	require.Equal(t, ring.LevelBad, aloneHealth(ClusterMember{Silent: "request timed out"}).Level)
+	require.Equal(t, ring.LevelBad, singleNodeHealth(ClusterMember{Silent: "request timed out"}).Level)
 }

@@ -18,34 +18,34 @@ const (
 // forwardToOwner returns a handler that forwards a request to the compactor that owns the tenant in
 // the "tenant" parameter. Clients can therefore send the request to any compactor. The handler
 // local serves the request if this instance is the owner or if there is no owner.
-func (a *API) askOwner(q memberrpc.Method[memberrpc.HTTPResponse], page http.HandlerFunc) http.Handler {
+func (a *API) forwardToOwner(method memberrpc.Method[memberrpc.HTTPResponse], local http.HandlerFunc) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id := r.FormValue("tenant")
 		if a.proc.Gossip == nil || tenant.ValidateID(id) != nil {
-			page(w, r)
+			local(w, r)
 			return
 		}
 		owner, ok := a.proc.Gossip.Ring().Owner(ring.RoleCompactor, id)
 		if !ok || owner.ID == a.proc.Members.Self() {
-			page(w, r)
+			local(w, r)
 			return
 		}
 
-		answer, err := memberrpc.Call(r.Context(), a.proc.Members, owner, q, r.Form)
+		response, err := memberrpc.Call(r.Context(), a.proc.Members, owner, method, r.Form)
 		if err != nil {
 			errkind.WriteError(w, errkind.New(errkind.Unavailable, "tenant %s is owned by compactor %s, which is unreachable: %w", id, owner.ID, err))
 			return
 		}
-		answer.CopyTo(w)
+		response.CopyTo(w)
 	})
 }
 
 // ServeCompactorStatus serves GET /compactor. It requires a local compactor.
 func (a *API) ServeCompactorStatus(w http.ResponseWriter, r *http.Request) {
-	a.askOwner(compactorStatusMethod, a.proc.Compactor.ServeStatus).ServeHTTP(w, r)
+	a.forwardToOwner(compactorStatusMethod, a.proc.Compactor.ServeStatus).ServeHTTP(w, r)
 }
 
 // ServeCompactorRun serves POST /compactor/run. It requires a local compactor.
 func (a *API) ServeCompactorRun(w http.ResponseWriter, r *http.Request) {
-	a.askOwner(compactorRunMethod, a.proc.Compactor.ServeRun).ServeHTTP(w, r)
+	a.forwardToOwner(compactorRunMethod, a.proc.Compactor.ServeRun).ServeHTTP(w, r)
 }

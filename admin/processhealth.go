@@ -49,18 +49,18 @@ type ProcessHealth struct {
 
 // callerTimeParam is the parameter of healthMethod that carries the caller's current time, in
 // milliseconds since the Unix epoch.
-const askedAt = "now"
+const callerTimeParam = "now"
 
 // reportHealth returns the health of this instance. It is the handler of healthMethod.
 func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealth, error) {
 	h := ProcessHealth{Started: a.proc.StartTime.UnixMilli()}
-	if theirs, err := strconv.ParseInt(params.Get(askedAt), 10, 64); err == nil {
-		h.ClockAhead = time.Now().UnixMilli() - theirs
+	if callerTime, err := strconv.ParseInt(params.Get(callerTimeParam), 10, 64); err == nil {
+		h.ClockAhead = time.Now().UnixMilli() - callerTime
 	}
 	if a.proc.Gossip != nil {
 		h.RingDigest = digestText(a.proc.Gossip)
 	}
-	h.Checks = a.lastChecks.get(ctx, a.proc.Monitor.CheckAll)
+	h.Checks = a.checks.get(ctx, a.proc.Monitor.CheckAll)
 
 	// On a single node, the writes check covers the ingester.
 	localWrites := CheckWrites
@@ -92,30 +92,30 @@ func (h *ProcessHealth) failure(names ...string) string {
 // healthyTTL and failingTTL are how long the results of the health checks are cached if all checks
 // pass and if one fails. The cache is needed because every open Cluster page polls all members, and
 // a check may access the bucket.
-const checksAge, failureAge = 5 * time.Second, time.Second
+const healthyTTL, failingTTL = 5 * time.Second, time.Second
 
 // checkCache caches the results of the last run of all health checks.
-type lastChecks struct {
+type checkCache struct {
 	mu      sync.Mutex // held while the checks run, so that concurrent callers share one run
-	until   time.Time
+	expires time.Time
 	results []health.Result
 }
 
 // get returns the cached results. If they have expired, it calls run first.
-func (l *lastChecks) get(ctx context.Context, run func(context.Context) []health.Result) []health.Result {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if time.Now().After(l.until) {
+func (c *checkCache) get(ctx context.Context, run func(context.Context) []health.Result) []health.Result {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Now().After(c.expires) {
 		// The results are shared, so one caller must not cancel the run. Each check has its own
 		// timeout.
-		l.results = run(context.WithoutCancel(ctx))
-		age := checksAge
-		if slices.ContainsFunc(l.results, func(c health.Result) bool { return !c.Healthy() }) {
-			age = failureAge
+		c.results = run(context.WithoutCancel(ctx))
+		ttl := healthyTTL
+		if slices.ContainsFunc(c.results, func(c health.Result) bool { return !c.Healthy() }) {
+			ttl = failingTTL
 		}
-		l.until = time.Now().Add(age)
+		c.expires = time.Now().Add(ttl)
 	}
-	return l.results
+	return c.results
 }
 
 func digestText(n *gossip.Node) string { return strconv.FormatUint(n.Digest(), 16) }

@@ -36,39 +36,39 @@ func (a *API) registerQueryHandlers() {
 }
 
 // runningQueriesResponse is the response of GET /api/v1/queries.
-type runningAnswer struct {
+type runningQueriesResponse struct {
 	Queries []activity.Running      `json:"queries"`
 	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
 // RunningQueries is the ScopedHandler of GET /api/v1/queries. It lists the queries that are running
 // on all queriers and rulers.
-func (a *API) RunningQueries(ctx context.Context, r *http.Request, only string) (any, error) {
-	params := url.Values{"tenant": {only}, "id": {r.FormValue("id")}}
-	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, runningQueriesMethod, params, ring.RoleQuerier, ring.RoleRuler)
-	lists := make([][]activity.Running, len(answers))
-	for i, said := range answers {
-		for j := range said.Value {
-			said.Value[j].Member = said.Member
+func (a *API) RunningQueries(ctx context.Context, r *http.Request, tenantID string) (any, error) {
+	params := url.Values{"tenant": {tenantID}, "id": {r.FormValue("id")}}
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, runningQueriesMethod, params, ring.RoleQuerier, ring.RoleRuler)
+	lists := make([][]activity.Running, len(responses))
+	for i, response := range responses {
+		for j := range response.Value {
+			response.Value[j].Member = response.Member
 		}
-		lists[i] = said.Value
+		lists[i] = response.Value
 	}
-	return runningAnswer{activity.Merge(lists...), missing}, nil
+	return runningQueriesResponse{activity.Merge(lists...), missing}, nil
 }
 
 // topQueriesResponse is the response of GET /api/v1/queries/heavy.
-type heavyAnswer struct {
+type topQueriesResponse struct {
 	Queries []activity.Heavy        `json:"queries"`
 	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 
 // defaultTopQueries is the default of the "limit" parameter of GET /api/v1/queries/heavy.
-const defaultHeavy = 50
+const defaultTopQueries = 50
 
 // TopQueries is the ScopedHandler of GET /api/v1/queries/heavy. It lists the most expensive recent
 // queries of all queriers and rulers.
-func (a *API) TopQueries(ctx context.Context, r *http.Request, only string) (any, error) {
-	limit := defaultHeavy
+func (a *API) TopQueries(ctx context.Context, r *http.Request, tenantID string) (any, error) {
+	limit := defaultTopQueries
 	if text := r.FormValue("limit"); text != "" {
 		var err error
 		if limit, err = strconv.Atoi(text); err != nil || limit < 1 {
@@ -76,23 +76,23 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, only string) (any
 		}
 	}
 
-	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, topQueriesMethod, url.Values{"tenant": {only}}, ring.RoleQuerier, ring.RoleRuler)
-	lists := make([][]activity.Heavy, len(answers))
-	for i, said := range answers {
-		lists[i] = said.Value
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, topQueriesMethod, url.Values{"tenant": {tenantID}}, ring.RoleQuerier, ring.RoleRuler)
+	lists := make([][]activity.Heavy, len(responses))
+	for i, response := range responses {
+		lists[i] = response.Value
 	}
 	all, err := activity.MergeHeavy(r.FormValue("sort"), limit, lists...)
-	return heavyAnswer{all, missing}, err
+	return topQueriesResponse{all, missing}, err
 }
 
 // StopQuery is the ScopedHandler of DELETE /api/v1/queries/{id}. It cancels the query on whichever
 // querier or ruler runs it.
-func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any, error) {
+func (a *API) StopQuery(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	id := r.PathValue("id")
-	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, stopQueriesMethod, url.Values{"tenant": {only}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, stopQueriesMethod, url.Values{"tenant": {tenantID}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
 	stopped := 0
-	for _, said := range answers {
-		stopped += said.Value
+	for _, response := range responses {
+		stopped += response.Value
 	}
 
 	switch {
@@ -104,9 +104,9 @@ func (a *API) StopQuery(ctx context.Context, r *http.Request, only string) (any,
 			missing[0].Member, missing[0].Reason)
 	}
 
-	whose := ""
-	if only != "" {
-		whose = fmt.Sprintf(" of tenant %s", only)
+	ofTenant := ""
+	if tenantID != "" {
+		ofTenant = fmt.Sprintf(" of tenant %s", tenantID)
 	}
-	return nil, errkind.New(errkind.NotFound, "no running query%s has the ID %q; it may have finished", whose, id)
+	return nil, errkind.New(errkind.NotFound, "no running query%s has the ID %q; it may have finished", ofTenant, id)
 }

@@ -25,15 +25,15 @@ import (
 // over which the growth of active series is measured.
 const tenantUsageMethod memberrpc.Method[usage.Report] = "tenant-use"
 
-func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Report, error) {
-	ago, err := sinceOf(params)
+func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Report, error) {
+	lookback, err := sinceParameter(params)
 	if err != nil {
 		return usage.Report{}, err
 	}
 
 	var report usage.Report
 	if a.proc.Ingester != nil {
-		since, written := a.proc.Ingester.Use(ago)
+		since, written := a.proc.Ingester.Use(lookback)
 		report.Since, report.Written = since.UnixMilli(), written
 	}
 	if a.proc.Distributor != nil {
@@ -46,21 +46,21 @@ func (a *API) answerTenantUse(_ context.Context, params url.Values) (usage.Repor
 		report.Queries = a.proc.Queries.Tenants(params.Get("tenant"))
 	}
 
-	if only := params.Get("tenant"); only != "" {
-		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUse) bool { return u.Tenant != only })
-		report.Refused = slices.DeleteFunc(report.Refused, func(r distributor.TenantRefusals) bool { return r.Tenant != only })
-		report.Stored = slices.DeleteFunc(report.Stored, func(s compactor.TenantSize) bool { return s.Tenant != only })
+	if tenantID := params.Get("tenant"); tenantID != "" {
+		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUse) bool { return u.Tenant != tenantID })
+		report.Refused = slices.DeleteFunc(report.Refused, func(r distributor.TenantRefusals) bool { return r.Tenant != tenantID })
+		report.Stored = slices.DeleteFunc(report.Stored, func(s compactor.TenantSize) bool { return s.Tenant != tenantID })
 	}
 	return report, nil
 }
 
 // sinceParameter parses the "since" parameter. The default is one hour.
-func sinceOf(params url.Values) (time.Duration, error) {
-	ago, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))
-	if err != nil || ago <= 0 || ago > 24*time.Hour {
+func sinceParameter(params url.Values) (time.Duration, error) {
+	lookback, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))
+	if err != nil || lookback <= 0 || lookback > 24*time.Hour {
 		return 0, errkind.New(errkind.Invalid, "parameter since is %q; must be a positive duration of at most 24h", params.Get("since"))
 	}
-	return ago, nil
+	return lookback, nil
 }
 
 // TenantList is the response of GET /api/v1/tenants.
@@ -84,7 +84,7 @@ const defaultTenants, maxTenants = 100, 10_000
 
 // Tenants is the ScopedHandler of GET /api/v1/tenants. It returns the cluster-wide usage of one
 // tenant, or of all tenants if tenantID is empty.
-func (a *API) Tenants(ctx context.Context, r *http.Request, only string) (any, error) {
+func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	order := cmp.Or(r.FormValue("sort"), "series")
 	limit, err := strconv.Atoi(cmp.Or(r.FormValue("limit"), strconv.Itoa(defaultTenants)))
 	switch {
@@ -92,33 +92,33 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, only string) (any, e
 		err = errkind.New(errkind.Invalid, "parameter limit is %q; must be between 1 and %d", r.FormValue("limit"), maxTenants)
 	case !slices.Contains(usage.Orders(), strings.TrimPrefix(order, "-")):
 		err = errkind.New(errkind.Invalid, "parameter sort is %q; must be one of %s", order, strings.Join(usage.Orders(), ", "))
-	case only != "":
-		err = tenant.ValidateID(only)
+	case tenantID != "":
+		err = tenant.ValidateID(tenantID)
 	}
 	if err == nil {
-		_, err = sinceOf(r.Form)
+		_, err = sinceParameter(r.Form)
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	params := url.Values{"since": r.Form["since"], "tenant": {only}}
+	params := url.Values{"since": r.Form["since"], "tenant": {tenantID}}
 	roles := []ring.Role{ring.RoleIngester, ring.RoleDistributor, ring.RoleCompactor, ring.RoleQuerier, ring.RoleRuler}
-	answers, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, tenantUsageMethod, params, roles...)
 	reports := map[string]usage.Report{}
-	for _, said := range answers {
-		reports[said.Member] = said.Value
+	for _, response := range responses {
+		reports[response.Member] = response.Value
 	}
 
-	var members *ring.Ring
+	var snapshot *ring.Ring
 	if a.proc.Gossip != nil {
-		members = a.proc.Gossip.Ring()
+		snapshot = a.proc.Gossip.Ring()
 	}
 	var named []string
-	if only != "" {
-		named = []string{only}
+	if tenantID != "" {
+		named = []string{tenantID}
 	}
-	all, since := usage.Add(members, reports, a.proc.Limits, named...)
+	all, since := usage.Add(snapshot, reports, a.proc.Limits, named...)
 	found := usage.Find(all, r.FormValue("find"))
 	usage.Sort(found, order)
 	return TenantList{

@@ -30,15 +30,15 @@ func TestUserStats(t *testing.T) {
 		}
 		return ingesterapi.UserStats{Series: 2, SamplesPerSecond: 0.5, ResultsPerSecond: 0.25}, nil
 	}))
-	ask := func(id string) *httptest.ResponseRecorder {
+	get := func(id string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequestWithContext(tenant.WithID(t.Context(), id), http.MethodGet, "/api/v1/user_stats", nil))
 		return w
 	}
-	a := ask("a")
+	a := get("a")
 	require.Equal(t, http.StatusOK, a.Code)
 	require.JSONEq(t, `{"ingestionRate":0.75,"numSeries":2,"APIIngestionRate":0.5,"RuleIngestionRate":0.25}`, a.Body.String())
-	b := ask("b")
+	b := get("b")
 	require.Equal(t, http.StatusServiceUnavailable, b.Code)
 	require.Equal(t, "3", b.Header().Get("Retry-After"))
 	require.JSONEq(t, `{"error":"context deadline exceeded"}`, b.Body.String())

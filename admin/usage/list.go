@@ -50,8 +50,10 @@ func Orders() []string { return slices.Sorted(maps.Keys(orders)) }
 // must be one of Orders. A leading "-" reverses the result.
 func Sort(all []*Tenant, order string) {
 	order, reversed := strings.CutPrefix(order, "-")
-	of := orders[order]
-	slices.SortFunc(all, func(a, b *Tenant) int { return cmp.Or(cmp.Compare(of(b), of(a)), strings.Compare(a.Tenant, b.Tenant)) })
+	value := orders[order]
+	slices.SortFunc(all, func(a, b *Tenant) int {
+		return cmp.Or(cmp.Compare(value(b), value(a)), strings.Compare(a.Tenant, b.Tenant))
+	})
 	if reversed {
 		slices.Reverse(all)
 	}

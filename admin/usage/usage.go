@@ -63,7 +63,7 @@ type Tenant struct {
 
 // minGrowthBase is the smallest number of series that growth is measured against. It keeps a tenant
 // that grows from 1 to 10 series from ranking first.
-const steady = 100
+const minGrowthBase = 100
 
 // Aggregate merges the usage reports of all instances, keyed by instance ID, into one entry per
 // tenant. r is nil on a single node. The result includes the tenants in named even if no report
@@ -72,7 +72,7 @@ const steady = 100
 // since is the time to which SeriesBefore refers, in milliseconds since the Unix epoch.
 func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string) (_ []*Tenant, since int64) {
 	byID, all := map[string]*Tenant{}, []*Tenant{}
-	of := func(id string) *Tenant {
+	entry := func(id string) *Tenant {
 		t := byID[id]
 		if t == nil {
 			t = &Tenant{Tenant: id}
@@ -81,30 +81,32 @@ func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named .
 		return t
 	}
 	for _, id := range named {
-		of(id)
+		entry(id)
 	}
 
 	for _, report := range reports {
-		for _, refused := range report.Refused {
-			of(refused.Tenant).addRefusals(refused)
+		for _, rejected := range report.Refused {
+			entry(rejected.Tenant).addRejections(rejected)
 		}
 		for _, s := range report.Stored {
 			// While ownership moves, two compactors may report the tenant.
-			if t := of(s.Tenant); s.Version >= t.version {
+			if t := entry(s.Tenant); s.Version >= t.version {
 				t.version, t.Blocks, t.SizeBytes = s.Version, s.Blocks, s.Bytes
 			}
 		}
 	}
 
 	series, before := map[*Tenant]float64{}, map[*Tenant]float64{}
-	now, then := countZones(r, reports)
-	now.each(func(u ingester.TenantUse, share float64) {
-		t := of(u.Tenant)
-		series[t] += float64(u.Series) * share
-		t.SamplesPerSecond += u.SamplesPerSecond * share
+	current, earlier := selectZones(r, reports)
+	current.each(func(u ingester.TenantUse, weight float64) {
+		t := entry(u.Tenant)
+		series[t] += float64(u.Series) * weight
+		t.SamplesPerSecond += u.SamplesPerSecond * weight
 		t.LastWrite = max(t.LastWrite, u.LastWrite)
 	})
-	then.each(func(u ingester.TenantUse, share float64) { before[of(u.Tenant)] += float64(u.SeriesBefore) * share })
+	earlier.each(func(u ingester.TenantUse, weight float64) {
+		before[entry(u.Tenant)] += float64(u.SeriesBefore) * weight
+	})
 
 	for _, report := range reports {
 		for id, use := range report.Queries {
@@ -117,18 +119,18 @@ func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named .
 
 	for _, t := range all {
 		t.Series, t.SeriesBefore = uint64(series[t]+0.5), uint64(before[t]+0.5)
-		t.Growth = (float64(t.Series) - float64(t.SeriesBefore)) / max(steady, float64(t.SeriesBefore))
+		t.Growth = (float64(t.Series) - float64(t.SeriesBefore)) / max(minGrowthBase, float64(t.SeriesBefore))
 		v := limits.Values(t.Tenant)
 		t.MaxSeries, t.IngestionRate = v.MaxSeries, v.IngestionRate
 	}
-	return all, slices.Concat(then.zones...).since()
+	return all, slices.Concat(earlier.zones...).since()
 }
 
 // addRejections merges one distributor's rejection counts into t. For each reason it keeps the most
 // recent example.
-func (t *Tenant) addRefusals(refused distributor.TenantRefusals) {
-	t.LimitedPerMinute += refused.LimitedPerMinute
-	for _, r := range refused.Reasons {
+func (t *Tenant) addRejections(rejected distributor.TenantRefusals) {
+	t.LimitedPerMinute += rejected.LimitedPerMinute
+	for _, r := range rejected.Reasons {
 		t.RefusedPerMinute += r.PerMinute
 		i := slices.IndexFunc(t.Refusals, func(known distributor.RefusedReason) bool { return known.Reason == r.Reason })
 		if i < 0 {

@@ -34,29 +34,29 @@ func ringOf(zones, each int) *ring.Ring {
 func TestSeriesCountOnce(t *testing.T) {
 	limits := tenant.StaticLimits(tenant.DefaultValues())
 	for zones := 1; zones <= 5; zones++ {
-		for _, away := range []string{"", "0-1"} {
-			r, copies := ringOf(zones, 2), min(zones, 3)
+		for _, unreachable := range []string{"", "0-1"} {
+			r, replicas := ringOf(zones, 2), min(zones, 3)
 			reports := map[string]Report{"querier": {Queries: map[string]activity.TenantUse{
 				"a": {Times: 3, Use: activity.Use{CPUSeconds: 1.5}}, "query-only": {Times: 1},
 			}}}
 			for z := range zones {
 				for i := range 2 {
-					if id := fmt.Sprintf("%d-%d", z, i); id != away {
+					if id := fmt.Sprintf("%d-%d", z, i); id != unreachable {
 						// The replicas of 1200 series are spread evenly.
-						n := uint64(1200 * copies / zones / 2)
+						n := uint64(1200 * replicas / zones / 2)
 						reports[id] = Report{Since: 5, Written: []ingester.TenantUse{{
 							Tenant: "a", Series: 2 * n, SeriesBefore: n, SamplesPerSecond: float64(n), LastWrite: int64(z),
 						}}}
 					}
 				}
 			}
-			name := fmt.Sprintf("%d zones without %q", zones, away)
+			name := fmt.Sprintf("%d zones without %q", zones, unreachable)
 			all, since := Add(r, reports, limits)
 			require.Len(t, all, 1, name)
 			require.EqualValues(t, 5, since, name)
 			require.EqualValues(t, 3, all[0].Queries, name)
 			require.InDelta(t, 1.5, all[0].QueryCPUSeconds, 0, name)
-			if zones == 1 && away != "" {
+			if zones == 1 && unreachable != "" {
 				require.EqualValues(t, 1200, all[0].Series, "only the series of the reachable ingester are counted")
 				continue
 			}
@@ -70,7 +70,7 @@ func TestSeriesCountOnce(t *testing.T) {
 
 // TestIngesterRestartIsNotGrowth checks that the earlier series count comes from the zones that did
 // not restart.
-func TestAStartIsNoGrowth(t *testing.T) {
+func TestIngesterRestartIsNotGrowth(t *testing.T) {
 	hour := time.Hour.Milliseconds()
 	use := func(before uint64) []ingester.TenantUse {
 		return []ingester.TenantUse{{Tenant: "a", Series: 1000, SeriesBefore: before}}
@@ -83,8 +83,8 @@ func TestAStartIsNoGrowth(t *testing.T) {
 	require.EqualValues(t, 1000, all[0].SeriesBefore)
 }
 
-func TestRefusalsAndSizesOfAllProcesses(t *testing.T) {
-	refused := func(perMinute int, last int64) []distributor.TenantRefusals {
+func TestAggregateMergesRejectionsAndSizes(t *testing.T) {
+	rejected := func(perMinute int, last int64) []distributor.TenantRefusals {
 		return []distributor.TenantRefusals{{Tenant: "a", LimitedPerMinute: 1, Reasons: []distributor.RefusedReason{
 			{Reason: "too_old", PerMinute: perMinute, Last: last, Example: fmt.Sprint(last)},
 		}}}
@@ -93,7 +93,7 @@ func TestRefusalsAndSizesOfAllProcesses(t *testing.T) {
 		return []compactor.TenantSize{{Tenant: "a", Version: version, Blocks: blocks, Bytes: int64(blocks)}}
 	}
 	all, _ := Add(ringOf(1, 1), map[string]Report{
-		"x": {Refused: refused(2, 9), Stored: size(7, 70)}, "y": {Refused: refused(3, 8), Stored: size(6, 60)},
+		"x": {Refused: rejected(2, 9), Stored: size(7, 70)}, "y": {Refused: rejected(3, 8), Stored: size(6, 60)},
 	}, tenant.StaticLimits(tenant.DefaultValues()), "a", "b")
 	require.Len(t, all, 2)
 	require.Equal(t, []distributor.RefusedReason{{Reason: "too_old", PerMinute: 5, Last: 9, Example: "9"}}, all[0].Refusals)

@@ -21,15 +21,15 @@ func (z zone) since() (latest int64) {
 
 // weightedZones is a set of zones whose usage is summed. Multiplying the sum by weight counts each
 // replicated series once.
-type counted struct {
-	zones []zone
-	share float64
+type weightedZones struct {
+	zones  []zone
+	weight float64
 }
 
-func (c counted) each(fn func(u ingester.TenantUse, share float64)) {
+func (c weightedZones) each(fn func(u ingester.TenantUse, weight float64)) {
 	for _, report := range slices.Concat(c.zones...) {
 		for _, u := range report.Written {
-			fn(u, c.share)
+			fn(u, c.weight)
 		}
 	}
 }
@@ -39,47 +39,47 @@ func (c counted) each(fn func(u ingester.TenantUse, share float64)) {
 // current holds the zones in which every ingester responded. If there is no such zone, it holds all
 // zones with a response. earlier is the subset with the longest history of series counts. That
 // excludes zones with a recently started ingester, whose missing history would look like growth.
-func countZones(r *ring.Ring, reports map[string]Report) (now, then counted) {
+func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weightedZones) {
 	if r == nil {
 		for _, report := range reports {
-			now = counted{[]zone{{report}}, 1}
+			current = weightedZones{[]zone{{report}}, 1}
 		}
-		return now, now
+		return current, current
 	}
 
-	var whole, some []zone
-	all := 0 // number of zones that have ingesters
+	var complete, usable []zone
+	total := 0 // number of zones that have ingesters
 	for _, z := range r.ReadZones() {
-		var answered zone
+		var responded zone
 		for _, m := range z.Members {
 			if report, ok := reports[m.ID]; ok {
-				answered = append(answered, report)
+				responded = append(responded, report)
 			}
 		}
 		if len(z.Members) > 0 {
-			all++
+			total++
 		}
-		if len(answered) > 0 {
-			some = append(some, answered)
-			if len(answered) == len(z.Members) {
-				whole = append(whole, answered)
+		if len(responded) > 0 {
+			usable = append(usable, responded)
+			if len(responded) == len(z.Members) {
+				complete = append(complete, responded)
 			}
 		}
 	}
-	if len(whole) > 0 {
-		some = whole
+	if len(complete) > 0 {
+		usable = complete
 	}
 
-	of := func(chosen []zone) counted {
-		return counted{chosen, r.ReplicaWeight(all, len(chosen))}
+	weigh := func(chosen []zone) weightedZones {
+		return weightedZones{chosen, r.ReplicaWeight(total, len(chosen))}
 	}
 	var oldest int64
-	for i, z := range some {
+	for i, z := range usable {
 		if since := z.since(); i == 0 || since < oldest {
 			oldest = since
 		}
 	}
-	return of(some), of(slices.DeleteFunc(slices.Clone(some), func(z zone) bool {
+	return weigh(usable), weigh(slices.DeleteFunc(slices.Clone(usable), func(z zone) bool {
 		return z.since() > oldest+ingester.HistoryStep.Milliseconds()
 	}))
 }

@@ -77,8 +77,8 @@ func (p ZoneOrdinal) String() string {
 // A negative ordinal means that the ingester claims its ordinal later. listUnshipped must return
 // the tenants in a directory that have samples which are not uploaded yet.
 func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir string) ([]string, error)) error {
-	was := d.instance.ZoneOrdinal
-	if was == nil || was.Zone == zone && (ordinal < 0 || ordinal == was.Ordinal) {
+	previous := d.instance.ZoneOrdinal
+	if previous == nil || previous.Zone == zone && (ordinal < 0 || ordinal == previous.Ordinal) {
 		return nil
 	}
 
@@ -90,12 +90,12 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 		return nil
 	}
 
-	now := "an unassigned ordinal of zone " + zone
+	requested := "an unassigned ordinal of zone " + zone
 	if ordinal >= 0 {
-		now = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
+		requested = ZoneOrdinal{Zone: zone, Ordinal: ordinal}.String()
 	}
-	return fmt.Errorf("data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as %s; start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples before you change them", d.path, was, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "),
-		now)
+	return fmt.Errorf("data directory %s belongs to %s and holds samples of %d tenants that may not be in the bucket (%s), but the ingester is configured as %s; start it with its previous zone and ordinal, POST /ingester/prepare-shutdown, and stop it once it has uploaded all samples before you change them", d.path, previous, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "),
+		requested)
 }
 
 // SetZoneOrdinal durably records the ring position of the ingester. A nil position means that all

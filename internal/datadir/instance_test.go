@@ -14,7 +14,7 @@ import (
 
 // TestOpenRecoversStorageIDFromRingState covers an instance.json that a power failure has left
 // empty.
-func TestAnInstanceWhoseFileIsEmpty(t *testing.T) {
+func TestOpenRecoversStorageIDFromRingState(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "ring"), 0o755))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "ring", "member.json"), []byte(`{"storage_id":"A","epoch":7}`), 0o644))
@@ -30,7 +30,7 @@ func TestAnInstanceWhoseFileIsEmpty(t *testing.T) {
 
 // TestCheckZoneOrdinal checks that an ingester cannot change its zone or ordinal while it holds
 // samples that are not uploaded.
-func TestPlaceOfADataDirectory(t *testing.T) {
+func TestCheckZoneOrdinal(t *testing.T) {
 	path := t.TempDir()
 	open := func() *Dir {
 		d, err := Open(path, slog.New(slog.DiscardHandler))
@@ -42,8 +42,8 @@ func TestPlaceOfADataDirectory(t *testing.T) {
 	id := d.instance.StorageID
 	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk), "a new directory accepts any position")
 	require.NoError(t, d.SetZoneOrdinal(&ZoneOrdinal{"a", 1}))
-	log := filepath.Join(d.IngesterDir(), "team-a", "wal")
-	require.NoError(t, os.MkdirAll(log, 0o755))
+	walDir := filepath.Join(d.IngesterDir(), "team-a", "wal")
+	require.NoError(t, os.MkdirAll(walDir, 0o755))
 	require.NoError(t, d.Close())
 
 	d = open()
@@ -56,9 +56,9 @@ func TestPlaceOfADataDirectory(t *testing.T) {
 		require.ErrorContains(t, err, "team-a")
 		require.ErrorContains(t, err, "prepare-shutdown")
 	}
-	require.NoError(t, os.Remove(log))
+	require.NoError(t, os.Remove(walDir))
 	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "all samples are uploaded")
-	require.NoError(t, os.Mkdir(log, 0o755))
+	require.NoError(t, os.Mkdir(walDir, 0o755))
 	require.Error(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk))
 
 	require.NoError(t, d.SetZoneOrdinal(nil))

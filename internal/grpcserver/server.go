@@ -106,11 +106,11 @@ func (s *Server) listen(ctx context.Context) error {
 // running serves until ctx is done. It then waits up to ShutdownTimeout for open calls before it
 // closes their connections.
 func (s *Server) running(ctx context.Context) error {
-	ended := make(chan error, 1)
-	go func() { ended <- s.server.Serve(*s.listener.Load()) }()
+	served := make(chan error, 1)
+	go func() { served <- s.server.Serve(*s.listener.Load()) }()
 	select {
 	case <-ctx.Done():
-	case err := <-ended:
+	case err := <-served:
 		return err
 	}
 
@@ -132,7 +132,7 @@ func (s *Server) running(ctx context.Context) error {
 		s.server.Stop()
 		<-drained
 	}
-	return <-ended
+	return <-served
 }
 
 // observeStream returns an interceptor that records the metrics of each call and converts a panic

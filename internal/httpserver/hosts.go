@@ -24,9 +24,9 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 		if err != nil {
 			host, port = r.Host, "80"
 		}
-		_, own, _ := net.SplitHostPort(s.Address())
+		_, listenPort, _ := net.SplitHostPort(s.Address())
 		// With TLS, the browser verifies the host name against the certificate.
-		if port == own && r.TLS == nil && foreignName(host) && !allowed.MatchString("http://"+r.Host) {
+		if port == listenPort && r.TLS == nil && isPublicName(host) && !allowed.MatchString("http://"+r.Host) {
 			http.Error(w, fmt.Sprintf("host %s is not allowed on a loopback listener (DNS rebinding protection); use localhost, or add http://%s to server.cors_origin", host, r.Host), http.StatusForbidden)
 			return
 		}
@@ -37,7 +37,7 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 // isPublicName reports whether a third party could control the DNS record of host. That is not the
 // case for IP addresses, names without a dot, the local host name, and domains that are reserved
 // for local use, such as host.docker.internal.
-func foreignName(host string) bool {
+func isPublicName(host string) bool {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	dot := strings.LastIndexByte(host, '.')
 	if dot < 0 || net.ParseIP(host) != nil || slices.Contains([]string{"localhost", "local", "internal"}, host[dot+1:]) {

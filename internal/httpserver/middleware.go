@@ -9,7 +9,7 @@ import (
 
 // allowMethods returns a handler that responds with status 405 unless the request uses one of the
 // methods. Allowing GET also allows HEAD.
-func allow(methods []string, next http.Handler) http.Handler {
+func allowMethods(methods []string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		method := r.Method
 		if method == http.MethodHead {

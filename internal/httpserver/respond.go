@@ -8,12 +8,12 @@ import (
 
 // WriteIndentedJSON writes value as an indented JSON response. It is meant for endpoints that
 // operators read in a terminal.
-func WriteIndentedJSON(w http.ResponseWriter, status int, answer any) {
+func WriteIndentedJSON(w http.ResponseWriter, status int, value any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")
-	_ = e.Encode(answer) // A write error means that the client has disconnected.
+	_ = e.Encode(value) // A write error means that the client has disconnected.
 }
 
 // Redirect returns a handler that redirects to a relative URL and preserves the query string. A

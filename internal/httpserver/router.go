@@ -74,7 +74,7 @@ func NewRouter(routes []Route, opts RouterOptions, log *slog.Logger, reg prometh
 		if opts.CheckHost != nil {
 			h = opts.CheckHost(h)
 		}
-		h = allow(r.Methods, h)
+		h = allowMethods(r.Methods, h)
 		if !r.ReadOnly {
 			h = sameOrigin.Handler(h)
 		}

@@ -54,7 +54,7 @@ duramen_http_requests_total{code="500",method="GET",route="/panic"} 1
 }
 
 // TestAbortedResponseFailsSpan covers a response that is aborted after status 200 was sent.
-func TestAnAnswerThatBreaksOffFailsItsSpan(t *testing.T) {
+func TestAbortedResponseFailsSpan(t *testing.T) {
 	c, err := tracecollector.Start(nil)
 	require.NoError(t, err)
 	t.Cleanup(c.Stop)

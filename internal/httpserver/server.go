@@ -48,7 +48,7 @@ type Server struct {
 	log      *slog.Logger
 	server   *http.Server
 	listener atomic.Pointer[net.Listener] // nil until the service starts
-	leaving  atomic.Bool                  // if true, each response closes its connection
+	draining atomic.Bool                  // if true, each response closes its connection
 }
 
 // New returns a server that starts to listen when its Service starts.
@@ -60,7 +60,7 @@ func New(cfg Config, log *slog.Logger) *Server {
 		MaxHeaderBytes:    maxHeaderBytes,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if s.leaving.Load() {
+			if s.draining.Load() {
 				w.Header().Set("Connection", "close")
 			}
 			s.Handler.ServeHTTP(w, r)
@@ -93,15 +93,15 @@ func (s *Server) listen(ctx context.Context) error {
 }
 
 func (s *Server) running(ctx context.Context) error {
-	ended := make(chan error, 1)
-	go func() { ended <- s.serve() }()
+	served := make(chan error, 1)
+	go func() { served <- s.serve() }()
 	select {
 	case <-ctx.Done():
-		return errors.Join(s.server.Close(), closed(<-ended))
-	case err := <-ended:
+		return errors.Join(s.server.Close(), ignoreClosed(<-served))
+	case err := <-served:
 		// After Drain, the service keeps running until it is stopped. Otherwise the process would
 		// treat the shutdown as a failure.
-		if err = closed(err); err == nil {
+		if err = ignoreClosed(err); err == nil {
 			<-ctx.Done()
 		}
 		return err
@@ -126,7 +126,7 @@ func (s *Server) serve() error {
 // Drain then closes the listener and waits up to ShutdownTimeout for running requests. After that
 // it closes their connections.
 func (s *Server) Drain() {
-	s.leaving.Store(true)
+	s.draining.Store(true)
 	if s.cfg.ShutdownDelay > 0 {
 		time.Sleep(s.cfg.ShutdownDelay)
 	}
@@ -140,7 +140,7 @@ func (s *Server) Drain() {
 }
 
 // ignoreClosed returns nil if err only reports that the server or its listener was closed.
-func closed(err error) error {
+func ignoreClosed(err error) error {
 	if errors.Is(err, http.ErrServerClosed) || errors.Is(err, net.ErrClosed) {
 		return nil
 	}

@@ -55,9 +55,9 @@ func New(cfg Config, w io.Writer) (*slog.Logger, *slog.LevelVar, error) {
 	v.Set(level)
 	options := &slog.HandlerOptions{Level: v}
 	if cfg.Format == formatJSON {
-		return slog.New(traceIDs{slog.NewJSONHandler(w, options)}), v, nil
+		return slog.New(traceIDHandler{slog.NewJSONHandler(w, options)}), v, nil
 	}
-	return slog.New(traceIDs{slog.NewTextHandler(w, options)}), v, nil
+	return slog.New(traceIDHandler{slog.NewTextHandler(w, options)}), v, nil
 }
 
 // parseLevel parses one of the four level names. Unlike slog.Level.UnmarshalText, it rejects
@@ -74,9 +74,9 @@ func parseLevel(name string) (slog.Level, error) {
 func levelName(level slog.Level) string { return strings.ToLower(level.String()) }
 
 // traceIDHandler is a slog.Handler that adds the trace ID from the context to each record.
-type traceIDs struct{ slog.Handler }
+type traceIDHandler struct{ slog.Handler }
 
-func (h traceIDs) Handle(ctx context.Context, r slog.Record) error {
+func (h traceIDHandler) Handle(ctx context.Context, r slog.Record) error {
 	if id := tracing.Current(ctx).TraceID(); id != "" {
 		r = r.Clone()
 		r.AddAttrs(slog.String("trace_id", id))
@@ -84,11 +84,13 @@ func (h traceIDs) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-func (h traceIDs) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return traceIDs{h.Handler.WithAttrs(attrs)}
+func (h traceIDHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return traceIDHandler{h.Handler.WithAttrs(attrs)}
 }
 
-func (h traceIDs) WithGroup(name string) slog.Handler { return traceIDs{h.Handler.WithGroup(name)} }
+func (h traceIDHandler) WithGroup(name string) slog.Handler {
+	return traceIDHandler{h.Handler.WithGroup(name)}
+}
 
 // LevelHandler returns a handler that responds with the current log level. A POST or PUT request
 // first sets the level from the "level" parameter.

@@ -16,9 +16,9 @@ const defaultGRPCPort = "9095"
 // The default is the host name. A non-default gRPC port is appended, because it distinguishes
 // processes on the same host. Port 0 changes with every start, so the end of the data directory's
 // storage ID is appended instead.
-func ID(set, hostname, grpcListenAddress, storageID string) (string, error) {
-	if set != "" {
-		return set, nil
+func ID(configured, hostname, grpcListenAddress, storageID string) (string, error) {
+	if configured != "" {
+		return configured, nil
 	}
 	if hostname == "" {
 		return "", errors.New("ring.instance_id must be set because the host name is unknown")
@@ -42,13 +42,13 @@ func ID(set, hostname, grpcListenAddress, storageID string) (string, error) {
 //
 // The returned host is empty if configured is empty and listen is a wildcard address. The caller
 // must then use the host that is advertised for gossip.
-func AdvertisedAddress(set, listen, port string) string {
-	if _, _, err := net.SplitHostPort(set); err == nil {
-		return set
+func AdvertisedAddress(configured, listen, port string) string {
+	if _, _, err := net.SplitHostPort(configured); err == nil {
+		return configured
 	}
 	host, _, _ := net.SplitHostPort(listen) // The configuration has been validated.
 	if net.ParseIP(host).IsUnspecified() {
 		host = ""
 	}
-	return net.JoinHostPort(cmp.Or(strings.Trim(set, "[]"), host), port)
+	return net.JoinHostPort(cmp.Or(strings.Trim(configured, "[]"), host), port)
 }

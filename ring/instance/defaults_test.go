@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestInstanceIDsOfOneMachineDiffer(t *testing.T) {
+func TestDefaultIDsDifferOnOneHost(t *testing.T) {
 	for listen, want := range map[string]string{
 		":9095":          "box-3",
 		"10.0.0.1:9095":  "box-3",

@@ -44,10 +44,10 @@ func (l Ingester) MaxSeries(tenantID string) int {
 	if limit == 0 {
 		return 0
 	}
-	return localShare(limit, l.fraction(tenantID))
+	return scaleLimit(limit, l.fraction(tenantID))
 }
 
-func localShare(limit int, fraction float64) int {
+func scaleLimit(limit int, fraction float64) int {
 	if fraction >= 1 {
 		return limit
 	}
@@ -63,13 +63,13 @@ func (l Ingester) fraction(tenantID string) float64 {
 
 // fractionSteps is the resolution at which Epoch encodes the fraction. It exceeds the number of
 // distinct fractions, which is 65,536 ordinals times a few zones.
-const epochsOfFractions = 1 << 20
+const fractionSteps = 1 << 20
 
 // Epoch returns a value that changes whenever the tenant's limits or this ingester's fraction of
 // them change.
 func (l Ingester) Epoch(tenantID string) uint64 {
-	fraction := uint64(l.fraction(tenantID) * (epochsOfFractions - 1))
-	return l.Limits.Epoch(tenantID)*epochsOfFractions + fraction
+	fraction := uint64(l.fraction(tenantID) * (fractionSteps - 1))
+	return l.Limits.Epoch(tenantID)*fractionSteps + fraction
 }
 
 // Distributor provides the tenant limits of one distributor. It replaces the cluster-wide ingestion

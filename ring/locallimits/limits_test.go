@@ -32,7 +32,7 @@ func ringOf(zones, each int) *ring.Ring {
 	return ring.New(ring.Config{}, table.Entries(), now)
 }
 
-func TestLimitsOfTheClusterAreShared(t *testing.T) {
+func TestLimitsAreDividedAmongInstances(t *testing.T) {
 	v := tenant.DefaultValues()
 	v.MaxSeries, v.IngestionRate = 1000, 600
 	limits := tenant.StaticLimits(v)
@@ -56,14 +56,14 @@ func TestLimitsOfTheClusterAreShared(t *testing.T) {
 	v.IngestionTenantShardSize = 6
 	series.Limits = tenant.StaticLimits(v)
 	views.r = ringOf(3, 4)
-	mine := 0
+	inShard := 0
 	for i := range 4 {
 		series.self = fmt.Sprintf("i-0-%d", i)
 		if series.MaxSeries("a") == 550 {
-			mine++
+			inShard++
 		}
 	}
-	require.Equal(t, 2, mine, "the shard has two ingesters per zone")
+	require.Equal(t, 2, inShard, "the shard has two ingesters per zone")
 
 	none := tenant.StaticLimits(tenant.DefaultValues())
 	require.Zero(t, Ingester{none, views, "i-0-0"}.MaxSeries("a"))

@@ -109,14 +109,14 @@ func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, par
 		return nil, errors.New("the member is starting")
 	}
 
-	text, err := json.Marshal(Request{Member: m.ID, Method: method, Params: params})
+	request, err := json.Marshal(Request{Member: m.ID, Method: method, Params: params})
 	if err != nil {
 		return nil, err
 	}
-	answer, err := n.conns.Exchange(ctx, m.Address, GRPCMethod, text)
+	response, err := n.conns.Exchange(ctx, m.Address, GRPCMethod, request)
 	switch s, ok := status.FromError(err); {
 	case err == nil:
-		return answer, nil
+		return response, nil
 	case !ok:
 		return nil, err
 	case s.Code() == codes.Unimplemented:

@@ -8,13 +8,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestAnAnswerHasABound(t *testing.T) {
-	answer := func(size int) error {
+func TestEncodeResponseRejectsOversizedResponse(t *testing.T) {
+	encode := func(size int) error {
 		_, err := encodeResponse("bytes", string(make([]byte, size)))
 		return err
 	}
-	require.NoError(t, answer(1))
-	require.ErrorContains(t, answer(maxResponseBytes), "above the limit")
+	require.NoError(t, encode(1))
+	require.ErrorContains(t, encode(maxResponseBytes), "above the limit")
 }
 
 // TestRequestWireFormat pins the names that instances of other versions expect.

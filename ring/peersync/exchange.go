@@ -17,9 +17,9 @@ const exchangeTimeout = 2 * time.Second
 func (s *Syncer) Exchange(ctx context.Context, m ring.Member) error {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
-	theirs, err := s.exchange(ctx, s.conns, m.Address, s.node.LocalState())
+	remote, err := s.exchange(ctx, s.conns, m.Address, s.node.LocalState())
 	if err == nil {
-		s.node.MergeRemoteState(theirs)
+		s.node.MergeRemoteState(remote)
 	}
 	return err
 }
@@ -27,14 +27,14 @@ func (s *Syncer) Exchange(ctx context.Context, m ring.Member) error {
 // exchangeWith exchanges the ring with reachable ingesters in random order. It stops once a quorum
 // of them has responded.
 func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
-	answers := 0
+	responses := 0
 	ingesters = slices.DeleteFunc(slices.Clone(ingesters), func(m ring.Member) bool { return s.conns.Failing(m.Address) })
 	rand.Shuffle(len(ingesters), func(i, j int) { ingesters[i], ingesters[j] = ingesters[j], ingesters[i] })
 	for _, m := range ingesters {
 		if m.Identity() != s.node.Identity() && s.Exchange(ctx, m) == nil {
-			answers++
+			responses++
 		}
-		if answers == s.node.Ring().Quorum() || ctx.Err() != nil {
+		if responses == s.node.Ring().Quorum() || ctx.Err() != nil {
 			return
 		}
 	}
@@ -42,20 +42,20 @@ func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
 
 // gossipCheckInterval is how often refreshMembers checks for ingesters from which no gossip
 // arrives.
-const silenceInterval = 30 * time.Second
+const gossipCheckInterval = 30 * time.Second
 
 // refreshMembers exchanges the ring with ingesters over gRPC if gossip appears not to deliver it.
 // There are three triggers: the wrong ingester responded to a write, the replicator reported a
 // stale ring, or no gossip has arrived from some ingesters for a long time.
 func (s *Syncer) refreshMembers(ctx context.Context, misdirected, stale <-chan struct{}) {
-	silence := time.NewTicker(silenceInterval)
-	defer silence.Stop()
+	gossipCheck := time.NewTicker(gossipCheckInterval)
+	defer gossipCheck.Stop()
 
 	for {
 		select {
 		case <-misdirected:
 		case <-stale:
-		case <-silence.C:
+		case <-gossipCheck.C:
 			s.exchangeWith(ctx, s.node.LongSilent())
 			if !s.node.Isolated() {
 				continue

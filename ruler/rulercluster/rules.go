@@ -24,21 +24,21 @@ const (
 // a tenant's rules was stored. An instance that misses the notification finds the version within a
 // minute.
 func (c *Cluster) BroadcastRulesChanged(tenantID string, version uint64) {
-	about := url.Values{"tenant": {tenantID}, "version": {strconv.FormatUint(version, 10)}}
+	params := url.Values{"tenant": {tenantID}, "version": {strconv.FormatUint(version, 10)}}
 	c.broadcasts.Go(func() {
-		memberrpc.CallAll(context.Background(), c.members, rulesChangedMethod, about, ring.RoleRuler, ring.RoleQuerier)
+		memberrpc.CallAll(context.Background(), c.members, rulesChangedMethod, params, ring.RoleRuler, ring.RoleQuerier)
 	})
 }
 
 // Groups returns the state of a tenant's rule groups from all rulers. It also returns the IDs of
 // the rulers that did not respond and may still own groups.
-func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.GroupState, silent []string) {
-	answers, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod, url.Values{"tenant": {tenantID}}, ring.RoleRuler)
-	for _, said := range answers {
-		for i := range said.Value {
-			said.Value[i].Ruler = said.Member
+func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.GroupState, unreachable []string) {
+	responses, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod, url.Values{"tenant": {tenantID}}, ring.RoleRuler)
+	for _, response := range responses {
+		for i := range response.Value {
+			response.Value[i].Ruler = response.Member
 		}
-		states = append(states, said.Value...)
+		states = append(states, response.Value...)
 	}
 
 	for _, m := range missing {
@@ -48,9 +48,9 @@ func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.G
 				continue // Other rulers have taken over its groups.
 			}
 		}
-		silent = append(silent, m.Member)
+		unreachable = append(unreachable, m.Member)
 	}
-	return states, silent
+	return states, unreachable
 }
 
 // HandleRulesChanged registers the function that receives the broadcasts of all instances, including
