@@ -41,7 +41,7 @@ func (a Access) Scope(handler ScopedHandler) http.Handler {
 	restricted := a.ResolveTenant(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, err := tenant.FromContext(r.Context())
 		if requested := r.FormValue("tenant"); err == nil && requested != "" && requested != id {
-			err = errkind.New(errkind.Forbidden, "other tenants are not shown here: server.enable_admin_api is %s", a.Setting)
+			err = errkind.New(errkind.Forbidden, "access to other tenants requires the admin API (server.enable_admin_api is %s)", a.Setting)
 		}
 		if err != nil {
 			errkind.WriteError(w, err)
@@ -64,8 +64,9 @@ func (a Access) Scope(handler ScopedHandler) http.Handler {
 func (a Access) Require(action string, needsAdmin func(*http.Request) bool, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !a.IsOperator(r) && needsAdmin(r) {
-			http.Error(w, action+", which is not allowed here: server.enable_admin_api is "+
-				a.Setting+"; auto allows it where server and URL are on loopback, true everywhere", http.StatusForbidden)
+			http.Error(w, action+" requires the admin API (server.enable_admin_api is "+a.Setting+"); "+
+				"true enables it for all requests, auto only if the listen address and the request URL are loopback",
+				http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r)

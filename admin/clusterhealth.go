@@ -80,7 +80,7 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 		cluster.Health = snapshot.Health(conditionOf(cluster.Members))
 		peers := slices.DeleteFunc(slices.Clone(cluster.Members), func(m ClusterMember) bool { return m.Member == cluster.Self })
 		if len(peers) > 0 && !slices.ContainsFunc(peers, func(m ClusterMember) bool { return !m.unreachable() }) {
-			cluster.Sentence += " Or " + cluster.Self + " is cut off: it reaches no other process."
+			cluster.Sentence += " Instance " + cluster.Self + " cannot reach any other instance, so it may be the one that is isolated."
 		}
 	}
 
@@ -146,12 +146,12 @@ func (a *API) singleNodeMember() ClusterMember {
 // singleNodeHealth returns the health summary of a single node, which has no ring to compute it.
 func singleNodeHealth(m ClusterMember) ring.Health {
 	if m.Health == nil {
-		return ring.Health{Level: ring.LevelBad, Sentence: "This process does not say how it is: " + m.Silent + ".", Reasons: []string{m.Silent}}
+		return ring.Health{Level: ring.LevelBad, Sentence: "The health of this instance is unknown: " + m.Silent + ".", Reasons: []string{m.Silent}}
 	}
 	if m.Health.RefusesWrites != "" { // addFailingChecks adds the cause.
 		return ring.Health{Level: ring.LevelBad, Sentence: "Writes are failing. Clients retry them.", Reasons: []string{}}
 	}
-	return ring.Health{Level: ring.LevelOK, Sentence: "One process. While it restarts, senders wait and send again.", Reasons: []string{}}
+	return ring.Health{Level: ring.LevelOK, Sentence: "Single node without replication. During a restart, remote-write clients buffer samples and retry.", Reasons: []string{}}
 }
 
 // describeMembers converts the ring members that are among recipients to their API representation.
