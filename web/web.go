@@ -1,5 +1,7 @@
-// Package web serves the pages on which people see their metrics, and operators their service. It owns the files that are built
-// from src/ (README.md there) and how browsers are told to treat them; data comes from the JSON endpoints of other packages.
+// Package web serves the web UI, in which users explore their metrics and operators inspect the
+// cluster. It embeds the files that are built from src/ and sets their security and caching
+// headers. StartPage and Page serve the HTML document, and Assets serves the scripts and styles.
+// The UI gets its data from the JSON endpoints of other packages.
 package web
 
 import (
@@ -20,8 +22,9 @@ import (
 //go:embed dist
 var dist embed.FS
 
-// policy lets a page load and ask what comes from the server itself, and nothing else. Scripts cannot write HTML: names and values
-// that others wrote stay text.
+// policy is the Content-Security-Policy of the web UI. It lets a page load resources and send
+// requests only to its own origin. It also forbids scripts to write HTML, so that untrusted label
+// names and values are always shown as text.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; style-src-attr 'unsafe-inline'; connect-src 'self'; " +
 	"img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
 	"require-trusted-types-for 'script'; trusted-types 'none'"
@@ -47,10 +50,11 @@ func StartPage() http.Handler {
 	return newFile("index.html", document, strings.Replace(policy, "script-src", allowed, 1))
 }
 
-// Assets serves what the document loads, by the last part of the URL's path.
+// Assets serves the embedded scripts, styles and other files of the web UI. It looks up a file by
+// the last element of the URL path.
 func Assets() http.Handler {
 	files := map[string]http.Handler{}
-	entries, _ := dist.ReadDir("dist") // it is embedded: this cannot fail
+	entries, _ := dist.ReadDir("dist") // cannot fail for an embedded directory
 	for _, e := range entries {
 		files[e.Name()] = newFile(e.Name(), read(e.Name()), policy)
 	}
@@ -63,7 +67,8 @@ func Assets() http.Handler {
 	})
 }
 
-// file is one file of dist, compressed at the first request.
+// file serves one embedded file over HTTP. The file is compressed on the first request that accepts
+// gzip.
 type file struct {
 	name   string
 	plain  []byte
@@ -83,14 +88,15 @@ func newFile(name string, plain []byte, policy string) *file {
 	etag := `"` + hex.EncodeToString(sum[:8]) + `"`
 	return &file{name: name, plain: plain, etag: etag, policy: policy, small: sync.OnceValue(func() []byte {
 		var b bytes.Buffer
-		z, _ := gzip.NewWriterLevel(&b, gzip.BestCompression) // the level exists
-		_, _ = z.Write(plain)                                 // into memory
+		z, _ := gzip.NewWriterLevel(&b, gzip.BestCompression) // cannot fail for a valid level
+		_, _ = z.Write(plain)                                 // cannot fail for a bytes.Buffer
 		_ = z.Close()
 		return b.Bytes()
 	})}
 }
 
-// ServeHTTP answers with the file, or that the browser has it already: names stay the same from version to version.
+// ServeHTTP responds with the file, or with 304 Not Modified if the browser's ETag matches.
+// Browsers must revalidate every time, because file names stay the same across versions.
 func (f *file) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Type", mime.TypeByExtension(path.Ext(f.name)))
@@ -99,6 +105,7 @@ func (f *file) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Referrer-Policy", "same-origin")
 	h.Set("Cache-Control", "no-cache")
 	h.Set("Vary", "Accept-Encoding")
+
 	body, etag := f.plain, f.etag
 	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
 		h.Set("Content-Encoding", "gzip")

@@ -17,7 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPagesAreBuiltFromTheirSources fails when somebody changed src/ without `make web`. It needs no Node.
+// TestPagesAreBuiltFromTheirSources fails if src/ was changed without running `make web`. It does
+// not need Node.js.
 func TestPagesAreBuiltFromTheirSources(t *testing.T) {
 	var sources []string
 	require.NoError(t, filepath.WalkDir("src", func(path string, e fs.DirEntry, err error) error {
@@ -26,7 +27,7 @@ func TestPagesAreBuiltFromTheirSources(t *testing.T) {
 		}
 		return err
 	}))
-	sort.Slice(sources, func(i, j int) bool { // as build.mjs does: folder by folder
+	sort.Slice(sources, func(i, j int) bool { // same order as build.mjs: by path element
 		a, b := strings.Split(sources[i], "/"), strings.Split(sources[j], "/")
 		for k := range min(len(a), len(b)) {
 			if a[k] != b[k] {

@@ -1,6 +1,7 @@
-// Package activity owns what a querier can say about its queries: which run, what they do and have cost, and which were heavy in the
-// last hour. Memory is bounded, and what it counts is of this process alone: Merge and MergeHeavy put the answers of several together.
-// It refuses to run, admit or judge queries. Read package querier next, which does.
+// Package activity tracks the running queries of a querier and the most expensive queries of the
+// last hour. Queries.Begin registers a query, Queries.Running and Queries.Heavy list queries with
+// their cost, and Queries.Stop cancels a query. The data covers only this process and uses a
+// bounded amount of memory. Merge and MergeHeavy combine the lists of several queriers.
 package activity
 
 import (
@@ -17,23 +18,26 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// ErrStopped is the cause of the context of a query that was stopped.
+// ErrStopped is the context cancellation cause of a query that was canceled with Queries.Stop.
 var ErrStopped = errors.New("somebody stopped it by DELETE /api/v1/queries, as the page Activity does")
 
 const (
-	// maxText bounds a query in lists, in bytes: those of people and dashboards are shorter.
+	// maxText is the length in bytes to which a stored query is truncated. Handwritten and
+	// dashboard queries are shorter.
 	maxText = 4 << 10
-	// maxName bounds what a client says about itself.
+	// maxName is the length in bytes to which the other strings of a Request are truncated.
 	maxName = 200
 )
 
-// Request is what was asked, as far as it is known before it is carried out. Times are in milliseconds.
+// Request describes a query as it is known before execution. Start, End and Step are in
+// milliseconds.
 type Request struct {
-	// ID is the client's own name for it; any other gets one.
+	// ID is the identifier that the client chose for the query. If it is empty, Queries.Begin
+	// generates one.
 	ID     string `json:"id"`
 	Tenant string `json:"tenant"`
-	// Kind is what of the API was asked: query, query_range, series, labels, label_values, metric_names, label_names, cardinality,
-	// federate or read; or it is rule.
+	// Kind names the API endpoint: query, query_range, series, labels, label_values, metric_names,
+	// label_names, cardinality, federate or read. It is rule for a rule evaluation.
 	Kind  string `json:"kind"`
 	Query string `json:"query"`
 	Start int64  `json:"start"`
@@ -42,26 +46,27 @@ type Request struct {
 	From  From   `json:"from"`
 }
 
-// From is who asked. Grafana names dashboard and panel.
+// From identifies the origin of a query. Dashboard and Panel are set for queries from Grafana.
 type From struct {
-	// RuleGroup is the namespace and the name of a rule's group, with a slash between them.
+	// RuleGroup is "namespace/name" of the rule group, if the query belongs to a rule.
 	RuleGroup string `json:"rule_group,omitempty"`
 	Dashboard string `json:"dashboard,omitempty"`
 	Panel     string `json:"panel,omitempty"`
 	UserAgent string `json:"user_agent,omitempty"`
 }
 
-// Running is a query that runs or waits for its turn.
+// Running describes a query that is executing or queued, and its cost so far.
 type Running struct {
 	Request
 	Member string `json:"member,omitempty"`
 	Since  int64  `json:"since"`
-	// Doing is permit, ingesters, blocks or client for what it waits for, and evaluating otherwise.
+	// Doing is the state of the query. It is permit (a concurrency slot), ingesters, blocks or
+	// client while the query waits for one of these, and evaluating otherwise.
 	Doing string `json:"doing"`
 	Use
 }
 
-// running is one of this process.
+// running is the internal state of a query that is executing or queued in this process.
 type running struct {
 	Request
 	since time.Time
@@ -69,7 +74,8 @@ type running struct {
 	stop  context.CancelCauseFunc
 }
 
-// Queries are those of a process. Safe for concurrent use.
+// Queries tracks the running and recently finished queries of one process. It is safe for
+// concurrent use.
 type Queries struct {
 	now func() time.Time
 
@@ -79,7 +85,7 @@ type Queries struct {
 	tenants hour[string, struct{}]
 }
 
-// New returns an empty list.
+// New returns an empty query tracker that uses now as its clock.
 func New(now func() time.Time) *Queries {
 	return &Queries{
 		now: now, running: map[*running]struct{}{},
@@ -87,17 +93,20 @@ func New(now func() time.Time) *Queries {
 	}
 }
 
-// Begin notes a query until end is called, once. The context ends with ErrStopped when somebody stops it, and has a readcost.Cost. The
-// calling goroutine works for the query from now on.
+// Begin registers a running query. The caller must call end exactly once when the query has
+// finished. The returned context carries a readcost.Cost, and Stop cancels it with the cause
+// ErrStopped. The time of the calling goroutine counts as work for the query until end is called.
 func (q *Queries) Begin(ctx context.Context, r Request) (_ context.Context, end func()) {
 	if r.ID == "" {
 		r.ID = strconv.FormatUint(rand.Uint64(), 16)
 	}
 	r.own()
+
 	n := &running{Request: r, since: q.now()}
 	ctx, n.stop = context.WithCancelCause(ctx)
 	ctx, n.cost = readcost.New(ctx)
 	worked := n.cost.Work()
+
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.running[n] = struct{}{}
@@ -113,7 +122,8 @@ func (q *Queries) Begin(ctx context.Context, r Request) (_ context.Context, end 
 	}
 }
 
-// Running returns the queries of a tenant, or of all when it is empty, with the ID unless that is empty. The oldest come first.
+// Running returns the running queries, oldest first. If tenant or id is not empty, it returns only
+// the queries with that tenant or ID.
 func (q *Queries) Running(tenant, id string) []Running {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -127,7 +137,8 @@ func (q *Queries) Running(tenant, id string) []Running {
 	return found
 }
 
-// Stop stops the queries with an ID, of a tenant or, when that is empty, of any. It returns how many there were.
+// Stop cancels the tenant's running queries that have the given ID, and returns their number. An
+// empty tenant matches all tenants. An empty id matches no query.
 func (q *Queries) Stop(tenant, id string) (stopped int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -144,6 +155,7 @@ func (n *running) is(tenant, id string) bool {
 	return (tenant == "" || tenant == n.Tenant) && (id == "" || id == n.ID)
 }
 
+// queryState returns the value of Running.Doing for a query with the given cost.
 func doing(c *readcost.Cost) string {
 	switch c.Times().Waiting {
 	case readcost.Permit:
@@ -159,7 +171,7 @@ func doing(c *readcost.Cost) string {
 	}
 }
 
-// Merge returns the running queries of several processes in one list.
+// Merge combines the running queries of several processes into one list, oldest first.
 func Merge(of ...[]Running) []Running {
 	all := []Running{}
 	for _, list := range of {
@@ -173,7 +185,8 @@ func sortRunning(all []Running) {
 	slices.SortFunc(all, func(a, b Running) int { return cmp.Or(cmp.Compare(a.Since, b.Since), cmp.Compare(a.ID, b.ID)) })
 }
 
-// own bounds the texts of a request, and copies them: they are parts of all that the client sent.
+// truncateAndClone truncates the strings of r and copies them. Without the copy, a substring would
+// keep the client's whole request in memory.
 func (r *Request) own() {
 	r.Query = cut(r.Query, maxText)
 	for _, name := range []*string{&r.ID, &r.Tenant, &r.Kind, &r.From.RuleGroup, &r.From.Dashboard, &r.From.Panel, &r.From.UserAgent} {
@@ -181,7 +194,8 @@ func (r *Request) own() {
 	}
 }
 
-// cut returns a copy of a text, or of its first bytes with an ellipsis.
+// truncate returns a copy of text. If text is longer than limit bytes, the copy is cut to that
+// length and ends with an ellipsis.
 func cut(text string, most int) string {
 	if len(text) <= most {
 		return strings.Clone(text)

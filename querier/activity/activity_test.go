@@ -41,7 +41,7 @@ func TestRunningAndStop(t *testing.T) {
 	require.Empty(t, q.Running("b", ""))
 }
 
-// TestLongRequestsAreNotKept: what is known of a request lies in the line of HTTP that it came by.
+// The strings of a Request are substrings of the HTTP request line, which must not stay in memory.
 func TestLongRequestsAreNotKept(t *testing.T) {
 	held := func() int64 {
 		var m runtime.MemStats
@@ -62,7 +62,7 @@ func TestLongRequestsAreNotKept(t *testing.T) {
 	require.Len(t, q.Heavy(""), 30)
 }
 
-// TestHeavy sums queries by their text, over the last hour.
+// TestHeavy checks that costs are summed per query text over the last hour.
 func TestHeavy(t *testing.T) {
 	now := began
 	q := New(func() time.Time { return now })
@@ -98,7 +98,7 @@ func TestHeavy(t *testing.T) {
 	require.Empty(t, q.Heavy(""))
 }
 
-// TestHeavyIsBounded forgets the queries that took no time, and keeps the one that did.
+// TestHeavyIsBounded checks that fast queries are evicted and a slow query is kept.
 func TestHeavyIsBounded(t *testing.T) {
 	h := newHour[string, struct{}](10)
 	h.add("slow", struct{}{}, began, Use{Seconds: 100})

@@ -10,26 +10,30 @@ import (
 )
 
 const (
-	// mostHeavy bounds the different queries that are kept: 3 MB at most, and some 500 kB of usual ones.
+	// maxHeavyQueries limits the number of distinct queries whose cost is tracked. They use at most
+	// 3 MB, and typically about 500 kB.
 	mostHeavy = 500
-	// mostTenants bounds the tenants whose queries are summed, to some MB.
+	// maxTenants limits the number of tenants whose query cost is tracked. They use at most a few
+	// MB.
 	mostTenants = 10_000
 )
 
-// heavyKey tells different queries apart.
+// heavyKey identifies a distinct query. The costs of executions with the same key are summed.
 type heavyKey struct{ tenant, kind, query string }
 
 func keyOf(r *Request) heavyKey { return heavyKey{r.Tenant, r.Kind, r.Query} }
 
-// Heavy is all queries of one text in the last hour. Range and sender are those of the last one.
+// Heavy is the total cost of all executions of one query in the last hour. The time range and
+// origin in Request come from the latest execution.
 type Heavy struct {
 	Request
-	Last  int64 `json:"last"` // when it ended
+	Last  int64 `json:"last"` // end time of the latest execution, in Unix milliseconds
 	Times int64 `json:"times"`
 	Use
 }
 
-// Heavy returns the queries of the last hour of a tenant, or of all when it is empty, in no order.
+// Heavy returns the cost of each distinct query that the tenant ran in the last hour, in no
+// particular order. An empty tenant matches all tenants.
 func (q *Queries) Heavy(tenant string) []Heavy {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -44,13 +48,14 @@ func (q *Queries) Heavy(tenant string) []Heavy {
 	return found
 }
 
-// TenantUse is what the queries of a tenant have cost in the last hour.
+// TenantUse is the number and total cost of a tenant's queries in the last hour.
 type TenantUse struct {
 	Times int64 `json:"times"`
 	Use
 }
 
-// Tenants returns that of one, or of all when it is empty.
+// Tenants returns the query cost of the last hour, keyed by tenant. If tenant is not empty, the
+// result contains only that tenant.
 func (q *Queries) Tenants(tenant string) map[string]TenantUse {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -65,7 +70,7 @@ func (q *Queries) Tenants(tenant string) map[string]TenantUse {
 	return found
 }
 
-// orders are what heavy queries can be sorted by, the most first.
+// orders maps each sort order of MergeHeavy to the value that it sorts by, in descending order.
 var orders = map[string]func(*Heavy) float64{
 	"cpu":      func(h *Heavy) float64 { return h.CPUSeconds },
 	"seconds":  func(h *Heavy) float64 { return h.Seconds },
@@ -76,13 +81,16 @@ var orders = map[string]func(*Heavy) float64{
 	"last":     func(h *Heavy) float64 { return float64(h.Last) },
 }
 
-// MergeHeavy sums the heavy queries of several processes and returns the first ones in an order, which is cpu when it is empty.
+// MergeHeavy sums the query costs that several processes report, and returns the top limit queries
+// in the given sort order. An empty order means "cpu". An unknown order is an errkind.Invalid
+// error.
 func MergeHeavy(order string, limit int, of ...[]Heavy) (all []Heavy, err error) {
 	by, ok := orders[cmp.Or(order, "cpu")]
 	if !ok {
 		return nil, errkind.New(errkind.Invalid, "parameter sort is %q; use one of %s", order,
 			strings.Join(slices.Sorted(maps.Keys(orders)), ", "))
 	}
+
 	sums := map[heavyKey]int{}
 	all = []Heavy{}
 	for _, h := range slices.Concat(of...) {
@@ -99,6 +107,7 @@ func MergeHeavy(order string, limit int, of ...[]Heavy) (all []Heavy, err error)
 			sum.Last, sum.Request = h.Last, h.Request
 		}
 	}
+
 	slices.SortFunc(all, func(a, b Heavy) int { return cmp.Or(cmp.Compare(by(&b), by(&a)), cmp.Compare(a.Query, b.Query)) })
 	return all[:min(limit, len(all))], nil
 }

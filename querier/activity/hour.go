@@ -7,23 +7,26 @@ import (
 	"time"
 )
 
-// part is how finely an hour is divided: a sum is of 60 to 70 minutes.
+// intervalLength is the granularity with which query costs expire. A total for the last hour
+// therefore covers 60 to 70 minutes.
 const part = 10 * time.Minute
 
-// hour sums the use of queries by key over the last hour. When there are too many keys it forgets the quarter that took the least
-// time.
+// hourlyTotals sums query costs by key over the last hour. If it reaches its key limit, it evicts
+// the 25% of keys with the lowest total query duration.
 type hour[K comparable, V any] struct {
 	most int
 	sums map[K]*sum[V]
 }
 
-// sum is what belongs to a key, in parts by the time at which queries ended, the newest last.
+// sum holds the query costs of one key, split into intervals by the end time of the queries. The
+// newest interval is last.
 type sum[V any] struct {
-	last  V // of the newest query
+	last  V // describes the latest query
 	at    time.Time
 	parts []partSum
 }
 
+// intervalSum is the number and total cost of the queries that ended in one interval.
 type partSum struct {
 	number int64
 	times  int64
@@ -32,7 +35,7 @@ type partSum struct {
 
 func newHour[K comparable, V any](most int) hour[K, V] { return hour[K, V]{most, map[K]*sum[V]{}} }
 
-// add adds a query that has ended now.
+// add records the cost of a query that ended at now.
 func (h *hour[K, V]) add(key K, query V, now time.Time, use Use) {
 	number := now.UnixNano() / int64(part)
 	s := h.sums[key]
@@ -43,17 +46,19 @@ func (h *hour[K, V]) add(key K, query V, now time.Time, use Use) {
 		s = &sum[V]{}
 		h.sums[key] = s
 	}
+
 	if n := len(s.parts); n == 0 || s.parts[n-1].number != number {
 		s.expire(now)
 		s.parts = append(s.parts, partSum{number: number})
 	}
+
 	newest := &s.parts[len(s.parts)-1]
 	newest.times++
 	newest.use.Add(use)
 	s.last, s.at = query, now
 }
 
-// expire drops the parts that ended more than an hour ago.
+// expire removes the intervals that ended more than an hour ago.
 func (s *sum[V]) expire(now time.Time) {
 	oldest := now.Add(-time.Hour).UnixNano() / int64(part)
 	s.parts = slices.DeleteFunc(s.parts, func(p partSum) bool { return p.number < oldest })
@@ -67,7 +72,7 @@ func (s *sum[V]) total() (times int64, use Use) {
 	return times, use
 }
 
-// expire drops what is older than an hour.
+// expire removes the costs that are older than an hour, and the keys that have no costs left.
 func (h *hour[K, V]) expire(now time.Time) {
 	maps.DeleteFunc(h.sums, func(_ K, s *sum[V]) bool {
 		s.expire(now)
@@ -75,10 +80,13 @@ func (h *hour[K, V]) expire(now time.Time) {
 	})
 }
 
+// evict makes room for a new key. If expiry frees no key, evict removes the 25% of keys with the
+// lowest total query duration.
 func (h *hour[K, V]) forget(now time.Time) {
 	if h.expire(now); len(h.sums) < h.most {
 		return
 	}
+
 	type weighed struct {
 		key     K
 		seconds float64
@@ -88,6 +96,7 @@ func (h *hour[K, V]) forget(now time.Time) {
 		_, use := s.total()
 		all = append(all, weighed{key, use.Seconds})
 	}
+
 	slices.SortFunc(all, func(a, b weighed) int { return cmp.Compare(a.seconds, b.seconds) })
 	for _, w := range all[:(len(all)+3)/4] {
 		delete(h.sums, w.key)

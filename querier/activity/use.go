@@ -2,23 +2,28 @@ package activity
 
 import "github.com/duramendb/duramen/internal/readcost"
 
-// Use is what one or several queries have cost. Times are in seconds.
+// Use holds the time and resources that one or more queries consumed. Times are in seconds.
 type Use struct {
-	// Seconds is the time from the request to the end of the answer, CPUSeconds that in which goroutines of the querier worked for it,
-	// added up: more than was on a core when the machine is busy. What other processes do for it is not in there.
+	// Seconds is the wall-clock time from the request to the end of the response. CPUSeconds is the
+	// total time that the querier's goroutines worked on the query. It exceeds the real CPU time on
+	// a busy machine, and excludes work in other processes.
 	Seconds    float64 `json:"seconds"`
 	CPUSeconds float64 `json:"cpu_seconds"`
-	// The others are what was waited for. What is read while something is evaluated is no waiting.
+	// PermitSeconds, IngestersSeconds and BlocksSeconds are the times spent waiting for a
+	// concurrency slot, for ingesters and for blocks. Reads that overlap with evaluation do not
+	// count as waiting.
 	PermitSeconds    float64 `json:"permit_seconds"`
 	IngestersSeconds float64 `json:"ingesters_seconds"`
 	BlocksSeconds    float64 `json:"blocks_seconds"`
 
 	Series  int64 `json:"series"`
 	Samples int64 `json:"samples"`
-	// Blocks counts each block for each selector, BlocksRead those of which the matching series are known.
+	// Blocks is the number of blocks to read, counted once per selector. BlocksRead is the number
+	// of these blocks whose matching series have been looked up.
 	Blocks     int64 `json:"blocks"`
 	BlocksRead int64 `json:"blocks_read"`
-	// BytesRead is from the bucket, the local disk, and other processes.
+	// BytesRead is the total number of bytes read from the bucket, the local disk and other
+	// processes.
 	BytesRead      int64 `json:"bytes_read"`
 	BucketRequests int64 `json:"bucket_requests"`
 	BucketBytes    int64 `json:"bucket_bytes"`
@@ -26,7 +31,7 @@ type Use struct {
 	CachedPages    int64 `json:"cached_pages"`
 }
 
-// UseOf returns what a query has cost until now.
+// UseOf returns the time and resources that c has recorded for a query so far.
 func UseOf(c *readcost.Cost) Use {
 	t := c.Times()
 	u := Use{
@@ -41,7 +46,7 @@ func UseOf(c *readcost.Cost) Use {
 	return u
 }
 
-// Add adds another use.
+// Add adds each value of o to the corresponding value of u.
 func (u *Use) Add(o Use) {
 	u.Seconds += o.Seconds
 	u.CPUSeconds += o.CPUSeconds

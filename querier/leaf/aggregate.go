@@ -10,31 +10,33 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// aggregation adds rows to groups, in the order of the series: sums of floats depend on it.
+// aggregation computes a PromQL aggregation, such as sum by (job), from rows that hold one value
+// per step. Rows must be added in series order, because floating-point sums depend on the order.
 type aggregation struct {
 	op       parser.ItemType
 	of       parser.Expr
 	without  bool
 	grouping []string
 	steps    int
-	from     Source // that is told what groups take
+	from     Source // accounts for the memory of the groups
 
 	groups  []*group
-	byHash  map[uint64]*group // of the labels that make a group, as the engine tells them apart
+	byHash  map[uint64]*group // keyed by the hash of the grouping labels, as in Prometheus' engine
 	hashing []byte
 	builder *labels.Builder
 
-	warnings annotations.Annotations // about histograms
+	warnings annotations.Annotations // annotations about native histograms
 }
 
-// group is a series of the result. At each step it has the same state as the engine's group.
+// group is one output series of an aggregation. For each step, it holds the same state as a group
+// in Prometheus' engine.
 type group struct {
 	labels labels.Labels
 	value  []float64
-	count  []float64 // series with a value
-	extra  []float64 // what the sum has lost by rounding, or the mean
+	count  []float64 // number of input series that have a value at the step
+	extra  []float64 // Kahan compensation for sum and avg; running mean for stddev and stdvar
 
-	histograms []histogramSum // nil when there was none that counts
+	histograms []histogramSum // nil until a histogram is added to a sum or avg
 }
 
 func newAggregation(l *Leaf, from Source) *aggregation {
@@ -46,7 +48,8 @@ func newAggregation(l *Leaf, from Source) *aggregation {
 	}
 }
 
-// add adds a row. Its histograms are nil when it has none.
+// add adds the row of one series to its group, and creates the group if necessary. histograms is
+// nil if the series has no histograms.
 func (a *aggregation) add(lset labels.Labels, row []float64, histograms []*histogram.FloatHistogram) error {
 	var hash uint64
 	switch {
@@ -55,6 +58,7 @@ func (a *aggregation) add(lset labels.Labels, row []float64, histograms []*histo
 	case len(a.grouping) > 0:
 		hash, a.hashing = lset.HashForLabels(a.hashing, a.grouping...)
 	}
+
 	g := a.byHash[hash]
 	if g == nil {
 		g = &group{labels: a.labelsOf(lset)}
@@ -65,6 +69,7 @@ func (a *aggregation) add(lset labels.Labels, row []float64, histograms []*histo
 		g.value, g.count, g.extra = room[:a.steps], room[a.steps:2*a.steps], room[2*a.steps:]
 		a.byHash[hash], a.groups = g, append(a.groups, g)
 	}
+
 	if err := g.add(a.op, row); err != nil || histograms == nil {
 		return err
 	}
@@ -76,6 +81,7 @@ func (a *aggregation) labelsOf(lset labels.Labels) labels.Labels {
 	if !a.without && len(a.grouping) == 0 {
 		return labels.EmptyLabels()
 	}
+
 	a.builder.Reset(lset)
 	if a.without {
 		a.builder.Del(a.grouping...)
@@ -86,7 +92,8 @@ func (a *aggregation) labelsOf(lset labels.Labels) labels.Labels {
 	return a.builder.Labels()
 }
 
-// add adds a row as the engine does with the value of a series at each step.
+// add merges one series' float values into the group, with the same arithmetic as Prometheus'
+// engine.
 func (g *group) add(op parser.ItemType, row []float64) error {
 	value, count, extra := g.value[:len(row)], g.count[:len(row)], g.extra[:len(row)]
 	for i, f := range row {
@@ -108,7 +115,7 @@ func (g *group) add(op parser.ItemType, row []float64) error {
 			value[i], extra[i] = addExactly(f, value[i], extra[i])
 		case parser.AVG:
 			if value[i], extra[i] = addExactly(f, value[i], extra[i]); math.IsInf(value[i], 0) {
-				return anew{reason: "overflow"} // the engine goes on in another way
+				return anew{reason: "overflow"} // Prometheus' engine switches to an incremental mean
 			}
 		case parser.MAX:
 			if value[i] < f || math.IsNaN(value[i]) {
@@ -127,7 +134,7 @@ func (g *group) add(op parser.ItemType, row []float64) error {
 	return nil
 }
 
-// finish returns the groups as rows.
+// finish computes the final values of all groups and appends them to r as rows.
 func (a *aggregation) finish(r *Rows) error {
 	for _, g := range a.groups {
 		var histograms []*histogram.FloatHistogram
@@ -139,6 +146,7 @@ func (a *aggregation) finish(r *Rows) error {
 				g.value[i] = noValue()
 				continue
 			}
+
 			if histograms != nil && g.histograms[i].any() {
 				g.value[i], histograms[i] = noValue(), a.finishHistogram(&g.histograms[i], n)
 				continue

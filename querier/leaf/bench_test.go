@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// dashboardDB returns six hours of three metrics with 2,400 series each, at 15 s: a counter, a gauge, and 200 histograms.
+// dashboardDB returns a TSDB with about six hours of samples at 15 s intervals. It has three
+// metrics with 2,400 series each: a counter, a gauge, and the buckets of 200 classic histograms.
 func dashboardDB(b *testing.B) db {
 	const length = 6*hour + hour/2
 	stored := openDB(b)
@@ -45,7 +46,8 @@ func dashboardDB(b *testing.B) db {
 	return db{stored}
 }
 
-// compare asks a query of Prometheus' engine alone and of the two together, in turn, and compares CPU time.
+// compare runs the query alternately with Prometheus' engine alone and with leaf evaluation, and
+// reports the CPU time of both.
 func (q question) compare(b *testing.B, engine *promql.Engine, from db) {
 	var alone, together time.Duration
 	for b.Loop() {

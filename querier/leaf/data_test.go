@@ -23,7 +23,8 @@ const (
 	span   = 5 * hour
 )
 
-// shapes are the metrics of the test data: how the value of a series goes on.
+// shapes lists the metrics of the test data. next generates the next float value of a series, and
+// is nil for native histograms.
 var shapes = []struct {
 	name string
 	next func(r *rand.Rand, v float64) float64
@@ -43,7 +44,7 @@ var shapes = []struct {
 	{"native_gauge", nil},
 }
 
-// scraped is a series of the test data.
+// scraped generates the samples of one test series.
 type scraped struct {
 	labels labels.Labels
 	ref    storage.SeriesRef
@@ -56,7 +57,7 @@ type scraped struct {
 	observed observed
 }
 
-// openDB returns an empty TSDB that takes late samples.
+// openDB returns an empty TSDB that accepts out-of-order samples.
 func openDB(t testing.TB) *tsdb.DB {
 	opts := tsdb.DefaultOptions()
 	opts.RetentionDuration, opts.OutOfOrderTimeWindow = 0, 3*hour
@@ -66,8 +67,9 @@ func openDB(t testing.TB) *tsdb.DB {
 	return db
 }
 
-// randomDB returns a TSDB with some blocks and a head: counters with resets, gauges, odd floats and histograms, of targets that are
-// late, fail, vanish and come back.
+// randomDB returns a TSDB with several blocks and a head. It contains counters with resets, gauges,
+// special float values and native histograms. The simulated scrapes are sometimes late or fail, and
+// targets disappear and return.
 func randomDB(t testing.TB, r *rand.Rand) *tsdb.DB {
 	db := openDB(t)
 	var all []*scraped
@@ -109,7 +111,8 @@ func randomDB(t testing.TB, r *rand.Rand) *tsdb.DB {
 	return db
 }
 
-// next returns what appends the sample of a scrape, nil for none.
+// next returns a function that appends the sample of the scrape at the given time, or nil if the
+// scrape yields no sample.
 func (s *scraped) next(t testing.TB, r *rand.Rand, at int64) func(storage.AppenderV2) {
 	if at += s.phase; r.IntN(60) == 0 {
 		at += r.Int64N(400)
@@ -148,5 +151,5 @@ func (s *scraped) next(t testing.TB, r *rand.Rand, at int64) func(storage.Append
 	}
 }
 
-// instant returns the time of a number of milliseconds.
+// instant converts a timestamp in milliseconds to a time.Time.
 func instant(ms int64) time.Time { return time.UnixMilli(ms) }

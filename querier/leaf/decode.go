@@ -15,25 +15,30 @@ import (
 )
 
 var (
-	// errBroken means that the bytes of a chunk are not those of samples.
+	// errCorruptChunk means that the bytes of an XOR chunk cannot be decoded.
 	errBroken = errors.New("chunk of floats is damaged")
-	// errNotFloats means that a chunk holds histograms, or start timestamps.
+	// errNotFloats means that a chunk is not a plain XOR chunk, because it holds histograms or
+	// start timestamps.
 	errNotFloats = errors.New("not a chunk of floats")
 )
 
-// mostSampleBytes is more than a sample takes in a chunk: 4 + 64 bits of time, 2 + 11 + 64 of value.
+// maxSampleBytes is an upper bound for the encoded size of one sample in an XOR chunk. The
+// timestamp takes at most 4+64 bits, and the value at most 2+11+64 bits.
 const mostSampleBytes = 24
 
-// decoder turns chunks into points. One goroutine uses it.
+// decoder decodes XOR chunks into float points. It reuses its buffers and is not safe for
+// concurrent use.
 type decoder struct {
-	padded []byte // a chunk with zeros behind it, so that whole words can be read anywhere in it
+	padded []byte // zero-padded copy of the chunk, so that a 64-bit read is safe at any position
 	it     chunkenc.Iterator
-	// plain is the type of iterators that return each sample whose bytes the chunk has. That of a head's newest chunk is another
-	// while some of its samples belong to a transaction that has not ended.
+	// plain is the type of the ordinary XOR iterator, which returns every sample in the chunk's
+	// bytes. The newest chunk of a TSDB head returns another iterator type while some of its
+	// samples belong to an uncommitted transaction.
 	plain reflect.Type
 }
 
-// appendRun appends all samples of a run that a reader may see. The error is errNotFloats, or says that the engine has to read it.
+// appendRun decodes the visible samples of r and appends them to dst. It returns errNotFloats if r
+// is not a plain float run, and a fallbackError if r cannot be decoded.
 func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql.FPoint, err error) {
 	if r.Chunk != nil {
 		dst, err = d.append(dst, r.Chunk)
@@ -41,12 +46,13 @@ func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql
 		dst, err = appendSeen(dst, r.Iterator(nil))
 	}
 	if err != nil && !errors.Is(err, errNotFloats) {
-		err = anew{"damaged chunk", err} // of which its own iterator says where it is
+		err = anew{"damaged chunk", err} // Prometheus' engine will report the location of the corruption
 	}
 	return dst, err
 }
 
-// append appends all samples of a chunk that a reader may see. The error is errNotFloats, errBroken, or that of the chunk.
+// append decodes the visible samples of c and appends them to dst. It returns errNotFloats,
+// errCorruptChunk, or the error of the chunk's iterator.
 func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint, error) {
 	if c.Encoding() != chunkenc.EncXOR {
 		return dst, errNotFloats
@@ -54,8 +60,10 @@ func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint
 	if w, ok := c.(interface{ Unwrap() chunkenc.Chunk }); ok {
 		c = w.Unwrap()
 	}
+
 	if _, plain := c.(*chunkenc.XORChunk); !plain {
-		// The iterator comes first: samples that are added later are not in it, and neither are they read from the bytes.
+		// Create the iterator before reading the bytes. Samples that are appended afterwards are
+		// neither in the iterator nor decoded from the bytes.
 		d.it = c.Iterator(d.it)
 		if d.plain == nil {
 			d.plain = reflect.TypeOf(chunkenc.NewXORChunk().Iterator(nil))
@@ -67,7 +75,8 @@ func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint
 	return d.appendXOR(dst, c.Bytes())
 }
 
-// appendSeen appends what is left of an iterator.
+// appendFromIterator appends the remaining samples of an iterator to dst. It returns errNotFloats
+// if it finds a histogram.
 func appendSeen(dst []promql.FPoint, it chunkenc.Iterator) ([]promql.FPoint, error) {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		if typ != chunkenc.ValFloat {
@@ -79,9 +88,11 @@ func appendSeen(dst []promql.FPoint, it chunkenc.Iterator) ([]promql.FPoint, err
 	return dst, it.Err()
 }
 
-// appendXOR appends the samples of the bytes of an XOR chunk: their number in two bytes, then bits. The first sample is a varint
-// and 64 bits, the second an unsigned varint of the time since the first and a change of the value, each other one the change of
-// that time and a change of the value.
+// appendXOR decodes the bytes of an XOR chunk and appends the samples to dst.
+//
+// The chunk starts with a two-byte sample count, followed by a bit stream. The first sample is a
+// varint timestamp and a 64-bit value. The second sample is an unsigned varint time delta and an
+// XOR-encoded value. Each later sample is a time delta-of-delta and an XOR-encoded value.
 func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint, error) {
 	if len(chunk) < 2 {
 		return dst, errBroken
@@ -90,6 +101,7 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 	if n == 0 {
 		return dst, nil
 	}
+
 	t, k := binary.Varint(chunk)
 	if k <= 0 || len(chunk) < k+8 {
 		return dst, errBroken
@@ -103,6 +115,7 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 	if n == 1 {
 		return dst, nil
 	}
+
 	interval, k := binary.Uvarint(chunk)
 	if k <= 0 {
 		return dst[:from], errBroken
@@ -116,6 +129,7 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 		size     = uint(64)
 		f        = math.Float64frombits(value)
 	)
+
 	for i := 1; i < n; i++ {
 		if pos >= end {
 			return dst[:from], errBroken
@@ -138,7 +152,8 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 			out[i] = promql.FPoint{T: t, F: f}
 			continue
 		}
-		// 10: the bits that differ lie where they did before. 11: their place is said in five and six bits.
+		// Control bits 10 reuse the previous position of the changed bits. Control bits 11 are
+		// followed by the number of leading zeros (5 bits) and the number of changed bits (6 bits).
 		pos += 2
 		if w<<1>>63 != 0 {
 			leading := uint(w << 2 >> 59)
@@ -153,7 +168,7 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 			w <<= 11
 		}
 		w <<= 2
-		if size > 43 { // 57 bits of a word are valid, of which 14 may be used up
+		if size > 43 { // w started with 57 valid bits, and up to 14 have been consumed
 			w = word(b, pos)
 			if size > 57 {
 				w = w>>32<<32 | word(b, pos+32)>>32
@@ -170,16 +185,18 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 	return dst, nil
 }
 
-// word returns the bits from a position on, of which the first 57 are valid.
+// readBits returns 64 bits of b, starting at bit position pos. Only the top 57 bits are guaranteed
+// to be valid.
 func word(b []byte, pos uint) uint64 { return binary.BigEndian.Uint64(b[pos>>3:]) << (pos & 7) }
 
-// intervalChange reads by how much the time between two samples has changed, which w begins with, and the number of its bits.
+// readDeltaOfDelta decodes the nonzero timestamp delta-of-delta at bit position pos, where w holds
+// the bits from pos on. It returns the value and the number of bits consumed.
 func intervalChange(b []byte, pos uint, w uint64) (change uint64, used uint) {
 	ones := uint(bits.LeadingZeros64(^w))
 	if ones >= 4 {
 		return word(b, pos+4)>>32<<32 | word(b, pos+36)>>32, 68
 	}
-	size := 11 + 3*ones // 14, 17 or 20 bits, signed; the largest positive number has the bits of the least negative one
+	size := 11 + 3*ones // 14, 17 or 20 bits, signed; the bit pattern of the minimum value encodes the maximum
 	v := int64(w<<(ones+1)) >> (64 - size)
 	if v == -1<<(size-1) {
 		v = -v

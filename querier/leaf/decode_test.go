@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// randomChunk returns a chunk of floats: counters, gauges and constants, at regular times or not.
+// randomChunk returns an XOR chunk of counter, gauge or constant values, with regular or irregular
+// timestamps.
 func randomChunk(t testing.TB, r *rand.Rand) *chunkenc.XORChunk {
 	c := chunkenc.NewXORChunk()
 	app, err := c.Appender()
@@ -44,7 +45,7 @@ func randomChunk(t testing.TB, r *rand.Rand) *chunkenc.XORChunk {
 	return c
 }
 
-// requireSameSamples compares a decoded chunk with what Prometheus reads from it.
+// requireSameSamples checks that got equals the samples that Prometheus' iterator reads from c.
 func requireSameSamples(t *testing.T, c chunkenc.Chunk, got []promql.FPoint) {
 	t.Helper()
 	it := c.Iterator(nil)
@@ -70,7 +71,7 @@ func TestChunksAreDecodedAsPrometheusDoes(t *testing.T) {
 	}
 }
 
-// The changes of the interval at which the number of bits changes.
+// The test uses the delta-of-delta values at which the encoding switches to another bit width.
 func TestBordersOfIntervals(t *testing.T) {
 	var d decoder
 	for _, size := range []int{14, 17, 20, 32, 62} {
@@ -98,7 +99,8 @@ func TestOtherChunksAreRefused(t *testing.T) {
 	}
 }
 
-// FuzzDecode reads any bytes: as many samples as they say, the same ones as Prometheus, or an error.
+// FuzzDecode checks that decoding arbitrary bytes returns either an error or the same samples as
+// Prometheus' iterator.
 func FuzzDecode(f *testing.F) {
 	r := rand.New(rand.NewPCG(1, 2))
 	for range 20 {

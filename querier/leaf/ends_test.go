@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// plainDB returns a TSDB with three series that have a sample each second.
+// plainDB returns a TSDB with three series that have one sample per second.
 func plainDB(t *testing.T, samples int) db {
 	stored := openDB(t)
 	app := stored.AppenderV2(t.Context())
@@ -40,7 +40,7 @@ func TestPartsOfMillisecondsAreForTheEngine(t *testing.T) {
 	}
 }
 
-// TestLongWindowsEndWithTheirContext: between two series hours can pass.
+// Evaluating a single series can take hours, so cancellation must also be checked within a series.
 func TestLongWindowsEndWithTheirContext(t *testing.T) {
 	from := plainDB(t, 5000)
 	for _, function := range []string{"sum_over_time(x[1h])", "stddev_over_time(x[1h])"} {
@@ -56,7 +56,7 @@ func TestLongWindowsEndWithTheirContext(t *testing.T) {
 	}
 }
 
-// panicking is a set that panics behind its second series.
+// panicking is a series set that panics after its second series.
 type panicking struct {
 	storage.ChunkSeriesSet
 	n      int
@@ -71,7 +71,8 @@ func (s *panicking) Next() bool {
 	return s.ChunkSeriesSet.Next()
 }
 
-// TestNothingIsReadAfterAPanic: the engine recovers from it and closes the querier, whose chunks may lie in mapped files.
+// Prometheus' engine recovers from a panic and closes the querier, which may unmap its chunks. No
+// worker may still be reading them by then.
 func TestNothingIsReadAfterAPanic(t *testing.T) {
 	from := plainDB(t, 5000)
 	l := onlyLeaf(t, question{text: "sum_over_time(x[1h])", start: begin + hour, end: begin + hour + 40_000, step: 1})

@@ -37,11 +37,11 @@ func newStock() *promql.Engine {
 	})
 }
 
-// question is a query that can be asked more than once.
+// testQuery describes a PromQL query that can be run repeatedly.
 type question struct {
 	text             string
-	start, end, step int64 // of an instant query the step is 0
-	unread           bool  // the answer is not written
+	start, end, step int64 // step is 0 for an instant query
+	unread           bool  // do not format the result
 }
 
 func (q question) prepare(e promql.QueryEngine, from storage.Queryable) (promql.Query, error) {
@@ -51,7 +51,7 @@ func (q question) prepare(e promql.QueryEngine, from storage.Queryable) (promql.
 	return e.NewRangeQuery(context.Background(), from, nil, q.text, instant(q.start), instant(q.end), time.Duration(q.step)*time.Millisecond)
 }
 
-// ask returns the answer in text, to the bit.
+// run executes the query with Prometheus' engine alone, and returns the result as bit-exact text.
 func (q question) ask(e promql.QueryEngine, from storage.Queryable) string {
 	query, err := q.prepare(e, from)
 	if err != nil {
@@ -61,7 +61,8 @@ func (q question) ask(e promql.QueryEngine, from storage.Queryable) string {
 	return q.write(query.Exec(context.Background()))
 }
 
-// withLeaves is ask with the leaves evaluated here. anew is why the engine would have to do it alone, empty when not.
+// runWithLeaves is like run, but evaluates the leaves with this package. fallback is the reason why
+// Prometheus' engine would have to evaluate the query again, or empty.
 func (q question) withLeaves(e promql.QueryEngine, from db) (answer, anew string, leaves int) {
 	query, plan, err := q.plan(e, from)
 	if err != nil {
@@ -79,7 +80,8 @@ func (q question) withLeaves(e promql.QueryEngine, from db) (answer, anew string
 	return q.write(r), reason, len(plan.leaves)
 }
 
-// plan is prepare with the leaves taken out. The plan is nil when there is none.
+// plan prepares the query and replaces its leaves with placeholders. The plan is nil if the query
+// has no leaves.
 func (q question) plan(e promql.QueryEngine, from db) (promql.Query, *Plan, error) {
 	p := &planned{db: from}
 	query, err := q.prepare(e, p)
@@ -102,7 +104,7 @@ func (q question) write(r *promql.Result) string {
 	var lines []string
 	number := func(f float64) uint64 {
 		if math.IsNaN(f) {
-			return 1 // JSON has one
+			return 1 // JSON does not distinguish NaN payloads
 		}
 		return math.Float64bits(f)
 	}
@@ -130,7 +132,7 @@ func (q question) write(r *promql.Result) string {
 		for _, s := range v {
 			line(s.Metric, s.Floats, s.Histograms)
 		}
-	case promql.Vector: // its order is part of the answer
+	case promql.Vector: // the order of the series is part of the result
 		for _, s := range v {
 			floats, histograms := one(s.T, s.F, s.H)
 			line(s.Metric, floats, histograms)
@@ -144,7 +146,7 @@ func (q question) write(r *promql.Result) string {
 	return strings.Join(lines, "\n") + fmt.Sprintf("\nwarnings %q infos %q", warnings, infos)
 }
 
-// db shows the chunks of a TSDB as samples, too.
+// db adds a sample querier to a chunk queryable.
 type db struct{ storage.ChunkQueryable }
 
 func (d db) Querier(mint, maxt int64) (storage.Querier, error) {
@@ -152,7 +154,8 @@ func (d db) Querier(mint, maxt int64) (storage.Querier, error) {
 	return samples.Of(q, mint, maxt), err
 }
 
-// planned answers leaves from the chunks of a TSDB, and other selectors from its samples.
+// planned is a queryable that evaluates leaves from the chunks of a TSDB, and serves other
+// selectors from its samples.
 type planned struct {
 	db
 
@@ -164,12 +167,12 @@ func (p *planned) Querier(int64, int64) (storage.Querier, error) {
 	return &plannedQuerier{planned: p}, nil
 }
 
-// plannedQuerier opens what it reads from.
+// plannedQuerier opens its underlying queriers on first use.
 type plannedQuerier struct {
 	*planned
 	storage.Querier // nil until samples are selected
 
-	chunks storage.ChunkQuerier // nil until a leaf is
+	chunks storage.ChunkQuerier // nil until a leaf is selected
 }
 
 func (q *plannedQuerier) Close() (err error) {
@@ -204,7 +207,7 @@ func (q *plannedQuerier) Select(ctx context.Context, sorted bool, hints *storage
 	return rows.Series()
 }
 
-// sourceOf returns what leaves read from a querier.
+// sourceOf returns a Source that reads from q and has no CPU limit.
 func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labels, int64) error) Source {
 	turn := func(context.Context) (func(), error) { return func() {}, nil }
 	spend := func(int64) error { return nil }
@@ -213,7 +216,8 @@ func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labe
 	}}
 }
 
-// TestAnswersArePrometheus asks random queries of Prometheus' engine alone and of the two together.
+// TestAnswersArePrometheus checks that random queries return the same results with leaf evaluation
+// as with Prometheus' engine alone.
 func TestAnswersArePrometheus(t *testing.T) {
 	for seed := range testseed.Each(t, 1, 15948527881811109318) {
 		compareRandomQueries(t, rand.New(rand.NewPCG(seed, 0)))
@@ -248,8 +252,9 @@ func compareRandomQueries(t *testing.T, r *rand.Rand) {
 	require.Greater(t, leaves, *queriesFlag/2)
 }
 
-// oneOfSeveral reports whether the engine itself gives this answer, too: it goes through a map where it joins series, so that
-// sums above differ in their last bits.
+// isNondeterministic reports whether Prometheus' engine itself returns got, or varying results,
+// when the query is repeated. The engine iterates over a map when it joins series, so sums of the
+// joined series can differ in their last bits.
 func oneOfSeveral(q question, e promql.QueryEngine, from storage.Queryable, got string) bool {
 	all := map[string]bool{}
 	for range 400 {
@@ -258,7 +263,7 @@ func oneOfSeveral(q question, e promql.QueryEngine, from storage.Queryable, got 
 			return true
 		}
 	}
-	return len(all) > 1 // a map of a few elements does not have all orders, and that of the series may be none of them
+	return len(all) > 1 // a small map does not produce every order, so the engine may never return got
 }
 
 // difference returns the first line that differs.
@@ -272,7 +277,8 @@ func difference(want, got string) string {
 	return fmt.Sprintf("%d lines, not %d", len(b), len(a))
 }
 
-// replicated shows each series of a TSDB as if two had it, of which one came later and cuts its chunks elsewhere.
+// replicated presents each series of a TSDB as the merge of two replicas. The second replica starts
+// later and has different chunk boundaries.
 type replicated struct{ storage.ChunkQueryable }
 
 func (r replicated) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {

@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// anew is the error of a leaf that cannot be evaluated exactly, or of which the engine has to say what is wrong: the whole query
-// goes to the engine alone. The reason is a label of a metric.
+// fallbackError means that the whole query must be evaluated again by Prometheus' engine, without
+// this package's fast path. Either the fast path cannot reproduce the engine's result exactly, or
+// the engine must produce the error message. The reason is used as a metric label value.
 type anew struct {
 	reason string
 	cause  error
@@ -23,7 +24,8 @@ type anew struct {
 func (a anew) Error() string { return "the query is for Prometheus' engine alone: " + a.reason }
 func (a anew) Unwrap() error { return a.cause }
 
-// Anew returns why a query whose error this is has to be evaluated by the engine alone; ok is false for other errors.
+// FallbackReason reports whether err means that the query must be evaluated again by Prometheus'
+// engine alone. If so, it also returns the reason, which is suitable as a metric label value.
 func Anew(err error) (reason string, ok bool) {
 	var a anew
 	ok = errors.As(err, &a)
@@ -31,30 +33,38 @@ func Anew(err error) (reason string, ok bool) {
 }
 
 const (
-	// batchBytes bounds what the rows and the chunks of a batch take, besides one series, and batchSeries its series.
+	// batchBytes and batchSeries limit the size of a batch: the memory of its rows and chunks, and
+	// its number of series. A batch may exceed batchBytes by one series.
 	batchBytes, batchSeries = 256 << 10, 512
-	// mostRunning bounds what all batches of a leaf take, unless one alone has more: nobody has counted it yet.
+	// maxInFlightBytes limits the total memory of the batches that one evaluation has in flight,
+	// because the query's memory limit does not cover them yet. A single batch may exceed it.
 	mostRunning = 64 << 20
-	// histogramBytes is what a histogram is taken for before it is known.
+	// histogramBytes is the estimated size of a native histogram that has not been decoded yet.
 	histogramBytes = 1 << 10
 )
 
-// Source is what leaves read.
+// Source gives Leaf.Evaluate access to the stored series, and to the query's memory and CPU limits.
 type Source struct {
-	// Select returns the series with chunks that overlap the times, whole; both ends are inclusive, in milliseconds. They stay valid
-	// while a leaf is evaluated, and several goroutines may decode them. Samples before from are hidden.
+	// Select returns the matching series with their untrimmed chunks that overlap [mint, maxt], in
+	// milliseconds. The chunks must stay valid until Evaluate returns, and several goroutines may
+	// decode them. Evaluate ignores samples before the returned time from.
 	Select func(mint, maxt int64, matchers []*labels.Matcher) (_ storage.ChunkSeriesSet, from int64)
-	// Hold is called once for each series of the answer with the bytes that its values are about to take, Spend with those that come
-	// to be more. Their errors end the evaluation.
+	// Hold is called once per result series, with the number of bytes that its values are about to
+	// use. Spend is called with any additional bytes that a result series needs later. An error
+	// from either function aborts the evaluation.
 	Hold  func(lset labels.Labels, bytes int64) error
 	Spend func(bytes int64) error
-	// Turn waits until some series may be evaluated, which takes milliseconds, and returns what ends the turn. Several goroutines call
-	// it.
+	// AcquireCPU blocks until a batch of series may be evaluated, which takes a few milliseconds.
+	// It returns a function that releases the CPU slot. It must be safe for concurrent use.
 	Turn func(context.Context) (end func(), err error)
 }
 
-// Evaluate evaluates the leaf, and those that share its series. The calling goroutine lists series and chunks and adds up what
-// others make of them, of which there are as many as the process has cores. None of them outlives the call.
+// Evaluate computes the result of the leaf expression from the series in source. Other leaves of
+// the query that share these series are computed in the same pass, and keep their result for their
+// own Evaluate call.
+//
+// The calling goroutine lists the series and chunks and collects the results. Up to GOMAXPROCS
+// worker goroutines decode and evaluate the series. All workers exit before Evaluate returns.
 func (l *Leaf) Evaluate(ctx context.Context, from Source) (*Rows, error) {
 	if l.rows == nil {
 		if err := l.reader.evaluate(ctx, from); err != nil {
@@ -66,17 +76,19 @@ func (l *Leaf) Evaluate(ctx context.Context, from Source) (*Rows, error) {
 	return rows, nil
 }
 
+// evaluate reads the series of l once and stores the result of each leaf in l.shared.
 func (l *Leaf) evaluate(ctx context.Context, from Source) error {
 	e := &evaluation{
 		leaf: l, hold: from.Hold, turn: from.Turn, cost: readcost.Of(ctx), steps: l.grid.steps(),
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)),
 	}
 	for range cap(e.idle) {
-		e.idle <- nil // made when it is needed
+		e.idle <- nil // evaluators are created on first use
 	}
 	for _, s := range l.shared {
 		e.results = append(e.results, newResult(s, from))
 	}
+
 	mint, maxt := l.times()
 	var set storage.ChunkSeriesSet
 	set, e.from = from.Select(mint, maxt, l.selector.LabelMatchers)
@@ -89,9 +101,10 @@ func (l *Leaf) evaluate(ctx context.Context, from Source) error {
 	return err
 }
 
-// evaluation is one use of leaves that share their series.
+// evaluation holds the state of one pass over the series of a selector. The pass computes the
+// results of all leaf expressions that share the selector's series.
 type evaluation struct {
-	leaf    *Leaf // that reads them
+	leaf    *Leaf // the leaf whose selector is read
 	from    int64
 	hold    func(labels.Labels, int64) error
 	turn    func(context.Context) (func(), error)
@@ -100,15 +113,16 @@ type evaluation struct {
 	cost    *readcost.Cost
 
 	idle    chan *evaluator
-	running []*batch // in the order of their series
-	bytes   int      // of them
+	running []*batch // in series order
+	bytes   int      // total size of the running batches
 	free    []*batch
 }
 
-// run lists all series in batches.
+// run splits the series of set into batches, evaluates the batches concurrently, and collects their
+// results in series order.
 func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error {
 	defer func() {
-		for _, b := range e.running { // after an error or a panic
+		for _, b := range e.running { // batches remain only after an error or a panic
 			<-b.done
 		}
 	}()
@@ -121,6 +135,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 			return err
 		}
 		b.labels, b.ends = append(b.labels, s.Labels()), append(b.ends, len(b.runs))
+
 		bytes := 8 * e.steps
 		if len(b.runs) > first && hasHistograms(&b.runs[first]) {
 			bytes *= histogramBytes / 8
@@ -131,6 +146,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		if b.bytes += bytes; b.bytes+bytes <= batchBytes && len(b.ends) < batchSeries {
 			continue
 		}
+
 		if err := ctx.Err(); err != nil {
 			return context.Cause(ctx)
 		}
@@ -143,11 +159,14 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		go evaluate()
 		b = e.newBatch()
 	}
+
 	if err := set.Err(); err != nil {
 		return err
 	}
+
 	last := e.start(ctx, b)
-	waited := e.cost.Wait(readcost.Evaluation) // which is this goroutine's in another one's place
+	// The batch accounts for its own time, although it runs in this goroutine.
+	waited := e.cost.Wait(readcost.Evaluation)
 	last()
 	waited()
 	for len(e.running) > 0 {
@@ -167,19 +186,22 @@ func (e *evaluation) newBatch() *batch {
 	return &batch{}
 }
 
-// start waits for an evaluator and returns what evaluates a batch.
+// start waits for an idle evaluator and registers b as running. It returns the function that
+// evaluates b, which the caller must call.
 func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	if need := len(b.ends) * e.steps; cap(b.rows) < need {
 		b.rows = make([]float64, need)
 	} else {
 		b.rows = b.rows[:need]
 	}
+
 	waited := e.cost.Wait(readcost.Evaluation)
 	worker := <-e.idle
 	waited()
 	if worker == nil {
 		worker = newEvaluator(ctx, e.leaf, e.from)
 	}
+
 	b.done = make(chan struct{})
 	e.running, e.bytes = append(e.running, b), e.bytes+b.bytes
 	return func() {
@@ -193,7 +215,7 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	}
 }
 
-// collect waits for the oldest batch and adds its rows to the results.
+// collect waits for the oldest running batch, adds its rows to the results, and recycles the batch.
 func (e *evaluation) collect() error {
 	b := e.running[0]
 	waited := e.cost.Wait(readcost.Evaluation)
@@ -204,8 +226,9 @@ func (e *evaluation) collect() error {
 		return b.err
 	}
 	if len(b.annotations) > 0 && len(e.results) > 1 {
-		return anew{reason: "warnings"} // each leaf has them at a place of its own
+		return anew{reason: "warnings"} // each leaf would need the annotations with its own position in the query
 	}
+
 	for i, lset := range b.labels {
 		if b.values[i] == 0 {
 			continue
@@ -226,6 +249,7 @@ func (e *evaluation) collect() error {
 			}
 		}
 	}
+
 	e.results[0].rows.warnings.Merge(b.annotations)
 	clear(b.labels)
 	clear(b.runs)

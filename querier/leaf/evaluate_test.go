@@ -26,7 +26,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// sameSet is many series with the same chunks.
+// sameSet is a series set in which all series have the same chunks.
 type sameSet struct {
 	chunks   []chunks.Meta
 	at, ends int
@@ -44,7 +44,7 @@ func (s *sameSet) At() storage.ChunkSeries {
 	}
 }
 
-// onlyLeaf returns that of a query.
+// onlyLeaf returns the leaf of a query that must have exactly one.
 func onlyLeaf(t *testing.T, q question) *Leaf {
 	query, err := q.prepare(newStock(), nil)
 	require.NoError(t, err)
@@ -65,7 +65,8 @@ func (s *sameSet) evaluate(ctx context.Context, l *Leaf, turn func()) error {
 	return err
 }
 
-// chunkOf returns a chunk of so many scrapes, of floats when there is no histogram.
+// chunkOf returns a chunk with the given number of samples. The samples are copies of h, or random
+// floats if h is nil.
 func chunkOf(t *testing.T, from int64, scrapes int, h *histogram.Histogram) chunks.Meta {
 	var c chunkenc.Chunk = chunkenc.NewXORChunk()
 	if h != nil {
@@ -88,7 +89,8 @@ func chunkOf(t *testing.T, from int64, scrapes int, h *histogram.Histogram) chun
 
 var oneBucket = &histogram.Histogram{Count: 1, PositiveSpans: []histogram.Span{{Length: 1}}, PositiveBuckets: []int64{1}}
 
-// TestRowsNobodyHasCountedAreBounded: on many cores as many histograms would be made as there are steps, for each of them.
+// Each running batch may create one histogram per step before the query's memory limit covers it.
+// The number of concurrent batches must therefore be limited even on many cores.
 func TestRowsNobodyHasCountedAreBounded(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(8))
 	const most = mostRunning / histogramBytes
@@ -107,7 +109,7 @@ func TestRowsNobodyHasCountedAreBounded(t *testing.T) {
 	}
 }
 
-// TestLongWindowsAreForTheEngine: it counts what they hold.
+// Very long windows must fall back to Prometheus' engine, which accounts for their memory.
 func TestLongWindowsAreForTheEngine(t *testing.T) {
 	for _, c := range []struct {
 		chunks, scrapes int
@@ -129,7 +131,8 @@ func TestLongWindowsAreForTheEngine(t *testing.T) {
 	}
 }
 
-// TestLongSeriesAreNotHeldTogether: a year of one takes megabytes, and only a few wait for their turn.
+// A year of one series takes megabytes, so only a few such series may be listed while they wait for
+// a CPU slot.
 func TestLongSeriesAreNotHeldTogether(t *testing.T) {
 	const length = 100 // in hours, at 15 s: 200 KiB
 	set, end := &sameSet{ends: 500}, int64(begin)
@@ -150,7 +153,8 @@ func TestLongSeriesAreNotHeldTogether(t *testing.T) {
 	})
 }
 
-// TestWaitingForOthersIsNoWork: while all evaluators are busy, the goroutine that lists series waits.
+// While all evaluators are busy, the goroutine that lists series waits. That time must not count as
+// work.
 func TestWaitingForOthersIsNoWork(t *testing.T) {
 	set := &sameSet{ends: 40 * runtime.GOMAXPROCS(0) * batchSeries / 8, chunks: []chunks.Meta{chunkOf(t, begin, 10, nil)}}
 	leaf := onlyLeaf(t, question{text: "sum(x)", start: begin, end: begin})
@@ -163,7 +167,7 @@ func TestWaitingForOthersIsNoWork(t *testing.T) {
 	})
 }
 
-// TestFloatsWithStartTimestampsAreNoHistograms: blocks have them from when ingester.start-timestamps was set.
+// Blocks contain XOR2 chunks if they were written while ingester.start-timestamps was set.
 func TestFloatsWithStartTimestampsAreNoHistograms(t *testing.T) {
 	c := chunkenc.NewXOR2Chunk()
 	app, err := c.Appender()

@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-// author writes random expressions about the test data.
+// exprGenerator generates random PromQL expressions over the test data.
 type author struct {
 	r      *rand.Rand
-	native bool // mostly about histograms
+	native bool // prefer native histogram metrics
 }
 
 func (a author) one(of ...string) string { return of[a.r.IntN(len(of))] }
@@ -28,7 +28,7 @@ func (a author) selector() string {
 		a.one("", "", "", `{ns="1"}`, `{code=~"2..|5.."}`, `{pod!="1"}`, `{zone=""}`)
 }
 
-// moved returns when a selector or subquery looks at its samples, mostly nothing.
+// timeModifier returns a random offset or @ modifier for a selector or subquery. It is often empty.
 func (a author) moved() string {
 	return a.one("", "", "", "", "", "", " offset 7m", " offset -3m", " @ end()", " @ start()", " @ 1700003600", " offset 1m @ 1700007200")
 }
@@ -68,7 +68,7 @@ func (a author) aggregation(of string) string {
 	}
 }
 
-// changed returns an expression that changes each value of another.
+// elementwise wraps operand in a random operation that transforms each value.
 func (a author) changed(of string) string {
 	number := a.one("2", "10", "0", "-0.1", "3", "1e300", "NaN", "Inf", "(1024 * 1024)", "-(7 % 4)", "time()", "(2 > bool 1)")
 	operator := a.one("+", "-", "*", "*", "/", "/", "%", "^", "atan2", ">", ">", "<", "==", "!=", ">=", "<=", "> bool", "< bool", "== bool",
@@ -87,7 +87,7 @@ func (a author) changed(of string) string {
 	}
 }
 
-// vector returns an expression of so many levels at most.
+// vector returns a random instant vector expression with at most the given nesting depth.
 func (a author) vector(levels int) string {
 	if levels == 0 {
 		return a.leaf()
@@ -96,9 +96,9 @@ func (a author) vector(levels int) string {
 	switch a.r.IntN(14) {
 	case 0, 1:
 		return a.leaf()
-	case 12: // one leaf, twice
+	case 12: // the same subexpression on both sides
 		return fmt.Sprintf("(%s %s %s)", below, a.one("and", "/", "- ignoring()", "or", "== bool"), a.one(below, a.changed(below), a.aggregation(below)))
-	case 2: // two leaves of which one reads a part of what the other does
+	case 2: // two leaves, where one may select a subset of the other's series
 		f, op := a.one("rate", "increase", "avg_over_time", "max_over_time"), a.one("sum", "avg", "count", "max")+a.one("", " by (ns)", " without (pod)")
 		metric := a.one("requests_total", "memory_bytes", "odd")
 		if a.native {
@@ -117,7 +117,7 @@ func (a author) vector(levels int) string {
 			a.one("[10m:1m]", "[30m:]", "[7m:50s]") + a.moved() + ")"
 	case 7:
 		of := []string{"histogram_quantile(0.9, ", "histogram_count(", "histogram_sum(", "histogram_avg(", "histogram_stddev(", "histogram_fraction(0, 0.5, "}
-		if a.r.IntN(3) == 0 { // one of them may not need the buckets
+		if a.r.IntN(3) == 0 { // one of the two functions may not need the buckets
 			return "(" + a.one(of...) + below + ") + " + a.one(of...) + below + "))"
 		}
 		return a.one(of...) + below + ")"

@@ -7,20 +7,21 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// histogramSum is what a group's histograms come to at one step. It is empty when a float came first: there is no result then.
+// histogramSum accumulates the native histograms of one aggregation group at one step. Its sum
+// stays nil if a float was added first, because a mix of floats and histograms has no result.
 type histogramSum struct {
-	sum, lost *histogram.FloatHistogram // lost is what the sum has lost by rounding
+	sum, lost *histogram.FloatHistogram // compensation is the Kahan compensation term of sum
 	count     float64
 
-	reset, noReset bool // said by one of them
-	incompatible   bool // exponential and custom buckets; the engine takes nothing more then
-	mixed          bool // had floats when it became incompatible
+	reset, noReset bool // counter reset hints seen among the inputs
+	incompatible   bool // exponential and custom buckets were mixed; later inputs are ignored
+	mixed          bool // the group also had floats when it became incompatible
 }
 
-// any reports whether the group has had histograms.
+// hasHistograms reports whether any histogram has been added at this step.
 func (s *histogramSum) any() bool { return s.count > 0 || s.incompatible }
 
-// bytes is what the sum takes.
+// bytes returns the memory used by the accumulated histograms.
 func (s *histogramSum) bytes() (n int) {
 	for _, h := range []*histogram.FloatHistogram{s.sum, s.lost} {
 		if h != nil {
@@ -30,7 +31,8 @@ func (s *histogramSum) bytes() (n int) {
 	return n
 }
 
-// addHistograms adds a row as the engine does with the histogram of a series at each step.
+// addHistograms adds one series' histograms to g, step by step and with the same rules as
+// Prometheus' engine.
 func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogram.FloatHistogram) (err error) {
 	defer recoverError(&err)
 	grown := 0
@@ -61,23 +63,27 @@ func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 			return nil
 		}
 	}
+
 	if grown <= 0 {
 		return nil
 	}
 	return a.from.Spend(int64(grown))
 }
 
-// addHistogram adds one histogram. n is how many series of the group have had a value at its step, this one included.
+// addHistogram adds h to s. n is the number of series in the group that have a float or a histogram
+// at this step so far, including h.
 func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.FloatHistogram, lset labels.Labels) error {
 	if s.count++; n > 1 && s.sum == nil {
 		return nil
 	}
+
 	s.reset = s.reset || h.CounterResetHint == histogram.CounterReset
 	s.noReset = s.noReset || h.CounterResetHint == histogram.NotCounterReset
 	if s.sum == nil {
 		s.sum = h.Copy()
 		return nil
 	}
+
 	lost, _, reconciled, err := s.sum.KahanAdd(h, s.lost)
 	if s.lost = lost; err != nil {
 		a.warnings.Add(annotations.NewMixedExponentialCustomHistogramsWarning(lset.Get(labels.MetricName), a.of.PositionRange()))
@@ -88,12 +94,13 @@ func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.Floa
 		a.warnings.Add(annotations.NewMismatchedCustomBucketsHistogramsInfo(a.of.PositionRange(), annotations.HistogramAgg))
 	}
 	if a.op == parser.AVG && s.sum.HasOverflow() {
-		return anew{reason: "overflow"} // the engine goes on in another way
+		return anew{reason: "overflow"} // Prometheus' engine switches to an incremental mean
 	}
 	return nil
 }
 
-// finishHistogram returns the histogram of a step, nil when there is none. n is as for addHistogram.
+// finishHistogram returns the aggregated histogram of one step, or nil if the step has no result. n
+// is the number of series in the group that have a float or a histogram at this step.
 func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.FloatHistogram {
 	if s.mixed || !s.incompatible && n > s.count {
 		a.warnings.Add(annotations.NewMixedFloatsHistogramsAggWarning(a.of.PositionRange()))
@@ -105,6 +112,7 @@ func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.Flo
 	if s.reset && s.noReset {
 		a.warnings.Add(annotations.NewHistogramCounterResetCollisionWarning(a.of.PositionRange(), annotations.HistogramAgg))
 	}
+
 	if a.op == parser.AVG {
 		s.sum.Div(n)
 	}
@@ -112,12 +120,13 @@ func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.Flo
 		if a.op == parser.AVG {
 			s.lost.Div(n)
 		}
-		s.sum, _, _, _ = s.sum.Add(s.lost) // they have the same buckets
+		s.sum, _, _, _ = s.sum.Add(s.lost) // cannot fail, because the bucket layouts are equal
 	}
 	return s.sum.Compact(0)
 }
 
-// bytesOf returns what a row's histograms take, of which the next may be the same.
+// histogramRowBytes returns the memory used by a row of histograms. A histogram that consecutive
+// steps share is counted once.
 func bytesOf(row []*histogram.FloatHistogram) (n int64) {
 	var last *histogram.FloatHistogram
 	for _, h := range row {

@@ -10,21 +10,21 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// nativeMetrics are those of the test data that have histograms.
+// nativeMetrics lists the test metrics that contain native histograms.
 var nativeMetrics = []string{"native", "native_any", "native_bounds", "native_floats", "native_gauge", "mixed"}
 
-// observed is what a target has counted: a histogram that grows, and is reset now and then.
+// observed is the state of a simulated native histogram, which grows and is occasionally reset.
 type observed struct {
 	schema    int32
-	bounds    []float64 // of custom buckets
-	threshold float64   // of the zero bucket
-	offset    int32     // of the first bucket
+	bounds    []float64 // bounds of the custom buckets
+	threshold float64   // zero bucket threshold
+	offset    int32     // index of the first bucket
 	zero      uint64
-	up, down  []uint64 // of buckets, the first and last of which are apart from the others
+	up, down  []uint64 // positive and negative bucket counts; the last bucket is in a separate span
 	sum       float64
 }
 
-// restart begins a histogram.
+// restart resets the histogram and picks a random bucket layout.
 func (o *observed) restart(r *rand.Rand, custom bool) {
 	*o = observed{schema: int32(r.IntN(6)) - 1, threshold: []float64{0, 0.001, 0.5}[r.IntN(3)], offset: int32(r.IntN(9)) - 4}
 	o.up, o.down = make([]uint64, 3+r.IntN(8)), make([]uint64, []int{0, 0, 3}[r.IntN(3)])
@@ -54,7 +54,7 @@ func (o *observed) observe(r *rand.Rand) {
 	}
 }
 
-// histogram returns what was observed until now.
+// histogram returns the observations so far as an integer histogram.
 func (o *observed) histogram() *histogram.Histogram {
 	h := &histogram.Histogram{Schema: o.schema, Sum: o.sum, Count: o.zero, ZeroCount: o.zero, ZeroThreshold: o.threshold, CustomValues: o.bounds}
 	side := func(counts []uint64) (spans []histogram.Span, deltas []int64) {
@@ -77,7 +77,8 @@ func (o *observed) histogram() *histogram.Histogram {
 	return h
 }
 
-// nextHistogram returns the histogram of a scrape, in one of two forms.
+// nextHistogram returns the histogram of the next scrape, as either an integer or a float
+// histogram.
 func (s *scraped) nextHistogram(r *rand.Rand) (*histogram.Histogram, *histogram.FloatHistogram) {
 	name := shapes[s.shape].name
 	if s.observed.up == nil || r.IntN(200) == 0 {
@@ -101,7 +102,8 @@ func (s *scraped) nextHistogram(r *rand.Rand) (*histogram.Histogram, *histogram.
 	return h, nil
 }
 
-// TestMemoryOfHistogramsIsHeld before the rows that have them are returned. The labels of a row are counted once.
+// The memory of histograms must be accounted for before the rows are returned. Hold must be called
+// exactly once per row.
 func TestMemoryOfHistogramsIsHeld(t *testing.T) {
 	from := db{randomDB(t, rand.New(rand.NewPCG(1, 1)))}
 	for _, text := range []string{"native", "rate(native[5m])", "sum by (pod) (native)", "avg(rate(native[5m]))"} {

@@ -12,17 +12,18 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// mixedWindow is a window over a series that has histograms, and maybe floats. It holds the samples of one window only, and reads
-// them in the steps in which the engine does: what histograms say about counter resets depends on that.
+// mixedWindow is a sliding time window over a series that contains native histograms and possibly
+// floats. It holds only the samples of the current window. It advances the iterator in the same way
+// as Prometheus' engine, because the counter reset hints of the histograms depend on that.
 type mixedWindow struct {
-	runs       chunkenc.Iterator // to be used again
+	runs       chunkenc.Iterator // reused for each series
 	samples    chunkenc.Iterator
-	typ        chunkenc.ValueType // of the sample that the iterator stands at, the first behind the window
+	typ        chunkenc.ValueType // type of the iterator's current sample, the first one after the window
 	floats     []promql.FPoint
 	histograms []promql.HPoint
 	unused     []*histogram.FloatHistogram
-	markers    bool // those of staleness are samples, too
-	noBuckets  bool // histograms have their count and sum alone
+	markers    bool // keep staleness markers as samples
+	noBuckets  bool // decode only the count and sum of histograms
 }
 
 // hasHistograms reports whether a run is a chunk of histograms.
@@ -30,7 +31,7 @@ func hasHistograms(r *samplemerge.Run) bool {
 	return r.Chunk != nil && r.Chunk.Encoding() != chunkenc.EncXOR
 }
 
-// reset begins a series, of which samples before from are not shown.
+// reset starts a new series and ignores its samples before from.
 func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.drop(math.MaxInt64)
 	w.runs = samplemerge.SamplesOfRuns(runs, from, math.MaxInt64, w.runs)
@@ -40,7 +41,7 @@ func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.typ = w.samples.Next()
 }
 
-// drop lets go of the samples that are not after a time.
+// drop removes the samples with a timestamp less than or equal to after.
 func (w *mixedWindow) drop(after int64) {
 	n := 0
 	for n < len(w.floats) && w.floats[n].T <= after {
@@ -53,7 +54,8 @@ func (w *mixedWindow) drop(after int64) {
 	w.histograms = w.histograms[:copy(w.histograms, w.histograms[n:])]
 }
 
-// move moves the window to after < t ≤ to, neither of which may fall. Its histograms are valid until the next call.
+// move advances the window to the time range (after, to]. Neither bound may decrease between calls.
+// The histograms in the window are valid until the next call.
 func (w *mixedWindow) move(after, to int64) error {
 	if w.typ != chunkenc.ValNone && w.samples.AtT() < after {
 		w.typ = w.samples.Seek(after)
@@ -75,7 +77,7 @@ func (w *mixedWindow) move(after, to int64) error {
 	return nil
 }
 
-// addHistogram adds the current sample.
+// addHistogram appends the iterator's current histogram to the window.
 func (w *mixedWindow) addHistogram() {
 	if len(w.unused) == 0 {
 		w.unused = append(w.unused, &histogram.FloatHistogram{})
@@ -83,7 +85,7 @@ func (w *mixedWindow) addHistogram() {
 	last := len(w.unused) - 1
 	h := w.unused[last]
 	t, read := w.samples.AtFloatHistogram(h)
-	if read != h { // it belongs to a chunk
+	if read != h { // read is owned by the chunk
 		read.CopyTo(h)
 	}
 	if !w.markers && isNoValue(h.Sum) {
@@ -93,7 +95,8 @@ func (w *mixedWindow) addHistogram() {
 	w.histograms = append(w.histograms, promql.HPoint{T: t, H: h})
 }
 
-// newest returns the last sample.
+// newest returns the latest sample in the window, either as f or as h. f.F is noValue if the latest
+// sample is a histogram or the window is empty.
 func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 	f.F = noValue()
 	if n := len(w.floats); n > 0 {
@@ -105,8 +108,9 @@ func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 	return f, h
 }
 
-// applyMixed fills a row of a series that may have histograms. At each step there is one of them, a float or none. It returns nil when
-// there are floats alone.
+// applyMixed evaluates all steps of a series that may contain native histograms. Each step yields a
+// float in row, a histogram in histograms, or nothing. values is the number of steps with a result.
+// histograms is nil if no step yields a histogram.
 func (e *evaluator) applyMixed(
 	row []float64, runs []samplemerge.Run, lset labels.Labels, annos *annotations.Annotations,
 ) (values int, histograms []*histogram.FloatHistogram, err error) {
@@ -114,13 +118,15 @@ func (e *evaluator) applyMixed(
 	w.markers, w.noBuckets = e.window.markers, l.noBuckets
 	w.reset(runs, e.window.from)
 	e.in[0].Metric = lset
+
 	at := l.grid.start
-	var kept promql.HPoint // of the step before, where there is no function
+	var kept promql.HPoint // copy of the latest histogram, shared between the steps of a plain selector
 	for i := range row {
 		to := at - l.offset
 		if err := w.move(to-l.window, to); err != nil {
 			return 0, nil, err
 		}
+
 		var h *histogram.FloatHistogram
 		row[i] = noValue()
 		switch {
@@ -147,6 +153,7 @@ func (e *evaluator) applyMixed(
 			}
 			e.helper.Out = out[:0]
 		}
+
 		if h != nil {
 			if histograms == nil {
 				histograms = make([]*histogram.FloatHistogram, len(row))

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// nativeDB returns six hours of 300 native histograms at 15 s.
+// nativeDB returns a TSDB with six hours of 300 native histogram series at 15 s intervals.
 func nativeDB(b *testing.B) db {
 	head := openDB(b)
 	r, all := rand.New(rand.NewPCG(1, 2)), make([]scraped, 300)

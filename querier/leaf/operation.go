@@ -9,22 +9,24 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// operation does the same with each value: an operator with a number on one side, or a function. One goroutine uses it.
+// operation is a PromQL operation that transforms each value independently. It is either an
+// operator with a scalar operand, as in x * 2, or a function such as abs. It is not safe for
+// concurrent use.
 type operation struct {
 	operator parser.ItemType
 	number   float64
-	time     bool // the number is the time of each step, in seconds
-	left     bool // is where the number stands
-	is       bool // a comparison returns 0 or 1; else it keeps the values for which it is true
+	time     bool // the scalar operand is time(), the step's timestamp in seconds
+	left     bool // the scalar is the left operand
+	is       bool // a comparison returns 0 or 1 instead of filtering values
 
 	function  promql.FunctionCall // nil for an operator
-	arguments []promql.Vector     // of which the first is for the values
+	arguments []promql.Vector     // the first argument is filled with the values of the row
 	call      *parser.Call
 	helper    promql.EvalNodeHelper
 }
 
-// operations takes off an expression what is done with each of its values. It returns the rest, and what it took in the order in
-// which it is done.
+// splitOperations removes the outer per-value operations from e. It returns the remaining inner
+// expression, and the operations in the order in which they must be applied.
 func operations(e parser.Expr) (parser.Expr, []*operation) {
 	var o *operation
 	switch n := e.(type) {
@@ -66,6 +68,7 @@ func operations(e parser.Expr) (parser.Expr, []*operation) {
 	return e, append(before, o)
 }
 
+// setNumber makes e the scalar operand of o. It returns false unless e is a constant or time().
 func (o *operation) setNumber(e parser.Expr) (ok bool) {
 	if call, is := e.(*parser.Call); is && call.Func.Name == "time" {
 		o.time = true
@@ -75,13 +78,14 @@ func (o *operation) setNumber(e parser.Expr) (ok bool) {
 	return ok
 }
 
-// operators are those between two numbers.
+// operators lists the arithmetic and comparison operators that an operation supports.
 var operators = []parser.ItemType{
 	parser.ADD, parser.SUB, parser.MUL, parser.DIV, parser.MOD, parser.POW, parser.ATAN2,
 	parser.EQLC, parser.NEQ, parser.GTR, parser.LSS, parser.GTE, parser.LTE,
 }
 
-// ofEachValue are the functions that make a value of each value, by it and numbers alone.
+// elementwiseFunctions is the set of PromQL functions whose result for a sample depends only on the
+// sample's value and on scalar arguments.
 var ofEachValue = map[string]bool{
 	"abs": true, "acos": true, "acosh": true, "asin": true, "asinh": true, "atan": true, "atanh": true, "ceil": true,
 	"clamp": true, "clamp_max": true, "clamp_min": true, "cos": true, "cosh": true, "day_of_month": true,
@@ -90,7 +94,8 @@ var ofEachValue = map[string]bool{
 	"sgn": true, "sin": true, "sinh": true, "sqrt": true, "tan": true, "tanh": true, "year": true,
 }
 
-// number returns what an expression comes to that is made of numbers alone.
+// constantValue evaluates an expression that consists only of number literals and operators. ok is
+// false for any other expression.
 func number(e parser.Expr) (f float64, ok bool) {
 	switch n := e.(type) {
 	case *parser.NumberLiteral:
@@ -112,7 +117,7 @@ func number(e parser.Expr) (f float64, ok bool) {
 	return 0, false
 }
 
-// operate returns what an operator makes of two numbers: 0 or 1 for a comparison.
+// operate applies a binary operator to two numbers. A comparison returns 0 or 1.
 func operate(operator parser.ItemType, a, b float64) float64 {
 	is := false
 	switch operator { //nolint:exhaustive // there are no others between numbers
@@ -149,10 +154,13 @@ func operate(operator parser.ItemType, a, b float64) float64 {
 	return 0
 }
 
-// dropsName reports whether what comes of the values is another metric.
+// dropsName reports whether the operation removes the metric name. Only filtering comparisons keep
+// the name.
 func (o *operation) dropsName() bool { return o.is || !o.operator.IsComparisonOperator() }
 
-// change returns in dst what operations make of a row, whose histograms are nil when it has none: the engine changes these.
+// applyOperations copies row to dst, applies ops to the copy, and returns it. It returns a
+// fallbackError if histograms is not nil, because only Prometheus' engine applies operations to
+// histograms.
 func change(dst, row []float64, histograms []*histogram.FloatHistogram, by []*operation, g grid) ([]float64, error) {
 	if histograms != nil {
 		return nil, anew{reason: "operation on histograms"}
@@ -164,12 +172,14 @@ func change(dst, row []float64, histograms []*histogram.FloatHistogram, by []*op
 	return dst, nil
 }
 
-// do changes the values of a row, which are at the steps of g. No value stays none.
+// apply transforms the values of row in place. g provides the timestamps of the steps. Steps
+// without a value are not changed.
 func (o *operation) do(row []float64, g grid) {
 	if o.function != nil {
 		o.apply(row)
 		return
 	}
+
 	filters := !o.dropsName()
 	for i, f := range row {
 		if isNoValue(f) {
@@ -192,7 +202,8 @@ func (o *operation) do(row []float64, g grid) {
 	}
 }
 
-// apply has Prometheus' function change all values at once, as if they were those of many series.
+// applyFunction transforms all values of row with one call of Prometheus' function, by passing them
+// as the samples of one vector.
 func (o *operation) apply(row []float64) {
 	in := o.arguments[0][:0]
 	for _, f := range row {
@@ -200,14 +211,16 @@ func (o *operation) apply(row []float64) {
 			in = append(in, promql.Sample{F: f})
 		}
 	}
+
 	o.arguments[0] = in
 	out, _ := o.function(o.arguments, nil, o.call.Args, &o.helper)
+
 	next := 0
 	for i, f := range row {
 		if isNoValue(f) {
 			continue
 		}
-		if row[i] = noValue(); next < len(out) { // clamp returns nothing when its bounds are the wrong way round
+		if row[i] = noValue(); next < len(out) { // clamp returns nothing if min is greater than max
 			row[i] = out[next].F
 			next++
 		}

@@ -1,7 +1,15 @@
-// Package leaf evaluates the lower part of PromQL expressions over arrays: aggregation(function(selector[range])), of which only
-// the selector has to be there, and operations with numbers. Prometheus' engine evaluates what is above. Each value is the one that
-// the engine would have computed, to the bit; what cannot be evaluated so is left to it. Read package querier next for how the two
-// meet.
+// Package leaf is a fast path for the lower parts of a PromQL expression, which it calls leaves. A
+// leaf has the form aggregation(function(selector[range])), in which only the selector is required.
+// It may also contain per-value operations, such as arithmetic with a constant. Leaves are
+// evaluated over arrays and on all cores, and Prometheus' engine evaluates the rest of the
+// expression.
+//
+// NewPlan replaces each leaf in a statement with a placeholder selector. When the engine selects a
+// placeholder, the caller finds the leaf with Plan.Leaf and computes its series with Leaf.Evaluate.
+//
+// Results are bit-for-bit identical to the results of Prometheus' engine. If that cannot be
+// guaranteed, the evaluation fails with an error that FallbackReason recognizes, and the caller
+// must run the query again without this package.
 package leaf
 
 import (
@@ -15,7 +23,8 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// grid are the times at which an expression is evaluated, in milliseconds since the Unix epoch, both ends inclusive.
+// grid is the sequence of timestamps at which an expression is evaluated. All fields are in
+// milliseconds, and both start and end are inclusive.
 type grid struct{ start, end, step int64 }
 
 func (g grid) steps() int {
@@ -27,44 +36,52 @@ func (g grid) steps() int {
 
 func (g grid) at(step int) int64 { return g.start + int64(step)*g.step }
 
-// Leaf is a part of an expression, at the times at which the engine needs it.
+// Leaf is a lower part of a PromQL expression, such as sum(rate(x[5m])), that is evaluated over
+// arrays instead of by Prometheus' engine. It includes the timestamps at which the engine needs the
+// result.
 type Leaf struct {
 	reading
 	selector *parser.VectorSelector
 
-	call      *parser.Call // nil for a selector alone
+	call      *parser.Call // nil for a plain selector
 	function  promql.FunctionCall
-	constants []promql.Vector // the arguments but the range
+	constants []promql.Vector // the function's scalar arguments
 
-	before, after []*operation          // the aggregation; without one all are after
-	aggregate     *parser.AggregateExpr // nil for none
+	// Applied before and after the aggregation; without an aggregation, all are in after.
+	before, after []*operation
+	aggregate     *parser.AggregateExpr // nil if there is no aggregation
 
-	reader *Leaf   // whose series it takes a part of; mostly itself
-	shared []*Leaf // those that have it for their reader
-	rows   *Rows   // since one of them was evaluated
+	reader *Leaf   // the leaf that reads the series for this leaf; usually the leaf itself
+	shared []*Leaf // the leaves whose reader is this leaf
+	rows   *Rows   // result computed by the reader, kept until Evaluate returns it
 }
 
-// reading is what is made of each series before anything else. Leaves where it is the same can share it.
+// reading describes the first stage of a leaf expression, which turns the samples of each series
+// into one value per step. Leaves with equal readings can share that work.
 type reading struct {
 	grid grid
-	// window is the time before each step from which samples count: that of a range, or the lookback. offset is how far it lies
-	// back. All are in milliseconds.
+	// window is the length of the time window of each step: the selector's range, or else the
+	// lookback delta. offset shifts the window into the past. Both are in milliseconds.
 	window, offset int64
-	name, numbers  string // of the function and its arguments but the range
-	noBuckets      bool   // histograms have their count and sum alone
+	name, numbers  string // the function's name and its formatted scalar arguments
+	noBuckets      bool   // decode only the count and sum of histograms
 }
 
-// Plan are the leaves of a statement.
+// Plan holds the leaves of one PromQL statement, that is, the subexpressions that NewPlan replaced
+// with placeholder selectors.
 type Plan struct {
-	leaves map[*labels.Matcher]*Leaf // by the matcher that stands for each
+	leaves map[*labels.Matcher]*Leaf // keyed by the matcher of the placeholder selector
 }
 
-// markerName is the label that the matchers in the place of leaves name. They are recognised by their pointer, for a user may
-// write the same.
+// placeholderLabel is the label name in the placeholder selectors that NewPlan inserts.
+// Placeholders are recognized by the address of their matcher, because a user's query may contain
+// the same label name.
 const markerName = "__leaf__"
 
-// NewPlan takes the leaves out of a statement that the engine has prepared, and puts selectors there that name them. subqueryStep
-// is the step of subqueries without one, in milliseconds. It returns nil when there is no leaf; the statement is unchanged then.
+// NewPlan finds the subexpressions of s that can be evaluated as a Leaf, and replaces each with a
+// placeholder selector. Prometheus' engine must already have prepared s. subqueryStep is the
+// default step of subqueries, in milliseconds. If s contains no leaf, NewPlan returns nil and does
+// not modify s.
 func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 	p := planner{lookback: s.LookbackDelta.Milliseconds(), subqueryStep: subqueryStep, leaves: map[*labels.Matcher]*Leaf{}}
 	p.walk(&s.Expr, grid{millis(s.Start), millis(s.End), max(1, s.Interval.Milliseconds())}, false)
@@ -75,10 +92,12 @@ func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 	return &Plan{p.leaves}
 }
 
-// millis is how the engine computes times, also where nanoseconds overflow.
+// millis converts t to milliseconds in the same way as Prometheus' engine, including the overflow
+// for times that do not fit into int64 nanoseconds.
 func millis(t time.Time) int64 { return t.UnixNano() / int64(time.Millisecond) }
 
-// Leaf returns the leaf that a selector stands for, or nil. A nil Plan has none.
+// Leaf returns the leaf whose placeholder selector has the given matchers. It returns nil for an
+// ordinary selector, or if p is nil.
 func (p *Plan) Leaf(matchers []*labels.Matcher) *Leaf {
 	if p == nil || len(matchers) != 1 {
 		return nil
@@ -86,13 +105,15 @@ func (p *Plan) Leaf(matchers []*labels.Matcher) *Leaf {
 	return p.leaves[matchers[0]]
 }
 
+// planner collects the leaves of a statement for NewPlan.
 type planner struct {
 	lookback, subqueryStep int64
 	leaves                 map[*labels.Matcher]*Leaf
 	all                    []*Leaf
 }
 
-// walk replaces leaves in an expression that is evaluated over g.
+// walk replaces each leaf in *e with a placeholder selector. g holds the timestamps at which *e is
+// evaluated.
 func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 	if g.steps() == 0 {
 		return
@@ -103,6 +124,7 @@ func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 		*e = &parser.VectorSelector{LabelMatchers: []*labels.Matcher{marker}, PosRange: (*e).PositionRange()}
 		return
 	}
+
 	switch n := (*e).(type) {
 	case *parser.StepInvariantExpr:
 		p.walk(&n.Expr, grid{g.start, g.start, g.step}, inSubquery)
@@ -134,21 +156,24 @@ func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 	}
 }
 
-// looksAtArguments are functions whose answer depends on how their arguments are written, not only on their values.
+// inspectsArguments is the set of PromQL functions whose result depends on the syntax of their
+// arguments, not only on the values. Their arguments must not be replaced with placeholders.
 var looksAtArguments = map[string]bool{
 	"absent": true, "absent_over_time": true, "info": true, "start_timestamp": true, "timestamp": true,
 }
 
-// subquery returns the times at which the expression of a subquery is evaluated that is itself evaluated over g.
+// subquery returns the timestamps at which the inner expression of n is evaluated, given that n
+// itself is evaluated at g.
 func (p *planner) subquery(n *parser.SubqueryExpr, g grid) grid {
 	offset, step := n.OriginalOffset.Milliseconds(), n.Step.Milliseconds()
 	if n.Step == 0 {
 		step = p.subqueryStep
 	}
-	if step == 0 { // of less than a millisecond: an error that the engine has to describe
+	if step == 0 { // the step is below 1 ms; Prometheus' engine must report the error
 		return grid{end: -1}
 	}
-	before := g.start - offset - n.Range.Milliseconds() // the first step lies behind it, at a multiple of the interval
+
+	before := g.start - offset - n.Range.Milliseconds() // the first step is the next multiple of step after this time
 	start := before / step * step
 	if start <= before {
 		start += step
@@ -156,12 +181,13 @@ func (p *planner) subquery(n *parser.SubqueryExpr, g grid) grid {
 	return grid{start, g.at(g.steps()-1) - offset, step}
 }
 
-// aggregations are those without a parameter.
+// aggregations lists the aggregation operators that a Leaf supports, which are the ones without a
+// parameter.
 var aggregations = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.MIN, parser.MAX, parser.COUNT, parser.GROUP, parser.STDDEV, parser.STDVAR,
 }
 
-// leaf returns an expression as a leaf, nil when it is none.
+// leaf converts e to a Leaf. It returns nil if e does not have the supported form.
 func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 	e, after := operations(e)
 	l := &Leaf{reading: reading{grid: g, window: p.lookback}, after: after}
@@ -169,6 +195,7 @@ func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 		l.aggregate = a
 		e, l.before = operations(a.Expr)
 	}
+
 	switch n := e.(type) {
 	case *parser.VectorSelector:
 		l.selector = n
@@ -179,20 +206,24 @@ func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 	default:
 		return nil
 	}
+
 	s := l.selector
 	if s.Anchored || s.Smoothed || s.Timestamp != nil && (inSubquery || g.steps() > 1) || s.OriginalOffset%time.Millisecond != 0 {
 		return nil
 	}
+
 	s.Offset = s.OriginalOffset
 	if s.Timestamp != nil {
 		s.Offset += time.Duration(g.start-*s.Timestamp) * time.Millisecond
 	}
 	l.noBuckets = s.SkipHistogramBuckets
-	l.offset = s.Offset.Milliseconds() // functions read it from the selector, too
+	l.offset = s.Offset.Milliseconds() // Prometheus' functions also read s.Offset
 	return l
 }
 
-// setFunction makes a call the leaf's, when its arguments are one range of stored samples, of whole milliseconds, and otherwise numbers.
+// setFunction makes c the leaf's range function and reports whether c is supported. One argument
+// must be a range selector whose range is a whole number of milliseconds. All other arguments must
+// be constants.
 func (l *Leaf) setFunction(c *parser.Call) bool {
 	l.call, l.function = c, promql.FunctionCalls[c.Func.Name]
 	if l.function == nil || looksAtArguments[c.Func.Name] {
@@ -201,8 +232,9 @@ func (l *Leaf) setFunction(c *parser.Call) bool {
 	for _, arg := range c.Args {
 		switch n := arg.(type) {
 		case *parser.MatrixSelector:
-			l.selector = n.VectorSelector.(*parser.VectorSelector)                //nolint:forcetypeassert // the parser makes no other
-			if l.window = n.Range.Milliseconds(); n.Range%time.Millisecond != 0 { // functions read all of it
+			l.selector = n.VectorSelector.(*parser.VectorSelector) //nolint:forcetypeassert // the parser makes no other
+			// Prometheus' functions use the unrounded range.
+			if l.window = n.Range.Milliseconds(); n.Range%time.Millisecond != 0 {
 				return false
 			}
 		default:
@@ -213,18 +245,20 @@ func (l *Leaf) setFunction(c *parser.Call) bool {
 			l.constants = append(l.constants, promql.Vector{{F: f}})
 		}
 	}
+
 	if l.name = c.Func.Name; len(l.constants) > 0 {
 		l.numbers = fmt.Sprint(l.constants)
 	}
 	return l.selector != nil
 }
 
-// times are those of the samples that the leaf reads, in milliseconds, both ends inclusive.
+// times returns the inclusive time range, in milliseconds, of the samples that the leaf reads.
 func (l *Leaf) times() (mint, maxt int64) {
 	return l.grid.start - l.offset - l.window + 1, l.grid.at(l.grid.steps()-1) - l.offset
 }
 
-// namesOneMetric reports whether all series of the selector have the same name.
+// selectsOneMetric reports whether the selector has an equality matcher on the metric name, so that
+// all its series have the same name.
 func (l *Leaf) namesOneMetric() bool {
 	return slices.ContainsFunc(l.selector.LabelMatchers, func(m *labels.Matcher) bool {
 		return m.Name == labels.MetricName && m.Type == labels.MatchEqual

@@ -2,12 +2,13 @@ package leaf
 
 import "github.com/prometheus/prometheus/promql"
 
-// extrapolation is what rate, increase and delta do with each window: the arithmetic of Prometheus' function in its order, so that
-// no bit differs. Where a counter was reset is found once for each sample, and not once for each window that has it.
+// extrapolation is the kernel for rate, increase and delta. It performs the same floating-point
+// operations in the same order as Prometheus, so the results are bit-for-bit identical. It is
+// faster because counter resets are detected once per sample instead of once per window.
 type extrapolation struct {
-	counter bool    // else delta
-	rate    bool    // per second
-	seconds float64 // of the range
+	counter bool    // false for delta
+	rate    bool    // divide by seconds to get a per-second rate
+	seconds float64 // length of the range
 }
 
 func (*extrapolation) reset() {}
@@ -22,19 +23,21 @@ func (x *extrapolation) value(w *window, points []promql.FPoint, start, end int6
 	if x.counter {
 		v = w.addResets(v)
 	}
+
 	toStart, toEnd := float64(first.T-start)/1000, float64(end-last.T)/1000
 	sampled := float64(last.T-first.T) / 1000
 	average := sampled / float64(len(points)-1)
-	threshold := average * 1.1 // a sample that is farther from the border is taken for the first or last of its series
+	threshold := average * 1.1 // a larger gap to the window's edge means that the series starts or ends in the window
 	if toStart >= threshold {
 		toStart = average / 2
 	}
 	if x.counter && v > 0 && first.F >= 0 {
-		toStart = least(sampled*(first.F/v), toStart) // where the counter was 0
+		toStart = least(sampled*(first.F/v), toStart) // do not extrapolate the counter below zero
 	}
 	if toEnd >= threshold {
 		toEnd = average / 2
 	}
+
 	factor := 1.0
 	if sampled != 0 {
 		factor = (sampled + toStart + toEnd) / sampled
@@ -45,7 +48,7 @@ func (x *extrapolation) value(w *window, points []promql.FPoint, start, end int6
 	return v * factor, true
 }
 
-// least returns b when neither is less, or a is no number.
+// lesser returns a if a < b, and b otherwise. Unlike the built-in min, it returns b if a is NaN.
 func least(a, b float64) float64 {
 	if a < b {
 		return a
@@ -53,7 +56,8 @@ func least(a, b float64) float64 {
 	return b
 }
 
-// addResets adds the values before each reset in the window, in their order.
+// addResets corrects the counter increase v for resets. It adds the value that precedes each reset
+// in the window, in time order.
 func (w *window) addResets(v float64) float64 {
 	for w.passed < len(w.resets) && int(w.resets[w.passed]) <= w.begin {
 		w.passed++

@@ -11,16 +11,16 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// result is what a leaf has come to so far.
+// result accumulates the output series of one Leaf during an evaluation.
 type result struct {
 	leaf        *Leaf
-	further     []*labels.Matcher // which not all series that are read satisfy
+	further     []*labels.Matcher // matchers of the leaf that the reader's selector does not apply
 	aggregation *aggregation
 	rows        *Rows
 
 	dropsName bool
-	seen      map[uint64]struct{} // hashes of the labels without names, where several metrics are selected
-	name      string              // of the last metric that was looked at for a warning
+	seen      map[uint64]struct{} // hashes of the label sets without the name; nil if only one metric is selected
+	name      string              // the last metric name that warnIfNotCounter checked
 	changed   []float64
 }
 
@@ -31,6 +31,7 @@ func newResult(l *Leaf, from Source) *result {
 			r.further = append(r.further, m)
 		}
 	}
+
 	r.dropsName = l.call != nil && !keepsName[l.call.Func.Name] || slices.ContainsFunc(l.before, (*operation).dropsName)
 	if l.aggregate != nil {
 		r.aggregation = newAggregation(l, from)
@@ -43,7 +44,7 @@ func newResult(l *Leaf, from Source) *result {
 	return r
 }
 
-// selects reports whether a series that was read is the leaf's.
+// selects reports whether a series from the shared read also matches this leaf's selector.
 func (r *result) selects(lset labels.Labels) bool {
 	for _, m := range r.further {
 		if !m.Matches(lset.Get(m.Name)) {
@@ -53,7 +54,8 @@ func (r *result) selects(lset labels.Labels) bool {
 	return true
 }
 
-// add adds a row, which it does not change. Without an aggregation it keeps it.
+// add adds the row of one series to the result. It never modifies row, but retains it if the leaf
+// has no aggregation.
 func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.FloatHistogram) (err error) {
 	if histograms == nil || slices.ContainsFunc(row, isValue) {
 		r.warnOfGauge(lset)
@@ -63,6 +65,7 @@ func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.
 			return err
 		}
 	}
+
 	if r.aggregation == nil {
 		r.rows.add(lset, row, histograms)
 		return nil
@@ -76,7 +79,7 @@ func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.
 	return r.aggregation.add(lset, row, histograms)
 }
 
-// finish gives the leaf its rows.
+// finish completes the aggregation, if any, and stores the final rows in the Leaf.
 func (r *result) finish(warnings annotations.Annotations) (err error) {
 	r.rows.warnings.Merge(warnings)
 	r.leaf.rows = r.rows
@@ -86,6 +89,7 @@ func (r *result) finish(warnings annotations.Annotations) (err error) {
 	if err := r.aggregation.finish(r.rows); err != nil || !slices.ContainsFunc(r.leaf.after, (*operation).dropsName) {
 		return err
 	}
+
 	seen := map[uint64]struct{}{}
 	for i, lset := range r.rows.labels {
 		if r.rows.labels[i], err = dropName(lset, seen); err != nil {
@@ -95,11 +99,14 @@ func (r *result) finish(warnings annotations.Annotations) (err error) {
 	return nil
 }
 
-// keepsName are the functions whose answers are samples of the series itself.
+// keepsName is the set of range functions that keep the metric name, because they return a sample
+// of the series unchanged.
 var keepsName = map[string]bool{"first_over_time": true, "last_over_time": true}
 
-// dropName returns the labels of what is made of a series. Two series may not become one: seen has the hashes of those before, and
-// is nil for series of one metric, which differ elsewhere.
+// dropName removes the metric name and the other metadata labels from lset. It returns a
+// fallbackError if two series could end up with the same labels. seen holds the hashes of the
+// earlier results. seen is nil if all series have the same metric name, because their other labels
+// then differ.
 func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, error) {
 	short := lset.DropReserved(schema.IsMetadataLabel)
 	if seen == nil {
@@ -116,7 +123,8 @@ func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, erro
 	return short, nil
 }
 
-// warnOfGauge adds Prometheus' note when a rate is of a metric whose name is not that of a counter.
+// warnIfNotCounter adds Prometheus' info annotation if rate or increase is applied to a metric
+// whose name has no counter suffix.
 func (r *result) warnOfGauge(lset labels.Labels) {
 	call := r.leaf.call
 	if call == nil || call.Func.Name != "rate" && call.Func.Name != "increase" {

@@ -12,17 +12,20 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// Rows is what a leaf comes to: series with a value at each step, or none.
+// Rows is the result of evaluating a Leaf. It holds one row per output series, and each row has at
+// most one value per step.
 type Rows struct {
-	grid       grid
-	labels     []labels.Labels
-	values     [][]float64                   // several Rows may have the same
-	histograms [][]*histogram.FloatHistogram // nil for a series without any; where one is, the value is none
-	operations []*operation                  // are done when a row is read
+	grid   grid
+	labels []labels.Labels
+	values [][]float64 // may be shared with other Rows
+	// Nil for a series without histograms; a step with a histogram is noValue in values.
+	histograms [][]*histogram.FloatHistogram
+	operations []*operation // applied when a row is read
 	warnings   annotations.Annotations
 }
 
-// noValue marks a step without a value: the marker of staleness, which no function returns and the engine takes for nothing.
+// noValue returns the float that marks a step without a value. It is Prometheus' staleness marker,
+// which no function returns and which the engine treats as an absent sample.
 func noValue() float64 { return math.Float64frombits(value.StaleNaN) }
 
 func isNoValue(f float64) bool { return value.IsStaleNaN(f) }
@@ -32,9 +35,11 @@ func (r *Rows) add(lset labels.Labels, values []float64, histograms []*histogram
 	r.labels, r.values, r.histograms = append(r.labels, lset), append(r.values, values), append(r.histograms, histograms)
 }
 
-// Series returns the rows as the series of a selector. Each can be read once, and is let go then.
+// Series returns the rows as a series set for Prometheus' engine. Each series can be iterated only
+// once, so that its memory can be freed early.
 func (r *Rows) Series() storage.SeriesSet { return &rowSet{rows: r, at: -1} }
 
+// rowSet implements storage.SeriesSet for Rows.
 type rowSet struct {
 	rows *Rows
 	at   int
@@ -54,6 +59,7 @@ func (s *rowSet) At() storage.Series {
 func (s *rowSet) Err() error                        { return nil }
 func (s *rowSet) Warnings() annotations.Annotations { return s.rows.warnings }
 
+// row implements storage.Series for one row of Rows.
 type row struct {
 	of         *Rows
 	labels     labels.Labels
@@ -63,7 +69,8 @@ type row struct {
 
 func (r *row) Labels() labels.Labels { return r.labels }
 
-// errReadTwice is of a row that has been let go.
+// errReadTwice is the error for a second iteration over a row, whose values have already been
+// released.
 var errReadTwice = errors.New("the series of a leaf can be read once")
 
 // Iterator implements storage.Series.
@@ -83,7 +90,8 @@ func (r *row) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return it
 }
 
-// rowIterator shows a row as samples. A step without a value has a marker of staleness, so that the engine does not look back over it.
+// rowIterator iterates over the steps of a row as samples. A step without a value yields a
+// staleness marker, so that Prometheus' engine does not look back to an earlier step.
 type rowIterator struct {
 	grid       grid
 	values     []float64
@@ -91,15 +99,16 @@ type rowIterator struct {
 	at         int
 	err        error
 
-	changed []float64 // is used again
+	changed []float64 // reused buffer for a row after the per-value operations
 }
 
-// milliseconds since the Unix epoch. (As an alias it also keeps vet from taking Seek for an io.Seeker's.)
+// milliseconds is a timestamp in milliseconds since the Unix epoch. The alias stops go vet from
+// mistaking rowIterator.Seek for io.Seeker's method.
 type milliseconds = int64
 
 func (it *rowIterator) Next() chunkenc.ValueType { return it.move(it.at + 1) }
 
-// Seek goes to the first step at or after t, unless the current one is.
+// Seek advances to the first step at or after t. It never moves backward.
 func (it *rowIterator) Seek(t milliseconds) chunkenc.ValueType {
 	if t <= it.grid.start {
 		return it.move(max(it.at, 0))
@@ -126,7 +135,8 @@ func (it *rowIterator) AtHistogram(*histogram.Histogram) (int64, *histogram.Hist
 	return it.AtT(), nil
 }
 
-// AtFloatHistogram returns the row's own histogram when it is given none to fill. The engine changes copies only.
+// AtFloatHistogram copies the current histogram into fill. If fill is nil, it returns the row's own
+// histogram, which is safe because Prometheus' engine modifies only copies.
 func (it *rowIterator) AtFloatHistogram(fill *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
 	h := it.histograms[it.at]
 	if fill == nil {

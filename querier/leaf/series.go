@@ -14,20 +14,21 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// evaluator makes rows of series. One goroutine uses it at a time.
+// evaluator converts the chunks of each series in a batch to a row with one value per step. Only
+// one goroutine may use it at a time.
 type evaluator struct {
 	ctx     context.Context //nolint:containedctx // of the evaluation, which it does not outlive
-	visited int             // samples that functions went through since it was looked at
+	visited int             // samples processed since ctx was last checked
 	leaf    *Leaf
 	window  window
-	mixed   mixedWindow // instead of it, for series that have histograms
-	kernel  kernel      // instead of the function, or nil
+	mixed   mixedWindow // replaces window for series that contain histograms
+	kernel  kernel      // optimized replacement for Prometheus' function, or nil
 
-	in     promql.Matrix // one series
+	in     promql.Matrix // reused function argument that holds one series
 	helper promql.EvalNodeHelper
 }
 
-// newEvaluator returns an evaluator that does not see samples before from.
+// newEvaluator returns an evaluator for l that ignores samples before from.
 func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	e := &evaluator{ctx: ctx, leaf: l, in: make(promql.Matrix, 1)}
 	e.window.from, e.window.markers = from, l.call == nil
@@ -42,29 +43,32 @@ func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	return e
 }
 
-// batch are series that are evaluated together.
+// batch is a group of series that one evaluator processes together, along with their results.
 type batch struct {
 	labels []labels.Labels
-	runs   []samplemerge.Run // of all, in their order
-	ends   []int             // of each series' runs
-	bytes  int               // that chunks and rows take, about
+	runs   []samplemerge.Run // the runs of all series, concatenated in series order
+	ends   []int             // for each series, the end index of its runs
+	bytes  int               // approximate memory of the chunks and rows
 
-	rows        []float64                     // a value for each series and step
-	histograms  [][]*histogram.FloatHistogram // of each series that has some: one for each step, nil where there is none
-	values      []int                         // how many steps of each series have a float or a histogram
+	rows []float64 // one value per series and step
+	// Per series, one entry per step; nil for a series or step without histograms.
+	histograms  [][]*histogram.FloatHistogram
+	values      []int // per series, the number of steps that have a float or a histogram
 	annotations annotations.Annotations
 	err         error
-	done        chan struct{} // closed when it has been evaluated
+	done        chan struct{} // closed once the batch has been evaluated
 }
 
-// recoverError is deferred around Prometheus' functions. One that panics met what its authors did not foresee; the engine says what.
+// recoverError converts a panic into a fallbackError in *err. It is deferred around calls of
+// Prometheus' functions, so that Prometheus' engine evaluates the query again and reports the
+// failure itself.
 func recoverError(err *error) {
 	if p := recover(); p != nil {
 		*err = anew{"panic", fmt.Errorf("%v\n%s", p, debug.Stack())}
 	}
 }
 
-// evaluate fills the rows. The error is in the batch.
+// evaluate computes the rows of all series in b. It stores any error in b.err.
 func (e *evaluator) evaluate(b *batch) {
 	defer recoverError(&b.err)
 	steps, begin := e.leaf.grid.steps(), 0
@@ -74,6 +78,7 @@ func (e *evaluator) evaluate(b *batch) {
 		e.window.reset(runs)
 		begin = end
 		row := b.rows[i*steps : (i+1)*steps]
+
 		var (
 			n          int
 			histograms []*histogram.FloatHistogram
@@ -89,6 +94,7 @@ func (e *evaluator) evaluate(b *batch) {
 		if errors.Is(b.err, errNotFloats) {
 			n, histograms, b.err = e.applyMixed(row, runs, b.labels[i], &b.annotations)
 		}
+
 		if b.err != nil {
 			return
 		}
@@ -96,7 +102,9 @@ func (e *evaluator) evaluate(b *batch) {
 	}
 }
 
-// newest fills a row with the last sample of each window, which is none when it says that the series ended.
+// newest evaluates a plain selector by filling row with the latest sample of each lookback window.
+// A step has no value if that sample is a staleness marker. newest returns the number of steps with
+// a value.
 func (e *evaluator) newest(row []float64) (values int, err error) {
 	l := e.leaf
 	to := l.grid.start - l.offset
@@ -116,7 +124,8 @@ func (e *evaluator) newest(row []float64) (values int, err error) {
 	return values, nil
 }
 
-// slide fills a row with what the kernel makes of each window.
+// slide fills row with the kernel's result for each window, and returns the number of steps with a
+// value.
 func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.kernel.reset()
@@ -130,11 +139,13 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 		if err := e.visit(len(points)); err != nil {
 			return 0, err
 		}
+
 		v, ok := e.kernel.value(&e.window, points, to-l.window, to)
 		if e.window.unsure {
 			e.window.unsure, e.in[0].Metric = false, lset
 			v, ok = e.call(points, at, annos)
 		}
+
 		row[i] = v
 		if ok {
 			values++
@@ -147,14 +158,16 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 }
 
 const (
-	// mostVisited is how many samples functions go through between two looks at the context: some milliseconds, ten times as many
-	// for those that sort.
+	// samplesPerContextCheck is the number of samples to process between two checks for
+	// cancellation. That takes a few milliseconds, or ten times as long for functions that sort.
 	mostVisited = 1 << 20
-	// histogramVisits is how many floats a histogram counts for.
+	// histogramCost is the number of float samples that one histogram counts as towards
+	// samplesPerContextCheck.
 	histogramVisits = 256
 )
 
-// visit counts samples that a function goes through, and looks at the context now and then, of which the error is.
+// countSamples counts processed samples and periodically checks for cancellation. It returns the
+// cause of the context if the query was canceled.
 func (e *evaluator) visit(samples int) error {
 	if e.visited += samples; e.visited <= mostVisited {
 		return nil
@@ -163,7 +176,8 @@ func (e *evaluator) visit(samples int) error {
 	return context.Cause(e.ctx)
 }
 
-// apply fills a row with what Prometheus' own function makes of each window that has samples.
+// apply fills row by calling Prometheus' own function for each non-empty window, and returns the
+// number of steps with a value.
 func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.in[0].Metric = lset
@@ -189,7 +203,8 @@ func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.
 	return values, nil
 }
 
-// call asks Prometheus' function about one window of the series in e.in.
+// call evaluates Prometheus' function for one window of the series in e.in. ok is false if the
+// function returns no sample.
 func (e *evaluator) call(points []promql.FPoint, at int64, annos *annotations.Annotations) (v float64, ok bool) {
 	e.in[0].Floats, e.helper.Ts = points, at
 	out, said := e.leaf.function(e.leaf.constants, e.in, e.leaf.call.Args, &e.helper)

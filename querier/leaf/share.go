@@ -6,7 +6,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// share has leaves that need the same of their series read them once, when those of one are among those of another.
+// assignReaders lets leaf expressions share one read of their series. A leaf can use the read of
+// another leaf if their readings are equal and its matchers include all matchers of the other leaf.
 func share(all []*Leaf) {
 	slices.SortStableFunc(all, func(a, b *Leaf) int { return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers) })
 	var readers []*Leaf
@@ -22,7 +23,7 @@ func share(all []*Leaf) {
 	}
 }
 
-// lacks reports whether the leaf's selector has no such matcher.
+// lacks reports whether the leaf's selector has no matcher equal to m.
 func (l *Leaf) lacks(m *labels.Matcher) bool {
 	for _, o := range l.selector.LabelMatchers {
 		if m.Value == o.Value && m.Name == o.Name && m.Type == o.Type {

@@ -8,17 +8,21 @@ import (
 	"github.com/prometheus/prometheus/promql"
 )
 
-// kernel computes a function over windows faster than Prometheus' function, mostly from what has changed since the window before. One
-// goroutine uses it.
+// kernel is an optimized implementation of a PromQL range function over a sliding window. Most
+// kernels update their state from the samples that entered and left the window. A kernel is not
+// safe for concurrent use.
 type kernel interface {
-	// reset begins a series.
+	// reset prepares the kernel for a new series.
 	reset()
-	// value returns what the window comes to, which begins at start and ends at end; ok is false when that is nothing. It is called
-	// for each window of a series, also for empty ones. points are those in the window. With w.unsure it leaves one to Prometheus'.
+	// value returns the function's result for the window (start, end], which contains points. ok is
+	// false if there is no result. It must be called for every window of a series in order,
+	// including empty windows. It sets w.useReference if Prometheus' own function must compute this
+	// window.
 	value(w *window, points []promql.FPoint, start, end int64) (v float64, ok bool)
 }
 
-// newKernel returns the kernel of a leaf's function, or nil.
+// newKernel returns the optimized implementation of the leaf's range function, or nil if there is
+// none.
 func newKernel(l *Leaf) kernel {
 	switch l.call.Func.Name {
 	case "rate":
@@ -36,19 +40,20 @@ func newKernel(l *Leaf) kernel {
 	case "avg_over_time":
 		return total{mean: true}
 	case "quantile_over_time":
-		if q := l.constants[0][0].F; q >= 0 && q <= 1 { // else Prometheus' function warns
+		if q := l.constants[0][0].F; q >= 0 && q <= 1 { // otherwise Prometheus' function must add its warning
 			return &quantile{q: q}
 		}
 	}
 	return nil
 }
 
-// extreme is max_over_time, and min_over_time with sign -1.
+// extreme is the kernel for max_over_time (sign 1) and min_over_time (sign -1).
 type extreme struct {
 	sign float64
-	// candidates are the samples that no later one in the window exceeds, in order of time: the first is the largest.
+	// candidates is a monotonic queue of the samples that no later sample exceeds, in time order.
+	// The first candidate that is still in the window is the result.
 	candidates []promql.FPoint
-	passed     int // of them, that have left the window
+	passed     int // number of candidates that have left the window
 }
 
 func (x *extreme) reset() { x.candidates, x.passed = x.candidates[:0], 0 }
@@ -67,6 +72,7 @@ func (x *extreme) value(w *window, points []promql.FPoint, _, _ int64) (float64,
 		}
 		x.candidates = append(x.candidates[:n], p)
 	}
+
 	if len(points) == 0 {
 		return 0, false
 	}
@@ -79,7 +85,7 @@ func (x *extreme) value(w *window, points []promql.FPoint, _, _ int64) (float64,
 	return x.candidates[x.passed].F, true
 }
 
-// total is sum_over_time, or avg_over_time.
+// total is the kernel for sum_over_time and, if mean is true, for avg_over_time.
 type total struct{ mean bool }
 
 func (total) reset() {}
@@ -102,8 +108,9 @@ func (x total) value(w *window, points []promql.FPoint, _, _ int64) (float64, bo
 	return sum + lost, true
 }
 
-// addExactly is kahansum.Inc without branches: what a sum loses by rounding is a float itself, however it is computed. With
-// infinities, or numbers near them, lost is no number.
+// kahanAdd adds f to a compensated sum. It is a branch-free equivalent of kahansum.Inc: the
+// rounding error of an addition is exactly representable, so both methods compute the same value.
+// If an operand is infinite or close to overflow, the returned compensation is NaN.
 func addExactly(f, sum, lost float64) (newSum, newLost float64) {
 	newSum = sum + f
 	rounded := newSum - sum
@@ -112,14 +119,15 @@ func addExactly(f, sum, lost float64) (newSum, newLost float64) {
 
 func isFinite(f float64) bool { return f-f == 0 }
 
-// quantile is quantile_over_time with 0 ≤ q ≤ 1.
+// quantile is the kernel for quantile_over_time with 0 ≤ q ≤ 1.
 type quantile struct {
 	q      float64
-	zeros  bool      // there has been a negative zero: sorting puts both zeros in any order
-	sorted []float64 // of the window, what is no number first
+	zeros  bool      // a negative zero was seen; the sort order of -0 and +0 is unspecified
+	sorted []float64 // the window's values in ascending order, with NaN first
 }
 
-// mostInserted is how many samples are put into their places, or taken away, before sorting all is faster: each moves half of a window.
+// maxIncrementalUpdates is the number of insertions and deletions above which sorting the whole
+// window is faster. Each update moves half of the window on average.
 const mostInserted = 128
 
 func (x *quantile) reset() { x.sorted, x.zeros = x.sorted[:0], false }
@@ -129,6 +137,7 @@ func (x *quantile) value(w *window, points []promql.FPoint, _, _ int64) (float64
 	for _, p := range entered {
 		x.zeros = x.zeros || p.F == 0 && math.Signbit(p.F)
 	}
+
 	if len(left)+len(entered) > min(len(points)/4, mostInserted) {
 		x.sorted = x.sorted[:0]
 		for _, p := range points {
@@ -145,6 +154,7 @@ func (x *quantile) value(w *window, points []promql.FPoint, _, _ int64) (float64
 			x.sorted = slices.Insert(x.sorted, i, p.F)
 		}
 	}
+
 	if len(points) == 0 {
 		return 0, false
 	}

@@ -8,43 +8,48 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// mostPoints bounds the samples of a window, each of 16 bytes: nobody counts what a window holds here. The engine counts it.
+// maxWindowPoints limits the number of samples, 16 bytes each, in one window, because the query's
+// memory limit does not cover windows. A query with a larger window falls back to Prometheus'
+// engine, which accounts for the samples.
 const mostPoints = 1 << 20
 
-// window is a span of time that moves forward over the samples of a series. It holds the samples of one window and one chunk.
+// window is a time range that slides forward over the float samples of a series. It decodes chunks
+// on demand, and holds only the samples of the current range plus one chunk.
 type window struct {
 	decoder
 
-	from       int64             // samples before it are not shown
+	from       int64             // samples before this time are ignored
 	runs       []samplemerge.Run // not decoded yet
-	markers    bool              // those of staleness are samples, too
+	markers    bool              // keep staleness markers as samples
 	points     []promql.FPoint
-	begin, end int     // of the samples in the window, among points
-	resets     []int32 // places of points that are less than the one before, when counter is set
-	passed     int     // of resets, that no window has any more
+	begin, end int     // points[begin:end] are the samples in the window
+	resets     []int32 // indexes of the points at which the counter decreased; only tracked if counter is set
+	passed     int     // number of resets that have left the window
 	counter    bool
 
-	wasBegin, wasEnd int  // of the window before, among points
-	unsure           bool // the kernel has met what it leaves to Prometheus' function
+	wasBegin, wasEnd int  // begin and end of the previous window
+	unsure           bool // set by a kernel if Prometheus' own function must compute this window
 }
 
-// reset begins a series.
+// reset starts a new series that consists of runs.
 func (w *window) reset(runs []samplemerge.Run) {
 	w.runs, w.points, w.begin, w.end = runs, w.points[:0], 0, 0
 	w.resets, w.passed = w.resets[:0], 0
 }
 
-// move moves the window to after < t ≤ to, neither of which may fall, and returns its samples until the next call.
+// move advances the window to the time range (after, to] and returns its samples, which are valid
+// until the next call. Neither bound may decrease between calls.
 func (w *window) move(after, to int64) ([]promql.FPoint, error) {
 	for len(w.runs) > 0 && w.runs[0].MinTime <= to {
 		next := &w.runs[0]
 		w.runs = w.runs[1:]
-		if next.MaxTime > after { // else no window touches it any more
+		if next.MaxTime > after { // otherwise the run lies before this window and all later ones
 			if err := w.read(next); err != nil {
 				return nil, err
 			}
 		}
 	}
+
 	points, begin, end := w.points, w.begin, w.end
 	w.wasBegin, w.wasEnd = begin, end
 	for end < len(points) && points[end].T <= to {
@@ -57,13 +62,14 @@ func (w *window) move(after, to int64) ([]promql.FPoint, error) {
 	return points[begin:end:end], nil
 }
 
-// entered are the samples in the window that were not in the one before.
+// entered returns the samples that are in the current window but were not in the previous window.
 func (w *window) entered() []promql.FPoint { return w.points[max(w.wasEnd, w.begin):w.end] }
 
-// left are the samples of the window before that are in this one no more.
+// left returns the samples that were in the previous window but are not in the current window.
 func (w *window) left() []promql.FPoint { return w.points[w.wasBegin:min(w.begin, w.wasEnd)] }
 
-// read decodes a run behind the samples that are still in the window.
+// read discards the samples that have left the window, then decodes r and appends its samples to
+// w.points.
 func (w *window) read(r *samplemerge.Run) (err error) {
 	if w.begin > 0 {
 		w.points = w.points[:copy(w.points, w.points[w.begin:])]
@@ -73,6 +79,7 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 		}
 		w.begin, w.end = 0, w.end-w.begin
 	}
+
 	old := len(w.points)
 	if old > mostPoints {
 		return anew{reason: "long window"}
@@ -80,11 +87,13 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 	if w.points, err = w.decoder.appendRun(w.points, r); err != nil {
 		return err
 	}
+
 	if added := w.points[old:]; r.MinTime < w.from || !w.markers && hasNaN(added) {
 		w.points = w.points[:old+len(slices.DeleteFunc(added, func(p promql.FPoint) bool {
 			return p.T < w.from || !w.markers && isNoValue(p.F)
 		}))]
 	}
+
 	if w.counter && len(w.points) > 0 {
 		before := w.points[max(old, 1)-1].F
 		for i, p := range w.points[old:] {
@@ -97,10 +106,11 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 	return nil
 }
 
-// hasNaN reports whether one of the samples is no number, as markers of staleness are.
+// hasNaN reports whether any sample is NaN. It is a fast pre-check for staleness markers, which are
+// NaN values.
 func hasNaN(points []promql.FPoint) bool {
 	for i := range points {
-		if f := points[i].F; f != f { // as math.IsNaN, with fewer instructions
+		if f := points[i].F; f != f { // like math.IsNaN, but with fewer instructions
 			return true
 		}
 	}

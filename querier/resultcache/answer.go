@@ -9,13 +9,15 @@ import (
 	"github.com/prometheus/prometheus/promql"
 )
 
-// Steps are the times at which a query is evaluated, in milliseconds since the Unix epoch, both ends inclusive.
+// Steps describes the timestamps at which a range query is evaluated. All fields are in
+// milliseconds, and both Start and End are inclusive.
 type Steps struct{ Start, End, Step int64 }
 
-// Count is how many there are.
+// Count returns the number of evaluation timestamps.
 func (s Steps) Count() int64 { return (s.End-s.Start)/s.Step + 1 }
 
-// within returns those with mint ≤ t ≤ maxt. There are none when its Start is above its End.
+// within returns the steps of s that lie in [mint, maxt]. If there are none, the result's Start is
+// greater than its End.
 func (s Steps) within(mint, maxt int64) Steps {
 	if mint > s.Start {
 		s.Start += (mint - s.Start + s.Step - 1) / s.Step * s.Step
@@ -26,59 +28,72 @@ func (s Steps) within(mint, maxt int64) Steps {
 	return s
 }
 
-// Answer is that of a range query, and what it was made of. Nobody changes it.
+// Result is the cached result of a range query, together with a fingerprint of the data that it was
+// computed from. It must not be modified once it is in the cache.
 type Answer struct {
 	Steps
-	// Back and Ahead are how far before and after a step samples are read for it, in milliseconds.
+	// Back and Ahead are how far before and after its timestamp each step reads samples, in
+	// milliseconds.
 	Back, Ahead int64
-	// Matrix is in the order of labels, and nobody else's.
+	// Matrix holds the result series, sorted by labels. Its point slices must not be shared with
+	// Prometheus' engine, which reuses them.
 	Matrix promql.Matrix
-	// Texts are the points of each series as the API writes them; nil when it has not, or when there was no room.
+	// Texts holds the JSON encoding of each series' points. It is nil if the points were not
+	// encoded or the encoding did not fit into the cache.
 	Texts [][]byte
-	// Used is what the evaluation took that the query's limits bound.
+	// Used is the amount of limited resources that the evaluation consumed.
 	Used Use
-	// Notes are what the engine remarked about some of the steps, Dated are those that say at which.
+	// Notes holds the texts of the PromQL annotations that do not identify their steps.
+	// TimedAnnotations holds the annotations that do.
 	Notes []string
 	Dated []Dated
-	// Content is what there was before anything was read, Changed where that was another while the answer was computed.
+	// Content is the fingerprint of the stored data before the query read anything. Changed lists
+	// the time ranges whose data changed during the evaluation.
 	Content Content
 	Changed []Times
 }
 
-// Use is what queries take that limits bound. What the parts of a query take comes together to what the whole takes, or more; only when
-// series come and go may it be less, for the whole has room for each series at each step.
+// Usage is a query's consumption of the resources that per-query limits apply to. The sum over the
+// sub-ranges of a query is normally at least the usage of the whole query. It can be less if series
+// churn, because the whole query allocates space for every series at every step.
 type Use struct {
-	Series  int     // that were selected
-	Bytes   int64   // for them, and for what functions make of them
-	Samples int     // that the engine held at a time
-	Matched float64 // steps of regular expressions
+	Series  int     // number of selected series
+	Bytes   int64   // memory for the selected series and for function results
+	Samples int     // peak number of samples held by the engine
+	Matched float64 // steps of regular expression matching
 }
 
-// Add adds the use of another part.
+// Add adds the usage of another sub-range to u.
 func (u *Use) Add(v Use) {
 	u.Series, u.Bytes, u.Samples, u.Matched = u.Series+v.Series, u.Bytes+v.Bytes, u.Samples+v.Samples, u.Matched+v.Matched
 }
 
-// near is how far apart two runs of steps are computed by themselves: to find the series once more costs what some hours of their
-// samples do.
+// maxMergeGap is the largest gap, in milliseconds, across which two outdated step ranges are merged
+// into one evaluation. Looking up the series again costs as much as reading a few hours of their
+// samples.
 const near = int64(time.Hour / time.Millisecond)
 
-// Outdated returns which steps of a query have to be computed with the samples that there are now: runs in order, apart from one
-// another but for the parts of a long one. They are on the grid of the answer. The dated notes are those that hold for the others.
+// Outdated returns the sub-ranges of s that must be evaluated again, because a does not cover them
+// or because their samples differ in now. The sub-ranges are sorted and aligned with the steps of
+// a. There are gaps between them, except where a long sub-range was split (see SplitsLongRanges).
+// valid lists the cached timed annotations that still apply to the remaining steps.
 func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, hold []Dated) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {
 			runs = append(runs, run)
 		}
 	}
+
 	add(s.Start, a.Start-1)
 	add(a.End+1, s.End)
 	for _, c := range append(a.Content.Changed(now, Times{s.Start - a.Back, s.End + a.Ahead}), a.Changed...) {
 		add(c.Mint-a.Ahead, c.Maxt+a.Back)
 	}
 	if len(runs) == 0 && len(a.Notes) > 0 {
-		add(s.End, s.End) // for the engine to make them again
+		add(s.End, s.End) // so that the engine produces the annotations again
 	}
+
+	// An invalid timed annotation makes its steps outdated, which can invalidate more annotations.
 	for before := a.Dated; ; before = hold {
 		runs, hold = s.joined(runs), nil
 		for _, d := range before {
@@ -92,6 +107,7 @@ func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, hold []Dated) {
 			break
 		}
 	}
+
 	var parts []Steps
 	for _, run := range runs {
 		for n := int64(3); n > 1 && a.InParts(s) && run.End-run.Start > n*s.part(); n-- {
@@ -104,14 +120,17 @@ func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, hold []Dated) {
 	return parts, hold
 }
 
-// InParts reports whether long runs are computed in three parts, for dated notes to speak of less each: when the range moves on, the one
-// of the middle holds. At first such runs may be the whole range.
+// SplitsLongRanges reports whether Outdated splits a long sub-range of s into up to three parts.
+// Each timed annotation then covers fewer steps, so the annotation of the middle part stays valid
+// when the query range moves forward. At first, such a sub-range may cover the whole query range.
 func (a *Answer) InParts(s Steps) bool { return len(a.Dated) > 0 && s.End-s.Start > 6*s.part() }
 
-// part is how long parts are at least: shorter ones cost more than they save.
+// minSplitLength returns the minimum length, in milliseconds, of the parts into which a sub-range
+// is split. Shorter parts cost more than they save.
 func (s Steps) part() int64 { return max(near, counted*s.Step) }
 
-// joined returns runs in order, those that are near one another as one.
+// mergeNearby sorts runs and merges the ones that overlap or are separated by a small gap. It
+// reuses the memory of runs.
 func (s Steps) joined(runs []Steps) []Steps {
 	slices.SortFunc(runs, func(a, b Steps) int { return cmp.Compare(a.Start, b.Start) })
 	n := 0
@@ -126,16 +145,18 @@ func (s Steps) joined(runs []Steps) []Steps {
 	return runs[:n]
 }
 
-// Piece is what a matrix, in the order of labels, says of some steps.
+// Piece is the result of a range query for a sub-range of its steps. Matrix must be sorted by
+// labels.
 type Piece struct {
 	Steps
 	Matrix promql.Matrix
 }
 
-// Join returns the steps of s from an answer, and from the pieces where they say something. The matrix has memory of its own but for
-// labels and histograms.
+// Join builds the result for all steps of s. It takes the points from pieces, which must be in time
+// order, and fills the remaining steps from a. The returned matrix shares only labels and
+// histograms with its inputs.
 func (a *Answer) Join(s Steps, pieces []Piece) promql.Matrix {
-	var all []Piece // in order of time
+	var all []Piece // in time order
 	for _, p := range pieces {
 		all = append(all, Piece{s.within(s.Start, p.Start-1), a.Matrix}, p)
 		s.Start = p.End + s.Step
@@ -143,7 +164,7 @@ func (a *Answer) Join(s Steps, pieces []Piece) promql.Matrix {
 	return join(append(all, Piece{s, a.Matrix}))
 }
 
-// join puts pieces, in order of time, one behind the other.
+// join concatenates the points of each series across pieces, which must be in time order.
 func join(pieces []Piece) (out promql.Matrix) {
 	for {
 		var next *labels.Labels
@@ -155,6 +176,7 @@ func join(pieces []Piece) (out promql.Matrix) {
 		if next == nil {
 			return out
 		}
+
 		s, floats, histograms := promql.Series{Metric: *next}, [][]promql.FPoint(nil), [][]promql.HPoint(nil)
 		for i := range pieces {
 			p := &pieces[i]
@@ -170,7 +192,8 @@ func join(pieces []Piece) (out promql.Matrix) {
 	}
 }
 
-// pointsOf returns those of points that are of some steps.
+// pointsOf returns the points whose timestamps lie in [s.Start, s.End]. points must be sorted by
+// time.
 func pointsOf[P any](s Steps, points []P, at func(P) int64) []P {
 	index := func(t int64) int {
 		i, _ := slices.BinarySearchFunc(points, t, func(p P, t int64) int { return cmp.Compare(at(p), t) })
@@ -182,7 +205,7 @@ func pointsOf[P any](s Steps, points []P, at func(P) int64) []P {
 	return points[index(s.Start):index(s.End+1)]
 }
 
-// bytes is about how much memory the answer takes.
+// bytes returns the approximate memory size of the result.
 func (a *Answer) bytes() int64 {
 	const answer, note, series, point, histogram, bucket = 500, 200, 150, 16, 250, 8
 	n := answer + 16*(len(a.Content)+len(a.Changed)) + note*len(a.Dated)

@@ -7,17 +7,21 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Key names what range queries that can share steps have in common. All times are in milliseconds.
+// Key identifies the range queries that can reuse each other's cached steps. All times are in
+// milliseconds.
 type Key struct {
 	Tenant, Query string
-	// Phase is where the steps lie between two multiples of Step.
+	// Phase is the query's start time modulo Step. Queries with equal Step and Phase are evaluated
+	// at the same timestamps.
 	Step, Phase, Lookback int64
-	// Length is the number of binary digits of the number of steps, so that a short range does not take the place of a long one.
+	// Length is the bit length of the number of steps. It keeps the result of a short range from
+	// replacing the result of a long range.
 	Length int
 }
 
-// Cache keeps answers within a number of bytes. What has to make room is the answer that was used least lately of the tenant who
-// has most, so that no tenant pushes out all others. Safe for concurrent use.
+// Cache is an in-memory cache of range query results with a size limit in bytes. When it is full,
+// it evicts the least recently used result of the tenant that uses the most memory, so that one
+// tenant cannot displace all other tenants. It is safe for concurrent use.
 type Cache struct {
 	most    int64
 	evicted prometheus.Counter
@@ -27,7 +31,7 @@ type Cache struct {
 	tenants map[string]*answers
 }
 
-// answers are those of a tenant, the last used first.
+// tenantCache holds the cached results of one tenant, with the most recently used result first.
 type answers struct {
 	bytes  int64
 	places map[Key]*list.Element
@@ -40,12 +44,14 @@ type entry struct {
 	bytes  int64
 }
 
-// New returns an empty cache of so many bytes.
+// New returns an empty cache that holds at most maxBytes. It increments evicted for each result
+// that it evicts.
 func New(most int64, evicted prometheus.Counter) *Cache {
 	return &Cache{most: most, evicted: evicted, tenants: map[string]*answers{}}
 }
 
-// Get returns an answer, nil when there is none.
+// Get returns the cached result for key and marks it as recently used. It returns nil if there is
+// none.
 func (c *Cache) Get(key Key) *Answer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -57,8 +63,8 @@ func (c *Cache) Get(key Key) *Answer {
 	return t.places[key].Value.(*entry).answer //nolint:forcetypeassert // there is nothing else
 }
 
-// Put keeps an answer in the place of an earlier one. A tenth of the cache is the most that one may take; one that takes more with its
-// texts is kept without them.
+// Put stores a result and removes any earlier result for key. One result may use at most 10% of the
+// cache. A larger result is stored without its Texts, or is not stored if it is still too large.
 func (c *Cache) Put(key Key, a *Answer) {
 	e := &entry{key, a, a.bytes() + 2*int64(len(key.Query))}
 	if e.bytes > c.most/10 && a.Texts != nil {
@@ -67,6 +73,7 @@ func (c *Cache) Put(key Key, a *Answer) {
 		c.Put(key, &without)
 		return
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := c.tenants[key.Tenant]
@@ -76,12 +83,14 @@ func (c *Cache) Put(key Key, a *Answer) {
 	if e.bytes > c.most/10 {
 		return
 	}
+
 	if t = c.tenants[key.Tenant]; t == nil {
 		t = &answers{places: map[Key]*list.Element{}}
 		c.tenants[key.Tenant] = t
 	}
 	t.places[key] = t.order.PushFront(e)
 	t.bytes, c.bytes = t.bytes+e.bytes, c.bytes+e.bytes
+
 	for c.bytes > c.most {
 		largest := t
 		for _, other := range c.tenants {
@@ -94,7 +103,7 @@ func (c *Cache) Put(key Key, a *Answer) {
 	}
 }
 
-// drop forgets an answer of a tenant. The lock is held.
+// drop removes one result of a tenant. The caller must hold c.mu.
 func (c *Cache) drop(t *answers, at *list.Element) {
 	e := t.order.Remove(at).(*entry) //nolint:forcetypeassert // there is nothing else
 	delete(t.places, e.key)

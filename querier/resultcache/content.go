@@ -1,6 +1,10 @@
-// Package resultcache keeps answers of range queries, and says which of their steps still hold: those that read no sample which has
-// changed since. It goes by what the samples are made of and never by age, and it evaluates nothing. Package querier does, and tells
-// what there is.
+// Package resultcache caches the results of range queries and determines which cached steps are
+// still valid. A step stays valid until a sample that it read changes, so entries never expire by
+// age.
+//
+// The caller describes the stored data as a Content and looks up a Result in the Cache. It then
+// evaluates the steps that Result.Outdated returns, and combines them with the cached steps by
+// calling Result.Join. The package does not evaluate queries itself.
 package resultcache
 
 import (
@@ -8,25 +12,29 @@ import (
 	"slices"
 )
 
-// Times are milliseconds since the Unix epoch, both ends inclusive.
+// Times is a time range in milliseconds since the Unix epoch. Both ends are inclusive.
 type Times struct{ Mint, Maxt int64 }
 
-// Part is something that holds samples of some times, as a block does. Equal IDs mean equal samples.
+// Part describes one source of samples, such as a block, and the time range that it covers. Parts
+// with equal IDs must contain the same samples.
 type Part struct {
 	Times
 	ID uint64
 }
 
-// Content says what samples there are, by a number for each time: equal numbers mean equal samples. It has the times at which the
-// number changes, in order.
+// Content is a fingerprint of the stored samples as a function of time. If two Contents have the
+// same fingerprint at a timestamp, the samples at that timestamp are equal. It is stored as the
+// sorted list of the timestamps at which the fingerprint changes.
 type Content []change
 
+// change records that the fingerprint has the value to from the timestamp at onward.
 type change struct {
 	at int64
 	to uint64
 }
 
-// NewContent returns the content that is made of parts, in any order.
+// NewContent returns the fingerprint of the given parts, which may be in any order. The fingerprint
+// at a timestamp is the sum of the IDs of the parts that cover it.
 func NewContent(parts []Part) Content {
 	all := make(Content, 0, 2*len(parts))
 	for _, p := range parts {
@@ -35,6 +43,7 @@ func NewContent(parts []Part) Content {
 		}
 	}
 	slices.SortFunc(all, func(a, b change) int { return cmp.Compare(a.at, b.at) })
+
 	sum, n := uint64(0), 0
 	for i, c := range all {
 		sum += c.to
@@ -46,7 +55,8 @@ func NewContent(parts []Part) Content {
 	return all[:n]
 }
 
-// until returns the number of the time t, and the last time up to which it is known to be the same.
+// fingerprintAt returns the fingerprint at time t, and the last timestamp up to which it is known
+// to stay the same.
 func (c Content) until(t int64) (number uint64, maxt int64) {
 	next, found := slices.BinarySearchFunc(c, t, func(c change, t int64) int { return cmp.Compare(c.at, t) })
 	if found {
@@ -61,7 +71,8 @@ func (c Content) until(t int64) (number uint64, maxt int64) {
 	return number, c[next].at - 1
 }
 
-// Changed returns the times within those given at which two contents differ, in order.
+// Changed returns the sorted time ranges inside within in which c and other have different
+// fingerprints.
 func (c Content) Changed(other Content, within Times) (changed []Times) {
 	for t := within.Mint; t <= within.Maxt; {
 		a, maxt := c.until(t)

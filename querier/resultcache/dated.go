@@ -8,20 +8,26 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// Dated is the engine's note that it had to mend buckets for histogram_quantile: which and by how much, at how many steps, and when the
-// first and the last of these were.
+// TimedAnnotation is a PromQL annotation that records the first and last step that it applies to.
+// The only such annotation reports that histogram_quantile had to fix non-monotonic buckets. It
+// also includes the affected buckets, the size of the fix, and a count of affected steps.
 type Dated struct {
 	Times
 
-	note error // nobody changes it
+	note error // never modified
 }
 
-// counted is how many of the last steps make the number of steps in a note. The engine merges what it has noted with itself at each step
-// after the first that was mended: the number doubles, and an int has no more bits. An engine that counts right needs neither this nor
-// LacksFirst, and AddTo only merges then.
+// countedSteps is the number of trailing steps of a query that affect the count in a
+// TimedAnnotation. After the first affected step, Prometheus' engine merges the annotation with
+// itself at every step. This doubles the count each time, so earlier contributions overflow the
+// 64-bit integer.
+//
+// If the engine is fixed to count correctly, countedSteps and NeedsFirstStep become unnecessary,
+// and AddTo only has to merge.
 const counted = 64
 
-// TakeDated takes the dated ones out of notes. It returns false when there is one that it cannot read.
+// ExtractTimedAnnotations removes the annotations that record step times from annos and returns
+// them. ok is false if the times of such an annotation cannot be read.
 func TakeDated(notes annotations.Annotations) (dated []Dated, ok bool) {
 	for text, note := range notes {
 		if !errors.Is(note, annotations.HistogramQuantileForcedMonotonicityInfo) {
@@ -38,30 +44,35 @@ func TakeDated(notes annotations.Annotations) (dated []Dated, ok bool) {
 	return dated, true
 }
 
-// AddTo adds the note to those of all steps of s. It comes from computing some of them, up to a time.
+// AddTo merges d into annos, the annotations of the whole query over s. d must come from the
+// evaluation of a sub-range that ended at upTo. AddTo repeats the merge once per later step, so
+// that the count in the annotation matches an uncached evaluation.
 func (d Dated) AddTo(notes *annotations.Annotations, upTo int64, s Steps) {
 	var alone annotations.Annotations
-	note := copied(d.note) // merging changes it
+	note := copied(d.note) // merging modifies the annotation
 	for range 1 + min((s.End-upTo)/s.Step, counted) {
 		alone.Add(note)
 	}
 	notes.Merge(alone)
 }
 
-// LacksFirst reports whether the first step of the note has to be added once more, for it counts half as much as later ones, and with
-// the others it is not the first.
+// NeedsFirstStep reports whether the first step of d must be evaluated and merged once more to get
+// the count of an uncached evaluation. Prometheus' engine counts the first affected step half as
+// much as later steps. That is wrong for d if an annotation in existing starts earlier.
 func (d Dated) LacksFirst(s Steps, others []Dated) bool {
 	return d.Mint+counted*s.Step > s.End && slices.ContainsFunc(others, func(o Dated) bool { return o.Mint < d.Mint })
 }
 
-// holds reports whether the note is still right for s, of which runs are computed again: all its steps are asked for and in no run. They
-// are not among those that make the number either.
+// stillValid reports whether the cached annotation can be reused for a query over s in which runs
+// are evaluated again. All steps of d must lie within s, outside every run, and before the last
+// countedSteps steps.
 func (d Dated) holds(s Steps, runs []Steps) bool {
 	return s.Start <= d.Mint && d.Maxt+counted*s.Step <= s.End &&
 		!slices.ContainsFunc(runs, func(run Steps) bool { return run.Start <= d.Maxt && d.Mint <= run.End })
 }
 
-// number returns what a field of a note holds. It returns false when the note is no pointer to a struct with such a number.
+// intField reads the named integer field of an annotation by reflection, because Prometheus does
+// not export the field. ok is false unless anno points to a struct with such a field.
 func number(note error, name string) (n int64, ok bool) {
 	fields := reflect.ValueOf(note)
 	if fields.Kind() != reflect.Pointer || fields.Elem().Kind() != reflect.Struct {
@@ -72,14 +83,14 @@ func number(note error, name string) (n int64, ok bool) {
 	if !ok {
 		return 0, false
 	}
-	field := fields.Field(found.Index[0]) // what embeds the field when there is more than one index
+	field := fields.Field(found.Index[0]) // for a promoted field, this is the embedded struct, which CanInt rejects
 	if !field.CanInt() {
 		return 0, false
 	}
 	return field.Int(), true
 }
 
-// copied returns a copy of a note, which is a pointer.
+// cloneAnnotation returns a shallow copy of anno, which must be a pointer.
 func copied(note error) error {
 	out := reflect.New(reflect.TypeOf(note).Elem())
 	out.Elem().Set(reflect.ValueOf(note).Elem())

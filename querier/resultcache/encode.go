@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	// pointBytes is about what a point takes in JSON.
+	// pointBytes is the approximate size of one point in JSON.
 	pointBytes = 36
-	// manyPoints of each series, on average, are worth it: with fewer, labels are most of the text.
+	// manyPoints is the average number of points per series above which caching their JSON encoding
+	// pays off. With fewer points, labels make up most of the response.
 	manyPoints = 16
 )
 
@@ -25,7 +26,8 @@ type EncodedMatrix struct {
 	Texts [][]byte
 }
 
-// manyFloats reports whether all points of a matrix are floats, and many for each series.
+// manyFloats reports whether matrix contains only float points, and more than manyPoints per series
+// on average.
 func manyFloats(matrix promql.Matrix) bool {
 	points := 0
 	for _, s := range matrix {
@@ -38,11 +40,13 @@ func manyFloats(matrix promql.Matrix) bool {
 }
 
 // EncodePoints returns the JSON encoding of the points of each series. It copies the text of points
-// that old has already encoded. It returns nil unless the matrix consists of many floats.
+// that the earlier result old has already encoded. It returns nil if the matrix contains histograms
+// or has too few points per series to benefit.
 func EncodePoints(matrix promql.Matrix, old *Answer) [][]byte {
 	if !manyFloats(matrix) {
 		return nil
 	}
+
 	texts, series, known := make([][]byte, len(matrix)), old.Matrix, old.Texts
 	for i, s := range matrix {
 		for len(known) > 0 && labels.Compare(series[0].Metric, s.Metric) < 0 {
@@ -60,7 +64,8 @@ func EncodePoints(matrix promql.Matrix, old *Answer) [][]byte {
 	return texts
 }
 
-// sameText returns the text of the first points, as far as there is one of the same points, and those that follow.
+// reuseText finds the longest prefix of points that also occurs in old, whose JSON encoding is
+// text. It returns the encoding of that prefix, and the remaining points.
 func sameText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql.FPoint) {
 	skipped, _ := slices.BinarySearchFunc(old, points[0], func(a, b promql.FPoint) int { return cmp.Compare(a.T, b.T) })
 	old = old[skipped:]
@@ -69,6 +74,7 @@ func sameText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql
 	for same < min(len(points), len(old)) && equal(points[same], old[same]) {
 		same++
 	}
+
 	for range skipped {
 		text = text[bytes.IndexByte(text, ']')+2:]
 	}
@@ -86,7 +92,7 @@ func appendPoints(out []byte, points []promql.FPoint) []byte {
 	return out
 }
 
-// appendTime appends a time in milliseconds as seconds.
+// appendTime appends the millisecond timestamp t, formatted in seconds.
 func appendTime(out []byte, t int64) []byte {
 	if t < 0 {
 		out, t = append(out, '-'), -t

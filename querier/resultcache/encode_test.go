@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestTextsAreCopied: an answer goes on where an earlier one ended, without some of its series and points, and with others.
+// Reusing the JSON of an earlier result must give the same output as encoding from scratch, even if
+// series and points were added, removed or changed.
 func TestTextsAreCopied(t *testing.T) {
 	for seed := range testseed.Each(t, 300) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
@@ -26,7 +27,8 @@ func TestTextsAreCopied(t *testing.T) {
 				}
 			}
 		}
-		// some returns a part of each series, without one of them, and changes a value now and then.
+		// subset returns a range of points of all series but one, and changes some values at
+		// random.
 		some := func(from, to int) (m promql.Matrix) {
 			without := rnd.IntN(len(grid))
 			for i, s := range grid {

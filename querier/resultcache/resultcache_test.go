@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestChanged compares contents with the sets of their parts at each time.
+// TestChanged checks Content.Changed against a direct comparison of the parts that cover each
+// timestamp.
 func TestChanged(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
 	parts := func(of []Part) []Part {
@@ -34,7 +35,7 @@ func TestChanged(t *testing.T) {
 	at := func(parts []Part, t int64) (ids []uint64) {
 		for _, p := range parts {
 			if p.Mint <= t && t <= p.Maxt {
-				ids = append(ids, 1<<(10*p.ID)) // sums of these are equal for equal sets only
+				ids = append(ids, 1<<(10*p.ID)) // the sums of these values are equal only for equal sets
 			}
 		}
 		slices.Sort(ids)
@@ -63,8 +64,9 @@ func TestChanged(t *testing.T) {
 	}
 }
 
-// TestSteps evaluates a query whose value at a step is how much of its window has changed, by itself and from an answer. There are
-// notes about no, few or many steps.
+// The test simulates a query whose value at each step depends on all samples in the step's window.
+// It compares a full evaluation with an evaluation that reuses the cached result. Timed annotations
+// apply to no steps, a few steps or many steps.
 func TestSteps(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
 	var samples [1000]uint64
@@ -90,7 +92,7 @@ func TestSteps(t *testing.T) {
 					diff := math.Exp(float64(int(sum)%1000) - 500)
 					notes.Add(annotations.NewHistogramQuantileForcedMonotonicityInfo("", posrange.PositionRange{}, at, sum/7, sum/3, diff))
 				}
-				if (int(sum)+series)%3 > 0 { // else no value
+				if (int(sum)+series)%3 > 0 { // otherwise the step has no value
 					out.Floats = append(out.Floats, promql.FPoint{T: at, F: sum})
 				}
 			}
@@ -101,9 +103,10 @@ func TestSteps(t *testing.T) {
 		return m, notes
 	}
 	text := func(notes annotations.Annotations) []string {
-		_, infos := notes.AsStrings("query", 0, 0) // which changes them
+		_, infos := notes.AsStrings("query", 0, 0) // AsStrings modifies the annotations
 		for i := range infos {
-			infos[i] = regexp.MustCompile("over .* samples").ReplaceAllString(infos[i], "") // how many is for package querier to test
+			// The tests of package querier check the count.
+			infos[i] = regexp.MustCompile("over .* samples").ReplaceAllString(infos[i], "")
 		}
 		return infos
 	}
@@ -156,7 +159,7 @@ func TestSteps(t *testing.T) {
 	require.NotZero(t, held)
 }
 
-// These are dated notes as an engine of another version may have them.
+// These types imitate the timed annotation as another Prometheus version might define it.
 type (
 	asValue   struct{ minTs, maxTs int64 }
 	asText    string
@@ -185,7 +188,7 @@ func TestDatedNotesOfAnotherType(t *testing.T) {
 	}
 }
 
-// TestTenantsShareTheCache: one with many answers pushes out its own.
+// A tenant with many results evicts its own results, not the results of other tenants.
 func TestTenantsShareTheCache(t *testing.T) {
 	evicted := prometheus.NewCounter(prometheus.CounterOpts{})
 	answer := &Answer{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 100)}}}
