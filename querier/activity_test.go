@@ -63,7 +63,7 @@ func TestStop(t *testing.T) {
 			if strings.HasPrefix(r.path, "query") { // Prometheus says "execution" of the others, as of any error
 				require.Contains(t, w.Body.String(), `"errorType":"canceled"`)
 			}
-			require.Contains(t, w.Body.String(), "somebody stopped it")
+			require.Contains(t, w.Body.String(), "query was stopped by a user")
 		}
 	}
 	require.Empty(t, q.Activity().Running("", ""))

@@ -19,7 +19,7 @@ import (
 )
 
 // ErrStopped is the context cancellation cause of a query that was canceled with Queries.Stop.
-var ErrStopped = errors.New("somebody stopped it by DELETE /api/v1/queries, as the page Activity does")
+var ErrStopped = errors.New("query was stopped by a user via DELETE /api/v1/queries or the Activity page")
 
 const (
 	// maxText is the length in bytes to which a stored query is truncated. Handwritten and

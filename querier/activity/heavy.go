@@ -87,7 +87,7 @@ var orders = map[string]func(*Heavy) float64{
 func MergeHeavy(order string, limit int, of ...[]Heavy) (all []Heavy, err error) {
 	by, ok := orders[cmp.Or(order, "cpu")]
 	if !ok {
-		return nil, errkind.New(errkind.Invalid, "parameter sort is %q; use one of %s", order,
+		return nil, errkind.New(errkind.Invalid, "invalid parameter sort %q: must be one of %s", order,
 			strings.Join(slices.Sorted(maps.Keys(orders)), ", "))
 	}
 

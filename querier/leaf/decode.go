@@ -16,10 +16,10 @@ import (
 
 var (
 	// errCorruptChunk means that the bytes of an XOR chunk cannot be decoded.
-	errBroken = errors.New("chunk of floats is damaged")
+	errBroken = errors.New("float chunk is corrupt")
 	// errNotFloats means that a chunk is not a plain XOR chunk, because it holds histograms or
 	// start timestamps.
-	errNotFloats = errors.New("not a chunk of floats")
+	errNotFloats = errors.New("chunk is not an XOR float chunk")
 )
 
 // maxSampleBytes is an upper bound for the encoded size of one sample in an XOR chunk. The

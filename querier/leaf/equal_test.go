@@ -25,7 +25,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-var queriesFlag = flag.Int("leaf.queries", 2000, "random queries that are compared with Prometheus' engine")
+var queriesFlag = flag.Int("leaf.queries", 2000, "number of random queries to compare with Prometheus' engine")
 
 const lookback = 5 * time.Minute
 
@@ -55,7 +55,7 @@ func (q question) prepare(e promql.QueryEngine, from storage.Queryable) (promql.
 func (q question) ask(e promql.QueryEngine, from storage.Queryable) string {
 	query, err := q.prepare(e, from)
 	if err != nil {
-		return "refused: " + err.Error()
+		return "rejected: " + err.Error()
 	}
 	defer query.Close()
 	return q.write(query.Exec(context.Background()))
@@ -66,7 +66,7 @@ func (q question) ask(e promql.QueryEngine, from storage.Queryable) string {
 func (q question) withLeaves(e promql.QueryEngine, from db) (answer, anew string, leaves int) {
 	query, plan, err := q.plan(e, from)
 	if err != nil {
-		return "refused: " + err.Error(), "refused", 0
+		return "rejected: " + err.Error(), "rejected", 0
 	}
 	defer query.Close()
 	r := query.Exec(context.Background())
@@ -248,7 +248,7 @@ func compareRandomQueries(t *testing.T, r *rand.Rand) {
 			t.Fatalf("%+v\n%s", q, difference(want, got))
 		}
 	}
-	t.Logf("%d leaves; queries by why the engine had to answer alone: %v, of those about histograms %v", leaves, reasons, native)
+	t.Logf("%d leaves; queries by fallback reason: %v; native histogram queries only: %v", leaves, reasons, native)
 	require.Greater(t, leaves, *queriesFlag/2)
 }
 

@@ -21,7 +21,9 @@ type anew struct {
 	cause  error
 }
 
-func (a anew) Error() string { return "the query is for Prometheus' engine alone: " + a.reason }
+func (a anew) Error() string {
+	return "query must be evaluated again without leaf evaluation: " + a.reason
+}
 func (a anew) Unwrap() error { return a.cause }
 
 // FallbackReason reports whether err means that the query must be evaluated again by Prometheus'

@@ -120,7 +120,7 @@ func number(e parser.Expr) (f float64, ok bool) {
 // operate applies a binary operator to two numbers. A comparison returns 0 or 1.
 func operate(operator parser.ItemType, a, b float64) float64 {
 	is := false
-	switch operator { //nolint:exhaustive // there are no others between numbers
+	switch operator { //nolint:exhaustive // No other operator applies to scalars.
 	case parser.ADD:
 		return a + b
 	case parser.SUB:

@@ -208,7 +208,8 @@ func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 	}
 
 	s := l.selector
-	if s.Anchored || s.Smoothed || s.Timestamp != nil && (inSubquery || g.steps() > 1) || s.OriginalOffset%time.Millisecond != 0 {
+	unsupportedAt := s.Timestamp != nil && (inSubquery || g.steps() > 1)
+	if s.Anchored || s.Smoothed || unsupportedAt || s.OriginalOffset%time.Millisecond != 0 {
 		return nil
 	}
 
@@ -232,7 +233,7 @@ func (l *Leaf) setFunction(c *parser.Call) bool {
 	for _, arg := range c.Args {
 		switch n := arg.(type) {
 		case *parser.MatrixSelector:
-			l.selector = n.VectorSelector.(*parser.VectorSelector) //nolint:forcetypeassert // the parser makes no other
+			l.selector = n.VectorSelector.(*parser.VectorSelector) //nolint:forcetypeassert // The parser guarantees the type.
 			// Prometheus' functions use the unrounded range.
 			if l.window = n.Range.Milliseconds(); n.Range%time.Millisecond != 0 {
 				return false

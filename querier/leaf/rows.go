@@ -71,7 +71,7 @@ func (r *row) Labels() labels.Labels { return r.labels }
 
 // errReadTwice is the error for a second iteration over a row, whose values have already been
 // released.
-var errReadTwice = errors.New("the series of a leaf can be read once")
+var errReadTwice = errors.New("result series of a leaf expression can be read only once")
 
 // Iterator implements storage.Series.
 func (r *row) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {

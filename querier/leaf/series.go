@@ -17,7 +17,7 @@ import (
 // evaluator converts the chunks of each series in a batch to a row with one value per step. Only
 // one goroutine may use it at a time.
 type evaluator struct {
-	ctx     context.Context //nolint:containedctx // of the evaluation, which it does not outlive
+	ctx     context.Context //nolint:containedctx // The evaluator does not outlive the evaluation.
 	visited int             // samples processed since ctx was last checked
 	leaf    *Leaf
 	window  window

@@ -65,7 +65,10 @@ type Use struct {
 
 // Add adds the usage of another sub-range to u.
 func (u *Use) Add(v Use) {
-	u.Series, u.Bytes, u.Samples, u.Matched = u.Series+v.Series, u.Bytes+v.Bytes, u.Samples+v.Samples, u.Matched+v.Matched
+	u.Series += v.Series
+	u.Bytes += v.Bytes
+	u.Samples += v.Samples
+	u.Matched += v.Matched
 }
 
 // maxMergeGap is the largest gap, in milliseconds, across which two outdated step ranges are merged

@@ -60,7 +60,7 @@ func (c *Cache) Get(key Key) *Answer {
 		return nil
 	}
 	t.order.MoveToFront(t.places[key])
-	return t.places[key].Value.(*entry).answer //nolint:forcetypeassert // there is nothing else
+	return t.places[key].Value.(*entry).answer //nolint:forcetypeassert // The list holds only entries.
 }
 
 // Put stores a result and removes any earlier result for key. One result may use at most 10% of the
@@ -105,7 +105,7 @@ func (c *Cache) Put(key Key, a *Answer) {
 
 // drop removes one result of a tenant. The caller must hold c.mu.
 func (c *Cache) drop(t *answers, at *list.Element) {
-	e := t.order.Remove(at).(*entry) //nolint:forcetypeassert // there is nothing else
+	e := t.order.Remove(at).(*entry) //nolint:forcetypeassert // The list holds only entries.
 	delete(t.places, e.key)
 	t.bytes, c.bytes = t.bytes-e.bytes, c.bytes-e.bytes
 	if len(t.places) == 0 {

@@ -94,5 +94,5 @@ func number(note error, name string) (n int64, ok bool) {
 func copied(note error) error {
 	out := reflect.New(reflect.TypeOf(note).Elem())
 	out.Elem().Set(reflect.ValueOf(note).Elem())
-	return out.Interface().(error) //nolint:forcetypeassert // it has the type of an error
+	return out.Interface().(error) //nolint:forcetypeassert // The copy has the same type as anno.
 }

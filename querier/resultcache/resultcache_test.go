@@ -155,7 +155,7 @@ func TestSteps(t *testing.T) {
 			require.Equal(t, text(wantNotes), text(notes))
 		}
 	}
-	require.Less(t, computed, asked*9/10, "many steps hold, or this shows nothing")
+	require.Less(t, computed, asked*9/10, "the test is only meaningful if many steps come from the cache")
 	require.NotZero(t, held)
 }
 
@@ -199,7 +199,7 @@ func TestTenantsShareTheCache(t *testing.T) {
 	}
 	for i := range 1000 {
 		c.Put(key("large", i), answer)
-		require.Same(t, answer, c.Get(key("large", 0)), "it was used last")
+		require.Same(t, answer, c.Get(key("large", 0)), "a recently used result must not be evicted")
 	}
 	for i := range 5 {
 		require.Same(t, answer, c.Get(key("small", i)))
@@ -210,5 +210,5 @@ func TestTenantsShareTheCache(t *testing.T) {
 	require.Equal(t, 20*answer.bytes(), c.bytes)
 
 	c.Put(key("small", 0), &Answer{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 1000)}}})
-	require.Nil(t, c.Get(key("small", 0)), "it takes too much, and the old one is over")
+	require.Nil(t, c.Get(key("small", 0)), "an oversized result must not be stored, and must remove the old result")
 }
