@@ -70,11 +70,11 @@ func Assets() http.Handler {
 // file serves one embedded file over HTTP. The file is compressed on the first request that accepts
 // gzip.
 type file struct {
-	name   string
-	plain  []byte
-	etag   string
-	policy string // Content-Security-Policy
-	small  func() []byte
+	name    string
+	plain   []byte
+	etag    string
+	policy  string // Content-Security-Policy
+	gzipped func() []byte
 }
 
 // read returns the content of an embedded file.
@@ -86,7 +86,7 @@ func read(name string) []byte {
 func newFile(name string, plain []byte, policy string) *file {
 	sum := sha256.Sum256(plain)
 	etag := `"` + hex.EncodeToString(sum[:8]) + `"`
-	return &file{name: name, plain: plain, etag: etag, policy: policy, small: sync.OnceValue(func() []byte {
+	return &file{name: name, plain: plain, etag: etag, policy: policy, gzipped: sync.OnceValue(func() []byte {
 		var b bytes.Buffer
 		z, _ := gzip.NewWriterLevel(&b, gzip.BestCompression) // cannot fail for a valid level
 		_, _ = z.Write(plain)                                 // cannot fail for a bytes.Buffer
@@ -109,7 +109,7 @@ func (f *file) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, etag := f.plain, f.etag
 	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
 		h.Set("Content-Encoding", "gzip")
-		body, etag = f.small(), strings.TrimSuffix(f.etag, `"`)+`-gzip"`
+		body, etag = f.gzipped(), strings.TrimSuffix(f.etag, `"`)+`-gzip"`
 	}
 	h.Set("ETag", etag)
 	http.ServeContent(w, r, f.name, time.Time{}, bytes.NewReader(body))

@@ -64,8 +64,8 @@ func TestFiles(t *testing.T) {
 	require.Equal(t, "text/html; charset=utf-8", plain.Header.Get("Content-Type"))
 	require.Contains(t, plain.Header.Get("Content-Security-Policy"), "default-src 'none'")
 
-	small := get(Assets(), "/assets/main.js", "Accept-Encoding", "gzip, br")
-	z, err := gzip.NewReader(small.Body)
+	gzipped := get(Assets(), "/assets/main.js", "Accept-Encoding", "gzip, br")
+	z, err := gzip.NewReader(gzipped.Body)
 	require.NoError(t, err)
 	script, err := io.ReadAll(z)
 	require.NoError(t, err)
@@ -73,7 +73,7 @@ func TestFiles(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, string(want), string(script))
 
-	again := get(Assets(), "/assets/main.js", "Accept-Encoding", "gzip", "If-None-Match", small.Header.Get("ETag"))
+	again := get(Assets(), "/assets/main.js", "Accept-Encoding", "gzip", "If-None-Match", gzipped.Header.Get("ETag"))
 	require.Equal(t, http.StatusNotModified, again.StatusCode)
 	require.Equal(t, http.StatusNotFound, get(Assets(), "/assets/other.js").StatusCode)
 }

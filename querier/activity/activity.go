@@ -81,15 +81,15 @@ type Queries struct {
 
 	mu      sync.Mutex
 	running map[*running]struct{}
-	heavy   hour[heavyKey, Request]
-	tenants hour[string, struct{}]
+	heavy   hourlyTotals[heavyKey, Request]
+	tenants hourlyTotals[string, struct{}]
 }
 
 // New returns an empty query tracker that uses now as its clock.
 func New(now func() time.Time) *Queries {
 	return &Queries{
 		now: now, running: map[*running]struct{}{},
-		heavy: newHour[heavyKey, Request](mostHeavy), tenants: newHour[string, struct{}](mostTenants),
+		heavy: newHourlyTotals[heavyKey, Request](maxHeavyQueries), tenants: newHourlyTotals[string, struct{}](maxTenants),
 	}
 }
 
@@ -100,7 +100,7 @@ func (q *Queries) Begin(ctx context.Context, r Request) (_ context.Context, end 
 	if r.ID == "" {
 		r.ID = strconv.FormatUint(rand.Uint64(), 16)
 	}
-	r.own()
+	r.truncateAndClone()
 
 	n := &running{Request: r, since: q.now()}
 	ctx, n.stop = context.WithCancelCause(ctx)
@@ -129,8 +129,8 @@ func (q *Queries) Running(tenant, id string) []Running {
 	defer q.mu.Unlock()
 	found := []Running{}
 	for n := range q.running {
-		if n.is(tenant, id) {
-			found = append(found, Running{Request: n.Request, Since: n.since.UnixMilli(), Doing: doing(n.cost), Use: UseOf(n.cost)})
+		if n.matches(tenant, id) {
+			found = append(found, Running{Request: n.Request, Since: n.since.UnixMilli(), Doing: queryState(n.cost), Use: UseOf(n.cost)})
 		}
 	}
 	sortRunning(found)
@@ -143,7 +143,7 @@ func (q *Queries) Stop(tenant, id string) (stopped int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for n := range q.running {
-		if id != "" && n.is(tenant, id) {
+		if id != "" && n.matches(tenant, id) {
 			n.stop(ErrStopped)
 			stopped++
 		}
@@ -151,12 +151,12 @@ func (q *Queries) Stop(tenant, id string) (stopped int) {
 	return stopped
 }
 
-func (n *running) is(tenant, id string) bool {
+func (n *running) matches(tenant, id string) bool {
 	return (tenant == "" || tenant == n.Tenant) && (id == "" || id == n.ID)
 }
 
 // queryState returns the value of Running.Doing for a query with the given cost.
-func doing(c *readcost.Cost) string {
+func queryState(c *readcost.Cost) string {
 	switch c.Times().Waiting {
 	case readcost.Permit:
 		return "permit"
@@ -172,9 +172,9 @@ func doing(c *readcost.Cost) string {
 }
 
 // Merge combines the running queries of several processes into one list, oldest first.
-func Merge(of ...[]Running) []Running {
+func Merge(lists ...[]Running) []Running {
 	all := []Running{}
-	for _, list := range of {
+	for _, list := range lists {
 		all = append(all, list...)
 	}
 	sortRunning(all)
@@ -187,18 +187,18 @@ func sortRunning(all []Running) {
 
 // truncateAndClone truncates the strings of r and copies them. Without the copy, a substring would
 // keep the client's whole request in memory.
-func (r *Request) own() {
-	r.Query = cut(r.Query, maxText)
+func (r *Request) truncateAndClone() {
+	r.Query = truncate(r.Query, maxText)
 	for _, name := range []*string{&r.ID, &r.Tenant, &r.Kind, &r.From.RuleGroup, &r.From.Dashboard, &r.From.Panel, &r.From.UserAgent} {
-		*name = cut(*name, maxName)
+		*name = truncate(*name, maxName)
 	}
 }
 
 // truncate returns a copy of text. If text is longer than limit bytes, the copy is cut to that
 // length and ends with an ellipsis.
-func cut(text string, most int) string {
-	if len(text) <= most {
+func truncate(text string, limit int) string {
+	if len(text) <= limit {
 		return strings.Clone(text)
 	}
-	return strings.ToValidUTF8(text[:most], "") + "…"
+	return strings.ToValidUTF8(text[:limit], "") + "…"
 }

@@ -42,7 +42,7 @@ func TestRunningAndStop(t *testing.T) {
 }
 
 // The strings of a Request are substrings of the HTTP request line, which must not stay in memory.
-func TestLongRequestsAreNotKept(t *testing.T) {
+func TestLargeRequestsAreNotRetained(t *testing.T) {
 	held := func() int64 {
 		var m runtime.MemStats
 		runtime.GC()
@@ -100,7 +100,7 @@ func TestHeavy(t *testing.T) {
 
 // TestHeavyIsBounded checks that fast queries are evicted and a slow query is kept.
 func TestHeavyIsBounded(t *testing.T) {
-	h := newHour[string, struct{}](10)
+	h := newHourlyTotals[string, struct{}](10)
 	h.add("slow", struct{}{}, began, Use{Seconds: 100})
 	for i := range 1000 {
 		h.add(fmt.Sprint(i), struct{}{}, began, Use{Seconds: 0.1})

@@ -12,10 +12,10 @@ import (
 const (
 	// maxHeavyQueries limits the number of distinct queries whose cost is tracked. They use at most
 	// 3 MB, and typically about 500 kB.
-	mostHeavy = 500
+	maxHeavyQueries = 500
 	// maxTenants limits the number of tenants whose query cost is tracked. They use at most a few
 	// MB.
-	mostTenants = 10_000
+	maxTenants = 10_000
 )
 
 // heavyKey identifies a distinct query. The costs of executions with the same key are summed.
@@ -84,7 +84,7 @@ var orders = map[string]func(*Heavy) float64{
 // MergeHeavy sums the query costs that several processes report, and returns the top limit queries
 // in the given sort order. An empty order means "cpu". An unknown order is an errkind.Invalid
 // error.
-func MergeHeavy(order string, limit int, of ...[]Heavy) (all []Heavy, err error) {
+func MergeHeavy(order string, limit int, lists ...[]Heavy) (all []Heavy, err error) {
 	by, ok := orders[cmp.Or(order, "cpu")]
 	if !ok {
 		return nil, errkind.New(errkind.Invalid, "invalid parameter sort %q: must be one of %s", order,
@@ -93,7 +93,7 @@ func MergeHeavy(order string, limit int, of ...[]Heavy) (all []Heavy, err error)
 
 	sums := map[heavyKey]int{}
 	all = []Heavy{}
-	for _, h := range slices.Concat(of...) {
+	for _, h := range slices.Concat(lists...) {
 		i, known := sums[keyOf(&h.Request)]
 		if !known {
 			sums[keyOf(&h.Request)] = len(all)

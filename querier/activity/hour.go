@@ -9,50 +9,52 @@ import (
 
 // intervalLength is the granularity with which query costs expire. A total for the last hour
 // therefore covers 60 to 70 minutes.
-const part = 10 * time.Minute
+const intervalLength = 10 * time.Minute
 
 // hourlyTotals sums query costs by key over the last hour. If it reaches its key limit, it evicts
 // the 25% of keys with the lowest total query duration.
-type hour[K comparable, V any] struct {
-	most int
-	sums map[K]*sum[V]
+type hourlyTotals[K comparable, V any] struct {
+	maxKeys int
+	sums    map[K]*sum[V]
 }
 
 // sum holds the query costs of one key, split into intervals by the end time of the queries. The
 // newest interval is last.
 type sum[V any] struct {
-	last  V // describes the latest query
-	at    time.Time
-	parts []partSum
+	last      V // describes the latest query
+	at        time.Time
+	intervals []intervalSum
 }
 
 // intervalSum is the number and total cost of the queries that ended in one interval.
-type partSum struct {
+type intervalSum struct {
 	number int64
 	times  int64
 	use    Use
 }
 
-func newHour[K comparable, V any](most int) hour[K, V] { return hour[K, V]{most, map[K]*sum[V]{}} }
+func newHourlyTotals[K comparable, V any](maxKeys int) hourlyTotals[K, V] {
+	return hourlyTotals[K, V]{maxKeys, map[K]*sum[V]{}}
+}
 
 // add records the cost of a query that ended at now.
-func (h *hour[K, V]) add(key K, query V, now time.Time, use Use) {
-	number := now.UnixNano() / int64(part)
+func (h *hourlyTotals[K, V]) add(key K, query V, now time.Time, use Use) {
+	number := now.UnixNano() / int64(intervalLength)
 	s := h.sums[key]
 	if s == nil {
-		if len(h.sums) >= h.most {
-			h.forget(now)
+		if len(h.sums) >= h.maxKeys {
+			h.evict(now)
 		}
 		s = &sum[V]{}
 		h.sums[key] = s
 	}
 
-	if n := len(s.parts); n == 0 || s.parts[n-1].number != number {
+	if n := len(s.intervals); n == 0 || s.intervals[n-1].number != number {
 		s.expire(now)
-		s.parts = append(s.parts, partSum{number: number})
+		s.intervals = append(s.intervals, intervalSum{number: number})
 	}
 
-	newest := &s.parts[len(s.parts)-1]
+	newest := &s.intervals[len(s.intervals)-1]
 	newest.times++
 	newest.use.Add(use)
 	s.last, s.at = query, now
@@ -60,12 +62,12 @@ func (h *hour[K, V]) add(key K, query V, now time.Time, use Use) {
 
 // expire removes the intervals that ended more than an hour ago.
 func (s *sum[V]) expire(now time.Time) {
-	oldest := now.Add(-time.Hour).UnixNano() / int64(part)
-	s.parts = slices.DeleteFunc(s.parts, func(p partSum) bool { return p.number < oldest })
+	oldest := now.Add(-time.Hour).UnixNano() / int64(intervalLength)
+	s.intervals = slices.DeleteFunc(s.intervals, func(p intervalSum) bool { return p.number < oldest })
 }
 
 func (s *sum[V]) total() (times int64, use Use) {
-	for _, p := range s.parts {
+	for _, p := range s.intervals {
 		times += p.times
 		use.Add(p.use)
 	}
@@ -73,31 +75,31 @@ func (s *sum[V]) total() (times int64, use Use) {
 }
 
 // expire removes the costs that are older than an hour, and the keys that have no costs left.
-func (h *hour[K, V]) expire(now time.Time) {
+func (h *hourlyTotals[K, V]) expire(now time.Time) {
 	maps.DeleteFunc(h.sums, func(_ K, s *sum[V]) bool {
 		s.expire(now)
-		return len(s.parts) == 0
+		return len(s.intervals) == 0
 	})
 }
 
 // evict makes room for a new key. If expiry frees no key, evict removes the 25% of keys with the
 // lowest total query duration.
-func (h *hour[K, V]) forget(now time.Time) {
-	if h.expire(now); len(h.sums) < h.most {
+func (h *hourlyTotals[K, V]) evict(now time.Time) {
+	if h.expire(now); len(h.sums) < h.maxKeys {
 		return
 	}
 
-	type weighed struct {
+	type keyDuration struct {
 		key     K
 		seconds float64
 	}
-	all := make([]weighed, 0, len(h.sums))
+	all := make([]keyDuration, 0, len(h.sums))
 	for key, s := range h.sums {
 		_, use := s.total()
-		all = append(all, weighed{key, use.Seconds})
+		all = append(all, keyDuration{key, use.Seconds})
 	}
 
-	slices.SortFunc(all, func(a, b weighed) int { return cmp.Compare(a.seconds, b.seconds) })
+	slices.SortFunc(all, func(a, b keyDuration) int { return cmp.Compare(a.seconds, b.seconds) })
 	for _, w := range all[:(len(all)+3)/4] {
 		delete(h.sums, w.key)
 	}

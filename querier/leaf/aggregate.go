@@ -14,15 +14,15 @@ import (
 // per step. Rows must be added in series order, because floating-point sums depend on the order.
 type aggregation struct {
 	op       parser.ItemType
-	of       parser.Expr
+	operand  parser.Expr
 	without  bool
 	grouping []string
 	steps    int
-	from     Source // accounts for the memory of the groups
+	source   Source // accounts for the memory of the groups
 
 	groups  []*group
 	byHash  map[uint64]*group // keyed by the hash of the grouping labels, as in Prometheus' engine
-	hashing []byte
+	hashBuf []byte
 	builder *labels.Builder
 
 	warnings annotations.Annotations // annotations about native histograms
@@ -39,11 +39,11 @@ type group struct {
 	histograms []histogramSum // nil until a histogram is added to a sum or avg
 }
 
-func newAggregation(l *Leaf, from Source) *aggregation {
+func newAggregation(l *Leaf, source Source) *aggregation {
 	names := slices.Clone(l.aggregate.Grouping)
 	slices.Sort(names)
 	return &aggregation{
-		op: l.aggregate.Op, of: l.aggregate.Expr, without: l.aggregate.Without, grouping: names, steps: l.grid.steps(), from: from,
+		op: l.aggregate.Op, operand: l.aggregate.Expr, without: l.aggregate.Without, grouping: names, steps: l.grid.steps(), source: source,
 		byHash: map[uint64]*group{}, builder: labels.NewBuilder(labels.EmptyLabels()),
 	}
 }
@@ -54,19 +54,19 @@ func (a *aggregation) add(lset labels.Labels, row []float64, histograms []*histo
 	var hash uint64
 	switch {
 	case a.without:
-		hash, a.hashing = lset.HashWithoutLabels(a.hashing, a.grouping...)
+		hash, a.hashBuf = lset.HashWithoutLabels(a.hashBuf, a.grouping...)
 	case len(a.grouping) > 0:
-		hash, a.hashing = lset.HashForLabels(a.hashing, a.grouping...)
+		hash, a.hashBuf = lset.HashForLabels(a.hashBuf, a.grouping...)
 	}
 
 	g := a.byHash[hash]
 	if g == nil {
 		g = &group{labels: a.labelsOf(lset)}
-		if err := a.from.Hold(g.labels, int64(24*a.steps)); err != nil {
+		if err := a.source.Hold(g.labels, int64(24*a.steps)); err != nil {
 			return err
 		}
-		room := make([]float64, 3*a.steps)
-		g.value, g.count, g.extra = room[:a.steps], room[a.steps:2*a.steps], room[2*a.steps:]
+		buf := make([]float64, 3*a.steps)
+		g.value, g.count, g.extra = buf[:a.steps], buf[a.steps:2*a.steps], buf[2*a.steps:]
 		a.byHash[hash], a.groups = g, append(a.groups, g)
 	}
 
@@ -112,10 +112,10 @@ func (g *group) add(op parser.ItemType, row []float64) error {
 		}
 		switch op { //nolint:exhaustive // A leaf contains no other aggregations.
 		case parser.SUM:
-			value[i], extra[i] = addExactly(f, value[i], extra[i])
+			value[i], extra[i] = kahanAdd(f, value[i], extra[i])
 		case parser.AVG:
-			if value[i], extra[i] = addExactly(f, value[i], extra[i]); math.IsInf(value[i], 0) {
-				return anew{reason: "overflow"} // Prometheus' engine switches to an incremental mean
+			if value[i], extra[i] = kahanAdd(f, value[i], extra[i]); math.IsInf(value[i], 0) {
+				return fallbackError{reason: "overflow"} // Prometheus' engine switches to an incremental mean
 			}
 		case parser.MAX:
 			if value[i] < f || math.IsNaN(value[i]) {
@@ -147,14 +147,14 @@ func (a *aggregation) finish(r *Rows) error {
 				continue
 			}
 
-			if histograms != nil && g.histograms[i].any() {
+			if histograms != nil && g.histograms[i].hasHistograms() {
 				g.value[i], histograms[i] = noValue(), a.finishHistogram(&g.histograms[i], n)
 				continue
 			}
 			switch a.op { //nolint:exhaustive // The values of min and max are already final.
 			case parser.SUM, parser.AVG:
 				if math.IsNaN(g.extra[i]) && isFinite(g.value[i]) {
-					return anew{reason: "overflow"}
+					return fallbackError{reason: "overflow"}
 				}
 				if a.op == parser.AVG {
 					g.value[i] = g.value[i]/n + g.extra[i]/n

@@ -48,14 +48,14 @@ func dashboardDB(b *testing.B) db {
 
 // compare runs the query alternately with Prometheus' engine alone and with leaf evaluation, and
 // reports the CPU time of both.
-func (q question) compare(b *testing.B, engine *promql.Engine, from db) {
+func (q testQuery) compare(b *testing.B, engine *promql.Engine, from db) {
 	var alone, together time.Duration
 	for b.Loop() {
 		before := cputime.Used()
-		q.ask(engine, from)
+		q.run(engine, from)
 		between := cputime.Used()
-		_, anew, _ := q.withLeaves(engine, from)
-		require.Empty(b, anew)
+		_, fallback, _ := q.runWithLeaves(engine, from)
+		require.Empty(b, fallback)
 		alone, together = alone+between-before, together+cputime.Used()-between
 	}
 	b.ReportMetric(alone.Seconds()*1000/float64(b.N), "alone-ms/op")
@@ -65,34 +65,34 @@ func (q question) compare(b *testing.B, engine *promql.Engine, from db) {
 }
 
 func BenchmarkLeaves(b *testing.B) {
-	from, engine := dashboardDB(b), newStock()
+	from, engine := dashboardDB(b), newPrometheusEngine()
 	const start, end = begin + hour/2, begin + 6*hour + hour/2 - minute
 	for _, c := range []struct {
 		name string
-		question
+		testQuery
 	}{
-		{"rate", question{`sum by (ns) (rate(requests_total[5m]))`, start, end, minute, true}},
-		{"rate 1h", question{`sum by (ns) (rate(requests_total[1h]))`, start, end, minute, true}},
-		{"errors", question{`sum(rate(requests_total{code=~"5.."}[5m])) / sum(rate(requests_total[5m])) * 100`, start, end, minute, true}},
-		{"share", question{`sum by (ns) (rate(requests_total[5m])) / ignoring(ns) group_left() sum(rate(requests_total[5m]))`, start, end, minute, true}},
-		{"above", question{`sum by (ns) (rate(requests_total[5m]) > 0.5)`, start, end, minute, true}},
-		{"per minute", question{`rate(requests_total{ns="ns-1"}[5m]) * 60`, start, end, minute, true}},
-		{"topk", question{`topk(5, sum by (pod) (rate(requests_total[5m])))`, start, end, minute, true}},
-		{"quantile", question{`histogram_quantile(0.99, sum by (le, job) (rate(seconds_bucket[5m])))`, start, end, minute, true}},
-		{"gauge", question{`sum by (ns) (memory_bytes) / 1024 / 1024`, start, end, minute, true}},
-		{"gauges", question{`memory_bytes / 1024`, start, end, minute, true}},
-		{"plain", question{`memory_bytes`, start, end, minute, true}},
-		{"band", question{`memory_bytes > 1e8 and memory_bytes < 3e8`, start, end, minute, true}},
-		{"max", question{`max by (pod) (max_over_time(memory_bytes[10m]))`, start, end, minute, true}},
-		{"quantiles", question{`quantile_over_time(0.9, memory_bytes[1h])`, start, end, 10 * minute, true}},
-		{"functions", question{`max(clamp_min(round(memory_bytes), 10))`, start, end, minute, true}},
-		{"long steps", question{`sum(rate(requests_total[5m]))`, start, end, hour, true}},
-		{"short", question{`sum(rate(requests_total[5m]))`, end - 5*minute, end, minute, true}},
-		{"instant", question{`sum(rate(requests_total[5m]))`, end, end, 0, true}},
-		{"few", question{`rate(requests_total{pod="pod-7"}[5m])`, end, end, 0, true}},
-		{"few gauges", question{`memory_bytes{pod="pod-7"} > 10`, end, end, 0, true}},
-		{"instant gauges", question{`memory_bytes > 1e9`, end, end, 0, true}},
-		{"number", question{`1 + 1`, end, end, 0, true}},
+		{"rate", testQuery{`sum by (ns) (rate(requests_total[5m]))`, start, end, minute, true}},
+		{"rate 1h", testQuery{`sum by (ns) (rate(requests_total[1h]))`, start, end, minute, true}},
+		{"errors", testQuery{`sum(rate(requests_total{code=~"5.."}[5m])) / sum(rate(requests_total[5m])) * 100`, start, end, minute, true}},
+		{"share", testQuery{`sum by (ns) (rate(requests_total[5m])) / ignoring(ns) group_left() sum(rate(requests_total[5m]))`, start, end, minute, true}},
+		{"above", testQuery{`sum by (ns) (rate(requests_total[5m]) > 0.5)`, start, end, minute, true}},
+		{"per minute", testQuery{`rate(requests_total{ns="ns-1"}[5m]) * 60`, start, end, minute, true}},
+		{"topk", testQuery{`topk(5, sum by (pod) (rate(requests_total[5m])))`, start, end, minute, true}},
+		{"quantile", testQuery{`histogram_quantile(0.99, sum by (le, job) (rate(seconds_bucket[5m])))`, start, end, minute, true}},
+		{"gauge", testQuery{`sum by (ns) (memory_bytes) / 1024 / 1024`, start, end, minute, true}},
+		{"gauges", testQuery{`memory_bytes / 1024`, start, end, minute, true}},
+		{"plain", testQuery{`memory_bytes`, start, end, minute, true}},
+		{"band", testQuery{`memory_bytes > 1e8 and memory_bytes < 3e8`, start, end, minute, true}},
+		{"max", testQuery{`max by (pod) (max_over_time(memory_bytes[10m]))`, start, end, minute, true}},
+		{"quantiles", testQuery{`quantile_over_time(0.9, memory_bytes[1h])`, start, end, 10 * minute, true}},
+		{"functions", testQuery{`max(clamp_min(round(memory_bytes), 10))`, start, end, minute, true}},
+		{"long steps", testQuery{`sum(rate(requests_total[5m]))`, start, end, hour, true}},
+		{"short", testQuery{`sum(rate(requests_total[5m]))`, end - 5*minute, end, minute, true}},
+		{"instant", testQuery{`sum(rate(requests_total[5m]))`, end, end, 0, true}},
+		{"few", testQuery{`rate(requests_total{pod="pod-7"}[5m])`, end, end, 0, true}},
+		{"few gauges", testQuery{`memory_bytes{pod="pod-7"} > 10`, end, end, 0, true}},
+		{"instant gauges", testQuery{`memory_bytes > 1e9`, end, end, 0, true}},
+		{"number", testQuery{`1 + 1`, end, end, 0, true}},
 	} {
 		b.Run(c.name, func(b *testing.B) { c.compare(b, engine, from) })
 	}

@@ -16,7 +16,7 @@ import (
 
 var (
 	// errCorruptChunk means that the bytes of an XOR chunk cannot be decoded.
-	errBroken = errors.New("float chunk is corrupt")
+	errCorruptChunk = errors.New("float chunk is corrupt")
 	// errNotFloats means that a chunk is not a plain XOR chunk, because it holds histograms or
 	// start timestamps.
 	errNotFloats = errors.New("chunk is not an XOR float chunk")
@@ -24,7 +24,7 @@ var (
 
 // maxSampleBytes is an upper bound for the encoded size of one sample in an XOR chunk. The
 // timestamp takes at most 4+64 bits, and the value at most 2+11+64 bits.
-const mostSampleBytes = 24
+const maxSampleBytes = 24
 
 // decoder decodes XOR chunks into float points. It reuses its buffers and is not safe for
 // concurrent use.
@@ -43,10 +43,10 @@ func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql
 	if r.Chunk != nil {
 		dst, err = d.append(dst, r.Chunk)
 	} else {
-		dst, err = appendSeen(dst, r.Iterator(nil))
+		dst, err = appendFromIterator(dst, r.Iterator(nil))
 	}
 	if err != nil && !errors.Is(err, errNotFloats) {
-		err = anew{"damaged chunk", err} // Prometheus' engine will report the location of the corruption
+		err = fallbackError{"damaged chunk", err} // Prometheus' engine will report the location of the corruption
 	}
 	return dst, err
 }
@@ -69,7 +69,7 @@ func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint
 			d.plain = reflect.TypeOf(chunkenc.NewXORChunk().Iterator(nil))
 		}
 		if reflect.TypeOf(d.it) != d.plain {
-			return appendSeen(dst, d.it)
+			return appendFromIterator(dst, d.it)
 		}
 	}
 	return d.appendXOR(dst, c.Bytes())
@@ -77,7 +77,7 @@ func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint
 
 // appendFromIterator appends the remaining samples of an iterator to dst. It returns errNotFloats
 // if it finds a histogram.
-func appendSeen(dst []promql.FPoint, it chunkenc.Iterator) ([]promql.FPoint, error) {
+func appendFromIterator(dst []promql.FPoint, it chunkenc.Iterator) ([]promql.FPoint, error) {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		if typ != chunkenc.ValFloat {
 			return dst, errNotFloats
@@ -95,7 +95,7 @@ func appendSeen(dst []promql.FPoint, it chunkenc.Iterator) ([]promql.FPoint, err
 // XOR-encoded value. Each later sample is a time delta-of-delta and an XOR-encoded value.
 func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint, error) {
 	if len(chunk) < 2 {
-		return dst, errBroken
+		return dst, errCorruptChunk
 	}
 	n, chunk := int(binary.BigEndian.Uint16(chunk)), chunk[2:]
 	if n == 0 {
@@ -104,7 +104,7 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 
 	t, k := binary.Varint(chunk)
 	if k <= 0 || len(chunk) < k+8 {
-		return dst, errBroken
+		return dst, errCorruptChunk
 	}
 	value := binary.BigEndian.Uint64(chunk[k:])
 	chunk = chunk[k+8:]
@@ -118,9 +118,9 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 
 	interval, k := binary.Uvarint(chunk)
 	if k <= 0 {
-		return dst[:from], errBroken
+		return dst[:from], errCorruptChunk
 	}
-	d.padded = append(append(d.padded[:0], chunk...), make([]byte, mostSampleBytes+8)...)
+	d.padded = append(append(d.padded[:0], chunk...), make([]byte, maxSampleBytes+8)...)
 	b := d.padded
 	var (
 		end      = uint(len(chunk)) * 8
@@ -132,18 +132,18 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 
 	for i := 1; i < n; i++ {
 		if pos >= end {
-			return dst[:from], errBroken
+			return dst[:from], errCorruptChunk
 		}
-		w := word(b, pos)
+		w := readBits(b, pos)
 		if i > 1 {
 			if w>>63 == 0 {
 				pos++
 				w <<= 1
 			} else {
-				change, used := intervalChange(b, pos, w)
+				change, used := readDeltaOfDelta(b, pos, w)
 				interval += change
 				pos += used
-				w = word(b, pos)
+				w = readBits(b, pos)
 			}
 		}
 		t += int64(interval)
@@ -161,7 +161,7 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 				size = 64
 			}
 			if leading+size > 64 {
-				return dst[:from], errBroken
+				return dst[:from], errCorruptChunk
 			}
 			trailing = 64 - leading - size
 			pos += 11
@@ -169,9 +169,9 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 		}
 		w <<= 2
 		if size > 43 { // w started with 57 valid bits, and up to 14 have been consumed
-			w = word(b, pos)
+			w = readBits(b, pos)
 			if size > 57 {
-				w = w>>32<<32 | word(b, pos+32)>>32
+				w = w>>32<<32 | readBits(b, pos+32)>>32
 			}
 		}
 		value ^= w >> ((64 - size) & 63) << (trailing & 63)
@@ -180,21 +180,21 @@ func (d *decoder) appendXOR(dst []promql.FPoint, chunk []byte) ([]promql.FPoint,
 		out[i] = promql.FPoint{T: t, F: f}
 	}
 	if pos > end {
-		return dst[:from], errBroken
+		return dst[:from], errCorruptChunk
 	}
 	return dst, nil
 }
 
 // readBits returns 64 bits of b, starting at bit position pos. Only the top 57 bits are guaranteed
 // to be valid.
-func word(b []byte, pos uint) uint64 { return binary.BigEndian.Uint64(b[pos>>3:]) << (pos & 7) }
+func readBits(b []byte, pos uint) uint64 { return binary.BigEndian.Uint64(b[pos>>3:]) << (pos & 7) }
 
 // readDeltaOfDelta decodes the nonzero timestamp delta-of-delta at bit position pos, where w holds
 // the bits from pos on. It returns the value and the number of bits consumed.
-func intervalChange(b []byte, pos uint, w uint64) (change uint64, used uint) {
+func readDeltaOfDelta(b []byte, pos uint, w uint64) (change uint64, used uint) {
 	ones := uint(bits.LeadingZeros64(^w))
 	if ones >= 4 {
-		return word(b, pos+4)>>32<<32 | word(b, pos+36)>>32, 68
+		return readBits(b, pos+4)>>32<<32 | readBits(b, pos+36)>>32, 68
 	}
 	size := 11 + 3*ones // 14, 17 or 20 bits, signed; the bit pattern of the minimum value encodes the maximum
 	v := int64(w<<(ones+1)) >> (64 - size)

@@ -59,7 +59,7 @@ func requireSameSamples(t *testing.T, c chunkenc.Chunk, got []promql.FPoint) {
 	require.NoError(t, it.Err())
 }
 
-func TestChunksAreDecodedAsPrometheusDoes(t *testing.T) {
+func TestDecoderMatchesPrometheus(t *testing.T) {
 	seed := testseed.New(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	var d decoder
@@ -72,7 +72,7 @@ func TestChunksAreDecodedAsPrometheusDoes(t *testing.T) {
 }
 
 // The test uses the delta-of-delta values at which the encoding switches to another bit width.
-func TestBordersOfIntervals(t *testing.T) {
+func TestDecodeDeltaOfDeltaBoundaries(t *testing.T) {
 	var d decoder
 	for _, size := range []int{14, 17, 20, 32, 62} {
 		for _, change := range []int64{1<<(size-1) - 1, 1 << (size - 1), 1<<(size-1) + 1} {
@@ -91,7 +91,7 @@ func TestBordersOfIntervals(t *testing.T) {
 	}
 }
 
-func TestOtherChunksAreRefused(t *testing.T) {
+func TestDecoderRejectsOtherEncodings(t *testing.T) {
 	var d decoder
 	for _, c := range []chunkenc.Chunk{chunkenc.NewHistogramChunk(), chunkenc.NewFloatHistogramChunk(), chunkenc.NewXOR2Chunk()} {
 		_, err := d.append(nil, c)
@@ -163,7 +163,7 @@ func BenchmarkDecode(b *testing.B) {
 			var points []promql.FPoint
 			for b.Loop() {
 				points, it = points[:0], c.Iterator(it)
-				if points, err = appendSeen(points, it); err != nil {
+				if points, err = appendFromIterator(points, it); err != nil {
 					b.Fatal(err)
 				}
 			}

@@ -26,25 +26,25 @@ func plainDB(t *testing.T, samples int) db {
 	return db{stored}
 }
 
-func TestPartsOfMillisecondsAreForTheEngine(t *testing.T) {
-	from, engine := plainDB(t, 200), newStock()
+func TestSubMillisecondDurationsAreNotPlannedAsLeaves(t *testing.T) {
+	from, engine := plainDB(t, 200), newPrometheusEngine()
 	for _, text := range []string{
 		"max_over_time(sum(x)[5m:0.0001])",
 		"rate(x[60.0001]) / rate(x[60.0009])",
 		"rate(x[1m] offset 1.0009) / rate(x[1m] offset 1.0001)",
 	} {
-		q := question{text: text, start: begin + 2*minute}
-		got, _, leaves := q.withLeaves(engine, from)
-		require.Equal(t, q.ask(engine, from), got)
+		q := testQuery{text: text, start: begin + 2*minute}
+		got, _, leaves := q.runWithLeaves(engine, from)
+		require.Equal(t, q.run(engine, from), got)
 		require.Zero(t, leaves)
 	}
 }
 
 // Evaluating a single series can take hours, so cancellation must also be checked within a series.
-func TestLongWindowsEndWithTheirContext(t *testing.T) {
+func TestCancellationInterruptsLongWindows(t *testing.T) {
 	from := plainDB(t, 5000)
 	for _, function := range []string{"sum_over_time(x[1h])", "stddev_over_time(x[1h])"} {
-		l := onlyLeaf(t, question{text: function, start: begin + hour, end: begin + hour + 1000*1000, step: 1000})
+		l := onlyLeaf(t, testQuery{text: function, start: begin + hour, end: begin + hour + 1000*1000, step: 1000})
 		chunks, err := from.ChunkQuerier(begin, begin+5*hour)
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -73,9 +73,9 @@ func (s *panicking) Next() bool {
 
 // Prometheus' engine recovers from a panic and closes the querier, which may unmap its chunks. No
 // worker may still be reading them by then.
-func TestNothingIsReadAfterAPanic(t *testing.T) {
+func TestWorkersFinishBeforePanicPropagates(t *testing.T) {
 	from := plainDB(t, 5000)
-	l := onlyLeaf(t, question{text: "sum_over_time(x[1h])", start: begin + hour, end: begin + hour + 40_000, step: 1})
+	l := onlyLeaf(t, testQuery{text: "sum_over_time(x[1h])", start: begin + hour, end: begin + hour + 40_000, step: 1})
 	chunks, err := from.ChunkQuerier(math.MinInt64, math.MaxInt64)
 	require.NoError(t, err)
 	source, reading, panics := sourceOf(t.Context(), chunks, nil), atomic.Int64{}, make(chan struct{})

@@ -29,7 +29,7 @@ var queriesFlag = flag.Int("leaf.queries", 2000, "number of random queries to co
 
 const lookback = 5 * time.Minute
 
-func newStock() *promql.Engine {
+func newPrometheusEngine() *promql.Engine {
 	return promql.NewEngine(promql.EngineOpts{
 		Logger: promslog.NewNopLogger(), MaxSamples: 50_000_000, Timeout: time.Minute, LookbackDelta: lookback,
 		NoStepSubqueryIntervalFn: func(int64) int64 { return minute }, EnableAtModifier: true, EnableNegativeOffset: true,
@@ -38,13 +38,13 @@ func newStock() *promql.Engine {
 }
 
 // testQuery describes a PromQL query that can be run repeatedly.
-type question struct {
+type testQuery struct {
 	text             string
 	start, end, step int64 // step is 0 for an instant query
-	unread           bool  // do not format the result
+	discardResult    bool  // do not format the result
 }
 
-func (q question) prepare(e promql.QueryEngine, from storage.Queryable) (promql.Query, error) {
+func (q testQuery) prepare(e promql.QueryEngine, from storage.Queryable) (promql.Query, error) {
 	if q.step == 0 {
 		return e.NewInstantQuery(context.Background(), from, nil, q.text, instant(q.start))
 	}
@@ -52,18 +52,18 @@ func (q question) prepare(e promql.QueryEngine, from storage.Queryable) (promql.
 }
 
 // run executes the query with Prometheus' engine alone, and returns the result as bit-exact text.
-func (q question) ask(e promql.QueryEngine, from storage.Queryable) string {
+func (q testQuery) run(e promql.QueryEngine, from storage.Queryable) string {
 	query, err := q.prepare(e, from)
 	if err != nil {
 		return "rejected: " + err.Error()
 	}
 	defer query.Close()
-	return q.write(query.Exec(context.Background()))
+	return q.format(query.Exec(context.Background()))
 }
 
 // runWithLeaves is like run, but evaluates the leaves with this package. fallback is the reason why
 // Prometheus' engine would have to evaluate the query again, or empty.
-func (q question) withLeaves(e promql.QueryEngine, from db) (answer, anew string, leaves int) {
+func (q testQuery) runWithLeaves(e promql.QueryEngine, from db) (text, fallback string, leaves int) {
 	query, plan, err := q.plan(e, from)
 	if err != nil {
 		return "rejected: " + err.Error(), "rejected", 0
@@ -71,18 +71,18 @@ func (q question) withLeaves(e promql.QueryEngine, from db) (answer, anew string
 	defer query.Close()
 	r := query.Exec(context.Background())
 	if plan == nil {
-		return q.write(r), "", 0
+		return q.format(r), "", 0
 	}
 	reason, again := Anew(r.Err)
 	if !again && r.Err != nil {
 		reason = "error"
 	}
-	return q.write(r), reason, len(plan.leaves)
+	return q.format(r), reason, len(plan.leaves)
 }
 
 // plan prepares the query and replaces its leaves with placeholders. The plan is nil if the query
 // has no leaves.
-func (q question) plan(e promql.QueryEngine, from db) (promql.Query, *Plan, error) {
+func (q testQuery) plan(e promql.QueryEngine, from db) (promql.Query, *Plan, error) {
 	p := &planned{db: from}
 	query, err := q.prepare(e, p)
 	if err != nil {
@@ -94,11 +94,11 @@ func (q question) plan(e promql.QueryEngine, from db) (promql.Query, *Plan, erro
 	return query, p.plan, nil
 }
 
-func (q question) write(r *promql.Result) string {
+func (q testQuery) format(r *promql.Result) string {
 	if r.Err != nil {
 		return "error: " + r.Err.Error()
 	}
-	if q.unread {
+	if q.discardResult {
 		return ""
 	}
 	var lines []string
@@ -209,9 +209,9 @@ func (q *plannedQuerier) Select(ctx context.Context, sorted bool, hints *storage
 
 // sourceOf returns a Source that reads from q and has no CPU limit.
 func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labels, int64) error) Source {
-	turn := func(context.Context) (func(), error) { return func() {}, nil }
+	acquireCPU := func(context.Context) (func(), error) { return func() {}, nil }
 	spend := func(int64) error { return nil }
-	return Source{Hold: hold, Spend: spend, Turn: turn, Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+	return Source{Hold: hold, Spend: spend, Turn: acquireCPU, Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
 		return q.Select(ctx, false, &storage.SelectHints{Start: mint, End: maxt, DisableTrimming: true}, ms...), math.MinInt64
 	}}
 }
@@ -225,11 +225,11 @@ func TestAnswersArePrometheus(t *testing.T) {
 }
 
 func compareRandomQueries(t *testing.T, r *rand.Rand) {
-	one, stock := db{randomDB(t, r)}, newStock()
+	one, stock := db{randomDB(t, r)}, newPrometheusEngine()
 	reasons, native, leaves := map[string]int{}, map[string]int{}, 0
 	for range *queriesFlag {
-		a := author{r, r.IntN(3) == 0}
-		q := question{text: a.vector(r.IntN(4)), start: begin + r.Int64N(span)}
+		a := exprGenerator{r, r.IntN(3) == 0}
+		q := testQuery{text: a.vector(r.IntN(4)), start: begin + r.Int64N(span)}
 		if q.end = q.start; r.IntN(4) > 0 {
 			q.end, q.step = q.start+r.Int64N(3*hour), 1000*(1+r.Int64N(400))
 		}
@@ -237,14 +237,14 @@ func compareRandomQueries(t *testing.T, r *rand.Rand) {
 		if r.IntN(10) == 0 {
 			from = db{replicated{one}}
 		}
-		want := q.ask(stock, from)
-		got, anew, n := q.withLeaves(stock, from)
+		want := q.run(stock, from)
+		got, fallback, n := q.runWithLeaves(stock, from)
 		leaves += n
-		reasons[anew]++
+		reasons[fallback]++
 		if a.native {
-			native[anew]++
+			native[fallback]++
 		}
-		if got != want && anew == "" && !oneOfSeveral(q, stock, from, got) {
+		if got != want && fallback == "" && !isNondeterministic(q, stock, from, got) {
 			t.Fatalf("%+v\n%s", q, difference(want, got))
 		}
 	}
@@ -255,10 +255,10 @@ func compareRandomQueries(t *testing.T, r *rand.Rand) {
 // isNondeterministic reports whether Prometheus' engine itself returns got, or varying results,
 // when the query is repeated. The engine iterates over a map when it joins series, so sums of the
 // joined series can differ in their last bits.
-func oneOfSeveral(q question, e promql.QueryEngine, from storage.Queryable, got string) bool {
+func isNondeterministic(q testQuery, e promql.QueryEngine, from storage.Queryable, got string) bool {
 	all := map[string]bool{}
 	for range 400 {
-		all[q.ask(e, from)] = true
+		all[q.run(e, from)] = true
 		if all[got] {
 			return true
 		}

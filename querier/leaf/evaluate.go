@@ -16,20 +16,20 @@ import (
 // fallbackError means that the whole query must be evaluated again by Prometheus' engine, without
 // this package's fast path. Either the fast path cannot reproduce the engine's result exactly, or
 // the engine must produce the error message. The reason is used as a metric label value.
-type anew struct {
+type fallbackError struct {
 	reason string
 	cause  error
 }
 
-func (a anew) Error() string {
+func (a fallbackError) Error() string {
 	return "query must be evaluated again without leaf evaluation: " + a.reason
 }
-func (a anew) Unwrap() error { return a.cause }
+func (a fallbackError) Unwrap() error { return a.cause }
 
 // FallbackReason reports whether err means that the query must be evaluated again by Prometheus'
 // engine alone. If so, it also returns the reason, which is suitable as a metric label value.
 func Anew(err error) (reason string, ok bool) {
-	var a anew
+	var a fallbackError
 	ok = errors.As(err, &a)
 	return a.reason, ok
 }
@@ -40,7 +40,7 @@ const (
 	batchBytes, batchSeries = 256 << 10, 512
 	// maxInFlightBytes limits the total memory of the batches that one evaluation has in flight,
 	// because the query's memory limit does not cover them yet. A single batch may exceed it.
-	mostRunning = 64 << 20
+	maxInFlightBytes = 64 << 20
 	// histogramBytes is the estimated size of a native histogram that has not been decoded yet.
 	histogramBytes = 1 << 10
 )
@@ -67,9 +67,9 @@ type Source struct {
 //
 // The calling goroutine lists the series and chunks and collects the results. Up to GOMAXPROCS
 // worker goroutines decode and evaluate the series. All workers exit before Evaluate returns.
-func (l *Leaf) Evaluate(ctx context.Context, from Source) (*Rows, error) {
+func (l *Leaf) Evaluate(ctx context.Context, source Source) (*Rows, error) {
 	if l.rows == nil {
-		if err := l.reader.evaluate(ctx, from); err != nil {
+		if err := l.reader.evaluate(ctx, source); err != nil {
 			return nil, err
 		}
 	}
@@ -79,21 +79,21 @@ func (l *Leaf) Evaluate(ctx context.Context, from Source) (*Rows, error) {
 }
 
 // evaluate reads the series of l once and stores the result of each leaf in l.shared.
-func (l *Leaf) evaluate(ctx context.Context, from Source) error {
+func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
-		leaf: l, hold: from.Hold, turn: from.Turn, cost: readcost.Of(ctx), steps: l.grid.steps(),
+		leaf: l, hold: source.Hold, acquireCPU: source.Turn, cost: readcost.Of(ctx), steps: l.grid.steps(),
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)),
 	}
 	for range cap(e.idle) {
 		e.idle <- nil // evaluators are created on first use
 	}
 	for _, s := range l.shared {
-		e.results = append(e.results, newResult(s, from))
+		e.results = append(e.results, newResult(s, source))
 	}
 
 	mint, maxt := l.times()
 	var set storage.ChunkSeriesSet
-	set, e.from = from.Select(mint, maxt, l.selector.LabelMatchers)
+	set, e.from = source.Select(mint, maxt, l.selector.LabelMatchers)
 	err := e.run(ctx, set)
 	for _, r := range e.results {
 		if err == nil {
@@ -106,13 +106,13 @@ func (l *Leaf) evaluate(ctx context.Context, from Source) error {
 // evaluation holds the state of one pass over the series of a selector. The pass computes the
 // results of all leaf expressions that share the selector's series.
 type evaluation struct {
-	leaf    *Leaf // the leaf whose selector is read
-	from    int64
-	hold    func(labels.Labels, int64) error
-	turn    func(context.Context) (func(), error)
-	steps   int
-	results []*result
-	cost    *readcost.Cost
+	leaf       *Leaf // the leaf whose selector is read
+	from       int64
+	hold       func(labels.Labels, int64) error
+	acquireCPU func(context.Context) (func(), error)
+	steps      int
+	results    []*result
+	cost       *readcost.Cost
 
 	idle    chan *evaluator
 	running []*batch // in series order
@@ -152,7 +152,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 		if err := ctx.Err(); err != nil {
 			return context.Cause(ctx)
 		}
-		for len(e.running) > cap(e.idle)+1 || len(e.running) > 0 && e.bytes+b.bytes > mostRunning {
+		for len(e.running) > cap(e.idle)+1 || len(e.running) > 0 && e.bytes+b.bytes > maxInFlightBytes {
 			if err := e.collect(); err != nil {
 				return err
 			}
@@ -210,7 +210,7 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 		defer close(b.done)
 		defer func() { e.idle <- worker }()
 		var end func()
-		if end, b.err = e.turn(ctx); b.err == nil {
+		if end, b.err = e.acquireCPU(ctx); b.err == nil {
 			worker.evaluate(b)
 			end()
 		}
@@ -228,7 +228,7 @@ func (e *evaluation) collect() error {
 		return b.err
 	}
 	if len(b.annotations) > 0 && len(e.results) > 1 {
-		return anew{reason: "warnings"} // each leaf would need the annotations with its own position in the query
+		return fallbackError{reason: "warnings"} // each leaf would need the annotations with its own position in the query
 	}
 
 	for i, lset := range b.labels {
@@ -241,7 +241,7 @@ func (e *evaluation) collect() error {
 				continue
 			}
 			if r.aggregation == nil && !kept {
-				if err := e.hold(lset, int64(8*len(row))+bytesOf(histograms)); err != nil {
+				if err := e.hold(lset, int64(8*len(row))+histogramRowBytes(histograms)); err != nil {
 					return err
 				}
 				row, kept = slices.Clone(row), true

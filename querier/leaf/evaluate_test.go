@@ -28,11 +28,11 @@ import (
 
 // sameSet is a series set in which all series have the same chunks.
 type sameSet struct {
-	chunks   []chunks.Meta
-	at, ends int
+	chunks    []chunks.Meta
+	at, count int
 }
 
-func (s *sameSet) Next() bool                        { s.at++; return s.at <= s.ends }
+func (s *sameSet) Next() bool                        { s.at++; return s.at <= s.count }
 func (s *sameSet) Err() error                        { return nil }
 func (s *sameSet) Warnings() annotations.Annotations { return nil }
 func (s *sameSet) At() storage.ChunkSeries {
@@ -45,8 +45,8 @@ func (s *sameSet) At() storage.ChunkSeries {
 }
 
 // onlyLeaf returns the leaf of a query that must have exactly one.
-func onlyLeaf(t *testing.T, q question) *Leaf {
-	query, err := q.prepare(newStock(), nil)
+func onlyLeaf(t *testing.T, q testQuery) *Leaf {
+	query, err := q.prepare(newPrometheusEngine(), nil)
 	require.NoError(t, err)
 	defer query.Close()
 	leaves := slices.Collect(maps.Values(NewPlan(query.Statement().(*parser.EvalStmt), minute).leaves))
@@ -55,12 +55,12 @@ func onlyLeaf(t *testing.T, q question) *Leaf {
 }
 
 // evaluate evaluates a leaf over the set.
-func (s *sameSet) evaluate(ctx context.Context, l *Leaf, turn func()) error {
+func (s *sameSet) evaluate(ctx context.Context, l *Leaf, onAcquire func()) error {
 	_, err := l.Evaluate(ctx, Source{
 		Select: func(int64, int64, []*labels.Matcher) (storage.ChunkSeriesSet, int64) { return s, math.MinInt64 },
 		Hold:   func(labels.Labels, int64) error { return nil },
 		Spend:  func(int64) error { return nil },
-		Turn:   func(context.Context) (func(), error) { turn(); return func() {}, nil },
+		Turn:   func(context.Context) (func(), error) { onAcquire(); return func() {}, nil },
 	})
 	return err
 }
@@ -91,18 +91,18 @@ var oneBucket = &histogram.Histogram{Count: 1, PositiveSpans: []histogram.Span{{
 
 // Each running batch may create one histogram per step before the query's memory limit covers it.
 // The number of concurrent batches must therefore be limited even on many cores.
-func TestRowsNobodyHasCountedAreBounded(t *testing.T) {
+func TestInFlightBatchMemoryIsBounded(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(8))
-	const most = mostRunning / histogramBytes
-	for steps, together := range map[int64]int64{most * 2 / 7: 3, most * 3 / 2: 1} {
-		set := &sameSet{ends: 10, chunks: []chunks.Meta{chunkOf(t, begin, 1, oneBucket)}}
-		leaf := onlyLeaf(t, question{text: "x", start: begin, end: begin + steps - 1, step: 1})
+	const maxSteps = maxInFlightBytes / histogramBytes
+	for steps, together := range map[int64]int64{maxSteps * 2 / 7: 3, maxSteps * 3 / 2: 1} {
+		set := &sameSet{count: 10, chunks: []chunks.Meta{chunkOf(t, begin, 1, oneBucket)}}
+		leaf := onlyLeaf(t, testQuery{text: "x", start: begin, end: begin + steps - 1, step: 1})
 		synctest.Test(t, func(t *testing.T) {
-			turns, done, waiting := make(chan struct{}), make(chan error), atomic.Int64{}
-			go func() { done <- set.evaluate(t.Context(), leaf, func() { waiting.Add(1); <-turns }) }()
+			proceed, done, waiting := make(chan struct{}), make(chan error), atomic.Int64{}
+			go func() { done <- set.evaluate(t.Context(), leaf, func() { waiting.Add(1); <-proceed }) }()
 			synctest.Wait()
 			running := waiting.Load()
-			close(turns)
+			close(proceed)
 			require.NoError(t, <-done)
 			require.Equal(t, together, running, steps)
 		})
@@ -110,54 +110,54 @@ func TestRowsNobodyHasCountedAreBounded(t *testing.T) {
 }
 
 // Very long windows must fall back to Prometheus' engine, which accounts for their memory.
-func TestLongWindowsAreForTheEngine(t *testing.T) {
+func TestLongWindowsFallBackToEngine(t *testing.T) {
 	for _, c := range []struct {
 		chunks, scrapes int
 		histogram       *histogram.Histogram
-	}{{20, mostPoints / 17, nil}, {1, mostPoints * 16 / histogramBytes * 5 / 4, oneBucket}} {
-		set, end := sameSet{ends: 1}, int64(begin)
+	}{{20, maxWindowPoints / 17, nil}, {1, maxWindowPoints * 16 / histogramBytes * 5 / 4, oneBucket}} {
+		set, end := sameSet{count: 1}, int64(begin)
 		for range c.chunks {
 			set.chunks = append(set.chunks, chunkOf(t, end, c.scrapes, c.histogram))
 			end += int64(c.scrapes) * scrape
 		}
-		for part, refused := range map[int64]bool{1: true, 2: false} {
+		for divisor, wantFallback := range map[int64]bool{1: true, 2: false} {
 			set := set
-			leaf := onlyLeaf(t, question{text: fmt.Sprintf("count_over_time(x[%dms])", (end-begin)/part), start: end, end: end})
+			leaf := onlyLeaf(t, testQuery{text: fmt.Sprintf("count_over_time(x[%dms])", (end-begin)/divisor), start: end, end: end})
 			err := set.evaluate(t.Context(), leaf, func() {})
 			reason, _ := Anew(err)
-			require.Equal(t, refused, reason == "long window", "%d: %v", part, err)
-			require.Equal(t, refused, err != nil)
+			require.Equal(t, wantFallback, reason == "long window", "%d: %v", divisor, err)
+			require.Equal(t, wantFallback, err != nil)
 		}
 	}
 }
 
 // A year of one series takes megabytes, so only a few such series may be listed while they wait for
 // a CPU slot.
-func TestLongSeriesAreNotHeldTogether(t *testing.T) {
+func TestLongSeriesAreNotBufferedAllAtOnce(t *testing.T) {
 	const length = 100 // in hours, at 15 s: 200 KiB
-	set, end := &sameSet{ends: 500}, int64(begin)
+	set, end := &sameSet{count: 500}, int64(begin)
 	for range length {
 		set.chunks = append(set.chunks, chunkOf(t, end, hour/scrape, nil))
 		end += hour
 	}
-	leaf := onlyLeaf(t, question{text: "sum(max_over_time(x[100h]))", start: end, end: end})
+	leaf := onlyLeaf(t, testQuery{text: "sum(max_over_time(x[100h]))", start: end, end: end})
 	synctest.Test(t, func(t *testing.T) {
-		turns, done := make(chan struct{}), make(chan error)
-		go func() { done <- set.evaluate(t.Context(), leaf, func() { <-turns }) }()
+		proceed, done := make(chan struct{}), make(chan error)
+		go func() { done <- set.evaluate(t.Context(), leaf, func() { <-proceed }) }()
 		synctest.Wait()
 		listed := set.at
-		close(turns)
+		close(proceed)
 		require.NoError(t, <-done)
 		require.LessOrEqual(t, listed, 2*(runtime.GOMAXPROCS(0)+1))
-		require.Greater(t, set.at, set.ends)
+		require.Greater(t, set.at, set.count)
 	})
 }
 
 // While all evaluators are busy, the goroutine that lists series waits. That time must not count as
 // work.
-func TestWaitingForOthersIsNoWork(t *testing.T) {
-	set := &sameSet{ends: 40 * runtime.GOMAXPROCS(0) * batchSeries / 8, chunks: []chunks.Meta{chunkOf(t, begin, 10, nil)}}
-	leaf := onlyLeaf(t, question{text: "sum(x)", start: begin, end: begin})
+func TestWaitingForEvaluatorsIsNotCountedAsWork(t *testing.T) {
+	set := &sameSet{count: 40 * runtime.GOMAXPROCS(0) * batchSeries / 8, chunks: []chunks.Meta{chunkOf(t, begin, 10, nil)}}
+	leaf := onlyLeaf(t, testQuery{text: "sum(x)", start: begin, end: begin})
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cost := readcost.New(t.Context())
 		defer cost.Work()()
@@ -168,11 +168,11 @@ func TestWaitingForOthersIsNoWork(t *testing.T) {
 }
 
 // Blocks contain XOR2 chunks if they were written while ingester.start-timestamps was set.
-func TestFloatsWithStartTimestampsAreNoHistograms(t *testing.T) {
+func TestFloatsWithStartTimestampsAreNotTreatedAsHistograms(t *testing.T) {
 	c := chunkenc.NewXOR2Chunk()
 	app, err := c.Appender()
 	require.NoError(t, err)
 	app.Append(begin-1, begin, 1)
-	set := &sameSet{ends: 2, chunks: []chunks.Meta{{MinTime: begin, MaxTime: begin, Chunk: c}}}
-	require.NoError(t, set.evaluate(t.Context(), onlyLeaf(t, question{text: "sum(x * 2)", start: begin}), func() {}))
+	set := &sameSet{count: 2, chunks: []chunks.Meta{{MinTime: begin, MaxTime: begin, Chunk: c}}}
+	require.NoError(t, set.evaluate(t.Context(), onlyLeaf(t, testQuery{text: "sum(x * 2)", start: begin}), func() {}))
 }

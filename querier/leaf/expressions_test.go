@@ -7,45 +7,45 @@ import (
 )
 
 // exprGenerator generates random PromQL expressions over the test data.
-type author struct {
+type exprGenerator struct {
 	r      *rand.Rand
 	native bool // prefer native histogram metrics
 }
 
-func (a author) one(of ...string) string { return of[a.r.IntN(len(of))] }
+func (a exprGenerator) pick(choices ...string) string { return choices[a.r.IntN(len(choices))] }
 
-func (a author) selector() string {
+func (a exprGenerator) selector() string {
 	if a.native && a.r.IntN(10) > 0 {
-		return a.one(nativeMetrics...) + a.one("", "", "", `{ns="1"}`, `{pod!="1"}`)
+		return a.pick(nativeMetrics...) + a.pick("", "", "", `{ns="1"}`, `{pod!="1"}`)
 	}
 	switch a.r.IntN(40) {
 	case 0:
-		return a.one("native", "mixed", "nothing", `{__name__=~"requests.*|memory.*"}`)
+		return a.pick("native", "mixed", "nothing", `{__name__=~"requests.*|memory.*"}`)
 	case 1, 2, 3:
 		return `{__name__=~".*_total"}`
 	}
-	return a.one("requests_total", "requests_total", "seconds_total", "memory_bytes", "celsius", "odd") +
-		a.one("", "", "", `{ns="1"}`, `{code=~"2..|5.."}`, `{pod!="1"}`, `{zone=""}`)
+	return a.pick("requests_total", "requests_total", "seconds_total", "memory_bytes", "celsius", "odd") +
+		a.pick("", "", "", `{ns="1"}`, `{code=~"2..|5.."}`, `{pod!="1"}`, `{zone=""}`)
 }
 
 // timeModifier returns a random offset or @ modifier for a selector or subquery. It is often empty.
-func (a author) moved() string {
-	return a.one("", "", "", "", "", "", " offset 7m", " offset -3m", " @ end()", " @ start()", " @ 1700003600", " offset 1m @ 1700007200")
+func (a exprGenerator) timeModifier() string {
+	return a.pick("", "", "", "", "", "", " offset 7m", " offset -3m", " @ end()", " @ start()", " @ 1700003600", " offset 1m @ 1700007200")
 }
 
-func (a author) leaf() string {
+func (a exprGenerator) leaf() string {
 	if a.r.IntN(3) == 0 {
-		return a.selector() + a.moved()
+		return a.selector() + a.timeModifier()
 	}
-	samples := a.selector() + a.one("[1m]", "[2m]", "[5m]", "[5m]", "[7m13s]", "[1h]", "[15s]", "[30s]") + a.moved()
-	switch f := a.one("rate", "rate", "rate", "rate", "increase", "delta", "irate", "idelta", "sum_over_time", "avg_over_time",
+	samples := a.selector() + a.pick("[1m]", "[2m]", "[5m]", "[5m]", "[7m13s]", "[1h]", "[15s]", "[30s]") + a.timeModifier()
+	switch f := a.pick("rate", "rate", "rate", "rate", "increase", "delta", "irate", "idelta", "sum_over_time", "avg_over_time",
 		"min_over_time", "max_over_time", "count_over_time", "last_over_time", "first_over_time", "present_over_time", "stddev_over_time",
 		"stdvar_over_time", "changes", "resets", "deriv", "quantile_over_time", "predict_linear", "absent_over_time", "mad_over_time",
 		"double_exponential_smoothing", "ts_of_max_over_time"); f {
 	case "quantile_over_time":
-		return fmt.Sprintf("%s(%s, %s)", f, a.one("0.5", "0.99", "1.5", "0"), samples)
+		return fmt.Sprintf("%s(%s, %s)", f, a.pick("0.5", "0.99", "1.5", "0"), samples)
 	case "predict_linear":
-		return fmt.Sprintf("%s(%s, %s)", f, samples, a.one("60", "-3600"))
+		return fmt.Sprintf("%s(%s, %s)", f, samples, a.pick("60", "-3600"))
 	case "double_exponential_smoothing":
 		return fmt.Sprintf("%s(%s, 0.5, 0.1)", f, samples)
 	default:
@@ -53,42 +53,42 @@ func (a author) leaf() string {
 	}
 }
 
-func (a author) aggregation(of string) string {
-	by := a.one("", "", " by (ns)", " by (ns, code)", " by (__name__)", " without (pod)", " without (pod, ns)", " by (missing)")
-	switch op := a.one("sum", "sum", "sum", "avg", "avg", "min", "max", "count", "group", "stddev", "stdvar", "topk", "bottomk", "quantile",
+func (a exprGenerator) aggregation(operand string) string {
+	by := a.pick("", "", " by (ns)", " by (ns, code)", " by (__name__)", " without (pod)", " without (pod, ns)", " by (missing)")
+	switch op := a.pick("sum", "sum", "sum", "avg", "avg", "min", "max", "count", "group", "stddev", "stdvar", "topk", "bottomk", "quantile",
 		"count_values"); op {
 	case "topk", "bottomk":
-		return fmt.Sprintf("%s%s(%d, %s)", op, by, 1+a.r.IntN(4), of)
+		return fmt.Sprintf("%s%s(%d, %s)", op, by, 1+a.r.IntN(4), operand)
 	case "quantile":
-		return fmt.Sprintf("%s%s(%s, %s)", op, by, a.one("0.5", "0.9", "2"), of)
+		return fmt.Sprintf("%s%s(%s, %s)", op, by, a.pick("0.5", "0.9", "2"), operand)
 	case "count_values":
-		return fmt.Sprintf(`%s%s("v", %s)`, op, by, of)
+		return fmt.Sprintf(`%s%s("v", %s)`, op, by, operand)
 	default:
-		return fmt.Sprintf("%s%s(%s)", op, by, of)
+		return fmt.Sprintf("%s%s(%s)", op, by, operand)
 	}
 }
 
 // elementwise wraps operand in a random operation that transforms each value.
-func (a author) changed(of string) string {
-	number := a.one("2", "10", "0", "-0.1", "3", "1e300", "NaN", "Inf", "(1024 * 1024)", "-(7 % 4)", "time()", "(2 > bool 1)")
-	operator := a.one("+", "-", "*", "*", "/", "/", "%", "^", "atan2", ">", ">", "<", "==", "!=", ">=", "<=", "> bool", "< bool", "== bool",
+func (a exprGenerator) elementwise(operand string) string {
+	number := a.pick("2", "10", "0", "-0.1", "3", "1e300", "NaN", "Inf", "(1024 * 1024)", "-(7 % 4)", "time()", "(2 > bool 1)")
+	operator := a.pick("+", "-", "*", "*", "/", "/", "%", "^", "atan2", ">", ">", "<", "==", "!=", ">=", "<=", "> bool", "< bool", "== bool",
 		"!= bool", ">= bool", "<= bool")
 	switch a.r.IntN(6) {
 	case 0:
-		return fmt.Sprintf("(%s %s %s)", number, operator, of)
+		return fmt.Sprintf("(%s %s %s)", number, operator, operand)
 	case 1:
-		return "-(" + of + ")"
+		return "-(" + operand + ")"
 	case 2:
-		return a.one("abs", "ceil", "floor", "exp", "ln", "log2", "log10", "sqrt", "sgn", "round", "sin", "tanh", "deg", "hour", "year") + "(" + of + ")"
+		return a.pick("abs", "ceil", "floor", "exp", "ln", "log2", "log10", "sqrt", "sgn", "round", "sin", "tanh", "deg", "hour", "year") + "(" + operand + ")"
 	case 3:
-		return fmt.Sprintf(a.one("clamp(%s, %s, 1e9)", "clamp_min(%s, %s)", "clamp_max(%s, %s)", "round(%s, %s)"), of, number)
+		return fmt.Sprintf(a.pick("clamp(%s, %s, 1e9)", "clamp_min(%s, %s)", "clamp_max(%s, %s)", "round(%s, %s)"), operand, number)
 	default:
-		return fmt.Sprintf("(%s %s %s)", of, operator, number)
+		return fmt.Sprintf("(%s %s %s)", operand, operator, number)
 	}
 }
 
 // vector returns a random instant vector expression with at most the given nesting depth.
-func (a author) vector(levels int) string {
+func (a exprGenerator) vector(levels int) string {
 	if levels == 0 {
 		return a.leaf()
 	}
@@ -97,30 +97,30 @@ func (a author) vector(levels int) string {
 	case 0, 1:
 		return a.leaf()
 	case 12: // the same subexpression on both sides
-		return fmt.Sprintf("(%s %s %s)", below, a.one("and", "/", "- ignoring()", "or", "== bool"), a.one(below, a.changed(below), a.aggregation(below)))
+		return fmt.Sprintf("(%s %s %s)", below, a.pick("and", "/", "- ignoring()", "or", "== bool"), a.pick(below, a.elementwise(below), a.aggregation(below)))
 	case 2: // two leaves, where one may select a subset of the other's series
-		f, op := a.one("rate", "increase", "avg_over_time", "max_over_time"), a.one("sum", "avg", "count", "max")+a.one("", " by (ns)", " without (pod)")
-		metric := a.one("requests_total", "memory_bytes", "odd")
+		f, op := a.pick("rate", "increase", "avg_over_time", "max_over_time"), a.pick("sum", "avg", "count", "max")+a.pick("", " by (ns)", " without (pod)")
+		metric := a.pick("requests_total", "memory_bytes", "odd")
 		if a.native {
-			metric = a.one(nativeMetrics...)
+			metric = a.pick(nativeMetrics...)
 		}
-		return fmt.Sprintf("(%s(%s(%s%s[5m])) %s %s(%s(%s%s[5m])))", op, f, metric, a.one(`{ns="1"}`, `{code=~"5.."}`, `{zone=""}`),
-			a.one("/", "-", "or"), op, f, metric, a.one("", "", `{code!="200"}`))
+		return fmt.Sprintf("(%s(%s(%s%s[5m])) %s %s(%s(%s%s[5m])))", op, f, metric, a.pick(`{ns="1"}`, `{code=~"5.."}`, `{zone=""}`),
+			a.pick("/", "-", "or"), op, f, metric, a.pick("", "", `{code!="200"}`))
 	case 3:
-		return "(" + below + a.one(" + ", " - ", " * ", " / ", " > ", " and ", " or ", " unless ") + a.vector(levels-1) + ")"
+		return "(" + below + a.pick(" + ", " - ", " * ", " / ", " > ", " and ", " or ", " unless ") + a.vector(levels-1) + ")"
 	case 4:
-		return a.changed(below)
+		return a.elementwise(below)
 	case 5:
-		return a.one("timestamp", "absent", "sort", "+") + "(" + below + ")"
+		return a.pick("timestamp", "absent", "sort", "+") + "(" + below + ")"
 	case 6:
-		return a.one("max_over_time", "avg_over_time", "rate", "last_over_time", "sum_over_time") + "((" + below + ")" +
-			a.one("[10m:1m]", "[30m:]", "[7m:50s]") + a.moved() + ")"
+		return a.pick("max_over_time", "avg_over_time", "rate", "last_over_time", "sum_over_time") + "((" + below + ")" +
+			a.pick("[10m:1m]", "[30m:]", "[7m:50s]") + a.timeModifier() + ")"
 	case 7:
-		of := []string{"histogram_quantile(0.9, ", "histogram_count(", "histogram_sum(", "histogram_avg(", "histogram_stddev(", "histogram_fraction(0, 0.5, "}
+		calls := []string{"histogram_quantile(0.9, ", "histogram_count(", "histogram_sum(", "histogram_avg(", "histogram_stddev(", "histogram_fraction(0, 0.5, "}
 		if a.r.IntN(3) == 0 { // one of the two functions may not need the buckets
-			return "(" + a.one(of...) + below + ") + " + a.one(of...) + below + "))"
+			return "(" + a.pick(calls...) + below + ") + " + a.pick(calls...) + below + "))"
 		}
-		return a.one(of...) + below + ")"
+		return a.pick(calls...) + below + ")"
 	case 8:
 		return "vector(scalar(" + below + "))"
 	default:

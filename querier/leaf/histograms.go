@@ -10,8 +10,8 @@ import (
 // histogramSum accumulates the native histograms of one aggregation group at one step. Its sum
 // stays nil if a float was added first, because a mix of floats and histograms has no result.
 type histogramSum struct {
-	sum, lost *histogram.FloatHistogram // compensation is the Kahan compensation term of sum
-	count     float64
+	sum, compensation *histogram.FloatHistogram // compensation is the Kahan compensation term of sum
+	count             float64
 
 	reset, noReset bool // counter reset hints seen among the inputs
 	incompatible   bool // exponential and custom buckets were mixed; later inputs are ignored
@@ -19,11 +19,11 @@ type histogramSum struct {
 }
 
 // hasHistograms reports whether any histogram has been added at this step.
-func (s *histogramSum) any() bool { return s.count > 0 || s.incompatible }
+func (s *histogramSum) hasHistograms() bool { return s.count > 0 || s.incompatible }
 
 // bytes returns the memory used by the accumulated histograms.
 func (s *histogramSum) bytes() (n int) {
-	for _, h := range []*histogram.FloatHistogram{s.sum, s.lost} {
+	for _, h := range []*histogram.FloatHistogram{s.sum, s.compensation} {
 		if h != nil {
 			n += h.Size()
 		}
@@ -59,7 +59,7 @@ func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 			}
 			grown += s.bytes() - before
 		default:
-			a.warnings.Add(annotations.NewHistogramIgnoredInAggregationInfo(a.op.String(), a.of.PositionRange()))
+			a.warnings.Add(annotations.NewHistogramIgnoredInAggregationInfo(a.op.String(), a.operand.PositionRange()))
 			return nil
 		}
 	}
@@ -67,7 +67,7 @@ func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 	if grown <= 0 {
 		return nil
 	}
-	return a.from.Spend(int64(grown))
+	return a.source.Spend(int64(grown))
 }
 
 // addHistogram adds h to s. n is the number of series in the group that have a float or a histogram
@@ -84,17 +84,17 @@ func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.Floa
 		return nil
 	}
 
-	lost, _, reconciled, err := s.sum.KahanAdd(h, s.lost)
-	if s.lost = lost; err != nil {
-		a.warnings.Add(annotations.NewMixedExponentialCustomHistogramsWarning(lset.Get(labels.MetricName), a.of.PositionRange()))
+	compensation, _, reconciled, err := s.sum.KahanAdd(h, s.compensation)
+	if s.compensation = compensation; err != nil {
+		a.warnings.Add(annotations.NewMixedExponentialCustomHistogramsWarning(lset.Get(labels.MetricName), a.operand.PositionRange()))
 		*s = histogramSum{incompatible: true, mixed: n > s.count}
 		return nil
 	}
 	if reconciled {
-		a.warnings.Add(annotations.NewMismatchedCustomBucketsHistogramsInfo(a.of.PositionRange(), annotations.HistogramAgg))
+		a.warnings.Add(annotations.NewMismatchedCustomBucketsHistogramsInfo(a.operand.PositionRange(), annotations.HistogramAgg))
 	}
 	if a.op == parser.AVG && s.sum.HasOverflow() {
-		return anew{reason: "overflow"} // Prometheus' engine switches to an incremental mean
+		return fallbackError{reason: "overflow"} // Prometheus' engine switches to an incremental mean
 	}
 	return nil
 }
@@ -103,31 +103,31 @@ func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.Floa
 // is the number of series in the group that have a float or a histogram at this step.
 func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.FloatHistogram {
 	if s.mixed || !s.incompatible && n > s.count {
-		a.warnings.Add(annotations.NewMixedFloatsHistogramsAggWarning(a.of.PositionRange()))
+		a.warnings.Add(annotations.NewMixedFloatsHistogramsAggWarning(a.operand.PositionRange()))
 		return nil
 	}
 	if s.incompatible {
 		return nil
 	}
 	if s.reset && s.noReset {
-		a.warnings.Add(annotations.NewHistogramCounterResetCollisionWarning(a.of.PositionRange(), annotations.HistogramAgg))
+		a.warnings.Add(annotations.NewHistogramCounterResetCollisionWarning(a.operand.PositionRange(), annotations.HistogramAgg))
 	}
 
 	if a.op == parser.AVG {
 		s.sum.Div(n)
 	}
-	if s.lost != nil {
+	if s.compensation != nil {
 		if a.op == parser.AVG {
-			s.lost.Div(n)
+			s.compensation.Div(n)
 		}
-		s.sum, _, _, _ = s.sum.Add(s.lost) // cannot fail, because the bucket layouts are equal
+		s.sum, _, _, _ = s.sum.Add(s.compensation) // cannot fail, because the bucket layouts are equal
 	}
 	return s.sum.Compact(0)
 }
 
 // histogramRowBytes returns the memory used by a row of histograms. A histogram that consecutive
 // steps share is counted once.
-func bytesOf(row []*histogram.FloatHistogram) (n int64) {
+func histogramRowBytes(row []*histogram.FloatHistogram) (n int64) {
 	var last *histogram.FloatHistogram
 	for _, h := range row {
 		if n += 8; h != nil && h != last {

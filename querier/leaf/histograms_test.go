@@ -104,10 +104,10 @@ func (s *scraped) nextHistogram(r *rand.Rand) (*histogram.Histogram, *histogram.
 
 // The memory of histograms must be accounted for before the rows are returned. Hold must be called
 // exactly once per row.
-func TestMemoryOfHistogramsIsHeld(t *testing.T) {
+func TestHistogramMemoryIsAccounted(t *testing.T) {
 	from := db{randomDB(t, rand.New(rand.NewPCG(1, 1)))}
 	for _, text := range []string{"native", "rate(native[5m])", "sum by (pod) (native)", "avg(rate(native[5m]))"} {
-		query, plan, err := question{text: text, start: begin + hour, end: begin + 2*hour, step: 10_000}.plan(newStock(), from)
+		query, plan, err := testQuery{text: text, start: begin + hour, end: begin + 2*hour, step: 10_000}.plan(newPrometheusEngine(), from)
 		require.NoError(t, err)
 		defer query.Close()
 		q, err := from.ChunkQuerier(math.MinInt64, math.MaxInt64)
@@ -128,7 +128,7 @@ func TestMemoryOfHistogramsIsHeld(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, rows.labels, series, text)
 			for i := range rows.values {
-				taken += int64(8*len(rows.values[i])) + bytesOf(rows.histograms[i])
+				taken += int64(8*len(rows.values[i])) + histogramRowBytes(rows.histograms[i])
 			}
 			require.Greater(t, taken, int64(50_000), text)
 			require.GreaterOrEqual(t, held, taken, text)

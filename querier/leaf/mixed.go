@@ -22,7 +22,7 @@ type mixedWindow struct {
 	floats     []promql.FPoint
 	histograms []promql.HPoint
 	unused     []*histogram.FloatHistogram
-	markers    bool // keep staleness markers as samples
+	keepStale  bool // keep staleness markers as samples
 	noBuckets  bool // decode only the count and sum of histograms
 }
 
@@ -63,15 +63,15 @@ func (w *mixedWindow) move(after, to int64) error {
 	for ; w.typ != chunkenc.ValNone && w.samples.AtT() <= to; w.typ = w.samples.Next() {
 		if w.typ != chunkenc.ValFloat {
 			w.addHistogram()
-		} else if t, f := w.samples.At(); w.markers || !isNoValue(f) {
+		} else if t, f := w.samples.At(); w.keepStale || !isNoValue(f) {
 			w.floats = append(w.floats, promql.FPoint{T: t, F: f})
 		}
-		if len(w.floats)+len(w.histograms)*histogramBytes/16 > mostPoints {
-			return anew{reason: "long window"}
+		if len(w.floats)+len(w.histograms)*histogramBytes/16 > maxWindowPoints {
+			return fallbackError{reason: "long window"}
 		}
 	}
 	if err := w.samples.Err(); err != nil {
-		return anew{"damaged chunk", err}
+		return fallbackError{"damaged chunk", err}
 	}
 	w.drop(after)
 	return nil
@@ -88,7 +88,7 @@ func (w *mixedWindow) addHistogram() {
 	if read != h { // read is owned by the chunk
 		read.CopyTo(h)
 	}
-	if !w.markers && isNoValue(h.Sum) {
+	if !w.keepStale && isNoValue(h.Sum) {
 		return
 	}
 	w.unused = w.unused[:last]
@@ -115,7 +115,7 @@ func (e *evaluator) applyMixed(
 	row []float64, runs []samplemerge.Run, lset labels.Labels, annos *annotations.Annotations,
 ) (values int, histograms []*histogram.FloatHistogram, err error) {
 	l, w := e.leaf, &e.mixed
-	w.markers, w.noBuckets = e.window.markers, l.noBuckets
+	w.keepStale, w.noBuckets = e.window.keepStale, l.noBuckets
 	w.reset(runs, e.window.from)
 	e.in[0].Metric = lset
 
@@ -140,12 +140,12 @@ func (e *evaluator) applyMixed(
 				h = kept.H
 			}
 		case len(w.floats)+len(w.histograms) > 0:
-			if err := e.visit(len(w.floats) + histogramVisits*len(w.histograms)); err != nil {
+			if err := e.countSamples(len(w.floats) + histogramCost*len(w.histograms)); err != nil {
 				return 0, nil, err
 			}
 			e.in[0].Floats, e.in[0].Histograms, e.helper.Ts = w.floats, w.histograms, at
-			out, said := l.function(l.constants, e.in, l.call.Args, &e.helper)
-			annos.Merge(said)
+			out, stepAnnos := l.function(l.constants, e.in, l.call.Args, &e.helper)
+			annos.Merge(stepAnnos)
 			if len(out) > 0 && out[0].H != nil {
 				h = out[0].H
 			} else if len(out) > 0 {

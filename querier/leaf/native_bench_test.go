@@ -31,12 +31,12 @@ func nativeDB(b *testing.B) db {
 }
 
 func BenchmarkNativeHistograms(b *testing.B) {
-	from, engine := nativeDB(b), newStock()
+	from, engine := nativeDB(b), newPrometheusEngine()
 	for _, text := range []string{
 		"sum by (ns) (rate(native[5m]))", "histogram_quantile(0.9, sum(rate(native[1h])))", "rate(native[5m])", "native", "sum(native)",
 		"sum(histogram_count(increase(native[10m])))",
 	} {
-		q := question{text, begin, begin + 6*hour - minute, minute, true}
+		q := testQuery{text, begin, begin + 6*hour - minute, minute, true}
 		b.Run(text, func(b *testing.B) { q.compare(b, engine, from) })
 	}
 }

@@ -13,11 +13,11 @@ import (
 // operator with a scalar operand, as in x * 2, or a function such as abs. It is not safe for
 // concurrent use.
 type operation struct {
-	operator parser.ItemType
-	number   float64
-	time     bool // the scalar operand is time(), the step's timestamp in seconds
-	left     bool // the scalar is the left operand
-	is       bool // a comparison returns 0 or 1 instead of filtering values
+	operator   parser.ItemType
+	number     float64
+	time       bool // the scalar operand is time(), the step's timestamp in seconds
+	left       bool // the scalar is the left operand
+	returnBool bool // a comparison returns 0 or 1 instead of filtering values
 
 	function  promql.FunctionCall // nil for an operator
 	arguments []promql.Vector     // the first argument is filled with the values of the row
@@ -27,18 +27,18 @@ type operation struct {
 
 // splitOperations removes the outer per-value operations from e. It returns the remaining inner
 // expression, and the operations in the order in which they must be applied.
-func operations(e parser.Expr) (parser.Expr, []*operation) {
+func splitOperations(e parser.Expr) (parser.Expr, []*operation) {
 	var o *operation
 	switch n := e.(type) {
 	case *parser.ParenExpr:
-		return operations(n.Expr)
+		return splitOperations(n.Expr)
 	case *parser.UnaryExpr:
 		if e = n.Expr; n.Op != parser.SUB {
-			return operations(e)
+			return splitOperations(e)
 		}
 		o = &operation{operator: parser.MUL, number: -1}
 	case *parser.BinaryExpr:
-		o = &operation{operator: n.Op, is: n.ReturnBool}
+		o = &operation{operator: n.Op, returnBool: n.ReturnBool}
 		if e = n.LHS; !o.setNumber(n.RHS) {
 			e, o.left = n.RHS, true
 			if !o.setNumber(n.LHS) {
@@ -49,12 +49,12 @@ func operations(e parser.Expr) (parser.Expr, []*operation) {
 			return n, nil
 		}
 	case *parser.Call:
-		if !ofEachValue[n.Func.Name] || len(n.Args) == 0 {
+		if !elementwiseFunctions[n.Func.Name] || len(n.Args) == 0 {
 			return n, nil
 		}
 		o = &operation{function: promql.FunctionCalls[n.Func.Name], call: n, arguments: make([]promql.Vector, len(n.Args))}
 		for i, arg := range n.Args[1:] {
-			f, ok := number(arg)
+			f, ok := constantValue(arg)
 			if !ok {
 				return n, nil
 			}
@@ -64,17 +64,17 @@ func operations(e parser.Expr) (parser.Expr, []*operation) {
 	default:
 		return e, nil
 	}
-	e, before := operations(e)
+	e, before := splitOperations(e)
 	return e, append(before, o)
 }
 
 // setNumber makes e the scalar operand of o. It returns false unless e is a constant or time().
 func (o *operation) setNumber(e parser.Expr) (ok bool) {
-	if call, is := e.(*parser.Call); is && call.Func.Name == "time" {
+	if call, isCall := e.(*parser.Call); isCall && call.Func.Name == "time" {
 		o.time = true
 		return true
 	}
-	o.number, ok = number(e)
+	o.number, ok = constantValue(e)
 	return ok
 }
 
@@ -86,7 +86,7 @@ var operators = []parser.ItemType{
 
 // elementwiseFunctions is the set of PromQL functions whose result for a sample depends only on the
 // sample's value and on scalar arguments.
-var ofEachValue = map[string]bool{
+var elementwiseFunctions = map[string]bool{
 	"abs": true, "acos": true, "acosh": true, "asin": true, "asinh": true, "atan": true, "atanh": true, "ceil": true,
 	"clamp": true, "clamp_max": true, "clamp_min": true, "cos": true, "cosh": true, "day_of_month": true,
 	"day_of_week": true, "day_of_year": true, "days_in_month": true, "deg": true, "exp": true, "floor": true,
@@ -96,22 +96,22 @@ var ofEachValue = map[string]bool{
 
 // constantValue evaluates an expression that consists only of number literals and operators. ok is
 // false for any other expression.
-func number(e parser.Expr) (f float64, ok bool) {
+func constantValue(e parser.Expr) (f float64, ok bool) {
 	switch n := e.(type) {
 	case *parser.NumberLiteral:
 		return n.Val, true
 	case *parser.ParenExpr:
-		return number(n.Expr)
+		return constantValue(n.Expr)
 	case *parser.StepInvariantExpr:
-		return number(n.Expr)
+		return constantValue(n.Expr)
 	case *parser.UnaryExpr:
-		if f, ok = number(n.Expr); n.Op == parser.SUB {
+		if f, ok = constantValue(n.Expr); n.Op == parser.SUB {
 			f = -f
 		}
 		return f, ok
 	case *parser.BinaryExpr:
-		a, isNumber := number(n.LHS)
-		b, ok := number(n.RHS)
+		a, isNumber := constantValue(n.LHS)
+		b, ok := constantValue(n.RHS)
 		return operate(n.Op, a, b), ok && isNumber
 	}
 	return 0, false
@@ -119,7 +119,7 @@ func number(e parser.Expr) (f float64, ok bool) {
 
 // operate applies a binary operator to two numbers. A comparison returns 0 or 1.
 func operate(operator parser.ItemType, a, b float64) float64 {
-	is := false
+	result := false
 	switch operator { //nolint:exhaustive // No other operator applies to scalars.
 	case parser.ADD:
 		return a + b
@@ -136,19 +136,19 @@ func operate(operator parser.ItemType, a, b float64) float64 {
 	case parser.ATAN2:
 		return math.Atan2(a, b)
 	case parser.EQLC:
-		is = a == b
+		result = a == b
 	case parser.NEQ:
-		is = a != b
+		result = a != b
 	case parser.GTR:
-		is = a > b
+		result = a > b
 	case parser.LSS:
-		is = a < b
+		result = a < b
 	case parser.GTE:
-		is = a >= b
+		result = a >= b
 	case parser.LTE:
-		is = a <= b
+		result = a <= b
 	}
-	if is {
+	if result {
 		return 1
 	}
 	return 0
@@ -156,27 +156,27 @@ func operate(operator parser.ItemType, a, b float64) float64 {
 
 // dropsName reports whether the operation removes the metric name. Only filtering comparisons keep
 // the name.
-func (o *operation) dropsName() bool { return o.is || !o.operator.IsComparisonOperator() }
+func (o *operation) dropsName() bool { return o.returnBool || !o.operator.IsComparisonOperator() }
 
 // applyOperations copies row to dst, applies ops to the copy, and returns it. It returns a
 // fallbackError if histograms is not nil, because only Prometheus' engine applies operations to
 // histograms.
-func change(dst, row []float64, histograms []*histogram.FloatHistogram, by []*operation, g grid) ([]float64, error) {
+func applyOperations(dst, row []float64, histograms []*histogram.FloatHistogram, ops []*operation, g grid) ([]float64, error) {
 	if histograms != nil {
-		return nil, anew{reason: "operation on histograms"}
+		return nil, fallbackError{reason: "operation on histograms"}
 	}
 	dst = append(dst[:0], row...)
-	for _, o := range by {
-		o.do(dst, g)
+	for _, o := range ops {
+		o.apply(dst, g)
 	}
 	return dst, nil
 }
 
 // apply transforms the values of row in place. g provides the timestamps of the steps. Steps
 // without a value are not changed.
-func (o *operation) do(row []float64, g grid) {
+func (o *operation) apply(row []float64, g grid) {
 	if o.function != nil {
-		o.apply(row)
+		o.applyFunction(row)
 		return
 	}
 
@@ -204,7 +204,7 @@ func (o *operation) do(row []float64, g grid) {
 
 // applyFunction transforms all values of row with one call of Prometheus' function, by passing them
 // as the samples of one vector.
-func (o *operation) apply(row []float64) {
+func (o *operation) applyFunction(row []float64) {
 	in := o.arguments[0][:0]
 	for _, f := range row {
 		if !isNoValue(f) {

@@ -76,7 +76,7 @@ type Plan struct {
 // placeholderLabel is the label name in the placeholder selectors that NewPlan inserts.
 // Placeholders are recognized by the address of their matcher, because a user's query may contain
 // the same label name.
-const markerName = "__leaf__"
+const placeholderLabel = "__leaf__"
 
 // NewPlan finds the subexpressions of s that can be evaluated as a Leaf, and replaces each with a
 // placeholder selector. Prometheus' engine must already have prepared s. subqueryStep is the
@@ -88,7 +88,7 @@ func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 	if len(p.leaves) == 0 {
 		return nil
 	}
-	share(p.all)
+	assignReaders(p.all)
 	return &Plan{p.leaves}
 }
 
@@ -119,9 +119,9 @@ func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 		return
 	}
 	if l := p.leaf(*e, g, inSubquery); l != nil {
-		marker := labels.MustNewMatcher(labels.MatchEqual, markerName, strconv.Itoa(len(p.leaves)))
-		p.leaves[marker], p.all = l, append(p.all, l)
-		*e = &parser.VectorSelector{LabelMatchers: []*labels.Matcher{marker}, PosRange: (*e).PositionRange()}
+		placeholder := labels.MustNewMatcher(labels.MatchEqual, placeholderLabel, strconv.Itoa(len(p.leaves)))
+		p.leaves[placeholder], p.all = l, append(p.all, l)
+		*e = &parser.VectorSelector{LabelMatchers: []*labels.Matcher{placeholder}, PosRange: (*e).PositionRange()}
 		return
 	}
 
@@ -145,7 +145,7 @@ func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 			p.walk(&n.Param, g, inSubquery)
 		}
 	case *parser.Call:
-		if looksAtArguments[n.Func.Name] {
+		if inspectsArguments[n.Func.Name] {
 			return
 		}
 		for i := range n.Args {
@@ -158,7 +158,7 @@ func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 
 // inspectsArguments is the set of PromQL functions whose result depends on the syntax of their
 // arguments, not only on the values. Their arguments must not be replaced with placeholders.
-var looksAtArguments = map[string]bool{
+var inspectsArguments = map[string]bool{
 	"absent": true, "absent_over_time": true, "info": true, "start_timestamp": true, "timestamp": true,
 }
 
@@ -189,11 +189,11 @@ var aggregations = []parser.ItemType{
 
 // leaf converts e to a Leaf. It returns nil if e does not have the supported form.
 func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
-	e, after := operations(e)
+	e, after := splitOperations(e)
 	l := &Leaf{reading: reading{grid: g, window: p.lookback}, after: after}
 	if a, ok := e.(*parser.AggregateExpr); ok && slices.Contains(aggregations, a.Op) {
 		l.aggregate = a
-		e, l.before = operations(a.Expr)
+		e, l.before = splitOperations(a.Expr)
 	}
 
 	switch n := e.(type) {
@@ -227,7 +227,7 @@ func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 // be constants.
 func (l *Leaf) setFunction(c *parser.Call) bool {
 	l.call, l.function = c, promql.FunctionCalls[c.Func.Name]
-	if l.function == nil || looksAtArguments[c.Func.Name] {
+	if l.function == nil || inspectsArguments[c.Func.Name] {
 		return false
 	}
 	for _, arg := range c.Args {
@@ -239,7 +239,7 @@ func (l *Leaf) setFunction(c *parser.Call) bool {
 				return false
 			}
 		default:
-			f, ok := number(n)
+			f, ok := constantValue(n)
 			if !ok {
 				return false
 			}
@@ -260,7 +260,7 @@ func (l *Leaf) times() (mint, maxt int64) {
 
 // selectsOneMetric reports whether the selector has an equality matcher on the metric name, so that
 // all its series have the same name.
-func (l *Leaf) namesOneMetric() bool {
+func (l *Leaf) selectsOneMetric() bool {
 	return slices.ContainsFunc(l.selector.LabelMatchers, func(m *labels.Matcher) bool {
 		return m.Name == labels.MetricName && m.Type == labels.MatchEqual
 	})

@@ -32,7 +32,7 @@ func (x *extrapolation) value(w *window, points []promql.FPoint, start, end int6
 		toStart = average / 2
 	}
 	if x.counter && v > 0 && first.F >= 0 {
-		toStart = least(sampled*(first.F/v), toStart) // do not extrapolate the counter below zero
+		toStart = lesser(sampled*(first.F/v), toStart) // do not extrapolate the counter below zero
 	}
 	if toEnd >= threshold {
 		toEnd = average / 2
@@ -49,7 +49,7 @@ func (x *extrapolation) value(w *window, points []promql.FPoint, start, end int6
 }
 
 // lesser returns a if a < b, and b otherwise. Unlike the built-in min, it returns b if a is NaN.
-func least(a, b float64) float64 {
+func lesser(a, b float64) float64 {
 	if a < b {
 		return a
 	}

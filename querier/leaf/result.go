@@ -13,32 +13,32 @@ import (
 
 // result accumulates the output series of one Leaf during an evaluation.
 type result struct {
-	leaf        *Leaf
-	further     []*labels.Matcher // matchers of the leaf that the reader's selector does not apply
-	aggregation *aggregation
-	rows        *Rows
+	leaf          *Leaf
+	extraMatchers []*labels.Matcher // matchers of the leaf that the reader's selector does not apply
+	aggregation   *aggregation
+	rows          *Rows
 
 	dropsName bool
 	seen      map[uint64]struct{} // hashes of the label sets without the name; nil if only one metric is selected
 	name      string              // the last metric name that warnIfNotCounter checked
-	changed   []float64
+	buf       []float64
 }
 
-func newResult(l *Leaf, from Source) *result {
+func newResult(l *Leaf, source Source) *result {
 	r := &result{leaf: l, rows: &Rows{grid: l.grid, operations: l.after}}
 	for _, m := range l.selector.LabelMatchers {
 		if l.reader.lacks(m) {
-			r.further = append(r.further, m)
+			r.extraMatchers = append(r.extraMatchers, m)
 		}
 	}
 
 	r.dropsName = l.call != nil && !keepsName[l.call.Func.Name] || slices.ContainsFunc(l.before, (*operation).dropsName)
 	if l.aggregate != nil {
-		r.aggregation = newAggregation(l, from)
+		r.aggregation = newAggregation(l, source)
 	} else {
 		r.dropsName = r.dropsName || slices.ContainsFunc(l.after, (*operation).dropsName)
 	}
-	if !l.namesOneMetric() {
+	if !l.selectsOneMetric() {
 		r.seen = map[uint64]struct{}{}
 	}
 	return r
@@ -46,7 +46,7 @@ func newResult(l *Leaf, from Source) *result {
 
 // selects reports whether a series from the shared read also matches this leaf's selector.
 func (r *result) selects(lset labels.Labels) bool {
-	for _, m := range r.further {
+	for _, m := range r.extraMatchers {
 		if !m.Matches(lset.Get(m.Name)) {
 			return false
 		}
@@ -58,7 +58,7 @@ func (r *result) selects(lset labels.Labels) bool {
 // has no aggregation.
 func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.FloatHistogram) (err error) {
 	if histograms == nil || slices.ContainsFunc(row, isValue) {
-		r.warnOfGauge(lset)
+		r.warnIfNotCounter(lset)
 	}
 	if r.dropsName {
 		if lset, err = dropName(lset, r.seen); err != nil {
@@ -71,8 +71,8 @@ func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.
 		return nil
 	}
 	if len(r.leaf.before) > 0 {
-		r.changed, err = change(r.changed, row, histograms, r.leaf.before, r.leaf.grid)
-		if row = r.changed; err != nil || !slices.ContainsFunc(row, isValue) {
+		r.buf, err = applyOperations(r.buf, row, histograms, r.leaf.before, r.leaf.grid)
+		if row = r.buf; err != nil || !slices.ContainsFunc(row, isValue) {
 			return err
 		}
 	}
@@ -111,13 +111,13 @@ func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, erro
 	short := lset.DropReserved(schema.IsMetadataLabel)
 	if seen == nil {
 		if lset.Has(model.MetricTypeLabel) || lset.Has(model.MetricUnitLabel) {
-			return short, anew{reason: "types and units in labels"}
+			return short, fallbackError{reason: "types and units in labels"}
 		}
 		return short, nil
 	}
 	hash := short.Hash()
-	if _, twice := seen[hash]; twice {
-		return short, anew{reason: "same labels"}
+	if _, duplicate := seen[hash]; duplicate {
+		return short, fallbackError{reason: "same labels"}
 	}
 	seen[hash] = struct{}{}
 	return short, nil
@@ -125,7 +125,7 @@ func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, erro
 
 // warnIfNotCounter adds Prometheus' info annotation if rate or increase is applied to a metric
 // whose name has no counter suffix.
-func (r *result) warnOfGauge(lset labels.Labels) {
+func (r *result) warnIfNotCounter(lset labels.Labels) {
 	call := r.leaf.call
 	if call == nil || call.Func.Name != "rate" && call.Func.Name != "increase" {
 		return

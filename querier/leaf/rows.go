@@ -61,7 +61,7 @@ func (s *rowSet) Warnings() annotations.Annotations { return s.rows.warnings }
 
 // row implements storage.Series for one row of Rows.
 type row struct {
-	of         *Rows
+	rows       *Rows
 	labels     labels.Labels
 	values     []float64
 	histograms []*histogram.FloatHistogram
@@ -79,12 +79,12 @@ func (r *row) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	if !ok {
 		it = &rowIterator{}
 	}
-	*it = rowIterator{grid: r.of.grid, values: r.values, histograms: r.histograms, at: -1, changed: it.changed}
+	*it = rowIterator{grid: r.rows.grid, values: r.values, histograms: r.histograms, at: -1, buf: it.buf}
 	if r.values == nil {
-		it.err = anew{"read twice", errReadTwice}
-	} else if len(r.of.operations) > 0 {
-		it.changed, it.err = change(it.changed, r.values, r.histograms, r.of.operations, r.of.grid)
-		it.values = it.changed
+		it.err = fallbackError{"read twice", errReadTwice}
+	} else if len(r.rows.operations) > 0 {
+		it.buf, it.err = applyOperations(it.buf, r.values, r.histograms, r.rows.operations, r.rows.grid)
+		it.values = it.buf
 	}
 	r.values, r.histograms = nil, nil
 	return it
@@ -99,7 +99,7 @@ type rowIterator struct {
 	at         int
 	err        error
 
-	changed []float64 // reused buffer for a row after the per-value operations
+	buf []float64 // reused buffer for a row after the per-value operations
 }
 
 // milliseconds is a timestamp in milliseconds since the Unix epoch. The alias stops go vet from

@@ -31,7 +31,7 @@ type evaluator struct {
 // newEvaluator returns an evaluator for l that ignores samples before from.
 func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	e := &evaluator{ctx: ctx, leaf: l, in: make(promql.Matrix, 1)}
-	e.window.from, e.window.markers = from, l.call == nil
+	e.window.from, e.window.keepStale = from, l.call == nil
 	if l.call == nil {
 		return e
 	}
@@ -64,7 +64,7 @@ type batch struct {
 // failure itself.
 func recoverError(err *error) {
 	if p := recover(); p != nil {
-		*err = anew{"panic", fmt.Errorf("%v\n%s", p, debug.Stack())}
+		*err = fallbackError{"panic", fmt.Errorf("%v\n%s", p, debug.Stack())}
 	}
 }
 
@@ -136,13 +136,13 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 		if err != nil {
 			return 0, err
 		}
-		if err := e.visit(len(points)); err != nil {
+		if err := e.countSamples(len(points)); err != nil {
 			return 0, err
 		}
 
 		v, ok := e.kernel.value(&e.window, points, to-l.window, to)
-		if e.window.unsure {
-			e.window.unsure, e.in[0].Metric = false, lset
+		if e.window.useReference {
+			e.window.useReference, e.in[0].Metric = false, lset
 			v, ok = e.call(points, at, annos)
 		}
 
@@ -160,16 +160,16 @@ func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.
 const (
 	// samplesPerContextCheck is the number of samples to process between two checks for
 	// cancellation. That takes a few milliseconds, or ten times as long for functions that sort.
-	mostVisited = 1 << 20
+	samplesPerContextCheck = 1 << 20
 	// histogramCost is the number of float samples that one histogram counts as towards
 	// samplesPerContextCheck.
-	histogramVisits = 256
+	histogramCost = 256
 )
 
 // countSamples counts processed samples and periodically checks for cancellation. It returns the
 // cause of the context if the query was canceled.
-func (e *evaluator) visit(samples int) error {
-	if e.visited += samples; e.visited <= mostVisited {
+func (e *evaluator) countSamples(samples int) error {
+	if e.visited += samples; e.visited <= samplesPerContextCheck {
 		return nil
 	}
 	e.visited = 0
@@ -190,7 +190,7 @@ func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.
 		}
 		row[i] = noValue()
 		if len(points) > 0 {
-			if err := e.visit(len(points)); err != nil {
+			if err := e.countSamples(len(points)); err != nil {
 				return 0, err
 			}
 			if v, ok := e.call(points, at, annos); ok {
@@ -207,9 +207,9 @@ func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.
 // function returns no sample.
 func (e *evaluator) call(points []promql.FPoint, at int64, annos *annotations.Annotations) (v float64, ok bool) {
 	e.in[0].Floats, e.helper.Ts = points, at
-	out, said := e.leaf.function(e.leaf.constants, e.in, e.leaf.call.Args, &e.helper)
-	if len(said) > 0 {
-		annos.Merge(said)
+	out, stepAnnos := e.leaf.function(e.leaf.constants, e.in, e.leaf.call.Args, &e.helper)
+	if len(stepAnnos) > 0 {
+		annos.Merge(stepAnnos)
 	}
 	if e.helper.Out = out[:0]; len(out) == 0 {
 		return 0, false

@@ -8,7 +8,7 @@ import (
 
 // assignReaders lets leaf expressions share one read of their series. A leaf can use the read of
 // another leaf if their readings are equal and its matchers include all matchers of the other leaf.
-func share(all []*Leaf) {
+func assignReaders(all []*Leaf) {
 	slices.SortStableFunc(all, func(a, b *Leaf) int { return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers) })
 	var readers []*Leaf
 	for _, l := range all {

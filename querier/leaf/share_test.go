@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSeriesAreReadOnceForLeavesThatNeedTheSame(t *testing.T) {
+func TestCompatibleLeavesShareOneRead(t *testing.T) {
 	for text, reads := range map[string]int{
 		`sum(rate(x{code=~"5.."}[5m])) / sum(rate(x[5m])) * 100`:    1,
 		`sum(rate(x{code="500"}[5m])) / sum(rate(x{ns="1"}[5m]))`:   2,
@@ -20,7 +20,7 @@ func TestSeriesAreReadOnceForLeavesThatNeedTheSame(t *testing.T) {
 		`max_over_time(x[5m:1m]) / sum(x)`: 2,
 		`quantile_over_time(0.9, x[5m]) / quantile_over_time(0.5, x[5m])`: 2,
 	} {
-		query, err := question{text: text, start: begin, end: begin + hour, step: minute}.prepare(newStock(), nil)
+		query, err := testQuery{text: text, start: begin, end: begin + hour, step: minute}.prepare(newPrometheusEngine(), nil)
 		require.NoError(t, err)
 		plan := NewPlan(query.Statement().(*parser.EvalStmt), minute)
 		readers := map[*Leaf]bool{}

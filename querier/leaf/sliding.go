@@ -94,27 +94,27 @@ func (x total) value(w *window, points []promql.FPoint, _, _ int64) (float64, bo
 	if len(points) == 0 {
 		return 0, false
 	}
-	var sum, lost float64
+	var sum, compensation float64
 	if x.mean {
 		sum, points = points[0].F, points[1:]
 	}
 	for i := range points {
-		sum, lost = addExactly(points[i].F, sum, lost)
+		sum, compensation = kahanAdd(points[i].F, sum, compensation)
 	}
-	if w.unsure = !isFinite(sum + lost); x.mean {
+	if w.useReference = !isFinite(sum + compensation); x.mean {
 		n := float64(len(points) + 1)
-		return sum/n + lost/n, true
+		return sum/n + compensation/n, true
 	}
-	return sum + lost, true
+	return sum + compensation, true
 }
 
 // kahanAdd adds f to a compensated sum. It is a branch-free equivalent of kahansum.Inc: the
 // rounding error of an addition is exactly representable, so both methods compute the same value.
 // If an operand is infinite or close to overflow, the returned compensation is NaN.
-func addExactly(f, sum, lost float64) (newSum, newLost float64) {
+func kahanAdd(f, sum, compensation float64) (newSum, newCompensation float64) {
 	newSum = sum + f
 	rounded := newSum - sum
-	return newSum, lost + ((sum - (newSum - rounded)) + (f - rounded))
+	return newSum, compensation + ((sum - (newSum - rounded)) + (f - rounded))
 }
 
 func isFinite(f float64) bool { return f-f == 0 }
@@ -128,7 +128,7 @@ type quantile struct {
 
 // maxIncrementalUpdates is the number of insertions and deletions above which sorting the whole
 // window is faster. Each update moves half of the window on average.
-const mostInserted = 128
+const maxIncrementalUpdates = 128
 
 func (x *quantile) reset() { x.sorted, x.zeros = x.sorted[:0], false }
 
@@ -138,7 +138,7 @@ func (x *quantile) value(w *window, points []promql.FPoint, _, _ int64) (float64
 		x.zeros = x.zeros || p.F == 0 && math.Signbit(p.F)
 	}
 
-	if len(left)+len(entered) > min(len(points)/4, mostInserted) {
+	if len(left)+len(entered) > min(len(points)/4, maxIncrementalUpdates) {
 		x.sorted = x.sorted[:0]
 		for _, p := range points {
 			x.sorted = append(x.sorted, p.F)
@@ -163,6 +163,6 @@ func (x *quantile) value(w *window, points []promql.FPoint, _, _ int64) (float64
 	lower := math.Floor(rank)
 	weight := rank - lower
 	v := x.sorted[int(lower)]*(1-weight) + x.sorted[int(min(last, lower+1))]*weight
-	w.unsure = x.zeros && v == 0
+	w.useReference = x.zeros && v == 0
 	return v, true
 }

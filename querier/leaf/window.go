@@ -11,7 +11,7 @@ import (
 // maxWindowPoints limits the number of samples, 16 bytes each, in one window, because the query's
 // memory limit does not cover windows. A query with a larger window falls back to Prometheus'
 // engine, which accounts for the samples.
-const mostPoints = 1 << 20
+const maxWindowPoints = 1 << 20
 
 // window is a time range that slides forward over the float samples of a series. It decodes chunks
 // on demand, and holds only the samples of the current range plus one chunk.
@@ -20,15 +20,15 @@ type window struct {
 
 	from       int64             // samples before this time are ignored
 	runs       []samplemerge.Run // not decoded yet
-	markers    bool              // keep staleness markers as samples
+	keepStale  bool              // keep staleness markers as samples
 	points     []promql.FPoint
 	begin, end int     // points[begin:end] are the samples in the window
 	resets     []int32 // indexes of the points at which the counter decreased; only tracked if counter is set
 	passed     int     // number of resets that have left the window
 	counter    bool
 
-	wasBegin, wasEnd int  // begin and end of the previous window
-	unsure           bool // set by a kernel if Prometheus' own function must compute this window
+	prevBegin, prevEnd int  // begin and end of the previous window
+	useReference       bool // set by a kernel if Prometheus' own function must compute this window
 }
 
 // reset starts a new series that consists of runs.
@@ -51,7 +51,7 @@ func (w *window) move(after, to int64) ([]promql.FPoint, error) {
 	}
 
 	points, begin, end := w.points, w.begin, w.end
-	w.wasBegin, w.wasEnd = begin, end
+	w.prevBegin, w.prevEnd = begin, end
 	for end < len(points) && points[end].T <= to {
 		end++
 	}
@@ -63,10 +63,10 @@ func (w *window) move(after, to int64) ([]promql.FPoint, error) {
 }
 
 // entered returns the samples that are in the current window but were not in the previous window.
-func (w *window) entered() []promql.FPoint { return w.points[max(w.wasEnd, w.begin):w.end] }
+func (w *window) entered() []promql.FPoint { return w.points[max(w.prevEnd, w.begin):w.end] }
 
 // left returns the samples that were in the previous window but are not in the current window.
-func (w *window) left() []promql.FPoint { return w.points[w.wasBegin:min(w.begin, w.wasEnd)] }
+func (w *window) left() []promql.FPoint { return w.points[w.prevBegin:min(w.begin, w.prevEnd)] }
 
 // read discards the samples that have left the window, then decodes r and appends its samples to
 // w.points.
@@ -81,16 +81,16 @@ func (w *window) read(r *samplemerge.Run) (err error) {
 	}
 
 	old := len(w.points)
-	if old > mostPoints {
-		return anew{reason: "long window"}
+	if old > maxWindowPoints {
+		return fallbackError{reason: "long window"}
 	}
 	if w.points, err = w.decoder.appendRun(w.points, r); err != nil {
 		return err
 	}
 
-	if added := w.points[old:]; r.MinTime < w.from || !w.markers && hasNaN(added) {
+	if added := w.points[old:]; r.MinTime < w.from || !w.keepStale && hasNaN(added) {
 		w.points = w.points[:old+len(slices.DeleteFunc(added, func(p promql.FPoint) bool {
-			return p.T < w.from || !w.markers && isNoValue(p.F)
+			return p.T < w.from || !w.keepStale && isNoValue(p.F)
 		}))]
 	}
 

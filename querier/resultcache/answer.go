@@ -74,13 +74,13 @@ func (u *Use) Add(v Use) {
 // maxMergeGap is the largest gap, in milliseconds, across which two outdated step ranges are merged
 // into one evaluation. Looking up the series again costs as much as reading a few hours of their
 // samples.
-const near = int64(time.Hour / time.Millisecond)
+const maxMergeGap = int64(time.Hour / time.Millisecond)
 
 // Outdated returns the sub-ranges of s that must be evaluated again, because a does not cover them
 // or because their samples differ in now. The sub-ranges are sorted and aligned with the steps of
 // a. There are gaps between them, except where a long sub-range was split (see SplitsLongRanges).
 // valid lists the cached timed annotations that still apply to the remaining steps.
-func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, hold []Dated) {
+func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, valid []Dated) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {
 			runs = append(runs, run)
@@ -97,48 +97,50 @@ func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, hold []Dated) {
 	}
 
 	// An invalid timed annotation makes its steps outdated, which can invalidate more annotations.
-	for before := a.Dated; ; before = hold {
-		runs, hold = s.joined(runs), nil
+	for before := a.Dated; ; before = valid {
+		runs, valid = s.mergeNearby(runs), nil
 		for _, d := range before {
-			if d.holds(s, runs) {
-				hold = append(hold, d)
+			if d.stillValid(s, runs) {
+				valid = append(valid, d)
 			} else {
 				add(d.Mint, d.Maxt)
 			}
 		}
-		if len(hold) == len(before) {
+		if len(valid) == len(before) {
 			break
 		}
 	}
 
 	var parts []Steps
 	for _, run := range runs {
-		for n := int64(3); n > 1 && a.InParts(s) && run.End-run.Start > n*s.part(); n-- {
+		for n := int64(3); n > 1 && a.InParts(s) && run.End-run.Start > n*s.minSplitLength(); n-- {
 			first := run.within(run.Start, run.Start+(run.End-run.Start)/n)
 			parts = append(parts, first)
 			run.Start = first.End + run.Step
 		}
 		parts = append(parts, run)
 	}
-	return parts, hold
+	return parts, valid
 }
 
 // SplitsLongRanges reports whether Outdated splits a long sub-range of s into up to three parts.
 // Each timed annotation then covers fewer steps, so the annotation of the middle part stays valid
 // when the query range moves forward. At first, such a sub-range may cover the whole query range.
-func (a *Answer) InParts(s Steps) bool { return len(a.Dated) > 0 && s.End-s.Start > 6*s.part() }
+func (a *Answer) InParts(s Steps) bool {
+	return len(a.Dated) > 0 && s.End-s.Start > 6*s.minSplitLength()
+}
 
 // minSplitLength returns the minimum length, in milliseconds, of the parts into which a sub-range
 // is split. Shorter parts cost more than they save.
-func (s Steps) part() int64 { return max(near, counted*s.Step) }
+func (s Steps) minSplitLength() int64 { return max(maxMergeGap, countedSteps*s.Step) }
 
 // mergeNearby sorts runs and merges the ones that overlap or are separated by a small gap. It
 // reuses the memory of runs.
-func (s Steps) joined(runs []Steps) []Steps {
+func (s Steps) mergeNearby(runs []Steps) []Steps {
 	slices.SortFunc(runs, func(a, b Steps) int { return cmp.Compare(a.Start, b.Start) })
 	n := 0
 	for _, run := range runs {
-		if n > 0 && run.Start-runs[n-1].End <= max(near, s.Step) {
+		if n > 0 && run.Start-runs[n-1].End <= max(maxMergeGap, s.Step) {
 			runs[n-1].End = max(runs[n-1].End, run.End)
 			continue
 		}
@@ -210,8 +212,8 @@ func pointsOf[P any](s Steps, points []P, at func(P) int64) []P {
 
 // bytes returns the approximate memory size of the result.
 func (a *Answer) bytes() int64 {
-	const answer, note, series, point, histogram, bucket = 500, 200, 150, 16, 250, 8
-	n := answer + 16*(len(a.Content)+len(a.Changed)) + note*len(a.Dated)
+	const result, annotation, series, point, histogram, bucket = 500, 200, 150, 16, 250, 8
+	n := result + 16*(len(a.Content)+len(a.Changed)) + annotation*len(a.Dated)
 	for _, s := range a.Matrix {
 		n += series + int(s.Metric.ByteSize()) + point*(len(s.Floats)+len(s.Histograms))
 		for _, p := range s.Histograms {

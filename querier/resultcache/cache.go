@@ -23,31 +23,31 @@ type Key struct {
 // it evicts the least recently used result of the tenant that uses the most memory, so that one
 // tenant cannot displace all other tenants. It is safe for concurrent use.
 type Cache struct {
-	most    int64
-	evicted prometheus.Counter
+	maxBytes int64
+	evicted  prometheus.Counter
 
 	mu      sync.Mutex
 	bytes   int64
-	tenants map[string]*answers
+	tenants map[string]*tenantCache
 }
 
 // tenantCache holds the cached results of one tenant, with the most recently used result first.
-type answers struct {
-	bytes  int64
-	places map[Key]*list.Element
-	order  list.List
+type tenantCache struct {
+	bytes    int64
+	elements map[Key]*list.Element
+	order    list.List
 }
 
 type entry struct {
 	key    Key
-	answer *Answer
+	result *Answer
 	bytes  int64
 }
 
 // New returns an empty cache that holds at most maxBytes. It increments evicted for each result
 // that it evicts.
-func New(most int64, evicted prometheus.Counter) *Cache {
-	return &Cache{most: most, evicted: evicted, tenants: map[string]*answers{}}
+func New(maxBytes int64, evicted prometheus.Counter) *Cache {
+	return &Cache{maxBytes: maxBytes, evicted: evicted, tenants: map[string]*tenantCache{}}
 }
 
 // Get returns the cached result for key and marks it as recently used. It returns nil if there is
@@ -56,18 +56,18 @@ func (c *Cache) Get(key Key) *Answer {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := c.tenants[key.Tenant]
-	if t == nil || t.places[key] == nil {
+	if t == nil || t.elements[key] == nil {
 		return nil
 	}
-	t.order.MoveToFront(t.places[key])
-	return t.places[key].Value.(*entry).answer //nolint:forcetypeassert // The list holds only entries.
+	t.order.MoveToFront(t.elements[key])
+	return t.elements[key].Value.(*entry).result //nolint:forcetypeassert // The list holds only entries.
 }
 
 // Put stores a result and removes any earlier result for key. One result may use at most 10% of the
 // cache. A larger result is stored without its Texts, or is not stored if it is still too large.
 func (c *Cache) Put(key Key, a *Answer) {
 	e := &entry{key, a, a.bytes() + 2*int64(len(key.Query))}
-	if e.bytes > c.most/10 && a.Texts != nil {
+	if e.bytes > c.maxBytes/10 && a.Texts != nil {
 		without := *a
 		without.Texts = nil
 		c.Put(key, &without)
@@ -77,21 +77,21 @@ func (c *Cache) Put(key Key, a *Answer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := c.tenants[key.Tenant]
-	if t != nil && t.places[key] != nil {
-		c.drop(t, t.places[key])
+	if t != nil && t.elements[key] != nil {
+		c.drop(t, t.elements[key])
 	}
-	if e.bytes > c.most/10 {
+	if e.bytes > c.maxBytes/10 {
 		return
 	}
 
 	if t = c.tenants[key.Tenant]; t == nil {
-		t = &answers{places: map[Key]*list.Element{}}
+		t = &tenantCache{elements: map[Key]*list.Element{}}
 		c.tenants[key.Tenant] = t
 	}
-	t.places[key] = t.order.PushFront(e)
+	t.elements[key] = t.order.PushFront(e)
 	t.bytes, c.bytes = t.bytes+e.bytes, c.bytes+e.bytes
 
-	for c.bytes > c.most {
+	for c.bytes > c.maxBytes {
 		largest := t
 		for _, other := range c.tenants {
 			if other.bytes > largest.bytes {
@@ -104,11 +104,11 @@ func (c *Cache) Put(key Key, a *Answer) {
 }
 
 // drop removes one result of a tenant. The caller must hold c.mu.
-func (c *Cache) drop(t *answers, at *list.Element) {
+func (c *Cache) drop(t *tenantCache, at *list.Element) {
 	e := t.order.Remove(at).(*entry) //nolint:forcetypeassert // The list holds only entries.
-	delete(t.places, e.key)
+	delete(t.elements, e.key)
 	t.bytes, c.bytes = t.bytes-e.bytes, c.bytes-e.bytes
-	if len(t.places) == 0 {
+	if len(t.elements) == 0 {
 		delete(c.tenants, e.key.Tenant)
 	}
 }

@@ -57,26 +57,26 @@ func NewContent(parts []Part) Content {
 
 // fingerprintAt returns the fingerprint at time t, and the last timestamp up to which it is known
 // to stay the same.
-func (c Content) until(t int64) (number uint64, maxt int64) {
+func (c Content) fingerprintAt(t int64) (fingerprint uint64, maxt int64) {
 	next, found := slices.BinarySearchFunc(c, t, func(c change, t int64) int { return cmp.Compare(c.at, t) })
 	if found {
 		next++
 	}
 	if next > 0 {
-		number = c[next-1].to
+		fingerprint = c[next-1].to
 	}
 	if next == len(c) {
-		return number, 1<<63 - 1
+		return fingerprint, 1<<63 - 1
 	}
-	return number, c[next].at - 1
+	return fingerprint, c[next].at - 1
 }
 
 // Changed returns the sorted time ranges inside within in which c and other have different
 // fingerprints.
 func (c Content) Changed(other Content, within Times) (changed []Times) {
 	for t := within.Mint; t <= within.Maxt; {
-		a, maxt := c.until(t)
-		b, last := other.until(t)
+		a, maxt := c.fingerprintAt(t)
+		b, last := other.fingerprintAt(t)
 		last = min(last, maxt, within.Maxt)
 		if n := len(changed); a == b {
 		} else if n > 0 && changed[n-1].Maxt == t-1 {

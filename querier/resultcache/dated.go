@@ -14,7 +14,7 @@ import (
 type Dated struct {
 	Times
 
-	note error // never modified
+	annotation error // never modified
 }
 
 // countedSteps is the number of trailing steps of a query that affect the count in a
@@ -24,57 +24,57 @@ type Dated struct {
 //
 // If the engine is fixed to count correctly, countedSteps and NeedsFirstStep become unnecessary,
 // and AddTo only has to merge.
-const counted = 64
+const countedSteps = 64
 
 // ExtractTimedAnnotations removes the annotations that record step times from annos and returns
 // them. ok is false if the times of such an annotation cannot be read.
-func TakeDated(notes annotations.Annotations) (dated []Dated, ok bool) {
-	for text, note := range notes {
-		if !errors.Is(note, annotations.HistogramQuantileForcedMonotonicityInfo) {
+func TakeDated(annos annotations.Annotations) (timed []Dated, ok bool) {
+	for text, anno := range annos {
+		if !errors.Is(anno, annotations.HistogramQuantileForcedMonotonicityInfo) {
 			continue
 		}
-		mint, first := number(note, "minTs")
-		maxt, last := number(note, "maxTs")
+		mint, first := intField(anno, "minTs")
+		maxt, last := intField(anno, "maxTs")
 		if !first || !last {
 			return nil, false
 		}
-		dated = append(dated, Dated{Times{mint, maxt}, copied(note)})
-		delete(notes, text)
+		timed = append(timed, Dated{Times{mint, maxt}, cloneAnnotation(anno)})
+		delete(annos, text)
 	}
-	return dated, true
+	return timed, true
 }
 
 // AddTo merges d into annos, the annotations of the whole query over s. d must come from the
 // evaluation of a sub-range that ended at upTo. AddTo repeats the merge once per later step, so
 // that the count in the annotation matches an uncached evaluation.
-func (d Dated) AddTo(notes *annotations.Annotations, upTo int64, s Steps) {
+func (d Dated) AddTo(annos *annotations.Annotations, upTo int64, s Steps) {
 	var alone annotations.Annotations
-	note := copied(d.note) // merging modifies the annotation
-	for range 1 + min((s.End-upTo)/s.Step, counted) {
-		alone.Add(note)
+	anno := cloneAnnotation(d.annotation) // merging modifies the annotation
+	for range 1 + min((s.End-upTo)/s.Step, countedSteps) {
+		alone.Add(anno)
 	}
-	notes.Merge(alone)
+	annos.Merge(alone)
 }
 
 // NeedsFirstStep reports whether the first step of d must be evaluated and merged once more to get
 // the count of an uncached evaluation. Prometheus' engine counts the first affected step half as
 // much as later steps. That is wrong for d if an annotation in existing starts earlier.
-func (d Dated) LacksFirst(s Steps, others []Dated) bool {
-	return d.Mint+counted*s.Step > s.End && slices.ContainsFunc(others, func(o Dated) bool { return o.Mint < d.Mint })
+func (d Dated) LacksFirst(s Steps, existing []Dated) bool {
+	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing, func(o Dated) bool { return o.Mint < d.Mint })
 }
 
 // stillValid reports whether the cached annotation can be reused for a query over s in which runs
 // are evaluated again. All steps of d must lie within s, outside every run, and before the last
 // countedSteps steps.
-func (d Dated) holds(s Steps, runs []Steps) bool {
-	return s.Start <= d.Mint && d.Maxt+counted*s.Step <= s.End &&
+func (d Dated) stillValid(s Steps, runs []Steps) bool {
+	return s.Start <= d.Mint && d.Maxt+countedSteps*s.Step <= s.End &&
 		!slices.ContainsFunc(runs, func(run Steps) bool { return run.Start <= d.Maxt && d.Mint <= run.End })
 }
 
 // intField reads the named integer field of an annotation by reflection, because Prometheus does
 // not export the field. ok is false unless anno points to a struct with such a field.
-func number(note error, name string) (n int64, ok bool) {
-	fields := reflect.ValueOf(note)
+func intField(anno error, name string) (n int64, ok bool) {
+	fields := reflect.ValueOf(anno)
 	if fields.Kind() != reflect.Pointer || fields.Elem().Kind() != reflect.Struct {
 		return 0, false
 	}
@@ -91,8 +91,8 @@ func number(note error, name string) (n int64, ok bool) {
 }
 
 // cloneAnnotation returns a shallow copy of anno, which must be a pointer.
-func copied(note error) error {
-	out := reflect.New(reflect.TypeOf(note).Elem())
-	out.Elem().Set(reflect.ValueOf(note).Elem())
+func cloneAnnotation(anno error) error {
+	out := reflect.New(reflect.TypeOf(anno).Elem())
+	out.Elem().Set(reflect.ValueOf(anno).Elem())
 	return out.Interface().(error) //nolint:forcetypeassert // The copy has the same type as anno.
 }

@@ -55,7 +55,7 @@ func EncodePoints(matrix promql.Matrix, old *Answer) [][]byte {
 		var text []byte
 		points := s.Floats
 		if len(known) > 0 && labels.Equal(series[0].Metric, s.Metric) {
-			text, points = sameText(points, series[0].Floats, known[0])
+			text, points = reuseText(points, series[0].Floats, known[0])
 		}
 		if texts[i] = appendPoints(make([]byte, 0, pointBytes*len(points)), points); len(text) > 0 {
 			texts[i] = slices.Concat(text, texts[i])
@@ -66,7 +66,7 @@ func EncodePoints(matrix promql.Matrix, old *Answer) [][]byte {
 
 // reuseText finds the longest prefix of points that also occurs in old, whose JSON encoding is
 // text. It returns the encoding of that prefix, and the remaining points.
-func sameText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql.FPoint) {
+func reuseText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql.FPoint) {
 	skipped, _ := slices.BinarySearchFunc(old, points[0], func(a, b promql.FPoint) int { return cmp.Compare(a.T, b.T) })
 	old = old[skipped:]
 	equal := func(a, b promql.FPoint) bool { return a.T == b.T && math.Float64bits(a.F) == math.Float64bits(b.F) }
@@ -105,8 +105,8 @@ func appendTime(out []byte, t int64) []byte {
 }
 
 func appendFloat(out []byte, f float64) []byte {
-	const most = 1 << 53
-	if n := int64(f); float64(n) == f && -most < n && n < most && (n != 0 || !math.Signbit(f)) {
+	const maxExactInt = 1 << 53
+	if n := int64(f); float64(n) == f && -maxExactInt < n && n < maxExactInt && (n != 0 || !math.Signbit(f)) {
 		return strconv.AppendInt(out, n, 10)
 	}
 	format := byte('f')

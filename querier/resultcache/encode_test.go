@@ -15,7 +15,7 @@ import (
 
 // Reusing the JSON of an earlier result must give the same output as encoding from scratch, even if
 // series and points were added, removed or changed.
-func TestTextsAreCopied(t *testing.T) {
+func TestEncodePointsWithReuseMatchesFreshEncoding(t *testing.T) {
 	for seed := range testseed.Each(t, 300) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		grid := make(promql.Matrix, 6)
@@ -29,7 +29,7 @@ func TestTextsAreCopied(t *testing.T) {
 		}
 		// subset returns a range of points of all series but one, and changes some values at
 		// random.
-		some := func(from, to int) (m promql.Matrix) {
+		subset := func(from, to int) (m promql.Matrix) {
 			without := rnd.IntN(len(grid))
 			for i, s := range grid {
 				if i == without {
@@ -43,9 +43,9 @@ func TestTextsAreCopied(t *testing.T) {
 			}
 			return m
 		}
-		old := &Answer{Matrix: some(rnd.IntN(50), 60+rnd.IntN(50))}
+		old := &Answer{Matrix: subset(rnd.IntN(50), 60+rnd.IntN(50))}
 		old.Texts = EncodePoints(old.Matrix, &Answer{})
-		matrix := some(rnd.IntN(120), 140+rnd.IntN(20))
+		matrix := subset(rnd.IntN(120), 140+rnd.IntN(20))
 		require.Equal(t, EncodePoints(matrix, &Answer{}), EncodePoints(matrix, old), "TEST_SEED=%d", seed)
 	}
 }

@@ -23,8 +23,8 @@ import (
 // timestamp.
 func TestChanged(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
-	parts := func(of []Part) []Part {
-		out := slices.Clone(of)
+	parts := func(base []Part) []Part {
+		out := slices.Clone(base)
 		for range rnd.IntN(4) {
 			from := rnd.Int64N(50)
 			out = append(out, Part{Times{from, from + rnd.Int64N(20) - 1}, uint64(1 + rnd.IntN(3))})
@@ -67,7 +67,7 @@ func TestChanged(t *testing.T) {
 // The test simulates a query whose value at each step depends on all samples in the step's window.
 // It compares a full evaluation with an evaluation that reuses the cached result. Timed annotations
 // apply to no steps, a few steps or many steps.
-func TestSteps(t *testing.T) {
+func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
 	var samples [1000]uint64
 	content := func() Content {
@@ -110,7 +110,7 @@ func TestSteps(t *testing.T) {
 		}
 		return infos
 	}
-	computed, asked, held := int64(0), int64(0), 0
+	computed, requested, reused := int64(0), int64(0), 0
 	for range 50 {
 		noted = []int{0, 1, 5, 100}[rnd.IntN(4)]
 		s := Steps{Start: rnd.Int64N(1_000_000), Step: 1 + rnd.Int64N(1+rnd.Int64N(900_000))}
@@ -132,7 +132,7 @@ func TestSteps(t *testing.T) {
 			var pieces []Piece
 			var notes annotations.Annotations
 			runs, dated := a.Outdated(s, content())
-			held += len(dated)
+			reused += len(dated)
 			for _, d := range dated {
 				d.AddTo(&notes, s.End, s)
 			}
@@ -148,15 +148,15 @@ func TestSteps(t *testing.T) {
 				}
 				computed += run.Count()
 			}
-			asked += s.Count()
+			requested += s.Count()
 			a = &Answer{Steps: s, Back: back, Ahead: ahead, Matrix: a.Join(s, pieces), Dated: dated, Content: content()}
 			want, wantNotes := evaluate(s)
 			require.Equal(t, want, a.Matrix)
 			require.Equal(t, text(wantNotes), text(notes))
 		}
 	}
-	require.Less(t, computed, asked*9/10, "the test is only meaningful if many steps come from the cache")
-	require.NotZero(t, held)
+	require.Less(t, computed, requested*9/10, "the test is only meaningful if many steps come from the cache")
+	require.NotZero(t, reused)
 }
 
 // These types imitate the timed annotation as another Prometheus version might define it.
@@ -176,7 +176,7 @@ func (*embedded) Error() string  { return "embedded" }
 func (*embedded) Unwrap() error  { return annotations.HistogramQuantileForcedMonotonicityInfo }
 func (*asPointer) Unwrap() error { return annotations.HistogramQuantileForcedMonotonicityInfo }
 
-func TestDatedNotesOfAnotherType(t *testing.T) {
+func TestExtractTimedAnnotationsRejectsUnknownTypes(t *testing.T) {
 	text := asText("")
 	for _, note := range []error{
 		asValue{1, 2},
@@ -189,25 +189,25 @@ func TestDatedNotesOfAnotherType(t *testing.T) {
 }
 
 // A tenant with many results evicts its own results, not the results of other tenants.
-func TestTenantsShareTheCache(t *testing.T) {
+func TestEvictionIsFairAcrossTenants(t *testing.T) {
 	evicted := prometheus.NewCounter(prometheus.CounterOpts{})
-	answer := &Answer{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 100)}}}
-	c := New(20*answer.bytes(), evicted)
+	result := &Answer{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 100)}}}
+	c := New(20*result.bytes(), evicted)
 	key := func(tenant string, n int) Key { return Key{Tenant: tenant, Step: int64(n)} }
 	for i := range 5 {
-		c.Put(key("small", i), answer)
+		c.Put(key("small", i), result)
 	}
 	for i := range 1000 {
-		c.Put(key("large", i), answer)
-		require.Same(t, answer, c.Get(key("large", 0)), "a recently used result must not be evicted")
+		c.Put(key("large", i), result)
+		require.Same(t, result, c.Get(key("large", 0)), "a recently used result must not be evicted")
 	}
 	for i := range 5 {
-		require.Same(t, answer, c.Get(key("small", i)))
+		require.Same(t, result, c.Get(key("small", i)))
 	}
-	require.Same(t, answer, c.Get(key("large", 999)))
+	require.Same(t, result, c.Get(key("large", 999)))
 	require.Nil(t, c.Get(key("large", 500)))
 	require.Equal(t, 1000-15.0, testutil.ToFloat64(evicted))
-	require.Equal(t, 20*answer.bytes(), c.bytes)
+	require.Equal(t, 20*result.bytes(), c.bytes)
 
 	c.Put(key("small", 0), &Answer{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 1000)}}})
 	require.Nil(t, c.Get(key("small", 0)), "an oversized result must not be stored, and must remove the old result")
