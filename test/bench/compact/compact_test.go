@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestMain lets the test binary be the process of one side, as the command is.
+// TestMain runs the test binary as a worker process if sideVariable is set, as main does.
 func TestMain(m *testing.M) {
 	side := os.Getenv(sideVariable)
 	if side == "" {
@@ -21,7 +21,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// TestBars: those that do not depend on the machine, over a day of 2,000 series.
+// TestPerformanceTargets checks the machine-independent targets on one day of 2,000 series.
 func TestBars(t *testing.T) {
 	err := run(t.Context(), []string{"-series", "2000", "-rounds", "1", "-assert-cpu=false", "-dir", t.TempDir()})
 	require.NoError(t, err)

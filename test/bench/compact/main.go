@@ -1,6 +1,7 @@
-// Command compact measures what it costs to merge the blocks of a day: CPU, memory and local disk, beside Prometheus' own
-// compactor over the same blocks. Each side runs in a process of its own; what both have written is compared sample by
-// sample before a figure is printed. Read docs/benchmarks.md next for what the figures mean.
+// Command compact measures the CPU time, memory and local disk space needed to compact one day of
+// blocks. It runs Duramen's compactor and the Prometheus compactor on the same blocks, each in a
+// separate process. It compares the two output blocks sample by sample before it prints any result,
+// and fails if a result misses its performance target.
 package main
 
 import (
@@ -22,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// errMissed is returned when a figure is worse than its bar.
+// errTargetMissed is returned if a result is worse than its performance target.
 var errMissed = errors.New("worse than its bar")
 
 func main() {
@@ -40,12 +41,12 @@ func main() {
 	}
 }
 
-// The bars.
+// The performance targets for Duramen's compactor.
 const (
 	minCopied = 0.95
 	maxMemory = 614 << 20 // 0.6 GiB
-	maxDisk   = 2.2       // times the index
-	maxCPU    = 0.5       // of Prometheus'
+	maxDisk   = 2.2       // multiple of the output index size
+	maxCPU    = 0.5       // fraction of the CPU time that Prometheus uses
 )
 
 func run(ctx context.Context, args []string) error {
@@ -62,6 +63,7 @@ func run(ctx context.Context, args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+
 	if *dir == "" {
 		temp, err := os.MkdirTemp("", "duramen-bench-")
 		if err != nil {
@@ -70,6 +72,7 @@ func run(ctx context.Context, args []string) error {
 		defer os.RemoveAll(temp)
 		*dir = temp
 	}
+
 	fmt.Printf("%d ranges × %d replicas × %d series every minute, %d CPUs, %s\n",
 		d.slots, d.replicas, d.series, runtime.NumCPU(), runtime.Version())
 	size, err := d.write(*dir)
@@ -77,6 +80,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	fmt.Printf("%d blocks, %d MiB\n\n", d.slots*d.replicas, size>>20)
+
 	runs, folders := map[string][]figures{}, map[string]string{}
 	for range *rounds {
 		for _, side := range []string{ours, theirs} {
@@ -92,6 +96,7 @@ func run(ctx context.Context, args []string) error {
 			runs[side], folders[side] = append(runs[side], got), filepath.Join(outputFolder(*dir, side), got.Block)
 		}
 	}
+
 	samples, sum, err := digest(folders[ours])
 	if err != nil {
 		return err
@@ -103,7 +108,8 @@ func run(ctx context.Context, args []string) error {
 	return report(median(runs[ours]), median(runs[theirs]), *cpu)
 }
 
-// median returns the run whose CPU is in the middle, with the highest memory and disk of all.
+// median returns the run with the median CPU time. Its memory and disk usage are replaced with the
+// maximum over all runs.
 func median(runs []figures) figures {
 	sorted := slices.SortedFunc(slices.Values(runs), func(a, b figures) int { return int(a.cpu - b.cpu) })
 	m := sorted[len(sorted)/2]
@@ -113,10 +119,13 @@ func median(runs []figures) figures {
 	return m
 }
 
+// report prints the results of both compactors as a Markdown table. It returns an error that wraps
+// errTargetMissed for each missed target.
 func report(o, p figures, assertCPU bool) error {
 	copied := float64(o.Copied) / float64(max(1, o.Copied+o.Encoded))
 	disk := float64(o.disk) / float64(max(1, o.Index))
 	cpu := o.cpu.Seconds() / p.cpu.Seconds()
+
 	fmt.Printf("| | Duramen | Prometheus |\n|---|---|---|\n")
 	fmt.Printf("| CPU | %.2f s | %.2f s |\n", o.cpu.Seconds(), p.cpu.Seconds())
 	fmt.Printf("| wall | %.2f s | %.2f s |\n", o.wall.Seconds(), p.wall.Seconds())
@@ -124,6 +133,7 @@ func report(o, p figures, assertCPU bool) error {
 	fmt.Printf("| peak disk, besides the inputs | %.1f MiB | %.1f MiB |\n", float64(o.disk)/(1<<20), float64(p.disk)/(1<<20))
 	fmt.Printf("| index | %.1f MiB | %.1f MiB |\n\n", float64(o.Index)/(1<<20), float64(p.Index)/(1<<20))
 	fmt.Printf("chunks copied: %.2f %%; disk: %.2f × index; CPU: %.2f × Prometheus'\n", 100*copied, disk, cpu)
+
 	var missed error
 	for what, ok := range map[string]bool{
 		"chunks copied": copied >= minCopied, "disk": disk <= maxDisk, "memory": o.Memory <= maxMemory, "CPU": cpu <= maxCPU || !assertCPU,
@@ -144,15 +154,16 @@ const (
 	metrics         = 200
 )
 
-// data is the blocks of one tenant: each range as often as there are replicas, which are equal but for a few samples that
-// one of them misses.
+// dataset describes the generated blocks of one tenant. Each block range has one block per replica.
+// The replicas are identical, except that one replica lacks a sample in a small fraction of the
+// chunks.
 type data struct {
 	slots, replicas, series int
 	seed                    uint64
 	perturbed               float64
 }
 
-// write writes all blocks as a bucket on the filesystem has them, and returns their size.
+// write writes all blocks to a filesystem bucket under dir and returns their total size in bytes.
 func (d *data) write(dir string) (bytes int64, err error) {
 	r := rand.New(rand.NewPCG(d.seed, 1))
 	values := make([]float64, d.series)
@@ -161,6 +172,7 @@ func (d *data) write(dir string) (bytes int64, err error) {
 		lsets[i] = d.labels(i)
 	}
 	slices.SortFunc(lsets, labels.Compare)
+
 	for slot := range d.slots {
 		blocks := make([][]blockgen.Series, d.replicas)
 		for i, lset := range lsets {
@@ -185,6 +197,7 @@ func (d *data) write(dir string) (bytes int64, err error) {
 				blocks[replica] = append(blocks[replica], blockgen.Series{Labels: lset, Chunks: []blockgen.Chunk{c}})
 			}
 		}
+
 		for replica, series := range blocks {
 			mint := int64(start + slot*blockRangeMS)
 			o := blockgen.Options{ULID: blockgen.ULID(mint+blockRangeMS, uint64(replica)), MinTime: mint, MaxTime: mint + blockRangeMS, SeriesIndex: true}
@@ -200,7 +213,7 @@ func (d *data) write(dir string) (bytes int64, err error) {
 	return bytesIn(dir), nil
 }
 
-// labels returns a series as an exporter in a cluster has it.
+// labels returns the labels of series i, which resemble the labels of an application in Kubernetes.
 func (d *data) labels(i int) labels.Labels {
 	pod := i / metrics
 	b := labels.NewScratchBuilder(8)
@@ -217,7 +230,8 @@ func (d *data) labels(i int) labels.Labels {
 	return b.Labels()
 }
 
-// samples returns the values of a range: counters, gauges, and series that hardly change.
+// samples returns the values of series i for one block range, continuing from the previous value v.
+// Depending on i, the series is a counter, a gauge, or nearly constant.
 func (d *data) samples(r *rand.Rand, i int, v float64) (all []float64, last float64) {
 	for range samplesPerBlock {
 		switch i % 4 {
@@ -235,14 +249,15 @@ func (d *data) samples(r *rand.Rand, i int, v float64) (all []float64, last floa
 	return all, v
 }
 
-// encode makes the chunk of a range without the given sample.
+// encode encodes values as the chunk of series i in the given block range. It omits the sample at
+// index skip. If skip is negative, it omits no sample.
 func (d *data) encode(slot, i int, values []float64, without int) (c blockgen.Chunk, err error) {
 	x := chunkenc.NewXORChunk()
 	app, err := x.Appender()
 	if err != nil {
 		return c, err
 	}
-	offset := int64(i%600) * 100 // scraped at a time of its own
+	offset := int64(i%600) * 100 // Each series has its own scrape offset.
 	for k, v := range values {
 		t := int64(start+slot*blockRangeMS+k*stepMS) + offset
 		if k == without {

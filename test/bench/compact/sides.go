@@ -33,7 +33,8 @@ const (
 	ours   = "duramen"
 	theirs = "prometheus"
 
-	// sideVariable makes the process do the work of one side; dirVariable says where.
+	// sideVariable names the environment variable that makes the process a worker for one
+	// compactor. dirVariable names the variable that holds the benchmark's data directory.
 	sideVariable = "DURAMEN_BENCH_COMPACT"
 	dirVariable  = "DURAMEN_BENCH_COMPACT_DIR"
 
@@ -42,20 +43,21 @@ const (
 	theirFolder   = "prometheus"
 )
 
-// figures are what one run has cost.
+// runStats holds the output and the resource usage of one compaction run. The worker process
+// reports the exported fields as JSON, and the parent process measures the rest.
 type figures struct {
 	Block           string
 	Copied, Encoded uint64
 	Index           int64
-	// Memory is the most that was resident, in bytes. The process says so itself: what the system says of a child counts what
-	// its parent held when it began.
+	// Memory is the peak resident set size in bytes. The worker reports it, because the kernel's
+	// rusage for a child includes the memory that the parent had at the time of the fork.
 	Memory int64
 
 	cpu, wall time.Duration
 	disk      int64
 }
 
-// outputFolder is where a side writes its blocks.
+// outputDir returns the directory to which the given compactor writes its blocks.
 func outputFolder(dir, side string) string {
 	if side == ours {
 		return filepath.Join(dir, bucketFolder, tenantID)
@@ -63,7 +65,7 @@ func outputFolder(dir, side string) string {
 	return filepath.Join(dir, theirFolder)
 }
 
-// measure runs one side in a process of its own.
+// measure runs one compactor in a child process and returns its resource usage.
 func measure(ctx context.Context, side, dir string) (f figures, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -76,6 +78,7 @@ func measure(ctx context.Context, side, dir string) (f figures, err error) {
 	if err != nil {
 		return f, err
 	}
+
 	began := time.Now()
 	if err := cmd.Start(); err != nil {
 		return f, err
@@ -91,6 +94,7 @@ func measure(ctx context.Context, side, dir string) (f figures, err error) {
 	if err != nil {
 		return f, err
 	}
+
 	usage, ok := cmd.ProcessState.SysUsage().(*syscall.Rusage)
 	if !ok {
 		return f, errors.New("the system does not say what a process has used")
@@ -99,7 +103,7 @@ func measure(ctx context.Context, side, dir string) (f figures, err error) {
 	return f, nil
 }
 
-// watch returns the most that lay in a folder.
+// watchDiskUsage polls the size of dir until stopped is closed, and returns the peak size in bytes.
 func watch(folder string, stopped <-chan struct{}) (peak int64) {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
@@ -126,7 +130,8 @@ func bytesIn(folder string) (bytes int64) {
 	return bytes
 }
 
-// work is what the process of one side does.
+// runWorker is the main function of a child process. It runs one compactor and writes its runStats
+// to standard output as JSON.
 func work(ctx context.Context, side string) error {
 	dir := os.Getenv(dirVariable)
 	var f figures
@@ -139,6 +144,7 @@ func work(ctx context.Context, side string) error {
 	if err != nil {
 		return err
 	}
+
 	used, err := procstat.Of(os.Getpid())
 	if err != nil {
 		return err
@@ -147,7 +153,8 @@ func work(ctx context.Context, side string) error {
 	return json.NewEncoder(os.Stdout).Encode(f)
 }
 
-// inputs are the blocks of level 1.
+// inputs returns the metadata and the directories of the level 1 blocks, which are the inputs of
+// the compaction.
 func inputs(dir string) (metas []*block.Meta, folders []string, err error) {
 	all, err := filepath.Glob(filepath.Join(dir, bucketFolder, tenantID, "*", block.MetaName))
 	if err != nil {
@@ -175,6 +182,7 @@ func workOurs(ctx context.Context, dir string) (f figures, err error) {
 	if err != nil {
 		return f, err
 	}
+
 	job := merge.Job{ULID: blockgen.ULID(start, uint64(time.Now().UnixNano())), Writer: "compactor/bench", Level: 3}
 	for _, m := range metas {
 		job.Inputs = append(job.Inputs, m.ManifestBlock(0))
@@ -195,6 +203,7 @@ func workTheirs(ctx context.Context, dir string) (f figures, err error) {
 	if err := os.MkdirAll(out, 0o750); err != nil {
 		return f, err
 	}
+
 	log := slog.New(slog.DiscardHandler)
 	c, err := tsdb.NewLeveledCompactor(ctx, nil, log, []int64{blockRangeMS, 12 * blockRangeMS}, nil, nil)
 	if err != nil {
@@ -211,8 +220,8 @@ func workTheirs(ctx context.Context, dir string) (f figures, err error) {
 	return figures{Block: ids[0].String(), Index: info.Size()}, nil
 }
 
-// digest reads a block with Prometheus' own reader and returns how many samples it has and a hash of all labels, times and
-// values.
+// digest reads a block with the Prometheus block reader. It returns the number of samples and a
+// hash of all labels, timestamps and values.
 func digest(dir string) (samples int, sum uint64, err error) {
 	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), dir, nil, nil)
 	if err != nil {
@@ -224,6 +233,7 @@ func digest(dir string) (samples int, sum uint64, err error) {
 		return 0, 0, err
 	}
 	defer func() { err = errors.Join(err, q.Close()) }()
+
 	hash, buf := xxhash.New(), []byte(nil)
 	all := q.Select(context.Background(), true, nil, labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+"))
 	for all.Next() {

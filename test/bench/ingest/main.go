@@ -1,7 +1,8 @@
-// Command ingest measures what taking in samples costs whole server processes: CPU for each 1,000 samples, latency, memory,
-// time to be ready, bytes on the wire. It runs Duramen, alone or as a cluster, and in turn on the same machine any peers that
-// are asked for, with the same load; a figure is printed only for what returns all that it was sent. Read docs/benchmarks.md
-// next for what the figures mean.
+// Command ingest measures the cost of ingesting samples in real server processes. It reports CPU
+// time per 1,000 samples, latency, memory, startup time and replication traffic. It sends the same
+// load to Duramen, as a single node or as a cluster, and to any other selected servers, one after
+// another on the same machine. It prints a result only if a query confirms that the server stored
+// the samples.
 package main
 
 import (
@@ -25,17 +26,19 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// server is what is measured: one process or several.
+// server is a system under test, which consists of one or more processes.
 type server struct {
 	specs []process.Spec
-	// fronts take writes in turn and answer queries.
+	// frontends are the clients for the processes that serve writes and queries. Writes are sent
+	// round-robin.
 	fronts []*client.Client
-	// copies are the gRPC servers that take copies, remote how many copies of a sample go over the wire to them.
+	// replicaAddrs are the gRPC addresses of the ingesters. remoteReplicas is the number of
+	// replicas of each sample that are sent over the network.
 	copies []string
 	remote int
 }
 
-// clusters are the shapes of Duramen.
+// clusters maps a name in the -servers flag to a Duramen deployment topology.
 var clusters = map[string]struct {
 	members []cluster.Member
 	remote  int
@@ -58,7 +61,7 @@ func serverNames() []string {
 	return append(slices.Sorted(maps.Keys(clusters)), "prometheus", "debian-prometheus", "victoria-metrics")
 }
 
-// find returns the server of that name with its data below dir.
+// newServer configures the named server to store its data under dir. It does not start the server.
 func find(ctx context.Context, name, dir string) (server, error) {
 	switch name {
 	case "prometheus":
@@ -81,6 +84,7 @@ func find(ctx context.Context, name, dir string) (server, error) {
 		spec, err := process.VictoriaMetrics(binary, dir)
 		return server{specs: []process.Spec{spec}, fronts: []*client.Client{client.Prometheus(spec.URL)}}, err
 	}
+
 	shape, ok := clusters[name]
 	if !ok {
 		return server{}, fmt.Errorf("no such server: one of %v", serverNames())
@@ -93,6 +97,7 @@ func find(ctx context.Context, name, dir string) (server, error) {
 	if err != nil {
 		return server{}, err
 	}
+
 	s := server{remote: shape.remote}
 	for _, n := range c.Nodes {
 		s.specs = append(s.specs, c.Spec(n))
@@ -140,6 +145,7 @@ func run(ctx context.Context, args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+
 	fmt.Printf("%d series × %d samples every %s, %d a request, %d connections, %d CPUs, %s\n\n%s\n",
 		l.series, l.scrapes, l.interval, l.perRequest, l.connections, runtime.NumCPU(), runtime.Version(), header)
 	for range *rounds {
@@ -148,7 +154,7 @@ func run(ctx context.Context, args []string) error {
 			if version == "2" {
 				v = client.V2
 			}
-			first := 0.0 // CPU of the first server of the round
+			first := 0.0 // CPU cost of the first server in this round
 			for name := range strings.SplitSeq(*servers, ",") {
 				r, err := l.measure(ctx, name, v)
 				switch {

@@ -25,19 +25,20 @@ import (
 )
 
 const (
-	// settle is how long CPU is counted after the last answer, for work that is put off.
+	// settleTime is how long CPU time is still counted after the last response, to include deferred
+	// work.
 	settle = 5 * time.Second
-	// startTimeout bounds the start, replay included.
+	// startTimeout is the maximum startup time of a server, including WAL replay.
 	startTimeout = 2 * time.Minute
-	// attempts bounds how often a request is sent: on a busy machine some are answered with 503. What a repeated one costs
-	// counts.
+	// maxAttempts is the maximum number of attempts per write request. Retries are needed because a
+	// busy machine can cause 503 responses. The cost of retries is included in the results.
 	attempts = 5
 )
 
-// errMissing is returned for a server that is not installed.
+// errNotInstalled is returned if the binary of a server is not installed.
 var errMissing = errors.New("not installed")
 
-// load is what each server gets.
+// load describes the write workload that is sent to each server.
 type load struct {
 	series, scrapes         int
 	perRequest, connections int
@@ -46,26 +47,28 @@ type load struct {
 	flush, profile          bool
 }
 
-// result is what one server made of the load.
+// result holds the measurements of one server under the load.
 type result struct {
 	series, samples, remote int
 	report                  loadgen.Report
-	cpu, frontCPU           time.Duration // user and system of all processes, and of the one that only passes on
+	cpu, frontCPU           time.Duration // user and system time of all processes, and of the separate distributor
 	peakRSS                 int64
-	heapLive, heapUse       int64 // bytes after garbage collection, loaded minus empty
-	sent, back              int64 // bytes over the connections to those that take copies
+	heapLive, heapUse       int64 // heap growth in bytes, measured after garbage collection
+	sent, back              int64 // bytes sent to and received from the ingesters
 	ready, restart          time.Duration
-	unsupported             bool // the server does not speak this version
+	unsupported             bool // The server does not support this remote-write version.
 }
 
 const header = "| server | remote write | CPU-µs per 1,000 samples | × the first | of which distributors | samples/s | p50 ms | p99 ms | " +
 	"peak RSS MiB | heap B/series, live (in use) | empty start to ready ms | after kill -9, start to ready ms | " +
 	"bytes to replicas per sample and replica | bytes of answers |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|"
 
+// cpuPerThousand converts cpu to microseconds per 1,000 samples.
 func (r *result) micros(cpu time.Duration) float64 {
 	return float64(cpu.Microseconds()) / float64(r.samples) * 1000
 }
 
+// row formats the result as a Markdown table row. The baseline is the CPU cost of the first server.
 func (r *result) row(name string, v client.Version, first float64) string {
 	if r.unsupported {
 		return fmt.Sprintf("| %s | %d.0 | does not store it |", name, v)
@@ -79,13 +82,15 @@ func (r *result) row(name string, v client.Version, first float64) string {
 	if r.frontCPU > 0 {
 		front = fmt.Sprintf("%.0f", r.micros(r.frontCPU))
 	}
+
 	return fmt.Sprintf("| %s | %d.0 | %.0f | %.2f | %s | %.0f k | %.1f | %.1f | %d | %d (%d) | %.0f | %.0f %s", name, v,
 		r.micros(r.cpu), r.micros(r.cpu)/first, front, r.report.PerSecond()/1000, ms(r.report.Latency.Quantile(0.5)),
 		ms(r.report.Latency.Quantile(0.99)), r.peakRSS>>20, r.heapLive/int64(r.series), r.heapUse/int64(r.series), ms(r.ready),
 		ms(r.restart), wire)
 }
 
-// measure starts the server on an empty directory, loads it, measures it, and kills and restarts it.
+// measure starts the named server with an empty data directory and measures it under the load. It
+// then kills the server, measures the restart, and checks that no samples were lost.
 func (l load) measure(ctx context.Context, name string, v client.Version) (*result, error) {
 	r := &result{series: l.series, samples: l.series * l.scrapes}
 	plan, err := loadplan.New(loadplan.Config{
@@ -96,11 +101,13 @@ func (l load) measure(ctx context.Context, name string, v client.Version) (*resu
 	if err != nil {
 		return r, err
 	}
+
 	dir, err := os.MkdirTemp("", "duramen-bench-")
 	if err != nil {
 		return r, err
 	}
 	defer os.RemoveAll(dir)
+
 	s, err := find(ctx, name, dir)
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
 		return r, fmt.Errorf("%w: %w", errMissing, err)
@@ -112,15 +119,18 @@ func (l load) measure(ctx context.Context, name string, v client.Version) (*resu
 	for _, c := range s.fronts {
 		defer c.CloseIdle() //nolint:revive // there are three at most
 	}
+
 	processes, ready, err := s.start(ctx)
 	defer func() { kill(processes) }()
 	if err != nil {
 		return r, err
 	}
 	r.ready = ready
+
 	if err := l.fill(ctx, &s, processes, plan, r); err != nil || r.unsupported {
 		return r, err
 	}
+
 	kill(processes)
 	if processes, r.restart, err = s.start(ctx); err != nil {
 		return r, err
@@ -128,10 +138,13 @@ func (l load) measure(ctx context.Context, name string, v client.Version) (*resu
 	return r, l.check(ctx, &s, plan)
 }
 
-// start starts all processes and returns when each is ready and takes writes: a distributor has found its ingesters then.
+// start starts all processes and waits until they are ready and accept writes, which means that the
+// distributors have discovered the ingesters. The returned duration covers only the time until all
+// processes were ready.
 func (s *server) start(ctx context.Context) ([]*process.Process, time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
+
 	begin := time.Now()
 	var processes []*process.Process
 	for _, spec := range s.specs {
@@ -147,6 +160,7 @@ func (s *server) start(ctx context.Context) ([]*process.Process, time.Duration, 
 		}
 	}
 	took := time.Since(begin)
+
 	for _, c := range s.fronts {
 		if err := until(ctx, func() error {
 			a, err := c.Push(ctx, client.V1, nil)
@@ -167,7 +181,7 @@ func kill(processes []*process.Process) {
 	}
 }
 
-// until tries again and again until there is no error, or ctx is over.
+// retry calls try every 100 ms until it succeeds or ctx is done.
 func until(ctx context.Context, try func() error) error {
 	for {
 		err := try()
@@ -182,7 +196,7 @@ func until(ctx context.Context, try func() error) error {
 	}
 }
 
-// inTurn sends each request to the next of several servers, as a load balancer does.
+// roundRobin distributes write requests across several servers, like a load balancer.
 type inTurn struct {
 	to []*client.Client
 	n  atomic.Int64
@@ -193,7 +207,7 @@ func (t *inTurn) Push(ctx context.Context, v writeclient.Version, body []byte) (
 	return t.to[int(t.n.Add(1))%len(t.to)].Writer().Push(ctx, v, body)
 }
 
-// fill sends the load and takes the figures of the running processes.
+// sendLoad sends the load to the running processes and records their resource usage in r.
 func (l load) fill(ctx context.Context, s *server, processes []*process.Process, plan *loadplan.Plan, r *result) error {
 	emptyLive, emptyUse, err := heap(ctx, s)
 	if err != nil {
@@ -203,6 +217,7 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 	if err != nil {
 		return err
 	}
+
 	sender, err := loadgen.New(loadgen.Config{Connections: l.connections, Attempts: attempts, Spread: time.Hour}, plan,
 		[]loadgen.Pusher{&inTurn{to: s.fronts}}, loadgen.Options{})
 	if err != nil {
@@ -217,6 +232,7 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 			})
 		}
 	}
+
 	r.report, err = sender.Run(ctx)
 	switch {
 	case errors.Is(err, loadgen.ErrNotStored):
@@ -229,6 +245,7 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 	if err = errors.Join(err, profiles.Wait()); err != nil {
 		return err
 	}
+
 	select {
 	case <-time.After(settle):
 	case <-ctx.Done():
@@ -245,6 +262,7 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 			r.frontCPU = cpu
 		}
 	}
+
 	if err := r.overWire(ctx, s.copies); err != nil {
 		return err
 	}
@@ -270,7 +288,8 @@ func used(processes []*process.Process) (all []procstat.Usage, err error) {
 	return all, nil
 }
 
-// flush has the server put everything into the bucket, and prints the highest resident memory meanwhile beside that before.
+// flush makes the server upload all of its data to the bucket. It prints the peak resident memory
+// during the flush and the resident memory before the flush.
 func flush(ctx context.Context, c *client.Client, p *process.Process) error {
 	before, err := p.Usage()
 	if err != nil {
@@ -279,8 +298,9 @@ func flush(ctx context.Context, c *client.Client, p *process.Process) error {
 	if err := p.ForgetPeak(); err != nil {
 		return err
 	}
+
 	begin := time.Now()
-	c.HTTP.Timeout = 0 // it takes minutes
+	c.HTTP.Timeout = 0 // A flush can take minutes.
 	a, err := c.Post(ctx, "/ingester/flush?wait=true")
 	if err == nil && a.Status != http.StatusOK {
 		err = fmt.Errorf("flush: %d %s", a.Status, a.Body)
@@ -288,17 +308,19 @@ func flush(ctx context.Context, c *client.Client, p *process.Process) error {
 	if err != nil {
 		return err
 	}
+
 	after, err := p.Usage()
 	fmt.Printf("flush: %s, peak RSS %d MiB, %.2f times the %d MiB before\n", time.Since(begin).Round(time.Second), after.Peak>>20,
 		float64(after.Peak)/float64(before.RSS), before.RSS>>20)
 	return err
 }
 
-// check asks for the number of samples of one series of every pod: a figure counts only when nothing is missing.
+// check queries the number of samples of the up metric, which has one series per pod. It returns an
+// error if samples are missing, because the measurement would then be invalid.
 func (l load) check(ctx context.Context, s *server, plan *loadplan.Plan) error {
 	want := float64(l.series / seriesgen.SeriesPerPod * l.scrapes)
 	query := fmt.Sprintf("sum(count_over_time(up[%dms]))", (l.interval*time.Duration(l.scrapes+1) + time.Minute).Milliseconds())
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // some show samples only after a while
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // Some servers make samples queryable only after a delay.
 	defer cancel()
 	for _, c := range s.fronts {
 		if err := until(ctx, func() error {
@@ -322,8 +344,9 @@ var (
 	bytesReceived = regexp.MustCompile(`\bbytes_received:(\d+)`)
 )
 
-// heap returns the bytes of live objects and of the spans that hold them after two garbage collections: the first lets
-// finalizers and pools go, the second frees them.
+// heapSize returns the size of the live heap objects and of the in-use heap spans, in bytes, summed
+// over the server's processes. It forces two garbage collections. The first runs finalizers and
+// clears pools, and the second frees their objects.
 func heap(ctx context.Context, s *server) (live, use int64, err error) {
 	for _, spec := range s.specs {
 		c := client.Prometheus(spec.URL)
@@ -342,8 +365,8 @@ func heap(ctx context.Context, s *server) (live, use int64, err error) {
 	return live, use, nil
 }
 
-// overWire takes the bytes that went over the connections to gRPC servers since these were opened, all framing above TCP
-// included, as the kernel counts them.
+// measureTraffic records the bytes that were transferred on the open connections to the given gRPC
+// servers. It reads the kernel's TCP counters, so the result includes all framing above TCP.
 func (r *result) overWire(ctx context.Context, servers []string) error {
 	for _, address := range servers {
 		out, err := exec.CommandContext(ctx, "ss", "-tinH", "dst", address).CombinedOutput()
@@ -355,10 +378,10 @@ func (r *result) overWire(ctx context.Context, servers []string) error {
 	return nil
 }
 
-// sum adds up the numbers that an expression finds.
+// sumMatches returns the sum of the integers that the first group of re captures in text.
 func sum(re *regexp.Regexp, text string) (total int64) {
 	for _, m := range re.FindAllStringSubmatch(text, -1) {
-		n, _ := strconv.ParseInt(m[1], 10, 64) // it has digits only
+		n, _ := strconv.ParseInt(m[1], 10, 64) // The group matches only digits.
 		total += n
 	}
 	return total

@@ -1,6 +1,7 @@
-// Command queries measures what the queries of dashboards cost whole server processes: CPU, waiting, memory. It loads Duramen,
-// Prometheus and VictoriaMetrics with the same samples and asks them in turn, with result caches off, and fails when Duramen
-// and Prometheus answer differently. Read docs/benchmarks.md next for what the figures mean.
+// Command queries measures the CPU time, latency and memory that dashboard queries cost in real
+// server processes. It loads the same samples into Duramen, Prometheus and VictoriaMetrics, and
+// sends each query to every server. Result caches are disabled, except in the refresh workload. The
+// command fails if Duramen and Prometheus return different results.
 package main
 
 import (
@@ -44,6 +45,7 @@ func run(ctx context.Context, args []string) error {
 	if err := f.Parse(args); err != nil {
 		return err
 	}
+
 	asked, ok := sets[*ask]
 	if !ok {
 		return fmt.Errorf("ask %q: there are dashboards, refresh and everything", *ask)
@@ -52,6 +54,7 @@ func run(ctx context.Context, args []string) error {
 		return fmt.Errorf("rounds is %d: set at least 1", *rounds)
 	}
 	asked.series, asked.servers = cmp.Or(*series, asked.series), cmp.Or(*texts, asked.servers)
+
 	if *dir == "" {
 		temp, err := os.MkdirTemp("", "duramen-bench-")
 		if err != nil {
@@ -60,10 +63,11 @@ func run(ctx context.Context, args []string) error {
 		defer os.RemoveAll(temp)
 		*dir = temp
 	}
-	top, err := filepath.Abs(*dir) // for each server has a working directory of its own
+	top, err := filepath.Abs(*dir) // Each server runs in its own working directory.
 	if err != nil {
 		return err
 	}
+
 	m := measurement{set: asked, file: filepath.Join(top, "load.json")}
 	if err := m.prepare(); err != nil {
 		return err
@@ -77,7 +81,7 @@ func run(ctx context.Context, args []string) error {
 			s.stop()
 		}
 	}()
-	times := map[string]int{} // a kind was named
+	times := map[string]int{} // number of servers of each kind
 	for text := range strings.SplitSeq(asked.servers, ",") {
 		command, flags, _ := strings.Cut(text, " ")
 		kind, binary, _ := strings.Cut(command, "=")
@@ -101,16 +105,18 @@ func run(ctx context.Context, args []string) error {
 	if len(servers) == 0 {
 		return errors.New("no server to ask")
 	}
+
 	if err := becomeCalm(ctx, servers); err != nil {
 		return err
 	}
-	warm := 0 // rounds that are not measured: caches fill, those of each process that answers
+	warm := 0 // Unmeasured rounds that fill the caches of every querier.
 	for _, s := range servers {
 		warm = max(warm, len(s.fronts))
 	}
 	if _, err := m.measure(ctx, servers, warm); err != nil {
 		return err
 	}
+
 	var profiles errgroup.Group
 	for _, s := range servers {
 		for _, p := range s.processes {
@@ -125,6 +131,7 @@ func run(ctx context.Context, args []string) error {
 			}
 		}
 	}
+
 	columns, err := m.measure(ctx, servers, *rounds)
 	if err = errors.Join(err, profiles.Wait()); err != nil {
 		return err

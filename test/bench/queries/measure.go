@@ -16,30 +16,32 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// measurement asks servers a set of queries, of the samples that they were sent.
+// measurement runs the queries of a workload against servers, and tracks which samples the servers
+// have received.
 type measurement struct {
 	set
 
-	file string // keeps what was sent
-	sent int    // scrapes
+	file string // path of the file that persists the load plan between runs
+	sent int    // number of scrapes sent so far
 	plan *loadplan.Plan
 }
 
-// column is what a table shows of a server.
+// column holds the measurements for one column group of the result table.
 type column struct {
 	*server
 
 	title string
-	whole bool    // answers have nothing from a cache of results
-	by    *column // whose CPU is 1
+	whole bool    // bypass the result cache
+	by    *column // column against which CPU time is compared
 	costs [][]cost
 }
 
-// cost is what an answer took.
+// cost is the server CPU time and the latency of one query.
 type cost struct{ cpu, wait time.Duration }
 
-// prepare says what is loaded: samples that end now, or an hour ago when refreshes are to send more, or what an earlier run has
-// loaded.
+// prepare creates the load plan, or restores the plan of an earlier run. In a new plan the samples
+// end at the current time. For a refresh workload they end one hour earlier, to leave room for the
+// samples that each refresh adds.
 func (m *measurement) prepare() error {
 	cfg := loadplan.Config{
 		Seed: 1, Tenants: []string{""}, Series: m.series, Interval: m.interval, Scrapes: m.scrapes, PerRequest: 2000,
@@ -50,6 +52,7 @@ func (m *measurement) prepare() error {
 		end = end.Add(-time.Hour)
 	}
 	cfg.Start = end.Add(-m.interval * time.Duration(m.scrapes)).UnixMilli()
+
 	data, err := os.ReadFile(m.file)
 	if err == nil {
 		err = json.Unmarshal(data, &cfg)
@@ -57,13 +60,14 @@ func (m *measurement) prepare() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	if m.plan, err = loadplan.New(cfg); err != nil {
 		return err
 	}
 	return m.keep(cfg.Scrapes)
 }
 
-// keep notes how much was sent.
+// saveProgress records the number of scrapes sent, and persists it with the load plan.
 func (m *measurement) keep(scrapes int) error {
 	m.sent = scrapes
 	cfg := m.plan.Config()
@@ -75,10 +79,11 @@ func (m *measurement) keep(scrapes int) error {
 	return errors.Join(os.MkdirAll(filepath.Dir(m.file), 0o755), os.WriteFile(m.file, data, 0o644))
 }
 
-// perRefresh is how many scrapes there are in a step.
+// scrapesPerRefresh returns the number of scrapes in one query step.
 func (m *measurement) perRefresh() int { return int(m.queries[0].step / m.interval) }
 
-// measure asks every server everything in turn, and notes what that took. It fails when answers differ that are to be equal.
+// measure sends every query to every server for the given number of rounds, and records the costs.
+// It returns an error if two Prometheus-compatible servers return different results.
 func (m *measurement) measure(ctx context.Context, servers []*server, rounds int) ([]*column, error) {
 	columns := m.columns(servers)
 	for round := range rounds {
@@ -92,6 +97,7 @@ func (m *measurement) measure(ctx context.Context, servers []*server, rounds int
 				return nil, err
 			}
 		}
+
 		for i := range m.queries {
 			url, first := m.queries[i].url(m.plan.Begin(m.sent), m.plan.Generator(0).Pod(0)), ""
 			for _, c := range columns {
@@ -113,7 +119,8 @@ func (m *measurement) measure(ctx context.Context, servers []*server, rounds int
 	return columns, nil
 }
 
-// columns are one for each server, or two: of the first time and of a refresh.
+// columns returns one column per server. For a refresh workload it returns two per server, for the
+// uncached query and for the refresh.
 func (m *measurement) columns(servers []*server) (all []*column) {
 	for _, s := range servers {
 		c := &column{server: s, title: s.name, whole: true, costs: make([][]cost, len(m.queries))}
@@ -126,13 +133,15 @@ func (m *measurement) columns(servers []*server) (all []*column) {
 	return all
 }
 
-// report prints the medians of all rounds, their sums, and how CPU compares.
+// report prints a Markdown table with the median costs of each query, their sums, and the CPU time
+// relative to the baseline.
 func (m *measurement) report(columns []*column) {
 	head, rule := "| |", "|---|"
 	for _, c := range columns {
 		head, rule = head+" "+c.title+" CPU-ms | × | wait-ms |", rule+"---|---|---|"
 	}
 	fmt.Printf("%s\n%s\n", head, rule)
+
 	row := func(name string, costs func(*column) cost) {
 		fmt.Printf("| %s |", name)
 		for _, column := range columns {
@@ -153,7 +162,7 @@ func (m *measurement) report(columns []*column) {
 	})
 }
 
-// reportMemory prints the most that the servers had resident.
+// reportMemory prints the peak resident memory of each server.
 func reportMemory(servers []*server) error {
 	fmt.Print("\npeak memory")
 	for _, s := range servers {
@@ -167,7 +176,7 @@ func reportMemory(servers []*server) error {
 	return nil
 }
 
-// median returns the median of CPU and that of waiting.
+// median returns the median CPU time and the median latency, which are computed independently.
 func median(costs []cost) (m cost) {
 	cpu, wait := make([]time.Duration, len(costs)), make([]time.Duration, len(costs))
 	for i, c := range costs {

@@ -11,32 +11,36 @@ import (
 	"time"
 )
 
-// query is a request that dashboards make.
+// query is a Prometheus API request of the kind that dashboards send.
 type query struct {
-	// path is below /api/v1, selector an expression or what match[] names.
+	// path is the endpoint below /api/v1. selector is the PromQL expression or the match[]
+	// parameter.
 	path, selector string
-	// back is how far before the end of the load it begins, step the resolution; 0 is an instant.
+	// lookback is the length of the queried range, which ends at the end of the loaded data. It is
+	// 0 for an instant query. step is the resolution of a range query.
 	back, step time.Duration
 }
 
-// onePod stands for the name of a pod.
+// podPlaceholder is replaced in selectors with the name of an existing pod.
 const onePod = "POD"
 
-// set is what is asked in a run, and of what.
+// workload defines the queries of a benchmark run and the data that they read.
 type set struct {
 	queries []query
-	// servers are asked unless others are named.
+	// servers is the default for the -servers flag.
 	servers string
-	// series have a sample each at so many scrapes.
+	// series is the number of series, and scrapes is the number of samples per series.
 	series, scrapes int
 	interval        time.Duration
-	// refreshed says that all is asked again and again: new samples arrive, and the time asked for moves on by a step.
+	// refreshed simulates a dashboard that refreshes. Before each round, new samples are written
+	// and the queried range advances by one step.
 	refreshed bool
 }
 
 var sets = map[string]set{
 	"dashboards": {dashboards, "prometheus,duramen,victoria-metrics", 20_000, 1560, 15 * time.Second, false}, // 6.5 hours
-	"refresh":    {refreshed, "duramen,three-queriers", 20_000, 5800, 15 * time.Second, true},                // a day and ten minutes
+	// 24 hours and 10 minutes.
+	"refresh":    {refreshed, "duramen,three-queriers", 20_000, 5800, 15 * time.Second, true},
 	"everything": {everything, "prometheus,duramen", 1_000_000, 4, 15 * time.Second, false},
 }
 
@@ -91,7 +95,7 @@ var dashboards = slices.Concat(
 	},
 )
 
-// panels are expressions that are drawn over the same time.
+// panels returns one query per expression, all with the same range and step.
 func panels(back, step time.Duration, expressions ...string) (all []query) {
 	path := "/query_range"
 	if back == 0 {
@@ -103,7 +107,7 @@ func panels(back, step time.Duration, expressions ...string) (all []query) {
 	return all
 }
 
-// name is what a table shows.
+// name returns the query's row title in the result table.
 func (q *query) name() string {
 	switch {
 	case q.step > 0:
@@ -114,10 +118,11 @@ func (q *query) name() string {
 	return fmt.Sprintf("`%s`, now", q.selector)
 }
 
-// mostListed is the limit that Grafana sends with lists.
+// listLimit is the limit parameter that Grafana sends with label and series requests.
 const mostListed = 40_000
 
-// url is the request for a load that ended at a time in milliseconds and has a pod of that name.
+// url returns the path and query string of the request. The queried range ends at end, in
+// milliseconds, and pod replaces podPlaceholder.
 func (q *query) url(end int64, pod string) string {
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }
 	selector := []string{strings.ReplaceAll(q.selector, onePod, pod)}
@@ -133,19 +138,20 @@ func (q *query) url(end int64, pod string) string {
 	return "/api/v1" + q.path + "?" + form.Encode()
 }
 
-// lines returns the series or names of an answer, one a line, sorted: their order is not the same everywhere. An empty answer is
-// an error.
+// normalizeResponse returns the series or names in an API response as sorted lines, because servers
+// order them differently. It returns an error if the result is empty.
 func lines(answer string) (string, error) {
 	var a struct{ Data json.RawMessage }
 	var typed struct{ Result json.RawMessage }
 	var list []json.RawMessage
 	err := json.Unmarshal([]byte(answer), &a)
-	if err == nil && json.Unmarshal(a.Data, &typed) == nil { // of an expression
+	if err == nil && json.Unmarshal(a.Data, &typed) == nil { // a PromQL result
 		a.Data = typed.Result
 	}
 	if err = errors.Join(err, json.Unmarshal(a.Data, &list)); err != nil || len(list) == 0 {
 		return "", errors.Join(fmt.Errorf("no answer: %.500s", answer), err)
 	}
+
 	if len(list) == mostListed {
 		return "some of more", nil // and others elsewhere
 	}
@@ -157,7 +163,8 @@ func lines(answer string) (string, error) {
 	return strings.Join(all, "\n"), nil
 }
 
-// difference says where two answers differ first, nil when nowhere.
+// difference returns an error that describes the first difference between two normalized responses,
+// or nil if they are equal.
 func difference(want, got string) error {
 	if want == got {
 		return nil

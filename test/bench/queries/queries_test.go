@@ -7,7 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestAnswersAreCompared: a run is also a check, which has to see every difference but that of order.
+// TestResponseComparison checks that the comparison ignores the order of series but detects every
+// other difference, because a benchmark run is also a correctness check.
 func TestAnswersAreCompared(t *testing.T) {
 	const (
 		a, b  = `{"metric":{"job":"a"},"value":[1,"1.5"]}`, `{"metric":{"job":"b"},"value":[1,"2"]}`
@@ -30,7 +31,7 @@ func TestAnswersAreCompared(t *testing.T) {
 		require.Error(t, err, answer)
 	}
 
-	// Which ones a list has that is cut short is not the same everywhere.
+	// Servers truncate a list to different elements, so truncated lists are treated as equal.
 	full := func(name string) string {
 		text, err := lines(`{"data":["` + name + `"` + strings.Repeat(`,"x"`, mostListed-1) + `]}`)
 		require.NoError(t, err)

@@ -21,27 +21,30 @@ import (
 )
 
 const (
-	// startTimeout bounds the start, replay included.
+	// startTimeout is the maximum startup time of a server, including WAL replay.
 	startTimeout = 2 * time.Minute
-	// spread is how far connections may be apart in the time of samples, so that none is late when a block is cut.
+	// spread is the maximum difference between the sample timestamps that concurrent connections
+	// are sending. It keeps samples from arriving too late for a head compaction.
 	spread = time.Minute
-	// settle is how long CPU is counted after an answer, for garbage that is collected then.
+	// settleTime is how long CPU time is still counted after a response, to include garbage
+	// collection.
 	settle = 30 * time.Millisecond
-	// calm is how long no server may do much after the load, and calmTimeout how long that is waited for: they cut blocks.
+	// idlePeriod is how long the servers must be nearly idle after the load before measuring
+	// starts. idleTimeout is the maximum wait for that. The servers compact blocks after the load.
 	calm, calmTimeout = 5 * time.Second, 3 * time.Minute
 )
 
-// server is one that is asked: a process, or several.
+// server is a system under test, which consists of one or more processes.
 type server struct {
 	name, dir string
 	processes []*process.Process
 	writer    *client.Client
-	fronts    []*client.Client // answer queries
-	version   client.Version   // of remote write, the cheapest that it stores
-	exact     bool             // its answers are Prometheus'
+	fronts    []*client.Client // processes that serve queries
+	version   client.Version   // cheapest remote-write version that the server supports
+	exact     bool             // Results must equal the results of Prometheus.
 }
 
-// threeQueriers answer for one ingester.
+// threeQueriers is a cluster topology with one ingester and three queriers.
 var threeQueriers = []cluster.Member{
 	{Name: "ingester-0", Target: "distributor,ingester,compactor"},
 	{Name: "querier-0", Target: "querier,store-gateway"},
@@ -49,11 +52,12 @@ var threeQueriers = []cluster.Member{
 	{Name: "querier-2", Target: "querier,store-gateway"},
 }
 
-// noCache turns caches of results off.
+// noCacheFlags maps a server kind to the flag that disables its result cache.
 var noCache = map[string]string{"duramen": "-querier.result-cache-share=0", "victoria-metrics": "-search.disableCache"}
 
-// start starts a server with its data below dir, whose last part becomes its name. Without a binary it takes that of this
-// repository. Without cached it has no cache of results.
+// start starts a server of the given kind with its data in dir, and names the server after the last
+// element of dir. If binary is empty, it uses the binary built from this repository. If cached is
+// false, it disables the result cache.
 func start(ctx context.Context, kind, binary, dir string, cached bool, args ...string) (*server, error) {
 	var err error
 	if none := noCache[kind]; none != "" && !cached {
@@ -70,6 +74,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	if err != nil {
 		return nil, err
 	}
+
 	specs := make([]process.Spec, 1)
 	switch kind {
 	case "duramen":
@@ -107,6 +112,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	if s.fronts == nil {
 		s.fronts, specs[0].Name = []*client.Client{s.writer}, s.name
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	for _, spec := range specs {
@@ -126,7 +132,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	return s, nil
 }
 
-// stop ends what was started.
+// stop kills the server's processes and closes idle client connections.
 func (s *server) stop() {
 	for _, p := range s.processes {
 		p.Kill()
@@ -138,10 +144,12 @@ func (s *server) stop() {
 	}
 }
 
-// loaded is a file in a server's folder with the number of scrapes that it was sent; an empty one means all.
+// progressFile is the name of a file in a server's directory that holds the number of scrapes sent
+// to the server. An empty file means that all scrapes were sent.
 const loaded = "loaded"
 
-// load sends the whole plan, or what an earlier run has not.
+// load sends the samples of the load plan to the server. It skips the scrapes that an earlier run
+// has already sent.
 func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 	cfg.Protocols = []client.Version{s.version}
 	plan, err := loadplan.New(cfg)
@@ -152,6 +160,7 @@ func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 		from, err := strconv.Atoi(cmp.Or(string(sent), strconv.Itoa(cfg.Scrapes)))
 		return errors.Join(err, s.send(ctx, plan, from, cfg.Scrapes))
 	}
+
 	sender, err := loadgen.New(loadgen.Config{Connections: 4, Spread: spread}, plan, []loadgen.Pusher{s.writer.Writer()}, loadgen.Options{})
 	if err != nil {
 		return err
@@ -166,7 +175,7 @@ func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 	return s.send(ctx, plan, cfg.Scrapes, cfg.Scrapes)
 }
 
-// send sends the scrapes from ≤ n < to of a plan, and notes that.
+// send writes the scrapes with numbers in [from, to) to the server, and updates progressFile.
 func (s *server) send(ctx context.Context, plan *loadplan.Plan, from, to int) error {
 	for scrape := from; scrape < to; scrape++ {
 		for chunk := range plan.Chunks() {
@@ -182,13 +191,15 @@ func (s *server) send(ctx context.Context, plan *loadplan.Plan, from, to int) er
 	return os.WriteFile(filepath.Join(s.dir, loaded), []byte(strconv.Itoa(to)), 0o644)
 }
 
-// ask sends a request to one of those that answer, and returns the answer and what it took. A whole answer has nothing from a cache
-// of results.
+// runQuery sends a request to the query frontend with the given number, modulo the number of
+// frontends. It returns the response body and the cost. If uncached is true, the request bypasses
+// the result cache.
 func (s *server) ask(ctx context.Context, front int, url string, whole bool) (string, cost, error) {
 	c := *s.fronts[front%len(s.fronts)]
 	if c.NoStore = whole; whole {
 		url += "&nocache=1" // VictoriaMetrics
 	}
+
 	before, err := s.usage()
 	if err != nil {
 		return "", cost{}, err
@@ -202,13 +213,14 @@ func (s *server) ask(ctx context.Context, front int, url string, whole bool) (st
 	if err != nil {
 		return "", cost{}, err
 	}
+
 	time.Sleep(settle)
 	after, err := s.usage()
 	took.cpu = after.CPU - before.CPU
 	return a.Body, took, err
 }
 
-// usage adds up what all processes have taken.
+// usage returns the CPU time and the peak memory, each summed over the server's processes.
 func (s *server) usage() (sum procstat.Usage, err error) {
 	for _, p := range s.processes {
 		u, err := p.Usage()
@@ -220,7 +232,8 @@ func (s *server) usage() (sum procstat.Usage, err error) {
 	return sum, nil
 }
 
-// becomeCalm waits until the servers have cut and merged their blocks.
+// waitForIdle waits until the servers use little CPU, which indicates that they have finished
+// compacting. It returns without an error after idleTimeout.
 func becomeCalm(ctx context.Context, servers []*server) error {
 	before := -calmTimeout
 	for begin := time.Now(); time.Since(begin) < calmTimeout; {

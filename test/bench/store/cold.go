@@ -12,33 +12,36 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// memory is what the budgets are shares of in the benchmark.
+// memory is the total memory in bytes from which the benchmark derives the cache sizes and the
+// query memory budget.
 const memory = 4 << 30
 
-// cost is what one query cost.
+// cost holds the measurements of one cold query.
 type cost struct {
 	name string
-	// known is set when directories were in memory, one when one series was asked for, again when it had been asked before.
+	// dirsCached is true if the series index directories were already cached. singleSeries is true
+	// if the query selected one series. repeated is true if the same query ran before.
 	known, one, repeated bool
 
 	gets, peak    int
-	waves         int // of the block with most
-	perBlock      int // GETs of the block with most
+	waves         int // maximum sequential round trips for one block
+	perBlock      int // maximum GET requests for one block
 	bytes, needed int64
-	most          int64 // bytes of the block with most
+	most          int64 // maximum bytes read from one block
 	took, cpu     time.Duration
 }
 
-// step is one query of the cold part.
+// step is one query of the cold-cache benchmark.
 type step struct {
 	name           string
-	metric, series int // series -1 is all of the metric
-	// fresh begins with no caches, restart with what is on disk only.
+	metric, series int // A series of -1 selects all series of the metric.
+	// fresh starts the query with empty caches. restart starts it with only the disk cache.
 	fresh, restart  bool
 	known, repeated bool
 }
 
-// steps ask each metric once at most, unless they ask again.
+// steps returns the cold queries in order. Apart from deliberate repetitions, each step reads a
+// metric that no earlier step has cached.
 func steps() []step {
 	return []step{
 		{name: "all series of a metric, nothing known", metric: 0, series: -1, fresh: true},
@@ -54,7 +57,8 @@ func steps() []step {
 	}
 }
 
-// cold runs the steps one after the other and returns what each cost. Answers are checked against the formula.
+// runCold runs the steps in order and returns the cost of each step. It checks every result against
+// the formula that generated the samples.
 func (d *data) cold(ctx context.Context, bkt bucket.Bucket, cacheDir string, latency time.Duration) ([]cost, error) {
 	counting := countbucket.New(bkt)
 	counting.SetLatency(latency)
@@ -64,6 +68,7 @@ func (d *data) cold(ctx context.Context, bkt bucket.Bucket, cacheDir string, lat
 			_ = s.close()
 		}
 	}()
+
 	var out []cost
 	for _, st := range steps() {
 		if st.fresh || st.restart {
@@ -82,6 +87,7 @@ func (d *data) cold(ctx context.Context, bkt bucket.Bucket, cacheDir string, lat
 				return nil, err
 			}
 		}
+
 		c, err := d.one(ctx, s, counting, st)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", st.name, err)
@@ -91,6 +97,7 @@ func (d *data) cold(ctx context.Context, bkt bucket.Bucket, cacheDir string, lat
 	return out, nil
 }
 
+// runStep runs one cold query, checks its result, and returns its cost.
 func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, st step) (cost, error) {
 	ms := d.matchMetric(st.metric)
 	if st.series >= 0 {
@@ -101,6 +108,7 @@ func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, 
 		return cost{}, err
 	}
 	c := cost{name: st.name, known: st.known, repeated: st.repeated, one: st.series >= 0, needed: needed * int64(d.days)}
+
 	runtime.GC()
 	counting.Reset()
 	cpu, begin := cputime.Used(), time.Now()
@@ -112,17 +120,20 @@ func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, 
 	if err := d.check(st.metric, st.series, gotSeries, samples, sum); err != nil {
 		return c, err
 	}
+
 	ops := counting.Ops()
 	c.gets, c.peak, c.bytes = len(ops), counting.PeakInFlight(), ops.Bytes()
 	for _, of := range ops.ByBlock() {
-		// Blocks do not wait for one another, but on a busy machine one may begin late, so waves are counted in each.
+		// Count waves per block. Blocks are read concurrently, but on a busy machine one block may
+		// start late and inflate a global count.
 		c.waves = max(c.waves, of.Waves())
 		c.perBlock, c.most = max(c.perBlock, len(of)), max(c.most, of.Bytes())
 	}
 	return c, nil
 }
 
-// misses names the figures that are worse than their bars. Durations depend on the machine and are none of them.
+// missedTargets returns a description of each measurement that is worse than its performance
+// target. Durations have no targets, because they depend on the machine.
 func misses(costs []cost, days int) (out []string) {
 	for _, c := range costs {
 		add := func(format string, args ...any) { out = append(out, c.name+": "+fmt.Sprintf(format, args...)) }
@@ -133,6 +144,7 @@ func misses(costs []cost, days int) (out []string) {
 		if c.repeated {
 			allowed = 0
 		}
+
 		if c.perBlock > allowed {
 			add("%d GETs of one block, %d are allowed", c.perBlock, allowed)
 		}

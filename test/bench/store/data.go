@@ -21,34 +21,36 @@ import (
 
 const (
 	tenant = "bench"
-	// start is the begin of the first day: 2023-11-15.
+	// start is the start of the first day, 2023-11-15, in milliseconds.
 	start = 1_700_006_400_000
-	// minMetrics is how many metrics the cold queries need: each asks one that was not asked before.
+	// minMetrics is the minimum number of metrics. The cold queries need enough metrics to read
+	// uncached data.
 	minMetrics = 12
 )
 
-// data is the blocks and what is known of them.
+// dataset describes the generated blocks that the benchmark queries.
 type data struct {
 	grid   blockgen.Grid
 	days   int
 	blocks []manifest.Block
-	bytes  int64 // of all blocks
+	bytes  int64 // total size of all blocks
 }
 
-// unlimited are no limits.
+// unlimited implements the per-tenant query limits with all limits disabled.
 type unlimited struct{}
 
 func (unlimited) MaxFetchedSeriesPerQuery(string) int       { return 0 }
 func (unlimited) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 
-// noIndexBuilder builds none: the blocks have theirs.
+// noIndexBuilder is a series index builder that always fails, because all generated blocks already
+// have a series index.
 type noIndexBuilder struct{}
 
 func (noIndexBuilder) Ensure(_ context.Context, _ string, b manifest.Block) (block.SeriesIndex, error) {
 	return block.SeriesIndex{}, fmt.Errorf("block %s should have a sidecar", b.ULID)
 }
 
-// store is the reader with its caches, as the product sets it up.
+// store is a block reader with its caches, configured as in production.
 type store struct {
 	*reader.Reader
 
@@ -56,7 +58,8 @@ type store struct {
 	disk  *cache.Disk
 }
 
-// newStore returns a store with a disk cache in dir and budgets of that much memory.
+// newStore returns a store with a disk cache of diskBytes in dir. The in-memory caches and the
+// query budget are fractions of memory, in bytes.
 func newStore(bkt bucket.Bucket, dir string, memory, diskBytes int64) (*store, error) {
 	log := slog.New(slog.DiscardHandler)
 	disk, err := cache.OpenDisk(cache.DiskConfig{Dir: dir, MaxBytes: diskBytes}, log, nil)
@@ -64,6 +67,7 @@ func newStore(bkt bucket.Bucket, dir string, memory, diskBytes int64) (*store, e
 		return nil, err
 	}
 	<-disk.Loaded()
+
 	cfg := reader.Config{
 		ParallelBlocks: 64, DirectoryCacheBytes: memory / 20, PageCacheBytes: memory / 10,
 	}
@@ -75,7 +79,7 @@ func newStore(bkt bucket.Bucket, dir string, memory, diskBytes int64) (*store, e
 	return &store{reader.New(local), local, disk}, nil
 }
 
-// querier returns the samples of blocks.
+// querier returns a querier for the samples of blocks in [mint, maxt].
 func (s *store) querier(blocks []manifest.Block, mint, maxt int64) (storage.Querier, error) {
 	q, err := s.ChunkQuerier(tenant, blocks, nil, mint, maxt)
 	return samples.Of(q, mint, maxt), err
@@ -88,7 +92,7 @@ func (s *store) close() error {
 	return s.disk.Close()
 }
 
-// matchSeries matches one series of a metric.
+// matchSeries returns matchers that select one series of a metric.
 func (d *data) matchSeries(metric, series int) []*labels.Matcher {
 	return append(d.matchMetric(metric),
 		labels.MustNewMatcher(labels.MatchEqual, "pod", d.grid.Labels(metric, series).Get("pod")))
@@ -98,14 +102,15 @@ func (d *data) matchMetric(metric int) []*labels.Matcher {
 	return []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, d.grid.Metric(metric))}
 }
 
-// rangeOf is the time of all blocks, both ends inclusive.
+// timeRange returns the range [mint, maxt] that all blocks cover together, in milliseconds.
 func (d *data) rangeOf() (mint, maxt int64) {
 	mint, _ = d.grid.Range(0)
 	_, maxt = d.grid.Range(d.days - 1)
 	return mint, maxt - 1
 }
 
-// read selects series over all blocks and reads all samples. It returns how many there are and the sum of their values.
+// read reads all samples of the matching series from all blocks. It returns the number of series,
+// the number of samples and the sum of the values.
 func (d *data) read(ctx context.Context, s *store, ms []*labels.Matcher) (series, samples int, sum float64, err error) {
 	mint, maxt := d.rangeOf()
 	q, err := s.querier(d.blocks, mint, maxt)
@@ -117,6 +122,7 @@ func (d *data) read(ctx context.Context, s *store, ms []*labels.Matcher) (series
 			err = closed
 		}
 	}()
+
 	var it chunkenc.Iterator
 	set := q.Select(ctx, true, &storage.SelectHints{Start: mint, End: maxt}, ms...)
 	for set.Next() {
@@ -134,7 +140,8 @@ func (d *data) read(ctx context.Context, s *store, ms []*labels.Matcher) (series
 	return series, samples, sum, set.Err()
 }
 
-// check compares an answer with the formula of the grid; series -1 is all of the metric.
+// check compares a query result with the formula that generated the samples. A series of -1 means
+// all series of the metric.
 func (d *data) check(metric, series, gotSeries, gotSamples int, gotSum float64) error {
 	from, to := series, series+1
 	if series < 0 {
@@ -146,7 +153,7 @@ func (d *data) check(metric, series, gotSeries, gotSamples int, gotSum float64) 
 			sum += d.grid.Value(metric, s, k)
 		}
 	}
-	sum *= float64(d.days) // all values are multiples of 1/8, so that sums are exact
+	sum *= float64(d.days) // The sum is exact, because all values are multiples of 1/8.
 	if gotSeries != to-from || gotSamples != (to-from)*d.days*d.grid.PerDay() || gotSum != sum {
 		return fmt.Errorf("%d series with %d samples that sum up to %g; want %d, %d and %g",
 			gotSeries, gotSamples, gotSum, to-from, (to-from)*d.days*d.grid.PerDay(), sum)

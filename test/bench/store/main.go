@@ -1,7 +1,8 @@
-// Command store measures what queries of long-term storage cost: requests to the bucket, waves of round trips, bytes, time
-// and CPU, over blocks that are made for it. It runs the reader of the product in process, over a bucket that counts and
-// adds a latency, and Prometheus' own block reader over the same blocks on local disk; a figure is printed only for
-// answers that are right. Read docs/benchmarks.md next for what the figures mean.
+// Command store measures the cost of querying long-term storage: bucket requests, sequential round
+// trips, bytes read, latency and CPU time. It generates blocks and runs Duramen's block reader
+// in-process, on a bucket that counts operations and adds latency. For comparison, it runs the
+// Prometheus block reader on the same blocks on local disk. It prints measurements only for correct
+// query results.
 package main
 
 import (
@@ -22,7 +23,8 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// errMissed is returned when a figure that does not depend on the machine is worse than its bar.
+// errTargetMissed is returned if a machine-independent measurement is worse than its performance
+// target.
 var errMissed = errors.New("bars were missed")
 
 func main() {
@@ -52,6 +54,7 @@ func run(ctx context.Context, args []string) error {
 		return fmt.Errorf("-metrics %d: at least %d", d.grid.Metrics, minMetrics)
 	}
 	d.grid.Interval, d.grid.Start = interval.Milliseconds(), start
+
 	if *dir == "" {
 		temp, err := os.MkdirTemp("", "duramen-bench-")
 		if err != nil {
@@ -60,6 +63,7 @@ func run(ctx context.Context, args []string) error {
 		defer os.RemoveAll(temp)
 		*dir = temp
 	}
+
 	fmt.Printf("%d daily blocks, %d metrics × %d series every %s, %d CPUs, %s\n",
 		d.days, d.grid.Metrics, d.grid.Series, *interval, runtime.NumCPU(), runtime.Version())
 	bkt, err := d.write(*dir)
@@ -70,18 +74,21 @@ func run(ctx context.Context, args []string) error {
 		return errors.Join(err, fmt.Errorf("%s has %d MiB free: the disk cache, which leaves 5 GiB to others, would give way",
 			*dir, free>>20))
 	}
+
 	fmt.Printf("\n### Cold and again, on a bucket that counts, %s an operation\n\n", *latency)
 	cold, err := d.cold(ctx, bkt, filepath.Join(*dir, "cache"), *latency)
 	if err != nil {
 		return err
 	}
 	printCosts(cold)
+
 	fmt.Printf("\n### Warm, beside Prometheus' block reader over the same blocks on local disk\n\n")
 	warm, err := d.warm(ctx, bkt, filepath.Join(*dir, "cache"), filepath.Join(*dir, "bucket", tenant), *rounds)
 	if err != nil {
 		return err
 	}
 	printWarm(warm)
+
 	if missed := misses(cold, d.days); len(missed) > 0 {
 		for _, m := range missed {
 			fmt.Println("missed:", m)
@@ -91,11 +98,11 @@ func run(ctx context.Context, args []string) error {
 	return nil
 }
 
-// spareBytes is what the volume of a disk cache needs free beside what it caches: 5 GiB, which the cache leaves to others,
-// and some.
+// spareBytes is the free space that the disk cache's volume needs in addition to the cached data.
+// The cache keeps 5 GiB free, and the rest is a margin.
 const spareBytes = 6 << 30
 
-// write makes the blocks as a filesystem bucket in dir.
+// write generates the blocks in a filesystem bucket under dir and returns the bucket.
 func (d *data) write(dir string) (bucket.Bucket, error) {
 	begin, cpu := time.Now(), cputime.Used()
 	written, err := d.grid.Write(filepath.Join(dir, "bucket", tenant), d.days)
@@ -105,6 +112,7 @@ func (d *data) write(dir string) (bucket.Bucket, error) {
 	for _, b := range written {
 		d.add(b)
 	}
+
 	samples := d.days * d.grid.Samples()
 	fmt.Printf("%d million samples, %d MiB of blocks made in %.1f s (%.1f CPU-s): %.1f million samples a second\n",
 		samples/1e6, d.bytes>>20, time.Since(begin).Seconds(), (cputime.Used() - cpu).Seconds(),

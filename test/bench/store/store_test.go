@@ -22,8 +22,9 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// folder returns an empty folder, in memory where there is room: the disk cache gives way on a volume that runs full, and
-// then reads of the bucket are right.
+// cacheTestDir returns an empty temporary directory, in /dev/shm if possible. It skips the test if
+// the volume has too little free space, because the disk cache would evict entries and cause
+// additional bucket reads.
 func folder(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "duramen-bench-") //nolint:usetesting // which is on a disk
@@ -39,7 +40,7 @@ func folder(t *testing.T) string {
 	return dir
 }
 
-// small is 30 daily blocks that fit a test.
+// smallDataset returns 30 small daily blocks in an in-memory bucket.
 func small(t *testing.T) (*data, bucket.Bucket) {
 	t.Helper()
 	d := &data{days: 30, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 24, Interval: 240_000, Start: start}}
@@ -51,7 +52,8 @@ func small(t *testing.T) (*data, bucket.Bucket) {
 	return d, bkt
 }
 
-// TestBars holds what does not depend on the machine. In fake time all that passes is what operations wait for one another.
+// TestPerformanceTargets checks the machine-independent targets. It uses fake time, so the duration
+// of a query is exactly the latency of its sequential bucket operations.
 func TestBars(t *testing.T) {
 	d, bkt := small(t)
 	dir := folder(t)
@@ -74,7 +76,8 @@ func TestBars(t *testing.T) {
 	})
 }
 
-// TestSidecarIsSmall: at most 3 % of a day's block with a sample a minute.
+// TestSeriesIndexIsSmall checks that the series index is less than 3% of a daily block with one
+// sample per minute.
 func TestSidecarIsSmall(t *testing.T) {
 	g := blockgen.Grid{Seed: 1, Metrics: 3, Series: 100, Interval: 60_000, Start: start}
 	require.NoError(t, g.Days(1, func(_ int, b *blockgen.Block) error {
@@ -83,7 +86,8 @@ func TestSidecarIsSmall(t *testing.T) {
 	}))
 }
 
-// TestWarmAnswersAreEqual: what the comparison with Prometheus compares are equal answers.
+// TestWarmQueriesMatchPrometheus checks that warm queries return the same results as Prometheus and
+// do not read from the bucket.
 func TestWarmAnswersAreEqual(t *testing.T) {
 	d := &data{days: 3, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 50, Interval: 600_000, Start: start}}
 	dir := folder(t)
@@ -113,7 +117,7 @@ func TestMissesSeesWhatIsMissed(t *testing.T) {
 	}
 }
 
-// BenchmarkSeriesIndex builds the series index of a day from the block's own index.
+// BenchmarkSeriesIndex builds the series index of a daily block from the block's TSDB index.
 func BenchmarkSeriesIndex(b *testing.B) {
 	g := blockgen.Grid{Seed: 1, Metrics: 10, Series: 1000, Interval: 60_000, Start: start}
 	dir := b.TempDir()

@@ -19,11 +19,12 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// warmQuery is a PromQL query over the last days.
+// warmQuery is a PromQL query of the warm-cache benchmark. It covers the given number of most
+// recent days.
 type warmQuery struct {
 	text string
 	days int
-	step time.Duration // 0 is an instant query at the end
+	step time.Duration // 0 for an instant query at the end of the data
 }
 
 func (d *data) warmQueries() []warmQuery {
@@ -40,7 +41,7 @@ func (d *data) warmQueries() []warmQuery {
 	}
 }
 
-// side is one of the two that answer.
+// side is one of the two block readers under comparison, with its measurements.
 type side struct {
 	queryable storage.Queryable
 	times     []measured
@@ -48,7 +49,7 @@ type side struct {
 
 type measured struct{ took, cpu time.Duration }
 
-// warmCost is what a query took on both sides, medians.
+// warmCost holds the median timings of one query for Duramen and for Prometheus.
 type warmCost struct {
 	query        warmQuery
 	ours, theirs measured
@@ -60,7 +61,9 @@ type blockQueryable func(mint, maxt int64) (storage.Querier, error)
 // Querier implements storage.Queryable.
 func (f blockQueryable) Querier(mint, maxt int64) (storage.Querier, error) { return f(mint, maxt) }
 
-// warm runs PromQL over the store and over Prometheus' block reader with one engine, until both have seen each query.
+// runWarm runs each warm query against Duramen's store and against the Prometheus block reader,
+// using the same PromQL engine. An unmeasured first round fills the caches. It returns an error if
+// the two results differ.
 func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir string, rounds int) ([]warmCost, error) {
 	counting := countbucket.New(bkt)
 	s, err := newStore(counting, cacheDir, memory, d.bytes+1<<30)
@@ -68,6 +71,7 @@ func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir s
 		return nil, err
 	}
 	defer func() { _ = s.close() }()
+
 	theirs, closeBlocks, err := d.prometheus(blockDir)
 	if err != nil {
 		return nil, err
@@ -79,11 +83,12 @@ func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir s
 	engine := promql.NewEngine(promql.EngineOpts{
 		Logger: slog.New(slog.DiscardHandler), MaxSamples: math.MaxInt32, Timeout: time.Hour,
 	})
+
 	var out []warmCost
 	for _, q := range d.warmQueries() {
 		c := warmCost{query: q}
 		sides := []*side{{queryable: ours}, {queryable: theirs}}
-		for round := -1; round < rounds; round++ { // the first warms up
+		for round := -1; round < rounds; round++ { // Round -1 is the warm-up.
 			var answers []string
 			for i := range sides {
 				each := sides[(i+round+1)%2]
@@ -113,7 +118,7 @@ func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir s
 	return out, nil
 }
 
-// promQL returns the answer as text.
+// runPromQL evaluates q against queryable and returns the result as text.
 func (d *data) promQL(ctx context.Context, engine *promql.Engine, from storage.Queryable, q warmQuery) (string, error) {
 	_, maxt := d.rangeOf()
 	end := time.UnixMilli(maxt)
@@ -129,6 +134,7 @@ func (d *data) promQL(ctx context.Context, engine *promql.Engine, from storage.Q
 		return "", err
 	}
 	defer query.Close()
+
 	r := query.Exec(ctx)
 	if r.Err != nil {
 		return "", r.Err
@@ -136,7 +142,8 @@ func (d *data) promQL(ctx context.Context, engine *promql.Engine, from storage.Q
 	return r.String(), nil
 }
 
-// prometheus returns the blocks as Prometheus reads them from local disk.
+// openWithPrometheus opens the blocks in dir with the Prometheus block reader. The returned
+// function closes them.
 func (d *data) prometheus(dir string) (storage.Queryable, func(), error) {
 	var blocks []*tsdb.Block
 	closeAll := func() {
@@ -152,6 +159,7 @@ func (d *data) prometheus(dir string) (storage.Queryable, func(), error) {
 		}
 		blocks = append(blocks, local)
 	}
+
 	return blockQueryable(func(mint, maxt int64) (storage.Querier, error) {
 		var qs []storage.Querier
 		for _, b := range blocks {
@@ -193,6 +201,7 @@ func printWarm(costs []warmCost) {
 		logs += math.Log(ratio(c.ours.took, c.theirs.took))
 		cpuLogs += math.Log(ratio(c.ours.cpu, c.theirs.cpu))
 	}
+
 	n := float64(len(costs))
 	fmt.Printf("| all; geometric mean of the ratios | | | | %.0f | %.0f | %.2f; %.2f | %.0f | %.0f | %.2f; %.2f |\n",
 		ms(all.theirs.took), ms(all.ours.took), ratio(all.ours.took, all.theirs.took), math.Exp(logs/n),
