@@ -24,7 +24,7 @@ import (
 )
 
 // errTargetMissed is returned if a result is worse than its performance target.
-var errMissed = errors.New("worse than its bar")
+var errMissed = errors.New("performance target missed")
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -52,14 +52,14 @@ const (
 func run(ctx context.Context, args []string) error {
 	var d data
 	f := flag.NewFlagSet("compact", flag.ContinueOnError)
-	f.IntVar(&d.slots, "slots", 12, "slots of two hours")
-	f.IntVar(&d.replicas, "replicas", 3, "blocks of each slot")
-	f.IntVar(&d.series, "series", 50_000, "series")
-	f.Uint64Var(&d.seed, "seed", 1, "seed of the values")
-	f.Float64Var(&d.perturbed, "perturbed", 0.02, "share of the chunks of which one replica misses a sample")
-	rounds := f.Int("rounds", 3, "how often each side runs, in turn; the median of CPU counts")
-	cpu := f.Bool("assert-cpu", true, "a CPU bar that is missed is an error")
-	dir := f.String("dir", "", "where the blocks lie; empty means a temporary directory")
+	f.IntVar(&d.slots, "slots", 12, "Number of two-hour block ranges.")
+	f.IntVar(&d.replicas, "replicas", 3, "Number of replica blocks per range.")
+	f.IntVar(&d.series, "series", 50_000, "Number of series.")
+	f.Uint64Var(&d.seed, "seed", 1, "Random seed for the sample values.")
+	f.Float64Var(&d.perturbed, "perturbed", 0.02, "Fraction of chunks in which one replica lacks a sample.")
+	rounds := f.Int("rounds", 3, "Number of runs per compactor. The compactors alternate, and the median CPU time is reported.")
+	cpu := f.Bool("assert-cpu", true, "Fail if the CPU target is missed.")
+	dir := f.String("dir", "", "Directory for the blocks. If empty, a temporary directory is used.")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -102,9 +102,9 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if n, other, err := digest(folders[theirs]); err != nil || n != samples || other != sum {
-		return errors.Join(err, fmt.Errorf("the outputs differ: %d and %d samples", samples, n))
+		return errors.Join(err, fmt.Errorf("output blocks differ: Duramen wrote %d samples, Prometheus wrote %d", samples, n))
 	}
-	fmt.Printf("equal: %d samples\n\n", samples)
+	fmt.Printf("output blocks are equal: %d samples\n\n", samples)
 	return report(median(runs[ours]), median(runs[theirs]), *cpu)
 }
 
@@ -130,7 +130,7 @@ func report(o, p figures, assertCPU bool) error {
 	fmt.Printf("| CPU | %.2f s | %.2f s |\n", o.cpu.Seconds(), p.cpu.Seconds())
 	fmt.Printf("| wall | %.2f s | %.2f s |\n", o.wall.Seconds(), p.wall.Seconds())
 	fmt.Printf("| peak memory | %d MiB | %d MiB |\n", o.Memory>>20, p.Memory>>20)
-	fmt.Printf("| peak disk, besides the inputs | %.1f MiB | %.1f MiB |\n", float64(o.disk)/(1<<20), float64(p.disk)/(1<<20))
+	fmt.Printf("| peak disk, excluding inputs | %.1f MiB | %.1f MiB |\n", float64(o.disk)/(1<<20), float64(p.disk)/(1<<20))
 	fmt.Printf("| index | %.1f MiB | %.1f MiB |\n\n", float64(o.Index)/(1<<20), float64(p.Index)/(1<<20))
 	fmt.Printf("chunks copied: %.2f %%; disk: %.2f × index; CPU: %.2f × Prometheus'\n", 100*copied, disk, cpu)
 

@@ -97,7 +97,7 @@ func measure(ctx context.Context, side, dir string) (f figures, err error) {
 
 	usage, ok := cmd.ProcessState.SysUsage().(*syscall.Rusage)
 	if !ok {
-		return f, errors.New("the system does not say what a process has used")
+		return f, errors.New("process resource usage is not available on this system")
 	}
 	f.cpu = time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
 	return f, nil
@@ -120,7 +120,7 @@ func watch(folder string, stopped <-chan struct{}) (peak int64) {
 func bytesIn(folder string) (bytes int64) {
 	_ = filepath.WalkDir(folder, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
-			return nil //nolint:nilerr // it is gone by now
+			return nil //nolint:nilerr // Files may be removed during the walk.
 		}
 		if info, err := e.Info(); err == nil {
 			bytes += info.Size()
@@ -211,7 +211,7 @@ func workTheirs(ctx context.Context, dir string) (f figures, err error) {
 	}
 	ids, err := c.Compact(out, folders, nil)
 	if err != nil || len(ids) != 1 {
-		return f, errors.Join(err, fmt.Errorf("%d blocks were written", len(ids)))
+		return f, errors.Join(err, fmt.Errorf("compaction wrote %d blocks, want 1", len(ids)))
 	}
 	info, err := os.Stat(filepath.Join(out, ids[0].String(), block.IndexName))
 	if err != nil {

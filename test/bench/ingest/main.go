@@ -87,7 +87,7 @@ func find(ctx context.Context, name, dir string) (server, error) {
 
 	shape, ok := clusters[name]
 	if !ok {
-		return server{}, fmt.Errorf("no such server: one of %v", serverNames())
+		return server{}, fmt.Errorf("unknown server: must be one of %v", serverNames())
 	}
 	binary, err := process.Build(ctx, false)
 	if err != nil {
@@ -131,22 +131,22 @@ func run(ctx context.Context, args []string) error {
 	var l load
 	f := flag.NewFlagSet("ingest", flag.ContinueOnError)
 	servers := f.String("servers", "duramen,prometheus",
-		"what to measure, in this order: "+strings.Join(serverNames(), ", ")+"; what is not installed is left out")
-	rounds := f.Int("rounds", 1, "how often, in rotation")
-	versions := f.String("versions", "1,2", "versions of remote write")
-	f.IntVar(&l.series, "series", 100_000, "active series")
-	f.IntVar(&l.scrapes, "scrapes", 40, "samples of each series")
-	f.IntVar(&l.perRequest, "request", 2000, "samples in a request")
-	f.IntVar(&l.connections, "connections", 4, "requests at the same time")
-	duration.Var(f, &l.interval, "interval", 15*time.Second, "time between two samples of a series; the last is now")
-	f.Uint64Var(&l.seed, "seed", 1, "seed of the series")
-	f.BoolVar(&l.flush, "flush", false, "flush each server once it is loaded, and print what memory that takes (Duramen only)")
-	f.BoolVar(&l.profile, "profile", false, "write a CPU profile of each process to the working directory")
+		"Comma-separated servers to measure, in order. Valid values: "+strings.Join(serverNames(), ", ")+". Servers that are not installed are skipped.")
+	rounds := f.Int("rounds", 1, "Number of times to measure the whole list of servers.")
+	versions := f.String("versions", "1,2", "Comma-separated remote-write protocol versions.")
+	f.IntVar(&l.series, "series", 100_000, "Number of active series.")
+	f.IntVar(&l.scrapes, "scrapes", 40, "Number of samples per series.")
+	f.IntVar(&l.perRequest, "request", 2000, "Number of samples per request.")
+	f.IntVar(&l.connections, "connections", 4, "Number of concurrent requests.")
+	duration.Var(f, &l.interval, "interval", 15*time.Second, "Time between two samples of a series. The last sample is at the current time.")
+	f.Uint64Var(&l.seed, "seed", 1, "Random seed for the series.")
+	f.BoolVar(&l.flush, "flush", false, "Flush each server after the load and print the memory usage of the flush. Duramen only.")
+	f.BoolVar(&l.profile, "profile", false, "Write a CPU profile of each process to the working directory.")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 
-	fmt.Printf("%d series × %d samples every %s, %d a request, %d connections, %d CPUs, %s\n\n%s\n",
+	fmt.Printf("%d series × %d samples every %s, %d samples per request, %d connections, %d CPUs, %s\n\n%s\n",
 		l.series, l.scrapes, l.interval, l.perRequest, l.connections, runtime.NumCPU(), runtime.Version(), header)
 	for range *rounds {
 		for version := range strings.SplitSeq(*versions, ",") {
@@ -159,7 +159,7 @@ func run(ctx context.Context, args []string) error {
 				r, err := l.measure(ctx, name, v)
 				switch {
 				case errors.Is(err, errMissing):
-					fmt.Printf("| %s | %d.0 | left out: %v |\n", name, v, err)
+					fmt.Printf("| %s | %d.0 | skipped: %v |\n", name, v, err)
 					continue
 				case err != nil:
 					return fmt.Errorf("%s, remote write %d.0: %w", name, v, err)

@@ -59,9 +59,9 @@ type result struct {
 	unsupported             bool // The server does not support this remote-write version.
 }
 
-const header = "| server | remote write | CPU-µs per 1,000 samples | × the first | of which distributors | samples/s | p50 ms | p99 ms | " +
+const header = "| server | remote write | CPU-µs per 1,000 samples | × first server | distributor CPU-µs | samples/s | p50 ms | p99 ms | " +
 	"peak RSS MiB | heap B/series, live (in use) | empty start to ready ms | after kill -9, start to ready ms | " +
-	"bytes to replicas per sample and replica | bytes of answers |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|"
+	"request bytes per sample and replica | response bytes |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|"
 
 // cpuPerThousand converts cpu to microseconds per 1,000 samples.
 func (r *result) micros(cpu time.Duration) float64 {
@@ -71,7 +71,7 @@ func (r *result) micros(cpu time.Duration) float64 {
 // row formats the result as a Markdown table row. The baseline is the CPU cost of the first server.
 func (r *result) row(name string, v client.Version, first float64) string {
 	if r.unsupported {
-		return fmt.Sprintf("| %s | %d.0 | does not store it |", name, v)
+		return fmt.Sprintf("| %s | %d.0 | not supported |", name, v)
 	}
 	ms := func(d time.Duration) float64 { return float64(d) / 1e6 }
 	wire, front := "| |", ""
@@ -117,7 +117,7 @@ func (l load) measure(ctx context.Context, name string, v client.Version) (*resu
 	}
 	r.remote = s.remote
 	for _, c := range s.fronts {
-		defer c.CloseIdle() //nolint:revive // there are three at most
+		defer c.CloseIdle() //nolint:revive // The loop has at most three iterations.
 	}
 
 	processes, ready, err := s.start(ctx)
@@ -156,7 +156,7 @@ func (s *server) start(ctx context.Context) ([]*process.Process, time.Duration, 
 	}
 	for _, p := range processes {
 		if err := p.WaitReady(ctx); err != nil {
-			return processes, 0, fmt.Errorf("%w; the end of its log:\n%s", err, p.LogTail(4000))
+			return processes, 0, fmt.Errorf("%w; last log output:\n%s", err, p.LogTail(4000))
 		}
 	}
 	took := time.Since(begin)
@@ -165,7 +165,7 @@ func (s *server) start(ctx context.Context) ([]*process.Process, time.Duration, 
 		if err := until(ctx, func() error {
 			a, err := c.Push(ctx, client.V1, nil)
 			if err == nil && !a.OK() {
-				err = fmt.Errorf("a write was answered %d: %s", a.Status, a.Body)
+				err = fmt.Errorf("write request failed with status %d: %s", a.Status, a.Body)
 			}
 			return err
 		}); err != nil {
@@ -239,7 +239,7 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 		r.unsupported = true
 		return profiles.Wait()
 	case err == nil && r.report.Acknowledged != plan.Samples():
-		err = fmt.Errorf("%d of %d samples were stored; answers by status: %v %s",
+		err = fmt.Errorf("only %d of %d samples were stored; responses by status: %v %s",
 			r.report.Acknowledged, plan.Samples(), r.report.Statuses, r.report.Refusal)
 	}
 	if err = errors.Join(err, profiles.Wait()); err != nil {
@@ -257,7 +257,8 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 	}
 	for i, p := range processes {
 		cpu := after[i].CPU - before[i].CPU
-		r.cpu, r.peakRSS = r.cpu+cpu, r.peakRSS+after[i].Peak
+		r.cpu += cpu
+		r.peakRSS += after[i].Peak
 		if p.Name == "front-0" {
 			r.frontCPU = cpu
 		}
@@ -303,7 +304,7 @@ func flush(ctx context.Context, c *client.Client, p *process.Process) error {
 	c.HTTP.Timeout = 0 // A flush can take minutes.
 	a, err := c.Post(ctx, "/ingester/flush?wait=true")
 	if err == nil && a.Status != http.StatusOK {
-		err = fmt.Errorf("flush: %d %s", a.Status, a.Body)
+		err = fmt.Errorf("flush failed with status %d: %s", a.Status, a.Body)
 	}
 	if err != nil {
 		return err
@@ -327,7 +328,7 @@ func (l load) check(ctx context.Context, s *server, plan *loadplan.Plan) error {
 			var vector []struct{ Value client.Point }
 			err := c.Query(ctx, query, plan.Begin(l.scrapes+1), &vector)
 			if err == nil && (len(vector) != 1 || vector[0].Value.V != want) {
-				err = fmt.Errorf("%s returns %v of %v samples of up", c.BaseURL, vector, want)
+				err = fmt.Errorf("%s returned %v, want %v samples of the up metric", c.BaseURL, vector, want)
 			}
 			return err
 		}); err != nil {
@@ -350,7 +351,7 @@ var (
 func heap(ctx context.Context, s *server) (live, use int64, err error) {
 	for _, spec := range s.specs {
 		c := client.Prometheus(spec.URL)
-		defer c.CloseIdle() //nolint:revive // there are four at most
+		defer c.CloseIdle() //nolint:revive // The loop has at most four iterations.
 		var a client.Answer
 		for range 2 {
 			if a, err = c.Get(ctx, "/debug/pprof/heap?gc=1&debug=1"); err != nil {
@@ -360,7 +361,7 @@ func heap(ctx context.Context, s *server) (live, use int64, err error) {
 		live, use = live+sum(heapAlloc, a.Body), use+sum(heapInuse, a.Body)
 	}
 	if live == 0 {
-		return 0, 0, errors.New("the heap profile lacks the memory statistics")
+		return 0, 0, errors.New("heap profile contains no memory statistics")
 	}
 	return live, use, nil
 }
@@ -371,7 +372,7 @@ func (r *result) overWire(ctx context.Context, servers []string) error {
 	for _, address := range servers {
 		out, err := exec.CommandContext(ctx, "ss", "-tinH", "dst", address).CombinedOutput()
 		if err != nil {
-			return fmt.Errorf("count bytes by ss: %w %s", err, out)
+			return fmt.Errorf("read TCP byte counters with ss: %w %s", err, out)
 		}
 		r.sent, r.back = r.sent+sum(bytesSent, string(out)), r.back+sum(bytesReceived, string(out))
 	}

@@ -34,26 +34,25 @@ func main() {
 
 func run(ctx context.Context, args []string) error {
 	f := flag.NewFlagSet("queries", flag.ContinueOnError)
-	ask := f.String("ask", "dashboards", "dashboards: queries of six hours; refresh: a dashboard of a day, again and again; "+
-		"everything: counts and lists of a million series")
-	texts := f.String("servers", "", "what to ask, in this order; each may have a binary of its own, and arguments: "+
-		"'duramen=/path/to/binary -some.flag=1'; duramen, three-queriers, prometheus, victoria-metrics")
-	rounds := f.Int("rounds", 3, "how often each query is measured; the median counts")
-	series := f.Int("series", 0, "active series; 0 is as many as docs/benchmarks.md says")
-	dir := f.String("dir", "", "where the data lies and stays, so that the next run need not load it; empty means a temporary directory")
-	profile := f.Bool("profile", false, "write a CPU profile of each server, of the first half minute, to the working directory")
+	ask := f.String("ask", "dashboards", "Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one day. everything: counts and listings of one million series.")
+	texts := f.String("servers", "", "Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary -some.flag=1'.")
+	rounds := f.Int("rounds", 3, "Number of measurements per query. The median is reported.")
+	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used.")
+	dir := f.String("dir", "", "Data directory. It is kept, so that the next run can skip loading. If empty, a temporary directory is used.")
+	profile := f.Bool("profile", false, "Write a CPU profile of the first 30 seconds of each server to the working directory.")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 
 	asked, ok := sets[*ask]
 	if !ok {
-		return fmt.Errorf("ask %q: there are dashboards, refresh and everything", *ask)
+		return fmt.Errorf("invalid -ask value %q: must be dashboards, refresh or everything", *ask)
 	}
 	if *rounds < 1 {
-		return fmt.Errorf("rounds is %d: set at least 1", *rounds)
+		return fmt.Errorf("invalid -rounds value %d: must be at least 1", *rounds)
 	}
-	asked.series, asked.servers = cmp.Or(*series, asked.series), cmp.Or(*texts, asked.servers)
+	asked.series = cmp.Or(*series, asked.series)
+	asked.servers = cmp.Or(*texts, asked.servers)
 
 	if *dir == "" {
 		temp, err := os.MkdirTemp("", "duramen-bench-")
@@ -91,7 +90,7 @@ func run(ctx context.Context, args []string) error {
 		}
 		s, err := start(ctx, kind, binary, filepath.Join(top, name), asked.refreshed, strings.Fields(flags)...)
 		if kind == "victoria-metrics" && errors.Is(err, fs.ErrNotExist) {
-			fmt.Printf("%s is left out: %v\n\n", text, err)
+			fmt.Printf("skipping %s: %v\n\n", text, err)
 			continue
 		}
 		if err != nil {
@@ -103,7 +102,7 @@ func run(ctx context.Context, args []string) error {
 		}
 	}
 	if len(servers) == 0 {
-		return errors.New("no server to ask")
+		return errors.New("no servers to query")
 	}
 
 	if err := becomeCalm(ctx, servers); err != nil {

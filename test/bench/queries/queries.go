@@ -149,11 +149,11 @@ func lines(answer string) (string, error) {
 		a.Data = typed.Result
 	}
 	if err = errors.Join(err, json.Unmarshal(a.Data, &list)); err != nil || len(list) == 0 {
-		return "", errors.Join(fmt.Errorf("no answer: %.500s", answer), err)
+		return "", errors.Join(fmt.Errorf("empty or invalid response: %.500s", answer), err)
 	}
 
 	if len(list) == mostListed {
-		return "some of more", nil // and others elsewhere
+		return "truncated list", nil // Servers truncate to different elements, so the lists cannot be compared.
 	}
 	all := make([]string, len(list))
 	for i, part := range list {
@@ -174,5 +174,5 @@ func difference(want, got string) error {
 		at++
 	}
 	line := strings.LastIndexByte(want[:at], '\n') + 1
-	return fmt.Errorf("%.300s …: %.100q instead of %.100q", want[line:], got[at:], want[at:])
+	return fmt.Errorf("responses differ in %.300s …: got %.100q, want %.100q", want[line:], got[at:], want[at:])
 }

@@ -104,7 +104,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 		specs[0], err = process.VictoriaMetrics(binary, dir, args...)
 		s.writer, s.version, s.exact = client.Prometheus(specs[0].URL), client.V1, false
 	default:
-		err = fmt.Errorf("server %q: there are duramen, three-queriers, prometheus and victoria-metrics", kind)
+		err = fmt.Errorf("unknown server %q: must be duramen, three-queriers, prometheus or victoria-metrics", kind)
 	}
 	if err != nil {
 		return nil, err
@@ -126,7 +126,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	for _, p := range s.processes {
 		if err := p.WaitReady(ctx); err != nil {
 			s.stop()
-			return nil, fmt.Errorf("%w; the end of its log:\n%s", err, p.LogTail(4000))
+			return nil, fmt.Errorf("%w; last log output:\n%s", err, p.LogTail(4000))
 		}
 	}
 	return s, nil
@@ -167,7 +167,7 @@ func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 	}
 	report, err := sender.Run(ctx)
 	if err == nil && report.Acknowledged != plan.Samples() {
-		err = fmt.Errorf("%d of %d samples were stored: %s", report.Acknowledged, plan.Samples(), report.Refusal)
+		err = fmt.Errorf("only %d of %d samples were stored: %s", report.Acknowledged, plan.Samples(), report.Refusal)
 	}
 	if err != nil {
 		return err
@@ -181,7 +181,7 @@ func (s *server) send(ctx context.Context, plan *loadplan.Plan, from, to int) er
 		for chunk := range plan.Chunks() {
 			a, err := s.writer.Push(ctx, plan.Version(chunk, scrape), plan.AppendRequest(nil, 0, chunk, scrape))
 			if err == nil && !a.OK() {
-				err = fmt.Errorf("a write was answered %d: %s", a.Status, a.Body)
+				err = fmt.Errorf("write request failed with status %d: %s", a.Status, a.Body)
 			}
 			if err != nil {
 				return err
@@ -208,7 +208,7 @@ func (s *server) ask(ctx context.Context, front int, url string, whole bool) (st
 	a, err := c.Get(ctx, strings.TrimPrefix(c.QueryURL, c.BaseURL)+url)
 	took := cost{wait: time.Since(begin)}
 	if err == nil && a.Status != http.StatusOK {
-		err = fmt.Errorf("answered %d: %s", a.Status, a.Body)
+		err = fmt.Errorf("query failed with status %d: %s", a.Status, a.Body)
 	}
 	if err != nil {
 		return "", cost{}, err

@@ -44,16 +44,16 @@ type step struct {
 // metric that no earlier step has cached.
 func steps() []step {
 	return []step{
-		{name: "all series of a metric, nothing known", metric: 0, series: -1, fresh: true},
-		{name: "all series of a metric, directories known", metric: 1, series: -1, known: true},
-		{name: "the same again", metric: 1, series: -1, known: true, repeated: true},
-		{name: "one series of a metric, directories known", metric: 2, series: 17, known: true},
-		{name: "the same again", metric: 2, series: 17, known: true, repeated: true},
+		{name: "all series of a metric, empty caches", metric: 0, series: -1, fresh: true},
+		{name: "all series of a metric, directories cached", metric: 1, series: -1, known: true},
+		{name: "same query repeated", metric: 1, series: -1, known: true, repeated: true},
+		{name: "one series of a metric, directories cached", metric: 2, series: 17, known: true},
+		{name: "same query repeated", metric: 2, series: 17, known: true, repeated: true},
 		{name: "another series of that metric", metric: 2, series: 23, known: true},
-		{name: "one series of a counter, directories known", metric: 3, series: 17, known: true},
-		{name: "all series of a counter, directories known", metric: 6, series: -1, known: true},
-		{name: "the first query again after a restart", metric: 0, series: -1, known: true, repeated: true, restart: true},
-		{name: "one series of a metric, nothing known", metric: 4, series: 17, fresh: true},
+		{name: "one series of a counter, directories cached", metric: 3, series: 17, known: true},
+		{name: "all series of a counter, directories cached", metric: 6, series: -1, known: true},
+		{name: "first query repeated after a restart", metric: 0, series: -1, known: true, repeated: true, restart: true},
+		{name: "one series of a metric, empty caches", metric: 4, series: 17, fresh: true},
 	}
 }
 
@@ -127,7 +127,8 @@ func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, 
 		// Count waves per block. Blocks are read concurrently, but on a busy machine one block may
 		// start late and inflate a global count.
 		c.waves = max(c.waves, of.Waves())
-		c.perBlock, c.most = max(c.perBlock, len(of)), max(c.most, of.Bytes())
+		c.perBlock = max(c.perBlock, len(of))
+		c.most = max(c.most, of.Bytes())
 	}
 	return c, nil
 }
@@ -146,27 +147,27 @@ func misses(costs []cost, days int) (out []string) {
 		}
 
 		if c.perBlock > allowed {
-			add("%d GETs of one block, %d are allowed", c.perBlock, allowed)
+			add("%d GETs for one block, limit is %d", c.perBlock, allowed)
 		}
 		if c.gets > allowed*days {
-			add("%d operations, %d are allowed", c.gets, allowed*days)
+			add("%d operations, limit is %d", c.gets, allowed*days)
 		}
 		if c.waves > allowed {
-			add("%d waves, %d are allowed", c.waves, allowed)
+			add("%d waves, limit is %d", c.waves, allowed)
 		}
 		switch {
 		case c.repeated:
 		case c.one && c.known && c.most > 64<<10:
-			add("%d bytes of one block, %d are allowed", c.most, 64<<10)
+			add("%d bytes read from one block, limit is %d", c.most, 64<<10)
 		case !c.one && float64(c.bytes) > 1.2*float64(c.needed):
-			add("%d bytes for %d that are needed", c.bytes, c.needed)
+			add("%d bytes read, but only %d are needed", c.bytes, c.needed)
 		}
 	}
 	return out
 }
 
 func printCosts(costs []cost) {
-	fmt.Println("| query | GETs | most of a block | waves | at once | MiB | × needed | most KiB of a block | ms | CPU-ms |")
+	fmt.Println("| query | GETs | max GETs per block | waves | peak concurrency | MiB | × needed | max KiB per block | ms | CPU-ms |")
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|")
 	for _, c := range costs {
 		fmt.Printf("| %s | %d | %d | %d | %d | %.1f | %.2f | %.0f | %d | %d |\n", c.name, c.gets, c.perBlock, c.waves, c.peak,

@@ -47,7 +47,7 @@ func (unlimited) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 type noIndexBuilder struct{}
 
 func (noIndexBuilder) Ensure(_ context.Context, _ string, b manifest.Block) (block.SeriesIndex, error) {
-	return block.SeriesIndex{}, fmt.Errorf("block %s should have a sidecar", b.ULID)
+	return block.SeriesIndex{}, fmt.Errorf("block %s has no series index", b.ULID)
 }
 
 // store is a block reader with its caches, configured as in production.
@@ -155,7 +155,7 @@ func (d *data) check(metric, series, gotSeries, gotSamples int, gotSum float64) 
 	}
 	sum *= float64(d.days) // The sum is exact, because all values are multiples of 1/8.
 	if gotSeries != to-from || gotSamples != (to-from)*d.days*d.grid.PerDay() || gotSum != sum {
-		return fmt.Errorf("%d series with %d samples that sum up to %g; want %d, %d and %g",
+		return fmt.Errorf("got %d series, %d samples and sum %g; want %d, %d and %g",
 			gotSeries, gotSamples, gotSum, to-from, (to-from)*d.days*d.grid.PerDay(), sum)
 	}
 	return nil

@@ -25,7 +25,7 @@ import (
 
 // errTargetMissed is returned if a machine-independent measurement is worse than its performance
 // target.
-var errMissed = errors.New("bars were missed")
+var errMissed = errors.New("performance targets missed")
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -39,19 +39,19 @@ func main() {
 func run(ctx context.Context, args []string) error {
 	var d data
 	f := flag.NewFlagSet("store", flag.ContinueOnError)
-	f.IntVar(&d.days, "days", 30, "daily blocks")
-	f.IntVar(&d.grid.Metrics, "metrics", 21, "metrics, at least 12")
-	f.IntVar(&d.grid.Series, "series", 1000, "series of each metric")
-	interval := f.Duration("interval", time.Minute, "time between two samples of a series")
-	f.Uint64Var(&d.grid.Seed, "seed", 1, "seed of the values")
-	latency := f.Duration("latency", 40*time.Millisecond, "added to each operation on the bucket in the cold queries")
-	rounds := f.Int("rounds", 5, "how often each warm query runs on each side, in rotation; the median counts")
-	dir := f.String("dir", "", "where the blocks lie; empty means a temporary directory")
+	f.IntVar(&d.days, "days", 30, "Number of daily blocks.")
+	f.IntVar(&d.grid.Metrics, "metrics", 21, "Number of metrics. Must be at least 12.")
+	f.IntVar(&d.grid.Series, "series", 1000, "Number of series per metric.")
+	interval := f.Duration("interval", time.Minute, "Time between two samples of a series.")
+	f.Uint64Var(&d.grid.Seed, "seed", 1, "Random seed for the sample values.")
+	latency := f.Duration("latency", 40*time.Millisecond, "Latency added to each bucket operation in the cold queries.")
+	rounds := f.Int("rounds", 5, "Number of runs per warm query and reader. The readers alternate, and the median is reported.")
+	dir := f.String("dir", "", "Directory for the blocks. If empty, a temporary directory is used.")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
 	if d.grid.Metrics < minMetrics {
-		return fmt.Errorf("-metrics %d: at least %d", d.grid.Metrics, minMetrics)
+		return fmt.Errorf("invalid -metrics value %d: must be at least %d", d.grid.Metrics, minMetrics)
 	}
 	d.grid.Interval, d.grid.Start = interval.Milliseconds(), start
 
@@ -71,18 +71,18 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if free, _, err := fsutil.Space(*dir); err != nil || free < d.bytes+spareBytes {
-		return errors.Join(err, fmt.Errorf("%s has %d MiB free: the disk cache, which leaves 5 GiB to others, would give way",
+		return errors.Join(err, fmt.Errorf("%s has only %d MiB free: the disk cache would evict entries to keep 5 GiB free",
 			*dir, free>>20))
 	}
 
-	fmt.Printf("\n### Cold and again, on a bucket that counts, %s an operation\n\n", *latency)
+	fmt.Printf("\n### Cold and repeated queries, with %s of latency per bucket operation\n\n", *latency)
 	cold, err := d.cold(ctx, bkt, filepath.Join(*dir, "cache"), *latency)
 	if err != nil {
 		return err
 	}
 	printCosts(cold)
 
-	fmt.Printf("\n### Warm, beside Prometheus' block reader over the same blocks on local disk\n\n")
+	fmt.Printf("\n### Warm queries, compared with the Prometheus block reader on local disk\n\n")
 	warm, err := d.warm(ctx, bkt, filepath.Join(*dir, "cache"), filepath.Join(*dir, "bucket", tenant), *rounds)
 	if err != nil {
 		return err
@@ -91,7 +91,7 @@ func run(ctx context.Context, args []string) error {
 
 	if missed := misses(cold, d.days); len(missed) > 0 {
 		for _, m := range missed {
-			fmt.Println("missed:", m)
+			fmt.Println("target missed:", m)
 		}
 		return errMissed
 	}
@@ -114,7 +114,7 @@ func (d *data) write(dir string) (bucket.Bucket, error) {
 	}
 
 	samples := d.days * d.grid.Samples()
-	fmt.Printf("%d million samples, %d MiB of blocks made in %.1f s (%.1f CPU-s): %.1f million samples a second\n",
+	fmt.Printf("generated %d million samples and %d MiB of blocks in %.1f s (%.1f CPU-s): %.1f million samples per second\n",
 		samples/1e6, d.bytes>>20, time.Since(begin).Seconds(), (cputime.Used() - cpu).Seconds(),
 		float64(samples)/1e6/time.Since(begin).Seconds())
 	return bucket.NewFilesystem(filepath.Join(dir, "bucket"))

@@ -27,7 +27,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // additional bucket reads.
 func folder(t *testing.T) string {
 	t.Helper()
-	dir, err := os.MkdirTemp("/dev/shm", "duramen-bench-") //nolint:usetesting // which is on a disk
+	dir, err := os.MkdirTemp("/dev/shm", "duramen-bench-") //nolint:usetesting // t.TempDir is on disk.
 	if err != nil {
 		dir = t.TempDir()
 	}
@@ -35,7 +35,7 @@ func folder(t *testing.T) string {
 	free, _, err := fsutil.Space(dir)
 	require.NoError(t, err)
 	if free < spareBytes {
-		t.Skipf("%s has %d bytes free; the disk cache would give way below %d", dir, free, spareBytes)
+		t.Skipf("%s has %d bytes free; the disk cache needs at least %d to avoid evictions", dir, free, spareBytes)
 	}
 	return dir
 }
@@ -96,7 +96,7 @@ func TestWarmAnswersAreEqual(t *testing.T) {
 	costs, err := d.warm(context.Background(), bkt, filepath.Join(dir, "cache"), filepath.Join(dir, "bucket", tenant), 1)
 	require.NoError(t, err)
 	for _, c := range costs {
-		require.Zero(t, c.gets, "%s: a warm query reads nothing from the bucket", c.query.text)
+		require.Zero(t, c.gets, "%s: a warm query must not read from the bucket", c.query.text)
 	}
 }
 

@@ -109,7 +109,7 @@ func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir s
 				}
 			}
 			if answers[0] != answers[1] {
-				return nil, fmt.Errorf("%s: the answers differ", q.text)
+				return nil, fmt.Errorf("%s: Duramen and Prometheus returned different results", q.text)
 			}
 		}
 		c.ours, c.theirs = median(sides[0].times), median(sides[1].times)
