@@ -24,14 +24,14 @@ import (
 )
 
 // errTargetMissed is returned if a result is worse than its performance target.
-var errMissed = errors.New("performance target missed")
+var errTargetMissed = errors.New("performance target missed")
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	var err error
 	if side := os.Getenv(sideVariable); side != "" {
-		err = work(ctx, side)
+		err = runWorker(ctx, side)
 	} else {
 		err = run(ctx, os.Args[1:])
 	}
@@ -50,9 +50,9 @@ const (
 )
 
 func run(ctx context.Context, args []string) error {
-	var d data
+	var d dataset
 	f := flag.NewFlagSet("compact", flag.ContinueOnError)
-	f.IntVar(&d.slots, "slots", 12, "Number of two-hour block ranges.")
+	f.IntVar(&d.ranges, "slots", 12, "Number of two-hour block ranges.")
 	f.IntVar(&d.replicas, "replicas", 3, "Number of replica blocks per range.")
 	f.IntVar(&d.series, "series", 50_000, "Number of series.")
 	f.Uint64Var(&d.seed, "seed", 1, "Random seed for the sample values.")
@@ -74,18 +74,18 @@ func run(ctx context.Context, args []string) error {
 	}
 
 	fmt.Printf("%d ranges × %d replicas × %d series every minute, %d CPUs, %s\n",
-		d.slots, d.replicas, d.series, runtime.NumCPU(), runtime.Version())
+		d.ranges, d.replicas, d.series, runtime.NumCPU(), runtime.Version())
 	size, err := d.write(*dir)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%d blocks, %d MiB\n\n", d.slots*d.replicas, size>>20)
+	fmt.Printf("%d blocks, %d MiB\n\n", d.ranges*d.replicas, size>>20)
 
-	runs, folders := map[string][]figures{}, map[string]string{}
+	runs, outputDirs := map[string][]runStats{}, map[string]string{}
 	for range *rounds {
-		for _, side := range []string{ours, theirs} {
-			if folders[side] != "" {
-				if err := os.RemoveAll(folders[side]); err != nil {
+		for _, side := range []string{sideDuramen, sidePrometheus} {
+			if outputDirs[side] != "" {
+				if err := os.RemoveAll(outputDirs[side]); err != nil {
 					return err
 				}
 			}
@@ -93,25 +93,25 @@ func run(ctx context.Context, args []string) error {
 			if err != nil {
 				return fmt.Errorf("%s: %w", side, err)
 			}
-			runs[side], folders[side] = append(runs[side], got), filepath.Join(outputFolder(*dir, side), got.Block)
+			runs[side], outputDirs[side] = append(runs[side], got), filepath.Join(outputDir(*dir, side), got.Block)
 		}
 	}
 
-	samples, sum, err := digest(folders[ours])
+	samples, sum, err := digest(outputDirs[sideDuramen])
 	if err != nil {
 		return err
 	}
-	if n, other, err := digest(folders[theirs]); err != nil || n != samples || other != sum {
+	if n, other, err := digest(outputDirs[sidePrometheus]); err != nil || n != samples || other != sum {
 		return errors.Join(err, fmt.Errorf("output blocks differ: Duramen wrote %d samples, Prometheus wrote %d", samples, n))
 	}
 	fmt.Printf("output blocks are equal: %d samples\n\n", samples)
-	return report(median(runs[ours]), median(runs[theirs]), *cpu)
+	return report(median(runs[sideDuramen]), median(runs[sidePrometheus]), *cpu)
 }
 
 // median returns the run with the median CPU time. Its memory and disk usage are replaced with the
 // maximum over all runs.
-func median(runs []figures) figures {
-	sorted := slices.SortedFunc(slices.Values(runs), func(a, b figures) int { return int(a.cpu - b.cpu) })
+func median(runs []runStats) runStats {
+	sorted := slices.SortedFunc(slices.Values(runs), func(a, b runStats) int { return int(a.cpu - b.cpu) })
 	m := sorted[len(sorted)/2]
 	for _, r := range runs {
 		m.Memory, m.disk = max(m.Memory, r.Memory), max(m.disk, r.disk)
@@ -121,25 +121,25 @@ func median(runs []figures) figures {
 
 // report prints the results of both compactors as a Markdown table. It returns an error that wraps
 // errTargetMissed for each missed target.
-func report(o, p figures, assertCPU bool) error {
-	copied := float64(o.Copied) / float64(max(1, o.Copied+o.Encoded))
-	disk := float64(o.disk) / float64(max(1, o.Index))
-	cpu := o.cpu.Seconds() / p.cpu.Seconds()
+func report(duramen, prometheus runStats, assertCPU bool) error {
+	copied := float64(duramen.Copied) / float64(max(1, duramen.Copied+duramen.Encoded))
+	disk := float64(duramen.disk) / float64(max(1, duramen.Index))
+	cpu := duramen.cpu.Seconds() / prometheus.cpu.Seconds()
 
 	fmt.Printf("| | Duramen | Prometheus |\n|---|---|---|\n")
-	fmt.Printf("| CPU | %.2f s | %.2f s |\n", o.cpu.Seconds(), p.cpu.Seconds())
-	fmt.Printf("| wall | %.2f s | %.2f s |\n", o.wall.Seconds(), p.wall.Seconds())
-	fmt.Printf("| peak memory | %d MiB | %d MiB |\n", o.Memory>>20, p.Memory>>20)
-	fmt.Printf("| peak disk, excluding inputs | %.1f MiB | %.1f MiB |\n", float64(o.disk)/(1<<20), float64(p.disk)/(1<<20))
-	fmt.Printf("| index | %.1f MiB | %.1f MiB |\n\n", float64(o.Index)/(1<<20), float64(p.Index)/(1<<20))
+	fmt.Printf("| CPU | %.2f s | %.2f s |\n", duramen.cpu.Seconds(), prometheus.cpu.Seconds())
+	fmt.Printf("| wall | %.2f s | %.2f s |\n", duramen.wall.Seconds(), prometheus.wall.Seconds())
+	fmt.Printf("| peak memory | %d MiB | %d MiB |\n", duramen.Memory>>20, prometheus.Memory>>20)
+	fmt.Printf("| peak disk, excluding inputs | %.1f MiB | %.1f MiB |\n", float64(duramen.disk)/(1<<20), float64(prometheus.disk)/(1<<20))
+	fmt.Printf("| index | %.1f MiB | %.1f MiB |\n\n", float64(duramen.Index)/(1<<20), float64(prometheus.Index)/(1<<20))
 	fmt.Printf("chunks copied: %.2f %%; disk: %.2f × index; CPU: %.2f × Prometheus'\n", 100*copied, disk, cpu)
 
 	var missed error
-	for what, ok := range map[string]bool{
-		"chunks copied": copied >= minCopied, "disk": disk <= maxDisk, "memory": o.Memory <= maxMemory, "CPU": cpu <= maxCPU || !assertCPU,
+	for target, ok := range map[string]bool{
+		"chunks copied": copied >= minCopied, "disk": disk <= maxDisk, "memory": duramen.Memory <= maxMemory, "CPU": cpu <= maxCPU || !assertCPU,
 	} {
 		if !ok {
-			missed = errors.Join(missed, fmt.Errorf("%w: %s", errMissed, what))
+			missed = errors.Join(missed, fmt.Errorf("%w: %s", errTargetMissed, target))
 		}
 	}
 	return missed
@@ -157,14 +157,14 @@ const (
 // dataset describes the generated blocks of one tenant. Each block range has one block per replica.
 // The replicas are identical, except that one replica lacks a sample in a small fraction of the
 // chunks.
-type data struct {
-	slots, replicas, series int
-	seed                    uint64
-	perturbed               float64
+type dataset struct {
+	ranges, replicas, series int
+	seed                     uint64
+	perturbed                float64
 }
 
 // write writes all blocks to a filesystem bucket under dir and returns their total size in bytes.
-func (d *data) write(dir string) (bytes int64, err error) {
+func (d *dataset) write(dir string) (bytes int64, err error) {
 	r := rand.New(rand.NewPCG(d.seed, 1))
 	values := make([]float64, d.series)
 	lsets := make([]labels.Labels, d.series)
@@ -173,48 +173,48 @@ func (d *data) write(dir string) (bytes int64, err error) {
 	}
 	slices.SortFunc(lsets, labels.Compare)
 
-	for slot := range d.slots {
+	for rangeIndex := range d.ranges {
 		blocks := make([][]blockgen.Series, d.replicas)
 		for i, lset := range lsets {
 			all, v := d.samples(r, i, values[i])
 			values[i] = v
-			whole, err := d.encode(slot, i, all, -1)
+			complete, err := d.encode(rangeIndex, i, all, -1)
 			if err != nil {
 				return 0, err
 			}
-			odd, without := -1, whole
+			perturbedReplica, incomplete := -1, complete
 			if r.Float64() < d.perturbed {
-				odd = r.IntN(d.replicas)
-				if without, err = d.encode(slot, i, all, 1+r.IntN(samplesPerBlock-2)); err != nil {
+				perturbedReplica = r.IntN(d.replicas)
+				if incomplete, err = d.encode(rangeIndex, i, all, 1+r.IntN(samplesPerBlock-2)); err != nil {
 					return 0, err
 				}
 			}
 			for replica := range blocks {
-				c := whole
-				if replica == odd {
-					c = without
+				c := complete
+				if replica == perturbedReplica {
+					c = incomplete
 				}
 				blocks[replica] = append(blocks[replica], blockgen.Series{Labels: lset, Chunks: []blockgen.Chunk{c}})
 			}
 		}
 
 		for replica, series := range blocks {
-			mint := int64(start + slot*blockRangeMS)
+			mint := int64(start + rangeIndex*blockRangeMS)
 			o := blockgen.Options{ULID: blockgen.ULID(mint+blockRangeMS, uint64(replica)), MinTime: mint, MaxTime: mint + blockRangeMS, SeriesIndex: true}
 			b, err := blockgen.Build(o, series)
 			if err != nil {
 				return 0, err
 			}
-			if _, err := b.WriteDir(filepath.Join(dir, bucketFolder, tenantID)); err != nil {
+			if _, err := b.WriteDir(filepath.Join(dir, bucketDir, tenantID)); err != nil {
 				return 0, err
 			}
 		}
 	}
-	return bytesIn(dir), nil
+	return dirSize(dir), nil
 }
 
 // labels returns the labels of series i, which resemble the labels of an application in Kubernetes.
-func (d *data) labels(i int) labels.Labels {
+func (d *dataset) labels(i int) labels.Labels {
 	pod := i / metrics
 	b := labels.NewScratchBuilder(8)
 	b.Add(labels.MetricName, fmt.Sprintf("app_component_%03d_total", i%metrics))
@@ -232,7 +232,7 @@ func (d *data) labels(i int) labels.Labels {
 
 // samples returns the values of series i for one block range, continuing from the previous value v.
 // Depending on i, the series is a counter, a gauge, or nearly constant.
-func (d *data) samples(r *rand.Rand, i int, v float64) (all []float64, last float64) {
+func (d *dataset) samples(r *rand.Rand, i int, v float64) (all []float64, last float64) {
 	for range samplesPerBlock {
 		switch i % 4 {
 		case 0, 1:
@@ -251,7 +251,7 @@ func (d *data) samples(r *rand.Rand, i int, v float64) (all []float64, last floa
 
 // encode encodes values as the chunk of series i in the given block range. It omits the sample at
 // index skip. If skip is negative, it omits no sample.
-func (d *data) encode(slot, i int, values []float64, without int) (c blockgen.Chunk, err error) {
+func (d *dataset) encode(rangeIndex, i int, values []float64, skip int) (c blockgen.Chunk, err error) {
 	x := chunkenc.NewXORChunk()
 	app, err := x.Appender()
 	if err != nil {
@@ -259,8 +259,8 @@ func (d *data) encode(slot, i int, values []float64, without int) (c blockgen.Ch
 	}
 	offset := int64(i%600) * 100 // Each series has its own scrape offset.
 	for k, v := range values {
-		t := int64(start+slot*blockRangeMS+k*stepMS) + offset
-		if k == without {
+		t := int64(start+rangeIndex*blockRangeMS+k*stepMS) + offset
+		if k == skip {
 			continue
 		}
 		if c.Samples == 0 {

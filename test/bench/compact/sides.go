@@ -30,22 +30,22 @@ import (
 )
 
 const (
-	ours   = "duramen"
-	theirs = "prometheus"
+	sideDuramen    = "duramen"
+	sidePrometheus = "prometheus"
 
 	// sideVariable names the environment variable that makes the process a worker for one
 	// compactor. dirVariable names the variable that holds the benchmark's data directory.
 	sideVariable = "DURAMEN_BENCH_COMPACT"
 	dirVariable  = "DURAMEN_BENCH_COMPACT_DIR"
 
-	bucketFolder  = "bucket"
-	scratchFolder = "scratch"
-	theirFolder   = "prometheus"
+	bucketDir     = "bucket"
+	scratchDir    = "scratch"
+	prometheusDir = "prometheus"
 )
 
 // runStats holds the output and the resource usage of one compaction run. The worker process
 // reports the exported fields as JSON, and the parent process measures the rest.
-type figures struct {
+type runStats struct {
 	Block           string
 	Copied, Encoded uint64
 	Index           int64
@@ -58,15 +58,15 @@ type figures struct {
 }
 
 // outputDir returns the directory to which the given compactor writes its blocks.
-func outputFolder(dir, side string) string {
-	if side == ours {
-		return filepath.Join(dir, bucketFolder, tenantID)
+func outputDir(dir, side string) string {
+	if side == sideDuramen {
+		return filepath.Join(dir, bucketDir, tenantID)
 	}
-	return filepath.Join(dir, theirFolder)
+	return filepath.Join(dir, prometheusDir)
 }
 
 // measure runs one compactor in a child process and returns its resource usage.
-func measure(ctx context.Context, side, dir string) (f figures, err error) {
+func measure(ctx context.Context, side, dir string) (f runStats, err error) {
 	self, err := os.Executable()
 	if err != nil {
 		return f, err
@@ -84,10 +84,10 @@ func measure(ctx context.Context, side, dir string) (f figures, err error) {
 		return f, err
 	}
 	peak, stopped := make(chan int64, 1), make(chan struct{})
-	folder := filepath.Join(dir, map[string]string{ours: scratchFolder, theirs: theirFolder}[side])
-	go func() { peak <- watch(folder, stopped) }()
-	decoded := json.NewDecoder(bufio.NewReader(out)).Decode(&f)
-	err = errors.Join(decoded, cmd.Wait())
+	watched := filepath.Join(dir, map[string]string{sideDuramen: scratchDir, sidePrometheus: prometheusDir}[side])
+	go func() { peak <- watchDiskUsage(watched, stopped) }()
+	decodeErr := json.NewDecoder(bufio.NewReader(out)).Decode(&f)
+	err = errors.Join(decodeErr, cmd.Wait())
 	f.wall = time.Since(began)
 	close(stopped)
 	f.disk = <-peak
@@ -104,7 +104,7 @@ func measure(ctx context.Context, side, dir string) (f figures, err error) {
 }
 
 // watchDiskUsage polls the size of dir until stopped is closed, and returns the peak size in bytes.
-func watch(folder string, stopped <-chan struct{}) (peak int64) {
+func watchDiskUsage(dir string, stopped <-chan struct{}) (peak int64) {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -112,13 +112,13 @@ func watch(folder string, stopped <-chan struct{}) (peak int64) {
 		case <-stopped:
 			return peak
 		case <-tick.C:
-			peak = max(peak, bytesIn(folder))
+			peak = max(peak, dirSize(dir))
 		}
 	}
 }
 
-func bytesIn(folder string) (bytes int64) {
-	_ = filepath.WalkDir(folder, func(_ string, e fs.DirEntry, err error) error {
+func dirSize(dir string) (bytes int64) {
+	_ = filepath.WalkDir(dir, func(_ string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
 			return nil //nolint:nilerr // Files may be removed during the walk.
 		}
@@ -132,14 +132,14 @@ func bytesIn(folder string) (bytes int64) {
 
 // runWorker is the main function of a child process. It runs one compactor and writes its runStats
 // to standard output as JSON.
-func work(ctx context.Context, side string) error {
+func runWorker(ctx context.Context, side string) error {
 	dir := os.Getenv(dirVariable)
-	var f figures
+	var f runStats
 	var err error
-	if side == ours {
-		f, err = workOurs(ctx, dir)
+	if side == sideDuramen {
+		f, err = compactWithDuramen(ctx, dir)
 	} else {
-		f, err = workTheirs(ctx, dir)
+		f, err = compactWithPrometheus(ctx, dir)
 	}
 	if err != nil {
 		return err
@@ -155,8 +155,8 @@ func work(ctx context.Context, side string) error {
 
 // inputs returns the metadata and the directories of the level 1 blocks, which are the inputs of
 // the compaction.
-func inputs(dir string) (metas []*block.Meta, folders []string, err error) {
-	all, err := filepath.Glob(filepath.Join(dir, bucketFolder, tenantID, "*", block.MetaName))
+func inputs(dir string) (metas []*block.Meta, dirs []string, err error) {
+	all, err := filepath.Glob(filepath.Join(dir, bucketDir, tenantID, "*", block.MetaName))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -167,18 +167,18 @@ func inputs(dir string) (metas []*block.Meta, folders []string, err error) {
 			return nil, nil, err
 		}
 		if m.Compaction.Level == 1 {
-			metas, folders = append(metas, m), append(folders, filepath.Dir(name))
+			metas, dirs = append(metas, m), append(dirs, filepath.Dir(name))
 		}
 	}
-	return metas, folders, nil
+	return metas, dirs, nil
 }
 
-func workOurs(ctx context.Context, dir string) (f figures, err error) {
+func compactWithDuramen(ctx context.Context, dir string) (f runStats, err error) {
 	metas, _, err := inputs(dir)
 	if err != nil {
 		return f, err
 	}
-	bkt, err := bucket.NewFilesystem(filepath.Join(dir, bucketFolder))
+	bkt, err := bucket.NewFilesystem(filepath.Join(dir, bucketDir))
 	if err != nil {
 		return f, err
 	}
@@ -187,19 +187,19 @@ func workOurs(ctx context.Context, dir string) (f figures, err error) {
 	for _, m := range metas {
 		job.Inputs = append(job.Inputs, m.ManifestBlock(0))
 	}
-	r, err := merge.Run(ctx, merge.Config{Scratch: filepath.Join(dir, scratchFolder)}, bkt, tenantID, job, nil)
+	r, err := merge.Run(ctx, merge.Config{Scratch: filepath.Join(dir, scratchDir)}, bkt, tenantID, job, nil)
 	if err != nil {
 		return f, err
 	}
-	return figures{Block: r.Block.ULID.String(), Copied: r.ChunksCopied, Encoded: r.ChunksEncoded, Index: r.Block.IndexBytes}, nil
+	return runStats{Block: r.Block.ULID.String(), Copied: r.ChunksCopied, Encoded: r.ChunksEncoded, Index: r.Block.IndexBytes}, nil
 }
 
-func workTheirs(ctx context.Context, dir string) (f figures, err error) {
-	_, folders, err := inputs(dir)
+func compactWithPrometheus(ctx context.Context, dir string) (f runStats, err error) {
+	_, dirs, err := inputs(dir)
 	if err != nil {
 		return f, err
 	}
-	out := filepath.Join(dir, theirFolder)
+	out := filepath.Join(dir, prometheusDir)
 	if err := os.MkdirAll(out, 0o750); err != nil {
 		return f, err
 	}
@@ -209,7 +209,7 @@ func workTheirs(ctx context.Context, dir string) (f figures, err error) {
 	if err != nil {
 		return f, err
 	}
-	ids, err := c.Compact(out, folders, nil)
+	ids, err := c.Compact(out, dirs, nil)
 	if err != nil || len(ids) != 1 {
 		return f, errors.Join(err, fmt.Errorf("compaction wrote %d blocks, want 1", len(ids)))
 	}
@@ -217,7 +217,7 @@ func workTheirs(ctx context.Context, dir string) (f figures, err error) {
 	if err != nil {
 		return f, err
 	}
-	return figures{Block: ids[0].String(), Index: info.Size()}, nil
+	return runStats{Block: ids[0].String(), Index: info.Size()}, nil
 }
 
 // digest reads a block with the Prometheus block reader. It returns the number of samples and a

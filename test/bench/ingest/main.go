@@ -31,17 +31,17 @@ type server struct {
 	specs []process.Spec
 	// frontends are the clients for the processes that serve writes and queries. Writes are sent
 	// round-robin.
-	fronts []*client.Client
+	frontends []*client.Client
 	// replicaAddrs are the gRPC addresses of the ingesters. remoteReplicas is the number of
 	// replicas of each sample that are sent over the network.
-	copies []string
-	remote int
+	replicaAddrs   []string
+	remoteReplicas int
 }
 
 // clusters maps a name in the -servers flag to a Duramen deployment topology.
 var clusters = map[string]struct {
-	members []cluster.Member
-	remote  int
+	members        []cluster.Member
+	remoteReplicas int
 }{
 	"duramen": {[]cluster.Member{{Name: "node-0", Target: "all"}}, 0},
 	"separate": {[]cluster.Member{
@@ -62,7 +62,7 @@ func serverNames() []string {
 }
 
 // newServer configures the named server to store its data under dir. It does not start the server.
-func find(ctx context.Context, name, dir string) (server, error) {
+func newServer(ctx context.Context, name, dir string) (server, error) {
 	switch name {
 	case "prometheus":
 		binary, err := process.Tool("prometheus")
@@ -82,10 +82,10 @@ func find(ctx context.Context, name, dir string) (server, error) {
 			return server{}, err
 		}
 		spec, err := process.VictoriaMetrics(binary, dir)
-		return server{specs: []process.Spec{spec}, fronts: []*client.Client{client.Prometheus(spec.URL)}}, err
+		return server{specs: []process.Spec{spec}, frontends: []*client.Client{client.Prometheus(spec.URL)}}, err
 	}
 
-	shape, ok := clusters[name]
+	topology, ok := clusters[name]
 	if !ok {
 		return server{}, fmt.Errorf("unknown server: must be one of %v", serverNames())
 	}
@@ -93,21 +93,21 @@ func find(ctx context.Context, name, dir string) (server, error) {
 	if err != nil {
 		return server{}, err
 	}
-	c, err := cluster.New(cluster.Config{Binary: binary, Dir: dir, Args: []string{"-log.level=warn"}, Members: shape.members})
+	c, err := cluster.New(cluster.Config{Binary: binary, Dir: dir, Args: []string{"-log.level=warn"}, Members: topology.members})
 	if err != nil {
 		return server{}, err
 	}
 
-	s := server{remote: shape.remote}
+	s := server{remoteReplicas: topology.remoteReplicas}
 	for _, n := range c.Nodes {
 		s.specs = append(s.specs, c.Spec(n))
 	}
 	for _, n := range c.With("distributor") {
-		s.fronts = append(s.fronts, client.Duramen(n.URL(), "bench"))
+		s.frontends = append(s.frontends, client.Duramen(n.URL(), "bench"))
 	}
-	if s.remote > 0 {
+	if s.remoteReplicas > 0 {
 		for _, n := range c.With("ingester") {
-			s.copies = append(s.copies, n.RPC())
+			s.replicaAddrs = append(s.replicaAddrs, n.RPC())
 		}
 	}
 	return s, nil
@@ -115,7 +115,7 @@ func find(ctx context.Context, name, dir string) (server, error) {
 
 func prometheus(binary, dir string) (server, error) {
 	spec, err := process.Prometheus(binary, dir, "global: {}\n", "--web.enable-remote-write-receiver", "--log.level=warn")
-	return server{specs: []process.Spec{spec}, fronts: []*client.Client{client.Prometheus(spec.URL)}}, err
+	return server{specs: []process.Spec{spec}, frontends: []*client.Client{client.Prometheus(spec.URL)}}, err
 }
 
 func main() {
@@ -154,19 +154,19 @@ func run(ctx context.Context, args []string) error {
 			if version == "2" {
 				v = client.V2
 			}
-			first := 0.0 // CPU cost of the first server in this round
+			baseline := 0.0 // CPU cost of the first server in this round
 			for name := range strings.SplitSeq(*servers, ",") {
 				r, err := l.measure(ctx, name, v)
 				switch {
-				case errors.Is(err, errMissing):
+				case errors.Is(err, errNotInstalled):
 					fmt.Printf("| %s | %d.0 | skipped: %v |\n", name, v, err)
 					continue
 				case err != nil:
 					return fmt.Errorf("%s, remote write %d.0: %w", name, v, err)
-				case first == 0:
-					first = r.micros(r.cpu)
+				case baseline == 0:
+					baseline = r.cpuPerThousand(r.cpu)
 				}
-				fmt.Println(r.row(name, v, first))
+				fmt.Println(r.row(name, v, baseline))
 			}
 		}
 	}

@@ -27,16 +27,16 @@ import (
 const (
 	// settleTime is how long CPU time is still counted after the last response, to include deferred
 	// work.
-	settle = 5 * time.Second
+	settleTime = 5 * time.Second
 	// startTimeout is the maximum startup time of a server, including WAL replay.
 	startTimeout = 2 * time.Minute
 	// maxAttempts is the maximum number of attempts per write request. Retries are needed because a
 	// busy machine can cause 503 responses. The cost of retries is included in the results.
-	attempts = 5
+	maxAttempts = 5
 )
 
 // errNotInstalled is returned if the binary of a server is not installed.
-var errMissing = errors.New("not installed")
+var errNotInstalled = errors.New("not installed")
 
 // load describes the write workload that is sent to each server.
 type load struct {
@@ -49,14 +49,14 @@ type load struct {
 
 // result holds the measurements of one server under the load.
 type result struct {
-	series, samples, remote int
-	report                  loadgen.Report
-	cpu, frontCPU           time.Duration // user and system time of all processes, and of the separate distributor
-	peakRSS                 int64
-	heapLive, heapUse       int64 // heap growth in bytes, measured after garbage collection
-	sent, back              int64 // bytes sent to and received from the ingesters
-	ready, restart          time.Duration
-	unsupported             bool // The server does not support this remote-write version.
+	series, samples, remoteReplicas int
+	report                          loadgen.Report
+	cpu, frontCPU                   time.Duration // user and system time of all processes, and of the separate distributor
+	peakRSS                         int64
+	heapLive, heapUse               int64 // heap growth in bytes, measured after garbage collection
+	sent, received                  int64 // bytes sent to and received from the ingesters
+	ready, restart                  time.Duration
+	unsupported                     bool // The server does not support this remote-write version.
 }
 
 const header = "| server | remote write | CPU-µs per 1,000 samples | × first server | distributor CPU-µs | samples/s | p50 ms | p99 ms | " +
@@ -64,27 +64,27 @@ const header = "| server | remote write | CPU-µs per 1,000 samples | × first s
 	"request bytes per sample and replica | response bytes |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|"
 
 // cpuPerThousand converts cpu to microseconds per 1,000 samples.
-func (r *result) micros(cpu time.Duration) float64 {
+func (r *result) cpuPerThousand(cpu time.Duration) float64 {
 	return float64(cpu.Microseconds()) / float64(r.samples) * 1000
 }
 
 // row formats the result as a Markdown table row. The baseline is the CPU cost of the first server.
-func (r *result) row(name string, v client.Version, first float64) string {
+func (r *result) row(name string, v client.Version, baseline float64) string {
 	if r.unsupported {
 		return fmt.Sprintf("| %s | %d.0 | not supported |", name, v)
 	}
 	ms := func(d time.Duration) float64 { return float64(d) / 1e6 }
 	wire, front := "| |", ""
-	if r.remote > 0 {
-		copies := float64(r.samples * r.remote)
-		wire = fmt.Sprintf("| %.2f | %.2f |", float64(r.sent)/copies, float64(r.back)/copies)
+	if r.remoteReplicas > 0 {
+		replicated := float64(r.samples * r.remoteReplicas)
+		wire = fmt.Sprintf("| %.2f | %.2f |", float64(r.sent)/replicated, float64(r.received)/replicated)
 	}
 	if r.frontCPU > 0 {
-		front = fmt.Sprintf("%.0f", r.micros(r.frontCPU))
+		front = fmt.Sprintf("%.0f", r.cpuPerThousand(r.frontCPU))
 	}
 
 	return fmt.Sprintf("| %s | %d.0 | %.0f | %.2f | %s | %.0f k | %.1f | %.1f | %d | %d (%d) | %.0f | %.0f %s", name, v,
-		r.micros(r.cpu), r.micros(r.cpu)/first, front, r.report.PerSecond()/1000, ms(r.report.Latency.Quantile(0.5)),
+		r.cpuPerThousand(r.cpu), r.cpuPerThousand(r.cpu)/baseline, front, r.report.PerSecond()/1000, ms(r.report.Latency.Quantile(0.5)),
 		ms(r.report.Latency.Quantile(0.99)), r.peakRSS>>20, r.heapLive/int64(r.series), r.heapUse/int64(r.series), ms(r.ready),
 		ms(r.restart), wire)
 }
@@ -108,15 +108,15 @@ func (l load) measure(ctx context.Context, name string, v client.Version) (*resu
 	}
 	defer os.RemoveAll(dir)
 
-	s, err := find(ctx, name, dir)
+	s, err := newServer(ctx, name, dir)
 	if errors.Is(err, exec.ErrNotFound) || errors.Is(err, fs.ErrNotExist) {
-		return r, fmt.Errorf("%w: %w", errMissing, err)
+		return r, fmt.Errorf("%w: %w", errNotInstalled, err)
 	}
 	if err != nil {
 		return r, err
 	}
-	r.remote = s.remote
-	for _, c := range s.fronts {
+	r.remoteReplicas = s.remoteReplicas
+	for _, c := range s.frontends {
 		defer c.CloseIdle() //nolint:revive // The loop has at most three iterations.
 	}
 
@@ -127,7 +127,7 @@ func (l load) measure(ctx context.Context, name string, v client.Version) (*resu
 	}
 	r.ready = ready
 
-	if err := l.fill(ctx, &s, processes, plan, r); err != nil || r.unsupported {
+	if err := l.sendLoad(ctx, &s, processes, plan, r); err != nil || r.unsupported {
 		return r, err
 	}
 
@@ -161,8 +161,8 @@ func (s *server) start(ctx context.Context) ([]*process.Process, time.Duration, 
 	}
 	took := time.Since(begin)
 
-	for _, c := range s.fronts {
-		if err := until(ctx, func() error {
+	for _, c := range s.frontends {
+		if err := retry(ctx, func() error {
 			a, err := c.Push(ctx, client.V1, nil)
 			if err == nil && !a.OK() {
 				err = fmt.Errorf("write request failed with status %d: %s", a.Status, a.Body)
@@ -182,7 +182,7 @@ func kill(processes []*process.Process) {
 }
 
 // retry calls try every 100 ms until it succeeds or ctx is done.
-func until(ctx context.Context, try func() error) error {
+func retry(ctx context.Context, try func() error) error {
 	for {
 		err := try()
 		if err == nil {
@@ -197,29 +197,29 @@ func until(ctx context.Context, try func() error) error {
 }
 
 // roundRobin distributes write requests across several servers, like a load balancer.
-type inTurn struct {
-	to []*client.Client
-	n  atomic.Int64
+type roundRobin struct {
+	targets []*client.Client
+	n       atomic.Int64
 }
 
 // Push implements loadgen.Pusher.
-func (t *inTurn) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error) {
-	return t.to[int(t.n.Add(1))%len(t.to)].Writer().Push(ctx, v, body)
+func (t *roundRobin) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error) {
+	return t.targets[int(t.n.Add(1))%len(t.targets)].Writer().Push(ctx, v, body)
 }
 
 // sendLoad sends the load to the running processes and records their resource usage in r.
-func (l load) fill(ctx context.Context, s *server, processes []*process.Process, plan *loadplan.Plan, r *result) error {
-	emptyLive, emptyUse, err := heap(ctx, s)
+func (l load) sendLoad(ctx context.Context, s *server, processes []*process.Process, plan *loadplan.Plan, r *result) error {
+	emptyLive, emptyUse, err := heapSize(ctx, s)
 	if err != nil {
 		return err
 	}
-	before, err := used(processes)
+	before, err := processUsage(processes)
 	if err != nil {
 		return err
 	}
 
-	sender, err := loadgen.New(loadgen.Config{Connections: l.connections, Attempts: attempts, Spread: time.Hour}, plan,
-		[]loadgen.Pusher{&inTurn{to: s.fronts}}, loadgen.Options{})
+	sender, err := loadgen.New(loadgen.Config{Connections: l.connections, Attempts: maxAttempts, Spread: time.Hour}, plan,
+		[]loadgen.Pusher{&roundRobin{targets: s.frontends}}, loadgen.Options{})
 	if err != nil {
 		return err
 	}
@@ -247,11 +247,11 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 	}
 
 	select {
-	case <-time.After(settle):
+	case <-time.After(settleTime):
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	after, err := used(processes)
+	after, err := processUsage(processes)
 	if err != nil {
 		return err
 	}
@@ -264,13 +264,13 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 		}
 	}
 
-	if err := r.overWire(ctx, s.copies); err != nil {
+	if err := r.measureTraffic(ctx, s.replicaAddrs); err != nil {
 		return err
 	}
-	live, use, err := heap(ctx, s)
+	live, use, err := heapSize(ctx, s)
 	r.heapLive, r.heapUse = live-emptyLive, use-emptyUse
 	if err == nil && l.flush {
-		err = flush(ctx, s.fronts[0], processes[0])
+		err = flush(ctx, s.frontends[0], processes[0])
 	}
 	if err != nil {
 		return err
@@ -278,7 +278,7 @@ func (l load) fill(ctx context.Context, s *server, processes []*process.Process,
 	return l.check(ctx, s, plan)
 }
 
-func used(processes []*process.Process) (all []procstat.Usage, err error) {
+func processUsage(processes []*process.Process) (all []procstat.Usage, err error) {
 	for _, p := range processes {
 		u, err := p.Usage()
 		if err != nil {
@@ -323,8 +323,8 @@ func (l load) check(ctx context.Context, s *server, plan *loadplan.Plan) error {
 	query := fmt.Sprintf("sum(count_over_time(up[%dms]))", (l.interval*time.Duration(l.scrapes+1) + time.Minute).Milliseconds())
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // Some servers make samples queryable only after a delay.
 	defer cancel()
-	for _, c := range s.fronts {
-		if err := until(ctx, func() error {
+	for _, c := range s.frontends {
+		if err := retry(ctx, func() error {
 			var vector []struct{ Value client.Point }
 			err := c.Query(ctx, query, plan.Begin(l.scrapes+1), &vector)
 			if err == nil && (len(vector) != 1 || vector[0].Value.V != want) {
@@ -348,7 +348,7 @@ var (
 // heapSize returns the size of the live heap objects and of the in-use heap spans, in bytes, summed
 // over the server's processes. It forces two garbage collections. The first runs finalizers and
 // clears pools, and the second frees their objects.
-func heap(ctx context.Context, s *server) (live, use int64, err error) {
+func heapSize(ctx context.Context, s *server) (live, use int64, err error) {
 	for _, spec := range s.specs {
 		c := client.Prometheus(spec.URL)
 		defer c.CloseIdle() //nolint:revive // The loop has at most four iterations.
@@ -358,7 +358,7 @@ func heap(ctx context.Context, s *server) (live, use int64, err error) {
 				return 0, 0, err
 			}
 		}
-		live, use = live+sum(heapAlloc, a.Body), use+sum(heapInuse, a.Body)
+		live, use = live+sumMatches(heapAlloc, a.Body), use+sumMatches(heapInuse, a.Body)
 	}
 	if live == 0 {
 		return 0, 0, errors.New("heap profile contains no memory statistics")
@@ -368,19 +368,19 @@ func heap(ctx context.Context, s *server) (live, use int64, err error) {
 
 // measureTraffic records the bytes that were transferred on the open connections to the given gRPC
 // servers. It reads the kernel's TCP counters, so the result includes all framing above TCP.
-func (r *result) overWire(ctx context.Context, servers []string) error {
+func (r *result) measureTraffic(ctx context.Context, servers []string) error {
 	for _, address := range servers {
 		out, err := exec.CommandContext(ctx, "ss", "-tinH", "dst", address).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("read TCP byte counters with ss: %w %s", err, out)
 		}
-		r.sent, r.back = r.sent+sum(bytesSent, string(out)), r.back+sum(bytesReceived, string(out))
+		r.sent, r.received = r.sent+sumMatches(bytesSent, string(out)), r.received+sumMatches(bytesReceived, string(out))
 	}
 	return nil
 }
 
 // sumMatches returns the sum of the integers that the first group of re captures in text.
-func sum(re *regexp.Regexp, text string) (total int64) {
+func sumMatches(re *regexp.Regexp, text string) (total int64) {
 	for _, m := range re.FindAllStringSubmatch(text, -1) {
 		n, _ := strconv.ParseInt(m[1], 10, 64) // The group matches only digits.
 		total += n

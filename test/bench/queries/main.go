@@ -34,8 +34,8 @@ func main() {
 
 func run(ctx context.Context, args []string) error {
 	f := flag.NewFlagSet("queries", flag.ContinueOnError)
-	ask := f.String("ask", "dashboards", "Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one day. everything: counts and listings of one million series.")
-	texts := f.String("servers", "", "Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary -some.flag=1'.")
+	workloadName := f.String("ask", "dashboards", "Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one day. everything: counts and listings of one million series.")
+	serverList := f.String("servers", "", "Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary -some.flag=1'.")
 	rounds := f.Int("rounds", 3, "Number of measurements per query. The median is reported.")
 	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used.")
 	dir := f.String("dir", "", "Data directory. It is kept, so that the next run can skip loading. If empty, a temporary directory is used.")
@@ -44,15 +44,15 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	asked, ok := sets[*ask]
+	selected, ok := workloads[*workloadName]
 	if !ok {
-		return fmt.Errorf("invalid -ask value %q: must be dashboards, refresh or everything", *ask)
+		return fmt.Errorf("invalid -ask value %q: must be dashboards, refresh or everything", *workloadName)
 	}
 	if *rounds < 1 {
 		return fmt.Errorf("invalid -rounds value %d: must be at least 1", *rounds)
 	}
-	asked.series = cmp.Or(*series, asked.series)
-	asked.servers = cmp.Or(*texts, asked.servers)
+	selected.series = cmp.Or(*series, selected.series)
+	selected.servers = cmp.Or(*serverList, selected.servers)
 
 	if *dir == "" {
 		temp, err := os.MkdirTemp("", "duramen-bench-")
@@ -67,7 +67,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	m := measurement{set: asked, file: filepath.Join(top, "load.json")}
+	m := measurement{workload: selected, file: filepath.Join(top, "load.json")}
 	if err := m.prepare(); err != nil {
 		return err
 	}
@@ -80,15 +80,15 @@ func run(ctx context.Context, args []string) error {
 			s.stop()
 		}
 	}()
-	times := map[string]int{} // number of servers of each kind
-	for text := range strings.SplitSeq(asked.servers, ",") {
+	kindCount := map[string]int{} // number of servers of each kind
+	for text := range strings.SplitSeq(selected.servers, ",") {
 		command, flags, _ := strings.Cut(text, " ")
 		kind, binary, _ := strings.Cut(command, "=")
 		name := kind
-		if times[kind]++; times[kind] > 1 {
-			name += fmt.Sprintf("-%d", times[kind])
+		if kindCount[kind]++; kindCount[kind] > 1 {
+			name += fmt.Sprintf("-%d", kindCount[kind])
 		}
-		s, err := start(ctx, kind, binary, filepath.Join(top, name), asked.refreshed, strings.Fields(flags)...)
+		s, err := start(ctx, kind, binary, filepath.Join(top, name), selected.refreshed, strings.Fields(flags)...)
 		if kind == "victoria-metrics" && errors.Is(err, fs.ErrNotExist) {
 			fmt.Printf("skipping %s: %v\n\n", text, err)
 			continue
@@ -105,14 +105,14 @@ func run(ctx context.Context, args []string) error {
 		return errors.New("no servers to query")
 	}
 
-	if err := becomeCalm(ctx, servers); err != nil {
+	if err := waitForIdle(ctx, servers); err != nil {
 		return err
 	}
-	warm := 0 // Unmeasured rounds that fill the caches of every querier.
+	warmupRounds := 0 // Unmeasured rounds that fill the caches of every querier.
 	for _, s := range servers {
-		warm = max(warm, len(s.fronts))
+		warmupRounds = max(warmupRounds, len(s.frontends))
 	}
-	if _, err := m.measure(ctx, servers, warm); err != nil {
+	if _, err := m.measure(ctx, servers, warmupRounds); err != nil {
 		return err
 	}
 

@@ -19,7 +19,7 @@ import (
 // measurement runs the queries of a workload against servers, and tracks which samples the servers
 // have received.
 type measurement struct {
-	set
+	workload
 
 	file string // path of the file that persists the load plan between runs
 	sent int    // number of scrapes sent so far
@@ -30,14 +30,14 @@ type measurement struct {
 type column struct {
 	*server
 
-	title string
-	whole bool    // bypass the result cache
-	by    *column // column against which CPU time is compared
-	costs [][]cost
+	title    string
+	uncached bool    // bypass the result cache
+	baseline *column // column against which CPU time is compared
+	costs    [][]cost
 }
 
 // cost is the server CPU time and the latency of one query.
-type cost struct{ cpu, wait time.Duration }
+type cost struct{ cpu, latency time.Duration }
 
 // prepare creates the load plan, or restores the plan of an earlier run. In a new plan the samples
 // end at the current time. For a refresh workload they end one hour earlier, to leave room for the
@@ -64,11 +64,11 @@ func (m *measurement) prepare() error {
 	if m.plan, err = loadplan.New(cfg); err != nil {
 		return err
 	}
-	return m.keep(cfg.Scrapes)
+	return m.saveProgress(cfg.Scrapes)
 }
 
 // saveProgress records the number of scrapes sent, and persists it with the load plan.
-func (m *measurement) keep(scrapes int) error {
+func (m *measurement) saveProgress(scrapes int) error {
 	m.sent = scrapes
 	cfg := m.plan.Config()
 	cfg.Scrapes = scrapes
@@ -80,7 +80,7 @@ func (m *measurement) keep(scrapes int) error {
 }
 
 // scrapesPerRefresh returns the number of scrapes in one query step.
-func (m *measurement) perRefresh() int { return int(m.queries[0].step / m.interval) }
+func (m *measurement) scrapesPerRefresh() int { return int(m.queries[0].step / m.interval) }
 
 // measure sends every query to every server for the given number of rounds, and records the costs.
 // It returns an error if two Prometheus-compatible servers return different results.
@@ -89,25 +89,25 @@ func (m *measurement) measure(ctx context.Context, servers []*server, rounds int
 	for round := range rounds {
 		if m.refreshed {
 			for _, s := range servers {
-				if err := s.send(ctx, m.plan, m.sent, m.sent+m.perRefresh()); err != nil {
+				if err := s.send(ctx, m.plan, m.sent, m.sent+m.scrapesPerRefresh()); err != nil {
 					return nil, fmt.Errorf("%s: %w", s.name, err)
 				}
 			}
-			if err := m.keep(m.sent + m.perRefresh()); err != nil {
+			if err := m.saveProgress(m.sent + m.scrapesPerRefresh()); err != nil {
 				return nil, err
 			}
 		}
 
 		for i := range m.queries {
-			url, first := m.queries[i].url(m.plan.Begin(m.sent), m.plan.Generator(0).Pod(0)), ""
+			url, want := m.queries[i].url(m.plan.Begin(m.sent), m.plan.Generator(0).Pod(0)), ""
 			for _, c := range columns {
-				answer, took, err := c.ask(ctx, round, url, c.whole)
+				response, took, err := c.runQuery(ctx, round, url, c.uncached)
 				if err == nil {
-					answer, err = lines(answer)
+					response, err = normalizeResponse(response)
 				}
 				if err == nil && c.exact {
-					first = cmp.Or(first, answer)
-					err = difference(first, answer)
+					want = cmp.Or(want, response)
+					err = difference(want, response)
 				}
 				if err != nil {
 					return nil, fmt.Errorf("%s, %s: %w", c.title, m.queries[i].name(), err)
@@ -123,11 +123,11 @@ func (m *measurement) measure(ctx context.Context, servers []*server, rounds int
 // uncached query and for the refresh.
 func (m *measurement) columns(servers []*server) (all []*column) {
 	for _, s := range servers {
-		c := &column{server: s, title: s.name, whole: true, costs: make([][]cost, len(m.queries))}
+		c := &column{server: s, title: s.name, uncached: true, costs: make([][]cost, len(m.queries))}
 		all = append(all, c)
-		if c.by = all[0]; m.refreshed {
-			c.by = c
-			all = append(all, &column{server: s, title: s.name + " again", by: c, costs: make([][]cost, len(m.queries))})
+		if c.baseline = all[0]; m.refreshed {
+			c.baseline = c
+			all = append(all, &column{server: s, title: s.name + " again", baseline: c, costs: make([][]cost, len(m.queries))})
 		}
 	}
 	return all
@@ -146,7 +146,7 @@ func (m *measurement) report(columns []*column) {
 		fmt.Printf("| %s |", name)
 		for _, column := range columns {
 			c := costs(column)
-			fmt.Printf(" %.1f | %.3f | %.1f |", float64(c.cpu)/1e6, float64(c.cpu)/float64(costs(column.by).cpu), float64(c.wait)/1e6)
+			fmt.Printf(" %.1f | %.3f | %.1f |", float64(c.cpu)/1e6, float64(c.cpu)/float64(costs(column.baseline).cpu), float64(c.latency)/1e6)
 		}
 		fmt.Println()
 	}
@@ -156,7 +156,7 @@ func (m *measurement) report(columns []*column) {
 	row("all", func(c *column) (sum cost) {
 		for _, costs := range c.costs {
 			m := median(costs)
-			sum.cpu, sum.wait = sum.cpu+m.cpu, sum.wait+m.wait
+			sum.cpu, sum.latency = sum.cpu+m.cpu, sum.latency+m.latency
 		}
 		return sum
 	})
@@ -178,11 +178,11 @@ func reportMemory(servers []*server) error {
 
 // median returns the median CPU time and the median latency, which are computed independently.
 func median(costs []cost) (m cost) {
-	cpu, wait := make([]time.Duration, len(costs)), make([]time.Duration, len(costs))
+	cpu, latency := make([]time.Duration, len(costs)), make([]time.Duration, len(costs))
 	for i, c := range costs {
-		cpu[i], wait[i] = c.cpu, c.wait
+		cpu[i], latency[i] = c.cpu, c.latency
 	}
 	slices.Sort(cpu)
-	slices.Sort(wait)
-	return cost{cpu[len(cpu)/2], wait[len(wait)/2]}
+	slices.Sort(latency)
+	return cost{cpu[len(cpu)/2], latency[len(latency)/2]}
 }

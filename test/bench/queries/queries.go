@@ -18,14 +18,14 @@ type query struct {
 	path, selector string
 	// lookback is the length of the queried range, which ends at the end of the loaded data. It is
 	// 0 for an instant query. step is the resolution of a range query.
-	back, step time.Duration
+	lookback, step time.Duration
 }
 
 // podPlaceholder is replaced in selectors with the name of an existing pod.
-const onePod = "POD"
+const podPlaceholder = "POD"
 
 // workload defines the queries of a benchmark run and the data that they read.
-type set struct {
+type workload struct {
 	queries []query
 	// servers is the default for the -servers flag.
 	servers string
@@ -37,14 +37,14 @@ type set struct {
 	refreshed bool
 }
 
-var sets = map[string]set{
-	"dashboards": {dashboards, "prometheus,duramen,victoria-metrics", 20_000, 1560, 15 * time.Second, false}, // 6.5 hours
+var workloads = map[string]workload{
+	"dashboards": {dashboardQueries, "prometheus,duramen,victoria-metrics", 20_000, 1560, 15 * time.Second, false}, // 6.5 hours
 	// 24 hours and 10 minutes.
-	"refresh":    {refreshed, "duramen,three-queriers", 20_000, 5800, 15 * time.Second, true},
-	"everything": {everything, "prometheus,duramen", 1_000_000, 4, 15 * time.Second, false},
+	"refresh":    {refreshQueries, "duramen,three-queriers", 20_000, 5800, 15 * time.Second, true},
+	"everything": {allSeriesQueries, "prometheus,duramen", 1_000_000, 4, 15 * time.Second, false},
 }
 
-var refreshed = panels(24*time.Hour, time.Minute,
+var refreshQueries = panels(24*time.Hour, time.Minute,
 	`sum by (job) (rate(http_requests_total[5m]))`,
 	`histogram_quantile(0.99, sum by (le, job) (rate(http_request_duration_seconds_bucket[5m])))`,
 	`sum(rate(http_requests_total{code=~"5.."}[5m])) / sum(rate(http_requests_total[5m]))`,
@@ -52,23 +52,23 @@ var refreshed = panels(24*time.Hour, time.Minute,
 	`avg by (job) (go_goroutines)`,
 	`max by (namespace) (max_over_time(http_requests_in_flight[10m]))`,
 	`sum by (node) (irate(container_network_receive_bytes_total[5m]))`,
-	`container_memory_rss{pod="`+onePod+`"}`,
+	`container_memory_rss{pod="`+podPlaceholder+`"}`,
 )
 
-const everySeries = `{__name__=~".+"}`
+const allSeries = `{__name__=~".+"}`
 
-var everything = []query{
-	{"/query", `count(` + everySeries + `)`, 0, 0},
-	{"/query", `count by (__name__) (` + everySeries + `)`, 0, 0},
-	{"/labels", everySeries, time.Hour, 0},
-	{"/label/__name__/values", everySeries, time.Hour, 0},
-	{"/label/pod/values", everySeries, time.Hour, 0},
+var allSeriesQueries = []query{
+	{"/query", `count(` + allSeries + `)`, 0, 0},
+	{"/query", `count by (__name__) (` + allSeries + `)`, 0, 0},
+	{"/labels", allSeries, time.Hour, 0},
+	{"/label/__name__/values", allSeries, time.Hour, 0},
+	{"/label/pod/values", allSeries, time.Hour, 0},
 	{"/label/pod/values", `up`, time.Hour, 0},
-	{"/series", everySeries, time.Hour, 0},
+	{"/series", allSeries, time.Hour, 0},
 	{"/series", `up`, time.Hour, 0},
 }
 
-var dashboards = slices.Concat(
+var dashboardQueries = slices.Concat(
 	panels(6*time.Hour, time.Minute,
 		`sum by (job) (rate(http_requests_total[5m]))`,
 		`sum by (code) (increase(http_requests_total[1h]))`,
@@ -84,7 +84,7 @@ var dashboards = slices.Concat(
 		`sum by (node) (irate(container_network_receive_bytes_total[5m]))`,
 		`count by (job) (rate(grpc_client_handled_total[5m]) > 0.5)`,
 		`sum by (namespace) (rate(container_fs_writes_bytes_total[5m]) * 60)`,
-		`container_memory_rss{pod="`+onePod+`"}`,
+		`container_memory_rss{pod="`+podPlaceholder+`"}`,
 	),
 	panels(time.Hour, 15*time.Second, `db_pool_connections`),
 	panels(0, 0, `count by (node) (up == 1)`, `topk(10, sum by (pod) (rate(container_network_transmit_bytes_total[5m])))`),
@@ -96,13 +96,13 @@ var dashboards = slices.Concat(
 )
 
 // panels returns one query per expression, all with the same range and step.
-func panels(back, step time.Duration, expressions ...string) (all []query) {
+func panels(lookback, step time.Duration, expressions ...string) (all []query) {
 	path := "/query_range"
-	if back == 0 {
+	if lookback == 0 {
 		path = "/query"
 	}
 	for _, e := range expressions {
-		all = append(all, query{path, e, back, step})
+		all = append(all, query{path, e, lookback, step})
 	}
 	return all
 }
@@ -111,48 +111,48 @@ func panels(back, step time.Duration, expressions ...string) (all []query) {
 func (q *query) name() string {
 	switch {
 	case q.step > 0:
-		return fmt.Sprintf("`%s`, %gh", q.selector, q.back.Hours())
-	case q.back > 0:
+		return fmt.Sprintf("`%s`, %gh", q.selector, q.lookback.Hours())
+	case q.lookback > 0:
 		return fmt.Sprintf("%s of `%s`", q.path, q.selector)
 	}
 	return fmt.Sprintf("`%s`, now", q.selector)
 }
 
 // listLimit is the limit parameter that Grafana sends with label and series requests.
-const mostListed = 40_000
+const listLimit = 40_000
 
 // url returns the path and query string of the request. The queried range ends at end, in
 // milliseconds, and pod replaces podPlaceholder.
 func (q *query) url(end int64, pod string) string {
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }
-	selector := []string{strings.ReplaceAll(q.selector, onePod, pod)}
+	selector := []string{strings.ReplaceAll(q.selector, podPlaceholder, pod)}
 	form := url.Values{
 		"query": selector, "match[]": selector,
-		"time": seconds(end), "start": seconds(end - q.back.Milliseconds()), "end": seconds(end),
+		"time": seconds(end), "start": seconds(end - q.lookback.Milliseconds()), "end": seconds(end),
 	}
 	if q.step > 0 {
 		form["step"] = seconds(q.step.Milliseconds())
-	} else if q.back > 0 {
-		form.Set("limit", strconv.Itoa(mostListed))
+	} else if q.lookback > 0 {
+		form.Set("limit", strconv.Itoa(listLimit))
 	}
 	return "/api/v1" + q.path + "?" + form.Encode()
 }
 
 // normalizeResponse returns the series or names in an API response as sorted lines, because servers
 // order them differently. It returns an error if the result is empty.
-func lines(answer string) (string, error) {
+func normalizeResponse(response string) (string, error) {
 	var a struct{ Data json.RawMessage }
 	var typed struct{ Result json.RawMessage }
 	var list []json.RawMessage
-	err := json.Unmarshal([]byte(answer), &a)
+	err := json.Unmarshal([]byte(response), &a)
 	if err == nil && json.Unmarshal(a.Data, &typed) == nil { // a PromQL result
 		a.Data = typed.Result
 	}
 	if err = errors.Join(err, json.Unmarshal(a.Data, &list)); err != nil || len(list) == 0 {
-		return "", errors.Join(fmt.Errorf("empty or invalid response: %.500s", answer), err)
+		return "", errors.Join(fmt.Errorf("empty or invalid response: %.500s", response), err)
 	}
 
-	if len(list) == mostListed {
+	if len(list) == listLimit {
 		return "truncated list", nil // Servers truncate to different elements, so the lists cannot be compared.
 	}
 	all := make([]string, len(list))

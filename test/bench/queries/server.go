@@ -28,10 +28,10 @@ const (
 	spread = time.Minute
 	// settleTime is how long CPU time is still counted after a response, to include garbage
 	// collection.
-	settle = 30 * time.Millisecond
+	settleTime = 30 * time.Millisecond
 	// idlePeriod is how long the servers must be nearly idle after the load before measuring
 	// starts. idleTimeout is the maximum wait for that. The servers compact blocks after the load.
-	calm, calmTimeout = 5 * time.Second, 3 * time.Minute
+	idlePeriod, idleTimeout = 5 * time.Second, 3 * time.Minute
 )
 
 // server is a system under test, which consists of one or more processes.
@@ -39,7 +39,7 @@ type server struct {
 	name, dir string
 	processes []*process.Process
 	writer    *client.Client
-	fronts    []*client.Client // processes that serve queries
+	frontends []*client.Client // processes that serve queries
 	version   client.Version   // cheapest remote-write version that the server supports
 	exact     bool             // Results must equal the results of Prometheus.
 }
@@ -53,15 +53,15 @@ var threeQueriers = []cluster.Member{
 }
 
 // noCacheFlags maps a server kind to the flag that disables its result cache.
-var noCache = map[string]string{"duramen": "-querier.result-cache-share=0", "victoria-metrics": "-search.disableCache"}
+var noCacheFlags = map[string]string{"duramen": "-querier.result-cache-share=0", "victoria-metrics": "-search.disableCache"}
 
 // start starts a server of the given kind with its data in dir, and names the server after the last
 // element of dir. If binary is empty, it uses the binary built from this repository. If cached is
 // false, it disables the result cache.
 func start(ctx context.Context, kind, binary, dir string, cached bool, args ...string) (*server, error) {
 	var err error
-	if none := noCache[kind]; none != "" && !cached {
-		args = append([]string{none}, args...)
+	if cacheFlag := noCacheFlags[kind]; cacheFlag != "" && !cached {
+		args = append([]string{cacheFlag}, args...)
 	}
 	switch {
 	case binary != "":
@@ -94,7 +94,7 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 		}
 		s.writer = client.Duramen(specs[0].URL, "bench")
 		for _, n := range c.With("querier") {
-			s.fronts = append(s.fronts, client.Duramen(n.URL(), "bench"))
+			s.frontends = append(s.frontends, client.Duramen(n.URL(), "bench"))
 		}
 	case "prometheus":
 		specs[0], err = process.Prometheus(binary, dir, "global: {}\n",
@@ -109,8 +109,8 @@ func start(ctx context.Context, kind, binary, dir string, cached bool, args ...s
 	if err != nil {
 		return nil, err
 	}
-	if s.fronts == nil {
-		s.fronts, specs[0].Name = []*client.Client{s.writer}, s.name
+	if s.frontends == nil {
+		s.frontends, specs[0].Name = []*client.Client{s.writer}, s.name
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
@@ -137,7 +137,7 @@ func (s *server) stop() {
 	for _, p := range s.processes {
 		p.Kill()
 	}
-	for _, c := range append(s.fronts, s.writer) {
+	for _, c := range append(s.frontends, s.writer) {
 		if c != nil {
 			c.CloseIdle()
 		}
@@ -146,7 +146,7 @@ func (s *server) stop() {
 
 // progressFile is the name of a file in a server's directory that holds the number of scrapes sent
 // to the server. An empty file means that all scrapes were sent.
-const loaded = "loaded"
+const progressFile = "loaded"
 
 // load sends the samples of the load plan to the server. It skips the scrapes that an earlier run
 // has already sent.
@@ -156,7 +156,7 @@ func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 	if err != nil {
 		return err
 	}
-	if sent, err := os.ReadFile(filepath.Join(s.dir, loaded)); err == nil {
+	if sent, err := os.ReadFile(filepath.Join(s.dir, progressFile)); err == nil {
 		from, err := strconv.Atoi(cmp.Or(string(sent), strconv.Itoa(cfg.Scrapes)))
 		return errors.Join(err, s.send(ctx, plan, from, cfg.Scrapes))
 	}
@@ -188,15 +188,15 @@ func (s *server) send(ctx context.Context, plan *loadplan.Plan, from, to int) er
 			}
 		}
 	}
-	return os.WriteFile(filepath.Join(s.dir, loaded), []byte(strconv.Itoa(to)), 0o644)
+	return os.WriteFile(filepath.Join(s.dir, progressFile), []byte(strconv.Itoa(to)), 0o644)
 }
 
 // runQuery sends a request to the query frontend with the given number, modulo the number of
 // frontends. It returns the response body and the cost. If uncached is true, the request bypasses
 // the result cache.
-func (s *server) ask(ctx context.Context, front int, url string, whole bool) (string, cost, error) {
-	c := *s.fronts[front%len(s.fronts)]
-	if c.NoStore = whole; whole {
+func (s *server) runQuery(ctx context.Context, frontend int, url string, uncached bool) (string, cost, error) {
+	c := *s.frontends[frontend%len(s.frontends)]
+	if c.NoStore = uncached; uncached {
 		url += "&nocache=1" // VictoriaMetrics
 	}
 
@@ -206,7 +206,7 @@ func (s *server) ask(ctx context.Context, front int, url string, whole bool) (st
 	}
 	begin := time.Now()
 	a, err := c.Get(ctx, strings.TrimPrefix(c.QueryURL, c.BaseURL)+url)
-	took := cost{wait: time.Since(begin)}
+	took := cost{latency: time.Since(begin)}
 	if err == nil && a.Status != http.StatusOK {
 		err = fmt.Errorf("query failed with status %d: %s", a.Status, a.Body)
 	}
@@ -214,7 +214,7 @@ func (s *server) ask(ctx context.Context, front int, url string, whole bool) (st
 		return "", cost{}, err
 	}
 
-	time.Sleep(settle)
+	time.Sleep(settleTime)
 	after, err := s.usage()
 	took.cpu = after.CPU - before.CPU
 	return a.Body, took, err
@@ -234,9 +234,9 @@ func (s *server) usage() (sum procstat.Usage, err error) {
 
 // waitForIdle waits until the servers use little CPU, which indicates that they have finished
 // compacting. It returns without an error after idleTimeout.
-func becomeCalm(ctx context.Context, servers []*server) error {
-	before := -calmTimeout
-	for begin := time.Now(); time.Since(begin) < calmTimeout; {
+func waitForIdle(ctx context.Context, servers []*server) error {
+	before := -idleTimeout
+	for begin := time.Now(); time.Since(begin) < idleTimeout; {
 		var used time.Duration
 		for _, s := range servers {
 			u, err := s.usage()
@@ -245,12 +245,12 @@ func becomeCalm(ctx context.Context, servers []*server) error {
 			}
 			used += u.CPU
 		}
-		if used-before < calm/10 {
+		if used-before < idlePeriod/10 {
 			break
 		}
 		before = used
 		select {
-		case <-time.After(calm):
+		case <-time.After(idlePeriod):
 		case <-ctx.Done():
 			return ctx.Err()
 		}

@@ -21,13 +21,13 @@ type cost struct {
 	name string
 	// dirsCached is true if the series index directories were already cached. singleSeries is true
 	// if the query selected one series. repeated is true if the same query ran before.
-	known, one, repeated bool
+	dirsCached, singleSeries, repeated bool
 
 	gets, peak    int
 	waves         int // maximum sequential round trips for one block
 	perBlock      int // maximum GET requests for one block
 	bytes, needed int64
-	most          int64 // maximum bytes read from one block
+	maxBlockBytes int64 // maximum bytes read from one block
 	took, cpu     time.Duration
 }
 
@@ -36,8 +36,8 @@ type step struct {
 	name           string
 	metric, series int // A series of -1 selects all series of the metric.
 	// fresh starts the query with empty caches. restart starts it with only the disk cache.
-	fresh, restart  bool
-	known, repeated bool
+	fresh, restart       bool
+	dirsCached, repeated bool
 }
 
 // steps returns the cold queries in order. Apart from deliberate repetitions, each step reads a
@@ -45,21 +45,21 @@ type step struct {
 func steps() []step {
 	return []step{
 		{name: "all series of a metric, empty caches", metric: 0, series: -1, fresh: true},
-		{name: "all series of a metric, directories cached", metric: 1, series: -1, known: true},
-		{name: "same query repeated", metric: 1, series: -1, known: true, repeated: true},
-		{name: "one series of a metric, directories cached", metric: 2, series: 17, known: true},
-		{name: "same query repeated", metric: 2, series: 17, known: true, repeated: true},
-		{name: "another series of that metric", metric: 2, series: 23, known: true},
-		{name: "one series of a counter, directories cached", metric: 3, series: 17, known: true},
-		{name: "all series of a counter, directories cached", metric: 6, series: -1, known: true},
-		{name: "first query repeated after a restart", metric: 0, series: -1, known: true, repeated: true, restart: true},
+		{name: "all series of a metric, directories cached", metric: 1, series: -1, dirsCached: true},
+		{name: "same query repeated", metric: 1, series: -1, dirsCached: true, repeated: true},
+		{name: "one series of a metric, directories cached", metric: 2, series: 17, dirsCached: true},
+		{name: "same query repeated", metric: 2, series: 17, dirsCached: true, repeated: true},
+		{name: "another series of that metric", metric: 2, series: 23, dirsCached: true},
+		{name: "one series of a counter, directories cached", metric: 3, series: 17, dirsCached: true},
+		{name: "all series of a counter, directories cached", metric: 6, series: -1, dirsCached: true},
+		{name: "first query repeated after a restart", metric: 0, series: -1, dirsCached: true, repeated: true, restart: true},
 		{name: "one series of a metric, empty caches", metric: 4, series: 17, fresh: true},
 	}
 }
 
 // runCold runs the steps in order and returns the cost of each step. It checks every result against
 // the formula that generated the samples.
-func (d *data) cold(ctx context.Context, bkt bucket.Bucket, cacheDir string, latency time.Duration) ([]cost, error) {
+func (d *dataset) runCold(ctx context.Context, bkt bucket.Bucket, cacheDir string, latency time.Duration) ([]cost, error) {
 	counting := countbucket.New(bkt)
 	counting.SetLatency(latency)
 	var s *store
@@ -88,7 +88,7 @@ func (d *data) cold(ctx context.Context, bkt bucket.Bucket, cacheDir string, lat
 			}
 		}
 
-		c, err := d.one(ctx, s, counting, st)
+		c, err := d.runStep(ctx, s, counting, st)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", st.name, err)
 		}
@@ -98,7 +98,7 @@ func (d *data) cold(ctx context.Context, bkt bucket.Bucket, cacheDir string, lat
 }
 
 // runStep runs one cold query, checks its result, and returns its cost.
-func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, st step) (cost, error) {
+func (d *dataset) runStep(ctx context.Context, s *store, counting *countbucket.Bucket, st step) (cost, error) {
 	ms := d.matchMetric(st.metric)
 	if st.series >= 0 {
 		ms = d.matchSeries(st.metric, st.series)
@@ -107,7 +107,7 @@ func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, 
 	if err != nil {
 		return cost{}, err
 	}
-	c := cost{name: st.name, known: st.known, repeated: st.repeated, one: st.series >= 0, needed: needed * int64(d.days)}
+	c := cost{name: st.name, dirsCached: st.dirsCached, repeated: st.repeated, singleSeries: st.series >= 0, needed: needed * int64(d.days)}
 
 	runtime.GC()
 	counting.Reset()
@@ -123,23 +123,23 @@ func (d *data) one(ctx context.Context, s *store, counting *countbucket.Bucket, 
 
 	ops := counting.Ops()
 	c.gets, c.peak, c.bytes = len(ops), counting.PeakInFlight(), ops.Bytes()
-	for _, of := range ops.ByBlock() {
+	for _, blockOps := range ops.ByBlock() {
 		// Count waves per block. Blocks are read concurrently, but on a busy machine one block may
 		// start late and inflate a global count.
-		c.waves = max(c.waves, of.Waves())
-		c.perBlock = max(c.perBlock, len(of))
-		c.most = max(c.most, of.Bytes())
+		c.waves = max(c.waves, blockOps.Waves())
+		c.perBlock = max(c.perBlock, len(blockOps))
+		c.maxBlockBytes = max(c.maxBlockBytes, blockOps.Bytes())
 	}
 	return c, nil
 }
 
 // missedTargets returns a description of each measurement that is worse than its performance
 // target. Durations have no targets, because they depend on the machine.
-func misses(costs []cost, days int) (out []string) {
+func missedTargets(costs []cost, days int) (out []string) {
 	for _, c := range costs {
 		add := func(format string, args ...any) { out = append(out, c.name+": "+fmt.Sprintf(format, args...)) }
 		allowed := 2
-		if !c.known {
+		if !c.dirsCached {
 			allowed = 3
 		}
 		if c.repeated {
@@ -157,9 +157,9 @@ func misses(costs []cost, days int) (out []string) {
 		}
 		switch {
 		case c.repeated:
-		case c.one && c.known && c.most > 64<<10:
-			add("%d bytes read from one block, limit is %d", c.most, 64<<10)
-		case !c.one && float64(c.bytes) > 1.2*float64(c.needed):
+		case c.singleSeries && c.dirsCached && c.maxBlockBytes > 64<<10:
+			add("%d bytes read from one block, limit is %d", c.maxBlockBytes, 64<<10)
+		case !c.singleSeries && float64(c.bytes) > 1.2*float64(c.needed):
 			add("%d bytes read, but only %d are needed", c.bytes, c.needed)
 		}
 	}
@@ -171,7 +171,7 @@ func printCosts(costs []cost) {
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|")
 	for _, c := range costs {
 		fmt.Printf("| %s | %d | %d | %d | %d | %.1f | %.2f | %.0f | %d | %d |\n", c.name, c.gets, c.perBlock, c.waves, c.peak,
-			float64(c.bytes)/(1<<20), float64(c.bytes)/float64(c.needed), float64(c.most)/(1<<10),
+			float64(c.bytes)/(1<<20), float64(c.bytes)/float64(c.needed), float64(c.maxBlockBytes)/(1<<10),
 			c.took.Milliseconds(), c.cpu.Milliseconds())
 	}
 }

@@ -29,7 +29,7 @@ const (
 )
 
 // dataset describes the generated blocks that the benchmark queries.
-type data struct {
+type dataset struct {
 	grid   blockgen.Grid
 	days   int
 	blocks []manifest.Block
@@ -93,17 +93,17 @@ func (s *store) close() error {
 }
 
 // matchSeries returns matchers that select one series of a metric.
-func (d *data) matchSeries(metric, series int) []*labels.Matcher {
+func (d *dataset) matchSeries(metric, series int) []*labels.Matcher {
 	return append(d.matchMetric(metric),
 		labels.MustNewMatcher(labels.MatchEqual, "pod", d.grid.Labels(metric, series).Get("pod")))
 }
 
-func (d *data) matchMetric(metric int) []*labels.Matcher {
+func (d *dataset) matchMetric(metric int) []*labels.Matcher {
 	return []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, d.grid.Metric(metric))}
 }
 
 // timeRange returns the range [mint, maxt] that all blocks cover together, in milliseconds.
-func (d *data) rangeOf() (mint, maxt int64) {
+func (d *dataset) timeRange() (mint, maxt int64) {
 	mint, _ = d.grid.Range(0)
 	_, maxt = d.grid.Range(d.days - 1)
 	return mint, maxt - 1
@@ -111,15 +111,15 @@ func (d *data) rangeOf() (mint, maxt int64) {
 
 // read reads all samples of the matching series from all blocks. It returns the number of series,
 // the number of samples and the sum of the values.
-func (d *data) read(ctx context.Context, s *store, ms []*labels.Matcher) (series, samples int, sum float64, err error) {
-	mint, maxt := d.rangeOf()
+func (d *dataset) read(ctx context.Context, s *store, ms []*labels.Matcher) (series, samples int, sum float64, err error) {
+	mint, maxt := d.timeRange()
 	q, err := s.querier(d.blocks, mint, maxt)
 	if err != nil {
 		return 0, 0, 0, err
 	}
 	defer func() {
-		if closed := q.Close(); err == nil {
-			err = closed
+		if closeErr := q.Close(); err == nil {
+			err = closeErr
 		}
 	}()
 
@@ -142,7 +142,7 @@ func (d *data) read(ctx context.Context, s *store, ms []*labels.Matcher) (series
 
 // check compares a query result with the formula that generated the samples. A series of -1 means
 // all series of the metric.
-func (d *data) check(metric, series, gotSeries, gotSamples int, gotSum float64) error {
+func (d *dataset) check(metric, series, gotSeries, gotSamples int, gotSum float64) error {
 	from, to := series, series+1
 	if series < 0 {
 		from, to = 0, d.grid.Series

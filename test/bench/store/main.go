@@ -25,7 +25,7 @@ import (
 
 // errTargetMissed is returned if a machine-independent measurement is worse than its performance
 // target.
-var errMissed = errors.New("performance targets missed")
+var errTargetMissed = errors.New("performance targets missed")
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -37,7 +37,7 @@ func main() {
 }
 
 func run(ctx context.Context, args []string) error {
-	var d data
+	var d dataset
 	f := flag.NewFlagSet("store", flag.ContinueOnError)
 	f.IntVar(&d.days, "days", 30, "Number of daily blocks.")
 	f.IntVar(&d.grid.Metrics, "metrics", 21, "Number of metrics. Must be at least 12.")
@@ -76,24 +76,24 @@ func run(ctx context.Context, args []string) error {
 	}
 
 	fmt.Printf("\n### Cold and repeated queries, with %s of latency per bucket operation\n\n", *latency)
-	cold, err := d.cold(ctx, bkt, filepath.Join(*dir, "cache"), *latency)
+	cold, err := d.runCold(ctx, bkt, filepath.Join(*dir, "cache"), *latency)
 	if err != nil {
 		return err
 	}
 	printCosts(cold)
 
 	fmt.Printf("\n### Warm queries, compared with the Prometheus block reader on local disk\n\n")
-	warm, err := d.warm(ctx, bkt, filepath.Join(*dir, "cache"), filepath.Join(*dir, "bucket", tenant), *rounds)
+	warm, err := d.runWarm(ctx, bkt, filepath.Join(*dir, "cache"), filepath.Join(*dir, "bucket", tenant), *rounds)
 	if err != nil {
 		return err
 	}
 	printWarm(warm)
 
-	if missed := misses(cold, d.days); len(missed) > 0 {
+	if missed := missedTargets(cold, d.days); len(missed) > 0 {
 		for _, m := range missed {
 			fmt.Println("target missed:", m)
 		}
-		return errMissed
+		return errTargetMissed
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func run(ctx context.Context, args []string) error {
 const spareBytes = 6 << 30
 
 // write generates the blocks in a filesystem bucket under dir and returns the bucket.
-func (d *data) write(dir string) (bucket.Bucket, error) {
+func (d *dataset) write(dir string) (bucket.Bucket, error) {
 	begin, cpu := time.Now(), cputime.Used()
 	written, err := d.grid.Write(filepath.Join(dir, "bucket", tenant), d.days)
 	if err != nil {
@@ -120,7 +120,7 @@ func (d *data) write(dir string) (bucket.Bucket, error) {
 	return bucket.NewFilesystem(filepath.Join(dir, "bucket"))
 }
 
-func (d *data) add(b *blockgen.Block) {
+func (d *dataset) add(b *blockgen.Block) {
 	d.blocks = append(d.blocks, b.Entry)
 	d.bytes += b.Entry.SizeBytes
 }

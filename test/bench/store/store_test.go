@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // cacheTestDir returns an empty temporary directory, in /dev/shm if possible. It skips the test if
 // the volume has too little free space, because the disk cache would evict entries and cause
 // additional bucket reads.
-func folder(t *testing.T) string {
+func cacheTestDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("/dev/shm", "duramen-bench-") //nolint:usetesting // t.TempDir is on disk.
 	if err != nil {
@@ -41,9 +41,9 @@ func folder(t *testing.T) string {
 }
 
 // smallDataset returns 30 small daily blocks in an in-memory bucket.
-func small(t *testing.T) (*data, bucket.Bucket) {
+func smallDataset(t *testing.T) (*dataset, bucket.Bucket) {
 	t.Helper()
-	d := &data{days: 30, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 24, Interval: 240_000, Start: start}}
+	d := &dataset{days: 30, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 24, Interval: 240_000, Start: start}}
 	bkt := bucket.NewInMemory()
 	require.NoError(t, d.grid.Days(d.days, func(_ int, b *blockgen.Block) error {
 		d.add(b)
@@ -54,17 +54,17 @@ func small(t *testing.T) (*data, bucket.Bucket) {
 
 // TestPerformanceTargets checks the machine-independent targets. It uses fake time, so the duration
 // of a query is exactly the latency of its sequential bucket operations.
-func TestBars(t *testing.T) {
-	d, bkt := small(t)
-	dir := folder(t)
+func TestPerformanceTargets(t *testing.T) {
+	d, bkt := smallDataset(t)
+	dir := cacheTestDir(t)
 	synctest.Test(t, func(t *testing.T) {
 		const latency = 40 * time.Millisecond
-		costs, err := d.cold(t.Context(), bkt, filepath.Join(dir, "cache"), latency)
+		costs, err := d.runCold(t.Context(), bkt, filepath.Join(dir, "cache"), latency)
 		require.NoError(t, err)
-		require.Empty(t, misses(costs, d.days))
+		require.Empty(t, missedTargets(costs, d.days))
 		for _, c := range costs {
 			allowed := 2 * latency
-			if !c.known {
+			if !c.dirsCached {
 				allowed += latency
 			}
 			if c.repeated {
@@ -78,7 +78,7 @@ func TestBars(t *testing.T) {
 
 // TestSeriesIndexIsSmall checks that the series index is less than 3% of a daily block with one
 // sample per minute.
-func TestSidecarIsSmall(t *testing.T) {
+func TestSeriesIndexIsSmall(t *testing.T) {
 	g := blockgen.Grid{Seed: 1, Metrics: 3, Series: 100, Interval: 60_000, Start: start}
 	require.NoError(t, g.Days(1, func(_ int, b *blockgen.Block) error {
 		require.Less(t, float64(b.Entry.SeriesIndexBytes), 0.03*float64(b.Entry.SizeBytes))
@@ -88,32 +88,32 @@ func TestSidecarIsSmall(t *testing.T) {
 
 // TestWarmQueriesMatchPrometheus checks that warm queries return the same results as Prometheus and
 // do not read from the bucket.
-func TestWarmAnswersAreEqual(t *testing.T) {
-	d := &data{days: 3, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 50, Interval: 600_000, Start: start}}
-	dir := folder(t)
+func TestWarmQueriesMatchPrometheus(t *testing.T) {
+	d := &dataset{days: 3, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 50, Interval: 600_000, Start: start}}
+	dir := cacheTestDir(t)
 	bkt, err := d.write(dir)
 	require.NoError(t, err)
-	costs, err := d.warm(context.Background(), bkt, filepath.Join(dir, "cache"), filepath.Join(dir, "bucket", tenant), 1)
+	costs, err := d.runWarm(context.Background(), bkt, filepath.Join(dir, "cache"), filepath.Join(dir, "bucket", tenant), 1)
 	require.NoError(t, err)
 	for _, c := range costs {
 		require.Zero(t, c.gets, "%s: a warm query must not read from the bucket", c.query.text)
 	}
 }
 
-func TestMissesSeesWhatIsMissed(t *testing.T) {
-	good := cost{known: true, perBlock: 2, gets: 60, waves: 2, bytes: 110, needed: 100, most: 4}
-	require.Empty(t, misses([]cost{good}, 30))
-	for _, spoil := range []func(*cost){
+func TestMissedTargetsDetectsEachRegression(t *testing.T) {
+	good := cost{dirsCached: true, perBlock: 2, gets: 60, waves: 2, bytes: 110, needed: 100, maxBlockBytes: 4}
+	require.Empty(t, missedTargets([]cost{good}, 30))
+	for _, worsen := range []func(*cost){
 		func(c *cost) { c.perBlock = 3 },
 		func(c *cost) { c.gets = 61 },
 		func(c *cost) { c.waves = 3 },
 		func(c *cost) { c.bytes = 121 },
-		func(c *cost) { c.one, c.most = true, 65<<10 },
+		func(c *cost) { c.singleSeries, c.maxBlockBytes = true, 65<<10 },
 		func(c *cost) { c.repeated, c.gets = true, 1 },
 	} {
 		bad := good
-		spoil(&bad)
-		require.Len(t, misses([]cost{bad}, 30), 1+map[bool]int{true: 2}[bad.repeated])
+		worsen(&bad)
+		require.Len(t, missedTargets([]cost{bad}, 30), 1+map[bool]int{true: 2}[bad.repeated])
 	}
 }
 

@@ -27,7 +27,7 @@ type warmQuery struct {
 	step time.Duration // 0 for an instant query at the end of the data
 }
 
-func (d *data) warmQueries() []warmQuery {
+func (d *dataset) warmQueries() []warmQuery {
 	g := d.grid
 	return []warmQuery{
 		{fmt.Sprintf("sum(rate(%s[5m]))", g.Metric(0)), d.days, time.Hour},
@@ -44,16 +44,16 @@ func (d *data) warmQueries() []warmQuery {
 // side is one of the two block readers under comparison, with its measurements.
 type side struct {
 	queryable storage.Queryable
-	times     []measured
+	times     []timing
 }
 
-type measured struct{ took, cpu time.Duration }
+type timing struct{ took, cpu time.Duration }
 
 // warmCost holds the median timings of one query for Duramen and for Prometheus.
 type warmCost struct {
-	query        warmQuery
-	ours, theirs measured
-	gets         int
+	query               warmQuery
+	duramen, prometheus timing
+	gets                int
 }
 
 type blockQueryable func(mint, maxt int64) (storage.Querier, error)
@@ -64,7 +64,7 @@ func (f blockQueryable) Querier(mint, maxt int64) (storage.Querier, error) { ret
 // runWarm runs each warm query against Duramen's store and against the Prometheus block reader,
 // using the same PromQL engine. An unmeasured first round fills the caches. It returns an error if
 // the two results differ.
-func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir string, rounds int) ([]warmCost, error) {
+func (d *dataset) runWarm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir string, rounds int) ([]warmCost, error) {
 	counting := countbucket.New(bkt)
 	s, err := newStore(counting, cacheDir, memory, d.bytes+1<<30)
 	if err != nil {
@@ -72,12 +72,12 @@ func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir s
 	}
 	defer func() { _ = s.close() }()
 
-	theirs, closeBlocks, err := d.prometheus(blockDir)
+	prometheus, closeBlocks, err := d.openWithPrometheus(blockDir)
 	if err != nil {
 		return nil, err
 	}
 	defer closeBlocks()
-	ours := blockQueryable(func(mint, maxt int64) (storage.Querier, error) {
+	duramen := blockQueryable(func(mint, maxt int64) (storage.Querier, error) {
 		return s.querier(d.blocks, mint, maxt)
 	})
 	engine := promql.NewEngine(promql.EngineOpts{
@@ -87,48 +87,48 @@ func (d *data) warm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir s
 	var out []warmCost
 	for _, q := range d.warmQueries() {
 		c := warmCost{query: q}
-		sides := []*side{{queryable: ours}, {queryable: theirs}}
+		sides := []*side{{queryable: duramen}, {queryable: prometheus}}
 		for round := -1; round < rounds; round++ { // Round -1 is the warm-up.
-			var answers []string
+			var results []string
 			for i := range sides {
-				each := sides[(i+round+1)%2]
+				current := sides[(i+round+1)%2]
 				runtime.GC()
 				counting.Reset()
 				cpu, begin := cputime.Used(), time.Now()
-				result, err := d.promQL(ctx, engine, each.queryable, q)
+				result, err := d.runPromQL(ctx, engine, current.queryable, q)
 				if err != nil {
 					return nil, fmt.Errorf("%s: %w", q.text, err)
 				}
 				if round >= 0 {
-					each.times = append(each.times, measured{time.Since(begin), cputime.Used() - cpu})
+					current.times = append(current.times, timing{time.Since(begin), cputime.Used() - cpu})
 				}
-				answers = append(answers, result)
+				results = append(results, result)
 				c.gets = max(c.gets, len(counting.Ops()))
 				if round < 0 {
 					c.gets = 0
 				}
 			}
-			if answers[0] != answers[1] {
+			if results[0] != results[1] {
 				return nil, fmt.Errorf("%s: Duramen and Prometheus returned different results", q.text)
 			}
 		}
-		c.ours, c.theirs = median(sides[0].times), median(sides[1].times)
+		c.duramen, c.prometheus = median(sides[0].times), median(sides[1].times)
 		out = append(out, c)
 	}
 	return out, nil
 }
 
 // runPromQL evaluates q against queryable and returns the result as text.
-func (d *data) promQL(ctx context.Context, engine *promql.Engine, from storage.Queryable, q warmQuery) (string, error) {
-	_, maxt := d.rangeOf()
+func (d *dataset) runPromQL(ctx context.Context, engine *promql.Engine, queryable storage.Queryable, q warmQuery) (string, error) {
+	_, maxt := d.timeRange()
 	end := time.UnixMilli(maxt)
 	var query promql.Query
 	var err error
 	if q.step == 0 {
-		query, err = engine.NewInstantQuery(ctx, from, nil, q.text, end)
+		query, err = engine.NewInstantQuery(ctx, queryable, nil, q.text, end)
 	} else {
 		begin := end.Add(-time.Duration(q.days)*24*time.Hour + 2*time.Hour)
-		query, err = engine.NewRangeQuery(ctx, from, nil, q.text, begin, end, q.step)
+		query, err = engine.NewRangeQuery(ctx, queryable, nil, q.text, begin, end, q.step)
 	}
 	if err != nil {
 		return "", err
@@ -144,7 +144,7 @@ func (d *data) promQL(ctx context.Context, engine *promql.Engine, from storage.Q
 
 // openWithPrometheus opens the blocks in dir with the Prometheus block reader. The returned
 // function closes them.
-func (d *data) prometheus(dir string) (storage.Queryable, func(), error) {
+func (d *dataset) openWithPrometheus(dir string) (storage.Queryable, func(), error) {
 	var blocks []*tsdb.Block
 	closeAll := func() {
 		for _, b := range blocks {
@@ -175,14 +175,14 @@ func (d *data) prometheus(dir string) (storage.Queryable, func(), error) {
 	}), closeAll, nil
 }
 
-func median(all []measured) (m measured) {
+func median(all []timing) (m timing) {
 	var took, cpu []time.Duration
 	for _, x := range all {
 		took, cpu = append(took, x.took), append(cpu, x.cpu)
 	}
 	slices.Sort(took)
 	slices.Sort(cpu)
-	return measured{took[len(took)/2], cpu[len(cpu)/2]}
+	return timing{took[len(took)/2], cpu[len(cpu)/2]}
 }
 
 func printWarm(costs []warmCost) {
@@ -194,16 +194,16 @@ func printWarm(costs []warmCost) {
 	logs, cpuLogs := 0.0, 0.0
 	for _, c := range costs {
 		fmt.Printf("| `%s` | %d | %s | %d | %.0f | %.0f | %.2f | %.0f | %.0f | %.2f |\n", c.query.text, c.query.days, c.query.step, c.gets,
-			ms(c.theirs.took), ms(c.ours.took), ratio(c.ours.took, c.theirs.took),
-			ms(c.theirs.cpu), ms(c.ours.cpu), ratio(c.ours.cpu, c.theirs.cpu))
-		all.ours.took, all.theirs.took = all.ours.took+c.ours.took, all.theirs.took+c.theirs.took
-		all.ours.cpu, all.theirs.cpu = all.ours.cpu+c.ours.cpu, all.theirs.cpu+c.theirs.cpu
-		logs += math.Log(ratio(c.ours.took, c.theirs.took))
-		cpuLogs += math.Log(ratio(c.ours.cpu, c.theirs.cpu))
+			ms(c.prometheus.took), ms(c.duramen.took), ratio(c.duramen.took, c.prometheus.took),
+			ms(c.prometheus.cpu), ms(c.duramen.cpu), ratio(c.duramen.cpu, c.prometheus.cpu))
+		all.duramen.took, all.prometheus.took = all.duramen.took+c.duramen.took, all.prometheus.took+c.prometheus.took
+		all.duramen.cpu, all.prometheus.cpu = all.duramen.cpu+c.duramen.cpu, all.prometheus.cpu+c.prometheus.cpu
+		logs += math.Log(ratio(c.duramen.took, c.prometheus.took))
+		cpuLogs += math.Log(ratio(c.duramen.cpu, c.prometheus.cpu))
 	}
 
 	n := float64(len(costs))
 	fmt.Printf("| all; geometric mean of the ratios | | | | %.0f | %.0f | %.2f; %.2f | %.0f | %.0f | %.2f; %.2f |\n",
-		ms(all.theirs.took), ms(all.ours.took), ratio(all.ours.took, all.theirs.took), math.Exp(logs/n),
-		ms(all.theirs.cpu), ms(all.ours.cpu), ratio(all.ours.cpu, all.theirs.cpu), math.Exp(cpuLogs/n))
+		ms(all.prometheus.took), ms(all.duramen.took), ratio(all.duramen.took, all.prometheus.took), math.Exp(logs/n),
+		ms(all.prometheus.cpu), ms(all.duramen.cpu), ratio(all.duramen.cpu, all.prometheus.cpu), math.Exp(cpuLogs/n))
 }
