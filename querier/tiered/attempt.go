@@ -4,11 +4,13 @@ import (
 	"errors"
 )
 
-// ErrRetry means that an answer of Recent ended before it was whole, and that a query which is carried out again may get a
-// whole one: a member was lost on the way, or has deleted since the plan what the plan counts on. Recent wraps it.
+// ErrRetry indicates that a response from Recent was incomplete, and that executing the query again
+// may succeed. This happens if an ingester becomes unreachable during the read, or deletes blocks
+// that the plan relies on. Implementations of Recent wrap ErrRetry.
 var ErrRetry = errors.New("the answer about recent samples broke off")
 
-// errOldPlan means that ingesters have deleted what the manifest of the plan does not list.
+// errOutdatedPlan indicates that ingesters have deleted local blocks that the pinned manifest
+// version does not list.
 var errOldPlan = errors.New("try again")
 
 // MaxAttempts limits how often a query is executed or planned. Even a second plan is rare.

@@ -19,30 +19,43 @@ func (q *Querier) Cacheable() bool {
 	return q.cacheable && !slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
 }
 
-// maxIntervals are about two weeks: more are not worth their time.
+// maxIntervals limits the ingester write-count intervals that Content examines. It equals about two
+// weeks. Beyond that, the comparison costs more than the cache saves.
 const maxIntervals = 4096
 
-// Content says what the plan's answer is made of, nil when that is too much. Blocks are known by their names: a merge of some can
-// decide otherwise between unequal samples than one of all. What ingesters have is known by how often something was stored. Every
-// write is acknowledged by an ingester of each read quorum: while all of one say what they said, there is nothing new. Beyond the
-// retention there is nothing.
+// Content returns a fingerprint, by time range, of the data that the latest plan reads. The result
+// cache compares fingerprints to find the steps that it must evaluate again. Content returns nil if
+// the range has more than maxIntervals intervals in the ingesters.
+//
+// Blocks are identified by their ULIDs, so a compaction changes the fingerprint. This is necessary
+// because compacting some blocks can resolve conflicting samples differently than merging all of
+// them at query time.
+//
+// Ingester data is identified by write counts. Every read quorum contains an ingester that
+// acknowledged each write, so there is no new sample if all counts of one quorum are unchanged.
+// Times outside the retention period have no content.
 func (q *Querier) Content() resultcache.Content {
 	from, parts := max(q.mint, q.tiers.retained), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {
 		parts = append(parts, resultcache.Part{Times: resultcache.Times{Mint: max(mint, from), Maxt: min(maxt, q.maxt)}, ID: id})
 	}
+
 	for i := range q.tiers.blocks {
 		b := &q.tiers.blocks[i]
-		// Deletions are forgotten when blocks have been through them.
+		// Include DeletedThrough, because the manifest drops a deletion after it was applied to all
+		// blocks.
 		id := hash(binary.BigEndian.Uint64(b.ULID[:]), binary.BigEndian.Uint64(b.ULID[8:]), b.DeletedThrough)
 		add(b.MinTime, min(b.MaxTime, q.tiers.storeMaxt), id)
 	}
+
 	if m := q.tiers.manifest; m != nil {
 		for i := range m.Deletions {
 			add(m.Deletions[i].MinTime, m.Deletions[i].MaxTime, hash(m.Deletions[i].ID, uint64(m.Deletions[i].CreatedAt)))
 		}
 	}
-	last := ingesterapi.StoredInterval(q.maxt) // no clock says up to when there are samples: ingesters have others
+
+	// Do not stop at the current time, because the clocks of ingesters may be ahead.
+	last := ingesterapi.StoredInterval(q.maxt)
 	stored := map[int64]uint64{}
 	for _, s := range q.tiers.stored {
 		if last-s.From >= maxIntervals {

@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// leaving is a cluster of which a member leaves: what it held is in a block that the manifest in memory does not list,
-// and who stays says nothing of that block.
+// departureFixture simulates a cluster that an ingester leaves. The ingester's samples are in a
+// block that only the fresh manifest lists. The remaining ingesters report nothing about that
+// block.
 type leaving struct {
 	*Storage
 	manifests *querytest.Manifests
@@ -45,7 +46,9 @@ func TestManifestOfBeforeAMemberLeftIsNotUsed(t *testing.T) {
 	before := querytest.DumpPoints(t, l.all, usualCut-time.Hour.Milliseconds(), now.UnixMilli())
 	require.Equal(t, before, ask(t, l.Storage, 0, now.UnixMilli()), "the member is there: its answer is not of this test")
 
-	l.held.Departures = 1 // its floor is below that of another: it alone tells nothing
+	// The departed ingester had a lower floor than the remaining ingesters, so the floor does not
+	// change.
+	l.held.Departures = 1
 	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
 	asked := l.manifests.Calls
 	ask(t, l.Storage, 0, now.UnixMilli())
@@ -66,7 +69,7 @@ func TestDepartureIsLearntForAllTenantsAndAlsoWithoutTheBucket(t *testing.T) {
 
 func TestFloorThatRoseNeedsAManifestOfLater(t *testing.T) {
 	l := newLeaving(t)
-	l.held.Floor = usualCut + hour // a new disk in the place of one that had put everything into the bucket
+	l.held.Floor = usualCut + hour // An ingester uploaded all of its blocks and then got a new disk.
 	away := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
 	l.manifests.Err = away
 	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away)

@@ -27,7 +27,7 @@ var (
 	everything = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 )
 
-// noLimits is what all tenants have where a test is about something else.
+// noLimits disables all per-tenant limits.
 var noLimits = tenant.StaticLimits(tenant.Values{})
 
 func clock() time.Time { return now }

@@ -18,27 +18,33 @@ import (
 )
 
 const (
-	// pollEvery is how often the bucket is asked for a newer manifest of a tenant that is queried. It is the fallback: in a
-	// cluster whoever writes a version announces it, and the next query refreshes at once.
+	// pollInterval is how often the bucket is checked for a newer manifest of a recently queried
+	// tenant. Polling is a fallback. In a cluster, the writer of a version announces it, and the
+	// next query refreshes immediately.
 	pollEvery = 10 * time.Second
-	// freshFor is how long after a refresh a query does without one, unless a newer version was announced.
+	// freshnessPeriod is how long queries use a refreshed manifest without another refresh, unless
+	// a newer version was announced.
 	freshFor = pollEvery + 2*time.Second
-	// retryAfter is how long after a failed refresh queries do without one that can.
+	// refreshBackoff is how long queries skip optional refreshes after a refresh has failed.
 	retryAfter = 3 * time.Second
-	// maxManifestAge is how long a manifest may be used that could not be compared with the bucket. Objects of a block stay
-	// for longer than that after the block has left the manifest.
+	// maxManifestAge is how long a manifest may be used while it cannot be refreshed. The objects
+	// of a block stay in the bucket for longer than this after the block is removed from the
+	// manifest.
 	maxManifestAge = 30 * time.Minute
-	// refreshWait is how long a query waits for a refresh that it can do without, and pollTimeout how long the poller does.
+	// refreshWait limits how long a query waits for an optional refresh. pollTimeout limits one
+	// round of polling.
 	refreshWait, pollTimeout = time.Second, 10 * time.Second
-	// pollFor is how long after its last query a tenant is polled.
+	// pollIdleTimeout is how long a tenant is polled after its last query.
 	pollFor = 5 * time.Minute
-	// maxPolled bounds the tenants that are polled, those queried last; pollParallel the requests at the same time.
+	// maxPolledTenants limits polling to the most recently queried tenants. pollConcurrency limits
+	// the concurrent bucket requests.
 	maxPolled, pollParallel = 1000, 16
-	// maxKnown bounds the tenants that are remembered at all.
+	// maxTrackedTenants limits the number of tenants whose state is kept in memory.
 	maxKnown = 20_000
 )
 
-// The warnings of queries that ingesters answered alone, or on an older manifest than the newest.
+// These warnings are added to queries that could not read the newest manifest, and may therefore
+// miss series deletions.
 var (
 	errBehind = errors.New("series that were deleted a moment ago may be shown: the bucket, which has the newest list of " +
 		"deletions, could not be asked")
@@ -46,9 +52,12 @@ var (
 		"since this process began")
 )
 
-// manifestTracker keeps what a query pins fresh: the manifest of a tenant that is queried is compared with the bucket when a
-// newer version was announced, and every 10 s, by run when it runs, else by the queries. A name without a manifest is refreshed
-// by its queries alone, so that made-up names cost no more requests than they are queried. Safe for concurrent use.
+// manifestTracker keeps the manifests of queried tenants up to date. It refreshes a manifest when a
+// newer version is announced, and every pollInterval. If run is not running, the queries perform
+// the periodic refresh.
+//
+// A tenant without a manifest is refreshed only by its own queries, so that arbitrary tenant IDs
+// cause no background requests. A manifestTracker is safe for concurrent use.
 type manifestTracker struct {
 	source  Manifests
 	now     func() time.Time
@@ -57,29 +66,33 @@ type manifestTracker struct {
 	mu           sync.Mutex
 	known        map[string]*knownManifest
 	lastSequence sequence
-	// departures names the members that are known to have left, since departedAt. What they held is in the bucket alone, so that a
-	// query uses no manifest that was refreshed before.
+	// departures identifies the set of ingesters that have left the ring for good, and departedAt
+	// is when this process learned of it. The data of these ingesters exists only in the bucket, so
+	// queries must not use a manifest that was refreshed before departedAt.
 	departures uint64
 	departedAt sequence
 }
 
-// sequence orders refreshes, by their beginning, and what queries learn.
+// sequence is a logical clock. It orders the starts of manifest refreshes relative to the reports
+// of ingesters.
 type sequence uint64
 
-// knownManifest is what is known of a tenant's manifest. Times are zero for never.
+// manifestState is the refresh state of one tenant's manifest. A zero time means never.
 type knownManifest struct {
 	queried     time.Time
-	refreshed   time.Time // when the last refresh that succeeded began
-	refreshedAt sequence  // the same
-	failed      time.Time // when the last refresh failed, if none has succeeded since
-	began       time.Time // when the refresh began that goes on now
-	seenEmpty   time.Time // when the tenant last had neither a manifest nor a block
-	version     uint64    // of the last refresh; 0 for a name without a manifest
+	refreshed   time.Time // start of the last successful refresh
+	refreshedAt sequence  // logical time of refreshed
+	failed      time.Time // time of the last failed refresh; zero after a success
+	began       time.Time // start of the refresh in progress
+	seenEmpty   time.Time // last time that the tenant had neither a manifest nor a block
+	version     uint64    // result of the last refresh; 0 if the tenant has no manifest
 
-	// floor is the highest that an ingester reported, at floorAt. What lies below it may be in the bucket alone since then.
+	// floor is the highest floor that an ingester has reported, and floorAt is when it did. Since
+	// then, samples older than floor may exist only in the bucket.
 	floor   int64
 	floorAt sequence
-	// hidden is the set of the deletions of a manifest, whose selectors take a while to parse.
+	// deletions caches the parsed series deletions of the manifest deletionsOf, because parsing
+	// their selectors is slow.
 	hidden   *tombstone.Set
 	hiddenOf *manifest.Manifest
 }
@@ -88,7 +101,8 @@ func newManifestTracker(source Manifests, now func() time.Time, m *metrics) *man
 	return &manifestTracker{source: source, now: now, metrics: m, known: map[string]*knownManifest{}}
 }
 
-// nextSequence returns that of now: each refresh that begins from now on is later.
+// nextSequence advances the logical clock and returns its value. Every refresh that starts
+// afterwards has a higher value.
 func (v *manifestTracker) nextSequence() sequence {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -96,14 +110,18 @@ func (v *manifestTracker) nextSequence() sequence {
 	return v.lastSequence
 }
 
-// cut returns the time from which on recent data is the whole answer, as far as is known before a query is planned, and how many
-// departures are known. A query below the cut needs a manifest that was refreshed later than since. A steady cut stays where it is
-// for half an hour: what passes it is made of blocks from then on, and a cached result has to be computed anew.
+// cut returns the boundary between the tiers, as far as it is known before planning. Ingesters
+// alone serve all samples at or after the cut. It also returns the known departures, and the
+// logical time after which the manifest of a query below the cut must have been refreshed.
+//
+// If stable is true, the cut advances only every 30 minutes. Samples that the cut passes are read
+// from blocks from then on, which invalidates cached results for their time range.
 func (v *manifestTracker) cut(tenantID string, steady bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
 	if steady {
 		cut -= cut % (30 * time.Minute).Milliseconds()
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	since = v.departedAt
@@ -113,7 +131,8 @@ func (v *manifestTracker) cut(tenantID string, steady bool) (cut int64, departur
 	return cut, v.departures, since
 }
 
-// learn notes what ingesters said whose answer did not complete a plan.
+// recordHeld records the floor and the departures that ingesters reported when they could not serve
+// a plan.
 func (v *manifestTracker) learn(tenantID string, held ingesterapi.Held) {
 	now := v.nextSequence()
 	v.change(tenantID, func(k *knownManifest) {
@@ -128,11 +147,13 @@ func (v *manifestTracker) learn(tenantID string, held ingesterapi.Held) {
 	}
 }
 
-// deletions returns the deletions of a manifest of times that touch mint ≤ t ≤ maxt.
+// deletions returns the series deletions in m that overlap [mint, maxt]. It returns nil if m has no
+// deletions.
 func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*tombstone.Set, error) {
 	if len(m.Deletions) == 0 {
 		return nil, nil
 	}
+
 	var set *tombstone.Set
 	v.change(m.Tenant, func(k *knownManifest) {
 		if k.hiddenOf == m {
@@ -149,9 +170,13 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 	return set.InRange(mint, maxt), nil
 }
 
-// pin returns the manifest for a query. It is the newest of 12 s ago that nobody announced a newer one for, or, when the
-// bucket cannot be asked, of half an hour ago at most, but none that was refreshed before since. Else the error is the
-// bucket's.
+// pin returns the manifest for a query that reads blocks. It uses the manifest in memory if that
+// was refreshed within freshnessPeriod and no newer version was announced. Otherwise it refreshes
+// the manifest.
+//
+// If the refresh fails, pin falls back to a manifest of up to maxManifestAge. It never returns a
+// manifest that was refreshed before since. If there is no usable manifest, it returns the error of
+// the bucket.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
 	k := v.query(tenantID, now)
@@ -160,6 +185,7 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 	if usable && (age <= freshFor && !v.behind(tenantID) || k.failing(now)) {
 		return v.source.Current(ctx, tenantID)
 	}
+
 	waitCtx, cancel := ctx, context.CancelFunc(func() {})
 	if usable {
 		waitCtx, cancel = context.WithTimeout(ctx, refreshWait)
@@ -180,17 +206,19 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 	}
 }
 
-// peek returns the manifest for a query that ingesters can answer alone: it is needed for deletions and losses only. It waits a
-// second for the bucket. Without an answer it returns the manifest in memory, else an empty one; doubt is the warning for the
-// query when deletions may be missing from it.
+// peek returns the manifest for a query that reads only from ingesters. Such a query needs the
+// manifest only for series deletions and lost ranges, so peek waits at most refreshWait for the
+// bucket. If the refresh fails, it returns the manifest in memory, or an empty manifest. warning is
+// not nil if the result may lack deletions.
 func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifest.Manifest, doubt error) {
 	now := v.now()
 	k := v.query(tenantID, now)
 	known := v.source.Known(tenantID)
-	// A name without a manifest is not polled.
+	// A tenant without a manifest is not polled, so its state expires.
 	if known != nil && !v.behind(tenantID) && (known.Version > 0 || now.Sub(k.refreshed) <= freshFor) {
 		return known, nil
 	}
+
 	if !k.failing(now) {
 		ctx, cancel := context.WithTimeout(ctx, refreshWait)
 		defer cancel()
@@ -198,6 +226,7 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 			return m, nil
 		}
 	}
+
 	switch {
 	case known != nil && v.behind(tenantID):
 		return known, errBehind
@@ -207,13 +236,15 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 	return &manifest.Manifest{Tenant: tenantID}, errUnknown
 }
 
-// behind reports that another process has announced a newer version than the one in memory.
+// behind reports whether another process has announced a newer manifest version than the version in
+// memory.
 func (v *manifestTracker) behind(tenantID string) bool {
 	m := v.source.Known(tenantID)
 	return m != nil && m.Version < v.source.NewestVersion(tenantID)
 }
 
-// behindWarning returns errBehind when a query had to do with an older manifest than the newest.
+// behindWarning returns errManifestBehind if a newer manifest version was announced but cannot be
+// read.
 func (v *manifestTracker) behindWarning(tenantID string) error {
 	if now := v.now(); v.behind(tenantID) && v.query(tenantID, now).failing(now) {
 		return errBehind
@@ -221,12 +252,13 @@ func (v *manifestTracker) behindWarning(tenantID string) error {
 	return nil
 }
 
-// failing reports that a refresh has failed lately, or goes on for longer than a query would wait for it.
+// failing reports whether a refresh has failed within refreshBackoff, or has been running for
+// longer than refreshWait.
 func (k knownManifest) failing(now time.Time) bool {
 	return !k.failed.IsZero() && now.Sub(k.failed) <= retryAfter || !k.began.IsZero() && now.Sub(k.began) > refreshWait
 }
 
-// refresh asks the bucket for the newest manifest.
+// refresh reads the tenant's newest manifest from the bucket and records the outcome.
 func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	began, at := v.now(), v.nextSequence()
 	v.change(tenantID, func(k *knownManifest) {
@@ -234,6 +266,7 @@ func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manife
 			k.began = began
 		}
 	})
+
 	v.metrics.manifestRefreshes.Inc()
 	m, err := v.source.Refresh(ctx, tenantID)
 	v.change(tenantID, func(k *knownManifest) {
@@ -252,13 +285,14 @@ func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manife
 	return m, nil
 }
 
-// refuseUnlisted returns an error when a tenant has blocks in the bucket and no manifest: an answer without them would be a
-// part.
+// checkUnlisted returns an error if a tenant without a manifest has blocks in the bucket. A query
+// result without these blocks would be incomplete.
 func (v *manifestTracker) refuseUnlisted(ctx context.Context, tenantID string) error {
 	now := v.now()
 	if age := now.Sub(v.query(tenantID, now).seenEmpty); age >= 0 && age <= freshFor {
 		return nil
 	}
+
 	id, err := v.source.Unlisted(ctx, tenantID)
 	switch {
 	case err != nil:
@@ -271,7 +305,7 @@ func (v *manifestTracker) refuseUnlisted(ctx context.Context, tenantID string) e
 	return nil
 }
 
-// query notes a query and returns what is known of the tenant.
+// recordQuery records that the tenant was queried at now, and returns a copy of its state.
 func (v *manifestTracker) query(tenantID string, now time.Time) knownManifest {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -281,7 +315,7 @@ func (v *manifestTracker) query(tenantID string, now time.Time) knownManifest {
 			if len(v.known) < maxKnown {
 				break
 			}
-			delete(v.known, other) // any: its next query finds out again
+			delete(v.known, other) // Evict any tenant. Its next query rebuilds the state.
 		}
 		k = &knownManifest{}
 		v.known[tenantID] = k
@@ -290,6 +324,8 @@ func (v *manifestTracker) query(tenantID string, now time.Time) knownManifest {
 	return *k
 }
 
+// update calls f with the tenant's state while holding v.mu. It does nothing if the tenant is not
+// tracked.
 func (v *manifestTracker) change(tenantID string, f func(*knownManifest)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -298,7 +334,8 @@ func (v *manifestTracker) change(tenantID string, f func(*knownManifest)) {
 	}
 }
 
-// run polls until ctx ends, and waits for all refreshes that it began.
+// run polls the manifests of recently queried tenants until ctx is done. No refresh is running when
+// it returns.
 func (v *manifestTracker) run(ctx context.Context) error {
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
@@ -312,6 +349,7 @@ func (v *manifestTracker) run(ctx context.Context) error {
 	}
 }
 
+// poll refreshes the manifests of all tenants that are due.
 func (v *manifestTracker) poll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
@@ -319,14 +357,15 @@ func (v *manifestTracker) poll(ctx context.Context) {
 	refreshes.SetLimit(pollParallel)
 	for _, tenantID := range v.due() {
 		refreshes.Go(func() error {
-			_, _ = v.refresh(ctx, tenantID) // counted; a query that needs it meets the error as well
+			_, _ = v.refresh(ctx, tenantID) // A metric counts failures, and queries that need the manifest report them.
 			return nil
 		})
 	}
-	_ = refreshes.Wait() // none returns an error
+	_ = refreshes.Wait() // The goroutines never return an error.
 }
 
-// due returns the tenants to poll and forgets those of whom nothing is worth knowing.
+// due returns the tenants to poll, most recently queried first. It also removes idle tenants whose
+// manifest is too old to be used.
 func (v *manifestTracker) due() (tenants []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -341,6 +380,7 @@ func (v *manifestTracker) due() (tenants []string) {
 			delete(v.known, id)
 		}
 	}
+
 	slices.SortFunc(tenants, func(a, b string) int { return v.known[b].queried.Compare(v.known[a].queried) })
 	tenants = tenants[:min(len(tenants), maxPolled)]
 	return tenants

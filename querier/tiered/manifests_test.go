@@ -26,15 +26,15 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// moody are manifests in a bucket that a test takes away. It counts looks by tenant.
+// flakyManifests is a manifest source whose bucket can fail or hang. It counts refreshes by tenant.
 type moody struct {
 	querytest.NoDeletions
 
 	mu     sync.Mutex
 	err    error
 	hang   bool
-	newest uint64 // in the bucket
-	told   uint64 // by another process
+	newest uint64 // newest version in the bucket
+	told   uint64 // version announced by another process
 	known  uint64
 	looks  map[string]int
 }
@@ -79,7 +79,8 @@ func (m *moody) Refresh(ctx context.Context, id string) (*manifest.Manifest, err
 	return &manifest.Manifest{Version: m.known}, nil
 }
 
-// withMoods runs a test with a poller or without, by a fake clock.
+// withTracker runs f with a fake clock and a new manifestTracker. If polled is true, the tracker
+// polls in the background.
 func withMoods(t *testing.T, polled bool, f func(t *testing.T, v *manifestTracker, m *moody)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -125,7 +126,7 @@ func TestManifestIsUsedForHalfAnHourWithoutTheBucket(t *testing.T) {
 	}
 }
 
-// TestOlderManifestThanTheNewestIsSaid: series that it does not know to be deleted may be shown.
+// A query on an outdated manifest may return deleted series, so it must get a warning.
 func TestOlderManifestThanTheNewestIsSaid(t *testing.T) {
 	withMoods(t, false, func(t *testing.T, v *manifestTracker, m *moody) {
 		pin := func(version uint64) {
@@ -175,7 +176,7 @@ func TestDamagedManifestIsNotPaperedOver(t *testing.T) {
 		_, err = v.pin(t.Context(), "a", 0)
 		require.Equal(t, errkind.Corrupt, errkind.Of(err))
 
-		// And a client that leaves gets no answer.
+		// There is also no fallback after the query's own deadline.
 		m.set(func(m *moody) { m.err, m.hang = nil, true })
 		time.Sleep(time.Minute)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
@@ -212,7 +213,7 @@ func TestOnlyTenantsThatAreQueriedArePolled(t *testing.T) {
 	})
 }
 
-// TestNamesWithoutAManifestAreNotPolled: a made-up name costs a request when it is queried, and none by itself.
+// An unknown tenant ID must cause bucket requests only when it is queried.
 func TestNamesWithoutAManifestAreNotPolled(t *testing.T) {
 	withMoods(t, true, func(t *testing.T, v *manifestTracker, m *moody) {
 		m.set(func(m *moody) { m.newest = 0 })
@@ -234,7 +235,7 @@ func TestTenantsRememberedAreBounded(t *testing.T) {
 	require.Len(t, v.due(), maxPolled)
 }
 
-// distantBucket takes its time for each request.
+// slowBucket adds a random latency to each request.
 type distantBucket struct {
 	bucket.Bucket
 	r *rand.Rand
@@ -263,8 +264,8 @@ func (b *distantBucket) List(ctx context.Context, prefix string, recursive bool,
 	return b.Bucket.List(ctx, prefix, recursive, fn)
 }
 
-// TestBlockIsVisibleToAnotherProcessWithinSeconds lists 200 blocks through one process and queries another, which hears of
-// them by an announcement, or shares nothing with it but the bucket.
+// TestBlockIsVisibleToAnotherProcessWithinSeconds adds 200 blocks in one process and queries them
+// in a second process. The second process either receives announcements or shares only the bucket.
 func TestBlockIsVisibleToAnotherProcessWithinSeconds(t *testing.T) {
 	for _, polled := range []bool{true, false} {
 		for announced, most := range map[bool]time.Duration{true: 2 * time.Second, false: freshFor + 2*time.Second} {
@@ -303,7 +304,7 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 	for i := range flushes {
 		time.Sleep(time.Duration(r.IntN(10_000)) * time.Millisecond)
 		if r.IntN(20) == 0 {
-			time.Sleep(20 * time.Minute) // nobody asks
+			time.Sleep(20 * time.Minute) // The tenant becomes idle.
 		}
 		id := querytest.BlockID(uint64(i + 1))
 		uploaded := time.Now()
@@ -312,7 +313,7 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 		if r.IntN(4) == 0 {
 			time.Sleep(time.Duration(r.IntN(4000)) * time.Millisecond)
 		}
-		var took time.Duration // until the first query that began late enough to see it
+		var took time.Duration // time from the upload to the start of the first query that sees the block
 		for !visible(id) {
 			time.Sleep(50 * time.Millisecond)
 			took = time.Since(uploaded)
@@ -324,7 +325,7 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 	require.Less(t, worst, most)
 }
 
-// visibleStore notes the blocks that it is asked for.
+// recordingStore records the blocks of the latest query.
 type visibleStore struct {
 	t     *testing.T
 	asked atomic.Pointer[[]manifest.Block]
@@ -350,8 +351,8 @@ func (s *visibleStore) has(id ulid.ULID) bool {
 	return false
 }
 
-// TestRecentQueriesLearnOfDeletions: a tenant whose queries need no manifest is polled for what was deleted, and what is
-// known of that is used without asking.
+// A tenant that queries only recent samples must still be polled for series deletions. Its queries
+// must apply the known deletions without a bucket request.
 func TestRecentQueriesLearnOfDeletions(t *testing.T) {
 	recent := querytest.Points(usualCut, now.UnixMilli(), hour/4)
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
@@ -370,7 +371,7 @@ func TestRecentQueriesLearnOfDeletions(t *testing.T) {
 	require.Equal(t, querytest.DumpPoints(t, shown, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
 	require.Zero(t, manifests.Calls)
 
-	// A deletion that cannot be read is no deletion of nothing.
+	// A deletion with an invalid selector must fail the query instead of being ignored.
 	manifests.Change(func(m *manifest.Manifest) { m.Deletions[0].Selectors = []string{"sum(m)"} })
 	require.Equal(t, errkind.Corrupt, errkind.Of(askError(t, q, usualCut, now.UnixMilli())))
 }

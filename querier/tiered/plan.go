@@ -20,26 +20,32 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// recentRange is how far back a query asks ingesters alone. They keep 12 h; the hour between, of which a
-// steady cut takes up to half, is their time to delete while queries run.
+// recentRange is how far back queries read from ingesters alone. Ingesters keep 12 hours. The
+// remaining hour lets them delete local blocks without affecting running queries. The stable cut of
+// a cacheable query uses up to half of that hour.
 const recentRange = 11 * time.Hour
 
-// plan says which tier answers what of [mint, maxt].
+// plan describes which tier serves which part of a query's time range.
 type plan struct {
 	view ingesterapi.PinnedManifest
-	// blocks are those of the manifest that overlap [mint, storeMaxt]; none means that the store is not asked.
+	// blocks are the blocks of the manifest that overlap [mint, storeMaxt]. If there are none, the
+	// store is not queried.
 	blocks    []manifest.Block
 	storeMaxt int64
-	// hidden are the deletions of times in [mint, maxt]. The store hides what they mean itself.
+	// deletions are the series deletions that overlap [mint, maxt]. The Store applies them to
+	// blocks itself.
 	hidden *tombstone.Set
-	// manifest is what the plan is made with, nil for a range that is beyond the retention.
+	// manifest is the manifest that the plan is based on. It is nil if the whole range is outside
+	// the retention period.
 	manifest *manifest.Manifest
-	// warnings say what is known to be lost, and why deletions may be missing.
+	// warnings report lost samples, and deletions that may be missing from the manifest.
 	warnings annotations.Annotations
-	lost     bool // samples of these times
+	lost     bool // true if samples in the time range are known to be lost
 }
 
-// makePlan divides [mint, maxt] at the cut. It is pure. A nil manifest is right only for a range at or above the cut.
+// makePlan splits [mint, maxt] at cut, the time from which ingesters serve all samples, and selects
+// the blocks for the older part. It is a pure function. m may be nil only if mint is at or after
+// cut.
 func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	p := plan{view: ingesterapi.PinnedManifest{Cut: cut}}
 	if m == nil {
@@ -50,6 +56,7 @@ func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	if mint > p.storeMaxt {
 		return p
 	}
+
 	for _, b := range m.Blocks {
 		if b.Overlaps(mint, p.storeMaxt) {
 			p.blocks = append(p.blocks, b)
@@ -58,16 +65,16 @@ func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	return p
 }
 
-// tiers is a planned query: the open queriers of both tiers.
+// tiers is a plan together with the open queriers of both tiers.
 type tiers struct {
 	plan
 
 	recent, store storage.ChunkQuerier
-	// both is false when recent data is the whole answer and store is unset.
+	// both is true if the plan reads blocks. Otherwise store is nil.
 	both bool
-	// retained is from when on samples are shown, math.MinInt64 for all.
+	// retentionStart is the oldest timestamp that the query may return, or math.MinInt64.
 	retained int64
-	// stored is what ingesters said of recent.
+	// stored holds the write counts that the ingesters reported.
 	stored []ingesterapi.Stored
 }
 
@@ -79,15 +86,19 @@ func (t tiers) Close() error {
 	return err
 }
 
-// open plans a query and opens both tiers, recent data first: it says whether its answer completes the plan. When it does not,
-// the error is errOldPlan. fresh asks for a manifest that the bucket has just been asked for. What is beyond the tenant's
-// retention is left out.
+// open makes a plan and opens both tiers. It opens the ingesters first, because they report whether
+// they still hold all samples that the plan expects from them. If they do not, open returns
+// errOutdatedPlan.
+//
+// If fresh is true, the manifest is refreshed from the bucket first. Samples outside the tenant's
+// retention period are excluded.
 func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tiers, err error) {
 	s, out := q.storage, tiers{recent: storage.NoopChunkedQuerier(), retained: q.storage.RetentionStart(tenantID)}
 	mint, maxt := max(q.mint, out.retained), q.maxt
 	if mint > maxt {
 		return out, nil
 	}
+
 	ctx, span := tracing.Start(ctx, "querier.plan")
 	defer func() { describePlan(span, tenantID, out.plan, err) }()
 	cut, departures, since := s.manifests.cut(tenantID, q.cacheable)
@@ -97,13 +108,16 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	if out.plan, err = s.plan(ctx, tenantID, cut, mint, maxt, since); err != nil {
 		return out, err
 	}
+
 	var held ingesterapi.Held
 	if out.recent, held, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
 		return out, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err)
 	}
 	s.manifests.source.NoteVersion(tenantID, held.NewestVersion)
 	out.stored = held.Stored
-	// Members who have left do not say any more that a manifest is too old for what they held.
+
+	// An ingester that has left the ring cannot report that the manifest is too old to list its
+	// blocks, so a new departure also invalidates the plan.
 	if !held.Fits(out.view, mint) || mint < cut && held.Departures != departures {
 		s.manifests.learn(tenantID, held)
 		if err := out.recent.Close(); err != nil {
@@ -112,6 +126,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that no manifest lists yet "+
 			"(floor %d, deleted up to manifest version %d); %w", tenantID, held.Floor, held.DeletedVersion, errOldPlan)
 	}
+
 	if len(out.blocks) > 0 {
 		if out.store, err = s.store.ChunkQuerier(tenantID, out.blocks, out.hidden, mint, out.storeMaxt); err != nil {
 			return out, errors.Join(fmt.Errorf("query blocks of tenant %s: %w", tenantID, err), out.recent.Close())
@@ -140,8 +155,10 @@ func (q *Querier) openRecent(
 	return recent, held, nil
 }
 
-// plan pins a manifest that was compared with the bucket later than since, and plans with it. A range above the cut needs none,
-// so that it is answered while the bucket is away; what is known of deletions and losses counts all the same.
+// plan makes the plan for [mint, maxt]. If the range starts before cut, plan pins a manifest that
+// was refreshed after since. Otherwise it requires no manifest, so that recent samples can be
+// queried while the bucket is unavailable. Known series deletions and lost ranges apply in both
+// cases.
 func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence) (p plan, err error) {
 	var (
 		m       *manifest.Manifest
@@ -157,10 +174,12 @@ func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int
 		p = makePlan(nil, cut, mint, maxt)
 		m, warning = s.manifests.peek(ctx, tenantID)
 	}
+
 	p.manifest = m
 	if err := refuseDeleted(tenantID, m); err != nil {
 		return p, err
 	}
+
 	if warning != nil {
 		p.warnings.Add(warning)
 	}
@@ -173,7 +192,8 @@ func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int
 	return p, err
 }
 
-// pin returns the manifest for samples before the cut.
+// pin returns the manifest for reading samples before cut. It fails if the tenant has blocks but no
+// manifest.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	ctx, cancel := beforeDeadline(ctx)
@@ -189,7 +209,7 @@ func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since seq
 		"query samples before %s, which are in the bucket: manifest of tenant %s: %w", formatTime(cut), tenantID, err))
 }
 
-// refuseDeleted returns an error of kind Gone for a tenant that is to be deleted.
+// checkNotDeleted returns an error of kind Gone if the tenant is marked for deletion.
 func refuseDeleted(tenantID string, m *manifest.Manifest) error {
 	if !m.Deleting() {
 		return nil
@@ -197,8 +217,10 @@ func refuseDeleted(tenantID string, m *manifest.Manifest) error {
 	return tenantdeletion.Gone(tenantID, time.UnixMilli(m.TenantDeletion.RequestedAt))
 }
 
-// RetentionStart returns the time from which on a tenant's samples are shown, in milliseconds since the Unix epoch. A clock in doubt
-// hides nothing, for it might hide everything.
+// RetentionStart returns the oldest timestamp that queries of the tenant may return, in
+// milliseconds since the Unix epoch. It returns math.MinInt64 if the tenant has no retention
+// period. It also does so while clock skew is detected, because a wrong clock could hide all
+// samples.
 func (s *Storage) RetentionStart(tenantID string) int64 {
 	period := s.limits.RetentionPeriod(tenantID)
 	if period <= 0 || !s.cfg.ClockCheck.Trusts(s.now()) {
@@ -207,9 +229,9 @@ func (s *Storage) RetentionStart(tenantID string) int64 {
 	return s.now().UnixMilli() - period.Milliseconds()
 }
 
-// checkLength refuses a selector that reaches over more time than a tenant may ask for. lookback is what the engine adds
-// to any selector, so that a range of exactly the limit passes. mint and maxt are those of the querier, in milliseconds;
-// hints, which may be nil, narrow them.
+// checkLength returns an error if a selector's time range exceeds the tenant's maximum query
+// length. It adds lookback to the limit, because PromQL extends every selector by that much. mint
+// and maxt are the range of the querier in milliseconds. hints may be nil, or narrow the range.
 func checkLength(limits Limits, tenantID string, lookback time.Duration, mint, maxt int64, hints *storage.SelectHints) error {
 	most := limits.MaxQueryLength(tenantID)
 	if most == 0 || ListsSeries(hints) {
@@ -218,7 +240,8 @@ func checkLength(limits Limits, tenantID string, lookback time.Duration, mint, m
 	if hints != nil {
 		mint, maxt = max(mint, hints.Start), min(maxt, hints.End)
 	}
-	if mint > maxt || uint64(maxt)-uint64(mint) <= uint64((most+lookback).Milliseconds()) { // the ends may be far apart
+	// Unsigned arithmetic avoids an overflow if the ends are far apart.
+	if mint > maxt || uint64(maxt)-uint64(mint) <= uint64((most+lookback).Milliseconds()) {
 		return nil
 	}
 	return errkind.New(errkind.Unprocessable,
@@ -226,7 +249,8 @@ func checkLength(limits Limits, tenantID string, lookback time.Duration, mint, m
 		tenantID, formatRange(mint, maxt), formatTime(mint), formatTime(maxt), duration.Text(most))
 }
 
-// formatRange and formatTime write times in milliseconds for people; what a time.Duration cannot hold is "more than 290 years".
+// formatRange formats the length of [mint, maxt] for an error message. It also accepts ranges that
+// overflow a time.Duration.
 func formatRange(mint, maxt int64) string {
 	ms := uint64(maxt) - uint64(mint)
 	if ms > uint64(time.Duration(1<<63-1).Milliseconds()) {
@@ -237,14 +261,16 @@ func formatRange(mint, maxt int64) string {
 
 func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// The store has to answer a tenth of a query's remaining time earlier, 2 s at most: so the query fails with the store's error,
-// which says what it waited for and where, and not with the engine's, which says that time is up.
+// Reads from the bucket time out before the query does, by a tenth of the remaining time and by at
+// most 2 seconds. The query then fails with the store's error, which names the slow operation,
+// instead of a generic PromQL timeout.
 const (
 	storeMargin    = 10
 	maxStoreMargin = 2 * time.Second
 )
 
-// beforeDeadline returns a context that ends a little before ctx's deadline, if there is one.
+// beforeDeadline returns a context that expires shortly before the deadline of ctx, if ctx has a
+// deadline.
 func beforeDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	deadline, ok := ctx.Deadline()
 	if !ok {

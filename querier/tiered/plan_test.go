@@ -74,7 +74,7 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 7, Cut: usualCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor}},
 		rec.Views, "the second query knows the floor")
 
-	// A range above the usual cut but below the floor needs the store after all.
+	// A range that starts between the default cut and the floor must also read from the store.
 	mint := usualCut + hour
 	q = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
 		&querytest.Manifests{Latest: m, Fresh: m})
@@ -122,7 +122,7 @@ func TestStoreKeepsBelowTheCut(t *testing.T) {
 	b := querytest.BlockOf(querytest.BlockID(1), block)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: block}, ingesterapi.Held{}, nil // the overlap is in both tiers
+		return &querytest.ListQuerier{Points: block}, ingesterapi.Held{}, nil // Both tiers hold the same samples.
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: block}}
 	q := newStorage(t, rec, store, &querytest.Manifests{Latest: m})
@@ -134,7 +134,8 @@ func TestStoreKeepsBelowTheCut(t *testing.T) {
 	require.Len(t, store.Opened, 2, "a range that no block overlaps does not open the store")
 }
 
-// life is an ingester and a bucket whose blocks move on at random between any two steps of a query.
+// blockLifecycle simulates an ingester and a bucket. Between any two steps of a query, it may
+// upload or delete a block at random.
 type life struct {
 	querytest.NoDeletions
 
@@ -146,20 +147,21 @@ type life struct {
 
 	store    *querytest.Store
 	versions []*manifest.Manifest
-	known    int // the version that Current returns; Refresh returns the newest
-	steps    int // left during the present query: fewer than it may plan
+	known    int // index of the version that Current returns; Refresh returns the newest
+	steps    int // changes left in the current query; fewer than MaxAttempts
 	held     ingesterapi.Held
 }
 
-// step ships, deletes or learns at random, as the rules allow.
+// step makes one random valid change: it uploads a block, deletes a local block, or changes the
+// manifest version in memory.
 func (l *life) step() {
 	if l.steps--; l.steps < 0 {
 		return
 	}
 	newest := l.versions[len(l.versions)-1]
-	ids := slices.SortedFunc(maps.Keys(l.local), ulid.ULID.Compare) // the same story for each seed
+	ids := slices.SortedFunc(maps.Keys(l.local), ulid.ULID.Compare) // Sort, so that each seed is reproducible.
 	switch l.r.IntN(3) {
-	case 0: // ship a block and list it
+	case 0: // Upload a block and add it to the manifest.
 		for _, id := range ids {
 			pts := l.local[id]
 			if _, listed := newest.Find(id); !listed {
@@ -172,7 +174,7 @@ func (l *life) step() {
 				return
 			}
 		}
-	case 1: // delete a block that is listed
+	case 1: // Delete a local block that the manifest lists.
 		for _, id := range ids {
 			pts := l.local[id]
 			if b, listed := newest.Find(id); listed {
@@ -204,7 +206,8 @@ func (l *life) Refresh(context.Context, string) (*manifest.Manifest, error) {
 	return l.versions[l.known], nil
 }
 
-// recent answers no more than the contract asks for: t ≥ Cut, and what Version does not list.
+// recent returns only the samples that the Recent contract requires: samples at or after view.Cut,
+// and samples that view.Version does not list.
 func (l *life) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 	l.step()
 	q := &querytest.ListQuerier{Points: slices.Clone(l.head)}
@@ -230,7 +233,7 @@ func TestEveryAcknowledgedSampleAtEveryMomentOfItsLife(t *testing.T) {
 			versions: []*manifest.Manifest{{Version: 1}},
 			held:     ingesterapi.Held{Floor: -1 << 62},
 		}
-		for n := range uint64(10) { // 20 h of blocks, some of them with late samples of any time
+		for n := range uint64(10) { // 20 hours of blocks, some with an out-of-order sample
 			from := now.UnixMilli() - int64(22-2*n)*hour
 			pts := querytest.Points(from, from+2*hour, hour/4)
 			if r.IntN(3) == 0 {

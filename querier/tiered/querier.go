@@ -20,10 +20,11 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// ErrClosed means that a querier was used after its Close.
+// ErrClosed is returned if a querier is used after Close.
 var ErrClosed = errors.New("querier is closed")
 
-// errOtherTenant means that one querier was asked for two tenants: a fault of the caller.
+// errOtherTenant is returned if a caller uses one querier for two tenants, which is a programming
+// error.
 var errOtherTenant = errors.New("querier belongs to another tenant")
 
 // Accountant enforces the series and memory limits of a query. If a method returns an error, the
@@ -49,13 +50,13 @@ type Querier struct {
 	accountant Accountant
 	cacheable  bool
 
-	tenantID   string // of the first plan; empty until there is one
-	planned    bool   // tiers is open
+	tenantID   string // set by the first successful plan
+	planned    bool   // true if tiers is open
 	tiers      tiers
-	attempt    *Attempt        // that the plan was made for
-	olderPlans []tiers         // which what has been answered may need until Close
-	stable     []StableQuerier // all that were opened, including those of discarded plans
-	spans      []*tierSpan     // of the Selects
+	attempt    *Attempt        // the attempt that tiers was planned for
+	olderPlans []tiers         // kept open until Close, because returned series may refer to them
+	stable     []StableQuerier // all opened stable queriers, including discarded plans
+	spans      []*tierSpan     // spans of the Select calls
 	cancels    []context.CancelFunc
 	closed     bool
 }
@@ -82,14 +83,17 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 		return false, ErrClosed
 	case q.tenantID != "" && q.tenantID != id:
 		return false, fmt.Errorf("query tenant %s: %w", id, errOtherTenant)
-	// A plan on a fresh manifest does not become better when it is made again because a block was gone.
+	// Keep the plan within one attempt. If a block was missing, also keep a plan that already uses
+	// a fresh manifest, because a new plan would be the same.
 	case q.planned && (attempt.Number == 1 || attempt == q.attempt || !attempt.Interrupted && q.attempt.FreshManifest):
 		return false, nil
 	case q.planned:
 		q.olderPlans, q.planned = append(q.olderPlans, q.tiers), false
 	}
+
 	q.tiers, err = q.open(ctx, id, attempt.FreshManifest)
-	for errors.Is(err, errOldPlan) && attempt.Number < MaxAttempts && ctx.Err() == nil { // nothing of this plan has been read
+	// Replacing the plan is safe, because no data has been read from it yet.
+	for errors.Is(err, errOldPlan) && attempt.Number < MaxAttempts && ctx.Err() == nil {
 		attempt.Number++
 		q.storage.metrics.replans.Inc()
 		q.storage.log.DebugContext(ctx, "planning query again", "tenant", id, "attempt", attempt.Number, "err", err)
@@ -130,6 +134,7 @@ func (q *Querier) Close() error {
 	for _, cancel := range q.cancels {
 		cancel()
 	}
+
 	var err error
 	if q.planned {
 		err = q.tiers.Close()
@@ -140,14 +145,16 @@ func (q *Querier) Close() error {
 	return err
 }
 
-// storeContext returns the context for a call of the store, which ends before that of the query, and at Close.
+// storeContext returns the context for a call to the store. It expires shortly before ctx does, and
+// is canceled by Close.
 func (q *Querier) storeContext(ctx context.Context) context.Context {
 	ctx, cancel := beforeDeadline(ctx)
 	q.cancels = append(q.cancels, cancel)
 	return ctx
 }
 
-// LabelValues returns the values of a label in order. Unlike Prometheus' they stay valid after Close.
+// LabelValues returns the sorted values of a label. Unlike in Prometheus, the strings stay valid
+// after Close.
 func (q *Querier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
@@ -158,8 +165,8 @@ func (q *Querier) LabelValues(
 	})
 }
 
-// LabelNames returns the names of all labels in order. Unlike Prometheus' they stay valid after Close: the HTTP API
-// closes the querier before it writes them.
+// LabelNames returns the sorted label names. Unlike in Prometheus, the strings stay valid after
+// Close. The HTTP API relies on this, because it closes the querier before it writes the response.
 func (q *Querier) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
@@ -170,8 +177,9 @@ func (q *Querier) LabelNames(
 	})
 }
 
-// union asks both tiers for names or values and returns the distinct answers in order, at most as many as hints allow. Strings
-// are copied: those of an ingester may lie in a mapped file, which is unmapped some time after Close.
+// mergeLabels reads label names or values from both tiers, and returns their sorted union up to the
+// limit in hints. It copies the strings of ingesters, because they may point into a memory-mapped
+// file that is unmapped after Close.
 func (q *Querier) union(
 	ctx context.Context, hints *storage.LabelHints,
 	ask func(context.Context, storage.ChunkQuerier, *storage.LabelHints) ([]string, annotations.Annotations, error),
@@ -185,18 +193,20 @@ func (q *Querier) union(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	narrowed := q.accountant.LimitLabelHints(hints)
 	contexts := [2]context.Context{ctx, q.storeContext(ctx)}
 	recent, store := askBoth(ctx, tiers, func(of tier, querier storage.ChunkQuerier) (a answer) {
 		a.values, a.warnings, a.err = ask(contexts[of], querier, narrowed)
 		return a
 	}, func(err error) answer { return answer{err: err} })
-	if err := cmp.Or(recent.err, store.err); err != nil { // the same one whoever was faster
+	if err := cmp.Or(recent.err, store.err); err != nil { // Return the same error no matter which tier finished first.
 		return nil, nil, err
 	}
 	if err := q.accountant.HoldStrings(recent.values, store.values); err != nil {
 		return nil, nil, err
 	}
+
 	all = copyStrings(recent.values)
 	if tiers.both {
 		all = append(all, store.values...)
@@ -210,7 +220,7 @@ func (q *Querier) union(
 	return all, warnings, nil
 }
 
-// copyStrings copies all strings into one piece of memory.
+// copyStrings returns a copy of values whose strings share one allocation.
 func copyStrings(values []string) []string {
 	if values == nil {
 		return nil
@@ -222,7 +232,7 @@ func copyStrings(values []string) []string {
 	return out
 }
 
-// tier numbers the two sources of a query.
+// tier identifies one of the two sources of a query: ingesters or blocks.
 type tier int
 
 const (
@@ -230,12 +240,15 @@ const (
 	storeTier
 )
 
-// askBoth asks the two tiers at the same time and waits for both: the store in a goroutine of its own, recent data in the
-// caller's, which is the only one that may use its querier. A panic over a block fails the query and not the process.
+// readBoth calls read for both tiers concurrently and waits for both results. The recent tier is
+// read on the calling goroutine, which is the only goroutine that may use its querier. A panic
+// while reading blocks is converted to a result by failed, so that it fails the query and not the
+// process.
 func askBoth[A any](ctx context.Context, t tiers, ask func(tier, storage.ChunkQuerier) A, failed func(error) A) (recent, store A) {
 	if !t.both {
 		return ask(recentTier, t.recent), store
 	}
+
 	done := make(chan struct{})
 	defer func() { <-done }()
 	go func() {
@@ -247,6 +260,7 @@ func askBoth[A any](ctx context.Context, t tiers, ask func(tier, storage.ChunkQu
 		}()
 		store = ask(storeTier, t.store)
 	}()
+
 	recent = ask(recentTier, t.recent)
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	<-done
@@ -269,8 +283,9 @@ func (q *Querier) SelectUntrimmed(ctx context.Context, mint, maxt int64, matcher
 	return q.selectBoth(ctx, false, &storage.SelectHints{Start: mint, End: maxt}, matchers, q.accountant.CountSeries)
 }
 
-// selectBoth returns the series of both tiers, merged. An error of either is the set's. One over a limit is refused before
-// anything is opened. count is asked about each series.
+// selectBoth returns the merged series of both tiers. The set fails if either tier fails, or if
+// count returns an error for a series. A selection that exceeds the maximum query length is
+// rejected before planning.
 func (q *Querier) selectBoth(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher, count func(storage.ChunkSeries) error,
 ) storage.ChunkSeriesSet {
@@ -281,22 +296,29 @@ func (q *Querier) selectBoth(
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
+
 	wanted := storage.SelectHints{Start: q.mint, End: q.maxt}
 	if hints != nil {
 		wanted = *hints
 	}
-	wanted.DisableTrimming = true                                                   // the callers bound what is read of a chunk
-	if wanted.Start = max(wanted.Start, from.retained); wanted.Start > wanted.End { // in a TSDB hints decide what is read
+	// The callers limit which samples of a chunk they read.
+	wanted.DisableTrimming = true
+	// A TSDB takes the time range from the hints, so the hints must enforce retention.
+	if wanted.Start = max(wanted.Start, from.retained); wanted.Start > wanted.End {
 		return &checkedSet{}
 	}
+
 	spans := q.startSelects(ctx, from.both, matchers)
 	merged, store := askBoth(ctx, from, func(of tier, querier storage.ChunkQuerier) storage.ChunkSeriesSet {
 		hints := wanted
 		return traced(ctx, spans[of], querier.Select(spans[of].ctx, sorted || from.both || q.cacheable, &hints, slices.Clone(matchers)...))
 	}, storage.ErrChunkSeriesSet)
+
 	merged = from.hidden.FilterChunks(merged)
 	if from.both {
-		// Chunks come whole, but from the cut on the answer is the ingesters' alone: deletions hide other samples of a block than of theirs.
+		// Chunks are returned whole, so trim the chunks of blocks at the cut. After the cut only
+		// ingesters are authoritative, because a deletion can hide different samples in a block
+		// than in an ingester.
 		store = &trimmedSet{store, math.MinInt64, from.storeMaxt}
 		merged = samplemerge.Sets([]storage.ChunkSeriesSet{merged, store}, wanted.Limit)
 	}
@@ -314,7 +336,8 @@ func (q *Querier) Select(
 	return q.samples(ctx, sorted, hints, matchers)
 }
 
-// samples selects series that the caller keeps until it has read their samples.
+// selectSamples returns the matching series as samples. It accounts for each series as held in
+// memory, because the caller keeps the series until it has read their samples.
 func (q *Querier) samples(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) storage.SeriesSet {
@@ -327,8 +350,9 @@ func (q *Querier) samples(
 	return samplemerge.SampleSet(set, max(mint, q.tiers.retained), maxt, readcost.Of(ctx))
 }
 
-// SelectChunks is the Select of a storage.ChunkQuerier. Each series is let go before the next. Chunks at the borders are cut unless hints say that
-// it is not needed.
+// SelectChunks is like the Select method of a storage.ChunkQuerier. The caller must release each
+// series before it reads the next series. Chunks are trimmed to the time range unless
+// hints.DisableTrimming is set.
 func (q *Querier) SelectChunks(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
@@ -336,7 +360,7 @@ func (q *Querier) SelectChunks(
 	if hints != nil {
 		asked = *hints
 	}
-	asked.Func = "" // "series" asks for no samples, which here is not what it means
+	asked.Func = "" // Func "series" would omit the chunks.
 	set := q.selectBoth(ctx, sorted, &asked, matchers, q.accountant.CountSeries)
 	mint, maxt := max(q.mint, asked.Start), min(q.maxt, asked.End)
 	if asked.DisableTrimming {
@@ -345,7 +369,7 @@ func (q *Querier) SelectChunks(
 	return &trimmedSet{set, max(mint, q.tiers.retained), maxt}
 }
 
-// trimmedSet cuts chunks.
+// trimmedSet trims the chunks of each series to [mint, maxt].
 type trimmedSet struct {
 	storage.ChunkSeriesSet
 

@@ -21,7 +21,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// twoTiers is a querier over the given points in each tier.
+// twoTiers returns a Storage whose ingester serves recent, and whose store has one block with the
+// stored points.
 func twoTiers(t testing.TB, recent *querytest.ListQuerier, stored []querytest.Point) (*Storage, *querytest.Recent, *querytest.Store) {
 	t.Helper()
 	b := querytest.BlockOf(querytest.BlockID(1), stored)
@@ -119,7 +120,8 @@ func TestRecentDataIsReadByTheCallersGoroutine(t *testing.T) {
 	met := make(chan struct{})
 	recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1)}, OnSelect: func() { recentG = goroutine(); <-met }}
 	q, _, store := twoTiers(t, recent, []querytest.Point{old(2, 2)})
-	store.OnSelect = func() { storeG = goroutine(); close(met) } // hangs unless both run at the same time
+	// This deadlocks unless both tiers are read concurrently.
+	store.OnSelect = func() { storeG = goroutine(); close(met) }
 	ask(t, q, 0, now.UnixMilli())
 	require.Equal(t, goroutine(), recentG)
 	require.NotEqual(t, recentG, storeG)
@@ -144,7 +146,8 @@ func TestLabelsAreTheUnionInOrderWithinTheLimit(t *testing.T) {
 	require.NoError(t, sq.Close())
 }
 
-// mapped is a recent querier whose strings lie in memory that Close overwrites, as an unmapped file would.
+// mmapQuerier is an ingester querier whose strings point into memory that Close overwrites. It
+// simulates a file that is unmapped.
 type mapped struct {
 	*querytest.ListQuerier
 	memory []byte

@@ -26,7 +26,8 @@ func (q *Querier) list(
 	}
 	shown, err := q.withoutDeleted(ctx, found, hints, matchers)
 	if err == nil && len(shown) < len(found) && hints.Limit > 0 {
-		// The limit counted what is hidden: once more, and it is applied to what is shown.
+		// Deleted series counted towards the limit. List again without the limit, and apply it
+		// afterwards.
 		every := *hints
 		every.Limit = 0
 		if found, warnings, err = q.listOnce(ctx, true, &every, matchers); err != nil {
@@ -41,6 +42,8 @@ func (q *Querier) list(
 	return &seriesList{left: shown, warnings: warnings}
 }
 
+// listIndexed returns the labels of the matching series as the indexes report them, including
+// deleted series.
 func (q *Querier) listOnce(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (found []storage.Series, _ annotations.Annotations, _ error) {
@@ -51,12 +54,13 @@ func (q *Querier) listOnce(
 	return found, set.Warnings(), set.Err()
 }
 
-// fewSelectors is how many selectors of deletions are asked about one by one.
+// maxDeletionSelectors is the highest number of deletion selectors for which withoutDeleted runs
+// separate selections.
 const fewSelectors = 8
 
-// withoutDeleted returns the listed series without those whose samples in the range of the hints are all deleted. Lists come
-// from indexes, which do not know that. The samples of series that a deletion means are read for it, and of no others
-// unless many selectors mean some.
+// withoutDeleted removes the series whose samples in the range of hints are all deleted. Indexes do
+// not reflect deletions, so it reads the samples of the series that a deletion matches. If more
+// than maxDeletionSelectors selectors match, it reads all listed series in one selection instead.
 func (q *Querier) withoutDeleted(
 	ctx context.Context, listed []storage.Series, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) ([]storage.Series, error) {
@@ -70,15 +74,16 @@ func (q *Querier) withoutDeleted(
 	if len(meant) == 0 {
 		return listed, nil
 	}
+
 	asked := hidden.SelectorsOf(meant)
 	if len(asked) > fewSelectors {
 		asked = [][]*labels.Matcher{nil}
 	}
 	read := *hints
 	read.Func, read.Limit = "", 0
-	shown := map[string]bool{} // by the labels of those that are meant
+	shown := map[string]bool{} // keyed by the labels of the affected series
 	for _, also := range asked {
-		restore := q.accountant.Checkpoint() // they have been counted
+		restore := q.accountant.Checkpoint() // These series were already counted when they were listed.
 		set := q.samples(ctx, false, &read, slices.Concat(matchers, also))
 		var it chunkenc.Iterator
 		for set.Next() {
@@ -94,6 +99,7 @@ func (q *Querier) withoutDeleted(
 		}
 		restore()
 	}
+
 	return slices.DeleteFunc(slices.Clone(listed), func(s storage.Series) bool {
 		lset := s.Labels()
 		return len(hidden.Intervals(lset)) > 0 && !shown[string(lset.Bytes(nil))]

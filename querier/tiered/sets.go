@@ -7,13 +7,14 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// checkedSet is a set that ends with an error when its context does, or when a check of one of its series fails.
+// checkedSet wraps a series set. It stops with an error when ctx is done or when check rejects a
+// series.
 type checkedSet struct {
-	storage.ChunkSeriesSet // nil is empty
+	storage.ChunkSeriesSet // nil for an empty set
 
 	ctx      context.Context //nolint:containedctx // lives as long as the query
 	check    func(storage.ChunkSeries) error
-	end      func(error) // is told the error with which the set ended; may be nil
+	end      func(error) // if not nil, called with the set's error when the set ends
 	warnings annotations.Annotations
 	err      error
 }
@@ -47,14 +48,14 @@ func (s *checkedSet) Warnings() annotations.Annotations {
 	return withWarnings(s.ChunkSeriesSet.Warnings(), s.warnings)
 }
 
-// withWarnings returns the union in a map of its own.
+// mergeWarnings returns the union of a and b without modifying either.
 func withWarnings(a, b annotations.Annotations) annotations.Annotations {
 	var out annotations.Annotations
 	out.Merge(a)
 	return out.Merge(b)
 }
 
-// seriesList is a set of series in memory.
+// seriesList is a storage.SeriesSet over series in memory.
 type seriesList struct {
 	at       storage.Series
 	left     []storage.Series

@@ -21,9 +21,12 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 )
 
-// Recent answers from what ingesters hold. For a view it owes every sample with t ≥ view.Cut and, at any t, every
-// sample that manifest view.Version does not list; more is welcome, the merge is exact. The querier that it returns is
-// used by one goroutine and closed by it; Held says whether the answer still completes the view.
+// Recent reads samples from ingesters. For a given view, it must return every sample with t ≥
+// view.Cut, and every sample of any age that manifest version view.Version does not list. It may
+// return more, because the merge removes duplicates.
+//
+// One goroutine uses and closes the returned querier. The returned Held reports whether the
+// ingesters still hold all samples that the view requires.
 type Recent interface {
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 		storage.ChunkQuerier, ingesterapi.Held, error)
@@ -47,25 +50,31 @@ type StableQuerier interface {
 	Cacheable() bool
 }
 
-// Store answers from exactly the given blocks, without what those of the hidden deletions mean that concern a block, or
-// with an error. It keeps to [mint, maxt] whatever the hints say.
+// Store reads samples from blocks in the bucket. Its querier must return the samples of exactly the
+// given blocks, or an error. It must omit samples covered by the deletions in hidden that apply to
+// a block. It must stay within [mint, maxt] regardless of the hints.
 type Store interface {
 	ChunkQuerier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (
 		storage.ChunkQuerier, error)
 }
 
-// Manifests says which blocks a tenant has and what was deleted of them. Current is the newest version known, and asks the
-// bucket for one only when none is; Refresh asks it for newer ones.
+// Manifests provides the manifests of tenants. A manifest lists a tenant's blocks and series
+// deletions.
 type Manifests interface {
-	// Known is the manifest that is in memory, or nil. It asks nobody.
+	// Known returns the manifest in memory, or nil. It performs no I/O.
 	Known(tenant string) *manifest.Manifest
-	// Unlisted names a complete block of a tenant without a manifest that nobody has looked at yet, the zero ULID for none.
+	// Unlisted returns the ID of a complete block of a tenant that has no manifest and has not been
+	// reconciled yet. It returns the zero ULID if there is no such block.
 	Unlisted(ctx context.Context, tenant string) (ulid.ULID, error)
+	// Current returns the newest known manifest. It reads from the bucket only if no manifest is in
+	// memory.
 	Current(ctx context.Context, tenant string) (*manifest.Manifest, error)
+	// Refresh checks the bucket for newer versions and returns the newest manifest.
 	Refresh(ctx context.Context, tenant string) (*manifest.Manifest, error)
-	// NewestVersion is the highest version that is known or was announced since the last Refresh. NoteVersion notes one that
-	// another process has written.
+	// NewestVersion returns the highest version that is in memory or was announced since the last
+	// Refresh.
 	NewestVersion(tenant string) uint64
+	// NoteVersion records that another process has written a version.
 	NoteVersion(tenant string, version uint64)
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// describePlan says in the span of a plan what was decided, and ends it.
+// endPlanSpan records a plan and its error in span, and ends the span.
 func describePlan(span tracing.Span, tenantID string, p plan, err error) {
 	span.String("tenant", tenantID)
 	span.Int("cut_ms", p.view.Cut)
@@ -22,8 +22,9 @@ func describePlan(span tracing.Span, tenantID string, p plan, err error) {
 	span.End()
 }
 
-// tierSpan is the span of a Select on one tier, until its series have been listed. Samples in blocks are read later, by
-// whoever iterates over the series: spans of the bucket below this one may follow its end.
+// tierSpan is the trace span of a Select on one tier. It ends when the last series has been
+// returned. Samples in blocks are read later, during iteration, so child spans for bucket requests
+// may end after it.
 type tierSpan struct {
 	ctx    context.Context //nolint:containedctx // it lives as long as the Select that it is made for
 	span   tracing.Span
@@ -48,7 +49,8 @@ func (s *tierSpan) end(err error) {
 	s.span.End()
 }
 
-// startSelects makes the contexts of a Select on both tiers, and begins their spans. Close ends what was not read to its end.
+// startSelects returns the context and span of a Select for each tier. Querier.Close ends the spans
+// of sets that were not read to the end.
 func (q *Querier) startSelects(ctx context.Context, both bool, matchers []*labels.Matcher) [2]*tierSpan {
 	spans := [2]*tierSpan{{ctx: ctx}, {ctx: ctx}}
 	if both {
@@ -57,6 +59,7 @@ func (q *Querier) startSelects(ctx context.Context, both bool, matchers []*label
 	if !tracing.Current(ctx).Recording() {
 		return spans
 	}
+
 	text := make([]string, len(matchers))
 	for i, m := range matchers {
 		text[i] = m.String()
@@ -73,7 +76,7 @@ func (q *Querier) startSelects(ctx context.Context, both bool, matchers []*label
 	return spans
 }
 
-// traced counts the series of a set, and ends the span behind the last.
+// traced wraps a set so that it counts its series in s, and ends s after the last series.
 func traced(ctx context.Context, s *tierSpan, from storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 	if !s.span.Recording() {
 		return from
