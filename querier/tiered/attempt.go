@@ -7,11 +7,11 @@ import (
 // ErrRetry indicates that a response from Recent was incomplete, and that executing the query again
 // may succeed. This happens if an ingester becomes unreachable during the read, or deletes blocks
 // that the plan relies on. Implementations of Recent wrap ErrRetry.
-var ErrRetry = errors.New("the answer about recent samples broke off")
+var ErrRetry = errors.New("read from ingesters was interrupted")
 
 // errOutdatedPlan indicates that ingesters have deleted local blocks that the pinned manifest
 // version does not list.
-var errOldPlan = errors.New("try again")
+var errOldPlan = errors.New("retry the query")
 
 // MaxAttempts limits how often a query is executed or planned. Even a second plan is rare.
 const MaxAttempts = 5

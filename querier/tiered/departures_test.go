@@ -44,7 +44,7 @@ func newLeaving(t *testing.T) *leaving {
 func TestManifestOfBeforeAMemberLeftIsNotUsed(t *testing.T) {
 	l := newLeaving(t)
 	before := querytest.DumpPoints(t, l.all, usualCut-time.Hour.Milliseconds(), now.UnixMilli())
-	require.Equal(t, before, ask(t, l.Storage, 0, now.UnixMilli()), "the member is there: its answer is not of this test")
+	require.Equal(t, before, ask(t, l.Storage, 0, now.UnixMilli()), "before the departure, the old manifest is used")
 
 	// The departed ingester had a lower floor than the remaining ingesters, so the floor does not
 	// change.
@@ -52,7 +52,7 @@ func TestManifestOfBeforeAMemberLeftIsNotUsed(t *testing.T) {
 	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
 	asked := l.manifests.Calls
 	ask(t, l.Storage, 0, now.UnixMilli())
-	require.Equal(t, asked+1, l.manifests.Calls, "one plan, once it is known")
+	require.Equal(t, asked+1, l.manifests.Calls, "a known departure needs only one plan")
 }
 
 func TestDepartureIsLearntForAllTenantsAndAlsoWithoutTheBucket(t *testing.T) {
@@ -61,7 +61,7 @@ func TestDepartureIsLearntForAllTenantsAndAlsoWithoutTheBucket(t *testing.T) {
 	away := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
 	l.manifests.Err = away
 	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away)
-	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "nor by the next query, which knew of it")
+	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "the next query must not use the old manifest either")
 	require.NotEmpty(t, ask(t, l.Storage, usualCut, now.UnixMilli()), "recent samples need no manifest")
 	l.manifests.Err = nil
 	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
@@ -73,7 +73,7 @@ func TestFloorThatRoseNeedsAManifestOfLater(t *testing.T) {
 	away := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
 	l.manifests.Err = away
 	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away)
-	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "nor by the next query, which knew of it")
+	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "the next query must not use the old manifest either")
 	l.manifests.Err = nil
 	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
 }

@@ -46,10 +46,8 @@ const (
 // These warnings are added to queries that could not read the newest manifest, and may therefore
 // miss series deletions.
 var (
-	errBehind = errors.New("series that were deleted a moment ago may be shown: the bucket, which has the newest list of " +
-		"deletions, could not be asked")
-	errUnknown = errors.New("samples that were deleted may be shown: the bucket, which knows of deletions, could not be asked " +
-		"since this process began")
+	errBehind  = errors.New("recently deleted series may be shown: could not read the newest list of deletions from the bucket")
+	errUnknown = errors.New("deleted samples may be shown: could not read the list of deletions from the bucket since this process started")
 )
 
 // manifestTracker keeps the manifests of queried tenants up to date. It refreshes a manifest when a
@@ -199,7 +197,7 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 		return v.source.Current(ctx, tenantID)
 	case !k.refreshed.IsZero() && age > maxManifestAge && errkind.Of(err) == errkind.Unavailable:
 		v.metrics.manifestStale.Inc()
-		return nil, fmt.Errorf("what is known of the bucket is %s old, and %s at most is used: %w",
+		return nil, fmt.Errorf("manifest was last refreshed %s ago, which exceeds the limit of %s: %w",
 			age.Round(time.Second), maxManifestAge, err)
 	default:
 		return nil, err
@@ -298,8 +296,7 @@ func (v *manifestTracker) refuseUnlisted(ctx context.Context, tenantID string) e
 	case err != nil:
 		return err
 	case id != ulid.ULID{}:
-		return errkind.New(errkind.Unavailable, "there is none, and block %s lies in the bucket: until the tenant's folder has "+
-			"been compared with its manifest (manifest.reconcile_interval), nobody knows what it holds", id)
+		return errkind.New(errkind.Unavailable, "no manifest exists, but block %s is in the bucket; wait until the tenant's blocks are reconciled with the manifest (manifest.reconcile_interval)", id)
 	}
 	v.change(tenantID, func(k *knownManifest) { k.seenEmpty = now })
 	return nil

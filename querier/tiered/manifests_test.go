@@ -113,10 +113,10 @@ func TestManifestIsUsedForHalfAnHourWithoutTheBucket(t *testing.T) {
 			_, err = v.pin(t.Context(), "a", 0)
 			require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			require.ErrorContains(t, err, "bucket in Hamburg")
-			require.ErrorContains(t, err, "is 30m1s old, and 30m0s at most is used")
+			require.ErrorContains(t, err, "last refreshed 30m1s ago, which exceeds the limit of 30m0s")
 			require.InDelta(t, 1, testutil.ToFloat64(v.metrics.manifestStale), 0)
 			_, err = v.pin(t.Context(), "b", 0)
-			require.Equal(t, errkind.Unavailable, errkind.Of(err), "nothing is known of a tenant that was never looked at")
+			require.Equal(t, errkind.Unavailable, errkind.Of(err), "a tenant that was never refreshed has no fallback")
 
 			m.set(func(m *moody) { m.err, m.newest = nil, 2 })
 			got, err := v.pin(t.Context(), "a", 0)
@@ -162,7 +162,7 @@ func TestBucketThatHangsDelaysAQueryLittle(t *testing.T) {
 					waited++
 				}
 			}
-			require.LessOrEqual(t, waited, 30, "of 200 queries")
+			require.LessOrEqual(t, waited, 30, "too many of the 200 queries waited")
 		})
 	}
 }
@@ -209,7 +209,7 @@ func TestOnlyTenantsThatAreQueriedArePolled(t *testing.T) {
 		require.Zero(t, looks("busy"))
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		require.Empty(t, v.known, "what is too old to be used is forgotten")
+		require.Empty(t, v.known, "expired tenants must be removed")
 	})
 }
 
@@ -320,7 +320,7 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 		}
 		worst, sum = max(worst, took), sum+took
 	}
-	t.Logf("%d blocks of another process are visible to queries that begin %s after the upload on average, %s at worst",
+	t.Logf("%d blocks of another process became visible %s after the upload on average, and after %s at most",
 		flushes, (sum / flushes).Round(time.Millisecond), worst.Round(time.Millisecond))
 	require.Less(t, worst, most)
 }

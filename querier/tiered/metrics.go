@@ -16,15 +16,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return f.NewCounter(prometheus.CounterOpts{Name: "duramen_querier_" + name + "_total", Help: help})
 	}
 	return &metrics{
-		replans: counter("replans", "Queries planned again because an ingester had deleted blocks meanwhile. Many mean that manifests "+
-			"are read late."),
-		lost: counter("lost_range_warnings", "Queries answered with a warning because samples of their time range are known to be "+
-			"lost. A rise means that somebody looks at such times."),
-		manifestRefreshes: counter("manifest_refreshes", "Requests for a newer manifest in the bucket, by the poller or by a query. A "+
-			"rise is one of tenants queried."),
-		manifestRefreshFailures: counter("manifest_refresh_failures", "Requests for a newer manifest that failed. A rise means that "+
-			"the bucket cannot be reached; the manifest in memory is used for half an hour, without the blocks that others add."),
-		manifestStale: counter("manifest_too_old", "Queries refused because the manifest could not be compared with the bucket for "+
-			"half an hour. A rise means that older samples cannot be queried until the bucket is back."),
+		replans:                 counter("replans", "Total number of times that a query was planned again because an ingester had deleted local blocks that the pinned manifest did not list. A high rate means that manifests are refreshed late."),
+		lost:                    counter("lost_range_warnings", "Total number of query plans with a warning because their time range overlaps samples that are known to be lost."),
+		manifestRefreshes:       counter("manifest_refreshes", "Total number of manifest refreshes from the bucket, by polling or by a query. The rate grows with the number of queried tenants."),
+		manifestRefreshFailures: counter("manifest_refresh_failures", "Total number of failed manifest refreshes. After a failure, queries use the manifest in memory for up to 30 minutes and do not see blocks that other processes add."),
+		manifestStale:           counter("manifest_too_old", "Total number of queries rejected because the manifest could not be refreshed for 30 minutes. Samples in the bucket cannot be queried until the bucket is reachable again."),
 	}
 }

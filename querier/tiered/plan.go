@@ -111,7 +111,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 
 	var held ingesterapi.Held
 	if out.recent, held, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
-		return out, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err)
+		return out, fmt.Errorf("query ingesters for tenant %s: %w", tenantID, err)
 	}
 	s.manifests.source.NoteVersion(tenantID, held.NewestVersion)
 	out.stored = held.Stored
@@ -121,10 +121,9 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	if !held.Fits(out.view, mint) || mint < cut && held.Departures != departures {
 		s.manifests.learn(tenantID, held)
 		if err := out.recent.Close(); err != nil {
-			return out, fmt.Errorf("close the querier of recent samples of tenant %s: %w", tenantID, err)
+			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
-		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that no manifest lists yet "+
-			"(floor %d, deleted up to manifest version %d); %w", tenantID, held.Floor, held.DeletedVersion, errOldPlan)
+		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (floor %d, deleted up to manifest version %d); %w", tenantID, held.Floor, held.DeletedVersion, errOldPlan)
 	}
 
 	if len(out.blocks) > 0 {
@@ -206,7 +205,7 @@ func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since seq
 		return m, nil
 	}
 	return nil, errkind.Transient(fmt.Errorf(
-		"query samples before %s, which are in the bucket: manifest of tenant %s: %w", formatTime(cut), tenantID, err))
+		"query samples before %s from the bucket: read manifest of tenant %s: %w", formatTime(cut), tenantID, err))
 }
 
 // checkNotDeleted returns an error of kind Gone if the tenant is marked for deletion.
@@ -245,7 +244,7 @@ func checkLength(limits Limits, tenantID string, lookback time.Duration, mint, m
 		return nil
 	}
 	return errkind.New(errkind.Unprocessable,
-		"tenant %s: a selector of the query reaches over %s, from %s to %s; the limit max_query_length is %s",
+		"tenant %s: a selector of the query spans %s (%s to %s), which exceeds the limit of %s (max_query_length)",
 		tenantID, formatRange(mint, maxt), formatTime(mint), formatTime(maxt), duration.Text(most))
 }
 

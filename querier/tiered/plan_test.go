@@ -34,7 +34,7 @@ func askError(t *testing.T, q *Storage, mint, maxt int64) error {
 	sq, err := queryable{q}.Querier(mint, maxt)
 	require.NoError(t, err)
 	set := sq.Select(as(t, tenantID), false, nil, everything)
-	require.False(t, set.Next(), "an answer where none is possible")
+	require.False(t, set.Next(), "expected no series")
 	require.NoError(t, sq.Close())
 	return set.Err()
 }
@@ -90,7 +90,7 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
 	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
 	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 0, Cut: usualCut}}, rec.Views)
-	require.Equal(t, 1, manifests.Calls, "what was deleted is asked for, once, and not waited for")
+	require.Equal(t, 1, manifests.Calls, "one refresh is attempted for deletions")
 	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
 	require.Equal(t, 1, manifests.Calls)
 
@@ -299,5 +299,5 @@ func TestTheHighestFloorRaisesTheCutForAWhile(t *testing.T) {
 
 func TestCheckLengthOfLargestRange(t *testing.T) {
 	err := checkLength(tenant.StaticLimits(tenant.Values{MaxQueryLength: time.Hour}), tenantID, 0, -1<<63, 1<<63-1, nil)
-	require.ErrorContains(t, err, "over more than 290 years")
+	require.ErrorContains(t, err, "spans more than 290 years")
 }

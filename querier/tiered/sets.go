@@ -12,7 +12,7 @@ import (
 type checkedSet struct {
 	storage.ChunkSeriesSet // nil for an empty set
 
-	ctx      context.Context //nolint:containedctx // lives as long as the query
+	ctx      context.Context //nolint:containedctx // The set does not outlive the query.
 	check    func(storage.ChunkSeries) error
 	end      func(error) // if not nil, called with the set's error when the set ends
 	warnings annotations.Annotations

@@ -26,7 +26,7 @@ func describePlan(span tracing.Span, tenantID string, p plan, err error) {
 // returned. Samples in blocks are read later, during iteration, so child spans for bucket requests
 // may end after it.
 type tierSpan struct {
-	ctx    context.Context //nolint:containedctx // it lives as long as the Select that it is made for
+	ctx    context.Context //nolint:containedctx // The context belongs to one Select.
 	span   tracing.Span
 	series int64
 	ended  bool
