@@ -11,7 +11,7 @@ var ErrRetry = errors.New("read from ingesters was interrupted")
 
 // errOutdatedPlan indicates that ingesters have deleted local blocks that the pinned manifest
 // version does not list.
-var errOldPlan = errors.New("retry the query")
+var errOutdatedPlan = errors.New("retry the query")
 
 // MaxAttempts limits how often a query is executed or planned. Even a second plan is rare.
 const MaxAttempts = 5

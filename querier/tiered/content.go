@@ -35,7 +35,7 @@ const maxIntervals = 4096
 // acknowledged each write, so there is no new sample if all counts of one quorum are unchanged.
 // Times outside the retention period have no content.
 func (q *Querier) Content() resultcache.Content {
-	from, parts := max(q.mint, q.tiers.retained), []resultcache.Part(nil)
+	from, parts := max(q.mint, q.tiers.retentionStart), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {
 		parts = append(parts, resultcache.Part{Times: resultcache.Times{Mint: max(mint, from), Maxt: min(maxt, q.maxt)}, ID: id})
 	}

@@ -16,23 +16,23 @@ import (
 // departureFixture simulates a cluster that an ingester leaves. The ingester's samples are in a
 // block that only the fresh manifest lists. The remaining ingesters report nothing about that
 // block.
-type leaving struct {
+type departureFixture struct {
 	*Storage
 	manifests *querytest.Manifests
 	held      ingesterapi.Held
 	all       []querytest.Point
 }
 
-func newLeaving(t *testing.T) *leaving {
+func newDepartureFixture(t *testing.T) *departureFixture {
 	t.Helper()
-	old, recent := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/4), querytest.Points(usualCut, now.UnixMilli(), hour/4)
+	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
-	l := &leaving{
+	l := &departureFixture{
 		manifests: &querytest.Manifests{
 			Latest: &manifest.Manifest{Version: 1},
 			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		},
-		held: ingesterapi.Held{Floor: usualCut - hour}, all: append(old, recent...),
+		held: ingesterapi.Held{Floor: defaultCut - hour}, all: append(old, recent...),
 	}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{Points: recent}, l.held, nil
@@ -41,39 +41,39 @@ func newLeaving(t *testing.T) *leaving {
 	return l
 }
 
-func TestManifestOfBeforeAMemberLeftIsNotUsed(t *testing.T) {
-	l := newLeaving(t)
-	before := querytest.DumpPoints(t, l.all, usualCut-time.Hour.Milliseconds(), now.UnixMilli())
-	require.Equal(t, before, ask(t, l.Storage, 0, now.UnixMilli()), "before the departure, the old manifest is used")
+func TestDepartureInvalidatesManifest(t *testing.T) {
+	l := newDepartureFixture(t)
+	before := querytest.DumpPoints(t, l.all, defaultCut-time.Hour.Milliseconds(), now.UnixMilli())
+	require.Equal(t, before, selectAll(t, l.Storage, 0, now.UnixMilli()), "before the departure, the old manifest is used")
 
 	// The departed ingester had a lower floor than the remaining ingesters, so the floor does not
 	// change.
 	l.held.Departures = 1
-	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
-	asked := l.manifests.Calls
-	ask(t, l.Storage, 0, now.UnixMilli())
-	require.Equal(t, asked+1, l.manifests.Calls, "a known departure needs only one plan")
+	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), selectAll(t, l.Storage, 0, now.UnixMilli()))
+	calls := l.manifests.Calls
+	selectAll(t, l.Storage, 0, now.UnixMilli())
+	require.Equal(t, calls+1, l.manifests.Calls, "a known departure needs only one plan")
 }
 
-func TestDepartureIsLearntForAllTenantsAndAlsoWithoutTheBucket(t *testing.T) {
-	l := newLeaving(t)
+func TestDepartureIsRememberedWhileBucketIsUnavailable(t *testing.T) {
+	l := newDepartureFixture(t)
 	l.held.Departures = 1
-	away := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
-	l.manifests.Err = away
-	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away)
-	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "the next query must not use the old manifest either")
-	require.NotEmpty(t, ask(t, l.Storage, usualCut, now.UnixMilli()), "recent samples need no manifest")
+	errUnavailable := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
+	l.manifests.Err = errUnavailable
+	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable)
+	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable, "the next query must not use the old manifest either")
+	require.NotEmpty(t, selectAll(t, l.Storage, defaultCut, now.UnixMilli()), "recent samples need no manifest")
 	l.manifests.Err = nil
-	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), selectAll(t, l.Storage, 0, now.UnixMilli()))
 }
 
-func TestFloorThatRoseNeedsAManifestOfLater(t *testing.T) {
-	l := newLeaving(t)
-	l.held.Floor = usualCut + hour // An ingester uploaded all of its blocks and then got a new disk.
-	away := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
-	l.manifests.Err = away
-	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away)
-	require.ErrorIs(t, askError(t, l.Storage, 0, now.UnixMilli()), away, "the next query must not use the old manifest either")
+func TestRaisedFloorRequiresFreshManifest(t *testing.T) {
+	l := newDepartureFixture(t)
+	l.held.Floor = defaultCut + hour // An ingester uploaded all of its blocks and then got a new disk.
+	errUnavailable := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
+	l.manifests.Err = errUnavailable
+	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable)
+	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable, "the next query must not use the old manifest either")
 	l.manifests.Err = nil
-	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), ask(t, l.Storage, 0, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), selectAll(t, l.Storage, 0, now.UnixMilli()))
 }

@@ -23,8 +23,8 @@ const hour = int64(time.Hour / time.Millisecond)
 var (
 	nopLog     = slog.New(slog.DiscardHandler)
 	now        = querytest.Now()
-	usualCut   = now.Add(-recentRange).UnixMilli()
-	everything = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
+	defaultCut = now.Add(-recentRange).UnixMilli()
+	matchAll   = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 )
 
 // noLimits disables all per-tenant limits.
@@ -32,7 +32,7 @@ var noLimits = tenant.StaticLimits(tenant.Values{})
 
 func clock() time.Time { return now }
 
-func as(t testing.TB, id string) context.Context {
+func tenantContext(t testing.TB, id string) context.Context {
 	t.Helper()
 	return tenant.WithID(t.Context(), id)
 }
@@ -41,8 +41,8 @@ func as(t testing.TB, id string) context.Context {
 func newStorage(t testing.TB, recent Recent, store Store, manifests Manifests) *Storage {
 	t.Helper()
 	s := New(Config{}, recent, store, manifests, noLimits, clock, nopLog, nil)
-	s.manifests.query(tenantID, now)
-	s.manifests.change(tenantID, func(k *knownManifest) { k.refreshed, k.version = now, 1 })
+	s.manifests.recordQuery(tenantID, now)
+	s.manifests.update(tenantID, func(k *manifestState) { k.refreshed, k.version = now, 1 })
 	return s
 }
 

@@ -21,12 +21,12 @@ const (
 	// pollInterval is how often the bucket is checked for a newer manifest of a recently queried
 	// tenant. Polling is a fallback. In a cluster, the writer of a version announces it, and the
 	// next query refreshes immediately.
-	pollEvery = 10 * time.Second
+	pollInterval = 10 * time.Second
 	// freshnessPeriod is how long queries use a refreshed manifest without another refresh, unless
 	// a newer version was announced.
-	freshFor = pollEvery + 2*time.Second
+	freshnessPeriod = pollInterval + 2*time.Second
 	// refreshBackoff is how long queries skip optional refreshes after a refresh has failed.
-	retryAfter = 3 * time.Second
+	refreshBackoff = 3 * time.Second
 	// maxManifestAge is how long a manifest may be used while it cannot be refreshed. The objects
 	// of a block stay in the bucket for longer than this after the block is removed from the
 	// manifest.
@@ -35,19 +35,19 @@ const (
 	// round of polling.
 	refreshWait, pollTimeout = time.Second, 10 * time.Second
 	// pollIdleTimeout is how long a tenant is polled after its last query.
-	pollFor = 5 * time.Minute
+	pollIdleTimeout = 5 * time.Minute
 	// maxPolledTenants limits polling to the most recently queried tenants. pollConcurrency limits
 	// the concurrent bucket requests.
-	maxPolled, pollParallel = 1000, 16
+	maxPolledTenants, pollConcurrency = 1000, 16
 	// maxTrackedTenants limits the number of tenants whose state is kept in memory.
-	maxKnown = 20_000
+	maxTrackedTenants = 20_000
 )
 
 // These warnings are added to queries that could not read the newest manifest, and may therefore
 // miss series deletions.
 var (
-	errBehind  = errors.New("recently deleted series may be shown: could not read the newest list of deletions from the bucket")
-	errUnknown = errors.New("deleted samples may be shown: could not read the list of deletions from the bucket since this process started")
+	errManifestBehind  = errors.New("recently deleted series may be shown: could not read the newest list of deletions from the bucket")
+	errManifestUnknown = errors.New("deleted samples may be shown: could not read the list of deletions from the bucket since this process started")
 )
 
 // manifestTracker keeps the manifests of queried tenants up to date. It refreshes a manifest when a
@@ -62,7 +62,7 @@ type manifestTracker struct {
 	metrics *metrics
 
 	mu           sync.Mutex
-	known        map[string]*knownManifest
+	tenants      map[string]*manifestState
 	lastSequence sequence
 	// departures identifies the set of ingesters that have left the ring for good, and departedAt
 	// is when this process learned of it. The data of these ingesters exists only in the bucket, so
@@ -76,14 +76,14 @@ type manifestTracker struct {
 type sequence uint64
 
 // manifestState is the refresh state of one tenant's manifest. A zero time means never.
-type knownManifest struct {
-	queried     time.Time
-	refreshed   time.Time // start of the last successful refresh
-	refreshedAt sequence  // logical time of refreshed
-	failed      time.Time // time of the last failed refresh; zero after a success
-	began       time.Time // start of the refresh in progress
-	seenEmpty   time.Time // last time that the tenant had neither a manifest nor a block
-	version     uint64    // result of the last refresh; 0 if the tenant has no manifest
+type manifestState struct {
+	queried      time.Time
+	refreshed    time.Time // start of the last successful refresh
+	refreshedAt  sequence  // logical time of refreshed
+	failed       time.Time // time of the last failed refresh; zero after a success
+	refreshStart time.Time // start of the refresh in progress
+	seenEmpty    time.Time // last time that the tenant had neither a manifest nor a block
+	version      uint64    // result of the last refresh; 0 if the tenant has no manifest
 
 	// floor is the highest floor that an ingester has reported, and floorAt is when it did. Since
 	// then, samples older than floor may exist only in the bucket.
@@ -91,12 +91,12 @@ type knownManifest struct {
 	floorAt sequence
 	// deletions caches the parsed series deletions of the manifest deletionsOf, because parsing
 	// their selectors is slow.
-	hidden   *tombstone.Set
-	hiddenOf *manifest.Manifest
+	deletions   *tombstone.Set
+	deletionsOf *manifest.Manifest
 }
 
 func newManifestTracker(source Manifests, now func() time.Time, m *metrics) *manifestTracker {
-	return &manifestTracker{source: source, now: now, metrics: m, known: map[string]*knownManifest{}}
+	return &manifestTracker{source: source, now: now, metrics: m, tenants: map[string]*manifestState{}}
 }
 
 // nextSequence advances the logical clock and returns its value. Every refresh that starts
@@ -114,16 +114,16 @@ func (v *manifestTracker) nextSequence() sequence {
 //
 // If stable is true, the cut advances only every 30 minutes. Samples that the cut passes are read
 // from blocks from then on, which invalidates cached results for their time range.
-func (v *manifestTracker) cut(tenantID string, steady bool) (cut int64, departures uint64, since sequence) {
+func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
-	if steady {
+	if stable {
 		cut -= cut % (30 * time.Minute).Milliseconds()
 	}
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	since = v.departedAt
-	if k := v.known[tenantID]; k != nil && k.floor > cut {
+	if k := v.tenants[tenantID]; k != nil && k.floor > cut {
 		cut, since = k.floor, max(since, k.floorAt)
 	}
 	return cut, v.departures, since
@@ -131,9 +131,9 @@ func (v *manifestTracker) cut(tenantID string, steady bool) (cut int64, departur
 
 // recordHeld records the floor and the departures that ingesters reported when they could not serve
 // a plan.
-func (v *manifestTracker) learn(tenantID string, held ingesterapi.Held) {
+func (v *manifestTracker) recordHeld(tenantID string, held ingesterapi.Held) {
 	now := v.nextSequence()
-	v.change(tenantID, func(k *knownManifest) {
+	v.update(tenantID, func(k *manifestState) {
 		if held.Floor > k.floor {
 			k.floor, k.floorAt = held.Floor, now
 		}
@@ -153,9 +153,9 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 	}
 
 	var set *tombstone.Set
-	v.change(m.Tenant, func(k *knownManifest) {
-		if k.hiddenOf == m {
-			set = k.hidden
+	v.update(m.Tenant, func(k *manifestState) {
+		if k.deletionsOf == m {
+			set = k.deletions
 		}
 	})
 	if set == nil {
@@ -163,7 +163,7 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 		if set, err = tombstone.New(m.Deletions); err != nil {
 			return nil, err
 		}
-		v.change(m.Tenant, func(k *knownManifest) { k.hidden, k.hiddenOf = set, m })
+		v.update(m.Tenant, func(k *manifestState) { k.deletions, k.deletionsOf = set, m })
 	}
 	return set.InRange(mint, maxt), nil
 }
@@ -177,10 +177,10 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 // the bucket.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
-	k := v.query(tenantID, now)
+	k := v.recordQuery(tenantID, now)
 	age := now.Sub(k.refreshed)
 	usable := !k.refreshed.IsZero() && age >= 0 && age <= maxManifestAge && k.refreshedAt >= since
-	if usable && (age <= freshFor && !v.behind(tenantID) || k.failing(now)) {
+	if usable && (age <= freshnessPeriod && !v.behind(tenantID) || k.failing(now)) {
 		return v.source.Current(ctx, tenantID)
 	}
 
@@ -208,12 +208,12 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 // manifest only for series deletions and lost ranges, so peek waits at most refreshWait for the
 // bucket. If the refresh fails, it returns the manifest in memory, or an empty manifest. warning is
 // not nil if the result may lack deletions.
-func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifest.Manifest, doubt error) {
+func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifest.Manifest, warning error) {
 	now := v.now()
-	k := v.query(tenantID, now)
+	k := v.recordQuery(tenantID, now)
 	known := v.source.Known(tenantID)
 	// A tenant without a manifest is not polled, so its state expires.
-	if known != nil && !v.behind(tenantID) && (known.Version > 0 || now.Sub(k.refreshed) <= freshFor) {
+	if known != nil && !v.behind(tenantID) && (known.Version > 0 || now.Sub(k.refreshed) <= freshnessPeriod) {
 		return known, nil
 	}
 
@@ -227,11 +227,11 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 
 	switch {
 	case known != nil && v.behind(tenantID):
-		return known, errBehind
+		return known, errManifestBehind
 	case known != nil:
 		return known, nil
 	}
-	return &manifest.Manifest{Tenant: tenantID}, errUnknown
+	return &manifest.Manifest{Tenant: tenantID}, errManifestUnknown
 }
 
 // behind reports whether another process has announced a newer manifest version than the version in
@@ -244,31 +244,31 @@ func (v *manifestTracker) behind(tenantID string) bool {
 // behindWarning returns errManifestBehind if a newer manifest version was announced but cannot be
 // read.
 func (v *manifestTracker) behindWarning(tenantID string) error {
-	if now := v.now(); v.behind(tenantID) && v.query(tenantID, now).failing(now) {
-		return errBehind
+	if now := v.now(); v.behind(tenantID) && v.recordQuery(tenantID, now).failing(now) {
+		return errManifestBehind
 	}
 	return nil
 }
 
 // failing reports whether a refresh has failed within refreshBackoff, or has been running for
 // longer than refreshWait.
-func (k knownManifest) failing(now time.Time) bool {
-	return !k.failed.IsZero() && now.Sub(k.failed) <= retryAfter || !k.began.IsZero() && now.Sub(k.began) > refreshWait
+func (k manifestState) failing(now time.Time) bool {
+	return !k.failed.IsZero() && now.Sub(k.failed) <= refreshBackoff || !k.refreshStart.IsZero() && now.Sub(k.refreshStart) > refreshWait
 }
 
 // refresh reads the tenant's newest manifest from the bucket and records the outcome.
 func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	began, at := v.now(), v.nextSequence()
-	v.change(tenantID, func(k *knownManifest) {
-		if k.began.IsZero() {
-			k.began = began
+	v.update(tenantID, func(k *manifestState) {
+		if k.refreshStart.IsZero() {
+			k.refreshStart = began
 		}
 	})
 
 	v.metrics.manifestRefreshes.Inc()
 	m, err := v.source.Refresh(ctx, tenantID)
-	v.change(tenantID, func(k *knownManifest) {
-		k.began = time.Time{}
+	v.update(tenantID, func(k *manifestState) {
+		k.refreshStart = time.Time{}
 		switch {
 		case err == nil && k.refreshedAt < at:
 			k.refreshed, k.refreshedAt, k.failed, k.version = began, at, time.Time{}, m.Version
@@ -285,9 +285,9 @@ func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manife
 
 // checkUnlisted returns an error if a tenant without a manifest has blocks in the bucket. A query
 // result without these blocks would be incomplete.
-func (v *manifestTracker) refuseUnlisted(ctx context.Context, tenantID string) error {
+func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) error {
 	now := v.now()
-	if age := now.Sub(v.query(tenantID, now).seenEmpty); age >= 0 && age <= freshFor {
+	if age := now.Sub(v.recordQuery(tenantID, now).seenEmpty); age >= 0 && age <= freshnessPeriod {
 		return nil
 	}
 
@@ -298,24 +298,24 @@ func (v *manifestTracker) refuseUnlisted(ctx context.Context, tenantID string) e
 	case id != ulid.ULID{}:
 		return errkind.New(errkind.Unavailable, "no manifest exists, but block %s is in the bucket; wait until the tenant's blocks are reconciled with the manifest (manifest.reconcile_interval)", id)
 	}
-	v.change(tenantID, func(k *knownManifest) { k.seenEmpty = now })
+	v.update(tenantID, func(k *manifestState) { k.seenEmpty = now })
 	return nil
 }
 
 // recordQuery records that the tenant was queried at now, and returns a copy of its state.
-func (v *manifestTracker) query(tenantID string, now time.Time) knownManifest {
+func (v *manifestTracker) recordQuery(tenantID string, now time.Time) manifestState {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	k := v.known[tenantID]
+	k := v.tenants[tenantID]
 	if k == nil {
-		for other := range v.known {
-			if len(v.known) < maxKnown {
+		for other := range v.tenants {
+			if len(v.tenants) < maxTrackedTenants {
 				break
 			}
-			delete(v.known, other) // Evict any tenant. Its next query rebuilds the state.
+			delete(v.tenants, other) // Evict any tenant. Its next query rebuilds the state.
 		}
-		k = &knownManifest{}
-		v.known[tenantID] = k
+		k = &manifestState{}
+		v.tenants[tenantID] = k
 	}
 	k.queried = now
 	return *k
@@ -323,10 +323,10 @@ func (v *manifestTracker) query(tenantID string, now time.Time) knownManifest {
 
 // update calls f with the tenant's state while holding v.mu. It does nothing if the tenant is not
 // tracked.
-func (v *manifestTracker) change(tenantID string, f func(*knownManifest)) {
+func (v *manifestTracker) update(tenantID string, f func(*manifestState)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if k := v.known[tenantID]; k != nil {
+	if k := v.tenants[tenantID]; k != nil {
 		f(k)
 	}
 }
@@ -334,7 +334,7 @@ func (v *manifestTracker) change(tenantID string, f func(*knownManifest)) {
 // run polls the manifests of recently queried tenants until ctx is done. No refresh is running when
 // it returns.
 func (v *manifestTracker) run(ctx context.Context) error {
-	tick := time.NewTicker(pollEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -351,7 +351,7 @@ func (v *manifestTracker) poll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	var refreshes errgroup.Group
-	refreshes.SetLimit(pollParallel)
+	refreshes.SetLimit(pollConcurrency)
 	for _, tenantID := range v.due() {
 		refreshes.Go(func() error {
 			_, _ = v.refresh(ctx, tenantID) // A metric counts failures, and queries that need the manifest report them.
@@ -367,18 +367,18 @@ func (v *manifestTracker) due() (tenants []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := v.now()
-	for id, k := range v.known {
+	for id, k := range v.tenants {
 		switch {
-		case now.Sub(k.queried) <= pollFor:
+		case now.Sub(k.queried) <= pollIdleTimeout:
 			if k.version > 0 || k.refreshed.IsZero() {
 				tenants = append(tenants, id)
 			}
 		case now.Sub(k.refreshed) > maxManifestAge:
-			delete(v.known, id)
+			delete(v.tenants, id)
 		}
 	}
 
-	slices.SortFunc(tenants, func(a, b string) int { return v.known[b].queried.Compare(v.known[a].queried) })
-	tenants = tenants[:min(len(tenants), maxPolled)]
+	slices.SortFunc(tenants, func(a, b string) int { return v.tenants[b].queried.Compare(v.tenants[a].queried) })
+	tenants = tenants[:min(len(tenants), maxPolledTenants)]
 	return tenants
 }

@@ -27,45 +27,45 @@ import (
 )
 
 // flakyManifests is a manifest source whose bucket can fail or hang. It counts refreshes by tenant.
-type moody struct {
+type flakyManifests struct {
 	querytest.NoDeletions
 
-	mu     sync.Mutex
-	err    error
-	hang   bool
-	newest uint64 // newest version in the bucket
-	told   uint64 // version announced by another process
-	known  uint64
-	looks  map[string]int
+	mu        sync.Mutex
+	err       error
+	hang      bool
+	newest    uint64 // newest version in the bucket
+	announced uint64 // version announced by another process
+	known     uint64
+	refreshes map[string]int
 }
 
-func (m *moody) set(change func(*moody)) {
+func (m *flakyManifests) set(change func(*flakyManifests)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	change(m)
 }
 
-func (*moody) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+func (*flakyManifests) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
 
-func (m *moody) Known(string) *manifest.Manifest {
-	if m.told == 0 {
+func (m *flakyManifests) Known(string) *manifest.Manifest {
+	if m.announced == 0 {
 		return nil
 	}
 	return &manifest.Manifest{Version: m.known}
 }
 
-func (m *moody) NewestVersion(string) uint64 { return m.told }
+func (m *flakyManifests) NewestVersion(string) uint64 { return m.announced }
 
-func (m *moody) Current(context.Context, string) (*manifest.Manifest, error) {
+func (m *flakyManifests) Current(context.Context, string) (*manifest.Manifest, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return &manifest.Manifest{Version: m.known}, nil
 }
 
-func (m *moody) Refresh(ctx context.Context, id string) (*manifest.Manifest, error) {
+func (m *flakyManifests) Refresh(ctx context.Context, id string) (*manifest.Manifest, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.looks[id]++
+	m.refreshes[id]++
 	if m.hang {
 		m.mu.Unlock()
 		<-ctx.Done()
@@ -81,10 +81,10 @@ func (m *moody) Refresh(ctx context.Context, id string) (*manifest.Manifest, err
 
 // withTracker runs f with a fake clock and a new manifestTracker. If polled is true, the tracker
 // polls in the background.
-func withMoods(t *testing.T, polled bool, f func(t *testing.T, v *manifestTracker, m *moody)) {
+func withTracker(t *testing.T, polled bool, f func(t *testing.T, v *manifestTracker, m *flakyManifests)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		m := &moody{newest: 1, looks: map[string]int{}}
+		m := &flakyManifests{newest: 1, refreshes: map[string]int{}}
 		v := newManifestTracker(m, time.Now, newMetrics(nil))
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -97,12 +97,14 @@ func withMoods(t *testing.T, polled bool, f func(t *testing.T, v *manifestTracke
 	})
 }
 
-func TestManifestIsUsedForHalfAnHourWithoutTheBucket(t *testing.T) {
+func TestManifestIsUsedFor30MinutesWithoutBucket(t *testing.T) {
 	for _, polled := range []bool{false, true} {
-		withMoods(t, polled, func(t *testing.T, v *manifestTracker, m *moody) {
+		withTracker(t, polled, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
 			_, err := v.pin(t.Context(), "a", 0)
 			require.NoError(t, err)
-			m.set(func(m *moody) { m.err = errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused") })
+			m.set(func(m *flakyManifests) {
+				m.err = errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
+			})
 			for range 29 {
 				time.Sleep(time.Minute)
 				got, err := v.pin(t.Context(), "a", 0)
@@ -118,7 +120,7 @@ func TestManifestIsUsedForHalfAnHourWithoutTheBucket(t *testing.T) {
 			_, err = v.pin(t.Context(), "b", 0)
 			require.Equal(t, errkind.Unavailable, errkind.Of(err), "a tenant that was never refreshed has no fallback")
 
-			m.set(func(m *moody) { m.err, m.newest = nil, 2 })
+			m.set(func(m *flakyManifests) { m.err, m.newest = nil, 2 })
 			got, err := v.pin(t.Context(), "a", 0)
 			require.NoError(t, err)
 			require.EqualValues(t, 2, got.Version)
@@ -127,30 +129,30 @@ func TestManifestIsUsedForHalfAnHourWithoutTheBucket(t *testing.T) {
 }
 
 // A query on an outdated manifest may return deleted series, so it must get a warning.
-func TestOlderManifestThanTheNewestIsSaid(t *testing.T) {
-	withMoods(t, false, func(t *testing.T, v *manifestTracker, m *moody) {
+func TestOutdatedManifestCausesWarning(t *testing.T) {
+	withTracker(t, false, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
 		pin := func(version uint64) {
 			got, err := v.pin(t.Context(), "a", 0)
 			require.NoError(t, err)
 			require.Equal(t, version, got.Version)
 		}
 		pin(1)
-		m.told, m.newest, m.err = 2, 2, querytest.ErrBroken
+		m.announced, m.newest, m.err = 2, 2, querytest.ErrBroken
 		pin(1)
-		require.ErrorIs(t, v.behindWarning("a"), errBehind)
+		require.ErrorIs(t, v.behindWarning("a"), errManifestBehind)
 		m.err = nil
-		time.Sleep(2 * retryAfter)
+		time.Sleep(2 * refreshBackoff)
 		pin(2)
 		require.NoError(t, v.behindWarning("a"))
 	})
 }
 
-func TestBucketThatHangsDelaysAQueryLittle(t *testing.T) {
+func TestHangingBucketDelaysFewQueries(t *testing.T) {
 	for _, polled := range []bool{false, true} {
-		withMoods(t, polled, func(t *testing.T, v *manifestTracker, m *moody) {
+		withTracker(t, polled, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
 			_, err := v.pin(t.Context(), "a", 0)
 			require.NoError(t, err)
-			m.set(func(m *moody) { m.hang = true })
+			m.set(func(m *flakyManifests) { m.hang = true })
 			waited := 0
 			for range 200 {
 				time.Sleep(500 * time.Millisecond)
@@ -167,17 +169,17 @@ func TestBucketThatHangsDelaysAQueryLittle(t *testing.T) {
 	}
 }
 
-func TestDamagedManifestIsNotPaperedOver(t *testing.T) {
-	withMoods(t, false, func(t *testing.T, v *manifestTracker, m *moody) {
+func TestCorruptManifestHasNoFallback(t *testing.T) {
+	withTracker(t, false, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
 		_, err := v.pin(t.Context(), "a", 0)
 		require.NoError(t, err)
-		m.set(func(m *moody) { m.err = errkind.New(errkind.Corrupt, "manifest 2 is damaged") })
+		m.set(func(m *flakyManifests) { m.err = errkind.New(errkind.Corrupt, "manifest 2 is damaged") })
 		time.Sleep(time.Minute)
 		_, err = v.pin(t.Context(), "a", 0)
 		require.Equal(t, errkind.Corrupt, errkind.Of(err))
 
 		// There is also no fallback after the query's own deadline.
-		m.set(func(m *moody) { m.err, m.hang = nil, true })
+		m.set(func(m *flakyManifests) { m.err, m.hang = nil, true })
 		time.Sleep(time.Minute)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
@@ -186,10 +188,10 @@ func TestDamagedManifestIsNotPaperedOver(t *testing.T) {
 	})
 }
 
-func TestOnlyTenantsThatAreQueriedArePolled(t *testing.T) {
-	withMoods(t, true, func(t *testing.T, v *manifestTracker, m *moody) {
-		looks := func(id string) (n int) {
-			m.set(func(m *moody) { n = m.looks[id]; m.looks[id] = 0 })
+func TestOnlyQueriedTenantsArePolled(t *testing.T) {
+	withTracker(t, true, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
+		takeRefreshes := func(id string) (n int) {
+			m.set(func(m *flakyManifests) { n = m.refreshes[id]; m.refreshes[id] = 0 })
 			return n
 		}
 		for _, id := range []string{"busy", "idle"} {
@@ -201,65 +203,65 @@ func TestOnlyTenantsThatAreQueriedArePolled(t *testing.T) {
 			_, err := v.pin(t.Context(), "busy", 0)
 			require.NoError(t, err)
 		}
-		require.InDelta(t, 600/pollEvery.Seconds(), looks("busy"), 3)
-		require.InDelta(t, pollFor.Seconds()/pollEvery.Seconds(), looks("idle"), 3)
+		require.InDelta(t, 600/pollInterval.Seconds(), takeRefreshes("busy"), 3)
+		require.InDelta(t, pollIdleTimeout.Seconds()/pollInterval.Seconds(), takeRefreshes("idle"), 3)
 		time.Sleep(time.Hour)
-		looks("busy")
+		takeRefreshes("busy")
 		time.Sleep(time.Hour)
-		require.Zero(t, looks("busy"))
+		require.Zero(t, takeRefreshes("busy"))
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		require.Empty(t, v.known, "expired tenants must be removed")
+		require.Empty(t, v.tenants, "expired tenants must be removed")
 	})
 }
 
 // An unknown tenant ID must cause bucket requests only when it is queried.
-func TestNamesWithoutAManifestAreNotPolled(t *testing.T) {
-	withMoods(t, true, func(t *testing.T, v *manifestTracker, m *moody) {
-		m.set(func(m *moody) { m.newest = 0 })
+func TestTenantsWithoutManifestAreNotPolled(t *testing.T) {
+	withTracker(t, true, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
+		m.set(func(m *flakyManifests) { m.newest = 0 })
 		for range 100 {
 			_, err := v.pin(t.Context(), "nobody", 0)
 			require.NoError(t, err)
 		}
-		time.Sleep(pollFor)
-		m.set(func(m *moody) { require.Equal(t, 1, m.looks["nobody"]) })
+		time.Sleep(pollIdleTimeout)
+		m.set(func(m *flakyManifests) { require.Equal(t, 1, m.refreshes["nobody"]) })
 	})
 }
 
-func TestTenantsRememberedAreBounded(t *testing.T) {
-	v := newManifestTracker(&moody{looks: map[string]int{}}, clock, newMetrics(nil))
-	for i := range maxKnown + 10 {
-		v.query(fmt.Sprint(i), now)
+func TestTrackedTenantsAreLimited(t *testing.T) {
+	v := newManifestTracker(&flakyManifests{refreshes: map[string]int{}}, clock, newMetrics(nil))
+	for i := range maxTrackedTenants + 10 {
+		v.recordQuery(fmt.Sprint(i), now)
 	}
-	require.Len(t, v.known, maxKnown)
-	require.Len(t, v.due(), maxPolled)
+	require.Len(t, v.tenants, maxTrackedTenants)
+	require.Len(t, v.due(), maxPolledTenants)
 }
 
 // slowBucket adds a random latency to each request.
-type distantBucket struct {
+type slowBucket struct {
 	bucket.Bucket
 	r *rand.Rand
 	m sync.Mutex
 }
 
-func (b *distantBucket) wait() {
+func (b *slowBucket) wait() {
 	b.m.Lock()
 	d := 20*time.Millisecond + time.Duration(b.r.IntN(400))*time.Millisecond
 	b.m.Unlock()
 	time.Sleep(d)
 }
 
-func (b *distantBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
+func (b *slowBucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
 	b.wait()
 	return b.Bucket.Get(ctx, key)
 }
 
-func (b *distantBucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
+func (b *slowBucket) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	b.wait()
 	return b.Bucket.PutIfAbsent(ctx, key, data)
 }
 
-func (b *distantBucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
+func (b *slowBucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
 	b.wait()
 	return b.Bucket.List(ctx, prefix, recursive, fn)
 }
@@ -268,20 +270,20 @@ func (b *distantBucket) List(ctx context.Context, prefix string, recursive bool,
 // in a second process. The second process either receives announcements or shares only the bucket.
 func TestBlockIsVisibleToAnotherProcessWithinSeconds(t *testing.T) {
 	for _, polled := range []bool{true, false} {
-		for announced, most := range map[bool]time.Duration{true: 2 * time.Second, false: freshFor + 2*time.Second} {
+		for announced, maxDelay := range map[bool]time.Duration{true: 2 * time.Second, false: freshnessPeriod + 2*time.Second} {
 			t.Run(fmt.Sprintf("polled %t announced %t", polled, announced), func(t *testing.T) {
-				synctest.Test(t, func(t *testing.T) { visibility(t, polled, announced, most) })
+				synctest.Test(t, func(t *testing.T) { testBlockVisibility(t, polled, announced, maxDelay) })
 			})
 		}
 	}
 }
 
-func visibility(t *testing.T, polled, announced bool, most time.Duration) {
+func testBlockVisibility(t *testing.T, polled, announced bool, maxDelay time.Duration) {
 	const flushes = 200
 	r := rand.New(rand.NewPCG(1, 2))
-	bkt := &distantBucket{Bucket: bucket.NewInMemory(), r: rand.New(rand.NewPCG(3, 4))}
+	bkt := &slowBucket{Bucket: bucket.NewInMemory(), r: rand.New(rand.NewPCG(3, 4))}
 	writer := manifest.NewOwner(bkt, time.Now, nopLog, nil)
-	store := &visibleStore{t: t}
+	store := &recordingStore{t: t}
 	reader := manifest.NewOwner(bkt, time.Now, nopLog, nil)
 	if announced {
 		writer.OnChange(reader.NoteVersion)
@@ -296,7 +298,7 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 	visible := func(id ulid.ULID) bool {
 		sq, err := queryable{q}.Querier(old, old+hour)
 		require.NoError(t, err)
-		require.NoError(t, sq.Select(as(t, tenantID), false, nil, everything).Err())
+		require.NoError(t, sq.Select(tenantContext(t, tenantID), false, nil, matchAll).Err())
 		require.NoError(t, sq.Close())
 		return store.has(id)
 	}
@@ -322,24 +324,24 @@ func visibility(t *testing.T, polled, announced bool, most time.Duration) {
 	}
 	t.Logf("%d blocks of another process became visible %s after the upload on average, and after %s at most",
 		flushes, (sum / flushes).Round(time.Millisecond), worst.Round(time.Millisecond))
-	require.Less(t, worst, most)
+	require.Less(t, worst, maxDelay)
 }
 
 // recordingStore records the blocks of the latest query.
-type visibleStore struct {
-	t     *testing.T
-	asked atomic.Pointer[[]manifest.Block]
+type recordingStore struct {
+	t      *testing.T
+	blocks atomic.Pointer[[]manifest.Block]
 }
 
-func (s *visibleStore) ChunkQuerier(
+func (s *recordingStore) ChunkQuerier(
 	_ string, blocks []manifest.Block, _ *tombstone.Set, _, _ int64,
 ) (storage.ChunkQuerier, error) {
-	s.asked.Store(&blocks)
+	s.blocks.Store(&blocks)
 	return &querytest.ListQuerier{TB: s.t}, nil
 }
 
-func (s *visibleStore) has(id ulid.ULID) bool {
-	blocks := s.asked.Load()
+func (s *recordingStore) has(id ulid.ULID) bool {
+	blocks := s.blocks.Load()
 	if blocks == nil {
 		return false
 	}
@@ -353,14 +355,14 @@ func (s *visibleStore) has(id ulid.ULID) bool {
 
 // A tenant that queries only recent samples must still be polled for series deletions. Its queries
 // must apply the known deletions without a bucket request.
-func TestRecentQueriesLearnOfDeletions(t *testing.T) {
-	recent := querytest.Points(usualCut, now.UnixMilli(), hour/4)
+func TestRecentQueriesApplyDeletions(t *testing.T) {
+	recent := querytest.Points(defaultCut, now.UnixMilli(), hour/4)
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{}, nil
 	}}
 	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
-	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Equal(t, []string{tenantID}, q.manifests.due())
 	_, err := manifests.Delete(t.Context(), tenantID, manifest.Deletion{
 		Selectors: []string{`m{i="1"}`}, MaxTime: now.UnixMilli() - 3*hour, CreatedAt: now.UnixMilli(),
@@ -368,10 +370,10 @@ func TestRecentQueriesLearnOfDeletions(t *testing.T) {
 	require.NoError(t, err)
 	shown := slices.DeleteFunc(slices.Clone(recent), func(p querytest.Point) bool { return p.Series == 1 && p.Time <= now.UnixMilli()-3*hour })
 	require.Less(t, len(shown), len(recent))
-	require.Equal(t, querytest.DumpPoints(t, shown, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, shown, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Zero(t, manifests.Calls)
 
 	// A deletion with an invalid selector must fail the query instead of being ignored.
 	manifests.Change(func(m *manifest.Manifest) { m.Deletions[0].Selectors = []string{"sum(m)"} })
-	require.Equal(t, errkind.Corrupt, errkind.Of(askError(t, q, usualCut, now.UnixMilli())))
+	require.Equal(t, errkind.Corrupt, errkind.Of(selectError(t, q, defaultCut, now.UnixMilli())))
 }

@@ -34,7 +34,7 @@ type plan struct {
 	storeMaxt int64
 	// deletions are the series deletions that overlap [mint, maxt]. The Store applies them to
 	// blocks itself.
-	hidden *tombstone.Set
+	deletions *tombstone.Set
 	// manifest is the manifest that the plan is based on. It is nil if the whole range is outside
 	// the retention period.
 	manifest *manifest.Manifest
@@ -73,7 +73,7 @@ type tiers struct {
 	// both is true if the plan reads blocks. Otherwise store is nil.
 	both bool
 	// retentionStart is the oldest timestamp that the query may return, or math.MinInt64.
-	retained int64
+	retentionStart int64
 	// stored holds the write counts that the ingesters reported.
 	stored []ingesterapi.Stored
 }
@@ -93,14 +93,14 @@ func (t tiers) Close() error {
 // If fresh is true, the manifest is refreshed from the bucket first. Samples outside the tenant's
 // retention period are excluded.
 func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tiers, err error) {
-	s, out := q.storage, tiers{recent: storage.NoopChunkedQuerier(), retained: q.storage.RetentionStart(tenantID)}
-	mint, maxt := max(q.mint, out.retained), q.maxt
+	s, out := q.storage, tiers{recent: storage.NoopChunkedQuerier(), retentionStart: q.storage.RetentionStart(tenantID)}
+	mint, maxt := max(q.mint, out.retentionStart), q.maxt
 	if mint > maxt {
 		return out, nil
 	}
 
 	ctx, span := tracing.Start(ctx, "querier.plan")
-	defer func() { describePlan(span, tenantID, out.plan, err) }()
+	defer func() { endPlanSpan(span, tenantID, out.plan, err) }()
 	cut, departures, since := s.manifests.cut(tenantID, q.cacheable)
 	if fresh {
 		since = s.manifests.nextSequence()
@@ -119,15 +119,15 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	// An ingester that has left the ring cannot report that the manifest is too old to list its
 	// blocks, so a new departure also invalidates the plan.
 	if !held.Fits(out.view, mint) || mint < cut && held.Departures != departures {
-		s.manifests.learn(tenantID, held)
+		s.manifests.recordHeld(tenantID, held)
 		if err := out.recent.Close(); err != nil {
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
-		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (floor %d, deleted up to manifest version %d); %w", tenantID, held.Floor, held.DeletedVersion, errOldPlan)
+		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (floor %d, deleted up to manifest version %d); %w", tenantID, held.Floor, held.DeletedVersion, errOutdatedPlan)
 	}
 
 	if len(out.blocks) > 0 {
-		if out.store, err = s.store.ChunkQuerier(tenantID, out.blocks, out.hidden, mint, out.storeMaxt); err != nil {
+		if out.store, err = s.store.ChunkQuerier(tenantID, out.blocks, out.deletions, mint, out.storeMaxt); err != nil {
 			return out, errors.Join(fmt.Errorf("query blocks of tenant %s: %w", tenantID, err), out.recent.Close())
 		}
 		out.both = true
@@ -175,7 +175,7 @@ func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int
 	}
 
 	p.manifest = m
-	if err := refuseDeleted(tenantID, m); err != nil {
+	if err := checkNotDeleted(tenantID, m); err != nil {
 		return p, err
 	}
 
@@ -187,7 +187,7 @@ func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int
 		p.warnings.Add(fmt.Errorf("samples from %s to %s may be missing: they were lost: %s",
 			formatTime(r.MinTime), formatTime(r.MaxTime), r.Reason))
 	}
-	p.hidden, err = s.manifests.deletions(m, mint, maxt)
+	p.deletions, err = s.manifests.deletions(m, mint, maxt)
 	return p, err
 }
 
@@ -199,7 +199,7 @@ func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since seq
 	defer cancel()
 	m, err := s.manifests.pin(ctx, tenantID, since)
 	if err == nil && m.Version == 0 {
-		err = s.manifests.refuseUnlisted(ctx, tenantID)
+		err = s.manifests.checkUnlisted(ctx, tenantID)
 	}
 	if err == nil {
 		return m, nil
@@ -209,7 +209,7 @@ func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since seq
 }
 
 // checkNotDeleted returns an error of kind Gone if the tenant is marked for deletion.
-func refuseDeleted(tenantID string, m *manifest.Manifest) error {
+func checkNotDeleted(tenantID string, m *manifest.Manifest) error {
 	if !m.Deleting() {
 		return nil
 	}
@@ -232,20 +232,20 @@ func (s *Storage) RetentionStart(tenantID string) int64 {
 // length. It adds lookback to the limit, because PromQL extends every selector by that much. mint
 // and maxt are the range of the querier in milliseconds. hints may be nil, or narrow the range.
 func checkLength(limits Limits, tenantID string, lookback time.Duration, mint, maxt int64, hints *storage.SelectHints) error {
-	most := limits.MaxQueryLength(tenantID)
-	if most == 0 || ListsSeries(hints) {
+	limit := limits.MaxQueryLength(tenantID)
+	if limit == 0 || ListsSeries(hints) {
 		return nil
 	}
 	if hints != nil {
 		mint, maxt = max(mint, hints.Start), min(maxt, hints.End)
 	}
 	// Unsigned arithmetic avoids an overflow if the ends are far apart.
-	if mint > maxt || uint64(maxt)-uint64(mint) <= uint64((most+lookback).Milliseconds()) {
+	if mint > maxt || uint64(maxt)-uint64(mint) <= uint64((limit+lookback).Milliseconds()) {
 		return nil
 	}
 	return errkind.New(errkind.Unprocessable,
 		"tenant %s: a selector of the query spans %s (%s to %s), which exceeds the limit of %s (max_query_length)",
-		tenantID, formatRange(mint, maxt), formatTime(mint), formatTime(maxt), duration.Text(most))
+		tenantID, formatRange(mint, maxt), formatTime(mint), formatTime(maxt), duration.Text(limit))
 }
 
 // formatRange formats the length of [mint, maxt] for an error message. It also accepts ranges that

@@ -21,46 +21,46 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-func ask(t *testing.T, q *Storage, mint, maxt int64) string {
+func selectAll(t *testing.T, q *Storage, mint, maxt int64) string {
 	t.Helper()
 	sq, err := queryable{q}.Querier(mint, maxt)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, sq.Close()) }()
-	return querytest.Dump(t, sq.Select(as(t, tenantID), false, nil, everything))
+	return querytest.Dump(t, sq.Select(tenantContext(t, tenantID), false, nil, matchAll))
 }
 
-func askError(t *testing.T, q *Storage, mint, maxt int64) error {
+func selectError(t *testing.T, q *Storage, mint, maxt int64) error {
 	t.Helper()
 	sq, err := queryable{q}.Querier(mint, maxt)
 	require.NoError(t, err)
-	set := sq.Select(as(t, tenantID), false, nil, everything)
+	set := sq.Select(tenantContext(t, tenantID), false, nil, matchAll)
 	require.False(t, set.Next(), "expected no series")
 	require.NoError(t, sq.Close())
 	return set.Err()
 }
 
-func TestBlockDeletedBetweenPlanAndReadIsPlannedAgain(t *testing.T) {
-	old, recent := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/4), querytest.Points(usualCut-2*hour, now.UnixMilli(), hour/4)
+func TestBlockDeletedAfterPlanningCausesReplan(t *testing.T) {
+	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut-2*hour, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	manifests := &querytest.Manifests{
 		Latest: &manifest.Manifest{Version: 1},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 	}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: usualCut - 2*hour, DeletedVersion: 2}, nil
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: defaultCut - 2*hour, DeletedVersion: 2}, nil
 	}}
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests)
 
-	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
-	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 1, Cut: usualCut}, {Version: 2, Cut: usualCut}}, rec.Views)
+	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), selectAll(t, q, 0, now.UnixMilli()))
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 1, Cut: defaultCut}, {Version: 2, Cut: defaultCut}}, rec.Views)
 	for _, o := range rec.Opened {
 		require.Equal(t, 1, o.Closed, "each opened querier is closed once")
 	}
 }
 
 func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
-	floor := usualCut + 3*hour
-	old, recent := querytest.Points(usualCut-4*hour, floor, hour/4), querytest.Points(floor, now.UnixMilli(), hour/4)
+	floor := defaultCut + 3*hour
+	old, recent := querytest.Points(defaultCut-4*hour, floor, hour/4), querytest.Points(floor, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	m := &manifest.Manifest{Version: 7, Blocks: []manifest.Block{b}}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
@@ -69,47 +69,47 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
 		&querytest.Manifests{Latest: m, Fresh: m})
 	for range 2 {
-		require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
+		require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), selectAll(t, q, 0, now.UnixMilli()))
 	}
-	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 7, Cut: usualCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor}},
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 7, Cut: defaultCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor}},
 		rec.Views, "the second query knows the floor")
 
 	// A range that starts between the default cut and the floor must also read from the store.
-	mint := usualCut + hour
+	mint := defaultCut + hour
 	q = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
 		&querytest.Manifests{Latest: m, Fresh: m})
-	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), mint, now.UnixMilli()), ask(t, q, mint, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), mint, now.UnixMilli()), selectAll(t, q, mint, now.UnixMilli()))
 }
 
 func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
-	recent := querytest.Points(usualCut-hour, now.UnixMilli(), hour/4)
+	recent := querytest.Points(defaultCut-hour, now.UnixMilli(), hour/4)
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: usualCut - hour, DeletedVersion: 99}, nil
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: defaultCut - hour, DeletedVersion: 99}, nil
 	}}
 	manifests := &querytest.Manifests{Err: errors.New("bucket: connection refused")}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
-	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
-	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 0, Cut: usualCut}}, rec.Views)
+	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 0, Cut: defaultCut}}, rec.Views)
 	require.Equal(t, 1, manifests.Calls, "one refresh is attempted for deletions")
-	require.Equal(t, querytest.DumpPoints(t, recent, usualCut, now.UnixMilli()), ask(t, q, usualCut, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Equal(t, 1, manifests.Calls)
 
-	err := askError(t, q, usualCut-1, now.UnixMilli())
+	err := selectError(t, q, defaultCut-1, now.UnixMilli())
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.ErrorContains(t, err, "bucket: connection refused")
 	require.ErrorContains(t, err, tenantID)
 
 	manifests.Err = errkind.New(errkind.Corrupt, "manifest 3 is damaged")
-	require.Equal(t, errkind.Corrupt, errkind.Of(askError(t, q, 0, now.UnixMilli())))
+	require.Equal(t, errkind.Corrupt, errkind.Of(selectError(t, q, 0, now.UnixMilli())))
 }
 
-func TestAPlanThatNeverFitsIsAnError(t *testing.T) {
+func TestPlanningFailsAfterMaxAttempts(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(usualCut, now.UnixMilli(), hour)}, ingesterapi.Held{DeletedVersion: 5}, nil
+		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, now.UnixMilli(), hour)}, ingesterapi.Held{DeletedVersion: 5}, nil
 	}}
 	m := &manifest.Manifest{Version: 4}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m})
-	err := askError(t, q, 0, now.UnixMilli())
+	err := selectError(t, q, 0, now.UnixMilli())
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Len(t, rec.Views, MaxAttempts)
 	for _, o := range rec.Opened {
@@ -117,8 +117,8 @@ func TestAPlanThatNeverFitsIsAnError(t *testing.T) {
 	}
 }
 
-func TestStoreKeepsBelowTheCut(t *testing.T) {
-	block := querytest.Points(usualCut-hour, usualCut+hour, hour/4)
+func TestStoreIsReadOnlyBeforeCut(t *testing.T) {
+	block := querytest.Points(defaultCut-hour, defaultCut+hour, hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), block)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
@@ -126,17 +126,17 @@ func TestStoreKeepsBelowTheCut(t *testing.T) {
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: block}}
 	q := newStorage(t, rec, store, &querytest.Manifests{Latest: m})
-	require.Equal(t, querytest.DumpPoints(t, block, 0, now.UnixMilli()), ask(t, q, 0, now.UnixMilli()))
-	require.Equal(t, usualCut-1, store.Opened[0].Maxt)
-	require.Equal(t, querytest.DumpPoints(t, block, 0, usualCut-hour/2), ask(t, q, 0, usualCut-hour/2))
-	require.Equal(t, usualCut-hour/2, store.Opened[1].Maxt)
-	ask(t, q, 0, usualCut-3*hour)
+	require.Equal(t, querytest.DumpPoints(t, block, 0, now.UnixMilli()), selectAll(t, q, 0, now.UnixMilli()))
+	require.Equal(t, defaultCut-1, store.Opened[0].Maxt)
+	require.Equal(t, querytest.DumpPoints(t, block, 0, defaultCut-hour/2), selectAll(t, q, 0, defaultCut-hour/2))
+	require.Equal(t, defaultCut-hour/2, store.Opened[1].Maxt)
+	selectAll(t, q, 0, defaultCut-3*hour)
 	require.Len(t, store.Opened, 2, "a range that no block overlaps does not open the store")
 }
 
 // blockLifecycle simulates an ingester and a bucket. Between any two steps of a query, it may
 // upload or delete a block at random.
-type life struct {
+type blockLifecycle struct {
 	querytest.NoDeletions
 
 	t     *testing.T
@@ -154,7 +154,7 @@ type life struct {
 
 // step makes one random valid change: it uploads a block, deletes a local block, or changes the
 // manifest version in memory.
-func (l *life) step() {
+func (l *blockLifecycle) step() {
 	if l.steps--; l.steps < 0 {
 		return
 	}
@@ -191,16 +191,16 @@ func (l *life) step() {
 	}
 }
 
-func (*life) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+func (*blockLifecycle) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
 
-func (l *life) Known(string) *manifest.Manifest { return l.versions[l.known] }
+func (l *blockLifecycle) Known(string) *manifest.Manifest { return l.versions[l.known] }
 
-func (l *life) Current(context.Context, string) (*manifest.Manifest, error) {
+func (l *blockLifecycle) Current(context.Context, string) (*manifest.Manifest, error) {
 	l.step()
 	return l.versions[l.known], nil
 }
 
-func (l *life) Refresh(context.Context, string) (*manifest.Manifest, error) {
+func (l *blockLifecycle) Refresh(context.Context, string) (*manifest.Manifest, error) {
 	l.step()
 	l.known = len(l.versions) - 1
 	return l.versions[l.known], nil
@@ -208,7 +208,7 @@ func (l *life) Refresh(context.Context, string) (*manifest.Manifest, error) {
 
 // recent returns only the samples that the Recent contract requires: samples at or after view.Cut,
 // and samples that view.Version does not list.
-func (l *life) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+func (l *blockLifecycle) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
 	l.step()
 	q := &querytest.ListQuerier{Points: slices.Clone(l.head)}
 	for id, pts := range l.local {
@@ -225,10 +225,10 @@ func (l *life) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.L
 	return q, l.held, nil
 }
 
-func TestEveryAcknowledgedSampleAtEveryMomentOfItsLife(t *testing.T) {
+func TestQueriesSeeAllSamplesWhileBlocksMove(t *testing.T) {
 	for seed := range testseed.Each(t, 80) {
 		r := rand.New(rand.NewPCG(seed, 1))
-		l := &life{
+		l := &blockLifecycle{
 			t: t, r: r, local: map[ulid.ULID][]querytest.Point{}, store: &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{}},
 			versions: []*manifest.Manifest{{Version: 1}},
 			held:     ingesterapi.Held{Floor: -1 << 62},
@@ -255,7 +255,7 @@ func TestEveryAcknowledgedSampleAtEveryMomentOfItsLife(t *testing.T) {
 			l.steps = MaxAttempts - 1
 			mint := now.UnixMilli() - r.Int64N(30*hour)
 			maxt := mint + r.Int64N(30*hour)
-			require.Equal(t, querytest.DumpPoints(t, l.all, mint, maxt), ask(t, q, mint, maxt), "seed %d, [%d, %d]", seed, mint, maxt)
+			require.Equal(t, querytest.DumpPoints(t, l.all, mint, maxt), selectAll(t, q, mint, maxt), "seed %d, [%d, %d]", seed, mint, maxt)
 		}
 		for _, o := range append(rec.Opened, l.store.Opened...) {
 			require.Equal(t, 1, o.Closed)
@@ -284,17 +284,17 @@ func TestMakePlan(t *testing.T) {
 	}
 }
 
-func TestTheHighestFloorRaisesTheCutForAWhile(t *testing.T) {
+func TestHighestFloorRaisesCutUntilCutPassesIt(t *testing.T) {
 	q := newStorage(t, nil, nil, nil)
-	q.manifests.learn(tenantID, ingesterapi.Held{Floor: usualCut + 1})
-	q.manifests.learn(tenantID, ingesterapi.Held{Floor: usualCut - 5, Departures: 2})
+	q.manifests.recordHeld(tenantID, ingesterapi.Held{Floor: defaultCut + 1})
+	q.manifests.recordHeld(tenantID, ingesterapi.Held{Floor: defaultCut - 5, Departures: 2})
 	cut, departures, since := q.manifests.cut(tenantID, false)
-	require.Equal(t, usualCut+1, cut)
+	require.Equal(t, defaultCut+1, cut)
 	require.EqualValues(t, 2, departures)
 	require.EqualValues(t, 2, since)
 	q.manifests.now = func() time.Time { return now.Add(time.Hour) }
 	cut, _, _ = q.manifests.cut(tenantID, false)
-	require.Equal(t, usualCut+hour, cut)
+	require.Equal(t, defaultCut+hour, cut)
 }
 
 func TestCheckLengthOfLargestRange(t *testing.T) {

@@ -93,7 +93,7 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 
 	q.tiers, err = q.open(ctx, id, attempt.FreshManifest)
 	// Replacing the plan is safe, because no data has been read from it yet.
-	for errors.Is(err, errOldPlan) && attempt.Number < MaxAttempts && ctx.Err() == nil {
+	for errors.Is(err, errOutdatedPlan) && attempt.Number < MaxAttempts && ctx.Err() == nil {
 		attempt.Number++
 		q.storage.metrics.replans.Inc()
 		q.storage.log.DebugContext(ctx, "planning query again", "tenant", id, "attempt", attempt.Number, "err", err)
@@ -117,10 +117,10 @@ func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
 }
 
 // RetentionStart returns the oldest timestamp that the latest plan shows, or math.MinInt64.
-func (q *Querier) RetentionStart() int64 { return q.tiers.retained }
+func (q *Querier) RetentionStart() int64 { return q.tiers.retentionStart }
 
 // HasDeletions reports whether a series deletion overlaps the time range of the latest plan.
-func (q *Querier) HasDeletions() bool { return !q.tiers.hidden.Empty() }
+func (q *Querier) HasDeletions() bool { return !q.tiers.deletions.Empty() }
 
 // Close closes both tiers. Further calls do nothing.
 func (q *Querier) Close() error {
@@ -158,7 +158,7 @@ func (q *Querier) storeContext(ctx context.Context) context.Context {
 func (q *Querier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return q.union(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
+	return q.mergeLabels(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
 		[]string, annotations.Annotations, error,
 	) {
 		return querier.LabelValues(ctx, name, hints, slices.Clone(matchers)...)
@@ -170,7 +170,7 @@ func (q *Querier) LabelValues(
 func (q *Querier) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return q.union(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
+	return q.mergeLabels(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
 		[]string, annotations.Annotations, error,
 	) {
 		return querier.LabelNames(ctx, hints, slices.Clone(matchers)...)
@@ -180,11 +180,11 @@ func (q *Querier) LabelNames(
 // mergeLabels reads label names or values from both tiers, and returns their sorted union up to the
 // limit in hints. It copies the strings of ingesters, because they may point into a memory-mapped
 // file that is unmapped after Close.
-func (q *Querier) union(
+func (q *Querier) mergeLabels(
 	ctx context.Context, hints *storage.LabelHints,
-	ask func(context.Context, storage.ChunkQuerier, *storage.LabelHints) ([]string, annotations.Annotations, error),
+	read func(context.Context, storage.ChunkQuerier, *storage.LabelHints) ([]string, annotations.Annotations, error),
 ) (all []string, warnings annotations.Annotations, err error) {
-	type answer struct {
+	type result struct {
 		values   []string
 		warnings annotations.Annotations
 		err      error
@@ -196,10 +196,10 @@ func (q *Querier) union(
 
 	narrowed := q.accountant.LimitLabelHints(hints)
 	contexts := [2]context.Context{ctx, q.storeContext(ctx)}
-	recent, store := askBoth(ctx, tiers, func(of tier, querier storage.ChunkQuerier) (a answer) {
-		a.values, a.warnings, a.err = ask(contexts[of], querier, narrowed)
+	recent, store := readBoth(ctx, tiers, func(of tier, querier storage.ChunkQuerier) (a result) {
+		a.values, a.warnings, a.err = read(contexts[of], querier, narrowed)
 		return a
-	}, func(err error) answer { return answer{err: err} })
+	}, func(err error) result { return result{err: err} })
 	if err := cmp.Or(recent.err, store.err); err != nil { // Return the same error no matter which tier finished first.
 		return nil, nil, err
 	}
@@ -213,7 +213,7 @@ func (q *Querier) union(
 		slices.Sort(all)
 		all = slices.Compact(all)
 	}
-	warnings = withWarnings(withWarnings(recent.warnings, store.warnings), tiers.warnings)
+	warnings = mergeWarnings(mergeWarnings(recent.warnings, store.warnings), tiers.warnings)
 	if hints != nil && hints.Limit > 0 && len(all) > hints.Limit {
 		all = all[:hints.Limit]
 	}
@@ -244,9 +244,9 @@ const (
 // read on the calling goroutine, which is the only goroutine that may use its querier. A panic
 // while reading blocks is converted to a result by failed, so that it fails the query and not the
 // process.
-func askBoth[A any](ctx context.Context, t tiers, ask func(tier, storage.ChunkQuerier) A, failed func(error) A) (recent, store A) {
+func readBoth[A any](ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A) (recent, store A) {
 	if !t.both {
-		return ask(recentTier, t.recent), store
+		return read(recentTier, t.recent), store
 	}
 
 	done := make(chan struct{})
@@ -258,10 +258,10 @@ func askBoth[A any](ctx context.Context, t tiers, ask func(tier, storage.ChunkQu
 				store = failed(errkind.New(errkind.Internal, "query blocks: panic: %v\n%s", p, debug.Stack()))
 			}
 		}()
-		store = ask(storeTier, t.store)
+		store = read(storeTier, t.store)
 	}()
 
-	recent = ask(recentTier, t.recent)
+	recent = read(recentTier, t.recent)
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	<-done
 	return recent, store
@@ -304,17 +304,17 @@ func (q *Querier) selectBoth(
 	// The callers limit which samples of a chunk they read.
 	wanted.DisableTrimming = true
 	// A TSDB takes the time range from the hints, so the hints must enforce retention.
-	if wanted.Start = max(wanted.Start, from.retained); wanted.Start > wanted.End {
+	if wanted.Start = max(wanted.Start, from.retentionStart); wanted.Start > wanted.End {
 		return &checkedSet{}
 	}
 
 	spans := q.startSelects(ctx, from.both, matchers)
-	merged, store := askBoth(ctx, from, func(of tier, querier storage.ChunkQuerier) storage.ChunkSeriesSet {
+	merged, store := readBoth(ctx, from, func(of tier, querier storage.ChunkQuerier) storage.ChunkSeriesSet {
 		hints := wanted
 		return traced(ctx, spans[of], querier.Select(spans[of].ctx, sorted || from.both || q.cacheable, &hints, slices.Clone(matchers)...))
 	}, storage.ErrChunkSeriesSet)
 
-	merged = from.hidden.FilterChunks(merged)
+	merged = from.deletions.FilterChunks(merged)
 	if from.both {
 		// Chunks are returned whole, so trim the chunks of blocks at the cut. After the cut only
 		// ingesters are authoritative, because a deletion can hide different samples in a block
@@ -333,12 +333,12 @@ func (q *Querier) Select(
 	if ListsSeries(hints) {
 		return q.list(ctx, sorted, hints, matchers)
 	}
-	return q.samples(ctx, sorted, hints, matchers)
+	return q.selectSamples(ctx, sorted, hints, matchers)
 }
 
 // selectSamples returns the matching series as samples. It accounts for each series as held in
 // memory, because the caller keeps the series until it has read their samples.
-func (q *Querier) samples(
+func (q *Querier) selectSamples(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) storage.SeriesSet {
 	whole := storage.SelectHints{Start: q.mint, End: q.maxt}
@@ -347,7 +347,7 @@ func (q *Querier) samples(
 	}
 	mint, maxt := max(q.mint, whole.Start), min(q.maxt, whole.End)
 	set := q.selectBoth(ctx, sorted, &whole, matchers, q.accountant.HoldSeries)
-	return samplemerge.SampleSet(set, max(mint, q.tiers.retained), maxt, readcost.Of(ctx))
+	return samplemerge.SampleSet(set, max(mint, q.tiers.retentionStart), maxt, readcost.Of(ctx))
 }
 
 // SelectChunks is like the Select method of a storage.ChunkQuerier. The caller must release each
@@ -356,17 +356,17 @@ func (q *Querier) samples(
 func (q *Querier) SelectChunks(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
-	asked := storage.SelectHints{Start: q.mint, End: q.maxt}
+	chunkHints := storage.SelectHints{Start: q.mint, End: q.maxt}
 	if hints != nil {
-		asked = *hints
+		chunkHints = *hints
 	}
-	asked.Func = "" // Func "series" would omit the chunks.
-	set := q.selectBoth(ctx, sorted, &asked, matchers, q.accountant.CountSeries)
-	mint, maxt := max(q.mint, asked.Start), min(q.maxt, asked.End)
-	if asked.DisableTrimming {
+	chunkHints.Func = "" // Func "series" would omit the chunks.
+	set := q.selectBoth(ctx, sorted, &chunkHints, matchers, q.accountant.CountSeries)
+	mint, maxt := max(q.mint, chunkHints.Start), min(q.maxt, chunkHints.End)
+	if chunkHints.DisableTrimming {
 		mint, maxt = math.MinInt64, math.MaxInt64
 	}
-	return &trimmedSet{set, max(mint, q.tiers.retained), maxt}
+	return &trimmedSet{set, max(mint, q.tiers.retentionStart), maxt}
 }
 
 // trimmedSet trims the chunks of each series to [mint, maxt].

@@ -34,12 +34,12 @@ func twoTiers(t testing.TB, recent *querytest.ListQuerier, stored []querytest.Po
 	return newStorage(t, rec, store, &querytest.Manifests{Latest: m}), rec, store
 }
 
-func old(series int, v float64) querytest.Point {
-	return querytest.Point{Series: series, Time: usualCut - hour, Value: v}
+func oldPoint(series int, v float64) querytest.Point {
+	return querytest.Point{Series: series, Time: defaultCut - hour, Value: v}
 }
 
 func TestCloseClosesBothTiersOnce(t *testing.T) {
-	q, rec, store := twoTiers(t, &querytest.ListQuerier{Points: []querytest.Point{old(1, 1)}}, []querytest.Point{old(2, 2)})
+	q, rec, store := twoTiers(t, &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1)}}, []querytest.Point{oldPoint(2, 2)})
 	for _, chunks := range []bool{false, true} {
 		var lq storage.LabelQuerier
 		if chunks {
@@ -52,9 +52,9 @@ func TestCloseClosesBothTiersOnce(t *testing.T) {
 			lq = sq
 		}
 		rec.Opened, store.Opened = nil, nil
-		_, _, err := lq.LabelNames(as(t, tenantID), nil)
+		_, _, err := lq.LabelNames(tenantContext(t, tenantID), nil)
 		require.NoError(t, err)
-		_, _, err = lq.LabelNames(as(t, "other"), nil)
+		_, _, err = lq.LabelNames(tenantContext(t, "other"), nil)
 		require.ErrorIs(t, err, errOtherTenant)
 		require.Len(t, rec.Opened, 1)
 		require.Len(t, store.Opened, 1)
@@ -63,7 +63,7 @@ func TestCloseClosesBothTiersOnce(t *testing.T) {
 		require.NoError(t, lq.Close())
 		require.Equal(t, 1, rec.Opened[0].Closed)
 		require.Equal(t, 1, store.Opened[0].Closed)
-		_, _, err = lq.LabelNames(as(t, tenantID), nil)
+		_, _, err = lq.LabelNames(tenantContext(t, tenantID), nil)
 		require.ErrorIs(t, err, ErrClosed)
 		rec.Opened[0].Closed = 0
 	}
@@ -76,41 +76,41 @@ func TestCloseClosesBothTiersOnce(t *testing.T) {
 	require.Equal(t, errkind.Unauthenticated, errkind.Of(err))
 }
 
-func TestStoreThatFailsToOpenClosesTheOther(t *testing.T) {
-	q, rec, _ := twoTiers(t, &querytest.ListQuerier{}, []querytest.Point{old(1, 1)})
+func TestStoreOpenErrorClosesRecentQuerier(t *testing.T) {
+	q, rec, _ := twoTiers(t, &querytest.ListQuerier{}, []querytest.Point{oldPoint(1, 1)})
 	q.store = querytest.BrokenStore{}
-	require.ErrorIs(t, askError(t, q, 0, now.UnixMilli()), querytest.ErrBroken)
+	require.ErrorIs(t, selectError(t, q, 0, now.UnixMilli()), querytest.ErrBroken)
 	require.Equal(t, 1, rec.Opened[0].Closed)
 }
 
-func TestErrorOfEitherTierIsTheAnswer(t *testing.T) {
+func TestErrorOfEitherTierIsReturned(t *testing.T) {
 	for _, where := range []string{"recent", "store"} {
-		recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1)}}
-		q, _, store := twoTiers(t, recent, []querytest.Point{old(2, 2)})
+		recent := &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1)}}
+		q, _, store := twoTiers(t, recent, []querytest.Point{oldPoint(2, 2)})
 		if where == "store" {
 			store.Err = querytest.ErrBroken
 		} else {
 			recent.Err = querytest.ErrBroken
 		}
-		require.ErrorIs(t, askError(t, q, 0, now.UnixMilli()), querytest.ErrBroken)
+		require.ErrorIs(t, selectError(t, q, 0, now.UnixMilli()), querytest.ErrBroken)
 		sq, err := queryable{q}.Querier(0, now.UnixMilli())
 		require.NoError(t, err)
-		_, _, err = sq.LabelNames(as(t, tenantID), nil)
+		_, _, err = sq.LabelNames(tenantContext(t, tenantID), nil)
 		require.ErrorIs(t, err, querytest.ErrBroken)
-		values, _, err := sq.LabelValues(as(t, tenantID), "i", nil)
+		values, _, err := sq.LabelValues(tenantContext(t, tenantID), "i", nil)
 		require.ErrorIs(t, err, querytest.ErrBroken)
 		require.Empty(t, values)
 		require.NoError(t, sq.Close())
 	}
 }
 
-func TestPanicOverABlockFailsTheQueryAlone(t *testing.T) {
-	q, _, store := twoTiers(t, &querytest.ListQuerier{}, []querytest.Point{old(1, 1)})
+func TestStorePanicFailsOnlyTheQuery(t *testing.T) {
+	q, _, store := twoTiers(t, &querytest.ListQuerier{}, []querytest.Point{oldPoint(1, 1)})
 	store.OnSelect = func() { panic("index out of range") }
-	require.ErrorContains(t, askError(t, q, 0, now.UnixMilli()), "index out of range")
+	require.ErrorContains(t, selectError(t, q, 0, now.UnixMilli()), "index out of range")
 }
 
-func goroutine() string {
+func goroutineID() string {
 	buf := make([]byte, 64)
 	return string(bytes.Fields(buf[:runtime.Stack(buf, false)])[1])
 }
@@ -118,28 +118,28 @@ func goroutine() string {
 func TestRecentDataIsReadByTheCallersGoroutine(t *testing.T) {
 	var recentG, storeG string
 	met := make(chan struct{})
-	recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1)}, OnSelect: func() { recentG = goroutine(); <-met }}
-	q, _, store := twoTiers(t, recent, []querytest.Point{old(2, 2)})
+	recent := &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1)}, OnSelect: func() { recentG = goroutineID(); <-met }}
+	q, _, store := twoTiers(t, recent, []querytest.Point{oldPoint(2, 2)})
 	// This deadlocks unless both tiers are read concurrently.
-	store.OnSelect = func() { storeG = goroutine(); close(met) }
-	ask(t, q, 0, now.UnixMilli())
-	require.Equal(t, goroutine(), recentG)
+	store.OnSelect = func() { storeG = goroutineID(); close(met) }
+	selectAll(t, q, 0, now.UnixMilli())
+	require.Equal(t, goroutineID(), recentG)
 	require.NotEqual(t, recentG, storeG)
 }
 
-func TestLabelsAreTheUnionInOrderWithinTheLimit(t *testing.T) {
-	recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1), old(3, 1)}, Warning: errors.New("one zone is away")}
-	q, _, _ := twoTiers(t, recent, []querytest.Point{old(2, 2), old(3, 3)})
+func TestLabelValuesAreMergedSortedAndLimited(t *testing.T) {
+	recent := &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1), oldPoint(3, 1)}, Warning: errors.New("one zone is away")}
+	q, _, _ := twoTiers(t, recent, []querytest.Point{oldPoint(2, 2), oldPoint(3, 3)})
 	sq, err := queryable{q}.Querier(0, now.UnixMilli())
 	require.NoError(t, err)
-	values, warnings, err := sq.LabelValues(as(t, tenantID), "i", nil)
+	values, warnings, err := sq.LabelValues(tenantContext(t, tenantID), "i", nil)
 	require.NoError(t, err)
 	require.Equal(t, []string{"1", "2", "3"}, values)
 	require.Len(t, warnings.AsErrors(), 1)
-	values, _, err = sq.LabelValues(as(t, tenantID), "i", &storage.LabelHints{Limit: 2})
+	values, _, err = sq.LabelValues(tenantContext(t, tenantID), "i", &storage.LabelHints{Limit: 2})
 	require.NoError(t, err)
 	require.Equal(t, []string{"1", "2"}, values)
-	set := sq.Select(as(t, tenantID), false, nil, everything)
+	set := sq.Select(tenantContext(t, tenantID), false, nil, matchAll)
 	for set.Next() {
 	}
 	require.Len(t, set.Warnings().AsErrors(), 1)
@@ -148,46 +148,46 @@ func TestLabelsAreTheUnionInOrderWithinTheLimit(t *testing.T) {
 
 // mmapQuerier is an ingester querier whose strings point into memory that Close overwrites. It
 // simulates a file that is unmapped.
-type mapped struct {
+type mmapQuerier struct {
 	*querytest.ListQuerier
 	memory []byte
 }
 
-func (m *mapped) LabelNames(
+func (m *mmapQuerier) LabelNames(
 	context.Context, *storage.LabelHints, ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
 	return []string{unsafe.String(&m.memory[0], 3), "", unsafe.String(&m.memory[3], 2)}, nil, nil
 }
 
-func (m *mapped) Close() error {
+func (m *mmapQuerier) Close() error {
 	copy(m.memory, "#####")
 	return nil
 }
 
 func TestLabelsOutliveTheQuerier(t *testing.T) {
-	q := newStorage(t, mappedRecent{}, &querytest.Store{TB: t}, &querytest.Manifests{})
-	sq, err := queryable{q}.Querier(usualCut, now.UnixMilli())
+	q := newStorage(t, mmapRecent{}, &querytest.Store{TB: t}, &querytest.Manifests{})
+	sq, err := queryable{q}.Querier(defaultCut, now.UnixMilli())
 	require.NoError(t, err)
-	names, _, err := sq.LabelNames(as(t, tenantID), nil)
+	names, _, err := sq.LabelNames(tenantContext(t, tenantID), nil)
 	require.NoError(t, err)
 	require.NoError(t, sq.Close())
 	require.Equal(t, []string{"abc", "", "de"}, names)
 }
 
-type mappedRecent struct{}
+type mmapRecent struct{}
 
-func (mappedRecent) ChunkQuerier(
+func (mmapRecent) ChunkQuerier(
 	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
 ) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	return &mapped{&querytest.ListQuerier{}, []byte("abcde")}, ingesterapi.Held{}, nil
+	return &mmapQuerier{&querytest.ListQuerier{}, []byte("abcde")}, ingesterapi.Held{}, nil
 }
 
-func TestChunksOfBothTiers(t *testing.T) {
-	recent := &querytest.ListQuerier{Points: []querytest.Point{old(1, 1), {Series: 2, Time: usualCut, Value: 5}}}
-	q, _, _ := twoTiers(t, recent, []querytest.Point{old(1, 1), old(2, 2)})
+func TestSelectChunksMergesBothTiers(t *testing.T) {
+	recent := &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1), {Series: 2, Time: defaultCut, Value: 5}}}
+	q, _, _ := twoTiers(t, recent, []querytest.Point{oldPoint(1, 1), oldPoint(2, 2)})
 	cq, err := queryable{q}.ChunkQuerier(0, now.UnixMilli())
 	require.NoError(t, err)
-	got := querytest.Dump(t, storage.NewSeriesSetFromChunkSeriesSet(cq.Select(as(t, tenantID), true, nil, everything)))
-	require.Equal(t, querytest.DumpPoints(t, []querytest.Point{old(1, 1), old(2, 2), {Series: 2, Time: usualCut, Value: 5}}, 0, now.UnixMilli()), got)
+	got := querytest.Dump(t, storage.NewSeriesSetFromChunkSeriesSet(cq.Select(tenantContext(t, tenantID), true, nil, matchAll)))
+	require.Equal(t, querytest.DumpPoints(t, []querytest.Point{oldPoint(1, 1), oldPoint(2, 2), {Series: 2, Time: defaultCut, Value: 5}}, 0, now.UnixMilli()), got)
 	require.NoError(t, cq.Close())
 }

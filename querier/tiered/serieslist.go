@@ -17,34 +17,34 @@ func ListsSeries(hints *storage.SelectHints) bool { return hints != nil && hints
 func (q *Querier) list(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) storage.SeriesSet {
-	found, warnings, err := q.listOnce(ctx, sortSeries, hints, matchers)
+	found, warnings, err := q.listIndexed(ctx, sortSeries, hints, matchers)
 	if err != nil {
 		return storage.ErrSeriesSet(err)
 	}
-	if q.tiers.hidden.Empty() {
-		return &seriesList{left: found, warnings: warnings}
+	if q.tiers.deletions.Empty() {
+		return &seriesList{remaining: found, warnings: warnings}
 	}
 	shown, err := q.withoutDeleted(ctx, found, hints, matchers)
 	if err == nil && len(shown) < len(found) && hints.Limit > 0 {
 		// Deleted series counted towards the limit. List again without the limit, and apply it
 		// afterwards.
-		every := *hints
-		every.Limit = 0
-		if found, warnings, err = q.listOnce(ctx, true, &every, matchers); err != nil {
+		unlimited := *hints
+		unlimited.Limit = 0
+		if found, warnings, err = q.listIndexed(ctx, true, &unlimited, matchers); err != nil {
 			return storage.ErrSeriesSet(err)
 		}
-		shown, err = q.withoutDeleted(ctx, found, &every, matchers)
+		shown, err = q.withoutDeleted(ctx, found, &unlimited, matchers)
 		shown = shown[:min(len(shown), hints.Limit)]
 	}
 	if err != nil {
 		return storage.ErrSeriesSet(err)
 	}
-	return &seriesList{left: shown, warnings: warnings}
+	return &seriesList{remaining: shown, warnings: warnings}
 }
 
 // listIndexed returns the labels of the matching series as the indexes report them, including
 // deleted series.
-func (q *Querier) listOnce(
+func (q *Querier) listIndexed(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) (found []storage.Series, _ annotations.Annotations, _ error) {
 	set := q.selectBoth(ctx, sortSeries, hints, matchers, q.accountant.HoldSeries)
@@ -56,7 +56,7 @@ func (q *Querier) listOnce(
 
 // maxDeletionSelectors is the highest number of deletion selectors for which withoutDeleted runs
 // separate selections.
-const fewSelectors = 8
+const maxDeletionSelectors = 8
 
 // withoutDeleted removes the series whose samples in the range of hints are all deleted. Indexes do
 // not reflect deletions, so it reads the samples of the series that a deletion matches. If more
@@ -64,27 +64,27 @@ const fewSelectors = 8
 func (q *Querier) withoutDeleted(
 	ctx context.Context, listed []storage.Series, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) ([]storage.Series, error) {
-	hidden := q.tiers.hidden
-	var meant []labels.Labels
+	deletions := q.tiers.deletions
+	var affected []labels.Labels
 	for _, s := range listed {
-		if len(hidden.Intervals(s.Labels())) > 0 {
-			meant = append(meant, s.Labels())
+		if len(deletions.Intervals(s.Labels())) > 0 {
+			affected = append(affected, s.Labels())
 		}
 	}
-	if len(meant) == 0 {
+	if len(affected) == 0 {
 		return listed, nil
 	}
 
-	asked := hidden.SelectorsOf(meant)
-	if len(asked) > fewSelectors {
-		asked = [][]*labels.Matcher{nil}
+	selectors := deletions.SelectorsOf(affected)
+	if len(selectors) > maxDeletionSelectors {
+		selectors = [][]*labels.Matcher{nil}
 	}
 	read := *hints
 	read.Func, read.Limit = "", 0
 	shown := map[string]bool{} // keyed by the labels of the affected series
-	for _, also := range asked {
+	for _, selector := range selectors {
 		restore := q.accountant.Checkpoint() // These series were already counted when they were listed.
-		set := q.samples(ctx, false, &read, slices.Concat(matchers, also))
+		set := q.selectSamples(ctx, false, &read, slices.Concat(matchers, selector))
 		var it chunkenc.Iterator
 		for set.Next() {
 			it = set.At().Iterator(it)
@@ -102,6 +102,6 @@ func (q *Querier) withoutDeleted(
 
 	return slices.DeleteFunc(slices.Clone(listed), func(s storage.Series) bool {
 		lset := s.Labels()
-		return len(hidden.Intervals(lset)) > 0 && !shown[string(lset.Bytes(nil))]
+		return len(deletions.Intervals(lset)) > 0 && !shown[string(lset.Bytes(nil))]
 	}), nil
 }

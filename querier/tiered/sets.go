@@ -45,11 +45,11 @@ func (s *checkedSet) Warnings() annotations.Annotations {
 	if s.ChunkSeriesSet == nil {
 		return nil
 	}
-	return withWarnings(s.ChunkSeriesSet.Warnings(), s.warnings)
+	return mergeWarnings(s.ChunkSeriesSet.Warnings(), s.warnings)
 }
 
 // mergeWarnings returns the union of a and b without modifying either.
-func withWarnings(a, b annotations.Annotations) annotations.Annotations {
+func mergeWarnings(a, b annotations.Annotations) annotations.Annotations {
 	var out annotations.Annotations
 	out.Merge(a)
 	return out.Merge(b)
@@ -57,16 +57,16 @@ func withWarnings(a, b annotations.Annotations) annotations.Annotations {
 
 // seriesList is a storage.SeriesSet over series in memory.
 type seriesList struct {
-	at       storage.Series
-	left     []storage.Series
-	warnings annotations.Annotations
+	at        storage.Series
+	remaining []storage.Series
+	warnings  annotations.Annotations
 }
 
 func (l *seriesList) Next() bool {
-	if len(l.left) == 0 {
+	if len(l.remaining) == 0 {
 		return false
 	}
-	l.at, l.left = l.left[0], l.left[1:]
+	l.at, l.remaining = l.remaining[0], l.remaining[1:]
 	return true
 }
 

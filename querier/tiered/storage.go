@@ -142,12 +142,12 @@ func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int
 func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	m, err := s.manifests.source.Refresh(ctx, tenantID)
 	if err == nil {
-		err = refuseDeleted(tenantID, m)
+		err = checkNotDeleted(tenantID, m)
 	}
 	return m, err
 }
 
 // CheckUnlisted returns an error if a tenant without a manifest has blocks in the bucket.
 func (s *Storage) CheckUnlisted(ctx context.Context, tenantID string) error {
-	return s.manifests.refuseUnlisted(ctx, tenantID)
+	return s.manifests.checkUnlisted(ctx, tenantID)
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // endPlanSpan records a plan and its error in span, and ends the span.
-func describePlan(span tracing.Span, tenantID string, p plan, err error) {
+func endPlanSpan(span tracing.Span, tenantID string, p plan, err error) {
 	span.String("tenant", tenantID)
 	span.Int("cut_ms", p.view.Cut)
 	span.Int("version", int64(p.view.Version))
@@ -38,11 +38,11 @@ func (s *tierSpan) end(err error) {
 	}
 	s.ended = true
 	s.span.Int("series", s.series)
-	var kinded *errkind.Error
+	var kindErr *errkind.Error
 	switch {
 	case err == nil:
-	case errors.As(err, &kinded):
-		s.span.Fail(kinded)
+	case errors.As(err, &kindErr):
+		s.span.Fail(kindErr)
 	default:
 		s.span.FailBecause(err.Error())
 	}
