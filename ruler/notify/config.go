@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/secret"
 )
 
-// Config holds what an operator may set; RegisterFlags says what each setting does.
+// Config holds the settings for sending alerts to Alertmanagers. RegisterFlags documents each
+// setting.
 type Config struct {
 	URLs         secret.URLs   `yaml:"alertmanager_urls"`
 	ClientFile   string        `yaml:"alertmanager_client_file"`
@@ -26,7 +27,8 @@ type Config struct {
 	GeneratorURL string        `yaml:"generator_url"`
 }
 
-// RegisterFlags adds the settings to f, which are some of the ruler's, with their defaults.
+// RegisterFlags registers the notifier's flags with f and sets their defaults. The flag names have
+// the prefix "ruler.".
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(&c.URLs, "ruler.alertmanager-urls",
 		"Alertmanagers that get the alerts of all tenants, separated by commas, such as http://alertmanager:9093. Each gets every alert, "+
@@ -48,7 +50,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"JSON, {tenant} for the tenant; all are escaped for a URL. Empty: the Query page below ruler.external-url.")
 }
 
-// Validate says which setting is wrong and what would be right.
+// Validate returns an error that lists all invalid settings.
 func (c *Config) Validate() error {
 	var errs []error
 	if _, err := c.URLs.Parse(); err != nil {
@@ -67,7 +69,8 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// CheckFiles loads the client file and the files that it refers to, and returns the first error.
+// CheckFiles loads the Alertmanager client file and the files that it references, and returns the
+// first error.
 func (c *Config) CheckFiles() error {
 	_, err := c.loadClient()
 	return err
@@ -88,13 +91,15 @@ func (c *Config) loadClient() (config.HTTPClientConfig, error) {
 	return *client, nil
 }
 
-// ownPage is the generator URL of who sets none, below the external URL.
+// queryPagePath is the default generator URL template, relative to the external URL.
 const ownPage = "/query?g0.expr={expr}&tenant={tenant}"
 
-// alertsPage is where the link of an alert leads that is of no rule, but about rules.
+// alertsPagePath is the generator URL template for alerts that the ruler itself raises, which have
+// no expression. It is relative to the external URL.
 const alertsPage = "/alerts?tenant={tenant}"
 
-// linkOf returns the link of alerts of a rule with the expression expr; "" is none.
+// generatorURL returns the source link for the alerts of a rule with the expression expr. If expr
+// is empty, the link leads to the Alerts page.
 func (n *Notifier) linkOf(expr, tenantID string) string {
 	if expr == "" {
 		return link(n.ExternalURL()+alertsPage, "", tenantID)
@@ -102,10 +107,10 @@ func (n *Notifier) linkOf(expr, tenantID string) string {
 	return link(cmp.Or(n.cfg.GeneratorURL, n.ExternalURL()+ownPage), expr, tenantID)
 }
 
-// link fills the places of a generator URL.
+// expandURL replaces the placeholders in a generator URL template with URL-escaped values.
 func link(template, expr, tenantID string) string {
 	quoted, err := json.Marshal(expr)
-	if err != nil { // no string fails
+	if err != nil { // Marshaling a string cannot fail.
 		quoted = []byte(`""`)
 	}
 	return strings.NewReplacer("{expr}", url.QueryEscape(expr), "{tenant}", url.QueryEscape(tenantID),

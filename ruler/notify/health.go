@@ -35,7 +35,8 @@ func (n *Notifier) HealthCheck() func(context.Context) error {
 	}
 }
 
-// failingPeers returns the number of Alertmanagers that have queued notifications whose last attempt failed.
+// failingEndpoints returns the number of Alertmanagers that have queued notifications and whose
+// last request failed.
 func (n *Notifier) failingPeers() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -56,6 +57,7 @@ func (n *Notifier) probe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	var errs []error
 	for _, u := range urls {
 		p := newPeer(u, "")

@@ -14,7 +14,7 @@ type metrics struct {
 	seconds  prometheus.Histogram
 }
 
-// Reasons why an alert is dropped.
+// Values of the reason label of duramen_ruler_notifications_dropped_total.
 const (
 	droppedFull    = "full"
 	droppedLate    = "late"

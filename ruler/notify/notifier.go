@@ -1,6 +1,10 @@
-// Package notify owns the way of alerts from this process to Alertmanagers: for each tenant and Alertmanager the newest word about
-// each alert, until it has arrived or does not matter any more. It decides nothing about alerts, and sends no message to people.
-// Read package ruler next for where alerts come from.
+// Package notify delivers alerts from the ruler to Alertmanagers. It keeps one queue per tenant and
+// Alertmanager, which holds the latest notification for each alert until the notification is
+// delivered or expires. The state of alerts is determined by package ruler, and contacting
+// receivers is left to Alertmanager.
+//
+// New creates a Notifier, Notifier.Notify queues alerts, and Notifier.Service flushes the queues on
+// shutdown.
 package notify
 
 import (
@@ -23,22 +27,26 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// alertsPath is where an Alertmanager takes alerts.
+// alertsPath is the path of Alertmanager's API for posting alerts.
 const alertsPath = "api/v2/alerts"
 
-// stopTimeout bounds how long the stop waits for Alertmanagers.
+// stopTimeout bounds how long shutdown waits for queued alerts to be delivered.
 const stopTimeout = 5 * time.Second
 
-// Limits says where the alerts of a tenant go.
+// Limits provides the per-tenant settings for sending alerts.
 type Limits interface {
-	// AlertmanagerURLs is empty for a tenant that has none of its own.
+	// AlertmanagerURLs returns the tenant's own Alertmanagers. It is empty if the tenant uses the
+	// default Alertmanagers.
 	AlertmanagerURLs(tenantID string) secret.URLs
-	// ExternalLabels are added to alerts that lack them. AlertRelabelConfigs are applied afterwards.
+	// ExternalLabels returns the labels that are added to alerts that lack them.
 	ExternalLabels(tenantID string) labels.Labels
+	// AlertRelabelConfigs returns the relabeling rules that are applied to alerts after the
+	// external labels are added.
 	AlertRelabelConfigs(tenantID string) []*relabel.Config
 }
 
-// Notifier sends alerts. It is safe for concurrent use.
+// Notifier queues alerts and sends them to Alertmanagers in the background. It is safe for
+// concurrent use.
 type Notifier struct {
 	cfg     Config
 	ownURL  func() string
@@ -46,31 +54,34 @@ type Notifier struct {
 	log     *slog.Logger
 	metrics *metrics
 
-	proxied bool // a proxy resolves the names of hosts
-	// ownTenantHeader is set when the client's file has X-Scope-OrgID.
+	proxied bool // true if an HTTP proxy resolves the host names
+	// customTenantHeader is true if the client file sets the X-Scope-OrgID header.
 	ownTenantHeader bool
 	connect         func(u *url.URL, address string) (*http.Client, error)
 	lookup          func(ctx context.Context, host string) ([]string, error)
 
-	// begin runs something that the stop waits for; its context ends when the stop has waited long enough.
+	// spawn runs work in a goroutine that shutdown waits for. The context is canceled when
+	// stopTimeout expires during shutdown.
 	begin    func(work func(ctx context.Context))
 	work     sync.WaitGroup
 	abandon  context.CancelFunc
 	stopping chan struct{}
 
-	mu      sync.Mutex // held for moments
+	mu      sync.Mutex // never held during a request
 	sites   map[string]*site
-	queues  map[queueKey]*queue // those that have words or a request under way
+	queues  map[queueKey]*queue // queues with pending notifications or a request in flight
 	stopped bool
 }
 
+// queueKey identifies the queue of one tenant for one Alertmanager.
 type queueKey struct {
 	tenant string
 	to     *peer
 }
 
-// New checks cfg and reads its file. It starts nothing. ownURL is how this process is reached when cfg.ExternalURL does not say it; it
-// is asked when the HTTP server listens.
+// New validates cfg, loads the client file and returns a Notifier. It starts no goroutines.
+// defaultURL returns the external URL to use if cfg.ExternalURL is empty. It is called only after
+// the HTTP server has started listening.
 func New(cfg Config, ownURL func() string, limits Limits, log *slog.Logger, reg prometheus.Registerer) (*Notifier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -79,6 +90,7 @@ func New(cfg Config, ownURL func() string, limits Limits, log *slog.Logger, reg 
 	if err != nil {
 		return nil, err
 	}
+
 	n := &Notifier{
 		cfg: cfg, ownURL: ownURL, limits: limits, log: log, proxied: client.Proxy() != nil, connect: connector(client), lookup: lookupHost,
 		stopping: make(chan struct{}), sites: map[string]*site{}, queues: map[queueKey]*queue{},
@@ -88,6 +100,7 @@ func New(cfg Config, ownURL func() string, limits Limits, log *slog.Logger, reg 
 			n.ownTenantHeader = n.ownTenantHeader || strings.EqualFold(name, tenantHeader)
 		}
 	}
+
 	life, abandon := context.WithCancel(context.Background())
 	n.abandon = abandon
 	n.begin = func(work func(ctx context.Context)) { n.work.Go(func() { work(life) }) }
@@ -95,18 +108,21 @@ func New(cfg Config, ownURL func() string, limits Limits, log *slog.Logger, reg 
 	return n, nil
 }
 
-// Service sends until it is stopped, and then, for some seconds, what is left. Stop what notifies first.
+// Service returns the notifier's service. When it stops, it tries for up to stopTimeout to deliver
+// the queued alerts. Callers of Notify must be stopped first.
 func (n *Notifier) Service() *service.Service {
 	return service.NewService("notifier", service.Phases{Stopping: func(error) error {
 		n.mu.Lock()
 		n.stopped = true
 		n.mu.Unlock()
 		close(n.stopping)
+
 		timer := time.AfterFunc(stopTimeout, n.abandon)
 		defer timer.Stop()
 		n.work.Wait()
 		n.abandon()
-		for _, s := range n.sites { // nobody else is left
+
+		for _, s := range n.sites { // No other goroutine is running, so the lock is not needed.
 			for _, p := range s.peers {
 				p.close()
 			}
@@ -115,12 +131,14 @@ func (n *Notifier) Service() *service.Service {
 	}})
 }
 
-// ExternalURL is where people find the pages of this process, without a slash at the end. Templates have it as $externalURL.
+// ExternalURL returns the URL of the web UI without a trailing slash. Rule templates read it as
+// $externalURL.
 func (n *Notifier) ExternalURL() string {
 	return strings.TrimRight(cmp.Or(n.cfg.ExternalURL, n.ownURL()), "/")
 }
 
-// Alertmanagers returns where the alerts of a tenant are sent, without passwords.
+// Alertmanagers returns the API URLs to which the tenant's alerts are sent, with credentials
+// removed.
 func (n *Notifier) Alertmanagers(tenantID string) []*url.URL {
 	urls := n.urlsOf(tenantID)
 	for i, u := range urls {
@@ -129,23 +147,28 @@ func (n *Notifier) Alertmanagers(tenantID string) []*url.URL {
 	return urls
 }
 
+// alertmanagerURLs returns the tenant's own Alertmanager URLs, or the default URLs if it has none.
 func (n *Notifier) urlsOf(tenantID string) []*url.URL {
 	urls, err := cmp.Or(n.limits.AlertmanagerURLs(tenantID), n.cfg.URLs).Parse()
-	if err != nil { // whoever read the settings has checked them
+	if err != nil { // The URLs were validated when the configuration was loaded.
 		n.log.Error("alertmanager urls not understood", "tenant", tenantID, "err", err)
 	}
 	return urls
 }
 
-// Notify takes alerts of a rule with the expression expr, "" when they are about rules, and returns at once. A firing one ends at its
-// ValidUntil should nothing more be heard of it; one for which this is past is not sent, as it would count as resolved.
+// Notify queues alerts for all of the tenant's Alertmanagers and returns immediately. expr is the
+// expression of the alerting rule, or empty for alerts that the ruler itself raises.
+//
+// A firing alert expires at its ValidUntil time unless it is sent again. An alert that has already
+// expired is not sent, because Alertmanager would treat it as resolved.
 func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 	urls := n.urlsOf(tenantID)
 	if len(alerts) == 0 || len(urls) == 0 {
 		return
 	}
+
 	generatorURL := n.linkOf(expr, tenantID)
-	// In parts, for many alerts of one tenant must not hold up another's.
+	// Enqueue in chunks, so that a tenant with many alerts does not block other tenants.
 	for part := range slices.Chunk(alerts, maxBatch) {
 		words := make([]word, 0, len(part))
 		for _, a := range part {
@@ -180,6 +203,7 @@ func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels
 	return b.Labels(), keep
 }
 
+// enqueue adds notifications to the tenant's queue for every Alertmanager behind urls.
 func (n *Notifier) put(tenantID string, urls []*url.URL, words []word) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -187,6 +211,7 @@ func (n *Notifier) put(tenantID string, urls []*url.URL, words []word) {
 		n.metrics.drop(droppedStopped, len(words))
 		return
 	}
+
 	for _, u := range urls {
 		s := n.siteOf(u)
 		for _, p := range s.peers {
@@ -198,7 +223,8 @@ func (n *Notifier) put(tenantID string, urls []*url.URL, words []word) {
 	}
 }
 
-// queueOf returns a queue to put words into, and has them sent. The caller holds n.mu.
+// queueFor returns the queue for k. If the queue does not exist, it creates the queue and starts a
+// goroutine that drains it. The caller must hold n.mu.
 func (n *Notifier) queueOf(k queueKey, s *site) *queue {
 	q := n.queues[k]
 	if q == nil {

@@ -28,7 +28,8 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// world has Alertmanagers by address, none of which needs a network, and a notifier that runs in the time of the test.
+// testEnv is a Notifier that runs in fake time and sends to simulated Alertmanagers, without a
+// network.
 type world struct {
 	*Notifier
 	service *service.Service
@@ -36,7 +37,7 @@ type world struct {
 
 	mu        sync.Mutex
 	answer    func(ctx context.Context, address string) (status int, err error)
-	addresses []string // of every host name; none is an error
+	addresses []string // DNS result for every host name; the lookup fails if it is empty
 	got       []received
 	log       strings.Builder
 }
@@ -47,9 +48,9 @@ func (w *world) Write(line []byte) (int, error) {
 	return w.log.Write(line)
 }
 
-// received is an alert that an Alertmanager was sent, whatever it answered.
+// received is an alert that reached an Alertmanager, regardless of the response.
 type received struct {
-	at                                time.Duration // since the begin of the test
+	at                                time.Duration // since the start of the test
 	address, host, tenant, user, path string
 	alert                             string
 	ends                              time.Time
@@ -62,7 +63,7 @@ func (l tenantURLs) AlertmanagerURLs(id string) secret.URLs     { return l[id] }
 func (tenantURLs) ExternalLabels(string) labels.Labels          { return labels.EmptyLabels() }
 func (tenantURLs) AlertRelabelConfigs(string) []*relabel.Config { return nil }
 
-// inWorld runs a test in a time of its own. The notifier is stopped at its end.
+// withTestEnv runs test with a started Notifier in fake time, and stops the Notifier afterwards.
 func inWorld(t *testing.T, urls string, test func(t *testing.T, w *world)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -128,7 +129,7 @@ func (w *world) receive(r *http.Request, at time.Duration, address string) (*htt
 	return &http.Response{StatusCode: status, Status: fmt.Sprint(status), Body: io.NopCloser(strings.NewReader("{}")), Request: r}, nil
 }
 
-// answers has all Alertmanagers answer with a status; 0 is a refused connection.
+// respondWith makes all Alertmanagers respond with status. Status 0 simulates a connection failure.
 func (w *world) answers(status int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -140,7 +141,8 @@ func (w *world) answers(status int) {
 	}
 }
 
-// settled returns what has arrived since the last call, when all that runs waits for time to pass.
+// takeReceived waits until all goroutines are blocked, and returns the alerts received since the
+// last call.
 func (w *world) settled() []received {
 	synctest.Wait()
 	w.mu.Lock()
@@ -255,7 +257,8 @@ func TestARefusedAlertIsNotSentAgain(t *testing.T) {
 	})
 }
 
-// TestNobodyWaitsForAnother has one Alertmanager that never answers and a tenant with far too many alerts.
+// Neither an Alertmanager that never responds nor a tenant with too many alerts may delay other
+// notifications.
 func TestNobodyWaitsForAnother(t *testing.T) {
 	inWorld(t, "http://10.0.0.1,http://10.0.0.2", func(t *testing.T, w *world) {
 		w.answer = func(ctx context.Context, address string) (int, error) {
@@ -266,7 +269,7 @@ func TestNobodyWaitsForAnother(t *testing.T) {
 			return 200, nil
 		}
 		begin := time.Now()
-		flood := make([]*rules.Alert, 50_000) // twice what there is room for
+		flood := make([]*rules.Alert, 50_000) // twice the capacity of the queue
 		for i := range flood {
 			flood[i] = firing(fmt.Sprint("Flood", i))
 			flood[i].Annotations = labels.FromStrings("description", strings.Repeat("x", 1000))

@@ -10,44 +10,52 @@ import (
 )
 
 const (
-	// maxQueueBytes bounds what waits for one Alertmanager of one tenant: some 40,000 alerts as they usually are.
+	// maxQueueBytes limits the size of the queue for one tenant and one Alertmanager. It is enough
+	// for about 40,000 typical alerts.
 	maxQueueBytes = 32 << 20
-	// wordOverhead is about what the queue itself takes for an alert.
+	// notificationOverhead is the approximate memory in bytes that a queue entry uses in addition
+	// to its JSON text.
 	wordOverhead = 250
-	// maxBatch and maxBatchBytes bound a request; the last alert may go beyond the bytes. Prometheus sends as many.
+	// maxBatch and maxBatchBytes limit the number of alerts and the size of one request. The last
+	// alert may exceed maxBatchBytes. maxBatch equals Prometheus' default.
 	maxBatch, maxBatchBytes = 256, 1 << 20
 
-	// rules repeat what they say of an alert every minute, and for 15 minutes that it is resolved.
+	// The ruler resends each alert every resendDelay, and keeps resending a resolved alert for
+	// resolvedRetention.
 	repeatDelay   = time.Minute
 	resolvedFor   = 15 * time.Minute
 	timeOfAlerts  = "2006-01-02T15:04:05.000Z07:00"
 	alertNameSize = len(`{"labels":`)
 )
 
-// word is what is to be said of an alert.
+// notification is the state of one alert, encoded for sending to an Alertmanager.
 type word struct {
-	// text is the alert as Alertmanager's API wants it. It begins with the labels, which say which alert it is and end at key.
+	// text is the alert as JSON for Alertmanager's API. It starts with the labels, which identify
+	// the alert and end at the offset keyLen.
 	text string
 	key  int
-	// until is when it is of no use any more.
+	// expiresAt is the time after which the notification is dropped instead of sent.
 	until time.Time
-	// news are alerts that began or ended a moment ago, or did so and the Alertmanager has not heard of it.
+	// changed is true if the alert has just fired or resolved, or if such a change has not been
+	// delivered yet. These notifications take priority over resends.
 	news bool
 }
 
 func (w *word) name() string { return w.text[:w.key] }
 func (w *word) size() int    { return len(w.text) + wordOverhead }
 
-// say puts an alert into words.
+// newNotification encodes the alert a with the outgoing labels lset.
 func say(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time) (word, error) {
 	since, ends, until := a.FiredAt, a.ValidUntil, a.ValidUntil
 	if !a.ResolvedAt.IsZero() {
 		since, ends, until = a.ResolvedAt, a.ResolvedAt, a.ResolvedAt.Add(resolvedFor)
-		// The last resend is due exactly at resolvedFor, and a replayed evaluation can be later still.
+		// The last resend is due exactly at resolvedRetention, and a replayed evaluation can be
+		// later still.
 		if earliest := now.Add(repeatDelay); until.Before(earliest) {
 			until = earliest
 		}
 	}
+
 	name, err := json.Marshal(lset)
 	if err != nil {
 		return word{}, err
@@ -61,16 +69,19 @@ func say(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time)
 	if err != nil {
 		return word{}, err
 	}
+
 	text := `{"labels":` + string(name) + "," + string(rest[1:])
 	return word{text: text, key: alertNameSize + len(name), until: until, news: now.Sub(since) < repeatDelay}, nil
 }
 
-// queue holds the newest word about each alert of a tenant that an Alertmanager has not heard.
+// queue holds the latest undelivered notification for each alert of one tenant, for one
+// Alertmanager. It is guarded by Notifier.mu.
 type queue struct {
 	failing bool // true if the last request failed
 
-	words map[string]*list.Element // of *word, by name; each is in one of the lists
-	// news go before what is repeated, each in the order in which its alert came.
+	words map[string]*list.Element // elements of type *notification by key; each is in one of the two lists
+	// Notifications in changed are sent before the resends in repeated. Each list is in arrival
+	// order.
 	news, repeated list.List
 	bytes          int
 	// batchSize is the maximum number of alerts in a request. It shrinks after a 413 response.
@@ -79,19 +90,21 @@ type queue struct {
 
 func newQueue() *queue { return &queue{words: map[string]*list.Element{}, batchSize: maxBatch} }
 
-// put takes a word in place of what was to be said of the alert. It returns how many alerts there was no room for: what is only
-// repeated makes room for news.
+// put adds a notification and replaces any queued notification for the same alert. If the queue is
+// full, resends are evicted to make room for a state change. Otherwise the new notification is
+// dropped. put returns the number of dropped notifications.
 func (q *queue) put(w word) (dropped int) {
 	if old, ok := q.words[w.name()]; ok {
 		before := old.Value.(*word)
 		if w.news = w.news || before.news; w.news == before.news && q.bytes+w.size()-before.size() <= maxQueueBytes {
 			q.bytes += w.size() - before.size()
-			delete(q.words, w.name()) // the key shares the old text's memory
+			delete(q.words, w.name()) // The map key would keep the old text in memory.
 			old.Value, q.words[w.name()] = &w, old
 			return 0
 		}
 		q.remove(old)
 	}
+
 	for q.bytes+w.size() > maxQueueBytes {
 		if !w.news || q.repeated.Len() == 0 {
 			return dropped + 1
@@ -99,12 +112,14 @@ func (q *queue) put(w word) (dropped int) {
 		q.remove(q.repeated.Front())
 		dropped++
 	}
+
 	q.bytes += w.size()
 	q.words[w.name()] = q.listOf(&w).PushBack(&w)
 	return dropped
 }
 
-// next returns what goes next, which stays in the queue until it was heard. What is of no use any more is removed and counted.
+// next returns the next batch to send. The notifications stay queued until they are passed to ack.
+// Expired notifications are removed, and their number is returned.
 func (q *queue) next(now time.Time) (batch []*word, expired int) {
 	bytes := 0
 	for _, l := range []*list.List{&q.news, &q.repeated} {
@@ -124,7 +139,8 @@ func (q *queue) next(now time.Time) (batch []*word, expired int) {
 	return batch, expired
 }
 
-// heard removes the words of a batch, except where there is a newer one by now.
+// ack removes the notifications of a delivered batch, except where a newer notification has
+// replaced them.
 func (q *queue) heard(batch []*word) {
 	for _, w := range batch {
 		if e, ok := q.words[w.name()]; ok && e.Value == any(w) {
@@ -133,7 +149,8 @@ func (q *queue) heard(batch []*word) {
 	}
 }
 
-// unheard lets others go before the words of a batch, for it may be one of them that an Alertmanager cannot take.
+// requeue moves the notifications of a failed batch to the back of the queue. One of them may have
+// caused the failure, and it must not block the remaining alerts.
 func (q *queue) unheard(batch []*word) {
 	for _, w := range batch {
 		if e, ok := q.words[w.name()]; ok {

@@ -41,7 +41,7 @@ func TestSay(t *testing.T) {
 	require.Equal(t, w.name(), over.name(), "it is the same alert")
 }
 
-// aWord is one about the alert n with a text of at least the given size.
+// testNotification returns a notification for alert number n whose text has at least size bytes.
 func aWord(n, size int, news bool) word {
 	name := nameOf(n)
 	return word{text: name + strings.Repeat("x", size), key: len(name), until: noon, news: news}
@@ -83,7 +83,8 @@ func TestWhatWasNotHeardStaysNews(t *testing.T) {
 	require.Equal(t, []*word{&newer}, again)
 }
 
-// TestQueueAgainstAMap does anything in any order, and compares with a map that has no bounds or order.
+// TestQueueMatchesModel applies random operations to a queue, and compares it with an unbounded,
+// unordered map.
 func TestQueueAgainstAMap(t *testing.T) {
 	for seed := range testseed.Each(t, 20) {
 		rnd := rand.New(rand.NewPCG(seed, 0))

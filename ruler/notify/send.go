@@ -17,13 +17,16 @@ import (
 const (
 	tenantHeader = "X-Scope-OrgID"
 
-	// Pauses between attempts double from the first to the last: people wait for these alerts.
+	// The delay between retries doubles from minBackoff to maxBackoff. The maximum is low because
+	// alerts are urgent.
 	firstPause, lastPause = time.Second, 15 * time.Second
-	// warnPeriod is how often the log says that an Alertmanager does not take alerts.
+	// warnInterval is the minimum time between two log messages about failures of the same
+	// Alertmanager.
 	warnPeriod = time.Minute
 )
 
-// errRefused means that an Alertmanager found fault with an alert. It has taken the others of the request.
+// errRejected means that an Alertmanager rejected an invalid alert. It has accepted the valid
+// alerts of the request.
 var errRefused = errors.New("refused")
 
 // errTooLarge means that a proxy rejected the size of the request. No alert of the request arrived.
@@ -32,7 +35,8 @@ var errTooLarge = errors.New("request too large")
 // errUnreachable means that there was no response, or that a proxy could not reach the Alertmanager.
 var errUnreachable = errors.New("unreachable")
 
-// drain sends what is in a queue until there is nothing left.
+// drain sends the notifications in q until the queue is empty, and retries failed requests with
+// backoff. During shutdown, it drops the queue after a failed attempt.
 func (n *Notifier) drain(ctx context.Context, k queueKey, q *queue) {
 	pause := firstPause
 	for {
@@ -44,6 +48,7 @@ func (n *Notifier) drain(ctx context.Context, k queueKey, q *queue) {
 			pause = firstPause
 			continue
 		}
+
 		n.warn(k, err)
 		select {
 		case <-n.stopping:
@@ -52,28 +57,31 @@ func (n *Notifier) drain(ctx context.Context, k queueKey, q *queue) {
 		default:
 		}
 		select {
-		case <-n.stopping: // one more attempt
+		case <-n.stopping: // Make one last attempt.
 		case <-time.After(pause):
 		}
 		pause = min(2*pause, lastPause)
 	}
 }
 
-// sendBatch sends what is next, and returns how many alerts that was.
+// sendBatch sends the next batch of q, and returns the number of alerts in the batch.
 func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, error) {
-	select { // before the batch is taken, so that it is the newest word when it leaves
+	select { // Acquire first, so that the batch has the latest notifications when it is sent.
 	case k.to.slots <- struct{}{}:
 		defer func() { <-k.to.slots }()
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
+
 	batch := n.next(k, q)
 	if len(batch) == 0 {
 		return 0, nil
 	}
+
 	begin := time.Now()
 	err := n.post(ctx, k, batch)
 	n.metrics.seconds.Observe(time.Since(begin).Seconds())
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
@@ -83,7 +91,7 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 		q.batchSize = len(batch) / 2
 		return len(batch), nil // The alerts stay queued, and are retried without a pause.
 	case errors.Is(err, errRefused), errors.Is(err, errTooLarge):
-		n.metrics.drop(droppedRefused, 1) // at least
+		n.metrics.drop(droppedRefused, 1) // At least one alert was rejected.
 		n.warn(k, err)
 	default:
 		n.metrics.failures.Inc()
@@ -96,7 +104,8 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 	return len(batch), nil
 }
 
-// next returns the next batch. There is none if the queue is empty, which is its end, or if its Alertmanager is gone.
+// next returns the next batch of q. The batch is empty if the queue's Alertmanager has been
+// removed, or if the queue is empty. An empty queue is deleted.
 func (n *Notifier) next(k queueKey, q *queue) []*word {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -111,6 +120,7 @@ func (n *Notifier) next(k queueKey, q *queue) []*word {
 	return batch
 }
 
+// dropQueue discards the notifications that are still queued at shutdown.
 func (n *Notifier) giveUp(k queueKey, q *queue) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -120,15 +130,18 @@ func (n *Notifier) giveUp(k queueKey, q *queue) {
 	}
 }
 
+// post sends batch to the Alertmanager of k in one HTTP request.
 func (n *Notifier) post(ctx context.Context, k queueKey, batch []*word) error {
 	client, err := k.to.httpClient(n.connect)
 	if err != nil {
 		return err
 	}
+
 	texts := make([]string, len(batch))
 	for i, w := range batch {
 		texts[i] = w.text
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeout)
 	defer cancel()
 	to := secret.Bare(k.to.url).JoinPath(alertsPath).String()
@@ -145,9 +158,10 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*word) error {
 	if !n.ownTenantHeader {
 		req.Header.Set(tenantHeader, k.tenant)
 	}
+
 	resp, err := client.Do(req)
 	if wrong := (*url.Error)(nil); errors.As(err, &wrong) {
-		return fmt.Errorf("%w: %w", errUnreachable, wrong.Err) // the log names the Alertmanager
+		return fmt.Errorf("%w: %w", errUnreachable, wrong.Err) // The log message already has the URL.
 	} else if err != nil {
 		return err
 	}
@@ -181,7 +195,8 @@ func checkResponse(resp *http.Response) error {
 	}
 }
 
-// warn says why an Alertmanager did not take alerts, once in a while and not for each tenant.
+// warn logs a failed request to an Alertmanager. It logs at most once per warnInterval for each
+// Alertmanager, across all tenants.
 func (n *Notifier) warn(k queueKey, err error) {
 	p := k.to
 	p.mu.Lock()

@@ -14,33 +14,39 @@ import (
 )
 
 const (
-	// lookupPeriod is how old the addresses of a host name may be when something is to be sent to it.
+	// lookupInterval is how long the resolved addresses of an Alertmanager host name are used.
+	// After that, the next alert triggers a new DNS lookup.
 	lookupPeriod  = 30 * time.Second
 	lookupTimeout = 5 * time.Second
-	// maxRequests bounds the requests that one Alertmanager has open. Each tenant has one at most.
+	// maxRequests limits the concurrent requests to one Alertmanager. Each tenant has at most one
+	// request in flight per Alertmanager.
 	maxRequests = 64
 )
 
-// site is a URL that an operator named. If its host is a name, there is an Alertmanager at each of its addresses.
+// target is a configured Alertmanager URL. If its host is a DNS name, each address of that name is
+// treated as a separate Alertmanager.
 type site struct {
 	url   *url.URL
 	named bool
 	peers []*peer // never empty
 
 	lookedUp time.Time
-	// known is closed while no lookup is under way. Alerts wait for it, at most lookupTimeout, so that the right ones get them.
+	// resolved is closed while no DNS lookup is in progress. New queues wait for it, for at most
+	// lookupTimeout, so that their alerts go to the current addresses.
 	known chan struct{}
 }
 
-// peer is an Alertmanager. Connections are its own, so that one that hangs holds none of another.
+// endpoint is a single Alertmanager instance. Each endpoint has its own HTTP client, so that an
+// unresponsive Alertmanager cannot use up the connections of another.
 type peer struct {
 	url *url.URL
-	// address is what the host's name stands for; empty: as the name is resolved when a connection is made.
+	// address is the IP address to connect to. If it is empty, the URL's host is resolved when a
+	// connection is opened.
 	address string
 	slots   chan struct{}
 
 	mu     sync.Mutex
-	client *http.Client // made when it is needed, for this reads files
+	client *http.Client // created on first use, because creating it reads files
 	warned time.Time
 }
 
@@ -48,10 +54,11 @@ func newPeer(u *url.URL, address string) *peer {
 	return &peer{url: u, address: address, slots: make(chan struct{}, maxRequests)}
 }
 
-// siteOf returns the site of a URL, and has its name looked up from time to time. The caller holds n.mu.
+// targetFor returns the target for u, and creates it if necessary. It starts a DNS lookup if the
+// target's addresses are older than lookupInterval. The caller must hold n.mu.
 func (n *Notifier) siteOf(u *url.URL) *site {
 	s, ok := n.sites[u.String()]
-	if !ok { // there are as many as operators write URLs
+	if !ok { // Targets are never removed. Their number is bounded by the URLs that operators configure.
 		_, err := netip.ParseAddr(u.Hostname())
 		s = &site{url: u, named: err != nil && !n.proxied, peers: []*peer{newPeer(u, "")}, known: make(chan struct{})}
 		close(s.known)
@@ -64,17 +71,20 @@ func (n *Notifier) siteOf(u *url.URL) *site {
 	return s
 }
 
-// lookUp finds the addresses of a site. Those that are known stand while the name cannot be resolved.
+// resolve looks up the addresses of a target and updates its endpoints. If the lookup fails, the
+// previous endpoints are kept.
 func (n *Notifier) lookUp(ctx context.Context, s *site) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	addresses, err := n.lookup(ctx, s.url.Hostname())
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	defer close(s.known)
 	if err != nil || len(addresses) == 0 {
-		return // if none is known, the attempt to connect says what is wrong
+		return // If no address is known, the connection attempt reports the error.
 	}
+
 	before := s.peers
 	s.peers = nil
 	for _, address := range addresses {
@@ -87,7 +97,8 @@ func (n *Notifier) lookUp(ctx context.Context, s *site) {
 	n.replace(s, before)
 }
 
-// replace hands what waits for Alertmanagers that are gone to the new ones. The caller holds n.mu.
+// moveQueues moves the queued notifications of a target's removed endpoints to its new endpoints.
+// The caller must hold n.mu.
 func (n *Notifier) replace(s *site, before []*peer) {
 	for k, q := range n.queues {
 		if !slices.Contains(before, k.to) || slices.Contains(s.peers, k.to) {
@@ -96,7 +107,7 @@ func (n *Notifier) replace(s *site, before []*peer) {
 		delete(n.queues, k)
 		for _, p := range s.peers {
 			if slices.Contains(before, p) {
-				continue // it was told the same
+				continue // An existing endpoint was given the same notifications.
 			}
 			to := n.queueOf(queueKey{k.tenant, p}, s)
 			for _, e := range q.words {
@@ -106,12 +117,14 @@ func (n *Notifier) replace(s *site, before []*peer) {
 	}
 }
 
-// lookupHost returns the IPv4 addresses of a host or, if it has none, those of IPv6: with both it would be told everything twice.
+// lookupHost returns the IPv4 addresses of host, or its IPv6 addresses if it has no IPv4 address.
+// Using both would send every alert twice to a dual-stack Alertmanager.
 func lookupHost(ctx context.Context, host string) ([]string, error) {
 	addresses, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {
 		return nil, err
 	}
+
 	for i := range addresses {
 		addresses[i] = addresses[i].Unmap()
 	}
@@ -125,8 +138,9 @@ func lookupHost(ctx context.Context, host string) ([]string, error) {
 	return found, nil
 }
 
-// connector makes clients that connect to an address where they would to the host of a URL. So certificates and the header Host are
-// about the name.
+// connector returns a function that creates the HTTP client for an endpoint. The client dials the
+// given address instead of the URL's host. TLS verification and the Host header still use the host
+// name.
 func connector(cfg config.HTTPClientConfig) func(u *url.URL, address string) (*http.Client, error) {
 	return func(u *url.URL, address string) (*http.Client, error) {
 		connect := func(ctx context.Context, network, to string) (net.Conn, error) {
