@@ -16,8 +16,8 @@ func TestValidate(t *testing.T) {
 	for _, tt := range []struct{ name, value, wrong string }{
 		{"ruler.alertmanager-urls", "http://a:9093,https://b", ""},
 		{"ruler.alertmanager-urls", "a:9093", "alertmanager_urls is <secret>; URL 1 of 1 must start with http"},
-		{"ruler.alertmanager-timeout", "0s", "alertmanager_timeout is 0s; use a positive duration"},
-		{"ruler.external-url", "metrics.example.net", `external_url is "metrics.example.net"; use a URL`},
+		{"ruler.alertmanager-timeout", "0s", "alertmanager_timeout is 0s; must be a positive duration"},
+		{"ruler.external-url", "metrics.example.net", `external_url is "metrics.example.net"; must be an absolute URL`},
 		{"ruler.generator-url", "https://g/explore?left={expr_json}&orgId={tenant}", ""},
 		{"ruler.generator-url", "/explore?{expr}", "generator_url is"},
 	} {
@@ -48,7 +48,7 @@ func TestLink(t *testing.T) {
 
 	n := &Notifier{cfg: Config{ExternalURL: "http://d/", GeneratorURL: "https://g/explore?{expr}"}, ownURL: func() string { return "" }}
 	require.Equal(t, "https://g/explore?up", n.linkOf("up", "a"))
-	require.Equal(t, "http://d/alerts?tenant=a", n.linkOf("", "a"), "there is nothing to explore")
+	require.Equal(t, "http://d/alerts?tenant=a", n.linkOf("", "a"), "an alert without an expression links to the Alerts page")
 }
 
 func TestClientFile(t *testing.T) {

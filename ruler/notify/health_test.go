@@ -34,7 +34,7 @@ func TestHealthCheckReportsFailingNotifications(t *testing.T) {
 			Labels: labels.FromStrings("alertname", "A"), ValidUntil: time.Now().Add(time.Hour),
 		})
 		time.Sleep(time.Second)
-		require.ErrorContains(t, check(t.Context()), "notifications are failing (Alertmanagers: 1)")
+		require.ErrorContains(t, check(t.Context()), "sending notifications to 1 Alertmanager(s) is failing")
 
 		w.answers(200)
 		time.Sleep(2 * lastPause)

@@ -26,26 +26,24 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 	f := promauto.With(reg)
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_ruler_notifications_queued",
-		Help: "Alerts that wait to be sent, counted for each Alertmanager. A rise means that one does not take them.",
+		Help: "Number of alerts that are queued for sending, counted once per Alertmanager. A growing value indicates that an Alertmanager is not accepting alerts.",
 	}, queued)
 	m := &metrics{
 		sent: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_sent_total",
-			Help: "Alerts that an Alertmanager has taken, repeated ones included. A fall to 0 means that nobody is told of anything.",
+			Help: "Total number of alerts that an Alertmanager accepted, including resent alerts. A rate of 0 means that no notifications are delivered.",
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_dropped_total",
-			Help: "Alerts that an Alertmanager was not told of, by reason: no room for so many of a tenant (full), no success while it " +
-				"mattered (late), the Alertmanager found fault with one of the request (refused), the process ended (stopped). Rules say " +
-				"each alert again every minute; a rise that lasts means that people are not told.",
+			Help: "Total number of alerts that were dropped before an Alertmanager accepted them, by reason: the tenant's queue was full (full), the alert expired in the queue (late), the Alertmanager rejected an alert of the request (refused), or the process stopped (stopped). Rules resend each alert every minute, so only a sustained increase means that notifications are lost.",
 		}, []string{"reason"}),
 		failures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notification_failures_total",
-			Help: "Requests to Alertmanagers that failed and were sent again. A rise means that one is away, and the log says which.",
+			Help: "Total number of requests to Alertmanagers that failed and are retried. An increase indicates that an Alertmanager is unavailable, and the log identifies it.",
 		}),
 		seconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_ruler_notification_seconds", Buckets: []float64{.005, .05, .5, 5, 30},
-			Help: "Time that Alertmanagers take for a request. A rise means that one is overloaded.",
+			Help: "Duration of requests to Alertmanagers in seconds. An increase indicates that an Alertmanager is overloaded.",
 		}),
 	}
 	for _, reason := range []string{droppedFull, droppedLate, droppedRefused, droppedStopped} {

@@ -151,7 +151,7 @@ func (n *Notifier) Alertmanagers(tenantID string) []*url.URL {
 func (n *Notifier) urlsOf(tenantID string) []*url.URL {
 	urls, err := cmp.Or(n.limits.AlertmanagerURLs(tenantID), n.cfg.URLs).Parse()
 	if err != nil { // The URLs were validated when the configuration was loaded.
-		n.log.Error("alertmanager urls not understood", "tenant", tenantID, "err", err)
+		n.log.Error("invalid alertmanager URLs", "tenant", tenantID, "err", err)
 	}
 	return urls
 }
@@ -178,7 +178,7 @@ func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
 			}
 			w, err := say(a, lset, generatorURL, time.Now())
 			if err != nil {
-				n.log.Error("alert cannot be written as JSON", "tenant", tenantID, "labels", lset, "err", err)
+				n.log.Error("failed to encode alert as JSON", "tenant", tenantID, "labels", lset, "err", err)
 				continue
 			}
 			words = append(words, w)

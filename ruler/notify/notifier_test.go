@@ -216,19 +216,19 @@ func TestAnAlertIsSentAgainWhileItMatters(t *testing.T) {
 		w.mu.Lock()
 		log := w.log.String()
 		w.mu.Unlock()
-		require.Equal(t, 1, strings.Count(log, "did not take alerts"), "one line a minute: %s", log)
+		require.Equal(t, 1, strings.Count(log, "failed to send alerts"), "expected one log line per minute: %s", log)
 		require.NotContains(t, log, "hunter2")
 
 		<-time.After(4 * time.Minute)
 		got := w.settled()
-		require.Equal(t, "Over", got[len(got)-1].alert, "what ended 4 minutes ago still matters")
+		require.Equal(t, "Over", got[len(got)-1].alert, "an alert that resolved 4 minutes ago must still be retried")
 		require.Greater(t, time.Duration(0), got[len(got)-1].at-5*time.Minute)
 		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedLate)))
 
 		w.answers(200)
 		<-time.After(15 * time.Second)
 		require.Len(t, w.settled(), 1)
-		require.Empty(t, w.queues, "nothing is left, and no goroutine")
+		require.Empty(t, w.queues, "the empty queue must be removed")
 	})
 }
 
@@ -281,7 +281,7 @@ func TestNobodyWaitsForAnother(t *testing.T) {
 				require.Equal(t, "Down", r.alert)
 			}
 		}
-		require.Equal(t, begin, time.Now(), "without any waiting")
+		require.Equal(t, begin, time.Now(), "no time may pass")
 		require.GreaterOrEqual(t, w.metric("notifications_sent_total"), 1.0)
 		bytes := 0
 		for _, q := range w.queues {
@@ -306,7 +306,7 @@ func TestTheStopSendsWhatIsLeft(t *testing.T) {
 		}
 		begin := time.Now()
 		require.NoError(t, w.service.Stop())
-		require.Equal(t, stopTimeout, time.Since(begin), "the one that hangs is not waited for any longer")
+		require.Equal(t, stopTimeout, time.Since(begin), "Stop must wait exactly stopTimeout for the unresponsive Alertmanager")
 		require.Len(t, w.settled(), 2)
 		require.EqualValues(t, 1, w.metric("notifications_sent_total"))
 		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedStopped)))
@@ -318,7 +318,7 @@ func TestTheStopSendsWhatIsLeft(t *testing.T) {
 func TestAnAlertmanagerMoves(t *testing.T) {
 	inWorld(t, "http://am", func(t *testing.T, w *world) {
 		w.Notify("a", "up", firing("First"))
-		require.Equal(t, "am", w.settled()[0].address, "a name that cannot be resolved is tried as it is")
+		require.Equal(t, "am", w.settled()[0].address, "the host name is used directly if the lookup fails")
 		w.answer = func(_ context.Context, address string) (int, error) {
 			if address == "10.0.0.1 am" {
 				return 0, errors.New("connection refused")

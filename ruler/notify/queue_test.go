@@ -38,7 +38,7 @@ func TestSay(t *testing.T) {
 	require.Contains(t, over.text, `"endsAt":"2026-01-01T12:01:00.000Z"`)
 	require.True(t, over.news)
 	require.Equal(t, noon.Add(16*time.Minute), over.until)
-	require.Equal(t, w.name(), over.name(), "it is the same alert")
+	require.Equal(t, w.name(), over.name(), "both notifications must have the same key")
 }
 
 // testNotification returns a notification for alert number n whose text has at least size bytes.
@@ -55,19 +55,19 @@ func TestNewsMakesRepeatedAlertsGiveWay(t *testing.T) {
 	for i := range 10 {
 		require.Zero(t, q.put(aWord(i, size, i < 2)))
 	}
-	require.Equal(t, 1, q.put(aWord(100, size, false)), "there is no room for what is said again")
+	require.Equal(t, 1, q.put(aWord(100, size, false)), "a resend is dropped if the queue is full")
 	require.NotContains(t, q.words, nameOf(100))
-	require.Equal(t, 1, q.put(aWord(101, size, true)), "a repeated one gives way")
+	require.Equal(t, 1, q.put(aWord(101, size, true)), "a state change evicts a resend")
 	require.Contains(t, q.words, nameOf(101))
-	require.NotContains(t, q.words, nameOf(2), "the oldest")
-	require.Zero(t, q.put(aWord(101, size, false)), "the newest word of an alert takes the place of the one before")
+	require.NotContains(t, q.words, nameOf(2), "the oldest resend is evicted")
+	require.Zero(t, q.put(aWord(101, size, false)), "a notification replaces the previous one for the same alert")
 	batch, _ := q.next(noon.Add(-1))
-	require.Equal(t, nameOf(0), batch[0].name(), "news go first")
+	require.Equal(t, nameOf(0), batch[0].name(), "state changes are sent first")
 	for i := range 12 {
 		q.put(aWord(200+i, size, true))
 	}
 	require.Zero(t, q.repeated.Len())
-	require.Equal(t, 1, q.put(aWord(300, size, true)), "news do not give way to news")
+	require.Equal(t, 1, q.put(aWord(300, size, true)), "a state change does not evict another state change")
 }
 
 func TestWhatWasNotHeardStaysNews(t *testing.T) {

@@ -27,7 +27,7 @@ const (
 
 // errRejected means that an Alertmanager rejected an invalid alert. It has accepted the valid
 // alerts of the request.
-var errRefused = errors.New("refused")
+var errRefused = errors.New("alert rejected")
 
 // errTooLarge means that a proxy rejected the size of the request. No alert of the request arrived.
 var errTooLarge = errors.New("request too large")
@@ -205,7 +205,7 @@ func (n *Notifier) warn(k queueKey, err error) {
 		return
 	}
 	p.warned = time.Now()
-	n.log.Warn("alertmanager did not take alerts", "alertmanager", secret.Bare(p.url), "address", p.address, "tenant", k.tenant, "err", err)
+	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", secret.Bare(p.url), "address", p.address, "tenant", k.tenant, "err", err)
 }
 
 func (p *peer) httpClient(connect func(*url.URL, string) (*http.Client, error)) (_ *http.Client, err error) {
