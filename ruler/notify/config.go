@@ -54,7 +54,7 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("alertmanager_timeout is %s; must be a positive duration such as 10s", duration.Text(c.Timeout)))
 	}
 	for _, u := range []struct{ name, value string }{
-		{"external_url", c.ExternalURL}, {"generator_url", link(c.GeneratorURL, "up", "a")},
+		{"external_url", c.ExternalURL}, {"generator_url", expandURL(c.GeneratorURL, "up", "a")},
 	} {
 		if parsed, err := url.Parse(u.value); u.value != "" && (err != nil || parsed.Scheme == "" || parsed.Host == "") {
 			errs = append(errs, fmt.Errorf("%s is %q; must be an absolute URL such as https://metrics.example.net", u.name, u.value))
@@ -86,23 +86,23 @@ func (c *Config) loadClient() (config.HTTPClientConfig, error) {
 }
 
 // queryPagePath is the default generator URL template, relative to the external URL.
-const ownPage = "/query?g0.expr={expr}&tenant={tenant}"
+const queryPagePath = "/query?g0.expr={expr}&tenant={tenant}"
 
 // alertsPagePath is the generator URL template for alerts that the ruler itself raises, which have
 // no expression. It is relative to the external URL.
-const alertsPage = "/alerts?tenant={tenant}"
+const alertsPagePath = "/alerts?tenant={tenant}"
 
 // generatorURL returns the source link for the alerts of a rule with the expression expr. If expr
 // is empty, the link leads to the Alerts page.
-func (n *Notifier) linkOf(expr, tenantID string) string {
+func (n *Notifier) generatorURL(expr, tenantID string) string {
 	if expr == "" {
-		return link(n.ExternalURL()+alertsPage, "", tenantID)
+		return expandURL(n.ExternalURL()+alertsPagePath, "", tenantID)
 	}
-	return link(cmp.Or(n.cfg.GeneratorURL, n.ExternalURL()+ownPage), expr, tenantID)
+	return expandURL(cmp.Or(n.cfg.GeneratorURL, n.ExternalURL()+queryPagePath), expr, tenantID)
 }
 
 // expandURL replaces the placeholders in a generator URL template with URL-escaped values.
-func link(template, expr, tenantID string) string {
+func expandURL(template, expr, tenantID string) string {
 	quoted, err := json.Marshal(expr)
 	if err != nil { // Marshaling a string cannot fail.
 		quoted = []byte(`""`)

@@ -21,7 +21,7 @@ const probeInterval = time.Minute
 func (n *Notifier) HealthCheck() func(context.Context) error {
 	reachable := time.Now()
 	return func(ctx context.Context) error {
-		if failing := n.failingPeers(); failing > 0 {
+		if failing := n.failingEndpoints(); failing > 0 {
 			return health.AsWarning(fmt.Errorf("sending notifications to %d Alertmanager(s) is failing; see the log for the cause", failing))
 		}
 		if time.Since(reachable) < probeInterval {
@@ -37,13 +37,13 @@ func (n *Notifier) HealthCheck() func(context.Context) error {
 
 // failingEndpoints returns the number of Alertmanagers that have queued notifications and whose
 // last request failed.
-func (n *Notifier) failingPeers() int {
+func (n *Notifier) failingEndpoints() int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	failing := map[*peer]bool{}
+	failing := map[*endpoint]bool{}
 	for k, q := range n.queues {
 		if q.failing {
-			failing[k.to] = true
+			failing[k.endpoint] = true
 		}
 	}
 	return len(failing)
@@ -60,7 +60,7 @@ func (n *Notifier) probe(ctx context.Context) error {
 
 	var errs []error
 	for _, u := range urls {
-		p := newPeer(u, "")
+		p := newEndpoint(u, "")
 		if err := n.post(ctx, queueKey{tenant.Anonymous, p}, nil); errors.Is(err, errUnreachable) {
 			errs = append(errs, fmt.Errorf("%s: %w", secret.Bare(u), err))
 		}

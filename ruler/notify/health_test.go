@@ -12,32 +12,32 @@ import (
 )
 
 func TestHealthCheckProbesIdleAlertmanagers(t *testing.T) {
-	inWorld(t, "http://user:secret@2.2.2.2", func(t *testing.T, w *world) {
+	withTestEnv(t, "http://user:secret@2.2.2.2", func(t *testing.T, w *testEnv) {
 		check := w.HealthCheck()
-		w.answers(502)
+		w.respondWith(502)
 		require.NoError(t, check(t.Context()), "no probe is due")
 		time.Sleep(probeInterval)
 		err := check(t.Context())
 		require.Equal(t, health.Warning, health.StateOf(err))
 		require.NotContains(t, err.Error(), "secret")
 
-		w.answers(404)
+		w.respondWith(404)
 		require.NoError(t, check(t.Context()), "an Alertmanager may reject the tenant of the probe")
 	})
 }
 
 func TestHealthCheckReportsFailingNotifications(t *testing.T) {
-	inWorld(t, "", func(t *testing.T, w *world) {
+	withTestEnv(t, "", func(t *testing.T, w *testEnv) {
 		check := w.HealthCheck()
-		w.answers(401)
+		w.respondWith(401)
 		w.Notify("own", "", &rules.Alert{
 			Labels: labels.FromStrings("alertname", "A"), ValidUntil: time.Now().Add(time.Hour),
 		})
 		time.Sleep(time.Second)
 		require.ErrorContains(t, check(t.Context()), "sending notifications to 1 Alertmanager(s) is failing")
 
-		w.answers(200)
-		time.Sleep(2 * lastPause)
+		w.respondWith(200)
+		time.Sleep(2 * maxBackoff)
 		require.NoError(t, check(t.Context()))
 	})
 }

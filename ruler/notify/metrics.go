@@ -11,15 +11,15 @@ type metrics struct {
 	sent     prometheus.Counter
 	dropped  *prometheus.CounterVec
 	failures prometheus.Counter
-	seconds  prometheus.Histogram
+	duration prometheus.Histogram
 }
 
 // Values of the reason label of duramen_ruler_notifications_dropped_total.
 const (
-	droppedFull    = "full"
-	droppedLate    = "late"
-	droppedRefused = "refused"
-	droppedStopped = "stopped"
+	droppedFull     = "full"
+	droppedLate     = "late"
+	droppedRejected = "refused"
+	droppedStopped  = "stopped"
 )
 
 func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
@@ -41,12 +41,12 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 			Name: "duramen_ruler_notification_failures_total",
 			Help: "Total number of requests to Alertmanagers that failed and are retried. An increase indicates that an Alertmanager is unavailable, and the log identifies it.",
 		}),
-		seconds: f.NewHistogram(prometheus.HistogramOpts{
+		duration: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_ruler_notification_seconds", Buckets: []float64{.005, .05, .5, 5, 30},
 			Help: "Duration of requests to Alertmanagers in seconds. An increase indicates that an Alertmanager is overloaded.",
 		}),
 	}
-	for _, reason := range []string{droppedFull, droppedLate, droppedRefused, droppedStopped} {
+	for _, reason := range []string{droppedFull, droppedLate, droppedRejected, droppedStopped} {
 		m.dropped.WithLabelValues(reason)
 	}
 	return m

@@ -48,41 +48,41 @@ type Limits interface {
 // Notifier queues alerts and sends them to Alertmanagers in the background. It is safe for
 // concurrent use.
 type Notifier struct {
-	cfg     Config
-	ownURL  func() string
-	limits  Limits
-	log     *slog.Logger
-	metrics *metrics
+	cfg        Config
+	defaultURL func() string
+	limits     Limits
+	log        *slog.Logger
+	metrics    *metrics
 
 	proxied bool // true if an HTTP proxy resolves the host names
 	// customTenantHeader is true if the client file sets the X-Scope-OrgID header.
-	ownTenantHeader bool
-	connect         func(u *url.URL, address string) (*http.Client, error)
-	lookup          func(ctx context.Context, host string) ([]string, error)
+	customTenantHeader bool
+	connect            func(u *url.URL, address string) (*http.Client, error)
+	lookup             func(ctx context.Context, host string) ([]string, error)
 
 	// spawn runs work in a goroutine that shutdown waits for. The context is canceled when
 	// stopTimeout expires during shutdown.
-	begin    func(work func(ctx context.Context))
-	work     sync.WaitGroup
-	abandon  context.CancelFunc
-	stopping chan struct{}
+	spawn      func(work func(ctx context.Context))
+	work       sync.WaitGroup
+	cancelWork context.CancelFunc
+	stopping   chan struct{}
 
 	mu      sync.Mutex // never held during a request
-	sites   map[string]*site
+	targets map[string]*target
 	queues  map[queueKey]*queue // queues with pending notifications or a request in flight
 	stopped bool
 }
 
 // queueKey identifies the queue of one tenant for one Alertmanager.
 type queueKey struct {
-	tenant string
-	to     *peer
+	tenant   string
+	endpoint *endpoint
 }
 
 // New validates cfg, loads the client file and returns a Notifier. It starts no goroutines.
 // defaultURL returns the external URL to use if cfg.ExternalURL is empty. It is called only after
 // the HTTP server has started listening.
-func New(cfg Config, ownURL func() string, limits Limits, log *slog.Logger, reg prometheus.Registerer) (*Notifier, error) {
+func New(cfg Config, defaultURL func() string, limits Limits, log *slog.Logger, reg prometheus.Registerer) (*Notifier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -92,18 +92,18 @@ func New(cfg Config, ownURL func() string, limits Limits, log *slog.Logger, reg 
 	}
 
 	n := &Notifier{
-		cfg: cfg, ownURL: ownURL, limits: limits, log: log, proxied: client.Proxy() != nil, connect: connector(client), lookup: lookupHost,
-		stopping: make(chan struct{}), sites: map[string]*site{}, queues: map[queueKey]*queue{},
+		cfg: cfg, defaultURL: defaultURL, limits: limits, log: log, proxied: client.Proxy() != nil, connect: connector(client), lookup: lookupHost,
+		stopping: make(chan struct{}), targets: map[string]*target{}, queues: map[queueKey]*queue{},
 	}
 	if client.HTTPHeaders != nil {
 		for name := range client.HTTPHeaders.Headers {
-			n.ownTenantHeader = n.ownTenantHeader || strings.EqualFold(name, tenantHeader)
+			n.customTenantHeader = n.customTenantHeader || strings.EqualFold(name, tenantHeader)
 		}
 	}
 
-	life, abandon := context.WithCancel(context.Background())
-	n.abandon = abandon
-	n.begin = func(work func(ctx context.Context)) { n.work.Go(func() { work(life) }) }
+	workCtx, cancelWork := context.WithCancel(context.Background())
+	n.cancelWork = cancelWork
+	n.spawn = func(work func(ctx context.Context)) { n.work.Go(func() { work(workCtx) }) }
 	n.metrics = newMetrics(reg, n.queued)
 	return n, nil
 }
@@ -117,13 +117,13 @@ func (n *Notifier) Service() *service.Service {
 		n.mu.Unlock()
 		close(n.stopping)
 
-		timer := time.AfterFunc(stopTimeout, n.abandon)
+		timer := time.AfterFunc(stopTimeout, n.cancelWork)
 		defer timer.Stop()
 		n.work.Wait()
-		n.abandon()
+		n.cancelWork()
 
-		for _, s := range n.sites { // No other goroutine is running, so the lock is not needed.
-			for _, p := range s.peers {
+		for _, s := range n.targets { // No other goroutine is running, so the lock is not needed.
+			for _, p := range s.endpoints {
 				p.close()
 			}
 		}
@@ -134,13 +134,13 @@ func (n *Notifier) Service() *service.Service {
 // ExternalURL returns the URL of the web UI without a trailing slash. Rule templates read it as
 // $externalURL.
 func (n *Notifier) ExternalURL() string {
-	return strings.TrimRight(cmp.Or(n.cfg.ExternalURL, n.ownURL()), "/")
+	return strings.TrimRight(cmp.Or(n.cfg.ExternalURL, n.defaultURL()), "/")
 }
 
 // Alertmanagers returns the API URLs to which the tenant's alerts are sent, with credentials
 // removed.
 func (n *Notifier) Alertmanagers(tenantID string) []*url.URL {
-	urls := n.urlsOf(tenantID)
+	urls := n.alertmanagerURLs(tenantID)
 	for i, u := range urls {
 		urls[i] = secret.Bare(u).JoinPath(alertsPath)
 	}
@@ -148,7 +148,7 @@ func (n *Notifier) Alertmanagers(tenantID string) []*url.URL {
 }
 
 // alertmanagerURLs returns the tenant's own Alertmanager URLs, or the default URLs if it has none.
-func (n *Notifier) urlsOf(tenantID string) []*url.URL {
+func (n *Notifier) alertmanagerURLs(tenantID string) []*url.URL {
 	urls, err := cmp.Or(n.limits.AlertmanagerURLs(tenantID), n.cfg.URLs).Parse()
 	if err != nil { // The URLs were validated when the configuration was loaded.
 		n.log.Error("invalid alertmanager URLs", "tenant", tenantID, "err", err)
@@ -162,28 +162,28 @@ func (n *Notifier) urlsOf(tenantID string) []*url.URL {
 // A firing alert expires at its ValidUntil time unless it is sent again. An alert that has already
 // expired is not sent, because Alertmanager would treat it as resolved.
 func (n *Notifier) Notify(tenantID, expr string, alerts ...*rules.Alert) {
-	urls := n.urlsOf(tenantID)
+	urls := n.alertmanagerURLs(tenantID)
 	if len(alerts) == 0 || len(urls) == 0 {
 		return
 	}
 
-	generatorURL := n.linkOf(expr, tenantID)
+	generatorURL := n.generatorURL(expr, tenantID)
 	// Enqueue in chunks, so that a tenant with many alerts does not block other tenants.
-	for part := range slices.Chunk(alerts, maxBatch) {
-		words := make([]word, 0, len(part))
-		for _, a := range part {
+	for chunk := range slices.Chunk(alerts, maxBatch) {
+		notifications := make([]notification, 0, len(chunk))
+		for _, a := range chunk {
 			lset, keep := n.outgoingLabels(tenantID, a.Labels)
 			if !keep {
 				continue
 			}
-			w, err := say(a, lset, generatorURL, time.Now())
+			w, err := newNotification(a, lset, generatorURL, time.Now())
 			if err != nil {
 				n.log.Error("failed to encode alert as JSON", "tenant", tenantID, "labels", lset, "err", err)
 				continue
 			}
-			words = append(words, w)
+			notifications = append(notifications, w)
 		}
-		n.put(tenantID, urls, words)
+		n.enqueue(tenantID, urls, notifications)
 	}
 }
 
@@ -204,19 +204,19 @@ func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels
 }
 
 // enqueue adds notifications to the tenant's queue for every Alertmanager behind urls.
-func (n *Notifier) put(tenantID string, urls []*url.URL, words []word) {
+func (n *Notifier) enqueue(tenantID string, urls []*url.URL, notifications []notification) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.stopped {
-		n.metrics.drop(droppedStopped, len(words))
+		n.metrics.drop(droppedStopped, len(notifications))
 		return
 	}
 
 	for _, u := range urls {
-		s := n.siteOf(u)
-		for _, p := range s.peers {
-			q := n.queueOf(queueKey{tenantID, p}, s)
-			for _, w := range words {
+		s := n.targetFor(u)
+		for _, p := range s.endpoints {
+			q := n.queueFor(queueKey{tenantID, p}, s)
+			for _, w := range notifications {
 				n.metrics.drop(droppedFull, q.put(w))
 			}
 		}
@@ -225,14 +225,14 @@ func (n *Notifier) put(tenantID string, urls []*url.URL, words []word) {
 
 // queueFor returns the queue for k. If the queue does not exist, it creates the queue and starts a
 // goroutine that drains it. The caller must hold n.mu.
-func (n *Notifier) queueOf(k queueKey, s *site) *queue {
+func (n *Notifier) queueFor(k queueKey, s *target) *queue {
 	q := n.queues[k]
 	if q == nil {
 		q = newQueue()
 		n.queues[k] = q
-		known := s.known
-		n.begin(func(ctx context.Context) {
-			<-known
+		resolved := s.resolved
+		n.spawn(func(ctx context.Context) {
+			<-resolved
 			n.drain(ctx, k, q)
 		})
 	}
@@ -244,7 +244,7 @@ func (n *Notifier) queued() float64 {
 	defer n.mu.Unlock()
 	sum := 0
 	for _, q := range n.queues {
-		sum += len(q.words)
+		sum += len(q.entries)
 	}
 	return float64(sum)
 }

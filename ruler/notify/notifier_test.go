@@ -30,19 +30,19 @@ import (
 
 // testEnv is a Notifier that runs in fake time and sends to simulated Alertmanagers, without a
 // network.
-type world struct {
+type testEnv struct {
 	*Notifier
 	service *service.Service
 	reg     *prometheus.Registry
 
 	mu        sync.Mutex
-	answer    func(ctx context.Context, address string) (status int, err error)
+	respond   func(ctx context.Context, address string) (status int, err error)
 	addresses []string // DNS result for every host name; the lookup fails if it is empty
 	got       []received
 	log       strings.Builder
 }
 
-func (w *world) Write(line []byte) (int, error) {
+func (w *testEnv) Write(line []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.log.Write(line)
@@ -64,11 +64,11 @@ func (tenantURLs) ExternalLabels(string) labels.Labels          { return labels.
 func (tenantURLs) AlertRelabelConfigs(string) []*relabel.Config { return nil }
 
 // withTestEnv runs test with a started Notifier in fake time, and stops the Notifier afterwards.
-func inWorld(t *testing.T, urls string, test func(t *testing.T, w *world)) {
+func withTestEnv(t *testing.T, urls string, test func(t *testing.T, w *testEnv)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := &world{reg: prometheus.NewRegistry()}
-		w.answers(200)
+		w := &testEnv{reg: prometheus.NewRegistry()}
+		w.respondWith(200)
 		cfg := Config{}
 		cfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 		cfg.URLs = secret.URLs(urls)
@@ -104,7 +104,7 @@ type roundTrip func(*http.Request) (*http.Response, error)
 
 func (f roundTrip) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
-func (w *world) receive(r *http.Request, at time.Duration, address string) (*http.Response, error) {
+func (w *testEnv) receive(r *http.Request, at time.Duration, address string) (*http.Response, error) {
 	var alerts []struct {
 		Labels struct{ Alertname string }
 		EndsAt time.Time
@@ -120,9 +120,9 @@ func (w *world) receive(r *http.Request, at time.Duration, address string) (*htt
 			at, address, r.URL.Host, r.Header.Get(tenantHeader), strings.Trim(user+":"+password, ":"), r.URL.Path, a.Labels.Alertname, a.EndsAt, a.Link,
 		})
 	}
-	answer := w.answer
+	respond := w.respond
 	w.mu.Unlock()
-	status, err := answer(r.Context(), address)
+	status, err := respond(r.Context(), address)
 	if err != nil {
 		return nil, err
 	}
@@ -130,10 +130,10 @@ func (w *world) receive(r *http.Request, at time.Duration, address string) (*htt
 }
 
 // respondWith makes all Alertmanagers respond with status. Status 0 simulates a connection failure.
-func (w *world) answers(status int) {
+func (w *testEnv) respondWith(status int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.answer = func(context.Context, string) (int, error) {
+	w.respond = func(context.Context, string) (int, error) {
 		if status == 0 {
 			return 0, errors.New("connection refused")
 		}
@@ -143,7 +143,7 @@ func (w *world) answers(status int) {
 
 // takeReceived waits until all goroutines are blocked, and returns the alerts received since the
 // last call.
-func (w *world) settled() []received {
+func (w *testEnv) takeReceived() []received {
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -152,7 +152,7 @@ func (w *world) settled() []received {
 	return got
 }
 
-func (w *world) metric(name string) float64 {
+func (w *testEnv) metric(name string) float64 {
 	sum := 0.0
 	families, _ := w.reg.Gather()
 	for _, f := range families {
@@ -177,10 +177,10 @@ func resolved(name string) *rules.Alert {
 }
 
 func TestEveryAddressGetsEveryAlert(t *testing.T) {
-	inWorld(t, "http://10.0.0.1:9093/am/, https://me:hunter2@am.example:9094", func(t *testing.T, w *world) {
+	withTestEnv(t, "http://10.0.0.1:9093/am/, https://me:hunter2@am.example:9094", func(t *testing.T, w *testEnv) {
 		w.addresses = []string{"10.0.0.2", "10.0.0.3"}
 		w.Notify("a", `up{job="x"} == 0`, firing("Down"))
-		got := w.settled()
+		got := w.takeReceived()
 		slices.SortFunc(got, func(a, b received) int { return strings.Compare(a.address, b.address) })
 		const linked = "http://d:9009/query?g0.expr=up%7Bjob%3D%22x%22%7D+%3D%3D+0&tenant=a"
 		ends := time.Now().Add(4 * time.Minute).UTC()
@@ -194,20 +194,20 @@ func TestEveryAddressGetsEveryAlert(t *testing.T) {
 		require.EqualValues(t, 3, w.metric("notifications_sent_total"))
 
 		w.Notify("own", "up", firing("Down"))
-		require.Len(t, w.settled(), 1)
+		require.Len(t, w.takeReceived(), 1)
 		require.Equal(t, "http://1.1.1.1/api/v2/alerts", fmt.Sprint(w.Alertmanagers("own")[0]))
 		w.Notify("a", "up")
-		require.Empty(t, w.settled())
+		require.Empty(t, w.takeReceived())
 	})
 }
 
-func TestAnAlertIsSentAgainWhileItMatters(t *testing.T) {
-	inWorld(t, "http://me:hunter2@10.0.0.1", func(t *testing.T, w *world) {
-		w.answers(0)
+func TestAlertIsRetriedUntilItExpires(t *testing.T) {
+	withTestEnv(t, "http://me:hunter2@10.0.0.1", func(t *testing.T, w *testEnv) {
+		w.respondWith(0)
 		w.Notify("a", "up", firing("Down"), resolved("Over"))
 		<-time.After(50 * time.Second)
 		var at []int
-		for _, r := range w.settled() {
+		for _, r := range w.takeReceived() {
 			if r.alert == "Down" {
 				at = append(at, int(r.at.Seconds()))
 			}
@@ -220,48 +220,48 @@ func TestAnAlertIsSentAgainWhileItMatters(t *testing.T) {
 		require.NotContains(t, log, "hunter2")
 
 		<-time.After(4 * time.Minute)
-		got := w.settled()
+		got := w.takeReceived()
 		require.Equal(t, "Over", got[len(got)-1].alert, "an alert that resolved 4 minutes ago must still be retried")
 		require.Greater(t, time.Duration(0), got[len(got)-1].at-5*time.Minute)
 		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedLate)))
 
-		w.answers(200)
+		w.respondWith(200)
 		<-time.After(15 * time.Second)
-		require.Len(t, w.settled(), 1)
+		require.Len(t, w.takeReceived(), 1)
 		require.Empty(t, w.queues, "the empty queue must be removed")
 	})
 }
 
-func TestTheNewestWordWins(t *testing.T) {
-	inWorld(t, "http://10.0.0.1", func(t *testing.T, w *world) {
-		w.answers(503)
+func TestLatestNotificationReplacesQueuedOne(t *testing.T) {
+	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
+		w.respondWith(503)
 		w.Notify("a", "up", firing("Down"))
-		w.settled()
+		w.takeReceived()
 		w.Notify("a", "up", resolved("Down"))
 		ends := time.Now().UTC()
-		w.answers(200)
+		w.respondWith(200)
 		<-time.After(time.Minute)
-		got := w.settled()
+		got := w.takeReceived()
 		require.Len(t, got, 1)
 		require.Equal(t, ends, got[0].ends)
 	})
 }
 
-func TestARefusedAlertIsNotSentAgain(t *testing.T) {
-	inWorld(t, "http://10.0.0.1", func(t *testing.T, w *world) {
-		w.answers(400)
+func TestRejectedAlertIsNotRetried(t *testing.T) {
+	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
+		w.respondWith(400)
 		w.Notify("a", "up", firing("Down"))
 		<-time.After(time.Minute)
-		require.Len(t, w.settled(), 1)
-		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedRefused)))
+		require.Len(t, w.takeReceived(), 1)
+		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedRejected)))
 	})
 }
 
 // Neither an Alertmanager that never responds nor a tenant with too many alerts may delay other
 // notifications.
-func TestNobodyWaitsForAnother(t *testing.T) {
-	inWorld(t, "http://10.0.0.1,http://10.0.0.2", func(t *testing.T, w *world) {
-		w.answer = func(ctx context.Context, address string) (int, error) {
+func TestQueuesAreIndependent(t *testing.T) {
+	withTestEnv(t, "http://10.0.0.1,http://10.0.0.2", func(t *testing.T, w *testEnv) {
+		w.respond = func(ctx context.Context, address string) (int, error) {
 			if address == "10.0.0.1" {
 				<-ctx.Done()
 				return 0, ctx.Err()
@@ -276,7 +276,7 @@ func TestNobodyWaitsForAnother(t *testing.T) {
 		}
 		w.Notify("flood", "up", flood...)
 		w.Notify("a", "up", firing("Down"))
-		for _, r := range w.settled() {
+		for _, r := range w.takeReceived() {
 			if r.tenant == "a" {
 				require.Equal(t, "Down", r.alert)
 			}
@@ -292,12 +292,12 @@ func TestNobodyWaitsForAnother(t *testing.T) {
 	})
 }
 
-func TestTheStopSendsWhatIsLeft(t *testing.T) {
-	inWorld(t, "http://10.0.0.1,http://10.0.0.2", func(t *testing.T, w *world) {
-		w.answers(0)
+func TestStopFlushesQueues(t *testing.T) {
+	withTestEnv(t, "http://10.0.0.1,http://10.0.0.2", func(t *testing.T, w *testEnv) {
+		w.respondWith(0)
 		w.Notify("a", "up", firing("Down"))
-		w.settled()
-		w.answer = func(ctx context.Context, address string) (int, error) {
+		w.takeReceived()
+		w.respond = func(ctx context.Context, address string) (int, error) {
 			if address == "10.0.0.1" {
 				<-ctx.Done()
 				return 0, ctx.Err()
@@ -307,26 +307,26 @@ func TestTheStopSendsWhatIsLeft(t *testing.T) {
 		begin := time.Now()
 		require.NoError(t, w.service.Stop())
 		require.Equal(t, stopTimeout, time.Since(begin), "Stop must wait exactly stopTimeout for the unresponsive Alertmanager")
-		require.Len(t, w.settled(), 2)
+		require.Len(t, w.takeReceived(), 2)
 		require.EqualValues(t, 1, w.metric("notifications_sent_total"))
 		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedStopped)))
 		w.Notify("a", "up", firing("Late"))
-		require.Empty(t, w.settled())
+		require.Empty(t, w.takeReceived())
 	})
 }
 
-func TestAnAlertmanagerMoves(t *testing.T) {
-	inWorld(t, "http://am", func(t *testing.T, w *world) {
+func TestQueuesFollowAddressChanges(t *testing.T) {
+	withTestEnv(t, "http://am", func(t *testing.T, w *testEnv) {
 		w.Notify("a", "up", firing("First"))
-		require.Equal(t, "am", w.settled()[0].address, "the host name is used directly if the lookup fails")
-		w.answer = func(_ context.Context, address string) (int, error) {
+		require.Equal(t, "am", w.takeReceived()[0].address, "the host name is used directly if the lookup fails")
+		w.respond = func(_ context.Context, address string) (int, error) {
 			if address == "10.0.0.1 am" {
 				return 0, errors.New("connection refused")
 			}
 			return 200, nil
 		}
-		taken := func() (got []string) {
-			for _, r := range w.settled() {
+		delivered := func() (got []string) {
+			for _, r := range w.takeReceived() {
 				if r.address != "10.0.0.1 am" {
 					got = append(got, r.address+" "+r.alert)
 				}
@@ -335,12 +335,12 @@ func TestAnAlertmanagerMoves(t *testing.T) {
 			return got
 		}
 		w.addresses = []string{"10.0.0.1", "10.0.0.2"}
-		<-time.After(lookupPeriod + time.Second)
+		<-time.After(lookupInterval + time.Second)
 		w.Notify("a", "up", firing("Second"))
-		<-time.After(lookupPeriod + time.Second)
-		require.Contains(t, taken(), "10.0.0.2 am Second")
+		<-time.After(lookupInterval + time.Second)
+		require.Contains(t, delivered(), "10.0.0.2 am Second")
 		w.addresses = []string{"10.0.0.2", "10.0.0.3"}
 		w.Notify("a", "up", firing("Third"))
-		require.Equal(t, []string{"10.0.0.2 am Third", "10.0.0.3 am Second", "10.0.0.3 am Third"}, taken())
+		require.Equal(t, []string{"10.0.0.2 am Third", "10.0.0.3 am Second", "10.0.0.3 am Third"}, delivered())
 	})
 }

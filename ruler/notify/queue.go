@@ -15,63 +15,63 @@ const (
 	maxQueueBytes = 32 << 20
 	// notificationOverhead is the approximate memory in bytes that a queue entry uses in addition
 	// to its JSON text.
-	wordOverhead = 250
+	notificationOverhead = 250
 	// maxBatch and maxBatchBytes limit the number of alerts and the size of one request. The last
 	// alert may exceed maxBatchBytes. maxBatch equals Prometheus' default.
 	maxBatch, maxBatchBytes = 256, 1 << 20
 
 	// The ruler resends each alert every resendDelay, and keeps resending a resolved alert for
 	// resolvedRetention.
-	repeatDelay   = time.Minute
-	resolvedFor   = 15 * time.Minute
-	timeOfAlerts  = "2006-01-02T15:04:05.000Z07:00"
-	alertNameSize = len(`{"labels":`)
+	resendDelay       = time.Minute
+	resolvedRetention = 15 * time.Minute
+	alertTimeFormat   = "2006-01-02T15:04:05.000Z07:00"
+	labelsPrefixLen   = len(`{"labels":`)
 )
 
 // notification is the state of one alert, encoded for sending to an Alertmanager.
-type word struct {
+type notification struct {
 	// text is the alert as JSON for Alertmanager's API. It starts with the labels, which identify
 	// the alert and end at the offset keyLen.
-	text string
-	key  int
+	text   string
+	keyLen int
 	// expiresAt is the time after which the notification is dropped instead of sent.
-	until time.Time
+	expiresAt time.Time
 	// changed is true if the alert has just fired or resolved, or if such a change has not been
 	// delivered yet. These notifications take priority over resends.
-	news bool
+	changed bool
 }
 
-func (w *word) name() string { return w.text[:w.key] }
-func (w *word) size() int    { return len(w.text) + wordOverhead }
+func (w *notification) key() string { return w.text[:w.keyLen] }
+func (w *notification) size() int   { return len(w.text) + notificationOverhead }
 
 // newNotification encodes the alert a with the outgoing labels lset.
-func say(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time) (word, error) {
+func newNotification(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time) (notification, error) {
 	since, ends, until := a.FiredAt, a.ValidUntil, a.ValidUntil
 	if !a.ResolvedAt.IsZero() {
-		since, ends, until = a.ResolvedAt, a.ResolvedAt, a.ResolvedAt.Add(resolvedFor)
+		since, ends, until = a.ResolvedAt, a.ResolvedAt, a.ResolvedAt.Add(resolvedRetention)
 		// The last resend is due exactly at resolvedRetention, and a replayed evaluation can be
 		// later still.
-		if earliest := now.Add(repeatDelay); until.Before(earliest) {
+		if earliest := now.Add(resendDelay); until.Before(earliest) {
 			until = earliest
 		}
 	}
 
-	name, err := json.Marshal(lset)
+	labelsJSON, err := json.Marshal(lset)
 	if err != nil {
-		return word{}, err
+		return notification{}, err
 	}
 	rest, err := json.Marshal(struct {
 		Annotations  labels.Labels `json:"annotations"`
 		StartsAt     string        `json:"startsAt"`
 		EndsAt       string        `json:"endsAt"`
 		GeneratorURL string        `json:"generatorURL"`
-	}{a.Annotations, a.FiredAt.UTC().Format(timeOfAlerts), ends.UTC().Format(timeOfAlerts), generatorURL})
+	}{a.Annotations, a.FiredAt.UTC().Format(alertTimeFormat), ends.UTC().Format(alertTimeFormat), generatorURL})
 	if err != nil {
-		return word{}, err
+		return notification{}, err
 	}
 
-	text := `{"labels":` + string(name) + "," + string(rest[1:])
-	return word{text: text, key: alertNameSize + len(name), until: until, news: now.Sub(since) < repeatDelay}, nil
+	text := `{"labels":` + string(labelsJSON) + "," + string(rest[1:])
+	return notification{text: text, keyLen: labelsPrefixLen + len(labelsJSON), expiresAt: until, changed: now.Sub(since) < resendDelay}, nil
 }
 
 // queue holds the latest undelivered notification for each alert of one tenant, for one
@@ -79,34 +79,34 @@ func say(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time)
 type queue struct {
 	failing bool // true if the last request failed
 
-	words map[string]*list.Element // elements of type *notification by key; each is in one of the two lists
+	entries map[string]*list.Element // elements of type *notification by key; each is in one of the two lists
 	// Notifications in changed are sent before the resends in repeated. Each list is in arrival
 	// order.
-	news, repeated list.List
-	bytes          int
+	changed, repeated list.List
+	bytes             int
 	// batchSize is the maximum number of alerts in a request. It shrinks after a 413 response.
 	batchSize int
 }
 
-func newQueue() *queue { return &queue{words: map[string]*list.Element{}, batchSize: maxBatch} }
+func newQueue() *queue { return &queue{entries: map[string]*list.Element{}, batchSize: maxBatch} }
 
 // put adds a notification and replaces any queued notification for the same alert. If the queue is
 // full, resends are evicted to make room for a state change. Otherwise the new notification is
 // dropped. put returns the number of dropped notifications.
-func (q *queue) put(w word) (dropped int) {
-	if old, ok := q.words[w.name()]; ok {
-		before := old.Value.(*word)
-		if w.news = w.news || before.news; w.news == before.news && q.bytes+w.size()-before.size() <= maxQueueBytes {
-			q.bytes += w.size() - before.size()
-			delete(q.words, w.name()) // The map key would keep the old text in memory.
-			old.Value, q.words[w.name()] = &w, old
+func (q *queue) put(w notification) (dropped int) {
+	if old, ok := q.entries[w.key()]; ok {
+		previous := old.Value.(*notification)
+		if w.changed = w.changed || previous.changed; w.changed == previous.changed && q.bytes+w.size()-previous.size() <= maxQueueBytes {
+			q.bytes += w.size() - previous.size()
+			delete(q.entries, w.key()) // The map key would keep the old text in memory.
+			old.Value, q.entries[w.key()] = &w, old
 			return 0
 		}
 		q.remove(old)
 	}
 
 	for q.bytes+w.size() > maxQueueBytes {
-		if !w.news || q.repeated.Len() == 0 {
+		if !w.changed || q.repeated.Len() == 0 {
 			return dropped + 1
 		}
 		q.remove(q.repeated.Front())
@@ -114,20 +114,20 @@ func (q *queue) put(w word) (dropped int) {
 	}
 
 	q.bytes += w.size()
-	q.words[w.name()] = q.listOf(&w).PushBack(&w)
+	q.entries[w.key()] = q.listOf(&w).PushBack(&w)
 	return dropped
 }
 
 // next returns the next batch to send. The notifications stay queued until they are passed to ack.
 // Expired notifications are removed, and their number is returned.
-func (q *queue) next(now time.Time) (batch []*word, expired int) {
+func (q *queue) next(now time.Time) (batch []*notification, expired int) {
 	bytes := 0
-	for _, l := range []*list.List{&q.news, &q.repeated} {
+	for _, l := range []*list.List{&q.changed, &q.repeated} {
 		var after *list.Element
 		for e := l.Front(); e != nil && len(batch) < q.batchSize && bytes < maxBatchBytes; e = after {
 			after = e.Next()
-			w := e.Value.(*word)
-			if !w.until.After(now) {
+			w := e.Value.(*notification)
+			if !w.expiresAt.After(now) {
 				q.remove(e)
 				expired++
 				continue
@@ -141,9 +141,9 @@ func (q *queue) next(now time.Time) (batch []*word, expired int) {
 
 // ack removes the notifications of a delivered batch, except where a newer notification has
 // replaced them.
-func (q *queue) heard(batch []*word) {
+func (q *queue) ack(batch []*notification) {
 	for _, w := range batch {
-		if e, ok := q.words[w.name()]; ok && e.Value == any(w) {
+		if e, ok := q.entries[w.key()]; ok && e.Value == any(w) {
 			q.remove(e)
 		}
 	}
@@ -151,24 +151,24 @@ func (q *queue) heard(batch []*word) {
 
 // requeue moves the notifications of a failed batch to the back of the queue. One of them may have
 // caused the failure, and it must not block the remaining alerts.
-func (q *queue) unheard(batch []*word) {
+func (q *queue) requeue(batch []*notification) {
 	for _, w := range batch {
-		if e, ok := q.words[w.name()]; ok {
-			q.listOf(e.Value.(*word)).MoveToBack(e)
+		if e, ok := q.entries[w.key()]; ok {
+			q.listOf(e.Value.(*notification)).MoveToBack(e)
 		}
 	}
 }
 
 func (q *queue) remove(e *list.Element) {
-	w := e.Value.(*word)
+	w := e.Value.(*notification)
 	q.listOf(w).Remove(e)
 	q.bytes -= w.size()
-	delete(q.words, w.name())
+	delete(q.entries, w.key())
 }
 
-func (q *queue) listOf(w *word) *list.List {
-	if w.news {
-		return &q.news
+func (q *queue) listOf(w *notification) *list.List {
+	if w.changed {
+		return &q.changed
 	}
 	return &q.repeated
 }

@@ -19,15 +19,15 @@ const (
 
 	// The delay between retries doubles from minBackoff to maxBackoff. The maximum is low because
 	// alerts are urgent.
-	firstPause, lastPause = time.Second, 15 * time.Second
+	minBackoff, maxBackoff = time.Second, 15 * time.Second
 	// warnInterval is the minimum time between two log messages about failures of the same
 	// Alertmanager.
-	warnPeriod = time.Minute
+	warnInterval = time.Minute
 )
 
 // errRejected means that an Alertmanager rejected an invalid alert. It has accepted the valid
 // alerts of the request.
-var errRefused = errors.New("alert rejected")
+var errRejected = errors.New("alert rejected")
 
 // errTooLarge means that a proxy rejected the size of the request. No alert of the request arrived.
 var errTooLarge = errors.New("request too large")
@@ -38,37 +38,37 @@ var errUnreachable = errors.New("unreachable")
 // drain sends the notifications in q until the queue is empty, and retries failed requests with
 // backoff. During shutdown, it drops the queue after a failed attempt.
 func (n *Notifier) drain(ctx context.Context, k queueKey, q *queue) {
-	pause := firstPause
+	backoff := minBackoff
 	for {
 		sent, err := n.sendBatch(ctx, k, q)
 		switch {
 		case err == nil && sent == 0:
 			return
 		case err == nil:
-			pause = firstPause
+			backoff = minBackoff
 			continue
 		}
 
 		n.warn(k, err)
 		select {
 		case <-n.stopping:
-			n.giveUp(k, q)
+			n.dropQueue(k, q)
 			return
 		default:
 		}
 		select {
 		case <-n.stopping: // Make one last attempt.
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		}
-		pause = min(2*pause, lastPause)
+		backoff = min(2*backoff, maxBackoff)
 	}
 }
 
 // sendBatch sends the next batch of q, and returns the number of alerts in the batch.
 func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, error) {
 	select { // Acquire first, so that the batch has the latest notifications when it is sent.
-	case k.to.slots <- struct{}{}:
-		defer func() { <-k.to.slots }()
+	case k.endpoint.inFlight <- struct{}{}:
+		defer func() { <-k.endpoint.inFlight }()
 	case <-ctx.Done():
 		return 0, context.Cause(ctx)
 	}
@@ -80,7 +80,7 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 
 	begin := time.Now()
 	err := n.post(ctx, k, batch)
-	n.metrics.seconds.Observe(time.Since(begin).Seconds())
+	n.metrics.duration.Observe(time.Since(begin).Seconds())
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -90,23 +90,23 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 	case errors.Is(err, errTooLarge) && len(batch) > 1:
 		q.batchSize = len(batch) / 2
 		return len(batch), nil // The alerts stay queued, and are retried without a pause.
-	case errors.Is(err, errRefused), errors.Is(err, errTooLarge):
-		n.metrics.drop(droppedRefused, 1) // At least one alert was rejected.
+	case errors.Is(err, errRejected), errors.Is(err, errTooLarge):
+		n.metrics.drop(droppedRejected, 1) // At least one alert was rejected.
 		n.warn(k, err)
 	default:
 		n.metrics.failures.Inc()
 		q.failing = true
-		q.unheard(batch)
+		q.requeue(batch)
 		return 0, err
 	}
 	q.failing = false
-	q.heard(batch)
+	q.ack(batch)
 	return len(batch), nil
 }
 
 // next returns the next batch of q. The batch is empty if the queue's Alertmanager has been
 // removed, or if the queue is empty. An empty queue is deleted.
-func (n *Notifier) next(k queueKey, q *queue) []*word {
+func (n *Notifier) next(k queueKey, q *queue) []*notification {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.queues[k] != q {
@@ -121,18 +121,18 @@ func (n *Notifier) next(k queueKey, q *queue) []*word {
 }
 
 // dropQueue discards the notifications that are still queued at shutdown.
-func (n *Notifier) giveUp(k queueKey, q *queue) {
+func (n *Notifier) dropQueue(k queueKey, q *queue) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.queues[k] == q {
-		n.metrics.drop(droppedStopped, len(q.words))
+		n.metrics.drop(droppedStopped, len(q.entries))
 		delete(n.queues, k)
 	}
 }
 
 // post sends batch to the Alertmanager of k in one HTTP request.
-func (n *Notifier) post(ctx context.Context, k queueKey, batch []*word) error {
-	client, err := k.to.httpClient(n.connect)
+func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) error {
+	client, err := k.endpoint.httpClient(n.connect)
 	if err != nil {
 		return err
 	}
@@ -144,24 +144,24 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*word) error {
 
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeout)
 	defer cancel()
-	to := secret.Bare(k.to.url).JoinPath(alertsPath).String()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, to, strings.NewReader("["+strings.Join(texts, ",")+"]"))
+	postURL := secret.Bare(k.endpoint.url).JoinPath(alertsPath).String()
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, postURL, strings.NewReader("["+strings.Join(texts, ",")+"]"))
 	if err != nil {
 		return err
 	}
-	if user := k.to.url.User; user != nil {
+	if user := k.endpoint.url.User; user != nil {
 		password, _ := user.Password()
 		req.SetBasicAuth(user.Username(), password)
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("User-Agent", "Duramen")
-	if !n.ownTenantHeader {
+	if !n.customTenantHeader {
 		req.Header.Set(tenantHeader, k.tenant)
 	}
 
 	resp, err := client.Do(req)
-	if wrong := (*url.Error)(nil); errors.As(err, &wrong) {
-		return fmt.Errorf("%w: %w", errUnreachable, wrong.Err) // The log message already has the URL.
+	if urlErr := (*url.Error)(nil); errors.As(err, &urlErr) {
+		return fmt.Errorf("%w: %w", errUnreachable, urlErr.Err) // The log message already has the URL.
 	} else if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func checkResponse(resp *http.Response) error {
 	case resp.StatusCode/100 == 2:
 		return nil
 	case resp.StatusCode == http.StatusBadRequest:
-		return fmt.Errorf("%w: %s", errRefused, body)
+		return fmt.Errorf("%w: %s", errRejected, body)
 	default:
 		return errors.Join(fmt.Errorf("status %s: %s", resp.Status, body), err)
 	}
@@ -198,17 +198,17 @@ func checkResponse(resp *http.Response) error {
 // warn logs a failed request to an Alertmanager. It logs at most once per warnInterval for each
 // Alertmanager, across all tenants.
 func (n *Notifier) warn(k queueKey, err error) {
-	p := k.to
+	p := k.endpoint
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if time.Since(p.warned) < warnPeriod {
+	if time.Since(p.warnedAt) < warnInterval {
 		return
 	}
-	p.warned = time.Now()
+	p.warnedAt = time.Now()
 	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", secret.Bare(p.url), "address", p.address, "tenant", k.tenant, "err", err)
 }
 
-func (p *peer) httpClient(connect func(*url.URL, string) (*http.Client, error)) (_ *http.Client, err error) {
+func (p *endpoint) httpClient(connect func(*url.URL, string) (*http.Client, error)) (_ *http.Client, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.client == nil {
@@ -217,7 +217,7 @@ func (p *peer) httpClient(connect func(*url.URL, string) (*http.Client, error)) 
 	return p.client, err
 }
 
-func (p *peer) close() {
+func (p *endpoint) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.client != nil {

@@ -37,7 +37,7 @@ func notifyThrough(t *testing.T, proxy http.HandlerFunc, alerts ...*rules.Alert)
 	return n.metrics
 }
 
-func TestProxyResponseIsAFailedAttempt(t *testing.T) {
+func TestProxyResponseCountsAsFailure(t *testing.T) {
 	for _, status := range []int{301, 302, 307, 200, 400} {
 		m := notifyThrough(t, func(w http.ResponseWriter, r *http.Request) {
 			switch {
@@ -72,16 +72,16 @@ func TestRequestTooLargeSplitsTheBatch(t *testing.T) {
 		received.Add(int64(len(batch)))
 	}, alerts...)
 	require.EqualValues(t, len(alerts)-1, received.Load())
-	require.EqualValues(t, 1, testutil.ToFloat64(m.dropped.WithLabelValues(droppedRefused)),
+	require.EqualValues(t, 1, testutil.ToFloat64(m.dropped.WithLabelValues(droppedRejected)),
 		"one alert exceeds the limit by itself")
 }
 
 func TestLastResendOfResolvedAlertIsSent(t *testing.T) {
-	inWorld(t, "http://10.0.0.1", func(t *testing.T, w *world) {
+	withTestEnv(t, "http://10.0.0.1", func(t *testing.T, w *testEnv) {
 		alert := resolved("Over")
-		alert.ResolvedAt = alert.ResolvedAt.Add(-resolvedFor)
+		alert.ResolvedAt = alert.ResolvedAt.Add(-resolvedRetention)
 		w.Notify("a", "up", alert)
-		require.Len(t, w.settled(), 1)
+		require.Len(t, w.takeReceived(), 1)
 	})
 }
 

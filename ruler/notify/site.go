@@ -16,8 +16,8 @@ import (
 const (
 	// lookupInterval is how long the resolved addresses of an Alertmanager host name are used.
 	// After that, the next alert triggers a new DNS lookup.
-	lookupPeriod  = 30 * time.Second
-	lookupTimeout = 5 * time.Second
+	lookupInterval = 30 * time.Second
+	lookupTimeout  = 5 * time.Second
 	// maxRequests limits the concurrent requests to one Alertmanager. Each tenant has at most one
 	// request in flight per Alertmanager.
 	maxRequests = 64
@@ -25,93 +25,93 @@ const (
 
 // target is a configured Alertmanager URL. If its host is a DNS name, each address of that name is
 // treated as a separate Alertmanager.
-type site struct {
-	url   *url.URL
-	named bool
-	peers []*peer // never empty
+type target struct {
+	url         *url.URL
+	needsLookup bool
+	endpoints   []*endpoint // never empty
 
 	lookedUp time.Time
 	// resolved is closed while no DNS lookup is in progress. New queues wait for it, for at most
 	// lookupTimeout, so that their alerts go to the current addresses.
-	known chan struct{}
+	resolved chan struct{}
 }
 
 // endpoint is a single Alertmanager instance. Each endpoint has its own HTTP client, so that an
 // unresponsive Alertmanager cannot use up the connections of another.
-type peer struct {
+type endpoint struct {
 	url *url.URL
 	// address is the IP address to connect to. If it is empty, the URL's host is resolved when a
 	// connection is opened.
-	address string
-	slots   chan struct{}
+	address  string
+	inFlight chan struct{}
 
-	mu     sync.Mutex
-	client *http.Client // created on first use, because creating it reads files
-	warned time.Time
+	mu       sync.Mutex
+	client   *http.Client // created on first use, because creating it reads files
+	warnedAt time.Time
 }
 
-func newPeer(u *url.URL, address string) *peer {
-	return &peer{url: u, address: address, slots: make(chan struct{}, maxRequests)}
+func newEndpoint(u *url.URL, address string) *endpoint {
+	return &endpoint{url: u, address: address, inFlight: make(chan struct{}, maxRequests)}
 }
 
 // targetFor returns the target for u, and creates it if necessary. It starts a DNS lookup if the
 // target's addresses are older than lookupInterval. The caller must hold n.mu.
-func (n *Notifier) siteOf(u *url.URL) *site {
-	s, ok := n.sites[u.String()]
+func (n *Notifier) targetFor(u *url.URL) *target {
+	s, ok := n.targets[u.String()]
 	if !ok { // Targets are never removed. Their number is bounded by the URLs that operators configure.
 		_, err := netip.ParseAddr(u.Hostname())
-		s = &site{url: u, named: err != nil && !n.proxied, peers: []*peer{newPeer(u, "")}, known: make(chan struct{})}
-		close(s.known)
-		n.sites[u.String()] = s
+		s = &target{url: u, needsLookup: err != nil && !n.proxied, endpoints: []*endpoint{newEndpoint(u, "")}, resolved: make(chan struct{})}
+		close(s.resolved)
+		n.targets[u.String()] = s
 	}
-	if s.named && time.Since(s.lookedUp) > lookupPeriod {
-		s.lookedUp, s.known = time.Now(), make(chan struct{})
-		n.begin(func(ctx context.Context) { n.lookUp(ctx, s) })
+	if s.needsLookup && time.Since(s.lookedUp) > lookupInterval {
+		s.lookedUp, s.resolved = time.Now(), make(chan struct{})
+		n.spawn(func(ctx context.Context) { n.resolve(ctx, s) })
 	}
 	return s
 }
 
 // resolve looks up the addresses of a target and updates its endpoints. If the lookup fails, the
 // previous endpoints are kept.
-func (n *Notifier) lookUp(ctx context.Context, s *site) {
+func (n *Notifier) resolve(ctx context.Context, s *target) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
 	addresses, err := n.lookup(ctx, s.url.Hostname())
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	defer close(s.known)
+	defer close(s.resolved)
 	if err != nil || len(addresses) == 0 {
 		return // If no address is known, the connection attempt reports the error.
 	}
 
-	before := s.peers
-	s.peers = nil
+	previous := s.endpoints
+	s.endpoints = nil
 	for _, address := range addresses {
-		if i := slices.IndexFunc(before, func(p *peer) bool { return p.address == address }); i >= 0 {
-			s.peers = append(s.peers, before[i])
+		if i := slices.IndexFunc(previous, func(p *endpoint) bool { return p.address == address }); i >= 0 {
+			s.endpoints = append(s.endpoints, previous[i])
 		} else {
-			s.peers = append(s.peers, newPeer(s.url, address))
+			s.endpoints = append(s.endpoints, newEndpoint(s.url, address))
 		}
 	}
-	n.replace(s, before)
+	n.moveQueues(s, previous)
 }
 
 // moveQueues moves the queued notifications of a target's removed endpoints to its new endpoints.
 // The caller must hold n.mu.
-func (n *Notifier) replace(s *site, before []*peer) {
+func (n *Notifier) moveQueues(s *target, previous []*endpoint) {
 	for k, q := range n.queues {
-		if !slices.Contains(before, k.to) || slices.Contains(s.peers, k.to) {
+		if !slices.Contains(previous, k.endpoint) || slices.Contains(s.endpoints, k.endpoint) {
 			continue
 		}
 		delete(n.queues, k)
-		for _, p := range s.peers {
-			if slices.Contains(before, p) {
+		for _, p := range s.endpoints {
+			if slices.Contains(previous, p) {
 				continue // An existing endpoint was given the same notifications.
 			}
-			to := n.queueOf(queueKey{k.tenant, p}, s)
-			for _, e := range q.words {
-				n.metrics.drop(droppedFull, to.put(*e.Value.(*word)))
+			to := n.queueFor(queueKey{k.tenant, p}, s)
+			for _, e := range q.entries {
+				n.metrics.drop(droppedFull, to.put(*e.Value.(*notification)))
 			}
 		}
 	}
