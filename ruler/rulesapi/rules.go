@@ -19,29 +19,34 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// filter is what a request for rules asks for. What is empty selects all.
+// filter holds the query parameters of a request to the rules endpoint. An empty field matches
+// everything.
 type filter struct {
 	files, groups, names []string
 	matchers             [][]*labels.Matcher
 	kind                 string // alert or record
 	withoutAlerts        bool
-	limit                int // of groups
+	limit                int // maximum number of groups per page
 	token                string
 }
 
-// filterOf reads the parameters, with Prometheus' words for what is wrong with them.
+// parseFilter parses the query parameters of a request to the rules endpoint. Its error messages
+// match Prometheus'.
 func (a *API) filterOf(r *http.Request) (f filter, err error) {
-	// Grafana sends each twice, as Mimir and as Prometheus call it.
+	// Grafana sends each list twice, with and without brackets, to support both Mimir and
+	// Prometheus.
 	list := func(name string) []string {
 		if all, ok := r.Form[name+"[]"]; ok {
 			return all
 		}
 		return r.Form[name]
 	}
+
 	f = filter{
 		files: list("file"), groups: list("rule_group"), names: list("rule_name"), kind: strings.ToLower(r.Form.Get("type")),
 		token: r.Form.Get("group_next_token"),
 	}
+
 	if f.matchers, err = a.parser.ParseMetricSelectors(r.Form["match[]"]); err != nil {
 		return f, errkind.Wrap(errkind.Invalid, err)
 	}
@@ -50,6 +55,7 @@ func (a *API) filterOf(r *http.Request) (f filter, err error) {
 			return f, errkind.New(errkind.Invalid, "match[] must contain at least one non-empty matcher")
 		}
 	}
+
 	if f.kind != "" && f.kind != "alert" && f.kind != "record" {
 		return f, invalid("type", fmt.Errorf("not supported value %q", f.kind))
 	}
@@ -58,6 +64,7 @@ func (a *API) filterOf(r *http.Request) (f filter, err error) {
 			return f, invalid("exclude_alerts", fmt.Errorf("error converting exclude_alerts: %w", err))
 		}
 	}
+
 	text := r.Form.Get("group_limit")
 	if text == "" {
 		if f.token != "" {
@@ -80,7 +87,7 @@ func invalid(parameter string, err error) error {
 	return errkind.New(errkind.Invalid, "invalid parameter %q: %w", parameter, err)
 }
 
-// token names a group as the first one of the next page.
+// token returns the pagination token for a page that starts with this group.
 func (g *group) token() string {
 	sum := sha256.Sum256([]byte(g.namespace + ";" + g.name))
 	return hex.EncodeToString(sum[:])
@@ -88,7 +95,8 @@ func (g *group) token() string {
 
 func selected(all []string, name string) bool { return len(all) == 0 || slices.Contains(all, name) }
 
-// rules lists the groups that are asked for. Those of which no rule is asked for are left out, and count for no page.
+// rules serves the rules endpoint. It lists the rule groups that match the request's filter. Groups
+// without a matching rule are omitted, and do not count toward the page size.
 func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 	f, err := a.filterOf(r)
 	if err != nil {
@@ -98,6 +106,7 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 	if err != nil {
 		return v1.Response{}, err
 	}
+
 	found, begun := v1.RuleDiscovery{RuleGroups: []*v1.RuleGroup{}}, f.token == ""
 	for i := range v.groups {
 		g := &v.groups[i]
@@ -121,7 +130,7 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 	return success(found, v.warnings), nil
 }
 
-// show returns a group with those rules that are asked for.
+// toAPIGroup converts g to its API representation, and includes only the rules that match f.
 func (a *API) show(g *group, f *filter) *v1.RuleGroup {
 	shown := &v1.RuleGroup{Name: g.name, File: g.namespace, Rules: []v1.Rule{}}
 	if d := g.definition; d != nil {
@@ -130,6 +139,7 @@ func (a *API) show(g *group, f *filter) *v1.RuleGroup {
 	if s := g.state; s != nil {
 		shown.EvaluationTime, shown.LastEvaluation = s.EvaluationTime, s.LastEvaluation
 	}
+
 	for _, r := range g.rules() {
 		kind := "record"
 		if r.alerting() {
@@ -148,7 +158,8 @@ func (a *API) show(g *group, f *filter) *v1.RuleGroup {
 	return shown
 }
 
-// matches reports whether labels satisfy all matchers of one of the sets, if there are any.
+// matches reports whether lset satisfies all matchers of at least one set. It returns true if there
+// are no sets.
 func matches(sets [][]*labels.Matcher, lset labels.Labels) bool {
 	return len(sets) == 0 || slices.ContainsFunc(sets, func(all []*labels.Matcher) bool {
 		return !slices.ContainsFunc(all, func(m *labels.Matcher) bool { return !m.Matches(lset.Get(m.Name)) })
@@ -179,10 +190,10 @@ func (a *API) alertingRule(r rule, lset labels.Labels, f *filter) v1.AlertingRul
 	return shown
 }
 
-// query returns the expression of a rule as Prometheus writes it.
+// query returns the expression of a rule, formatted as Prometheus formats it.
 func (a *API) query(r rule) string {
 	if r.definition == nil || r.same && r.state.Query != "" {
-		return r.state.Query // to parse 10,000 takes a quarter of a second
+		return r.state.Query // Avoid parsing, which takes 250 ms for 10,000 rules.
 	}
 	expr, err := a.parser.ParseExpr(r.definition.Expr)
 	if err != nil {

@@ -1,6 +1,10 @@
-// Package rulesapi owns what can be seen of a tenant's rules: the answers of Prometheus' API about rules, alerts and Alertmanagers, and a
-// list of groups for operators. It joins what rules there are with what the rulers say of them, and shows the former also when the latter
-// are away. It changes nothing. Read package rulestore for the API that does, and package ruler for what is shown.
+// Package rulesapi serves the read-only HTTP API for a tenant's rules. It implements Prometheus'
+// rules, alerts and alertmanagers endpoints, and a list of rule groups with their evaluation
+// progress. It joins the stored rule definitions with the state that the rulers report, and still
+// lists the definitions if rulers are unavailable.
+//
+// New creates the API, and API.Endpoints and API.ServeGroups provide the handlers. Package
+// rulestore implements the API that changes rules.
 package rulesapi
 
 import (
@@ -17,17 +21,18 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Definitions says which rules a tenant has.
+// Definitions provides the rule definitions of a tenant.
 type Definitions interface {
-	// Get returns the newest rules of a tenant, those of rule files included. With an error the Set is what is known, or nil.
+	// Get returns the latest rules of a tenant, including rules from rule files. If the error is
+	// non-nil, the Set holds the last known rules or is nil.
 	Get(ctx context.Context, tenantID string) (*rulestore.Set, error)
 }
 
-// AskRulers returns what all rulers say of the groups of a tenant, with GroupState.Ruler filled in, and the names of those that did not
-// answer in time.
+// StateFetcher requests the state of a tenant's rule groups from all rulers. It returns the states,
+// with GroupState.Ruler set, and the names of the rulers that did not respond in time.
 type AskRulers func(ctx context.Context, tenantID string) (states []ruler.GroupState, silent []string)
 
-// API answers for all tenants. It is safe for concurrent use.
+// API serves the read-only rules endpoints for all tenants. It is safe for concurrent use.
 type API struct {
 	definitions   Definitions
 	ask           AskRulers
@@ -36,14 +41,17 @@ type API struct {
 	parser        parser.Parser
 }
 
-// New returns the API. alertmanagers returns the URLs to which the alerts of a tenant are sent; interval is that of groups that have none.
+// New returns an API. alertmanagers returns the URLs to which a tenant's alerts are sent. interval
+// is the default evaluation interval of rule groups.
 func New(definitions Definitions, ask AskRulers, alertmanagers func(tenantID string) []string, interval time.Duration) *API {
-	return &API{definitions, ask, alertmanagers, interval, parser.NewParser(parser.Options{ // all that a rule may have been stored with
+	// Enable all optional syntax that a stored rule may use.
+	return &API{definitions, ask, alertmanagers, interval, parser.NewParser(parser.Options{
 		EnableExperimentalFunctions: true, EnableExtendedRangeSelectors: true, EnableBinopFillModifiers: true, ExperimentalDurationExpr: true,
 	})}
 }
 
-// Answers returns those of Prometheus' API, by the last part of the path. The form of a request has been read.
+// Endpoints returns the handlers of the Prometheus-compatible endpoints, keyed by the last element
+// of the URL path. The request's form must be parsed before a handler is called.
 func (a *API) Answers() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
 	return map[string]func(r *http.Request, tenantID string) (v1.Response, error){
 		"rules": a.rules, "alerts": a.alerts, "alertmanagers": a.listAlertmanagers,
@@ -54,7 +62,7 @@ func success(data any, warnings []string) v1.Response {
 	return v1.Response{Status: "success", Data: data, Warnings: warnings}
 }
 
-// alerts lists those that are pending or firing.
+// alerts serves the alerts endpoint. It lists the tenant's pending and firing alerts.
 func (a *API) alerts(r *http.Request, tenantID string) (v1.Response, error) {
 	v, err := a.view(r.Context(), tenantID)
 	if err != nil {
@@ -77,14 +85,15 @@ func (a *API) listAlertmanagers(_ *http.Request, tenantID string) (v1.Response, 
 	return success(found, nil), nil
 }
 
-// groupsAnswer is the answer to GET /api/v1/rule_groups.
+// groupsResponse is the response body of GET /api/v1/rule_groups.
 type groupsAnswer struct {
 	Groups   []groupProgress `json:"groups"`
-	Silent   []string        `json:"silent,omitempty"` // rulers that did not answer
+	Silent   []string        `json:"silent,omitempty"` // rulers that did not respond
 	Warnings []string        `json:"warnings,omitempty"`
 }
 
-// groupProgress says who evaluates a group, and how far it is. Without a ruler nobody has said anything of it.
+// groupProgress describes which ruler evaluates a rule group and how far the evaluation has
+// progressed. Ruler is empty if no ruler reported the group.
 type groupProgress struct {
 	Namespace       string         `json:"namespace"`
 	Name            string         `json:"name"`
@@ -100,7 +109,8 @@ type groupProgress struct {
 	EvaluationSeconds float64 `json:"evaluation_seconds"`
 }
 
-// ServeGroups answers GET /api/v1/rule_groups: for each group of the tenant in the request's context who evaluates it and how far.
+// ServeGroups handles GET /api/v1/rule_groups. For each rule group of the tenant in the request's
+// context, it returns the owning ruler and the evaluation progress.
 func (a *API) ServeGroups(w http.ResponseWriter, r *http.Request) {
 	id, err := tenant.FromContext(r.Context())
 	var v view
@@ -111,6 +121,7 @@ func (a *API) ServeGroups(w http.ResponseWriter, r *http.Request) {
 		errkind.WriteError(w, err)
 		return
 	}
+
 	answer := groupsAnswer{Groups: make([]groupProgress, len(v.groups)), Silent: v.silent, Warnings: v.warnings}
 	for i := range v.groups {
 		answer.Groups[i] = v.groups[i].progress(a.interval)

@@ -37,7 +37,7 @@ var began = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 const defaultInterval = time.Minute
 
-// definitions are those of one tenant.
+// definitions is a Definitions implementation that returns a fixed result.
 type definitions struct {
 	set *rulestore.Set
 	err error
@@ -67,7 +67,7 @@ func testSet() *rulestore.Set {
 	}}
 }
 
-// loader has the groups of a set as rule files.
+// loader presents each namespace of a rule set as a rule file to Prometheus' rule manager.
 type loader struct{ set *rulestore.Set }
 
 func (l loader) Load(file string, _ bool, _ model.ValidationScheme) (*rulefmt.RuleGroups, []error) {
@@ -84,7 +84,8 @@ func (l loader) Parse(text string) (parser.Expr, error) {
 	return parser.NewParser(parser.Options{}).ParseExpr(text)
 }
 
-// evaluated builds the groups of a set as Prometheus does, and evaluates those of team/a.
+// evaluated loads the groups of set with Prometheus' rule manager, and evaluates the groups in the
+// namespace team/a.
 func evaluated(t *testing.T, set *rulestore.Set) retriever {
 	t.Helper()
 	answer := func(_ context.Context, expr string, at time.Time) (promql.Vector, error) {
@@ -132,7 +133,7 @@ func (noAppender) Append(storage.SeriesRef, labels.Labels, int64, float64) (stor
 }
 func (noAppender) Commit() error { return nil }
 
-// retriever are the groups of a Prometheus.
+// retriever implements v1.RulesRetriever for a list of Prometheus rule groups.
 type retriever []*rules.Group
 
 func (r retriever) RuleGroups() []*rules.Group { return r }
@@ -143,7 +144,8 @@ func (r retriever) AlertingRules() (all []*rules.AlertingRule) {
 	return all
 }
 
-// states are what rulers say of evaluated groups, as it comes from another process.
+// states returns the state that a ruler would report for the groups, after a round trip through
+// JSON.
 func (r retriever) states(t *testing.T, version uint64) (all []ruler.GroupState) {
 	t.Helper()
 	for _, g := range r {
@@ -180,7 +182,7 @@ func (r retriever) states(t *testing.T, version uint64) (all []ruler.GroupState)
 	return all
 }
 
-// prometheus is Prometheus' own API over groups.
+// prometheus returns Prometheus' own API handler for groups.
 func prometheus(groups retriever) http.Handler {
 	api := v1.NewAPI(
 		nil, nil, nil, nil, nil, nil, nil, nil, func() config.Config { return config.Config{} }, nil, v1.GlobalURLOptions{},
@@ -199,7 +201,7 @@ func newAPI(d *definitions, states []ruler.GroupState, silent ...string) *API {
 		func(string) []string { return []string{"http://alertmanager:9093/api/v2/alerts"} }, defaultInterval)
 }
 
-// ask returns the status and the body that the API answers with, as the querier writes them.
+// get calls an endpoint, and returns the status and body that the querier would write.
 func ask(t testing.TB, a *API, path string, form url.Values) (int, string) {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/"+path+"?"+form.Encode(), nil)
@@ -215,7 +217,7 @@ func ask(t testing.TB, a *API, path string, form url.Values) (int, string) {
 	return status, string(text)
 }
 
-// sorted orders the alerts of an answer, which Prometheus lists in no order.
+// sorted decodes a response and sorts its alerts, which Prometheus returns in no particular order.
 func sorted(t *testing.T, text string) any {
 	t.Helper()
 	var answer any
@@ -240,7 +242,8 @@ func sorted(t *testing.T, text string) any {
 	return answer
 }
 
-// TestAnswersArePrometheus asks Prometheus and us for the same rules with all filters.
+// TestAnswersArePrometheus compares the responses with Prometheus' for the same rules and all
+// combinations of filters.
 func TestAnswersArePrometheus(t *testing.T) {
 	set := testSet()
 	groups := evaluated(t, set)
@@ -283,7 +286,7 @@ func TestAnswersArePrometheus(t *testing.T) {
 	}
 }
 
-// TestPages reads all groups page by page.
+// TestPagination reads all groups page by page.
 func TestPages(t *testing.T) {
 	a := newAPI(&definitions{set: testSet()}, nil)
 	var names []string
@@ -300,7 +303,8 @@ func TestPages(t *testing.T) {
 	require.Equal(t, []string{"late", "alerts", "records", "é <latency>"}, names)
 }
 
-// TestGrafanaSendsFiltersTwice: the form with brackets counts, an empty one included.
+// If a filter is sent with and without brackets, the form with brackets takes precedence, even if
+// it is empty.
 func TestGrafanaSendsFiltersTwice(t *testing.T) {
 	a := newAPI(&definitions{set: testSet()}, nil)
 	for _, c := range []struct {
@@ -340,7 +344,7 @@ func discovered(t *testing.T, a *API) (found map[string][]map[string]any, warnin
 	return found, answer.Warnings
 }
 
-// TestSilentRulers: what they evaluate is shown as unknown, and who they are is said.
+// The rules of unreachable rulers must have an unknown state, and a warning must name these rulers.
 func TestSilentRulers(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)
@@ -357,7 +361,7 @@ func TestSilentRulers(t *testing.T) {
 	require.Empty(t, warnings, "it evaluates nothing of the tenant")
 }
 
-// TestAnOlderVersion: states belong to the rules of the same name, in the order in which these stand.
+// States from an older version of a group are matched to the rules with the same name, in order.
 func TestAnOlderVersion(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)
@@ -374,7 +378,8 @@ func TestAnOlderVersion(t *testing.T) {
 	require.Equal(t, []string{"job:up:sum unknown unknown", "Quiet ok inactive", "job:up:sum ok <nil>", "Down ok pending", "Down ok firing"}, seen)
 }
 
-// TestDefinitionsAway: the page is there in the very outage that it is for.
+// The API must keep working while the rule definitions cannot be read, because operators need it
+// during an outage.
 func TestDefinitionsAway(t *testing.T) {
 	set, away := testSet(), errors.New("the bucket is away")
 	states := evaluated(t, set).states(t, set.Version)
@@ -394,7 +399,8 @@ func TestDefinitionsAway(t *testing.T) {
 }
 
 func TestNoRules(t *testing.T) {
-	a := New(&definitions{}, nil, func(string) []string { return nil }, defaultInterval) // no ruler is asked
+	// The rulers must not be contacted.
+	a := New(&definitions{}, nil, func(string) []string { return nil }, defaultInterval)
 	for path, want := range map[string]string{
 		"rules": `{"groups":[]}`, "alerts": `{"alerts":[]}`, "alertmanagers": `{"activeAlertmanagers":[],"droppedAlertmanagers":[]}`,
 	} {
@@ -433,7 +439,8 @@ func TestGroups(t *testing.T) {
 	require.Equal(t, http.StatusUnauthorized, w.Code)
 }
 
-// TestNobodyEvaluates: a ruler that has left the ring is not asked, and its groups are unknown until others have them.
+// A ruler that has left the ring is not contacted. Its groups cause a warning until another ruler
+// takes them over.
 func TestNobodyEvaluates(t *testing.T) {
 	set := testSet()
 	_, warnings := discovered(t, newAPI(&definitions{set: set}, nil))

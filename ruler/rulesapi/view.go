@@ -18,34 +18,36 @@ import (
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// view is all that is known of a tenant's rules.
+// view combines the definitions and the evaluation state of all rule groups of a tenant.
 type view struct {
-	groups   []group // by namespace and name
+	groups   []group // sorted by namespace and name
 	silent   []string
 	warnings []string
 }
 
-// group is a rule group with its state, either of which may be missing.
+// group pairs the definition of a rule group with its evaluation state. Either may be nil.
 type group struct {
 	namespace, name string
 	definition      *rulestore.Group
-	version         uint64 // of the definition
+	version         uint64 // version of the rule set that contains the definition
 	state           *ruler.GroupState
 }
 
-// rule is a rule of a group, with the same two sides.
+// rule pairs the definition of a rule with its evaluation state. Either may be nil.
 type rule struct {
 	definition *rulefmt.Rule
 	state      *ruler.RuleState
-	same       bool // the state is of this definition
+	same       bool // true if the state belongs to this version of the definition
 }
 
-// view joins definitions and states. It fails only when there are neither.
+// view fetches the tenant's rule definitions and evaluation states, and joins them. It returns an
+// error only if neither is available. Partial failures become warnings.
 func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	set, err := a.definitions.Get(ctx, tenantID)
 	if err == nil && (set == nil || len(set.Groups) == 0) {
 		return v, nil
 	}
+
 	states, silent := a.ask(ctx, tenantID)
 	v.silent = silent
 	switch {
@@ -56,6 +58,7 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	case err != nil:
 		v.warnings = append(v.warnings, "the rules may be older than those that are stored: "+err.Error())
 	}
+
 	v.groups = join(set, states)
 	switch alone := unevaluated(v.groups); {
 	case len(silent) > 0 && slices.ContainsFunc(v.groups, func(g group) bool { return set == nil || g.state == nil }):
@@ -67,10 +70,12 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	return v, nil
 }
 
-// startTime is how long it may take until a new group is evaluated.
+// startGracePeriod is how long a new or changed rule group may go without a ruler before the API
+// warns about it.
 const startTime = 15 * time.Second
 
-// unevaluated returns the groups of which no ruler says anything, though they are not new.
+// unevaluated returns the rule groups that no ruler has reported, excluding groups that changed
+// within startGracePeriod.
 func unevaluated(groups []group) (alone []group) {
 	for _, g := range groups {
 		if g.state == nil && time.Since(time.UnixMilli(g.definition.ChangedAt)) > startTime {
@@ -80,17 +85,19 @@ func unevaluated(groups []group) (alone []group) {
 	return alone
 }
 
-// join returns the groups of a set with their states, or without a set those that have a state.
+// join pairs each rule group in set with its state, and sorts the result. If set is nil, it returns
+// the groups that have a state.
 func join(set *rulestore.Set, states []ruler.GroupState) []group {
 	type key struct{ namespace, name string }
 	newest := make(map[key]*ruler.GroupState, len(states))
 	for i := range states {
 		s := &states[i]
-		// While a group moves, two may say something of it.
+		// While a group moves between rulers, both may report it.
 		if other := newest[key{s.Namespace, s.Name}]; other == nil || s.EvaluatedUpTo.After(other.EvaluatedUpTo) {
 			newest[key{s.Namespace, s.Name}] = s
 		}
 	}
+
 	var groups []group
 	if set != nil {
 		for i := range set.Groups {
@@ -108,7 +115,8 @@ func join(set *rulestore.Set, states []ruler.GroupState) []group {
 	return groups
 }
 
-// rules returns the rules of a group in order. The states of another version belong to the rules with the same names, in their order.
+// rules returns the rules of the group in order, each paired with its state. If the state is from
+// another version of the definition, states are matched to rules by name and type, in order.
 func (g *group) rules() []rule {
 	var states []ruler.RuleState
 	if g.state != nil {
@@ -121,6 +129,7 @@ func (g *group) rules() []rule {
 		}
 		return all
 	}
+
 	all := make([]rule, len(g.definition.Rules))
 	same, taken := g.state != nil && g.state.Version == g.version && len(states) == len(all), make([]bool, len(states))
 	for i := range all {
@@ -151,15 +160,16 @@ func (r rule) alerting() bool {
 	return r.definition.Alert != ""
 }
 
-// told is what a ruler says of the rule; without one everything is unknown.
+// stateOrUnknown returns the rule's evaluation state. If no ruler reported the rule, it returns a
+// state with unknown health.
 func (r rule) told() *ruler.RuleState {
 	return cmp.Or(r.state, &ruler.RuleState{Health: string(rules.HealthUnknown), State: rules.StateUnknown.String()})
 }
 
-// alerts returns the active ones, never nil.
+// alerts returns the rule's active alerts. The result is never nil.
 func (r rule) alerts() []*v1.Alert { return append([]*v1.Alert{}, r.told().Alerts...) }
 
-// labels are those that the rule adds to its results.
+// labels returns the labels that the rule r adds to its results, including the group's labels.
 func (g *group) labels(r rule) labels.Labels {
 	if r.definition == nil {
 		return labels.EmptyLabels()
@@ -167,7 +177,8 @@ func (g *group) labels(r rule) labels.Labels {
 	return rules.FromMaps(g.definition.Labels, r.definition.Labels)
 }
 
-// progress says how far a group is, whose interval may be the default.
+// progress returns the evaluation progress of the group. interval is the default evaluation
+// interval.
 func (g *group) progress(interval time.Duration) groupProgress {
 	p := groupProgress{Namespace: g.namespace, Name: g.name}
 	for _, r := range g.rules() {
