@@ -349,7 +349,7 @@ func TestSilentRulers(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{set: set}, states[:2], "ruler-2", "ruler-3"))
-	require.Equal(t, []string{"the state of some rules is unknown, as these rulers do not answer: ruler-2, ruler-3"}, warnings)
+	require.Equal(t, []string{"the state of some rules is unknown because these rulers did not respond: ruler-2, ruler-3"}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "ok", found["alerts"][0]["health"])
 	require.Equal(t, "unknown", found["records"][0]["health"])
@@ -358,7 +358,7 @@ func TestSilentRulers(t *testing.T) {
 	require.Equal(t, "up == 0", found["é <latency>"][1]["query"])
 
 	_, warnings = discovered(t, newAPI(&definitions{set: set}, states, "ruler-2"))
-	require.Empty(t, warnings, "it evaluates nothing of the tenant")
+	require.Empty(t, warnings, "the unreachable ruler owns no group of the tenant")
 }
 
 // States from an older version of a group are matched to the rules with the same name, in order.
@@ -381,17 +381,17 @@ func TestAnOlderVersion(t *testing.T) {
 // The API must keep working while the rule definitions cannot be read, because operators need it
 // during an outage.
 func TestDefinitionsAway(t *testing.T) {
-	set, away := testSet(), errors.New("the bucket is away")
+	set, away := testSet(), errors.New("bucket unavailable")
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{err: away}, states))
-	require.Equal(t, []string{"the rules cannot be read; these are the ones that are evaluated: the bucket is away"}, warnings)
+	require.Equal(t, []string{"cannot read the stored rules, showing the rules that are being evaluated: bucket unavailable"}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "up == 0", found["é <latency>"][1]["query"])
 	require.Equal(t, "alerting", found["é <latency>"][1]["type"])
 	require.Len(t, found["alerts"][0]["alerts"], 2)
 
 	found, warnings = discovered(t, newAPI(&definitions{set: set, err: away}, states[:1]))
-	require.Equal(t, []string{"the rules may be older than those that are stored: the bucket is away"}, warnings[:1])
+	require.Equal(t, []string{"the rules shown may be outdated: bucket unavailable"}, warnings[:1])
 	require.Len(t, found, 4)
 
 	status, body := ask(t, newAPI(&definitions{err: away}, nil, "ruler-1"), "rules", nil)
@@ -450,5 +450,5 @@ func TestNobodyEvaluates(t *testing.T) {
 		set.Groups[i].ChangedAt = time.Now().UnixMilli()
 	}
 	_, warnings = discovered(t, newAPI(&definitions{set: set}, nil))
-	require.Empty(t, warnings, "they are new")
+	require.Empty(t, warnings, "new groups must not cause a warning")
 }

@@ -52,20 +52,19 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	v.silent = silent
 	switch {
 	case err != nil && set == nil && len(states) == 0:
-		return v, errkind.Transient(fmt.Errorf("read the rules of tenant %s: %w", tenantID, err))
+		return v, errkind.Transient(fmt.Errorf("read rules of tenant %s: %w", tenantID, err))
 	case err != nil && set == nil:
-		v.warnings = append(v.warnings, "the rules cannot be read; these are the ones that are evaluated: "+err.Error())
+		v.warnings = append(v.warnings, "cannot read the stored rules, showing the rules that are being evaluated: "+err.Error())
 	case err != nil:
-		v.warnings = append(v.warnings, "the rules may be older than those that are stored: "+err.Error())
+		v.warnings = append(v.warnings, "the rules shown may be outdated: "+err.Error())
 	}
 
 	v.groups = join(set, states)
 	switch alone := unevaluated(v.groups); {
 	case len(silent) > 0 && slices.ContainsFunc(v.groups, func(g group) bool { return set == nil || g.state == nil }):
-		v.warnings = append(v.warnings, "the state of some rules is unknown, as these rulers do not answer: "+strings.Join(silent, ", "))
+		v.warnings = append(v.warnings, "the state of some rules is unknown because these rulers did not respond: "+strings.Join(silent, ", "))
 	case len(alone) > 0:
-		v.warnings = append(v.warnings, fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q: where one has stopped, others "+
-			"take over within some minutes; does any process have the role ruler?", len(alone), len(v.groups), alone[0].name, alone[0].namespace))
+		v.warnings = append(v.warnings, fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q; if a ruler has stopped, the remaining rulers take over within a few minutes; otherwise check that at least one process runs the ruler target", len(alone), len(v.groups), alone[0].name, alone[0].namespace))
 	}
 	return v, nil
 }
