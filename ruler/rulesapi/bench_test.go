@@ -28,7 +28,7 @@ func BenchmarkRules(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			for b.Loop() {
-				ask(b, a, "rules", form)
+				get(b, a, "rules", form)
 			}
 		})
 	}

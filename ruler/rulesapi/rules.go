@@ -32,7 +32,7 @@ type filter struct {
 
 // parseFilter parses the query parameters of a request to the rules endpoint. Its error messages
 // match Prometheus'.
-func (a *API) filterOf(r *http.Request) (f filter, err error) {
+func (a *API) parseFilter(r *http.Request) (f filter, err error) {
 	// Grafana sends each list twice, with and without brackets, to support both Mimir and
 	// Prometheus.
 	list := func(name string) []string {
@@ -57,33 +57,33 @@ func (a *API) filterOf(r *http.Request) (f filter, err error) {
 	}
 
 	if f.kind != "" && f.kind != "alert" && f.kind != "record" {
-		return f, invalid("type", fmt.Errorf("not supported value %q", f.kind))
+		return f, invalidParameter("type", fmt.Errorf("not supported value %q", f.kind))
 	}
 	if text := strings.ToLower(r.Form.Get("exclude_alerts")); text != "" {
 		if f.withoutAlerts, err = strconv.ParseBool(text); err != nil {
-			return f, invalid("exclude_alerts", fmt.Errorf("error converting exclude_alerts: %w", err))
+			return f, invalidParameter("exclude_alerts", fmt.Errorf("error converting exclude_alerts: %w", err))
 		}
 	}
 
 	text := r.Form.Get("group_limit")
 	if text == "" {
 		if f.token != "" {
-			return f, invalid("group_next_token", errors.New("group_limit needs to be present in order to paginate over the groups"))
+			return f, invalidParameter("group_next_token", errors.New("group_limit needs to be present in order to paginate over the groups"))
 		}
 		return f, nil
 	}
 	limit, err := strconv.ParseInt(text, 10, 32)
 	switch {
 	case err != nil:
-		return f, invalid("group_limit", fmt.Errorf("group_limit needs to be a valid number: %w", err))
+		return f, invalidParameter("group_limit", fmt.Errorf("group_limit needs to be a valid number: %w", err))
 	case limit <= 0:
-		return f, invalid("group_limit", errors.New("group_limit needs to be greater than 0"))
+		return f, invalidParameter("group_limit", errors.New("group_limit needs to be greater than 0"))
 	}
 	f.limit = int(limit)
 	return f, nil
 }
 
-func invalid(parameter string, err error) error {
+func invalidParameter(parameter string, err error) error {
 	return errkind.New(errkind.Invalid, "invalid parameter %q: %w", parameter, err)
 }
 
@@ -98,7 +98,7 @@ func selected(all []string, name string) bool { return len(all) == 0 || slices.C
 // rules serves the rules endpoint. It lists the rule groups that match the request's filter. Groups
 // without a matching rule are omitted, and do not count toward the page size.
 func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
-	f, err := a.filterOf(r)
+	f, err := a.parseFilter(r)
 	if err != nil {
 		return v1.Response{}, err
 	}
@@ -107,37 +107,37 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 		return v1.Response{}, err
 	}
 
-	found, begun := v1.RuleDiscovery{RuleGroups: []*v1.RuleGroup{}}, f.token == ""
+	found, started := v1.RuleDiscovery{RuleGroups: []*v1.RuleGroup{}}, f.token == ""
 	for i := range v.groups {
 		g := &v.groups[i]
-		begun = begun || f.token == g.token()
-		if !begun || !selected(f.groups, g.name) || !selected(f.files, g.namespace) {
+		started = started || f.token == g.token()
+		if !started || !selected(f.groups, g.name) || !selected(f.files, g.namespace) {
 			continue
 		}
-		shown := a.show(g, &f)
-		if len(shown.Rules) == 0 {
+		apiGroup := a.toAPIGroup(g, &f)
+		if len(apiGroup.Rules) == 0 {
 			continue
 		}
 		if f.limit > 0 && len(found.RuleGroups) == f.limit {
 			found.GroupNextToken = g.token()
 			break
 		}
-		found.RuleGroups = append(found.RuleGroups, shown)
+		found.RuleGroups = append(found.RuleGroups, apiGroup)
 	}
-	if !begun {
-		return v1.Response{}, invalid("group_next_token", fmt.Errorf("invalid group_next_token '%v'. were rule groups changed?", f.token))
+	if !started {
+		return v1.Response{}, invalidParameter("group_next_token", fmt.Errorf("invalid group_next_token '%v'. were rule groups changed?", f.token))
 	}
 	return success(found, v.warnings), nil
 }
 
 // toAPIGroup converts g to its API representation, and includes only the rules that match f.
-func (a *API) show(g *group, f *filter) *v1.RuleGroup {
-	shown := &v1.RuleGroup{Name: g.name, File: g.namespace, Rules: []v1.Rule{}}
+func (a *API) toAPIGroup(g *group, f *filter) *v1.RuleGroup {
+	apiGroup := &v1.RuleGroup{Name: g.name, File: g.namespace, Rules: []v1.Rule{}}
 	if d := g.definition; d != nil {
-		shown.Interval, shown.Limit = cmp.Or(time.Duration(d.Interval), a.interval).Seconds(), d.Limit
+		apiGroup.Interval, apiGroup.Limit = cmp.Or(time.Duration(d.Interval), a.interval).Seconds(), d.Limit
 	}
 	if s := g.state; s != nil {
-		shown.EvaluationTime, shown.LastEvaluation = s.EvaluationTime, s.LastEvaluation
+		apiGroup.EvaluationTime, apiGroup.LastEvaluation = s.EvaluationTime, s.LastEvaluation
 	}
 
 	for _, r := range g.rules() {
@@ -150,12 +150,12 @@ func (a *API) show(g *group, f *filter) *v1.RuleGroup {
 			continue
 		}
 		if r.alerting() {
-			shown.Rules = append(shown.Rules, a.alertingRule(r, lset, f))
+			apiGroup.Rules = append(apiGroup.Rules, a.alertingRule(r, lset, f))
 		} else {
-			shown.Rules = append(shown.Rules, a.recordingRule(r, lset))
+			apiGroup.Rules = append(apiGroup.Rules, a.recordingRule(r, lset))
 		}
 	}
-	return shown
+	return apiGroup
 }
 
 // matches reports whether lset satisfies all matchers of at least one set. It returns true if there
@@ -167,7 +167,7 @@ func matches(sets [][]*labels.Matcher, lset labels.Labels) bool {
 }
 
 func (a *API) recordingRule(r rule, lset labels.Labels) v1.RecordingRule {
-	s := r.told()
+	s := r.stateOrUnknown()
 	return v1.RecordingRule{
 		Name: r.name(), Query: a.query(r), Labels: lset, Health: rules.RuleHealth(s.Health), LastError: s.LastError,
 		EvaluationTime: s.EvaluationTime, LastEvaluation: s.LastEvaluation, Type: "recording",
@@ -175,24 +175,24 @@ func (a *API) recordingRule(r rule, lset labels.Labels) v1.RecordingRule {
 }
 
 func (a *API) alertingRule(r rule, lset labels.Labels, f *filter) v1.AlertingRule {
-	s := r.told()
-	shown := v1.AlertingRule{
+	s := r.stateOrUnknown()
+	apiRule := v1.AlertingRule{
 		State: s.State, Name: r.name(), Query: a.query(r), Labels: lset, Health: rules.RuleHealth(s.Health), LastError: s.LastError,
 		EvaluationTime: s.EvaluationTime, LastEvaluation: s.LastEvaluation, Type: "alerting",
 	}
 	if d := r.definition; d != nil {
-		shown.Duration, shown.KeepFiringFor = time.Duration(d.For).Seconds(), time.Duration(d.KeepFiringFor).Seconds()
-		shown.Annotations = labels.FromMap(d.Annotations)
+		apiRule.Duration, apiRule.KeepFiringFor = time.Duration(d.For).Seconds(), time.Duration(d.KeepFiringFor).Seconds()
+		apiRule.Annotations = labels.FromMap(d.Annotations)
 	}
 	if !f.withoutAlerts {
-		shown.Alerts = r.alerts()
+		apiRule.Alerts = r.alerts()
 	}
-	return shown
+	return apiRule
 }
 
 // query returns the expression of a rule, formatted as Prometheus formats it.
 func (a *API) query(r rule) string {
-	if r.definition == nil || r.same && r.state.Query != "" {
+	if r.definition == nil || r.stateCurrent && r.state.Query != "" {
 		return r.state.Query // Avoid parsing, which takes 250 ms for 10,000 rules.
 	}
 	expr, err := a.parser.ParseExpr(r.definition.Expr)

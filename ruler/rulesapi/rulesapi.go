@@ -30,12 +30,12 @@ type Definitions interface {
 
 // StateFetcher requests the state of a tenant's rule groups from all rulers. It returns the states,
 // with GroupState.Ruler set, and the names of the rulers that did not respond in time.
-type AskRulers func(ctx context.Context, tenantID string) (states []ruler.GroupState, silent []string)
+type AskRulers func(ctx context.Context, tenantID string) (states []ruler.GroupState, unreachable []string)
 
 // API serves the read-only rules endpoints for all tenants. It is safe for concurrent use.
 type API struct {
 	definitions   Definitions
-	ask           AskRulers
+	fetchStates   AskRulers
 	alertmanagers func(tenantID string) []string
 	interval      time.Duration
 	parser        parser.Parser
@@ -43,9 +43,9 @@ type API struct {
 
 // New returns an API. alertmanagers returns the URLs to which a tenant's alerts are sent. interval
 // is the default evaluation interval of rule groups.
-func New(definitions Definitions, ask AskRulers, alertmanagers func(tenantID string) []string, interval time.Duration) *API {
+func New(definitions Definitions, fetchStates AskRulers, alertmanagers func(tenantID string) []string, interval time.Duration) *API {
 	// Enable all optional syntax that a stored rule may use.
-	return &API{definitions, ask, alertmanagers, interval, parser.NewParser(parser.Options{
+	return &API{definitions, fetchStates, alertmanagers, interval, parser.NewParser(parser.Options{
 		EnableExperimentalFunctions: true, EnableExtendedRangeSelectors: true, EnableBinopFillModifiers: true, ExperimentalDurationExpr: true,
 	})}
 }
@@ -86,7 +86,7 @@ func (a *API) listAlertmanagers(_ *http.Request, tenantID string) (v1.Response, 
 }
 
 // groupsResponse is the response body of GET /api/v1/rule_groups.
-type groupsAnswer struct {
+type groupsResponse struct {
 	Groups   []groupProgress `json:"groups"`
 	Silent   []string        `json:"silent,omitempty"` // rulers that did not respond
 	Warnings []string        `json:"warnings,omitempty"`
@@ -122,9 +122,9 @@ func (a *API) ServeGroups(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	answer := groupsAnswer{Groups: make([]groupProgress, len(v.groups)), Silent: v.silent, Warnings: v.warnings}
+	resp := groupsResponse{Groups: make([]groupProgress, len(v.groups)), Silent: v.unreachable, Warnings: v.warnings}
 	for i := range v.groups {
-		answer.Groups[i] = v.groups[i].progress(a.interval)
+		resp.Groups[i] = v.groups[i].progress(a.interval)
 	}
-	errkind.WriteJSON(w, http.StatusOK, answer)
+	errkind.WriteJSON(w, http.StatusOK, resp)
 }

@@ -33,7 +33,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-var began = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+var evalTime = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 const defaultInterval = time.Minute
 
@@ -88,7 +88,7 @@ func (l loader) Parse(text string) (parser.Expr, error) {
 // namespace team/a.
 func evaluated(t *testing.T, set *rulestore.Set) retriever {
 	t.Helper()
-	answer := func(_ context.Context, expr string, at time.Time) (promql.Vector, error) {
+	query := func(_ context.Context, expr string, at time.Time) (promql.Vector, error) {
 		one := func(job string, v float64) promql.Sample {
 			return promql.Sample{T: at.UnixMilli(), F: v, Metric: labels.FromStrings("job", job)}
 		}
@@ -103,7 +103,7 @@ func evaluated(t *testing.T, set *rulestore.Set) retriever {
 		return promql.Vector{one("x", 1), one("y", 12345678.9)}, nil
 	}
 	m := rules.NewManager(&rules.ManagerOptions{
-		Context: t.Context(), QueryFunc: answer, NotifyFunc: func(context.Context, string, ...*rules.Alert) {}, Appendable: nowhere{},
+		Context: t.Context(), QueryFunc: query, NotifyFunc: func(context.Context, string, ...*rules.Alert) {}, Appendable: discardAppendable{},
 		Logger: promslog.NewNopLogger(), ExternalURL: &url.URL{}, GroupLoader: loader{set}, Queryable: storage.QueryableFunc(
 			func(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil }),
 	})
@@ -112,7 +112,7 @@ func evaluated(t *testing.T, set *rulestore.Set) retriever {
 	var groups retriever
 	for _, g := range loaded {
 		if groups = append(groups, g); g.File() == "team/a" {
-			rules.DefaultEvalIterationFunc(t.Context(), g, began)
+			rules.DefaultEvalIterationFunc(t.Context(), g, evalTime)
 		}
 	}
 	slices.SortFunc(groups, func(a, b *rules.Group) int {
@@ -121,9 +121,9 @@ func evaluated(t *testing.T, set *rulestore.Set) retriever {
 	return groups
 }
 
-type nowhere struct{}
+type discardAppendable struct{}
 
-func (nowhere) Appender(context.Context) storage.Appender { return noAppender{} }
+func (discardAppendable) Appender(context.Context) storage.Appender { return noAppender{} }
 
 type noAppender struct{ storage.Appender }
 
@@ -150,28 +150,28 @@ func (r retriever) states(t *testing.T, version uint64) (all []ruler.GroupState)
 	t.Helper()
 	for _, g := range r {
 		s := ruler.GroupState{
-			Ruler: "ruler-1", Tenant: "a", Namespace: g.File(), Name: g.Name(), Version: version, EvaluatedUpTo: began,
+			Ruler: "ruler-1", Tenant: "a", Namespace: g.File(), Name: g.Name(), Version: version, EvaluatedUpTo: evalTime,
 			LastEvaluation: g.GetLastEvaluation(), EvaluationTime: g.GetEvaluationTime().Seconds(),
 		}
-		for _, of := range g.Rules() {
-			one := ruler.RuleState{
-				Name: of.Name(), Query: of.Query().String(), Health: string(of.Health()), LastEvaluation: of.GetEvaluationTimestamp(),
-				EvaluationTime: of.GetEvaluationDuration().Seconds(),
+		for _, rule := range g.Rules() {
+			state := ruler.RuleState{
+				Name: rule.Name(), Query: rule.Query().String(), Health: string(rule.Health()), LastEvaluation: rule.GetEvaluationTimestamp(),
+				EvaluationTime: rule.GetEvaluationDuration().Seconds(),
 			}
-			if err := of.LastError(); err != nil {
-				one.LastError = err.Error()
+			if err := rule.LastError(); err != nil {
+				state.LastError = err.Error()
 			}
-			if alerting, ok := of.(*rules.AlertingRule); ok {
-				one.State = alerting.State().String()
+			if alerting, ok := rule.(*rules.AlertingRule); ok {
+				state.State = alerting.State().String()
 				for _, alert := range alerting.ActiveAlerts() {
-					one.Alerts = append(one.Alerts, &v1.Alert{
+					state.Alerts = append(state.Alerts, &v1.Alert{
 						Labels: alert.Labels, Annotations: alert.Annotations, State: alert.State.String(), ActiveAt: &alert.ActiveAt,
 						Value: strconv.FormatFloat(alert.Value, 'e', -1, 64),
 					})
 				}
-				slices.SortFunc(one.Alerts, func(a, b *v1.Alert) int { return labels.Compare(a.Labels, b.Labels) })
+				slices.SortFunc(state.Alerts, func(a, b *v1.Alert) int { return labels.Compare(a.Labels, b.Labels) })
 			}
-			s.Rules = append(s.Rules, one)
+			s.Rules = append(s.Rules, state)
 		}
 		all = append(all, s)
 	}
@@ -196,13 +196,13 @@ func prometheus(groups retriever) http.Handler {
 	return r
 }
 
-func newAPI(d *definitions, states []ruler.GroupState, silent ...string) *API {
-	return New(d, func(context.Context, string) ([]ruler.GroupState, []string) { return states, silent },
+func newAPI(d *definitions, states []ruler.GroupState, unreachable ...string) *API {
+	return New(d, func(context.Context, string) ([]ruler.GroupState, []string) { return states, unreachable },
 		func(string) []string { return []string{"http://alertmanager:9093/api/v2/alerts"} }, defaultInterval)
 }
 
 // get calls an endpoint, and returns the status and body that the querier would write.
-func ask(t testing.TB, a *API, path string, form url.Values) (int, string) {
+func get(t testing.TB, a *API, path string, form url.Values) (int, string) {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/"+path+"?"+form.Encode(), nil)
 	require.NoError(t, r.ParseForm())
@@ -220,8 +220,8 @@ func ask(t testing.TB, a *API, path string, form url.Values) (int, string) {
 // sorted decodes a response and sorts its alerts, which Prometheus returns in no particular order.
 func sorted(t *testing.T, text string) any {
 	t.Helper()
-	var answer any
-	require.NoError(t, json.Unmarshal([]byte(text), &answer))
+	var resp any
+	require.NoError(t, json.Unmarshal([]byte(text), &resp))
 	var walk func(v any)
 	walk = func(v any) {
 		switch v := v.(type) {
@@ -238,8 +238,8 @@ func sorted(t *testing.T, text string) any {
 			}
 		}
 	}
-	walk(answer)
-	return answer
+	walk(resp)
+	return resp
 }
 
 // TestAnswersArePrometheus compares the responses with Prometheus' for the same rules and all
@@ -252,7 +252,7 @@ func TestAnswersArePrometheus(t *testing.T) {
 	compare := func(path string, form url.Values) string {
 		w := httptest.NewRecorder()
 		theirs.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/"+path+"?"+form.Encode(), nil))
-		status, body := ask(t, ours, path, form)
+		status, body := get(t, ours, path, form)
 		require.Equal(t, w.Code, status, "%s: %s: %s", form, w.Body, body)
 		require.Equal(t, sorted(t, w.Body.String()), sorted(t, body), form)
 		return body
@@ -273,8 +273,8 @@ func TestAnswersArePrometheus(t *testing.T) {
 		for _, value := range values {
 			form := url.Values{name: {value}}
 			compare("rules", form)
-			for other, others := range filters {
-				for _, value := range others {
+			for other, otherValues := range filters {
+				for _, value := range otherValues {
 					form := url.Values{name: form[name]}
 					form.Add(other, value)
 					compare("rules", form)
@@ -287,16 +287,16 @@ func TestAnswersArePrometheus(t *testing.T) {
 }
 
 // TestPagination reads all groups page by page.
-func TestPages(t *testing.T) {
+func TestPagination(t *testing.T) {
 	a := newAPI(&definitions{set: testSet()}, nil)
 	var names []string
 	for token := ""; ; {
-		_, body := ask(t, a, "rules", url.Values{"group_limit": {"1"}, "group_next_token": {token}})
-		var answer struct{ Data v1.RuleDiscovery }
-		require.NoError(t, json.Unmarshal([]byte(body), &answer))
-		require.Len(t, answer.Data.RuleGroups, 1)
-		names = append(names, answer.Data.RuleGroups[0].Name)
-		if token = answer.Data.GroupNextToken; token == "" {
+		_, body := get(t, a, "rules", url.Values{"group_limit": {"1"}, "group_next_token": {token}})
+		var resp struct{ Data v1.RuleDiscovery }
+		require.NoError(t, json.Unmarshal([]byte(body), &resp))
+		require.Len(t, resp.Data.RuleGroups, 1)
+		names = append(names, resp.Data.RuleGroups[0].Name)
+		if token = resp.Data.GroupNextToken; token == "" {
 			break
 		}
 	}
@@ -316,18 +316,18 @@ func TestGrafanaSendsFiltersTwice(t *testing.T) {
 		{url.Values{"file": {"team/a"}, "file[]": {"team b"}}, 1},
 		{url.Values{"rule_name": {"Down"}}, 1},
 	} {
-		_, body := ask(t, a, "rules", c.form)
-		var answer struct{ Data v1.RuleDiscovery }
-		require.NoError(t, json.Unmarshal([]byte(body), &answer))
-		require.Len(t, answer.Data.RuleGroups, c.want, c.form)
+		_, body := get(t, a, "rules", c.form)
+		var resp struct{ Data v1.RuleDiscovery }
+		require.NoError(t, json.Unmarshal([]byte(body), &resp))
+		require.Len(t, resp.Data.RuleGroups, c.want, c.form)
 	}
 }
 
 func discovered(t *testing.T, a *API) (found map[string][]map[string]any, warnings []string) {
 	t.Helper()
-	status, body := ask(t, a, "rules", nil)
+	status, body := get(t, a, "rules", nil)
 	require.Equal(t, http.StatusOK, status, body)
-	var answer struct {
+	var resp struct {
 		Data struct {
 			Groups []struct {
 				Name  string
@@ -336,16 +336,16 @@ func discovered(t *testing.T, a *API) (found map[string][]map[string]any, warnin
 		}
 		Warnings []string
 	}
-	require.NoError(t, json.Unmarshal([]byte(body), &answer))
+	require.NoError(t, json.Unmarshal([]byte(body), &resp))
 	found = map[string][]map[string]any{}
-	for _, g := range answer.Data.Groups {
+	for _, g := range resp.Data.Groups {
 		found[g.Name] = g.Rules
 	}
-	return found, answer.Warnings
+	return found, resp.Warnings
 }
 
 // The rules of unreachable rulers must have an unknown state, and a warning must name these rulers.
-func TestSilentRulers(t *testing.T) {
+func TestUnreachableRulers(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{set: set}, states[:2], "ruler-2", "ruler-3"))
@@ -362,7 +362,7 @@ func TestSilentRulers(t *testing.T) {
 }
 
 // States from an older version of a group are matched to the rules with the same name, in order.
-func TestAnOlderVersion(t *testing.T) {
+func TestStateOfOlderVersion(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)
 	newer := testSet()
@@ -380,21 +380,21 @@ func TestAnOlderVersion(t *testing.T) {
 
 // The API must keep working while the rule definitions cannot be read, because operators need it
 // during an outage.
-func TestDefinitionsAway(t *testing.T) {
-	set, away := testSet(), errors.New("bucket unavailable")
+func TestDefinitionsUnavailable(t *testing.T) {
+	set, errBucket := testSet(), errors.New("bucket unavailable")
 	states := evaluated(t, set).states(t, set.Version)
-	found, warnings := discovered(t, newAPI(&definitions{err: away}, states))
+	found, warnings := discovered(t, newAPI(&definitions{err: errBucket}, states))
 	require.Equal(t, []string{"cannot read the stored rules, showing the rules that are being evaluated: bucket unavailable"}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "up == 0", found["é <latency>"][1]["query"])
 	require.Equal(t, "alerting", found["é <latency>"][1]["type"])
 	require.Len(t, found["alerts"][0]["alerts"], 2)
 
-	found, warnings = discovered(t, newAPI(&definitions{set: set, err: away}, states[:1]))
+	found, warnings = discovered(t, newAPI(&definitions{set: set, err: errBucket}, states[:1]))
 	require.Equal(t, []string{"the rules shown may be outdated: bucket unavailable"}, warnings[:1])
 	require.Len(t, found, 4)
 
-	status, body := ask(t, newAPI(&definitions{err: away}, nil, "ruler-1"), "rules", nil)
+	status, body := get(t, newAPI(&definitions{err: errBucket}, nil, "ruler-1"), "rules", nil)
 	require.Equal(t, http.StatusServiceUnavailable, status, body)
 }
 
@@ -404,10 +404,10 @@ func TestNoRules(t *testing.T) {
 	for path, want := range map[string]string{
 		"rules": `{"groups":[]}`, "alerts": `{"alerts":[]}`, "alertmanagers": `{"activeAlertmanagers":[],"droppedAlertmanagers":[]}`,
 	} {
-		_, body := ask(t, a, path, nil)
+		_, body := get(t, a, path, nil)
 		require.JSONEq(t, `{"status":"success","data":`+want+`}`, body)
 	}
-	_, body := ask(t, newAPI(&definitions{}, nil), "alertmanagers", nil)
+	_, body := get(t, newAPI(&definitions{}, nil), "alertmanagers", nil)
 	require.Contains(t, body, `"activeAlertmanagers":[{"url":"http://alertmanager:9093/api/v2/alerts"}]`)
 }
 
@@ -415,24 +415,24 @@ func TestGroups(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)[:2]
 	states[1].BehindSeconds = 90
-	states[1].Missed = []ruler.Missed{{From: began, To: began.Add(time.Minute), Slots: 2, Reason: "no quorum"}}
+	states[1].Missed = []ruler.Missed{{From: evalTime, To: evalTime.Add(time.Minute), Slots: 2, Reason: "no quorum"}}
 	older := states[1]
-	older.Ruler, older.EvaluatedUpTo = "ruler-0", began.Add(-time.Minute)
+	older.Ruler, older.EvaluatedUpTo = "ruler-0", evalTime.Add(-time.Minute)
 	w := httptest.NewRecorder()
 	r := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "a"), http.MethodGet, "/api/v1/rule_groups", nil)
 	newAPI(&definitions{set: set}, append(states, older), "ruler-2").ServeGroups(w, r)
 	require.Equal(t, http.StatusOK, w.Code)
-	var answer groupsAnswer
-	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &answer))
-	require.Equal(t, []string{"ruler-2"}, answer.Silent)
-	require.Len(t, answer.Groups, 4)
-	got := answer.Groups[1]
+	var resp groupsResponse
+	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &resp))
+	require.Equal(t, []string{"ruler-2"}, resp.Silent)
+	require.Len(t, resp.Groups, 4)
+	got := resp.Groups[1]
 	require.Equal(t, "ruler-1", got.Ruler)
-	require.Equal(t, began, *got.EvaluatedUpTo)
+	require.Equal(t, evalTime, *got.EvaluatedUpTo)
 	require.Equal(t, states[1].Missed, got.Missed)
 	require.InDelta(t, 90, got.BehindSeconds, 0)
 	require.InDelta(t, 60, got.IntervalSeconds, 0)
-	require.Equal(t, groupProgress{Namespace: "team/a", Name: "records", IntervalSeconds: 60, Rules: 2}, answer.Groups[2])
+	require.Equal(t, groupProgress{Namespace: "team/a", Name: "records", IntervalSeconds: 60, Rules: 2}, resp.Groups[2])
 
 	w = httptest.NewRecorder()
 	newAPI(&definitions{}, nil).ServeGroups(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
@@ -441,7 +441,7 @@ func TestGroups(t *testing.T) {
 
 // A ruler that has left the ring is not contacted. Its groups cause a warning until another ruler
 // takes them over.
-func TestNobodyEvaluates(t *testing.T) {
+func TestWarnsAboutUnownedGroups(t *testing.T) {
 	set := testSet()
 	_, warnings := discovered(t, newAPI(&definitions{set: set}, nil))
 	require.Len(t, warnings, 1)

@@ -20,9 +20,9 @@ import (
 
 // view combines the definitions and the evaluation state of all rule groups of a tenant.
 type view struct {
-	groups   []group // sorted by namespace and name
-	silent   []string
-	warnings []string
+	groups      []group // sorted by namespace and name
+	unreachable []string
+	warnings    []string
 }
 
 // group pairs the definition of a rule group with its evaluation state. Either may be nil.
@@ -35,9 +35,9 @@ type group struct {
 
 // rule pairs the definition of a rule with its evaluation state. Either may be nil.
 type rule struct {
-	definition *rulefmt.Rule
-	state      *ruler.RuleState
-	same       bool // true if the state belongs to this version of the definition
+	definition   *rulefmt.Rule
+	state        *ruler.RuleState
+	stateCurrent bool // true if the state belongs to this version of the definition
 }
 
 // view fetches the tenant's rule definitions and evaluation states, and joins them. It returns an
@@ -48,8 +48,8 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 		return v, nil
 	}
 
-	states, silent := a.ask(ctx, tenantID)
-	v.silent = silent
+	states, unreachable := a.fetchStates(ctx, tenantID)
+	v.unreachable = unreachable
 	switch {
 	case err != nil && set == nil && len(states) == 0:
 		return v, errkind.Transient(fmt.Errorf("read rules of tenant %s: %w", tenantID, err))
@@ -60,28 +60,28 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	}
 
 	v.groups = join(set, states)
-	switch alone := unevaluated(v.groups); {
-	case len(silent) > 0 && slices.ContainsFunc(v.groups, func(g group) bool { return set == nil || g.state == nil }):
-		v.warnings = append(v.warnings, "the state of some rules is unknown because these rulers did not respond: "+strings.Join(silent, ", "))
-	case len(alone) > 0:
-		v.warnings = append(v.warnings, fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q; if a ruler has stopped, the remaining rulers take over within a few minutes; otherwise check that at least one process runs the ruler target", len(alone), len(v.groups), alone[0].name, alone[0].namespace))
+	switch unowned := unevaluated(v.groups); {
+	case len(unreachable) > 0 && slices.ContainsFunc(v.groups, func(g group) bool { return set == nil || g.state == nil }):
+		v.warnings = append(v.warnings, "the state of some rules is unknown because these rulers did not respond: "+strings.Join(unreachable, ", "))
+	case len(unowned) > 0:
+		v.warnings = append(v.warnings, fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q; if a ruler has stopped, the remaining rulers take over within a few minutes; otherwise check that at least one process runs the ruler target", len(unowned), len(v.groups), unowned[0].name, unowned[0].namespace))
 	}
 	return v, nil
 }
 
 // startGracePeriod is how long a new or changed rule group may go without a ruler before the API
 // warns about it.
-const startTime = 15 * time.Second
+const startGracePeriod = 15 * time.Second
 
 // unevaluated returns the rule groups that no ruler has reported, excluding groups that changed
 // within startGracePeriod.
-func unevaluated(groups []group) (alone []group) {
+func unevaluated(groups []group) (unowned []group) {
 	for _, g := range groups {
-		if g.state == nil && time.Since(time.UnixMilli(g.definition.ChangedAt)) > startTime {
-			alone = append(alone, g)
+		if g.state == nil && time.Since(time.UnixMilli(g.definition.ChangedAt)) > startGracePeriod {
+			unowned = append(unowned, g)
 		}
 	}
-	return alone
+	return unowned
 }
 
 // join pairs each rule group in set with its state, and sorts the result. If set is nil, it returns
@@ -137,7 +137,7 @@ func (g *group) rules() []rule {
 		for n := range states {
 			s := &states[n]
 			if same && n == i || !same && !taken[n] && s.Name == r.name() && (s.State != "") == r.alerting() {
-				r.state, r.same, taken[n] = s, same, true
+				r.state, r.stateCurrent, taken[n] = s, same, true
 				break
 			}
 		}
@@ -161,12 +161,12 @@ func (r rule) alerting() bool {
 
 // stateOrUnknown returns the rule's evaluation state. If no ruler reported the rule, it returns a
 // state with unknown health.
-func (r rule) told() *ruler.RuleState {
+func (r rule) stateOrUnknown() *ruler.RuleState {
 	return cmp.Or(r.state, &ruler.RuleState{Health: string(rules.HealthUnknown), State: rules.StateUnknown.String()})
 }
 
 // alerts returns the rule's active alerts. The result is never nil.
-func (r rule) alerts() []*v1.Alert { return append([]*v1.Alert{}, r.told().Alerts...) }
+func (r rule) alerts() []*v1.Alert { return append([]*v1.Alert{}, r.stateOrUnknown().Alerts...) }
 
 // labels returns the labels that the rule r adds to its results, including the group's labels.
 func (g *group) labels(r rule) labels.Labels {
