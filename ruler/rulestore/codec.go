@@ -10,18 +10,23 @@ import (
 )
 
 const (
-	// format is that of the objects that are written. It rises with any new field, for a program that does not know a field would drop
-	// it from the next version.
+	// formatVersion is the version of the format in which rules are stored in the bucket. It must
+	// be incremented for every new field, because a release that does not know the field would drop
+	// it when it writes the next version.
 	format = 1
 
-	// maxSetBytes bounds the rules of a tenant as JSON: some 300,000 rules.
+	// maxSetBytes limits the size of a tenant's rules as uncompressed JSON. It is enough for about
+	// 300,000 rules.
 	maxSetBytes = 64 << 20
 )
 
-// object is what the bucket holds of one version: this as JSON, in a frame of zstd with a checksum.
+// object is one version of a tenant's rules as stored in the bucket. It is encoded as JSON and
+// compressed into a zstd frame with a checksum.
 type object struct {
 	Format int `json:"format"`
-	// WriteID is random and tells an own put whose answer was lost from a rival's; After is that of the version that was changed.
+	// WriteID is a random ID. If the response to an upload is lost, it lets the writer distinguish
+	// its own object from that of a concurrent writer. After is the WriteID of the version that
+	// this version was derived from.
 	WriteID string `json:"write_id"`
 	After   string `json:"after,omitempty"`
 	Set
@@ -39,7 +44,8 @@ func encode(o object) ([]byte, error) {
 	return compress(data)
 }
 
-// decode reads what encode wrote. An error is of kind Corrupt, or Unavailable when a newer release has written it.
+// decode parses an object written by encode. Errors have the kind Corrupt, or Unavailable if a
+// newer release wrote the object.
 func decode(data []byte) (o object, _ error) {
 	data, err := decompress(data, maxSetBytes)
 	if err == nil {
@@ -57,7 +63,7 @@ func decode(data []byte) (o object, _ error) {
 	return o, nil
 }
 
-// encodeCopy returns the rules of all tenants as the local disk keeps them.
+// encodeCache encodes the rules of all tenants for the cache file on local disk.
 func encodeCopy(sets map[string]*Set) ([]byte, error) {
 	objects := make([]object, 0, len(sets))
 	for _, set := range sets {
@@ -71,7 +77,7 @@ func encodeCopy(sets map[string]*Set) ([]byte, error) {
 }
 
 func decodeCopy(data []byte) (objects []object, _ error) {
-	data, err := decompress(data, 1<<40) // it is our own file
+	data, err := decompress(data, 1<<40) // The local file is trusted, so its size is effectively unlimited.
 	if err == nil {
 		err = json.Unmarshal(data, &objects)
 	}

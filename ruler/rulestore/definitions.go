@@ -19,23 +19,23 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// bodyTimeout is how long a client may take to send a group.
+// bodyTimeout is how long a client may take to send the request body with a rule group.
 const bodyTimeout = time.Minute
 
-// Clients know "there is none" by these texts.
+// Clients such as mimirtool and Grafana detect missing rule groups by these exact messages.
 var (
 	errNoGroups = errkind.New(errkind.NotFound, "no rule groups found")
 	errNoGroup  = errkind.New(errkind.NotFound, "group does not exist")
 )
 
-// Handler serves the definitions of the request's tenant, as Cortex and Mimir do, at prefix and everything below it. It takes GET,
-// POST and DELETE.
+// Handler returns the Cortex- and Mimir-compatible rule configuration API for the request's tenant.
+// It serves GET, POST and DELETE requests for prefix and all paths below it.
 func (s *Store) Handler(prefix string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tenantID, err := tenant.FromContext(r.Context())
 		var names []string
 		if err == nil {
-			// Names may have slashes: only the escaped path tells them from those between names.
+			// Names may contain slashes, which only the escaped path distinguishes from separators.
 			names, err = pathNames(strings.TrimPrefix(r.URL.EscapedPath(), prefix))
 		}
 		if err == nil {
@@ -54,7 +54,7 @@ func (s *Store) Handler(prefix string) http.Handler {
 	})
 }
 
-// pathNames returns what stands between the slashes of an escaped path.
+// pathNames splits an escaped URL path at its slashes and unescapes each element.
 func pathNames(path string) ([]string, error) {
 	path = strings.Trim(path, "/")
 	if path == "" {
@@ -71,8 +71,9 @@ func pathNames(path string) ([]string, error) {
 	return names, nil
 }
 
-// findByPath returns the place of the group that a path names, or -1. Some clients and proxies send the slashes of a name as they are,
-// so that the namespace may end at any of them.
+// findByPath returns the index of the rule group that the path elements in names identify, or -1.
+// Some clients and proxies do not escape the slashes in a name, so every split into namespace and
+// group name is tried.
 func findByPath(groups []Group, names []string) int {
 	for end := 1; end < len(names); end++ {
 		if at := find(groups, strings.Join(names[:end], "/"), strings.Join(names[end:], "/")); at >= 0 {
@@ -90,6 +91,7 @@ func (s *Store) serveGet(w http.ResponseWriter, r *http.Request, tenantID string
 	if at := findByPath(set.Groups, names); at >= 0 {
 		return writeYAML(w, set.Groups[at].RuleGroup)
 	}
+
 	found := byNamespace(set.Groups)
 	if len(names) > 0 {
 		namespace := strings.Join(names, "/")
@@ -123,6 +125,7 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 	if !utf8.ValidString(namespace) {
 		return errkind.New(errkind.Invalid, "namespace %q is not valid UTF-8", namespace)
 	}
+
 	group, err := s.readGroup(w, r, tenantID)
 	if err != nil {
 		return err
@@ -136,8 +139,9 @@ func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, nam
 	})
 }
 
-// readGroup reads the group in a request's body. Bytes of all bodies at a time are bounded, and of those of one tenant, for reading
-// YAML takes much more memory than it has.
+// readGroup reads and validates the rule group in a request body. Parsing YAML uses much more
+// memory than the input, so the total size of concurrently processed bodies is limited, both
+// overall and per tenant.
 func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID string) (rulefmt.RuleGroup, error) {
 	size := r.ContentLength
 	if size < 0 {
@@ -148,7 +152,9 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 		return rulefmt.RuleGroup{}, err
 	}
 	defer release()
-	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout)) // only a test's writer does not support it
+
+	// Only test ResponseWriters do not support deadlines.
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxGroupBytes))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
 		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "the rule group has more than %d bytes; split it", maxGroupBytes)
@@ -161,7 +167,7 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 
 func (s *Store) serveDelete(w http.ResponseWriter, r *http.Request, tenantID string, names []string) error {
 	return s.serveChange(w, r, tenantID, func(groups []Group) ([]Group, error) {
-		if len(names) > 1 { // never a namespace, which might be what is left of a group's name
+		if len(names) > 1 { // Never delete a namespace here, because the last element may be a group name.
 			at := findByPath(groups, names)
 			if at < 0 {
 				return nil, errNoGroup
@@ -176,7 +182,8 @@ func (s *Store) serveDelete(w http.ResponseWriter, r *http.Request, tenantID str
 	})
 }
 
-// serveChange answers 202 when a change is stored.
+// serveChange applies change to the tenant's rules, and responds with status 202 once the result is
+// stored.
 func (s *Store) serveChange(w http.ResponseWriter, r *http.Request, tenantID string, change func([]Group) ([]Group, error)) error {
 	if _, err := s.Update(r.Context(), tenantID, change); err != nil {
 		return err
@@ -185,7 +192,8 @@ func (s *Store) serveChange(w http.ResponseWriter, r *http.Request, tenantID str
 	return nil
 }
 
-// DeleteTenantHandler answers POST /ruler/delete_tenant_config: the request's tenant has no rules any more.
+// DeleteTenantHandler returns the handler for POST /ruler/delete_tenant_config, which deletes all
+// rule groups of the request's tenant.
 func (s *Store) DeleteTenantHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		tenantID, err := tenant.FromContext(r.Context())
@@ -200,7 +208,8 @@ func (s *Store) DeleteTenantHandler() http.Handler {
 	})
 }
 
-// AllGroupsHandler answers GET /ruler/rule_groups with the groups of all tenants, in YAML.
+// AllGroupsHandler returns the handler for GET /ruler/rule_groups, which lists the rule groups of
+// all tenants as YAML.
 func (s *Store) AllGroupsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		err := s.serveAll(r.Context(), w)
@@ -224,22 +233,24 @@ func (s *Store) serveAll(ctx context.Context, w http.ResponseWriter) error {
 	return writeYAML(w, all)
 }
 
-// writeYAML answers with v. Fields that are not set are left out: Grafana refuses those that it does not know.
+// writeYAML writes v as a YAML response. Unset fields are omitted, because Grafana rejects fields
+// that it does not know.
 func writeYAML(w http.ResponseWriter, v any) error {
 	data, err := yamltext.Marshal(v)
 	if err != nil {
 		return err
 	}
 	w.Header().Set("Content-Type", "application/yaml")
-	_, _ = w.Write(data) // the client is gone when this fails
+	_, _ = w.Write(data) // An error means that the client has disconnected.
 	return nil
 }
 
-// writeSuccess answers with what the peers' clients take for a success.
+// writeSuccess writes the success response that Cortex and Mimir clients expect.
 func writeSuccess(w http.ResponseWriter, status int) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_, _ = io.WriteString(w, `{"status":"success","data":null,"errorType":"","error":""}`) // the client is gone when this fails
+	// An error means that the client has disconnected.
+	_, _ = io.WriteString(w, `{"status":"success","data":null,"errorType":"","error":""}`)
 }
 
 func writeError(w http.ResponseWriter, err error) {

@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// prefixes are where mimirtool, cortextool and Grafana ask.
+// prefixes are the API paths that mimirtool, cortextool and Grafana use.
 var prefixes = []string{"/prometheus/config/v1/rules", "/api/v1/rules", "/api/prom/rules", "/prometheus/rules"}
 
 type api struct {
@@ -23,7 +23,8 @@ type api struct {
 	url string
 }
 
-// newAPI serves the definitions as the app does, over real HTTP: clients and http.ServeMux treat escaped paths in their own ways.
+// newAPI serves the rule configuration API with the application's routes. It uses a real HTTP
+// server, because clients and http.ServeMux each handle escaped paths in their own way.
 func newAPI(t *testing.T, s *Store) api {
 	mux := http.NewServeMux()
 	for _, prefix := range prefixes {
@@ -98,7 +99,7 @@ func TestDefinitions(t *testing.T) {
 		a.requireDone("POST", prefix+"/n", alerting)
 		a.requireDone("POST", prefix+"/n", "name: other\nrules:\n- {record: a:b, expr: sum(up)}\n")
 		a.requireDone("POST", prefix+"/m", "name: empty\nrules: []\n")
-		a.requireYAML(prefix+"/n/down", alerting) // as it was sent, and no field more
+		a.requireYAML(prefix+"/n/down", alerting) // The group is returned as it was sent, without additional fields.
 		other := "name: other\nrules:\n    - record: a:b\n      expr: sum(up)\n"
 		a.requireYAML(prefix+"/n/other", other)
 		namespace := "n:\n" + item(alerting) + item(other)
@@ -107,7 +108,7 @@ func TestDefinitions(t *testing.T) {
 
 		changed := strings.Replace(alerting, "5m", "6m", 1)
 		a.requireDone("POST", prefix+"/n", changed)
-		a.requireYAML(prefix+"/n", "n:\n"+item(changed)+item(other)) // in its place
+		a.requireYAML(prefix+"/n", "n:\n"+item(changed)+item(other)) // The changed group keeps its position.
 
 		a.requireDone("DELETE", prefix+"/n/other", "")
 		a.requireDone("DELETE", prefix+"/n", "")
@@ -121,10 +122,11 @@ func TestDefinitions(t *testing.T) {
 		"labels: {severity: page}, annotations: {summary: '{{ $labels.instance }} is down'}}]}]}")
 }
 
-// item returns a document as an element of a list in a map.
+// item formats a YAML document as an element of a YAML list.
 func item(yaml string) string { return "- " + strings.ReplaceAll(yaml, "\n", "\n  ") + "\n" }
 
-// TestOddNames: clients send names escaped; some paths have their slashes as they are, by a client or by a proxy.
+// Names with special characters must work when escaped. Slashes must also work if a client or proxy
+// leaves them unescaped.
 func TestOddNames(t *testing.T) {
 	s := newStore(bucket.NewInMemory())
 	a := newAPI(t, s)
@@ -153,7 +155,8 @@ func TestOddNames(t *testing.T) {
 	a.requireDone("POST", "/api/v1/rules/a/b", "name: c/d\nrules: []\n")
 	a.requireYAML("/api/v1/rules/a/b/c/d", "name: c/d\nrules: []\n")
 	a.requireYAML("/api/v1/rules/a/b", "a/b:\n    - name: c/d\n      rules: []\n")
-	a.requireError("DELETE", "/api/v1/rules/a/b", "", 404, "group does not exist") // it might have been group b of namespace a
+	// The path could also mean group b in namespace a.
+	a.requireError("DELETE", "/api/v1/rules/a/b", "", 404, "group does not exist")
 	a.requireDone("DELETE", "/api/v1/rules/a/b/c/d", "")
 }
 

@@ -21,11 +21,12 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// filesInterval is how often rule files are looked at.
+// filesInterval is how often rule files are checked for changes.
 const filesInterval = 5 * time.Second
 
-// Files are the rules of one tenant in files as Prometheus has them. The namespace of a group is the path of its file. A file with a
-// fault keeps the groups that it had. Safe for concurrent use.
+// Files is a Source that loads the rules of one tenant from Prometheus rule files. The namespace of
+// a rule group is the path of its file. If a file becomes invalid, its previous groups stay in
+// effect. Files is safe for concurrent use.
 type Files struct {
 	tenant      string
 	patterns    []string
@@ -34,7 +35,8 @@ type Files struct {
 	failed      prometheus.Gauge
 	onChange    []func()
 
-	// Used by the one goroutine that reloads: the files that there are or were, and whether it has done so once.
+	// These fields are used only by the goroutine that calls reload. files holds the current and
+	// recently removed files by path. started is true after the first reload.
 	files   map[string]*ruleFile
 	started bool
 	// patternErr is the last error about the patterns. It is logged only when it changes.
@@ -45,18 +47,21 @@ type Files struct {
 	err error
 }
 
-// ruleFile is a file as it was last seen.
+// ruleFile is the last known state of one rule file.
 type ruleFile struct {
 	groups []Group
-	err    error // why groups are not what it says
-	// loaded is the hash of the content that was read last, seen that of the last look: a file that is being written is not read yet.
+	err    error // why the file's current content is not loaded
+	// loaded is the hash of the content that was parsed last. seen is the hash at the last check.
+	// New content is parsed only once it is the same at two checks, because the file may still be
+	// being written.
 	loaded, seen uint64
 }
 
-// gone is the hash of a file that is not there.
+// missingHash is the content hash of a file that does not exist.
 const gone = 0
 
-// NewFiles returns the rules in all files that a pattern matches, as filepath.Glob has it. It reads nothing yet.
+// NewFiles returns a Source for the rule files that match patterns, which use the syntax of
+// filepath.Glob. The files are not read until the Service starts.
 func NewFiles(
 	tenantID string, patterns []string, expressions parser.Parser, log *slog.Logger, reg prometheus.Registerer,
 ) *Files {
@@ -79,10 +84,12 @@ func CheckFiles(patterns []string, expressions parser.Parser, log *slog.Logger) 
 	return f.Check()
 }
 
-// OnChange has fn called after the rules have changed. Call it before anything else.
+// OnChange registers fn to be called after the rules have changed. It must be called before any
+// other method.
 func (f *Files) OnChange(fn func()) { f.onChange = append(f.onChange, fn) }
 
-// Service reads the files, and looks every few seconds whether they have changed. It starts whatever is wrong with them.
+// Service returns the service that loads the rule files and checks them for changes every few
+// seconds. The service starts even if files are missing or invalid.
 func (f *Files) Service() *service.Service {
 	return service.NewService("rule files", service.Phases{
 		Starting: func(context.Context) error { f.reload(); return nil },
@@ -97,7 +104,8 @@ func (f *Files) Service() *service.Service {
 	})
 }
 
-// Check returns why the rules in force are not those on disk, nil when they are.
+// Check returns the errors of the rule files that could not be loaded. It returns nil if the active
+// rules match the files on disk.
 func (f *Files) Check() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -120,7 +128,8 @@ func (f *Files) current() *Set {
 	return f.set
 }
 
-// reload looks at all files.
+// reload checks all rule files. If any rules may have changed, it publishes a new Set and calls the
+// OnChange callbacks.
 func (f *Files) reload() {
 	names, errs := f.names()
 	changed := false
@@ -131,9 +140,11 @@ func (f *Files) reload() {
 			errs, groups = append(errs, file.err), append(groups, file.groups...)
 		}
 	}
+
 	f.started = true
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 	f.failed.Set(float64(len(errs)))
+
 	set := f.current()
 	if changed {
 		set = &Set{Tenant: f.tenant, Version: set.Version + 1, Groups: groups}
@@ -141,6 +152,7 @@ func (f *Files) reload() {
 	f.mu.Lock()
 	f.set, f.err = set, errors.Join(errs...)
 	f.mu.Unlock()
+
 	if changed {
 		f.log.Info("rule files loaded", "files", len(names), "groups", len(groups))
 		for _, fn := range f.onChange {
@@ -175,14 +187,16 @@ func (f *Files) names() (names []string, errs []error) {
 	return slices.Compact(names), errs
 }
 
-// look reads a file when it is another one than before, and reports whether its groups may have changed. But for the start a change
-// counts at the second look: the first may have met a file that is being written or replaced.
+// reloadFile parses a rule file if its content has changed, and reports whether its groups may have
+// changed. Except at startup, a change takes effect at the second check that sees it, because the
+// first may have seen a file that was being written or replaced.
 func (f *Files) look(name string) (changed bool) {
 	file := f.files[name]
 	if file == nil {
 		file = &ruleFile{}
 		f.files[name] = file
 	}
+
 	data, err := os.ReadFile(name)
 	hash := uint64(gone)
 	switch {
@@ -193,6 +207,7 @@ func (f *Files) look(name string) (changed bool) {
 		file.loaded, file.seen = gone, gone
 		return false
 	}
+
 	steady := hash == file.seen || !f.started
 	file.seen = hash
 	switch {
@@ -204,12 +219,14 @@ func (f *Files) look(name string) (changed bool) {
 	case hash == file.loaded:
 		return false
 	}
+
 	file.loaded = hash
 	groups, err := ParseFile(data, f.expressions, f.log.With("file", name))
 	if err != nil {
 		file.fail(name, err, f.log)
 		return false
 	}
+
 	// At the start, the modification time is no evidence of a change: deployments rewrite unchanged files.
 	// Using it would skip the evaluations that were missed during the restart.
 	var changedAt int64
@@ -224,7 +241,8 @@ func (f *Files) look(name string) (changed bool) {
 	return true
 }
 
-// fail notes why a file is not in force, and logs it once.
+// fail records why the rule file could not be loaded. It logs the error unless it equals the
+// previous error.
 func (r *ruleFile) fail(name string, err error, log *slog.Logger) {
 	err = fmt.Errorf("rule file %s: %w", name, err)
 	if r.err == nil || r.err.Error() != err.Error() {

@@ -23,7 +23,7 @@ func TestFiles(t *testing.T) {
 	f := NewFiles("t", []string{file("*.yml"), file("a.yml")}, expressions(), quiet(), nil)
 	changes := 0
 	f.OnChange(func() { changes++ })
-	look := func() *Set { // twice: a change counts when it stays
+	look := func() *Set { // Reload twice, because a change takes effect at the second check.
 		f.reload()
 		f.reload()
 		set, err := f.Get(t.Context(), "t")

@@ -9,18 +9,20 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 )
 
-// Source is a place where rules come from.
+// Source provides the rule definitions of tenants, for example from the bucket or from rule files.
 type Source interface {
-	// Get returns the rules of one tenant, without groups when it has none. With an error the Set is what is known, or nil.
+	// Get returns the rules of one tenant. If the tenant has no rules, the Set has no groups. If
+	// the error is non-nil, the Set holds the last known rules or is nil.
 	Get(ctx context.Context, tenantID string) (*Set, error)
-	// Sets returns the rules of all tenants that have any: see ruler.Source.
+	// Sets returns the rules of all tenants that have rules, keyed by tenant ID. See ruler.Source
+	// for the contract.
 	Sets(ctx context.Context) (map[string]*Set, error)
 }
 
-// Static are the rules of one tenant that do not change.
+// Static is a Source with a fixed set of rules for one tenant.
 type Static struct{ set *Set }
 
-// NewStatic returns groups in one namespace.
+// NewStatic returns a Source that provides groups to one tenant, all in the given namespace.
 func NewStatic(tenantID, namespace string, groups []rulefmt.RuleGroup) Static {
 	set := &Set{Tenant: tenantID, Version: 1}
 	for _, g := range groups {
@@ -39,7 +41,7 @@ func (s Static) Sets(context.Context) (map[string]*Set, error) {
 	return map[string]*Set{s.set.Tenant: s.set}, nil
 }
 
-// ofTenant returns the only set of a source, if it is the tenant's.
+// setForTenant returns set if it belongs to the tenant, and an empty Set otherwise.
 func ofTenant(set *Set, tenantID string) *Set {
 	if set.Tenant != tenantID {
 		return &Set{Tenant: tenantID}
@@ -47,7 +49,7 @@ func ofTenant(set *Set, tenantID string) *Set {
 	return set
 }
 
-// Joined are the rules of several sources together. Safe for concurrent use.
+// Joined is a Source that merges the rules of several sources. It is safe for concurrent use.
 type Joined struct {
 	sources []Source
 
@@ -55,13 +57,14 @@ type Joined struct {
 	made map[string]*joinedSet
 }
 
-// joinedSet is what was made of several sets.
+// joinedSet is a cached merged Set, together with the sets that it was merged from.
 type joinedSet struct {
 	parts []*Set
 	set   *Set
 }
 
-// Join returns the rules of all sources. Of two groups with the same namespace and name that of the first source counts.
+// Join returns a Source that merges the rules of all sources. If two rule groups have the same
+// namespace and name, the group from the earlier source is used.
 func Join(sources ...Source) *Joined { return &Joined{sources: sources, made: map[string]*joinedSet{}} }
 
 // Get implements Source.
@@ -77,7 +80,8 @@ func (j *Joined) Get(ctx context.Context, tenantID string) (*Set, error) {
 	return j.join(tenantID, parts), errors.Join(errs...)
 }
 
-// Sets implements Source. A source that fails gives what it knows, so that no group is taken for deleted.
+// Sets implements Source. A failing source contributes its last known rules, so that its groups are
+// not treated as deleted.
 func (j *Joined) Sets(ctx context.Context) (map[string]*Set, error) {
 	parts := map[string][]*Set{}
 	var errs []error
@@ -95,7 +99,9 @@ func (j *Joined) Sets(ctx context.Context) (map[string]*Set, error) {
 	return joined, errors.Join(errs...)
 }
 
-// join returns the same set as before when the parts are the same. Its version rises when one of theirs does.
+// join merges the sets of one tenant. If the parts are unchanged, it returns the same *Set as
+// before. The merged version is the sum of the parts' versions, so it increases whenever one of
+// them does.
 func (j *Joined) join(tenantID string, parts []*Set) *Set {
 	parts = slices.DeleteFunc(parts, func(s *Set) bool { return s.Version == 0 })
 	switch len(parts) {
@@ -104,11 +110,13 @@ func (j *Joined) join(tenantID string, parts []*Set) *Set {
 	case 1:
 		return parts[0]
 	}
+
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if made := j.made[tenantID]; made != nil && slices.Equal(made.parts, parts) {
 		return made.set
 	}
+
 	set := &Set{Tenant: tenantID}
 	for _, part := range parts {
 		set.Version += part.Version

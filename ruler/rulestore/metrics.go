@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Outcomes of a write, as in the label of writes.
+// Values of the outcome label of duramen_rulestore_writes_total.
 const (
 	writeWon    = "won"
 	writeLost   = "lost"
@@ -32,7 +32,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"not evaluated by processes that start.",
 		}),
 	}
-	for _, outcome := range []string{writeWon, writeLost, writeFailed, writeForked} { // so that a first one is an increase
+	// Initialize the series, so that the first write shows as an increase.
+	for _, outcome := range []string{writeWon, writeLost, writeFailed, writeForked} {
 		m.writes.WithLabelValues(outcome)
 	}
 	return m

@@ -21,13 +21,16 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// maxGroupBytes bounds a group, as YAML and as what that says: some 5,000 rules.
+// maxGroupBytes limits the size of a rule group, both as YAML and after YAML aliases are expanded.
+// It is enough for about 5,000 rules.
 const maxGroupBytes = 1 << 20
 
-// maxInterval keeps multiples of an interval within what a time.Duration holds.
+// maxInterval is the longest evaluation interval of a rule group. It ensures that multiples of the
+// interval do not overflow a time.Duration.
 const maxInterval = model.Duration(366 * 24 * time.Hour)
 
-// postedGroup is a group with the fields that peers have beside Prometheus' own.
+// postedGroup is a rule group as sent by a client. It includes the fields that Cortex and Mimir
+// support in addition to Prometheus' fields.
 type postedGroup struct {
 	rulefmt.RuleGroup `yaml:",inline"`
 
@@ -36,7 +39,8 @@ type postedGroup struct {
 	Align           bool           `yaml:"align_evaluation_time_on_interval"`
 }
 
-// unsupported returns why a group cannot be taken although a peer takes it. It would not be evaluated as its author expects.
+// checkSupported returns an error if the group uses a Cortex or Mimir feature that Duramen lacks.
+// Ignoring the field would evaluate the group differently than its author expects.
 func (g *postedGroup) unsupported() error {
 	switch {
 	case len(g.SourceTenants) > 0:
@@ -49,7 +53,8 @@ func (g *postedGroup) unsupported() error {
 	return nil
 }
 
-// parseGroup reads one group in YAML as Prometheus does. Errors are of kind Invalid and say where what is wrong, or TooLarge.
+// parseGroup parses and validates one rule group in YAML, as Prometheus does. Errors have the kind
+// TooLarge, or the kind Invalid and describe each problem with its position.
 func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, error) {
 	var g postedGroup
 	var nodes rulefmt.RuleGroupNode
@@ -60,7 +65,8 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 	if err != nil {
 		return rulefmt.RuleGroup{}, invalidYAML(err)
 	}
-	if textBytes(&g.RuleGroup) > maxGroupBytes { // by references within the YAML
+
+	if textBytes(&g.RuleGroup) > maxGroupBytes { // YAML aliases can make the group larger than the body.
 		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "the rule group says more than %d bytes; split it", maxGroupBytes)
 	}
 	if err := errors.Join(g.unsupported(), validateGroup(&g.RuleGroup, nodes.Rules, expressions)); err != nil {
@@ -69,16 +75,19 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 	return g.RuleGroup, nil
 }
 
-// invalidYAML says what is wrong without our names of types.
+// invalidYAML converts a YAML decoding error into an Invalid error, and replaces Go type names with
+// terms that users know.
 func invalidYAML(err error) error {
 	return errkind.New(errkind.Invalid, "%s", strings.NewReplacer(" in type rulestore.postedGroups", " in a rule file",
 		" in type rulestore.postedGroup", " in a rule group", " in type rulefmt.Rule", " in a rule").Replace(err.Error()))
 }
 
-// validateGroup returns all faults that Prometheus finds in a group, joined. nodes say where its rules are.
+// validateGroup checks a rule group with Prometheus' validation and Duramen's additional
+// restrictions, and returns all errors joined. nodes provides the YAML positions of the rules.
 func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions parser.Parser) error {
 	var errs []error
-	if g.Name == "" || g.Name == "." || g.Name == ".." { // no URL has a path that ends in dots
+	// A group named "." or ".." could not be addressed in a URL path.
+	if g.Name == "" || g.Name == "." || g.Name == ".." {
 		errs = append(errs, errors.New("the group needs a name other than dots"))
 	}
 	if g.Interval > 0 && time.Duration(g.Interval) < time.Second {
@@ -145,7 +154,8 @@ func groupStrings(g *rulefmt.RuleGroup) iter.Seq[string] {
 // Errors are of kind Invalid and report every problem with its position.
 func ParseFile(content []byte, expressions parser.Parser, log *slog.Logger) ([]rulefmt.RuleGroup, error) {
 	groups, errs := rulefmt.Parse(content, false, model.UTF8Validation, expressions, log)
-	if len(errs) == 2 && errs[0].Error() == errs[1].Error() { // what is no YAML is read twice
+	// Prometheus parses the content twice, so a YAML syntax error is reported twice.
+	if len(errs) == 2 && errs[0].Error() == errs[1].Error() {
 		errs = errs[:1]
 	}
 	if len(errs) == 0 {
@@ -159,13 +169,16 @@ func ParseFile(content []byte, expressions parser.Parser, log *slog.Logger) ([]r
 	return groups.Groups, nil
 }
 
+// postedGroups is one YAML document of a rule file. Only files for mimirtool set the namespace.
 type postedGroups struct {
 	Namespace string        `yaml:"namespace"`
 	Groups    []postedGroup `yaml:"groups"`
 }
 
-// ParseNamespaces reads rule files as Prometheus or mimirtool have them: the latter name the namespace of each document, which is empty
-// otherwise. Groups are held to what the definitions API takes. Errors are of kind Invalid, name all faults, and where they are.
+// ParseNamespaces parses a rule file in the format of Prometheus or mimirtool. In mimirtool's
+// format, each YAML document names its namespace. Otherwise the namespace is empty. The groups are
+// validated as in the rule configuration API. Errors have the kind Invalid, and list every problem
+// with its position.
 func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, _ error) {
 	strict, located := yaml.NewDecoder(bytes.NewReader(content)), yaml.NewDecoder(bytes.NewReader(content))
 	strict.KnownFields(true)

@@ -11,7 +11,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// FuzzParseGroup: any body is refused as the sender's fault, or comes back as it was taken, from the bucket as over HTTP.
+// FuzzParseGroup checks that every body is either rejected as a client error, or survives a round
+// trip through both the YAML of the API and the stored format.
 func FuzzParseGroup(f *testing.F) {
 	for _, seed := range []string{
 		"", "x", alerting, "name: g\nrules: [null, {}]", "name: g\nrules: [{record: r, expr: up, labels: {a: b}}]", "name: g\nrules: &a [*a]",
@@ -55,7 +56,8 @@ func TestParseFile(t *testing.T) {
 	require.ErrorContains(t, err, "'expr' must be set")
 }
 
-// Faults that are neither of a rule's nor of its fields.
+// TestFileAndGroupErrors covers errors that concern a whole file or group rather than a single
+// rule.
 func TestFileAndGroupFaults(t *testing.T) {
 	_, err := ParseFile([]byte("groups: [ {name: x"), expressions(), quiet())
 	require.Equal(t, 1, strings.Count(err.Error(), "did not find"), err)

@@ -16,17 +16,21 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ReadPeerGroups calls fn for each rule group that Cortex or Mimir keeps in a bucket, by tenant and namespace. The objects are
-// <prefix><tenant>/<namespace>/<group>; their prefix is "rules/". A group that has what is not supported here is passed with an error
-// that names it, and as far as it is understood. An error of fn ends the walk.
+// ReadMimirGroups calls fn for each rule group that Cortex or Mimir has stored in bkt, ordered by
+// tenant and namespace. The object keys are <prefix><tenant>/<namespace>/<group>, and both systems
+// use the prefix "rules/".
+//
+// If a group uses an unsupported feature, fn receives the fields that could be decoded and an error
+// that names the feature. If fn returns an error, the iteration stops.
 func ReadPeerGroups(ctx context.Context, bkt bucket.Bucket, prefix string, fn func(tenantID string, g Group, err error) error) error {
 	return bkt.List(ctx, prefix, true, func(o bucket.Object) error {
 		parts := strings.Split(strings.TrimPrefix(o.Key, prefix), "/")
 		if len(parts) != 3 {
 			return nil
 		}
+
 		body, err := bkt.Get(ctx, o.Key)
-		if errors.Is(err, bucket.ErrNotFound) { // deleted meanwhile
+		if errors.Is(err, bucket.ErrNotFound) { // The object was deleted after the listing.
 			return nil
 		}
 		if err != nil {
@@ -36,6 +40,7 @@ func ReadPeerGroups(ctx context.Context, bkt bucket.Bucket, prefix string, fn fu
 		if err := errors.Join(err, body.Close()); err != nil {
 			return errkind.Transient(fmt.Errorf("read %s: %w", o.Key, err))
 		}
+
 		g, err := decodePeerGroup(data)
 		if err != nil {
 			err = fmt.Errorf("%s: group %q of namespace %q: %w", o.Key, g.Name, g.Namespace, err)
@@ -44,14 +49,15 @@ func ReadPeerGroups(ctx context.Context, bkt bucket.Bucket, prefix string, fn fu
 	})
 }
 
-// field is one field of a protobuf message: its number, and its value as its type has it.
+// field is one decoded field of a protobuf message. Depending on the wire type, the value is in
+// varint or in bytes.
 type field struct {
 	number protowire.Number
 	varint uint64
-	bytes  []byte // nil for a number
+	bytes  []byte // nil for a varint field
 }
 
-// eachField calls fn for the fields of a message.
+// eachField calls fn for each field of the protobuf message in data.
 func eachField(data []byte, fn func(field) error) error {
 	for len(data) > 0 {
 		number, kind, n := protowire.ConsumeTag(data)
@@ -79,8 +85,9 @@ func eachField(data []byte, fn func(field) error) error {
 	return nil
 }
 
-// decodePeerGroup reads a RuleGroupDesc. Cortex and Mimir use the fields from 10 on differently; their types tell them apart, but for
-// 11, which means the same in both.
+// decodeMimirGroup decodes a RuleGroupDesc protobuf message written by Cortex or Mimir. The two
+// systems use the field numbers from 10 on differently. The wire type distinguishes them, except
+// for field 11, which has the same meaning in both.
 func decodePeerGroup(data []byte) (g Group, _ error) {
 	var unsupported []error
 	err := eachField(data, func(f field) (err error) {
@@ -96,12 +103,12 @@ func decodePeerGroup(data []byte) (g Group, _ error) {
 			var r rulefmt.Rule
 			r, err = decodePeerRule(f.bytes)
 			g.Rules = append(g.Rules, r)
-		case f.number == 6 || f.number == 9: // the tenant, and options that nothing uses
+		case f.number == 6 || f.number == 9: // The tenant ID and unused options are ignored.
 		case f.number == 10 && !isBytes:
 			g.Limit = int(f.varint) //nolint:gosec // it was an int
 		case f.number == 10:
 			unsupported = append(unsupported, fmt.Errorf("it reads the tenant %q (source_tenants), which is not supported", f.bytes))
-		case f.number == 11 || f.number == 13: // where it cannot be unset it is 0
+		case f.number == 11 || f.number == 13: // A zero offset means that the field is unset.
 			var offset model.Duration
 			if offset, err = decodeDuration(f.bytes); offset != 0 {
 				g.QueryOffset = &offset
@@ -143,7 +150,7 @@ func decodePeerRule(data []byte) (r rulefmt.Rule, _ error) {
 	return r, err
 }
 
-// decodeLabel adds a pair of name and value to a map, which may be nil.
+// decodeLabel decodes a name-value pair and adds it to *labels. It allocates the map if it is nil.
 func decodeLabel(data []byte, labels *map[string]string) error {
 	var pair [3]string
 	err := eachField(data, func(f field) error {
@@ -160,7 +167,7 @@ func decodeLabel(data []byte, labels *map[string]string) error {
 	return err
 }
 
-// decodeDuration reads a google.protobuf.Duration: seconds and nanoseconds.
+// decodeDuration decodes a google.protobuf.Duration, which consists of seconds and nanoseconds.
 func decodeDuration(data []byte) (model.Duration, error) {
 	var d time.Duration
 	err := eachField(data, func(f field) error {

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-// message builds a protobuf message: a number of a field, then its value, and so on. A Duration is one of protobuf's.
+// message encodes a protobuf message from alternating field numbers and values. A time.Duration is
+// encoded as a google.protobuf.Duration.
 func message(fields ...any) (m []byte) {
 	for i := 0; i < len(fields); i += 2 {
 		number := protowire.Number(fields[i].(int)) //nolint:forcetypeassert,gosec // a test's own
@@ -97,5 +98,5 @@ func TestPeerGroups(t *testing.T) {
 func FuzzPeerGroup(f *testing.F) {
 	f.Add(message(1, "g", 4, message(1, "up", 5, message(1, "a"))))
 	f.Add([]byte{0x1d, 1, 2, 3})
-	f.Fuzz(func(_ *testing.T, data []byte) { _, _ = decodePeerGroup(data) }) // it ends, without a panic
+	f.Fuzz(func(_ *testing.T, data []byte) { _, _ = decodePeerGroup(data) }) // Decoding must terminate without a panic.
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/s3test"
 )
 
-// TestWritersWhileTheServerDies: several processes write to a real S3 server that is killed in between. Who got no answer repeats its
-// change, and each is there once.
+// Several Stores write to a real S3 server that is killed and restarted in between. Writers retry
+// failed changes, and each change must be stored exactly once.
 func TestWritersWhileTheServerDies(t *testing.T) {
 	server := s3test.Start(t, s3test.Options{})
 	var cfg s3.Config

@@ -11,29 +11,35 @@ import (
 	"github.com/prometheus/prometheus/model/rulefmt"
 )
 
-// Set is all rule groups of a tenant at one version. It is never changed: whoever wants another one makes a copy.
+// Set holds all rule groups of a tenant at one version. A Set is immutable, so callers must copy it
+// to make changes.
 type Set struct {
 	Tenant string `json:"tenant"`
-	// Version counts the changes, from 1 on; 0 means that no rules were ever stored.
+	// Version starts at 1 and increases with each change. Zero means that the tenant has never
+	// stored rules.
 	Version uint64 `json:"version"`
-	// Groups are ordered by namespace, and within one as they were stored first.
+	// Groups are sorted by namespace. Within a namespace, they are in the order in which they were
+	// first stored.
 	Groups []Group `json:"groups"`
 
-	writeID string // of the object that it was read from
+	writeID string // WriteID of the bucket object that holds this version
 }
 
-// Group is a rule group in Prometheus' own form, and where it belongs. Two groups of a tenant differ in namespace or name.
+// Group is a Prometheus rule group together with its namespace. The pair of namespace and name is
+// unique within a tenant.
 type Group struct {
-	// Namespace is the group's file, in the words of Prometheus.
+	// Namespace corresponds to the name of the rule file in Prometheus.
 	Namespace string `json:"namespace"`
-	// ChangedAt is when this definition was stored, in milliseconds since the Unix epoch: slots before are not evaluated. 0 is unknown.
+	// ChangedAt is when this definition was stored, in milliseconds since the Unix epoch, or 0 if
+	// that is unknown. The definition is not evaluated for earlier times.
 	ChangedAt int64 `json:"changed_at,omitempty"`
 
 	rulefmt.RuleGroup
 }
 
-// storedGroup is Group as JSON, with names that do not depend on Prometheus' code. It is what the bucket holds: a field that is added
-// in Prometheus does not compile here until it has a name, and needs a new format.
+// storedGroup is the JSON representation of a Group in the bucket. Its field names do not depend on
+// Prometheus' code. If Prometheus adds a field, the conversions in this file stop compiling. The
+// field must then be added here, and formatVersion must be incremented.
 type storedGroup struct {
 	Namespace string `json:"namespace"`
 	ChangedAt int64  `json:"changed_at,omitempty"`
@@ -76,11 +82,12 @@ func (g *Group) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	*g = Group{Namespace: s.Namespace, ChangedAt: s.ChangedAt, RuleGroup: rulefmt.RuleGroup(s.groupFields)}
-	g.RuleGroup.Rules = slices.Grow(g.RuleGroup.Rules, len(s.Rules)) // nil without rules, as it was
+	// Stays nil if there are no rules, as in the original group.
+	g.RuleGroup.Rules = slices.Grow(g.RuleGroup.Rules, len(s.Rules))
 	var last map[string]string
 	for _, r := range s.Rules {
 		if maps.Equal(r.Labels, last) {
-			r.Labels = last // most rules have the same severity, and a map takes 300 bytes
+			r.Labels = last // Share equal maps. Most rules have the same severity, and a map uses 300 bytes.
 		} else if len(r.Labels) > 0 {
 			last = r.Labels
 		}
@@ -89,18 +96,20 @@ func (g *Group) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// find returns the place of a group, or -1.
+// find returns the index of the rule group with the given namespace and name, or -1.
 func find(groups []Group, namespace, name string) int {
 	return slices.IndexFunc(groups, func(g Group) bool { return g.Namespace == namespace && g.Name == name })
 }
 
-// revise returns next as the groups that follow old: in order, and those that are new or another since changedAt.
+// revise returns a copy of next that is sorted by namespace. Groups that are unchanged from old
+// keep their ChangedAt, and new or modified groups get changedAt.
 func revise(old, next []Group, changedAt int64) []Group {
 	type key struct{ namespace, name string }
 	before := make(map[key]*Group, len(old))
 	for i := range old {
 		before[key{old[i].Namespace, old[i].Name}] = &old[i]
 	}
+
 	next = slices.Clone(next)
 	for i := range next {
 		g := &next[i]

@@ -21,24 +21,29 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// readsAtOnce is how many tenants' rules are read from the bucket at a time.
+// readConcurrency is the maximum number of tenants whose rules are read from the bucket
+// concurrently.
 const readsAtOnce = 16
 
-// polls is what Sets remembers from one call to the next.
+// pollState is the state that Store.Sets keeps between calls.
 type polls struct {
-	turn  chan struct{} // held by the one caller of Sets that works
+	turn  chan struct{} // serializes calls to Sets
 	marks *tenantdeletion.MarkCache
-	copy  string          // the file that keeps sets, "" for none
-	saved map[string]*Set // what the file has
-	last  map[string]*Set // the last result, never changed
+	copy  string          // path of the local cache file; empty if caching is disabled
+	saved map[string]*Set // content of the cache file
+	last  map[string]*Set // result of the last poll; never modified
 }
 
-// KeepCopies has Sets keep the newest rules in a folder, and begin with them when the bucket is away at the start. Call it before
-// anything else.
+// EnableLocalCache makes Sets save the latest rules in the directory dir. After a restart, Sets
+// returns the saved rules while the bucket is unavailable. EnableLocalCache must be called before
+// any other method.
 func (s *Store) KeepCopies(dir string) { s.polls.copy = filepath.Join(dir, "rules.zst") }
 
-// Sets returns the newest rules of all tenants: see ruler.Source. A tenant whose rules were all removed has a Set without groups, and
-// so has one that is being deleted. It costs two listings, one when nobody has rules, and a read for each version that is new.
+// Sets returns the latest rules of all tenants, as specified by ruler.Source. If all rules of a
+// tenant were removed, or the tenant is being deleted, its Set has no groups.
+//
+// A call costs two bucket listings, or one if no tenant has rules, plus one read for each new
+// version.
 func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	p := &s.polls
 	select {
@@ -47,6 +52,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	if p.last == nil {
 		p.last = s.loadCopy()
 	}
@@ -57,6 +63,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	if sets == nil {
 		return maps.Clone(p.last), err
 	}
+
 	p.last = sets
 	if p.copy != "" && !maps.Equal(sets, p.saved) {
 		if err := saveCopy(p.copy, sets); err != nil {
@@ -68,13 +75,15 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	return maps.Clone(sets), err
 }
 
-// poll asks the bucket. With an error it returns nil, or what it had before of the tenants that the error names.
+// poll reads the latest rules of all tenants from the bucket. If a listing fails, it returns a nil
+// map. If only some tenants cannot be read, the map has their previous rules and the error names
+// these tenants.
 func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	newest := s.toldVersions()
 	err := s.bkt.List(ctx, Prefix, true, func(o bucket.Object) error {
 		id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, Prefix), "/")
 		if version, ok := versions.ParseKey(tenantPrefix(id), o.Key); ok && tenant.ValidateID(id) == nil {
-			newest[id] = version // keys ascend
+			newest[id] = version // Keys are listed in ascending order.
 		}
 		return nil
 	})
@@ -84,10 +93,12 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	if len(newest) == 0 {
 		return map[string]*Set{}, nil
 	}
+
 	marks, err := s.polls.marks.Refresh(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	var mu sync.Mutex
 	var errs []error
 	sets := make(map[string]*Set, len(newest))
@@ -106,7 +117,7 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 		}
 		g.Go(func() error {
 			set, err := s.newestOf(ctx, id, listed)
-			if errors.Is(err, bucket.ErrNotFound) { // replaced since
+			if errors.Is(err, bucket.ErrNotFound) { // The listed version has been replaced in the meantime.
 				set, err = s.newest(ctx, id)
 			}
 			mu.Lock()
@@ -121,11 +132,12 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 			return nil
 		})
 	}
-	_ = g.Wait() // the errors are in errs
+	_ = g.Wait() // The errors are collected in errs.
 	return sets, errors.Join(errs...)
 }
 
-// toldVersions returns the tenants of whose versions others have told, each with 0.
+// announcedTenants returns the tenants for which another process has announced a version, each
+// mapped to 0.
 func (s *Store) toldVersions() map[string]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -136,11 +148,13 @@ func (s *Store) toldVersions() map[string]uint64 {
 	return newest
 }
 
-// loadCopy returns the sets that an earlier process has kept.
+// loadCache reads the rules that were saved in the local cache file before the last restart. It
+// returns nil if the file is missing or unreadable.
 func (s *Store) loadCopy() map[string]*Set {
 	if s.polls.copy == "" {
 		return nil
 	}
+
 	var objects []object
 	data, err := os.ReadFile(s.polls.copy)
 	if err == nil {
@@ -152,6 +166,7 @@ func (s *Store) loadCopy() map[string]*Set {
 		}
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range objects {

@@ -20,19 +20,22 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Prefix is what the keys of all rules begin with: <tenant>/<20-digit version> follows. No tenant's folder can have the name.
+// Prefix is the prefix of all rule objects in the bucket. It is followed by <tenant>/<20-digit
+// version>. It cannot collide with a tenant's directory, because it is not a valid tenant ID.
 const Prefix = "~duramen/rules/"
 
 func tenantPrefix(tenantID string) string { return Prefix + tenantID + "/" }
 
-// Limits says how many rules a tenant may have; 0 means no limit.
+// Limits provides the per-tenant limits on the number of rule groups and rules. Zero means no
+// limit.
 type Limits interface {
 	MaxRuleGroups(tenantID string) int
 	MaxRulesPerGroup(tenantID string) int
 }
 
-// Store keeps the rules of all tenants in a bucket. Any number of stores, in any processes, may work on one bucket: a version can be
-// taken once. It starts no goroutine that outlives a call, and is safe for concurrent use.
+// Store keeps the rules of all tenants in a bucket. Any number of Stores in any number of processes
+// may share a bucket, because a conditional write ensures that each version is created only once. A
+// Store starts no goroutine that outlives a call, and is safe for concurrent use.
 type Store struct {
 	bkt         bucket.Bucket
 	limits      Limits
@@ -40,22 +43,25 @@ type Store struct {
 	now         func() time.Time
 	log         *slog.Logger
 	metrics     *metrics
-	bodies      *admission.Semaphore // bytes of groups that are read and checked
+	bodies      *admission.Semaphore // limits the bytes of request bodies that are being parsed
 	onChange    []func(tenantID string, version uint64)
 
 	mu sync.Mutex
-	// known is the newest version of each tenant that this store has read or written; told is the highest that others reported.
+	// known holds the latest version of each tenant's rules that this Store has read or written.
+	// announced holds the highest version number that other processes have reported through
+	// NoteVersion.
 	known map[string]*Set
 	told  map[string]uint64
-	// kept are the sets that an earlier process has kept on the local disk.
+	// cached holds the rules that were loaded from the local cache file.
 	kept map[string]*Set
-	// queues are the changes that wait here, by tenant.
+	// queues holds the pending Update calls of this process, by tenant.
 	queues map[string]*queue
 
 	polls polls
 }
 
-// New returns a store that has read nothing yet. Expressions are those that the parser takes.
+// New returns a Store for bkt, without accessing the bucket. The parser expressions determines
+// which PromQL syntax is accepted in rules.
 func New(
 	bkt bucket.Bucket, limits Limits, expressions parser.Parser, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *Store {
@@ -67,12 +73,14 @@ func New(
 	}
 }
 
-// OnChange has fn called after each version that this store writes: fn must not block. Call it before anything else.
+// OnChange registers fn to be called after each version that this Store writes. fn must not block.
+// OnChange must be called before any other method.
 func (s *Store) OnChange(fn func(tenantID string, version uint64)) {
 	s.onChange = append(s.onChange, fn)
 }
 
-// NoteVersion notes that another process has written a version: nobody gets an older one here from now on.
+// NoteVersion records that another process has written the given version of a tenant's rules. From
+// then on, this Store does not return an older version, even if bucket listings are stale.
 func (s *Store) NoteVersion(tenantID string, version uint64) {
 	if tenant.ValidateID(tenantID) != nil {
 		return
@@ -82,8 +90,9 @@ func (s *Store) NoteVersion(tenantID string, version uint64) {
 	s.told[tenantID] = max(s.told[tenantID], version)
 }
 
-// Get returns the newest rules of a tenant in the bucket; a tenant without any has a Set without groups. When the bucket fails, the
-// error is of kind Unavailable, and the Set the newest that is known here, or nil.
+// Get returns the latest rules of a tenant from the bucket. If the tenant has no rules, the Set has
+// no groups. If the bucket is unavailable, Get returns an error of the kind Unavailable, together
+// with the last known Set or nil.
 func (s *Store) Get(ctx context.Context, tenantID string) (*Set, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
@@ -95,9 +104,11 @@ func (s *Store) Get(ctx context.Context, tenantID string) (*Set, error) {
 	return set, nil
 }
 
-// listAttempts is how often a listing is repeated whose newest version was gone when it was read.
+// listAttempts is the maximum number of listings of a tenant's versions if the latest listed
+// version has been deleted by the time it is read.
 const listAttempts = 3
 
+// newest lists the versions of a tenant's rules in the bucket and returns the latest version.
 func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 	for range listAttempts {
 		list, err := versions.List(ctx, s.bkt, tenantPrefix(tenantID))
@@ -115,8 +126,9 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 	return nil, errkind.New(errkind.Unavailable, "listed versions are gone when read, %d times in a row", listAttempts)
 }
 
-// newestOf returns the newest rules of a tenant, of whom a listing has shown this version last, or none. It is the one in memory when
-// that is it. The error wraps bucket.ErrNotFound when the version is gone.
+// newestOf returns the latest rules of a tenant, given that listed is the highest version in a
+// bucket listing, or 0 if there is none. If that version is already in memory, it is not read
+// again. The error wraps bucket.ErrNotFound if the version has been deleted.
 func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*Set, error) {
 	s.mu.Lock()
 	known, newest := s.known[tenantID], s.told[tenantID]
@@ -124,10 +136,11 @@ func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*
 	if known != nil {
 		newest = max(newest, known.Version)
 	}
+
 	if known != nil && known.Version == newest && newest == listed {
 		return known, nil
 	}
-	if newest > listed { // the listing is late, or the bucket is one from before
+	if newest > listed { // The listing is stale, or the bucket was restored to an earlier state.
 		set, err := s.read(ctx, tenantID, newest)
 		if !errors.Is(err, bucket.ErrNotFound) {
 			return set, err
@@ -147,7 +160,8 @@ func (s *Store) newestKnown(tenantID string) *Set {
 	return s.known[tenantID]
 }
 
-// remember makes a set the newest that is known, unless that is newer, and returns the newest.
+// remember records set as the tenant's latest known rules, unless a newer version is already known.
+// It returns the latest known Set.
 func (s *Store) remember(set *Set) *Set {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -156,13 +170,13 @@ func (s *Store) remember(set *Set) *Set {
 		return old
 	}
 	if kept := s.kept[set.Tenant]; kept != nil && kept.writeID == set.writeID {
-		set = kept // which somebody may have
+		set = kept // Callers may hold this pointer, and compare pointers to detect changes.
 	}
 	s.known[set.Tenant] = set
 	return set
 }
 
-// forget drops what is known of a version that the bucket does not have.
+// forget removes the in-memory records of a version that does not exist in the bucket.
 func (s *Store) forget(tenantID string, version uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -174,7 +188,7 @@ func (s *Store) forget(tenantID string, version uint64) {
 	}
 }
 
-// read returns one version, and remembers it. One that is damaged is read once more: perhaps it was so only on its way.
+// read reads one version of a tenant's rules from the bucket and records it as known.
 func (s *Store) read(ctx context.Context, tenantID string, version uint64) (*Set, error) {
 	o, err := s.readObject(ctx, tenantID, version)
 	if err != nil {
@@ -183,6 +197,8 @@ func (s *Store) read(ctx context.Context, tenantID string, version uint64) (*Set
 	return s.remember(&o.Set), nil
 }
 
+// readObject reads and decodes one version of a tenant's rules. A corrupt object is read a second
+// time, because the corruption may have happened in transit.
 func (s *Store) readObject(ctx context.Context, tenantID string, version uint64) (object, error) {
 	o, err := s.readOnce(ctx, tenantID, version)
 	if errkind.Of(err) == errkind.Corrupt {
@@ -204,6 +220,7 @@ func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64) (
 	if err := errors.Join(err, body.Close()); err != nil {
 		return object{}, errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 	}
+
 	o, err := decode(data)
 	if err == nil && (o.Tenant != tenantID || o.Version != version) {
 		err = errkind.New(errkind.Corrupt, "it holds version %d of tenant %s", o.Version, o.Tenant)

@@ -93,7 +93,8 @@ func TestConcurrentWritersLoseNothing(t *testing.T) {
 	require.Empty(t, shared.queues)
 }
 
-// TestChangesThatWaitGoTogether, each with its own outcome; who leaves takes nobody with it.
+// Waiting updates must be written as one version, each with its own result. Canceling one caller
+// must not fail the remaining updates.
 func TestChangesThatWaitGoTogether(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		inner := bucket.NewInMemory()
@@ -108,7 +109,7 @@ func TestChangesThatWaitGoTogether(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
-		update(leaving, adds(group("n", "first", "up")), gone) // this one asks, and hangs
+		update(leaving, adds(group("n", "first", "up")), gone) // This update stalls in the bucket listing.
 		refusal := errors.New("no")
 		refused, done := make(chan error, 1), make(chan error, 3)
 		for i := range 3 {
@@ -134,8 +135,9 @@ func TestChangesThatWaitGoTogether(t *testing.T) {
 	})
 }
 
-// TestFaultsAtEachStep: whatever befalls an operation, what was acknowledged is there, what failed is there once or not at all, and
-// nobody reads "no rules".
+// TestFaultsAtEachStep injects a fault into each bucket operation in turn. An acknowledged change
+// must be stored, a failed change must be stored at most once, and no reader may see an empty set
+// of rules.
 func TestFaultsAtEachStep(t *testing.T) {
 	for _, fault := range []faultbucket.Fault{
 		faultbucket.Before, faultbucket.After, faultbucket.Truncate, faultbucket.BreakOff, faultbucket.Flip,
@@ -205,7 +207,8 @@ func TestDamagedRulesAreNoEmptyOnes(t *testing.T) {
 	require.ErrorContains(t, err, "newer release")
 }
 
-// TestALateListing: who was told of a version, or has written it, does not read an older one; a version that is nowhere is forgotten.
+// A Store that has written a version or was notified of it must not return an older version. An
+// announced version that does not exist is forgotten.
 func TestALateListing(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), nil)
 	a, b := newStore(bkt), newStore(bkt)
@@ -236,7 +239,8 @@ func TestALateListing(t *testing.T) {
 	require.Empty(t, b.told)
 }
 
-// TestAProcessThatStoodStill takes a number that had been used and deleted, between its listing and its put.
+// A writer pauses between its listing and its upload, and then writes a version number that has
+// been used and pruned in the meantime.
 func TestAProcessThatStoodStill(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := bucket.NewInMemory()
@@ -263,7 +267,7 @@ func TestAProcessThatStoodStill(t *testing.T) {
 	})
 }
 
-// TestAWriterWhoIsFollowedAtOnce has won, though there is a higher version when it looks.
+// A write must succeed even if another writer has already built a later version on top of it.
 func TestAWriterWhoIsFollowedAtOnce(t *testing.T) {
 	inner := bucket.NewInMemory()
 	bkt := faultbucket.New(inner, nil)
@@ -408,7 +412,7 @@ func TestSets(t *testing.T) {
 	require.ErrorIs(t, err, context.Canceled)
 }
 
-// TestTheStoredForm: what the bucket holds is read by later releases, too.
+// The stored JSON format must stay stable, because later releases read it.
 func TestTheStoredForm(t *testing.T) {
 	offset := model.Duration(0)
 	g := Group{Namespace: "n", ChangedAt: 5, RuleGroup: rulefmt.RuleGroup{

@@ -34,7 +34,7 @@ func group(namespace, name string, exprs ...string) Group {
 	return g
 }
 
-// adds returns a change that adds a group.
+// addGroup returns a change function for Update that appends g.
 func adds(g Group) func([]Group) ([]Group, error) {
 	return func(groups []Group) ([]Group, error) { return append(groups, g), nil }
 }

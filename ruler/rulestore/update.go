@@ -16,16 +16,20 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Update replaces the groups of a tenant by those that change makes of them, and returns when everybody reads them. change gets a
-// copy of the slice, and is called again when another writer was faster. Its error ends the update and is returned as it is. Changes
-// that arrive while a version is being written go into the next one together.
+// Update replaces the rule groups of a tenant with the result of change, and returns once the new
+// version is visible to all readers. change receives a copy of the slice, and is called again if
+// another writer stores a version first. If change returns an error, Update returns that error
+// unchanged. Updates that arrive while a version is being written are batched into the next
+// version.
 //
-// An error of kind Unprocessable names the limit that is exceeded, one of kind Gone says that the tenant is being deleted. After one
-// of kind Unavailable, and when ctx has ended, the change may or may not have been made.
+// An error of the kind Unprocessable names an exceeded limit, and the kind Gone means that the
+// tenant is being deleted. After an error of the kind Unavailable, or if ctx was canceled, the
+// change may or may not have been applied.
 func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group) ([]Group, error)) (*Set, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
 	}
+
 	r := &request{change: change, done: make(chan error, 1)}
 	q, leave := s.enqueue(tenantID, r)
 	defer leave()
@@ -38,13 +42,15 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 	}
 	defer func() { <-q.turn }()
 	select {
-	case err := <-r.done: // by who had the turn before
+	case err := <-r.done: // The previous lock holder has applied this change.
 		return r.set, err
 	default:
 	}
+
 	batch := s.take(q)
 	err := s.serve(ctx, tenantID, batch)
-	if err != nil && ctx.Err() != nil { // it is only this caller who gives up: another of them goes on
+	// Only this caller was canceled, so another waiting caller takes over the batch.
+	if err != nil && ctx.Err() != nil {
 		s.giveBack(q, slices.DeleteFunc(batch, func(other *request) bool { return other == r }))
 		return nil, err
 	}
@@ -55,8 +61,9 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 	return r.set, err
 }
 
-// serve works the changes of a batch into the next version, as often as others are faster. It sets what became of each; an error
-// concerns those that have none of their own.
+// applyBatch applies the changes in batch to the latest version and writes the result. It retries
+// for as long as other writers win. It stores the outcome of each change in its request. The
+// returned error applies to all requests that have no error of their own.
 func (s *Store) serve(ctx context.Context, tenantID string, batch []*request) error {
 	for {
 		old, err := s.newest(ctx, tenantID)
@@ -66,6 +73,7 @@ func (s *Store) serve(ctx context.Context, tenantID string, batch []*request) er
 		if err != nil {
 			return fmt.Errorf("change rules of tenant %s: %w", tenantID, err)
 		}
+
 		groups, changedAt := old.Groups, s.now().UnixMilli()
 		for _, r := range batch {
 			var next []Group
@@ -76,6 +84,7 @@ func (s *Store) serve(ctx context.Context, tenantID string, batch []*request) er
 				groups = revise(groups, next, changedAt)
 			}
 		}
+
 		next := old
 		if !slices.EqualFunc(groups, old.Groups, func(a, b Group) bool { return reflect.DeepEqual(a, b) }) {
 			if next, err = s.write(ctx, old, groups); err != nil {
@@ -86,6 +95,7 @@ func (s *Store) serve(ctx context.Context, tenantID string, batch []*request) er
 		if next == nil {
 			continue
 		}
+
 		for _, r := range batch {
 			if r.err == nil {
 				r.set = next
@@ -95,18 +105,21 @@ func (s *Store) serve(ctx context.Context, tenantID string, batch []*request) er
 	}
 }
 
-// DeleteTenant removes all groups of a tenant, which may store others at once.
+// DeleteTenant removes all rule groups of a tenant. The tenant can store new groups immediately
+// afterwards.
 func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
 	_, err := s.Update(ctx, tenantID, func([]Group) ([]Group, error) { return nil, nil })
 	return err
 }
 
-// checkLimits refuses what exceeds a limit by this change: a limit that was lowered since does not keep anybody from changing less.
+// checkLimits returns an error if the change from old to next increases a count beyond its limit. A
+// tenant that is already above a lowered limit can still edit and remove rules.
 func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	if most := s.limits.MaxRuleGroups(tenantID); most > 0 && len(next) > most && len(next) > len(old) {
 		return errkind.New(errkind.Unprocessable, "tenant %s would have %d rule groups, and its limit is %d (max_rule_groups)",
 			tenantID, len(next), most)
 	}
+
 	most := s.limits.MaxRulesPerGroup(tenantID)
 	for i := range next {
 		g := &next[i]
@@ -121,18 +134,22 @@ func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	return nil
 }
 
-// write tries to make groups the version behind old. It returns nil when another writer has won, and the change is to be repeated.
+// write tries to store groups as the version that follows old. It returns nil, nil if another
+// writer has created that version, in which case the caller must retry the change.
 func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, error) {
 	next := &Set{Tenant: old.Tenant, Version: old.Version + 1, Groups: groups, writeID: rand.Text()}
 	data, err := encode(object{WriteID: next.writeID, After: old.writeID, Set: *next})
 	if err != nil {
 		return nil, err
 	}
+
 	if put := s.bkt.PutIfAbsent(ctx, versions.Key(tenantPrefix(next.Tenant), next.Version), data); put != nil {
-		// An own put may have been applied although the answer was a conflict, an error, or none at all.
+		// The upload may have succeeded even though it returned a conflict, an error or no
+		// response.
 		there, err := s.readObject(ctx, next.Tenant, next.Version)
 		switch {
-		case errors.Is(err, bucket.ErrNotFound) && errors.Is(put, bucket.ErrExists): // taken and gone: this is from long ago
+		// The version existed and has been pruned, so old is long outdated.
+		case errors.Is(err, bucket.ErrNotFound) && errors.Is(put, bucket.ErrExists):
 			return nil, nil //nolint:nilnil // nil says: again
 		case errors.Is(err, bucket.ErrNotFound):
 			return nil, errkind.Transient(put)
@@ -144,6 +161,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 			return nil, nil //nolint:nilnil // as above
 		}
 	}
+
 	list, err := versions.List(ctx, s.bkt, tenantPrefix(next.Tenant))
 	if err != nil {
 		return nil, err
@@ -153,6 +171,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 			return nil, err
 		}
 	}
+
 	s.metrics.writes.WithLabelValues(writeWon).Inc()
 	s.remember(next)
 	for _, fn := range s.onChange {
@@ -162,8 +181,10 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	return next, nil
 }
 
-// isFollowed reports whether the version above set, which has been written, was made from it. A process that stood still for long can
-// take a number that had been used and deleted: then higher versions know nothing of it, and it is deleted.
+// isFollowed reports whether the version after set, which was just written, was derived from set. A
+// process that was paused for a long time can write a version number that had already been used and
+// pruned. Later versions then do not include its change, so isFollowed deletes that version and
+// returns false.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	above, err := s.readObject(ctx, set.Tenant, set.Version+1)
 	if err == nil && above.After == set.writeID {
@@ -172,17 +193,20 @@ func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	if err != nil && !errors.Is(err, bucket.ErrNotFound) {
 		return false, err
 	}
+
 	s.metrics.writes.WithLabelValues(writeForked).Inc()
 	err = s.bkt.Delete(ctx, versions.Key(tenantPrefix(set.Tenant), set.Version))
 	s.log.Warn("rules written after a long pause were undone, and are written again",
 		"tenant", set.Tenant, "version", set.Version, "err", err)
-	return false, nil // one that stays does no harm: no listing ends at it
+	return false, nil // If the deletion failed, the version is harmless because it is never the latest.
 }
 
-// keepVersions is how many of the newest versions are never deleted: a damaged one can be deleted by hand, and the one before counts.
+// keepVersions is the number of latest versions of a tenant's rules that are never pruned. If the
+// latest version is corrupt, an operator can delete it to fall back to the previous version.
 const keepVersions = 3
 
-// prune deletes versions that nobody can need any more. A failure is logged, and the next write tries again.
+// prune deletes the obsolete versions of a tenant's rules. A failure is logged, and the next write
+// tries again.
 func (s *Store) prune(ctx context.Context, tenantID string, list []versions.Version) {
 	var old []string
 	for i, v := range list {
@@ -198,14 +222,16 @@ func (s *Store) prune(ctx context.Context, tenantID string, list []versions.Vers
 	}
 }
 
-// Purge deletes all rules of a tenant for good. An empty version stays, so that numbers go on rising when the tenant begins anew. It
-// may be called again, also by several processes at a time.
+// Purge permanently deletes all rules of a tenant. It leaves one empty version, so that version
+// numbers keep increasing if the tenant is used again. Purge is idempotent, and several processes
+// may call it concurrently.
 func (s *Store) Purge(ctx context.Context, tenantID string) error {
 	for {
 		list, err := versions.List(ctx, s.bkt, tenantPrefix(tenantID))
 		if err != nil || len(list) == 0 {
 			return err
 		}
+
 		newest := &Set{Tenant: tenantID, Version: list[len(list)-1].Number}
 		o, err := s.readObject(ctx, tenantID, newest.Version)
 		switch {
@@ -213,7 +239,7 @@ func (s *Store) Purge(ctx context.Context, tenantID string) error {
 			continue
 		case err == nil:
 			newest = &o.Set
-		case errkind.Of(err) != errkind.Corrupt: // damaged rules go with the others
+		case errkind.Of(err) != errkind.Corrupt: // A corrupt version is purged like any other.
 			return err
 		}
 		if err != nil || len(newest.Groups) > 0 {
@@ -222,6 +248,7 @@ func (s *Store) Purge(ctx context.Context, tenantID string) error {
 			}
 			continue
 		}
+
 		var old []string
 		for _, v := range list[:len(list)-1] {
 			old = append(old, versions.Key(tenantPrefix(tenantID), v.Number))
@@ -233,23 +260,24 @@ func (s *Store) Purge(ctx context.Context, tenantID string) error {
 	}
 }
 
-// request is one change on its way.
+// request is one pending call to Update.
 type request struct {
 	change func([]Group) ([]Group, error)
-	done   chan error // has room for the one answer
-	// What became of it, written by whoever serves it.
+	done   chan error // receives the result; capacity 1
+	// set and err are the outcome of the change. They are written by the caller that applies the
+	// batch.
 	set *Set
 	err error
 }
 
-// queue holds the changes of one tenant that wait in this process.
+// queue holds the pending updates of one tenant in this process.
 type queue struct {
-	turn    chan struct{} // held by the one who writes for all
-	waiting []*request    // guarded by Store.mu, as is users
+	turn    chan struct{} // held by the caller that writes the current batch
+	waiting []*request    // waiting and users are guarded by Store.mu
 	users   int
 }
 
-// enqueue adds a change to those that wait. leave has to be called.
+// enqueue adds r to the tenant's queue. The caller must call leave when it is done.
 func (s *Store) enqueue(tenantID string, r *request) (q *queue, leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -269,7 +297,7 @@ func (s *Store) enqueue(tenantID string, r *request) (q *queue, leave func()) {
 	}
 }
 
-// take returns all that wait.
+// take removes all waiting requests from q and returns them.
 func (s *Store) take(q *queue) []*request {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -278,7 +306,7 @@ func (s *Store) take(q *queue) []*request {
 	return batch
 }
 
-// giveBack has changes wait again.
+// requeue puts batch back at the front of q.
 func (s *Store) giveBack(q *queue, batch []*request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
