@@ -120,7 +120,7 @@ func byNamespace(groups []Group) map[string][]rulefmt.RuleGroup {
 
 func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, namespace string) error {
 	if namespace == "" {
-		return errkind.New(errkind.Invalid, "no namespace: send the group to <this URL>/<namespace>")
+		return errkind.New(errkind.Invalid, "no namespace in the request path; send the rule group to <this URL>/<namespace>")
 	}
 	if !utf8.ValidString(namespace) {
 		return errkind.New(errkind.Invalid, "namespace %q is not valid UTF-8", namespace)
@@ -157,10 +157,10 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxGroupBytes))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
-		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "the rule group has more than %d bytes; split it", maxGroupBytes)
+		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "rule group exceeds the limit of %d bytes; split it into smaller groups", maxGroupBytes)
 	}
 	if err != nil {
-		return rulefmt.RuleGroup{}, errkind.New(errkind.Invalid, "read the rule group: %w", err)
+		return rulefmt.RuleGroup{}, errkind.New(errkind.Invalid, "read rule group: %w", err)
 	}
 	return parseGroup(body, s.expressions)
 }

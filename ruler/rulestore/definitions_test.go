@@ -165,9 +165,9 @@ func TestRefusedGroups(t *testing.T) {
 	a := newAPI(t, s)
 	rule := "name: g\nrules:\n- record: r\n  expr: "
 	for body, want := range map[string]string{
-		"":                               "needs a name",
+		"":                               "name must not be empty",
 		"x":                              "cannot unmarshal",
-		"name: ..\nrules: []":            "needs a name",
+		"name: ..\nrules: []":            "name must not be empty",
 		"name: g\nrulez: []":             "line 2: field rulez not found in a rule group",
 		rule + "up\n  fro: 5m":           "line 5: field fro not found in a rule",
 		rule + "up +":                    `4:9: group "g", rule 1, "r": could not parse expression: 1:5: parse error`,

@@ -68,8 +68,7 @@ func NewFiles(
 	return &Files{
 		failed: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ruler_failed_rule_files",
-			Help: "Rule files that are missing, unreadable or invalid. Above 0, the rules on disk are not the rules " +
-				"that are evaluated.",
+			Help: "Number of rule files that are missing, unreadable or invalid. If it is above 0, the evaluated rules differ from the rules on disk.",
 		}),
 		tenant: tenantID, patterns: patterns, expressions: expressions, log: log,
 		files: map[string]*ruleFile{}, set: &Set{Tenant: tenantID},
@@ -170,7 +169,7 @@ func (f *Files) names() (names []string, errs []error) {
 			errs = append(errs, fmt.Errorf("ruler.rule_files: %q: %w", pattern, err))
 		}
 		if err == nil && len(found) == 0 && !strings.ContainsAny(pattern, `*?[\`) {
-			errs = append(errs, fmt.Errorf("ruler.rule_files: there is no file %s", pattern))
+			errs = append(errs, fmt.Errorf("ruler.rule_files: file %s does not exist", pattern))
 		}
 		names = append(names, found...)
 	}
@@ -246,7 +245,7 @@ func (f *Files) look(name string) (changed bool) {
 func (r *ruleFile) fail(name string, err error, log *slog.Logger) {
 	err = fmt.Errorf("rule file %s: %w", name, err)
 	if r.err == nil || r.err.Error() != err.Error() {
-		log.Error("rule file not loaded, keeping its former rules", "file", name, "err", err)
+		log.Error("failed to load rule file, keeping its previous rules", "file", name, "err", err)
 	}
 	r.err = err
 }

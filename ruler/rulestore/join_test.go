@@ -17,7 +17,7 @@ func TestJoin(t *testing.T) {
 	j := Join(own, s)
 	set, err := j.Get(t.Context(), "own")
 	require.NoError(t, err)
-	require.Same(t, own.set, set, "there is nothing to join")
+	require.Same(t, own.set, set, "a single set is returned unchanged")
 
 	store(t, s, "own", group("alerts", "2", "up"))
 	store(t, s, "own", group("n", "3", "up"))
@@ -25,7 +25,7 @@ func TestJoin(t *testing.T) {
 	set, err = j.Get(t.Context(), "own")
 	require.NoError(t, err)
 	require.Equal(t, []string{"alerts/1", "alerts/2", "n/3"}, names(set))
-	require.Empty(t, set.Groups[1].Rules, "that of the first source")
+	require.Empty(t, set.Groups[1].Rules, "the group from the first source takes precedence")
 	require.Equal(t, uint64(3), set.Version)
 	sets, err := j.Sets(t.Context())
 	require.NoError(t, err)

@@ -23,13 +23,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		writes: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_rulestore_writes_total",
-			Help: "Attempts to store the next version of a tenant's rules: won, lost to another writer and repeated, failed, forked and " +
-				"undone after a long pause. A rise of failed means trouble with the bucket, of forked processes that stand still.",
+			Help: "Total number of attempts to store a new version of a tenant's rules, by outcome: stored (won), retried after a conflict with another writer (lost), error (failed), or undone and retried after a long process pause (forked). An increase of failed indicates object storage problems, and an increase of forked indicates stalled processes.",
 		}, []string{"outcome"}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_rulestore_corrupt_total",
-			Help: "Reads of a tenant's rules that failed because they are damaged. Any rise means that its rules cannot be changed, and are " +
-				"not evaluated by processes that start.",
+			Help: "Total number of reads of a tenant's rules that failed because the stored object is corrupt. The affected rules cannot be changed, and newly started rulers do not evaluate them.",
 		}),
 	}
 	// Initialize the series, so that the first write shows as an increase.

@@ -44,11 +44,11 @@ type postedGroup struct {
 func (g *postedGroup) unsupported() error {
 	switch {
 	case len(g.SourceTenants) > 0:
-		return errors.New("source_tenants is not supported: rules read the tenant to which they belong; leave it out")
+		return errors.New("source_tenants is not supported because rules can only query their own tenant; remove the field")
 	case g.EvaluationDelay != 0:
-		return errors.New("evaluation_delay is not supported: use query_offset, which means the same")
+		return errors.New("evaluation_delay is not supported; use query_offset, which is equivalent")
 	case g.Align:
-		return errors.New("align_evaluation_time_on_interval is not supported: groups are spread over their interval; leave it out")
+		return errors.New("align_evaluation_time_on_interval is not supported because evaluations are spread over the interval; remove the field")
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 	}
 
 	if textBytes(&g.RuleGroup) > maxGroupBytes { // YAML aliases can make the group larger than the body.
-		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "the rule group says more than %d bytes; split it", maxGroupBytes)
+		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "rule group exceeds the limit of %d bytes after expanding YAML aliases; split it into smaller groups", maxGroupBytes)
 	}
 	if err := errors.Join(g.unsupported(), validateGroup(&g.RuleGroup, nodes.Rules, expressions)); err != nil {
 		return rulefmt.RuleGroup{}, errkind.Wrap(errkind.Invalid, err)
@@ -88,10 +88,10 @@ func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions p
 	var errs []error
 	// A group named "." or ".." could not be addressed in a URL path.
 	if g.Name == "" || g.Name == "." || g.Name == ".." {
-		errs = append(errs, errors.New("the group needs a name other than dots"))
+		errs = append(errs, errors.New(`rule group name must not be empty, "." or ".."`))
 	}
 	if g.Interval > 0 && time.Duration(g.Interval) < time.Second {
-		errs = append(errs, fmt.Errorf("group %q: the interval is %s; 1s is the shortest", g.Name, g.Interval))
+		errs = append(errs, fmt.Errorf("group %q: interval is %s; must be at least 1s", g.Name, g.Interval))
 	}
 	for s := range groupStrings(g) {
 		// The YAML tag !!binary can produce such a string. JSON, the stored format, would alter it.
@@ -118,7 +118,7 @@ func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions p
 
 func validateInterval(g *rulefmt.RuleGroup) error {
 	if g.Interval > maxInterval {
-		return fmt.Errorf("group %q: the interval is %s; a year is the longest", g.Name, g.Interval)
+		return fmt.Errorf("group %q: interval is %s; must be at most one year", g.Name, g.Interval)
 	}
 	return nil
 }

@@ -63,14 +63,14 @@ func TestFileAndGroupFaults(t *testing.T) {
 	require.Equal(t, 1, strings.Count(err.Error(), "did not find"), err)
 	long := "{name: g, interval: 290y, rules: [{record: r, expr: up}]}"
 	_, err = ParseFile([]byte("groups: ["+long+"]"), expressions(), quiet())
-	require.ErrorContains(t, err, "a year is the longest")
+	require.ErrorContains(t, err, "must be at most one year")
 	_, err = parseGroup([]byte(long), expressions())
-	require.ErrorContains(t, err, "a year is the longest")
+	require.ErrorContains(t, err, "must be at most one year")
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 }
 
 func TestTheShortestInterval(t *testing.T) {
 	_, err := parseGroup([]byte("{name: g, interval: 1ms, rules: [{record: r, expr: up}]}"), expressions())
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
-	require.ErrorContains(t, err, "1s is the shortest")
+	require.ErrorContains(t, err, "must be at least 1s")
 }

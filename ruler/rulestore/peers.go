@@ -72,7 +72,7 @@ func eachField(data []byte, fn func(field) error) error {
 		case protowire.BytesType:
 			f.bytes, n = protowire.ConsumeBytes(data)
 		default:
-			return fmt.Errorf("field %d has the unknown type %d", number, kind)
+			return fmt.Errorf("field %d has unsupported wire type %d", number, kind)
 		}
 		if n < 0 {
 			return protowire.ParseError(n)
@@ -105,9 +105,9 @@ func decodePeerGroup(data []byte) (g Group, _ error) {
 			g.Rules = append(g.Rules, r)
 		case f.number == 6 || f.number == 9: // The tenant ID and unused options are ignored.
 		case f.number == 10 && !isBytes:
-			g.Limit = int(f.varint) //nolint:gosec // it was an int
+			g.Limit = int(f.varint) //nolint:gosec // the value was encoded from an int
 		case f.number == 10:
-			unsupported = append(unsupported, fmt.Errorf("it reads the tenant %q (source_tenants), which is not supported", f.bytes))
+			unsupported = append(unsupported, fmt.Errorf("source_tenants is not supported (source tenant %q)", f.bytes))
 		case f.number == 11 || f.number == 13: // A zero offset means that the field is unset.
 			var offset model.Duration
 			if offset, err = decodeDuration(f.bytes); offset != 0 {
@@ -118,7 +118,7 @@ func decodePeerGroup(data []byte) (g Group, _ error) {
 		case f.number == 12:
 			unsupported = append(unsupported, errors.New("align_evaluation_time_on_interval is not supported"))
 		default:
-			unsupported = append(unsupported, fmt.Errorf("field %d is not known", f.number))
+			unsupported = append(unsupported, fmt.Errorf("unknown field %d", f.number))
 		}
 		return err
 	})
@@ -143,7 +143,7 @@ func decodePeerRule(data []byte) (r rulefmt.Rule, _ error) {
 		case 13:
 			r.KeepFiringFor, err = decodeDuration(f.bytes)
 		default:
-			err = fmt.Errorf("field %d of a rule is not known", f.number)
+			err = fmt.Errorf("unknown field %d in rule", f.number)
 		}
 		return err
 	})
@@ -155,7 +155,7 @@ func decodeLabel(data []byte, labels *map[string]string) error {
 	var pair [3]string
 	err := eachField(data, func(f field) error {
 		if f.number < 1 || f.number > 2 {
-			return fmt.Errorf("field %d of a label is not known", f.number)
+			return fmt.Errorf("unknown field %d in label", f.number)
 		}
 		pair[f.number] = string(f.bytes)
 		return nil
@@ -173,11 +173,11 @@ func decodeDuration(data []byte) (model.Duration, error) {
 	err := eachField(data, func(f field) error {
 		switch f.number {
 		case 1:
-			d += time.Duration(f.varint) * time.Second //nolint:gosec // as it was written
+			d += time.Duration(f.varint) * time.Second //nolint:gosec // the value was encoded from a signed integer
 		case 2:
-			d += time.Duration(f.varint) //nolint:gosec // as it was written
+			d += time.Duration(f.varint) //nolint:gosec // the value was encoded from a signed integer
 		default:
-			return fmt.Errorf("field %d of a duration is not known", f.number)
+			return fmt.Errorf("unknown field %d in duration", f.number)
 		}
 		return nil
 	})

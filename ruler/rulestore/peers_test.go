@@ -20,10 +20,10 @@ import (
 // encoded as a google.protobuf.Duration.
 func message(fields ...any) (m []byte) {
 	for i := 0; i < len(fields); i += 2 {
-		number := protowire.Number(fields[i].(int)) //nolint:forcetypeassert,gosec // a test's own
+		number := protowire.Number(fields[i].(int)) //nolint:forcetypeassert,gosec // the test controls the arguments
 		switch v := fields[i+1].(type) {
 		case int:
-			m = protowire.AppendVarint(protowire.AppendTag(m, number, protowire.VarintType), uint64(v)) //nolint:gosec // as above
+			m = protowire.AppendVarint(protowire.AppendTag(m, number, protowire.VarintType), uint64(v)) //nolint:gosec // the test controls the arguments
 		case string:
 			m = protowire.AppendString(protowire.AppendTag(m, number, protowire.BytesType), v)
 		case []byte:
@@ -56,15 +56,15 @@ func TestPeerGroups(t *testing.T) {
 		change func(*Group)
 		err    string
 	}{
-		"either": {nil, func(*Group) {}, ""},
+		"common fields": {nil, func(*Group) {}, ""},
 		"Cortex": {
 			[]any{10, 7, 11, 2 * time.Minute, 12, message(1, "team", 2, "a")},
 			func(g *Group) { g.Limit, g.QueryOffset, g.Labels = 7, &offset, map[string]string{"team": "a"} }, "",
 		},
 		"Mimir":           {[]any{11, time.Duration(0), 13, 2 * time.Minute}, func(g *Group) { g.QueryOffset = &offset }, ""},
-		"several tenants": {[]any{10, "a", 10, "b"}, func(*Group) {}, "it reads the tenant \"a\" (source_tenants), which is not supported"},
+		"several tenants": {[]any{10, "a", 10, "b"}, func(*Group) {}, "source_tenants is not supported (source tenant \"a\")"},
 		"aligned":         {[]any{12, 1}, func(*Group) {}, "align_evaluation_time_on_interval is not supported"},
-		"of the future":   {[]any{99, 1}, func(*Group) {}, "field 99 is not known"},
+		"unknown field":   {[]any{99, 1}, func(*Group) {}, "unknown field 99"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bkt := faultbucket.New(bucket.NewInMemory(), nil)

@@ -58,7 +58,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	}
 	sets, err := s.poll(ctx)
 	if err != nil {
-		err = fmt.Errorf("look for new rules: %w", err)
+		err = fmt.Errorf("poll rules: %w", err)
 	}
 	if sets == nil {
 		return maps.Clone(p.last), err
@@ -67,7 +67,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	p.last = sets
 	if p.copy != "" && !maps.Equal(sets, p.saved) {
 		if err := saveCopy(p.copy, sets); err != nil {
-			s.log.Warn("rules not kept on the local disk: a start without the bucket would begin with older ones", "err", err)
+			s.log.Warn("failed to cache rules on local disk, a restart during a bucket outage would use older rules", "err", err)
 		} else {
 			p.saved = sets
 		}
@@ -162,7 +162,7 @@ func (s *Store) loadCopy() map[string]*Set {
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			s.log.Warn("rules kept on the local disk cannot be read", "file", s.polls.copy, "err", err)
+			s.log.Warn("failed to read rules from the local cache file", "file", s.polls.copy, "err", err)
 		}
 		return nil
 	}

@@ -116,7 +116,7 @@ func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
 // tenant that is already above a lowered limit can still edit and remove rules.
 func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	if most := s.limits.MaxRuleGroups(tenantID); most > 0 && len(next) > most && len(next) > len(old) {
-		return errkind.New(errkind.Unprocessable, "tenant %s would have %d rule groups, and its limit is %d (max_rule_groups)",
+		return errkind.New(errkind.Unprocessable, "tenant %s would have %d rule groups, which exceeds the limit of %d (max_rule_groups)",
 			tenantID, len(next), most)
 	}
 
@@ -127,8 +127,7 @@ func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 			continue
 		}
 		if at := find(old, g.Namespace, g.Name); at < 0 || len(old[at].Rules) < len(g.Rules) {
-			return errkind.New(errkind.Unprocessable, "rule group %q would have %d rules, and the limit of tenant %s is %d "+
-				"(max_rules_per_group)", g.Name, len(g.Rules), tenantID, most)
+			return errkind.New(errkind.Unprocessable, "rule group %q would have %d rules, but the limit for tenant %s is %d (max_rules_per_group)", g.Name, len(g.Rules), tenantID, most)
 		}
 	}
 	return nil
@@ -150,7 +149,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		switch {
 		// The version existed and has been pruned, so old is long outdated.
 		case errors.Is(err, bucket.ErrNotFound) && errors.Is(put, bucket.ErrExists):
-			return nil, nil //nolint:nilnil // nil says: again
+			return nil, nil //nolint:nilnil // a nil Set requests a retry
 		case errors.Is(err, bucket.ErrNotFound):
 			return nil, errkind.Transient(put)
 		case err != nil:
@@ -158,7 +157,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		case there.WriteID != next.writeID:
 			s.metrics.writes.WithLabelValues(writeLost).Inc()
 			s.remember(&there.Set)
-			return nil, nil //nolint:nilnil // as above
+			return nil, nil //nolint:nilnil // a nil Set requests a retry
 		}
 	}
 
@@ -196,7 +195,7 @@ func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 
 	s.metrics.writes.WithLabelValues(writeForked).Inc()
 	err = s.bkt.Delete(ctx, versions.Key(tenantPrefix(set.Tenant), set.Version))
-	s.log.Warn("rules written after a long pause were undone, and are written again",
+	s.log.Warn("rules write was outdated after a long process pause, retrying",
 		"tenant", set.Tenant, "version", set.Version, "err", err)
 	return false, nil // If the deletion failed, the version is harmless because it is never the latest.
 }
@@ -218,7 +217,7 @@ func (s *Store) prune(ctx context.Context, tenantID string, list []versions.Vers
 		return
 	}
 	if err := s.bkt.Delete(ctx, old...); err != nil {
-		s.log.Warn("old versions of rules were not deleted", "tenant", tenantID, "versions", len(old), "err", err)
+		s.log.Warn("failed to delete old rules versions", "tenant", tenantID, "versions", len(old), "err", err)
 	}
 }
 
