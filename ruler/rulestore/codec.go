@@ -13,7 +13,7 @@ const (
 	// formatVersion is the version of the format in which rules are stored in the bucket. It must
 	// be incremented for every new field, because a release that does not know the field would drop
 	// it when it writes the next version.
-	format = 1
+	formatVersion = 1
 
 	// maxSetBytes limits the size of a tenant's rules as uncompressed JSON. It is enough for about
 	// 300,000 rules.
@@ -33,7 +33,7 @@ type object struct {
 }
 
 func encode(o object) ([]byte, error) {
-	o.Format = format
+	o.Format = formatVersion
 	data, err := json.Marshal(o)
 	if err != nil {
 		return nil, fmt.Errorf("encode rules: %w", err)
@@ -54,8 +54,8 @@ func decode(data []byte) (o object, _ error) {
 	switch {
 	case err != nil:
 		return object{}, errkind.New(errkind.Corrupt, "decode rules: %w", err)
-	case o.Format > format:
-		return object{}, errkind.New(errkind.Unavailable, "rules are stored in format %d by a newer release; this release supports up to format %d", o.Format, format)
+	case o.Format > formatVersion:
+		return object{}, errkind.New(errkind.Unavailable, "rules are stored in format %d by a newer release; this release supports up to format %d", o.Format, formatVersion)
 	case o.Format < 1 || o.WriteID == "" || o.Tenant == "" || o.Version == 0:
 		return object{}, errkind.New(errkind.Corrupt, "decode rules: format, tenant, version or write ID is missing")
 	}
@@ -64,10 +64,10 @@ func decode(data []byte) (o object, _ error) {
 }
 
 // encodeCache encodes the rules of all tenants for the cache file on local disk.
-func encodeCopy(sets map[string]*Set) ([]byte, error) {
+func encodeCache(sets map[string]*Set) ([]byte, error) {
 	objects := make([]object, 0, len(sets))
 	for _, set := range sets {
-		objects = append(objects, object{Format: format, WriteID: set.writeID, Set: *set})
+		objects = append(objects, object{Format: formatVersion, WriteID: set.writeID, Set: *set})
 	}
 	data, err := json.Marshal(objects)
 	if err != nil {
@@ -76,7 +76,7 @@ func encodeCopy(sets map[string]*Set) ([]byte, error) {
 	return compress(data)
 }
 
-func decodeCopy(data []byte) (objects []object, _ error) {
+func decodeCache(data []byte) (objects []object, _ error) {
 	data, err := decompress(data, 1<<40) // The local file is trusted, so its size is effectively unlimited.
 	if err == nil {
 		err = json.Unmarshal(data, &objects)
@@ -95,8 +95,8 @@ func compress(data []byte) ([]byte, error) {
 	return z.EncodeAll(data, nil), nil
 }
 
-func decompress(data []byte, most uint64) ([]byte, error) {
-	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(most))
+func decompress(data []byte, limit uint64) ([]byte, error) {
+	z, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(limit))
 	if err != nil {
 		return nil, err
 	}

@@ -174,11 +174,11 @@ func (s *Store) serveDelete(w http.ResponseWriter, r *http.Request, tenantID str
 			}
 			return slices.Delete(groups, at, at+1), nil
 		}
-		left := slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(names) == 1 && g.Namespace == names[0] })
-		if len(left) == len(groups) {
+		remaining := slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(names) == 1 && g.Namespace == names[0] })
+		if len(remaining) == len(groups) {
 			return nil, errNoGroups
 		}
-		return left, nil
+		return remaining, nil
 	})
 }
 

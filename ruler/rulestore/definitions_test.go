@@ -42,15 +42,15 @@ func (a api) do(method, path, body string) (status int, contentType, text string
 	a.t.Helper()
 	r, err := http.NewRequestWithContext(a.t.Context(), method, a.url+path, strings.NewReader(body))
 	require.NoError(a.t, err)
-	answer, err := http.DefaultTransport.RoundTrip(r)
+	resp, err := http.DefaultTransport.RoundTrip(r)
 	require.NoError(a.t, err)
-	data, err := io.ReadAll(answer.Body)
+	data, err := io.ReadAll(resp.Body)
 	require.NoError(a.t, err)
-	require.NoError(a.t, answer.Body.Close())
-	return answer.StatusCode, answer.Header.Get("Content-Type"), string(data)
+	require.NoError(a.t, resp.Body.Close())
+	return resp.StatusCode, resp.Header.Get("Content-Type"), string(data)
 }
 
-func (a api) requireDone(method, path, body string) {
+func (a api) requireAccepted(method, path, body string) {
 	a.t.Helper()
 	status, contentType, text := a.do(method, path, body)
 	require.Equal(a.t, http.StatusAccepted, status, text)
@@ -66,11 +66,11 @@ func (a api) requireYAML(path, want string) {
 	require.YAMLEq(a.t, want, text)
 }
 
-func (a api) requireError(method, path, body string, status int, what string) {
+func (a api) requireError(method, path, body string, status int, wantText string) {
 	a.t.Helper()
 	got, _, text := a.do(method, path, body)
 	require.Equal(a.t, status, got, text)
-	require.Contains(a.t, text, what)
+	require.Contains(a.t, text, wantText)
 }
 
 const alerting = `name: down
@@ -96,9 +96,9 @@ func TestDefinitions(t *testing.T) {
 		a.requireError("DELETE", prefix, "", 404, "no rule groups found")
 		a.requireError("POST", prefix, alerting, 400, "no namespace")
 
-		a.requireDone("POST", prefix+"/n", alerting)
-		a.requireDone("POST", prefix+"/n", "name: other\nrules:\n- {record: a:b, expr: sum(up)}\n")
-		a.requireDone("POST", prefix+"/m", "name: empty\nrules: []\n")
+		a.requireAccepted("POST", prefix+"/n", alerting)
+		a.requireAccepted("POST", prefix+"/n", "name: other\nrules:\n- {record: a:b, expr: sum(up)}\n")
+		a.requireAccepted("POST", prefix+"/m", "name: empty\nrules: []\n")
 		a.requireYAML(prefix+"/n/down", alerting) // The group is returned as it was sent, without additional fields.
 		other := "name: other\nrules:\n    - record: a:b\n      expr: sum(up)\n"
 		a.requireYAML(prefix+"/n/other", other)
@@ -107,17 +107,17 @@ func TestDefinitions(t *testing.T) {
 		a.requireYAML(prefix, "m:\n"+item("name: empty\nrules: []\n")+namespace)
 
 		changed := strings.Replace(alerting, "5m", "6m", 1)
-		a.requireDone("POST", prefix+"/n", changed)
+		a.requireAccepted("POST", prefix+"/n", changed)
 		a.requireYAML(prefix+"/n", "n:\n"+item(changed)+item(other)) // The changed group keeps its position.
 
-		a.requireDone("DELETE", prefix+"/n/other", "")
-		a.requireDone("DELETE", prefix+"/n", "")
+		a.requireAccepted("DELETE", prefix+"/n/other", "")
+		a.requireAccepted("DELETE", prefix+"/n", "")
 		a.requireYAML(prefix+"/", "m:\n"+item("name: empty\nrules: []\n"))
 		status, _, _ := a.do("POST", "/ruler/delete_tenant_config", "")
 		require.Equal(t, 200, status)
 	}
 	a.requireYAML("/ruler/rule_groups", "{}\n")
-	a.requireDone("POST", prefixes[0]+"/n", alerting)
+	a.requireAccepted("POST", prefixes[0]+"/n", alerting)
 	a.requireYAML("/ruler/rule_groups", "t: {n: [{name: down, interval: 1m, rules: [{alert: Down, expr: up == 0, for: 5m, "+
 		"labels: {severity: page}, annotations: {summary: '{{ $labels.instance }} is down'}}]}]}")
 }
@@ -127,7 +127,7 @@ func item(yaml string) string { return "- " + strings.ReplaceAll(yaml, "\n", "\n
 
 // Names with special characters must work when escaped. Slashes must also work if a client or proxy
 // leaves them unescaped.
-func TestOddNames(t *testing.T) {
+func TestNamesWithSpecialCharacters(t *testing.T) {
 	s := newStore(bucket.NewInMemory())
 	a := newAPI(t, s)
 	for _, c := range []struct{ namespace, group, path, group2 string }{
@@ -141,7 +141,7 @@ func TestOddNames(t *testing.T) {
 	} {
 		const prefix = "/prometheus/config/v1/rules/"
 		g := "name: '" + strings.ReplaceAll(c.group, "'", "''") + "'\nrules: []\n"
-		a.requireDone("POST", prefix+c.path, g)
+		a.requireAccepted("POST", prefix+c.path, g)
 		set, err := s.Get(t.Context(), "t")
 		require.NoError(t, err)
 		require.Equal(t, []string{c.namespace + "/" + c.group}, names(set))
@@ -149,18 +149,18 @@ func TestOddNames(t *testing.T) {
 		require.Equal(t, 200, status, text)
 		status, _, text = a.do("GET", prefix+c.path, "")
 		require.Equal(t, 200, status, text)
-		a.requireDone("DELETE", prefix+c.path+"/"+c.group2, "")
+		a.requireAccepted("DELETE", prefix+c.path+"/"+c.group2, "")
 	}
 
-	a.requireDone("POST", "/api/v1/rules/a/b", "name: c/d\nrules: []\n")
+	a.requireAccepted("POST", "/api/v1/rules/a/b", "name: c/d\nrules: []\n")
 	a.requireYAML("/api/v1/rules/a/b/c/d", "name: c/d\nrules: []\n")
 	a.requireYAML("/api/v1/rules/a/b", "a/b:\n    - name: c/d\n      rules: []\n")
 	// The path could also mean group b in namespace a.
 	a.requireError("DELETE", "/api/v1/rules/a/b", "", 404, "group does not exist")
-	a.requireDone("DELETE", "/api/v1/rules/a/b/c/d", "")
+	a.requireAccepted("DELETE", "/api/v1/rules/a/b/c/d", "")
 }
 
-func TestRefusedGroups(t *testing.T) {
+func TestInvalidGroupsAreRejected(t *testing.T) {
 	s := newStore(faultbucket.New(bucket.NewInMemory(), func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before }))
 	a := newAPI(t, s)
 	rule := "name: g\nrules:\n- record: r\n  expr: "
@@ -196,7 +196,7 @@ func TestRefusedGroups(t *testing.T) {
 	newAPI(t, deleted).requireError("POST", "/api/v1/rules/n", alerting, 410, "tenant t is being deleted")
 }
 
-func TestWithoutATenant(t *testing.T) {
+func TestRequestWithoutTenantIsUnauthorized(t *testing.T) {
 	s := newStore(bucket.NewInMemory())
 	for _, h := range []http.Handler{s.Handler("/x"), s.DeleteTenantHandler()} {
 		w := httptest.NewRecorder()

@@ -58,7 +58,7 @@ type ruleFile struct {
 }
 
 // missingHash is the content hash of a file that does not exist.
-const gone = 0
+const missingHash = 0
 
 // NewFiles returns a Source for the rule files that match patterns, which use the syntax of
 // filepath.Glob. The files are not read until the Service starts.
@@ -113,7 +113,7 @@ func (f *Files) Check() error {
 
 // Get implements Source.
 func (f *Files) Get(_ context.Context, tenantID string) (*Set, error) {
-	return ofTenant(f.current(), tenantID), nil
+	return setForTenant(f.current(), tenantID), nil
 }
 
 // Sets implements Source.
@@ -134,7 +134,7 @@ func (f *Files) reload() {
 	changed := false
 	var groups []Group
 	for _, name := range names {
-		changed = f.look(name) || changed
+		changed = f.reloadFile(name) || changed
 		if file := f.files[name]; file != nil {
 			errs, groups = append(errs, file.err), append(groups, file.groups...)
 		}
@@ -189,7 +189,7 @@ func (f *Files) names() (names []string, errs []error) {
 // reloadFile parses a rule file if its content has changed, and reports whether its groups may have
 // changed. Except at startup, a change takes effect at the second check that sees it, because the
 // first may have seen a file that was being written or replaced.
-func (f *Files) look(name string) (changed bool) {
+func (f *Files) reloadFile(name string) (changed bool) {
 	file := f.files[name]
 	if file == nil {
 		file = &ruleFile{}
@@ -197,22 +197,22 @@ func (f *Files) look(name string) (changed bool) {
 	}
 
 	data, err := os.ReadFile(name)
-	hash := uint64(gone)
+	hash := uint64(missingHash)
 	switch {
 	case err == nil:
 		hash = max(1, xxhash.Sum64(data))
 	case !errors.Is(err, fs.ErrNotExist):
 		file.fail(name, err, f.log)
-		file.loaded, file.seen = gone, gone
+		file.loaded, file.seen = missingHash, missingHash
 		return false
 	}
 
-	steady := hash == file.seen || !f.started
+	stable := hash == file.seen || !f.started
 	file.seen = hash
 	switch {
-	case !steady:
+	case !stable:
 		return false
-	case hash == gone:
+	case hash == missingHash:
 		delete(f.files, name)
 		return len(file.groups) > 0
 	case hash == file.loaded:

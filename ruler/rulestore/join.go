@@ -33,7 +33,7 @@ func NewStatic(tenantID, namespace string, groups []rulefmt.RuleGroup) Static {
 
 // Get implements Source.
 func (s Static) Get(_ context.Context, tenantID string) (*Set, error) {
-	return ofTenant(s.set, tenantID), nil
+	return setForTenant(s.set, tenantID), nil
 }
 
 // Sets implements Source.
@@ -42,7 +42,7 @@ func (s Static) Sets(context.Context) (map[string]*Set, error) {
 }
 
 // setForTenant returns set if it belongs to the tenant, and an empty Set otherwise.
-func ofTenant(set *Set, tenantID string) *Set {
+func setForTenant(set *Set, tenantID string) *Set {
 	if set.Tenant != tenantID {
 		return &Set{Tenant: tenantID}
 	}
@@ -53,8 +53,8 @@ func ofTenant(set *Set, tenantID string) *Set {
 type Joined struct {
 	sources []Source
 
-	mu   sync.Mutex
-	made map[string]*joinedSet
+	mu    sync.Mutex
+	cache map[string]*joinedSet
 }
 
 // joinedSet is a cached merged Set, together with the sets that it was merged from.
@@ -65,7 +65,9 @@ type joinedSet struct {
 
 // Join returns a Source that merges the rules of all sources. If two rule groups have the same
 // namespace and name, the group from the earlier source is used.
-func Join(sources ...Source) *Joined { return &Joined{sources: sources, made: map[string]*joinedSet{}} }
+func Join(sources ...Source) *Joined {
+	return &Joined{sources: sources, cache: map[string]*joinedSet{}}
+}
 
 // Get implements Source.
 func (j *Joined) Get(ctx context.Context, tenantID string) (*Set, error) {
@@ -113,8 +115,8 @@ func (j *Joined) join(tenantID string, parts []*Set) *Set {
 
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if made := j.made[tenantID]; made != nil && slices.Equal(made.parts, parts) {
-		return made.set
+	if cached := j.cache[tenantID]; cached != nil && slices.Equal(cached.parts, parts) {
+		return cached.set
 	}
 
 	set := &Set{Tenant: tenantID}
@@ -127,6 +129,6 @@ func (j *Joined) join(tenantID string, parts []*Set) *Set {
 			}
 		}
 	}
-	j.made[tenantID] = &joinedSet{parts, set}
+	j.cache[tenantID] = &joinedSet{parts, set}
 	return set
 }

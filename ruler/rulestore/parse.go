@@ -41,7 +41,7 @@ type postedGroup struct {
 
 // checkSupported returns an error if the group uses a Cortex or Mimir feature that Duramen lacks.
 // Ignoring the field would evaluate the group differently than its author expects.
-func (g *postedGroup) unsupported() error {
+func (g *postedGroup) checkSupported() error {
 	switch {
 	case len(g.SourceTenants) > 0:
 		return errors.New("source_tenants is not supported because rules can only query their own tenant; remove the field")
@@ -69,7 +69,7 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 	if textBytes(&g.RuleGroup) > maxGroupBytes { // YAML aliases can make the group larger than the body.
 		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "rule group exceeds the limit of %d bytes after expanding YAML aliases; split it into smaller groups", maxGroupBytes)
 	}
-	if err := errors.Join(g.unsupported(), validateGroup(&g.RuleGroup, nodes.Rules, expressions)); err != nil {
+	if err := errors.Join(g.checkSupported(), validateGroup(&g.RuleGroup, nodes.Rules, expressions)); err != nil {
 		return rulefmt.RuleGroup{}, errkind.Wrap(errkind.Invalid, err)
 	}
 	return g.RuleGroup, nil
@@ -109,8 +109,8 @@ func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions p
 		if i < len(nodes) {
 			node = nodes[i]
 		}
-		for _, fault := range r.Validate(node, model.UTF8Validation, expressions) {
-			errs = append(errs, &rulefmt.Error{Group: g.Name, Rule: i + 1, RuleName: r.Record + r.Alert, Err: fault})
+		for _, ruleErr := range r.Validate(node, model.UTF8Validation, expressions) {
+			errs = append(errs, &rulefmt.Error{Group: g.Name, Rule: i + 1, RuleName: r.Record + r.Alert, Err: ruleErr})
 		}
 	}
 	return errors.Join(append(errs, validateInterval(g))...)
@@ -198,7 +198,7 @@ func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, 
 		for i := range posted.Groups {
 			g := &posted.Groups[i]
 			found = append(found, Group{Namespace: posted.Namespace, RuleGroup: g.RuleGroup})
-			if err := errors.Join(g.unsupported(), validateGroup(&g.RuleGroup, nodes.Groups[i].Rules, expressions)); err != nil {
+			if err := errors.Join(g.checkSupported(), validateGroup(&g.RuleGroup, nodes.Groups[i].Rules, expressions)); err != nil {
 				errs = append(errs, errkind.Wrap(errkind.Invalid, err))
 			}
 		}

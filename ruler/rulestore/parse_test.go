@@ -28,29 +28,29 @@ func FuzzParseGroup(f *testing.F) {
 			require.Contains(t, []errkind.Kind{errkind.Invalid, errkind.TooLarge}, errkind.Of(err), err)
 			return
 		}
-		shown, err := yaml.Marshal(g)
+		encoded, err := yaml.Marshal(g)
 		require.NoError(t, err)
-		again, err := parseGroup(shown, p)
-		require.NoError(t, err, "%s", shown)
+		again, err := parseGroup(encoded, p)
+		require.NoError(t, err, "%s", encoded)
 		data, err := encode(object{WriteID: "x", Set: Set{Tenant: "t", Version: 1, Groups: []Group{{RuleGroup: g}}}})
 		require.NoError(t, err)
 		o, err := decode(data)
 		require.NoError(t, err)
 		for _, got := range []any{again, o.Groups[0].RuleGroup} {
-			shownAgain, err := yaml.Marshal(got)
+			encodedAgain, err := yaml.Marshal(got)
 			require.NoError(t, err)
-			if !reflect.DeepEqual(shown, shownAgain) {
-				require.Equal(t, string(shown), string(shownAgain))
+			if !reflect.DeepEqual(encoded, encodedAgain) {
+				require.Equal(t, string(encoded), string(encodedAgain))
 			}
 		}
 	})
 }
 
 func TestParseFile(t *testing.T) {
-	groups, err := ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up}]"), expressions(), quiet())
+	groups, err := ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up}]"), expressions(), discardLogger())
 	require.NoError(t, err)
 	require.Len(t, groups, 1)
-	_, err = ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up +}, {record: r}]"), expressions(), quiet())
+	_, err = ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up +}, {record: r}]"), expressions(), discardLogger())
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	require.ErrorContains(t, err, "could not parse expression")
 	require.ErrorContains(t, err, "'expr' must be set")
@@ -58,18 +58,18 @@ func TestParseFile(t *testing.T) {
 
 // TestFileAndGroupErrors covers errors that concern a whole file or group rather than a single
 // rule.
-func TestFileAndGroupFaults(t *testing.T) {
-	_, err := ParseFile([]byte("groups: [ {name: x"), expressions(), quiet())
+func TestFileAndGroupErrors(t *testing.T) {
+	_, err := ParseFile([]byte("groups: [ {name: x"), expressions(), discardLogger())
 	require.Equal(t, 1, strings.Count(err.Error(), "did not find"), err)
 	long := "{name: g, interval: 290y, rules: [{record: r, expr: up}]}"
-	_, err = ParseFile([]byte("groups: ["+long+"]"), expressions(), quiet())
+	_, err = ParseFile([]byte("groups: ["+long+"]"), expressions(), discardLogger())
 	require.ErrorContains(t, err, "must be at most one year")
 	_, err = parseGroup([]byte(long), expressions())
 	require.ErrorContains(t, err, "must be at most one year")
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 }
 
-func TestTheShortestInterval(t *testing.T) {
+func TestMinimumInterval(t *testing.T) {
 	_, err := parseGroup([]byte("{name: g, interval: 1ms, rules: [{record: r, expr: up}]}"), expressions())
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	require.ErrorContains(t, err, "must be at least 1s")

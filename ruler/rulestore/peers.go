@@ -41,7 +41,7 @@ func ReadPeerGroups(ctx context.Context, bkt bucket.Bucket, prefix string, fn fu
 			return errkind.Transient(fmt.Errorf("read %s: %w", o.Key, err))
 		}
 
-		g, err := decodePeerGroup(data)
+		g, err := decodeMimirGroup(data)
 		if err != nil {
 			err = fmt.Errorf("%s: group %q of namespace %q: %w", o.Key, g.Name, g.Namespace, err)
 		}
@@ -88,7 +88,7 @@ func eachField(data []byte, fn func(field) error) error {
 // decodeMimirGroup decodes a RuleGroupDesc protobuf message written by Cortex or Mimir. The two
 // systems use the field numbers from 10 on differently. The wire type distinguishes them, except
 // for field 11, which has the same meaning in both.
-func decodePeerGroup(data []byte) (g Group, _ error) {
+func decodeMimirGroup(data []byte) (g Group, _ error) {
 	var unsupported []error
 	err := eachField(data, func(f field) (err error) {
 		isBytes := f.bytes != nil
@@ -101,7 +101,7 @@ func decodePeerGroup(data []byte) (g Group, _ error) {
 			g.Interval, err = decodeDuration(f.bytes)
 		case f.number == 4:
 			var r rulefmt.Rule
-			r, err = decodePeerRule(f.bytes)
+			r, err = decodeMimirRule(f.bytes)
 			g.Rules = append(g.Rules, r)
 		case f.number == 6 || f.number == 9: // The tenant ID and unused options are ignored.
 		case f.number == 10 && !isBytes:
@@ -125,7 +125,7 @@ func decodePeerGroup(data []byte) (g Group, _ error) {
 	return g, errors.Join(append(unsupported, err)...)
 }
 
-func decodePeerRule(data []byte) (r rulefmt.Rule, _ error) {
+func decodeMimirRule(data []byte) (r rulefmt.Rule, _ error) {
 	err := eachField(data, func(f field) (err error) {
 		switch f.number {
 		case 1:

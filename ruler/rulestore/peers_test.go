@@ -36,7 +36,7 @@ func message(fields ...any) (m []byte) {
 	return m
 }
 
-func TestPeerGroups(t *testing.T) {
+func TestReadMimirGroups(t *testing.T) {
 	rules := func() []byte {
 		return message(
 			1, "up == 0", 3, "Down", 4, 5*time.Minute, 5, message(1, "severity", 2, "page"), 6, message(1, "summary", 2, "it is down"),
@@ -98,5 +98,5 @@ func TestPeerGroups(t *testing.T) {
 func FuzzPeerGroup(f *testing.F) {
 	f.Add(message(1, "g", 4, message(1, "up", 5, message(1, "a"))))
 	f.Add([]byte{0x1d, 1, 2, 3})
-	f.Fuzz(func(_ *testing.T, data []byte) { _, _ = decodePeerGroup(data) }) // Decoding must terminate without a panic.
+	f.Fuzz(func(_ *testing.T, data []byte) { _, _ = decodeMimirGroup(data) }) // Decoding must terminate without a panic.
 }

@@ -113,8 +113,8 @@ func revise(old, next []Group, changedAt int64) []Group {
 	next = slices.Clone(next)
 	for i := range next {
 		g := &next[i]
-		if was := before[key{g.Namespace, g.Name}]; was != nil && reflect.DeepEqual(was.RuleGroup, g.RuleGroup) {
-			g.ChangedAt = was.ChangedAt
+		if previous := before[key{g.Namespace, g.Name}]; previous != nil && reflect.DeepEqual(previous.RuleGroup, g.RuleGroup) {
+			g.ChangedAt = previous.ChangedAt
 		} else {
 			g.ChangedAt = changedAt
 		}

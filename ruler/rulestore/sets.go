@@ -23,21 +23,21 @@ import (
 
 // readConcurrency is the maximum number of tenants whose rules are read from the bucket
 // concurrently.
-const readsAtOnce = 16
+const readConcurrency = 16
 
 // pollState is the state that Store.Sets keeps between calls.
-type polls struct {
-	turn  chan struct{} // serializes calls to Sets
-	marks *tenantdeletion.MarkCache
-	copy  string          // path of the local cache file; empty if caching is disabled
-	saved map[string]*Set // content of the cache file
-	last  map[string]*Set // result of the last poll; never modified
+type pollState struct {
+	lock      chan struct{} // serializes calls to Sets
+	marks     *tenantdeletion.MarkCache
+	cachePath string          // path of the local cache file; empty if caching is disabled
+	saved     map[string]*Set // content of the cache file
+	last      map[string]*Set // result of the last poll; never modified
 }
 
 // EnableLocalCache makes Sets save the latest rules in the directory dir. After a restart, Sets
 // returns the saved rules while the bucket is unavailable. EnableLocalCache must be called before
 // any other method.
-func (s *Store) KeepCopies(dir string) { s.polls.copy = filepath.Join(dir, "rules.zst") }
+func (s *Store) KeepCopies(dir string) { s.polls.cachePath = filepath.Join(dir, "rules.zst") }
 
 // Sets returns the latest rules of all tenants, as specified by ruler.Source. If all rules of a
 // tenant were removed, or the tenant is being deleted, its Set has no groups.
@@ -47,14 +47,14 @@ func (s *Store) KeepCopies(dir string) { s.polls.copy = filepath.Join(dir, "rule
 func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	p := &s.polls
 	select {
-	case p.turn <- struct{}{}:
-		defer func() { <-p.turn }()
+	case p.lock <- struct{}{}:
+		defer func() { <-p.lock }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 
 	if p.last == nil {
-		p.last = s.loadCopy()
+		p.last = s.loadCache()
 	}
 	sets, err := s.poll(ctx)
 	if err != nil {
@@ -65,8 +65,8 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	}
 
 	p.last = sets
-	if p.copy != "" && !maps.Equal(sets, p.saved) {
-		if err := saveCopy(p.copy, sets); err != nil {
+	if p.cachePath != "" && !maps.Equal(sets, p.saved) {
+		if err := saveCache(p.cachePath, sets); err != nil {
 			s.log.Warn("failed to cache rules on local disk, a restart during a bucket outage would use older rules", "err", err)
 		} else {
 			p.saved = sets
@@ -79,7 +79,7 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 // map. If only some tenants cannot be read, the map has their previous rules and the error names
 // these tenants.
 func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
-	newest := s.toldVersions()
+	newest := s.announcedTenants()
 	err := s.bkt.List(ctx, Prefix, true, func(o bucket.Object) error {
 		id, _, _ := strings.Cut(strings.TrimPrefix(o.Key, Prefix), "/")
 		if version, ok := versions.ParseKey(tenantPrefix(id), o.Key); ok && tenant.ValidateID(id) == nil {
@@ -103,15 +103,15 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	var errs []error
 	sets := make(map[string]*Set, len(newest))
 	var g errgroup.Group
-	g.SetLimit(readsAtOnce)
+	g.SetLimit(readConcurrency)
 	for id, listed := range newest {
-		before := s.polls.last[id]
+		previous := s.polls.last[id]
 		if mark, marked := marks[id]; marked && !mark.Finished() {
-			if before == nil || len(before.Groups) > 0 {
-				before = &Set{Tenant: id, Version: listed}
+			if previous == nil || len(previous.Groups) > 0 {
+				previous = &Set{Tenant: id, Version: listed}
 			}
 			mu.Lock()
-			sets[id] = before
+			sets[id] = previous
 			mu.Unlock()
 			continue
 		}
@@ -124,7 +124,7 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 			defer mu.Unlock()
 			if err != nil {
 				errs = append(errs, fmt.Errorf("tenant %s: %w", id, err))
-				set = before
+				set = previous
 			}
 			if set != nil && set.Version > 0 {
 				sets[id] = set
@@ -138,11 +138,11 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 
 // announcedTenants returns the tenants for which another process has announced a version, each
 // mapped to 0.
-func (s *Store) toldVersions() map[string]uint64 {
+func (s *Store) announcedTenants() map[string]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	newest := make(map[string]uint64, len(s.told))
-	for id := range s.told {
+	newest := make(map[string]uint64, len(s.announced))
+	for id := range s.announced {
 		newest[id] = 0
 	}
 	return newest
@@ -150,19 +150,19 @@ func (s *Store) toldVersions() map[string]uint64 {
 
 // loadCache reads the rules that were saved in the local cache file before the last restart. It
 // returns nil if the file is missing or unreadable.
-func (s *Store) loadCopy() map[string]*Set {
-	if s.polls.copy == "" {
+func (s *Store) loadCache() map[string]*Set {
+	if s.polls.cachePath == "" {
 		return nil
 	}
 
 	var objects []object
-	data, err := os.ReadFile(s.polls.copy)
+	data, err := os.ReadFile(s.polls.cachePath)
 	if err == nil {
-		objects, err = decodeCopy(data)
+		objects, err = decodeCache(data)
 	}
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			s.log.Warn("failed to read rules from the local cache file", "file", s.polls.copy, "err", err)
+			s.log.Warn("failed to read rules from the local cache file", "file", s.polls.cachePath, "err", err)
 		}
 		return nil
 	}
@@ -170,13 +170,13 @@ func (s *Store) loadCopy() map[string]*Set {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range objects {
-		s.kept[objects[i].Tenant] = &objects[i].Set
+		s.cached[objects[i].Tenant] = &objects[i].Set
 	}
-	return maps.Clone(s.kept)
+	return maps.Clone(s.cached)
 }
 
-func saveCopy(name string, sets map[string]*Set) error {
-	data, err := encodeCopy(sets)
+func saveCache(name string, sets map[string]*Set) error {
+	data, err := encodeCache(sets)
 	if err == nil {
 		err = os.MkdirAll(filepath.Dir(name), 0o777)
 	}

@@ -50,14 +50,14 @@ type Store struct {
 	// known holds the latest version of each tenant's rules that this Store has read or written.
 	// announced holds the highest version number that other processes have reported through
 	// NoteVersion.
-	known map[string]*Set
-	told  map[string]uint64
+	known     map[string]*Set
+	announced map[string]uint64
 	// cached holds the rules that were loaded from the local cache file.
-	kept map[string]*Set
+	cached map[string]*Set
 	// queues holds the pending Update calls of this process, by tenant.
 	queues map[string]*queue
 
-	polls polls
+	polls pollState
 }
 
 // New returns a Store for bkt, without accessing the bucket. The parser expressions determines
@@ -68,8 +68,8 @@ func New(
 	return &Store{
 		bkt: bkt, limits: limits, expressions: expressions, now: now, log: log, metrics: newMetrics(reg),
 		bodies: admission.New(admission.Config{Capacity: 4 * maxGroupBytes, Reserve: maxGroupBytes, TenantCapacity: maxGroupBytes}),
-		known:  map[string]*Set{}, told: map[string]uint64{}, kept: map[string]*Set{}, queues: map[string]*queue{},
-		polls: polls{marks: tenantdeletion.NewMarkCache(bkt), turn: make(chan struct{}, 1)},
+		known:  map[string]*Set{}, announced: map[string]uint64{}, cached: map[string]*Set{}, queues: map[string]*queue{},
+		polls: pollState{marks: tenantdeletion.NewMarkCache(bkt), lock: make(chan struct{}, 1)},
 	}
 }
 
@@ -87,7 +87,7 @@ func (s *Store) NoteVersion(tenantID string, version uint64) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.told[tenantID] = max(s.told[tenantID], version)
+	s.announced[tenantID] = max(s.announced[tenantID], version)
 }
 
 // Get returns the latest rules of a tenant from the bucket. If the tenant has no rules, the Set has
@@ -131,7 +131,7 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 // again. The error wraps bucket.ErrNotFound if the version has been deleted.
 func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*Set, error) {
 	s.mu.Lock()
-	known, newest := s.known[tenantID], s.told[tenantID]
+	known, newest := s.known[tenantID], s.announced[tenantID]
 	s.mu.Unlock()
 	if known != nil {
 		newest = max(newest, known.Version)
@@ -169,8 +169,8 @@ func (s *Store) remember(set *Set) *Set {
 	if old != nil && (old.Version > set.Version || old.Version == set.Version && old.writeID == set.writeID) {
 		return old
 	}
-	if kept := s.kept[set.Tenant]; kept != nil && kept.writeID == set.writeID {
-		set = kept // Callers may hold this pointer, and compare pointers to detect changes.
+	if cached := s.cached[set.Tenant]; cached != nil && cached.writeID == set.writeID {
+		set = cached // Callers may hold this pointer, and compare pointers to detect changes.
 	}
 	s.known[set.Tenant] = set
 	return set
@@ -183,8 +183,8 @@ func (s *Store) forget(tenantID string, version uint64) {
 	if known := s.known[tenantID]; known != nil && known.Version == version {
 		delete(s.known, tenantID)
 	}
-	if s.told[tenantID] == version {
-		delete(s.told, tenantID)
+	if s.announced[tenantID] == version {
+		delete(s.announced, tenantID)
 	}
 }
 

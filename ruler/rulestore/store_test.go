@@ -25,13 +25,13 @@ import (
 	"github.com/duramendb/duramen/test/faultbucket"
 )
 
-func TestWhatIsStoredIsReadEverywhere(t *testing.T) {
+func TestStoredRulesAreVisibleToOtherStores(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), nil)
 	a, b := newStore(bkt), newStore(bkt)
-	var told []uint64
+	var notified []uint64
 	a.OnChange(func(id string, version uint64) {
 		require.Equal(t, "t", id)
-		told = append(told, version)
+		notified = append(notified, version)
 	})
 	none, err := b.Get(t.Context(), "t")
 	require.NoError(t, err)
@@ -39,7 +39,7 @@ func TestWhatIsStoredIsReadEverywhere(t *testing.T) {
 	store(t, a, "t", group("z", "1", "up"))
 	store(t, a, "t", group("a", "2", "up"))
 	written := store(t, a, "t", group("a", "1", "up"))
-	require.Equal(t, []uint64{1, 2, 3}, told)
+	require.Equal(t, []uint64{1, 2, 3}, notified)
 
 	got, err := b.Get(t.Context(), "t")
 	require.NoError(t, err)
@@ -60,9 +60,9 @@ func TestWhatIsStoredIsReadEverywhere(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, uint64(4), got.Version)
 	require.Empty(t, got.Groups)
-	refusal := errors.New("no")
-	_, err = a.Update(t.Context(), "t", func([]Group) ([]Group, error) { return nil, refusal })
-	require.Equal(t, refusal, err)
+	errChange := errors.New("no")
+	_, err = a.Update(t.Context(), "t", func([]Group) ([]Group, error) { return nil, errChange })
+	require.Equal(t, errChange, err)
 	_, err = a.Get(t.Context(), "../t")
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 }
@@ -79,7 +79,7 @@ func TestConcurrentWritersLoseNothing(t *testing.T) {
 		}
 		wg.Go(func() {
 			for i := range each {
-				_, err := s.Update(t.Context(), "t", adds(group(fmt.Sprint(w), fmt.Sprint(i), "up")))
+				_, err := s.Update(t.Context(), "t", addGroup(group(fmt.Sprint(w), fmt.Sprint(i), "up")))
 				if err != nil {
 					t.Error(err)
 				}
@@ -95,13 +95,13 @@ func TestConcurrentWritersLoseNothing(t *testing.T) {
 
 // Waiting updates must be written as one version, each with its own result. Canceling one caller
 // must not fail the remaining updates.
-func TestChangesThatWaitGoTogether(t *testing.T) {
+func TestWaitingUpdatesAreBatched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		inner := bucket.NewInMemory()
 		bkt := faultbucket.New(inner, faultbucket.On("List", faultbucket.Stall))
 		s := newStore(bkt)
-		leaving, leave := context.WithCancel(t.Context())
-		gone := make(chan error, 2)
+		cancelable, cancel := context.WithCancel(t.Context())
+		canceled := make(chan error, 2)
 		update := func(ctx context.Context, change func([]Group) ([]Group, error), done chan error) {
 			go func() {
 				_, err := s.Update(ctx, "t", change)
@@ -109,23 +109,23 @@ func TestChangesThatWaitGoTogether(t *testing.T) {
 			}()
 			synctest.Wait()
 		}
-		update(leaving, adds(group("n", "first", "up")), gone) // This update stalls in the bucket listing.
-		refusal := errors.New("no")
-		refused, done := make(chan error, 1), make(chan error, 3)
+		update(cancelable, addGroup(group("n", "first", "up")), canceled) // This update stalls in the bucket listing.
+		errChange := errors.New("no")
+		rejected, done := make(chan error, 1), make(chan error, 3)
 		for i := range 3 {
-			update(t.Context(), adds(group("n", fmt.Sprint(i), "up")), done)
+			update(t.Context(), addGroup(group("n", fmt.Sprint(i), "up")), done)
 		}
-		update(t.Context(), func([]Group) ([]Group, error) { return nil, refusal }, refused)
-		update(leaving, adds(group("n", "last", "up")), gone)
+		update(t.Context(), func([]Group) ([]Group, error) { return nil, errChange }, rejected)
+		update(cancelable, addGroup(group("n", "last", "up")), canceled)
 		bkt.SetPlan(nil)
-		leave()
+		cancel()
 		for range 2 {
-			require.ErrorIs(t, <-gone, context.Canceled)
+			require.ErrorIs(t, <-canceled, context.Canceled)
 		}
 		for range 3 {
 			require.NoError(t, <-done)
 		}
-		require.Equal(t, refusal, <-refused)
+		require.Equal(t, errChange, <-rejected)
 		set, err := newStore(inner).Get(t.Context(), "t")
 		require.NoError(t, err)
 		require.Equal(t, uint64(1), set.Version)
@@ -147,7 +147,7 @@ func TestFaultsAtEachStep(t *testing.T) {
 			store(t, newStore(inner), "t", group("n", "first", "up"))
 			bkt := faultbucket.New(inner, faultbucket.At(n, fault))
 			s := newStore(bkt)
-			_, err := s.Update(t.Context(), "t", adds(group("n", "second", "up")))
+			_, err := s.Update(t.Context(), "t", addGroup(group("n", "second", "up")))
 			more = len(bkt.Ops()) > n
 			known, getErr := newStore(faultbucket.New(inner, faultbucket.At(n, fault))).Get(t.Context(), "t")
 			if getErr == nil {
@@ -165,7 +165,7 @@ func TestFaultsAtEachStep(t *testing.T) {
 	}
 }
 
-func TestABucketThatFails(t *testing.T) {
+func TestUnavailableBucketReturnsLastKnownRules(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), nil)
 	s := newStore(bkt)
 	written := store(t, s, "t", group("n", "g", "up"))
@@ -176,11 +176,11 @@ func TestABucketThatFails(t *testing.T) {
 	known, err = newStore(bkt).Get(t.Context(), "t")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Nil(t, known)
-	_, err = s.Update(t.Context(), "t", adds(group("n", "h", "up")))
+	_, err = s.Update(t.Context(), "t", addGroup(group("n", "h", "up")))
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 }
 
-func TestDamagedRulesAreNoEmptyOnes(t *testing.T) {
+func TestCorruptRulesAreNotTreatedAsEmpty(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	s := newStore(bkt)
 	store(t, s, "t", group("n", "g", "up"))
@@ -209,7 +209,7 @@ func TestDamagedRulesAreNoEmptyOnes(t *testing.T) {
 
 // A Store that has written a version or was notified of it must not return an older version. An
 // announced version that does not exist is forgotten.
-func TestALateListing(t *testing.T) {
+func TestStaleListing(t *testing.T) {
 	bkt := faultbucket.New(bucket.NewInMemory(), nil)
 	a, b := newStore(bkt), newStore(bkt)
 	store(t, a, "t", group("n", "1", "up"))
@@ -232,26 +232,26 @@ func TestALateListing(t *testing.T) {
 	set, err := b.Get(t.Context(), "t")
 	require.NoError(t, err)
 	require.Equal(t, uint64(2), set.Version)
-	require.Equal(t, map[string]uint64{"never": 1}, b.told)
+	require.Equal(t, map[string]uint64{"never": 1}, b.announced)
 	sets, err := b.Sets(t.Context())
 	require.NoError(t, err)
 	require.Len(t, sets, 1)
-	require.Empty(t, b.told)
+	require.Empty(t, b.announced)
 }
 
 // A writer pauses between its listing and its upload, and then writes a version number that has
 // been used and pruned in the meantime.
-func TestAProcessThatStoodStill(t *testing.T) {
+func TestPausedWriterRetriesPrunedVersion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bkt := bucket.NewInMemory()
-		others, slow := newStore(bkt), newStore(bkt)
-		store(t, others, "t", group("n", "0", "up"))
+		fast, slow := newStore(bkt), newStore(bkt)
+		store(t, fast, "t", group("n", "0", "up"))
 		calls := 0
 		set, err := slow.Update(t.Context(), "t", func(groups []Group) ([]Group, error) {
 			if calls++; calls == 1 {
 				for i := range 6 {
 					time.Sleep(time.Hour)
-					store(t, others, "t", group("n", fmt.Sprint(i+1), "up"))
+					store(t, fast, "t", group("n", fmt.Sprint(i+1), "up"))
 				}
 				list, err := versions.List(t.Context(), bkt, tenantPrefix("t"))
 				require.NoError(t, err)
@@ -268,7 +268,7 @@ func TestAProcessThatStoodStill(t *testing.T) {
 }
 
 // A write must succeed even if another writer has already built a later version on top of it.
-func TestAWriterWhoIsFollowedAtOnce(t *testing.T) {
+func TestWriteSucceedsIfSupersededImmediately(t *testing.T) {
 	inner := bucket.NewInMemory()
 	bkt := faultbucket.New(inner, nil)
 	lists := 0
@@ -290,16 +290,16 @@ func TestLimits(t *testing.T) {
 	v := tenant.DefaultValues()
 	v.MaxRuleGroups, v.MaxRulesPerGroup = 2, 1
 	bkt := bucket.NewInMemory()
-	free, s := newStore(bkt), newStore(bkt)
+	unlimited, s := newStore(bkt), newStore(bkt)
 	s.limits = tenant.StaticLimits(v)
 	store(t, s, "t", group("n", "1", "up"))
-	_, err := s.Update(t.Context(), "t", adds(group("n", "2", "up", "up")))
+	_, err := s.Update(t.Context(), "t", addGroup(group("n", "2", "up", "up")))
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
 	require.EqualError(t, err, `rule group "2" would have 2 rules, but the limit for tenant t is 1 (max_rules_per_group)`)
-	store(t, free, "t", group("n", "2", "up", "up"))
-	_, err = s.Update(t.Context(), "t", adds(group("n", "3", "up")))
+	store(t, unlimited, "t", group("n", "2", "up", "up"))
+	_, err = s.Update(t.Context(), "t", addGroup(group("n", "3", "up")))
 	require.EqualError(t, err, "tenant t would have 3 rule groups, which exceeds the limit of 2 (max_rule_groups)")
-	store(t, free, "t", group("n", "3", "up"))
+	store(t, unlimited, "t", group("n", "3", "up"))
 	_, err = s.Update(t.Context(), "t", func(groups []Group) ([]Group, error) {
 		groups[0].Interval = model.Duration(time.Hour)
 		return groups, nil
@@ -307,11 +307,11 @@ func TestLimits(t *testing.T) {
 	require.NoError(t, err, "existing groups above the limit must remain editable")
 
 	huge := group("n", "huge", strings.Repeat("x", maxSetBytes))
-	_, err = s.Update(t.Context(), "u", adds(huge))
+	_, err = s.Update(t.Context(), "u", addGroup(huge))
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
 }
 
-func TestADeletedTenant(t *testing.T) {
+func TestDeletedTenant(t *testing.T) {
 	bkt := bucket.NewInMemory()
 	s := newStore(bkt)
 	for i := range 3 {
@@ -319,7 +319,7 @@ func TestADeletedTenant(t *testing.T) {
 	}
 	mark := tenantdeletion.Mark{DeletionTime: 1}
 	require.NoError(t, tenantdeletion.WriteMark(t.Context(), bkt, "t", mark))
-	_, err := s.Update(t.Context(), "t", adds(group("n", "g", "up")))
+	_, err := s.Update(t.Context(), "t", addGroup(group("n", "g", "up")))
 	require.Equal(t, errkind.Gone, errkind.Of(err))
 	hidden, err := s.Sets(t.Context())
 	require.NoError(t, err)
@@ -371,14 +371,14 @@ func TestSets(t *testing.T) {
 	require.Same(t, first["a"], second["a"])
 	require.Len(t, second["b"].Groups, 2)
 
-	damaged := versions.Key(tenantPrefix("c"), 2)
-	buckettest.Put(t, bkt, damaged, "x")
+	corruptKey := versions.Key(tenantPrefix("c"), 2)
+	buckettest.Put(t, bkt, corruptKey, "x")
 	store(t, writer, "a", group("n", "more", "up"))
 	third, err := s.Sets(t.Context())
-	require.ErrorContains(t, err, damaged)
+	require.ErrorContains(t, err, corruptKey)
 	require.Same(t, second["c"], third["c"], "the tenant with a corrupt version keeps its previous rules")
 	require.Len(t, third["a"].Groups, 2, "other tenants are still updated")
-	require.NoError(t, bkt.Delete(t.Context(), damaged))
+	require.NoError(t, bkt.Delete(t.Context(), corruptKey))
 
 	bkt.SetPlan(func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before })
 	fourth, err := s.Sets(t.Context())
@@ -387,33 +387,33 @@ func TestSets(t *testing.T) {
 
 	restarted := newStore(bkt)
 	restarted.KeepCopies(filepath.Join(dir, "ruler"))
-	kept, err := restarted.Sets(t.Context())
+	cached, err := restarted.Sets(t.Context())
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	require.Len(t, kept, 3)
-	require.Equal(t, third["a"].Groups, kept["a"].Groups)
+	require.Len(t, cached, 3)
+	require.Equal(t, third["a"].Groups, cached["a"].Groups)
 	bkt.SetPlan(nil)
 	fresh, err := restarted.Sets(t.Context())
 	require.NoError(t, err)
-	for id := range kept {
-		require.Same(t, kept[id], fresh[id])
+	for id := range cached {
+		require.Same(t, cached[id], fresh[id])
 	}
 
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "ruler", "rules.zst"), []byte("x"), 0o600))
 	bkt.SetPlan(func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before })
 	restarted = newStore(bkt)
 	restarted.KeepCopies(filepath.Join(dir, "ruler"))
-	kept, err = restarted.Sets(t.Context())
+	cached, err = restarted.Sets(t.Context())
 	require.Error(t, err)
-	require.Empty(t, kept)
-	ended, cancel := context.WithCancel(t.Context())
+	require.Empty(t, cached)
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	restarted.polls.turn <- struct{}{}
-	_, err = restarted.Sets(ended)
+	restarted.polls.lock <- struct{}{}
+	_, err = restarted.Sets(canceled)
 	require.ErrorIs(t, err, context.Canceled)
 }
 
 // The stored JSON format must stay stable, because later releases read it.
-func TestTheStoredForm(t *testing.T) {
+func TestStoredFormat(t *testing.T) {
 	offset := model.Duration(0)
 	g := Group{Namespace: "n", ChangedAt: 5, RuleGroup: rulefmt.RuleGroup{
 		Name: "g", Interval: model.Duration(time.Minute), QueryOffset: &offset, Limit: 3, Labels: map[string]string{"a": "b"},

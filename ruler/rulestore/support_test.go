@@ -20,10 +20,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func expressions() parser.Parser { return parser.NewParser(parser.Options{}) }
 
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 func newStore(bkt bucket.Bucket) *Store {
-	return New(bkt, tenant.StaticLimits(tenant.DefaultValues()), expressions(), time.Now, quiet(), nil)
+	return New(bkt, tenant.StaticLimits(tenant.DefaultValues()), expressions(), time.Now, discardLogger(), nil)
 }
 
 func group(namespace, name string, exprs ...string) Group {
@@ -35,13 +35,13 @@ func group(namespace, name string, exprs ...string) Group {
 }
 
 // addGroup returns a change function for Update that appends g.
-func adds(g Group) func([]Group) ([]Group, error) {
+func addGroup(g Group) func([]Group) ([]Group, error) {
 	return func(groups []Group) ([]Group, error) { return append(groups, g), nil }
 }
 
 func store(t *testing.T, s *Store, tenantID string, g Group) *Set {
 	t.Helper()
-	set, err := s.Update(t.Context(), tenantID, adds(g))
+	set, err := s.Update(t.Context(), tenantID, addGroup(g))
 	require.NoError(t, err)
 	return set
 }

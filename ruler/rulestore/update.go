@@ -36,11 +36,11 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 	select {
 	case err := <-r.done:
 		return r.set, err
-	case q.turn <- struct{}{}:
+	case q.lock <- struct{}{}:
 	case <-ctx.Done():
 		return nil, fmt.Errorf("change rules of tenant %s: %w", tenantID, ctx.Err())
 	}
-	defer func() { <-q.turn }()
+	defer func() { <-q.lock }()
 	select {
 	case err := <-r.done: // The previous lock holder has applied this change.
 		return r.set, err
@@ -48,10 +48,10 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 	}
 
 	batch := s.take(q)
-	err := s.serve(ctx, tenantID, batch)
+	err := s.applyBatch(ctx, tenantID, batch)
 	// Only this caller was canceled, so another waiting caller takes over the batch.
 	if err != nil && ctx.Err() != nil {
-		s.giveBack(q, slices.DeleteFunc(batch, func(other *request) bool { return other == r }))
+		s.requeue(q, slices.DeleteFunc(batch, func(other *request) bool { return other == r }))
 		return nil, err
 	}
 	for _, served := range batch {
@@ -64,7 +64,7 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 // applyBatch applies the changes in batch to the latest version and writes the result. It retries
 // for as long as other writers win. It stores the outcome of each change in its request. The
 // returned error applies to all requests that have no error of their own.
-func (s *Store) serve(ctx context.Context, tenantID string, batch []*request) error {
+func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*request) error {
 	for {
 		old, err := s.newest(ctx, tenantID)
 		if err == nil {
@@ -115,19 +115,19 @@ func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
 // checkLimits returns an error if the change from old to next increases a count beyond its limit. A
 // tenant that is already above a lowered limit can still edit and remove rules.
 func (s *Store) checkLimits(tenantID string, old, next []Group) error {
-	if most := s.limits.MaxRuleGroups(tenantID); most > 0 && len(next) > most && len(next) > len(old) {
+	if limit := s.limits.MaxRuleGroups(tenantID); limit > 0 && len(next) > limit && len(next) > len(old) {
 		return errkind.New(errkind.Unprocessable, "tenant %s would have %d rule groups, which exceeds the limit of %d (max_rule_groups)",
-			tenantID, len(next), most)
+			tenantID, len(next), limit)
 	}
 
-	most := s.limits.MaxRulesPerGroup(tenantID)
+	limit := s.limits.MaxRulesPerGroup(tenantID)
 	for i := range next {
 		g := &next[i]
-		if most <= 0 || len(g.Rules) <= most {
+		if limit <= 0 || len(g.Rules) <= limit {
 			continue
 		}
 		if at := find(old, g.Namespace, g.Name); at < 0 || len(old[at].Rules) < len(g.Rules) {
-			return errkind.New(errkind.Unprocessable, "rule group %q would have %d rules, but the limit for tenant %s is %d (max_rules_per_group)", g.Name, len(g.Rules), tenantID, most)
+			return errkind.New(errkind.Unprocessable, "rule group %q would have %d rules, but the limit for tenant %s is %d (max_rules_per_group)", g.Name, len(g.Rules), tenantID, limit)
 		}
 	}
 	return nil
@@ -142,21 +142,21 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		return nil, err
 	}
 
-	if put := s.bkt.PutIfAbsent(ctx, versions.Key(tenantPrefix(next.Tenant), next.Version), data); put != nil {
+	if putErr := s.bkt.PutIfAbsent(ctx, versions.Key(tenantPrefix(next.Tenant), next.Version), data); putErr != nil {
 		// The upload may have succeeded even though it returned a conflict, an error or no
 		// response.
-		there, err := s.readObject(ctx, next.Tenant, next.Version)
+		existing, err := s.readObject(ctx, next.Tenant, next.Version)
 		switch {
 		// The version existed and has been pruned, so old is long outdated.
-		case errors.Is(err, bucket.ErrNotFound) && errors.Is(put, bucket.ErrExists):
+		case errors.Is(err, bucket.ErrNotFound) && errors.Is(putErr, bucket.ErrExists):
 			return nil, nil //nolint:nilnil // a nil Set requests a retry
 		case errors.Is(err, bucket.ErrNotFound):
-			return nil, errkind.Transient(put)
+			return nil, errkind.Transient(putErr)
 		case err != nil:
-			return nil, fmt.Errorf("%w (after: %w)", err, put)
-		case there.WriteID != next.writeID:
+			return nil, fmt.Errorf("%w (after: %w)", err, putErr)
+		case existing.WriteID != next.writeID:
 			s.metrics.writes.WithLabelValues(writeLost).Inc()
-			s.remember(&there.Set)
+			s.remember(&existing.Set)
 			return nil, nil //nolint:nilnil // a nil Set requests a retry
 		}
 	}
@@ -185,8 +185,8 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 // pruned. Later versions then do not include its change, so isFollowed deletes that version and
 // returns false.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
-	above, err := s.readObject(ctx, set.Tenant, set.Version+1)
-	if err == nil && above.After == set.writeID {
+	successor, err := s.readObject(ctx, set.Tenant, set.Version+1)
+	if err == nil && successor.After == set.writeID {
 		return true, nil
 	}
 	if err != nil && !errors.Is(err, bucket.ErrNotFound) {
@@ -271,7 +271,7 @@ type request struct {
 
 // queue holds the pending updates of one tenant in this process.
 type queue struct {
-	turn    chan struct{} // held by the caller that writes the current batch
+	lock    chan struct{} // held by the caller that writes the current batch
 	waiting []*request    // waiting and users are guarded by Store.mu
 	users   int
 }
@@ -281,7 +281,7 @@ func (s *Store) enqueue(tenantID string, r *request) (q *queue, leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if q = s.queues[tenantID]; q == nil {
-		q = &queue{turn: make(chan struct{}, 1)}
+		q = &queue{lock: make(chan struct{}, 1)}
 		s.queues[tenantID] = q
 	}
 	q.users++
@@ -306,7 +306,7 @@ func (s *Store) take(q *queue) []*request {
 }
 
 // requeue puts batch back at the front of q.
-func (s *Store) giveBack(q *queue, batch []*request) {
+func (s *Store) requeue(q *queue, batch []*request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	q.waiting = append(batch, q.waiting...)
