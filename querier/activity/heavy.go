@@ -27,7 +27,8 @@ func keyOf(r *Request) heavyKey { return heavyKey{r.Tenant, r.Kind, r.Query} }
 // origin in Request come from the latest execution.
 type Heavy struct {
 	Request
-	Last  int64 `json:"last"` // end time of the latest execution, in Unix milliseconds
+	Last int64 `json:"last"` // end time of the latest execution, in Unix milliseconds
+	// Times is the number of executions.
 	Times int64 `json:"times"`
 	Use
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// Cardinality implements api.Extras. A series counts once, and so does a value that several ingesters have.
+// Cardinality implements api.Extras by merging the label cardinalities of a quorum of zones. Each
+// series and each label value is counted once, even if several ingesters have it.
 func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterapi.Cardinality, err error,
 ) {
@@ -38,7 +39,8 @@ func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []strin
 	return out, nil
 }
 
-// mergeLabel merges the ingesters' counts of one label. Numbers of series are multiplied by share.
+// mergeLabel merges the ingesters' counts for one label name. Series counts are multiplied by
+// weight to correct for replication.
 func mergeLabel(parts []ingesterapi.LabelCardinality, share float64) ingesterapi.LabelCardinality {
 	merged := ingesterapi.LabelCardinality{Name: parts[0].Name}
 	merged.ValueCount, merged.Approximate = countDistinct(parts)
@@ -50,6 +52,7 @@ func mergeLabel(parts []ingesterapi.LabelCardinality, share float64) ingesterapi
 			byValue[v.Name] += float64(v.Value)
 		}
 	}
+
 	listed := uint64(0)
 	for value, n := range byValue {
 		count := uint64(max(1, math.Round(n*share)))
@@ -62,11 +65,13 @@ func mergeLabel(parts []ingesterapi.LabelCardinality, share float64) ingesterapi
 	return merged
 }
 
-// countDistinct returns the number of distinct values among the ingesters.
+// countDistinct returns the number of distinct values of one label across all ingesters, based on
+// the value hashes that they returned.
 //
 // If a list of hashes is truncated, the result is an estimate. All lists are complete up to the
-// smallest of their cut-off points, and hashes are uniform. So the distinct hashes up to that point
-// are a known fraction of all values. With lists of k hashes, the standard error is 1/sqrt(k).
+// smallest of their cut-off points, and hashes are uniformly distributed. The distinct hashes up to
+// that point are therefore a known fraction of all values. With lists of k hashes, the standard
+// error is 1/sqrt(k).
 func countDistinct(parts []ingesterapi.LabelCardinality) (count uint64, approximate bool) {
 	var hashes []uint64
 	cutoff, atLeast := uint64(math.MaxUint64), uint64(0)
@@ -76,6 +81,7 @@ func countDistinct(parts []ingesterapi.LabelCardinality) (count uint64, approxim
 			cutoff, approximate = min(cutoff, slices.Max(part.Hashes)), true
 		}
 	}
+
 	hashes = slices.DeleteFunc(hashes, func(hash uint64) bool { return hash > cutoff })
 	slices.Sort(hashes)
 	count = uint64(len(slices.Compact(hashes)))

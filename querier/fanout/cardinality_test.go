@@ -12,7 +12,8 @@ import (
 )
 
 func TestCountDistinct(t *testing.T) {
-	// part is the response of an ingester that has the values from first to end, and lists at most 10,000.
+	// part returns the response of an ingester that has the values in [first, end) and lists at
+	// most 10,000 hashes.
 	part := func(first, end int) ingesterapi.LabelCardinality {
 		var hashes []uint64
 		for value := first; value < end; value++ {

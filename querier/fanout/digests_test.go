@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestIngestersKnowOfOthers: a querier that gossip does not reach asks the ingesters that it has never heard of, too.
+// A querier that gossip does not reach must learn about unknown ingesters from the known ones, and
+// query them too.
 func TestIngestersKnowOfOthers(t *testing.T) {
 	w := newWorld(t, 1, 3, 3, 2)
 	all, began := w.seen.Digest(), time.Now().UnixMilli()
@@ -35,7 +36,7 @@ func TestIngestersKnowOfOthers(t *testing.T) {
 	exact()
 	require.Equal(t, all, w.seen.Digest())
 
-	// One that knows less is asked once.
+	// An unknown digest causes only one exchange, even if the ingester knows fewer members.
 	w.member("a0").held.RingDigest, w.member("b0").held.RingDigest, w.member("c0").held.RingDigest = 1, 1, 1
 	asked := w.exchanges + 1
 	exact()
@@ -44,7 +45,8 @@ func TestIngestersKnowOfOthers(t *testing.T) {
 	exact()
 	require.Equal(t, asked, w.exchanges)
 
-	// One that does not say whom it knows of costs a moment, and its zone.
+	// An ingester that does not respond to the exchange causes a short delay, and its zone is
+	// replaced.
 	w.member("a0").held.RingDigest, w.silent = 2, "a0"
 	start := time.Now()
 	for range 3 {
@@ -53,7 +55,8 @@ func TestIngestersKnowOfOthers(t *testing.T) {
 	require.Less(t, time.Since(start), 3*exchangeTimeout)
 }
 
-// TestAMemberRestartsBehindThePlan: on a disk that was set back it would answer with less than when it planned.
+// An ingester that restarts from an older copy of its disk would return less data than it reported
+// during planning.
 func TestAMemberRestartsBehindThePlan(t *testing.T) {
 	w := newWorld(t, 1, 3, 3, 1)
 	now := time.Now().UnixMilli()
@@ -65,14 +68,14 @@ func TestAMemberRestartsBehindThePlan(t *testing.T) {
 	for _, n := range w.nodes {
 		n.held.RingDigest = 3
 	}
-	w.fanout.covers(0, 3) // as another query has learnt meanwhile
+	w.fanout.covers(0, 3) // as if another query had learned the digest in the meantime
 	_, _, err = s.LabelNames(t.Context(), nil)
 	require.ErrorIs(t, err, tiered.ErrRetry)
 	require.ErrorIs(t, s.Select(t.Context(), true, nil).Err(), tiered.ErrRetry)
 }
 
-// TestAMomentWasLost: a zone whose machine stopped without writing its last moment is left out while two others answer, and
-// counts with a warning when they do not.
+// A zone that lost its last unsynced samples is skipped while two other zones respond. Otherwise it
+// is used, with a warning.
 func TestAMomentWasLost(t *testing.T) {
 	w := newWorld(t, 1, 3, 3, 1)
 	now := time.Now().UnixMilli()
@@ -100,7 +103,7 @@ func TestAMomentWasLost(t *testing.T) {
 	require.Equal(t, []string{"zone-a", "zone-b"}, zones)
 	require.Equal(t, 1, warnings)
 
-	b.m.LostTailOnly = false // a whole disk
+	b.m.LostTailOnly = false // the whole disk was lost
 	w.gossip()
 	_, _, err = ask()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))

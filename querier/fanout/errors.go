@@ -14,32 +14,36 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// errTooSlow means that a member has not given a brief answer in time.
+// errTooSlow means that an ingester did not respond to a lightweight request within
+// lightweightTimeout.
 var errTooSlow = fmt.Errorf("did not answer in time: %w", ingesterapi.ErrUnreachable)
 
-// retryAfter is when to send again what found no quorum, as the senders of writes are told.
+// retryAfter is the retry delay that clients receive if a query finds no quorum. Remote-write
+// clients receive the same delay.
 const retryAfter = 2 * time.Second
 
-// quorumError means that the ingesters of too few zones have answered. It does not unwrap: what single members said does
-// not decide what becomes of the query.
+// quorumError means that too few zones returned a complete response. It does not wrap the errors of
+// individual ingesters, because they must not determine how the query's failure is classified.
 type quorumError struct {
 	text     string
-	tailLoss bool // more zones would answer that lack no more than a moment
+	tailLoss bool // an excluded zone lost only its last unsynced samples and could still be queried
 }
 
 func (e *quorumError) Error() string { return e.text }
 
-// noQuorum explains that too few zones have answered.
+// noQuorum returns a quorumError that lists each missing zone and the reason why it is missing.
 func noQuorum(r *ring.Ring, c candidates, failed []missing) error {
 	all := slices.Concat(c.missing, failed)
 	slices.SortStableFunc(all, func(a, b missing) int { return strings.Compare(a.zone, b.zone) })
+
 	known := len(c.zones) + len(c.missing)
 	of := max(known, r.RF())
-	away := len(all) + of - known // zones of which nobody has heard are missing, too
+	away := len(all) + of - known // zones that are not in the ring also count as missing
 	if known < of {
 		all = append(all, missing{"unknown", fmt.Sprintf("the ring has ingesters in %s with a replication factor of %d",
 			plural(known, "zone"), r.RF())})
 	}
+
 	verb, may := "are", "none"
 	if away == 1 {
 		verb = "is"
@@ -61,11 +65,11 @@ func plural(n int, thing string) string {
 	return fmt.Sprintf("%d %ss", n, thing)
 }
 
-// formatTime writes milliseconds since the Unix epoch.
+// formatTime formats a timestamp in Unix milliseconds as RFC 3339 in UTC.
 func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// final reports that the query itself is refused, so that no other member is asked. Limited is not final: other members may have
-// room.
+// isPermanent reports whether err rejects the query itself, so that trying another ingester is
+// pointless. An errkind.Limited error is not permanent, because other ingesters may have capacity.
 func final(err error) bool {
 	if errors.Is(err, ingesterapi.ErrUnreachable) {
 		return false
@@ -78,14 +82,17 @@ func final(err error) bool {
 	}
 }
 
-// brokenAnswer is the error of an answer that ended before it was whole. It keeps the member's kind, and has the query retried,
-// which may do without the member, unless the query was refused or timed out.
+// interruptedStreamError wraps the error that interrupted an ingester's response stream. Unless the
+// query was rejected, canceled or timed out, the result wraps tiered.ErrRetry, because a retry can
+// use another zone. The error keeps its kind, except that a retryable Internal or Canceled error
+// becomes Unavailable.
 func brokenAnswer(member string, err error) error {
 	ended := !errors.Is(err, ingesterapi.ErrUnreachable) &&
 		(errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
 	if final(err) || ended {
 		return fmt.Errorf("ingester %s: %w", member, err)
 	}
+
 	kind := errkind.Of(err)
 	if kind == errkind.Internal || kind == errkind.Canceled {
 		kind = errkind.Unavailable

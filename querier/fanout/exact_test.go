@@ -22,7 +22,8 @@ import (
 
 var named = labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "m")
 
-// ask runs a query as the engine does: again and again while answers break off.
+// query reads the samples in [mint, maxt]. Like the engine, it retries if the error wraps
+// tiered.ErrRetry.
 func (w *world) ask(mint, maxt int64, asChunks bool) (samples, error) {
 	ctx, cancel := context.WithTimeout(tenant.WithID(context.Background(), tenantID), time.Minute)
 	defer cancel()
@@ -88,7 +89,8 @@ func (w *world) askOnce(ctx context.Context, mint, maxt int64, asChunks bool) (s
 	return got, nil
 }
 
-// check compares an answer with what must be in it and what may be.
+// check verifies that got contains all acknowledged samples in [mint, maxt], and only samples that
+// were sent.
 func (w *world) check(got samples, mint, maxt int64, what string) {
 	w.t.Helper()
 	for k, v := range w.acked.within(mint, maxt) {
@@ -111,7 +113,7 @@ func hasKey(s samples, k key) bool {
 	return ok
 }
 
-// where says who holds a sample.
+// locate describes which ingesters and blocks hold a sample, for failure messages.
 func (w *world) where(k key) (out string) {
 	for _, n := range w.nodes {
 		seen, _ := w.seen.Get(n.m.ID)
@@ -126,8 +128,8 @@ func (w *world) where(k key) (out string) {
 	return out
 }
 
-// TestAnswersAreExactOrErrors lets members come to all kinds of harm, and compares each answer with the samples that were
-// acknowledged.
+// The test injects random faults into the ingesters, and compares each query result with the
+// acknowledged samples.
 func TestAnswersAreExactOrErrors(t *testing.T) {
 	const seeds = 28
 	answered, failed := 0, 0
@@ -163,14 +165,14 @@ func TestAnswersAreExactOrErrors(t *testing.T) {
 	require.Greater(t, failed, seeds/10, "worlds are too fine")
 }
 
-// end waits for what still goes on.
+// end waits for abandoned calls to finish and closes the Fanout.
 func (w *world) end() {
 	time.Sleep(time.Minute)
 	require.NoError(w.t, w.fanout.Close())
 }
 
-// fit reports that a query from mint has to be answered: the bucket is there, the ring is known, and no more zones are in
-// trouble than may be.
+// mustSucceed reports whether a query that starts at mint must succeed. That is the case if the
+// bucket is available, the querier's ring is current, and a quorum of zones is healthy.
 func (w *world) fit(mint int64) bool {
 	if w.bucketAway {
 		return false
@@ -193,7 +195,8 @@ func (w *world) fit(mint int64) bool {
 	return len(bad) <= w.seen.MaxUnavailableZones()
 }
 
-// step changes the world a little.
+// step advances the time, writes random samples, and randomly changes the state of the ingesters
+// and the bucket.
 func (w *world) step() {
 	time.Sleep(time.Duration(w.r.Int64N(int64(20 * time.Minute))))
 	w.mu.Lock()
@@ -227,7 +230,7 @@ func (w *world) step() {
 		case 7:
 			if w.r.IntN(3) == 0 {
 				n.loseDisk()
-				w.gossip() // it says so before it takes anything
+				w.gossip() // an ingester announces a lost disk before it accepts writes
 			}
 		case 8:
 			if w.r.IntN(3) == 0 && w.zonesLeft(n) >= w.seen.RF() {
@@ -241,7 +244,7 @@ func (w *world) step() {
 	}
 }
 
-// zonesLeft counts the zones that there are without n.
+// zonesLeft returns the number of zones that would remain if n left the ring.
 func (w *world) zonesLeft(n *node) int {
 	zones := map[string]bool{}
 	for _, other := range w.nodes {

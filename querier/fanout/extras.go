@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// extra asks a quorum what belongs to no view and no time: a zone that lost a disk is complete for what is about now. brief is as
-// in a request.
+// gatherCurrent sends a request about the current state of the ingesters, such as metadata, to a
+// quorum of zones. The request has no time range, so a zone that lost a disk earlier still counts
+// as complete. See request for the meaning of op and lightweight.
 func extra[T any](
 	ctx context.Context, f *Fanout, tenantID, what string, brief bool, ask func(context.Context, member) (T, error),
 ) (gathered[T], error) {
@@ -25,7 +26,8 @@ func extra[T any](
 	return got, nil
 }
 
-// Exemplars implements api.Extras. Those of replicas that are equal count once.
+// Exemplars implements api.Extras by merging the exemplars of a quorum of zones. Identical
+// exemplars from different replicas are returned once.
 func (f *Fanout) Exemplars(
 	ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
@@ -38,7 +40,8 @@ func (f *Fanout) Exemplars(
 	return mergeExemplars(slices.Concat(got.answers...)), nil
 }
 
-// mergeExemplars returns the series by labels, each once, with its distinct exemplars in order of time.
+// mergeExemplars combines the results that belong to the same series. It sorts the series by
+// labels, and sorts and deduplicates each series' exemplars by time.
 func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
 	slices.SortStableFunc(all, func(a, b exemplar.QueryResult) int { return labels.Compare(a.SeriesLabels, b.SeriesLabels) })
 	out := []exemplar.QueryResult{}
@@ -49,6 +52,7 @@ func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
 		}
 		out = append(out, r)
 	}
+
 	compare := func(a, b exemplar.Exemplar) int {
 		return cmp.Or(cmp.Compare(a.Ts, b.Ts), labels.Compare(a.Labels, b.Labels),
 			cmp.Compare(math.Float64bits(a.Value), math.Float64bits(b.Value)))
@@ -60,7 +64,9 @@ func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
 	return out
 }
 
-// Metadata implements api.Extras. Ingesters do not say when they were told: what is the latest for one of them comes first.
+// Metadata implements api.Extras by merging the metric metadata of a quorum of zones. Ingesters do
+// not report when they received an entry, so an entry that is the latest on any ingester comes
+// first within its metric family.
 func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
 	got, err := extra(ctx, f, tenantID, "metadata", true, func(ctx context.Context, m member) ([]ingesterapi.Metadata, error) {
 		return m.Metadata(ctx, tenantID, family)
@@ -71,9 +77,10 @@ func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]inges
 	return mergeMetadata(got.answers), nil
 }
 
-// mergeMetadata merges lists that are by family, in each the latest first.
+// mergeMetadata merges and deduplicates metadata lists. Each list must be grouped by metric family,
+// with the latest entry of a family first.
 func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) {
-	rank := map[ingesterapi.Metadata]int{} // the best place in a list of the family, from 0, which is the latest
+	rank := map[ingesterapi.Metadata]int{} // lowest position within the family in any list; 0 is the latest
 	for _, list := range lists {
 		place := 0
 		for i, m := range list {
@@ -89,6 +96,7 @@ func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) 
 			}
 		}
 	}
+
 	slices.SortFunc(all, func(a, b ingesterapi.Metadata) int {
 		return cmp.Or(cmp.Compare(a.Family, b.Family), cmp.Compare(rank[a], rank[b]),
 			cmp.Compare(a.Type, b.Type), cmp.Compare(a.Help, b.Help), cmp.Compare(a.Unit, b.Unit))
@@ -96,18 +104,22 @@ func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) 
 	return all
 }
 
-// listSlack is how much longer the lists are that ingesters are asked for: what is among the first of all need not be among
-// the first of each.
+// topListFactor is the factor by which HeadStats raises the list limit in its requests to
+// ingesters. An entry of the overall top list may rank lower on an individual ingester.
 const listSlack = 3
 
-// share is what a number of all answers is multiplied by, so that a series counts once though its replicas lie in several zones.
+// replicaWeight returns the factor by which a sum over all responses must be multiplied, so that a
+// series with replicas in several zones counts once.
 func (g gathered[T]) share() float64 {
 	return g.ring.ReplicaWeight(len(g.ring.ReadZones()), len(g.zones))
 }
 
-// HeadStats implements api.Extras. A series counts once. Numbers of values and of label pairs are those of the ingester that
-// has most, since two may have the same: the truth is that or more. Lists are put together from those of the ingesters, so that
-// what is large in all and in the list of none is missing.
+// HeadStats implements api.Extras by merging the TSDB head statistics of a quorum of zones. Each
+// series is counted once.
+//
+// The numbers of label values and label pairs are lower bounds. They are the maximum over all
+// ingesters, because ingesters may have the same values. The top lists are merged from the
+// ingesters' top lists, so they miss an entry that is large overall but is in no ingester's list.
 func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out ingesterapi.HeadStats, err error) {
 	got, err := extra(ctx, f, tenantID, "statistics", false, func(ctx context.Context, m member) (ingesterapi.HeadStats, error) {
 		return m.HeadStats(ctx, tenantID, limit*listSlack)
@@ -115,6 +127,7 @@ func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out
 	if err != nil {
 		return out, err
 	}
+
 	var series, chunks float64
 	var byMetric, byPair, values, bytes [][]ingesterapi.Count
 	for _, s := range got.answers {
@@ -129,6 +142,7 @@ func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out
 		byMetric, byPair = append(byMetric, s.SeriesByMetric), append(byPair, s.SeriesByPair)
 		values, bytes = append(values, s.ValuesByLabel), append(bytes, s.BytesByLabel)
 	}
+
 	share := got.share()
 	out.Series, out.Chunks = uint64(math.Round(series*share)), int64(math.Round(chunks*share))
 	add := func(a, b float64) float64 { return a + b*share }
@@ -138,7 +152,8 @@ func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out
 	return out, nil
 }
 
-// largest returns the limit largest counts of lists, in falling order.
+// largest combines the counts of equal names in lists with add, and returns the top limit counts in
+// descending order.
 func largest(limit int, lists [][]ingesterapi.Count, add func(a, b float64) float64) []ingesterapi.Count {
 	byName := map[string]float64{}
 	for _, c := range slices.Concat(lists...) {
@@ -154,7 +169,8 @@ func largest(limit int, lists [][]ingesterapi.Count, add func(a, b float64) floa
 	return all[:min(limit, len(all))]
 }
 
-// UserStats says how much a tenant writes to the cluster. Series and samples count once, as in HeadStats.
+// UserStats returns a tenant's number of active series and its ingestion rates across the cluster.
+// Replicated series and samples are counted once.
 func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterapi.UserStats, err error) {
 	got, err := extra(ctx, f, tenantID, "statistics", true, func(ctx context.Context, m member) (ingesterapi.UserStats, error) {
 		return m.UserStats(ctx, tenantID)
@@ -162,6 +178,7 @@ func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterap
 	if err != nil {
 		return out, err
 	}
+
 	series := 0.0
 	for _, s := range got.answers {
 		series, out.SamplesPerSecond = series+float64(s.Series), out.SamplesPerSecond+s.SamplesPerSecond*got.share()

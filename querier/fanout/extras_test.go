@@ -73,7 +73,7 @@ func TestExtrasCountReplicasOnce(t *testing.T) {
 	})
 }
 
-// TestStatisticsMayTakeLong, as those of a large head do.
+// Statistics of a large head can take long, so the request must not use lightweightTimeout.
 func TestStatisticsMayTakeLong(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, _ int64) {
 		for _, n := range w.nodes {
@@ -84,7 +84,7 @@ func TestStatisticsMayTakeLong(t *testing.T) {
 	})
 }
 
-// TestStatsOfMoreZonesThanCopies: each of four zones has three quarters of the series.
+// With four zones and three replicas, each zone has 75% of the series.
 func TestStatsOfMoreZonesThanCopies(t *testing.T) {
 	inWorld(t, 3, 4, 1, func(t *testing.T, w *world, _ int64) {
 		user, err := w.fanout.UserStats(withTenant(t), tenantID)

@@ -1,7 +1,11 @@
-// Package fanout owns how recent samples are read from a cluster: which ingesters of the ring are asked, who stands in for
-// one that is slow or away, and the merge of their answers. It refuses to answer with less than a quorum proves, and plans
-// nothing: what the view of a query is, and what is done when an answer does not fit it, is package querier's. Read package
-// ring next for zones and quorum, and ingesterapi.PinnedManifest for what an ingester owes.
+// Package fanout reads recent samples from the ingesters of a cluster. It sends each request to all
+// ingesters in a quorum of zones, replaces a zone that fails or is slow with another zone, and
+// merges the responses. Without a quorum, it returns an error rather than a partial result.
+//
+// New returns a Fanout, and Fanout.ChunkQuerier opens a query. Package tiered chooses the manifest
+// version of a query, and decides how to proceed if the ingesters' data does not match it. See
+// package ring for zones and quorum, and ingesterapi.PinnedManifest for the samples that an
+// ingester must return.
 package fanout
 
 import (
@@ -30,37 +34,44 @@ import (
 )
 
 const (
-	// maxPlans is how often a query is planned while ingesters know of further members. Twice is enough unless members join
-	// meanwhile.
+	// maxPlans is the maximum number of attempts to plan a query while the ring's membership keeps
+	// changing. Two attempts are enough unless more ingesters join in the meantime.
 	maxPlans = 3
-	// exchangeTimeout bounds how long a plan waits for an exchange of members; other zones answer meanwhile.
+	// exchangeTimeout bounds how long query planning waits to exchange ring state with an ingester.
+	// Other zones can respond in the meantime.
 	exchangeTimeout = time.Second
-	// avoidBroken is for how long a member is avoided whose answer broke off, or was slow to begin.
+	// avoidDuration is how long queries prefer other zones after an ingester's response was
+	// interrupted or slow to start.
 	avoidBroken = 30 * time.Second
-	// maxDigests bounds those that are remembered: there is one for each change of the members.
+	// maxDigests limits the number of ring digests that a Fanout remembers. Each membership change
+	// produces a new digest.
 	maxDigests = 10_000
 )
 
-// Rings is where the cluster is seen. Ring is never nil. Exchange asks a member whom it knows of, and tells it whom this
-// process knows of; the ring has both then.
+// Rings provides this process's view of the ring. Ring never returns nil. Exchange synchronizes the
+// ring state with the member m, after which Ring includes the members that either side knew.
 type Rings interface {
 	Ring() *ring.Ring
 	Exchange(ctx context.Context, m ring.Member) error
 }
 
-// Members gives a way to ask an ingester of the ring. It is asked for each call, and connects to nobody by itself. Failing says
-// that a member could not be reached, or has fallen silent, and is not back yet.
+// Members provides clients for the ingesters in the ring. Member is called for every request and
+// must not connect by itself. Failing reports whether an ingester was unreachable or unresponsive
+// and has not recovered yet.
 type Members interface {
 	Member(m ring.Member) Member
 	Failing(m ring.Member) bool
 }
 
-// Member is one ingester. Errors that wrap ingesterapi.ErrUnreachable say that it did not answer, all others are its own. The end
-// of a context ends a call at once. Safe for concurrent use.
+// Member is the client for one ingester. An error that wraps ingesterapi.ErrUnreachable means that
+// the ingester did not respond. Any other error comes from the ingester itself. Calls must return
+// promptly once their context is done. Implementations must be safe for concurrent use.
 type Member interface {
-	// Plan says what a Select would say beside its answer, at little cost.
+	// Plan reports which data the ingester still has for the time range. It returns the same
+	// information that accompanies a Select response, but is cheap because it reads no series.
 	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Held, error)
-	// Select opens an answer, which ends when its context does or when it is closed.
+	// Select opens a stream of matching series. The stream ends when ctx is done or when the caller
+	// closes it.
 	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
 	LabelValues(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, name string,
@@ -76,26 +87,30 @@ type Member interface {
 		ingesterapi.Cardinality, error)
 }
 
-// Fanout reads recent samples from all ingesters of as many zones as a quorum takes. Safe for concurrent use.
+// Fanout reads recent samples from all ingesters in a quorum of zones and merges the results. It is
+// safe for concurrent use.
 type Fanout struct {
-	// QuorumWait is how long a query waits for ingesters to come back when those of too few zones answer, as in a restart.
+	// QuorumWait is how long a query keeps retrying if too few zones respond, for example during a
+	// rolling restart.
 	QuorumWait time.Duration
 
 	rings   Rings
 	members Members
-	zone    string // of this process, asked first; "" is none
+	zone    string // zone of this process, which is queried first; may be empty
 	now     func() time.Time
 	log     *slog.Logger
 	metrics *metrics
-	turn    atomic.Uint64 // which zone is asked beside the own one
+	turn    atomic.Uint64 // rotates the zones that are queried in addition to the local zone
 	calls   sync.WaitGroup
-	// exchanging holds one while members are exchanged: mostly all ingesters know the same.
+	// exchanging allows one ring state exchange at a time. One exchange is usually enough, because
+	// most ingesters have the same ring.
 	exchanging chan struct{}
 
 	mu sync.Mutex
-	// digests are those of rings whose members this process knows. What it knows only grows, so a digest stays known.
+	// digests is the set of ring digests whose members are all known to this process. The set of
+	// known members only grows, so an entry never becomes invalid.
 	digests map[uint64]bool
-	broken  map[string]time.Time // when an answer of an ingester broke off or was hedged
+	broken  map[string]time.Time // by ingester ID, the time of the last interrupted or hedged response
 }
 
 var (
@@ -104,7 +119,8 @@ var (
 	_ api.Extras              = (*Fanout)(nil)
 )
 
-// New returns a Fanout over the ingesters of the ring. zone is this process' own, "" when it has none. It asks nobody yet.
+// New returns a Fanout that reads from the ingesters in the ring. zone is the zone of this process,
+// or empty if it has none. New sends no requests.
 func New(
 	rings Rings, members Members, zone string, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *Fanout {
@@ -114,13 +130,15 @@ func New(
 	}
 }
 
-// Close waits for calls of which nobody wants the answer any more. No query may run then.
+// Close waits for abandoned ingester calls, such as the losers of hedged requests, to return. It
+// must not be called while a query is running.
 func (f *Fanout) Close() error {
 	f.calls.Wait()
 	return nil
 }
 
-// combineHeld combines the replies of the ingesters with the floor of members that have left the ring.
+// combineHeld merges the ingesters' reports of which data they still have. It also includes the
+// floor of ingesters that have left the ring, whose samples are now only in the bucket.
 func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Held) ingesterapi.Held {
 	all := ingesterapi.Held{Floor: r.Floor(f.now()), Departures: departures(r)}
 	for _, held := range replies {
@@ -132,8 +150,9 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Held) ingestera
 	return all
 }
 
-// ChunkQuerier implements tiered.Recent. It asks a quorum what it holds, and plans again when the ring has changed meanwhile, as by what
-// an ingester knew.
+// ChunkQuerier implements tiered.Recent. It requests from a quorum of zones which data they have
+// for the time range, and returns a querier over these zones. It repeats the request if the ring
+// changes in the meantime, for example because an ingester knows additional members.
 func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Held, error,
 ) {
@@ -147,12 +166,14 @@ func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view i
 	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
 }
 
-// open plans a query with a quorum of ingesters. If turn is not 0, it fixes the order of the zones.
+// open plans a query with a quorum of ingesters and returns its session. A nonzero rotation fixes
+// the order of the zones.
 func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, turn uint64) (
 	tiered.StableQuerier, ingesterapi.Held, error,
 ) {
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
+
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Held]{
 			what: "plan", mint: mint, brief: true, turn: turn,
@@ -167,9 +188,10 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 		if err != nil {
 			return nil, ingesterapi.Held{Floor: math.MinInt64}, fmt.Errorf("plan with ingesters: %w", err)
 		}
+
 		if f.rings.Ring().Digest() == got.ring.Digest() {
 			uncounted := slices.ContainsFunc(got.answers, func(h ingesterapi.Held) bool { return h.Stored == nil })
-			digests := []uint64{0, got.ring.Digest()} // 0 is that of the own ingester
+			digests := []uint64{0, got.ring.Digest()} // the in-process ingester reports the digest 0
 			for _, held := range got.answers {
 				digests = append(digests, held.RingDigest)
 			}
@@ -179,13 +201,15 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 			}, f.combineHeld(got.ring, got.answers), nil
 		}
 	}
+
 	return nil, ingesterapi.Held{Floor: math.MinInt64}, &errkind.Error{
 		Kind: errkind.Unavailable, RetryAfter: retryAfter,
 		Err: fmt.Errorf("plan with ingesters: the members changed %d times meanwhile", maxPlans),
 	}
 }
 
-// covers reports whether this process knows all members of the ring theirs. It adds its own ring, ours.
+// covers reports whether this process knows all members of the ring with the digest theirs. It also
+// records the digest ours as known.
 func (f *Fanout) covers(theirs, ours uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -196,27 +220,32 @@ func (f *Fanout) covers(theirs, ours uint64) bool {
 	return theirs == 0 || f.digests[theirs]
 }
 
-// learn exchanges members with an ingester whose ring this process does not know: one of them was cut off from gossip, or stood
-// still. One that does not say whom it knows of counts as away.
+// syncRing exchanges ring state with the ingester m if its ring digest, theirs, is unknown to this
+// process. Digests differ if one side was cut off from gossip or was paused. If the exchange fails,
+// the ingester counts as unreachable.
 func (f *Fanout) learn(ctx context.Context, m ring.Member, theirs uint64) error {
 	if f.covers(theirs, f.rings.Ring().Digest()) {
 		return nil
 	}
+
 	select {
 	case f.exchanging <- struct{}{}:
 		defer func() { <-f.exchanging }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+
 	ours := f.rings.Ring().Digest()
-	if f.covers(theirs, ours) { // learnt meanwhile
+	if f.covers(theirs, ours) { // another query completed an exchange in the meantime
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	if err := f.rings.Exchange(ctx, m); err != nil {
 		return errkind.New(errkind.Unavailable, "%w: it has not told of which members it knows: %w", ingesterapi.ErrUnreachable, err)
 	}
+
 	if f.rings.Ring().Digest() != ours {
 		f.metrics.learnt.Inc()
 	}
@@ -224,15 +253,16 @@ func (f *Fanout) learn(ctx context.Context, m ring.Member, theirs uint64) error 
 	return nil
 }
 
-// avoid has queries ask other zones before that of a member for a while.
+// avoid makes queries prefer other zones over the zone of the given ingester for avoidDuration.
 func (f *Fanout) avoid(member string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.broken[member] = time.Now()
 }
 
-// doubt says how much speaks against asking a member, 0 when nothing does. That it has fallen silent counts more than what gossip
-// says, and so does that an answer of it broke off or was slow lately: the next query would meet the same.
+// penalty returns a score that moves an ingester's zone back in the query order, or 0 for a healthy
+// ingester. A failing connection, or a recent interrupted or slow response, weighs more than a
+// missed heartbeat in the ring, because the next query would probably hit the same problem.
 func (f *Fanout) doubt(r *ring.Ring, m ring.Member) int {
 	f.mu.Lock()
 	broke := time.Since(f.broken[m.ID]) < avoidBroken
@@ -246,7 +276,8 @@ func (f *Fanout) doubt(r *ring.Ring, m ring.Member) int {
 	return 0
 }
 
-// Check says whether a query of now would find a quorum, as far as is known without asking: the error names who is away.
+// Check returns an error if a query would currently find no quorum of ingesters. It uses the ring
+// and the connection states, and sends no requests. The error lists the unavailable ingesters.
 func (f *Fanout) Check(context.Context) error {
 	r := f.rings.Ring()
 	var gone []string
@@ -265,6 +296,7 @@ func (f *Fanout) Check(context.Context) error {
 			missing[z.Name] = true
 		}
 	}
+
 	if len(missing) <= r.MaxUnavailableZones() {
 		return nil
 	}
@@ -274,8 +306,10 @@ func (f *Fanout) Check(context.Context) error {
 	return errkind.New(errkind.Unavailable, "queries find no quorum of ingesters: %s", strings.Join(gone, "; "))
 }
 
-// departures names which ingesters have left, were forgotten, or lost a disk that matters no more: their samples are only in the
-// bucket since. An instance may return and leave again. Their entries stay in the ring for longer than it matters.
+// departures returns a hash of the set of ingesters whose former samples are now only in the
+// bucket. These ingesters left the ring, were forgotten, or lost a disk whose time range the other
+// zones have since uploaded. The hash includes each ingester's floor, because an instance may
+// rejoin and leave again. The ring keeps these entries for longer than queries depend on them.
 func departures(r *ring.Ring) (sum uint64) {
 	for _, e := range r.Entries() {
 		if floor := r.FloorOf(&e); floor != 0 {
@@ -285,7 +319,7 @@ func departures(r *ring.Ring) (sum uint64) {
 	return sum
 }
 
-// Why a zone does not count: label values of a metric.
+// Values of the reason label of duramen_fanout_missing_zones_total.
 const (
 	missingAway = "unreachable"
 	missingLost = "lost_disk"

@@ -12,50 +12,61 @@ import (
 )
 
 const (
-	// hedgeAfter is how long a brief answer is waited for before another zone is asked as well: enough not to ask three zones for
-	// every pause of a collector, little beside the patience of who looks at a dashboard.
+	// hedgeAfter is how long to wait for the response to a lightweight request before also sending
+	// it to another zone. It is long enough to ignore garbage collection pauses, and short enough
+	// that a dashboard user barely notices it.
 	hedgeAfter = 250 * time.Millisecond
-	// briefTimeout is how long a brief answer may take: an ingester may have to open a tenant that was closed.
+	// lightweightTimeout is the timeout of a lightweight request to an ingester. It leaves time for
+	// the ingester to reopen a tenant's closed TSDB.
 	briefTimeout = 10 * time.Second
-	// minBackoff and maxBackoff bound the pauses between attempts while a quorum is waited for.
+	// minBackoff and maxBackoff bound the delay between attempts to reach a quorum of zones.
 	minBackoff, maxBackoff = 25 * time.Millisecond, 200 * time.Millisecond
 )
 
-// member is an ingester to be asked, and its entry in the ring.
+// member is an ingester's client together with its ring entry.
 type member struct {
 	Member
 	entry ring.Member
 }
 
-// request is a question to all members of a quorum of zones.
+// request describes a call that gather sends to all ingesters in a quorum of zones.
 type request[T any] struct {
-	what string // for errors
-	// mint is where the query begins, in milliseconds: what was lost above it matters.
+	what string // name of the operation, for error messages
+	// mint is the start of the query's time range, in milliseconds. A zone that lost samples after
+	// mint does not count towards the quorum.
 	mint int64
-	// preferred are zones to ask before others, beside the own one.
+	// preferred lists the zones to query first. If it is empty, the zone of this process is
+	// preferred.
 	preferred []string
-	// turn says which zones are asked of those that are not preferred: equal turns ask the same. 0 is a turn of its own.
+	// rotation selects the order of the zones that are not preferred. Requests with the same
+	// nonzero value use the same order. With 0 and no preferred zones, the order changes with each
+	// request.
 	turn uint64
-	// tailLoss also accepts zones that lost no more than their last samples: see ring.Zone.TailLossFrom.
+	// tailLoss also accepts zones that lost only their last unsynced samples in a crash. See
+	// ring.Zone.TailLossFrom.
 	tailLoss bool
 	ask      func(ctx context.Context, m member) (T, error)
-	// drop gives up an answer that is not wanted any more. With it an answer needs its context until gathered.end.
+	// drop releases a response that is no longer needed. If drop is set, the contexts of the
+	// returned responses stay active until gathered.end is called.
 	drop func(T)
-	// brief says that answers take a moment only, so that a slow one is hedged. How long others take depends on the query; a member
-	// that falls silent meanwhile is found out by its connection.
+	// lightweight marks a request that ingesters normally serve almost immediately, so a slow
+	// response is hedged. Other requests are not hedged, because their duration depends on the
+	// query. Their connection detects an ingester that stops responding.
 	brief bool
 }
 
-// gathered has the answers of all members of a quorum of zones.
+// gathered holds the responses of all ingesters in a quorum of zones.
 type gathered[T any] struct {
 	ring     *ring.Ring
 	zones    []string
-	tailLoss bool // as the question's
+	tailLoss bool // copied from the request
 	answers  []T
-	end      func() // ends the contexts of the answers
+	end      func() // cancels the contexts of the responses
 }
 
-// gatherWithRetry is gather over the ring as it is at each time, and waits a little for members to come back.
+// gatherWithRetry calls gather with the current ring, and retries for up to Fanout.QuorumWait if
+// there is no quorum. If necessary, it also accepts zones that lost only their last unsynced
+// samples.
 func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathered[T], error) {
 	until, backoff := time.Now().Add(f.QuorumWait), minBackoff
 	for {
@@ -64,6 +75,7 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 		if err == nil || !errors.As(err, &few) {
 			return got, err
 		}
+
 		if few.tailLoss && !q.tailLoss {
 			q.tailLoss = true
 			continue
@@ -71,6 +83,7 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 		if !time.Now().Before(until) {
 			return got, err
 		}
+
 		select {
 		case <-ctx.Done():
 			return got, errors.Join(ctx.Err(), err)
@@ -80,17 +93,17 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 	}
 }
 
-// asked is a zone whose members were called.
+// zoneCall tracks the calls to all ingesters of one zone.
 type asked[T any] struct {
 	name    string
 	end     context.CancelFunc
 	answers []T
-	waiting map[string]bool // members that have not answered
+	waiting map[string]bool // IDs of the ingesters that have not responded yet
 	failed  bool
 	hedged  bool
 }
 
-// answer is what came of a call.
+// response is the result of the call to one ingester.
 type answer[T any] struct {
 	zone  *asked[T]
 	from  ring.Member
@@ -98,26 +111,30 @@ type answer[T any] struct {
 	err   error
 }
 
-// gathering is the state of one gather; one goroutine has it.
+// gathering holds the state of one call of gather. Only the goroutine that runs gather may modify
+// it.
 type gathering[T any] struct {
 	request[T]
 	f       *Fanout
 	ctx     context.Context //nolint:containedctx // lives as long as the call
 	c       candidates
-	asked   []*asked[T] // the first of c.zones
+	asked   []*asked[T] // the zones called so far, in the order of c.zones
 	answers chan answer[T]
-	done    chan struct{} // closed when no answer is taken any more
+	done    chan struct{} // closed once no more responses are received
 	hedge   *time.Timer
 	failed  []missing
-	// limited is how many zones have failed because a member answers as many reads as it may, retryAfter how long such ones
-	// ask to wait.
+	// limited is the number of zones that failed because an ingester reached its limit of
+	// concurrent reads. retryAfter is the longest retry delay that these ingesters requested.
 	limited    int
 	retryAfter time.Duration
 }
 
-// gather asks all members of as many zones as a quorum takes. A zone of which a member fails is replaced at once, one of
-// which a member is slow is hedged by another; whoever is complete first is the answer. The error is a quorumError when no
-// zone is left to ask. The goroutines of calls that are given up end with their contexts, and Fanout.Close waits for them.
+// gather sends q to all ingesters in a quorum of zones, and returns the responses of the first
+// zones that are complete. If an ingester fails, gather calls another zone immediately. If an
+// ingester is slow to serve a lightweight request, gather hedges with another zone. If too few
+// zones remain, the error wraps a quorumError.
+//
+// Abandoned calls are canceled, and Fanout.Close waits for their goroutines.
 func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (got gathered[T], err error) {
 	g := &gathering[T]{
 		request: q, f: f, ctx: ctx, c: f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.turn), answers: make(chan answer[T]),
@@ -126,12 +143,14 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 	defer readcost.Of(ctx).Wait(readcost.Ingesters)()
 	defer g.hedge.Stop()
 	defer close(g.done)
+
 	for _, m := range g.c.missing {
 		f.metrics.missing.WithLabelValues(missingLost).Inc()
 		f.log.DebugContext(ctx, "zone excluded from query", "zone", m.zone, "why", m.why)
 	}
 	for len(g.asked) < g.c.need && g.next() {
 	}
+
 	for err == nil {
 		whole, possible := 0, len(g.c.zones)-len(g.asked)
 		for _, z := range g.asked {
@@ -153,14 +172,16 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 			err = g.wait()
 		}
 	}
+
 	for _, z := range g.asked {
 		g.giveUp(z)
 	}
 	return got, err
 }
 
-// quorumFailed is the error when a quorum is not possible any more. When nothing is wrong but that there is too much to read, the
-// client is told so, as one ingester alone would.
+// quorumFailed returns the error for a request that can no longer reach a quorum. If all failed
+// zones were merely at their read limit, the error has the kind errkind.Limited, as with a single
+// ingester.
 func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 	g.f.metrics.noQuorum.Inc()
 	err := noQuorum(r, g.c, g.failed)
@@ -170,11 +191,13 @@ func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: err}
 }
 
-// next asks the next zone, if there is one: each member in a goroutine of its own.
+// callNextZone calls all ingesters of the next zone, each in its own goroutine. It returns false if
+// no zone is left.
 func (g *gathering[T]) next() bool {
 	if len(g.asked) == len(g.c.zones) {
 		return false
 	}
+
 	from := g.c.zones[len(g.asked)]
 	z := &asked[T]{name: from.Name, waiting: map[string]bool{}}
 	g.asked = append(g.asked, z)
@@ -184,6 +207,7 @@ func (g *gathering[T]) next() bool {
 	} else {
 		ctx, z.end = context.WithCancel(g.ctx)
 	}
+
 	for _, m := range from.Members {
 		z.waiting[m.ID] = true
 		g.f.calls.Go(func() {
@@ -204,7 +228,8 @@ func (g *gathering[T]) next() bool {
 	return true
 }
 
-// wait takes the next answer, or asks further zones beside those that are slow.
+// wait handles the next response. If the hedge timer fires first, wait calls one additional zone
+// for each slow zone.
 func (g *gathering[T]) wait() error {
 	select {
 	case <-g.ctx.Done():
@@ -213,6 +238,7 @@ func (g *gathering[T]) wait() error {
 		return g.take(a)
 	case <-g.hedge.C:
 	}
+
 	for _, z := range g.asked {
 		if g.brief && !z.failed && !z.hedged && len(z.waiting) > 0 {
 			z.hedged = true
@@ -227,6 +253,8 @@ func (g *gathering[T]) wait() error {
 	return nil
 }
 
+// handleResponse records one ingester's response, and fails over to another zone if the ingester
+// returned an error. It returns an error only if the whole request must fail.
 func (g *gathering[T]) take(a answer[T]) error {
 	z := a.zone
 	switch {
@@ -244,6 +272,7 @@ func (g *gathering[T]) take(a answer[T]) error {
 	case final(a.err):
 		return fmt.Errorf("ingester %s: %w", a.from.ID, a.err)
 	}
+
 	if errkind.Of(a.err) == errkind.Limited {
 		g.limited++
 		g.retryAfter = max(g.retryAfter, errkind.RetryAfter(a.err))
@@ -252,14 +281,15 @@ func (g *gathering[T]) take(a answer[T]) error {
 	g.failed = append(g.failed, why)
 	g.f.metrics.missing.WithLabelValues(missingAway).Inc()
 	g.f.log.DebugContext(g.ctx, "incomplete response from zone", "zone", why.zone, "why", why.why)
+
 	g.giveUp(z)
-	if !z.hedged && g.next() { // else its place is taken already
+	if !z.hedged && g.next() { // a hedged zone already has a replacement
 		g.f.metrics.failovers.Inc()
 	}
 	return nil
 }
 
-// finish returns the answers of a quorum of zones, the first that are complete, and gives the others up.
+// finish returns the responses of a quorum of complete zones, and abandons all other zones.
 func (g *gathering[T]) finish() gathered[T] {
 	var ends []context.CancelFunc
 	got := gathered[T]{tailLoss: g.tailLoss, end: func() {
@@ -267,6 +297,7 @@ func (g *gathering[T]) finish() gathered[T] {
 			end()
 		}
 	}}
+
 	for _, z := range g.asked {
 		if z.failed || len(z.waiting) > 0 || len(got.zones) == g.c.need {
 			g.giveUp(z)
@@ -280,7 +311,7 @@ func (g *gathering[T]) finish() gathered[T] {
 	return got
 }
 
-// giveUp ends the calls of a zone and drops what came of them.
+// abandon cancels the calls to a zone and releases its responses.
 func (g *gathering[T]) giveUp(z *asked[T]) {
 	z.failed = true
 	z.end()

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// inWorld runs a test in a world of so many ingesters a zone that hold some samples each.
+// withCluster runs f against a simulated cluster that already holds some samples. each is the
+// number of ingesters per zone.
 func inWorld(t *testing.T, rf, zones, each int, f func(t *testing.T, w *world, began int64)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -30,7 +31,7 @@ func inWorld(t *testing.T, rf, zones, each int, f func(t *testing.T, w *world, b
 	})
 }
 
-// exact asks for everything and returns how long it took.
+// requireExact queries all samples, checks the result, and returns the duration of the query.
 func (w *world) exact(began int64) time.Duration {
 	w.t.Helper()
 	at := time.Now()
@@ -66,7 +67,8 @@ func TestHungMemberCostsAtMostTheHedge(t *testing.T) {
 	})
 }
 
-// TestOwnDamageIsNotTheAnswer: the chunks of the own ingester are read late, and others have what is damaged there.
+// Chunks of the in-process ingester are read lazily. If they are corrupt, the query must use the
+// replicas in other zones.
 func TestOwnDamageIsNotTheAnswer(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, began int64) {
 		for _, n := range w.nodes[1:] {
@@ -89,7 +91,8 @@ func TestRefusedConnectionCostsNothing(t *testing.T) {
 	})
 }
 
-// TestMemberThatHangsAfterThePlanIsFoundOut: a Select may take long, but not in silence.
+// A request after planning may take long, but an unresponsive ingester must still be detected and
+// replaced.
 func TestMemberThatHangsAfterThePlanIsFoundOut(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, began int64) {
 		sq, err := w.querier.Queryable().Querier(began, began+10_000)
@@ -106,7 +109,8 @@ func TestMemberThatHangsAfterThePlanIsFoundOut(t *testing.T) {
 	})
 }
 
-// TestSlowAnswerIsNoReasonToAskAnother: who answers a small question meanwhile is at work.
+// An ingester that still serves lightweight requests is only busy, so its slow Select is not
+// hedged.
 func TestSlowAnswerIsNoReasonToAskAnother(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, began int64) {
 		w.trouble("a0", slow)
@@ -146,7 +150,8 @@ func TestNoQuorumNamesWhoIsMissing(t *testing.T) {
 	})
 }
 
-// TestAZoneThatWasNeverThereIsMissing: two zones of three copies count the third as missing, and the answer says so.
+// With a replication factor of 3 and only two zones, the third zone counts as missing, and the
+// error reports that.
 func TestAZoneThatWasNeverThereIsMissing(t *testing.T) {
 	inWorld(t, 3, 2, 1, func(t *testing.T, w *world, began int64) {
 		w.exact(began)
@@ -157,8 +162,8 @@ func TestAZoneThatWasNeverThereIsMissing(t *testing.T) {
 	})
 }
 
-// TestACrowdedMemberIsReplaced: that one member answers as many reads as it may is no reason to refuse a query. When nobody
-// else is left, the client is told to wait, and for how long.
+// One ingester at its read limit must not fail a query. If no other zone is left, the client
+// receives a retry delay.
 func TestACrowdedMemberIsReplaced(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, began int64) {
 		w.trouble("a0", crowded)
@@ -178,7 +183,7 @@ func TestACrowdedMemberIsReplaced(t *testing.T) {
 	})
 }
 
-// TestQueryWaitsForMembersToComeBack: in a rolling restart two zones can be away for a moment.
+// During a rolling restart, two zones can be briefly unavailable at the same time.
 func TestQueryWaitsForMembersToComeBack(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, began int64) {
 		w.trouble("a0", refuses)
@@ -214,7 +219,7 @@ func TestOfFourZonesThreeAreAsked(t *testing.T) {
 	})
 }
 
-// TestZonesThatNobodyHasHeardOfAreMissing: a querier that has just started may know a part of the ring.
+// A querier that has just started may know only a part of the ring.
 func TestZonesThatNobodyHasHeardOfAreMissing(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, began int64) {
 		w.gossipOf(w.nodes[:2])
@@ -228,7 +233,7 @@ func TestZonesThatNobodyHasHeardOfAreMissing(t *testing.T) {
 	})
 }
 
-// TestLostDiskIsAMissingZone: what the disk had is in the other two.
+// The samples of the lost disk must be read from the other two zones.
 func TestLostDiskIsAMissingZone(t *testing.T) {
 	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, began int64) {
 		w.member("a0").loseDisk()
@@ -245,11 +250,12 @@ func TestLostDiskIsAMissingZone(t *testing.T) {
 	})
 }
 
-// TestMemberThatLeftASecondAgo: its blocks are only in the bucket, and who remains has nothing to say of them.
+// The blocks of an ingester that just left are only in the bucket, and the remaining ingesters do
+// not report them.
 func TestMemberThatLeftASecondAgo(t *testing.T) {
 	inWorld(t, 1, 1, 2, func(t *testing.T, w *world, began int64) {
 		w.exact(began)
-		w.exact(0) // of the bucket, so that the manifest is known
+		w.exact(0) // read from the bucket, so that the querier loads the manifest
 		w.mu.Lock()
 		w.member("a0").leave()
 		w.mu.Unlock()

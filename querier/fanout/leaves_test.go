@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestLeavesOverReplicas evaluates expressions over replicas that lack samples and over the bucket, with leaves and by Prometheus' engine
-// alone.
+// TestLeavesOverReplicas checks that the fast path of package leaf, which evaluates the lower part
+// of an expression over arrays, matches Prometheus' engine. The data comes from replicas with
+// missing samples and from the bucket.
 func TestLeavesOverReplicas(t *testing.T) {
 	compared := 0
 	for seed := range testseed.Each(t, 8) {
@@ -27,7 +28,8 @@ func TestLeavesOverReplicas(t *testing.T) {
 				for range 20 {
 					w.sendAgain()
 				}
-				if step%4 != 3 || len(w.unsure) > 0 { // which one answer may have and the next may lack
+				// An unacknowledged sample may be in one result but not in the next.
+				if step%4 != 3 || len(w.unsure) > 0 {
 					continue
 				}
 				end := time.Now()
@@ -38,7 +40,7 @@ func TestLeavesOverReplicas(t *testing.T) {
 					want, err := w.evaluate(alone, text, end)
 					got, leafErr := w.evaluate(together, text, end)
 					if err != nil || leafErr != nil {
-						continue // a member is in trouble; what may fail then is another test
+						continue // an ingester has a fault; TestQueriesAreExactOrFail covers errors
 					}
 					compared++
 					require.Equal(t, want, got, "seed %d, step %d: %s", seed, step, text)
@@ -49,7 +51,8 @@ func TestLeavesOverReplicas(t *testing.T) {
 	require.Greater(t, compared, 20)
 }
 
-// evaluate returns the answer for the 16 hours before end, which are in ingesters and in the bucket.
+// evaluate runs a range query over the 16 hours before end, which spans the ingesters and the
+// bucket.
 func (w *world) evaluate(q *querier.Querier, text string, end time.Time) (string, error) {
 	ctx := tenant.WithID(context.Background(), tenantID)
 	query, err := q.Engine.NewRangeQuery(ctx, q.Queryable(), nil, text, end.Add(-16*time.Hour), end, 7*time.Minute)

@@ -17,8 +17,9 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestResultsAreExact is TestAnswersAreExactOrErrors for a dashboard, whose results are kept: members come and go, lose disks and
-// samples, and each acknowledged sample is in the next answer.
+// This test is like TestQueriesAreExactOrFail, but for a dashboard query whose results are cached.
+// While ingesters fail, leave, and lose disks and samples, each acknowledged sample must be in the
+// next result.
 func TestResultsAreExact(t *testing.T) {
 	for seed := range testseed.Each(t, 12) {
 		synctest.Test(t, func(t *testing.T) {
@@ -36,7 +37,8 @@ func TestResultsAreExact(t *testing.T) {
 	}
 }
 
-// sendAgain repeats samples that were not acknowledged, as senders do. Some members have them.
+// retryUnacked resends some unacknowledged samples, like a remote-write client. Some ingesters may
+// already have them.
 func (w *world) sendAgain() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -50,7 +52,8 @@ func (w *world) sendAgain() {
 	}
 }
 
-// checkDashboard asks for the last hours as a dashboard does, most of which an earlier answer had, and compares the numbers of samples.
+// checkDashboard queries the last 16 hours like a refreshing dashboard, so that most steps are
+// cached. It checks the sample count at each step.
 func (w *world) checkDashboard(what string) {
 	w.t.Helper()
 	const window, step = 10 * time.Minute, 5 * time.Minute
@@ -61,7 +64,7 @@ func (w *world) checkDashboard(what string) {
 	defer q.Close()
 	result := q.Exec(ctx)
 	if result.Err != nil {
-		return // check has looked at errors
+		return // TestQueriesAreExactOrFail covers errors
 	}
 	got := map[key]int{}
 	for _, s := range result.Value.(promql.Matrix) {

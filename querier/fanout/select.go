@@ -18,27 +18,32 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// session is a storage.ChunkQuerier. It knows the view that it answers and the ring by which it was planned. Each call asks a quorum of
-// that ring anew, so that an ingester that goes away between two of them costs nothing but its zone. One goroutine uses it.
+// session is the storage.ChunkQuerier of one query over the ingesters. It is bound to the query's
+// manifest version and to the ring that the query was planned with. Each call gathers a new quorum
+// from that ring, so if an ingester fails between two calls, only its zone is replaced. A session
+// is not safe for concurrent use.
 type session struct {
 	f          *Fanout
 	tenantID   string
 	view       ingesterapi.PinnedManifest
 	mint, maxt int64
 	ring       *ring.Ring
-	digests    []uint64 // of rings whose members ring has
-	zones      []string // that planned, to be asked first
-	tailLoss   bool     // as the plan's question
+	digests    []uint64 // digests of the rings whose members are all in ring
+	zones      []string // the zones that took part in planning; they are queried first
+	tailLoss   bool     // planning had to accept zones that lost their last unsynced samples
 
 	open        []*selection
 	closed      bool
 	uncacheable bool
 }
 
-// Cacheable implements tiered.StableQuerier.
+// Cacheable implements tiered.StableQuerier. It reports whether the query's result may be cached.
+// That requires the write counts of every zone that the query read, and no zone may have lost
+// samples.
 func (s *session) Cacheable() bool { return !s.uncacheable }
 
-// Close ends all Selects, read or not. Their series are not valid any more. Further calls do nothing.
+// Close closes all series sets that Select returned, even if they have not been read. Their series
+// become invalid. Close is idempotent.
 func (s *session) Close() error {
 	s.closed = true
 	for _, sel := range s.open {
@@ -64,8 +69,8 @@ func (s *session) LabelNames(
 	})
 }
 
-// list returns the distinct values of a quorum, in order. When hints limit them, each member gives any so many of its own,
-// as a Prometheus does of its head.
+// list returns the sorted, distinct label names or values from a quorum of zones. If the hints set
+// a limit, each ingester returns an arbitrary subset of that size, like a Prometheus head.
 func (s *session) list(
 	ctx context.Context, what string, ask func(context.Context, member) ([]string, ingesterapi.Held, error),
 ) ([]string, annotations.Annotations, error) {
@@ -79,13 +84,15 @@ func (s *session) list(
 	if err != nil {
 		return nil, nil, err
 	}
+
 	all := slices.Concat(got.answers...)
 	slices.Sort(all)
 	return slices.Compact(all), tailLossWarnings(got.ring, got.zones, s.mint), nil
 }
 
-// askAgain asks a quorum of the session's ring. Without one the query has to be planned anew: the ring may be another by
-// now, and a plan waits for those who are missing.
+// gatherInSession sends a request to a quorum of the session's ring. If there is no quorum, the
+// error wraps tiered.ErrRetry. The query must then be planned again, because planning uses the
+// current ring and waits for unavailable ingesters.
 func askAgain[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
 	if s.closed {
 		return got, tiered.ErrClosed
@@ -98,8 +105,9 @@ func askAgain[T any](ctx context.Context, s *session, q request[T]) (got gathere
 	return got, err
 }
 
-// check returns an error when a member has deleted since the plan what the plan counts on, or when its ring says something that is
-// new to the plan: it may have restarted since, on a disk that was set back.
+// check returns an error if an ingester's response no longer matches the query plan. That is the
+// case if the ingester has since deleted blocks that the plan relies on. It is also the case if its
+// ring digest is new, because it may have restarted from an older copy of its disk.
 func (s *session) check(held ingesterapi.Held) error {
 	if !slices.Contains(s.digests, held.RingDigest) {
 		return errkind.New(errkind.Unavailable, "the members have changed for it since the query was planned")
@@ -111,13 +119,14 @@ func (s *session) check(held ingesterapi.Held) error {
 		"version %d)", formatTime(held.Floor), held.DeletedVersion)
 }
 
-// stream is a member's answer to a Select, which stands at its first series until it is read.
+// stream is one ingester's response to a Select. Its first series has already been received, so
+// that early errors lead to a failover. The first call of Next returns that series.
 type stream struct {
 	ingesterapi.Selection
 	member string
-	of     *selection // which it ends with its error
+	of     *selection // fails if this stream fails
 	begun  bool
-	first  bool // there is one
+	first  bool // the response has at least one series
 }
 
 func (s *stream) Next() bool {
@@ -139,10 +148,11 @@ func (s *stream) At() storage.ChunkSeries           { return s.Series.At() }
 func (s *stream) Err() error                        { return s.of.err }
 func (s *stream) Warnings() annotations.Annotations { return s.Series.Warnings() }
 
-// selection merges the answers of a quorum by the labels of their series, as they come, and keeps of the copies of each series one of
-// equal chunks. One goroutine uses it.
+// selection is the series set that session.Select returns. It merges the streams of all ingesters
+// in a quorum by series labels as they arrive, and removes duplicate chunks of replicas. It is not
+// safe for concurrent use.
 type selection struct {
-	storage.ChunkSeriesSet // of the copies
+	storage.ChunkSeriesSet // the merged streams, before chunks are deduplicated
 
 	f        *Fanout
 	ctx      context.Context //nolint:containedctx // of the Select, which its set outlives
@@ -153,8 +163,8 @@ type selection struct {
 	err      error
 }
 
-// Select returns the series of a quorum with the chunks that overlap the times, whole. They come in the order of labels, whether
-// that is asked for or not, and are valid until Close.
+// Select returns the matching series from a quorum of zones, with the untrimmed chunks that overlap
+// the time range. The series are always sorted by labels, and are valid until Close.
 func (s *session) Select(
 	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
@@ -165,7 +175,7 @@ func (s *session) Select(
 	return sel
 }
 
-// start opens the answers of a quorum.
+// start opens a series stream to each ingester in a quorum of zones, and merges the streams.
 func (s *session) start(ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher) (*selection, error) {
 	sel := &selection{f: s.f, ctx: ctx}
 	got, err := askAgain(ctx, s, request[*stream]{
@@ -186,9 +196,11 @@ func (s *session) start(ctx context.Context, hints *storage.SelectHints, matcher
 	if err != nil {
 		return nil, err
 	}
+
 	if slices.ContainsFunc(got.zones, func(zone string) bool { return !slices.Contains(s.zones, zone) }) {
-		s.uncacheable = true // The plan has no write counts of this zone.
+		s.uncacheable = true // The plan has no write counts for this zone.
 	}
+
 	sel.streams, sel.end, sel.warnings = got.answers, got.end, tailLossWarnings(got.ring, got.zones, s.mint)
 	sets := make([]storage.ChunkSeriesSet, len(sel.streams))
 	for i, st := range sel.streams {
@@ -206,7 +218,7 @@ func (sel *selection) close() {
 	sel.end()
 }
 
-// fail notes the error with which a member's answer ended; nil is none.
+// fail records the error that ended an ingester's stream. It does nothing if err is nil.
 func (sel *selection) fail(member string, err error) {
 	switch {
 	case err == nil:
@@ -219,14 +231,16 @@ func (sel *selection) fail(member string, err error) {
 	}
 }
 
-// Next implements storage.ChunkSeriesSet. No series follows when one of the answers was not whole.
+// Next implements storage.ChunkSeriesSet. It returns false as soon as any ingester's stream fails.
 func (sel *selection) Next() bool {
 	if sel.err != nil || !sel.ChunkSeriesSet.Next() || sel.err != nil {
 		return false
 	}
+
 	var err error
 	if sel.at, err = samplemerge.List(sel.ChunkSeriesSet.At()); err != nil {
-		// Chunks of others came with their series: these are of the own ingester, which knows no digest.
+		// Remote chunks arrive together with their series, so only the in-process ingester can fail
+		// here. It is the stream with the ring digest 0.
 		own := slices.IndexFunc(sel.streams, func(st *stream) bool { return st.Held.RingDigest == 0 })
 		sel.fail(sel.streams[max(own, 0)].member, err)
 	}
@@ -235,7 +249,8 @@ func (sel *selection) Next() bool {
 
 func (sel *selection) At() storage.ChunkSeries { return sel.at }
 
-// Err implements storage.ChunkSeriesSet. It is nil only when the answers of all were whole.
+// Err implements storage.ChunkSeriesSet. It returns an error if any ingester's response was
+// incomplete.
 func (sel *selection) Err() error { return sel.err }
 
 func (sel *selection) Warnings() annotations.Annotations {

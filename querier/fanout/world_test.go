@@ -38,7 +38,7 @@ const tenantID = "t1"
 
 var nopLog = slog.New(slog.DiscardHandler)
 
-// key is a float sample of the series {i="…"}, without its value.
+// key identifies a float sample by the label i of its series and by its timestamp.
 type key struct {
 	series int
 	t      int64
@@ -46,7 +46,7 @@ type key struct {
 
 type samples map[key]float64
 
-// point is a chunks.Sample.
+// point implements chunks.Sample.
 type point struct {
 	key
 
@@ -61,7 +61,7 @@ func (p point) FH() *histogram.FloatHistogram { return nil }
 func (p point) Type() chunkenc.ValueType      { return chunkenc.ValFloat }
 func (p point) Copy() chunks.Sample           { return p }
 
-// series returns samples as series in the order of labels.
+// series groups the samples into series, sorted by labels.
 func (s samples) series() []storage.Series {
 	bySeries := map[int][]chunks.Sample{}
 	for k, v := range s {
@@ -86,58 +86,60 @@ func (s samples) within(mint, maxt int64) samples {
 	return out
 }
 
-// trouble is what a member does to calls.
+// fault is the way in which a simulated ingester misbehaves.
 type trouble int
 
 const (
 	fine trouble = iota
 	slow
 	refuses  // connection refused
-	hangs    // nothing comes, for a Select after a while of silence it is away
-	breaks   // Select ends in the middle
-	stalls   // Select hangs in the middle, and is away after a while of silence
+	hangs    // sends nothing and becomes unreachable after silenceTimeout
+	breaks   // Select fails in the middle of the stream
+	stalls   // Select hangs in the middle of the stream and fails after silenceTimeout
 	corrupt  // a block of this tenant cannot be read
-	crowded  // it answers as many reads as it may
-	deletes  // between plan and select it deletes what is listed
-	troubles // how many there are
+	crowded  // is at its limit of concurrent reads
+	deletes  // deletes its uploaded blocks between Plan and Select
+	troubles // the number of faults
 )
 
-// node is an ingester of a world.
+// node is a simulated ingester.
 type node struct {
 	w    *world
 	m    ring.Member
 	data samples
-	// listed is the manifest version that lists a sample, of those that are listed.
+	// listed maps each uploaded sample to the manifest version that added its block.
 	listed map[key]uint64
 	held   ingesterapi.Held
-	stored map[int64]uint32 // how often, by interval
+	stored map[int64]uint32 // number of stored samples per interval
 	is     trouble
-	since  time.Time // when it began to be so
-	known  bool      // that it refuses connections
-	gone   bool      // for good
-	chunks error     // with which those of a Select end
+	since  time.Time // when the fault began
+	known  bool      // a call has found that the node refuses connections
+	gone   bool      // the node has left permanently
+	chunks error     // error returned when the chunks of a Select are read
 	calls  int
 	delay  func() time.Duration
 }
 
-// world is a cluster in memory, its bucket, and what a naive reader would say.
+// cluster simulates ingesters and a bucket in memory, and records the samples that queries must
+// return.
 type world struct {
 	t     testing.TB
-	mu    sync.Mutex // calls that nobody waits for any more go on while a test changes the world
+	mu    sync.Mutex // abandoned calls keep running while a test changes the cluster
 	r     *rand.Rand
 	cfg   ring.Config
 	nodes []*node
-	seen  *ring.Ring // by the querier
-	// acked must be in an answer, unsure may be.
+	seen  *ring.Ring // the querier's view of the ring
+	// acked holds the samples that a result must contain. unacked holds the samples that it may
+	// contain.
 	acked, unsure samples
 	blocks        map[ulid.ULID]samples
 	newest        *manifest.Manifest
 	known         *manifest.Manifest
 	bucketAway    bool
-	late          int        // one of so many samples comes late
-	ringMu        sync.Mutex // guards seen and exchanges while members are exchanged
+	late          int        // on average, one in this many samples is out of order
+	ringMu        sync.Mutex // guards seen and exchanges during a ring state exchange
 	exchanges     int
-	silent        string // who does not exchange members
+	silent        string // ID of the ingester that does not respond to Exchange
 	fanout        *Fanout
 	querier       *querier.Querier
 }
@@ -175,7 +177,7 @@ func (w *world) newQuerier(cfg querier.Config) *querier.Querier {
 	return q
 }
 
-// gossip lets the querier see the ring of now.
+// gossip updates the querier's view of the ring to the current state.
 func (w *world) gossip() { w.gossipOf(w.nodes) }
 
 func (w *world) gossipOf(nodes []*node) {
@@ -193,13 +195,13 @@ func (w *world) Ring() *ring.Ring {
 	return w.seen
 }
 
-// Exchange is told all members by any of them.
+// Exchange implements Rings. Every ingester knows all members.
 func (w *world) Exchange(ctx context.Context, m ring.Member) error {
 	if m.ID == w.silent {
 		<-ctx.Done()
 		return ctx.Err()
 	}
-	time.Sleep(time.Millisecond) // as long as a call takes
+	time.Sleep(time.Millisecond) // simulated network latency
 	w.ringMu.Lock()
 	defer w.ringMu.Unlock()
 	w.exchanges++
@@ -208,7 +210,8 @@ func (w *world) Exchange(ctx context.Context, m ring.Member) error {
 	return nil
 }
 
-// Failing is what the connection to a member finds out by a call, or after a while of silence.
+// Failing implements Members. A refused connection is detected by a call, and a hanging ingester
+// after silenceTimeout.
 func (w *world) Failing(m ring.Member) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -227,7 +230,8 @@ func (w *world) Member(m ring.Member) Member {
 
 func (w *world) member(id string) *node { return w.Member(ring.Member{ID: id}).(*node) }
 
-// write sends a sample to the owners of its series, some of which do not get it. It is acknowledged by a quorum.
+// write sends a sample to the replicas of its series, except those for which skip returns true. The
+// sample is acknowledged if a quorum stores it.
 func (w *world) write(k key, v float64, skip func(*node) bool) {
 	byZone := map[string][]*node{}
 	var zones []string
@@ -240,7 +244,7 @@ func (w *world) write(k key, v float64, skip func(*node) bool) {
 		}
 		byZone[n.m.Zone] = append(byZone[n.m.Zone], n)
 	}
-	first, ok := k.series%max(1, len(zones)), 0 // of more zones than copies, which get it
+	first, ok := k.series%max(1, len(zones)), 0 // selects the zones if there are more zones than replicas
 	rf := w.seen.RF()
 	for i := range min(rf, len(zones)) {
 		owners := byZone[zones[(first+i)%len(zones)]]
@@ -262,7 +266,7 @@ func (w *world) write(k key, v float64, skip func(*node) bool) {
 	}
 }
 
-// ship puts what a node holds below t into a block of a new manifest version.
+// ship uploads the node's new samples before t as a block, in a new manifest version.
 func (n *node) ship(t int64) {
 	w, out := n.w, samples{}
 	for k, v := range n.data {
@@ -285,7 +289,7 @@ func (n *node) ship(t int64) {
 	w.blocks[b.ULID], w.newest = out, &next
 }
 
-// deleteLocal deletes what is listed and below t.
+// deleteLocal deletes the node's uploaded samples before t.
 func (n *node) deleteLocal(t int64) {
 	for k, v := range n.listed {
 		if k.t < t {
@@ -297,7 +301,7 @@ func (n *node) deleteLocal(t int64) {
 	}
 }
 
-// leave ships everything and goes. Its floor is above all that it had.
+// leave uploads all samples and leaves the ring, with a floor above the node's newest sample.
 func (n *node) leave() {
 	n.ship(math.MaxInt64)
 	floor := int64(0)
@@ -308,7 +312,7 @@ func (n *node) leave() {
 	n.m.Counter++
 }
 
-// loseDisk begins anew without what was not shipped.
+// loseDisk restarts the node with an empty disk, which loses all samples that were not uploaded.
 func (n *node) loseDisk() {
 	now := time.Now().UnixMilli()
 	lost := false
@@ -328,10 +332,10 @@ func errAway(id string) error {
 	return errkind.New(errkind.Unavailable, "%w: %s: connection refused", ingesterapi.ErrUnreachable, id)
 }
 
-// silence is how long a client waits for a member that sends nothing.
+// silenceTimeout is how long a client waits for an ingester that sends nothing.
 const silence = 5 * time.Second
 
-// enter is what all calls begin with.
+// enter simulates the latency and the faults at the start of every call.
 func (n *node) enter(ctx context.Context, heavy bool) error {
 	n.w.mu.Lock()
 	n.calls++
@@ -382,7 +386,8 @@ func (n *node) Plan(ctx context.Context, id string, _ ingesterapi.PinnedManifest
 	return held, nil
 }
 
-// owed is exactly what the node owes to a view, of what it has.
+// requiredSamples returns exactly the samples that the node must return for a query with the given
+// pinned manifest.
 func (n *node) owed(view ingesterapi.PinnedManifest, mint, maxt int64) samples {
 	out := samples{}
 	for k, v := range n.data.within(mint, maxt) {
@@ -405,15 +410,15 @@ func (n *node) Select(
 		n.ship(math.MaxInt64)
 		n.deleteLocal(math.MaxInt64)
 	}
-	// A chunk holds more than was asked for; what is next to it is in it as it is in a TSDB.
+	// As in a TSDB, chunks also contain samples just outside the requested range.
 	set := &nodeSet{n: n, ctx: ctx, left: chunked(n.owed(view, mint-20, maxt+20), 3), matchers: matchers}
 	if n.is == breaks || n.is == stalls {
-		set.breakAt = 1 + int(maxt&0xffff)%max(1, len(set.left)) // w.r belongs to the goroutine that asks
+		set.breakAt = 1 + int(maxt&0xffff)%max(1, len(set.left)) // w.r may only be used by the test's goroutine
 	}
 	return ingesterapi.Selection{Held: n.held, Series: set, Close: func() { set.closed = true }}, nil
 }
 
-// chunked cuts series into chunks of at most n samples.
+// chunked splits each series into chunks of at most n samples.
 func chunked(s samples, n int) (out []storage.ChunkSeries) {
 	for _, series := range s.series() {
 		var metas []chunks.Meta
@@ -447,7 +452,7 @@ type nodeSet struct {
 	left     []storage.ChunkSeries
 	at       storage.ChunkSeries
 	matchers []*labels.Matcher
-	breakAt  int // series before the end; 0 is whole
+	breakAt  int // the stream fails at this series, counted from 1; 0 means never
 	got      int
 	err      error
 	closed   bool
@@ -501,7 +506,7 @@ func (s *nodeSet) At() storage.ChunkSeries {
 func (s *nodeSet) Err() error                        { return s.err }
 func (s *nodeSet) Warnings() annotations.Annotations { return nil }
 
-// brokenSamples have an error where they begin.
+// brokenSamples is a sample iterator that fails immediately.
 type brokenSamples struct {
 	chunkenc.Iterator
 	err error

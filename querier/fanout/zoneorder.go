@@ -12,39 +12,47 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// candidates is the order in which zones are asked, and those that cannot be.
+// candidates lists the zones that a request can use, in the order in which to call them, and the
+// zones that it cannot use.
 type candidates struct {
 	zones []ring.Zone
-	// need is how many must answer in full; above len(zones) there is no quorum.
+	// need is the number of zones that must respond completely. If it exceeds len(zones), no quorum
+	// is possible.
 	need int
-	// missing says why each other zone was not asked; tailLoss that one of them lacks no more than a moment.
+	// missing lists the excluded zones. tailLoss is true if one of them lost only its last unsynced
+	// samples.
 	missing  []missing
 	tailLoss bool
 }
 
-// missing is a zone that does not answer in full, and why.
+// missing is a zone that cannot return a complete response, and the reason.
 type missing struct{ zone, why string }
 
-// orderZones orders the zones of a ring for a query that begins at mint: those without a member that is away, then the preferred
-// ones or that of this process; the others take turns.
+// orderZones decides in which order to call the zones of r for a query that starts at mint. Zones
+// whose ingesters are all healthy come first. Among equally healthy zones, the preferred zones or
+// the zone of this process come first, and the rest rotate.
 //
-// A zone with a disk that may lack samples above mint counts as missing, even though its ingesters answer: an acknowledged
-// sample of then is in a quorum of the others, or it is in the bucket. With tailLoss set one counts all the same that lacks no
-// more than what came in a moment, as after a power cut: the last of all, and the answer says so.
+// A zone that may have lost samples after mint is excluded, even if its ingesters respond. Any
+// acknowledged sample is then in a quorum of the other zones or in the bucket. If tailLoss is set,
+// a zone that lost only its last unsynced samples, as after a power failure, is used as a last
+// resort. The query result then carries a warning.
 func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, turn uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}
 	if maxUnavailable < 0 {
-		c.need = len(zones) + 1 // zones of which nobody has heard hold what these do not
+		c.need = len(zones) + 1 // zones that are not in the ring hold samples that the known zones lack
 	}
+
 	if len(preferred) == 0 {
 		preferred = []string{f.zone}
 		own := slices.IndexFunc(zones, func(z ring.Zone) bool { return z.Name == f.zone })
-		zones = slices.Concat(zones[own+1:], zones[:own+1]) // so that processes of different zones ask different ones beside their own
+		// Processes in different zones choose different additional zones.
+		zones = slices.Concat(zones[own+1:], zones[:own+1])
 		if turn == 0 {
 			turn = f.turn.Add(1)
 		}
 	}
+
 	var others []ring.Zone
 	for _, z := range zones {
 		switch {
@@ -61,6 +69,7 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 	if n := uint64(len(others)); n > 0 {
 		c.zones = slices.Concat(c.zones, others[turn%n:], others[:turn%n])
 	}
+
 	doubts := map[string]int{}
 	for _, z := range c.zones {
 		if z.CompleteFrom > mint {
@@ -78,7 +87,8 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 	return c
 }
 
-// tailLossWarnings warns about zones that have answered although a machine of theirs stopped without writing its last samples.
+// tailLossWarnings returns a query warning if any of the given zones may lack samples after mint,
+// because a machine crashed before it synced its last samples to disk.
 func tailLossWarnings(r *ring.Ring, zones []string, mint int64) (all annotations.Annotations) {
 	var names []string
 	before := int64(0)

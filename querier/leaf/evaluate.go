@@ -106,7 +106,8 @@ func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 // evaluation holds the state of one pass over the series of a selector. The pass computes the
 // results of all leaf expressions that share the selector's series.
 type evaluation struct {
-	leaf       *Leaf // the leaf whose selector is read
+	leaf *Leaf // the leaf whose selector is read
+	// from is the time before which samples are ignored.
 	from       int64
 	hold       func(labels.Labels, int64) error
 	acquireCPU func(context.Context) (func(), error)
