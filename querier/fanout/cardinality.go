@@ -76,7 +76,8 @@ func countDistinct(parts []ingesterapi.LabelCardinality) (count uint64, approxim
 	var hashes []uint64
 	cutoff, atLeast := uint64(math.MaxUint64), uint64(0)
 	for _, part := range parts {
-		hashes, atLeast = append(hashes, part.Hashes...), max(atLeast, part.ValueCount)
+		hashes = append(hashes, part.Hashes...)
+		atLeast = max(atLeast, part.ValueCount)
 		if n := uint64(len(part.Hashes)); n > 0 && n < part.ValueCount {
 			cutoff, approximate = min(cutoff, slices.Max(part.Hashes)), true
 		}

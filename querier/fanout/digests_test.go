@@ -41,7 +41,7 @@ func TestIngestersKnowOfOthers(t *testing.T) {
 	asked := w.exchanges + 1
 	exact()
 	require.Contains(t, w.fanout.digests, uint64(1))
-	require.Equal(t, asked, w.exchanges, "what several members know is asked of one")
+	require.Equal(t, asked, w.exchanges, "ingesters with the same digest must cause only one exchange")
 	exact()
 	require.Equal(t, asked, w.exchanges)
 

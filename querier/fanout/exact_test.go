@@ -95,15 +95,15 @@ func (w *world) check(got samples, mint, maxt int64, what string) {
 	w.t.Helper()
 	for k, v := range w.acked.within(mint, maxt) {
 		if found, ok := got[k]; !ok || found != v {
-			require.Failf(w.t, "answer is short", "%s: %v is %v of %v\n%s", what, k, found, v, w.where(k))
+			require.Failf(w.t, "acknowledged sample is missing or wrong", "%s: %v is %v, want %v\n%s", what, k, found, v, w.where(k))
 		}
 	}
 	for k, v := range got {
 		if mint > k.t || k.t > maxt {
-			require.Failf(w.t, "answer is long", "%s: %v is not asked for", what, k)
+			require.Failf(w.t, "unexpected sample", "%s: %v is outside the time range", what, k)
 		}
 		if !hasKey(w.acked, k) && (!hasKey(w.unsure, k) || w.unsure[k] != v) {
-			require.Failf(w.t, "answer is wrong", "%s: %v with %v was never sent", what, k, v)
+			require.Failf(w.t, "unexpected sample", "%s: %v with %v was never sent", what, k, v)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func hasKey(s samples, k key) bool {
 func (w *world) where(k key) (out string) {
 	for _, n := range w.nodes {
 		seen, _ := w.seen.Get(n.m.ID)
-		out += fmt.Sprintf("%s %s (seen %s): holds %t, listed in %d, %+v, lost before %d, trouble %d\n", n.m.ID, n.m.State,
+		out += fmt.Sprintf("%s %s (seen %s): holds %t, listed in %d, %+v, lost before %d, fault %d\n", n.m.ID, n.m.State,
 			seen.State, hasKey(n.data, k), n.listed[k], n.held, n.m.LostBefore, n.is)
 	}
 	for _, b := range w.newest.Blocks {
@@ -161,8 +161,8 @@ func TestAnswersAreExactOrErrors(t *testing.T) {
 			}
 		})
 	}
-	require.Greater(t, answered, seeds, "worlds are too broken to say anything: %d failed", failed)
-	require.Greater(t, failed, seeds/10, "worlds are too fine")
+	require.Greater(t, answered, seeds, "too few queries succeeded for a meaningful test: %d failed", failed)
+	require.Greater(t, failed, seeds/10, "too few queries failed to exercise the error paths")
 }
 
 // end waits for abandoned calls to finish and closes the Fanout.

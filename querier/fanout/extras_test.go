@@ -106,7 +106,7 @@ func TestMergedExemplarsAreDistinctAndInOrder(t *testing.T) {
 		{SeriesLabels: a, Exemplars: []exemplar.Exemplar{e(1, 1), e(2, 2), e(3, 3), e(3, 4)}},
 		{SeriesLabels: b, Exemplars: []exemplar.Exemplar{e(1, 1)}},
 	}, got)
-	require.Equal(t, []exemplar.Exemplar{e(1, 1), e(3, 3)}, first, "what a member gave is not changed")
+	require.Equal(t, []exemplar.Exemplar{e(1, 1), e(3, 3)}, first, "the input must not be modified")
 	require.Equal(t, []exemplar.QueryResult{}, mergeExemplars(nil))
 }
 

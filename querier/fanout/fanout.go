@@ -204,7 +204,7 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 
 	return nil, ingesterapi.Held{Floor: math.MinInt64}, &errkind.Error{
 		Kind: errkind.Unavailable, RetryAfter: retryAfter,
-		Err: fmt.Errorf("plan with ingesters: the members changed %d times meanwhile", maxPlans),
+		Err: fmt.Errorf("plan with ingesters: ring membership changed %d times during planning", maxPlans),
 	}
 }
 
@@ -243,7 +243,7 @@ func (f *Fanout) learn(ctx context.Context, m ring.Member, theirs uint64) error 
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	if err := f.rings.Exchange(ctx, m); err != nil {
-		return errkind.New(errkind.Unavailable, "%w: it has not told of which members it knows: %w", ingesterapi.ErrUnreachable, err)
+		return errkind.New(errkind.Unavailable, "%w: exchange ring state: %w", ingesterapi.ErrUnreachable, err)
 	}
 
 	if f.rings.Ring().Digest() != ours {
@@ -287,9 +287,9 @@ func (f *Fanout) Check(context.Context) error {
 			m := &z.Members[i]
 			switch {
 			case !r.Alive(*m, f.now()):
-				gone = append(gone, fmt.Sprintf("ingester %s of zone %s is silent", m.ID, z.Name))
+				gone = append(gone, fmt.Sprintf("ingester %s in zone %s has no recent heartbeat", m.ID, z.Name))
 			case f.members.Failing(*m):
-				gone = append(gone, fmt.Sprintf("ingester %s of zone %s cannot be reached", m.ID, z.Name))
+				gone = append(gone, fmt.Sprintf("ingester %s in zone %s is unreachable", m.ID, z.Name))
 			default:
 				continue
 			}
@@ -301,9 +301,9 @@ func (f *Fanout) Check(context.Context) error {
 		return nil
 	}
 	if len(gone) == 0 {
-		gone = []string{fmt.Sprintf("the ring knows of %d of %d zones", len(r.ReadZones()), r.RF())}
+		gone = []string{fmt.Sprintf("the ring has ingesters in only %d of %d zones", len(r.ReadZones()), r.RF())}
 	}
-	return errkind.New(errkind.Unavailable, "queries find no quorum of ingesters: %s", strings.Join(gone, "; "))
+	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(gone, "; "))
 }
 
 // departures returns a hash of the set of ingesters whose former samples are now only in the
@@ -340,35 +340,31 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		openSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_fanout_open_seconds", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9), // 0.5 ms to 33 s
-			Help: "Time until the ingesters of enough zones have planned with a query. A rise means slow or missing ingesters.",
+			Help: "Time taken to plan a query with the ingesters of a quorum of zones. High values indicate slow or unavailable ingesters.",
 		}),
 		hedges: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_hedges_total",
-			Help: "Zones that were asked because another was slow. A rise means ingesters that stall.",
+			Help: "Total number of hedged requests, sent to an additional zone because an ingester was slow to respond.",
 		}),
 		failovers: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_failovers_total",
-			Help: "Zones that were asked because an ingester of another failed. A rise means ingesters that are away.",
+			Help: "Total number of times that a query was sent to an additional zone because an ingester in another zone failed.",
 		}),
 		missing: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_fanout_missing_zones_total",
-			Help: "Times that a zone did not count for a query: an ingester of it is away, or lost a disk with samples of the " +
-				"query's range. A rise means that queries fail when another zone goes away, too.",
+			Help: "Total number of times that a query could not use a zone, by reason: unreachable (an ingester in the zone failed) or lost_disk (the zone lost samples in the query's time range). While it increases, the loss of another zone may fail queries.",
 		}, []string{"reason"}),
 		noQuorum: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_no_quorum_total",
-			Help: "Times that the ingesters of too few zones answered. A query tries again for two seconds and fails " +
-				"then. A rise means that more is away than replication bears.",
+			Help: "Total number of attempts to query ingesters in which too few zones responded. A query retries for two seconds and then fails. An increase means that more zones are unavailable than the replication factor tolerates.",
 		}),
 		broken: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_broken_answers_total",
-			Help: "Answers of ingesters that ended before they were whole. A rise means ingesters that go away or hang in the " +
-				"middle of queries.",
+			Help: "Total number of ingester response streams that ended before they were complete. An increase indicates ingesters that stop or hang during queries.",
 		}),
 		learnt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
-			Help: "Times that an ingester knew of members of which this process had not heard, so that the query was planned " +
-				"again. A steady rise means that gossip does not reach this process.",
+			Help: "Total number of times that a query was planned again because an ingester knew ring members that this process did not. A steady increase means that gossip does not reach this process.",
 		}),
 	}
 }

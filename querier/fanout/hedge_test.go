@@ -37,7 +37,7 @@ func (w *world) exact(began int64) time.Duration {
 	at := time.Now()
 	got, err := w.ask(began, began+10_000, false)
 	require.NoError(w.t, err)
-	w.check(got, began, began+10_000, "after the trouble")
+	w.check(got, began, began+10_000, "after the fault")
 	return time.Since(at)
 }
 
@@ -54,7 +54,7 @@ func TestHungMemberCostsAtMostTheHedge(t *testing.T) {
 		require.LessOrEqual(t, w.exact(began), hedgeAfter+10*time.Millisecond)
 		require.InDelta(t, 1, testutil.ToFloat64(w.fanout.metrics.hedges), 0)
 		for range 100 {
-			require.LessOrEqual(t, w.exact(began), 10*time.Millisecond, "who hangs is known now")
+			require.LessOrEqual(t, w.exact(began), 10*time.Millisecond, "the hanging ingester must be avoided")
 			time.Sleep(100 * time.Millisecond)
 		}
 		require.NoError(t, w.fanout.Check(t.Context()))
@@ -63,7 +63,7 @@ func TestHungMemberCostsAtMostTheHedge(t *testing.T) {
 		time.Sleep(avoidBroken)
 		calls := w.member("a0").calls
 		w.exact(began)
-		require.Equal(t, calls+2, w.member("a0").calls, "its own zone is the first again")
+		require.Equal(t, calls+2, w.member("a0").calls, "the local zone must be preferred again")
 	})
 }
 
@@ -78,7 +78,7 @@ func TestOwnDamageIsNotTheAnswer(t *testing.T) {
 		w.exact(began)
 		calls := w.member("a0").calls
 		w.exact(began)
-		require.Equal(t, calls, w.member("a0").calls, "it is avoided")
+		require.Equal(t, calls, w.member("a0").calls, "the corrupt ingester must be avoided")
 	})
 }
 
@@ -141,7 +141,7 @@ func TestNoQuorumNamesWhoIsMissing(t *testing.T) {
 		require.Equal(t, 2*time.Second, errkind.RetryAfter(err))
 		require.InDelta(t, 2, time.Since(at).Seconds(), 0.2)
 		for _, part := range []string{
-			"too few ingesters answer: of 3 zones 2 are missing, and at most 1 may be", "zone zone-a: ingester a1 (a1:1): ingester is unreachable",
+			"no quorum of ingesters: 2 of 3 zones are missing (at most 1 allowed)", "zone zone-a: ingester a1 (a1:1): ingester is unreachable",
 			"zone zone-c: ingester c0 (c0:1): local block of c0 cannot be read",
 		} {
 			require.ErrorContains(t, err, part)
@@ -157,7 +157,7 @@ func TestAZoneThatWasNeverThereIsMissing(t *testing.T) {
 		w.exact(began)
 		w.trouble("b0", refuses)
 		_, err := w.ask(began, began+10_000, false)
-		require.ErrorContains(t, err, "of 3 zones 2 are missing, and at most 1 may be; zone zone-b: ingester b0")
+		require.ErrorContains(t, err, "2 of 3 zones are missing (at most 1 allowed); zone zone-b: ingester b0")
 		require.ErrorContains(t, err, "the ring has ingesters in 2 zones with a replication factor of 3")
 	})
 }
@@ -174,12 +174,12 @@ func TestACrowdedMemberIsReplaced(t *testing.T) {
 		require.Equal(t, errkind.Limited, errkind.Of(err))
 		require.Equal(t, 2*time.Second, errkind.RetryAfter(err))
 		for _, id := range []string{"a0", "b0"} {
-			require.ErrorContains(t, err, "ingester "+id+" ("+id+":1): 10 reads are being answered")
+			require.ErrorContains(t, err, "ingester "+id+" ("+id+":1): 10 reads are in progress")
 		}
 
 		w.trouble("b0", refuses)
 		_, err = w.ask(began, began+10_000, false)
-		require.Equal(t, errkind.Unavailable, errkind.Of(err), "b0 is missing, whatever the others have to do")
+		require.Equal(t, errkind.Unavailable, errkind.Of(err), "an unreachable zone must take precedence over an overloaded zone")
 	})
 }
 
@@ -201,7 +201,7 @@ func TestEveryMemberHasToAnswerWithoutReplicas(t *testing.T) {
 		w.exact(began)
 		w.trouble("b1", refuses)
 		_, err := w.ask(began, began+10_000, false)
-		require.ErrorContains(t, err, "too few ingesters answer: of 2 zones 1 is missing, and none may be; zone zone-b: ingester b1")
+		require.ErrorContains(t, err, "no quorum of ingesters: 1 of 2 zones is missing (none allowed); zone zone-b: ingester b1")
 		require.Error(t, w.fanout.Check(t.Context()))
 	})
 }
@@ -243,10 +243,10 @@ func TestLostDiskIsAMissingZone(t *testing.T) {
 		require.Equal(t, calls, w.member("a0").calls)
 		w.trouble("b0", refuses)
 		_, err := w.ask(began, began+10_000, false)
-		require.ErrorContains(t, err, "zone zone-a: a disk may lack samples before")
+		require.ErrorContains(t, err, "zone zone-a: a disk may have lost samples before")
 		require.ErrorContains(t, err, "zone zone-b: ingester b0")
 		_, err = w.ask(time.Now().UnixMilli()+1, time.Now().UnixMilli()+10, false)
-		require.NoError(t, err, "it has all that came later")
+		require.NoError(t, err, "the zone has all samples written after the loss")
 	})
 }
 
@@ -260,13 +260,13 @@ func TestMemberThatLeftASecondAgo(t *testing.T) {
 		w.member("a0").leave()
 		w.mu.Unlock()
 		_, err := w.ask(began, began+10_000, false)
-		require.ErrorContains(t, err, "ingester a0", "the ring says nothing yet")
+		require.ErrorContains(t, err, "ingester a0", "the querier's ring does not show the departure yet")
 		w.gossip()
 		w.bucketAway = true
 		_, err = w.ask(began, began+10_000, false)
 		require.ErrorContains(t, err, "bucket in Hamburg")
 		_, err = w.ask(began, began+10_000, false)
-		require.ErrorContains(t, err, "bucket in Hamburg", "nor by a manifest of before")
+		require.ErrorContains(t, err, "bucket in Hamburg", "an older manifest must not be used")
 		w.bucketAway = false
 		w.exact(began)
 	})

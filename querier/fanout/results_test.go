@@ -91,7 +91,7 @@ func (w *world) checkDashboard(what string) {
 				}
 			}
 			if n := got[key{i, at.UnixMilli()}]; n < least || n > most {
-				require.Failf(w.t, "dashboard is wrong", "%s: series %d has %d of %d to %d samples before %s", what, i, n, least, most, at)
+				require.Failf(w.t, "wrong sample count", "%s: series %d has %d samples, want %d to %d, before %s", what, i, n, least, most, at)
 			}
 		}
 	}

@@ -110,13 +110,12 @@ func askAgain[T any](ctx context.Context, s *session, q request[T]) (got gathere
 // ring digest is new, because it may have restarted from an older copy of its disk.
 func (s *session) check(held ingesterapi.Held) error {
 	if !slices.Contains(s.digests, held.RingDigest) {
-		return errkind.New(errkind.Unavailable, "the members have changed for it since the query was planned")
+		return errkind.New(errkind.Unavailable, "the ingester's ring changed after the query was planned")
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil
 	}
-	return errkind.New(errkind.Unavailable, "it has deleted blocks since the query was planned (floor %s, deleted up to manifest "+
-		"version %d)", formatTime(held.Floor), held.DeletedVersion)
+	return errkind.New(errkind.Unavailable, "the ingester deleted local blocks after the query was planned (complete only from %s, deleted up to manifest version %d)", formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so
@@ -155,7 +154,7 @@ type selection struct {
 	storage.ChunkSeriesSet // the merged streams, before chunks are deduplicated
 
 	f        *Fanout
-	ctx      context.Context //nolint:containedctx // of the Select, which its set outlives
+	ctx      context.Context //nolint:containedctx // The series set outlives the call of Select.
 	streams  []*stream
 	end      func()
 	warnings annotations.Annotations

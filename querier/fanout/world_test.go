@@ -350,7 +350,7 @@ func (n *node) enter(ctx context.Context, heavy bool) error {
 	case is == corrupt:
 		return errkind.New(errkind.Corrupt, "local block of %s cannot be read", n.m.ID)
 	case is == crowded:
-		return &errkind.Error{Kind: errkind.Limited, RetryAfter: 2 * time.Second, Err: errors.New("10 reads are being answered")}
+		return &errkind.Error{Kind: errkind.Limited, RetryAfter: 2 * time.Second, Err: errors.New("10 reads are in progress")}
 	case is == slow && heavy:
 		wait = 3 * time.Second
 	}

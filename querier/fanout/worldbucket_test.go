@@ -32,7 +32,7 @@ func (w *world) ChunkQuerier(
 func (w *world) Known(string) *manifest.Manifest { return w.known }
 
 func (*world) Delete(context.Context, string, manifest.Deletion) (manifest.Deletion, error) {
-	return manifest.Deletion{}, errors.New("nothing is deleted here")
+	return manifest.Deletion{}, errors.New("the test bucket does not support deletion")
 }
 func (*world) NewestVersion(string) uint64                                  { return 0 }
 func (*world) NoteVersion(string, uint64)                                   {}
