@@ -16,7 +16,7 @@ import (
 func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	out ingesterapi.Cardinality, err error,
 ) {
-	got, err := extra(ctx, f, tenantID, "cardinality", false, func(ctx context.Context, m member) (ingesterapi.Cardinality, error) {
+	got, err := gatherCurrent(ctx, f, tenantID, "cardinality", false, func(ctx context.Context, m member) (ingesterapi.Cardinality, error) {
 		return m.Cardinality(ctx, tenantID, names, limit, matchers...)
 	})
 	if err != nil {
@@ -25,23 +25,23 @@ func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []strin
 
 	series := 0.0
 	byName := map[string][]ingesterapi.LabelCardinality{}
-	for _, response := range got.answers {
+	for _, response := range got.responses {
 		series += float64(response.Series)
 		for _, l := range response.Labels {
 			byName[l.Name] = append(byName[l.Name], l)
 		}
 	}
-	share := got.share()
-	out.Series = uint64(math.Round(series * share))
+	weight := got.replicaWeight()
+	out.Series = uint64(math.Round(series * weight))
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		out.Labels = append(out.Labels, mergeLabel(byName[name], share))
+		out.Labels = append(out.Labels, mergeLabel(byName[name], weight))
 	}
 	return out, nil
 }
 
 // mergeLabel merges the ingesters' counts for one label name. Series counts are multiplied by
 // weight to correct for replication.
-func mergeLabel(parts []ingesterapi.LabelCardinality, share float64) ingesterapi.LabelCardinality {
+func mergeLabel(parts []ingesterapi.LabelCardinality, weight float64) ingesterapi.LabelCardinality {
 	merged := ingesterapi.LabelCardinality{Name: parts[0].Name}
 	merged.ValueCount, merged.Approximate = countDistinct(parts)
 
@@ -55,12 +55,12 @@ func mergeLabel(parts []ingesterapi.LabelCardinality, share float64) ingesterapi
 
 	listed := uint64(0)
 	for value, n := range byValue {
-		count := uint64(max(1, math.Round(n*share)))
+		count := uint64(max(1, math.Round(n*weight)))
 		merged.Values = append(merged.Values, ingesterapi.Count{Name: value, Value: count})
 		listed += count
 	}
 	if merged.Series = listed; merged.Approximate {
-		merged.Series = uint64(math.Round(series * share))
+		merged.Series = uint64(math.Round(series * weight))
 	}
 	return merged
 }

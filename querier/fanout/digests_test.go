@@ -16,12 +16,12 @@ import (
 
 // A querier that gossip does not reach must learn about unknown ingesters from the known ones, and
 // query them too.
-func TestIngestersKnowOfOthers(t *testing.T) {
-	w := newWorld(t, 1, 3, 3, 2)
+func TestQuerierDiscoversIngestersMissingFromItsRing(t *testing.T) {
+	w := newCluster(t, 1, 3, 3, 2)
 	all, began := w.seen.Digest(), time.Now().UnixMilli()
 	exact := func() {
 		t.Helper()
-		got, err := w.ask(began, began+time.Hour.Milliseconds(), false)
+		got, err := w.query(began, began+time.Hour.Milliseconds(), false)
 		require.NoError(t, err)
 		w.check(got, began, began+time.Hour.Milliseconds(), "all")
 	}
@@ -38,16 +38,16 @@ func TestIngestersKnowOfOthers(t *testing.T) {
 
 	// An unknown digest causes only one exchange, even if the ingester knows fewer members.
 	w.member("a0").held.RingDigest, w.member("b0").held.RingDigest, w.member("c0").held.RingDigest = 1, 1, 1
-	asked := w.exchanges + 1
+	wantExchanges := w.exchanges + 1
 	exact()
 	require.Contains(t, w.fanout.digests, uint64(1))
-	require.Equal(t, asked, w.exchanges, "ingesters with the same digest must cause only one exchange")
+	require.Equal(t, wantExchanges, w.exchanges, "ingesters with the same digest must cause only one exchange")
 	exact()
-	require.Equal(t, asked, w.exchanges)
+	require.Equal(t, wantExchanges, w.exchanges)
 
 	// An ingester that does not respond to the exchange causes a short delay, and its zone is
 	// replaced.
-	w.member("a0").held.RingDigest, w.silent = 2, "a0"
+	w.member("a0").held.RingDigest, w.unresponsive = 2, "a0"
 	start := time.Now()
 	for range 3 {
 		exact()
@@ -57,8 +57,8 @@ func TestIngestersKnowOfOthers(t *testing.T) {
 
 // An ingester that restarts from an older copy of its disk would return less data than it reported
 // during planning.
-func TestAMemberRestartsBehindThePlan(t *testing.T) {
-	w := newWorld(t, 1, 3, 3, 1)
+func TestIngesterRestartAfterPlanningCausesRetry(t *testing.T) {
+	w := newCluster(t, 1, 3, 3, 1)
 	now := time.Now().UnixMilli()
 	s, _, err := w.fanout.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, now, now)
 	require.NoError(t, err)
@@ -76,14 +76,14 @@ func TestAMemberRestartsBehindThePlan(t *testing.T) {
 
 // A zone that lost its last unsynced samples is skipped while two other zones respond. Otherwise it
 // is used, with a warning.
-func TestAMomentWasLost(t *testing.T) {
-	w := newWorld(t, 1, 3, 3, 1)
+func TestZoneWithTailLossIsLastResort(t *testing.T) {
+	w := newCluster(t, 1, 3, 3, 1)
 	now := time.Now().UnixMilli()
 	w.write(key{1, now}, 1, func(*node) bool { return false })
 	b := w.member("b0")
 	b.m.LostBefore, b.m.LostTailOnly = now+1000, true
 	w.gossip()
-	ask := func() (zones []string, warnings int, err error) {
+	query := func() (zones []string, warnings int, err error) {
 		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, now-1000, now)
 		if err != nil {
 			return nil, 0, err
@@ -92,20 +92,20 @@ func TestAMomentWasLost(t *testing.T) {
 		_, found, err := s.LabelNames(t.Context(), nil)
 		return s.(*session).zones, len(found), err
 	}
-	zones, warnings, err := ask()
+	zones, warnings, err := query()
 	require.NoError(t, err)
 	require.Equal(t, []string{"zone-a", "zone-c"}, zones)
 	require.Zero(t, warnings)
 
-	w.member("c0").is = refuses
-	zones, warnings, err = ask()
+	w.member("c0").fault = refuses
+	zones, warnings, err = query()
 	require.NoError(t, err)
 	require.Equal(t, []string{"zone-a", "zone-b"}, zones)
 	require.Equal(t, 1, warnings)
 
 	b.m.LostTailOnly = false // the whole disk was lost
 	w.gossip()
-	_, _, err = ask()
+	_, _, err = query()
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Equal(t, ring.Active, b.m.State)
 }

@@ -37,32 +37,32 @@ func noQuorum(r *ring.Ring, c candidates, failed []missing) error {
 	slices.SortStableFunc(all, func(a, b missing) int { return strings.Compare(a.zone, b.zone) })
 
 	known := len(c.zones) + len(c.missing)
-	of := max(known, r.RF())
-	away := len(all) + of - known // zones that are not in the ring also count as missing
-	if known < of {
+	total := max(known, r.RF())
+	unavailable := len(all) + total - known // zones that are not in the ring also count as missing
+	if known < total {
 		all = append(all, missing{"unknown", fmt.Sprintf("the ring has ingesters in %s with a replication factor of %d",
 			plural(known, "zone"), r.RF())})
 	}
 
-	verb, may := "are", "none"
-	if away == 1 {
+	verb, allowed := "are", "none"
+	if unavailable == 1 {
 		verb = "is"
 	}
 	if n := r.Quorum() - 1; n > 0 {
-		may = fmt.Sprintf("at most %d", n)
+		allowed = fmt.Sprintf("at most %d", n)
 	}
-	text := []string{fmt.Sprintf("too few ingesters answer: of %s %d %s missing, and %s may be", plural(of, "zone"), away, verb, may)}
+	text := []string{fmt.Sprintf("too few ingesters answer: of %s %d %s missing, and %s may be", plural(total, "zone"), unavailable, verb, allowed)}
 	for _, m := range all {
 		text = append(text, "zone "+m.zone+": "+m.why)
 	}
 	return &quorumError{strings.Join(text, "; "), c.tailLoss}
 }
 
-func plural(n int, thing string) string {
+func plural(n int, noun string) string {
 	if n == 1 {
-		return "1 " + thing
+		return "1 " + noun
 	}
-	return fmt.Sprintf("%d %ss", n, thing)
+	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // formatTime formats a timestamp in Unix milliseconds as RFC 3339 in UTC.
@@ -70,7 +70,7 @@ func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.R
 
 // isPermanent reports whether err rejects the query itself, so that trying another ingester is
 // pointless. An errkind.Limited error is not permanent, because other ingesters may have capacity.
-func final(err error) bool {
+func isPermanent(err error) bool {
 	if errors.Is(err, ingesterapi.ErrUnreachable) {
 		return false
 	}
@@ -86,10 +86,10 @@ func final(err error) bool {
 // query was rejected, canceled or timed out, the result wraps tiered.ErrRetry, because a retry can
 // use another zone. The error keeps its kind, except that a retryable Internal or Canceled error
 // becomes Unavailable.
-func brokenAnswer(member string, err error) error {
+func interruptedStreamError(member string, err error) error {
 	ended := !errors.Is(err, ingesterapi.ErrUnreachable) &&
 		(errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))
-	if final(err) || ended {
+	if isPermanent(err) || ended {
 		return fmt.Errorf("ingester %s: %w", member, err)
 	}
 

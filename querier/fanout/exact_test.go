@@ -20,17 +20,17 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-var named = labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "m")
+var metricMatcher = labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "m")
 
 // query reads the samples in [mint, maxt]. Like the engine, it retries if the error wraps
 // tiered.ErrRetry.
-func (w *world) ask(mint, maxt int64, asChunks bool) (samples, error) {
+func (w *cluster) query(mint, maxt int64, asChunks bool) (samples, error) {
 	ctx, cancel := context.WithTimeout(tenant.WithID(context.Background(), tenantID), time.Minute)
 	defer cancel()
 	var err error
 	for range 4 {
 		var got samples
-		if got, err = w.askOnce(ctx, mint, maxt, asChunks); err == nil {
+		if got, err = w.queryOnce(ctx, mint, maxt, asChunks); err == nil {
 			return got, nil
 		}
 		if !errors.Is(err, tiered.ErrRetry) {
@@ -40,7 +40,7 @@ func (w *world) ask(mint, maxt int64, asChunks bool) (samples, error) {
 	return nil, err
 }
 
-func (w *world) askOnce(ctx context.Context, mint, maxt int64, asChunks bool) (samples, error) {
+func (w *cluster) queryOnce(ctx context.Context, mint, maxt int64, asChunks bool) (samples, error) {
 	got := samples{}
 	add := func(lset labels.Labels, it chunkenc.Iterator) error {
 		var i int
@@ -58,7 +58,7 @@ func (w *world) askOnce(ctx context.Context, mint, maxt int64, asChunks bool) (s
 		q, err := w.querier.Queryable().ChunkQuerier(mint, maxt)
 		require.NoError(w.t, err)
 		defer func() { require.NoError(w.t, q.Close()) }()
-		set := q.Select(ctx, true, nil, named)
+		set := q.Select(ctx, true, nil, metricMatcher)
 		for set.Next() {
 			it := set.At().Iterator(nil)
 			for it.Next() {
@@ -73,7 +73,7 @@ func (w *world) askOnce(ctx context.Context, mint, maxt int64, asChunks bool) (s
 	q, err := w.querier.Queryable().Querier(mint, maxt)
 	require.NoError(w.t, err)
 	defer func() { require.NoError(w.t, q.Close()) }()
-	set := q.Select(ctx, true, nil, named)
+	set := q.Select(ctx, true, nil, metricMatcher)
 	var all []storage.Series
 	for set.Next() {
 		all = append(all, set.At())
@@ -91,19 +91,19 @@ func (w *world) askOnce(ctx context.Context, mint, maxt int64, asChunks bool) (s
 
 // check verifies that got contains all acknowledged samples in [mint, maxt], and only samples that
 // were sent.
-func (w *world) check(got samples, mint, maxt int64, what string) {
+func (w *cluster) check(got samples, mint, maxt int64, desc string) {
 	w.t.Helper()
 	for k, v := range w.acked.within(mint, maxt) {
 		if found, ok := got[k]; !ok || found != v {
-			require.Failf(w.t, "acknowledged sample is missing or wrong", "%s: %v is %v, want %v\n%s", what, k, found, v, w.where(k))
+			require.Failf(w.t, "acknowledged sample is missing or wrong", "%s: %v is %v, want %v\n%s", desc, k, found, v, w.locate(k))
 		}
 	}
 	for k, v := range got {
 		if mint > k.t || k.t > maxt {
-			require.Failf(w.t, "unexpected sample", "%s: %v is outside the time range", what, k)
+			require.Failf(w.t, "unexpected sample", "%s: %v is outside the time range", desc, k)
 		}
-		if !hasKey(w.acked, k) && (!hasKey(w.unsure, k) || w.unsure[k] != v) {
-			require.Failf(w.t, "unexpected sample", "%s: %v with %v was never sent", what, k, v)
+		if !hasKey(w.acked, k) && (!hasKey(w.unacked, k) || w.unacked[k] != v) {
+			require.Failf(w.t, "unexpected sample", "%s: %v with %v was never sent", desc, k, v)
 		}
 	}
 }
@@ -114,11 +114,11 @@ func hasKey(s samples, k key) bool {
 }
 
 // locate describes which ingesters and blocks hold a sample, for failure messages.
-func (w *world) where(k key) (out string) {
+func (w *cluster) locate(k key) (out string) {
 	for _, n := range w.nodes {
 		seen, _ := w.seen.Get(n.m.ID)
 		out += fmt.Sprintf("%s %s (seen %s): holds %t, listed in %d, %+v, lost before %d, fault %d\n", n.m.ID, n.m.State,
-			seen.State, hasKey(n.data, k), n.listed[k], n.held, n.m.LostBefore, n.is)
+			seen.State, hasKey(n.data, k), n.listed[k], n.held, n.m.LostBefore, n.fault)
 	}
 	for _, b := range w.newest.Blocks {
 		if hasKey(w.blocks[b.ULID], k) {
@@ -130,14 +130,14 @@ func (w *world) where(k key) (out string) {
 
 // The test injects random faults into the ingesters, and compares each query result with the
 // acknowledged samples.
-func TestAnswersAreExactOrErrors(t *testing.T) {
+func TestQueriesAreExactOrFail(t *testing.T) {
 	const seeds = 28
-	answered, failed := 0, 0
+	succeeded, failed := 0, 0
 	for seed := range testseed.Each(t, seeds) {
 		synctest.Test(t, func(t *testing.T) {
 			shapes := [][3]int{{3, 3, 1}, {3, 3, 2}, {3, 3, 3}, {3, 4, 1}, {1, 1, 3}, {1, 3, 1}, {5, 5, 1}}
 			shape := shapes[seed%uint64(len(shapes))]
-			w := newWorld(t, seed, shape[0], shape[1], shape[2])
+			w := newCluster(t, seed, shape[0], shape[1], shape[2])
 			defer w.end()
 			for step := range 40 {
 				w.step()
@@ -147,34 +147,34 @@ func TestAnswersAreExactOrErrors(t *testing.T) {
 				now := time.Now().UnixMilli()
 				mint := now - w.r.Int64N(20*time.Hour.Milliseconds())
 				maxt := mint + w.r.Int64N(20*time.Hour.Milliseconds())
-				what := fmt.Sprintf("seed %d, step %d", seed, step)
-				got, err := w.ask(mint, maxt, w.r.IntN(4) == 0)
+				desc := fmt.Sprintf("seed %d, step %d", seed, step)
+				got, err := w.query(mint, maxt, w.r.IntN(4) == 0)
 				if err != nil {
 					failed++
 					kind := errkind.Of(err)
-					require.Contains(t, []errkind.Kind{errkind.Unavailable, errkind.Corrupt, errkind.Limited}, kind, "%s: %s", what, err)
-					require.False(t, w.fit(mint), "%s: %s", what, err)
+					require.Contains(t, []errkind.Kind{errkind.Unavailable, errkind.Corrupt, errkind.Limited}, kind, "%s: %s", desc, err)
+					require.False(t, w.mustSucceed(mint), "%s: %s", desc, err)
 					continue
 				}
-				answered++
-				w.check(got, mint, maxt, what)
+				succeeded++
+				w.check(got, mint, maxt, desc)
 			}
 		})
 	}
-	require.Greater(t, answered, seeds, "too few queries succeeded for a meaningful test: %d failed", failed)
+	require.Greater(t, succeeded, seeds, "too few queries succeeded for a meaningful test: %d failed", failed)
 	require.Greater(t, failed, seeds/10, "too few queries failed to exercise the error paths")
 }
 
 // end waits for abandoned calls to finish and closes the Fanout.
-func (w *world) end() {
+func (w *cluster) end() {
 	time.Sleep(time.Minute)
 	require.NoError(w.t, w.fanout.Close())
 }
 
 // mustSucceed reports whether a query that starts at mint must succeed. That is the case if the
 // bucket is available, the querier's ring is current, and a quorum of zones is healthy.
-func (w *world) fit(mint int64) bool {
-	if w.bucketAway {
+func (w *cluster) mustSucceed(mint int64) bool {
+	if w.bucketDown {
 		return false
 	}
 	bad := map[string]bool{}
@@ -183,7 +183,7 @@ func (w *world) fit(mint int64) bool {
 		if !ok || seen.State != n.m.State || seen.Epoch != n.m.Epoch {
 			return false
 		}
-		if n.m.State != ring.Left && n.is != fine && n.is != slow {
+		if n.m.State != ring.Left && n.fault != healthy && n.fault != slow {
 			bad[n.m.Zone] = true
 		}
 	}
@@ -197,7 +197,7 @@ func (w *world) fit(mint int64) bool {
 
 // step advances the time, writes random samples, and randomly changes the state of the ingesters
 // and the bucket.
-func (w *world) step() {
+func (w *cluster) step() {
 	time.Sleep(time.Duration(w.r.Int64N(int64(20 * time.Minute))))
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -220,9 +220,9 @@ func (w *world) step() {
 		}
 		switch w.r.IntN(20) {
 		case 0, 1:
-			n.is = trouble(w.r.IntN(int(troubles)))
+			n.fault = fault(w.r.IntN(int(numFaults)))
 		case 2, 3, 4:
-			n.is = fine
+			n.fault = healthy
 		case 5:
 			n.ship(now - w.r.Int64N(10*time.Hour.Milliseconds()))
 		case 6:
@@ -238,14 +238,14 @@ func (w *world) step() {
 			}
 		}
 	}
-	w.bucketAway = w.r.IntN(8) == 0
+	w.bucketDown = w.r.IntN(8) == 0
 	if w.r.IntN(3) > 0 {
 		w.gossip()
 	}
 }
 
 // zonesLeft returns the number of zones that would remain if n left the ring.
-func (w *world) zonesLeft(n *node) int {
+func (w *cluster) zonesLeft(n *node) int {
 	zones := map[string]bool{}
 	for _, other := range w.nodes {
 		if other != n && other.m.State != ring.Left {

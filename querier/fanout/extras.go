@@ -16,12 +16,12 @@ import (
 // gatherCurrent sends a request about the current state of the ingesters, such as metadata, to a
 // quorum of zones. The request has no time range, so a zone that lost a disk earlier still counts
 // as complete. See request for the meaning of op and lightweight.
-func extra[T any](
-	ctx context.Context, f *Fanout, tenantID, what string, brief bool, ask func(context.Context, member) (T, error),
+func gatherCurrent[T any](
+	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool, call func(context.Context, member) (T, error),
 ) (gathered[T], error) {
-	got, err := gatherWithRetry(ctx, f, request[T]{what: what, mint: math.MaxInt64, brief: brief, ask: ask})
+	got, err := gatherWithRetry(ctx, f, request[T]{op: op, mint: math.MaxInt64, lightweight: lightweight, call: call})
 	if err != nil {
-		return got, fmt.Errorf("%s of tenant %s: %w", what, tenantID, err)
+		return got, fmt.Errorf("%s of tenant %s: %w", op, tenantID, err)
 	}
 	return got, nil
 }
@@ -31,13 +31,13 @@ func extra[T any](
 func (f *Fanout) Exemplars(
 	ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
-	got, err := extra(ctx, f, tenantID, "exemplars", false, func(ctx context.Context, m member) ([]exemplar.QueryResult, error) {
+	got, err := gatherCurrent(ctx, f, tenantID, "exemplars", false, func(ctx context.Context, m member) ([]exemplar.QueryResult, error) {
 		return m.Exemplars(ctx, tenantID, mint, maxt, matchers...)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return mergeExemplars(slices.Concat(got.answers...)), nil
+	return mergeExemplars(slices.Concat(got.responses...)), nil
 }
 
 // mergeExemplars combines the results that belong to the same series. It sorts the series by
@@ -68,13 +68,13 @@ func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
 // not report when they received an entry, so an entry that is the latest on any ingester comes
 // first within its metric family.
 func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
-	got, err := extra(ctx, f, tenantID, "metadata", true, func(ctx context.Context, m member) ([]ingesterapi.Metadata, error) {
+	got, err := gatherCurrent(ctx, f, tenantID, "metadata", true, func(ctx context.Context, m member) ([]ingesterapi.Metadata, error) {
 		return m.Metadata(ctx, tenantID, family)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return mergeMetadata(got.answers), nil
+	return mergeMetadata(got.responses), nil
 }
 
 // mergeMetadata merges and deduplicates metadata lists. Each list must be grouped by metric family,
@@ -106,11 +106,11 @@ func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) 
 
 // topListFactor is the factor by which HeadStats raises the list limit in its requests to
 // ingesters. An entry of the overall top list may rank lower on an individual ingester.
-const listSlack = 3
+const topListFactor = 3
 
 // replicaWeight returns the factor by which a sum over all responses must be multiplied, so that a
 // series with replicas in several zones counts once.
-func (g gathered[T]) share() float64 {
+func (g gathered[T]) replicaWeight() float64 {
 	return g.ring.ReplicaWeight(len(g.ring.ReadZones()), len(g.zones))
 }
 
@@ -121,8 +121,8 @@ func (g gathered[T]) share() float64 {
 // ingesters, because ingesters may have the same values. The top lists are merged from the
 // ingesters' top lists, so they miss an entry that is large overall but is in no ingester's list.
 func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out ingesterapi.HeadStats, err error) {
-	got, err := extra(ctx, f, tenantID, "statistics", false, func(ctx context.Context, m member) (ingesterapi.HeadStats, error) {
-		return m.HeadStats(ctx, tenantID, limit*listSlack)
+	got, err := gatherCurrent(ctx, f, tenantID, "statistics", false, func(ctx context.Context, m member) (ingesterapi.HeadStats, error) {
+		return m.HeadStats(ctx, tenantID, limit*topListFactor)
 	})
 	if err != nil {
 		return out, err
@@ -130,7 +130,7 @@ func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out
 
 	var series, chunks float64
 	var byMetric, byPair, values, bytes [][]ingesterapi.Count
-	for _, s := range got.answers {
+	for _, s := range got.responses {
 		series, chunks = series+float64(s.Series), chunks+float64(s.Chunks)
 		out.LabelPairs = max(out.LabelPairs, s.LabelPairs)
 		if s.Series > 0 {
@@ -143,12 +143,12 @@ func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out
 		values, bytes = append(values, s.ValuesByLabel), append(bytes, s.BytesByLabel)
 	}
 
-	share := got.share()
-	out.Series, out.Chunks = uint64(math.Round(series*share)), int64(math.Round(chunks*share))
-	add := func(a, b float64) float64 { return a + b*share }
-	most := func(a, b float64) float64 { return max(a, b) }
+	weight := got.replicaWeight()
+	out.Series, out.Chunks = uint64(math.Round(series*weight)), int64(math.Round(chunks*weight))
+	add := func(a, b float64) float64 { return a + b*weight }
+	maximum := func(a, b float64) float64 { return max(a, b) }
 	out.SeriesByMetric, out.SeriesByPair = largest(limit, byMetric, add), largest(limit, byPair, add)
-	out.ValuesByLabel, out.BytesByLabel = largest(limit, values, most), largest(limit, bytes, add)
+	out.ValuesByLabel, out.BytesByLabel = largest(limit, values, maximum), largest(limit, bytes, add)
 	return out, nil
 }
 
@@ -172,7 +172,7 @@ func largest(limit int, lists [][]ingesterapi.Count, add func(a, b float64) floa
 // UserStats returns a tenant's number of active series and its ingestion rates across the cluster.
 // Replicated series and samples are counted once.
 func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterapi.UserStats, err error) {
-	got, err := extra(ctx, f, tenantID, "statistics", true, func(ctx context.Context, m member) (ingesterapi.UserStats, error) {
+	got, err := gatherCurrent(ctx, f, tenantID, "statistics", true, func(ctx context.Context, m member) (ingesterapi.UserStats, error) {
 		return m.UserStats(ctx, tenantID)
 	})
 	if err != nil {
@@ -180,10 +180,10 @@ func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterap
 	}
 
 	series := 0.0
-	for _, s := range got.answers {
-		series, out.SamplesPerSecond = series+float64(s.Series), out.SamplesPerSecond+s.SamplesPerSecond*got.share()
-		out.ResultsPerSecond += s.ResultsPerSecond * got.share()
+	for _, s := range got.responses {
+		series, out.SamplesPerSecond = series+float64(s.Series), out.SamplesPerSecond+s.SamplesPerSecond*got.replicaWeight()
+		out.ResultsPerSecond += s.ResultsPerSecond * got.replicaWeight()
 	}
-	out.Series = uint64(math.Round(series * got.share()))
+	out.Series = uint64(math.Round(series * got.replicaWeight()))
 	return out, nil
 }

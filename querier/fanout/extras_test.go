@@ -18,9 +18,9 @@ func withTenant(t *testing.T) context.Context {
 	return tenant.WithID(context.Background(), tenantID)
 }
 
-func TestLabelsAreThoseOfAQuorum(t *testing.T) {
-	inWorld(t, 3, 3, 2, func(t *testing.T, w *world, began int64) {
-		w.trouble("a0", refuses)
+func TestLabelQueriesUseQuorum(t *testing.T) {
+	withCluster(t, 3, 3, 2, func(t *testing.T, w *cluster, began int64) {
+		w.setFault("a0", refuses)
 		sq, err := w.querier.Queryable().Querier(began, began+10_000)
 		require.NoError(t, err)
 		values, _, err := sq.LabelValues(withTenant(t), "i", nil)
@@ -34,21 +34,21 @@ func TestLabelsAreThoseOfAQuorum(t *testing.T) {
 }
 
 func TestExtrasCountReplicasOnce(t *testing.T) {
-	inWorld(t, 3, 3, 2, func(t *testing.T, w *world, began int64) {
-		w.trouble("b1", refuses)
+	withCluster(t, 3, 3, 2, func(t *testing.T, w *cluster, began int64) {
+		w.setFault("b1", refuses)
 		found, err := w.fanout.Exemplars(withTenant(t), tenantID, 0, began+10_000)
 		require.NoError(t, err)
 		require.Len(t, found, 6)
 		for _, r := range found {
 			require.Len(t, r.Exemplars, 5)
 		}
-		told, err := w.fanout.Metadata(withTenant(t), tenantID, "m")
+		metadata, err := w.fanout.Metadata(withTenant(t), tenantID, "m")
 		require.NoError(t, err)
-		require.Equal(t, []ingesterapi.Metadata{{Family: "m", Help: "m"}}, told)
+		require.Equal(t, []ingesterapi.Metadata{{Family: "m", Help: "m"}}, metadata)
 		head, err := w.fanout.HeadStats(withTenant(t), tenantID, 1)
 		require.NoError(t, err)
 		require.Equal(t, ingesterapi.HeadStats{
-			Series: 6, Chunks: 30, LabelPairs: 4, MinTime: 1, MaxTime: listSlack,
+			Series: 6, Chunks: 30, LabelPairs: 4, MinTime: 1, MaxTime: topListFactor,
 			SeriesByMetric: []ingesterapi.Count{{Name: "m", Value: 6}}, SeriesByPair: []ingesterapi.Count{},
 			ValuesByLabel: []ingesterapi.Count{{Name: "i", Value: 3}}, BytesByLabel: []ingesterapi.Count{},
 		}, head)
@@ -67,17 +67,17 @@ func TestExtrasCountReplicasOnce(t *testing.T) {
 			{Name: "__name__", ValueCount: 1, Series: 6, Values: []ingesterapi.Count{{Name: "m", Value: 6}}},
 		}, named.Labels)
 
-		w.trouble("c0", refuses)
+		w.setFault("c0", refuses)
 		_, err = w.fanout.UserStats(withTenant(t), tenantID)
 		require.ErrorContains(t, err, "ingester c0")
 	})
 }
 
 // Statistics of a large head can take long, so the request must not use lightweightTimeout.
-func TestStatisticsMayTakeLong(t *testing.T) {
-	inWorld(t, 3, 3, 1, func(t *testing.T, w *world, _ int64) {
+func TestHeadStatsMayExceedLightweightTimeout(t *testing.T) {
+	withCluster(t, 3, 3, 1, func(t *testing.T, w *cluster, _ int64) {
 		for _, n := range w.nodes {
-			n.delay = func() time.Duration { return 2 * briefTimeout }
+			n.delay = func() time.Duration { return 2 * lightweightTimeout }
 		}
 		_, err := w.fanout.HeadStats(withTenant(t), tenantID, 1)
 		require.NoError(t, err)
@@ -85,8 +85,8 @@ func TestStatisticsMayTakeLong(t *testing.T) {
 }
 
 // With four zones and three replicas, each zone has 75% of the series.
-func TestStatsOfMoreZonesThanCopies(t *testing.T) {
-	inWorld(t, 3, 4, 1, func(t *testing.T, w *world, _ int64) {
+func TestStatsWithMoreZonesThanReplicas(t *testing.T) {
+	withCluster(t, 3, 4, 1, func(t *testing.T, w *cluster, _ int64) {
 		user, err := w.fanout.UserStats(withTenant(t), tenantID)
 		require.NoError(t, err)
 		require.InDelta(t, 6, user.Series, 1)

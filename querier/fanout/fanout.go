@@ -42,7 +42,7 @@ const (
 	exchangeTimeout = time.Second
 	// avoidDuration is how long queries prefer other zones after an ingester's response was
 	// interrupted or slow to start.
-	avoidBroken = 30 * time.Second
+	avoidDuration = 30 * time.Second
 	// maxDigests limits the number of ring digests that a Fanout remembers. Each membership change
 	// produces a new digest.
 	maxDigests = 10_000
@@ -94,14 +94,14 @@ type Fanout struct {
 	// rolling restart.
 	QuorumWait time.Duration
 
-	rings   Rings
-	members Members
-	zone    string // zone of this process, which is queried first; may be empty
-	now     func() time.Time
-	log     *slog.Logger
-	metrics *metrics
-	turn    atomic.Uint64 // rotates the zones that are queried in addition to the local zone
-	calls   sync.WaitGroup
+	rings    Rings
+	members  Members
+	zone     string // zone of this process, which is queried first; may be empty
+	now      func() time.Time
+	log      *slog.Logger
+	metrics  *metrics
+	rotation atomic.Uint64 // rotates the zones that are queried in addition to the local zone
+	calls    sync.WaitGroup
 	// exchanging allows one ring state exchange at a time. One exchange is usually enough, because
 	// most ingesters have the same ring.
 	exchanging chan struct{}
@@ -109,8 +109,8 @@ type Fanout struct {
 	mu sync.Mutex
 	// digests is the set of ring digests whose members are all known to this process. The set of
 	// known members only grows, so an entry never becomes invalid.
-	digests map[uint64]bool
-	broken  map[string]time.Time // by ingester ID, the time of the last interrupted or hedged response
+	digests      map[uint64]bool
+	avoidedSince map[string]time.Time // by ingester ID, the time of the last interrupted or hedged response
 }
 
 var (
@@ -126,7 +126,7 @@ func New(
 ) *Fanout {
 	return &Fanout{
 		QuorumWait: 2 * time.Second, rings: rings, members: members, zone: zone, now: now, log: log, metrics: newMetrics(reg),
-		exchanging: make(chan struct{}, 1), digests: map[uint64]bool{}, broken: map[string]time.Time{},
+		exchanging: make(chan struct{}, 1), digests: map[uint64]bool{}, avoidedSince: map[string]time.Time{},
 	}
 }
 
@@ -168,7 +168,7 @@ func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view i
 
 // open plans a query with a quorum of ingesters and returns its session. A nonzero rotation fixes
 // the order of the zones.
-func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, turn uint64) (
+func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64) (
 	tiered.StableQuerier, ingesterapi.Held, error,
 ) {
 	began := time.Now()
@@ -176,11 +176,11 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 
 	for range maxPlans {
 		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Held]{
-			what: "plan", mint: mint, brief: true, turn: turn,
-			ask: func(ctx context.Context, m member) (ingesterapi.Held, error) {
+			op: "plan", mint: mint, lightweight: true, rotation: rotation,
+			call: func(ctx context.Context, m member) (ingesterapi.Held, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {
-					err = f.learn(ctx, m.entry, held.RingDigest)
+					err = f.syncRing(ctx, m.entry, held.RingDigest)
 				}
 				return held, err
 			},
@@ -190,15 +190,15 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 		}
 
 		if f.rings.Ring().Digest() == got.ring.Digest() {
-			uncounted := slices.ContainsFunc(got.answers, func(h ingesterapi.Held) bool { return h.Stored == nil })
+			uncounted := slices.ContainsFunc(got.responses, func(h ingesterapi.Held) bool { return h.Stored == nil })
 			digests := []uint64{0, got.ring.Digest()} // the in-process ingester reports the digest 0
-			for _, held := range got.answers {
+			for _, held := range got.responses {
 				digests = append(digests, held.RingDigest)
 			}
 			return &session{
 				f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: got.ring, digests: digests, zones: got.zones,
 				tailLoss: got.tailLoss, uncacheable: got.tailLoss || uncounted,
-			}, f.combineHeld(got.ring, got.answers), nil
+			}, f.combineHeld(got.ring, got.responses), nil
 		}
 	}
 
@@ -223,7 +223,7 @@ func (f *Fanout) covers(theirs, ours uint64) bool {
 // syncRing exchanges ring state with the ingester m if its ring digest, theirs, is unknown to this
 // process. Digests differ if one side was cut off from gossip or was paused. If the exchange fails,
 // the ingester counts as unreachable.
-func (f *Fanout) learn(ctx context.Context, m ring.Member, theirs uint64) error {
+func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) error {
 	if f.covers(theirs, f.rings.Ring().Digest()) {
 		return nil
 	}
@@ -247,7 +247,7 @@ func (f *Fanout) learn(ctx context.Context, m ring.Member, theirs uint64) error 
 	}
 
 	if f.rings.Ring().Digest() != ours {
-		f.metrics.learnt.Inc()
+		f.metrics.staleRings.Inc()
 	}
 	f.covers(0, theirs)
 	return nil
@@ -257,18 +257,18 @@ func (f *Fanout) learn(ctx context.Context, m ring.Member, theirs uint64) error 
 func (f *Fanout) avoid(member string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.broken[member] = time.Now()
+	f.avoidedSince[member] = time.Now()
 }
 
 // penalty returns a score that moves an ingester's zone back in the query order, or 0 for a healthy
 // ingester. A failing connection, or a recent interrupted or slow response, weighs more than a
 // missed heartbeat in the ring, because the next query would probably hit the same problem.
-func (f *Fanout) doubt(r *ring.Ring, m ring.Member) int {
+func (f *Fanout) penalty(r *ring.Ring, m ring.Member) int {
 	f.mu.Lock()
-	broke := time.Since(f.broken[m.ID]) < avoidBroken
+	avoided := time.Since(f.avoidedSince[m.ID]) < avoidDuration
 	f.mu.Unlock()
 	switch {
-	case broke || f.members.Failing(m):
+	case avoided || f.members.Failing(m):
 		return 1000
 	case !r.Alive(m, f.now()):
 		return 2
@@ -280,16 +280,16 @@ func (f *Fanout) doubt(r *ring.Ring, m ring.Member) int {
 // and the connection states, and sends no requests. The error lists the unavailable ingesters.
 func (f *Fanout) Check(context.Context) error {
 	r := f.rings.Ring()
-	var gone []string
+	var problems []string
 	missing := map[string]bool{}
 	for _, z := range r.ReadZones() {
 		for i := range z.Members {
 			m := &z.Members[i]
 			switch {
 			case !r.Alive(*m, f.now()):
-				gone = append(gone, fmt.Sprintf("ingester %s in zone %s has no recent heartbeat", m.ID, z.Name))
+				problems = append(problems, fmt.Sprintf("ingester %s in zone %s has no recent heartbeat", m.ID, z.Name))
 			case f.members.Failing(*m):
-				gone = append(gone, fmt.Sprintf("ingester %s in zone %s is unreachable", m.ID, z.Name))
+				problems = append(problems, fmt.Sprintf("ingester %s in zone %s is unreachable", m.ID, z.Name))
 			default:
 				continue
 			}
@@ -300,10 +300,10 @@ func (f *Fanout) Check(context.Context) error {
 	if len(missing) <= r.MaxUnavailableZones() {
 		return nil
 	}
-	if len(gone) == 0 {
-		gone = []string{fmt.Sprintf("the ring has ingesters in only %d of %d zones", len(r.ReadZones()), r.RF())}
+	if len(problems) == 0 {
+		problems = []string{fmt.Sprintf("the ring has ingesters in only %d of %d zones", len(r.ReadZones()), r.RF())}
 	}
-	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(gone, "; "))
+	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(problems, "; "))
 }
 
 // departures returns a hash of the set of ingesters whose former samples are now only in the
@@ -321,8 +321,8 @@ func departures(r *ring.Ring) (sum uint64) {
 
 // Values of the reason label of duramen_fanout_missing_zones_total.
 const (
-	missingAway = "unreachable"
-	missingLost = "lost_disk"
+	reasonUnreachable = "unreachable"
+	reasonLostDisk    = "lost_disk"
 )
 
 type metrics struct {
@@ -331,8 +331,8 @@ type metrics struct {
 	failovers   prometheus.Counter
 	missing     *prometheus.CounterVec
 	noQuorum    prometheus.Counter
-	broken      prometheus.Counter
-	learnt      prometheus.Counter
+	interrupted prometheus.Counter
+	staleRings  prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -358,11 +358,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_fanout_no_quorum_total",
 			Help: "Total number of attempts to query ingesters in which too few zones responded. A query retries for two seconds and then fails. An increase means that more zones are unavailable than the replication factor tolerates.",
 		}),
-		broken: f.NewCounter(prometheus.CounterOpts{
+		interrupted: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_broken_answers_total",
 			Help: "Total number of ingester response streams that ended before they were complete. An increase indicates ingesters that stop or hang during queries.",
 		}),
-		learnt: f.NewCounter(prometheus.CounterOpts{
+		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
 			Help: "Total number of times that a query was planned again because an ingester knew ring members that this process did not. A steady increase means that gossip does not reach this process.",
 		}),

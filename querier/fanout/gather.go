@@ -18,7 +18,7 @@ const (
 	hedgeAfter = 250 * time.Millisecond
 	// lightweightTimeout is the timeout of a lightweight request to an ingester. It leaves time for
 	// the ingester to reopen a tenant's closed TSDB.
-	briefTimeout = 10 * time.Second
+	lightweightTimeout = 10 * time.Second
 	// minBackoff and maxBackoff bound the delay between attempts to reach a quorum of zones.
 	minBackoff, maxBackoff = 25 * time.Millisecond, 200 * time.Millisecond
 )
@@ -31,7 +31,7 @@ type member struct {
 
 // request describes a call that gather sends to all ingesters in a quorum of zones.
 type request[T any] struct {
-	what string // name of the operation, for error messages
+	op string // name of the operation, for error messages
 	// mint is the start of the query's time range, in milliseconds. A zone that lost samples after
 	// mint does not count towards the quorum.
 	mint int64
@@ -41,27 +41,27 @@ type request[T any] struct {
 	// rotation selects the order of the zones that are not preferred. Requests with the same
 	// nonzero value use the same order. With 0 and no preferred zones, the order changes with each
 	// request.
-	turn uint64
+	rotation uint64
 	// tailLoss also accepts zones that lost only their last unsynced samples in a crash. See
 	// ring.Zone.TailLossFrom.
 	tailLoss bool
-	ask      func(ctx context.Context, m member) (T, error)
+	call     func(ctx context.Context, m member) (T, error)
 	// drop releases a response that is no longer needed. If drop is set, the contexts of the
 	// returned responses stay active until gathered.end is called.
 	drop func(T)
 	// lightweight marks a request that ingesters normally serve almost immediately, so a slow
 	// response is hedged. Other requests are not hedged, because their duration depends on the
 	// query. Their connection detects an ingester that stops responding.
-	brief bool
+	lightweight bool
 }
 
 // gathered holds the responses of all ingesters in a quorum of zones.
 type gathered[T any] struct {
-	ring     *ring.Ring
-	zones    []string
-	tailLoss bool // copied from the request
-	answers  []T
-	end      func() // cancels the contexts of the responses
+	ring      *ring.Ring
+	zones     []string
+	tailLoss  bool // copied from the request
+	responses []T
+	end       func() // cancels the contexts of the responses
 }
 
 // gatherWithRetry calls gather with the current ring, and retries for up to Fanout.QuorumWait if
@@ -71,12 +71,12 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 	until, backoff := time.Now().Add(f.QuorumWait), minBackoff
 	for {
 		got, err := gather(ctx, f, f.rings.Ring(), q)
-		var few *quorumError
-		if err == nil || !errors.As(err, &few) {
+		var quorumErr *quorumError
+		if err == nil || !errors.As(err, &quorumErr) {
 			return got, err
 		}
 
-		if few.tailLoss && !q.tailLoss {
+		if quorumErr.tailLoss && !q.tailLoss {
 			q.tailLoss = true
 			continue
 		}
@@ -94,18 +94,18 @@ func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathe
 }
 
 // zoneCall tracks the calls to all ingesters of one zone.
-type asked[T any] struct {
-	name    string
-	end     context.CancelFunc
-	answers []T
-	waiting map[string]bool // IDs of the ingesters that have not responded yet
-	failed  bool
-	hedged  bool
+type zoneCall[T any] struct {
+	name      string
+	end       context.CancelFunc
+	responses []T
+	waiting   map[string]bool // IDs of the ingesters that have not responded yet
+	failed    bool
+	hedged    bool
 }
 
 // response is the result of the call to one ingester.
-type answer[T any] struct {
-	zone  *asked[T]
+type response[T any] struct {
+	zone  *zoneCall[T]
 	from  ring.Member
 	value T
 	err   error
@@ -115,14 +115,14 @@ type answer[T any] struct {
 // it.
 type gathering[T any] struct {
 	request[T]
-	f       *Fanout
-	ctx     context.Context //nolint:containedctx // lives as long as the call
-	c       candidates
-	asked   []*asked[T] // the zones called so far, in the order of c.zones
-	answers chan answer[T]
-	done    chan struct{} // closed once no more responses are received
-	hedge   *time.Timer
-	failed  []missing
+	f         *Fanout
+	ctx       context.Context //nolint:containedctx // lives as long as the call
+	c         candidates
+	called    []*zoneCall[T] // the zones called so far, in the order of c.zones
+	responses chan response[T]
+	done      chan struct{} // closed once no more responses are received
+	hedge     *time.Timer
+	failed    []missing
 	// limited is the number of zones that failed because an ingester reached its limit of
 	// concurrent reads. retryAfter is the longest retry delay that these ingesters requested.
 	limited    int
@@ -137,7 +137,7 @@ type gathering[T any] struct {
 // Abandoned calls are canceled, and Fanout.Close waits for their goroutines.
 func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (got gathered[T], err error) {
 	g := &gathering[T]{
-		request: q, f: f, ctx: ctx, c: f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.turn), answers: make(chan answer[T]),
+		request: q, f: f, ctx: ctx, c: f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.rotation), responses: make(chan response[T]),
 		done: make(chan struct{}), hedge: time.NewTimer(hedgeAfter),
 	}
 	defer readcost.Of(ctx).Wait(readcost.Ingesters)()
@@ -145,24 +145,24 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 	defer close(g.done)
 
 	for _, m := range g.c.missing {
-		f.metrics.missing.WithLabelValues(missingLost).Inc()
+		f.metrics.missing.WithLabelValues(reasonLostDisk).Inc()
 		f.log.DebugContext(ctx, "zone excluded from query", "zone", m.zone, "why", m.why)
 	}
-	for len(g.asked) < g.c.need && g.next() {
+	for len(g.called) < g.c.need && g.callNextZone() {
 	}
 
 	for err == nil {
-		whole, possible := 0, len(g.c.zones)-len(g.asked)
-		for _, z := range g.asked {
+		complete, possible := 0, len(g.c.zones)-len(g.called)
+		for _, z := range g.called {
 			if !z.failed {
 				possible++
 				if len(z.waiting) == 0 {
-					whole++
+					complete++
 				}
 			}
 		}
 		switch {
-		case whole >= g.c.need:
+		case complete >= g.c.need:
 			got = g.finish()
 			got.ring = r
 			return got, nil
@@ -173,8 +173,8 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 		}
 	}
 
-	for _, z := range g.asked {
-		g.giveUp(z)
+	for _, z := range g.called {
+		g.abandon(z)
 	}
 	return got, err
 }
@@ -193,17 +193,17 @@ func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 
 // callNextZone calls all ingesters of the next zone, each in its own goroutine. It returns false if
 // no zone is left.
-func (g *gathering[T]) next() bool {
-	if len(g.asked) == len(g.c.zones) {
+func (g *gathering[T]) callNextZone() bool {
+	if len(g.called) == len(g.c.zones) {
 		return false
 	}
 
-	from := g.c.zones[len(g.asked)]
-	z := &asked[T]{name: from.Name, waiting: map[string]bool{}}
-	g.asked = append(g.asked, z)
+	from := g.c.zones[len(g.called)]
+	z := &zoneCall[T]{name: from.Name, waiting: map[string]bool{}}
+	g.called = append(g.called, z)
 	var ctx context.Context
-	if g.brief {
-		ctx, z.end = context.WithTimeoutCause(g.ctx, briefTimeout, errTooSlow)
+	if g.lightweight {
+		ctx, z.end = context.WithTimeoutCause(g.ctx, lightweightTimeout, errTooSlow)
 	} else {
 		ctx, z.end = context.WithCancel(g.ctx)
 	}
@@ -211,12 +211,12 @@ func (g *gathering[T]) next() bool {
 	for _, m := range from.Members {
 		z.waiting[m.ID] = true
 		g.f.calls.Go(func() {
-			value, err := g.ask(ctx, member{g.f.members.Member(m), m})
+			value, err := g.call(ctx, member{g.f.members.Member(m), m})
 			if cause := context.Cause(ctx); err != nil && cause != nil {
 				err = cause
 			}
 			select {
-			case g.answers <- answer[T]{z, m, value, err}:
+			case g.responses <- response[T]{z, m, value, err}:
 			case <-g.done:
 				if err == nil && g.drop != nil {
 					g.drop(value)
@@ -233,19 +233,19 @@ func (g *gathering[T]) next() bool {
 func (g *gathering[T]) wait() error {
 	select {
 	case <-g.ctx.Done():
-		return fmt.Errorf("%s: ingesters have not answered: %w", g.what, context.Cause(g.ctx))
-	case a := <-g.answers:
-		return g.take(a)
+		return fmt.Errorf("%s: ingesters have not answered: %w", g.op, context.Cause(g.ctx))
+	case a := <-g.responses:
+		return g.handleResponse(a)
 	case <-g.hedge.C:
 	}
 
-	for _, z := range g.asked {
-		if g.brief && !z.failed && !z.hedged && len(z.waiting) > 0 {
+	for _, z := range g.called {
+		if g.lightweight && !z.failed && !z.hedged && len(z.waiting) > 0 {
 			z.hedged = true
 			for id := range z.waiting {
 				g.f.avoid(id)
 			}
-			if g.next() {
+			if g.callNextZone() {
 				g.f.metrics.hedges.Inc()
 			}
 		}
@@ -255,35 +255,35 @@ func (g *gathering[T]) wait() error {
 
 // handleResponse records one ingester's response, and fails over to another zone if the ingester
 // returned an error. It returns an error only if the whole request must fail.
-func (g *gathering[T]) take(a answer[T]) error {
-	z := a.zone
+func (g *gathering[T]) handleResponse(resp response[T]) error {
+	z := resp.zone
 	switch {
-	case a.err == nil:
-		delete(z.waiting, a.from.ID)
-		z.answers = append(z.answers, a.value)
+	case resp.err == nil:
+		delete(z.waiting, resp.from.ID)
+		z.responses = append(z.responses, resp.value)
 		if z.failed {
-			g.dropAnswers(z)
+			g.dropResponses(z)
 		}
 		return nil
 	case g.ctx.Err() != nil:
-		return fmt.Errorf("%s: %w", g.what, context.Cause(g.ctx))
+		return fmt.Errorf("%s: %w", g.op, context.Cause(g.ctx))
 	case z.failed:
 		return nil
-	case final(a.err):
-		return fmt.Errorf("ingester %s: %w", a.from.ID, a.err)
+	case isPermanent(resp.err):
+		return fmt.Errorf("ingester %s: %w", resp.from.ID, resp.err)
 	}
 
-	if errkind.Of(a.err) == errkind.Limited {
+	if errkind.Of(resp.err) == errkind.Limited {
 		g.limited++
-		g.retryAfter = max(g.retryAfter, errkind.RetryAfter(a.err))
+		g.retryAfter = max(g.retryAfter, errkind.RetryAfter(resp.err))
 	}
-	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", a.from.ID, a.from.Address, a.err)}
+	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", resp.from.ID, resp.from.Address, resp.err)}
 	g.failed = append(g.failed, why)
-	g.f.metrics.missing.WithLabelValues(missingAway).Inc()
+	g.f.metrics.missing.WithLabelValues(reasonUnreachable).Inc()
 	g.f.log.DebugContext(g.ctx, "incomplete response from zone", "zone", why.zone, "why", why.why)
 
-	g.giveUp(z)
-	if !z.hedged && g.next() { // a hedged zone already has a replacement
+	g.abandon(z)
+	if !z.hedged && g.callNextZone() { // a hedged zone already has a replacement
 		g.f.metrics.failovers.Inc()
 	}
 	return nil
@@ -298,12 +298,12 @@ func (g *gathering[T]) finish() gathered[T] {
 		}
 	}}
 
-	for _, z := range g.asked {
+	for _, z := range g.called {
 		if z.failed || len(z.waiting) > 0 || len(got.zones) == g.c.need {
-			g.giveUp(z)
+			g.abandon(z)
 			continue
 		}
-		got.zones, got.answers, ends = append(got.zones, z.name), append(got.answers, z.answers...), append(ends, z.end)
+		got.zones, got.responses, ends = append(got.zones, z.name), append(got.responses, z.responses...), append(ends, z.end)
 	}
 	if g.drop == nil {
 		got.end()
@@ -312,17 +312,17 @@ func (g *gathering[T]) finish() gathered[T] {
 }
 
 // abandon cancels the calls to a zone and releases its responses.
-func (g *gathering[T]) giveUp(z *asked[T]) {
+func (g *gathering[T]) abandon(z *zoneCall[T]) {
 	z.failed = true
 	z.end()
-	g.dropAnswers(z)
+	g.dropResponses(z)
 }
 
-func (g *gathering[T]) dropAnswers(z *asked[T]) {
-	for _, a := range z.answers {
+func (g *gathering[T]) dropResponses(z *zoneCall[T]) {
+	for _, resp := range z.responses {
 		if g.drop != nil {
-			g.drop(a)
+			g.drop(resp)
 		}
 	}
-	z.answers = nil
+	z.responses = nil
 }

@@ -20,16 +20,16 @@ func TestLeavesOverReplicas(t *testing.T) {
 	compared := 0
 	for seed := range testseed.Each(t, 8) {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, seed, 3, 3, 1+int(seed%2))
+			w := newCluster(t, seed, 3, 3, 1+int(seed%2))
 			defer w.end()
 			alone, together := w.newQuerier(querier.Config{}), w.newQuerier(querier.Config{Leaves: true})
 			for step := range 40 {
 				w.step()
 				for range 20 {
-					w.sendAgain()
+					w.retryUnacked()
 				}
 				// An unacknowledged sample may be in one result but not in the next.
-				if step%4 != 3 || len(w.unsure) > 0 {
+				if step%4 != 3 || len(w.unacked) > 0 {
 					continue
 				}
 				end := time.Now()
@@ -53,7 +53,7 @@ func TestLeavesOverReplicas(t *testing.T) {
 
 // evaluate runs a range query over the 16 hours before end, which spans the ingesters and the
 // bucket.
-func (w *world) evaluate(q *querier.Querier, text string, end time.Time) (string, error) {
+func (w *cluster) evaluate(q *querier.Querier, text string, end time.Time) (string, error) {
 	ctx := tenant.WithID(context.Background(), tenantID)
 	query, err := q.Engine.NewRangeQuery(ctx, q.Queryable(), nil, text, end.Add(-16*time.Hour), end, 7*time.Minute)
 	require.NoError(w.t, err)

@@ -20,17 +20,17 @@ import (
 // This test is like TestQueriesAreExactOrFail, but for a dashboard query whose results are cached.
 // While ingesters fail, leave, and lose disks and samples, each acknowledged sample must be in the
 // next result.
-func TestResultsAreExact(t *testing.T) {
+func TestCachedResultsAreExact(t *testing.T) {
 	for seed := range testseed.Each(t, 12) {
 		synctest.Test(t, func(t *testing.T) {
 			shapes := [][3]int{{3, 3, 1}, {3, 3, 2}, {3, 4, 1}, {1, 3, 1}, {5, 5, 1}}
 			shape := shapes[seed%uint64(len(shapes))]
-			w := newWorld(t, seed, shape[0], shape[1], shape[2])
+			w := newCluster(t, seed, shape[0], shape[1], shape[2])
 			w.late = 300
 			defer w.end()
 			for step := range 100 {
 				w.step()
-				w.sendAgain()
+				w.retryUnacked()
 				w.checkDashboard(fmt.Sprintf("seed %d, step %d", seed, step))
 			}
 		})
@@ -39,22 +39,22 @@ func TestResultsAreExact(t *testing.T) {
 
 // retryUnacked resends some unacknowledged samples, like a remote-write client. Some ingesters may
 // already have them.
-func (w *world) sendAgain() {
+func (w *cluster) retryUnacked() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	unsure := slices.SortedFunc(maps.Keys(w.unsure), func(a, b key) int {
+	unacked := slices.SortedFunc(maps.Keys(w.unacked), func(a, b key) int {
 		return cmp.Or(cmp.Compare(a.t, b.t), cmp.Compare(a.series, b.series))
 	})
-	for _, k := range unsure {
+	for _, k := range unacked {
 		if w.r.IntN(3) == 0 {
-			w.write(k, w.unsure[k], func(*node) bool { return false })
+			w.write(k, w.unacked[k], func(*node) bool { return false })
 		}
 	}
 }
 
 // checkDashboard queries the last 16 hours like a refreshing dashboard, so that most steps are
 // cached. It checks the sample count at each step.
-func (w *world) checkDashboard(what string) {
+func (w *cluster) checkDashboard(desc string) {
 	w.t.Helper()
 	const window, step = 10 * time.Minute, 5 * time.Minute
 	end := time.Now().Truncate(step)
@@ -77,21 +77,21 @@ func (w *world) checkDashboard(what string) {
 	}
 	for at := end.Add(-16 * time.Hour); !at.After(end); at = at.Add(step) {
 		acked := w.acked.within(at.Add(-window).UnixMilli()+1, at.UnixMilli())
-		unsure := w.unsure.within(at.Add(-window).UnixMilli()+1, at.UnixMilli())
+		unacked := w.unacked.within(at.Add(-window).UnixMilli()+1, at.UnixMilli())
 		for i := range 6 {
-			least, most := 0, 0
+			minCount, maxCount := 0, 0
 			for k := range acked {
 				if k.series == i {
-					least, most = least+1, most+1
+					minCount, maxCount = minCount+1, maxCount+1
 				}
 			}
-			for k := range unsure {
+			for k := range unacked {
 				if k.series == i {
-					most++
+					maxCount++
 				}
 			}
-			if n := got[key{i, at.UnixMilli()}]; n < least || n > most {
-				require.Failf(w.t, "wrong sample count", "%s: series %d has %d samples, want %d to %d, before %s", what, i, n, least, most, at)
+			if n := got[key{i, at.UnixMilli()}]; n < minCount || n > maxCount {
+				require.Failf(w.t, "wrong sample count", "%s: series %d has %d samples, want %d to %d, before %s", desc, i, n, minCount, maxCount, at)
 			}
 		}
 	}

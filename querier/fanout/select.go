@@ -72,10 +72,10 @@ func (s *session) LabelNames(
 // list returns the sorted, distinct label names or values from a quorum of zones. If the hints set
 // a limit, each ingester returns an arbitrary subset of that size, like a Prometheus head.
 func (s *session) list(
-	ctx context.Context, what string, ask func(context.Context, member) ([]string, ingesterapi.Held, error),
+	ctx context.Context, op string, call func(context.Context, member) ([]string, ingesterapi.Held, error),
 ) ([]string, annotations.Annotations, error) {
-	got, err := askAgain(ctx, s, request[[]string]{what: what, ask: func(ctx context.Context, m member) ([]string, error) {
-		values, held, err := ask(ctx, m)
+	got, err := gatherInSession(ctx, s, request[[]string]{op: op, call: func(ctx context.Context, m member) ([]string, error) {
+		values, held, err := call(ctx, m)
 		if err == nil {
 			err = s.check(held)
 		}
@@ -85,7 +85,7 @@ func (s *session) list(
 		return nil, nil, err
 	}
 
-	all := slices.Concat(got.answers...)
+	all := slices.Concat(got.responses...)
 	slices.Sort(all)
 	return slices.Compact(all), tailLossWarnings(got.ring, got.zones, s.mint), nil
 }
@@ -93,7 +93,7 @@ func (s *session) list(
 // gatherInSession sends a request to a quorum of the session's ring. If there is no quorum, the
 // error wraps tiered.ErrRetry. The query must then be planned again, because planning uses the
 // current ring and waits for unavailable ingesters.
-func askAgain[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
+func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
 	if s.closed {
 		return got, tiered.ErrClosed
 	}
@@ -123,7 +123,7 @@ func (s *session) check(held ingesterapi.Held) error {
 type stream struct {
 	ingesterapi.Selection
 	member string
-	of     *selection // fails if this stream fails
+	parent *selection // fails if this stream fails
 	begun  bool
 	first  bool // the response has at least one series
 }
@@ -133,18 +133,18 @@ func (s *stream) Next() bool {
 		s.begun = true
 		return s.first
 	}
-	if s.of.err != nil {
+	if s.parent.err != nil {
 		return false
 	}
 	more := s.Series.Next()
 	if !more {
-		s.of.fail(s.member, s.Series.Err())
+		s.parent.fail(s.member, s.Series.Err())
 	}
 	return more
 }
 
 func (s *stream) At() storage.ChunkSeries           { return s.Series.At() }
-func (s *stream) Err() error                        { return s.of.err }
+func (s *stream) Err() error                        { return s.parent.err }
 func (s *stream) Warnings() annotations.Annotations { return s.Series.Warnings() }
 
 // selection is the series set that session.Select returns. It merges the streams of all ingesters
@@ -177,14 +177,14 @@ func (s *session) Select(
 // start opens a series stream to each ingester in a quorum of zones, and merges the streams.
 func (s *session) start(ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher) (*selection, error) {
 	sel := &selection{f: s.f, ctx: ctx}
-	got, err := askAgain(ctx, s, request[*stream]{
-		what: "select", drop: func(st *stream) { st.Close() },
-		ask: func(ctx context.Context, m member) (*stream, error) {
+	got, err := gatherInSession(ctx, s, request[*stream]{
+		op: "select", drop: func(st *stream) { st.Close() },
+		call: func(ctx context.Context, m member) (*stream, error) {
 			found, err := m.Select(ctx, s.tenantID, s.view, s.mint, s.maxt, hints, matchers...)
 			if err != nil {
 				return nil, err
 			}
-			st := &stream{Selection: found, member: m.entry.ID, of: sel, first: found.Series.Next()}
+			st := &stream{Selection: found, member: m.entry.ID, parent: sel, first: found.Series.Next()}
 			if err := cmp.Or(found.Series.Err(), s.check(found.Held)); err != nil {
 				st.Close()
 				return nil, err
@@ -200,7 +200,7 @@ func (s *session) start(ctx context.Context, hints *storage.SelectHints, matcher
 		s.uncacheable = true // The plan has no write counts for this zone.
 	}
 
-	sel.streams, sel.end, sel.warnings = got.answers, got.end, tailLossWarnings(got.ring, got.zones, s.mint)
+	sel.streams, sel.end, sel.warnings = got.responses, got.end, tailLossWarnings(got.ring, got.zones, s.mint)
 	sets := make([]storage.ChunkSeriesSet, len(sel.streams))
 	for i, st := range sel.streams {
 		sets[i] = st
@@ -224,9 +224,9 @@ func (sel *selection) fail(member string, err error) {
 	case sel.ctx.Err() != nil:
 		sel.err = fmt.Errorf("ingester %s: %w", member, context.Cause(sel.ctx))
 	default:
-		sel.f.metrics.broken.Inc()
+		sel.f.metrics.interrupted.Inc()
 		sel.f.avoid(member)
-		sel.err = brokenAnswer(member, err)
+		sel.err = interruptedStreamError(member, err)
 	}
 }
 
@@ -240,8 +240,8 @@ func (sel *selection) Next() bool {
 	if sel.at, err = samplemerge.List(sel.ChunkSeriesSet.At()); err != nil {
 		// Remote chunks arrive together with their series, so only the in-process ingester can fail
 		// here. It is the stream with the ring digest 0.
-		own := slices.IndexFunc(sel.streams, func(st *stream) bool { return st.Held.RingDigest == 0 })
-		sel.fail(sel.streams[max(own, 0)].member, err)
+		local := slices.IndexFunc(sel.streams, func(st *stream) bool { return st.Held.RingDigest == 0 })
+		sel.fail(sel.streams[max(local, 0)].member, err)
 	}
 	return sel.err == nil
 }

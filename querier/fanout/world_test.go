@@ -87,42 +87,42 @@ func (s samples) within(mint, maxt int64) samples {
 }
 
 // fault is the way in which a simulated ingester misbehaves.
-type trouble int
+type fault int
 
 const (
-	fine trouble = iota
+	healthy fault = iota
 	slow
-	refuses  // connection refused
-	hangs    // sends nothing and becomes unreachable after silenceTimeout
-	breaks   // Select fails in the middle of the stream
-	stalls   // Select hangs in the middle of the stream and fails after silenceTimeout
-	corrupt  // a block of this tenant cannot be read
-	crowded  // is at its limit of concurrent reads
-	deletes  // deletes its uploaded blocks between Plan and Select
-	troubles // the number of faults
+	refuses    // connection refused
+	hangs      // sends nothing and becomes unreachable after silenceTimeout
+	breaks     // Select fails in the middle of the stream
+	stalls     // Select hangs in the middle of the stream and fails after silenceTimeout
+	corrupt    // a block of this tenant cannot be read
+	overloaded // is at its limit of concurrent reads
+	deletes    // deletes its uploaded blocks between Plan and Select
+	numFaults  // the number of faults
 )
 
 // node is a simulated ingester.
 type node struct {
-	w    *world
+	w    *cluster
 	m    ring.Member
 	data samples
 	// listed maps each uploaded sample to the manifest version that added its block.
-	listed map[key]uint64
-	held   ingesterapi.Held
-	stored map[int64]uint32 // number of stored samples per interval
-	is     trouble
-	since  time.Time // when the fault began
-	known  bool      // a call has found that the node refuses connections
-	gone   bool      // the node has left permanently
-	chunks error     // error returned when the chunks of a Select are read
-	calls  int
-	delay  func() time.Duration
+	listed   map[key]uint64
+	held     ingesterapi.Held
+	stored   map[int64]uint32 // number of stored samples per interval
+	fault    fault
+	since    time.Time // when the fault began
+	known    bool      // a call has found that the node refuses connections
+	gone     bool      // the node has left permanently
+	chunkErr error     // error returned when the chunks of a Select are read
+	calls    int
+	delay    func() time.Duration
 }
 
 // cluster simulates ingesters and a bucket in memory, and records the samples that queries must
 // return.
-type world struct {
+type cluster struct {
 	t     testing.TB
 	mu    sync.Mutex // abandoned calls keep running while a test changes the cluster
 	r     *rand.Rand
@@ -131,23 +131,23 @@ type world struct {
 	seen  *ring.Ring // the querier's view of the ring
 	// acked holds the samples that a result must contain. unacked holds the samples that it may
 	// contain.
-	acked, unsure samples
-	blocks        map[ulid.ULID]samples
-	newest        *manifest.Manifest
-	known         *manifest.Manifest
-	bucketAway    bool
-	late          int        // on average, one in this many samples is out of order
-	ringMu        sync.Mutex // guards seen and exchanges during a ring state exchange
-	exchanges     int
-	silent        string // ID of the ingester that does not respond to Exchange
-	fanout        *Fanout
-	querier       *querier.Querier
+	acked, unacked samples
+	blocks         map[ulid.ULID]samples
+	newest         *manifest.Manifest
+	known          *manifest.Manifest
+	bucketDown     bool
+	late           int        // on average, one in this many samples is out of order
+	ringMu         sync.Mutex // guards seen and exchanges during a ring state exchange
+	exchanges      int
+	unresponsive   string // ID of the ingester that does not respond to Exchange
+	fanout         *Fanout
+	querier        *querier.Querier
 }
 
-func newWorld(t testing.TB, seed uint64, rf, zones, each int) *world {
+func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 	t.Helper()
-	w := &world{
-		t: t, r: rand.New(rand.NewPCG(seed, 1)), cfg: ring.Config{ReplicationFactor: rf}, acked: samples{}, unsure: samples{},
+	w := &cluster{
+		t: t, r: rand.New(rand.NewPCG(seed, 1)), cfg: ring.Config{ReplicationFactor: rf}, acked: samples{}, unacked: samples{},
 		late:   4,
 		blocks: map[ulid.ULID]samples{}, newest: &manifest.Manifest{}, known: &manifest.Manifest{},
 	}
@@ -169,7 +169,7 @@ func newWorld(t testing.TB, seed uint64, rf, zones, each int) *world {
 	return w
 }
 
-func (w *world) newQuerier(cfg querier.Config) *querier.Querier {
+func (w *cluster) newQuerier(cfg querier.Config) *querier.Querier {
 	cfg.Timeout, cfg.MaxSamples, cfg.LookbackDelta, cfg.MaxConcurrent = time.Minute, 50_000_000, 5*time.Minute, 4
 	cfg.RemoteReadSampleLimit, cfg.RemoteReadConcurrentLimit, cfg.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 	q, err := querier.New(cfg, w.fanout, w.fanout, w, w, tenant.StaticLimits(tenant.Values{}), time.Now, nopLog, nil)
@@ -178,9 +178,9 @@ func (w *world) newQuerier(cfg querier.Config) *querier.Querier {
 }
 
 // gossip updates the querier's view of the ring to the current state.
-func (w *world) gossip() { w.gossipOf(w.nodes) }
+func (w *cluster) gossip() { w.gossipOf(w.nodes) }
 
-func (w *world) gossipOf(nodes []*node) {
+func (w *cluster) gossipOf(nodes []*node) {
 	var entries []ring.Entry
 	for _, n := range nodes {
 		n.m.Seen = time.Now().UnixMilli()
@@ -189,15 +189,15 @@ func (w *world) gossipOf(nodes []*node) {
 	w.seen = ring.New(w.cfg, entries, time.Now())
 }
 
-func (w *world) Ring() *ring.Ring {
+func (w *cluster) Ring() *ring.Ring {
 	w.ringMu.Lock()
 	defer w.ringMu.Unlock()
 	return w.seen
 }
 
 // Exchange implements Rings. Every ingester knows all members.
-func (w *world) Exchange(ctx context.Context, m ring.Member) error {
-	if m.ID == w.silent {
+func (w *cluster) Exchange(ctx context.Context, m ring.Member) error {
+	if m.ID == w.unresponsive {
 		<-ctx.Done()
 		return ctx.Err()
 	}
@@ -212,14 +212,14 @@ func (w *world) Exchange(ctx context.Context, m ring.Member) error {
 
 // Failing implements Members. A refused connection is detected by a call, and a hanging ingester
 // after silenceTimeout.
-func (w *world) Failing(m ring.Member) bool {
+func (w *cluster) Failing(m ring.Member) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n := w.member(m.ID)
-	return n.is == refuses && n.known || n.is == hangs && time.Since(n.since) > silence
+	return n.fault == refuses && n.known || n.fault == hangs && time.Since(n.since) > silenceTimeout
 }
 
-func (w *world) Member(m ring.Member) Member {
+func (w *cluster) Member(m ring.Member) Member {
 	for _, n := range w.nodes {
 		if n.m.ID == m.ID {
 			return n
@@ -228,11 +228,11 @@ func (w *world) Member(m ring.Member) Member {
 	return nil
 }
 
-func (w *world) member(id string) *node { return w.Member(ring.Member{ID: id}).(*node) }
+func (w *cluster) member(id string) *node { return w.Member(ring.Member{ID: id}).(*node) }
 
 // write sends a sample to the replicas of its series, except those for which skip returns true. The
 // sample is acknowledged if a quorum stores it.
-func (w *world) write(k key, v float64, skip func(*node) bool) {
+func (w *cluster) write(k key, v float64, skip func(*node) bool) {
 	byZone := map[string][]*node{}
 	var zones []string
 	for _, n := range w.nodes {
@@ -249,7 +249,7 @@ func (w *world) write(k key, v float64, skip func(*node) bool) {
 	for i := range min(rf, len(zones)) {
 		owners := byZone[zones[(first+i)%len(zones)]]
 		n := owners[k.series%len(owners)]
-		if n.is == refuses || n.is == hangs || n.gone || skip(n) || k.t < n.held.Floor {
+		if n.fault == refuses || n.fault == hangs || n.gone || skip(n) || k.t < n.held.Floor {
 			continue
 		}
 		if !hasKey(n.data, k) {
@@ -260,9 +260,9 @@ func (w *world) write(k key, v float64, skip func(*node) bool) {
 	}
 	if ok >= w.seen.Quorum() {
 		w.acked[k] = v
-		delete(w.unsure, k)
+		delete(w.unacked, k)
 	} else if _, acked := w.acked[k]; !acked {
-		w.unsure[k] = v
+		w.unacked[k] = v
 	}
 }
 
@@ -328,30 +328,30 @@ func (n *node) loseDisk() {
 	n.m.Epoch++
 }
 
-func errAway(id string) error {
+func errUnreachable(id string) error {
 	return errkind.New(errkind.Unavailable, "%w: %s: connection refused", ingesterapi.ErrUnreachable, id)
 }
 
 // silenceTimeout is how long a client waits for an ingester that sends nothing.
-const silence = 5 * time.Second
+const silenceTimeout = 5 * time.Second
 
 // enter simulates the latency and the faults at the start of every call.
 func (n *node) enter(ctx context.Context, heavy bool) error {
 	n.w.mu.Lock()
 	n.calls++
-	n.known = n.is == refuses
-	wait, is, gone := n.delay(), n.is, n.gone
+	n.known = n.fault == refuses
+	wait, current, gone := n.delay(), n.fault, n.gone
 	n.w.mu.Unlock()
 	switch {
-	case gone || is == refuses:
-		return errAway(n.m.ID)
-	case is == hangs:
-		wait = silence
-	case is == corrupt:
+	case gone || current == refuses:
+		return errUnreachable(n.m.ID)
+	case current == hangs:
+		wait = silenceTimeout
+	case current == corrupt:
 		return errkind.New(errkind.Corrupt, "local block of %s cannot be read", n.m.ID)
-	case is == crowded:
+	case current == overloaded:
 		return &errkind.Error{Kind: errkind.Limited, RetryAfter: 2 * time.Second, Err: errors.New("10 reads are in progress")}
-	case is == slow && heavy:
+	case current == slow && heavy:
 		wait = 3 * time.Second
 	}
 	select {
@@ -361,8 +361,8 @@ func (n *node) enter(ctx context.Context, heavy bool) error {
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	if is == hangs || n.gone {
-		return errAway(n.m.ID)
+	if current == hangs || n.gone {
+		return errUnreachable(n.m.ID)
 	}
 	return nil
 }
@@ -388,7 +388,7 @@ func (n *node) Plan(ctx context.Context, id string, _ ingesterapi.PinnedManifest
 
 // requiredSamples returns exactly the samples that the node must return for a query with the given
 // pinned manifest.
-func (n *node) owed(view ingesterapi.PinnedManifest, mint, maxt int64) samples {
+func (n *node) requiredSamples(view ingesterapi.PinnedManifest, mint, maxt int64) samples {
 	out := samples{}
 	for k, v := range n.data.within(mint, maxt) {
 		if listed, ok := n.listed[k]; k.t >= view.Cut || !ok || listed > view.Version {
@@ -406,13 +406,13 @@ func (n *node) Select(
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	if n.is == deletes {
+	if n.fault == deletes {
 		n.ship(math.MaxInt64)
 		n.deleteLocal(math.MaxInt64)
 	}
 	// As in a TSDB, chunks also contain samples just outside the requested range.
-	set := &nodeSet{n: n, ctx: ctx, left: chunked(n.owed(view, mint-20, maxt+20), 3), matchers: matchers}
-	if n.is == breaks || n.is == stalls {
+	set := &nodeSet{n: n, ctx: ctx, left: chunked(n.requiredSamples(view, mint-20, maxt+20), 3), matchers: matchers}
+	if n.fault == breaks || n.fault == stalls {
 		set.breakAt = 1 + int(maxt&0xffff)%max(1, len(set.left)) // w.r may only be used by the test's goroutine
 	}
 	return ingesterapi.Selection{Held: n.held, Series: set, Close: func() { set.closed = true }}, nil
@@ -466,16 +466,16 @@ func (s *nodeSet) Next() bool {
 			return false
 		}
 		s.n.w.mu.Lock()
-		is, gone := s.n.is, s.n.gone
+		current, gone := s.n.fault, s.n.gone
 		s.n.w.mu.Unlock()
-		if s.got++; s.got == s.breakAt || is == refuses || gone {
-			if is == stalls {
+		if s.got++; s.got == s.breakAt || current == refuses || gone {
+			if current == stalls {
 				select {
 				case <-s.ctx.Done():
-				case <-time.After(silence):
+				case <-time.After(silenceTimeout):
 				}
 			}
-			s.err = errAway(s.n.m.ID)
+			s.err = errUnreachable(s.n.m.ID)
 			return false
 		}
 		if len(s.left) == 0 {
@@ -494,12 +494,12 @@ func (s *nodeSet) Next() bool {
 }
 
 func (s *nodeSet) At() storage.ChunkSeries {
-	if s.n.chunks == nil {
+	if s.n.chunkErr == nil {
 		return s.at
 	}
 	return &storage.ChunkSeriesEntry{Lset: s.at.Labels(), ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
 		return storage.NewSeriesToChunkEncoder(&storage.SeriesEntry{SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-			return brokenSamples{chunkenc.NewNopIterator(), s.n.chunks}
+			return brokenSamples{chunkenc.NewNopIterator(), s.n.chunkErr}
 		}}).Iterator(nil)
 	}}
 }
@@ -524,7 +524,7 @@ func (n *node) LabelValues(
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	var out []string
-	for _, s := range n.owed(view, mint, maxt).series() {
+	for _, s := range n.requiredSamples(view, mint, maxt).series() {
 		out = append(out, s.Labels().Get(name))
 	}
 	slices.Sort(out)
@@ -539,7 +539,7 @@ func (n *node) LabelNames(
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	if len(n.owed(view, mint, maxt)) == 0 {
+	if len(n.requiredSamples(view, mint, maxt)) == 0 {
 		return nil, n.held, nil
 	}
 	return []string{"__name__", "i"}, n.held, nil

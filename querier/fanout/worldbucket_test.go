@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-func (w *world) ChunkQuerier(
+func (w *cluster) ChunkQuerier(
 	_ string, blocks []manifest.Block, _ *tombstone.Set, mint, maxt int64,
 ) (storage.ChunkQuerier, error) {
 	all := samples{}
@@ -29,22 +29,22 @@ func (w *world) ChunkQuerier(
 	return &blockQuerier{all: all}, nil
 }
 
-func (w *world) Known(string) *manifest.Manifest { return w.known }
+func (w *cluster) Known(string) *manifest.Manifest { return w.known }
 
-func (*world) Delete(context.Context, string, manifest.Deletion) (manifest.Deletion, error) {
+func (*cluster) Delete(context.Context, string, manifest.Deletion) (manifest.Deletion, error) {
 	return manifest.Deletion{}, errors.New("the test bucket does not support deletion")
 }
-func (*world) NewestVersion(string) uint64                                  { return 0 }
-func (*world) NoteVersion(string, uint64)                                   {}
-func (*world) CancelDeletion(context.Context, string, uint64) error         { return nil }
-func (*world) MarkDeletionsUrgent(context.Context, string, ...uint64) error { return nil }
+func (*cluster) NewestVersion(string) uint64                                  { return 0 }
+func (*cluster) NoteVersion(string, uint64)                                   {}
+func (*cluster) CancelDeletion(context.Context, string, uint64) error         { return nil }
+func (*cluster) MarkDeletionsUrgent(context.Context, string, ...uint64) error { return nil }
 
-func (w *world) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+func (w *cluster) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
 
-func (w *world) Current(context.Context, string) (*manifest.Manifest, error) { return w.known, nil }
+func (w *cluster) Current(context.Context, string) (*manifest.Manifest, error) { return w.known, nil }
 
-func (w *world) Refresh(context.Context, string) (*manifest.Manifest, error) {
-	if w.bucketAway {
+func (w *cluster) Refresh(context.Context, string) (*manifest.Manifest, error) {
+	if w.bucketDown {
 		return nil, errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
 	}
 	w.known = w.newest

@@ -36,7 +36,7 @@ type missing struct{ zone, why string }
 // acknowledged sample is then in a quorum of the other zones or in the bucket. If tailLoss is set,
 // a zone that lost only its last unsynced samples, as after a power failure, is used as a last
 // resort. The query result then carries a warning.
-func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, turn uint64) candidates {
+func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, rotation uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}
 	if maxUnavailable < 0 {
@@ -48,12 +48,12 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 		own := slices.IndexFunc(zones, func(z ring.Zone) bool { return z.Name == f.zone })
 		// Processes in different zones choose different additional zones.
 		zones = slices.Concat(zones[own+1:], zones[:own+1])
-		if turn == 0 {
-			turn = f.turn.Add(1)
+		if rotation == 0 {
+			rotation = f.rotation.Add(1)
 		}
 	}
 
-	var others []ring.Zone
+	var rest []ring.Zone
 	for _, z := range zones {
 		switch {
 		case z.CompleteFrom > mint && (!tailLoss || z.TailLossFrom > mint):
@@ -63,27 +63,27 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 		case slices.Contains(preferred, z.Name):
 			c.zones = append(c.zones, z)
 		default:
-			others = append(others, z)
+			rest = append(rest, z)
 		}
 	}
-	if n := uint64(len(others)); n > 0 {
-		c.zones = slices.Concat(c.zones, others[turn%n:], others[:turn%n])
+	if n := uint64(len(rest)); n > 0 {
+		c.zones = slices.Concat(c.zones, rest[rotation%n:], rest[:rotation%n])
 	}
 
-	doubts := map[string]int{}
+	penalties := map[string]int{}
 	for _, z := range c.zones {
 		if z.CompleteFrom > mint {
-			doubts[z.Name] = math.MaxInt
+			penalties[z.Name] = math.MaxInt
 			continue
 		}
 		if r.RecentlyForgot(z.Name, f.now()) {
-			doubts[z.Name] = 1 // The other zones together hold every acknowledged sample.
+			penalties[z.Name] = 1 // The other zones together hold every acknowledged sample.
 		}
 		for _, m := range z.Members {
-			doubts[z.Name] += f.doubt(r, m)
+			penalties[z.Name] += f.penalty(r, m)
 		}
 	}
-	slices.SortStableFunc(c.zones, func(a, b ring.Zone) int { return cmp.Compare(doubts[a.Name], doubts[b.Name]) })
+	slices.SortStableFunc(c.zones, func(a, b ring.Zone) int { return cmp.Compare(penalties[a.Name], penalties[b.Name]) })
 	return c
 }
 
