@@ -16,7 +16,7 @@ import (
 
 // errTooSlow means that an ingester did not respond to a lightweight request within
 // lightweightTimeout.
-var errTooSlow = fmt.Errorf("did not answer in time: %w", ingesterapi.ErrUnreachable)
+var errTooSlow = fmt.Errorf("request timed out: %w", ingesterapi.ErrUnreachable)
 
 // retryAfter is the retry delay that clients receive if a query finds no quorum. Remote-write
 // clients receive the same delay.
@@ -51,7 +51,8 @@ func noQuorum(r *ring.Ring, c candidates, failed []missing) error {
 	if n := r.Quorum() - 1; n > 0 {
 		allowed = fmt.Sprintf("at most %d", n)
 	}
-	text := []string{fmt.Sprintf("too few ingesters answer: of %s %d %s missing, and %s may be", plural(total, "zone"), unavailable, verb, allowed)}
+	text := []string{fmt.Sprintf("no quorum of ingesters: %d of %s %s missing (%s allowed)",
+		unavailable, plural(total, "zone"), verb, allowed)}
 	for _, m := range all {
 		text = append(text, "zone "+m.zone+": "+m.why)
 	}

@@ -21,7 +21,7 @@ func gatherCurrent[T any](
 ) (gathered[T], error) {
 	got, err := gatherWithRetry(ctx, f, request[T]{op: op, mint: math.MaxInt64, lightweight: lightweight, call: call})
 	if err != nil {
-		return got, fmt.Errorf("%s of tenant %s: %w", op, tenantID, err)
+		return got, fmt.Errorf("get %s of tenant %s: %w", op, tenantID, err)
 	}
 	return got, nil
 }
@@ -181,7 +181,8 @@ func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterap
 
 	series := 0.0
 	for _, s := range got.responses {
-		series, out.SamplesPerSecond = series+float64(s.Series), out.SamplesPerSecond+s.SamplesPerSecond*got.replicaWeight()
+		series += float64(s.Series)
+		out.SamplesPerSecond += s.SamplesPerSecond * got.replicaWeight()
 		out.ResultsPerSecond += s.ResultsPerSecond * got.replicaWeight()
 	}
 	out.Series = uint64(math.Round(series * got.replicaWeight()))

@@ -116,7 +116,7 @@ type response[T any] struct {
 type gathering[T any] struct {
 	request[T]
 	f         *Fanout
-	ctx       context.Context //nolint:containedctx // lives as long as the call
+	ctx       context.Context //nolint:containedctx // A gathering lives only as long as the call of gather.
 	c         candidates
 	called    []*zoneCall[T] // the zones called so far, in the order of c.zones
 	responses chan response[T]
@@ -233,7 +233,7 @@ func (g *gathering[T]) callNextZone() bool {
 func (g *gathering[T]) wait() error {
 	select {
 	case <-g.ctx.Done():
-		return fmt.Errorf("%s: ingesters have not answered: %w", g.op, context.Cause(g.ctx))
+		return fmt.Errorf("%s: wait for ingesters: %w", g.op, context.Cause(g.ctx))
 	case a := <-g.responses:
 		return g.handleResponse(a)
 	case <-g.hedge.C:
@@ -303,7 +303,9 @@ func (g *gathering[T]) finish() gathered[T] {
 			g.abandon(z)
 			continue
 		}
-		got.zones, got.responses, ends = append(got.zones, z.name), append(got.responses, z.responses...), append(ends, z.end)
+		got.zones = append(got.zones, z.name)
+		got.responses = append(got.responses, z.responses...)
+		ends = append(ends, z.end)
 	}
 	if g.drop == nil {
 		got.end()
