@@ -18,8 +18,8 @@ import (
 
 const perRequest = 2000
 
-// perSample reports time per sample, and the process's CPU time, which says more on a busy machine. begin is from
-// cpuTime.
+// reportPerSample reports the wall time and CPU time per sample. CPU time is more reliable on a
+// busy machine. begin is the value of cputime.Used at the start of the benchmark.
 func perSample(b *testing.B, begin time.Duration) {
 	n := float64(b.N) * perRequest
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/n, "ns/sample")
@@ -91,7 +91,7 @@ func BenchmarkKeys2(b *testing.B) {
 	perSample(b, begin)
 }
 
-// pushOnce takes a compressed body the way that the handler does, without HTTP around it.
+// pushOnce processes a compressed body like the handler does, but without HTTP.
 func pushOnce(d *Distributor, f format, compressed []byte) error {
 	return pushContext(context.Background(), d, f, compressed)
 }
@@ -110,7 +110,8 @@ func pushContext(ctx context.Context, d *Distributor, f format, compressed []byt
 
 var errNotStored = errors.New("not stored")
 
-// numbering accepts all and gives references without allocating.
+// acceptWithoutAlloc is a Push function that accepts all samples and assigns references without
+// allocating.
 func numbering(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	r.TSDBEpoch = 7
 	for i := range b.Series {
@@ -145,13 +146,14 @@ func benchmarkPush(b *testing.B, f format, series int) {
 	perSample(b, begin)
 }
 
-// The whole way from a compressed body to the answer, everything in the cache.
+// The following benchmarks measure the path from a compressed body to the result, with all series
+// cached.
 func BenchmarkPush1(b *testing.B)     { benchmarkPush(b, format1, perRequest) }
 func BenchmarkPush2(b *testing.B)     { benchmarkPush(b, format2, perRequest) }
 func BenchmarkPush1Cold(b *testing.B) { benchmarkPush(b, format1, 100_000) }
 func BenchmarkPush2Cold(b *testing.B) { benchmarkPush(b, format2, 100_000) }
 
-// BenchmarkPush1New is the slow path: no series is in the cache.
+// BenchmarkPush1New measures the slow path, on which no series is cached.
 func BenchmarkPush1New(b *testing.B) {
 	l := openLimits()
 	d, _ := newTest(b, pusherFunc(numbering), l)

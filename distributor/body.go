@@ -19,19 +19,24 @@ import (
 )
 
 const (
-	// hardMaxRequestBytes holds when a tenant has no limit; half of what can be addressed, so that scattered labels,
-	// which are copied behind the body, fit too.
+	// hardMaxRequestBytes limits a decoded body if the tenant has no lower limit. It is half of the
+	// size that the decoder can address, because the decoder appends copies of non-contiguous label
+	// fields to the body.
 	hardMaxRequestBytes = remotewrite.MaxBody / 2
-	// trustedLength is how much of a Content-Length is allocated before the bytes arrive.
+	// maxReadStep is the largest number of bytes that are allocated for a request body before they
+	// arrive. The Content-Length header is not trusted beyond this size.
 	trustedLength = 256 << 10
-	// maxRatio is above the highest ratio that snappy can reach: 64 bytes for a copy of 3.
+	// maxSnappyRatio is just above the highest compression ratio of snappy, which encodes a copy of
+	// 64 bytes in 3 bytes.
 	maxRatio = 22
-	// retryAfter is the least wait that an overloaded distributor asks for; it is spread up to twice as long, so that
-	// senders do not come back together.
+	// retryAfter is the minimum delay in a Retry-After header. Jitter extends the delay to up to
+	// twice its length, so that clients do not all retry at the same time.
 	retryAfter = time.Second
 )
 
-// reserve counts n more bytes against the limit on requests in flight.
+// reserve counts n more bytes against the memory limit for in-flight requests. It returns a
+// TooLarge error if this request alone exceeds the limit, and an Unavailable error if all requests
+// together do.
 func (r *request) reserve(n int64) error {
 	limit := r.d.cfg.MaxInflightBytes
 	if r.reserved+n > limit {
@@ -50,8 +55,9 @@ func (r *request) reserve(n int64) error {
 	return nil
 }
 
-// Grant implements remotewrite.Memory: what a decoded request takes beyond the size of its body is counted too, and bounded,
-// because two bytes of a hostile body can make a series.
+// Grant implements remotewrite.Memory. It limits the memory that a decoded request uses in addition
+// to its body, and counts that memory as in flight. The limit is needed because a malicious body
+// can encode a series in only two bytes.
 func (r *request) Grant(n int) (int, error) {
 	const step = 256 << 10
 	n = max(n, step)
@@ -64,21 +70,25 @@ func (r *request) Grant(n int) (int, error) {
 	return n, r.reserve(int64(n))
 }
 
-// read reads the compressed body. length is the Content-Length, -1 when unknown.
+// read reads the compressed body into r.compressed. length is the Content-Length, or -1 if unknown.
 func (r *request) read(ctx context.Context, body io.Reader, length int64) error {
 	most := int64(snappy.MaxEncodedLen(r.limit))
 	if length > most {
 		return r.tooLarge("compressed", length)
 	}
+
 	r.compressed = r.compressed[:0]
 	step := int(min(max(length+1, 4<<10), trustedLength))
 	for room := 0; ; {
-		if len(r.compressed) == room { // it is counted before it is allocated: a sender may keep us waiting for the bytes
+		// Reserve the buffer before the bytes arrive, because a slow client can hold it for a long
+		// time.
+		if len(r.compressed) == room {
 			if err := r.reserve(int64(step)); err != nil {
 				return err
 			}
 			r.compressed, room = slices.Grow(r.compressed, step), room+step
 		}
+
 		n, err := body.Read(r.compressed[len(r.compressed):room])
 		r.compressed = r.compressed[:len(r.compressed)+n]
 		switch {
@@ -93,7 +103,8 @@ func (r *request) read(ctx context.Context, body io.Reader, length int64) error 
 	}
 }
 
-// readError gives a kind to a failure to read the body. What passes, a slow or lost connection, may be sent again.
+// readError classifies an error from reading the request body. Transient failures, such as a slow
+// or lost connection, get a kind that makes the client retry.
 func readError(ctx context.Context, err error) error {
 	var (
 		netErr net.Error
@@ -111,7 +122,8 @@ func readError(ctx context.Context, err error) error {
 	}
 }
 
-// decompress decodes the snappy block. Its header is checked before memory is spent on what it promises.
+// decompress decodes the snappy block in r.compressed into r.body. It validates the decoded length
+// in the block header before it allocates memory.
 func (r *request) decompress() error {
 	n, err := snappy.DecodedLen(r.compressed)
 	switch {
@@ -124,6 +136,7 @@ func (r *request) decompress() error {
 			"the body is not a snappy block: %d bytes cannot hold the %d that the header promises",
 			len(r.compressed), n)
 	}
+
 	if err := r.reserve(int64(n)); err != nil {
 		return err
 	}
@@ -138,12 +151,13 @@ func (r *request) tooLarge(what string, n int64) error {
 		r.limit)
 }
 
-// overloaded is an error that asks the sender to come back a little later.
+// overloaded returns an Unavailable error that makes the client retry after a short delay.
 func overloaded(format string, args ...any) error {
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: fmt.Errorf(format, args...)}
 }
 
-// jittered spreads a wait up to twice as long and returns whole seconds, at least one.
+// retryAfterSeconds returns the value of a Retry-After header in whole seconds, at least 1. It adds
+// a random jitter of up to wait, but at most 30 seconds.
 func jittered(wait time.Duration) int {
 	s := max(wait, retryAfter).Seconds()
 	return int(math.Ceil(s + rand.Float64()*min(s, 30)))

@@ -9,46 +9,56 @@ import (
 )
 
 const (
-	// cacheShards lets inserts of one request go on beside those of another; 16 read locks a request cost nothing.
+	// cacheShards is the number of independently locked shards in a series cache. Sharding lets
+	// requests insert concurrently, and the cost of taking 16 read locks per request is negligible.
 	cacheShards = 16
-	// minEntries keeps a tenant of a few series at 8 kB.
+	// minEntries is the minimum table size of a shard. It keeps the cache of a small tenant at 8
+	// kB.
 	minEntries = 16
-	// entryBytes is the size of an entry; a test holds it.
+	// entryBytes is the size of one cache entry in bytes. A test compares it with the type.
 	entryBytes = 32
-	// noteStale marks an entry whose reference is no longer valid. Open addressing cannot remove one
-	// entry, so lookups treat it as a miss until it is overwritten or expires.
+	// tagStale is the entry.tag of a series whose reference is no longer valid. A single entry
+	// cannot be removed from the open-addressing table, so lookups treat the entry as a miss until
+	// it is overwritten or expires.
 	noteStale = ^uint32(0)
 )
 
-// key is a keyed 128-bit hash of how a series was written in a body: of its raw label bytes in format 1.0, of its
-// symbols in 2.0, each with seeds of its own. Equal keys are taken for equal labels. The zero key marks an empty slot.
+// key identifies a series in the cache. It is a seeded 128-bit hash of the encoded labels: the raw
+// label bytes in remote write 1.0, or the symbols in 2.0. Each version uses its own seeds. Series
+// with equal keys are assumed to have equal labels. The zero key marks an empty slot.
 type key struct{ hi, lo uint64 }
 
 func (k key) shard() int { return int(k.hi >> 60) }
 
-// entry is what a cache knows of a series. All but seen changes only under the shard's write lock.
+// entry is the cached state of one series. All fields except seen must only be modified under the
+// shard's write lock.
 type entry struct {
 	key key
-	ref uint64 // 0 if the labels are rejected, or if note is noteStale
-	// note is a hash of the metadata last passed on, 0 for none; of a refused series it is the reason's index in labelReasons.
+	// ref is the Pusher's reference for the series. It is 0 if the labels were rejected, or if tag
+	// is tagStale.
+	ref uint64
+	// tag is the hash of the metadata that was last pushed for the series, or 0 if there was none.
+	// For a rejected series, tag is the index of the reason in labelReasons.
 	note uint32
 	seen atomic.Uint32 // minute of the last lookup
 }
 
-// cache knows the series of one tenant: a hit needs no labels, no validation and no lookup in the ingester. It holds for one
-// epoch of the tenant's limits and one of its TSDB.
+// cache maps the series of one tenant to their ingester references. On a hit, the distributor skips
+// building and validating labels, and the ingester skips its lookup by labels. A cache is valid for
+// one epoch of the tenant's limits and one epoch of the tenant's TSDB.
 //
-// It is a sharded hash table with linear probing. Entries are removed only when a shard is rebuilt,
-// which happens when it grows and when the budget is reclaimed.
+// The cache is a sharded hash table with linear probing. Entries are removed only when a shard is
+// rebuilt, which happens when the shard grows and when the memory budget is reclaimed.
 type cache struct {
 	limitsEpoch, tsdbEpoch uint64
 	bytes                  *tenantcache.Account
 	shards                 [cacheShards]shard
 }
 
+// shard is an independently locked hash table within a cache.
 type shard struct {
 	mu      sync.RWMutex
-	entries []entry // a power of two, or none
+	entries []entry // length is a power of two, or 0
 	used    int
 	closed  bool
 }
@@ -65,8 +75,9 @@ func (c *cache) runlock() {
 	}
 }
 
-// prefetch reads from the slot where k would be, so that a following find meets it in the processor's cache: a block of
-// touches waits for memory once where a block of finds waits for each. The caller holds rlock.
+// prefetch loads the first slot that find would probe for k into the CPU cache. Prefetching a group
+// of keys overlaps their memory latency, whereas consecutive calls of find wait for each load in
+// turn. The caller must hold the read locks (see rlock).
 func (c *cache) prefetch(k key) uint64 {
 	s := c.shards[k.shard()].entries
 	if len(s) == 0 {
@@ -75,7 +86,8 @@ func (c *cache) prefetch(k key) uint64 {
 	return s[k.lo&uint64(len(s)-1)].key.lo
 }
 
-// find returns the entry of k, or nil. The caller holds rlock, and the entry is valid until it lets go.
+// find returns the entry for k, or nil if there is none. The caller must hold the read locks (see
+// rlock). The entry is valid until the locks are released.
 func (c *cache) find(k key) *entry {
 	s := &c.shards[k.shard()]
 	if len(s.entries) == 0 {
@@ -95,12 +107,14 @@ func (c *cache) put(k key, ref uint64, note, minute uint32) {
 	if s.closed {
 		return
 	}
+
 	if (s.used+1)*4 > len(s.entries)*3 && !c.bytes.Full() {
 		c.rebuild(s, minute, tenantcache.UnseenMinutes, s.unexpired(minute, tenantcache.UnseenMinutes)*2)
 	}
 	if len(s.entries) == 0 {
 		return
 	}
+
 	e := s.probe(k)
 	if e.key != k {
 		// A shard that cannot grow is filled beyond three quarters. The extra room takes the series
@@ -111,11 +125,13 @@ func (c *cache) put(k key, ref uint64, note, minute uint32) {
 		e.key = k
 		s.used++
 	}
+
 	e.ref, e.note = ref, note
 	e.seen.Store(minute)
 }
 
-// probe returns the entry of k, or the empty slot for it. A shard always has empty slots.
+// probe returns the entry for k, or the empty slot where k would be inserted. The loop terminates
+// because a shard is never completely full.
 func (s *shard) probe(k key) *entry {
 	mask := uint64(len(s.entries) - 1)
 	for i := k.lo & mask; ; i = (i + 1) & mask {
@@ -125,7 +141,8 @@ func (s *shard) probe(k key) *entry {
 	}
 }
 
-// unexpired counts the entries that were seen within maxAge minutes. The caller holds the lock.
+// unexpired counts the entries that were used within the last maxAge minutes. The caller must hold
+// s.mu.
 func (s *shard) unexpired(minute uint32, maxAge int32) (n int) {
 	for i := range s.entries {
 		if e := &s.entries[i]; e.key != (key{}) && !tenantcache.Expired(e.seen.Load(), minute, maxAge) {
@@ -136,7 +153,7 @@ func (s *shard) unexpired(minute uint32, maxAge int32) (n int) {
 }
 
 // rebuild moves the unexpired entries of s to a new table with at least the given number of slots.
-// The caller holds the write lock.
+// The caller must hold the shard's write lock.
 func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
 	old := s.entries
 	s.entries, s.used = make([]entry, 1<<bits.Len(uint(max(minEntries, slots)-1))), 0
@@ -171,7 +188,8 @@ func (c *cache) evict(minute uint32) (dropped int) {
 	return dropped
 }
 
-// empty drops all entries of a shard. The caller holds the write lock.
+// clearShard drops all entries of s and frees its table. The caller must hold the shard's write
+// lock.
 func (c *cache) empty(s *shard) {
 	c.bytes.Add(-int64(len(s.entries)) * entryBytes)
 	s.entries, s.used = nil, 0
@@ -188,7 +206,8 @@ func (c *cache) len() (entries int) {
 	return entries
 }
 
-// close frees the cache. Requests that still hold it find and store nothing.
+// close frees the cache. Requests that still use the cache get only misses, and their inserts are
+// ignored.
 func (c *cache) close() {
 	for i := range c.shards {
 		s := &c.shards[i]
@@ -199,15 +218,16 @@ func (c *cache) close() {
 	}
 }
 
-// tenantCache is the cache that holds for a tenant now. An epoch that begins brings an empty one.
+// tenantCache holds the current series cache of a tenant. It replaces the cache with an empty one
+// when the epoch of the tenant's limits or TSDB changes.
 type tenantCache struct {
 	bytes *tenantcache.Account
-	// restarts is the newest PushResult.Restarts. It goes into what is kept of metadata, so that it is passed on again
-	// after one.
+	// restarts is the latest PushResult.Restarts. It is mixed into the cached metadata hashes, so
+	// that metadata is pushed again after an ingester restarts.
 	restarts atomic.Uint64
 	current  atomic.Pointer[cache]
 
-	mu     sync.Mutex // serialises changes of current
+	mu     sync.Mutex // serializes changes of current
 	closed bool
 }
 
@@ -217,7 +237,8 @@ func newTenantCache(bytes *tenantcache.Account) *tenantCache {
 	return t
 }
 
-// cache returns the present one after limits of the given epoch took effect.
+// cache returns the tenant's current cache. If that cache belongs to a different limits epoch, it
+// is first replaced with an empty one.
 func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	for {
 		c := t.current.Load()
@@ -227,8 +248,10 @@ func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	}
 }
 
-// cacheOf is told the epoch of the TSDB that a push with references of c was answered with. It returns the cache where the
-// references of the answer belong, or nil when they belong to an epoch that is over.
+// cacheForResult returns the cache in which to store the references from a push result. c is the
+// cache that the request used, and tsdbEpoch is the TSDB epoch in the result. A new TSDB epoch
+// replaces c with an empty cache. cacheForResult returns nil if the references belong to an
+// outdated epoch.
 func (t *tenantCache) cacheOf(c *cache, tsdbEpoch uint64) *cache {
 	if c.tsdbEpoch == tsdbEpoch {
 		return c
@@ -242,7 +265,8 @@ func (t *tenantCache) cacheOf(c *cache, tsdbEpoch uint64) *cache {
 	return nil
 }
 
-// replace begins another epoch after that of old, unless another request has done so; false when the tenant was dropped.
+// replace swaps old for an empty cache with the given epochs, unless another request has already
+// replaced old. It returns false if t is closed.
 func (t *tenantCache) replace(old *cache, limitsEpoch, tsdbEpoch uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -44,7 +44,7 @@ func TestCacheAgreesWithAMap(t *testing.T) {
 	var keys []key
 	for i := range 15_000 {
 		k := randomKey(rnd)
-		k.lo &= 0xff // Long chains.
+		k.lo &= 0xff // Force long probe sequences.
 		if len(keys) > 0 && rnd.IntN(3) == 0 {
 			k = keys[rnd.IntN(len(keys))]
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// testClock remembers what it is told.
+// testClock is a Clock with fixed results that records the observed times.
 type testClock struct {
 	doubt     error
 	ahead     bool
@@ -32,7 +32,8 @@ func (c *testClock) Observe(_ string, theirs, _ time.Time, _ bool) {
 	c.heard = append(c.heard, theirs)
 }
 
-// TestSamplesAheadOfAClockInDoubt: their sender keeps them; what else is refused stays so, and the rest is stored.
+// If the local clock may be behind, a request with future samples gets a retryable error. Its valid
+// samples are stored, and other rejections remain permanent.
 func TestSamplesAheadOfAClockInDoubt(t *testing.T) {
 	now := time.Now()
 	at := func(name string, at time.Time) prompb.TimeSeries {
@@ -53,7 +54,7 @@ func TestSamplesAheadOfAClockInDoubt(t *testing.T) {
 	require.Equal(t, "1", answer.Header().Get(headerSamples))
 	require.Equal(t, http.StatusBadRequest, post(t, d, nameless).Code)
 
-	clock.ahead = true // as after a week without power
+	clock.ahead = true // for example after a week of downtime
 	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code)
 	clock.doubt = nil
 	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code, "else its shard would wait for ever")

@@ -1,6 +1,12 @@
-// Package distributor owns the way of a remote write from an HTTP body to an ingester: decoding, validation, limits,
-// the cache of known series and the answer to the sender. It keeps no samples, and it refuses by name what can never
-// be stored while the rest goes on. Read package ingester next for who stores a batch.
+// Package distributor receives remote-write requests and forwards their samples to ingesters. It
+// decodes and validates each request, applies the tenant's limits, and caches the ingester
+// references of known series. Samples that can never be stored are rejected and reported by reason,
+// while the rest of the request is stored. The distributor does not keep samples after a request
+// ends.
+//
+// New creates a Distributor that sends batches to a Pusher, which is either the local ingester or
+// the replicator of a cluster. Distributor.Handler serves remote write 1.0 and 2.0.
+// Distributor.Write and Distributor.WriteRuleResults accept samples from within the process.
 package distributor
 
 import (
@@ -22,11 +28,13 @@ import (
 	"github.com/duramendb/duramen/internal/writestatus"
 )
 
-// Config holds what an operator may set.
+// Config holds the operator settings of the distributor.
 type Config struct {
-	// SeriesCacheBytes limits all series caches together. 0 selects a share of the memory limit.
+	// SeriesCacheBytes limits the total memory of all series caches. 0 means a quarter of the
+	// process's memory limit.
 	SeriesCacheBytes int64 `yaml:"series_cache_bytes"`
-	// MaxInflightBytes bounds the memory of all requests that are being received, decoded or pushed.
+	// MaxInflightBytes limits the total memory of all requests that are being received, decoded or
+	// pushed.
 	MaxInflightBytes int64 `yaml:"max_inflight_bytes"`
 }
 
@@ -38,7 +46,7 @@ const (
 	fullCacheLogMinutes = 10
 )
 
-// RegisterFlags adds the flags of the distributor to f, with their defaults.
+// RegisterFlags registers the distributor's flags with f and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.SeriesCacheBytes, "distributor.series-cache-bytes", 0,
 		"Memory limit in bytes for the series caches of all tenants. 0 means a quarter of the memory limit of the "+
@@ -49,7 +57,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"answered with 503.")
 }
 
-// Validate says which field is wrong, its value and what would be right.
+// Validate returns an error that names the first invalid setting, its value and the allowed range.
 func (c *Config) Validate() error {
 	if c.SeriesCacheBytes < 0 {
 		return fmt.Errorf("series_cache_bytes is %d; use 0 or more", c.SeriesCacheBytes)
@@ -65,50 +73,57 @@ func (c *Config) SeriesCacheLimit(memoryLimit int64) int64 {
 	return cmp.Or(c.SeriesCacheBytes, memoryLimit/4)
 }
 
-// Pusher stores batches. An error means that nothing is known of the batch and the sender has to send it again; r is
-// complete otherwise. The Pusher may keep label sets and histograms of the batch, and nothing else, beyond its return.
+// Pusher stores batches of samples. If Push returns nil, r accounts for every sample of b. If Push
+// returns an error, it is unknown which samples were stored, and the client must retry. After Push
+// returns, the Pusher may retain the label sets and histograms of b, but no other part of it.
 type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
-// CachingPusher is a Pusher with a series cache of its own. A series is only fast if both caches
-// have it, so the distributor shares the Pusher's budget and ignores Config.SeriesCacheBytes.
+// CachingPusher is a Pusher that has its own series cache. A series takes the fast path only if it
+// is in both that cache and the distributor's. The distributor therefore shares the Pusher's memory
+// budget and ignores Config.SeriesCacheBytes.
 type CachingPusher interface {
 	Pusher
 	SeriesCacheBudget() *tenantcache.Budget
 }
 
-// Limits answers with a tenant's limits. They are asked for, never copied; a number of 0 means no limit.
+// Limits provides the per-tenant limits of the distributor. Limits can change at runtime, so they
+// must be read when needed and not copied. A value of 0 means no limit, unless noted otherwise.
 type Limits interface {
-	// Epoch changes whenever a limit of the tenant changes: verdicts on labels are kept until then.
+	// Epoch returns a number that changes whenever one of the tenant's limits changes. The results
+	// of label validation are cached until the epoch changes.
 	Epoch(tenantID string) uint64
-	// IngestionRate is in samples a second, IngestionBurst in samples.
+	// IngestionRate is the rate limit in samples per second. IngestionBurst is the burst size in
+	// samples.
 	IngestionRate(tenantID string) float64
 	IngestionBurst(tenantID string) int
 	MaxLabelNames(tenantID string) int
 	// MaxLabelNameLength and MaxLabelValueLength are in bytes.
 	MaxLabelNameLength(tenantID string) int
 	MaxLabelValueLength(tenantID string) int
-	// MaxRequestBytes bounds a decoded body.
+	// MaxRequestBytes is the maximum size of a request body after decompression.
 	MaxRequestBytes(tenantID string) int
 	MaxHistogramBuckets(tenantID string) int
 	// MaxExemplars is 0 if exemplar storage is disabled.
 	MaxExemplars(tenantID string) int
-	// FutureTolerance is how far ahead of the clock a sample may be.
+	// FutureTolerance is how far a sample timestamp may be ahead of the local clock.
 	FutureTolerance(tenantID string) time.Duration
 }
 
-// Distributor takes remote writes. It is safe for concurrent use, runs no goroutine and needs no closing.
+// Distributor validates write requests, applies per-tenant limits, and pushes the accepted samples
+// to ingesters. It is safe for concurrent use. It starts no goroutines and does not need to be
+// closed.
 type Distributor struct {
 	cfg    Config
 	pusher Pusher
 	limits Limits
 	log    *slog.Logger
 	now    func() time.Time
-	clock  Clock // nil: now is right
-	// clustered says that there are other clocks to hear of.
+	clock  Clock // nil if the local clock is always trusted
+	// clustered is true if other ring members can confirm the local clock.
 	clustered       bool
-	clockObservedAt atomic.Int64 // when the clock was told of a sample last, in seconds since the Unix epoch
+	clockObservedAt atomic.Int64 // Unix time in seconds of the last call of clock.Observe
 
 	budget          *tenantcache.Budget
 	fullCacheLogged atomic.Uint32 // minute of the last warning about a full cache
@@ -122,13 +137,14 @@ type Distributor struct {
 	uptime   writestatus.Uptime
 }
 
-// New checks cfg and allocates; it starts nothing. A nil reg works.
+// New validates cfg and returns a Distributor that sends batches to push. reg may be nil.
 func New(
 	cfg Config, push Pusher, limits Limits, log *slog.Logger, reg prometheus.Registerer,
 ) (*Distributor, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
+
 	d := &Distributor{
 		cfg:    cfg,
 		pusher: push,
@@ -137,6 +153,7 @@ func New(
 		now:    time.Now,
 		hasher: newHasher(),
 	}
+
 	d.budget = tenantcache.NewBudget(cfg.SeriesCacheLimit(assumedMemoryLimit))
 	if p, ok := push.(CachingPusher); ok {
 		d.budget = p.SeriesCacheBudget()
@@ -159,13 +176,14 @@ func (d *Distributor) reclaimCaches(minute uint32) {
 	}
 }
 
-// tenantState is one tenant's series cache, rate and counters. A request that holds it when it is dropped finishes on it.
+// tenantState holds the series cache, rate limiters and counters of one tenant. The state of an
+// idle tenant is closed and dropped, but requests that still reference it can finish normally.
 type tenantState struct {
 	*tenantCache
 
 	id          string
 	rate        rateBucket
-	ruleRate    rateBucket // of results of rules
+	ruleRate    rateBucket // separate limiter for rule results
 	received    prometheus.Counter
 	refusals    refusalLog
 	writeStatus writestatus.Tracker // of client requests
@@ -181,24 +199,28 @@ func (t *tenantState) Close() {
 	t.metrics.forget(t.id)
 }
 
-// rateBucket is a token bucket of samples for one tenant, asked once per request. Rate and burst are arguments, since
-// limits are asked for and never copied.
+// rateBucket is a token bucket that limits the ingestion rate of one tenant. One token is one
+// sample. The rate and burst size are passed with each call, because the limits can change at
+// runtime.
 //
-// It goes into debt: a request passes while anything is left, whatever its size, and those after it wait. So no
-// request is too large to pass at all.
+// The balance can become negative. A request of any size is admitted while the balance is positive,
+// and later requests are rejected until the balance has recovered. As a result, no request is too
+// large to ever be admitted.
 type rateBucket struct {
 	mu     sync.Mutex
 	tokens float64
-	at     time.Time // when tokens was right; zero before the first request
+	at     time.Time // time of the last refill; zero before the first request
 }
 
-// take takes n samples and returns zero, or takes nothing and returns how long to wait.
+// take removes n tokens and returns 0 if the balance is positive. Otherwise it removes nothing and
+// returns the time until the balance is positive again.
 func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.Duration) {
 	if rate <= 0 {
 		return 0
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	burst = max(burst, 1)
 	if b.at.IsZero() {
 		b.tokens, b.at = burst, now
@@ -207,6 +229,7 @@ func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.
 		b.tokens, b.at = b.tokens+d.Seconds()*rate, now
 	}
 	b.tokens = min(b.tokens, burst)
+
 	if b.tokens <= 0 {
 		return max(time.Millisecond, time.Duration(-b.tokens/rate*float64(time.Second)))
 	}
@@ -214,7 +237,8 @@ func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.
 	return 0
 }
 
-// giveBack returns the samples of a request that was not stored: its retry must not meet a 429, which senders drop.
+// refund returns the n tokens of a request that failed with a retryable error. Without the refund,
+// the retry could be rejected with 429, and clients drop such requests by default.
 func (b *rateBucket) giveBack(n int) {
 	b.mu.Lock()
 	b.tokens += float64(n)

@@ -16,7 +16,7 @@ const countedBytesPerSecond = 1 << 20
 type floodGuard struct {
 	mu     sync.Mutex
 	second int64 // since the Unix epoch
-	// bytes and samples are those of the rejected requests that were decoded in that second.
+	// bytes and samples are the totals of the rejected requests that were decoded in that second.
 	bytes, samples int64
 }
 

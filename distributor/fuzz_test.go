@@ -6,7 +6,7 @@ import (
 	"github.com/golang/snappy"
 )
 
-// FuzzHandler: whatever the bytes are, the answer is a success or the sender's fault, and nothing stays reserved.
+// FuzzHandler checks that no request body causes a 5xx response or leaks an in-flight reservation.
 func FuzzHandler(f *testing.F) {
 	w := scrape(3, 0)
 	f.Add(snappy.Encode(nil, marshal1(f, w)), true)
@@ -20,7 +20,7 @@ func FuzzHandler(f *testing.F) {
 		if !compressed {
 			body = snappy.Encode(nil, body)
 		}
-		for _, contentType := range []string{"", type2, ""} { // The third meets what the first left in the cache.
+		for _, contentType := range []string{"", type2, ""} { // The third request uses the cache entries of the first.
 			if code := postRaw(t, d, contentType, body).Code; code >= 500 {
 				t.Errorf("status %d for format %q", code, contentType)
 			}

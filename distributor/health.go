@@ -55,7 +55,8 @@ func (d *Distributor) recordRateLimited(t *tenantState, samples int) {
 	}
 }
 
-// recordDiscarded counts samples that were discarded, and logs those over the series limit.
+// recordDiscarded counts discarded samples by reason. It also logs the samples that exceeded the
+// series limit.
 func (d *Distributor) recordDiscarded(t *tenantState, discarded []Refusal) {
 	now := d.now()
 	t.refusals.note(discarded, now)

@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// testLimits are limits that a test changes as it goes.
+// testLimits implements Limits with values that a test can change.
 type testLimits struct {
 	epoch                          uint64
 	rate                           float64
@@ -50,17 +50,18 @@ func openLimits() *testLimits {
 	return &testLimits{epoch: 1, exemplars: 100, requestBytes: 64 << 20, future: 5 * time.Minute}
 }
 
-// The limits of package tenant are the ones in production.
+// Production code uses tenant.Limits.
 var _ Limits = (*tenant.Limits)(nil)
 
-// pusherFunc is a Pusher made of a function.
+// pusherFunc adapts a function to the Pusher interface.
 type pusherFunc func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 
 func (f pusherFunc) Push(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	return f(ctx, id, b, r)
 }
 
-// acceptAll stores everything and names series by their place.
+// acceptAll is a Push function that accepts all samples. The reference of a series is its position
+// in the batch, starting at 1.
 func acceptAll(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	r.TSDBEpoch = 7
 	for i := range b.Series {
@@ -79,7 +80,7 @@ func newTest(t testing.TB, p Pusher, l Limits) (*Distributor, *prometheus.Regist
 	return d, reg
 }
 
-// post sends a message of either format through the handler.
+// post sends a remote write 1.0 or 2.0 message to the handler.
 func post(t testing.TB, d *Distributor, message any) *httptest.ResponseRecorder {
 	t.Helper()
 	var (
@@ -114,7 +115,7 @@ func serve(d *Distributor, req *http.Request) *httptest.ResponseRecorder {
 	return w
 }
 
-// lset makes label protos from names and values.
+// lset returns protobuf labels from alternating names and values.
 func lset(kv ...string) (out []prompb.Label) {
 	for i := 0; i < len(kv); i += 2 {
 		out = append(out, prompb.Label{Name: kv[i], Value: kv[i+1]})
@@ -122,14 +123,14 @@ func lset(kv ...string) (out []prompb.Label) {
 	return out
 }
 
-// one returns a request of one float sample now.
+// oneSample returns a request with one float sample at the current time.
 func one(kv ...string) *prompb.WriteRequest {
 	return &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels: lset(kv...), Samples: []prompb.Sample{{Value: 1, Timestamp: time.Now().UnixMilli()}},
 	}}}
 }
 
-// toFormat2 turns a request of format 1.0 into one of 2.0.
+// toFormat2 converts a remote write 1.0 request to 2.0.
 func toFormat2(w *prompb.WriteRequest) *writev2.Request {
 	table := writev2.NewSymbolTable()
 	out := &writev2.Request{}
@@ -160,7 +161,8 @@ func toFormat2(w *prompb.WriteRequest) *writev2.Request {
 	return out
 }
 
-// scrape returns series as a Kubernetes target's, 12 labels each, one sample.
+// scrape returns a request that resembles the scrape of a Kubernetes target. Each series has 12
+// labels and one sample.
 func scrape(series int, from int) *prompb.WriteRequest {
 	w := &prompb.WriteRequest{}
 	now := time.Now().UnixMilli()

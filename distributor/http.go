@@ -24,7 +24,8 @@ const (
 
 const mediaType = "application/x-protobuf"
 
-// Handler returns the handler of POST remote write. It takes the tenant from the request's context.
+// Handler returns the HTTP handler for remote-write requests. The request context must carry the
+// tenant ID (see tenant.Middleware).
 func (d *Distributor) Handler() http.Handler { return http.HandlerFunc(d.serve) }
 
 func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
@@ -33,6 +34,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		http.Error(w, "remote write is a POST", http.StatusMethodNotAllowed)
 		return
 	}
+
 	ctx := req.Context()
 	f, err := negotiate(req.Header)
 	if err != nil {
@@ -40,6 +42,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 		d.answerError(ctx, w, "unknown", err)
 		return
 	}
+
 	begin := d.now()
 	r := d.newRequest(f)
 	defer r.done()
@@ -53,12 +56,15 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 	} else {
 		v.Sent = r.sent
 	}
+
 	r.count(f.String(), &v, err)
 	r.recordWriteStatus(begin, err)
 	d.answer(ctx, w, f, &v, err)
 }
 
-// receive finds the tenant and reads the body.
+// receive determines the request's tenant and reads the compressed body. If the tenant keeps
+// exceeding its rate limit, receive may reject the request without reading the body (see
+// floodGuard).
 func (r *request) receive(req *http.Request, now time.Time) error {
 	id, err := tenant.FromContext(req.Context())
 	if err != nil {
@@ -75,21 +81,25 @@ func (r *request) receive(req *http.Request, now time.Time) error {
 	return r.read(req.Context(), req.Body, req.ContentLength)
 }
 
-// begin prepares r for a tenant's request. The rate limit normally applies after decoding, so that the
-// samples of a rejected request can be counted: see floodGuard.
+// begin prepares r for a request of the given tenant. It does not apply the rate limit. That
+// normally happens after decoding, so that the samples of a rejected request can be counted (see
+// floodGuard).
 func (r *request) begin(id string, now time.Time) {
-	// Finding the tenant takes locks and can stall. Reading the body is not tracked: a slow client is no fault.
+	// The tenant lookup takes locks and can stall, so the write health check tracks it. Reading the
+	// body is not tracked, because a slow client is not a server failure.
 	defer r.d.writes.Begin().Pause()
 	r.minute = uint32(now.Unix() / 60)
 	r.tenant = r.d.tenants.Get(id, r.minute)
+
 	r.limit = hardMaxRequestBytes
 	if n := r.d.limits.MaxRequestBytes(id); n > 0 {
 		r.limit = min(n, hardMaxRequestBytes)
 	}
 }
 
-// negotiate finds the format by Content-Type and Content-Encoding, as the specifications of 1.0 and 2.0 and
-// Prometheus' own receiver do: no type means 1.0, no encoding means snappy.
+// negotiate determines the remote-write version from the Content-Type and Content-Encoding headers.
+// As in Prometheus' receiver, a missing content type means version 1.0 and a missing encoding means
+// snappy.
 func negotiate(h http.Header) (format, error) {
 	if enc := h.Get("Content-Encoding"); enc != "" && enc != "snappy" {
 		return 0, errkind.New(errkind.UnsupportedMedia,
@@ -103,6 +113,7 @@ func negotiate(h http.Header) (format, error) {
 	if err != nil || media != mediaType {
 		return 0, errkind.New(errkind.UnsupportedMedia, "Content-Type %q is not supported; use %s", contentType, mediaType)
 	}
+
 	switch message := params["proto"]; message {
 	case "", remotewrite.Message1:
 		return format1, nil
@@ -114,8 +125,9 @@ func negotiate(h http.Header) (format, error) {
 	}
 }
 
-// answer tells the sender what became of the request. Counts are true in every answer of 2.0: what is not known to be
-// stored counts as not written.
+// respond writes the HTTP response to a remote-write request. Every 2.0 response, including an
+// error, has headers with the number of samples written. Only samples that are known to be stored
+// count as written.
 func (d *Distributor) answer(ctx context.Context, w http.ResponseWriter, f format, v *Verdict, err error) {
 	if f == format2 {
 		h := w.Header()
@@ -123,6 +135,7 @@ func (d *Distributor) answer(ctx context.Context, w http.ResponseWriter, f forma
 		h.Set(headerHistograms, strconv.Itoa(v.Stored.Histograms))
 		h.Set(headerExemplars, strconv.Itoa(v.Stored.Exemplars))
 	}
+
 	switch {
 	case err != nil:
 		d.answerError(ctx, w, f.String(), err)
@@ -151,7 +164,7 @@ func (d *Distributor) answerError(ctx context.Context, w http.ResponseWriter, fo
 	http.Error(w, err.Error(), kind.HTTPStatus())
 }
 
-// Clock is what is needed of wallclock.Clock.
+// Clock detects whether the local clock is wrong. It is implemented by wallclock.Clock.
 type Clock interface {
 	Check(now time.Time) error
 	Ahead(now time.Time) bool
@@ -159,24 +172,29 @@ type Clock interface {
 	Observe(name string, theirs, now time.Time, sample bool)
 }
 
-// SetClock has the distributor tell what time senders think it is, and ask before it refuses samples as too far in the
-// future. In a cluster another clock has to agree first. Call it before the first request.
+// SetClock enables clock skew detection. The distributor reports sample timestamps from clients to
+// c, and checks c before it permanently rejects samples as too far in the future. If clustered is
+// true, another member's clock must also have confirmed the local clock. SetClock must be called
+// before the first request.
 func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered = c, clustered }
 
-// observeSenderClock tells the clock of the last sample of a request, once a second. A sender on this machine has the same clock.
+// observeClientClock reports the timestamp of the request's last float sample to d.clock, at most
+// once per second. It ignores clients on the same host, because they share the local clock.
 func (d *Distributor) observeSenderClock(r *request, req *http.Request, now time.Time) {
 	local, _ := req.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	if d.clock == nil || r.lastTimestamp == 0 || local == nil || d.clockObservedAt.Swap(now.Unix()) == now.Unix() {
 		return
 	}
+
 	here, _, _ := net.SplitHostPort(local.String())
 	if there, _, err := net.SplitHostPort(req.RemoteAddr); err == nil && there != here {
 		d.clock.Observe("senders", time.UnixMilli(r.lastTimestamp), now, true)
 	}
 }
 
-// checkFuture returns an error of kind Unavailable when samples were too far ahead while our own clock may be behind: the sender
-// keeps them and tries again. What is stored of the request may come twice.
+// checkFuture returns an Unavailable error if the request had samples too far in the future while
+// the local clock may be behind. The client then retries the request instead of dropping these
+// samples. The retry also repeats the samples that were stored, which is harmless.
 func (r *request) checkFuture(now time.Time) error {
 	if !r.ahead || r.d.clock == nil {
 		return nil

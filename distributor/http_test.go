@@ -201,7 +201,8 @@ type endless struct{}
 
 func (endless) Read(p []byte) (int, error) { return len(p), nil }
 
-// TestWhatWaitsForABodyIsCounted: a sender that says how much is to come and then sends nothing takes memory, too.
+// A client that declares a Content-Length and then sends nothing also uses memory, which must be
+// counted.
 func TestWhatWaitsForABodyIsCounted(t *testing.T) {
 	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
 	r := d.newRequest(format1)
@@ -257,7 +258,7 @@ func TestErrorsOfThePusher(t *testing.T) {
 	}{
 		{errkind.New(errkind.Unavailable, "replaying"), http.StatusServiceUnavailable},
 		{errors.New("a bug"), http.StatusInternalServerError},
-		{context.Canceled, http.StatusServiceUnavailable}, // Not the sender's own: it must come again.
+		{context.Canceled, http.StatusServiceUnavailable}, // The client did not cancel, so it must retry.
 		{context.DeadlineExceeded, http.StatusServiceUnavailable},
 		{errkind.New(errkind.Invalid, "no such tenant"), http.StatusBadRequest},
 	} {

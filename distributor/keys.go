@@ -8,12 +8,13 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 )
 
-// hasher computes keys. Its seeds are random per process, so that nobody can prepare a collision, and each pair serves
-// one purpose, so that no key of one format is a key of the other.
+// hasher computes the cache keys of series. Its seeds are random per process, so that an attacker
+// cannot construct collisions. Each pair of seeds hashes one kind of input, so that keys from
+// remote write 1.0 and 2.0 are independent.
 type hasher struct {
-	labels       [2]maphash.Seed // raw label bytes, format 1.0
-	symbols      [2]maphash.Seed // one symbol, format 2.0
-	refs         [2]maphash.Seed // the sequence of symbol hashes of a series, format 2.0
+	labels       [2]maphash.Seed // raw label bytes in remote write 1.0
+	symbols      [2]maphash.Seed // one symbol in remote write 2.0
+	refs         [2]maphash.Seed // the sequence of a series' symbol hashes in remote write 2.0
 	positionKeys [maxRefs][4]uint64
 }
 
@@ -32,7 +33,8 @@ func hash(seeds *[2]maphash.Seed, b []byte) key {
 	return key{maphash.Bytes(seeds[0], b), maphash.Bytes(seeds[1], b)}
 }
 
-// notEmpty keeps the zero key free, which marks empty entries.
+// notEmpty returns k, or a fixed nonzero key if k is zero. The zero key is reserved for empty cache
+// slots.
 func (k key) notEmpty() key {
 	if k == (key{}) {
 		k.lo = 1
@@ -40,7 +42,8 @@ func (k key) notEmpty() key {
 	return k
 }
 
-// labelKeys appends the key of each series of a request of format 1.0. It is hot.
+// labelKeys appends the cache key of each series in a remote write 1.0 request to dst. It is on the
+// hot path.
 func (h *hasher) labelKeys(dst []key, r *remotewrite.Request) []key {
 	for _, s := range r.Labels {
 		dst = append(dst, hash(&h.labels, r.Buf[s.From:s.To]).notEmpty())
@@ -48,7 +51,8 @@ func (h *hasher) labelKeys(dst []key, r *remotewrite.Request) []key {
 	return dst
 }
 
-// symbolHashes appends the hash of each symbol: each is hashed once a request, however many series use it.
+// symbolHashes appends the hash of each symbol in a remote write 2.0 request to dst. Each symbol is
+// hashed once per request, regardless of how many series use it.
 func (h *hasher) symbolHashes(dst []key, r *remotewrite.Request) []key {
 	for _, s := range r.Symbols {
 		dst = append(dst, hash(&h.symbols, r.Buf[s.From:s.To]))
@@ -56,16 +60,18 @@ func (h *hasher) symbolHashes(dst []key, r *remotewrite.Request) []key {
 	return dst
 }
 
-// maxRefs is how many references of a series one round of refKeys takes: 32 labels.
+// maxRefs is the number of symbol references that refKey hashes in one round. It corresponds to 32
+// labels.
 const maxRefs = 64
 
-// refKeys appends the key of each series of a request of format 2.0: a keyed hash of the sequence of its symbols'
-// hashes, 128 bits each, so that their order and number count. The key of a series whose references lie outside the
-// table is zero. It is hot.
+// refKeys appends the cache key of each series in a remote write 2.0 request to dst. The key is a
+// seeded hash of the series' 128-bit symbol hashes, and depends on their order and number. A series
+// with a reference outside the symbol table gets the zero key. refKeys is on the hot path.
 //
-// The sequence is hashed by two independent sums of products, Σ (hi+k)·(lo+k'), with random keys for each place (the
-// NH hash of UMAC, J. Black et al., CRYPTO 1999; two of them collide with a probability of 2^-128), since a sum of
-// products needs no multiplication to wait for the one before it: a third of the time of hashing the bytes.
+// The sequence is hashed with two independent sums of products, Σ (hi+k)·(lo+k'), with random keys
+// for each position. This is the NH hash of UMAC (J. Black et al., CRYPTO 1999), and both sums
+// collide with a probability of 2^-128. The multiplications do not depend on each other, so NH
+// takes a third of the time of hashing the bytes.
 func (h *hasher) refKeys(dst []key, r *remotewrite.Request, symbols []key) []key {
 	for _, s := range r.Labels {
 		dst = append(dst, h.refKey(r.Refs[s.From:s.To], symbols))
@@ -73,11 +79,12 @@ func (h *hasher) refKeys(dst []key, r *remotewrite.Request, symbols []key) []key
 	return dst
 }
 
+// refKey returns the cache key of one series with the given symbol references. See refKeys.
 func (h *hasher) refKey(refs []uint32, symbols []key) key {
-	var before key // the key of the rounds before this one
+	var before key // the key of the preceding rounds
 	for {
 		n := min(len(refs), maxRefs)
-		var ahi, alo, bhi, blo uint64 // the two sums, in registers
+		var ahi, alo, bhi, blo uint64 // the two 128-bit sums, as scalars so that they stay in registers
 		for i, ref := range refs[:n] {
 			if uint64(ref) >= uint64(len(symbols)) {
 				return key{}
@@ -91,6 +98,7 @@ func (h *hasher) refKey(refs []uint32, symbols []key) key {
 			blo, carry = bits.Add64(blo, lo, 0)
 			bhi, _ = bits.Add64(bhi, hi, carry)
 		}
+
 		s := [...]uint64{ahi, alo, bhi, blo, uint64(len(refs)), before.hi, before.lo}
 		var b [len(s) * 8]byte
 		for i, v := range s {
@@ -104,8 +112,9 @@ func (h *hasher) refKey(refs []uint32, symbols []key) key {
 	}
 }
 
-// metadataHash is a short hash of a series' metadata, 0 when there is none or its references are wrong. It only saves
-// passing on what was passed on before, so 32 bits do.
+// metadataHash returns a short hash of a series' metadata. It returns 0 if the series has no
+// metadata or its symbol references are invalid. 32 bits are enough, because the hash is only used
+// to avoid pushing unchanged metadata again.
 func metadataHash(m remotewrite.SeriesMetadata, symbols []key) uint32 {
 	if m == (remotewrite.SeriesMetadata{}) || int64(m.Help) >= int64(len(symbols)) || int64(m.Unit) >= int64(len(symbols)) {
 		return 0

@@ -53,7 +53,7 @@ func TestKeysOfTheFormatsAreNotConfusable(t *testing.T) {
 	k2 := d.hasher.refKeys(nil, &two, d.hasher.symbolHashes(nil, &two))[0]
 	require.NotEqual(t, k1, k2)
 
-	// A body of 1.0 whose label bytes are what is hashed in 2.0 gets another key, too.
+	// The same bytes hash differently as 1.0 labels and as a 2.0 symbol.
 	raw := remotewrite.Request{Buf: []byte("job"), Labels: []remotewrite.Span{{From: 0, To: 3}}, Symbols: []remotewrite.Span{{
 		From: 0,
 		To:   3,

@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// Types of metric families; both formats number them alike.
+// Metric types. Remote write 1.0 and 2.0 use the same numbers.
 const (
 	typeHistogram      = 3
 	typeGaugeHistogram = 4
@@ -20,19 +20,22 @@ const (
 var typeNames = [...]string{"unknown", "counter", "gauge", "histogram", "gaugehistogram", "summary", "info", "stateset"}
 
 const (
-	// maxHelp bounds the text of a family's metadata in bytes, as the peers do: it is memory that every sender can fill.
+	// maxHelp limits the help text and the name of a metric family, in bytes. Cortex and Mimir have
+	// a similar limit. Metadata is kept in memory, which any client could otherwise exhaust.
 	maxHelp = 1024
 	maxUnit = 128
 )
 
-// addMetadata passes on the metadata of a request of format 1.0, and of format 2.0 that of series which are new or
-// whose metadata changed: the cache remembers what was passed on, since senders repeat it with every sample.
+// addMetadata adds the request's metadata to the batch. For remote write 1.0, it adds all metadata.
+// Remote write 2.0 clients repeat the metadata with every sample, so it is only added for series
+// that are not cached or whose metadata has changed.
 func (r *request) addMetadata() error {
 	for _, m := range r.Metadata {
 		if err := r.appendMetadata(&r.Batch, m.Type, r.text(m.Family), r.text(m.Help), r.text(m.Unit)); err != nil {
 			return err
 		}
 	}
+
 	if r.format == format1 || len(r.uncached)+r.newMetadata == 0 {
 		return nil
 	}
@@ -46,7 +49,8 @@ func (r *request) addMetadata() error {
 	return nil
 }
 
-// addSeriesMetadata adds the metadata of series i of a request of format 2.0 to b, if it has any.
+// addSeriesMetadata adds the metadata of series i in a remote write 2.0 request to b, if the series
+// has any.
 func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int) error {
 	if r.metadataHashes[i] == 0 {
 		return nil
@@ -65,13 +69,15 @@ func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int) error {
 	return nil
 }
 
-// appendMetadata copies metadata into b, because receivers keep the strings. Long texts are cut. What repeats the entry
-// before it is left out: the series of a family come together.
+// appendMetadata adds a metadata entry to b. It copies the strings, because ingesters retain them,
+// and truncates long texts. An entry that equals the previous entry is skipped. This removes most
+// duplicates, because the series of a metric family are usually adjacent.
 func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, unit string) error {
 	if family == "" || len(family) > maxHelp {
 		r.d.metrics.dropped.WithLabelValues("metadata").Inc()
 		return nil
 	}
+
 	help, unit = cut(help, maxHelp), cut(unit, maxUnit)
 	m := ingesterapi.Metadata{Family: family, Type: typeNames[0], Help: help, Unit: unit}
 	if typ >= 0 && int(typ) < len(typeNames) {
@@ -80,6 +86,7 @@ func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, 
 	if n := len(b.Metadata); n > 0 && b.Metadata[n-1] == m {
 		return nil
 	}
+
 	if r.built += len(family) + len(help) + len(unit); r.built > r.limit {
 		return errkind.New(errkind.TooLarge,
 			"labels and metadata of the request take more than %d bytes, the limit max_request_bytes", r.limit)
@@ -89,7 +96,8 @@ func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, 
 	return nil
 }
 
-// familyOf returns the family of a metric by its name: the parts of histograms and summaries have suffixes.
+// familyOf returns the name of the metric family that a series name belongs to. It removes the
+// suffixes of histogram and summary series, such as _bucket and _count.
 func familyOf(name string, typ int32) string {
 	var suffixes []string
 	switch typ {
@@ -108,7 +116,8 @@ func familyOf(name string, typ int32) string {
 	return name
 }
 
-// cut returns the first n bytes of s, or a few less when a character would be cut.
+// truncateUTF8 returns at most the first n bytes of s. It removes invalid UTF-8, including a
+// character that the truncation splits.
 func cut(s string, n int) string { return strings.ToValidUTF8(s[:min(n, len(s))], "") }
 
 func (r *request) text(s remotewrite.Span) string { return string(r.Buf[s.From:s.To]) }

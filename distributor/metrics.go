@@ -7,7 +7,8 @@ import (
 	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
-// metrics of the distributor. Those with a tenant live as long as the tenant's state here.
+// metrics holds the distributor's metrics. Series with a tenant label are deleted when the state of
+// an idle tenant is closed.
 type metrics struct {
 	requests *prometheus.CounterVec
 	seconds  prometheus.Histogram
@@ -86,6 +87,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	}
 }
 
+// deleteTenant deletes the metric series of a tenant.
 func (m *metrics) forget(id string) {
 	m.received.DeleteLabelValues(id)
 	m.rateLimited.DeleteLabelValues(id)

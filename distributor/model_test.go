@@ -23,9 +23,9 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// modelIngester stores nothing and believes nothing: each sample's value names the labels that it was sent with, so it
-// sees whether a reference is ever used for another series. It forgets series, starts new epochs, refuses and fails at
-// random.
+// modelIngester is a fake Pusher that verifies series references. The value of each sample
+// identifies its series, so the fake detects a reference that is used for the wrong series. At
+// random, it drops series, starts new TSDB epochs, rejects samples and fails.
 type modelIngester struct {
 	t           *testing.T
 	rnd         *rand.Rand
@@ -35,9 +35,9 @@ type modelIngester struct {
 	byLabels    map[string]uint64
 	nextRef     uint64
 
-	// Of the present request:
+	// Counters for the current request.
 	stored, refused, pushes int
-	byReference, stale      int // since the beginning
+	byReference, stale      int // totals across all requests
 }
 
 func (m *modelIngester) reopen() {
@@ -111,11 +111,11 @@ func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterapi.Batch, 
 	return nil
 }
 
-// modelSeries is a series as the test sends it, with what ought to become of it.
+// modelSeries is a test series and its expected validation result.
 type modelSeries struct {
 	labels []prompb.Label
-	value  float64 // 0 when the labels are refused whatever the limits
-	long   bool    // refused when values are limited
+	value  float64 // 0 if the labels are invalid regardless of the limits
+	long   bool    // true if a label value exceeds the length limit, when that is set
 }
 
 func (m *modelIngester) population(n int) (out []modelSeries) {
@@ -137,7 +137,7 @@ func (m *modelIngester) population(n int) (out []modelSeries) {
 		case 4:
 			s.labels, s.value = s.labels[1:], 0
 		case 5:
-			s.labels = append(s.labels, prompb.Label{Name: "zz"}) // An empty value is no label.
+			s.labels = append(s.labels, prompb.Label{Name: "zz"}) // A label with an empty value is dropped.
 		}
 		out = append(out, s)
 	}
@@ -146,12 +146,12 @@ func (m *modelIngester) population(n int) (out []modelSeries) {
 
 func (s modelSeries) refused(l *testLimits) bool { return s.value == 0 || s.long && l.valueLength > 0 }
 
-// body encodes a request of format 1.0 in one of the many ways that mean the same.
+// modelBody encodes a remote write 1.0 request, choosing randomly among equivalent encodings.
 func modelBody(rnd *rand.Rand, series []prompb.TimeSeries) []byte {
 	var body []byte
 	for _, ts := range series {
 		parts := []prompb.TimeSeries{ts}
-		if rnd.IntN(4) == 0 { // Labels behind and between samples: messages that follow one another are merged.
+		if rnd.IntN(4) == 0 { // Put labels after and between samples. Protobuf merges concatenated messages.
 			cut := rnd.IntN(len(ts.Labels) + 1)
 			parts = []prompb.TimeSeries{
 				{Labels: ts.Labels[:cut], Samples: ts.Samples}, {Labels: ts.Labels[cut:], Histograms: ts.Histograms},
@@ -263,7 +263,7 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 	refused := 0
 	switch w.Code {
 	case http.StatusServiceUnavailable:
-		return // The sender comes again; nothing is promised.
+		return // The client retries, so there is nothing to check.
 	case http.StatusBadRequest:
 		match := refusedCount.FindStringSubmatch(w.Body.String())
 		require.NotNil(t, match, w.Body.String())

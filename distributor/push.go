@@ -14,13 +14,15 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// prefetchBlock is how many series are looked up at a time: enough loads at once to hide the memory's latency, few enough
-// to stay in the first cache.
+// prefetchBlock is the number of series whose cache slots are prefetched together. It is large
+// enough to hide memory latency, and small enough for the slots to stay in the L1 cache.
 const prefetchBlock = 16
 
+// process validates the series and samples of a decoded request and pushes the valid ones.
 func (r *request) process(ctx context.Context, now time.Time) error {
 	r.maxT = now.Add(min(r.d.limits.FutureTolerance(r.tenant.id), tenant.MaxFutureTolerance)).UnixMilli()
 	r.cache = r.tenant.cache(r.d.limits.Epoch(r.tenant.id))
+
 	r.makeKeys()
 	r.lookup()
 	if err := r.buildMissing(); err != nil {
@@ -34,6 +36,7 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 			return err
 		}
 	}
+
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -43,7 +46,8 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 	return r.store(ctx)
 }
 
-// takeRate asks the tenant's rate limit for n samples.
+// takeRate charges n samples to the tenant's rate limit. It returns a Limited error if the limit is
+// exceeded.
 func (r *request) takeRate(now time.Time, n int) error {
 	rate := r.d.limits.IngestionRate(r.tenant.id)
 	wait := r.rate().take(now, rate, float64(r.d.limits.IngestionBurst(r.tenant.id)), n)
@@ -66,6 +70,7 @@ func (r *request) decode() error {
 	if err := r.decompress(); err != nil {
 		return err
 	}
+
 	r.Request.Reset(r.body, len(r.body)+64<<10, r)
 	var err error
 	if r.format == format2 {
@@ -78,8 +83,9 @@ func (r *request) decode() error {
 		if errors.As(err, &bad) {
 			return r.malformed(err)
 		}
-		return err // too much memory
+		return err // memory limit exceeded
 	}
+
 	if len(r.body) > 0 && len(r.Labels)+len(r.Metadata)+len(r.Symbols) == 0 {
 		return errkind.New(errkind.Invalid,
 			"the body has nothing of remote write %s in it; is the Content-Type right?", r.format)
@@ -87,15 +93,18 @@ func (r *request) decode() error {
 	return nil
 }
 
+// makeKeys computes the cache key of each series. For remote write 2.0, it also computes the
+// metadata hashes.
 func (r *request) makeKeys() {
 	if r.format == format1 {
 		r.keys = r.d.hasher.labelKeys(r.keys[:0], &r.Request)
 		return
 	}
+
 	r.symbols = r.d.hasher.symbolHashes(r.symbols[:0], &r.Request)
 	r.keys = r.d.hasher.refKeys(r.keys[:0], &r.Request, r.symbols)
 	r.metadataHashes = r.metadataHashes[:0]
-	salt := uint32(r.tenant.restarts.Load()) << 1 // the lowest bit of a hash says that there is metadata
+	salt := uint32(r.tenant.restarts.Load()) << 1 // keeps the lowest bit, which marks that metadata is present
 	for _, m := range r.SeriesMetadata {
 		hash := metadataHash(m, r.symbols)
 		if hash != 0 {
@@ -105,7 +114,8 @@ func (r *request) makeKeys() {
 	}
 }
 
-// lookup finds the series in the cache and sorts them: by reference, refused, or slow.
+// lookup looks up all series in the cache and records the disposition of each. Cache misses are
+// collected in r.uncached.
 func (r *request) lookup() {
 	r.cache.rlock()
 	defer r.cache.runlock()
@@ -122,6 +132,7 @@ func (r *request) lookup() {
 	}
 }
 
+// lookupOne looks up series i in the cache. The caller must hold the cache's read locks.
 func (r *request) lookupOne(i int) fate {
 	e := r.cache.find(r.keys[i])
 	if e == nil || r.keys[i] == (key{}) || e.ref == 0 && e.note == noteStale {
@@ -131,6 +142,7 @@ func (r *request) lookupOne(i int) fate {
 	if e.seen.Load() != r.minute {
 		e.seen.Store(r.minute)
 	}
+
 	if e.ref == 0 {
 		r.refuseSeries(i, labelReasons[e.note])
 		return gone
@@ -144,7 +156,8 @@ func (r *request) lookupOne(i int) fate {
 	return byRef
 }
 
-// buildMissing builds the labels of the series that the cache does not know, and refuses those that cannot be.
+// buildMissing builds the labels of the series that are not in the cache. It rejects series with
+// invalid labels and caches the rejection.
 func (r *request) buildMissing() error {
 	r.d.metrics.hits.Add(float64(r.known))
 	if r.known > 0 {
@@ -153,6 +166,7 @@ func (r *request) buildMissing() error {
 	if len(r.uncached) == 0 {
 		return nil
 	}
+
 	r.d.metrics.misses.Add(float64(len(r.uncached)))
 	r.d.reclaimCaches(r.minute)
 	limits := r.labelLimits()
@@ -179,7 +193,8 @@ func (r *request) labelLimits() labelLimits {
 	return labelLimits{l.MaxLabelNames(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id)}
 }
 
-// store pushes the batch, and once more, with labels, what came by a reference that the ingester does not know.
+// store pushes the batch. If the ingester reports stale references, store pushes the affected
+// series once more with labels.
 func (r *request) store(ctx context.Context) error {
 	if err := r.pushBatch(ctx, &r.Batch, &r.result, nil); err != nil {
 		return err
@@ -187,6 +202,7 @@ func (r *request) store(ctx context.Context) error {
 	if len(r.result.Stale) == 0 {
 		return nil
 	}
+
 	r.d.metrics.stale.Add(float64(len(r.result.Stale)))
 	if err := r.buildRetryBatch(); err != nil {
 		return err
@@ -200,22 +216,27 @@ func (r *request) store(ctx context.Context) error {
 	return nil
 }
 
-// pushBatch pushes b and takes over the verdict. of maps its series to those of r.Batch; nil when it is r.Batch.
+// pushBatch pushes b and adds the result to the request's totals. origin maps each series index of
+// b to its index in r.Batch. It is nil if b is r.Batch.
 func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, of []int32) error {
 	res.Reset()
 	b.InOrderOnly = r.ofRules
 	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
-		if errkind.Of(err) == errkind.Canceled && ctx.Err() == nil { // not the sender's own, for whose status senders drop the data
+		// The client did not cancel the request. Clients do not retry on the status of a
+		// cancellation.
+		if errkind.Of(err) == errkind.Canceled && ctx.Err() == nil {
 			return errkind.Wrap(errkind.Unavailable, err)
 		}
 		return err
 	}
+
 	if err := res.Check(b); err != nil {
 		r.d.metrics.unaccounted.Inc()
 		r.d.log.ErrorContext(ctx, "push result does not account for every sample", "tenant", r.tenant.id, "floats", len(b.Floats),
 			"stored", res.Floats, "histograms", len(b.Histograms), "stored_histograms", res.Histograms, "refusals", len(res.Refused))
 		return errkind.Wrap(errkind.Internal, err)
 	}
+
 	series := func(j int) int {
 		if of != nil {
 			j = int(of[j])
@@ -236,12 +257,14 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *inge
 	return nil
 }
 
-// cacheRefs puts the references of series that were sent with labels into the cache, and notes which metadata was passed on.
+// cacheRefs caches the references of the series that were pushed with labels, and records which
+// metadata was pushed. series maps a series index of b to its index in the request.
 func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, series func(int) int) {
 	r.tenant.restarts.Store(res.Restarts)
 	if len(r.uncached)+r.newMetadata == 0 && b == &r.Batch {
 		return
 	}
+
 	c := r.tenant.cacheOf(r.cache, res.TSDBEpoch)
 	if c == nil || len(res.Refs) != len(b.Series) {
 		return
@@ -269,7 +292,8 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 	}
 }
 
-// buildRetryBatch fills retryBatch with the stale series of the batch, in order, with labels.
+// buildRetryBatch fills r.retryBatch with the series whose references were stale. The series keep
+// their order and carry labels instead of references.
 func (r *request) buildRetryBatch() error {
 	limits := r.labelLimits()
 	b, retry := &r.Batch, &r.retryBatch
@@ -283,10 +307,11 @@ func (r *request) buildRetryBatch() error {
 		if err != nil {
 			return err
 		}
-		if p != nil { // The limits have changed since the cache learnt of the series.
+		if p != nil { // The limits have changed since the series was cached.
 			r.refused.add(p.reason, s.FloatsEnd-f+s.HistogramsEnd-h, i, func() string { return r.describe(i) + ": " + p.text })
 			continue
 		}
+
 		retry.Add(0, lset, b.Floats[f:s.FloatsEnd], b.Histograms[h:s.HistogramsEnd], b.Exemplars[e:s.ExemplarsEnd])
 		retry.Previous.Refs = append(retry.Previous.Refs, s.Ref)
 		r.retryOrigin = append(r.retryOrigin, int32(j))
@@ -299,7 +324,7 @@ func (r *request) buildRetryBatch() error {
 	return nil
 }
 
-// endSpan says in a push's span what came and what became of it.
+// endSpan records the size and result of the request in span, and ends the span.
 func (r *request) endSpan(span tracing.Span, err error) {
 	if !span.Recording() {
 		return

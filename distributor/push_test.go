@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// recorder keeps what it was pushed, as far as a Pusher may, and copies the rest.
+// recorder is a Pusher that records each batch. It retains the label sets and histograms, as a
+// Pusher may, and copies everything else.
 type recorder struct {
 	batches  []ingesterapi.Batch
 	life     uint64
@@ -71,7 +72,7 @@ func TestOldReferencesAreNotSentToANewTSDB(t *testing.T) {
 	a, b := one("__name__", "a"), one("__name__", "b")
 	post(t, d, a)
 	p.life = 100
-	post(t, d, b) // The answer names another epoch.
+	post(t, d, b) // The result reports a new epoch.
 	post(t, d, a)
 	require.Zero(t, p.last().Series[0].Ref)
 	require.Zero(t, p.last().TSDBEpoch)
@@ -93,7 +94,8 @@ func TestMetadataOf1(t *testing.T) {
 	}, p.last().Metadata)
 }
 
-// TestMetadataIsBounded: long texts are cut between characters, and a family that cannot be one is dropped.
+// Long texts are truncated at a character boundary, and metadata with an overlong family name is
+// dropped.
 func TestMetadataIsBounded(t *testing.T) {
 	p := &recorder{}
 	d, _ := newTest(t, p, openLimits())
@@ -140,7 +142,7 @@ func TestMetadataOf2IsPassedOnOnce(t *testing.T) {
 	post(t, d, request("two"))
 	require.Empty(t, p.last().Metadata)
 
-	p.restarts++ // of a replica, which the answer tells
+	p.restarts++ // The next result reports that a replica has restarted.
 	post(t, d, request("two"))
 	require.Empty(t, p.last().Metadata)
 	post(t, d, request("two"))
@@ -162,7 +164,7 @@ func TestExemplars(t *testing.T) {
 				{Value: 3, Timestamp: now},
 			},
 		},
-		{Labels: lset("__name__", "b")}, // Nothing of it goes on.
+		{Labels: lset("__name__", "b")}, // This empty series is not pushed.
 		{Labels: lset("__name__", "c"), Exemplars: []prompb.Exemplar{{Labels: lset("span", "9"), Timestamp: now}}},
 	}}
 	want := []ingesterapi.Exemplar{
@@ -196,7 +198,7 @@ func TestLabelsDoNotAliasTheBody(t *testing.T) {
 	d, _ := newTest(t, p, openLimits())
 	post(t, d, scrape(20, 0))
 	before := p.batches[0].Series[7].Labels.String()
-	for i := range 20 { // The buffers of the first request are used again.
+	for i := range 20 { // Reuse the buffers of the first request.
 		post(t, d, scrape(20, 1000*i))
 	}
 	require.Equal(t, before, p.batches[0].Series[7].Labels.String())
@@ -214,14 +216,15 @@ func TestMetadataDoesNotAliasTheBody(t *testing.T) {
 		}
 	}
 	post(t, d, request("aaaa"))
-	for i := range 20 { // The buffers of the first request are used again.
+	for i := range 20 { // Reuse the buffers of the first request.
 		post(t, d, request(fmt.Sprintf("b%03d", i)))
 	}
 	require.Equal(t, ingesterapi.Metadata{Family: "metric_of_aaaa", Type: "counter", Help: "aaaa", Unit: "aaaa"},
 		p.batches[0].Metadata[0])
 }
 
-// TestViewsOfABodyBecomeJunk with the race detector, so that other tests find one that was kept by mistake.
+// Race builds overwrite the buffers of a released request, so that other tests detect code that
+// retains them.
 func TestViewsOfABodyBecomeJunk(t *testing.T) {
 	if !raceEnabled {
 		t.Skip("costs time in each request")

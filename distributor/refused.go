@@ -8,30 +8,35 @@ import (
 	"github.com/duramendb/duramen/internal/perminute"
 )
 
-// maxKeptExample bounds the example that is kept of a refusal, in bytes.
+// maxKeptExample limits the length in bytes of a rejection example that is kept in memory or
+// logged.
 const maxKeptExample = 300
 
-// TenantRefusals says what was refused of a tenant lately.
+// TenantRejections summarizes the recently rejected requests and samples of one tenant.
 type TenantRefusals struct {
 	Tenant string `json:"tenant"`
-	// LimitedPerMinute are requests answered with 429, over the last whole minute.
+	// LimitedPerMinute is the number of requests that were rejected with 429 in the last full
+	// minute.
 	LimitedPerMinute int `json:"limited_per_minute,omitempty"`
-	// Reasons are those for which samples were refused for good since the tenant began to write, in no order.
+	// Reasons has one entry for each reason for which samples were discarded since the tenant
+	// became active on this distributor. The order is unspecified.
 	Reasons []RefusedReason `json:"reasons,omitempty"`
 }
 
-// RefusedReason are the samples that were refused for one reason.
+// RejectionSummary summarizes the samples of a tenant that were discarded for one reason.
 type RefusedReason struct {
 	Reason ingesterapi.Reason `json:"reason"`
-	// PerMinute is over the last whole minute.
+	// PerMinute is the number of samples that were discarded in the last full minute.
 	PerMinute int `json:"per_minute"`
-	// Last is when some were last refused, in milliseconds since the Unix epoch, and Example names one of them.
+	// Last is the time of the latest rejection in milliseconds since the Unix epoch. Example
+	// describes one of the samples in that rejection.
 	Last    int64  `json:"last"`
 	Example string `json:"example"`
 }
 
-// refusalLog keeps what was refused of one tenant: one example for each reason, of which there are some twenty. It is touched only when
-// something is refused. Safe for concurrent use.
+// rejectionLog records the rejections of one tenant. It keeps one counter and one example per
+// reason. Its size is bounded because there are only about 20 reasons. Requests without rejections
+// do not access it. It is safe for concurrent use.
 type refusalLog struct {
 	limited perminute.Counter
 
@@ -44,7 +49,7 @@ type refusedReason struct {
 	example string
 }
 
-// note keeps what is refused of a request.
+// record adds the rejections of one request to the log.
 func (l *refusalLog) note(refused []Refusal, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,8 +79,8 @@ func (l *refusalLog) read(tenantID string, now time.Time) TenantRefusals {
 	return out
 }
 
-// Refusals returns the tenants of which something was refused since they began to write here. One that has not written for half an
-// hour is forgotten.
+// Rejections returns a summary for each tenant that had requests or samples rejected by this
+// distributor. A tenant's history is dropped after 30 minutes without writes.
 func (d *Distributor) Refusals() (all []TenantRefusals) {
 	now := d.now()
 	for _, t := range d.tenants.All() {

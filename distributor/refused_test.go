@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TestRefusalsAreKeptByReason: with how many a minute, and the latest example.
+// The distributor keeps a per-minute count and the latest example for each reason.
 func TestRefusalsAreKeptByReason(t *testing.T) {
 	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
 	at := time.Unix(1_800_000_000, 0)

@@ -7,7 +7,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// format is a version of remote write.
+// format is a version of the remote-write protocol.
 type format uint8
 
 const (
@@ -22,41 +22,41 @@ func (f format) String() string {
 	return "1.0"
 }
 
-// fate is what happens to a series of a request.
+// disposition describes how one series of a request is handled.
 type fate uint8
 
 const (
-	byRef            fate = iota // goes on by its cached reference
-	byRefNewMetadata             // and its metadata is new to the ingester
-	byLabels                     // goes on with labels, which were built
-	gone                         // refused, and counted
+	byRef            fate = iota // pushed with its cached reference
+	byRefNewMetadata             // like byRef, and its changed metadata is pushed too
+	byLabels                     // not cached, so pushed with labels
+	gone                         // not pushed, because it was rejected or is empty
 )
 
-// request is one remote write on its way, with all memory that it needs. It is taken from a pool and given back by
-// serve, once the answer is written.
+// request holds the state and buffers of one write request. Requests are pooled: newRequest takes
+// one from the pool, and release returns it after the response is written.
 type request struct {
-	remotewrite.Request // the decoded body; Batch is what goes to the ingester
+	remotewrite.Request // the decoded body; its Batch is pushed to the ingester
 
 	d             *Distributor
 	format        format
-	ofRules       bool // it has results of rules
+	ofRules       bool // true if the samples are rule results
 	tenant        *tenantState
-	limit         int // of the decoded body and of each thing made of it, in bytes
+	limit         int // size limit for the decoded body and for the data built from it
 	minute        uint32
-	maxT          int64 // of samples, in milliseconds since the Unix epoch
-	lastTimestamp int64 // time of the last float that was sent, 0 for none
-	ahead         bool  // a sample was beyond maxT
+	maxT          int64 // newest accepted sample timestamp, in milliseconds since the Unix epoch
+	lastTimestamp int64 // timestamp of the request's last float sample, or 0
+	ahead         bool  // true if a sample timestamp was after maxT
 	uploadFailed  bool  // the body could not be read from the client
 	cache         *cache
-	reserved      int64 // bytes reserved
+	reserved      int64 // bytes counted against the in-flight limit
 	grants        int   // bytes granted to the decoder
 
-	built      int // bytes of labels built
+	built      int // bytes of labels and metadata copied from the body
 	prefetched uint64
-	known      int // series that go on by reference
-	// newMetadata is how many of them are byRefNewMetadata.
+	known      int // number of series that are pushed by reference
+	// newMetadata is the number of series with the disposition byRefNewMetadata.
 	newMetadata int
-	filtered    bool // something may have been taken out of the batch
+	filtered    bool // true if filter has run, so series indexes must be mapped through origin
 
 	// bareExemplars is set if a series of the batch has exemplars and no samples.
 	bareExemplars        bool
@@ -68,7 +68,8 @@ type request struct {
 	memory
 }
 
-// memory is what the next request uses again. Slices are emptied where they are filled.
+// buffers holds the memory that a pooled request keeps for reuse. The code that fills a slice is
+// responsible for truncating it first.
 type memory struct {
 	compressed []byte
 	body       []byte
@@ -77,22 +78,23 @@ type memory struct {
 	symbols        []key    // hashes of the symbols, 2.0 only
 	metadataHashes []uint32 // hashes of the series' metadata, 2.0 only
 	fates          []fate
-	uncached       []int32 // series that are not in the cache
-	origin         []int32 // which series of the body a series of the batch was; only when filtered
+	uncached       []int32 // indexes of the series that are not in the cache
+	origin         []int32 // index in the body of each series of the batch; only set if filtered
 	labels         []labels.Label
 	builder        labels.ScratchBuilder
 
 	result      ingesterapi.PushResult
 	retryBatch  ingesterapi.Batch // the stale series of the batch, with labels
-	retryOrigin []int32           // which series of the batch each of them was
+	retryOrigin []int32           // index in Batch of each series of retryBatch
 	retryResult ingesterapi.PushResult
 	refused     refusals
 }
 
-// maxPooledBytes is above which a request's memory is left to the garbage collector: one huge request must not stay in the pool.
+// maxPooledBytes is the size above which a request is not returned to the pool. This keeps a single
+// huge request from holding memory indefinitely.
 const maxPooledBytes = 8 << 20
 
-// newRequest returns an empty request; done must be called on it.
+// newRequest returns an empty request. The caller must call release on it.
 func (d *Distributor) newRequest(f format) *request {
 	r, _ := d.requests.Get().(*request)
 	if r == nil {
@@ -102,12 +104,14 @@ func (d *Distributor) newRequest(f format) *request {
 	return r
 }
 
-// done gives back what r has reserved, and r itself. Nothing of it may be used any more, except label sets and histograms that a
-// Pusher kept.
+// release frees the request's in-flight reservation and returns r to the pool. Afterwards r and its
+// data must not be used, except for label sets and histograms that a Pusher retained.
 func (r *request) done() {
 	d := r.d
 	d.inflight.Add(-r.reserved)
-	if raceEnabled { // whoever kept a view of the body reads junk, in all tests with the race detector
+	// Overwrite the buffers in race builds, so that tests detect code that retains a slice of the
+	// body.
+	if raceEnabled {
 		for _, b := range [][]byte{r.compressed, r.body, r.Buf} {
 			b = b[:cap(b)]
 			for i := range b {
@@ -115,6 +119,7 @@ func (r *request) done() {
 			}
 		}
 	}
+
 	if r.reserved > maxPooledBytes {
 		return
 	}

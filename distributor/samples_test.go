@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// A sample at the lower end of the integers must not reach a TSDB: there maxt minus a window wraps around, and a
-// tenant whose first sample it was took no sample any more.
+// A timestamp near math.MinInt64 must not reach the TSDB, where subtracting a window from maxt
+// overflows. If that were a tenant's first sample, the TSDB would reject all later samples.
 func TestTimesThatNoQueryCanNameAreRefused(t *testing.T) {
 	require.Equal(t, v1.MinTime.UnixMilli(), int64(oldestTimestamp))
 	var got []int64

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// parseLabels returns labels as they were sent, as views of the body; they are valid until the next call.
+// parseLabels returns the labels in s, unsorted and unvalidated. The strings point into the request
+// body. The slice is valid until the next call.
 func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error) {
 	if r.format == format2 {
 		ls, err = remotewrite.AppendLabels2(r.labels[:0], &r.Request, s)
@@ -27,8 +28,8 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 	return ls, err
 }
 
-// buildLabels parses, validates and builds the labels of series i. An error means that the whole request is malformed or
-// needs too much memory.
+// buildLabels parses, validates and builds the labels of series i. A non-nil p means that only this
+// series is rejected. An error means that the whole request is malformed or needs too much memory.
 func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *problem, err error) {
 	ls, err := r.parseLabels(r.Labels[i])
 	if err == nil {
@@ -44,10 +45,11 @@ func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p 
 	return lset, nil, r.malformed(err)
 }
 
-// build makes a label set that shares nothing with the body.
+// build returns a label set that shares no memory with the request body.
 //
-// A request of format 2.0 names a symbol as often as it likes, so that a small body can stand for labels of any size.
-// All labels of a request together may take as much as a body of format 1.0 could carry.
+// A remote write 2.0 request can reference a symbol any number of times, so a small body can expand
+// to very large labels. The total size of a request's labels is therefore limited to the size that
+// a 1.0 body may have.
 func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 	r.builder.Reset()
 	n := 0
@@ -55,6 +57,7 @@ func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 		n += len(l.Name) + len(l.Value) + 4
 		r.builder.Add(l.Name, l.Value)
 	}
+
 	if r.built += n; r.built > r.limit {
 		return labels.Labels{}, errkind.New(errkind.TooLarge,
 			"the labels of the request take more than %d bytes, the limit max_request_bytes", r.limit)
@@ -73,12 +76,14 @@ func (r *request) malformed(err error) error {
 	return errkind.New(errkind.Invalid, "the body is not a %s: %w", message, err)
 }
 
-// describe names series i for an example in an answer.
+// describe formats the labels of series i for an error message. Long names and values are
+// truncated.
 func (r *request) describe(i int) string {
 	ls, err := r.parseLabels(r.Labels[i])
 	if err != nil {
 		return "a series without readable labels"
 	}
+
 	var list []string
 	for _, l := range ls {
 		name := l.Name
@@ -90,7 +95,7 @@ func (r *request) describe(i int) string {
 	return shorten("{"+strings.Join(list, ", ")+"}", maxExample/2)
 }
 
-// refuseSeries counts the samples of series i, whose labels are refused.
+// rejectSeries records all samples of series i as rejected because of the series' labels.
 func (r *request) refuseSeries(i int, reason ingesterapi.Reason) {
 	floats, histograms, _ := r.Batch.Start(i)
 	s := &r.Batch.Series[i]
@@ -106,8 +111,9 @@ func (r *request) refuseSeries(i int, reason ingesterapi.Reason) {
 	})
 }
 
-// needsFilter reports whether something may have to be taken out of the batch: whole series, samples at impossible times,
-// histograms that are inconsistent, series without anything.
+// needsFilter reports whether the batch must be passed through filter. That is the case if it has
+// rejected or empty series, timestamps out of range, or histograms or exemplars, which need
+// validation.
 func (r *request) needsFilter() bool {
 	b := &r.Batch
 	if len(b.Histograms)+len(r.Exemplars) > 0 {
@@ -118,6 +124,7 @@ func (r *request) needsFilter() bool {
 			return true
 		}
 	}
+
 	floats := 0
 	for i := range b.Series {
 		if b.Series[i].FloatsEnd == floats || r.fates[i] == gone {
@@ -128,12 +135,14 @@ func (r *request) needsFilter() bool {
 	return false
 }
 
-// oldestTimestamp is the first time that the query API can name, in milliseconds since the Unix epoch. What is older
-// could never be read, and near the end of the integers it wraps a TSDB's bounds around: as a tenant's first sample it
-// would make every later one too old.
+// oldestTimestamp is the earliest time that the query API accepts, in milliseconds since the Unix
+// epoch. Older samples are rejected, because they could never be queried. In addition, a timestamp
+// near math.MinInt64 overflows the TSDB's time bounds. If it were a tenant's first sample, all
+// later samples would be rejected as too old.
 const oldestTimestamp = (math.MinInt64/1000 + 62135596801) * 1000
 
-// refuseTime reports whether t is outside what is accepted now, and counts the sample of series i if so.
+// rejectTimestamp reports whether t is outside the accepted time range. If so, it records one
+// rejected sample of series i.
 func (r *request) refuseTime(i int, t int64) bool {
 	switch {
 	case t > r.maxT:
@@ -160,12 +169,13 @@ func timeText(t int64) string {
 	return strconv.FormatInt(t, 10)
 }
 
-// filter takes out of the batch what cannot be stored, and builds the exemplars. Order is kept.
+// filter removes rejected series, invalid samples and empty series from the batch, and adds the
+// valid exemplars. It works in place and preserves the order.
 func (r *request) filter() error {
 	b, maxBuckets, limits := &r.Batch, r.d.limits.MaxHistogramBuckets(r.tenant.id), r.labelLimits()
 	var (
-		f, h, e    int // read
-		nf, nh, ns int // written
+		f, h, e    int // read positions: floats, histograms, exemplars
+		nf, nh, ns int // write positions: floats, histograms, series
 	)
 	r.filtered, r.origin = true, r.origin[:0]
 	for i := range b.Series {
@@ -174,6 +184,7 @@ func (r *request) filter() error {
 			f, h, e = s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd
 			continue
 		}
+
 		before := nf + nh + len(b.Exemplars)
 		hasSamples := f < s.FloatsEnd || h < s.HistogramsEnd
 		for ; f < s.FloatsEnd; f++ {
@@ -193,6 +204,7 @@ func (r *request) filter() error {
 				return err
 			}
 		}
+
 		if nf+nh+len(b.Exemplars) == before {
 			r.fates[i] = gone
 			continue
@@ -203,13 +215,15 @@ func (r *request) filter() error {
 		ns++
 		r.origin = append(r.origin, int32(i))
 	}
+
 	clear(b.Series[ns:])
 	clear(b.Histograms[nh:])
 	b.Series, b.Floats, b.Histograms = b.Series[:ns], b.Floats[:nf], b.Histograms[:nh]
 	return nil
 }
 
-// originOf returns which series of the body series j of the batch was.
+// originOf maps index j in the batch, which may have been filtered, to the index of the same series
+// in the request body.
 func (r *request) originOf(j int) int {
 	if r.filtered {
 		return int(r.origin[j])
@@ -217,7 +231,8 @@ func (r *request) originOf(j int) int {
 	return j
 }
 
-// refuseHistogram reports whether a histogram of series i cannot be stored, and counts it if so.
+// rejectHistogram reports whether the histogram h is invalid or has too many buckets. If so, it
+// records one rejected sample of series i.
 func (r *request) refuseHistogram(i int, h *ingesterapi.Histogram, maxBuckets int) bool {
 	p := checkHistogram(h, maxBuckets)
 	if p != nil {
@@ -226,8 +241,9 @@ func (r *request) refuseHistogram(i int, h *ingesterapi.Histogram, maxBuckets in
 	return p != nil
 }
 
-// addExemplar adds an exemplar to the batch. One that cannot be used is dropped and counted; it never fails the request, since an
-// exemplar is not covered by what an answer promises.
+// addExemplar adds an exemplar to the batch. An exemplar with invalid labels or a timestamp out of
+// range is dropped and counted. It does not fail the request, because exemplars are stored on a
+// best-effort basis.
 func (r *request) addExemplar(e *remotewrite.Exemplar, limits labelLimits) error {
 	lset, usable, err := r.exemplarLabels(e.Labels, limits)
 	if err != nil {
@@ -246,7 +262,7 @@ func (r *request) exemplarLabels(s remotewrite.Span, limits labelLimits) (lset l
 	switch {
 	case err != nil && r.format == format1:
 		return lset, false, r.malformed(err)
-	case err != nil: // A reference that names no symbol.
+	case err != nil: // A reference is outside the symbol table.
 		return lset, false, nil
 	}
 	ls, p := checkPairs(ls, limits)

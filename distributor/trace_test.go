@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/cputime"
 )
 
-// tracedPush is pushOnce within a request that p may trace.
+// tracedPush is like pushOnce, but runs within a request span of p.
 func tracedPush(p *tracing.Provider, d *Distributor, header http.Header, body []byte) error {
 	ctx, span := p.Request(context.Background(), header, "POST /api/v1/push")
 	defer span.End()
@@ -32,7 +32,7 @@ func provider(t testing.TB, ratio float64) *tracing.Provider {
 	return p
 }
 
-// TestWhatIsNotSampledAllocatesNothing: tracing is on, and a push that is not sampled costs what it does without.
+// With tracing enabled, a push that is not sampled must not allocate.
 func TestWhatIsNotSampledAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates")
@@ -48,7 +48,8 @@ func TestWhatIsNotSampledAllocatesNothing(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(50, push))
 }
 
-// BenchmarkPush1Traced is BenchmarkPush1 within a request: with tracing off, with one of a hundred sampled, with all.
+// BenchmarkPush1Traced is like BenchmarkPush1, with tracing disabled, 1% of requests sampled, and
+// all requests sampled.
 func BenchmarkPush1Traced(b *testing.B) {
 	for name, ratio := range map[string]float64{"off": -1, "0.01": 0.01, "1": 1} {
 		b.Run(name, func(b *testing.B) {

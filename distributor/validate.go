@@ -14,16 +14,19 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// maxStringBytes is the longest label name or value that labels.Labels can hold, limits or not.
+// maxStringBytes is the longest label name or value that labels.Labels can hold. It applies
+// regardless of the tenant's limits.
 const maxStringBytes = 1<<24 - 1
 
-// maxShown bounds what of a refused name or value stands in an answer, in bytes.
+// maxQuotedBytes is the maximum number of bytes of a label name or value that an error message
+// quotes.
 const maxShown = 128
 
-// labelLimits are a tenant's limits on labels, asked for once per request that needs them. 0 means none.
+// labelLimits holds a tenant's limits on the number and length of labels, so that they are not read
+// again for each series. 0 means no limit.
 type labelLimits struct{ names, nameLength, valueLength int }
 
-// problem says why something is refused.
+// violation describes why a series or sample failed validation.
 type problem struct {
 	reason ingesterapi.Reason
 	text   string
@@ -33,9 +36,10 @@ func newProblem(reason ingesterapi.Reason, format string, args ...any) *problem 
 	return &problem{reason, fmt.Sprintf(format, args...)}
 }
 
-// checkLabels judges the labels of a series as Prometheus 3 does on remote write, with UTF-8 names, and by the limits.
-// It sorts them when they are not, as Prometheus does, and drops those with an empty value, as its TSDB does. ls is
-// changed in place; the result shares its memory.
+// checkLabels validates the labels of a series against the tenant's limits and the rules of
+// Prometheus 3's remote-write receiver, which allow UTF-8 names. Like Prometheus, it sorts unsorted
+// labels and drops labels with an empty value. It modifies ls in place, and the result shares
+// memory with ls.
 func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *problem) {
 	ls, p := checkPairs(ls, limits)
 	if p != nil {
@@ -50,7 +54,8 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *proble
 	return ls, nil
 }
 
-// checkPairs is checkLabels for what needs no metric name: the labels of an exemplar.
+// checkPairs sorts and validates labels like checkLabels, but does not require a metric name or
+// limit the number of labels. Exemplar labels get only this check.
 func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *problem) {
 	byName := func(a, b labels.Label) int { return strings.Compare(a.Name, b.Name) }
 	if !slices.IsSortedFunc(ls, byName) {
@@ -102,8 +107,9 @@ func show(s string) string {
 	return fmt.Sprintf("%q", s)
 }
 
-// checkHistogram judges a histogram as Prometheus' remote write receiver does: a resolution above the highest stored
-// schema is reduced, everything inconsistent is refused. maxBuckets 0 means no limit.
+// checkHistogram validates a native histogram like Prometheus' remote-write receiver, and applies
+// the bucket limit. If the schema is above the highest supported schema, checkHistogram reduces the
+// resolution of h in place. A maxBuckets of 0 means no limit.
 func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *problem {
 	var err error
 	buckets := 0
@@ -120,6 +126,7 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *problem {
 		err = cmp.Or(err, h.FH.Validate())
 		buckets = len(h.FH.PositiveBuckets) + len(h.FH.NegativeBuckets)
 	}
+
 	if err != nil {
 		return &problem{ingesterapi.ReasonInvalidHistogram, err.Error()}
 	}
@@ -133,23 +140,27 @@ func tooFine(schema int32) bool {
 	return histogram.IsExponentialSchemaReserved(schema) && schema > histogram.ExponentialSchemaMax
 }
 
-// reasonBadReference is a series of format 2.0 whose label references name no symbols.
+// reasonBadReference is the rejection reason for a remote write 2.0 series whose label references
+// are outside the symbol table or odd in number.
 const reasonBadReference ingesterapi.Reason = "invalid_label_reference"
 
-// labelReasons are the reasons that a series' labels alone decide, so that the cache may keep the verdict.
+// labelReasons lists the rejection reasons that depend only on a series' labels and the tenant's
+// limits. Only these rejections can be cached.
 var labelReasons = []ingesterapi.Reason{
 	ingesterapi.ReasonMissingName, ingesterapi.ReasonInvalidLabelName, ingesterapi.ReasonInvalidLabelValue,
 	ingesterapi.ReasonDuplicateLabel, ingesterapi.ReasonTooManyLabels, ingesterapi.ReasonLabelNameTooLong,
 	ingesterapi.ReasonLabelValueTooLong,
 }
 
-// maxExample bounds the text of one example in an answer, in bytes: Prometheus logs 512 bytes of it.
+// maxExample limits the length in bytes of one rejection example in a response. Prometheus logs
+// only the first 512 bytes.
 const maxExample = 1024
 
-// refusals are those of a request, by reason.
+// rejections holds the rejected samples of one request, with one entry per reason.
 type refusals []Refusal
 
-// add counts samples of a series that are refused for a reason; example is asked for the first time that the reason occurs.
+// add records that samples of a series were rejected for reason. It calls example only for the
+// first rejection with that reason.
 func (r *refusals) add(reason ingesterapi.Reason, samples, series int, example func() string) {
 	if samples == 0 {
 		return

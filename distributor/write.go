@@ -13,30 +13,31 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// Counts are samples and exemplars.
+// Counts holds the numbers of float samples, histogram samples and exemplars.
 type Counts struct{ Floats, Histograms, Exemplars int }
 
-// Samples is the number of floats and histograms.
+// Samples returns the total number of float and histogram samples.
 func (c Counts) Samples() int { return c.Floats + c.Histograms }
 
-// Verdict says what became of a request.
+// WriteResult reports how many samples of a write request were stored and which were rejected.
 type Verdict struct {
-	// Sent is what was in the request, and Stored what is known to be stored, also when there is an error.
+	// Sent counts the contents of the request. Stored counts the part that is known to be stored,
+	// even if the write returned an error.
 	Sent, Stored Counts
-	// Refused has the samples that can never be stored, by reason.
+	// Rejected lists the permanently rejected samples, with one entry per reason.
 	Refused []Refusal
 	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
 	// request has exemplars without samples and exemplar storage is enabled.
 	DroppedExemplars bool
 }
 
-// Refusal counts the samples that are refused for one reason.
+// Rejection counts the samples of a request that were permanently rejected for one reason.
 type Refusal struct {
 	Reason  ingesterapi.Reason
 	Samples int
-	// Example names one of the series, and what is wrong with it.
+	// Example describes one affected series and why it was rejected.
 	Example string
-	// Series is its place in the request.
+	// Series is the index of the example's series in the request.
 	Series int
 }
 
@@ -46,7 +47,8 @@ func (f Refusal) Superseded() bool {
 	return f.Reason == ingesterapi.ReasonDuplicate || f.Reason == ingesterapi.ReasonOutOfOrder
 }
 
-// Explain says how many samples are refused, with one example for each reason, and what became of the rest; empty when none is.
+// Explain returns an error message with the number of rejected samples and one example for each
+// reason. It returns an empty string if no sample was rejected.
 func (v *Verdict) Explain() string {
 	refused := refusals(v.Refused).samples()
 	if refused == 0 {
@@ -64,25 +66,28 @@ func (v *Verdict) Explain() string {
 	return b.String()
 }
 
-// Write stores a request for a tenant, whose ID must be valid. It is the way in for everything but remote write: all limits hold,
-// and metrics count the request under the name of its format.
+// Write stores samples that do not arrive through remote write. tenantID must be valid. All of the
+// tenant's limits apply. format is the value of the format label in the request metrics.
 //
-// fill puts series, samples, exemplars and metadata into an empty request, as remotewrite.Request.EndSeries says. It
-// pays for what it allocates by Charge, the body of a request included. The request is
-// valid until fill returns, and so are views of it.
+// fill must add the series, samples, exemplars and metadata to the empty request (see
+// remotewrite.Request.EndSeries). It must account for any memory that it allocates itself,
+// including a request body, with Request.Charge. The request and slices of its buffer must not be
+// used after fill returns.
 //
-// An error means that the request, or what the verdict does not count as stored or refused, is not known to be stored; it has a
-// kind (errkind), which says whether sending it again may help, and when. An error of fill is returned as it is.
+// If Write returns an error, samples that the result does not count as stored or rejected may not
+// be stored. The kind of the error (see package errkind) indicates whether and when to retry. An
+// error from fill is returned unchanged.
 func (d *Distributor) Write(
 	ctx context.Context, tenantID, format string, fill func(*remotewrite.Request) error,
 ) (v Verdict, err error) {
 	return d.writeAs(ctx, tenantID, format, false, fill)
 }
 
-// WriteRuleResults is Write for the results of a rule. They are stored in order only (see
-// ingesterapi.Batch.InOrderOnly), so writing a result again changes nothing.
+// WriteRuleResults is like Write, but for the results of a rule evaluation. Results are only stored
+// in timestamp order (see ingesterapi.Batch.InOrderOnly), so writing a result again has no effect.
 //
-// A tenant's results have a rate of their own, as large as that for all else: who sends too much does not lose alerts.
+// Rule results have a separate rate limiter with the same rate as other writes. A tenant that
+// exceeds its ingestion rate therefore does not lose its alerts.
 func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (Verdict, error) {
 	return d.writeAs(ctx, tenantID, "rules", true, fill)
 }
@@ -104,7 +109,7 @@ func (d *Distributor) writeAs(
 	return v, err
 }
 
-// count counts a request by its format and how it ended, and what of it is refused.
+// recordResult updates the metrics and the tenant's rejection log for a finished request.
 func (r *request) count(format string, v *Verdict, err error) {
 	result := "ok"
 	switch {
@@ -116,7 +121,9 @@ func (r *request) count(format string, v *Verdict, err error) {
 	case len(v.Refused) > 0:
 		result = "refused"
 		refused := v.Refused
-		if r.ofRules { // Repeated evaluations are no loss. Only the ruler can recognize them, and counts the others.
+		// The results of a repeated evaluation are not lost samples. Only the ruler can recognize
+		// repetitions, so it counts the remaining superseded results itself.
+		if r.ofRules {
 			refused = slices.DeleteFunc(slices.Clone(refused), Refusal.Superseded)
 		}
 		r.d.recordDiscarded(r.tenant, refused)
@@ -124,9 +131,10 @@ func (r *request) count(format string, v *Verdict, err error) {
 	r.d.metrics.requests.WithLabelValues(format, result).Inc()
 }
 
-// write decodes a request and takes it the whole way, whatever it came by.
+// write decodes a request by calling decode, then validates and pushes it. Remote write and
+// in-process writes share this method.
 //
-// Hot: with a full cache it allocates nothing and touches no label.
+// write is on the hot path. If all series are cached, it does not allocate or parse labels.
 func (r *request) write(ctx context.Context, decode func() error) (Verdict, error) {
 	ctx, span := tracing.Start(ctx, "distributor.push")
 	now := r.d.now()
@@ -146,14 +154,16 @@ func (r *request) write(ctx context.Context, decode func() error) (Verdict, erro
 	return v, err
 }
 
-// push takes a decoded request through limits, cache and checks to the ingester. Afterwards stored and refused say what became
-// of the samples, also when an error says that some of them are in neither.
+// push applies the rate limit to a decoded request, validates it, and sends it to the Pusher. It
+// records the outcome in r.stored and r.rejected. If push returns an error, some samples may be in
+// neither.
 func (r *request) push(ctx context.Context, now time.Time) error {
 	r.sent = Counts{len(r.Batch.Floats), len(r.Batch.Histograms), len(r.Exemplars)}
 	r.tenant.received.Add(float64(r.sent.Samples()))
 	if r.sent.Floats > 0 {
 		r.lastTimestamp = r.Batch.Floats[r.sent.Floats-1].T
 	}
+
 	if err := r.takeRate(now, r.sent.Samples()); err != nil {
 		return err
 	}

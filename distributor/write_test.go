@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// filler writes what a decoder of another protocol would, and fails a test when it cannot.
+// filler adds strings and labels to a request, like the fill function of a Write call. It fails the
+// test on errors.
 type filler struct {
 	t testing.TB
 	r *remotewrite.Request
@@ -37,7 +38,8 @@ func (f filler) labels(kv ...string) remotewrite.Span {
 	return f.text(string(b))
 }
 
-// TestWrite has everything that a decoder may fill a request with, twice: the second time the series are known.
+// TestWrite writes every kind of data that a request can hold. It writes twice, so that the second
+// write uses cached series.
 func TestWrite(t *testing.T) {
 	at, many := time.Now().UnixMilli(), 10_000
 	var got ingesterapi.Batch
@@ -88,7 +90,7 @@ func TestWrite(t *testing.T) {
 	require.Zero(t, d.inflight.Load())
 }
 
-// TestWriteNotNow: the error says whether to come again, and when.
+// The error of a write indicates whether and when to retry.
 func TestWriteNotNow(t *testing.T) {
 	limits := openLimits()
 	limits.rate, limits.burst = 1, 1

@@ -8,9 +8,10 @@ import (
 	"github.com/duramendb/duramen/internal/writestatus"
 )
 
-// recordWriteStatus records the outcome of a client's request. Rejections that are the client's fault,
-// such as invalid data or an exceeded rate limit, are no outage. Neither is a broken or stalled upload.
-// A request that is canceled later counts as a failure, because clients cancel requests that time out.
+// recordWriteStatus records the outcome of a client's request for outage detection. Rejections that
+// the client caused, such as invalid data or an exceeded rate limit, do not count as failures.
+// Neither does a broken or stalled upload. A request that is canceled after its upload counts as a
+// failure, because clients cancel requests that time out.
 func (r *request) recordWriteStatus(began time.Time, err error) {
 	if r.tenant == nil || r.uploadFailed {
 		return
@@ -18,7 +19,8 @@ func (r *request) recordWriteStatus(began time.Time, err error) {
 	now := r.d.now()
 	switch kind := errkind.Of(err); {
 	case err == nil && r.stored.Samples() == 0:
-		// Such a request proves nothing. Prometheus sends metadata every minute, which needs no quorum.
+		// A request without stored samples does not show that writes work. For example, Prometheus
+		// sends metadata every minute, and metadata needs no quorum.
 	case err == nil:
 		r.tenant.writeStatus.Accepted(now, r.newestTimestamp())
 		r.d.uptime.Observe(now)
