@@ -41,12 +41,12 @@ func (r *request) reserve(n int64) error {
 	limit := r.d.cfg.MaxInflightBytes
 	if r.reserved+n > limit {
 		return errkind.New(errkind.TooLarge,
-			"the request needs %d bytes of memory, the limit -distributor.max-inflight-bytes is %d",
+			"request too large: needs %d bytes of memory, limit -distributor.max-inflight-bytes is %d",
 			r.reserved+n, limit)
 	}
 	if now := r.d.inflight.Add(n); now > limit {
 		r.d.inflight.Add(-n)
-		err := overloaded("%d bytes of requests are in flight, the limit -distributor.max-inflight-bytes is %d",
+		err := overloaded("distributor overloaded: in-flight requests use %d bytes, limit -distributor.max-inflight-bytes is %d",
 			now-n, limit)
 		r.d.writes.RecordFailure(r.tenant.id, err)
 		return err
@@ -64,7 +64,7 @@ func (r *request) Grant(n int) (int, error) {
 	r.grants += n
 	if limit := 4*r.limit + step; r.grants > limit {
 		return 0, errkind.New(errkind.TooLarge,
-			"the decoded request needs %d bytes of memory, four times the limit max_request_bytes of %d",
+			"request too large: decoding needs %d bytes of memory, more than 4 times the limit max_request_bytes of %d",
 			r.grants, r.limit)
 	}
 	return n, r.reserve(int64(n))
@@ -112,13 +112,13 @@ func readError(ctx context.Context, err error) error {
 	)
 	switch {
 	case ctx.Err() != nil:
-		return errkind.New(errkind.Canceled, "read the body: %w", err)
+		return errkind.New(errkind.Canceled, "read request body: %w", err)
 	case errors.As(err, &tooBig):
-		return errkind.New(errkind.TooLarge, "read the body: %w", err)
+		return errkind.New(errkind.TooLarge, "read request body: %w", err)
 	case errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, &netErr):
-		return errkind.New(errkind.Unavailable, "read the body: %w", err)
+		return errkind.New(errkind.Unavailable, "read request body: %w", err)
 	default:
-		return errkind.New(errkind.Invalid, "read the body: %w", err)
+		return errkind.New(errkind.Invalid, "read request body: %w", err)
 	}
 }
 
@@ -128,12 +128,12 @@ func (r *request) decompress() error {
 	n, err := snappy.DecodedLen(r.compressed)
 	switch {
 	case err != nil:
-		return errkind.New(errkind.Invalid, "the body is not a snappy block: %w", err)
+		return errkind.New(errkind.Invalid, "decompress request body: invalid snappy block: %w", err)
 	case n > r.limit:
 		return r.tooLarge("decoded", int64(n))
 	case n > maxRatio*len(r.compressed):
 		return errkind.New(errkind.Invalid,
-			"the body is not a snappy block: %d bytes cannot hold the %d that the header promises",
+			"decompress request body: invalid snappy block: %d bytes cannot expand to the declared length of %d",
 			len(r.compressed), n)
 	}
 
@@ -141,13 +141,13 @@ func (r *request) decompress() error {
 		return err
 	}
 	if r.body, err = snappy.Decode(slices.Grow(r.body[:0], n)[:n], r.compressed); err != nil {
-		return errkind.New(errkind.Invalid, "the body is not a snappy block: %w", err)
+		return errkind.New(errkind.Invalid, "decompress request body: invalid snappy block: %w", err)
 	}
 	return nil
 }
 
 func (r *request) tooLarge(what string, n int64) error {
-	return errkind.New(errkind.TooLarge, "the %s body has %d bytes, the limit max_request_bytes is %d", what, n,
+	return errkind.New(errkind.TooLarge, "request too large: %s body has %d bytes, limit max_request_bytes is %d", what, n,
 		r.limit)
 }
 

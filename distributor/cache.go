@@ -156,7 +156,8 @@ func (s *shard) unexpired(minute uint32, maxAge int32) (n int) {
 // The caller must hold the shard's write lock.
 func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
 	old := s.entries
-	s.entries, s.used = make([]entry, 1<<bits.Len(uint(max(minEntries, slots)-1))), 0
+	s.entries = make([]entry, 1<<bits.Len(uint(max(minEntries, slots)-1)))
+	s.used = 0
 	for i := range old {
 		e := &old[i]
 		if e.key == (key{}) || tenantcache.Expired(e.seen.Load(), minute, maxAge) {

@@ -65,7 +65,7 @@ func TestCacheAgreesWithAMap(t *testing.T) {
 	c.close()
 	require.Zero(t, used.Used())
 	c.put(keys[0], 1, 0, 0)
-	require.Zero(t, used.Used(), "a closed cache takes nothing")
+	require.Zero(t, used.Used(), "a closed cache must not allocate")
 }
 
 func TestCacheTakesAHundredBytesASeriesAtMost(t *testing.T) {
@@ -105,7 +105,7 @@ func TestCacheForgetsTheUnseenFirst(t *testing.T) {
 	fresh := put(10_000, 131) // More than half an hour after old.
 	require.Equal(t, 10_000, count(young))
 	require.Equal(t, 10_000, count(fresh))
-	require.Less(t, count(old), 5_000, "growing shards leave the unseen behind")
+	require.Less(t, count(old), 5_000, "growing shards must drop expired entries")
 	require.LessOrEqual(t, used.Used(), before)
 
 	c.evict(131)
@@ -200,13 +200,13 @@ func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
 	second := tenant.cache(2)
 	require.NotSame(t, first, second)
 	c := tenant.cache(1)
-	require.NotSame(t, first, c, "a returning epoch is a new one")
+	require.NotSame(t, first, c, "returning to an earlier epoch must create a new cache")
 
 	learnt := tenant.cacheOf(c, 10)
 	require.EqualValues(t, 10, learnt.tsdbEpoch)
 	require.Same(t, learnt, tenant.cache(1))
-	require.Nil(t, tenant.cacheOf(c, 9), "an answer that overtook a newer life's")
-	require.Same(t, learnt, tenant.cacheOf(c, 10), "two requests learn of the same life")
+	require.Nil(t, tenant.cacheOf(c, 9), "a late result from an older TSDB epoch must not be cached")
+	require.Same(t, learnt, tenant.cacheOf(c, 10), "two requests that see the same epoch must share a cache")
 	require.Nil(t, tenant.cacheOf(learnt, 0))
 	learnt.put(key{1, 1}, 1, 0, 0)
 	require.Positive(t, used.Used())
@@ -214,15 +214,15 @@ func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
 	require.EqualValues(t, 11, tenant.cacheOf(learnt, 11).tsdbEpoch)
 	require.Zero(t, used.Used())
 	learnt.put(key{1, 1}, 1, 0, 0)
-	require.Zero(t, used.Used(), "what is over takes nothing")
+	require.Zero(t, used.Used(), "a replaced cache must not allocate")
 	back := tenant.cacheOf(tenant.cache(1), 10)
-	require.NotSame(t, learnt, back, "references of a life that ended and came back are not used")
+	require.NotSame(t, learnt, back, "references from an earlier use of the same epoch must not be reused")
 
 	limited := tenant.cache(2)
 	require.EqualValues(t, 10, limited.tsdbEpoch)
-	require.Nil(t, tenant.cacheOf(back, 12), "labels that were validated by other limits")
+	require.Nil(t, tenant.cacheOf(back, 12), "labels validated under other limits must not be cached")
 	tenant.Close()
-	require.Same(t, limited, tenant.cache(3), "a dropped tenant keeps what it has, which is closed")
+	require.Same(t, limited, tenant.cache(3), "a closed tenant must keep its closed cache")
 	limited.put(key{1, 1}, 1, 0, 0)
 	require.Zero(t, used.Used())
 }

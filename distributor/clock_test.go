@@ -57,10 +57,10 @@ func TestSamplesAheadOfAClockInDoubt(t *testing.T) {
 	clock.ahead = true // for example after a week of downtime
 	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code)
 	clock.doubt = nil
-	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code, "else its shard would wait for ever")
+	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code, "the client's shard must not retry forever")
 
 	d.SetClock(clock, true)
-	require.Equal(t, http.StatusServiceUnavailable, post(t, d, ahead).Code, "no other member has said what time it is")
+	require.Equal(t, http.StatusServiceUnavailable, post(t, d, ahead).Code, "no other member has confirmed the clock")
 	clock.confirmed = true
 	require.Equal(t, http.StatusBadRequest, post(t, d, ahead).Code)
 }

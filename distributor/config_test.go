@@ -15,7 +15,7 @@ func TestConfigDefaultsAreValidAndWrongOnesAreNamed(t *testing.T) {
 	c.SeriesCacheBytes = 100
 	require.EqualValues(t, 100, c.SeriesCacheLimit(8<<30))
 	c.SeriesCacheBytes = -1
-	require.EqualError(t, c.Validate(), "series_cache_bytes is -1; use 0 or more")
+	require.EqualError(t, c.Validate(), "series_cache_bytes is -1; must not be negative")
 	c = Config{MaxInflightBytes: 5}
-	require.EqualError(t, c.Validate(), "max_inflight_bytes is 5; use 1048576 or more")
+	require.EqualError(t, c.Validate(), "max_inflight_bytes is 5; must be at least 1048576")
 }

@@ -53,17 +53,16 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"process. An active series takes up to 86 bytes on a single node, and up to 160 bytes in a cluster with "+
 			"3 replicas.")
 	bytesize.Var(f, &c.MaxInflightBytes, "distributor.max-inflight-bytes", 1<<30,
-		"Memory in bytes for the bodies of all requests in flight, compressed and decoded. Above it writes are "+
-			"answered with 503.")
+		"Memory limit in bytes for the compressed and decoded bodies of all in-flight write requests. Above the limit, writes are rejected with 503.")
 }
 
 // Validate returns an error that names the first invalid setting, its value and the allowed range.
 func (c *Config) Validate() error {
 	if c.SeriesCacheBytes < 0 {
-		return fmt.Errorf("series_cache_bytes is %d; use 0 or more", c.SeriesCacheBytes)
+		return fmt.Errorf("series_cache_bytes is %d; must not be negative", c.SeriesCacheBytes)
 	}
 	if c.MaxInflightBytes < minInflightBytes {
-		return fmt.Errorf("max_inflight_bytes is %d; use %d or more", c.MaxInflightBytes, minInflightBytes)
+		return fmt.Errorf("max_inflight_bytes is %d; must be at least %d", c.MaxInflightBytes, minInflightBytes)
 	}
 	return nil
 }

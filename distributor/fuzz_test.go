@@ -26,7 +26,7 @@ func FuzzHandler(f *testing.F) {
 			}
 		}
 		if n := d.inflight.Load(); n != 0 {
-			t.Errorf("%d bytes stay reserved", n)
+			t.Errorf("%d bytes are still reserved", n)
 		}
 	})
 }

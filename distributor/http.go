@@ -31,7 +31,7 @@ func (d *Distributor) Handler() http.Handler { return http.HandlerFunc(d.serve) 
 func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 	if req.Method != http.MethodPost {
 		w.Header().Set("Allow", http.MethodPost)
-		http.Error(w, "remote write is a POST", http.StatusMethodNotAllowed)
+		http.Error(w, "method not allowed: remote write requires POST", http.StatusMethodNotAllowed)
 		return
 	}
 
@@ -120,7 +120,7 @@ func negotiate(h http.Header) (format, error) {
 	case remotewrite.Message2:
 		return format2, nil
 	default:
-		return 0, errkind.New(errkind.UnsupportedMedia, "the message %q is not supported; use %s or %s", message,
+		return 0, errkind.New(errkind.UnsupportedMedia, "protobuf message %q in Content-Type is not supported; use %s or %s", message,
 			remotewrite.Message1, remotewrite.Message2)
 	}
 }
@@ -159,7 +159,7 @@ func (d *Distributor) answerError(ctx context.Context, w http.ResponseWriter, fo
 	if kind == errkind.Internal || kind == errkind.Corrupt {
 		d.log.ErrorContext(ctx, "write request failed", "format", format, "err", err)
 	} else {
-		d.log.DebugContext(ctx, "write request not stored", "format", format, "kind", kind.String(), "err", err)
+		d.log.DebugContext(ctx, "write request rejected", "format", format, "kind", kind.String(), "err", err)
 	}
 	http.Error(w, err.Error(), kind.HTTPStatus())
 }
@@ -182,7 +182,10 @@ func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered =
 // once per second. It ignores clients on the same host, because they share the local clock.
 func (d *Distributor) observeSenderClock(r *request, req *http.Request, now time.Time) {
 	local, _ := req.Context().Value(http.LocalAddrContextKey).(net.Addr)
-	if d.clock == nil || r.lastTimestamp == 0 || local == nil || d.clockObservedAt.Swap(now.Unix()) == now.Unix() {
+	if d.clock == nil || r.lastTimestamp == 0 || local == nil {
+		return
+	}
+	if d.clockObservedAt.Swap(now.Unix()) == now.Unix() {
 		return
 	}
 
@@ -200,10 +203,10 @@ func (r *request) checkFuture(now time.Time) error {
 		return nil
 	}
 	if err := r.d.clock.Check(now); err != nil && !r.d.clock.Ahead(now) {
-		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("samples are ahead of this server's clock, which may be wrong: %w", err))
+		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("sample timestamps are ahead of the server clock, which may be wrong: %w", err))
 	}
 	if r.d.clustered && !r.d.clock.Confirmed(now) {
-		return errkind.New(errkind.Unavailable, "samples are ahead of this server's clock, with which no other member agrees yet")
+		return errkind.New(errkind.Unavailable, "sample timestamps are ahead of the server clock, which no other ring member has confirmed yet")
 	}
 	return nil
 }

@@ -83,7 +83,7 @@ func TestAllStored(t *testing.T) {
 	require.Equal(t, "0", w.Header().Get(headerHistograms))
 	require.Equal(t, "0", w.Header().Get(headerExemplars))
 	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
-# HELP duramen_distributor_received_samples_total Samples received, whatever became of them. Its rate is the tenant's load; a fall means that its senders are gone.
+# HELP duramen_distributor_received_samples_total Total number of samples received, including rejected samples. The rate is the tenant's write load.
 # TYPE duramen_distributor_received_samples_total counter
 duramen_distributor_received_samples_total{tenant="t"} 2
 `), "duramen_distributor_received_samples_total"))
@@ -97,9 +97,9 @@ func TestBadBodies(t *testing.T) {
 		"not protobuf":           snappy.Encode(nil, []byte("\x0a\xffhello")),
 		"malformed labels":       snappy.Encode(nil, []byte{0x0a, 4, 0x0a, 2, 0x0a, 9}),
 		"another message":        snappy.Encode(nil, []byte{0x22, 0, 0x2a, 0}),
-		"a repeat of s2":         {8, 0 << 2, 'a', 0x01 | 3<<2, 0},
+		"s2 repeat code":         {8, 0 << 2, 'a', 0x01 | 3<<2, 0},
 		"a stream, not a block":  streamOf([]byte{0x0a, 0}),
-		"promises much, has few": append(binary.AppendUvarint(nil, 60<<20), 1, 2, 3),
+		"inflated length header": append(binary.AppendUvarint(nil, 60<<20), 1, 2, 3),
 	} {
 		for _, contentType := range []string{"application/x-protobuf", type2} {
 			if name == "another message" && contentType == type2 {
@@ -148,7 +148,7 @@ func TestSizesAreCheckedBeforeMemoryIsSpent(t *testing.T) {
 		runtime.ReadMemStats(&after)
 		return after.TotalAlloc - before.TotalAlloc
 	}
-	t.Run("a header that promises 4 GiB", func(t *testing.T) {
+	t.Run("header declares 4 GiB", func(t *testing.T) {
 		body := append(binary.AppendUvarint(nil, math.MaxUint32), make([]byte, 100)...)
 		require.Less(t, allocated(func() {
 			w := postRaw(t, d, "application/x-protobuf", body)
@@ -156,30 +156,30 @@ func TestSizesAreCheckedBeforeMemoryIsSpent(t *testing.T) {
 			require.Contains(t, w.Body.String(), "max_request_bytes is 1048576")
 		}), uint64(1<<20))
 	})
-	t.Run("a header that promises what its body cannot hold", func(t *testing.T) {
+	t.Run("header declares more than the body can hold", func(t *testing.T) {
 		body := append(binary.AppendUvarint(nil, 1<<20), make([]byte, 100)...)
 		require.Less(t, allocated(func() {
 			require.Equal(t, http.StatusBadRequest, postRaw(t, d, "application/x-protobuf", body).Code)
 		}), uint64(1<<19))
 	})
-	t.Run("a Content-Length above the limit", func(t *testing.T) {
+	t.Run("Content-Length above the limit", func(t *testing.T) {
 		req := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", neverRead{})
 		req.ContentLength = 100 << 20
 		require.Equal(t, http.StatusRequestEntityTooLarge, serve(d, req).Code)
 	})
-	t.Run("a body without a length that never ends", func(t *testing.T) {
+	t.Run("endless body without Content-Length", func(t *testing.T) {
 		req := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", endless{})
 		req.ContentLength = -1
 		require.Equal(t, http.StatusRequestEntityTooLarge, serve(d, req).Code)
 	})
-	t.Run("a small body that stands for many series", func(t *testing.T) {
+	t.Run("small body with many series", func(t *testing.T) {
 		body := snappy.Encode(nil, []byte(strings.Repeat("\x0a\x00", 500_000)))
 		require.Less(t, allocated(func() {
 			w := postRaw(t, d, "application/x-protobuf", body)
 			require.Equal(t, http.StatusRequestEntityTooLarge, w.Code, w.Body.String())
 		}), uint64(32<<20))
 	})
-	t.Run("a small body that stands for large labels", func(t *testing.T) {
+	t.Run("small body with large labels", func(t *testing.T) {
 		w := &writev2.Request{Symbols: []string{"", "__name__", "x", "a", strings.Repeat("v", 100_000)}}
 		for range 1000 {
 			w.Timeseries = append(w.Timeseries, writev2.TimeSeries{
@@ -244,7 +244,7 @@ func TestInflightLimit(t *testing.T) {
 	require.Zero(t, d.inflight.Load())
 
 	require.Equal(t, http.StatusRequestEntityTooLarge, post(t, d, scrape(5000, 0)).Code,
-		"a request that can never fit must not be asked for again")
+		"a request that can never fit must not get a retryable status")
 }
 
 func TestErrorsOfThePusher(t *testing.T) {
@@ -272,7 +272,7 @@ func TestErrorsOfThePusher(t *testing.T) {
 
 func TestSenderThatWentAway(t *testing.T) {
 	d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
-		return errors.New("pushed for nobody")
+		return errors.New("canceled request was pushed")
 	}), openLimits())
 	ctx, cancel := context.WithCancel(tenant.WithID(t.Context(), "t"))
 	cancel()
@@ -314,7 +314,7 @@ func TestRateLimit(t *testing.T) {
 
 	stored = false
 	for range 5 {
-		require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(900, 0)).Code, "failures cost no rate")
+		require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(900, 0)).Code, "failed requests must not count against the rate limit")
 	}
 	stored = true
 	require.Equal(t, http.StatusOK, post(t, d, scrape(900, 0)).Code)
@@ -324,7 +324,7 @@ func TestRateLimit(t *testing.T) {
 	require.Contains(t, w.Body.String(), "ingestion_rate of 100")
 	after, err := strconv.Atoi(w.Header().Get(headerRetryAfter))
 	require.NoError(t, err)
-	require.InDelta(t, 12, after, 5, "800 samples over at 100 a second, jittered")
+	require.InDelta(t, 12, after, 5, "800 excess samples at 100 per second, plus jitter")
 
 	require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(7, 0)).Code)
 	require.Equal(t, []TenantRefusals{{Tenant: "t", LimitedPerMinute: 2}}, d.Refusals())
@@ -356,12 +356,12 @@ func TestRefusalsNameReasonSeriesAndLimit(t *testing.T) {
 		{series("a", "b"), []string{"missing_metric_name: 1 samples", `{a="b"}`}},
 		{series(), []string{"missing_metric_name"}},
 		{series("__name__", ""), []string{"missing_metric_name"}},
-		{series("__name__", "up", "", "x"), []string{"invalid_label_name", `the value "x" has no name`}},
+		{series("__name__", "up", "", "x"), []string{"invalid_label_name", `with value "x" has no name`}},
 		{series("__name__", "up", "", ""), []string{"invalid_label_name"}},
 		{series("__name__", "up", "a\xff", "x"), []string{"invalid_label_name", `"a\xff"`}},
 		{series("__name__", "up", "a", "x\xff"), []string{"invalid_label_value", `"x\xff"`}},
 		{series("__name__", "u\xffp"), []string{"invalid_label_value"}},
-		{series("__name__", "up", "a", "x", "a", "y"), []string{"duplicate_label_name", `the label "a"`}},
+		{series("__name__", "up", "a", "x", "a", "y"), []string{"duplicate_label_name", `duplicate label "a"`}},
 		{series("a", "x", "__name__", "up", "a", ""), []string{"duplicate_label_name"}},
 		{series("__name__", "up", "a", "1", "b", "2", "c", "3", "d", "4"), []string{
 			"too_many_labels", "5 labels",
@@ -414,7 +414,7 @@ func TestRefusalsNameReasonSeriesAndLimit(t *testing.T) {
 					continue
 				}
 				require.Equal(t, http.StatusBadRequest, answer.Code, what)
-				require.Contains(t, answer.Body.String(), "1 of 2 samples are refused for good, the rest is stored")
+				require.Contains(t, answer.Body.String(), "1 of 2 samples were discarded, the rest were stored")
 				for _, part := range tc.want {
 					require.Contains(t, answer.Body.String(), part, what)
 				}
@@ -443,7 +443,7 @@ func TestReferencesOutsideTheTableConcernTheirSeriesAlone(t *testing.T) {
 	answer := post(t, d, w)
 	require.Equal(t, http.StatusBadRequest, answer.Code)
 	require.Contains(t, answer.Body.String(), "invalid_label_reference: 2 samples")
-	require.Contains(t, answer.Body.String(), "reference 7 lies outside the table of 3 symbols")
+	require.Contains(t, answer.Body.String(), "reference 7 is outside the table of 3 symbols")
 	require.Equal(t, "3", answer.Header().Get(headerSamples))
 	require.Equal(t, "0", answer.Header().Get(headerExemplars))
 }

@@ -116,7 +116,8 @@ func (h *hasher) refKey(refs []uint32, symbols []key) key {
 // metadata or its symbol references are invalid. 32 bits are enough, because the hash is only used
 // to avoid pushing unchanged metadata again.
 func metadataHash(m remotewrite.SeriesMetadata, symbols []key) uint32 {
-	if m == (remotewrite.SeriesMetadata{}) || int64(m.Help) >= int64(len(symbols)) || int64(m.Unit) >= int64(len(symbols)) {
+	validRefs := int64(m.Help) < int64(len(symbols)) && int64(m.Unit) < int64(len(symbols))
+	if m == (remotewrite.SeriesMetadata{}) || !validRefs {
 		return 0
 	}
 	const odd = 0x9e3779b97f4a7c15 // 2^64 / golden ratio, the usual multiplier to spread bits

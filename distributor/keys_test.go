@@ -33,7 +33,7 @@ func TestKeysOfReferencesDependOnEverySymbolItsPlaceAndTheirNumber(t *testing.T)
 			if j := rnd.IntN(n); refs[i] != refs[j] {
 				swapped := append([]uint32(nil), refs...)
 				swapped[i], swapped[j] = swapped[j], swapped[i]
-				require.NotEqual(t, k, h.refKey(swapped, symbols), "places %d and %d of %d", i, j, n)
+				require.NotEqual(t, k, h.refKey(swapped, symbols), "positions %d and %d of %d", i, j, n)
 			}
 			changed[i] = uint32(len(symbols))
 			require.Zero(t, h.refKey(changed, symbols), "a reference outside the table")

@@ -58,7 +58,7 @@ func (r *request) addSeriesMetadata(b *ingesterapi.Batch, i int) error {
 	m := r.SeriesMetadata[i]
 	ls, err := r.parseLabels(r.Labels[i])
 	if err != nil {
-		return nil //nolint:nilerr // The series is refused for it, with its samples.
+		return nil //nolint:nilerr // Label validation rejects the series for the same error.
 	}
 	for _, l := range ls {
 		if l.Name == model.MetricNameLabel {
@@ -89,7 +89,7 @@ func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, 
 
 	if r.built += len(family) + len(help) + len(unit); r.built > r.limit {
 		return errkind.New(errkind.TooLarge,
-			"labels and metadata of the request take more than %d bytes, the limit max_request_bytes", r.limit)
+			"request too large: labels and metadata exceed the limit max_request_bytes of %d bytes", r.limit)
 	}
 	m.Family, m.Help, m.Unit = strings.Clone(family), strings.Clone(help), strings.Clone(unit)
 	b.Metadata = append(b.Metadata, m)

@@ -58,7 +58,7 @@ func (m *modelIngester) forget() {
 func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	m.pushes++
 	if m.rnd.IntN(30) == 0 {
-		return errkind.New(errkind.Unavailable, "passing trouble")
+		return errkind.New(errkind.Unavailable, "transient failure")
 	}
 	if m.rnd.IntN(25) == 0 {
 		m.reopen()
@@ -91,7 +91,7 @@ func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterapi.Batch, 
 		}
 		if m.rnd.IntN(40) == 0 && len(floats) > 0 {
 			n := m.rnd.IntN(len(floats)) + 1
-			refusal := ingesterapi.Refusal{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "by chance"}
+			refusal := ingesterapi.Refusal{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "random rejection"}
 			for at := range n {
 				refusal.Samples = append(refusal.Samples, int32(f-len(floats)+at))
 			}
@@ -202,7 +202,7 @@ func runModel(t *testing.T, rnd *rand.Rand, requests int) {
 		}
 		modelRequest(t, rnd, m, d, l, population)
 	}
-	require.Greater(t, m.byReference, requests, "the test has to use references")
+	require.Greater(t, m.byReference, requests, "the test must exercise references")
 	require.Greater(t, m.stale, requests/30)
 	require.Zero(t, d.inflight.Load())
 }
@@ -276,16 +276,16 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 		require.Less(t, w.Code, 300, w.Body.String())
 	}
 	require.Equal(t, wantRefused+m.refused, refused, w.Body.String())
-	require.Equal(t, sent, m.stored+refused, "accepted and refused have to be what was sent: %s", w.Body)
+	require.Equal(t, sent, m.stored+refused, "stored and rejected samples must add up to the samples sent: %s", w.Body)
 }
 
 func TestVerdictsThatDoNotAddUpAreNoSuccess(t *testing.T) {
 	for name, verdict := range map[string]func(b *ingesterapi.Batch, r *ingesterapi.PushResult){
-		"nothing said":         func(*ingesterapi.Batch, *ingesterapi.PushResult) {},
+		"empty result":         func(*ingesterapi.Batch, *ingesterapi.PushResult) {},
 		"one too many":         func(b *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Floats = len(b.Floats) + 1 },
 		"stale without a ref":  func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Stale = []int{0} },
 		"stale beyond the end": func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Stale = []int{9} },
-		"refused beyond the end": func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) {
+		"rejected beyond the end": func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) {
 			r.Refused = []ingesterapi.Refusal{{Series: 5, Floats: 1}}
 		},
 	} {
@@ -314,6 +314,6 @@ func TestStaleTwiceIsUnavailable(t *testing.T) {
 	}), openLimits())
 	require.Equal(t, http.StatusOK, post(t, d, one("__name__", "up")).Code)
 	answer := post(t, d, one("__name__", "up"))
-	require.GreaterOrEqual(t, answer.Code, 500, "the second stale verdict concerns labels: %s", answer.Body)
+	require.GreaterOrEqual(t, answer.Code, 500, "a series with labels was reported as stale: %s", answer.Body)
 	require.Equal(t, 3, pushes)
 }

@@ -55,7 +55,7 @@ func (r *request) takeRate(now time.Time, n int) error {
 		return nil
 	}
 	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(
-		"more samples than the limit ingestion_rate of %g a second; none of this request is stored", rate)}
+		"ingestion rate limit exceeded (ingestion_rate of %g samples per second); no samples of this request were stored", rate)}
 }
 
 func (r *request) rate() *rateBucket {
@@ -88,7 +88,7 @@ func (r *request) decode() error {
 
 	if len(r.body) > 0 && len(r.Labels)+len(r.Metadata)+len(r.Symbols) == 0 {
 		return errkind.New(errkind.Invalid,
-			"the body has nothing of remote write %s in it; is the Content-Type right?", r.format)
+			"request body contains no remote write %s data; check the Content-Type header", r.format)
 	}
 	return nil
 }
@@ -211,7 +211,7 @@ func (r *request) store(ctx context.Context) error {
 		return err
 	}
 	if n := len(r.retryResult.Stale); n > 0 {
-		return overloaded("the ingester has lost its references twice; %d series are not stored", n)
+		return overloaded("ingester reported stale series references twice; %d series were not stored", n)
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func TestKnownSeriesGoByReference(t *testing.T) {
 	}
 	l.epoch++
 	require.Less(t, post(t, d, w).Code, 300)
-	require.Zero(t, p.last().Series[0].Ref, "validated anew when the limits changed")
+	require.Zero(t, p.last().Series[0].Ref, "series must be validated again after the limits change")
 }
 
 func TestOldReferencesAreNotSentToANewTSDB(t *testing.T) {
@@ -146,7 +146,7 @@ func TestMetadataOf2IsPassedOnOnce(t *testing.T) {
 	post(t, d, request("two"))
 	require.Empty(t, p.last().Metadata)
 	post(t, d, request("two"))
-	require.Equal(t, want("two"), p.last().Metadata, "the replica may have forgotten it")
+	require.Equal(t, want("two"), p.last().Metadata, "the restarted replica may have lost the metadata")
 	require.NotZero(t, p.last().Series[0].Ref)
 	post(t, d, request("two"))
 	require.Empty(t, p.last().Metadata)
@@ -227,7 +227,7 @@ func TestMetadataDoesNotAliasTheBody(t *testing.T) {
 // retains them.
 func TestViewsOfABodyBecomeJunk(t *testing.T) {
 	if !raceEnabled {
-		t.Skip("costs time in each request")
+		t.Skip("buffers are only overwritten in race builds")
 	}
 	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
 	r := d.newRequest(format1)
@@ -239,7 +239,7 @@ func TestViewsOfABodyBecomeJunk(t *testing.T) {
 
 func TestRequestsWithFullCacheAllocateNothing(t *testing.T) {
 	if raceEnabled {
-		t.Skip("the race detector allocates, and makes pools forget")
+		t.Skip("the race detector allocates and drops pooled objects")
 	}
 	d, _ := newTest(t, pusherFunc(numbering), openLimits())
 	w := scrape(500, 0)

@@ -44,8 +44,8 @@ func TestTimesThatNoQueryCanNameAreRefused(t *testing.T) {
 				continue
 			}
 			require.Equal(t, http.StatusBadRequest, answer.Code)
-			require.Contains(t, answer.Body.String(), "2 of 3 samples are refused for good, the rest is stored")
-			require.Contains(t, answer.Body.String(), `too_old: 2 samples, for example {__name__="a"}: -9223`)
+			require.Contains(t, answer.Body.String(), "2 of 3 samples were discarded, the rest were stored")
+			require.Contains(t, answer.Body.String(), `too_old: 2 samples, for example {__name__="a"}: timestamp -9223`)
 			require.Equal(t, []int64{5}, got)
 		}
 	}

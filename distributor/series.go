@@ -60,7 +60,7 @@ func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 
 	if r.built += n; r.built > r.limit {
 		return labels.Labels{}, errkind.New(errkind.TooLarge,
-			"the labels of the request take more than %d bytes, the limit max_request_bytes", r.limit)
+			"request too large: labels exceed the limit max_request_bytes of %d bytes", r.limit)
 	}
 	if err := r.Charge(n); err != nil {
 		return labels.Labels{}, err
@@ -73,7 +73,7 @@ func (r *request) malformed(err error) error {
 	if r.format == format2 {
 		message = remotewrite.Message2
 	}
-	return errkind.New(errkind.Invalid, "the body is not a %s: %w", message, err)
+	return errkind.New(errkind.Invalid, "decode request body as %s: %w", message, err)
 }
 
 // describe formats the labels of series i for an error message. Long names and values are
@@ -81,7 +81,7 @@ func (r *request) malformed(err error) error {
 func (r *request) describe(i int) string {
 	ls, err := r.parseLabels(r.Labels[i])
 	if err != nil {
-		return "a series without readable labels"
+		return "series with undecodable labels"
 	}
 
 	var list []string
@@ -100,7 +100,7 @@ func (r *request) refuseSeries(i int, reason ingesterapi.Reason) {
 	floats, histograms, _ := r.Batch.Start(i)
 	s := &r.Batch.Series[i]
 	r.refused.add(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
-		why := "refused by a limit that has changed since"
+		why := "rejected by a limit that has since changed"
 		ls, err := r.parseLabels(r.Labels[i])
 		if err != nil {
 			why = err.Error()
@@ -148,12 +148,12 @@ func (r *request) refuseTime(i int, t int64) bool {
 	case t > r.maxT:
 		r.ahead = true
 		r.refused.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
-			return fmt.Sprintf("%s: %s is ahead of the newest time accepted now, %s (limit future_tolerance)",
+			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s (limit future_tolerance)",
 				r.describe(i), timeText(t), timeText(r.maxT))
 		})
 	case t < oldestTimestamp:
 		r.refused.add(ingesterapi.ReasonTooOld, 1, i, func() string {
-			return fmt.Sprintf("%s: %d ms is before the oldest time that a query can name, %d ms", r.describe(i), t,
+			return fmt.Sprintf("%s: timestamp %d ms is before the earliest supported timestamp, %d ms", r.describe(i), t,
 				int64(oldestTimestamp))
 		})
 	default:
@@ -172,7 +172,9 @@ func timeText(t int64) string {
 // filter removes rejected series, invalid samples and empty series from the batch, and adds the
 // valid exemplars. It works in place and preserves the order.
 func (r *request) filter() error {
-	b, maxBuckets, limits := &r.Batch, r.d.limits.MaxHistogramBuckets(r.tenant.id), r.labelLimits()
+	b := &r.Batch
+	maxBuckets := r.d.limits.MaxHistogramBuckets(r.tenant.id)
+	limits := r.labelLimits()
 	var (
 		f, h, e    int // read positions: floats, histograms, exemplars
 		nf, nh, ns int // write positions: floats, histograms, series

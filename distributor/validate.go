@@ -46,10 +46,10 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *proble
 		return nil, p
 	}
 	if !slices.ContainsFunc(ls, func(l labels.Label) bool { return l.Name == model.MetricNameLabel }) {
-		return nil, newProblem(ingesterapi.ReasonMissingName, "no label %s", model.MetricNameLabel)
+		return nil, newProblem(ingesterapi.ReasonMissingName, "missing label %s", model.MetricNameLabel)
 	}
 	if limits.names > 0 && len(ls) > limits.names {
-		return nil, newProblem(ingesterapi.ReasonTooManyLabels, "%d labels, the limit max_label_names is %d", len(ls), limits.names)
+		return nil, newProblem(ingesterapi.ReasonTooManyLabels, "series has %d labels, limit max_label_names is %d", len(ls), limits.names)
 	}
 	return ls, nil
 }
@@ -63,7 +63,7 @@ func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *problem
 	}
 	for i, l := range ls {
 		if i > 0 && l.Name == ls[i-1].Name {
-			return nil, newProblem(ingesterapi.ReasonDuplicateLabel, "the label %s occurs more than once", show(l.Name))
+			return nil, newProblem(ingesterapi.ReasonDuplicateLabel, "duplicate label %s", show(l.Name))
 		}
 		if p := checkLabel(l, limits); p != nil {
 			return nil, p
@@ -76,18 +76,18 @@ func checkLabel(l labels.Label, limits labelLimits) *problem {
 	nameLimit, valueLimit := effective(limits.nameLength), effective(limits.valueLength)
 	switch {
 	case l.Name == "":
-		return newProblem(ingesterapi.ReasonInvalidLabelName, "a label with the value %s has no name", show(l.Value))
+		return newProblem(ingesterapi.ReasonInvalidLabelName, "label with value %s has no name", show(l.Value))
 	case !utf8.ValidString(l.Name):
-		return newProblem(ingesterapi.ReasonInvalidLabelName, "the label name %s is not valid UTF-8", show(l.Name))
+		return newProblem(ingesterapi.ReasonInvalidLabelName, "label name %s is not valid UTF-8", show(l.Name))
 	case len(l.Name) > nameLimit:
-		return newProblem(ingesterapi.ReasonLabelNameTooLong, "the label name %s has %d bytes, the limit max_label_name_length is %d",
+		return newProblem(ingesterapi.ReasonLabelNameTooLong, "label name %s has %d bytes, limit max_label_name_length is %d",
 			show(l.Name), len(l.Name), nameLimit)
 	case len(l.Value) > valueLimit:
 		return newProblem(ingesterapi.ReasonLabelValueTooLong,
-			"the value %s of label %s has %d bytes, the limit max_label_value_length is %d",
+			"value %s of label %s has %d bytes, limit max_label_value_length is %d",
 			show(l.Value), show(l.Name), len(l.Value), valueLimit)
 	case !utf8.ValidString(l.Value):
-		return newProblem(ingesterapi.ReasonInvalidLabelValue, "the value %s of label %s is not valid UTF-8",
+		return newProblem(ingesterapi.ReasonInvalidLabelValue, "value %s of label %s is not valid UTF-8",
 			show(l.Value), show(l.Name))
 	}
 	return nil
@@ -131,7 +131,7 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *problem {
 		return &problem{ingesterapi.ReasonInvalidHistogram, err.Error()}
 	}
 	if maxBuckets > 0 && buckets > maxBuckets {
-		return newProblem(ingesterapi.ReasonHistogramTooLarge, "%d buckets, the limit max_histogram_buckets is %d", buckets, maxBuckets)
+		return newProblem(ingesterapi.ReasonHistogramTooLarge, "histogram has %d buckets, limit max_histogram_buckets is %d", buckets, maxBuckets)
 	}
 	return nil
 }

@@ -56,9 +56,9 @@ func (v *Verdict) Explain() string {
 	}
 	var b strings.Builder
 	if refused == v.Sent.Samples() {
-		fmt.Fprintf(&b, "all %d samples are refused for good\n", refused)
+		fmt.Fprintf(&b, "all %d samples were discarded\n", refused)
 	} else {
-		fmt.Fprintf(&b, "%d of %d samples are refused for good, the rest is stored\n", refused, v.Sent.Samples())
+		fmt.Fprintf(&b, "%d of %d samples were discarded, the rest were stored\n", refused, v.Sent.Samples())
 	}
 	for _, f := range v.Refused {
 		fmt.Fprintf(&b, "%s: %d samples, for example %s\n", f.Reason, f.Samples, f.Example)

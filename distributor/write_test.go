@@ -76,7 +76,7 @@ func TestWrite(t *testing.T) {
 		require.Equal(t, []any{ingesterapi.ReasonMissingName, 1}, []any{v.Refused[0].Reason, v.Refused[0].Samples})
 		require.Contains(t, v.Refused[0].Example, `{no="name"}`)
 		require.Equal(t, []any{ingesterapi.ReasonTooFarInFuture, 1}, []any{v.Refused[1].Reason, v.Refused[1].Samples})
-		require.Contains(t, v.Explain(), fmt.Sprintf("2 of %d samples are refused for good", many+3))
+		require.Contains(t, v.Explain(), fmt.Sprintf("2 of %d samples were discarded", many+3))
 		require.Equal(t, []ingesterapi.Metadata{{Family: "h", Type: "histogram", Help: "Sizes.", Unit: "bytes"}}, got.Metadata)
 		require.Equal(t, labels.FromStrings("trace_id", "abc"), got.Exemplars[0].Labels)
 		require.Len(t, got.Series, many+1)
