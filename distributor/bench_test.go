@@ -20,7 +20,7 @@ const perRequest = 2000
 
 // reportPerSample reports the wall time and CPU time per sample. CPU time is more reliable on a
 // busy machine. begin is the value of cputime.Used at the start of the benchmark.
-func perSample(b *testing.B, begin time.Duration) {
+func reportPerSample(b *testing.B, begin time.Duration) {
 	n := float64(b.N) * perRequest
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/n, "ns/sample")
 	b.ReportMetric(float64((cputime.Used()-begin).Nanoseconds())/n, "cpu-ns/sample")
@@ -49,7 +49,7 @@ func BenchmarkDecode1(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	perSample(b, begin)
+	reportPerSample(b, begin)
 }
 
 func BenchmarkDecode2(b *testing.B) {
@@ -63,7 +63,7 @@ func BenchmarkDecode2(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	perSample(b, begin)
+	reportPerSample(b, begin)
 }
 
 func BenchmarkKeys1(b *testing.B) {
@@ -75,7 +75,7 @@ func BenchmarkKeys1(b *testing.B) {
 	for b.Loop() {
 		r.keys = h.labelKeys(r.keys[:0], &r.Request)
 	}
-	perSample(b, begin)
+	reportPerSample(b, begin)
 }
 
 func BenchmarkKeys2(b *testing.B) {
@@ -88,7 +88,7 @@ func BenchmarkKeys2(b *testing.B) {
 		r.symbols = h.symbolHashes(r.symbols[:0], &r.Request)
 		r.keys = h.refKeys(r.keys[:0], &r.Request, r.symbols)
 	}
-	perSample(b, begin)
+	reportPerSample(b, begin)
 }
 
 // pushOnce processes a compressed body like the handler does, but without HTTP.
@@ -98,7 +98,7 @@ func pushOnce(d *Distributor, f format, compressed []byte) error {
 
 func pushContext(ctx context.Context, d *Distributor, f format, compressed []byte) error {
 	r := d.newRequest(f)
-	defer r.done()
+	defer r.release()
 	r.begin("t", d.now())
 	r.compressed = append(r.compressed[:0], compressed...)
 	v, err := r.write(ctx, r.decode)
@@ -112,7 +112,7 @@ var errNotStored = errors.New("not stored")
 
 // acceptWithoutAlloc is a Push function that accepts all samples and assigns references without
 // allocating.
-func numbering(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+func acceptWithoutAlloc(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	r.TSDBEpoch = 7
 	for i := range b.Series {
 		r.Refs = append(r.Refs, max(b.Series[i].Ref, uint64(i+1)))
@@ -122,7 +122,7 @@ func numbering(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi
 }
 
 func benchmarkPush(b *testing.B, f format, series int) {
-	d, _ := newTest(b, pusherFunc(numbering), openLimits())
+	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), permissiveLimits())
 	var bodies [][]byte
 	for from := 0; from < series; from += perRequest {
 		w := scrape(perRequest, from)
@@ -143,7 +143,7 @@ func benchmarkPush(b *testing.B, f format, series int) {
 			b.Fatal(err)
 		}
 	}
-	perSample(b, begin)
+	reportPerSample(b, begin)
 }
 
 // The following benchmarks measure the path from a compressed body to the result, with all series
@@ -155,8 +155,8 @@ func BenchmarkPush2Cold(b *testing.B) { benchmarkPush(b, format2, 100_000) }
 
 // BenchmarkPush1New measures the slow path, on which no series is cached.
 func BenchmarkPush1New(b *testing.B) {
-	l := openLimits()
-	d, _ := newTest(b, pusherFunc(numbering), l)
+	l := permissiveLimits()
+	d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), l)
 	body := snappy.Encode(nil, marshal1(b, scrape(perRequest, 0)))
 	b.ReportAllocs()
 	begin := cputime.Used()
@@ -166,5 +166,5 @@ func BenchmarkPush1New(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
-	perSample(b, begin)
+	reportPerSample(b, begin)
 }

@@ -25,10 +25,10 @@ const (
 	hardMaxRequestBytes = remotewrite.MaxBody / 2
 	// maxReadStep is the largest number of bytes that are allocated for a request body before they
 	// arrive. The Content-Length header is not trusted beyond this size.
-	trustedLength = 256 << 10
+	maxReadStep = 256 << 10
 	// maxSnappyRatio is just above the highest compression ratio of snappy, which encodes a copy of
 	// 64 bytes in 3 bytes.
-	maxRatio = 22
+	maxSnappyRatio = 22
 	// retryAfter is the minimum delay in a Retry-After header. Jitter extends the delay to up to
 	// twice its length, so that clients do not all retry at the same time.
 	retryAfter = time.Second
@@ -62,37 +62,37 @@ func (r *request) Grant(n int) (int, error) {
 	const step = 256 << 10
 	n = max(n, step)
 	r.grants += n
-	if limit := 4*r.limit + step; r.grants > limit {
+	if limit := 4*r.maxBytes + step; r.grants > limit {
 		return 0, errkind.New(errkind.TooLarge,
 			"request too large: decoding needs %d bytes of memory, more than 4 times the limit max_request_bytes of %d",
-			r.grants, r.limit)
+			r.grants, r.maxBytes)
 	}
 	return n, r.reserve(int64(n))
 }
 
 // read reads the compressed body into r.compressed. length is the Content-Length, or -1 if unknown.
 func (r *request) read(ctx context.Context, body io.Reader, length int64) error {
-	most := int64(snappy.MaxEncodedLen(r.limit))
-	if length > most {
+	maxLength := int64(snappy.MaxEncodedLen(r.maxBytes))
+	if length > maxLength {
 		return r.tooLarge("compressed", length)
 	}
 
 	r.compressed = r.compressed[:0]
-	step := int(min(max(length+1, 4<<10), trustedLength))
-	for room := 0; ; {
+	step := int(min(max(length+1, 4<<10), maxReadStep))
+	for capacity := 0; ; {
 		// Reserve the buffer before the bytes arrive, because a slow client can hold it for a long
 		// time.
-		if len(r.compressed) == room {
+		if len(r.compressed) == capacity {
 			if err := r.reserve(int64(step)); err != nil {
 				return err
 			}
-			r.compressed, room = slices.Grow(r.compressed, step), room+step
+			r.compressed, capacity = slices.Grow(r.compressed, step), capacity+step
 		}
 
-		n, err := body.Read(r.compressed[len(r.compressed):room])
+		n, err := body.Read(r.compressed[len(r.compressed):capacity])
 		r.compressed = r.compressed[:len(r.compressed)+n]
 		switch {
-		case int64(len(r.compressed)) > most:
+		case int64(len(r.compressed)) > maxLength:
 			return r.tooLarge("compressed", int64(len(r.compressed)))
 		case errors.Is(err, io.EOF):
 			return nil
@@ -129,9 +129,9 @@ func (r *request) decompress() error {
 	switch {
 	case err != nil:
 		return errkind.New(errkind.Invalid, "decompress request body: invalid snappy block: %w", err)
-	case n > r.limit:
+	case n > r.maxBytes:
 		return r.tooLarge("decoded", int64(n))
-	case n > maxRatio*len(r.compressed):
+	case n > maxSnappyRatio*len(r.compressed):
 		return errkind.New(errkind.Invalid,
 			"decompress request body: invalid snappy block: %d bytes cannot expand to the declared length of %d",
 			len(r.compressed), n)
@@ -146,9 +146,9 @@ func (r *request) decompress() error {
 	return nil
 }
 
-func (r *request) tooLarge(what string, n int64) error {
-	return errkind.New(errkind.TooLarge, "request too large: %s body has %d bytes, limit max_request_bytes is %d", what, n,
-		r.limit)
+func (r *request) tooLarge(form string, n int64) error {
+	return errkind.New(errkind.TooLarge, "request too large: %s body has %d bytes, limit max_request_bytes is %d", form, n,
+		r.maxBytes)
 }
 
 // overloaded returns an Unavailable error that makes the client retry after a short delay.
@@ -158,7 +158,7 @@ func overloaded(format string, args ...any) error {
 
 // retryAfterSeconds returns the value of a Retry-After header in whole seconds, at least 1. It adds
 // a random jitter of up to wait, but at most 30 seconds.
-func jittered(wait time.Duration) int {
+func retryAfterSeconds(wait time.Duration) int {
 	s := max(wait, retryAfter).Seconds()
 	return int(math.Ceil(s + rand.Float64()*min(s, 30)))
 }

@@ -20,7 +20,7 @@ const (
 	// tagStale is the entry.tag of a series whose reference is no longer valid. A single entry
 	// cannot be removed from the open-addressing table, so lookups treat the entry as a miss until
 	// it is overwritten or expires.
-	noteStale = ^uint32(0)
+	tagStale = ^uint32(0)
 )
 
 // key identifies a series in the cache. It is a seeded 128-bit hash of the encoded labels: the raw
@@ -39,7 +39,7 @@ type entry struct {
 	ref uint64
 	// tag is the hash of the metadata that was last pushed for the series, or 0 if there was none.
 	// For a rejected series, tag is the index of the reason in labelReasons.
-	note uint32
+	tag  uint32
 	seen atomic.Uint32 // minute of the last lookup
 }
 
@@ -100,7 +100,7 @@ func (c *cache) find(k key) *entry {
 }
 
 // put adds or updates the entry of a series. A new series is skipped if there is no room for it.
-func (c *cache) put(k key, ref uint64, note, minute uint32) {
+func (c *cache) put(k key, ref uint64, tag, minute uint32) {
 	s := &c.shards[k.shard()]
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -126,7 +126,7 @@ func (c *cache) put(k key, ref uint64, note, minute uint32) {
 		s.used++
 	}
 
-	e.ref, e.note = ref, note
+	e.ref, e.tag = ref, tag
 	e.seen.Store(minute)
 }
 
@@ -164,7 +164,7 @@ func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
 			continue
 		}
 		to := s.probe(e.key)
-		to.key, to.ref, to.note = e.key, e.ref, e.note
+		to.key, to.ref, to.tag = e.key, e.ref, e.tag
 		to.seen.Store(e.seen.Load())
 		s.used++
 	}
@@ -180,7 +180,7 @@ func (c *cache) evict(minute uint32) (dropped int) {
 		kept := s.unexpired(minute, tenantcache.EvictMinutes)
 		dropped += s.used - kept
 		if kept == 0 {
-			c.empty(s)
+			c.clearShard(s)
 		} else if kept < s.used {
 			c.rebuild(s, minute, tenantcache.EvictMinutes, min(len(s.entries), 2*kept))
 		}
@@ -191,7 +191,7 @@ func (c *cache) evict(minute uint32) (dropped int) {
 
 // clearShard drops all entries of s and frees its table. The caller must hold the shard's write
 // lock.
-func (c *cache) empty(s *shard) {
+func (c *cache) clearShard(s *shard) {
 	c.bytes.Add(-int64(len(s.entries)) * entryBytes)
 	s.entries, s.used = nil, 0
 }
@@ -213,7 +213,7 @@ func (c *cache) close() {
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()
-		c.empty(s)
+		c.clearShard(s)
 		s.closed = true
 		s.mu.Unlock()
 	}
@@ -253,15 +253,15 @@ func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 // cache that the request used, and tsdbEpoch is the TSDB epoch in the result. A new TSDB epoch
 // replaces c with an empty cache. cacheForResult returns nil if the references belong to an
 // outdated epoch.
-func (t *tenantCache) cacheOf(c *cache, tsdbEpoch uint64) *cache {
+func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	if c.tsdbEpoch == tsdbEpoch {
 		return c
 	}
 	if tsdbEpoch != 0 {
 		t.replace(c, c.limitsEpoch, tsdbEpoch)
 	}
-	if now := t.current.Load(); now.tsdbEpoch == tsdbEpoch && now.limitsEpoch == c.limitsEpoch {
-		return now
+	if current := t.current.Load(); current.tsdbEpoch == tsdbEpoch && current.limitsEpoch == c.limitsEpoch {
+		return current
 	}
 	return nil
 }

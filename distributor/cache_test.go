@@ -19,7 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-func ampleAccount() *tenantcache.Account { return tenantcache.NewBudget(1 << 30).NewAccount() }
+func largeAccount() *tenantcache.Account { return tenantcache.NewBudget(1 << 30).NewAccount() }
 
 func randomKey(rnd *rand.Rand) key { return key{rnd.Uint64(), rnd.Uint64()} }
 
@@ -36,9 +36,9 @@ func TestEntryTakes32Bytes(t *testing.T) {
 	require.EqualValues(t, entryBytes, unsafe.Sizeof(entry{}))
 }
 
-func TestCacheAgreesWithAMap(t *testing.T) {
+func TestCacheMatchesMapModel(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 1))
-	used := ampleAccount()
+	used := largeAccount()
 	c := &cache{bytes: used}
 	model := map[key]uint64{}
 	var keys []key
@@ -68,9 +68,9 @@ func TestCacheAgreesWithAMap(t *testing.T) {
 	require.Zero(t, used.Used(), "a closed cache must not allocate")
 }
 
-func TestCacheTakesAHundredBytesASeriesAtMost(t *testing.T) {
+func TestCacheUsesAtMost86BytesPerSeries(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(2, 2))
-	used := ampleAccount()
+	used := largeAccount()
 	c := &cache{bytes: used}
 	for i := 1; i <= 100_000; i++ {
 		c.put(randomKey(rnd), 1, 0, 0)
@@ -80,9 +80,9 @@ func TestCacheTakesAHundredBytesASeriesAtMost(t *testing.T) {
 	}
 }
 
-func TestCacheForgetsTheUnseenFirst(t *testing.T) {
+func TestCacheDropsUnusedEntriesFirst(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(3, 3))
-	used := ampleAccount()
+	used := largeAccount()
 	c := &cache{bytes: used}
 	put := func(n int, minute uint32) (keys []key) {
 		for range n {
@@ -120,7 +120,7 @@ func TestCacheForgetsTheUnseenFirst(t *testing.T) {
 func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 	const budget, series = 256 << 10, 20_000
 	var logged bytes.Buffer
-	d, err := New(Config{SeriesCacheBytes: budget, MaxInflightBytes: 1 << 30}, pusherFunc(acceptAll), openLimits(),
+	d, err := New(Config{SeriesCacheBytes: budget, MaxInflightBytes: 1 << 30}, pusherFunc(acceptAll), permissiveLimits(),
 		slog.New(slog.NewTextHandler(&logged, nil)), nil)
 	require.NoError(t, err)
 	now := time.Now()
@@ -153,7 +153,7 @@ func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 func TestStaleSeriesWithoutNewReferenceIsPushedOnce(t *testing.T) {
 	var pushes int
 	var previous []uint64
-	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+	d, _ := newTestDistributor(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		err := acceptAll(ctx, id, b, r)
 		previous = append(previous, b.Previous.Refs...)
 		if pushes++; pushes > 1 {
@@ -163,16 +163,16 @@ func TestStaleSeriesWithoutNewReferenceIsPushedOnce(t *testing.T) {
 			r.Stale, r.Floats = []int{0}, 0
 		}
 		return err
-	}), openLimits())
+	}), permissiveLimits())
 	for _, want := range []int{1, 3, 4, 5} {
-		require.Less(t, post(t, d, one("__name__", "up")).Code, 300)
+		require.Less(t, post(t, d, oneSample("__name__", "up")).Code, 300)
 		require.Equal(t, want, pushes)
 	}
 	require.Equal(t, []uint64{1}, previous)
 }
 
-func TestIdleTenantsAreForgotten(t *testing.T) {
-	d, reg := newTest(t, pusherFunc(acceptAll), openLimits())
+func TestIdleTenantStateIsDropped(t *testing.T) {
+	d, reg := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	s := d.tenants.Get("idle", 100)
 	s.received.Inc()
 	s.cache(1).put(key{1, 1}, 1, 0, 100)
@@ -193,7 +193,7 @@ func TestIdleTenantsAreForgotten(t *testing.T) {
 }
 
 func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
-	used := ampleAccount()
+	used := largeAccount()
 	tenant := newTenantCache(used)
 	first := tenant.cache(1)
 	require.Same(t, first, tenant.cache(1))
@@ -202,25 +202,25 @@ func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
 	c := tenant.cache(1)
 	require.NotSame(t, first, c, "returning to an earlier epoch must create a new cache")
 
-	learnt := tenant.cacheOf(c, 10)
-	require.EqualValues(t, 10, learnt.tsdbEpoch)
-	require.Same(t, learnt, tenant.cache(1))
-	require.Nil(t, tenant.cacheOf(c, 9), "a late result from an older TSDB epoch must not be cached")
-	require.Same(t, learnt, tenant.cacheOf(c, 10), "two requests that see the same epoch must share a cache")
-	require.Nil(t, tenant.cacheOf(learnt, 0))
-	learnt.put(key{1, 1}, 1, 0, 0)
+	withEpoch := tenant.cacheForResult(c, 10)
+	require.EqualValues(t, 10, withEpoch.tsdbEpoch)
+	require.Same(t, withEpoch, tenant.cache(1))
+	require.Nil(t, tenant.cacheForResult(c, 9), "a late result from an older TSDB epoch must not be cached")
+	require.Same(t, withEpoch, tenant.cacheForResult(c, 10), "two requests that see the same epoch must share a cache")
+	require.Nil(t, tenant.cacheForResult(withEpoch, 0))
+	withEpoch.put(key{1, 1}, 1, 0, 0)
 	require.Positive(t, used.Used())
 
-	require.EqualValues(t, 11, tenant.cacheOf(learnt, 11).tsdbEpoch)
+	require.EqualValues(t, 11, tenant.cacheForResult(withEpoch, 11).tsdbEpoch)
 	require.Zero(t, used.Used())
-	learnt.put(key{1, 1}, 1, 0, 0)
+	withEpoch.put(key{1, 1}, 1, 0, 0)
 	require.Zero(t, used.Used(), "a replaced cache must not allocate")
-	back := tenant.cacheOf(tenant.cache(1), 10)
-	require.NotSame(t, learnt, back, "references from an earlier use of the same epoch must not be reused")
+	back := tenant.cacheForResult(tenant.cache(1), 10)
+	require.NotSame(t, withEpoch, back, "references from an earlier use of the same epoch must not be reused")
 
 	limited := tenant.cache(2)
 	require.EqualValues(t, 10, limited.tsdbEpoch)
-	require.Nil(t, tenant.cacheOf(back, 12), "labels validated under other limits must not be cached")
+	require.Nil(t, tenant.cacheForResult(back, 12), "labels validated under other limits must not be cached")
 	tenant.Close()
 	require.Same(t, limited, tenant.cache(3), "a closed tenant must keep its closed cache")
 	limited.put(key{1, 1}, 1, 0, 0)
@@ -228,7 +228,7 @@ func TestCacheFollowsLimitsAndTSDBEpoch(t *testing.T) {
 }
 
 func TestCacheUnderConcurrency(t *testing.T) {
-	c := &cache{bytes: ampleAccount()}
+	c := &cache{bytes: largeAccount()}
 	var wg sync.WaitGroup
 	for g := range 4 {
 		wg.Go(func() {

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestConfigDefaultsAreValidAndWrongOnesAreNamed(t *testing.T) {
+func TestConfigValidation(t *testing.T) {
 	var c Config
 	c.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
 	require.NoError(t, c.Validate())

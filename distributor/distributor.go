@@ -184,7 +184,7 @@ type tenantState struct {
 	rate        rateBucket
 	ruleRate    rateBucket // separate limiter for rule results
 	received    prometheus.Counter
-	refusals    refusalLog
+	rejections  rejectionLog
 	writeStatus writestatus.Tracker // of client requests
 	metrics     *metrics
 
@@ -195,7 +195,7 @@ type tenantState struct {
 // Close implements tenantcache.Cache.
 func (t *tenantState) Close() {
 	t.tenantCache.Close()
-	t.metrics.forget(t.id)
+	t.metrics.deleteTenant(t.id)
 }
 
 // rateBucket is a token bucket that limits the ingestion rate of one tenant. One token is one
@@ -238,7 +238,7 @@ func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.
 
 // refund returns the n tokens of a request that failed with a retryable error. Without the refund,
 // the retry could be rejected with 429, and clients drop such requests by default.
-func (b *rateBucket) giveBack(n int) {
+func (b *rateBucket) refund(n int) {
 	b.mu.Lock()
 	b.tokens += float64(n)
 	b.mu.Unlock()

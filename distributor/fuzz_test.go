@@ -14,9 +14,9 @@ func FuzzHandler(f *testing.F) {
 	f.Add(marshal2(f, toFormat2(w)), false)
 	f.Add([]byte("\x0a\x00\x0a\x02\x12\x00"), false)
 	f.Fuzz(func(t *testing.T, body []byte, compressed bool) {
-		l := openLimits()
+		l := permissiveLimits()
 		l.requestBytes = 1 << 20
-		d, _ := newTest(t, pusherFunc(acceptAll), l)
+		d, _ := newTestDistributor(t, pusherFunc(acceptAll), l)
 		if !compressed {
 			body = snappy.Encode(nil, body)
 		}

@@ -47,7 +47,7 @@ func (d *Distributor) CheckLimits() error {
 // recordRateLimited counts and logs a request that was rejected with 429.
 func (d *Distributor) recordRateLimited(t *tenantState, samples int) {
 	now := d.now()
-	t.refusals.limited.Add(1, now)
+	t.rejections.limited.Add(1, now)
 	d.metrics.rateLimited.WithLabelValues(t.id).Add(float64(samples))
 	if unlogged, due := t.rateLimit.add(samples, now); due {
 		d.log.Warn("samples rejected by the rate limit", "tenant", t.id, "samples", unlogged,
@@ -59,9 +59,9 @@ func (d *Distributor) recordRateLimited(t *tenantState, samples int) {
 // series limit.
 func (d *Distributor) recordDiscarded(t *tenantState, discarded []Refusal) {
 	now := d.now()
-	t.refusals.note(discarded, now)
+	t.rejections.record(discarded, now)
 	for _, f := range discarded {
-		d.metrics.refused.WithLabelValues(t.id, string(f.Reason)).Add(float64(f.Samples))
+		d.metrics.discarded.WithLabelValues(t.id, string(f.Reason)).Add(float64(f.Samples))
 		if f.Reason != ingesterapi.ReasonSeriesLimit {
 			continue
 		}

@@ -28,7 +28,7 @@ func TestStalledPushFailsTheWritesCheck(t *testing.T) {
 			<-release
 			return acceptAll(ctx, id, b, r)
 		}
-		d, _ := newTest(t, pusherFunc(stall), openLimits())
+		d, _ := newTestDistributor(t, pusherFunc(stall), permissiveLimits())
 		body, err := scrape(1, 0).Marshal()
 		require.NoError(t, err)
 		req := httptest.NewRequest(http.MethodPost, "/", bytes.NewReader(snappy.Encode(nil, body)))
@@ -44,13 +44,13 @@ func TestStalledPushFailsTheWritesCheck(t *testing.T) {
 	})
 }
 
-func TestLastingUnavailabilityFailsTheWritesCheck(t *testing.T) {
+func TestPersistentUnavailabilityFailsTheWritesCheck(t *testing.T) {
 	for cause, inflight := range map[string]int64{"no quorum": 0, "max-inflight-bytes": 1 << 30} {
 		synctest.Test(t, func(t *testing.T) {
 			reject := func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
 				return errkind.New(errkind.Unavailable, "no quorum")
 			}
-			d, _ := newTest(t, pusherFunc(reject), openLimits())
+			d, _ := newTestDistributor(t, pusherFunc(reject), permissiveLimits())
 			d.inflight.Store(inflight)
 			for range 5 {
 				require.NoError(t, d.CheckWrites())
@@ -64,9 +64,9 @@ func TestLastingUnavailabilityFailsTheWritesCheck(t *testing.T) {
 
 func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		limits := openLimits()
+		limits := permissiveLimits()
 		limits.rate, limits.burst = 0.001, 1
-		d, _ := newTest(t, pusherFunc(acceptAll), limits)
+		d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 		var log bytes.Buffer
 		d.log = slog.New(slog.NewTextHandler(&log, nil))
 		require.Equal(t, http.StatusOK, post(t, d, scrape(10, 0)).Code)
@@ -90,9 +90,9 @@ func TestRateLimitedSamplesAreCountedAndLogged(t *testing.T) {
 
 func TestFloodIsRejectedUnread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		limits := openLimits()
+		limits := permissiveLimits()
 		limits.rate, limits.burst = 1, 1
-		d, _ := newTest(t, pusherFunc(acceptAll), limits)
+		d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 		raw, err := scrape(2000, 0).Marshal()
 		require.NoError(t, err)
 		body := snappy.Encode(nil, raw)

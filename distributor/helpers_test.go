@@ -46,7 +46,7 @@ func (l *testLimits) MaxHistogramBuckets(string) int       { return l.buckets }
 func (l *testLimits) MaxExemplars(string) int              { return l.exemplars }
 func (l *testLimits) FutureTolerance(string) time.Duration { return l.future }
 
-func openLimits() *testLimits {
+func permissiveLimits() *testLimits {
 	return &testLimits{epoch: 1, exemplars: 100, requestBytes: 64 << 20, future: 5 * time.Minute}
 }
 
@@ -71,7 +71,7 @@ func acceptAll(_ context.Context, _ string, b *ingesterapi.Batch, r *ingesterapi
 	return nil
 }
 
-func newTest(t testing.TB, p Pusher, l Limits) (*Distributor, *prometheus.Registry) {
+func newTestDistributor(t testing.TB, p Pusher, l Limits) (*Distributor, *prometheus.Registry) {
 	t.Helper()
 	reg := prometheus.NewRegistry()
 	d, err := New(Config{SeriesCacheBytes: 64 << 20, MaxInflightBytes: 1 << 30}, p, l,
@@ -124,7 +124,7 @@ func lset(kv ...string) (out []prompb.Label) {
 }
 
 // oneSample returns a request with one float sample at the current time.
-func one(kv ...string) *prompb.WriteRequest {
+func oneSample(kv ...string) *prompb.WriteRequest {
 	return &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels: lset(kv...), Samples: []prompb.Sample{{Value: 1, Timestamp: time.Now().UnixMilli()}},
 	}}}

@@ -39,27 +39,27 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 	f, err := negotiate(req.Header)
 	if err != nil {
 		d.metrics.requests.WithLabelValues("unknown", errkind.Of(err).String()).Inc()
-		d.answerError(ctx, w, "unknown", err)
+		d.respondError(ctx, w, "unknown", err)
 		return
 	}
 
 	begin := d.now()
 	r := d.newRequest(f)
-	defer r.done()
-	var v Verdict
+	defer r.release()
+	var result Verdict
 	if err = r.receive(req, begin); err == nil {
-		v, err = r.write(ctx, r.decode)
-		d.observeSenderClock(r, req, begin)
+		result, err = r.write(ctx, r.decode)
+		d.observeClientClock(r, req, begin)
 		if errkind.Of(err) == errkind.Limited {
-			r.tenant.flood.add(len(r.compressed), v.Sent.Samples(), begin)
+			r.tenant.flood.add(len(r.compressed), result.Sent.Samples(), begin)
 		}
 	} else {
-		v.Sent = r.sent
+		result.Sent = r.sent
 	}
 
-	r.count(f.String(), &v, err)
+	r.recordResult(f.String(), &result, err)
 	r.recordWriteStatus(begin, err)
-	d.answer(ctx, w, f, &v, err)
+	d.respond(ctx, w, f, &result, err)
 }
 
 // receive determines the request's tenant and reads the compressed body. If the tenant keeps
@@ -91,9 +91,9 @@ func (r *request) begin(id string, now time.Time) {
 	r.minute = uint32(now.Unix() / 60)
 	r.tenant = r.d.tenants.Get(id, r.minute)
 
-	r.limit = hardMaxRequestBytes
+	r.maxBytes = hardMaxRequestBytes
 	if n := r.d.limits.MaxRequestBytes(id); n > 0 {
-		r.limit = min(n, hardMaxRequestBytes)
+		r.maxBytes = min(n, hardMaxRequestBytes)
 	}
 }
 
@@ -128,20 +128,20 @@ func negotiate(h http.Header) (format, error) {
 // respond writes the HTTP response to a remote-write request. Every 2.0 response, including an
 // error, has headers with the number of samples written. Only samples that are known to be stored
 // count as written.
-func (d *Distributor) answer(ctx context.Context, w http.ResponseWriter, f format, v *Verdict, err error) {
+func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f format, result *Verdict, err error) {
 	if f == format2 {
 		h := w.Header()
-		h.Set(headerSamples, strconv.Itoa(v.Stored.Floats))
-		h.Set(headerHistograms, strconv.Itoa(v.Stored.Histograms))
-		h.Set(headerExemplars, strconv.Itoa(v.Stored.Exemplars))
+		h.Set(headerSamples, strconv.Itoa(result.Stored.Floats))
+		h.Set(headerHistograms, strconv.Itoa(result.Stored.Histograms))
+		h.Set(headerExemplars, strconv.Itoa(result.Stored.Exemplars))
 	}
 
 	switch {
 	case err != nil:
-		d.answerError(ctx, w, f.String(), err)
-	case len(v.Refused) > 0:
-		http.Error(w, v.Explain(), errkind.Invalid.HTTPStatus())
-	case f == format2 && v.DroppedExemplars: // Remote write 2.0 forbids a 2xx if data was not written.
+		d.respondError(ctx, w, f.String(), err)
+	case len(result.Refused) > 0:
+		http.Error(w, result.Explain(), errkind.Invalid.HTTPStatus())
+	case f == format2 && result.DroppedExemplars: // Remote write 2.0 forbids a 2xx if data was not written.
 		http.Error(w, "some exemplars were not stored: their series has no recent sample, or they are out of order; "+
 			"all samples were stored", errkind.Invalid.HTTPStatus())
 	case f == format2:
@@ -151,10 +151,10 @@ func (d *Distributor) answer(ctx context.Context, w http.ResponseWriter, f forma
 	}
 }
 
-func (d *Distributor) answerError(ctx context.Context, w http.ResponseWriter, format string, err error) {
+func (d *Distributor) respondError(ctx context.Context, w http.ResponseWriter, format string, err error) {
 	kind := errkind.Of(err)
 	if kind == errkind.Limited || kind == errkind.Unavailable {
-		w.Header().Set(headerRetryAfter, strconv.Itoa(jittered(errkind.RetryAfter(err))))
+		w.Header().Set(headerRetryAfter, strconv.Itoa(retryAfterSeconds(errkind.RetryAfter(err))))
 	}
 	if kind == errkind.Internal || kind == errkind.Corrupt {
 		d.log.ErrorContext(ctx, "write request failed", "format", format, "err", err)
@@ -169,7 +169,7 @@ type Clock interface {
 	Check(now time.Time) error
 	Ahead(now time.Time) bool
 	Confirmed(now time.Time) bool
-	Observe(name string, theirs, now time.Time, sample bool)
+	Observe(name string, remote, now time.Time, sample bool)
 }
 
 // SetClock enables clock skew detection. The distributor reports sample timestamps from clients to
@@ -180,7 +180,7 @@ func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered =
 
 // observeClientClock reports the timestamp of the request's last float sample to d.clock, at most
 // once per second. It ignores clients on the same host, because they share the local clock.
-func (d *Distributor) observeSenderClock(r *request, req *http.Request, now time.Time) {
+func (d *Distributor) observeClientClock(r *request, req *http.Request, now time.Time) {
 	local, _ := req.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	if d.clock == nil || r.lastTimestamp == 0 || local == nil {
 		return
@@ -189,8 +189,8 @@ func (d *Distributor) observeSenderClock(r *request, req *http.Request, now time
 		return
 	}
 
-	here, _, _ := net.SplitHostPort(local.String())
-	if there, _, err := net.SplitHostPort(req.RemoteAddr); err == nil && there != here {
+	localHost, _, _ := net.SplitHostPort(local.String())
+	if remoteHost, _, err := net.SplitHostPort(req.RemoteAddr); err == nil && remoteHost != localHost {
 		d.clock.Observe("senders", time.UnixMilli(r.lastTimestamp), now, true)
 	}
 }
@@ -199,7 +199,7 @@ func (d *Distributor) observeSenderClock(r *request, req *http.Request, now time
 // the local clock may be behind. The client then retries the request instead of dropping these
 // samples. The retry also repeats the samples that were stored, which is harmless.
 func (r *request) checkFuture(now time.Time) error {
-	if !r.ahead || r.d.clock == nil {
+	if !r.hasFutureSamples || r.d.clock == nil {
 		return nil
 	}
 	if err := r.d.clock.Check(now); err != nil && !r.d.clock.Ahead(now) {

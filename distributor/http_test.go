@@ -56,8 +56,8 @@ func TestNegotiation(t *testing.T) {
 	}
 }
 
-func TestStatusesBeforeTheBody(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+func TestRejectsBadMethodTenantAndContentType(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	ctx := tenant.WithID(t.Context(), "t")
 	w := serve(d, httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil))
 	require.Equal(t, http.StatusMethodNotAllowed, w.Code)
@@ -71,13 +71,13 @@ func TestStatusesBeforeTheBody(t *testing.T) {
 }
 
 func TestAllStored(t *testing.T) {
-	d, reg := newTest(t, pusherFunc(acceptAll), openLimits())
-	w := post(t, d, one("__name__", "up"))
+	d, reg := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
+	w := post(t, d, oneSample("__name__", "up"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body.String())
 	require.Zero(t, w.Body.Len())
 	require.Empty(t, w.Header().Get(headerSamples))
 
-	w = post(t, d, toFormat2(one("__name__", "up")))
+	w = post(t, d, toFormat2(oneSample("__name__", "up")))
 	require.Equal(t, http.StatusNoContent, w.Code, w.Body.String())
 	require.Equal(t, "1", w.Header().Get(headerSamples))
 	require.Equal(t, "0", w.Header().Get(headerHistograms))
@@ -90,7 +90,7 @@ duramen_distributor_received_samples_total{tenant="t"} 2
 }
 
 func TestBadBodies(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	for name, body := range map[string][]byte{
 		"empty":                  {},
 		"not snappy":             []byte("hello, this is not snappy at all"),
@@ -126,21 +126,21 @@ func streamOf(b []byte) []byte {
 	return []byte(out.String())
 }
 
-func TestExtensionsOfSnappyAreRefused(t *testing.T) {
+func TestSnappyExtensionsAreRejected(t *testing.T) {
 	body, err := toFormat2(scrape(500, 0)).Marshal()
 	require.NoError(t, err)
 	encoded := s2.EncodeBest(nil, body)
 	if _, err := snappy.Decode(nil, encoded); err == nil {
 		t.Skip("the encoder used no extension")
 	}
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	require.Equal(t, http.StatusBadRequest, postRaw(t, d, type2, encoded).Code)
 }
 
-func TestSizesAreCheckedBeforeMemoryIsSpent(t *testing.T) {
-	l := openLimits()
+func TestSizesAreCheckedBeforeAllocating(t *testing.T) {
+	l := permissiveLimits()
 	l.requestBytes = 1 << 20
-	d, _ := newTest(t, pusherFunc(acceptAll), l)
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), l)
 	allocated := func(f func()) uint64 {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -203,13 +203,13 @@ func (endless) Read(p []byte) (int, error) { return len(p), nil }
 
 // A client that declares a Content-Length and then sends nothing also uses memory, which must be
 // counted.
-func TestWhatWaitsForABodyIsCounted(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+func TestPendingBodyCountsAsInflight(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	r := d.newRequest(format1)
-	defer r.done()
+	defer r.release()
 	r.begin("t", d.now())
 	body := readerFunc(func([]byte) (int, error) {
-		require.GreaterOrEqual(t, d.inflight.Load(), int64(trustedLength))
+		require.GreaterOrEqual(t, d.inflight.Load(), int64(maxReadStep))
 		return 0, io.EOF
 	})
 	require.NoError(t, r.read(t.Context(), body, 1<<20))
@@ -226,17 +226,17 @@ func TestInflightLimit(t *testing.T) {
 		<-leave
 		return acceptAll(ctx, id, b, r)
 	})
-	d, _ := newTest(t, slow, openLimits())
+	d, _ := newTestDistributor(t, slow, permissiveLimits())
 	body := string(snappy.Encode(nil, marshal1(t, scrape(1000, 0))))
 	first := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", strings.NewReader(body))
 	done := make(chan int)
 	go func() { done <- serve(d, first).Code }()
 	<-entered
 	d.cfg.MaxInflightBytes = d.inflight.Load() * 3 / 2
-	answer := post(t, d, scrape(1000, 0))
-	require.Equal(t, http.StatusServiceUnavailable, answer.Code)
-	require.Contains(t, answer.Body.String(), "max-inflight-bytes is "+strconv.FormatInt(d.cfg.MaxInflightBytes, 10))
-	after, err := strconv.Atoi(answer.Header().Get(headerRetryAfter))
+	response := post(t, d, scrape(1000, 0))
+	require.Equal(t, http.StatusServiceUnavailable, response.Code)
+	require.Contains(t, response.Body.String(), "max-inflight-bytes is "+strconv.FormatInt(d.cfg.MaxInflightBytes, 10))
+	after, err := strconv.Atoi(response.Header().Get(headerRetryAfter))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, after, 1)
 	close(leave)
@@ -247,11 +247,11 @@ func TestInflightLimit(t *testing.T) {
 		"a request that can never fit must not get a retryable status")
 }
 
-func TestErrorsOfThePusher(t *testing.T) {
+func TestPusherErrorStatusCodes(t *testing.T) {
 	var fail error
-	d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
+	d, _ := newTestDistributor(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
 		return fail
-	}), openLimits())
+	}), permissiveLimits())
 	for _, tc := range []struct {
 		err    error
 		status int
@@ -263,20 +263,20 @@ func TestErrorsOfThePusher(t *testing.T) {
 		{errkind.New(errkind.Invalid, "no such tenant"), http.StatusBadRequest},
 	} {
 		fail = tc.err
-		w := post(t, d, toFormat2(one("__name__", "up")))
+		w := post(t, d, toFormat2(oneSample("__name__", "up")))
 		require.Equal(t, tc.status, w.Code, tc.err)
 		require.Equal(t, "0", w.Header().Get(headerSamples))
 		require.Equal(t, tc.status == http.StatusServiceUnavailable, w.Header().Get(headerRetryAfter) != "")
 	}
 }
 
-func TestSenderThatWentAway(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
+func TestClientCancellation(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
 		return errors.New("canceled request was pushed")
-	}), openLimits())
+	}), permissiveLimits())
 	ctx, cancel := context.WithCancel(tenant.WithID(t.Context(), "t"))
 	cancel()
-	body := snappy.Encode(nil, marshal1(t, one("__name__", "up")))
+	body := snappy.Encode(nil, marshal1(t, oneSample("__name__", "up")))
 	w := serve(d, httptest.NewRequestWithContext(ctx, http.MethodPost, "/", strings.NewReader(string(body))))
 	require.Equal(t, errkind.Canceled.HTTPStatus(), w.Code)
 }
@@ -286,7 +286,7 @@ type brokenBody struct{ err error }
 func (b brokenBody) Read([]byte) (int, error) { return 0, b.err }
 
 func TestBrokenBody(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	for err, status := range map[error]int{
 		io.ErrUnexpectedEOF:             http.StatusServiceUnavailable,
 		errors.New("malformed chunk"):   http.StatusBadRequest,
@@ -298,10 +298,10 @@ func TestBrokenBody(t *testing.T) {
 }
 
 func TestRateLimit(t *testing.T) {
-	l := openLimits()
+	l := permissiveLimits()
 	l.rate, l.burst = 100, 1000
 	stored := true
-	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch,
+	d, _ := newTestDistributor(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch,
 		r *ingesterapi.PushResult,
 	) error {
 		if !stored {
@@ -334,8 +334,8 @@ func TestRateLimit(t *testing.T) {
 	require.Equal(t, http.StatusOK, post(t, d, scrape(5000, 0)).Code)
 }
 
-func TestRefusalsNameReasonSeriesAndLimit(t *testing.T) {
-	l := openLimits()
+func TestRejectionReportsReasonSeriesAndLimit(t *testing.T) {
+	l := permissiveLimits()
 	l.names, l.nameLength, l.valueLength, l.buckets = 4, 10, 20, 2
 	now := time.Now().UnixMilli()
 	histogram := func(h prompb.Histogram) prompb.TimeSeries {
@@ -405,28 +405,28 @@ func TestRefusalsNameReasonSeriesAndLimit(t *testing.T) {
 	} {
 		w := &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{tc.series, series("__name__", "fine")}}
 		for _, message := range []any{w, toFormat2(w)} {
-			d, _ := newTest(t, pusherFunc(acceptAll), l)
-			for _, again := range []string{"fresh", "cached"} {
-				answer := post(t, d, message)
-				what := fmt.Sprintf("%v, %s, %T: %s", tc.series, again, message, answer.Body)
+			d, _ := newTestDistributor(t, pusherFunc(acceptAll), l)
+			for _, cacheState := range []string{"fresh", "cached"} {
+				response := post(t, d, message)
+				msg := fmt.Sprintf("%v, %s, %T: %s", tc.series, cacheState, message, response.Body)
 				if tc.want == nil {
-					require.Less(t, answer.Code, 300, what)
+					require.Less(t, response.Code, 300, msg)
 					continue
 				}
-				require.Equal(t, http.StatusBadRequest, answer.Code, what)
-				require.Contains(t, answer.Body.String(), "1 of 2 samples were discarded, the rest were stored")
+				require.Equal(t, http.StatusBadRequest, response.Code, msg)
+				require.Contains(t, response.Body.String(), "1 of 2 samples were discarded, the rest were stored")
 				for _, part := range tc.want {
-					require.Contains(t, answer.Body.String(), part, what)
+					require.Contains(t, response.Body.String(), part, msg)
 				}
 				if _, two := message.(*writev2.Request); two {
-					require.Equal(t, "1", answer.Header().Get(headerSamples))
+					require.Equal(t, "1", response.Header().Get(headerSamples))
 				}
 			}
 		}
 	}
 }
 
-func TestReferencesOutsideTheTableConcernTheirSeriesAlone(t *testing.T) {
+func TestInvalidSymbolReferenceRejectsOnlyItsSeries(t *testing.T) {
 	now := time.Now().UnixMilli()
 	sample := []writev2.Sample{{Value: 1, Timestamp: now}}
 	w := &writev2.Request{
@@ -439,11 +439,11 @@ func TestReferencesOutsideTheTableConcernTheirSeriesAlone(t *testing.T) {
 			{LabelsRefs: []uint32{1, 2}, Samples: sample, Exemplars: []writev2.Exemplar{{LabelsRefs: []uint32{1, 50}}}},
 		},
 	}
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
-	answer := post(t, d, w)
-	require.Equal(t, http.StatusBadRequest, answer.Code)
-	require.Contains(t, answer.Body.String(), "invalid_label_reference: 2 samples")
-	require.Contains(t, answer.Body.String(), "reference 7 is outside the table of 3 symbols")
-	require.Equal(t, "3", answer.Header().Get(headerSamples))
-	require.Equal(t, "0", answer.Header().Get(headerExemplars))
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
+	response := post(t, d, w)
+	require.Equal(t, http.StatusBadRequest, response.Code)
+	require.Contains(t, response.Body.String(), "invalid_label_reference: 2 samples")
+	require.Contains(t, response.Body.String(), "reference 7 is outside the table of 3 symbols")
+	require.Equal(t, "3", response.Header().Get(headerSamples))
+	require.Equal(t, "0", response.Header().Get(headerExemplars))
 }

@@ -81,7 +81,7 @@ func (h *hasher) refKeys(dst []key, r *remotewrite.Request, symbols []key) []key
 
 // refKey returns the cache key of one series with the given symbol references. See refKeys.
 func (h *hasher) refKey(refs []uint32, symbols []key) key {
-	var before key // the key of the preceding rounds
+	var previous key // the key of the preceding rounds
 	for {
 		n := min(len(refs), maxRefs)
 		var ahi, alo, bhi, blo uint64 // the two 128-bit sums, as scalars so that they stay in registers
@@ -99,7 +99,7 @@ func (h *hasher) refKey(refs []uint32, symbols []key) key {
 			bhi, _ = bits.Add64(bhi, hi, carry)
 		}
 
-		s := [...]uint64{ahi, alo, bhi, blo, uint64(len(refs)), before.hi, before.lo}
+		s := [...]uint64{ahi, alo, bhi, blo, uint64(len(refs)), previous.hi, previous.lo}
 		var b [len(s) * 8]byte
 		for i, v := range s {
 			binary.LittleEndian.PutUint64(b[8*i:], v)
@@ -108,7 +108,7 @@ func (h *hasher) refKey(refs []uint32, symbols []key) key {
 		if refs = refs[n:]; len(refs) == 0 {
 			return k
 		}
-		before = k
+		previous = k
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 )
 
-func TestKeysOfReferencesDependOnEverySymbolItsPlaceAndTheirNumber(t *testing.T) {
+func TestRefKeyDependsOnSymbolsOrderAndCount(t *testing.T) {
 	h := newHasher()
 	rnd := rand.New(rand.NewPCG(1, 2))
 	symbols := make([]key, 300)
@@ -41,8 +41,8 @@ func TestKeysOfReferencesDependOnEverySymbolItsPlaceAndTheirNumber(t *testing.T)
 	}
 }
 
-func TestKeysOfTheFormatsAreNotConfusable(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+func TestKeysDifferBetweenFormats(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	var one, two remotewrite.Request
 	w := scrape(1, 0)
 	one.Reset(marshal1(t, w), 1<<20, nil)

@@ -39,8 +39,8 @@ func (r *request) addMetadata() error {
 	if r.format == format1 || len(r.uncached)+r.newMetadata == 0 {
 		return nil
 	}
-	for i, fate := range r.fates {
-		if fate == byLabels || fate == byRefNewMetadata {
+	for i, disposition := range r.dispositions {
+		if disposition == byLabels || disposition == byRefNewMetadata {
 			if err := r.addSeriesMetadata(&r.Batch, i); err != nil {
 				return err
 			}
@@ -78,7 +78,7 @@ func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, 
 		return nil
 	}
 
-	help, unit = cut(help, maxHelp), cut(unit, maxUnit)
+	help, unit = truncateUTF8(help, maxHelp), truncateUTF8(unit, maxUnit)
 	m := ingesterapi.Metadata{Family: family, Type: typeNames[0], Help: help, Unit: unit}
 	if typ >= 0 && int(typ) < len(typeNames) {
 		m.Type = typeNames[typ]
@@ -87,9 +87,9 @@ func (r *request) appendMetadata(b *ingesterapi.Batch, typ int32, family, help, 
 		return nil
 	}
 
-	if r.built += len(family) + len(help) + len(unit); r.built > r.limit {
+	if r.builtBytes += len(family) + len(help) + len(unit); r.builtBytes > r.maxBytes {
 		return errkind.New(errkind.TooLarge,
-			"request too large: labels and metadata exceed the limit max_request_bytes of %d bytes", r.limit)
+			"request too large: labels and metadata exceed the limit max_request_bytes of %d bytes", r.maxBytes)
 	}
 	m.Family, m.Help, m.Unit = strings.Clone(family), strings.Clone(help), strings.Clone(unit)
 	b.Metadata = append(b.Metadata, m)
@@ -118,6 +118,6 @@ func familyOf(name string, typ int32) string {
 
 // truncateUTF8 returns at most the first n bytes of s. It removes invalid UTF-8, including a
 // character that the truncation splits.
-func cut(s string, n int) string { return strings.ToValidUTF8(s[:min(n, len(s))], "") }
+func truncateUTF8(s string, n int) string { return strings.ToValidUTF8(s[:min(n, len(s))], "") }
 
 func (r *request) text(s remotewrite.Span) string { return string(r.Buf[s.From:s.To]) }

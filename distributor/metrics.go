@@ -13,9 +13,9 @@ type metrics struct {
 	requests *prometheus.CounterVec
 	seconds  prometheus.Histogram
 
-	received *prometheus.CounterVec
-	refused  *prometheus.CounterVec
-	dropped  *prometheus.CounterVec
+	received  *prometheus.CounterVec
+	discarded *prometheus.CounterVec
+	dropped   *prometheus.CounterVec
 
 	rateLimited *prometheus.CounterVec
 
@@ -63,7 +63,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			Help: "Time to process a write request after its body was received. An increase usually means that ingesters are slow.",
 		}),
 		received: vec("received_samples_total", "Total number of samples received, including rejected samples. The rate is the tenant's write load.", "tenant"),
-		refused: vec("refused_samples_total", "Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
+		discarded: vec("refused_samples_total", "Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
 			"tenant", "reason"),
 		rateLimited: vec("rate_limited_samples_total", "Samples rejected with 429 by the limit ingestion_rate. "+
 			"They are lost unless the client retries them.", "tenant"),
@@ -82,8 +82,8 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 }
 
 // deleteTenant deletes the metric series of a tenant.
-func (m *metrics) forget(id string) {
+func (m *metrics) deleteTenant(id string) {
 	m.received.DeleteLabelValues(id)
 	m.rateLimited.DeleteLabelValues(id)
-	m.refused.DeletePartialMatch(prometheus.Labels{"tenant": id})
+	m.discarded.DeletePartialMatch(prometheus.Labels{"tenant": id})
 }

@@ -36,8 +36,8 @@ type modelIngester struct {
 	nextRef     uint64
 
 	// Counters for the current request.
-	stored, refused, pushes int
-	byReference, stale      int // totals across all requests
+	stored, rejected, pushes int
+	byReference, stale       int // totals across all requests
 }
 
 func (m *modelIngester) reopen() {
@@ -46,7 +46,7 @@ func (m *modelIngester) reopen() {
 	m.nextRef = m.rnd.Uint64N(50) + 1 // References of different epochs overlap.
 }
 
-func (m *modelIngester) forget() {
+func (m *modelIngester) dropSeries() {
 	for ref, l := range m.byRef {
 		if m.rnd.IntN(4) == 0 {
 			delete(m.byRef, ref)
@@ -91,12 +91,12 @@ func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterapi.Batch, 
 		}
 		if m.rnd.IntN(40) == 0 && len(floats) > 0 {
 			n := m.rnd.IntN(len(floats)) + 1
-			refusal := ingesterapi.Refusal{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "random rejection"}
+			rejection := ingesterapi.Refusal{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "random rejection"}
 			for at := range n {
-				refusal.Samples = append(refusal.Samples, int32(f-len(floats)+at))
+				rejection.Samples = append(rejection.Samples, int32(f-len(floats)+at))
 			}
-			r.Refused = append(r.Refused, refusal)
-			m.refused += n
+			r.Refused = append(r.Refused, rejection)
+			m.rejected += n
 			r.Floats -= n
 		}
 		r.Floats += len(floats)
@@ -144,7 +144,9 @@ func (m *modelIngester) population(n int) (out []modelSeries) {
 	return out
 }
 
-func (s modelSeries) refused(l *testLimits) bool { return s.value == 0 || s.long && l.valueLength > 0 }
+func (s modelSeries) isRejected(l *testLimits) bool {
+	return s.value == 0 || s.long && l.valueLength > 0
+}
 
 // modelBody encodes a remote write 1.0 request, choosing randomly among equivalent encodings.
 func modelBody(rnd *rand.Rand, series []prompb.TimeSeries) []byte {
@@ -167,7 +169,7 @@ func modelBody(rnd *rand.Rand, series []prompb.TimeSeries) []byte {
 	return body
 }
 
-var refusedCount = regexp.MustCompile(`^(?:(\d+) of|all) (\d+) samples`)
+var rejectedCount = regexp.MustCompile(`^(?:(\d+) of|all) (\d+) samples`)
 
 func TestModel(t *testing.T) {
 	requests := 1500
@@ -182,8 +184,8 @@ func TestModel(t *testing.T) {
 func runModel(t *testing.T, rnd *rand.Rand, requests int) {
 	m := &modelIngester{t: t, rnd: rnd, names: map[string]float64{}}
 	m.reopen()
-	l := openLimits()
-	d, _ := newTest(t, m, l)
+	l := permissiveLimits()
+	d, _ := newTestDistributor(t, m, l)
 	population := m.population(120)
 	at := time.Now()
 	d.now = func() time.Time { return at }
@@ -192,7 +194,7 @@ func runModel(t *testing.T, rnd *rand.Rand, requests int) {
 		case 0:
 			m.reopen()
 		case 1:
-			m.forget()
+			m.dropSeries()
 		case 2:
 			l.epoch, l.valueLength = l.epoch+1, 25-l.valueLength
 		case 3:
@@ -212,7 +214,7 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 ) {
 	var series []prompb.TimeSeries
 	now := d.now().UnixMilli()
-	sent, wantRefused := 0, 0
+	sent, wantRejected := 0, 0
 	for range rnd.IntN(40) {
 		s := population[rnd.IntN(len(population))]
 		ts := prompb.TimeSeries{Labels: slices.Clone(s.labels)}
@@ -224,9 +226,9 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 			sent++
 			if rnd.IntN(15) == 0 {
 				x.Timestamp += 3600_000
-				wantRefused++
-			} else if s.refused(l) {
-				wantRefused++
+				wantRejected++
+			} else if s.isRejected(l) {
+				wantRejected++
 			}
 			ts.Samples = append(ts.Samples, x)
 		}
@@ -235,9 +237,9 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 			sent++
 			if rnd.IntN(3) == 0 {
 				h.Schema = 100
-				wantRefused++
-			} else if s.refused(l) {
-				wantRefused++
+				wantRejected++
+			} else if s.isRejected(l) {
+				wantRejected++
 			}
 			ts.Histograms = append(ts.Histograms, h)
 		}
@@ -248,7 +250,7 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 		contentType = type2
 		body = marshal2(t, toFormat2(&prompb.WriteRequest{Timeseries: series}))
 	}
-	m.stored, m.refused, m.pushes = 0, 0, 0
+	m.stored, m.rejected, m.pushes = 0, 0, 0
 	w := postRaw(t, d, contentType, snappy.Encode(nil, body))
 	require.LessOrEqual(t, m.pushes, 2)
 	if contentType == type2 {
@@ -260,27 +262,27 @@ func modelRequest(t *testing.T, rnd *rand.Rand, m *modelIngester, d *Distributor
 		}
 		require.Equal(t, m.stored, written, w.Body.String())
 	}
-	refused := 0
+	rejected := 0
 	switch w.Code {
 	case http.StatusServiceUnavailable:
 		return // The client retries, so there is nothing to check.
 	case http.StatusBadRequest:
-		match := refusedCount.FindStringSubmatch(w.Body.String())
+		match := rejectedCount.FindStringSubmatch(w.Body.String())
 		require.NotNil(t, match, w.Body.String())
 		if match[1] == "" {
 			match[1] = match[2]
 		}
-		refused, _ = strconv.Atoi(match[1])
-		require.Positive(t, refused)
+		rejected, _ = strconv.Atoi(match[1])
+		require.Positive(t, rejected)
 	default:
 		require.Less(t, w.Code, 300, w.Body.String())
 	}
-	require.Equal(t, wantRefused+m.refused, refused, w.Body.String())
-	require.Equal(t, sent, m.stored+refused, "stored and rejected samples must add up to the samples sent: %s", w.Body)
+	require.Equal(t, wantRejected+m.rejected, rejected, w.Body.String())
+	require.Equal(t, sent, m.stored+rejected, "stored and rejected samples must add up to the samples sent: %s", w.Body)
 }
 
-func TestVerdictsThatDoNotAddUpAreNoSuccess(t *testing.T) {
-	for name, verdict := range map[string]func(b *ingesterapi.Batch, r *ingesterapi.PushResult){
+func TestInconsistentPushResultIsInternalError(t *testing.T) {
+	for name, fillResult := range map[string]func(b *ingesterapi.Batch, r *ingesterapi.PushResult){
 		"empty result":         func(*ingesterapi.Batch, *ingesterapi.PushResult) {},
 		"one too many":         func(b *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Floats = len(b.Floats) + 1 },
 		"stale without a ref":  func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Stale = []int{0} },
@@ -289,20 +291,20 @@ func TestVerdictsThatDoNotAddUpAreNoSuccess(t *testing.T) {
 			r.Refused = []ingesterapi.Refusal{{Series: 5, Floats: 1}}
 		},
 	} {
-		d, _ := newTest(t, pusherFunc(func(_ context.Context, _ string, b *ingesterapi.Batch,
+		d, _ := newTestDistributor(t, pusherFunc(func(_ context.Context, _ string, b *ingesterapi.Batch,
 			r *ingesterapi.PushResult,
 		) error {
 			r.Refs = make([]uint64, len(b.Series))
-			verdict(b, r)
+			fillResult(b, r)
 			return nil
-		}), openLimits())
-		require.Equal(t, http.StatusInternalServerError, post(t, d, one("__name__", "up")).Code, name)
+		}), permissiveLimits())
+		require.Equal(t, http.StatusInternalServerError, post(t, d, oneSample("__name__", "up")).Code, name)
 	}
 }
 
 func TestStaleTwiceIsUnavailable(t *testing.T) {
 	pushes := 0
-	d, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch,
+	d, _ := newTestDistributor(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch,
 		r *ingesterapi.PushResult,
 	) error {
 		if pushes++; pushes == 1 {
@@ -311,9 +313,9 @@ func TestStaleTwiceIsUnavailable(t *testing.T) {
 		r.TSDBEpoch = 8
 		r.Refs, r.Stale = make([]uint64, len(b.Series)), []int{0}
 		return nil
-	}), openLimits())
-	require.Equal(t, http.StatusOK, post(t, d, one("__name__", "up")).Code)
-	answer := post(t, d, one("__name__", "up"))
-	require.GreaterOrEqual(t, answer.Code, 500, "a series with labels was reported as stale: %s", answer.Body)
+	}), permissiveLimits())
+	require.Equal(t, http.StatusOK, post(t, d, oneSample("__name__", "up")).Code)
+	response := post(t, d, oneSample("__name__", "up"))
+	require.GreaterOrEqual(t, response.Code, 500, "a series with labels was reported as stale: %s", response.Body)
 	require.Equal(t, 3, pushes)
 }

@@ -59,7 +59,7 @@ func (r *request) takeRate(now time.Time, n int) error {
 }
 
 func (r *request) rate() *rateBucket {
-	if r.ofRules {
+	if r.fromRules {
 		return &r.tenant.ruleRate
 	}
 	return &r.tenant.rate
@@ -119,7 +119,7 @@ func (r *request) makeKeys() {
 func (r *request) lookup() {
 	r.cache.rlock()
 	defer r.cache.runlock()
-	r.fates = slices.Grow(r.fates[:0], len(r.keys))[:len(r.keys)]
+	r.dispositions = slices.Grow(r.dispositions[:0], len(r.keys))[:len(r.keys)]
 	r.uncached = r.uncached[:0]
 	for from := 0; from < len(r.keys); from += prefetchBlock {
 		to := min(from+prefetchBlock, len(r.keys))
@@ -127,15 +127,15 @@ func (r *request) lookup() {
 			r.prefetched += r.cache.prefetch(k)
 		}
 		for i := from; i < to; i++ {
-			r.fates[i] = r.lookupOne(i)
+			r.dispositions[i] = r.lookupOne(i)
 		}
 	}
 }
 
 // lookupOne looks up series i in the cache. The caller must hold the cache's read locks.
-func (r *request) lookupOne(i int) fate {
+func (r *request) lookupOne(i int) disposition {
 	e := r.cache.find(r.keys[i])
-	if e == nil || r.keys[i] == (key{}) || e.ref == 0 && e.note == noteStale {
+	if e == nil || r.keys[i] == (key{}) || e.ref == 0 && e.tag == tagStale {
 		r.uncached = append(r.uncached, int32(i))
 		return byLabels
 	}
@@ -144,12 +144,12 @@ func (r *request) lookupOne(i int) fate {
 	}
 
 	if e.ref == 0 {
-		r.refuseSeries(i, labelReasons[e.note])
-		return gone
+		r.rejectSeries(i, labelReasons[e.tag])
+		return dropped
 	}
 	r.Batch.Series[i].Ref = e.ref
-	r.known++
-	if r.format == format2 && r.metadataHashes[i] != e.note && r.metadataHashes[i] != 0 {
+	r.cacheHits++
+	if r.format == format2 && r.metadataHashes[i] != e.tag && r.metadataHashes[i] != 0 {
 		r.newMetadata++
 		return byRefNewMetadata
 	}
@@ -159,8 +159,8 @@ func (r *request) lookupOne(i int) fate {
 // buildMissing builds the labels of the series that are not in the cache. It rejects series with
 // invalid labels and caches the rejection.
 func (r *request) buildMissing() error {
-	r.d.metrics.hits.Add(float64(r.known))
-	if r.known > 0 {
+	r.d.metrics.hits.Add(float64(r.cacheHits))
+	if r.cacheHits > 0 {
 		r.Batch.TSDBEpoch = r.cache.tsdbEpoch
 	}
 	if len(r.uncached) == 0 {
@@ -179,8 +179,8 @@ func (r *request) buildMissing() error {
 			r.Batch.Series[i].Labels = lset
 			continue
 		}
-		r.refuseSeries(int(i), p.reason)
-		r.fates[i] = gone
+		r.rejectSeries(int(i), p.reason)
+		r.dispositions[i] = dropped
 		if reason := slices.Index(labelReasons, p.reason); reason >= 0 && r.keys[i] != (key{}) {
 			r.cache.put(r.keys[i], 0, uint32(reason), r.minute)
 		}
@@ -218,9 +218,9 @@ func (r *request) store(ctx context.Context) error {
 
 // pushBatch pushes b and adds the result to the request's totals. origin maps each series index of
 // b to its index in r.Batch. It is nil if b is r.Batch.
-func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, of []int32) error {
+func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, origin []int32) error {
 	res.Reset()
-	b.InOrderOnly = r.ofRules
+	b.InOrderOnly = r.fromRules
 	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
 		// The client did not cancel the request. Clients do not retry on the status of a
 		// cancellation.
@@ -238,8 +238,8 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *inge
 	}
 
 	series := func(j int) int {
-		if of != nil {
-			j = int(of[j])
+		if origin != nil {
+			j = int(origin[j])
 		}
 		return r.originOf(j)
 	}
@@ -249,8 +249,8 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *inge
 	r.unconfirmedExemplars += res.UnconfirmedExemplars
 	for i := range res.Refused {
 		f := &res.Refused[i]
-		r.refused.add(f.Reason, f.Floats+f.Histograms, series(f.Series), func() string {
-			return r.describe(series(f.Series)) + " at " + timeText(f.Timestamp) + ": " + f.Detail
+		r.rejected.add(f.Reason, f.Floats+f.Histograms, series(f.Series), func() string {
+			return r.describe(series(f.Series)) + " at " + formatTimestamp(f.Timestamp) + ": " + f.Detail
 		})
 	}
 	r.cacheRefs(b, res, series)
@@ -265,7 +265,7 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 		return
 	}
 
-	c := r.tenant.cacheOf(r.cache, res.TSDBEpoch)
+	c := r.tenant.cacheForResult(r.cache, res.TSDBEpoch)
 	if c == nil || len(res.Refs) != len(b.Series) {
 		return
 	}
@@ -273,7 +273,7 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 		i, ref := series(j), b.Series[j].Ref
 		if ref == 0 {
 			ref = res.Refs[j]
-		} else if r.fates[i] != byRefNewMetadata || c != r.cache {
+		} else if r.dispositions[i] != byRefNewMetadata || c != r.cache {
 			continue
 		}
 		metadata := uint32(0)
@@ -287,7 +287,7 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 		case b == &r.retryBatch && c == r.cache:
 			// The old reference is stale and there is no new one. Without the mark, every later
 			// request would push the series twice.
-			c.put(r.keys[i], 0, noteStale, r.minute)
+			c.put(r.keys[i], 0, tagStale, r.minute)
 		}
 	}
 }
@@ -308,7 +308,7 @@ func (r *request) buildRetryBatch() error {
 			return err
 		}
 		if p != nil { // The limits have changed since the series was cached.
-			r.refused.add(p.reason, s.FloatsEnd-f+s.HistogramsEnd-h, i, func() string { return r.describe(i) + ": " + p.text })
+			r.rejected.add(p.reason, s.FloatsEnd-f+s.HistogramsEnd-h, i, func() string { return r.describe(i) + ": " + p.text })
 			continue
 		}
 
@@ -334,10 +334,10 @@ func (r *request) endSpan(span tracing.Span, err error) {
 	span.Int("bytes.compressed", int64(len(r.compressed)))
 	span.Int("bytes", int64(len(r.body)))
 	span.Int("series", int64(len(r.Labels)))
-	span.Int("series.cached", int64(r.known))
+	span.Int("series.cached", int64(r.cacheHits))
 	span.Int("samples", int64(r.sent.Samples()))
 	span.Int("samples.stored", int64(r.stored.Samples()))
-	span.Int("samples.refused", int64(r.refused.samples()))
+	span.Int("samples.refused", int64(r.rejected.samples()))
 	span.Int("exemplars", int64(r.sent.Exemplars))
 	span.Fail(err)
 	span.End()

@@ -20,9 +20,9 @@ import (
 // recorder is a Pusher that records each batch. It retains the label sets and histograms, as a
 // Pusher may, and copies everything else.
 type recorder struct {
-	batches  []ingesterapi.Batch
-	life     uint64
-	restarts uint64
+	batches     []ingesterapi.Batch
+	epochOffset uint64
+	restarts    uint64
 }
 
 func (p *recorder) Push(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
@@ -34,17 +34,17 @@ func (p *recorder) Push(ctx context.Context, id string, b *ingesterapi.Batch, r 
 	c.Metadata = append([]ingesterapi.Metadata(nil), b.Metadata...)
 	p.batches = append(p.batches, c)
 	err := acceptAll(ctx, id, b, r)
-	r.TSDBEpoch += p.life
+	r.TSDBEpoch += p.epochOffset
 	r.Restarts = p.restarts
 	return err
 }
 
 func (p *recorder) last() *ingesterapi.Batch { return &p.batches[len(p.batches)-1] }
 
-func TestKnownSeriesGoByReference(t *testing.T) {
+func TestCachedSeriesArePushedByReference(t *testing.T) {
 	p := &recorder{}
-	l := openLimits()
-	d, _ := newTest(t, p, l)
+	l := permissiveLimits()
+	d, _ := newTestDistributor(t, p, l)
 	w := scrape(50, 0)
 	for _, message := range []any{w, toFormat2(w)} {
 		require.Less(t, post(t, d, message).Code, 300)
@@ -55,7 +55,7 @@ func TestKnownSeriesGoByReference(t *testing.T) {
 			require.Equal(t, i+1, s.FloatsEnd)
 		}
 		require.Less(t, post(t, d, message).Code, 300)
-		require.Equal(t, 7+p.life, p.last().TSDBEpoch)
+		require.Equal(t, 7+p.epochOffset, p.last().TSDBEpoch)
 		for i, s := range p.last().Series {
 			require.EqualValues(t, i+1, s.Ref)
 			require.True(t, s.Labels.IsEmpty())
@@ -68,10 +68,10 @@ func TestKnownSeriesGoByReference(t *testing.T) {
 
 func TestOldReferencesAreNotSentToANewTSDB(t *testing.T) {
 	p := &recorder{}
-	d, _ := newTest(t, p, openLimits())
-	a, b := one("__name__", "a"), one("__name__", "b")
+	d, _ := newTestDistributor(t, p, permissiveLimits())
+	a, b := oneSample("__name__", "a"), oneSample("__name__", "b")
 	post(t, d, a)
-	p.life = 100
+	p.epochOffset = 100
 	post(t, d, b) // The result reports a new epoch.
 	post(t, d, a)
 	require.Zero(t, p.last().Series[0].Ref)
@@ -80,9 +80,9 @@ func TestOldReferencesAreNotSentToANewTSDB(t *testing.T) {
 	require.EqualValues(t, 107, p.last().TSDBEpoch)
 }
 
-func TestMetadataOf1(t *testing.T) {
+func TestMetadataV1(t *testing.T) {
 	p := &recorder{}
-	d, _ := newTest(t, p, openLimits())
+	d, _ := newTestDistributor(t, p, permissiveLimits())
 	w := &prompb.WriteRequest{Metadata: []prompb.MetricMetadata{
 		{Type: prompb.MetricMetadata_COUNTER, MetricFamilyName: "a_total", Help: "A.", Unit: "seconds"},
 		{Type: 99, MetricFamilyName: "b"},
@@ -98,7 +98,7 @@ func TestMetadataOf1(t *testing.T) {
 // dropped.
 func TestMetadataIsBounded(t *testing.T) {
 	p := &recorder{}
-	d, _ := newTest(t, p, openLimits())
+	d, _ := newTestDistributor(t, p, permissiveLimits())
 	post(t, d, &prompb.WriteRequest{Metadata: []prompb.MetricMetadata{
 		{MetricFamilyName: "a", Help: "x" + strings.Repeat("é", maxHelp), Unit: strings.Repeat("s", maxUnit+1)},
 		{MetricFamilyName: strings.Repeat("b", maxHelp+1)},
@@ -108,9 +108,9 @@ func TestMetadataIsBounded(t *testing.T) {
 	}}, p.last().Metadata)
 }
 
-func TestMetadataOf2IsPassedOnOnce(t *testing.T) {
+func TestMetadataV2IsPushedOnce(t *testing.T) {
 	p := &recorder{}
-	d, _ := newTest(t, p, openLimits())
+	d, _ := newTestDistributor(t, p, permissiveLimits())
 	now := time.Now().UnixMilli()
 	request := func(help string) *writev2.Request {
 		table := writev2.NewSymbolTable()
@@ -174,9 +174,9 @@ func TestExemplars(t *testing.T) {
 	}
 	for _, message := range []any{w, toFormat2(w)} {
 		p := &recorder{}
-		d, _ := newTest(t, p, openLimits())
-		answer := post(t, d, message)
-		require.Less(t, answer.Code, 300, "exemplars never fail a request: %s", answer.Body)
+		d, _ := newTestDistributor(t, p, permissiveLimits())
+		response := post(t, d, message)
+		require.Less(t, response.Code, 300, "exemplars never fail a request: %s", response.Body)
 		b := p.last()
 		require.Equal(t, want, b.Exemplars)
 		require.Len(t, b.Series, 2)
@@ -185,17 +185,17 @@ func TestExemplars(t *testing.T) {
 	}
 }
 
-func TestNothingIsPushedWhenNothingIsLeft(t *testing.T) {
+func TestEmptyBatchIsNotPushed(t *testing.T) {
 	p := &recorder{}
-	d, _ := newTest(t, p, openLimits())
+	d, _ := newTestDistributor(t, p, permissiveLimits())
 	require.Equal(t, http.StatusOK, post(t, d, &prompb.WriteRequest{}).Code)
-	require.Equal(t, http.StatusBadRequest, post(t, d, one("no", "name")).Code)
+	require.Equal(t, http.StatusBadRequest, post(t, d, oneSample("no", "name")).Code)
 	require.Empty(t, p.batches)
 }
 
 func TestLabelsDoNotAliasTheBody(t *testing.T) {
 	p := &recorder{}
-	d, _ := newTest(t, p, openLimits())
+	d, _ := newTestDistributor(t, p, permissiveLimits())
 	post(t, d, scrape(20, 0))
 	before := p.batches[0].Series[7].Labels.String()
 	for i := range 20 { // Reuse the buffers of the first request.
@@ -206,7 +206,7 @@ func TestLabelsDoNotAliasTheBody(t *testing.T) {
 
 func TestMetadataDoesNotAliasTheBody(t *testing.T) {
 	p := &recorder{}
-	d, _ := newTest(t, p, openLimits())
+	d, _ := newTestDistributor(t, p, permissiveLimits())
 	request := func(help string) *writev2.Request {
 		return &writev2.Request{
 			Symbols: []string{"", "__name__", "metric_of_" + help, help},
@@ -225,15 +225,15 @@ func TestMetadataDoesNotAliasTheBody(t *testing.T) {
 
 // Race builds overwrite the buffers of a released request, so that other tests detect code that
 // retains them.
-func TestViewsOfABodyBecomeJunk(t *testing.T) {
+func TestReleaseOverwritesBuffersInRaceBuilds(t *testing.T) {
 	if !raceEnabled {
 		t.Skip("buffers are only overwritten in race builds")
 	}
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	r := d.newRequest(format1)
 	r.compressed, r.body, r.Buf = []byte("a"), []byte("b"), []byte("c")
 	views := [][]byte{r.compressed, r.body, r.Buf}
-	r.done()
+	r.release()
 	require.Equal(t, [][]byte{{0xDB}, {0xDB}, {0xDB}}, views)
 }
 
@@ -241,7 +241,7 @@ func TestRequestsWithFullCacheAllocateNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates and drops pooled objects")
 	}
-	d, _ := newTest(t, pusherFunc(numbering), openLimits())
+	d, _ := newTestDistributor(t, pusherFunc(acceptWithoutAlloc), permissiveLimits())
 	w := scrape(500, 0)
 	for f, body := range map[format][]byte{
 		format1: snappy.Encode(nil, marshal1(t, w)), format2: snappy.Encode(nil, marshal2(t, toFormat2(w))),
@@ -266,8 +266,8 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 		r.Exemplars = 0
 		return err
 	})
-	limits := openLimits()
-	d, _ := newTest(t, dropExemplars, limits)
+	limits := permissiveLimits()
+	d, _ := newTestDistributor(t, dropExemplars, limits)
 
 	response := post(t, d, toFormat2(request))
 	require.Equal(t, http.StatusBadRequest, response.Code)
@@ -276,7 +276,7 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 
 	require.Equal(t, http.StatusOK, post(t, d, request).Code, "a 1.0 client would count all samples as failed")
 
-	noQuorum, _ := newTest(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+	noQuorum, _ := newTestDistributor(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 		defer func() { r.UnconfirmedExemplars = 1 }()
 		return dropExemplars(ctx, id, b, r)
 	}), limits)

@@ -37,37 +37,37 @@ type RefusedReason struct {
 // rejectionLog records the rejections of one tenant. It keeps one counter and one example per
 // reason. Its size is bounded because there are only about 20 reasons. Requests without rejections
 // do not access it. It is safe for concurrent use.
-type refusalLog struct {
+type rejectionLog struct {
 	limited perminute.Counter
 
 	mu      sync.Mutex
-	reasons map[ingesterapi.Reason]*refusedReason
+	reasons map[ingesterapi.Reason]*reasonStats
 }
 
-type refusedReason struct {
+type reasonStats struct {
 	samples perminute.Counter
 	example string
 }
 
 // record adds the rejections of one request to the log.
-func (l *refusalLog) note(refused []Refusal, now time.Time) {
+func (l *rejectionLog) record(rejected []Refusal, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.reasons == nil {
-		l.reasons = map[ingesterapi.Reason]*refusedReason{}
+		l.reasons = map[ingesterapi.Reason]*reasonStats{}
 	}
-	for _, r := range refused {
-		known := l.reasons[r.Reason]
-		if known == nil {
-			known = &refusedReason{}
-			l.reasons[r.Reason] = known
+	for _, r := range rejected {
+		stats := l.reasons[r.Reason]
+		if stats == nil {
+			stats = &reasonStats{}
+			l.reasons[r.Reason] = stats
 		}
-		known.samples.Add(r.Samples, now)
-		known.example = shorten(r.Example, maxKeptExample)
+		stats.samples.Add(r.Samples, now)
+		stats.example = shorten(r.Example, maxKeptExample)
 	}
 }
 
-func (l *refusalLog) read(tenantID string, now time.Time) TenantRefusals {
+func (l *rejectionLog) read(tenantID string, now time.Time) TenantRefusals {
 	limited, _ := l.limited.Minute(now)
 	out := TenantRefusals{Tenant: tenantID, LimitedPerMinute: limited}
 	l.mu.Lock()
@@ -84,7 +84,7 @@ func (l *refusalLog) read(tenantID string, now time.Time) TenantRefusals {
 func (d *Distributor) Refusals() (all []TenantRefusals) {
 	now := d.now()
 	for _, t := range d.tenants.All() {
-		if r := t.refusals.read(t.id, now); r.LimitedPerMinute > 0 || len(r.Reasons) > 0 {
+		if r := t.rejections.read(t.id, now); r.LimitedPerMinute > 0 || len(r.Reasons) > 0 {
 			all = append(all, r)
 		}
 	}

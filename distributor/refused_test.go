@@ -11,8 +11,8 @@ import (
 )
 
 // The distributor keeps a per-minute count and the latest example for each reason.
-func TestRefusalsAreKeptByReason(t *testing.T) {
-	d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+func TestRejectionsAreRecordedByReason(t *testing.T) {
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	at := time.Unix(1_800_000_000, 0)
 	d.now = func() time.Time { return at }
 	nameless := func(value string) prompb.TimeSeries {

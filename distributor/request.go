@@ -23,13 +23,13 @@ func (f format) String() string {
 }
 
 // disposition describes how one series of a request is handled.
-type fate uint8
+type disposition uint8
 
 const (
-	byRef            fate = iota // pushed with its cached reference
-	byRefNewMetadata             // like byRef, and its changed metadata is pushed too
-	byLabels                     // not cached, so pushed with labels
-	gone                         // not pushed, because it was rejected or is empty
+	byRef            disposition = iota // pushed with its cached reference
+	byRefNewMetadata                    // like byRef, and its changed metadata is pushed too
+	byLabels                            // not cached, so pushed with labels
+	dropped                             // not pushed, because it was rejected or is empty
 )
 
 // request holds the state and buffers of one write request. Requests are pooled: newRequest takes
@@ -37,23 +37,23 @@ const (
 type request struct {
 	remotewrite.Request // the decoded body; its Batch is pushed to the ingester
 
-	d             *Distributor
-	format        format
-	ofRules       bool // true if the samples are rule results
-	tenant        *tenantState
-	limit         int // size limit for the decoded body and for the data built from it
-	minute        uint32
-	maxT          int64 // newest accepted sample timestamp, in milliseconds since the Unix epoch
-	lastTimestamp int64 // timestamp of the request's last float sample, or 0
-	ahead         bool  // true if a sample timestamp was after maxT
-	uploadFailed  bool  // the body could not be read from the client
-	cache         *cache
-	reserved      int64 // bytes counted against the in-flight limit
-	grants        int   // bytes granted to the decoder
+	d                *Distributor
+	format           format
+	fromRules        bool // true if the samples are rule results
+	tenant           *tenantState
+	maxBytes         int // size limit for the decoded body and for the data built from it
+	minute           uint32
+	maxT             int64 // newest accepted sample timestamp, in milliseconds since the Unix epoch
+	lastTimestamp    int64 // timestamp of the request's last float sample, or 0
+	hasFutureSamples bool  // true if a sample timestamp was after maxT
+	uploadFailed     bool  // the body could not be read from the client
+	cache            *cache
+	reserved         int64 // bytes counted against the in-flight limit
+	grants           int   // bytes granted to the decoder
 
-	built      int // bytes of labels and metadata copied from the body
+	builtBytes int // bytes of labels and metadata copied from the body
 	prefetched uint64
-	known      int // number of series that are pushed by reference
+	cacheHits  int // number of series that are pushed by reference
 	// newMetadata is the number of series with the disposition byRefNewMetadata.
 	newMetadata int
 	filtered    bool // true if filter has run, so series indexes must be mapped through origin
@@ -65,19 +65,19 @@ type request struct {
 	sent   Counts
 	stored Counts
 
-	memory
+	buffers
 }
 
 // buffers holds the memory that a pooled request keeps for reuse. The code that fills a slice is
 // responsible for truncating it first.
-type memory struct {
+type buffers struct {
 	compressed []byte
 	body       []byte
 
 	keys           []key
 	symbols        []key    // hashes of the symbols, 2.0 only
 	metadataHashes []uint32 // hashes of the series' metadata, 2.0 only
-	fates          []fate
+	dispositions   []disposition
 	uncached       []int32 // indexes of the series that are not in the cache
 	origin         []int32 // index in the body of each series of the batch; only set if filtered
 	labels         []labels.Label
@@ -87,7 +87,7 @@ type memory struct {
 	retryBatch  ingesterapi.Batch // the stale series of the batch, with labels
 	retryOrigin []int32           // index in Batch of each series of retryBatch
 	retryResult ingesterapi.PushResult
-	refused     refusals
+	rejected    rejections
 }
 
 // maxPooledBytes is the size above which a request is not returned to the pool. This keeps a single
@@ -106,7 +106,7 @@ func (d *Distributor) newRequest(f format) *request {
 
 // release frees the request's in-flight reservation and returns r to the pool. Afterwards r and its
 // data must not be used, except for label sets and histograms that a Pusher retained.
-func (r *request) done() {
+func (r *request) release() {
 	d := r.d
 	d.inflight.Add(-r.reserved)
 	// Overwrite the buffers in race builds, so that tests detect code that retains a slice of the
@@ -127,8 +127,8 @@ func (r *request) done() {
 	clear(r.labels[:cap(r.labels)])
 	r.retryBatch.Reset()
 	r.builder.Reset()
-	clear(r.refused)
-	r.refused = r.refused[:0]
-	*r = request{Request: r.Request, memory: r.memory}
+	clear(r.rejected)
+	r.rejected = r.rejected[:0]
+	*r = request{Request: r.Request, buffers: r.buffers}
 	d.requests.Put(r)
 }

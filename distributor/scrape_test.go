@@ -17,7 +17,7 @@ import (
 // scrape. A write that took the locks in the wrong order would hang.
 func TestTenantsComeAndExpireDuringScrapes(t *testing.T) {
 	const tenants, perMinute = 5000, 50
-	d, reg := newTest(t, pusherFunc(acceptAll), openLimits())
+	d, reg := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 	var written atomic.Int64
 	start := time.Now()
 	d.now = func() time.Time { return start.Add(time.Duration(written.Load()/perMinute) * time.Minute) }

@@ -30,7 +30,7 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 
 // buildLabels parses, validates and builds the labels of series i. A non-nil p means that only this
 // series is rejected. An error means that the whole request is malformed or needs too much memory.
-func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *problem, err error) {
+func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *violation, err error) {
 	ls, err := r.parseLabels(r.Labels[i])
 	if err == nil {
 		if ls, p = checkLabels(ls, limits); p == nil {
@@ -40,7 +40,7 @@ func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p 
 	}
 	var badRef *remotewrite.BadRefError
 	if errors.As(err, &badRef) {
-		return lset, &problem{reasonBadReference, err.Error()}, nil
+		return lset, &violation{reasonBadReference, err.Error()}, nil
 	}
 	return lset, nil, r.malformed(err)
 }
@@ -58,9 +58,9 @@ func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 		r.builder.Add(l.Name, l.Value)
 	}
 
-	if r.built += n; r.built > r.limit {
+	if r.builtBytes += n; r.builtBytes > r.maxBytes {
 		return labels.Labels{}, errkind.New(errkind.TooLarge,
-			"request too large: labels exceed the limit max_request_bytes of %d bytes", r.limit)
+			"request too large: labels exceed the limit max_request_bytes of %d bytes", r.maxBytes)
 	}
 	if err := r.Charge(n); err != nil {
 		return labels.Labels{}, err
@@ -87,27 +87,27 @@ func (r *request) describe(i int) string {
 	var list []string
 	for _, l := range ls {
 		name := l.Name
-		if !model.LegacyValidation.IsValidLabelName(name) || len(name) > maxShown {
-			name = show(name)
+		if !model.LegacyValidation.IsValidLabelName(name) || len(name) > maxQuotedBytes {
+			name = quote(name)
 		}
-		list = append(list, name+"="+show(l.Value))
+		list = append(list, name+"="+quote(l.Value))
 	}
 	return shorten("{"+strings.Join(list, ", ")+"}", maxExample/2)
 }
 
 // rejectSeries records all samples of series i as rejected because of the series' labels.
-func (r *request) refuseSeries(i int, reason ingesterapi.Reason) {
+func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 	floats, histograms, _ := r.Batch.Start(i)
 	s := &r.Batch.Series[i]
-	r.refused.add(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
-		why := "rejected by a limit that has since changed"
+	r.rejected.add(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
+		detail := "rejected by a limit that has since changed"
 		ls, err := r.parseLabels(r.Labels[i])
 		if err != nil {
-			why = err.Error()
+			detail = err.Error()
 		} else if _, p := checkLabels(ls, r.labelLimits()); p != nil {
-			why = p.text
+			detail = p.text
 		}
-		return r.describe(i) + ": " + why
+		return r.describe(i) + ": " + detail
 	})
 }
 
@@ -127,7 +127,7 @@ func (r *request) needsFilter() bool {
 
 	floats := 0
 	for i := range b.Series {
-		if b.Series[i].FloatsEnd == floats || r.fates[i] == gone {
+		if b.Series[i].FloatsEnd == floats || r.dispositions[i] == dropped {
 			return true
 		}
 		floats = b.Series[i].FloatsEnd
@@ -143,16 +143,16 @@ const oldestTimestamp = (math.MinInt64/1000 + 62135596801) * 1000
 
 // rejectTimestamp reports whether t is outside the accepted time range. If so, it records one
 // rejected sample of series i.
-func (r *request) refuseTime(i int, t int64) bool {
+func (r *request) rejectTimestamp(i int, t int64) bool {
 	switch {
 	case t > r.maxT:
-		r.ahead = true
-		r.refused.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
+		r.hasFutureSamples = true
+		r.rejected.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
 			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s (limit future_tolerance)",
-				r.describe(i), timeText(t), timeText(r.maxT))
+				r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT))
 		})
 	case t < oldestTimestamp:
-		r.refused.add(ingesterapi.ReasonTooOld, 1, i, func() string {
+		r.rejected.add(ingesterapi.ReasonTooOld, 1, i, func() string {
 			return fmt.Sprintf("%s: timestamp %d ms is before the earliest supported timestamp, %d ms", r.describe(i), t,
 				int64(oldestTimestamp))
 		})
@@ -162,7 +162,7 @@ func (r *request) refuseTime(i int, t int64) bool {
 	return true
 }
 
-func timeText(t int64) string {
+func formatTimestamp(t int64) string {
 	if at := time.UnixMilli(t).UTC(); at.Year() >= 1 && at.Year() <= 9999 {
 		return at.Format("2006-01-02T15:04:05.000Z")
 	}
@@ -182,7 +182,7 @@ func (r *request) filter() error {
 	r.filtered, r.origin = true, r.origin[:0]
 	for i := range b.Series {
 		s := b.Series[i]
-		if r.fates[i] == gone {
+		if r.dispositions[i] == dropped {
 			f, h, e = s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd
 			continue
 		}
@@ -190,13 +190,13 @@ func (r *request) filter() error {
 		before := nf + nh + len(b.Exemplars)
 		hasSamples := f < s.FloatsEnd || h < s.HistogramsEnd
 		for ; f < s.FloatsEnd; f++ {
-			if !r.refuseTime(i, b.Floats[f].T) {
+			if !r.rejectTimestamp(i, b.Floats[f].T) {
 				b.Floats[nf] = b.Floats[f]
 				nf++
 			}
 		}
 		for ; h < s.HistogramsEnd; h++ {
-			if !r.refuseTime(i, b.Histograms[h].T) && !r.refuseHistogram(i, &b.Histograms[h], maxBuckets) {
+			if !r.rejectTimestamp(i, b.Histograms[h].T) && !r.rejectHistogram(i, &b.Histograms[h], maxBuckets) {
 				b.Histograms[nh] = b.Histograms[h]
 				nh++
 			}
@@ -208,7 +208,7 @@ func (r *request) filter() error {
 		}
 
 		if nf+nh+len(b.Exemplars) == before {
-			r.fates[i] = gone
+			r.dispositions[i] = dropped
 			continue
 		}
 		r.bareExemplars = r.bareExemplars || !hasSamples
@@ -235,10 +235,10 @@ func (r *request) originOf(j int) int {
 
 // rejectHistogram reports whether the histogram h is invalid or has too many buckets. If so, it
 // records one rejected sample of series i.
-func (r *request) refuseHistogram(i int, h *ingesterapi.Histogram, maxBuckets int) bool {
+func (r *request) rejectHistogram(i int, h *ingesterapi.Histogram, maxBuckets int) bool {
 	p := checkHistogram(h, maxBuckets)
 	if p != nil {
-		r.refused.add(p.reason, 1, i, func() string { return r.describe(i) + " at " + timeText(h.T) + ": " + p.text })
+		r.rejected.add(p.reason, 1, i, func() string { return r.describe(i) + " at " + formatTimestamp(h.T) + ": " + p.text })
 	}
 	return p != nil
 }

@@ -37,7 +37,7 @@ func TestWhatIsNotSampledAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates")
 	}
-	d, _ := newTest(t, pusherFunc(numbering), openLimits())
+	d, _ := newTestDistributor(t, pusherFunc(acceptWithoutAlloc), permissiveLimits())
 	p, header, body := provider(t, 0), http.Header{}, snappy.Encode(nil, marshal1(t, scrape(500, 0)))
 	push := func() {
 		if err := tracedPush(p, d, header, body); err != nil {
@@ -53,7 +53,7 @@ func TestWhatIsNotSampledAllocatesNothing(t *testing.T) {
 func BenchmarkPush1Traced(b *testing.B) {
 	for name, ratio := range map[string]float64{"off": -1, "0.01": 0.01, "1": 1} {
 		b.Run(name, func(b *testing.B) {
-			d, _ := newTest(b, pusherFunc(numbering), openLimits())
+			d, _ := newTestDistributor(b, pusherFunc(acceptWithoutAlloc), permissiveLimits())
 			p, header, body := provider(b, ratio), http.Header{}, snappy.Encode(nil, marshal1(b, scrape(perRequest, 0)))
 			require.NoError(b, tracedPush(p, d, header, body))
 			at := time.Now()
@@ -66,7 +66,7 @@ func BenchmarkPush1Traced(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
-			perSample(b, begin)
+			reportPerSample(b, begin)
 		})
 	}
 }

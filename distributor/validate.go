@@ -20,50 +20,50 @@ const maxStringBytes = 1<<24 - 1
 
 // maxQuotedBytes is the maximum number of bytes of a label name or value that an error message
 // quotes.
-const maxShown = 128
+const maxQuotedBytes = 128
 
 // labelLimits holds a tenant's limits on the number and length of labels, so that they are not read
 // again for each series. 0 means no limit.
 type labelLimits struct{ names, nameLength, valueLength int }
 
 // violation describes why a series or sample failed validation.
-type problem struct {
+type violation struct {
 	reason ingesterapi.Reason
 	text   string
 }
 
-func newProblem(reason ingesterapi.Reason, format string, args ...any) *problem {
-	return &problem{reason, fmt.Sprintf(format, args...)}
+func newViolation(reason ingesterapi.Reason, format string, args ...any) *violation {
+	return &violation{reason, fmt.Sprintf(format, args...)}
 }
 
 // checkLabels validates the labels of a series against the tenant's limits and the rules of
 // Prometheus 3's remote-write receiver, which allow UTF-8 names. Like Prometheus, it sorts unsorted
 // labels and drops labels with an empty value. It modifies ls in place, and the result shares
 // memory with ls.
-func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *problem) {
+func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *violation) {
 	ls, p := checkPairs(ls, limits)
 	if p != nil {
 		return nil, p
 	}
 	if !slices.ContainsFunc(ls, func(l labels.Label) bool { return l.Name == model.MetricNameLabel }) {
-		return nil, newProblem(ingesterapi.ReasonMissingName, "missing label %s", model.MetricNameLabel)
+		return nil, newViolation(ingesterapi.ReasonMissingName, "missing label %s", model.MetricNameLabel)
 	}
 	if limits.names > 0 && len(ls) > limits.names {
-		return nil, newProblem(ingesterapi.ReasonTooManyLabels, "series has %d labels, limit max_label_names is %d", len(ls), limits.names)
+		return nil, newViolation(ingesterapi.ReasonTooManyLabels, "series has %d labels, limit max_label_names is %d", len(ls), limits.names)
 	}
 	return ls, nil
 }
 
 // checkPairs sorts and validates labels like checkLabels, but does not require a metric name or
 // limit the number of labels. Exemplar labels get only this check.
-func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *problem) {
+func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *violation) {
 	byName := func(a, b labels.Label) int { return strings.Compare(a.Name, b.Name) }
 	if !slices.IsSortedFunc(ls, byName) {
 		slices.SortStableFunc(ls, byName)
 	}
 	for i, l := range ls {
 		if i > 0 && l.Name == ls[i-1].Name {
-			return nil, newProblem(ingesterapi.ReasonDuplicateLabel, "duplicate label %s", show(l.Name))
+			return nil, newViolation(ingesterapi.ReasonDuplicateLabel, "duplicate label %s", quote(l.Name))
 		}
 		if p := checkLabel(l, limits); p != nil {
 			return nil, p
@@ -72,37 +72,37 @@ func checkPairs(ls []labels.Label, limits labelLimits) ([]labels.Label, *problem
 	return slices.DeleteFunc(ls, func(l labels.Label) bool { return l.Value == "" }), nil
 }
 
-func checkLabel(l labels.Label, limits labelLimits) *problem {
-	nameLimit, valueLimit := effective(limits.nameLength), effective(limits.valueLength)
+func checkLabel(l labels.Label, limits labelLimits) *violation {
+	nameLimit, valueLimit := effectiveLengthLimit(limits.nameLength), effectiveLengthLimit(limits.valueLength)
 	switch {
 	case l.Name == "":
-		return newProblem(ingesterapi.ReasonInvalidLabelName, "label with value %s has no name", show(l.Value))
+		return newViolation(ingesterapi.ReasonInvalidLabelName, "label with value %s has no name", quote(l.Value))
 	case !utf8.ValidString(l.Name):
-		return newProblem(ingesterapi.ReasonInvalidLabelName, "label name %s is not valid UTF-8", show(l.Name))
+		return newViolation(ingesterapi.ReasonInvalidLabelName, "label name %s is not valid UTF-8", quote(l.Name))
 	case len(l.Name) > nameLimit:
-		return newProblem(ingesterapi.ReasonLabelNameTooLong, "label name %s has %d bytes, limit max_label_name_length is %d",
-			show(l.Name), len(l.Name), nameLimit)
+		return newViolation(ingesterapi.ReasonLabelNameTooLong, "label name %s has %d bytes, limit max_label_name_length is %d",
+			quote(l.Name), len(l.Name), nameLimit)
 	case len(l.Value) > valueLimit:
-		return newProblem(ingesterapi.ReasonLabelValueTooLong,
+		return newViolation(ingesterapi.ReasonLabelValueTooLong,
 			"value %s of label %s has %d bytes, limit max_label_value_length is %d",
-			show(l.Value), show(l.Name), len(l.Value), valueLimit)
+			quote(l.Value), quote(l.Name), len(l.Value), valueLimit)
 	case !utf8.ValidString(l.Value):
-		return newProblem(ingesterapi.ReasonInvalidLabelValue, "value %s of label %s is not valid UTF-8",
-			show(l.Value), show(l.Name))
+		return newViolation(ingesterapi.ReasonInvalidLabelValue, "value %s of label %s is not valid UTF-8",
+			quote(l.Value), quote(l.Name))
 	}
 	return nil
 }
 
-func effective(limit int) int {
+func effectiveLengthLimit(limit int) int {
 	if limit <= 0 {
 		return maxStringBytes
 	}
 	return min(limit, maxStringBytes)
 }
 
-func show(s string) string {
-	if len(s) > maxShown {
-		return fmt.Sprintf("%q…", s[:maxShown])
+func quote(s string) string {
+	if len(s) > maxQuotedBytes {
+		return fmt.Sprintf("%q…", s[:maxQuotedBytes])
 	}
 	return fmt.Sprintf("%q", s)
 }
@@ -110,17 +110,17 @@ func show(s string) string {
 // checkHistogram validates a native histogram like Prometheus' remote-write receiver, and applies
 // the bucket limit. If the schema is above the highest supported schema, checkHistogram reduces the
 // resolution of h in place. A maxBuckets of 0 means no limit.
-func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *problem {
+func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 	var err error
 	buckets := 0
 	if h.H != nil {
-		if tooFine(h.H.Schema) {
+		if exceedsMaxResolution(h.H.Schema) {
 			err = h.H.ReduceResolution(histogram.ExponentialSchemaMax)
 		}
 		err = cmp.Or(err, h.H.Validate())
 		buckets = len(h.H.PositiveBuckets) + len(h.H.NegativeBuckets)
 	} else {
-		if tooFine(h.FH.Schema) {
+		if exceedsMaxResolution(h.FH.Schema) {
 			err = h.FH.ReduceResolution(histogram.ExponentialSchemaMax)
 		}
 		err = cmp.Or(err, h.FH.Validate())
@@ -128,15 +128,15 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *problem {
 	}
 
 	if err != nil {
-		return &problem{ingesterapi.ReasonInvalidHistogram, err.Error()}
+		return &violation{ingesterapi.ReasonInvalidHistogram, err.Error()}
 	}
 	if maxBuckets > 0 && buckets > maxBuckets {
-		return newProblem(ingesterapi.ReasonHistogramTooLarge, "histogram has %d buckets, limit max_histogram_buckets is %d", buckets, maxBuckets)
+		return newViolation(ingesterapi.ReasonHistogramTooLarge, "histogram has %d buckets, limit max_histogram_buckets is %d", buckets, maxBuckets)
 	}
 	return nil
 }
 
-func tooFine(schema int32) bool {
+func exceedsMaxResolution(schema int32) bool {
 	return histogram.IsExponentialSchemaReserved(schema) && schema > histogram.ExponentialSchemaMax
 }
 
@@ -157,11 +157,11 @@ var labelReasons = []ingesterapi.Reason{
 const maxExample = 1024
 
 // rejections holds the rejected samples of one request, with one entry per reason.
-type refusals []Refusal
+type rejections []Refusal
 
 // add records that samples of a series were rejected for reason. It calls example only for the
 // first rejection with that reason.
-func (r *refusals) add(reason ingesterapi.Reason, samples, series int, example func() string) {
+func (r *rejections) add(reason ingesterapi.Reason, samples, series int, example func() string) {
 	if samples == 0 {
 		return
 	}
@@ -172,16 +172,16 @@ func (r *refusals) add(reason ingesterapi.Reason, samples, series int, example f
 	*r = append(*r, Refusal{reason, samples, shorten(example(), maxExample), series})
 }
 
-func (r refusals) samples() (n int) {
+func (r rejections) samples() (n int) {
 	for _, f := range r {
 		n += f.Samples
 	}
 	return n
 }
 
-func shorten(s string, most int) string {
-	if len(s) <= most {
+func shorten(s string, limit int) string {
+	if len(s) <= limit {
 		return s
 	}
-	return strings.ToValidUTF8(s[:most], "") + "…"
+	return strings.ToValidUTF8(s[:limit], "") + "…"
 }

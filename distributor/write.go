@@ -50,15 +50,15 @@ func (f Refusal) Superseded() bool {
 // Explain returns an error message with the number of rejected samples and one example for each
 // reason. It returns an empty string if no sample was rejected.
 func (v *Verdict) Explain() string {
-	refused := refusals(v.Refused).samples()
-	if refused == 0 {
+	rejected := rejections(v.Refused).samples()
+	if rejected == 0 {
 		return ""
 	}
 	var b strings.Builder
-	if refused == v.Sent.Samples() {
-		fmt.Fprintf(&b, "all %d samples were discarded\n", refused)
+	if rejected == v.Sent.Samples() {
+		fmt.Fprintf(&b, "all %d samples were discarded\n", rejected)
 	} else {
-		fmt.Fprintf(&b, "%d of %d samples were discarded, the rest were stored\n", refused, v.Sent.Samples())
+		fmt.Fprintf(&b, "%d of %d samples were discarded, the rest were stored\n", rejected, v.Sent.Samples())
 	}
 	for _, f := range v.Refused {
 		fmt.Fprintf(&b, "%s: %d samples, for example %s\n", f.Reason, f.Samples, f.Example)
@@ -93,11 +93,11 @@ func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fil
 }
 
 func (d *Distributor) writeAs(
-	ctx context.Context, tenantID, format string, ofRules bool, fill func(*remotewrite.Request) error,
+	ctx context.Context, tenantID, format string, fromRules bool, fill func(*remotewrite.Request) error,
 ) (v Verdict, err error) {
 	r := d.newRequest(format1)
-	defer r.done()
-	r.ofRules = ofRules
+	defer r.release()
+	r.fromRules = fromRules
 	r.begin(tenantID, d.now())
 	v, err = r.write(ctx, func() error {
 		r.Request.Reset(r.body[:0], 0, r)
@@ -105,28 +105,28 @@ func (d *Distributor) writeAs(
 		r.body = r.Buf
 		return err
 	})
-	r.count(format, &v, err)
+	r.recordResult(format, &v, err)
 	return v, err
 }
 
 // recordResult updates the metrics and the tenant's rejection log for a finished request.
-func (r *request) count(format string, v *Verdict, err error) {
+func (r *request) recordResult(format string, v *Verdict, err error) {
 	result := "ok"
 	switch {
 	case err != nil:
 		result = errkind.Of(err).String()
-		if r.tenant != nil && errkind.Of(err) == errkind.Limited && !r.ofRules {
+		if r.tenant != nil && errkind.Of(err) == errkind.Limited && !r.fromRules {
 			r.d.recordRateLimited(r.tenant, v.Sent.Samples())
 		}
 	case len(v.Refused) > 0:
 		result = "refused"
-		refused := v.Refused
+		rejected := v.Refused
 		// The results of a repeated evaluation are not lost samples. Only the ruler can recognize
 		// repetitions, so it counts the remaining superseded results itself.
-		if r.ofRules {
-			refused = slices.DeleteFunc(slices.Clone(refused), Refusal.Superseded)
+		if r.fromRules {
+			rejected = slices.DeleteFunc(slices.Clone(rejected), Refusal.Superseded)
 		}
-		r.d.recordDiscarded(r.tenant, refused)
+		r.d.recordDiscarded(r.tenant, rejected)
 	}
 	r.d.metrics.requests.WithLabelValues(format, result).Inc()
 }
@@ -147,7 +147,7 @@ func (r *request) write(ctx context.Context, decode func() error) (Verdict, erro
 	r.d.metrics.seconds.Observe(r.d.now().Sub(now).Seconds())
 	r.endSpan(span, err)
 
-	v := Verdict{Sent: r.sent, Stored: r.stored, Refused: slices.Clone(r.refused)}
+	v := Verdict{Sent: r.sent, Stored: r.stored, Refused: slices.Clone(r.rejected)}
 	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
 		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)
 	}
@@ -172,7 +172,7 @@ func (r *request) push(ctx context.Context, now time.Time) error {
 		err = r.checkFuture(now)
 	}
 	if err != nil && errkind.Of(err).Retry() {
-		r.rate().giveBack(r.sent.Samples())
+		r.rate().refund(r.sent.Samples())
 	}
 	return err
 }

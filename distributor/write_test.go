@@ -50,7 +50,7 @@ func TestWrite(t *testing.T) {
 			append([]ingesterapi.Metadata(nil), b.Metadata...), append([]ingesterapi.Exemplar(nil), b.Exemplars...)
 		return acceptAll(ctx, id, b, r)
 	})
-	d, _ := newTest(t, pusher, openLimits())
+	d, _ := newTestDistributor(t, pusher, permissiveLimits())
 	fill := func(r *remotewrite.Request) error {
 		f := filler{t, r}
 		add := func(t int64, lset remotewrite.Span) {
@@ -86,15 +86,15 @@ func TestWrite(t *testing.T) {
 		}
 	}
 	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.requests.WithLabelValues("other", "refused")), 0)
-	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.refused.WithLabelValues("team-a", "missing_metric_name")), 0)
+	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.discarded.WithLabelValues("team-a", "missing_metric_name")), 0)
 	require.Zero(t, d.inflight.Load())
 }
 
 // The error of a write indicates whether and when to retry.
-func TestWriteNotNow(t *testing.T) {
-	limits := openLimits()
+func TestWriteErrorKinds(t *testing.T) {
+	limits := permissiveLimits()
 	limits.rate, limits.burst = 1, 1
-	d, _ := newTest(t, pusherFunc(acceptAll), limits)
+	d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
 	write := func() (Verdict, error) {
 		return d.Write(t.Context(), "team-a", "other", func(r *remotewrite.Request) error {
 			for range 10 {

@@ -28,7 +28,7 @@ func TestMetadataDoesNotEndAnOutage(t *testing.T) {
 			}
 			return acceptAll(ctx, id, b, r)
 		}
-		d, _ := newTest(t, pusherFunc(noQuorum), openLimits())
+		d, _ := newTestDistributor(t, pusherFunc(noQuorum), permissiveLimits())
 		metadata := &prompb.WriteRequest{Metadata: []prompb.MetricMetadata{{MetricFamilyName: "a"}}}
 		start := time.Now()
 		for range 5 {
@@ -44,10 +44,10 @@ func TestMetadataDoesNotEndAnOutage(t *testing.T) {
 	})
 }
 
-func TestFailedUploadIsNoOutage(t *testing.T) {
+func TestFailedUploadIsNotAnOutage(t *testing.T) {
 	for _, readErr := range []error{io.ErrUnexpectedEOF, os.ErrDeadlineExceeded, context.Canceled} {
 		synctest.Test(t, func(t *testing.T) {
-			d, _ := newTest(t, pusherFunc(acceptAll), openLimits())
+			d, _ := newTestDistributor(t, pusherFunc(acceptAll), permissiveLimits())
 			ctx, cancel := context.WithCancel(tenant.WithID(t.Context(), "t"))
 			defer cancel()
 			want := errkind.Unavailable
