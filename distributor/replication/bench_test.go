@@ -51,7 +51,8 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/n, "ns/sample")
 }
 
-// count answers with success after encoding and decoding a subrequest, as on its way to another process.
+// decodeAndAccept returns a serve function that encodes and decodes each subrequest, as the
+// transport would, and then reports success.
 func count(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error)) {
 	var e ingesterapi.SectionEncoder
 	var section []byte
@@ -68,8 +69,9 @@ func count(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*i
 	}
 }
 
-// What a batch costs on its way to three replicas when every series is known: one member in each zone, five, and many
-// series. The figures have the decoding of the three subrequests in them, about 10 ns a sample and replica.
+// The following benchmarks measure the replication of a batch of cached series to three replicas.
+// The variants use one member per zone, five members per zone, and many series. The results include
+// decoding the three subrequests, which takes about 10 ns per sample and replica.
 func BenchmarkReplicate(b *testing.B)     { benchmarkReplicate(b, perBatch, 1) }
 func BenchmarkReplicateWide(b *testing.B) { benchmarkReplicate(b, perBatch, 5) }
 func BenchmarkReplicateCold(b *testing.B) { benchmarkReplicate(b, 100_000, 1) }

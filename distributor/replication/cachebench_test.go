@@ -137,8 +137,8 @@ func liveHeap() float64 {
 	return float64(m.HeapAlloc)
 }
 
-// BenchmarkSeriesCache measures the way of a sample from the HTTP body to three decoded subrequests.
-// One operation is one scrape of all series.
+// BenchmarkSeriesCache measures the write path from the HTTP body to three decoded subrequests. One
+// operation is one scrape of all series.
 func BenchmarkSeriesCache(b *testing.B) {
 	const ample = 1 << 30
 	all := scrapeBodies(b, 1_500_000)

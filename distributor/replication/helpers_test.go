@@ -26,16 +26,17 @@ var (
 	_ Limits                    = (*tenant.Limits)(nil)
 )
 
-// store is an ingester without a TSDB: it believes nothing, and remembers what it was sent under which labels.
+// store is a fake ingester without a TSDB. It records the samples that it receives by series
+// labels, and detects samples that are sent for the wrong series.
 type store struct {
 	mu          sync.Mutex
 	incarnation uint64
 	nextRef     uint64
 	byRef       map[uint64]string
 	byLabels    map[string]uint64
-	held        map[string]map[int64]int // how often each sample came
+	held        map[string]map[int64]int // number of times each sample was received
 	metadata    map[string]bool
-	wrong       []string // samples that came under the labels of another series
+	wrong       []string // samples that were received for the wrong series
 	byReference int
 	exemplars   int
 
@@ -48,7 +49,7 @@ func newStore(life uint64) *store {
 	return s
 }
 
-// reopen begins another epoch: all references are void, and given again to others.
+// reopen starts a new TSDB epoch. All references become invalid, and are reused for other series.
 func (s *store) reopen(life uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,7 +57,8 @@ func (s *store) reopen(life uint64) {
 	s.byRef, s.byLabels = map[uint64]string{}, map[string]uint64{}
 }
 
-// forget drops every series of which the reference is a multiple of n, as the garbage collection of a head does.
+// dropSeries drops every series whose reference is a multiple of n, to simulate head garbage
+// collection.
 func (s *store) forget(n uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -68,7 +70,8 @@ func (s *store) forget(n uint64) {
 	}
 }
 
-// push stores a subrequest. Each sample's value has to be that of its series.
+// push stores a subrequest. A sample whose value differs from valueOf its series is recorded in
+// s.wrong.
 func (s *store) push(b *ingesterapi.Batch) (*ingesterapi.PushResult, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,13 +149,13 @@ func (s *store) has(series string, t int64) bool {
 	return s.held[series][t] > 0
 }
 
-// valueOf is what all samples of a series have to be.
+// valueOf returns the value that all test samples of a series must have.
 func valueOf(series string) float64 { return float64(hashOf(series) >> 20) }
 
-// peer answers subrequests from a store, as it is told.
+// peer is a Peer that responds to subrequests from a fake store.
 type peer struct {
 	*store
-	// serve overrides how a subrequest is answered.
+	// serve, if not nil, handles subrequests instead of the store.
 	serve func(ctx context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error))
 	sent  atomic.Int64
 }
@@ -166,17 +169,17 @@ func (p *peer) Send(ctx context.Context, _ string, b *ingesterapi.Batch, done fu
 	done(p.push(b))
 }
 
-// cluster is members with their stores, and the ring that they are in.
+// cluster is a set of fake ingesters and their ring.
 type cluster struct {
 	t       testing.TB
-	adding  sync.RWMutex // pushes ask for peers while members are added
+	adding  sync.RWMutex // guards peers, which pushes read while members are added
 	peers   map[string]*peer
 	members []ring.Member
 	rf      int
 	now     atomic.Pointer[ring.Ring]
 }
 
-// newCluster has members in each of the zones.
+// newCluster returns a cluster with replication factor rf and perZone members in each zone.
 func newCluster(t testing.TB, rf, each int, zones ...string) *cluster {
 	c := &cluster{t: t, peers: map[string]*peer{}, rf: rf}
 	for _, zone := range zones {
@@ -202,7 +205,7 @@ func (c *cluster) add(zone string, ordinal int) *ring.Member {
 	return &c.members[len(c.members)-1]
 }
 
-// turn makes a new ring of the members.
+// rebuildRing publishes a new ring that contains c.members.
 func (c *cluster) turn() {
 	var entries []ring.Entry
 	for _, m := range c.members {
@@ -219,8 +222,8 @@ func (c *cluster) Peer(m ring.Member) Peer {
 	return c.peers[m.ID]
 }
 
-// shards is limits with a size of shards. One that is larger than the cluster is computed for the partitions that are
-// asked for, where 0 makes the ring compute them all.
+// shards implements Limits with a fixed shard size. With a size larger than the cluster, the ring
+// computes partitions on demand. With size 0, it computes all partitions.
 type shards int
 
 func (s shards) IngestionTenantShardSize(string) int { return int(s) }
@@ -236,12 +239,13 @@ func newTest(t testing.TB, c *cluster, cfg Config) *Replicator {
 	return New(cfg, c, c, shards(1000), time.Now, prometheus.NewRegistry())
 }
 
-// series is the labels of test series i.
+// series returns the labels of test series i.
 func series(i int) labels.Labels {
 	return labels.FromStrings("__name__", fmt.Sprintf("metric_%d", i%5), "i", fmt.Sprint(i))
 }
 
-// batch makes a batch of n series from the first on with one float each, at t.
+// batch returns a batch of n series, starting with series(first). Each series has one float sample
+// at time t.
 func batch(first, n int, t int64) *ingesterapi.Batch {
 	b := &ingesterapi.Batch{}
 	for i := first; i < first+n; i++ {
@@ -252,8 +256,8 @@ func batch(first, n int, t int64) *ingesterapi.Batch {
 	return b
 }
 
-// store pushes b, a batch from series 0 on, as the distributor does: what is stale goes again, with labels. It returns how many
-// series those were.
+// store pushes b and, like the distributor, resends stale series with labels. The series of b must
+// start at series(0). store returns the number of stale series.
 func (c *cluster) store(r *Replicator, b *ingesterapi.Batch, res *ingesterapi.PushResult) (stale int) {
 	require.NoError(c.t, r.Push(c.t.Context(), "t", b, res))
 	stale = len(res.Stale)
@@ -277,7 +281,7 @@ func (c *cluster) store(r *Replicator, b *ingesterapi.Batch, res *ingesterapi.Pu
 	return stale
 }
 
-// byRefs turns the series of b into references of res.
+// byRefs replaces the labels of the series in b with the references from res.
 func byRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	b.TSDBEpoch = res.TSDBEpoch
 	for i := range b.Series {

@@ -12,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// One member hangs while senders go on: what it does not answer is bounded, no request waits for it, and it gets samples
-// again once it answers.
+// One member hangs while writes continue. Its in-flight bytes stay bounded, no request waits for
+// it, and it receives samples again after it recovers.
 func TestHungMemberIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
@@ -44,7 +44,7 @@ func TestHungMemberIsBounded(t *testing.T) {
 	})
 }
 
-// Two members hang while senders repeat what they get no quorum for.
+// Two members hang while clients retry the writes that got no quorum.
 func TestTwoHungMembersAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
@@ -92,7 +92,7 @@ func TestInflightIsBounded(t *testing.T) {
 	})
 }
 
-// rest lets the fake clock go on.
+// advanceClock waits for d, which advances the fake clock of synctest.
 func rest(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

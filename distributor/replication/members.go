@@ -11,54 +11,65 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// Rings tells the ring as it is now. It never returns nil.
+// RingProvider provides the current ring. Its Ring method never returns nil.
 type Rings interface{ Ring() *ring.Ring }
 
-// Peers finds the way to a member. It is asked again when the member's address or identity changes.
+// PeerProvider returns the client for a ring member. The Replicator reuses a client until the
+// member's address or identity changes.
 type Peers interface{ Peer(m ring.Member) Peer }
 
-// Peer is an ingester, here or elsewhere.
+// Peer is a client for a local or remote ingester.
 type Peer interface {
-	// Send sends a batch and calls done once: maybe before it returns. It never blocks. The batch must not change until done is
-	// called, and the result is valid in done only. After the deadline of ctx done is called with an error.
+	// Send sends a batch without blocking. It calls done exactly once, possibly before Send
+	// returns. The caller must not modify the batch until done is called. The result is only valid
+	// during the call of done. If the deadline of ctx expires, done is called with an error.
 	Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error))
 }
 
-// Limits answers with a tenant's limits.
+// Limits provides the per-tenant limits of the Replicator.
 type Limits interface {
-	// IngestionTenantShardSize is how many ingesters share a tenant's series; 0 is all.
+	// IngestionTenantShardSize returns the number of ingesters that a tenant's series are
+	// distributed across. 0 means all ingesters.
 	IngestionTenantShardSize(tenantID string) int
 }
 
-// snapshot is the members of one version of the ring. Members have numbers that stay theirs from version to version, other
-// than the ring's slots, so that what a cache knows of a member outlives changes of others. The number of one that has gone
-// is given to the next that comes. It is immutable.
+// snapshot is an immutable list of the ingesters in one version of the ring.
+//
+// Each member has a number that stays the same across ring versions, unlike its slot in the ring.
+// Cached references to a member therefore stay valid when other members join or leave. The number
+// of a member that has left is reused for the next member that joins.
 type snapshot struct {
 	ring    *ring.Ring
-	members []*member // by number; nil where one has gone
-	numbers []uint32  // by slot
+	members []*member // indexed by member number; nil if the number is unused
+	numbers []uint32  // member numbers, indexed by ring slot
 }
 
-// member is an ingester of a snapshot.
+// member is one ingester in a ring snapshot.
 type member struct {
 	id       string
-	epoch    uint64 // in the ring
+	epoch    uint64 // ring.Member.Epoch
 	zone     string
 	address  string
 	identity string // ring.Member.Identity
 	number   uint32
-	run      uint32 // of the member from one start to the next: differs among all that had the number, and grows
-	peer     Peer
-	inflight *atomic.Int64 // bytes of subrequests of the run without an answer, over all snapshots
+	// run identifies one process lifetime of the member. It increases with each restart, and
+	// differs between members that have had the same number.
+	run  uint32
+	peer Peer
+	// inflight counts the bytes of this run's subrequests that await a response. It is shared
+	// across snapshots.
+	inflight *atomic.Int64
 	sends    prometheus.Counter
 	fails    prometheus.Counter
 }
 
-// snapshot returns the present members.
+// snapshot returns the snapshot of the current ring. It builds a new snapshot if the ring has
+// changed.
 func (r *Replicator) snapshot() *snapshot {
 	if v := r.current.Load(); v != nil && v.ring.Version() == r.rings.Ring().Version() {
 		return v
 	}
+
 	r.snapshotMu.Lock()
 	defer r.snapshotMu.Unlock()
 	if old, now := r.current.Load(), r.rings.Ring(); old == nil || old.ring.Version() != now.Version() {
@@ -67,7 +78,8 @@ func (r *Replicator) snapshot() *snapshot {
 	return r.current.Load()
 }
 
-// newSnapshot returns the members of a ring that follows that of old, which is nil for the first. The caller holds snapshotMu.
+// newSnapshot builds the snapshot of the ring latest. Members keep the numbers that they had in
+// old, which is nil for the first snapshot. The caller must hold r.snapshotMu.
 func (r *Replicator) newSnapshot(old *snapshot, now *ring.Ring) *snapshot {
 	v, ingesters := &snapshot{ring: now}, now.Ingesters()
 	if old != nil {
@@ -80,6 +92,7 @@ func (r *Replicator) newSnapshot(old *snapshot, now *ring.Ring) *snapshot {
 			r.metrics.fails.DeleteLabelValues(was.id)
 		}
 	}
+
 	for _, m := range ingesters {
 		next := &member{
 			id: m.ID, epoch: m.Epoch, zone: now.ZoneOf(m), address: m.Address, identity: m.Identity(),
@@ -92,12 +105,15 @@ func (r *Replicator) newSnapshot(old *snapshot, now *ring.Ring) *snapshot {
 			r.lastRun++
 			next.run, next.inflight = r.lastRun, &atomic.Int64{}
 		}
-		// A second peer would have a stream of its own, which may overtake what is underway on the first.
+
+		// Reuse the peer if possible. A new peer would open its own stream, on which batches could
+		// overtake the batches that are in flight on the old stream.
 		if number >= 0 && v.members[number].address == next.address && v.members[number].identity == next.identity {
 			next.peer = v.members[number].peer
 		} else {
 			next.peer = r.peers.Peer(m)
 		}
+
 		if number < 0 {
 			number = slices.Index(v.members, nil)
 		}
@@ -112,15 +128,16 @@ func (r *Replicator) newSnapshot(old *snapshot, now *ring.Ring) *snapshot {
 	return v
 }
 
-// placement says where the series of one tenant go in one snapshot.
+// placement maps the partitions of one tenant to members, for one ring snapshot and shard size.
 type placement struct {
-	epoch    uint32 // differs when placement does; never 0
+	epoch    uint32 // incremented for each new placement of the tenant; never 0
 	shard    int
 	snapshot *snapshot
 	ring     *ring.Placement
 }
 
-// replicas appends the numbers of the members of a partition. The error is why there are too few.
+// replicas appends the member numbers of a partition's replicas to dst. It returns an error if the
+// ring has too few replicas for the partition.
 func (p *placement) replicas(dst []uint32, partition uint16) ([]uint32, error) {
 	found := p.ring.Replicas(partition)
 	if found.Err != nil {
@@ -132,18 +149,21 @@ func (p *placement) replicas(dst []uint32, partition uint16) ([]uint32, error) {
 	return dst, nil
 }
 
-// placementFor returns the placement of the tenant's series in v. Entries that were placed otherwise are placed anew when they
-// are seen next.
+// placementFor returns the tenant's placement for snapshot v and the given shard size. If either
+// has changed, it creates a placement with a new epoch. Cache entries are updated to the new
+// placement when they are next used.
 func (t *seriesCache) placementFor(v *snapshot, shard int) *placement {
 	if p := t.placement.Load(); p != nil && p.snapshot == v && p.shard == shard {
 		return p
 	}
+
 	t.placementMu.Lock()
 	defer t.placementMu.Unlock()
 	last := t.placement.Load()
 	if last != nil && last.snapshot == v && last.shard == shard {
 		return last
 	}
+
 	next := &placement{epoch: 1, shard: shard, snapshot: v, ring: v.ring.Placement(t.id, shard)}
 	if last != nil {
 		next.epoch = last.epoch + 1
@@ -152,16 +172,19 @@ func (t *seriesCache) placementFor(v *snapshot, shard int) *placement {
 	return next
 }
 
-// placeEntry places an entry. The caller holds the write lock.
+// placeEntry updates the replicas of a cache entry to placement p. Members that remain replicas
+// keep their series references. The caller must hold the cache's write lock.
 func (t *seriesCache) placeEntry(e *entry, replicas []replica, p *placement) error {
 	if e.placementEpoch == p.epoch {
 		return nil
 	}
+
 	var numbers [maxReplicas]uint32
 	found, err := p.replicas(numbers[:0], e.partition)
 	if err != nil {
 		return err
 	}
+
 	var old [maxReplicas]replica
 	found = found[:min(len(found), len(replicas))]
 	known := old[:copy(old[:], replicas[:e.replicas])]

@@ -8,7 +8,7 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// Values of the label of late answers, and why subrequests are sent again.
+// Label values of the metrics for late responses and for retries.
 const (
 	lateStored  = "stored"
 	lateRefused = "refused"
@@ -19,7 +19,8 @@ const (
 	retryMoved  = "moved"
 )
 
-// metrics of the Replicator. Those of a member live as long as it is in the ring.
+// metrics holds the Replicator's metrics. Series with a member label are deleted when the member
+// leaves the ring.
 type metrics struct {
 	noQuorum    prometheus.Counter
 	late        *prometheus.CounterVec
@@ -71,7 +72,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	}
 }
 
-// countLate counts an answer that came after that of its request.
+// countLate counts a subrequest response that arrived after its push attempt had ended.
 func (m *metrics) countLate(res *ingesterapi.PushResult, err error) {
 	result := lateStored
 	switch {

@@ -10,47 +10,50 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// maxPooledItems is above which a push's memory is left to the garbage collector.
+// maxPooledItems is the capacity, in tracker items or series handles, above which a push is not
+// returned to the pool.
 const maxPooledItems = 32 << 10
 
-// push is one attempt to store a batch. It comes from a pool, and goes back when its last subrequest is answered, which may be
-// after Push returned.
+// push holds the state of one attempt to replicate a batch. It returns to a pool when its last
+// subrequest completes, which may be after Replicator.Push has returned.
 type push struct {
 	r        *Replicator
 	id       string
-	b        *ingesterapi.Batch // the caller's; nil once Push returned
+	b        *ingesterapi.Batch // owned by the caller; nil after the attempt has ended
 	minute   uint32
 	deadline time.Time
 	ctx      context.Context //nolint:containedctx // It outlives the request, for the subrequests that are late.
 	cancel   context.CancelFunc
 	timer    *time.Timer
-	signal   chan struct{} // something has happened for the goroutine of Push to do
+	signal   chan struct{} // wakes the goroutine that runs wait
 
 	cache      *seriesCache
 	cacheEpoch uint64
 	placement  *placement
-	handles    []handle // of the batch's series
+	handles    []handle // one for each series of the batch
 	created    []handle // entries that this push has added to the cache
 	labelled   []labelledSeries
-	unplaced   []int32       // series whose entries follow an older placement
-	tsdbs      []tsdbEpoch   // by member number, as they were when routing began
-	writing    []*subrequest // by member number, those that take more
+	unplaced   []int32       // indexes of series whose cache entries have an outdated placement
+	tsdbs      []tsdbEpoch   // TSDB state at the start of routing, indexed by member number
+	writing    []*subrequest // subrequests that are being filled, indexed by member number
 	prefetched uint32
 
 	mu          sync.Mutex
 	tracker     tracker
 	subrequests []*subrequest
-	open        int // subrequests without an answer, and one for Push itself
+	open        int // number of in-flight subrequests, plus one until the attempt ends
 	over        bool
 }
 
-// attempt takes the batch the whole way. errAgain asks for another attempt.
+// attempt routes a batch, sends the subrequests, and waits for a quorum. It returns errReroute if
+// the caller must make a new attempt.
 func (r *Replicator) attempt(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, deadline time.Time, res *ingesterapi.PushResult,
 ) (err error) {
 	if !r.begin() {
 		return unavailable(errClosed)
 	}
+
 	p, _ := r.pushes.Get().(*push)
 	if p == nil {
 		p = &push{signal: make(chan struct{}, 1)}
@@ -66,6 +69,7 @@ func (r *Replicator) attempt(
 		}
 		p.end()
 	}()
+
 	if r.inflight.Load() >= r.cfg.MaxInflightBytes {
 		return unavailable(errInflight)
 	}
@@ -78,6 +82,7 @@ func (r *Replicator) attempt(
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+
 	p.tracker.begin(p.placement.snapshot.ring.Quorum())
 	p.send(p.subrequests)
 	if err := p.wait(ctx); err != nil {
@@ -86,11 +91,14 @@ func (r *Replicator) attempt(
 	return p.verdict(res)
 }
 
-// ringPoll is how often a push without enough zones looks for another ring.
+// ringPoll is how often a push checks for a ring update while the ring has too few writable zones.
 const ringPoll = 20 * time.Millisecond
 
-// waitForRing returns true when there is another ring, and false when there is no time left. When one ingester stops as soon
-// as another is back, not everybody has heard of both in that order, and the ring may have too few zones for a moment.
+// waitForRing waits for a newer ring than the one that the push was routed with. It returns false
+// if the deadline passes or ctx ends first.
+//
+// In a rolling restart, one ingester stops as soon as another is back. Gossip can deliver these two
+// events in the opposite order, so the local ring may briefly have too few zones.
 func (p *push) waitForRing(ctx context.Context) bool {
 	p.r.signalStaleRing()
 	tick := time.NewTicker(ringPoll)
@@ -108,7 +116,8 @@ func (p *push) waitForRing(ctx context.Context) bool {
 	return true
 }
 
-// send sends subrequests, new ones or such that have failed. Their answers may come at once.
+// send sends new subrequests or retries failed ones. The caller must not hold p.mu, because a
+// response may arrive before send returns.
 func (p *push) send(subrequests []*subrequest) {
 	p.mu.Lock()
 	p.open += len(subrequests)
@@ -121,7 +130,8 @@ func (p *push) send(subrequests []*subrequest) {
 	}
 }
 
-// answered enters the answer for a subrequest, and wakes Push when it has something to do. The caller holds the lock.
+// recordResponse records the result of a subrequest, and wakes the goroutine in wait if it has to
+// act. The caller must hold p.mu.
 func (p *push) answered(s *subrequest, res *ingesterapi.PushResult, err error) {
 	if s.err = err; err == nil {
 		p.tracker.answered(s.items, &s.batch, res)
@@ -138,7 +148,7 @@ func (p *push) answered(s *subrequest, res *ingesterapi.PushResult, err error) {
 	}
 }
 
-// verdict fills res once all samples are decided.
+// fillResult writes the outcome of the push to res. All samples must be decided.
 func (p *push) verdict(res *ingesterapi.PushResult) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -155,7 +165,8 @@ func (p *push) verdict(res *ingesterapi.PushResult) error {
 	return nil
 }
 
-// end parts with the request: subrequests that are not answered go on without it.
+// end detaches the push from the caller's batch and releases its completed subrequests. In-flight
+// subrequests continue in the background.
 func (p *push) end() {
 	p.mu.Lock()
 	p.over, p.b = true, nil
@@ -170,7 +181,8 @@ func (p *push) end() {
 	p.leave()
 }
 
-// leave gives the push back when nothing is open any more.
+// unref drops one reference to the push. The last call cancels the push's context and returns the
+// push to the pool.
 func (p *push) leave() {
 	p.mu.Lock()
 	p.open--
@@ -179,12 +191,14 @@ func (p *push) leave() {
 	if !last {
 		return
 	}
+
 	p.cancel()
 	r := p.r
 	defer r.working.Done()
 	if cap(p.tracker.items) > maxPooledItems || cap(p.handles) > maxPooledItems {
 		return
 	}
+
 	select {
 	case <-p.signal:
 	default:

@@ -106,7 +106,8 @@ func TestHandlesOfAnotherEpochAreStale(t *testing.T) {
 	c.nothingWrong()
 }
 
-// A series that a member does not know is stale, comes again with labels, and goes by its new reference afterwards.
+// A series whose reference is unknown to a member is reported as stale and resent with labels.
+// Later pushes use the new reference.
 func TestStaleReferencesOfOneMember(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
@@ -144,7 +145,7 @@ func TestStaleReferencesOfOneMember(t *testing.T) {
 	c.nothingWrong()
 }
 
-// waitIdle waits until nothing is on its way, as Close does.
+// waitIdle waits until no subrequest is in flight. It closes the Replicator and then reopens it.
 func waitIdle(t *testing.T, r *Replicator) {
 	require.NoError(t, r.Close())
 	r.closed = false
@@ -182,7 +183,7 @@ func TestRefusedByName(t *testing.T) {
 		Detail: "too old by chance; stored_replicas: 1 of 3",
 	}, res.Refused[0])
 	refuse("a")
-	down(c.peers["ing-c-0"]) // one refuses, one is away: both that answered have given an answer that stays
+	down(c.peers["ing-c-0"]) // One replica rejects and one is down. The two final responses form a quorum.
 	push()
 	require.Len(t, res.Refused, 1)
 	require.Equal(t, "too old by chance; stored_replicas: 1 of 3", res.Refused[0].Detail)
@@ -191,14 +192,14 @@ func TestRefusedByName(t *testing.T) {
 	require.Equal(t, "too old by chance; stored_replicas: 0 of 3", res.Refused[0].Detail)
 }
 
-// down makes a peer refuse connections.
+// down makes a peer fail all subrequests with a connection error.
 func down(p *peer) {
 	p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		done(nil, errkind.New(errkind.Unavailable, "connection refused"))
 	}
 }
 
-// hang makes a peer answer nothing until the deadline.
+// hang makes a peer hold each subrequest until its deadline, and then fail it.
 func hang(p *peer) {
 	p.serve = func(ctx context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		go func() {
@@ -257,7 +258,8 @@ func TestNoQuorumIsUnavailableAndSaysWho(t *testing.T) {
 	})
 }
 
-// Two members restart one after the other: whoever lacks a quorum meanwhile waits a little, and no write fails.
+// Two members restart one after the other. A push that lacks a quorum in between waits briefly
+// instead of failing.
 func TestRestartsAreWaitedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
@@ -281,7 +283,8 @@ func TestRestartsAreWaitedFor(t *testing.T) {
 	})
 }
 
-// A member says that it drains. When the ring says so too, its successor in the zone gets the samples.
+// A draining member rejects writes. Once the ring shows it as read-only, its successor in the zone
+// receives the samples.
 func TestNewerRingIsUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 2, "a", "b", "c")
@@ -334,7 +337,7 @@ func TestTooFewZones(t *testing.T) {
 			&ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "x"}}}, &res), "zones [a]")
 		require.Zero(t, r.inflight.Load())
 
-		// Another zone is heard of in time.
+		// A second zone joins before the deadline.
 		timer := time.AfterFunc(time.Second, func() {
 			c.add("b", 0)
 			c.turn()
@@ -344,7 +347,7 @@ func TestTooFewZones(t *testing.T) {
 		require.Equal(t, 10, res.Floats)
 		require.Len(t, res.Refs, 10)
 
-		// Two of three zones are a quorum, and then both have to answer.
+		// Two of three zones form a quorum, so both must respond.
 		for i := range 10 {
 			require.Equal(t, 2, c.holders(series(i), 2))
 		}
@@ -367,7 +370,7 @@ func TestMoreZonesThanCopies(t *testing.T) {
 		}
 		require.Len(t, zones, 3)
 	}
-	// The ring changes: each series follows it when it is seen next.
+	// After a ring change, each series is placed again when it is next written.
 	c.add("f", 0)
 	c.turn()
 	byRefs(b, &res)
@@ -418,7 +421,7 @@ func TestOccurrencesOfOneSeries(t *testing.T) {
 	}
 }
 
-// Metadata alone is answered when somebody has it.
+// A push with only metadata succeeds if at least one replica responds.
 func TestMetadataAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
@@ -434,7 +437,8 @@ func TestMetadataAlone(t *testing.T) {
 	})
 }
 
-// Exemplars alone, of series whose references all members have lost, come back as stale: that is an answer.
+// A push has only exemplars, and all members have lost the references of its series. The stale
+// result counts as a response.
 func TestStaleExemplarsAlone(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
@@ -456,7 +460,8 @@ func TestStaleExemplarsAlone(t *testing.T) {
 	require.NoError(t, r.Close())
 }
 
-// A series with very many samples is split over subrequests, and accounted for all the same.
+// A series with very many samples is split across subrequests, and every sample is still accounted
+// for.
 func TestLongSeries(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
@@ -476,7 +481,7 @@ func TestLongSeries(t *testing.T) {
 	require.Greater(t, c.peers["ing-a-0"].sent.Load(), int64(1))
 }
 
-// A verdict that does not account for every sample is none.
+// A response that does not account for every sample counts as a failure.
 func TestVerdictsThatDoNotAddUp(t *testing.T) {
 	for name, spoil := range map[string]func(r *ingesterapi.PushResult){
 		"too few":              func(r *ingesterapi.PushResult) { r.Floats-- },
@@ -520,7 +525,7 @@ func TestVerdictsThatDoNotAddUp(t *testing.T) {
 	}
 }
 
-// What no replica can take as it is is not tried again and again.
+// A subrequest that fails with a permanent error is not retried.
 func TestImpossibleSections(t *testing.T) {
 	for _, kind := range []errkind.Kind{errkind.TooLarge, errkind.Gone} {
 		synctest.Test(t, func(t *testing.T) {

@@ -8,11 +8,12 @@ import (
 
 // tsdbEpoch is the state of a tenant's TSDB on the member with a given number.
 type tsdbEpoch struct {
-	epoch uint64 // as the member reported it; 0 if unknown
-	short uint32 // counts the changes of epoch, over all members that had the number
+	epoch uint64 // as reported by the member; 0 if unknown
+	short uint32 // number of epoch changes, across all members that have had this number
 	run   uint32 // the run of the member that reported epoch
-	// failedIn is the epoch of the placement in which the last subrequest failed, or 0 if it succeeded.
-	// A failure is recorded per tenant, so that one tenant's errors cannot cost another a replica.
+	// failedIn is the placement epoch in which the last subrequest to the member failed, or 0 if
+	// that subrequest succeeded. Failures are recorded per tenant, so that one tenant's errors do
+	// not cause the replica to be skipped for other tenants.
 	failedIn uint32
 }
 
@@ -21,8 +22,9 @@ func (e *tsdbEpoch) accepts(r *replica) bool {
 	return r.ref != 0 && r.shortTSDBEpoch == e.short && e.epoch != 0
 }
 
-// tsdbEpochOf returns the state of a member's TSDB. The epoch is 0 if an earlier run reported it, or
-// another member that had the number. The caller holds the lock.
+// tsdbEpochOf returns the state of the tenant's TSDB on member m. The epoch in the result is 0 if
+// it was reported before m restarted, or by a previous member with the same number. The caller must
+// hold t.mu.
 func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
 	if m == nil || int(m.number) >= len(t.tsdbEpochs) {
 		return tsdbEpoch{}
@@ -34,7 +36,8 @@ func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
 	return known
 }
 
-// stateOf returns the mutable state of a member's TSDB. The caller holds the write lock.
+// stateOf returns a pointer to the state of the tenant's TSDB on member m. The caller must hold the
+// write lock.
 func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
 	for int(m.number) >= len(t.tsdbEpochs) {
 		t.tsdbEpochs = append(t.tsdbEpochs, tsdbEpoch{})
@@ -56,17 +59,19 @@ func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	}
 }
 
-// learn records what a member's response reports about its TSDB: the epoch, the references of series
-// that were sent with labels, and the references that are stale.
+// updateRefs updates the cache from a member's response to s. It records the member's TSDB epoch,
+// stores the references of series that were sent with labels, and clears stale references.
 func (t *seriesCache) learn(s *subrequest, res *ingesterapi.PushResult) {
 	if res.TSDBEpoch == 0 || !s.learns && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch {
 		return
 	}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed || t.epoch != s.push.cacheEpoch {
 		return
 	}
+
 	known := t.stateOf(s.to)
 	sameRun := known.run == s.to.run
 	switch {
@@ -116,8 +121,9 @@ func (p *push) dropCreated() {
 	}
 }
 
-// dropRejected drops the entries of rejected series that no replica holds, and removes their handles
-// from res. Series above the series limit thus take no room, and are not stale in every request.
+// dropRejected drops the cache entries of rejected series for which no replica has a reference, and
+// removes their handles from res. Series above the series limit therefore use no cache memory, and
+// are not reported as stale in every request.
 func (p *push) dropRejected(res *ingesterapi.PushResult) {
 	if len(res.Refused) == 0 || len(p.labelled) == 0 {
 		return

@@ -1,7 +1,11 @@
-// Package replication owns the way of a batch from the distributor to the replicas of its series: where each series goes,
-// what is sent to whom, and the verdict on every sample from the answers. It keeps samples for a bounded time and within
-// bounds of memory, and knows no transport. Read package ring next for placement and verdicts, and package ingester/rpc
-// for how a subrequest travels.
+// Package replication writes batches of samples from the distributor to a quorum of ingesters. It
+// splits each batch into one subrequest per ingester, retries failed subrequests, and determines
+// from the responses whether each sample was stored or rejected. It holds samples only for a
+// limited time and within a memory limit.
+//
+// New creates a Replicator, and Replicator.Push writes a batch. Package ring decides series
+// placement and defines the quorum rules. The transport is abstracted by the Peer interface (see
+// package ingester/rpc).
 package replication
 
 import (
@@ -20,41 +24,48 @@ import (
 )
 
 const (
-	// maxReplicas bounds the copies of a series; no cluster comes near it.
+	// maxReplicas is the highest supported replication factor. It is far above any practical value.
 	maxReplicas = 16
-	// lateTimeout is how long a replica may take to answer, whether its request waits for it or not.
+	// lateTimeout is the timeout of a subrequest. It also applies after the write request has
+	// completed and no longer waits for the replica.
 	lateTimeout = 10 * time.Second
 )
 
 var (
-	// errClosed means that the process shuts down: ask another distributor.
+	// errClosed means that the process is shutting down. The client should retry on another
+	// distributor.
 	errClosed = errors.New("distributor is shutting down")
-	// errBehind means that a member owes more answers than others while memory is short.
+	// errBehind means that a subrequest was not sent, because memory is low and the ingester has
+	// more in-flight bytes than the average member.
 	errBehind = errors.New("too many bytes are unanswered")
-	// errInflight means that too much is on its way to ingesters in all.
+	// errInflight means that the in-flight subrequests have reached Config.MaxInflightBytes.
 	errInflight = errors.New("too many bytes are on their way to ingesters")
-	// errAgain means that the push has to begin anew, since the ring or the cache is another one. It stays in this package.
+	// errReroute means that the batch must be routed again, because the ring has changed or the
+	// series cache was reset. Push never returns this error.
 	errAgain = errors.New("the ring has changed")
 )
 
-// Config holds bounds that fit one another and are no settings: tests change them.
+// Config holds the memory and time limits of a Replicator. The values are chosen to work together
+// and have no flags of their own. Tests can override them.
 type Config struct {
 	// SeriesCacheBytes limits the series caches of the replicator and of its distributor together.
 	SeriesCacheBytes int64
-	// MaxInflightBytes bounds the subrequests that wait for an answer, those of answered requests included. From half of it
-	// on the slowest ingesters get nothing until they have caught up, and quorums are made by the others.
+	// MaxInflightBytes limits the total size of subrequests that await a response, even if their
+	// write request has completed. Above half of the limit, the slowest ingesters receive no
+	// subrequests until they catch up, and the other replicas must form the quorum.
 	MaxInflightBytes int64
-	// PushTimeout is how long a request waits for a quorum; lateTimeout at most.
+	// PushTimeout is how long Push waits for a quorum. It must not exceed lateTimeout.
 	PushTimeout time.Duration
 }
 
-// DefaultConfig returns what runs.
+// DefaultConfig returns the configuration that is used in production.
 func DefaultConfig() Config {
 	return Config{SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20, PushTimeout: 2 * time.Second}
 }
 
-// Replicator stores batches on a quorum of the replicas of each series. To the distributor it looks like one ingester:
-// the references that it gives are handles of its own caches. It is safe for concurrent use and starts no goroutine.
+// Replicator stores batches on a quorum of each series' replicas. The distributor uses it like a
+// single ingester. The series references that it returns are handles into its own series caches. A
+// Replicator is safe for concurrent use and starts no goroutines.
 type Replicator struct {
 	cfg    Config
 	rings  Rings
@@ -67,20 +78,20 @@ type Replicator struct {
 	pushes      sync.Pool // of *push
 	subrequests sync.Pool // of *subrequest
 	metrics     *metrics
-	inflight    atomic.Int64 // bytes of subrequests without an answer
+	inflight    atomic.Int64 // bytes of subrequests that await a response
 
 	staleRing chan struct{} // see StaleRing
 
 	current    atomic.Pointer[snapshot]
-	snapshotMu sync.Mutex // serialises changes of current and lastRun
-	lastRun    uint32     // of a member
+	snapshotMu sync.Mutex // serializes changes of current and lastRun
+	lastRun    uint32     // highest member.run assigned so far
 
 	mu      sync.RWMutex // held for reading while a push begins
 	closed  bool
-	working sync.WaitGroup // pushes, until their last answer
+	working sync.WaitGroup // counts pushes until their last subrequest completes
 }
 
-// New allocates; it starts nothing. A nil reg works.
+// New returns a Replicator that writes to the ingesters in the ring. reg may be nil.
 func New(cfg Config, rings Rings, peers Peers, limits Limits, now func() time.Time, reg prometheus.Registerer) *Replicator {
 	r := &Replicator{cfg: cfg, rings: rings, peers: peers, limits: limits, now: now, staleRing: make(chan struct{}, 1)}
 	r.budget = tenantcache.NewBudget(cfg.SeriesCacheBytes)
@@ -95,15 +106,20 @@ func New(cfg Config, rings Rings, peers Peers, limits Limits, now func() time.Ti
 // distributor reclaims it.
 func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 
-// Push stores b on a quorum of each series' replicas and fills res, which is complete when the error is nil: each sample
-// is on a quorum of its replicas, or refused by name by so many that it never can be, or belongs to a stale series, which
-// the caller must send again with labels. A series has no reference in res if the cache has no room for it.
+// Push stores b on a quorum of each series' replicas. If Push returns nil, res accounts for every
+// sample in one of three ways:
+//   - The sample is stored on a quorum of replicas.
+//   - The sample was rejected by so many replicas that it can never reach a quorum.
+//   - The sample's series is stale, and the caller must resend the series with labels.
 //
-// With an error nothing is known of the batch; sending it again is safe. Label sets and
-// histograms are kept, nothing else of the batch is used once Push returned.
+// A series has no reference in res if the series cache is full.
 //
-// It returns as soon as all samples are decided. Members that are slower get theirs all the same, within lateTimeout.
-// Kinds of errors: Unavailable without a quorum, or when too much is on its way.
+// If Push returns an error, it is unknown which samples were stored, and a retry is safe. The error
+// has the kind Unavailable if there is no quorum or too many bytes are in flight.
+//
+// Push returns as soon as the outcome of every sample is known. Slower replicas still receive their
+// subrequests, for up to lateTimeout. After Push returns, the Replicator retains the label sets and
+// histograms of b, but no other part of it.
 func (r *Replicator) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
 	ctx, span := tracing.Start(ctx, "replication.push")
 	deadline := time.Now().Add(r.cfg.PushTimeout)
@@ -116,7 +132,8 @@ func (r *Replicator) Push(ctx context.Context, tenantID string, b *ingesterapi.B
 	return err
 }
 
-// Close refuses pushes, and waits for those that run and until all late members have answered or lateTimeout is over.
+// Close makes new pushes fail and waits for running pushes. It also waits until all in-flight
+// subrequests have completed or reached lateTimeout.
 func (r *Replicator) Close() error {
 	r.mu.Lock()
 	r.closed = true
@@ -125,7 +142,7 @@ func (r *Replicator) Close() error {
 	return nil
 }
 
-// begin counts a push, for Close to wait for; false when the process shuts down.
+// begin registers a push, so that Close waits for it. It returns false if the Replicator is closed.
 func (r *Replicator) begin() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

@@ -9,45 +9,50 @@ import (
 )
 
 const (
-	// fullSubrequest is from how many bytes on a subrequest takes no more series: small beside what may be on its way, large
-	// enough that what it costs by itself is nothing. Encoded it is smaller, and ingesterapi.MaxSectionBytes larger.
+	// fullSubrequest is the size in bytes at which a subrequest stops accepting series. It is small
+	// relative to the in-flight limit, but large enough for the per-subrequest overhead to be
+	// negligible. The encoded size is smaller, and stays below ingesterapi.MaxSectionBytes.
 	fullSubrequest = 4 << 20
-	// maxPooledFloats is above which a subrequest's memory is left to the garbage collector.
+	// maxPooledFloats is the capacity, in floats or series, above which a subrequest is not
+	// returned to the pool.
 	maxPooledFloats = 16 << 10
-	// Bytes that a series and a float take in a subrequest.
+	// Memory in bytes that one series and one float sample use in a subrequest.
 	seriesBytes, floatBytes = 52, 24
 )
 
-// subrequest is what one member gets of a push. Its batch shares no slice with that of the push, for it outlives the push
-// when the member is late.
+// subrequest is the part of a push that is sent to one ingester. Its batch shares no slices with
+// the caller's batch, because a subrequest to a slow ingester outlives the call of Push.
 type subrequest struct {
 	push      *push
 	to        *member
 	batch     ingesterapi.Batch
-	items     []int32   // of the tracker: first those of the batch's series in order, then those of metadata
-	tsdbEpoch tsdbEpoch // the member's TSDB to which the references belong
-	labelled  bool      // a series goes with labels
-	learns    bool      // such a series has a cache entry, which needs the member's reference
+	items     []int32   // indexes of tracker items: one per series of batch, in order, then one per metadata entry
+	tsdbEpoch tsdbEpoch // the TSDB that the references in batch belong to
+	labelled  bool      // true if any series is sent with labels
+	learns    bool      // true if such a series has a cache entry that needs the member's reference
 	bytes     int64
 
-	inflight bool // sent, and not answered
+	inflight bool // true while the subrequest awaits a response
 	attempts int
-	retryAt  time.Time // of the next try, once it failed
+	retryAt  time.Time // time of the next attempt after a failure
 	err      error
 
-	done func(*ingesterapi.PushResult, error) // answer, bound once
+	done func(*ingesterapi.PushResult, error) // s.handleResponse, bound once to avoid an allocation per send
 }
 
-// subrequestFor returns the subrequest that is being written for a member.
+// subrequestFor returns the subrequest that is being filled for the member with the given number.
+// It starts a new subrequest if there is none or the current one is full.
 func (p *push) subrequestFor(number uint32) *subrequest {
 	if s := p.writing[number]; s != nil && s.bytes < fullSubrequest {
 		return s
 	}
+
 	s, _ := p.r.subrequests.Get().(*subrequest)
 	if s == nil {
 		s = &subrequest{}
 		s.done = s.answer
 	}
+
 	s.push, s.to = p, p.placement.snapshot.members[number]
 	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
@@ -56,7 +61,8 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	return s
 }
 
-// add adds the samples of item i of the batch b, by ref or, if that is 0, with labels. Hot.
+// add appends the samples of tracker item i from batch b to the subrequest. The series is
+// identified by ref, or by its labels if ref is 0. add is on the hot path.
 func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	lset := labels.EmptyLabels()
 	s.items = append(s.items, i)
@@ -73,16 +79,19 @@ func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	for n := it.exemplars; n < it.exemplarsEnd; n++ {
 		s.bytes += floatBytes + int64(b.Exemplars[n].Labels.ByteSize())
 	}
+
 	s.batch.Add(ref, lset, b.Floats[it.floats:it.floatsEnd], b.Histograms[it.histograms:it.histogramsEnd],
 		b.Exemplars[it.exemplars:it.exemplarsEnd])
 }
 
-// send sends the subrequest. The caller holds no lock. Afterwards the batch is the member's until answer is called.
+// send sends the subrequest to its member. The caller must not hold a lock. s.batch must not be
+// modified until handleResponse is called.
 func (s *subrequest) send() {
 	r, p := s.push.r, s.push
 	s.to.sends.Inc()
 	total, owed := r.inflight.Add(s.bytes), s.to.inflight.Add(s.bytes)
-	// Once half of the memory is in use, those that owe more than others get nothing until they have caught up.
+	// If more than half of the in-flight limit is used, skip members that have more in-flight bytes
+	// than the average until they catch up.
 	if total > r.cfg.MaxInflightBytes/2 && owed > s.bytes && owed*int64(len(p.placement.snapshot.numbers)) > total {
 		s.answer(nil, unavailable(errBehind))
 		return
@@ -90,11 +99,13 @@ func (s *subrequest) send() {
 	s.to.peer.Send(p.ctx, p.id, &s.batch, s.done)
 }
 
-// answer takes the verdict on the subrequest.
+// handleResponse processes the response or error of a subrequest. It validates the response,
+// updates the series cache, and passes the result to the push.
 func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
 	p, r := s.push, s.push.r
 	r.inflight.Add(-s.bytes)
 	s.to.inflight.Add(-s.bytes)
+
 	if err == nil {
 		if err = res.Check(&s.batch); err != nil {
 			r.metrics.unaccounted.Inc()
@@ -104,6 +115,7 @@ func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
 	if err == nil {
 		err = r.checkForgotten(p.placement.snapshot.ring, res.Forgotten)
 	}
+
 	if err == nil {
 		p.cache.learn(s, res)
 		p.cache.setFailedIn(s, 0)
@@ -113,6 +125,7 @@ func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
 			p.cache.setFailedIn(s, p.placement.epoch)
 		}
 	}
+
 	p.mu.Lock()
 	s.inflight = false
 	if p.over {
@@ -125,14 +138,14 @@ func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
 	p.leave()
 }
 
-// release gives the subrequest back. Nothing of it may be used any more.
+// release returns the subrequest to the pool. It must not be used afterwards.
 func (s *subrequest) release() {
 	r := s.push.r
 	if cap(s.batch.Floats) > maxPooledFloats || cap(s.batch.Series) > maxPooledFloats {
 		return
 	}
 	if !s.labelled {
-		s.batch.Series = s.batch.Series[:0] // which saves Reset from clearing them: they hold no labels
+		s.batch.Series = s.batch.Series[:0] // The series hold no labels, so Reset does not need to clear them.
 	}
 	s.batch.Reset()
 	*s = subrequest{batch: s.batch, items: s.items[:0], done: s.done}
@@ -140,30 +153,35 @@ func (s *subrequest) release() {
 }
 
 const (
-	// prefetchBlock is how many series are looked up at a time, so that the memory's latency is met once.
+	// prefetchBlock is the number of series whose cache entries are prefetched together to hide
+	// memory latency.
 	prefetchBlock = 16
-	// maxItemFloats, maxItemHistograms and maxItemExemplars bound an item, so that a subrequest can be bounded.
+	// maxItemFloats, maxItemHistograms and maxItemExemplars limit the size of a tracker item.
+	// Larger series are split into several items, so that the size of a subrequest stays bounded.
 	maxItemFloats     = 16 << 10
 	maxItemHistograms = 64
 	maxItemExemplars  = 4 << 10
 )
 
-// labelledSeries is a series of the batch that came with labels.
+// labeledSeries is a series of the batch that has labels instead of a cache handle.
 type labelledSeries struct {
 	series    int32
 	partition uint16
 }
 
-// route writes the subrequests of each member. A series that came by handle is stale if the handle is
-// unknown or a replica needs its labels. No replica receives any part of such a series.
+// route splits the batch into subrequests for the replicas of each series. A series that is
+// identified by a handle is reported as stale if the handle is unknown or a replica needs the
+// labels. No replica receives any part of such a series.
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()
 	p.cache = r.caches.Get(p.id, p.minute)
 	p.placement = p.cache.placementFor(v, r.limits.IngestionTenantShardSize(p.id))
+
 	if n := len(v.members); len(p.writing) < n {
 		p.writing = append(p.writing, make([]*subrequest, n-len(p.writing))...)
 	}
+
 	p.routeKnown()
 	if len(p.unplaced)+len(p.labelled) > 0 {
 		for i := range p.labelled {
@@ -177,10 +195,13 @@ func (p *push) route() error {
 			return err
 		}
 	}
+
 	return p.routeMetadata()
 }
 
-// routeKnown writes the series that the cache can place at once, under a lock that pushes share. Hot.
+// routeKnown routes the series whose cache entries have the current placement. It collects the
+// remaining series in p.labeled and p.unplaced, or marks them as stale. It takes only the cache's
+// read lock, and is on the hot path.
 func (p *push) routeKnown() {
 	t := p.cache
 	t.mu.RLock()
@@ -225,8 +246,8 @@ func (p *push) routeKnown() {
 	}
 }
 
-// updateCache places and writes the series of an older placement. It also finds or creates the
-// entries of labelled series, as far as there is room.
+// updateCache updates and routes the series whose cache entries have an outdated placement. It also
+// finds or creates the entries of labeled series, if the cache has room.
 func (p *push) updateCache() error {
 	t := p.cache
 	t.mu.Lock()
@@ -261,8 +282,8 @@ func (p *push) updateCache() error {
 	return nil
 }
 
-// entryFor returns the handle of a labelled series, or 0 if the cache has no room. A resent series
-// keeps its entry. The caller holds the cache's write lock.
+// entryFor returns the cache handle of a labeled series, or 0 if the cache has no room. A series
+// that is resent after it was stale keeps its entry. The caller must hold the cache's write lock.
 func (p *push) entryFor(l labelledSeries) handle {
 	t := p.cache
 	if previous := &p.b.Previous; previous.TSDBEpoch == t.epoch && len(previous.Refs) == len(p.b.Series) {
@@ -279,8 +300,9 @@ func (p *push) entryFor(l labelledSeries) handle {
 	return h
 }
 
-// routeLabelled writes the labelled series. All replicas get the labels, even those with a cached
-// reference: that reference may be stale too, and the distributor resends a series only once.
+// routeLabeled routes the series that have labels. The labels are sent to all replicas, even to
+// replicas with a cached reference. That reference may be stale too, and the distributor resends a
+// series only once.
 func (p *push) routeLabelled() error {
 	var numbers [maxReplicas]uint32
 	var replicas [maxReplicas]replica
@@ -297,7 +319,8 @@ func (p *push) routeLabelled() error {
 	return nil
 }
 
-// addByRef adds series i if all of its replicas have a reference for it. Hot.
+// addByRef routes series i using the cached references of its replicas. It is on the hot path. If a
+// reference is missing, it falls back to addWithMissingRefs.
 func (p *push) addByRef(i int32, replicas []replica) {
 	for k := range replicas {
 		if at := &replicas[k]; !p.tsdbs[at.member].accepts(at) {
@@ -308,11 +331,12 @@ func (p *push) addByRef(i int32, replicas []replica) {
 	p.add(i, replicas, 0)
 }
 
-// addWithMissingRefs handles a series for which a replica has no reference. Normally the series is stale.
+// addWithMissingRefs routes a series for which at least one replica has no cached reference.
+// Normally it marks the series as stale, so that the distributor resends it with labels.
 //
-// A replica that is down never returns a reference, and would make its series stale in every request.
-// Such a replica is skipped if the others form a quorum. It still gets a subrequest, which may be
-// empty, and the first success ends the skipping.
+// A replica that is down never returns a reference, and would make its series stale in every
+// request. Such a replica is skipped if the remaining replicas form a quorum. It still receives a
+// subrequest, which may be empty, and is no longer skipped once a subrequest succeeds.
 func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	var usable [maxReplicas]replica
 	n := 0
@@ -336,8 +360,9 @@ func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	p.add(i, usable[:n], uint8(len(replicas)-n))
 }
 
-// add adds series i to the subrequests of the given replicas, in items of a bounded size. A replica
-// without a reference gets the labels. skipped is the number of further replicas that get nothing.
+// add adds series i to the subrequests of the given replicas, split into tracker items of bounded
+// size. A replica without a reference receives the labels. skipped is the number of additional
+// replicas that do not receive the series.
 func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	s := &p.b.Series[i]
 	f, h, x := p.b.Start(int(i))
@@ -345,12 +370,14 @@ func (p *push) add(i int32, replicas []replica, skipped uint8) {
 		series: i, replicas: uint8(len(replicas)) + skipped, failed: skipped, skipsReplica: skipped > 0,
 		floatsEnd: int32(f), histogramsEnd: int32(h), exemplarsEnd: int32(x),
 	}
+
 	for first := true; first || int(it.floatsEnd) < s.FloatsEnd || int(it.histogramsEnd) < s.HistogramsEnd ||
 		int(it.exemplarsEnd) < s.ExemplarsEnd; first = false {
 		it.floats, it.histograms, it.exemplars = it.floatsEnd, it.histogramsEnd, it.exemplarsEnd
 		it.floatsEnd = min(int32(s.FloatsEnd), it.floats+maxItemFloats)
 		it.histogramsEnd = min(int32(s.HistogramsEnd), it.histograms+maxItemHistograms)
 		it.exemplarsEnd = min(int32(s.ExemplarsEnd), it.exemplars+maxItemExemplars)
+
 		n := int32(len(p.tracker.items))
 		p.tracker.items = append(p.tracker.items, it)
 		for k := range replicas {
@@ -359,8 +386,9 @@ func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	}
 }
 
-// routeMetadata gives the metadata of each family to the replicas of one partition, which its name decides: one member in
-// each zone then, so that whoever reads as many zones in full as for samples finds it. It is best effort, as metadata is.
+// routeMetadata sends the metadata of each metric family to the replicas of one partition, which is
+// chosen by the family name. These replicas are in different zones, so a query that reads a quorum
+// of zones finds the metadata. Delivery of metadata is best effort.
 func (p *push) routeMetadata() error {
 	if len(p.b.Metadata) == 0 {
 		return nil
@@ -372,6 +400,7 @@ func (p *push) routeMetadata() error {
 		if err != nil {
 			return err
 		}
+
 		i := int32(len(p.tracker.items))
 		p.tracker.items = append(p.tracker.items, item{series: ^int32(m), replicas: uint8(len(found))})
 		for _, n := range found {
@@ -384,7 +413,8 @@ func (p *push) routeMetadata() error {
 	return nil
 }
 
-// hashOf is FNV-1a: all distributors have to find the same place for a family.
+// hashOf returns the FNV-1a hash of a metric family name. The hash is unseeded, because all
+// distributors must choose the same partition for a family.
 func hashOf(family string) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(family) {

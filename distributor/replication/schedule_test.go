@@ -22,8 +22,9 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestSchedules runs random worlds of members that are slow, fail, hang, restart, refuse samples, leave and come, and
-// compares every verdict with a naive model of the rules that knows every answer that was given.
+// TestSchedules runs random simulations in which members are slow, fail, hang, restart, reject
+// samples, leave and join. It compares every push result with a simple model of the quorum rules
+// that sees every response.
 func TestSchedules(t *testing.T) {
 	var sum summary
 	for seed := range testseed.Each(t, 30) {
@@ -32,7 +33,7 @@ func TestSchedules(t *testing.T) {
 		})
 	}
 	t.Logf("%+v", sum)
-	if testseed.Rounds(30) >= 300 { // The test has to meet what it is about.
+	if testseed.Rounds(30) >= 300 { // Check that the simulations covered all scenarios.
 		require.Greater(t, sum.stored, 10_000)
 		require.Greater(t, sum.refused, 300)
 		require.Greater(t, sum.unavailable, 50)
@@ -44,46 +45,46 @@ func TestSchedules(t *testing.T) {
 	}
 }
 
-// summary is what happened in all worlds.
+// summary counts the events of all simulations.
 type summary struct{ stored, refused, unavailable, retried, moved, byReference, stale, resent int }
 
-// world is a cluster with a fate, and the naive model of it.
+// simulation is a cluster with randomly injected faults, and a model of the expected push results.
 type world struct {
 	*cluster
 	t      *testing.T
-	rnd    *rand.Rand // under mu
+	rnd    *rand.Rand // guarded by mu
 	r      *Replicator
 	began  time.Time
 	quorum int
 
 	mu      sync.Mutex
-	unique  time.Duration // makes every instant of an answer its own
+	unique  time.Duration // added to each delay, so that no two responses arrive at the same instant
 	modes   map[string]mode
 	names   map[refOf]string
-	pushes  map[int64]*naive // by the timestamp of their samples, the last attempt of each
+	pushes  map[int64]*naive // last attempt of each push, keyed by the timestamp of its samples
 	begun   map[context.Context]*naive
 	refuses uint64
 	sum     *summary
 }
 
-// mode is how a member answers, in percent of its subrequests.
+// mode describes the behavior of a member. Each field is a percentage of its subrequests.
 type mode struct{ fails, appliedButFails, hangs, slow, atOnce int }
 
-// refOf is a reference as it was given out.
+// issuedRef identifies a series reference that a member has issued.
 type refOf struct {
 	member           string
 	incarnation, ref uint64
 }
 
-// naive is what the rules say of one push.
+// pushModel computes the expected result of one push attempt from the quorum rules.
 type naive struct {
-	stale   map[string]bool                     // series of which a replica did not know the reference
+	stale   map[string]bool                     // series whose reference a replica did not know
 	samples map[string]map[string]*replicaState // by series, then zone
 	verdict map[string]ring.Outcome
-	decided time.Time // when all were; zero for not yet
+	decided time.Time // time at which all samples were decided; zero until then
 }
 
-// String lists what is undecided.
+// String lists the undecided series.
 func (p *naive) String() string {
 	var b strings.Builder
 	for name, zones := range p.samples {
@@ -98,9 +99,9 @@ func (p *naive) String() string {
 	return b.String()
 }
 
-// replicaState is one zone's part in a sample.
+// replicaState is the state of one sample in one zone.
 type replicaState struct {
-	flying          int // subrequests on their way
+	flying          int // number of in-flight subrequests
 	stored, refused bool
 }
 
@@ -136,7 +137,7 @@ func (w *world) connect(id string, p *peer) {
 	}
 }
 
-// serve answers a subrequest as the member's mode has it, and tells the model.
+// serve responds to a subrequest according to the member's mode, and updates the model.
 func (w *world) serve(ctx context.Context, id string, p *peer, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	series := w.contents(id, b)
 	w.mu.Lock()
@@ -196,7 +197,8 @@ type occurrence struct {
 	at   int64
 }
 
-// contents returns what a subrequest has. The model knows every reference that was ever given.
+// contents returns the series in a subrequest. It resolves references through w.names, which holds
+// every reference ever issued.
 func (w *world) contents(id string, b *ingesterapi.Batch) (out []occurrence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -230,10 +232,11 @@ func (w *world) remember(id string, series []occurrence, res *ingesterapi.PushRe
 
 func (w *world) zoneOf(id string) string { return strings.Split(id, "-")[1] }
 
-// attempt returns the model of the attempt to which a subrequest belongs: each has a context of its own. The caller holds mu.
+// attempt returns the model of the push attempt that a subrequest belongs to. Attempts are
+// identified by their context. The caller must hold w.mu.
 func (w *world) attempt(ctx context.Context, series []occurrence) *naive {
 	if len(series) == 0 {
-		return newNaive() // A probe of a failing member decides nothing.
+		return newNaive() // An empty probe of a failing member does not affect any sample.
 	}
 	p := w.begun[ctx]
 	if p == nil {
@@ -247,7 +250,7 @@ func newNaive() *naive {
 	return &naive{stale: map[string]bool{}, samples: map[string]map[string]*replicaState{}, verdict: map[string]ring.Outcome{}}
 }
 
-// state returns a zone's part in a sample. The caller holds mu.
+// state returns the state of a sample in the zone of member id. The caller must hold w.mu.
 func (p *naive) state(w *world, id string, o occurrence) *replicaState {
 	zones := p.samples[o.name]
 	if zones == nil {
@@ -256,7 +259,8 @@ func (p *naive) state(w *world, id string, o occurrence) *replicaState {
 	}
 	s := zones[w.zoneOf(id)]
 	if s == nil {
-		// Answers may come before all subrequests are sent: what was decided without this one is not.
+		// Responses can arrive before all subrequests are sent. An outcome that was decided without
+		// this replica must be recomputed.
 		s = &replicaState{}
 		zones[w.zoneOf(id)] = s
 		p.verdict[o.name], p.decided = ring.Undecided, time.Time{}
@@ -306,7 +310,8 @@ func (p *naive) answered(w *world, id string, series []occurrence, res *ingester
 	p.decide(w.quorum)
 }
 
-// decide applies the rules to each sample of a push. A refusal may turn into a success later, nothing else changes.
+// decide applies the quorum rules to each sample of a push. A rejected sample can later become
+// stored. No other outcome changes once it is decided.
 func (p *naive) decide(quorum int) {
 	if !p.decided.IsZero() {
 		return
@@ -338,7 +343,7 @@ func (p *naive) decide(quorum int) {
 	}
 }
 
-// sender is what the distributor knows of the series.
+// refCache holds the series references that the distributor would have cached.
 type sender struct {
 	incarnation uint64
 	refs        map[string]uint64
@@ -375,7 +380,8 @@ func runSchedule(t *testing.T, seed uint64, sum *summary) {
 	sum.moved += int(testutil.ToFloat64(w.r.metrics.retries.WithLabelValues(retryMoved)))
 }
 
-// change changes the fate of the world. The caller holds mu.
+// change randomly changes the behavior of members and the ring membership. The caller must hold
+// w.mu.
 func (w *world) change() {
 	for id, p := range w.peers {
 		if w.rnd.IntN(3) == 0 {
@@ -416,7 +422,7 @@ func (w *world) change() {
 	case 3: // a restart
 		m.Epoch++
 		w.peers[m.ID].reopen(w.rnd.Uint64() | 1)
-	case 4: // another one takes the place, and maybe the number
+	case 4: // a new member replaces m, and may reuse its number
 		added := w.add(m.Zone, len(w.peers)+10)
 		w.connect(added.ID, w.peers[added.ID])
 		w.members = slices.Delete(w.members, at, at+1)
@@ -424,12 +430,13 @@ func (w *world) change() {
 	w.turn()
 }
 
-// pushOne pushes a batch all samples of which are at a time of their own, and judges the verdict.
+// pushOne pushes a random batch and verifies the result. All samples have the timestamp at, which
+// identifies the push.
 func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.Mutex) {
 	t := w.t
 	b := &ingesterapi.Batch{}
 	var names []string
-	labelled := rnd.IntN(10) // of the series that are known, those that go with labels all the same
+	labelled := rnd.IntN(10) // selects the cached series that are sent with labels anyway
 	sending.Lock()
 	b.TSDBEpoch = known.incarnation
 	for range rnd.IntN(25) + 1 {
@@ -509,7 +516,7 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 	}
 }
 
-// judge compares a verdict with the model's, and with what the members hold.
+// verify compares a push result with the model, and with the samples that the members hold.
 func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *ingesterapi.PushResult) {
 	t := w.t
 	stale := map[int]bool{}

@@ -10,16 +10,18 @@ import (
 )
 
 const (
-	// slabSize is the number of entries by which a cache grows. It equals the bits of slab.used.
+	// slabSize is the number of entries by which a cache grows. It equals the number of bits in
+	// slab.used.
 	slabSize = 64
 	// fullSlab is slab.used if no slot is free.
 	fullSlab = ^uint64(0)
-	// minSweep is how many series a cache must have before growth triggers a search for unseen ones.
+	// minSweep is the number of series that a cache must hold before growth triggers a search for
+	// expired entries.
 	minSweep = 1024
 	// slabsPerEviction is how many slabs Evict visits before it lets waiting pushes take the lock.
 	slabsPerEviction = 256
 
-	// Sizes for the budget. A test compares them with the types.
+	// Sizes in bytes for memory accounting. A test compares them with the types.
 	entryBytes     = 16
 	replicaBytes   = 16
 	tsdbEpochBytes = 24
@@ -27,8 +29,10 @@ const (
 	slabOverheadBytes = 144
 )
 
-// handle is the reference under which the distributor knows a series: the entry's slot, and in the lower half the
-// entry's epoch, which no other entry of the cache's epoch has. So a handle of an evicted series never names another.
+// handle is the series reference that the Replicator returns to the distributor. The upper 32 bits
+// are the index of the cache entry, and the lower 32 bits are the entry's epoch. Entry epochs are
+// unique within one epoch of the cache, so the handle of an evicted series never matches another
+// series.
 type handle uint64
 
 func makeHandle(entryIndex, entryEpoch uint32) handle {
@@ -38,56 +42,59 @@ func makeHandle(entryIndex, entryEpoch uint32) handle {
 func (h handle) entryIndex() uint32 { return uint32(h >> 32) }
 func (h handle) entryEpoch() uint32 { return uint32(h) }
 
-// entry is what a cache knows of a series. All but seen changes only under the cache's write lock.
+// entry is the cached state of one series. All fields except seen must only be modified under the
+// cache's write lock.
 type entry struct {
-	epoch          uint32 // 0 when the slot is free
-	placementEpoch uint32 // number of the placement that its replicas follow; 0 for none
+	epoch          uint32 // 0 if the slot is free
+	placementEpoch uint32 // epoch of the placement that the replicas were computed for; 0 if none
 	seen           atomic.Uint32
 	partition      uint16
 	replicas       uint8
 }
 
-// replica is one of the places of a series: a member by its number, and the reference under which it knows the series.
+// replica is one replica of a cached series. It holds the ingester's member number and that
+// ingester's reference for the series.
 type replica struct {
 	ref            uint64
 	member         uint32
-	shortTSDBEpoch uint32 // of the member's TSDB of this tenant; the reference counts while it is the present one
+	shortTSDBEpoch uint32 // tsdbEpoch.short when ref was cached; ref is valid while the two are equal
 }
 
-// slab is a part of a cache: entries and, rf for each of them, their replicas.
+// slab is the unit in which a series cache allocates memory. It holds slabSize entries, and one
+// replica slot per entry and replica.
 type slab struct {
 	entries  [slabSize]entry
 	replicas []replica
 	used     uint64 // bit i is set if entries[i] holds a series
 }
 
-// seriesCache maps the handles of one tenant to their partitions, replicas and the replicas' references.
-// A hit allocates nothing.
+// seriesCache maps the series handles of one tenant to the partition, replicas and ingester
+// references of each series. A cache hit does not allocate.
 //
-// The cache keeps no labels, and has no index by labels. If a replica needs labels, the series is
+// The cache stores no labels and has no index by labels. If a replica needs labels, the series is
 // reported as stale and the distributor resends it. A series that is added twice has two entries,
 // and the unused entry expires.
 //
-// Free slots are reused with another epoch. After a ring change, each series is placed again when it
-// is next seen.
+// A free slot gets a new entry epoch when it is reused. After a ring change, the replicas of each
+// series are recomputed when the series is next written.
 type seriesCache struct {
 	id          string
 	rf          int
 	account     *tenantcache.Account
 	placement   atomic.Pointer[placement]
-	placementMu sync.Mutex    // serialises changes of placement
-	restarts    atomic.Uint64 // changes of epochs, as PushResult.Restarts
+	placementMu sync.Mutex    // serializes changes of placement
+	restarts    atomic.Uint64 // number of TSDB epoch changes, reported as PushResult.Restarts
 
 	mu             sync.RWMutex
 	epoch          uint64
 	lastEntryEpoch uint32
-	slabs          []*slab // nil when nothing of it is used
+	slabs          []*slab // an element is nil if the slab was freed
 	// The index of each slab that is not full is in exactly one of these lists. A slab that was freed
 	// stays in partial until allocate moves it to holes.
 	partial, holes []uint32
 	used           int
 	bytes          int64
-	sweepAt        int // number of series above which those unseen for long are looked for
+	sweepAt        int // number of series at which makeRoom next drops expired entries
 	tsdbEpochs     []tsdbEpoch
 	closed         bool
 }
@@ -96,8 +103,8 @@ func newSeriesCache(id string, rf int, account *tenantcache.Account) *seriesCach
 	return &seriesCache{id: id, rf: rf, account: account, sweepAt: minSweep, epoch: rand.Uint64() | 1}
 }
 
-// find returns the entry of h and its replicas, or nil. The caller holds the lock, and what is returned is valid until it
-// lets go.
+// find returns the entry for h and its replicas, or nil if h is unknown. The caller must hold t.mu.
+// The results are valid until the lock is released.
 func (t *seriesCache) find(h handle) (*entry, []replica) {
 	entryIndex := h.entryIndex()
 	at := int(entryIndex / slabSize)
@@ -112,7 +119,9 @@ func (t *seriesCache) find(h handle) (*entry, []replica) {
 	return e, s.of(entryIndex, t.rf)
 }
 
-// prefetch reads what find will: a block of touches waits for memory once where a block of finds waits for each.
+// prefetch loads the memory that find reads for h into the CPU cache. Prefetching a group of
+// handles overlaps their memory latency, whereas consecutive calls of find wait for each load in
+// turn.
 func (t *seriesCache) prefetch(h handle) uint32 {
 	entryIndex := h.entryIndex()
 	if at := int(entryIndex / slabSize); at < len(t.slabs) && t.slabs[at] != nil {
@@ -126,7 +135,8 @@ func (s *slab) of(entryIndex uint32, rf int) []replica {
 	return s.replicas[from : from+rf : from+rf]
 }
 
-// add creates an entry and returns its handle, or 0 if there is no room. The caller holds the write lock.
+// add creates an entry and returns its handle, or 0 if there is no room. The caller must hold the
+// write lock.
 func (t *seriesCache) add(partition uint16, minute uint32) handle {
 	if t.lastEntryEpoch == ^uint32(0) {
 		t.reset()
@@ -134,6 +144,7 @@ func (t *seriesCache) add(partition uint16, minute uint32) handle {
 	if t.closed || !t.makeRoom(minute) {
 		return 0
 	}
+
 	at := t.partial[len(t.partial)-1]
 	s := t.slabs[at]
 	slot := uint32(bits.TrailingZeros64(^s.used))
@@ -156,6 +167,7 @@ func (t *seriesCache) makeRoom(minute uint32) bool {
 		t.dropExpired(0, len(t.slabs), minute, tenantcache.UnseenMinutes)
 		t.sweepAt = max(minSweep, 2*t.used)
 	}
+
 	for n := len(t.partial); n > 0; n-- {
 		at := t.partial[n-1]
 		if t.slabs[at] != nil {
@@ -179,7 +191,8 @@ func (t *seriesCache) makeRoom(minute uint32) bool {
 	return true
 }
 
-// drop frees a slot that is in use, and its slab if that becomes empty. The caller holds the write lock.
+// drop frees a used slot, and also its slab if that becomes empty. The caller must hold the write
+// lock.
 func (t *seriesCache) drop(entryIndex uint32) {
 	at, slot := entryIndex/slabSize, entryIndex%slabSize
 	s := t.slabs[at]
@@ -195,8 +208,8 @@ func (t *seriesCache) drop(entryIndex uint32) {
 	}
 }
 
-// dropExpired drops the entries in slabs [from, to) that were unseen for more than maxAge minutes,
-// and returns their number. The caller holds the write lock.
+// dropExpired drops the entries in slabs [from, to) that were not used for more than maxAge
+// minutes, and returns their number. The caller must hold the write lock.
 func (t *seriesCache) dropExpired(from, to int, minute uint32, maxAge int32) (dropped int) {
 	for at := from; at < min(to, len(t.slabs)); at++ {
 		s := t.slabs[at]
@@ -222,7 +235,8 @@ func (t *seriesCache) slabBytes() int64 {
 	return slabOverheadBytes + slabSize*int64(entryBytes+replicaBytes*t.rf)
 }
 
-// reset forgets all series and begins another epoch. The caller holds the write lock.
+// reset drops all series and starts a new cache epoch, which invalidates all handles. The caller
+// must hold the write lock.
 func (t *seriesCache) reset() {
 	t.charge(int64(len(t.tsdbEpochs))*tsdbEpochBytes - t.bytes)
 	t.slabs, t.partial, t.holes = nil, nil, nil

@@ -193,7 +193,8 @@ func TestFailedAndRejectedSeriesLeaveNoEntries(t *testing.T) {
 	require.Equal(t, 1, entries)
 }
 
-// Handles are given out, used, and evicted by many at a time. Run with the race detector.
+// Several goroutines create, use and evict handles concurrently. Run this test with the race
+// detector.
 func TestSeriesCacheConcurrently(t *testing.T) {
 	c := newCluster(t, 3, 2, "a", "b", "c")
 	cfg := testConfig()
@@ -242,7 +243,8 @@ func TestSeriesCacheConcurrently(t *testing.T) {
 	c.nothingWrong()
 }
 
-// An answer of an earlier epoch of a member's TSDB that comes late does not make its references count.
+// A late response from an earlier TSDB epoch of a member must not make the references of that epoch
+// valid again.
 func TestLateAnswerOfAnEarlierEpoch(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
@@ -270,7 +272,8 @@ func TestLateAnswerOfAnEarlierEpoch(t *testing.T) {
 	c.nothingWrong()
 }
 
-// What is known of members does not grow when they restart or are replaced, and no reference of an earlier one is used.
+// Per-member state must not grow when members restart or are replaced, and references of a previous
+// member must not be used.
 func TestMembersThatComeAndGo(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
@@ -304,7 +307,7 @@ func TestMembersThatComeAndGo(t *testing.T) {
 	require.Len(t, r.caches.Get("t", 0).tsdbEpochs, 3)
 }
 
-// countingPeers counts how often it is asked for each member.
+// countingPeers counts the calls of Peer for each member.
 type countingPeers struct {
 	*cluster
 
@@ -316,7 +319,8 @@ func (p countingPeers) Peer(m ring.Member) Peer {
 	return p.cluster.Peer(m)
 }
 
-// A member keeps its peer, whose stream keeps what is sent in order, until another one is reached or it is reached elsewhere.
+// A member keeps its peer across ring changes, because the peer's stream preserves the order of
+// batches. Only a new address or identity creates a new peer.
 func TestPeersOutliveTheRing(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	peers := countingPeers{c, map[string]int{}}
@@ -335,7 +339,7 @@ func TestPeersOutliveTheRing(t *testing.T) {
 	require.Equal(t, map[string]int{"ing-a-0": 3, "ing-b-0": 1, "ing-c-0": 1}, peers.asked)
 }
 
-// A hit of the cache allocates nothing.
+// A cache hit must not allocate.
 func TestHitsDoNotAllocate(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	r := newTest(t, c, testConfig())
@@ -351,11 +355,13 @@ func TestHitsDoNotAllocate(t *testing.T) {
 			t.Error(err, len(res.Stale))
 		}
 	})
-	// 5, and more under the race detector, where pools drop objects on purpose.
+	// A push makes 5 allocations. It makes more under the race detector, which drops pooled objects
+	// on purpose.
 	require.Less(t, perPush, 100.0, "that is per push of 2000 samples, none per sample")
 }
 
-// accept answers with success without looking at more of a subrequest than its number of samples, which has to be 2000.
+// accept returns a serve function that reports success without reading the subrequest. The
+// subrequest must have 2000 series with one sample each.
 func accept(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error)) {
 	refs := make([]uint64, 2000)
 	for i := range refs {

@@ -9,53 +9,62 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// errUndecided means that a verdict was asked for too early: a bug.
+// errUndecided means that the result of a push was requested before all samples were decided. It
+// indicates a bug.
 var errUndecided = errors.New("verdict on a sample that is not decided")
 
-// item is what is accounted for by itself: an occurrence of a series in a batch with the samples that come with it, or a
-// part of one with very many. Metadata is an item without samples.
+// item is the unit for which the tracker counts replica responses. It is one occurrence of a series
+// in a batch with its samples, or a part of a series that has very many samples. Each metadata
+// entry is an item without samples.
 //
-// Each of its replicas answers once at most: then every sample is stored there, or refused there by name.
+// Each replica responds at most once for an item. After the response, every sample of the item is
+// either stored or explicitly rejected on that replica.
 type item struct {
-	series                    int32 // index into the batch's Series; the complement of one into its Metadata
-	floats, floatsEnd         int32 // where its samples lie in the batch
+	// Index into Batch.Series, or the bitwise complement of an index into Batch.Metadata.
+	series                    int32
+	floats, floatsEnd         int32 // range of the item's samples in the batch
 	histograms, histogramsEnd int32
 	exemplars, exemplarsEnd   int32
 	replicas, answers, failed uint8 // of the replicas those that answered, and those that failed and may be asked again
-	exemplarReplicas          uint8 // replicas that hold all of its exemplars
+	exemplarReplicas          uint8 // replicas that stored all of the item's exemplars
 
 	decided       bool
-	skipsReplica  bool // a failing replica got nothing, and counts as failed
-	partlyRefused bool // a sample of it is refused somewhere
+	skipsReplica  bool // true if a failing replica was skipped; it counts as failed
+	partlyRefused bool // true if any replica rejected any of the samples
 }
 
-// samples is how many samples the item has.
+// samples returns the number of float and histogram samples in the item.
 func (it *item) samples() int {
 	return int(it.floatsEnd - it.floats + it.histogramsEnd - it.histograms)
 }
 
-// refusal is what is known of a sample that at least one replica refuses.
+// rejection records how many replicas rejected a sample, and the reason that the first of them
+// gave.
 type refusal struct {
 	replicas uint8
 	reason   ingesterapi.Reason
 	detail   string
 }
 
-// tracker accounts for every sample of one push by the verdicts of its replicas. It is pure: it knows neither clock nor
-// peers, and whoever holds it serialises calls.
+// tracker determines the outcome of every sample in a push from the responses of its replicas. It
+// does no I/O and does not read the clock. It is not safe for concurrent use.
 //
-// As long as nothing is refused it counts by items: an item's samples have all fared alike.
+// The tracker counts responses per item, because all samples of an item have the same outcome
+// unless a replica rejects some. Only rejected samples are tracked individually.
 type tracker struct {
 	quorum    int
 	items     []item
 	undecided int
-	refused   map[int32]*refusal // by sample: the index into the batch's Floats, or the complement of one into Histograms
-	// stale are series of the batch whose reference the cache or a replica does not know, in no order and maybe repeated. They
-	// count as decided: all replicas get them again, with labels.
+	// Keyed by index into Batch.Floats, or by the bitwise complement of an index into
+	// Batch.Histograms.
+	refused map[int32]*refusal
+	// stale holds the indexes of series whose reference is unknown to the cache or to a replica. It
+	// is unordered and may contain duplicates. Stale series count as decided, because the
+	// distributor resends them to all replicas with labels.
 	stale []int32
 }
 
-// begin starts the accounting of the items.
+// begin sets the quorum and marks all items as undecided. It must be called after routing.
 func (l *tracker) begin(quorum int) { l.quorum, l.undecided = quorum, len(l.items) }
 
 // reset empties the tracker and keeps its memory.
@@ -64,18 +73,21 @@ func (l *tracker) reset() {
 	clear(l.refused)
 }
 
-// answered enters a replica's verdict on b, the items of which are those of its series in order, and those of its metadata.
-// The verdict accounts for each sample of b. Hot.
+// recordResponse records one replica's response to the subrequest batch b. items holds the item
+// indexes of b's series, in order, followed by the item indexes of its metadata. res must account
+// for every sample of b. recordResponse is on the hot path.
 func (l *tracker) answered(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Refused {
 		l.refuse(items[res.Refused[n].Series], b, &res.Refused[n])
 	}
+
 	exemplars := len(b.Exemplars)
-	for _, j := range res.Stale { // The replica has skipped these series, and will get them again.
+	for _, j := range res.Stale { // The replica skipped these series and will receive them again.
 		it := &l.items[items[j]]
 		exemplars -= int(it.exemplarsEnd - it.exemplars)
 	}
 	hasExemplars := exemplars > 0 && res.Exemplars >= exemplars
+
 	stale := res.Stale
 	for j, i := range items {
 		it := &l.items[i]
@@ -120,7 +132,8 @@ func (l *tracker) resendSkipping() {
 	}
 }
 
-// refuse notes which samples of item i a replica refuses, which is about to answer for it with the verdict on b.
+// recordRejection records the samples of item i that one replica rejected. The sample indexes in r
+// refer to the subrequest batch b.
 func (l *tracker) refuse(i int32, b *ingesterapi.Batch, r *ingesterapi.Refusal) {
 	if l.refused == nil {
 		l.refused = map[int32]*refusal{}
@@ -142,7 +155,8 @@ func (l *tracker) refuse(i int32, b *ingesterapi.Batch, r *ingesterapi.Refusal) 
 	}
 }
 
-// failed notes that a replica did not answer for the items. It may be asked again.
+// recordFailure records that the subrequest with the given items failed on one replica. The
+// subrequest may be retried.
 func (l *tracker) failed(items []int32) {
 	for _, i := range items {
 		it := &l.items[i]
@@ -156,15 +170,16 @@ func (l *tracker) failed(items []int32) {
 	}
 }
 
-// retried notes that a replica that failed is asked once more for the items.
+// recordRetry records that a failed subrequest with the given items is being sent again.
 func (l *tracker) retried(items []int32) {
 	for _, i := range items {
 		l.items[i].failed--
 	}
 }
 
-// decide settles an item all of whose samples are decided. What has no samples is settled by a quorum, too, but a lack of
-// answers is no trouble to it.
+// decide settles an item if the outcome of all its samples is known. An item without samples is
+// settled once a quorum has responded or no response is pending, because it does not require a
+// quorum.
 func (l *tracker) decide(it *item) {
 	done := true
 	if it.samples() == 0 {
@@ -184,7 +199,8 @@ func (l *tracker) decide(it *item) {
 	}
 }
 
-// each calls f for the samples of an item.
+// forEachSample calls f for each sample of an item, with the numbers of replicas that stored and
+// rejected the sample.
 func (l *tracker) each(it *item, f func(sample int32, stored, refused int, r *refusal)) {
 	one := func(sample int32) {
 		r, refused := l.refused[sample], 0
@@ -201,7 +217,8 @@ func (l *tracker) each(it *item, f func(sample int32, stored, refused int, r *re
 	}
 }
 
-// leastAnswered returns an item that is not decided, the one with the fewest answers, and how many samples are undecided.
+// worstUndecided returns the undecided item with the fewest responses, and the total number of
+// samples in undecided items.
 func (l *tracker) leastAnswered() (worst *item, samples int) {
 	for i := range l.items {
 		it := &l.items[i]
@@ -216,7 +233,7 @@ func (l *tracker) leastAnswered() (worst *item, samples int) {
 	return worst, samples
 }
 
-// anyUndecided reports whether one of the items is not decided.
+// anyUndecided reports whether any of the given items is undecided.
 func (l *tracker) anyUndecided(items []int32) bool {
 	for _, i := range items {
 		if !l.items[i].decided {
@@ -226,7 +243,8 @@ func (l *tracker) anyUndecided(items []int32) bool {
 	return false
 }
 
-// verdict adds to res what became of the samples of b, once all items are settled.
+// fillResult adds the stored, rejected and stale samples of b to res. It returns errUndecided
+// unless all items are settled.
 func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
 	if l.undecided != 0 {
 		return errUndecided
@@ -236,6 +254,7 @@ func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) err
 	for _, i := range l.stale {
 		res.Stale = append(res.Stale, int(i))
 	}
+
 	var refused map[refusalKey]int
 	for i := range l.items {
 		it := &l.items[i]
@@ -262,14 +281,16 @@ func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) err
 	return nil
 }
 
-// refusalKey is what one entry of PushResult.Refused is about.
+// rejectionKey identifies one entry of PushResult.Rejected, which groups samples by series and
+// reason.
 type refusalKey struct {
 	series int32
 	reason ingesterapi.Reason
 }
 
-// verdictBySample adds what became of an item of which something was refused somewhere. What more than one answer came for
-// since it was settled can only have come to be stored.
+// fillResultBySample adds the outcome of each sample to res, for an item in which a replica
+// rejected samples. indexes maps a series and reason to their entry in res.Rejected. Responses that
+// arrived after the item was settled can only change a sample's outcome to stored.
 func (l *tracker) verdictBySample(it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, known map[refusalKey]int) (err error) {
 	l.each(it, func(sample int32, stored, refused int, r *refusal) {
 		replicas := int(it.replicas)
@@ -309,7 +330,8 @@ func addRefused(r *ingesterapi.Refusal, b *ingesterapi.Batch, sample int32) {
 	r.Timestamp = min(r.Timestamp, timeOf(b, sample))
 }
 
-// timeOf is the timestamp of a sample by its index in Floats, or the complement of one in Histograms.
+// timeOf returns the timestamp of a sample in b. sample is an index into b.Floats, or the bitwise
+// complement of an index into b.Histograms.
 func timeOf(b *ingesterapi.Batch, sample int32) int64 {
 	if sample >= 0 {
 		return b.Floats[sample].T

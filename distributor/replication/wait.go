@@ -13,15 +13,18 @@ import (
 )
 
 const (
-	// firstBackoff and maxBackoff are the waits before a failed subrequest is sent again: a member that restarts refuses
-	// connections at once, so that a try costs little.
+	// firstBackoff and maxBackoff bound the delay before a failed subrequest is retried. The delays
+	// are short because a restarting ingester rejects connections immediately, which makes a retry
+	// cheap.
 	firstBackoff = 10 * time.Millisecond
 	maxBackoff   = 100 * time.Millisecond
-	// maxNamed bounds the members that an error names, maxReason what it says of each, in bytes.
+	// maxNamed is the maximum number of members that a quorum error lists. maxReason is the maximum
+	// length in bytes of the text for each member.
 	maxNamed, maxReason = 5, 250
 )
 
-// backoff is the wait before the next try, with up to a half taken off by chance.
+// backoff returns the delay before the next retry. The delay grows exponentially, and jitter
+// shortens it by up to half.
 func backoff(attempts int) time.Duration {
 	d := maxBackoff
 	if attempts < 4 {
@@ -30,8 +33,9 @@ func backoff(attempts int) time.Duration {
 	return d - rand.N(d/2)
 }
 
-// wait returns when all samples are decided, or cannot be any more. Meanwhile it sends subrequests that failed again, while
-// somebody needs their answers. When the ring has changed since, errAgain: it may have others who take the samples.
+// wait blocks until all samples are decided or can no longer be decided. It retries failed
+// subrequests as long as undecided samples depend on them. If the ring has changed when a retry is
+// due, wait returns errReroute, because the samples may have other replicas now.
 func (p *push) wait(ctx context.Context) error {
 	if p.timer == nil {
 		p.timer = time.NewTimer(time.Until(p.deadline))
@@ -64,14 +68,15 @@ func (p *push) wait(ctx context.Context) error {
 	}
 }
 
-// todo returns the subrequests that are to be sent again now, and when to look again at the latest; or that it is over: all
-// samples are decided, or cannot be any more.
+// dueRetries returns the failed subrequests that must be retried now, and the latest time at which
+// to call it again. finished is true if all samples are decided or can no longer be decided.
 func (p *push) todo(now time.Time) (due []*subrequest, next time.Time, over bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.tracker.undecided == 0 || !now.Before(p.deadline) {
 		return nil, next, true
 	}
+
 	next, over = p.deadline, true
 	for _, s := range p.subrequests {
 		switch {
@@ -92,14 +97,15 @@ func (p *push) todo(now time.Time) (due []*subrequest, next time.Time, over bool
 	return due, next, over
 }
 
-// permanent reports whether an error says that a subrequest can never be stored as it is: it is not sent again.
+// permanent reports whether err means that retrying the same subrequest can never succeed.
 func permanent(err error) bool {
 	kind := errkind.Of(err)
 	return kind == errkind.Invalid || kind == errkind.TooLarge || kind == errkind.Gone
 }
 
-// anyAnswer reports whether anybody has answered, for a push that has no samples: metadata and exemplars need no quorum, but
-// when nobody has them they ought to come again.
+// anyResponse reports whether the push has samples, received a response, or had only stale series.
+// It is false if a push of only metadata or exemplars reached no replica. Such a push needs no
+// quorum, but the client should retry if no replica received it.
 func (p *push) anyAnswer() bool {
 	bare := true
 	for i := range p.tracker.items {
@@ -109,10 +115,11 @@ func (p *push) anyAnswer() bool {
 		}
 		bare = false
 	}
-	return bare // everything was stale
+	return bare // no items, because all series were stale
 }
 
-// outcome is nil when all samples are decided. Else it says which of them lack a quorum, and who did not answer.
+// outcome returns nil if all samples are decided. Otherwise it returns an error that states how
+// many samples lack a quorum and which members did not respond.
 func (p *push) outcome() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -122,11 +129,13 @@ func (p *push) outcome() error {
 	if p.tracker.undecided == 0 && p.anyAnswer() {
 		return nil
 	}
+
 	p.r.metrics.noQuorum.Inc()
 	worst, samples := p.tracker.leastAnswered()
 	if err := p.permanentError(); err != nil {
 		return err
 	}
+
 	text := "no replica answered"
 	if worst != nil {
 		text = fmt.Sprintf("no quorum for %d of %d samples: %d of %d replicas answered where %d are needed", samples,
@@ -135,7 +144,8 @@ func (p *push) outcome() error {
 	return errkind.New(errkind.Unavailable, "%s; %s", text, strings.Join(p.failedMembers(), "; "))
 }
 
-// permanentError returns the error of a subrequest that can never be stored, if nothing else is to blame.
+// permanentError returns the error of a subrequest that failed permanently. It returns nil if
+// undecided samples also depend on a subrequest that is in flight or failed transiently.
 func (p *push) permanentError() (err error) {
 	for _, s := range p.subrequests {
 		switch {
@@ -149,12 +159,14 @@ func (p *push) permanentError() (err error) {
 	return err
 }
 
-// failedMembers names the members that have not answered for undecided samples, and why.
+// failedMembers lists the members that did not respond for undecided samples, each with its zone
+// and error.
 func (p *push) failedMembers() (out []string) {
 	for _, s := range p.subrequests {
 		if s.err == nil && !s.inflight || p.tracker.undecided > 0 && !p.tracker.anyUndecided(s.items) {
 			continue
 		}
+
 		text := s.to.id
 		if s.to.zone != "" {
 			text += " in zone " + s.to.zone
@@ -169,6 +181,7 @@ func (p *push) failedMembers() (out []string) {
 		}
 		out = append(out, text)
 	}
+
 	slices.Sort(out)
 	out = slices.Compact(out)
 	if more := len(out) - maxNamed; more > 0 {
